@@ -78,7 +78,7 @@ test-versions: test-tools ## Run the version-sensitive tests on the rest of Post
 SUITES := test-long test-packaging test-examples test-debezium test-apicurio
 .PHONY: $(SUITES)
 test-long: ## Run the large and exhaustive tests, including upgrades from older releases
-test-packaging: ## Test the archive, the .deb, the image, the manifests and go install
+test-packaging: ## Test the archive, the .deb, the image, the Helm chart and go install
 test-examples: ## Run the programs in examples/
 test-debezium: ## Test against a real Debezium
 test-apicurio: ## Test against a real schema registry
@@ -104,6 +104,11 @@ test-chaos: test-tools ## Run 75 seconds of chaos for each relay mode and delive
 .PHONY: chaos
 chaos: test-tools ## Run ten minutes of chaos per delivery mode: make chaos ARGS='-chaos.mode=wal'
 	@$(CHAOS) -chaos.for=10m -chaos.seed=0 $(ARGS)
+
+.PHONY: soak
+soak: ## Run an hour of faults with Patroni and three brokers: make soak ARGS='-soak.for=8h'
+	@$(GO) test -c -o .cache/soak.test ./test/soak
+	@exec .cache/soak.test -test.run TestSoak -test.v -soak.dir=.cache/soak/$$(date +%Y%m%d-%H%M%S) $(ARGS)
 
 .PHONY: race
 race: test-tools ## Run all of make test with the race detector
@@ -137,6 +142,10 @@ fuzz: ## Run each fuzz target: make fuzz FOR=1m
 .PHONY: settings
 settings: ## Regenerate the tables in docs/configuration.md
 	$(GO) test ./internal/config -run TestSettingsDocIsCurrent -update
+
+.PHONY: manifests
+manifests: ## Regenerate deploy/kubernetes from the Helm chart
+	HARNESS_SUITES=packaging HARNESS_STRICT=1 $(GO) test ./test/deploy -run TestManifestsAreCurrent -update
 
 .PHONY: clean
 clean: ## Remove build output

@@ -2,6 +2,7 @@ package checkpoint
 
 import (
 	"crypto/sha256"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -39,6 +40,10 @@ type DeadLetterColumns struct {
 	Key         string   // SQL expression for the Kafka record key, as text
 	Open        string   // SQL condition that the row is still pending
 	Displace    bool     // a new row may reuse the id of an old dead letter; see displace.go
+
+	// InStream, if set, is the SQL condition for storing the row's position. If an update of the key
+	// has moved the row to another shard, that shard would take the position for its own progress.
+	InStream string
 }
 
 // DeadLetterBuffer queues dead letters until a Settler writes them, and tracks the keys that they
@@ -47,7 +52,7 @@ type DeadLetterColumns struct {
 // While a row is dead-lettered, no later row of its key is published to its topic (if BlocksKeys is
 // true).
 //
-// Dead letters are written in the order of Add, and an outbox row is settled no earlier than the
+// Dead letters are written in source order, and an outbox row is settled no earlier than the
 // statement that writes its dead letter.
 //
 // The buffer outlives sessions, which run one at a time. Only the source's goroutine calls Begin,
@@ -149,7 +154,13 @@ func (l *DeadLetterBuffer) Add(row Row, key []byte, at outbox.Position, letter D
 	defer l.mu.Unlock()
 	before, again := l.mu.deadLetters[row]
 	if !again {
-		l.mu.queue = append(l.mu.queue, row)
+		// A broker may reject a streamed row after later rows were dead-lettered. Those are still
+		// queued, because nothing after a row in flight is settled.
+		i := len(l.mu.queue)
+		for i > 0 && at.LSN != 0 && at.Before(l.mu.deadLetters[l.mu.queue[i-1]].Position) {
+			i--
+		}
+		l.mu.queue = slices.Insert(l.mu.queue, i, row)
 	}
 	l.mu.deadLetters[row] = letter
 	l.waiting.Store(int64(len(l.mu.queue)))

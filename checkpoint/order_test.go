@@ -40,6 +40,33 @@ func TestLockedRowDefersOnlyItsKey(t *testing.T) {
 	}
 }
 
+func TestRowUpdatedDuringTheStatementDefersItsKey(t *testing.T) {
+	x := newTable(t, harness.Postgres(t), plainTable, Mark)
+	x.insert(x.app, "a1", "a2")
+	x.orderByInitial()
+	// The statement waits after it has taken its snapshot, and before it locks the first row.
+	x.settler.Open = func(row string) string {
+		return row + `."sent at" is null and pg_advisory_xact_lock_shared(1)::text = ''`
+	}
+	if err := x.settler.Prepare(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	x.exec(x.settler.conn, "set lock_timeout = 0")
+	commit := x.holdLocks(`update "Outbox events" set payload = '1' where aggregate_id = 'a1' returning pg_advisory_xact_lock(1)`)
+	settled := make(chan error, 1)
+	go func() {
+		_, err := x.settler.Settle(t.Context(), x.pending("a1", "a2"), nil)
+		settled <- err
+	}()
+	x.db.Eventually(t.Context(), t, "1", "select count(*) from pg_stat_activity where datname = current_database() and wait_event = 'advisory'")
+	commit()
+	if err := <-settled; err != nil {
+		t.Fatal(err)
+	}
+	x.expectState("a1 a2")
+	x.expect([]string{"a1", "a2"}, Touched, Touched)
+}
+
 func TestInvisibleRowDefersItsKeyAndRemovedRowDoesNot(t *testing.T) {
 	x := newTable(t, harness.Postgres(t), plainTable, Mark)
 	writer := x.db.Connect(t)

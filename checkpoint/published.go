@@ -144,7 +144,7 @@ func (t *Tracker) PublishedRows(at outbox.Position) (from outbox.Position, rows 
 		s := t.slot(token)
 		switch s.state.Load() & stateMask {
 		case stateInFlight:
-			missing = true
+			missing = !t.keepAcknowledged.Load()
 		case stateResolved, stateSettled:
 			before := s.final > 0 && (outbox.Position{LSN: s.final, Ordinal: s.ordinal}).Before(at)
 			if !before && (!missing || s.recovered) {
@@ -157,6 +157,10 @@ func (t *Tracker) PublishedRows(at outbox.Position) (from outbox.Position, rows 
 	}
 	return from, rows
 }
+
+// KeepAcknowledged declares that no acknowledged row follows an unacknowledged row of its Kafka
+// partition, so that PublishedRows omits none. Any goroutine may call it.
+func (t *Tracker) KeepAcknowledged() { t.keepAcknowledged.Store(true) }
 
 func (t *Tracker) pendingLocked(token uint64) Pending {
 	s := t.slot(token)

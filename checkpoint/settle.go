@@ -119,7 +119,8 @@ func (s Subject) inputSQL() string {
 // hashed filter.
 //
 // If a row is updated between the snapshot and the lock, the locked version is not in the snapshot.
-// The row is then reported as locked and retried.
+// The row is then reported as locked and retried. Checking that takes a second lookup, which is
+// skipped for versions older than every transaction that the snapshot considers running.
 //
 // wanted is the query for the input rows, ready names the subset that may be changed, and extra
 // holds optional further CTEs. If the boolean SQL parameter allOrNone is true, no row is changed
@@ -150,13 +151,14 @@ func (s Subject) settleSQL(wanted, ready, extra, allOrNone string) string {
 			` + wanted + `
 		), ` + extra + `locked as materialized (
 			select w.n, l.* from ` + ready + ` w cross join lateral (
-				select o.tableoid as part, o.ctid as tuple from {table} o
+				select o.tableoid as part, o.ctid as tuple, o.xmin as writer from {table} o
 				where {same} ` + unsettled + `
 				for update skip locked
 			) l
 		), available as materialized (
 			select l.n from locked l
-			where exists (select from {table} o where o.ctid = l.tuple and o.tableoid = l.part offset 0)
+			where age(l.writer) > (select age(pg_snapshot_xmin(pg_current_snapshot())::xid))
+			   or exists (select from {table} o where o.ctid = l.tuple and o.tableoid = l.part offset 0)
 		), touched as (
 			` + change + `
 			where o.ctid = any (array(select tuple from locked))

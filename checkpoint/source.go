@@ -119,6 +119,11 @@ func (t *Tracker) InFlightTokens() (tokens []uint64) {
 	return tokens
 }
 
+// IsInFlight reports whether the row is neither acknowledged, dead-lettered nor withdrawn.
+func (t *Tracker) IsInFlight(token uint64) bool {
+	return t.slot(token).state.Load() == pack(token, stateInFlight)
+}
+
 // Row returns the row of a token that is still in the ring.
 func (t *Tracker) Row(token uint64) Row { return t.slot(token).row }
 

@@ -63,6 +63,8 @@ type Tracker struct {
 	strict  bool
 	waiters atomic.Pointer[[]*Waiter]
 
+	keepAcknowledged atomic.Bool
+
 	_      [64]byte // keeps the source's per-row writes off the cache line that Done reads
 	source struct {
 		next    uint64 // token of the next row
@@ -379,7 +381,7 @@ type transaction struct {
 }
 
 // queue is a growable ring buffer of committed, unsettled transactions, oldest first. Only the
-// first can be without rows.
+// oldest transaction can have no rows.
 type queue struct {
 	ring    []transaction
 	head    int

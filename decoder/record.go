@@ -13,14 +13,13 @@ func (d *Decoder) Record() []byte {
 	if !d.insert || len(d.tuple) == 0 {
 		return nil
 	}
-	dst := make([]byte, 0, len(d.tuple)+len(d.tuple)/8)
+	dst := make([]byte, 0, len(d.tuple)+len(d.relation.columns))
 	rest := d.tuple
 	columns := reader{msg: d.relation.columns}
 	for i, slot := range d.relation.slots {
 		name, oid := columns.column()
 		dst = append(dst, "{,"[min(i, 1)])
-		key, _ := json.Marshal(string(name))
-		dst = append(append(dst, key...), ':')
+		dst = append(appendJSONString(dst, name), ':')
 		form := rest[0]
 		if rest = rest[1:]; form == formNull {
 			dst = append(dst, "null"...)
@@ -42,8 +41,18 @@ func (d *Decoder) Record() []byte {
 		if !utf8.Valid(text) {
 			return nil
 		}
-		value, _ := json.Marshal(string(text))
-		dst = append(dst, value...)
+		dst = appendJSONString(dst, text)
 	}
 	return append(dst, '}')
+}
+
+// appendJSONString appends text as a JSON string. It allocates only if text may need escaping.
+func appendJSONString(dst, text []byte) []byte {
+	for _, c := range text {
+		if c < ' ' || c >= utf8.RuneSelf || c == '"' || c == '\\' {
+			quoted, _ := json.Marshal(string(text))
+			return append(dst, quoted...)
+		}
+	}
+	return append(append(append(dst, '"'), text...), '"')
 }

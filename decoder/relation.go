@@ -33,6 +33,9 @@ func (d *Decoder) decodeRelation(r *reader) error {
 		return r.err(KindRelation)
 	}
 	if !ours {
+		if id == d.renamed.oid && d.begin.FinalLSN >= d.renamed.to {
+			d.renamed.seen = true
+		}
 		if d.relation.is(id) {
 			d.relation = relation{}
 		}

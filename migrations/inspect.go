@@ -75,6 +75,8 @@ func selectMigrations(ctx context.Context, conn *pgx.Conn, o Options, v table.In
 	switch {
 	case v.Kind == "r" && o.Partitioned:
 		return o, nil, fmt.Errorf("%s exists and is not partitioned, and migrate never alters an existing table: omit --partitioned, or choose another OUTBOX_TABLE", o.Table)
+	case v.TableOID != 0 && o.HOT && !v.Layout.HOT:
+		return o, nil, fmt.Errorf("%s exists without the HOT layout, and migrate never alters an existing table: omit --hot, or convert it as in docs/outbox-table.md#hot-updates", o.Table)
 	case v.Kind == "p":
 		requested := o.Partitioned
 		o.Partitioned = true
@@ -146,7 +148,7 @@ func find(ctx context.Context, conn *pgx.Conn, o Options, m Migration) (exists b
 	case 1:
 		return checkTable(ctx, conn, o)
 	case publicationVersion:
-		return checkPublication(ctx, conn, o)
+		return checkPublication(ctx, conn, o, m)
 	case notifyVersion:
 		return checkTrigger(ctx, conn, o)
 	case stateVersion:
@@ -171,6 +173,9 @@ func checkTable(ctx context.Context, conn *pgx.Conn, o Options) (bool, []string,
 		return false, nil, err
 	}
 	if v.TableOID == 0 {
+		if err := o.checkLayoutColumns(); err != nil {
+			return false, nil, err
+		}
 		notes, err := checkSimilarTables(ctx, conn, o)
 		if c := o.Columns; err == nil && (c.EventID == decoder.None || c.EventID == c.ID) {
 			err = fmt.Errorf("%s does not exist, and a new outbox needs an event id column: unset OUTBOX_COLUMN_EVENT_ID, or name an existing table in OUTBOX_TABLE", o.Table)
@@ -241,15 +246,16 @@ func checkPayload(o Options, columns []decoder.Column) error {
 	return nil
 }
 
-func checkPublication(ctx context.Context, conn *pgx.Conn, o Options) (bool, []string, error) {
-	var inserts, more, viaRoot, includes, created bool
+func checkPublication(ctx context.Context, conn *pgx.Conn, o Options, m Migration) (bool, []string, error) {
+	var inserts, more, viaRoot, includes, created, empty bool
 	err := conn.QueryRow(ctx, `select pubinsert, pubupdate or pubdelete or pubtruncate, pubviaroot,
 			exists (select from pg_publication_tables t where t.pubname = p.pubname and t.schemaname = $2 and t.tablename = $3)
 			or exists (select from pg_publication_rel r join pg_class c on c.oid = r.prrelid join pg_namespace n on n.oid = c.relnamespace
 				where r.prpubid = p.oid and n.nspname = $2 and c.relname = $3),
-			exists (select from pg_class c join pg_namespace n on n.oid = c.relnamespace where n.nspname = $2 and c.relname = $3)
+			exists (select from pg_class c join pg_namespace n on n.oid = c.relnamespace where n.nspname = $2 and c.relname = $3),
+			not exists (select from pg_publication_tables t where t.pubname = p.pubname)
 		from pg_publication p where pubname = $1`, o.Publication, o.Table.Schema, o.Table.Name).
-		Scan(&inserts, &more, &viaRoot, &includes, &created)
+		Scan(&inserts, &more, &viaRoot, &includes, &created, &empty)
 	name := quote(o.Publication)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
@@ -265,6 +271,12 @@ func checkPublication(ctx context.Context, conn *pgx.Conn, o Options) (bool, []s
 			return false, nil, fmt.Errorf("publication %s does not include %s, it belongs to %s: %s", name, o.Table, table.FormatNames(neighbours), slot.NamesAdvice(o.Table))
 		case !created: // the table does not exist yet; check again after it is created
 			return false, nil, nil
+		case empty && inserts && viaRoot:
+			// DROP SCHEMA removes the history and leaves an empty publication, which apply reuses. If
+			// the history remains, the table was replaced or removed from the publication.
+			if recorded, _, _, err := readHistory(ctx, conn, o.Table.Schema, m); err != nil || !recorded {
+				return false, nil, err
+			}
 		}
 		return false, nil, fmt.Errorf("publication %s exists and does not include %s: alter publication %s add table %s; or choose another REPLICATION_PUBLICATION",
 			name, o.Table, name, o.Table.SQL())

@@ -31,6 +31,12 @@ import (
 //go:embed *.sql functions/*.sql
 var files embed.FS
 
+// hotLayout extends the first migration. It is not part of the checksum, because an operator may
+// change the layout at any time.
+//
+//go:embed hot.sql
+var hotLayout string
+
 // bodyQuote is the dollar quote of the migrations' DO blocks. No name may contain it.
 const bodyQuote = "$walrelay$"
 
@@ -70,6 +76,8 @@ type Options struct {
 	KeepDeadLetters bool
 	// Partitioned creates a new table with daily partitions.
 	Partitioned bool
+	// HOT creates a new table for heap-only tuple updates: half-empty pages and no partial index.
+	HOT bool
 }
 
 // Migration is one rendered SQL file.
@@ -121,6 +129,12 @@ func (o Options) validate() error {
 	case "", "jsonb", "json", "text", "bytea":
 	default:
 		return fmt.Errorf("payload type %q: choose jsonb, json, text or bytea", o.Payload)
+	}
+	switch {
+	case o.HOT && o.Partitioned:
+		return errors.New("--hot cannot be combined with --partitioned, because polling it needs an identity column: omit one of them")
+	case o.HOT && cmp.Or(o.After, checkpoint.Mark) != checkpoint.Mark:
+		return fmt.Errorf("--hot speeds up updates, but RELAY_AFTER_PUBLISH=%s updates no rows: omit --hot", o.After)
 	}
 	c := o.Columns
 	for _, name := range []string{o.Table.Schema, o.Table.Name, o.Publication, c.ID, c.EventID, c.AggregateType,
@@ -175,6 +189,12 @@ func All(o Options) ([]Migration, error) {
 		}
 		if m.Version != len(all)+1 {
 			return nil, fmt.Errorf("migration %s: number %d was expected", name, len(all)+1)
+		}
+		if m.Version == 1 {
+			m.SQL = omitUnmapped(m.SQL)
+		}
+		if name == plainFile && o.HOT {
+			m.SQL += fill.Replace(hotLayout)
 		}
 		all = append(all, m)
 	}
@@ -249,24 +269,33 @@ func Role(o Options, role, afterPublish string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	var failure []string
-	for _, name := range []string{o.Columns.Attempts, o.Columns.Error} {
+	optional := []string{o.Columns.Attempts, o.Columns.Error}
+	if !o.requiresPublishedAt(afterPublish) {
+		optional = append(optional, o.Columns.PublishedAt)
+	}
+	for i, name := range optional {
 		name = cmp.Or(name, decoder.None)
 		if err := validateName(name); err != nil {
 			return "", err
 		}
-		failure = append(failure, literal(name))
+		optional[i] = literal(name)
 	}
-	pairs = append(pairs, "{{.FailureLiterals}}", strings.Join(failure, ", "))
+	pairs = append(pairs, "{{.OptionalLiterals}}", strings.Join(optional, ", "), "{{.RowID}}", quote(o.Columns.ID))
 	pairs = append(pairs, "{{.Marked}}", marked, "{{.RoleName}}", role, "{{.Role}}", quote(role), "{{.RoleLiteral}}", literal(role), "{{.AfterPublish}}", afterPublish)
 	return strings.NewReplacer(pairs...).Replace(filterLines(string(source), enabled)), nil
+}
+
+// requiresPublishedAt reports whether the role script may assume that the column exists. A table
+// that is marked in a status column need not have it.
+func (o Options) requiresPublishedAt(afterPublish string) bool {
+	return o.Columns.PublishedAt != decoder.None && (afterPublish != "mark" || o.Published == "")
 }
 
 // updatedColumns returns the quoted list of columns on which the relay needs UPDATE. Even a relay
 // that deletes needs one, because locking a row requires that privilege.
 func (o Options) updatedColumns(afterPublish string) (string, error) {
 	var names []string
-	if o.Columns.PublishedAt != decoder.None {
+	if o.requiresPublishedAt(afterPublish) {
 		names = append(names, o.Columns.PublishedAt)
 	}
 	if afterPublish == "mark" {

@@ -103,7 +103,7 @@ func TestRoleGrantsPerMode(t *testing.T) {
 		}
 	}
 	for published, want := range map[string]string{
-		"published_at": `update ("published_at", "status", "note")`,
+		"published_at": `'published_at')`,
 		"-":            `update ("status", "note")`,
 	} {
 		o := defaults(t)

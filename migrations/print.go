@@ -14,6 +14,9 @@ const publicationVersion = 2
 
 // Print returns the SQL of all migrations that the options select, for another migration tool.
 func Print(o Options) (string, error) {
+	if err := o.checkLayoutColumns(); err != nil {
+		return "", err
+	}
 	all, err := All(o)
 	if err != nil {
 		return "", err

@@ -24,6 +24,8 @@ grant usage on schema {{.Schema}} to {{.Role}};
 [keep] -- The state table records that a relay has run, and how rows older than the slot are handled.
 [keep] grant select, insert, update on {{.StateSQL}} to {{.Role}};
 [keep halts] revoke all on {{.LettersSQL}} from {{.Role}};
+[keep halts] -- walrelay audit reads the dead-letter table.
+[keep halts] grant select on {{.LettersSQL}} to {{.Role}};
 [keep letters] -- RELAY_KEEP_DEAD_LETTERS: the dead-letter table and its sequence.
 [keep letters] grant select, insert, update, delete on {{.LettersSQL}} to {{.Role}};
 [keep letters] do $walrelay$
@@ -42,23 +44,29 @@ grant usage on schema {{.Schema}} to {{.Role}};
 [writes] -- The dead-letter table.
 [writes] grant select, insert, update, delete on {{.LettersSQL}} to {{.Role}};
 [writes] -- The dead-letter sequence, which the relay advances after the database is moved, and the
-[writes] -- outbox columns in which it records a failure, if they exist.
+[writes] -- optional outbox columns that it updates, if they exist.
 [writes] do $walrelay$
 [writes] declare
-[writes]   failure name;
+[writes]   optional name;
 [writes] begin
 [writes]   execute format('grant update on sequence %s to %I', pg_get_serial_sequence({{.LettersLiteral}}, 'letter'), {{.RoleLiteral}});
-[writes]   for failure in
+[writes]   for optional in
 [writes]     select attname from pg_attribute
-[writes]     where attrelid = {{.TableLiteral}}::regclass and attname in ({{.FailureLiterals}})
+[writes]     where attrelid = {{.TableLiteral}}::regclass and attname in ({{.OptionalLiterals}})
 [writes]   loop
-[writes]     execute format('grant update (%I) on %s to %I', failure, {{.TableLiteral}}, {{.RoleLiteral}});
+[writes]     execute format('grant update (%I) on %s to %I', optional, {{.TableLiteral}}, {{.RoleLiteral}});
 [writes]   end loop;
 [writes] end
 [writes] $walrelay$;
 [delete]
 [delete] -- delete: rows are locked before they are deleted, which requires UPDATE on one column.
-[delete] grant select, update ({{.Marked}}), delete on {{.TableSQL}} to {{.Role}};
+[delete] do $walrelay$
+[delete] begin
+[delete]   grant select, update ({{.Marked}}), delete on {{.TableSQL}} to {{.Role}};
+[delete] exception when undefined_column then
+[delete]   grant select, update ({{.RowID}}), delete on {{.TableSQL}} to {{.Role}};
+[delete] end
+[delete] $walrelay$;
 [mark]
 [mark] -- mark: the role can update {{.Marked}}, but not the event itself.
 [mark] grant select, update ({{.Marked}}) on {{.TableSQL}} to {{.Role}};

@@ -117,6 +117,9 @@ func Status(ctx context.Context, conn *pgx.Conn, o Options) (steps []Step, err e
 }
 
 func apply(ctx context.Context, conn *pgx.Conn, o Options, m Migration) error {
+	if m.Version == publicationVersion {
+		m.SQL = reuseEmptyPublication(o, m.SQL)
+	}
 	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, "set local lock_timeout = '"+ddlLockTimeout+"'"); err != nil {
 			return err

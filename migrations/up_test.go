@@ -411,6 +411,7 @@ func TestRoleHasLeastPrivilege(t *testing.T) {
 			`select system_identifier from pg_control_system()`:                                                                                                          true,
 			`select pg_logical_emit_message(true, 'walrelay', 'sweep')`:                                                                                                  true,
 			`insert into walrelay_state (outbox, table_oid, system_id, phase) values ('x', 1, 1, 'polling') on conflict (outbox, shard) do update set phase = 'copying'`: true,
+			`select from outbox_dead_letter`: true,
 			`delete from walrelay_state`:     false,
 			`delete from outbox_dead_letter`: mode != "keep",
 		} {

@@ -56,7 +56,7 @@ func (s *Source) Copy(stopCtx, abortCtx context.Context, conn *pgx.Conn, v table
 // borrow returns a session on the caller's connection. lock verifies the advisory lock if another
 // connection holds it, and is nil otherwise.
 func (s *Source) borrow(ctx context.Context, conn *pgx.Conn, table uint32, lock func(context.Context) error) (*session, error) {
-	x := &session{source: s, outbox: &s.Outbox, shared: s.Shared, log: s.Shared.Log, conn: conn, notices: new(notices), table: table, notListening: true, lock: lock}
+	x := &session{source: s, record: &s.record, outbox: &s.Outbox, shared: s.Shared, log: s.Shared.Log, conn: conn, notices: new(notices), table: table, notListening: true, lock: lock}
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	return x, conn.QueryRow(ctx, "/* walrelay:pid */ SELECT pg_backend_pid()").Scan(&x.pid)

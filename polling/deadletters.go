@@ -28,6 +28,9 @@ type retryPass struct {
 	locked    string // query for the outbox rows of published dead letters that are still pending
 	blocked   checkpoint.BlockedKeys
 	failed    []deadletter.Failure
+
+	background bool                 // the pass is a release, which alternates with another session
+	hostRows   []checkpoint.Pending // that session's published, unsettled rows
 }
 
 // blockedInBatch reports whether an earlier dead letter with the same key and topic has failed in
@@ -50,6 +53,8 @@ func (x *session) retryFailed(row checkpoint.Row, ev *outbox.Event, err error) {
 // RetryDeadLetters applies retry and discard requests, publishes the dead letters that they
 // unblock, and loads the blocked keys. Call it once per session, under the advisory lock, before
 // publishing anything else. lock verifies the advisory lock, and is nil if conn holds it.
+//
+// More than one batch of dead letters is left to the session, which publishes them between its rows.
 func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.Conn, v table.Info, paused []string, lock func(context.Context) error) error {
 	if s.Shared.DeadLetters.Buffer == nil {
 		return nil // RELAY_ON_POISON=halt
@@ -59,6 +64,7 @@ func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.C
 	if err != nil {
 		return err
 	}
+	paused = slices.Concat(paused, s.Shared.DeadLetters.Diversion.Begin(why == ""))
 	if why != "" {
 		s.Shared.DeadLetters.Buffer.Disable(why)
 		return nil
@@ -83,7 +89,7 @@ func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.C
 	}
 	var keys checkpoint.BlockedKeys
 	if s.Shared.DeadLetters.Buffer.BlocksKeys() {
-		if keys, err = store.BlockedKeys(stopCtx, conn); err != nil {
+		if keys, err = store.BlockedKeys(stopCtx, conn, s.Shared.DeadLetters.Diversion.Topics()); err != nil {
 			return err
 		}
 	}
@@ -104,17 +110,13 @@ func (s *Source) publishDeadLetters(stopCtx, abortCtx context.Context, conn *pgx
 	if err := store.RepairAfterMove(stopCtx, conn, v, x.ping); err != nil {
 		return err
 	}
-	x.retries = &retryPass{schema: table, blockKeys: s.Shared.DeadLetters.Buffer.BlocksKeys(), rows: v.Model.Keys, locked: s.lockedSQL(v)}
-	name := s.Outbox.Table.DeadLetters()
-	settler := store.NewSettler(conn, v, table)
-	ready := selection{table: name, id: postgres.Ident(table.Keys.ID.Name), ids: v.Model.IDArrayType(), order: []string{deadletter.OrderColumn}, where: store.PublishableSQL(s.Shared.DeadLetters.Buffer.BlocksKeys()), fingerprintSQL: "to_regclass(" + postgres.Literal(name.SQL()) + ")::oid::text", fingerprint: strconv.FormatUint(uint64(table.OID), 10), zone: v.Definition.Zone, projection: table.Projection(s.Shared.RowLimit)}
-	ready.generation = v.IDGeneration.Value
-	if err := x.prepareQuery(stopCtx, ready, table.Columns, table.DecoderOptions, deadLettersName, settler); err != nil {
+	if started, err := s.startRelease(stopCtx, conn, v, table, paused); started || err != nil {
 		return err
 	}
-	defer func() { _ = settler.Close(context.WithoutCancel(stopCtx)) }() // the outbox's settler reuses the statement name
-	x.statement.filter = arrayLiteral(paused)
-	s.Shared.Publisher.Revalidate()
+	if err := x.prepareRetries(stopCtx, v, table, paused); err != nil {
+		return err
+	}
+	defer func() { _ = x.settler.Close(context.WithoutCancel(stopCtx)) }() // the outbox's settler reuses the statement name
 	began, published := time.Now(), s.carried.settled
 	for more := true; more; {
 		var err error
@@ -135,9 +137,29 @@ func (s *Source) publishDeadLetters(stopCtx, abortCtx context.Context, conn *pgx
 	if err := x.awaitSettled(stopCtx, abortCtx); err != nil {
 		return err
 	}
-	if n := s.carried.settled - published; n > 0 {
-		s.Shared.Log.Info("published dead letters", "rows", n, "took", time.Since(began).Round(time.Millisecond))
+	s.logPublished(s.carried.settled-published, began)
+	return nil
+}
+
+func (s *Source) logPublished(rows uint64, began time.Time) {
+	if rows > 0 {
+		s.Shared.Log.Info("published dead letters", "rows", rows, "took", time.Since(began).Round(time.Millisecond))
 	}
+}
+
+// prepareRetries makes the session read and settle publishable dead letters instead of outbox rows.
+func (x *session) prepareRetries(ctx context.Context, v table.Info, table deadletter.Schema, paused []string) error {
+	s, store := x.source, deadletter.For(x.source.configuredOutbox())
+	x.retries = &retryPass{schema: table, blockKeys: s.Shared.DeadLetters.Buffer.BlocksKeys(), rows: v.Model.Keys, locked: s.lockedSQL(v)}
+	name := s.Outbox.Table.DeadLetters()
+	settler := store.NewSettler(x.conn, v, table)
+	ready := selection{table: name, id: postgres.Ident(table.Keys.ID.Name), ids: v.Model.IDArrayType(), order: []string{deadletter.OrderColumn}, where: store.PublishableSQL(s.Shared.DeadLetters.Buffer.BlocksKeys()), fingerprintSQL: "to_regclass(" + postgres.Literal(name.SQL()) + ")::oid::text", fingerprint: strconv.FormatUint(uint64(table.OID), 10), zone: v.Definition.Zone, projection: table.Projection(s.Shared.RowLimit)}
+	ready.generation = v.IDGeneration.Value
+	if err := x.prepareQuery(ctx, ready, table.Columns, table.DecoderOptions, deadLettersName, settler); err != nil {
+		return err
+	}
+	x.statement.filter = arrayLiteral(paused)
+	s.Shared.Publisher.Revalidate()
 	return nil
 }
 
@@ -152,28 +174,35 @@ func (s *Source) lockedSQL(v table.Info) string {
 // outbox row. That happens if the row was locked when it was dead-lettered. It must now be settled
 // without being published again.
 func (x *session) trackOutboxRows(ctx context.Context, published []checkpoint.Pending) error {
-	if x.retries == nil || !x.shared.Guarantee.Transactional() {
+	if x.retries == nil || x.retries.background || !x.shared.Guarantee.Transactional() {
 		return nil
 	}
 	if x.source.afterPublish == checkpoint.Keep && x.lock != nil {
 		return nil // streaming with RELAY_AFTER_PUBLISH=keep never settles outbox rows
 	}
-	// After a restart of the ids, the outbox row with the id of an older dead letter is a new event.
-	published = slices.DeleteFunc(slices.Clone(published), func(p checkpoint.Pending) bool { return p.Row.Generation() != x.statement.from.generation })
-	ids, events := checkpoint.KeyStrings(published)
+	pending, err := x.pendingOutboxRows(ctx, published)
+	x.source.carried.unsettled = append(x.source.carried.unsettled, pending...)
+	return err
+}
+
+// pendingOutboxRows returns the pending outbox rows of the dead letters.
+func (x *session) pendingOutboxRows(ctx context.Context, letters []checkpoint.Pending) (pending []checkpoint.Pending, err error) {
+	// Skip dead letters from before a sequence restart: their row ids may now belong to new events.
+	letters = slices.DeleteFunc(slices.Clone(letters), func(p checkpoint.Pending) bool { return p.Row.Generation() != x.statement.from.generation })
+	ids, events := checkpoint.KeyStrings(letters)
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
 	rows, err := x.conn.Query(limited, x.retries.locked, ids, events)
 	if err == nil {
 		err = x.retries.rows.Scan(rows, func(row checkpoint.Row) error {
-			x.source.carried.unsettled = append(x.source.carried.unsettled, checkpoint.Pending{Row: row.WithOrigin(x.statement.from.generation, 0)})
+			pending = append(pending, checkpoint.Pending{Row: row.WithOrigin(x.statement.from.generation, 0)})
 			return nil
 		})
 	}
 	if err != nil {
-		return fmt.Errorf("find pending outbox rows of retried dead letters: %w", err)
+		return nil, fmt.Errorf("find pending outbox rows of retried dead letters: %w", err)
 	}
-	return nil
+	return pending, nil
 }
 
 // recordFailures stores the failed retries of a batch in one statement. There can be thousands, and

@@ -23,7 +23,7 @@ func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 		s.phase(PhaseStopped)
 		return nil, err
 	}
-	o := &Opening{session: &session{source: s, outbox: &s.Outbox, shared: s.Shared, log: s.Shared.Log, conn: conn, notices: notices}}
+	o := &Opening{session: &session{source: s, record: &s.record, outbox: &s.Outbox, shared: s.Shared, log: s.Shared.Log, conn: conn, notices: notices}}
 	defer func() {
 		if err != nil {
 			o.Close()

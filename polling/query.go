@@ -29,7 +29,7 @@ type statement struct {
 	name   string
 	from   selection
 	rows   *decoder.Rows // decodes the result
-	filter []byte        // array parameter $4: row ids for Copy, paused topics for dead letters
+	filter []byte        // array parameter $4: row ids for Copy, an idRange, or paused topics for dead letters
 }
 
 // selection describes which rows a statement reads, and in which order. The table's alias is l.
@@ -116,7 +116,7 @@ func (x *session) poll(ctx context.Context) (b *batch, more bool, err error) {
 		if seen++; seen == 1 {
 			first = time.Now()
 			b = newBatch(x.source.cfg.BatchRows, columns, x.buffer)
-			b.record = &x.source.record
+			b.record = x.record
 		}
 		// Compressed values can exceed the limit once expanded. Leave the rest to the next poll.
 		if full = full || len(b.buffer.arena) >= int(limit); !full && mismatch == nil {
@@ -177,7 +177,7 @@ func (x *session) readUnsendable(ctx context.Context, err error) (*batch, error)
 		return nil, errors.Join(err, result.Err)
 	}
 	b := newBatch(1, len(list), x.buffer)
-	b.record = &x.source.record
+	b.record = x.record
 	b.add(result.Rows[0], false)
 	b.rows[0].fault = &delivery.UnsendableError{Err: err}
 	return b, nil

@@ -48,8 +48,12 @@ func (x *session) updateRecord() {
 		return
 	}
 	rows := slices.DeleteFunc(slices.Clone(x.unsettled), func(p checkpoint.Pending) bool { return p.Parked })
-	if x.retries != nil { // x.unsettled holds only dead letters; add the outbox rows
+	switch { // during a retry, x.unsettled holds only dead letters; add the outbox rows
+	case x.retries == nil:
+	case x.retries.background:
+		rows = append(rows, x.retries.hostRows...)
+	default:
 		rows = append(rows, x.source.carried.unsettled...)
 	}
-	x.source.record.rows.Store(&rows)
+	x.record.rows.Store(&rows)
 }

@@ -23,7 +23,7 @@ import (
 const (
 	// idleTimeout is when the server closes a silent connection and releases its lock. It bounds
 	// the takeover time after the leader's host fails.
-	idleTimeout = 15 * time.Second
+	idleTimeout = leader.IdleTimeout
 
 	// pingEvery is the keepalive interval, which also applies while waiting for Kafka.
 	pingEvery = idleTimeout / 3
@@ -64,7 +64,9 @@ type session struct {
 	table        uint32 // OID, which keys the advisory lock
 	notListening bool
 	statement    statement
+	ids          *idRange // nil unless the session polls a table with the HOT layout
 	settler      *checkpoint.Settler
+	record       *recordState
 	retries      *retryPass           // nil unless the session reads dead letters
 	chunk        *state.SnapshotChunk // nil unless the session publishes an initial snapshot
 
@@ -76,6 +78,7 @@ type session struct {
 	deferred     bool        // the last batch left some of its rows to the next poll
 	backPressure delivery.BackPressure
 	unsettled    []checkpoint.Pending
+	inheritedIDs bool // unsettled has rows of an earlier session that only a reusable id identifies
 	outcomes     []checkpoint.Outcome
 	retryAt      time.Time // next attempt to settle the unsettled rows
 	backoff      time.Duration
@@ -86,7 +89,8 @@ type session struct {
 // acquireLock waits for the advisory lock on the connection that polls.
 func (x *session) acquireLock(ctx context.Context, table uint32) error {
 	x.table = table
-	lock := leader.New(x.conn.PgConn(), table)
+	lock := leader.New(x.conn.PgConn(), table, x.outbox.Shard)
+	lock.OnRequest = x.shared.OnTakeoverRequest
 	err := lock.Acquire(ctx, func() {
 		// Forget the rows that this relay published but did not settle. The other leader publishes
 		// them again and may fail halfway. If this relay then settled the rest without publishing
@@ -105,12 +109,17 @@ func (x *session) prepare(ctx context.Context, v table.Info, name string) error 
 		return err
 	}
 	target, from := x.outbox.SettleTarget(v), pendingRows(x.outbox, v, name == copyName)
+	if v.Layout.HOT && name == pollName {
+		x.ids = &idRange{info: v}
+		from.where += " and l." + from.id + " between ($4::bigint[])[1] and ($4::bigint[])[2]"
+	}
 	settler := checkpoint.NewSettler(x.conn, target, x.shared.DeadLetters.Buffer)
 	if err := x.prepareQuery(ctx, from, v.Columns, v.Model.DecoderOptions, name, settler); err != nil {
 		return err
 	}
 	if x.source.carried.table == x.table {
 		x.unsettled = x.source.carried.unsettled
+		x.inheritedIDs = len(x.unsettled) > 0 && v.Model.ReusableIDs()
 	}
 	return nil
 }
@@ -169,6 +178,10 @@ func (x *session) run(stopCtx, abortCtx context.Context) error {
 			"table", x.outbox.Table.String(), "remedy", "add an identity column; walrelay doctor prints the steps")
 	}
 	defer x.finish()
+	diversion := &x.shared.DeadLetters.Diversion
+	if diversion.Release != nil {
+		defer diversion.Release.Close()
+	}
 	if err := x.settleAgain(abortCtx); err != nil { // rows inherited from earlier sessions
 		return err
 	}
@@ -179,7 +192,12 @@ func (x *session) run(stopCtx, abortCtx context.Context) error {
 		}
 		idle := !more && !x.deferred && len(x.unsettled) == 0
 		x.source.update(func(st *State) { st.Heard, st.Idle = x.verifiedAt, idle })
-		if x.notices.requested && stopCtx.Err() == nil || x.shared.DeadLetters.Buffer.Stale() {
+		release, err := x.stepRelease(stopCtx, abortCtx)
+		if err != nil {
+			return err
+		}
+		restart := x.notices.requested || release == delivery.ReleaseFinished || diversion.Outdated()
+		if restart && stopCtx.Err() == nil || x.shared.DeadLetters.Buffer.Stale() {
 			if err := x.settleAgain(abortCtx); err != nil {
 				return err // the request is stored, so the next session finds it
 			}
@@ -188,7 +206,7 @@ func (x *session) run(stopCtx, abortCtx context.Context) error {
 		if idle && x.source.yield.Load() {
 			return ErrYielded
 		}
-		if more || stopCtx.Err() != nil {
+		if more || release == delivery.ReleaseAdvanced || stopCtx.Err() != nil {
 			continue
 		}
 		if err := x.pause(stopCtx, abortCtx); err != nil {
@@ -238,10 +256,10 @@ func (x *session) cycle(stopCtx, abortCtx context.Context) (more bool, err error
 		x.warnLocked()
 		return false, nil
 	}
-	b, more, err := x.poll(abortCtx)
+	b, more, err := x.pollRange(stopCtx, abortCtx)
 	if err != nil || b == nil {
 		x.deferred = false
-		return false, err
+		return more, err
 	}
 	x.source.update(func(st *State) { st.batch, st.Full = b, more })
 	defer x.source.update(func(st *State) { st.batch, st.Full = nil, false })
@@ -311,13 +329,19 @@ var errDeferred = errors.New("deferred to the next poll")
 // poll reads them again, before any later row of their topic.
 func (x *session) publish(b *batch, stopCtx, abortCtx context.Context) (err error) {
 	b.window.Wait = func(cond func() bool, also <-chan struct{}) error {
-		if stopCtx.Err() != nil || b.window.Failed() || also == nil && x.shared.Publisher.Waiting() != nil {
+		if stopCtx.Err() != nil || b.window.Broken() || also == nil && x.shared.Publisher.Waiting() != nil {
 			return errDeferred
 		}
 		return x.waitFor(b, abortCtx, cond, stopCtx.Done(), also)
 	}
-	for i := 0; i < len(b.rows) && err == nil && !b.window.Failed() && stopCtx.Err() == nil; i++ {
+	if x.retries == nil { // most retried dead letters fail again, so bisection would be slower
+		b.window.EnableResend(delivery.ResendOptions{CheckLease: x.checkLease})
+	}
+	for i := 0; i < len(b.rows) && err == nil && !b.window.Broken() && stopCtx.Err() == nil; i++ {
 		err = x.publishRow(b, i)
+	}
+	if err == nil {
+		err = b.window.ResendRejected()
 	}
 	if errors.Is(err, errDeferred) {
 		err = nil
@@ -334,10 +358,12 @@ func (x *session) publish(b *batch, stopCtx, abortCtx context.Context) (err erro
 		}
 	}
 	if x.deferred = b.deferred || b.blocked != nil; b.window.Failed() {
-		return b.window.Failure()
+		if err = b.window.Failure(); !delivery.IsAbandoned(err) {
+			return err
+		}
 	}
 	b.window.FinishIsolation()
-	for _, token := range b.window.Tracker.InFlightTokens() { // never sent to Kafka
+	for _, token := range b.window.Tracker.InFlightTokens() { // never sent to Kafka, or abandoned
 		b.window.Tracker.Withdraw(token)
 	}
 	b.stuck = b.deferred && len(b.window.Tracker.Pending(nil, 1)) == 0
@@ -354,8 +380,8 @@ func (x *session) rowOf(ev *outbox.Event) checkpoint.Row {
 
 // publishRow produces, dead-letters or defers row i.
 func (x *session) publishRow(b *batch, i int) error {
-	if leader.Elapsed(x.verifiedAt, time.Now()) > lease {
-		return errLease
+	if err := x.checkLease(); err != nil {
+		return err
 	}
 	read := &b.rows[i]
 	ev, err := x.statement.rows.Row(b.row(i), read.large)
@@ -417,6 +443,14 @@ func (x *session) waitFor(b *batch, abortCtx context.Context, cond func() bool, 
 	case <-also:
 	case <-timer.C:
 		return x.ping(abortCtx)
+	}
+	return nil
+}
+
+// checkLease fails if the advisory lock was last verified too long ago to produce another row.
+func (x *session) checkLease() error {
+	if leader.Elapsed(x.verifiedAt, time.Now()) > lease {
+		return errLease
 	}
 	return nil
 }

@@ -15,6 +15,11 @@ import (
 // which polls exclude.
 func (x *session) settle(ctx context.Context, rows []checkpoint.Pending, b *batch) error {
 	for part := range slices.Chunk(rows, settleBatch) {
+		if store := x.shared.StorePolled; store != nil {
+			if err := store(ctx, x.conn, part); err != nil {
+				return err
+			}
+		}
 		requested := time.Now()
 		limited, end := postgres.WithTimeout(ctx)
 		outcomes, err := x.runSettler(limited, part)
@@ -24,6 +29,7 @@ func (x *session) settle(ctx context.Context, rows []checkpoint.Pending, b *batc
 			return err
 		}
 		x.renewLease(requested)
+		x.shared.WarnIfMatchedByID(b == nil && x.inheritedIDs, part, outcomes)
 		if err := x.trackOutboxRows(ctx, part); err != nil {
 			return err
 		}
@@ -73,6 +79,7 @@ func (x *session) settleAgain(ctx context.Context) error {
 		x.unsettled = rows // settling a row twice is harmless
 		return err
 	}
+	x.inheritedIDs = x.inheritedIDs && len(x.unsettled) > 0
 	if len(x.unsettled) < len(rows) {
 		x.backoff = retryMin
 	}

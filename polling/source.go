@@ -25,7 +25,7 @@ import (
 	"walrelay/outbox"
 )
 
-// Options configures a Source.
+// Options configures a Source. If Shared describes the table, only Config and Registry are needed.
 type Options struct {
 	Database     string // connection string
 	Config       Config
@@ -36,6 +36,15 @@ type Options struct {
 	Names        table.StreamNames // resolves slot and publication names; nil uses Publication
 	Dial         postgres.DialFunc // nil uses the default dialer
 	Registry     prometheus.Registerer
+}
+
+func (o Options) outbox() (table.Outbox, error) {
+	if o.Shared != nil && o.Shared.Outbox != nil {
+		return *o.Shared.Outbox, nil
+	}
+	t, err := table.NewOutbox(o.Database, o.Outbox, o.AfterPublish, o.Dial)
+	t.Publication, t.Names = o.Publication, o.Names
+	return t, err
 }
 
 // ErrYielded ends a session after a call to Yield.
@@ -61,6 +70,8 @@ type Source struct {
 	carried struct {
 		settled uint64 // rows settled so far
 		bytes   int64  // byte limit of a poll; below BatchBytes on a slow connection
+
+		releasedAt time.Time // when a background release left its remainder to the next session
 
 		// Published rows that could not be settled, and the OID of their table.
 		unsettled []checkpoint.Pending
@@ -96,17 +107,13 @@ const (
 // New returns a Source without connecting. Poll and Copy mark their rows even if AfterPublish is
 // keep, because they would read them again otherwise.
 func New(o Options) (*Source, error) {
-	table, err := table.NewOutbox(o.Database, o.Outbox, o.AfterPublish, o.Dial)
+	table, err := o.outbox()
 	if err != nil {
 		return nil, err
 	}
-	if o.AfterPublish == checkpoint.Keep {
-		table.AfterPublish = checkpoint.Mark
-	}
-	table.Publication, table.Names = o.Publication, o.Names
-	s := &Source{
-		cfg: o.Config, afterPublish: o.AfterPublish, Outbox: table,
-		Shared: o.Shared, seed: maphash.MakeSeed(),
+	s := &Source{cfg: o.Config, afterPublish: table.AfterPublish, Outbox: table, Shared: o.Shared, seed: maphash.MakeSeed()}
+	if s.afterPublish == checkpoint.Keep {
+		s.Outbox.AfterPublish = checkpoint.Mark
 	}
 	s.carried.bytes = int64(s.cfg.BatchBytes)
 	s.state.Store(&State{Phase: PhaseStopped, Since: time.Now()})

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/shard"
 	"walrelay/internal/size"
 	"walrelay/router"
 )
@@ -46,6 +47,9 @@ const (
 // MinMemoryLimit is the smallest valid Config.MemoryLimit.
 const MinMemoryLimit = 32 << 20
 
+// MaxShards is the largest valid Config.Shards.
+const MaxShards = shard.MaxCount
+
 // Config holds the relay-wide settings.
 type Config struct {
 	Mode            Mode                    `env:"RELAY_MODE" case:"lower" envDefault:"auto" doc:"How rows are read: wal (logical replication), polling, or auto (wal, falling back to polling while it is unavailable)."`
@@ -57,8 +61,9 @@ type Config struct {
 	DeadLetterTopic string                  `env:"RELAY_DEAD_LETTER_TOPIC" doc:"Optional topic that receives a copy of each dead letter, with the reason in its headers. The dead-letter table stores the row either way."`
 	Retention       time.Duration           `env:"OUTBOX_RETENTION" envDefault:"0s" doc:"How long published rows are kept with RELAY_AFTER_PUBLISH=mark, at least 1h; 0s keeps them forever. Requires DELETE and, for daily partitions, membership in the table owner's role."`
 	ExistingRows    ExistingRows            `env:"RELAY_EXISTING_ROWS" case:"lower" envDefault:"auto" doc:"What happens to rows that are pending at the first start: auto (publish up to 10000, refuse to start with more), publish, or skip (mark them as published). With RELAY_AFTER_PUBLISH=keep, they are published only with publish, and only if the slot does not exist yet."`
+	Shards          int                     `env:"RELAY_SHARDS" envDefault:"1" doc:"Number of shards into which the table is split by a hash of the record key, 1 to 64. Each is published independently. After the first start, change it with walrelay reshard."`
 	SweepInterval   time.Duration           `env:"RELAY_SWEEP_INTERVAL" envDefault:"1m" doc:"Interval of the reconciliation scan, which publishes pending rows that the stream did not deliver, 1s to 1h; 0s disables it."`
-	MemoryLimit     size.Bytes              `env:"RELAY_MEMORY_LIMIT" envDefault:"64MiB" doc:"Soft memory limit of the process, at least 32MiB. Each additional pipeline adds 16MiB to the default and 8MiB to the minimum. Up to 1/8 tracks acknowledged rows that are not yet marked or deleted (about 95,000 at 64MiB)."`
+	MemoryLimit     size.Bytes              `env:"RELAY_MEMORY_LIMIT" envDefault:"64MiB" doc:"Soft memory limit of the process, at least 32MiB. Each additional pipeline or shard adds 16MiB to the default and 8MiB to the minimum. Up to 1/8 tracks acknowledged rows that are not yet marked or deleted (about 95,000 at 64MiB)."`
 	ShutdownTimeout time.Duration           `env:"RELAY_SHUTDOWN_TIMEOUT" envDefault:"10s" doc:"How long shutdown waits for Kafka to acknowledge in-flight records, 0s to 5m."`
 }
 
@@ -114,6 +119,9 @@ func (c Config) Validate() []error {
 	}
 	if c.Retention != 0 && c.AfterPublish != checkpoint.Mark {
 		errs = append(errs, errNoRetention)
+	}
+	if c.Shards < 0 || c.Shards > MaxShards { // 0 counts as 1, for callers that do not set the field
+		errs = append(errs, fmt.Errorf("RELAY_SHARDS: %d is out of range: 1 to %d", c.Shards, MaxShards))
 	}
 	if c.MemoryLimit < MinMemoryLimit {
 		errs = append(errs, fmt.Errorf("RELAY_MEMORY_LIMIT: %v is too small: use 32MiB or more", c.MemoryLimit))

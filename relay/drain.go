@@ -10,6 +10,7 @@ import (
 
 	"walrelay/internal/leader"
 	"walrelay/internal/postgres"
+	"walrelay/internal/state"
 	"walrelay/internal/table"
 )
 
@@ -23,26 +24,30 @@ const (
 //
 // The session's advisory lock is already released. A new leader could publish newer events of the
 // same keys, and this client's retries would land after them. drain therefore retakes the lock, and
-// abandons the outstanding records if another relay got it first.
-func (r *Relay) drain(abortCtx context.Context) error {
+// abandons the outstanding records if another relay got it first or term has ended.
+func (r *Relay) drain(term, abortCtx context.Context) error {
 	r.sink.Recall() // the next session rereads records queued for unavailable topics
 	if r.sink.Outstanding() == 0 {
 		return nil
 	}
 	r.log.Info("waiting for kafka before the stream starts again", "outstanding", r.sink.Outstanding())
-	lock := drainLock{outbox: &r.source.outbox}
+	lock := sideLock{outbox: &r.source.outbox, timeout: lockCheckTimeout}
 	defer lock.release()
 	var locked atomic.Bool
 	defer r.source.guardBetweenSessions(abortCtx, &locked)()
 	began := time.Now()
 	for checkedAt := began; r.sink.Outstanding() > 0; r.sink.Recall() {
+		yielded := term.Err() != nil
+		if yielded && !r.source.guarantee.Transactional() {
+			r.sink.GiveBack()
+		}
 		limited, done := context.WithTimeout(abortCtx, lockCheckInterval)
 		_ = r.sink.Flush(limited) // the loop checks Outstanding
 		done()
 		if abortCtx.Err() != nil {
 			return fmt.Errorf("%d events were produced but not acknowledged: they are redelivered after the next start", r.sink.Outstanding())
 		}
-		if time.Since(checkedAt) >= lockCheckInterval && !r.source.guarantee.Transactional() { // in exactly-once, Kafka fences a former leader
+		if !yielded && time.Since(checkedAt) >= lockCheckInterval && !r.source.guarantee.Transactional() { // in exactly-once, Kafka fences a former leader
 			ours, err := lock.ensure(abortCtx)
 			locked.Store(ours)
 			if !ours && (err == nil || time.Since(began) >= lockCheckTimeout) {
@@ -55,16 +60,19 @@ func (r *Relay) drain(abortCtx context.Context) error {
 	return nil
 }
 
-// drainLock holds the advisory lock between two sessions.
-type drainLock struct {
-	outbox *table.Outbox
-	conn   *pgx.Conn // nil unless the lock is held
-	lock   *leader.Lock
+// sideLock holds an advisory lock on a connection of its own, outside any session.
+type sideLock struct {
+	outbox  *table.Outbox
+	timeout time.Duration
+	signal  func(*leader.Lock) *leader.Lock // if set, selects a lock other than the leader's
+
+	conn *pgx.Conn // nil unless the lock is held
+	lock *leader.Lock
 }
 
 // ensure reports whether this relay holds the lock, acquiring it if it is free.
-func (l *drainLock) ensure(ctx context.Context) (ours bool, err error) {
-	ctx, done := context.WithTimeout(ctx, lockCheckTimeout)
+func (l *sideLock) ensure(ctx context.Context) (ours bool, err error) {
+	ctx, done := context.WithTimeout(ctx, l.timeout)
 	defer done()
 	if l.conn != nil {
 		if l.lock.Verify(ctx) == nil {
@@ -78,8 +86,16 @@ func (l *drainLock) ensure(ctx context.Context) (ours bool, err error) {
 	}
 	v, err := l.outbox.Describe(ctx, conn)
 	if err == nil {
-		l.lock = leader.New(conn.PgConn(), v.TableOID)
+		l.lock = leader.New(conn.PgConn(), v.TableOID, l.outbox.Shard)
+		if l.signal != nil {
+			l.lock = l.signal(l.lock)
+		}
 		ours, err = l.lock.TryAcquire(ctx)
+	}
+	if ours { // walrelay reshard may have assigned the keys to other relays while the lock was free
+		var sharding state.Sharding
+		sharding, err = state.For(l.outbox).ReadSharding(ctx, conn, v)
+		ours = err == nil && sharding.Check(l.outbox.Shard) == nil
 	}
 	if !ours {
 		conn.Close(ctx)
@@ -90,7 +106,7 @@ func (l *drainLock) ensure(ctx context.Context) (ours bool, err error) {
 }
 
 // release unlocks explicitly, so that the next session need not wait for the backend to exit.
-func (l *drainLock) release() {
+func (l *sideLock) release() {
 	if l.conn == nil {
 		return
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sync/errgroup"
 
+	"walrelay/internal/panics"
 	"walrelay/internal/postgres"
 	"walrelay/internal/state"
 	"walrelay/internal/table"
@@ -68,7 +69,7 @@ func (m *sources) pollUntilStreamable(stopCtx, abortCtx context.Context) error {
 	var group errgroup.Group
 	group.Go(func() error {
 		defer end()
-		return m.prepareStream(prepareCtx)
+		return panics.Guard(prepareCtx, m.prepareStream)
 	})
 	err := m.pollSession(pollCtx, abortCtx)
 	stop()
@@ -191,11 +192,11 @@ func (m *sources) enterPolling(ctx context.Context, conn *pgx.Conn, v table.Info
 
 // enterStateless checks that the settings allow polling without walrelay_state.
 func (m *sources) enterStateless(ctx context.Context, conn *pgx.Conn, why string) error {
-	switch {
-	case m.existing == SkipRows:
+	if m.existing == SkipRows {
 		return &postgres.FatalError{Reason: "RELAY_EXISTING_ROWS=skip requires walrelay_state", Remedy: why}
-	case m.guarantee.Transactional(): // a later stream could not tell which rows were polled
-		return &postgres.FatalError{Reason: "RELAY_DELIVERY=exactly-once cannot poll without walrelay_state", Remedy: why}
+	}
+	if err := m.guarantee.CheckPollingWithoutState(why); err != nil {
+		return err
 	}
 	if m.mode == Auto && !m.warnedStateless {
 		m.warnedStateless = true

@@ -11,7 +11,8 @@ import (
 	"walrelay/internal/delivery"
 	"walrelay/internal/maintenance"
 	"walrelay/internal/monitor"
-	"walrelay/internal/size"
+	"walrelay/internal/panics"
+	"walrelay/internal/postgres"
 	"walrelay/internal/slot"
 	"walrelay/internal/state"
 	"walrelay/internal/table"
@@ -20,8 +21,6 @@ import (
 	"walrelay/router"
 	"walrelay/sink"
 )
-
-const minBatchBytes = 64 << 10 // the smallest valid POLLING_BATCH_BYTES
 
 // New validates the options and registers the metrics. It opens no connection.
 func New(o Options) (*Relay, error) {
@@ -38,36 +37,51 @@ func New(o Options) (*Relay, error) {
 		o.Registry = prometheus.NewRegistry()
 	}
 	r := &Relay{cfg: o.Relay, log: o.Log, metrics: newMetrics(o.Registry)}
-	r.aborted, r.abort = context.WithCancel(context.Background())
+	r.aborted, r.abort = context.WithCancel(panics.WithHandler(context.Background(), o.Member.OnPanic))
+	r.yield.cutOff.Store(o.Member.unassigned())
 	o.Kafka.Transactional = o.Relay.Delivery == ExactlyOnce
+	o.Kafka.BufferBytes = o.windowBytes()
 	pub := &publisher{trace: o.Trace}
-	var err error
-	if r.source, err = newSources(o, pub); err != nil {
+	outbox, slots, err := newOutbox(o)
+	if err != nil {
 		return nil, err
 	}
-	if pub.router, err = router.NewForTable(o.Router, r.source.outbox.DatabaseName(), r.source.outbox.Table); err != nil {
+	postgres.RequirePrimary(outbox.Database)
+	outbox.Database.AfterConnect = r.auth.connected
+	if pub.router, err = router.NewForTable(o.Router, outbox.DatabaseName(), outbox.Table); err != nil {
 		return nil, err
 	}
-	r.source.requireColumns(pub.router.Columns(), pub.router.Missing)
+	outbox.ExtraColumns, outbox.MissingColumn = pub.router.Columns(), pub.router.Missing
+	if r.source, err = newSources(o, outbox, slots, pub); err != nil {
+		return nil, err
+	}
 	if pub.sink, err = sink.New(o.Kafka, o.Registry, o.Log, o.KafkaOpts...); err != nil {
 		return nil, err
 	}
 	r.sink = pub.sink
+	r.partitions = newPartitionMonitor(o, r.source)
+	r.source.poll.Shared.OnTakeoverRequest = r.yield.onRequest
 	target := monitor.Target{Outbox: r.source.outbox, Slot: r.source.slots, PollingOnly: o.Relay.Mode == Polling}
+	target.Pool = o.Member.Queries
 	r.monitor = monitor.New(target, (*monitored)(r), o.Log)
 	o.Registry.MustRegister(r.monitor)
 	tasks := maintenance.Options{Outbox: r.source.outbox, Retention: o.Relay.Retention, DeadLetterTopic: o.Relay.DeadLetterTopic,
 		Kafka: o.Kafka, KafkaOpts: o.KafkaOpts, IsLeader: r.source.isLeader, Registry: o.Registry, Log: o.Log}
+	tasks.CopyPool, tasks.RetentionPool = o.Member.Queries, o.Member.Retention
 	if o.Fleeting {
 		tasks.DeadLetterTopic = "" // a temporary table has no dead letters
+	}
+	if !outbox.Shard.First() {
+		tasks.DeadLetterTopic, tasks.IsLeader = "", func() bool { return false }
 	}
 	r.maintenance, err = maintenance.New(tasks)
 	return r, err
 }
 
 // newSources creates the sources that RELAY_MODE needs.
-func newSources(o Options, pub *publisher) (*sources, error) {
-	m := &sources{pub: pub, mode: o.Relay.Mode, retry: o.Replication.RetryInterval, existing: o.Relay.ExistingRows, log: o.Log,
+func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publisher) (*sources, error) {
+	m := &sources{outbox: *outbox, slots: slots, pub: pub, member: o.Member,
+		mode: o.Relay.Mode, retry: o.Replication.RetryInterval, existing: o.Relay.ExistingRows, log: o.Log,
 		changes: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "walrelay_mode_changes_total", Help: "Switches between streaming and polling, by new mode and cause."}, []string{"to", "cause"})}
 	o.Registry.MustRegister(m.changes)
@@ -75,12 +89,6 @@ func newSources(o Options, pub *publisher) (*sources, error) {
 	if m.mode == Polling {
 		m.active.Store(&activeMode{mode: Polling})
 	}
-	var err error
-	if m.outbox, err = table.NewOutbox(o.Database, o.Outbox, o.Relay.AfterPublish, o.Dial); err != nil {
-		return nil, err
-	}
-	m.outbox.ReloadCredentialsFrom(o.URLFile)
-	m.slots = newSlotManager(o, &m.outbox)
 	var buffer *checkpoint.DeadLetterBuffer // nil: the relay halts at a poison row
 	if o.Relay.UsesDeadLetters() && !o.Fleeting {
 		buffer = checkpoint.NewDeadLetterBuffer(o.Relay.PoisonScope == KeyScope)
@@ -91,51 +99,50 @@ func newSources(o Options, pub *publisher) (*sources, error) {
 		m.guarantee = delivery.ExactlyOnce{Kafka: pub}
 	}
 	m.isolation = delivery.NewIsolation(m.guarantee)
-	shared := &delivery.Shared{Publisher: pub, DeadLetters: m.deadLetters, Isolation: m.isolation, Metrics: delivery.NewMetrics(o.Registry, m.view), RowLimit: o.Kafka.RowLimit(), Log: o.Log}
+	if !m.guarantee.Transactional() {
+		m.isolation.IsRejection = func(err error) bool { return sink.Classify(err) == sink.Row }
+	}
+	shared := &delivery.Shared{Outbox: outbox, Publisher: pub, DeadLetters: m.deadLetters, Isolation: m.isolation,
+		Metrics: delivery.NewMetrics(o.Registry, m.view), RowLimit: o.Kafka.RowLimit(), Log: o.Log}
+	m.gate = &shardGate{sources: m, shared: shared}
 	m.tables = newOwnTables(m, o.Registry)
 	m.storage, shared.Tables = state.For(&m.outbox), m.tables
 	if o.Fleeting {
 		m.storage, shared.Tables = state.None{}, delivery.NoTables{}
 	}
-	shared.WindowDivisor = o.windowDivisor()
-	o.Polling.BatchBytes = min(o.Polling.BatchBytes, max(o.Polling.BatchBytes/size.Bytes(shared.WindowDivisor), minBatchBytes))
+	o.Polling.BatchBytes = o.batchBytes()
 	shared.Guarantee, shared.Storage = m.guarantee, m.storage
-	m.poll, err = polling.New(polling.Options{
-		Database: o.Database, Config: o.Polling, Outbox: o.Outbox, Publication: o.Replication.Publication, AfterPublish: o.Relay.AfterPublish,
-		Shared: shared, Names: m.slots.Names, Dial: o.Dial, Registry: o.Registry,
-	})
+	var err error
+	m.poll, err = polling.New(polling.Options{Config: o.Polling, Shared: shared, Registry: o.Registry})
 	if err == nil && m.mode != Polling {
 		m.wal, err = replication.New(replication.Options{
-			Database: o.Database, Config: o.Replication, Outbox: o.Outbox, AfterPublish: o.Relay.AfterPublish,
-			Shared: shared, Names: m.slots.Names, Dial: o.Dial, Registry: o.Registry, Table: m, Fallback: m.mode == Auto, Sweep: o.Relay.SweepInterval,
-			Owed:     int(o.Relay.MemoryLimit/8/checkpoint.RowBytes) / max(1, o.MemoryShares),
+			Config: o.Replication, Shared: shared, Names: slots.Names, Registry: o.Registry,
+			Table: m, Fallback: m.mode == Auto, Sweep: o.Relay.SweepInterval,
+			Owed:     o.unsettledRows(),
 			Patience: o.Relay.ShutdownTimeout / 2, SettleRows: o.SettleRows,
 		})
 	}
 	if err != nil {
 		return nil, err
 	}
-	if m.poll.Outbox.ReloadCredentialsFrom(o.URLFile); m.mode != Polling {
-		pub.polled, pub.listed = m.wal.Polled, m.wal.Listed
-		m.wal.Outbox.ReloadCredentialsFrom(o.URLFile)
+	if m.wal != nil {
+		pub.polled, pub.listed, shared.StorePolled = m.wal.TrackPolled, m.wal.Listed, m.wal.StorePolled
 	}
 	return m, nil
 }
 
-// requireColumns makes the sources read the additional columns that the router uses.
-func (m *sources) requireColumns(columns []string, missing func(string) error) {
-	copies := []*table.Outbox{&m.outbox, &m.poll.Outbox}
-	if m.wal != nil {
-		copies = append(copies, &m.wal.Outbox)
+// newOutbox returns the relay's description of the table, and a manager for reading its slot.
+func newOutbox(o Options) (*table.Outbox, *slot.Manager, error) {
+	t, err := table.NewOutbox(o.Database, o.Outbox, o.Relay.AfterPublish, o.Dial)
+	if err != nil {
+		return nil, nil, err
 	}
-	for _, o := range copies {
-		o.ExtraColumns, o.MissingColumn = columns, missing
+	t.ReloadCredentialsFrom(o.URLFile)
+	if t.Shard, err = o.shardID(); err != nil {
+		return nil, nil, err
 	}
-}
-
-// newSlotManager sets the slot and publication names of t and returns a manager for reading them.
-func newSlotManager(o Options, t *table.Outbox) *slot.Manager {
-	names := slot.NewNames(o.Replication.Slot, o.Replication.Publication)
+	t.IgnoresPartitionKey = o.Router.Format == "debezium"
+	names := slot.NewShardNames(o.Replication.Slot, o.Replication.Publication, t.Shard)
 	t.Publication, t.Names = o.Replication.Publication, names
-	return &slot.Manager{Outbox: t, Names: names, MaxRetainedWAL: o.Replication.MaxRetainedWAL}
+	return &t, &slot.Manager{Outbox: &t, Names: names, MaxRetainedWAL: o.Replication.MaxRetainedWAL}, nil
 }

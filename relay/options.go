@@ -35,6 +35,12 @@ type Options struct {
 
 	// MemoryShares is the number of relays among which Relay.MemoryLimit is divided; 0 means 1.
 	MemoryShares int
+
+	Member Member // optional
+
+	// Shard is the shard that this relay publishes, from 1 to Relay.Shards, or 0 without shards.
+	// Every shard needs a relay of its own.
+	Shard int
 }
 
 // DefaultOptions returns the defaults of the walrelay command, without reading the environment.
@@ -53,11 +59,4 @@ func DefaultOptions() Options {
 func defaults[T any]() T {
 	required := map[string]string{"KAFKA_BROKERS": "placeholder"}
 	return env.Must(env.ParseAsWithOptions[T](env.Options{Environment: required}))
-}
-
-// windowDivisor returns the factor by which a relay reduces its in-flight bytes to fit its share of
-// the memory limit. It is 1 if that share is at least MinMemoryLimit.
-func (o Options) windowDivisor() int64 {
-	limit := int64(o.Relay.MemoryLimit)
-	return max(1, (int64(o.MemoryShares)*MinMemoryLimit+limit-1)/limit)
 }

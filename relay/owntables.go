@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/delivery"
 	"walrelay/internal/postgres"
 	"walrelay/internal/state"
 	"walrelay/internal/table"
@@ -27,9 +28,11 @@ type ownTables struct {
 	checked      bool            // there was a previous session
 	stateDropped bool            // walrelay_state was dropped, and restoreState has yet to refill it
 	paused       bool            // the whole relay was paused when the state was dropped
+
+	warnedSubscription bool
 }
 
-var errTableDropped = errors.New("one of the relay's own tables was dropped")
+var errTableDropped = &delivery.RestartError{Reason: delivery.ReasonSchemaChanged, Text: "one of the relay's own tables was dropped"}
 
 const excludeTables = "exclude the relay's tables from your schema migration tool"
 
@@ -49,6 +52,9 @@ func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) er
 	if err != nil {
 		return err
 	}
+	if err := t.checkSubscription(ctx, conn, found); err != nil {
+		return err
+	}
 	if warning, remedy := m.outbox.AdviseIdentity(v); warning != "" && !t.checked {
 		m.log.Warn(warning, "remedy", remedy)
 	}
@@ -64,6 +70,9 @@ func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) er
 			return err
 		}
 	}
+	if err := m.gate.admit(ctx, conn, v, t.known.State != 0); err != nil {
+		return err
+	}
 	if t.stateDropped && t.known.State != 0 {
 		return t.restoreState(ctx, conn, v)
 	}
@@ -73,10 +82,37 @@ func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) er
 // Check implements delivery.Tables.
 func (t *ownTables) Check(ctx context.Context, conn *pgx.Conn) error {
 	found, err := state.For(&t.sources.outbox).ReadOwnTables(ctx, conn)
-	if err == nil && (replaced(t.known.State, found.State) || replaced(t.known.DeadLetters, found.DeadLetters)) {
+	if err != nil {
+		return err
+	}
+	if replaced(t.known.State, found.State) || replaced(t.known.DeadLetters, found.DeadLetters) {
 		return errTableDropped
 	}
-	return err
+	if t.warnedSubscription {
+		return nil
+	}
+	return t.checkSubscription(ctx, conn, found)
+}
+
+// checkSubscription keeps a session from running on a logical replica of another relay's tables.
+// Without proof of another relay it only warns, because publishing from a subscriber is valid.
+func (t *ownTables) checkSubscription(ctx context.Context, conn *pgx.Conn, found state.OwnTables) error {
+	if !found.Subscriber {
+		return nil
+	}
+	s, err := state.For(&t.sources.outbox).ReadSubscription(ctx, conn)
+	if err != nil || s.Name == "" {
+		return err
+	}
+	problem, remedy := s.Advice()
+	if s.Mirrored {
+		return &delivery.RestartError{Reason: delivery.ReasonSubscriber, Text: problem + ": " + remedy}
+	}
+	if !t.warnedSubscription {
+		t.warnedSubscription = true
+		t.sources.log.Warn(problem, "remedy", remedy)
+	}
+	return nil
 }
 
 // replaced reports whether a table that existed is gone or has another OID.

@@ -18,10 +18,10 @@ import (
 type publisher struct {
 	router *router.Router
 	sink   *sink.Producer
-	trace  Trace                  // may be nil
-	polled func(*outbox.Event)    // called for each event that is produced from the table; may be nil
-	listed func(checkpoint.Saved) // called with each checkpoint record that is read; may be nil
-	paused []string               // paused topics; used only on the source's goroutine
+	trace  Trace                                              // may be nil
+	polled func(*outbox.Event, delivery.Acker) delivery.Acker // wraps the Acker of an event from the table; may be nil
+	listed func(checkpoint.Saved)                             // called with each checkpoint record that is read; may be nil
+	paused []string                                           // paused topics; used only on the source's goroutine
 }
 
 // Trace observes each event when it is read and when Kafka acknowledges it. Its methods are on the
@@ -50,6 +50,9 @@ func (p *publisher) Publish(ev *outbox.Event, token uint64, to delivery.Acker) e
 		p.trace.Received(ev.ID)
 		to = traced{to, p.trace, ev.ID}
 	}
+	if ev.Position.LSN == 0 && p.polled != nil {
+		to = p.polled(ev, to)
+	}
 	e := p.sink.Acquire()
 	err := p.router.Route(ev, &e.Record)
 	if err == nil && len(p.paused) > 0 && slices.Contains(p.paused, e.Record.Topic) {
@@ -59,9 +62,6 @@ func (p *publisher) Publish(ev *outbox.Event, token uint64, to delivery.Acker) e
 		err = p.sink.Produce(e, to, token)
 	}
 	if err == nil || errors.Is(err, sink.ErrPending) && p.sink.Queue(e, to, token) {
-		if ev.Position.LSN == 0 && p.polled != nil {
-			p.polled(ev)
-		}
 		return nil
 	}
 	p.sink.Release(e)
@@ -93,6 +93,8 @@ func (e resumeError) Unwrap() error { return e.error }
 func (p *publisher) Flush() { p.sink.Hurry() }
 
 func (p *publisher) Wake() <-chan struct{} { return p.sink.Wake() }
+
+func (p *publisher) FreeBytes() int64 { return p.sink.FreeBytes() }
 
 func (p *publisher) Waiting() map[string]int { return p.sink.Waiting() }
 

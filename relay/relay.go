@@ -19,6 +19,7 @@ import (
 	"walrelay/internal/delivery"
 	"walrelay/internal/maintenance"
 	"walrelay/internal/monitor"
+	"walrelay/internal/panics"
 	"walrelay/sink"
 )
 
@@ -29,8 +30,11 @@ type Relay struct {
 	source      *sources
 	maintenance *maintenance.Tasks
 	sink        *sink.Producer
+	partitions  *partitionMonitor
 	metrics     *metrics
 	monitor     *monitor.Monitor
+	yield       yieldState
+	auth        authGrace
 	abort       context.CancelFunc
 	aborted     context.Context
 	failed      atomic.Pointer[monitor.Failure] // last session error; nil once a later session made progress
@@ -41,6 +45,7 @@ type Relay struct {
 // after a clean shutdown, or an error that needs an operator, such as a [FatalError], [ModeError],
 // [PoisonError] or [PublishError]. Call it once; it leaves nothing running.
 func (r *Relay) Run(ctx context.Context) error {
+	ctx = panics.WithHandler(ctx, r.source.member.OnPanic)
 	stopCtx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	abortCtx, cancel := context.WithCancel(r.aborted)
@@ -64,7 +69,9 @@ func (r *Relay) Run(ctx context.Context) error {
 	tasksCtx, stopMaintenance := context.WithCancel(stopCtx)
 	defer stopMaintenance()
 	group.Go(func() error { return stopOnError(r.maintenance.Run(tasksCtx)) })
-	err := r.supervise(stopCtx, abortCtx)
+	group.Go(func() error { panics.Run(tasksCtx, r.partitions.run); return nil })
+	group.Go(func() error { panics.Run(tasksCtx, r.negotiateTakeovers); return nil })
+	err := r.superviseOnceAssigned(stopCtx, abortCtx)
 	stopMaintenance()
 	stopSink()
 	if serr := group.Wait(); serr != nil {
@@ -91,15 +98,22 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 	for {
 		began := time.Now()
 		before := r.source.Progress()
-		err := r.source.Session(stopCtx, abortCtx)
+		term := r.yield.beginTerm()
+		err := r.session(term, stopCtx, abortCtx)
 		// ended is true if the session did not end because of a shutdown. Its error is then not
 		// reported as a failed shutdown, even if one is requested during the drain below.
 		ended := stopCtx.Err() == nil || errors.Is(err, delivery.ErrOperatorRequest) || errors.Is(err, errModeChanged)
-		if ferr := r.drain(abortCtx); ferr != nil {
+		if ferr := r.drain(term, abortCtx); ferr != nil {
 			return errors.Join(err, ferr)
 		}
 		if stopCtx.Err() != nil && ended {
 			return nil
+		}
+		if term.Err() != nil {
+			if !r.awaitSuccessor(stopCtx) {
+				return nil
+			}
+			continue
 		}
 		if err == nil || stopCtx.Err() != nil {
 			return err

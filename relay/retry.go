@@ -35,8 +35,10 @@ func (r *Relay) classify(ctx context.Context, err error) (retryPolicy, error) {
 		publish *delivery.PublishError
 	)
 	switch {
-	case errors.Is(err, errModeChanged), errors.Is(err, delivery.ErrOperatorRequest):
+	case errors.Is(err, errModeChanged), errors.Is(err, delivery.ErrOperatorRequest), delivery.IsAbandoned(err):
 		return retryNow, err
+	case postgres.IsAuthenticationFailure(err):
+		return r.auth.rejected(time.Now()), err
 	case errors.As(err, &fatal):
 		return exit, err
 	case errors.As(err, &mode):
@@ -64,8 +66,8 @@ func (r *Relay) classify(ctx context.Context, err error) (retryPolicy, error) {
 			poison := &delivery.PoisonError{Row: publish.Row, Position: publish.Last, Err: publish.Err}
 			return r.classifyPoison(ctx, poison, poison)
 		}
-		// Kafka rejects a whole batch for one bad record. Resending one at a time identifies it.
-		r.log.Warn("kafka rejected a batch: sending its events again one at a time", "error", publish.Err, "up_to_row", publish.Row.ID())
+		// Kafka rejects a whole batch for one bad record. Resending in smaller groups identifies it.
+		r.log.Warn("kafka rejected a batch: sending its events again in smaller groups", "error", publish.Err, "up_to_row", publish.Row.ID())
 		r.source.isolation.Start()
 		return retryNow, err
 	}
@@ -94,6 +96,7 @@ func reason(err error) string {
 		publish *delivery.PublishError
 		poison  *delivery.PoisonError
 		pg      *pgconn.PgError
+		restart *delivery.RestartError
 
 		malformed *decoder.MalformedError
 	)
@@ -108,6 +111,8 @@ func reason(err error) string {
 		return "postgres_" + pg.Code
 	case errors.As(err, &malformed):
 		return "malformed_stream"
+	case errors.As(err, &restart):
+		return restart.Reason
 	case replication.Swept(err):
 		return monitor.ReasonSwept
 	case errors.Is(err, delivery.ErrOperatorRequest):
@@ -161,7 +166,7 @@ func (b *backoff) wait(ctx context.Context) bool {
 func (b *backoff) stuck(err error, settled string, now time.Time) *postgres.ModeError {
 	pg, answered := errors.AsType[*pgconn.PgError](err)
 	_, malformed := errors.AsType[*decoder.MalformedError](err)
-	if !malformed && (!answered || isTransient(pg.Code)) {
+	if !malformed && (!answered || isTransient(pg.Code) || postgres.IsAuthenticationFailure(err)) {
 		return nil
 	}
 	if settled != b.position {
@@ -187,6 +192,7 @@ func (b *backoff) stuck(err error, settled string, now time.Time) *postgres.Mode
 func isTransient(code string) bool {
 	switch code {
 	case "57P01", "57P02", "57P03", // shut down, crashed, starting up
+		"57P05", "25P03", // idle timeouts: the process was suspended
 		"55006", "55P03", // slot in use, table locked
 		"53000", "53100", "53200", // insufficient resources
 		"53300", "57014", // too many connections, statement timeout

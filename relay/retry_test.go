@@ -86,6 +86,8 @@ func TestReasonsAreLabels(t *testing.T) {
 		"postgres_57P01":      fmt.Errorf("watch: %w", &pgconn.PgError{Code: "57P01"}),
 		"postgres_connection": io.ErrUnexpectedEOF,
 		"malformed_stream":    fmt.Errorf("stream: %w", &decoder.MalformedError{Kind: 'b'}),
+		"schema_changed":      fmt.Errorf("check: %w", errTableDropped),
+		"wal_gap":             &delivery.RestartError{Reason: delivery.ReasonGap},
 		"given_up":            &delivery.PoisonError{Err: io.EOF},
 	} {
 		if got := reason(err); got != want {

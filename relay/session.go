@@ -89,5 +89,6 @@ func (m *sources) pollSession(stopCtx, abortCtx context.Context) error {
 	if m.wal != nil && m.current().why == nil && !m.stateless.Load() {
 		o.Temporary()
 	}
+	m.deadLetters.Diversion.HasState = !m.stateless.Load()
 	return o.Poll(stopCtx, abortCtx, m.pub.paused)
 }

@@ -28,6 +28,7 @@ import (
 // A switch releases and retakes the advisory lock, so the relay may become a standby.
 type sources struct {
 	mode        Mode
+	member      Member
 	retry       time.Duration
 	wal         *replication.Source // nil: RELAY_MODE=polling
 	slots       *slot.Manager       // reads the state of the slot, in every mode
@@ -37,6 +38,7 @@ type sources struct {
 	isolation   *delivery.Isolation
 	pub         *publisher
 	tables      *ownTables
+	gate        *shardGate
 	existing    ExistingRows
 	guarantee   delivery.Guarantee
 	storage     state.Store
@@ -78,8 +80,8 @@ func (m *sources) switchTo(to Mode, cause string, why *postgres.ModeError) {
 	m.changes.WithLabelValues(string(to), cause).Inc()
 }
 
-// Session runs one session in the active mode.
-func (m *sources) Session(stopCtx, abortCtx context.Context) error {
+// runSession runs one session in the active mode.
+func (m *sources) runSession(stopCtx, abortCtx context.Context) error {
 	if m.current().mode == Polling {
 		return m.pollUntilStreamable(stopCtx, abortCtx)
 	}
@@ -118,8 +120,11 @@ func (m *sources) Progress() string {
 
 // Ready returns nil if the active source is healthy, on standby, paused or switching modes.
 func (m *sources) Ready() error {
+	if closed := m.gate.closed.Load(); closed != nil {
+		return closed.mismatch
+	}
 	p := m.current()
-	if m.paused.Load() != nil {
+	if m.paused.Load() != nil || m.member.unassigned() {
 		return nil
 	}
 	var err error
@@ -157,6 +162,9 @@ func (m *sources) phaseSince() time.Time {
 
 // view returns the state of the active source for metrics.
 func (m *sources) view() delivery.View {
+	if m.member.unassigned() {
+		return delivery.View{Mode: string(m.current().mode), Standby: true}
+	}
 	if m.current().mode == Polling {
 		return delivery.View{Mode: string(Polling), Standby: m.poll.State().Phase == polling.PhaseStandby, Counts: m.poll.Counts()}
 	}

@@ -4,11 +4,18 @@ import (
 	"context"
 
 	"walrelay/internal/monitor"
-	"walrelay/internal/table"
+	"walrelay/internal/panics"
 )
 
 // Status returns the state of the relay. It does no I/O and may be called at any time.
-func (r *Relay) Status() Status { return publicStatus(r.monitor.Status()) }
+func (r *Relay) Status() Status {
+	s := publicStatus(r.monitor.Status())
+	s.Shard = r.source.outbox.Shard.String()
+	if r.source.gate.closed.Load() != nil {
+		s.Phase = "waiting"
+	}
+	return s
+}
 
 // Ready returns nil if the source is healthy, Kafka is reachable, and rows have not been pending
 // for a minute without any acknowledgement. A standby is ready.
@@ -17,19 +24,21 @@ func (r *Relay) Ready() error { return r.monitor.Ready() }
 // Monitor samples the backlog and the slot on a separate connection until ctx is cancelled. Call it
 // concurrently with Run. Without it, the outbox_* metrics have no values, and Ready and Status do
 // not know about rows that the relay has not read.
-func (r *Relay) Monitor(ctx context.Context) { r.monitor.Run(ctx) }
+func (r *Relay) Monitor(ctx context.Context) {
+	panics.Run(panics.WithHandler(ctx, r.source.member.OnPanic), r.monitor.Run)
+}
 
 // Peek reads the status of an outbox from PostgreSQL, without a running relay and without writing.
 // With RELAY_AFTER_PUBLISH=keep, the number of pending rows is unknown.
 func Peek(ctx context.Context, o Options) (Status, error) {
-	t := monitor.Target{PollingOnly: o.Relay.Mode == Polling}
-	var err error
-	if t.Outbox, err = table.NewOutbox(o.Database, o.Outbox, o.Relay.AfterPublish, o.Dial); err != nil {
+	outbox, slots, err := newOutbox(o)
+	if err != nil {
 		return Status{}, err
 	}
-	t.Slot = newSlotManager(o, &t.Outbox)
-	s, err := monitor.Peek(ctx, t)
-	return publicStatus(s), err
+	s, err := monitor.Peek(ctx, monitor.Target{Outbox: *outbox, Slot: slots, PollingOnly: o.Relay.Mode == Polling})
+	status := publicStatus(s)
+	status.Shard = outbox.Shard.String()
+	return status, err
 }
 
 // monitored implements monitor.Relay without adding to the exported methods of Relay.
@@ -55,6 +64,7 @@ func (r *monitored) Snapshot() monitor.Snapshot {
 	}
 	s.BlockedKeys, _ = m.deadLetters.Buffer.Counts()
 	s.Rejections, s.LastRejection = r.sink.Refusals()
+	s.ThrottledSince = r.sink.ThrottledSince()
 	s.Topics, s.TopicCount = r.sink.Topics(monitor.MaxTopics)
 	if m.wal != nil {
 		s.Slot.Status, s.Slot.OverLimit = m.wal.LastSlotStatus()
@@ -63,14 +73,14 @@ func (r *monitored) Snapshot() monitor.Snapshot {
 	if active.mode == WAL {
 		st := m.wal.State()
 		s.Phase, s.LastMessage = string(st.Phase), st.Heard
-		if s.Leader {
+		if s.Progress.Leader {
 			s.OldestRow, _ = m.wal.Oldest()
 		}
 		return s
 	}
 	st := m.poll.State()
 	s.Phase, s.LastMessage, s.Fallback = string(st.Phase), st.Heard, active.why
-	s.Poll = &monitor.Poll{Interval: m.poll.Interval().String(), Notified: s.Leader && !st.Deaf}
+	s.Poll = &monitor.Poll{Interval: m.poll.Interval().String(), Notified: s.Progress.Leader && !st.Deaf}
 	if active.why != nil {
 		s.Poll.Because = active.why.Error()
 	}

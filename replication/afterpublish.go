@@ -7,6 +7,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/slot"
+	"walrelay/internal/state"
 )
 
 // afterPublish is what differs in a streaming session between the values of RELAY_AFTER_PUBLISH.
@@ -17,6 +18,9 @@ type afterPublish interface {
 	// These prepare the slot, with and without walrelay_state.
 	ensureSlot(context.Context, *session, *pgconn.PgConn, slot.Status) error
 	createSlotWithoutState(context.Context, *session, *pgconn.PgConn, slot.Status) error
+
+	// nextSnapshotChunk returns unpublished rows of the initial snapshot, or nil if there are none.
+	nextSnapshotChunk(context.Context, *session) (*state.SnapshotChunk, error)
 
 	newSettler(context.Context, *session) *checkpoint.Pair
 	settleListed(context.Context, *session, []checkpoint.Pending) (locked []checkpoint.Pending, err error)
@@ -47,6 +51,11 @@ func (settleRows) ensureSlot(ctx context.Context, x *session, repl *pgconn.PgCon
 
 func (settleRows) createSlotWithoutState(ctx context.Context, x *session, repl *pgconn.PgConn, w slot.Status) error {
 	return x.create(ctx, repl, w)
+}
+
+// nextSnapshotChunk returns nil, because existing rows are published by polling instead.
+func (settleRows) nextSnapshotChunk(context.Context, *session) (*state.SnapshotChunk, error) {
+	return nil, nil
 }
 
 func (settleRows) newSettler(ctx context.Context, x *session) *checkpoint.Pair {
@@ -85,6 +94,10 @@ func (keepRows) createSlotWithoutState(ctx context.Context, x *session, repl *pg
 		}
 	}
 	return x.create(ctx, repl, w)
+}
+
+func (keepRows) nextSnapshotChunk(ctx context.Context, x *session) (*state.SnapshotChunk, error) {
+	return x.store.NextSnapshotChunk(ctx, x.sql, x.info)
 }
 
 // newSettler returns a settler that only writes dead letters. It is unused if they are disabled.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/postgres"
@@ -75,7 +76,7 @@ func (x *session) approvalDue() time.Duration {
 
 // approve allows the stream to confirm the latest settled LSN, after storing it and checking that
 // the relay is not a synchronous standby. It does nothing until approvalDue returns 0.
-func (x *session) approve(ctx context.Context) error {
+func (x *session) approve(ctx context.Context, conn *pgx.Conn) error {
 	if x.approvalDue() != 0 {
 		return nil
 	}
@@ -85,7 +86,7 @@ func (x *session) approve(ctx context.Context) error {
 	// flushes both writes to disk.
 	flush := a.pending() && x.tracker.Unpersisted() > 0
 	if flush {
-		if err := x.storeProgress(ctx, true); err != nil {
+		if err := x.storeProgress(ctx, conn, true); err != nil {
 			return err
 		}
 	}
@@ -94,14 +95,14 @@ func (x *session) approve(ctx context.Context) error {
 		a.idle = 0
 	}
 	if flush || a.idle == 0 || mark.LSN > x.record.Limit {
-		if err := x.storeRecord(ctx, mark.LSN); err != nil {
+		if err := x.storeRecord(ctx, conn, mark.LSN); err != nil {
 			return err
 		}
 	}
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
 	var w slot.Status
-	err := x.sql.QueryRow(limited, "/* walrelay:standbys */ SELECT current_setting('synchronous_standby_names'), pg_current_wal_flush_lsn()").Scan(&w.Standbys, &w.Current)
+	err := conn.QueryRow(limited, "/* walrelay:standbys */ SELECT current_setting('synchronous_standby_names'), pg_current_wal_flush_lsn()").Scan(&w.Standbys, &w.Current)
 	if err != nil {
 		return fmt.Errorf("read synchronous_standby_names: %w", err)
 	}
@@ -119,14 +120,14 @@ func (x *session) approve(ctx context.Context) error {
 	return nil
 }
 
-// storeRecord stores in walrelay_state that the slot may advance to lsn. If that table is locked,
-// it skips the write, because waiting would make the slot retain WAL. Another process may then find
+// storeRecord stores in walrelay_state that the slot may advance to lsn. If the whole table is
+// locked, it skips the write, so that publishing continues. Another process may then find
 // the slot past the stored LSN and report a WAL gap that does not exist.
-func (x *session) storeRecord(ctx context.Context, lsn pglogrepl.LSN) error {
+func (x *session) storeRecord(ctx context.Context, conn *pgx.Conn, lsn pglogrepl.LSN) error {
 	r := x.record
 	r.Slot, r.Confirmed, r.DeletedAt = x.outbox.Names.Slot(), max(lsn, r.Confirmed), x.source.deletedAt.Load()
 	var err error
-	switch r.Limit, err = x.store.WriteSlot(ctx, x.sql, x.info, r); {
+	switch r.Limit, err = x.store.WriteSlot(ctx, conn, x.info, r); {
 	case errors.Is(err, state.ErrLocked):
 		x.source.unrecorded.Store(uint64(lsn))
 	case err != nil:

@@ -27,15 +27,13 @@ func (s *Source) connectReplication(ctx context.Context) (*pgconn.PgConn, error)
 // acquireLeadership waits for the advisory lock and takes it on a new replication connection, so
 // that lock and stream end together. A standby waits on its SQL connection and uses no walsender.
 func (s *Source) acquireLeadership(ctx context.Context, sql *pgx.Conn, tableOID uint32) (*pgconn.PgConn, *leader.Lock, error) {
-	for probe := leader.New(sql.PgConn(), tableOID); ; {
-		err := probe.Acquire(ctx, func() {
+	for probe := leader.New(sql.PgConn(), tableOID, s.Outbox.Shard); ; {
+		probe.OnRequest = s.Shared.OnTakeoverRequest
+		err := probe.AwaitFree(ctx, func() {
 			s.setPhase(PhaseStandby)
 			s.polled.markIncomplete()
 			s.Shared.Log.Info("standby: another relay holds the lock of this table", "table", s.Outbox.Table.String())
 		})
-		if err == nil {
-			err = probe.Release(ctx)
-		}
 		if err != nil {
 			return nil, nil, err
 		}
@@ -44,7 +42,7 @@ func (s *Source) acquireLeadership(ctx context.Context, sql *pgx.Conn, tableOID 
 		if err != nil {
 			return nil, nil, err
 		}
-		lock := leader.New(repl, tableOID)
+		lock := leader.New(repl, tableOID, s.Outbox.Shard)
 		won, err := lock.TryAcquire(ctx)
 		if err != nil {
 			postgres.Close(repl)

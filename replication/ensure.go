@@ -23,15 +23,18 @@ func NeedsPolling(err error) bool { return errors.Is(err, errNeedsPolling) }
 // ensure validates or creates the publication and the slot, under the advisory lock. The
 // publication is created first, because a slot cannot decode WAL that predates its publication.
 func (x *session) ensure(ctx context.Context, repl *pgconn.PgConn) error {
-	w, err := x.source.slots.Find(ctx, x.sql)
-	if err != nil {
-		return err
-	}
-	if err := slot.CheckStandbys(w); err != nil {
-		return err
-	}
+	var w slot.Status
 	var why string
-	if x.store, x.stored, why, err = x.shared.Storage.Open(ctx, x.sql, x.info); err != nil {
+	err := postgres.Pipeline(ctx, x.sql, func(ctx context.Context) (err error) {
+		if w, err = x.source.slots.Find(ctx, x.sql); err == nil {
+			err = slot.CheckStandbys(w)
+		}
+		return err
+	}, func(ctx context.Context) (err error) {
+		x.store, x.stored, why, err = x.shared.Storage.Open(ctx, x.sql, x.info)
+		return err
+	})
+	if err != nil {
 		return err
 	}
 	x.source.prev.stateless = !x.store.Persistent()
@@ -45,17 +48,11 @@ func (x *session) ensure(ctx context.Context, repl *pgconn.PgConn) error {
 	if x.stored.Phase == state.Copying {
 		x.source.polled.start(0)
 	}
-	if w, err = x.checkContinuity(ctx, repl, w); err != nil {
+	if w, err = x.checkSlot(ctx, repl, w); err != nil {
 		return err
 	}
 	if w.Slot {
-		if err := x.source.slots.CheckSlot(w, x.info.Database); err != nil {
-			return err
-		}
-		if err := x.source.slots.CheckOwner(ctx, x.sql, w); err != nil {
-			return err
-		}
-		if err := x.source.slots.CheckPublication(w, x.info.TableOID); err != nil {
+		if err := x.source.slots.CheckPublication(w, x.info); err != nil {
 			return err
 		}
 		if err := x.warnIfShared(ctx); err != nil {
@@ -81,12 +78,38 @@ func (x *session) ensure(ctx context.Context, repl *pgconn.PgConn) error {
 	return x.source.action.ensureSlot(ctx, x, repl, w)
 }
 
+// checkSlot detects a WAL gap, and verifies that an existing slot belongs to this outbox. It returns
+// the new state of the slot.
+func (x *session) checkSlot(ctx context.Context, repl *pgconn.PgConn, w slot.Status) (_ slot.Status, err error) {
+	continuity := func(ctx context.Context) (err error) {
+		w, err = x.checkContinuity(ctx, repl, w)
+		return err
+	}
+	ownership := func(ctx context.Context) error {
+		if err := x.source.slots.CheckSlot(w, x.info.Database); err != nil {
+			return err
+		}
+		return x.source.slots.CheckOwner(ctx, x.sql, w)
+	}
+	if w.Usable(x.info) { // it will not be recreated, so the checks are independent
+		err = postgres.Pipeline(ctx, x.sql, continuity, ownership)
+	} else if err = continuity(ctx); err == nil && w.Slot {
+		err = ownership(ctx)
+	}
+	return w, err
+}
+
 // ensureSlotForSettling implements ensureSlot for RELAY_AFTER_PUBLISH=mark and delete. The stored
 // phase determines whether the slot has all pending rows.
 func (x *session) ensureSlotForSettling(ctx context.Context, repl *pgconn.PgConn, w slot.Status) error {
 	phase := x.stored.Phase
 	switch {
+	case x.record.UnfinishedSnapshot:
+		return x.pollInsteadOfSnapshot(ctx, repl)
 	case phase == state.Unknown && !w.Slot && !x.source.fallback:
+		if err := postgres.Ping(ctx, repl); err != nil { // a former leader must not skip its successor's rows
+			return fmt.Errorf("verify the advisory lock: %w", err)
+		}
 		if err := x.source.existingRows.Existing(ctx, x.sql, x.info); err != nil {
 			return err
 		}
@@ -153,7 +176,10 @@ func (x *session) writeState(ctx context.Context, repl *pgconn.PgConn, s state.S
 // create creates the slot, and the publication if it is missing. It fails if the table has pending
 // rows, unless they are to be skipped.
 func (x *session) create(ctx context.Context, repl *pgconn.PgConn, w slot.Status) error {
-	if err := x.source.slots.EnsurePublication(ctx, x.sql, w, x.info); err != nil {
+	if err := x.source.preparePublication(ctx, x.sql, x.info, w, &x.record); err != nil {
+		return err
+	}
+	if err := x.outbox.RaiseFloor(ctx, x.sql, x.info, func(ctx context.Context) error { return postgres.Ping(ctx, repl) }); err != nil {
 		return err
 	}
 	// Fail early, because creating a slot can be slow. createSlot repeats the count in the slot's
@@ -172,7 +198,7 @@ func (x *session) create(ctx context.Context, repl *pgconn.PgConn, w slot.Status
 
 // countPending counts up to countLimit pending rows in the snapshot that run uses.
 func (s *Source) countPending(ctx context.Context, v table.Info, run func(context.Context, string) ([][]string, error)) (int, error) {
-	rows, err := run(ctx, fmt.Sprintf("/* walrelay:unmarked */ SELECT count(*) FROM (SELECT 1 FROM %s WHERE %s LIMIT %d) t", s.Outbox.Table.SQL(), s.Outbox.PendingSQL(v), countLimit))
+	rows, err := run(ctx, fmt.Sprintf("/* walrelay:unmarked */ SELECT count(*) FROM (SELECT 1 FROM %s WHERE %s LIMIT %d) t", s.Outbox.Table.SQL(), s.Outbox.PendingAboveFloorSQL(v), countLimit))
 	if postgres.IsPermissionDenied(err) {
 		return 0, s.Outbox.PrivilegeError("SELECT", err)
 	}

@@ -141,6 +141,9 @@ func (x *session) keepalive(msg []byte) error {
 	if err != nil {
 		return err
 	}
+	if x.reachedStop(end) {
+		return errStopAt
+	}
 	if !x.tracker.InTransaction() {
 		x.reached(end)
 	}

@@ -3,14 +3,17 @@ package replication
 import (
 	"cmp"
 	"context"
-	"errors"
 	"log/slog"
 	"strings"
 	"time"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"golang.org/x/sync/errgroup"
 
+	"walrelay/internal/delivery"
+	"walrelay/internal/postgres"
 	"walrelay/internal/slot"
 	"walrelay/internal/state"
 	"walrelay/internal/table"
@@ -61,8 +64,10 @@ func (s *Source) detectGap(ctx context.Context, conn *pgx.Conn, v table.Info, w 
 		return record, gap, err
 	}
 	s.deletedAt.Store(max(s.deletedAt.Load(), record.DeletedAt))
+	s.targetPolled(v, record.Confirmed)
 	streamed := record.Slot != "" || phase == state.Streaming || phase == state.Copying
-	if gap.Open || !streamed {
+	awaitsFirstStream := record.Publication.Version.Name != "" && w.Usable(v)
+	if gap.Open || !streamed && !awaitsFirstStream {
 		return record, gap, nil
 	}
 	found := state.Gap{From: record.Confirmed, To: w.Current}
@@ -79,16 +84,6 @@ func (s *Source) detectGap(ctx context.Context, conn *pgx.Conn, v table.Info, w 
 			return record, gap, err
 		}
 		found.Cause, found.To = causeMoved, w.ConfirmedFlush
-		// Rewrite the record to test whether it is locked. If so, the last leader may have advanced
-		// the slot itself and failed to record that, and storing a gap could block too. Only report
-		// the range then; the reconciliation scan publishes any pending rows in it.
-		switch _, err := s.stateTable.WriteSlot(ctx, conn, v, record); {
-		case errors.Is(err, state.ErrLocked):
-			s.reportGap(found)
-			return record, gap, nil
-		case err != nil:
-			return record, gap, err
-		}
 	default:
 		opened, err := s.comparePublication(ctx, conn, v, w, &record)
 		return record, cmp.Or(opened, gap), err
@@ -137,9 +132,50 @@ func (s *Source) logGap(message string, g state.Gap) {
 // LastGap returns the last gap that this process has reported, or nil.
 func (s *Source) LastGap() *state.Gap { return s.lastGap.Load() }
 
+// warnAfterFailover logs the WAL that the slot of a promoted standby has passed without a record of
+// it in walrelay_state. The standby may then lack the dead letters of that range too. It is not a
+// gap, because the slot of an idle relay is always slightly past its record; see SlotRecord.Limit.
+func (x *session) warnAfterFailover() {
+	last := x.record.Timeline
+	if !x.store.Persistent() {
+		last = cmp.Or(x.source.prev.record.Timeline, 1)
+	}
+	if last == 0 || last == x.origin.timeline || x.origin.confirmed <= x.record.Confirmed {
+		return
+	}
+	x.log.Warn("unverified WAL range: the slot is past the progress in walrelay_state after a failover, so dead letters of this range may be missing",
+		"slot", x.outbox.Names.Slot(), "from_lsn", x.record.Confirmed.String(), "to_lsn", x.origin.confirmed.String(),
+		"remedy", "none, unless the application deletes rows or RELAY_AFTER_PUBLISH is keep: then compare walrelay dead-letter list with the log before the failover")
+}
+
+var errSlotMoved = &delivery.RestartError{Reason: delivery.ReasonGap, Text: "the slot was moved before streaming started"}
+
+// startAtOrigin starts the stream, and fails if the slot has moved since the session opened. A
+// pause or an initial snapshot can leave it inactive for hours in between. The check runs
+// concurrently, to save a round trip.
+func (x *session) startAtOrigin(ctx context.Context, repl *pgconn.PgConn) error {
+	var confirmed pglogrepl.LSN
+	var check errgroup.Group
+	check.Go(func() (err error) {
+		limited, done := postgres.WithTimeout(ctx)
+		defer done()
+		confirmed, _, err = x.queryConfirmed(limited, x.sql.PgConn())
+		return err
+	})
+	if err := cmp.Or(x.start(ctx, repl), check.Wait()); err != nil || confirmed <= x.origin.confirmed {
+		return err
+	}
+	if _, err := x.source.openGap(ctx, x.sql, x.info, state.Gap{Cause: causeMoved, From: x.origin.confirmed, To: confirmed}); err != nil {
+		return err
+	}
+	return errSlotMoved
+}
+
 // adoptSlot records the position from which the session streams and closes an open gap.
 func (x *session) adoptSlot(ctx context.Context) error {
-	if err := x.storeRecord(ctx, x.origin.confirmed); err != nil {
+	x.warnAfterFailover()
+	x.record.Timeline = x.origin.timeline
+	if err := x.storeRecord(ctx, x.sql, x.origin.confirmed); err != nil {
 		return err
 	}
 	x.origin.delivered = x.record.Confirmed

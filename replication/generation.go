@@ -2,6 +2,7 @@ package replication
 
 import (
 	"context"
+	"strconv"
 
 	"walrelay/checkpoint"
 	"walrelay/outbox"
@@ -35,6 +36,41 @@ func (x *session) rowOf(ev *outbox.Event) checkpoint.Row {
 		return row.WithOrigin(g.At(x.txn.begin.FinalLSN), x.txn.begin.XID)
 	}
 	return row
+}
+
+// recentIDs is a direct-mapped cache of streamed row ids. With consecutive ids it holds the last
+// recentIDCount of them.
+type recentIDs struct {
+	entries []recentID
+	warned  bool
+}
+
+type recentID struct {
+	id         int64
+	generation checkpoint.Generation
+	used       bool
+}
+
+const recentIDCount = 1 << 15
+
+// warnIfReused logs, once per session, an id that the stream delivers twice in one generation. Both
+// events are published, but statements that address a row by its id can reach the wrong one.
+func (x *session) warnIfReused(row checkpoint.Row) {
+	r := &x.recentIDs
+	id, err := strconv.ParseInt(row.ID(), 10, 64)
+	if err != nil || r.warned {
+		return
+	}
+	if r.entries == nil {
+		r.entries = make([]recentID, recentIDCount)
+	}
+	entry, now := &r.entries[uint64(id)%recentIDCount], recentID{id, row.Generation(), true}
+	if r.warned = *entry == now; r.warned {
+		_, remedy := x.outbox.AdviseIdentity(x.info)
+		x.log.Warn("a row id was reused: if one of its events is dead-lettered or polled, it can be mistaken for the other and lost",
+			"row", row.ID(), "lsn", x.txn.begin.FinalLSN.String(), "remedy", remedy)
+	}
+	*entry = now
 }
 
 // asPolled returns the identity that the row would have if it had been polled. Polling does not

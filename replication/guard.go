@@ -1,12 +1,14 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/internal/delivery"
 	"walrelay/internal/leader"
 	"walrelay/internal/postgres"
 	"walrelay/internal/slot"
@@ -73,7 +75,7 @@ func (s *Source) withSlot(ctx context.Context, f func(*pgx.Conn, table.Info, slo
 func (s *Source) Abandon(ctx context.Context) error {
 	return s.withSlot(ctx, func(sql *pgx.Conn, v table.Info, w slot.Status) error {
 		for deadline := time.Now().Add(lockTimeout); ; {
-			won, err := leader.New(sql.PgConn(), v.TableOID).TryAcquire(ctx)
+			won, err := leader.New(sql.PgConn(), v.TableOID, s.Outbox.Shard).TryAcquire(ctx)
 			if won {
 				break
 			}
@@ -99,7 +101,14 @@ func (s *Source) discard(ctx context.Context, sql *pgx.Conn, v table.Info, w slo
 	if err := s.drop(ctx, sql, s.slots.OverLimit(w)); err != nil {
 		return ignoreForeign(err)
 	}
-	_, err := s.openGap(ctx, sql, v, state.Gap{Cause: CauseRetained, From: w.ConfirmedFlush, To: w.Current})
+	// Start at the recorded LSN, in case someone had moved the slot since the last session. If that
+	// is unreadable, the start is unknown.
+	record, _, err := s.stateTable.ReadSlot(ctx, sql)
+	g := state.Gap{Cause: CauseRetained, To: w.Current}
+	if err == nil {
+		g.From = min(w.ConfirmedFlush, cmp.Or(record.Confirmed, w.ConfirmedFlush))
+	}
+	_, err = s.openGap(ctx, sql, v, g)
 	return err
 }
 
@@ -139,11 +148,14 @@ func (s *Source) GuardIfNoLeader(ctx context.Context) error {
 		if !s.replaceable(w) && !s.mustRecreate(w) {
 			return nil
 		}
-		acquired, err := leader.New(sql.PgConn(), v.TableOID).TryAcquire(ctx)
-		if acquired {
-			_, err = s.Guard(ctx)
+		lock := leader.New(sql.PgConn(), v.TableOID, s.Outbox.Shard)
+		if acquired, err := lock.TryAcquire(ctx); !acquired {
+			return err
 		}
-		return err
+		return lock.Hold(ctx, func(ctx context.Context) error {
+			_, err := s.Guard(ctx)
+			return err
+		})
 	})
 }
 
@@ -168,7 +180,7 @@ func (s *Source) recreateOutsideSession(ctx context.Context, sql *pgx.Conn, w sl
 // can be recreated or dropped.
 func (s *Source) checkIdleSlot(w slot.Status) error {
 	if s.mustRecreate(w) {
-		return errors.New("the slot was dropped or invalidated before streaming started")
+		return &delivery.RestartError{Reason: delivery.ReasonGap, Text: "the slot was dropped or invalidated before streaming started"}
 	}
 	return s.checkLimit(w)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/jackc/pglogrepl"
@@ -14,7 +13,6 @@ import (
 	"walrelay/internal/postgres"
 	"walrelay/internal/slot"
 	"walrelay/internal/state"
-	"walrelay/internal/table"
 )
 
 // The handover from polling to streaming maintains one invariant: every row is either visible in a
@@ -33,10 +31,6 @@ const (
 	// copyLimit bounds the pending rows that are published from the table just before streaming
 	// starts (step 3 above). With more, the relay returns to polling.
 	copyLimit = 50_000
-
-	// lockIdle is the idle_session_timeout of the connection that holds the advisory lock before
-	// streaming starts. It lets a standby take over from a leader that hangs.
-	lockIdle = 15 * time.Second
 )
 
 // Prepare makes the slot ready for the switch from polling to streaming: it creates the slot if
@@ -64,7 +58,8 @@ func (s *Source) Prepare(ctx context.Context) (err error) {
 	if err := slot.CheckStandbys(w); err != nil {
 		return err
 	}
-	if _, _, err := s.detectGap(ctx, sql, v, w, state.Polling); err != nil {
+	record, _, err := s.detectGap(ctx, sql, v, w, state.Polling)
+	if err != nil {
 		return err
 	}
 	if s.replaceable(w) {
@@ -83,7 +78,7 @@ func (s *Source) Prepare(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	if err := s.slots.EnsurePublication(ctx, sql, w, v); err != nil {
+	if err := s.preparePublication(ctx, sql, v, w, &record); err != nil {
 		return err
 	}
 	if !w.Slot {
@@ -138,28 +133,13 @@ func (x *session) snapshotPending(ctx context.Context) (snapshot string, rows []
 		if err := tx.QueryRow(ctx, "/* walrelay:snapshot */ SELECT pg_current_snapshot()::text").Scan(&snapshot); err != nil {
 			return err
 		}
-		rows, err = pendingIDs(ctx, tx, x.outbox, x.info, copyLimit+1)
+		rows, err = x.outbox.FirstIDs(ctx, tx.Conn(), x.info, x.outbox.PendingAboveFloorSQL(x.info), copyLimit+1)
 		return err
 	})
 	if err != nil {
 		return "", nil, fmt.Errorf("take a snapshot of the table: %w", err)
 	}
 	return snapshot, rows, nil
-}
-
-// querier is a connection or a transaction.
-type querier interface {
-	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
-}
-
-// pendingIDs returns the ids of the first pending rows, in polling order.
-func pendingIDs(ctx context.Context, q querier, o *table.Outbox, v table.Info, limit int) ([]string, error) {
-	id := pgx.Identifier{o.Columns.ID}.Sanitize()
-	rows, err := q.Query(ctx, fmt.Sprintf("/* walrelay:open-rows */ SELECT l.%s::text FROM %s l WHERE %s ORDER BY %s LIMIT $1", id, o.Table.SQL(), o.PendingSQL(v), strings.Join(v.Model.Order, ", ")), limit)
-	if err != nil {
-		return nil, err
-	}
-	return pgx.CollectRows(rows, pgx.RowTo[string])
 }
 
 // Forget discards what this process remembers of its last stream. That is obsolete once the table

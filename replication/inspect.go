@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -15,7 +16,7 @@ import (
 func (s *Source) inspect(ctx context.Context, conn *pgx.Conn) (table.Info, error) {
 	v, err := s.Outbox.Inspect(ctx, conn)
 	if err == nil {
-		err = s.Outbox.CheckLogged(v)
+		err = cmp.Or(s.Outbox.CheckLogged(v), s.Outbox.CheckRowFilters(v))
 	}
 	if err == nil && !postgres.SupportsLogicalDecoding(v.Version, v.WALLevel) {
 		err = &postgres.ModeError{

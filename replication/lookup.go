@@ -12,6 +12,7 @@ import (
 	"walrelay/decoder"
 	"walrelay/internal/deadletter"
 	"walrelay/internal/postgres"
+	"walrelay/internal/state"
 	"walrelay/internal/table"
 	"walrelay/outbox"
 )
@@ -26,6 +27,7 @@ type lookup struct {
 	large string // SQL condition: the row exceeds the size limit
 
 	present map[checkpoint.Row]struct{} // rows that prefetch has seen in the outbox
+	polled  *state.PolledSet            // nil until storedAsPolled has read it
 }
 
 const (
@@ -36,7 +38,7 @@ const (
 func (l *lookup) close() {
 	if l.conn != nil {
 		postgres.Close(l.conn.PgConn())
-		l.conn, l.present = nil, nil
+		l.conn, l.present, l.polled = nil, nil, nil
 	}
 }
 

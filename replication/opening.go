@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"golang.org/x/sync/errgroup"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/leader"
@@ -49,31 +51,45 @@ func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 	if o.repl, o.lock, err = s.acquireLeadership(ctx, x.sql, x.info.TableOID); err != nil {
 		return nil, err
 	}
+	s.polled.generation.Store(uint32(x.info.IDGeneration.Value))
+	return o, o.lock.Hold(ctx, o.prepareSlot)
+}
+
+// prepareSlot runs the steps of Open that can leave the lock's connection idle for a long time.
+func (o *Opening) prepareSlot(ctx context.Context) error {
+	x, s := o.session, o.session.source
+	var identified errgroup.Group
+	identified.Go(func() error { return o.identifyServer(ctx) })
+	err := s.Shared.Tables.Ensure(ctx, x.sql, x.info)
+	if err := cmp.Or(identified.Wait(), err); err != nil {
+		return err
+	}
+	if err := s.Outbox.DryRunOne(ctx, x.sql, x.info); err != nil {
+		return err
+	}
+	if err := x.ensure(ctx, o.repl); err != nil {
+		return err
+	}
+	if err := x.adoptPublication(ctx); err != nil {
+		return err
+	}
+	if err := x.readSlot(ctx, o.repl); err != nil {
+		return err
+	}
+	return s.whileGuarded(ctx, func(ctx context.Context) error { return x.loadResumeState(ctx, o.repl) })
+}
+
+// identifyServer reads the timeline and the end of the WAL on the replication connection.
+func (o *Opening) identifyServer(ctx context.Context) error {
+	defer postgres.Reserve(o.repl)()
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
 	id, err := pglogrepl.IdentifySystem(ctx, o.repl)
 	if err != nil {
-		return nil, postgres.ReplicationCommandError(s.Outbox.Database, fmt.Errorf("identify the server: %w", err))
+		return postgres.ReplicationCommandError(o.session.outbox.Database, fmt.Errorf("identify the server: %w", err))
 	}
-	s.polled.generation.Store(uint32(x.info.IDGeneration.Value))
-	x.origin.walEnd, x.origin.timeline = id.XLogPos, id.Timeline
-	if err = s.Shared.Tables.Ensure(ctx, x.sql, x.info); err != nil {
-		return nil, err
-	}
-	if err = s.Outbox.DryRunOne(ctx, x.sql, x.info); err != nil {
-		return nil, err
-	}
-	if err = x.ensure(ctx, o.repl); err != nil {
-		return nil, err
-	}
-	if err = x.adoptPublication(ctx); err != nil {
-		return nil, err
-	}
-	if err = x.readSlot(ctx, o.repl); err != nil {
-		return nil, err
-	}
-	if err = x.adoptSlot(ctx); err != nil {
-		return nil, err
-	}
-	return o, s.whileGuarded(ctx, func(ctx context.Context) error { return x.loadResumeState(ctx, o.repl) })
+	o.session.origin.walEnd, o.session.origin.timeline = id.XLogPos, id.Timeline
+	return nil
 }
 
 // Close ends the session. Produced events may still be in flight; the caller must wait for them
@@ -99,22 +115,17 @@ func (o *Opening) DryRunSettle(ctx context.Context) error {
 
 // CheckpointRecord returns the table's checkpoint record, or nil in at-least-once.
 func (o *Opening) CheckpointRecord() *checkpoint.Saved {
-	if !o.session.shared.Guarantee.Transactional() {
-		return nil
-	}
-	return &o.session.resume.record
+	return o.session.shared.Guarantee.Record(&o.session.resume.record)
 }
 
 // BeginTableReads reports whether rows may have to be published from the table. If so, the caller
 // must call VerifyLock regularly, or the server closes the connection that holds the advisory lock.
-func (o *Opening) BeginTableReads(ctx context.Context) (bool, error) {
+func (o *Opening) BeginTableReads(context.Context) (bool, error) {
 	if !o.session.shared.Storage.Persistent() {
 		return false, nil
 	}
 	o.session.source.setPhase(PhaseCopying)
-	if _, err := postgres.QuerySimple(ctx, o.repl, fmt.Sprintf("/* walrelay:idle */ SET idle_session_timeout = %d", lockIdle.Milliseconds())); err != nil {
-		return false, fmt.Errorf("set idle_session_timeout: %w", err)
-	}
+	o.session.shared.DeadLetters.Diversion.HasState = o.session.store.Persistent()
 	return true, nil
 }
 
@@ -133,6 +144,9 @@ func (o *Opening) VerifyLock(ctx context.Context) error {
 func (o *Opening) Rows(ctx context.Context) (rows []string, needed bool, err error) {
 	if !o.session.copying {
 		return o.session.source.prev.missed, len(o.session.source.prev.missed) > 0, nil
+	}
+	if err := o.session.outbox.RaiseFloor(ctx, o.session.sql, o.session.info, o.VerifyLock); err != nil {
+		return nil, false, err
 	}
 	if o.snapshot, rows, err = o.session.snapshotPending(ctx); err != nil {
 		return nil, false, err
@@ -170,7 +184,7 @@ func (o *Opening) Stream(stopCtx, abortCtx context.Context) error {
 	o.session.source.setPhase(PhaseConnecting)
 	err := o.session.prepare(stopCtx)
 	if err == nil {
-		err = o.session.start(stopCtx, o.repl)
+		err = o.session.startAtOrigin(stopCtx, o.repl)
 	}
 	if err != nil {
 		if stopCtx.Err() != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/delivery"
 	"walrelay/internal/state"
 	"walrelay/outbox"
 )
@@ -35,10 +36,12 @@ const (
 
 // polledRows holds the rows that this process has published and that the slot will replay.
 type polledRows struct {
-	generation atomic.Uint32 // checkpoint.Generation: identifies the last restart of the id sequence
+	generation atomic.Uint32                // checkpoint.Generation: identifies the last restart of the id sequence
+	target     atomic.Pointer[polledTarget] // nil unless rows are also stored in walrelay_state
 
-	mu   sync.Mutex
-	rows map[checkpoint.Row]struct{} // nil unless the slot may replay polled rows
+	mu     sync.Mutex
+	rows   map[checkpoint.Row]struct{} // nil unless the slot may replay polled rows
+	stored map[checkpoint.Row]bool     // rows written to walrelay_state since start; nil like rows
 
 	// rows contains every polled row that committed at or after from, provided that this process
 	// ended the polling: snapshot then equals the one in walrelay_state. from is 0 if another relay
@@ -53,6 +56,7 @@ type polledRows struct {
 func (p *polledRows) start(from pglogrepl.LSN) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.stored = make(map[checkpoint.Row]bool)
 	if p.from, p.snapshot = from, ""; p.rows == nil {
 		p.rows = make(map[checkpoint.Row]struct{})
 	}
@@ -61,7 +65,7 @@ func (p *polledRows) start(from pglogrepl.LSN) {
 func (p *polledRows) stop() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.rows, p.from, p.resent, p.noResend = nil, 0, big.Int{}, false
+	p.rows, p.stored, p.from, p.resent, p.noResend = nil, nil, 0, big.Int{}, false
 }
 
 // markIncomplete records that another relay may have published rows from the table.
@@ -75,6 +79,12 @@ func (p *polledRows) handOver(snapshot string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.snapshot = snapshot
+}
+
+func (p *polledRows) active() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.rows != nil
 }
 
 func (p *polledRows) add(row checkpoint.Row) {
@@ -117,9 +127,27 @@ func (p *polledRows) stopResending() {
 
 func resentBucket(key []byte) int { return int(crc32.ChecksumIEEE(key) % resentBuckets) }
 
-// Polled records that an event was published from the table, so that the stream skips it.
-func (s *Source) Polled(ev *outbox.Event) {
-	s.polled.add(checkpoint.RowOf(ev).WithOrigin(checkpoint.Generation(s.polled.generation.Load()), 0))
+// TrackPolled wraps the Acker of an event that is published from the table, so that the stream
+// skips the event once Kafka has acknowledged it. Until then the application may delete its row,
+// which leaves the only copy in the slot.
+func (s *Source) TrackPolled(ev *outbox.Event, to delivery.Acker) delivery.Acker {
+	if !s.polled.active() {
+		return to
+	}
+	return polledAcker{to, &s.polled, checkpoint.RowOf(ev).WithOrigin(checkpoint.Generation(s.polled.generation.Load()), 0)}
+}
+
+type polledAcker struct {
+	delivery.Acker
+	polled *polledRows
+	row    checkpoint.Row
+}
+
+func (a polledAcker) Acked(token uint64, err error) {
+	if err == nil {
+		a.polled.add(a.row)
+	}
+	a.Acker.Acked(token, err)
 }
 
 // Listed remembers the rows of an exactly-once checkpoint record as published. A polling session
@@ -151,6 +179,9 @@ func (x *session) wasPolled(ev *outbox.Event, row checkpoint.Row) (bool, error) 
 	found, exhaustive := x.source.polled.find(row, begin.FinalLSN, x.stored.Snapshot)
 	if found || begin.FinalLSN < x.origin.delivered {
 		return true, nil
+	}
+	if stored, err := x.storedAsPolled(row); stored || err != nil {
+		return stored, err
 	}
 	// retained means that the relay cannot have deleted the row, neither on publishing nor for
 	// retention. If the row is absent, the application deleted it, possibly before a poll.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"walrelay/internal/delivery"
 	"walrelay/internal/state"
 )
@@ -31,13 +33,6 @@ func newProgress(g delivery.Guarantee) progress {
 	return progress{interval: interval, durable: durable, lastWrite: time.Now()}
 }
 
-// persistsProgress reports whether progress is stored, in PostgreSQL or on Kafka. If not, the
-// tracker remembers as many published rows as it can hold, so that this process can skip them if
-// PostgreSQL restarts and sends them again.
-func (x *session) persistsProgress() bool {
-	return x.store.Persistent() || x.shared.Guarantee.Transactional()
-}
-
 // progressDue returns the time until the next write, or a negative value if there is nothing to
 // write.
 func (x *session) progressDue() time.Duration {
@@ -52,7 +47,7 @@ func (x *session) progressDue() time.Duration {
 }
 
 // storeProgress stores the progress if a write is due, or if force is set.
-func (x *session) storeProgress(ctx context.Context, force bool) error {
+func (x *session) storeProgress(ctx context.Context, conn *pgx.Conn, force bool) error {
 	p, now, rows := &x.settling.progress, time.Now(), x.tracker.Unpersisted()
 	late := now.Sub(p.lastWrite) >= p.interval
 	switch {
@@ -70,8 +65,10 @@ func (x *session) storeProgress(ctx context.Context, force bool) error {
 	at, token := x.tracker.SettledPosition()
 	if x.store.Persistent() {
 		published, covered := x.tracker.PublishedPosition()
-		advanced, err := x.store.AdvanceProgress(ctx, x.sql, state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.prev.process}, x.source.streamName(), p.durable)
-		p.next = time.Now().Add(progressPauseFactor * time.Since(now))
+		advanced, err := x.store.AdvanceProgress(ctx, conn, state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.prev.process}, x.source.streamName(), p.durable)
+		if !x.settling.distance.distant() { // otherwise the duration is network time, not load
+			p.next = time.Now().Add(progressPauseFactor * time.Since(now))
+		}
 		if p.lastWrite = now; err != nil {
 			return err
 		}

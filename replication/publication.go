@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/internal/delivery"
 	"walrelay/internal/slot"
 	"walrelay/internal/state"
 	"walrelay/internal/table"
@@ -15,11 +17,11 @@ import (
 // PostgreSQL silently omits rows that were inserted while the publication excluded them. The relay
 // compares catalog versions, so that it also detects an interruption that is already over.
 
-var errPublicationGap = errors.New("the publication was interrupted: restarting the session to recover from the gap")
+var errPublicationGap = &delivery.RestartError{Reason: delivery.ReasonGap, Text: "the publication was interrupted: restarting the session to recover from the gap"}
 
 // publicationGap returns the range of WAL since the publication was last known to be intact.
 func publicationGap(r state.SlotRecord, w slot.Status) state.Gap {
-	return state.Gap{Cause: causePublication, From: cmp.Or(r.Verified, r.Confirmed), To: w.Current}
+	return state.Gap{Cause: causePublication, From: cmp.Or(r.Verified, r.Confirmed, r.Publication.TableSince), To: w.Current}
 }
 
 // comparePublication compares the publication with the version in r. If it was recreated, or
@@ -29,6 +31,7 @@ func (s *Source) comparePublication(ctx context.Context, conn *pgx.Conn, v table
 	g := publicationGap(*r, w)
 	switch old := r.Publication.Version; {
 	case old.Name == "":
+		s.warnIfUnverified(w)
 	case w.Version.InterruptedSince(old):
 		opened, err = s.openGap(ctx, conn, v, g)
 		if errors.Is(err, state.ErrLocked) {
@@ -40,9 +43,34 @@ func (s *Source) comparePublication(ctx context.Context, conn *pgx.Conn, v table
 	case w.Version.RedefinedSince(old):
 		s.Shared.Log.Warn("the publication was redefined: if it excluded the table in between, the stream lacks events in this range",
 			"publication", w.Version.Name, "from_lsn", g.From.String(), "to_lsn", g.To.String(),
-			"remedy", "none after a single ALTER PUBLICATION; otherwise run walrelay audit")
+			"remedy", "none after a single ALTER PUBLICATION or ALTER TABLE; otherwise run walrelay audit")
 	}
 	return opened, s.recordPublication(ctx, conn, v, w, r)
+}
+
+// warnIfUnverified handles a slot for which no version of the publication is recorded. It reports
+// no gap, because Status.RecentlyPublished is also true for many intact publications.
+func (s *Source) warnIfUnverified(w slot.Status) {
+	if w.RecentlyPublished {
+		s.Shared.Log.Warn("unverified WAL range: the publication may have changed after the slot's position; if it excluded the table, the stream lacks events",
+			"publication", w.Version.Name, "from_lsn", w.ConfirmedFlush.String(), "to_lsn", w.Current.String(),
+			"remedy", "none if the publication is unchanged since the slot was created or last read; otherwise run walrelay audit")
+	}
+}
+
+// preparePublication creates and validates the publication. Before the first slot is created, it
+// also records the version, so that an interruption before the first stream is detected.
+func (s *Source) preparePublication(ctx context.Context, conn *pgx.Conn, v table.Info, w slot.Status, r *state.SlotRecord) error {
+	err := s.slots.EnsurePublication(ctx, conn, w, v)
+	if err != nil || w.Slot || r.Slot != "" {
+		return err
+	}
+	if !w.Publication {
+		if w, err = s.slots.Status(ctx, conn); err != nil {
+			return err
+		}
+	}
+	return s.recordPublication(ctx, conn, v, w, r)
 }
 
 // recordPublication makes the current version of the publication the one to compare with.
@@ -65,7 +93,7 @@ func (s *Source) recordPublication(ctx context.Context, conn *pgx.Conn, v table.
 	return nil
 }
 
-// adoptPublication records the version of the publication before the first stream, and when
+// adoptPublication records the version of the publication for an inherited slot, and when
 // streaming resumes after a WAL gap. If the publication has changed since the last recorded
 // version, the gap is extended to cover that period.
 func (x *session) adoptPublication(ctx context.Context) error {
@@ -75,10 +103,13 @@ func (x *session) adoptPublication(ctx context.Context) error {
 	}
 	w, err := x.source.slots.Status(ctx, x.sql)
 	if err == nil {
-		err = x.source.slots.CheckPublication(w, x.info.TableOID)
+		err = x.source.slots.CheckPublication(w, x.info)
 	}
 	if err != nil {
 		return err
+	}
+	if old.Name == "" {
+		x.source.warnIfUnverified(w)
 	}
 	changed := x.gap.Open && old.Name != "" && w.Version.RedefinedSince(old)
 	if changed {
@@ -107,10 +138,22 @@ func (x *session) extendGapPastWriters(ctx context.Context) error {
 	return x.source.stateTable.WriteGap(ctx, x.sql, x.info, x.gap)
 }
 
+// reportUnlogged logs each unlogged partition once.
+func (s *Source) reportUnlogged(partitions []string) {
+	reported := s.warnedUnlogged.Swap(&partitions)
+	for _, name := range partitions {
+		if reported == nil || !slices.Contains(*reported, name) {
+			s.Shared.Log.Error("a partition is unlogged: its rows are not streamed, and are lost if PostgreSQL crashes",
+				"relation", name, "remedy", "ALTER TABLE "+name+" SET LOGGED")
+		}
+	}
+}
+
 // checkPublication returns an error, and reports the gap, if the stream may have omitted rows since
 // the last check.
 func (x *session) checkPublication(ctx context.Context, w slot.Status) error {
-	if err := x.source.slots.CheckPublication(w, x.info.TableOID); err != nil {
+	x.source.reportUnlogged(w.UnloggedPartitions)
+	if err := x.source.slots.CheckPublication(w, x.info); err != nil {
 		x.feedback.trusted.Store(false)
 		if !w.Publishes() {
 			_, gapErr := x.source.openGap(ctx, x.sql, x.info, publicationGap(x.record, w))

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"walrelay/internal/delivery"
 	"walrelay/internal/postgres"
 	"walrelay/internal/slot"
 	"walrelay/internal/state"
@@ -86,10 +87,15 @@ func (u *undecodable) Error() string {
 	return fmt.Sprintf("PostgreSQL cannot decode the WAL before %v; its rows are published from the table: %v", u.gap.To, u.err)
 }
 
+// Unwrap hides the server's error, which would count towards a lack of progress.
+func (u *undecodable) Unwrap() error {
+	return &delivery.RestartError{Reason: delivery.ReasonGap, Text: u.err.Error()}
+}
+
 // streamError classifies an error with which the server has ended the stream.
 func (x *session) streamError(err error) error {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
-	recoverable := x.store.Persistent() && x.source.action.settles()
+	recoverable := x.recoversFromTable()
 	skip := func(cause string, to pglogrepl.LSN) error {
 		return &undecodable{state.Gap{Cause: cause, To: to}, x.origin.serverStarted, err}
 	}

@@ -77,6 +77,11 @@ func (x *session) loadResumeState(ctx context.Context, repl *pgconn.PgConn) erro
 	m := &x.resume
 	listed := m.load(in, plan)
 	x.stamp(&m.record)
+	if x.copying {
+		if err := x.source.StorePolled(ctx, x.sql, listed); err != nil {
+			return err
+		}
+	}
 	// Settle the rows that earlier sessions published now, because the stream will not replay those
 	// that the slot has passed. The exception is at-least-once with older rows still unsettled: the
 	// stream then replays them all, and they must be settled in that order.
@@ -103,20 +108,24 @@ func (x *session) loadResumeState(ctx context.Context, repl *pgconn.PgConn) erro
 }
 
 // readResumeInput queries PostgreSQL and, in exactly-once, Kafka, which fences the previous producer.
+// It adopts the slot in the same round trip.
 func (x *session) readResumeInput(ctx context.Context) (in resumeInput, err error) {
 	in = resumeInput{confirmed: x.origin.confirmed, server: serverIdentity{timeline: x.origin.timeline, source: x.sourceHash()}, previous: x.source.previous()}
 	in.reusableIDs = x.info.Model.ReusableIDs()
-	if in.server.started, in.server.walEnd, err = postgres.StartTimeAndLSN(ctx, x.sql); err != nil {
-		return in, err
-	}
-	if in.stored, err = x.store.ReadProgress(ctx, x.sql, x.info, x.source.streamName()); err != nil {
-		return in, err
-	}
-	if in.record, err = x.shared.Guarantee.Resume(ctx, x.sql, x.outbox, x.info); err != nil {
-		return in, err
-	}
-	if in.record == nil && in.stored != nil && x.shared.DeadLetters.Buffer != nil {
-		in.deadLetter, err = deadletter.For(x.outbox).LastPosition(ctx, x.sql, x.stored.PreviousServers)
+	err = postgres.Pipeline(ctx, x.sql, x.adoptSlot, func(ctx context.Context) (err error) {
+		in.server.started, in.server.walEnd, err = postgres.StartTimeAndLSN(ctx, x.sql)
+		return err
+	}, func(ctx context.Context) (err error) {
+		in.stored, err = x.store.ReadProgress(ctx, x.sql, x.info, x.source.streamName())
+		return err
+	}, func(ctx context.Context) (err error) {
+		if x.resumesAfterDeadLetter() {
+			in.deadLetter, err = deadletter.For(x.outbox).LastPosition(ctx, x.sql, x.stored.PreviousServers)
+		}
+		return err
+	})
+	if err == nil {
+		in.record, err = x.shared.Guarantee.Resume(ctx, x.sql, x.outbox, x.info)
 	}
 	return in, err
 }
@@ -170,9 +179,7 @@ func (x *session) settleList(ctx context.Context, rows []checkpoint.Pending) (lo
 		return nil, nil
 	}
 	settler := checkpoint.NewSettler(x.sql, x.outbox.SettleTarget(x.info), nil)
-	// After a server restart, an invisible row may belong to a commit that was lost. So may one from
-	// a checkpoint record, which outlives the server.
-	awaitsCommits := !x.shared.Guarantee.Transactional() && x.origin.serverStarted.Equal(x.source.prev.started)
+	awaitsCommits := x.shared.Guarantee.AwaitsInherited(x.origin.serverStarted.Equal(x.source.prev.started))
 	var outcomes []checkpoint.Outcome
 	for part := range slices.Chunk(rows, settleBatch) {
 		limited, done := postgres.WithTimeout(ctx)
@@ -181,16 +188,18 @@ func (x *session) settleList(ctx context.Context, rows []checkpoint.Pending) (lo
 		if err != nil {
 			return nil, err
 		}
+		x.shared.WarnIfMatchedByID(x.resume.reusableIDs, part, outcomes)
 		for i, outcome := range outcomes {
 			if outcome == checkpoint.Locked || outcome == checkpoint.Invisible && awaitsCommits {
 				locked = append(locked, part[i])
 			}
 		}
 	}
-	if len(locked) > lockedLimit && !x.shared.Guarantee.Transactional() {
-		locked = nil // too many to carry over; they are settled when the stream replays them
-	} else if len(locked) > lockedLimit {
-		return nil, fmt.Errorf("%d published rows cannot be marked or deleted: another transaction has locked them (see pg_stat_activity)", len(locked))
+	if len(locked) > lockedLimit {
+		if err := x.shared.Guarantee.ForgetLocked(len(locked)); err != nil {
+			return nil, err
+		}
+		locked = nil
 	}
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
@@ -206,7 +215,17 @@ func (m *resumeState) isPublished(row checkpoint.Row, xid uint32, at outbox.Posi
 	if listed && i != unordered {
 		m.passed.Store(int64(i)) // not i+1: checkpoints must list this row until the tracker has it
 	}
+	if listed && m.reusableIDs {
+		m.forget(row, xid)
+	}
 	return listed || at.Before(m.published)
+}
+
+// forget removes a row with a reusable id from the rows to skip. The stream delivers each event
+// once, so a second row with that id is another event, even in the same transaction.
+func (m *resumeState) forget(row checkpoint.Row, xid uint32) {
+	delete(m.list, listKey(row, xid, true))
+	delete(m.list, asPolled(row))
 }
 
 // remaining returns the rows to skip that the stream has not reached, for the next session. Without
@@ -247,9 +266,7 @@ func (x *session) Save(token uint64, to *checkpoint.Saved) {
 }
 
 // streamName identifies the stream that stored progress belongs to.
-func (s *Source) streamName() string {
-	return s.Outbox.Names.Slot() + " " + s.Outbox.Names.Publication()
-}
+func (s *Source) streamName() string { return s.slots.Names.Stream() }
 
 // sourceHash hashes the publication and table names. A position counts the Insert messages within a
 // transaction, so it is valid only for the same publication and table.

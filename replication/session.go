@@ -19,6 +19,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/internal/delivery"
+	"walrelay/internal/panics"
 	"walrelay/internal/postgres"
 	"walrelay/internal/state"
 	"walrelay/internal/table"
@@ -27,15 +28,12 @@ import (
 )
 
 const (
-	// Limits of the window of rows in flight. A row counts until PostgreSQL records it as
-	// published, and its bytes count until Kafka acknowledges it. A row above the byte limit is
-	// sent alone.
-	//
-	// A backlog fills any window, and a large one does not fit the CPU cache: 2 MiB catches up as
-	// fast as 8 MiB with a seventh less CPU and 15 MiB less memory. It allows 100 MiB/s if
-	// acknowledgements take 20 ms.
-	windowRows  = 16384
-	windowBytes = 2 << 20
+	// windowRows limits the rows in flight. A row counts until PostgreSQL records it as published.
+	// The publisher limits their memory; a row above that limit is sent alone.
+	windowRows = 16384
+
+	// deadLetterCopies is how often a dead letter is in memory while it is being written.
+	deadLetterCopies = 4
 
 	pingAfter        = 5 * time.Second        // silence after which a keepalive is requested
 	pingTimeout      = time.Second            // for the reply to that request
@@ -87,9 +85,11 @@ type session struct {
 	// Owned by the stream goroutine.
 	lookup          lookup
 	overlapReported bool
+	recentIDs       recentIDs
 	feedback        feedback
 	txn             txn
 	shutdown        shutdown
+	releasing       releasing
 
 	settling settling // owned by the settle goroutine
 	approval approval // shared by the stream and settle goroutines
@@ -119,6 +119,7 @@ type txn struct {
 
 // shutdown is the state of a graceful end of the session.
 type shutdown struct {
+	idleUntil pglogrepl.LSN   // the stream has no further commit before this LSN; 0 if unknown
 	requested <-chan struct{} // closed when the relay is asked to stop
 	target    pglogrepl.LSN   // end of the WAL when the shutdown began
 	since     time.Time       // when the shutdown or operator request was noticed, or zero
@@ -126,21 +127,26 @@ type shutdown struct {
 }
 
 // readSlot reads the slot's confirmed LSN and the walsender's PID on the replication connection.
-func (x *session) readSlot(ctx context.Context, repl *pgconn.PgConn) error {
-	rows, err := postgres.QuerySimple(ctx, repl, fmt.Sprintf("/* walrelay:confirmed */ SELECT confirmed_flush_lsn, pg_backend_pid() FROM pg_replication_slots WHERE slot_name = '%s'", x.outbox.Names.Slot()))
+func (x *session) readSlot(ctx context.Context, repl *pgconn.PgConn) (err error) {
+	x.origin.confirmed, x.origin.pid, err = x.queryConfirmed(ctx, repl)
+	return err
+}
+
+func (x *session) queryConfirmed(ctx context.Context, conn *pgconn.PgConn) (confirmed pglogrepl.LSN, pid int32, err error) {
+	rows, err := postgres.QuerySimple(ctx, conn, fmt.Sprintf("/* walrelay:confirmed */ SELECT confirmed_flush_lsn, pg_backend_pid() FROM pg_replication_slots WHERE slot_name = '%s'", x.outbox.Names.Slot()))
 	if err != nil {
-		return fmt.Errorf("read the confirmed LSN of the slot: %w", err)
+		return 0, 0, fmt.Errorf("read the confirmed LSN of the slot: %w", err)
 	}
 	if len(rows) != 1 {
-		return fmt.Errorf("slot %q is gone", x.outbox.Names.Slot())
+		return 0, 0, fmt.Errorf("slot %q is gone", x.outbox.Names.Slot())
 	}
-	if x.origin.confirmed, err = pglogrepl.ParseLSN(rows[0][0]); err != nil {
-		return fmt.Errorf("slot %q: confirmed_flush_lsn %q: %w", x.outbox.Names.Slot(), rows[0][0], err)
+	if confirmed, err = pglogrepl.ParseLSN(rows[0][0]); err != nil {
+		return 0, 0, fmt.Errorf("slot %q: confirmed_flush_lsn %q: %w", x.outbox.Names.Slot(), rows[0][0], err)
 	}
-	if _, err := fmt.Sscan(rows[0][1], &x.origin.pid); err != nil { // PgConn.PID is wrong through a proxy
-		return fmt.Errorf("read the PID of the walsender: %w", err)
+	if _, err := fmt.Sscan(rows[0][1], &pid); err != nil { // PgConn.PID is wrong through a proxy
+		return 0, 0, fmt.Errorf("read the PID of the walsender: %w", err)
 	}
-	return nil
+	return confirmed, pid, nil
 }
 
 // prepare creates the tracker, window and decoder.
@@ -157,7 +163,7 @@ func (x *session) prepare(ctx context.Context) (err error) {
 		rows, window = min(max(x.source.maxUnsettled, windowRows), checkpoint.MaxRows), windowRows
 	}
 	x.tracker = checkpoint.NewTracker(checkpoint.Options{
-		Rows: rows, Window: window, Start: x.origin.confirmed, Settles: x.source.action.settles(), Place: m.settled, Strict: x.shared.Guarantee.Transactional() && x.store.Persistent(),
+		Rows: rows, Window: window, Start: x.origin.confirmed, Settles: x.source.action.settles(), Place: m.settled, Strict: x.listsSettledRows(),
 	})
 	x.window = &delivery.Window{Tracker: x.tracker, Shared: x.shared, Acker: x, Wait: x.wait}
 	if err := x.tracker.AddRecovered(m.record.Unsettled); err != nil {
@@ -177,18 +183,12 @@ func (x *session) prepare(ctx context.Context) (err error) {
 	x.decoder.AcceptOutdated(x.info.Columns)
 	x.decoder.In(x.info.Definition.Zone)
 	x.shared.DeadLetters.Buffer.SetRowEncoder(x.decoder.Record)
+	x.window.EnableResend(delivery.ResendOptions{CheckLease: x.checkLease, EncodeRow: x.decoder.Record})
 	if err := x.source.action.readVersions(ctx, x); err != nil {
 		return err
 	}
 	x.txn.position.Timeline = x.stored.PreviousServers<<16 | x.origin.timeline // the high bits keep positions increasing after a move to a new cluster
 	return nil
-}
-
-// defersSettling reports whether settling may lag far behind publishing, with walrelay_state
-// recording the published position meanwhile. Exactly-once cannot defer: its checkpoint record
-// lists every unsettled row and is limited in size.
-func (x *session) defersSettling() bool {
-	return x.source.action.settles() && x.store.Persistent() && !x.shared.Guarantee.Transactional()
 }
 
 // start issues START_REPLICATION. With LSN 0/0 the server starts at the slot's confirmed LSN.
@@ -235,22 +235,23 @@ func (x *session) run(stopCtx, abortCtx context.Context) error {
 
 	x.shutdown.requested, x.lookup.ctx = stopCtx.Done(), abortCtx
 	defer x.lookup.close()
+	defer x.scheduleRelease(stopCtx, abortCtx)()
 	settling, stop := context.WithCancel(abortCtx)
 	var group errgroup.Group
 	group.Go(func() error {
-		if err := x.settleLoop(settling); err != nil && settling.Err() == nil {
+		if err := panics.Guard(settling, x.settleLoop); err != nil && settling.Err() == nil {
 			x.signals.sqlFailure.CompareAndSwap(nil, &err)
 			x.interrupt()
 		}
 		return nil
 	})
-	err := x.stream(abortCtx)
+	err := panics.Guard(abortCtx, x.stream)
 	stop()
 	_ = group.Wait() // errors are reported through sqlFailure
 	if err == nil && x.signals.sqlFailure.Load() == nil {
 		limited, done := context.WithTimeout(abortCtx, finishTimeout)
 		defer done()
-		if err := x.storeProgress(limited, true); err != nil { // not fatal: the slot has the position too, unless PostgreSQL crashes
+		if err := x.storeProgress(limited, x.sql, true); err != nil { // not fatal: the slot has the position too, unless PostgreSQL crashes
 			x.log.Info("could not store the final progress", "error", err)
 		}
 	}
@@ -272,7 +273,8 @@ func (x *session) notice(n *pgconn.Notice) {
 }
 
 // endedSilently reports whether the connection ended without an error message, as it does when
-// wal_sender_timeout expires. It is reset instead of closed if a status update was still unread.
+// wal_sender_timeout expires. If the server had not read the last status update, the relay sees a
+// TCP reset instead of EOF.
 func endedSilently(err error) bool {
 	for _, end := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.EPIPE, errWalsender, errSilent} {
 		if errors.Is(err, end) {
@@ -285,8 +287,9 @@ func endedSilently(err error) bool {
 // Reasons for which the relay itself ends a session. The supervisor then starts a new one.
 var (
 	errConnectionClosed = errors.New("PostgreSQL closed the replication connection while the relay was not reading it")
-	errFilterChanged    = errors.New("the publication's row filter was changed: restarting the session")
-	errColumnsChanged   = errors.New("the columns of the table have changed: inspecting it again")
+	errFilterChanged    = &delivery.RestartError{Reason: delivery.ReasonSchemaChanged, Text: "the publication's row filter was changed: restarting the session"}
+	errColumnsChanged   = &delivery.RestartError{Reason: delivery.ReasonSchemaChanged, Text: "the columns of the table have changed: inspecting it again"}
+	errTableRenamed     = &delivery.RestartError{Reason: delivery.ReasonSchemaChanged, Text: "the table was renamed: inspecting it again"}
 	errLease            = errors.New("the process was suspended for longer than wal_sender_timeout: another relay may have taken over")
 	errSilent           = errors.New("no message from PostgreSQL for longer than wal_sender_timeout: another relay may have taken over")
 	errWalsender        = errors.New("the walsender of this relay has exited, although its connection appears open")

@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/delivery"
 	"walrelay/internal/leader"
+	"walrelay/internal/panics"
 	"walrelay/internal/postgres"
 	"walrelay/internal/slot"
 )
@@ -31,8 +33,9 @@ const (
 
 // settling is the state of the settle goroutine.
 type settling struct {
-	sweeper   *sweep
+	swept     atomic.Pointer[[]string] // the result of the reconciliation scan
 	progress  progress
+	distance  distance
 	nextCheck time.Time     // when checkServer is due
 	missed    []string      // ids of pending rows that the stream never delivered
 	requested bool          // set by the NOTIFY callback for an operator request
@@ -44,11 +47,17 @@ type settling struct {
 func (x *session) settleLoop(ctx context.Context) error {
 	settler := x.source.action.newSettler(ctx, x)
 	defer settler.Release()
+	defer x.settling.distance.close()
 	work := x.tracker.NewWaiter()
-	x.settling.sweeper = x.source.action.newSweep(x)
+	if w := x.source.action.newSweep(x); w != nil {
+		defer inBackground(ctx, func(ctx context.Context) { x.sweepLoop(ctx, w) })()
+	}
 	due := time.NewTicker(periodicInterval)
 	defer due.Stop()
 	if err := x.runPeriodic(ctx); err != nil {
+		return err
+	}
+	if err := x.settling.distance.measure(ctx, x.sql); err != nil {
 		return err
 	}
 	var (
@@ -59,14 +68,11 @@ func (x *session) settleLoop(ctx context.Context) error {
 		backoff  = retryMin
 	)
 	for ctx.Err() == nil {
-		if err := x.storeProgress(ctx, false); err != nil {
-			return err
-		}
-		if err := x.approve(ctx); err != nil {
-			return err
-		}
 		work.Arm()
-		pending = x.tracker.PendingAfter(pending[:0], after, x.source.batch)
+		pending = x.tracker.PendingAfter(pending[:0], after, max(x.source.batch, x.settling.distance.batch))
+		if err := x.storeBetweenBatches(ctx, pending); err != nil {
+			return err
+		}
 		if len(pending) == 0 {
 			settler.ReleaseIfIdle()
 			pause := x.progressDue()
@@ -89,9 +95,12 @@ func (x *session) settleLoop(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		limit, done := postgres.WithTimeout(ctx)
-		outcomes, err = settler.Settle(limit, pending, outcomes[:0])
-		done()
+		err = x.runBatch(ctx, len(pending), func() (err error) {
+			limit, done := postgres.WithTimeout(ctx)
+			defer done()
+			outcomes, err = settler.Settle(limit, pending, outcomes[:0])
+			return err
+		})
 		if err != nil {
 			return fmt.Errorf("mark or delete %d published rows: %w", len(pending), err)
 		}
@@ -124,15 +133,34 @@ func (x *session) settleLoop(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// runPeriodic checks the server and advances the reconciliation scan, if they are due.
+// inBackground runs f on another goroutine. stop cancels its context and waits for it to return.
+func inBackground(ctx context.Context, f func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var group sync.WaitGroup
+	group.Go(func() { panics.Run(ctx, f) })
+	return func() {
+		cancel()
+		group.Wait()
+	}
+}
+
+// runPeriodic checks the server if that is due, and acts on the result of the reconciliation scan.
+// The check comes first, because a WAL gap may be why rows were missed.
 func (x *session) runPeriodic(ctx context.Context) error {
-	if now := time.Now(); x.settling.requested || !now.Before(x.settling.nextCheck) {
+	if x.shared.DeadLetters.Diversion.Outdated() {
+		x.forwardRequest()
+	}
+	missed := x.settling.swept.Load()
+	if now := time.Now(); missed != nil || x.settling.requested || !now.Before(x.settling.nextCheck) {
 		x.settling.nextCheck = now.Add(monitorInterval)
 		if err := x.checkServer(ctx); err != nil {
 			return err
 		}
 	}
-	return x.settling.sweeper.recheck(ctx, x)
+	if missed != nil {
+		return x.publishMissed(*missed)
+	}
+	return nil
 }
 
 // idleUntil waits for acknowledged rows, for pause unless it is negative, or for the next periodic
@@ -166,6 +194,9 @@ func (x *session) applyOutcomes(pending []checkpoint.Pending, outcomes []checkpo
 		if outcomes[i] == checkpoint.RowGone {
 			if oldest, _ := x.tracker.Oldest(); oldest != p.Row {
 				continue // halt only at the oldest row: advancing the slot past it skips earlier rows too
+			}
+			if first := x.tracker.Pending(nil, 1); len(first) > 0 && first[0].Token < p.Token {
+				continue // it would also leave this published row pending
 			}
 		}
 		isFresh := fresh != 0 && p.Token >= fresh
@@ -203,8 +234,7 @@ func (x *session) forwardRequest() {
 // end. If a lock on the table prevents the check, the publication may be omitting rows unnoticed,
 // so the LSNs of keepalives are not confirmed until a later check succeeds.
 func (x *session) checkServer(ctx context.Context) error {
-	pendingSQL, sweeping := x.settling.sweeper.pendingSQL(x)
-	w, err := x.source.slots.StatusWithRows(ctx, x.sql, pendingSQL)
+	w, err := x.source.slots.Status(ctx, x.sql)
 	if postgres.IsLockTimeout(err) {
 		x.feedback.trusted.Store(false)
 		return nil
@@ -219,7 +249,7 @@ func (x *session) checkServer(ctx context.Context) error {
 	if err := x.checkPublication(ctx, w); err != nil {
 		return err
 	}
-	if w.RowFilter != x.info.Definition.Filter {
+	if !x.outbox.HasFilter(x.info, w.RowFilter) {
 		return errFilterChanged
 	}
 	if w.ActivePID != x.origin.pid {
@@ -240,11 +270,6 @@ func (x *session) checkServer(ctx context.Context) error {
 	if w.SafeWALSize < 0 && w.WALStatus != "" && w.WALStatus != "lost" && !x.source.warnedUnlimited.Swap(true) {
 		x.log.Warn("the server retains WAL for this slot without a limit: while no relay runs, it can fill the disk",
 			"remedy", postgres.WALKeepSizeAdvice)
-	}
-	if sweeping {
-		if err := x.settling.sweeper.observe(ctx, x, w.PendingIDs); err != nil {
-			return err
-		}
 	}
 	if x.shared.DeadLetters.Rows() > 0 { // otherwise a dropped dead-letter table loses nothing; the next write detects it
 		if err := x.shared.Tables.Check(ctx, x.sql); err != nil {

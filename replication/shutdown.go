@@ -50,6 +50,9 @@ func (x *session) drain(limit time.Duration) error {
 			return err
 		}
 	}
+	if x.shutdown.idleUntil != 0 && x.feedback.trusted.Load() {
+		x.tracker.Idle(x.shutdown.idleUntil)
+	}
 	if x.awaitApproval(time.Now().Add(finalTimeout)) && err == nil && x.stopping() {
 		if n := x.tracker.Unsettled(); n > 0 && x.defersSettling() {
 			x.log.Info("stopping before all published rows are marked or deleted: the next relay completes that", "rows", n)

@@ -17,7 +17,7 @@ import (
 
 // createSlotForSnapshot creates the slot and stores the ids of the existing rows.
 func (x *session) createSlotForSnapshot(ctx context.Context, repl *pgconn.PgConn, w slot.Status) error {
-	if err := x.source.slots.EnsurePublication(ctx, x.sql, w, x.info); err != nil {
+	if err := x.source.preparePublication(ctx, x.sql, x.info, w, &x.record); err != nil {
 		return err
 	}
 	if err := x.source.stateTable.RequestSnapshot(ctx, x.sql, x.info, x.outbox.Names.Slot()); err != nil {
@@ -61,13 +61,26 @@ func (x *session) takeSnapshot(ctx context.Context, repl *pgconn.PgConn) error {
 	return err
 }
 
+// pollInsteadOfSnapshot handles a change from keep to mark or delete during the initial snapshot.
+// Its remaining rows are pending and older than those in the slot, so polling publishes them.
+func (x *session) pollInsteadOfSnapshot(ctx context.Context, repl *pgconn.PgConn) error {
+	x.log.Warn("RELAY_AFTER_PUBLISH changed during the initial snapshot: publishing all pending rows, including any that the snapshot has already published")
+	if err := x.writeState(ctx, repl, state.State{Phase: state.Polling}); err != nil {
+		return err
+	}
+	if err := x.source.stateTable.CancelSnapshot(ctx, x.sql); err != nil {
+		return err
+	}
+	return errNeedsPolling
+}
+
 // removeFromSnapshot removes published rows from the initial snapshot's remaining ids. The previous
 // session may have ended after Kafka committed them, but before it recorded that.
 func (x *session) removeFromSnapshot(ctx context.Context, published []checkpoint.Pending) error {
-	if len(published) == 0 || !x.store.Persistent() {
+	if len(published) == 0 {
 		return nil
 	}
-	chunk, err := x.source.stateTable.NextSnapshotChunk(ctx, x.sql, x.info)
+	chunk, err := x.store.NextSnapshotChunk(ctx, x.sql, x.info)
 	if chunk == nil {
 		return err
 	}
@@ -78,10 +91,7 @@ func (x *session) removeFromSnapshot(ctx context.Context, published []checkpoint
 // can take long, so a pending operator request interrupts it with an error.
 func (o *Opening) NextSnapshotChunk(ctx context.Context) (*state.SnapshotChunk, error) {
 	x := o.session
-	if x.source.action.settles() || !x.store.Persistent() {
-		return nil, nil
-	}
-	chunk, err := x.source.stateTable.NextSnapshotChunk(ctx, x.sql, x.info)
+	chunk, err := x.source.action.nextSnapshotChunk(ctx, x)
 	if chunk != nil && x.settling.requested {
 		return nil, delivery.ErrOperatorRequest
 	}

@@ -30,7 +30,8 @@ import (
 	"walrelay/outbox"
 )
 
-// Options configure a Source.
+// Options configure a Source. Database, Outbox, AfterPublish and Dial are ignored if Shared
+// describes the table.
 type Options struct {
 	Database     string // connection string
 	Config       Config
@@ -48,6 +49,15 @@ type Options struct {
 	Patience time.Duration // how long a stopping relay keeps settling those rows
 
 	SettleRows int // rows per settle batch; 0 uses the default
+}
+
+func (o Options) outbox(names *slot.Names) (table.Outbox, error) {
+	if o.Shared != nil && o.Shared.Outbox != nil {
+		return *o.Shared.Outbox, nil
+	}
+	t, err := table.NewOutbox(o.Database, o.Outbox, o.AfterPublish, o.Dial)
+	t.Names, t.Publication = names, o.Config.Publication
+	return t, err
 }
 
 // Table is the policy for rows that the slot lacks. It is called under the advisory lock.
@@ -86,7 +96,8 @@ type Source struct {
 	warnedChanged   atomic.Bool
 	warnedUnlimited atomic.Bool
 	warnedOverLimit atomic.Bool
-	warnedStateless bool // used only by Open
+	warnedUnlogged  atomic.Pointer[[]string] // partitions at the last check
+	warnedStateless bool                     // used only by Open
 
 	// State carried over from earlier sessions. It needs no lock, because one session runs at a
 	// time.
@@ -108,6 +119,7 @@ type Source struct {
 		publishedAt   pglogrepl.LSN    // an LSN from which the publication is known to include the table
 		record        state.SlotRecord // the last session's record; used if walrelay_state is unavailable
 		undecodable   *undecodable     // WAL that the next session skips
+		sweep         sweepPosition
 		discarded     map[checkpoint.Row]bool
 	}
 }
@@ -136,14 +148,13 @@ const (
 
 // New validates the options and returns a Source. It opens no connection.
 func New(o Options) (*Source, error) {
-	table, err := table.NewOutbox(o.Database, o.Outbox, o.AfterPublish, o.Dial)
+	names := cmp.Or(o.Names, slot.NewNames(o.Config.Slot, o.Config.Publication))
+	table, err := o.outbox(names)
 	if err != nil {
 		return nil, err
 	}
-	names := cmp.Or(o.Names, slot.NewNames(o.Config.Slot, o.Config.Publication))
-	table.Names, table.Publication = names, o.Config.Publication
 	s := &Source{
-		cfg: o.Config, action: newAfterPublish(o.AfterPublish), Outbox: table,
+		cfg: o.Config, action: newAfterPublish(table.AfterPublish), Outbox: table,
 		Shared: cmp.Or(o.Shared, new(delivery.Shared)), existingRows: o.Table, fallback: o.Fallback, sweep: o.Sweep, maxUnsettled: o.Owed, settleTimeout: o.Patience, batch: cmp.Or(o.SettleRows, settleBatch),
 	}
 	s.stateTable = state.For(&s.Outbox)

@@ -36,6 +36,8 @@ func (x *session) stream(abortCtx context.Context) error {
 		return x.shutdown.err
 	case abortCtx.Err() != nil:
 		return abortCtx.Err()
+	case errors.Is(err, errStopAt):
+		return x.stopAt()
 	case errors.As(err, &skip):
 		return x.drainBefore(skip)
 	case errors.As(err, &poison):
@@ -68,12 +70,21 @@ func (x *session) step() error {
 			return err
 		}
 	}
+	if x.window.NeedsResend() {
+		return x.window.Resend()
+	}
+	if x.window.Broken() { // another error may have followed a rejection, without an interrupt
+		return x.window.Failure()
+	}
 	if !x.shutdown.since.IsZero() && !x.catchingUp() && (!x.tracker.InTransaction() || time.Since(x.shutdown.since) > finishTimeout) {
 		return x.shutDown()
 	}
+	if x.releasing.due.Load() && x.shutdown.since.IsZero() {
+		return x.stepRelease()
+	}
 	if !x.hasRoom() {
 		x.backPressure.WarnIfBlocked(x.log, x.shared.Publisher.Waiting(), x.tracker.InFlight())
-		return x.waitConnected(x.hasRoom, nil)
+		return x.waitConnected(x.hasRoom, x.shared.Publisher.Wake())
 	}
 	typ, msg, large, err := x.wire.Next()
 	if errors.Is(err, walsender.ErrDeadline) {
@@ -97,7 +108,7 @@ var errEnded = errors.New("the session has ended")
 // handleInterrupt reacts to a failure, a shutdown, an operator request or a new LSN to confirm.
 func (x *session) handleInterrupt() error {
 	x.signals.interrupted.Store(false)
-	if err := x.failure(); err != nil {
+	if err := x.failure(); err != nil && (!x.window.NeedsResend() || x.signals.sqlFailure.Load() != nil) {
 		x.shutdown.err = err
 		return errEnded
 	}
@@ -124,8 +135,8 @@ func (x *session) failure() error {
 // hasRoom reports whether the window can take another row. If not, the stream is not read, which
 // applies back-pressure to the server.
 func (x *session) hasRoom() bool {
-	rows, bytes := x.tracker.Available()
-	return rows > 0 && bytes+x.shared.DeadLetters.Buffer.Bytes() < windowBytes/max(1, x.shared.WindowDivisor)
+	rows, _ := x.tracker.Available()
+	return rows > 0 && deadLetterCopies*x.shared.DeadLetters.Buffer.Bytes()+x.window.CopiedBytes() < x.shared.Publisher.FreeBytes()
 }
 
 // waitFor blocks until ready may have become true, wake fires, an interrupt arrives or a timer
@@ -261,6 +272,9 @@ func (x *session) handleDecoded(kind decoder.Kind, err error) error {
 	switch kind {
 	case decoder.KindBegin:
 		x.txn.begin = x.decoder.Begin()
+		if x.reachedStop(x.txn.begin.FinalLSN) {
+			return errStopAt
+		}
 		x.wire.Committed(x.txn.begin.CommitTime)
 		x.txn.position.LSN, x.txn.position.Ordinal = x.txn.begin.FinalLSN, 0
 		x.txn.copied = x.covered.Covers(x.txn.begin.XID, x.txn.begin.FinalLSN)
@@ -270,6 +284,10 @@ func (x *session) handleDecoded(kind decoder.Kind, err error) error {
 		return x.insert(x.decoder.Event(), row)
 	case decoder.KindCommit:
 		return x.commit(x.decoder.Commit().EndLSN)
+	case decoder.KindRelation:
+		if x.decoder.Renamed() { // if it has its name back, the next session publishes these rows
+			return errTableRenamed
+		}
 	case decoder.KindTruncate:
 		if x.decoder.Truncated() {
 			x.log.Warn("the outbox table was truncated: rows already in the stream are still published", "table", x.outbox.Table.String())
@@ -291,6 +309,9 @@ func (x *session) insert(ev *outbox.Event, rowErr *decoder.RowError) (err error)
 	at := x.txn.position
 	x.txn.position.Ordinal++
 	if at.Before(x.resume.settled) || rowErr == nil && (ev == nil || ev.Published) {
+		if x.resume.reusableIDs && ev != nil {
+			x.resume.forget(x.rowOf(ev), x.txn.begin.XID)
+		}
 		x.tracker.Skip(1)
 		return nil
 	}
@@ -299,6 +320,9 @@ func (x *session) insert(ev *outbox.Event, rowErr *decoder.RowError) (err error)
 		return err
 	}
 	row := x.rowOf(ev)
+	if x.resume.reusableIDs {
+		x.warnIfReused(row)
+	}
 	if x.txn.copied {
 		polled, err := x.wasPolled(ev, row)
 		if err != nil {
@@ -356,8 +380,10 @@ type probe struct {
 
 // Acked receives the result of a produce. It runs on the Kafka client's callback goroutine.
 func (x *session) Acked(token uint64, err error) {
-	if err == nil && token == x.probe.token.Load() {
-		x.source.metrics.latency.Observe(x.source.clock.since(time.Unix(0, x.probe.from.Load())).Seconds())
+	if token == x.probe.token.Load() {
+		if err == nil {
+			x.source.metrics.latency.Observe(x.source.clock.since(time.Unix(0, x.probe.from.Load())).Seconds())
+		}
 		x.probe.token.Store(0)
 	}
 	if x.window.Complete(token, err) != nil {

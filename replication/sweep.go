@@ -4,17 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/postgres"
+	"walrelay/internal/table"
 )
 
-// sweepRows limits the rows of one round of the reconciliation scan (sweep). After a full round,
-// the next follows immediately.
+// sweepRows limits the rows of one round of the reconciliation scan (sweep).
 const sweepRows = 10_000
 
 // errMissed ends a session whose sweep has found rows. The next session publishes them from the
@@ -31,61 +30,103 @@ func Swept(err error) bool { return errors.Is(err, errMissed) }
 // message to the WAL. The candidate was visible, so it committed before the fence. If it is still
 // pending once the stream is settled up to the fence, the stream did not contain it. The row's age
 // is irrelevant, so a lagging stream causes no duplicates.
+//
+// The sweep has its own goroutine, and a connection for each round. A failed round is logged and
+// repeated, and never ends the session.
 type sweep struct {
-	interval   time.Duration
-	once       bool // stop after one complete pass
-	done       bool
-	at         time.Time // time of the next round
-	seen       []string  // ids that were pending in the last round
-	candidates []string
-	fence      pglogrepl.LSN // LSN of the fence message; 0 if there are no candidates
+	interval time.Duration
+	once     bool // stop after one complete pass
+
+	session  *session
+	position *sweepPosition
+	seen     []string // ids that were pending in the last round
+	complete bool     // seen holds the first pending rows of the table, not a sample
+	done     bool
 }
 
-// pendingSQL returns an expression for the pending ids if a round is due, and otherwise NULL. It is
-// part of the slot status query, so an idle sweep needs no statement of its own.
-func (w *sweep) pendingSQL(x *session) (pendingSQL string, due bool) {
-	if w == nil || w.done || w.fence != 0 || time.Now().Before(w.at) {
-		return "NULL::text[]", false
+// sweepLoop runs the reconciliation scan until it finds missed rows or ctx is cancelled.
+func (x *session) sweepLoop(ctx context.Context, w *sweep) {
+	w.session, w.position = x, &x.source.prev.sweep
+	if w.position.table != x.info.TableOID {
+		*w.position = sweepPosition{table: x.info.TableOID, rows: table.RangeRows}
 	}
-	id := pgx.Identifier{x.outbox.Columns.ID}.Sanitize()
-	return fmt.Sprintf("ARRAY(SELECT l.%s::text FROM %s l WHERE %s ORDER BY %s LIMIT %d)",
-		id, x.outbox.Table.SQL(), x.outbox.PendingSQL(x.info), strings.Join(x.info.Model.Order, ", "), sweepRows), true
-}
-
-// observe takes the pending ids of a round. Those that were also pending in the previous round
-// become candidates. If there are any, it writes a message (the fence) to the WAL, which the stream
-// reaches only after their commits.
-func (w *sweep) observe(ctx context.Context, x *session, ids []string) error {
-	w.at = time.Now().Add(w.interval)
-	if len(ids) == sweepRows { // more rows may follow
-		w.at, x.settling.nextCheck = time.Time{}, time.Time{}
-	}
-	w.candidates = w.candidates[:0]
-	seen := make(map[string]struct{}, len(w.seen))
-	for _, id := range w.seen {
-		seen[id] = struct{}{}
-	}
-	for _, id := range ids {
-		if _, again := seen[id]; again {
-			w.candidates = append(w.candidates, id)
+	for lastError := ""; ; {
+		missed, err := w.round(ctx)
+		pause := monitorInterval
+		switch {
+		case len(missed) > 0:
+			x.settling.swept.Store(&missed)
+			return
+		case w.done || ctx.Err() != nil:
+			return
+		case err == nil:
+			pause, lastError = max(pause, w.interval), ""
+		case !postgres.IsLockTimeout(err) && err.Error() != lastError:
+			lastError = err.Error()
+			x.log.Warn("the reconciliation scan failed and will be retried: streaming continues", "error", err)
+		}
+		if tooSlow(err) {
+			pause = max(pause, w.interval)
+		}
+		if postgres.Sleep(ctx, pause) != nil {
+			return
 		}
 	}
-	w.done = w.once && (len(ids) == 0 || w.seen != nil && len(ids) < sweepRows)
-	w.seen = ids
-	if len(w.candidates) == 0 {
-		return nil
+}
+
+// round verifies the rows that the last round has seen, and scans again unless any were missed.
+func (w *sweep) round(ctx context.Context) (missed []string, err error) {
+	conn, err := w.session.connectSameServer(ctx)
+	if err != nil {
+		return nil, err
 	}
+	defer postgres.Close(conn.PgConn())
+	if missed, err = w.verify(ctx, conn); err != nil || len(missed) > 0 || w.done {
+		return missed, err
+	}
+	if w.seen, w.complete, err = w.scan(ctx, conn); err != nil {
+		w.seen, w.complete = nil, false
+		return nil, err
+	}
+	// Waiting for the next round only saves a fence message if a few rows are in flight.
+	if len(w.seen) == 0 || len(w.seen) == sweepRows || w.position.fullPass {
+		return w.verify(ctx, conn)
+	}
+	return nil, nil
+}
+
+// verify consumes w.seen and returns the rows to publish from the table.
+func (w *sweep) verify(ctx context.Context, conn *pgx.Conn) (missed []string, err error) {
+	x, p := w.session, w.position
+	if missed, err = x.outbox.StillPending(ctx, conn, x.info, w.seen); len(missed) > 0 {
+		if err = x.awaitFence(ctx, conn); err == nil {
+			missed, err = x.outbox.StillPending(ctx, conn, x.info, missed)
+		}
+	}
+	switch {
+	case err != nil:
+		return nil, err
+	case !w.complete:
+		p.fullPass, missed = p.fullPass || len(missed) > 0, nil
+	case len(w.seen) < sweepRows:
+		p.fullPass, p.passed, w.done = false, "", w.once
+	}
+	w.seen, w.complete = nil, false
+	return missed, nil
+}
+
+// awaitFence writes a message to the WAL and waits until the stream is settled up to it.
+func (x *session) awaitFence(ctx context.Context, conn *pgx.Conn) (err error) {
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
-	var lsn string
-	err := x.sql.QueryRow(limited, fenceSQL).Scan(&lsn)
-	if err == nil {
-		w.fence, err = pglogrepl.ParseLSN(lsn)
+	var fence pglogrepl.LSN
+	if err := conn.QueryRow(limited, fenceSQL).Scan(&fence); err != nil {
+		return fmt.Errorf("write a fence message to the WAL: %w", err)
 	}
-	if err != nil {
-		return fmt.Errorf("sweep: write a fence message to the WAL: %w", err)
+	for err == nil && x.tracker.Confirmable() < fence {
+		err = postgres.Sleep(ctx, approveInterval)
 	}
-	return nil
+	return err
 }
 
 // fenceSQL writes a logical message and returns its LSN. On Aurora the result of
@@ -95,31 +136,8 @@ const fenceSQL = `/* walrelay:fence */
 SELECT CASE WHEN message BETWEEN before AND after THEN message ELSE after END::text
 FROM (SELECT pg_current_wal_insert_lsn() AS before, pg_logical_emit_message(true, 'walrelay', 'sweep') AS message, pg_current_wal_insert_lsn() AS after OFFSET 0) f`
 
-// recheck returns errMissed if candidates are still pending although the stream is settled up to
-// w.fence, an LSN after their commits.
-func (w *sweep) recheck(ctx context.Context, x *session) error {
-	if w == nil || w.fence == 0 || x.tracker.Confirmable() < w.fence {
-		return nil
-	}
-	limited, done := postgres.WithTimeout(ctx)
-	defer done()
-	id := pgx.Identifier{x.outbox.Columns.ID}.Sanitize()
-	rows, err := x.sql.Query(limited, fmt.Sprintf("/* walrelay:suspects */ SELECT l.%[1]s::text FROM %[2]s l WHERE l.%[1]s = ANY($1::text[]::%[5]s) AND %[3]s ORDER BY %[4]s",
-		id, x.outbox.Table.SQL(), x.outbox.PendingSQL(x.info), strings.Join(x.info.Model.Order, ", "), x.info.Model.IDArrayType()), w.candidates)
-	var missed []string
-	if err == nil {
-		missed, err = pgx.CollectRows(rows, pgx.RowTo[string])
-	}
-	switch {
-	case postgres.IsLockTimeout(err):
-		return nil
-	case err != nil:
-		return fmt.Errorf("sweep: %w", err)
-	}
-	w.fence = 0
-	if len(missed) == 0 {
-		return nil
-	}
+// publishMissed returns the error that ends the session, so that the next one publishes the rows.
+func (x *session) publishMissed(missed []string) error {
 	x.settling.missed = missed
 	x.source.metrics.swept.Add(float64(len(missed)))
 	x.log.Warn("rows were not in the stream: they are published from the table, late", "rows", len(missed), "first_row", missed[0],
@@ -128,7 +146,6 @@ func (w *sweep) recheck(ctx context.Context, x *session) error {
 }
 
 func (x *session) newSweep() *sweep {
-	gap := x.source.lastGap.Load()
 	switch {
 	case !x.shared.Storage.Persistent():
 		return nil
@@ -138,10 +155,6 @@ func (x *session) newSweep() *sweep {
 		// After a failover, the slot may be past a dead-lettered row whose dead letter never
 		// reached the standby, so the row is pending again. Without walrelay_state nothing else
 		// detects that, so one pass runs even if the scan is disabled.
-		return &sweep{interval: monitorInterval, once: true}
-	case gap != nil && gap.Cause == causeMoved && !gap.At.Equal(x.gap.At):
-		// The slot has skipped WAL, but walrelay_state was locked, so the relay did not poll for
-		// the missed rows. One pass finds them.
 		return &sweep{interval: monitorInterval, once: true}
 	}
 	return nil

@@ -73,18 +73,12 @@ func (x *session) readVersions(ctx context.Context) error {
 	}
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	versions := make(map[string]string)
-	err := postgres.WithShortTimeout(ctx, x.sql, func(tx pgx.Tx) error {
-		rows, err := tx.Query(ctx, fmt.Sprintf("%s %s ORDER BY %s LIMIT %d", x.versionSQL("versions"), x.outbox.PendingSQL(x.info), strings.Join(x.info.Model.Order, ", "), comparedRows))
-		if err != nil {
-			return err
+	result, err := postgres.Probe(ctx, x.sql.PgConn(), fmt.Sprintf("%s %s ORDER BY %s LIMIT %d", x.versionSQL("versions"), x.outbox.BacklogSQL(x.info), strings.Join(x.info.Model.Order, ", "), comparedRows))
+	if err == nil && len(result.Rows) > 0 {
+		x.versions.pending = make(map[string]string)
+		for _, row := range result.Rows {
+			x.versions.pending[string(row[0])] = string(row[1])
 		}
-		var v version
-		_, err = pgx.ForEachRow(rows, []any{&v.id, &v.payload}, func() error { versions[v.id] = v.payload; return nil })
-		return err
-	})
-	if err == nil && len(versions) > 0 {
-		x.versions.pending = versions
 	}
 	if err != nil && !isServerError(err) {
 		return fmt.Errorf("read the payload hashes of pending rows: %w", err)

@@ -11,14 +11,22 @@ import (
 	"walrelay/outbox"
 )
 
+const windowBytes = 2 << 20
+
+// idlePublisher has no records in flight.
+type idlePublisher struct{ delivery.Publisher }
+
+func (idlePublisher) FreeBytes() int64 { return windowBytes }
+
 // Dead letters that are buffered in memory count towards the byte limit of the window.
 func TestBufferedDeadLettersFillTheWindow(t *testing.T) {
 	buffer := checkpoint.NewDeadLetterBuffer(true)
 	buffer.Begin(checkpoint.DeadLetterColumns{}, checkpoint.BlockedKeys{}, nil)
 	buffer.SetRowEncoder(func() []byte { return make([]byte, windowBytes) })
 	x := &session{
-		shared: &delivery.Shared{
+		shared: &delivery.Shared{Publisher: idlePublisher{},
 			DeadLetters: delivery.NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), buffer, func(*outbox.Event) string { return "t" })},
+		window:  new(delivery.Window),
 		tracker: checkpoint.NewTracker(checkpoint.Options{Rows: 8, Settles: true}),
 	}
 	if !x.hasRoom() {

@@ -63,6 +63,11 @@ func (rec *Record) Reset() {
 	*rec = Record{Headers: headers, buf: buf}
 }
 
+// Footprint returns the size in bytes of the buffers that the record owns.
+func (rec *Record) Footprint() int {
+	return cap(rec.buf) + cap(rec.Headers)*int(unsafe.Sizeof(Header{}))
+}
+
 // reserve sizes the buffer for the native record of ev, so that appends rarely reallocate. A
 // decoded JSON string is never longer than its source.
 func (rec *Record) reserve(ev *outbox.Event) {
@@ -77,7 +82,9 @@ func (rec *Record) reserve(ev *outbox.Event) {
 	}
 	size := need
 	if need <= maxPooledBuffer {
-		size = max(minBuffer, 1<<bits.Len(uint(need-1)))
+		// Round up by at most an eighth, so that the buffer also fits similar events.
+		step := max(minBuffer/4, 1<<bits.Len(uint(need-1))/16)
+		size = max(minBuffer, (need+step-1)/step*step)
 	}
 	rec.buf = make([]byte, 0, size)
 }
@@ -85,7 +92,7 @@ func (rec *Record) reserve(ev *outbox.Event) {
 // addFixedHeaders adds the standard headers of the native format and sets the key.
 func (rec *Record) addFixedHeaders(ev *outbox.Event) {
 	if rec.Headers == nil {
-		rec.Headers = make([]Header, 0, 2*fixedHeaders)
+		rec.Headers = make([]Header, 0, fixedHeaders+2)
 	}
 	start := len(rec.buf)
 	if ev.IDText != nil {

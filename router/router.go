@@ -33,14 +33,14 @@ const (
 
 // Router converts events to records. It caches topics and is not safe for concurrent use.
 type Router struct {
-	template template
-	byEvent  topicMap
-	columns  columns
-	allowed  patterns
-	headers  []field
-	overrides
-	regex    *regexp.Regexp // ROUTER_TOPIC_REGEX, or nil
-	debezium *debezium      // nil in other formats, as is cloudEvents
+	template  template
+	byEvent   topicMap
+	columns   columns
+	allowed   patterns
+	headers   []field
+	overrides overrides
+	regex     *regexp.Regexp // ROUTER_TOPIC_REGEX, or nil
+	debezium  *debezium      // nil in other formats, as is cloudEvents
 
 	cloudEvents *cloudEvents
 	source      []byte              // value of the outbox_source header; nil omits it
@@ -121,7 +121,7 @@ func (r *Router) Route(ev *outbox.Event, rec *Record) error {
 		err = r.native(rec, ev)
 	}
 	if err == nil {
-		err = r.applyOverrides(rec, ev)
+		err = r.overrides.applyOverrides(rec, ev)
 	}
 	if err != nil {
 		rec.Reset()

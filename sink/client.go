@@ -16,11 +16,6 @@ const (
 	// lower, so it never does.
 	maxBuffered = 1 << 20
 
-	// Maximum size of a produce request. kgo's default of 100 MiB could copy all in-flight records
-	// into one buffer, and Azure Event Hubs closes the connection above 1,046,528 bytes.
-	requestBytes    = 1_020_000
-	requestOverhead = 16 << 10 // generous allowance for header, topic name and client id
-
 	// Minimum interval between metadata refreshes. A leader change stalls publishing for about
 	// twice this long; kgo's default is 5 s.
 	metadataMinAge = 250 * time.Millisecond
@@ -41,7 +36,6 @@ func (p *Producer) newClient() (*kgo.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	largest := p.mode.maxBatchBytes()
 	opts := []kgo.Opt{
 		kgo.SeedBrokers(p.cfg.Brokers...),
 		kgo.ClientID(p.cfg.ClientID),
@@ -50,13 +44,14 @@ func (p *Producer) newClient() (*kgo.Client, error) {
 		kgo.WithHooks(
 			p.connectivity,
 			p.failures,
+			p.throttle,
 			kprom.NewMetrics("walrelay", kprom.Subsystem("kafka"), kprom.Registerer(p.reg)),
 		),
 		kgo.DisableClientMetrics(), // Close would wait to send the last telemetry (KIP-714)
 		kgo.ConnIdleTimeout(connIdleTimeout),
 		kgo.MetadataMinAge(metadataMinAge),
 		kgo.RetryBackoffFn(backoff),
-		kgo.BrokerMaxWriteBytes(max(requestBytes, largest+requestOverhead)),
+		kgo.BrokerMaxWriteBytes(p.cfg.requestBytes(p.mode.maxBatchBytes())),
 
 		kgo.RequiredAcks(kgo.AllISRAcks()), // kgo enables idempotence by default
 		kgo.RecordPartitioner(p.cfg.Partitioner.forClient()),
@@ -139,6 +134,7 @@ func (p *Producer) replaceClient(ctx context.Context, reason string) error {
 	p.draining.Store(true)
 	defer notify(p.wake) // wakes a caller that got ErrPending during the drain
 	defer p.draining.Store(false)
+	defer p.abandoning.Store(false)
 	for forced := false; p.outstanding.Load() > 0 && !forced; {
 		select {
 		case <-p.drained:

@@ -20,15 +20,18 @@ type Config struct {
 	Partitioner            Partitioner   `env:"KAFKA_PARTITIONER" case:"lower" envDefault:"murmur2" doc:"Hash that maps keys to partitions: murmur2 (Java, Debezium), crc32 (librdkafka) or fnv1a (Sarama). Match the previous producer of a topic to keep each key on its partition."`
 	Linger                 time.Duration `env:"KAFKA_LINGER" envDefault:"5ms" doc:"How long a batch waits for more records during catch-up, 0s to 1s. Newly committed events are sent immediately."`
 	MaxMessageBytes        int32         `env:"KAFKA_MAX_MESSAGE_BYTES" envDefault:"1000012" doc:"Maximum uncompressed batch size in bytes, 1024 to 67108864; a row that exceeds it cannot be published. A topic's lower max.message.bytes takes precedence."`
+	MaxRequestBytes        int32         `env:"KAFKA_MAX_REQUEST_BYTES" envDefault:"0" doc:"Maximum uncompressed size of a produce request in bytes, up to 67108864; one batch always fits. 0 selects 1 to 4 MB depending on RELAY_MEMORY_LIMIT, and 1 MB for Azure Event Hubs."`
 	TopicCreate            bool          `env:"KAFKA_TOPIC_CREATE" envDefault:"true" doc:"Create topics that do not exist."`
 	TopicPartitions        int32         `env:"KAFKA_TOPIC_PARTITIONS" envDefault:"-1" doc:"Partitions of a topic that is created; -1 is the broker's default."`
 	TopicReplicationFactor int16         `env:"KAFKA_TOPIC_REPLICATION_FACTOR" envDefault:"-1" doc:"Replication factor of a topic that is created; -1 is the broker's default."`
 	TopicConfig            TopicConfig   `env:"KAFKA_TOPIC_CONFIG" doc:"Configuration of created topics, such as retention.ms=604800000,cleanup.policy=compact,delete."`
 	TransactionalID        string        `env:"KAFKA_TRANSACTIONAL_ID" envDefault:"walrelay" doc:"Prefix of the transactional id for RELAY_DELIVERY=exactly-once; the rest identifies the database and table. A relay for a copy of the database needs a different prefix."`
-	TransactionInterval    time.Duration `env:"KAFKA_TRANSACTION_INTERVAL" envDefault:"20ms" doc:"How long an exactly-once transaction collects events during catch-up, 1ms to 1s. Newly committed events are committed to Kafka immediately."`
+	TransactionInterval    time.Duration `env:"KAFKA_TRANSACTION_INTERVAL" envDefault:"20ms" doc:"How long an exactly-once transaction collects events during catch-up, 1ms to 1s; with distant brokers, up to four round trips. Newly committed events are committed to Kafka immediately."`
+	PartitionWait          time.Duration `env:"KAFKA_PARTITION_WAIT" envDefault:"20s" doc:"How long to wait for a partition without a leader or enough in-sync replicas, up to 1h. Rows of its topic then wait in the dead-letter table until it recovers. 0s waits indefinitely."`
 	UnknownTopicWait       time.Duration `env:"KAFKA_UNKNOWN_TOPIC_WAIT" envDefault:"1m" doc:"How long to wait for a missing or unauthorised topic before its rows count as unpublishable, 0s to 1h. Other topics continue meanwhile."`
 
-	Transactional bool // RELAY_DELIVERY=exactly-once
+	Transactional bool  // RELAY_DELIVERY=exactly-once
+	BufferBytes   int64 // memory for records in flight (see Producer.FreeBytes); 0 selects 8 MiB
 }
 
 // Bounds of KAFKA_MAX_MESSAGE_BYTES. A batch is in memory up to three times: as records, in the
@@ -66,6 +69,9 @@ func (c Config) Validate() []error {
 	if c.MaxMessageBytes < minMessageBytes || c.MaxMessageBytes > maxMessageBytes {
 		bad("KAFKA_MAX_MESSAGE_BYTES: %d is out of range: %d to %d", c.MaxMessageBytes, minMessageBytes, maxMessageBytes)
 	}
+	if c.MaxRequestBytes < 0 || c.MaxRequestBytes > maxMessageBytes {
+		bad("KAFKA_MAX_REQUEST_BYTES: %d is out of range: 0 (automatic) to %d", c.MaxRequestBytes, maxMessageBytes)
+	}
 	if c.TopicPartitions != -1 && c.TopicPartitions < 1 {
 		bad("KAFKA_TOPIC_PARTITIONS: %d is out of range: -1 (the broker's default), or at least 1", c.TopicPartitions)
 	}
@@ -78,6 +84,9 @@ func (c Config) Validate() []error {
 	}
 	if c.TransactionInterval < time.Millisecond || c.TransactionInterval > time.Second {
 		bad("KAFKA_TRANSACTION_INTERVAL: %v is out of range: 1ms to 1s", c.TransactionInterval)
+	}
+	if c.PartitionWait < 0 || c.PartitionWait > time.Hour {
+		bad("KAFKA_PARTITION_WAIT: %v is out of range: 0s to 1h", c.PartitionWait)
 	}
 	if c.UnknownTopicWait < 0 || c.UnknownTopicWait > time.Hour {
 		bad("KAFKA_UNKNOWN_TOPIC_WAIT: %v is out of range: 0s to 1h", c.UnknownTopicWait)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/bits"
 	"time"
+	"unsafe"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -28,8 +29,6 @@ type Entry struct {
 	producedAt time.Time
 	slot       uint8 // the ageTracker slot that counts this record
 	size       int   // result of batchSize
-	err        error // exactly-once: this record's own error, not the transaction's
-	leaked     bool  // kgo may still reference the entry, so it must not be pooled
 	trial      bool  // sent alone, to test whether a topic that denied writes accepts them now
 
 	generation *generation // shared with the topic's other records, which fail together with this one
@@ -41,15 +40,15 @@ type Entry struct {
 	encoded     []byte         // buffer for an Avro or Protobuf value
 	contentType *router.Header // the header that prepare changed, if any
 
-	next     *Entry // link in the pool's list
-	capacity int    // estimated buffer capacity in bytes
+	next    *Entry // link in the pool's list
+	charged int64  // bytes that the pool counts as in flight for this entry
 }
 
 // onProduced is the at-least-once promise. kgo runs all promises on one goroutine, so it must not
 // block.
 func (e *Entry) onProduced(_ *kgo.Record, err error) {
 	if err == nil {
-		e.recordSuccess()
+		e.p.recordSuccess(e.topic, e.producedAt)
 	} else {
 		err = e.generation.cause(err)
 		// Fail the topic's later records too, to preserve order. The exception is a trial (a record
@@ -57,8 +56,11 @@ func (e *Entry) onProduced(_ *kgo.Record, err error) {
 		if !e.trial || Classify(err) != Topic {
 			e.generation.cancel(err)
 		}
-		err = e.wrapTimestampError(err)
+		err = e.p.wrapAbandoned(e.wrapTimestampError(err))
 		e.p.recordFailure(e.topic, err)
+		if e.Record.Placed { // a lagging broker may have given kgo an old partition count
+			e.p.client.Load().ForceMetadataRefresh()
+		}
 	}
 	if !e.trial {
 		e.report(err)
@@ -67,6 +69,7 @@ func (e *Entry) onProduced(_ *kgo.Record, err error) {
 	p, t, slot := e.p, e.topic, e.slot
 	if e.trial = false; t.queue.endTrial(e, err) {
 		p.ages.remove(slot)
+		t.inFlight.Add(-1)
 		p.removeOutstanding()
 		notify(p.wake) // the caller may be waiting to discard the requeued record with Recall
 	} else {
@@ -75,67 +78,40 @@ func (e *Entry) onProduced(_ *kgo.Record, err error) {
 	p.topics.enqueue(t)
 }
 
-// onProducedInTransaction is the exactly-once promise. The Acker is called later, by
-// onTransactionEnd.
-func (e *Entry) onProducedInTransaction(ts *transactions, err error) {
-	err = e.wrapTimestampError(err)
-	e.err = err
-	ts.onResult(err)
-}
-
-// onTransactionEnd reports the outcome of the Kafka transaction to the record's Acker. A failure
-// counts against the topic only if this record itself was rejected.
-func (e *Entry) onTransactionEnd(err error) {
-	switch {
-	case err == nil:
-		e.recordSuccess()
-	case e.err != nil:
-		e.p.recordFailure(e.topic, e.err)
-	default:
-		e.p.metrics.failed[Session].Add(1)
-	}
-	e.report(err)
-}
-
-func (e *Entry) recordSuccess() {
-	p := e.p
+func (p *Producer) recordSuccess(t *topic, producedAt time.Time) {
 	p.metrics.acked.Add(1)
-	p.metrics.ackSeconds.Observe(time.Since(e.producedAt).Seconds())
-	p.topics.clearDenied(e.topic)
+	p.metrics.ackSeconds.Observe(time.Since(producedAt).Seconds())
+	p.topics.clearDenied(t)
 }
 
-// report releases the entry and calls its Acker. The record stays outstanding until the Acker
-// returns, so that Outstanding() == 0 implies that all results were delivered.
+// report releases the entry and calls its Acker.
 func (e *Entry) report(err error) {
+	p, r := e.p, e.receipt()
+	p.pool.put(e)
+	p.report(r, err)
+}
+
+// report calls a record's Acker. The record stays outstanding until the Acker returns, so that
+// Outstanding() == 0 implies that all results were delivered.
+func (p *Producer) report(r receipt, err error) {
 	if errors.Is(err, kerr.InvalidTimestamp) && Classify(err) == Session {
 		err = fmt.Errorf("%w: synchronize the system clock (NTP), or widen the topic's message.timestamp limits", err)
 	}
-	p := e.p
-	to, token, slot, t := e.acker, e.token, e.slot, e.topic
-	if !e.leaked {
-		p.pool.put(e)
-	}
-	to.Acked(token, err)
+	r.acker.Acked(r.token, err)
 	if err != nil {
-		p.failureReported(t)
+		p.failureReported(r.topic)
 	}
-	p.ages.remove(slot)
+	p.ages.remove(r.slot)
+	r.topic.inFlight.Add(-1)
 	p.removeOutstanding()
 }
 
-// resetKafkaRecord zeroes the kgo record but keeps the capacity of its headers.
-func (e *Entry) resetKafkaRecord() {
-	clear(e.kafka.Headers)
-	e.kafka = kgo.Record{Headers: e.kafka.Headers[:0]}
-}
+func (e *Entry) resetKafkaRecord() { e.kafka = kgo.Record{} }
 
 // fill sets the kgo record from e.Record without copying any bytes.
 func (e *Entry) fill(now time.Time) {
-	e.capacity = max(e.capacity, 2*e.size) // buffers grow by doubling
-	headers := e.kafka.Headers[:0]
-	for i := range e.Record.Headers {
-		headers = append(headers, kgo.RecordHeader(e.Record.Headers[i]))
-	}
+	// The pointer conversion compiles only while both header types have the same layout.
+	headers := unsafe.Slice((*kgo.RecordHeader)(unsafe.SliceData(e.Record.Headers)), len(e.Record.Headers))
 	// resetKafkaRecord has zeroed the other fields.
 	r := &e.kafka
 	r.Topic, r.Key, r.Value, r.Headers = e.Record.Topic, e.Record.Key, e.Record.Value, headers

@@ -81,13 +81,13 @@ func TestIdleEntryHoldsNothing(t *testing.T) {
 	if e.kafka.Key != nil || e.kafka.Value != nil || e.Record.Value != nil || e.kafka.Context != nil || !e.kafka.Timestamp.IsZero() {
 		t.Errorf("it holds %+v", e.kafka)
 	}
-	for _, h := range e.kafka.Headers[:cap(e.kafka.Headers)] {
+	for _, h := range e.Record.Headers[:cap(e.Record.Headers)] {
 		if h.Key != "" || h.Value != nil {
 			t.Errorf("it holds header %q", h.Key)
 		}
 	}
-	if e.capacity > 2*retainedBytes {
-		t.Errorf("it counts as %d bytes", e.capacity)
+	if e.footprint() > 2*retainedBytes {
+		t.Errorf("it counts as %d bytes", e.footprint())
 	}
 }
 
@@ -95,16 +95,16 @@ func TestIdleEntriesAreBoundedInBytes(t *testing.T) {
 	for _, size := range []int{100, 10_000, 900_000} {
 		p, rec := offline(t), record()
 		rec.Value = make([]byte, size)
-		entries := make([]*Entry, 20_000)
+		entries, shared := make([]*Entry, 20_000), make([]byte, size)
 		for i := range entries {
 			entries[i] = p.Acquire()
-			entries[i].capacity = min(2*size, 2*retainedBytes)
+			entries[i].Record.Value, entries[i].encoded = rec.Value, shared
 		}
 		for _, e := range entries {
 			p.Release(e)
 		}
 		idle := p.pool.idle.Load()
-		if idle > maxIdleBytes || idle < maxIdleBytes/2 {
+		if idle > defaultBufferBytes+retainedBytes || idle < defaultBufferBytes/2 {
 			t.Errorf("records of %d bytes: %d bytes idle", size, idle)
 		}
 		n := 0
@@ -114,6 +114,22 @@ func TestIdleEntriesAreBoundedInBytes(t *testing.T) {
 		if got := p.pool.idle.Load(); got != 0 {
 			t.Errorf("%d entries taken, and %d bytes are idle still", n, got)
 		}
+	}
+}
+
+func TestRecordsInFlightDisplaceIdleEntries(t *testing.T) {
+	p := offline(t)
+	for range 20_000 {
+		p.Release(&Entry{p: p})
+	}
+	e := p.Acquire()
+	e.encoded = make([]byte, defaultBufferBytes)
+	p.pool.charge(e)
+	if free, idle := p.FreeBytes(), p.pool.idle.Load(); free > 0 || idle > retainedBytes {
+		t.Errorf("with a full buffer, %d bytes are free and %d idle", free, idle)
+	}
+	if p.Release(e); p.FreeBytes() != defaultBufferBytes {
+		t.Errorf("%d bytes are free after the release", p.FreeBytes())
 	}
 }
 

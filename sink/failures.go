@@ -130,6 +130,9 @@ func (r *failureStats) parseDebugLog(msg string, keyvals []any) {
 			topic = found[1]
 			continue
 		}
+		if found[2] == kerr.ConcurrentTransactions.Message {
+			continue // normal: the markers of the previous transaction are still being written
+		}
 		f := Refusal{Reason: found[2], Topic: topic, Text: found[2]}
 		if r.record(f) {
 			r.log.Warn("kafka returned a retriable error: retrying the records", "topic", topic, "reason", f.Reason, "remedy", retriableHint(f.Reason))
@@ -165,10 +168,12 @@ func (p *Producer) Published() int64 { return p.metrics.acked.Load() }
 func (p *Producer) Oldest() time.Duration { return p.ages.oldest() }
 
 // Topics returns up to limit sorted names of the topics that the producer has used, and their total
-// number.
+// number. It omits the checkpoint topic.
 func (p *Producer) Topics(limit int) (names []string, all int) {
 	for _, t := range p.topics.all() {
-		names = append(names, t.name)
+		if t.name != checkpointTopic {
+			names = append(names, t.name)
+		}
 	}
 	slices.Sort(names)
 	return names[:min(limit, len(names))], len(names)

@@ -265,6 +265,9 @@ func start(t testing.TB, k *kafka, change func(*Config), opts ...kgo.Opt) *runni
 		if n := r.Outstanding(); n != 0 {
 			t.Errorf("%d records are outstanding after Close", n)
 		}
+		if n := r.pool.used.Load(); n != 0 {
+			t.Errorf("%d bytes count as in flight after Close", n)
+		}
 		if t.Failed() {
 			t.Logf("log:\n%s", r.log)
 		}

@@ -64,6 +64,12 @@ func newMetrics(reg prometheus.Registerer, p *Producer) *metrics {
 			}
 			return 0
 		})
+	gauge("walrelay_sink_buffer_bytes", "Memory of the records that await a broker's acknowledgement.", nil,
+		func() float64 { return float64(p.pool.used.Load()) })
+	gauge("walrelay_sink_buffer_limit_bytes", "Value of walrelay_sink_buffer_bytes at which streaming pauses; derived from RELAY_MEMORY_LIMIT.", nil,
+		func() float64 { return float64(p.pool.limit) })
+	m.collectors = append(m.collectors, prometheus.NewCounterFunc(prometheus.CounterOpts{
+		Name: "walrelay_sink_throttled_seconds_total", Help: "Time for which at least one broker delayed the relay to enforce a quota."}, p.throttle.seconds))
 	for s := range numTopicStates {
 		gauge("walrelay_sink_topics", "Topics by state: open (writable), pending (being looked up) or unwritable (missing or denied for too long).",
 			prometheus.Labels{"state": s.String()}, func() float64 { return float64(p.topics.count(s)) })

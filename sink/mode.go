@@ -24,6 +24,7 @@ type deliveryMode interface {
 	onClientLog(msg string, keyvals []any) // receives kgo's log entries above debug level
 	onBrokerError()                        // a Kafka error of class Session failed a record
 	restartStalled()                       // fails the records of a stalled client
+	abandon()                              // implements Producer.Abandon
 	replaceClient(ctx context.Context, reason string) error
 }
 
@@ -49,7 +50,11 @@ func (m atLeastOnce) sendNow() {
 
 func (m atLeastOnce) flush(ctx context.Context) error       { return m.p.client.Load().Flush(ctx) }
 func (m atLeastOnce) onClientLog(msg string, keyvals []any) { m.p.cancelOnBatchFailure(msg, keyvals) }
-func (m atLeastOnce) restartStalled()                       { m.p.requestReplace(errStalled.Error()) }
+
+func (m atLeastOnce) restartStalled() {
+	m.p.abandoning.Store(true)
+	m.p.requestReplace(errStalled.Error())
+}
 
 func (m atLeastOnce) onBrokerError() {
 	m.p.checkID.Store(true)

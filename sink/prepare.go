@@ -70,7 +70,6 @@ func (e *Entry) serialize(s *schema) error {
 func (e *Entry) encode(s *schema) (err error) {
 	limit := int(e.p.cfg.MaxMessageBytes)
 	e.encoded, err = s.encoder.Append(append(e.encoded[:0], s.prefix[:]...), e.payload, limit)
-	e.capacity = max(e.capacity, 2*len(e.payload)+cap(e.encoded))
 	if errors.Is(err, serde.ErrTooLarge) {
 		return &RowError{e.Record.Topic, TooLarge, fmt.Errorf("the encoded value exceeds KAFKA_MAX_MESSAGE_BYTES (%d): raise it, and the topic's max.message.bytes if that is lower", limit)}
 	}

@@ -6,6 +6,7 @@
 package sink
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,6 +19,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
+
+	"walrelay/internal/panics"
 )
 
 // An Acker receives the result of each accepted record, identified by the token that the caller
@@ -42,6 +45,7 @@ type Producer struct {
 	metrics      *metrics
 	connectivity *connectivity
 	failures     *failureStats
+	throttle     *throttle
 	connect      []kgo.Opt // client options for TLS and SASL
 	topics       *topics
 	pool         pool
@@ -61,6 +65,8 @@ type Producer struct {
 	checkID      atomic.Bool                        // a broker error may have invalidated the producer id
 	drained      chan struct{}                      // signaled when outstanding reaches 0 while draining
 	forceReplace chan string                        // requests a new client without draining; carries the reason
+	abandon      chan struct{}                      // requests abandonOverdue
+	abandoning   atomic.Bool                        // the client is being replaced because its records are overdue
 	cancelLookup atomic.Pointer[context.CancelFunc] // interrupts the current request of topics.run
 }
 
@@ -77,6 +83,7 @@ func New(cfg Config, reg prometheus.Registerer, log *slog.Logger, opts ...kgo.Op
 		opts:         opts,
 		wake:         make(chan struct{}, 1),
 		drained:      make(chan struct{}, 1),
+		abandon:      make(chan struct{}, 1),
 		forceReplace: make(chan string, 1),
 	}
 	canceled, cancel := context.WithCancel(context.Background())
@@ -85,6 +92,8 @@ func New(cfg Config, reg prometheus.Registerer, log *slog.Logger, opts ...kgo.Op
 	p.ages.slots[0].since.Store(time.Now().UnixNano())
 	p.connectivity = newConnectivity(&p.cfg, log)
 	p.failures = newFailureStats(log)
+	p.throttle = &throttle{log: log, clientID: cfg.ClientID}
+	p.pool.limit = cmp.Or(cfg.BufferBytes, defaultBufferBytes)
 	connect, err := cfg.Connect(log)
 	if err != nil {
 		return nil, err
@@ -113,10 +122,10 @@ func New(cfg Config, reg prometheus.Registerer, log *slog.Logger, opts ...kgo.Op
 // when ctx is canceled, or an error that retrying cannot fix.
 func (p *Producer) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return p.ping(ctx) })
-	g.Go(func() error { return p.topics.run(ctx) })
-	g.Go(func() error { return p.watchdog(ctx) })
-	g.Go(func() error { return p.mode.run(ctx) })
+	g.Go(func() error { return panics.Guard(ctx, p.ping) })
+	g.Go(func() error { return panics.Guard(ctx, p.topics.run) })
+	g.Go(func() error { return panics.Guard(ctx, p.watchdog) })
+	g.Go(func() error { return panics.Guard(ctx, p.mode.run) })
 	return g.Wait()
 }
 
@@ -227,10 +236,12 @@ func (p *Producer) addOutstanding() bool {
 // markProduced fills the kgo record of an outstanding entry and updates the metrics.
 func (p *Producer) markProduced(e *Entry, now time.Time) {
 	e.fill(now)
+	p.pool.charge(e)
 	if at := e.Record.Timestamp; !at.IsZero() {
 		e.topic.warnIfExpired(at, now, p.log)
 	}
 	e.slot = p.ages.add()
+	e.topic.inFlight.Add(1)
 	p.metrics.produced.Add(1)
 	p.metrics.producedBytes.Add(int64(e.size - batchOverhead))
 }

@@ -50,6 +50,7 @@ func (p *Producer) Queue(e *Entry, to Acker, token uint64) bool {
 		return false
 	}
 	e.acker, e.token, e.queuedAt = to, token, time.Now()
+	p.pool.charge(e)
 	q.entries = append(q.entries, e)
 	p.waiting.Add(1)
 	if q.trial != nil {
@@ -240,6 +241,7 @@ func (p *Producer) failQueued(e *Entry, err error) {
 	p.waiting.Add(-1)
 	p.metrics.failed[Classify(err)].Add(1)
 	e.slot = p.ages.add()
+	e.topic.inFlight.Add(1)
 	e.report(err)
 }
 

@@ -102,6 +102,8 @@ func (p *Producer) producerIDError(id string, err error) error {
 	switch {
 	case errors.Is(err, kerr.TransactionalIDAuthorizationFailed):
 		hint = fmt.Sprintf(": grant the relay's user Write and Describe on transactional ids that begin with %q (KAFKA_TRANSACTIONAL_ID), or set RELAY_DELIVERY=at-least-once", p.cfg.TransactionalID)
+	case errors.Is(err, kerr.ConcurrentTransactions), errors.Is(err, context.DeadlineExceeded):
+		hint = ": check that all brokers are running: Kafka cannot end the previous transaction while its coordinator or one of its partitions is unavailable"
 	case errors.Is(err, kerr.InvalidTransactionTimeout):
 		hint = fmt.Sprintf(": raise the brokers' transaction.max.timeout.ms to %d or more, or set RELAY_DELIVERY=at-least-once", transactionTimeout.Milliseconds())
 	}

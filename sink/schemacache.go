@@ -110,7 +110,11 @@ func (p *Producer) outdated(loadedAt time.Time) bool {
 // rejected with err. A schema whose last refresh failed is discarded, so that the record waits for
 // the registry instead of being rejected by a version that may be outdated.
 func (e *Entry) needsRecheck(f *topicInfo, err error, now time.Time) bool {
-	if row, ok := errors.AsType[*RowError](err); !ok || row.Reason != NoSchema {
+	row, ok := errors.AsType[*RowError](err)
+	if ok && row.Reason == NoPartition {
+		return e.topic.recount.needed(e.Record.Partition, now) || f.isStale(now)
+	}
+	if !ok || row.Reason != NoSchema {
 		return f.isStale(now) || f.err == nil && e.p.outdated(f.loadedAt)
 	}
 	c := &e.topic.schemas

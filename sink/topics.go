@@ -25,10 +25,12 @@ type topic struct {
 	retention atomic.Int64                 // a time.Duration; 0 unless records expire by their own timestamp
 	requested atomic.Bool                  // a lookup is queued or in progress
 	denied    atomic.Pointer[topicFailure] // the last produce error, if it had class Topic
+	inFlight  atomic.Int64                 // records that count towards Producer.outstanding
 	queue     queue
 
 	generation atomic.Pointer[generation] // groups the records since the topic's last failure
 	schemas    schemaCache
+	recount    recount // belongs to the caller of Produce
 
 	found            *topicInfo // result of the last lookup, not yet visible to Produce
 	due              time.Time  // time of the next lookup
@@ -41,10 +43,11 @@ type topic struct {
 	missing          bool       // the broker reported the topic as unknown since lookupStart
 	minimalConfig    bool       // create the checkpoint topic with the minimal configuration
 
-	client      *kgo.Client // the client that has cached the topic id and batch limit below
-	clientID    [16]byte
-	clientLimit int32
-	replacedFor *topicFailure // the failure that already caused a client replacement
+	client           *kgo.Client // the client that has cached the topic id and batch limit below
+	clientID         [16]byte
+	clientLimit      int32
+	clientPartitions int
+	replacedFor      *topicFailure // the failure that already caused a client replacement
 
 	risks  riskFlags
 	layout topicLayout
@@ -262,6 +265,10 @@ func (ts *topics) run(ctx context.Context) error {
 		case <-timer.C:
 		case <-refresh.C:
 			ts.refreshAll()
+		case <-ts.p.abandon:
+			if err := ts.p.abandonOverdue(ctx); err != nil && ctx.Err() == nil {
+				return err
+			}
 		case reason := <-ts.p.forceReplace:
 			ts.p.requestReplace(reason) // put the request back, so that replaceClient does not drain
 			if err := ts.p.mode.replaceClient(ctx, reason); err != nil && ctx.Err() == nil {
@@ -376,7 +383,7 @@ func (ts *topics) applyResults(ctx context.Context, due map[string]*topic, waiti
 		if t.found == nil || t.found.err != nil || !ts.clientIsStale(t) {
 			continue
 		}
-		if err := ts.p.mode.replaceClient(ctx, "topic "+t.name+" was recreated, or its limits changed"); err != nil {
+		if err := ts.p.mode.replaceClient(ctx, "topic "+t.name+" was recreated, or its partitions or limits changed"); err != nil {
 			return err
 		}
 	}
@@ -393,7 +400,7 @@ func (ts *topics) applyResults(ctx context.Context, due map[string]*topic, waiti
 			continue
 		}
 		if f.err == nil {
-			t.client, t.clientID, t.clientLimit = client, f.id, f.limit
+			t.client, t.clientID, t.clientLimit, t.clientPartitions = client, f.id, f.limit, f.partitions
 			t.limit.Store(f.limit)
 			if ts.startTrial(t, f) {
 				t.due = time.Now().Add(maxLookupDelay)
@@ -416,8 +423,12 @@ func (ts *topics) applyResults(ctx context.Context, due map[string]*topic, waiti
 	return nil
 }
 
-// clientIsStale reports whether the client has cached an outdated topic id or batch limit.
+// clientIsStale reports whether the client has cached an outdated topic id, batch limit or
+// partition count.
 func (ts *topics) clientIsStale(t *topic) bool {
+	if t.client != nil && t.found.partitions > t.clientPartitions {
+		return true // kgo would notice only at its next periodic refresh
+	}
 	if t.client != ts.p.client.Load() {
 		return false // this client has not used the topic
 	}

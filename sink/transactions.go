@@ -31,6 +31,7 @@ type transactions struct {
 	mu struct {
 		sync.Mutex
 		queue     []*Entry
+		failed    []failedRecord // of the current transaction
 		commitNow bool
 		id        string // the transactional id; empty before the first Resume
 		err       error  // if set, all records fail until the next Resume
@@ -38,14 +39,16 @@ type transactions struct {
 
 	// busy is a cancelable mutex for the fields below. run holds it during a transaction, and
 	// Resume while it replaces the client.
-	busy     chan struct{}
-	open     []*Entry // entries of the current transaction
-	size     int
-	limit    int           // commit when size reaches this many bytes
-	inFlight atomic.Int64  // records whose promise has not been called
-	drained  chan struct{} // signaled when inFlight reaches 0
-	errs     chan error    // the transaction's first failure
-	last     struct {      // the last entry that was committed
+	busy        chan struct{}
+	open        []receipt // records of the current transaction
+	unsent      []*Entry  // those that the client has not received
+	size        int
+	pacing      pacing
+	inFlight    atomic.Int64  // records whose promise has not been called
+	clientBytes atomic.Int64  // memory of their entries
+	drained     chan struct{} // signaled when inFlight reaches 0
+	errs        chan error    // the transaction's first failure
+	last        struct {      // the last entry that was committed
 		to    Saver
 		token uint64
 	}
@@ -62,11 +65,6 @@ type Saver interface {
 }
 
 const (
-	// Commit at half of the relay's in-flight limit, so that the other half can fill meanwhile. If
-	// transactions time out on a slow link, the size is halved, down to minTransactionBytes.
-	transactionBytes    = 1 << 20
-	minTransactionBytes = 4 << 10
-
 	// Kafka aborts an open transaction after this time. It bounds how long read_committed consumers
 	// are blocked if the relay dies without a successor.
 	transactionTimeout = 15 * time.Second
@@ -87,7 +85,7 @@ const (
 
 var (
 	errNotResumed   = errors.New("exactly-once: a record was produced before Resume")
-	errTopicChanged = errors.New("a topic was recreated, or its limits changed: restarting the session")
+	errTopicChanged = errors.New("a topic was recreated, or its partitions or limits changed: restarting the session")
 )
 
 func newTransactions(p *Producer) *transactions {
@@ -99,7 +97,7 @@ func newTransactions(p *Producer) *transactions {
 		drained:  make(chan struct{}, 1),
 		errs:     make(chan error, 1),
 		busy:     make(chan struct{}, 1),
-		limit:    transactionBytes,
+		pacing:   newPacing(p.pool.limit),
 	}
 	ts.mu.err = errNotResumed
 	return ts
@@ -185,16 +183,19 @@ func (ts *transactions) queued() bool {
 func (ts *transactions) transact(ctx context.Context) {
 	ts.busy <- struct{}{}
 	defer func() { <-ts.busy }()
+	if !ts.p.ThrottledSince().IsZero() {
+		ts.pacing.congested()
+	}
 	began := time.Now()
 	err := ts.fill(ctx)
 	if err == nil {
 		err = ts.commit(ctx)
 	}
 	if err != nil && time.Since(began) > transactionTimeout {
-		ts.limit = max(ts.limit/2, minTransactionBytes)
+		ts.pacing.timedOut()
 	}
 	if err == nil {
-		ts.limit = min(ts.limit+ts.limit/16, transactionBytes)
+		ts.pacing.committed(ts.size, time.Since(began))
 		ts.metrics.committed.Add(1)
 		ts.metrics.seconds.Observe(time.Since(began).Seconds())
 		last := ts.open[len(ts.open)-1]
@@ -208,11 +209,7 @@ func (ts *transactions) finish(ctx context.Context, err error) {
 	if err != nil {
 		err = ts.abort(ctx, err)
 	}
-	for _, e := range ts.open {
-		e.onTransactionEnd(err)
-	}
-	clear(ts.open)
-	ts.open, ts.size = ts.open[:0], 0
+	ts.reportAll(err)
 	notify(ts.finished)
 }
 
@@ -220,38 +217,58 @@ func (ts *transactions) finish(ctx context.Context, err error) {
 func (ts *transactions) fill(ctx context.Context) error {
 	sleep(ctx, time.Until(ts.committedAt.Add(markerDelay)))
 	client := ts.p.client.Load()
-	commitNow, err := ts.take(ts.limit)
+	commitNow, err := ts.take(ts.pacing.limit)
 	if err == nil {
 		err = ts.beginTransaction(client)
 	}
 	if err != nil {
 		return err
 	}
-	end := time.NewTimer(ts.p.cfg.TransactionInterval)
-	defer end.Stop()
-	for from, over := 0, false; ; {
-		for ; from < len(ts.open) && len(ts.errs) == 0; from++ {
-			ts.produce(client, &ts.open[from].kafka, ts.open[from].promise)
+	extendUntil := time.Now().Add(ts.pacing.extension())
+	timer := time.NewTimer(ts.p.cfg.TransactionInterval)
+	defer timer.Stop()
+	// supplied is true if, since the timer was set, the source has produced or lacked buffer space.
+	for due, supplied := false, true; ; {
+		supplied = supplied || len(ts.unsent) > 0
+		if err := ts.produceTaken(client); err != nil {
+			return err
 		}
-		if len(ts.errs) > 0 {
-			return <-ts.errs
-		}
-		if over || commitNow || ts.size >= ts.limit {
+		due = due || ts.size >= transactionBytes
+		if commitNow || ts.size >= ts.pacing.limit || due && !time.Now().Before(extendUntil) {
 			return nil
 		}
 		select {
 		case <-ts.wake:
 		case err := <-ts.errs:
 			return err
-		case <-end.C:
-			over = true
+		case <-timer.C:
+			if !supplied {
+				extendUntil = time.Time{}
+			}
+			due, supplied = true, ts.p.FreeBytes() <= 0
+			timer.Reset(min(supplyCheckInterval, time.Until(extendUntil)))
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		if commitNow, err = ts.take(ts.limit); err != nil {
+		if commitNow, err = ts.take(ts.pacing.limit); err != nil {
 			return err
 		}
 	}
+}
+
+// produceTaken passes the transaction's unsent entries to the client, up to the first failure.
+func (ts *transactions) produceTaken(client *kgo.Client) error {
+	n := 0
+	for ; n < len(ts.unsent) && len(ts.errs) == 0; n++ {
+		e := ts.unsent[n]
+		ts.clientBytes.Add(e.charged)
+		ts.produce(client, &e.kafka, e.promise)
+	}
+	ts.unsent = slices.Delete(ts.unsent, 0, n)
+	if len(ts.errs) > 0 {
+		return <-ts.errs
+	}
+	return nil
 }
 
 // take moves queued entries into the transaction until it has limit bytes. It returns whether a
@@ -262,8 +279,9 @@ func (ts *transactions) take(limit int) (commitNow bool, err error) {
 	n := 0
 	for ; n < len(ts.mu.queue) && ts.size < limit; n++ {
 		ts.size += ts.mu.queue[n].size
+		ts.open = append(ts.open, ts.mu.queue[n].receipt())
 	}
-	ts.open = append(ts.open, ts.mu.queue[:n]...)
+	ts.unsent = append(ts.unsent, ts.mu.queue[:n]...)
 	ts.mu.queue = slices.Delete(ts.mu.queue, 0, n)
 	commitNow = ts.mu.commitNow
 	ts.mu.commitNow = commitNow && len(ts.mu.queue) > 0 // commit the entries still queued promptly too
@@ -325,10 +343,12 @@ func (ts *transactions) commitCheckpoint(ctx context.Context) error {
 	if err := ts.await(ctx, client); err != nil {
 		return err
 	}
+	sent := time.Now()
 	if err := client.EndTransaction(ctx, kgo.TryCommit); err != nil {
 		return fmt.Errorf("commit: %w", err) // it may have succeeded; Resume reads the outcome
 	}
 	ts.committedAt = time.Now()
+	ts.pacing.roundTrip = ts.committedAt.Sub(sent)
 	return nil
 }
 
@@ -401,9 +421,7 @@ func (ts *transactions) discardClient(ctx context.Context, client *kgo.Client) {
 	defer done()
 	if ts.awaitPromises(timeoutCtx) != nil {
 		ts.p.log.Warn("the kafka client reported no result for some records: retrying them", "records", ts.inFlight.Swap(0))
-		for _, e := range ts.open {
-			e.leaked = true // kgo may still reference any of these entries, so none is pooled
-		}
+		ts.p.pool.used.Add(-ts.clientBytes.Swap(0)) // their entries never return to the pool
 	}
 	if ctx.Err() != nil {
 		return

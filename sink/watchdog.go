@@ -36,7 +36,9 @@ func (p *Producer) watchdog(ctx context.Context) error {
 			p.ages.tick(now)
 			oldest := p.ages.oldest()
 			p.failures.observeAge(oldest)
-			if idle.stalled(oldest, now.Sub(time.Unix(0, p.connectivity.lastProduce.Load())), p.Connected()) {
+			p.throttle.tick(now)
+			quiet := min(now.Sub(time.Unix(0, p.connectivity.lastProduce.Load())), now.Sub(p.throttle.delayEnd()))
+			if idle.stalled(oldest, quiet, p.Connected()) {
 				p.log.Warn("the kafka client is stalled although brokers are reachable: replacing it", "outstanding", p.outstanding.Load())
 				p.mode.restartStalled()
 			}
@@ -105,19 +107,21 @@ var errStalled = errors.New("the kafka client is stalled")
 // ping contacts a broker until one responds, so that connectivity is known before the first event.
 func (p *Producer) ping(ctx context.Context) error {
 	for failures := 1; ; failures++ {
-		attempt, cancel := context.WithTimeout(ctx, requestTimeout)
-		err := p.client.Load().Ping(attempt)
-		cancel()
-		if ctx.Err() != nil {
-			return nil
-		}
-		if p.connectivity.observe(err); err == nil {
-			return nil
-		}
-		if !sleep(ctx, backoff(failures)) {
+		if p.Probe(ctx) || !sleep(ctx, backoff(failures)) {
 			return nil
 		}
 	}
+}
+
+// Probe reports whether a broker responds, and updates the result of Reachable.
+func (p *Producer) Probe(ctx context.Context) bool {
+	attempt, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	err := p.client.Load().Ping(attempt)
+	if ctx.Err() == nil {
+		p.connectivity.observe(err)
+	}
+	return err == nil
 }
 
 // sleep waits for d. It returns false if ctx is canceled first.

@@ -225,7 +225,7 @@ func tracedCommand() *cobra.Command {
 				err = errors.Join(err, <-written, pipe.Close())
 			}()
 			log := newLogger(cfg.Log, cmd.ErrOrStderr())
-			limitMemory(cfg)
+			limitMemory(cfg.Relay.MemoryLimit)
 			p, err := newProcess(cfg, log, trace)
 			if err != nil {
 				return err

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"strings"
 	"text/tabwriter"
 
@@ -44,7 +45,7 @@ all problems. Secrets are never printed. Use "walrelay doctor" to check the serv
 }
 
 func checkConfig(stdout, stderr io.Writer) error {
-	all, warnings, err := loadAll()
+	all, warnings, err := config.LoadAll(os.Environ())
 	for _, w := range warnings {
 		fmt.Fprintln(stderr, "warning:", w)
 	}
@@ -56,7 +57,7 @@ func checkConfig(stdout, stderr io.Writer) error {
 		if p.Name != "" {
 			label = "pipeline " + p.Name + ": "
 		}
-		if _, err := fmt.Fprintf(stdout, "ok: %s%s of %s to %s\n", label, cfg.Outbox.Table, cfg.Database.Redacted(), strings.Join(cfg.Kafka.Brokers, ",")); err != nil {
+		if _, err := fmt.Fprintf(stdout, "ok: %s%s of %s to %s\n", label, tablesOf(cfg), cfg.Database.Redacted(), strings.Join(cfg.Kafka.Brokers, ",")); err != nil {
 			return err
 		}
 	}

@@ -271,7 +271,7 @@ func (f *deadLetterFlags) submit(cmd *cobra.Command, request string) error {
 		if err != nil {
 			return err
 		}
-		a := printer.RequestResult{Request: request, Selected: deadLetters, Blocked: blocked, Paused: pause.Topics, Remaining: deadLetters}
+		a := printer.RequestResult{Program: program(ctx), Request: request, Selected: deadLetters, Blocked: blocked, Paused: pause.Topics, Remaining: deadLetters}
 		if request == deadletter.Discard || a.Retryable() {
 			if err := b.Request(ctx, request, deadLetters); err != nil {
 				return err

@@ -53,7 +53,7 @@ relay, router and log settings apply.`,
 
 // startDemo creates the relay. If the default HTTP port is in use, it picks a free one.
 func startDemo(cfg config.Config, log *slog.Logger) (demo.Relay, error) {
-	limitMemory(cfg)
+	limitMemory(cfg.Relay.MemoryLimit)
 	p, err := newProcess(cfg, log, nil)
 	if errors.Is(err, syscall.EADDRINUSE) && os.Getenv("HTTP_ADDR") == "" {
 		cfg.HTTP.Addr = "127.0.0.1:0"

@@ -28,11 +28,11 @@ outbox fire. The exit code is 1 if any check fails.`,
 			out := cmd.OutOrStdout()
 			if asJSON {
 				all := []doctor.Finding{}
-				passed := doctor.RunAll(cmd.Context(), os.Environ(), func(f doctor.Finding) { all = append(all, f) })
+				passed := doctor.RunAll(cmd.Context(), os.Environ(), selectedPipeline(cmd.Context()), func(f doctor.Finding) { all = append(all, f) })
 				return errors.Join(printer.FindingsJSON(out, passed, all), exitStatus(passed))
 			}
 			p := &printer.Findings{Out: out}
-			passed := doctor.RunAll(cmd.Context(), os.Environ(), p.Print)
+			passed := doctor.RunAll(cmd.Context(), os.Environ(), selectedPipeline(cmd.Context()), p.Print)
 			return errors.Join(p.Summary(), exitStatus(passed))
 		},
 	}

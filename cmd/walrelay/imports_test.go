@@ -13,7 +13,7 @@ import (
 
 // layers orders the engine's packages. Each may import only from earlier layers.
 var layers = [][]string{
-	{"internal/plain", "internal/size", "internal/rowstatus", "internal/jsontext", "internal/timetext", "internal/http", "internal/usage", "internal/localdev/child", "internal/deadletter/writesql"},
+	{"internal/awsconfig", "internal/panics", "internal/plain", "internal/shard", "internal/size", "internal/rowstatus", "internal/jsontext", "internal/timetext", "internal/http", "internal/usage", "internal/localdev/child", "internal/deadletter/writesql"},
 	{"outbox", "internal/postgres", "internal/walsender", "internal/localdev"},
 	{"internal/catalog", "internal/daily", "internal/identity", "internal/serde"},
 	{"decoder", "router", "inbox"},
@@ -24,7 +24,7 @@ var layers = [][]string{
 	{"internal/slot", "internal/deadletter"},
 	{"internal/delivery", "migrations"},
 	{"replication", "polling"},
-	{"internal/monitor", "internal/maintenance"},
+	{"internal/monitor", "internal/maintenance", "internal/reshard"},
 	{"relay"},
 	{"internal/config"},
 }
@@ -41,9 +41,9 @@ var allowedImports = map[string][]string{
 	"checkpoint":           {"outbox", "internal/deadletter/writesql"},
 	"decoder":              {"outbox", "internal/jsontext", "internal/timetext"},
 	"router":               {"outbox", "internal/jsontext", "internal/timetext", "internal/identity"},
-	"sink":                 {"outbox", "router", "checkpoint", "internal/jsontext", "internal/plain", "internal/serde"},
-	"internal/postgres":    {"internal/plain"},
-	"internal/leader":      {"internal/postgres"},
+	"sink":                 {"outbox", "router", "checkpoint", "internal/jsontext", "internal/panics", "internal/plain", "internal/serde", "internal/awsconfig"},
+	"internal/postgres":    {"internal/plain", "internal/awsconfig"},
+	"internal/leader":      {"internal/postgres", "internal/shard"},
 	"internal/walsender":   {},
 	"internal/daily":       {"outbox"},
 	"examples/go/service":  {"outbox"},

@@ -54,7 +54,7 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		fmt.Fprintf(stderr, "walrelay: %v\n", err)
 		return exitConfig
 	}
-	fmt.Fprintf(stderr, "walrelay: %v\n", err)
+	fmt.Fprintf(stderr, "walrelay: %s\n", withHints(cmd, err.Error()))
 	return exitFailure
 }
 
@@ -94,9 +94,9 @@ Exit codes:
   2  invalid flags or environment`,
 		SilenceUsage:  true,
 		SilenceErrors: true,
-	}, runCommand(), doctorCommand(), demoCommand(), compareCommand(), replayCommand(), auditCommand(), tracedCommand(), migrateCommand(), slotCommand(), deadLetterCommand(), pauseCommand(), resumeCommand(), statusCommand(), logLevelCommand(), configCommand(), healthcheckCommand(), versionCommand())
+	}, runCommand(), doctorCommand(), demoCommand(), compareCommand(), replayCommand(), auditCommand(), tracedCommand(), migrateCommand(), slotCommand(), reshardCommand(), deadLetterCommand(), pauseCommand(), resumeCommand(), statusCommand(), logLevelCommand(), configCommand(), healthcheckCommand(), versionCommand())
 	root.CompletionOptions.HiddenDefaultCmd = true
-	pipeline := root.PersistentFlags().String("pipeline", "", "act on the pipeline with this `name` in RELAY_PIPELINES")
+	pipeline := root.PersistentFlags().String("pipeline", "", "act on the pipeline with this `name` in RELAY_PIPELINES, or on this schema.table of OUTBOX_TABLES")
 	root.PersistentPreRunE = func(cmd *cobra.Command, args []string) error {
 		escapeOutput(cmd, args)
 		return selectPipeline(cmd, *pipeline)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -59,6 +60,9 @@ serialized when they commit.
 default partition. With OUTBOX_RETENTION the relay creates and drops partitions; otherwise you must.
 Event ids are unique only within a partition.
 
+--hot creates a new table with half-empty pages and no index on pending rows, so that marking a row as
+published is a heap-only tuple (HOT) update. Use it with OUTBOX_RETENTION.
+
 --functions installs outbox_append for producers and inbox_claim for consumers. Run it with the relay's
 OUTBOX_* settings, and again after an upgrade or a change to the table. For a consumer's own database,
 use "walrelay migrate inbox".`,
@@ -67,6 +71,9 @@ use "walrelay migrate inbox".`,
 			return withDatabase(cmd.Context(), f, func(ctx context.Context, conn *pgx.Conn, o migrations.Options) error {
 				steps, err := migrations.Up(ctx, conn, o)
 				printSteps(cmd.OutOrStdout(), steps)
+				if err == nil {
+					err = createShardPublications(cmd, conn)
+				}
 				return errors.Join(err, printServerNotes(ctx, cmd.OutOrStdout(), conn, o))
 			})
 		},
@@ -174,6 +181,7 @@ type migrateFlags struct {
 	payload     string
 	notify      bool
 	partitioned bool
+	hot         bool
 	functions   bool
 }
 
@@ -182,6 +190,7 @@ func (f *migrateFlags) add(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&f.notify, "notify", false, "create the NOTIFY trigger that wakes a polling relay")
 	cmd.Flags().BoolVar(&f.functions, "functions", false, "install or upgrade the SQL functions for producers and consumers")
 	cmd.Flags().BoolVar(&f.partitioned, "partitioned", false, "create the table with daily partitions")
+	cmd.Flags().BoolVar(&f.hot, "hot", false, "create the table for HOT updates: faster marking, twice the size")
 }
 
 // migrateOptions loads the settings. KAFKA_BROKERS is optional, and so is DATABASE_URL unless the
@@ -201,7 +210,7 @@ func migrateOptions(f migrateFlags, connects bool) (config.Config, migrations.Op
 	}
 	o := migrations.Options{Table: table, Columns: cfg.Outbox.Columns, Publication: cfg.Replication.Publication, Slot: cfg.Replication.Slot, Payload: f.payload, Chosen: os.Getenv("OUTBOX_TABLE") != "",
 		Pending: cfg.Outbox.Pending, Published: cfg.Outbox.Published, Notify: f.notify, Polling: cfg.Relay.Mode == relay.Polling, Retention: cfg.Relay.Retention > 0,
-		KeepDeadLetters: cfg.Relay.KeepDeadLetters, Partitioned: f.partitioned, Functions: f.functions}
+		KeepDeadLetters: cfg.Relay.KeepDeadLetters, Partitioned: f.partitioned, HOT: f.hot, Functions: f.functions}
 	if os.Getenv("RELAY_AFTER_PUBLISH") != "" {
 		o.After = cfg.Relay.AfterPublish
 	}
@@ -225,18 +234,13 @@ func withDatabase(ctx context.Context, f migrateFlags, do func(context.Context, 
 }
 
 func connect(ctx context.Context, db config.Database) (*pgx.Conn, error) {
-	pc, err := pgx.ParseConfig(db.URL)
+	pc, err := postgres.ParseURL(db.URL)
 	if err != nil {
 		return nil, config.Problems(db.Validate())
 	}
 	pc.RuntimeParams["application_name"] = "walrelay"
-	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
-	defer cancel()
-	conn, err := pgx.ConnectConfig(ctx, pc)
-	if err != nil {
-		return nil, postgres.ConnectError(pc, err)
-	}
-	return conn, nil
+	pc.ConnectTimeout = cmp.Or(pc.ConnectTimeout, connectTimeout) // per host
+	return postgres.OrStandby(pc, func(pc *pgx.ConnConfig) (*pgx.Conn, error) { return pgx.ConnectConfig(ctx, pc) })
 }
 
 func printSteps(w io.Writer, steps []migrations.Step) {

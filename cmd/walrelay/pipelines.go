@@ -1,28 +1,23 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net/url"
 	"os"
 	"slices"
 	"strings"
-	"sync"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/pipeline"
-	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/config"
 	"walrelay/internal/http"
-	"walrelay/relay"
 )
 
-// selectPipeline implements --pipeline. It replaces the process environment with that of the
-// pipeline, so that commands and their child processes read ordinary variables.
+// selectPipeline implements --pipeline.
 func selectPipeline(cmd *cobra.Command, name string) error {
 	if cmd.HasSubCommands() || cmd.Hidden {
 		return nil
@@ -37,30 +32,110 @@ func selectPipeline(cmd *cobra.Command, name string) error {
 	}
 	names := config.PipelineNames(os.Environ())
 	viaHTTP := is("status", "healthcheck", "log-level") // these work without the relay's settings
-	switch name = strings.ToLower(name); {
-	case name == "" && (len(names) == 0 || viaHTTP || is("run", "doctor", "config", "inspect")):
-		return nil
+	actsOnAll := viaHTTP || is("run", "doctor", "config")
+	name, table := splitSelection(name)
+	switch {
+	case name == "" && (len(names) == 0 || table == "" && (actsOnAll || is("inspect"))):
 	case name == "" && len(names) == 1:
 		name = names[0]
 	case name == "":
 		return &usageError{fmt.Errorf("%s acts on one pipeline: add --pipeline with one of %s", cmd.CommandPath(), strings.Join(names, ", "))}
+	case len(names) == 0 && config.Discovers(os.Environ()):
+		return &usageError{fmt.Errorf("--pipeline: %q is not a table of OUTBOX_TABLES: write schema.table", name)}
 	case len(names) == 0 && !viaHTTP:
 		return &usageError{errors.New("--pipeline requires RELAY_PIPELINES, which is not set")}
 	case len(names) > 0 && !slices.Contains(names, name):
 		return &usageError{fmt.Errorf("--pipeline: %q is not in RELAY_PIPELINES: use one of %s", name, strings.Join(names, ", "))}
 	}
-	environ, problems := config.PipelineEnv(os.Environ(), name)
-	if problems = append(problems, (config.Pipelines{Names: names}).Validate()...); len(problems) > 0 && !viaHTTP {
-		return problems
+	chosen := config.Pipeline{Name: name, Environ: os.Environ()}
+	if name != "" {
+		var problems config.Problems
+		chosen.Environ, problems = config.PipelineEnv(os.Environ(), name)
+		if problems = append(problems, (config.Pipelines{Names: names}).Validate()...); len(problems) > 0 && !viaHTTP {
+			return problems
+		}
 	}
+	discovers := config.Discovers(chosen.Environ)
+	if table != "" {
+		name = chosen.TablePipeline(table)
+	}
+	switch {
+	case table != "" && !discovers && !viaHTTP:
+		return &usageError{fmt.Errorf("--pipeline: %q is a table, which requires OUTBOX_TABLES", table)}
+	case !discovers && name == "":
+		return nil
+	case !discovers && table == "", is("inspect") && table == "":
+		return enterPipeline(cmd, chosen)
+	case actsOnAll:
+		cmd.SetContext(context.WithValue(cmd.Context(), pipelineKey{}, name))
+	case is("reshard"):
+		return &usageError{errors.New("tables of OUTBOX_TABLES cannot be sharded: first give the table its own pipeline in RELAY_PIPELINES")}
+	case table == "" && !is("migrate"):
+		return &usageError{fmt.Errorf("%s acts on one table: add --pipeline %s, as listed by walrelay status", cmd.CommandPath(), chosen.TablePipeline("SCHEMA.TABLE"))}
+	default:
+		cmd.RunE = forEachTable(name, cmd.RunE)
+	}
+	return nil
+}
+
+// isTable reports whether a pipeline was created by OUTBOX_TABLES. Other names have no dot.
+func isTable(pipeline string) bool { return strings.Contains(pipeline, ".") }
+
+// splitSelection parses the value of --pipeline: name, schema.table or name/schema.table.
+func splitSelection(selection string) (name, table string) {
+	name, table, both := strings.Cut(selection, "/")
+	if !both && isTable(selection) {
+		return "", selection
+	}
+	return strings.ToLower(name), table
+}
+
+// forEachTable repeats a command for the selected tables of OUTBOX_TABLES, even if some fail. For
+// migrate, these include the tables that matching schemas still lack.
+func forEachTable(selection string, run func(*cobra.Command, []string) error) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		ctx := cmd.Context()
+		all, _, err := config.LoadAll(os.Environ(), "KAFKA_BROKERS")
+		if err != nil {
+			return err
+		}
+		resolved := pipeline.Resolve(ctx, all, selection)
+		tables, errs := resolved.Pipelines, resolved.Errors
+		if cmd.Parent().Name() == "migrate" && cmd.Name() != "role" {
+			tables = append(tables, resolved.Missing...)
+		}
+		if len(tables)+len(errs) == 0 {
+			if isTable(selection) {
+				return noTableError(selection)
+			}
+			fmt.Fprintln(cmd.OutOrStdout(), "-- nothing to do: OUTBOX_TABLES has no match yet")
+		}
+		for _, p := range tables {
+			if err := enterPipeline(cmd, p); err != nil {
+				return err
+			}
+			if p.Name == selection {
+				return run(cmd, args)
+			}
+			fmt.Fprintf(cmd.OutOrStdout(), "-- pipeline %q\n", p.Name) // the output may be SQL
+			errs = append(errs, p.Wrap(run(cmd, args)))
+			cmd.SetContext(ctx)
+		}
+		return errors.Join(errs...)
+	}
+}
+
+// enterPipeline replaces the process environment with that of p, so that commands and their child
+// processes read ordinary variables.
+func enterPipeline(cmd *cobra.Command, p config.Pipeline) error {
 	os.Clearenv()
-	for _, entry := range environ {
+	for _, entry := range p.Environ {
 		key, value, _ := strings.Cut(entry, "=")
 		if err := os.Setenv(key, value); err != nil {
 			return fmt.Errorf("set %q: %w", key, err)
 		}
 	}
-	cmd.SetContext(context.WithValue(cmd.Context(), pipelineKey{}, name))
+	cmd.SetContext(context.WithValue(cmd.Context(), pipelineKey{}, p.Name))
 	return nil
 }
 
@@ -73,11 +148,14 @@ func selectedPipeline(ctx context.Context) string {
 }
 
 // program returns the start of a suggested command, including the selected pipeline.
-func program(ctx context.Context) string {
-	if name := selectedPipeline(ctx); name != "" {
-		return "walrelay --pipeline " + name
+func program(ctx context.Context) string { return pipeline.Program(selectedPipeline(ctx)) }
+
+// withHints adds the selected pipeline to the commands that a message suggests.
+func withHints(cmd *cobra.Command, message string) string {
+	if cmd == nil || cmd.Context() == nil {
+		return message
 	}
-	return "walrelay"
+	return pipeline.Hints(selectedPipeline(cmd.Context()), message)
 }
 
 // relayURL returns the URL of an endpoint of the running relay, for the selected pipeline.
@@ -88,72 +166,7 @@ func relayURL(ctx context.Context, cfg http.Config, path string) string {
 	return "http://" + reachableAddr(cfg.Addr) + path
 }
 
-// loadAll loads every pipeline. Without RELAY_PIPELINES there is one, with an empty name.
-func loadAll() ([]config.Pipeline, []string, error) {
-	if all, warnings, err := config.LoadPipelines(os.Environ()); all != nil || err != nil {
-		return all, warnings, err
-	}
-	cfg, warnings, err := config.Load(os.Environ())
-	return []config.Pipeline{{Config: cfg}}, warnings, err
-}
-
-// newProcessFor is newProcess for the result of loadAll.
-func newProcessFor(all []config.Pipeline, log *slog.Logger) (*process, error) {
-	if all[0].Name == "" {
-		return newProcess(all[0].Config, log, nil)
-	}
-	g, err := pipeline.NewGroup(all, log)
-	if err != nil {
-		return nil, config.Problems{err}
-	}
-	p := &process{relay: g}
-	o := http.Options{Metrics: prometheus.Gatherers{processRegistry(), g}, Ready: g.Ready, Pipelines: map[string]http.Options{}}
-	var reporters []func() printer.StatusReport
-	for _, member := range g.Pipelines {
-		report := p.reporter(member.Settings, member.Status)
-		reporters = append(reporters, report)
-		o.Pipelines[member.Settings.Name] = http.Options{Ready: member.Ready, Status: func() any { return report() }}
-	}
-	o.Status = func() any {
-		var reports []printer.StatusReport
-		for _, report := range reporters {
-			reports = append(reports, report())
-		}
-		return overview(reports).Body()
-	}
-	return p, p.listen(all[0].Config.HTTP, o)
-}
-
-// overview combines the reports of all pipelines, without their history and settings.
-func overview(reports []printer.StatusReport) printer.StatusReport {
-	all := printer.StatusReport{Status: relay.Status{Ready: true}, ProcessInfo: reports[0].ProcessInfo}
-	for _, s := range reports {
-		s.History, s.Settings = relay.History{}, nil
-		all.Ready, all.Pipelines = all.Ready && s.Ready, append(all.Pipelines, s)
-	}
-	return all
-}
-
-// peekPipelines queries the database of every pipeline. It fails only if none answers.
-func peekPipelines(ctx context.Context, names []string) (printer.StatusReport, error) {
-	reports, errs := make([]printer.StatusReport, len(names)), make([]error, len(names))
-	var wg sync.WaitGroup
-	for i, name := range names {
-		wg.Go(func() {
-			environ, problems := config.PipelineEnv(os.Environ(), name)
-			cfg, _, err := config.Load(environ, "KAFKA_BROKERS")
-			if err = errors.Join(append(problems, err)...); err == nil {
-				reports[i], err = peek(ctx, config.Pipeline{Name: name, Config: cfg})
-			}
-			if err != nil {
-				// Use %v, not %w: a wrapped configuration error would change the exit code from 1 to 2.
-				reports[i].Pipeline, reports[i].Reason, errs[i] = name, err.Error(), fmt.Errorf("pipeline %s: %v", name, err)
-			}
-		})
-	}
-	wg.Wait()
-	if !slices.Contains(errs, nil) {
-		return printer.StatusReport{}, errors.Join(errs...)
-	}
-	return overview(reports), nil
+// tablesOf returns OUTBOX_TABLES or, if that is unset, OUTBOX_TABLE.
+func tablesOf(cfg config.Config) string {
+	return cmp.Or(strings.Join(cfg.Pipelines.Tables, ","), cfg.Outbox.Table)
 }

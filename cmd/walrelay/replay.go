@@ -152,7 +152,7 @@ func (f *replayFlags) run(cmd *cobra.Command) error {
 	for _, w := range warnings {
 		log.Warn(w)
 	}
-	limitMemory(cfg)
+	limitMemory(cfg.Relay.MemoryLimit)
 	r, err := replay.New(replay.Options{
 		Database: cfg.Database.URL, Outbox: cfg.Outbox, AfterPublish: cfg.Relay.AfterPublish, Router: cfg.Router, Kafka: cfg.Kafka,
 		PageRows: cfg.Polling.BatchRows, PageBytes: int(cfg.Polling.BatchBytes), ShutdownTimeout: cfg.Relay.ShutdownTimeout,

@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"runtime/debug"
 	"strings"
+	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -16,6 +17,7 @@ import (
 
 	"walrelay/internal/config"
 	"walrelay/internal/http"
+	"walrelay/internal/size"
 	"walrelay/relay"
 )
 
@@ -32,7 +34,8 @@ signal ends the wait. Unconfirmed events are redelivered after the next start, s
 duplicates at worst, never loss.
 
 HTTP_ADDR serves / (status page), /metrics, /healthz (liveness) and /readyz (readiness).
-"walrelay config" lists all settings. With RELAY_PIPELINES, one process publishes several outboxes.
+"walrelay config" lists all settings. With RELAY_PIPELINES or OUTBOX_TABLES, one process publishes
+several outboxes, and replicas divide them evenly.
 
 The relay uses half of the CPUs unless GOMAXPROCS is set.
 
@@ -41,7 +44,7 @@ SIGUSR1 raises log verbosity and SIGUSR2 lowers it (error, warn, info, debug), s
   DATABASE_URL_FILE=/run/secrets/database_url KAFKA_BROKERS=kafka:9092 LOG_FORMAT=json walrelay run`,
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			all, warnings, err := loadAll()
+			all, warnings, err := config.LoadAll(os.Environ())
 			if err != nil {
 				return err
 			}
@@ -51,9 +54,14 @@ SIGUSR1 raises log verbosity and SIGUSR2 lowers it (error, warn, info, debug), s
 			for _, w := range warnings {
 				log.Warn(w)
 			}
-			limitMemory(cfg)
+			limitMemory(cfg.Relay.MemoryLimit)
 			limitProcessors()
-			p, err := newProcessFor(all, log)
+			trimCtx, stopTrimming := context.WithCancel(cmd.Context())
+			var trimming sync.WaitGroup
+			trimming.Go(func() { trimExecutable(trimCtx) })
+			defer trimming.Wait()
+			defer stopTrimming()
+			p, err := newProcessFor(cmd.Context(), all, log)
 			if err != nil {
 				return err
 			}
@@ -63,7 +71,7 @@ SIGUSR1 raises log verbosity and SIGUSR2 lowers it (error, warn, info, debug), s
 				if each.Name != "" {
 					log = log.With("pipeline", each.Name)
 				}
-				log.Info("starting", "version", buildVersion(), "database", cfg.Database.Redacted(), "table", cfg.Outbox.Table,
+				log.Info("starting", "version", buildVersion(), "database", cfg.Database.Redacted(), "table", tablesOf(cfg),
 					"brokers", strings.Join(cfg.Kafka.Brokers, ","), "http", p.Address())
 			}
 			ctx, stop := stopOnSignals(cmd.Context(), log, p.relay.Abort)
@@ -92,9 +100,9 @@ func formatDuration(_ []string, a slog.Attr) slog.Attr {
 }
 
 // limitMemory sets Go's soft memory limit, unless GOMEMLIMIT is set.
-func limitMemory(cfg config.Config) {
+func limitMemory(limit size.Bytes) {
 	if os.Getenv("GOMEMLIMIT") == "" {
-		debug.SetMemoryLimit(int64(cfg.Relay.MemoryLimit) - outsideHeap)
+		debug.SetMemoryLimit(int64(limit) - outsideHeap)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"slices"
 	"strings"
 	"text/tabwriter"
 
@@ -17,6 +18,7 @@ import (
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/config"
 	"walrelay/internal/postgres"
+	"walrelay/internal/shard"
 	"walrelay/internal/size"
 	"walrelay/internal/slot"
 	"walrelay/internal/table"
@@ -44,15 +46,19 @@ func slotListCommand() *cobra.Command {
 		Short: "List the server's slots with their lag and retained WAL",
 		Args:  noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return withSlots(cmd.Context(), func(ctx context.Context, k *slot.Planner) error {
-				all, err := slot.List(ctx, k.Conn)
+			return withSlots(cmd.Context(), func(ctx context.Context, own []*slot.Planner) error {
+				all, err := slot.List(ctx, own[0].Conn)
 				if err != nil {
 					return err
 				}
 				if asJSON {
 					return printer.JSON(cmd.OutOrStdout(), all)
 				}
-				return printSlots(cmd.OutOrStdout(), all, k.Slot)
+				var names []string
+				for _, k := range own {
+					names = append(names, k.Slot)
+				}
+				return printSlots(cmd.OutOrStdout(), all, names...)
 			})
 		},
 	}
@@ -60,7 +66,7 @@ func slotListCommand() *cobra.Command {
 	return cmd
 }
 
-func printSlots(w io.Writer, all []slot.Slot, own string) error {
+func printSlots(w io.Writer, all []slot.Slot, own ...string) error {
 	if len(all) == 0 {
 		_, err := fmt.Fprintln(w, "the server has no replication slot")
 		return err
@@ -72,7 +78,7 @@ func printSlots(w io.Writer, all []slot.Slot, own string) error {
 		if s.PID != 0 && s.Reader == "" {
 			by = fmt.Sprintf("pid %d", s.PID)
 		}
-		if s.Name == own {
+		if slices.Contains(own, s.Name) {
 			s.Name += " *"
 		}
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", s.Name, s.Plugin, printer.Dash(s.Database), size.About(s.RetainedBytes), size.About(s.LagBytes), printer.Dash(s.Status), by)
@@ -80,7 +86,7 @@ func printSlots(w io.Writer, all []slot.Slot, own string) error {
 	if err := table.Flush(); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintf(w, "\nREPLICATION_SLOT is %s (*). RETAINED is WAL on the server's disk.\n", own)
+	_, err := fmt.Fprintf(w, "\nREPLICATION_SLOT is %s (*). RETAINED is WAL on the server's disk.\n", strings.Join(own, ", "))
 	return err
 }
 
@@ -138,9 +144,14 @@ Use it to skip WAL that PostgreSQL cannot decode. The slot must be inactive.`,
 // it.
 func slotChange(cmd *cobra.Command, plan func(context.Context, *slot.Planner, []string) (slot.Plan, error)) *cobra.Command {
 	var yes bool
+	number := cmd.Flags().Int("shard", 0, "with RELAY_SHARDS, act on the slot of the shard with this `number`")
 	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return withSlots(cmd.Context(), func(ctx context.Context, k *slot.Planner) error {
+		return withSlots(cmd.Context(), func(ctx context.Context, own []*slot.Planner) error {
+			k, err := selectSlot(own, *number, args)
+			if err != nil {
+				return err
+			}
 			k.Log = slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), nil))
 			p, err := plan(ctx, k, args)
 			if err != nil {
@@ -149,7 +160,7 @@ func slotChange(cmd *cobra.Command, plan func(context.Context, *slot.Planner, []
 			out := cmd.ErrOrStderr()
 			fmt.Fprintln(out, printer.Fold(out, p.Title, 0, 0))
 			for _, cost := range p.Consequences {
-				fmt.Fprintln(out, "- "+printer.Fold(out, cost, 2, 2))
+				fmt.Fprintln(out, "- "+printer.Fold(out, withHints(cmd, cost), 2, 2))
 			}
 			if !yes {
 				if err := confirmSlotChange(cmd); err != nil {
@@ -186,8 +197,9 @@ func confirmSlotChange(cmd *cobra.Command) error {
 	return nil
 }
 
-// withSlots connects to PostgreSQL with the relay's settings. It needs no Kafka settings.
-func withSlots(ctx context.Context, do func(context.Context, *slot.Planner) error) (err error) {
+// withSlots connects to PostgreSQL with the relay's settings. It needs no Kafka settings. do
+// receives a planner for each shard.
+func withSlots(ctx context.Context, do func(context.Context, []*slot.Planner) error) (err error) {
 	cfg, _, err := config.Load(os.Environ(), "KAFKA_BROKERS")
 	if err != nil {
 		return err
@@ -202,13 +214,26 @@ func withSlots(ctx context.Context, do func(context.Context, *slot.Planner) erro
 		return err
 	}
 	defer func() { err = errors.Join(err, conn.Close(context.WithoutCancel(ctx))) }()
-	if err := cfg.Replication.Name(ctx, conn, table.Table); err != nil {
-		return err
+	var own []*slot.Planner
+	for _, id := range shard.All(cfg.Relay.Shards) {
+		table.Shard, table.Names = id, slot.NewShardNames(cfg.Replication.Slot, cfg.Replication.Publication, id)
+		server, err := table.Describe(ctx, conn)
+		if err != nil {
+			return err
+		}
+		table.Publication = table.Names.Publication()
+		own = append(own, &slot.Planner{Conn: conn, Outbox: table, Info: server, Slot: table.Names.Slot(), Failover: cfg.Replication.Failover, Sweep: cfg.Relay.SweepInterval})
 	}
-	table.Publication = cfg.Replication.Publication
-	server, err := table.Describe(ctx, conn)
-	if err != nil {
-		return err
+	return do(ctx, own)
+}
+
+// selectSlot returns the planner for --shard, or for the slot that args names.
+func selectSlot(own []*slot.Planner, number int, args []string) (*slot.Planner, error) {
+	switch {
+	case number >= 1 && number <= len(own):
+		return own[number-1], nil
+	case number != 0 || len(own) > 1 && len(args) == 0:
+		return nil, &usageError{fmt.Errorf("RELAY_SHARDS is %[1]d, and each shard has a slot: select one with --shard, from 1 to %[1]d", len(own))}
 	}
-	return do(ctx, &slot.Planner{Conn: conn, Outbox: table, Info: server, Slot: cfg.Replication.Slot, Failover: cfg.Replication.Failover, Sweep: cfg.Relay.SweepInterval})
+	return own[max(0, slices.IndexFunc(own, func(k *slot.Planner) bool { return slices.Contains(args, k.Slot) }))], nil
 }

@@ -34,14 +34,19 @@ func newStatusReport(of config.Pipeline) printer.StatusReport {
 // reporter returns a function that reports on one relay of the process.
 func (p *process) reporter(of config.Pipeline, status func() relay.Status) func() printer.StatusReport {
 	fixed := newStatusReport(of)
-	fixed.PID, fixed.PIDScope = os.Getpid(), pidScope()
 	return func() printer.StatusReport {
 		s := fixed
-		if s.Status = status(); p.level != nil {
-			s.LogLevel = strings.ToLower(p.level.Level().String())
-		}
+		s.Status, s.ProcessInfo = status(), p.info()
 		return s
 	}
+}
+
+func (p *process) info() printer.ProcessInfo {
+	info := printer.ProcessInfo{Version: buildVersion(), PID: os.Getpid(), PIDScope: pidScope()}
+	if p.level != nil {
+		info.LogLevel = strings.ToLower(p.level.Level().String())
+	}
+	return info
 }
 
 // watchInterval is the refresh interval of --watch.
@@ -111,7 +116,7 @@ func loadStatus(ctx context.Context) (s printer.StatusReport, note string, err e
 		return s, "", err
 	}
 	s, err = fetchStatus(ctx, cfg.HTTP)
-	if server := targetFromEnv().server; err == nil && differs(server, s.Server) {
+	if server := targetFromEnv().server; err == nil && !isTable(s.Pipeline) && differs(server, s.Server) {
 		s.ToDo = append(s.ToDo, relay.ToDo{
 			Text:    fmt.Sprintf("This relay connects to %s, but your environment specifies %s", s.Server, server),
 			Command: "if these are different servers, set HTTP_ADDR to the other relay's address",
@@ -127,18 +132,11 @@ func loadStatus(ctx context.Context) (s printer.StatusReport, note string, err e
 	if _, wrong := errors.AsType[*wrongRelayError](err); wrong {
 		note = fmt.Sprintf("Warning: %v. Status from PostgreSQL:", err)
 	}
-	if names := config.PipelineNames(os.Environ()); len(names) > 0 && selectedPipeline(ctx) == "" {
-		s, err = peekPipelines(ctx, names)
-		return s, note, err
-	}
-	s = printer.StatusReport{}
 	fetchErr := err
-	full, _, wrong := config.Load(os.Environ(), "KAFKA_BROKERS")
-	if wrong != nil {
+	if s, err = peekAll(ctx); errors.As(err, new(config.Problems)) {
 		// Use %v, not %w: a wrapped configuration error would change the exit code from 1 to 2.
-		return s, "", fmt.Errorf("%w; cannot query PostgreSQL instead: %v", err, wrong)
+		return s, "", fmt.Errorf("%w; cannot query PostgreSQL instead: %v", fetchErr, err)
 	}
-	s, err = peek(ctx, config.Pipeline{Name: selectedPipeline(ctx), Config: full})
 	if _, wrong := errors.AsType[*wrongRelayError](fetchErr); wrong {
 		if s.Reason = fetchErr.Error(); err != nil {
 			err = errors.Join(fetchErr, err)
@@ -152,11 +150,8 @@ func peek(ctx context.Context, of config.Pipeline) (s printer.StatusReport, err 
 	ctx, done := context.WithTimeout(ctx, connectTimeout+time.Minute)
 	defer done()
 	s = newStatusReport(of)
-	if s.Status, err = relay.Peek(ctx, of.Config.RelayOptions()); of.Name != "" {
-		for i, t := range s.ToDo {
-			s.ToDo[i].Command = pipeline.Command(of.Name, t.Command)
-		}
-	}
+	status, err := relay.Peek(ctx, of.RelayOptions())
+	s.Status = pipeline.Annotate(of, status)
 	return s, err
 }
 
@@ -190,6 +185,9 @@ func fetchStatus(ctx context.Context, cfg relayhttp.Config) (s printer.StatusRep
 	if s.Table == "" && s.PID == 0 {
 		return s, fmt.Errorf("the server on %s is not a relay: check HTTP_ADDR", cfg.Addr)
 	}
+	if isTable(selected) && s.Pipeline != selected {
+		return s, &wrongRelayError{addr: cfg.Addr, pipeline: selected}
+	}
 	for _, v := range s.Settings {
 		// Older releases report the database only as part of this setting.
 		if v.Name == "DATABASE_URL" && s.Database == "" {
@@ -198,6 +196,9 @@ func fetchStatus(ctx context.Context, cfg relayhttp.Config) (s printer.StatusRep
 	}
 	if names := config.PipelineNames(os.Environ()); len(names) > 0 && !s.RunsAny(names) {
 		return s, &wrongRelayError{addr: cfg.Addr, pipeline: strings.Join(names, " or ")}
+	}
+	if isTable(selected) {
+		return s, nil // the environment describes its template
 	}
 	return s, targetFromEnv().verify(cfg.Addr, s)
 }

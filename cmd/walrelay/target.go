@@ -58,6 +58,9 @@ func (e *wrongRelayError) Error() string {
 // verify checks that s describes the relay of t. It does not compare servers, because one server
 // often has different addresses inside and outside a container.
 func (t target) verify(addr string, s printer.StatusReport) error {
+	if len(s.Pipelines) > 0 && s.Pipelines[0].Pipeline == "" {
+		s = s.Pipelines[0] // the shards of one table
+	}
 	if differs(t.table, s.Table) || differs(t.database, s.Database) {
 		return &wrongRelayError{addr: addr, got: target{table: s.Table, database: s.Database}, want: t}
 	}

@@ -1,132 +1,19 @@
-# Two relays for one outbox table: a leader and a standby.
-#
-#   kubectl create secret generic walrelay --from-file=database-url --from-file=kafka-password
-#   kubectl apply -f deploy/kubernetes/walrelay.yaml
-#
-# The two files contain only DATABASE_URL and the Kafka password. Before the first start, run
-# "walrelay migrate up" and "walrelay migrate role" (docs/getting-started.md). Adjust the image,
-# the settings and the NetworkPolicy ports.
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: walrelay
-  labels: {app.kubernetes.io/name: walrelay}
-data:
-  KAFKA_BROKERS: kafka.kafka.svc:9093
-  KAFKA_TLS: "true"
-  KAFKA_SASL_MECHANISM: SCRAM-SHA-512
-  KAFKA_SASL_USERNAME: walrelay
-  LOG_FORMAT: json
----
-apiVersion: apps/v1
-kind: Deployment
-metadata:
-  name: walrelay
-  labels: {app.kubernetes.io/name: walrelay}
-spec:
-  replicas: 2
-  selector:
-    matchLabels: {app.kubernetes.io/name: walrelay}
-  strategy:
-    # A standby reports ready, so a rollout always leaves a pod that can take over.
-    rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
-  template:
-    metadata:
-      labels: {app.kubernetes.io/name: walrelay}
-    spec:
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      terminationGracePeriodSeconds: 20 # RELAY_SHUTDOWN_TIMEOUT is 10 s
-      topologySpreadConstraints:
-        - topologyKey: kubernetes.io/hostname
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {app.kubernetes.io/name: walrelay}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532 # grants read access to the secrets
-        seccompProfile: {type: RuntimeDefault}
-      containers:
-        - name: walrelay
-          image: registry.example.com/walrelay:v0.1.0
-          envFrom:
-            - configMapRef: {name: walrelay}
-          env:
-            # Both files are reread for each connection.
-            - {name: DATABASE_URL_FILE, value: /run/secrets/walrelay/database-url}
-            - {name: KAFKA_SASL_PASSWORD_FILE, value: /run/secrets/walrelay/kafka-password}
-            # A third below the container's limit, which also counts kernel memory and page cache.
-            - {name: RELAY_MEMORY_LIMIT, value: 64MiB}
-          ports:
-            - {name: http, containerPort: 8080}
-          # During a PostgreSQL or Kafka outage the relay is healthy but not ready, and recovers
-          # without a restart. Liveness therefore uses /healthz.
-          livenessProbe:
-            httpGet: {path: /healthz, port: http}
-            periodSeconds: 10
-            timeoutSeconds: 3
-            failureThreshold: 3
-          readinessProbe:
-            httpGet: {path: /readyz, port: http}
-            periodSeconds: 5
-            timeoutSeconds: 3
-          resources:
-            requests: {cpu: 100m, memory: 64Mi}
-            limits: {memory: 96Mi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          volumeMounts:
-            - {name: secrets, mountPath: /run/secrets/walrelay, readOnly: true}
-            - {name: tmp, mountPath: /tmp} # lets "walrelay audit" sort in one pass
-      volumes:
-        - name: secrets
-          secret: {secretName: walrelay, defaultMode: 0440}
-        - {name: tmp, emptyDir: {}}
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: walrelay
-  labels: {app.kubernetes.io/name: walrelay}
-spec:
-  maxUnavailable: 1
-  # Allow a node drain during a Kafka outage, when no relay is ready.
-  unhealthyPodEvictionPolicy: AlwaysAllow
-  selector:
-    matchLabels: {app.kubernetes.io/name: walrelay}
----
-# For Prometheus, which must also scrape relays that are not ready.
-apiVersion: v1
-kind: Service
-metadata:
-  name: walrelay
-  labels: {app.kubernetes.io/name: walrelay}
-spec:
-  clusterIP: None
-  publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: walrelay}
-  ports:
-    - {name: http, port: 8080, targetPort: http}
+# Generated from deploy/helm/example.yaml by "make manifests". See docs/kubernetes.md.
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: walrelay
-  labels: {app.kubernetes.io/name: walrelay}
+  name: "walrelay"
+  labels: {app.kubernetes.io/name: "walrelay"}
 spec:
   podSelector:
-    matchLabels: {app.kubernetes.io/name: walrelay}
+    matchLabels: {app.kubernetes.io/name: "walrelay"}
   policyTypes: [Ingress, Egress]
   ingress:
     # Metrics and the status page; the kubelet's probes need no rule.
     - from:
         - namespaceSelector:
-            matchLabels: {kubernetes.io/metadata.name: monitoring}
+            matchLabels: {kubernetes.io/metadata.name: "monitoring"}
       ports:
         - {protocol: TCP, port: http}
   egress:
@@ -141,3 +28,118 @@ spec:
     - ports:
         - {protocol: TCP, port: 5432}
         - {protocol: TCP, port: 9093}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: "walrelay"
+  labels: {app.kubernetes.io/name: "walrelay"}
+spec:
+  maxUnavailable: 1
+  # Allow a node drain during a Kafka outage, when no relay is ready.
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels: {app.kubernetes.io/name: "walrelay"}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: "walrelay"
+  labels: {app.kubernetes.io/name: "walrelay"}
+data:
+  KAFKA_BROKERS: "kafka.kafka.svc:9093"
+  KAFKA_SASL_MECHANISM: "SCRAM-SHA-512"
+  KAFKA_SASL_USERNAME: "walrelay"
+  KAFKA_TLS: "true"
+  LOG_FORMAT: "json"
+  RELAY_MEMORY_LIMIT: "64MiB"
+---
+# For Prometheus, which must also scrape relays that are not ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: "walrelay"
+  labels: {app.kubernetes.io/name: "walrelay"}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: "walrelay"}
+  ports:
+    - {name: http, port: 8080, targetPort: http}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: "walrelay"
+  labels: {app.kubernetes.io/name: "walrelay"}
+spec:
+  replicas: 2
+  selector:
+    matchLabels: {app.kubernetes.io/name: "walrelay"}
+  strategy:
+    # A standby reports ready, so a rollout always leaves a pod that can take over.
+    rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: "walrelay"}
+      annotations:
+        checksum/env: 52fc276eb064b9769167d6a7b55ba0e5f778a02c1c0c3c44f100c2d619adec45
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532 # grants read access to the secrets
+        seccompProfile: {type: RuntimeDefault}
+      volumes:
+        - name: secrets
+          projected:
+            defaultMode: 0440
+            sources:
+              - secret:
+                  name: "walrelay"
+                  items: [{key: "database-url", path: DATABASE_URL}]
+              - secret:
+                  name: "walrelay"
+                  items: [{key: "kafka-password", path: KAFKA_SASL_PASSWORD}]
+        - {name: tmp, emptyDir: {}}
+      terminationGracePeriodSeconds: 20
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: "walrelay"}
+      containers:
+        - name: walrelay
+          image: "registry.example.com/walrelay:v0.1.0"
+          resources:
+            requests: {cpu: "100m", memory: 64Mi}
+            limits: {memory: 96Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: secrets, mountPath: /run/secrets/walrelay, readOnly: true}
+            - {name: tmp, mountPath: /tmp} # lets "walrelay audit" sort in one pass
+          envFrom:
+            - configMapRef: {name: "walrelay"}
+          env:
+            - {name: DATABASE_URL_FILE, value: /run/secrets/walrelay/DATABASE_URL}
+            - {name: KAFKA_SASL_PASSWORD_FILE, value: /run/secrets/walrelay/KAFKA_SASL_PASSWORD}
+          ports:
+            - {name: http, containerPort: 8080}
+          # During a PostgreSQL or Kafka outage the relay is healthy but not ready, and recovers
+          # without a restart. Liveness therefore uses /healthz.
+          livenessProbe:
+            httpGet: {path: /healthz, port: http}
+            periodSeconds: 10
+            timeoutSeconds: 3
+            failureThreshold: 3
+          readinessProbe:
+            httpGet: {path: /readyz, port: http}
+            periodSeconds: 5
+            timeoutSeconds: 3

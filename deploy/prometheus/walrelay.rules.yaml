@@ -1,122 +1,135 @@
 # Alerts for walrelay. Each has a section with its name in docs/runbook.md.
 #
-# An outbox is identified by the labels job and pipeline. Scrape the replicas of one deployment as
-# one job, and different deployments as different jobs.
+# An outbox is identified by the labels job, pipeline and shard. Scrape the replicas of one
+# deployment as one job, and different deployments as different jobs.
 groups:
   - name: walrelay
     rules:
       # Events are not being delivered, or data is at risk.
       - alert: OutboxEventsWait
-        expr: max by (job, pipeline) (outbox_lag_seconds) > 300
+        expr: max by (job, pipeline, shard) (outbox_lag_seconds) > 300
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: 'Events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} have been pending for {{ $value | humanizeDuration }}'
+          summary: 'Events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} have been pending for {{ $value | humanizeDuration }}'
           description: 'Delivery has stalled or cannot keep up. For the cause, run: walrelay status'
           runbook: docs/runbook.md#outboxeventswait
 
-      - alert: OutboxSlotFillsDisk
-        expr: |
-          max by (job, pipeline) (walrelay_slot_over_limit) == 1
-          or max by (job, pipeline) (walrelay_slot_wal_status{status=~"unreserved|lost"}) == 1
-          or max by (job, pipeline) (predict_linear(walrelay_slot_retained_bytes[30m], 4 * 3600)) > 50e9
-             and max by (job, pipeline) (walrelay_slot_retained_bytes) > 5e9
+      - alert: OutboxTopicUnavailable
+        expr: max by (job, pipeline) (walrelay_topics_unavailable) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: 'The replication slot of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} retains too much WAL'
+          summary: 'Events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} wait for an unavailable Kafka partition'
+          description: 'For the waiting events, run: walrelay dead-letter list'
+          runbook: docs/runbook.md#outboxtopicunavailable
+
+      - alert: OutboxSlotFillsDisk
+        expr: |
+          max by (job, pipeline, shard) (walrelay_slot_over_limit) == 1
+          or max by (job, pipeline, shard) (walrelay_slot_wal_status{status=~"unreserved|lost"}) == 1
+          or max by (job, pipeline, shard) (predict_linear(walrelay_slot_retained_bytes[30m], 4 * 3600)) > 50e9
+             and max by (job, pipeline, shard) (walrelay_slot_retained_bytes) > 5e9
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: 'The replication slot of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} retains too much WAL'
           description: 'For the cause and the remaining headroom, run: walrelay status'
           runbook: docs/runbook.md#outboxslotfillsdisk
 
       - alert: OutboxWALGap
-        expr: time() - max by (job, pipeline) (walrelay_wal_gap_timestamp_seconds{recovery="incomplete"}) < 86400
+        expr: time() - max by (job, pipeline, shard) (walrelay_wal_gap_timestamp_seconds{recovery="incomplete"}) < 86400
         labels: {severity: critical}
         annotations:
-          summary: 'Events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} may be missing: part of the WAL was not delivered'
+          summary: 'Events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} may be missing: part of the WAL was not delivered'
           description: 'Cause and LSN range: walrelay status'
           runbook: docs/runbook.md#outboxwalgap
 
       - alert: OutboxWALGap
-        expr: time() - max by (job, pipeline) (walrelay_wal_gap_timestamp_seconds{recovery="table"}) < 3600
+        expr: time() - max by (job, pipeline, shard) (walrelay_wal_gap_timestamp_seconds{recovery="table"}) < 3600
         labels: {severity: warning}
         annotations:
-          summary: 'Part of the WAL of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} was not delivered; pending rows are published from the table'
+          summary: 'Part of the WAL of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} was not delivered; pending rows are published from the table'
           description: 'Cause and LSN range: walrelay status'
           runbook: docs/runbook.md#outboxwalgap
 
       - alert: OutboxEventsSetAside
-        expr: sum by (job, pipeline) (max by (job, pipeline, reason) (outbox_set_aside{reason=~"poison|behind"})) > 0
+        expr: sum by (job, pipeline, shard) (max by (job, pipeline, shard, reason) (outbox_set_aside{reason=~"poison|behind"})) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} are dead-lettered or blocked'
+          summary: '{{ $value }} events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} are dead-lettered or blocked'
           description: 'For the causes, run: walrelay dead-letter list. After fixing them: walrelay dead-letter retry'
           runbook: docs/runbook.md#outboxeventssetaside
 
       - alert: OutboxNobodyLeads
-        # The second line matches outboxes whose metrics disappeared within the last day.
+        # The second line matches outboxes whose metrics disappeared within the last day. Tables of
+        # OUTBOX_TABLES, whose names contain a dot, may be dropped, so the next two lines match them
+        # only if a relay still lists them or the whole job is gone.
         expr: |
-          max by (job, pipeline) (outbox_led) == 0
-          or max by (job, pipeline) (max_over_time(outbox_led[1d])) unless max by (job, pipeline) (outbox_led)
+          max by (job, pipeline, shard) (outbox_led) == 0
+          or max by (job, pipeline) (max_over_time(outbox_led{pipeline!~".*[.].*"}[1d])) unless max by (job, pipeline) (outbox_led)
+          or max by (job, pipeline) (walrelay_pipeline_failed{pipeline=~".*[.].*"}) unless max by (job, pipeline) (outbox_led)
+          or max by (job) (max_over_time(outbox_led{pipeline=~".*[.].*"}[1d])) unless max by (job) (walrelay_pipeline_failed)
           or absent(max_over_time(outbox_led[1d]))
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: 'No relay publishes the outbox{{ with $labels.job }} of {{ . }}{{ end }}{{ with $labels.pipeline }}/{{ . }}{{ end }}'
+          summary: 'No relay publishes the outbox{{ with $labels.job }} of {{ . }}{{ end }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }}'
           description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
           runbook: docs/runbook.md#outboxnobodyleads
 
       - alert: OutboxTableDropped
-        expr: sum by (job, pipeline, table) (increase(walrelay_tables_dropped_total[1h])) > 0
+        expr: sum by (job, pipeline, shard, table) (increase(walrelay_tables_dropped_total[1h])) > 0
         labels: {severity: critical}
         annotations:
-          summary: 'The {{ $labels.table }} table of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} was dropped'
+          summary: 'The {{ $labels.table }} table of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} was dropped'
           description: 'Dead letters or pauses may be lost. Read the log, then run: walrelay status'
           runbook: docs/runbook.md#outboxtabledropped
 
       - alert: OutboxPipelineFailed
         # The average also catches a pipeline that runs briefly between failures.
-        expr: max by (job, pipeline) (avg_over_time(walrelay_pipeline_failed[2m])) > 0.1
+        expr: max by (job, pipeline, shard) (avg_over_time(walrelay_pipeline_failed[2m])) > 0.1
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: 'Pipeline {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} keeps failing'
+          summary: 'Pipeline {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} keeps failing'
           description: 'For the error, run: walrelay status'
           runbook: docs/runbook.md#outboxpipelinefailed
 
       # Service-level thresholds.
       - alert: OutboxPendingHigh
-        expr: max by (job, pipeline) (outbox_pending) > 1000
+        expr: max by (job, pipeline, shard) (outbox_pending) > 1000
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} rows of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} are pending'
+          summary: '{{ $value }} rows of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} are pending'
           description: 'To see whether the backlog is shrinking, run: walrelay status --watch'
           runbook: docs/runbook.md#outboxpendinghigh
 
       - alert: OutboxLagHigh
-        expr: max by (job, pipeline) (outbox_lag_seconds) > 60
+        expr: max by (job, pipeline, shard) (outbox_lag_seconds) > 60
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: 'The oldest event of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} has been pending for {{ $value | humanizeDuration }}'
+          summary: 'The oldest event of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} has been pending for {{ $value | humanizeDuration }}'
           description: 'For the cause, run: walrelay status'
           runbook: docs/runbook.md#outboxlaghigh
 
       - alert: OutboxPublishErrors
-        expr: sum by (job, pipeline, reason) (rate(outbox_publish_errors_total[5m])) > 0.01
+        expr: sum by (job, pipeline, shard, reason) (rate(outbox_publish_errors_total[5m])) > 0.01
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'Publishing for {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} fails: {{ $labels.reason }}'
+          summary: 'Publishing for {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} fails: {{ $labels.reason }}'
           description: 'For the full error, run: walrelay status'
           runbook: docs/runbook.md#outboxpublisherrors
 
       - alert: OutboxTickSlow
-        expr: histogram_quantile(0.95, sum by (job, pipeline, le) (rate(outbox_worker_tick_duration_seconds_bucket[5m]))) > 1
+        expr: histogram_quantile(0.95, sum by (job, pipeline, shard, le) (rate(outbox_worker_tick_duration_seconds_bucket[5m]))) > 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'The p95 batch cycle of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} takes {{ $value | humanizeDuration }}'
+          summary: 'The p95 batch cycle of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} takes {{ $value | humanizeDuration }}'
           description: 'For the latency of each stage, run: walrelay status'
           runbook: docs/runbook.md#outboxtickslow

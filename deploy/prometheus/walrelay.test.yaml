@@ -228,3 +228,42 @@ tests:
               summary: No relay publishes the outbox of shop/billing
               description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
               runbook: docs/runbook.md#outboxnobodyleads
+
+  - name: a shard without a leader alerts, but a dropped tenant or a removed shard does not
+    interval: 1m
+    input_series:
+      - {series: 'outbox_led{job="shop",shard="1"}', values: '1+0x10'}
+      - {series: 'outbox_led{job="shop",shard="2"}', values: '0+0x10'}
+      - {series: 'outbox_led{job="shop",shard="3"}', values: '1 stale'}
+      - {series: 'outbox_led{job="tenants",pipeline="a.outbox"}', values: '1 stale'}
+      - {series: 'walrelay_pipeline_failed{job="tenants",pipeline="OUTBOX_TABLES"}', values: '0+0x10'}
+      - {series: 'outbox_led{job="down",pipeline="a.outbox"}', values: '1 stale'}
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: OutboxNobodyLeads
+        exp_alerts:
+          - exp_labels: {job: shop, shard: '2', severity: critical}
+            exp_annotations:
+              summary: No relay publishes the outbox of shop shard 2
+              description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
+              runbook: docs/runbook.md#outboxnobodyleads
+          - exp_labels: {job: down, severity: critical}
+            exp_annotations:
+              summary: No relay publishes the outbox of down
+              description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
+              runbook: docs/runbook.md#outboxnobodyleads
+
+  - name: a lasting partition outage alerts, but a broker restart does not
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_topics_unavailable{job="shop"}', values: '1+0x10'}
+      - {series: 'walrelay_topics_unavailable{job="brief"}', values: '0+0x5 1 1 0'}
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: OutboxTopicUnavailable
+        exp_alerts:
+          - exp_labels: {job: shop, severity: critical}
+            exp_annotations:
+              summary: Events of shop wait for an unavailable Kafka partition
+              description: 'For the waiting events, run: walrelay dead-letter list'
+              runbook: docs/runbook.md#outboxtopicunavailable

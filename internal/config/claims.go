@@ -2,6 +2,8 @@ package config
 
 import (
 	"fmt"
+	"maps"
+	"strings"
 
 	"walrelay/internal/slot"
 	"walrelay/outbox"
@@ -13,6 +15,11 @@ import (
 type Claims map[claim]string
 
 type claim struct{ server, database, object, variable string }
+
+// Remove releases the claims of p.
+func (c Claims) Remove(p Pipeline) {
+	maps.DeleteFunc(c, func(_ claim, name string) bool { return name == p.Name })
+}
 
 // Add claims the table and the slot of p, or reports the other pipeline that has claimed either.
 func (c Claims) Add(p Pipeline, server, database string) error {
@@ -33,7 +40,8 @@ func (c Claims) Add(p Pipeline, server, database string) error {
 	}
 	for _, w := range wanted {
 		if other := c[w]; other != "" && other != p.Name {
-			return fmt.Errorf("RELAY_PIPELINES: %s and %s both use %s: change %s%s or %[4]sDATABASE_URL", other, p.Name, w.object, Prefix(p.Name), w.variable)
+			configured, _, _ := strings.Cut(p.Name, "/") // a discovered table has no variables of its own
+			return fmt.Errorf("RELAY_PIPELINES: %s and %s both use %s: change %s%s or %[4]sDATABASE_URL", other, p.Name, w.object, Prefix(configured), w.variable)
 		}
 	}
 	for _, w := range wanted {

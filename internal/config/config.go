@@ -73,7 +73,9 @@ func Load(environ []string, optional ...string) (cfg Config, warnings []string, 
 	}
 	files, unreadable := readSecretFiles(vars)
 	problems = append(problems, unreadable...)
+	problems = append(problems, expandOwnTable(vars)...)
 	problems = append(problems, parse(&cfg, vars, optional)...)
+	problems = append(problems, checkDiscovery(cfg, vars)...)
 	setSecretFiles(&cfg, files)
 	cfg.Database.File = files["DATABASE_URL"]
 	if db, err := postgres.ParseURL(cfg.Database.URL); err == nil {

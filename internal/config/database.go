@@ -11,7 +11,7 @@ import (
 
 // Database identifies the database that contains the outbox.
 type Database struct {
-	URL string `env:"DATABASE_URL" required:"true" secret:"true" doc:"PostgreSQL connection string, as postgres://user:password@host:5432/database or host=… dbname=…. If unset, libpq's PG* variables apply, and PGHOST or PGSERVICE is required."`
+	URL string `env:"DATABASE_URL" required:"true" secret:"true" doc:"PostgreSQL connection string, as postgres://user:password@host:5432/database or host=… dbname=…. The parameter aws_iam=true selects RDS IAM authentication. If unset, libpq's PG* variables apply, and PGHOST or PGSERVICE is required."`
 
 	File string // path from DATABASE_URL_FILE, if set
 }

@@ -13,18 +13,12 @@ import (
 
 	"walrelay/internal/plain"
 	"walrelay/internal/postgres"
-	"walrelay/internal/size"
-	"walrelay/relay"
+	"walrelay/outbox"
 )
 
-// MaxPipelines is the largest number of pipelines in one process.
-const MaxPipelines = 32
-
-// Each pipeline after the first raises the default and the minimum of RELAY_MEMORY_LIMIT.
-const (
-	defaultMemoryPerPipeline size.Bytes = 16 << 20
-	minMemoryPerPipeline     size.Bytes = 8 << 20
-)
+// MaxPipelines is the largest number of relays in one process. Each shard and each table of
+// OUTBOX_TABLES counts as one.
+const MaxPipelines = 256
 
 const overridePrefix = "PIPELINE_"
 
@@ -35,13 +29,26 @@ var (
 
 // Pipelines configures several outboxes in one process.
 type Pipelines struct {
-	Names []string `env:"RELAY_PIPELINES" case:"lower" doc:"Comma-separated names of up to 32 pipelines, each publishing one outbox. A pipeline inherits all variables and overrides them with PIPELINE_<NAME>_<VARIABLE>."`
+	Names []string `env:"RELAY_PIPELINES" case:"lower" doc:"Comma-separated names of up to 256 pipelines, each publishing one outbox. A pipeline inherits all variables and overrides them with PIPELINE_<NAME>_<VARIABLE>."`
+
+	Tables     []string `env:"OUTBOX_TABLES" doc:"Comma-separated tables or patterns, such as tenant_*.outbox, instead of OUTBOX_TABLE. Each matching table gets a pipeline, including tables created later. Topics and headers can use {schema} and {table}."`
+	SlotBudget int      `env:"REPLICATION_SLOT_BUDGET" envDefault:"4" doc:"With OUTBOX_TABLES and RELAY_MODE=auto, further tables are polled once the server has this many slots whose names start with walrelay."`
 }
 
-// Validate rejects names that do not map to distinct variable prefixes.
+// Validate rejects invalid patterns, and names that do not map to distinct variable prefixes.
 func (p Pipelines) Validate() (errs []error) {
 	if len(p.Names) > MaxPipelines {
 		errs = append(errs, fmt.Errorf("RELAY_PIPELINES: %d pipelines exceed the maximum of %d: split them across deployments", len(p.Names), MaxPipelines))
+	}
+	for _, pattern := range p.Tables {
+		if _, err := outbox.ParseTable(pattern); err != nil {
+			errs = append(errs, fmt.Errorf("OUTBOX_TABLES: %w", err))
+		} else if strings.ContainsAny(pattern, `%?[]{}|\`) {
+			errs = append(errs, fmt.Errorf("OUTBOX_TABLES: %q is not a valid pattern: the only wildcard is *, as in tenant_*.outbox", pattern))
+		}
+	}
+	if p.SlotBudget < 0 {
+		errs = append(errs, fmt.Errorf("REPLICATION_SLOT_BUDGET: %d is negative: use 0 or more", p.SlotBudget))
 	}
 	seen := make(map[string]string)
 	for _, name := range p.Names {
@@ -57,8 +64,13 @@ func (p Pipelines) Validate() (errs []error) {
 
 // Pipeline is the effective configuration of one pipeline.
 type Pipeline struct {
-	Name   string
-	Config Config
+	Name    string
+	Config  Config
+	Environ []string // from which Config was loaded
+
+	Shard         int            // 1 to RELAY_SHARDS in the result of Relays; otherwise 0
+	Except        []outbox.Table // tables that OUTBOX_TABLES skips, because they have their own pipeline
+	PollingReason string         // why the slot budget overrides RELAY_MODE, if it does
 }
 
 // PipelineNames returns the unvalidated names in RELAY_PIPELINES.
@@ -74,6 +86,9 @@ func Prefix(pipeline string) string {
 // Override adds the pipeline's prefix to the assignment NAME=value, unless NAME is unknown or
 // applies to the whole process.
 func Override(pipeline, assignment string) string {
+	if pipeline, _, _ = strings.Cut(pipeline, "/"); !pipelineName.MatchString(pipeline) {
+		return assignment // there is no RELAY_PIPELINES
+	}
 	if name, _, _ := strings.Cut(assignment, "="); slices.Contains(processWide, name) || !slices.Contains(variableNames(), name) {
 		return assignment
 	}
@@ -125,6 +140,10 @@ func PipelineEnv(environ []string, name string) (effective []string, problems Pr
 			delete(vars, s.Name+"_FILE")
 		}
 	}
+	if overrides["OUTBOX_TABLE"] != "" || overrides["OUTBOX_TABLES"] != "" {
+		delete(vars, "OUTBOX_TABLE")
+		delete(vars, "OUTBOX_TABLES")
+	}
 	maps.Copy(vars, overrides)
 	for key, value := range vars {
 		effective = append(effective, key+"="+value)
@@ -132,23 +151,29 @@ func PipelineEnv(environ []string, name string) (effective []string, problems Pr
 	return effective, problems
 }
 
-// LoadPipelines is Load for each name in RELAY_PIPELINES. It returns no pipelines if that is unset.
-// Every Config has the memory limit of the whole process.
-func LoadPipelines(environ []string) (all []Pipeline, warnings []string, err error) {
+// LoadAll is Load for each name in RELAY_PIPELINES. If that is unset, there is one pipeline with an
+// empty name, which is returned even with an error.
+func LoadAll(environ []string, optional ...string) (all []Pipeline, warnings []string, err error) {
 	names := PipelineNames(environ)
-	problems := Problems(Pipelines{names}.Validate())
+	problems := Problems(Pipelines{Names: names}.Validate())
 	if len(problems) > 0 {
 		return nil, nil, problems
 	}
 	if len(names) == 0 {
-		return nil, nil, nil
+		cfg, warnings, err := Load(environ, optional...)
+		if all = []Pipeline{{Config: cfg, Environ: environ}}; err == nil {
+			if problems = completeTogether(all); len(problems) > 0 {
+				err = problems
+			}
+		}
+		return all, warnings, err
 	}
 	vars := normaliseEnv(environ)
 	warnings = unusedOverrides(vars, names)
 	for _, name := range names {
 		effective, invalid := PipelineEnv(environ, name)
 		problems = append(problems, invalid...)
-		cfg, suspicious, err := Load(effective)
+		cfg, suspicious, err := Load(effective, optional...)
 		invalid, _ = errors.AsType[Problems](err)
 		for _, err := range invalid {
 			problems = append(problems, fmt.Errorf("pipeline %s: %w", name, err))
@@ -156,13 +181,11 @@ func LoadPipelines(environ []string) (all []Pipeline, warnings []string, err err
 		for _, text := range suspicious {
 			warnings = append(warnings, "pipeline "+name+": "+text)
 		}
-		if cfg.Pipelines.Names = names; vars["RELAY_MEMORY_LIMIT"] == "" {
-			cfg.Relay.MemoryLimit += size.Bytes(len(names)-1) * defaultMemoryPerPipeline
-		}
-		all = append(all, Pipeline{name, cfg})
+		cfg.Pipelines.Names = names
+		all = append(all, Pipeline{Name: name, Config: cfg, Environ: effective})
 	}
 	if len(problems) == 0 {
-		problems = checkTogether(all)
+		problems = completeTogether(all)
 	}
 	if len(problems) > 0 {
 		return nil, warnings, problems
@@ -184,14 +207,22 @@ func unusedOverrides(vars map[string]string, names []string) (warnings []string)
 	return warnings
 }
 
-// checkTogether checks that individually valid pipelines can share a process.
-func checkTogether(all []Pipeline) (problems Problems) {
-	least := relay.MinMemoryLimit + size.Bytes(len(all)-1)*minMemoryPerPipeline
-	if limit := all[0].Config.Relay.MemoryLimit; limit < least {
-		problems = append(problems, fmt.Errorf("RELAY_MEMORY_LIMIT: %v is too small for %d pipelines: use at least %v", limit, len(all), least))
+// completeTogether checks that individually valid pipelines can share a process, and sets the
+// fields that depend on all of them: the memory limit of the process, and Except.
+func completeTogether(all []Pipeline) (problems Problems) {
+	if Single(all) {
+		return nil
 	}
-	claims := Claims{}
-	for _, p := range all {
+	relays := len(Relays(all))
+	if err := all[0].CheckCapacity(relays); err != nil {
+		problems = append(problems, err)
+	}
+	claims, limit := Claims{}, all[0].MemoryLimit(relays)
+	for i, p := range all {
+		if all[i].Config.Relay.MemoryLimit = limit; p.Discovers() {
+			all[i].Except = tablesWithPipeline(p, all)
+			continue
+		}
 		db, err := postgres.ParseURL(p.Config.Database.URL)
 		if err == nil {
 			// A proxy may route by user name, so only the same user implies the same server.

@@ -17,7 +17,7 @@ func TestPipelinesInheritAndOverride(t *testing.T) {
 	if err := os.WriteFile(secret, []byte("postgres://u@db/billing"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	all, warnings, err := LoadPipelines(pipelineEnviron(`RELAY_PIPELINES=A,b,a-relay RELAY_MODE=wal PIPELINE_ID=7
+	all, warnings, err := LoadAll(pipelineEnviron(`RELAY_PIPELINES=A,b,a-relay RELAY_MODE=wal PIPELINE_ID=7
 		PIPELINE_A_RELAY_MODE=polling PIPELINE_A_RELAY_RELAY_MODE= PIPELINE_C_RELAY_MODE=wal
 		PIPELINE_A_RELAY_DATABASE_URL_FILE=` + secret))
 	if err != nil {
@@ -45,7 +45,17 @@ func TestPipelineValidation(t *testing.T) {
 	for _, c := range []struct{ extra, want string }{
 		{"RELAY_PIPELINES=a,b.c", "not a valid name"},
 		{"RELAY_PIPELINES=a-b,a_b", "same prefix"},
-		{"RELAY_PIPELINES=" + strings.Repeat("a,", 33), "maximum of 32"},
+		{"RELAY_PIPELINES=" + strings.Repeat("a,", 257), "maximum of 256"},
+		{"OUTBOX_TABLES=t_*.outbox ROUTER_SERVICE={schema}", ""},
+		{"OUTBOX_TABLES=t_*.outbox OUTBOX_TABLE=outbox", "are both set"},
+		{"OUTBOX_TABLES=t_*.outbox RELAY_EXISTING_ROWS=skip", "would discard the first events"},
+		{"OUTBOX_TABLES=t_*.outbox RELAY_MODE=wal RELAY_AFTER_PUBLISH=keep", "set RELAY_EXISTING_ROWS=publish"},
+		{"OUTBOX_TABLES=t_%.outbox", "the only wildcard is *"},
+		{"OUTBOX_TABLES=t_.*.outbox", "not a table name"},
+		{"OUTBOX_TABLES=t_*.outbox PIPELINE_A_REPLICATION_SLOT=s", "unset REPLICATION_SLOT"},
+		{"OUTBOX_TABLES=t_*.outbox RELAY_SHARDS=2", "cannot be combined with RELAY_SHARDS"},
+		{"OUTBOX_TABLE=a,b=c.outbox ROUTER_HEADERS=tenant={schema}", "cannot replace {schema}"},
+		{"RELAY_SHARDS=4 RELAY_MEMORY_LIMIT=64MiB", "at least 88MiB"},
 		{"PIPELINE_B_OUTBOX_TABLE=outbox", "a and b both use table public.outbox"},
 		{"REPLICATION_SLOT=s PIPELINE_B_DATABASE_URL=postgres://u@db/other", "both use slot s"},
 		{"REPLICATION_PUBLICATION=p", "both use slot walrelay"},
@@ -56,7 +66,7 @@ func TestPipelineValidation(t *testing.T) {
 		{"PIPELINE_B_RELAY_MODE=fast", "pipeline b: RELAY_MODE"},
 		{"RELAY_MEMORY_LIMIT=32MiB", "at least 40MiB"},
 	} {
-		_, _, err := LoadPipelines(pipelineEnviron(c.extra))
+		_, _, err := LoadAll(pipelineEnviron(c.extra))
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: got %v, want %q", c.extra, err, c.want)
 		}

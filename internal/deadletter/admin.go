@@ -86,7 +86,8 @@ func (f *Filter) where(b *Admin) (string, []any) {
 		add("l.letter = any($%d)", f.Sequences)
 	}
 	if f.blockedBy != nil {
-		add("exists (select "+strings.ReplaceAll(For(&b.outbox).blockersSQL(), "%", "%%")+" and e.letter = any($%d))", f.blockedBy)
+		args = append(args, f.blockedBy)
+		all = append(all, "l.letter > "+For(&b.outbox).firstBlockerSQL(fmt.Sprintf("e.letter = any($%d)", len(args))))
 	}
 	for _, some := range []struct {
 		column, typ string
@@ -173,7 +174,7 @@ func (b *Admin) List(ctx context.Context, f Filter) ([]Entry, error) {
 	c := b.outbox.Columns
 	blockedBy := "''"
 	if b.blockKeys {
-		blockedBy = fmt.Sprintf("coalesce((select e.%s::text %s order by e.letter limit 1), '')", b.EventIDColumn(), For(&b.outbox).blockersSQL())
+		blockedBy = fmt.Sprintf("coalesce((select e.%s::text from %s e where e.letter = nullif(%s, l.letter)), '')", b.EventIDColumn(), b.Table(), For(&b.outbox).firstBlockerSQL())
 	}
 	where, args := f.where(b)
 	limit := ""

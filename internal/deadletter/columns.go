@@ -29,21 +29,19 @@ type attribute struct {
 
 // readAttributes returns the columns of both tables in attnum order.
 func (d Store) readAttributes(ctx context.Context, conn *pgx.Conn) (table, letters []attribute, err error) {
-	rows, err := conn.Query(ctx, `/* walrelay:letter-columns */
+	rows := postgres.Query(ctx, conn, `/* walrelay:letter-columns */
 SELECT a.attrelid = to_regclass($1), a.attnum::int, a.attname::text, coalesce(CASE WHEN t.typtype = 'd' THEN t.typbasetype ELSE t.oid END, 0), coalesce(format_type(t.oid, a.atttypmod), ''), a.attisdropped
 FROM pg_attribute a LEFT JOIN pg_type t ON t.oid = a.atttypid WHERE a.attrelid IN (to_regclass($1), to_regclass($2)) AND a.attnum > 0 ORDER BY a.attnum`,
 		d.outbox.Table.SQL(), d.outbox.Table.DeadLetters().SQL())
-	if err == nil {
-		var all []attribute
-		all, err = pgx.CollectRows(rows, pgx.RowToStructByPos[attribute])
-		for _, a := range all {
-			if a.Outbox {
-				table = append(table, a)
-			} else {
-				letters = append(letters, a)
-			}
+	var a attribute
+	err = rows.ForEach([]any{&a.Outbox, &a.Number, &a.Name, &a.OID, &a.Type, &a.Dropped}, func() error {
+		if a.Outbox {
+			table = append(table, a)
+		} else {
+			letters = append(letters, a)
 		}
-	}
+		return nil
+	})
 	if err != nil {
 		err = fmt.Errorf("read the columns of %s: %w", d.outbox.Table.DeadLetters(), err)
 	}
@@ -168,13 +166,16 @@ func (t *Schema) writeColumns(c outbox.Columns, table []attribute) (w checkpoint
 		w.Names = append(w.Names, "letter_rest")
 		w.Values = append(w.Values, fmt.Sprintf("json_build_object('event', %s, 'columns', %s)", event.sql(), others.sql()))
 	}
-	w.Key = "coalesce(" + keySQL(table, c.PartitionKey) + ", " + keySQL(table, c.AggregateID) + ")"
+	w.Key = "coalesce(" + t.keySQL(table, c.PartitionKey) + ", " + t.keySQL(table, c.AggregateID) + ")"
+	if !t.shard.Whole() {
+		w.InStream = t.shard.OwnsSQL(w.Key)
+	}
 	return w
 }
 
 // keySQL returns the expression for a key column or JSON path of row w.o, as text. A path in an
-// undecodable row yields NULL.
-func keySQL(table []attribute, name string) string {
+// undecodable row yields NULL, unless the key decides the shard: it is then in a jsonb column.
+func (t *Schema) keySQL(table []attribute, name string) string {
 	var columns []decoder.Column
 	for _, a := range table {
 		if !a.Dropped {
@@ -195,7 +196,11 @@ func keySQL(table []attribute, name string) string {
 	for i := range path {
 		path[i] = postgres.Literal(path[i])
 	}
-	return fmt.Sprintf("case when w.code is distinct from 'undecodable' then %s::jsonb #>> array[%s] end", value, strings.Join(path, ", "))
+	value = fmt.Sprintf("%s::jsonb #>> array[%s]", value, strings.Join(path, ", "))
+	if !t.shard.Whole() {
+		return value
+	}
+	return "case when w.code is distinct from 'undecodable' then " + value + " end"
 }
 
 // valueSQL returns the expression that reads an outbox column from the dead letter with the given
@@ -263,6 +268,9 @@ func (t *Schema) eventColumns(table []attribute) (columns []decoder.Column) {
 	for _, r := range mappings(t.names) {
 		if slices.ContainsFunc(columns, func(c decoder.Column) bool { return c.Name == r.column }) {
 			continue // two settings may name one column
+		}
+		if r.column == decoder.None {
+			continue // unmapped, even if an earlier release has created a column of that name
 		}
 		oid := uint32(pgtype.TextOID)
 		l, exists := t.pairs[r.column]

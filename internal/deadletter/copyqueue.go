@@ -31,35 +31,27 @@ type Copy struct {
 	asOf string // time of the failure that this copy reports; a later one needs a new copy
 }
 
-// CopyQueue reads the dead letters that have yet to be copied to Kafka, on its own connection.
+// CopyQueue reads the dead letters that have yet to be copied to Kafka.
 type CopyQueue struct {
-	conn    *pgx.Conn
+	pool    *postgres.Pool
 	name    outbox.Table
 	rows    *decoder.Rows
 	readSQL string
 	markSQL string
 }
 
-// OpenCopyQueue connects. Payload and headers are omitted if they exceed limit bytes.
-func OpenCopyQueue(ctx context.Context, o *table.Outbox, limit int) (*CopyQueue, error) {
-	conn, err := postgres.Connect(ctx, o.Database, 0)
-	if err != nil {
-		return nil, err
-	}
-	t := &CopyQueue{conn: conn, name: o.Table.DeadLetters()}
-	if err := t.prepare(ctx, o, limit); err != nil {
-		conn.Close(context.WithoutCancel(ctx))
-		return nil, err
-	}
-	return t, nil
+// OpenCopyQueue inspects the table. Payload and headers are omitted if they exceed limit bytes.
+func OpenCopyQueue(ctx context.Context, pool *postgres.Pool, o *table.Outbox, limit int) (*CopyQueue, error) {
+	t := &CopyQueue{pool: pool, name: o.Table.DeadLetters()}
+	return t, pool.With(ctx, func(conn *pgx.Conn) error { return t.prepare(ctx, conn, o, limit) })
 }
 
-func (t *CopyQueue) prepare(ctx context.Context, o *table.Outbox, limit int) error {
-	v, err := o.Inspect(ctx, t.conn)
+func (t *CopyQueue) prepare(ctx context.Context, conn *pgx.Conn, o *table.Outbox, limit int) error {
+	v, err := o.Inspect(ctx, conn)
 	if err != nil {
 		return err
 	}
-	found, why, err := For(o).ReadSchema(ctx, t.conn, v)
+	found, why, err := For(o).ReadSchema(ctx, conn, v)
 	if err == nil && why != "" {
 		err = &postgres.FatalError{Reason: why}
 	}
@@ -99,9 +91,17 @@ func (t *CopyQueue) prepare(ctx context.Context, o *table.Outbox, limit int) err
 
 // Next returns the next batch of uncopied dead letters, oldest first.
 func (t *CopyQueue) Next(ctx context.Context) (letters []*Copy, err error) {
+	err = t.pool.With(ctx, func(conn *pgx.Conn) error {
+		letters, err = t.read(ctx, conn)
+		return err
+	})
+	return letters, err
+}
+
+func (t *CopyQueue) read(ctx context.Context, conn *pgx.Conn) (letters []*Copy, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	result := t.conn.PgConn().ExecParams(ctx, t.readSQL, nil, nil, nil, nil)
+	result := conn.PgConn().ExecParams(ctx, t.readSQL, nil, nil, nil, nil)
 	for size := 0; result.NextRow(); {
 		if size >= copyBytes || err != nil {
 			continue // decompressed values can exceed the query's limit; leave the rest for later
@@ -146,11 +146,12 @@ func (t *CopyQueue) MarkDone(ctx context.Context, letters []*Copy) error {
 	}
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	if _, err := t.conn.Exec(ctx, t.markSQL, ids, asOf); err != nil {
+	err := t.pool.With(ctx, func(conn *pgx.Conn) error {
+		_, err := conn.Exec(ctx, t.markSQL, ids, asOf)
+		return err
+	})
+	if err != nil {
 		return fmt.Errorf("mark rows of %s as copied: %w", t.name, err)
 	}
 	return nil
 }
-
-// Close closes the connection.
-func (t *CopyQueue) Close(ctx context.Context) error { return t.conn.Close(ctx) }

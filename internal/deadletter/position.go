@@ -38,7 +38,7 @@ func (d Store) clearForeignPositions(ctx context.Context, conn *pgx.Conn, v tabl
 UPDATE %s SET letter_position = NULL WHERE letter_done_at IS NULL AND letter_reason <> 'paused'
   AND (('x' || lpad(split_part(letter_position, '/', 1), 8, '0'))::bit(32)::int >> 16 < %d
     OR ('x' || lpad(split_part(letter_position, '/', 2), 16, '0'))::bit(64)::bigint > (SELECT pg_current_wal_insert_lsn() - '0/0'))`,
-		d.outbox.Table.DeadLetters().SQL(), stored.PreviousServers))
+		d.outbox.Table.DeadLetters().SQL(), stored.PreviousServers)+d.andInShard())
 	if err != nil {
 		return fmt.Errorf("clear the WAL positions of a previous server in %s: %w", d.outbox.Table.DeadLetters(), err)
 	}
@@ -54,10 +54,14 @@ func (d Store) advanceLetterSequence(ctx context.Context, conn *pgx.Conn, alive 
 	table := d.outbox.Table.DeadLetters().SQL()
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
+	advance := "setval(name, greatest(nextval(name), last))"
+	if !d.outbox.Shard.Whole() { // setval could undo the nextval of another shard
+		advance = "(SELECT max(n) FROM (SELECT nextval(name) FROM generate_series(0, greatest(0, last - nextval(name)))) drawn (n))"
+	}
 	var sequence string
 	var last, reached int64
 	err := conn.QueryRow(limited, `/* walrelay:letter-sequence */
-SELECT coalesce(name, ''), last, CASE WHEN has_sequence_privilege(name, 'UPDATE') THEN setval(name, greatest(nextval(name), last)) ELSE 0 END
+SELECT coalesce(name, ''), last, CASE WHEN has_sequence_privilege(name, 'UPDATE') THEN `+advance+` ELSE 0 END
 FROM (SELECT pg_get_serial_sequence($1, 'letter'), coalesce(max(letter), 0) FROM `+table+`) s (name, last)`, table).Scan(&sequence, &last, &reached)
 	for step := int64(1); err == nil && reached < last; step = min(2*step, sequenceStep) {
 		if reached, err = consumeLetterNumbers(ctx, conn, table, step); err == nil {
@@ -100,10 +104,10 @@ func (d Store) LastPosition(ctx context.Context, conn *pgx.Conn, servers int32) 
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	var text string
-	err := conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:last-letter */
+	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:last-letter */
 SELECT l.letter_position FROM (SELECT letter_position, letter_held_at FROM %s ORDER BY letter DESC LIMIT 1) l
 WHERE l.letter_held_at BETWEEN %s AND now() AND l.letter_position IS NOT NULL`,
-		d.outbox.Table.DeadLetters().SQL(), state.For(d.outbox).ProgressTimeSQL()), d.outbox.Table.Name).Scan(&text)
+		d.outbox.Table.DeadLetters().SQL()+d.whereInShard(), state.For(d.outbox).ProgressTimeSQL()), state.For(d.outbox).Name()).Scan(&text)
 	pg, answered := errors.AsType[*pgconn.PgError](err)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows), answered && (pg.Code == "42P01" || pg.Code == "42703"), postgres.IsPermissionDenied(err):

@@ -109,7 +109,7 @@ func (b *Admin) Await(ctx context.Context, letters []Entry, limit time.Duration)
 func (b *Admin) due(ctx context.Context, letters []int64, paused []string) (due bool, err error) {
 	free := "not coalesce(l.letter_topic = any($2::text[]), false)"
 	if b.blockKeys {
-		free += " and not exists (select " + For(&b.outbox).blockersSQL() + ")"
+		free += " and l.letter <= " + For(&b.outbox).firstBlockerSQL()
 	}
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
@@ -126,7 +126,7 @@ func (b *Admin) await(ctx context.Context, limit time.Duration, cond func(state.
 	deadline, leaderSeen := time.Now().Add(limit), time.Now()
 	for {
 		began := time.Now()
-		p, err := state.For(&b.outbox).ReadPause(ctx, b.conn)
+		p, err := state.For(&b.outbox).ReadTablePause(ctx, b.conn, b.info)
 		if err != nil {
 			return err
 		}
@@ -154,7 +154,7 @@ func (b *Admin) await(ctx context.Context, limit time.Duration, cond func(state.
 
 // Pause returns the pause state.
 func (b *Admin) Pause(ctx context.Context) (state.Pause, error) {
-	return state.For(&b.outbox).ReadPause(ctx, b.conn)
+	return state.For(&b.outbox).ReadTablePause(ctx, b.conn, b.info)
 }
 
 // SetPause pauses or resumes the topics, or the whole relay if topics is empty. It waits up to
@@ -165,7 +165,7 @@ func (b *Admin) SetPause(ctx context.Context, pause bool, topics []string, limit
 	} else if why != "" {
 		return &postgres.FatalError{Reason: why}
 	}
-	if err := state.For(&b.outbox).RequestPause(ctx, b.conn, pause, topics); err != nil || limit == 0 {
+	if err := state.For(&b.outbox).RequestTablePause(ctx, b.conn, b.info, pause, topics); err != nil || limit == 0 {
 		return err
 	}
 	return b.await(ctx, limit, func(p state.Pause) (bool, error) { return !p.Unacknowledged, nil })

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -49,11 +50,24 @@ WHERE l.%s = w.id AND l.%s = w.event_id AND %s`, d.outbox.Table.DeadLetters().SQ
 // paused topics.
 func (d Store) PublishableSQL(blockKeys bool) string {
 	free := `l.letter_done_at is null and (l.letter_reason = 'behind' or l.letter_reason = 'poison' and l.letter_request = 'retry' or l.letter_reason = 'paused')
-		and not coalesce(l.letter_topic = any($4::text[]), false) and l.letter_request is distinct from 'discard'`
+		and not coalesce(l.letter_topic = any($4::text[]), false) and l.letter_request is distinct from 'discard'` + d.andInShard()
 	if !blockKeys {
 		return free
 	}
-	return free + " and not exists (select " + d.blockersSQL() + ")"
+	return free + " and l.letter <= " + d.firstBlockerSQL()
+}
+
+// Publishable returns the topics and the number of the dead letters that are ready to be published.
+func (d Store) Publishable(ctx context.Context, conn *pgx.Conn, blockKeys bool, paused []string) (topics []string, rows int, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	err = conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:publishable */ SELECT array_remove(array_agg(letter_topic), NULL), coalesce(sum(n), 0)::bigint
+FROM (SELECT letter_topic, count(*) AS n FROM %s l WHERE %s GROUP BY 1) t`,
+		d.outbox.Table.DeadLetters().SQL(), strings.Replace(d.PublishableSQL(blockKeys), "any($4::", "any($1::", 1)), append([]string{}, paused...)).Scan(&topics, &rows)
+	if err != nil {
+		return nil, 0, fmt.Errorf("count the publishable dead letters: %w", err)
+	}
+	return topics, rows, nil
 }
 
 // Postpone handles retry requests that cannot run because their key is blocked or their topic is
@@ -64,7 +78,7 @@ func (d Store) Postpone(ctx context.Context, conn *pgx.Conn, pausedArray string)
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
 	tag, err := conn.Exec(limited, fmt.Sprintf(`/* walrelay:postpone */ UPDATE %s SET letter_request = NULL,
-		letter_reason = CASE WHEN letter_topic IS NULL THEN letter_reason WHEN letter_topic = ANY($1::text[]) THEN 'paused' ELSE 'behind' END WHERE letter_request = 'retry' AND letter_done_at IS NULL`, d.outbox.Table.DeadLetters().SQL()), pausedArray)
+		letter_reason = CASE WHEN letter_topic IS NULL THEN letter_reason WHEN letter_topic = ANY($1::text[]) THEN 'paused' ELSE 'behind' END WHERE letter_request = 'retry' AND letter_done_at IS NULL`, d.outbox.Table.DeadLetters().SQL())+d.andInShard(), pausedArray)
 	if err != nil {
 		return false, fmt.Errorf("postpone dead-letter retries: %w", err)
 	}
@@ -79,7 +93,7 @@ func (d Store) UpdateTopics(ctx context.Context, conn *pgx.Conn, schema Schema, 
 	// kind groups dead letters by their stored topic and the columns that determine the topic. It
 	// is an array because array comparison treats NULLs as equal.
 	kind := fmt.Sprintf("ARRAY[l.letter_topic, %s, %s, %s]", schema.valueSQL("l", d.outbox.Columns.Topic), schema.valueSQL("l", d.outbox.Columns.AggregateType), schema.valueSQL("l", d.outbox.Columns.EventType))
-	rows, err := conn.Query(limited, fmt.Sprintf("/* walrelay:letter-topics */ SELECT DISTINCT %s FROM %s l WHERE letter_done_at IS NULL", kind, d.outbox.Table.DeadLetters().SQL()))
+	rows, err := conn.Query(limited, fmt.Sprintf("/* walrelay:letter-topics */ SELECT DISTINCT %s FROM %s l WHERE letter_done_at IS NULL", kind, d.outbox.Table.DeadLetters().SQL())+d.andInShard())
 	if err != nil {
 		return fmt.Errorf("read the topics of dead letters: %w", err)
 	}
@@ -111,7 +125,7 @@ func (d Store) UpdateTopics(ctx context.Context, conn *pgx.Conn, schema Schema, 
 	}
 	_, err = conn.Exec(limited, fmt.Sprintf(`/* walrelay:route */ UPDATE %s l SET letter_topic = nullif(r.topic, '')
 		FROM unnest($1::text[], $2::text[], $3::text[], $4::text[], $5::text[]) r (a, b, c, d, topic)
-		WHERE letter_done_at IS NULL AND %s = ARRAY[r.a, r.b, r.c, r.d]`, d.outbox.Table.DeadLetters().SQL(), kind), changed[0], changed[1], changed[2], changed[3], topics)
+		WHERE letter_done_at IS NULL AND %s = ARRAY[r.a, r.b, r.c, r.d]`, d.outbox.Table.DeadLetters().SQL(), kind)+d.andInShard(), changed[0], changed[1], changed[2], changed[3], topics)
 	if err != nil {
 		return fmt.Errorf("update the topics of dead letters: %w", err)
 	}
@@ -133,8 +147,8 @@ func (d Store) Purge(ctx context.Context, conn *pgx.Conn, v table.Info, schema S
 	}
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
-	_, err := conn.Exec(limited, fmt.Sprintf("/* walrelay:purge */ DELETE FROM %[1]s d WHERE letter_done_at < now() - interval '1 day' AND letter < (SELECT max(letter) FROM %[1]s)",
-		d.outbox.Table.DeadLetters().SQL())+except)
+	_, err := conn.Exec(limited, fmt.Sprintf("/* walrelay:purge */ DELETE FROM %[1]s d WHERE letter_done_at < now() - interval '1 day' AND letter < (SELECT max(letter) FROM %[1]s%[2]s)",
+		d.outbox.Table.DeadLetters().SQL(), d.whereInShard())+except+d.andInShard())
 	if err != nil {
 		return fmt.Errorf("delete completed dead letters: %w", err)
 	}
@@ -151,7 +165,7 @@ func (d Store) ApplyDiscards(ctx context.Context, conn *pgx.Conn, v table.Info, 
 			return err
 		}
 	}
-	tag, err := conn.Exec(limited, fmt.Sprintf("/* walrelay:discard */ UPDATE %s SET letter_done_at = now() WHERE letter_request = 'discard' AND letter_done_at IS NULL", d.outbox.Table.DeadLetters().SQL()))
+	tag, err := conn.Exec(limited, fmt.Sprintf("/* walrelay:discard */ UPDATE %s SET letter_done_at = now() WHERE letter_request = 'discard' AND letter_done_at IS NULL", d.outbox.Table.DeadLetters().SQL())+d.andInShard())
 	if err != nil {
 		return fmt.Errorf("discard dead letters: %w", err)
 	}
@@ -173,7 +187,7 @@ func (d Store) deleteDiscardedRows(ctx context.Context, conn *pgx.Conn, v table.
 	locked := fmt.Sprintf(`/* walrelay:give-up */ WITH locked AS MATERIALIZED (
 		SELECT o.tableoid AS part, o.ctid AS tuple FROM %s l JOIN %s o ON o.%s = l.%s AND o.%s = l.%s
 		WHERE l.letter_request = 'discard' AND l.letter_done_at IS NULL AND (%s) IS NOT TRUE%s FOR UPDATE OF o SKIP LOCKED
-	) `, d.outbox.Table.DeadLetters().SQL(), d.outbox.Table.SQL(), postgres.Ident(ours.ID.Name), postgres.Ident(theirs.ID.Name), postgres.Ident(ours.Witness.Name), postgres.Ident(theirs.Witness.Name), v.Model.PendingSQL("o"), schema.andCurrentGeneration("l", v))
+	) `, d.outbox.Table.DeadLetters().SQL(), d.outbox.Table.SQL(), postgres.Ident(ours.ID.Name), postgres.Ident(theirs.ID.Name), postgres.Ident(ours.Witness.Name), postgres.Ident(theirs.Witness.Name), v.Model.PendingSQL("o"), schema.andCurrentGeneration("l", v)+d.andInShard())
 	const those = " WHERE o.ctid = ANY (ARRAY(SELECT tuple FROM locked)) AND (o.tableoid, o.ctid) IN (SELECT part, tuple FROM locked)"
 	_, err := conn.Exec(ctx, locked+"DELETE FROM "+d.outbox.Table.SQL()+" o"+those)
 	if _, refused := errors.AsType[*pgconn.PgError](err); refused {

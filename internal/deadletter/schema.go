@@ -12,6 +12,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/internal/postgres"
+	"walrelay/internal/shard"
 	"walrelay/internal/table"
 	"walrelay/outbox"
 )
@@ -27,6 +28,7 @@ type Schema struct {
 
 	payloadType uint32 // type OID that RestoreType gives the payload; 0 for no change
 	names       outbox.Columns
+	shard       shard.ID
 	extra       []string             // outbox columns that events need besides the mapped ones
 	pairs       map[string]attribute // dead-letter columns by outbox column name
 	own         []string             // columns copied from the outbox
@@ -53,11 +55,21 @@ func (d Store) ReadSchema(ctx context.Context, conn *pgx.Conn, v table.Info) (t 
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	name := d.outbox.Table.DeadLetters()
+	if rows, err := decoder.NewRows(d.outbox.Table, d.outbox.Columns, v.Columns, v.Model.DecoderOptions); err == nil {
+		for _, c := range rows.Columns() {
+			t.extra = append(t.extra, c.Name)
+		}
+	}
 	var permitted bool
-	err = conn.QueryRow(ctx, `/* walrelay:letter-table */
+	err = postgres.Pipeline(ctx, conn, func(ctx context.Context) error {
+		return postgres.Query(ctx, conn, `/* walrelay:letter-table */
 SELECT coalesce(t.oid, 0), coalesce(has_table_privilege(t.oid, 'SELECT') AND has_table_privilege(t.oid, 'INSERT')
        AND has_table_privilege(t.oid, 'UPDATE') AND has_table_privilege(t.oid, 'DELETE'), false)
 FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitted)
+	}, func(ctx context.Context) (err error) {
+		why, err = d.readColumns(ctx, conn, &t)
+		return err
+	})
 	switch {
 	case err != nil:
 		return t, "", fmt.Errorf("look up table %s: %w", name, err)
@@ -65,14 +77,8 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitte
 		return t, fmt.Sprintf("table %s does not exist: run walrelay migrate up", name), nil
 	case !permitted:
 		return t, fmt.Sprintf("role %q lacks privileges on the dead-letter table: GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO %s", d.outbox.Database.User, name.SQL(), pgx.Identifier{d.outbox.Database.User}.Sanitize()), nil
-	}
-	if rows, err := decoder.NewRows(d.outbox.Table, d.outbox.Columns, v.Columns, v.Model.DecoderOptions); err == nil {
-		for _, c := range rows.Columns() {
-			t.extra = append(t.extra, c.Name)
-		}
-	}
-	if why, err = d.readColumns(ctx, conn, &t); err != nil || why != "" {
-		return t, why, err
+	case why != "":
+		return t, why, nil
 	}
 	for _, key := range []checkpoint.Key{v.Model.Keys.ID, v.Model.Keys.Witness} {
 		if _, paired := t.pairs[key.Name]; !paired {
@@ -98,7 +104,7 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitte
 	} else if v.IDGeneration.Value != 0 {
 		return t, fmt.Sprintf("table %s is too old for an outbox whose row ids were restarted: run walrelay migrate up", name), nil
 	}
-	if err := conn.QueryRow(ctx, "/* walrelay:letters */ SELECT EXISTS (SELECT FROM "+name.SQL()+")").Scan(&t.HasRows); err != nil {
+	if err := postgres.Query(ctx, conn, "/* walrelay:letters */ SELECT EXISTS (SELECT FROM "+name.SQL()+")").Scan(&t.HasRows); err != nil {
 		return t, "", fmt.Errorf("read %s: %w", name, err)
 	}
 	return t, "", nil
@@ -131,7 +137,7 @@ func (d Store) readColumns(ctx context.Context, conn *pgx.Conn, t *Schema) (why 
 	if err != nil {
 		return "", err
 	}
-	t.names, t.pairs = d.outbox.Columns, matchColumns(table, letters)
+	t.names, t.shard, t.pairs = d.outbox.Columns, d.outbox.Shard, matchColumns(table, letters)
 	for _, l := range letters {
 		switch {
 		case l.Dropped:

@@ -5,6 +5,7 @@ package deadletter
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -21,6 +22,17 @@ type Store struct{ outbox *table.Outbox }
 
 // For returns the store of an outbox. The dead-letter table need not exist.
 func For(o *table.Outbox) Store { return Store{o} }
+
+// andInShard returns an SQL conjunct that selects the dead letters of the relay's shard, or "".
+// They follow their key, so a change of the shard count does not have to move them.
+func (d Store) andInShard() string {
+	if d.outbox.Shard.Whole() {
+		return ""
+	}
+	return " AND " + d.outbox.Shard.OwnsSQL("letter_key")
+}
+
+func (d Store) whereInShard() string { return strings.Replace(d.andInShard(), " AND ", " WHERE ", 1) }
 
 // RequiredColumn distinguishes a usable dead-letter table from another table of its name.
 const RequiredColumn = "letter_code"
@@ -43,22 +55,36 @@ func (d Store) Count(ctx context.Context, conn *pgx.Conn) (n int, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	name := d.outbox.Table.DeadLetters()
-	if err := conn.QueryRow(ctx, "/* walrelay:count-letters */ SELECT count(*) FROM "+name.SQL()+" WHERE letter_done_at IS NULL").Scan(&n); err != nil {
+	if err := conn.QueryRow(ctx, "/* walrelay:count-letters */ SELECT count(*) FROM "+name.SQL()+" WHERE letter_done_at IS NULL"+d.andInShard()).Scan(&n); err != nil {
 		return 0, fmt.Errorf("count the rows of %s: %w", name, err)
 	}
 	return n, nil
 }
 
-// blockersSQL returns the FROM and WHERE clauses for the dead letters e that block dead letter l:
-// earlier poison rows with the same key and topic. A NULL topic matches every topic.
-func (d Store) blockersSQL() string {
-	return fmt.Sprintf(`FROM %s e WHERE e.letter_key = l.letter_key AND e.letter < l.letter AND coalesce(e.letter_topic = l.letter_topic, true)
-		AND e.letter_done_at IS NULL AND e.letter_reason = 'poison' AND e.letter_request IS DISTINCT FROM 'retry'`, d.outbox.Table.DeadLetters().SQL())
+// firstBlockerSQL returns an expression for the number of the oldest dead letter that blocks l: an
+// earlier poison row with the same key and topic. A NULL topic matches every topic. If there is
+// none, it yields the number of l itself. Any conditions restrict the blockers e.
+//
+// The statement builds one jsonb map of the blockers, by topic and key. A join would take quadratic
+// time if a key has many poison rows, or if a retry request has outdated the table's statistics.
+func (d Store) firstBlockerSQL(conditions ...string) string {
+	blocks := strings.Join(append([]string{blockingSQL}, conditions...), " AND ")
+	key := func(alias string) string { // long keys are hashed, because the size of jsonb is limited
+		return fmt.Sprintf("CASE WHEN octet_length(%[1]s) < 64 THEN %[1]s ELSE encode(sha256(convert_to(%[1]s, getdatabaseencoding())), 'hex') END", alias+".letter_key")
+	}
+	return fmt.Sprintf(`(SELECT least(l.letter, (b.map ->> ('none ' || b.key))::bigint, (b.map ->> (coalesce('=' || l.letter_topic, 'any') || ' ' || b.key))::bigint)
+		FROM (SELECT %s AS key, (SELECT jsonb_object_agg(g.name, g.oldest) FROM (
+			SELECT s.topic || ' ' || %s AS name, min(e.letter) AS oldest
+			FROM %s e, LATERAL (VALUES (coalesce('=' || e.letter_topic, 'none')), ('any')) s (topic)
+			WHERE e.letter_key IS NOT NULL AND %s GROUP BY 1) g) AS map OFFSET 0) b)`, key("l"), key("e"), d.outbox.Table.DeadLetters().SQL(), blocks)
 }
 
+// blockingSQL is the condition that dead letter e blocks the later ones of its key.
+const blockingSQL = "e.letter_done_at IS NULL AND e.letter_reason = 'poison' AND e.letter_request IS DISTINCT FROM 'retry'"
+
 // BlockedKeys returns each blocked key with the stream position of its first dead letter. The
-// position is zero if one of them was polled.
-func (d Store) BlockedKeys(ctx context.Context, conn *pgx.Conn) (keys checkpoint.BlockedKeys, err error) {
+// position is zero if one of them was polled. It omits the keys of the diverted topics.
+func (d Store) BlockedKeys(ctx context.Context, conn *pgx.Conn, diverted []string) (keys checkpoint.BlockedKeys, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	name := d.outbox.Table.DeadLetters()
@@ -67,7 +93,7 @@ func (d Store) BlockedKeys(ctx context.Context, conn *pgx.Conn) (keys checkpoint
 	// letter_position is timeline/LSN/ordinal. Ignore the timeline: after a failover, the same
 	// events are streamed with the same LSNs on a new timeline.
 	rows, err := conn.Query(ctx, fmt.Sprintf(`/* walrelay:parked */ SELECT coalesce(letter_topic, ''), letter_key, min(coalesce(split_part(letter_position, '/', 2) || '/' || split_part(letter_position, '/', 3), '0/0'))
-FROM %s WHERE letter_reason <> '%s' AND letter_key IS NOT NULL AND letter_done_at IS NULL GROUP BY 1, 2 LIMIT %d`, name.SQL(), checkpoint.Paused, maxBlockedKeys+1))
+FROM %s WHERE letter_reason <> '%s' AND letter_key IS NOT NULL AND coalesce(letter_topic <> ALL($1::text[]), true) AND letter_done_at IS NULL%s GROUP BY 1, 2 LIMIT %d`, name.SQL(), checkpoint.Paused, d.andInShard(), maxBlockedKeys+1), append([]string{}, diverted...))
 	if err == nil {
 		_, err = pgx.ForEachRow(rows, []any{&topic, (*pgtype.DriverBytes)(&key), &first}, func() error {
 			var at outbox.Position
@@ -106,8 +132,8 @@ func (d Store) Completed(ctx context.Context, conn *pgx.Conn, t Schema) (map[che
 		// unique index no longer matches them, so a redelivered row would be dead-lettered twice.
 		id, where = t.valueSQL("l", t.names.ID), where+" OR letter_rest ->> 'row_id' IS NOT NULL"
 	}
-	rows, err := conn.Query(ctx, fmt.Sprintf("/* walrelay:done */ SELECT %s::text, %s::text FROM %s l WHERE %s ORDER BY letter DESC LIMIT %d",
-		id, event, name.SQL(), where, maxBlockedKeys))
+	rows, err := conn.Query(ctx, fmt.Sprintf("/* walrelay:done */ SELECT %s::text, %s::text FROM %s l WHERE (%s)%s ORDER BY letter DESC LIMIT %d",
+		id, event, name.SQL(), where, d.andInShard(), maxBlockedKeys))
 	if err == nil {
 		err = t.Keys.Scan(rows, func(row checkpoint.Row) error { all[row] = struct{}{}; return nil })
 	}
@@ -129,7 +155,7 @@ func (d Store) CountByReason(ctx context.Context, conn *pgx.Conn, limit int) ([]
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	rows, err := conn.Query(ctx, fmt.Sprintf(`/* walrelay:aside */ SELECT letter_reason, coalesce(letter_code, ''), count(*), min(letter_held_at)
-FROM %s WHERE letter_done_at IS NULL GROUP BY 1, 2 ORDER BY 3 DESC, 1, 2 LIMIT %d`, d.outbox.Table.DeadLetters().SQL(), limit))
+FROM %s WHERE letter_done_at IS NULL%s GROUP BY 1, 2 ORDER BY 3 DESC, 1, 2 LIMIT %d`, d.outbox.Table.DeadLetters().SQL(), d.andInShard(), limit))
 	if err != nil {
 		return nil, fmt.Errorf("count dead letters by reason: %w", err)
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -18,10 +19,12 @@ import (
 // DeadLetters buffers rows for the dead-letter table, and logs and counts them. Only the active
 // session's goroutine may modify it.
 type DeadLetters struct {
-	Buffer *checkpoint.DeadLetterBuffer
-	log    *slog.Logger
-	rows   *prometheus.CounterVec
-	topic  func(*outbox.Event) string
+	Buffer    *checkpoint.DeadLetterBuffer
+	Diversion Diversion
+
+	log   *slog.Logger
+	rows  *prometheus.CounterVec
+	topic func(*outbox.Event) string
 
 	loggedAt  time.Time
 	unlogged  int // poison rows since loggedAt
@@ -84,18 +87,24 @@ func truncateKey(key []byte) string {
 	return fmt.Sprintf("%s… (%d bytes)", strings.ToValidUTF8(string(key[:maxLoggedKey]), ""), len(key))
 }
 
-// AddIfBlocked dead-letters a row if an earlier dead letter blocks its key on its topic, and
-// reports whether it did. It returns false for a row without a valid topic: that row must be
-// dead-lettered as unpublishable, which blocks its key on every topic.
+// AddIfBlocked dead-letters a row if an earlier dead letter blocks its key on its topic or the
+// topic is diverted, and reports whether it did. It returns false for a row without a valid topic:
+// that row must be dead-lettered as unpublishable, which blocks its key on every topic.
 func (h *DeadLetters) AddIfBlocked(ev *outbox.Event, row checkpoint.Row, at outbox.Position) bool {
-	if h.Buffer.BlockedKeys().Len() == 0 {
+	if h.Buffer.BlockedKeys().Len() == 0 && len(h.Diversion.topics) == 0 {
 		return false
 	}
 	topic := h.Topic(ev)
-	if topic == "" || !h.Buffer.BlockedKeys().Blocks(topic, ev.Key(), at) {
+	switch {
+	case topic == "":
+		return false
+	case h.Buffer.BlockedKeys().Blocks(topic, ev.Key(), at):
+		h.add(ev, row, at, checkpoint.DeadLetter{Reason: checkpoint.Blocked, Topic: topic})
+	case slices.Contains(h.Diversion.topics, topic) && row.IsComplete():
+		h.add(ev, row, at, checkpoint.DeadLetter{Reason: checkpoint.Paused, Topic: topic})
+	default:
 		return false
 	}
-	h.add(ev, row, at, checkpoint.DeadLetter{Reason: checkpoint.Blocked, Topic: topic})
 	return true
 }
 

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
@@ -19,6 +20,7 @@ import (
 
 // Shared holds the dependencies of both sources. It outlives their sessions.
 type Shared struct {
+	Outbox      *table.Outbox // complete before the sources are created, and read-only afterwards
 	Publisher   Publisher
 	DeadLetters *DeadLetters
 	Isolation   *Isolation
@@ -26,13 +28,20 @@ type Shared struct {
 	RowLimit    int // bytes; payload and headers of a larger row are not read
 	Log         *slog.Logger
 
-	// WindowDivisor, if above 1, divides the bytes that a stream may have in flight.
-	WindowDivisor int64
+	// OnTakeoverRequest, if set, is called on a standby while the leader wants to yield.
+	OnTakeoverRequest func()
 
 	// The relay selects these implementations once, at startup.
 	Guarantee Guarantee
 	Storage   state.Store
 	Tables    Tables
+
+	// StopAt, unless 0, ends a stream before the first commit at or after it. Tables.Ensure sets it
+	// while the shard count changes.
+	StopAt pglogrepl.LSN
+
+	// StorePolled, if set, receives published rows before polling settles them.
+	StorePolled func(context.Context, *pgx.Conn, []checkpoint.Pending) error
 
 	warnedRemoved atomic.Bool
 }
@@ -65,6 +74,9 @@ type Publisher interface {
 	Publish(ev *outbox.Event, token uint64, to Acker) error
 	Flush()
 	Wake() <-chan struct{}
+	// FreeBytes returns the memory that is left for records in flight. It may be negative, and rises
+	// with an acknowledgement or a signal on Wake.
+	FreeBytes() int64
 	// Revalidate keeps cached schemas and topic limits from rejecting events until they are reloaded.
 	Revalidate()
 	Queue

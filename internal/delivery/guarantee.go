@@ -1,6 +1,7 @@
 package delivery
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strconv"
@@ -23,6 +24,20 @@ type Guarantee interface {
 	// Resume returns the last checkpoint record, or nil if the guarantee uses none. The caller holds
 	// the advisory lock and has produced nothing in this session.
 	Resume(context.Context, *pgx.Conn, *table.Outbox, table.Info) (*checkpoint.Saved, error)
+
+	// Record returns r, or nil if the guarantee uses no checkpoint record.
+	Record(r *checkpoint.Saved) *checkpoint.Saved
+
+	// AwaitsInherited reports whether a new session waits for a row that an earlier one published,
+	// and whose transaction is not visible. sameServer is false after a PostgreSQL restart.
+	AwaitsInherited(sameServer bool) bool
+
+	// ForgetLocked is called if a new session cannot track n published rows that are locked. It
+	// returns an error if the session must not start without them.
+	ForgetLocked(n int) error
+
+	// CheckPollingWithoutState returns an error with the remedy if polling needs walrelay_state.
+	CheckPollingWithoutState(remedy string) error
 
 	// OrderKey returns the key within which rows must be settled in order, or nil.
 	OrderKey(*outbox.Event) []byte
@@ -49,6 +64,16 @@ func (AtLeastOnce) Resume(context.Context, *pgx.Conn, *table.Outbox, table.Info)
 	return nil, nil
 }
 
+func (AtLeastOnce) Record(*checkpoint.Saved) *checkpoint.Saved { return nil }
+
+// AwaitsInherited is false after a restart, which may have lost the row's commit.
+func (AtLeastOnce) AwaitsInherited(sameServer bool) bool { return sameServer }
+
+// ForgetLocked returns nil: the rows are settled when the stream replays them.
+func (AtLeastOnce) ForgetLocked(int) error { return nil }
+
+func (AtLeastOnce) CheckPollingWithoutState(string) error { return nil }
+
 // OrderKey returns the record key. If the rows of a key are settled in order, a crash never
 // redelivers an older event without the newer ones.
 func (AtLeastOnce) OrderKey(ev *outbox.Event) []byte { return ev.Key() }
@@ -73,6 +98,20 @@ type Resumer interface {
 
 func (ExactlyOnce) Transactional() bool { return true }
 
+func (ExactlyOnce) Record(r *checkpoint.Saved) *checkpoint.Saved { return r }
+
+// AwaitsInherited is false: a checkpoint record outlives the server and may list a lost commit.
+func (ExactlyOnce) AwaitsInherited(bool) bool { return false }
+
+func (ExactlyOnce) ForgetLocked(n int) error {
+	return fmt.Errorf("%d published rows cannot be marked or deleted: another transaction has locked them (see pg_stat_activity)", n)
+}
+
+// CheckPollingWithoutState fails, because a later stream could not tell which rows were polled.
+func (ExactlyOnce) CheckPollingWithoutState(remedy string) error {
+	return &postgres.FatalError{Reason: "RELAY_DELIVERY=exactly-once cannot poll without walrelay_state", Remedy: remedy}
+}
+
 // OrderKey returns nil, because no row is redelivered.
 func (ExactlyOnce) OrderKey(*outbox.Event) []byte { return nil }
 
@@ -87,7 +126,7 @@ func (ExactlyOnce) AbandonsInvisible(time.Duration) bool { return false }
 func (ExactlyOnce) IsolationBatch() int { return 128 }
 
 // Resume fences the previous producer and reads its checkpoint record. The key of the record
-// identifies the cluster, the database and the table, and ends in a shard number that is always 0.
+// identifies the cluster, the database and the table, and ends in the shard, or in 0 without shards.
 func (g ExactlyOnce) Resume(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) (*checkpoint.Saved, error) {
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
@@ -99,7 +138,7 @@ func (g ExactlyOnce) Resume(ctx context.Context, conn *pgx.Conn, o *table.Outbox
 	if err != nil {
 		return nil, fmt.Errorf("read a transaction id: %w", err)
 	}
-	s, err := g.Kafka.Resume(ctx, fmt.Sprintf("%s-%s-%d-0", system, v.Database, v.TableOID))
+	s, err := g.Kafka.Resume(ctx, fmt.Sprintf("%s-%s-%d-%s", system, v.Database, v.TableOID, cmp.Or(o.Shard.Suffix(""), "0")))
 	if err != nil {
 		return nil, fmt.Errorf("exactly-once: %w", err)
 	}

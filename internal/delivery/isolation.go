@@ -7,6 +7,11 @@ import (
 // Isolation holds the rows of a batch that Kafka rejected without identifying the record. They are
 // retried in small groups, then singly, to find it. An Isolation outlives sessions.
 type Isolation struct {
+	// IsRejection reports whether a produce error concerns the content of a batch. If it is nil,
+	// Window.Resend is disabled.
+	IsRejection func(error) bool
+
+	copyRows   int // windows keep copies of this many more rows, and bisect instead of using groupSize
 	rows       map[checkpoint.Row]struct{}
 	groupSize  int     // how many of these rows are resent together
 	firstBatch int     // groupSize after the first rejection; after the second it is 1
@@ -21,6 +26,10 @@ func NewIsolation(g Guarantee) *Isolation { return &Isolation{firstBatch: g.Isol
 func (s *Isolation) Start() {
 	if s.groupSize = 1; !s.failed.isolating {
 		s.groupSize = s.firstBatch
+	}
+	hadCopies := s.failed.resend.isRejection != nil && s.copyRows > 0
+	if s.copyRows = copiedRows; hadCopies || s.failed.isolating {
+		s.copyRows = 0 // bisection did not finish, for example because a topic is unavailable
 	}
 	s.rows = make(map[checkpoint.Row]struct{})
 	for _, token := range s.failed.Tracker.InFlightTokens() {

@@ -34,6 +34,8 @@ type Window struct {
 
 	isolating bool // rows of a rejected batch are being resent to find the invalid one
 	groupRows int  // while isolating: rows resent since the window was last empty
+
+	resend resender
 }
 
 // KeepOrder makes the row that is added next settle after the earlier rows of the event's key.
@@ -60,17 +62,37 @@ func (w *Window) Produce(ev *outbox.Event, row checkpoint.Row, token uint64) (re
 	if err := w.isolate(row); err != nil {
 		return nil, err
 	}
+	w.copyRow(ev, row, token)
+	rejection, err = w.publish(ev, row, token)
+	if errors.Is(err, errResendFirst) {
+		err = w.Resend() // includes this row
+	}
+	if rejection != nil {
+		w.unsent--
+	} else if err == nil {
+		w.Shared.Metrics.Received.Inc()
+	}
+	return rejection, err
+}
+
+// publish passes an unsent row to the publisher, and waits while that is busy.
+func (w *Window) publish(ev *outbox.Event, row checkpoint.Row, token uint64) (rejection, err error) {
 	for {
+		if w.NeedsResend() {
+			return nil, errResendFirst
+		}
+		if w.Broken() {
+			return nil, w.Failure()
+		}
 		err := w.Shared.Publisher.Publish(ev, token, w.Acker)
 		if err == nil {
 			break
 		}
 		// An earlier failure may be the cause of this error, and must be reported first.
 		if !errors.Is(err, ErrPending) && w.failure.Load() == nil {
-			w.unsent--
 			return err, nil
 		}
-		if err := w.Wait(func() bool { return false }, w.Shared.Publisher.Wake()); err != nil {
+		if err := w.Wait(w.Failed, w.Shared.Publisher.Wake()); err != nil {
 			return nil, err
 		}
 	}
@@ -78,7 +100,6 @@ func (w *Window) Produce(ev *outbox.Event, row checkpoint.Row, token uint64) (re
 	w.groupRows++
 	w.last, w.row, w.needsFlush = ev.Position, row, true
 	delete(w.Shared.Isolation.rows, row)
-	w.Shared.Metrics.Received.Inc()
 	return nil, nil
 }
 
@@ -86,6 +107,9 @@ func (w *Window) Produce(ev *outbox.Event, row checkpoint.Row, token uint64) (re
 // rejection can be attributed to that group. If row starts or follows such a group, it waits for
 // all outstanding acknowledgements.
 func (w *Window) isolate(row checkpoint.Row) error {
+	if w.resend.enabled {
+		return nil
+	}
 	_, isolated := w.Shared.Isolation.rows[row]
 	for isolated != w.isolating || isolated && w.groupRows >= w.Shared.Isolation.groupSize {
 		if w.Drained() && !w.Failed() {
@@ -104,8 +128,8 @@ func (w *Window) isolate(row checkpoint.Row) error {
 // FinishIsolation returns to normal batching if Kafka has acknowledged every row that was resent
 // from a rejected batch.
 func (w *Window) FinishIsolation() {
-	if w.isolating && len(w.Shared.Isolation.rows) == 0 && w.Drained() && !w.Failed() {
-		w.isolating, w.groupRows = false, 0
+	if (w.isolating || w.resend.awaitsBatch && w.unsent == 0) && len(w.Shared.Isolation.rows) == 0 && w.Drained() && !w.Failed() {
+		w.isolating, w.resend.awaitsBatch, w.groupRows = false, false, 0
 		w.Shared.Log.Info("every event of the rejected batch is published")
 	}
 }
@@ -139,7 +163,13 @@ func (w *Window) Complete(token uint64, err error) (failure error) {
 	if err == nil {
 		return nil
 	}
+	if r := &w.resend; r.isRejection != nil && !r.isRejection(err) {
+		r.otherError.Store(true)
+	}
 	first := w.failure.CompareAndSwap(nil, &err)
+	if first && IsAbandoned(err) {
+		w.Tracker.KeepAcknowledged()
+	}
 	w.failedRows.Add(1) // after the store above, so that Failed is accurate once Drained is true
 	if w.Tracker.Wake(); !first {
 		return nil
@@ -171,7 +201,7 @@ func (w *Window) Failure() error {
 		return nil
 	}
 	w.Shared.Isolation.failed = w
-	return &PublishError{Last: w.last, Row: w.row, Alone: w.isolating && w.groupRows == 1, Err: *f}
+	return &PublishError{Last: w.last, Row: w.row, Alone: w.resend.found || w.isolating && w.groupRows == 1, Err: *f}
 }
 
 // HandleOutcome reports whether a row is settled; if not, the caller retries it. existed means that

@@ -45,6 +45,7 @@ func (b *broker) Flush()                  {}
 func (b *broker) Wake() <-chan struct{}   { return nil }
 func (b *broker) Waiting() map[string]int { return nil }
 func (b *broker) Revalidate()             {}
+func (b *broker) FreeBytes() int64        { return 2 << 20 }
 func (b *broker) Recall() int             { return 0 }
 
 // acker forwards outcomes to the window, as a session does.

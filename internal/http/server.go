@@ -37,21 +37,19 @@ type Options struct {
 	Ready   func() error // nil if ready, otherwise the reason
 	Status  func() any   // what the status page shows; marshalled as JSON
 
-	// Pipelines supply Ready and Status for requests with ?pipeline=NAME. If nil, the parameter is
-	// ignored.
-	Pipelines map[string]Options
+	// Select, if set, supplies Ready and Status instead. Its arguments are the query parameters of
+	// the same names, which may be empty.
+	Select func(pipeline, shard string) (selected Options, found bool)
 }
 
 // scoped calls handle with the options of the requested pipeline, or of the process.
 func (o Options) scoped(handle func(nethttp.ResponseWriter, Options)) nethttp.HandlerFunc {
 	return func(w nethttp.ResponseWriter, r *nethttp.Request) {
-		name := r.URL.Query().Get("pipeline")
-		switch pipeline, found := o.Pipelines[name]; {
-		case found:
-			handle(w, pipeline)
-		case name == "" || o.Pipelines == nil:
+		if o.Select == nil {
 			handle(w, o)
-		default:
+		} else if selected, found := o.Select(r.URL.Query().Get("pipeline"), r.URL.Query().Get("shard")); found {
+			handle(w, selected)
+		} else {
 			respond(w, nethttp.StatusNotFound, "no such pipeline")
 		}
 	}

@@ -1,6 +1,7 @@
 package maintenance
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -11,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"walrelay/internal/deadletter"
+	"walrelay/internal/panics"
 	"walrelay/internal/postgres"
 	"walrelay/internal/table"
 	"walrelay/sink"
@@ -26,6 +28,7 @@ type copier struct {
 	topic    string
 	limit    int // payload and headers are omitted above this many bytes
 	outbox   table.Outbox
+	pool     *postgres.Pool
 	sink     *sink.Producer
 	isLeader func() bool
 	log      *slog.Logger
@@ -41,6 +44,7 @@ func newCopier(o Options) (*copier, error) {
 		copied: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "walrelay_dead_letters_copied_total", Help: "Dead letters copied to RELAY_DEAD_LETTER_TOPIC."}),
 	}
+	c.pool = cmp.Or(o.CopyPool, postgres.NewPool(o.Outbox.Database, 1))
 	o.Registry.MustRegister(c.failures.count, c.copied)
 	c.outbox.Publication = "" // inspecting the publication would block while the outbox is locked
 	o.Kafka.Transactional, o.Kafka.Linger = false, 0
@@ -63,7 +67,7 @@ func (c *copier) run(ctx context.Context) error {
 	group.Go(func() error {
 		for postgres.Sleep(ctx, copyInterval) == nil {
 			if c.isLeader() {
-				c.copyWhileLeader(ctx)
+				panics.Run(ctx, c.copyWhileLeader)
 			}
 		}
 		return nil
@@ -71,14 +75,14 @@ func (c *copier) run(ctx context.Context) error {
 	return group.Wait()
 }
 
-// copyWhileLeader copies dead letters on one connection until an error or the loss of leadership.
+// copyWhileLeader copies dead letters until an error or the loss of leadership.
 func (c *copier) copyWhileLeader(ctx context.Context) {
-	queue, err := deadletter.OpenCopyQueue(ctx, &c.outbox, c.limit)
+	defer c.pool.CloseIdle()
+	queue, err := deadletter.OpenCopyQueue(ctx, c.pool, &c.outbox, c.limit)
 	if err != nil {
 		c.failures.record(ctx, err)
 		return
 	}
-	defer queue.Close(context.WithoutCancel(ctx))
 	for err == nil && c.isLeader() {
 		err = c.copyAll(ctx, queue)
 		if c.failures.record(ctx, err); err == nil {

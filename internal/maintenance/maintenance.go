@@ -13,6 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
+	"walrelay/internal/panics"
+	"walrelay/internal/postgres"
 	"walrelay/internal/table"
 	"walrelay/sink"
 )
@@ -27,6 +29,9 @@ type Options struct {
 	IsLeader        func() bool // tasks run only while it returns true
 	Registry        prometheus.Registerer
 	Log             *slog.Logger
+
+	// Pools that are shared with other relays. If nil, the task has a connection of its own.
+	CopyPool, RetentionPool *postgres.Pool
 }
 
 // Tasks are the maintenance tasks of one outbox.
@@ -49,7 +54,7 @@ func New(o Options) (*Tasks, error) {
 // topic gets a fatal error.
 func (c *Tasks) Run(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
-	group.Go(func() error { c.retention.run(ctx); return nil })
+	group.Go(func() error { panics.Run(ctx, c.retention.run); return nil })
 	if c.copier != nil {
 		group.Go(func() error { return c.copier.run(ctx) })
 	}

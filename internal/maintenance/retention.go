@@ -1,11 +1,13 @@
 package maintenance
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/internal/postgres"
@@ -28,6 +30,7 @@ const (
 type retention struct {
 	keep       time.Duration // OUTBOX_RETENTION; if 0, future partitions are counted and nothing is changed
 	outbox     table.Outbox
+	pool       *postgres.Pool
 	partitions *partitions
 	rows       rowConditions
 	isLeader   func() bool
@@ -47,6 +50,7 @@ func newRetention(o Options) *retention {
 		last: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "walrelay_retention_last_success_timestamp_seconds", Help: "Unix time of the last successful retention round."}),
 	}
+	r.pool = cmp.Or(o.RetentionPool, postgres.NewPool(o.Outbox.Database, 1))
 	if r.keep > 0 {
 		o.Registry.MustRegister(r.deleted, r.failures.count, r.last)
 	}
@@ -87,11 +91,13 @@ func (r *retention) run(ctx context.Context) {
 }
 
 func (r *retention) round(ctx context.Context) error {
-	conn, err := postgres.Connect(ctx, r.outbox.Database, 0)
-	if err != nil {
-		return err
-	}
-	defer conn.Close(context.WithoutCancel(ctx))
+	return r.pool.With(ctx, func(conn *pgx.Conn) error {
+		defer conn.Close(context.WithoutCancel(ctx)) // the round may change the role and timeouts
+		return r.roundOn(ctx, conn)
+	})
+}
+
+func (r *retention) roundOn(ctx context.Context, conn *pgx.Conn) error {
 	var conditionsErr error // prevents deleting, but not creating partitions
 	if r.keep > 0 {
 		r.rows, conditionsErr = readRowConditions(ctx, conn, &r.outbox, r.keep)

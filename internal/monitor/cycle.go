@@ -42,7 +42,7 @@ func (t *cycleTimer) observe(now time.Time, p Progress) {
 		t.session = p.Since
 		t.target = max(t.target, p.Received+1)
 	}
-	unfinished := float64(p.InFlight + p.Unsettled)
+	unfinished := float64(p.Counts.InFlight + p.Counts.Unsettled)
 	switch done := p.Received - unfinished; {
 	case t.since.IsZero() && p.Received > t.received && !t.last.IsZero():
 		t.since, t.recorded, t.target = t.last, now, p.Received

@@ -54,7 +54,7 @@ type point struct {
 
 // record appends a point. s is nil if there is no current sample.
 func (h *history) record(snap Snapshot, s *sample) {
-	p := point{at: time.Now(), published: float64(snap.Published)}
+	p := point{at: time.Now(), published: float64(snap.Progress.Published)}
 	if s != nil && s.Counted {
 		p.pending, p.oldest = new(float64(s.Pending)), new(s.Oldest.Seconds())
 	}

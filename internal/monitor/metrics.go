@@ -44,7 +44,7 @@ func (m *Monitor) Describe(to chan<- *prometheus.Desc) {
 func (m *Monitor) Collect(to chan<- prometheus.Metric) {
 	m.cycles.seconds.Collect(to)
 	out, snap, s := emitter(to), m.relay.Snapshot(), m.current()
-	if s != nil || snap.Leader {
+	if s != nil || snap.Progress.Leader {
 		if snap.Standby {
 			snap.DeadLetters = 0
 		}
@@ -60,7 +60,7 @@ func (m *Monitor) Collect(to chan<- prometheus.Metric) {
 	if !m.running.Load() {
 		return
 	}
-	out.counter(publishedDesc, float64(snap.Published))
+	out.counter(publishedDesc, float64(snap.Progress.Published))
 	// These two series always exist, so that rate() sees their first increase.
 	failed := map[string]float64{"unreachable": 0, "unpublishable": snap.Unpublishable}
 	for reason, n := range snap.Rejections {

@@ -10,6 +10,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/panics"
 	"walrelay/internal/postgres"
 	"walrelay/internal/slot"
 	"walrelay/internal/table"
@@ -32,7 +35,8 @@ const ReasonSwept = "swept"
 type Target struct {
 	Outbox      table.Outbox
 	Slot        *slot.Manager
-	PollingOnly bool // RELAY_MODE=polling
+	PollingOnly bool           // RELAY_MODE=polling
+	Pool        *postgres.Pool // lends a connection for each sample; nil keeps one open
 }
 
 // Relay is the monitored relay. Its methods must be safe for concurrent use and must not block.
@@ -60,13 +64,13 @@ func New(target Target, r Relay, log *slog.Logger) *Monitor {
 	return &Monitor{target: target, relay: r, log: log, cycles: newCycleTimer()}
 }
 
-// Run samples the relay and PostgreSQL, on a connection of its own, until ctx is cancelled.
+// Run samples the relay and PostgreSQL until ctx is cancelled.
 func (m *Monitor) Run(ctx context.Context) {
 	m.running.Store(true)
 	defer m.running.Store(false)
 	var group sync.WaitGroup
-	group.Go(func() { m.sampleDatabase(ctx) })
-	group.Go(func() { m.trackProgress(ctx) })
+	group.Go(func() { panics.Run(ctx, m.sampleDatabase) })
+	group.Go(func() { panics.Run(ctx, m.trackProgress) })
 	for ; ctx.Err() == nil; _ = postgres.Sleep(ctx, historyStep) {
 		m.history.record(m.relay.Snapshot(), m.current())
 	}
@@ -89,8 +93,8 @@ func (m *Monitor) sampleDatabase(ctx context.Context) {
 	defer db.close()
 	received, lastError := 0.0, ""
 	for ctx.Err() == nil {
-		began, interval := time.Now(), sampleInterval
-		s, err := db.take(ctx)
+		interval := sampleInterval
+		s, began, err := m.takeSample(ctx, db)
 		switch {
 		case ctx.Err() != nil:
 			return
@@ -98,7 +102,7 @@ func (m *Monitor) sampleDatabase(ctx context.Context) {
 			s.Took, lastError = time.Since(began), ""
 			m.latest.Store(&s)
 			p := m.relay.Progress()
-			m.stall.observePending(began, s.Pending > 0 || p.InFlight > 0)
+			m.stall.observePending(began, s.Pending > 0 || p.Counts.InFlight > 0)
 			if p.Received == received && s.Counted && s.Pending == 0 && p.Leader {
 				interval = idleSampleInterval
 			}
@@ -109,6 +113,23 @@ func (m *Monitor) sampleDatabase(ctx context.Context) {
 		}
 		_ = postgres.Sleep(ctx, max(interval, sampleDelay(time.Since(began), err)))
 	}
+}
+
+// takeSample returns a sample and the time at which it began, after any wait for the pool.
+func (m *Monitor) takeSample(ctx context.Context, db *sampler) (s sample, began time.Time, err error) {
+	if began = time.Now(); m.target.Pool == nil {
+		s, err = db.take(ctx)
+		return s, began, err
+	}
+	err = m.target.Pool.With(ctx, func(conn *pgx.Conn) error {
+		db.conn, began = conn, time.Now()
+		defer func() { db.conn = nil }()
+		if s, err = db.take(ctx); err != nil {
+			db.inspectedAt = time.Time{}
+		}
+		return err
+	})
+	return s, began, err
 }
 
 // sampleDelay returns the minimum delay after a sample, which bounds the load on PostgreSQL. A

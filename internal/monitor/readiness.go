@@ -78,16 +78,19 @@ func (m *Monitor) Ready() error { return m.ready(m.relay.Snapshot()) }
 
 func (m *Monitor) ready(snap Snapshot) error {
 	switch {
-	case snap.SourceErr != nil && snap.SessionError != nil:
-		return fmt.Errorf("%w; last session: %s", snap.SourceErr, snap.SessionError.Text)
+	case snap.SourceErr != nil && snap.Progress.SessionError != nil:
+		return fmt.Errorf("%w; last session: %s", snap.SourceErr, snap.Progress.SessionError.Text)
 	case snap.SourceErr != nil:
 		return snap.SourceErr
 	case snap.KafkaErr != nil:
 		return snap.KafkaErr
 	case snap.Standby:
+		if s := m.current(); s != nil && s.Sharding.mismatch != nil {
+			return s.Sharding.mismatch
+		}
 		return nil // the leader reports stalls
 	}
-	stalled, rows := snap.OldestInFlight, int64(snap.InFlight)
+	stalled, rows := snap.OldestInFlight, int64(snap.Progress.Counts.InFlight)
 	if s := m.current(); s != nil {
 		stalled = max(stalled, m.stall.duration(time.Now(), m.lag(s)))
 		rows = max(rows, s.Pending)
@@ -115,10 +118,10 @@ func stallCause(snap Snapshot) string {
 		return text + ": " + last.Text
 	case len(snap.UnavailableTopics) > 0:
 		return "topic is missing or not writable: " + strings.Join(slices.Sorted(maps.Keys(snap.UnavailableTopics)), ", ")
-	case snap.InFlight > 0:
+	case snap.Progress.Counts.InFlight > 0:
 		return "kafka does not respond to produce requests"
-	case snap.SessionError != nil:
-		return "last session: " + snap.SessionError.Text
+	case snap.Progress.SessionError != nil:
+		return "last session: " + snap.Progress.SessionError.Text
 	}
 	return "the relay is not reading them: see its log"
 }

@@ -19,15 +19,18 @@ const gapNotice = 24 * time.Hour
 func (m *Monitor) Status() Status {
 	snap := m.relay.Snapshot()
 	s := Status{
-		Mode: snap.Mode, Why: snap.ModeReason, Phase: snap.Phase, Since: snap.Since, Ready: true,
-		InFlight: snap.InFlight, InFlightBytes: snap.Bytes, Unsettled: snap.Unsettled,
+		Mode: snap.Mode, Why: snap.ModeReason, Phase: snap.Phase, Since: snap.Progress.Since, Ready: true,
+		InFlight: snap.Progress.Counts.InFlight, InFlightBytes: snap.Progress.Counts.Bytes, Unsettled: snap.Progress.Counts.Unsettled,
 		Poll: snap.Poll, Heard: snap.LastMessage, Last: m.lastFailure(snap.LastRejection),
 		Flow: Flow{
 			Table: m.target.Outbox.Table.String(), Topics: snap.Topics, AllTopics: snap.TopicCount,
-			Published: snap.Published, Latency: m.history.latencies(),
+			Published: snap.Progress.Published, Latency: m.history.latencies(),
 		},
 	}
 	s.History, s.Rate = m.history.series()
+	if snap.Standby {
+		s.Phase = "standby" // also before the first session
+	}
 	if snap.PausedSince != nil {
 		s.Phase, s.Since = "paused", *snap.PausedSince
 	}
@@ -37,9 +40,13 @@ func (m *Monitor) Status() Status {
 	if why := snap.Fallback; why != nil {
 		s.ToDo = []ToDo{{"The table is polled: " + why.Reason, why.Remedy}}
 	}
+	if since := snap.ThrottledSince; !since.IsZero() {
+		s.ToDo = append(s.ToDo, ToDo{"Kafka has been throttling the relay since " + since.UTC().Format(time.RFC3339) + ": a quota is exceeded",
+			"kafka-configs.sh --bootstrap-server \"$KAFKA_BROKERS\" --describe --entity-type clients  # or users; raise the relay's quota"})
+	}
 	if current := m.current(); current != nil {
 		latest := *current
-		latest.HasLeader = latest.HasLeader || snap.Leader // this relay may have become leader since the sample
+		latest.HasLeader = latest.HasLeader || snap.Progress.Leader // this relay may have become leader since the sample
 		s.addSample(&m.target, &latest, m.lag(current))
 	} else if snap.Poll == nil {
 		s.Slot = snap.Slot.status(m.target.Slot.Names.Slot())
@@ -88,7 +95,7 @@ func (s *SlotState) status(name string) *Slot {
 
 // toDo lists the sampled conditions that need an operator.
 func (s *sample) toDo() []ToDo {
-	var all []ToDo
+	all := slices.Clone(s.Sharding.toDo)
 	if !s.Paused.Since.IsZero() {
 		all = append(all, ToDo{"Paused since " + s.Paused.Since.UTC().Format(time.RFC3339) + ": nothing is published", "walrelay resume"})
 	}
@@ -112,7 +119,7 @@ func (s *sample) toDo() []ToDo {
 	if s.Slot != nil && s.Slot.OverLimit != "" {
 		all = append(all, ToDo{"The database's disk is at risk: " + s.Slot.OverLimit, "walrelay doctor  # shows what blocks the relay; as a last resort, walrelay slot drop frees the disk"})
 	}
-	if !s.HasLeader {
+	if !s.HasLeader && s.Sharding.mismatch == nil { // relays with the stored count hold other locks
 		all = append(all, ToDo{"No relay is active: nothing is published", "walrelay run"})
 	}
 	return all

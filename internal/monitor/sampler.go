@@ -10,7 +10,6 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/deadletter"
-	"walrelay/internal/leader"
 	"walrelay/internal/postgres"
 	"walrelay/internal/slot"
 	"walrelay/internal/state"
@@ -58,6 +57,7 @@ type sample struct {
 	Oldest      time.Duration // age of the oldest pending row
 	HasLeader   bool          // some relay holds the advisory lock
 	Paused      state.Pause
+	Sharding    shardingSample
 	DeadLetters []Aside
 	Slot        *SlotState // nil if the outbox has no slot
 	Gap         state.Gap  // the last range of undelivered WAL in walrelay_state; zero if none
@@ -70,6 +70,7 @@ const (
 
 	recountInterval     = 5 * time.Minute // pending rows are counted this often if the stream is caught up
 	pendingLimit        = 10_000_000      // bounds a count to a few seconds of one core
+	smallLag            = 16 << 20        // bytes of unconfirmed WAL up to which a stream counts as current
 	maxDeadLetterGroups = 20
 )
 
@@ -114,7 +115,7 @@ func (db *sampler) take(ctx context.Context) (s sample, err error) {
 		}
 		db.countedAt = s.At
 	}
-	db.last, db.lastSession = s, snap.Since
+	db.last, db.lastSession = s, snap.Progress.Since
 	return s, nil
 }
 
@@ -139,7 +140,7 @@ func (db *sampler) readSlot(ctx context.Context, s *sample, snap Snapshot) (err 
 // nothing is in flight, and the slot has confirmed all WAL that existed at that sample.
 func (db *sampler) caughtUp(s *sample, snap Snapshot) bool {
 	before := &db.last
-	return snap.streaming() && snap.Since == db.lastSession && snap.Unsettled == 0 && snap.OldestRow == (checkpoint.Row{}) &&
+	return snap.streaming() && snap.Progress.Since == db.lastSession && snap.Progress.Counts.Unsettled == 0 && snap.OldestRow == (checkpoint.Row{}) &&
 		before.Counted && before.Pending == 0 && before.Slot != nil && s.Slot != nil &&
 		s.Slot.At.After(before.At) && s.Slot.ConfirmedFlush >= before.Slot.Current &&
 		s.At.Sub(db.countedAt) < recountInterval
@@ -149,17 +150,20 @@ func (db *sampler) caughtUp(s *sample, snap Snapshot) bool {
 // leader reuses the previous values for up to refreshInterval, unless its session, pause state or
 // number of dead letters has changed.
 func (db *sampler) readState(ctx context.Context, s *sample, snap Snapshot) (err error) {
-	key := stateKey{snap.Leader, snap.PausedSince != nil, snap.Since, snap.DeadLetters}
+	key := stateKey{snap.Progress.Leader, snap.PausedSince != nil, snap.Progress.Since, snap.DeadLetters}
 	s.Gap = db.last.Gap
-	if s.HasLeader, s.Paused, s.DeadLetters = snap.Leader, db.last.Paused, db.last.DeadLetters; snap.Leader && key == db.stateKey && s.At.Sub(db.stateAt) < refreshInterval {
+	if s.HasLeader, s.Paused, s.DeadLetters = snap.Progress.Leader, db.last.Paused, db.last.DeadLetters; snap.Progress.Leader && key == db.stateKey && db.last.Sharding.toDo == nil && s.At.Sub(db.stateAt) < refreshInterval {
 		return nil
 	}
-	if !snap.Leader {
-		if s.HasLeader, err = leader.IsHeld(ctx, db.conn, db.server.TableOID); err != nil {
+	if !snap.Progress.Leader {
+		if s.HasLeader, err = db.hasLeader(ctx); err != nil {
 			return err
 		}
 	}
 	if db.readable.state {
+		if err := db.readSharding(ctx, s); err != nil {
+			return err
+		}
 		if _, s.Gap, err = state.For(&db.outbox).ReadSlot(ctx, db.conn); err != nil {
 			return err
 		}
@@ -179,7 +183,15 @@ func (db *sampler) readState(ctx context.Context, s *sample, snap Snapshot) (err
 // count counts the rows that Kafka has not acknowledged. Rows that are acknowledged but not yet
 // marked or deleted still look pending, so the query skips that many (snap.Unsettled) in id order.
 func (db *sampler) count(ctx context.Context, s *sample, snap Snapshot) error {
-	where := db.outbox.PendingSQL(db.server)
+	switch large := db.server.Layout.Large; {
+	case large && snap.Standby:
+		return nil // without an index, only the leader counts
+	case large && !db.server.Model.HasIntegerID() && snap.streaming() && s.Slot != nil && s.Slot.lag() < smallLag:
+		// Counting would read the whole table, and the stream has read nearly all pending rows.
+		s.Counted, s.Pending, s.Oldest = true, int64(snap.Progress.Counts.InFlight), snap.OldestInFlight
+		return nil
+	}
+	where := db.outbox.BacklogSQL(db.server)
 	id := pgx.Identifier{db.outbox.Columns.ID}.Sanitize()
 	// With RELAY_AFTER_PUBLISH=keep, published rows look pending too. Count from the oldest
 	// unacknowledged row, which is known only while streaming.
@@ -191,15 +203,15 @@ func (db *sampler) count(ctx context.Context, s *sample, snap Snapshot) error {
 			return nil
 		}
 		if !db.server.Model.HasIntegerID() { // UUIDs and text ids do not sort in insertion order
-			s.Pending = int64(snap.InFlight)
+			s.Pending = int64(snap.Progress.Counts.InFlight)
 			s.Oldest = max(snap.OldestInFlight, db.firstFor(snap.OldestRow.ID(), s))
 			return nil
 		}
-		where, snap.Unsettled = fmt.Sprintf("%s AND %s >= %s", where, id, postgres.Literal(snap.OldestRow.ID())), 0
+		where, snap.Progress.Counts.Unsettled = fmt.Sprintf("%s AND %s >= %s", where, id, postgres.Literal(snap.OldestRow.ID())), 0
 	}
 	sql := fmt.Sprintf(`/* walrelay:pending */ SELECT count(*), coalesce(extract(epoch FROM clock_timestamp() - min(at)), 0)::float8, coalesce(min(id::text), '')
 FROM (SELECT %s AS at, %s AS id FROM %s WHERE %s ORDER BY %s OFFSET %d LIMIT %d) t`,
-		db.createdAt(), id, db.outbox.Table.SQL(), where, id, snap.Unsettled, pendingLimit)
+		db.createdAt(), id, db.outbox.Table.SQL(), where, id, snap.Progress.Counts.Unsettled, pendingLimit)
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
 	var age float64
@@ -210,6 +222,9 @@ FROM (SELECT %s AS at, %s AS id FROM %s WHERE %s ORDER BY %s OFFSET %d LIMIT %d)
 	s.Counted, s.Oldest = true, max(0, time.Duration(age*float64(time.Second)))
 	if db.createdAt() == unknownTime {
 		s.Oldest = db.firstFor(lowest, s)
+	}
+	if db.server.Layout.Unindexed { // BacklogSQL can miss old rows that wait for their topic
+		s.Pending, s.Oldest = max(s.Pending, int64(snap.Progress.Counts.InFlight)), max(s.Oldest, snap.OldestInFlight)
 	}
 	return nil
 }

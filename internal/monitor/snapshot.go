@@ -19,7 +19,7 @@ type Progress struct {
 	Since     time.Time // start of the current Snapshot.Phase; changes with each database session
 	Received  float64   // rows read and produced by this process
 	Published int64     // events acknowledged to this process
-	delivery.Counts
+	Counts    delivery.Counts
 
 	// SessionError is why the last session ended, or nil if a later one made progress.
 	SessionError *Failure
@@ -27,7 +27,7 @@ type Progress struct {
 
 // Snapshot is the in-memory state of a relay. Taking one does no I/O.
 type Snapshot struct {
-	Progress
+	Progress Progress
 
 	Mode        string
 	ModeReason  string
@@ -48,7 +48,8 @@ type Snapshot struct {
 	BlockedKeys   int
 	Unpublishable float64 // rows rejected since the start
 
-	KafkaErr          error // why Kafka is unreachable
+	KafkaErr          error     // why Kafka is unreachable
+	ThrottledSince    time.Time // zero unless Kafka is enforcing a quota
 	OldestInFlight    time.Duration
 	Rejections        map[string]uint64 // failed produce attempts by reason
 	LastRejection     sink.Refusal
@@ -63,7 +64,7 @@ type Snapshot struct {
 // MaxTopics limits the topics that a Status lists.
 const MaxTopics = 50
 
-func (s *Snapshot) streaming() bool { return s.Leader && s.Poll == nil }
+func (s *Snapshot) streaming() bool { return s.Progress.Leader && s.Poll == nil }
 
 // SlotState is one reading of the replication slot.
 type SlotState struct {

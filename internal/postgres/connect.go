@@ -60,22 +60,24 @@ func Connect(ctx context.Context, base *pgx.ConnConfig, idle time.Duration) (*pg
 	// connection may count as one, and the relay would wait for itself.
 	cfg.RuntimeParams["synchronous_commit"] = "local"
 	cfg.RuntimeParams["default_transaction_read_only"] = "off"
+	cfg.RuntimeParams["jit"] = "off" // compiling a dead-letter query takes longer than running it
 	cfg.RuntimeParams["statement_timeout"] = strconv.FormatInt(statementTimeout.Milliseconds(), 10)
 	cfg.RuntimeParams["lock_timeout"] = strconv.FormatInt(lockTimeout.Milliseconds(), 10)
 	cfg.RuntimeParams["idle_session_timeout"] = strconv.FormatInt(idle.Milliseconds(), 10)
-	ApplySettingsAfterConnect(&cfg.Config)
-	conn, err := pgx.ConnectConfig(ctx, cfg)
-	if err != nil {
-		return nil, ConnectError(cfg, err)
+	if idle > 0 { // a backend that is blocked while it sends a large result is not idle
+		cfg.RuntimeParams["tcp_user_timeout"] = cfg.RuntimeParams["idle_session_timeout"]
 	}
-	return conn, nil
+	return OrStandby(cfg, func(cfg *pgx.ConnConfig) (*pgx.Conn, error) {
+		ApplySettingsAfterConnect(&cfg.Config)
+		return pgx.ConnectConfig(ctx, cfg)
+	})
 }
 
 // StartTimeAndLSN returns the server's start time, which reveals restarts, and its WAL insert LSN.
 func StartTimeAndLSN(ctx context.Context, conn *pgx.Conn) (started time.Time, end pglogrepl.LSN, err error) {
 	ctx, done := WithTimeout(ctx)
 	defer done()
-	if err := conn.QueryRow(ctx, "/* walrelay:life */ SELECT pg_postmaster_start_time(), pg_current_wal_insert_lsn()").Scan(&started, &end); err != nil {
+	if err := Query(ctx, conn, "/* walrelay:life */ SELECT pg_postmaster_start_time(), pg_current_wal_insert_lsn()").Scan(&started, &end); err != nil {
 		return started, 0, fmt.Errorf("read the server's start time: %w", err)
 	}
 	return started, end, nil

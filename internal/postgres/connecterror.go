@@ -5,9 +5,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -36,8 +34,8 @@ func ConnectError(cfg *pgx.ConnConfig, err error) error {
 	case "28P01", "28000":
 		return &FatalError{
 			Reason: fmt.Sprintf("PostgreSQL at %s rejected authentication for user %q", hosts(cfg), cfg.User),
-			Remedy: "check user and password in DATABASE_URL, and that pg_hba.conf has a line for this host (a \"host replication\" line is not needed)",
-			Err:    pg,
+			Remedy: authenticationRemedy(cfg),
+			Err:    authenticationError{pg},
 		}
 	case "3D000":
 		return &FatalError{
@@ -109,19 +107,6 @@ func certificateError(err error) error {
 	}
 	return nil
 }
-
-// hosts lists the distinct server addresses in DATABASE_URL.
-func hosts(cfg *pgx.ConnConfig) string {
-	all := []string{address(cfg.Host, cfg.Port)}
-	for _, f := range cfg.Fallbacks { // includes non-TLS fallbacks to the same host
-		if a := address(f.Host, f.Port); !slices.Contains(all, a) {
-			all = append(all, a)
-		}
-	}
-	return strings.Join(all, ", ")
-}
-
-func address(host string, port uint16) string { return net.JoinHostPort(host, strconv.Itoa(int(port))) }
 
 // NoReplicationError reports that the role lacks the REPLICATION attribute.
 func NoReplicationError(user string, err error) error {

@@ -17,15 +17,21 @@ var ignoredParameters = []string{
 	"pool", "checkout_timeout", "idle_timeout", "reaping_frequency", "prepared_statements", "advisory_locks", "encoding", // Rails
 	"prepared_statement_cache_size", "async_fallback", // SQLAlchemy
 	"currentSchema", "ApplicationName", "prepareThreshold", "preparedStatementCacheQueries", "reWriteBatchedInserts", "stringtype", // JDBC
-	"socketTimeout", "loginTimeout", "tcpKeepAlive",
+	"socketTimeout", "loginTimeout", "tcpKeepAlive", "loadBalanceHosts", "hostRecheckSeconds",
 	"keepalives", "keepalives_idle", "keepalives_interval", "keepalives_count", "fallback_application_name", // libpq; the relay sets these itself
 }
 
 // sslModes maps other drivers' ssl values to libpq's sslmode.
 var sslModes = map[string]string{"true": "require", "1": "require", "no-verify": "require", "false": "disable", "0": "disable"}
 
+// serverTypes maps JDBC's targetServerType to libpq's target_session_attrs; see also preferPrimary.
+var serverTypes = map[string]string{
+	"any": "any", "preferPrimary": "any", "primary": "primary", "master": "primary",
+	"secondary": "standby", "slave": "standby", "preferSecondary": "prefer-standby", "preferSlave": "prefer-standby",
+}
+
 // libpqParameters converts a URL query to libpq name=value pairs, dropping ignoredParameters.
-func libpqParameters(text string) []string {
+func libpqParameters(text string) ([]string, error) {
 	var pairs []string
 	for pair := range strings.SplitSeq(text, "&") {
 		name, value, _ := strings.Cut(pair, "=")
@@ -38,9 +44,17 @@ func libpqParameters(text string) []string {
 				value = mode
 			}
 		}
+		switch name {
+		case "connectTimeout": // JDBC
+			name = "connect_timeout"
+		case "targetServerType":
+			if name, value = "target_session_attrs", serverTypes[value]; value == "" {
+				return nil, errors.New("DATABASE_URL cannot be read: targetServerType has an invalid value: use primary")
+			}
+		}
 		pairs = append(pairs, name+"="+value)
 	}
-	return pairs
+	return pairs, nil
 }
 
 // parameterError identifies the parameter that pgx rejects in a well-formed URL. The error omits

@@ -28,6 +28,15 @@ func ConnectReplication(ctx context.Context, db *pgx.ConnConfig, senderTimeout t
 	}
 	ApplySettingsAfterConnect(cfg)
 	conn, err := pgconn.ConnectConfig(ctx, cfg)
+	if err != nil && IsAuthenticationFailure(ConnectError(db, err)) {
+		// The password may have been rotated since the caller opened its SQL connection.
+		sql, sqlErr := Connect(ctx, db, 0)
+		if sqlErr != nil {
+			return nil, sqlErr
+		}
+		Close(sql.PgConn())
+		conn, err = pgconn.ConnectConfig(ctx, cfg)
+	}
 	if err != nil {
 		return nil, replicationError(db, err)
 	}
@@ -84,6 +93,7 @@ func ReplicationCommandError(db *pgx.ConnConfig, err error) error {
 // QuerySimple runs a statement through the simple query protocol, the only one that replication
 // connections support. It returns the rows as text, with "" for NULL.
 func QuerySimple(ctx context.Context, conn *pgconn.PgConn, sql string) ([][]string, error) {
+	defer Reserve(conn)()
 	ctx, done := WithTimeout(ctx)
 	defer done()
 	results, err := conn.Exec(ctx, sql).ReadAll()

@@ -35,6 +35,7 @@ func ApplySettingsAfterConnect(cfg *pgconn.Config) {
 	cfg.RuntimeParams = packet
 	other := cfg.Copy()
 	other.ValidateConnect = nil
+	dialSameHost(cfg, other)
 	// Run pgx's target_session_attrs check last, because the settings affect whether the session is
 	// read-only.
 	validate := cfg.ValidateConnect
@@ -115,7 +116,7 @@ func queryPID(ctx context.Context, conn *pgconn.PgConn, sql string) (uint32, err
 // PoolerError reports that the connection goes through a pooler that shares backends.
 func PoolerError(cfg *pgconn.Config) error {
 	return &FatalError{
-		Reason: address(cfg.Host, cfg.Port) + " is a pooler that shares server connections between clients (PgBouncer calls it transaction mode): the advisory lock cannot ensure a single leader",
+		Reason: strings.Join(addresses(cfg), " or ") + " is a pooler that shares server connections between clients (PgBouncer calls it transaction mode): the advisory lock cannot ensure a single leader",
 		Remedy: "point DATABASE_URL directly at PostgreSQL, or at a pooler in session mode",
 	}
 }

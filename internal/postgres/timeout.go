@@ -1,11 +1,13 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
-	"fmt"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // WithTimeout sets a client-side deadline for one statement. Unlike statement_timeout, it also
@@ -14,20 +16,32 @@ func WithTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, statementTimeout+responseTimeout)
 }
 
-// shortTimeout bounds optional startup queries, for which a large table may have no index.
-const shortTimeout = 2 * time.Second
+// shortSettings bound optional startup queries, for which a large table may have no index.
+const shortSettings = "SET LOCAL statement_timeout = 2000; SET LOCAL enable_seqscan = off; SET LOCAL jit = off"
 
 // WithShortTimeout runs f in a transaction with a short statement timeout; see IsTimeout. It
 // disables sequential scans, because stale statistics can make a large queue table look small.
 func WithShortTimeout(ctx context.Context, conn *pgx.Conn, f func(pgx.Tx) error) error {
 	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
-		for _, setting := range []string{fmt.Sprintf("statement_timeout = %d", shortTimeout.Milliseconds()), "enable_seqscan = off"} {
-			if _, err := tx.Exec(ctx, "SET LOCAL "+setting); err != nil {
-				return err
-			}
+		if _, err := tx.Exec(ctx, shortSettings); err != nil {
+			return err
 		}
 		return f(tx)
 	})
+}
+
+// Probe runs statements as WithShortTimeout does and rolls them back, in one round trip. It returns
+// the result of the first.
+func Probe(ctx context.Context, conn *pgconn.PgConn, sql string) (*pgconn.Result, error) {
+	const begin = "BEGIN; " + shortSettings + "; "
+	results, err := conn.Exec(ctx, begin+sql+"; ROLLBACK").ReadAll()
+	if err == nil {
+		return results[strings.Count(begin, ";")], nil
+	}
+	if !conn.IsClosed() && conn.TxStatus() != 'I' {
+		err = cmp.Or(conn.Exec(ctx, "ROLLBACK").Close(), err)
+	}
+	return nil, err
 }
 
 // WithGracePeriod returns a context that is cancelled d after ctx. It lets cleanup outlive ctx

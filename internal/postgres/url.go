@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"maps"
 	"net"
@@ -38,9 +39,29 @@ var (
 )
 
 // ParseURL parses DATABASE_URL in libpq's formats and those of common drivers. If text is empty,
-// the libpq environment variables apply. The result's ConnString is normalised for pgx.
+// the libpq environment variables apply. The result's ConnString is normalised.
 func ParseURL(text string) (*pgx.ConnConfig, error) {
-	text = plain.Value(text)
+	cfg, err := parseConnString(plain.Value(text))
+	if err == nil {
+		err = configureIAM(&cfg.Config)
+	}
+	if err != nil {
+		return nil, err
+	}
+	preferPrimary(&cfg.Config)
+	return cfg, nil
+}
+
+// ConnectURL opens a connection without the relay's session settings, as an application would.
+func ConnectURL(ctx context.Context, text string) (*pgx.Conn, error) {
+	cfg, err := ParseURL(text)
+	if err != nil {
+		return nil, err
+	}
+	return pgx.ConnectConfig(ctx, cfg)
+}
+
+func parseConnString(text string) (*pgx.ConnConfig, error) {
 	prefix := scheme.FindString(text)
 	if prefix == "" { // keyword/value format, or empty
 		return readKeywords(text)
@@ -50,7 +71,10 @@ func ParseURL(text string) (*pgx.ConnConfig, error) {
 		return nil, err
 	}
 	where, parameters, _ := strings.Cut(at, "?")
-	pairs := libpqParameters(parameters)
+	pairs, err := libpqParameters(parameters)
+	if err != nil {
+		return nil, err
+	}
 	text = "postgres://" + user + where
 	if len(pairs) > 0 {
 		text += "?" + strings.Join(pairs, "&")
@@ -122,7 +146,7 @@ func ParseDatabase(text string, dial DialFunc) (*pgx.ConnConfig, error) {
 		dial = dialer.DialContext
 	}
 	cfg.DialFunc = pgconn.DialFunc(dial)
-	cfg.AfterNetConnect = refreshCredentials(func() (string, error) { return cfg.ConnString(), nil })
+	cfg.AfterNetConnect = refreshCredentials(cfg, func() (string, error) { return cfg.ConnString(), nil })
 	for k, v := range pinned {
 		// Setting names are case-insensitive. Remove other spellings, such as the "timezone" that
 		// pgx derives from PGTZ, or either value could take effect.

@@ -133,7 +133,7 @@ func (o Owner) usage(ctx context.Context, conn *pgx.Conn, name string) (u usage,
 		tableOID                   uint32
 	)
 	u.client = postgres.ApplicationName
-	err = conn.QueryRow(ctx, `/* walrelay:slot-owner */
+	err = postgres.Query(ctx, conn, `/* walrelay:slot-owner */
 WITH tables AS (SELECT c.oid, c.relname, c.relnamespace FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
                 WHERE n.nspname = $2 AND c.relname IN ($3, '`+table.StateTableName+`'))
 SELECT coalesce(s.plugin::text, ''), coalesce(s.database::text, ''), coalesce(s.database = current_database(), false),

@@ -35,7 +35,7 @@ func (m *Manager) Owner() Owner {
 // each would confirm, and so discard, WAL with the other's events.
 func (m *Manager) CheckOwner(ctx context.Context, conn *pgx.Conn, w Status) error {
 	if len(w.otherOutboxes) > 0 {
-		return m.CheckPublication(w, w.TableOID)
+		return m.CheckPublication(w, table.Info{TableOID: w.TableOID})
 	}
 	err := m.Owner().Verify(ctx, conn, m.Names.Slot())
 	if other, foreign := errors.AsType[*ForeignError](err); foreign {

@@ -2,6 +2,7 @@ package slot
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"hash/crc32"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/postgres"
+	"walrelay/internal/shard"
 	"walrelay/outbox"
 )
 
@@ -20,6 +22,9 @@ const DefaultName = "walrelay"
 // Names holds the slot and publication names of an outbox. If the defaults are configured but
 // belong to another outbox, Resolve derives names from the table's. It is safe for concurrent use.
 type Names struct {
+	configured struct{ slot, publication string }
+	shard      shard.ID
+
 	mu struct {
 		sync.Mutex
 		slot, publication string
@@ -30,12 +35,16 @@ type Names struct {
 }
 
 // NewNames returns the configured names, not yet resolved.
-func NewNames(slot, publication string) *Names {
-	n := new(Names)
-	n.mu.slot, n.mu.publication = slot, publication
+func NewNames(slot, publication string) *Names { return NewShardNames(slot, publication, shard.ID{}) }
+
+// NewShardNames is NewNames for one shard of the table.
+func NewShardNames(slot, publication string, id shard.ID) *Names {
+	n := &Names{shard: id}
+	n.configured.slot, n.configured.publication = slot, publication
+	n.mu.slot, n.mu.publication = id.Name(slot), publication
 	n.mu.tableResolved = slot != DefaultName || publication != DefaultName
 	if slot == DefaultName {
-		n.mu.base = slot
+		n.mu.base = n.mu.slot
 	}
 	return n
 }
@@ -48,7 +57,13 @@ func (n *Names) Slot() string {
 }
 
 // Publication returns the name of the publication.
-func (n *Names) Publication() string {
+func (n *Names) Publication() string { return n.shard.Name(n.TablePublication()) }
+
+// Stream identifies the stream that stored progress belongs to.
+func (n *Names) Stream() string { return n.Slot() + " " + n.Publication() }
+
+// TablePublication returns the name of the whole table's publication.
+func (n *Names) TablePublication() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.mu.publication
@@ -78,13 +93,9 @@ func (n *Names) ResolveSlot(ctx context.Context, conn *pgx.Conn) error {
 	}
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	const oidDigits = 10
-	prefix := base + "_db"
-	if len(prefix)+oidDigits > outbox.NameLimit {
-		prefix = fmt.Sprintf("%s_%08x_db", DefaultName, crc32.ChecksumIEEE([]byte(base)))
-	}
+	prefix := DatabasePrefix(base)
 	var name string
-	err := conn.QueryRow(ctx, `/* walrelay:slot-name */
+	err := postgres.Query(ctx, conn, `/* walrelay:slot-name */
 SELECT CASE WHEN EXISTS (SELECT FROM pg_replication_slots s WHERE s.slot_name = $1::text AND s.datoid <> d.oid OR s.slot_name = $2::text || d.oid)
             THEN $2::text || d.oid ELSE $1::text END
 FROM pg_database d WHERE d.datname = current_database()`, base, prefix).Scan(&name)
@@ -95,6 +106,15 @@ FROM pg_database d WHERE d.datname = current_database()`, base, prefix).Scan(&na
 	defer n.mu.Unlock()
 	n.mu.slot, n.mu.resolved = name, true
 	return nil
+}
+
+// DatabasePrefix returns the text that precedes the database's OID in a qualified slot name.
+func DatabasePrefix(base string) string {
+	const oidDigits = 10
+	if prefix := base + "_db"; len(prefix)+oidDigits <= outbox.NameLimit {
+		return prefix
+	}
+	return fmt.Sprintf("%s_%08x_db", DefaultName, crc32.ChecksumIEEE([]byte(base)))
 }
 
 // resolveTable chooses names that no other outbox of the database uses.
@@ -108,29 +128,26 @@ func (n *Names) resolveTable(ctx context.Context, conn *pgx.Conn, table outbox.T
 	own := NameFor(table)
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
-	rows, err := conn.Query(limited, `/* walrelay:names */
+	rows := postgres.Query(limited, conn, `/* walrelay:names */
 SELECT p.pubname::text FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid JOIN pg_class c ON c.oid = r.prrelid JOIN pg_namespace s ON s.oid = c.relnamespace
 WHERE s.nspname = $1 AND c.relname = $2 AND p.pubname IN ($3, $4) ORDER BY p.pubname = $3 LIMIT 1`, table.Schema, table.Name, DefaultName, own)
-	var found []string
-	if err == nil {
-		found, err = pgx.CollectRows(rows, pgx.RowTo[string])
-	}
-	if err != nil {
+	var found string
+	if err := rows.Scan(&found); err != nil && !errors.Is(err, pgx.ErrNoRows) {
 		return fmt.Errorf("look up the publication of %s: %w", table, err)
 	}
-	if len(found) == 0 {
+	if found == "" {
 		others, err := OtherOutboxes(ctx, conn, DefaultName, table)
 		if err != nil {
 			return err
 		}
 		if len(others) > 0 {
-			found = []string{own}
+			found = own
 		}
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.mu.tableResolved && len(found) > 0 { // a concurrent call may have resolved the names
-		n.mu.slot, n.mu.base, n.mu.publication = found[0], found[0], found[0]
+	if !n.mu.tableResolved && found != "" { // a concurrent call may have resolved the names
+		n.mu.slot, n.mu.base, n.mu.publication = n.shard.Name(found), n.shard.Name(found), found
 	}
 	n.mu.tableResolved = true
 	return nil

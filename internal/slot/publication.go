@@ -40,14 +40,18 @@ JOIN pg_class c ON c.oid = r.prrelid JOIN pg_namespace n ON n.oid = c.relnamespa
 // EnsurePublication creates the publication if it is missing, and validates it.
 func (m *Manager) EnsurePublication(ctx context.Context, sql *pgx.Conn, w Status, v table.Info) (err error) {
 	if !w.Publication {
-		if _, err := postgres.QuerySimple(ctx, sql.PgConn(), "/* walrelay:publication */ "+m.createPublicationSQL()); err != nil {
+		if _, err := postgres.QuerySimple(ctx, sql.PgConn(), "/* walrelay:publication */ "+m.createPublicationSQL(v)); err != nil {
 			if _, fromServer := errors.AsType[*pgconn.PgError](err); !fromServer || postgres.IsLockTimeout(err) || postgres.IsShutdown(err) {
 				return fmt.Errorf("create publication %q: %w", m.Names.Publication(), err)
+			}
+			command := m.createPublicationSQL(v)
+			if id := m.Outbox.Shard; !id.Whole() {
+				command = fmt.Sprintf("RELAY_SHARDS=%d walrelay migrate up", id.Count)
 			}
 			return &postgres.ModeError{
 				Cause:  "publication",
 				Reason: fmt.Sprintf("publication %q does not exist and cannot be created", m.Names.Publication()),
-				Remedy: "run as the owner of the table: " + m.createPublicationSQL(),
+				Remedy: "run as the owner of the table: " + command,
 				Err:    err,
 			}
 		}
@@ -56,20 +60,23 @@ func (m *Manager) EnsurePublication(ctx context.Context, sql *pgx.Conn, w Status
 			return err
 		}
 	}
-	return m.CheckPublication(w, v.TableOID)
+	return m.CheckPublication(w, v)
 }
 
 // CheckPublication returns an error unless inserts into the table reach the stream with all
 // required columns. After an error, the caller must not confirm the LSN of a keepalive: it could
 // lie past rows that the publication omitted.
-func (m *Manager) CheckPublication(w Status, tableOID uint32) error {
+func (m *Manager) CheckPublication(w Status, v table.Info) error {
+	if err := m.checkShardPublication(w, v); err != nil {
+		return err
+	}
 	name := pgx.Identifier{m.Names.Publication()}.Sanitize()
 	missed := ""
 	if w.Slot {
 		missed = "; rows committed meanwhile are in the table but not in the stream"
 	}
 	switch {
-	case w.TableOID != tableOID:
+	case w.TableOID != v.TableOID:
 		return &postgres.ModeError{
 			Cause:  "publication",
 			Reason: fmt.Sprintf("table %s was dropped or replaced by another table", m.Outbox.Table),
@@ -79,7 +86,7 @@ func (m *Manager) CheckPublication(w Status, tableOID uint32) error {
 		return &postgres.ModeError{
 			Cause:  "publication",
 			Reason: fmt.Sprintf("publication %q does not exist", m.Names.Publication()),
-			Remedy: m.createPublicationSQL() + missed,
+			Remedy: m.createPublicationSQL(v) + missed,
 		}
 	case len(w.otherOutboxes) > 0:
 		return &postgres.ModeError{
@@ -125,7 +132,9 @@ func (m *Manager) wholeTableSQL(filter string) string {
 	return fmt.Sprintf("BEGIN; ALTER PUBLICATION %s DROP TABLE %s; ALTER PUBLICATION %s ADD TABLE %s%s; COMMIT", name, table, name, table, filter)
 }
 
-func (m *Manager) createPublicationSQL() string {
-	return fmt.Sprintf("CREATE PUBLICATION %s FOR TABLE %s WITH (publish = 'insert', publish_via_partition_root = true)",
-		pgx.Identifier{m.Names.Publication()}.Sanitize(), m.Outbox.Table.SQL())
+const publicationOptions = "publish = 'insert', publish_via_partition_root = true"
+
+func (m *Manager) createPublicationSQL(v table.Info) string {
+	return fmt.Sprintf("CREATE PUBLICATION %s FOR TABLE %s WITH (%s)",
+		pgx.Identifier{m.Names.Publication()}.Sanitize(), m.memberSQL(v), publicationOptions)
 }

@@ -3,7 +3,6 @@ package slot
 import (
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/jackc/pglogrepl"
@@ -40,7 +39,13 @@ type Status struct {
 	Invalidation   string         // why the slot was invalidated; PostgreSQL 17 and later
 	Standbys       string         // synchronous_standby_names
 	otherOutboxes  []outbox.Table // outboxes that the publication includes instead of the table
-	PendingIDs     []string       // ids of pending outbox rows; set only by StatusWithRows
+
+	// RecentlyPublished is set if a catalog row that publishes the table is newer than the slot's
+	// catalog_xmin. That can be much older than the slot's position, or even its creation.
+	RecentlyPublished bool
+
+	// UnloggedPartitions holds the quoted names of the partitions whose rows never reach the WAL.
+	UnloggedPartitions []string
 }
 
 // Lost reports whether PostgreSQL has invalidated the slot.
@@ -64,6 +69,9 @@ func Lag(current, position pglogrepl.LSN) uint64 {
 
 // statusSQL reads a Status. It finds the catalog rows that add the table or its schema to the
 // publication through pg_depend, because PostgreSQL 14 has no pg_publication_namespace.
+//
+// The TOAST table's OID serves as the version of a table's storage: SET UNLOGGED changes it, but
+// TRUNCATE and VACUUM FULL change only the filenode.
 const statusSQL = `/* walrelay:watch */
 SELECT coalesce(t.oid, 0), CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END,
        p.oid IS NOT NULL, coalesce(p.pubinsert, false), coalesce(p.pubviaroot, false),
@@ -74,37 +82,46 @@ SELECT coalesce(t.oid, 0), CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay
        s.slot_name IS NOT NULL, coalesce(s.plugin::text, ''), coalesce(s.two_phase, false), coalesce(s.database::text, ''), coalesce(s.active_pid, 0),
        coalesce(s.confirmed_flush_lsn, '0/0'), coalesce(s.restart_lsn, '0/0'), coalesce(s.wal_status, ''), coalesce(s.safe_wal_size, -1),
        pg_size_bytes(current_setting('max_slot_wal_keep_size')),
-       coalesce(to_jsonb(s)->>'invalidation_reason', ''), current_setting('synchronous_standby_names'), clock_timestamp(), {pending},
+       coalesce(to_jsonb(s)->>'invalidation_reason', ''), current_setting('synchronous_standby_names'), clock_timestamp(),
        json_build_object('name', p.pubname, 'oid', p.oid::text, 'xmin', p.xmin::text, 'members', m.oids,
                          'options', hashtextextended(p::text, 0)::text,
-                         'scope', hashtextextended(concat(m.targets, to_jsonb(pt)->>'rowfilter'), 0)::text)
+                         'scope', hashtextextended(concat(m.targets, to_jsonb(pt)->>'rowfilter'), 0)::text,
+                         'storage', indirect.storage,
+                         'types', (SELECT hashtextextended(string_agg(concat(a.atttypid, ':', a.atttypmod), ' ' ORDER BY a.attnum), 0)::text
+                                   FROM pg_attribute a WHERE a.attrelid = t.oid AND indirect.storage IS NOT NULL)),
+       EXISTS (SELECT FROM unnest(m.xmins || p.xmin) x WHERE age(x) BETWEEN 0 AND age(s.catalog_xmin) AND s.catalog_xmin IS NOT NULL),
+       indirect.unlogged
 FROM (SELECT to_regclass($1)::oid AS oid) t
 LEFT JOIN pg_publication p ON p.pubname = $2
 LEFT JOIN pg_publication_tables pt ON pt.pubname = p.pubname AND pt.schemaname = $3 AND pt.tablename = $4
 CROSS JOIN LATERAL (
-  SELECT string_agg(d.objid::text, ' ' ORDER BY d.refobjid) AS oids,
+  SELECT string_agg(d.objid::text, ' ' ORDER BY d.refobjid) AS oids, array_agg(d.xmin) AS xmins,
          string_agg(concat(d.refobjid, to_jsonb(r)->>'prattrs'), ' ' ORDER BY d.refobjid) AS targets
   FROM pg_depend member JOIN pg_depend d USING (classid, objid) LEFT JOIN pg_publication_rel r ON r.oid = d.objid
   WHERE member.refclassid = 'pg_publication'::regclass AND member.refobjid = p.oid AND d.refobjsubid = 0
     AND d.refobjid IN (t.oid, (SELECT relnamespace FROM pg_class WHERE oid = t.oid))) m
+CROSS JOIN LATERAL (
+  WITH RECURSIVE tree (oid) AS (SELECT t.oid UNION ALL SELECT i.inhrelid FROM pg_inherits i JOIN tree ON i.inhparent = tree.oid)
+  SELECT string_agg(concat(c.oid, ':', coalesce(nullif(c.reltoastrelid, 0), c.relfilenode), (
+           SELECT '/' || d.xmin::text FROM pg_depend d WHERE c.oid = t.oid AND NOT p.puballtables
+             AND d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.refclassid = 'pg_namespace'::regclass LIMIT 1)), ' ' ORDER BY c.oid) AS storage,
+         array_agg(format('%s.%I', c.relnamespace::regnamespace, c.relname) ORDER BY c.oid)
+           FILTER (WHERE c.relispartition AND c.relkind = 'r' AND c.relpersistence = 'u') AS unlogged
+  FROM pg_class c WHERE c.oid = ANY (ARRAY(SELECT oid FROM tree))
+    AND NOT EXISTS (SELECT FROM pg_publication_rel r WHERE r.prrelid = c.oid AND r.prpubid = p.oid)) indirect
 LEFT JOIN pg_replication_slots s ON s.slot_name = $5`
 
 // Status queries the current status.
 func (m *Manager) Status(ctx context.Context, conn *pgx.Conn) (Status, error) {
-	return m.StatusWithRows(ctx, conn, "NULL::text[]")
-}
-
-// StatusWithRows is like Status, and also evaluates the SQL expression pendingSQL into PendingIDs.
-func (m *Manager) StatusWithRows(ctx context.Context, conn *pgx.Conn, pendingSQL string) (Status, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	sent := time.Now()
 	w := Status{At: sent}
 	var clock time.Time
-	err := conn.QueryRow(ctx, strings.Replace(statusSQL, "{pending}", pendingSQL, 1), m.Outbox.Table.SQL(), m.Names.Publication(), m.Outbox.Table.Schema, m.Outbox.Table.Name, m.Names.Slot(), m.columnNames()).
+	err := postgres.Query(ctx, conn, statusSQL, m.Outbox.Table.SQL(), m.Names.Publication(), m.Outbox.Table.Schema, m.Outbox.Table.Name, m.Names.Slot(), m.columnNames()).
 		Scan(&w.TableOID, &w.Current, &w.Publication, &w.Inserts, &w.ViaRoot, &w.Member, &w.RowFilter, &w.MissingColumns,
 			&w.Slot, &w.Plugin, &w.TwoPhase, &w.SlotDatabase, &w.ActivePID, &w.ConfirmedFlush, &w.Restart, &w.WALStatus, &w.SafeWALSize, &w.KeepSize,
-			&w.Invalidation, &w.Standbys, &clock, &w.PendingIDs, &w.Version)
+			&w.Invalidation, &w.Standbys, &clock, &w.Version, &w.RecentlyPublished, &w.UnloggedPartitions)
 	if err != nil {
 		return w, fmt.Errorf("read the status of the slot and publication: %w", err)
 	}

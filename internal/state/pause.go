@@ -24,7 +24,7 @@ func (t Table) ReadPause(ctx context.Context, conn *pgx.Conn) (p Pause, err erro
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	var since *time.Time
-	err = conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:paused */ SELECT paused_at, paused_topics, pause_asked FROM %s WHERE outbox = $1 AND shard = 0", t.SQLName()), t.outbox.Table.Name).
+	err = postgres.Query(ctx, conn, fmt.Sprintf("/* walrelay:paused */ SELECT paused_at, paused_topics - '%s', pause_asked FROM %s WHERE outbox = $1 AND shard = 0", fenceKey, t.SQLName()), t.Name()).
 		Scan(&since, &p.Topics, &p.Unacknowledged)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return p, nil
@@ -46,7 +46,7 @@ func (t Table) ReadPause(ctx context.Context, conn *pgx.Conn) (p Pause, err erro
 func (t Table) AcknowledgePause(ctx context.Context, conn *pgx.Conn) error {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	if _, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:hear */ UPDATE %s SET pause_asked = false WHERE outbox = $1 AND shard = 0", t.SQLName()), t.outbox.Table.Name); err != nil {
+	if _, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:hear */ UPDATE %s SET pause_asked = false WHERE outbox = $1 AND shard = 0", t.SQLName()), t.Name()); err != nil {
 		return fmt.Errorf("acknowledge the pause request: %w", err)
 	}
 	return nil
@@ -55,6 +55,10 @@ func (t Table) AcknowledgePause(ctx context.Context, conn *pgx.Conn) error {
 // RequestPause pauses or resumes the topics, or the whole relay if topics is empty, and notifies
 // the leader. Pausing again keeps the original timestamp.
 func (t Table) RequestPause(ctx context.Context, conn *pgx.Conn, pause bool, topics []string) error {
+	return t.requestPause(ctx, conn, []string{t.Name()}, pause, topics)
+}
+
+func (t Table) requestPause(ctx context.Context, conn *pgx.Conn, names []string, pause bool, topics []string) error {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	change := "paused_at = CASE WHEN $2 THEN coalesce(s.paused_at, now()) END"
@@ -63,11 +67,11 @@ func (t Table) RequestPause(ctx context.Context, conn *pgx.Conn, pause bool, top
 	}
 	// A new row has the phase Unknown, so the next start still counts as the first.
 	sql := fmt.Sprintf(`INSERT INTO %s AS s (outbox, shard, table_oid, system_id, paused_at, paused_topics, pause_asked)
-SELECT $1, 0, to_regclass($4), system_identifier, CASE WHEN $2 AND cardinality($3::text[]) = 0 THEN now() END,
+SELECT unnest($1::text[]), 0, to_regclass($4), system_identifier, CASE WHEN $2 AND cardinality($3::text[]) = 0 THEN now() END,
        (SELECT coalesce(jsonb_object_agg(t, now()) FILTER (WHERE $2), '{}') FROM unnest($3::text[]) t), true FROM pg_control_system()
 ON CONFLICT (outbox, shard) DO UPDATE SET %s, pause_asked = true`, t.SQLName(), change)
 	err := pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, sql, t.outbox.Table.Name, pause, append([]string{}, topics...), t.outbox.Table.SQL()); err != nil {
+		if _, err := tx.Exec(ctx, sql, names, pause, append([]string{}, topics...), t.outbox.Table.SQL()); err != nil {
 			return err
 		}
 		return t.outbox.NotifyRequest(ctx, tx)

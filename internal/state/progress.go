@@ -34,10 +34,10 @@ func (t Table) ReadProgress(ctx context.Context, conn *pgx.Conn, v table.Info, s
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	var text string
-	err = conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:progress */
+	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:progress */
 SELECT coalesce(s.snapshot, ''), coalesce(s.until_lsn, '0/0') FROM %s s
 WHERE s.outbox = $1 AND s.shard = %d AND s.table_oid = $2 AND s.system_id = (SELECT system_identifier FROM pg_control_system()) AND s.until_lsn <= pg_current_wal_insert_lsn()`,
-		t.SQLName(), progressShard), t.outbox.Table.Name, v.TableOID).Scan(&text, &p.Settled.LSN)
+		t.SQLName(), progressShard), t.Name(), v.TableOID).Scan(&text, &p.Settled.LSN)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return new(Progress), nil
 	}
@@ -83,7 +83,7 @@ SELECT %[2]s, %[3]d, %[4]d, system_identifier, %[5]s, %[6]s FROM pg_control_syst
 WHERE EXISTS (SELECT FROM locked) OR NOT EXISTS (SELECT FROM %[1]s WHERE outbox = %[2]s AND shard = %[3]d)
 ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id,
   snapshot = excluded.snapshot, until_lsn = excluded.until_lsn, updated_at = now() RETURNING shard`,
-		t.SQLName(), postgres.Literal(t.outbox.Table.Name), progressShard, v.TableOID, postgres.Literal(p.text(stream)), postgres.Literal(p.Settled.LSN.String())))
+		t.SQLName(), postgres.Literal(t.Name()), progressShard, v.TableOID, postgres.Literal(p.text(stream)), postgres.Literal(p.Settled.LSN.String())))
 	if err != nil {
 		return false, fmt.Errorf("write %s: %w", t.SQLName(), err)
 	}
@@ -103,7 +103,7 @@ func (t Table) AdvanceProgress(ctx context.Context, conn *pgx.Conn, p Progress, 
 WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = $1 AND shard = %[2]d AND starts_with(snapshot, $2) FOR UPDATE SKIP LOCKED)
 UPDATE %[1]s SET snapshot = $3, until_lsn = $4, updated_at = now()
 WHERE outbox = $1 AND shard = %[2]d AND EXISTS (SELECT FROM locked) AND set_config('synchronous_commit', '%[3]s', true) IS NOT NULL`,
-		t.SQLName(), progressShard, commit), t.outbox.Table.Name, p.Process+" ", p.text(stream), p.Settled.LSN)
+		t.SQLName(), progressShard, commit), t.Name(), p.Process+" ", p.text(stream), p.Settled.LSN)
 	if postgres.IsLockTimeout(err) {
 		return false, nil
 	}

@@ -3,6 +3,7 @@ package state
 import (
 	"context"
 	"encoding/json"
+	"strings"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
@@ -20,6 +21,26 @@ type PublicationVersion struct {
 
 	Members string `json:"members"` // OIDs of the catalog rows that add the table or its schema to it
 	Scope   string `json:"scope"`   // hash of the added table or schema, column list and row filter
+
+	// Storage lists "OID:version" for the table or its partitions, if the publication includes them
+	// only indirectly. SET UNLOGGED and SET SCHEMA can remove those from it, and change the version.
+	Storage string `json:"storage"`
+	Types   string `json:"types"` // hash of the column types, whose change also rewrites the table
+}
+
+// rewrittenSince reports whether a relation in both lists of Storage has another version.
+func (p PublicationVersion) rewrittenSince(old PublicationVersion) bool {
+	if p.Storage == old.Storage {
+		return false
+	}
+	before := " " + old.Storage + " "
+	for entry := range strings.FieldsSeq(p.Storage) {
+		oid, _, _ := strings.Cut(entry, ":")
+		if strings.Contains(before, " "+oid+":") && !strings.Contains(before, " "+entry+" ") {
+			return true
+		}
+	}
+	return false
 }
 
 // InterruptedSince reports whether the publication was recreated, or was changed and changed back,
@@ -28,21 +49,22 @@ type PublicationVersion struct {
 func (p PublicationVersion) InterruptedSince(old PublicationVersion) bool {
 	return p.Name == old.Name && (p.OID != old.OID ||
 		p.Xmin != old.Xmin && p.Options == old.Options ||
-		p.Members != old.Members && p.Scope == old.Scope)
+		p.Members != old.Members && p.Scope == old.Scope ||
+		p.rewrittenSince(old) && p.Types == old.Types)
 }
 
 // RedefinedSince reports whether any catalog row was replaced.
 func (p PublicationVersion) RedefinedSince(old PublicationVersion) bool {
-	return p.OID != old.OID || p.Xmin != old.Xmin || p.Members != old.Members
+	return p.OID != old.OID || p.Xmin != old.Xmin || p.Members != old.Members || p.rewrittenSince(old)
 }
 
-// PublicationRecord is the publication as a leader last saw it. It is zero before the first stream
+// PublicationRecord is the publication as a leader last saw it. It is zero before the first slot
 // in a cluster.
 type PublicationRecord struct {
 	Version PublicationVersion `json:"version"`
 
-	// TableOID is the outbox table, and TableSince the LSN from which it is known to have been the
-	// outbox, even if it was renamed.
+	// TableOID identifies the outbox table, and TableSince is the LSN at which that OID was first
+	// recorded. They let a stream recognize later inserts made while the table had another name.
 	TableOID   uint32        `json:"table_oid"`
 	TableSince pglogrepl.LSN `json:"table_since"`
 }

@@ -21,6 +21,10 @@ const (
 	recordShard      = 1 << 16
 	gapShard         = recordShard + 1
 	publicationShard = recordShard + 2
+
+	// Spare rows hold the slot record while another transaction has locked its usual row.
+	firstSpareShard = recordShard + 1<<12
+	lastSpareShard  = firstSpareShard + 1<<12
 )
 
 // SlotRecord stores how far the relay may have advanced its slot. It is written before an LSN is
@@ -43,11 +47,18 @@ type SlotRecord struct {
 
 	// Publication rarely changes, so it has its own row, which WritePublication writes.
 	Publication PublicationRecord
+
+	Timeline int32 // of the server on which the record was written, or 0
+
+	// UnfinishedSnapshot is set by ReadSlot if rows of the initial snapshot remain.
+	UnfinishedSnapshot bool
+
+	spare int32 // shard of the newest spare row, or 0
 }
 
-// recordFormat encodes Slot, Confirmed, DeletedAt and Verified. The margin in Limit depends on the
-// length of this text, so the numbers have a fixed width.
-const recordFormat = "%s %016X %010d %016X"
+// recordFormat encodes Slot, Confirmed, DeletedAt, Verified and Timeline. The margin in Limit depends
+// on the length of this text, so the numbers have a fixed width.
+const recordFormat = "%s %016X %010d %016X %07X"
 
 // recordWALBytes estimates the WAL of one write of a SlotRecord, excluding the outbox name and the
 // encoded text: the row lock, update and commit, and the running-transactions record that the
@@ -87,6 +98,9 @@ func (g Gap) Remedy() string {
 // ErrLocked reports that another transaction has locked walrelay_state.
 var ErrLocked = errors.New("another transaction has locked walrelay_state")
 
+// errRowLocked is ErrLocked for a lock that leaves the other rows of the table writable.
+var errRowLocked = fmt.Errorf("%w", ErrLocked)
+
 // ReadSlot returns the slot record and the last gap. Each is zero if it has not been stored.
 func (t Table) ReadSlot(ctx context.Context, conn *pgx.Conn) (r SlotRecord, g Gap, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
@@ -97,10 +111,12 @@ func (t Table) ReadSlot(ctx context.Context, conn *pgx.Conn) (r SlotRecord, g Ga
 		limit       pglogrepl.LSN
 		sameCluster bool
 	)
-	rows, _ := conn.Query(ctx, fmt.Sprintf(`/* walrelay:slot-read */
-SELECT s.shard, s.snapshot, coalesce(s.until_lsn, '0/0'), s.system_id = c.system_identifier FROM %s s, pg_control_system() c
-WHERE s.outbox = $1 AND s.shard BETWEEN %d AND %d AND s.snapshot IS NOT NULL`, t.SQLName(), recordShard, publicationShard), t.outbox.Table.Name)
-	_, err = pgx.ForEachRow(rows, []any{&shard, &text, &limit, &sameCluster}, func() error {
+	rows := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:slot-read */
+SELECT s.shard, s.snapshot, coalesce(s.until_lsn, '0/0'), s.system_id = c.system_identifier FROM %[1]s s, pg_control_system() c
+WHERE s.outbox = $1 AND (s.shard BETWEEN %[2]d AND %[3]d OR s.shard BETWEEN %[4]d AND %[5]d) AND s.snapshot IS NOT NULL
+UNION ALL (SELECT shard, '', '0/0'::pg_lsn, true FROM %[1]s WHERE outbox = $1 AND shard > %[6]d AND snapshot IS NOT NULL LIMIT 1)
+ORDER BY 1`, t.SQLName(), recordShard, publicationShard, firstSpareShard, lastSpareShard, snapshotShard), t.Name())
+	err = rows.ForEach([]any{&shard, &text, &limit, &sameCluster}, func() error {
 		switch {
 		case shard == gapShard:
 			return json.Unmarshal([]byte(text), &g)
@@ -108,12 +124,13 @@ WHERE s.outbox = $1 AND s.shard BETWEEN %d AND %d AND s.snapshot IS NOT NULL`, t
 			return json.Unmarshal([]byte(text), &r.Publication)
 		case shard == publicationShard:
 			return nil
+		case shard > snapshotShard:
+			r.UnfinishedSnapshot = true
+			return nil
+		case shard >= firstSpareShard:
+			r.spare = shard
 		}
-		_, err := fmt.Sscanf(text, recordFormat, &r.Slot, (*uint64)(&r.Confirmed), &r.DeletedAt, (*uint64)(&r.Verified))
-		if r.Limit = limit; !sameCluster {
-			r.Confirmed, r.Limit, r.Verified = 0, 0, 0
-		}
-		return err
+		return r.merge(text, limit, sameCluster)
 	})
 	if err != nil {
 		return SlotRecord{}, Gap{}, fmt.Errorf("read the slot record from %s: %w", t.SQLName(), err)
@@ -121,9 +138,35 @@ WHERE s.outbox = $1 AND s.shard BETWEEN %d AND %d AND s.snapshot IS NOT NULL`, t
 	return r, g, nil
 }
 
-// WriteSlot stores the record durably and returns its Limit.
+// merge adopts a stored copy of the record unless r is at least as recent.
+func (r *SlotRecord) merge(text string, limit pglogrepl.LSN, sameCluster bool) error {
+	const required = 4 // Timeline may be absent
+	next := *r
+	if n, err := fmt.Sscanf(text, recordFormat, &next.Slot, (*uint64)(&next.Confirmed), &next.DeletedAt, (*uint64)(&next.Verified), &next.Timeline); n < required {
+		return err
+	}
+	if next.Limit = limit; !sameCluster {
+		next.Confirmed, next.Limit, next.Verified, next.Timeline = 0, 0, 0, 0
+	}
+	if r.Slot == "" || next.Limit > r.Limit {
+		*r = next
+	}
+	return nil
+}
+
+func (r SlotRecord) text() string {
+	return fmt.Sprintf(recordFormat, r.Slot, uint64(r.Confirmed), r.DeletedAt, uint64(r.Verified), r.Timeline)
+}
+
+// WriteSlot stores the record durably and returns its Limit. If its row is locked, it uses a spare
+// row, because row locks cannot block an insert. Otherwise the next leader could not tell the
+// relay's own progress from a slot that someone else has advanced.
 func (t Table) WriteSlot(ctx context.Context, conn *pgx.Conn, v table.Info, r SlotRecord) (pglogrepl.LSN, error) {
-	return t.writeRow(ctx, conn, v, recordShard, fmt.Sprintf(recordFormat, r.Slot, uint64(r.Confirmed), r.DeletedAt, uint64(r.Verified)), r.Confirmed)
+	limit, err := t.writeRow(ctx, conn, v, recordShard, r.text(), r.Confirmed)
+	for shard := max(r.spare, firstSpareShard); errors.Is(err, errRowLocked) && shard <= lastSpareShard; shard++ {
+		limit, err = t.writeRow(ctx, conn, v, shard, r.text(), r.Confirmed)
+	}
+	return limit, err
 }
 
 // WriteGap replaces the last gap.
@@ -141,15 +184,17 @@ func (t Table) WriteGap(ctx context.Context, conn *pgx.Conn, v table.Info, g Gap
 func (t Table) writeRow(ctx context.Context, conn *pgx.Conn, v table.Info, shard int32, text string, lsn pglogrepl.LSN) (limit pglogrepl.LSN, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	err = conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:slot-write */
+	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:slot-write */
 WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = $1 AND shard = $2 FOR UPDATE SKIP LOCKED)
 INSERT INTO %[1]s AS s (outbox, shard, table_oid, system_id, snapshot, until_lsn)
 SELECT $1, $2, $3::oid, system_identifier, $4::text, $5::pg_lsn + (%[2]d + octet_length($1 || $4)) FROM pg_control_system()
 WHERE EXISTS (SELECT FROM locked) OR NOT EXISTS (SELECT FROM %[1]s WHERE outbox = $1 AND shard = $2)
 ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, snapshot = excluded.snapshot,
   until_lsn = greatest(excluded.until_lsn, CASE WHEN s.system_id = excluded.system_id THEN s.until_lsn END), updated_at = now()
-RETURNING until_lsn`, t.SQLName(), recordWALBytes), t.outbox.Table.Name, shard, v.TableOID, text, lsn).Scan(&limit)
-	if errors.Is(err, pgx.ErrNoRows) || postgres.IsLockTimeout(err) {
+RETURNING until_lsn`, t.SQLName(), recordWALBytes), t.Name(), shard, v.TableOID, text, lsn).Scan(&limit)
+	if errors.Is(err, pgx.ErrNoRows) {
+		err = errRowLocked
+	} else if postgres.IsLockTimeout(err) {
 		err = ErrLocked
 	}
 	if err != nil {
@@ -161,10 +206,10 @@ RETURNING until_lsn`, t.SQLName(), recordWALBytes), t.outbox.Table.Name, shard, 
 // OtherSlotUser returns another outbox of the schema whose slot record names this slot, or "". It
 // ignores tables that no publication lists any longer, because they have stopped using the slot.
 func (t Table) OtherSlotUser(ctx context.Context, conn *pgx.Conn, name string, table uint32) (other string, err error) {
-	err = conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:slot-recorded */
+	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:slot-recorded */
 SELECT coalesce(min(s.outbox), '') FROM %s s
 WHERE s.shard = %d AND split_part(s.snapshot, ' ', 1) = $1 AND s.outbox <> $2 AND s.table_oid <> $3
-  AND EXISTS (SELECT FROM pg_publication_rel r WHERE r.prrelid = s.table_oid)`, t.SQLName(), recordShard), name, t.outbox.Table.Name, table).Scan(&other)
+  AND EXISTS (SELECT FROM pg_publication_rel r WHERE r.prrelid = s.table_oid)`, t.SQLName(), recordShard), name, t.Name(), table).Scan(&other)
 	if err != nil {
 		return "", fmt.Errorf("look up the outbox of slot %q: %w", name, err)
 	}

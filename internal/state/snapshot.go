@@ -35,7 +35,7 @@ func (t Table) SnapshotRequested(ctx context.Context, conn *pgx.Conn, slot strin
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	err = conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:snapshot-requested */ SELECT EXISTS (SELECT FROM %s WHERE outbox = $1 AND shard = %d AND snapshot = $2)",
-		t.SQLName(), snapshotShard), t.outbox.Table.Name, slot).Scan(&requested)
+		t.SQLName(), snapshotShard), t.Name(), slot).Scan(&requested)
 	if err != nil {
 		return false, fmt.Errorf("read the snapshot request from %s: %w", t.SQLName(), err)
 	}
@@ -46,7 +46,8 @@ func (t Table) SnapshotRequested(ctx context.Context, conn *pgx.Conn, slot strin
 // snapshot, so that the stream skips those rows. It sorts the whole table, so it has no timeout.
 // After an error, close the connection.
 func (t Table) TakeSnapshot(ctx context.Context, lockHolder *pgconn.PgConn, v table.Info) (State, error) {
-	id, name := "l."+postgres.Ident(t.outbox.Columns.ID), postgres.Literal(t.outbox.Table.Name)
+	defer postgres.Reserve(lockHolder)()
+	id, name := "l."+postgres.Ident(t.outbox.Columns.ID), postgres.Literal(t.Name())
 	pending := fmt.Sprintf("FROM %s l WHERE %s", t.outbox.Table.SQL(), t.outbox.PendingSQL(v))
 	results, err := lockHolder.Exec(ctx, fmt.Sprintf(`/* walrelay:snapshot-list */
 BEGIN ISOLATION LEVEL REPEATABLE READ READ WRITE;
@@ -76,6 +77,18 @@ SELECT pg_current_snapshot(), pg_current_wal_insert_lsn(), count(DISTINCT %[5]s)
 	return s, nil
 }
 
+// CancelSnapshot removes all remaining ids of the initial snapshot.
+func (t Table) CancelSnapshot(ctx context.Context, conn *pgx.Conn) error {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	_, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:snapshot-cancel */ UPDATE %s SET snapshot = NULL WHERE outbox = $1 AND shard > %d AND snapshot IS NOT NULL",
+		t.SQLName(), snapshotShard), t.Name())
+	if err != nil {
+		return fmt.Errorf("cancel the initial snapshot: %w", err)
+	}
+	return nil
+}
+
 // SnapshotChunk is a part of the initial snapshot. Chunks are published one at a time, in order.
 type SnapshotChunk struct {
 	IDs string // the unpublished row ids when the chunk was read, as an array literal
@@ -91,7 +104,7 @@ func (t Table) NextSnapshotChunk(ctx context.Context, conn *pgx.Conn, v table.In
 	defer done()
 	c := &SnapshotChunk{table: t, idType: v.Model.IDArrayType()}
 	err := conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:snapshot-chunk */ SELECT shard, snapshot FROM %s WHERE outbox = $1 AND shard > %d AND snapshot IS NOT NULL ORDER BY shard LIMIT 1",
-		t.SQLName(), snapshotShard), t.outbox.Table.Name).Scan(&c.shard, &c.IDs)
+		t.SQLName(), snapshotShard), t.Name()).Scan(&c.shard, &c.IDs)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		return nil, nil
@@ -116,7 +129,7 @@ func (c *SnapshotChunk) update(ctx context.Context, conn *pgx.Conn, value string
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	_, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:snapshot-progress */ UPDATE %s SET snapshot = %s WHERE outbox = $1 AND shard = $2", c.table.SQLName(), value),
-		append([]any{c.table.outbox.Table.Name, c.shard}, args...)...)
+		append([]any{c.table.Name(), c.shard}, args...)...)
 	if err != nil {
 		return fmt.Errorf("store the progress of the initial snapshot: %w", err)
 	}

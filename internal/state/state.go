@@ -58,7 +58,7 @@ func (t Table) ReadState(ctx context.Context, conn *pgx.Conn, v table.Info) (s S
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	var exists, allowed bool
-	err = conn.QueryRow(ctx, `/* walrelay:state-table */
+	err = postgres.Query(ctx, conn, `/* walrelay:state-table */
 SELECT t.oid IS NOT NULL, coalesce(has_table_privilege(t.oid, 'SELECT') AND has_table_privilege(t.oid, 'INSERT') AND has_table_privilege(t.oid, 'UPDATE'), false)
 FROM (SELECT to_regclass($1)::oid AS oid) t`, t.SQLName()).Scan(&exists, &allowed)
 	switch {
@@ -73,24 +73,25 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, t.SQLName()).Scan(&exists, &allowe
 	// Match by name for a restored or replaced table, and by OID for a renamed one.
 	var name string
 	var otherCluster bool
-	err = conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:state */
+	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:state */
 SELECT s.outbox, s.phase, coalesce(s.snapshot, ''), coalesce(s.until_lsn, '0/0'), s.table_oid <> $2, s.system_id <> c.system_identifier,
        (SELECT count(*) FROM %[1]s b WHERE b.outbox = s.outbox AND b.shard < %[2]d)
 FROM %[1]s s, pg_control_system() c
-WHERE s.shard = 0 AND (s.outbox = $1 OR s.table_oid = $2 AND s.system_id = c.system_identifier) ORDER BY s.phase = '', s.outbox <> $1 LIMIT 1`, t.SQLName(), progressShard), t.outbox.Table.Name, v.TableOID).
+WHERE s.shard = 0 AND (s.outbox = $1 OR s.table_oid = $2 AND s.system_id = c.system_identifier AND %[3]s)
+ORDER BY s.phase = '', s.outbox <> $1 LIMIT 1`, t.SQLName(), progressShard, t.sameShardSQL()), t.Name(), v.TableOID).
 		Scan(&name, &s.Phase, &s.Snapshot, &s.Until, &s.Replaced, &otherCluster, &s.PreviousServers)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		return s, "", nil
 	case err != nil:
 		return s, "", fmt.Errorf("read %s: %w", t.SQLName(), err)
-	case name != t.outbox.Table.Name:
+	case name != t.Name():
 		// The outbox was renamed. Copy its state rows, including pauses, to the new name. Keep the
 		// originals for a table that takes over the old name.
 		_, err := conn.Exec(ctx, fmt.Sprintf(`/* walrelay:renamed */
 INSERT INTO %[1]s (outbox, shard, table_oid, system_id, phase, snapshot, until_lsn, paused_at, paused_topics)
 SELECT $1, shard, table_oid, system_id, phase, snapshot, until_lsn, paused_at, paused_topics FROM %[1]s WHERE outbox = $2
-ON CONFLICT DO NOTHING`, t.SQLName()), t.outbox.Table.Name, name)
+ON CONFLICT DO NOTHING`, t.SQLName()), t.Name(), name)
 		if err != nil {
 			return s, "", fmt.Errorf("write %s: %w", t.SQLName(), err)
 		}
@@ -117,9 +118,9 @@ INSERT INTO %[1]s (outbox, shard, table_oid, system_id, phase)
 SELECT s.outbox, least(l.shard, %[2]d) - 1, s.table_oid, s.system_id, s.phase
 FROM %[1]s s, LATERAL (SELECT b.shard, b.system_id FROM %[1]s b WHERE b.outbox = s.outbox AND b.shard <= 0 AND b.shard <> %[2]d ORDER BY b.shard LIMIT 1) l
 WHERE s.outbox = $1 AND s.shard = 0 AND (l.shard = 0 OR l.system_id <> s.system_id)
-ON CONFLICT DO NOTHING`, t.SQLName(), progressShard), t.outbox.Table.Name)
+ON CONFLICT DO NOTHING`, t.SQLName(), progressShard), t.Name())
 	if err == nil {
-		err = conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:servers */ SELECT count(*) FROM %s WHERE outbox = $1 AND shard < %d", t.SQLName(), progressShard), t.outbox.Table.Name).Scan(&n)
+		err = conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:servers */ SELECT count(*) FROM %s WHERE outbox = $1 AND shard < %d", t.SQLName(), progressShard), t.Name()).Scan(&n)
 	}
 	if err != nil {
 		return 0, fmt.Errorf("record the previous server in %s: %w", t.SQLName(), err)
@@ -130,7 +131,7 @@ ON CONFLICT DO NOTHING`, t.SQLName(), progressShard), t.outbox.Table.Name)
 // MarkedSince reports whether any row was marked as published after the state was written.
 func (t Table) MarkedSince(ctx context.Context, conn *pgx.Conn) (marked bool, err error) {
 	err = conn.QueryRow(ctx, fmt.Sprintf("SELECT EXISTS (SELECT FROM %s WHERE %s > (SELECT updated_at FROM %s WHERE outbox = $1 AND shard = 0))", // may scan the whole table
-		t.outbox.Table.SQL(), pgx.Identifier{t.outbox.Columns.PublishedAt}.Sanitize(), t.SQLName()), t.outbox.Table.Name).Scan(&marked)
+		t.outbox.Table.SQL(), pgx.Identifier{t.outbox.Columns.PublishedAt}.Sanitize(), t.SQLName()), t.Name()).Scan(&marked)
 	if err != nil {
 		return false, fmt.Errorf("check for rows marked as published: %w", err)
 	}
@@ -147,12 +148,13 @@ func (t Table) writeSQL(v table.Info, s State) string {
 VALUES (%s, 0, %d, (SELECT system_identifier FROM pg_control_system()), %s, %s, %s)
 ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, phase = excluded.phase,
   snapshot = excluded.snapshot, until_lsn = excluded.until_lsn, updated_at = now()`,
-		t.SQLName(), postgres.Literal(t.outbox.Table.Name), v.TableOID, postgres.Literal(string(s.Phase)), snapshot, until)
+		t.SQLName(), postgres.Literal(t.Name()), v.TableOID, postgres.Literal(string(s.Phase)), snapshot, until)
 }
 
 // WriteState stores the state durably. It uses the connection that holds the advisory lock, so a
 // former leader cannot overwrite the state.
 func (t Table) WriteState(ctx context.Context, lockHolder *pgconn.PgConn, v table.Info, s State) error {
+	defer postgres.Reserve(lockHolder)()
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	if err := lockHolder.Exec(ctx, t.writeSQL(v, s)).Close(); err != nil {

@@ -25,6 +25,7 @@ type Store interface {
 	ClaimProgress(ctx context.Context, lockHolder *pgconn.PgConn, v table.Info, p Progress, stream string) (claimed bool, err error)
 	AdvanceProgress(ctx context.Context, conn *pgx.Conn, p Progress, stream string, durable bool) (advanced bool, err error)
 	WriteSlot(ctx context.Context, conn *pgx.Conn, v table.Info, r SlotRecord) (limit pglogrepl.LSN, err error)
+	NextSnapshotChunk(ctx context.Context, conn *pgx.Conn, v table.Info) (*SnapshotChunk, error)
 }
 
 // Persistent implements Store.
@@ -66,4 +67,8 @@ func (None) AdvanceProgress(context.Context, *pgx.Conn, Progress, string, bool) 
 
 func (None) WriteSlot(context.Context, *pgx.Conn, table.Info, SlotRecord) (pglogrepl.LSN, error) {
 	return 0, nil
+}
+
+func (None) NextSnapshotChunk(context.Context, *pgx.Conn, table.Info) (*SnapshotChunk, error) {
+	return nil, nil
 }

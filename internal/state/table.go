@@ -38,7 +38,7 @@ func (t Table) HadLeader(ctx context.Context, conn *pgx.Conn, v table.Info) bool
 
 // ResetSQL returns the statement with which an operator makes the next start a first start.
 func (t Table) ResetSQL() string {
-	return fmt.Sprintf("DELETE FROM %s WHERE outbox = %s", t.SQLName(), postgres.Literal(t.outbox.Table.Name))
+	return fmt.Sprintf("DELETE FROM %s WHERE outbox = %s", t.SQLName(), postgres.Literal(t.Name()))
 }
 
 // RequiredColumn distinguishes a usable state table from one of an older migration.

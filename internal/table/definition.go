@@ -14,7 +14,7 @@ import (
 // Definition holds the properties of the table that a session reads once and then relies on.
 type Definition struct {
 	Fingerprint string         // changes if the table is altered or replaced; see FingerprintSQL
-	Filter      string         // the publication's row filter as an SQL expression, if any
+	Filter      string         // SQL: the publication's row filter and the shard's condition, if any
 	Zone        *time.Location // the default TimeZone, used to interpret timestamps without a zone
 }
 
@@ -32,7 +32,7 @@ func (o *Outbox) FingerprintSQL() string {
 func (o *Outbox) readDefinition(ctx context.Context, conn *pgx.Conn) (s Definition, err error) {
 	var zone string
 	var offset int // current offset in seconds east of UTC
-	err = conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:shape */
+	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:shape */
 SELECT coalesce(%s, ''), coalesce((SELECT to_jsonb(pt)->>'rowfilter' FROM pg_publication_tables pt
          WHERE pt.pubname = %s AND pt.schemaname = %s AND pt.tablename = %s), ''),
        z.reset_val, extract(epoch FROM (now() AT TIME ZONE z.reset_val) - (now() AT TIME ZONE 'UTC'))::int

@@ -30,7 +30,7 @@ func (o *Outbox) DryRunSettle(ctx context.Context, conn *pgx.Conn, v Info) error
 		_, err := o.dryRun(ctx, conn, v, o.oldestRow(v), o.settledRow(v))
 		return err
 	}
-	next := fmt.Sprintf("%s ORDER BY %s LIMIT %d", o.PendingSQL(v), pgx.Identifier{o.Columns.ID}.Sanitize(), dryRunRows)
+	next := fmt.Sprintf("%s ORDER BY %s LIMIT %d", o.BacklogSQL(v), pgx.Identifier{o.Columns.ID}.Sanitize(), dryRunRows)
 	_, err := o.dryRun(ctx, conn, v, next, "true"+o.lastRow())
 	return err
 }
@@ -60,9 +60,13 @@ func (o *Outbox) oldestRow(v Info) string {
 
 // settledRow returns an SQL condition that selects one row that is not pending.
 func (o *Outbox) settledRow(v Info) string {
+	pending := o.PendingSQL(v)
+	if !o.Shard.Whole() { // leave the pending rows of other shards alone too
+		pending = v.Model.PendingSQL("")
+	}
 	id := pgx.Identifier{o.Columns.ID}.Sanitize()
 	return fmt.Sprintf("%[1]s = ANY (ARRAY(SELECT r.id FROM (SELECT %[1]s AS id, (%[2]s) IS NOT TRUE AS settled FROM %[3]s ORDER BY %[1]s LIMIT %[4]d) r WHERE r.settled LIMIT 1))",
-		id, o.PendingSQL(v), o.Table.SQL(), settledSearchLimit)
+		id, pending, o.Table.SQL(), settledSearchLimit)
 }
 
 // lastRow returns the SQL clauses that select the row with the highest id.
@@ -83,28 +87,20 @@ func (o *Outbox) dryRun(ctx context.Context, conn *pgx.Conn, v Info, conditions 
 		change = fmt.Sprintf("UPDATE %s SET %s", o.Table.SQL(), v.MarkSQL())
 	}
 	for _, condition := range conditions {
-		err = postgres.WithShortTimeout(ctx, conn, func(tx pgx.Tx) error {
-			tag, err := tx.Exec(ctx, fmt.Sprintf("/* walrelay:trial */ %s WHERE %s IN (SELECT %s FROM %s WHERE %s FOR UPDATE SKIP LOCKED)", change, id, id, o.Table.SQL(), condition))
-			if err != nil || tag.RowsAffected() == 0 {
-				return err
-			}
-			if _, err := tx.Exec(ctx, "SET CONSTRAINTS ALL IMMEDIATE"); err != nil { // checks deferred constraints
-				return err
-			}
-			return errRollback
-		})
-		if err != nil {
-			break
+		// SET CONSTRAINTS checks the deferred ones.
+		result, err := postgres.Probe(ctx, conn.PgConn(), fmt.Sprintf("/* walrelay:trial */ %s WHERE %s IN (SELECT %s FROM %s WHERE %s FOR UPDATE SKIP LOCKED); SET CONSTRAINTS ALL IMMEDIATE",
+			change, id, id, o.Table.SQL(), condition))
+		switch {
+		case postgres.IsTimeout(err):
+			return false, nil
+		case err != nil:
+			return false, o.ExplainSettleError(fmt.Errorf("dry run: %w", err))
+		case result.CommandTag.RowsAffected() > 0:
+			return true, nil
 		}
 	}
-	if err == nil || errors.Is(err, errRollback) || postgres.IsTimeout(err) {
-		return errors.Is(err, errRollback), nil
-	}
-	return false, o.ExplainSettleError(fmt.Errorf("dry run: %w", err))
+	return false, nil
 }
-
-// errRollback rolls back a dry run that changed a row.
-var errRollback = errors.New("roll back the dry run")
 
 // ExplainSettleError returns a FatalError with a fix if the table's definition or privileges
 // prevent settling. It returns other errors unchanged.

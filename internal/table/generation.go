@@ -16,7 +16,8 @@ import (
 //
 // Restarting a sequence or truncating a table gives it a new filenode. Value is the filenode XOR
 // the OID of the id's sequence, or of the table if there is no sequence. A relation's first
-// filenode equals its OID, so Value is 0 until the first restart.
+// filenode equals its OID, so Value is 0 until the first restart. An outbox that is newer than its
+// dead-letter table was recreated, which counts as a restart: its Value is the filenode itself.
 type IDGeneration struct {
 	Value checkpoint.Generation
 	SQL   string        // expression for the current value
@@ -49,13 +50,15 @@ func (o *Outbox) ReadIDGeneration(ctx context.Context, conn *pgx.Conn, v Info, s
 	}
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	err = conn.QueryRow(ctx, `/* walrelay:id-generation */
-		SELECT g.value, CASE WHEN c.relfilenode = 0 THEN '0' ELSE format('(select pg_relation_filenode(%1$s::oid)::bigint # %1$s)', c.oid) END,
+	err = postgres.Query(ctx, conn, `/* walrelay:id-generation */
+		SELECT g.value, CASE WHEN c.relfilenode = 0 THEN '0' ELSE format('(select pg_relation_filenode(%1$s::oid)::bigint # %2$s)', c.oid, b.base) END,
 		       CASE WHEN g.value <> 0 AND age(c.xmin) BETWEEN 0 AND (SELECT age(catalog_xmin) FROM pg_replication_slots WHERE slot_name = $3)
 		            THEN pg_current_wal_insert_lsn() ELSE '0/0' END
-		FROM pg_class c, LATERAL (SELECT coalesce(nullif(c.relfilenode, 0)::bigint # c.oid::bigint, 0)) g (value)
+		FROM pg_class c,
+		     LATERAL (SELECT CASE WHEN to_regclass($1)::oid > to_regclass($4)::oid THEN 0 ELSE c.oid::bigint END) b (base),
+		     LATERAL (SELECT coalesce(nullif(c.relfilenode, 0)::bigint # b.base, 0)) g (value)
 		WHERE c.oid = coalesce(pg_get_serial_sequence($1, $2), $1)::regclass`,
-		o.Table.SQL(), o.Columns.ID, slot).Scan((*uint32)(&g.Value), &g.SQL, &g.since)
+		o.Table.SQL(), o.Columns.ID, slot, o.Table.DeadLetters().SQL()).Scan((*uint32)(&g.Value), &g.SQL, &g.since)
 	if err != nil {
 		return g, fmt.Errorf("check whether the row ids of %s were restarted: %w", o.Table, err)
 	}

@@ -29,6 +29,7 @@ type Info struct {
 	HasPublishedAt bool // the table has the published_at column
 	Definition     Definition
 	Model          Model
+	Layout         Layout
 	IDGeneration   IDGeneration
 
 	// RowSecurity is true if policies apply to this role on the outbox or the relay's own tables.
@@ -62,13 +63,45 @@ func (o *Outbox) Describe(ctx context.Context, conn *pgx.Conn) (Info, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	var v Info
-	if o.Names != nil {
-		if err := o.Names.Resolve(ctx, conn, o.Table); err != nil {
-			return v, err
+	err := postgres.Pipeline(ctx, conn, func(ctx context.Context) (err error) {
+		if o.Names != nil {
+			err = o.Names.Resolve(ctx, conn, o.Table)
 		}
+		return err
+	}, func(ctx context.Context) error { return o.readServer(ctx, conn, &v) })
+	if err != nil || v.TableOID == 0 {
+		return v, err
 	}
+	err = postgres.Pipeline(ctx, conn, func(ctx context.Context) (err error) {
+		if v.can.use {
+			v.Definition, err = o.readDefinition(ctx, conn)
+		}
+		return err
+	}, func(ctx context.Context) (err error) {
+		v.Columns, err = readColumns(ctx, conn, v.TableOID)
+		return err
+	}, func(ctx context.Context) (err error) {
+		v.Layout, err = o.readLayout(ctx, conn, v.TableOID)
+		return err
+	})
+	if err != nil {
+		return v, err
+	}
+	if err := o.restrictToShard(&v); err != nil {
+		return v, err
+	}
+	v.HasPublishedAt = v.HasColumn(o.Columns.PublishedAt)
+	v.problems, err = o.readModel(ctx, conn, &v)
+	if err == nil && v.can.use {
+		v.IDGeneration, err = o.ReadIDGeneration(ctx, conn, v, "")
+	}
+	return v, err
+}
+
+// readServer reads the server's settings, and the table's identity and privileges.
+func (o *Outbox) readServer(ctx context.Context, conn *pgx.Conn, v *Info) error {
 	// Look the table up by name, because to_regclass requires USAGE on the schema.
-	err := conn.QueryRow(ctx, `/* walrelay:server */
+	err := postgres.Query(ctx, conn, `/* walrelay:server */
 SELECT current_setting('server_version_num')::int, current_database()::text, pg_is_in_recovery(), current_setting('wal_level'),
        coalesce(t.oid, 0), coalesce(t.relkind::text, ''), coalesce(t.relpersistence = 'p', false),
        coalesce((SELECT has_schema_privilege(oid, 'USAGE') FROM pg_namespace WHERE nspname = $1), true), coalesce(has_table_privilege(t.oid, 'SELECT'), false),
@@ -95,29 +128,14 @@ FROM (SELECT 1) one LEFT JOIN (SELECT c.* FROM pg_class c JOIN pg_namespace n ON
 			&v.can.use, &v.can.read, &v.can.mark, &v.can.lock, &v.can.delete, &v.indexed, &v.hidden, &v.RowSecurity)
 	switch {
 	case err != nil:
-		return v, fmt.Errorf("inspect the server and the table: %w", err)
+		return fmt.Errorf("inspect the server and the table: %w", err)
 	case v.Version < minServerVersion:
-		return v, &postgres.FatalError{
+		return &postgres.FatalError{
 			Reason: fmt.Sprintf("PostgreSQL %d.%d is too old", v.Version/10000, v.Version%10000),
 			Remedy: "walrelay needs PostgreSQL 14 or newer",
 		}
-	case v.TableOID == 0:
-		return v, nil
 	}
-	if v.can.use {
-		if v.Definition, err = o.readDefinition(ctx, conn); err != nil {
-			return v, err
-		}
-	}
-	if v.Columns, err = readColumns(ctx, conn, v.TableOID); err != nil {
-		return v, err
-	}
-	v.HasPublishedAt = v.HasColumn(o.Columns.PublishedAt)
-	v.problems, err = o.readModel(ctx, conn, &v)
-	if err == nil && v.can.use {
-		v.IDGeneration, err = o.ReadIDGeneration(ctx, conn, v, "")
-	}
-	return v, err
+	return nil
 }
 
 // commands returns the commands that the relay runs on the outbox, dead-letter and state tables, as
@@ -138,18 +156,13 @@ func (v Info) HasColumn(column string) bool {
 }
 
 func readColumns(ctx context.Context, conn *pgx.Conn, table uint32) ([]decoder.Column, error) {
-	rows, err := conn.Query(ctx, `/* walrelay:columns */
+	rows := postgres.Query(ctx, conn, `/* walrelay:columns */
 SELECT a.attname::text, CASE WHEN t.typtype = 'd' THEN t.typbasetype ELSE t.oid END
 FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
 WHERE a.attrelid = $1 AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum`, table)
-	if err != nil {
-		return nil, fmt.Errorf("read the table's columns: %w", err)
-	}
-	columns, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (c decoder.Column, err error) {
-		err = row.Scan(&c.Name, &c.TypeOID)
-		return c, err
-	})
-	if err != nil {
+	var columns []decoder.Column
+	var c decoder.Column
+	if err := rows.ForEach([]any{&c.Name, &c.TypeOID}, func() error { columns = append(columns, c); return nil }); err != nil {
 		return nil, fmt.Errorf("read the table's columns: %w", err)
 	}
 	return columns, nil

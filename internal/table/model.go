@@ -97,9 +97,9 @@ func parseStates(variable, text string) (states []columnValues, err error) {
 	return states, nil
 }
 
-// StatusColumns returns the columns that OUTBOX_PUBLISHED sets.
-func StatusColumns(published string) (names []string) {
-	states, _ := parseStates("OUTBOX_PUBLISHED", published) // CheckStatusSettings reports errors
+// StatusColumns returns the columns in a value of OUTBOX_PENDING or OUTBOX_PUBLISHED.
+func StatusColumns(setting string) (names []string) {
+	states, _ := parseStates("", setting) // CheckStatusSettings reports errors
 	for _, s := range states {
 		names = append(names, s.column)
 	}

@@ -25,7 +25,7 @@ func Channel(table uint32) string { return fmt.Sprintf("walrelay_%d", table) }
 func ListenForRequests(ctx context.Context, conn *pgx.Conn, table uint32) error {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	if _, err := conn.Exec(ctx, "/* walrelay:heed */ LISTEN "+pgx.Identifier{Channel(table) + requestSuffix}.Sanitize()); err != nil {
+	if err := postgres.Query(ctx, conn, "/* walrelay:heed */ LISTEN "+pgx.Identifier{Channel(table) + requestSuffix}.Sanitize()).Err(); err != nil {
 		return fmt.Errorf("listen for requests: %w", err)
 	}
 	return nil

@@ -11,6 +11,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/postgres"
+	"walrelay/internal/shard"
 	"walrelay/outbox"
 )
 
@@ -24,9 +25,14 @@ type Outbox struct {
 	Publication string      // its row filter applies in every mode
 	Names       StreamNames // if set, overrides Publication; Describe resolves it
 
+	Shard               shard.ID // restricts the rows, the state and the advisory lock
+	IgnoresPartitionKey bool     // the record format takes the key from the aggregate id only
+
 	Pending, Published string                    // OUTBOX_PENDING and OUTBOX_PUBLISHED
 	ExtraColumns       []string                  // columns that the router needs
 	MissingColumn      func(column string) error // the error for a missing extra column; nil if optional
+
+	floor *Floor // shared by the copies that polling and streaming use
 }
 
 // NewOutbox parses the database URL and the table name. It does not connect.
@@ -39,7 +45,7 @@ func NewOutbox(database string, cfg outbox.Config, after checkpoint.AfterPublish
 	if err != nil {
 		return Outbox{}, fmt.Errorf("OUTBOX_TABLE: %w", err)
 	}
-	return Outbox{Database: db, Table: table, Columns: cfg.Columns, AfterPublish: after, Pending: cfg.Pending, Published: cfg.Published}, nil
+	return Outbox{Database: db, Table: table, Columns: cfg.Columns, AfterPublish: after, Pending: cfg.Pending, Published: cfg.Published, floor: new(Floor)}, nil
 }
 
 // ReloadCredentialsFrom sets the file that contains DATABASE_URL; see postgres.ReloadCredentials.
@@ -62,11 +68,13 @@ type StreamNames interface {
 	Resolve(context.Context, *pgx.Conn, outbox.Table) error
 	Slot() string
 	Publication() string
+	// TablePublication is the publication of the whole table, even for a shard.
+	TablePublication() string
 }
 
 func (o *Outbox) publication() string {
 	if o.Names != nil {
-		return o.Names.Publication()
+		return o.Names.TablePublication()
 	}
 	return o.Publication
 }

@@ -26,10 +26,10 @@ func (o *Outbox) PollColumn(v Info) string {
 }
 
 // MissingPollIndex returns a CREATE INDEX statement if the planner cannot read the pending rows in
-// order from an existing index, and "" otherwise.
+// order from an existing index, and "" otherwise. The HOT layout needs no index.
 func (o *Outbox) MissingPollIndex(ctx context.Context, conn *pgx.Conn, v Info) (missing string, err error) {
 	by := o.PollColumn(v)
-	if by == "" {
+	if by == "" || v.Layout.HOT {
 		return "", nil
 	}
 	ctx, done := postgres.WithTimeout(ctx)

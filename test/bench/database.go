@@ -48,9 +48,6 @@ func (b *bench) databaseOf(ctx context.Context, name string, k shape) (d *databa
 	if _, err := migrations.Up(ctx, d.conn, options); err != nil {
 		return nil, fmt.Errorf("migrate database %s: %w", name, err)
 	}
-	if _, err := d.conn.Exec(ctx, k.layout); err != nil {
-		return nil, fmt.Errorf("alter the outbox of database %s: %w", name, err)
-	}
 	return d, nil
 }
 

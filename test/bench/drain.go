@@ -73,7 +73,8 @@ func name(socket string) string {
 type trial struct {
 	slot, after string // after is RELAY_AFTER_PUBLISH, withProducer, or empty for the no-op reader
 	env         []string
-	binary      string // path of a walrelay binary; empty for the one under test
+	self        []string // see launch
+	binary      string   // path of a walrelay binary; empty for the one under test
 }
 
 // plan orders the trials. Mark and delete change the rows, so they run once, at the end.
@@ -152,8 +153,8 @@ func (d *database) drains(ctx context.Context, socket string) ([]drainResult, er
 func (d *database) drainWithRelay(ctx context.Context, socket string, t trial, rows int) (drainResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, drainLimit)
 	defer cancel()
-	r := launch{url: d.url(socket), slot: d.slot(t.slot), after: t.after, binary: t.binary, env: append(d.shape.environ(), t.env...)}
-	if d.profile != "" {
+	r := launch{url: d.url(socket), slot: d.slot(t.slot), after: t.after, binary: t.binary, self: t.self, env: append(d.shape.environ(), t.env...)}
+	if d.profile != "" && t.self == nil {
 		r.self = []string{profileCommand, filepath.Join(d.profile, d.slot(t.slot)+".pprof")}
 	}
 	p, err := d.start(ctx, r)

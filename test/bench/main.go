@@ -41,8 +41,9 @@ type options struct {
 	rates    []int  // commits per second
 	rounds   int
 
-	retainedRows int // published rows in the table of section "standing"
-	auditEvents  int // events in section "audit"
+	releaseEnv   string // relay settings in sections "resume" and "retry"
+	retainedRows int    // published rows in the table of section "standing"
+	auditEvents  int    // events in section "audit"
 }
 
 // section is one part of the run.
@@ -68,12 +69,22 @@ func sections() []section {
 		{"kills", "duplicates after repeated kill -9 under load", (*bench).kills},
 		{"exactly-once", "RELAY_DELIVERY=exactly-once: catch-up, latency and startup", (*bench).exactlyOnce},
 		{"tables", "catch-up for each table shape, compared with the default table", (*bench).tables},
+		{"marking", "marking a backlog, compared with a polling worker, a bare UPDATE and --versus", (*bench).marking},
+		{"postgres-distance", "catch-up and startup with PostgreSQL 70 ms away", (*bench).postgresDistance},
+		{"idle-reads", "rows that an idle relay reads from HOT tables of two sizes", (*bench).idleReads},
 		{"formats", "catch-up for each format, compared with the native format", (*bench).formats},
 		{"encodings", "catch-up as Avro and Protobuf, compared with plain JSON", (*bench).encodings},
 		{"standing", "polls of a table that keeps 10 million published rows", (*bench).pollRetained},
 		{"watched", "catch-up with and without monitoring and maintenance", (*bench).overhead},
 		{"audit", "walrelay audit, compared with only consuming the records", (*bench).audit},
 		{"poison", "backlogs with rows that cannot be published", (*bench).poison},
+		{"resume", "the delay of other topics while 50,000 rows of a paused topic are published", (*bench).resume},
+		{"retry", "the delay of other topics while 50,000 dead letters are retried", (*bench).retry},
+		{"pipelines", "12 databases in one process, compared with 12 processes", (*bench).pipelines},
+		{"tenants", "the cost of 5 and 50 polled schemas, and the delay of a new one", (*bench).tenants},
+		{"shards", "polling throughput and walsender CPU with RELAY_SHARDS", (*bench).shards},
+		{"rejected", "a backlog in which the broker rejects one record in 10,000", (*bench).rejections},
+		{"kafka-distance", "catch-up of 10 kB events with Kafka 70 ms and 300 ms away", (*bench).kafkaDistance},
 		{sustainedSection, "the highest sustained rate, held for ten times --for (not run by default)", (*bench).sustained},
 		{peersSection, "comparison with Debezium and a polling worker (not run by default)", (*bench).peers},
 	}
@@ -136,8 +147,9 @@ func parseFlags(args []string) (options, error) {
 	f.StringVar(&o.versus, "versus", "", "`path` of a second walrelay binary for the versus sections")
 	rates := f.String("rates", "200,2000", "commits per second for the latency, versus-latency and peers sections")
 	f.IntVar(&o.rounds, "rounds", 3, "number of alternating rounds in sections that repeat measurements")
-	f.IntVar(&o.retainedRows, "standing", 10_000_000, "published rows of section standing")
+	f.IntVar(&o.retainedRows, "standing", 10_000_000, "published rows of sections standing and idle-reads")
 	f.IntVar(&o.auditEvents, "audited", 10_000_000, "events of section audit")
+	f.StringVar(&o.releaseEnv, "release-env", "", "relay settings for the resume and retry sections, as NAME=value separated by spaces")
 	f.Usage = func() {
 		fmt.Fprintln(f.Output(), "usage: go run ./test/bench [flags]\n\nsections:\n"+strings.Join(help, "\n")+"\n\nflags:")
 		f.PrintDefaults()

@@ -33,8 +33,7 @@ type poisonCase struct {
 	scope     string // RELAY_POISON_SCOPE
 }
 
-// poison measures how unpublishable rows slow down the others, both if the relay detects them and
-// if the broker rejects their batch. The latter uses kfake, which can reject records on demand.
+// poison measures how rows that the relay finds unpublishable slow down the others.
 func (b *bench) poison(ctx context.Context) error {
 	known := "CASE WHEN n %% %d = 0 THEN '" + noTopic + "' END"
 	real := []poisonCase{
@@ -45,6 +44,17 @@ func (b *bench) poison(ctx context.Context) error {
 	if err := b.drainPoisoned(ctx, real); err != nil {
 		return err
 	}
+	rate := func(what string) float64 {
+		return medianOf(b.result.Poisoned, what, func(f drainResult) float64 { return f.Settled })
+	}
+	b.result.record("1 in 100 rows poison, in 10 keys ÷ none", rate(tenKeys)/rate(clean), "")
+	b.result.record("1 in 100 rows poison, in all keys, scope row ÷ none", rate(allKeys)/rate(clean), "")
+	return nil
+}
+
+// rejections measures the cost of records that only the broker finds invalid. It uses kfake, which
+// can reject records on demand.
+func (b *bench) rejections(ctx context.Context) error {
 	broker, err := localdev.StartBroker(localdev.BrokerOptions{Partitions: partitions})
 	if err != nil {
 		return err
@@ -58,26 +68,23 @@ func (b *bench) poison(ctx context.Context) error {
 	}
 	defer withFake.client.Close()
 	withFake.admin = kadm.NewClient(withFake.client)
-	err = withFake.drainPoisoned(ctx, []poisonCase{
-		{what: fakeClean, scope: "row"},
-		{what: rejected, overrides: overrides{headers: fmt.Sprintf(`CASE WHEN n %% 10000 = 0 THEN '{"note": "%s"}'::jsonb END`, refuse)}, bad: 10_000, scope: "row"},
-	})
-	b.result = withFake.result
-	if err != nil {
-		return err
+	defer func() { b.result = withFake.result }()
+	for range b.rounds {
+		if err := withFake.drainPoisoned(ctx, []poisonCase{
+			{what: fakeClean, scope: "row"},
+			{what: rejected, overrides: overrides{headers: fmt.Sprintf(`CASE WHEN n %% 10000 = 0 THEN '{"note": "%s"}'::jsonb END`, refuse)}, bad: 10_000, scope: "row"},
+		}); err != nil {
+			return err
+		}
+		pair := withFake.result.Poisoned[len(withFake.result.Poisoned)-2:]
+		withFake.result.record("1 in 10,000 rows rejected by the broker (kfake) ÷ none", pair[1].Settled/pair[0].Settled, "")
 	}
-	rate := func(what string) float64 {
-		return medianOf(b.result.Poisoned, what, func(f drainResult) float64 { return f.Settled })
-	}
-	b.result.record("1 in 100 rows poison, in 10 keys ÷ none", rate(tenKeys)/rate(clean), "")
-	b.result.record("1 in 100 rows poison, in all keys, scope row ÷ none", rate(allKeys)/rate(clean), "")
-	b.result.record("1 in 10,000 rows rejected by the broker (kfake) ÷ none", rate(rejected)/rate(fakeClean), "")
 	return nil
 }
 
 func (b *bench) drainPoisoned(ctx context.Context, all []poisonCase) error {
-	for i, p := range all {
-		d, err := b.database(ctx, fmt.Sprintf("poison_%s_%d", p.scope, i))
+	for _, p := range all {
+		d, err := b.database(ctx, fmt.Sprintf("poison_%s_%d", p.scope, len(b.result.Poisoned)))
 		if err != nil {
 			return err
 		}
@@ -110,6 +117,7 @@ func (d *database) drainPoisoned(ctx context.Context, p poisonCase) (drainResult
 	if err != nil {
 		return f, err
 	}
+	defer d.deleteTopics(r.topic)
 	defer r.Kill()
 	s, err := d.follow(ctx, r, 1)
 	if err != nil {

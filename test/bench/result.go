@@ -77,7 +77,7 @@ func (r *result) tables() []table {
 	}
 	if len(r.Poisoned) > 0 {
 		all = append(all, drainTable("Rows that cannot be published", fmt.Sprintf("%d rows in transactions of %d, RELAY_AFTER_PUBLISH=mark, KAFKA_COMPRESSION=none; until the last row "+
-			"is marked. Bad rows are dead-lettered. A rejected batch is retried record by record.", r.Rows, perTransaction), r.Poisoned))
+			"is marked. Bad rows are dead-lettered.", r.Rows, perTransaction), r.Poisoned))
 	}
 	for _, t := range []struct {
 		title, note string

@@ -17,6 +17,7 @@ import (
 
 	"walrelay/internal/localdev"
 	"walrelay/internal/usage"
+	"walrelay/test/harness/delay"
 	"walrelay/test/harness/kraft"
 )
 
@@ -33,6 +34,8 @@ type bench struct {
 	client *kgo.Client // used by admin
 	admin  *kadm.Client
 	result result
+
+	kafkaDelay *delay.Proxy // in front of distantListener; nil with kfake
 }
 
 // broker is Apache Kafka or kfake.
@@ -98,10 +101,15 @@ func (b *bench) startKafka(ctx context.Context) error {
 		case err != nil:
 			return err
 		default:
-			k, err := kraft.New(ctx, install, "")
+			if b.kafkaDelay, err = delay.Listen(); err != nil {
+				return err
+			}
+			k, err := kraft.New(ctx, install, "", kraft.With(kraft.Listener{Name: distantListener, Protocol: "PLAINTEXT", Advertised: b.kafkaDelay.Addr()}))
 			if err != nil {
 				return err
 			}
+			_, direct, _ := k.Listener(distantListener)
+			b.kafkaDelay.To(direct)
 			b.broker, b.result.Kafka = k, "Apache Kafka "+kraft.Version
 		}
 	}
@@ -125,6 +133,9 @@ func (b *bench) close() error {
 	var errs []error
 	if b.client != nil {
 		b.client.Close()
+	}
+	if b.kafkaDelay != nil {
+		b.kafkaDelay.Close()
 	}
 	if b.broker != nil {
 		errs = append(errs, b.broker.Close())

@@ -20,8 +20,8 @@ type shape struct {
 	mark     string // definition of the status column
 	settings map[string]string
 
-	unindexed bool   // omit the index for polling
-	layout    string // SQL applied after the migration
+	unindexed bool // omit the index for polling
+	hot       bool // walrelay migrate up --hot
 }
 
 // shapes are common outbox designs. All have the columns that fill writes.
@@ -30,7 +30,7 @@ var shapes = []shape{
 	{name: "text with a status", typ: "text", ids: "id text PRIMARY KEY DEFAULT gen_random_uuid()::text", mark: "status text NOT NULL DEFAULT 'NEW'",
 		settings: map[string]string{"OUTBOX_COLUMN_EVENT_ID": "-", "OUTBOX_PENDING": "status=NEW", "OUTBOX_PUBLISHED": "status=SENT"}},
 	{name: "integer", typ: "integer", ids: "id integer PRIMARY KEY GENERATED ALWAYS AS IDENTITY", settings: map[string]string{"OUTBOX_COLUMN_EVENT_ID": "-"}},
-	{name: "HOT updates", layout: "DROP INDEX outbox_unpublished; ALTER TABLE outbox SET (fillfactor = 50)"}, // as described in docs/outbox-table.md
+	{name: "HOT updates", hot: true},
 }
 
 // formats are the ROUTER_FORMAT values that are compared with native.
@@ -84,7 +84,7 @@ func (k shape) options() (migrations.Options, error) {
 		return migrations.Options{}, err
 	}
 	table, err := outbox.ParseTable(cfg.Table)
-	return migrations.Options{Table: table, Columns: cfg.Columns, Publication: publication, Pending: cfg.Pending, Published: cfg.Published}, err
+	return migrations.Options{Table: table, Columns: cfg.Columns, Publication: publication, Pending: cfg.Pending, Published: cfg.Published, HOT: k.hot}, err
 }
 
 func (k shape) environ() []string {

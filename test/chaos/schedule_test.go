@@ -45,6 +45,7 @@ func kinds(mode string) []fault {
 	all = append(all, kafkaFaults()...)
 	all = append(all, operatorFaults()...)
 	all = append(all, schemaFaults()...)
+	all = append(all, shardFaults()...)
 	return slices.DeleteFunc(all, func(f fault) bool { return f.scope == slot && mode == polling || f.scope == autoOnly && mode != auto })
 }
 

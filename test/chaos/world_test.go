@@ -314,7 +314,7 @@ func (w *world) confirmed(ctx context.Context) bool {
 	written := w.f.DB.Text(w.t, "SELECT pg_current_wal_lsn()")
 	err := until(ctx, "the slot has confirmed "+written, func() (bool, string) {
 		w.checkRunning()
-		slot := w.f.DB.Text(w.t, fmt.Sprintf("SELECT coalesce((SELECT (confirmed_flush_lsn >= '%s' AND phase = 'streaming') || ' ' || confirmed_flush_lsn || ' ' || phase FROM pg_replication_slots, walrelay_state WHERE shard = 0 AND slot_name = '%s'), 'no slot')", written, w.f.Slot))
+		slot := w.f.DB.Text(w.t, fmt.Sprintf("SELECT coalesce((SELECT (confirmed_flush_lsn >= '%s' AND phase = 'streaming') || ' ' || confirmed_flush_lsn || ' ' || phase FROM pg_replication_slots, walrelay_state WHERE outbox = 'outbox' AND shard = 0 AND slot_name = '%s'), 'no slot')", written, w.f.Slot))
 		return strings.HasPrefix(slot, "t"), slot
 	})
 	if err != nil {

@@ -135,7 +135,7 @@ func TestEveryMetricExists(t *testing.T) {
 func TestEveryAlertHasItsCommandAndItsSection(t *testing.T) {
 	text, runbook := read(t, rules), read(t, "../../docs/runbook.md")
 	alerts := strings.Split(text, "- alert: ")[1:]
-	if len(alerts) != 12 {
+	if len(alerts) != 13 {
 		t.Errorf("%d alerts", len(alerts))
 	}
 	for _, alert := range alerts {

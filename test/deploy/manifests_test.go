@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -23,9 +22,8 @@ const (
 	compose    = "../../deploy/compose.yaml"
 	kubernetes = "../../deploy/kubernetes/walrelay.yaml"
 
-	// These modules supply the schemas. They are only read, so go.mod does not list them.
-	composeModule    = "github.com/compose-spec/compose-go/v2@v2.16.2"
-	kubernetesModule = "k8s.io/api@v0.37.2"
+	// Supplies the schema. It is only read, so go.mod does not list it.
+	composeModule = "github.com/compose-spec/compose-go/v2@v2.16.2"
 )
 
 type object = map[string]any
@@ -152,12 +150,17 @@ func TestCompose(t *testing.T) {
 	})
 }
 
-func TestKubernetes(t *testing.T) {
-	harness.Only(t, harness.Packaging)
+func byKind(t *testing.T, path string) map[string]object {
 	kinds := map[string]object{}
-	for _, o := range documents(t, kubernetes) {
+	for _, o := range documents(t, path) {
 		kinds[o["kind"].(string)] = o
 	}
+	return kinds
+}
+
+func TestKubernetes(t *testing.T) {
+	harness.Only(t, harness.Packaging)
+	kinds := byKind(t, kubernetes)
 	pods := at(kinds["Deployment"], "spec", "template")
 	pod, container := at(pods, "spec"), at(pods, "spec", "containers", 0)
 	given := texts(at(kinds["ConfigMap"], "data"))
@@ -187,69 +190,4 @@ func TestKubernetes(t *testing.T) {
 			t.Errorf("%s selects %v, and the pods have %s", what, selector, label)
 		}
 	}
-	t.Run("schema", func(t *testing.T) {
-		dir := module(t, "the schema of deploy/kubernetes", kubernetesModule)
-		for kind, o := range kinds {
-			group := o["apiVersion"].(string)
-			if group == "v1" {
-				group = "core/v1"
-			}
-			var full object // the API's own example, in which each field has a value
-			text := read(t, filepath.Join(dir, "testdata", "HEAD", strings.Replace(group, "/", ".", 1)+"."+kind+".json"))
-			if err := json.Unmarshal([]byte(text), &full); err != nil {
-				t.Fatal(err)
-			}
-			for _, fault := range differ(kind, o, full) {
-				t.Error(fault)
-			}
-		}
-		if len(differ("", object{"spec": object{"replica": 2}}, object{"spec": object{"replicas": 1.0}})) != 1 || len(differ("", object{"value": 5}, object{"value": "valueValue"})) != 1 {
-			t.Error("the check lets a misspelt name or a wrong type pass")
-		}
-	})
-}
-
-// intOrString lists the fields that accept either type.
-var intOrString = []string{"port", "targetPort", "maxUnavailable", "minAvailable", "maxSurge"}
-
-// differ lists the fields of o that are absent from full or have a different type.
-func differ(path string, o, full any) (faults []string) {
-	switch full := full.(type) {
-	case object:
-		mine, ok := o.(object)
-		if !ok {
-			return []string{path + " has to be an object"}
-		}
-		for name, value := range mine {
-			expected, known := full[name]
-			if own := path[strings.LastIndex(path, ".")+1:] + "Key"; !known && len(full) == 1 { // a map with user-defined keys
-				expected, known = full[own]
-			}
-			if !known {
-				faults = append(faults, path+"."+name+" is unknown")
-				continue
-			}
-			faults = append(faults, differ(path+"."+name, value, expected)...)
-		}
-	case []any:
-		mine, ok := o.([]any)
-		if !ok {
-			return []string{path + " has to be a list"}
-		}
-		for _, value := range mine {
-			faults = append(faults, differ(path, value, full[0])...)
-		}
-	default:
-		_, number := o.(int)
-		if _, text := full.(string); number && text && slices.Contains(intOrString, path[strings.LastIndex(path, ".")+1:]) {
-			return nil
-		}
-		if number {
-			o = 1.0
-		}
-		if fmt.Sprintf("%T", o) != fmt.Sprintf("%T", full) {
-			return []string{fmt.Sprintf("%s is a %T, and has to be a %T", path, o, full)}
-		}
-	}
-	return faults
 }

@@ -28,7 +28,7 @@ type Cluster struct {
 }
 
 // broker is a Kafka broker that can restart with the same data and port. Stop is graceful, Kill is
-// a crash, and Close also removes the data. Each takes at most two minutes.
+// a crash, and Close also removes the data. Each takes at most five minutes.
 type broker interface {
 	Start(ctx context.Context) error
 	Stop() error

@@ -108,6 +108,9 @@ func Fresh(t testing.TB, opts ...Option) *Server {
 	return &Server{Major: binaries.Major, tcp: server.URL("postgres"), socket: server.SocketURL("postgres"), own: server}
 }
 
+// External returns a server that the test manages itself. url may list several hosts.
+func External(url string) *Server { return &Server{tcp: url} }
+
 // Control returns the handle that starts, stops and kills the server. Use it only with Fresh.
 func (s *Server) Control() *localdev.Server {
 	if s.own == nil {

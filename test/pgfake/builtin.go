@@ -14,6 +14,7 @@ func (s *Server) builtin() {
 		s.Handle(Statement{Match: verbIs(verb), Run: transaction})
 	}
 	s.Handle(Statement{Match: verbIs("set"), Run: set})
+	s.Handle(Statement{Match: verbIs("set constraints"), Run: command("SET CONSTRAINTS")})
 	s.Handle(Statement{Match: verbIs("reset"), Run: reset})
 	s.Handle(Statement{Match: Tagged("settings"), Columns: []Column{{"pg_backend_pid", pgtype.Int4OID}, {"count", pgtype.Int8OID}}, Run: setAll})
 	s.Handle(Statement{Match: verbIs("discard"), Run: command("DISCARD ALL")})

@@ -62,7 +62,7 @@ func newConn(s *Server, nc net.Conn) *Conn {
 // PID is what pg_backend_pid() returns.
 func (c *Conn) PID() uint32 { return c.pid }
 
-// Process is the host that the client dialled from.
+// Process returns the client's host, which identifies the simulated process.
 func (c *Conn) Process() string { return c.process }
 
 // Replication reports whether the backend is a walsender.
@@ -108,8 +108,8 @@ func (c *Conn) serve() {
 		}
 		msg, err := c.be.Receive()
 		if err != nil {
-			if idle := c.duration("idle_session_timeout"); idle > 0 && isTimeout(err) {
-				c.kill(&Error{Severity: "FATAL", Code: "57P05", Message: "terminating connection due to idle-session timeout"})
+			if idle, code := c.idleTimeout(); idle > 0 && isTimeout(err) {
+				c.kill(&Error{Severity: "FATAL", Code: code, Message: "terminating connection due to idle-session timeout"})
 			}
 			return
 		}
@@ -124,9 +124,17 @@ func isTimeout(err error) bool {
 	return ok && ne.Timeout()
 }
 
+// idleTimeout returns how long the backend waits for its client, and the SQLSTATE of the timeout.
+func (c *Conn) idleTimeout() (time.Duration, string) {
+	if c.status == 'I' {
+		return c.duration("idle_session_timeout"), "57P05"
+	}
+	return c.duration("idle_in_transaction_session_timeout"), "25P03"
+}
+
 func (c *Conn) armIdle() error {
 	var at time.Time
-	if idle := c.duration("idle_session_timeout"); idle > 0 && c.status == 'I' {
+	if idle, _ := c.idleTimeout(); idle > 0 {
 		at = time.Now().Add(idle)
 	}
 	return c.nc.SetReadDeadline(at)

@@ -2,6 +2,7 @@ package pgfake
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5/pgtype"
@@ -49,6 +50,7 @@ func (s *Server) continuity() {
 			return [][]any{{s.catalog.Standbys, s.wal.flush.String()}}, nil
 		},
 	})
+	s.polledRows()
 	s.Handle(Statement{Match: Tagged("advance"), Params: []uint32{text, pgLSN}, Run: s.advance})
 	s.Handle(Statement{Match: Tagged("in-table"), Params: []uint32{text, text}, Columns: []Column{{"exists", boolean}}, Run: s.inTable})
 	s.Handle(Statement{Match: Tagged("neighbours"), Params: []uint32{text, text}, Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}}, Run: s.neighbours})
@@ -58,8 +60,8 @@ func (s *Server) continuity() {
 		Run: func(*Call) (rows [][]any, _ error) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			for _, shard := range []int32{1 << 16, 1<<16 + 1, 1<<16 + 2} {
-				if r := s.slotRowLocked(shard); r.end != 0 {
+			for _, shard := range s.slotShardsLocked() {
+				if r := s.slotRowLocked(shard); shard != polledShard {
 					rows = append(rows, []any{r.shard, r.text, r.limit.String(), true})
 				}
 			}
@@ -67,6 +69,23 @@ func (s *Server) continuity() {
 		},
 	})
 	s.Handle(Statement{Match: Tagged("slot-write"), Params: []uint32{text, int4, oid, text, pgLSN}, Columns: []Column{{"until_lsn", pgLSN}}, Run: s.writeSlotRow})
+}
+
+// HasSlotRecord reports whether walrelay_state shows that a relay has used a slot.
+func (s *Server) HasSlotRecord() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.slotRowLocked(1<<16).end != 0
+}
+
+// slotShardsLocked returns the distinct shards of slotRows, in order.
+func (s *Server) slotShardsLocked() (shards []int32) {
+	for _, r := range s.slotRows {
+		if i, found := slices.BinarySearch(shards, r.shard); !found {
+			shards = slices.Insert(shards, i, r.shard)
+		}
+	}
+	return shards
 }
 
 func (s *Server) slotRowLocked(shard int32) slotRow {
@@ -94,7 +113,7 @@ func (s *Server) writeSlotRow(c *Call) ([][]any, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	last := s.slotRowLocked(r.shard)
-	if s.stateLocked && last.end != 0 {
+	if s.stateLocked && slices.Contains(s.lockedShards, r.shard) {
 		return nil, nil
 	}
 	// The stored LSN must lie past the WAL of this write itself, so add its size and alignment.

@@ -56,7 +56,7 @@ func cutAtEveryByte(t *testing.T, way memnet.Direction) {
 	}
 }
 
-// conversation reads up to the end of a transaction.
+// conversation connects, starts replication and reads the stream up to the commit of txn.
 func (r *rig) conversation(txn *pgfake.Txn) error {
 	cfg := r.config("10.0.0.9", "replication=database")
 	conn, err := pgconn.ConnectConfig(context.Background(), &cfg.Config)

@@ -123,10 +123,19 @@ func (s *Server) letters() {
 		defer s.mu.Unlock()
 		return [][]any{{len(s.deadLettered) > 0}}, nil
 	}})
-	s.Handle(Statement{Match: Tagged("count-letters"), Columns: []Column{{"count", int8}}, Run: func(*Call) ([][]any, error) {
-		return [][]any{{int64(len(s.DeadLetters()))}}, nil
+	s.Handle(Statement{Match: Tagged("count-letters"), Columns: []Column{{"count", int8}}, Run: func(c *Call) ([][]any, error) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return [][]any{{int64(len(s.selectedLocked(c)))}}, nil
 	}})
-	s.Handle(Statement{Match: Tagged("parked"), Columns: []Column{{"letter_topic", text}, {"letter_key", text}, {"first", text}}, Run: s.blockedKeys})
+	s.Handle(Statement{Match: Tagged("publishable"), Params: []uint32{pgtype.TextArrayOID}, Columns: []Column{{"topics", pgtype.TextArrayOID}, {"rows", int8}}, Run: s.publishable})
+	s.Handle(Statement{Match: Tagged("slot-pid"), Params: []uint32{text}, Columns: []Column{{"active_pid", pgtype.Int4OID}}, Run: func(c *Call) ([][]any, error) {
+		var name string
+		err := c.Scan(0, &name)
+		slot, _ := s.Slot(name)
+		return [][]any{{int32(slot.ActivePID)}}, err
+	}})
+	s.Handle(Statement{Match: Tagged("parked"), Params: []uint32{pgtype.TextArrayOID}, Columns: []Column{{"letter_topic", text}, {"letter_key", text}, {"first", text}}, Run: s.blockedKeys})
 	s.Handle(Statement{Match: Tagged("letter-topics"), Columns: []Column{{"array", pgtype.TextArrayOID}}, Run: s.letterTopics})
 	texts := uint32(pgtype.TextArrayOID)
 	s.Handle(Statement{Match: Tagged("route"), Params: []uint32{texts, texts, texts, texts, texts}, Run: s.routeLetters})
@@ -252,7 +261,7 @@ func (s *Server) change(c *Call, verb string, match func(*deadLetter) bool, to f
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var all []*deadLetter
-	for _, l := range s.unresolvedLocked() {
+	for _, l := range s.selectedLocked(c) {
 		if match(l) {
 			all = append(all, l)
 		}

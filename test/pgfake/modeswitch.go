@@ -119,19 +119,6 @@ func (s *Server) openRows(c *Call) ([][]any, error) {
 	return rowIDs(s.table.lowest(int(limit))), nil
 }
 
-// pendingIDsLocked returns the first pending ids for the reconciliation scan, or NULL.
-func (s *Server) pendingIDsLocked() any {
-	const limit = 10_000
-	var ids []string
-	for _, r := range s.table.lowest(limit) {
-		ids = append(ids, r.id())
-	}
-	if ids == nil {
-		return nil
-	}
-	return ids
-}
-
 func rowIDs(rows []*row) [][]any {
 	var ids [][]any
 	for _, r := range rows {

@@ -11,7 +11,7 @@ func (s *Server) ownTables() {
 	const oid, boolean, int8 = pgtype.OIDOID, pgtype.BoolOID, pgtype.Int8OID
 	s.Handle(Statement{
 		Match:   Tagged("own-tables"),
-		Columns: []Column{{"state", oid}, {"dead_letters", oid}, {"slot", boolean}, {"publication", boolean}},
+		Columns: []Column{{"state", oid}, {"dead_letters", oid}, {"slot", boolean}, {"publication", boolean}, {"subscriber", boolean}},
 		Run: func(*Call) ([][]any, error) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
@@ -22,12 +22,13 @@ func (s *Server) ownTables() {
 			if s.catalog.DeadLetterTable {
 				letters = lettersOID
 			}
-			return [][]any{{state, letters, len(s.slots) > 0, !s.catalog.NoPublication}}, nil
+			return [][]any{{state, letters, len(s.slots) > 0, !s.catalog.NoPublication, false}}, nil
 		},
 	})
 	s.Handle(Statement{Match: Tagged("create-table"), Run: func(*Call) ([][]any, error) {
 		return nil, &Error{Code: "42501", Message: "permission denied for schema public"}
 	}})
+	s.handleShards()
 	s.Handle(Statement{Match: Tagged("foreign-positions"), Run: command("UPDATE 0")})
 	s.Handle(Statement{
 		Match:   Tagged("letter-sequence"),

@@ -9,8 +9,8 @@ import (
 
 // pauses models the pause columns of walrelay_state. They survive a failover or restore.
 type pauses struct {
-	since     map[string]time.Time // by topic; the empty topic is the whole relay
-	requested bool                 // pause_asked: no relay has acknowledged the last change
+	since map[string]time.Time // by topic; the empty topic is the whole relay
+	seen  map[string]bool      // the shards that have acknowledged the last change; nil before the first
 }
 
 // SetPaused is walrelay pause or walrelay resume. An empty topic selects the whole relay.
@@ -22,16 +22,16 @@ func (s *Server) SetPaused(topic string, paused bool) {
 	if paused {
 		s.pauses.since[topic] = time.Now()
 	}
-	s.pauses.requested = true
+	s.pauses.seen = make(map[string]bool)
 	s.writeOtherLocked(true)
 }
 
-// PauseAcknowledged reports whether the topic, or the whole relay, is paused and the leader has
+// PauseAcknowledged reports whether the topic, or the whole relay, is paused and every leader has
 // acknowledged that.
 func (s *Server) PauseAcknowledged(topic string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return !s.pauses.requested && !s.pauses.since[topic].IsZero()
+	return len(s.pauses.seen) == max(1, s.cfg.Shards) && !s.pauses.since[topic].IsZero()
 }
 
 func (s *Server) handlePauses() {
@@ -42,21 +42,29 @@ func (s *Server) handlePauses() {
 		Run:     s.readPauses,
 	})
 	s.Handle(Statement{Match: Tagged("hear"), Params: []uint32{pgtype.TextOID}, Run: func(c *Call) ([][]any, error) {
+		var shard string
+		if err := c.Scan(0, &shard); err != nil {
+			return nil, err
+		}
 		if err := s.awaitState(c); err != nil {
 			return nil, err
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.pauses.requested, c.Tag = false, "UPDATE 1"
+		s.pauses.seen[shard], c.Tag = true, "UPDATE 1"
 		s.writeOtherLocked(true)
 		return nil, nil
 	}})
 }
 
-func (s *Server) readPauses(*Call) ([][]any, error) {
+func (s *Server) readPauses(c *Call) ([][]any, error) {
+	var shard string
+	if err := c.Scan(0, &shard); err != nil {
+		return nil, err
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	row := []any{nil, nil, s.pauses.requested}
+	row := []any{nil, nil, s.pauses.seen != nil && !s.pauses.seen[shard]}
 	topics := make(map[string]time.Time)
 	for topic, since := range s.pauses.since {
 		if topic == "" {

@@ -28,6 +28,13 @@ func (s *Server) polled() {
 		},
 	})
 	s.Handle(Statement{
+		Match:   Tagged("free"),
+		Columns: []Column{{"case", boolean}},
+		Run: func(c *Call) ([][]any, error) {
+			return advisory(c, func(key int64) bool { return s.tryLock(c.Conn, key) && s.unlock(c.Conn, key) })
+		},
+	})
+	s.Handle(Statement{
 		Match:   func(sql string) bool { return bare(sql) == "SELECT pg_backend_pid()" },
 		Columns: pid,
 		Run:     func(c *Call) ([][]any, error) { return [][]any{{int32(c.Conn.pid)}}, nil },
@@ -95,12 +102,13 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 	stored := int64(0)
 	table, from := s.tableOIDLocked(), s.table.open(true)
 	if targetsDeadLetters(c.SQL) {
-		table, from, only = lettersOID, slices.Values(s.unblockedLocked(paused)), nil
+		table, from, only = lettersOID, slices.Values(s.unblockedLocked(c, paused)), nil
 	} else {
 		s.checker.polls = append(s.checker.polls, activity{c.Conn.process, time.Now()})
 	}
+	owns := c.shard()
 	for r := range from {
-		if _, left := slices.BinarySearch(without, r.ID); left {
+		if _, left := slices.BinarySearch(without, r.ID); left || !owns(r.key()) {
 			continue
 		}
 		if _, requested := slices.BinarySearch(only, r.ID); c.NArgs() == 4 && table != lettersOID && !requested {

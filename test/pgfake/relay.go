@@ -58,6 +58,10 @@ func (s *Server) relay() {
 			Run: func(*Call) ([][]any, error) { return nil, nil },
 		})
 	}
+	s.Handle(Statement{ // the outbox has an index on pending rows
+		Match: Tagged("access"), Columns: []Column{{"ordered", boolean}, {"indexed", boolean}, {"large", boolean}, {"hot", boolean}, {"epoch", text}},
+		Run: func(*Call) ([][]any, error) { return [][]any{{true, true, false, false, ""}}, nil },
+	})
 	// The relay tests whether it can update the outbox. Here it always can.
 	s.Handle(Statement{Match: Tagged("trial"), Run: command("UPDATE 0")})
 	s.Handle(Statement{
@@ -101,7 +105,8 @@ func (s *Server) relay() {
 			{"member", boolean}, {"rowfilter", text}, {"missing", pgtype.TextArrayOID},
 			{"slot", boolean}, {"plugin", text}, {"two_phase", boolean}, {"slot_database", text}, {"active_pid", pgtype.Int4OID},
 			{"confirmed_flush_lsn", pgLSN}, {"restart_lsn", pgLSN}, {"wal_status", text}, {"safe_wal_size", int8},
-			{"keep_size", int8}, {"invalidation_reason", text}, {"standbys", text}, {"clock_timestamp", pgtype.TimestamptzOID}, {"open", pgtype.TextArrayOID}, {"version", pgtype.JSONOID}},
+			{"keep_size", int8}, {"invalidation_reason", text}, {"standbys", text}, {"clock_timestamp", pgtype.TimestamptzOID}, {"version", pgtype.JSONOID}, {"recent", boolean},
+			{"unlogged", pgtype.TextArrayOID}},
 		Run: s.watchInfo,
 	})
 	s.Handle(Statement{ // the table is not partitioned
@@ -173,15 +178,6 @@ func (s *Server) watchInfo(c *Call) ([][]any, error) {
 	if err := c.Scan(4, &name); err != nil {
 		return nil, err
 	}
-	var open any // NULL unless the query includes the reconciliation scan
-	if containsSQL(c.SQL, "array(select l.") {
-		if err := s.await(c); err != nil {
-			return nil, err
-		}
-		s.mu.Lock()
-		open = s.pendingIDsLocked()
-		s.mu.Unlock()
-	}
 	slot, exists := s.Slot(name)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -206,8 +202,8 @@ func (s *Server) watchInfo(c *Call) ([][]any, error) {
 		publication && s.table.published, cat.RowFilter, missing,
 		exists, slot.Plugin, false, slot.Database, int32(slot.ActivePID),
 		slot.ConfirmedFlushLSN.String(), slot.RestartLSN.String(), slot.WALStatus, safe, keep,
-		reason, cat.Standbys, time.Now(), open,
-		map[string]string{"name": "walrelay", "members": strconv.Itoa(s.table.membership)},
+		reason, cat.Standbys, time.Now(),
+		map[string]string{"name": "walrelay", "members": strconv.Itoa(s.table.membership)}, s.table.membership > 0, []string{},
 	}}, nil
 }
 

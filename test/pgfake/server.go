@@ -35,6 +35,7 @@ type Config struct {
 	SlotLinger time.Duration // how long a slot stays active after its connection closes
 	FloodPause time.Duration // between reply requests during shutdown; default 50 µs
 	Keys       Keys          // primary key type of the outbox; default BigInt
+	Shards     int           // the stored shard count; 0 for none
 	Status     bool          // the outbox has a status column instead of published_at
 
 	Checker CheckerConfig
@@ -82,6 +83,7 @@ type Server struct {
 	catalog      Catalog
 	states       []version // versions of the walrelay_state row, oldest first
 	slotRows     []slotRow
+	lockedShards []int32 // the slotRows that existed at the last LockState
 	progresses   []progress
 	pauses       pauses
 	deadLettered []*deadLetter // in insertion order, including published and discarded ones
@@ -161,7 +163,7 @@ func (c Config) withDefaults() Config {
 // Checker returns the server's invariant checker.
 func (s *Server) Checker() *Checker { return s.checker }
 
-// refuser is a listener that can answer as if nobody listened, such as memnet's.
+// refuser is a listener that can refuse connections while it stays open, such as memnet's.
 type refuser interface{ Refuse(bool) }
 
 // Serve accepts connections until the listener or server is closed. While the server is down, they

@@ -54,6 +54,7 @@ func (k *kafka) Flush()                  {}
 func (k *kafka) Wake() <-chan struct{}   { return nil }
 func (k *kafka) Waiting() map[string]int { return nil }
 func (k *kafka) Revalidate()             {}
+func (k *kafka) FreeBytes() int64        { return 2 << 20 }
 func (k *kafka) Recall() int             { return 0 }
 
 func (k *kafka) acked(id outbox.EventID) bool {

@@ -40,7 +40,7 @@ func (s *Server) UnlockState() { s.lockState(false) }
 func (s *Server) lockState(on bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.stateLocked = on
+	s.stateLocked, s.lockedShards = on, s.slotShardsLocked()
 	s.cond.Broadcast()
 }
 
@@ -88,7 +88,10 @@ func (s *Server) stateInfo(c *Call) ([][]any, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n := len(s.states)
-	if n == 0 || s.states[n-1].table != table {
+	for n > 0 && s.states[n-1].table != table {
+		n--
+	}
+	if n == 0 {
 		return nil, nil
 	}
 	v := s.states[n-1]

@@ -16,7 +16,10 @@ import (
 // raising a limit there fails the check.
 const (
 	windowRows  = 16384
-	windowBytes = 2 << 20
+	windowBytes = 10 << 20
+
+	// transactionBytes limits the uncommitted rows that the brokers have, which take no memory.
+	transactionBytes = 4 * windowBytes
 
 	// deferredRows limits the published rows that are not yet marked or deleted. The relay tracks
 	// them in an eighth of RELAY_MEMORY_LIMIT (64 MiB), at 88 bytes each, in blocks of 4,096.
@@ -25,6 +28,9 @@ const (
 
 func (w *world) checkMemory(p *process, st relay.Status) {
 	maxRows, maxBytes := windowRows, int64(windowBytes)
+	if w.plan.Setup.Exact {
+		maxBytes += transactionBytes
+	}
 	if st.Mode == string(relay.Polling) { // one batch, plus published rows that are locked
 		maxRows, maxBytes = maxRows+w.plan.Setup.BatchRows, int64(w.plan.Setup.BatchBytes)
 	}

@@ -20,7 +20,7 @@ func TestCheckpointRecordStaysSmall(t *testing.T) {
 	for _, h := range []resumeCase{
 		{name: "a transaction fills the window with small rows", in: marking, steps: steps(warm,
 			[]Step{{1900 * ms, SlowKafka{300 * ms, 20 * time.Second}}, {2 * time.Second, Write{Seed: 2, Rows: 20_000, Keys: 50}}})},
-		{name: "a relay dies again and again inside a backlog", in: havingState(marking), steps: steps(warm, backlog,
+		{name: "a relay crashes repeatedly during a backlog", in: havingState(marking), steps: steps(warm, backlog,
 			every(2200*ms, 20*time.Second, 1300*ms, Kill{0, 200 * ms}))},
 	} {
 		for _, keys := range []pgfake.Keys{pgfake.BigInt, pgfake.UUID} {

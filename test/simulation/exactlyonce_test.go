@@ -40,18 +40,18 @@ func TestPlannedExactlyOnce(t *testing.T) {
 			[]Action{Kill{0, time.Second}}, 4 * time.Second},
 		{"the slot is dropped", exact(withStateTable(relay.Auto)), []Step{few(4 * time.Second), {4050 * time.Millisecond, DropSlot{}}, few(4100 * time.Millisecond)},
 			[]Action{Kill{0, time.Second}}, 4 * time.Second},
-		{"rows are published from the table, and the slot goes back to what was saved of it", swept, []Step{few(3 * time.Second), {3900 * time.Millisecond, Unpublish{300 * time.Millisecond}}, few(4 * time.Second)},
+		{"rows are published from the table, and the slot reverts to its saved LSN", swept, []Step{few(3 * time.Second), {3900 * time.Millisecond, Unpublish{300 * time.Millisecond}}, few(4 * time.Second)},
 			[]Action{Crash{time.Second, 0}}, 8800 * time.Millisecond},
-		{"the answer to a commit is lost", exact(plain(checkpoint.Delete)), []Step{few(4 * time.Second), few(4100 * time.Millisecond)},
+		{"the response to a commit is lost", exact(plain(checkpoint.Delete)), []Step{few(4 * time.Second), few(4100 * time.Millisecond)},
 			[]Action{RequestError{kmsg.EndTxn, kerr.UnknownServerError, 1, time.Second}, RequestError{kmsg.EndTxn, kerr.ProducerFenced, 1, time.Second}}, 4 * time.Second},
 		{"a row is dead-lettered", deadLettering(plain(checkpoint.Mark)), among, crashes, 4 * time.Second},
 		{"a row is dead-lettered, and settled rows are deleted", deadLettering(plain(checkpoint.Delete)), among, crashes[:1], 4 * time.Second},
 		{"a row is dead-lettered in polling mode", deadLettering(withStateTable(relay.Polling)), among, crashes, 4 * time.Second},
-		{"rows are dead-lettered while somebody has them locked", deadLettering(withStateTable(relay.Auto)), append([]Step{{4 * time.Second, LockRows{5, 400 * time.Millisecond}}}, among...), []Action{DropSlot{}, crashes[0]}, 4 * time.Second},
+		{"rows are dead-lettered while they are locked", deadLettering(withStateTable(relay.Auto)), append([]Step{{4 * time.Second, LockRows{5, 400 * time.Millisecond}}}, among...), []Action{DropSlot{}, crashes[0]}, 4 * time.Second},
 		{"a broker rejects a row", deadLettering(plain(checkpoint.Mark)), []Step{poison(4*time.Second, Refused), few(4050 * time.Millisecond), few(4200 * time.Millisecond)}, crashes[:1], 4 * time.Second},
 		{"rows that were dead-lettered are published", deadLettering(plain(checkpoint.Mark)), retried, crashes, 5300 * time.Millisecond},
 		{"rows that were dead-lettered are published in polling mode", deadLettering(withStateTable(relay.Polling)), retried, crashes, 4400 * time.Millisecond},
-		{"the same, and somebody has them locked", deadLettering(withStateTable(relay.Polling)), append([]Step{{3001 * time.Millisecond, LockRows{5, 6 * time.Second}}}, retried...), crashes[:1], 4400 * time.Millisecond},
+		{"dead letters are published while their rows are locked", deadLettering(withStateTable(relay.Polling)), append([]Step{{3001 * time.Millisecond, LockRows{5, 6 * time.Second}}}, retried...), crashes[:1], 4400 * time.Millisecond},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()

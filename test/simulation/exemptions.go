@@ -65,7 +65,7 @@ func (w *world) lossExemption(e *expected) exemption {
 		return notInStream
 	case !walOnly:
 		return none
-	case e.fate.DeadLettered && w.unsettledByRollback(e):
+	case e.fate.DeadLettered && w.unsettledByRollback(e) && (w.log.reportedRange(e.txn.Final) || w.lostSlotRecord || w.polledOnly):
 		return lostDeadLetter
 	}
 	return w.gapExemption(e)
@@ -100,7 +100,8 @@ func (w *world) outsideStream(e *expected) bool {
 // event: it is never streamed, and nothing in walrelay_state shows the relay that rows were missed.
 func (w *world) onlySweepFinds(e *expected) bool {
 	beforeFirstStream := slices.ContainsFunc(w.gaps, func(g gap) bool { return g.initial && g.contains(e) })
-	return !e.fate.Streamed && (!w.plan.Setup.State || beforeFirstStream) || e.txn.CommitTime.Before(w.adoptedSlot)
+	inheritedSlot := w.plan.Setup.Slot || !w.adoptedSlot.IsZero() || w.lostSlotRecord
+	return !e.fate.Streamed && (!w.plan.Setup.State || beforeFirstStream && inheritedSlot) || e.txn.CommitTime.Before(w.adoptedSlot)
 }
 
 // mayStayPending reports whether only the periodic scan for pending rows would find the event, and
@@ -131,11 +132,8 @@ func (w *world) orderExemption(older, newer record) exemption {
 		return lostProgress
 	case older.fate.Removed && !newer.attempt.streamed && (older.attempt.streamed || older.fate.DeadLettered):
 		return polledDelete
-	case older.attempt.streamed || w.gapExemption(older.expected) == none:
-	case w.plan.Setup.After == checkpoint.Keep:
+	case w.plan.Setup.After == checkpoint.Keep && !older.attempt.streamed && w.gapExemption(older.expected) != none:
 		return walGap // the older event was published by a manual recovery
-	case slices.ContainsFunc(w.stateLocks, interval{older.txn.CommitTime, newer.attempt.read}.overlaps):
-		return noState // walrelay_state was locked, so only the periodic scan found the row
 	}
 	return none
 }
@@ -211,7 +209,8 @@ func (w *world) exactlyOnceExemption(r record) exemption {
 
 // overlapExemption excuses a duplicate that arises when the slot streams rows from a period of
 // polling. If such a row is no longer in the table, only the process that polled knows whether it
-// was published or deleted first by the application, so other processes send it.
+// was published or deleted first by the application, so other processes send it. Exactly-once
+// stores that knowledge, except with RELAY_MODE=polling.
 func (w *world) overlapExemption(e *expected, a *attempt) exemption {
 	s := w.plan.Setup
 	excused := false
@@ -219,7 +218,7 @@ func (w *world) overlapExemption(e *expected, a *attempt) exemption {
 	case !a.streamed || !w.plan.deletesRows():
 	case !s.Exact: // at-least-once also resends the later rows of a deleted row's key
 		excused = w.pg.Checker().OtherPoller("", e.txn.CommitTime, a.read)
-	case e.fate.Removed || s.After == checkpoint.Delete:
+	case w.polledOnly && (e.fate.Removed || s.After == checkpoint.Delete):
 		excused = w.pg.Checker().OtherPoller(a.process.host, e.txn.CommitTime, a.read)
 	}
 	if excused {

@@ -174,6 +174,20 @@ func (w *world) flowing(closed string) {
 	}
 }
 
+// OfflinePartition leaves partition 0 of a topic without a leader.
+type OfflinePartition struct {
+	Topic string
+	For   time.Duration
+}
+
+func (a OfflinePartition) String() string {
+	return fmt.Sprintf("partition 0 of topic %s has no leader for %v", a.Topic, a.For)
+}
+
+func (a OfflinePartition) do(w *world) {
+	w.fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Metadata, kmsg.Produce}, Topic: a.Topic, Partitions: []int32{0}, Err: kerr.LeaderNotAvailable, Count: -1}, a.For)
+}
+
 // MoveLeaders gives every partition another leader.
 type MoveLeaders struct{}
 

@@ -13,11 +13,15 @@ import (
 
 // Generate returns the plan of a seed. Odd seeds use the default configuration.
 func Generate(seed uint64) Plan {
-	g := &generator{Rand: rand.New(rand.NewPCG(seed, 0x77616c72656c6179))}
-	setup := defaults()
 	if seed%2 == 0 {
-		setup = g.configuration()
+		return generate(seed, (*generator).configuration)
 	}
+	return generate(seed, func(*generator) Setup { return defaults() })
+}
+
+func generate(seed uint64, configure func(*generator) Setup) Plan {
+	g := &generator{Rand: rand.New(rand.NewPCG(seed, 0x77616c72656c6179))}
+	setup := configure(g)
 	g.deploy(&setup)
 	g.length = g.between(3*time.Second, 40*time.Second)
 	g.workload(seed, setup)

@@ -65,7 +65,11 @@ var kafkaFaults = []fault{
 	func(g *generator) Action {
 		return CloseTopic{Topic: pick(g, topics()), Exists: g.one(2), For: g.between(time.Second, 90*time.Second)}
 	},
+	func(g *generator) Action {
+		return OfflinePartition{pick(g, topics()), g.between(time.Second, 90*time.Second)}
+	},
 	func(*generator) Action { return MoveLeaders{} },
+	func(g *generator) Action { return IsolateLeader{g.IntN(3) - 1, g.between(time.Second, 70*time.Second)} },
 	func(g *generator) Action {
 		return SlowKafka{g.between(time.Millisecond, 2*time.Second), g.between(100*time.Millisecond, 10*time.Second)}
 	},

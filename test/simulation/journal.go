@@ -18,6 +18,7 @@ type journal struct {
 	first, last [][]byte
 	left        int                // number of lines dropped between first and last
 	gaps        [][2]pglogrepl.LSN // WAL ranges that relays logged as lost
+	ranges      [][2]pglogrepl.LSN // the same, and those logged as unverified
 }
 
 const (
@@ -29,9 +30,12 @@ func (j *journal) add(line []byte) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if m := gapReport.FindSubmatch(line); m != nil {
-		from, _ := pglogrepl.ParseLSN(string(m[1]))
-		to, _ := pglogrepl.ParseLSN(string(m[2]))
-		j.gaps = append(j.gaps, [2]pglogrepl.LSN{from, to})
+		from, _ := pglogrepl.ParseLSN(string(m[2]))
+		to, _ := pglogrepl.ParseLSN(string(m[3]))
+		j.ranges = append(j.ranges, [2]pglogrepl.LSN{from, to})
+		if string(m[1]) == "WAL gap" {
+			j.gaps = append(j.gaps, [2]pglogrepl.LSN{from, to})
+		}
 	}
 	if len(j.first) < firstLines {
 		j.first = append(j.first, line)
@@ -44,13 +48,20 @@ func (j *journal) add(line []byte) {
 	j.last = append(j.last, line)
 }
 
-var gapReport = regexp.MustCompile(`msg="WAL gap.* from_lsn=(\w+/\w+) to_lsn=(\w+/\w+)`)
+var gapReport = regexp.MustCompile(`msg="(WAL gap|unverified WAL range).* from_lsn=(\w+/\w+) to_lsn=(\w+/\w+)`)
 
 // reportedGap reports whether a relay logged a WAL gap that includes the commit LSN.
 func (j *journal) reportedGap(commit pglogrepl.LSN) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return slices.ContainsFunc(j.gaps, func(g [2]pglogrepl.LSN) bool { return g[0] <= commit && commit <= g[1] })
+}
+
+// reportedRange is like reportedGap, but also accepts a warning about an unverified range.
+func (j *journal) reportedRange(commit pglogrepl.LSN) bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return slices.ContainsFunc(j.ranges, func(g [2]pglogrepl.LSN) bool { return g[0] <= commit && commit <= g[1] })
 }
 
 func (j *journal) String() string {

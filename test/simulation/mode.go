@@ -20,6 +20,7 @@ type Table struct {
 	Early      bool       // writers do not wait for the first relay
 	Sweep      time.Duration
 	Retry      time.Duration // REPLICATION_RETRY_INTERVAL
+	Shards     int           // RELAY_SHARDS, in polling mode only; each shard has Setup.Relays processes
 	BatchRows  int
 	BatchBytes size.Bytes
 }
@@ -58,6 +59,9 @@ func (t Table) String() string {
 	s := fmt.Sprintf("mode %s, batches of %d rows and %v", t.name(), t.BatchRows, t.BatchBytes)
 	if t.State {
 		s += fmt.Sprintf(", sweep every %v, back to the WAL after %v", t.Sweep, t.Retry)
+	}
+	if t.Shards > 1 {
+		s += fmt.Sprintf(", %d shards", t.Shards)
 	}
 	if t.Early {
 		s += ", writers do not wait for a relay"

@@ -17,7 +17,7 @@ func TestPlanned(t *testing.T) {
 	swept := withStateTable(relay.Auto)
 	swept.Slot, swept.Sweep = true, time.Second
 	for name, p := range map[string]Plan{
-		"published rows are locked while the sweep looks": {Setup: swept, Steps: []Step{warm,
+		"published rows are locked during the reconciliation scan": {Setup: swept, Steps: []Step{warm,
 			{5 * time.Second, Write{Seed: 2, Rows: 5, Keys: 5}},
 			{5 * time.Second, LockRows{5, 20 * time.Second}},
 		}},
@@ -25,7 +25,7 @@ func TestPlanned(t *testing.T) {
 			{5 * time.Second, Write{Seed: 2, Rows: 5, Keys: 5}},
 			{5 * time.Second, LockRows{5, 20 * time.Second}},
 		}},
-		"the stream breaks while Kafka has not answered": {Setup: plain(checkpoint.Mark), Steps: []Step{warm,
+		"the stream breaks before Kafka acknowledges": {Setup: plain(checkpoint.Mark), Steps: []Step{warm,
 			{5 * time.Second, SlowKafka{2 * time.Second, time.Minute}},
 			{6 * time.Second, Write{Seed: 2, Rows: 50, Keys: 5}},
 			{7 * time.Second, Terminate{Replication: true}},
@@ -34,16 +34,16 @@ func TestPlanned(t *testing.T) {
 			{5100 * time.Millisecond, Write{Seed: 2, Rows: 50, Keys: 5}},
 			{5300 * time.Millisecond, Kill{0, time.Second}},
 		}},
-		"SIGTERM while Kafka has not answered": {Setup: plain(checkpoint.Mark), Steps: []Step{warm,
+		"SIGTERM before Kafka acknowledges": {Setup: plain(checkpoint.Mark), Steps: []Step{warm,
 			{5 * time.Second, SlowKafka{2 * time.Second, time.Minute}},
 			{6 * time.Second, Write{Seed: 2, Rows: 50, Keys: 5}},
 			{7 * time.Second, Term{0, time.Minute, time.Second}},
 		}},
-		"a backlog of more bytes than the window while Kafka is gone": {Setup: plain(checkpoint.Mark), Steps: []Step{warm,
+		"a backlog of more bytes than the window while Kafka is unavailable": {Setup: plain(checkpoint.Mark), Steps: []Step{warm,
 			{5 * time.Second, Outage{-1, time.Minute}},
 			{6 * time.Second, Write{Seed: 2, Rows: 12_000, Size: 3000, Keys: 5}},
 		}},
-		"a broker rejects a batch, and nothing in it is wrong": {Setup: plain(checkpoint.Mark), Steps: []Step{warm,
+		"a broker rejects a batch of valid records": {Setup: plain(checkpoint.Mark), Steps: []Step{warm,
 			{4 * time.Second, ProduceError{kerr.InvalidRecord, 1, 10 * time.Second}},
 			{5 * time.Second, Write{Seed: 2, Rows: 50, Keys: 5}},
 		}},
@@ -63,24 +63,24 @@ func TestPlanned(t *testing.T) {
 func TestClosedTopic(t *testing.T) {
 	const closed = "own.a"
 	write := func(at time.Duration, seed uint64) Step { return Step{at, Write{Seed: seed, Rows: 100, Keys: 5}} }
-	letters := func(s Setup) Setup {
+	deadLettering := func(s Setup) Setup {
 		s.DeadLetters = true
 		return s
 	}
 	for name, setup := range map[string]Setup{
-		"wal": letters(withStateTable(relay.WAL)), "polling": letters(withStateTable(relay.Polling)), "delete": letters(plain(checkpoint.Delete)), "halt": plain(checkpoint.Mark),
+		"wal": deadLettering(withStateTable(relay.WAL)), "polling": deadLettering(withStateTable(relay.Polling)), "delete": deadLettering(plain(checkpoint.Delete)), "halt": plain(checkpoint.Mark),
 	} {
-		for _, there := range []bool{false, true} {
+		for _, exists := range []bool{false, true} {
 			for what, steps := range map[string][]Step{
-				"in time":               {{0, CloseTopic{closed, there, 40 * time.Second, true}}, write(time.Second, 1), write(5*time.Second, 2), write(30*time.Second, 3)},
-				"timed out":             {{0, CloseTopic{closed, there, 100 * time.Second, false}}, write(time.Second, 1), write(30*time.Second, 2), write(70*time.Second, 3)},
-				"SIGTERM":               {{0, CloseTopic{closed, there, 40 * time.Second, true}}, write(time.Second, 1), {8 * time.Second, Term{0, time.Minute, time.Second}}, write(10*time.Second, 2)},
-				"the stream breaks":     {{0, CloseTopic{closed, there, 40 * time.Second, true}}, write(time.Second, 1), {8 * time.Second, Terminate{Replication: true}}, write(10*time.Second, 2)},
-				"a process is killed":   {{0, CloseTopic{closed, there, 40 * time.Second, true}}, write(time.Second, 1), {8 * time.Second, Kill{0, time.Second}}, write(10*time.Second, 2)},
-				"Kafka is gone as well": {{0, CloseTopic{closed, there, 40 * time.Second, false}}, write(time.Second, 1), {8 * time.Second, Outage{-1, 10 * time.Second}}, write(10*time.Second, 2)},
+				"in time":                      {{0, CloseTopic{closed, exists, 40 * time.Second, true}}, write(time.Second, 1), write(5*time.Second, 2), write(30*time.Second, 3)},
+				"timed out":                    {{0, CloseTopic{closed, exists, 100 * time.Second, false}}, write(time.Second, 1), write(30*time.Second, 2), write(70*time.Second, 3)},
+				"SIGTERM":                      {{0, CloseTopic{closed, exists, 40 * time.Second, true}}, write(time.Second, 1), {8 * time.Second, Term{0, time.Minute, time.Second}}, write(10*time.Second, 2)},
+				"the stream breaks":            {{0, CloseTopic{closed, exists, 40 * time.Second, true}}, write(time.Second, 1), {8 * time.Second, Terminate{Replication: true}}, write(10*time.Second, 2)},
+				"a process is killed":          {{0, CloseTopic{closed, exists, 40 * time.Second, true}}, write(time.Second, 1), {8 * time.Second, Kill{0, time.Second}}, write(10*time.Second, 2)},
+				"Kafka is unavailable as well": {{0, CloseTopic{closed, exists, 40 * time.Second, false}}, write(time.Second, 1), {8 * time.Second, Outage{-1, 10 * time.Second}}, write(10*time.Second, 2)},
 			} {
 				p := Plan{Setup: setup, Steps: steps}
-				t.Run(fmt.Sprintf("%s/%s/there=%v", name, what, there), func(t *testing.T) {
+				t.Run(fmt.Sprintf("%s/%s/exists=%v", name, what, exists), func(t *testing.T) {
 					t.Parallel()
 					if r := run(t, p); len(r.Violations) > 0 {
 						t.Errorf("%v\n%s\n%s", r.Violations, r.Plan, r.Log)

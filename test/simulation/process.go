@@ -64,7 +64,7 @@ type replica struct {
 // run restarts the relay until ctx ends, applying the fix that each exit error requests.
 func (r *replica) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		p, runCtx, err := r.w.launch()
+		p, runCtx, err := r.w.launch(r.n)
 		if err != nil {
 			r.w.violate(NothingRuns, "a relay could not be created: %v", err)
 			return
@@ -107,7 +107,7 @@ func (r *replica) process() *process {
 }
 
 // launch creates a relay on a separate simulated host.
-func (w *world) launch() (*process, context.Context, error) {
+func (w *world) launch(replica int) (*process, context.Context, error) {
 	w.mu.Lock()
 	w.processes++
 	p := &process{n: w.processes, w: w, started: time.Now(), names: *w.names.Load(), host: fmt.Sprintf("10.1.%d.%d", w.processes/250, 1+w.processes%250)}
@@ -137,6 +137,9 @@ func (w *world) launch() (*process, context.Context, error) {
 	settings := setup.environment(p.mode, p.names)
 	if err := parse(settings, &o.Outbox, &o.Replication, &o.Polling, &o.Router, &o.Kafka, &o.Relay); err != nil {
 		return nil, nil, err
+	}
+	if setup.Shards > 1 {
+		o.Relay.Shards, o.Shard = setup.Shards, 1+replica%setup.Shards
 	}
 	var err error
 	if p.relay, err = relay.New(o); err != nil {

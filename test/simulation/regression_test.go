@@ -84,7 +84,7 @@ func TestRegressions(t *testing.T) {
 	unrouted := withStateTable(relay.Polling)
 	unrouted.DeadLetters, unrouted.BatchRows = true, 7
 	for name, p := range map[string]Plan{
-		"a row without a topic cannot be published, and one of its key waits for its own": {Setup: unrouted, Steps: []Step{
+		"a row has no topic, and another row of its key waits for an unavailable topic": {Setup: unrouted, Steps: []Step{
 			{0, CloseTopic{"app.order.changed", false, 40 * time.Second, false}},
 			{time.Second, Write{Seed: 0x7a4ff20001, Rows: 18, Size: 37, Keys: 1, Poison: Unreadable}},
 		}},
@@ -103,38 +103,38 @@ func TestRegressions(t *testing.T) {
 		"a row takes longer to arrive than wal_sender_timeout": {Setup: slow, Steps: []Step{
 			{time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Poison: Huge}},
 		}},
-		"a standby is promoted that has the transaction and not its settle": {Setup: plain(checkpoint.Mark), Steps: []Step{
+		"a standby is promoted that has an insert but lacks its published_at update": {Setup: plain(checkpoint.Mark), Steps: []Step{
 			{time.Second, Write{Seed: 1, Rows: 2, Keys: 1}},
 			{4 * time.Second, Promote{Txns: 1}},
 		}},
-		"the same where settled rows are deleted": {Setup: plain(checkpoint.Delete), Steps: []Step{
+		"a standby is promoted that has an insert but lacks its delete": {Setup: plain(checkpoint.Delete), Steps: []Step{
 			{time.Second, Write{Seed: 1, Rows: 2, Keys: 1}},
 			{4 * time.Second, Promote{Txns: 1}},
 		}},
-		"a standby is promoted that has a row and not its dead letter": {Setup: withDeadLetters, Steps: []Step{
+		"a standby is promoted that has a row but lacks its dead letter": {Setup: withDeadLetters, Steps: []Step{
 			{time.Second, Write{Seed: 1, Rows: 5, Keys: 1, Poison: Unroutable}},
 			{1010 * time.Millisecond, Write{Seed: 2, Rows: 3, Keys: 9}},
 			{2 * time.Second, Write{Seed: 3, Rows: 3, Keys: 9}}, // moves the checkpoint past the dead letter
 			{3 * time.Second, Kill{0, 2 * time.Second}},
 			{4 * time.Second, Promote{Txns: 5}},
 		}},
-		"a standby is promoted that has not the dead letter of a row that its application has deleted": {Setup: letters, Steps: []Step{
+		"a standby is promoted that lacks the dead letter of a row that its application has deleted": {Setup: letters, Steps: []Step{
 			{2100 * time.Millisecond, Write{Seed: 1, Rows: 5, Keys: 1, Poison: Unroutable, Delete: true}},
 			{2105 * time.Millisecond, Write{Seed: 2, Rows: 1, Keys: 9}},
 			{2300 * time.Millisecond, Promote{Txns: 1}},
 		}},
-		"the same some seconds later": {Setup: letters, Steps: []Step{
+		"a standby is promoted seconds after a deleted row was dead-lettered": {Setup: letters, Steps: []Step{
 			{2100 * time.Millisecond, Write{Seed: 1, Rows: 5, Keys: 1, Poison: Unroutable, Delete: true}},
 			{2105 * time.Millisecond, Write{Seed: 2, Rows: 1, Keys: 9}},
 			{4 * time.Second, Promote{Txns: 1}},
 		}},
-		"a broker far away rejects one of thousands of events, and with it their transaction": {Setup: distant, Steps: []Step{
+		"a distant broker rejects one of thousands of events, which aborts their transaction": {Setup: distant, Steps: []Step{
 			{time.Second, Write{Seed: 1, Rows: 200, Keys: 5}}, // caches the metadata of all topics
 			{5 * time.Second, Write{Seed: 2, Rows: 15_000, Keys: 50, Poison: Refused}},
 		}},
-		"a backup is restored that has rows and not their marks, and another relay goes on": {Setup: exact(checkpoint.Mark), Steps: unsettled},
-		"the same where the settled rows of the backup are deleted":                         {Setup: exact(checkpoint.Delete), Steps: unsettled},
-		"a backup is restored without what Kafka has, and other transactions take its place": {Setup: exact(checkpoint.Mark), Steps: []Step{
+		"a backup is restored that lacks published_at updates, and another relay takes over": {Setup: exact(checkpoint.Mark), Steps: unsettled},
+		"a backup is restored that lacks deletes, and another relay takes over":              {Setup: exact(checkpoint.Delete), Steps: unsettled},
+		"a backup is restored that lacks published events, and other transactions reuse their LSNs": {Setup: exact(checkpoint.Mark), Steps: []Step{
 			{5675 * time.Millisecond, Write{Seed: 1, Rows: 5, Keys: 3}},
 			{6524 * time.Millisecond, Restore{4 * time.Second, 2 * time.Second}},
 			{7103 * time.Millisecond, Write{Seed: 2, Rows: 1, Keys: 3, Delete: true}},
@@ -161,19 +161,19 @@ func TestRegressions(t *testing.T) {
 			{1999 * time.Millisecond, Write{Seed: 77, Rows: 5, Keys: 2, Poison: Unroutable}},
 			{2055 * time.Millisecond, Restore{time.Second, 0}}, // before the dead letter is written
 		}},
-		"a broker rejects what it has taken before, and what is gone from the table": {Setup: blocking, Steps: []Step{
+		"a broker rejects a redelivered event whose row was deleted": {Setup: blocking, Steps: []Step{
 			{time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable}},
 			{2 * time.Second, Write{Seed: 10, Rows: 4, Keys: 2, How: Hidden}}, // one row is blocked, but cannot be dead-lettered until it is visible
 			{2500 * time.Millisecond, Write{Seed: 3, Rows: 9, Keys: 2}},
 			{3 * time.Second, ProduceError{kerr.InvalidTopicException, 0, 2500 * time.Millisecond}},
 			{3100 * time.Millisecond, Write{Seed: 4, Rows: 9, Keys: 9}},
 		}},
-		"rows are gone that were to wait behind one that is dead-lettered": {Setup: blocking, Steps: []Step{
+		"rows blocked by a dead letter are deleted": {Setup: blocking, Steps: []Step{
 			{time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable}},
 			{2 * time.Second, Write{Seed: 2, Rows: 4, Keys: 1, Delete: true}},
 			{3 * time.Second, Write{Seed: 3, Rows: 4, Keys: 1}},
 		}},
-		"a backup is restored that lacks the mark of a row which was locked, and settled as a session began": {Setup: kept, Steps: []Step{
+		"a backup is restored that lacks the update of a locked row that a new session settled": {Setup: kept, Steps: []Step{
 			{1700 * time.Millisecond, Write{Seed: 77, Rows: 5, Keys: 2, Poison: Unroutable}},
 			{1800 * time.Millisecond, Write{Seed: 9, Rows: 5, Keys: 3}},
 			{1801 * time.Millisecond, LockRows{4, 700 * time.Millisecond}},
@@ -183,8 +183,8 @@ func TestRegressions(t *testing.T) {
 			{3482 * time.Millisecond, Restore{time.Second, 0}},
 			{4982 * time.Millisecond, Write{Seed: 6, Rows: 3, Keys: 3}},
 		}},
-		"the same of rows that the next session settles before it looks": {Setup: nearby, Steps: retried},
-		"the same of rows that are deleted, and that it finds to be so":  {Setup: deleting, Steps: retried},
+		"a restore loses the updates that a session made at its start":  {Setup: nearby, Steps: retried},
+		"a restore loses the deletes that a session found at its start": {Setup: deleting, Steps: retried},
 		"two standbys are promoted while no relay runs, the second from before the first": {Setup: exact(checkpoint.Mark), Steps: []Step{
 			{1500 * time.Millisecond, Write{Seed: 5, Rows: 3, Keys: 3}},
 			{2 * time.Second, Write{Seed: 1, Rows: 6, Keys: 3}},
@@ -193,28 +193,28 @@ func TestRegressions(t *testing.T) {
 			{5 * time.Second, Promote{Txns: 2}},
 			{6 * time.Second, Write{Seed: 6, Rows: 1, Keys: 3}}, // reuses LSNs of the old server
 		}},
-		"the table's lock is lost while rows are copied and Kafka has not answered for some": {Setup: returning, Steps: []Step{
+		"the advisory lock is lost while copied rows are in flight": {Setup: returning, Steps: []Step{
 			{2500 * time.Millisecond, Write{Seed: 1, Rows: 25, Keys: 5}},
 			{6014 * time.Millisecond, Outage{-1, 5342 * time.Millisecond}},
 			{6811 * time.Millisecond, DropSlot{}},
 		}},
-		"a topic that was refused takes records again, and rejects a batch for one of them": {Setup: copied, Steps: []Step{
+		"an unavailable topic accepts records again, and rejects a batch for one of them": {Setup: copied, Steps: []Step{
 			{500 * time.Millisecond, ProduceError{kerr.TopicAuthorizationFailed, 0, 4 * time.Second}},
 			{time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable}},
 			{5 * time.Second, Write{Seed: 2, Rows: 2, Keys: 2, Poison: Refused}},
 		}},
-		"an answer of the database comes when another relay leads": {Setup: pair, Steps: []Step{
+		"a response from PostgreSQL arrives after a takeover": {Setup: pair, Steps: []Step{
 			{4100 * time.Millisecond, LockTable{1500 * time.Millisecond}},
 			{4200 * time.Millisecond, Write{Seed: 1, Rows: 5, Keys: 1}},
 			{5 * time.Second, StallPostgres{0, 28 * time.Second}}, // the poll's result arrives after the advisory lock is lost
 		}},
-		"an event is rejected while a row arrives that is thrown away as it is read": {Setup: near, Steps: []Step{
+		"an event is rejected while an oversized row is being skipped": {Setup: near, Steps: []Step{
 			{time.Second, Write{Seed: 1, Rows: 1, Keys: 1}},
 			{3*time.Second - time.Millisecond, ProduceError{kerr.InvalidRecord, 1, time.Second}},
 			{3 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1}},
 			{3*time.Second + time.Millisecond, Write{Seed: 3, Rows: 1, Keys: 1, Poison: Huge}},
 		}},
-		"a SIGTERM comes while such a row arrives": {Setup: near, Steps: []Step{
+		"SIGTERM arrives while an oversized row is being skipped": {Setup: near, Steps: []Step{
 			{time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Poison: Huge}},
 			{time.Second + 100*time.Millisecond, Term{0, time.Minute, time.Second}},
 		}},
@@ -222,7 +222,7 @@ func TestRegressions(t *testing.T) {
 			{2215 * time.Millisecond, Write{Seed: 32485015553, Rows: 17, Keys: 5, Poison: Refused}},
 			{4668 * time.Millisecond, Promote{Txns: 2, Down: 1500 * time.Millisecond}},
 		}},
-		"a standby is promoted without a dead letter that the position on Kafka names": {Setup: deletingWithDeadLetters, Steps: []Step{
+		"a standby is promoted without a dead letter that the checkpoint record refers to": {Setup: deletingWithDeadLetters, Steps: []Step{
 			{time.Second, Write{Seed: 1, Rows: 5, Keys: 1, Poison: Unroutable}},
 			{1010 * time.Millisecond, Write{Seed: 2, Rows: 30, Keys: 9}},
 			{2 * time.Second, Write{Seed: 3, Rows: 3, Keys: 9}}, // moves the checkpoint past the dead letter
@@ -231,7 +231,7 @@ func TestRegressions(t *testing.T) {
 			{3500 * time.Millisecond, Write{Seed: 4, Rows: 3, Keys: 9}},
 			{3550 * time.Millisecond, Terminate{Replication: true}}, // the next session reads the checkpoint from Kafka
 		}},
-		"a backup is restored that lacks a dead letter, and the position on Kafka lies beyond its end": {Setup: withDeadLetters, Steps: []Step{
+		"a backup is restored that lacks a dead letter, and the checkpoint record is past its WAL": {Setup: withDeadLetters, Steps: []Step{
 			{2 * time.Second, Housekeeping{}}, // a backup is taken now
 			{2200 * time.Millisecond, Write{Seed: 2, Rows: 5, Keys: 1, Poison: Unroutable}},
 			{2500 * time.Millisecond, Write{Seed: 3, Rows: 500, Keys: 9}},
@@ -239,20 +239,20 @@ func TestRegressions(t *testing.T) {
 			{5 * time.Second, Write{Seed: 4, Rows: 3, Keys: 9}},
 			{5050 * time.Millisecond, Terminate{Replication: true}},
 		}},
-		"a slot is dropped while its relay waits for Kafka, and another relay is faster": {Setup: hasty, Steps: []Step{
+		"a slot is dropped while its relay waits for Kafka, and another relay takes over": {Setup: hasty, Steps: []Step{
 			{9 * time.Second, Write{Seed: 2, Rows: 3, Keys: 1}},
 			{9791 * time.Millisecond, Outage{-1, 8880 * time.Millisecond}},
 			{16780 * time.Millisecond, Write{Seed: 1, Rows: 50, Keys: 1}},
 			{17760 * time.Millisecond, DropSlot{}},
 		}},
-		"dead letters take longer to be read than the lock is ours": {Setup: remote, Steps: []Step{
+		"reading dead letters outlasts the lease": {Setup: remote, Steps: []Step{
 			{time.Second, CloseTopic{Topic: "app.user.changed", For: 90 * time.Second}},
 			{1100 * time.Millisecond, Write{Seed: 1, Rows: 500, Keys: 5, Size: 12 << 10}},
 		}},
-		"a batch takes longer to Kafka than a transaction may last": {Setup: narrow, Steps: []Step{
+		"producing a batch outlasts the transaction timeout": {Setup: narrow, Steps: []Step{
 			{time.Second, Write{Seed: 1, Rows: 505, Keys: 9, Size: 12 << 10}},
 		}},
-		"a relay is stopped while it changes to polling": {Setup: far, Steps: []Step{
+		"a relay is stopped while it switches to polling": {Setup: far, Steps: []Step{
 			{4 * time.Second, Write{Seed: 1, Rows: 5, Keys: 1}},
 			{5150 * time.Millisecond, WALBurst{0}}, // the scenario ends while the relay drops its slot
 		}},
@@ -262,7 +262,7 @@ func TestRegressions(t *testing.T) {
 			{5 * time.Second, ProduceError{kerr.ClusterAuthorizationFailed, 1, time.Second}}, // the relay must exit without waiting for the topic
 			{5 * time.Second, Write{Seed: 2, Rows: 50, Keys: 5}},
 		}},
-		"another relay leads, and Kafka does not answer the first one, which looks for topics": {Setup: standby, Steps: []Step{
+		"a takeover happens while the former leader waits for topic metadata": {Setup: standby, Steps: []Step{
 			{time.Second, Write{Seed: 1, Rows: 1, Keys: 1}},
 			{3 * time.Second, StallKafka{20 * time.Second}},
 			{3100 * time.Millisecond, Write{Seed: 2, Rows: 5000, Keys: 5}},
@@ -270,7 +270,7 @@ func TestRegressions(t *testing.T) {
 			{5 * time.Second, Terminate{Replication: true}},
 			{10 * time.Second, Write{Seed: 3, Rows: 50, Keys: 5}},
 		}},
-		"another relay leads, and Kafka answers the first one a moment later": {Setup: standby, Steps: []Step{
+		"Kafka responds to the former leader just after a takeover": {Setup: standby, Steps: []Step{
 			{time.Second, Write{Seed: 1, Rows: 1, Keys: 1}},
 			{3 * time.Second, StallKafka{1800 * time.Millisecond}},
 			{3100 * time.Millisecond, Write{Seed: 2, Rows: 20_000, Keys: 5}},

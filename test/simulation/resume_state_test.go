@@ -29,7 +29,7 @@ func TestResumeState(t *testing.T) {
 			Step{at + 2*ms, Write{Seed: seed + 1, Rows: 1, Keys: 1, Only: key}}) // often produced just as the rejection arrives
 	}
 	scenarios := []resumeCase{
-		{name: "another relay repeats the first events of a key and dies, and the one before it leads again", in: paired(havingState(settling(streams()))), steps: []Step{
+		{name: "another relay redelivers the first events of a key and crashes, and the former leader takes over", in: paired(havingState(settling(streams()))), steps: []Step{
 			{time.Second, Write{Seed: 1, Rows: 1, Keys: 1}},
 			{time.Second, LockRows{1, 25 * time.Second}},                                   // prevents confirmation of later rows
 			{2 * time.Second, Write{Seed: 2, Rows: 500, Size: 12 << 10, Keys: 1, Only: 1}}, // more bytes than a relay may have in flight at once
@@ -37,15 +37,15 @@ func TestResumeState(t *testing.T) {
 			{4 * time.Second, Unplug{0, 8 * time.Second}},
 			{11 * time.Second, Kill{1, 20 * time.Second}},
 		}},
-		{name: "a broker rejects an event and takes the next one of its key", in: all, steps: steps([]Step{warm}, rejected)},
-		{name: "a broker rejects a row, and the relay dies before its dead letter is written", in: withDeadLetters(all), steps: []Step{warm,
+		{name: "a broker rejects an event and accepts the next one of its key", in: all, steps: steps([]Step{warm}, rejected)},
+		{name: "a broker rejects a row, and the relay crashes before its dead letter is written", in: withDeadLetters(all), steps: []Step{warm,
 			{4 * time.Second, LockTable{3 * time.Second}},
 			{4010 * ms, Write{Seed: 2, Rows: 5, Keys: 2, Poison: Refused}},
 			{4020 * ms, Write{Seed: 3, Rows: 5, Keys: 2}},
 			{6 * time.Second, Kill{0, time.Second}},
 			few(6100 * ms), few(9 * time.Second),
 		}},
-		{name: "nobody can write a dead letter, and the relay dies", in: withDeadLetters(havingState(streams())), steps: []Step{
+		{name: "a dead letter cannot be written, and the relay crashes", in: withDeadLetters(havingState(streams())), steps: []Step{
 			{500 * ms, LockTable{30 * time.Second}}, {time.Second, Write{Seed: 1, Rows: 20, Keys: 5}},
 			{1100 * ms, Write{Seed: 2, Rows: 5, Keys: 2, Poison: Unroutable}}, {1200 * ms, Write{Seed: 3, Rows: 20, Keys: 5}},
 			{8 * time.Second, Kill{0, time.Second}}, {16 * time.Second, Kill{0, time.Second}},
@@ -53,7 +53,7 @@ func TestResumeState(t *testing.T) {
 		{name: "PostgreSQL stops before a published row is settled", in: withDeadLetters(all), steps: []Step{
 			{200 * ms, LockTable{7 * time.Second}}, {4300 * ms, Write{Seed: 1, Rows: 1, Keys: 1}}, {5700 * ms, Stop{26 * time.Second, 3 * time.Second}},
 		}},
-		{name: "a relay dies when it has settled, the next has nothing to do, and PostgreSQL crashes", in: all, steps: []Step{warm,
+		{name: "a relay crashes after settling, the next is idle, and PostgreSQL crashes", in: all, steps: []Step{warm,
 			few(4 * time.Second), {4100 * ms, Kill{0, time.Second}}, {8 * time.Second, Crash{time.Second, 0}}, few(12 * time.Second),
 		}},
 		{name: "relay and PostgreSQL crash at the same moment", in: all, steps: steps([]Step{warm, {5003 * ms, Blackout{0, time.Second, 0}}},
@@ -63,34 +63,34 @@ func TestResumeState(t *testing.T) {
 		{name: "a commit record begins exactly where the slot has confirmed the WAL", in: all, steps: []Step{warm,
 			{2 * time.Second, adjoin{Write{Seed: 2, Rows: 3, Keys: 3}, 18 * time.Second}}, few(3 * time.Second), {19900 * ms, Kill{0, time.Second}}, few(24 * time.Second),
 		}},
-		{name: "somebody has the state locked for an hour", in: havingState(all), steps: []Step{warm,
+		{name: "walrelay_state is locked for an hour", in: havingState(all), steps: []Step{warm,
 			{2 * time.Second, LockState{time.Hour}}, few(3 * time.Second), {4 * time.Second, Kill{0, time.Second}}, few(4500 * ms), few(9 * time.Second),
 			{20 * time.Second, flowing{}}, {21 * time.Second, Crash{time.Second, 0}}, few(30 * time.Minute), {31 * time.Minute, flowing{}}, few(59 * time.Minute),
 		}},
-		{name: "a transaction elsewhere is open for an hour", in: all, steps: []Step{warm,
+		{name: "an unrelated transaction is open for an hour", in: all, steps: []Step{warm,
 			{2 * time.Second, LongTransaction{time.Hour}}, few(3 * time.Second), {4 * time.Second, Kill{0, time.Second}}, few(4500 * ms), few(9 * time.Second),
 			{20 * time.Second, flowing{}}, few(30 * time.Minute), {31 * time.Minute, flowing{}}, few(59 * time.Minute),
 		}},
-		{name: "published rows are locked for long, and the relay dies", in: append(exactly(streams()), exactly(tables())...), steps: []Step{warm,
+		{name: "published rows are locked for a long time, and the relay crashes", in: append(exactly(streams()), exactly(tables())...), steps: []Step{warm,
 			{4 * time.Second, Write{Seed: 2, Rows: 3, Keys: 3}}, {4 * time.Second, LockRows{9, 40 * time.Second}}, few(5 * time.Second),
 			{6 * time.Second, Kill{0, time.Second}}, few(6500 * ms), {15 * time.Second, Terminate{Replication: false}}, few(16 * time.Second), {20 * time.Second, Terminate{Replication: true}}, few(25 * time.Second),
 		}},
-		{name: "published rows are invisible for long, and the relay dies", in: all, steps: []Step{warm,
+		{name: "published rows are invisible for a long time, and the relay crashes", in: all, steps: []Step{warm,
 			{4 * time.Second, Write{Seed: 2, Rows: 3, Keys: 3, How: Hidden, Late: 40 * time.Second}}, few(5 * time.Second),
 			{6 * time.Second, Kill{0, time.Second}}, few(6500 * ms), {15 * time.Second, Terminate{Replication: false}}, few(16 * time.Second), {20 * time.Second, Terminate{Replication: true}}, few(25 * time.Second),
 		}},
-		{name: "a relay has nothing to do", in: slices.Concat(all, tables()), steps: []Step{warm, few(2 * time.Second), {30 * time.Second, expectIdle{10 * time.Minute}}}},
-		{name: "sessions keep dying inside a large transaction", in: all, steps: steps([]Step{warm,
+		{name: "a relay is idle", in: slices.Concat(all, tables()), steps: []Step{warm, few(2 * time.Second), {30 * time.Second, expectIdle{10 * time.Minute}}}},
+		{name: "sessions keep failing inside a large transaction", in: all, steps: steps([]Step{warm,
 			{3 * time.Second, SlowKafka{100 * ms, 2 * time.Minute}}, {4 * time.Second, Write{Seed: 2, Rows: 10_000, Keys: 50}}, {90 * time.Second, flowing{}}},
 			every(5*time.Second, 90*time.Second, 2*time.Second, Terminate{Replication: true}))},
-		{name: "a relay dies inside a transaction that is larger than its window, and has settled all that has come", in: exactly(streams()), steps: []Step{warm, // seed 710722
+		{name: "a relay crashes inside a transaction that is larger than its window, after settling all received rows", in: exactly(streams()), steps: []Step{warm, // seed 710722
 			{2 * time.Second, starve{17_500, Kill{0, time.Second}}}, {2 * time.Second, Write{Seed: 2, Rows: 20_000, Keys: 50}},
 		}},
 		{name: "an application deletes its rows at once", in: slices.Concat(withDeadLetters(all), tables(), exactly(tables())), steps: []Step{warm,
 			{4 * time.Second, Write{Seed: 2, Rows: 20, Keys: 5, Delete: true}}, few(4100 * ms), {4100 * ms, Erase{9}}, {4110 * ms, Write{Seed: 3, Rows: 20, Keys: 5, Delete: true}},
 			{4150 * ms, Kill{0, time.Second}}, {4200 * ms, Write{Seed: 4, Rows: 20, Keys: 5, Delete: true}}, few(4200 * ms), {8 * time.Second, Crash{time.Second, 0}}, few(12 * time.Second),
 		}},
-		{name: "transactions are open or invisible while the relay changes from the table to its slot", in: slices.Concat(autoSetups(), exactly(autoSetups())), steps: steps([]Step{warm},
+		{name: "transactions are open or invisible while the relay switches from polling to streaming", in: slices.Concat(autoSetups(), exactly(autoSetups())), steps: steps([]Step{warm},
 			every(0, 8*time.Second, 700*ms, Write{Rows: 3, Keys: 3, How: Hidden}), every(350*ms, 8*time.Second, 700*ms, Write{Rows: 3, Keys: 3, How: Slow}), load(0, 8*time.Second, 50*ms))},
 		{name: "dead letters are discarded and published, and relay and PostgreSQL crash one after the other", in: withDeadLetters(exactly(streams())), steps: []Step{ // seed 91266682
 			{2000 * ms, Write{Seed: 95700052475906, Rows: 1, Keys: 8, Size: 30, Poison: Unreadable}},
@@ -115,7 +115,7 @@ func TestResumeState(t *testing.T) {
 		name := fmt.Sprintf("a standby is promoted without the last %d transactions", n)
 		scenarios = append(scenarios,
 			resumeCase{name: name, in: all, steps: steps(busy, promoted)},
-			resumeCase{name: name + ", and the relay dies with the old server", in: all, steps: steps(busy, dies, promoted)},
+			resumeCase{name: name + ", and the relay crashes with the old server", in: all, steps: steps(busy, dies, promoted)},
 			resumeCase{name: name + ", and maybe without a dead letter", in: withDeadLetters(all), steps: steps(busy, poison, promoted)})
 	}
 	for _, c := range []struct {
@@ -129,8 +129,8 @@ func TestResumeState(t *testing.T) {
 		scenarios = append(scenarios,
 			resumeCase{name: c.name, in: all, steps: steps(busy, restored)},
 			resumeCase{name: c.name + ", and the slot stays active for a while", in: all, steps: steps(busy, restored, []Step{{c.at + 510*ms, HoldSlot{5 * time.Second}}})}, // seed 710404
-			resumeCase{name: c.name + ", and the relay dies", in: streams(), steps: steps(busy, restored, dies)},
-			resumeCase{name: c.name + ", and the relay dies", in: exactly(streams()), steps: steps(busy, restored, dies)},
+			resumeCase{name: c.name + ", and the relay crashes", in: streams(), steps: steps(busy, restored, dies)},
+			resumeCase{name: c.name + ", and the relay crashes", in: exactly(streams()), steps: steps(busy, restored, dies)},
 			resumeCase{name: c.name + ", after a dead letter", in: withDeadLetters(all), steps: steps(busy, poison, restored)})
 	}
 	// Regression for seed 91269139. The race occurs in a few percent of runs, so use -count=20.

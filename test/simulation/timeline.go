@@ -22,6 +22,8 @@ type timeline struct {
 	stateLocks   []interval // walrelay_state was locked
 	epochResets  []interval // brokers returned errors after which the client resets its producer epoch
 
+	lostSlotRecord bool // a failover or restore went back to before the first stream
+
 	checkpoints []checkpointSample // confirmed LSNs that must survive a crash
 	candidate   checkpointSample   // joins checkpoints once it is checkpointAge old
 	blocked     time.Time          // until then a fault may keep relays from writing to PostgreSQL
@@ -146,8 +148,10 @@ func (w *world) rollBack(replace func()) {
 		delete(lost.unsettled, l.EventID)
 	}
 	disrupted, phase := !w.slotHealthy() || w.inGap(), w.pg.State().Phase
+	unrecorded := w.plan.Setup.State && !w.pg.HasSlotRecord()
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.lostSlotRecord = w.lostSlotRecord || unrecorded
 	if disrupted {
 		initial := !hasSlot && phase != "streaming" // the server went back to before the slot was created
 		w.gaps = append(w.gaps, gap{interval: lasting(sampleInterval), open: true, after: slot.ConfirmedFlushLSN, initial: initial})

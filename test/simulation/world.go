@@ -62,6 +62,7 @@ type world struct {
 	mu         sync.Mutex
 	banned     map[string]bool
 	unplugged  map[string]bool // hosts that cannot reach PostgreSQL
+	isolated   map[route]int   // number of IsolateLeader faults that block each route
 	ports      []*memnet.Listener
 	leader     int     // broker from which lead last assigned partition leaders
 	recent     []int64 // ids of rows that faults may touch
@@ -134,7 +135,8 @@ func left(stacks []byte) string {
 func newWorld(p Plan, ticks *atomic.Int64) *world {
 	w := &world{
 		plan: p, ticks: ticks, postgresNet: memnet.New(), kafkaNet: memnet.New(), ledger: newLedger(), log: &journal{}, began: time.Now(),
-		banned: make(map[string]bool), unplugged: make(map[string]bool), poison: make(map[outbox.EventID]bool), unmarked: make(map[outbox.EventID]bool),
+		isolated: make(map[route]int),
+		banned:   make(map[string]bool), unplugged: make(map[string]bool), poison: make(map[outbox.EventID]bool), unmarked: make(map[outbox.EventID]bool),
 		excuses: make(map[exit]time.Time), commits: make(map[*pgfake.Txn]bool),
 		serverBusy: make(chan struct{}, 1), pausing: make(chan struct{}, 1),
 	}
@@ -142,6 +144,7 @@ func newWorld(p Plan, ticks *atomic.Int64) *world {
 	after := map[checkpoint.AfterPublish]pgfake.After{checkpoint.Mark: pgfake.Mark, checkpoint.Delete: pgfake.Delete, checkpoint.Keep: pgfake.Keep}
 	w.pg = pgfake.New(pgfake.Config{
 		Major: p.Setup.Major, SlotLinger: p.Setup.Linger, FloodPause: time.Millisecond, Keys: p.Setup.Shape.Keys, Status: p.Setup.Shape.Status,
+		Shards:  p.Setup.Shards,
 		Checker: pgfake.CheckerConfig{Resolved: w.ledger.resolved, After: after[p.Setup.After], NeedLock: true, Slack: 2 * p.Setup.Delay},
 	})
 	w.pg.Handle(w.markedSince())
@@ -169,7 +172,7 @@ func (w *world) runScenario(r *Result) {
 	}
 	running, stop := context.WithCancel(context.Background())
 	var relays sync.WaitGroup
-	for i := range w.plan.Setup.Relays {
+	for i := range w.plan.Setup.Relays * max(1, w.plan.Setup.Shards) {
 		rep := &replica{n: i, w: w}
 		w.replicas = append(w.replicas, rep)
 		relays.Go(func() {

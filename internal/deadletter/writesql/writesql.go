@@ -17,6 +17,7 @@ type Builder struct {
 	Key                 string   // the record key of w.o
 	Pending             string   // condition: w.o is pending
 	SameRow             string   // condition: outbox row o is input row w
+	InStream            string   // optional condition for storing the position of w
 }
 
 // Input returns the query that turns the array parameters $1 to $8 into rows.
@@ -57,7 +58,11 @@ func (b Builder) InsertOnly() string {
 // insert builds the CTEs. write is the SQL condition for dead-lettering an input row w, and
 // overwrite the condition for replacing its existing dead letter l.
 func (b Builder) insert(write, overwrite string) string {
-	return strings.NewReplacer("{excluded}", "excluded."+strings.Join(b.Names, ", excluded."),
+	position := "nullif(w.position, '')"
+	if b.InStream != "" {
+		position = "case when " + b.InStream + " then " + position + " end"
+	}
+	return strings.NewReplacer("{position}", position, "{excluded}", "excluded."+strings.Join(b.Names, ", excluded."),
 		"{table}", b.Outbox, "{letters}", b.DeadLetters, "{same}", b.SameRow,
 		"{names}", strings.Join(b.Names, ", "), "{values}", strings.Join(b.Values, ", "), "{key}", b.Key, "{write}", write, "{overwrite}", overwrite,
 		"{unique}", b.Unique).Replace(`
@@ -69,7 +74,7 @@ func (b Builder) insert(write, overwrite string) string {
 			select * from found where n < coalesce((select min(n) from found where o is null), cardinality($1) + 1)
 		), letters as (
 			insert into {letters} as l ({names}, letter_key, letter_reason, letter_topic, letter_position, letter_code, letter_error)
-			select {values}, {key}, w.reason, nullif(w.topic, ''), nullif(w.position, ''), nullif(w.code, ''), nullif(w.error, '')
+			select {values}, {key}, w.reason, nullif(w.topic, ''), {position}, nullif(w.code, ''), nullif(w.error, '')
 			from ready w where {write} order by w.n
 			on conflict ({unique}) do update set letter = default, letter_done_at = null, letter_request = null, letter_reason = excluded.letter_reason,
 				letter_topic = excluded.letter_topic, letter_code = excluded.letter_code, letter_error = excluded.letter_error, letter_held_at = now(),

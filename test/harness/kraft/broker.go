@@ -24,7 +24,7 @@ import (
 )
 
 const (
-	startLimit = 2 * time.Minute // startup takes about 5 s on two idle cores
+	startLimit = 5 * time.Minute // about 5 s on two idle cores, but over a minute on busy ones
 	stopLimit  = time.Minute     // Kafka's own controlled shutdown takes about 3 s
 )
 

@@ -1,4 +1,4 @@
-// Package kraft runs a single-node Apache Kafka in KRaft mode from Maven artifacts. It requires
+// Package kraft runs Apache Kafka in KRaft mode from Maven artifacts. It requires
 // only a JDK and mvn.
 package kraft
 
@@ -37,16 +37,21 @@ func (in *Install) formatted() string { return filepath.Join(in.Folder, "formatt
 
 // format creates the template data directory. Copying it saves each broker a JVM start.
 func format(ctx context.Context, in *jars.Install) error {
-	properties := filepath.Join(in.Folder, "server.properties")
-	if err := writeProperties(properties, settings{Port: 9092, Controller: 9093, Advertised: "127.0.0.1:9092", Data: (&Install{in}).formatted()}); err != nil {
+	return formatNode(ctx, in, in.Folder, settings{Port: 9092, Controller: 9093, Advertised: "127.0.0.1:9092", Data: (&Install{in}).formatted()})
+}
+
+// formatNode writes server.properties to dir and formats the node's data directory.
+func formatNode(ctx context.Context, in *jars.Install, dir string, s settings) error {
+	properties := filepath.Join(dir, "server.properties")
+	if err := writeProperties(properties, s); err != nil {
 		return err
 	}
-	cmd := exec.CommandContext(ctx, in.Java, "-cp", in.ClassPath(), "kafka.tools.StorageTool", "format", "-t", clusterID, "-c", properties)
+	cmd := exec.CommandContext(ctx, in.Java, "-XX:TieredStopAtLevel=1", "-cp", in.ClassPath(), "kafka.tools.StorageTool", "format", "-t", clusterID, "-c", properties)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("format Kafka's data folder: %w\n%s", err, out)
 	}
 	return nil
 }
 
-// clusterID is 16 bytes in base64, as Kafka wants it. Each broker is a cluster of its own.
+// clusterID is 16 bytes in base64, as Kafka wants it.
 const clusterID = "d2FscmVsYXktdGVzdHMtMQ"

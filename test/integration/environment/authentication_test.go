@@ -1,6 +1,7 @@
 package environment
 
 import (
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"walrelay/internal/localdev"
+	"walrelay/internal/postgres"
 	"walrelay/migrations"
 	"walrelay/test/harness"
 	"walrelay/test/harness/oracle"
@@ -108,7 +110,7 @@ func certificate(t *testing.T, dir string) *harness.Authority {
 	return authority
 }
 
-// A rotated password file takes effect on the next connection.
+// The relay retries until a rotated password reaches its file.
 func TestPasswordIsRenewed(t *testing.T) {
 	t.Parallel()
 	server, _ := secured(t)
@@ -134,12 +136,29 @@ func TestPasswordIsRenewed(t *testing.T) {
 			}
 			renew("first")
 			r := f.Relay(t).Ready(t)
-			renew("second")
+			f.DB.Exec(t, "ALTER ROLE renewed PASSWORD 'second'")
 			f.DB.Exec(t, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'renewed'")
+			r.Await(t, "rejected authentication")
+			fixture.Await(t, "more sessions have failed than count as no progress", func() bool { return r.Reconnects(t) >= 5 })
+			renew("second")
 			f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '1', 'created', '{}')")
 			f.Events(t, 1)
 			f.Settled(t)
 			r.Stop(t)
 		})
+	}
+}
+
+// A rotation between a session's two connections must not look like a ban on replication, which
+// would make the relay poll or exit.
+func TestOutdatedPasswordOfReplicationConnection(t *testing.T) {
+	t.Parallel()
+	server, _ := secured(t)
+	db, err := postgres.ParseDatabase(strings.NewReplacer("postgres@", "relay:outdated@", "disable", "require").Replace(server.URL("postgres")), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := postgres.ConnectReplication(t.Context(), db, time.Minute, slog.New(slog.DiscardHandler)); !postgres.IsAuthenticationFailure(err) {
+		t.Errorf("got %v, want an authentication failure", err)
 	}
 }

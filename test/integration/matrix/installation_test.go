@@ -60,6 +60,7 @@ type installation struct {
 	client   *kgo.Client
 	consumer *harness.Consumer
 	relay    *fixture.Binary
+	shards   int
 	epoch    time.Time
 	events   []event // one for each expected record
 }
@@ -92,6 +93,9 @@ func install(t *testing.T, c combination, register registrar) *installation {
 		f.Setenv("ROUTER_SCHEMA_REGISTRY_URL", url)
 		f.Setenv("ROUTER_SCHEMA_CHECK", "true")
 	}
+	if in.shards = 1; c[sharding] == "sharded" {
+		in.setShards(3)
+	}
 	table := shapes[c[tableShape]]
 	for name, value := range table.settings {
 		f.Setenv(name, value)
@@ -104,6 +108,17 @@ func install(t *testing.T, c combination, register registrar) *installation {
 	}
 	in.consumer = f.Kafka.Consume(t, in.topic)
 	return in
+}
+
+func (in *installation) setShards(count int) {
+	if in.choice[mode] != "polling" && in.f.DB.Text(in.t, "SELECT current_setting('server_version_num')::int < 150000") == "t" {
+		harness.Skip(in.t, in.t.Name(), "streaming shards requires PostgreSQL 15")
+	}
+	if in.choice[format] == "debezium" {
+		in.f.Setenv("OUTBOX_COLUMN_PARTITION_KEY", "-")
+	}
+	in.shards = count
+	in.f.Setenv("RELAY_SHARDS", fmt.Sprint(count))
 }
 
 // refused stands for any exit code but 0.
@@ -131,7 +146,7 @@ func (in *installation) mustName(output string, names ...string) {
 func (in *installation) start() {
 	in.relay = in.f.Binary(in.t).Ready(in.t)
 	if in.choice[mode] != "polling" {
-		fixture.Await(in.t, "the relay streams", func() bool { return strings.Contains(in.relay.Log(), `"msg":"streaming"`) })
+		fixture.Await(in.t, "the relay streams", func() bool { return strings.Count(in.relay.Log(), `"msg":"streaming"`) >= in.shards })
 	}
 }
 

@@ -49,6 +49,14 @@ var disturbances = map[string]func(*installation){
 		in.write("a", "b", "a", "c", "a")
 		in.start()
 	},
+	"reshard": func(in *installation) {
+		in.setShards(2)
+		in.write("a", "b", "a")
+		in.command(0, "reshard", "2")
+		in.write("a", "c", "a")
+		in.relay.Stop(in.t)
+		in.start()
+	},
 	"pause": func(in *installation) {
 		scope := []string{"--topic", in.topic}
 		// Pausing one topic needs the dead-letter table, which keep does not use by default.

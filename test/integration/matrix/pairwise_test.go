@@ -18,6 +18,7 @@ const (
 	format
 	registry
 	partitioner
+	sharding
 	disturbance
 	dimensions
 )
@@ -30,7 +31,8 @@ var choices = [dimensions][]string{
 	format:       {"native", "debezium", "cloudevents", "cloudevents-json"},
 	registry:     {"plain", "registry", "avro", "protobuf"},
 	partitioner:  {"murmur2", "crc32", "fnv1a"},
-	disturbance:  {"restart", "pause", "dead-letter", "replay"},
+	sharding:     {"unsharded", "sharded"},
+	disturbance:  {"restart", "reshard", "pause", "dead-letter", "replay"},
 }
 
 // combination has one choice for each dimension. No two dimensions share the name of a choice.

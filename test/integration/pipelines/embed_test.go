@@ -28,7 +28,7 @@ func TestEmbeddedRelayWithDefaultOptions(t *testing.T) {
 }
 
 // MemoryShares = 8 gives the relay an eighth of the 64 MiB memory limit, which lowers its limit on
-// bytes in flight from 2 MiB to 512 KiB.
+// bytes in flight from 10 MiB to 1,280 KiB, including the overhead of each record.
 func TestMemoryShareLimitsBytesInFlight(t *testing.T) {
 	t.Parallel()
 	f, kafka := fixture.New(t), harness.NewProxy(t)
@@ -41,10 +41,10 @@ func TestMemoryShareLimitsBytesInFlight(t *testing.T) {
 	f.DB.Exec(t, insert+" FROM generate_series(1, 300)")
 	var peak int64
 	sample := func() int64 { peak = max(peak, r.Status().InFlightBytes); return peak }
-	fixture.Await(t, "a full window", func() bool { return sample() >= 512<<10 })
+	fixture.Await(t, "a full window", func() bool { return sample() >= 900<<10 })
 	kafka.Resume()
 	fixture.Await(t, "all events", func() bool { sample(); return r.Status().Published == 301 })
-	if peak > 530<<10 {
-		t.Errorf("%d bytes were in flight, want at most 512 KiB and one row", peak)
+	if peak > 1280<<10 {
+		t.Errorf("%d bytes were in flight, want at most 1,280 KiB", peak)
 	}
 }

@@ -118,7 +118,7 @@ func (a *audit) auditShard(ctx context.Context, s shard) error {
 
 // pass reads the table and the topics once, and adds the findings for one shard to the report.
 type pass struct {
-	*audit
+	audit *audit
 	shard shard
 
 	topics     []topicLog   // parallel to report.Topics
@@ -142,7 +142,7 @@ func (p *pass) run(ctx context.Context) error {
 	if err := p.readKafka(ctx); err != nil {
 		return err
 	}
-	p.o.Line.Set("comparing", true)
+	p.audit.o.Line.Set("comparing", true)
 	if err := p.match(ctx); err != nil {
 		return err
 	}

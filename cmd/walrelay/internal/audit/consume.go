@@ -23,7 +23,7 @@ type topicPartition struct {
 // consume reads every partition up to the end offset that it had after the table was read.
 func (c *consumer) consume(ctx context.Context) error {
 	from, unread := map[string]map[int32]kgo.Offset{}, map[topicPartition]*partition{}
-	for _, part := range c.partitions {
+	for _, part := range c.pass.partitions {
 		if part.next >= part.end {
 			continue
 		}
@@ -87,7 +87,7 @@ func (c *consumer) addRecords(part *partition, records []*kgo.Record) error {
 		if r.Attrs.IsControl() {
 			continue
 		}
-		if err := c.addRecord(part, r); err != nil {
+		if err := c.pass.addRecord(part, r); err != nil {
 			return err
 		}
 	}
@@ -96,14 +96,14 @@ func (c *consumer) addRecords(part *partition, records []*kgo.Record) error {
 }
 
 func (p *pass) addRecord(part *partition, r *kgo.Record) error {
-	id := p.format.Read(r)
+	id := p.audit.format.Read(r)
 	entry := recordEntry{key: hashKey(r.Key), offset: r.Offset, timestamp: r.Timestamp.UnixMilli(), partition: part.index}
-	fingerprint := p.fingerprint(id.ID, entry.key, r.Value, p.usesRegistry() && len(r.Value) > 0 && r.Value[0] == 0)
+	fingerprint := p.audit.fingerprint(id.ID, entry.key, r.Value, p.audit.usesRegistry() && len(r.Value) > 0 && r.Value[0] == 0)
 	if !p.shard.contains(entry.key, fingerprint.hash) {
 		return nil
 	}
-	p.report.Records++
-	if id.ID == nil || id.Source != nil && !bytes.Equal(id.Source, p.source) {
+	p.audit.report.Records++
+	if id.ID == nil || id.Source != nil && !bytes.Equal(id.Source, p.audit.source) {
 		return p.addForeign(&entry)
 	}
 	entry.commit, entry.schemaID = commitLSN(r), schemaID(r.Value)
@@ -128,7 +128,7 @@ func (c *consumer) explainIdle(ctx context.Context, unread map[topicPartition]*p
 			return fmt.Errorf("topic %s, partition %d: %w", at.topic, at.number, stable.Err)
 		case stable.Offset < part.end:
 			part.blocked = true
-		case c.topics[part.topic].policy.compacts:
+		case c.pass.topics[part.topic].policy.compacts:
 			part.gaps = true
 		default:
 			return fmt.Errorf("read topic %s, partition %d: no records for %v at offset %d of %d: check the brokers and retry",

@@ -28,7 +28,7 @@ const (
 
 // consumer reads the topics for one pass.
 type consumer struct {
-	*pass
+	pass   *pass
 	client *kgo.Client
 	admin  *kadm.Client
 	names  []string // parallel to report.Topics
@@ -41,7 +41,7 @@ type consumer struct {
 
 // readKafka adds an entry for every committed record from the start of the time range onward.
 func (p *pass) readKafka(ctx context.Context) error {
-	if len(p.report.Topics) == 0 {
+	if len(p.audit.report.Topics) == 0 {
 		return nil
 	}
 	c, err := p.connect()
@@ -54,7 +54,7 @@ func (p *pass) readKafka(ctx context.Context) error {
 	}
 	progressCtx, stopProgress := context.WithCancel(ctx)
 	var group errgroup.Group
-	group.Go(func() error { p.o.Line.Follow(progressCtx, c.total, c.read.Load); return nil })
+	group.Go(func() error { p.audit.o.Line.Follow(progressCtx, c.total, c.read.Load); return nil })
 	err = c.consume(ctx)
 	stopProgress()
 	if err = errors.Join(err, group.Wait()); err == nil {
@@ -67,12 +67,12 @@ func (p *pass) readKafka(ctx context.Context) error {
 }
 
 func (p *pass) connect() (*consumer, error) {
-	opts, err := p.o.Kafka.Connect(p.o.Log)
+	opts, err := p.audit.o.Kafka.Connect(p.audit.o.Log)
 	if err != nil {
 		return nil, err
 	}
 	client, err := kgo.NewClient(append(opts,
-		kgo.SeedBrokers(p.o.Kafka.Brokers...), kgo.ClientID(p.o.Kafka.ClientID), kgo.DisableClientMetrics(),
+		kgo.SeedBrokers(p.audit.o.Kafka.Brokers...), kgo.ClientID(p.audit.o.Kafka.ClientID), kgo.DisableClientMetrics(),
 		kgo.DialTimeout(dialTimeout), kgo.RetryTimeout(requestTimeout),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.KeepControlRecords(), // the last offset of a partition may be a transaction marker
@@ -83,7 +83,7 @@ func (p *pass) connect() (*consumer, error) {
 		return nil, fmt.Errorf("create the Kafka client: %w", err)
 	}
 	c := &consumer{pass: p, client: client, admin: kadm.NewClient(client), fetchBytes: minFetchBytes}
-	for _, t := range p.report.Topics {
+	for _, t := range p.audit.report.Topics {
 		c.names = append(c.names, t.Topic)
 	}
 	return c, nil
@@ -94,7 +94,7 @@ func (c *consumer) explain(err error) error {
 	if errors.Is(err, kerr.TopicAuthorizationFailed) {
 		return fmt.Errorf("%w: grant the Kafka user Read, Describe and DescribeConfigs on the topics", err)
 	}
-	if fix, _ := c.o.Kafka.Explain(err); fix != "" {
+	if fix, _ := c.pass.audit.o.Kafka.Explain(err); fix != "" {
 		return fmt.Errorf("%w: %s", err, fix)
 	}
 	return err
@@ -104,11 +104,11 @@ func (c *consumer) explain(err error) error {
 func (c *consumer) locate(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	since := c.o.Since.UnixMilli() - clockSkew
-	if !c.rangeIsCreatedAt() {
+	since := c.pass.audit.o.Since.UnixMilli() - clockSkew
+	if !c.pass.audit.rangeIsCreatedAt() {
 		since -= markDelay
 	}
-	unordered := c.o.Router.Timestamp != "" && c.o.Router.Timestamp != c.report.RangeColumn
+	unordered := c.pass.audit.o.Router.Timestamp != "" && c.pass.audit.o.Router.Timestamp != c.pass.audit.report.RangeColumn
 	if unordered {
 		since = 0
 	}
@@ -121,20 +121,20 @@ func (c *consumer) locate(ctx context.Context) error {
 		return fmt.Errorf("list end offsets: %w", err)
 	}
 	configs, _ := c.admin.DescribeTopicConfigs(ctx, c.names...) // a failure is reported per topic
-	c.topics = make([]topicLog, len(c.names))
+	c.pass.topics = make([]topicLog, len(c.names))
 	for i, name := range c.names {
 		if err := ends[name][-1].Err; len(ends[name]) == 0 || errors.Is(err, kerr.UnknownTopicOrPartition) {
-			c.report.Topics[i].absent = true
+			c.pass.audit.report.Topics[i].absent = true
 			continue
 		} else if err != nil {
 			return fmt.Errorf("topic %s: %w", name, err)
 		}
-		t := &c.topics[i]
-		*t = topicLog{policy: unknownPolicy(), unordered: unordered, partitioner: c.o.Kafka.Partitioner}
+		t := &c.pass.topics[i]
+		*t = topicLog{policy: unknownPolicy(), unordered: unordered, partitioner: c.pass.audit.o.Kafka.Partitioner}
 		if config, err := configs.On(name, nil); err == nil && config.Err == nil {
 			t.policy = parsePolicy(config.Configs)
 		} else {
-			c.report.Topics[i].configUnreadable = true
+			c.pass.audit.report.Topics[i].configUnreadable = true
 		}
 		for n := range int32(len(ends[name])) {
 			first, end := firsts[name][n], ends[name][n]
@@ -143,8 +143,8 @@ func (c *consumer) locate(ctx context.Context) error {
 			}
 			// The audit does not read the offsets before first, so it must assume that compaction may have
 			// removed records there.
-			part := &partition{index: int32(len(c.partitions)), topic: int32(i), number: n, next: first.Offset, end: end.Offset, gaps: first.Offset > 0}
-			t.partitions, c.partitions = append(t.partitions, part), append(c.partitions, part)
+			part := &partition{index: int32(len(c.pass.partitions)), topic: int32(i), number: n, next: first.Offset, end: end.Offset, gaps: first.Offset > 0}
+			t.partitions, c.pass.partitions = append(t.partitions, part), append(c.pass.partitions, part)
 			c.total += part.end - part.next
 		}
 	}
@@ -163,7 +163,7 @@ func (c *consumer) readLogStarts(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("list the oldest records: %w", err)
 	}
-	for _, part := range c.partitions {
+	for _, part := range c.pass.partitions {
 		name := c.names[part.topic]
 		start, first := starts[name][part.number], oldest[name][part.number]
 		if err := errors.Join(start.Err, first.Err); err != nil {

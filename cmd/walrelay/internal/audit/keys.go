@@ -40,7 +40,7 @@ func (p *pass) addFound(row *rowEntry, r *recordEntry) error {
 
 // addForeign counts a record that belongs to no audited row.
 func (p *pass) addForeign(r *recordEntry) error {
-	p.report.Foreign++
+	p.audit.report.Foreign++
 	return p.addSuperseding(r)
 }
 
@@ -113,8 +113,8 @@ func (p *pass) checkOrder(event, newest *item[keyEntry]) error {
 		*newest = *event
 		return nil
 	}
-	p.report.Topics[p.partitions[e.partition].topic].OutOfOrder++
-	if !p.wantsExample(p.report.Examples.OutOfOrder) {
+	p.audit.report.Topics[p.partitions[e.partition].topic].OutOfOrder++
+	if !p.audit.wantsExample(p.audit.report.Examples.OutOfOrder) {
 		return nil
 	}
 	later, err := p.labels.get(n.label)
@@ -122,7 +122,7 @@ func (p *pass) checkOrder(event, newest *item[keyEntry]) error {
 		return err
 	}
 	at := p.location(e.partition, int64(event.within))
-	return p.addExample(&p.report.Examples.OutOfOrder, e.label, Example{
+	return p.addExample(&p.audit.report.Examples.OutOfOrder, e.label, Example{
 		Topic: at.Topic, Locations: []Location{at},
 		After: string(later.eventID), AfterAt: new(p.location(n.partition, int64(newest.within))),
 	})
@@ -138,16 +138,16 @@ func (p *pass) countAbsent(e *keyEntry, history *keyHistory) error {
 	if history == nil {
 		history = new(emptyHistory())
 	}
-	log, topic, now := &p.topics[e.topic], &p.report.Topics[e.topic], time.Now().UnixMilli()
+	log, topic, now := &p.topics[e.topic], &p.audit.report.Topics[e.topic], time.Now().UnixMilli()
 	if l.tombstone && l.timestamp-clockSkew < now-log.policy.tombstoneAge {
 		history.lastRank = max(history.lastRank, e.rank)
 	}
-	if cause := log.explainAbsence(&row, *history, p.o.Until.UnixMilli(), now); cause != noCause {
+	if cause := log.explainAbsence(&row, *history, p.audit.o.Until.UnixMilli(), now); cause != noCause {
 		topic.Unknown++
 		topic.unknownBy[cause]++
 		return nil
 	}
 	topic.Missing++
-	p.report.noteMissing(l.time())
-	return p.addExample(&p.report.Examples.Missing, e.label, Example{Topic: topic.Topic, At: l.time()})
+	p.audit.report.noteMissing(l.time())
+	return p.addExample(&p.audit.report.Examples.Missing, e.label, Example{Topic: topic.Topic, At: l.time()})
 }

@@ -50,8 +50,8 @@ type pair struct {
 }
 
 func (p *pass) matchGroup(ctx context.Context, g *group) error {
-	if p.reencoder != nil {
-		if err := p.reencoder.normalize(ctx, g, &p.labels); err != nil {
+	if p.audit.reencoder != nil {
+		if err := p.audit.reencoder.normalize(ctx, g, &p.labels); err != nil {
 			return err
 		}
 	}
@@ -140,10 +140,10 @@ func (p *pass) countUnmatched(g *group, row *rowItem) error {
 }
 
 func (p *pass) countMismatch(row *rowItem, r *recordItem) error {
-	topic := &p.report.Topics[row.entry.topic]
+	topic := &p.audit.report.Topics[row.entry.topic]
 	topic.Mismatched++
 	example := Example{Topic: topic.Topic, Differs: p.difference(row, r), Locations: []Location{p.location(r.entry.partition, r.entry.offset)}}
-	return errors.Join(p.addExample(&p.report.Examples.Mismatched, row.entry.label, example), p.addSuperseding(&r.entry))
+	return errors.Join(p.addExample(&p.audit.report.Examples.Mismatched, row.entry.label, example), p.addSuperseding(&r.entry))
 }
 
 // countMatched handles a row with a correct record, and the other records of its event.
@@ -171,7 +171,7 @@ func (p *pass) countMatched(g *group, m pair) error {
 	if conflict != nil && !repaired { // a deduplicating consumer may have applied the wrong copy
 		return p.countMismatch(row, conflict)
 	}
-	topic := &p.report.Topics[row.entry.topic]
+	topic := &p.audit.report.Topics[row.entry.topic]
 	topic.Found++
 	if first.placement == repartitioned && row.entry.partition == anyPartition {
 		topic.Repartitioned++
@@ -189,13 +189,13 @@ func (p *pass) countDuplicates(row *rowEntry, first *recordEntry, copies []*reco
 	if len(copies) == 0 {
 		return nil
 	}
-	topic := &p.report.Topics[row.topic]
+	topic := &p.audit.report.Topics[row.topic]
 	topic.Repeated++
-	p.report.Repeats += int64(len(copies))
+	p.audit.report.Repeats += int64(len(copies))
 	example := Example{Topic: topic.Topic, Times: int64(1 + len(copies)), Locations: []Location{p.location(first.partition, first.offset)}}
 	for _, r := range copies {
 		if r.replayed || first.replayed {
-			p.report.Replayed++
+			p.audit.report.Replayed++
 		}
 		if len(example.Locations) < maxLocations {
 			example.Locations = append(example.Locations, p.location(r.partition, r.offset))
@@ -204,18 +204,18 @@ func (p *pass) countDuplicates(row *rowEntry, first *recordEntry, copies []*reco
 			return err
 		}
 	}
-	return p.addExample(&p.report.Examples.Repeated, row.label, example)
+	return p.addExample(&p.audit.report.Examples.Repeated, row.label, example)
 }
 
 func (p *pass) location(partition int32, offset int64) Location {
 	part := p.partitions[partition]
-	return Location{Topic: p.report.Topics[part.topic].Topic, Partition: part.number, Offset: offset}
+	return Location{Topic: p.audit.report.Topics[part.topic].Topic, Partition: part.number, Offset: offset}
 }
 
 func (a *audit) wantsExample(list []Example) bool { return len(list) < a.o.Examples }
 
 func (p *pass) addExample(list *[]Example, ref labelRef, e Example) error {
-	if !p.wantsExample(*list) {
+	if !p.audit.wantsExample(*list) {
 		return nil
 	}
 	l, err := p.labels.get(ref)

@@ -26,18 +26,18 @@ const (
 
 // readTable adds an entry for every published row in the time range.
 func (p *pass) readTable(ctx context.Context) error {
-	t, err := reader.Open(ctx, &p.outbox)
+	t, err := reader.Open(ctx, &p.audit.outbox)
 	if err != nil {
 		return err
 	}
 	defer t.Close()
-	selection, err := p.selectRows(ctx, t)
+	selection, err := p.audit.selectRows(ctx, t)
 	if err != nil {
 		return err
 	}
-	p.report.RangeColumn = t.Time
+	p.audit.report.RangeColumn = t.Time
 	s := tableScan{pass: p, integerIDs: t.Server.Model.HasIntegerID(), topicIndex: map[string]int32{}, printed: time.Now()}
-	for i, topic := range p.report.Topics {
+	for i, topic := range p.audit.report.Topics {
 		s.topicIndex[topic.Topic] = int32(i)
 	}
 	if err := t.Scan(ctx, selection, func(row *reader.Row) error { return s.visit(ctx, row) }); err != nil {
@@ -64,7 +64,7 @@ func (a *audit) selectRows(ctx context.Context, t *reader.Reader) (sel reader.Se
 			Remedy: "set RELAY_AFTER_PUBLISH=mark to audit future events within OUTBOX_RETENTION",
 		}
 	case checkpoint.Keep:
-		sel.Published, err = t.ExceptDeadLetters(ctx, "("+t.PendingSQL(t.Server)+")", at+" < "+t.TimeLiteral(time.Now().Add(-gracePeriod)))
+		sel.Published, err = t.ExceptDeadLetters(ctx, "("+t.Outbox.PendingSQL(t.Server)+")", at+" < "+t.TimeLiteral(time.Now().Add(-gracePeriod)))
 	default:
 		sel.Published, err = t.PublishedRows(ctx)
 	}
@@ -73,7 +73,7 @@ func (a *audit) selectRows(ctx context.Context, t *reader.Reader) (sel reader.Se
 
 // tableScan routes rows as the relay does, reusing its buffers.
 type tableScan struct {
-	*pass
+	pass       *pass
 	integerIDs bool
 	topicIndex map[string]int32
 	scanned    int64
@@ -90,23 +90,23 @@ func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
 		if due {
 			s.printed = time.Now()
 		}
-		s.o.Line.Set(fmt.Sprintf("%d rows read", s.scanned), due)
+		s.pass.audit.o.Line.Set(fmt.Sprintf("%d rows read", s.scanned), due)
 	}
-	if row.Published && !row.Undecodable && s.router.Route(row.Event, &s.routed) == nil {
+	if row.Published && !row.Undecodable && s.pass.audit.router.Route(row.Event, &s.routed) == nil {
 		return s.add(ctx, row, &s.routed)
 	}
 	switch {
-	case s.shard.index != 0:
+	case s.pass.shard.index != 0:
 		// Every shard's pass scans all rows, so count unpublished and unroutable ones only in the first.
 	case row.Published:
-		s.report.Rows++
-		s.report.Unroutable++
-		if list := &s.report.Examples.Unroutable; s.wantsExample(*list) {
+		s.pass.audit.report.Rows++
+		s.pass.audit.report.Unroutable++
+		if list := &s.pass.audit.report.Examples.Unroutable; s.pass.audit.wantsExample(*list) {
 			l := s.label(row, &router.Record{Key: row.Event.Key()})
 			*list = append(*list, l.example(Example{At: l.time()}))
 		}
 	default:
-		s.report.Unpublished++
+		s.pass.audit.report.Unpublished++
 	}
 	return nil
 }
@@ -114,17 +114,17 @@ func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
 func (s *tableScan) add(ctx context.Context, row *reader.Row, rec *router.Record) (err error) {
 	topic, known := s.topicIndex[rec.Topic]
 	if !known {
-		topic = int32(len(s.report.Topics))
+		topic = int32(len(s.pass.audit.report.Topics))
 		s.topicIndex[rec.Topic] = topic
-		s.report.Topics = append(s.report.Topics, Topic{Topic: rec.Topic})
+		s.pass.audit.report.Topics = append(s.pass.audit.report.Topics, Topic{Topic: rec.Topic})
 	}
 	entry := rowEntry{key: hashKey(rec.Key), rank: row.At, topic: topic, partition: anyPartition}
-	fingerprint := s.fingerprint(s.identify(rec).ID, entry.key, rec.Value, s.usesRegistry())
-	if !s.shard.contains(entry.key, fingerprint.hash) {
+	fingerprint := s.pass.audit.fingerprint(s.identify(rec).ID, entry.key, rec.Value, s.pass.audit.usesRegistry())
+	if !s.pass.shard.contains(entry.key, fingerprint.hash) {
 		return nil
 	}
-	s.report.Rows++
-	s.report.Topics[topic].Rows++
+	s.pass.audit.report.Rows++
+	s.pass.audit.report.Topics[topic].Rows++
 	if s.integerIDs {
 		entry.rank = row.Event.RowID
 	}
@@ -132,13 +132,13 @@ func (s *tableScan) add(ctx context.Context, row *reader.Row, rec *router.Record
 		entry.partition = rec.Partition
 	}
 	l := s.label(row, rec)
-	if s.reencoder != nil {
-		s.reencoder.keepPayload(ctx, &l, rec)
+	if s.pass.audit.reencoder != nil {
+		s.pass.audit.reencoder.keepPayload(ctx, &l, rec)
 	}
-	if entry.label, err = s.labels.add(&l); err != nil {
+	if entry.label, err = s.pass.labels.add(&l); err != nil {
 		return err
 	}
-	return s.rows.add(fingerprint, entry)
+	return s.pass.rows.add(fingerprint, entry)
 }
 
 // identify reads the identity of a routed record the way a consumer would.
@@ -147,9 +147,9 @@ func (s *tableScan) identify(rec *router.Record) identity.Identity {
 	for _, h := range rec.Headers {
 		s.expected.Headers = append(s.expected.Headers, kgo.RecordHeader(h))
 	}
-	id := s.format.Read(&s.expected)
-	if s.source == nil {
-		s.source = bytes.Clone(id.Source)
+	id := s.pass.audit.format.Read(&s.expected)
+	if s.pass.audit.source == nil {
+		s.pass.audit.source = bytes.Clone(id.Source)
 	}
 	return id
 }
@@ -160,7 +160,7 @@ func (s *tableScan) label(row *reader.Row, rec *router.Record) label {
 		s.eventID = row.Event.ID.Append(s.eventID[:0])
 		l.eventID = s.eventID
 	}
-	if s.rangeIsCreatedAt() {
+	if s.pass.audit.rangeIsCreatedAt() {
 		l.timestamp = l.created
 	}
 	switch {

@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"walrelay/internal/postgres"
 	"walrelay/internal/usage"
 )
 
@@ -66,7 +67,7 @@ func All() []Mode {
 // Run measures the modes in sequence. A mode that the server or role does not support is skipped
 // and listed in the report. Run drops everything it created, even if ctx is canceled.
 func Run(ctx context.Context, o Options) (*Report, error) {
-	conn, err := pgx.Connect(ctx, o.Database)
+	conn, err := postgres.ConnectURL(ctx, o.Database)
 	if err != nil {
 		return nil, fmt.Errorf("connect to PostgreSQL: %w", err)
 	}

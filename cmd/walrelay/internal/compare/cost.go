@@ -20,7 +20,7 @@ type counters struct{ transactions, updated, dead int64 }
 
 func (m *measurement) count(ctx context.Context) (c counters, err error) {
 	// Count updates and deletes, because a vacuum could reset n_dead_tup.
-	err = m.conn.QueryRow(ctx, `SELECT (SELECT xact_commit + xact_rollback FROM pg_stat_database WHERE datname = current_database()),
+	err = m.setup.conn.QueryRow(ctx, `SELECT (SELECT xact_commit + xact_rollback FROM pg_stat_database WHERE datname = current_database()),
 		coalesce(sum(n_tup_upd), 0)::bigint, coalesce(sum(n_tup_upd + n_tup_del), 0)::bigint
 		FROM pg_stat_user_tables WHERE schemaname = $1 AND relname = $2`, m.table.Schema, m.table.Name).
 		Scan(&c.transactions, &c.updated, &c.dead)
@@ -48,7 +48,7 @@ func (m *measurement) costSince(ctx context.Context, before counters) (Cost, err
 
 // position returns the current WAL insert LSN as a byte offset.
 func (m *measurement) position(ctx context.Context) (lsn int64, err error) {
-	if err = m.conn.QueryRow(ctx, `SELECT pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '0/0')::bigint`).Scan(&lsn); err != nil {
+	if err = m.setup.conn.QueryRow(ctx, `SELECT pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '0/0')::bigint`).Scan(&lsn); err != nil {
 		return 0, fmt.Errorf("read the end of the WAL: %w", err)
 	}
 	return lsn, nil

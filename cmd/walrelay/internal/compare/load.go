@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
+	"walrelay/internal/postgres"
 	"walrelay/outbox"
 )
 
@@ -23,13 +24,13 @@ const perWriter = 100
 
 // write commits transactions at the configured rate for the given duration.
 func (m *measurement) write(ctx context.Context, began time.Time, length time.Duration) error {
-	rate := float64(m.o.Rate) / float64(m.o.PerTx) // transactions a second
+	rate := float64(m.setup.o.Rate) / float64(m.setup.o.PerTx) // transactions a second
 	total := int64(length.Seconds() * rate)
 	var next atomic.Int64
 	group, ctx := errgroup.WithContext(ctx)
 	for range 1 + int(rate)/perWriter {
 		group.Go(func() error {
-			conn, err := pgx.Connect(ctx, m.o.Database)
+			conn, err := postgres.ConnectURL(ctx, m.setup.o.Database)
 			if err != nil {
 				return fmt.Errorf("connect a writer: %w", err)
 			}
@@ -53,7 +54,7 @@ func (m *measurement) write(ctx context.Context, began time.Time, length time.Du
 
 // commit inserts the events of transaction n with one statement.
 func (m *measurement) commit(ctx context.Context, conn *pgx.Conn, n int) error {
-	ids := make([]outbox.EventID, m.o.PerTx)
+	ids := make([]outbox.EventID, m.setup.o.PerTx)
 	texts, keys := make([]string, len(ids)), make([]string, len(ids))
 	for i := range ids {
 		rand.Read(ids[i][:]) // never fails
@@ -78,7 +79,7 @@ func padding(payload int) string { return strings.Repeat("x", max(0, payload-len
 
 // consume records the arrival of each event until ctx is done.
 func (m *measurement) consume(ctx context.Context) error {
-	client, err := kgo.NewClient(append(m.o.Kafka, kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.ConsumeTopics(m.topic),
+	client, err := kgo.NewClient(append(m.setup.o.Kafka, kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.ConsumeTopics(m.topic),
 		kgo.MetadataMinAge(100*time.Millisecond), kgo.FetchMaxWait(100*time.Millisecond))...)
 	if err != nil {
 		return fmt.Errorf("create a consumer: %w", err)

@@ -1,27 +1,26 @@
 package compare
 
 import (
-	"log/slog"
-	"sync"
-
-	"github.com/twmb/franz-go/pkg/kerr"
-
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"golang.org/x/sync/errgroup"
 
 	"walrelay/internal/localdev/child"
+	"walrelay/internal/postgres"
 	"walrelay/internal/slot"
 	"walrelay/internal/usage"
 	"walrelay/migrations"
@@ -39,7 +38,7 @@ type setup struct {
 
 // measurement measures one mode or, if mode is nil, the baseline without a relay.
 type measurement struct {
-	setup
+	setup   setup
 	mode    *Mode
 	table   outbox.Table
 	slot    string
@@ -111,7 +110,7 @@ func (m *measurement) create(ctx context.Context) error {
 		if !wanted[f.Name] {
 			continue
 		}
-		if _, err := m.conn.PgConn().Exec(ctx, f.SQL).ReadAll(); err != nil {
+		if _, err := m.setup.conn.PgConn().Exec(ctx, f.SQL).ReadAll(); err != nil {
 			if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Code == "42501" && f.Name != "0001_outbox" {
 				return &unavailableError{"the DATABASE_URL role lacks a privilege: " + pg.Message}
 			}
@@ -121,7 +120,7 @@ func (m *measurement) create(ctx context.Context) error {
 	if m.topic == "" {
 		return nil
 	}
-	if _, err := m.admin.CreateTopic(ctx, -1, -1, nil, m.topic); err != nil {
+	if _, err := m.setup.admin.CreateTopic(ctx, -1, -1, nil, m.topic); err != nil {
 		return fmt.Errorf("create topic %s: %w", m.topic, err)
 	}
 	return nil
@@ -131,7 +130,7 @@ func (m *measurement) create(ctx context.Context) error {
 func (m *measurement) streamable(ctx context.Context) error {
 	var level string
 	var allowed bool
-	err := m.conn.QueryRow(ctx, `SELECT current_setting('wal_level'), rolreplication OR rolsuper OR (SELECT coalesce(bool_or(pg_has_role(oid, 'MEMBER')), false)
+	err := m.setup.conn.QueryRow(ctx, `SELECT current_setting('wal_level'), rolreplication OR rolsuper OR (SELECT coalesce(bool_or(pg_has_role(oid, 'MEMBER')), false)
 		FROM pg_roles WHERE rolname = 'rds_replication') FROM pg_roles WHERE rolname = current_user`).Scan(&level, &allowed)
 	switch {
 	case err != nil:
@@ -148,7 +147,7 @@ func (m *measurement) streamable(ctx context.Context) error {
 func (m *measurement) drop(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, dropLimit)
 	defer cancel()
-	conn, err := pgx.Connect(ctx, m.o.Database) // cancellation may have closed m.conn
+	conn, err := postgres.ConnectURL(ctx, m.setup.o.Database) // cancellation may have closed m.conn
 	if err != nil {
 		return fmt.Errorf("drop table %s, slot and publication %s: %w", m.table, m.slot, err)
 	}
@@ -164,7 +163,7 @@ func (m *measurement) drop(ctx context.Context) error {
 		}
 	}
 	if m.topic != "" {
-		if resp, err := m.admin.DeleteTopics(ctx, m.topic); err != nil {
+		if resp, err := m.setup.admin.DeleteTopics(ctx, m.topic); err != nil {
 			errs = append(errs, fmt.Errorf("delete topic %s: %w", m.topic, err))
 		} else if err := resp.Error(); err != nil && !errors.Is(err, kerr.UnknownTopicOrPartition) {
 			errs = append(errs, fmt.Errorf("delete topic %s: %w", m.topic, err))
@@ -190,7 +189,7 @@ func (m *measurement) baseline(ctx context.Context) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	if err := m.write(ctx, time.Now(), max(2*time.Second, m.o.For/4)); err != nil {
+	if err := m.write(ctx, time.Now(), max(2*time.Second, m.setup.o.For/4)); err != nil {
 		return Result{}, err
 	}
 	to, err := m.position(ctx)
@@ -245,11 +244,11 @@ func (m *measurement) start() (*child.Process, *os.File, error) {
 		return nil, nil, err
 	}
 	defer write.Close() // the child has its own copy
-	cmd := exec.Command(m.o.Relay[0], m.o.Relay[1:]...)
+	cmd := exec.Command(m.setup.o.Relay[0], m.setup.o.Relay[1:]...)
 	cmd.ExtraFiles = []*os.File{write}
 	cmd.Stdout, cmd.Stderr = nil, &m.log
-	cmd.Env = append(append(slices.DeleteFunc(slices.Clone(m.o.Environ), isOutboxSetting),
-		"DATABASE_URL="+m.o.Database, "DATABASE_URL_FILE=", "KAFKA_BROKERS="+m.o.Brokers, "OUTBOX_TABLE="+m.table.String(),
+	cmd.Env = append(append(slices.DeleteFunc(slices.Clone(m.setup.o.Environ), isOutboxSetting),
+		"DATABASE_URL="+m.setup.o.Database, "DATABASE_URL_FILE=", "KAFKA_BROKERS="+m.setup.o.Brokers, "OUTBOX_TABLE="+m.table.String(),
 		"REPLICATION_SLOT="+m.slot, "REPLICATION_PUBLICATION="+m.slot, "ROUTER_TOPIC="+m.topic,
 		"RELAY_AFTER_PUBLISH=mark", "HTTP_ADDR=off", "LOG_LEVEL=warn", "LOG_FORMAT=text"), m.mode.env...)
 	p, err := child.Start(cmd, nil, syscall.SIGKILL)
@@ -278,7 +277,7 @@ func (m *measurement) load(ctx context.Context, p *child.Process) (r Result, err
 	defer writing.Wait()
 	load, cancelLoad := context.WithCancel(ctx)
 	defer cancelLoad()
-	writing.Go(func() { written <- m.write(load, began, m.o.For) })
+	writing.Go(func() { written <- m.write(load, began, m.setup.o.For) })
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 	for waiting := true; waiting; {
@@ -291,8 +290,8 @@ func (m *measurement) load(ctx context.Context, p *child.Process) (r Result, err
 		case <-p.Done():
 			return r, fmt.Errorf("the relay exited: %v\n%s", p.Err(), m.log.String())
 		case <-ticker.C:
-			m.o.Status(fmt.Sprintf("  %s: %d events in %d of %d s, %d in flight", m.mode.Name, m.journal.count()-seen,
-				int(time.Since(began).Seconds()), int(m.o.For.Seconds()), m.journal.waiting()))
+			m.setup.o.Status(fmt.Sprintf("  %s: %d events in %d of %d s, %d in flight", m.mode.Name, m.journal.count()-seen,
+				int(time.Since(began).Seconds()), int(m.setup.o.For.Seconds()), m.journal.waiting()))
 		}
 	}
 	r.Busy = usage.MachineTicks().BusySince(ticks)
@@ -315,7 +314,7 @@ func (m *measurement) load(ctx context.Context, p *child.Process) (r Result, err
 func (m *measurement) warm(ctx context.Context, p *child.Process) error {
 	ctx, cancel := context.WithTimeout(ctx, readyLimit)
 	defer cancel()
-	conn, err := pgx.Connect(ctx, m.o.Database)
+	conn, err := postgres.ConnectURL(ctx, m.setup.o.Database)
 	if err != nil {
 		return fmt.Errorf("connect a writer: %w", err)
 	}
@@ -341,7 +340,7 @@ func (m *measurement) warm(ctx context.Context, p *child.Process) error {
 func (m *measurement) awaitSlot(ctx context.Context, p *child.Process) error {
 	for {
 		var active bool
-		if err := m.conn.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_replication_slots JOIN pg_stat_replication ON pid = active_pid
+		if err := m.setup.conn.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_replication_slots JOIN pg_stat_replication ON pid = active_pid
 			WHERE slot_name = $1 AND state IN ('catchup', 'streaming'))`, m.slot).Scan(&active); err != nil {
 			return fmt.Errorf("query the slot: %w", err)
 		}

@@ -14,21 +14,27 @@ import (
 	"walrelay/internal/config"
 	"walrelay/internal/leader"
 	"walrelay/internal/postgres"
+	"walrelay/internal/shard"
+	"walrelay/internal/slot"
 	"walrelay/outbox"
 	"walrelay/relay"
 )
 
-// RunAll calls Run for an environment or, with RELAY_PIPELINES, for each pipeline. It then checks
-// that the pipelines can run together.
-func RunAll(ctx context.Context, environ []string, found func(Finding)) bool {
-	all, warnings, err := config.LoadPipelines(environ)
-	if all == nil && err == nil {
-		o := Options{Found: found}
-		o.Config, o.Warnings, err = config.Load(environ)
+// RunAll calls Run for a single relay, or for each selected pipeline and discovered table. It then
+// checks that they can run together.
+func RunAll(ctx context.Context, environ []string, selection string, found func(Finding)) bool {
+	all, warnings, err := config.LoadAll(environ)
+	if config.Single(all) || err != nil && len(all) == 1 && !all[0].Discovers() {
+		o := Options{Config: all[0].Config, Warnings: warnings, Found: found}
 		errors.As(err, &o.Problems)
 		return Run(ctx, o)
 	}
 	e := &checker{found: found, part: Pipelines}
+	var resolved pipeline.Resolved
+	if err == nil {
+		resolved = pipeline.Resolve(ctx, all, selection)
+	}
+	all = resolved.Pipelines
 	for _, p := range all {
 		if !Run(ctx, Options{Config: p.Config, Found: func(f Finding) { found(f.forPipeline(p.Name)) }}) {
 			e.failed = true
@@ -41,17 +47,39 @@ func RunAll(ctx context.Context, environ []string, found func(Finding)) bool {
 	for _, err := range problems {
 		e.fail("environment", err.Error())
 	}
+	if err == nil {
+		e.checkDiscovery(resolved)
+	}
 	e.checkCapacity(ctx, all)
 	return !e.failed
 }
 
+func (e *checker) checkDiscovery(r pipeline.Resolved) {
+	for _, err := range append(r.Errors, r.Problems...) {
+		e.fail("tables", err.Error())
+	}
+	for _, text := range r.Warnings {
+		e.warn("tables", text)
+	}
+	for _, p := range r.Missing {
+		e.warn("tables", fmt.Sprintf("table %s does not exist, although its schema matches", p.Config.Outbox.Table), shell("%s migrate up", pipeline.Program(p.Name)))
+	}
+	if len(r.Pipelines) == 0 {
+		e.fail("tables", "there is no table to check", do("check OUTBOX_TABLES and --pipeline"))
+	} else if err := r.Pipelines[0].CheckCapacity(len(config.Relays(r.Pipelines))); err != nil {
+		e.fail("tables", err.Error())
+	}
+}
+
 // forPipeline labels f and rewrites its fix so that it applies to that pipeline only.
 func (f Finding) forPipeline(name string) Finding {
-	f.Pipeline, f.Fix = name, slices.Clone(f.Fix)
+	f.Pipeline, f.Text, f.Fix = name, pipeline.Hints(name, f.Text), slices.Clone(f.Fix)
 	for i, step := range f.Fix {
 		switch step.How {
 		case Shell:
 			f.Fix[i].Text = pipeline.Command(name, step.Text)
+		case Do:
+			f.Fix[i].Text = pipeline.Hints(name, step.Text)
 		case Set:
 			f.Fix[i].Text = config.Override(name, step.Text)
 		}
@@ -59,9 +87,9 @@ func (f Finding) forPipeline(name string) Finding {
 	return f
 }
 
-// connectionsPerPipeline is the peak of ordinary connections: two for the session, one for
-// monitoring and one for retention. A dead-letter topic and a stream's row lookups each add one.
-const connectionsPerPipeline = 4
+// streamConnections is the peak of ordinary connections of a streaming relay: two to mark rows, and one
+// each for row lookups, the reconciliation scan and progress writes. A polling relay has one.
+const streamConnections = 5
 
 // budget compares one PostgreSQL limit, such as max_replication_slots, with its current use and with
 // what the pipelines on that server need in addition.
@@ -75,15 +103,16 @@ type budget struct {
 
 func (e *checker) checkCapacity(ctx context.Context, all []config.Pipeline) {
 	var totals []budget
-	claims := config.Claims{}
-	for _, p := range all {
+	claims, counted := config.Claims{}, make(map[config.Database]bool)
+	for _, p := range config.Relays(all) {
 		conn, id, err := pipeline.Connect(ctx, p.Config)
 		var budgets []budget
 		if err == nil {
 			if err := claims.Add(p, id.Server, id.Database); err != nil {
 				e.fail("environment", err.Error())
 			}
-			budgets, err = readBudgets(ctx, conn, p.Config, id)
+			budgets, err = readBudgets(ctx, conn, p, id, oneIf(!counted[p.Config.Database])*pipeline.SharedConnections)
+			counted[p.Config.Database] = true
 			conn.Close(ctx)
 		}
 		if err != nil {
@@ -126,10 +155,12 @@ SELECT current_setting('max_connections')::int,
        r.rolname::text, coalesce(to_regclass($1)::oid, 0)
 FROM pg_roles r, pg_database d WHERE r.rolname = session_user AND d.datname = current_database()`
 
-// readBudgets returns the limits that apply to one pipeline, with its own needs.
-func readBudgets(ctx context.Context, conn *pgx.Conn, cfg config.Config, id pipeline.Identity) ([]budget, error) {
+// readBudgets returns the limits that apply to one relay, with its own needs and the given
+// number of shared connections.
+func readBudgets(ctx context.Context, conn *pgx.Conn, p config.Pipeline, id pipeline.Identity, shared int) ([]budget, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
+	cfg := p.Config
 	name, err := outbox.ParseTable(cfg.Outbox.Table)
 	if err != nil {
 		return nil, err
@@ -140,7 +171,9 @@ func readBudgets(ctx context.Context, conn *pgx.Conn, cfg config.Config, id pipe
 	if err := conn.QueryRow(ctx, capacitySQL, name.SQL()).Scan(&server.limit, &server.used, &role.limit, &role.used, &db.limit, &db.used, &user, &oid); err != nil {
 		return nil, err
 	}
-	nameErr := cfg.Replication.Name(ctx, conn, name)
+	names := slot.NewShardNames(cfg.Replication.Slot, cfg.Replication.Publication, shard.All(cfg.Relay.Shards)[max(0, p.Shard-1)])
+	nameErr := names.Resolve(ctx, conn, name)
+	cfg.Replication.Slot = names.Slot()
 	r, slotErr := (&database{checker: &checker{cfg: cfg}, conn: conn}).capacity(ctx)
 	running, lockErr := leader.IsHeld(ctx, conn, oid)
 	host, err := findProvider(ctx, conn)
@@ -168,7 +201,7 @@ func readBudgets(ctx context.Context, conn *pgx.Conn, cfg config.Config, id pipe
 		add(budget{limit: r.maxSlots, used: r.slots}, "slots", "max_replication_slots", oneIf(!r.slot))
 		add(budget{limit: r.maxSenders, used: r.senders}, "walsenders", "max_wal_senders", senders)
 	}
-	connections := oneIf(!running) * (connectionsPerPipeline + oneIf(streams) + oneIf(cfg.Relay.DeadLetterTopic != ""))
+	connections := oneIf(!running) * (shared + max(1, oneIf(streams)*streamConnections))
 	role.raise, db.raise = raiseConnectionLimit("ROLE", user), raiseConnectionLimit("DATABASE", id.Database)
 	add(server, "connections", "max_connections", connections)
 	add(role, "connections", fmt.Sprintf("the limit of role %q", user), connections+senders)

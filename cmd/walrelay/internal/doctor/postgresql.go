@@ -26,6 +26,7 @@ type database struct {
 	server    table.Info
 	provider  provider
 	slots     *slot.Manager
+	shards    []*slot.Manager // empty without RELAY_SHARDS
 	status    slot.Status
 	hasLeader bool // a relay holds the table's advisory lock
 }
@@ -66,6 +67,9 @@ func (d *database) load(ctx context.Context) (err error) {
 	if err = d.readOnly(ctx, true); err != nil {
 		return err
 	}
+	if err = d.loadShards(ctx); err != nil {
+		return err
+	}
 	if err = d.cfg.Replication.Name(ctx, d.conn, d.outbox.Table); err != nil {
 		return err
 	}
@@ -100,14 +104,25 @@ func (d *database) runChecks(ctx context.Context) routes {
 		return routes{}
 	}
 	decodes := streams && d.checkDecoding(ctx)
+	if d.checkSubscription(ctx) {
+		d.skip("the rest", "requires that the subscription is dropped")
+		return routes{}
+	}
 	if !d.table(ctx) {
 		if streams {
 			d.skip("stream", "the publication and slot checks require the table")
 		}
 		return routes{}
 	}
-	if streams {
+	switch {
+	case !d.sharding(ctx):
+	case len(d.shards) > 0:
+		d.checkShards(ctx, decodes)
+	case streams:
 		d.checkStream(ctx, decodes)
+	}
+	if streams {
+		d.otherSlots(ctx)
 	}
 	return d.route(ctx)
 }

@@ -21,17 +21,27 @@ func (d *database) checkStream(ctx context.Context, canDecode bool) {
 		d.fail("publication", err.Error())
 		return
 	}
-	d.publication(ctx)
+	if d.outbox.Shard.Whole() {
+		d.publication(ctx)
+	} else {
+		d.shardPublication(ctx)
+	}
+	if d.outbox.Shard.First() {
+		for _, name := range d.status.UnloggedPartitions {
+			d.fail("publication", fmt.Sprintf("partition %s is unlogged: its rows are not streamed, and are lost if PostgreSQL crashes", name), sql("ALTER TABLE %s SET LOGGED", name))
+		}
+	}
 	d.firstStream(ctx)
 	if d.status.Slot {
 		d.slot(ctx)
 	} else if canDecode {
 		d.ok("slot", "the relay will create %q at startup", d.cfg.Replication.Slot)
-		d.transactions(ctx)
+		if d.outbox.Shard.First() {
+			d.transactions(ctx)
+		}
 	} else {
 		d.skip("slot", "requires logical replication; fix the problems above first")
 	}
-	d.otherSlots(ctx)
 }
 
 // publication reports every problem of the publication, whereas the relay stops at the first.
@@ -79,7 +89,7 @@ func (d *database) publication(ctx context.Context) {
 			sql("BEGIN; ALTER PUBLICATION %[1]s DROP TABLE %[2]s; ALTER PUBLICATION %[1]s ADD TABLE %[2]s%[3]s; COMMIT", name, tbl, filter))
 	}
 	// Also run the relay's own check, so that doctor never passes what the relay rejects.
-	if err := d.slots.CheckPublication(w, d.server.TableOID); err != nil && problems == 0 {
+	if err := d.slots.CheckPublication(w, d.server); err != nil && problems == 0 {
 		text, fix := explain(err)
 		d.noWAL(check, text, fix...)
 		problems++

@@ -101,7 +101,7 @@ func (d *database) sampleEvents(ctx context.Context, extra []string) (all []outb
 	query := fmt.Sprintf(`/* walrelay:kinds */ SELECT DISTINCT topic, aggregate, event, further FROM (
   (SELECT %[1]s AS topic, %[2]s AS aggregate, %[3]s AS event, ARRAY[%[8]s]::text[] AS further FROM %[4]s WHERE %[6]s ORDER BY %[5]s LIMIT %[7]d) UNION ALL
   (SELECT %[1]s, %[2]s, %[3]s, ARRAY[%[8]s]::text[] FROM %[4]s ORDER BY %[5]s DESC LIMIT %[7]d)) r LIMIT %[7]d`,
-		d.value(names.Topic), d.value(names.AggregateType), d.value(names.EventType), table, id, d.outbox.PendingSQL(d.server), sampledRows, strings.Join(more, ", "))
+		d.value(names.Topic), d.value(names.AggregateType), d.value(names.EventType), table, id, d.outbox.BacklogSQL(d.server), sampledRows, strings.Join(more, ", "))
 	err = postgres.WithShortTimeout(ctx, d.conn, func(tx pgx.Tx) error {
 		rows, err := tx.Query(ctx, query)
 		if err != nil {

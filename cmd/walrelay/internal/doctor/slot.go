@@ -92,7 +92,9 @@ func (d *database) otherSlots(ctx context.Context) {
 	}
 	count := 0
 	for _, s := range all {
-		if s.Name == d.cfg.Replication.Slot || s.PID != 0 || s.RetainedBytes < inactiveSlotLimit {
+		own := len(d.shards) == 0 && s.Name == d.cfg.Replication.Slot ||
+			slices.ContainsFunc(d.shards, func(m *slot.Manager) bool { return m.Names.Slot() == s.Name })
+		if own || s.PID != 0 || s.RetainedBytes < inactiveSlotLimit {
 			continue
 		}
 		count++

@@ -213,6 +213,8 @@ func (d *database) pendingIndex(ctx context.Context) {
 	switch {
 	case err != nil:
 		d.warn(check, err.Error())
+	case d.server.Layout.HOT:
+		d.ok(check, "the table has the HOT layout: pending rows are found through ranges of the primary key")
 	case missing != "":
 		d.warn(check, fmt.Sprintf("no index covers the pending rows of %s in order, so each poll also scans published rows", d.outbox.Table), sql("%s", missing))
 	default:

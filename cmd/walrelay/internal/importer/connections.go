@@ -14,7 +14,7 @@ import (
 func (t *translation) connectionValue(s *propertySet, key, setting string) string {
 	s.classify(key, translated, setting)
 	if s.has(key) && s.byKey[key].external {
-		t.note("Set %s: %s is a placeholder.", setting, s.byKey[key].name)
+		t.result.note("Set %s: %s is a placeholder.", setting, s.byKey[key].name)
 	}
 	return s.peek(key)
 }
@@ -35,11 +35,11 @@ func (t *translation) translateDatabase() {
 	c.classify("database.sslpassword", translated, "a secret, not printed: set PGSSLPASSWORD")
 	if t.db != nil {
 		if name := c.peek("database.dbname"); name != "" && name != t.db.name {
-			t.note("The connector reads database %s, but the checks used %s from DATABASE_URL.", name, t.db.name)
+			t.result.note("The connector reads database %s, but the checks used %s from DATABASE_URL.", name, t.db.name)
 		}
 		return
 	}
-	t.note("The table, its column types, the slot and the publication were not checked: set DATABASE_URL to check them.")
+	t.result.note("The table, its column types, the slot and the publication were not checked: set DATABASE_URL to check them.")
 	if !complete || values["hostname"] == "" || strings.ContainsAny(values["hostname"]+values["dbname"], "?@") {
 		return
 	}
@@ -78,7 +78,7 @@ func (t *translation) translateKafka() {
 		t.translateProducerOption(t.connector, "producer.override.", key)
 	}
 	if t.common["KAFKA_BROKERS"] == "" {
-		t.note("Set KAFKA_BROKERS, and any KAFKA_TLS and KAFKA_SASL variables.")
+		t.result.note("Set KAFKA_BROKERS, and any KAFKA_TLS and KAFKA_SASL variables.")
 	}
 	const prefix = "topic.creation.default."
 	if !t.worker.useBool("topic.creation.enable", "true", "KAFKA_TOPIC_*") {

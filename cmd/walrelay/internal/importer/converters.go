@@ -57,7 +57,7 @@ func (t *translation) translateConverters(p *pipeline, envelope bool) {
 		case owner.has(key):
 			p.settings[setting] = translateConverter(owner, key, setting, contents[part])
 		case part == "header" && owner == nil:
-			t.note("Headers use Kafka Connect's default converter. If the worker sets header.converter or producer.*, add --worker FILE.")
+			t.result.note("Headers use Kafka Connect's default converter. If the worker sets header.converter or producer.*, add --worker FILE.")
 		case part == "header":
 		case owner == nil:
 			t.connector.refuse(key, "is inherited from the worker: add --worker FILE")

@@ -76,7 +76,7 @@ func (t *translation) checkTable(p *pipeline) {
 		s["OUTBOX_COLUMN_CREATED_AT"] = decoder.None
 	}
 	if p.column("tracingspancontext") != nil {
-		t.note("walrelay copies %s.tracingspancontext to trace headers; Debezium writes them only if OpenTelemetry is installed.", p.table)
+		t.result.note("walrelay copies %s.tracingspancontext to trace headers; Debezium writes them only if OpenTelemetry is installed.", p.table)
 	}
 	mapping := outbox.Columns{
 		ID: s["OUTBOX_COLUMN_ID"], EventID: s["OUTBOX_COLUMN_EVENT_ID"], Payload: s["OUTBOX_COLUMN_PAYLOAD"],
@@ -93,7 +93,7 @@ func (t *translation) checkTable(p *pipeline) {
 		columns = append(columns, decoder.Column{Name: c.Name, TypeOID: c.Type})
 	}
 	for _, err := range decoder.CheckShape(p.table, mapping, columns, decoder.More{Definitions: p.columns}) {
-		t.problem("%v", err)
+		t.result.problem("%v", err)
 	}
 }
 
@@ -104,12 +104,12 @@ func (t *translation) checkColumn(p *pipeline, name, converter string) {
 	switch c := p.column(name); {
 	case p.columns == nil || name == "":
 	case c == nil:
-		t.problem("Table %s has no column %q: check the connector's column names, which are case-sensitive.", p.table, name)
+		t.result.problem("Table %s has no column %q: check the connector's column names, which are case-sensitive.", p.table, name)
 	case !router.ReproducesType(*c):
-		t.problem("Column %q of %s has a type that walrelay may encode differently: compare the records before the cutover.", name, p.table)
+		t.result.problem("Column %q of %s has a type that walrelay may encode differently: compare the records before the cutover.", name, p.table)
 	case p.settings[converter] != "string":
 	case c.Type == pgtype.ByteaOID && isDefault("ROUTER_BINARY_HANDLING", "bytes"),
 		c.Type == pgtype.NumericOID && c.Modifier < 0 && isDefault("ROUTER_DECIMAL_HANDLING", "precise"):
-		t.problem("StringConverter writes column %q of %s as a Java object identity; walrelay writes its value.", name, p.table)
+		t.result.problem("StringConverter writes column %q of %s as a Java object identity; walrelay writes its value.", name, p.table)
 	}
 }

@@ -40,7 +40,7 @@ func (t *translation) translateEventRouter(p *pipeline, prefix string) {
 	t.checkTable(p)
 	if s["ROUTER_ENVELOPE"] != "" && s["ROUTER_VALUE_CONVERTER"] == withSchema {
 		s["ROUTER_ENVELOPE_NAMESPACE"] = t.sourceTopic(p, "ROUTER_ENVELOPE_NAMESPACE")
-		t.note("Debezium names an envelope's schema after the first aggregate type that it sees after a start; walrelay uses each row's own.")
+		t.result.note("Debezium names an envelope's schema after the first aggregate type that it sees after a start; walrelay uses each row's own.")
 		if key := prefix + "table.field.event.schema.version"; c.has(key) {
 			c.refuse(key, "walrelay writes no version in the envelope's schema")
 		}

@@ -31,7 +31,7 @@ type pipeline struct {
 
 // translation holds the state of importing one connector.
 type translation struct {
-	*Result
+	result    *Result
 	connector *propertySet
 	worker    *propertySet // nil if it was not given
 	db        *database    // nil without a database connection
@@ -58,7 +58,7 @@ func Import(ctx context.Context, file, worker *File, conn *pgx.Conn) (*Result, e
 		}
 	}
 	for _, connector := range file.connectors {
-		t := translation{Result: r, connector: connector, worker: inherited, common: baseSettings()}
+		t := translation{result: r, connector: connector, worker: inherited, common: baseSettings()}
 		if err := t.translate(ctx, conn); err != nil {
 			return nil, err
 		}
@@ -108,12 +108,12 @@ func (t *translation) translate(ctx context.Context, conn *pgx.Conn) error {
 			return err
 		}
 		if t.translateTransforms(p) {
-			t.add(p)
+			t.result.add(p)
 			pipelines = append(pipelines, p)
 		}
 	}
 	if len(pipelines) == 0 {
-		t.problem("No outbox table was found that passes through %s.", eventRouterClass)
+		t.result.problem("No outbox table was found that passes through %s.", eventRouterClass)
 	}
 	if err := t.translateReplication(ctx, pipelines); err != nil {
 		return err
@@ -136,7 +136,7 @@ func (t *translation) translateModes() {
 		t.common[setting] = strings.ToLower(c.use(property, "", setting))
 	}
 	if t.common["ROUTER_TIME_PRECISION"] == "connect" {
-		t.note("With time.precision.mode=connect, Kafka Connect formats times in headers in the worker's time zone; walrelay uses UTC.")
+		t.result.note("With time.precision.mode=connect, Kafka Connect formats times in headers in the worker's time zone; walrelay uses UTC.")
 	}
 	switch strings.ToLower(c.use("snapshot.mode", "initial", "RELAY_EXISTING_ROWS")) {
 	case "initial", "when_needed", "exported":
@@ -154,7 +154,7 @@ func (t *translation) translateModes() {
 		c.refuse("skipped.operations", "skips inserts, which walrelay publishes")
 	}
 	if strings.EqualFold(c.peek("provide.transaction.metadata"), "true") {
-		t.note("walrelay does not write Debezium's transaction metadata topic.")
+		t.result.note("walrelay does not write Debezium's transaction metadata topic.")
 	}
 }
 
@@ -163,7 +163,7 @@ func (t *translation) validate(p *pipeline) {
 	var environ []string
 	for _, name := range slices.Sorted(maps.Keys(p.settings)) {
 		if value := p.settings[name]; strings.ContainsFunc(value, isUnprintable) {
-			t.problem("%s would contain a control character, which an environment file cannot hold.", name)
+			t.result.problem("%s would contain a control character, which an environment file cannot hold.", name)
 			delete(p.settings, name)
 		} else if name != "DATABASE_URL" && !strings.HasPrefix(name, "KAFKA_SASL") {
 			environ = append(environ, name+"="+value)
@@ -172,7 +172,7 @@ func (t *translation) validate(p *pipeline) {
 	_, _, err := config.Load(environ, "DATABASE_URL", "KAFKA_BROKERS")
 	problems, _ := errors.AsType[config.Problems](err)
 	for _, problem := range problems {
-		t.problem("%v", problem)
+		t.result.problem("%v", problem)
 	}
 }
 

@@ -41,7 +41,7 @@ func (t *translation) translateReplication(ctx context.Context, pipelines []*pip
 		s["REPLICATION_SLOT"], s["REPLICATION_PUBLICATION"], s["REPLICATION_FAILOVER"] = slot, publication, failover
 		if obstacle != "" {
 			s["REPLICATION_SLOT"], s["REPLICATION_PUBLICATION"] = "walrelay_"+p.name, "walrelay_"+p.name
-			t.note("Slot %s %s, so walrelay cannot reuse it. Copy it to the new slots at the cutover (docs/from-debezium.md).", slot, obstacle)
+			t.result.note("Slot %s %s, so walrelay cannot reuse it. Copy it to the new slots at the cutover (docs/from-debezium.md).", slot, obstacle)
 		} else if err := t.checkPublication(ctx, p, existing); err != nil {
 			return err
 		}
@@ -60,13 +60,13 @@ SELECT coalesce(plugin::text, ''), (database = current_database()) IS TRUE, (wal
 FROM pg_replication_slots WHERE slot_name = $1`, slot).Scan(&plugin, &local, &lost)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
-		t.note("Slot %s does not exist, so walrelay cannot resume at Debezium's position.", slot)
+		t.result.note("Slot %s does not exist, so walrelay cannot resume at Debezium's position.", slot)
 	case err != nil:
 		return "", fmt.Errorf("read slot %s: %w", slot, err)
 	case !local:
-		t.problem("Slot %s does not belong to this database: check DATABASE_URL.", slot)
+		t.result.problem("Slot %s does not belong to this database: check DATABASE_URL.", slot)
 	case lost:
-		t.problem("Slot %s has been invalidated: find the unpublished rows with walrelay audit, and use a new slot.", slot)
+		t.result.problem("Slot %s has been invalidated: find the unpublished rows with walrelay audit, and use a new slot.", slot)
 	}
 	return plugin, nil
 }
@@ -83,13 +83,13 @@ SELECT pubinsert AND EXISTS (SELECT FROM pg_publication_tables WHERE pubname = $
 FROM pg_publication WHERE pubname = $1`, name, p.table.Schema, p.table.Name).Scan(&covers)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows) && slotPlugin == "":
-		t.note("Publication %s does not exist; walrelay will create it.", name)
+		t.result.note("Publication %s does not exist; walrelay will create it.", name)
 	case errors.Is(err, pgx.ErrNoRows):
-		t.problem("Publication %s does not exist, although the slot does: check publication.name.", name)
+		t.result.problem("Publication %s does not exist, although the slot does: check publication.name.", name)
 	case err != nil:
 		return fmt.Errorf("read publication %s: %w", name, err)
 	case !covers:
-		t.problem("Publication %s does not publish inserts into %s: add the table, with publish_via_partition_root if it is partitioned.", name, p.table)
+		t.result.problem("Publication %s does not publish inserts into %s: add the table, with publish_via_partition_root if it is partitioned.", name, p.table)
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ func (t *translation) capturedTables() []outbox.Table {
 		case m == nil && t.db == nil:
 			c.refuse(include, "has an entry that is not schema.table: set DATABASE_URL to resolve patterns")
 		case m == nil:
-			t.note("Table patterns were resolved once: import again after creating another outbox.")
+			t.result.note("Table patterns were resolved once: import again after creating another outbox.")
 		case slices.ContainsFunc(tables, func(table outbox.Table) bool { return strings.EqualFold(table.String(), m[1]+"."+m[2]) }):
 		case t.db == nil:
 			tables = append(tables, outbox.Table{Schema: m[1], Name: m[2]})
@@ -53,7 +53,7 @@ func (t *translation) capturedTables() []outbox.Table {
 		}
 	}
 	if tables = slices.DeleteFunc(tables, t.auxiliary); len(tables) == 0 {
-		t.problem("The table filters select no known table: name the outbox in table.include.list.")
+		t.result.problem("The table filters select no known table: name the outbox in table.include.list.")
 		return []outbox.Table{{}}
 	}
 	return tables
@@ -70,7 +70,7 @@ func (t *translation) auxiliary(table outbox.Table) bool {
 	}
 	for _, name := range names {
 		if strings.EqualFold(name, table.String()) || strings.EqualFold(name, table.Name) {
-			t.note("Table %s serves Debezium's signals or heartbeats; walrelay does not publish it.", table)
+			t.result.note("Table %s serves Debezium's signals or heartbeats; walrelay does not publish it.", table)
 			return true
 		}
 	}

@@ -30,7 +30,7 @@ func (t *translation) translateTransforms(p *pipeline) (routed bool) {
 			}
 			routed = true
 		case class == stockTransforms+"Filter":
-			t.note("Transform %s drops the records of %s; walrelay does not publish that table.", alias, p.table)
+			t.result.note("Transform %s drops the records of %s; walrelay does not publish that table.", alias, p.table)
 			return false
 		case class == stockTransforms+"RegexRouter" && routed:
 			t.translateRegexRouter(p, prefix)
@@ -45,7 +45,7 @@ func (t *translation) translateTransforms(p *pipeline) (routed bool) {
 		}
 	}
 	if !routed && p.table.Name != "" {
-		t.problem("Table %s does not pass through the event router, and walrelay publishes no change events: keep a connector for it, and remove it from this file.", p.table)
+		t.result.problem("Table %s does not pass through the event router, and walrelay publishes no change events: keep a connector for it, and remove it from this file.", p.table)
 	}
 	return routed
 }

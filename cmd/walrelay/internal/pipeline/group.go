@@ -1,11 +1,11 @@
-// Package pipeline runs several relays in one process. They share no connection and no Kafka client.
-// An error that would make a single relay exit restarts only its pipeline.
+// Package pipeline runs several relays in one process: one for each pipeline, shard and discovered
+// table. It divides them among replicas. An error that would make a single relay exit restarts
+// only that relay.
 package pipeline
 
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"slices"
 	"sync"
@@ -15,6 +15,8 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"walrelay/internal/config"
+	"walrelay/internal/leader"
+	"walrelay/internal/size"
 )
 
 // claimTimeout bounds how long an unresponsive database delays the start of the other pipelines.
@@ -22,35 +24,100 @@ const claimTimeout = 3 * time.Second
 
 // Group supervises the pipelines of a process. It is a prometheus.Gatherer of their metrics.
 type Group struct {
-	Pipelines []*Pipeline
+	log       *slog.Logger
+	selection string
+	replica   leader.Replica
+	databases map[config.Database]*database
+	watchers  []*watcher
+	resize    func(relays int)
+
+	// Each relay sizes its buffers for memory/shares.
+	memory size.Bytes
+	shares int
 
 	aborted context.Context
 	abort   context.CancelFunc
+	running sync.WaitGroup
 	mu      struct {
 		sync.Mutex
-		claims config.Claims
+		pipelines []*Pipeline // sorted by name and shard
+		claims    config.Claims
+		errs      []error // the result of Run
 	}
 }
 
-// NewGroup creates a relay for each pipeline. It opens no connection.
-func NewGroup(all []config.Pipeline, log *slog.Logger) (*Group, error) {
-	g := &Group{}
+// NewGroup creates the relays of the selected pipelines. It opens no connection. limitMemory
+// receives the memory limit of the process whenever the number of relays changes.
+func NewGroup(all []config.Pipeline, selection string, log *slog.Logger, limitMemory func(size.Bytes)) (*Group, error) {
+	g := &Group{log: log, selection: selection, replica: leader.NewReplica(), databases: map[config.Database]*database{}}
 	g.mu.claims = config.Claims{}
 	g.aborted, g.abort = context.WithCancel(context.Background())
+	all = config.Relays(selected(all, selection))
+	g.resize = func(relays int) { limitMemory(all[0].MemoryLimit(relays)) }
+	g.memory, g.shares = config.MemoryShares(all)
 	for _, settings := range all {
-		p := &Pipeline{Settings: settings, group: g, log: log.With("pipeline", settings.Name)}
-		if err := p.newInstance(); err != nil {
-			g.discard()
-			return nil, fmt.Errorf("pipeline %s: %w", settings.Name, err)
+		db, err := g.database(settings.Config)
+		if err == nil && settings.Discovers() {
+			g.watchers = append(g.watchers, g.newWatcher(settings, db))
+		} else if err == nil {
+			_, err = g.add(settings, db)
 		}
-		g.Pipelines = append(g.Pipelines, p)
+		if err != nil {
+			g.discard()
+			return nil, err
+		}
 	}
 	return g, nil
 }
 
+// add creates a pipeline and its first relay.
+func (g *Group) add(settings config.Pipeline, db *database) (*Pipeline, error) {
+	p := g.newPipeline(settings, db)
+	if err := p.newInstance(); err != nil {
+		return nil, settings.Wrap(err)
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	at, _ := slices.BinarySearchFunc(g.mu.pipelines, p, compare)
+	g.mu.pipelines = slices.Insert(g.mu.pipelines, at, p)
+	g.resize(len(g.mu.pipelines))
+	return p, nil
+}
+
+// start supervises p until ctx is cancelled. remove stops it earlier, and waits for that.
+func (g *Group) start(ctx context.Context, p *Pipeline) (remove func()) {
+	own, cancel := context.WithCancel(ctx)
+	stopped := make(chan struct{})
+	g.running.Go(func() {
+		defer close(stopped)
+		err := p.supervise(own)
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		if removed := own.Err() != nil && ctx.Err() == nil; !removed {
+			g.mu.errs = append(g.mu.errs, p.Settings.Wrap(err))
+		}
+	})
+	return func() {
+		cancel()
+		<-stopped
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		g.mu.pipelines = slices.DeleteFunc(g.mu.pipelines, func(other *Pipeline) bool { return other == p })
+		g.mu.claims.Remove(p.Settings)
+		g.resize(len(g.mu.pipelines))
+	}
+}
+
+// relays returns the pipelines that have a relay.
+func (g *Group) relays() []*Pipeline {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return slices.Clone(g.mu.pipelines)
+}
+
 // discard releases the relays of a group that will not run.
 func (g *Group) discard() {
-	for _, p := range g.Pipelines {
+	for _, p := range g.relays() {
 		p.discard()
 	}
 }
@@ -59,38 +126,48 @@ func (g *Group) discard() {
 // at that time or did not shut down cleanly. If reachable pipelines share a table or slot, it
 // starts none and returns config.Problems.
 func (g *Group) Run(ctx context.Context) error {
-	claimCtx, done := context.WithTimeout(ctx, claimTimeout)
-	defer done()
-	conflicts := g.each(func(p *Pipeline) error {
-		conflict, _ := errors.AsType[conflictError](g.claim(claimCtx, p)) // supervise retries other errors
-		return conflict.error
-	})
-	if len(conflicts) > 0 {
+	for _, db := range g.databases {
+		defer db.queries.CloseIdle()
+	}
+	if conflicts := g.claimAll(ctx); len(conflicts) > 0 {
 		g.discard()
-		return config.Problems(conflicts)
+		return conflicts
 	}
-	return errors.Join(g.each(func(p *Pipeline) error { return p.named(p.supervise(ctx)) })...)
-}
-
-// each calls f concurrently for all pipelines and returns the non-nil errors.
-func (g *Group) each(f func(*Pipeline) error) []error {
-	errs := make([]error, len(g.Pipelines))
-	var wg sync.WaitGroup
-	for i, p := range g.Pipelines {
-		wg.Go(func() { errs[i] = f(p) })
+	for _, p := range g.relays() {
+		g.start(ctx, p)
 	}
-	wg.Wait()
-	return slices.DeleteFunc(errs, func(err error) bool { return err == nil })
+	for _, w := range g.watchers {
+		g.running.Go(func() { w.run(ctx) })
+	}
+	for _, db := range g.databases {
+		g.running.Go(func() { g.coordinate(ctx, db) })
+	}
+	g.running.Wait()
+	return errors.Join(g.mu.errs...)
 }
 
 // Abort ends a graceful shutdown immediately.
 func (g *Group) Abort() { g.abort() }
 
-// Ready returns nil if all pipelines are ready, and otherwise a line for each that is not.
-func (g *Group) Ready() error {
+// Pipelines returns the current pipelines. It includes an entry for each OUTBOX_TABLES setting that
+// has a problem or has not been resolved yet.
+func (g *Group) Pipelines() (all []*Pipeline) {
+	for _, w := range g.watchers {
+		if !closed(w.scanned) || w.health.failure.Load() != nil {
+			all = append(all, w.health)
+		}
+	}
+	return append(all, g.relays()...)
+}
+
+// Ready is the readiness of all pipelines.
+func (g *Group) Ready() error { return Ready(g.Pipelines()) }
+
+// Ready returns nil if the pipelines are ready, and otherwise a line for each that is not.
+func Ready(all []*Pipeline) error {
 	var errs []error
-	for _, p := range g.Pipelines {
-		errs = append(errs, p.named(p.Ready()))
+	for _, p := range all {
+		errs = append(errs, p.Settings.Wrap(p.Ready()))
 	}
 	return errors.Join(errs...)
 }
@@ -98,8 +175,20 @@ func (g *Group) Ready() error {
 // Gather implements prometheus.Gatherer.
 func (g *Group) Gather() ([]*dto.MetricFamily, error) {
 	var all prometheus.Gatherers
-	for _, p := range g.Pipelines {
+	for _, p := range g.relays() {
 		all = append(all, p.current.Load().registry)
 	}
+	for _, w := range g.watchers {
+		all = append(all, w.health.current.Load().registry)
+	}
 	return all.Gather()
+}
+
+func closed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
 }

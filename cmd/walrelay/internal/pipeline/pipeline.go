@@ -1,21 +1,18 @@
 package pipeline
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"slices"
-	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"walrelay/internal/config"
-	"walrelay/internal/delivery"
+	"walrelay/internal/leader"
 	"walrelay/internal/postgres"
+	"walrelay/outbox"
 	"walrelay/relay"
 )
 
@@ -28,36 +25,36 @@ const (
 	recoveryTime = 5 * time.Second
 )
 
-// Pipeline keeps one relay running. Its exported methods are safe for concurrent use.
+// Pipeline keeps one relay running, for a table or one of its shards. Its exported methods are safe
+// for concurrent use.
 type Pipeline struct {
 	Settings config.Pipeline
 
-	group   *Group
-	log     *slog.Logger
-	claimed bool
-	current atomic.Pointer[instance]
-	failure atomic.Pointer[relay.Failure] // nil unless the pipeline is failed
+	group      *Group
+	db         *database
+	log        *slog.Logger
+	unit       leader.Unit
+	assignment assignment
+	claimed    atomic.Bool
+	placed     atomic.Bool // it has been assigned to some replica
+	current    atomic.Pointer[instance]
+	failure    atomic.Pointer[relay.Failure] // nil unless the pipeline is failed
 }
 
-// instance is one run of a relay. A restart replaces the registry, which resets the counters.
-type instance struct {
-	relay    *relay.Relay
-	registry *prometheus.Registry
-}
-
-func (p *Pipeline) newInstance() error {
-	registry := prometheus.NewRegistry()
-	o := p.Settings.Config.RelayOptions()
-	o.Log, o.MemoryShares = p.log, len(p.Settings.Config.Pipelines.Names)
-	o.Registry = prometheus.WrapRegistererWith(prometheus.Labels{"pipeline": p.Settings.Name}, registry)
-	o.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "walrelay_pipeline_failed", Help: "1 if the pipeline could not start or has stopped with an error, until it recovers.",
-	}, func() float64 { return delivery.Bit(p.failure.Load() != nil) }))
-	r, err := relay.New(o)
-	if err == nil {
-		p.current.Store(&instance{r, registry})
+func (g *Group) newPipeline(settings config.Pipeline, db *database) *Pipeline {
+	table, _ := outbox.ParseTable(settings.Config.Outbox.Table) // relay.New reports an invalid name
+	p := &Pipeline{Settings: settings, group: g, db: db, log: g.log, unit: leader.NewUnit(table.String(), settings.Shard, max(1, settings.Config.Relay.Shards))}
+	if p.assignment.work.pipeline = settings.Name; settings.Name != "" {
+		p.log = slog.New(hintHandler{p.log.Handler(), settings.Name}).With("pipeline", settings.Name)
 	}
-	return err
+	if settings.Shard != 0 {
+		p.log = p.log.With("shard", settings.Shard)
+	}
+	return p
+}
+
+func compare(a, b *Pipeline) int {
+	return cmp.Or(cmp.Compare(a.Settings.Name, b.Settings.Name), cmp.Compare(a.Settings.Shard, b.Settings.Shard))
 }
 
 // discard closes the Kafka clients of a relay that has not run.
@@ -92,40 +89,39 @@ func (p *Pipeline) supervise(ctx context.Context) error {
 		}
 	}
 	for {
-		r := p.current.Load().relay
+		in := p.current.Load()
 		// Keep monitoring after the relay fails, because the backlog and the retained WAL keep growing.
-		stopMonitor := startMonitor(r)
-		err := p.run(ctx, r)
+		stopMonitor := in.startMonitor()
+		err := p.run(ctx, in)
+		if in.revoked.Err() != nil && ctx.Err() == nil {
+			if err != nil {
+				p.log.Warn("the relay did not stop cleanly for the handover", "error", err)
+			}
+			err = p.newInstance()
+		}
 		for err != nil && retry(err) {
 			err = p.newInstance()
 		}
-		if stopMonitor(); p.current.Load().relay == r {
+		if stopMonitor(); p.current.Load() == in {
 			return err // not restarted: ctx is cancelled
 		}
 	}
 }
 
-func (p *Pipeline) run(ctx context.Context, r *relay.Relay) error {
-	defer context.AfterFunc(p.group.aborted, r.Abort)()
+func (p *Pipeline) run(ctx context.Context, in *instance) error {
+	defer context.AfterFunc(p.group.aborted, in.relay.Abort)()
 	previous := p.failure.Load()
 	defer time.AfterFunc(recoveryTime, func() {
 		if previous != nil && p.failure.CompareAndSwap(previous, nil) {
 			p.log.Info("pipeline restarted")
 		}
 	}).Stop()
-	return r.Run(ctx)
-}
-
-func startMonitor(r *relay.Relay) (stop func()) {
-	ctx, cancel := context.WithCancel(context.Background())
-	var wg sync.WaitGroup
-	wg.Go(func() { r.Monitor(ctx) })
-	return func() { cancel(); wg.Wait() }
+	return in.run(ctx)
 }
 
 // fail records err, logs it unless it is a repetition, and reports whether the pipeline was healthy.
 func (p *Pipeline) fail(err error) (first bool) {
-	f, previous := &relay.Failure{Reason: "pipeline_failed", Text: err.Error(), At: time.Now()}, p.failure.Load()
+	f, previous := &relay.Failure{Reason: "pipeline_failed", Text: Hints(p.Settings.Name, err.Error()), At: time.Now()}, p.failure.Load()
 	if previous != nil && previous.Text == f.Text {
 		f.At = previous.At
 	} else {
@@ -135,38 +131,50 @@ func (p *Pipeline) fail(err error) (first bool) {
 	return previous == nil
 }
 
-func (p *Pipeline) named(err error) error {
-	if err == nil {
-		return nil
-	}
-	return fmt.Errorf("pipeline %s: %w", p.Settings.Name, err)
-}
-
-// Ready returns why the pipeline has failed, or else the readiness of its relay.
+// Ready returns nil if the relay is ready, either publishing or as a standby that can take over.
 func (p *Pipeline) Ready() error {
-	if f := p.failure.Load(); f != nil {
-		return errors.New(f.Text)
+	in := p.current.Load()
+	switch failure, unavailable := p.failure.Load(), p.db.unavailable.Load(); {
+	case failure != nil:
+		return errors.New(failure.Text)
+	case in.relay == nil || !p.placed.Load() && unavailable == nil:
+		return errors.New("starting")
+	case unavailable != nil && !in.active():
+		return *unavailable
 	}
-	return p.current.Load().relay.Ready()
+	if err := in.relay.Ready(); err != nil {
+		return errors.New(Hints(p.Settings.Name, err.Error()))
+	}
+	return nil
 }
 
 // Status returns the status of the relay, with the phase "failed" if the pipeline has failed.
-func (p *Pipeline) Status() relay.Status {
-	s := p.current.Load().relay.Status()
+func (p *Pipeline) Status() (s relay.Status) {
+	s.Table = p.Settings.Config.Outbox.Table
+	if r := p.current.Load().relay; r != nil {
+		s = r.Status()
+	}
+	if err := p.Ready(); err != nil {
+		s.Ready, s.Reason = false, err.Error()
+	}
 	if f := p.failure.Load(); f != nil {
-		s.Phase, s.Since, s.Ready, s.Reason, s.Last = "failed", f.At, false, f.Text, f
+		s.Phase, s.Since, s.Last = "failed", f.At, f
 		s.ToDo = slices.DeleteFunc(s.ToDo, func(t relay.ToDo) bool { return t.Command == "walrelay run" })
 	}
-	for i, t := range s.ToDo {
-		s.ToDo[i].Command = Command(p.Settings.Name, t.Command)
-	}
-	return s
+	return Annotate(p.Settings, s)
 }
 
-// Command adds --pipeline to a suggested walrelay command. It returns other text unchanged.
-func Command(pipeline, command string) string {
-	if args, ok := strings.CutPrefix(command, "walrelay "); ok && args != "run" {
-		return "walrelay --pipeline " + pipeline + " " + args
+// Annotate adds to a relay's status what only its pipeline knows.
+func Annotate(p config.Pipeline, s relay.Status) relay.Status {
+	if p.PollingReason != "" {
+		s.Mode, s.Why = string(relay.Polling), p.PollingReason
+		if s.Poll == nil {
+			s.Poll = &relay.Poll{Interval: p.Config.Polling.Interval.String()}
+		}
+		s.Poll.Because = p.PollingReason
 	}
-	return command
+	for i, t := range s.ToDo {
+		s.ToDo[i].Command = Command(p.Name, t.Command)
+	}
+	return s
 }

@@ -87,7 +87,7 @@ func TestDryRun(t *testing.T) {
 
 func TestRequestResult(t *testing.T) {
 	first, second, third := newDeadLetter(1, "a", "", "", "no topic"), newDeadLetter(2, "b", "", "", "too large"), newDeadLetter(3, "b", "it", "", "")
-	a := RequestResult{Request: deadletter.Retry, Selected: []deadletter.Entry{first, second, third}, Blocked: []deadletter.Entry{newDeadLetter(4, "a", "", "", "")}, Remaining: []deadletter.Entry{second, third}}
+	a := RequestResult{Program: "walrelay", Request: deadletter.Retry, Selected: []deadletter.Entry{first, second, third}, Blocked: []deadletter.Entry{newDeadLetter(4, "a", "", "", "")}, Remaining: []deadletter.Entry{second, third}}
 	expect(t, printed(t, func(w *strings.Builder) error { return a.Print(w, false) }), `published  0190b5f0-3c1e-7a52-8f7e-000000000001  key a
 held       0190b5f0-3c1e-7a52-8f7e-000000000002  key b  still cannot be published: too large
 held       0190b5f0-3c1e-7a52-8f7e-000000000003  key b  blocked by it

@@ -2,6 +2,7 @@ package printer
 
 import (
 	"slices"
+	"strings"
 
 	"walrelay/internal/config"
 	"walrelay/relay"
@@ -38,8 +39,17 @@ func (s StatusReport) Body() any {
 	}{s.Ready, s.ProcessInfo, s.Pipelines}
 }
 
+// name identifies a relay in an overview.
+func (s StatusReport) name() string {
+	if s.Shard == "" {
+		return s.Pipeline
+	}
+	return strings.TrimSpace(s.Pipeline + " shard " + s.Shard)
+}
+
 // RunsAny reports whether s covers one of the named pipelines.
 func (s StatusReport) RunsAny(names []string) bool {
-	return slices.Contains(names, s.Pipeline) ||
+	return s.Pipelines != nil && len(s.Pipelines) == 0 || // OUTBOX_TABLES matches nothing yet
+		slices.ContainsFunc(names, func(name string) bool { return config.Selects(name, s.Pipeline) }) ||
 		slices.ContainsFunc(s.Pipelines, func(p StatusReport) bool { return p.RunsAny(names) })
 }

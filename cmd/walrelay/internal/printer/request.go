@@ -16,6 +16,7 @@ const maxResultLines = 20
 
 // RequestResult is the outcome of a retry or discard request.
 type RequestResult struct {
+	Program   string // the start of suggested commands
 	Request   string
 	Selected  []deadletter.Entry // selected by the flags
 	Blocked   []deadletter.Entry // blocked by the selected rows
@@ -59,7 +60,7 @@ func (a RequestResult) outcome(l deadletter.Entry) (what, why string) {
 	case l.Reason == checkpoint.Poison:
 		return "held", "still cannot be published: " + l.Error
 	case paused:
-		return "held", "its topic is paused: walrelay resume --topic " + ShellWord(l.Topic)
+		return "held", "its topic is paused: " + a.Program + " resume --topic " + ShellWord(l.Topic)
 	}
 	return "asked", "next to be published"
 }
@@ -97,7 +98,7 @@ func (a RequestResult) Print(w io.Writer, asJSON bool) error {
 		fmt.Fprintln(w, text)
 	}
 	if listed > maxResultLines {
-		fmt.Fprintf(w, "… and %d more: walrelay dead-letter list\n", listed-maxResultLines)
+		fmt.Fprintf(w, "… and %d more: %s dead-letter list\n", listed-maxResultLines, a.Program)
 	}
 	if resolved > 1 {
 		fmt.Fprintf(w, "%s %s\n", Count(resolved, "row"), a.success())

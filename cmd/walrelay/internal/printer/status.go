@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -124,23 +126,34 @@ func printOverview(w io.Writer, all []StatusReport, note string) {
 	}
 	lines := [][]string{{"PIPELINE", "STATE", "BACKLOG", "TABLE"}}
 	var problems strings.Builder
+	polled := make(map[string][]string) // names by reason
 	for _, s := range all {
 		state, backlog := cmp.Or(s.Phase, "-"), "unknown"
 		if !s.Ready && (note == "" || s.Counted == nil) {
 			state = "NOT READY"
-			paragraph(&problems, "", s.Pipeline+": "+s.Reason)
+			paragraph(&problems, "", s.name()+": "+strings.ReplaceAll(s.Reason, "\n", " "))
+		}
+		if s.Poll != nil && s.Poll.Because != "" {
+			polled[s.Why] = append(polled[s.Why], s.name())
 		}
 		if s.Pending != nil {
 			backlog = countGrouped(*s.Pending, "row")
 		}
 		for _, t := range s.ToDo {
-			paragraph(&problems, "", s.Pipeline+": "+t.Text)
+			paragraph(&problems, "", s.name()+": "+t.Text)
 			fmt.Fprintln(&problems, "  →", Escape(t.Command))
 		}
-		lines = append(lines, []string{s.Pipeline, state, backlog, s.Database + " " + s.Table})
+		lines = append(lines, []string{s.name(), state, backlog, s.Database + " " + s.Table})
 	}
 	printColumns(w, lines, 24, 12, 16)
-	fmt.Fprintf(w, "\n%sFor details: walrelay status --pipeline NAME\n", &problems)
+	for _, why := range slices.Sorted(maps.Keys(polled)) {
+		paragraph(&problems, "", "Polled because "+why+": "+strings.Join(polled[why], ", "))
+	}
+	details := "--json"
+	if slices.ContainsFunc(all, func(s StatusReport) bool { return s.Shard == "" }) {
+		details = "--pipeline NAME"
+	}
+	fmt.Fprintf(w, "\n%sFor details: walrelay status %s\n", &problems, details)
 }
 
 func countGrouped(n int64, what string) string {

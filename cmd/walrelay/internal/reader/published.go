@@ -14,9 +14,9 @@ import (
 func (t *Reader) PublishedRows(ctx context.Context) (string, error) {
 	var all []string
 	if t.Server.HasPublishedAt {
-		all = append(all, fmt.Sprintf("t.%s <> %s", Ident(t.Columns.PublishedAt), deadletter.DiscardedAt))
+		all = append(all, fmt.Sprintf("t.%s <> %s", Ident(t.Outbox.Columns.PublishedAt), deadletter.DiscardedAt))
 	}
-	state, err := t.PublishedState(ctx, t.Conn, "t")
+	state, err := t.Outbox.PublishedState(ctx, t.Conn, "t")
 	switch {
 	case err != nil:
 		return "", err
@@ -24,7 +24,7 @@ func (t *Reader) PublishedRows(ctx context.Context) (string, error) {
 		all = append(all, state)
 	case len(all) == 0:
 		return "", &postgres.FatalError{
-			Reason: fmt.Sprintf("table %s has no column %q, so published rows cannot be identified", t.Table, t.Columns.PublishedAt),
+			Reason: fmt.Sprintf("table %s has no column %q, so published rows cannot be identified", t.Outbox.Table, t.Outbox.Columns.PublishedAt),
 			Remedy: "map the column with OUTBOX_COLUMN_PUBLISHED_AT or OUTBOX_PUBLISHED",
 		}
 	}

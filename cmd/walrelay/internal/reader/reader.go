@@ -20,7 +20,7 @@ const closeTimeout = time.Second
 
 // Reader reads an outbox on its own read-only connection. It is used by one goroutine.
 type Reader struct {
-	*table.Outbox
+	Outbox *table.Outbox
 	Conn   *pgx.Conn
 	Server table.Info
 	Rows   *decoder.Rows
@@ -49,26 +49,26 @@ func (t *Reader) prepare(ctx context.Context) (err error) {
 	if _, err = t.Conn.Exec(ctx, "SET default_transaction_read_only = on; SET jit = off"); err != nil {
 		return fmt.Errorf("prepare to read: %w", err)
 	}
-	if t.Server, err = t.Describe(ctx, t.Conn); err != nil {
+	if t.Server, err = t.Outbox.Describe(ctx, t.Conn); err != nil {
 		return err
 	}
 	if t.Server.TableOID == 0 {
-		_, err = t.Inspect(ctx, t.Conn) // its error suggests existing tables
+		_, err = t.Outbox.Inspect(ctx, t.Conn) // its error suggests existing tables
 		return err
 	}
-	if err = t.CheckTable(ctx, t.Conn, t.Server); err != nil {
+	if err = t.Outbox.CheckTable(ctx, t.Conn, t.Server); err != nil {
 		return err
 	}
-	if t.Rows, err = decoder.NewRows(t.Table, t.Columns, t.Server.Columns, t.Server.Model.DecoderOptions); err != nil {
+	if t.Rows, err = decoder.NewRows(t.Outbox.Table, t.Outbox.Columns, t.Server.Columns, t.Server.Model.DecoderOptions); err != nil {
 		return &postgres.FatalError{Reason: err.Error()}
 	}
 	t.Rows.In(t.Server.Definition.Zone)
 	t.ID = Ident(t.Server.Model.Keys.ID.Name)
 	switch {
-	case t.Server.HasColumn(t.Columns.CreatedAt):
-		t.Time = t.Columns.CreatedAt
+	case t.Server.HasColumn(t.Outbox.Columns.CreatedAt):
+		t.Time = t.Outbox.Columns.CreatedAt
 	case t.Server.HasPublishedAt:
-		t.Time = t.Columns.PublishedAt
+		t.Time = t.Outbox.Columns.PublishedAt
 	}
 	return nil
 }
@@ -81,7 +81,7 @@ func (t *Reader) IDType() string { return withoutLength(t.Server.Model.Keys.ID.T
 
 // EventKey returns the quoted name and the type of the event id column, or else of the row id.
 func (t *Reader) EventKey() (column, typ string) {
-	if name := t.Columns.EventID; t.Server.HasColumn(name) && name != t.Columns.ID {
+	if name := t.Outbox.Columns.EventID; t.Server.HasColumn(name) && name != t.Outbox.Columns.ID {
 		return Ident(name), withoutLength(t.Server.Model.Keys.Witness.Type)
 	}
 	return t.ID, t.IDType()
@@ -104,18 +104,18 @@ func withoutLength(typ string) string {
 // NoTimeColumnError reports that rows cannot be selected by time.
 func (t *Reader) NoTimeColumnError() error {
 	remedy := "map the column with OUTBOX_COLUMN_CREATED_AT"
-	if t.Columns.CreatedAt != decoder.None {
+	if t.Outbox.Columns.CreatedAt != decoder.None {
 		remedy += fmt.Sprintf(", or add one for future rows: ALTER TABLE %s ADD %s timestamptz, ALTER %[2]s SET DEFAULT clock_timestamp()",
-			t.Table.SQL(), Ident(t.Columns.CreatedAt))
+			t.Outbox.Table.SQL(), Ident(t.Outbox.Columns.CreatedAt))
 	}
-	return &postgres.FatalError{Reason: fmt.Sprintf("table %s has no column %q to select rows by time", t.Table, t.Columns.CreatedAt), Remedy: remedy}
+	return &postgres.FatalError{Reason: fmt.Sprintf("table %s has no column %q to select rows by time", t.Outbox.Table, t.Outbox.Columns.CreatedAt), Remedy: remedy}
 }
 
 // localTime reports whether t.Time is a created_at column of type timestamp without time zone, which
 // holds the writers' local time. published_at never does: the relay writes it in UTC.
 func (t *Reader) localTime() bool {
 	at, _ := decoder.Locate(t.Server.Columns, t.Time)
-	return at >= 0 && t.Time == t.Columns.CreatedAt && t.Server.Columns[at].TypeOID == pgtype.TimestampOID
+	return at >= 0 && t.Time == t.Outbox.Columns.CreatedAt && t.Server.Columns[at].TypeOID == pgtype.TimestampOID
 }
 
 // TimeLiteral returns at as an SQL expression whose comparison with column t.Time can use an index.
@@ -157,9 +157,9 @@ func (t *Reader) usedOnlyBy(column string, mappings ...string) bool {
 		}
 		return n
 	}
-	c := t.Columns
+	c := t.Outbox.Columns
 	all := append([]string{c.ID, c.EventID, c.AggregateType, c.AggregateID, c.EventType, c.Topic, c.PartitionKey,
-		c.CreatedAt, c.Payload, c.Headers, t.Server.Model.Keys.Witness.Name}, t.ExtraColumns...)
+		c.CreatedAt, c.Payload, c.Headers, t.Server.Model.Keys.Witness.Name}, t.Outbox.ExtraColumns...)
 	return uses(mappings) > 0 && uses(mappings) == uses(all)
 }
 
@@ -169,9 +169,9 @@ func (t *Reader) ReadError(err error) error {
 	case err == nil:
 		return nil
 	case postgres.IsPermissionDenied(err):
-		return t.PrivilegeError("SELECT", err)
+		return t.Outbox.PrivilegeError("SELECT", err)
 	}
-	return fmt.Errorf("read table %s: %w", t.Table, err)
+	return fmt.Errorf("read table %s: %w", t.Outbox.Table, err)
 }
 
 // Close closes the connection.

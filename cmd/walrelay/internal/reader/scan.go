@@ -63,7 +63,7 @@ const (
 )
 
 type scan struct {
-	*Reader
+	reader  *Reader
 	retried deadletter.RetriedRows
 	sql     string // without its WHERE clause
 	formats []int16
@@ -74,7 +74,7 @@ type scan struct {
 
 // Scan calls f for every selected row. Rows within a window arrive in no particular order.
 func (t *Reader) Scan(ctx context.Context, sel Selection, f func(*Row) error) error {
-	s := scan{Reader: t}
+	s := scan{reader: t}
 	if err := s.prepare(ctx, sel); err != nil {
 		return err
 	}
@@ -114,21 +114,21 @@ func And(conditions ...string) string {
 func (s *scan) prepare(ctx context.Context, sel Selection) (err error) {
 	list := []string{columnID: "null", columnAt: "null", columnPublishedAt: "null", columnPublished: sel.Published}
 	// An integer row id needs no extra column, because it is decoded into Event.RowID.
-	if !s.Server.Model.HasIntegerID() {
-		list[columnID] = "t." + s.ID + "::text"
+	if !s.reader.Server.Model.HasIntegerID() {
+		list[columnID] = "t." + s.reader.ID + "::text"
 	}
-	if s.Time != "" {
-		list[columnAt] = s.timeOf("t") + "::timestamptz"
+	if s.reader.Time != "" {
+		list[columnAt] = s.reader.timeOf("t") + "::timestamptz"
 	}
-	if s.Server.HasPublishedAt {
-		list[columnPublishedAt] = "t." + Ident(s.Columns.PublishedAt) + "::timestamptz"
+	if s.reader.Server.HasPublishedAt {
+		list[columnPublishedAt] = "t." + Ident(s.reader.Outbox.Columns.PublishedAt) + "::timestamptz"
 	}
-	for _, c := range s.Rows.Columns() {
+	for _, c := range s.reader.Rows.Columns() {
 		column := "t." + Ident(c.Name)
 		switch {
-		case !sel.WithCreatedAt && s.usedOnlyBy(c.Name, s.Columns.CreatedAt):
+		case !sel.WithCreatedAt && s.reader.usedOnlyBy(c.Name, s.reader.Outbox.Columns.CreatedAt):
 			column = "null"
-		case !s.usedOnlyBy(c.Name, s.Columns.Payload, s.Columns.Headers):
+		case !s.reader.usedOnlyBy(c.Name, s.reader.Outbox.Columns.Payload, s.reader.Outbox.Columns.Headers):
 		case sel.AsPublished:
 			// Fetch a large value only if its row was published: an unpublished one can be of any size.
 			// Testing the size first avoids evaluating sel.Published again for small values.
@@ -141,7 +141,7 @@ func (s *scan) prepare(ctx context.Context, sel Selection) (err error) {
 	if sel.AsPublished {
 		ctx, cancel := postgres.WithTimeout(ctx)
 		defer cancel()
-		if s.retried, err = deadletter.For(s.Outbox).RetriedRows(ctx, s.Conn, s.Server, s.Rows.Columns()); err != nil {
+		if s.retried, err = deadletter.For(s.reader.Outbox).RetriedRows(ctx, s.reader.Conn, s.reader.Server, s.reader.Rows.Columns()); err != nil {
 			return err
 		}
 	}
@@ -152,7 +152,7 @@ func (s *scan) prepare(ctx context.Context, sel Selection) (err error) {
 	}
 	s.formats = make([]int16, width)
 	s.formats[columnAt], s.formats[columnPublishedAt] = pgtype.BinaryFormatCode, pgtype.BinaryFormatCode
-	s.sql = fmt.Sprintf("/* walrelay:rows */ select %s from %s t %s", strings.Join(list, ", "), s.Table.SQL(), s.retried.Join)
+	s.sql = fmt.Sprintf("/* walrelay:rows */ select %s from %s t %s", strings.Join(list, ", "), s.reader.Outbox.Table.SQL(), s.retried.Join)
 	return nil
 }
 
@@ -161,7 +161,7 @@ func (t *Reader) windowEnd(ctx context.Context, where string, size int) (id stri
 	ctx, cancel := postgres.WithTimeout(ctx)
 	defer cancel()
 	sql := fmt.Sprintf("/* walrelay:window */ select (select t.%[1]s from %[2]s t where %[3]s order by t.%[1]s offset %[4]d limit 1)::text",
-		t.ID, t.Table.SQL(), where, size-1)
+		t.ID, t.Outbox.Table.SQL(), where, size-1)
 	result := t.Conn.PgConn().ExecParams(ctx, sql, nil, nil, nil, nil)
 	for result.NextRow() {
 		id, found = string(result.Values()[0]), result.Values()[0] != nil
@@ -174,21 +174,21 @@ func (t *Reader) windowEnd(ctx context.Context, where string, size int) (id stri
 func (s *scan) read(ctx context.Context, where string, f func(*Row) error) (bytes int64, err error) {
 	ctx, cancel := postgres.WithTimeout(ctx)
 	defer cancel()
-	result := s.Conn.PgConn().ExecParams(ctx, s.sql+" where "+where, nil, nil, nil, s.formats)
+	result := s.reader.Conn.PgConn().ExecParams(ctx, s.sql+" where "+where, nil, nil, nil, s.formats)
 	for s.count = 0; err == nil && result.NextRow(); s.count++ {
 		s.decode(result.Values())
 		bytes += int64(s.row.Event.Size)
 		err = f(&s.row)
 	}
 	if _, err := result.Close(); err != nil {
-		return bytes, s.ReadError(err)
+		return bytes, s.reader.ReadError(err)
 	}
 	return bytes, err
 }
 
 func (s *scan) decode(values [][]byte) {
-	end := leadingColumns + len(s.Rows.Columns())
-	event, err := s.Rows.Row(values[leadingColumns:end], false)
+	end := leadingColumns + len(s.reader.Rows.Columns())
+	event, err := s.reader.Rows.Row(values[leadingColumns:end], false)
 	id := values[columnID]
 	if id == nil {
 		s.id = strconv.AppendInt(s.id[:0], event.RowID, 10)

@@ -27,24 +27,24 @@ type idCursor struct {
 func (l *idCursor) source() string {
 	return fmt.Sprintf(`(select i.id as walrelay_row, i.at as walrelay_at, i.n + $3::bigint as walrelay_position
 			from unnest($1::text[]::%s[], $2::text[]::bigint[]) with ordinality i (id, at, n)) u
-		join %s t on t.%s = u.walrelay_row and %s = u.walrelay_at`, l.t.IDType(), l.t.Table.SQL(), l.t.ID, l.t.Micros("t"))
+		join %s t on t.%s = u.walrelay_row and %s = u.walrelay_at`, l.t.reader.IDType(), l.t.reader.Outbox.Table.SQL(), l.t.reader.ID, l.t.reader.Micros("t"))
 }
 
 // open declares the cursor over the rows whose time is at most newest.
 func (l *idCursor) open(ctx context.Context, newest int64) error {
 	t := l.t
-	conn := t.Conn.PgConn()
+	conn := t.reader.Conn.PgConn()
 	sql := fmt.Sprintf("/* walrelay:replay-list */ declare walrelay_list scroll cursor with hold for select t.%[1]s::text, %[2]s::text from %[3]s t where %[4]s order by %[2]s, t.%[1]s",
-		t.ID, t.Micros("t"), t.Table.SQL(), reader.And(t.selection.Published, t.selection.Indexed, t.selection.Where, fmt.Sprintf("%s <= %d", t.Micros("t"), newest)))
+		t.reader.ID, t.reader.Micros("t"), t.reader.Outbox.Table.SQL(), reader.And(t.selection.Published, t.selection.Indexed, t.selection.Where, fmt.Sprintf("%s <= %d", t.reader.Micros("t"), newest)))
 	// The commit materializes the cursor with a full table scan, so the timeout is disabled.
 	for _, sql := range []string{"begin read only", "set local statement_timeout = 0", sql, "commit"} {
 		if _, err := conn.Exec(ctx, sql).ReadAll(); err != nil {
-			return t.ReadError(err)
+			return t.reader.ReadError(err)
 		}
 	}
 	results, err := conn.Exec(ctx, "move forward all in walrelay_list; fetch last from walrelay_list").ReadAll()
 	if err != nil {
-		return t.ReadError(err)
+		return t.reader.ReadError(err)
 	}
 	l.rows = results[0].CommandTag.RowsAffected()
 	if len(results[1].Rows) > 0 {
@@ -56,15 +56,15 @@ func (l *idCursor) open(ctx context.Context, newest int64) error {
 // read fetches the n ids after a cursor position. It fetches one more, which becomes --from-id of the
 // resume command if the replay stops at the end of this window.
 func (l *idCursor) read(ctx context.Context, after int64, n int) error {
-	results, err := l.t.Conn.PgConn().Exec(ctx, fmt.Sprintf("move absolute %d in walrelay_list; fetch forward %d from walrelay_list", after, n+1)).ReadAll()
+	results, err := l.t.reader.Conn.PgConn().Exec(ctx, fmt.Sprintf("move absolute %d in walrelay_list; fetch forward %d from walrelay_list", after, n+1)).ReadAll()
 	if err != nil {
-		return l.t.ReadError(err)
+		return l.t.reader.ReadError(err)
 	}
 	l.at, l.ids, l.times = after, l.ids[:0], l.times[:0]
 	for _, row := range results[1].Rows {
 		at, err := strconv.ParseInt(string(row[1]), 10, 64)
 		if err != nil {
-			return fmt.Errorf("read table %s: row %s: %w", l.t.Table, row[0], err)
+			return fmt.Errorf("read table %s: row %s: %w", l.t.reader.Outbox.Table, row[0], err)
 		}
 		l.ids, l.times = append(l.ids, string(row[0])), append(l.times, at)
 	}
@@ -80,13 +80,13 @@ func (l *idCursor) window(ctx context.Context, s span, n int) (w window, found b
 		return w, false, err
 	}
 	n = min(n, len(l.ids))
-	ids, err := l.t.Conn.TypeMap().Encode(pgtype.TextArrayOID, pgtype.TextFormatCode, l.ids[:n], nil)
+	ids, err := l.t.reader.Conn.TypeMap().Encode(pgtype.TextArrayOID, pgtype.TextFormatCode, l.ids[:n], nil)
 	if err != nil {
-		return w, false, fmt.Errorf("read table %s: %w", l.t.Table, err)
+		return w, false, fmt.Errorf("read table %s: %w", l.t.reader.Outbox.Table, err)
 	}
-	times, err := l.t.Conn.TypeMap().Encode(pgtype.Int8ArrayOID, pgtype.TextFormatCode, l.times[:n], nil)
+	times, err := l.t.reader.Conn.TypeMap().Encode(pgtype.Int8ArrayOID, pgtype.TextFormatCode, l.times[:n], nil)
 	if err != nil {
-		return w, false, fmt.Errorf("read table %s: %w", l.t.Table, err)
+		return w, false, fmt.Errorf("read table %s: %w", l.t.reader.Outbox.Table, err)
 	}
 	return window{span{s.after, s.after + int64(n)}, [][]byte{ids, times, strconv.AppendInt(nil, s.after, 10)}, l.id}, true, nil
 }
@@ -106,7 +106,7 @@ func describeOrder(t *reader.Reader) string {
 		return "row id"
 	case t.Time == "":
 		return "row id, because the table has no time column: the events of a key may be reordered"
-	case t.Time != t.Columns.CreatedAt:
+	case t.Time != t.Outbox.Columns.CreatedAt:
 		return t.Time + ", because the table has no creation time: the events of a key may be reordered"
 	}
 	return t.Time

@@ -63,20 +63,20 @@ func (f *Filter) conditions(ctx context.Context, t *reader.Reader) (selective, o
 	} else {
 		all = append(all, bounds...)
 	}
-	for _, text := range []struct{ setting, column, value string }{{"OUTBOX_COLUMN_AGGREGATE_TYPE", t.Columns.AggregateType, f.AggregateType},
-		{"OUTBOX_COLUMN_AGGREGATE_ID", t.Columns.AggregateID, f.AggregateID}, {"OUTBOX_COLUMN_EVENT_TYPE", t.Columns.EventType, f.EventType}} {
+	for _, text := range []struct{ setting, column, value string }{{"OUTBOX_COLUMN_AGGREGATE_TYPE", t.Outbox.Columns.AggregateType, f.AggregateType},
+		{"OUTBOX_COLUMN_AGGREGATE_ID", t.Outbox.Columns.AggregateID, f.AggregateID}, {"OUTBOX_COLUMN_EVENT_TYPE", t.Outbox.Columns.EventType, f.EventType}} {
 		switch {
 		case text.value == "":
 		case !t.Server.HasColumn(text.column):
 			return "", "", &postgres.FatalError{
-				Reason: fmt.Sprintf("rows of table %s cannot be filtered by %q: %s is not mapped to a plain column", t.Table, text.column, text.setting),
+				Reason: fmt.Sprintf("rows of table %s cannot be filtered by %q: %s is not mapped to a plain column", t.Outbox.Table, text.column, text.setting),
 				Remedy: "filter by time, row id or event id",
 			}
 		default:
 			all = append(all, fmt.Sprintf("t.%s::text = %s", reader.Ident(text.column), postgres.Literal(text.value)))
 		}
 	}
-	if !(f.Since.IsZero() && f.Until.IsZero()) && !t.Server.HasColumn(t.Columns.CreatedAt) {
+	if !(f.Since.IsZero() && f.Until.IsZero()) && !t.Server.HasColumn(t.Outbox.Columns.CreatedAt) {
 		return "", "", t.NoTimeColumnError()
 	}
 	for _, bound := range []struct {
@@ -109,7 +109,7 @@ func (r Rows) conditions(ctx context.Context, t *reader.Reader) (all []string, e
 		}
 		if t.Server.Model.HasIntegerID() {
 			if numbers[i], err = strconv.ParseInt(bound.id, 10, 64); err != nil {
-				return nil, filterError("--%s: %q is not an integer, but table %s has integer row ids", bound.flag, bound.id, t.Table)
+				return nil, filterError("--%s: %q is not an integer, but table %s has integer row ids", bound.flag, bound.id, t.Outbox.Table)
 			}
 			all = append(all, fmt.Sprintf("t.%s %s %d", t.ID, bound.operator, numbers[i]))
 			continue
@@ -119,14 +119,14 @@ func (r Rows) conditions(ctx context.Context, t *reader.Reader) (all []string, e
 			return nil, err
 		}
 		var exists bool
-		if err := t.Conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:bound */ select exists (select from %s t where t.%s = %s)", t.Table.SQL(), t.ID, id)).Scan(&exists); err != nil {
+		if err := t.Conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:bound */ select exists (select from %s t where t.%s = %s)", t.Outbox.Table.SQL(), t.ID, id)).Scan(&exists); err != nil {
 			return nil, t.ReadError(err)
 		}
 		if !exists {
-			return nil, filterError("--%s: table %s has no row with the id %q", bound.flag, t.Table, bound.id)
+			return nil, filterError("--%s: table %s has no row with the id %q", bound.flag, t.Outbox.Table, bound.id)
 		}
 		all = append(all, fmt.Sprintf("(%s, t.%s) %s (select %s, b.%[2]s from %[5]s b where b.%[2]s = %[6]s order by 1 limit 1)",
-			t.Micros("t"), t.ID, bound.operator, t.Micros("b"), t.Table.SQL(), id))
+			t.Micros("t"), t.ID, bound.operator, t.Micros("b"), t.Outbox.Table.SQL(), id))
 	}
 	if r.From != "" && r.To != "" && numbers[0] > numbers[1] {
 		return nil, filterError("--from-id is greater than --to-id")

@@ -60,7 +60,7 @@ func (r *Replay) throttle(stopCtx context.Context) error {
 }
 
 func (r *Replay) produceRow(stopCtx context.Context, t *rowSource, p *page, i int) error {
-	ev, err := t.Rows.Row(p.rows[i].values, p.rows[i].large)
+	ev, err := t.reader.Rows.Row(p.rows[i].values, p.rows[i].large)
 	if ev != nil { // ev can be partly filled in even if decoding failed
 		if p.rows[i].event = string(ev.IDText); ev.IDText == nil {
 			p.rows[i].event = ev.ID.String()

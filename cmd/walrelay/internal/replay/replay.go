@@ -164,7 +164,7 @@ func (r *Replay) publish(stopCtx, abortCtx context.Context, s *Survey) error {
 	if err != nil {
 		return err
 	}
-	defer t.Close()
+	defer t.reader.Close()
 	if t.idCursor != nil {
 		r.o.Log.Info("sorting events", "by", s.Order)
 		if err := t.idCursor.open(stopCtx, s.newest); err != nil {

@@ -45,10 +45,10 @@ func (r *Replay) Survey(ctx context.Context) (*Survey, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer t.Close()
-	s := &Survey{Topics: map[string]int64{}, Order: describeOrder(t.Reader), span: span{math.MaxInt64, math.MinInt64}}
-	c := counter{s: s, numbered: t.Server.Model.HasIntegerID(), dated: t.Time == t.Columns.CreatedAt}
-	if err := t.Scan(ctx, t.selection, func(row *reader.Row) error { return r.count(&c, row) }); err != nil {
+	defer t.reader.Close()
+	s := &Survey{Topics: map[string]int64{}, Order: describeOrder(t.reader), span: span{math.MaxInt64, math.MinInt64}}
+	c := counter{s: s, numbered: t.reader.Server.Model.HasIntegerID(), dated: t.reader.Time == t.reader.Outbox.Columns.CreatedAt}
+	if err := t.reader.Scan(ctx, t.selection, func(row *reader.Row) error { return r.count(&c, row) }); err != nil {
 		return nil, err
 	}
 	if c.numbered && s.Published > 0 {

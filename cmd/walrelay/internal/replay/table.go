@@ -17,7 +17,7 @@ type span struct{ after, to int64 }
 // rowSource reads the outbox in replay order, with one short transaction per statement. It is used by
 // one goroutine.
 type rowSource struct {
-	*reader.Reader
+	reader    *reader.Reader
 	selection reader.Selection
 
 	idCursor *idCursor // nil if row ids are integers
@@ -34,9 +34,9 @@ func openTable(ctx context.Context, o *Options, source *table.Outbox) (*rowSourc
 	if err != nil {
 		return nil, err
 	}
-	t := &rowSource{Reader: read, windowRows: o.PageRows, maxRows: o.PageRows, maxBytes: o.PageBytes}
+	t := &rowSource{reader: read, windowRows: o.PageRows, maxRows: o.PageRows, maxBytes: o.PageBytes}
 	if err := t.prepare(ctx, o); err != nil {
-		t.Close()
+		t.reader.Close()
 		return nil, err
 	}
 	return t, nil
@@ -45,21 +45,21 @@ func openTable(ctx context.Context, o *Options, source *table.Outbox) (*rowSourc
 func (t *rowSource) prepare(ctx context.Context, o *Options) (err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	if t.selection.Published, err = t.PublishedRows(ctx); err != nil {
+	if t.selection.Published, err = t.reader.PublishedRows(ctx); err != nil {
 		return err
 	}
-	if t.selection.Indexed, t.selection.Where, err = o.Filter.conditions(ctx, t.Reader); err != nil {
+	if t.selection.Indexed, t.selection.Where, err = o.Filter.conditions(ctx, t.reader); err != nil {
 		return err
 	}
-	source, bounds := fmt.Sprintf("%s t", t.Table.SQL()), fmt.Sprintf("t.%[1]s > $1::bigint and t.%[1]s <= $2::bigint", t.ID)
-	position := fmt.Sprintf("t.%s::bigint", t.ID)
-	if !t.Server.Model.HasIntegerID() {
+	source, bounds := fmt.Sprintf("%s t", t.reader.Outbox.Table.SQL()), fmt.Sprintf("t.%[1]s > $1::bigint and t.%[1]s <= $2::bigint", t.reader.ID)
+	position := fmt.Sprintf("t.%s::bigint", t.reader.ID)
+	if !t.reader.Server.Model.HasIntegerID() {
 		t.idCursor = &idCursor{t: t}
 		source, bounds, position = t.idCursor.source(), "true", "u.walrelay_position"
 	}
 	// The GROUPS frame keeps rows with the same id on one page. Ids can repeat if the table has no
 	// unique index on them.
-	r := table.NewProjection(t.Columns, t.Rows.Columns(), o.Kafka.RowLimit())
+	r := table.NewProjection(t.reader.Outbox.Columns, t.reader.Rows.Columns(), o.Kafka.RowLimit())
 	t.pageSQL = fmt.Sprintf(`/* walrelay:replay-page */
 		select %s, l.large, o.walrelay_position, o.walrelay_id
 		from (
@@ -68,7 +68,7 @@ func (t *rowSource) prepare(ctx context.Context, o *Options) (err error) {
 		) o cross join lateral (select %s as large offset 0) l
 		where coalesce(o.before, 0) < %d
 		order by o.walrelay_position`,
-		r.List, position, t.ID, r.Names, r.Stored, source, reader.And(bounds, t.selection.Published, t.selection.Indexed, t.selection.Where), r.Large, t.maxBytes)
+		r.List, position, t.reader.ID, r.Names, r.Stored, source, reader.And(bounds, t.selection.Published, t.selection.Indexed, t.selection.Where), r.Large, t.maxBytes)
 	return nil
 }
 
@@ -85,11 +85,11 @@ func (t *rowSource) window(ctx context.Context, s span, n int) (w window, found 
 		return t.idCursor.window(ctx, s, n)
 	}
 	var last *int64
-	err = t.Conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:replay-window */
+	err = t.reader.Conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:replay-window */
 		select max(q.id)::bigint from (select t.%[1]s as id from %[2]s t where t.%[1]s > $1::bigint and t.%[1]s <= $2::bigint and %[3]s order by t.%[1]s limit $3) q`,
-		t.ID, t.Table.SQL(), reader.And(t.selection.Indexed)), s.after, s.to, n).Scan(&last)
+		t.reader.ID, t.reader.Outbox.Table.SQL(), reader.And(t.selection.Indexed)), s.after, s.to, n).Scan(&last)
 	if last == nil || err != nil {
-		return w, false, t.ReadError(err)
+		return w, false, t.reader.ReadError(err)
 	}
 	return window{span{s.after, *last}, [][]byte{strconv.AppendInt(nil, s.after, 10), strconv.AppendInt(nil, *last, 10)},
 		func(position int64) string { return strconv.FormatInt(position+1, 10) }}, true, nil
@@ -131,14 +131,14 @@ func (t *rowSource) extend(ctx context.Context, p *page, s *span) (found bool, e
 		return false, err
 	}
 	s.after = w.to
-	result := t.Conn.PgConn().ExecParams(ctx, t.pageSQL, w.args, nil, nil, nil)
-	columns, full := len(t.Rows.Columns()), false
+	result := t.reader.Conn.PgConn().ExecParams(ctx, t.pageSQL, w.args, nil, nil, nil)
+	columns, full := len(t.reader.Rows.Columns()), false
 	var parseErr error
 	for result.NextRow() {
 		values := result.Values()
 		position, err := strconv.ParseInt(string(values[columns+1]), 10, 64)
 		if err != nil {
-			parseErr = fmt.Errorf("read table %s: row id: %w", t.Table, err)
+			parseErr = fmt.Errorf("read table %s: row id: %w", t.reader.Outbox.Table, err)
 			continue
 		}
 		// Check the limits again: the statement counts compressed bytes, and a window can have more
@@ -151,7 +151,7 @@ func (t *rowSource) extend(ctx context.Context, p *page, s *span) (found bool, e
 		}
 	}
 	if _, err := result.Close(); err != nil {
-		return false, t.ReadError(err)
+		return false, t.reader.ReadError(err)
 	}
 	return true, parseErr
 }

@@ -47,7 +47,7 @@ func report(out io.Writer, events io.Reader, expected int) error {
 			p.output = append(p.output, e)
 		case "pass", "fail", "skip":
 			if e.Action == "fail" {
-				failed = append(failed, e.Package+" "+e.Test)
+				failed = append(failed, e.Package+" "+e.Test+p.excerpt(e.Test))
 			}
 			if e.Test != "" {
 				p.results[e.Test] = e.Action
@@ -69,6 +69,17 @@ func report(out io.Writer, events io.Reader, expected int) error {
 		return fmt.Errorf("only %d of %d packages finished", finished, expected)
 	}
 	return nil
+}
+
+// excerpt returns the start of a test's output. The summary repeats it, because server logs follow
+// the error and CI may keep only the last lines.
+func (p *packageRun) excerpt(test string) (text string) {
+	for _, e := range p.output {
+		if e.Test == test && !strings.HasPrefix(e.Output, "=== ") && strings.Count(text, "\n") < 4 {
+			text += fmt.Sprintf("\n    %.300s", strings.TrimSpace(e.Output))
+		}
+	}
+	return text
 }
 
 // print shows the output of failed and unfinished tests. Of the others it shows only the lines in

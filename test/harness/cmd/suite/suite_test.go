@@ -42,6 +42,10 @@ func TestReport(t *testing.T) {
 	if report(&out, strings.NewReader(passing+crashing), 2) == nil {
 		t.Error("a failed package was accepted")
 	}
+	const failing = `{"Action":"output","Package":"c","Test":"TestC","Output":"got 1"} {"Action":"fail","Package":"c","Test":"TestC"}`
+	if err := report(&out, strings.NewReader(failing), 1); err == nil || !strings.Contains(err.Error(), "got 1") {
+		t.Errorf("the summary lacks the test's error: %v", err)
+	}
 	if got := out.String(); !strings.Contains(got, "panic") || strings.Contains(got, "noise") {
 		t.Errorf("want the output of the unfinished test only, got:\n%s", got)
 	}

@@ -8,7 +8,7 @@ const abandonedWords = "failed dead deadletter deadlettered abandoned cancelled 
 // abandonedFilter returns the conditions that exclude abandoned rows. failed_at may only record the
 // last attempt, so it counts only if a partial index excludes those rows too.
 func (w *guesser) abandonedFilter() (all []Condition) {
-	for _, c := range w.Table.Columns {
+	for _, c := range w.table.Columns {
 		name := strings.TrimPrefix(normalise(c.Name), "is")
 		if w.isMapped(c.Name) || strings.ContainsAny(c.Name, `,="`) {
 			continue
@@ -16,13 +16,13 @@ func (w *guesser) abandonedFilter() (all []Condition) {
 		switch at := strings.TrimSuffix(strings.TrimSuffix(name, "at"), "on"); {
 		case c.is(boolean) && c.NotNull && oneOf(name, abandonedWords):
 			all = append(all, Condition{c.Name, "false"})
-		case c.fitsPublishedAt() && oneOf(at, abandonedWords) && (at != "failed" || w.hasNullIndex(c.Name)):
+		case c.fitsPublishedAt() && oneOf(at, abandonedWords) && (at != "failed" || w.table.hasNullIndex(c.Name)):
 			all = append(all, Condition{c.Name, Null})
 		default:
 			continue
 		}
 		w.findings[c.Name].Roles, w.findings[c.Name].Evidence = "state", "its name: it flags abandoned rows"
-		w.StateColumns = append(w.StateColumns, c.Name)
+		w.result.StateColumns = append(w.result.StateColumns, c.Name)
 	}
 	return all
 }
@@ -33,6 +33,6 @@ func (w *guesser) pendingByTimestamp(filters []Condition, add func(question, nam
 	if len(filters) == 0 {
 		return
 	}
-	w.Pending = append([]Condition{{w.PublishedColumn, Null}}, filters...)
-	add("", "OUTBOX_PENDING", formatConditions(w.Pending...))
+	w.result.Pending = append([]Condition{{w.result.PublishedColumn, Null}}, filters...)
+	add("", "OUTBOX_PENDING", formatConditions(w.result.Pending...))
 }

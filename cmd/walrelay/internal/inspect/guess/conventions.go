@@ -11,7 +11,7 @@ const ignoredByDebezium = "Debezium ignores it"
 // router. Other spellings, such as aggregate_type, are just as common with polling workers.
 func (w *guesser) isDebezium() bool {
 	return !slices.ContainsFunc([]string{"id", "aggregatetype", "aggregateid", "payload"}, func(name string) bool {
-		_, ok := w.column(name)
+		_, ok := w.table.column(name)
 		return !ok
 	})
 }
@@ -45,9 +45,9 @@ func (w *guesser) listenerFilter() (all []Condition) {
 	if !w.library.listeners {
 		return nil
 	}
-	c, _ := w.lookup("listenerid")
+	c, _ := w.table.lookup("listenerid")
 	w.findings[c.Name].Roles, w.findings[c.Name].Evidence = "state", "selects the externaliser's rows"
-	w.StateColumns = append(w.StateColumns, c.Name)
+	w.result.StateColumns = append(w.result.StateColumns, c.Name)
 	for _, v := range c.samples() {
 		if one := (Condition{c.Name, v}); strings.Contains(v, "EventExternalizer") && !slices.Contains(all, one) {
 			all = append(all, one)
@@ -62,7 +62,7 @@ func (w *guesser) listenerFilter() (all []Condition) {
 
 func (w *guesser) isWatermillForwarder() bool {
 	c := w.columnFor(Payload)
-	return w.library.name == "Watermill" && (strings.Contains(normalise(w.Name.Name), "forwarder") ||
+	return w.library.name == "Watermill" && (strings.Contains(normalise(w.table.Name.Name), "forwarder") ||
 		slices.ContainsFunc(c.samples(), func(v string) bool {
 			v = c.readable(v)
 			return strings.Contains(v, `"destination_topic"`) && strings.Contains(v, `"payload"`)

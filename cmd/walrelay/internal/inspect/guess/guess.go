@@ -55,8 +55,8 @@ type Problem struct {
 
 // guesser holds the intermediate state of Of.
 type guesser struct {
-	*Table
-	Guess
+	table             *Table
+	result            Guess
 	library           *library
 	roles             map[Role]columnPath // exact column names; an empty path leaves the role unmapped
 	findings          map[string]*Finding
@@ -65,16 +65,16 @@ type guesser struct {
 
 // Of analyses a table.
 func Of(t Table) Guess {
-	w := &guesser{Table: &t, library: t.library(), roles: map[Role]columnPath{}, findings: map[string]*Finding{}}
-	w.Guess.Table = t.Name
+	w := &guesser{table: &t, library: t.library(), roles: map[Role]columnPath{}, findings: map[string]*Finding{}}
+	w.result.Table = t.Name
 	if w.library == nil {
 		w.library = new(library)
 	}
-	w.Library = w.library.name
-	w.Guess.Columns = make([]Finding, len(t.Columns))
+	w.result.Library = w.library.name
+	w.result.Columns = make([]Finding, len(t.Columns))
 	for i, c := range t.Columns {
-		w.Guess.Columns[i] = Finding{Column: c.Name, Type: c.Type}
-		w.findings[c.Name] = &w.Guess.Columns[i]
+		w.result.Columns[i] = Finding{Column: c.Name, Type: c.Type}
+		w.findings[c.Name] = &w.result.Columns[i]
 	}
 	w.mapLibraryColumns()
 	w.mapRowID()
@@ -85,27 +85,27 @@ func Of(t Table) Guess {
 	w.mapIndexedTime()
 	w.rejectUniqueKey()
 	w.mapStream()
-	if w.Refused = w.library.refused; w.Refused == "" {
-		w.Refused = t.refusal(w.roles[Payload].column)
+	if w.result.Refused = w.library.refused; w.result.Refused == "" {
+		w.result.Refused = t.refusal(w.roles[Payload].column)
 	}
-	if w.Refused == "" && w.isWatermillForwarder() {
-		w.Refused = "the payload is the envelope of Watermill's forwarder, with the topic and the base64-encoded message inside: consumers could not read it"
+	if w.result.Refused == "" && w.isWatermillForwarder() {
+		w.result.Refused = "the payload is the envelope of Watermill's forwarder, with the topic and the base64-encoded message inside: consumers could not read it"
 	}
-	if w.Refused == noPayload && len(w.payloadCandidates) > 0 {
-		w.Refused = fmt.Sprintf("the payload column is ambiguous (%s): if the rows are events, configure the relay manually with OUTBOX_COLUMN_PAYLOAD", strings.Join(w.payloadCandidates, ", "))
+	if w.result.Refused == noPayload && len(w.payloadCandidates) > 0 {
+		w.result.Refused = fmt.Sprintf("the payload column is ambiguous (%s): if the rows are events, configure the relay manually with OUTBOX_COLUMN_PAYLOAD", strings.Join(w.payloadCandidates, ", "))
 	}
-	if w.Refused != "" {
-		return Guess{Table: t.Name, Library: w.Library, Refused: w.Refused}
+	if w.result.Refused != "" {
+		return Guess{Table: t.Name, Library: w.result.Library, Refused: w.result.Refused}
 	}
 	w.mapEventID()
 	w.applyDebeziumDefaults()
 	w.settings()
 	w.addWarnings()
-	w.Time = w.roles[CreatedAt].column
-	if w.Order = w.Time; w.columnFor(ID).is(integer) {
-		w.Order = w.roles[ID].column
+	w.result.Time = w.roles[CreatedAt].column
+	if w.result.Order = w.result.Time; w.columnFor(ID).is(integer) {
+		w.result.Order = w.roles[ID].column
 	}
-	return w.Guess
+	return w.result
 }
 
 // label is the role's name in reports.
@@ -136,7 +136,7 @@ func (w *guesser) assign(r Role, column, fields, why string) {
 func (w *guesser) has(r Role) bool { return w.roles[r].column != "" }
 
 func (w *guesser) columnFor(r Role) Column {
-	c, _ := w.column(w.roles[r].column)
+	c, _ := w.table.column(w.roles[r].column)
 	return c
 }
 
@@ -150,7 +150,7 @@ func (w *guesser) mapLibraryColumns() {
 			continue
 		}
 		w.roles[r] = columnPath{}
-		if c, ok := w.lookup(p.column); ok {
+		if c, ok := w.table.lookup(p.column); ok {
 			why := "convention of " + w.library.name
 			if p.fields != "" {
 				why = strings.TrimPrefix(p.fields, ".") + " in its JSON, by convention of " + w.library.name + " has it"
@@ -171,7 +171,7 @@ func (w *guesser) mapByName(r rule) {
 	}
 	for _, full := range []bool{true, false} {
 		for name := range strings.FieldsSeq(r.names) {
-			for _, c := range w.Table.Columns {
+			for _, c := range w.table.Columns {
 				names := nameVariants(c.Name)
 				if full {
 					names = names[:1]
@@ -192,7 +192,7 @@ func (w *guesser) mapPayloadByType() {
 	}
 	for _, kind := range []class{json, binary, text} {
 		var fit []Column
-		for _, c := range w.Table.Columns {
+		for _, c := range w.table.Columns {
 			if hasSuffix(normalise(c.Name), "version", "hash", "checksum", "signature", "token") {
 				continue
 			}
@@ -221,13 +221,13 @@ func (w *guesser) mapRowID() {
 	}
 	var best Column
 	bestRank := 0
-	for _, c := range w.Table.Columns {
+	for _, c := range w.table.Columns {
 		rank := 0
-		switch unique := w.unique(c.Name); {
+		switch unique := w.table.unique(c.Name); {
 		case !c.is(integer, uuid, text) || !c.NotNull:
 		case unique && c.isSequence():
 			rank = 6
-		case w.primary(c.Name):
+		case w.table.primary(c.Name):
 			rank = 5
 		case unique && c.is(uuid):
 			rank = 4
@@ -243,18 +243,18 @@ func (w *guesser) mapRowID() {
 		}
 	}
 	switch {
-	case bestRank >= 5 && w.primary(best.Name):
+	case bestRank >= 5 && w.table.primary(best.Name):
 		w.assign(ID, best.Name, "", "primary key, "+best.Type)
 	case bestRank >= 3:
 		w.assign(ID, best.Name, "", "unique, "+best.Type)
 	case bestRank > 0:
 		w.assign(ID, best.Name, "", "its name, but it has no unique index")
 		w.problem(fmt.Sprintf("%s is not unique, and rows are marked or deleted by it", best.Name),
-			fmt.Sprintf("CREATE UNIQUE INDEX CONCURRENTLY ON %s (%s)", w.Name.SQL(), ident(best.Name)),
+			fmt.Sprintf("CREATE UNIQUE INDEX CONCURRENTLY ON %s (%s)", w.table.Name.SQL(), ident(best.Name)),
 			"scans the table twice without blocking writers. RELAY_AFTER_PUBLISH=keep needs no index")
 	default:
 		w.problem("no column identifies a row uniquely",
-			fmt.Sprintf("ALTER TABLE %s ADD COLUMN row_id bigint GENERATED ALWAYS AS IDENTITY UNIQUE", w.Name.SQL()),
+			fmt.Sprintf("ALTER TABLE %s ADD COLUMN row_id bigint GENERATED ALWAYS AS IDENTITY UNIQUE", w.table.Name.SQL()),
 			"rewrites the table and blocks readers and writers meanwhile. Then set OUTBOX_COLUMN_ID=row_id")
 	}
 }
@@ -273,8 +273,8 @@ func (w *guesser) mapEventID() {
 	if w.has(EventID) {
 		return
 	}
-	for _, c := range w.Table.Columns {
-		if (c.is(uuid) || c.is(text) && w.primary(c.Name)) && c.NotNull && !w.isMapped(c.Name) && w.unique(c.Name) {
+	for _, c := range w.table.Columns {
+		if (c.is(uuid) || c.is(text) && w.table.primary(c.Name)) && c.NotNull && !w.isMapped(c.Name) && w.table.unique(c.Name) {
 			w.assign(EventID, c.Name, "", "unique, "+c.Type)
 			return
 		}
@@ -292,7 +292,7 @@ func (w *guesser) unassign(r Role, why string) {
 }
 
 func (w *guesser) problem(what, fix, cost string) {
-	w.Problems = append(w.Problems, Problem{what, fix, cost})
+	w.result.Problems = append(w.result.Problems, Problem{what, fix, cost})
 }
 
 func ident(name string) string { return `"` + strings.ReplaceAll(name, `"`, `""`) + `"` }

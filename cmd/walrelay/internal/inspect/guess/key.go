@@ -9,7 +9,7 @@ func (w *guesser) rejectUniqueKey() {
 	if _, fixed := w.library.roles[PartitionKey]; fixed || column == "" {
 		return
 	}
-	if !w.unique(column) && !(normalise(column) == "eventkey" && w.has(AggregateID)) {
+	if !w.table.unique(column) && !(normalise(column) == "eventkey" && w.has(AggregateID)) {
 		return
 	}
 	w.unassign(PartitionKey, "could also be the key")
@@ -22,13 +22,13 @@ func (w *guesser) mapStream() {
 		return
 	}
 	for _, name := range []string{"stream", "streamname", "streamkey"} {
-		c, ok := w.lookup(name)
+		c, ok := w.table.lookup(name)
 		if !ok || w.isMapped(c.Name) || !c.fitsKey() {
 			continue
 		}
-		for _, i := range w.Indexes {
+		for _, i := range w.table.Indexes {
 			if i.Unique && len(i.Columns) == 2 && slices.ContainsFunc(i.Columns, func(other string) bool {
-				n, _ := w.column(other)
+				n, _ := w.table.column(other)
 				return other != c.Name && n.is(integer)
 			}) && slices.Contains(i.Columns, c.Name) {
 				w.assign(AggregateID, c.Name, "", "events are numbered per stream")

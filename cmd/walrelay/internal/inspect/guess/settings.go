@@ -11,21 +11,21 @@ import (
 var required = []Role{ID, EventID, AggregateType, AggregateID, EventType, Payload, PublishedAt}
 
 func (w *guesser) set(name, value string) {
-	w.Settings = append(w.Settings, Setting{Name: name, Value: value})
+	w.result.Settings = append(w.result.Settings, Setting{Name: name, Value: value})
 }
 
 // ask adds a setting that the user must decide, with its possible values.
 func (w *guesser) ask(question, name string, values ...string) {
-	w.Settings = append(w.Settings, Setting{Name: name, Value: values[0], Question: question, Alternatives: values[1:]})
+	w.result.Settings = append(w.result.Settings, Setting{Name: name, Value: values[0], Question: question, Alternatives: values[1:]})
 }
 
 // settings proposes the settings that differ from the defaults.
 func (w *guesser) settings() {
-	w.set("OUTBOX_TABLE", w.Name.String())
+	w.set("OUTBOX_TABLE", w.table.Name.String())
 	states := w.stateSettings()
 	for _, r := range roleOrder {
 		column := w.roles[r].path()
-		_, exists := w.column(r.Default())
+		_, exists := w.table.column(r.Default())
 		switch {
 		case r == PublishedAt && slices.ContainsFunc(states, func(s Setting) bool { return s.Name == "OUTBOX_COLUMN_PUBLISHED_AT" }):
 			// states already has this setting, and is appended below.
@@ -37,7 +37,7 @@ func (w *guesser) settings() {
 		}
 	}
 	w.askForKey()
-	w.Settings = append(w.Settings, states...)
+	w.result.Settings = append(w.result.Settings, states...)
 	w.askForTopic()
 	w.askForHeaders()
 }
@@ -45,7 +45,7 @@ func (w *guesser) settings() {
 // askForHeaders suggests unmapped tracing and metadata columns as headers.
 func (w *guesser) askForHeaders() {
 	var names []string
-	for _, c := range w.Table.Columns {
+	for _, c := range w.table.Columns {
 		if !w.isMapped(c.Name) && c.is(text, uuid, integer) && oneOf(normalise(c.Name), "traceparent tracestate traceid spanid correlationid causationid conversationid tenantid contenttype schemaversion eventversion payloadrevision") {
 			names = append(names, c.Name)
 		}
@@ -71,7 +71,7 @@ func (w *guesser) askForTopic() {
 		question, values = "By default each event type has its own topic. Alternatives:", []string{"{service}.{aggregate}.{event}", "{service}.{aggregate}"}
 	}
 	for _, name := range []string{"routingkey", "queuename", "queue", "channel", "exchange", "exchangename", "stream", "subject"} {
-		if c, ok := w.lookup(name); ok && c.fitsTopic() && !w.isMapped(c.Name) {
+		if c, ok := w.table.lookup(name); ok && c.fitsTopic() && !w.isMapped(c.Name) {
 			values = slices.Insert(values, 0, "{"+c.Name+"}")
 			break
 		}
@@ -90,9 +90,9 @@ func (w *guesser) askForKey() {
 		return
 	}
 	var values []string
-	for _, c := range w.Table.Columns {
+	for _, c := range w.table.Columns {
 		name := normalise(c.Name)
-		if c.is(uuid, text, integer) && !w.isMapped(c.Name) && !w.unique(c.Name) && !c.isSequence() && c.Values == nil && (strings.HasSuffix(name, "id") || strings.HasSuffix(name, "key")) &&
+		if c.is(uuid, text, integer) && !w.isMapped(c.Name) && !w.table.unique(c.Name) && !c.isSequence() && c.Values == nil && (strings.HasSuffix(name, "id") || strings.HasSuffix(name, "key")) &&
 			!oneOf(name, "lockid conversationid requestid initiatorid inboxmessageid inboxconsumerid outboxid traceid spanid publisherid ownerid version routingkey dedupekey deduplicationkey idempotencykey") {
 			values = append(values, c.Name)
 		}
@@ -104,8 +104,8 @@ func (w *guesser) askForKey() {
 
 // stateSettings determines how the table tracks publishing and returns the matching settings.
 func (w *guesser) stateSettings() []Setting {
-	if w.PublishedColumn = w.roles[PublishedAt].column; w.PublishedColumn != "" {
-		w.StateColumns = []string{w.PublishedColumn}
+	if w.result.PublishedColumn = w.roles[PublishedAt].column; w.result.PublishedColumn != "" {
+		w.result.StateColumns = []string{w.result.PublishedColumn}
 	}
 	s, found := w.libraryState()
 	if !found {
@@ -124,7 +124,7 @@ func (w *guesser) stateSettings() []Setting {
 			"set OUTBOX_PENDING and OUTBOX_PUBLISHED, or delivered rows are published again.", s.column)
 	}
 	if !found {
-		if w.PublishedColumn == "" {
+		if w.result.PublishedColumn == "" {
 			w.askAfterPublish(add)
 		} else {
 			w.pendingByTimestamp(filters, add)
@@ -132,7 +132,7 @@ func (w *guesser) stateSettings() []Setting {
 		return all
 	}
 	w.findings[s.column].Roles, w.findings[s.column].Evidence = "state", s.evidence
-	w.StateColumns = append(w.StateColumns, s.column)
+	w.result.StateColumns = append(w.result.StateColumns, s.column)
 	each := func(values []string) (all []string) {
 		for _, v := range values {
 			all = append(all, formatConditions(Condition{s.column, v}))
@@ -140,29 +140,29 @@ func (w *guesser) stateSettings() []Setting {
 		return all
 	}
 	for _, v := range s.pending {
-		w.Pending = append(w.Pending, Condition{s.column, v})
+		w.result.Pending = append(w.result.Pending, Condition{s.column, v})
 	}
-	if len(w.Pending) > 0 {
-		w.Pending = append(w.Pending, filters...)
+	if len(w.result.Pending) > 0 {
+		w.result.Pending = append(w.result.Pending, filters...)
 	}
 	pending := func() {
 		if len(s.pending) == 0 {
 			add("Which value means that a row is pending?", "OUTBOX_PENDING", each(s.choices)...)
 		} else {
-			add("", "OUTBOX_PENDING", formatConditions(w.Pending...))
+			add("", "OUTBOX_PENDING", formatConditions(w.result.Pending...))
 		}
 	}
 	if s.published != "" {
-		w.Published = &Condition{s.column, s.published}
+		w.result.Published = &Condition{s.column, s.published}
 		pending()
-		add("", "OUTBOX_PUBLISHED", formatConditions(*w.Published))
+		add("", "OUTBOX_PUBLISHED", formatConditions(*w.result.Published))
 		return all
 	}
 	question := fmt.Sprintf("Which value of %s marks a row as published?", s.column)
-	if w.PublishedColumn != "" && !w.hasOtherStates(s) {
-		w.Pending = nil
+	if w.result.PublishedColumn != "" && !w.hasOtherStates(s) {
+		w.result.Pending = nil
 		w.pendingByTimestamp(filters, add)
-		question += fmt.Sprintf(" If unset, only %s is used.", w.PublishedColumn)
+		question += fmt.Sprintf(" If unset, only %s is used.", w.result.PublishedColumn)
 	} else {
 		pending()
 	}
@@ -208,7 +208,7 @@ func (w *guesser) askAfterPublish(add func(question, name string, values ...stri
 	add(question+" keep leaves them, and needs RELAY_MODE=wal.", "RELAY_AFTER_PUBLISH", "delete", "keep")
 	if w.library.afterPublish == "" && len(times) == 0 {
 		w.problem("no column tracks publishing: add one, or set RELAY_AFTER_PUBLISH",
-			fmt.Sprintf("BEGIN; ALTER TABLE %[1]s ADD COLUMN published_at timestamptz DEFAULT now(); ALTER TABLE %[1]s ALTER COLUMN published_at DROP DEFAULT; COMMIT", w.Name.SQL()),
+			fmt.Sprintf("BEGIN; ALTER TABLE %[1]s ADD COLUMN published_at timestamptz DEFAULT now(); ALTER TABLE %[1]s ALTER COLUMN published_at DROP DEFAULT; COMMIT", w.table.Name.SQL()),
 			"needs only a brief lock and no rewrite. Existing rows then count as published")
 	}
 }
@@ -218,7 +218,7 @@ func (w *guesser) libraryState() (state, bool) {
 	if len(w.library.pending) == 0 {
 		return state{}, false
 	}
-	c, ok := w.lookup(w.library.pending[0].Column)
+	c, ok := w.table.lookup(w.library.pending[0].Column)
 	if !ok {
 		return state{}, false
 	}
@@ -232,11 +232,11 @@ func (w *guesser) libraryState() (state, bool) {
 // detectState picks the status column. It prefers an unambiguous name, then a known published
 // value.
 func (w *guesser) detectState() (found state, detected bool) {
-	for _, c := range w.Table.Columns {
+	for _, c := range w.table.Columns {
 		if w.isMapped(c.Name) {
 			continue
 		}
-		s, ok := w.stateOf(c)
+		s, ok := w.table.stateOf(c)
 		if ok && (!detected || s.certain && !found.certain || s.published != "" && found.published == "" && s.certain == found.certain) {
 			found, detected = s, true
 		}
@@ -247,6 +247,6 @@ func (w *guesser) detectState() (found state, detected bool) {
 // hasOtherStates reports whether sampled rows have a status such as FAILED, which the timestamp
 // alone would not distinguish from pending.
 func (w *guesser) hasOtherStates(s state) bool {
-	c, _ := w.column(s.column)
+	c, _ := w.table.column(s.column)
 	return slices.ContainsFunc(c.samples(), func(v string) bool { return !slices.Contains(s.pending, v) && !slices.Contains(s.choices, v) })
 }

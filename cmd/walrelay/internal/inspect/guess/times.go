@@ -12,7 +12,7 @@ const unrelatedTimes = "until retry retryat attemptat tryat expiresat expireat e
 // unknownTimes returns the unmapped timestamps that could be published_at under an unrecognised
 // name, for example in another language.
 func (w *guesser) unknownTimes() (names []string) {
-	for _, c := range w.Table.Columns {
+	for _, c := range w.table.Columns {
 		if c.fitsPublishedAt() && !w.isMapped(c.Name) && !hasSuffix(normalise(c.Name), strings.Fields(unrelatedTimes)...) {
 			names = append(names, c.Name)
 		}
@@ -27,7 +27,7 @@ func (w *guesser) mapIndexedTime() {
 		return
 	}
 	for _, name := range w.unknownTimes() {
-		if w.hasNullIndex(name) {
+		if w.table.hasNullIndex(name) {
 			w.assign(PublishedAt, name, "", "a partial index selects its NULL rows")
 			return
 		}

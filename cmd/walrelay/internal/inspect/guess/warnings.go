@@ -8,16 +8,16 @@ import (
 )
 
 func (w *guesser) warn(format string, args ...any) {
-	w.Warnings = append(w.Warnings, fmt.Sprintf(format, args...))
+	w.result.Warnings = append(w.result.Warnings, fmt.Sprintf(format, args...))
 }
 
 // addWarnings reports every guess that could drop, misroute or prematurely publish events.
 func (w *guesser) addWarnings() {
-	w.Warnings = append(w.Warnings, w.library.warnings...)
+	w.result.Warnings = append(w.result.Warnings, w.library.warnings...)
 	w.warnFilter()
 	w.warnAlternatives()
 	w.warnUnmapped()
-	if c := w.columnFor(EventID); w.has(EventID) && !w.unique(c.Name) && c.Default == "" {
+	if c := w.columnFor(EventID); w.has(EventID) && !w.table.unique(c.Name) && c.Default == "" {
 		w.warn("%s is assumed to be the event id, but has no unique index. Consumers that deduplicate drop events with equal ids.", c.Name)
 	} else if !w.has(EventID) && w.columnFor(ID).is(integer) {
 		w.warn("The row id serves as the event id, and is unique only within this table. A consumer of several outboxes must not deduplicate by it alone.")
@@ -39,10 +39,10 @@ func (w *guesser) addWarnings() {
 // warnFilter states which rows the proposed settings exclude.
 func (w *guesser) warnFilter() {
 	switch {
-	case len(w.Pending) > 0:
-		w.warn("Only rows that match OUTBOX_PENDING=%s are published. Check that the application inserts every event in that state.", formatConditions(w.Pending...))
-	case w.PublishedColumn != "":
-		w.warn("%s is assumed to be NULL until a row is published. Rows inserted with a value in it are skipped.", w.PublishedColumn)
+	case len(w.result.Pending) > 0:
+		w.warn("Only rows that match OUTBOX_PENDING=%s are published. Check that the application inserts every event in that state.", formatConditions(w.result.Pending...))
+	case w.result.PublishedColumn != "":
+		w.warn("%s is assumed to be NULL until a row is published. Rows inserted with a value in it are skipped.", w.result.PublishedColumn)
 	}
 }
 
@@ -52,7 +52,7 @@ func (w *guesser) warnAlternatives() {
 		if _, fixed := w.library.roles[r.role]; fixed || r.role == Attempts || r.role == Error {
 			continue
 		}
-		for _, c := range w.Table.Columns {
+		for _, c := range w.table.Columns {
 			f := w.findings[c.Name]
 			switch {
 			case f.Roles != "" || f.Evidence != "" || !oneOf(normalise(c.Name), r.names):
@@ -80,7 +80,7 @@ var (
 
 // warnUnmapped lists the ignored columns that look like a destination or a due time.
 func (w *guesser) warnUnmapped() {
-	for _, c := range w.Table.Columns {
+	for _, c := range w.table.Columns {
 		f, name := w.findings[c.Name], normalise(c.Name)
 		switch {
 		case f.Roles != "" || f.Evidence == ignoredByDebezium:

@@ -1,0 +1,110 @@
+package doctor
+
+import (
+	"context"
+	"fmt"
+
+	"walrelay/internal/shard"
+	"walrelay/internal/slot"
+	"walrelay/internal/state"
+	"walrelay/relay"
+)
+
+// loadShards resolves the slot and publication names of the shards, if there are any.
+func (d *database) loadShards(ctx context.Context) error {
+	if d.cfg.Relay.Shards < 2 {
+		return nil
+	}
+	d.outbox.IgnoresPartitionKey = d.cfg.Router.Format == "debezium"
+	r := d.cfg.Replication
+	whole := slot.Manager{Outbox: &d.outbox, Names: slot.NewNames(r.Slot, r.Publication), MaxRetainedWAL: r.MaxRetainedWAL}
+	for _, id := range shard.All(d.cfg.Relay.Shards) {
+		m := whole.ForShard(id)
+		if err := m.Names.Resolve(ctx, d.conn, d.outbox.Table); err != nil {
+			return err
+		}
+		d.shards = append(d.shards, m)
+	}
+	return nil
+}
+
+// sharding compares RELAY_SHARDS with the table, and reports whether the relay would publish. It is
+// silent if neither has shards.
+func (d *database) sharding(ctx context.Context) bool {
+	const check = "shards"
+	t, count := state.For(&d.outbox), max(1, d.cfg.Relay.Shards)
+	l, err := t.ReadSharding(ctx, d.conn, d.server)
+	key := ""
+	if err == nil && count > 1 {
+		if key, err = d.outbox.ShardKeySQL(d.server); err == nil {
+			err = t.CheckKey(l, d.server)
+		}
+	}
+	if err != nil {
+		text, fix := explain(err)
+		d.fail(check, text, fix...)
+		return false
+	}
+	if l.Unused != 0 {
+		d.warn(check, "walrelay reshard has not finished: if it was interrupted, unused slots may retain WAL", shell("walrelay reshard %d", count))
+	}
+	if l.Count == count {
+		if count > 1 {
+			d.ok(check, "the table is split into %d shards by %s", count, key)
+		}
+		return true
+	}
+	stored, why, err := t.ReadState(ctx, d.conn, d.server)
+	w, slotErr := d.slots.Status(ctx, d.conn)
+	switch {
+	case why != "" && !d.creatable(ctx, t.SQLName()):
+		text, fix := d.explainUnusable(ctx, why)
+		d.fail(check, text+": RELAY_SHARDS requires the state table", fix...)
+	case err == nil && slotErr == nil && stored.Phase == state.Unknown && !w.Slot:
+		d.ok(check, "the relay will split the table into %d shards by %s", count, key)
+		return true
+	default:
+		d.fail(check, fmt.Sprintf("RELAY_SHARDS is %d, but the table's shard count is %d, so the relay would wait", count, l.Count),
+			do("set RELAY_SHARDS=%d, or run walrelay reshard %d", l.Count, count))
+	}
+	return false
+}
+
+// checkShards checks the publication and the slot of each shard.
+func (d *database) checkShards(ctx context.Context, canDecode bool) {
+	for _, m := range d.shards {
+		part, checker := *d, *d.checker
+		checker.cfg.Replication.Slot, checker.cfg.Replication.Publication = m.Names.Slot(), m.Names.Publication()
+		part.checker, part.slots, part.outbox = &checker, m, *m.Outbox
+		var err error
+		if part.server, err = m.Outbox.Describe(ctx, d.conn); err != nil {
+			d.fail("shards", err.Error())
+			return
+		}
+		if d.cfg.Relay.Mode == relay.Polling {
+			part.leftoverSlot(ctx)
+		} else {
+			part.checkStream(ctx, canDecode)
+		}
+		d.failed = d.failed || checker.failed
+	}
+}
+
+// shardPublication checks that the publication selects the rows of the shard.
+func (d *database) shardPublication(ctx context.Context) {
+	const check = "publication"
+	err := d.outbox.CheckRowFilters(d.server)
+	if err == nil && !d.status.Publication && d.canCreatePublication(ctx) {
+		d.ok(check, "the relay will create %q at startup", d.cfg.Replication.Publication)
+		return
+	}
+	if err == nil {
+		err = d.slots.CheckPublication(d.status, d.server)
+	}
+	if err != nil {
+		text, fix := explain(err)
+		d.noWAL(check, text, fix...)
+		return
+	}
+	d.ok(check, "%q publishes the inserts of shard %v", d.cfg.Replication.Publication, d.outbox.Shard)
+}

@@ -1,0 +1,24 @@
+package doctor
+
+import (
+	"context"
+
+	"walrelay/internal/postgres"
+	"walrelay/internal/state"
+)
+
+// checkSubscription warns if logical replication writes to the outbox. It reports whether the
+// relay's state belongs to the publisher, so that checks of it would mislead.
+func (d *database) checkSubscription(ctx context.Context) (mirrored bool) {
+	const check = "subscriber"
+	s, err := state.For(&d.outbox).ReadSubscription(ctx, d.conn)
+	switch {
+	case postgres.IsPermissionDenied(err): // the table check reports missing USAGE on the schema
+	case err != nil:
+		d.warn(check, err.Error())
+	case s.Name != "":
+		problem, remedy := s.Advice()
+		d.warn(check, problem, do("%s", remedy))
+	}
+	return s.Mirrored
+}

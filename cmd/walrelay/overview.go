@@ -1,0 +1,115 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"slices"
+	"strconv"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sync/errgroup"
+
+	"walrelay/cmd/walrelay/internal/pipeline"
+	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/internal/config"
+	"walrelay/internal/http"
+	"walrelay/relay"
+)
+
+// newProcessFor is newProcess for the result of config.LoadAll.
+func newProcessFor(ctx context.Context, all []config.Pipeline, log *slog.Logger) (*process, error) {
+	if config.Single(all) {
+		return newProcess(all[0].Config, log, nil)
+	}
+	g, err := pipeline.NewGroup(all, selectedPipeline(ctx), log, limitMemory)
+	if err != nil {
+		return nil, config.Problems{err}
+	}
+	p := &process{relay: g}
+	return p, p.listen(all[0].Config.HTTP, http.Options{
+		Metrics: prometheus.Gatherers{processRegistry(), g},
+		Select: func(name, shard string) (http.Options, bool) {
+			members := slices.DeleteFunc(g.Pipelines(), func(m *pipeline.Pipeline) bool {
+				return !config.Selects(name, m.Settings.Name) || shard != "" && shard != strconv.Itoa(m.Settings.Shard)
+			})
+			if len(members) == 1 && members[0].Settings.Name == name {
+				return http.Options{Ready: members[0].Ready, Status: func() any { return p.reporter(members[0].Settings, members[0].Status)() }}, true
+			}
+			configured := name == "" || slices.ContainsFunc(all, func(c config.Pipeline) bool { return c.Name == name })
+			return p.overviewEndpoints(members), len(members) > 0 || configured && shard == ""
+		},
+	})
+}
+
+func (p *process) overviewEndpoints(members []*pipeline.Pipeline) http.Options {
+	return http.Options{
+		Ready: func() error { return pipeline.Ready(members) },
+		Status: func() any {
+			info, reports := p.info(), make([]printer.StatusReport, len(members))
+			for i, m := range members {
+				reports[i] = printer.StatusReport{Pipeline: m.Settings.Name, Status: m.Status(), ProcessInfo: info}
+				reports[i].Database, reports[i].Server = databaseOf(m.Settings.Config.Database.URL)
+			}
+			return overview(info, reports).Body()
+		},
+	}
+}
+
+// overview combines the reports of several relays, without their history and settings.
+func overview(info printer.ProcessInfo, reports []printer.StatusReport) printer.StatusReport {
+	all := printer.StatusReport{Status: relay.Status{Ready: true}, ProcessInfo: info, Pipelines: []printer.StatusReport{}}
+	for _, s := range reports {
+		s.History, s.Settings = relay.History{}, nil
+		all.Ready, all.Pipelines = all.Ready && s.Ready, append(all.Pipelines, s)
+	}
+	return all
+}
+
+// peekConcurrency bounds the connections of walrelay status.
+const peekConcurrency = 8
+
+// peekAll reads the status of the selected pipelines from PostgreSQL. It fails only if none answers.
+func peekAll(ctx context.Context) (printer.StatusReport, error) {
+	all, _, err := config.LoadAll(os.Environ(), "KAFKA_BROKERS")
+	if err != nil {
+		return printer.StatusReport{}, err
+	}
+	name := selectedPipeline(ctx)
+	resolved := pipeline.Resolve(ctx, all, name)
+	relays := config.Relays(resolved.Pipelines)
+	if len(relays) == 1 && relays[0].Name == name {
+		return peek(ctx, relays[0])
+	}
+	if len(relays) == 0 && len(resolved.Errors) == 0 {
+		return printer.StatusReport{}, noTableError(name)
+	}
+	reports, errs := make([]printer.StatusReport, len(relays)), make([]error, len(relays))
+	var group errgroup.Group
+	group.SetLimit(peekConcurrency)
+	for i, p := range relays {
+		group.Go(func() (err error) {
+			if reports[i], err = peek(ctx, p); err != nil {
+				reports[i].Reason, errs[i] = err.Error(), p.Wrap(err)
+			}
+			return nil
+		})
+	}
+	_ = group.Wait() // errs has the results
+	if !slices.Contains(errs, nil) {
+		return printer.StatusReport{}, errors.Join(append(errs, resolved.Errors...)...)
+	}
+	if err := errors.Join(append(resolved.Errors, resolved.Problems...)...); err != nil {
+		reports = append(reports, printer.StatusReport{Pipeline: "OUTBOX_TABLES", Status: relay.Status{Reason: err.Error()}})
+	}
+	return overview(reports[0].ProcessInfo, reports), nil
+}
+
+func noTableError(selection string) error {
+	if selection == "" {
+		return errors.New("no table matches OUTBOX_TABLES: create a matching schema, then run walrelay migrate up")
+	}
+	return fmt.Errorf("--pipeline: OUTBOX_TABLES matches no table for %q: walrelay status lists the pipelines", selection)
+}

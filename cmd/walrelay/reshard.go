@@ -1,0 +1,96 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/signal"
+	"strconv"
+	"syscall"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/spf13/cobra"
+
+	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/internal/config"
+	"walrelay/internal/slot"
+	"walrelay/internal/table"
+	"walrelay/relay"
+)
+
+func reshardCommand() *cobra.Command {
+	var to relay.ReshardOptions
+	var timeout time.Duration
+	cmd := &cobra.Command{
+		Use:   "reshard count",
+		Short: "Change the number of shards while writers continue",
+		Long: `Changes the number of shards of the outbox table, without losing or reordering events.
+
+  1. Start relays with the new RELAY_SHARDS next to the running ones. They wait.
+  2. Run this command with the relays' settings. The new relays take over, and the old ones wait.
+  3. Stop the old relays.
+
+For streaming, the server needs a free slot for each new shard, and the role must own the table unless
+"walrelay migrate up" has created the new publications. If the command is interrupted, run it again.
+With the current count, it only drops unused slots and creates or corrects the publications.`,
+		Example: `  walrelay reshard 4
+  walrelay reshard 1   # remove the shards, for example before a downgrade`,
+		Args: func(_ *cobra.Command, args []string) (err error) {
+			if len(args) == 1 {
+				to.Count, err = strconv.Atoi(args[0])
+			}
+			if err != nil || to.Count < 1 || to.Count > relay.MaxShards {
+				return &usageError{fmt.Errorf("walrelay reshard takes one argument: the new number of shards, from 1 to %d", relay.MaxShards)}
+			}
+			if timeout <= 0 {
+				return &usageError{errors.New("--timeout must be positive, such as 10m")}
+			}
+			return nil
+		},
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			cfg, _, err := config.Load(os.Environ())
+			if err != nil {
+				return err
+			}
+			ctx, stop := signal.NotifyContext(cmd.Context(), os.Interrupt, syscall.SIGTERM)
+			defer stop()
+			ctx, done := context.WithTimeout(ctx, timeout)
+			defer done()
+			o := cfg.RelayOptions()
+			o.Log = slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), nil))
+			previous, err := relay.Reshard(ctx, o, to)
+			if err != nil {
+				return err
+			}
+			verb := "now has"
+			if previous == to.Count {
+				verb = "already has"
+			}
+			_, err = fmt.Fprintf(cmd.OutOrStdout(), "table %s %s %s: only relays with RELAY_SHARDS=%d publish it\n", cfg.Outbox.Table, verb, printer.Count(to.Count, "shard"), to.Count)
+			return err
+		},
+	}
+	cmd.Flags().BoolVar(&to.FromTable, "from-table", false, "start from the pending rows; needs no running relay and no free slots")
+	cmd.Flags().DurationVar(&timeout, "timeout", 5*time.Minute, "cancel the change after this long")
+	return cmd
+}
+
+// createShardPublications lets "migrate up" prepare RELAY_SHARDS for a relay that does not own the
+// table. It changes neither the shard count nor an existing publication.
+func createShardPublications(cmd *cobra.Command, conn *pgx.Conn) error {
+	cfg, _, err := config.Load(os.Environ(), "KAFKA_BROKERS")
+	if err != nil || cfg.Relay.Shards < 2 || cfg.Relay.Mode == relay.Polling {
+		return err
+	}
+	outbox, err := table.NewOutbox(cfg.Database.URL, cfg.Outbox, cfg.Relay.AfterPublish, nil)
+	if err != nil {
+		return err
+	}
+	outbox.IgnoresPartitionKey = cfg.Router.Format == "debezium"
+	whole := slot.Manager{Outbox: &outbox, Names: slot.NewNames(cfg.Replication.Slot, cfg.Replication.Publication),
+		Log: slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), nil))}
+	return whole.EnsureShardPublications(cmd.Context(), conn, cfg.Relay.Shards)
+}

@@ -1,0 +1,13 @@
+# A leader and a standby for one outbox. deploy/kubernetes/walrelay.yaml is generated from these values.
+image: registry.example.com/walrelay:v0.1.0
+env:
+  KAFKA_BROKERS: kafka.kafka.svc:9093
+  KAFKA_TLS: true
+  KAFKA_SASL_MECHANISM: SCRAM-SHA-512
+  KAFKA_SASL_USERNAME: walrelay
+secrets:
+  DATABASE_URL: {name: walrelay, key: database-url}
+  KAFKA_SASL_PASSWORD: {name: walrelay, key: kafka-password}
+networkPolicy:
+  enabled: true
+  egressPorts: [5432, 9093]

@@ -1,0 +1,1 @@
+../../prometheus/walrelay.rules.yaml

@@ -1,0 +1,57 @@
+{{- define "walrelay.labels" -}}
+{app.kubernetes.io/name: {{ quote .Release.Name }}}
+{{- end -}}
+
+{{- define "walrelay.metadata" -}}
+metadata:
+  name: {{ quote .Release.Name }}
+  labels: {{ include "walrelay.labels" . }}
+{{- end -}}
+
+{{/* Pod fields common to the relay and the migration. Takes values and secrets. */}}
+{{- define "walrelay.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+{{- range $field, $value := pick .values "serviceAccountName" "imagePullSecrets" "nodeSelector" "tolerations" "affinity" }}
+{{- with $value }}
+{{ $field }}: {{ toJson . }}
+{{- end }}
+{{- end }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532 # grants read access to the secrets
+  seccompProfile: {type: RuntimeDefault}
+volumes:
+  - name: secrets
+    projected:
+      defaultMode: 0440
+      sources:
+        {{- range $variable, $secret := .secrets }}
+        - secret:
+            name: {{ quote $secret.name }}
+            items: [{key: {{ quote $secret.key }}, path: {{ $variable }}}]
+        {{- end }}
+  - {name: tmp, emptyDir: {}}
+{{- end -}}
+
+{{/* Container fields common to the relay and the migration. */}}
+{{- define "walrelay.container" -}}
+{{- $memory := include "walrelay.memoryMiB" . -}}
+image: {{ required "image is required: build one from the Dockerfile" .Values.image | quote }}
+resources:
+  requests: {cpu: {{ quote .Values.cpuRequest }}, memory: {{ $memory }}Mi}
+  limits: {memory: {{ div (mul $memory 3) 2 }}Mi}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+volumeMounts:
+  - {name: secrets, mountPath: /run/secrets/walrelay, readOnly: true}
+  - {name: tmp, mountPath: /tmp} # lets "walrelay audit" sort in one pass
+{{- end -}}
+
+{{- define "walrelay.secretEnv" -}}
+- {name: {{ trimSuffix "_FILE" . }}_FILE, value: /run/secrets/walrelay/{{ . }}}
+{{- end -}}

@@ -1,0 +1,47 @@
+{{- $secrets := include "walrelay.secrets" . | fromJson -}}
+apiVersion: apps/v1
+kind: Deployment
+{{ include "walrelay.metadata" . }}
+spec:
+  replicas: {{ .Values.replicas }}
+  selector:
+    matchLabels: {{ include "walrelay.labels" . }}
+  strategy:
+    # A standby reports ready, so a rollout always leaves a pod that can take over.
+    rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
+  template:
+    metadata:
+      labels: {{ include "walrelay.labels" . }}
+      annotations:
+        {{- merge (dict "checksum/env" (include "walrelay.env" . | sha256sum)) .Values.podAnnotations | toYaml | nindent 8 }}
+    spec:
+      {{- include "walrelay.pod" (dict "values" .Values "secrets" $secrets) | nindent 6 }}
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{ include "walrelay.labels" . }}
+      containers:
+        - name: walrelay
+          {{- include "walrelay.container" . | nindent 10 }}
+          envFrom:
+            - configMapRef: {name: {{ quote .Release.Name }}}
+          env:
+            {{- range $variable, $_ := $secrets }}
+            {{ include "walrelay.secretEnv" $variable }}
+            {{- end }}
+          ports:
+            - {name: http, containerPort: 8080}
+          # During a PostgreSQL or Kafka outage the relay is healthy but not ready, and recovers
+          # without a restart. Liveness therefore uses /healthz.
+          livenessProbe:
+            httpGet: {path: /healthz, port: http}
+            periodSeconds: 10
+            timeoutSeconds: 3
+            failureThreshold: 3
+          readinessProbe:
+            httpGet: {path: /readyz, port: http}
+            periodSeconds: 5
+            timeoutSeconds: 3

@@ -1,0 +1,42 @@
+{{- if .Values.migration.enabled }}
+{{- $secrets := mergeOverwrite (include "walrelay.secrets" . | fromJson) .Values.migration.secrets -}}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ .Release.Name }}-migrate
+  labels: {{ include "walrelay.labels" . }}
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 2
+  template:
+    metadata:
+      # Not the relay's label, which the Service and the PodDisruptionBudget select.
+      labels: {app.kubernetes.io/name: {{ .Release.Name }}-migrate}
+    spec:
+      {{- include "walrelay.pod" (dict "values" .Values "secrets" $secrets) | nindent 6 }}
+      restartPolicy: Never
+      {{- $pipelines := keys .Values.pipelines | sortAlpha | default (list "") }}
+      {{- range $i, $pipeline := $pipelines }}
+      {{- /* Init containers run in turn, so the pod requests the memory of only one. */}}
+      {{- if eq $pipeline (last $pipelines) }}
+      containers:
+      {{- else if eq $i 0 }}
+      initContainers:
+      {{- end }}
+        - name: migrate-{{ $i }}
+          {{- include "walrelay.container" $ | nindent 10 }}
+          args: {{ concat (list "migrate" "up" (and $pipeline (print "--pipeline=" $pipeline))) $.Values.migration.args | compact | toJson }}
+          # A hook runs before the ConfigMap exists. "$$" keeps Kubernetes from expanding $(NAME).
+          env:
+            {{- range $variable, $value := include "walrelay.env" $ | fromJson }}
+            {{- if not (hasKey $secrets $variable) }}
+            - {name: {{ $variable }}, value: {{ $value | replace "$" "$$" | toJson }}}
+            {{- end }}
+            {{- end }}
+            {{- range $variable, $_ := $secrets }}
+            {{ include "walrelay.secretEnv" $variable }}
+            {{- end }}
+      {{- end }}
+{{- end }}

@@ -1,0 +1,29 @@
+{{- if .Values.networkPolicy.enabled -}}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+{{ include "walrelay.metadata" . }}
+spec:
+  podSelector:
+    matchLabels: {{ include "walrelay.labels" . }}
+  policyTypes: [Ingress, Egress]
+  ingress:
+    # Metrics and the status page; the kubelet's probes need no rule.
+    - from:
+        - namespaceSelector:
+            matchLabels: {kubernetes.io/metadata.name: {{ quote .Values.networkPolicy.monitoringNamespace }}}
+      ports:
+        - {protocol: TCP, port: http}
+  egress:
+    # DNS
+    - to:
+        - namespaceSelector:
+            matchLabels: {kubernetes.io/metadata.name: kube-system}
+      ports:
+        - {protocol: UDP, port: 53}
+        - {protocol: TCP, port: 53}
+    # PostgreSQL and every Kafka broker
+    - ports:
+        {{- range .Values.networkPolicy.egressPorts }}
+        - {protocol: TCP, port: {{ . }}}
+        {{- end }}
+{{- end }}

@@ -1,0 +1,65 @@
+# Required: the image that you built from the Dockerfile, with its tag or digest.
+image: ""
+imagePullSecrets: []
+
+# Replicas share the pipelines and shards. Those with nothing to publish are standbys.
+replicas: 2
+
+# Variables from docs/configuration.md, for example KAFKA_BROKERS: kafka:9092
+env: {}
+
+# Variables to read from existing Secrets. Each key is mounted as a file, which <VARIABLE>_FILE names.
+#   DATABASE_URL: {name: walrelay, key: database-url}
+#   KAFKA_TLS_CA: {name: kafka-ca, key: ca.crt}
+secrets: {}
+
+# RELAY_SHARDS. To change it later, follow docs/shards.md.
+shards: 1
+
+# Several outboxes. Each inherits env, secrets and shards, and can override them.
+#   orders:
+#     shards: 4
+#     secrets: {DATABASE_URL: {name: orders, key: url}}
+pipelines: {}
+
+# RELAY_MEMORY_LIMIT and the memory request. The container's limit is 1.5 times as much, because it
+# also counts kernel memory and page cache. 0 means 64, plus 16 for each further pipeline or shard.
+memoryMiB: 0
+cpuRequest: 100m
+
+# Must exceed RELAY_SHUTDOWN_TIMEOUT.
+terminationGracePeriodSeconds: 20
+
+# Runs "walrelay migrate up" for each pipeline before every install and upgrade.
+migration:
+  enabled: false
+  args: []
+  # Credentials of the table's owner, by full name: DATABASE_URL or PIPELINE_ORDERS_DATABASE_URL.
+  secrets: {}
+
+podDisruptionBudget:
+  enabled: true
+
+networkPolicy:
+  enabled: false
+  monitoringNamespace: monitoring
+  # PostgreSQL, every Kafka broker, and any schema registry or token endpoint. DNS is always allowed.
+  egressPorts: [5432, 9092, 9093]
+
+# The next two need the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  interval: 15s
+  labels: {}
+
+# The alerts cover every relay that Prometheus scrapes, so enable them in only one release.
+prometheusRule:
+  enabled: false
+  labels: {}
+
+# An existing account, for example with an IAM role for RDS or MSK.
+serviceAccountName: ""
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+affinity: {}

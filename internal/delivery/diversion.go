@@ -1,0 +1,92 @@
+package delivery
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+)
+
+// Diversion holds the topics that the relay has paused by itself, so that they do not delay other
+// topics: those with an unavailable partition, and those whose dead letters are being released.
+// Their new rows go to the dead-letter table, after the older ones.
+//
+// The set is fixed for a session and is not stored. That is safe because every session either
+// publishes a topic's releasable dead letters before it reads rows, or diverts the topic again.
+type Diversion struct {
+	// HasState is whether the session has walrelay_state. Without it, a stream replays published
+	// rows, which would be stored after newer events of their keys.
+	HasState bool
+
+	// Release is the session's background release, or nil.
+	Release Release
+
+	topics  []string
+	enabled atomic.Bool
+	latest  atomic.Pointer[[]string] // the unavailable topics
+	applied atomic.Pointer[[]string] // latest at the start of the session
+}
+
+// Begin starts a session and returns the unavailable topics, which it diverts. hasTable is whether
+// rows can be dead-lettered.
+func (d *Diversion) Begin(hasTable bool) (unavailable []string) {
+	latest := d.latest.Load()
+	d.applied.Store(latest)
+	d.enabled.Store(hasTable && d.HasState)
+	if d.topics, d.Release = nil, nil; latest != nil && d.Enabled() {
+		d.topics = *latest
+	}
+	return d.topics
+}
+
+// StartRelease diverts the topics of a release for the rest of the session.
+func (d *Diversion) StartRelease(r Release, topics []string) {
+	d.Release, d.topics = r, slices.Concat(d.topics, topics)
+}
+
+// Topics returns the topics that the session diverts.
+func (d *Diversion) Topics() []string { return d.topics }
+
+// Enabled reports whether the latest session can divert topics. Any goroutine may call it.
+func (d *Diversion) Enabled() bool { return d.enabled.Load() }
+
+// SetUnavailable replaces the unavailable topics. Any goroutine may call it.
+func (d *Diversion) SetUnavailable(topics []string) { d.latest.Store(&topics) }
+
+// Outdated reports whether the session must restart because the unavailable topics have changed.
+// Any goroutine may call it.
+func (d *Diversion) Outdated() bool { return d.Enabled() && d.latest.Load() != d.applied.Load() }
+
+// Release publishes a backlog of dead letters in batches, between which the session publishes the
+// rows of other topics. It runs on the session's goroutine.
+type Release interface {
+	// Step publishes one batch and records it as published. The session must have no record in
+	// flight, and must produce nothing more after an error.
+	Step(stopCtx, abortCtx context.Context, host ReleaseHost) (ReleaseStatus, error)
+	// Close closes the connection, if Step has opened one.
+	Close()
+}
+
+// ReleaseHost is what a Release needs from its session.
+type ReleaseHost struct {
+	Connect func(context.Context) (*pgx.Conn, error)
+
+	// VerifyLock verifies the advisory lock and keeps its connection alive. It may use the
+	// connection that Connect returned.
+	VerifyLock func(context.Context, *pgx.Conn) error
+
+	// Record is the session's current checkpoint record, to which exactly-once adds the batch.
+	Record checkpoint.Saved
+}
+
+// ReleaseStatus is the result of Release.Step.
+type ReleaseStatus uint8
+
+const (
+	ReleaseAdvanced ReleaseStatus = iota // more batches are ready
+	ReleaseWaiting                       // the next batch cannot be published yet
+	ReleaseFinished                      // the session must restart; the next publishes the remainder
+)

@@ -1,0 +1,212 @@
+package delivery
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"sync/atomic"
+)
+
+// Kafka rejects a whole batch for one invalid record. The first rejection ends the session, because
+// the rows must be read again. Later windows keep copies of their rows, so that Resend can find
+// such a record by bisection without a restart. This applies to at-least-once only: a rejection
+// aborts a Kafka transaction, and a new one needs a new session.
+
+// ResendOptions are what Resend needs from the source.
+type ResendOptions struct {
+	// CheckLease returns an error if the relay may no longer be the leader.
+	CheckLease func() error
+
+	// EncodeRow is the row encoder of a stream's dead-letter buffer. Without it, an invalid row ends
+	// the session: only stream positions can order its dead letter among those of later rows.
+	EncodeRow func() []byte
+}
+
+// resender is the state of Window.Resend.
+type resender struct {
+	options     ResendOptions
+	isRejection func(error) bool // constant once a row is produced
+	otherError  atomic.Bool      // a record failed for a reason other than a rejected batch
+
+	enabled bool       // copies includes every row in flight
+	copies  []*rowCopy // in source order
+	bytes   int64
+
+	awaitsBatch bool // the rows of Isolation are being published, and none was invalid so far
+	found       bool // the window failed because of Window.row
+}
+
+func (r *resender) disable() { r.enabled, r.copies, r.bytes = false, nil, 0 }
+
+// groupGrowth multiplies the group size after an invalid row, as long as groups succeed. Starting
+// from one row is fastest if many are invalid.
+const groupGrowth = 16
+
+// EnableResend makes the window keep copies of its rows if Kafka has recently rejected a batch. Call
+// it before the first row.
+func (w *Window) EnableResend(o ResendOptions) {
+	r, s := &w.resend, w.Shared.Isolation
+	if s.IsRejection == nil || s.copyRows <= 0 {
+		return
+	}
+	r.options, r.isRejection, r.enabled, r.awaitsBatch = o, s.IsRejection, true, len(s.rows) > 0
+}
+
+// NeedsResend reports whether the window has a failure that Resend can handle.
+func (w *Window) NeedsResend() bool { return w.Failed() && w.canResend() }
+
+// Broken reports whether the window has a failure that ends the session.
+func (w *Window) Broken() bool { return w.Failed() && !w.canResend() }
+
+func (w *Window) canResend() bool { return w.resend.enabled && !w.resend.otherError.Load() }
+
+// Resend publishes or dead-letters all failed rows in source order, and clears the failure. After an
+// error the window is Broken.
+func (w *Window) Resend() error {
+	rejection := w.failure.Load()
+	w.Shared.Isolation.copyRows = copiedRows
+	err := w.bisect()
+	if err != nil {
+		w.failure.CompareAndSwap(nil, rejection)
+		w.resend.disable()
+	}
+	return err
+}
+
+// ResendRejected waits for the rows in flight and calls Resend if a batch is rejected. It returns at
+// once if the window keeps no copies.
+func (w *Window) ResendRejected() error {
+	for w.Flush(false); w.resend.enabled && !w.Drained(); {
+		if err := w.Wait(w.Drained, nil); err != nil {
+			return err
+		}
+	}
+	if w.NeedsResend() {
+		return w.Resend()
+	}
+	return nil
+}
+
+// bisect sends the failed rows in groups, one at a time. If a record fails, so do all later ones of
+// its partition, so resending the failed rows in order preserves the order of each key.
+func (w *Window) bisect() error {
+	if _, err := w.awaitGroup(); err != nil {
+		return err
+	}
+	w.dropCompleted()
+	rows := slices.Clone(w.resend.copies)
+	suspects, size := len(rows), 1 // the first suspects rows include a rejected batch
+	for len(rows) > 0 {
+		if suspects > 0 {
+			size = (suspects + 1) / 2
+		}
+		size = min(size, len(rows))
+		group := rows[:size]
+		rejection, err := w.sendGroup(group)
+		if rejection != nil && size == 1 {
+			err = w.rejectCopy(group[0], rejection)
+		}
+		if err != nil {
+			return err
+		}
+		failed := slices.DeleteFunc(group, w.completed)
+		rows = rows[size-len(failed):]
+		copy(rows, failed)
+		if rejection != nil {
+			suspects, size = len(failed), 1
+		} else {
+			suspects, size = max(0, suspects-size), size*groupGrowth
+		}
+	}
+	return nil
+}
+
+// sendGroup produces rows up to the first failure, and waits for their results.
+func (w *Window) sendGroup(group []*rowCopy) (rejection, err error) {
+	for _, c := range group {
+		if w.Failed() {
+			break
+		}
+		if err := w.sendCopy(c); err != nil {
+			return nil, err
+		}
+	}
+	return w.awaitGroup()
+}
+
+// sendCopy produces or dead-letters a row, unless an earlier one fails meanwhile.
+func (w *Window) sendCopy(c *rowCopy) error {
+	if err := w.resend.options.CheckLease(); err != nil {
+		return err
+	}
+	blocked := func() bool { return w.Shared.DeadLetters.AddIfBlocked(&c.event, c.row, c.event.Position) }
+	if w.deadLetterCopy(c, blocked) {
+		return nil
+	}
+	rejection, err := w.publish(&c.event, c.row, c.token)
+	switch {
+	case errors.Is(err, errResendFirst):
+		return nil
+	case rejection != nil:
+		return w.rejectCopy(c, rejection)
+	}
+	return err
+}
+
+// awaitGroup waits for the result of every produced row. If a batch was rejected, it clears the
+// failure and counts the failed rows as unsent.
+func (w *Window) awaitGroup() (rejection, err error) {
+	for w.Flush(false); !w.Drained(); {
+		if w.Failed() && w.Shared.Publisher.Waiting() != nil { // an unavailable topic would block all others
+			return nil, w.Failure()
+		}
+		if err := w.Wait(w.Drained, nil); err != nil {
+			return nil, err
+		}
+	}
+	if w.Broken() {
+		return nil, w.Failure()
+	}
+	w.unsent += int(w.failedRows.Swap(0))
+	if failure := w.failure.Swap(nil); failure != nil {
+		rejection = *failure
+	}
+	return rejection, nil
+}
+
+// rejectCopy dead-letters an invalid row. If that is not possible, it fails the window with that
+// row as the cause, and the next session dead-letters the row or halts.
+func (w *Window) rejectCopy(c *rowCopy, rejection error) error {
+	w.resend.awaitsBatch = false
+	if w.deadLetterCopy(c, func() bool { return w.Shared.DeadLetters.Reject(&c.event, c.row, c.event.Position, rejection) == nil }) {
+		return nil
+	}
+	// The cause is reported only if all earlier rows are published, because the relay may halt.
+	if earlier, err := w.awaitGroup(); earlier != nil || err != nil {
+		w.failure.CompareAndSwap(nil, new(cmp.Or(earlier, rejection)))
+		return err
+	}
+	w.failure.Store(&rejection)
+	w.last, w.row, w.resend.found = c.event.Position, c.row, true
+	return w.Failure()
+}
+
+// deadLetterCopy calls add, which may buffer a dead letter for an unsent row, with the row's copy
+// in place of the stream's current row. It reports whether the row is dead-lettered.
+func (w *Window) deadLetterCopy(c *rowCopy, add func() bool) bool {
+	if w.resend.options.EncodeRow == nil {
+		return false
+	}
+	buffer := w.Shared.DeadLetters.Buffer
+	buffer.SetRowEncoder(func() []byte { return c.record })
+	defer buffer.SetRowEncoder(w.resend.options.EncodeRow)
+	if !add() {
+		return false
+	}
+	w.Tracker.MarkDeadLetter(c.token)
+	w.unsent--
+	return true
+}
+
+// errResendFirst means that a row was not produced, because earlier rows must be resent.
+var errResendFirst = errors.New("earlier rows were rejected")

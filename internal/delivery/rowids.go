@@ -1,0 +1,27 @@
+package delivery
+
+import (
+	"fmt"
+	"strings"
+
+	"walrelay/checkpoint"
+)
+
+// WarnIfMatchedByID logs the rows that were settled on behalf of an earlier session, if their ids
+// are reusable. PostgreSQL keeps no trace of setval, so they may be new events.
+func (s *Shared) WarnIfMatchedByID(reusableIDs bool, rows []checkpoint.Pending, outcomes []checkpoint.Outcome) {
+	if !reusableIDs {
+		return
+	}
+	var ids []string
+	for i, outcome := range outcomes {
+		if outcome == checkpoint.Touched {
+			ids = append(ids, rows[i].Row.ID())
+		}
+	}
+	if len(ids) > 0 {
+		s.Log.Warn("pending rows were marked or deleted because an earlier session published their ids: if the ids were reused since, events may be missing",
+			"rows", len(ids), "row_ids", fmt.Sprintf("%.1000s", strings.Join(ids, ",")),
+			"remedy", "none after a crash or reconnect; after setval or inserts with explicit ids, insert these events again")
+	}
+}

@@ -1,0 +1,89 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// addresses returns the distinct server addresses in DATABASE_URL.
+func addresses(cfg *pgconn.Config) []string {
+	all := []string{address(cfg.Host, cfg.Port)}
+	for _, f := range cfg.Fallbacks { // includes non-TLS fallbacks to the same host
+		if a := address(f.Host, f.Port); !slices.Contains(all, a) {
+			all = append(all, a)
+		}
+	}
+	return all
+}
+
+func address(host string, port uint16) string { return net.JoinHostPort(host, strconv.Itoa(int(port))) }
+
+func hosts(cfg *pgx.ConnConfig) string { return strings.Join(addresses(&cfg.Config), ", ") }
+
+// preferPrimary selects the primary among several hosts, unless target_session_attrs selects a
+// server. See also OrStandby.
+func preferPrimary(cfg *pgconn.Config) {
+	if cfg.ValidateConnect != nil || len(addresses(cfg)) == 1 {
+		return
+	}
+	cfg.ValidateConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
+		err := pgconn.ValidateConnectTargetSessionAttrsPrimary(ctx, conn)
+		if errors.Is(err, pgconn.ErrStandbyConnection) {
+			return errNotPreferred
+		}
+		return err
+	}
+}
+
+var errNotPreferred = errors.New("the server is a standby")
+
+// OrStandby calls connect. If that fails because preferPrimary found only standbys, it connects to
+// the first available one, because some commands only read.
+func OrStandby(cfg *pgx.ConnConfig, connect func(*pgx.ConnConfig) (*pgx.Conn, error)) (*pgx.Conn, error) {
+	conn, err := connect(cfg.Copy())
+	if err != nil && errors.Is(ConnectError(cfg, err), errNotPreferred) {
+		anyServer := cfg.Copy()
+		anyServer.ValidateConnect = nil
+		conn, err = connect(anyServer)
+	}
+	if err != nil {
+		return nil, ConnectError(cfg, err)
+	}
+	return conn, nil
+}
+
+// RequirePrimary rejects the standbys among several hosts, regardless of target_session_attrs. A
+// long-lived connection that was opened during a failover would otherwise stay on a standby, where
+// an advisory lock excludes no other relay.
+func RequirePrimary(db *pgx.ConnConfig) {
+	if len(addresses(&db.Config)) > 1 {
+		db.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsPrimary
+	}
+}
+
+// dialSameHost restricts second to the address that first has dialled last.
+func dialSameHost(first, second *pgconn.Config) {
+	if len(addresses(first)) == 1 {
+		return
+	}
+	var last atomic.Pointer[string] // atomic, because cancel requests also dial
+	dial := first.DialFunc
+	first.DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error) {
+		last.Store(&addr)
+		return dial(ctx, network, addr)
+	}
+	second.DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error) {
+		if addr != *last.Load() {
+			return nil, errors.New("another host was selected")
+		}
+		return dial(ctx, network, addr)
+	}
+}

@@ -1,0 +1,60 @@
+package state
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/postgres"
+	"walrelay/internal/table"
+)
+
+// settingsRow is the value of walrelay_state.shard in the row that stores the Settings.
+const settingsRow = shardingRow + 1
+
+// Settings determine where a leader records which events are published. They are stored so that
+// walrelay reshard can verify its own.
+type Settings struct {
+	Delivery     string `json:"delivery"`
+	AfterPublish string `json:"after_publish"`
+}
+
+func (s Settings) String() string {
+	return fmt.Sprintf("RELAY_DELIVERY=%s RELAY_AFTER_PUBLISH=%s", s.Delivery, s.AfterPublish)
+}
+
+// ReadSettings returns the settings of the shard's last leader, or zero if none are stored.
+func (t Table) ReadSettings(ctx context.Context, conn *pgx.Conn) (s Settings, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	err = conn.QueryRow(ctx, fmt.Sprintf("SELECT snapshot::json FROM %s WHERE outbox = $1 AND shard = %d AND snapshot IS NOT NULL",
+		t.SQLName(), settingsRow), t.Name()).Scan(&s)
+	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
+		return s, fmt.Errorf("read the relay's settings from %s: %w", t.SQLName(), err)
+	}
+	return s, nil
+}
+
+// WriteSettings stores the settings. If they are unchanged, it neither locks nor writes a row.
+func (t Table) WriteSettings(ctx context.Context, conn *pgx.Conn, v table.Info, s Settings) error {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	text, err := json.Marshal(s)
+	if err != nil {
+		return err
+	}
+	// Literals save the round trip that prepares a statement.
+	_, err = conn.Exec(ctx, fmt.Sprintf(`/* walrelay:settings-write */
+INSERT INTO %[1]s (outbox, shard, table_oid, system_id, snapshot)
+SELECT %[2]s, %[3]d, %[4]d, system_identifier, %[5]s FROM pg_control_system()
+WHERE NOT EXISTS (SELECT FROM %[1]s WHERE outbox = %[2]s AND shard = %[3]d AND snapshot = %[5]s)
+ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, snapshot = excluded.snapshot, updated_at = now()`,
+		t.SQLName(), postgres.Literal(t.Name()), settingsRow, v.TableOID, postgres.Literal(string(text))))
+	if err != nil {
+		return fmt.Errorf("write the relay's settings to %s: %w", t.SQLName(), err)
+	}
+	return nil
+}

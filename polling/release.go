@@ -1,0 +1,188 @@
+package polling
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/deadletter"
+	"walrelay/internal/delivery"
+	"walrelay/internal/postgres"
+	"walrelay/internal/table"
+)
+
+const (
+	// pendingLimit is how long a release waits for the outbox rows of a batch to be settled.
+	pendingLimit = 30 * time.Second
+
+	// remainderTime is how long after a release a new session counts as its continuation.
+	remainderTime = 10 * time.Second
+)
+
+// release implements delivery.Release on a connection of its own.
+type release struct {
+	source *Source
+	info   table.Info
+	schema deadletter.Schema
+	paused []string
+
+	session      *session // nil before the first step
+	began        time.Time
+	published    uint64
+	waitingSince time.Time // zero unless the next batch has pending outbox rows
+}
+
+// startRelease leaves the publishable dead letters to a background release if they exceed one
+// batch, and reports whether it did. The remainder of a release never starts another, or a busy
+// topic could stay diverted forever.
+func (s *Source) startRelease(ctx context.Context, conn *pgx.Conn, v table.Info, schema deadletter.Schema, paused []string) (bool, error) {
+	diversion, remainder := &s.Shared.DeadLetters.Diversion, time.Since(s.carried.releasedAt) < remainderTime
+	if s.carried.releasedAt = (time.Time{}); remainder || !diversion.Enabled() {
+		return false, nil
+	}
+	topics, rows, err := deadletter.For(&s.Outbox).Publishable(ctx, conn, s.Shared.DeadLetters.Buffer.BlocksKeys(), paused)
+	if err != nil || rows <= s.cfg.BatchRows {
+		return false, err
+	}
+	s.Shared.Log.Info("publishing dead letters in the background: new rows of their topics are queued after them", "rows", rows, "topics", topics)
+	diversion.StartRelease(&release{source: s, info: v, schema: schema, paused: paused, began: time.Now()}, topics)
+	return true, nil
+}
+
+func (r *release) Step(stopCtx, abortCtx context.Context, host delivery.ReleaseHost) (delivery.ReleaseStatus, error) {
+	if err := r.open(abortCtx, host); err != nil {
+		return 0, fmt.Errorf("retry dead letters: %w", err)
+	}
+	s, x := r.source, r.session
+	x.record, x.retries.hostRows = &recordState{stream: host.Record}, host.Record.Unsettled
+	x.updateRecord()
+	before := s.carried.settled
+	status, err := r.publishBatch(stopCtx, abortCtx)
+	if err != nil {
+		return 0, fmt.Errorf("retry dead letters: %w", err)
+	}
+	published := s.carried.settled - before
+	s.Shared.DeadLetters.SetRows(s.Shared.DeadLetters.Rows() - int(published))
+	if r.published += published; status == delivery.ReleaseFinished {
+		s.carried.releasedAt = time.Now()
+		s.logPublished(r.published, r.began)
+	}
+	return status, nil
+}
+
+func (r *release) open(ctx context.Context, host delivery.ReleaseHost) error {
+	if r.session != nil {
+		return nil
+	}
+	conn, err := host.Connect(ctx)
+	if err != nil {
+		return err
+	}
+	lock := func(ctx context.Context) error { return host.VerifyLock(ctx, conn) }
+	if r.session, err = r.source.borrow(ctx, conn, r.schema.OID, lock); err != nil {
+		return err
+	}
+	err = r.session.prepareRetries(ctx, r.info, r.schema, r.paused)
+	r.session.retries.background = true
+	return err
+}
+
+func (r *release) Close() {
+	if r.session != nil {
+		r.session.close()
+		r.session = nil
+	}
+}
+
+func (r *release) publishBatch(stopCtx, abortCtx context.Context) (delivery.ReleaseStatus, error) {
+	x := r.session
+	b, more, err := x.poll(abortCtx)
+	if err != nil || b == nil {
+		return delivery.ReleaseFinished, err
+	}
+	if pending, err := x.hasPendingOutboxRows(abortCtx, b); err != nil || pending {
+		return r.postpone(), err
+	}
+	r.waitingSince = time.Time{}
+	if err := x.ping(abortCtx); err != nil { // a new leader may have published these rows since the read
+		return 0, err
+	}
+	err = x.publish(b, stopCtx, abortCtx)
+	if x.conn.IsClosed() || abortCtx.Err() != nil {
+		return 0, errors.Join(err, abortCtx.Err())
+	}
+	if err := errors.Join(err, x.settleBatch(abortCtx, b)); err != nil {
+		return 0, err
+	}
+	if err := x.recordFailures(abortCtx); err != nil {
+		return 0, err
+	}
+	// The host's next checkpoint record does not list this batch, so it must be settled first.
+	switch err := x.awaitSettled(stopCtx, abortCtx); {
+	case b.stuck:
+		return delivery.ReleaseWaiting, err
+	case more || b.deferred:
+		return delivery.ReleaseAdvanced, err
+	default:
+		return delivery.ReleaseFinished, err
+	}
+}
+
+// postpone waits for pending outbox rows up to pendingLimit. After that it leaves the backlog to the
+// start of the next session, which can publish such dead letters because it reads no rows meanwhile.
+func (r *release) postpone() delivery.ReleaseStatus {
+	if r.waitingSince.IsZero() {
+		r.waitingSince = time.Now()
+	}
+	if time.Since(r.waitingSince) < pendingLimit {
+		return delivery.ReleaseWaiting
+	}
+	r.session.log.Warn("the outbox rows of dead letters are still pending: other topics wait until the remaining dead letters are published",
+		"possible_cause", "another transaction has locked the rows; see pg_stat_activity")
+	return delivery.ReleaseFinished
+}
+
+// hasPendingOutboxRows reports whether the outbox row of a dead letter in the batch may be pending.
+// The host could read that row after its dead letter is published, and would queue it again.
+func (x *session) hasPendingOutboxRows(ctx context.Context, b *batch) (bool, error) {
+	if x.source.afterPublish == checkpoint.Keep && x.source.State().Phase != PhasePolling {
+		return false, nil // such a stream settles no rows, and never reopens a dead letter
+	}
+	rows := make([]checkpoint.Pending, 0, len(b.rows))
+	for i := range b.rows {
+		values := b.row(i)
+		for k := range values {
+			values[k] = slices.Clone(values[k]) // bytea is decoded in place
+		}
+		if ev, _ := x.statement.rows.Row(values, b.rows[i].large); ev != nil { // publishRow reports errors
+			rows = append(rows, checkpoint.Pending{Row: x.rowOf(ev)})
+		}
+	}
+	pending, err := x.pendingOutboxRows(ctx, rows)
+	if postgres.IsLockTimeout(err) {
+		return true, nil
+	}
+	return len(pending) > 0, err
+}
+
+// stepRelease advances the background release of a polling session, if it has one.
+func (x *session) stepRelease(stopCtx, abortCtx context.Context) (delivery.ReleaseStatus, error) {
+	r := x.shared.DeadLetters.Diversion.Release
+	if r == nil || stopCtx.Err() != nil {
+		return delivery.ReleaseWaiting, nil
+	}
+	host := delivery.ReleaseHost{
+		Connect:    func(ctx context.Context) (*pgx.Conn, error) { return postgres.Connect(ctx, x.outbox.Database, 0) },
+		VerifyLock: func(ctx context.Context, _ *pgx.Conn) error { return x.ping(ctx) },
+		Record:     x.record.stream,
+	}
+	if rows := x.record.rows.Load(); rows != nil {
+		host.Record.Unsettled = slices.Clone(*rows)
+	}
+	return r.Step(stopCtx, abortCtx, host)
+}

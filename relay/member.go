@@ -1,0 +1,62 @@
+package relay
+
+import (
+	"context"
+	"time"
+
+	"walrelay/internal/panics"
+	"walrelay/internal/postgres"
+)
+
+// Member connects a relay to the supervisor of a process that runs several. The zero value is a
+// relay that runs on its own.
+type Member struct {
+	// Assigned, if not nil, keeps the relay on standby until it is closed. Meanwhile the relay does
+	// not compete for the advisory lock and has no PostgreSQL connection of its own.
+	Assigned <-chan struct{}
+
+	// Queries lends connections for monitoring and the dead-letter topic, and Retention for
+	// deleting old rows. If nil, the relay opens its own.
+	Queries, Retention *postgres.Pool
+
+	// OnPanic, if set, is called instead of crashing the process.
+	OnPanic panics.Handler
+}
+
+// unassignedProbeInterval is how often a relay that waits for its assignment checks Kafka.
+const unassignedProbeInterval = 5 * time.Second
+
+// unassigned reports whether the relay is waiting for Member.Assigned.
+func (m Member) unassigned() bool {
+	select {
+	case <-m.Assigned:
+		return false
+	default:
+		return m.Assigned != nil
+	}
+}
+
+// superviseOnceAssigned waits for Member.Assigned and then calls supervise.
+func (r *Relay) superviseOnceAssigned(stopCtx, abortCtx context.Context) error {
+	for member := r.source.member; member.unassigned(); {
+		// Every broker must respond once, or a replica that lost its work because it reaches only some
+		// would get it straight back.
+		if r.yield.cutOff.Load() {
+			r.yield.cutOff.Store(r.probeKafka(stopCtx) != nil)
+		}
+		select {
+		case <-member.Assigned:
+		case <-stopCtx.Done():
+			return nil
+		case <-time.After(unassignedProbeInterval):
+			r.sink.Probe(stopCtx)
+		}
+	}
+	r.yield.cutOff.Store(false)
+	return panics.Guard(stopCtx, func(ctx context.Context) error { return r.supervise(ctx, abortCtx) })
+}
+
+// ReachesKafka reports whether Kafka responded when the relay last contacted it. It is also
+// false for a leader that has lost some of the brokers, and for an unassigned relay that has not
+// reached all of them yet.
+func (r *Relay) ReachesKafka() bool { return r.sink.Reachable() == nil && !r.yield.cutOff.Load() }

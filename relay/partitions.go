@@ -1,0 +1,138 @@
+package relay
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"walrelay/internal/delivery"
+	"walrelay/internal/postgres"
+	"walrelay/internal/state"
+	"walrelay/internal/table"
+	"walrelay/sink"
+)
+
+const partitionCheckInterval = time.Second
+
+// partitionMonitor keeps an unavailable partition from blocking other topics. If the topic of an
+// overdue record is paused, or has been unavailable for KAFKA_PARTITION_WAIT, it abandons the
+// records in flight. That ends the session, and the next one dead-letters the topic's rows.
+//
+// It does no I/O while Kafka is healthy, and changes nothing while no broker responds.
+type partitionMonitor struct {
+	sink      *sink.Producer
+	outbox    *table.Outbox
+	diversion *delivery.Diversion
+	wait      time.Duration
+	log       *slog.Logger
+	gauge     prometheus.Gauge
+
+	since       map[string]time.Time // start of each unavailable topic's outage
+	diverted    []string             // sorted
+	shared, own *postgres.Pool       // own is used if shared is nil
+}
+
+func newPartitionMonitor(o Options, m *sources) *partitionMonitor {
+	gauge := prometheus.NewGauge(prometheus.GaugeOpts{Name: "walrelay_topics_unavailable",
+		Help: "Topics with a partition that delays events because it has no leader or too few in-sync replicas."})
+	o.Registry.MustRegister(gauge)
+	return &partitionMonitor{sink: m.pub.sink, outbox: &m.outbox, diversion: &m.deadLetters.Diversion,
+		shared: o.Member.Queries, own: postgres.NewPool(m.outbox.Database, 1),
+		wait: o.Kafka.PartitionWait, log: o.Log, gauge: gauge, since: make(map[string]time.Time)}
+}
+
+func (p *partitionMonitor) run(ctx context.Context) {
+	defer p.disconnect()
+	for postgres.Sleep(ctx, partitionCheckInterval) == nil {
+		if err := p.check(ctx); err != nil { // the sink and the session report connection failures
+			p.log.Debug("could not check for unavailable partitions", "error", err)
+			p.disconnect()
+		}
+	}
+}
+
+func (p *partitionMonitor) check(ctx context.Context) error {
+	topics := p.sink.OverdueTopics()
+	if len(topics) == 0 {
+		p.disconnect()
+	}
+	if topics = slices.AppendSeq(topics, maps.Keys(p.since)); len(topics) == 0 {
+		return nil
+	}
+	slices.Sort(topics)
+	unavailable, err := p.sink.UnavailablePartitions(ctx, slices.Compact(topics))
+	if err != nil {
+		return err
+	}
+	p.observe(unavailable)
+	if !p.diversion.Enabled() {
+		return nil
+	}
+	p.divert()
+	abandon, err := p.waitsForPausedTopic(ctx)
+	if abandon {
+		p.sink.Abandon()
+	}
+	return err
+}
+
+// observe records and logs the start and the end of outages.
+func (p *partitionMonitor) observe(unavailable map[string]error) {
+	for topic, since := range p.since {
+		if unavailable[topic] == nil {
+			p.log.Info("all partitions of the topic are available again", "topic", topic, "after", time.Since(since).Round(time.Second))
+			delete(p.since, topic)
+		}
+	}
+	for topic, err := range unavailable {
+		if _, known := p.since[topic]; !known {
+			p.since[topic] = time.Now()
+			p.log.Warn("a partition is unavailable, which can block other topics", "topic", topic, "error", err,
+				"remedy", "restart its brokers, or run: walrelay pause --topic "+topic)
+		}
+	}
+	p.gauge.Set(float64(len(p.since)))
+}
+
+// divert passes the topics whose wait has expired to the next session.
+func (p *partitionMonitor) divert() {
+	var expired []string
+	for topic, since := range p.since {
+		if p.wait == 0 || time.Since(since) < p.wait {
+			continue
+		}
+		if expired = append(expired, topic); !slices.Contains(p.diverted, topic) {
+			p.log.Warn("rows of the topic are stored in the dead-letter table until its partitions are available", "topic", topic)
+		}
+	}
+	if slices.Sort(expired); !slices.Equal(expired, p.diverted) {
+		p.diverted = expired
+		p.diversion.SetUnavailable(expired)
+	}
+}
+
+// waitsForPausedTopic reports whether the next session would dead-letter an overdue record.
+func (p *partitionMonitor) waitsForPausedTopic(ctx context.Context) (_ bool, err error) {
+	overdue := p.sink.OverdueTopics()
+	if len(overdue) == 0 {
+		return false, nil
+	}
+	if slices.ContainsFunc(overdue, func(topic string) bool { return slices.Contains(p.diverted, topic) }) {
+		return true, nil
+	}
+	var pause state.Pause
+	err = cmp.Or(p.shared, p.own).With(ctx, func(conn *pgx.Conn) error {
+		pause, err = state.For(p.outbox).ReadPause(ctx, conn)
+		return err
+	})
+	return slices.ContainsFunc(overdue, func(topic string) bool { _, paused := pause.Topics[topic]; return paused }), err
+}
+
+// disconnect closes the monitor's own connection, but leaves a shared pool open.
+func (p *partitionMonitor) disconnect() { p.own.CloseIdle() }

@@ -1,0 +1,223 @@
+package relay
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/delivery"
+	"walrelay/internal/leader"
+	"walrelay/internal/postgres"
+	"walrelay/internal/shard"
+	"walrelay/internal/state"
+	"walrelay/internal/table"
+)
+
+// gateInterval is how often a relay that may not publish reads the sharding record again.
+const gateInterval = 250 * time.Millisecond
+
+// shardID returns the part of the table that the relay publishes.
+func (o Options) shardID() (shard.ID, error) {
+	switch count := o.Relay.Shards; {
+	case count <= 1 && o.Shard == 0, o.Fleeting:
+		return shard.ID{}, nil
+	case count <= 1 || o.Shard < 1 || o.Shard > count:
+		return shard.ID{}, fmt.Errorf("shard %d is invalid with RELAY_SHARDS=%d: create one relay for each Options.Shard from 1 to the count, or leave it 0 without shards", o.Shard, count)
+	}
+	return shard.ID{Index: o.Shard, Count: o.Relay.Shards}, nil
+}
+
+// shardGate lets a session publish only if the table's stored sharding record allows it. Otherwise the relay
+// waits without a lock, so that it does not delay the relays that may publish.
+type shardGate struct {
+	sources *sources
+	shared  *delivery.Shared
+	closed  atomic.Pointer[closedError] // nil unless the relay waits
+}
+
+// closedError is why the sharding record forbids a relay to publish.
+type closedError struct {
+	mismatch error // nil if the relay only waits for walrelay reshard
+}
+
+func (e *closedError) Error() string {
+	if e.mismatch != nil {
+		return e.mismatch.Error()
+	}
+	return "walrelay reshard is changing the shard count"
+}
+
+// admit runs under the advisory lock, before a session changes the slot or the state.
+func (g *shardGate) admit(ctx context.Context, conn *pgx.Conn, v table.Info, hasState bool) error {
+	g.shared.StopAt = 0
+	if !g.sources.outbox.Shard.Whole() {
+		if err := g.initSharding(ctx, conn, v); err != nil {
+			return err
+		}
+	} else if !hasState {
+		return nil
+	}
+	l, err := g.check(ctx, conn, v)
+	g.shared.StopAt = l.StopAt
+	if err != nil {
+		return err
+	}
+	return g.recordSettings(ctx, conn, v)
+}
+
+// recordSettings stores the settings that walrelay reshard must share. Publishing does not depend
+// on them, so the session continues if PostgreSQL refuses the statement.
+func (g *shardGate) recordSettings(ctx context.Context, conn *pgx.Conn, v table.Info) error {
+	m := g.sources
+	err := state.For(&m.outbox).WriteSettings(ctx, conn, v, storedSettings(m.guarantee.Transactional(), &m.outbox))
+	if _, refused := errors.AsType[*pgconn.PgError](err); !refused || conn.IsClosed() {
+		return err
+	}
+	if !postgres.IsPermissionDenied(err) { // the session reports missing privileges
+		m.log.Warn("cannot store the settings that walrelay reshard verifies", "error", err, "remedy", "restart the relay before you change the shard count")
+	}
+	return nil
+}
+
+func storedSettings(transactional bool, o *table.Outbox) state.Settings {
+	s := state.Settings{Delivery: string(AtLeastOnce), AfterPublish: string(cmp.Or(o.AfterPublish, checkpoint.Mark))}
+	if transactional {
+		s.Delivery = string(ExactlyOnce)
+	}
+	return s
+}
+
+// initSharding applies RELAY_SHARDS to a table that has never had a leader or a slot.
+func (g *shardGate) initSharding(ctx context.Context, conn *pgx.Conn, v table.Info) error {
+	o := &g.sources.outbox
+	stored, why, err := state.For(o).ReadState(ctx, conn, v)
+	switch {
+	case err != nil || stored.Phase != state.Unknown:
+		return err
+	case why != "":
+		return &postgres.FatalError{Reason: "RELAY_SHARDS requires walrelay_state", Remedy: why}
+	}
+	if l, err := state.For(o).ReadSharding(ctx, conn, v); err != nil || l.Count > 1 {
+		return err
+	}
+	whole := g.sources.slots.ForShard(shard.ID{})
+	if err := whole.Names.Resolve(ctx, conn, o.Table); err != nil {
+		return err
+	}
+	if w, err := whole.Status(ctx, conn); err != nil || w.Slot {
+		return err
+	}
+	// If walrelay_state was dropped, relays with another count may still be publishing.
+	holders, err := leader.ReadHolders(ctx, conn, v.TableOID)
+	if err != nil || holders.Reshard {
+		return err
+	}
+	for id := range holders.Shards {
+		if id.Count != o.Shard.Count {
+			return fmt.Errorf("a relay with RELAY_SHARDS=%d is active on table %s", id.Count, o.Table)
+		}
+	}
+	key, err := o.ShardKeySQL(v)
+	if err != nil {
+		return err
+	}
+	return state.For(o).InitSharding(ctx, conn, v, state.Sharding{Count: o.Shard.Count, Key: key})
+}
+
+// check returns the sharding record in effect, and a *closedError if the relay may not publish now.
+func (g *shardGate) check(ctx context.Context, conn *pgx.Conn, v table.Info) (state.Sharding, error) {
+	o := &g.sources.outbox
+	l, err := state.For(o).ReadSharding(ctx, conn, v)
+	if err != nil {
+		return l, err
+	}
+	if err := l.Check(o.Shard); err != nil {
+		return l, &closedError{err}
+	}
+	if err := state.For(o).CheckKey(l, v); err != nil || !l.Stop && l.StopAt == 0 {
+		return l, err
+	}
+	holders, err := leader.ReadHolders(ctx, conn, v.TableOID)
+	if err != nil {
+		return l, err
+	}
+	if !holders.Reshard {
+		// The command was interrupted, or has finished since the first read.
+		if now, err := state.For(o).ReadSharding(ctx, conn, v); err != nil || now != l {
+			return l, errors.Join(err, &closedError{})
+		}
+		l.Stop, l.StopAt = false, 0
+		return l, nil
+	}
+	if !l.Stop {
+		if w, err := g.sources.slots.Status(ctx, conn); err != nil || w.ConfirmedFlush < l.StopAt {
+			return l, err
+		}
+	}
+	return l, &closedError{}
+}
+
+// wait blocks until the sharding record allows the relay to publish.
+func (g *shardGate) wait(ctx context.Context, closed *closedError) error {
+	m := g.sources
+	defer g.closed.Store(nil)
+	g.close(closed)
+	conn, err := postgres.Connect(ctx, m.outbox.Database, 0)
+	if err != nil {
+		return err
+	}
+	defer conn.Close(context.WithoutCancel(ctx))
+	v, err := m.outbox.Describe(ctx, conn)
+	if err != nil {
+		return err
+	}
+	for {
+		if _, err := g.check(ctx, conn, v); !errors.As(err, &closed) {
+			return err
+		}
+		g.close(closed)
+		if err := postgres.Sleep(ctx, gateInterval); err != nil {
+			return err
+		}
+	}
+}
+
+// close reports why the relay waits. Like a standby, it forgets what it has published, because
+// other relays may publish older events of the same keys meanwhile.
+func (g *shardGate) close(why *closedError) {
+	m := g.sources
+	if last := g.closed.Swap(why); last != nil && last.Error() == why.Error() {
+		return
+	}
+	m.poll.Settle(0, nil)
+	if why.mismatch == nil {
+		m.log.Info("waiting for walrelay reshard")
+		return
+	}
+	m.log.Warn("not publishing: waiting for the shard count to match", "reason", why.mismatch)
+	if m.wal != nil {
+		m.wal.Forget()
+		m.active.Store(&activeMode{mode: WAL})
+	}
+}
+
+// Session runs one session in the active mode, as soon as the table's sharding record allows it.
+func (m *sources) Session(stopCtx, abortCtx context.Context) error {
+	for {
+		err := m.runSession(stopCtx, abortCtx)
+		closed, ok := errors.AsType[*closedError](err)
+		if !ok {
+			return err
+		}
+		if err := m.gate.wait(stopCtx, closed); err != nil {
+			return unlessStopped(stopCtx, err)
+		}
+	}
+}

@@ -1,0 +1,124 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/postgres"
+)
+
+// distance adapts settling to a server that is far away. A batch costs several round trips, so
+// batches grow during a backlog. The stream must not wait that long for its progress to be stored,
+// so another connection does that meanwhile. It belongs to the settle goroutine.
+type distance struct {
+	roundTrip time.Duration
+	batch     int // rows of the next batch
+
+	conn    *pgx.Conn // stores the progress during a batch; nil without a backlog
+	used    time.Time
+	refused bool // conn could not be opened
+}
+
+const (
+	distantRoundTrip = 5 * time.Millisecond // from here on, a server counts as distant
+	roundTripSamples = 3
+
+	// A batch should last batchRoundTrips round trips, within these limits.
+	batchRoundTrips = 30
+	maxBatchTime    = 2 * time.Second
+	maxBatchRows    = 100_000
+)
+
+func (d *distance) distant() bool { return d.roundTrip >= distantRoundTrip }
+
+// measure determines the round-trip time. It takes the minimum, because load adds noise.
+func (d *distance) measure(ctx context.Context, conn *pgx.Conn) error {
+	for n := 1; n == 1 || n <= roundTripSamples && d.distant(); n++ {
+		began := time.Now()
+		if _, err := postgres.QuerySimple(ctx, conn.PgConn(), "/* walrelay:ping */ SELECT 1"); err != nil {
+			return fmt.Errorf("measure the round-trip time: %w", err)
+		}
+		if took := time.Since(began); n == 1 || took < d.roundTrip {
+			d.roundTrip = took
+		}
+	}
+	return nil
+}
+
+// rowsAfter returns the size of the next batch, given the size and duration of the last one.
+func (d *distance) rowsAfter(rows int, took time.Duration) int {
+	target := min(batchRoundTrips*d.roundTrip, maxBatchTime)
+	return int(min(float64(rows)*float64(target)/float64(max(took, d.roundTrip)), maxBatchRows))
+}
+
+func (d *distance) close() {
+	if d.conn != nil {
+		postgres.Close(d.conn.PgConn())
+		d.conn = nil
+	}
+}
+
+// storeBetweenBatches stores the progress, unless that will happen during the next batch.
+func (x *session) storeBetweenBatches(ctx context.Context, next []checkpoint.Pending) error {
+	d := &x.settling.distance
+	if d.conn != nil && len(next) >= x.source.batch {
+		return nil
+	}
+	if time.Since(d.used) > monitorInterval {
+		d.close()
+	}
+	return x.storeAndApprove(ctx, x.sql)
+}
+
+func (x *session) storeAndApprove(ctx context.Context, conn *pgx.Conn) error {
+	if err := x.storeProgress(ctx, conn, false); err != nil {
+		return err
+	}
+	return x.approve(ctx, conn)
+}
+
+// runBatch calls settle, which must use nothing of the session but its SQL connection. During a
+// backlog on a distant server it stores the progress concurrently, and sizes the next batch.
+func (x *session) runBatch(ctx context.Context, rows int, settle func() error) error {
+	d := &x.settling.distance
+	if rows < x.source.batch || !d.distant() || !x.defersSettling() {
+		return settle()
+	}
+	var stored error
+	stop := inBackground(ctx, func(running context.Context) { stored = x.storeUntil(ctx, running.Done()) })
+	began := time.Now()
+	err := settle()
+	took := time.Since(began)
+	stop()
+	// The stream refills the other half of the tracker during a batch.
+	d.batch, d.used = min(d.rowsAfter(rows, took), x.tracker.Capacity()/2), time.Now()
+	return errors.Join(err, stored)
+}
+
+// storeUntil stores the progress whenever that is due, until done is closed. A failed write must
+// end the session, because it could still arrive and replace a later one.
+func (x *session) storeUntil(ctx context.Context, done <-chan struct{}) (err error) {
+	d := &x.settling.distance
+	if d.conn == nil && !d.refused {
+		if d.conn, err = x.connectSameServer(ctx); err != nil && ctx.Err() == nil {
+			x.log.Info("cannot open another connection to store the progress: catching up more slowly", "error", err)
+		}
+		d.refused = err != nil
+	}
+	for !d.refused {
+		if err := x.storeAndApprove(ctx, d.conn); err != nil {
+			return err
+		}
+		select {
+		case <-done:
+			return nil
+		case <-time.After(distantRoundTrip):
+		}
+	}
+	return nil
+}

@@ -1,0 +1,42 @@
+package replication
+
+import "walrelay/internal/table"
+
+// These properties depend on a combination of the delivery guarantee, the state store and the
+// after-publish action, so none of those implementations can own them.
+
+// persistsProgress reports whether progress is stored, in PostgreSQL or on Kafka. If not, the
+// tracker remembers as many published rows as it can hold, so that this process can skip them if
+// PostgreSQL restarts and sends them again.
+func (x *session) persistsProgress() bool {
+	return x.store.Persistent() || x.shared.Guarantee.Transactional()
+}
+
+// recoversFromTable reports whether polling can publish the rows that the stream misses.
+func (x *session) recoversFromTable() bool {
+	return x.store.Persistent() && x.source.action.settles()
+}
+
+// defersSettling reports whether settling may lag far behind publishing, with walrelay_state
+// recording the published position meanwhile. Exactly-once cannot defer: its checkpoint record
+// lists every unsettled row and is limited in size.
+func (x *session) defersSettling() bool {
+	return x.recoversFromTable() && !x.shared.Guarantee.Transactional()
+}
+
+// resumesAfterDeadLetter reports whether the last dead letter can show more progress than is stored.
+func (x *session) resumesAfterDeadLetter() bool {
+	return x.store.Persistent() && !x.shared.Guarantee.Transactional() && x.shared.DeadLetters.Buffer != nil
+}
+
+// listsSettledRows reports whether checkpoint records must list a settled row until PostgreSQL has
+// a position after it.
+func (x *session) listsSettledRows() bool {
+	return x.shared.Guarantee.Transactional() && x.store.Persistent()
+}
+
+// storesPolledRows reports whether walrelay_state lists the polled rows that the slot will replay.
+// A reusable id would not prove that a row is the one that was polled.
+func (s *Source) storesPolledRows(v table.Info) bool {
+	return s.Shared.Guarantee.Transactional() && !v.Model.ReusableIDs()
+}

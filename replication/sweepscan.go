@@ -1,0 +1,100 @@
+package replication
+
+import (
+	"context"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/postgres"
+	"walrelay/internal/table"
+)
+
+// sweepPosition is the progress of the reconciliation scan through a table that has no index on
+// pending rows. It outlives sessions.
+//
+// A round normally samples the newest rows and one range of ids. Publishing a missed row from a
+// sample could put it before an older one of its key, so such a row only triggers a full pass.
+type sweepPosition struct {
+	table    uint32 // OID
+	timedOut bool   // an index exists, but a scan through it hit the statement timeout
+	rows     int    // size of the next range
+	sampled  string // the table.Range bound after which the next sample starts
+	fullPass bool
+	passed   string // the bound after which the next full pass starts
+}
+
+// rangeSettings apply to the connection of an incremental scan. A range that takes longer than the
+// timeout is retried with fewer rows.
+const rangeSettings = "SET enable_seqscan = off; SET jit = off; SET statement_timeout = 5000"
+
+// scan returns ids of pending rows. If complete is true, they are the first ones of the whole
+// table, in polling order.
+func (w *sweep) scan(ctx context.Context, conn *pgx.Conn) (ids []string, complete bool, err error) {
+	o, v, p := w.session.outbox, w.session.info, w.position
+	if !v.Layout.Unindexed && !p.timedOut {
+		ids, err = o.FirstIDs(ctx, conn, v, o.PendingSQL(v), sweepRows)
+		p.timedOut = v.Layout.OrderedIDs && tooSlow(err)
+		return ids, true, err
+	}
+	if _, err := postgres.QuerySimple(ctx, conn.PgConn(), rangeSettings); err != nil {
+		return nil, false, err
+	}
+	if p.fullPass || w.once {
+		ids, err = w.scanAll(ctx, conn)
+		return ids, true, err
+	}
+	ids, r, err := w.scanRange(ctx, conn, p.sampled)
+	if err != nil {
+		return nil, false, err
+	}
+	p.sampled, complete = r.Through, r == table.Range{}
+	if len(ids) == 0 && !complete && v.Layout.Unindexed && v.Model.HasIntegerID() {
+		ids, err = o.FirstIDs(ctx, conn, v, o.BacklogSQL(v), sweepRows)
+	}
+	return ids, complete, err
+}
+
+// scanAll reads ranges until it has the first sweepRows pending ids. It is idle half of the time.
+func (w *sweep) scanAll(ctx context.Context, conn *pgx.Conn) (first []string, err error) {
+	o, v, p := w.session.outbox, w.session.info, w.position
+	for after := p.passed; ; {
+		began := time.Now()
+		ids, r, err := w.scanRange(ctx, conn, after)
+		if err != nil {
+			return nil, err
+		}
+		if first = append(first, ids...); len(ids) > 0 && !v.Model.HasIntegerID() {
+			if first, err = o.StillPending(ctx, conn, v, first); err != nil { // sorts them
+				return nil, err
+			}
+		}
+		if first = first[:min(len(first), sweepRows)]; len(first) == 0 {
+			p.passed = r.Through
+		}
+		if after = r.Through; after == "" || len(first) == sweepRows && v.Model.HasIntegerID() {
+			return first, nil
+		}
+		if err := postgres.Sleep(ctx, time.Since(began)); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// scanRange returns the first pending ids of the range that follows a bound.
+func (w *sweep) scanRange(ctx context.Context, conn *pgx.Conn, after string) (ids []string, r table.Range, err error) {
+	o, v, p := w.session.outbox, w.session.info, w.position
+	for {
+		if r, err = o.NextRange(ctx, conn, after, p.rows); err == nil {
+			ids, err = o.FirstIDs(ctx, conn, v, o.PendingSQL(v)+" AND "+o.RangeSQL(r), sweepRows)
+		}
+		if !tooSlow(err) || p.rows == 1 {
+			p.rows = min(2*p.rows, table.RangeRows)
+			return ids, r, err
+		}
+		p.rows = max(1, p.rows/10)
+	}
+}
+
+// tooSlow reports whether a statement timed out for a reason other than a lock.
+func tooSlow(err error) bool { return postgres.IsTimeout(err) && !postgres.IsLockTimeout(err) }

@@ -1,0 +1,123 @@
+package sink
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+const (
+	// overdueAge is the age at which a record is no longer explained by a leader election.
+	overdueAge = 5 * time.Second
+
+	// abandonGrace is how long Abandon lets healthy partitions acknowledge their records.
+	abandonGrace = time.Second
+)
+
+// OverdueTopics returns the topics with records in flight if Kafka has left a record unacknowledged
+// for five seconds, and otherwise nil.
+func (p *Producer) OverdueTopics() (names []string) {
+	if p.ages.oldest() < overdueAge {
+		return nil
+	}
+	for _, t := range p.topics.all() {
+		if t.inFlight.Load() > 0 {
+			names = append(names, t.name)
+		}
+	}
+	return names
+}
+
+// UnavailablePartitions fetches the metadata of the topics. For each topic with a partition that has
+// no leader or too few in-sync replicas, it returns a description of the first such partition.
+func (p *Producer) UnavailablePartitions(ctx context.Context, names []string) (map[string]error, error) {
+	req := kmsg.NewPtrMetadataRequest()
+	req.AllowAutoTopicCreation, req.Topics = false, make([]kmsg.MetadataRequestTopic, len(names))
+	for i := range names {
+		req.Topics[i].Topic = &names[i]
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	resp, err := req.RequestWith(ctx, p.client.Load())
+	if err != nil {
+		return nil, fmt.Errorf("look up partition leaders: %w", err)
+	}
+	unavailable := make(map[string]error)
+	for _, t := range resp.Topics {
+		if t.Topic == nil {
+			continue
+		}
+		minInSync := 0
+		if f := p.topics.get(*t.Topic).info.Load(); f != nil {
+			minInSync = f.minInSync
+		}
+		if err := checkPartitions(t.Partitions, minInSync); err != nil {
+			unavailable[*t.Topic] = err
+		}
+	}
+	return unavailable, nil
+}
+
+func checkPartitions(partitions []kmsg.MetadataResponseTopicPartition, minInSync int) error {
+	for _, p := range partitions {
+		switch {
+		case p.Leader < 0 || p.ErrorCode == kerr.LeaderNotAvailable.Code:
+			return fmt.Errorf("partition %d has no leader", p.Partition)
+		case len(p.ISR) < min(minInSync, len(p.Replicas)):
+			return fmt.Errorf("partition %d has %d in-sync replicas, and min.insync.replicas is %d", p.Partition, len(p.ISR), minInSync)
+		}
+	}
+	return nil
+}
+
+// Abandon fails the overdue records with class Session, without blocking. In at-least-once they may
+// have been written nevertheless. In exactly-once their transaction is aborted.
+func (p *Producer) Abandon() { p.mode.abandon() }
+
+func (m atLeastOnce) abandon()    { notify(m.p.abandon) }
+func (ts *transactions) abandon() { ts.restartStalled() }
+
+// abandonOverdue replaces the client, because kgo cannot cancel a batch whose outcome is unknown. It
+// first stops admitting records, so that no other batch is cut off. Only topics.run calls it.
+func (p *Producer) abandonOverdue(ctx context.Context) error {
+	if p.ages.oldest() < overdueAge {
+		return nil // the request concerned the previous client
+	}
+	const reason = "records for a paused or unavailable topic were abandoned"
+	p.draining.Store(true)
+	for before := int64(-1); before != p.outstanding.Load() && len(p.forceReplace) == 0; {
+		before = p.outstanding.Load()
+		select {
+		case <-time.After(abandonGrace):
+		case reason := <-p.forceReplace:
+			p.requestReplace(reason)
+		case <-ctx.Done():
+		}
+	}
+	p.abandoning.Store(true)
+	p.requestReplace(reason)
+	return p.replaceClient(ctx, reason)
+}
+
+// abandonedError is the failure of a record that the producer stopped waiting for.
+type abandonedError struct{ error }
+
+func (e abandonedError) Error() string {
+	return "stopped waiting for an acknowledgement: " + e.error.Error()
+}
+func (e abandonedError) Unwrap() error { return e.error }
+
+// Abandoned marks the error for Ackers: no later record of the partition was acknowledged.
+func (abandonedError) Abandoned() {}
+
+func (p *Producer) wrapAbandoned(err error) error {
+	if p.abandoning.Load() && errors.Is(err, kgo.ErrClientClosed) {
+		return abandonedError{err}
+	}
+	return err
+}

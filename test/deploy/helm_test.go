@@ -1,0 +1,132 @@
+package deploy
+
+import (
+	"flag"
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"walrelay/test/harness"
+	"walrelay/test/integration/fixture"
+)
+
+const (
+	chart         = "../../deploy/helm/walrelay"
+	exampleValues = "../../deploy/helm/example.yaml"
+	allFeatures   = "testdata/all-features.yaml"
+
+	// Supplies the CRDs. It is only read, so go.mod does not list it.
+	operatorModule = "github.com/prometheus-operator/prometheus-operator@v0.86.1"
+
+	manifestHeader = "# Generated from deploy/helm/example.yaml by \"make manifests\". See docs/kubernetes.md.\n"
+)
+
+var update = flag.Bool("update", false, "regenerate the plain manifests")
+
+func TestManifestsAreCurrent(t *testing.T) {
+	harness.Only(t, harness.Packaging)
+	rendered := mustRun(t, "", "helm", "template", "walrelay", chart, "-f", exampleValues)
+	want := manifestHeader + regexp.MustCompile(`(?m)^(# Source:.*)?\n`).ReplaceAllString(rendered, "")
+	if *update {
+		write(t, kubernetes, want)
+	}
+	if read(t, kubernetes) != want {
+		t.Error("the plain manifests differ from the chart: run make manifests")
+	}
+}
+
+func TestChartValidatesValues(t *testing.T) {
+	harness.Only(t, harness.Packaging)
+	for _, values := range []string{exampleValues, allFeatures} {
+		mustRun(t, "", "helm", "lint", "--strict", chart, "-f", values)
+	}
+	for set, want := range map[string]string{
+		"image=":                            "image is required",
+		"replicaCount=3":                    "replicaCount",
+		"shards=0":                          "shards",
+		"memoryMiB=8":                       "memoryMiB",
+		"pipelines.Orders.shards=2":         "Orders",
+		"secrets.KAFKA_TLS_CA.name=ca":      "key",
+		"env.RELAY_MEMORY_LIMIT=1GiB":       "set memoryMiB",
+		"pipelines.shop.env.RELAY_SHARDS=2": "set shards",
+	} {
+		_, err := run(t, "", "helm", "template", "walrelay", chart, "-f", exampleValues, "--set", set)
+		if _, message, _ := strings.Cut(fmt.Sprint(err), "\n"); !strings.Contains(message, want) {
+			t.Errorf("--set %s: error %v, want one with %q", set, err, want)
+		}
+	}
+}
+
+// The containers' commands and variables, run as the kubelet would, migrate and start every pipeline.
+func TestChartConfiguresTheRelay(t *testing.T) {
+	harness.Only(t, harness.Packaging)
+	server := harness.Postgres(t)
+	shop, billing := server.Database(t), server.Database(t)
+	rendered := mustRun(t, "", "helm", "template", "shop", chart, "-f", allFeatures, "--set-literal", "env.KAFKA_BROKERS="+harness.Kafka(t).Brokers())
+	kinds := byKind(t, write(t, t.TempDir()+"/all.yaml", rendered))
+
+	job := at(kinds["Job"], "spec", "template", "spec")
+	for _, container := range []any{at(job, "initContainers", 0), at(job, "containers", 0)} {
+		var args []string
+		for _, arg := range at(container, "args").([]any) {
+			args = append(args, arg.(string))
+		}
+		environ := environment(t, job, container, map[string]string{"shop": shop.URL(), "billing-owner": billing.URL()})
+		if code := fixture.Command(t, environ, args...).Code(t); code != 0 {
+			t.Fatalf("%v: exit code %d", args, code)
+		}
+	}
+
+	pod := at(kinds["Deployment"], "spec", "template", "spec")
+	environ := environment(t, pod, at(pod, "containers", 0), map[string]string{"shop": shop.URL(), "billing": billing.URL()})
+	for name, value := range texts(kinds["ConfigMap"]["data"]) {
+		environ = append(environ, name+"="+value)
+	}
+	relay := fixture.Command(t, append(environ, "HTTP_ADDR=127.0.0.1:0", "ROUTER_TOPIC="+harness.Name(t)), "run").Ready(t)
+	for table, db := range map[string]*harness.Database{"outbox": shop, `"$(HOME) {{ x }}: #"`: billing} {
+		db.Exec(t, "INSERT INTO "+table+" (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', n, 'Created', '{}' FROM generate_series(1, 20) n")
+		db.Eventually(fixture.Within(t, fixture.Limit), t, "20", "SELECT count(published_at) FROM "+table)
+	}
+	shop.Eventually(fixture.Within(t, fixture.Limit), t, "4", "SELECT count(*) FROM pg_replication_slots WHERE active AND database = current_database()")
+	relay.Stop(t)
+}
+
+// environment returns a container's env entries, with the pod's secrets in a temporary directory.
+func environment(t *testing.T, pod, container any, secrets map[string]string) (environ []string) {
+	dir := t.TempDir()
+	for _, source := range at(pod, "volumes", 0, "projected", "sources").([]any) {
+		write(t, filepath.Join(dir, at(source, "secret", "items", 0, "path").(string)), secrets[at(source, "secret", "name").(string)])
+	}
+	kubelet := strings.NewReplacer(at(container, "volumeMounts", 0, "mountPath").(string), dir, "$$", "$", "$(HOME)", "expanded")
+	for _, e := range at(container, "env").([]any) {
+		environ = append(environ, at(e, "name").(string)+"="+kubelet.Replace(at(e, "value").(string)))
+	}
+	return environ
+}
+
+func TestAPIServerAcceptsChart(t *testing.T) {
+	harness.Only(t, harness.Packaging)
+	crds := module(t, "the Prometheus Operator's CRDs", operatorModule) + "/example/prometheus-operator-crd/monitoring.coreos.com_"
+	cluster := startAPIServer(t)
+	mustRun(t, cluster, "kubectl", "create", "-f", crds+"servicemonitors.yaml", "-f", crds+"prometheusrules.yaml", "-f", write(t, t.TempDir()+"/namespace.yaml",
+		"apiVersion: v1\nkind: Namespace\nmetadata: {name: shop, labels: {pod-security.kubernetes.io/warn: restricted}}"))
+	validate := func(manifests string) error {
+		_, err := run(t, cluster, "kubectl", "create", "--dry-run=server", "--validate=strict", "--warnings-as-errors", "-f", write(t, t.TempDir()+"/all.yaml", manifests))
+		return err
+	}
+	plain, all := read(t, kubernetes), mustRun(t, "", "helm", "template", "shop", chart, "-f", allFeatures)
+	eventually(t, func() error { return validate(plain + all) }) // CRDs take effect asynchronously
+	if validate(strings.Replace(plain, "replicas:", "replica:", 1)) == nil || validate(strings.Replace(plain, "drop: [ALL]", "", 1)) == nil {
+		t.Error("the server accepts an unknown field, or a pod that violates the restricted profile")
+	}
+
+	// Without a kubelet the migration would never finish, so hooks are disabled.
+	mustRun(t, cluster, "helm", "install", "shop", chart, "--no-hooks", "-f", exampleValues)
+	mustRun(t, cluster, "helm", "upgrade", "shop", chart, "--no-hooks", "-f", allFeatures)
+	alerts := mustRun(t, cluster, "kubectl", "get", "prometheusrule/shop", "-o", "jsonpath={..alert}")
+	if got, want := len(strings.Fields(alerts)), strings.Count(read(t, rules), "- alert:"); got != want {
+		t.Errorf("%d alerts are installed, want %d", got, want)
+	}
+}

@@ -1,0 +1,30 @@
+image: registry.example.com/walrelay:v0.1.0
+imagePullSecrets: [{name: registry}]
+replicas: 3
+env:
+  KAFKA_BROKERS: kafka:9092
+  KAFKA_MAX_MESSAGE_BYTES: 2000000
+secrets:
+  DATABASE_URL: {name: shop, key: url}
+shards: 2
+pipelines:
+  orders:
+    shards: 4
+  billing-eu:
+    env:
+      OUTBOX_TABLE: '"$(HOME) {{ x }}: #"'
+      RELAY_MODE: polling
+    secrets:
+      DATABASE_URL: {name: billing, key: url}
+migration:
+  enabled: true
+  args: [--notify]
+  secrets:
+    PIPELINE_BILLING_EU_DATABASE_URL: {name: billing-owner, key: url}
+networkPolicy: {enabled: true}
+serviceMonitor: {enabled: true, labels: {release: prometheus}}
+prometheusRule: {enabled: true, labels: {release: prometheus}}
+serviceAccountName: relay
+podAnnotations: {team: shop}
+nodeSelector: {kubernetes.io/os: linux}
+tolerations: [{key: dedicated, operator: Exists}]

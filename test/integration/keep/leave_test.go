@@ -1,0 +1,19 @@
+package keep
+
+import (
+	"slices"
+	"testing"
+)
+
+func TestLeavingKeepDuringTheSnapshot(t *testing.T) {
+	o := newOutbox(t, "at-least-once", serialKey)
+	o.Setenv("POLLING_BATCH_ROWS", "2")
+	o.Setenv("RELAY_SWEEP_INTERVAL", "0s")
+	o.exec(insert("a", valid, 1, 5))
+	o.crashAt("UPDATE", "new.shard = 131073")
+	o.exec(insert("a", valid, 6, 6), "GRANT ALL ON outbox TO "+o.DB.Name)
+	o.Setenv("RELAY_AFTER_PUBLISH", "delete")
+	o.Setenv("RELAY_KEEP_DEAD_LETTERS", "false")
+	contains(t, o.stream().Log(), "changed during the initial snapshot")
+	o.expect(slices.Concat(sequence(1, 2), sequence(1, 6))...)
+}

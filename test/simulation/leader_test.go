@@ -1,0 +1,100 @@
+package simulation
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"walrelay/internal/leader"
+	"walrelay/relay"
+)
+
+const yieldMessage = "yielding to a standby"
+
+// leaderSetups returns each relay mode with each delivery mode.
+func leaderSetups() []Setup {
+	all := []Setup{withStateTable(relay.WAL), withStateTable(relay.Polling), withStateTable(relay.Auto)}
+	return with(slices.Concat(all, exactly(all)), func(s *Setup) { s.Delay = time.Millisecond })
+}
+
+func TestLeaderWithoutKafkaYields(t *testing.T) {
+	for _, setup := range paired(leaderSetups()) {
+		for _, broker := range []int{-1, 0} {
+			t.Run(fmt.Sprint(short(setup), "/broker ", broker), func(t *testing.T) {
+				t.Parallel()
+				setup := setup
+				setup.Brokers, setup.Partitions = 3, 3
+				mustPass(t, Plan{Setup: setup, Steps: steps(load(time.Second, 30*time.Second, time.Second), []Step{
+					{10 * time.Second, IsolateLeader{broker, 100 * time.Second}}, {100 * time.Second, flowing{}},
+				})})
+			})
+		}
+	}
+}
+
+func TestKafkaOutageCausesNoYield(t *testing.T) {
+	for _, setup := range paired(leaderSetups()) {
+		t.Run(short(setup), func(t *testing.T) {
+			t.Parallel()
+			r := mustPass(t, Plan{Setup: setup, Steps: steps(load(time.Second, 20*time.Second, time.Second), []Step{
+				{10 * time.Second, Outage{-1, 2 * time.Minute}},
+			})})
+			if strings.Contains(r.Log, yieldMessage) {
+				t.Errorf("a relay yielded:\n%s", r.Log)
+			}
+		})
+	}
+}
+
+// freeze silences the first relay's connections to PostgreSQL, and asserts that none of them holds
+// the advisory lock after leader.IdleTimeout.
+type freeze struct{ held *int }
+
+func (freeze) String() string { return "relay 0 freezes and must lose the lock" }
+
+func (a freeze) do(w *world) {
+	StallPostgres{0, leader.IdleTimeout + 3*time.Second}.do(w)
+	w.later(time.Second, func() {
+		holder := w.lockHolder()
+		if holder == nil {
+			return
+		}
+		*a.held++
+		w.later(leader.IdleTimeout, func() {
+			if w.lockHolder() == holder {
+				w.violate(Progress, "backend %d of the frozen relay still holds the lock", holder.PID())
+			}
+		})
+	})
+}
+
+// The relay freezes after each round trip of its startup in turn.
+func TestFrozenLeaderLosesTheLock(t *testing.T) {
+	for _, setup := range exactly([]Setup{withStateTable(relay.WAL), withStateTable(relay.Polling)}) {
+		t.Run(short(setup), func(t *testing.T) {
+			t.Parallel()
+			setup.Delay = time.Millisecond
+			held := 0
+			for at := setup.Delay / 2; at < 200*setup.Delay; at += 2 * setup.Delay {
+				mustPass(t, Plan{Setup: setup, Steps: []Step{{at, freeze{&held}}}})
+			}
+			if held == 0 {
+				t.Error("the relay never froze with the lock")
+			}
+		})
+	}
+}
+
+func TestLeaderFrozenBetweenSessionsLosesTheLock(t *testing.T) {
+	held := 0
+	mustPass(t, Plan{Setup: withStateTable(relay.WAL), Steps: steps(load(time.Second, 7*time.Second, time.Second), []Step{
+		{4500 * time.Millisecond, StallKafka{40 * time.Second}},
+		{7 * time.Second, Terminate{Replication: true}},
+		{9 * time.Second, freeze{&held}},
+	})})
+	if held == 0 {
+		t.Error("the relay did not hold the lock while it waited for Kafka")
+	}
+}

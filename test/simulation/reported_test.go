@@ -1,0 +1,91 @@
+package simulation
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/relay"
+)
+
+// The slot exists, but a Kafka outage delays the backlog that precedes the first stream.
+func TestPublicationInterruptedBeforeTheFirstStream(t *testing.T) {
+	p := Plan{Setup: withStateTable(relay.Auto), Steps: []Step{
+		{0, LongTransaction{2 * time.Second}},
+		{time.Second, Outage{Broker: -1, For: 10 * time.Second}},
+		{1100 * time.Millisecond, Write{Seed: 1, Rows: 2, Keys: 1}},
+		{4 * time.Second, Unpublish{time.Second}},
+		{4500 * time.Millisecond, Write{Seed: 2, Rows: 2, Keys: 1, Delete: true}},
+	}}
+	p.Setup.Slot, p.Setup.Delay = false, time.Millisecond
+	r := mustPass(t, p)
+	if before, _, _ := strings.Cut(r.Log, "msg=streaming"); !strings.Contains(before, "cause=publication from_lsn") {
+		t.Errorf("no gap was reported before the first stream\n%s", r.Log)
+	}
+}
+
+// promoteWithSlot fails over to a standby whose WAL and slot both end at the last event.
+type promoteWithSlot struct{}
+
+func (a promoteWithSlot) String() string { return "a standby with an up-to-date slot is promoted" }
+
+func (a promoteWithSlot) do(w *world) {
+	events := w.eventsOf(w.pg.Txns())
+	end := events[len(events)-1].txn.End
+	w.outage(func() {
+		w.rollBack(func() {
+			w.pg.Promote(end)
+			w.pg.AdvanceSlot(w.slot(), end)
+		})
+	}, time.Second, 0)
+}
+
+func TestDeadLetterLostInAFailoverIsReported(t *testing.T) {
+	for _, state := range []bool{true, false} {
+		p := Plan{Setup: plain(checkpoint.Mark), Steps: []Step{
+			{3 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable, Delete: true}},
+			{3400 * time.Millisecond, promoteWithSlot{}},
+		}}
+		if state {
+			p.Setup = withStateTable(relay.WAL)
+		}
+		p.Setup.DeadLetters = true
+		if r := mustPass(t, p); r.Exempted[string(lostDeadLetter)] != 1 {
+			t.Errorf("exemptions: %v; want a lost dead letter in a reported range\n%s", r.Exempted, r.Log)
+		}
+	}
+}
+
+// A poll reads the row, but the application deletes it before its topic becomes available.
+func TestPolledButUnpublishedRowIsStreamed(t *testing.T) {
+	p := Plan{Setup: withStateTable(relay.Auto), Steps: []Step{
+		{2 * time.Second, FailStream{8 * time.Second}},
+		{3 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1}},
+		{14 * time.Second, Erase{1}},
+	}}
+	for _, topic := range topics() {
+		p.Steps = sorted(append(p.Steps, Step{time.Second, CloseTopic{Topic: topic, For: 20 * time.Second}}))
+	}
+	p.Setup.Retry = 30 * time.Second
+	if r := mustPass(t, p); !strings.Contains(r.Log, "cause=no_progress") || len(r.Exempted) > 0 {
+		t.Errorf("exemptions: %v; want none, after a fallback to polling\n%s", r.Exempted, r.Log)
+	}
+}
+
+// The slot is replaced during a Kafka outage, and the disk guard drops the new one before a session
+// has seen it. The gap must include the events that only the first slot held.
+func TestDiskGuardReportsTheRangeOfAMovedSlot(t *testing.T) {
+	mustPass(t, Generate(31589))
+}
+
+// The operator can only skip a deleted, oversized row by advancing the slot. Before the relay halts
+// at it, it must mark the earlier rows, which wait for a commit that is not visible yet.
+func TestHaltLeavesNoPublishedRowPending(t *testing.T) {
+	setup := plain(checkpoint.Mark)
+	setup.DeadLetters, setup.MaxMessage = true, 16<<10
+	mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{2 * time.Second, Write{Seed: 1, Rows: 2, Keys: 1, Only: 1, How: Hidden, Late: 5 * time.Second}},
+		{3 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1, Only: 2, Poison: Huge, Delete: true}},
+	}})
+}

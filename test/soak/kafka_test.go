@@ -1,0 +1,60 @@
+package soak
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"walrelay/test/harness/kraft"
+)
+
+const brokerCount = 3
+
+// startKafka starts the brokers, with timeouts that prevent spurious elections on a busy machine.
+func (s *soak) startKafka() {
+	install, err := kraft.Find(s.t.Context(), localConfig(), true, func(step string) { s.log("%s", step) })
+	s.must(err)
+	s.brokers, err = kraft.NewCluster(s.t.Context(), install, brokerCount, kraft.ShortLived(),
+		kraft.Setting("controller.quorum.fetch.timeout.ms", "8000"), kraft.Setting("controller.quorum.election.timeout.ms", "3000"),
+		kraft.Setting("controller.quorum.request.timeout.ms", "5000"), kraft.Setting("initial.broker.registration.timeout.ms", "300000"),
+		kraft.Setting("broker.session.timeout.ms", "12000"), kraft.Setting("broker.heartbeat.interval.ms", "2000"),
+		kraft.Setting("log.retention.check.interval.ms", "300000"), kraft.Setting("leader.imbalance.check.interval.seconds", "60"),
+		kraft.Setting("num.io.threads", "2"), kraft.Setting("num.network.threads", "1"))
+	s.must(err)
+	for i, b := range s.brokers {
+		s.seeds = append(s.seeds, b.Addr())
+		s.t.Cleanup(func() {
+			text, err := os.ReadFile(b.LogPath())
+			s.save(fmt.Sprintf("broker%d.log", i+1), text)
+			s.must(errors.Join(err, b.Close()))
+		})
+	}
+	s.admin = kadm.NewClient(s.kafkaClient())
+	s.must(s.await("all brokers have registered", s.kafkaHealthy))
+	s.log("Apache Kafka %s on %v", kraft.Version, s.seeds)
+}
+
+func (s *soak) kafkaClient(opts ...kgo.Opt) *kgo.Client {
+	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(s.seeds...))...)
+	s.must(err)
+	s.t.Cleanup(client.Close)
+	return client
+}
+
+// kafkaHealthy fails unless all brokers are registered and all replicas are in sync.
+func (s *soak) kafkaHealthy(ctx context.Context) error {
+	meta, err := s.admin.Metadata(ctx)
+	if err == nil && len(meta.Brokers) < brokerCount {
+		err = fmt.Errorf("%d brokers are registered", len(meta.Brokers))
+	}
+	meta.Topics.EachPartition(func(p kadm.PartitionDetail) {
+		if len(p.ISR) < brokerCount {
+			err = fmt.Errorf("%s/%d has the in-sync replicas %v", p.Topic, p.Partition, p.ISR)
+		}
+	})
+	return err
+}
