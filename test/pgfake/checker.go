@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
+	"walrelay/internal/shard"
 	"walrelay/outbox"
 )
 
@@ -198,7 +199,7 @@ func (j *Checker) prefixLocked(w *walsender, flush lsn) {
 		p = &prefix{entry: j.s.wal.at(max(w.slot.origin, w.streamCheck.started))}
 		j.prefixes[key] = p
 	}
-	r, missing := j.advanceLocked(p, w.slot.origin)
+	r, missing := j.advanceLocked(p, w.slot)
 	if r == nil || flush <= r.txn.Final {
 		return
 	}
@@ -208,12 +209,12 @@ func (j *Checker) prefixLocked(w *walsender, flush lsn) {
 
 // checkProgressLocked checks a stream position that is being stored in walrelay_state: like a
 // confirmed LSN, it must not pass an unfinished row. ordinal counts rows within the commit at.
-func (j *Checker) checkProgressLocked(c *Conn, at lsn, ordinal uint32) {
+func (j *Checker) checkProgressLocked(c *Conn, owner shard.ID, at lsn, ordinal uint32) {
 	for key, p := range j.prefixes {
-		if key.generation != j.s.generation || j.s.slots[key.slot.name] != key.slot {
+		if key.generation != j.s.generation || j.s.slots[key.slot.name] != key.slot || key.slot.shard != owner {
 			continue
 		}
-		r, missing := j.advanceLocked(p, key.slot.origin)
+		r, missing := j.advanceLocked(p, key.slot)
 		if r == nil || at < r.txn.Final {
 			continue
 		}
@@ -222,7 +223,7 @@ func (j *Checker) checkProgressLocked(c *Conn, at lsn, ordinal uint32) {
 			if other == r {
 				break
 			}
-			if other.streamed {
+			if key.slot.streams(other) {
 				n++
 			}
 		}
@@ -232,15 +233,15 @@ func (j *Checker) checkProgressLocked(c *Conn, at lsn, ordinal uint32) {
 	}
 }
 
-func (j *Checker) advanceLocked(p *prefix, origin lsn) (blocked *row, missing string) {
+func (j *Checker) advanceLocked(p *prefix, sl *slot) (blocked *row, missing string) {
 	w := &j.s.wal
 	for ; p.entry < len(w.entries) && w.entries[p.entry].end <= w.flush; p.entry, p.row = p.entry+1, 0 {
 		e := &w.entries[p.entry]
-		if e.kind != entryCommit || e.txn.Final < origin {
+		if e.kind != entryCommit || e.txn.Final < sl.origin {
 			continue
 		}
 		for ; p.row < len(e.txn.rows); p.row++ {
-			if missing := j.missingLocked(e.txn.rows[p.row]); missing != "" {
+			if missing := j.missingLocked(sl, e.txn.rows[p.row]); missing != "" {
 				return e.txn.rows[p.row], missing
 			}
 		}
@@ -249,9 +250,9 @@ func (j *Checker) advanceLocked(p *prefix, origin lsn) (blocked *row, missing st
 }
 
 // missingLocked returns why a row's LSN may not be confirmed yet, or "".
-func (j *Checker) missingLocked(r *row) string {
+func (j *Checker) missingLocked(sl *slot, r *row) string {
 	switch {
-	case r.Relation != "", !r.streamed, !r.PublishedAt.IsZero(), r.gone == removedByApp && j.precedesHandoverLocked(r):
+	case r.Relation != "", !sl.streams(r), !r.PublishedAt.IsZero(), r.gone == removedByApp && j.precedesHandoverLocked(sl, r):
 		return ""
 	case j.cfg.Resolved != nil && !r.deadLettered && !j.cfg.Resolved(r.EventID):
 		return "not resolved"
@@ -270,9 +271,9 @@ func (j *Checker) missingLocked(r *row) string {
 
 // precedesHandoverLocked reports whether the row was committed before the last switch from polling
 // to streaming. Such rows are published from the table, which no longer has a deleted one.
-func (j *Checker) precedesHandoverLocked(r *row) bool {
+func (j *Checker) precedesHandoverLocked(sl *slot, r *row) bool {
 	for _, v := range slices.Backward(j.s.states) {
-		if v.Snapshot != "" {
+		if v.Snapshot != "" && shardNamed(v.table) == sl.shard {
 			until, err := pglogrepl.ParseLSN(v.Until)
 			return err == nil && r.txn.Final < until
 		}

@@ -6,12 +6,15 @@ import (
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/internal/shard"
 )
 
 // slotRow is one version of a walrelay_state row in which the relay records its slot or a WAL gap.
 type slotRow struct {
 	end   lsn // end LSN of the commit that wrote this version
-	shard int32
+	owner shard.ID
+	shard int32 // the column of that name, which is unrelated to owner
 	text  string
 	limit lsn
 }
@@ -57,11 +60,15 @@ func (s *Server) continuity() {
 	s.Handle(Statement{
 		Match: Tagged("slot-read"), Params: []uint32{text},
 		Columns: []Column{{"shard", int4}, {"snapshot", text}, {"until_lsn", pgLSN}, {"same", boolean}},
-		Run: func(*Call) (rows [][]any, _ error) {
+		Run: func(c *Call) (rows [][]any, _ error) {
+			owner, err := c.stateOwner()
+			if err != nil {
+				return nil, err
+			}
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			for _, shard := range s.slotShardsLocked() {
-				if r := s.slotRowLocked(shard); shard != polledShard {
+				if r := s.slotRowLocked(owner, shard); shard != polledShard && r.end != 0 {
 					rows = append(rows, []any{r.shard, r.text, r.limit.String(), true})
 				}
 			}
@@ -71,11 +78,11 @@ func (s *Server) continuity() {
 	s.Handle(Statement{Match: Tagged("slot-write"), Params: []uint32{text, int4, oid, text, pgLSN}, Columns: []Column{{"until_lsn", pgLSN}}, Run: s.writeSlotRow})
 }
 
-// HasSlotRecord reports whether walrelay_state shows that a relay has used a slot.
+// HasSlotRecord reports whether walrelay_state shows that a relay has used each shard's slot.
 func (s *Server) HasSlotRecord() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.slotRowLocked(1<<16).end != 0
+	return !slices.ContainsFunc(shard.All(s.cfg.Shards), func(id shard.ID) bool { return s.slotRowLocked(id, 1<<16).end == 0 })
 }
 
 // slotShardsLocked returns the distinct shards of slotRows, in order.
@@ -88,9 +95,9 @@ func (s *Server) slotShardsLocked() (shards []int32) {
 	return shards
 }
 
-func (s *Server) slotRowLocked(shard int32) slotRow {
+func (s *Server) slotRowLocked(owner shard.ID, column int32) slotRow {
 	for i := len(s.slotRows) - 1; i >= 0; i-- {
-		if s.slotRows[i].shard == shard {
+		if s.slotRows[i].owner == owner && s.slotRows[i].shard == column {
 			return s.slotRows[i]
 		}
 	}
@@ -106,14 +113,15 @@ func (c *Call) scanLSN(i int, to *lsn) (err error) {
 }
 
 func (s *Server) writeSlotRow(c *Call) ([][]any, error) {
-	var r slotRow
-	if err := errors.Join(c.Scan(1, &r.shard), c.Scan(3, &r.text), c.scanLSN(4, &r.limit)); err != nil {
+	owner, err := c.stateOwner()
+	r := slotRow{owner: owner}
+	if err := errors.Join(err, c.Scan(1, &r.shard), c.Scan(3, &r.text), c.scanLSN(4, &r.limit)); err != nil {
 		return nil, err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	last := s.slotRowLocked(r.shard)
-	if s.stateLocked && slices.Contains(s.lockedShards, r.shard) {
+	last := s.slotRowLocked(owner, r.shard)
+	if s.stateLocked && (owner.Whole() || last.end != 0) && slices.Contains(s.lockedShards, r.shard) {
 		return nil, nil
 	}
 	// The stored LSN must lie past the WAL of this write itself, so add its size and alignment.

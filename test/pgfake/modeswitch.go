@@ -62,7 +62,7 @@ func (s *Server) existing(c *Call) ([][]any, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	open := s.table.lowest(math.MaxInt)
+	open := c.inShard(s.table.lowest(math.MaxInt))
 	if len(open) == 0 {
 		return [][]any{{int64(0), nil}}, nil
 	}
@@ -113,10 +113,12 @@ func (s *Server) openRows(c *Call) ([][]any, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	open := s.table.lowest(math.MaxInt)
 	if f := c.Conn.frozen; f != nil {
-		return rowIDs(f.open[:min(len(f.open), int(limit))]), nil
+		open = f.open
 	}
-	return rowIDs(s.table.lowest(int(limit))), nil
+	open = c.inShard(open)
+	return rowIDs(open[:min(len(open), int(limit))]), nil
 }
 
 func rowIDs(rows []*row) [][]any {

@@ -11,7 +11,11 @@ func (s *Server) polledRows() {
 	s.Handle(Statement{
 		Match: Tagged("polled-write"), Params: []uint32{text, pgtype.OIDOID, text, pgLSN},
 		Run: func(c *Call) ([][]any, error) {
-			r := slotRow{shard: polledShard}
+			owner, err := c.stateOwner()
+			if err != nil {
+				return nil, err
+			}
+			r := slotRow{owner: owner, shard: polledShard}
 			c.Conn.atEnd(func(commit bool) {
 				if commit {
 					r.end = s.writeOtherLocked(true)
@@ -25,12 +29,16 @@ func (s *Server) polledRows() {
 	s.Handle(Statement{
 		Match: Tagged("polled-read"), Params: []uint32{text, pgLSN}, Columns: []Column{{"snapshot", text}},
 		Run: func(c *Call) (rows [][]any, _ error) {
+			owner, err := c.stateOwner()
+			if err != nil {
+				return nil, err
+			}
 			var from lsn
-			err := c.scanLSN(1, &from)
+			err = c.scanLSN(1, &from)
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			for _, r := range s.slotRows {
-				if r.shard == polledShard && r.end > from {
+				if r.owner == owner && r.shard == polledShard && r.end > from {
 					rows = append(rows, []any{r.text})
 				}
 			}

@@ -3,11 +3,14 @@ package pgfake
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/internal/shard"
 )
 
 // writerDelay is the default wal_writer_delay.
@@ -51,7 +54,7 @@ func (s *Server) progressInfo(c *Call) ([][]any, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if p := s.progressOfLocked(); p != nil && p.table == table && p.oid == oid && p.until > 0 && p.until <= s.wal.insert {
+	if p := s.progressOfLocked(shardNamed(table)); p != nil && p.table == table && p.oid == oid && p.until > 0 && p.until <= s.wal.insert {
 		return [][]any{{p.snapshot, p.until.String()}}, nil
 	}
 	return nil, nil
@@ -59,18 +62,28 @@ func (s *Server) progressInfo(c *Call) ([][]any, error) {
 
 // lastLetter returns the WAL position of the newest dead letter's event, if the dead letter was
 // written after the relay last stored its stream position in walrelay_state.
-func (s *Server) lastLetter(*Call) ([][]any, error) {
+func (s *Server) lastLetter(c *Call) ([][]any, error) {
+	owner, err := c.stateOwner()
+	if err != nil {
+		return nil, err
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if p, n := s.progressOfLocked(), len(s.deadLettered); p != nil && n > 0 && s.deadLettered[n-1].made > p.end && s.deadLettered[n-1].position != "" {
+	owns, n := c.shard(), len(s.deadLettered)
+	for n > 0 && !owns(s.deadLettered[n-1].of.key()) {
+		n--
+	}
+	if p := s.progressOfLocked(owner); p != nil && n > 0 && s.deadLettered[n-1].made > p.end && s.deadLettered[n-1].position != "" {
 		return [][]any{{s.deadLettered[n-1].position}}, nil
 	}
 	return nil, nil
 }
 
-func (s *Server) progressOfLocked() *progress {
-	if n := len(s.progresses); n > 0 {
-		return &s.progresses[n-1]
+func (s *Server) progressOfLocked(owner shard.ID) *progress {
+	for i, p := range slices.Backward(s.progresses) {
+		if shardNamed(p.table) == owner {
+			return &s.progresses[i]
+		}
 	}
 	return nil
 }
@@ -120,7 +133,7 @@ func (s *Server) moveProgress(c *Call) ([][]any, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	last := s.progressOfLocked()
+	last := s.progressOfLocked(shardNamed(table))
 	if last == nil || s.stateLocked || last.table != table || !strings.HasPrefix(last.snapshot, process) {
 		c.Tag = "UPDATE 0"
 		return nil, nil
@@ -140,7 +153,7 @@ func (s *Server) progressesLocked(c *Conn, p progress, flush bool) {
 	var ordinal uint32
 	_, rest, _ := strings.Cut(p.snapshot, " ")
 	_, _ = fmt.Sscan(rest, &ordinal)
-	s.checker.checkProgressLocked(c, p.until, ordinal)
+	s.checker.checkProgressLocked(c, shardNamed(p.table), p.until, ordinal)
 	p.end = s.writeOtherLocked(flush)
 	s.progresses = append(s.progresses, p)
 	if !flush {

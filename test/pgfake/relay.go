@@ -186,6 +186,10 @@ func (s *Server) watchInfo(c *Call) ([][]any, error) {
 	if cat.TableGone {
 		table = 0
 	}
+	filter := cat.RowFilter
+	if id := shardNamed(name); !id.Whole() {
+		filter = id.OwnsSQL(shardKey)
+	}
 	missing := cat.MissingColumns
 	if missing == nil {
 		missing = []string{}
@@ -199,7 +203,7 @@ func (s *Server) watchInfo(c *Call) ([][]any, error) {
 	}
 	return [][]any{{
 		table, s.wal.insert.String(), publication, publication && !cat.NoInserts, publication,
-		publication && s.table.published, cat.RowFilter, missing,
+		publication && s.table.published, filter, missing,
 		exists, slot.Plugin, false, slot.Database, int32(slot.ActivePID),
 		slot.ConfirmedFlushLSN.String(), slot.RestartLSN.String(), slot.WALStatus, safe, keep,
 		reason, cat.Standbys, time.Now(),
@@ -221,9 +225,9 @@ func (s *Server) unmarkedInfo(c *Call) ([][]any, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if f := c.Conn.frozen; f != nil {
-		return [][]any{{int64(len(f.open))}}, nil
+		return [][]any{{int64(len(c.inShard(f.open)))}}, nil
 	}
-	return [][]any{{int64(len(s.table.lowest(math.MaxInt)))}}, nil
+	return [][]any{{int64(len(c.inShard(s.table.lowest(math.MaxInt))))}}, nil
 }
 
 var slotLiteral = regexp.MustCompile(`slot_name = '([^']*)'`)

@@ -4,11 +4,14 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"walrelay/internal/shard"
 )
 
 // slot is a logical replication slot.
 type slot struct {
 	name      string
+	shard     shard.ID
 	plugin    string
 	database  string
 	failover  bool
@@ -102,7 +105,7 @@ func (s *Server) CreateSlot(name string) {
 func (s *Server) createSlotLocked(name, plugin string, failover bool) *slot {
 	at := s.runningXactsLocked()
 	s.wal.flushTo(s.wal.insert)
-	sl := &slot{name: name, plugin: plugin, database: s.cfg.Database, failover: failover, origin: at, restart: at, confirmed: at}
+	sl := &slot{name: name, shard: shardNamed(name), plugin: plugin, database: s.cfg.Database, failover: failover, origin: at, restart: at, confirmed: at}
 	sl.save()
 	s.slots[name] = sl
 	s.wakeStreamsLocked()

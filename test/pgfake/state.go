@@ -2,9 +2,12 @@ package pgfake
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/internal/shard"
 )
 
 // State is the row of walrelay_state.
@@ -22,12 +25,14 @@ type version struct {
 	State
 }
 
-// State returns the current state row, or the zero value.
-func (s *Server) State() State {
+// State returns a shard's current state row, or the zero value.
+func (s *Server) State(id shard.ID) State {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if n := len(s.states); n > 0 {
-		return s.states[n-1].State
+	for _, v := range slices.Backward(s.states) {
+		if shardNamed(v.table) == id {
+			return v.State
+		}
 	}
 	return State{}
 }

@@ -69,7 +69,7 @@ func (w *walsender) sendsLocked(t *Txn) bool {
 		return true
 	}
 	for _, r := range t.rows {
-		if r.streamed {
+		if w.slot.streams(r) {
 			return true
 		}
 	}
@@ -81,7 +81,7 @@ func (w *walsender) rowsLocked() {
 	t := w.open
 	for ; w.row < len(t.rows); w.row++ {
 		r := t.rows[w.row]
-		if !r.streamed {
+		if !w.slot.streams(r) {
 			continue
 		}
 		if len(w.c.out) >= flushAt {

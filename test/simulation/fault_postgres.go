@@ -222,7 +222,7 @@ func (a HoldSlot) String() string {
 
 func (a HoldSlot) do(w *world) {
 	Terminate{Replication: true}.do(w)
-	w.later(time.Millisecond, func() { w.pg.HoldSlot(w.slot(), a.For) })
+	w.later(time.Millisecond, func() { w.pg.HoldSlot(w.firstSlot(), a.For) })
 	w.later(a.For, func() {})
 }
 

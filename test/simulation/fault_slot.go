@@ -16,7 +16,7 @@ func (a DropSlot) String() string { return "the slot is dropped" }
 func (a DropSlot) do(w *world) {
 	w.openGap(0)
 	Terminate{Replication: true}.do(w)
-	w.later(time.Millisecond, func() { w.pg.DropSlot(w.slot()) })
+	w.later(time.Millisecond, func() { w.pg.DropSlot(w.firstSlot()) })
 }
 
 // ReplaceSlot drops the slot and creates one at the end of the WAL, as failover tools do.
@@ -31,11 +31,11 @@ func (a ReplaceSlot) do(w *world) {
 	Terminate{Replication: true}.do(w)
 	w.later(time.Millisecond, func() {
 		name := cmp.Or(a.Name, w.slot())
-		if _, exists := w.pg.Slot(name); exists && name != w.slot() || !w.pg.DropSlot(w.slot()) {
+		if _, exists := w.pg.Slot(w.shards()[0].Name(name)); exists && name != w.slot() || !w.dropSlots() {
 			return
 		}
 		Rename{Slot: name}.do(w)
-		phase := w.pg.State().Phase
+		phase := w.storedPhase()
 		w.mu.Lock()
 		if phase == "" || phase == "streaming" && !w.streamed {
 			w.adoptedSlot = time.Now().Add(time.Nanosecond)
@@ -56,7 +56,7 @@ func (a LoseSlot) String() string { return "the slot is lost" }
 
 func (a LoseSlot) do(w *world) {
 	w.openGap(0)
-	w.pg.InvalidateSlot(w.slot(), "wal_removed")
+	w.pg.InvalidateSlot(w.firstSlot(), "wal_removed")
 }
 
 // LowDisk reports a safe_wal_size below a tenth of max_slot_wal_keep_size.
@@ -133,7 +133,7 @@ func (a Rename) do(w *world) {
 		now.publication = a.Publication
 	}
 	if a.Slot != "" {
-		w.pg.CreateSlot(a.Slot)
+		w.createSlots(a.Slot)
 		now.slot = a.Slot
 	}
 	w.names.Store(&now)

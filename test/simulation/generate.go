@@ -137,6 +137,9 @@ func (g *generator) configuration() Setup {
 // deploy draws the servers and the network.
 func (g *generator) deploy(s *Setup) {
 	s.Major, s.Brokers, s.Partitions = 14+g.IntN(5), 1+g.IntN(3), 1+g.IntN(4)
+	if s.Shards > 1 && s.Mode != relay.Polling {
+		s.Major = max(s.Major, 15) // for row filters
+	}
 	s.Relays, s.Slot = pick(g, []int{1, 1, 1, 2}), g.one(2)
 	s.Delay = pick(g, []time.Duration{0, 0, 0, time.Millisecond, 5 * time.Millisecond, 30 * time.Millisecond})
 	// Tiny UPDATE batches at this latency would take many minutes.

@@ -20,7 +20,7 @@ type Table struct {
 	Early      bool       // writers do not wait for the first relay
 	Sweep      time.Duration
 	Retry      time.Duration // REPLICATION_RETRY_INTERVAL
-	Shards     int           // RELAY_SHARDS, in polling mode only; each shard has Setup.Relays processes
+	Shards     int           // RELAY_SHARDS; each shard has Setup.Relays processes
 	BatchRows  int
 	BatchBytes size.Bytes
 }

@@ -71,7 +71,7 @@ func (w *world) operate(ctx context.Context, p *process, err error) time.Duratio
 	}
 	if mode, ok := errors.AsType[*postgres.ModeError](err); ok && mode.Cause == "slot_lost" {
 		w.openGap(0)
-		w.pg.DropSlot(w.slot())
+		w.pg.DropSlot(w.firstSlot())
 	}
 	if _, fatal := errors.AsType[*postgres.FatalError](err); fatal && w.plan.Setup.After == checkpoint.Keep {
 		w.markPublished()
@@ -118,15 +118,20 @@ func (w *world) skipPoison(ctx context.Context, event outbox.EventID) {
 // skipTransaction advances the slot past the event's transaction and records its events as
 // discarded. It returns false if the slot is still active.
 func (w *world) skipTransaction(event outbox.EventID) bool {
-	slot, _ := w.pg.Slot(w.slot())
-	if slot.ActivePID != 0 {
-		return false
-	}
 	for _, e := range w.eventsOf(w.pg.Txns()) {
-		if e.row.EventID == event && w.pg.AdvanceSlot(w.slot(), e.txn.End) {
+		if e.row.EventID != event {
+			continue
+		}
+		name := w.slotOf(e.row)
+		if slot, _ := w.pg.Slot(name); slot.ActivePID != 0 {
+			return false
+		}
+		if w.pg.AdvanceSlot(name, e.txn.End) {
 			w.openGap(0)
 			for _, r := range e.txn.Rows() {
-				w.ledger.discard(r.EventID)
+				if w.slotOf(r) == name {
+					w.ledger.discard(r.EventID)
+				}
 			}
 		}
 	}

@@ -60,15 +60,20 @@ func (w *world) remainingWork(optional []*expected) string {
 	}) {
 		return "" // the leader does not use a slot
 	}
-	slot, ok := w.pg.Slot(w.slot())
+	slot, ok := w.slotState()
 	if !ok {
 		return "there is no slot"
 	}
-	if w.plan.Setup.State && w.pg.State().Phase != "streaming" || slot.ActivePID == 0 {
+	if w.plan.Setup.State && w.storedPhase() != "streaming" || slot.ActivePID == 0 {
 		return "no relay streams"
 	}
-	if _, flush := w.pg.LSN(); slot.ConfirmedFlushLSN < flush {
-		return fmt.Sprintf("the slot has confirmed %s and the WAL ends at %s", slot.ConfirmedFlushLSN, flush)
+	// A shard stores each LSN before it confirms it, which gives the other shards new WAL to confirm.
+	// They must therefore reach the end that the WAL had when all other work was done.
+	if w.finalLSN == 0 || w.plan.Setup.Shards < 2 {
+		_, w.finalLSN = w.pg.LSN()
+	}
+	if slot.ConfirmedFlushLSN < w.finalLSN {
+		return fmt.Sprintf("the slot has confirmed %s and the WAL ends at %s", slot.ConfirmedFlushLSN, w.finalLSN)
 	}
 	return ""
 }

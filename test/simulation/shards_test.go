@@ -9,8 +9,8 @@ import (
 	"walrelay/relay"
 )
 
-// Generated scenarios violate no guarantee if the table is polled in two to four shards, which share
-// the dead-letter table and the topics.
+// Generated scenarios violate no guarantee if the table has two to four shards, which share the
+// dead-letter table and the topics. They poll with odd seeds, and stream with even ones.
 func TestShardedScenarios(t *testing.T) {
 	n := 20
 	if raced {
@@ -26,6 +26,9 @@ func TestShardedScenarios(t *testing.T) {
 					s = g.configuration()
 				}
 				s.Shards, s.Mode, s.Mixed, s.State = 2+g.IntN(3), relay.Polling, false, true
+				if seed%2 == 0 {
+					s.Mode = pick(g, []relay.Mode{relay.WAL, relay.Auto})
+				}
 				return s
 			})
 			if r := run(t, p); len(r.Violations) > 0 {

@@ -22,7 +22,8 @@ type timeline struct {
 	stateLocks   []interval // walrelay_state was locked
 	epochResets  []interval // brokers returned errors after which the client resets its producer epoch
 
-	lostSlotRecord bool // a failover or restore went back to before the first stream
+	finalLSN       pglogrepl.LSN // the slots must confirm it; only remainingWork uses it
+	lostSlotRecord bool          // a failover or restore went back to before the first stream
 
 	checkpoints []checkpointSample // confirmed LSNs that must survive a crash
 	candidate   checkpointSample   // joins checkpoints once it is checkpointAge old
@@ -77,7 +78,7 @@ const checkpointAge = 3 * time.Second
 // openGap records that a fault will make the slot unusable for d. Call it before the fault, while
 // the slot's confirmed LSN can still be read.
 func (w *world) openGap(d time.Duration) {
-	slot, _ := w.pg.Slot(w.slot())
+	slot, _ := w.slotState()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.gaps = append(w.gaps, gap{interval: lasting(d + sampleInterval), open: true, after: slot.ConfirmedFlushLSN, initial: !w.streamed})
@@ -91,15 +92,15 @@ func (w *world) inGap() bool {
 
 // slotHealthy reports whether a relay can stream without reading the table first.
 func (w *world) slotHealthy() bool {
-	slot, ok := w.pg.Slot(w.slot())
+	slot, ok := w.slotState()
 	return ok && slot.InvalidationReason == "" && slot.RetainedWAL < int64(w.plan.Setup.maxRetained()) && w.pg.Published() &&
-		(!w.plan.Setup.State || w.pg.State().Phase == "streaming")
+		(!w.plan.Setup.State || w.storedPhase() == "streaming")
 }
 
 // sampleSlot ends the open gaps if a relay streams from a healthy slot. It also records confirmed
 // LSNs that are old enough for the relay to have stored them durably.
 func (w *world) sampleSlot(streaming bool) {
-	slot, _ := w.pg.Slot(w.slot())
+	slot, _ := w.slotState()
 	streaming = streaming && slot.ActivePID != 0
 	healthy, now := streaming && w.slotHealthy() && !w.mayPoll(), time.Now()
 	w.mu.Lock()
@@ -133,11 +134,11 @@ func (w *world) rollBack(replace func()) {
 	_, before := w.pg.LSN()
 	replace()
 	_, after := w.pg.LSN()
-	slot, hasSlot := w.pg.Slot(w.slot())
+	slot, hasSlot := w.slotState()
 	lost := rollback{at: time.Now(), unsettled: make(map[outbox.EventID]bool)}
 	for _, e := range w.eventsOf(w.pg.Txns()) {
-		if e.txn.End > slot.ConfirmedFlushLSN {
-			break
+		if own, _ := w.pg.Slot(w.slotOf(e.row)); e.txn.End > own.ConfirmedFlushLSN {
+			continue
 		}
 		st, ok := w.pg.Row(e.row.ID)
 		if ok && st.Row.EventID == e.row.EventID && st.Marked.IsZero() || e.fate.Removed && e.fate.DeadLettered {
@@ -147,7 +148,7 @@ func (w *world) rollBack(replace func()) {
 	for _, l := range w.pg.DeadLetters() {
 		delete(lost.unsettled, l.EventID)
 	}
-	disrupted, phase := !w.slotHealthy() || w.inGap(), w.pg.State().Phase
+	disrupted, phase := !w.slotHealthy() || w.inGap(), w.storedPhase()
 	unrecorded := w.plan.Setup.State && !w.pg.HasSlotRecord()
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -166,7 +166,7 @@ func (w *world) runScenario(r *Result) {
 		return
 	}
 	if w.plan.Setup.Slot {
-		w.pg.CreateSlot(w.slot())
+		w.createSlots(w.slot())
 	} else {
 		w.gaps = []gap{{interval: lasting(0), open: true, initial: true}}
 	}
@@ -249,11 +249,11 @@ func (w *world) open(servers *errgroup.Group) error {
 	return w.lead(0)
 }
 
-// awaitLeader waits until the first relay streams or polls. Without walrelay_state, it would refuse
-// to create a slot if rows already existed.
+// awaitLeader waits until the first relay of the last shard streams or polls. Without
+// walrelay_state, it would refuse to create a slot if rows already existed.
 func (w *world) awaitLeader() {
 	for range 400 {
-		if p := w.replicas[0].process(); p != nil {
+		if p := w.replicas[len(w.shards())-1].process(); p != nil {
 			if at := p.relay.Status().Phase; at == string(replication.PhaseStreaming) || at == string(polling.PhasePolling) {
 				return
 			}
@@ -326,7 +326,7 @@ func (w *world) takeBackup() {
 	if n := len(w.backups); n > 0 && now.Sub(w.backups[n-1].at) < 2*time.Second {
 		return
 	}
-	if _, ok := w.pg.Slot(w.slot()); ok || w.plan.Setup.Tables() {
+	if _, ok := w.slotState(); ok || w.plan.Setup.Tables() {
 		w.backups = append(w.backups, backup{now, w.pg.Backup()})
 	}
 }

@@ -1,0 +1,62 @@
+package simulation
+
+import (
+	"walrelay/internal/shard"
+	"walrelay/test/pgfake"
+)
+
+func (w *world) shards() []shard.ID { return shard.All(w.plan.Setup.Shards) }
+
+// firstSlot returns the slot of the table or its first shard. Faults of a single slot affect it.
+func (w *world) firstSlot() string { return w.shards()[0].Name(w.slot()) }
+
+// slotOf returns the slot that streams a row.
+func (w *world) slotOf(r pgfake.Row) string {
+	_, key := routed(r)
+	return pgfake.ShardOf(key, w.plan.Setup.Shards).Name(w.slot())
+}
+
+// slotState combines the slots of all shards into their worst case, and reports whether all exist.
+// ActivePID is 0 unless all are active, and changes with any walsender.
+func (w *world) slotState() (worst pgfake.SlotState, exist bool) {
+	worst, exist = w.pg.Slot(w.firstSlot())
+	for _, id := range w.shards()[1:] {
+		s, ok := w.pg.Slot(id.Name(w.slot()))
+		exist = exist && ok
+		worst.ConfirmedFlushLSN = min(worst.ConfirmedFlushLSN, s.ConfirmedFlushLSN)
+		worst.RetainedWAL = max(worst.RetainedWAL, s.RetainedWAL)
+		worst.InvalidationReason += s.InvalidationReason
+		if min(worst.ActivePID, s.ActivePID) == 0 {
+			worst.ActivePID = 0
+		} else {
+			worst.ActivePID = max(worst.ActivePID, s.ActivePID)
+		}
+	}
+	return worst, exist
+}
+
+// storedPhase returns the phase in walrelay_state. It is "streaming" only if all shards stream.
+func (w *world) storedPhase() (phase string) {
+	for _, id := range w.shards() {
+		if phase = w.pg.State(id).Phase; phase != "streaming" {
+			break
+		}
+	}
+	return phase
+}
+
+func (w *world) createSlots(name string) {
+	for _, id := range w.shards() {
+		w.pg.CreateSlot(id.Name(name))
+	}
+}
+
+// dropSlots drops the slots of all shards. It stops at the first that is missing or active.
+func (w *world) dropSlots() (all bool) {
+	for _, id := range w.shards() {
+		if !w.pg.DropSlot(id.Name(w.slot())) {
+			return false
+		}
+	}
+	return true
+}
