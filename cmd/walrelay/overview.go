@@ -46,7 +46,8 @@ func newProcessFor(ctx context.Context, all []config.Pipeline, log *slog.Logger)
 
 func (p *process) overviewEndpoints(members []*pipeline.Pipeline) http.Options {
 	return http.Options{
-		Ready: func() error { return pipeline.Ready(members) },
+		Ready:        func() error { return pipeline.Ready(members) },
+		ReplicaReady: func() error { return pipeline.ReplicaReady(members) },
 		Status: func() any {
 			info, reports := p.info(), make([]printer.StatusReport, len(members))
 			for i, m := range members {

@@ -37,6 +37,9 @@ type Options struct {
 	Ready   func() error // nil if ready, otherwise the reason
 	Status  func() any   // what the status page shows; marshalled as JSON
 
+	// ReplicaReady, if set, replaces Ready for /readyz/replica.
+	ReplicaReady func() error
+
 	// Select, if set, supplies Ready and Status instead. Its arguments are the query parameters of
 	// the same names, which may be empty.
 	Select func(pipeline, shard string) (selected Options, found bool)
@@ -69,12 +72,19 @@ func New(cfg Config, o Options) *Server {
 	mux.HandleFunc("GET /healthz", func(w nethttp.ResponseWriter, _ *nethttp.Request) {
 		respond(w, nethttp.StatusOK, "ok")
 	})
-	mux.HandleFunc("GET /readyz", o.scoped(func(w nethttp.ResponseWriter, o Options) {
+	ready := func(w nethttp.ResponseWriter, o Options) {
 		if err := o.Ready(); err != nil {
 			respond(w, nethttp.StatusServiceUnavailable, err.Error())
 			return
 		}
 		respond(w, nethttp.StatusOK, "ok")
+	}
+	mux.HandleFunc("GET /readyz", o.scoped(ready))
+	mux.HandleFunc("GET /readyz/replica", o.scoped(func(w nethttp.ResponseWriter, o Options) {
+		if o.ReplicaReady != nil {
+			o.Ready = o.ReplicaReady
+		}
+		ready(w, o)
 	}))
 	status := o.scoped(func(w nethttp.ResponseWriter, o Options) {
 		body, err := json.MarshalIndent(o.Status(), "", "  ")

@@ -38,10 +38,13 @@ type Sharding struct {
 	StopAt pglogrepl.LSN `json:"stop_at,omitempty"` // stream only what committed before this LSN
 }
 
+// ShardCountError reports that RELAY_SHARDS differs from the stored count.
+type ShardCountError struct{ error }
+
 // Check returns an error if a relay for this shard may not publish the table.
 func (l Sharding) Check(id shard.ID) error {
 	if count := max(1, id.Count); count != l.Count {
-		return fmt.Errorf("RELAY_SHARDS is %[1]d, but the table's shard count is %[2]d: set RELAY_SHARDS=%[2]d, or run walrelay reshard %[1]d", count, l.Count)
+		return ShardCountError{fmt.Errorf("RELAY_SHARDS is %[1]d, but the table's shard count is %[2]d: set RELAY_SHARDS=%[2]d, or run walrelay reshard %[1]d", count, l.Count)}
 	}
 	return nil
 }

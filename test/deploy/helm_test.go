@@ -93,6 +93,15 @@ func TestChartConfiguresTheRelay(t *testing.T) {
 	relay.Stop(t)
 }
 
+func TestChartSelectsTheReadinessProbe(t *testing.T) {
+	harness.Only(t, harness.Packaging)
+	for value, want := range map[string]string{"false": "{path: /readyz/replica,", "true": "{path: /readyz,"} {
+		if !strings.Contains(mustRun(t, "", "helm", "template", "shop", chart, "-f", allFeatures, "--set", "requireAllPipelines="+value), want) {
+			t.Errorf("requireAllPipelines=%s: no probe with %s", value, want)
+		}
+	}
+}
+
 // environment returns a container's env entries, with the pod's secrets in a temporary directory.
 func environment(t *testing.T, pod, container any, secrets map[string]string) (environ []string) {
 	dir := t.TempDir()

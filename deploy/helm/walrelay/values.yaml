@@ -37,6 +37,9 @@ migration:
   # Credentials of the table's owner, by full name: DATABASE_URL or PIPELINE_ORDERS_DATABASE_URL.
   secrets: {}
 
+# If true, any failing pipeline or shard makes its pod unready, which stops a rolling update.
+requireAllPipelines: false
+
 podDisruptionBudget:
   enabled: true
 

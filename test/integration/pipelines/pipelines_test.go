@@ -2,6 +2,7 @@
 package pipelines
 
 import (
+	"net/http"
 	"net/url"
 	"os"
 	"strings"
@@ -56,6 +57,19 @@ func awaitMetric(t *testing.T, b *fixture.Binary, line string) {
 	t.Helper()
 	b.Addr(t)
 	fixture.Await(t, line, func() bool { return strings.Contains(b.Metrics(t), line+"\n") })
+}
+
+func awaitHTTP(t *testing.T, p *fixture.Binary, path string, code int) {
+	t.Helper()
+	fixture.Await(t, path+": "+http.StatusText(code), func() bool {
+		client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+		response, err := client.Get("http://" + p.Addr(t) + path)
+		if err != nil {
+			return false
+		}
+		defer response.Body.Close()
+		return response.StatusCode == code
+	})
 }
 
 // throughProxy returns a proxy to the fixture's database and the URL that uses it.
@@ -122,6 +136,7 @@ func TestFailuresAreIsolatedAndRecover(t *testing.T) {
 	run(t, env, "healthcheck", 0)
 	run(t, env, "healthcheck --ready --pipeline a", 0)
 	run(t, env, "healthcheck --ready", 1, "pipeline b: ", "not a topic", "pipeline c: ")
+	awaitHTTP(t, p, "/readyz/replica", http.StatusOK)
 
 	proxy.Resume()
 	halting.DB.Exec(t, "UPDATE outbox SET published_at = now()")

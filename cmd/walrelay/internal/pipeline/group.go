@@ -26,6 +26,7 @@ const claimTimeout = 3 * time.Second
 type Group struct {
 	log       *slog.Logger
 	selection string
+	created   time.Time
 	replica   leader.Replica
 	databases map[config.Database]*database
 	watchers  []*watcher
@@ -49,7 +50,7 @@ type Group struct {
 // NewGroup creates the relays of the selected pipelines. It opens no connection. limitMemory
 // receives the memory limit of the process whenever the number of relays changes.
 func NewGroup(all []config.Pipeline, selection string, log *slog.Logger, limitMemory func(size.Bytes)) (*Group, error) {
-	g := &Group{log: log, selection: selection, replica: leader.NewReplica(), databases: map[config.Database]*database{}}
+	g := &Group{log: log, selection: selection, created: time.Now(), replica: leader.NewReplica(), databases: map[config.Database]*database{}}
 	g.mu.claims = config.Claims{}
 	g.aborted, g.abort = context.WithCancel(context.Background())
 	all = config.Relays(selected(all, selection))

@@ -1,4 +1,5 @@
 {{- $secrets := include "walrelay.secrets" . | fromJson -}}
+{{- $several := or .Values.pipelines .Values.env.OUTBOX_TABLES (gt (int .Values.shards) 1) -}}
 apiVersion: apps/v1
 kind: Deployment
 {{ include "walrelay.metadata" . }}
@@ -42,6 +43,6 @@ spec:
             timeoutSeconds: 3
             failureThreshold: 3
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
+            httpGet: {path: /readyz{{ if and $several (not .Values.requireAllPipelines) }}/replica{{ end }}, port: http}
             periodSeconds: 5
             timeoutSeconds: 3

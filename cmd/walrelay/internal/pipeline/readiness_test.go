@@ -1,0 +1,63 @@
+package pipeline
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"walrelay/internal/config"
+	"walrelay/internal/size"
+	"walrelay/test/harness"
+	"walrelay/test/integration/fixture"
+)
+
+// startReplica runs pipelines a and b as if startupTime had passed.
+func startReplica(t *testing.T, a, b *fixture.Fixture) (g *Group, stop func()) {
+	t.Helper()
+	g, err := NewGroup([]config.Pipeline{{Name: "a", Config: a.Config(t)}, {Name: "b", Config: b.Config(t)}}, "", slog.New(slog.DiscardHandler), func(size.Bytes) {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	g.created = time.Now().Add(-startupTime)
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { _ = g.Run(ctx) }) // it reports the abort
+	stop = func() { cancel(); g.Abort(); running.Wait() }
+	t.Cleanup(stop)
+	return g, stop
+}
+
+func TestMisconfiguredReplicaIsNotReady(t *testing.T) {
+	polling := fixture.Set("RELAY_MODE", "polling")
+	a, b := fixture.New(t, polling), fixture.New(t, polling)
+	_, stopOld := startReplica(t, a, b)
+	fixture.Commit(t, b.Writer(t), fixture.Order("1"))
+	b.Settled(t)
+	awaitBlocked := func(g *Group, reason string) {
+		fixture.Await(t, reason, func() bool {
+			othersReady, err := g.relays()[0].Ready() == nil, ReplicaReady(g.Pipelines())
+			return othersReady && err != nil && strings.Contains(err.Error(), reason)
+		})
+	}
+
+	b.Setenv("RELAY_SHARDS", "2")
+	g, stop := startReplica(t, a, b)
+	awaitBlocked(g, "walrelay --pipeline b reshard 2")
+	stop()
+
+	unreachable := harness.NewProxy(t)
+	unreachable.Refuse()
+	b.Setenv("RELAY_SHARDS", "1")
+	b.Setenv("KAFKA_BROKERS", unreachable.Addr())
+	g, _ = startReplica(t, a, b)
+	awaitBlocked(g, "pipeline b")
+
+	stopOld()
+	fixture.Await(t, "readiness once no replica can publish b", func() bool { return ReplicaReady(g.Pipelines()) == nil })
+	if ReplicaReady(g.relays()[1:]) == nil {
+		t.Error("a replica without any ready pipeline is ready")
+	}
+}
