@@ -21,7 +21,13 @@ type Member struct {
 
 	// OnPanic, if set, is called instead of crashing the process.
 	OnPanic panics.Handler
+
+	// TableRemoved, if set, reports whether the table was dropped or renamed. Run then returns without
+	// reporting a WAL gap or falling back to polling, and the supervisor must report what was lost.
+	TableRemoved func() bool
 }
+
+func (m Member) tableRemoved() bool { return m.TableRemoved != nil && m.TableRemoved() }
 
 // unassignedProbeInterval is how often a relay that waits for its assignment checks Kafka.
 const unassignedProbeInterval = 5 * time.Second

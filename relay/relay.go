@@ -119,7 +119,7 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 			return err
 		}
 		v, err := r.classify(abortCtx, err)
-		if v == exit {
+		if v == exit || v == retryLater && r.source.member.tableRemoved() {
 			return err
 		}
 		if errors.Is(err, errModeChanged) {

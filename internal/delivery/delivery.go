@@ -31,6 +31,9 @@ type Shared struct {
 	// OnTakeoverRequest, if set, is called on a standby while the leader wants to yield.
 	OnTakeoverRequest func()
 
+	// TableRemoved is relay.Member.TableRemoved. It may be nil.
+	TableRemoved func() bool
+
 	// The relay selects these implementations once, at startup.
 	Guarantee Guarantee
 	Storage   state.Store

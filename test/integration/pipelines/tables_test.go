@@ -147,17 +147,71 @@ func TestTableWhoseRowsAreDeletedGetsASlot(t *testing.T) {
 	ts := newTenants(t, "REPLICATION_SLOT_BUDGET=0")
 	ts.add(t, "t_a", "t_b")
 	p := fixture.Command(t, ts.env, "run").Ready(t)
-	event := insertInto("t_b") + "; DELETE FROM t_b.outbox;"
+	ts.insertAndDelete(t, "t_b")
+	awaitLog(t, p, "events of t_b.outbox may be missing")
+	awaitStreaming(t, p, "t_b.outbox")
+	ts.insertAndDelete(t, "t_b")
+	ts.Events(t, 1)
+	ts.awaitSlots(t, "walrelay_t_b_outbox")
+	awaitStatus(t, ts.env, p, "t_b.outbox: Events may be missing")
+}
+
+// insertAndDelete writes an event that exists only in the WAL.
+func (ts tenants) insertAndDelete(t *testing.T, schema string) {
+	t.Helper()
 	conn := ts.DB.Connect(t)
-	if _, err := conn.Exec(t.Context(), event); err != nil {
+	if _, err := conn.Exec(t.Context(), insertInto(schema)+"; DELETE FROM "+schema+".outbox"); err != nil {
 		t.Fatal(err)
 	}
 	conn.Close(t.Context()) // flushes the statistics
-	awaitLog(t, p, "events of t_b.outbox may be missing")
+	ts.await(t, "1", "SELECT least(1, pg_stat_get_tuples_deleted('"+schema+".outbox'::regclass))")
+}
+
+func awaitStatus(t *testing.T, env []string, p *fixture.Binary, text string) {
+	t.Helper()
+	fixture.Await(t, text, func() bool {
+		status := fixture.Command(t, append(env, "HTTP_ADDR="+p.Addr(t)), "status")
+		status.Code(t)
+		return strings.Contains(status.Log(), text)
+	})
+}
+
+func TestTableWhoseRowsAreDeletedHasPriority(t *testing.T) {
+	t.Parallel()
+	ts := newTenants(t, "REPLICATION_SLOT_BUDGET=1", "RELAY_AFTER_PUBLISH=delete")
+	ts.add(t, "t_a", "t_b")
+	ts.DB.Exec(t, insertInto("t_a"))
+	run(t, ts.env, "doctor", 0) // deletes that row and rolls back
+	ts.insertAndDelete(t, "t_b")
+	p := fixture.Command(t, ts.env, "run")
 	awaitStreaming(t, p, "t_b.outbox")
-	ts.DB.Exec(t, event)
-	ts.Events(t, 1)
+	ts.publish(t, "t_a")
 	ts.awaitSlots(t, "walrelay_t_b_outbox")
+	awaitStatus(t, ts.env, p, "Polling misses rows")
+}
+
+func TestOwnDeletesDoNotExceedTheBudget(t *testing.T) {
+	t.Parallel()
+	ts := newTenants(t, "REPLICATION_SLOT_BUDGET=0", "RELAY_AFTER_PUBLISH=delete")
+	ts.add(t, "t_a")
+	p := fixture.Command(t, ts.env, "run").Ready(t)
+	ts.publish(t, "t_a")
+	p.Kill(t)
+	ts.await(t, "1", "SELECT least(1, n_tup_ins, n_tup_del) FROM pg_stat_user_tables WHERE relname = 'outbox'")
+	awaitLog(t, fixture.Command(t, ts.env, "run"), "these tables are polled: t_a.outbox")
+}
+
+func TestDeletedRowsWithoutAFreeSlotAreReported(t *testing.T) {
+	t.Parallel()
+	ts := newTenants(t)
+	ts.DB.Exec(t, "SELECT pg_create_physical_replication_slot('other_' || n) FROM generate_series(1, current_setting('max_replication_slots')::int) n")
+	ts.add(t, "t_a")
+	ts.insertAndDelete(t, "t_a")
+	const missing = "events of t_a.outbox may be missing"
+	p := fixture.Command(t, ts.env, "run")
+	awaitLog(t, p, missing)
+	awaitStatus(t, ts.env, p, missing)
+	run(t, ts.env, "doctor", 1, missing)
 }
 
 func TestExistingSlotsAreKept(t *testing.T) {

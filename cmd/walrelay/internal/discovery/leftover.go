@@ -5,12 +5,16 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/postgres"
 	"walrelay/internal/slot"
 )
+
+// peekGrace lets another replica finish slot.IsDrained before the slot is dropped.
+const peekGrace = 5 * time.Second
 
 // leftover is a publication, and possibly its inactive slot, that no matching table uses.
 type leftover struct {
@@ -43,11 +47,17 @@ func (c *Catalog) CleanUp(ctx context.Context, conn *pgx.Conn, log *slog.Logger)
 	defer done()
 	for _, l := range c.leftovers {
 		if l.dropped && l.slot != nil {
-			change := slot.Change{Slot: l.slot.Name, Owner: slot.Owner{Publication: l.publication.Name}, Reason: "its table was dropped"}
+			drained, contended := slot.IsDrained(ctx, conn, l.slot.Name, l.publication.Name)
+			if contended {
+				continue // another replica is cleaning up; the next scan checks again
+			}
+			change := slot.Change{Slot: l.slot.Name, Owner: slot.Owner{Publication: l.publication.Name}, Reason: "its table was dropped", Grace: peekGrace}
 			if err := slot.Apply(ctx, conn, log, change); err != nil {
 				return fmt.Errorf("the slot of a dropped table retains WAL: %w: run %s", err, slot.DropSQL(l.slot.Name))
 			}
-			log.Warn("a table was dropped: any events that were still in its slot are discarded", "slot", l.slot.Name, "confirmed_lsn", l.slot.Confirmed.String())
+			if !drained {
+				log.Warn("a table was dropped: any events that were still in its slot are discarded", "slot", l.slot.Name, "confirmed_lsn", l.slot.Confirmed.String())
+			}
 		}
 		if l.dropped && l.publication.Droppable {
 			if _, err := conn.Exec(ctx, "/* walrelay:drop-publication */ DROP PUBLICATION IF EXISTS "+pgx.Identifier{l.publication.Name}.Sanitize()); err != nil {

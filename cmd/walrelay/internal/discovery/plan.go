@@ -56,7 +56,7 @@ func (c *Catalog) Plan(earlier []*Catalog) Plan {
 		if e.PollingReason != "" {
 			polled = append(polled, e.Table.Name)
 		}
-		if e.Table.deletesRows && !e.Table.hasSlot && c.template.Config.Relay.Mode == relay.Auto {
+		if e.Table.DeletesRows && !e.Table.hasSlot && c.template.Config.Relay.Mode == relay.Auto {
 			p.Problems = append(p.Problems, fmt.Errorf("events of %s may be missing: the application deletes unpublished rows, and the table has no slot yet: "+
 				"set RELAY_MODE=wal and provide a slot for every table (max_replication_slots)", e.Table.Name))
 		}
@@ -83,7 +83,7 @@ func (c *Catalog) allocate(slots map[string]bool) (entries []Entry) {
 	cfg := c.template.Config
 	existing := slices.DeleteFunc(slices.Clone(c.tables), func(t Table) bool { return t.OID == 0 })
 	for _, t := range existing {
-		if cfg.Relay.Mode == relay.WAL || cfg.Relay.Mode == relay.Auto && t.deletesRows {
+		if cfg.Relay.Mode == relay.WAL || cfg.Relay.Mode == relay.Auto && t.DeletesRows {
 			slots[t.Slot] = true
 		}
 	}

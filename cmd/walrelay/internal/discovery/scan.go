@@ -29,9 +29,10 @@ type Table struct {
 	Slot, Publication string
 	Prepared          bool // the role can read the table and walrelay_state
 	Migrating         bool // walrelay migrate up has not finished
+	DeletesRows       bool // the application deletes unpublished rows, which polling would miss
 
 	hasSlot     bool
-	deletesRows bool // the application deletes unpublished rows, which polling would miss
+	manyDeletes bool // in the statistics, which do not show who deleted the rows
 }
 
 // Catalog is the result of one scan. It is immutable.
@@ -93,12 +94,14 @@ FROM pg_database WHERE datname = current_database()`).Scan(&c.server, &c.databas
 //
 // The last column is true if the statistics show far more deleted rows than marked or dead-lettered
 // ones. A cleanup job after a statistics reset looks similar, but it also deletes more rows than
-// were inserted.
+// were inserted. Unless the relay marks rows ($5), the table must also be empty, because the
+// statistics count the DELETE that walrelay doctor rolls back.
 const tablesSQL = `/* walrelay:discover */
 SELECT DISTINCT coalesce(c.oid, 0), n.nspname::text, coalesce(c.relname::text, p.fixed),
        coalesce(has_schema_privilege(n.oid, 'USAGE') AND has_any_column_privilege(c.oid, 'SELECT') AND has_table_privilege(s.oid, 'SELECT'), false),
        (SELECT coalesce(sum(pg_stat_get_tuples_deleted(part)) BETWEEN
                  2 * (sum(pg_stat_get_tuples_updated(part)) + coalesce(pg_stat_get_tuples_inserted(d.oid), 0)) + 1 AND sum(pg_stat_get_tuples_inserted(part)), false)
+               AND ($5 OR coalesce(sum(pg_stat_get_live_tuples(part)), 0) = 0)
         FROM unnest(c.oid || ARRAY(SELECT inhrelid FROM pg_inherits WHERE inhparent = c.oid)) part)
 FROM unnest($1::text[], $2::text[], $3::text[]) p (schemas, tables, fixed)
 JOIN pg_namespace n ON n.nspname LIKE p.schemas AND n.nspname NOT LIKE 'pg\_%' AND n.nspname <> 'information_schema'
@@ -114,10 +117,11 @@ func (s *Scanner) readTables(ctx context.Context, conn *pgx.Conn, c *Catalog) (e
 	for _, p := range s.patterns {
 		schemas, tables, fixed = append(schemas, like.Replace(p.glob.Schema)), append(tables, like.Replace(p.glob.Name)), append(fixed, p.fixedName())
 	}
-	rows, _ := conn.Query(ctx, tablesSQL, schemas, tables, fixed, table.StateTableName)
+	marks := s.template.Config.Relay.AfterPublish == checkpoint.Mark
+	rows, _ := conn.Query(ctx, tablesSQL, schemas, tables, fixed, table.StateTableName, marks)
 	c.tables, err = pgx.CollectRows(rows, func(row pgx.CollectableRow) (t Table, err error) {
-		err = row.Scan(&t.OID, &t.Name.Schema, &t.Name.Name, &t.Prepared, &t.deletesRows)
-		t.deletesRows = t.deletesRows && s.template.Config.Relay.AfterPublish == checkpoint.Mark
+		err = row.Scan(&t.OID, &t.Name.Schema, &t.Name.Name, &t.Prepared, &t.manyDeletes)
+		t.DeletesRows = t.manyDeletes && marks
 		found = append(found, t.Name.Schema)
 		return t, err
 	})
@@ -137,7 +141,8 @@ func (s *Scanner) readTables(ctx context.Context, conn *pgx.Conn, c *Catalog) (e
 }
 
 // readSlotRecords finds the tables without a slot whose stream once saw the application delete
-// rows. A record changes only while there is a slot, so it is read once after the slot is gone.
+// rows, or whose rows were deleted before any relay ran. A record changes only while there is a
+// slot, so it is read once after the slot is gone.
 func (s *Scanner) readSlotRecords(ctx context.Context, conn *pgx.Conn, c *Catalog) {
 	known := make(map[uint32]bool)
 	for i, t := range c.tables {
@@ -146,13 +151,17 @@ func (s *Scanner) readSlotRecords(ctx context.Context, conn *pgx.Conn, c *Catalo
 		}
 		deletes, cached := s.deleters[t.OID]
 		if !cached {
-			record, _, err := state.For(&table.Outbox{Table: t.Name}).ReadSlot(ctx, conn)
+			stored := state.For(&table.Outbox{Table: t.Name})
+			record, _, err := stored.ReadSlot(ctx, conn)
+			if err == nil && t.manyDeletes {
+				deletes, err = stored.NeverLed(ctx, conn, t.OID)
+			}
 			if err != nil {
 				continue // a locked or dropped schema must not fail the others; the next scan retries
 			}
-			deletes = record.DeletedAt != 0
+			deletes = deletes || record.DeletedAt != 0
 		}
-		known[t.OID], c.tables[i].deletesRows = deletes, deletes || t.deletesRows
+		known[t.OID], c.tables[i].DeletesRows = deletes, deletes || t.DeletesRows
 	}
 	s.deleters = known
 }

@@ -30,15 +30,17 @@ const (
 type Pipeline struct {
 	Settings config.Pipeline
 
-	group      *Group
-	db         *database
-	log        *slog.Logger
-	unit       leader.Unit
-	assignment assignment
-	claimed    atomic.Bool
-	placed     atomic.Bool // it has been assigned to some replica
-	current    atomic.Pointer[instance]
-	failure    atomic.Pointer[relay.Failure] // nil unless the pipeline is failed
+	group         *Group
+	db            *database
+	log           *slog.Logger
+	unit          leader.Unit
+	assignment    assignment
+	claimed       atomic.Bool
+	discovered    bool        // by OUTBOX_TABLES
+	missedDeletes atomic.Bool // this process polled the table while the application deleted rows
+	placed        atomic.Bool // it has been assigned to some replica
+	current       atomic.Pointer[instance]
+	failure       atomic.Pointer[relay.Failure] // nil unless the pipeline is failed
 }
 
 func (g *Group) newPipeline(settings config.Pipeline, db *database) *Pipeline {
@@ -71,7 +73,9 @@ func (p *Pipeline) supervise(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return false
 		}
-		if p.fail(err) {
+		if p.tableRemoved() {
+			delay = removalDelay
+		} else if p.fail(err) {
 			delay = minRestartDelay
 		}
 		if errors.As(err, new(conflictError)) || postgres.Sleep(ctx, delay) != nil {
@@ -160,6 +164,12 @@ func (p *Pipeline) Status() (s relay.Status) {
 	if f := p.failure.Load(); f != nil {
 		s.Phase, s.Since, s.Last = "failed", f.At, f
 		s.ToDo = slices.DeleteFunc(s.ToDo, func(t relay.ToDo) bool { return t.Command == "walrelay run" })
+	}
+	if p.missedDeletes.Load() {
+		s.ToDo = append(s.ToDo, relay.ToDo{
+			Text:    "Events may be missing: the application deleted unpublished rows while the table had no slot",
+			Command: "have the application resend them, and restart with RELAY_MODE=wal",
+		})
 	}
 	return Annotate(p.Settings, s)
 }

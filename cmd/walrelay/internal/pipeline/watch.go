@@ -29,14 +29,16 @@ type watcher struct {
 	scanned  chan struct{} // closed after the first attempt
 
 	// Only run uses these.
-	running map[string]tablePipeline // by name
-	warned  []string
+	running       map[string]tablePipeline // by name
+	warned        []string
+	missedDeletes map[uint32]bool // by table OID; see Pipeline.missedDeletes
 }
 
 // tablePipeline is a running pipeline and the entry from which it was configured.
 type tablePipeline struct {
-	entry discovery.Entry
-	stop  func()
+	entry    discovery.Entry
+	pipeline *Pipeline
+	stop     func()
 }
 
 func (g *Group) newWatcher(template config.Pipeline, db *database) *watcher {
@@ -47,7 +49,7 @@ func (g *Group) newWatcher(template config.Pipeline, db *database) *watcher {
 	registry, _ := health.newRegistry()
 	health.current.Store(&instance{registry: registry})
 	return &watcher{template: template, scanner: discovery.NewScanner(template), earlier: g.watchers, health: health,
-		scanned: make(chan struct{}), running: map[string]tablePipeline{}}
+		scanned: make(chan struct{}), running: map[string]tablePipeline{}, missedDeletes: map[uint32]bool{}}
 }
 
 // run scans until ctx is cancelled. If a scan fails, the running pipelines continue.
@@ -106,6 +108,11 @@ func (w *watcher) stopOutdated(entries []discovery.Entry) {
 	for name, p := range w.running {
 		if !slices.ContainsFunc(entries, p.serves) {
 			w.health.group.log.Info("stopping: the table was dropped, renamed or reconfigured", "pipeline", name)
+			if i := slices.IndexFunc(entries, func(e discovery.Entry) bool { return e.Table.OID == p.entry.Table.OID }); i < 0 {
+				p.pipeline.reportRemoval()
+			} else if p.entry.PollingReason != "" && entries[i].Table.DeletesRows {
+				w.missedDeletes[p.entry.Table.OID] = true
+			}
 			stopping.Go(p.stop)
 			delete(w.running, name)
 		}
@@ -142,7 +149,9 @@ func (w *watcher) startNew(ctx context.Context, entries []discovery.Entry) error
 			continue
 		}
 		p.log.Info("table discovered", "table", e.Table.Name.String(), "mode", settings.Config.Relay.Mode)
-		w.running[name] = tablePipeline{e, g.start(ctx, p)}
+		p.discovered = true
+		p.missedDeletes.Store(w.missedDeletes[e.Table.OID])
+		w.running[name] = tablePipeline{e, p, g.start(ctx, p)}
 	}
 	return errors.Join(errs...)
 }

@@ -149,6 +149,9 @@ func printOverview(w io.Writer, all []StatusReport, note string) {
 	for _, why := range slices.Sorted(maps.Keys(polled)) {
 		paragraph(&problems, "", "Polled because "+why+": "+strings.Join(polled[why], ", "))
 	}
+	if len(polled) > 0 {
+		paragraph(&problems, "", "Polling misses rows that the application deletes before they are published. If it does, set RELAY_MODE=wal.")
+	}
 	details := "--json"
 	if slices.ContainsFunc(all, func(s StatusReport) bool { return s.Shard == "" }) {
 		details = "--pipeline NAME"
