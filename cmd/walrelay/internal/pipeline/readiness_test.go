@@ -31,6 +31,7 @@ func startReplica(t *testing.T, a, b *fixture.Fixture) (g *Group, stop func()) {
 }
 
 func TestMisconfiguredReplicaIsNotReady(t *testing.T) {
+	t.Parallel()
 	polling := fixture.Set("RELAY_MODE", "polling")
 	a, b := fixture.New(t, polling), fixture.New(t, polling)
 	_, stopOld := startReplica(t, a, b)
@@ -57,7 +58,5 @@ func TestMisconfiguredReplicaIsNotReady(t *testing.T) {
 
 	stopOld()
 	fixture.Await(t, "readiness once no replica can publish b", func() bool { return ReplicaReady(g.Pipelines()) == nil })
-	if ReplicaReady(g.relays()[1:]) == nil {
-		t.Error("a replica without any ready pipeline is ready")
-	}
+	fixture.Await(t, "unreadiness without any ready pipeline", func() bool { return ReplicaReady(g.relays()[1:]) != nil })
 }

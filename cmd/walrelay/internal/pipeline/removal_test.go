@@ -1,0 +1,44 @@
+package pipeline
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"sync"
+	"testing"
+
+	"walrelay/internal/config"
+	"walrelay/internal/size"
+	"walrelay/test/integration/fixture"
+)
+
+// There is no watcher, so the stream is always the first to notice the drop.
+func TestStreamOfARemovedTableRaisesNoAlarm(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("RELAY_MODE", "auto"))
+	var output fixture.Log
+	g, err := NewGroup([]config.Pipeline{{Name: "a", Config: f.Config(t)}}, "", slog.New(slog.NewTextHandler(&output, nil)), func(size.Bytes) {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := g.relays()[0]
+	p.discovered = true
+	first := p.current.Load()
+	ctx, stop := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer stop()
+	running.Go(func() { _ = g.Run(ctx) }) // it reports the missing table
+	fixture.Await(t, "streaming", func() bool { return p.Status().Phase == "streaming" })
+	conn := f.DB.Connect(t)
+	fixture.Await(t, "DROP TABLE, which can deadlock", func() bool {
+		_, err := conn.Exec(ctx, "DROP TABLE outbox CASCADE")
+		return err == nil
+	})
+	fixture.Await(t, "the relay's exit", func() bool { return p.current.Load() != first })
+	for _, alarm := range []string{"WAL gap", "pipeline failed", "polling instead"} {
+		if strings.Contains(output.String(), alarm) {
+			t.Errorf("the log contains %q:\n%s", alarm, output.String())
+		}
+	}
+}
