@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -25,18 +26,21 @@ const (
 func (b *bench) shards(ctx context.Context) error {
 	cases := []struct {
 		label, unit, mode, after string
+		table                    shape
 		counts                   []int
 		measure                  func(*database, context.Context, launch, int) (float64, error)
 	}{
-		{"distant polling", "rows/s", polling, "mark", []int{1, 4}, (*database).shardedPollRate},
-		{"busiest walsender, keep", "µs/row", "wal", "keep", []int{1, 2, 4}, (*database).busiestWalsender},
-		{"busiest walsender, mark", "µs/row", "wal", "mark", []int{1, 2, 4}, (*database).busiestWalsender},
+		{"distant polling", "rows/s", polling, "mark", shape{}, []int{1, 4}, (*database).shardedPollRate},
+		{"busiest walsender, keep", "µs/row", "wal", "keep", shape{}, []int{1, 2, 4}, (*database).busiestWalsender},
+		{"busiest walsender, mark", "µs/row", "wal", "mark", shape{}, []int{1, 2, 4}, (*database).busiestWalsender},
+		{"walsender without rows, mark", "µs/row", "wal", "mark", shape{}, []int{2}, (*database).walsenderWithoutRows},
+		{"busiest walsender, mark with --hot", "µs/row", "wal", "mark", shape{hot: true}, []int{1, 2, 4}, (*database).busiestWalsender},
 	}
 	for round := range b.rounds {
+		var unsharded float64 // a case without the count 1 is compared with the case before it
 		for i, c := range cases {
-			var unsharded float64
 			for _, n := range c.counts {
-				d, err := b.database(ctx, fmt.Sprintf("shards_%d_%d_%d", round, i, n))
+				d, err := b.databaseOf(ctx, fmt.Sprintf("shards_%d_%d_%d", round, i, n), c.table)
 				if err != nil {
 					return err
 				}
@@ -100,9 +104,22 @@ func (d *database) shardedPollRate(ctx context.Context, r launch, _ int) (float6
 	return rate, errors.Join(p.stop(), d.verifyCount(ctx, p.topic, total))
 }
 
-// busiestWalsender returns the highest CPU time of a walsender per row of a backlog. With mark, it
-// includes decoding the WAL of the relay's own updates.
 func (d *database) busiestWalsender(ctx context.Context, r launch, shards int) (float64, error) {
+	return d.walsenderCPU(ctx, r, shards, slices.Max)
+}
+
+// walsenderWithoutRows gives all rows one key and measures a shard whose filter matches none. No
+// number of shards can reduce a walsender's CPU time below that.
+func (d *database) walsenderWithoutRows(ctx context.Context, r launch, shards int) (float64, error) {
+	if _, err := d.conn.Exec(ctx, "ALTER TABLE outbox ALTER partition_key SET DEFAULT 'k'"); err != nil {
+		return 0, fmt.Errorf("set the key of all rows: %w", err)
+	}
+	return d.walsenderCPU(ctx, r, shards, slices.Min)
+}
+
+// walsenderCPU returns the CPU time of the chosen walsender per row of a backlog. It includes
+// decoding the WAL of the relay's own updates.
+func (d *database) walsenderCPU(ctx context.Context, r launch, shards int, choose func([]time.Duration) time.Duration) (float64, error) {
 	const caughtUp = `SELECT count(*) = $1 FROM pg_stat_replication r JOIN pg_replication_slots s ON s.active_pid = r.pid
 		WHERE s.database = current_database() AND r.state = 'streaming' AND r.sent_lsn >= pg_current_wal_flush_lsn()`
 	r.env = append(r.env, "RELAY_EXISTING_ROWS=auto")
@@ -128,14 +145,17 @@ func (d *database) busiestWalsender(ctx context.Context, r launch, shards int) (
 		return 0, err
 	}
 	var pid int
-	var busiest time.Duration
+	var times []time.Duration
 	rows, _ := d.conn.Query(ctx, "SELECT active_pid FROM pg_replication_slots WHERE database = current_database()")
 	_, err = pgx.ForEachRow(rows, []any{&pid}, func() error {
 		cpu, err := usage.CPU(pid)
-		busiest = max(busiest, cpu)
+		times = append(times, cpu)
 		return err
 	})
-	return float64(busiest.Microseconds()) / float64(d.rows), errors.Join(err, p.stop(), d.verifyCount(ctx, p.topic, int64(d.rows)))
+	if err != nil {
+		return 0, err
+	}
+	return float64(choose(times).Microseconds()) / float64(d.rows), errors.Join(p.stop(), d.verifyCount(ctx, p.topic, int64(d.rows)))
 }
 
 // awaitTrue repeats a query until it returns true.
