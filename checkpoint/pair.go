@@ -12,6 +12,8 @@ import (
 // Pair is a Settler that splits large batches over two connections, because a PostgreSQL backend
 // uses only one core. The second half commits after the first. Otherwise a crash could leave only
 // the older row of a key pending, and it would be republished after the newer one.
+//
+// Deprecated: The relay uses a single [Settler].
 type Pair struct {
 	*Settler
 	Batch   int // minimum batch size for the second connection

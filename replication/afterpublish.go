@@ -22,7 +22,6 @@ type afterPublish interface {
 	// nextSnapshotChunk returns unpublished rows of the initial snapshot, or nil if there are none.
 	nextSnapshotChunk(context.Context, *session) (*state.SnapshotChunk, error)
 
-	newSettler(context.Context, *session) *checkpoint.Pair
 	settleListed(context.Context, *session, []checkpoint.Pending) (locked []checkpoint.Pending, err error)
 
 	// These compare the stream with the pending rows of the table.
@@ -58,17 +57,6 @@ func (settleRows) nextSnapshotChunk(context.Context, *session) (*state.SnapshotC
 	return nil, nil
 }
 
-func (settleRows) newSettler(ctx context.Context, x *session) *checkpoint.Pair {
-	return &checkpoint.Pair{
-		Settler: checkpoint.NewSettler(x.sql, x.outbox.SettleTarget(x.info), x.shared.DeadLetters.Buffer), Batch: x.source.batch, Connect: x.connectSameServer,
-		Failed: func(err error) {
-			if ctx.Err() == nil { // not fatal: the first connection still works
-				x.log.Info("cannot use a second connection to mark or delete the backlog: continuing with one", "error", err)
-			}
-		},
-	}
-}
-
 func (settleRows) settleListed(ctx context.Context, x *session, rows []checkpoint.Pending) ([]checkpoint.Pending, error) {
 	return x.settleList(ctx, rows)
 }
@@ -98,11 +86,6 @@ func (keepRows) createSlotWithoutState(ctx context.Context, x *session, repl *pg
 
 func (keepRows) nextSnapshotChunk(ctx context.Context, x *session) (*state.SnapshotChunk, error) {
 	return x.store.NextSnapshotChunk(ctx, x.sql, x.info)
-}
-
-// newSettler returns a settler that only writes dead letters. It is unused if they are disabled.
-func (keepRows) newSettler(ctx context.Context, x *session) *checkpoint.Pair {
-	return settleRows{}.newSettler(ctx, x)
 }
 
 func (keepRows) settleListed(ctx context.Context, x *session, rows []checkpoint.Pending) ([]checkpoint.Pending, error) {

@@ -20,7 +20,7 @@ import (
 const (
 	monitorInterval  = 5 * time.Second
 	periodicInterval = time.Second // between two calls of runPeriodic
-	settleBatch      = 4000        // rows per batch; during catch-up two statements share a batch
+	settleBatch      = 4000        // rows per statement
 
 	// settlePause lets acknowledged rows accumulate. Settling does not affect latency, and one
 	// statement per event would cost the database more than the inserts do.
@@ -45,8 +45,7 @@ type settling struct {
 // settleLoop settles acknowledged rows and monitors the server. No other goroutine uses the SQL
 // connection while it runs.
 func (x *session) settleLoop(ctx context.Context) error {
-	settler := x.source.action.newSettler(ctx, x)
-	defer settler.Release()
+	settler := checkpoint.NewSettler(x.sql, x.outbox.SettleTarget(x.info), x.shared.DeadLetters.Buffer)
 	defer x.settling.distance.close()
 	work := x.tracker.NewWaiter()
 	if w := x.source.action.newSweep(x); w != nil {
@@ -74,7 +73,6 @@ func (x *session) settleLoop(ctx context.Context) error {
 			return err
 		}
 		if len(pending) == 0 {
-			settler.ReleaseIfIdle()
 			pause := x.progressDue()
 			if approval := x.approvalDue(); pause < 0 || approval >= 0 && approval < pause {
 				pause = approval

@@ -87,9 +87,9 @@ func (f Finding) forPipeline(name string) Finding {
 	return f
 }
 
-// streamConnections is the peak of ordinary connections of a streaming relay: two to mark rows, and one
-// each for row lookups, the reconciliation scan and progress writes. A polling relay has one.
-const streamConnections = 5
+// streamConnections is the peak of ordinary connections of a streaming relay: one each for marking
+// rows, row lookups, the reconciliation scan and progress writes. A polling relay has one.
+const streamConnections = 4
 
 // budget compares one PostgreSQL limit, such as max_replication_slots, with its current use and with
 // what the pipelines on that server need in addition.
