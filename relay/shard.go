@@ -64,19 +64,30 @@ func (g *shardGate) admit(ctx context.Context, conn *pgx.Conn, v table.Info, has
 	} else if !hasState {
 		return nil
 	}
-	l, err := g.check(ctx, conn, v)
-	g.shared.StopAt = l.StopAt
+	var stored state.Settings
+	err := postgres.Pipeline(ctx, conn, func(ctx context.Context) error {
+		l, err := g.check(ctx, conn, v)
+		g.shared.StopAt = l.StopAt
+		return err
+	}, func(ctx context.Context) error {
+		stored, _ = state.For(&g.sources.outbox).ReadSettings(ctx, conn) // unreadable settings are replaced
+		return nil
+	})
 	if err != nil {
 		return err
 	}
-	return g.recordSettings(ctx, conn, v)
+	return g.recordSettings(ctx, conn, v, stored)
 }
 
 // recordSettings stores the settings that walrelay reshard must share. Publishing does not depend
 // on them, so the session continues if PostgreSQL refuses the statement.
-func (g *shardGate) recordSettings(ctx context.Context, conn *pgx.Conn, v table.Info) error {
+func (g *shardGate) recordSettings(ctx context.Context, conn *pgx.Conn, v table.Info, stored state.Settings) error {
 	m := g.sources
-	err := state.For(&m.outbox).WriteSettings(ctx, conn, v, storedSettings(m.guarantee.Transactional(), &m.outbox))
+	current := storedSettings(m.guarantee.Transactional(), &m.outbox)
+	if current == stored {
+		return nil
+	}
+	err := state.For(&m.outbox).WriteSettings(ctx, conn, v, current)
 	if _, refused := errors.AsType[*pgconn.PgError](err); !refused || conn.IsClosed() {
 		return err
 	}

@@ -30,7 +30,7 @@ func (s Settings) String() string {
 func (t Table) ReadSettings(ctx context.Context, conn *pgx.Conn) (s Settings, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	err = conn.QueryRow(ctx, fmt.Sprintf("SELECT snapshot::json FROM %s WHERE outbox = $1 AND shard = %d AND snapshot IS NOT NULL",
+	err = postgres.Query(ctx, conn, fmt.Sprintf("/* walrelay:settings-read */ SELECT snapshot::json FROM %s WHERE outbox = $1 AND shard = %d AND snapshot IS NOT NULL",
 		t.SQLName(), settingsRow), t.Name()).Scan(&s)
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
 		return s, fmt.Errorf("read the relay's settings from %s: %w", t.SQLName(), err)
@@ -38,7 +38,7 @@ func (t Table) ReadSettings(ctx context.Context, conn *pgx.Conn) (s Settings, er
 	return s, nil
 }
 
-// WriteSettings stores the settings. If they are unchanged, it neither locks nor writes a row.
+// WriteSettings stores the settings.
 func (t Table) WriteSettings(ctx context.Context, conn *pgx.Conn, v table.Info, s Settings) error {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
@@ -50,7 +50,6 @@ func (t Table) WriteSettings(ctx context.Context, conn *pgx.Conn, v table.Info, 
 	_, err = conn.Exec(ctx, fmt.Sprintf(`/* walrelay:settings-write */
 INSERT INTO %[1]s (outbox, shard, table_oid, system_id, snapshot)
 SELECT %[2]s, %[3]d, %[4]d, system_identifier, %[5]s FROM pg_control_system()
-WHERE NOT EXISTS (SELECT FROM %[1]s WHERE outbox = %[2]s AND shard = %[3]d AND snapshot = %[5]s)
 ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, snapshot = excluded.snapshot, updated_at = now()`,
 		t.SQLName(), postgres.Literal(t.Name()), settingsRow, v.TableOID, postgres.Literal(string(text))))
 	if err != nil {

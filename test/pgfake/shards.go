@@ -15,7 +15,9 @@ const shardKey = `COALESCE("partition_key"::text, "aggregate_id"::text)`
 
 // handleShards registers the statement that reads Config.Shards. The count never changes.
 func (s *Server) handleShards() {
-	s.Handle(Statement{Match: Tagged("settings-write"), Run: func(*Call) ([][]any, error) { return nil, nil }}) // only walrelay reshard reads them
+	noRows := func(*Call) ([][]any, error) { return nil, nil } // only walrelay reshard depends on the settings
+	s.Handle(Statement{Match: Tagged("settings-write"), Run: noRows})
+	s.Handle(Statement{Match: Tagged("settings-read"), Params: []uint32{pgtype.TextOID}, Columns: []Column{{"settings", pgtype.JSONOID}}, Run: noRows})
 	s.Handle(Statement{
 		Match: Tagged("shards"), Params: []uint32{pgtype.TextOID, pgtype.OIDOID}, Columns: []Column{{"sharding", pgtype.JSONOID}},
 		Run: func(*Call) ([][]any, error) {
