@@ -137,6 +137,8 @@ func (d *database) measureLatency(ctx context.Context, p *process, rate, rowsPer
 
 // awaitRelay waits until the slot is active or, in polling mode, the advisory lock is held.
 func (d *database) awaitRelay(ctx context.Context, r launch, p *process) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
 	for {
 		var active bool
 		err := d.conn.QueryRow(ctx, `SELECT CASE WHEN $2 THEN EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))
@@ -149,7 +151,7 @@ func (d *database) awaitRelay(ctx context.Context, r launch, p *process) error {
 		}
 		select {
 		case <-ctx.Done():
-			return ctx.Err()
+			return fmt.Errorf("wait for the relay to start: %w", ctx.Err())
 		case <-p.Done():
 			return p.checkRunning()
 		case <-time.After(10 * time.Millisecond):
