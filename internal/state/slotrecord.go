@@ -116,7 +116,7 @@ SELECT s.shard, s.snapshot, coalesce(s.until_lsn, '0/0'), s.system_id = c.system
 WHERE s.outbox = $1 AND (s.shard BETWEEN %[2]d AND %[3]d OR s.shard BETWEEN %[4]d AND %[5]d) AND s.snapshot IS NOT NULL
 UNION ALL (SELECT shard, '', '0/0'::pg_lsn, true FROM %[1]s WHERE outbox = $1 AND shard > %[6]d AND snapshot IS NOT NULL LIMIT 1)
 ORDER BY 1`, t.SQLName(), recordShard, publicationShard, firstSpareShard, lastSpareShard, snapshotShard), t.Name())
-	err = rows.ForEach([]any{&shard, &text, &limit, &sameCluster}, func() error {
+	parse := func() error {
 		switch {
 		case shard == gapShard:
 			return json.Unmarshal([]byte(text), &g)
@@ -131,11 +131,27 @@ ORDER BY 1`, t.SQLName(), recordShard, publicationShard, firstSpareShard, lastSp
 			r.spare = shard
 		}
 		return r.merge(text, limit, sameCluster)
+	}
+	err = rows.ForEach([]any{&shard, &text, &limit, &sameCluster}, func() error {
+		if err := parse(); err != nil {
+			return t.malformedRow(shard, err)
+		}
+		return nil
 	})
 	if err != nil {
 		return SlotRecord{}, Gap{}, fmt.Errorf("read the slot record from %s: %w", t.SQLName(), err)
 	}
 	return r, g, nil
+}
+
+// malformedRow is fatal: a retry cannot succeed, and ignoring the row could hide a WAL gap.
+func (t Table) malformedRow(shard int32, err error) error {
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("a row of %s is malformed, so WAL gaps cannot be detected", t.SQLName()),
+		Remedy: fmt.Sprintf("run DELETE FROM %s WHERE outbox = %s AND shard = %d, start the relay, and check for missing events with walrelay audit",
+			t.SQLName(), postgres.Literal(t.Name()), shard),
+		Err: err,
+	}
 }
 
 // merge adopts a stored copy of the record unless r is at least as recent.

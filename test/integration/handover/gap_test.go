@@ -224,3 +224,16 @@ func TestSlotIsDrainedAroundMissingPublication(t *testing.T) {
 		t.Errorf("Kafka has %v, want events 1, 2 and 3", seen)
 	}
 }
+
+func TestMalformedSlotRecordIsRefusedWithAFix(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t)
+	stop(t, f, streaming(t, f))
+	f.DB.Exec(t, "UPDATE walrelay_state SET snapshot = 'edited' WHERE shard = 65536;"+insert(1))
+
+	const fix = `DELETE FROM "public"."walrelay_state" WHERE outbox = 'outbox' AND shard = 65536`
+	contains(t, fmt.Sprint(f.Relay(t).Wait(t)), "is malformed", fix)
+	f.DB.Exec(t, fix)
+	streaming(t, f)
+	expect(t, f, "1")
+}
