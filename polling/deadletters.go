@@ -100,7 +100,7 @@ func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.C
 
 func (s *Source) publishDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.Conn, v table.Info, table deadletter.Schema, paused []string, lock func(context.Context) error) error {
 	store := deadletter.For(s.configuredOutbox())
-	if err := errors.Join(store.Purge(stopCtx, conn, v, table), store.ApplyDiscards(stopCtx, conn, v, table, s.Shared.Log), store.UpdateTopics(stopCtx, conn, table, s.Shared.DeadLetters.Topic)); err != nil {
+	if err := errors.Join(store.CleanUp(stopCtx, conn, v, table, s.Shared.Log), store.UpdateTopics(stopCtx, conn, table, s.Shared.DeadLetters.Topic)); err != nil {
 		return err
 	}
 	x, err := s.borrow(stopCtx, conn, table.OID, lock)

@@ -17,11 +17,15 @@ const (
 	maxReleasePause = 500 * time.Millisecond
 )
 
+// maxReleaseDelay limits how long the first step waits for the stream to catch up.
+const maxReleaseDelay = 3 * time.Second
+
 // releasing schedules the steps of a delivery.Release on the stream goroutine.
 type releasing struct {
 	step  func(delivery.ReleaseHost) (delivery.ReleaseStatus, error)
 	timer *time.Timer
 	due   atomic.Bool
+	since time.Time
 }
 
 // scheduleRelease starts the session's background release, if any. The first step is delayed, so
@@ -34,6 +38,7 @@ func (x *session) scheduleRelease(stopCtx, abortCtx context.Context) (stop func(
 	x.releasing.step = func(host delivery.ReleaseHost) (delivery.ReleaseStatus, error) {
 		return r.Step(stopCtx, abortCtx, host)
 	}
+	x.releasing.since = time.Now()
 	x.releasing.timer = time.AfterFunc(maxReleasePause, func() {
 		x.releasing.due.Store(true)
 		x.interrupt()
@@ -52,7 +57,8 @@ func (x *session) stepRelease() error {
 		return x.waitConnected(x.window.Drained, nil)
 	}
 	x.releasing.due.Store(false)
-	if !drained || x.window.Failed() { // the stream continues while records wait for a missing topic
+	catchingUp := x.feedback.received < x.origin.walEnd && time.Since(x.releasing.since) < maxReleaseDelay
+	if catchingUp || !drained || x.window.Failed() { // the stream continues while records wait for a missing topic
 		x.releasing.timer.Reset(maxReleasePause)
 		return nil
 	}

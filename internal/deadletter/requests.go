@@ -109,7 +109,7 @@ func (b *Admin) Await(ctx context.Context, letters []Entry, limit time.Duration)
 func (b *Admin) due(ctx context.Context, letters []int64, paused []string) (due bool, err error) {
 	free := "not coalesce(l.letter_topic = any($2::text[]), false)"
 	if b.blockKeys {
-		free += " and l.letter <= " + For(&b.outbox).firstBlockerSQL()
+		free += " and " + For(&b.outbox).unblockedSQL()
 	}
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()

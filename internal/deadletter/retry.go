@@ -2,13 +2,10 @@ package deadletter
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"log/slog"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/postgres"
@@ -54,7 +51,7 @@ func (d Store) PublishableSQL(blockKeys bool) string {
 	if !blockKeys {
 		return free
 	}
-	return free + " and l.letter <= " + d.firstBlockerSQL()
+	return free + " and " + d.unblockedSQL()
 }
 
 // Publishable returns the topics and the number of the dead letters that are ready to be published.
@@ -90,10 +87,11 @@ func (d Store) Postpone(ctx context.Context, conn *pgx.Conn, pausedArray string)
 func (d Store) UpdateTopics(ctx context.Context, conn *pgx.Conn, schema Schema, topicOf func(*outbox.Event) string) error {
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
-	// kind groups dead letters by their stored topic and the columns that determine the topic. It
-	// is an array because array comparison treats NULLs as equal.
-	kind := fmt.Sprintf("ARRAY[l.letter_topic, %s, %s, %s]", schema.valueSQL("l", d.outbox.Columns.Topic), schema.valueSQL("l", d.outbox.Columns.AggregateType), schema.valueSQL("l", d.outbox.Columns.EventType))
-	rows, err := conn.Query(limited, fmt.Sprintf("/* walrelay:letter-topics */ SELECT DISTINCT %s FROM %s l WHERE letter_done_at IS NULL", kind, d.outbox.Table.DeadLetters().SQL())+d.andInShard())
+	// Group by the stored topic and the columns that determine the topic. The update compares them
+	// as an array, which treats NULLs as equal.
+	columns := fmt.Sprintf("l.letter_topic, %s, %s, %s", schema.valueSQL("l", d.outbox.Columns.Topic), schema.valueSQL("l", d.outbox.Columns.AggregateType), schema.valueSQL("l", d.outbox.Columns.EventType))
+	rows, err := conn.Query(limited, fmt.Sprintf(`/* walrelay:letter-topics */ SELECT ARRAY[a, b, c, d]
+		FROM (SELECT DISTINCT %s FROM %s l WHERE letter_done_at IS NULL%s) g (a, b, c, d)`, columns, d.outbox.Table.DeadLetters().SQL(), d.andInShard()))
 	if err != nil {
 		return fmt.Errorf("read the topics of dead letters: %w", err)
 	}
@@ -125,78 +123,9 @@ func (d Store) UpdateTopics(ctx context.Context, conn *pgx.Conn, schema Schema, 
 	}
 	_, err = conn.Exec(limited, fmt.Sprintf(`/* walrelay:route */ UPDATE %s l SET letter_topic = nullif(r.topic, '')
 		FROM unnest($1::text[], $2::text[], $3::text[], $4::text[], $5::text[]) r (a, b, c, d, topic)
-		WHERE letter_done_at IS NULL AND %s = ARRAY[r.a, r.b, r.c, r.d]`, d.outbox.Table.DeadLetters().SQL(), kind)+d.andInShard(), changed[0], changed[1], changed[2], changed[3], topics)
+		WHERE letter_done_at IS NULL AND ARRAY[%s] = ARRAY[r.a, r.b, r.c, r.d]`, d.outbox.Table.DeadLetters().SQL(), columns)+d.andInShard(), changed[0], changed[1], changed[2], changed[3], topics)
 	if err != nil {
 		return fmt.Errorf("update the topics of dead letters: %w", err)
-	}
-	return nil
-}
-
-// Purge deletes dead letters that were published or discarded over a day ago. It keeps the newest
-// dead letter, whose position a stream uses when it resumes; see LastPosition.
-func (d Store) Purge(ctx context.Context, conn *pgx.Conn, v table.Info, schema Schema) error {
-	except := ""
-	if d.outbox.AfterPublish == checkpoint.Keep {
-		// Keep a discarded dead letter as long as its outbox row exists. Without it, walrelay audit
-		// would report that row as missing from Kafka.
-		same, err := d.sameRow(&schema, v)
-		if err != nil {
-			return err
-		}
-		except = fmt.Sprintf(" AND NOT EXISTS (SELECT FROM %s t WHERE d.letter_request = 'discard' AND %s)", d.outbox.Table.SQL(), same)
-	}
-	limited, done := postgres.WithTimeout(ctx)
-	defer done()
-	_, err := conn.Exec(limited, fmt.Sprintf("/* walrelay:purge */ DELETE FROM %[1]s d WHERE letter_done_at < now() - interval '1 day' AND letter < (SELECT max(letter) FROM %[1]s%[2]s)",
-		d.outbox.Table.DeadLetters().SQL(), d.whereInShard())+except+d.andInShard())
-	if err != nil {
-		return fmt.Errorf("delete completed dead letters: %w", err)
-	}
-	return nil
-}
-
-// ApplyDiscards completes the dead letters with a discard request. It first deletes their marked
-// outbox rows, whose published_at would wrongly claim that they were published.
-func (d Store) ApplyDiscards(ctx context.Context, conn *pgx.Conn, v table.Info, schema Schema, log *slog.Logger) error {
-	limited, done := postgres.WithTimeout(ctx)
-	defer done()
-	if d.outbox.AfterPublish == checkpoint.Mark {
-		if err := d.deleteDiscardedRows(limited, conn, v, schema); err != nil {
-			return err
-		}
-	}
-	tag, err := conn.Exec(limited, fmt.Sprintf("/* walrelay:discard */ UPDATE %s SET letter_done_at = now() WHERE letter_request = 'discard' AND letter_done_at IS NULL", d.outbox.Table.DeadLetters().SQL())+d.andInShard())
-	if err != nil {
-		return fmt.Errorf("discard dead letters: %w", err)
-	}
-	if n := tag.RowsAffected(); n > 0 {
-		log.Warn("discarded dead letters on request: they will not be published", "rows", n)
-	}
-	return nil
-}
-
-// deleteDiscardedRows deletes the outbox rows of discarded dead letters, skipping locked rows. If a
-// missing privilege or a constraint prevents that, it sets published_at, if present, to
-// DiscardedAt.
-func (d Store) deleteDiscardedRows(ctx context.Context, conn *pgx.Conn, v table.Info, schema Schema) error {
-	var any bool
-	if err := conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:discarded */ SELECT EXISTS (SELECT FROM %s WHERE letter_request = 'discard' AND letter_done_at IS NULL)", d.outbox.Table.DeadLetters().SQL())).Scan(&any); err != nil || !any {
-		return err
-	}
-	ours, theirs := v.Model.Keys, schema.Keys
-	locked := fmt.Sprintf(`/* walrelay:give-up */ WITH locked AS MATERIALIZED (
-		SELECT o.tableoid AS part, o.ctid AS tuple FROM %s l JOIN %s o ON o.%s = l.%s AND o.%s = l.%s
-		WHERE l.letter_request = 'discard' AND l.letter_done_at IS NULL AND (%s) IS NOT TRUE%s FOR UPDATE OF o SKIP LOCKED
-	) `, d.outbox.Table.DeadLetters().SQL(), d.outbox.Table.SQL(), postgres.Ident(ours.ID.Name), postgres.Ident(theirs.ID.Name), postgres.Ident(ours.Witness.Name), postgres.Ident(theirs.Witness.Name), v.Model.PendingSQL("o"), schema.andCurrentGeneration("l", v)+d.andInShard())
-	const those = " WHERE o.ctid = ANY (ARRAY(SELECT tuple FROM locked)) AND (o.tableoid, o.ctid) IN (SELECT part, tuple FROM locked)"
-	_, err := conn.Exec(ctx, locked+"DELETE FROM "+d.outbox.Table.SQL()+" o"+those)
-	if _, refused := errors.AsType[*pgconn.PgError](err); refused {
-		if err = nil; v.HasPublishedAt {
-			_, err = conn.Exec(ctx, locked+"UPDATE "+d.outbox.Table.SQL()+" o SET "+postgres.Ident(d.outbox.Columns.PublishedAt)+" = "+DiscardedAt+those)
-		}
-	}
-	if err != nil {
-		return fmt.Errorf("delete the outbox rows of discarded dead letters: %w", err)
 	}
 	return nil
 }

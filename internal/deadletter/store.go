@@ -79,6 +79,12 @@ func (d Store) firstBlockerSQL(conditions ...string) string {
 			WHERE e.letter_key IS NOT NULL AND %s GROUP BY 1) g) AS map OFFSET 0) b)`, key("l"), key("e"), d.outbox.Table.DeadLetters().SQL(), blocks)
 }
 
+// unblockedSQL returns the condition that no older dead letter blocks l. Its first half is evaluated
+// once, and saves a lookup per row if nothing is blocked.
+func (d Store) unblockedSQL() string {
+	return fmt.Sprintf("(NOT EXISTS (SELECT FROM %s e WHERE %s) OR l.letter <= %s)", d.outbox.Table.DeadLetters().SQL(), blockingSQL, d.firstBlockerSQL())
+}
+
 // blockingSQL is the condition that dead letter e blocks the later ones of its key.
 const blockingSQL = "e.letter_done_at IS NULL AND e.letter_reason = 'poison' AND e.letter_request IS DISTINCT FROM 'retry'"
 

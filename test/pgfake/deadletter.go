@@ -166,10 +166,10 @@ func (s *Server) letters() {
 		Match: Tagged("hold-kept"), Columns: []Column{{"n", int8}, {"marked", boolean}, {"snapshot", text}, {"available", boolean}}, Run: s.writeDeadLetters,
 	})
 	// No dead letter gets old enough to be purged.
-	s.Handle(Statement{Match: Tagged("purge"), Run: command("DELETE 0")})
-	s.Handle(Statement{Match: Tagged("discarded"), Columns: []Column{{"exists", boolean}}, Run: func(*Call) ([][]any, error) {
-		return [][]any{{false}}, nil // the outbox update for discarded rows is not modelled
+	s.Handle(Statement{Match: Tagged("clean-up"), Columns: []Column{{"expired", boolean}, {"discards", boolean}}, Run: func(*Call) ([][]any, error) {
+		return [][]any{{false, len(s.lettersWhere(func(l *deadLetter) bool { return l.request == "discard" })) > 0}}, nil
 	}})
+	s.Handle(Statement{Match: Tagged("give-up"), Run: command("DELETE 0")}) // deleting discarded outbox rows is not modelled
 	s.Handle(Statement{Match: Tagged("discard"), Run: func(c *Call) ([][]any, error) {
 		return s.change(c, "UPDATE", func(l *deadLetter) bool { return l.request == "discard" }, nil)
 	}})
