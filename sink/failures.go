@@ -131,7 +131,7 @@ func (r *failureStats) parseDebugLog(msg string, keyvals []any) {
 			continue
 		}
 		if found[2] == kerr.ConcurrentTransactions.Message {
-			continue // normal: the markers of the previous transaction are still being written
+			continue // normal while markers are written; warnIfBlocked reports it if it persists
 		}
 		f := Refusal{Reason: found[2], Topic: topic, Text: found[2]}
 		if r.record(f) {

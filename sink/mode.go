@@ -25,6 +25,7 @@ type deliveryMode interface {
 	onBrokerError()                        // a Kafka error of class Session failed a record
 	restartStalled()                       // fails the records of a stalled client
 	abandon()                              // implements Producer.Abandon
+	warnIfBlocked(ctx context.Context)     // reports a condition that stops all topics
 	replaceClient(ctx context.Context, reason string) error
 }
 
@@ -36,6 +37,7 @@ func (m atLeastOnce) maxBatchBytes() int32                    { return m.p.cfg.M
 func (atLeastOnce) collectors() []prometheus.Collector        { return nil }
 func (atLeastOnce) canQueue() bool                            { return true }
 func (atLeastOnce) run(context.Context) error                 { return nil }
+func (atLeastOnce) warnIfBlocked(context.Context)             {}
 func (atLeastOnce) promise(e *Entry) func(*kgo.Record, error) { return e.onProduced }
 
 func (m atLeastOnce) submit(e *Entry) {

@@ -36,14 +36,7 @@ func (p *Producer) OverdueTopics() (names []string) {
 // UnavailablePartitions fetches the metadata of the topics. For each topic with a partition that has
 // no leader or too few in-sync replicas, it returns a description of the first such partition.
 func (p *Producer) UnavailablePartitions(ctx context.Context, names []string) (map[string]error, error) {
-	req := kmsg.NewPtrMetadataRequest()
-	req.AllowAutoTopicCreation, req.Topics = false, make([]kmsg.MetadataRequestTopic, len(names))
-	for i := range names {
-		req.Topics[i].Topic = &names[i]
-	}
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	resp, err := req.RequestWith(ctx, p.client.Load())
+	resp, err := p.fetchMetadata(ctx, names)
 	if err != nil {
 		return nil, fmt.Errorf("look up partition leaders: %w", err)
 	}
@@ -61,6 +54,17 @@ func (p *Producer) UnavailablePartitions(ctx context.Context, names []string) (m
 		}
 	}
 	return unavailable, nil
+}
+
+func (p *Producer) fetchMetadata(ctx context.Context, names []string) (*kmsg.MetadataResponse, error) {
+	req := kmsg.NewPtrMetadataRequest()
+	req.AllowAutoTopicCreation, req.Topics = false, make([]kmsg.MetadataRequestTopic, len(names))
+	for i := range names {
+		req.Topics[i].Topic = &names[i]
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return req.RequestWith(ctx, p.client.Load())
 }
 
 func checkPartitions(partitions []kmsg.MetadataResponseTopicPartition, minInSync int) error {

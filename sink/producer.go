@@ -125,6 +125,7 @@ func (p *Producer) Run(ctx context.Context) error {
 	g.Go(func() error { return panics.Guard(ctx, p.ping) })
 	g.Go(func() error { return panics.Guard(ctx, p.topics.run) })
 	g.Go(func() error { return panics.Guard(ctx, p.watchdog) })
+	g.Go(func() error { return panics.Guard(ctx, p.monitor) })
 	g.Go(func() error { return panics.Guard(ctx, p.mode.run) })
 	return g.Wait()
 }
@@ -242,6 +243,9 @@ func (p *Producer) markProduced(e *Entry, now time.Time) {
 	}
 	e.slot = p.ages.add()
 	e.topic.inFlight.Add(1)
+	if !e.topic.used.Load() { // cheaper than a store
+		e.topic.used.Store(true)
+	}
 	p.metrics.produced.Add(1)
 	p.metrics.producedBytes.Add(int64(e.size - batchOverhead))
 }

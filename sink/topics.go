@@ -26,6 +26,7 @@ type topic struct {
 	requested atomic.Bool                  // a lookup is queued or in progress
 	denied    atomic.Pointer[topicFailure] // the last produce error, if it had class Topic
 	inFlight  atomic.Int64                 // records that count towards Producer.outstanding
+	used      atomic.Bool                  // a record was produced since the last checkPartitionCounts
 	queue     queue
 
 	generation atomic.Pointer[generation] // groups the records since the topic's last failure

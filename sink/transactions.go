@@ -28,6 +28,8 @@ type transactions struct {
 	wake     chan struct{} // signaled when a record is queued or a commit is requested
 	finished chan struct{} // signaled after a transaction's Ackers have been called
 
+	ending endingTransaction // belongs to Producer.monitor
+
 	mu struct {
 		sync.Mutex
 		queue     []*Entry
