@@ -27,6 +27,7 @@ const (
 // lookup fetches metadata, creates missing topics and stores each result in topic.found. A nil
 // result means retry at topic.due. An error means that a request failed as a whole.
 func (ts *topics) lookup(ctx context.Context, due map[string]*topic) error {
+	epoch := ts.p.cacheEpoch.Load()
 	req := kmsg.NewPtrMetadataRequest()
 	req.AllowAutoTopicCreation = false // auto-creation would ignore the KAFKA_TOPIC_* settings
 	for name := range due {
@@ -57,7 +58,7 @@ func (ts *topics) lookup(ctx context.Context, due map[string]*topic) error {
 				ts.notReady(t, kerr.LeaderNotAvailable)
 				continue
 			}
-			t.found = &topicInfo{id: r.TopicID, limit: ts.configuredLimit(t.name), loadedAt: now, partitions: len(r.Partitions), replicas: len(r.Partitions[0].Replicas)}
+			t.found = &topicInfo{id: r.TopicID, limit: ts.configuredLimit(t.name), loadedAt: now, epoch: epoch, partitions: len(r.Partitions), replicas: len(r.Partitions[0].Replicas)}
 			present = append(present, t)
 		case err == nil:
 			ts.notReady(t, kerr.LeaderNotAvailable)

@@ -55,7 +55,7 @@ type Producer struct {
 
 	mode deliveryMode
 
-	revalidatedAt atomic.Pointer[time.Time] // the last call of Revalidate
+	cacheEpoch atomic.Uint64 // incremented by Revalidate
 
 	client       atomic.Pointer[kgo.Client]
 	outstanding  atomic.Int64                       // records in flight

@@ -35,6 +35,7 @@ const (
 type cachedSchema struct {
 	schema   *schema
 	loadedAt time.Time
+	epoch    uint64 // Producer.cacheEpoch before the request
 	cause    loadCause
 	stale    bool // the registry was unavailable, and schema is from an earlier lookup
 }
@@ -96,15 +97,10 @@ func (p *Producer) needsSchema(e *Entry) bool {
 
 // Revalidate makes the producer reload a topic's metadata or schema before it next rejects a record.
 // Call it before retrying rejected records, since the cause may just have been fixed.
-func (p *Producer) Revalidate() {
-	now := time.Now()
-	p.revalidatedAt.Store(&now)
-}
+func (p *Producer) Revalidate() { p.cacheEpoch.Add(1) }
 
-func (p *Producer) outdated(loadedAt time.Time) bool {
-	at := p.revalidatedAt.Load()
-	return at != nil && loadedAt.Before(*at)
-}
+// outdated reports whether Revalidate was called after the start of a lookup in the given epoch.
+func (p *Producer) outdated(epoch uint64) bool { return epoch < p.cacheEpoch.Load() }
 
 // needsRecheck reports whether the topic's metadata or schema must be reloaded before the record is
 // rejected with err. A schema whose last refresh failed is discarded, so that the record waits for
@@ -112,10 +108,10 @@ func (p *Producer) outdated(loadedAt time.Time) bool {
 func (e *Entry) needsRecheck(f *topicInfo, err error, now time.Time) bool {
 	row, ok := errors.AsType[*RowError](err)
 	if ok && row.Reason == NoPartition {
-		return e.topic.recount.needed(e.Record.Partition, now) || f.isStale(now)
+		return e.topic.recount.needed(e.Record.Partition, now) || f.isStale(now) || e.p.outdated(f.epoch)
 	}
 	if !ok || row.Reason != NoSchema {
-		return f.isStale(now) || f.err == nil && e.p.outdated(f.loadedAt)
+		return f.isStale(now) || f.err == nil && e.p.outdated(f.epoch)
 	}
 	c := &e.topic.schemas
 	switch cached := c.get(e.recordName); {
@@ -123,7 +119,7 @@ func (e *Entry) needsRecheck(f *topicInfo, err error, now time.Time) bool {
 		c.mu.Lock()
 		delete(c.byRecord, string(e.recordName))
 		c.mu.Unlock()
-	case e.p.outdated(cached.loadedAt):
+	case e.p.outdated(cached.epoch):
 	case cached.schema == e.schema && cached.cause == loadAfterMismatch && now.Sub(cached.loadedAt) <= schemaFresh:
 		return false
 	}
@@ -157,7 +153,7 @@ func (ts *topics) loadSchemas(ctx context.Context, found []*topic) {
 			}
 			switch {
 			case err == nil:
-				results = append(results, result{t, record, cachedSchema{schema: latest, cause: cause}})
+				results = append(results, result{t, record, cachedSchema{schema: latest, epoch: t.found.epoch, cause: cause}})
 			case cached.schema != nil:
 				if !cached.stale && ctx.Err() == nil {
 					ts.p.log.Warn("cannot refresh a schema: using the cached version", "topic", t.name, "error", err)

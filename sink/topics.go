@@ -88,6 +88,7 @@ type topicInfo struct {
 	limit     int32    // the lower of KAFKA_MAX_MESSAGE_BYTES and max.message.bytes
 	compacted bool
 	loadedAt  time.Time
+	epoch     uint64 // Producer.cacheEpoch before the request
 
 	partitions, replicas int
 	minInSync            int // 0 if unknown
