@@ -81,7 +81,7 @@ func (ts *transactions) warnIfBlocked(ctx context.Context) {
 		return
 	}
 	var names []string
-	for _, t := range state.Topics { // only partitions without a marker remain
+	for _, t := range state.Topics { // those whose markers are unconfirmed, which can include healthy ones
 		for _, partition := range t.Partitions {
 			names = append(names, fmt.Sprintf("%s-%d", t.Topic, partition))
 		}
@@ -92,6 +92,6 @@ func (ts *transactions) warnIfBlocked(ctx context.Context) {
 	if !ts.ending.warned {
 		ts.ending.warned = true
 		ts.p.log.Warn("kafka cannot end the last transaction, which blocks all topics", "transactional_id", id, "partitions", partitions,
-			"reason", kerr.ConcurrentTransactions.Message, "remedy", "restart the brokers of these partitions; pausing their topics does not help")
+			"reason", kerr.ConcurrentTransactions.Message, "remedy", "at least one of these partitions has no leader or too few in-sync replicas: restart its brokers; pausing its topic does not help")
 	}
 }
