@@ -33,14 +33,20 @@ func TestDistantServerStreamsDuringABatch(t *testing.T) {
 	f.Setenv("DATABASE_URL", u.String())
 	r := f.Relay(t).Ready(t)
 	r.Await(t, "msg=streaming")
-	// A statement of an enlarged batch waits until the test advances the sequence.
-	f.DB.Exec(t, `CREATE SEQUENCE released;
+	// Marking the first row waits for stage 1, so that the next batch is full at any speed. All later
+	// batches wait for stage 2.
+	f.DB.Exec(t, `CREATE SEQUENCE stage MINVALUE 0 START 0;
 		CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
-		  WHILE (SELECT count(*) FROM changed) >= 4000 AND NOT (SELECT is_called FROM released) LOOP PERFORM pg_sleep(0.05); END LOOP; RETURN NULL; END$$;
+		  WHILE (SELECT last_value FROM stage) < (SELECT least(count(*), 2) FROM changed) LOOP PERFORM pg_sleep(0.05); END LOOP; RETURN NULL; END$$;
 		CREATE TRIGGER hold AFTER UPDATE ON outbox REFERENCING NEW TABLE AS changed EXECUTE FUNCTION hold()`)
-	f.DB.Exec(t, fmt.Sprintf("INSERT INTO outbox (aggregate_type, aggregate_id, event_type) SELECT 'Order', n %% 100, 'created' FROM generate_series(1, %d) n", rows))
-	f.Events(t, rows)
-	f.DB.Exec(t, "SELECT nextval('released')")
+	const insert = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) SELECT 'Order', n %% 100, 'created' FROM generate_series(1, %d) n"
+	f.DB.Exec(t, fmt.Sprintf(insert, 1))
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'")
+	f.DB.Exec(t, fmt.Sprintf(insert, rows-1))
+	fixture.Await(t, "a full batch is acknowledged", func() bool { return r.Status().Unsettled > 10_000 })
+	f.DB.Exec(t, "SELECT setval('stage', 1)")
+	fixture.Await(t, "all rows are acknowledged", func() bool { return r.Status().Unsettled >= rows-1 })
+	f.DB.Exec(t, "SELECT setval('stage', 2)")
 	f.Settled(t)
 	r.Stop(t)
 	if v := f.Verify(t, f.Rows(t)); v.Duplicates > 0 || r.Reconnects(t) > 0 {
