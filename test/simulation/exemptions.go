@@ -30,6 +30,7 @@ const (
 	lostCommit      exemption = "lost-commit"
 	lostProgress    exemption = "lost-progress"
 	lostDeadLetter  exemption = "lost-dead-letter"
+	lostRelease     exemption = "lost-release"
 	noState         exemption = "no-state"
 	leaderChange    exemption = "leader-change"
 	formerLeader    exemption = "former-leader"
@@ -41,7 +42,7 @@ const (
 
 var exemptions = []exemption{
 	discarded, republished, walGap, polledDelete, notInStream, tableOrder, rejectedRecord, lostCommit, lostProgress,
-	lostDeadLetter, noState, leaderChange, formerLeader, replayCut, producerEpoch, operatorNeeded, interruptedStop,
+	lostDeadLetter, lostRelease, noState, leaderChange, formerLeader, replayCut, producerEpoch, operatorNeeded, interruptedStop,
 }
 
 // exempt counts x and reports whether it is an exemption.
@@ -169,8 +170,17 @@ func (w *world) staleKeyExemption(last, newer record) exemption {
 	case newer.fate.Removed && !sent.streamed,
 		afterPolling && (w.plan.Setup.Exact || w.deadLettered || len(w.pauses) > 0 || w.outsideStream(newer.expected)):
 		return polledDelete
+	case w.releaseWasLost(last, newer):
+		return lostRelease
 	}
 	return w.formerLeaderExemption(sent)
+}
+
+// releaseWasLost reports whether, with keep, a failover made the published dead letter last pending
+// again, and left newer in a reported range with neither a dead letter nor a slot that streams it.
+func (w *world) releaseWasLost(last, newer record) bool {
+	return w.plan.Setup.After == checkpoint.Keep && last.fate.DeadLettered && !last.attempt.streamed &&
+		w.rollbacksIn(newer.txn.CommitTime, last.attempt.read) > 0 && w.unsettledByRollback(newer.expected) && w.log.reportedRange(newer.txn.Final)
 }
 
 // replaysSettled reports whether the stream that resent replay may also have had to resend r,

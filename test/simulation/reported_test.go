@@ -57,6 +57,26 @@ func TestDeadLetterLostInAFailoverIsReported(t *testing.T) {
 	}
 }
 
+// The standby has the dead letter of a key's first event, but neither that of the second nor the
+// record of their release, and its slot is past both. It looks the same whether or not they were
+// released, so the relay must publish the first and cannot read the second.
+func TestReleaseLostInAFailoverIsReported(t *testing.T) {
+	for _, exact := range []bool{false, true} {
+		for failover, want := range map[time.Duration]exemption{7 * time.Second: lostDeadLetter, 15 * time.Second: lostRelease} {
+			p := Plan{Setup: withStateTable(relay.WAL), Steps: []Step{
+				{time.Second, Pause{busyTopic, 9 * time.Second}},
+				{4 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+				{6 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
+				{failover, promoteWithSlot{}},
+			}}
+			p.Setup.After, p.Setup.DeadLetters, p.Setup.Exact = checkpoint.Keep, true, exact
+			if r := mustPass(t, p); r.Exempted[string(want)] != 1 || !strings.Contains(r.Log, "#recovery-with-keep") {
+				t.Errorf("exactly-once %v: exemptions %v; want %s once, and the recovery in the log\n%s", exact, r.Exempted, want, r.Log)
+			}
+		}
+	}
+}
+
 // A poll reads the row, but the application deletes it before its topic becomes available.
 func TestPolledButUnpublishedRowIsStreamed(t *testing.T) {
 	p := Plan{Setup: withStateTable(relay.Auto), Steps: []Step{

@@ -40,6 +40,34 @@ func TestDeletedRowsAreDeadLetteredFromTheWAL(t *testing.T) {
 	})
 }
 
+// A failover has made a published dead letter pending again. The statements of docs/modes.md must
+// make the key end on its newest event.
+func TestRecoveryFromALostRelease(t *testing.T) {
+	t.Parallel()
+	for _, delivery := range []string{"at-least-once", "exactly-once"} {
+		t.Run(delivery, func(t *testing.T) {
+			o := newOutbox(t, delivery, serialKey)
+			relay := o.stream()
+			o.command(0, "pause", "--topic", o.topic)
+			o.exec(insert("a", valid, 1, 2))
+			o.awaitDeadLetters("1 paused, 2 paused")
+			o.command(0, "resume", "--topic", o.topic)
+			o.awaitDeadLetters("")
+			o.exec(insert("b", valid, 3, 3))
+			o.expect(1, 2, 3)
+			o.Confirmed(t)
+			relay.Stop(t)
+			o.exec("DELETE FROM outbox_dead_letter WHERE id > 1", "UPDATE outbox_dead_letter SET letter_done_at = NULL")
+
+			o.stream()
+			o.awaitDeadLetters("")
+			o.await("a", "SELECT DISTINCT letter_key FROM outbox_dead_letter WHERE letter_done_at > now() - interval '1 hour'")
+			o.exec("WITH d AS (DELETE FROM outbox WHERE id = 2 RETURNING *) INSERT INTO outbox OVERRIDING SYSTEM VALUE SELECT * FROM d", insert("b", valid, 4, 4))
+			o.expect(1, 2, 3, 1, 2, 4)
+		})
+	}
+}
+
 func TestDiscardIsRememberedWhileItsRowExists(t *testing.T) {
 	o := newOutbox(t, "at-least-once", uuidKey)
 	o.exec(insert("a", poison, 1, 3))
