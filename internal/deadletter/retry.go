@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/deadletter/writesql"
 	"walrelay/internal/postgres"
 	"walrelay/internal/table"
 	"walrelay/outbox"
@@ -35,8 +36,8 @@ func (d Store) MarkPublished(ctx context.Context, conn *pgx.Conn, v table.Info, 
 	}
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	_, err = conn.Exec(ctx, fmt.Sprintf(`/* walrelay:finish */ UPDATE %s l SET letter_done_at = now() FROM %s AS w (id, event_id)
-WHERE l.%s = w.id AND l.%s = w.event_id AND %s`, d.outbox.Table.DeadLetters().SQL(), t.Keys.Unnest("$1", "$2"), id, event, open), ids, events)
+	_, err = conn.Exec(ctx, fmt.Sprintf(`/* walrelay:finish */ UPDATE %s l SET %s FROM %s AS w (id, event_id)
+WHERE l.%s = w.id AND l.%s = w.event_id AND %s`, d.outbox.Table.DeadLetters().SQL(), d.publishedSQL(), t.Keys.Unnest("$1", "$2"), id, event, open), ids, events)
 	if err != nil {
 		return fmt.Errorf("mark dead letters as published: %w", err)
 	}
@@ -136,8 +137,18 @@ const OrderColumn = "letter"
 // NewSettler returns a settler that marks dead letters as published.
 func (d Store) NewSettler(conn *pgx.Conn, v table.Info, schema Schema) *checkpoint.Settler {
 	target := checkpoint.TimestampTarget(d.outbox.Table.DeadLetters(), outbox.Columns{PublishedAt: "letter_done_at"}, checkpoint.Mark)
-	target.Keys, target.Policies = schema.Keys, v.RowSecurity
+	target.Keys, target.Policies, target.Mark = schema.Keys, v.RowSecurity, d.publishedSQL()
 	return checkpoint.NewSettler(conn, target, nil)
+}
+
+// publishedSQL returns the assignment that marks a dead letter as published. With keep, its commit
+// waits for a synchronous standby. A failover could otherwise make it pending again, and nothing
+// would redeliver the newer events of its key.
+func (d Store) publishedSQL() string {
+	if d.outbox.AfterPublish == checkpoint.Keep {
+		return "letter_done_at = CASE WHEN " + writesql.Synchronous + " THEN now() END"
+	}
+	return "letter_done_at = now()"
 }
 
 // Failure is a dead letter whose retry has failed.

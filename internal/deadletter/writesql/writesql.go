@@ -36,10 +36,11 @@ func (b Builder) Input() string {
 //   - A deleted row is rebuilt from its WAL record. That is the only copy of the event, so the commit
 //     waits for a synchronous standby.
 func (b Builder) Insert() string {
-	return b.insert(b.Pending+" and (w.record = '' or "+synchronous+")", "l.letter_done_at is not null")
+	return b.insert(b.Pending+" and (w.record = '' or "+Synchronous+")", "l.letter_done_at is not null")
 }
 
-const synchronous = "set_config('synchronous_commit', 'on', true) is not null"
+// Synchronous is a true condition that makes the commit wait for a synchronous standby.
+const Synchronous = "set_config('synchronous_commit', 'on', true) is not null"
 
 // InsertOnly returns the whole statement for RELAY_AFTER_PUBLISH=keep. It has the parameters and
 // result of the settle statement, and reports a row as marked if it has a dead letter.
@@ -49,7 +50,7 @@ const synchronous = "set_config('synchronous_commit', 'on', true) is not null"
 // that is streamed again must not reopen it.
 func (b Builder) InsertOnly() string {
 	idReused := fmt.Sprintf("l.letter_done_at is not null and l.%[1]s is distinct from excluded.%[1]s", b.EventID)
-	return "/* walrelay:hold-kept */ with wanted as (" + b.Input() + "), " + b.insert(synchronous, idReused) + `
+	return "/* walrelay:hold-kept */ with wanted as (" + b.Input() + "), " + b.insert(Synchronous, idReused) + `
 		present as (select w.n from wanted w where exists (select from ` + b.Outbox + ` o where ` + b.SameRow + ` offset 0))
 		select n, case when n in (select n from present) then n in (select n from ready) end, pg_current_snapshot()::text, $9::boolean
 		from wanted`

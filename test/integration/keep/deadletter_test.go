@@ -40,8 +40,28 @@ func TestDeletedRowsAreDeadLetteredFromTheWAL(t *testing.T) {
 	})
 }
 
-// A failover has made a published dead letter pending again. The statements of docs/modes.md must
-// make the key end on its newest event.
+func TestReleaseWaitsForASynchronousStandby(t *testing.T) {
+	t.Parallel()
+	for _, delivery := range []string{"at-least-once", "exactly-once"} {
+		t.Run(delivery, func(t *testing.T) {
+			o := newOutbox(t, delivery, serialKey)
+			o.stream()
+			o.command(0, "pause", "--topic", o.topic)
+			o.exec(insert("a", valid, 1, 2))
+			o.awaitDeadLetters("1 paused, 2 paused")
+			o.exec("CREATE TABLE commits (level text)",
+				`CREATE FUNCTION record_commit() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS
+				 $$BEGIN INSERT INTO public.commits VALUES (current_setting('synchronous_commit')); RETURN NULL; END$$`,
+				`CREATE CONSTRAINT TRIGGER record_commit AFTER UPDATE OF letter_done_at ON outbox_dead_letter
+				 INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION record_commit()`)
+			o.command(0, "resume", "--topic", o.topic)
+			o.await("on on", "SELECT coalesce(string_agg(level, ' '), '') FROM commits")
+		})
+	}
+}
+
+// An asynchronous failover has made a published dead letter pending again. The statements of
+// docs/modes.md must make the key end on its newest event.
 func TestRecoveryFromALostRelease(t *testing.T) {
 	t.Parallel()
 	for _, delivery := range []string{"at-least-once", "exactly-once"} {
