@@ -26,24 +26,34 @@ const (
 	poisonRows backlogKind = "poison"
 )
 
+// backlogAge is whether PostgreSQL reads the backlog's WAL again when the relay reconnects.
+type backlogAge string
+
+const (
+	newBacklog backlogAge = "new" // released directly after it was written
+	oldBacklog backlogAge = "old" // the slot's restart_lsn has passed it
+)
+
 func (b *bench) resume(ctx context.Context) error { return b.release(ctx, pausedRows) }
 func (b *bench) retry(ctx context.Context) error  { return b.release(ctx, poisonRows) }
 
 // release measures the highest latency of another topic while dead letters are published.
 func (b *bench) release(ctx context.Context, kind backlogKind) error {
 	for round := range b.rounds {
-		d, err := b.database(ctx, fmt.Sprintf("release_%s_%d", kind, round))
-		if err != nil {
-			return err
-		}
-		if err := errors.Join(d.releaseOnce(ctx, kind), d.close()); err != nil {
-			return err
+		for _, age := range []backlogAge{newBacklog, oldBacklog} {
+			d, err := b.database(ctx, fmt.Sprintf("release_%s_%s_%d", kind, age, round))
+			if err != nil {
+				return err
+			}
+			if err := errors.Join(d.releaseOnce(ctx, kind, age), d.close()); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
 }
 
-func (d *database) releaseOnce(ctx context.Context, kind backlogKind) error {
+func (d *database) releaseOnce(ctx context.Context, kind backlogKind, age backlogAge) error {
 	ctx, cancel := context.WithTimeout(ctx, drainLimit)
 	defer cancel()
 	if err := d.slots(ctx, "relay"); err != nil {
@@ -68,6 +78,9 @@ func (d *database) releaseOnce(ctx context.Context, kind backlogKind) error {
 		return errors.Join(err, r.checkRunning())
 	}
 	args, err := d.fillDeadLetters(ctx, kind, r.topic)
+	if err == nil && age == oldBacklog {
+		err = d.advanceRestartLSN(ctx, consumer, other)
+	}
 	if err != nil {
 		return errors.Join(err, r.checkRunning())
 	}
@@ -91,7 +104,7 @@ func (d *database) releaseOnce(ctx context.Context, kind backlogKind) error {
 	if n, err := d.recordCount(ctx, r.topic); err != nil || n < releaseRows { // transaction markers count too
 		return errors.Join(err, fmt.Errorf("topic %s has %d records, want %d", r.topic, n, releaseRows))
 	}
-	what := fmt.Sprintf("release of %d %s rows", releaseRows, kind)
+	what := fmt.Sprintf("release of %d %s %s rows", releaseRows, age, kind)
 	d.logf("%s: %.1f s, other topic delayed by up to %.2f s", what, took.Seconds(), worst.Seconds())
 	d.result.record(what+", highest latency of another topic", worst.Seconds(), "s")
 	d.result.record(what+", until the command returns", took.Seconds(), "s")
@@ -118,6 +131,23 @@ func (d *database) fillDeadLetters(ctx context.Context, kind backlogKind, topic 
 		_, err = d.conn.Exec(ctx, "UPDATE outbox_dead_letter SET topic = NULL WHERE topic IS NOT NULL")
 	}
 	return args, err
+}
+
+// advanceRestartLSN moves the slot's restart_lsn past the current WAL. That takes a record of the
+// running transactions, which PostgreSQL writes every 15 s and at each checkpoint.
+func (d *database) advanceRestartLSN(ctx context.Context, consumer *kgo.Client, topic string) error {
+	var end string
+	err := d.conn.QueryRow(ctx, "SELECT pg_current_wal_lsn()::text").Scan(&end)
+	for passed := false; err == nil && !passed; time.Sleep(probePause) {
+		if _, err := d.conn.Exec(ctx, "CHECKPOINT"); err != nil {
+			return err
+		}
+		if _, err := d.probe(ctx, consumer, topic); err != nil { // makes the relay confirm promptly
+			return err
+		}
+		err = d.conn.QueryRow(ctx, "SELECT restart_lsn >= $2::text::pg_lsn FROM pg_replication_slots WHERE slot_name = $1", d.slot("relay"), end).Scan(&passed)
+	}
+	return err
 }
 
 // probe commits an event and returns the time until the consumer receives it.
