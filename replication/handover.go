@@ -2,6 +2,7 @@ package replication
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"walrelay/internal/postgres"
 	"walrelay/internal/slot"
 	"walrelay/internal/state"
+	"walrelay/internal/table"
 )
 
 // The handover from polling to streaming maintains one invariant: every row is either visible in a
@@ -89,11 +91,30 @@ func (s *Source) Prepare(ctx context.Context) (err error) {
 		}
 		s.Shared.Log.Info("slot created", "slot", s.Outbox.Names.Slot())
 	}
+	if record.Slot == "" {
+		if err := s.recordFirstSlot(ctx, sql, v, record); err != nil {
+			return err
+		}
+	}
 	if err := s.slots.AwaitWriters(ctx, sql); err != nil {
 		return err
 	}
 	if w, err = s.slots.Status(ctx, sql); err == nil {
 		s.prev.prepared = w.ConfirmedFlush
+	}
+	return err
+}
+
+// recordFirstSlot stores the position of a slot that has never streamed. It already collects events,
+// so losing it before the first stream is a WAL gap too.
+func (s *Source) recordFirstSlot(ctx context.Context, sql *pgx.Conn, v table.Info, r state.SlotRecord) error {
+	w, err := s.slots.Status(ctx, sql)
+	if err != nil || !w.Slot {
+		return err
+	}
+	r.Slot, r.Confirmed = s.Outbox.Names.Slot(), w.ConfirmedFlush
+	if _, err = s.stateTable.WriteSlot(ctx, sql, v, r); errors.Is(err, state.ErrLocked) {
+		return nil // the first stream stores it
 	}
 	return err
 }

@@ -77,6 +77,20 @@ func TestReleaseLostInAFailoverIsReported(t *testing.T) {
 	}
 }
 
+func TestSlotLostBeforeTheFirstStreamIsReported(t *testing.T) {
+	for cause, fault := range map[string]Action{"slot_moved": ReplaceSlot{}, "slot_gone": DropSlot{}} {
+		r := mustPass(t, Plan{Setup: withStateTable(relay.Auto), Steps: []Step{
+			{0, Write{Seed: 1, Rows: 1, Keys: 1}},
+			{300 * time.Millisecond, Kill{0, 3 * time.Second}},
+			{time.Second, Write{Seed: 2, Rows: 20, Keys: 1, Delete: true}},
+			{2 * time.Second, fault},
+		}})
+		if before, _, _ := strings.Cut(r.Log, "handover complete"); !strings.Contains(before, "cause="+cause) {
+			t.Errorf("no gap with cause %s was reported before the first stream:\n%s", cause, r.Log)
+		}
+	}
+}
+
 // A poll reads the row, but the application deletes it before its topic becomes available.
 func TestPolledButUnpublishedRowIsStreamed(t *testing.T) {
 	p := Plan{Setup: withStateTable(relay.Auto), Steps: []Step{
