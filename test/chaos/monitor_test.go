@@ -21,7 +21,8 @@ type sample struct {
 }
 
 // monitorSlot continuously checks that every row committed before the slot's confirmed LSN is
-// marked as published. That holds only while walrelay_state shows the phase "streaming".
+// marked as published. That holds only while walrelay_state shows the phase "streaming" and no
+// open WAL gap: a recreated slot starts after pending rows, which the open gap makes the relay poll.
 func (w *world) monitorSlot(ctx context.Context) error {
 	for ctx.Err() == nil {
 		w.monitorSession(ctx)
@@ -63,7 +64,9 @@ func (w *world) sample(ctx context.Context, conn *pgx.Conn, open []sample) ([]sa
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()
 	var slot pglogrepl.LSN // 0 unless streaming
-	if err := conn.QueryRow(ctx, "SELECT coalesce(max(confirmed_flush_lsn), '0/0')::text FROM pg_replication_slots, walrelay_state WHERE outbox = 'outbox' AND shard = 0 AND slot_name = $1 AND phase = 'streaming'", w.f.Slot).Scan(&slot); err != nil {
+	if err := conn.QueryRow(ctx, `SELECT coalesce(max(confirmed_flush_lsn), '0/0')::text FROM pg_replication_slots, walrelay_state
+		WHERE outbox = 'outbox' AND shard = 0 AND slot_name = $1 AND phase = 'streaming'
+		  AND (SELECT snapshot::json ->> 'open' FROM walrelay_state WHERE outbox = 'outbox' AND shard = 65537) IS DISTINCT FROM 'true'`, w.f.Slot).Scan(&slot); err != nil {
 		return nil, err
 	}
 	for len(open) > 0 && open[0].lsn <= slot {
