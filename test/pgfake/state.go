@@ -37,6 +37,13 @@ func (s *Server) State(id shard.ID) State {
 	return State{}
 }
 
+// StateWrites returns how often a state row has been written. It models updated_at.
+func (s *Server) StateWrites() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return int64(len(s.states))
+}
+
 // LockState simulates SELECT … FOR UPDATE of all of walrelay_state; every statement that writes there waits until
 // UnlockState, or until its lock_timeout.
 func (s *Server) LockState()   { s.lockState(true) }

@@ -91,15 +91,19 @@ func (w *world) markPublished() {
 			complete = w.pg.MarkRow(e.row.ID, time.Now()) && complete
 		}
 	}
+	w.markedAfter.Store(w.pg.StateWrites())
 	w.marked.Store(complete)
 }
 
-// markedSince handles the query with which the relay checks that the operator has marked rows.
+// markedSince handles the query with which the relay checks that the operator has marked rows
+// since the state was last written.
 func (w *world) markedSince() pgfake.Statement {
 	return pgfake.Statement{
 		Match: pgfake.Containing(`"published_at" > (SELECT updated_at`), Params: []uint32{pgtype.TextOID},
 		Columns: []pgfake.Column{{Name: "exists", OID: pgtype.BoolOID}},
-		Run:     func(*pgfake.Call) ([][]any, error) { return [][]any{{w.marked.Swap(false)}}, nil },
+		Run: func(*pgfake.Call) ([][]any, error) {
+			return [][]any{{w.marked.Swap(false) && w.markedAfter.Load() == w.pg.StateWrites()}}, nil
+		},
 	}
 }
 

@@ -52,8 +52,9 @@ type world struct {
 	began       time.Time
 	pending     sync.WaitGroup // callbacks scheduled by later
 	names       atomic.Pointer[names]
-	marked      atomic.Bool // set by markPublished, the operator's recovery from a lost slot
-	faulted     atomic.Bool // a fault other than SIGTERM has been injected
+	marked      atomic.Bool  // set by markPublished, the operator's recovery from a lost slot
+	markedAfter atomic.Int64 // the server's StateWrites at that time
+	faulted     atomic.Bool  // a fault other than SIGTERM has been injected
 
 	// Semaphores. Waiting for a mutex would stop virtual time.
 	serverBusy chan struct{} // held while PostgreSQL is down
