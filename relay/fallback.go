@@ -158,7 +158,7 @@ func (m *sources) enterPolling(ctx context.Context, conn *pgx.Conn, v table.Info
 	}
 	why := m.current().why
 	if m.wal != nil && why == nil && (stored.Phase == state.Streaming || stored.Phase == state.Copying) {
-		usable, err := m.wal.HasUsableSlot(ctx, conn)
+		usable, err := m.wal.CanResume(ctx, conn)
 		if err != nil {
 			return err
 		}

@@ -119,7 +119,11 @@ func (x *session) ensureSlotForSettling(ctx context.Context, repl *pgconn.PgConn
 	case phase == state.Unknown && !w.Slot:
 	case phase == state.Unknown: // an operator or a relay without walrelay_state created the slot
 		return x.writeState(ctx, repl, state.State{Phase: state.Streaming})
-	case x.gap.Open && w.Slot && phase != state.Polling: // poll first: the rows that the stream missed are older than those in the slot
+	case x.gap.Open && w.Slot && phase == state.Streaming:
+		// Poll first: the rows that the stream missed are older than those in the slot. The polling
+		// session changes the phase, which shows it that no other relay has polled meanwhile.
+		return errNeedsPolling
+	case x.gap.Open && w.Slot && phase != state.Polling:
 		return errors.Join(errNeedsPolling, x.writeState(ctx, repl, state.State{Phase: state.Polling}))
 	case x.stored.Replaced && w.Slot:
 		return x.adoptReplacedTable(ctx, repl)

@@ -241,13 +241,20 @@ func (s *Source) BeginPolling(ctx context.Context, conn *pgx.Conn, v table.Info,
 	}
 	s.observePublication(w)
 	s.polled.generation.Store(uint32(v.IDGeneration.Value))
-	if _, _, err := s.detectGap(ctx, conn, v, w, phase); err != nil || !w.Usable(v) {
+	_, gap, err := s.detectGap(ctx, conn, v, w, phase)
+	switch {
+	case err != nil || !w.Usable(v):
 		return err
-	}
-	if phase == state.Streaming {
-		s.polled.start(w.Current)
-	} else {
+	case phase != state.Streaming:
 		s.polled.start(0)
+	case gap.Open: // the slot may have collected rows for a long time
+		from, err := s.firstUnpublished(ctx, conn, v, w)
+		if err != nil {
+			return err
+		}
+		s.polled.start(from)
+	default:
+		s.polled.start(w.Current)
 	}
 	if t := s.prev.tracker; t != nil {
 		_, delivered := t.PublishedRows(outbox.Position{})

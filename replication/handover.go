@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pglogrepl"
@@ -197,6 +198,17 @@ func (s *Source) Unsettled(ctx context.Context, sql *pgx.Conn) ([]checkpoint.Pen
 	return rows, nil
 }
 
+// firstUnpublished returns an LSN after every commit that a stream or an earlier handover has
+// published. Without stored progress, that is the end of the WAL.
+func (s *Source) firstUnpublished(ctx context.Context, sql *pgx.Conn, v table.Info, w slot.Status) (pglogrepl.LSN, error) {
+	progress, err := s.stateTable.ReadProgress(ctx, sql, v, s.streamName())
+	if err != nil || !strings.HasPrefix(progress.Process, processPrefix) {
+		return w.Current, err
+	}
+	stored, _, err := s.stateTable.ReadState(ctx, sql, v)
+	return min(w.Current, max(w.ConfirmedFlush, stored.Until, later(progress.Settled, progress.Published).LSN+1)), err
+}
+
 // progressLost reports whether the settled position in walrelay_state is before the last session's.
 func (s *Source) progressLost(ctx context.Context, sql *pgx.Conn) (bool, error) {
 	v, err := s.Outbox.Describe(ctx, sql)
@@ -216,6 +228,16 @@ func (s *Source) Stateless() bool { return s.prev.stateless }
 
 // Streamed reports whether this process has streamed since the last call of Forget.
 func (s *Source) Streamed() bool { return s.prev.streamed }
+
+// CanResume reports whether a stream can continue without polling first: the slot is usable, and no
+// open gap awaits recovery from the table.
+func (s *Source) CanResume(ctx context.Context, sql *pgx.Conn) (bool, error) {
+	if usable, err := s.HasUsableSlot(ctx, sql); !usable || err != nil || !s.action.settles() {
+		return usable, err
+	}
+	_, gap, err := s.stateTable.ReadSlot(ctx, sql)
+	return !gap.Open, err
+}
 
 // HasUsableSlot reports whether the slot exists and is not invalidated.
 func (s *Source) HasUsableSlot(ctx context.Context, sql *pgx.Conn) (exists bool, err error) {

@@ -91,6 +91,23 @@ func TestSlotLostBeforeTheFirstStreamIsReported(t *testing.T) {
 	}
 }
 
+// The rows are deleted before and just after the relay finds the gap. The new slot has them all.
+func TestRowsDeletedBetweenAGapAndPollingAreStreamed(t *testing.T) {
+	for _, exact := range []bool{false, true} {
+		p := Plan{Setup: withStateTable(relay.Auto), Steps: []Step{
+			{time.Second, Kill{0, 2 * time.Second}},
+			{1500 * time.Millisecond, Housekeeping{Noise: 10_000}},
+			{2 * time.Second, ReplaceSlot{}},
+			{2500 * time.Millisecond, Write{Seed: 2, Rows: 5, Keys: 1, Delete: true}},
+			{3010 * time.Millisecond, Write{Seed: 1, Rows: 5, Keys: 1, Delete: true}},
+		}}
+		p.Setup.After, p.Setup.Exact = checkpoint.Delete, exact
+		if r := mustPass(t, p); r.Records != 10 {
+			t.Errorf("exactly-once %v: %d records, want 10\n%s", exact, r.Records, r.Log)
+		}
+	}
+}
+
 // A poll reads the row, but the application deletes it before its topic becomes available.
 func TestPolledButUnpublishedRowIsStreamed(t *testing.T) {
 	p := Plan{Setup: withStateTable(relay.Auto), Steps: []Step{
