@@ -53,7 +53,7 @@ func (m *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, v table.I
 			}
 			return nil
 		}
-		m.paused.Store(&p.Since)
+		m.paused.Store(new(p.Since))
 		if time.Since(loggedAt) > pauseLogInterval {
 			m.log.Warn("paused: nothing is published until you run walrelay resume", "since", p.Since.UTC().Format(time.RFC3339))
 			loggedAt = time.Now()
