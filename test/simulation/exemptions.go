@@ -298,7 +298,7 @@ func (w *world) exitExemption(p *process, err error) exemption {
 		if w.excused(exitFatal) {
 			return operatorNeeded
 		}
-	case fatal && w.plan.Setup.After == checkpoint.Keep && w.inGap():
+	case fatal && w.plan.Setup.After == checkpoint.Keep && w.inGap(), w.refusedFirstBacklog(err):
 		return operatorNeeded
 	case fatal, errors.Is(err, delivery.ErrOperatorRequest):
 	case p.stopped.Load() && (p.aborted.Load() || p.stopTime() >= shutdownTimeout || w.faulted.Load()):

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgtype"
@@ -76,10 +77,20 @@ func (w *world) operate(ctx context.Context, p *process, err error) time.Duratio
 	if _, fatal := errors.AsType[*postgres.FatalError](err); fatal && w.plan.Setup.After == checkpoint.Keep {
 		w.markPublished()
 	}
+	if w.refusedFirstBacklog(err) {
+		w.backlogConfirmed.Store(true)
+	}
 	if p.stopped.Load() {
 		return 0
 	}
 	return 2 * time.Second
+}
+
+// refusedFirstBacklog reports whether a relay has asked for RELAY_EXISTING_ROWS on a database that
+// has no record of an earlier start.
+func (w *world) refusedFirstBacklog(err error) bool {
+	fatal, ok := errors.AsType[*postgres.FatalError](err)
+	return ok && strings.Contains(fatal.Reason, "more than 10000 unpublished rows") && w.storedPhase() == ""
 }
 
 // markPublished performs the manual recovery from a lost slot with RELAY_AFTER_PUBLISH=keep: the

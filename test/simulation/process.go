@@ -135,6 +135,9 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 		SettleRows: setup.Settle,
 	}
 	settings := setup.environment(p.mode, p.names)
+	if w.backlogConfirmed.Load() {
+		settings["RELAY_EXISTING_ROWS"] = string(relay.PublishRows)
+	}
 	if err := parse(settings, &o.Outbox, &o.Replication, &o.Polling, &o.Router, &o.Kafka, &o.Relay); err != nil {
 		return nil, nil, err
 	}

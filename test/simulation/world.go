@@ -54,7 +54,9 @@ type world struct {
 	names       atomic.Pointer[names]
 	marked      atomic.Bool  // set by markPublished, the operator's recovery from a lost slot
 	markedAfter atomic.Int64 // the server's StateWrites at that time
-	faulted     atomic.Bool  // a fault other than SIGTERM has been injected
+
+	backlogConfirmed atomic.Bool // the operator has set RELAY_EXISTING_ROWS=publish
+	faulted          atomic.Bool // a fault other than SIGTERM has been injected
 
 	// Semaphores. Waiting for a mutex would stop virtual time.
 	serverBusy chan struct{} // held while PostgreSQL is down
