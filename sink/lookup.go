@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -28,16 +30,7 @@ const (
 // result means retry at topic.due. An error means that a request failed as a whole.
 func (ts *topics) lookup(ctx context.Context, due map[string]*topic) error {
 	epoch := ts.p.cacheEpoch.Load()
-	req := kmsg.NewPtrMetadataRequest()
-	req.AllowAutoTopicCreation = false // auto-creation would ignore the KAFKA_TOPIC_* settings
-	for name := range due {
-		topic := kmsg.NewMetadataRequestTopic()
-		topic.Topic = kmsg.StringPtr(name)
-		req.Topics = append(req.Topics, topic)
-	}
-	attempt, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	resp, err := req.RequestWith(attempt, ts.p.client.Load())
+	resp, err := ts.p.fetchMetadata(ctx, slices.Collect(maps.Keys(due)))
 	if err != nil {
 		return fmt.Errorf("look up topics: %w", err)
 	}

@@ -47,7 +47,7 @@ func TestKeysMoveToAddedPartitions(t *testing.T) {
 				if ends, _ := k.admin.ListEndOffsets(t.Context(), "t"); ends["t"][1].Offset > 0 {
 					return
 				}
-				time.Sleep(50 * time.Millisecond)
+				time.Sleep(50 * time.Millisecond) // paces the records until the monitor's next check
 			}
 			t.Fatal("the added partition received no record")
 		})

@@ -56,6 +56,7 @@ func (p *Producer) UnavailablePartitions(ctx context.Context, names []string) (m
 	return unavailable, nil
 }
 
+// fetchMetadata disables auto-creation, which would ignore the KAFKA_TOPIC_* settings.
 func (p *Producer) fetchMetadata(ctx context.Context, names []string) (*kmsg.MetadataResponse, error) {
 	req := kmsg.NewPtrMetadataRequest()
 	req.AllowAutoTopicCreation, req.Topics = false, make([]kmsg.MetadataRequestTopic, len(names))
