@@ -184,13 +184,9 @@ func (s *Server) letters() {
 		return s.change(c, "UPDATE", func(l *deadLetter) bool { return slices.Contains(events, l.of.EventID) }, nil)
 	}})
 	s.Handle(Statement{Match: Tagged("locked"), Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}}, Run: s.lockedRows})
-	var columns []Column
-	for _, name := range s.cfg.Keys.polled() {
-		columns = append(columns, Column{name, text})
-	}
-	columns = append(columns, Column{"large", boolean}, Column{"letter", int8}, Column{"as_of", text}, Column{"letter_reason", text},
+	columns := projecting(Column{"large", boolean}, Column{"letter", int8}, Column{"as_of", text}, Column{"letter_reason", text},
 		Column{"letter_topic", text}, Column{"letter_code", text}, Column{"letter_error", text}, Column{"letter_position", text})
-	s.Handle(Statement{Match: Tagged("uncopied"), Columns: columns, Run: s.uncopied})
+	s.Handle(Statement{Match: Tagged("uncopied"), Describe: columns, Run: s.uncopied})
 	s.Handle(Statement{Match: Tagged("copied"), Params: []uint32{pgtype.TextArrayOID, pgtype.TextArrayOID}, Run: s.noteCopied})
 	s.Handle(Statement{Match: Tagged("refused"), Params: []uint32{pgtype.TextArrayOID, pgtype.TextArrayOID, pgtype.TextArrayOID, pgtype.TextArrayOID, pgtype.TextArrayOID, pgtype.TextArrayOID}, Run: s.refuseAgain})
 }

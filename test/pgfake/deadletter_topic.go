@@ -24,13 +24,13 @@ func (s *Server) Copies() (done []outbox.EventID, waiting int) {
 func (l *deadLetter) uncopied() bool { return l.copied != l.state && l.reason != "paused" }
 
 // uncopied returns a batch of dead letters that need a copy, numbered by their index.
-func (s *Server) uncopied(*Call) ([][]any, error) {
+func (s *Server) uncopied(c *Call) ([][]any, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var rows [][]any
 	for i, l := range s.deadLettered {
 		if l.uncopied() && len(rows) < 10 {
-			rows = append(rows, append(l.of.polled(false), false, int64(i), strconv.Itoa(l.state), l.reason, l.topic, nil, nil, l.position))
+			rows = append(rows, append(projectionOf(c.SQL).values(l.of, false), false, int64(i), strconv.Itoa(l.state), l.reason, l.topic, nil, nil, l.position))
 		}
 	}
 	return rows, nil

@@ -109,10 +109,3 @@ func (s *Server) removedLocked() map[outbox.EventID]*row {
 	}
 	return rows
 }
-
-func (r *row) key() string {
-	if r.PartitionKey != nil {
-		return *r.PartitionKey
-	}
-	return r.AggregateID
-}

@@ -53,8 +53,11 @@ const (
 const rowText = `row "%d", it's`
 
 // id is the row's id as the server prints it.
-func (r *row) id() string {
-	switch r.keys {
+func (r *row) id() string { return r.keys.ID(&r.Row) }
+
+// ID returns the primary key of an inserted row as the server prints it.
+func (k Keys) ID(r *Row) string {
+	switch k {
 	case UUID:
 		return r.EventID.String()
 	case Text:
@@ -125,15 +128,6 @@ func (c *Call) numbersOf(arg int) ([]int64, error) {
 	return ids, nil
 }
 
-// polled are the columns that a relay reads, in the order of the table.
-func (k Keys) polled() []string {
-	var names []string
-	for _, c := range k.columns() {
-		names = append(names, c.name)
-	}
-	return append(names, "aggregate_type", "aggregate_id", "event_type", "payload", "headers", "topic", "partition_key", "created_at")
-}
-
 // before compares rows in polling order: by integer id, or else by transaction start, command id
 // and physical position.
 func before(a, b *row) int {
@@ -143,16 +137,28 @@ func before(a, b *row) int {
 	return cmp.Or(a.CreatedAt.Compare(b.CreatedAt), cmp.Compare(a.command, b.command), cmp.Compare(a.lsn, b.lsn))
 }
 
+var notNull = []string{"id", "event_id", "aggregate_type", "aggregate_id", "event_type", "created_at", "status"}
+
+// definitionsInfo returns the column definitions that the debezium format needs. None has a default.
+func (s *Server) definitionsInfo(*Call) ([][]any, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var rows [][]any
+	for _, c := range s.table.shape.columns {
+		rows = append(rows, []any{c.name, c.oid, int32(-1), slices.Contains(notNull, c.name), "", []string{}})
+	}
+	return rows, nil
+}
+
 // typesInfo returns the SQL types of the table's columns.
 func (s *Server) typesInfo(*Call) ([][]any, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	names := map[uint32]string{pgtype.Int8OID: "bigint", pgtype.Int4OID: "integer", pgtype.UUIDOID: "uuid", pgtype.TextOID: "text",
 		pgtype.JSONBOID: "jsonb", pgtype.TimestamptzOID: "timestamp with time zone"}
-	filled := []string{"id", "event_id", "aggregate_type", "aggregate_id", "event_type", "created_at", "status"}
 	var rows [][]any
 	for _, c := range s.table.shape.columns {
-		rows = append(rows, []any{c.name, names[c.oid], slices.Contains(filled, c.name)})
+		rows = append(rows, []any{c.name, names[c.oid], slices.Contains(notNull, c.name)})
 	}
 	return rows, nil
 }

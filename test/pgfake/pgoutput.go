@@ -164,6 +164,13 @@ func (r *row) appendText(b []byte, column string) (text []byte, null bool) {
 		return optional(r.Topic)
 	case "partition_key":
 		return optional(r.PartitionKey)
+	case "tenant":
+		return append(b, r.Tenant...), false
+	case "lane":
+		if r.Lane == nil {
+			return b, true
+		}
+		return strconv.AppendInt(b, int64(*r.Lane), 10), false
 	case "created_at":
 		return appendTime(b, r.CreatedAt), false
 	case "status":

@@ -49,14 +49,9 @@ func (s *Server) polled() {
 		Columns: []Column{{"exists", boolean}},
 		Run:     func(*Call) ([][]any, error) { return [][]any{{false}}, nil },
 	})
-	var columns []Column
-	for _, name := range s.cfg.Keys.polled() {
-		columns = append(columns, Column{name, text})
-	}
-	columns = append(columns, Column{"large", boolean}, pid[0], Column{"mark", text})
 	s.Handle(Statement{
 		Match: Tagged("poll"), Params: []uint32{s.cfg.Keys.array(), int8, int8, s.cfg.Keys.array()},
-		Columns: columns, Run: s.poll,
+		Describe: projecting(Column{"large", boolean}, pid[0], Column{"mark", text}), Run: s.poll,
 	})
 }
 
@@ -106,7 +101,7 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 	} else {
 		s.checker.polls = append(s.checker.polls, activity{c.Conn.process, time.Now()})
 	}
-	owns := c.shard()
+	owns, columns := c.shard(), projectionOf(c.SQL)
 	for r := range from {
 		if _, left := slices.BinarySearch(without, r.ID); left || !owns(r.key()) {
 			continue
@@ -117,28 +112,12 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 		if int64(len(rows)) == limit || stored >= bytes {
 			break
 		}
-		size := len(r.Payload) + len(r.Headers)
+		size := columns.size(r)
 		stored += int64(size)
-		rows = append(rows, append(r.polled(size > large), size > large, int32(c.Conn.pid), markOf(table)))
+		rows = append(rows, append(columns.values(r, size > large), size > large, int32(c.Conn.pid), markOf(table)))
 	}
 	return rows, nil
 }
 
 // markOf returns the fingerprint by which the relay detects a changed table.
 func markOf(table uint32) string { return strconv.FormatUint(uint64(table), 10) }
-
-// polled returns the row as the polling query selects it. If large is set, payload and headers are
-// NULL.
-func (r *row) polled(large bool) []any {
-	names := r.keys.polled()
-	values := make([]any, 0, len(names)+3)
-	for _, name := range names {
-		text, null := r.appendText(nil, name)
-		if null || large && (name == "payload" || name == "headers") {
-			values = append(values, nil)
-			continue
-		}
-		values = append(values, printed(text))
-	}
-	return values
-}

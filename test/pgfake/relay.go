@@ -83,6 +83,11 @@ func (s *Server) relay() {
 		Columns: []Column{{"attname", text}, {"type", text}, {"attnotnull", boolean}},
 		Run:     s.typesInfo,
 	})
+	s.Handle(Statement{
+		Match: Tagged("definitions"), Params: []uint32{oid},
+		Columns: []Column{{"attname", text}, {"type", oid}, {"modifier", pgtype.Int4OID}, {"required", boolean}, {"default", text}, {"labels", pgtype.TextArrayOID}},
+		Run:     s.definitionsInfo,
+	})
 	s.Handle(Statement{Match: Tagged("value"), Columns: []Column{{"value", text}}, Run: valueInfo})
 	nothing := func(*Call) ([][]any, error) { return nil, nil }
 	s.Handle(Statement{ // there are no other outboxes
@@ -188,7 +193,7 @@ func (s *Server) watchInfo(c *Call) ([][]any, error) {
 	}
 	filter := cat.RowFilter
 	if id := shardNamed(name); !id.Whole() {
-		filter = id.OwnsSQL(shardKey)
+		filter = id.OwnsSQL(s.cfg.ShardKey.SQL)
 	}
 	missing := cat.MissingColumns
 	if missing == nil {

@@ -37,6 +37,8 @@ type Config struct {
 	Keys       Keys          // primary key type of the outbox; default BigInt
 	Shards     int           // the stored shard count; 0 for none
 	Status     bool          // the outbox has a status column instead of published_at
+	Extended   bool          // the outbox also has the columns tenant and lane
+	ShardKey   ShardKey      // default: partition_key, else aggregate_id
 
 	Checker CheckerConfig
 }
@@ -117,7 +119,7 @@ func New(cfg Config) *Server {
 	}
 	s.cond.L = &s.mu
 	s.wal = wal{insert: cfg.StartLSN, flush: cfg.StartLSN}
-	s.table = newTable(cfg.Keys, cfg.Status)
+	s.table = newTable(cfg)
 	s.checker = newChecker(s, cfg.Checker)
 	s.builtin()
 	s.relay()
@@ -132,6 +134,9 @@ func New(cfg Config) *Server {
 }
 
 func (c Config) withDefaults() Config {
+	if c.ShardKey.Of == nil {
+		c.ShardKey = defaultShardKey
+	}
 	if c.Major == 0 {
 		c.Major = 15
 	}

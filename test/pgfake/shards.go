@@ -11,7 +11,21 @@ import (
 	"walrelay/internal/shard"
 )
 
-const shardKey = `COALESCE("partition_key"::text, "aggregate_id"::text)`
+// ShardKey is the expression by which shards divide the table.
+type ShardKey struct {
+	SQL string            // as the relay writes it
+	Of  func(*Row) string // its value
+}
+
+var defaultShardKey = ShardKey{`COALESCE("partition_key"::text, "aggregate_id"::text)`, func(r *Row) string {
+	if r.PartitionKey != nil {
+		return *r.PartitionKey
+	}
+	return r.AggregateID
+}}
+
+// key returns the value of Config.ShardKey.
+func (r *row) key() string { return r.shardKey }
 
 // handleShards registers the statement that reads Config.Shards. The count never changes.
 func (s *Server) handleShards() {
@@ -24,7 +38,7 @@ func (s *Server) handleShards() {
 			if s.cfg.Shards < 2 {
 				return nil, nil
 			}
-			return [][]any{{map[string]any{"count": s.cfg.Shards, "key": shardKey}}}, nil
+			return [][]any{{map[string]any{"count": s.cfg.Shards, "key": s.cfg.ShardKey.SQL}}}, nil
 		},
 	})
 }

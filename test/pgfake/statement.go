@@ -17,7 +17,9 @@ type Statement struct {
 	Match   func(sql string) bool // see Tagged and Containing
 	Params  []uint32              // parameter types; if nil, inferred from casts, or text
 	Columns []Column              // result columns; empty if the statement returns no rows
-	Run     func(*Call) ([][]any, error)
+	// Describe replaces Columns if the result depends on the statement's text.
+	Describe func(sql string) []Column
+	Run      func(*Call) ([][]any, error)
 }
 
 // Column is one column of a result.
@@ -152,6 +154,9 @@ func (s *Server) parse(sql string, given []uint32) (*plan, *Error) {
 	st, err := s.lookup(sql)
 	if err != nil {
 		return nil, err
+	}
+	if st.Describe != nil {
+		st.Columns = st.Describe(sql)
 	}
 	p := &plan{sql: sql, st: st}
 	for _, m := range paramCast.FindAllStringSubmatch(sql, -1) {

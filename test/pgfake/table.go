@@ -22,6 +22,8 @@ type Row struct {
 	PartitionKey  *string
 	CreatedAt     time.Time // zero: the time of the insert
 	PublishedAt   time.Time // if set, the row is inserted as already published
+	Tenant        string    // only with Config.Extended, like Lane
+	Lane          *int
 
 	Relation string            // if set, another table of the publication that receives the insert
 	Deleted  bool              // deleted again by the same transaction: streamed, never in the table
@@ -34,6 +36,7 @@ type row struct {
 	txn      *Txn
 	lsn      pglogrepl.LSN // LSN of the insert record
 	keys     Keys
+	shardKey string
 	command  int    // number of the INSERT within its transaction
 	shape    *shape // the table's columns when it was inserted
 	streamed bool   // the table was in the publication at the insert
@@ -78,16 +81,16 @@ type tableColumn struct {
 	key  bool
 }
 
-func newTable(keys Keys, status bool) table {
+func newTable(cfg Config) table {
 	mark := tableColumn{"published_at", pgtype.TimestamptzOID, false}
-	if status {
+	if cfg.Status {
 		mark = tableColumn{"status", pgtype.TextOID, false}
 	}
-	return table{
+	t := table{
 		rows:      make(map[int64]*row),
 		nextID:    1,
 		published: true,
-		shape: &shape{append(keys.columns(), []tableColumn{ // in the order of migrations/
+		shape: &shape{append(cfg.Keys.columns(), []tableColumn{ // in the order of migrations/
 			{"aggregate_type", pgtype.TextOID, false},
 			{"aggregate_id", pgtype.TextOID, false},
 			{"event_type", pgtype.TextOID, false},
@@ -99,6 +102,10 @@ func newTable(keys Keys, status bool) table {
 			mark,
 		}...)},
 	}
+	if cfg.Extended {
+		t.shape.columns = append(t.shape.columns, tableColumn{"tenant", pgtype.TextOID, false}, tableColumn{"lane", pgtype.Int4OID, false})
+	}
+	return t
 }
 
 // RowState is what the table holds of a row.

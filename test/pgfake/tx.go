@@ -84,7 +84,7 @@ func (s *Server) completeLocked(r *row, ordinal int) {
 	if r.CreatedAt.IsZero() {
 		r.CreatedAt = time.Now()
 	}
-	r.marked = r.PublishedAt
+	r.marked, r.shardKey = r.PublishedAt, s.cfg.ShardKey.Of(&r.Row)
 	if r.keys == UUID {
 		s.numbers.Store(r.EventID, r.ID)
 	}

@@ -1,0 +1,79 @@
+package pgfake
+
+import (
+	"regexp"
+	"strings"
+	"sync"
+
+	"github.com/jackc/pgx/v5/pgtype"
+)
+
+// projection lists the outbox columns that a query selects. They depend on the relay's settings.
+type projection []selected
+
+type selected struct {
+	name  string
+	heavy bool // the query returns NULL in its place if the row is large
+}
+
+var (
+	selectedColumn = regexp.MustCompile(`(l\.large then null else )?(?:convert_to\(|coalesce\()*o\."(\w+)"`)
+	projections    sync.Map // by SQL text
+)
+
+// projectionOf reads the select list of a query, up to the column "large".
+func projectionOf(sql string) projection {
+	if p, ok := projections.Load(sql); ok {
+		return p.(projection)
+	}
+	var p projection
+	list, _, _ := strings.Cut(sql, ", l.large,")
+	for _, m := range selectedColumn.FindAllStringSubmatch(list, -1) {
+		p = append(p, selected{name: m[2], heavy: m[1] != ""})
+	}
+	projections.Store(sql, p)
+	return p
+}
+
+// projecting describes the result of a query that selects outbox columns, followed by others.
+func projecting(others ...Column) func(sql string) []Column {
+	return func(sql string) []Column {
+		var columns []Column
+		for _, c := range projectionOf(sql) {
+			columns = append(columns, Column{c.name, pgtype.TextOID})
+		}
+		return append(columns, others...)
+	}
+}
+
+// size returns the bytes in the row's heavy columns.
+func (p projection) size(r *row) (n int) {
+	for _, c := range p {
+		switch {
+		case !c.heavy:
+		case c.name == "payload":
+			n += len(r.Payload)
+		case c.name == "headers":
+			n += len(r.Headers)
+		}
+	}
+	return n
+}
+
+// values returns the selected columns of a row.
+func (p projection) values(r *row, large bool) []any {
+	values := make([]any, 0, len(p)+3)
+	text := make([]byte, 0, 160+len(r.Payload))
+	for _, c := range p {
+		start, null := len(text), large && c.heavy
+		if !null {
+			text, null = r.appendText(text, c.name)
+		}
+		if null {
+			values = append(values, nil)
+		} else {
+			values = append(values, printed(text[start:]))
+		}
+	}
+	return values
+}
