@@ -125,7 +125,7 @@ func (d *Decoder) decodeRow(size int, large bool) error {
 	if shape := d.relation.rowShapeErr; shape != nil {
 		d.failed(shape.Column, shape)
 	}
-	d.event = outbox.Event{Size: size, Definitions: d.relation.definitions}
+	d.event = outbox.Event{Size: size, Definitions: d.relation.definitions, Zone: d.zone}
 	ev := &d.event
 	d.jsonBuf = d.jsonBuf[:0]
 	if d.relation.integerID {

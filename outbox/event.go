@@ -102,7 +102,8 @@ type Event struct {
 	Position      Position
 	Size          int // row size in bytes; Payload is nil if it exceeds the decoder's limit
 
-	Definitions *Definitions // nil unless the router requested WithDefinitions
+	Definitions *Definitions   // nil unless the router requested WithDefinitions
+	Zone        *time.Location // of the dates and timestamps without a time zone in Columns; nil is UTC
 }
 
 // Value is the value of a column, or of a field in a JSON column.

@@ -160,9 +160,13 @@ func (rec *Record) addFields(fields []field, ev *outbox.Event) {
 
 // overrides holds the 1-based indexes of the ROUTER_PARTITION and ROUTER_TIMESTAMP columns in
 // Event.Columns, or 0 if unset.
-type overrides struct{ partition, timestamp int }
+type overrides struct {
+	partition, timestamp int
+	utc                  bool // ignore Event.Zone, as Debezium does
+}
 
 func parseOverrides(cfg *Config, cols *columns) (p overrides, errs []error) {
+	p.utc = cfg.Format == formatDebezium
 	for _, c := range []struct {
 		setting, name string
 		at            *int
@@ -193,7 +197,11 @@ func (p overrides) applyOverrides(rec *Record, ev *outbox.Event) error {
 	}
 	if p.timestamp > 0 {
 		if v := ev.Columns[p.timestamp-1]; v.Text != nil {
-			at, err := recordTime(v)
+			zone := ev.Zone
+			if p.utc || zone == nil {
+				zone = time.UTC
+			}
+			at, err := recordTime(v, zone)
 			if err != nil {
 				return unroutable("ROUTER_TIMESTAMP: %v", err)
 			}
@@ -207,8 +215,9 @@ func (p overrides) applyOverrides(rec *Record, ev *outbox.Event) error {
 // microseconds.
 const maxTimestamp = 253_402_300_799_999
 
-// recordTime parses a record timestamp from a date, a timestamp or Unix milliseconds.
-func recordTime(v outbox.Value) (time.Time, error) {
+// recordTime parses a record timestamp from a date, a timestamp or Unix milliseconds. zone applies to
+// the types date and timestamp without time zone.
+func recordTime(v outbox.Value, zone *time.Location) (time.Time, error) {
 	switch v.Type {
 	case pgtype.Int8OID, pgtype.Int4OID, pgtype.NumericOID:
 		ms, err := strconv.ParseInt(string(v.Text), 10, 64)
@@ -218,6 +227,9 @@ func recordTime(v outbox.Value) (time.Time, error) {
 		return time.UnixMilli(ms), nil
 	}
 	at, ok := parseTime(v.Text)
+	if v.Type == pgtype.TimestampOID || v.Type == pgtype.DateOID {
+		at = time.Date(at.Year(), at.Month(), at.Day(), at.Hour(), at.Minute(), at.Second(), at.Nanosecond(), zone)
+	}
 	if !ok || at.Before(time.UnixMilli(0)) {
 		return time.Time{}, fmt.Errorf("%s is not a valid time for a record: use a timestamp in 1970 or later", clip(string(v.Text)))
 	}

@@ -85,6 +85,31 @@ func TestPartitionAndTimestamp(t *testing.T) {
 	}
 }
 
+func TestTimestampWithoutTimeZone(t *testing.T) {
+	for _, c := range []struct {
+		format, at string
+		typ        uint32
+		want       string
+	}{
+		{"native", "2020-01-02 03:04:05.5", pgtype.TimestampOID, "2020-01-01T18:04:05.5Z"},
+		{"cloudevents", "2020-01-02", pgtype.DateOID, "2020-01-01T15:00:00Z"},
+		{"native", "2020-01-02 03:04:05+00", pgtype.TimestamptzOID, "2020-01-02T03:04:05Z"},
+		{"native", "2020-01-02T03:04:05", pgtype.TextOID, "2020-01-02T03:04:05Z"},
+		{"debezium", "2020-01-02 03:04:05", pgtype.TimestampOID, "2020-01-02T03:04:05Z"},
+	} {
+		cfg := defaults()
+		cfg.Format, cfg.Timestamp = c.format, "at"
+		ev := event()
+		ev.Columns, ev.Zone = values(c.at), time.FixedZone("Tokyo", 9*3600)
+		ev.Columns[0].Type = c.typ
+		var rec Record
+		err := newRouter(t, cfg).Route(&ev, &rec)
+		if got := rec.Timestamp.UTC().Format(time.RFC3339Nano); err != nil || got != c.want {
+			t.Errorf("%s, %s: got %s, want %s: %v", c.format, c.at, got, c.want, err)
+		}
+	}
+}
+
 func TestParseTime(t *testing.T) {
 	for text, want := range map[string]string{
 		"2026-11-30 12:00:00.123456+02":    "2026-11-30T10:00:00.123456Z",

@@ -8,6 +8,18 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
+func TestTimestampColumnIsReadInTheDatabaseZone(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("ROUTER_TIMESTAMP", "created_at"))
+	f.DB.Exec(t, "ALTER DATABASE "+f.DB.Name+" SET timezone = 'America/St_Johns'; ALTER TABLE outbox ALTER created_at TYPE timestamp")
+	f.Relay(t).Ready(t)
+	began := time.Now().Truncate(time.Millisecond)
+	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('Order', '42', 'OrderPlaced')")
+	if at := f.Events(t, 1)[0].Timestamp; at.Before(began) || at.After(time.Now()) {
+		t.Errorf("the record's timestamp is %v, for a row created after %v", at, began)
+	}
+}
+
 // Records carry the publishing time: with an old created_at, retention could delete them unread.
 func TestTimestampIsThatOfPublishing(t *testing.T) {
 	t.Parallel()
