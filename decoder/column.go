@@ -1,6 +1,7 @@
 package decoder
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/jackc/pgx/v5/pgtype"
@@ -125,10 +126,28 @@ func (d *Decoder) typeOf(oid uint32) pgType {
 	if oid < firstUnfixedOID {
 		return typeByOID(oid)
 	}
-	if name, ok := d.types[oid]; ok {
-		return typeByName(name)
+	name, isDomain := d.types[oid]
+	if !isDomain {
+		return typeUser
 	}
-	return typeUser
+	return typeByOID(builtinOID(name))
+}
+
+// baseOID returns the OID of a built-in type or of a domain's base type. Unknown types count as
+// text.
+func (d *Decoder) baseOID(oid uint32) uint32 {
+	if oid < firstUnfixedOID {
+		return oid
+	}
+	return cmp.Or(builtinOID(d.types[oid]), pgtype.TextOID)
+}
+
+// builtinOID returns the OID of a type in pg_catalog, or 0 if pgx does not know the name.
+func builtinOID(name string) uint32 {
+	if t, known := pgtype.NewMap().TypeForName(name); known {
+		return t.OID
+	}
+	return 0
 }
 
 func typeByOID(oid uint32) pgType {
@@ -152,62 +171,6 @@ func typeByOID(oid uint32) pgType {
 	case pgtype.TimestampOID:
 		return typeTimestamp
 	case pgtype.TimestamptzOID:
-		return typeTimestamptz
-	}
-	return typeOther
-}
-
-// baseOID returns the OID of a built-in type or of a domain's base type. Unknown types count as
-// text.
-func baseOID(t pgType, oid uint32) uint32 {
-	if oid < firstUnfixedOID {
-		return oid
-	}
-	switch t {
-	case typeInt2:
-		return pgtype.Int2OID
-	case typeInt4:
-		return pgtype.Int4OID
-	case typeInt8:
-		return pgtype.Int8OID
-	case typeUUID:
-		return pgtype.UUIDOID
-	case typeJSON:
-		return pgtype.JSONOID
-	case typeJSONB:
-		return pgtype.JSONBOID
-	case typeBytea:
-		return pgtype.ByteaOID
-	case typeTimestamp:
-		return pgtype.TimestampOID
-	case typeTimestamptz:
-		return pgtype.TimestamptzOID
-	}
-	return pgtype.TextOID
-}
-
-// typeByName is typeByOID for the base type of a domain, which is sent by name only.
-func typeByName(name string) pgType {
-	switch name {
-	case "text", "varchar", "bpchar", "name":
-		return typeText
-	case "int2":
-		return typeInt2
-	case "int4":
-		return typeInt4
-	case "int8":
-		return typeInt8
-	case "uuid":
-		return typeUUID
-	case "json":
-		return typeJSON
-	case "jsonb":
-		return typeJSONB
-	case "bytea":
-		return typeBytea
-	case "timestamp":
-		return typeTimestamp
-	case "timestamptz":
 		return typeTimestamptz
 	}
 	return typeOther

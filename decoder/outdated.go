@@ -59,7 +59,7 @@ func (d *Decoder) applyRenames(columns []Column) (unmatched bool) {
 	for i, c := range columns {
 		switch {
 		case index(d.current, c.Name) >= 0:
-		case aligned && baseOID(d.typeOf(c.TypeOID), c.TypeOID) == d.current[i].TypeOID:
+		case aligned && d.baseOID(c.TypeOID) == d.current[i].TypeOID:
 			columns[i].Name = d.current[i].Name
 		default:
 			unmatched = true

@@ -86,8 +86,7 @@ func (d *Decoder) describe(id uint32, count int, body reader) relation {
 			rel.slots[i] = int16(rel.width)
 			rel.width++
 		}
-		typ := d.typeOf(columns[i].TypeOID)
-		return columnRef{name, rel.slots[i], typ, baseOID(typ, columns[i].TypeOID), path}
+		return columnRef{name, rel.slots[i], d.typeOf(columns[i].TypeOID), d.baseOID(columns[i].TypeOID), path}
 	}
 	problem := func(name string, at columnRef, need requirement) {
 		found := listColumns(body, count)

@@ -204,6 +204,9 @@ func TestTypesByIDAndName(t *testing.T) {
 		if got, want := d.typeOf(20000), d.typeOf(oid); got != want || (got == typeOther) != (name == "numeric") {
 			t.Errorf("%s: %d by name, %d by id", name, got, want)
 		}
+		if got := d.baseOID(20000); got != oid {
+			t.Errorf("%s: the base type is %d, want %d", name, got, oid)
+		}
 	}
 }
 

@@ -155,11 +155,16 @@ func (v Info) HasColumn(column string) bool {
 	return slices.ContainsFunc(v.Columns, func(c decoder.Column) bool { return c.Name == column })
 }
 
+// readColumns resolves a domain to the type at the end of its chain of base types, as pgoutput does.
 func readColumns(ctx context.Context, conn *pgx.Conn, table uint32) ([]decoder.Column, error) {
 	rows := postgres.Query(ctx, conn, `/* walrelay:columns */
-SELECT a.attname::text, CASE WHEN t.typtype = 'd' THEN t.typbasetype ELSE t.oid END
-FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
-WHERE a.attrelid = $1 AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum`, table)
+WITH RECURSIVE base AS (
+  SELECT a.attnum, a.attname, t.oid AS type, t.typbasetype FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
+  WHERE a.attrelid = $1 AND a.attnum > 0 AND NOT a.attisdropped
+  UNION ALL
+  SELECT b.attnum, b.attname, t.oid, t.typbasetype FROM base b JOIN pg_type t ON t.oid = b.typbasetype
+)
+SELECT attname::text, type FROM base WHERE typbasetype = 0 ORDER BY attnum`, table)
 	var columns []decoder.Column
 	var c decoder.Column
 	if err := rows.ForEach([]any{&c.Name, &c.TypeOID}, func() error { columns = append(columns, c); return nil }); err != nil {
