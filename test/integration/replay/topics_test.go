@@ -24,7 +24,7 @@ func TestWarnsAboutCompactedTopics(t *testing.T) {
 
 func TestTopicFlagAppliesToDebeziumFormat(t *testing.T) {
 	t.Parallel()
-	f := fixture.New(t, fixture.Set("ROUTER_FORMAT", "debezium"), fixture.Set("ROUTER_TOPIC", "{service}.live"))
+	f := fixture.New(t, fixture.Set("ROUTER_FORMAT", "debezium"), fixture.Set("ROUTER_TOPIC", "{service}.live"), fixture.Set("ROUTER_TOPIC_RENAME", "(.*)=>${1}.v2"))
 	rows(t, f, 1, "now()")
 	replay(t, f, 0, "--all", "--topic", f.Service+".rebuild")
 	if got := replayed(t, f, 1)[0].Topic; got != f.Service+".rebuild" {
@@ -41,4 +41,14 @@ func TestSkippedRowShowsItsEventID(t *testing.T) {
 	if log := replay(t, f, 1, "--all"); !strings.Contains(log, "row 2, event 2:") {
 		t.Errorf("unexpected output:\n%s", log)
 	}
+}
+
+func TestFilterMatchesPaddedValues(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t)
+	f.DB.Exec(t, "ALTER TABLE outbox ALTER aggregate_id TYPE char(4)")
+	rows(t, f, 2, "now()")
+	replay(t, f, 0, "--aggregate-id", "k1")
+	replay(t, f, 0, "--aggregate-id", "k2  ") // as in the record
+	exactly(t, f, replayed(t, f, 2), "true")
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/cmd/walrelay/internal/reader"
 	"walrelay/internal/postgres"
@@ -72,6 +73,9 @@ func (f *Filter) conditions(ctx context.Context, t *reader.Reader) (selective, o
 				Reason: fmt.Sprintf("rows of table %s cannot be filtered by %q: %s is not mapped to a plain column", t.Outbox.Table, text.column, text.setting),
 				Remedy: "filter by time, row id or event id",
 			}
+		case t.Server.Column(text.column).TypeOID == pgtype.BPCharOID:
+			// Records have the padded value, which a cast to text would trim. This matches both forms.
+			all = append(all, fmt.Sprintf("t.%s = %s::bpchar", reader.Ident(text.column), postgres.Literal(text.value)))
 		default:
 			all = append(all, fmt.Sprintf("t.%s::text = %s", reader.Ident(text.column), postgres.Literal(text.value)))
 		}

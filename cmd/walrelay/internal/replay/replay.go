@@ -88,7 +88,7 @@ func New(o Options) (*Replay, error) {
 	if o.Topic != "" && identity.Format(o.Router.Format) == identity.Debezium {
 		// Replay.route applies --topic by setting Event.Topic. This format ignores that field, so
 		// override the router's settings instead.
-		o.Router.Topic, o.Router.TopicMap, o.Router.TopicRegex = o.Topic, "", ""
+		o.Router.Topic, o.Router.TopicMap, o.Router.TopicRegex, o.Router.TopicRename = o.Topic, "", "", ""
 	}
 	if r.router, err = router.NewForTable(o.Router, r.outbox.DatabaseName(), r.outbox.Table); err != nil {
 		return nil, err
