@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
@@ -173,10 +172,11 @@ func checkTable(ctx context.Context, conn *pgx.Conn, o Options) (bool, []string,
 		return false, nil, err
 	}
 	if v.TableOID == 0 {
-		if err := o.checkLayoutColumns(); err != nil {
+		if err := o.checkNewTable(); err != nil {
 			return false, nil, err
 		}
 		notes, err := checkSimilarTables(ctx, conn, o)
+		notes = append(notes, o.statusColumnNotes()...)
 		if c := o.Columns; err == nil && (c.EventID == decoder.None || c.EventID == c.ID) {
 			err = fmt.Errorf("%s does not exist, and a new outbox needs an event id column: unset OUTBOX_COLUMN_EVENT_ID, or name an existing table in OUTBOX_TABLE", o.Table)
 		}
@@ -201,7 +201,7 @@ func checkTable(ctx context.Context, conn *pgx.Conn, o Options) (bool, []string,
 	if err == nil {
 		err = checkPayload(o, v.Columns)
 	}
-	return true, missingColumnNotes(o, v.Columns), err
+	return true, append(missingColumnNotes(o, v.Columns), shadowNotes(o, v.Columns)...), err
 }
 
 // checkSimilarTables reports tables that look like an outbox, if the configured one is missing.
@@ -236,12 +236,9 @@ func missingColumnNotes(o Options, columns []decoder.Column) []string {
 
 // checkPayload rejects an existing table whose payload type differs from the requested one.
 func checkPayload(o Options, columns []decoder.Column) error {
-	want := map[string]uint32{"jsonb": pgtype.JSONBOID, "json": pgtype.JSONOID, "text": pgtype.TextOID, "bytea": pgtype.ByteaOID}[o.Payload]
-	for _, c := range columns {
-		if o.Payload != "" && c.Name == o.Columns.Payload && c.TypeOID != want {
-			return fmt.Errorf("column %q of %s is not %s, and migrate never alters an existing table: omit --payload, or alter the column yourself",
-				c.Name, o.Table, o.Payload)
-		}
+	if at, _ := decoder.Locate(columns, o.Columns.Payload); o.Payload != "" && at >= 0 && columns[at].TypeOID != o.payloadType() {
+		return fmt.Errorf("column %q of %s is not %s, and migrate never alters an existing table: omit --payload, or alter the column yourself",
+			columns[at].Name, o.Table, o.Payload)
 	}
 	return nil
 }

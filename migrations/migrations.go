@@ -137,9 +137,14 @@ func (o Options) validate() error {
 		return fmt.Errorf("--hot speeds up updates, but RELAY_AFTER_PUBLISH=%s updates no rows: omit --hot", o.After)
 	}
 	c := o.Columns
-	for _, name := range []string{o.Table.Schema, o.Table.Name, o.Publication, c.ID, c.EventID, c.AggregateType,
-		c.AggregateID, c.EventType, c.Payload, c.Headers, c.Topic, c.PartitionKey, c.CreatedAt, c.PublishedAt} {
+	for _, name := range []string{o.Table.Schema, o.Table.Name, o.Publication, c.ID, c.EventID, c.CreatedAt, c.PublishedAt} {
 		if err := validateName(name); err != nil {
+			return err
+		}
+	}
+	for _, mapping := range fieldMappings(&c) {
+		column, _, _ := strings.Cut(*mapping, ".") // the names of JSON fields have no length limit
+		if err := cmp.Or(validateName(cmp.Or(column, *mapping)), validateCharacters(*mapping)); err != nil {
 			return err
 		}
 	}
@@ -153,6 +158,12 @@ func validateName(name string) error {
 		return errors.New("the name of a table, column, publication or role is empty")
 	case len(name) > outbox.NameLimit:
 		return fmt.Errorf("%q is longer than %d bytes", name, outbox.NameLimit)
+	}
+	return validateCharacters(name)
+}
+
+func validateCharacters(name string) error {
+	switch {
 	case !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl):
 		return fmt.Errorf("%q is not a valid name: it contains control characters or invalid UTF-8", name)
 	case strings.Contains(name, bodyQuote):
@@ -183,15 +194,17 @@ func All(o Options) ([]Migration, error) {
 		if name == other {
 			continue
 		}
-		m, err := load(name, fill)
+		var m Migration
+		if name == plainFile || name == partitionedFile {
+			m, err = loadOutbox(name, o)
+		} else {
+			m, err = load(name, fill)
+		}
 		if err != nil {
 			return nil, fmt.Errorf("read migration %s: %w", name, err)
 		}
 		if m.Version != len(all)+1 {
 			return nil, fmt.Errorf("migration %s: number %d was expected", name, len(all)+1)
-		}
-		if m.Version == 1 {
-			m.SQL = omitUnmapped(m.SQL)
 		}
 		if name == plainFile && o.HOT {
 			m.SQL += fill.Replace(hotLayout)

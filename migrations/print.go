@@ -14,7 +14,7 @@ const publicationVersion = 2
 
 // Print returns the SQL of all migrations that the options select, for another migration tool.
 func Print(o Options) (string, error) {
-	if err := o.checkLayoutColumns(); err != nil {
+	if err := o.checkNewTable(); err != nil {
 		return "", err
 	}
 	all, err := All(o)
