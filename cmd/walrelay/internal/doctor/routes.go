@@ -39,7 +39,26 @@ func (d *database) route(ctx context.Context) routes {
 		d.fail(check, err.Error())
 		return routes{}
 	}
-	events, err := d.sampleEvents(ctx, r.Columns())
+	payload, _ := decoder.Locate(d.server.Columns, d.outbox.Columns.Payload)
+	found := routes{binary: payload >= 0 && d.server.Columns[payload].TypeOID == pgtype.ByteaOID}
+	var refusals []string
+	var rec router.Record
+	err = d.sampleEvents(ctx, r.Columns(), func(ev *outbox.Event) {
+		if err := r.Route(ev, &rec); err != nil {
+			unroutable, ok := errors.AsType[*router.Unroutable](err)
+			if ok && len(refusals) < 5 && !slices.Contains(refusals, unroutable.Reason) {
+				refusals = append(refusals, unroutable.Reason)
+				d.warn(check, "rows would be dead-lettered: "+unroutable.Reason)
+			}
+			return
+		}
+		if use := (schemaUse{rec.Topic, string(d.cfg.Kafka.Schemas.AppendRecordName(nil, &rec))}); !slices.Contains(found.schemas, use) {
+			found.schemas = append(found.schemas, use)
+		}
+		if !slices.Contains(found.topics, rec.Topic) {
+			found.topics = append(found.topics, rec.Topic)
+		}
+	})
 	switch {
 	case postgres.IsPermissionDenied(err):
 		d.skip(check, "not checked: the role lacks SELECT on the table")
@@ -50,27 +69,6 @@ func (d *database) route(ctx context.Context) routes {
 	case err != nil:
 		d.warn(check, "rows cannot be read: "+err.Error())
 		return guess(r)
-	case len(events) == 0:
-		return guess(r)
-	}
-	payload, _ := decoder.Locate(d.server.Columns, d.outbox.Columns.Payload)
-	found := routes{binary: payload >= 0 && d.server.Columns[payload].TypeOID == pgtype.ByteaOID}
-	refused := 0
-	for i := range events {
-		var rec router.Record
-		if err := r.Route(&events[i], &rec); err != nil {
-			if unroutable, ok := errors.AsType[*router.Unroutable](err); ok && refused < 5 {
-				d.warn(check, "rows would be dead-lettered: "+unroutable.Reason)
-			}
-			refused++
-			continue
-		}
-		if use := (schemaUse{rec.Topic, string(d.cfg.Kafka.Schemas.AppendRecordName(nil, &rec))}); !slices.Contains(found.schemas, use) {
-			found.schemas = append(found.schemas, use)
-		}
-		if !slices.Contains(found.topics, rec.Topic) {
-			found.topics = append(found.topics, rec.Topic)
-		}
 	}
 	slices.Sort(found.topics)
 	if len(found.topics) == 0 {
@@ -89,61 +87,40 @@ func guess(r *router.Router) routes {
 	return routes{topics: []string{topic}, guess: true}
 }
 
-// sampleEvents returns one event for each distinct combination of routing values in the sample.
-// extra lists the additional columns that the router uses.
-func (d *database) sampleEvents(ctx context.Context, extra []string) (all []outbox.Event, err error) {
+// sampleEvents decodes the sample as the relay does, and passes each event to visit. It reads only
+// the columns that can form a topic; extra lists those that the router requests.
+func (d *database) sampleEvents(ctx context.Context, extra []string, visit func(*outbox.Event)) error {
 	names := d.outbox.Columns
-	more := make([]string, len(extra))
-	for i, name := range extra {
-		more[i] = d.value(name)
-	}
-	id, table := ident(names.ID), d.outbox.Table.SQL()
-	query := fmt.Sprintf(`/* walrelay:kinds */ SELECT DISTINCT topic, aggregate, event, further FROM (
-  (SELECT %[1]s AS topic, %[2]s AS aggregate, %[3]s AS event, ARRAY[%[8]s]::text[] AS further FROM %[4]s WHERE %[6]s ORDER BY %[5]s LIMIT %[7]d) UNION ALL
-  (SELECT %[1]s, %[2]s, %[3]s, ARRAY[%[8]s]::text[] FROM %[4]s ORDER BY %[5]s DESC LIMIT %[7]d)) r LIMIT %[7]d`,
-		d.value(names.Topic), d.value(names.AggregateType), d.value(names.EventType), table, id, d.outbox.BacklogSQL(d.server), sampledRows, strings.Join(more, ", "))
-	err = postgres.WithShortTimeout(ctx, d.conn, func(tx pgx.Tx) error {
-		rows, err := tx.Query(ctx, query)
-		if err != nil {
-			return err
+	more := decoder.More{Definitions: d.server.Model.DecoderOptions.Definitions}
+	for _, name := range extra {
+		if at, _ := decoder.Locate(d.server.Columns, name); at < 0 {
+			name = decoder.None
 		}
-		var topic, aggregate, event *string
-		var values []*string
-		_, err = pgx.ForEachRow(rows, []any{&topic, &aggregate, &event, &values}, func() error {
-			ev := outbox.Event{Topic: bytesOf(topic), AggregateType: bytesOf(aggregate), EventType: bytesOf(event)}
-			for _, value := range values {
-				ev.Columns = append(ev.Columns, outbox.Value{Text: bytesOf(value)})
-			}
-			all = append(all, ev)
-			return nil
-		})
+		more.Columns = append(more.Columns, name)
+	}
+	names.Headers = decoder.None // invalid headers would hide the row's topic
+	rows, err := decoder.NewRows(d.outbox.Table, names, d.server.Columns, more)
+	if err != nil {
+		return nil // the check of the table reports it
+	}
+	list := slices.Repeat([]string{"NULL::text"}, len(rows.Columns()))
+	for _, name := range append([]string{names.Topic, names.AggregateType, names.EventType}, extra...) {
+		if at, _ := decoder.Locate(rows.Columns(), name); at >= 0 {
+			list[at] = ident(rows.Columns()[at].Name)
+		}
+	}
+	query := fmt.Sprintf(`/* walrelay:kinds */ (SELECT %[1]s FROM %[2]s WHERE %[4]s ORDER BY %[3]s LIMIT %[5]d)
+  UNION ALL (SELECT %[1]s FROM %[2]s ORDER BY %[3]s DESC LIMIT %[5]d)`,
+		strings.Join(list, ", "), d.outbox.Table.SQL(), ident(names.ID), d.outbox.BacklogSQL(d.server), sampledRows)
+	return postgres.WithShortTimeout(ctx, d.conn, func(tx pgx.Tx) error {
+		result := tx.Conn().PgConn().ExecParams(ctx, query, nil, nil, nil, nil)
+		for result.NextRow() {
+			ev, _ := rows.Row(result.Values(), false) // fails for the omitted ids, and decodes the rest
+			visit(ev)
+		}
+		_, err := result.Close()
 		return err
 	})
-	return all, err
-}
-
-// value returns the SQL expression for a mapped column or JSON path.
-func (d *database) value(name string) string {
-	at, path := decoder.Locate(d.server.Columns, name)
-	if at < 0 {
-		return "NULL"
-	}
-	column := ident(d.server.Columns[at].Name)
-	if path == nil {
-		return column + "::text"
-	}
-	fields := make([]string, len(path))
-	for i, field := range path {
-		fields[i] = postgres.Literal(field)
-	}
-	return fmt.Sprintf("(%s::text::jsonb #>> ARRAY[%s])", column, strings.Join(fields, ", "))
-}
-
-func bytesOf(text *string) []byte {
-	if text == nil {
-		return nil
-	}
-	return append([]byte{}, *text...)
 }
 
 // shortList joins the first few names and counts the rest.
