@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"testing"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -42,12 +43,17 @@ type auditCounts struct{ Published, Found, Missing, Unknown int }
 func (in *installation) audit(code int, want auditCounts) string {
 	in.t.Helper()
 	output := in.command(code, "audit", "--since", "1h", "--strict", "--json")
+	checkAuditReport(in.t, output, want)
+	return output
+}
+
+func checkAuditReport(t *testing.T, output string, want auditCounts) {
+	t.Helper()
 	_, report, _ := strings.Cut(output, "{\n") // after any log lines
 	var got auditCounts
 	if err := json.NewDecoder(strings.NewReader("{" + report)).Decode(&got); err != nil || got != want {
-		in.t.Errorf("audit reports %+v, want %+v: %v", got, want, err)
+		t.Errorf("audit reports %+v, want %+v: %v", got, want, err)
 	}
-	return output
 }
 
 func (in *installation) originals() []event {
