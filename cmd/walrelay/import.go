@@ -17,15 +17,17 @@ func importCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "debezium FILE",
 		Short: "Translate a Debezium outbox connector into walrelay settings",
-		Long: `Reads Kafka Connect REST JSON, a .properties file, Strimzi YAML or Debezium Server properties; - is
-standard input. Prints the settings on standard output, and on standard error a report that classifies
-each property as translated, not needed or unsupported. Secrets are named, but not printed.
+		Long: `Reads a Kafka Connect connector (REST JSON, also with ?expand=info; a curl command or .http file;
+.properties; Strimzi YAML; MSK Connect's describe-connector) or Debezium Server's configuration
+(application.properties; DEBEZIUM_* variables), up to 1 MiB; - is standard input. Prints the settings
+on standard output, and on standard error a report that classifies each property as translated, not
+needed or unsupported. Secrets are named, but not printed.
 
-It never connects to a host named in the file. If DATABASE_URL is set, it also checks the table, slot
-and publication there, read-only.
+It never executes the file or connects to a host named in it. If DATABASE_URL is set, it also checks
+the table, slot and publication there, read-only.
 
 Exit code 0 means that the records will be identical to Debezium's. Exit code 1 means that they would
-differ, or that a file or the database could not be read.`,
+differ, that the connector also prunes the outbox, or that a file or the database could not be read.`,
 		Example: `  walrelay import debezium connector.json --worker connect-distributed.properties > relay.env
   curl -s localhost:8083/connectors/outbox | walrelay import debezium - > relay.env`,
 		Args: func(cmd *cobra.Command, args []string) error {

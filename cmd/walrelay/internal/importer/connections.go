@@ -127,6 +127,8 @@ func (t *translation) translateProducerOption(s *propertySet, prefix, key string
 	case option == "partitioner.class" && s.peek(key) != "org.apache.kafka.clients.producer.internals.DefaultPartitioner",
 		option == "partitioner.ignore.keys" && s.peek(key) != "false":
 		s.refuse(key, "walrelay partitions by the key's hash")
+	case strings.HasSuffix(option, "serializer.encoding") && !isUTF8(s.peek(key)):
+		s.refuse(key, "only UTF-8 is supported")
 	case option == "interceptor.classes", strings.HasSuffix(option, ".serializer") && !plainSerializer.MatchString(s.peek(key)):
 		s.refuse(key, "runs Java code that can change the records: remove the property if it does not")
 	default:

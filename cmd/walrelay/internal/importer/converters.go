@@ -15,8 +15,6 @@ const (
 	withSchema = "json-schema-auto" // JsonConverter with schemas.enable=true
 )
 
-var converterProperty = regexp.MustCompile(`^(key|value|header)\.converter`)
-
 // content is what a converter receives.
 type content int
 
@@ -77,7 +75,11 @@ func translateConverter(s *propertySet, key, setting string, input content) stri
 	}
 	switch class := s.use(key, "", setting); {
 	case isClass(class, stringConverterClass):
-		require("converter.encoding", "UTF-8")
+		for _, option := range s.keys(key + ".") {
+			if strings.HasSuffix(option, ".encoding") && !isUTF8(s.use(option, "UTF-8", setting)) {
+				s.refuse(option, "only UTF-8 is supported")
+			}
+		}
 		return "string"
 	case isClass(class, "org.apache.kafka.connect.storage.SimpleHeaderConverter"):
 		return "simple"
@@ -108,6 +110,10 @@ func translateConverter(s *propertySet, key, setting string, input content) stri
 	}
 	s.classifyRest(key+".", unsupported, "belongs to an unsupported converter")
 	return ""
+}
+
+func isUTF8(charset string) bool {
+	return strings.EqualFold(charset, "UTF-8") || strings.EqualFold(charset, "UTF8")
 }
 
 var registryConverter = regexp.MustCompile(`(?i)avro|protobuf|jsonschema|apicurio`)

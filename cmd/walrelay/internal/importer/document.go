@@ -46,18 +46,70 @@ func (f *File) addDocument(document any) error {
 	metadata, _ := root["metadata"].(object)
 	specConfig, _ := spec["config"].(object)
 	switch {
+	case isListing(root):
+		return f.addListing(root)
+	case root["resource"] != nil, root["terraform_version"] != nil:
+		return errTerraform
 	case root["items"] != nil:
 		return f.addDocument(root["items"])
 	case root["kind"] == "KafkaConnector":
 		return f.addObject(object{"name": metadata["name"], "connector.class": spec["class"], "tasks.max": spec["tasksMax"]}, specConfig)
 	case root["kind"] == "KafkaConnect":
 		return f.addObject(strimziWorker(spec), specConfig)
+	case root["kind"] == "ConfigMap":
+		return f.addConfigMap(child(root, "data"))
 	case root["kind"] != nil:
-		return nil
+		return errors.Join(f.addPod(spec), f.addPod(child(spec, "template", "spec")))
+	case root["services"] != nil:
+		return f.addCompose(child(root, "services"))
+	case root["environment"] != nil:
+		return f.addCompose(object{"": root})
+	case root["env"] != nil:
+		return f.addPod(object{"containers": []any{root}})
+	case child(root, "debezium") != nil:
+		return f.addServerYAML(root)
+	case root["connectorConfiguration"] != nil:
+		return f.addMSKConnector(root)
+	case root["latestRevision"] != nil:
+		return f.addMSKWorker(root)
 	case wrapped:
 		return f.addObject(object{"name": root["name"]}, config)
 	}
 	return f.addObject(object{}, root)
+}
+
+// lookup returns the value at a path of field names, or nil.
+func lookup(value any, path ...string) any {
+	for _, name := range path {
+		parent, _ := value.(object)
+		value = parent[name]
+	}
+	return value
+}
+
+// child returns the object at a path of field names, or nil.
+func child(value any, path ...string) object {
+	found, _ := lookup(value, path...).(object)
+	return found
+}
+
+// isListing recognises the response to GET /connectors?expand=info.
+func isListing(root object) bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(root)), func(entry any) bool { return child(entry, "info", "config") != nil })
+}
+
+// addListing adds the outbox connectors of a cluster, which usually runs others too.
+func (f *File) addListing(root object) error {
+	for _, name := range slices.Sorted(maps.Keys(root)) {
+		config := child(root[name], "info", "config")
+		class, _ := config["connector.class"].(string)
+		if !isClass(class, connectorClass) || !strings.Contains(fmt.Sprint(config), "EventRouter") {
+			f.skipped = append(f.skipped, name)
+		} else if err := f.addObject(object{"name": name}, config); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // strimziWorker returns the worker properties that Strimzi derives from a KafkaConnect resource.

@@ -1,6 +1,7 @@
 package importer
 
 import (
+	"cmp"
 	"regexp"
 	"strings"
 )
@@ -11,18 +12,23 @@ func (t *translation) translateEventRouter(p *pipeline, prefix string) {
 	if p.table.Name != "" {
 		s["OUTBOX_TABLE"] = p.table.String()
 	}
+	if timestamp := prefix + "table.field.event.timestamp"; c.server {
+		c.classify(timestamp, notNeeded, "Debezium Server's Kafka sink ignores the event's timestamp")
+	} else {
+		s["ROUTER_TIMESTAMP"] = c.use(timestamp, "", "ROUTER_TIMESTAMP")
+	}
 	for _, column := range []struct{ key, fallback, setting string }{
 		{prefix + "table.field.event.id", "id", "OUTBOX_COLUMN_EVENT_ID"},
 		{c.either(prefix+"table.field.event.key", prefix+"table.field.event.payload.id"), "aggregateid", "OUTBOX_COLUMN_AGGREGATE_ID"},
 		{prefix + "table.field.event.payload", "payload", "OUTBOX_COLUMN_PAYLOAD"},
 		{prefix + "route.by.field", "aggregatetype", "OUTBOX_COLUMN_AGGREGATE_TYPE"},
-		{prefix + "table.field.event.timestamp", "", "ROUTER_TIMESTAMP"},
 	} {
-		if s[column.setting] = c.use(column.key, column.fallback, column.setting); s[column.setting] == "" && column.fallback != "" {
+		if s[column.setting] = c.use(column.key, column.fallback, column.setting); s[column.setting] == "" {
 			c.refuse(column.key, "is empty: name a column")
 		}
 	}
 	s["OUTBOX_COLUMN_ID"] = s["OUTBOX_COLUMN_EVENT_ID"]
+	t.checkFallbackKey(p, prefix)
 	if c.useBool(prefix+"route.tombstone.on.empty.payload", "false", "ROUTER_TOMBSTONE_ON_EMPTY") {
 		s["ROUTER_TOMBSTONE_ON_EMPTY"] = "true"
 	}
@@ -33,6 +39,9 @@ func (t *translation) translateEventRouter(p *pipeline, prefix string) {
 	}
 	if c.useBool(prefix+"table.expand.json.payload", "false", "ROUTER_EXPAND_JSON") {
 		s["ROUTER_EXPAND_JSON"] = expansion
+		if key := prefix + "table.json.payload.empty.array.behavior"; !strings.EqualFold(c.use(key, "ignore", "ROUTER_EXPAND_JSON"), "ignore") {
+			c.refuse(key, "walrelay's expansion omits empty arrays: only ignore is supported")
+		}
 	}
 	t.translateTopic(p, prefix)
 	t.translateConverters(p, strings.Contains(strings.ToLower(c.peek(prefix+"table.fields.additional.placement")), ":envelope"))
@@ -50,6 +59,17 @@ func (t *translation) translateEventRouter(p *pipeline, prefix string) {
 	}
 	for _, key := range c.keys(prefix) {
 		t.classifyByRule(key, strings.TrimPrefix(key, prefix), unusedRouterRules)
+	}
+}
+
+// checkFallbackKey refuses a key that Debezium 1.x would replace with the payload id if it is NULL.
+func (t *translation) checkFallbackKey(p *pipeline, prefix string) {
+	c, property := t.connector, prefix+"table.field.event.payload.id"
+	key, fallback := p.settings["OUTBOX_COLUMN_AGGREGATE_ID"], cmp.Or(c.peek(property), "aggregateid")
+	switch column := p.column(key); {
+	case !c.has("database.server.name") || !c.has(prefix+"table.field.event.key") || key == fallback:
+	case p.columns == nil && c.has(property), column != nil && !column.NotNull && p.column(fallback) != nil:
+		c.refuse(property, "before Debezium 2.0, column "+fallback+" replaces a NULL key: declare "+key+" NOT NULL, and set DATABASE_URL")
 	}
 }
 
@@ -91,8 +111,15 @@ func (t *translation) translatePlacements(p *pipeline, prefix string) {
 	const target = "ROUTER_HEADERS, ROUTER_ENVELOPE, ROUTER_PARTITION"
 	c, key, strictKey := t.connector, prefix+"table.fields.additional.placement", prefix+"table.fields.additional.error.on.missing"
 	strict := c.useBool(strictKey, "true", target)
+	// Debezium 3.6 replaced that property. A version that reads neither as lenient fails on a missing column.
+	if missing := prefix + "table.field.additional.missing"; strings.EqualFold(c.use(missing, "error", target), "ignore") {
+		strict, strictKey = false, missing
+	}
 	for _, entry := range splitList(c.use(key, "", target)) {
 		parts := strings.Split(entry, ":")
+		for i := range parts {
+			parts[i] = strings.TrimSpace(parts[i])
+		}
 		if len(parts) < 2 || len(parts) > 3 || strings.ContainsAny(entry, "={}") {
 			c.refuse(key, "entry "+entry+" is not column:placement[:alias], or contains '=' or a brace")
 			continue
@@ -106,15 +133,23 @@ func (t *translation) translatePlacements(p *pipeline, prefix string) {
 		} else if !strict && p.column(column) == nil {
 			continue
 		}
-		switch strings.ToLower(strings.TrimSpace(parts[1])) {
+		switch strings.ToLower(parts[1]) {
 		case "header":
 			p.settings.append("ROUTER_HEADERS", ",", field)
 			t.checkColumn(p, column, "ROUTER_HEADER_CONVERTER")
+			nullable := p.column(column) == nil || !p.column(column).NotNull
+			if converter := p.settings["ROUTER_HEADER_CONVERTER"]; c.server && nullable && (converter == "simple" || converter == "string") {
+				c.refuse(key, "with this header converter, Debezium Server omits a NULL header: declare "+column+" NOT NULL, and set DATABASE_URL")
+			}
 		case "envelope":
 			p.settings.append("ROUTER_ENVELOPE", ",", field)
 			t.checkColumn(p, column, "ROUTER_VALUE_CONVERTER")
 		case "partition":
-			p.settings["ROUTER_PARTITION"] = column
+			if c.server {
+				t.result.note("Debezium Server's Kafka sink ignores %s and partitions by the key, and so will walrelay.", entry)
+			} else {
+				p.settings["ROUTER_PARTITION"] = column
+			}
 		default:
 			c.refuse(key, "entry "+entry+" has an unknown placement: use header, envelope or partition")
 		}

@@ -5,6 +5,7 @@
 package importer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +18,8 @@ import (
 	"walrelay/internal/config"
 	"walrelay/outbox"
 )
+
+const connectorClass = "io.debezium.connector.postgresql.PostgresConnector"
 
 // settings maps environment variables to their values.
 type settings map[string]string
@@ -41,8 +44,12 @@ type translation struct {
 // Import translates the connectors of file. worker and conn may be nil. conn is only read, and is
 // the only connection that Import uses.
 func Import(ctx context.Context, file, worker *File, conn *pgx.Conn) (*Result, error) {
+	if len(file.connectors) == 0 && len(file.skipped) > 0 {
+		return nil, fmt.Errorf("%s lists no PostgreSQL connector with the outbox event router", file.name)
+	}
 	if len(file.connectors) == 0 {
-		return nil, fmt.Errorf("%s defines no connector: it needs connector.class, debezium.source.connector.class or kind: KafkaConnector", file.name)
+		return nil, fmt.Errorf("%s defines no connector: it needs connector.class, debezium.source.connector.class, "+
+			"DEBEZIUM_SOURCE_CONNECTOR_CLASS or kind: KafkaConnector", file.name)
 	}
 	inherited := file.worker
 	if worker != nil {
@@ -50,7 +57,10 @@ func Import(ctx context.Context, file, worker *File, conn *pgx.Conn) (*Result, e
 			return nil, fmt.Errorf("%s defines no worker: give the worker's .properties file or its KafkaConnect resource", worker.name)
 		}
 	}
-	r := &Result{sets: slices.Clone(file.connectors)}
+	r := &Result{sets: slices.Clone(file.connectors), notes: slices.Clone(file.notes)}
+	if len(file.skipped) > 0 {
+		r.note("These are not PostgreSQL outbox connectors, and must keep running: %s.", strings.Join(file.skipped, ", "))
+	}
 	if file.spansDatabases() {
 		r.note("The connectors read different databases: each pipeline needs its own DATABASE_URL.")
 		if conn != nil {
@@ -58,11 +68,15 @@ func Import(ctx context.Context, file, worker *File, conn *pgx.Conn) (*Result, e
 		}
 	}
 	for _, connector := range file.connectors {
-		t := translation{result: r, connector: connector, worker: inherited, common: baseSettings()}
+		t := translation{result: r, connector: connector, worker: cmp.Or(inherited, connector.worker), common: baseSettings()}
+		if connector.server {
+			t.worker = nil
+		}
 		if err := t.translate(ctx, conn); err != nil {
 			return nil, err
 		}
 	}
+	r.checkSlots(file.connectors)
 	if inherited != nil {
 		inherited.classifyRest("", notNeeded, "configures Kafka Connect, or is overridden by the connector")
 		r.sets = append(r.sets, inherited)
@@ -70,9 +84,25 @@ func Import(ctx context.Context, file, worker *File, conn *pgx.Conn) (*Result, e
 	return r, nil
 }
 
+func address(c *propertySet) string {
+	return c.peek("database.hostname") + "/" + c.peek("database.dbname")
+}
+
 func (f *File) spansDatabases() bool {
-	address := func(c *propertySet) string { return c.peek("database.hostname") + "/" + c.peek("database.dbname") }
 	return slices.ContainsFunc(f.connectors, func(c *propertySet) bool { return address(c) != address(f.connectors[0]) })
+}
+
+// checkSlots reports connectors that cannot run together, such as two revisions of one connector in a script.
+func (r *Result) checkSlots(connectors []*propertySet) {
+	seen := make(map[[2]string]bool)
+	for _, c := range connectors {
+		slot := cmp.Or(c.peek("slot.name"), "debezium")
+		if key := [2]string{address(c), slot}; seen[key] {
+			r.problem("Several connectors use slot %s: keep only the one that runs.", slot)
+		} else if isClass(c.peek("connector.class"), connectorClass) {
+			seen[key] = true
+		}
+	}
 }
 
 // baseSettings leave rows untouched and unmap the columns that mean nothing to Debezium. A mapped
@@ -87,7 +117,7 @@ func baseSettings() settings {
 
 func (t *translation) translate(ctx context.Context, conn *pgx.Conn) error {
 	c := t.connector
-	if class := c.use("connector.class", "", "RELAY_MODE"); !isClass(class, "io.debezium.connector.postgresql.PostgresConnector") {
+	if class := c.use("connector.class", "", "RELAY_MODE"); !isClass(class, connectorClass) {
 		c.refuse("connector.class", "walrelay replaces only Debezium's PostgreSQL connector: keep this one, and remove it from the file")
 		c.classifyRest("", notNeeded, "belongs to an unsupported connector")
 		return nil
@@ -121,6 +151,7 @@ func (t *translation) translate(ctx context.Context, conn *pgx.Conn) error {
 	for _, p := range pipelines {
 		t.validate(p)
 	}
+	t.checkHeartbeatQuery(pipelines)
 	t.classifyUnused()
 	return nil
 }
@@ -152,6 +183,18 @@ func (t *translation) translateModes() {
 	}
 	if slices.Contains(splitList(c.use("skipped.operations", "", "only inserts are published")), "c") {
 		c.refuse("skipped.operations", "skips inserts, which walrelay publishes")
+	}
+	if c.has("database.server.name") && !c.has("topic.prefix") {
+		t.result.note("The connector is written for Debezium 1.x, and walrelay reproduces 3.x: compare the records with walrelay audit before the cutover.")
+	}
+	// These affect only column types that checkColumn reports.
+	for property, fallback := range map[string]string{
+		"hstore.handling.mode": "json", "interval.handling.mode": "numeric", "money.fraction.digits": "2", "include.unknown.datatypes": "false",
+	} {
+		if c.has(property) && t.db == nil && !strings.EqualFold(c.peek(property), fallback) {
+			c.refuse(property, "affects column types that walrelay encodes differently: set DATABASE_URL to check that the records have none")
+		}
+		c.classify(property, notNeeded, "is the default, or affects none of the columns that walrelay reproduces")
 	}
 	if strings.EqualFold(c.peek("provide.transaction.metadata"), "true") {
 		t.result.note("walrelay does not write Debezium's transaction metadata topic.")

@@ -17,6 +17,11 @@ transforms.r.type=io.debezium.transforms.outbox.EventRouter
 	secret    = "hunter2"
 )
 
+var (
+	legacy = strings.Replace(connector, "topic.prefix", "database.server.name", 1) // Debezium 1.x
+	server = rewrite(source, "debezium.source.NAME=VALUE\n") + "debezium.sink.type=kafka\n"
+)
+
 func imported(t *testing.T, text, workerText string) *Result {
 	t.Helper()
 	file, err := Parse("input", strings.NewReader(text))
@@ -91,7 +96,6 @@ func TestMalformedFiles(t *testing.T) {
 }
 
 func TestTranslated(t *testing.T) {
-	server := rewrite(source, "debezium.source.NAME=VALUE\n") + "debezium.sink.type=kafka\n"
 	for _, c := range []struct{ text, worker, want string }{
 		{connector, "", "OUTBOX_COLUMN_EVENT_ID=id OUTBOX_COLUMN_PUBLISHED_AT=- RELAY_EXISTING_ROWS=publish RELAY_KEEP_DEAD_LETTERS=true " +
 			"REPLICATION_SLOT=debezium ROUTER_TOPIC=outbox.event.{aggregate_type} ROUTER_VALUE_CONVERTER=json-schema-auto"},
@@ -101,14 +105,22 @@ func TestTranslated(t *testing.T) {
 		{source + "key.converter.schemas.enable=false\nvalue.converter=JsonConverter",
 			"key.converter=JsonConverter\nvalue.converter.schemas.enable=false\nbootstrap.servers=SSL://localhost:1\nsecurity.protocol=SASL_SSL\nsasl.jaas.config=" + secret,
 			"ROUTER_KEY_CONVERTER=json-schema-auto ROUTER_VALUE_CONVERTER=json-schema-auto KAFKA_BROKERS=localhost:1 KAFKA_TLS=true"},
-		{strings.Replace(connector, "table.include.list", "table.whitelist", 1) + "plugin.name=decoderbufs", "",
+		{strings.Replace(legacy, "table.include.list", "table.whitelist", 1) + "plugin.name=decoderbufs", "",
 			"OUTBOX_TABLE=public.loans REPLICATION_SLOT=walrelay_loans"},
+		{legacy + "transforms.r.table.field.event.payload.id=reader", "", "OUTBOX_COLUMN_AGGREGATE_ID=reader"},
+		{connector + "transforms.r.table.field.event.payload.id=reader", "", "OUTBOX_COLUMN_AGGREGATE_ID=aggregateid"},
+		{connector + "table.blacklist=public.loans", "", "OUTBOX_TABLE=public.loans"},
+		{connector + "transforms.r.table.fields.additional.placement=kind : header : type,desk:partition\ntransforms.r.table.field.event.timestamp=lent", "",
+			"ROUTER_HEADERS=type={kind} ROUTER_PARTITION=desk ROUTER_TIMESTAMP=lent"},
+		{connector + "heartbeat.action.query=DELETE FROM loans_heartbeat; INSERT INTO beats VALUES ('loans')", "", "OUTBOX_TABLE=public.loans"},
+		{server + "debezium.source.key.converter.schemas.enable=false", "producer.partitioner.class=my.Own\nkey.converter=StringConverter",
+			"ROUTER_KEY_CONVERTER=json ROUTER_VALUE_CONVERTER=json-schema-auto"},
 		{connector + "table.include.list=public.loans,fines[.]outbox,public.signals\nsignal.data.collection=public.signals", "",
 			"RELAY_PIPELINES=loans,fines_outbox PIPELINE_LOANS_REPLICATION_SLOT=walrelay_loans PIPELINE_FINES_OUTBOX_OUTBOX_TABLE=fines.outbox"},
 		{connector + "transforms.r.route.topic.regex=a-(?<event>.*)\ntransforms.r.route.topic.replacement=${event}.$10", "", "ROUTER_TOPIC={1}.{1}0"},
 		{connector + "transforms=r,f\ntransforms.f.type=" + stockTransforms + "Filter\ntransforms.f.predicate=p\n" +
 			"predicates.p.type=" + stockTransforms + "predicates.TopicNameMatches\npredicates.p.pattern=__debezium.*", "", "OUTBOX_TABLE=public.loans"},
-		{server + "debezium.transforms.r.route.topic.replacement=a.$${routedByValue}", "", "ROUTER_TOPIC=a.{aggregate_type} ROUTER_HEADER_CONVERTER=json"},
+		{server + "debezium.source.transforms.r.route.topic.replacement=a.$${routedByValue}", "", "ROUTER_TOPIC=a.{aggregate_type} ROUTER_HEADER_CONVERTER=json-schema-auto"},
 	} {
 		r := imported(t, c.text, c.worker)
 		for line := range strings.FieldsSeq(c.want) {
@@ -140,6 +152,31 @@ func TestRefused(t *testing.T) {
 		connector + "transforms.r.route.topic.regex=(?!a).*":      "not an RE2 expression",
 		connector + "transforms.r.route.topic.replacement=${ENV}": "capture group",
 		connector + `transforms.r.route.by.field=a\nb`:            "control character",
+
+		strings.Replace(connector, "table.include.list", "table.whitelist", 1):                                                          "the tables are unknown",
+		connector + "database.server.name=a\ntransforms.r.table.field.event.payload.id=reader":                                          "only before Debezium 2.0",
+		legacy + "transforms.r.table.field.event.payload.id=a\ntransforms.r.table.field.event.key=b":                                    "column a replaces a NULL key",
+		connector + "heartbeat.action.query=delete from \"public\".\"loans\" where lent < '${age}'":                                     "prunes public.loans",
+		connector + "heartbeat.action.query=WITH gone AS (DELETE\\nFROM ONLY Loans) SELECT 1":                                           "prunes public.loans",
+		connector + "heartbeat.action.query=TRUNCATE TABLE beats,loans;":                                                                "prunes public.loans",
+		connector + "heartbeat.action.query=INSERT INTO loans(id) VALUES (1)":                                                           "writes events to public.loans",
+		connector + "transforms.${env:a}.route.by.field=a":                                                                              "placeholder in its name",
+		connector + "key.converter.key.serializer.encoding=UTF-16":                                                                      "only UTF-8",
+		connector + "transforms.r.table.expand.json.payload=true\ntransforms.r.table.json.payload.empty.array.behavior=optional_string": "omits empty arrays",
+		connector + "transforms.r.table.fields.additional.placement=a:header\ntransforms.r.table.field.additional.missing=ignore":       "set DATABASE_URL",
+
+		server + "debezium.format.value.apicurio.registry.url=http://localhost": "ExtJsonConverter",
+		server + "debezium.source.converter.decimal.format=NUMERIC":             "only BASE64",
+		server + "debezium.format.value.class=my.Own":                           "the converter my.Own",
+		server + "debezium.format.value.class=ByteArrayConverter":               "decodes this converter's bytes as UTF-8",
+		server + "debezium.format.key=${FORMAT}":                                "debezium.format.key: contains a placeholder",
+		server + "debezium.sink.kafka.producer.serializer.encoding=UTF-16":      "only UTF-8",
+		server + "debezium.source.transforms.r.route.topic.replacement=$$1":     "contains a placeholder",
+		server + "debezium.engine.factory=my.Own":                               "runs Java code",
+		server + "quarkus.profile=staging":                                      "selects other properties",
+		server + "quarkus.config.locations=more.properties":                     "selects other properties",
+		server + "debezium.format.header=clientprovided\ndebezium.format.header.class=SimpleHeaderConverter\n" +
+			"debezium.source.transforms.r.table.fields.additional.placement=kind:header": "omits a NULL header",
 	} {
 		if r := imported(t, text, ""); r.Identical() || !strings.Contains(r.Report(), want) || !strings.HasPrefix(r.Env(), "# INCOMPLETE") {
 			t.Errorf("want %q in\n%s", want, r.Report())

@@ -20,7 +20,7 @@ import (
 
 const (
 	maxFileSize = 1 << 20 // bytes; Kafka Connect stores a configuration in one record
-	maxBrackets = 10_000  // bounds the recursion of the JSON parser
+	maxBrackets = 10_000  // bounds the recursion of the JSON and shell parsers
 )
 
 // File is a parsed configuration file.
@@ -28,29 +28,55 @@ type File struct {
 	name       string
 	connectors []*propertySet
 	worker     *propertySet // nil if it defines none
+	skipped    []string     // the other connectors of a cluster's listing
+	notes      []string
 }
 
 var (
 	jsonStart = regexp.MustCompile(`\A(\s|#.*\n)*(\{|\[|//|/\*)`)
-	yamlLine  = regexp.MustCompile(`(?m)^(---|\s*["']?(apiVersion|kind|config)["']?\s*:)`)
+	yamlRoot  = regexp.MustCompile(`(?m)^(apiVersion|kind|services|debezium):`)
+	terraform = regexp.MustCompile(`(?m)^\s*(resource\s+"[^"]+"|module)\s+"[^"]+"\s*\{`)
+	yamlLine  = regexp.MustCompile(`(?m)^(---|\s*["']?(apiVersion|kind|config|environment|env|connectorConfiguration)["']?\s*:)`)
 	codeFence = regexp.MustCompile("(?m)^```\\w*$")
 	hashLine  = regexp.MustCompile(`(?m)^[ \t]*#.*$`)
 	location  = regexp.MustCompile(`(?i)line \d+(, column \d+)?`)
 )
 
-// Parse reads Connect REST JSON, Strimzi YAML, or the properties of a connector, a worker or
-// Debezium Server. Its errors never quote the file, which may contain secrets.
+var errTerraform = errors.New(`Terraform is not evaluated: import the deployed connector instead, with
+  curl -sSf "$CONNECT_URL/connectors/NAME" | walrelay import debezium -
+or, for MSK Connect,
+  aws kafkaconnect describe-connector --connector-arn ARN | walrelay import debezium -`)
+
+// Parse reads the configuration of connectors, a worker or Debezium Server, in any form that
+// docs/from-debezium.md lists. It executes nothing and opens no other file. Its errors never quote
+// the input, which may contain secrets.
 func Parse(name string, r io.Reader) (*File, error) {
 	text, err := readText(r)
 	f := &File{name: name}
 	switch extension := strings.ToLower(filepath.Ext(name)); {
 	case err != nil:
+	case extension == ".tf", extension == ".tfvars", extension == ".hcl", terraform.Match(text):
+		err = errTerraform
 	case extension == ".yaml", extension == ".yml":
 		err = f.parseYAML(text)
-	case extension == ".json", jsonStart.Match(text):
+	case extension == ".http", extension == ".rest":
+		err = f.parseRequests(text)
+	case extension == ".sh", bytes.HasPrefix(text, []byte("#!")):
+		err = f.parseScript(text)
+	case jsonStart.Match(text) && !requestLine.Match(text) && !commandLine.Match(text):
+		err = f.parseJSON(text)
+	case yamlRoot.Match(text):
+		err = f.parseYAML(text)
+	case commandLine.Match(text):
+		err = f.parseScript(text)
+	case requestLine.Match(text):
+		err = f.parseRequests(text)
+	case extension == ".json":
 		err = f.parseJSON(text)
 	case yamlLine.Match(text):
 		err = f.parseYAML(text)
+	case serverVariable.Match(text):
+		err = f.parseVariables(text)
 	default:
 		err = f.parseProperties(text)
 	}
@@ -110,12 +136,20 @@ func (f *File) parseJSON(text []byte) error {
 }
 
 func (f *File) parseProperties(text []byte) error {
+	values, err := readProperties(text)
+	if err != nil {
+		return err
+	}
+	return f.add(values)
+}
+
+func readProperties(text []byte) (map[string]string, error) {
 	loader := properties.Loader{Encoding: properties.UTF8, DisableExpansion: true}
 	parsed, err := loader.LoadBytes(append(text, '\n'))
 	if err != nil {
-		return syntaxError("properties", err, `write name=value, and a backslash as \\`)
+		return nil, syntaxError("properties", err, `write name=value, and a backslash as \\`)
 	}
-	return f.add(parsed.Map())
+	return parsed.Map(), nil
 }
 
 // add recognises a connector or a worker by its mandatory properties.
@@ -125,10 +159,10 @@ func (f *File) add(values map[string]string) error {
 		title = "Connector"
 	}
 	switch {
-	case values["debezium.source.connector.class"] != "":
-		f.connectors = append(f.connectors, fromServer(values))
 	case values["connector.class"] != "":
 		f.connectors = append(f.connectors, newPropertySet(title, values))
+	case configuresServer(values):
+		return f.addServer(values, nil)
 	case values["bootstrap.servers"]+values["key.converter"]+values["value.converter"] == "":
 	case f.worker != nil:
 		return errors.New("the file defines several workers: keep the one that runs the connector")

@@ -31,8 +31,10 @@ type property struct {
 
 // propertySet is the configuration of a connector or worker. A nil set has no properties.
 type propertySet struct {
-	title string
-	byKey map[string]*property // by Kafka Connect's name
+	title  string
+	byKey  map[string]*property // by Kafka Connect's name; several keys can share a property
+	server bool                 // runs in Debezium Server
+	worker *propertySet         // the worker that the connector's platform implies, or nil
 }
 
 var (
@@ -50,6 +52,9 @@ func newPropertySet(title string, values map[string]string) *propertySet {
 			value = groupReference.ReplaceAllString(value, "")
 		}
 		p.external = placeholder.MatchString(value)
+		if placeholder.MatchString(name) {
+			p.status, p.detail = unsupported, "has a placeholder in its name: replace it with its value"
+		}
 		s.byKey[name] = p
 	}
 	return s
@@ -92,12 +97,20 @@ func (s *propertySet) useBool(key, fallback, target string) bool {
 	return value == "true"
 }
 
-// either returns key, or its former name if only that is set.
+// either returns key, or its name before Debezium 2.0 if the connector reads that. Debezium 1.x
+// requires database.server.name, and later versions require topic.prefix.
 func (s *propertySet) either(key, former string) string {
-	if !s.has(key) && s.has(former) {
+	switch old, current := s.has("database.server.name"), s.has("topic.prefix"); {
+	case !s.has(former):
+	case s.has(key):
+		s.classify(former, notNeeded, "superseded by "+key)
+	case old && !current:
 		return former
+	case current && !old:
+		s.classify(former, notNeeded, "was removed in Debezium 2.0, which ignores it")
+	default:
+		s.refuse(former, "has an effect only before Debezium 2.0: rename it to "+key+" for 1.x, and otherwise remove it")
 	}
-	s.classify(former, notNeeded, "superseded by "+key)
 	return key
 }
 

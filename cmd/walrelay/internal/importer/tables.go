@@ -77,6 +77,26 @@ func (t *translation) auxiliary(table outbox.Table) bool {
 	return false
 }
 
+// checkHeartbeatQuery reports what is lost when Debezium no longer runs heartbeat.action.query.
+func (t *translation) checkHeartbeatQuery(pipelines []*pipeline) {
+	const key = "heartbeat.action.query"
+	c := t.connector
+	if !c.has(key) || c.byKey[key].value == "" {
+		return
+	}
+	query := strings.ReplaceAll(c.byKey[key].value, `"`, "")
+	for _, p := range pipelines {
+		table := `\s+(only\s+)?(` + regexp.QuoteMeta(p.table.Schema) + `\.)?` + regexp.QuoteMeta(p.table.Name) + `([^\w.]|$)`
+		switch {
+		case regexp.MustCompile(`(?i)\b(delete\s+from|truncate(\s+table)?(\s+[\w.]+\s*,)*)` + table).MatchString(strings.ReplaceAll(query, ",", ", ")):
+			c.refuse(key, "prunes "+p.table.String()+", which will grow without it: schedule the statement elsewhere, and remove the property")
+		case regexp.MustCompile(`(?i)\b(insert|merge)\s+into` + table).MatchString(query):
+			c.refuse(key, "writes events to "+p.table.String()+": schedule the statement elsewhere if consumers need them, and remove the property")
+		}
+	}
+	t.result.note("walrelay does not run %s. If it does more than advance the slot, such as pruning in a function, schedule it elsewhere.", key)
+}
+
 // compile returns an expression that matches whole strings. It refuses the property and returns nil
 // if Go would reject the Java expression or read it differently.
 func (t *translation) compile(key, expression string) *regexp.Regexp {

@@ -15,24 +15,37 @@ type rule struct {
 
 // The first matching rule applies.
 var unusedRules = []rule{
-	{"name tasks.max* config.* offset.* offsets.* transaction.boundary* topic.creation.enable admin.* consumer.* custom.metric.tags",
+	{"name tasks.max* config.* offset.* offsets.* transaction.boundary* topic.creation.enable admin.* consumer.* connector.plugin.version",
 		notNeeded, "configures Kafka Connect"},
+	{"record.processing.* internal.*.converter* internal.task.management.timeout.ms debezium.embedded.*", notNeeded, "configures Debezium's engine"},
+	{"custom.metric.tags custom.sanitize.pattern *.metrics.enable* openlineage.*", notNeeded, "configures Debezium's monitoring"},
 	{"heartbeat.* topic.heartbeat.*", notNeeded, "an idle relay advances its slot without heartbeats"},
-	{"errors.* event.processing.failure.handling.mode retriable.*", notNeeded, "walrelay retries, and stores unpublishable rows as dead letters"},
+	{"errors.* event.*.failure.handling.mode retriable.* internal.custom.retriable.exception",
+		notNeeded, "walrelay retries, and stores unpublishable rows as dead letters"},
 	{"signal.* notification.* incremental.snapshot.* read.only", notNeeded, "walrelay has no signals or notifications"},
-	{"tombstones.on.delete replica.identity.* skip.messages.without.change truncate.handling.mode unavailable.value.placeholder",
+	{"tombstones.on.delete replica.identity.* skip.messages.without.change truncate.handling.mode *.value.placeholder",
 		notNeeded, "only inserts are published"},
 	{"topic.prefix database.server.name message.key.columns", notNeeded, "the event router sets the topic and key"},
-	{"provide.transaction.metadata topic.transaction", notNeeded, "does not affect outbox records"},
+	{"provide.transaction.metadata topic.transaction transaction.topic transaction.metadata.factory source.struct.version table.ignore.builtin",
+		notNeeded, "does not affect outbox records"},
 	{"extended.headers.enabled", notNeeded, "walrelay writes no __debezium.context headers"},
-	{"snapshot.select.statement.overrides* snapshot.include.collection.list", unsupported, "walrelay's snapshot covers the whole table"},
-	{"max.batch.size max.queue.* poll.interval.ms snapshot.* status.update.interval.ms slot.max.retries slot.retry.* slot.drop.on.stop " +
-		"xmin.* lsn.flush.* flush.lsn.source schema.refresh.mode query.fetch.size database.tcpKeepAlive database.*imeout*",
+	{"snapshot.select.statement.overrides* snapshot.include.collection.list snapshot.query.mode=custom",
+		unsupported, "walrelay's snapshot covers the whole table"},
+	{"max.batch.size max.queue.* queue.provider.type poll.*interval.ms snapshot.* *.snapshot.max.threads status.update.interval.ms streaming.delay.ms " +
+		"slot.max.retries slot.retry.* slot.drop?on?stop xmin.* lsn.flush.* flush.lsn.source schema.refresh.mode query.fetch.size topic.cache.size " +
+		"database.tcp?eep?live database.*imeout* connection.validation.timeout.ms executor.shutdown.timeout.ms guardrail.* memory.management.* " +
+		"internal.create.slot.* internal.log.position.* internal.offset.* internal.slot.* internal.snapshot.*",
 		notNeeded, "tunes Debezium"},
+	{"database.sslfactory", notNeeded, "configures the JDBC driver: set sslmode and sslrootcert in DATABASE_URL"},
 	{"publication.autocreate.mode publish.via.partition.root", notNeeded, "walrelay creates a missing publication for its table"},
-	{"database.history* schema.history.* include.schema.changes database.server.id database.include.list database.whitelist producer.* " +
-		"debezium.*.converter*", notNeeded, "has no effect on this connector's records"},
-	{"*.name.adjustment.mode=none sanitize.field.names=false topic.delimiter=. include.unknown.datatypes=false", notNeeded, "is the default"},
+	{"database.history* schema.history.* include.schema.changes database.server.id database.??clude.list database.whitelist database.blacklist " +
+		"producer.* debezium.*.converter*", notNeeded, "has no effect on this connector's records"},
+	{"*.name.adjustment.mode=none sanitize.field.names=false topic.delimiter=. include.schema.comments=false " +
+		"topic.naming.strategy=io.debezium.schema.SchemaTopicNamingStrategy " +
+		"sourceinfo.struct.maker=io.debezium.connector.postgresql.PostgresSourceInfoStructMaker", notNeeded, "is the default"},
+	{"*.name.adjustment.mode sanitize.field.names topic.delimiter include.schema.comments topic.naming.strategy sourceinfo.struct.maker",
+		unsupported, "can change names or schemas: only the default is supported"},
+	{"database.initial.statements slot.stream.params", unsupported, "can change what Debezium reads: remove the property if it does not"},
 	{"message.prefix.exclude.list", notNeeded, "walrelay ignores logical decoding messages"},
 	{"message.prefix.include.list", unsupported, "walrelay publishes table rows, not logical decoding messages"},
 	{"column.* datatype.* converters post.processors", unsupported, "walrelay does not filter or convert columns"},
@@ -45,6 +58,8 @@ var unusedRules = []rule{
 var unusedRouterRules = []rule{
 	{"table.op.invalid.behavior debezium.op.invalid.behavior", notNeeded, "walrelay ignores updates"},
 	{"table.field.event.schema.version", notNeeded, "affects only the schema of an envelope"},
+	{"table.json.payload.empty.array.behavior", notNeeded, "affects only an expanded payload"},
+	{"plugin.version", notNeeded, "configures Kafka Connect"},
 	{"tracing.*", notNeeded, "walrelay forwards the trace context and creates no spans"},
 	{"table.field.* route.* negate", notNeeded, "the event router ignores this property"},
 	{"field.name.adjustment.mode=none replace.null.with.default=true", notNeeded, "is the default"},
@@ -52,8 +67,11 @@ var unusedRouterRules = []rule{
 
 func (t *translation) classifyUnused() {
 	for _, key := range t.connector.keys("") {
-		t.classifyByRule(key, key, unusedRules)
+		if !strings.HasPrefix(key, serverKey) {
+			t.classifyByRule(key, key, unusedRules)
+		}
 	}
+	t.connector.classifyRest(serverKey, notNeeded, "is overridden, or has no effect on Debezium Server's records")
 }
 
 func (t *translation) classifyByRule(key, name string, rules []rule) {
