@@ -62,7 +62,7 @@ func withoutServer(c configuration) configuration {
 	}
 	names := strings.NewReplacer("debezium.source.", "", "debezium.format.key", "key.converter",
 		"debezium.format.value", "value.converter", "debezium.format.header", "header.converter", "debezium.", "")
-	out := configuration{"header.converter.schemas.enable": "false"}
+	out := configuration{}
 	for name, value := range c {
 		out[names.Replace(name)] = strings.ReplaceAll(value, "$$", "$")
 	}
