@@ -31,6 +31,9 @@ type Trace interface {
 	Acked(outbox.EventID)
 }
 
+// streamTrace is a Trace that also learns, after Received, that the event came from the WAL.
+type streamTrace interface{ Streamed(outbox.EventID) }
+
 // traced reports an event's acknowledgement to a Trace.
 type traced struct {
 	delivery.Acker
@@ -48,6 +51,9 @@ func (t traced) Acked(token uint64, err error) {
 func (p *publisher) Publish(ev *outbox.Event, token uint64, to delivery.Acker) error {
 	if p.trace != nil {
 		p.trace.Received(ev.ID)
+		if t, ok := p.trace.(streamTrace); ok && ev.Position.LSN != 0 {
+			t.Streamed(ev.ID)
+		}
 		to = traced{to, p.trace, ev.ID}
 	}
 	if ev.Position.LSN == 0 && p.polled != nil {

@@ -1,9 +1,8 @@
 package simulation
 
 import (
-	"bytes"
 	"fmt"
-	"time"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -72,6 +71,7 @@ func (e *expected) String() string {
 type record struct {
 	*expected
 	attempt *attempt
+	to      destination
 	copy    int // 0 for the first
 }
 
@@ -134,67 +134,52 @@ func (w *world) check(consumed []*kgo.Record) {
 	}
 }
 
-// orderingKey is the scope of the ordering guarantee.
-type orderingKey struct{ topic, key string }
-
-// checkRecords checks each record by itself, and groups those of surviving commits by key.
-func (w *world) checkRecords(consumed []*kgo.Record, byID map[outbox.EventID]*expected) map[orderingKey][]record {
-	byKey := make(map[orderingKey][]record)
+// checkRecords checks each record by itself, and groups those of surviving commits by destination.
+func (w *world) checkRecords(consumed []*kgo.Record, byID map[outbox.EventID]*expected) map[destination][]record {
+	records := make([]record, 0, len(consumed))
 	for _, r := range consumed {
 		e := byID[eventOf(r)]
-		if e == nil {
-			w.violateAt(0, Faithful, "topic %s has event %q, which was never committed as pending", r.Topic, header(r, "event_id"))
+		if e == nil || e.trace.attemptOf(r) == nil {
+			w.violateAt(0, Faithful, "topic %s has event %s, which was never committed as pending, or never read", r.Topic, eventOf(r))
 			continue
 		}
-		rec := record{e, e.trace.attemptOf(r), e.records}
+		records = append(records, record{expected: e, attempt: e.trace.attemptOf(r), to: destinationOf(r), copy: e.records})
 		e.records++
-		w.checkContent(r, e)
+		w.checkContent(r, e, records[len(records)-1].attempt)
+	}
+	numberMovedCopies(records)
+	byKey := make(map[destination][]record)
+	for _, rec := range records {
 		if rec.copy > 0 {
 			w.checkDuplicate(rec)
 		}
-		if !e.lost {
-			key := orderingKey{r.Topic, string(r.Key)}
-			byKey[key] = append(byKey[key], rec)
+		if !rec.lost {
+			byKey[rec.to] = append(byKey[rec.to], rec)
 		} else if !w.exempt(w.lostCommitExemption(rec)) {
-			w.violateAt(0, Faithful, "Kafka has an event that PostgreSQL does not: %v", e)
+			w.violateAt(0, Faithful, "Kafka has an event that PostgreSQL does not: %v", rec.expected)
 		}
 	}
 	return byKey
 }
 
-func (w *world) checkContent(r *kgo.Record, e *expected) {
-	row := &e.row
-	if topic, key := routed(*row); r.Topic != topic || string(r.Key) != key || !bytes.Equal(r.Value, row.Payload) {
-		w.violateAt(0, Faithful, "event %s has topic %s, key %q and a value of %d bytes; want %s, %q and %d bytes",
-			row.EventID, r.Topic, r.Key, len(r.Value), topic, key, len(row.Payload))
-	}
-	origin := ""
-	if row.Headers != nil {
-		origin = row.AggregateID
-	}
-	for _, h := range [...]struct{ key, want string }{
-		{"event_type", row.EventType}, {"aggregate_type", row.AggregateType}, {"aggregate_id", row.AggregateID}, {writerHeader, origin},
-	} {
-		if got := header(r, h.key); string(got) != h.want {
-			w.violateAt(0, Faithful, "event %s has header %s=%q, want %q", row.EventID, h.key, got, h.want)
+// numberMovedCopies numbers the copies of an event by the time of their attempts, if changed
+// settings have sent them to different destinations. Offsets do not order those.
+func numberMovedCopies(records []record) {
+	byEvent := make(map[*expected][]*record)
+	for i := range records {
+		if r := &records[i]; r.records > 1 {
+			byEvent[r.expected] = append(byEvent[r.expected], r)
 		}
 	}
-	var created time.Time
-	if err := created.UnmarshalText(header(r, "created_at")); err != nil || created.Sub(row.CreatedAt).Abs() >= time.Microsecond {
-		w.violateAt(0, Faithful, "event %s has header created_at=%q, want %v", row.EventID, header(r, "created_at"), row.CreatedAt)
+	for _, copies := range byEvent {
+		if !slices.ContainsFunc(copies, func(r *record) bool { return r.to != copies[0].to }) {
+			continue
+		}
+		slices.SortStableFunc(copies, func(a, b *record) int { return a.attempt.produced.Compare(b.attempt.produced) })
+		for i, r := range copies {
+			r.copy = i
+		}
 	}
-}
-
-// routed applies the documented default routing.
-func routed(r pgfake.Row) (topic, key string) {
-	topic, key = "app."+r.AggregateType+"."+r.EventType, r.AggregateID
-	if r.Topic != nil {
-		topic = *r.Topic
-	}
-	if r.PartitionKey != nil {
-		key = *r.PartitionKey
-	}
-	return topic, key
 }
 
 func (w *world) checkDelivery(committed []*expected) {
@@ -222,7 +207,7 @@ func (w *world) checkPauses(byID map[outbox.EventID]*expected) {
 				continue
 			}
 			e := byID[a.event.id]
-			if topic, _ := routed(e.row); (pause.topic == "" || pause.topic == topic) && !w.exempt(w.formerLeaderExemption(a)) {
+			if topic := a.process.routing.topic(&e.row); (pause.topic == "" || pause.topic == topic) && !w.exempt(w.formerLeaderExemption(a)) {
 				w.violateAt(0, Paused, "produced during a pause: %v", e)
 			}
 		}

@@ -12,6 +12,9 @@ func (w *world) checkOrder(records []record) {
 		i, _ := slices.BinarySearchFunc(seen, r, byCommit)
 		reason := none
 		for _, newer := range seen[i:] {
+			if !w.ordered(r, newer, newer.attempt.process) {
+				continue
+			}
 			if reason = w.orderExemption(r, newer); reason == none {
 				w.violateAt(0, Ordered, "%v\n  was overtaken by %v", r.expected, newer.expected)
 				break
@@ -31,7 +34,7 @@ func (w *world) checkNewest(records []record) {
 	}
 	reason := none
 	for _, r := range records {
-		if r.at <= last.at || r.copy < r.records-1 {
+		if r.at <= last.at || r.copy < r.records-1 || !w.ordered(last, r, r.attempt.process) || !w.ordered(last, r, last.attempt.process) {
 			continue
 		}
 		if reason = w.staleKeyExemption(last, r); reason == none {
@@ -40,6 +43,15 @@ func (w *world) checkNewest(records []record) {
 		}
 	}
 	w.exempt(reason)
+}
+
+// ordered reports whether the settings of a process ask it to keep two events in order: they have
+// the same destination, and RELAY_POISON_SCOPE=row does not apply to the older one.
+func (w *world) ordered(older, newer record, p *process) bool {
+	if !p.settings.blocksKeys() && w.setAside[older.row.EventID] {
+		return false
+	}
+	return p.routing.destination(&older.row) == p.routing.destination(&newer.row)
 }
 
 func byCommit(a, b record) int { return a.at - b.at }

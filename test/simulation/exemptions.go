@@ -287,7 +287,7 @@ func (w *world) exitExemption(p *process, err error) exemption {
 	_, fatal := errors.AsType[*postgres.FatalError](err)
 	switch {
 	case halted:
-		if !w.plan.Setup.DeadLetters && (sink.Classify(err) == sink.Topic || w.ledger.rejected(eventOfRow(poison.Row), p)) {
+		if !p.deadLetters() && (sink.Classify(err) == sink.Topic || w.ledger.rejected(eventOfRow(poison.Row), p)) {
 			return operatorNeeded
 		}
 	case unusable && p.mode == relay.WAL:
@@ -301,7 +301,7 @@ func (w *world) exitExemption(p *process, err error) exemption {
 	case fatal && w.plan.Setup.After == checkpoint.Keep && w.inGap(), w.refusedFirstBacklog(err):
 		return operatorNeeded
 	case fatal, errors.Is(err, delivery.ErrOperatorRequest):
-	case p.stopped.Load() && (p.aborted.Load() || p.stopTime() >= shutdownTimeout || w.faulted.Load()):
+	case p.stopped.Load() && (p.aborted.Load() || p.stopTime() >= p.settings.shutdownTimeout() || w.faulted.Load()):
 		return interruptedStop
 	}
 	return none

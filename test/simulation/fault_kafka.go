@@ -84,8 +84,9 @@ func (w *world) fault(f kfake.Fault, last time.Duration) {
 // refuse permanently rejects every batch that contains the row's event. The relay must work out
 // which record of the batch is at fault.
 func (w *world) refuse(row pgfake.Row) {
-	topic, _ := routed(row)
-	w.kafka.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: topic, Err: kerr.InvalidRecord, Count: -1, When: containsEvent(row.EventID)})
+	for _, topic := range w.plan.topicsOf(row) {
+		w.kafka.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: topic, Err: kerr.InvalidRecord, Count: -1, When: containsEvent(row.EventID)})
+	}
 }
 
 // containsEvent returns a predicate for produce requests that contain the event.

@@ -43,5 +43,5 @@ func TestPollingAfterLostUpdatesEndsOnNewestEvent(t *testing.T) {
 // The slot is replaced while walrelay_state is locked and published rows are not visible yet. They
 // must still be marked, or the reconciliation scan republishes them after newer events.
 func TestMovedSlotLeavesNoPublishedRowPending(t *testing.T) {
-	mustPass(t, Generate(14895))
+	mustPass(t, generate(14895, defaultConfiguration))
 }

@@ -11,14 +11,33 @@ import (
 	"walrelay/relay"
 )
 
-// Generate returns the plan of a seed. Odd seeds use the default configuration.
+// Generate returns the plan of a seed. Every third seed uses the default configuration.
 func Generate(seed uint64) Plan {
-	if seed%2 == 0 {
-		return generate(seed, (*generator).configuration)
+	if seed%3 == 0 {
+		return vary(generate(seed, defaultConfiguration))
 	}
-	return generate(seed, func(*generator) Setup { return defaults() })
+	return vary(generate(seed, (*generator).configuration))
 }
 
+// generateSharded returns a plan with two to four shards. They poll with odd seeds, and stream with
+// even ones.
+func generateSharded(seed uint64) Plan {
+	return vary(generate(seed, func(g *generator) Setup {
+		s := g.configuration()
+		for s.After == checkpoint.Keep {
+			s = g.configuration()
+		}
+		s.Shards, s.Mode, s.Mixed, s.State = 2+g.IntN(3), relay.Polling, false, true
+		if seed%2 == 0 {
+			s.Mode = pick(g, []relay.Mode{relay.WAL, relay.Auto})
+		}
+		return s
+	}))
+}
+
+func defaultConfiguration(*generator) Setup { return defaults() }
+
+// generate draws the servers, the writes and the faults.
 func generate(seed uint64, configure func(*generator) Setup) Plan {
 	g := &generator{Rand: rand.New(rand.NewPCG(seed, 0x77616c72656c6179))}
 	setup := configure(g)

@@ -11,20 +11,23 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/relay"
+	"walrelay/test/settings"
 )
 
-func TestHalfOfTheScenariosUseTheDefaults(t *testing.T) {
+func TestAThirdOfTheScenariosUseTheDefaults(t *testing.T) {
 	const scenarios = 30 // the number that make test runs
 	for _, first := range []uint64{1, 1000, 987_654_321} {
 		n := 0
 		for seed := first; seed < first+scenarios; seed++ {
-			s := Generate(seed).Setup
-			set := slices.Sorted(maps.Keys(s.environment(s.Mode, names{defaultName, defaultName})))
-			if slices.Equal(set, []string{"KAFKA_BROKERS", "KAFKA_COMPRESSION"}) && s.State && s.DeadLetters && s.Settle == 0 && s.Shape == (Shape{}) {
+			p := Generate(seed)
+			s := p.Setup
+			set := slices.Sorted(maps.Keys(p.Settings.with(s.environment(s.Mode, names{defaultName, defaultName}))))
+			if slices.Equal(set, []string{"KAFKA_BROKERS", "KAFKA_COMPRESSION"}) && len(p.allSettings()) == 1 &&
+				s.State && s.DeadLetters && s.Settle == 0 && s.Shape == (Shape{}) {
 				n++
 			}
 		}
-		if n < scenarios/2 {
+		if n < scenarios/3 {
 			t.Errorf("%d of %d scenarios from seed %d use the default configuration", n, scenarios, first)
 		}
 	}
@@ -83,6 +86,33 @@ func TestGeneratorDrawsEveryAction(t *testing.T) {
 		if n == 0 {
 			t.Errorf("never generated: %s", name)
 		}
+	}
+}
+
+// The table of settings is true: the relays get each value that it lists, and no other.
+func TestGeneratorDrawsEverySetting(t *testing.T) {
+	drawn := make(map[[2]string]bool)
+	for seed := range uint64(500) {
+		for _, p := range []Plan{Generate(seed), generateSharded(seed)} {
+			for _, s := range p.allSettings() {
+				for name, value := range s.with(p.Setup.environment(p.Setup.Mode, names{defaultName, defaultName})) {
+					if value != "" && settings.Named(name).Reason == "" {
+						drawn[[2]string{name, value}] = true
+					}
+				}
+			}
+		}
+	}
+	for _, s := range settings.All() {
+		for _, value := range s.Simulation {
+			if !drawn[[2]string{s.Name, value}] {
+				t.Errorf("never generated: %s=%s", s.Name, value)
+			}
+			delete(drawn, [2]string{s.Name, value})
+		}
+	}
+	for setting := range drawn {
+		t.Errorf("the table of settings lacks %s=%s", setting[0], setting[1])
 	}
 }
 

@@ -1,6 +1,8 @@
 package simulation
 
 import (
+	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
@@ -46,6 +48,7 @@ type attempt struct {
 	read     time.Time
 	produced time.Time // zero if the Kafka client never received the record
 	answered time.Time // zero while the record is in flight
+	fromWAL  bool      // read from the WAL
 	streamed bool      // produced from the WAL, not from the outbox or dead-letter table
 	acked    bool
 	err      error
@@ -68,19 +71,17 @@ func (t *trace) lastBy(p *process) *attempt {
 	return nil
 }
 
-// attemptOf returns the attempt that wrote r. A record is timestamped after its event is read, so
-// this is the last attempt that read the event no later than r's timestamp.
+// attemptHeader is the last header of every record. The ledger adds it, with the index of the
+// attempt, because in most formats nothing else distinguishes the copies of an event.
+const attemptHeader = "#"
+
+// attemptOf returns the attempt that wrote r, or nil.
 func (t *trace) attemptOf(r *kgo.Record) *attempt {
-	var found *attempt
-	for _, a := range t.attempts {
-		if a.produced.IsZero() || a.streamed != hasPosition(r) {
-			continue
-		}
-		if found == nil || a.read.UnixMilli() <= r.Timestamp.UnixMilli() {
-			found = a
-		}
+	i, n := binary.Uvarint(header(r, attemptHeader))
+	if n <= 0 || i >= uint64(len(t.attempts)) {
+		return nil
 	}
-	return found
+	return t.attempts[i]
 }
 
 // String lists the attempts, with times in the format of the relays' logs.
@@ -175,6 +176,12 @@ func (h hook) Received(id outbox.EventID) {
 	}
 }
 
+func (h hook) Streamed(id outbox.EventID) {
+	h.l.mu.Lock()
+	defer h.l.mu.Unlock()
+	h.l.traceLocked(id).lastBy(h.process).fromWAL = true
+}
+
 func (h hook) Acked(id outbox.EventID) {
 	h.l.mu.Lock()
 	defer h.l.mu.Unlock()
@@ -195,10 +202,12 @@ func (h hook) OnProduceRecordBuffered(r *kgo.Record) {
 		return // the record has a wrong event id, which checkRecords reports
 	}
 	if !a.produced.IsZero() { // the sink retries a record whose topic was unavailable
-		a = &attempt{event: t, process: h.process, read: a.read}
+		a = &attempt{event: t, process: h.process, read: a.read, fromWAL: a.fromWAL}
 		t.attempts = append(t.attempts, a)
 	}
-	a.produced, a.streamed = time.Now(), hasPosition(r)
+	a.produced, a.streamed = time.Now(), a.fromWAL
+	index := binary.AppendUvarint(nil, uint64(slices.Index(t.attempts, a)))
+	r.Headers = append(slices.Clip(r.Headers), kgo.RecordHeader{Key: attemptHeader, Value: index})
 }
 
 func (h hook) OnProduceRecordUnbuffered(r *kgo.Record, err error) {
@@ -257,11 +266,16 @@ func header(r *kgo.Record, key string) []byte {
 	return nil
 }
 
-// hasPosition reports whether the record came from the WAL.
-func hasPosition(r *kgo.Record) bool { return header(r, "position") != nil }
-
-// eventOf returns the record's event id, or zero if it has none.
+// eventOf returns the event id of a record in any format, or zero if it has none.
 func eventOf(r *kgo.Record) outbox.EventID {
-	id, _ := outbox.ParseEventID(string(header(r, "event_id")))
+	for _, name := range [...]string{"event_id", "ce_id", "id"} {
+		if text := header(r, name); text != nil {
+			id, _ := outbox.ParseEventID(string(text))
+			return id
+		}
+	}
+	_, text, _ := bytes.Cut(r.Value, []byte(`"id":"`))
+	text, _, _ = bytes.Cut(text, []byte(`"`))
+	id, _ := outbox.ParseEventID(string(text))
 	return id
 }

@@ -104,6 +104,9 @@ func (s Setup) environment(mode relay.Mode, n names) map[string]string {
 	if s.Exact {
 		env["RELAY_DELIVERY"] = string(relay.ExactlyOnce)
 	}
+	if s.Shards > 1 {
+		env["RELAY_SHARDS"] = fmt.Sprint(s.Shards)
+	}
 	if s.Copies {
 		env["RELAY_DEAD_LETTER_TOPIC"] = copiesTopic
 	}

@@ -113,7 +113,7 @@ func (w *world) lead(broker int) error {
 		return nil
 	}
 	w.leader = broker % w.plan.Setup.Brokers
-	for i, topic := range topics() {
+	for i, topic := range w.topics {
 		for p := range w.plan.Setup.Partitions {
 			leader := w.leader
 			if durableMutexes {

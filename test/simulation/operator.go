@@ -43,6 +43,21 @@ func (w *world) reviewDeadLetters() {
 	}
 }
 
+// sampleDeadLetters records the rows that RELAY_POISON_SCOPE=row lets later rows overtake.
+func (w *world) sampleDeadLetters() {
+	if !w.anyProcess(func(p *process) bool { return !p.settings.blocksKeys() }) {
+		return
+	}
+	letters := w.pg.DeadLetters()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, l := range letters {
+		if l.Reason == string(checkpoint.Poison) {
+			w.setAside[l.EventID] = true
+		}
+	}
+}
+
 func (w *world) isPoison(event outbox.EventID) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()

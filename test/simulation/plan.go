@@ -21,6 +21,8 @@ type Plan struct {
 	Seed  uint64
 	Setup Setup
 	Steps []Step // ordered by time
+
+	Settings Settings // of the relays, until a Reconfigure; most need Setup.Extended
 }
 
 // Setup is a scenario's fixed configuration.
@@ -40,6 +42,7 @@ type Setup struct {
 	DeadLetters bool          // there is a dead-letter table
 	Copies      bool          // dead letters are also copied to a topic
 	Settle      int           // rows marked or deleted per batch; 0 for the default
+	Extended    bool          // rows have further columns and JSON fields for settings to refer to
 	Shape       Shape
 	Table
 }
@@ -77,6 +80,9 @@ type Action interface {
 func (p Plan) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "seed %d: %s\n", p.Seed, p.Setup)
+	if len(p.Settings) > 0 {
+		fmt.Fprintf(&b, "  settings: %v\n", p.Settings)
+	}
 	for _, s := range p.Steps {
 		fmt.Fprintf(&b, "  %9.3fs  %s\n", s.At.Seconds(), s.Do)
 	}

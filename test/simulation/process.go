@@ -25,6 +25,8 @@ type process struct {
 	mode          relay.Mode
 	stop          context.CancelFunc // SIGTERM
 	names         names
+	settings      Settings
+	routing       *routing
 	started       time.Time
 	polling       atomic.Bool // it was polling when last sampled
 	killed        atomic.Bool
@@ -35,10 +37,11 @@ type process struct {
 	w             *world
 }
 
-const (
-	shutdownTimeout = 10 * time.Second                // RELAY_SHUTDOWN_TIMEOUT
-	stopLimit       = shutdownTimeout + 2*time.Second // includes closing the connections
-)
+// closeTime is how long a stopping relay may take to close its connections.
+const closeTime = 2 * time.Second
+
+// deadLetters reports whether the process stores unpublishable rows instead of halting.
+func (p *process) deadLetters() bool { return p.w.plan.Setup.DeadLetters && !p.settings.halts() }
 
 // stopTime is the time since the first SIGTERM.
 func (p *process) stopTime() time.Duration {
@@ -76,12 +79,12 @@ func (r *replica) run(ctx context.Context) {
 		r.w.log.add(fmt.Appendf(nil, "[%d] t=%.3fs ended: %v\n", p.n, time.Since(bubbleStart).Seconds(), err))
 		stop()
 		p.stop()
-		if p.stopRequested.Load() != 0 && !p.killed.Load() && p.stopTime() > stopLimit {
+		if p.stopRequested.Load() != 0 && !p.killed.Load() && p.stopTime() > p.settings.shutdownTimeout()+closeTime {
 			r.w.violate(Progress, "relay %d took %v to stop", p.n, p.stopTime())
 		}
 		r.w.checkMemory(p, p.relay.Status())
 		if ctx.Err() != nil {
-			if err != nil && !p.stopped.Load() && !p.killed.Load() {
+			if err != nil && !p.stopped.Load() && !p.killed.Load() && p.settings.shutdownTimeout() > 0 {
 				r.w.operate(ctx, p, err) // the relay failed by itself before the scenario ended
 			}
 			return
@@ -134,7 +137,12 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 		Trace:      hook{w.ledger, p},
 		SettleRows: setup.Settle,
 	}
-	settings := setup.environment(p.mode, p.names)
+	p.settings = *w.settings.Load()
+	if w.haltWithdrawn.Load() {
+		p.settings = p.settings.with(Settings{"RELAY_ON_POISON": ""})
+	}
+	p.routing = newRouting(setup, p.settings)
+	settings := p.settings.with(setup.environment(p.mode, p.names))
 	if w.backlogConfirmed.Load() {
 		settings["RELAY_EXISTING_ROWS"] = string(relay.PublishRows)
 	}
@@ -142,7 +150,7 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 		return nil, nil, err
 	}
 	if setup.Shards > 1 {
-		o.Relay.Shards, o.Shard = setup.Shards, 1+replica%setup.Shards
+		o.Shard = 1 + replica%setup.Shards
 	}
 	var err error
 	if p.relay, err = relay.New(o); err != nil {

@@ -13,7 +13,7 @@ import (
 func (w *world) read() ([]*kgo.Record, error) {
 	partitions := make(map[string]map[int32]kgo.Offset)
 	left := make(map[string]int64) // high watermark of each partition that is not fully read
-	for _, topic := range topics() {
+	for _, topic := range w.topics {
 		for _, p := range w.kafka.PartitionInfos(topic) {
 			if p.HighWatermark == 0 {
 				continue
@@ -62,7 +62,7 @@ func (w *world) read() ([]*kgo.Record, error) {
 	return records, nil
 }
 
-// topics returns all topics to which rows can be routed.
+// topics returns all topics to which rows can be routed with the default settings.
 func topics() []string {
 	all := append([]string(nil), owned[:]...)
 	for _, a := range aggregates {

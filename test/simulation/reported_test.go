@@ -127,7 +127,7 @@ func TestPolledButUnpublishedRowIsStreamed(t *testing.T) {
 // The slot is replaced during a Kafka outage, and the disk guard drops the new one before a session
 // has seen it. The gap must include the events that only the first slot held.
 func TestDiskGuardReportsTheRangeOfAMovedSlot(t *testing.T) {
-	mustPass(t, Generate(31589))
+	mustPass(t, generate(31589, defaultConfiguration))
 }
 
 // The operator can only skip a deleted, oversized row by advancing the slot. Before the relay halts

@@ -404,7 +404,7 @@ func (a adjoin) String() string {
 }
 
 func (a adjoin) do(w *world) {
-	rows, _ := a.rows(w.plan.Setup.MaxMessage)
+	rows, _ := a.rows(w.plan.Setup)
 	tx := w.pg.Begin()
 	tx.Insert(rows...)
 	w.later(a.After, func() {

@@ -12,8 +12,7 @@ func (w *world) firstSlot() string { return w.shards()[0].Name(w.slot()) }
 
 // slotOf returns the slot that streams a row.
 func (w *world) slotOf(r pgfake.Row) string {
-	_, key := routed(r)
-	return pgfake.ShardOf(key, w.plan.Setup.Shards).Name(w.slot())
+	return pgfake.ShardOf(w.shardKey.Of(&r), w.plan.Setup.Shards).Name(w.slot())
 }
 
 // slotState combines the slots of all shards into their worst case, and reports whether all exist.

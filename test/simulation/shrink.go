@@ -1,6 +1,10 @@
 package simulation
 
-import "time"
+import (
+	"maps"
+	"slices"
+	"time"
+)
 
 // tries is how often a plan must pass, since goroutine scheduling is not deterministic.
 const tries = 3
@@ -18,11 +22,17 @@ func Shrink(r Result, timeout time.Duration, play func(Plan) (r Result, ok bool)
 	}
 	for i := 0; i < len(s.best.Plan.Steps) && s.more(); i++ {
 		for _, smaller := range smaller(s.best.Plan.Steps[i].Do) {
-			if s.try(s.best.Plan.with(i, smaller)) {
+			if s.tryIfCompatible(s.best.Plan.with(i, smaller)) {
 				i--
 				break
 			}
 		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.best.Plan.Settings)) {
+		p := s.best.Plan
+		p.Settings = maps.Clone(p.Settings)
+		delete(p.Settings, name)
+		s.tryIfCompatible(p)
 	}
 	for _, simplify := range []func(*Setup){
 		func(s *Setup) { s.Brokers, s.Partitions, s.Relays = 1, 1, 1 },
@@ -43,6 +53,10 @@ type shrinker struct {
 }
 
 func (s *shrinker) more() bool { return time.Now().Before(s.until) }
+
+func (s *shrinker) tryIfCompatible(p Plan) bool {
+	return !slices.ContainsFunc(p.allSettings(), func(set Settings) bool { return !compatible(p.Setup, set) }) && s.try(p)
+}
 
 // try adopts the plan if it violates a guarantee that the current best one violates.
 func (s *shrinker) try(p Plan) bool {
@@ -68,6 +82,16 @@ func (s *shrinker) try(p Plan) bool {
 
 // smaller returns reduced variants of an action.
 func smaller(a Action) []Action {
+	if change, ok := a.(Reconfigure); ok {
+		var all []Action
+		for _, name := range slices.Sorted(maps.Keys(change.Set)) {
+			less := change
+			less.Set = maps.Clone(change.Set)
+			delete(less.Set, name)
+			all = append(all, less)
+		}
+		return all
+	}
 	w, ok := a.(Write)
 	if !ok || w.Rows <= 1 {
 		return nil

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"runtime/debug"
 	"strconv"
 	"strings"
 	"sync"
@@ -26,6 +27,9 @@ var (
 
 func TestMain(m *testing.M) {
 	flag.Parse()
+	// A scenario leaves nothing behind, so the heap is small and collected very often by default.
+	debug.SetGCPercent(400)
+	debug.SetMemoryLimit(1 << 30)
 	code := m.Run()
 	if code == 0 && stopped.Load() == 0 {
 		if err := goleak.Find(); err != nil {

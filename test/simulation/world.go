@@ -41,6 +41,8 @@ const (
 // world is the state of a running scenario.
 type world struct {
 	plan        Plan
+	topics      []string // Plan.topics
+	shardKey    pgfake.ShardKey
 	ticks       *atomic.Int64
 	postgresNet *memnet.Network
 	kafkaNet    *memnet.Network
@@ -52,10 +54,12 @@ type world struct {
 	began       time.Time
 	pending     sync.WaitGroup // callbacks scheduled by later
 	names       atomic.Pointer[names]
-	marked      atomic.Bool  // set by markPublished, the operator's recovery from a lost slot
-	markedAfter atomic.Int64 // the server's StateWrites at that time
+	settings    atomic.Pointer[Settings] // of new relays
+	marked      atomic.Bool              // set by markPublished, the operator's recovery from a lost slot
+	markedAfter atomic.Int64             // the server's StateWrites at that time
 
 	backlogConfirmed atomic.Bool // the operator has set RELAY_EXISTING_ROWS=publish
+	haltWithdrawn    atomic.Bool // the operator has removed RELAY_ON_POISON=halt
 	faulted          atomic.Bool // a fault other than SIGTERM has been injected
 
 	// Semaphores. Waiting for a mutex would stop virtual time.
@@ -71,6 +75,7 @@ type world struct {
 	recent     []int64 // ids of rows that faults may touch
 	poison     map[outbox.EventID]bool
 	unmarked   map[outbox.EventID]bool // events reset to pending by Unmark
+	setAside   map[outbox.EventID]bool // events that were seen as dead letters with the reason poison
 	backups    []backup
 	commits    map[*pgfake.Txn]bool // all application commits, even those that PostgreSQL later lost
 	polledOnly bool                 // a relay has run with RELAY_MODE=polling
@@ -138,16 +143,18 @@ func left(stacks []byte) string {
 func newWorld(p Plan, ticks *atomic.Int64) *world {
 	w := &world{
 		plan: p, ticks: ticks, postgresNet: memnet.New(), kafkaNet: memnet.New(), ledger: newLedger(), log: &journal{}, began: time.Now(),
-		isolated: make(map[route]int),
-		banned:   make(map[string]bool), unplugged: make(map[string]bool), poison: make(map[outbox.EventID]bool), unmarked: make(map[outbox.EventID]bool),
+		isolated: make(map[route]int), setAside: make(map[outbox.EventID]bool),
+		topics: p.topics(), shardKey: newRouting(p.Setup, p.Settings).shardKey(),
+		banned: make(map[string]bool), unplugged: make(map[string]bool), poison: make(map[outbox.EventID]bool), unmarked: make(map[outbox.EventID]bool),
 		excuses: make(map[exit]time.Time), commits: make(map[*pgfake.Txn]bool),
 		serverBusy: make(chan struct{}, 1), pausing: make(chan struct{}, 1),
 	}
 	w.names.Store(&names{defaultName, defaultName})
+	w.settings.Store(&w.plan.Settings)
 	after := map[checkpoint.AfterPublish]pgfake.After{checkpoint.Mark: pgfake.Mark, checkpoint.Delete: pgfake.Delete, checkpoint.Keep: pgfake.Keep}
 	w.pg = pgfake.New(pgfake.Config{
 		Major: p.Setup.Major, SlotLinger: p.Setup.Linger, FloodPause: time.Millisecond, Keys: p.Setup.Shape.Keys, Status: p.Setup.Shape.Status,
-		Shards:  p.Setup.Shards,
+		Shards: p.Setup.Shards, ShardKey: w.shardKey, Extended: p.Setup.Extended,
 		Checker: pgfake.CheckerConfig{Resolved: w.ledger.resolved, After: after[p.Setup.After], NeedLock: true, Slack: 2 * p.Setup.Delay},
 	})
 	w.pg.Handle(w.markedSince())
@@ -243,8 +250,10 @@ func (w *world) open(servers *errgroup.Group) error {
 			return l, err
 		}),
 	}
-	if len(ports) > 1 {
-		opts = append(opts, kfake.SeedTopics(int32(w.plan.Setup.Partitions), topics()...))
+	if slices.ContainsFunc(w.plan.allSettings(), func(s Settings) bool { return !s.createsTopics() }) {
+		opts = append(opts, kfake.SeedTopics(int32(w.plan.Setup.Partitions), append([]string{copiesTopic}, w.topics...)...))
+	} else if len(ports) > 1 {
+		opts = append(opts, kfake.SeedTopics(int32(w.plan.Setup.Partitions), w.topics...))
 	}
 	if w.kafka, err = kfake.NewCluster(opts...); err != nil {
 		return err
@@ -279,6 +288,8 @@ func isFault(a Action) bool {
 	switch a := a.(type) {
 	case Write:
 		return a.Poison != NoPoison
+	case Reconfigure:
+		return a.Kill || a.Set[allowList] != ""
 	case Term, Housekeeping, AddColumn, LongTransaction, Erase:
 		return false
 	}
@@ -310,6 +321,7 @@ func (w *world) sample() {
 		}
 	}
 	w.sampleSlot(streaming)
+	w.sampleDeadLetters()
 	w.reviewDeadLetters()
 	if w.restoreAhead() {
 		select {

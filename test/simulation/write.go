@@ -108,7 +108,7 @@ func (a Write) do(w *world) {
 		tx.Commit()
 		return
 	}
-	rows, poison := a.rows(w.plan.Setup.MaxMessage)
+	rows, poison := a.rows(w.plan.Setup)
 	if a.Poison == Refused {
 		w.refuse(rows[slices.IndexFunc(rows, func(r pgfake.Row) bool { return r.EventID == poison })])
 	}
@@ -154,7 +154,7 @@ func (a Write) eventID(i int) outbox.EventID {
 }
 
 // rows generates the rows and returns the poison event's id, or zero.
-func (a Write) rows(maxMessage int) ([]pgfake.Row, outbox.EventID) {
+func (a Write) rows(s Setup) ([]pgfake.Row, outbox.EventID) {
 	rng := rand.New(rand.NewPCG(a.Seed, 1))
 	pad := strings.Repeat("x", a.Size)
 	rows := make([]pgfake.Row, a.Rows)
@@ -187,20 +187,38 @@ func (a Write) rows(maxMessage int) ([]pgfake.Row, outbox.EventID) {
 			r.PublishedAt = time.Now()
 		}
 	}
-	if a.Poison == NoPoison || a.Rows == 0 {
-		return rows, outbox.EventID{}
+	var poison outbox.EventID
+	if a.Poison != NoPoison && a.Rows > 0 {
+		r := &rows[rng.IntN(len(rows))]
+		r.Relation, r.PublishedAt, poison = "", time.Time{}, r.EventID
+		a.Poison.apply(r, s.MaxMessage)
 	}
-	r := &rows[rng.IntN(len(rows))]
-	r.Relation, r.PublishedAt = "", time.Time{}
-	a.Poison.apply(r, maxMessage)
-	return rows, r.EventID
+	if s.Extended {
+		a.extend(rows, rng, s.Partitions)
+	}
+	return rows, poison
 }
+
+// extend adds the columns and JSON fields of Setup.Extended.
+func (a Write) extend(rows []pgfake.Row, rng *rand.Rand, partitions int) {
+	for i := range rows {
+		r, f := &rows[i], drawFields(rng, a.Keys, partitions)
+		if a.Only > 0 {
+			f = fields{tenant: tenants[0], kind: aggregates[1], event: events[1], order: "o" + r.AggregateID}
+		}
+		if r.Topic != nil && *r.Topic == invalidTopic {
+			f.to = invalidTopic
+		}
+		f.apply(r)
+	}
+}
+
+const invalidTopic = "no topic!"
 
 func (p Poison) apply(r *pgfake.Row, maxMessage int) {
 	switch p {
 	case Unroutable:
-		topic := "no topic!"
-		r.Topic = &topic
+		r.Topic = new(invalidTopic)
 	case TooLarge:
 		r.Payload = fmt.Appendf(nil, `{"pad": "%s"}`, strings.Repeat("x", maxMessage))
 	case Huge:
