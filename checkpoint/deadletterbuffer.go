@@ -1,7 +1,6 @@
 package checkpoint
 
 import (
-	"crypto/sha256"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -26,8 +25,13 @@ type DeadLetter struct {
 	Code     string          // machine-readable error code
 	Err      string
 
-	record []byte // the streamed row as JSON; nil if the row was polled
-	gone   bool   // the row was deleted from the outbox, so record is the only copy
+	// KeyUnknown is set if the row has a record key that could not be read. It may be any key.
+	KeyUnknown bool
+
+	key    *string // the record key; nil if there is none or it is unknown
+	record []byte  // the streamed row as JSON; nil if the row was polled
+	gone   bool    // the row was deleted from the outbox, so record is the only copy
+	reload bool    // reload the blocked keys once this is written: the stored row may show its key
 }
 
 // DeadLetterColumns maps an outbox row, called w.o in SQL, to the columns of the dead-letter table,
@@ -37,13 +41,17 @@ type DeadLetterColumns struct {
 	Unique      string   // quoted column list of the dead-letter table's unique index
 	Names       []string // quoted names of the columns to write
 	Values      []string // an SQL expression for each of Names
-	Key         string   // SQL expression for the Kafka record key, as text
+	Key         string   // SQL expression for the record key, as text; w.key is the one passed to Add
 	Open        string   // SQL condition that the row is still pending
 	Displace    bool     // a new row may reuse the id of an old dead letter; see displace.go
 
 	// InStream, if set, is the SQL condition for storing the row's position. If an update of the key
 	// has moved the row to another shard, that shard would take the position for its own progress.
 	InStream string
+
+	// FromRecord, if set, is the SQL expression that rebuilds a deleted outbox row from the text
+	// w.record, the result of the row encoder. The default is json_populate_record.
+	FromRecord string
 }
 
 // DeadLetterBuffer queues dead letters until a Settler writes them, and tracks the keys that they
@@ -140,13 +148,22 @@ func (l *DeadLetterBuffer) BlockedKeys() *BlockedKeys {
 	return &l.blocked
 }
 
-// Add queues a dead letter for the row and blocks its key on the dead letter's topic.
+// Add queues a dead letter for the row and blocks its key on the dead letter's topic. If the key is
+// unknown, it blocks all keys of that topic.
 func (l *DeadLetterBuffer) Add(row Row, key []byte, at outbox.Position, letter DeadLetter) {
-	if l.blocksKeys && letter.Reason != Paused { // a pause already blocks the whole topic
+	switch {
+	case !l.blocksKeys, letter.Reason == Paused: // a pause already blocks the whole topic
+	case letter.KeyUnknown:
+		letter.reload = !l.blocked.blocksAll(letter.Topic, at)
+		l.blocked.BlockAll(letter.Topic, at)
+	default:
 		l.blocked.Block(letter.Topic, key, at)
-		l.blockedCount.Store(int64(l.blocked.Len()))
 	}
+	l.blockedCount.Store(int64(l.blocked.Len()))
 	letter.Position = at
+	if key != nil {
+		letter.key = new(string(key))
+	}
 	if l.encodeRow != nil {
 		letter.record = l.encodeRow()
 	}
@@ -164,7 +181,14 @@ func (l *DeadLetterBuffer) Add(row Row, key []byte, at outbox.Position, letter D
 	}
 	l.mu.deadLetters[row] = letter
 	l.waiting.Store(int64(len(l.mu.queue)))
-	l.bytes.Add(int64(len(letter.record) - len(before.record)))
+	l.bytes.Add(letter.size() - before.size())
+}
+
+func (d *DeadLetter) size() int64 {
+	if d.key == nil {
+		return int64(len(d.record))
+	}
+	return int64(len(d.record) + len(*d.key))
 }
 
 // Bytes returns the total size of the row copies in the buffer.
@@ -254,7 +278,11 @@ func (l *DeadLetterBuffer) Counts() (keys, waiting int) {
 func (l *DeadLetterBuffer) dequeue(row Row) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.bytes.Add(-int64(len(l.mu.deadLetters[row].record)))
+	letter := l.mu.deadLetters[row]
+	l.bytes.Add(-letter.size())
+	if letter.reload {
+		l.stale.Store(true)
+	}
 	delete(l.mu.deadLetters, row)
 	delete(l.mu.rejected, row)
 	l.rejectedCount.Store(int64(len(l.mu.rejected)))
@@ -293,53 +321,4 @@ func (l *DeadLetterBuffer) lookup(rows []Pending) (queued map[int]DeadLetter, du
 		due = append(due, i)
 	}
 	return queued, due
-}
-
-// BlockedKeys is the set of (topic, key) pairs that have a dead letter. The empty topic blocks the
-// key on all topics. It is used for a row without a valid topic name, which could go to any topic
-// once it is fixed.
-//
-// Keys can be long and numerous, so only digests are stored. The zero value is an empty set. It is
-// not safe for concurrent use.
-type BlockedKeys struct {
-	first map[[sha256.Size]byte]outbox.Position // position of each key's oldest dead letter
-	text  []byte                                // scratch buffer for digest
-}
-
-// Block blocks the key from the given position on. A nil key is ignored.
-func (p *BlockedKeys) Block(topic string, key []byte, at outbox.Position) {
-	if key == nil {
-		return
-	}
-	if p.first == nil {
-		p.first = make(map[[sha256.Size]byte]outbox.Position)
-	}
-	digest := p.digest(topic, key)
-	if first, blocked := p.first[digest]; !blocked || at.Before(first) {
-		p.first[digest] = at
-	}
-}
-
-// Blocks reports whether a dead letter blocks the row. A redelivered row that precedes the dead
-// letter is not blocked: it was already published and may have been deleted. A polled row has the
-// zero position and is blocked by any dead letter of its key.
-func (p *BlockedKeys) Blocks(topic string, key []byte, at outbox.Position) bool {
-	if p.Len() == 0 || key == nil {
-		return false
-	}
-	for _, on := range [...]string{topic, ""} {
-		first, blocked := p.first[p.digest(on, key)]
-		if blocked && (at == (outbox.Position{}) || !at.Before(first)) {
-			return true
-		}
-	}
-	return false
-}
-
-// Len returns the number of blocked (topic, key) pairs.
-func (p *BlockedKeys) Len() int { return len(p.first) }
-
-func (p *BlockedKeys) digest(topic string, key []byte) [sha256.Size]byte {
-	p.text = append(append(append(p.text[:0], topic...), 0), key...)
-	return sha256.Sum256(p.text)
 }

@@ -18,7 +18,7 @@ func (s *Settler) deadLetterSQL() writesql.Builder {
 		Outbox: s.Table.SQL(), DeadLetters: s.Table.DeadLetters().SQL(),
 		ID: pgx.Identifier{to.ID}.Sanitize(), EventID: pgx.Identifier{to.EventID}.Sanitize(), IDType: idType, EventIDType: eventIDType,
 		Unique: to.Unique, Names: to.Names, Values: to.Values, Key: to.Key, Pending: to.Open, SameRow: s.sameRowSQL(),
-		InStream: to.InStream,
+		InStream: to.InStream, FromRecord: to.FromRecord,
 	}
 }
 
@@ -28,7 +28,7 @@ func (s *Settler) writeDeadLettersSQL() string {
 	if s.After == Keep {
 		return b.InsertOnly()
 	}
-	return "/* walrelay:hold */ " + strings.TrimPrefix(s.settleSQL(b.Input(), "ready", b.Insert(), "$9"), "/* walrelay:settle */")
+	return "/* walrelay:hold */ " + strings.TrimPrefix(s.settleSQL(b.Input(), "ready", b.Insert(), "$10"), "/* walrelay:settle */")
 }
 
 func (s *Settler) writeDeadLetters(ctx context.Context, rows []Pending, out []Outcome, queued map[int]DeadLetter, due []int) error {
@@ -37,16 +37,18 @@ func (s *Settler) writeDeadLetters(ctx context.Context, rows []Pending, out []Ou
 	}
 	var (
 		text  [6][]string
+		keys  []*string
 		batch []Pending
 	)
+	encoding := s.conn.PgConn().ParameterStatus("server_encoding")
 	for _, i := range due {
 		letter, position := queued[i], ""
 		if letter.Position != (outbox.Position{}) {
 			position = letter.Position.String()
 		}
-		batch = append(batch, rows[i])
+		batch, keys = append(batch, rows[i]), append(keys, letter.key)
 		for k, v := range [5]string{string(letter.Reason), letter.Topic, position, letter.Code, letter.Err} {
-			text[k] = append(text[k], strings.ToValidUTF8(strings.ReplaceAll(v, "\x00", ""), "\uFFFD"))
+			text[k] = append(text[k], writesql.Storable(v, encoding))
 		}
 		record := ""
 		if letter.gone {
@@ -55,7 +57,7 @@ func (s *Settler) writeDeadLetters(ctx context.Context, rows []Pending, out []Ou
 		text[5] = append(text[5], record)
 	}
 	ids, events := KeyStrings(s.inputRows(batch))
-	args := []any{ids, events, text[0], text[1], text[2], text[3], text[4], text[5]}
+	args := []any{ids, events, text[0], text[1], text[2], text[3], text[4], text[5], keys}
 	if s.deadLetters.columns.Displace {
 		if err := s.displace(ctx, args); err != nil {
 			return err

@@ -67,3 +67,16 @@ func (d *Decoder) applyRenames(columns []Column) (unmatched bool) {
 	}
 	return unmatched
 }
+
+// HasNewColumns reports whether the last Relation message of the outbox has a column that was not
+// passed to AcceptOutdated.
+func (d *Decoder) HasNewColumns() bool {
+	columns := reader{msg: d.relation.columns}
+	for range d.relation.slots {
+		name, _ := columns.column()
+		if !slices.ContainsFunc(d.current, func(c Column) bool { return c.Name == string(name) }) {
+			return true
+		}
+	}
+	return false
+}

@@ -60,6 +60,9 @@ func (r *Rows) Row(values [][]byte, large bool) (*outbox.Event, error) {
 		f := field{form: formText, data: values[i]}
 		if values[i] == nil {
 			f.form = formNull
+			if large && (slot == r.d.relation.mapped[colPayload].slot || slot == r.d.relation.mapped[colHeaders].slot) {
+				f.form = formDropped
+			}
 		}
 		r.d.row[slot] = f
 	}

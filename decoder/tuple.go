@@ -17,7 +17,7 @@ type field struct {
 }
 
 // The column formats of TupleData. formDropped is not part of the protocol: it marks a value that
-// was discarded from an oversized row.
+// was discarded from an oversized row, or that cannot be extracted from invalid JSON.
 const (
 	formNull    = 'n'
 	formUnsent  = 'u' // an unchanged TOAST value
@@ -151,9 +151,9 @@ func (d *Decoder) decodeRow(size int, large bool) error {
 	if !large {
 		ev.Headers = d.document(colHeaders)
 		ev.Payload = d.document(colPayload)
-		if d.relation.extra != nil {
-			ev.Columns = d.extra()
-		}
+	}
+	if d.relation.extra != nil {
+		ev.Columns = d.extra()
 	}
 	if d.rowErr != nil {
 		return &RowError{RowID: ev.RowID, EventID: ev.ID, Column: d.errColumn, Err: d.rowErr}

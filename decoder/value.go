@@ -35,7 +35,10 @@ func (d *Decoder) value(r mapping) (f field, t pgType, ok bool) {
 		}
 	}
 	switch f.form {
-	case formText, formBinary, formDropped:
+	case formText, formBinary:
+		return f, t, true
+	case formDropped:
+		d.unread(r)
 		return f, t, true
 	case formNull:
 		if !d.nullable(r) {
@@ -45,6 +48,16 @@ func (d *Decoder) value(r mapping) (f field, t pgType, ok bool) {
 		d.failed(d.columns[r], errUnsent)
 	}
 	return field{}, 0, false
+}
+
+// unread records that a field has a value which the event lacks.
+func (d *Decoder) unread(r mapping) {
+	switch r {
+	case colPartitionKey, colAggregateID:
+		d.event.KeyUnread = true
+	case colTopic, colAggregateType, colEventType:
+		d.event.TopicUnread = true
+	}
 }
 
 // text returns a value as text, or nil if it is NULL or was discarded from an oversized row.
@@ -179,7 +192,8 @@ func (d *Decoder) document(r mapping) []byte {
 	return f.data
 }
 
-// jsonField extracts the value at a JSON path. A string is unescaped unless raw is set.
+// jsonField extracts the value at a JSON path. A string is unescaped unless raw is set. If the column
+// is not valid JSON, the value counts as dropped.
 func (d *Decoder) jsonField(at *columnRef, f field, raw bool) (field, pgType) {
 	text := d.bytes(at, f)
 	if text == nil {
@@ -192,7 +206,7 @@ func (d *Decoder) jsonField(at *columnRef, f field, raw bool) (field, pgType) {
 	switch {
 	case !ok:
 		d.failed(at.name, errJSON)
-		return field{form: formNull}, typeText
+		return field{form: formDropped}, typeText
 	case value == nil:
 		return field{form: formNull}, typeText
 	case !quoted:

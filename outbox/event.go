@@ -102,6 +102,10 @@ type Event struct {
 	Position      Position
 	Size          int // row size in bytes; Payload is nil if it exceeds the decoder's limit
 
+	// KeyUnread and TopicUnread are set if a value that may determine the record key or the topic is
+	// nil because it could not be read: it is in an oversized column, or in invalid JSON.
+	KeyUnread, TopicUnread bool
+
 	Definitions *Definitions   // nil unless the router requested WithDefinitions
 	Zone        *time.Location // of the dates and timestamps without a time zone in Columns; nil is UTC
 }
@@ -112,8 +116,8 @@ type Value struct {
 	Type uint32 // OID of the (base) type; json or jsonb for a field that is not a string
 }
 
-// Key returns the record key, which determines ordering: the partition key, or else the aggregate
-// id.
+// Key returns the partition key, or else the aggregate id. That is the record key in every format
+// except debezium; see router.Router.Key.
 func (ev *Event) Key() []byte {
 	if ev.PartitionKey != nil {
 		return ev.PartitionKey

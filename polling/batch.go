@@ -88,14 +88,20 @@ func (b *batch) row(i int) [][]byte {
 // means no key. A zero topic is unknown and matches every topic.
 type orderKey struct{ key, topic uint64 }
 
+// unknownKey is the hash of a key that could not be read. It matches every key.
+const unknownKey = 1
+
 // same reports whether events with these keys must stay in order.
 func (p orderKey) same(q orderKey) bool {
-	return p.key != 0 && p.key == q.key && (p.topic == q.topic || p.topic == 0 || q.topic == 0)
+	sameKey := p.key == q.key || p.key == unknownKey || q.key == unknownKey
+	return p.key != 0 && q.key != 0 && sameKey && (p.topic == q.topic || p.topic == 0 || q.topic == 0)
 }
 
 func (x *session) orderKey(ev *outbox.Event) (p orderKey) {
-	if key := ev.Key(); key != nil {
-		p.key = max(1, maphash.Bytes(x.source.seed, key))
+	if ev.KeyUnread {
+		p.key = unknownKey
+	} else if key := x.shared.DeadLetters.Key(ev); key != nil {
+		p.key = max(unknownKey+1, maphash.Bytes(x.source.seed, key))
 	}
 	if topic := x.shared.DeadLetters.Topic(ev); topic != "" {
 		p.topic = max(1, maphash.String(x.source.seed, topic))

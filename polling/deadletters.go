@@ -2,7 +2,6 @@ package polling
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -36,7 +35,8 @@ type retryPass struct {
 // blockedInBatch reports whether an earlier dead letter with the same key and topic has failed in
 // this batch. In later batches, the query excludes such rows.
 func (x *session) blockedInBatch(ev *outbox.Event) bool {
-	return x.retries.blocked.Len() > 0 && x.retries.blocked.Blocks(x.shared.DeadLetters.Topic(ev), ev.Key(), outbox.Position{})
+	letters := x.shared.DeadLetters
+	return x.retries.blocked.Len() > 0 && x.retries.blocked.Blocks(letters.Topic(ev), letters.Key(ev), outbox.Position{})
 }
 
 func (x *session) retryFailed(row checkpoint.Row, ev *outbox.Event, err error) {
@@ -44,8 +44,12 @@ func (x *session) retryFailed(row checkpoint.Row, ev *outbox.Event, err error) {
 	if letter.Topic == "" {
 		letter.Topic = topic
 	}
-	if x.retries.blockKeys {
-		x.retries.blocked.Block(topic, ev.Key(), outbox.Position{})
+	switch {
+	case !x.retries.blockKeys:
+	case ev.KeyUnread:
+		x.retries.blocked.BlockAll(topic, outbox.Position{})
+	default:
+		x.retries.blocked.Block(topic, x.shared.DeadLetters.Key(ev), outbox.Position{})
 	}
 	x.retries.failed = append(x.retries.failed, deadletter.Failure{Row: row, Cause: letter, Err: err})
 }
@@ -57,7 +61,7 @@ func (x *session) retryFailed(row checkpoint.Row, ev *outbox.Event, err error) {
 // More than one batch of dead letters is left to the session, which publishes them between its rows.
 func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.Conn, v table.Info, paused []string, lock func(context.Context) error) error {
 	if s.Shared.DeadLetters.Buffer == nil {
-		return nil // RELAY_ON_POISON=halt
+		return s.checkUnused(stopCtx, conn, "") // RELAY_ON_POISON=halt
 	}
 	store := deadletter.For(&s.Outbox)
 	table, why, err := store.ReadSchema(stopCtx, conn, v)
@@ -67,17 +71,16 @@ func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.C
 	paused = slices.Concat(paused, s.Shared.DeadLetters.Diversion.Begin(why == ""))
 	if why != "" {
 		s.Shared.DeadLetters.Buffer.Disable(why)
-		return nil
+		return s.checkUnused(stopCtx, conn, why)
 	}
+	s.Shared.DeadLetters.KeyFormat = table.KeyFormat
 	s.Shared.DeadLetters.Buffer.Begin(table.Writes, checkpoint.BlockedKeys{}, nil) // enabled early, so that a rejected retry does not halt the relay
-	if table.HasRows {
-		if err := s.publishDeadLetters(stopCtx, abortCtx, conn, v, table, paused, lock); err != nil {
-			return fmt.Errorf("retry dead letters: %w", err)
-		}
-	}
 	if !table.HasRows {
 		s.Shared.DeadLetters.SetRows(0)
 		return nil
+	}
+	if err := s.publishDeadLetters(stopCtx, abortCtx, conn, v, table, paused, lock); err != nil {
+		return fmt.Errorf("retry dead letters: %w", err)
 	}
 	rows, err := store.Count(stopCtx, conn)
 	if err != nil {
@@ -89,8 +92,14 @@ func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.C
 	}
 	var keys checkpoint.BlockedKeys
 	if s.Shared.DeadLetters.Buffer.BlocksKeys() {
-		if keys, err = store.BlockedKeys(stopCtx, conn, s.Shared.DeadLetters.Diversion.Topics()); err != nil {
+		var unknown int
+		keys, unknown, err = store.BlockedKeys(stopCtx, conn, table, s.Shared.DeadLetters.Diversion.Topics())
+		if err != nil {
 			return err
+		}
+		if unknown > 0 {
+			s.Shared.Log.Warn("the key of a dead letter cannot be read: it blocks all keys of its topic", "topics", unknown,
+				"remedy", "find it with walrelay dead-letter list, correct the row, then run walrelay dead-letter retry")
 		}
 	}
 	s.Shared.DeadLetters.Buffer.Begin(table.Writes, keys, done)
@@ -98,9 +107,22 @@ func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.C
 	return nil
 }
 
+// checkUnused refuses to run without the dead-letter table while dead letters wait there.
+func (s *Source) checkUnused(ctx context.Context, conn *pgx.Conn, why string) error {
+	if !s.Shared.Storage.Persistent() {
+		return nil // a temporary table has no dead letters
+	}
+	warning, err := deadletter.For(&s.Outbox).CheckUnused(ctx, conn, why)
+	if warning != "" && !s.warnedUnreadable {
+		s.warnedUnreadable = true
+		s.Shared.Log.Warn(warning, "remedy", "apply the output of walrelay migrate role")
+	}
+	return err
+}
+
 func (s *Source) publishDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.Conn, v table.Info, table deadletter.Schema, paused []string, lock func(context.Context) error) error {
 	store := deadletter.For(s.configuredOutbox())
-	if err := errors.Join(store.CleanUp(stopCtx, conn, v, table, s.Shared.Log), store.UpdateTopics(stopCtx, conn, table, s.Shared.DeadLetters.Topic)); err != nil {
+	if err := store.CleanUp(stopCtx, conn, v, table, s.Shared.Log); err != nil {
 		return err
 	}
 	x, err := s.borrow(stopCtx, conn, table.OID, lock)
@@ -108,6 +130,9 @@ func (s *Source) publishDeadLetters(stopCtx, abortCtx context.Context, conn *pgx
 		return err
 	}
 	if err := store.RepairAfterMove(stopCtx, conn, v, x.ping); err != nil {
+		return err
+	}
+	if err := x.routeDeadLetters(stopCtx, v, table); err != nil {
 		return err
 	}
 	if started, err := s.startRelease(stopCtx, conn, v, table, paused); started || err != nil {
@@ -151,16 +176,24 @@ func (s *Source) logPublished(rows uint64, began time.Time) {
 func (x *session) prepareRetries(ctx context.Context, v table.Info, table deadletter.Schema, paused []string) error {
 	s, store := x.source, deadletter.For(x.source.configuredOutbox())
 	x.retries = &retryPass{schema: table, blockKeys: s.Shared.DeadLetters.Buffer.BlocksKeys(), rows: v.Model.Keys, locked: s.lockedSQL(v)}
-	name := s.Outbox.Table.DeadLetters()
 	settler := store.NewSettler(x.conn, v, table)
-	ready := selection{table: name, id: postgres.Ident(table.Keys.ID.Name), ids: v.Model.IDArrayType(), order: []string{deadletter.OrderColumn}, where: store.PublishableSQL(s.Shared.DeadLetters.Buffer.BlocksKeys()), fingerprintSQL: "to_regclass(" + postgres.Literal(name.SQL()) + ")::oid::text", fingerprint: strconv.FormatUint(uint64(table.OID), 10), zone: v.Definition.Zone, projection: table.Projection(s.Shared.RowLimit)}
-	ready.generation = v.IDGeneration.Value
+	ready := s.selectDeadLetters(v, &table, store.PublishableSQL(table, x.retries.blockKeys))
 	if err := x.prepareQuery(ctx, ready, table.Columns, table.DecoderOptions, deadLettersName, settler); err != nil {
 		return err
 	}
 	x.statement.filter = arrayLiteral(paused)
 	s.Shared.Publisher.Revalidate()
 	return nil
+}
+
+// selectDeadLetters selects the dead letters that meet a condition, oldest first.
+func (s *Source) selectDeadLetters(v table.Info, schema *deadletter.Schema, where string) selection {
+	name := s.Outbox.Table.DeadLetters()
+	return selection{
+		table: name, id: postgres.Ident(schema.Keys.ID.Name), ids: v.Model.IDArrayType(), order: []string{deadletter.OrderColumn}, where: where,
+		fingerprintSQL: "to_regclass(" + postgres.Literal(name.SQL()) + ")::oid::text", fingerprint: strconv.FormatUint(uint64(schema.OID), 10),
+		zone: v.Definition.Zone, projection: schema.Projection(s.Shared.RowLimit), generation: v.IDGeneration.Value,
+	}
 }
 
 // lockedSQL returns the query that selects the pending rows among the given ones. CASE keeps the

@@ -1,9 +1,12 @@
 package polling
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -22,6 +25,7 @@ const (
 	copyName = "walrelay copy"
 
 	deadLettersName = "walrelay letters"
+	routesName      = "walrelay routes"
 )
 
 // statement is the prepared query of a session.
@@ -34,6 +38,7 @@ type statement struct {
 
 // selection describes which rows a statement reads, and in which order. The table's alias is l.
 type selection struct {
+	tag   string // names the query in its comment; "poll" if empty
 	table outbox.Table
 	id    string   // quoted row id column
 	ids   string   // array type of the row id
@@ -75,7 +80,7 @@ func querySQL(from selection) string {
 	for i, order := range from.order {
 		orderKeys, q, o = append(orderKeys, fmt.Sprintf("%s as place%d", order, i)), append(q, fmt.Sprintf("q.place%d", i)), append(o, fmt.Sprintf("o.place%d", i))
 	}
-	return fmt.Sprintf(`/* walrelay:poll */
+	return fmt.Sprintf(`/* walrelay:%[14]s */
 		select %[1]s, l.large, s.pid, s.mark
 		from (select pg_backend_pid() as pid, %[8]s as mark) s left join ((
 			select q.*, sum(q.stored) over (order by %[10]s rows between unbounded preceding and 1 preceding) as before
@@ -87,7 +92,7 @@ func querySQL(from selection) string {
 		) o cross join lateral (select %[7]s as large offset 0) l) on coalesce(o.before, 0) < $3
 		order by %[12]s`,
 		r.List, strings.Join(from.order, ", "), r.Names, r.Stored, from.table.SQL(), from.where, r.Large, from.fingerprintSQL, from.id,
-		strings.Join(q, ", "), strings.Join(orderKeys, ", "), strings.Join(o, ", "), from.ids)
+		strings.Join(q, ", "), strings.Join(orderKeys, ", "), strings.Join(o, ", "), from.ids, cmp.Or(from.tag, "poll"))
 }
 
 // poll reads one batch, or returns nil if no row matches. more reports that rows may remain.
@@ -154,33 +159,52 @@ func (x *session) poll(ctx context.Context) (b *batch, more bool, err error) {
 }
 
 // readUnsendable returns a batch with only the next row, which PostgreSQL failed to send with err.
-// It omits payload and headers and escapes non-ASCII bytes in the other columns.
+// It omits payload and headers. If another column cannot be sent, its non-ASCII bytes are escaped.
 func (x *session) readUnsendable(ctx context.Context, err error) (*batch, error) {
-	var list []string
-	for _, c := range x.statement.rows.Columns() {
-		switch name := postgres.Ident(c.Name); c.Name {
-		case x.outbox.Columns.Payload, x.outbox.Columns.Headers:
-			list = append(list, "null")
-		default:
-			list = append(list, fmt.Sprintf("encode(convert_to(o.%s::text, getdatabaseencoding()), 'escape')", name))
+	small := x.statement.from.projection.Small
+	list := make([]string, len(small))
+	for i, value := range small {
+		list[i] = fmt.Sprintf("encode(convert_to((%s)::text, getdatabaseencoding()), 'escape')", value)
+	}
+	values, readErr := x.readNext(ctx, list)
+	if values == nil {
+		return nil, errors.Join(err, readErr)
+	}
+	for i := range small { // the key and topic must be exact, or the row would block the wrong ones
+		if !bytes.ContainsRune(values[i], '\\') {
+			continue
+		}
+		attempt := slices.Clone(list)
+		attempt[i] = small[i]
+		exact, readErr := x.readNext(ctx, attempt)
+		if exact != nil {
+			list, values = attempt, exact
+		} else if !postgres.IsUnsendableValue(readErr) {
+			return nil, errors.Join(err, readErr)
 		}
 	}
+	b := newBatch(1, len(list), x.buffer)
+	b.record = x.record
+	b.add(values, true)
+	b.rows[0].fault = &delivery.UnsendableError{Err: err}
+	return b, nil
+}
+
+// readNext returns the listed expressions for the row that the next poll would read first, or nil.
+func (x *session) readNext(ctx context.Context, list []string) ([][]byte, error) {
+	from := x.statement.from
 	args := [][]byte{x.unsettledIDs()}
-	where := strings.ReplaceAll(x.statement.from.where, "$4", "$2") + " and l." + x.statement.from.id + " not in (select unnest($1::" + x.statement.from.ids + "))"
+	where := strings.ReplaceAll(from.where, "$4", "$2") + " and l." + from.id + " not in (select unnest($1::" + from.ids + "))"
 	if x.statement.filter != nil {
 		args = append(args, x.statement.filter)
 	}
 	sql := fmt.Sprintf("/* walrelay:unprintable */ select %s from (select %s from %s l where %s order by %s limit 1) o",
-		strings.Join(list, ", "), x.statement.from.projection.Names, x.statement.from.table.SQL(), where, strings.Join(x.statement.from.order, ", "))
+		strings.Join(list, ", "), from.projection.Names, from.table.SQL(), where, strings.Join(from.order, ", "))
 	result := x.conn.PgConn().ExecParams(ctx, sql, args, nil, nil, nil).Read()
 	if result.Err != nil || len(result.Rows) == 0 {
-		return nil, errors.Join(err, result.Err)
+		return nil, result.Err
 	}
-	b := newBatch(1, len(list), x.buffer)
-	b.record = x.record
-	b.add(result.Rows[0], false)
-	b.rows[0].fault = &delivery.UnsendableError{Err: err}
-	return b, nil
+	return result.Rows[0], nil
 }
 
 // adaptBatchBytes sizes the next poll by the transfer time of the last one. The advisory lock

@@ -45,7 +45,7 @@ func (s *Source) startRelease(ctx context.Context, conn *pgx.Conn, v table.Info,
 	if s.carried.releasedAt = (time.Time{}); remainder || !diversion.Enabled() {
 		return false, nil
 	}
-	topics, rows, err := deadletter.For(&s.Outbox).Publishable(ctx, conn, s.Shared.DeadLetters.Buffer.BlocksKeys(), paused)
+	topics, rows, err := deadletter.For(&s.Outbox).Publishable(ctx, conn, schema, s.Shared.DeadLetters.Buffer.BlocksKeys(), paused)
 	if err != nil || rows <= s.cfg.BatchRows {
 		return false, err
 	}

@@ -125,7 +125,18 @@ func (x *session) prepare(ctx context.Context, v table.Info, name string) error 
 }
 
 // prepareQuery prepares the query for a selection, its decoder and its settler.
-func (x *session) prepareQuery(ctx context.Context, from selection, columns []decoder.Column, more decoder.More, name string, settler *checkpoint.Settler) (err error) {
+func (x *session) prepareQuery(ctx context.Context, from selection, columns []decoder.Column, more decoder.More, name string, settler *checkpoint.Settler) error {
+	limited, done := postgres.WithTimeout(ctx)
+	defer done()
+	x.settler = settler
+	if err := x.settler.Prepare(limited); err != nil {
+		return err
+	}
+	return x.prepareRead(ctx, from, columns, more, name)
+}
+
+// prepareRead prepares the query for a selection and its decoder.
+func (x *session) prepareRead(ctx context.Context, from selection, columns []decoder.Column, more decoder.More, name string) (err error) {
 	if x.statement.rows, err = decoder.NewRows(from.table, x.outbox.Columns, columns, more); err != nil {
 		return &postgres.FatalError{Reason: err.Error()}
 	}
@@ -135,10 +146,6 @@ func (x *session) prepareQuery(ctx context.Context, from selection, columns []de
 	}
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
-	x.settler = settler
-	if err = x.settler.Prepare(limited); err != nil {
-		return err
-	}
 	x.statement.name, x.statement.from = name, from
 	if _, err = x.conn.Prepare(limited, name, querySQL(from)); err != nil {
 		if postgres.IsPermissionDenied(err) {
@@ -393,9 +400,6 @@ func (x *session) publishRow(b *batch, i int) error {
 		err = read.fault
 	case err == nil && read.large:
 		err = &delivery.TooLargeError{Limit: x.shared.RowLimit}
-	}
-	if x.retries != nil {
-		x.retries.schema.RestoreType(ev)
 	}
 	b.window.KeepOrder(ev)
 	row, place := x.rowOf(ev), x.orderKey(ev)

@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/deadletter"
 	"walrelay/internal/delivery"
 	"walrelay/internal/postgres"
 	"walrelay/internal/table"
@@ -62,14 +63,17 @@ type Source struct {
 
 	afterPublish checkpoint.AfterPublish // the configured value; Outbox.AfterPublish replaces keep with mark
 
-	warnedUnindexed bool // these three are owned by the session's goroutine
-	warnedOrder     bool
-	loggedNoNotify  bool
+	warnedUnreadable bool
+	warnedUnindexed  bool // these three are owned by the session's goroutine
+	warnedOrder      bool
+	loggedNoNotify   bool
 
 	// State that outlives a session. Only the goroutine that runs the sessions accesses it.
 	carried struct {
 		settled uint64 // rows settled so far
 		bytes   int64  // byte limit of a poll; below BatchBytes on a slow connection
+
+		routed deadletter.Horizon // older dead letters have this relay's topics and keys
 
 		releasedAt time.Time // when a background release left its remainder to the next session
 

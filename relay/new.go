@@ -93,7 +93,7 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 	if o.Relay.UsesDeadLetters() && !o.Fleeting {
 		buffer = checkpoint.NewDeadLetterBuffer(o.Relay.PoisonScope == KeyScope)
 	}
-	m.deadLetters = delivery.NewDeadLetters(o.Registry, o.Log, buffer, pub.Topic)
+	m.deadLetters = delivery.NewDeadLetters(o.Registry, o.Log, buffer, pub.router)
 	m.guarantee = delivery.AtLeastOnce{}
 	if o.Relay.Delivery == ExactlyOnce {
 		m.guarantee = delivery.ExactlyOnce{Kafka: pub}

@@ -77,9 +77,6 @@ func (p *publisher) Publish(ev *outbox.Event, token uint64, to delivery.Acker) e
 	return err
 }
 
-// Topic returns the event's topic, or "" if it cannot be determined.
-func (p *publisher) Topic(ev *outbox.Event) string { return p.router.Known(ev) }
-
 // Resume starts an exactly-once session and returns the last committed checkpoint record.
 func (p *publisher) Resume(ctx context.Context, shard string) (checkpoint.Saved, error) {
 	saved, err := p.sink.Resume(ctx, shard)

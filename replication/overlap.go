@@ -164,7 +164,7 @@ func (s *Source) Listed(record checkpoint.Saved) {
 // published even at the risk of a duplicate. In at-least-once the later rows of its key are then
 // published again too, so that the key ends on its newest event.
 func (x *session) wasPolled(ev *outbox.Event, row checkpoint.Row) (bool, error) {
-	key := x.shared.Guarantee.OrderKey(ev)
+	key := x.shared.OrderKey(ev)
 	if key != nil && x.source.polled.isResent(key) {
 		return false, nil
 	}

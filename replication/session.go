@@ -182,8 +182,8 @@ func (x *session) prepare(ctx context.Context) (err error) {
 	x.decoder.Expect(x.info.Columns)
 	x.decoder.AcceptOutdated(x.info.Columns)
 	x.decoder.In(x.info.Definition.Zone)
-	x.shared.DeadLetters.Buffer.SetRowEncoder(x.decoder.Record)
-	x.window.EnableResend(delivery.ResendOptions{CheckLease: x.checkLease, EncodeRow: x.decoder.Record})
+	x.shared.DeadLetters.Buffer.SetRowEncoder(x.decoder.TextRecord)
+	x.window.EnableResend(delivery.ResendOptions{CheckLease: x.checkLease, EncodeRow: x.decoder.TextRecord})
 	if err := x.source.action.readVersions(ctx, x); err != nil {
 		return err
 	}

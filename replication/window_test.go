@@ -25,7 +25,7 @@ func TestBufferedDeadLettersFillTheWindow(t *testing.T) {
 	buffer.SetRowEncoder(func() []byte { return make([]byte, windowBytes) })
 	x := &session{
 		shared: &delivery.Shared{Publisher: idlePublisher{},
-			DeadLetters: delivery.NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), buffer, func(*outbox.Event) string { return "t" })},
+			DeadLetters: delivery.NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), buffer, nil)},
 		window:  new(delivery.Window),
 		tracker: checkpoint.NewTracker(checkpoint.Options{Rows: 8, Settles: true}),
 	}

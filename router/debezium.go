@@ -105,6 +105,18 @@ func (d *debezium) prepare(ev *outbox.Event) *outbox.Event {
 	return &defaulted
 }
 
+// keyText returns the aggregate id, or the default of its column if it is NULL.
+func (d *debezium) keyText(ev *outbox.Event) []byte {
+	if ev.AggregateID != nil || d.legacy {
+		return ev.AggregateID
+	}
+	d.declared.update(ev.Definitions)
+	if d.declared.key == nil {
+		return nil
+	}
+	return value{oid: d.declared.key.Type, modes: &d.modes, column: d.declared.key}.fallback()
+}
+
 // write sets the key, value and headers of rec.
 func (d *debezium) write(rec *Record, ev *outbox.Event, headers []field) {
 	rec.Key = rec.convert(d.key, d.typed(rec, value{text: ev.AggregateID}, d.declared.key))

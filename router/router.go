@@ -145,9 +145,9 @@ func (r *Router) native(rec *Record, ev *outbox.Event) error {
 }
 
 // Known returns the topic of ev, ignoring an invalid topic column. It returns "" if no valid topic
-// can be derived.
+// can be derived, or if the values that determine it were not read.
 func (r *Router) Known(ev *outbox.Event) string {
-	if r.columns.check(ev) != nil {
+	if ev.TopicUnread || r.columns.check(ev) != nil {
 		return ""
 	}
 	ev = r.debezium.prepare(ev)
@@ -161,6 +161,19 @@ func (r *Router) Known(ev *outbox.Event) string {
 		return ""
 	}
 	return topic
+}
+
+// Key returns the value from which Route builds the record key, or nil if the record has none. Events
+// with equal values have equal record keys. The result may alias ev. If ev.KeyUnread is set, it is
+// nil although the record has a key.
+func (r *Router) Key(ev *outbox.Event) []byte {
+	switch {
+	case ev.KeyUnread:
+		return nil
+	case r.debezium != nil:
+		return r.debezium.keyText(ev)
+	}
+	return ev.Key()
 }
 
 // topic returns the event's topic, from the cache if possible.

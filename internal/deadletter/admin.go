@@ -35,8 +35,9 @@ type Entry struct {
 	Attempts      int                         `json:"attempts"`
 	CreatedAt     time.Time                   `json:"held_at"`
 	TriedAt       time.Time                   `json:"tried_at"`
-	Request       string                      `json:"request,omitempty"` // retry or discard, until a relay applies it
-	BlockedBy     string                      `json:"behind,omitempty"`  // event id of the poison row that blocks it
+	Request       string                      `json:"request,omitempty"`     // retry or discard, until a relay applies it
+	BlockedBy     string                      `json:"behind,omitempty"`      // event id of the poison row that blocks it
+	KeyUnknown    bool                        `json:"key_unknown,omitempty"` // the key cannot be read, so the row blocks all keys of its topic
 }
 
 // rowID is a row id in PostgreSQL's text format. Integer ids are encoded as JSON numbers.
@@ -75,7 +76,7 @@ func (f *Filter) Empty() bool {
 // where returns the SQL condition on dead letter l, and its arguments.
 func (f *Filter) where(b *Admin) (string, []any) {
 	c := b.outbox.Columns
-	text := func(column string) string { return "(" + b.schema.valueSQL("l", column) + ")" }
+	text := func(column string) string { return "(" + b.schema.displaySQL("l", column) + ")" }
 	event, eventType := b.schema.eventIDColumn()
 	all, args := []string{}, []any{}
 	add := func(condition string, arg any) {
@@ -87,7 +88,7 @@ func (f *Filter) where(b *Admin) (string, []any) {
 	}
 	if f.blockedBy != nil {
 		args = append(args, f.blockedBy)
-		all = append(all, "l.letter > "+For(&b.outbox).firstBlockerSQL(fmt.Sprintf("e.letter = any($%d)", len(args))))
+		all = append(all, "l.letter > "+For(&b.outbox).firstBlockerSQL(&b.schema, fmt.Sprintf("e.letter = any($%d)", len(args))))
 	}
 	for _, some := range []struct {
 		column, typ string
@@ -174,7 +175,7 @@ func (b *Admin) List(ctx context.Context, f Filter) ([]Entry, error) {
 	c := b.outbox.Columns
 	blockedBy := "''"
 	if b.blockKeys {
-		blockedBy = fmt.Sprintf("coalesce((select e.%s::text from %s e where e.letter = nullif(%s, l.letter)), '')", b.EventIDColumn(), b.Table(), For(&b.outbox).firstBlockerSQL())
+		blockedBy = fmt.Sprintf("coalesce((select e.%s::text from %s e where e.letter = nullif(%s, l.letter)), '')", b.EventIDColumn(), b.Table(), For(&b.outbox).firstBlockerSQL(&b.schema))
 	}
 	where, args := f.where(b)
 	limit := ""
@@ -182,13 +183,14 @@ func (b *Admin) List(ctx context.Context, f Filter) ([]Entry, error) {
 		limit = fmt.Sprintf(" limit %d", f.Limit)
 	}
 	text := func(column string) string { return "coalesce(l." + column + "::text, '')" }
-	of := func(column string) string { return "coalesce(" + b.schema.valueSQL("l", column) + ", '')" }
+	of := func(column string) string { return "coalesce(" + b.schema.displaySQL("l", column) + ", '')" }
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	rows, err := b.conn.Query(ctx, fmt.Sprintf(`select l.letter, %s, l.%s::text, %s, %s, %s, l.letter_key, l.letter_reason, %s, %s, %s, %s,
-		l.letter_attempts, l.letter_held_at, l.letter_tried_at, %s, %s from %s l where %s order by l.letter%s`,
+		l.letter_attempts, l.letter_held_at, l.letter_tried_at, %s, %s, %s from %s l where %s order by l.letter%s`,
 		text(b.EventIDColumn()), postgres.Ident(b.schema.Writes.ID), of(c.AggregateType), of(c.AggregateID), of(c.EventType),
-		text("letter_code"), text("letter_error"), text("letter_topic"), text("letter_position"), text("letter_request"), blockedBy, b.Table(), where, limit), args...)
+		text("letter_code"), text("letter_error"), text("letter_topic"), text("letter_position"), text("letter_request"), blockedBy,
+		b.schema.keyUnknownSQL("l"), b.Table(), where, limit), args...)
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", b.Table(), err)
 	}
@@ -238,7 +240,7 @@ type Field struct {
 func (b *Admin) Row(ctx context.Context, letter int64) ([]Field, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	own, rest := b.schema.rowColumns()
+	own, rest := b.schema.own, b.schema.hasRest
 	names := make([]string, 0, len(own)+1)
 	for _, name := range own {
 		names = append(names, postgres.Ident(name))
@@ -272,7 +274,10 @@ func (b *Admin) Row(ctx context.Context, letter int64) ([]Field, error) {
 // addRest adds the values in the JSON column letter_rest, which holds the outbox values for which
 // the dead-letter table has no compatible column.
 func (b *Admin) addRest(fields []Field, text []byte) ([]Field, error) {
-	var rest struct{ Event, Columns map[string]*string }
+	var rest struct {
+		Event, Columns map[string]*string
+		Fields         map[string]string
+	}
 	if err := json.Unmarshal(text, &rest); err != nil {
 		return nil, fmt.Errorf("read letter_rest of %s: %w", b.Table(), err)
 	}
@@ -286,11 +291,17 @@ func (b *Admin) addRest(fields []Field, text []byte) ([]Field, error) {
 	}
 	for _, key := range slices.Sorted(maps.Keys(rest.Event)) {
 		value := rest.Event[key]
-		if value != nil && key == "payload_hex" {
-			bytes := `\x` + *value
-			value = &bytes
+		field, binary := strings.CutSuffix(key, "_hex")
+		if value != nil && binary {
+			value = new(`\x` + *value)
 		}
-		set(b.schema.columnFor(strings.TrimSuffix(key, "_hex")), value)
+		name := b.schema.columnFor(field)
+		for column, stored := range rest.Fields {
+			if stored == field {
+				name = column
+			}
+		}
+		set(name, value)
 	}
 	for _, name := range slices.Sorted(maps.Keys(rest.Columns)) {
 		set(name, rest.Columns[name])

@@ -21,9 +21,8 @@ type RetriedRows struct {
 	Decoder *decoder.Rows // nil if no dead letter has been published
 }
 
-// RetriedRows builds the join and its decoder for the given outbox columns. It requires only SELECT
-// on the dead-letter table.
-func (d Store) RetriedRows(ctx context.Context, conn *pgx.Conn, v table.Info, columns []decoder.Column) (r RetriedRows, err error) {
+// RetriedRows builds the join and its decoder. It requires only SELECT on the dead-letter table.
+func (d Store) RetriedRows(ctx context.Context, conn *pgx.Conn, v table.Info) (r RetriedRows, err error) {
 	const published = "d.letter_done_at is not null and d.letter_request is distinct from 'discard'"
 	name := d.outbox.Table.DeadLetters()
 	var exists bool
@@ -38,11 +37,12 @@ func (d Store) RetriedRows(ctx context.Context, conn *pgx.Conn, v table.Info, co
 		return r, nil
 	}
 	var t Schema
-	for _, c := range columns {
-		t.extra = append(t.extra, c.Name)
-	}
-	if _, err := d.readColumns(ctx, conn, &t); err != nil {
+	why, err := d.readColumns(ctx, conn, v, &t)
+	if err != nil {
 		return r, err
+	}
+	if t.Columns == nil {
+		return r, &postgres.FatalError{Reason: why}
 	}
 	if r.Decoder, err = decoder.NewRows(name, d.outbox.Columns, t.Columns, v.Model.DecoderOptions); err != nil {
 		return r, err
@@ -80,7 +80,7 @@ func (d Store) UnpublishedSQL(ctx context.Context, conn *pgx.Conn, v table.Info)
 		}
 	}
 	var table Schema
-	if _, err := d.readColumns(ctx, conn, &table); err != nil {
+	if _, err := d.readColumns(ctx, conn, v, &table); err != nil {
 		return "", err
 	}
 	same, err := d.sameRow(&table, v)

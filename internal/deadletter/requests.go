@@ -27,7 +27,7 @@ func (b *Admin) BlockedBy(ctx context.Context, letters []Entry) ([]Entry, error)
 	poison, known := []int64{}, map[int64]bool{}
 	for _, l := range letters {
 		known[l.Sequence] = true
-		if l.Reason == checkpoint.Poison && l.Key != nil {
+		if l.Reason == checkpoint.Poison && (l.Key != nil || l.KeyUnknown) {
 			poison = append(poison, l.Sequence)
 		}
 	}
@@ -109,7 +109,7 @@ func (b *Admin) Await(ctx context.Context, letters []Entry, limit time.Duration)
 func (b *Admin) due(ctx context.Context, letters []int64, paused []string) (due bool, err error) {
 	free := "not coalesce(l.letter_topic = any($2::text[]), false)"
 	if b.blockKeys {
-		free += " and " + For(&b.outbox).unblockedSQL()
+		free += " and " + For(&b.outbox).unblockedSQL(&b.schema)
 	}
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()

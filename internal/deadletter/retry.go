@@ -46,22 +46,22 @@ WHERE l.%s = w.id AND l.%s = w.event_id AND %s`, d.outbox.Table.DeadLetters().SQ
 
 // PublishableSQL returns the condition that dead letter l is ready to be published. $4 lists the
 // paused topics.
-func (d Store) PublishableSQL(blockKeys bool) string {
+func (d Store) PublishableSQL(t Schema, blockKeys bool) string {
 	free := `l.letter_done_at is null and (l.letter_reason = 'behind' or l.letter_reason = 'poison' and l.letter_request = 'retry' or l.letter_reason = 'paused')
 		and not coalesce(l.letter_topic = any($4::text[]), false) and l.letter_request is distinct from 'discard'` + d.andInShard()
 	if !blockKeys {
 		return free
 	}
-	return free + " and " + d.unblockedSQL()
+	return free + " and " + d.unblockedSQL(&t)
 }
 
 // Publishable returns the topics and the number of the dead letters that are ready to be published.
-func (d Store) Publishable(ctx context.Context, conn *pgx.Conn, blockKeys bool, paused []string) (topics []string, rows int, err error) {
+func (d Store) Publishable(ctx context.Context, conn *pgx.Conn, t Schema, blockKeys bool, paused []string) (topics []string, rows int, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	err = conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:publishable */ SELECT array_remove(array_agg(letter_topic), NULL), coalesce(sum(n), 0)::bigint
 FROM (SELECT letter_topic, count(*) AS n FROM %s l WHERE %s GROUP BY 1) t`,
-		d.outbox.Table.DeadLetters().SQL(), strings.Replace(d.PublishableSQL(blockKeys), "any($4::", "any($1::", 1)), append([]string{}, paused...)).Scan(&topics, &rows)
+		d.outbox.Table.DeadLetters().SQL(), strings.Replace(d.PublishableSQL(t, blockKeys), "any($4::", "any($1::", 1)), append([]string{}, paused...)).Scan(&topics, &rows)
 	if err != nil {
 		return nil, 0, fmt.Errorf("count the publishable dead letters: %w", err)
 	}
@@ -81,54 +81,6 @@ func (d Store) Postpone(ctx context.Context, conn *pgx.Conn, pausedArray string)
 		return false, fmt.Errorf("postpone dead-letter retries: %w", err)
 	}
 	return tag.RowsAffected() > 0, nil
-}
-
-// UpdateTopics recomputes letter_topic, which decides what a dead letter blocks. The row or
-// ROUTER_TOPIC may have changed, and older releases stored no topic for blocked rows.
-func (d Store) UpdateTopics(ctx context.Context, conn *pgx.Conn, schema Schema, topicOf func(*outbox.Event) string) error {
-	limited, done := postgres.WithTimeout(ctx)
-	defer done()
-	// Group by the stored topic and the columns that determine the topic. The update compares them
-	// as an array, which treats NULLs as equal.
-	columns := fmt.Sprintf("l.letter_topic, %s, %s, %s", schema.valueSQL("l", d.outbox.Columns.Topic), schema.valueSQL("l", d.outbox.Columns.AggregateType), schema.valueSQL("l", d.outbox.Columns.EventType))
-	rows, err := conn.Query(limited, fmt.Sprintf(`/* walrelay:letter-topics */ SELECT ARRAY[a, b, c, d]
-		FROM (SELECT DISTINCT %s FROM %s l WHERE letter_done_at IS NULL%s) g (a, b, c, d)`, columns, d.outbox.Table.DeadLetters().SQL(), d.andInShard()))
-	if err != nil {
-		return fmt.Errorf("read the topics of dead letters: %w", err)
-	}
-	var changed [4][]*string
-	var topics []string
-	var was []*string
-	_, err = pgx.ForEachRow(rows, []any{&was}, func() error {
-		bytes := func(text *string) []byte {
-			if text == nil {
-				return nil
-			}
-			return []byte(*text)
-		}
-		topic := topicOf(&outbox.Event{Topic: bytes(was[1]), AggregateType: bytes(was[2]), EventType: bytes(was[3])})
-		if was[0] == nil && topic == "" || was[0] != nil && *was[0] == topic {
-			return nil
-		}
-		topics = append(topics, topic)
-		for i, text := range was {
-			changed[i] = append(changed[i], text)
-		}
-		return nil
-	})
-	if err != nil {
-		return fmt.Errorf("read the topics of dead letters: %w", err)
-	}
-	if len(topics) == 0 {
-		return nil
-	}
-	_, err = conn.Exec(limited, fmt.Sprintf(`/* walrelay:route */ UPDATE %s l SET letter_topic = nullif(r.topic, '')
-		FROM unnest($1::text[], $2::text[], $3::text[], $4::text[], $5::text[]) r (a, b, c, d, topic)
-		WHERE letter_done_at IS NULL AND ARRAY[%s] = ARRAY[r.a, r.b, r.c, r.d]`, d.outbox.Table.DeadLetters().SQL(), columns)+d.andInShard(), changed[0], changed[1], changed[2], changed[3], topics)
-	if err != nil {
-		return fmt.Errorf("update the topics of dead letters: %w", err)
-	}
-	return nil
 }
 
 // OrderColumn sorts dead letters in the order in which they were written.
@@ -166,7 +118,7 @@ func (d Store) RecordFailures(ctx context.Context, conn *pgx.Conn, schema Schema
 		id, event := f.Row.Keys()
 		ids, events = append(ids, id), append(events, event)
 		for k, v := range [4]string{string(f.Cause.Reason), f.Cause.Topic, f.Cause.Code, f.Cause.Err} {
-			text[k] = append(text[k], v)
+			text[k] = append(text[k], writesql.Storable(v, conn.PgConn().ParameterStatus("server_encoding")))
 		}
 	}
 	limited, done := postgres.WithTimeout(ctx)

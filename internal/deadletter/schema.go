@@ -12,7 +12,6 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/internal/postgres"
-	"walrelay/internal/shard"
 	"walrelay/internal/table"
 	"walrelay/outbox"
 )
@@ -25,14 +24,14 @@ type Schema struct {
 	DecoderOptions decoder.More                 // options for decoding Columns
 	Writes         checkpoint.DeadLetterColumns // how to copy an outbox row
 	HasRows        bool                         // the table is not empty; published and discarded rows count
+	KeyFormat      KeyFormat
 
-	payloadType uint32 // type OID that RestoreType gives the payload; 0 for no change
-	names       outbox.Columns
-	shard       shard.ID
-	extra       []string             // outbox columns that events need besides the mapped ones
-	pairs       map[string]attribute // dead-letter columns by outbox column name
-	own         []string             // columns copied from the outbox
-	hasRest     bool                 // the table has letter_rest, for values without a column
+	names      outbox.Columns
+	outbox     []attribute          // the columns of the outbox
+	pairs      map[string]attribute // dead-letter columns by outbox column name
+	own        []string             // columns copied from the outbox
+	hasRest    bool                 // the table has letter_rest, for values without a column
+	routesOnly bool                 // see ForRouting
 }
 
 // idColumns returns the quoted columns that identify the outbox row of a dead letter.
@@ -55,11 +54,6 @@ func (d Store) ReadSchema(ctx context.Context, conn *pgx.Conn, v table.Info) (t 
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	name := d.outbox.Table.DeadLetters()
-	if rows, err := decoder.NewRows(d.outbox.Table, d.outbox.Columns, v.Columns, v.Model.DecoderOptions); err == nil {
-		for _, c := range rows.Columns() {
-			t.extra = append(t.extra, c.Name)
-		}
-	}
 	var permitted bool
 	err = postgres.Pipeline(ctx, conn, func(ctx context.Context) error {
 		return postgres.Query(ctx, conn, `/* walrelay:letter-table */
@@ -67,7 +61,7 @@ SELECT coalesce(t.oid, 0), coalesce(has_table_privilege(t.oid, 'SELECT') AND has
        AND has_table_privilege(t.oid, 'UPDATE') AND has_table_privilege(t.oid, 'DELETE'), false)
 FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitted)
 	}, func(ctx context.Context) (err error) {
-		why, err = d.readColumns(ctx, conn, &t)
+		why, err = d.readColumns(ctx, conn, v, &t)
 		return err
 	})
 	switch {
@@ -85,10 +79,12 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitte
 			return t, fmt.Sprintf("table %s has no column %q, which identifies rows: retry or discard its rows with the previous settings, then drop it and run walrelay migrate up", name, key.Name), nil
 		}
 	}
-	t.Keys, t.DecoderOptions, t.payloadType = v.Model.Keys, v.Model.DecoderOptions, v.Column(d.outbox.Columns.Payload).TypeOID
-	if own, paired := t.pairs[d.outbox.Columns.Payload]; paired && (own.OID == pgtype.ByteaOID || own.OID == pgtype.TextOID && t.payloadType != pgtype.ByteaOID) {
-		t.payloadType = own.OID // if the outbox has changed to JSON since, older payloads need not be JSON
+	if !d.outbox.Shard.Whole() {
+		if err := t.useShardKey(d.outbox, v); err != nil {
+			return t, "", err
+		}
 	}
+	t.Keys, t.KeyFormat = v.Model.Keys, t.keyFormat(conn.PgConn().ParameterStatus("server_encoding"))
 	t.Keys.ID.Name = t.Writes.ID
 	if event, paired := t.pairs[v.Model.Keys.Witness.Name]; paired {
 		t.Keys.Witness.Name, t.Writes.EventID = event.Name, event.Name
@@ -110,14 +106,6 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitte
 	return t, "", nil
 }
 
-// RestoreType gives an event that was read with Columns the type of its payload in the outbox. The
-// payload is read as bytea, which formats would encode as base64.
-func (t *Schema) RestoreType(ev *outbox.Event) {
-	if t.payloadType != 0 {
-		ev.PayloadType = t.payloadType
-	}
-}
-
 // storedID is the name in Columns of the raw value of the dead letter's id column. It differs from
 // the event's row id if the dead letter was renumbered because a newer row reused that id.
 const storedID = "letter_stored_id"
@@ -132,12 +120,13 @@ func (t *Schema) allowReusedIDs() {
 }
 
 // readColumns matches the columns of both tables. why is set if they are incompatible.
-func (d Store) readColumns(ctx context.Context, conn *pgx.Conn, t *Schema) (why string, err error) {
-	table, letters, err := d.readAttributes(ctx, conn)
+func (d Store) readColumns(ctx context.Context, conn *pgx.Conn, v table.Info, t *Schema) (why string, err error) {
+	all, letters, err := d.readAttributes(ctx, conn)
 	if err != nil {
 		return "", err
 	}
-	t.names, t.shard, t.pairs = d.outbox.Columns, d.outbox.Shard, matchColumns(table, letters)
+	t.names, t.pairs, t.DecoderOptions = d.outbox.Columns, matchColumns(all, letters), v.Model.DecoderOptions
+	t.outbox = slices.DeleteFunc(all, func(a attribute) bool { return a.Dropped })
 	for _, l := range letters {
 		switch {
 		case l.Dropped:
@@ -145,20 +134,29 @@ func (d Store) readColumns(ctx context.Context, conn *pgx.Conn, t *Schema) (why 
 			t.hasRest = true
 		case l.Name != "letter" && !strings.HasPrefix(l.Name, "letter_"):
 			t.own = append(t.own, l.Name)
-			if _, paired := t.pairs[l.Name]; !paired && slices.ContainsFunc(mappings(d.outbox.Columns), func(r mapping) bool { return r.column == l.Name }) {
+			if _, paired := t.pairs[l.Name]; !paired && l.Name != decoder.None && t.fieldOf(l.Name) != "" {
 				t.pairs[l.Name] = l // dropped from the outbox, but older dead letters have values
 			}
 		}
 	}
-	t.Writes, t.Columns = t.writeColumns(d.outbox.Columns, table), t.eventColumns(table)
+	t.Writes = t.writeColumns(d.outbox.Table)
 	name := d.outbox.Table.DeadLetters()
-	if payload, ok := t.pairs[d.outbox.Columns.Payload]; ok && !t.hasRest && slices.ContainsFunc(table, func(a attribute) bool {
-		return a.Name == d.outbox.Columns.Payload && !a.Dropped && a.OID != payload.OID && (a.OID == pgtype.ByteaOID || payload.OID == pgtype.ByteaOID)
-	}) {
-		return fmt.Sprintf("column %q of table %s is of type %s, which differs from the outbox: run walrelay migrate up", payload.Name, name, payload.Type), nil
+	rows, err := decoder.NewRows(name, d.outbox.Columns, t.readableColumns(), t.DecoderOptions)
+	if err != nil {
+		return err.Error(), nil
 	}
-	if faults := decoder.CheckShape(name, d.outbox.Columns, t.Columns, decoder.More{}); len(faults) > 0 {
-		return faults[0].Error(), nil
+	t.Columns = rows.Columns()
+	if t.hasRest {
+		return "", nil
+	}
+	for _, c := range t.Columns {
+		a, exists := t.outboxColumn(c.Name)
+		switch l, paired := t.pairs[c.Name]; {
+		case !paired:
+			return fmt.Sprintf("table %s cannot store the column %q of the outbox: run walrelay migrate up", name, c.Name), nil
+		case exists && (a.OID == pgtype.ByteaOID) != (l.OID == pgtype.ByteaOID):
+			return fmt.Sprintf("column %q of table %s is of type %s, which differs from the outbox: run walrelay migrate up", l.Name, name, l.Type), nil
+		}
 	}
 	return "", nil
 }

@@ -13,18 +13,26 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/deadletter"
 	"walrelay/outbox"
 )
+
+// Router is the only source of an event's topic and record key. See router.Router.
+type Router interface {
+	Known(*outbox.Event) (topic string)
+	Key(*outbox.Event) []byte
+}
 
 // DeadLetters buffers rows for the dead-letter table, and logs and counts them. Only the active
 // session's goroutine may modify it.
 type DeadLetters struct {
 	Buffer    *checkpoint.DeadLetterBuffer
 	Diversion Diversion
+	KeyFormat deadletter.KeyFormat // that of the session's dead-letter table
 
-	log   *slog.Logger
-	rows  *prometheus.CounterVec
-	topic func(*outbox.Event) string
+	log    *slog.Logger
+	rows   *prometheus.CounterVec
+	router Router
 
 	loggedAt  time.Time
 	unlogged  int // poison rows since loggedAt
@@ -39,10 +47,9 @@ var warnThresholds = [...]int{1_000, 10_000, 100_000}
 // poisonLogInterval rate-limits the log. A deleted topic can cause thousands of poison rows.
 const poisonLogInterval = time.Second
 
-// NewDeadLetters registers the dead-letter metrics. topic returns the topic of an event, or "" if
-// it cannot be routed.
-func NewDeadLetters(reg prometheus.Registerer, log *slog.Logger, letters *checkpoint.DeadLetterBuffer, topic func(*outbox.Event) string) *DeadLetters {
-	h := &DeadLetters{Buffer: letters, log: log, topic: topic, rows: prometheus.NewCounterVec(prometheus.CounterOpts{
+// NewDeadLetters registers the dead-letter metrics.
+func NewDeadLetters(reg prometheus.Registerer, log *slog.Logger, letters *checkpoint.DeadLetterBuffer, router Router) *DeadLetters {
+	h := &DeadLetters{Buffer: letters, log: log, router: router, rows: prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "walrelay_rows_held_total", Help: "Dead-lettered rows by reason: poison (unpublishable), behind (blocked key) or paused (paused topic)."}, []string{"reason"})}
 	for _, reason := range []checkpoint.DeadLetterReason{checkpoint.Poison, checkpoint.Blocked, checkpoint.Paused} {
 		h.rows.WithLabelValues(string(reason))
@@ -53,7 +60,10 @@ func NewDeadLetters(reg prometheus.Registerer, log *slog.Logger, letters *checkp
 
 // Topic returns the topic of an event, ignoring an invalid per-row override. It returns "" if the
 // event cannot be routed.
-func (h *DeadLetters) Topic(ev *outbox.Event) string { return h.topic(ev) }
+func (h *DeadLetters) Topic(ev *outbox.Event) string { return h.router.Known(ev) }
+
+// Key returns the record key of an event as the dead-letter table stores it.
+func (h *DeadLetters) Key(ev *outbox.Event) []byte { return h.KeyFormat.Stored(h.router.Key(ev)) }
 
 // Reject dead-letters a row that failed with err. If that is not possible, it returns the error
 // with which the relay must halt. ev may be incomplete.
@@ -64,12 +74,13 @@ func (h *DeadLetters) Reject(ev *outbox.Event, row checkpoint.Row, at outbox.Pos
 		return &PoisonError{Row: row, Position: at, Err: err, HaltReason: why}
 	}
 	letter := CauseOf(err)
+	letter.KeyUnknown = ev.KeyUnread
 	h.add(ev, row, at, letter)
 	if letter.Reason != checkpoint.Poison {
 		return nil
 	}
 	if h.unlogged++; time.Since(h.loggedAt) >= poisonLogInterval {
-		h.log.Warn("row dead-lettered: it cannot be published", "row", row.ID(), "event_id", row.Event(), "key", truncateKey(ev.Key()),
+		h.log.Warn("row dead-lettered: it cannot be published", "row", row.ID(), "event_id", row.Event(), "key", truncateKey(h.Key(ev)),
 			"reason", letter.Code, "error", err, "rows_since_last_line", h.unlogged, "remedy", "fix the cause, then run: walrelay dead-letter retry --event-id "+row.Event())
 		h.loggedAt, h.unlogged = time.Now(), 0
 	}
@@ -88,17 +99,17 @@ func truncateKey(key []byte) string {
 }
 
 // AddIfBlocked dead-letters a row if an earlier dead letter blocks its key on its topic or the
-// topic is diverted, and reports whether it did. It returns false for a row without a valid topic:
-// that row must be dead-lettered as unpublishable, which blocks its key on every topic.
+// topic is diverted, and reports whether it did. It returns false for a row whose topic or key is
+// unknown: that row must be dead-lettered as unpublishable, which blocks every row that could follow it.
 func (h *DeadLetters) AddIfBlocked(ev *outbox.Event, row checkpoint.Row, at outbox.Position) bool {
 	if h.Buffer.BlockedKeys().Len() == 0 && len(h.Diversion.topics) == 0 {
 		return false
 	}
 	topic := h.Topic(ev)
 	switch {
-	case topic == "":
+	case topic == "", ev.KeyUnread:
 		return false
-	case h.Buffer.BlockedKeys().Blocks(topic, ev.Key(), at):
+	case h.Buffer.BlockedKeys().Blocks(topic, h.Key(ev), at):
 		h.add(ev, row, at, checkpoint.DeadLetter{Reason: checkpoint.Blocked, Topic: topic})
 	case slices.Contains(h.Diversion.topics, topic) && row.IsComplete():
 		h.add(ev, row, at, checkpoint.DeadLetter{Reason: checkpoint.Paused, Topic: topic})
@@ -112,7 +123,7 @@ func (h *DeadLetters) add(ev *outbox.Event, row checkpoint.Row, at outbox.Positi
 	if letter.Topic == "" {
 		letter.Topic = h.Topic(ev)
 	}
-	h.Buffer.Add(row, ev.Key(), at, letter)
+	h.Buffer.Add(row, h.Key(ev), at, letter)
 	h.rows.WithLabelValues(string(letter.Reason)).Inc()
 	h.count.Add(1)
 	h.warnIfGrowing()

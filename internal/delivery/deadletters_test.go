@@ -15,7 +15,7 @@ import (
 // Each threshold is logged once, and again after the count has dropped below it.
 func TestDeadLetterThresholdWarnings(t *testing.T) {
 	var log strings.Builder
-	h := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.NewTextHandler(&log, nil)), checkpoint.NewDeadLetterBuffer(true), func(*outbox.Event) string { return "t" })
+	h := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.NewTextHandler(&log, nil)), checkpoint.NewDeadLetterBuffer(true), oneTopic{})
 	expect := func(want int, cond string) {
 		t.Helper()
 		if got := strings.Count(log.String(), "are accumulating"); got != want {

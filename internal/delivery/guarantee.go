@@ -13,7 +13,6 @@ import (
 	"walrelay/internal/deadletter"
 	"walrelay/internal/postgres"
 	"walrelay/internal/table"
-	"walrelay/outbox"
 )
 
 // Guarantee is what differs between the values of RELAY_DELIVERY. The relay selects one at startup.
@@ -39,8 +38,8 @@ type Guarantee interface {
 	// CheckPollingWithoutState returns an error with the remedy if polling needs walrelay_state.
 	CheckPollingWithoutState(remedy string) error
 
-	// OrderKey returns the key within which rows must be settled in order, or nil.
-	OrderKey(*outbox.Event) []byte
+	// SettlesInOrder reports whether the rows of a record key must be settled in order.
+	SettlesInOrder() bool
 
 	// ProgressPolicy returns how often the stream's progress is stored, and whether each write
 	// waits for the server's disk.
@@ -74,9 +73,9 @@ func (AtLeastOnce) ForgetLocked(int) error { return nil }
 
 func (AtLeastOnce) CheckPollingWithoutState(string) error { return nil }
 
-// OrderKey returns the record key. If the rows of a key are settled in order, a crash never
+// SettlesInOrder is true. If the rows of a key are settled in order, a crash never
 // redelivers an older event without the newer ones.
-func (AtLeastOnce) OrderKey(ev *outbox.Event) []byte { return ev.Key() }
+func (AtLeastOnce) SettlesInOrder() bool { return true }
 
 func (AtLeastOnce) ProgressPolicy() (time.Duration, bool) { return time.Second, false }
 
@@ -112,8 +111,8 @@ func (ExactlyOnce) CheckPollingWithoutState(remedy string) error {
 	return &postgres.FatalError{Reason: "RELAY_DELIVERY=exactly-once cannot poll without walrelay_state", Remedy: remedy}
 }
 
-// OrderKey returns nil, because no row is redelivered.
-func (ExactlyOnce) OrderKey(*outbox.Event) []byte { return nil }
+// SettlesInOrder is false, because no row is redelivered.
+func (ExactlyOnce) SettlesInOrder() bool { return false }
 
 // ProgressPolicy returns a short interval to keep checkpoint records small: each lists all rows
 // published after the position stored in PostgreSQL.

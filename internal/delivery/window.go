@@ -40,7 +40,15 @@ type Window struct {
 
 // KeepOrder makes the row that is added next settle after the earlier rows of the event's key.
 func (w *Window) KeepOrder(ev *outbox.Event) {
-	w.Tracker.OrderBy(w.Shared.Guarantee.OrderKey(ev))
+	w.Tracker.OrderBy(w.Shared.OrderKey(ev))
+}
+
+// OrderKey returns the key within which the event's row must be settled in order, or nil.
+func (s *Shared) OrderKey(ev *outbox.Event) []byte {
+	if !s.Guarantee.SettlesInOrder() {
+		return nil
+	}
+	return s.DeadLetters.router.Key(ev)
 }
 
 // CheckPublishable returns an error if the row is already known to be unpublishable. fault is the

@@ -68,7 +68,7 @@ func TestIsolationFindsRejectedRow(t *testing.T) {
 			b := &broker{poison: 3}
 			reg, log := prometheus.NewRegistry(), slog.New(slog.DiscardHandler)
 			shared := &Shared{Publisher: b, Isolation: NewIsolation(test.guarantee), Metrics: NewMetrics(reg, func() View { return View{} }), RowLimit: 100, Log: log,
-				DeadLetters: NewDeadLetters(reg, log, nil, func(*outbox.Event) string { return "t" })}
+				DeadLetters: NewDeadLetters(reg, log, nil, oneTopic{})}
 			over := errors.New("a row was rejected")
 			for range test.want {
 				w := &Window{Shared: shared, Tracker: checkpoint.NewTracker(checkpoint.Options{Rows: 8, Settles: true})}
@@ -162,3 +162,9 @@ func TestFailureIsVisibleOnceDrained(t *testing.T) {
 		}
 	}
 }
+
+// oneTopic is a router with a single topic.
+type oneTopic struct{}
+
+func (oneTopic) Known(*outbox.Event) string  { return "t" }
+func (oneTopic) Key(ev *outbox.Event) []byte { return ev.Key() }

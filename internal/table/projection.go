@@ -25,27 +25,29 @@ type Projection struct {
 	Stored string // stored size of payload and headers, computed without detoasting
 	List   string
 	Large  string
+	Small  []string // the elements of List for a large row
 }
 
 // NewProjection returns the projection of the columns. limit is the maximum combined size of
 // payload and headers, in bytes.
 func NewProjection(outbox outbox.Columns, columns []decoder.Column, limit int) Projection {
-	var names, list, stored, sizes []string
+	var names, list, small, stored, sizes []string
 	payload, _ := decoder.Locate(columns, outbox.Payload)
 	headers, _ := decoder.Locate(columns, outbox.Headers)
 	for i, c := range columns {
 		name := pgx.Identifier{c.Name}.Sanitize()
 		names = append(names, name)
 		if i != payload && i != headers {
-			list = append(list, "o."+name)
+			list, small = append(list, "o."+name), append(small, "o."+name)
 			continue
 		}
 		stored = append(stored, fmt.Sprintf("coalesce(pg_column_size(%s), 0)", name))
 		sizes = append(sizes, fmt.Sprintf("coalesce(octet_length(o.%s::text), 0)", name))
 		list = append(list, fmt.Sprintf("case when l.large then null else o.%s end", name))
+		small = append(small, "null")
 	}
 	return Projection{
-		Names: strings.Join(names, ", "), Stored: strings.Join(stored, " + "), List: strings.Join(list, ", "),
+		Names: strings.Join(names, ", "), Stored: strings.Join(stored, " + "), List: strings.Join(list, ", "), Small: small,
 		Large: fmt.Sprintf("o.stored > %d and %s > %d", limit/MaxCompression, strings.Join(sizes, " + "), limit),
 	}
 }

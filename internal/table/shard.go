@@ -11,9 +11,12 @@ import (
 	"walrelay/internal/postgres"
 )
 
-// ShardKeySQL returns the record key of a row as an SQL expression of type text. It equals the key
-// that a dead letter stores, and is valid in a publication's row filter.
-func (o *Outbox) ShardKeySQL(v Info) (string, error) {
+// ShardKeySQL returns the record key of a row as an SQL expression of type text. It is valid in a
+// publication's row filter.
+func (o *Outbox) ShardKeySQL(v Info) (string, error) { return o.ShardKeyOfSQL(v, "") }
+
+// ShardKeyOfSQL is ShardKeySQL with a prefix, such as "o.", before each column name.
+func (o *Outbox) ShardKeyOfSQL(v Info, prefix string) (string, error) {
 	var keys []string
 	for i, name := range []string{o.Columns.PartitionKey, o.Columns.AggregateID} {
 		at, path := decoder.Locate(v.Columns, name)
@@ -31,7 +34,7 @@ func (o *Outbox) ShardKeySQL(v Info) (string, error) {
 				Remedy: "store the record key in a column of its own, or change the type to jsonb",
 			}
 		}
-		keys = append(keys, textSQL(v.Columns[at], path))
+		keys = append(keys, TextSQL(prefix+postgres.Ident(v.Columns[at].Name), v.Columns[at].TypeOID, path))
 	}
 	if len(keys) == 0 {
 		return "", &postgres.FatalError{
@@ -47,15 +50,15 @@ var outputFunctions = map[uint32]string{
 	pgtype.UUIDOID: "uuid_out", pgtype.Int8OID: "int8out", pgtype.Int4OID: "int4out", pgtype.Int2OID: "int2out", pgtype.NumericOID: "numeric_out",
 }
 
-func textSQL(c decoder.Column, path []string) string {
-	column := postgres.Ident(c.Name)
+// TextSQL returns an expression of type text for a column, or for a field of a jsonb column.
+func TextSQL(column string, oid uint32, path []string) string {
 	if path != nil {
 		for i := range path {
 			path[i] = postgres.Literal(path[i])
 		}
 		return fmt.Sprintf("%s #>> ARRAY[%s]", column, strings.Join(path, ", "))
 	}
-	if output, ok := outputFunctions[c.TypeOID]; ok {
+	if output, ok := outputFunctions[oid]; ok {
 		return fmt.Sprintf("textin(%s(%s))", output, column)
 	}
 	return column + "::text"

@@ -15,6 +15,8 @@ import (
 type deadLetter struct {
 	of       *row
 	key      string
+	keyless  bool // letter_key is NULL
+	unknown  bool // the relay cannot read the key
 	reason   string
 	topic    string
 	position string
@@ -136,9 +138,17 @@ func (s *Server) letters() {
 		return [][]any{{int32(slot.ActivePID)}}, err
 	}})
 	s.Handle(Statement{Match: Tagged("parked"), Params: []uint32{pgtype.TextArrayOID}, Columns: []Column{{"letter_topic", text}, {"letter_key", text}, {"first", text}}, Run: s.blockedKeys})
-	s.Handle(Statement{Match: Tagged("letter-topics"), Columns: []Column{{"array", pgtype.TextArrayOID}}, Run: s.letterTopics})
-	texts := uint32(pgtype.TextArrayOID)
-	s.Handle(Statement{Match: Tagged("route"), Params: []uint32{texts, texts, texts, texts, texts}, Run: s.routeLetters})
+	s.letterRoutes()
+	s.Handle(Statement{Match: Tagged("letters-used"), Params: []uint32{text, text}, Columns: []Column{{"used", boolean}, {"readable", boolean}}, Run: func(*Call) ([][]any, error) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return [][]any{{s.catalog.DeadLetterTable && len(s.deadLettered) > 0, true}}, nil
+	}})
+	s.Handle(Statement{Match: Tagged("letters-waiting"), Columns: []Column{{"count", int8}}, Run: func(c *Call) ([][]any, error) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return [][]any{{int64(len(slices.DeleteFunc(s.selectedLocked(c), func(l *deadLetter) bool { return l.request == "discard" })))}}, nil
+	}})
 	s.Handle(Statement{
 		Match: Tagged("kept"), Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"live", boolean}},
 		Run: func(c *Call) ([][]any, error) {
@@ -192,7 +202,7 @@ func (s *Server) letters() {
 }
 
 // letterColumns returns the columns of the outbox and of the dead-letter table. The latter has the
-// outbox's columns and the serial column "letter".
+// outbox's columns, the serial column "letter", and "letter_rest".
 func (s *Server) letterColumns(*Call) ([][]any, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -202,7 +212,8 @@ func (s *Server) letterColumns(*Call) ([][]any, error) {
 			rows = append(rows, []any{outbox, int32(i + 1), col.name, col.oid, strconv.Itoa(int(col.oid)), false})
 		}
 	}
-	return append(rows, []any{false, int32(len(rows)), "letter", uint32(pgtype.Int8OID), "bigint", false}), nil
+	return append(rows, []any{false, int32(len(rows)), "letter", uint32(pgtype.Int8OID), "bigint", false},
+		[]any{false, int32(len(rows) + 1), "letter_rest", uint32(pgtype.JSONOID), "json", false}), nil
 }
 
 // events decodes an array of event ids.

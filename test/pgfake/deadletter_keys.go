@@ -5,53 +5,54 @@ import (
 	"strings"
 )
 
-// orderingKey returns the dead letter's topic and key.
-func (l *deadLetter) orderingKey() [2]string { return [2]string{l.topic, l.key} }
-
-// letterTopics returns, for each waiting dead letter, its stored topic and the outbox columns from
-// which the relay computes a topic.
-func (s *Server) letterTopics(c *Call) ([][]any, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	var rows [][]any
-	for _, l := range s.selectedLocked(c) {
-		rows = append(rows, []any{l.route()})
-	}
-	return rows, nil
+// scope is what a dead letter blocks: one key or all keys, on one topic or, if that is empty, on all.
+type scope struct {
+	topic, key string
+	allKeys    bool
 }
 
-// route returns the stored topic followed by the columns from which it is derived.
-func (l *deadLetter) route() []*string {
-	topic := &l.topic
+func (l *deadLetter) scope() scope { return scope{l.topic, l.key, l.unknown} }
+
+func (l *deadLetter) setKey(key *string) {
+	l.key, l.keyless = "", key == nil
+	if key != nil {
+		l.key = *key
+	}
+}
+
+func (l *deadLetter) storedKey() any {
+	if l.keyless {
+		return nil
+	}
+	return l.key
+}
+
+// blocks reports whether the dead letter blocks later ones.
+func (l *deadLetter) blocks() bool {
+	return l.reason == "poison" && l.request != "retry" && (!l.keyless || l.unknown)
+}
+
+// blockers is a set of dead letters that block later ones.
+type blockers struct {
+	scopes   map[scope]bool
+	anyTopic map[scope]bool // the same, without their topics
+}
+
+func newBlockers() blockers { return blockers{map[scope]bool{}, map[scope]bool{}} }
+
+func (b blockers) add(l *deadLetter) {
+	b.scopes[l.scope()], b.anyTopic[scope{"", l.key, l.unknown}] = true, true
+}
+
+func (b blockers) block(l *deadLetter) bool {
 	if l.topic == "" {
-		topic = nil
+		return !l.keyless && (b.anyTopic[scope{key: l.key}] || b.anyTopic[scope{allKeys: true}])
 	}
-	return []*string{topic, l.of.Topic, &l.of.AggregateType, &l.of.EventType}
+	return !l.keyless && (b.scopes[scope{topic: l.topic, key: l.key}] || b.scopes[scope{key: l.key}] || b.blockTopic(l.topic))
 }
 
-func (s *Server) routeLetters(c *Call) ([][]any, error) {
-	var was [4][]*string
-	var topics []string
-	for i, dst := range []any{&was[0], &was[1], &was[2], &was[3], &topics} {
-		if err := c.Scan(i, dst); err != nil {
-			return nil, err
-		}
-	}
-	to := map[*deadLetter]string{}
-	match := func(l *deadLetter) bool {
-		for i, topic := range topics {
-			same := true
-			for k, now := range l.route() {
-				same = same && (now == nil) == (was[k][i] == nil) && (now == nil || *now == *was[k][i])
-			}
-			if same {
-				to[l] = topic
-				return true
-			}
-		}
-		return false
-	}
-	return s.change(c, "UPDATE", match, func(l *deadLetter) { l.topic = to[l] })
+func (b blockers) blockTopic(topic string) bool {
+	return b.scopes[scope{topic: topic, allKeys: true}] || b.scopes[scope{allKeys: true}]
 }
 
 func (s *Server) blockedKeys(c *Call) ([][]any, error) {
@@ -61,33 +62,43 @@ func (s *Server) blockedKeys(c *Call) ([][]any, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	first := map[[2]string]string{}
+	first, earlier := map[scope]string{}, newBlockers()
 	for _, l := range s.selectedLocked(c) {
-		place := "0/0"
+		position := "0/0"
 		if _, p, ok := strings.Cut(l.position, "/"); ok {
-			place = p
+			position = p
 		}
-		if p, ok := first[l.orderingKey()]; l.reason != "paused" && !slices.Contains(diverted, l.topic) && (!ok || place < p) {
-			first[l.orderingKey()] = place
+		listed := l.reason != "paused" && (!l.keyless || l.unknown) && !slices.Contains(diverted, l.topic) && !earlier.blockTopic(l.topic)
+		if p, ok := first[l.scope()]; listed && (!ok || position < p) {
+			first[l.scope()] = position
+		}
+		if l.blocks() {
+			earlier.add(l)
 		}
 	}
-	var rows [][]any
-	for orderingKey, place := range first {
-		rows = append(rows, []any{orderingKey[0], orderingKey[1], place})
+	var keys, topics [][]any
+	for blocked, position := range first {
+		if blocked.allKeys {
+			topics = append(topics, []any{blocked.topic, nil, position})
+		} else {
+			keys = append(keys, []any{blocked.topic, blocked.key, position})
+		}
 	}
-	return rows, nil
+	return append(keys, topics...), nil
 }
 
 // unblockedLocked returns the dead-lettered rows that may be published now.
 func (s *Server) unblockedLocked(c *Call, paused []string) []*row {
-	stuck := map[[2]string]bool{}
+	earlier, blocksKeys := newBlockers(), strings.Contains(c.SQL, "jsonb_object_agg")
 	var free []*row
 	for _, l := range s.selectedLocked(c) {
 		switch {
 		case l.reason == "poison" && l.request != "retry":
-			stuck[l.orderingKey()] = true
+			if blocksKeys && l.blocks() {
+				earlier.add(l)
+			}
 		case slices.Contains(paused, l.topic), l.request == "discard":
-		case !stuck[l.orderingKey()] && !stuck[[2]string{"", l.key}]:
+		case !earlier.block(l):
 			free = append(free, l.of)
 		}
 	}
@@ -117,5 +128,5 @@ func (s *Server) publishable(c *Call) ([][]any, error) {
 // selectedLocked returns the unresolved dead letters of the statement's shard.
 func (s *Server) selectedLocked(c *Call) []*deadLetter {
 	owns := c.shard()
-	return slices.DeleteFunc(s.unresolvedLocked(), func(l *deadLetter) bool { return !owns(l.key) })
+	return slices.DeleteFunc(s.unresolvedLocked(), func(l *deadLetter) bool { return !owns(l.of.key()) })
 }

@@ -12,12 +12,12 @@ import (
 type projection []selected
 
 type selected struct {
-	name  string
-	heavy bool // the query returns NULL in its place if the row is large
+	name  string // empty if the query selects NULL in its place
+	heavy bool   // the query returns NULL in its place if the row is large
 }
 
 var (
-	selectedColumn = regexp.MustCompile(`(l\.large then null else )?(?:convert_to\(|coalesce\()*o\."(\w+)"`)
+	selectedColumn = regexp.MustCompile(`o\."(\w+)"`)
 	projections    sync.Map // by SQL text
 )
 
@@ -28,11 +28,31 @@ func projectionOf(sql string) projection {
 	}
 	var p projection
 	list, _, _ := strings.Cut(sql, ", l.large,")
-	for _, m := range selectedColumn.FindAllStringSubmatch(list, -1) {
-		p = append(p, selected{name: m[2], heavy: m[1] != ""})
+	for _, item := range splitList(list) {
+		if m := selectedColumn.FindStringSubmatch(item); m != nil {
+			p = append(p, selected{name: m[1], heavy: strings.Contains(item, "l.large then null")})
+		} else if strings.TrimSpace(item) == "null" {
+			p = append(p, selected{})
+		}
 	}
 	projections.Store(sql, p)
 	return p
+}
+
+// splitList splits SQL at the commas outside parentheses.
+func splitList(list string) (items []string) {
+	depth, start := 0, 0
+	for i, c := range list {
+		switch {
+		case c == '(':
+			depth++
+		case c == ')':
+			depth--
+		case c == ',' && depth == 0:
+			items, start = append(items, list[start:i]), i+1
+		}
+	}
+	return append(items, list[start:])
 }
 
 // projecting describes the result of a query that selects outbox columns, followed by others.
@@ -65,7 +85,7 @@ func (p projection) values(r *row, large bool) []any {
 	values := make([]any, 0, len(p)+3)
 	text := make([]byte, 0, 160+len(r.Payload))
 	for _, c := range p {
-		start, null := len(text), large && c.heavy
+		start, null := len(text), large && c.heavy || c.name == ""
 		if !null {
 			text, null = r.appendText(text, c.name)
 		}

@@ -115,7 +115,7 @@ func startSource(t *testing.T, after checkpoint.AfterPublish, major int, change 
 		change(l, &o)
 	}
 	o.Shared.Metrics = delivery.NewMetrics(o.Registry, func() delivery.View { return delivery.View{} })
-	o.Shared.DeadLetters = delivery.NewDeadLetters(o.Registry, o.Shared.Log, nil, func(*outbox.Event) string { return "t" })
+	o.Shared.DeadLetters = delivery.NewDeadLetters(o.Registry, o.Shared.Log, nil, oneTopic{})
 	if l.source, err = replication.New(o); err != nil {
 		t.Fatal(err)
 	}
@@ -243,3 +243,9 @@ func work(srv *pgfake.Server, net *memnet.Network) {
 		}
 	}
 }
+
+// oneTopic is a router with a single topic.
+type oneTopic struct{}
+
+func (oneTopic) Known(*outbox.Event) string  { return "t" }
+func (oneTopic) Key(ev *outbox.Event) []byte { return ev.Key() }

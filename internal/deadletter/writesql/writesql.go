@@ -3,8 +3,10 @@
 package writesql
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
+	"unicode/utf8"
 )
 
 // Builder holds the SQL fragments that depend on the two tables. All identifiers are quoted.
@@ -18,12 +20,13 @@ type Builder struct {
 	Pending             string   // condition: w.o is pending
 	SameRow             string   // condition: outbox row o is input row w
 	InStream            string   // optional condition for storing the position of w
+	FromRecord          string   // optional expression that rebuilds a deleted row from w.record
 }
 
-// Input returns the query that turns the array parameters $1 to $8 into rows.
+// Input returns the query that turns the array parameters $1 to $9 into rows.
 func (b Builder) Input() string {
-	return fmt.Sprintf(`select * from unnest($1::text[]::%s[], $2::text[]::%s[], $3::text[], $4::text[], $5::text[], $6::text[], $7::text[], $8::text[])
-				with ordinality as w (id, event_id, reason, topic, position, code, error, record, n)`, b.IDType, b.EventIDType)
+	return fmt.Sprintf(`select * from unnest($1::text[]::%s[], $2::text[]::%s[], $3::text[], $4::text[], $5::text[], $6::text[], $7::text[], $8::text[], $9::text[])
+				with ordinality as w (id, event_id, reason, topic, position, code, error, record, key, n)`, b.IDType, b.EventIDType)
 }
 
 // Insert returns the CTEs that copy the rows of "wanted" to the dead-letter table. "ready" holds
@@ -52,7 +55,7 @@ func (b Builder) InsertOnly() string {
 	idReused := fmt.Sprintf("l.letter_done_at is not null and l.%[1]s is distinct from excluded.%[1]s", b.EventID)
 	return "/* walrelay:hold-kept */ with wanted as (" + b.Input() + "), " + b.insert(Synchronous, idReused) + `
 		present as (select w.n from wanted w where exists (select from ` + b.Outbox + ` o where ` + b.SameRow + ` offset 0))
-		select n, case when n in (select n from present) then n in (select n from ready) end, pg_current_snapshot()::text, $9::boolean
+		select n, case when n in (select n from present) then n in (select n from ready) end, pg_current_snapshot()::text, $10::boolean
 		from wanted`
 }
 
@@ -63,12 +66,13 @@ func (b Builder) insert(write, overwrite string) string {
 	if b.InStream != "" {
 		position = "case when " + b.InStream + " then " + position + " end"
 	}
-	return strings.NewReplacer("{position}", position, "{excluded}", "excluded."+strings.Join(b.Names, ", excluded."),
+	rebuilt := cmp.Or(b.FromRecord, "json_populate_record(null::"+b.Outbox+", w.record::json)")
+	return strings.NewReplacer("{position}", position, "{rebuilt}", rebuilt, "{excluded}", "excluded."+strings.Join(b.Names, ", excluded."),
 		"{table}", b.Outbox, "{letters}", b.DeadLetters, "{same}", b.SameRow,
 		"{names}", strings.Join(b.Names, ", "), "{values}", strings.Join(b.Values, ", "), "{key}", b.Key, "{write}", write, "{overwrite}", overwrite,
 		"{unique}", b.Unique).Replace(`
 		found as materialized (
-			select w.*, coalesce(p.o, json_populate_record(null::{table}, nullif(w.record, '')::json)) as o from wanted w left join lateral (
+			select w.*, coalesce(p.o, case when w.record <> '' then {rebuilt} end) as o from wanted w left join lateral (
 				select o from {table} o where {same} offset 0
 			) p on true
 		), ready as materialized (
@@ -109,3 +113,20 @@ func (b Builder) Lookup(rows string) string {
 	return fmt.Sprintf(`/* walrelay:kept */ SELECT l.%[1]s::text, l.%[2]s::text, l.letter_done_at IS NULL
 FROM %[4]s AS w (id, event_id) JOIN %[3]s l ON l.%[1]s = w.id AND l.%[2]s = w.event_id`, b.ID, b.EventID, b.DeadLetters, rows)
 }
+
+// Storable returns text in a form that a database with the given server_encoding accepts. An error
+// message can quote any bytes of a row.
+func Storable(text, encoding string) string {
+	return strings.Map(func(r rune) rune {
+		switch {
+		case r == 0:
+			return -1
+		case r >= utf8.RuneSelf && !AcceptsUnicode(encoding):
+			return '?'
+		}
+		return r
+	}, text)
+}
+
+// AcceptsUnicode reports whether a database with this server_encoding can store every character.
+func AcceptsUnicode(encoding string) bool { return encoding == "UTF8" || encoding == "SQL_ASCII" }

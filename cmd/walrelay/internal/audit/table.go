@@ -102,7 +102,7 @@ func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
 		s.pass.audit.report.Rows++
 		s.pass.audit.report.Unroutable++
 		if list := &s.pass.audit.report.Examples.Unroutable; s.pass.audit.wantsExample(*list) {
-			l := s.label(row, &router.Record{Key: row.Event.Key()})
+			l := s.label(row, &router.Record{Key: s.pass.audit.router.Key(row.Event)})
 			*list = append(*list, l.example(Example{At: l.time()}))
 		}
 	default:

@@ -119,6 +119,7 @@ func (d *database) privileges() bool {
 // supportTables checks the state table and the dead-letter table.
 func (d *database) supportTables(ctx context.Context) {
 	if d.outbox.AfterPublish == checkpoint.Keep && !d.cfg.Relay.KeepDeadLetters {
+		d.ignoresDeadLetters(ctx, "")
 		return
 	}
 	_, why, err := state.For(&d.outbox).ReadState(ctx, d.conn, d.server)
@@ -136,12 +137,14 @@ func (d *database) supportTables(ctx context.Context) {
 		d.ok("state", "walrelay_state is writable")
 	}
 	if d.cfg.Relay.OnPoison == relay.Halt {
+		d.ignoresDeadLetters(ctx, "")
 		return
 	}
 	_, why, err = deadletter.For(&d.outbox).ReadSchema(ctx, d.conn, d.server)
 	switch {
 	case err != nil:
 		d.fail("dead letters", err.Error())
+	case why != "" && d.ignoresDeadLetters(ctx, why):
 	case why != "" && d.creatable(ctx, d.outbox.Table.DeadLetters().SQL()):
 		text, fix := d.explainUnusable(ctx, why)
 		d.warn("dead letters", text+": the relay will try to create it", fix...)
@@ -151,6 +154,19 @@ func (d *database) supportTables(ctx context.Context) {
 	default:
 		d.ok("dead letters", "%s is writable", d.outbox.Table.DeadLetters())
 	}
+}
+
+// ignoresDeadLetters checks a relay that runs without the dead-letter table, and reports whether dead
+// letters that wait there would keep it from starting.
+func (d *database) ignoresDeadLetters(ctx context.Context, why string) bool {
+	warning, err := deadletter.For(&d.outbox).CheckUnused(ctx, d.conn, why)
+	if err != nil {
+		text, fix := explain(err)
+		d.fail("dead letters", text, fix...)
+	} else if warning != "" {
+		d.warn("dead letters", warning, sql("GRANT SELECT ON %s TO %s", d.outbox.Table.DeadLetters().SQL(), ident(d.outbox.Database.User)))
+	}
+	return err != nil
 }
 
 // explainUnusable splits the reason that a support table is unusable into a description and a fix.

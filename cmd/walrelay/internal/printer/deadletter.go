@@ -149,7 +149,7 @@ func ShowDeadLetter(ctx context.Context, w io.Writer, program string, b *deadlet
 func deadLetterAdvice(program string, b *deadletter.Admin, l deadletter.Entry) string {
 	switch {
 	case l.BlockedBy != "":
-		return "It is blocked by an earlier row with the same key and topic. See: " + program + " dead-letter show " + ShellWord(l.BlockedBy)
+		return "It is blocked by an earlier row that has the same key and topic, or may have them. See: " + program + " dead-letter show " + ShellWord(l.BlockedBy)
 	case l.Reason == checkpoint.Paused:
 		return "To publish it: " + program + " resume --topic " + ShellWord(l.Topic)
 	}
@@ -207,6 +207,9 @@ func attempts(l deadletter.Entry) string {
 }
 
 func keyOf(l deadletter.Entry) string {
+	if l.KeyUnknown {
+		return "(unknown)"
+	}
 	if l.Key == nil {
 		return "-"
 	}

@@ -141,7 +141,7 @@ func (s *scan) prepare(ctx context.Context, sel Selection) (err error) {
 	if sel.AsPublished {
 		ctx, cancel := postgres.WithTimeout(ctx)
 		defer cancel()
-		if s.retried, err = deadletter.For(s.reader.Outbox).RetriedRows(ctx, s.reader.Conn, s.reader.Server, s.reader.Rows.Columns()); err != nil {
+		if s.retried, err = deadletter.For(s.reader.Outbox).RetriedRows(ctx, s.reader.Conn, s.reader.Server); err != nil {
 			return err
 		}
 	}
