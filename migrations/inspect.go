@@ -196,7 +196,7 @@ func checkTable(ctx context.Context, conn *pgx.Conn, o Options) (bool, []string,
 	}
 	err = relay.CheckTable(ctx, conn, v)
 	if err == nil && !o.Polling {
-		err = relay.CheckLogged(v)
+		err = relay.CheckStreamable(v)
 	}
 	if err == nil {
 		err = checkPayload(o, v.Columns)
@@ -282,7 +282,7 @@ func checkPublication(ctx context.Context, conn *pgx.Conn, o Options, m Migratio
 	}
 	var notes []string
 	if more {
-		notes = append(notes, fmt.Sprintf("publishes more than inserts, which slows down decoding: alter publication %s set (publish = 'insert')", name))
+		notes = append(notes, fmt.Sprintf("publishes more than inserts, which slows down decoding; if no other consumer reads it: alter publication %s set (publish = 'insert')", name))
 	}
 	if !viaRoot {
 		notes = append(notes, fmt.Sprintf("does not publish through the root, so the table must not be partitioned: alter publication %s set (publish_via_partition_root = true)", name))

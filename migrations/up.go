@@ -164,8 +164,9 @@ func lock(ctx context.Context, conn *pgx.Conn, schema string, wait time.Duration
 			break
 		}
 		var holder string
-		err := conn.QueryRow(ctx, `select coalesce(string_agg(format('pid %s (%s, %s, since %s)', a.pid,
-				coalesce(nullif(a.application_name, ''), 'unnamed'), coalesce(host(a.client_addr), 'local'), a.backend_start), ', '), 'a session that has just ended')
+		err := conn.QueryRow(ctx, `select coalesce(string_agg(format('pid %s (%s)', a.pid, concat_ws(', ',
+				coalesce(nullif(a.application_name, ''), 'unnamed'), coalesce(host(a.client_addr), case a.client_port when -1 then 'local' end),
+				'since ' || a.backend_start)), ', '), 'a session that has just ended')
 			from pg_locks l join pg_stat_activity a using (pid)
 			where l.locktype = 'advisory' and l.objsubid = 1 and l.granted
 			and l.database = (select oid from pg_database where datname = current_database())

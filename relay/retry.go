@@ -183,7 +183,7 @@ func (b *backoff) stuck(err error, settled string, now time.Time) *postgres.Mode
 	return &postgres.ModeError{
 		Cause:  "no_progress",
 		Reason: "every session fails with the same error at " + settled,
-		Remedy: "see PostgreSQL's log; if the cause cannot be fixed, drop the slot, publish or mark the remaining rows, and start walrelay again",
+		Remedy: "see PostgreSQL's log; if the cause cannot be fixed, drop the slot with walrelay slot drop, which first shows what is lost, and start walrelay again",
 		Err:    err,
 	}
 }

@@ -20,7 +20,7 @@ type Config struct {
 	StatusInterval time.Duration `env:"REPLICATION_STATUS_INTERVAL" envDefault:"1s" doc:"Interval of periodic status updates to PostgreSQL, 10ms to 10s. Unconfirmed events can be redelivered after a crash."`
 	Failover       bool          `env:"REPLICATION_FAILOVER" envDefault:"true" doc:"Create the slot as a failover slot on PostgreSQL 17 and later."`
 
-	MaxRetainedWAL size.Bytes    `env:"REPLICATION_MAX_RETAINED_WAL" envDefault:"10GiB" doc:"Maximum WAL that the slot may retain, at least 64MiB; 0B is unlimited. Above it, or if less than a tenth of max_slot_wal_keep_size remains, RELAY_MODE=auto drops the slot and polls; RELAY_MODE=wal warns."`
+	MaxRetainedWAL size.Bytes    `env:"REPLICATION_MAX_RETAINED_WAL" envDefault:"10GiB" doc:"Maximum WAL that the slot may retain, at least 64MiB; 0B is unlimited. Above it, or if less than a tenth of max_slot_wal_keep_size remains, RELAY_MODE=auto drops the slot and polls, unless the relay has caught up; otherwise it warns."`
 	RetryInterval  time.Duration `env:"REPLICATION_RETRY_INTERVAL" envDefault:"30s" doc:"How often RELAY_MODE=auto tries to return from polling to streaming, 1s to 1h."`
 }
 

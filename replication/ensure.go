@@ -85,12 +85,7 @@ func (x *session) checkSlot(ctx context.Context, repl *pgconn.PgConn, w slot.Sta
 		w, err = x.checkContinuity(ctx, repl, w)
 		return err
 	}
-	ownership := func(ctx context.Context) error {
-		if err := x.source.slots.CheckSlot(w, x.info.Database); err != nil {
-			return err
-		}
-		return x.source.slots.CheckOwner(ctx, x.sql, w)
-	}
+	ownership := func(ctx context.Context) error { return x.source.slots.CheckSlot(ctx, x.sql, w, x.info.Database) }
 	if w.Usable(x.info) { // it will not be recreated, so the checks are independent
 		err = postgres.Pipeline(ctx, x.sql, continuity, ownership)
 	} else if err = continuity(ctx); err == nil && w.Slot {

@@ -27,7 +27,7 @@ const (
 	causeGone        = "slot_gone"
 	causeLost        = "slot_lost"
 	causeMoved       = "slot_moved"  // someone else recreated or advanced the slot
-	causePublication = "publication" // the publication did not include the table
+	causePublication = "publication" // the publication did not include the table, or a child of it
 	causePolled      = "polled"      // the stream skipped rows without proof that polling had published them
 )
 
@@ -64,6 +64,7 @@ func (s *Source) detectGap(ctx context.Context, conn *pgx.Conn, v table.Info, w 
 		return record, gap, err
 	}
 	s.deletedAt.Store(max(s.deletedAt.Load(), record.DeletedAt))
+	s.settledLSN.Store(uint64(record.Confirmed))
 	s.targetPolled(v, record.Confirmed)
 	streamed := record.Slot != "" || phase == state.Streaming || phase == state.Copying
 	awaitsFirstStream := record.Publication.Version.Name != "" && w.Usable(v)
@@ -76,7 +77,7 @@ func (s *Source) detectGap(ctx context.Context, conn *pgx.Conn, v table.Info, w 
 		found.Cause = causeGone
 	case !w.Usable(v):
 		found.Cause, found.From = causeLost, cmp.Or(record.Confirmed, w.ConfirmedFlush)
-	case !w.Publishes():
+	case w.Omits():
 		found = publicationGap(record, w)
 	case record.Limit != 0 && w.ConfirmedFlush > max(record.Limit, pglogrepl.LSN(s.unrecorded.Load())):
 		last, err := s.stateTable.ReadProgress(ctx, conn, v, s.streamName())

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/delivery"
@@ -18,7 +19,8 @@ import (
 )
 
 // The slot outlives a fallback to polling, because it may hold events whose rows were deleted. A
-// readable slot is dropped only if it retains too much WAL. That check is called the disk guard.
+// readable slot is dropped only if it retains too much WAL because the relay is lagging. That check
+// is called the disk guard.
 
 const (
 	walsenderGrace = 5 * time.Second  // for our own walsender to notice that its client has gone
@@ -112,9 +114,19 @@ func (s *Source) discard(ctx context.Context, sql *pgx.Conn, v table.Info, w slo
 	return err
 }
 
+// lagsOverLimit reports whether the slot retains too much WAL because the relay has not caught up.
+// The slot's own position can understate the progress: an idle relay confirms only every few seconds,
+// and a restart of PostgreSQL can rewind it to the start of a long transaction.
+func (s *Source) lagsOverLimit(w slot.Status) bool {
+	if settled := pglogrepl.LSN(s.settledLSN.Load()); settled <= w.Current {
+		w.ConfirmedFlush = max(w.ConfirmedFlush, settled)
+	}
+	return s.slots.OverLimit(w) != "" && !s.slots.CaughtUp(w)
+}
+
 // replaceable reports whether RELAY_MODE=auto may drop the slot.
 func (s *Source) replaceable(w slot.Status) bool {
-	return s.fallback && w.Slot && (w.Lost() || w.TwoPhase || s.slots.OverLimit(w) != "")
+	return s.fallback && w.Slot && (w.Lost() || w.TwoPhase || s.lagsOverLimit(w))
 }
 
 // Guard drops the slot if it retains too much WAL and the relay can poll instead. It recreates a
@@ -214,7 +226,7 @@ func (s *Source) whileGuarded(ctx context.Context, f func(context.Context) error
 // would publish newer events first.
 func (s *Source) MustWait(ctx context.Context) (wait bool, err error) {
 	err = s.withSlot(ctx, func(sql *pgx.Conn, v table.Info, w slot.Status) error {
-		if !w.Usable(v) || !w.Publishes() || len(w.MissingColumns) > 0 || s.slots.OverLimit(w) != "" {
+		if !w.Usable(v) || !w.Publishes() || len(w.MissingColumns) > 0 || s.lagsOverLimit(w) {
 			return nil
 		}
 		if err := s.slots.Owner().Verify(ctx, sql, s.Outbox.Names.Slot()); err != nil {

@@ -74,10 +74,7 @@ func (s *Source) Prepare(ctx context.Context) (err error) {
 		}
 	}
 	if w.Slot {
-		if err := s.slots.CheckSlot(w, v.Database); err != nil {
-			return err
-		}
-		if err := s.slots.CheckOwner(ctx, sql, w); err != nil {
+		if err := s.slots.CheckSlot(ctx, sql, w, v.Database); err != nil {
 			return err
 		}
 	}

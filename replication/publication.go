@@ -155,7 +155,7 @@ func (x *session) checkPublication(ctx context.Context, w slot.Status) error {
 	x.source.reportUnlogged(w.UnloggedPartitions)
 	if err := x.source.slots.CheckPublication(w, x.info); err != nil {
 		x.feedback.trusted.Store(false)
-		if removed := x.shared.TableRemoved; !w.Publishes() && (removed == nil || !removed()) {
+		if removed := x.shared.TableRemoved; w.Omits() && (removed == nil || !removed()) {
 			_, gapErr := x.source.openGap(ctx, x.sql, x.info, publicationGap(x.record, w))
 			err = errors.Join(err, gapErr)
 		}

@@ -112,8 +112,9 @@ func (x *session) streamError(err error) error {
 		return &postgres.ModeError{
 			Cause:  CauseEncoding,
 			Reason: fmt.Sprintf("slot %q holds a row with text that cannot be converted to UTF-8", x.outbox.Names.Slot()),
-			Remedy: fmt.Sprintf("skip its transaction with walrelay slot advance --to %v, then publish the other rows of that transaction with walrelay replay", to),
-			Err:    err,
+			Remedy: fmt.Sprintf("walrelay slot advance --to %v skips its transaction and all other unpublished events before that LSN: "+
+				"then find the skipped rows with walrelay audit, and publish them with walrelay replay", to),
+			Err: err,
 		}
 	case pg.Code == "42704" && recoverable && x.source.fallback: // the publication did not exist at that LSN
 		return skip(causePublication, x.source.prev.publishedAt)

@@ -257,7 +257,7 @@ func (x *session) checkServer(ctx context.Context) error {
 			return errors.Join(errWalsender, err)
 		}
 	}
-	if err := x.source.checkLimit(w); err != nil {
+	if err := x.checkStreamLimit(ctx, w); err != nil {
 		return err
 	}
 	x.feedback.trusted.Store(true)

@@ -91,11 +91,13 @@ type Source struct {
 	polled     polledRows
 	deletedAt  atomic.Int64  // Unix time when the application last deleted an unpublished row, or 0
 	unrecorded atomic.Uint64 // LSN confirmed but not stored, because walrelay_state was locked
+	settledLSN atomic.Uint64 // the stream has settled all rows before it; for the disk guard
 	lastGap    atomic.Pointer[state.Gap]
 
 	warnedChanged   atomic.Bool
 	warnedUnlimited atomic.Bool
 	warnedOverLimit atomic.Bool
+	warnedRetention atomic.Bool
 	warnedUnlogged  atomic.Pointer[[]string] // partitions at the last check
 	warnedStateless bool                     // used only by Open
 

@@ -65,7 +65,7 @@ func replicationError(db *pgx.ConnConfig, err error) error {
 			Transient: true,
 			Cause:     "no_walsender",
 			Reason:    "the server has reached its limit of replication connections",
-			Remedy:    "raise max_wal_senders, or terminate a walsender (SELECT pid, application_name, client_addr FROM pg_stat_replication)",
+			Remedy:    "raise max_wal_senders, or stop a replication client that is no longer needed (see pg_stat_replication)",
 			Err:       pg,
 		}
 	case "08P01", "0A000", "42601":

@@ -78,7 +78,7 @@ func Apply(ctx context.Context, conn *pgx.Conn, log *slog.Logger, c Change) erro
 		case u.client != postgres.ApplicationName:
 			return &ForeignError{c.Slot, fmt.Sprintf("application %q (pid %d), which is reading it", u.client, u.pid)}
 		}
-		_, err = conn.Exec(ctx, sql, args...)
+		err = exec(ctx, conn, sql, args...)
 		switch {
 		case err == nil:
 			log.Info(message, "slot", c.Slot, "database", u.database, "confirmed_lsn", u.confirmed.String(), "reason", c.Reason)
@@ -89,7 +89,7 @@ func Apply(ctx context.Context, conn *pgx.Conn, log *slog.Logger, c Change) erro
 			return fmt.Errorf("%s slot %q: %w", verb, c.Slot, err)
 		}
 		if u.pid != 0 && time.Since(start) >= c.Grace {
-			_, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:end */ SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = $1 AND active_pid = %d", u.pid), c.Slot)
+			err := exec(ctx, conn, fmt.Sprintf("/* walrelay:end */ SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = $1 AND active_pid = %d", u.pid), c.Slot)
 			if postgres.IsPermissionDenied(err) {
 				return fmt.Errorf("slot %q is in use, and this role may not terminate its walsender (pid %d): stop the reader first", c.Slot, u.pid)
 			}

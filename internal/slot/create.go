@@ -77,6 +77,9 @@ func (m *Manager) cancelOnTimeout(ctx context.Context, repl *pgconn.PgConn) (sto
 	}
 }
 
+// freeSlotAdvice names no slot to drop: an inactive one may belong to a standby that is restarting.
+const freeSlotAdvice = "raise max_replication_slots, or ask the owners of the slots (walrelay slot list) whether one is no longer needed"
+
 // slotError explains why the slot could not be created.
 func (m *Manager) slotError(ctx context.Context, sql *pgx.Conn, err error) error {
 	var pg *pgconn.PgError
@@ -88,7 +91,7 @@ func (m *Manager) slotError(ctx context.Context, sql *pgx.Conn, err error) error
 		return &postgres.ModeError{
 			Cause:  "no_slot",
 			Reason: "every replication slot of the server is in use",
-			Remedy: "drop one (SELECT slot_name, active FROM pg_replication_slots) or raise max_replication_slots",
+			Remedy: freeSlotAdvice,
 			Err:    err,
 		}
 	case "42601":
@@ -99,26 +102,6 @@ func (m *Manager) slotError(ctx context.Context, sql *pgx.Conn, err error) error
 		return fmt.Errorf("slot %q could not be created within %v: it waits for %s: %w", m.Names.Slot(), createTimeout, blocker(ctx, sql), err)
 	}
 	return fmt.Errorf("create slot %q: %w", m.Names.Slot(), err)
-}
-
-// blocker describes the oldest write transaction in the cluster.
-func blocker(ctx context.Context, sql *pgx.Conn) string {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	var text string
-	err := sql.QueryRow(ctx, `/* walrelay:blocker */
-SELECT what FROM (
-  SELECT format('pid %s of %s in database %s, open since %s: %s (end it with SELECT pg_terminate_backend(%s))',
-                pid, usename, datname, xact_start, left(query, 100), pid) AS what, xact_start AS since
-  FROM pg_stat_activity WHERE backend_xid IS NOT NULL AND pid <> pg_backend_pid()
-  UNION ALL
-  SELECT format('prepared transaction %L of %s in database %s (end it with COMMIT PREPARED or ROLLBACK PREPARED)', gid, owner, database), prepared
-  FROM pg_prepared_xacts) t
-ORDER BY since LIMIT 1`).Scan(&text)
-	if err != nil {
-		return "a write transaction (see pg_stat_activity, column backend_xid, and pg_prepared_xacts)"
-	}
-	return text
 }
 
 // AwaitWriters waits for all currently running write transactions to end. It allocates a

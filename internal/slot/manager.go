@@ -1,6 +1,7 @@
 package slot
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/checkpoint"
 	"walrelay/internal/postgres"
 	"walrelay/internal/size"
 	"walrelay/internal/table"
@@ -31,9 +33,19 @@ func (m *Manager) Owner() Owner {
 	return Owner{Table: m.Outbox.Table, Publication: m.Names.Publication()}
 }
 
-// CheckOwner returns an error if the slot belongs to another outbox. If two relays shared a slot,
+// CheckSlot returns an error if the relay cannot stream from the existing slot. It advises replacing
+// the slot only if it belongs to this outbox.
+func (m *Manager) CheckSlot(ctx context.Context, conn *pgx.Conn, w Status, database string) error {
+	unusable := m.checkUsable(w, database)
+	if _, foreign := errors.AsType[*postgres.FatalError](unusable); foreign {
+		return unusable
+	}
+	return cmp.Or(m.checkOwner(ctx, conn, w), unusable)
+}
+
+// checkOwner returns an error if the slot belongs to another outbox. If two relays shared a slot,
 // each would confirm, and so discard, WAL with the other's events.
-func (m *Manager) CheckOwner(ctx context.Context, conn *pgx.Conn, w Status) error {
+func (m *Manager) checkOwner(ctx context.Context, conn *pgx.Conn, w Status) error {
 	if len(w.otherOutboxes) > 0 {
 		return m.CheckPublication(w, table.Info{TableOID: w.TableOID})
 	}
@@ -48,8 +60,9 @@ func (m *Manager) CheckOwner(ctx context.Context, conn *pgx.Conn, w Status) erro
 	return err
 }
 
-// CheckSlot returns an error if the relay cannot stream from the existing slot.
-func (m *Manager) CheckSlot(w Status, database string) error {
+// checkUsable returns a FatalError for another application's slot, and a ModeError for one that must
+// be replaced.
+func (m *Manager) checkUsable(w Status, database string) error {
 	advice := m.ReplaceAdvice()
 	switch {
 	case w.Plugin == "":
@@ -83,7 +96,7 @@ func (m *Manager) CheckSlot(w Status, database string) error {
 		return &postgres.ModeError{
 			Cause:  "slot_lost",
 			Reason: fmt.Sprintf("slot %q was created with two_phase: PostgreSQL would send the rows of prepared transactions before they are committed", m.Names.Slot()),
-			Remedy: advice,
+			Remedy: "set REPLICATION_SLOT to another name; or, if no other consumer needs the slot and it holds no event whose row is deleted, " + advice,
 		}
 	}
 	return nil
@@ -91,6 +104,9 @@ func (m *Manager) CheckSlot(w Status, database string) error {
 
 // ReplaceAdvice tells the operator how to replace an unusable slot.
 func (m *Manager) ReplaceAdvice() string {
+	if m.Outbox.AfterPublish == checkpoint.Keep {
+		return DropSQL(m.Names.Slot()) + " and publish the events that it held as in docs/modes.md#recovery-with-keep"
+	}
 	return fmt.Sprintf("SELECT pg_drop_replication_slot('%s') and start walrelay again: it publishes the pending rows from the table and creates a new slot (without table walrelay_state: publish or mark them first, %s)",
 		m.Names.Slot(), m.Outbox.CountPendingSQL())
 }
@@ -111,6 +127,28 @@ func (m *Manager) OverLimit(w Status) string {
 		return fmt.Sprintf("slot %q is about to be lost: %v of max_slot_wal_keep_size=%v are left", m.Names.Slot(), size.Bytes(w.SafeWALSize>>20<<20), size.Bytes(w.KeepSize))
 	}
 	return ""
+}
+
+// CaughtUp reports whether the slot retains mostly WAL that the relay has already confirmed.
+// PostgreSQL keeps such WAL from the start of the oldest open write transaction in the cluster, and
+// for some seconds after its end. Dropping the slot would lose events of a healthy stream, and no new
+// slot could be created until that transaction ends.
+func (m *Manager) CaughtUp(w Status) bool {
+	unconfirmed := Lag(w.Current, w.ConfirmedFlush)
+	return unconfirmed < Lag(w.ConfirmedFlush, w.Restart) && (m.MaxRetainedWAL == 0 || unconfirmed <= uint64(m.MaxRetainedWAL))
+}
+
+// ExplainRetention describes what retains the WAL of a slot that has caught up, and the fix.
+func ExplainRetention(ctx context.Context, conn *pgx.Conn) (cause, remedy string) {
+	const limit = "; the relay keeps the slot, and PostgreSQL invalidates it at max_slot_wal_keep_size"
+	open, err := Writers(ctx, conn)
+	if err != nil || len(open) == 0 {
+		return "the relay has caught up, and found no long-running write transaction",
+			"if the WAL is not released within a minute, see pg_stat_activity, column backend_xid, and pg_prepared_xacts" + limit
+	}
+	// No statement is offered: the transaction that retained the WAL may have ended a moment ago.
+	return fmt.Sprintf("the relay has caught up, but PostgreSQL retains WAL for open write transactions; the oldest is %s", open[0]),
+		"if that transaction is long-running, have its owner commit it or roll it back" + limit
 }
 
 // DropSQL returns the statement with which an operator drops a slot.

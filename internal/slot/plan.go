@@ -186,8 +186,8 @@ func (k *Planner) Create(ctx context.Context) (p Plan, err error) {
 	if err != nil {
 		return p, err
 	}
-	for _, w := range open {
-		p.Consequences = append(p.Consequences, fmt.Sprintf("Creation must wait for %s. To abort that transaction: %s;", w, w.TerminateSQL()))
+	if len(open) > 0 {
+		p.Consequences = append(p.Consequences, fmt.Sprintf("Creation must wait for %s (%s).", open[0], open[0].Advice()))
 	}
 	p.Do = k.create
 	return p, nil
@@ -210,15 +210,11 @@ func (k *Planner) create(ctx context.Context) error {
 	if k.Failover && k.Info.Version >= 170000 {
 		call = "SELECT pg_create_logical_replication_slot($1, 'pgoutput', false, false, true)"
 	}
-	_, err := k.Conn.Exec(ctx, call, k.Slot)
+	err := exec(ctx, k.Conn, call, k.Slot)
 	if code(err) != "57014" {
 		return k.explain(k.Slot, err)
 	}
-	text := "a write transaction (see pg_stat_activity, column backend_xid, and pg_prepared_xacts)"
-	if open, lerr := Writers(ctx, k.Conn); lerr == nil && len(open) > 0 {
-		text = open[0].String() + ": " + open[0].TerminateSQL()
-	}
-	return fmt.Errorf("slot %q could not be created in time: it waits for %s", k.Slot, text)
+	return fmt.Errorf("slot %q could not be created in time: it waits for %s", k.Slot, blocker(ctx, k.Conn))
 }
 
 // Advance plans to advance the relay's slot to an LSN, or to the end of the WAL if to is 0.
@@ -275,7 +271,7 @@ func (k *Planner) explain(name string, err error) error {
 	case "42501":
 		return postgres.NoReplicationError(k.Outbox.Database.User, errors.Unwrap(err))
 	case "53400":
-		return errors.New("every replication slot of the server is in use: drop one (walrelay slot list), or raise max_replication_slots")
+		return errors.New("every replication slot of the server is in use: " + freeSlotAdvice)
 	case "55000":
 		return fmt.Errorf("cannot create or change slot %q (%w): run walrelay doctor to check the prerequisites", name, err)
 	case "55006":

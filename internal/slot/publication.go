@@ -1,6 +1,7 @@
 package slot
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -67,7 +68,7 @@ func (m *Manager) EnsurePublication(ctx context.Context, sql *pgx.Conn, w Status
 // required columns. After an error, the caller must not confirm the LSN of a keepalive: it could
 // lie past rows that the publication omitted.
 func (m *Manager) CheckPublication(w Status, v table.Info) error {
-	if err := m.checkShardPublication(w, v); err != nil {
+	if err := cmp.Or(m.Outbox.CheckChild(w.child), m.checkShardPublication(w, v)); err != nil {
 		return err
 	}
 	name := pgx.Identifier{m.Names.Publication()}.Sanitize()
@@ -80,7 +81,8 @@ func (m *Manager) CheckPublication(w Status, v table.Info) error {
 		return &postgres.ModeError{
 			Cause:  "publication",
 			Reason: fmt.Sprintf("table %s was dropped or replaced by another table", m.Outbox.Table),
-			Remedy: fmt.Sprintf("ALTER PUBLICATION %s SET TABLE %s and start walrelay again%s", name, m.Outbox.Table.SQL(), missed),
+			Remedy: fmt.Sprintf("ALTER PUBLICATION %s SET TABLE %s (ADD TABLE if the publication has other tables to keep) and start walrelay again%s",
+				name, m.Outbox.Table.SQL(), missed),
 		}
 	case !w.Publication:
 		return &postgres.ModeError{

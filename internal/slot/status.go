@@ -46,6 +46,8 @@ type Status struct {
 
 	// UnloggedPartitions holds the quoted names of the partitions whose rows never reach the WAL.
 	UnloggedPartitions []string
+
+	child string // see table.ChildSQL
 }
 
 // Lost reports whether PostgreSQL has invalidated the slot.
@@ -58,6 +60,9 @@ func (w Status) Usable(v table.Info) bool {
 
 // Publishes reports whether inserts into the table reach the stream.
 func (w Status) Publishes() bool { return w.Publication && w.Member && w.Inserts }
+
+// Omits reports whether the stream may lack inserts into the table or one of its children.
+func (w Status) Omits() bool { return !w.Publishes() || w.child != "" }
 
 // Lag returns the bytes of WAL between position and current, or 0 if position is unknown.
 func Lag(current, position pglogrepl.LSN) uint64 {
@@ -72,7 +77,7 @@ func Lag(current, position pglogrepl.LSN) uint64 {
 //
 // The TOAST table's OID serves as the version of a table's storage: SET UNLOGGED changes it, but
 // TRUNCATE and VACUUM FULL change only the filenode.
-const statusSQL = `/* walrelay:watch */
+var statusSQL = `/* walrelay:watch */
 SELECT coalesce(t.oid, 0), CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END,
        p.oid IS NOT NULL, coalesce(p.pubinsert, false), coalesce(p.pubviaroot, false),
        pt.pubname IS NOT NULL, coalesce(to_jsonb(pt)->>'rowfilter', ''),
@@ -90,7 +95,7 @@ SELECT coalesce(t.oid, 0), CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay
                          'types', (SELECT hashtextextended(string_agg(concat(a.atttypid, ':', a.atttypmod), ' ' ORDER BY a.attnum), 0)::text
                                    FROM pg_attribute a WHERE a.attrelid = t.oid AND indirect.storage IS NOT NULL)),
        EXISTS (SELECT FROM unnest(m.xmins || p.xmin) x WHERE age(x) BETWEEN 0 AND age(s.catalog_xmin) AND s.catalog_xmin IS NOT NULL),
-       indirect.unlogged
+       indirect.unlogged, ` + table.ChildSQL("t.oid") + `
 FROM (SELECT to_regclass($1)::oid AS oid) t
 LEFT JOIN pg_publication p ON p.pubname = $2
 LEFT JOIN pg_publication_tables pt ON pt.pubname = p.pubname AND pt.schemaname = $3 AND pt.tablename = $4
@@ -121,7 +126,7 @@ func (m *Manager) Status(ctx context.Context, conn *pgx.Conn) (Status, error) {
 	err := postgres.Query(ctx, conn, statusSQL, m.Outbox.Table.SQL(), m.Names.Publication(), m.Outbox.Table.Schema, m.Outbox.Table.Name, m.Names.Slot(), m.columnNames()).
 		Scan(&w.TableOID, &w.Current, &w.Publication, &w.Inserts, &w.ViaRoot, &w.Member, &w.RowFilter, &w.MissingColumns,
 			&w.Slot, &w.Plugin, &w.TwoPhase, &w.SlotDatabase, &w.ActivePID, &w.ConfirmedFlush, &w.Restart, &w.WALStatus, &w.SafeWALSize, &w.KeepSize,
-			&w.Invalidation, &w.Standbys, &clock, &w.Version, &w.RecentlyPublished, &w.UnloggedPartitions)
+			&w.Invalidation, &w.Standbys, &clock, &w.Version, &w.RecentlyPublished, &w.UnloggedPartitions, &w.child)
 	if err != nil {
 		return w, fmt.Errorf("read the status of the slot and publication: %w", err)
 	}

@@ -25,6 +25,7 @@ type Info struct {
 	TableOID       uint32 // 0 if the table does not exist
 	Kind           string // relkind of the table
 	Logged         bool   // the table is WAL-logged
+	Child          string // see ChildSQL
 	Columns        []decoder.Column
 	HasPublishedAt bool // the table has the published_at column
 	Definition     Definition
@@ -119,13 +120,14 @@ SELECT current_setting('server_version_num')::int, current_database()::text, pg_
                                AND (command IN ('r', 'd') OR coalesce(pg_get_expr(p.polwithcheck, p.polrelid) = 'true', true))) q (unconditional)
                           WHERE p.polrelid = c.oid AND p.polcmd IN ('*', command::"char")
                             AND EXISTS (SELECT 1 FROM unnest(p.polroles) AS role WHERE role = 0 OR pg_has_role(role, 'USAGE'))) IS NOT TRUE)),
-       EXISTS (SELECT 1 FROM pg_class c WHERE c.relname = ANY ($6::text[]::name[]) AND c.relnamespace = t.relnamespace AND row_security_active(c.oid))
+       EXISTS (SELECT 1 FROM pg_class c WHERE c.relname = ANY ($6::text[]::name[]) AND c.relnamespace = t.relnamespace AND row_security_active(c.oid)),
+       `+ChildSQL("t.oid")+`
 FROM (SELECT 1) one LEFT JOIN (SELECT c.* FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
                                WHERE n.nspname = $1 AND c.relname = $2 AND c.relkind IN ('r', 'p', 'v', 'm', 'f')) t ON true`,
 		o.Table.Schema, o.Table.Name, o.Columns.ID, o.Columns.EventID, o.Columns.PublishedAt,
 		[]string{o.Table.Name, o.Table.DeadLetters().Name, StateTableName}, o.commands()).
 		Scan(&v.Version, &v.Database, &v.Standby, &v.WALLevel, &v.TableOID, &v.Kind, &v.Logged,
-			&v.can.use, &v.can.read, &v.can.mark, &v.can.lock, &v.can.delete, &v.indexed, &v.hidden, &v.RowSecurity)
+			&v.can.use, &v.can.read, &v.can.mark, &v.can.lock, &v.can.delete, &v.indexed, &v.hidden, &v.RowSecurity, &v.Child)
 	switch {
 	case err != nil:
 		return fmt.Errorf("inspect the server and the table: %w", err)

@@ -70,10 +70,10 @@ func (o *Outbox) addIDRemedy(v Info) string {
 		"existing rows are numbered in physical order, which may differ from insertion order", o.Table.SQL(), postgres.Ident(id), id)
 }
 
-// CheckLogged returns a ModeError for an unlogged table, which cannot be streamed.
-func (o *Outbox) CheckLogged(v Info) error {
+// CheckStreamable returns a ModeError if the table is unlogged or has a child that cannot be streamed.
+func (o *Outbox) CheckStreamable(v Info) error {
 	if v.Logged {
-		return nil
+		return o.CheckChild(v.Child)
 	}
 	return &postgres.ModeError{
 		Cause:  "unlogged",

@@ -49,7 +49,7 @@ func (s *Server) relay() {
 		Match: Tagged("server"),
 		Columns: []Column{{"version", pgtype.Int4OID}, {"database", text}, {"recovery", boolean}, {"wal_level", text},
 			{"oid", oid}, {"relkind", text}, {"logged", boolean}, {"may_use", boolean}, {"may_select", boolean}, {"may_mark", boolean}, {"may_lock", boolean},
-			{"may_delete", boolean}, {"indexed", pgtype.TextArrayOID}, {"hidden", pgtype.TextArrayOID}, {"row_security", boolean}},
+			{"may_delete", boolean}, {"indexed", pgtype.TextArrayOID}, {"hidden", pgtype.TextArrayOID}, {"row_security", boolean}, {"child", text}},
 		Run: s.serverInfo,
 	})
 	for tag, params := range map[string][]uint32{"versions": nil, "version": {int8}} { // the fake's application never updates rows
@@ -111,7 +111,7 @@ func (s *Server) relay() {
 			{"slot", boolean}, {"plugin", text}, {"two_phase", boolean}, {"slot_database", text}, {"active_pid", pgtype.Int4OID},
 			{"confirmed_flush_lsn", pgLSN}, {"restart_lsn", pgLSN}, {"wal_status", text}, {"safe_wal_size", int8},
 			{"keep_size", int8}, {"invalidation_reason", text}, {"standbys", text}, {"clock_timestamp", pgtype.TimestamptzOID}, {"version", pgtype.JSONOID}, {"recent", boolean},
-			{"unlogged", pgtype.TextArrayOID}},
+			{"unlogged", pgtype.TextArrayOID}, {"child", text}},
 		Run: s.watchInfo,
 	})
 	s.Handle(Statement{ // the table is not partitioned
@@ -132,7 +132,12 @@ func (s *Server) relay() {
 	s.Handle(Statement{Match: Tagged("unmarked"), Columns: []Column{{"count", int8}}, Run: s.unmarkedInfo})
 	s.Handle(Statement{Match: Tagged("confirmed"), Columns: []Column{{"confirmed_flush_lsn", pgLSN}, {"pg_backend_pid", pgtype.Int4OID}}, Run: s.confirmedInfo})
 	s.Handle(Statement{Match: Tagged("publication"), Run: s.createPublication})
-	s.Handle(Statement{Match: Tagged("blocker"), Columns: []Column{{"what", text}}, Run: s.blockerInfo})
+	s.Handle(Statement{
+		Match: Tagged("writers"), Params: []uint32{pgtype.IntervalOID},
+		Columns: []Column{{"xid", text}, {"pid", pgtype.Int4OID}, {"usename", text}, {"datname", text}, {"application_name", text},
+			{"since", pgtype.TimestamptzOID}, {"gid", text}},
+		Run: s.writersInfo,
+	})
 	s.Handle(Statement{
 		Match: Tagged("given-up"), Params: []uint32{text, text},
 		Columns: []Column{{"marked", boolean}},
@@ -154,7 +159,7 @@ func (s *Server) serverInfo(*Call) ([][]any, error) {
 		level = "logical"
 	}
 	minor := map[int]int32{14: 24, 15: 19, 16: 15, 17: 11, 18: 6}[s.cfg.Major]
-	row := []any{int32(s.cfg.Major)*10000 + minor, s.cfg.Database, s.catalog.Recovery, level, s.tableOIDLocked(), "r", true, true, true, true, true, true, []string{"id"}, []string{}, false}
+	row := []any{int32(s.cfg.Major)*10000 + minor, s.cfg.Database, s.catalog.Recovery, level, s.tableOIDLocked(), "r", true, true, true, true, true, true, []string{"id"}, []string{}, false, ""}
 	if s.catalog.TableGone {
 		row[4] = uint32(0)
 	}
@@ -212,7 +217,7 @@ func (s *Server) watchInfo(c *Call) ([][]any, error) {
 		exists, slot.Plugin, false, slot.Database, int32(slot.ActivePID),
 		slot.ConfirmedFlushLSN.String(), slot.RestartLSN.String(), slot.WALStatus, safe, keep,
 		reason, cat.Standbys, time.Now(),
-		map[string]string{"name": "walrelay", "members": strconv.Itoa(s.table.membership)}, s.table.membership > 0, []string{},
+		map[string]string{"name": "walrelay", "members": strconv.Itoa(s.table.membership)}, s.table.membership > 0, []string{}, "",
 	}}, nil
 }
 
@@ -259,13 +264,13 @@ func (s *Server) createPublication(c *Call) ([][]any, error) {
 	return nil, nil
 }
 
-func (s *Server) blockerInfo(*Call) ([][]any, error) {
+func (s *Server) writersInfo(*Call) ([][]any, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.running) == 0 {
 		return nil, nil
 	}
-	return [][]any{{"pid 4242 of app in database app"}}, nil
+	return [][]any{{"1000", int32(4242), "app", "app", "", nil, ""}}, nil
 }
 
 func (s *Server) isMarked(c *Call) ([][]any, error) {

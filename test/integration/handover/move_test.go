@@ -138,20 +138,30 @@ func (l *longTx) rollBack(t *testing.T) {
 	}
 }
 
-// A transaction that blocks slot creation is logged, and polling continues meanwhile.
+// A transaction that blocks slot creation is logged instead of later ones, although the minimal role
+// cannot see their start times. Polling continues meanwhile.
 func TestBlockingTransactionIsLogged(t *testing.T) {
 	t.Parallel()
 	// Use a private server: the open transaction would block slot creation in other tests.
 	f := auto(t, fixture.On(harness.Fresh(t, harness.NoSync())))
+	f.UseRelayRole(t)
+	later := []*pgx.Conn{f.DB.Connect(t)}
 	open := beginLongTx(t, f, 1)[0]
 	pid := open.tx.Conn().PgConn().PID()
+	later = append(later, f.DB.Connect(t))
+	for _, conn := range later {
+		beginWrite(t, conn)
+	}
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "polling")
 	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("a"))
 	f.Settled(t)
 	r.Await(t, fmt.Sprintf("pid %d of ", pid))
-	contains(t, r.Log(), "pg_terminate_backend")
+	contains(t, r.Log(), fmt.Sprintf("pg_terminate_backend(%d)", pid))
+	for _, conn := range later {
+		conn.Close(t.Context())
+	}
 	if got := state(t, f); got != "polling" {
 		t.Errorf("the stored phase is %s", got)
 	}

@@ -2,6 +2,7 @@ package discovery
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -52,7 +53,11 @@ func (c *Catalog) CleanUp(ctx context.Context, conn *pgx.Conn, log *slog.Logger)
 				continue // another replica is cleaning up; the next scan checks again
 			}
 			change := slot.Change{Slot: l.slot.Name, Owner: slot.Owner{Publication: l.publication.Name}, Reason: "its table was dropped", Grace: peekGrace}
-			if err := slot.Apply(ctx, conn, log, change); err != nil {
+			err := slot.Apply(ctx, conn, log, change)
+			if _, foreign := errors.AsType[*slot.ForeignError](err); foreign {
+				return fmt.Errorf("the slot of a dropped table is kept: %w", err)
+			}
+			if err != nil {
 				return fmt.Errorf("the slot of a dropped table retains WAL: %w: run %s", err, slot.DropSQL(l.slot.Name))
 			}
 			if !drained {

@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"walrelay/internal/size"
@@ -12,10 +13,15 @@ import (
 func (d *database) leftoverSlot(ctx context.Context) {
 	const check = "slot"
 	s, found, err := slot.Find(ctx, d.conn, d.cfg.Replication.Slot)
+	if found {
+		err = d.slots.Owner().Verify(ctx, d.conn, s.Name)
+	}
+	_, foreign := errors.AsType[*slot.ForeignError](err)
 	switch {
+	case foreign:
 	case err != nil:
 		d.warn(check, "cannot check for a leftover slot: "+err.Error())
-	case !found || s.Database != d.server.Database:
+	case !found:
 	case s.PID != 0:
 		d.warn(check, fmt.Sprintf("%q is in use by pid %d, and will retain WAL once every relay polls", s.Name, s.PID),
 			do("run walrelay slot drop after the last streaming relay has stopped"))

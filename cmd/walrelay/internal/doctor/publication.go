@@ -96,11 +96,12 @@ func (d *database) publication(ctx context.Context) {
 	}
 	if w.RowFilter != "" {
 		d.warn(check, fmt.Sprintf("%q has a row filter, and excluded rows are never published: %s", d.cfg.Replication.Publication, w.RowFilter),
-			do("to remove the filter: ALTER PUBLICATION %s SET TABLE %s", name, tbl))
+			do("to remove the filter: BEGIN; ALTER PUBLICATION %[1]s DROP TABLE %[2]s; ALTER PUBLICATION %[1]s ADD TABLE %[2]s; COMMIT", name, tbl))
 		problems++
 	}
 	if d.publishesMore(ctx) {
-		d.warn(check, fmt.Sprintf("%q publishes more than inserts, which adds decoding overhead", d.cfg.Replication.Publication), sql("ALTER PUBLICATION %s SET (publish = 'insert')", name))
+		d.warn(check, fmt.Sprintf("%q publishes more than inserts, which adds decoding overhead", d.cfg.Replication.Publication),
+			do("if no other consumer reads this publication:"), sql("ALTER PUBLICATION %s SET (publish = 'insert')", name))
 		problems++
 	}
 	if problems == 0 {

@@ -17,14 +17,14 @@ func (d *database) slot(ctx context.Context) {
 	const check = "slot"
 	w, name := d.status, d.cfg.Replication.Slot
 	drop := sql("%s", slot.DropSQL(name))
-	err := d.slots.CheckSlot(w, d.server.Database)
-	if err == nil {
-		err = d.slots.CheckOwner(ctx, d.conn, w)
-	}
+	err := d.slots.CheckSlot(ctx, d.conn, w, d.server.Database)
 	mode, replaceable := errors.AsType[*postgres.ModeError](err)
 	switch {
 	case err == nil && d.predatesPublication(ctx):
 		d.noWAL(check, fmt.Sprintf("%q is older than publication %q, so PostgreSQL cannot decode its earliest changes", name, d.cfg.Replication.Publication), drop)
+		return
+	case replaceable && mode.Cause == "slot_lost" && !w.Lost(): // its WAL is still readable
+		d.noWAL(check, mode.Reason, do("%s", mode.Remedy))
 		return
 	case replaceable && mode.Cause == "slot_lost":
 		d.noWAL(check, mode.Reason, drop)
@@ -43,11 +43,24 @@ func (d *database) slot(ctx context.Context) {
 	if over == "" && w.WALStatus == "unreserved" {
 		over = fmt.Sprintf("slot %q is about to be invalidated: its retained WAL exceeds max_slot_wal_keep_size", name)
 	}
-	if over != "" {
-		d.warn(check, over+"; "+reads, do("start the relay or find out why it is lagging; walrelay slot drop releases the WAL"))
-		return
+	switch {
+	case over == "":
+		d.ok(check, "%s", text)
+	case d.slots.CaughtUp(w):
+		cause, remedy := slot.ExplainRetention(ctx, d.conn)
+		d.warn(check, over+"; "+reads+"; "+cause, do("%s", remedy))
+	default:
+		d.warn(check, over+"; "+reads, do("start the relay or find out why it is lagging"),
+			do("as a last resort, walrelay slot drop releases the WAL; that loses events with RELAY_AFTER_PUBLISH=keep, or if the application deletes its rows"))
 	}
-	d.ok(check, "%s", text)
+}
+
+// diskGuard warns if the role can stream but not drop its slot.
+func (d *database) diskGuard(ctx context.Context) {
+	if err := slot.CheckDrop(ctx, d.conn); err != nil {
+		text, fix := explain(err)
+		d.warn("disk guard", "cannot enforce REPLICATION_MAX_RETAINED_WAL or replace a lost slot, because "+text, fix...)
+	}
 }
 
 // unusedSlotName returns a variant of the slot name that is not in use.
@@ -71,8 +84,12 @@ func (d *database) transactions(ctx context.Context) {
 		d.warn(check, err.Error())
 		return
 	}
-	for _, w := range writers {
-		d.warn(check, fmt.Sprintf("slot creation would wait for %s", w), Step{SQL, w.TerminateSQL()})
+	for i, w := range writers {
+		var fix []Step
+		if i == 0 { // the later ones may be ordinary transactions, or be waiting for the oldest
+			fix = append(fix, do("%s", w.Advice()))
+		}
+		d.warn(check, fmt.Sprintf("slot creation would wait for %s", w), fix...)
 	}
 	if len(writers) == 0 {
 		d.ok(check, "no open transaction blocks slot creation")

@@ -27,6 +27,8 @@ func (d *database) withoutState(ctx context.Context, why string) {
 		d.fail(check, text+": exactly-once polling requires the state table", fix...)
 	case cfg.AfterPublish == checkpoint.Keep:
 		d.warn(check, text+": the relay cannot store its progress or be paused", fix...)
+	case cfg.Mode == relay.Auto:
+		d.warn(check, text+": the relay cannot switch between streaming and polling, and the disk guard cannot drop the slot", fix...)
 	default:
 		d.warn(check, text+": the relay cannot switch between streaming and polling", fix...)
 	}

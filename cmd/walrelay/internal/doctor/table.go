@@ -31,7 +31,7 @@ func (d *database) table(ctx context.Context) bool {
 		d.fail("table", text, fix...)
 		count++
 	}
-	if err := d.outbox.CheckLogged(d.server); err != nil && d.cfg.Relay.Mode != relay.Polling && count == 0 {
+	if err := d.outbox.CheckStreamable(d.server); err != nil && d.cfg.Relay.Mode != relay.Polling && count == 0 {
 		text, fix := explain(err)
 		d.noWAL("table", text, fix...)
 		count++

@@ -54,7 +54,11 @@ func (d *database) checkDecoding(ctx context.Context) bool {
 	} else {
 		d.ok("slots", "%d of %d in use", r.slots, r.maxSlots)
 	}
-	ok = d.checkReplication(ctx, r) && ok
+	if d.checkReplication(ctx, r) {
+		d.diskGuard(ctx)
+	} else {
+		ok = false
+	}
 	d.checkWALLimit(r)
 	if err := slot.CheckStandbys(slot.Status{Standbys: r.standbys}); err != nil {
 		text, fix := explain(err)

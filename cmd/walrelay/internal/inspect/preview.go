@@ -42,7 +42,7 @@ func (r *Report) Preview(ctx context.Context, conn *pgx.Conn, environ []string) 
 		return
 	}
 	if cfg.Relay.Mode != relay.Polling {
-		r.addProblem(o.CheckLogged(v))
+		r.addProblem(o.CheckStreamable(v))
 	}
 	notes, err := migrations.ServerNotes(ctx, conn, migrations.Options{Polling: cfg.Relay.Mode == relay.Polling})
 	r.addProblem(err)
