@@ -39,6 +39,9 @@ func (m *Manager) Create(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn
 	}
 	m.Log.Info("creating slot; this waits for running write transactions", "slot", m.Names.Slot())
 	if _, err := postgres.QuerySimple(createCtx, repl, fmt.Sprintf(`CREATE_REPLICATION_SLOT "%s" LOGICAL pgoutput %s`, m.Names.Slot(), snapshot)); err != nil {
+		if ctx.Err() != nil { // the caller cancelled the statement, so do not look for a transaction to blame
+			return fmt.Errorf("create slot %q: %w", m.Names.Slot(), err)
+		}
 		return m.slotError(createCtx, sql, err)
 	}
 	return nil
