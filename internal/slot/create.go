@@ -81,7 +81,7 @@ func (m *Manager) cancelOnTimeout(ctx context.Context, repl *pgconn.PgConn) (sto
 }
 
 // freeSlotAdvice names no slot to drop: an inactive one may belong to a standby that is restarting.
-const freeSlotAdvice = "raise max_replication_slots, or ask the owners of the slots (walrelay slot list) whether one is no longer needed"
+const freeSlotAdvice = "raise max_replication_slots, or ask the owners of the slots in pg_replication_slots whether one is no longer needed"
 
 // slotError explains why the slot could not be created.
 func (m *Manager) slotError(ctx context.Context, sql *pgx.Conn, err error) error {
