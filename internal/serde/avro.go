@@ -1,42 +1,39 @@
 package serde
 
 import (
+	"cmp"
 	"encoding/binary"
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
-	"strings"
-	"time"
-
-	"github.com/twmb/avro"
 )
 
 // NewAvro compiles an Avro schema. references must be in dependency order. If the schema is a
 // union, a non-empty name selects its branch.
 func NewAvro(schema string, references []Source, name string) (*Encoder, error) {
-	var cache avro.SchemaCache
+	c := avroCompiler{names: avroNames{}, compiled: map[*avroNode]*avroType{}, defaults: map[*avroField][]byte{}}
 	for _, ref := range references {
-		if _, err := cache.Parse(ref.Text); err != nil {
+		if _, err := c.names.parse(ref.Text); err != nil {
 			return nil, fmt.Errorf("reference %s: %w", ref.Name, err)
 		}
 	}
-	parsed, err := cache.Parse(schema)
+	root, err := c.names.parse(schema)
 	if err != nil {
 		return nil, err
 	}
-	c, root := avroCompiler{named: map[string]*avroType{}}, parsed.Root()
 	switch {
-	case root.Type == "bytes" && root.LogicalType == "": // Confluent's serializers omit the length
-		return &Encoder{root: encodeBase64}, nil
-	case root.Branches != nil && name != "":
-		branch := c.union(root, "").find(name)
+	case root.kind == "bytes": // Confluent's serializers omit the length
+		return &Encoder{root: avroBytes(root)}, nil
+	case root.kind == "union" && name != "":
+		branch := c.union(root).find(name)
 		if branch == nil {
-			return nil, fmt.Errorf("the union has no type %q", name)
+			return nil, cmp.Or(c.err, fmt.Errorf("the union has no type %q", name))
 		}
 		return &Encoder{root: branch.encode}, c.err
 	}
-	encode := c.compile(root, "").encode
+	encode := c.compile(root).encode
 	return &Encoder{root: encode}, c.err
 }
 
@@ -47,91 +44,112 @@ type avroType struct {
 }
 
 type avroCompiler struct {
-	named map[string]*avroType
-	err   error
+	names    avroNames
+	compiled map[*avroNode]*avroType
+	defaults map[*avroField][]byte // nil for an invalid default
+	work     int                   // see maxDefaultWork
+	err      error
 }
 
-// compile returns the type of n. namespace is that of the enclosing record.
-func (c *avroCompiler) compile(n *avro.SchemaNode, namespace string) *avroType {
-	t := &avroType{name: n.Type, kind: n.Type}
-	if slices.Contains([]string{"record", "error", "enum", "fixed"}, n.Type) {
-		t.name = qualify(n.Namespace, n.Name)
-		c.named[t.name] = t
+// resolve returns the definition of a reference, and any other node unchanged.
+func (c *avroCompiler) resolve(n *avroNode) *avroNode {
+	if n.kind != avroReference {
+		return n
 	}
-	switch n.Type {
-	case "null":
-		t.encode = avroNull
-	case "boolean":
-		t.encode = encodeBool
-	case "int":
-		t.encode = integer(int32Type, appendZigzag)
-	case "long":
-		t.encode = integer(int64Type, appendZigzag)
-	case "float":
-		t.encode = encodeFloat
-	case "double":
-		t.encode = encodeDouble
-	case "string":
-		t.encode = lengthPrefixed(1, encodeText)
-	case "bytes":
-		t.encode = lengthPrefixed(1, encodeBase64)
-	case "fixed":
-		t.encode = avroFixed(n.Size, encodeBase64)
-	case "enum":
-		t.encode = avroEnum(t.name, n.Symbols)
-	case "array":
-		t.encode = avroArray(c.compile(n.Items, namespace).encode)
-	case "map":
-		t.encode = avroMap(c.compile(n.Values, namespace).encode)
-	case "union":
-		t.encode = c.union(n, namespace).encode
-	case "record", "error":
+	if defined := c.names[n.name]; defined != nil {
+		return defined
+	}
+	c.err = fmt.Errorf("type %q is not defined in the schema or its references", n.name)
+	return &avroNode{kind: "null"}
+}
+
+func (c *avroCompiler) compile(n *avroNode) *avroType {
+	n = c.resolve(n)
+	if t := c.compiled[n]; t != nil {
+		return t
+	}
+	t := &avroType{name: cmp.Or(n.name, n.kind), kind: n.kind, logical: n.logicalType()}
+	c.compiled[n] = t
+	switch {
+	case n.kind == "bytes":
+		t.encode = lengthPrefixed(1, avroBytes(n))
+	case n.kind == "fixed":
+		t.encode = avroFixed(n.size, avroBytes(n))
+	case n.kind == "array":
+		t.encode = avroArray(c.compile(n.element).encode)
+	case n.kind == "map":
+		t.encode = avroMap(c.compile(n.element).encode)
+	case n.kind == "union":
+		t.encode = c.union(n).encode
+	case n.kind == "record":
 		r := &record{}
 		t.encode = r.encode // set first, because a field may refer to this record recursively
-		for _, f := range n.Fields {
-			r.add(c.field(f, t.name[:max(0, strings.LastIndex(t.name, "."))]), f.Aliases...)
+		for i := range n.fields {
+			r.add(c.field(&n.fields[i]), n.fields[i].aliases...)
 		}
+	case t.logical == "uuid":
+		t.encode = lengthPrefixed(1, avroUUID(func(dst, text []byte, _ [16]byte) []byte { return append(dst, text...) }))
+	case t.logical != "":
+		t.encode = avroTimes[t.logical].encoder()
 	default:
-		for _, name := range []string{qualify(namespace, n.Type), n.Type} {
-			if defined := c.named[name]; defined != nil {
-				return defined
-			}
-		}
-		c.err = fmt.Errorf("type %s is not defined before its first use", n.Type)
-	}
-	if encode := avroLogical(n, t.encode); encode != nil {
-		t.logical, t.encode = n.LogicalType, encode
+		t.encode = avroScalar(n)
 	}
 	return t
 }
 
-func qualify(namespace, name string) string {
-	if namespace == "" || strings.Contains(name, ".") {
-		return name
+// logicalType returns n's logical type if it is known and suits the underlying type. The
+// specification requires others to be ignored.
+func (n *avroNode) logicalType() string {
+	suits := avroTimes[n.logical].underlying == n.kind
+	switch n.logical {
+	case "decimal", "big-decimal":
+		suits = n.kind == "bytes" || n.kind == "fixed"
+	case "uuid":
+		suits = n.kind == "string" || n.kind == "fixed" && n.size == 16
 	}
-	return namespace + "." + name
+	if !suits {
+		return ""
+	}
+	return n.logical
+}
+
+// avroScalar returns the encoder of an enum or a primitive type other than bytes.
+func avroScalar(n *avroNode) encodeFunc {
+	switch n.kind {
+	case "boolean":
+		return encodeBool
+	case "int":
+		return integer(int32Type, appendZigzag)
+	case "long":
+		return integer(int64Type, appendZigzag)
+	case "float":
+		return encodeFloat
+	case "double":
+		return encodeDouble
+	case "string":
+		return lengthPrefixed(1, encodeText)
+	case "enum":
+		return avroEnum(n.name, n.symbols)
+	}
+	return avroNull
 }
 
 // field compiles a record field. If the payload omits the field, its default is written, or else
-// null if its type allows that.
-func (c *avroCompiler) field(f avro.SchemaField, namespace string) field {
-	compiled := field{name: f.Name, encode: c.compile(&f.Type, namespace).encode}
-	null := slices.IndexFunc(f.Type.Branches, func(n avro.SchemaNode) bool { return n.Type == "null" })
+// null if its type allows that. An invalid default counts as none.
+func (c *avroCompiler) field(f *avroField) field {
+	compiled := field{name: f.name, encode: c.compile(f.typ).encode}
+	fallback, valid := c.defaultOf(f)
+	null := slices.IndexFunc(f.typ.branches, func(n *avroNode) bool { return n.kind == "null" })
 	switch {
-	case f.HasDefault && f.Default != nil:
-		// To get the default's bytes, let the library encode an empty record with only this field.
-		holder := avro.SchemaNode{Type: "record", Name: "WalrelayDefault", Namespace: namespace, Fields: []avro.SchemaField{f}}
-		schema, err := holder.Schema()
-		if err == nil {
-			compiled.fallback, err = schema.Encode(map[string]any{})
-		}
-		if err != nil {
-			c.err = fmt.Errorf("default of field %s: %w", f.Name, err)
-		}
+	case valid:
+		compiled.fallback = fallback
 	case null >= 0:
 		compiled.fallback = binary.AppendVarint(nil, int64(null))
+	case f.typ.kind == "null":
+	case f.fallback != nil:
+		compiled.missing = errInvalidDefault
 	default:
-		compiled.required = f.Type.Type != "null"
+		compiled.missing = errMissing
 	}
 	return compiled
 }
@@ -198,28 +216,40 @@ func avroBlock(items func(*state) (int, error)) encodeFunc {
 	}
 }
 
-// avroLogical returns the encoder of n's logical type, or nil if the underlying one applies.
-func avroLogical(n *avro.SchemaNode, underlying encodeFunc) encodeFunc {
-	isBytes := n.Type == "bytes" || n.Type == "fixed"
-	switch logical := n.LogicalType; {
-	case isBytes && (logical == "big-decimal" || logical == "decimal" && !n.OkLogicalType()):
-		// Reject the value: if the type were treated as plain bytes, "1234" would be read as
-		// base64.
-		return func(*state) error {
-			return errors.New("unsupported " + logical + ": use decimal with a valid precision and scale")
-		}
-	case logical == "" || !n.OkLogicalType():
-	case logical == "decimal" && n.Type == "fixed":
-		return avroFixed(n.Size, avroDecimal(n.Precision, n.Scale, n.Size))
-	case logical == "decimal":
-		return lengthPrefixed(1, avroDecimal(n.Precision, n.Scale, 1))
-	case logical == "uuid" && isBytes:
-		return avroUUID(func(dst, _ []byte, id [16]byte) []byte { return append(dst, id[:]...) })
+// avroBytes returns the encoder of the content of a bytes or fixed value, without its length.
+func avroBytes(n *avroNode) encodeFunc {
+	logical, fixed := n.logicalType(), n.kind == "fixed"
+	validDecimal := logical == "decimal" && 0 < n.precision && 0 <= n.scale && n.scale <= n.precision
+	switch {
+	case logical == "":
+		return encodeBytes
 	case logical == "uuid":
-		return lengthPrefixed(1, avroUUID(func(dst, text []byte, _ [16]byte) []byte { return append(dst, text...) }))
-	case avroTimes[logical].format != nil:
-		return avroTimes[logical].encoder(underlying)
+		return avroUUID(func(dst, _ []byte, id [16]byte) []byte { return append(dst, id[:]...) })
+	case logical == "big-decimal" && !fixed:
+		return avroBigDecimal
+	case validDecimal && !fixed:
+		return avroDecimal(n.precision, n.scale, 1)
+	case validDecimal && float64(n.precision) <= math.Log10(2)*(8*float64(n.size)-1) && n.size <= maxFixedDecimal:
+		return avroDecimal(n.precision, n.scale, n.size)
 	}
+	// Reject the value: if the type were treated as plain bytes, "1234" would be read as base64.
+	err := errors.New("unsupported " + logical + ": use decimal with a valid precision and scale")
+	return func(*state) error { return err }
+}
+
+// maxFixedDecimal bounds the bytes of sign extension that one number can cause.
+const maxFixedDecimal = 64 << 10
+
+// avroBigDecimal writes the unscaled value as bytes, followed by the scale.
+func avroBigDecimal(s *state) error {
+	d, ok := s.readDecimal()
+	if !ok {
+		return expected("a decimal number")
+	}
+	start := s.reserveVarint()
+	s.out = d.appendUnscaled(s.out, 1)
+	s.setVarint(start, uint64(len(s.out)-start)<<1)
+	s.out = binary.AppendVarint(s.out, int64(d.scale))
 	return nil
 }
 
@@ -250,59 +280,6 @@ func avroUUID(write func(dst, text []byte, id [16]byte) []byte) encodeFunc {
 			rest = rest[n:]
 		}
 		s.out = write(s.out, text, id)
-		return nil
-	}
-}
-
-// avroTime is a logical type that counts units since the Unix epoch, or since midnight.
-type avroTime struct {
-	format *timeFormat
-	unit   time.Duration
-}
-
-const day = 24 * time.Hour
-
-var avroTimes = map[string]avroTime{
-	"date":                   {dateFormat, day},
-	"time-millis":            {clockFormat, time.Millisecond},
-	"time-micros":            {clockFormat, time.Microsecond},
-	"timestamp-millis":       {instantFormat, time.Millisecond},
-	"timestamp-micros":       {instantFormat, time.Microsecond},
-	"timestamp-nanos":        {instantFormat, time.Nanosecond},
-	"local-timestamp-millis": {localFormat, time.Millisecond},
-	"local-timestamp-micros": {localFormat, time.Microsecond},
-	"local-timestamp-nanos":  {localFormat, time.Nanosecond},
-}
-
-// encoder accepts a number of units, or a date or time string, which it truncates to the unit.
-func (a avroTime) encoder(count encodeFunc) encodeFunc {
-	if a.format == clockFormat {
-		count = integer(&integerType{0, uint64(day/a.unit) - 1, a.format.mismatch}, appendZigzag)
-	}
-	return func(s *state) error {
-		if s.in.Next() != '"' {
-			return count(s)
-		}
-		t, err := s.readTime(a.format)
-		if err != nil {
-			return err
-		}
-		var n int64
-		switch {
-		case a.format == clockFormat:
-			n = int64(t.Sub(t.Truncate(day)) / a.unit)
-		case a.unit == day:
-			n = t.Unix() / int64(day/time.Second)
-		case a.unit == time.Millisecond:
-			n = t.UnixMilli()
-		case a.unit == time.Microsecond:
-			n = t.UnixMicro()
-		default:
-			if n = t.UnixNano(); !time.Unix(0, n).Equal(t) {
-				return errTimeRange
-			}
-		}
-		s.out = binary.AppendVarint(s.out, n)
 		return nil
 	}
 }

@@ -18,8 +18,8 @@ type record struct {
 type field struct {
 	name     string
 	encode   encodeFunc
-	required bool
-	fallback []byte // written if the payload omits the field
+	missing  error  // returned if the payload omits the field
+	fallback []byte // written instead if missing is nil
 }
 
 // add appends a field. Its name takes precedence over the aliases of other fields.
@@ -60,18 +60,20 @@ func (r *record) encode(s *state) error {
 	if err != nil {
 		return err
 	}
-	out := s.out
+	out, omitted := s.out, 0
 	for i := range r.fields {
 		switch f, at := &r.fields[i], spans[i]; {
 		case at.seen:
 			out = append(out, out[at.start:at.end]...)
-		case f.required:
-			return inField(f.name, errMissing)
+		case f.missing != nil:
+			return inField(f.name, f.missing)
 		default:
 			out = append(out, f.fallback...)
+			omitted++
 		}
 	}
 	s.out = append(out[:start], out[len(s.out):]...)
+	s.omitted, s.omittedByLast = s.omitted+omitted, omitted
 	return r.checkOneofs(spans)
 }
 
@@ -94,7 +96,7 @@ func (r *record) checkOneofs(spans []span) error {
 // eachField reads an object. visit must consume the value; name is valid only until it does.
 func (s *state) eachField(visit func(name []byte) error) error {
 	if !s.in.Take('{') {
-		return expected("an object")
+		return s.readEmptyArray()
 	}
 	if s.depth++; s.depth > maxDepth {
 		return errDepth
@@ -117,6 +119,18 @@ func (s *state) eachField(visit func(name []byte) error) error {
 			return inField(string(name), err)
 		}
 	}
+}
+
+// readEmptyArray accepts [] in place of an object. PHP writes an empty associative array that way.
+func (s *state) readEmptyArray() error {
+	in := s.in
+	opened := in.Take('[')
+	in.SkipSpace()
+	if !opened || !in.Take(']') {
+		return expected("an object")
+	}
+	s.in = in
+	return nil
 }
 
 // eachElement encodes the elements of an array and returns their number.

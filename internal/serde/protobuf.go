@@ -2,7 +2,9 @@ package serde
 
 import (
 	"encoding/binary"
+	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/bufbuild/protocompile/linker"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -23,13 +25,15 @@ func NewProtobuf(schema string, references []Source, name string) (*Encoder, err
 	if err != nil {
 		return nil, err
 	}
-	c := protoCompiler{linker.ResolverFromFile(file), map[protoreflect.FullName]*record{}}
-	return &Encoder{header: messageIndexes(message), root: c.message(message)}, nil
+	c := protoCompiler{resolver: linker.ResolverFromFile(file), records: map[protoreflect.FullName]*record{}}
+	root := c.message(message)
+	return &Encoder{header: messageIndexes(message), root: root}, c.err
 }
 
 type protoCompiler struct {
 	resolver linker.Resolver // for google.protobuf.Any
 	records  map[protoreflect.FullName]*record
+	err      error
 }
 
 // message returns the encoder of a message's content, without tag and length.
@@ -44,12 +48,21 @@ func (c *protoCompiler) message(m protoreflect.MessageDescriptor) encodeFunc {
 			return protoCollection(c.record(m))
 		case "Value":
 			return protoValue(c.record(m))
-		case "Any", "Duration", "FieldMask":
+		case "Duration":
+			return protoDuration(viaProtoJSON(m, c.resolver))
+		case "Any", "FieldMask":
 			return viaProtoJSON(m, c.resolver)
 		}
 	}
-	if m.FullName() == "confluent.type.Decimal" {
+	switch m.FullName() {
+	case "confluent.type.Decimal":
 		return confluentDecimal(c.record(m).encode)
+	case "google.type.Decimal":
+		return googleDecimal(c.record(m).encode)
+	case "google.type.Date":
+		return protoCivil(dateOnly, c.record(m).encode)
+	case "google.type.TimeOfDay":
+		return protoCivil(timeOfDay, c.record(m).encode)
 	}
 	return c.record(m).encode
 }
@@ -60,10 +73,17 @@ func (c *protoCompiler) record(m protoreflect.MessageDescriptor) *record {
 	}
 	r := &record{oneofs: make([][]int, m.Oneofs().Len())}
 	c.records[m.FullName()] = r // register first, because a field may refer to this message
+	numbers := map[protowire.Number]bool{}
 	for i := range m.Fields().Len() {
 		f := m.Fields().Get(i)
-		compiled := field{name: string(f.Name()), encode: c.field(f), required: f.Cardinality() == protoreflect.Required}
-		if !compiled.required && !storesNull(f) {
+		if numbers[f.Number()] || !f.Number().IsValid() {
+			c.err = fmt.Errorf("field %s has an invalid number, or that of another field", f.FullName())
+		}
+		numbers[f.Number()] = true
+		compiled := field{name: string(f.Name()), encode: c.field(f)}
+		if f.Cardinality() == protoreflect.Required {
+			compiled.missing = errMissing
+		} else if !storesNull(f) {
 			compiled.encode = omitNull(compiled.encode)
 		}
 		r.add(compiled, f.JSONName())
@@ -140,6 +160,10 @@ func taggedUnlessZero(number protowire.Number, wire protowire.Type, value encode
 }
 
 func (c *protoCompiler) mapField(f protoreflect.FieldDescriptor) encodeFunc {
+	if f.MapKey() == nil || f.MapValue() == nil {
+		c.err = fmt.Errorf("the entry of map %s has no key or no value", f.FullName())
+		return nil
+	}
 	number := f.Number()
 	keyWire, key := c.value(f.MapKey())
 	valueWire, value := c.value(f.MapValue())
@@ -179,7 +203,7 @@ func (c *protoCompiler) value(f protoreflect.FieldDescriptor) (protowire.Type, e
 	case protoreflect.StringKind:
 		return protowire.BytesType, lengthPrefixed(0, encodeText)
 	case protoreflect.BytesKind:
-		return protowire.BytesType, lengthPrefixed(0, encodeBase64)
+		return protowire.BytesType, lengthPrefixed(0, encodeBytes)
 	case protoreflect.MessageKind:
 		return protowire.BytesType, lengthPrefixed(0, c.message(f.Message()))
 	case protoreflect.GroupKind:
@@ -217,7 +241,8 @@ func protoEnum(enum protoreflect.EnumDescriptor) encodeFunc {
 	numbers, declared := map[string]uint64{}, map[uint64]bool{}
 	for i := range enum.Values().Len() {
 		v := enum.Values().Get(i)
-		numbers[string(v.Name())], declared[uint64(v.Number())] = uint64(v.Number()), true
+		symbol, _, _ := strings.Cut(string(v.Name()), enumValueSeparator)
+		numbers[symbol], declared[uint64(v.Number())] = uint64(v.Number()), true
 	}
 	return func(s *state) error {
 		var n uint64
@@ -245,18 +270,6 @@ func appendVarintField(dst []byte, number protowire.Number, v int64) []byte {
 		return dst
 	}
 	return binary.AppendUvarint(protowire.AppendTag(dst, number, protowire.VarintType), uint64(v))
-}
-
-func protoTimestamp(s *state) error {
-	t, err := s.readTime(instantFormat)
-	if err != nil {
-		return err
-	}
-	if year := t.UTC().Year(); year < 1 || year > 9999 {
-		return errTimeRange
-	}
-	s.out = appendVarintField(appendVarintField(s.out, 1, t.Unix()), 2, int64(t.Nanosecond()))
-	return nil
 }
 
 // protoCollection encodes a Struct or ListValue, whose JSON form is that of its only field.
@@ -304,6 +317,21 @@ func confluentDecimal(object encodeFunc) encodeFunc {
 		s.out = d.appendUnscaled(s.out, 1)
 		s.setVarint(start, uint64(len(s.out)-start))
 		s.out = appendVarintField(appendVarintField(s.out, 2, int64(max(1, len(d.digits)))), 3, int64(d.scale))
+		return nil
+	}
+}
+
+// googleDecimal accepts a number as well as the message's ordinary object form.
+func googleDecimal(object encodeFunc) encodeFunc {
+	return func(s *state) error {
+		if s.in.Next() == '{' {
+			return object(s)
+		}
+		text, ok := s.readNumber()
+		if !ok {
+			return expected("a decimal number")
+		}
+		s.out = protowire.AppendBytes(protowire.AppendTag(s.out, 1, protowire.BytesType), text)
 		return nil
 	}
 }

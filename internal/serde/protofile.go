@@ -1,16 +1,19 @@
 package serde
 
 import (
-	"context"
 	"encoding/base64"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io/fs"
+	"maps"
+	"path"
 	"slices"
 	"strings"
 
 	"github.com/bufbuild/protocompile"
 	"github.com/bufbuild/protocompile/linker"
+	"github.com/bufbuild/protocompile/options"
 	"github.com/bufbuild/protocompile/parser"
 	"github.com/bufbuild/protocompile/reporter"
 	"google.golang.org/protobuf/proto"
@@ -20,46 +23,97 @@ import (
 
 const rootFile = "(schema)"
 
-// builtinImports declares common files that registries resolve without a reference.
-var builtinImports = map[string]string{
-	"confluent/meta.proto": `package confluent; import "google/protobuf/descriptor.proto";
-		message Meta { string doc = 1; map<string, string> params = 2; repeated string tags = 3; }
-		extend google.protobuf.FileOptions { Meta file_meta = 1088; }
-		extend google.protobuf.MessageOptions { Meta message_meta = 1088; }
-		extend google.protobuf.FieldOptions { Meta field_meta = 1088; }
-		extend google.protobuf.EnumOptions { Meta enum_meta = 1088; }
-		extend google.protobuf.EnumValueOptions { Meta enum_value_meta = 1088; }`,
-	"confluent/type/decimal.proto": `package confluent.type; message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }`,
-	"google/type/date.proto":       `package google.type; message Date { int32 year = 1; int32 month = 2; int32 day = 3; }`,
-	"google/type/decimal.proto":    `package google.type; message Decimal { string value = 1; }`,
-	"google/type/latlng.proto":     `package google.type; message LatLng { double latitude = 1; double longitude = 2; }`,
-	"google/type/money.proto":      `package google.type; message Money { string currency_code = 1; int64 units = 2; int32 nanos = 3; }`,
-	"google/type/timeofday.proto":  `package google.type; message TimeOfDay { int32 hours = 1; int32 minutes = 2; int32 seconds = 3; int32 nanos = 4; }`,
+// standardImports provides google/protobuf/* and nothing else.
+var standardImports = protocompile.WithStandardImports(protocompile.ResolverFunc(func(string) (protocompile.SearchResult, error) {
+	return protocompile.SearchResult{}, fs.ErrNotExist
+}))
+
+// protoLinker compiles files without protoc's final validation, which registries do not apply. It
+// never reads a file.
+type protoLinker struct {
+	sources map[string]string
+	linked  map[string]linker.File // nil while the file's imports are being linked
+	missing []string               // imports that were replaced with an empty file
 }
 
-// linkProto compiles a schema with its imports. It never reads a file.
+// linkProto compiles a schema with its imports.
 func linkProto(schema string, references []Source) (linker.File, error) {
-	sources := map[string]string{rootFile: schema}
+	l := protoLinker{sources: map[string]string{}, linked: map[string]linker.File{}}
 	for name, text := range builtinImports {
-		sources[name] = `syntax = "proto3"; ` + text
+		l.sources[name] = fmt.Sprintf(`syntax = "proto3"; package %s; %s`, strings.ReplaceAll(path.Dir(name), "/", "."), text)
 	}
 	for _, ref := range references {
-		sources[ref.Name] = ref.Text
+		l.sources[ref.Name] = ref.Text
 	}
-	resolve := func(name string) (protocompile.SearchResult, error) {
-		text, ok := sources[name]
-		if !ok {
-			return protocompile.SearchResult{}, fmt.Errorf("import %q is not a registered reference", name)
-		}
-		file, err := parseProto(name, text)
-		return protocompile.SearchResult{Proto: file}, err
+	known := slices.Sorted(maps.Keys(l.sources))
+	for _, name := range wellKnownImports {
+		known = append(known, "google/protobuf/"+name+".proto")
 	}
-	compiler := protocompile.Compiler{Resolver: protocompile.WithStandardImports(protocompile.ResolverFunc(resolve)), MaxParallelism: 1}
-	files, err := compiler.Compile(context.Background(), rootFile)
+	file, err := l.link(rootFile, schema, nil)
+	if err == nil {
+		return file, nil
+	}
+	if len(l.missing) > 0 {
+		err = fmt.Errorf("%w (import %q is not a registered reference)", err, l.missing[0])
+	}
+	// Confluent's registry resolves a type in any file that it knows, even without an import.
+	if file, retryErr := l.link(rootFile, schema, known); retryErr == nil {
+		return file, nil
+	}
+	return nil, err
+}
+
+// link compiles one file as if it also imported the implicit ones.
+func (l *protoLinker) link(name, text string, implicit []string) (linker.File, error) {
+	file, err := parseProto(name, text)
 	if err != nil {
 		return nil, err
 	}
-	return files[0], nil
+	relax(file)
+	for _, name := range implicit {
+		if !slices.Contains(file.Dependency, name) {
+			file.Dependency = append(file.Dependency, name)
+		}
+	}
+	var imports linker.Files
+	for _, name := range file.Dependency {
+		imported, err := l.load(name)
+		if err != nil {
+			return nil, err
+		}
+		imports = append(imports, imported)
+	}
+	handler := reporter.NewHandler(nil)
+	linked, err := linker.Link(parser.ResultWithoutAST(file), imports, nil, handler)
+	if err != nil {
+		return nil, err
+	}
+	_, err = options.InterpretOptions(linked, handler)
+	return linked, err
+}
+
+// load returns an imported file. An unknown one is empty, as in the registry: an import that only
+// provides options needs no reference.
+func (l *protoLinker) load(name string) (linker.File, error) {
+	if file, started := l.linked[name]; file != nil {
+		return file, nil
+	} else if started {
+		return nil, fmt.Errorf("%q imports itself", name)
+	}
+	text, ok := l.sources[name]
+	if !ok {
+		if standard, err := standardImports.FindFileByPath(name); err == nil {
+			return linker.NewFileRecursive(standard.Desc)
+		}
+		l.missing = append(l.missing, name)
+	}
+	l.linked[name] = nil
+	file, err := l.link(name, text, nil)
+	if err != nil {
+		return nil, err
+	}
+	l.linked[name] = file
+	return file, nil
 }
 
 // parseProto accepts source text, or the base64 file descriptor that some clients register.
@@ -108,6 +162,10 @@ func normalizeMapEntries(messages []*descriptorpb.DescriptorProto) []*descriptor
 
 // findMessage resolves a full or package-relative name. An empty name means the first message.
 func findMessage(file linker.File, name string) (protoreflect.MessageDescriptor, error) {
+	// A file that only re-exports another stands for it, and the message indexes are that file's.
+	if imports := file.Imports(); file.Messages().Len()+file.Enums().Len() == 0 && imports.Len() == 1 && imports.Get(0).IsPublic {
+		file = file.FindImportByPath(imports.Get(0).Path())
+	}
 	if file.Messages().Len() == 0 {
 		return nil, errors.New("the file defines no message")
 	}
@@ -125,15 +183,15 @@ func findMessage(file linker.File, name string) (protoreflect.MessageDescriptor,
 // messageIndexes encodes the path to a message in its file: the length and the indexes as zigzag
 // varints, or a single zero for the first message.
 func messageIndexes(m protoreflect.Descriptor) []byte {
-	var path []int64
+	var indexes []int64
 	for ; m.Parent() != nil; m = m.Parent() {
-		path = append(path, int64(m.Index()))
+		indexes = append(indexes, int64(m.Index()))
 	}
-	if slices.Equal(path, []int64{0}) {
+	if slices.Equal(indexes, []int64{0}) {
 		return []byte{0}
 	}
-	encoded := binary.AppendVarint(nil, int64(len(path)))
-	for _, index := range slices.Backward(path) {
+	encoded := binary.AppendVarint(nil, int64(len(indexes)))
+	for _, index := range slices.Backward(indexes) {
 		encoded = binary.AppendVarint(encoded, index)
 	}
 	return encoded

@@ -4,11 +4,11 @@ import (
 	"bytes"
 	"encoding/base64"
 	"encoding/binary"
+	"encoding/hex"
 	"math"
 	"math/big"
 	"slices"
 	"strconv"
-	"time"
 	"unicode/utf8"
 	"unsafe"
 
@@ -268,44 +268,23 @@ func encodeText(s *state) error {
 	return err
 }
 
-// encodeBase64 appends decoded bytes without their length. It accepts both base64 alphabets.
-func encodeBase64(s *state) error {
+// encodeBytes appends decoded bytes without their length. It accepts both base64 alphabets, and
+// PostgreSQL's hex format, whose backslash is in neither.
+func encodeBytes(s *state) error {
 	text, err := s.readString()
-	alphabet := base64.RawStdEncoding
-	if bytes.ContainsAny(text, "-_") {
-		alphabet = base64.RawURLEncoding
-	}
-	if err == nil {
-		s.out, err = alphabet.AppendDecode(s.out, bytes.TrimRight(text, "=\r\n"))
+	switch {
+	case err != nil:
+	case bytes.HasPrefix(text, []byte(`\x`)):
+		s.out, err = hex.AppendDecode(s.out, text[2:])
+	case bytes.ContainsAny(text, "-_"):
+		s.out, err = base64.RawURLEncoding.AppendDecode(s.out, bytes.TrimRight(text, "=\r\n"))
+	default:
+		s.out, err = base64.RawStdEncoding.AppendDecode(s.out, bytes.TrimRight(text, "=\r\n"))
 	}
 	if err != nil {
-		return expected("a base64 string")
+		return expected(`a base64 string, or \x and hexadecimal digits`)
 	}
 	return nil
-}
-
-// timeFormat is a layout of package time. Fractional seconds are always accepted.
-type timeFormat struct {
-	layout   string
-	mismatch error
-}
-
-var (
-	instantFormat = &timeFormat{time.RFC3339, expected("an RFC 3339 timestamp with a time zone, such as 2026-01-31T12:00:00Z")}
-	localFormat   = &timeFormat{"2006-01-02T15:04:05", expected("a timestamp without a time zone, such as 2026-01-31T12:00:00")}
-	dateFormat    = &timeFormat{time.DateOnly, expected("a date such as 2026-01-31")}
-	clockFormat   = &timeFormat{time.TimeOnly, expected("a time such as 12:00:00")}
-)
-
-const errTimeRange = expected("a timestamp in the range of the type")
-
-func (s *state) readTime(f *timeFormat) (time.Time, error) {
-	if text, err := s.readString(); err == nil {
-		if t, err := time.Parse(f.layout, view(text)); err == nil {
-			return t, nil
-		}
-	}
-	return time.Time{}, f.mismatch
 }
 
 // encodeFrom encodes text as if it were the next value of the payload.

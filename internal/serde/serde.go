@@ -1,7 +1,7 @@
 // Package serde converts JSON payloads to Avro and Protobuf.
 //
-// Libraries parse the schema. It is then compiled to a tree of functions that read JSON text and
-// write the binary encoding in one pass, without building intermediate values.
+// A schema is compiled to a tree of functions that read JSON text and write the binary encoding
+// in one pass, without building intermediate values.
 package serde
 
 import (
@@ -51,6 +51,9 @@ type state struct {
 	depth   int
 	retries int // input bytes that may still be reread to try other union branches
 
+	// Fields that the payload omitted: in all records so far, and in the last complete one.
+	omitted, omittedByLast int
+
 	spans     []span // stack: the fields of each open record, and the keys of each open map
 	unescaped []byte
 	digits    []byte
@@ -70,7 +73,7 @@ var states = sync.Pool{New: func() any { return new(state) }}
 func (e *Encoder) Append(dst, payload []byte, limit int) ([]byte, error) {
 	s := states.Get().(*state)
 	s.in, s.out, s.limit = jsontext.Reader{Text: payload}, append(dst, e.header...), limit
-	s.depth, s.spans, s.retries = 0, s.spans[:0], retriesPerByte*len(payload)
+	s.depth, s.omitted, s.spans, s.retries = 0, 0, s.spans[:0], retriesPerByte*len(payload)
 	s.in.SkipSpace()
 	err := e.root(s)
 	if s.in.SkipSpace(); err == nil && s.in.At < len(payload) {

@@ -1,12 +1,12 @@
 package serde
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
-
-	"github.com/twmb/avro"
 )
 
 // retriesPerByte bounds backtracking, which is exponential for recursive unions of similar records.
@@ -33,19 +33,25 @@ func (b *branch) encode(s *state) error {
 	return b.typ.encode(s)
 }
 
-func (c *avroCompiler) union(n *avro.SchemaNode, namespace string) *union {
+func (c *avroCompiler) union(n *avroNode) *union {
 	u := &union{}
 	var names []string
-	for i := range n.Branches {
-		t := c.compile(&n.Branches[i], namespace)
+	for i, node := range n.branches {
+		t := c.compile(node)
+		if t.kind == "union" || slices.ContainsFunc(u.branches, func(b *branch) bool { return b.typ.name == t.name && b.typ.kind == t.kind }) {
+			c.err = cmp.Or(c.err, fmt.Errorf("a union contains another union, or %q twice", t.name))
+		}
 		u.branches, names = append(u.branches, &branch{int64(i), t}), append(names, t.name)
 	}
 	u.mismatch = expected(strings.Join(names, " or "))
-	u.null, u.boolean, u.array = u.ofKinds("null"), u.ofKinds("boolean"), u.ofKinds("array")
-	u.object = u.ofKinds("record", "error", "map")
+	u.null, u.boolean = u.ofKinds("null"), u.ofKinds("boolean")
+	// A time precedes a date, because [12,1,5] is unlikely to be in the year 12.
+	u.array = u.ofKinds("array", "map", "record", "time-millis", "time-micros", "date",
+		"local-timestamp-millis", "local-timestamp-micros", "local-timestamp-nanos")
+	u.object = u.ofKinds("record", "map", "timestamp-millis", "timestamp-micros", "timestamp-nanos", "date")
 	// Exact types precede those that round, and a string stays a string if it can.
-	u.number = u.ofKinds("int", "long", "decimal", "double", "float")
-	u.text = u.ofKinds("enum", "string", "int", "long", "decimal", "double", "float", "fixed", "bytes")
+	u.number = u.ofKinds("int", "long", "decimal", "big-decimal", "double", "float")
+	u.text = u.ofKinds("enum", "string", "int", "long", "decimal", "big-decimal", "double", "float", "fixed", "bytes")
 	return u
 }
 
@@ -93,13 +99,17 @@ func (u *union) candidates(first byte) []*branch {
 	return u.number
 }
 
-// encode uses the first branch that accepts the value. If none does, it returns the error of the
-// one that read the most.
+// encode uses the first branch that accepts the value, unless a later record matches it better. If
+// none does, it returns the error of the one that read the most.
 func (u *union) encode(s *state) error {
-	at, written, depth := s.in.At, len(s.out), s.depth
+	at, written, depth, omitted := s.in.At, len(s.out), s.depth, s.omitted
 	best, furthest := u.mismatch, -1
-	for _, b := range u.candidates(s.in.Next()) {
+	candidates := u.candidates(s.in.Next())
+	for i, b := range candidates {
 		err := b.encode(s)
+		if err == nil && s.omitted > omitted && b.typ.kind == "record" {
+			return preferExact(s, candidates[i+1:], at, written, omitted)
+		}
 		if err == nil || errors.Is(err, ErrTooLarge) {
 			return err
 		}
@@ -109,7 +119,7 @@ func (u *union) encode(s *state) error {
 		if s.in.At > furthest {
 			best, furthest = err, s.in.At
 		}
-		s.in.At, s.out, s.depth = at, s.out[:written], depth
+		s.in.At, s.out, s.depth, s.omitted = at, s.out[:written], depth, omitted
 	}
 	// Avro's own JSON encoding names the branch: {"string": "a"}.
 	var named *branch
@@ -125,6 +135,37 @@ func (u *union) encode(s *state) error {
 	if named != nil {
 		return err
 	}
-	s.in.At = max(at, furthest)
+	s.in.At, s.depth = max(at, furthest), depth
 	return best
+}
+
+// preferExact is called after a record has accepted the value at s.in.Text[at:] with the help of
+// defaults. It replaces the encoding at s.out[written:] with that of the first other record that
+// needs none, or else with that of the first that needs them only in nested records. omitted is
+// the count before the value.
+func preferExact(s *state, others []*branch, at, written, omitted int) error {
+	end, depth, limit := s.in.At, s.depth, s.limit
+	total, own := s.omitted, s.omittedByLast
+	for _, b := range others {
+		if b.typ.kind != "record" || total == omitted {
+			break
+		}
+		kept := len(s.out)
+		s.in.At, s.omitted, s.limit = at, omitted, limit+kept-written
+		err := b.encode(s)
+		s.retries -= s.in.At - at
+		switch {
+		case s.retries < 0:
+			return errAmbiguous
+		case errors.Is(err, ErrTooLarge):
+			return err
+		case err == nil && (s.omitted == omitted || s.omittedByLast == 0 && own > 0):
+			s.out = append(s.out[:written], s.out[kept:]...)
+			total, own = s.omitted, 0
+		default:
+			s.out = s.out[:kept]
+		}
+		s.in.At, s.depth, s.limit, s.omitted = end, depth, limit, total
+	}
+	return nil
 }
