@@ -16,7 +16,7 @@ import (
 const maxSchemaDocuments = 256
 
 // compile builds the validator of a schema. An error that retrying cannot fix wraps ErrNoSchema.
-func (r *Registry) compile(ctx context.Context, subject string, root sr.Schema) (*jsonschema.Schema, error) {
+func (r *Registry) compile(ctx context.Context, subject string, root sr.SubjectSchema) (*jsonschema.Schema, error) {
 	unusable := func(err error) error {
 		return fmt.Errorf("%w: subject %s cannot be used for validation: %v: correct the schema, or unset ROUTER_SCHEMA_CHECK", ErrNoSchema, subject, err)
 	}
@@ -26,12 +26,12 @@ func (r *Registry) compile(ctx context.Context, subject string, root sr.Schema) 
 
 	type document struct {
 		location *url.URL
-		schema   sr.Schema
+		schema   sr.SubjectSchema
 	}
 	documents := []document{{&url.URL{Scheme: "registry", Host: "subjects", Path: "/" + subject}, root}}
 	seen := map[string]bool{documents[0].location.String(): true}
 	for i := 0; i < len(documents); i++ {
-		base, err := addDocument(compiler, documents[i].location, documents[i].schema.Schema)
+		base, err := addDocument(compiler, documents[i].location, documents[i].schema.Schema.Schema)
 		if err != nil {
 			return nil, unusable(err)
 		}
@@ -46,14 +46,15 @@ func (r *Registry) compile(ctx context.Context, subject string, root sr.Schema) 
 			if seen[location.String()] = true; len(seen) > maxSchemaDocuments {
 				return nil, unusable(fmt.Errorf("it consists of more than %d schemas", maxSchemaDocuments))
 			}
-			found, err := r.fetch(ctx, ref.Subject, ref.Version)
+			parent := documents[i].schema.Subject
+			found, err := r.fetchReference(ctx, parent, ref)
 			if errors.Is(err, errNotRegistered) {
-				return nil, unusable(fmt.Errorf("it references version %d of %s, which is not registered", ref.Version, ref.Subject))
+				return nil, unusable(fmt.Errorf("it references version %d of %s, which is not registered", ref.Version, inContextOf(parent, ref.Subject)))
 			}
 			if err != nil {
 				return nil, err
 			}
-			documents = append(documents, document{location, found.Schema})
+			documents = append(documents, document{location, found})
 		}
 	}
 	compiled, err := compiler.Compile(documents[0].location.String())

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/http"
 	"net/url"
 	"strings"
@@ -46,6 +47,10 @@ func NewRegistry(cfg Schemas, log *slog.Logger) (*Registry, error) {
 	if err != nil {
 		return nil, err
 	}
+	headers, err := cfg.headers()
+	if err != nil {
+		return nil, err
+	}
 	token := newSecretFile(cfg.Token, "ROUTER_SCHEMA_REGISTRY_TOKEN", log)
 	r := &Registry{cfg: cfg}
 	if r.versions, err = parseVersions(cfg.Version); err != nil {
@@ -55,6 +60,7 @@ func NewRegistry(cfg Schemas, log *slog.Logger) (*Registry, error) {
 		user := u.User
 		u.User = nil
 		authorize := func(req *http.Request) error {
+			maps.Copy(req.Header, headers)
 			if password, ok := user.Password(); ok {
 				req.SetBasicAuth(user.Username(), password)
 			} else if cfg.Token.set() {
@@ -94,11 +100,23 @@ func (r *Registry) SchemaType(ctx context.Context, topic, record string) (string
 	return s.typ.String(), nil
 }
 
-// fetch returns a version of a subject, which may be latestVersion.
+// fetch returns a version of a subject, which may be latestVersion. The result's Subject includes
+// the context, which the registry may have chosen: it searches all for a subject that has none.
 func (r *Registry) fetch(ctx context.Context, subject string, version int) (sr.SubjectSchema, error) {
-	return r.request("subject "+subject, func(client *sr.Client) (sr.SubjectSchema, error) {
+	found, err := r.request("subject "+subject, func(client *sr.Client) (sr.SubjectSchema, error) {
 		return client.SchemaByVersion(ctx, subject, version)
 	})
+	found.Subject = inContextOf(subject, found.Subject)
+	return found, err
+}
+
+// fetchReference returns a schema that the subject parent refers to. As in Confluent's own clients,
+// it is in the parent's context by default, and may have been soft-deleted.
+func (r *Registry) fetchReference(ctx context.Context, parent string, ref sr.SchemaReference) (sr.SubjectSchema, error) {
+	if ref.Version != latestVersion {
+		ctx = sr.WithParams(ctx, sr.ShowDeleted)
+	}
+	return r.fetch(ctx, inContextOf(parent, ref.Subject), ref.Version)
 }
 
 // request tries each endpoint in turn. what names the schema in errors.
@@ -149,7 +167,8 @@ func withRegistryHint(err error) error {
 	if response, ok := errors.AsType[*sr.ResponseError](err); ok {
 		status := response.StatusCode
 		if status == http.StatusUnauthorized || status == http.StatusForbidden {
-			hint = "check the credentials in ROUTER_SCHEMA_REGISTRY_URL or ROUTER_SCHEMA_REGISTRY_TOKEN, and their read access to the subject"
+			hint = "check the credentials in ROUTER_SCHEMA_REGISTRY_URL or ROUTER_SCHEMA_REGISTRY_TOKEN, their read access to the subject, " +
+				"and any ROUTER_SCHEMA_REGISTRY_HEADERS that the registry requires"
 		}
 		return fmt.Errorf("HTTP %d %s: %s", status, http.StatusText(status), hint)
 	}

@@ -133,6 +133,26 @@ func TestRegistryFailoverAndCredentials(t *testing.T) {
 	}
 }
 
+func TestRegistryHeaders(t *testing.T) {
+	t.Parallel()
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		got := []string{r.Header.Get("Authorization"), r.Header.Get("target-sr-cluster"), r.Header.Get("Confluent-Identity-Pool-Id")}
+		if strings.Join(got, "|") != "Bearer token|lsrc-1|pool=2" {
+			w.WriteHeader(http.StatusUnauthorized)
+		}
+		fmt.Fprint(w, schemaResponse)
+	}))
+	defer s.Close()
+	cfg := Schemas{URL: s.URL, Token: Secret{value: "token"}}
+	if err := openRegistry(t, cfg).check(t, "t"); !strings.Contains(fmt.Sprint(err), "ROUTER_SCHEMA_REGISTRY_HEADERS") {
+		t.Errorf("without headers: %v", err)
+	}
+	cfg.Headers = "target-sr-cluster=lsrc-1, Confluent-Identity-Pool-Id = pool=2"
+	if err := openRegistry(t, cfg).check(t, "t"); err != nil {
+		t.Errorf("with headers: %v", err)
+	}
+}
+
 func TestRegistryMutualTLSAndToken(t *testing.T) {
 	t.Parallel()
 	ca, until := harness.NewAuthority(t, "ca"), time.Now().Add(time.Hour)
@@ -183,7 +203,7 @@ func TestSchemaDraftsAndReferences(t *testing.T) {
 		{Schema: `{"$id": "` + fake.URL() + `/a/order.json", "items": {"$ref": "money.json"}}`, References: ref("money.json", "money")},
 		{Schema: `{"items": {"$ref": "urn:shop:amount"}}`, References: ref("urn:shop:amount", "amount")},
 	} {
-		validator, err := r.compile(t.Context(), "s", root)
+		validator, err := r.compile(t.Context(), "s", sr.SubjectSchema{Schema: root})
 		if err != nil {
 			t.Errorf("%s: %v", root.Schema, err)
 			continue
@@ -196,7 +216,7 @@ func TestSchemaDraftsAndReferences(t *testing.T) {
 		{Schema: `{"$ref": "a.json"}`, References: ref("a.json", "missing")},
 		{Schema: `{"$ref": "` + fake.URL() + `/subjects/amount/versions/1/schema"}`}, // not a registered reference
 	} {
-		if _, err := r.compile(t.Context(), "s", root); !errors.Is(err, ErrNoSchema) {
+		if _, err := r.compile(t.Context(), "s", sr.SubjectSchema{Schema: root}); !errors.Is(err, ErrNoSchema) {
 			t.Errorf("%s: %v, want ErrNoSchema", root.Schema, err)
 		}
 	}

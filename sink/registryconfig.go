@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"net/http"
 	"net/url"
 	"regexp"
 	"strings"
@@ -20,6 +21,7 @@ type Schemas struct {
 	Version  string        `env:"ROUTER_SCHEMA_VERSION" doc:"Pinned schema version: a number for all subjects, or a list such as orders-value=3,users-value=1. Other subjects use their latest version."`
 	Refresh  time.Duration `env:"ROUTER_SCHEMA_REFRESH" envDefault:"10s" doc:"Maximum age of a cached schema while the registry is available, at least 1s."`
 	Token    Secret        `env:"ROUTER_SCHEMA_REGISTRY_TOKEN" secret:"true" doc:"Bearer token for the schema registry. A token file is read again for each request."`
+	Headers  string        `env:"ROUTER_SCHEMA_REGISTRY_HEADERS" secret:"true" doc:"Additional HTTP headers for the schema registry. Confluent Cloud's OAuth needs target-sr-cluster=lsrc-1,Confluent-Identity-Pool-Id=pool-2."`
 	CAFile   string        `env:"ROUTER_SCHEMA_REGISTRY_CA_FILE" doc:"PEM file with the CAs that may sign the registry's certificate; the system's CAs if empty."`
 	CertFile string        `env:"ROUTER_SCHEMA_REGISTRY_CERT_FILE" doc:"PEM file with the client certificate and its chain for the registry."`
 	KeyFile  string        `env:"ROUTER_SCHEMA_REGISTRY_KEY_FILE" doc:"PEM file with the unencrypted private key of that client certificate."`
@@ -36,7 +38,7 @@ func (s Schemas) Validate() []error {
 		}{
 			{"CHECK", s.Check}, {"REGISTRY_TOKEN", s.Token.set()}, {"REGISTRY_CA_FILE", s.CAFile != ""},
 			{"REGISTRY_CERT_FILE", s.CertFile != ""}, {"REGISTRY_KEY_FILE", s.KeyFile != ""},
-			{"RECORD", s.Record != ""}, {"VERSION", s.Version != ""},
+			{"REGISTRY_HEADERS", s.Headers != ""}, {"RECORD", s.Record != ""}, {"VERSION", s.Version != ""},
 		} {
 			if setting.set {
 				bad("ROUTER_SCHEMA_%s needs a schema registry: set ROUTER_SCHEMA_REGISTRY_URL", setting.name)
@@ -53,6 +55,13 @@ func (s Schemas) Validate() []error {
 	}
 	if strings.ContainsAny(s.Token.value, " \t\r\n") {
 		bad("ROUTER_SCHEMA_REGISTRY_TOKEN contains whitespace: set the token alone, without the word Bearer")
+	}
+	headers, err := s.headers()
+	if err != nil {
+		errs = append(errs, err)
+	}
+	if headers.Get("Authorization") != "" && (addresses[0].User != nil || s.Token.set()) {
+		bad("ROUTER_SCHEMA_REGISTRY_HEADERS: Authorization conflicts with ROUTER_SCHEMA_REGISTRY_TOKEN or the credentials in the URL: remove one of them")
 	}
 	for _, u := range addresses {
 		if u.Scheme == "http" && (s.CAFile != "" || s.CertFile != "") {
@@ -79,6 +88,28 @@ func (s Schemas) refresh() time.Duration { return cmp.Or(s.Refresh, 10*time.Seco
 
 func (s Schemas) tls() TLSConfig {
 	return TLSConfig{Enabled: true, CAFile: s.CAFile, CertFile: s.CertFile, KeyFile: s.KeyFile, prefix: "ROUTER_SCHEMA_REGISTRY"}
+}
+
+// headerItem matches name=value, with the characters that HTTP allows in each.
+var headerItem = regexp.MustCompile(`^\s*([\w!#$%&'*+.^|~-]+)\s*=\s*([!-~](?:[ -~]*[!-~])?)\s*$`)
+
+// headers parses Headers. Its errors do not quote the text, which may hold credentials.
+func (s Schemas) headers() (http.Header, error) {
+	if s.Headers == "" {
+		return nil, nil
+	}
+	headers := http.Header{}
+	for i, item := range strings.Split(s.Headers, ",") {
+		match := headerItem.FindStringSubmatch(item)
+		if match == nil {
+			return nil, fmt.Errorf("ROUTER_SCHEMA_REGISTRY_HEADERS: item %d is not a header: write name=value,name=value in printable ASCII", i+1)
+		}
+		if strings.EqualFold(match[1], "Host") { // package http would ignore it
+			return nil, errors.New("ROUTER_SCHEMA_REGISTRY_HEADERS cannot set Host: put the host name in ROUTER_SCHEMA_REGISTRY_URL")
+		}
+		headers.Add(match[1], match[2])
+	}
+	return headers, nil
 }
 
 // nextAddress matches a comma between addresses, as opposed to one in a password.

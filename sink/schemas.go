@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/santhosh-tekuri/jsonschema/v6"
 	"github.com/twmb/franz-go/pkg/sr"
@@ -46,9 +47,9 @@ func (r *Registry) lookup(ctx context.Context, topic, record string, cached *sch
 	s := &schema{id: found.ID, typ: found.Type}
 	binary.BigEndian.PutUint32(s.prefix[1:], uint32(found.ID))
 	if found.Type != sr.TypeJSON {
-		s.encoder, err = r.newEncoder(ctx, "subject "+subject, found.Schema, record)
+		s.encoder, err = r.newEncoder(ctx, "subject "+subject, found, record)
 	} else if r.cfg.Check {
-		s.validator, err = r.compile(ctx, subject, found.Schema)
+		s.validator, err = r.compile(ctx, subject, found)
 	}
 	if errors.Is(err, ErrNoSchema) {
 		return &schema{reason: err}, nil
@@ -63,9 +64,14 @@ type EncodeFunc func(dst, payload []byte) ([]byte, error)
 // wraps ErrNoSchema if the id is not that of a usable Avro or Protobuf schema.
 func (r *Registry) EncoderByID(ctx context.Context, id int, record string) (EncodeFunc, error) {
 	name := fmt.Sprint("schema ", id)
+	// Each context has its own ids.
+	schemaContext := contextOf(r.cfg.subject("{topic}", record))
+	if strings.Contains(schemaContext, "{topic}") {
+		return nil, fmt.Errorf("cannot look up %s, because the context in ROUTER_SCHEMA_SUBJECT depends on the topic", name)
+	}
 	found, err := r.request(name, func(client *sr.Client) (sr.SubjectSchema, error) {
-		s, err := client.SchemaByID(ctx, id)
-		return sr.SubjectSchema{Schema: s}, err
+		s, err := client.SchemaByID(sr.WithParams(ctx, sr.Subject(schemaContext)), id)
+		return sr.SubjectSchema{Subject: schemaContext, Schema: s}, err
 	})
 	if errors.Is(err, errNotRegistered) || err == nil && found.Type == sr.TypeJSON {
 		return nil, fmt.Errorf("%w: %s is not a registered Avro or Protobuf schema", ErrNoSchema, name)
@@ -73,7 +79,7 @@ func (r *Registry) EncoderByID(ctx context.Context, id int, record string) (Enco
 	if err != nil {
 		return nil, err
 	}
-	encoder, err := r.newEncoder(ctx, name, found.Schema, record)
+	encoder, err := r.newEncoder(ctx, name, found, record)
 	if err != nil {
 		return nil, err
 	}
@@ -81,8 +87,8 @@ func (r *Registry) EncoderByID(ctx context.Context, id int, record string) (Enco
 }
 
 // newEncoder compiles an Avro or Protobuf schema. name identifies it in errors.
-func (r *Registry) newEncoder(ctx context.Context, name string, root sr.Schema, record string) (*serde.Encoder, error) {
-	references, err := r.references(ctx, name, root, map[sr.SchemaReference]bool{})
+func (r *Registry) newEncoder(ctx context.Context, name string, root sr.SubjectSchema, record string) (*serde.Encoder, error) {
+	references, err := r.references(ctx, name, root, map[string]bool{})
 	if err != nil {
 		return nil, err
 	}
@@ -90,31 +96,33 @@ func (r *Registry) newEncoder(ctx context.Context, name string, root sr.Schema, 
 	if root.Type == sr.TypeProtobuf {
 		compile = serde.NewProtobuf
 	}
-	encoder, err := compile(root.Schema, references, record)
+	encoder, err := compile(root.Schema.Schema, references, record)
 	if err != nil {
 		return nil, fmt.Errorf("%w: cannot compile %s (%v): %v: correct the schema or ROUTER_SCHEMA_RECORD", ErrNoSchema, name, root.Type, err)
 	}
 	return encoder, nil
 }
 
-// references returns the transitive references of s that are not in seen, in dependency order.
-func (r *Registry) references(ctx context.Context, name string, s sr.Schema, seen map[sr.SchemaReference]bool) ([]serde.Source, error) {
+// references returns the transitive references of s whose names are not in seen, in dependency
+// order. If two have the same name, the first applies, as it does in the registry and for consumers.
+func (r *Registry) references(ctx context.Context, name string, s sr.SubjectSchema, seen map[string]bool) ([]serde.Source, error) {
 	var all []serde.Source
 	for _, ref := range s.References {
-		if seen[ref] {
+		if seen[ref.Name] {
 			continue
 		}
-		if seen[ref] = true; len(seen) >= maxSchemaDocuments {
+		seen[ref.Name] = true
+		if len(seen) >= maxSchemaDocuments {
 			return nil, fmt.Errorf("%w: %s consists of more than %d schemas: merge some of them", ErrNoSchema, name, maxSchemaDocuments)
 		}
-		found, err := r.fetch(ctx, ref.Subject, ref.Version)
+		found, err := r.fetchReference(ctx, s.Subject, ref)
 		if errors.Is(err, errNotRegistered) {
-			return nil, fmt.Errorf("%w: %s references version %d of %s: register it", ErrNoSchema, name, ref.Version, ref.Subject)
+			return nil, fmt.Errorf("%w: %s references version %d of %s: register it", ErrNoSchema, name, ref.Version, inContextOf(s.Subject, ref.Subject))
 		}
 		if err != nil {
 			return nil, err
 		}
-		nested, err := r.references(ctx, name, found.Schema, seen)
+		nested, err := r.references(ctx, name, found, seen)
 		if err != nil {
 			return nil, err
 		}

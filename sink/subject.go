@@ -17,6 +17,26 @@ func (s Schemas) subject(topic, record string) string {
 	return strings.NewReplacer("{topic}", topic, "{record}", record).Replace(cmp.Or(s.Subject, "{topic}-value"))
 }
 
+// contextPrefix starts a subject that names its schema context, as in ":.shop:orders-value".
+const contextPrefix = ":."
+
+// contextOf returns the prefix of a subject that names its context, such as ":.shop:", or "".
+func contextOf(subject string) string {
+	if !strings.HasPrefix(subject, contextPrefix) {
+		return ""
+	}
+	name, _, _ := strings.Cut(subject[1:], ":")
+	return ":" + name + ":"
+}
+
+// inContextOf returns subject in the context of parent, unless it names its own.
+func inContextOf(parent, subject string) string {
+	if contextOf(subject) != "" {
+		return subject
+	}
+	return contextOf(parent) + subject
+}
+
 func (s Schemas) recordTemplate() string {
 	if s.Record == "" && strings.Contains(s.Subject, "{record}") {
 		return "{event_type}"

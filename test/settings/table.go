@@ -105,6 +105,7 @@ var table = []Setting{
 	{Name: "ROUTER_SCHEMA_VERSION", Matrix: values{"1"}},
 	{Name: "ROUTER_SCHEMA_REFRESH", Matrix: values{"1s"}},
 	{Name: "ROUTER_SCHEMA_REGISTRY_TOKEN", Reason: authentication},
+	{Name: "ROUTER_SCHEMA_REGISTRY_HEADERS", Reason: authentication},
 	{Name: "ROUTER_SCHEMA_REGISTRY_CA_FILE", Reason: authentication},
 	{Name: "ROUTER_SCHEMA_REGISTRY_CERT_FILE", Reason: authentication},
 	{Name: "ROUTER_SCHEMA_REGISTRY_KEY_FILE", Reason: authentication},
