@@ -78,7 +78,8 @@ func (l *library) publish(t *testing.T, startLimit time.Duration) string {
 	l.db.Eventually(fixture.Within(t, startLimit), t, "1", `SELECT count(*) FROM pg_replication_slots JOIN pg_stat_replication ON pid = active_pid
 		WHERE state = 'streaming' AND database = current_database()`)
 	l.db.Exec(t, strings.ReplaceAll(readText(t, filepath.Join(serverData, "rows.sql")), "ROUTE", l.route))
-	records, err := l.kafka.Consume(t, "library."+l.route).Until(fixture.Within(t, fixture.Limit), func(all []*kgo.Record) bool { return len(all) >= serverRows })
+	consumer := l.kafka.Consume(t, "library."+l.route)
+	records, err := consumer.Until(fixture.Within(t, fixture.Limit), func(all []*kgo.Record) bool { return len(all) >= serverRows })
 	if err != nil {
 		t.Fatal(err)
 	}

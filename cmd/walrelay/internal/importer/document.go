@@ -48,6 +48,10 @@ func (f *File) addDocument(document any) error {
 	switch {
 	case isListing(root):
 		return f.addListing(root)
+	case root["connector.class"] != nil:
+		return f.addObject(object{}, root)
+	case wrapped && root["kind"] == nil:
+		return f.addObject(object{"name": root["name"]}, config)
 	case root["resource"] != nil, root["terraform_version"] != nil:
 		return errTerraform
 	case root["items"] != nil:
@@ -72,8 +76,6 @@ func (f *File) addDocument(document any) error {
 		return f.addMSKConnector(root)
 	case root["latestRevision"] != nil:
 		return f.addMSKWorker(root)
-	case wrapped:
-		return f.addObject(object{"name": root["name"]}, config)
 	}
 	return f.addObject(object{}, root)
 }

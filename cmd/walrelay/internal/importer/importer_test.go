@@ -120,7 +120,8 @@ func TestTranslated(t *testing.T) {
 		{connector + "transforms.r.route.topic.regex=a-(?<event>.*)\ntransforms.r.route.topic.replacement=${event}.$10", "", "ROUTER_TOPIC={1}.{1}0"},
 		{connector + "transforms=r,f\ntransforms.f.type=" + stockTransforms + "Filter\ntransforms.f.predicate=p\n" +
 			"predicates.p.type=" + stockTransforms + "predicates.TopicNameMatches\npredicates.p.pattern=__debezium.*", "", "OUTBOX_TABLE=public.loans"},
-		{server + "debezium.source.transforms.r.route.topic.replacement=a.$${routedByValue}", "", "ROUTER_TOPIC=a.{aggregate_type} ROUTER_HEADER_CONVERTER=json-schema-auto"},
+		{server + "debezium.source.transforms.r.route.topic.replacement=a.$${routedByValue}", "",
+			"ROUTER_TOPIC=a.{aggregate_type} ROUTER_HEADER_CONVERTER=json-schema-auto"},
 	} {
 		r := imported(t, c.text, c.worker)
 		for line := range strings.FieldsSeq(c.want) {
@@ -153,17 +154,21 @@ func TestRefused(t *testing.T) {
 		connector + "transforms.r.route.topic.replacement=${ENV}": "capture group",
 		connector + `transforms.r.route.by.field=a\nb`:            "control character",
 
-		strings.Replace(connector, "table.include.list", "table.whitelist", 1):                                                          "the tables are unknown",
-		connector + "database.server.name=a\ntransforms.r.table.field.event.payload.id=reader":                                          "only before Debezium 2.0",
-		legacy + "transforms.r.table.field.event.payload.id=a\ntransforms.r.table.field.event.key=b":                                    "column a replaces a NULL key",
-		connector + "heartbeat.action.query=delete from \"public\".\"loans\" where lent < '${age}'":                                     "prunes public.loans",
-		connector + "heartbeat.action.query=WITH gone AS (DELETE\\nFROM ONLY Loans) SELECT 1":                                           "prunes public.loans",
-		connector + "heartbeat.action.query=TRUNCATE TABLE beats,loans;":                                                                "prunes public.loans",
-		connector + "heartbeat.action.query=INSERT INTO loans(id) VALUES (1)":                                                           "writes events to public.loans",
-		connector + "transforms.${env:a}.route.by.field=a":                                                                              "placeholder in its name",
-		connector + "key.converter.key.serializer.encoding=UTF-16":                                                                      "only UTF-8",
-		connector + "transforms.r.table.expand.json.payload=true\ntransforms.r.table.json.payload.empty.array.behavior=optional_string": "omits empty arrays",
-		connector + "transforms.r.table.fields.additional.placement=a:header\ntransforms.r.table.field.additional.missing=ignore":       "set DATABASE_URL",
+		strings.Replace(connector, "table.include.list", "table.whitelist", 1):                       "the tables are unknown",
+		connector + "database.server.name=a\ntransforms.r.table.field.event.payload.id=reader":       "only before Debezium 2.0",
+		legacy + "transforms.r.table.field.event.payload.id=a\ntransforms.r.table.field.event.key=b": "column a replaces a NULL key",
+
+		connector + "heartbeat.action.query=delete from \"public\".\"loans\" where lent < '${age}'": "prunes public.loans",
+		connector + "heartbeat.action.query=WITH gone AS (DELETE\\nFROM ONLY Loans) SELECT 1":       "prunes public.loans",
+		connector + "heartbeat.action.query=TRUNCATE TABLE beats,loans;":                            "prunes public.loans",
+		connector + "heartbeat.action.query=INSERT INTO loans(id) VALUES (1)":                       "writes events to public.loans",
+
+		connector + "transforms.${env:a}.route.by.field=a":         "placeholder in its name",
+		connector + "key.converter.key.serializer.encoding=UTF-16": "only UTF-8",
+		connector + "transforms.r.table.expand.json.payload=true\n" +
+			"transforms.r.table.json.payload.empty.array.behavior=optional_string": "omits empty arrays",
+		connector + "transforms.r.table.fields.additional.placement=a:header\n" +
+			"transforms.r.table.field.additional.missing=ignore": "set DATABASE_URL",
 
 		server + "debezium.format.value.apicurio.registry.url=http://localhost": "ExtJsonConverter",
 		server + "debezium.source.converter.decimal.format=NUMERIC":             "only BASE64",

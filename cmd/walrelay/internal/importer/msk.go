@@ -30,7 +30,8 @@ func (f *File) addMSKConnector(root object) error {
 		imply("sasl.mechanism", "kafkaClusterClientAuthentication", "AWS_MSK_IAM")
 	}
 	if child(root, "workerConfiguration") == nil {
-		c.worker = newPropertySet("MSK Connect's default worker", map[string]string{"key.converter": stringConverterClass, "value.converter": stringConverterClass})
+		defaults := map[string]string{"key.converter": stringConverterClass, "value.converter": stringConverterClass}
+		c.worker = newPropertySet("MSK Connect's default worker", defaults)
 	} else {
 		f.notes = appendNew(f.notes, "The worker's file is the output of aws kafkaconnect describe-worker-configuration --worker-configuration-arn ARN.")
 	}

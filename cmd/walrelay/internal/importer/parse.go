@@ -20,7 +20,7 @@ import (
 
 const (
 	maxFileSize = 1 << 20 // bytes; Kafka Connect stores a configuration in one record
-	maxBrackets = 10_000  // bounds the recursion of the JSON and shell parsers
+	maxBrackets = 10_000  // bounds the recursion of the JSON parser
 )
 
 // File is a parsed configuration file.
@@ -33,13 +33,14 @@ type File struct {
 }
 
 var (
-	jsonStart = regexp.MustCompile(`\A(\s|#.*\n)*(\{|\[|//|/\*)`)
-	yamlRoot  = regexp.MustCompile(`(?m)^(apiVersion|kind|services|debezium):`)
-	terraform = regexp.MustCompile(`(?m)^\s*(resource\s+"[^"]+"|module)\s+"[^"]+"\s*\{`)
-	yamlLine  = regexp.MustCompile(`(?m)^(---|\s*["']?(apiVersion|kind|config|environment|env|connectorConfiguration)["']?\s*:)`)
-	codeFence = regexp.MustCompile("(?m)^```\\w*$")
-	hashLine  = regexp.MustCompile(`(?m)^[ \t]*#.*$`)
-	location  = regexp.MustCompile(`(?i)line \d+(, column \d+)?`)
+	jsonStart   = regexp.MustCompile(`\A(\s|#.*\n)*(\{|\[|//|/\*)`)
+	objectStart = regexp.MustCompile(`\A\s*(\{|/\*)`)
+	yamlRoot    = regexp.MustCompile(`(?m)^(apiVersion|kind|services|debezium):`)
+	terraform   = regexp.MustCompile(`(?m)^\s*(resource\s+"[^"]+"|module)\s+"[^"]+"\s*\{`)
+	yamlLine    = regexp.MustCompile(`(?m)^(---|\s*["']?(apiVersion|kind|config|environment|env|connectorConfiguration)["']?\s*:)`)
+	codeFence   = regexp.MustCompile("(?m)^```\\w*$")
+	hashLine    = regexp.MustCompile(`(?m)^[ \t]*#.*$`)
+	location    = regexp.MustCompile(`(?i)line \d+(, column \d+)?`)
 )
 
 var errTerraform = errors.New(`Terraform is not evaluated: import the deployed connector instead, with
@@ -63,7 +64,7 @@ func Parse(name string, r io.Reader) (*File, error) {
 		err = f.parseRequests(text)
 	case extension == ".sh", bytes.HasPrefix(text, []byte("#!")):
 		err = f.parseScript(text)
-	case jsonStart.Match(text) && !requestLine.Match(text) && !commandLine.Match(text):
+	case objectStart.Match(text), jsonStart.Match(text) && !requestLine.Match(text) && !commandLine.Match(text):
 		err = f.parseJSON(text)
 	case yamlRoot.Match(text):
 		err = f.parseYAML(text)

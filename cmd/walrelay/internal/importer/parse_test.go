@@ -33,14 +33,15 @@ func TestConnectorForms(t *testing.T) {
 		t.Fatal(want)
 	}
 	for name, text := range map[string]string{
-		"curl":                curl + "\\\r\n  -d '" + body("") + "'",
-		"prompt":              "$ " + curl + "--data='" + body("") + "' | jq .",
-		"attached option":     "docker exec connect " + curl + "-d'" + body("") + "'",
-		"double quotes":       curl + `--json "` + strings.ReplaceAll(body(`\`), `"`, `\"`) + `"`,
-		"copied from browser": curl + "--data-raw $'" + strings.ReplaceAll(body(""), "\n", `\n`) + "'",
-		"quoted document":     curl + "-d @- <<'END'\n" + body("") + "\nEND\n",
-		"unquoted document":   "cat <<END | " + curl + "--data-binary @-\n" + body(`\`) + "\nEND",
-		"echo":                "echo '" + body("") + "' | " + curl + "-d @-",
+		"curl":                 curl + "\\\r\n  -d '" + body("") + "'",
+		"prompt":               "$ " + curl + "--data='" + body("") + "' | jq .",
+		"attached option":      "docker exec connect " + curl + "-d'" + body("") + "'",
+		"double quotes":        curl + `--json "` + strings.ReplaceAll(body(`\`), `"`, `\"`) + `"`,
+		"copied from browser":  curl + "--data-raw $'" + strings.ReplaceAll(body(""), "\n", `\n`) + "'",
+		"quoted document":      curl + "-d @- <<'END'\n" + body("") + "\nEND\n",
+		"unquoted document":    "cat <<END | " + curl + "--data-binary @-\n" + body(`\`) + "\nEND",
+		"command in a comment": "/*\n" + curl + "\n*/" + strings.Replace(body(""), "{", `{"env": "prod",`, 1),
+		"echo":                 "echo '" + body("") + "' | " + curl + "-d @-",
 		"script": "#!/bin/sh\n# Don't start early.\nuntil curl -sf localhost:8083; do sleep 1; done\n" +
 			`curl -d '{"schema": "{}"}' localhost:8081/subjects/a/versions` + "\nresult=$(" + curl + "-d '" + body("") + "')",
 		"HTTP": "@host = localhost\n### List\nGET http://{{host}}/connectors\n\n### Create\nPOST {{host}}/connectors HTTP/1.1\nAccept: */*\n\n" +
@@ -57,6 +58,7 @@ func TestConnectorForms(t *testing.T) {
 func TestServerForms(t *testing.T) {
 	properties := server + "debezium.source." + replacement + "=a.$${routedByValue}\n"
 	want := imported(t, properties, "").Env()
+	nested := strings.NewReplacer("debezium.source.transforms=r", "", "debezium.sink.type=kafka", "", "debezium.source.", "").Replace(properties)
 	for name, text := range map[string]string{
 		"environment file": "PATH=/bin\nTOKEN='" + secret + "\nDEBEZIUM_VERSION=3\n" + variables("NAME=VALUE # comment\r\n", "$$"),
 		"quoted":           variables("NAME='VALUE'\n", "$$") + `DEBEZIUM_SOURCE_DATABASE_PASSWORD="` + secret + `"`,
@@ -71,7 +73,7 @@ func TestServerForms(t *testing.T) {
 		"Deployment": "kind: Deployment\nspec:\n template:\n  spec:\n   containers:\n   - env:\n" + variables("     - {name: NAME, value: 'VALUE'}\n", "$$$$") +
 			"     - {name: DEBEZIUM_SOURCE_DATABASE_PASSWORD, valueFrom: {}}",
 		"application.yaml": "debezium:\n  sink: {type: kafka}\n  source:\n    transforms: {~: [r]}\n" +
-			rewrite(strings.NewReplacer("debezium.source.transforms=r", "", "debezium.sink.type=kafka", "", "debezium.source.", "").Replace(properties), "    NAME: VALUE\n"),
+			rewrite(nested, "    NAME: VALUE\n"),
 	} {
 		if got := imported(t, text, "").Env(); got != want {
 			t.Errorf("%s:\n%s\nwant\n%s", name, got, want)
@@ -87,7 +89,9 @@ func TestMSKConnect(t *testing.T) {
 	// The content is key.converter=JsonConverter and value.converter=JsonConverter.
 	worker := `{"latestRevision": {"propertiesFileContent": "a2V5LmNvbnZlcnRlcj1Kc29uQ29udmVydGVyCnZhbHVlLmNvbnZlcnRlcj1Kc29uQ29udmVydGVyCg=="}}`
 	for converter, r := range map[string]*Result{"string": imported(t, described+"}", ""), "json-schema-auto": imported(t, custom, worker)} {
-		for _, line := range []string{"KAFKA_BROKERS=localhost:9098", "KAFKA_TLS=true", "KAFKA_SASL_MECHANISM=AWS_MSK_IAM", "ROUTER_VALUE_CONVERTER=" + converter} {
+		for _, line := range []string{
+			"KAFKA_BROKERS=localhost:9098", "KAFKA_TLS=true", "KAFKA_SASL_MECHANISM=AWS_MSK_IAM", "ROUTER_VALUE_CONVERTER=" + converter,
+		} {
 			if !r.Identical() || !strings.Contains(r.Env(), line+"\n") {
 				t.Errorf("want %s in\n%s%s", line, r.Env(), r.Report())
 			}
@@ -106,6 +110,7 @@ func TestSubstitutionsAreRefusedAndNotExecuted(t *testing.T) {
 		curl + "-d '" + strings.Replace(body(""), "a.$", `'"`+touch+`"'$`, 1) + "'",
 		variables("NAME=VALUE\n", "$$") + "export DEBEZIUM_SOURCE_SLOT_NAME=" + touch,
 		variables("NAME=VALUE\n", "$$") + "DEBEZIUM_SOURCE_SLOT_NAME=slot_$stage",
+		"#!/bin/sh\n" + variables("export NAME='VALUE'\n", "$$") + "[ -n \"$1\" ] && export DEBEZIUM_SOURCE_PLUGIN_NAME=wal2json",
 		"services:\n  server:\n    environment:\n" + variables("      NAME: VALUE\n", "$$"),
 		"services:\n  server:\n    environment:\n" + variables("    - NAME=VALUE\n", "$$$$") + "    - DEBEZIUM_FORMAT_KEY",
 	} {
@@ -135,7 +140,11 @@ func TestIncompleteInputs(t *testing.T) {
 		{"cat <<'END' | envsubst | " + curl + "-d @-\n" + body("") + "\nEND", "is computed"},
 		{curl + "-d '" + body("") + "'\ncurl -XPATCH $URL/config -d '{}'", "changes only some properties"},
 		{"\n" + curl + "-d '" + secret, "line 2: invalid shell script"},
-		{curl + strings.Repeat("$(", maxFileSize/4), "brackets and operators"},
+		{curl + strings.Repeat("$(", maxScriptSize/2), "larger than 64 KiB"},
+		{curl + "$((" + strings.Repeat("-+", maxScriptSize/2-100), "invalid shell script"},
+		{"DEBEZIUM_SINK_TYPE=kafka\nexport A=b DEBEZIUM_FORMAT_KEY=json", "line 2: invalid variable"},
+		{"DEBEZIUM_SINK_TYPE=kafka\nDEBEZIUM_FORMAT_KEY\u00a0=json", "line 2: invalid variable"},
+		{server + "DEBEZIUM_FORMAT_KEY: json", "is written as a property"},
 		{"DEBEZIUM_SOURCE_DATABASE_PASSWORD='" + secret + "\n'", "line 1: invalid variable"},
 		{"DEBEZIUM_SINK_TYPE=kafka", "lacks debezium.source.connector.class"},
 		{variables("NAME=VALUE\n", "$$") + "JAVA_OPTS=-Ddebezium.source.database.password=" + secret, "Java system properties"},
@@ -151,7 +160,9 @@ func TestIncompleteInputs(t *testing.T) {
 }
 
 func FuzzImport(f *testing.F) {
-	for _, text := range []string{connector, server, curl + "-d '" + body("") + "'", "PUT /connectors/a/config\n\n" + body(""), variables("NAME='VALUE'\n", "$$")} {
+	for _, text := range []string{
+		connector, server, curl + "-d '" + body("") + "'", "PUT /connectors/a/config\n\n" + body(""), variables("NAME='VALUE'\n", "$$"),
+	} {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {

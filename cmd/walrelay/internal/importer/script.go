@@ -2,6 +2,7 @@ package importer
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"path"
 	"regexp"
@@ -11,18 +12,19 @@ import (
 	"mvdan.cc/sh/v3/syntax"
 )
 
+const maxScriptSize = 64 << 10 // bytes; bounds the recursion of the shell parser
+
 var (
 	commandLine = regexp.MustCompile(`(?m)^[ \t]*(\$ |sudo |(docker|kubectl) .* |\w+="?\$\(|[^#!/\s].*\|[ \t]*)?(curl(\.exe)?|(docker|podman) run)\s`)
 	prompt      = regexp.MustCompile(`(?m)^\$ `)
 	bodyOption  = regexp.MustCompile(`^(--json|--data(-raw|-binary|-ascii)?|-[fiksSvL]*d)`)
-	nesting     = regexp.MustCompile("[({\\[`|&!]|\\b(if|elif|while|until|for|case|select|time|coproc|function)\\b")
 )
 
 // parseScript reads the curl and docker run commands and the exported variables of a shell script.
 // The script is only parsed: whatever a shell would substitute becomes unknownValue.
 func (f *File) parseScript(text []byte) error {
-	if len(nesting.FindAllIndex(text, maxBrackets+1)) > maxBrackets {
-		return fmt.Errorf("the script has more than %d brackets and operators: give only the command that creates the connector", maxBrackets)
+	if len(text) > maxScriptSize {
+		return errors.New("the script is larger than 64 KiB: give only the command that creates the connector")
 	}
 	script, err := syntax.NewParser().Parse(bytes.NewReader(prompt.ReplaceAll(text, nil)), "")
 	if err != nil {
@@ -34,7 +36,7 @@ func (f *File) parseScript(text []byte) error {
 		switch node := node.(type) {
 		case *syntax.Assign:
 			if node.Name != nil && !node.Naked {
-				exported[node.Name.Value] = wordText(node.Value, unquotedEscape)
+				assign(exported, node.Name.Value, wordText(node.Value, unquotedEscape))
 			}
 		case *syntax.BinaryCmd:
 			if node.Op == syntax.Pipe {
@@ -53,9 +55,20 @@ func (f *File) parseScript(text []byte) error {
 	return f.addContainer(exported, false)
 }
 
+// assign records a shell's assignment. Which of several different ones runs is unknown.
+func assign(environment map[string]string, name, value string) {
+	if previous, found := environment[name]; found && previous != value {
+		value = unknownValue
+	}
+	environment[name] = value
+}
+
 func scriptError(err error) error {
-	position, _, _ := strings.Cut(err.Error(), ":") // the parser's errors start with line:column
-	return syntaxError("shell script", fmt.Errorf("line %s", position), "check the quotes and here-documents, or give only the JSON")
+	const fix = "check the quotes and here-documents, or give only the JSON"
+	if invalid, ok := errors.AsType[syntax.ParseError](err); ok {
+		return fmt.Errorf("line %d: invalid shell script: %s", invalid.Pos.Line(), fix)
+	}
+	return errors.New("invalid shell script: " + fix)
 }
 
 func arguments(command *syntax.Stmt) (args []string) {
@@ -193,7 +206,7 @@ func wordText(word *syntax.Word, escape *regexp.Regexp) string {
 
 // assignedValue returns the value that a shell gives to NAME in NAME=text.
 func assignedValue(text string) (value string, ok bool) {
-	if len(nesting.FindAllStringIndex(text, maxBrackets+1)) > maxBrackets {
+	if len(text) > maxScriptSize {
 		return "", false
 	}
 	script, err := syntax.NewParser().Parse(strings.NewReader("NAME="+text), "")

@@ -18,13 +18,15 @@ const exportServer = `import what the container sees, with
 or the same with kubectl exec POD --`
 
 var (
-	serverVariable = regexp.MustCompile(`(?m)^[ \t]*(export[ \t]+)?DEBEZIUM_(SOURCE|SINK|FORMAT|TRANSFORMS|PREDICATES)\w*[ \t]*=`)
-	serverName     = regexp.MustCompile(`(?i)^(%[^.]+\.|_[a-z]+_)?debezium[._](source|sink|format|transforms|predicates)`)
-	runtimeName    = regexp.MustCompile(`(?i)^(%[^.]+\.|_[a-z]+_)?(debezium|quarkus|smallrye)[._]`)
-	variableLine   = regexp.MustCompile(`^[ \t]*(export[ \t]+)?(\w+)[ \t]*=[ \t]*(.*)`)
-	inlineComment  = regexp.MustCompile(`[ \t]+#.*`)
-	bareReference  = regexp.MustCompile(`\$[A-Za-z_]\w*`)
-	configMount    = regexp.MustCompile(`/debezium/conf(ig)?(/?$|/?[:, \]]|/application)`)
+	serverVariable   = regexp.MustCompile(`(?m)^[ \t]*(export[ \t]+)?DEBEZIUM_(SOURCE|SINK|FORMAT|TRANSFORMS|PREDICATES)\w*[ \t]*=`)
+	serverAssignment = regexp.MustCompile(`(^|[^\w{$])DEBEZIUM_(SOURCE|SINK|FORMAT|TRANSFORMS|PREDICATES)`)
+	serverName       = regexp.MustCompile(`(?i)^(%[^.]+\.|_[a-z]+_)?debezium[._](source|sink|format|transforms|predicates)`)
+	runtimeName      = regexp.MustCompile(`(?i)^(%[^.]+\.|_[a-z]+_)?(debezium|quarkus|smallrye)[._]`)
+	variableLine     = regexp.MustCompile(`^[ \t]*(export[ \t]+)?(\w+)[ \t]*=[ \t]*(.*)`)
+	systemProperty   = regexp.MustCompile(`-D(debezium\.|quarkus\.profile|(quarkus|smallrye)\.config\.)`)
+	inlineComment    = regexp.MustCompile(`[ \t]+#.*`)
+	bareReference    = regexp.MustCompile(`\$[A-Za-z_]\w*`)
+	configMount      = regexp.MustCompile(`/debezium/conf(ig)?(/?$|/?[:, \]]|/application)`)
 )
 
 func configuresServer(values map[string]string) bool {
@@ -35,10 +37,16 @@ func configuresServer(values map[string]string) bool {
 func (f *File) addServer(properties, environment map[string]string) error {
 	variables := make(map[string]string)
 	for _, name := range slices.Sorted(maps.Keys(environment)) {
-		if strings.Contains(environment[name], "-Ddebezium.") || strings.Contains(environment[name], "-Dquarkus.profile") {
+		if systemProperty.MatchString(environment[name]) {
 			return fmt.Errorf("%q sets Java system properties, which override all others: write them as variables", name)
-		} else if runtimeName.MatchString(name) {
+		}
+		if runtimeName.MatchString(name) {
 			variables[name] = environment[name]
+		}
+	}
+	for name := range properties {
+		if serverAssignment.MatchString(name) {
+			return errors.New("a DEBEZIUM_* variable is written as a property: write NAME=value, or give the whole Compose or Kubernetes file")
 		}
 	}
 	s := fromServer(properties, variables)
@@ -70,21 +78,25 @@ func (f *File) parseVariables(text []byte) error {
 	continued := false // the line belongs to the preceding property
 	for i, line := range lines {
 		m := variableLine.FindStringSubmatch(line)
+		if !continued && !hashLine.MatchString(line) && len(serverAssignment.FindAllString(line, 2)) > len(serverVariable.FindAllString(line, 1)) {
+			return fmt.Errorf("line %d: invalid variable: write each NAME=value on a line of its own", i+1)
+		}
 		if m == nil || continued {
 			continued = strings.HasSuffix(line, `\`) && !hashLine.MatchString(line)
 			continue
 		}
 		lines[i] = ""
-		exported, name, value := m[1] != "", m[2], m[3]
-		if runtimeName.MatchString(name) && (exported || strings.HasPrefix(value, `"`) || strings.HasPrefix(value, "'")) {
-			var ok bool
-			if environment[name], ok = assignedValue(value); !ok {
+		switch exported, name, value := m[1] != "", m[2], m[3]; {
+		case !runtimeName.MatchString(name):
+			environment[name] = value
+		case exported, strings.HasPrefix(value, `"`), strings.HasPrefix(value, "'"):
+			unquoted, ok := assignedValue(value)
+			if !ok {
 				return fmt.Errorf("line %d: invalid variable: write NAME='value' on one line", i+1)
 			}
-		} else if runtimeName.MatchString(name) {
+			assign(environment, name, unquoted)
+		default:
 			environment[name] = bareReference.ReplaceAllLiteralString(inlineComment.ReplaceAllString(value, ""), unknownValue)
-		} else {
-			environment[name] = value
 		}
 	}
 	properties, err := readProperties([]byte(strings.Join(lines, "\n")))
