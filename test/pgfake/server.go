@@ -56,6 +56,7 @@ type Server struct {
 	statements struct {
 		sync.Mutex
 		list      []Statement
+		matched   map[string]int // caches the index in list by SQL text
 		unhandled []string
 	}
 

@@ -45,6 +45,7 @@ func (s *Server) Handle(st Statement) {
 	s.statements.Lock()
 	defer s.statements.Unlock()
 	s.statements.list = append(s.statements.list, st)
+	s.statements.matched = nil
 }
 
 // Unhandled returns the statements that matched no handler.
@@ -58,8 +59,15 @@ func (s *Server) lookup(sql string) (Statement, *Error) {
 	s.statements.Lock()
 	defer s.statements.Unlock()
 	list := s.statements.list
+	if i, ok := s.statements.matched[sql]; ok {
+		return list[i], nil
+	}
+	if s.statements.matched == nil {
+		s.statements.matched = make(map[string]int)
+	}
 	for i := len(list) - 1; i >= 0; i-- {
 		if list[i].Match(sql) {
+			s.statements.matched[sql] = i
 			return list[i], nil
 		}
 	}
