@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -72,6 +73,10 @@ func (w *world) operate(ctx context.Context, p *process, err error) time.Duratio
 		}
 		return 0
 	}
+	if w.refusedToHalt(p, err) {
+		w.haltWithdrawn.Store(true)
+		return 2 * time.Second
+	}
 	poison, halted := errors.AsType[*delivery.PoisonError](err)
 	w.mu.Lock()
 	if halted {
@@ -99,6 +104,14 @@ func (w *world) operate(ctx context.Context, p *process, err error) time.Duratio
 		return 0
 	}
 	return 2 * time.Second
+}
+
+// refusedToHalt reports whether a relay with RELAY_ON_POISON=halt has refused to start because
+// another has left dead letters. It must not ignore them.
+func (w *world) refusedToHalt(p *process, err error) bool {
+	fatal, ok := errors.AsType[*postgres.FatalError](err)
+	others := slices.ContainsFunc(w.plan.allSettings(), func(s Settings) bool { return !s.halts() })
+	return ok && p.settings.halts() && others && strings.HasPrefix(fatal.Reason, "dead letters wait in")
 }
 
 // refusedFirstBacklog reports whether a relay has asked for RELAY_EXISTING_ROWS on a database that
