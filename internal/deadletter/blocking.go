@@ -44,7 +44,7 @@ func (d Store) unblockedSQL(t *Schema) string {
 }
 
 // BlockedKeys returns each blocked key with the stream position of its first dead letter. The
-// position is zero if one of them was polled. It omits the keys of the diverted topics, and those that
+// position is zero if one of them was polled. It omits the keys of paused and diverted topics, and those that
 // a dead letter with an unknown key blocks anyway. unknown is the number of topics that have one.
 func (d Store) BlockedKeys(ctx context.Context, conn *pgx.Conn, t Schema, diverted []string) (keys checkpoint.BlockedKeys, unknown int, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
@@ -57,7 +57,8 @@ func (d Store) BlockedKeys(ctx context.Context, conn *pgx.Conn, t Schema, divert
 	rows, err := conn.Query(ctx, fmt.Sprintf(`/* walrelay:parked */
 WITH unknown AS MATERIALIZED (SELECT e.letter_topic AS topic, min(e.letter) AS letter FROM %[1]s e WHERE %[2]s AND %[3]s GROUP BY 1)
 SELECT coalesce(letter_topic, ''), letter_key, min(coalesce(split_part(letter_position, '/', 2) || '/' || split_part(letter_position, '/', 3), '0/0'))
-FROM %[1]s l WHERE letter_reason <> 'paused' AND (letter_key IS NOT NULL OR %[4]s) AND coalesce(letter_topic <> ALL($1::text[]), true) AND letter_done_at IS NULL%[5]s
+FROM %[1]s l WHERE (letter_topic IS NULL OR letter_reason <> 'paused' AND letter_topic <> ALL($1::text[]))
+  AND (letter_key IS NOT NULL OR %[4]s) AND letter_done_at IS NULL%[5]s
   AND NOT EXISTS (SELECT FROM unknown u WHERE u.letter < l.letter AND (u.topic IS NULL OR u.topic = l.letter_topic))
 GROUP BY 1, 2 ORDER BY letter_key IS NULL LIMIT %[6]d`, name.SQL(), blockingSQL, t.keyUnknownSQL("e"), t.keyUnknownSQL("l"), d.andInShard(), maxBlockedKeys+1),
 		append([]string{}, diverted...))

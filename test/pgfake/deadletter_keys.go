@@ -68,7 +68,7 @@ func (s *Server) blockedKeys(c *Call) ([][]any, error) {
 		if _, p, ok := strings.Cut(l.position, "/"); ok {
 			position = p
 		}
-		listed := l.reason != "paused" && (!l.keyless || l.unknown) && !slices.Contains(diverted, l.topic) && !earlier.blockTopic(l.topic)
+		listed := (l.reason != "paused" || l.topic == "") && (!l.keyless || l.unknown) && !slices.Contains(diverted, l.topic) && !earlier.blockTopic(l.topic)
 		if p, ok := first[l.scope()]; listed && (!ok || position < p) {
 			first[l.scope()] = position
 		}

@@ -220,3 +220,36 @@ func TestWaitingDeadLettersAreNotIgnored(t *testing.T) {
 		f.Relay(t).Ready(t).Stop(t)
 	})
 }
+
+// A key from a JSON escape, and an error that quotes it, can have characters that the database lacks.
+func TestDeadLetterOutsideDatabaseEncoding(t *testing.T) {
+	atLeastOnce(t, func(t *testing.T, f *fixture.Fixture) {
+		f.Setenv("OUTBOX_COLUMN_AGGREGATE_ID", "payload.order")
+		f.Setenv("OUTBOX_COLUMN_TOPIC", "payload.to")
+		r := f.Relay(t).Ready(t)
+		insert(t, f, `'{"order":"\u4e2d","to":"\u4e2d"}'`)
+		awaitDeadLetters(t, f, `"\u4e2d" poison`)
+		operator(t, f, 1, "dead-letter", "retry")
+		insert(t, f, `'{"order":"\u4e2d"}'`)
+		awaitReasons(t, f, "poison behind")
+		r.Stop(t)
+	}, fixture.Payload("json"), fixture.Encoded("LATIN1"))
+}
+
+// A payload that PostgreSQL cannot send does not hide the row's key, and is no obstacle to a retry.
+func TestUnsendableRowBlocksItsExactKey(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Payload("text"), fixture.Encoded("WIN1252"), fixture.Set("RELAY_MODE", "polling"), fixture.Set("POLLING_INTERVAL", "50ms"))
+	f.DB.Exec(t, "ALTER TABLE outbox ADD region text DEFAULT 'eu'; ALTER TABLE outbox ALTER partition_key SET DEFAULT 'caf' || chr(233)")
+	f.Setenv("ROUTER_HEADERS", "region")
+	r := f.Relay(t).Ready(t)
+	insert(t, f, "chr(129)") // undefined in this encoding
+	insert(t, f, "'2'")
+	awaitReasons(t, f, "poison behind")
+	same(t, []string{f.DB.Text(t, "SELECT bool_and(letter_key = partition_key)::text FROM outbox_dead_letter")}, "true")
+	operator(t, f, 1, "dead-letter", "retry")
+	f.DB.Exec(t, "UPDATE outbox_dead_letter SET payload = '1' WHERE letter_reason = 'poison'")
+	operator(t, f, 0, "dead-letter", "retry")
+	same(t, values(t, f, 2), "1", "2")
+	r.Stop(t)
+}
