@@ -24,15 +24,21 @@ type program string
 
 const (
 	firstRelease  program = "a064659"
+	secondRelease program = "f59fa9e"
 	latestRelease program = fixture.LatestRelease
 	current       program = "current"
 )
 
-func TestLatestRelease(t *testing.T) { testRelease(t, latestRelease) }
+func TestLatestRelease(t *testing.T) {
+	testRelease(t, latestRelease)
+	t.Run("waiting rows", func(t *testing.T) { testWaitingRows(t, latestRelease) })
+}
 
-func TestFirstRelease(t *testing.T) {
+func TestOlderReleases(t *testing.T) {
 	harness.Only(t, harness.Long)
-	testRelease(t, firstRelease)
+	for _, released := range []program{firstRelease, secondRelease} {
+		t.Run(string(released), func(t *testing.T) { testRelease(t, released) })
+	}
 }
 
 func testRelease(t *testing.T, released program) {
@@ -44,7 +50,7 @@ func testRelease(t *testing.T, released program) {
 
 func TestKilledDuringModeChange(t *testing.T) {
 	harness.Only(t, harness.Long)
-	for _, released := range []program{firstRelease, latestRelease} {
+	for _, released := range []program{firstRelease, secondRelease, latestRelease} {
 		t.Run(string(released), func(t *testing.T) { testKilledDuringModeChange(t, released) })
 	}
 }

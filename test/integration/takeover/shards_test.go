@@ -4,11 +4,13 @@ import (
 	"strings"
 	"testing"
 
+	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )
 
-// Even if no shard holds a lock, an earlier release publishes nothing until the count is 1 again.
+// Even if no shard holds a lock, a release without shards publishes nothing until the count is 1 again.
 func TestAnEarlierReleaseCannotPublishAShardedTable(t *testing.T) {
+	harness.Only(t, harness.Long)
 	t.Parallel()
 	for _, mode := range []string{"wal", "polling"} {
 		t.Run(mode, func(t *testing.T) {
@@ -22,7 +24,7 @@ func TestAnEarlierReleaseCannotPublishAShardedTable(t *testing.T) {
 			reshard("2")
 			w := f.Writer(t)
 			fixture.Commit(t, w, fixture.Order("a"), fixture.Order("b"))
-			old := fixture.Program(t, fixture.Release(t, fixture.LatestRelease), f.Environ(), "run")
+			old := fixture.Program(t, secondRelease.path(t), f.Environ(), "run")
 			fixture.Await(t, "the earlier release is refused", func() bool { return strings.Contains(old.Log(), "this table is sharded") })
 			if n := f.DB.Text(t, "SELECT count(published_at) FROM outbox"); n != "0" {
 				t.Errorf("%s rows are published", n)

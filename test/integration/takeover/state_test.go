@@ -54,8 +54,8 @@ func testKilledDuringModeChange(t *testing.T, released program) {
 	}
 }
 
-// Relays are killed while the application locks rows that are published but not yet marked. Released
-// versions mark a key's newer rows before its locked ones, so their successor republishes only the
+// Relays are killed while the application locks rows that are published but not yet marked. The first
+// two releases mark a key's newer rows before its locked ones, so their successor republishes only the
 // older rows. The test therefore writes new events for each key after an upgrade. From then on, a
 // key's last record must be its newest event, even after a crash.
 func testLockedRows(t *testing.T, released program) {
@@ -88,7 +88,7 @@ func testLockedRows(t *testing.T, released program) {
 			}
 			r.begin(t, next).Ready(t)
 			f.Events(t, published)
-			if next == released || delivery == "exactly-once" {
+			if next == firstRelease || next == secondRelease || delivery == "exactly-once" {
 				f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "10", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
 			} else {
 				// Once a later row of an unlocked key is marked, the relay has tried to mark the others.
