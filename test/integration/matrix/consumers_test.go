@@ -14,12 +14,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/inbox"
+	"walrelay/test/integration/fixture"
 )
 
 // checkAudit requires a clean audit, then plants a loss and requires that audit names it.
 func (in *installation) checkAudit(records []*kgo.Record) {
 	if in.choice[afterPublish] == "delete" {
-		in.awaitSQL("0", "SELECT count(*) FROM outbox")
+		in.awaitSQL("0", "SELECT count(*) FROM "+in.table)
 		in.mustName(in.command(refused, "audit"), "RELAY_AFTER_PUBLISH")
 		return
 	}
@@ -30,10 +31,9 @@ func (in *installation) checkAudit(records []*kgo.Record) {
 	in.write("a")
 	lost := in.events[len(in.events)-1]
 	in.events = in.events[:len(in.events)-1]
-	table := shapes[in.choice[tableShape]]
 	if in.choice[afterPublish] == "mark" {
-		mark := strings.Replace(table.published, "IS NOT NULL", "= now()", 1)
-		in.f.DB.Exec(in.t, "UPDATE outbox SET "+mark+" WHERE "+table.idColumn+" = '"+lost.id+"'")
+		mark := strings.Replace(in.shape.published, "IS NOT NULL", "= now()", 1)
+		in.f.DB.Exec(in.t, "UPDATE "+in.table+" SET "+mark+" WHERE "+in.shape.idColumn+" = '"+lost.id+"'")
 	}
 	in.mustName(in.audit(1, auditCounts{Published: published + 1, Found: published, Missing: 1}), `"`+lost.id+`"`)
 }
@@ -69,14 +69,18 @@ func (in *installation) checkInbox(records []*kgo.Record) {
 		in.duplicate(&kgo.Record{Topic: in.topic, Partition: p, Key: []byte("end"),
 			Headers: []kgo.RecordHeader{{Key: "event_id", Value: []byte("end" + string('0'+p))}}})
 	}
-	in.f.DB.Exec(t, in.command(0, "migrate", "inbox"))
+	inboxSQL := fixture.Command(t, nil, "migrate", "inbox") // a consumer has none of the relay's settings
+	if code := inboxSQL.Code(t); code != 0 {
+		t.Fatalf("walrelay migrate inbox: exit code %d", code)
+	}
+	in.f.DB.Exec(t, inboxSQL.Log())
 	in.f.DB.Exec(t, "CREATE TABLE applied (n serial, key text, id text)")
 	defer in.startInboxConsumer()()
 	in.awaitSQL("3", "SELECT count(*) FROM applied WHERE key = 'end'")
 
 	want := map[string][]string{}
 	for _, e := range in.originals() {
-		want[e.key] = append(want[e.key], e.id)
+		want[in.key(e)] = append(want[in.key(e)], in.id(e))
 	}
 	for _, key := range slices.Sorted(maps.Keys(want)) {
 		got := strings.Fields(in.f.DB.Text(t, "SELECT string_agg(id, ' ' ORDER BY n) FROM applied WHERE key = '"+key+"'"))

@@ -1,8 +1,11 @@
 package matrix
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
+	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -30,16 +33,28 @@ type shape struct {
 	settings  map[string]string
 }
 
-const commonColumns = "aggregate_type text, aggregate_id text, event_type text, payload jsonb, headers jsonb, created_at timestamptz NOT NULL DEFAULT now()"
+// A column in braces can be renamed by its setting.
+const commonColumns = "aggregate_type text, aggregate_id text, event_type text, payload jsonb, headers jsonb, " +
+	"{created_at} timestamptz NOT NULL DEFAULT now(), {attempts} int, {error} text"
 
 var shapes = map[string]shape{
-	"default": {idColumn: "event_id", published: "published_at IS NOT NULL"},
-	"uuid": {"id uuid PRIMARY KEY, published_at timestamptz", "id", "published_at IS NOT NULL",
+	"default": {idColumn: "event_id", published: "{published_at} IS NOT NULL"},
+	"uuid": {"{id} uuid PRIMARY KEY, {published_at} timestamptz", "{id}", "{published_at} IS NOT NULL",
 		map[string]string{"OUTBOX_COLUMN_EVENT_ID": "-"}},
-	"row-id": {"id bigserial PRIMARY KEY, published_at timestamptz", "id", "published_at IS NOT NULL",
+	"row-id": {"{id} bigserial PRIMARY KEY, {published_at} timestamptz", "{id}", "{published_at} IS NOT NULL",
 		map[string]string{"OUTBOX_COLUMN_EVENT_ID": "-"}},
-	"status": {"id bigserial PRIMARY KEY, event_id uuid NOT NULL, status text NOT NULL DEFAULT 'NEW'", "event_id", "status = 'SENT'",
+	"status": {"{id} bigserial PRIMARY KEY, event_id uuid NOT NULL, status text NOT NULL DEFAULT 'NEW'", "event_id", "status = 'SENT'",
 		map[string]string{"OUTBOX_PENDING": "status=NEW", "OUTBOX_PUBLISHED": "status=SENT"}},
+}
+
+var renamable = regexp.MustCompile(`\{\w+\}`)
+
+// rename gives the columns in braces their configured names.
+func (p plan) rename(sql string) string {
+	return renamable.ReplaceAllStringFunc(sql, func(name string) string {
+		name = strings.Trim(name, "{}")
+		return cmp.Or(p.settings["OUTBOX_COLUMN_"+strings.ToUpper(name)], name)
+	})
 }
 
 // event is a row that the test has committed.
@@ -50,64 +65,82 @@ type event struct {
 	replayed         bool
 }
 
-// installation is one combination, set up with its own database and topic.
+// installation is one plan, set up with its own database and topic.
 type installation struct {
-	t        *testing.T
-	choice   combination
-	f        *fixture.Fixture
-	topic    string
-	schemaID uint32
-	client   *kgo.Client
-	consumer *harness.Consumer
-	relay    *fixture.Binary
-	shards   int
-	epoch    time.Time
-	events   []event // one for each expected record
+	plan
+	t          *testing.T
+	f          *fixture.Fixture
+	table      string
+	shape      shape
+	topic      string
+	schemaID   uint32
+	client     *kgo.Client
+	consumer   *harness.Consumer
+	relay      *fixture.Binary
+	shards     int
+	epoch      time.Time
+	events     []event // one for each expected record
+	urgentFrom int     // the first event with the header of the added column, or 0
 }
 
-func install(t *testing.T, c combination, register registrar) *installation {
+func install(t *testing.T, p plan, register registrar) *installation {
 	f := fixture.New(t, fixture.Bare())
 	in := &installation{
-		t: t, choice: c, f: f, topic: f.Service + ".order.created",
+		plan: p, t: t, f: f, table: cmp.Or(p.settings["OUTBOX_TABLE"], "public.outbox"), topic: f.Service + ".order.created", shards: 1,
 		client: f.Kafka.Client(t, kgo.RecordPartitioner(kgo.ManualPartitioner())),
 		// Backdate the rows: with RELAY_AFTER_PUBLISH=keep, audit skips the last minute.
 		epoch: time.Now().UTC().Add(-3 * time.Minute).Truncate(time.Second),
 	}
-	f.Setenv("RELAY_MODE", c[mode])
-	f.Setenv("RELAY_DELIVERY", c[delivery])
-	f.Setenv("RELAY_AFTER_PUBLISH", c[afterPublish])
-	if c[afterPublish] == "keep-dead-letters" {
-		f.Setenv("RELAY_AFTER_PUBLISH", "keep")
-		f.Setenv("RELAY_KEEP_DEAD_LETTERS", "true")
-	}
-	f.Setenv("ROUTER_FORMAT", c[format])
-	f.Setenv("KAFKA_PARTITIONER", c[partitioner])
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("settings: %q", f.Environ())
+		}
+	})
 	f.Setenv("POLLING_INTERVAL", "50ms")
-	if c[format] == "debezium" { // its default topic would be shared with other tests
+	if p.has("OUTBOX_TABLES") {
+		f.Setenv("REPLICATION_SLOT", "")
+		f.Setenv("REPLICATION_PUBLICATION", "")
+		f.Setenv("REPLICATION_SLOT_BUDGET", "100") // other tests share the server
+		f.Setenv("RELAY_EXISTING_ROWS", "publish")
+	}
+	for name, value := range p.settings {
+		f.Setenv(name, value)
+	}
+	if p.choice[format] == "debezium" { // its default topic would be shared with other tests
 		f.Setenv("ROUTER_TOPIC", "{service}.{aggregate_type}")
 		in.topic = f.Service + ".Order"
 	}
-	if schema, ok := payloadSchemas[c[registry]]; ok {
+	if schema, ok := payloadSchemas[p.choice[registry]]; ok {
 		var url string
-		url, in.schemaID = register(t, in.topic+"-value", schema)
+		url, in.schemaID = register(t, in.subject(), schema)
 		f.Setenv("ROUTER_SCHEMA_REGISTRY_URL", url)
-		f.Setenv("ROUTER_SCHEMA_CHECK", "true")
 	}
-	if in.shards = 1; c[sharding] == "sharded" {
-		in.setShards(3)
+	if count, err := strconv.Atoi(p.settings["RELAY_SHARDS"]); err == nil {
+		in.setShards(count)
 	}
-	table := shapes[c[tableShape]]
-	for name, value := range table.settings {
-		f.Setenv(name, value)
-	}
-	if table.columns != "" {
-		f.DB.Exec(t, "CREATE TABLE outbox ("+table.columns+", "+commonColumns+")")
-	}
-	if _, err := kadm.NewClient(in.client).CreateTopic(t.Context(), partitions, 1, nil, in.topic); err != nil {
+	in.createTable()
+	if p.has("KAFKA_TOPIC_CONFIG") { // applies only if the relay creates the topic
+		f.Setenv("KAFKA_TOPIC_PARTITIONS", fmt.Sprint(partitions))
+	} else if _, err := kadm.NewClient(in.client).CreateTopic(t.Context(), partitions, 1, nil, in.topic); err != nil {
 		t.Fatal(err)
 	}
 	in.consumer = f.Kafka.Consume(t, in.topic)
 	return in
+}
+
+func (in *installation) subject() string {
+	record := strings.ReplaceAll(cmp.Or(in.settings["ROUTER_SCHEMA_RECORD"], "{event_type}"), "{event_type}", "OrderCreated")
+	return strings.NewReplacer("{topic}", in.topic, "{record}", record).Replace(cmp.Or(in.settings["ROUTER_SCHEMA_SUBJECT"], "{topic}-value"))
+}
+
+func (in *installation) createTable() {
+	s := shapes[in.choice[tableShape]]
+	in.shape = shape{idColumn: in.rename(s.idColumn), published: in.rename(s.published)}
+	schema, _, _ := strings.Cut(in.table, ".")
+	in.f.DB.Exec(in.t, "CREATE SCHEMA IF NOT EXISTS "+schema)
+	if s.columns != "" {
+		in.f.DB.Exec(in.t, in.rename("CREATE TABLE "+in.table+" ("+s.columns+", "+commonColumns+")"))
+	}
 }
 
 func (in *installation) setShards(count int) {
@@ -127,11 +160,20 @@ const refused = -1
 // command runs walrelay, requires the exit code and returns the output.
 func (in *installation) command(want int, args ...string) string {
 	in.t.Helper()
-	b := fixture.Command(in.t, in.f.Environ(), args...)
+	b := in.background(args...)
 	if code := b.Code(in.t); code != want && (want != refused || code == 0) {
 		in.t.Fatalf("walrelay %v: exit code %d, want %d", args, code, want)
 	}
 	return b.Log()
+}
+
+// background starts a command for the installation's pipeline, if it has one.
+func (in *installation) background(args ...string) *fixture.Binary {
+	in.t.Helper()
+	if name := cmp.Or(in.settings["RELAY_PIPELINES"], in.settings["OUTBOX_TABLES"]); name != "" && args[0] != "doctor" {
+		args = append(args, "--pipeline", name)
+	}
+	return fixture.Command(in.t, in.f.Environ(), args...)
 }
 
 func (in *installation) mustName(output string, names ...string) {
@@ -145,7 +187,7 @@ func (in *installation) mustName(output string, names ...string) {
 
 func (in *installation) start() {
 	in.relay = in.f.Binary(in.t).Ready(in.t)
-	if in.choice[mode] != "polling" {
+	if in.choice[mode] != "polling" && !in.has("REPLICATION_SLOT_BUDGET") {
 		fixture.Await(in.t, "the relay streams", func() bool { return strings.Count(in.relay.Log(), `"msg":"streaming"`) >= in.shards })
 	}
 }
@@ -155,17 +197,17 @@ func (in *installation) write(keys ...string) {
 	var rows []string
 	for _, key := range keys {
 		n := len(in.events) + 1
-		e := event{n: n, id: fmt.Sprint(n), key: key, payload: fmt.Sprintf(`{"n": %d, "note": "größe"}`, n), createdAt: in.epoch.Add(time.Duration(n) * time.Second)}
+		e := event{n: n, id: fmt.Sprint(n), key: key, payload: fmt.Sprintf(`{"n": %d, "note": "größe"}`, n), createdAt: in.epoch.Add(time.Duration(n) * 100 * time.Millisecond)}
 		if in.choice[tableShape] != "row-id" {
 			hash := sha256.Sum256([]byte(e.id))
 			e.id = outbox.EventID(hash[:16]).String()
 		}
 		in.events = append(in.events, e)
 		rows = append(rows, fmt.Sprintf(`('%s', 'Order', '%s', 'OrderCreated', '%s', '{"traceparent": "%s", "event_id": "%s"}', '%s')`,
-			e.id, e.key, e.payload, traceparent, forwardedID, e.createdAt.Format(time.RFC3339)))
+			e.id, e.key, e.payload, traceparent, forwardedID, e.createdAt.Format(time.RFC3339Nano)))
 	}
-	in.f.DB.Exec(in.t, "INSERT INTO outbox ("+shapes[in.choice[tableShape]].idColumn+
-		", aggregate_type, aggregate_id, event_type, payload, headers, created_at) VALUES "+strings.Join(rows, ", "))
+	in.f.DB.Exec(in.t, "INSERT INTO "+in.table+" ("+in.shape.idColumn+
+		in.rename(", aggregate_type, aggregate_id, event_type, payload, headers, {created_at}) VALUES ")+strings.Join(rows, ", "))
 }
 
 func (in *installation) awaitSQL(want, sql string) {
@@ -173,9 +215,9 @@ func (in *installation) awaitSQL(want, sql string) {
 	in.f.DB.Eventually(fixture.Within(in.t, fixture.Limit), in.t, want, sql)
 }
 
-func (in *installation) awaitDeadLetters(want string) {
+func (in *installation) awaitDeadLetters(want int) {
 	in.t.Helper()
-	in.awaitSQL(want, "SELECT count(*) FROM outbox_dead_letter WHERE letter_done_at IS NULL")
+	in.awaitSQL(fmt.Sprint(want), "SELECT count(*) FROM "+in.table+"_dead_letter WHERE letter_done_at IS NULL")
 }
 
 func (in *installation) awaitDelivery() {

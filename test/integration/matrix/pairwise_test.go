@@ -16,6 +16,7 @@ const (
 	afterPublish
 	tableShape
 	format
+	header
 	registry
 	partitioner
 	sharding
@@ -29,10 +30,11 @@ var choices = [dimensions][]string{
 	afterPublish: {"mark", "delete", "keep", "keep-dead-letters"},
 	tableShape:   {"default", "uuid", "row-id", "status"},
 	format:       {"native", "debezium", "cloudevents", "cloudevents-json"},
+	header:       {"no-headers", "headers"},
 	registry:     {"plain", "registry", "avro", "protobuf"},
 	partitioner:  {"murmur2", "crc32", "fnv1a"},
 	sharding:     {"unsharded", "sharded"},
-	disturbance:  {"restart", "reshard", "pause", "dead-letter", "replay"},
+	disturbance:  {"restart", "reshard", "takeover", "pause", "release", "dead-letter", "add-column", "replay"},
 }
 
 // combination has one choice for each dimension. No two dimensions share the name of a choice.
@@ -63,36 +65,41 @@ var unsupported = map[pair][]string{
 	{"cloudevents-json", "avro"}:     {"ROUTER_FORMAT", "ROUTER_SCHEMA_REGISTRY_URL"},
 	{"cloudevents-json", "protobuf"}: {"ROUTER_FORMAT", "ROUTER_SCHEMA_REGISTRY_URL"},
 	{"keep", "dead-letter"}:          {"RELAY_AFTER_PUBLISH"},
+	{"keep", "release"}:              {"RELAY_AFTER_PUBLISH"},
 	{"keep", "replay"}:               {"RELAY_AFTER_PUBLISH"},
 	{"keep-dead-letters", "replay"}:  {"RELAY_AFTER_PUBLISH"},
 	{"delete", "replay"}:             {"RELAY_AFTER_PUBLISH"},
 }
 
 func (c combination) conflicts() []pair {
-	return slices.DeleteFunc(c.pairs(), func(p pair) bool { return unsupported[p] == nil })
+	var found []pair
+	for p := range unsupported {
+		if slices.Contains(c[:], p[0]) && slices.Contains(c[:], p[1]) {
+			found = append(found, p)
+		}
+	}
+	return found
 }
 
-func allCombinations() []combination {
-	all := []combination{{}}
-	for d, names := range choices {
-		var longer []combination
-		for _, c := range all {
-			for _, name := range names {
-				c[d] = name
-				longer = append(longer, c)
-			}
+// randomCombination returns a combination with exactly the given conflicts.
+func randomCombination(random *rand.Rand, conflicts ...pair) (c combination) {
+	for {
+		for d, names := range choices {
+			c[d] = names[random.IntN(len(names))]
 		}
-		all = longer
+		if slices.Equal(c.conflicts(), conflicts) {
+			return c
+		}
 	}
-	return all
 }
 
 // pairwise greedily selects supported combinations until every supported pair is covered.
 func pairwise(seed uint64) []combination {
-	candidates := slices.DeleteFunc(allCombinations(), func(c combination) bool { return len(c.conflicts()) > 0 })
-	rand.New(rand.NewPCG(seed, 0)).Shuffle(len(candidates), func(i, j int) {
-		candidates[i], candidates[j] = candidates[j], candidates[i]
-	})
+	random := rand.New(rand.NewPCG(seed, 0))
+	candidates := make([]combination, 3000) // each pair occurs in dozens of them
+	for i := range candidates {
+		candidates[i] = randomCombination(random)
+	}
 	var selected []combination
 	covered := map[pair]bool{}
 	for {
@@ -114,16 +121,20 @@ func pairwise(seed uint64) []combination {
 }
 
 func TestEveryPairIsCoveredOrRefused(t *testing.T) {
+	t.Parallel()
 	covered := map[pair]bool{}
 	for _, c := range pairwise(*seed) {
 		for _, p := range c.pairs() {
 			covered[p] = true
 		}
 	}
-	for _, c := range allCombinations() {
-		for _, p := range c.pairs() {
-			if refused := unsupported[p] != nil; covered[p] == refused {
-				t.Fatalf("%v: covered %v, refused %v", p, covered[p], refused)
+	for d, names := range choices {
+		for _, first := range names {
+			for _, second := range slices.Concat(choices[d+1:]...) {
+				p := pair{first, second}
+				if refused := unsupported[p] != nil; covered[p] == refused {
+					t.Errorf("%v: covered %v, refused %v", p, covered[p], refused)
+				}
 			}
 		}
 	}

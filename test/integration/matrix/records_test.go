@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"maps"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -11,9 +13,9 @@ import (
 
 // partitionOf is the partition of each key, out of three, by each partitioner.
 var partitionOf = map[string]map[string]int32{
-	"murmur2": {"a": 1, "b": 2, "c": 1},
-	"crc32":   {"a": 0, "b": 2, "c": 0},
-	"fnv1a":   {"a": 0, "b": 0, "c": 2},
+	"murmur2": {"a": 1, "b": 2, "c": 1, `"a"`: 2, `"b"`: 2, `"c"`: 1},
+	"crc32":   {"a": 0, "b": 2, "c": 0, `"a"`: 1, `"b"`: 0, `"c"`: 1},
+	"fnv1a":   {"a": 0, "b": 0, "c": 2, `"a"`: 0, `"b"`: 1, `"c"`: 2},
 }
 
 // checkRecords requires exactly one record for each event, in order within its key.
@@ -24,7 +26,7 @@ func (in *installation) checkRecords(records []*kgo.Record) {
 	}
 	pending := map[string][]event{}
 	for _, e := range in.events {
-		pending[e.key] = append(pending[e.key], e)
+		pending[in.key(e)] = append(pending[in.key(e)], e)
 	}
 	for _, r := range records {
 		key := string(r.Key)
@@ -38,11 +40,52 @@ func (in *installation) checkRecords(records []*kgo.Record) {
 		}
 		in.checkValue(e, r.Value)
 		in.checkHeaders(e, r.Headers)
+		if t.Failed() {
+			t.FailNow() // one misplaced record displaces all later ones
+		}
 	}
 }
 
+// converted returns a text as the Connect converter in a setting encodes it.
+func (in *installation) converted(setting, text string) string {
+	if in.settings[setting] == "json" {
+		return strconv.Quote(text)
+	}
+	return text
+}
+
+func (in *installation) key(e event) string { return in.converted("ROUTER_KEY_CONVERTER", e.key) }
+
+func (in *installation) id(e event) string {
+	if in.choice[tableShape] == "row-id" && !in.has("ROUTER_LEGACY_ENCODING") {
+		return e.id // a number
+	}
+	return in.converted("ROUTER_HEADER_CONVERTER", e.id)
+}
+
+// configuredHeaders returns the values of ROUTER_HEADERS.
+func (in *installation) configuredHeaders(e event) map[string]string {
+	want := map[string]string{}
+	if in.has("ROUTER_HEADERS") {
+		want["kind"], want["app"] = in.converted("ROUTER_HEADER_CONVERTER", "OrderCreated"), in.converted("ROUTER_HEADER_CONVERTER", "shop")
+	}
+	if in.urgentFrom > 0 && e.n >= in.urgentFrom {
+		want["urgent"] = "t"
+		if in.choice[format] == "debezium" {
+			want["urgent"] = "true"
+		}
+	}
+	return want
+}
+
 func (in *installation) checkValue(e event, value []byte) {
-	want := e.payload
+	want := in.converted("ROUTER_VALUE_CONVERTER", e.payload)
+	if in.has("ROUTER_EXPAND_JSON") {
+		want = strings.ReplaceAll(e.payload, " ", "")
+	}
+	if in.has("ROUTER_ENVELOPE") {
+		want = `{"payload":` + want + `,"event_type":"OrderCreated"}`
+	}
 	switch in.choice[registry] {
 	case "avro":
 		// The encoding is n, the union branch of the note, and the note's length and text.
@@ -72,10 +115,12 @@ func (in *installation) checkValue(e event, value []byte) {
 }
 
 func (in *installation) cloudEvent(e event) map[string]string {
-	return map[string]string{
+	attributes := map[string]string{
 		"specversion": "1.0", "id": e.id, "source": "/" + in.f.Service, "type": "OrderCreated", "subject": e.key,
-		"time": e.createdAt.Format(time.RFC3339), "partitionkey": e.key, "traceparent": traceparent,
+		"time": e.createdAt.Format(time.RFC3339Nano), "partitionkey": e.key, "traceparent": traceparent,
 	}
+	maps.Copy(attributes, in.configuredHeaders(e))
+	return attributes
 }
 
 func (in *installation) expectedHeaders(e event) map[string]string {
@@ -84,10 +129,12 @@ func (in *installation) expectedHeaders(e event) map[string]string {
 	case "native":
 		maps.Copy(want, map[string]string{
 			"event_id": e.id, "event_type": "OrderCreated", "aggregate_type": "Order", "aggregate_id": e.key,
-			"created_at": e.createdAt.Format(time.RFC3339),
+			"created_at": e.createdAt.Format(time.RFC3339Nano),
 		})
+		maps.Copy(want, in.configuredHeaders(e))
 	case "debezium": // ignores the headers column
-		want = map[string]string{"id": e.id}
+		want = in.configuredHeaders(e)
+		want["id"] = in.id(e)
 	case "cloudevents":
 		want["content-type"] = "application/json"
 		if encoding := in.choice[registry]; encoding == "avro" || encoding == "protobuf" {
@@ -100,7 +147,7 @@ func (in *installation) expectedHeaders(e event) map[string]string {
 		want["content-type"] = "application/cloudevents+json; charset=UTF-8"
 	}
 	if in.choice[tableShape] == "row-id" && in.choice[format] != "debezium" {
-		want["outbox_source"] = in.f.Service + "/" + in.f.DB.Name + "/public.outbox"
+		want["outbox_source"] = in.f.Service + "/" + in.f.DB.Name + "/" + in.table
 	}
 	if e.replayed {
 		want["replayed"] = "true"
