@@ -19,7 +19,7 @@ func TestMain(m *testing.M) { os.Exit(fixture.Run(m)) }
 
 func TestMatrix(t *testing.T) {
 	t.Parallel()
-	for _, p := range plans(*seed) {
+	for _, p := range plans() {
 		t.Run(p.choice.String(), func(t *testing.T) {
 			t.Parallel()
 			exercise(install(t, p, mockRegistry))

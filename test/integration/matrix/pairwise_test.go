@@ -123,8 +123,8 @@ func pairwise(seed uint64) []combination {
 func TestEveryPairIsCoveredOrRefused(t *testing.T) {
 	t.Parallel()
 	covered := map[pair]bool{}
-	for _, c := range pairwise(*seed) {
-		for _, p := range c.pairs() {
+	for _, plan := range plans() {
+		for _, p := range plan.choice.pairs() {
 			covered[p] = true
 		}
 	}

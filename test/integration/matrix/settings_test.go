@@ -4,6 +4,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"testing"
 
 	"walrelay/test/settings"
@@ -38,7 +39,7 @@ func newPlan(c combination) plan {
 		fromTable("RELAY_KEEP_DEAD_LETTERS")
 	}
 	if c[header] == "headers" {
-		s["ROUTER_HEADERS"] = "kind={event_type},app=shop"
+		fromTable("ROUTER_HEADERS")
 	}
 	if c[registry] != "plain" {
 		fromTable("ROUTER_SCHEMA_REGISTRY_URL", "ROUTER_SCHEMA_CHECK")
@@ -82,9 +83,12 @@ func (p plan) accepts(s settings.Setting) bool {
 	return true
 }
 
-// plans adds a random subset of the settings to two thirds of the combinations. It draws again until
-// every value occurs.
-func plans(seed uint64) []plan {
+// plans returns the installations of -matrix.seed.
+var plans = sync.OnceValue(func() []plan { return drawPlans(*seed) })
+
+// drawPlans adds a random subset of the settings to two thirds of the combinations. It draws again
+// until every value occurs.
+func drawPlans(seed uint64) []plan {
 	combinations := pairwise(seed)
 	random := rand.New(rand.NewPCG(seed, 1))
 	var all []plan
@@ -126,7 +130,7 @@ func undrawn(all []plan) (missing []string) {
 
 func TestEveryValueIsDrawn(t *testing.T) {
 	t.Parallel()
-	if missing := undrawn(plans(*seed)); len(missing) > 0 {
+	if missing := undrawn(plans()); len(missing) > 0 {
 		t.Errorf("no installation has %q", missing)
 	}
 }
