@@ -167,9 +167,12 @@ func (m *sources) enterPolling(ctx context.Context, conn *pgx.Conn, v table.Info
 		}
 	}
 	if m.wal != nil {
-		if err := m.wal.BeginPolling(ctx, conn, v, stored.Phase); err != nil {
-			return err
-		}
+		err = m.wal.BeginPolling(ctx, conn, v, stored.Phase)
+	} else {
+		err = state.For(&m.outbox).ClaimPolling(ctx, conn, v, "", func() {})
+	}
+	if err != nil {
+		return err
 	}
 	if stored.Phase != state.Polling || stored.Moved {
 		if err := state.For(&m.outbox).WriteState(ctx, conn.PgConn(), v, state.State{Phase: state.Polling}); err != nil {

@@ -31,7 +31,6 @@ func (s *Source) acquireLeadership(ctx context.Context, sql *pgx.Conn, tableOID 
 		probe.OnRequest = s.Shared.OnTakeoverRequest
 		err := probe.AwaitFree(ctx, func() {
 			s.setPhase(PhaseStandby)
-			s.polled.markIncomplete()
 			s.Shared.Log.Info("standby: another relay holds the lock of this table", "table", s.Outbox.Table.String())
 		})
 		if err != nil {

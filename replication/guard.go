@@ -253,21 +253,19 @@ func (s *Source) BeginPolling(ctx context.Context, conn *pgx.Conn, v table.Info,
 	}
 	s.observePublication(w)
 	s.polled.generation.Store(uint32(v.IDGeneration.Value))
-	_, gap, err := s.detectGap(ctx, conn, v, w, phase)
-	switch {
-	case err != nil || !w.Usable(v):
+	if _, _, err := s.detectGap(ctx, conn, v, w, phase); err != nil {
 		return err
-	case phase != state.Streaming:
-		s.polled.start(0)
-	case gap.Open: // the slot may have collected rows for a long time
-		from, err := s.firstUnpublished(ctx, conn, v, w)
-		if err != nil {
+	}
+	if err := s.claimPolling(ctx, conn, v); err != nil || !w.Usable(v) {
+		return err
+	}
+	var from pglogrepl.LSN
+	if phase == state.Streaming { // the slot may have collected rows since the last stream ended
+		if from, err = s.firstUnpublished(ctx, conn, v, w); err != nil {
 			return err
 		}
-		s.polled.start(from)
-	default:
-		s.polled.start(w.Current)
 	}
+	s.polled.start(from)
 	if t := s.prev.tracker; t != nil {
 		_, delivered := t.PublishedRows(outbox.Position{})
 		for _, p := range append(delivered, s.prev.list...) {

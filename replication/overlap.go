@@ -16,6 +16,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/internal/delivery"
 	"walrelay/internal/state"
+	"walrelay/internal/table"
 	"walrelay/outbox"
 )
 
@@ -53,11 +54,16 @@ type polledRows struct {
 	resent   big.Int // bit set of hashed record keys whose rows are no longer skipped
 }
 
+// start begins or continues to record rows. from is an LSN such that no later commit has been
+// published yet, or 0 if none is known.
 func (p *polledRows) start(from pglogrepl.LSN) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.stored = make(map[checkpoint.Row]bool)
-	if p.from, p.snapshot = from, ""; p.rows == nil {
+	p.stored, p.snapshot = make(map[checkpoint.Row]bool), ""
+	if p.from == 0 || from != 0 && from < p.from {
+		p.from = from
+	}
+	if p.rows == nil {
 		p.rows = make(map[checkpoint.Row]struct{})
 	}
 }
@@ -126,6 +132,12 @@ func (p *polledRows) stopResending() {
 }
 
 func resentBucket(key []byte) int { return int(crc32.ChecksumIEEE(key) % resentBuckets) }
+
+// claimPolling must precede the first row that a session polls. The record of polled rows stays
+// complete from one session to the next, unless another relay has polled in between.
+func (s *Source) claimPolling(ctx context.Context, conn *pgx.Conn, v table.Info) error {
+	return s.stateTable.ClaimPolling(ctx, conn, v, s.prev.process, s.polled.markIncomplete)
+}
 
 // TrackPolled wraps the Acker of an event that is published from the table, so that the stream
 // skips the event once Kafka has acknowledged it. Until then the application may delete its row,

@@ -78,6 +78,9 @@ func (x *session) loadResumeState(ctx context.Context, repl *pgconn.PgConn) erro
 	listed := m.load(in, plan)
 	x.stamp(&m.record)
 	if x.copying {
+		if err := x.source.claimPolling(ctx, x.sql, x.info); err != nil {
+			return err
+		}
 		if err := x.source.StorePolled(ctx, x.sql, listed); err != nil {
 			return err
 		}

@@ -57,3 +57,33 @@ ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system
 	}
 	return nil
 }
+
+// ClaimPolling records that process is about to publish rows from the table. If it was not the last
+// to do so, ClaimPolling first calls changed, because a write that reports an error may still commit.
+// The caller holds the advisory lock. A relay that never streams passes "", so that a table which is
+// only ever polled needs no write.
+//
+// The name is a field of the stored settings. WriteSettings removes it, which counts as a change.
+func (t Table) ClaimPolling(ctx context.Context, conn *pgx.Conn, v table.Info, process string, changed func()) error {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	var last string
+	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:poller-read */
+SELECT coalesce(max(snapshot::json ->> 'poller'), '') FROM %s WHERE outbox = $1 AND shard = %d`, t.SQLName(), settingsRow), t.Name()).Scan(&last)
+	if err != nil {
+		return fmt.Errorf("read the last poller from %s: %w", t.SQLName(), err)
+	}
+	if last == process {
+		return nil
+	}
+	changed()
+	_, err = conn.Exec(ctx, fmt.Sprintf(`/* walrelay:poller-write */
+INSERT INTO %s AS s (outbox, shard, table_oid, system_id, snapshot)
+SELECT $1, %d, $2::oid, system_identifier, jsonb_build_object('poller', $3::text)::text FROM pg_control_system()
+ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = (coalesce(s.snapshot, '{}')::jsonb || excluded.snapshot::jsonb)::text, updated_at = now()`,
+		t.SQLName(), settingsRow), t.Name(), v.TableOID, process)
+	if err != nil {
+		return fmt.Errorf("write the poller to %s: %w", t.SQLName(), err)
+	}
+	return nil
+}

@@ -5,26 +5,34 @@ import "github.com/jackc/pgx/v5/pgtype"
 // polledShard marks the slotRows that list polled rows. The model adds one for each write.
 const polledShard = -1
 
-// polledRows registers the statements with which exactly-once stores the rows that it has polled.
+// pollerShard marks the slotRows that name the last process that polled.
+const pollerShard = -2
+
+// polledRows registers the statements that store which process polls and, in exactly-once, the rows
+// that it has polled.
 func (s *Server) polledRows() {
 	const text = pgtype.TextOID
 	s.Handle(Statement{
-		Match: Tagged("polled-write"), Params: []uint32{text, pgtype.OIDOID, text, pgLSN},
+		Match: Tagged("poller-read"), Params: []uint32{text}, Columns: []Column{{"poller", text}},
 		Run: func(c *Call) ([][]any, error) {
 			owner, err := c.stateOwner()
-			if err != nil {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			return [][]any{{s.slotRowLocked(owner, pollerShard).text}}, err
+		},
+	})
+	s.Handle(Statement{
+		Match: Tagged("poller-write"), Params: []uint32{text, pgtype.OIDOID, text},
+		Run: func(c *Call) ([][]any, error) {
+			if err := s.awaitState(c); err != nil {
 				return nil, err
 			}
-			r := slotRow{owner: owner, shard: polledShard}
-			c.Conn.atEnd(func(commit bool) {
-				if commit {
-					r.end = s.writeOtherLocked(true)
-					s.slotRows = append(s.slotRows, r)
-				}
-			})
-			c.Tag = "INSERT 0 1"
-			return nil, c.Scan(2, &r.text)
+			return nil, s.appendSlotRow(c, pollerShard)
 		},
+	})
+	s.Handle(Statement{
+		Match: Tagged("polled-write"), Params: []uint32{text, pgtype.OIDOID, text, pgLSN},
+		Run: func(c *Call) ([][]any, error) { return nil, s.appendSlotRow(c, polledShard) },
 	})
 	s.Handle(Statement{
 		Match: Tagged("polled-read"), Params: []uint32{text, pgLSN}, Columns: []Column{{"snapshot", text}},
@@ -45,4 +53,21 @@ func (s *Server) polledRows() {
 			return rows, err
 		},
 	})
+}
+
+// appendSlotRow stores the statement's third parameter when its transaction commits.
+func (s *Server) appendSlotRow(c *Call, shard int32) error {
+	owner, err := c.stateOwner()
+	if err != nil {
+		return err
+	}
+	r := slotRow{owner: owner, shard: shard}
+	c.Conn.atEnd(func(commit bool) {
+		if commit {
+			r.end = s.writeOtherLocked(true)
+			s.slotRows = append(s.slotRows, r)
+		}
+	})
+	c.Tag = "INSERT 0 1"
+	return c.Scan(2, &r.text)
 }
