@@ -16,8 +16,8 @@ import (
 //   - A position is valid only if it is stored in the database, or if PostgreSQL has not restarted
 //     since it was taken. After a restore or failover, other transactions can have the same LSNs,
 //     and updates or dead letters can be missing.
-//   - If a row is published again, so are all rows after it. Otherwise a key could end on an older
-//     event.
+//   - If a row is published again, so are all later rows of its Kafka partition. Otherwise a key
+//     could end on an older event.
 
 // resumeInput is everything that the decision depends on.
 type resumeInput struct {
@@ -44,6 +44,8 @@ type previousSession struct {
 	process            string
 	serverStarted      time.Time
 	settled, published outbox.Position
+	confirmable        pglogrepl.LSN // the session cannot have confirmed a later LSN
+	inheritedLocked    bool          // it took over locked rows, which the slot may have passed
 
 	// acked lists the acknowledged rows at or after a position, in stream order, and returns the
 	// position from which the list is complete. It has no side effects.
@@ -108,6 +110,13 @@ func planResume(in resumeInput) resumePlan {
 		plan.skip = in.distinct(listed)
 	}
 	return plan
+}
+
+// replaysUnsettled reports whether the stream delivers every row that the previous session left
+// unsettled.
+func (in resumeInput) replaysUnsettled() bool {
+	p := in.previous
+	return p != nil && p.serverStarted.Equal(in.server.started) && in.confirmed <= p.confirmable && !p.inheritedLocked
 }
 
 // recordPositionValid reports whether the position in the checkpoint record on Kafka is known to

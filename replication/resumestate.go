@@ -86,9 +86,10 @@ func (x *session) loadResumeState(ctx context.Context, repl *pgconn.PgConn) erro
 		}
 	}
 	// Settle the rows that earlier sessions published now, because the stream will not replay those
-	// that the slot has passed. The exception is at-least-once with older rows still unsettled: the
-	// stream then replays them all, and they must be settled in that order.
-	if in.record != nil || !m.settled.Before(m.published) {
+	// that the slot has passed. At-least-once leaves them to the stream if that replays them all, so
+	// that they are settled in order, and only after the stored position has passed them.
+	replayed := m.settled.Before(m.published) || !x.copying && in.replaysUnsettled()
+	if in.record != nil || !replayed {
 		if m.record.Unsettled, err = x.source.action.settleListed(ctx, x, listed); err != nil {
 			return x.outbox.ExplainSettleError(err)
 		}
@@ -138,9 +139,13 @@ func (s *Source) previous() *previousSession {
 	if tracker == nil {
 		return nil
 	}
+	// If a record fails or waits for its topic, so do all later ones of its partition. Rows that were
+	// acknowledged after it therefore need not follow it again.
+	tracker.KeepAcknowledged()
 	settled, _ := tracker.SettledPosition()
 	return &previousSession{
 		process: s.prev.process, serverStarted: s.prev.started, settled: settled, published: s.prev.published,
+		confirmable: s.prev.settled, inheritedLocked: s.prev.inheritedLocked,
 		acked: func(at outbox.Position) (outbox.Position, []checkpoint.Pending) {
 			from, rows := tracker.PublishedRows(at)
 			return from, append(rows, notReplayed...)

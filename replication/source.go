@@ -123,6 +123,8 @@ type Source struct {
 		undecodable   *undecodable     // WAL that the next session skips
 		sweep         sweepPosition
 		discarded     map[checkpoint.Row]bool
+
+		inheritedLocked bool // the last session started with published rows that were locked
 	}
 }
 
@@ -181,6 +183,7 @@ func (s *Source) recordSession(x *session, err error) {
 	published, _ := x.tracker.PublishedPosition()
 	p.published = later(x.resume.published, published)
 	p.started, p.record = x.origin.serverStarted, x.record
+	p.inheritedLocked = len(x.resume.record.Unsettled) > 0
 	if len(x.settling.missed) > 0 {
 		p.missed = x.settling.missed
 	}

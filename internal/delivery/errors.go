@@ -87,8 +87,7 @@ func (e *UnsendableError) Unwrap() error { return e.Err }
 func (e *UnsendableError) DeadLetter() (topic, code string) { return "", "unprintable" }
 
 // IsAbandoned reports whether a record failed because the producer stopped waiting for its
-// partition. Acknowledged records then belong to other partitions or precede it, so they need not
-// be sent again.
+// partition.
 func IsAbandoned(err error) bool {
 	var abandoned interface{ Abandoned() }
 	return errors.As(err, &abandoned)

@@ -175,9 +175,6 @@ func (w *Window) Complete(token uint64, err error) (failure error) {
 		r.otherError.Store(true)
 	}
 	first := w.failure.CompareAndSwap(nil, &err)
-	if first && IsAbandoned(err) {
-		w.Tracker.KeepAcknowledged()
-	}
 	w.failedRows.Add(1) // after the store above, so that Failed is accurate once Drained is true
 	if w.Tracker.Wake(); !first {
 		return nil
