@@ -203,12 +203,11 @@ func (x *session) run(stopCtx, abortCtx context.Context) error {
 		if err != nil {
 			return err
 		}
-		restart := x.notices.requested || release == delivery.ReleaseFinished || diversion.Outdated()
-		if restart && stopCtx.Err() == nil || x.shared.DeadLetters.Buffer.Stale() {
+		if restart := x.restartReason(stopCtx, release); restart != nil {
 			if err := x.settleAgain(abortCtx); err != nil {
-				return err // the request is stored, so the next session finds it
+				return err // a request is stored, so the next session finds it
 			}
-			return delivery.ErrOperatorRequest // the next session inherits rows that are still locked
+			return restart // the next session inherits rows that are still locked
 		}
 		if idle && x.source.yield.Load() {
 			return ErrYielded
@@ -221,6 +220,23 @@ func (x *session) run(stopCtx, abortCtx context.Context) error {
 		}
 	}
 	return x.settleRemaining(abortCtx)
+}
+
+// restartReason returns why the session must be replaced before the next poll, or nil.
+func (x *session) restartReason(stopCtx context.Context, release delivery.ReleaseStatus) error {
+	switch {
+	case x.shared.DeadLetters.Buffer.Stale():
+		return delivery.ErrBlockedKeysStale
+	case stopCtx.Err() != nil:
+		return nil
+	case x.notices.requested:
+		return delivery.ErrOperatorRequest
+	case release == delivery.ReleaseFinished:
+		return delivery.ErrReleaseFinished
+	case x.shared.DeadLetters.Diversion.Outdated():
+		return delivery.ErrDiversionOutdated
+	}
+	return nil
 }
 
 // finish clears the reported state and passes the unsettled rows to the next session.

@@ -58,7 +58,7 @@ func (x *session) snapshotBatch(stopCtx, abortCtx context.Context, chunk *state.
 		return chunk.Clear(abortCtx, x.conn)
 	}
 	if err = x.awaitSettled(stopCtx, abortCtx); err == nil && x.shared.DeadLetters.Buffer.Stale() {
-		return delivery.ErrOperatorRequest // the next session reloads the blocked keys
+		return delivery.ErrBlockedKeysStale
 	}
 	return err
 }

@@ -102,7 +102,7 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 		err := r.session(term, stopCtx, abortCtx)
 		// ended is true if the session did not end because of a shutdown. Its error is then not
 		// reported as a failed shutdown, even if one is requested during the drain below.
-		ended := stopCtx.Err() == nil || errors.Is(err, delivery.ErrOperatorRequest) || errors.Is(err, errModeChanged)
+		ended := stopCtx.Err() == nil || delivery.RoutineRestart(err) != nil || errors.Is(err, errModeChanged)
 		if ferr := r.drain(term, abortCtx); ferr != nil {
 			return errors.Join(err, ferr)
 		}
@@ -128,7 +128,8 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 			}
 			continue
 		}
-		if r.source.Progress() != before || time.Since(began) > stableSession {
+		advanced := r.source.Progress() != before || time.Since(began) > stableSession
+		if advanced {
 			b.reset()
 			r.failed.Store(nil)
 		}
@@ -142,7 +143,7 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 			err = stuck
 		}
 		r.report(err)
-		if v == retryNow {
+		if v == retryNow || v == retryNowIfAdvanced && advanced {
 			continue
 		}
 		if !b.wait(stopCtx) {
@@ -155,8 +156,8 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 func (r *Relay) report(err error) {
 	e := &monitor.Failure{Reason: reason(err), Text: err.Error(), At: time.Now()}
 	r.metrics.sessions.WithLabelValues(e.Reason).Inc()
-	if errors.Is(err, delivery.ErrOperatorRequest) {
-		r.log.Info("applying an operator request")
+	if restart := delivery.RoutineRestart(err); restart != nil {
+		r.log.Info(restart.Text)
 		return
 	}
 	if _, discarded := errors.AsType[*delivery.PoisonError](err); discarded {

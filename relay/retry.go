@@ -23,7 +23,8 @@ type retryPolicy uint8
 const (
 	retryLater retryPolicy = iota // after the backoff
 	retryNow
-	exit // needs an operator
+	retryNowIfAdvanced // otherwise after the backoff, because the next session may end the same way
+	exit               // needs an operator
 )
 
 // classify returns the retry policy for a session error, and the error to report.
@@ -37,6 +38,8 @@ func (r *Relay) classify(ctx context.Context, err error) (retryPolicy, error) {
 	switch {
 	case errors.Is(err, errModeChanged), errors.Is(err, delivery.ErrOperatorRequest), delivery.IsAbandoned(err):
 		return retryNow, err
+	case delivery.RoutineRestart(err) != nil:
+		return retryNowIfAdvanced, err
 	case postgres.IsAuthenticationFailure(err):
 		return r.auth.rejected(time.Now()), err
 	case errors.As(err, &fatal):
@@ -115,8 +118,6 @@ func reason(err error) string {
 		return restart.Reason
 	case replication.Swept(err):
 		return monitor.ReasonSwept
-	case errors.Is(err, delivery.ErrOperatorRequest):
-		return "asked"
 	case replication.IsServerShutdown(err):
 		return "server_stopping"
 	case replication.Expired(err), polling.Expired(err):

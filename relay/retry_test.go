@@ -88,6 +88,8 @@ func TestReasonsAreLabels(t *testing.T) {
 		"malformed_stream":    fmt.Errorf("stream: %w", &decoder.MalformedError{Kind: 'b'}),
 		"schema_changed":      fmt.Errorf("check: %w", errTableDropped),
 		"wal_gap":             &delivery.RestartError{Reason: delivery.ReasonGap},
+		"asked":               errors.Join(delivery.ErrOperatorRequest, nil),
+		"reshard":             delivery.ErrCutover,
 		"given_up":            &delivery.PoisonError{Err: io.EOF},
 	} {
 		if got := reason(err); got != want {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
+	"walrelay/internal/delivery"
 	"walrelay/internal/leader"
 	"walrelay/internal/walsender"
 )
@@ -142,7 +143,7 @@ func (x *session) keepalive(msg []byte) error {
 		return err
 	}
 	if x.reachedStop(end) {
-		return errStopAt
+		return delivery.ErrCutover
 	}
 	if !x.tracker.InTransaction() {
 		x.reached(end)

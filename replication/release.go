@@ -71,7 +71,7 @@ func (x *session) stepRelease() error {
 	case err != nil:
 		return err
 	case status == delivery.ReleaseFinished:
-		x.forwardRequest()
+		x.requestRestart(delivery.ErrReleaseFinished)
 	case status == delivery.ReleaseWaiting:
 		x.releasing.timer.Reset(maxReleasePause)
 	default:

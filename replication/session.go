@@ -122,7 +122,7 @@ type shutdown struct {
 	idleUntil pglogrepl.LSN   // the stream has no further commit before this LSN; 0 if unknown
 	requested <-chan struct{} // closed when the relay is asked to stop
 	target    pglogrepl.LSN   // end of the WAL when the shutdown began
-	since     time.Time       // when the shutdown or operator request was noticed, or zero
+	since     time.Time       // when the shutdown or restart request was noticed, or zero
 	err       error           // the session's result if the loop returns errEnded
 }
 
@@ -309,8 +309,8 @@ type signals struct {
 	wake        chan struct{}      // delivers the interrupt to waitFor
 	room        *checkpoint.Waiter // a row was acknowledged or settled
 
-	sqlFailure atomic.Pointer[error] // why the settle goroutine ended
-	request    atomic.Bool           // an operator request awaits the next session
+	sqlFailure atomic.Pointer[error]                 // why the settle goroutine ended
+	restart    atomic.Pointer[delivery.RestartError] // why the session must end gracefully, or nil
 }
 
 // interrupt wakes the stream goroutine. It sets the flag before the read deadline, and setDeadline

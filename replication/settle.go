@@ -113,7 +113,7 @@ func (x *session) settleLoop(ctx context.Context) error {
 		}
 		if x.shared.DeadLetters.Buffer.Stale() {
 			x.source.polled.stopResending()
-			return delivery.ErrOperatorRequest // restart now, or rows would be blocked by a dead letter that no longer exists
+			return delivery.ErrBlockedKeysStale // restart now, or rows would be blocked by a dead letter that no longer exists
 		}
 		if n > 0 {
 			backoff = retryMin
@@ -146,7 +146,7 @@ func inBackground(ctx context.Context, f func(context.Context)) (stop func()) {
 // The check comes first, because a WAL gap may be why rows were missed.
 func (x *session) runPeriodic(ctx context.Context) error {
 	if x.shared.DeadLetters.Diversion.Outdated() {
-		x.forwardRequest()
+		x.requestRestart(delivery.ErrDiversionOutdated)
 	}
 	missed := x.settling.swept.Load()
 	if now := time.Now(); missed != nil || x.settling.requested || !now.Before(x.settling.nextCheck) {
@@ -219,11 +219,10 @@ func (x *session) applyOutcomes(pending []checkpoint.Pending, outcomes []checkpo
 	return settled, nil
 }
 
-// forwardRequest makes the stream goroutine end the session, so that the next one applies an
-// operator request. The settle goroutine keeps running meanwhile: rows left unsettled would be
-// redelivered if the relay stopped before the next session.
-func (x *session) forwardRequest() {
-	if !x.signals.request.Swap(true) {
+// requestRestart makes the stream goroutine end the session. The settle goroutine keeps running
+// meanwhile: rows left unsettled would be redelivered if the relay stopped before the next session.
+func (x *session) requestRestart(why *delivery.RestartError) {
+	if x.signals.restart.CompareAndSwap(nil, why) {
 		x.interrupt()
 	}
 }
@@ -263,7 +262,7 @@ func (x *session) checkServer(ctx context.Context) error {
 	x.feedback.trusted.Store(true)
 	if x.settling.requested {
 		x.settling.requested = false
-		x.forwardRequest()
+		x.requestRestart(delivery.ErrOperatorRequest)
 	}
 	if w.SafeWALSize < 0 && w.WALStatus != "" && w.WALStatus != "lost" && !x.source.warnedUnlimited.Swap(true) {
 		x.log.Warn("the server retains WAL for this slot without a limit: while no relay runs, it can fill the disk",

@@ -8,7 +8,6 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"walrelay/decoder"
-	"walrelay/internal/delivery"
 	"walrelay/internal/slot"
 	"walrelay/internal/walsender"
 )
@@ -16,8 +15,9 @@ import (
 // shutDown ends the session gracefully. Callers prefer a transaction boundary, because only whole
 // transactions can be confirmed.
 func (x *session) shutDown() error {
-	if !x.stopping() { // an operator request: leave locked rows to the next session
-		x.shutdown.err = errors.Join(delivery.ErrOperatorRequest, x.drain(finishTimeout))
+	if !x.stopping() { // a restart: leave locked rows to the next session
+		x.awaitInFlight() // so that the stored progress covers them, even if Kafka is slow
+		x.shutdown.err = errors.Join(x.signals.restart.Load(), x.drain(finishTimeout))
 		return errEnded
 	}
 	x.log.Info("stopping: waiting for events in flight", "in_flight", x.tracker.InFlight(), "unsettled", x.tracker.Unsettled())

@@ -8,10 +8,6 @@ import (
 	"walrelay/internal/delivery"
 )
 
-// errStopAt exits the stream loop at the LSN from which walrelay reshard assigns transactions to
-// other shards.
-var errStopAt = errors.New("the stream has reached the LSN at which the shard count changes")
-
 // reachedStop reports whether the stream ends before a commit or keepalive at this LSN.
 func (x *session) reachedStop(at pglogrepl.LSN) bool {
 	return x.shared.StopAt != 0 && at >= x.shared.StopAt && !x.tracker.InTransaction()
@@ -21,5 +17,5 @@ func (x *session) reachedStop(at pglogrepl.LSN) bool {
 // walrelay reshard that this shard is complete.
 func (x *session) stopAt() error {
 	x.shutdown.idleUntil = x.shared.StopAt
-	return errors.Join(delivery.ErrOperatorRequest, x.drain(drainTimeout))
+	return errors.Join(delivery.ErrCutover, x.drain(drainTimeout))
 }

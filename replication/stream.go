@@ -36,7 +36,7 @@ func (x *session) stream(abortCtx context.Context) error {
 		return x.shutdown.err
 	case abortCtx.Err() != nil:
 		return abortCtx.Err()
-	case errors.Is(err, errStopAt):
+	case errors.Is(err, delivery.ErrCutover):
 		return x.stopAt()
 	case errors.As(err, &skip):
 		return x.drainBefore(skip)
@@ -105,14 +105,14 @@ func (x *session) step() error {
 // errEnded exits the stream loop. The session's result, which may be nil, is in shutdown.err.
 var errEnded = errors.New("the session has ended")
 
-// handleInterrupt reacts to a failure, a shutdown, an operator request or a new LSN to confirm.
+// handleInterrupt reacts to a failure, a shutdown, a requested restart or a new LSN to confirm.
 func (x *session) handleInterrupt() error {
 	x.signals.interrupted.Store(false)
 	if err := x.failure(); err != nil && (!x.window.NeedsResend() || x.signals.sqlFailure.Load() != nil) {
 		x.shutdown.err = err
 		return errEnded
 	}
-	if x.shutdown.since.IsZero() && (x.stopping() || x.signals.request.Load()) {
+	if x.shutdown.since.IsZero() && (x.stopping() || x.signals.restart.Load() != nil) {
 		x.shutdown.since = time.Now()
 		x.requestApproval() // this also reads the end of the WAL, which catchingUp needs
 	}
@@ -273,7 +273,7 @@ func (x *session) handleDecoded(kind decoder.Kind, err error) error {
 	case decoder.KindBegin:
 		x.txn.begin = x.decoder.Begin()
 		if x.reachedStop(x.txn.begin.FinalLSN) {
-			return errStopAt
+			return delivery.ErrCutover
 		}
 		x.wire.Committed(x.txn.begin.CommitTime)
 		x.txn.position.LSN, x.txn.position.Ordinal = x.txn.begin.FinalLSN, 0

@@ -8,10 +8,6 @@ import (
 	"walrelay/outbox"
 )
 
-// ErrOperatorRequest ends a session after a pause, resume, retry or discard request. The next
-// session applies the request before it reads rows.
-var ErrOperatorRequest = errors.New("restarting the session to apply an operator request")
-
 // PoisonError halts the relay at an unpublishable row. All earlier rows are published; neither this
 // row nor any later one is confirmed.
 type PoisonError struct {

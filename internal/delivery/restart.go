@@ -1,10 +1,13 @@
 package delivery
 
+import "errors"
+
 // RestartError ends a session on purpose, although its connections work, so that the next session
 // can adapt to a change.
 type RestartError struct {
-	Reason string // the label in walrelay_reconnects_total
-	Text   string
+	Reason  string // the label in walrelay_reconnects_total
+	Text    string
+	Routine bool // the restart is part of normal operation, and is not reported as a failure
 }
 
 // Values of RestartError.Reason.
@@ -14,4 +17,37 @@ const (
 	ReasonSubscriber    = "subscriber"
 )
 
+// The routine restarts.
+var (
+	// ErrOperatorRequest follows a pause, resume, retry or discard request. The next session applies
+	// the request before it reads rows.
+	ErrOperatorRequest = routine("asked", "applying an operator request")
+
+	// ErrReleaseFinished ends the diversion of the topics whose dead letters have been released.
+	ErrReleaseFinished = routine("released", "restarting the session to complete the release of dead letters")
+
+	// ErrDiversionOutdated follows a change of the unavailable topics.
+	ErrDiversionOutdated = routine("topic_availability", "restarting the session because the availability of a topic has changed")
+
+	// ErrBlockedKeysStale means that a key is blocked by a dead letter that was never written.
+	ErrBlockedKeysStale = routine("blocked_keys", "restarting the session to reload the blocked keys")
+
+	// ErrCutover ends a stream at the LSN from which walrelay reshard assigns transactions to other
+	// shards. It recurs until all earlier events are published.
+	ErrCutover = routine("reshard", "the stream has reached the LSN at which the shard count changes")
+)
+
+func routine(reason, text string) *RestartError {
+	return &RestartError{Reason: reason, Text: text, Routine: true}
+}
+
 func (e *RestartError) Error() string { return e.Text }
+
+// RoutineRestart returns the routine restart that ended a session, or nil.
+func RoutineRestart(err error) *RestartError {
+	restart, ok := errors.AsType[*RestartError](err)
+	if !ok || !restart.Routine {
+		return nil
+	}
+	return restart
+}

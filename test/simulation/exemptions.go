@@ -300,7 +300,7 @@ func (w *world) exitExemption(p *process, err error) exemption {
 		}
 	case fatal && w.plan.Setup.After == checkpoint.Keep && w.inGap(), w.refusedFirstBacklog(err):
 		return operatorNeeded
-	case fatal, errors.Is(err, delivery.ErrOperatorRequest):
+	case fatal, delivery.RoutineRestart(err) != nil:
 	case p.stopped.Load() && (p.aborted.Load() || p.stopTime() >= p.settings.shutdownTimeout() || w.faulted.Load()):
 		return interruptedStop
 	}
