@@ -13,16 +13,11 @@ import (
 	"walrelay/internal/postgres"
 	"walrelay/internal/slot"
 	"walrelay/internal/state"
-	"walrelay/internal/table"
 )
 
-const (
-	// leaderGrace is how long a shard with unpublished WAL may lack a leader. It exceeds the
-	// relay's longest backoff.
-	leaderGrace = 20 * time.Second
-
-	settleBatch = 2000 // rows per statement
-)
+// leaderGrace is how long a shard with unpublished WAL may lack a leader. It exceeds the relay's
+// longest backoff.
+const leaderGrace = 20 * time.Second
 
 // oldShard is the stored state of a shard that is being replaced.
 type oldShard struct {
@@ -193,24 +188,4 @@ func (c *change) awaitStreams(ctx context.Context, before oldShards, at pglogrep
 		}
 		return false, err
 	})
-}
-
-// settlePublished fences an old shard's producer in exactly-once, and settles the rows that only its
-// checkpoint record lists as published. The new shards never read that record.
-func (c *change) settlePublished(ctx context.Context, old *table.Outbox) error {
-	record, err := c.options.Guarantee.Resume(ctx, c.conn, old, c.info)
-	if record == nil || old.AfterPublish == checkpoint.Keep {
-		return err
-	}
-	settler := checkpoint.NewSettler(c.conn, old.SettleTarget(c.info), nil)
-	for rows := range slices.Chunk(slices.Concat(record.Unsettled, record.Ahead), settleBatch) {
-		err := await(ctx, "another transaction to unlock published rows (see pg_stat_activity)", func(ctx context.Context) (bool, error) {
-			outcomes, err := settler.Settle(ctx, rows, nil)
-			return !slices.Contains(outcomes, checkpoint.Locked) && !slices.Contains(outcomes, checkpoint.Invisible), err
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return settler.Close(ctx)
 }

@@ -196,7 +196,7 @@ func (c *change) switchTo(ctx context.Context, next state.Sharding, at pglogrepl
 		}
 	}
 	for _, s := range old {
-		if err := c.settlePublished(ctx, s.slots.Outbox); err != nil {
+		if err := c.settlePublished(ctx, s); err != nil {
 			return err
 		}
 	}
