@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -40,7 +41,6 @@ func (p *Producer) newClient() (*kgo.Client, error) {
 		kgo.SeedBrokers(p.cfg.Brokers...),
 		kgo.ClientID(p.cfg.ClientID),
 		kgo.SoftwareNameAndVersion("walrelay", "1"),
-		kgo.WithLogger(newClientLog(p.log, p.failures, p.mode.onClientLog)),
 		kgo.WithHooks(
 			p.connectivity,
 			p.failures,
@@ -62,9 +62,7 @@ func (p *Producer) newClient() (*kgo.Client, error) {
 		kgo.UnknownTopicRetries(unknownTopicRetries),
 		kgo.ProducerOnDataLossDetected(p.onDataLoss),
 	}
-	opts = append(opts, p.mode.clientOptions()...)
-	opts = append(opts, p.connect...)
-	client, err := kgo.NewClient(append(opts, p.opts...)...)
+	client, err := kgo.NewClient(slices.Concat(opts, p.mode.clientOptions(), p.opts, p.guardOptions())...)
 	if err != nil {
 		return nil, fmt.Errorf("create the kafka client: %w", err)
 	}

@@ -36,7 +36,7 @@ func (ts *topics) lookup(ctx context.Context, due map[string]*topic) error {
 	}
 	now := time.Now()
 	for _, t := range due {
-		t.found, t.due = nil, now.Add(maxLookupDelay)
+		t.found, t.deleted, t.due = nil, false, now.Add(maxLookupDelay)
 	}
 	var create, present []*topic
 	for i := range resp.Topics {
@@ -45,6 +45,7 @@ func (ts *topics) lookup(ctx context.Context, due map[string]*topic) error {
 			continue
 		}
 		t := due[*r.Topic]
+		wanted := t.wanted.Swap(false)
 		switch err := kerr.ErrorForCode(r.ErrorCode); {
 		case err == nil && len(r.Partitions) > 0:
 			if t.missing && !allHaveLeaders(r) && now.Sub(t.lookupStart) < newTopicWait {
@@ -61,12 +62,18 @@ func (ts *topics) lookup(ctx context.Context, due map[string]*topic) error {
 				ts.notReady(t, err) // just created, and still propagating
 				continue
 			}
+			if t.state() == topicOpen {
+				t.deleted = true
+				continue
+			}
 			if !ts.p.cfg.TopicCreate {
 				ts.markUnavailable(t, err, fmt.Sprintf("create the topic (kafka-topics.sh --bootstrap-server %s --create --topic %s), or set KAFKA_TOPIC_CREATE=true",
 					strings.Join(ts.p.cfg.Brokers, ","), t.name))
 				continue
 			}
-			create = append(create, t)
+			if wanted || t.state() == topicPending { // only an event creates a topic
+				create = append(create, t)
+			}
 		case errors.Is(err, kerr.InvalidTopicException):
 			ts.markInvalid(t, err)
 		case errors.Is(err, kerr.TopicAuthorizationFailed):

@@ -3,6 +3,7 @@ package sink
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"testing"
 
@@ -32,7 +33,8 @@ func TestFailedBatchIsNotOvertaken(t *testing.T) {
 			t.Parallel()
 			k := startFake(t, kfake.SeedTopics(1, "t"))
 			delay := &delayedFailure{failed: make(chan struct{}), release: make(chan struct{})}
-			p := start(t, k, nil, kgo.WithHooks(delay))
+			callersLog := &logBuffer{} // a logger of the caller must not replace the producer's
+			p := start(t, k, nil, kgo.WithHooks(delay), kgo.WithLogger(kgo.BasicLogger(callersLog, kgo.LogLevelInfo, nil)))
 			p.send(0, "t", "k", "0")
 			p.acks.wait(t, 1)
 
@@ -64,6 +66,9 @@ func TestFailedBatchIsNotOvertaken(t *testing.T) {
 			}
 			if got != "0123" {
 				t.Errorf("order %s, want 0123", got)
+			}
+			if !strings.Contains(callersLog.String(), code.Message) {
+				t.Error("the caller's logger did not receive the failure")
 			}
 		})
 	}

@@ -56,13 +56,21 @@ func (p *Producer) UnavailablePartitions(ctx context.Context, names []string) (m
 	return unavailable, nil
 }
 
-// fetchMetadata disables auto-creation, which would ignore the KAFKA_TOPIC_* settings.
 func (p *Producer) fetchMetadata(ctx context.Context, names []string) (*kmsg.MetadataResponse, error) {
+	return p.requestMetadata(ctx, metadataRequest(names))
+}
+
+// metadataRequest disables auto-creation, which would ignore the KAFKA_TOPIC_* settings.
+func metadataRequest(names []string) *kmsg.MetadataRequest {
 	req := kmsg.NewPtrMetadataRequest()
 	req.AllowAutoTopicCreation, req.Topics = false, make([]kmsg.MetadataRequestTopic, len(names))
 	for i := range names {
 		req.Topics[i].Topic = &names[i]
 	}
+	return req
+}
+
+func (p *Producer) requestMetadata(ctx context.Context, req *kmsg.MetadataRequest) (*kmsg.MetadataResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	return req.RequestWith(ctx, p.client.Load())

@@ -41,12 +41,13 @@ type Producer struct {
 	cfg          Config
 	log          *slog.Logger
 	reg          prometheus.Registerer
-	opts         []kgo.Opt
+	opts         []kgo.Opt // for TLS and SASL, followed by the caller's
+	caller       callerOptions
+	leaseValid   func() bool // nil if records need no lease
 	metrics      *metrics
 	connectivity *connectivity
 	failures     *failureStats
 	throttle     *throttle
-	connect      []kgo.Opt // client options for TLS and SASL
 	topics       *topics
 	pool         pool
 	ages         ageTracker
@@ -71,7 +72,8 @@ type Producer struct {
 }
 
 // New validates cfg and creates a producer, which connects on first use. opts override the kgo
-// options derived from cfg.
+// options derived from cfg, but New refuses those that would break the order of records, such as
+// kgo.DisableIdempotentWrite. A kgo.WithLogger receives the client's log in addition to log.
 func New(cfg Config, reg prometheus.Registerer, log *slog.Logger, opts ...kgo.Opt) (*Producer, error) {
 	if errs := cfg.Validate(); len(errs) > 0 {
 		return nil, errors.Join(errs...)
@@ -80,7 +82,6 @@ func New(cfg Config, reg prometheus.Registerer, log *slog.Logger, opts ...kgo.Op
 		cfg:          cfg,
 		log:          log,
 		reg:          reg,
-		opts:         opts,
 		wake:         make(chan struct{}, 1),
 		drained:      make(chan struct{}, 1),
 		abandon:      make(chan struct{}, 1),
@@ -98,7 +99,10 @@ func New(cfg Config, reg prometheus.Registerer, log *slog.Logger, opts ...kgo.Op
 	if err != nil {
 		return nil, err
 	}
-	p.connect = connect
+	p.opts = append(connect, opts...)
+	if p.caller, err = readOptions(cfg.Brokers, p.opts); err != nil {
+		return nil, err
+	}
 	p.topics = newTopics(p)
 	if cfg.Schemas.URL != "" {
 		if p.topics.registry, err = NewRegistry(cfg.Schemas, log); err != nil {
@@ -202,6 +206,7 @@ func (p *Producer) admit(e *Entry, to Acker, token uint64) error {
 		if e.needsRecheck(f, err, now) { // the error may stem from outdated metadata or schema
 			return p.reload(e.topic, f)
 		}
+		e.topic.wanted.Store(true)
 		p.metrics.countRejected(err)
 		return err
 	}

@@ -27,6 +27,7 @@ type topic struct {
 	denied    atomic.Pointer[topicFailure] // the last produce error, if it had class Topic
 	inFlight  atomic.Int64                 // records that count towards Producer.outstanding
 	used      atomic.Bool                  // a record was produced since the last checkPartitionCounts
+	wanted    atomic.Bool                  // an event has needed the unwritable topic since its last lookup
 	queue     queue
 
 	generation atomic.Pointer[generation] // groups the records since the topic's last failure
@@ -42,6 +43,7 @@ type topic struct {
 	loggedErr        error      // the last error that was logged
 	createdAt        time.Time  // when this producer last created the topic
 	missing          bool       // the broker reported the topic as unknown since lookupStart
+	deleted          bool       // the last lookup was only a refresh, and found that the topic is gone
 	minimalConfig    bool       // create the checkpoint topic with the minimal configuration
 
 	client           *kgo.Client // the client that has cached the topic id and batch limit below
@@ -392,6 +394,11 @@ func (ts *topics) applyResults(ctx context.Context, due map[string]*topic, waiti
 	client := ts.p.client.Load()
 	opened := false
 	for _, t := range due {
+		if t.deleted {
+			delete(waiting, t)
+			ts.forget(t)
+			continue
+		}
 		f := t.found
 		if f == nil {
 			continue
@@ -423,6 +430,14 @@ func (ts *topics) applyResults(ctx context.Context, due map[string]*topic, waiti
 		notify(ts.p.wake)
 	}
 	return nil
+}
+
+// forget ends the lookups of a deleted topic until its next record.
+func (ts *topics) forget(t *topic) {
+	t.requested.Store(false)
+	if t.info.Swap(nil) == nil { // a record arrived during the lookup, and its request was ignored
+		ts.requestLookup(t)
+	}
 }
 
 // clientIsStale reports whether the client has cached an outdated topic id, batch limit or

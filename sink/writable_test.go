@@ -1,0 +1,70 @@
+package sink
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"walrelay/router"
+)
+
+func eventually(t *testing.T, what string, condition func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(waitTimeout); !condition(); time.Sleep(5 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("timed out waiting until %s", what)
+		}
+	}
+}
+
+func TestDeletedTopicIsRecreatedOnlyForARecord(t *testing.T) {
+	t.Parallel()
+	k := startFake(t)
+	p := start(t, k, nil)
+	p.send(0, "t", "k", "0")
+	p.acks.wait(t, 1)
+	k.delete(t, "t")
+	p.topics.refreshAll()
+	eventually(t, "the refresh has ended", func() bool { return !p.topics.get("t").requested.Load() })
+	if n := p.log.count("topic created"); n != 1 {
+		t.Fatal("the refresh recreated the topic")
+	}
+	p.send(1, "t", "k", "1")
+	if failed := p.acks.wait(t, 2); len(failed) > 0 || k.end(t, "t") != 1 {
+		t.Errorf("failures: %v; the new topic has %d records", failed, k.end(t, "t"))
+	}
+}
+
+// A topic that could not be created is created later only while events wait for it.
+func TestUnwritableTopicIsCreatedOnlyIfWanted(t *testing.T) {
+	t.Parallel()
+	k := startFake(t)
+	denied := k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.CreateTopics}, Err: kerr.TopicAuthorizationFailed, Count: -1})
+	p := start(t, k, func(c *Config) { c.UnknownTopicWait = 0 })
+	if err := p.try(0, router.Record{Topic: "t", Key: []byte("k")}); Classify(err) != Topic {
+		t.Fatalf("got %v", err)
+	}
+	lookups := make(chan struct{}, 1)
+	k.fake.ControlKey(int16(kmsg.Metadata), func(req kmsg.Request) (kmsg.Response, error, bool) {
+		if k.fake.KeepControl(); len(req.(*kmsg.MetadataRequest).Topics) > 0 {
+			notify(lookups)
+		}
+		return nil, nil, false
+	})
+	<-lookups // this one still acts for the rejected record
+	<-lookups
+	denied.Remove()
+	<-lookups
+	<-lookups
+	if p.log.count("topic created") > 0 {
+		t.Fatal("the topic was created without an event")
+	}
+	eventually(t, "the topic is writable", func() bool {
+		writable, err := p.WritableTopics(t.Context(), []string{"t"})
+		return err == nil && slices.Equal(writable, []string{"t"})
+	})
+}
