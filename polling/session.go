@@ -339,7 +339,7 @@ func (x *session) ping(ctx context.Context) error {
 			return fmt.Errorf("ping PostgreSQL: %w", err)
 		}
 	}
-	x.verifiedAt = requested
+	x.verified(requested)
 	x.source.update(func(st *State) { st.Heard = x.verifiedAt })
 	return nil
 }
@@ -480,8 +480,14 @@ func (x *session) checkLease() error {
 // the backend may have exited and released the lock while the response was in transit.
 func (x *session) renewLease(requested time.Time) {
 	if x.lock == nil {
-		x.verifiedAt = requested
+		x.verified(requested)
 	}
+}
+
+// verified records that the advisory lock was held at the given time or later.
+func (x *session) verified(at time.Time) {
+	x.verifiedAt = at
+	x.shared.Lease.Renew(at, idleTimeout)
 }
 
 func (x *session) close() {

@@ -24,8 +24,11 @@ const (
 //
 // The session's advisory lock is already released. A new leader could publish newer events of the
 // same keys, and this client's retries would land after them. drain therefore retakes the lock, and
-// abandons the outstanding records if another relay got it first or term has ended.
+// abandons the outstanding records if another relay got it first or term has ended. It also does so
+// if the lease has expired, because another leader may have come and gone since.
 func (r *Relay) drain(term, abortCtx context.Context) error {
+	lease := &r.source.poll.Shared.Lease
+	defer lease.Revoke()
 	r.sink.Recall() // the next session rereads records queued for unavailable topics
 	if r.sink.Outstanding() == 0 {
 		return nil
@@ -38,7 +41,8 @@ func (r *Relay) drain(term, abortCtx context.Context) error {
 	began := time.Now()
 	for checkedAt := began; r.sink.Outstanding() > 0; r.sink.Recall() {
 		yielded := term.Err() != nil
-		if yielded && !r.source.guarantee.Transactional() {
+		if (yielded || !lease.Valid()) && !r.source.guarantee.Transactional() {
+			lease.Revoke()
 			r.sink.GiveBack()
 		}
 		limited, done := context.WithTimeout(abortCtx, lockCheckInterval)
@@ -48,10 +52,13 @@ func (r *Relay) drain(term, abortCtx context.Context) error {
 			return fmt.Errorf("%d events were produced but not acknowledged: they are redelivered after the next start", r.sink.Outstanding())
 		}
 		if !yielded && time.Since(checkedAt) >= lockCheckInterval && !r.source.guarantee.Transactional() { // in exactly-once, Kafka fences a former leader
+			requested := time.Now()
 			ours, err := lock.ensure(abortCtx)
 			locked.Store(ours)
-			if !ours && (err == nil || time.Since(began) >= lockCheckTimeout) {
-				r.sink.GiveBack()
+			if ours && lease.Valid() {
+				lease.Renew(requested, leader.IdleTimeout)
+			} else if !ours && (err == nil || time.Since(began) >= lockCheckTimeout) {
+				lease.Revoke()
 			}
 			checkedAt = time.Now()
 		}

@@ -59,6 +59,9 @@ func New(o Options) (*Relay, error) {
 		return nil, err
 	}
 	r.sink = pub.sink
+	if !o.Kafka.Transactional { // in exactly-once, Kafka fences a former leader
+		r.sink.RequireLease(r.source.poll.Shared.Lease.Valid)
+	}
 	r.partitions = newPartitionMonitor(o, r.source)
 	r.source.poll.Shared.OnTakeoverRequest = r.yield.onRequest
 	target := monitor.Target{Outbox: r.source.outbox, Slot: r.source.slots, PollingOnly: o.Relay.Mode == Polling}

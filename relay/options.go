@@ -28,10 +28,10 @@ type Options struct {
 	Registry    prometheus.Registerer // nil disables metrics; relays that share one need distinct labels
 	Log         *slog.Logger          // nil selects slog.Default()
 	Dial        postgres.DialFunc     // optional dialer for PostgreSQL
-	KafkaOpts   []kgo.Opt
-	Trace       Trace // optional
-	SettleRows  int   // rows per UPDATE or DELETE in WAL mode; 0 selects the default
-	Fleeting    bool  // the table is temporary: use no state table and no dead letters
+	KafkaOpts   []kgo.Opt             // optional; [sink.New] refuses those that would break the order of events
+	Trace       Trace                 // optional
+	SettleRows  int                   // rows per UPDATE or DELETE in WAL mode; 0 selects the default
+	Fleeting    bool                  // the table is temporary: use no state table and no dead letters
 
 	// MemoryShares is the number of relays among which Relay.MemoryLimit is divided; 0 means 1.
 	MemoryShares int

@@ -19,7 +19,7 @@ type feedback struct {
 	keepaliveLSN pglogrepl.LSN // end of the WAL according to the last keepalive
 	trusted      atomic.Bool   // the last check found the publication intact, so keepalives may be confirmed
 
-	lastActive   time.Time // when the stream goroutine last ran
+	lastActive   time.Time // when tick last ran; the server's timeout counts from its status update
 	lastReceived time.Time // when data last arrived
 	fills        uint64    // number of socket reads at lastReceived
 	lastSent     time.Time // when the last status update was sent
@@ -46,7 +46,6 @@ func (x *session) checkLease() error {
 	if leader.Elapsed(x.feedback.lastActive, now) > x.source.prev.senderTimeout {
 		return errLease
 	}
-	x.feedback.lastActive = now
 	if fills := x.wire.Fills(); fills != x.feedback.fills {
 		silent := now.Sub(x.feedback.lastReceived)
 		x.feedback.fills, x.feedback.lastReceived = fills, now
@@ -74,11 +73,13 @@ func (x *session) verifyConnection() error {
 // tick does the periodic work of the stream goroutine: it sends a status update and schedules the
 // next.
 func (x *session) tick() error {
-	if err := x.checkLease(); err != nil { // during a long read, this keeps the process from looking suspended
+	now := time.Now() // before the check, so that a suspension in between cannot renew the lease
+	if err := x.checkLease(); err != nil {
 		return err
 	}
+	x.feedback.lastActive = now
+	x.shared.Lease.Renew(now, x.source.prev.senderTimeout)
 	x.window.FinishIsolation()
-	now := time.Now()
 	if x.feedback.trusted.Load() {
 		x.tracker.Idle(x.feedback.keepaliveLSN)
 	}

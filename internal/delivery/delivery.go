@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/leader"
 	"walrelay/internal/state"
 	"walrelay/internal/table"
 	"walrelay/outbox"
@@ -27,6 +28,9 @@ type Shared struct {
 	Metrics     Metrics
 	RowLimit    int // bytes; payload and headers of a larger row are not read
 	Log         *slog.Logger
+
+	// Lease is renewed by the session. In at-least-once, no record is sent to Kafka without it.
+	Lease leader.Lease
 
 	// OnTakeoverRequest, if set, is called on a standby while the leader wants to yield.
 	OnTakeoverRequest func()

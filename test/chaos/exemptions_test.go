@@ -22,7 +22,8 @@ const (
 	idOrder exemption = "unlocked writers, read from the table in id order"
 
 	// Without transactions Kafka cannot fence a former leader, so a request that it had already
-	// produced can arrive after the records of its successor.
+	// produced can arrive after the records of its successor. This does not cover a leader that
+	// was suspended beyond its lease, which must discard what it has buffered.
 	lateRequest exemption = "late duplicate from a former leader"
 
 	// PostgreSQL persists a slot's position only at checkpoints, and the relay stores its own
@@ -53,12 +54,13 @@ func exemptSwap(older, newer *event) exemption {
 }
 
 // exemptStale returns the exemption, if any, for a key whose last record is not its newest event.
-func exemptStale(older, newest *event) exemption {
+func (l *ledger) exemptStale(older, newest *event) exemption {
 	last, overtaken := older.last(), newest.last()
+	suspended := slices.ContainsFunc(l.mu.suspensions, func(s suspension) bool { return s.from.Before(overtaken.at) && overtaken.at.Before(s.to) })
 	switch {
 	case older.RowID > newest.RowID && overtaken.fromTable:
 		return idOrder
-	case len(older.copies) > 1 && last.producer != overtaken.producer && last.at.Before(overtaken.at):
+	case len(older.copies) > 1 && last.producer != overtaken.producer && last.at.Before(overtaken.at) && !suspended:
 		return lateRequest
 	}
 	return ""

@@ -31,6 +31,7 @@ func relayFaults() []fault {
 			d := 16*time.Second + w.between(r, 0, 6*time.Second)
 			w.inject("SIGSTOP", "for %v", d.Round(time.Millisecond))
 			w.relay.Pause(w.t)
+			stoppedAt := time.Now()
 			w.wait(d)
 			w.published(fixture.Within(w.t, recoverLimit), w.ledger.committed()) // the standby must take over
 			if w.long && r.IntN(4) == 0 {
@@ -38,6 +39,7 @@ func relayFaults() []fault {
 				w.kill()
 				return
 			}
+			w.ledger.resuming(stoppedAt)
 			w.relay.Continue(w.t)
 		}},
 	}

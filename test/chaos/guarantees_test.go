@@ -112,7 +112,7 @@ func (l *ledger) check() checkResult {
 	for _, c := range v.Stale {
 		older := l.mu.events[c.EventID]
 		newer := newest[stream{older.topic, older.Key}]
-		add(&v.stale, exemptStale(older, newer), older, newer)
+		add(&v.stale, l.exemptStale(older, newer), older, newer)
 	}
 	for _, d := range l.confirmedBefore() {
 		add(&v.confirmed, l.exemptConfirmed(d), d.event)

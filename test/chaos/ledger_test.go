@@ -79,8 +79,9 @@ type ledger struct {
 		destroyed     int // records that were unread when their topic was deleted
 		confirmations []confirmation
 		restarts      []time.Time // times of PostgreSQL restarts
-		mismatched    []string    // records that differ from their rows
-		unexpected    []string    // records that match no event
+		suspensions   []suspension
+		mismatched    []string // records that differ from their rows
+		unexpected    []string // records that match no event
 		unknown       struct{ committed, not int }
 		moved         chan struct{} // closed when a record of a new event was read
 	}
@@ -226,6 +227,16 @@ func (l *ledger) confirmed(n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.mu.confirmations = append(l.mu.confirmations, confirmation{time.Now(), n})
+}
+
+// suspension is a period for which the leader was stopped, beyond its lease.
+type suspension struct{ from, to time.Time }
+
+// resuming records that a leader is about to continue.
+func (l *ledger) resuming(stoppedAt time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.mu.suspensions = append(l.mu.suspensions, suspension{stoppedAt, time.Now()})
 }
 
 // restarting records a restart of PostgreSQL.
