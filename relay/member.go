@@ -12,7 +12,7 @@ import (
 // relay that runs on its own.
 type Member struct {
 	// Assigned, if not nil, keeps the relay on standby until it is closed. Meanwhile the relay does
-	// not compete for the advisory lock and has no PostgreSQL connection of its own.
+	// not compete for the advisory lock and keeps no PostgreSQL connection of its own.
 	Assigned <-chan struct{}
 
 	// Queries lends connections for monitoring and the dead-letter topic, and Retention for

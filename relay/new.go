@@ -88,6 +88,7 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 		changes: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "walrelay_mode_changes_total", Help: "Switches between streaming and polling, by new mode and cause."}, []string{"to", "cause"})}
 	o.Registry.MustRegister(m.changes)
+	m.fitness.problem.Store(&errUnverified)
 	m.active.Store(&activeMode{mode: WAL})
 	if m.mode == Polling {
 		m.active.Store(&activeMode{mode: Polling})

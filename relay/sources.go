@@ -39,6 +39,7 @@ type sources struct {
 	pub         *publisher
 	tables      *ownTables
 	gate        *shardGate
+	fitness     fitness
 	existing    ExistingRows
 	guarantee   delivery.Guarantee
 	storage     state.Store
@@ -118,13 +119,16 @@ func (m *sources) Progress() string {
 	return m.wal.Progress()
 }
 
-// Ready returns nil if the active source is healthy, on standby, paused or switching modes.
+// Ready returns nil if the active source is healthy, paused or switching modes, or is a fit standby.
 func (m *sources) Ready() error {
 	if closed := m.gate.closed.Load(); closed != nil {
 		return closed.mismatch
 	}
+	if m.view().Standby {
+		return m.fitness.err()
+	}
 	p := m.current()
-	if m.paused.Load() != nil || m.member.unassigned() {
+	if m.paused.Load() != nil {
 		return nil
 	}
 	var err error

@@ -18,7 +18,8 @@ func (r *Relay) Status() Status {
 }
 
 // Ready returns nil if the source is healthy, Kafka is reachable, and rows have not been pending
-// for a minute without any acknowledgement. A standby is ready.
+// for a minute without any acknowledgement. A standby is ready once it has verified its table and
+// privileges.
 func (r *Relay) Ready() error { return r.monitor.Ready() }
 
 // Monitor samples the backlog and the slot on a separate connection until ctx is cancelled. Call it

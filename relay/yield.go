@@ -57,7 +57,9 @@ func (r *Relay) session(term, stopCtx, abortCtx context.Context) error {
 	abortCtx, abort := context.WithCancel(abortCtx)
 	defer abort()
 	defer context.AfterFunc(term, func() { abort(); stop() })()
-	return r.source.Session(stopCtx, abortCtx)
+	err := r.source.Session(stopCtx, abortCtx)
+	r.source.fitness.sessionEnded(err)
+	return err
 }
 
 // awaitSuccessor leaves the lock to the standbys for a while. The jitter keeps two relays without
@@ -72,7 +74,7 @@ func (r *Relay) awaitSuccessor(ctx context.Context) bool {
 func (r *Relay) negotiateTakeovers(ctx context.Context) {
 	for postgres.Sleep(ctx, yieldInterval) == nil {
 		switch standby := r.source.view().Standby; {
-		case standby && r.yield.requested():
+		case standby && r.yield.requested() && r.source.fitness.err() == nil:
 			r.offerTakeover(ctx)
 		case standby && r.sink.Reachable() != nil:
 			r.sink.Probe(ctx) // a response makes a former leader ready again

@@ -10,6 +10,7 @@ import (
 
 	"walrelay/internal/leader"
 	"walrelay/internal/postgres"
+	"walrelay/internal/table"
 )
 
 const (
@@ -22,6 +23,23 @@ const (
 // connectReplication opens a replication connection.
 func (s *Source) connectReplication(ctx context.Context) (*pgconn.PgConn, error) {
 	return postgres.ConnectReplication(ctx, s.Outbox.Database, s.prev.senderTimeout, s.Shared.Log)
+}
+
+// Verify checks, without the advisory lock, that the table can be streamed and that the role may open
+// a replication connection. It ignores a lack of walsenders, because the leader's will be released.
+func (s *Source) Verify(ctx context.Context, sql *pgx.Conn) (table.Info, error) {
+	v, err := s.inspect(ctx, sql)
+	if err != nil {
+		return v, err
+	}
+	repl, err := postgres.ConnectReplication(ctx, s.Outbox.Database, minSenderTimeout, s.Shared.Log)
+	if err == nil {
+		postgres.Close(repl)
+	}
+	if mode, ok := errors.AsType[*postgres.ModeError](err); ok && mode.Transient {
+		return v, nil
+	}
+	return v, err
 }
 
 // acquireLeadership waits for the advisory lock and takes it on a new replication connection, so

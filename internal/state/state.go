@@ -53,21 +53,32 @@ func (s State) Replacing(previous State) State {
 	return s
 }
 
-// ReadState returns the state. If walrelay_state is unavailable, why gives the reason and the fix.
-func (t Table) ReadState(ctx context.Context, conn *pgx.Conn, v table.Info) (s State, why string, err error) {
+// CheckAccess reports whether walrelay_state exists. If this role cannot use it, why gives the reason
+// and the fix.
+func (t Table) CheckAccess(ctx context.Context, conn *pgx.Conn) (exists bool, why string, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	var exists, allowed bool
+	var allowed bool
 	err = postgres.Query(ctx, conn, `/* walrelay:state-table */
 SELECT t.oid IS NOT NULL, coalesce(has_table_privilege(t.oid, 'SELECT') AND has_table_privilege(t.oid, 'INSERT') AND has_table_privilege(t.oid, 'UPDATE'), false)
 FROM (SELECT to_regclass($1)::oid AS oid) t`, t.SQLName()).Scan(&exists, &allowed)
 	switch {
 	case err != nil:
-		return s, "", fmt.Errorf("look up %s: %w", t.SQLName(), err)
+		return false, "", fmt.Errorf("look up %s: %w", t.SQLName(), err)
 	case !exists:
-		return s, fmt.Sprintf("table %s.%s does not exist: run walrelay migrate up", t.outbox.Table.Schema, table.StateTableName), nil
+		return false, fmt.Sprintf("table %s.%s does not exist: run walrelay migrate up", t.outbox.Table.Schema, table.StateTableName), nil
 	case !allowed:
-		return s, fmt.Sprintf("role %q lacks privileges on the state table: GRANT SELECT, INSERT, UPDATE ON %s TO %s", t.outbox.Database.User, t.SQLName(), pgx.Identifier{t.outbox.Database.User}.Sanitize()), nil
+		return true, fmt.Sprintf("role %q lacks privileges on the state table: GRANT SELECT, INSERT, UPDATE ON %s TO %s", t.outbox.Database.User, t.SQLName(), pgx.Identifier{t.outbox.Database.User}.Sanitize()), nil
+	}
+	return true, "", nil
+}
+
+// ReadState returns the state. If walrelay_state is unavailable, why gives the reason and the fix.
+func (t Table) ReadState(ctx context.Context, conn *pgx.Conn, v table.Info) (s State, why string, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	if _, why, err = t.CheckAccess(ctx, conn); err != nil || why != "" {
+		return s, why, err
 	}
 	s.persistent = true
 	// Match by name for a restored or replaced table, and by OID for a renamed one.

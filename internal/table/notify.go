@@ -36,7 +36,7 @@ func IsRequest(n *pgconn.Notification) bool { return strings.HasSuffix(n.Channel
 
 // NotifyRequest wakes the leader to check for operator requests when tx commits.
 func (o *Outbox) NotifyRequest(ctx context.Context, tx pgx.Tx) error {
-	_, err := tx.Exec(ctx, "SELECT pg_notify('walrelay_' || to_regclass($1)::oid::bigint || $2, '')", o.Table.SQL(), requestSuffix)
+	_, err := tx.Exec(ctx, "/* walrelay:notify-request */ SELECT pg_notify('walrelay_' || to_regclass($1)::oid::bigint || $2, '')", o.Table.SQL(), requestSuffix)
 	return err
 }
 

@@ -18,6 +18,7 @@ type deadLetter struct {
 	keyless  bool // letter_key is NULL
 	unknown  bool // the relay cannot read the key
 	reason   string
+	code     string
 	topic    string
 	position string
 	request  string
@@ -293,15 +294,15 @@ func (s *Server) change(c *Call, verb string, match func(*deadLetter) bool, to f
 }
 
 func (s *Server) refuseAgain(c *Call) ([][]any, error) {
-	var events, reasons, topics []string
-	for i, dst := range []any{&events, &reasons, &topics} {
+	var events, reasons, topics, codes []string
+	for i, dst := range []any{&events, &reasons, &topics, &codes} {
 		if err := c.Scan(i+1, dst); err != nil {
 			return nil, err
 		}
 	}
 	place := func(l *deadLetter) int { return slices.Index(events, l.of.EventID.String()) }
 	return s.change(c, "UPDATE", func(l *deadLetter) bool { return place(l) >= 0 }, func(l *deadLetter) {
-		l.reason, l.topic = reasons[place(l)], topics[place(l)]
+		l.reason, l.topic, l.code = reasons[place(l)], topics[place(l)], codes[place(l)]
 		l.state++
 		if l.request == "retry" {
 			l.request = ""

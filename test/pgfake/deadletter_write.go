@@ -11,9 +11,9 @@ import (
 func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 	var ids []int64
 	var uuids [][16]byte
-	var reasons, topics, positions, records []string
+	var reasons, topics, positions, codes, records []string
 	var keys []*string
-	for i, dst := range map[int]any{0: &ids, 1: &uuids, 2: &reasons, 3: &topics, 4: &positions, 7: &records, 8: &keys} {
+	for i, dst := range map[int]any{0: &ids, 1: &uuids, 2: &reasons, 3: &topics, 4: &positions, 5: &codes, 7: &records, 8: &keys} {
 		if err := c.Scan(i, dst); err != nil {
 			return nil, err
 		}
@@ -40,7 +40,7 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 		}
 		again := slices.ContainsFunc(s.deadLettered, func(l *deadLetter) bool { return (l.gone == 0 || keep) && l.of == r })
 		if !again && (r.marked.IsZero() || keep) {
-			l := &deadLetter{of: r, key: r.key(), reason: reasons[i], topic: topics[i], position: positions[i], state: 1}
+			l := &deadLetter{of: r, key: r.key(), reason: reasons[i], code: codes[i], topic: topics[i], position: positions[i], state: 1}
 			if !shardCondition.MatchString(c.SQL) { // a shard stores the key that the server computes
 				l.setKey(keys[i])
 			}

@@ -128,6 +128,7 @@ func New(cfg Config) *Server {
 	s.handleProgress()
 	s.continuity()
 	s.letters()
+	s.awaitedTopics()
 	s.handlePauses()
 	s.polled()
 	s.handleModeSwitch()

@@ -64,7 +64,8 @@ func TestStopWhileATopicIsMissing(t *testing.T) {
 	}, fixture.Set("KAFKA_TOPIC_CREATE", "false"), fixture.Set("KAFKA_UNKNOWN_TOPIC_WAIT", "1h"), fixture.Set("RELAY_SHUTDOWN_TIMEOUT", "20s"))
 }
 
-// After KAFKA_UNKNOWN_TOPIC_WAIT, the waiting events are dead-lettered in order.
+// After KAFKA_UNKNOWN_TOPIC_WAIT, the waiting events are dead-lettered in order. They are published
+// without a request once the topic exists.
 func TestMissingTopicTimesOut(t *testing.T) {
 	each(t, func(t *testing.T, f *fixture.Fixture) {
 		createTopic(t, f, "there")
@@ -78,8 +79,6 @@ func TestMissingTopicTimesOut(t *testing.T) {
 		awaitDeadLetters(t, f, "a poison", "a behind", "c poison")
 		f.Settled(t)
 		createTopic(t, f, "missing")
-		r.Await(t, "topic can be written to again")
-		sendRequest(t, f, "retry", "letter_reason = 'poison'")
 		awaitDeadLetters(t, f)
 		r.Stop(t)
 		f.Verify(t, w.Committed())
@@ -109,4 +108,25 @@ func TestPoisonAfterMissingTopic(t *testing.T) {
 			t.Errorf("%d events were published twice", v.Duplicates)
 		}
 	}, fixture.Set("KAFKA_TOPIC_CREATE", "false"), fixture.Set("KAFKA_UNKNOWN_TOPIC_WAIT", "1h"))
+}
+
+// The next leader also publishes the dead letters of a topic that appears, and no others.
+func TestTopicAppearsAfterARestart(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("KAFKA_TOPIC_CREATE", "false"), fixture.Set("KAFKA_UNKNOWN_TOPIC_WAIT", "0s"))
+	f.UseRelayRole(t)
+	w := f.Writer(t)
+	r := f.Relay(t).Ready(t)
+	commit(t, w, to(f, "late", "a"), to(f, "never", "b"), to(f, "late", "a"), poison("c"))
+	awaitDeadLetters(t, f, "a poison", "b poison", "a behind", "c poison")
+	r.Stop(t)
+	r = f.Relay(t).Ready(t)
+	r.Await(t, "topic cannot be written to")
+	createTopic(t, f, "late")
+	awaitDeadLetters(t, f, "b poison", "c poison")
+	if n := r.Reconnects(t); n != 1 {
+		t.Errorf("%d sessions were restarted, want 1", n)
+	}
+	r.Stop(t)
+	f.Verify(t, without(w.Committed(), 1, 3))
 }

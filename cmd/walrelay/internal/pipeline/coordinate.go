@@ -115,7 +115,7 @@ func (g *Group) decide(db *database, placements map[leader.Unit]leader.Placement
 func (p *Pipeline) bid(now, takeFrom time.Time) leader.Bid {
 	a, self, current := &p.assignment, p.group.replica, p.current.Load()
 	failed := p.failure.Load() != nil
-	able := !failed && current.relay.ReachesKafka() && now.After(a.avoidUntil)
+	able := !failed && current.relay.CanPublish() && now.After(a.avoidUntil)
 	switch a.work.placement.Assignee {
 	case 0:
 		overdue := now.Sub(a.since) >= settleTime && (able || a.work.target == 0)

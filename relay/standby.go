@@ -1,0 +1,154 @@
+package relay
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/internal/deadletter"
+	"walrelay/internal/postgres"
+	"walrelay/internal/state"
+	"walrelay/internal/table"
+)
+
+const (
+	fitnessInterval = 500 * time.Millisecond // between checks of the relay's own state, without I/O
+	verifyInterval  = time.Minute            // between verifications of a fit standby
+	reverifyDelay   = 5 * time.Second        // after a failed verification
+)
+
+var errUnverified = errors.New("verifying the table and the privileges")
+
+// fitness is whether PostgreSQL would let this relay publish. A standby that is unfit is not ready
+// and does not ask for work, so that neither a rolling update nor a handover stops a healthy leader.
+type fitness struct {
+	problem      atomic.Pointer[error] // the result of the last verification; nil if it succeeded
+	disconnected atomic.Bool           // the last session could not connect, and none has opened since
+}
+
+// err returns why a standby could not take over, or nil.
+func (f *fitness) err() error {
+	if problem := f.problem.Load(); problem != nil {
+		return *problem
+	}
+	return nil
+}
+
+// sessionEnded records the result of a session.
+func (f *fitness) sessionEnded(err error) {
+	f.disconnected.Store(errors.As(err, new(*pgconn.ConnectError)) || postgres.IsAuthenticationFailure(err))
+}
+
+// monitorFitness verifies the relay while it is a standby, until ctx is cancelled.
+func (m *sources) monitorFitness(ctx context.Context) {
+	for due := time.Now(); ctx.Err() == nil; _ = postgres.Sleep(ctx, fitnessInterval) {
+		standby := m.view().Standby
+		switch {
+		case standby:
+			m.fitness.disconnected.Store(false)
+		case m.Ready() == nil: // a session that publishes has passed the same checks
+			m.fitness.disconnected.Store(false)
+			m.fitness.problem.Store(nil)
+			due = time.Now().Add(verifyInterval)
+		}
+		if standby && !time.Now().Before(due) {
+			due = time.Now().Add(m.updateFitness(ctx))
+		}
+	}
+}
+
+// updateFitness verifies the standby and returns the delay before the next verification.
+func (m *sources) updateFitness(ctx context.Context) time.Duration {
+	previous := m.fitness.err()
+	err := m.verify(ctx, previous != nil)
+	switch {
+	case err == nil:
+		if m.fitness.problem.Store(nil); previous != nil && previous != errUnverified {
+			m.log.Info("this standby can take over again")
+		}
+		return verifyInterval
+	case ctx.Err() != nil, previous == nil && postgres.IsTimeout(err): // a locked table delays the leader too
+		return reverifyDelay
+	}
+	problem := fmt.Errorf("this standby cannot take over: %w", err)
+	if m.fitness.problem.Store(&problem); previous == nil || previous.Error() != problem.Error() {
+		m.log.Warn("this standby cannot take over", "error", err)
+	}
+	return reverifyDelay
+}
+
+// verify runs the checks of a session that need no advisory lock. Until they have passed, it
+// includes those that are too costly to repeat: new connections and a dry run.
+func (m *sources) verify(ctx context.Context, thorough bool) error {
+	if thorough && m.member.Queries != nil {
+		m.member.Queries.CloseIdle() // an open connection does not show that another can be opened
+	}
+	return m.withConn(ctx, func(conn *pgx.Conn) error {
+		inspect := m.outbox.Inspect
+		if thorough && m.mode == WAL { // the other modes can poll
+			inspect = m.wal.Verify
+		}
+		v, err := inspect(ctx, conn)
+		if err != nil {
+			return err
+		}
+		if err := m.verifyState(ctx, conn); err != nil {
+			return err
+		}
+		if err := m.verifyDeadLetters(ctx, conn, v); err != nil || !thorough {
+			return err
+		}
+		return m.outbox.DryRunOne(ctx, conn, v)
+	})
+}
+
+// verifyState checks the privileges on walrelay_state, if the settings cannot do without it. A
+// missing table is left to the leader, which creates it.
+func (m *sources) verifyState(ctx context.Context, conn *pgx.Conn) error {
+	required := !m.outbox.Shard.Whole() || m.mode == Polling && (m.existing == SkipRows || m.guarantee.Transactional())
+	if !required {
+		return nil
+	}
+	exists, why, err := state.For(&m.outbox).CheckAccess(ctx, conn)
+	if err != nil || !exists || why == "" {
+		return err
+	}
+	return errors.New(why)
+}
+
+// verifyDeadLetters checks that no dead letters wait in a table that this relay would not use.
+func (m *sources) verifyDeadLetters(ctx context.Context, conn *pgx.Conn, v table.Info) (err error) {
+	if !m.storage.Persistent() {
+		return nil
+	}
+	store, why := deadletter.For(&m.outbox), ""
+	if m.deadLetters.Buffer != nil {
+		if _, why, err = store.ReadSchema(ctx, conn, v); err != nil || why == "" {
+			return err
+		}
+	}
+	_, err = store.CheckUnused(ctx, conn, why)
+	return err
+}
+
+// withConn calls f with a connection of the supervisor's pool, or else with a temporary one.
+func (m *sources) withConn(ctx context.Context, f func(*pgx.Conn) error) error {
+	pool := m.member.Queries
+	if pool == nil {
+		pool = postgres.NewPool(m.outbox.Database, 1)
+		defer pool.CloseIdle()
+	}
+	return pool.With(ctx, f)
+}
+
+// CanPublish reports whether the relay should be given work, or keep it: it reaches Kafka, it can
+// connect to PostgreSQL, and as a standby it has verified its table and privileges.
+func (r *Relay) CanPublish() bool {
+	m := r.source
+	return r.ReachesKafka() && !m.fitness.disconnected.Load() && (!m.view().Standby || m.fitness.err() == nil)
+}

@@ -1,0 +1,105 @@
+package relay
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/deadletter"
+	"walrelay/internal/postgres"
+)
+
+const (
+	topicCheckInterval = 2 * time.Second
+
+	// Bounds of the exponential backoff between retries of one topic. It matters only if Kafka
+	// describes a topic as writable and still rejects its records: every retry restarts the session.
+	minTopicRetryDelay = 30 * time.Second
+	maxTopicRetryDelay = 15 * time.Minute
+)
+
+// topicMonitor requests a retry of the dead letters that wait for a missing topic or ACL, once it
+// appears. It runs on the leader, and does no I/O unless there are dead letters.
+type topicMonitor struct {
+	sources *sources
+	awaited []string      // topics with such dead letters
+	readAt  deadLetterKey // when awaited was last known to be complete
+	retries map[string]topicRetry
+}
+
+// deadLetterKey changes whenever the leader may have added or retried poison rows.
+type deadLetterKey struct {
+	session time.Time
+	poison  float64
+}
+
+// topicRetry is the last retry of a topic, and the delay before the next.
+type topicRetry struct {
+	at    time.Time
+	delay time.Duration
+}
+
+func (m *sources) monitorTopics(ctx context.Context) {
+	t := topicMonitor{sources: m, retries: make(map[string]topicRetry)}
+	for postgres.Sleep(ctx, topicCheckInterval) == nil {
+		if !m.isLeader() || m.deadLetters.Rows() == 0 {
+			continue
+		}
+		if err := t.check(ctx); err != nil { // the sink and the session report connection failures
+			m.log.Debug("could not check the topics of dead letters", "error", err)
+		}
+	}
+}
+
+func (t *topicMonitor) check(ctx context.Context) error {
+	m := t.sources
+	if err := t.readAwaited(ctx); err != nil {
+		return err
+	}
+	writable, err := m.pub.sink.WritableTopics(ctx, t.awaited)
+	if err != nil {
+		return err
+	}
+	maps.DeleteFunc(t.retries, func(_ string, r topicRetry) bool { return time.Since(r.at) > 2*maxTopicRetryDelay })
+	writable = slices.DeleteFunc(writable, func(topic string) bool { return time.Since(t.retries[topic].at) < t.retries[topic].delay })
+	if len(writable) == 0 {
+		return nil
+	}
+	return m.withConn(ctx, func(conn *pgx.Conn) error { return t.retry(ctx, conn, writable) })
+}
+
+// readAwaited updates awaited if it may be outdated.
+func (t *topicMonitor) readAwaited(ctx context.Context) error {
+	m := t.sources
+	key := deadLetterKey{m.phaseSince(), m.deadLetters.PoisonTotal()}
+	if key == t.readAt {
+		return nil
+	}
+	_, unwritten := m.deadLetters.Buffer.Counts()
+	err := m.withConn(ctx, func(conn *pgx.Conn) (err error) {
+		t.awaited, err = deadletter.For(&m.outbox).AwaitedTopics(ctx, conn)
+		return err
+	})
+	if err == nil && unwritten == 0 {
+		t.readAt = key
+	}
+	return err
+}
+
+func (t *topicMonitor) retry(ctx context.Context, conn *pgx.Conn, topics []string) error {
+	rows, err := deadletter.For(&t.sources.outbox).RetryTopics(ctx, conn, topics)
+	if err != nil {
+		return err
+	}
+	if t.readAt = (deadLetterKey{}); rows == 0 {
+		return nil
+	}
+	for _, topic := range topics {
+		t.retries[topic] = topicRetry{time.Now(), min(max(2*t.retries[topic].delay, minTopicRetryDelay), maxTopicRetryDelay)}
+	}
+	t.sources.log.Info("retrying dead letters because their topics are writable", "topics", topics, "rows", rows)
+	return nil
+}
