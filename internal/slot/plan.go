@@ -187,7 +187,7 @@ func (k *Planner) Create(ctx context.Context) (p Plan, err error) {
 		return p, err
 	}
 	if len(open) > 0 {
-		p.Consequences = append(p.Consequences, fmt.Sprintf("Creation must wait for %s (%s).", open[0], open[0].Advice()))
+		p.Consequences = append(p.Consequences, "Creation must wait for "+open[0].withAdvice()+".")
 	}
 	p.Do = k.create
 	return p, nil

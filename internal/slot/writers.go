@@ -3,6 +3,7 @@ package slot
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -37,15 +38,21 @@ func (w Writer) String() string {
 	return text
 }
 
-// Advice tells the operator how to end the transaction. The statement does nothing once the session
-// has moved on to another transaction, as a pooled connection soon does. A prepared transaction gets
-// no statement, because its other participants may have committed.
-func (w Writer) Advice() string {
+// Advice tells the operator how to end the transaction. sql does nothing once the session has moved
+// on to another transaction, as a pooled connection soon does. It is empty for a prepared
+// transaction, because its other participants may have committed.
+func (w Writer) Advice() (text, sql string) {
 	if w.PID == 0 {
-		return "have its transaction manager finish it with COMMIT PREPARED or ROLLBACK PREPARED"
+		return "have its transaction manager finish it with COMMIT PREPARED or ROLLBACK PREPARED", ""
 	}
-	return fmt.Sprintf("wait for it or, if it is abandoned, run as its role or an administrator: "+
-		"SELECT pg_terminate_backend(%[1]d) FROM pg_stat_activity WHERE pid = %[1]d AND backend_xid = %[2]s", w.PID, postgres.Literal(w.xid))
+	return "wait for it or, if it is abandoned, run as its role or an administrator:",
+		fmt.Sprintf("SELECT pg_terminate_backend(%[1]d) FROM pg_stat_activity WHERE pid = %[1]d AND backend_xid = %[2]s", w.PID, postgres.Literal(w.xid))
+}
+
+// withAdvice describes the transaction and how to end it.
+func (w Writer) withAdvice() string {
+	text, sql := w.Advice()
+	return fmt.Sprintf("%s (%s)", w, strings.TrimSpace(text+" "+sql))
 }
 
 const (
@@ -81,7 +88,7 @@ func blocker(ctx context.Context, conn *pgx.Conn) string {
 	if err != nil || len(open) == 0 {
 		return "a write transaction (see pg_stat_activity, column backend_xid, and pg_prepared_xacts)"
 	}
-	return fmt.Sprintf("%s (%s)", open[0], open[0].Advice())
+	return open[0].withAdvice()
 }
 
 func writers(ctx context.Context, conn *pgx.Conn) ([]Writer, error) {

@@ -87,7 +87,11 @@ func (d *database) transactions(ctx context.Context) {
 	for i, w := range writers {
 		var fix []Step
 		if i == 0 { // the later ones may be ordinary transactions, or be waiting for the oldest
-			fix = append(fix, do("%s", w.Advice()))
+			text, statement := w.Advice()
+			fix = append(fix, do("%s", text))
+			if statement != "" {
+				fix = append(fix, Step{SQL, statement})
+			}
 		}
 		d.warn(check, fmt.Sprintf("slot creation would wait for %s", w), fix...)
 	}
