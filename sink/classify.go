@@ -71,7 +71,7 @@ func classifyCode(err *kerr.Error) Class {
 
 	case kerr.UnknownTopicOrPartition, kerr.UnknownTopicID, kerr.InconsistentTopicID,
 		kerr.TopicAuthorizationFailed,
-		// The topic uses an old message format without headers and idempotence.
+		// The topic uses an old message format without headers and idempotence, or Event Hubs rejects the codec.
 		kerr.UnsupportedForMessageFormat:
 		return Topic
 

@@ -33,7 +33,7 @@ const (
 // newClient creates a kgo client without a record timeout or retry limit: a record with an unknown
 // outcome must be retried. The watchdog reports long waits.
 func (p *Producer) newClient() (*kgo.Client, error) {
-	codec, err := parseCodec(p.cfg.Compression)
+	codec, err := p.cfg.codec()
 	if err != nil {
 		return nil, err
 	}
@@ -88,22 +88,6 @@ func (c Config) Connect(log *slog.Logger) ([]kgo.Opt, error) {
 		opts = append(opts, kgo.SASL(mechanism))
 	}
 	return opts, nil
-}
-
-func parseCodec(name string) (kgo.CompressionCodec, error) {
-	switch name {
-	case "none":
-		return kgo.NoCompression(), nil
-	case "gzip":
-		return kgo.GzipCompression(), nil
-	case "snappy":
-		return kgo.SnappyCompression(), nil
-	case "lz4":
-		return kgo.Lz4Compression(), nil
-	case "zstd":
-		return kgo.ZstdCompression(), nil
-	}
-	return kgo.CompressionCodec{}, fmt.Errorf("%q is unknown: use none, gzip, snappy, lz4 or zstd", name)
 }
 
 // backoff starts at 50 ms and doubles with each failure up to 1 s, with 20% jitter.

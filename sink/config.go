@@ -16,7 +16,7 @@ type Config struct {
 	SASL                   SASLConfig
 	Schemas                Schemas
 	ClientID               string        `env:"KAFKA_CLIENT_ID" envDefault:"walrelay" doc:"Client id in the brokers' logs, quotas and metrics."`
-	Compression            string        `env:"KAFKA_COMPRESSION" case:"lower" envDefault:"snappy" doc:"Compression of record batches: none, gzip, snappy, lz4 or zstd."`
+	Compression            string        `env:"KAFKA_COMPRESSION" case:"lower" envDefault:"auto" doc:"Compression of record batches: none, gzip, snappy, lz4 or zstd. auto selects snappy, or none for Azure Event Hubs."`
 	Partitioner            Partitioner   `env:"KAFKA_PARTITIONER" case:"lower" envDefault:"murmur2" doc:"Hash that maps keys to partitions: murmur2 (Java, Debezium), crc32 (librdkafka) or fnv1a (Sarama). Match the previous producer of a topic to keep each key on its partition."`
 	Linger                 time.Duration `env:"KAFKA_LINGER" envDefault:"5ms" doc:"How long a batch waits for more records during catch-up, 0s to 1s. Newly committed events are sent immediately."`
 	MaxMessageBytes        int32         `env:"KAFKA_MAX_MESSAGE_BYTES" envDefault:"1000012" doc:"Maximum uncompressed batch size in bytes, 1024 to 67108864; a row that exceeds it cannot be published. A topic's lower max.message.bytes takes precedence."`
@@ -57,7 +57,7 @@ func (c Config) Validate() []error {
 	errs = append(errs, c.TLS.Validate()...)
 	errs = append(errs, c.SASL.Validate()...)
 	errs = append(errs, c.Schemas.Validate()...)
-	if _, err := parseCodec(c.Compression); err != nil {
+	if _, err := c.codec(); err != nil {
 		bad("KAFKA_COMPRESSION: %v", err)
 	}
 	if err := c.Partitioner.validate(); err != nil {
@@ -95,7 +95,9 @@ func (c Config) Validate() []error {
 }
 
 // Warnings describes settings that are valid but probably unintended.
-func (c Config) Warnings() []string { return c.SASL.warnings(c.TLS.Enabled) }
+func (c Config) Warnings() []string {
+	return append(c.SASL.warnings(c.TLS.Enabled), c.codecWarnings()...)
+}
 
 // hostname rejects URL syntax, quotes and list separators.
 var hostname = regexp.MustCompile(`^[^\s/@'";,]+$`)

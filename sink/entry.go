@@ -56,7 +56,7 @@ func (e *Entry) onProduced(_ *kgo.Record, err error) {
 		if !e.trial || Classify(err) != Topic {
 			e.generation.cancel(err)
 		}
-		err = e.p.wrapAbandoned(e.wrapTimestampError(err))
+		err = e.p.wrapAbandoned(e.p.cfg.wrapCodecError(e.wrapTimestampError(err)))
 		e.p.recordFailure(e.topic, err)
 		if e.Record.Placed { // a lagging broker may have given kgo an old partition count
 			e.p.client.Load().ForceMetadataRefresh()

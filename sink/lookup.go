@@ -108,7 +108,7 @@ func (ts *topics) lookup(ctx context.Context, due map[string]*topic) error {
 // KAFKA_UNKNOWN_TOPIC_WAIT has passed, and once every unwritableRetry after that.
 func (ts *topics) retryDenied(t *topic, r *topicFailure) {
 	found := t.found
-	ts.markUnavailable(t, r.err, deniedHint(r.err))
+	ts.markUnavailable(t, r.err, ts.deniedHint(r.err))
 	if t.found == nil {
 		t.found = found
 		return
@@ -127,12 +127,12 @@ func allHaveLeaders(topic *kmsg.MetadataResponseTopic) bool {
 	return true
 }
 
-func deniedHint(refused error) string {
+func (ts *topics) deniedHint(refused error) string {
 	switch {
 	case errors.Is(refused, kerr.TopicAuthorizationFailed):
 		return "grant the relay's user Write on the topic"
 	case errors.Is(refused, kerr.UnsupportedForMessageFormat):
-		return "raise the topic's message.format.version to 0.11.0 or later"
+		return ts.p.cfg.formatHint()
 	}
 	return "see the broker's log"
 }

@@ -23,7 +23,7 @@ type failedRecord struct {
 // onProducedInTransaction is the exactly-once promise. The Acker is called later, by reportAll.
 func (e *Entry) onProducedInTransaction(ts *transactions, err error) {
 	if err != nil {
-		err = e.wrapTimestampError(err)
+		err = ts.p.cfg.wrapCodecError(e.wrapTimestampError(err))
 		ts.mu.Lock()
 		ts.mu.failed = append(ts.mu.failed, failedRecord{e.topic, err})
 		ts.mu.Unlock()
