@@ -55,3 +55,10 @@ func authenticationRemedy(db *pgx.ConnConfig) string {
 	}
 	return `check user and password in DATABASE_URL, and that pg_hba.conf has a line for this host (a "host replication" line is not needed)`
 }
+
+func replicationAuthenticationRemedy(db *pgx.ConnConfig) string {
+	if iamHook(db) != nil {
+		return "set rds.iam_auth_for_replication = 1 in the parameter group, and run GRANT rds_replication TO " + Ident(db.User)
+	}
+	return "allow replication connections to this database in pg_hba.conf and in any pooler"
+}

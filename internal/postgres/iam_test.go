@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // staticAWS replaces the machine's AWS configuration, so that the SDK uses no network.
@@ -107,5 +108,13 @@ func TestUnusableParametersAreNamed(t *testing.T) {
 		if _, err := ParseURL(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", text, err, want)
 		}
+	}
+}
+
+func TestRefusedReplicationNamesTheIAMParameter(t *testing.T) {
+	staticAWS(t)
+	err := replicationError(iamDatabase(t, "shop.example.eu-west-1.rds.amazonaws.com"), &pgconn.PgError{Code: "28P01"})
+	if !strings.Contains(err.Error(), "rds.iam_auth_for_replication = 1") {
+		t.Error(err)
 	}
 }

@@ -57,7 +57,7 @@ func replicationError(db *pgx.ConnConfig, err error) error {
 		return &ModeError{
 			Cause:  "no_replication",
 			Reason: fmt.Sprintf("PostgreSQL accepts role %q for SQL, but not for replication", db.User),
-			Remedy: "allow replication connections to this database in pg_hba.conf and in any pooler",
+			Remedy: replicationAuthenticationRemedy(db),
 			Err:    pg,
 		}
 	case "53300":
