@@ -163,7 +163,7 @@ func (x *session) warnIfUnindexed(ctx context.Context, v table.Info) error {
 		return nil
 	}
 	missing, err := x.outbox.MissingPollIndex(ctx, x.conn, v)
-	if err != nil && !postgres.IsPermissionDenied(err) { // preparing the poll reports the missing privilege
+	if err != nil && !postgres.IsRefused(x.conn, err) { // preparing the poll reports what prevents it
 		return err
 	}
 	if missing != "" {

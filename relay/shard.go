@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/delivery"
@@ -88,7 +87,7 @@ func (g *shardGate) recordSettings(ctx context.Context, conn *pgx.Conn, v table.
 		return nil
 	}
 	err := state.For(&m.outbox).WriteSettings(ctx, conn, v, current)
-	if _, refused := errors.AsType[*pgconn.PgError](err); !refused || conn.IsClosed() {
+	if !postgres.IsRefused(conn, err) {
 		return err
 	}
 	if !postgres.IsPermissionDenied(err) { // the session reports missing privileges

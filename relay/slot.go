@@ -23,12 +23,17 @@ func (m *sources) warnOfSlot(ctx context.Context, conn *pgx.Conn) error {
 	if m.warnedSlot {
 		return nil
 	}
-	w, err := m.slots.Status(ctx, conn)
-	if err != nil || !w.Slot {
-		return err
-	}
 	name := m.slots.Names.Slot()
-	if owned, err := slot.Owned(ctx, conn, &m.outbox); !owned {
+	w, err := m.slots.Status(ctx, conn)
+	owned := false
+	if err == nil && w.Slot {
+		owned, err = slot.Owned(ctx, conn, &m.outbox)
+	}
+	if postgres.IsRefused(conn, err) {
+		m.log.Warn("cannot check whether a replication slot retains WAL", "slot", name, "error", err)
+		return nil
+	}
+	if !owned {
 		return err
 	}
 	m.warnedSlot = true

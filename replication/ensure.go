@@ -308,5 +308,9 @@ func (x *session) warnIfShared(ctx context.Context) error {
 	if warning != "" {
 		x.log.Warn(warning, "remedy", slot.SharedAdvice)
 	}
+	if postgres.IsRefused(x.sql, err) {
+		x.log.Warn("cannot check whether the slot serves other outboxes", "error", err)
+		return nil
+	}
 	return err
 }

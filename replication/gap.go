@@ -71,7 +71,7 @@ func (s *Source) detectGap(ctx context.Context, conn *pgx.Conn, v table.Info, w 
 	if gap.Open || !streamed && !awaitsFirstStream {
 		return record, gap, nil
 	}
-	found := state.Gap{From: record.Confirmed, To: w.Current}
+	found := state.Gap{From: record.Confirmed, To: cmp.Or(w.Current, record.Confirmed)}
 	switch {
 	case !w.Slot:
 		found.Cause = causeGone

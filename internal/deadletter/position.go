@@ -37,8 +37,8 @@ func (d Store) clearForeignPositions(ctx context.Context, conn *pgx.Conn, v tabl
 	_, err = conn.Exec(ctx, fmt.Sprintf(`/* walrelay:foreign-positions */
 UPDATE %s SET letter_position = NULL WHERE letter_done_at IS NULL AND letter_reason <> 'paused'
   AND (('x' || lpad(split_part(letter_position, '/', 1), 8, '0'))::bit(32)::int >> 16 < %d
-    OR ('x' || lpad(split_part(letter_position, '/', 2), 16, '0'))::bit(64)::bigint > (SELECT pg_current_wal_insert_lsn() - '0/0'))`,
-		d.outbox.Table.DeadLetters().SQL(), stored.PreviousServers)+d.andInShard())
+    OR ('x' || lpad(split_part(letter_position, '/', 2), 16, '0'))::bit(64)::bigint > (SELECT nullif(%s - '0/0', 0)))`,
+		d.outbox.Table.DeadLetters().SQL(), stored.PreviousServers, postgres.InsertLSNSQL)+d.andInShard())
 	if err != nil {
 		return fmt.Errorf("clear the WAL positions of a previous server in %s: %w", d.outbox.Table.DeadLetters(), err)
 	}

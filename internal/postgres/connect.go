@@ -4,12 +4,10 @@ package postgres
 
 import (
 	"context"
-	"fmt"
 	"net"
 	"strconv"
 	"time"
 
-	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 )
@@ -71,16 +69,6 @@ func Connect(ctx context.Context, base *pgx.ConnConfig, idle time.Duration) (*pg
 		ApplySettingsAfterConnect(&cfg.Config)
 		return pgx.ConnectConfig(ctx, cfg)
 	})
-}
-
-// StartTimeAndLSN returns the server's start time, which reveals restarts, and its WAL insert LSN.
-func StartTimeAndLSN(ctx context.Context, conn *pgx.Conn) (started time.Time, end pglogrepl.LSN, err error) {
-	ctx, done := WithTimeout(ctx)
-	defer done()
-	if err := Query(ctx, conn, "/* walrelay:life */ SELECT pg_postmaster_start_time(), pg_current_wal_insert_lsn()").Scan(&started, &end); err != nil {
-		return started, 0, fmt.Errorf("read the server's start time: %w", err)
-	}
-	return started, end, nil
 }
 
 // Close closes a connection, waiting at most a second for the server.

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
@@ -46,6 +47,12 @@ func describe(reason, remedy string, err error) string {
 func IsPermissionDenied(err error) bool {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && pg.Code == "42501"
+}
+
+// IsRefused reports whether the server answered a statement with an error and the connection is
+// still usable. A check that only produces a warning must not end the session in that case.
+func IsRefused(conn *pgx.Conn, err error) bool {
+	return errors.As(err, new(*pgconn.PgError)) && !conn.IsClosed()
 }
 
 // IsLockTimeout reports whether a statement timed out waiting for a lock.

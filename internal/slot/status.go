@@ -18,7 +18,7 @@ import (
 type Status struct {
 	At             time.Time     // when the query was sent
 	TableOID       uint32        // 0 if the table does not exist
-	Current        pglogrepl.LSN // the server's WAL write position
+	Current        pglogrepl.LSN // the server's WAL write position; 0 without a slot and logical decoding
 	Publication    bool          // the publication exists
 	Inserts        bool          // the publication includes inserts
 	Version        state.PublicationVersion
@@ -78,7 +78,7 @@ func Lag(current, position pglogrepl.LSN) uint64 {
 // The TOAST table's OID serves as the version of a table's storage: SET UNLOGGED changes it, but
 // TRUNCATE and VACUUM FULL change only the filenode.
 var statusSQL = `/* walrelay:watch */
-SELECT coalesce(t.oid, 0), CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END,
+SELECT coalesce(t.oid, 0), CASE WHEN s.slot_name IS NOT NULL OR ` + postgres.DecodesSQL + ` THEN ` + currentLSNSQL + ` ELSE '0/0' END,
        p.oid IS NOT NULL, coalesce(p.pubinsert, false), coalesce(p.pubviaroot, false),
        pt.pubname IS NOT NULL, coalesce(to_jsonb(pt)->>'rowfilter', ''),
        coalesce((SELECT array_agg(a.attname::text ORDER BY a.attnum) FROM pg_attribute a WHERE a.attrelid = t.oid AND a.attname = ANY($6)

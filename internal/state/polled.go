@@ -61,12 +61,12 @@ WITH free AS MATERIALIZED (
     AND (s.until_lsn <= $4 OR s.system_id <> c.system_identifier OR coalesce(octet_length(s.snapshot), 0) < %[4]d)
   ORDER BY s.shard LIMIT 1 FOR UPDATE OF s SKIP LOCKED)
 INSERT INTO %[1]s AS s (outbox, shard, table_oid, system_id, snapshot, until_lsn)
-SELECT $1, n.shard, $2::oid, system_identifier, $3::text, pg_current_wal_insert_lsn() FROM pg_control_system(),
+SELECT $1, n.shard, $2::oid, system_identifier, $3::text, %[5]s FROM pg_control_system(),
   (SELECT coalesce((SELECT shard FROM free), max(shard) + 1, %[2]d) FROM %[1]s WHERE outbox = $1 AND shard BETWEEN %[2]d AND %[3]d) n (shard)
 WHERE n.shard <= %[3]d
 ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, until_lsn = excluded.until_lsn,
   snapshot = concat(CASE WHEN s.until_lsn > $4 AND s.system_id = excluded.system_id THEN s.snapshot END, excluded.snapshot), updated_at = now()`,
-		t.SQLName(), firstPolledShard, lastPolledShard, polledRowBytes), t.Name(), tableOID, string(text), delivered)
+		t.SQLName(), firstPolledShard, lastPolledShard, polledRowBytes, postgres.InsertLSNSQL), t.Name(), tableOID, string(text), delivered)
 	if err != nil {
 		return false, fmt.Errorf("write the polled rows to %s: %w", t.SQLName(), err)
 	}

@@ -36,8 +36,8 @@ func (t Table) ReadProgress(ctx context.Context, conn *pgx.Conn, v table.Info, s
 	var text string
 	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:progress */
 SELECT coalesce(s.snapshot, ''), coalesce(s.until_lsn, '0/0') FROM %s s
-WHERE s.outbox = $1 AND s.shard = %d AND s.table_oid = $2 AND s.system_id = (SELECT system_identifier FROM pg_control_system()) AND s.until_lsn <= pg_current_wal_insert_lsn()`,
-		t.SQLName(), progressShard), t.Name(), v.TableOID).Scan(&text, &p.Settled.LSN)
+WHERE s.outbox = $1 AND s.shard = %d AND s.table_oid = $2 AND s.system_id = (SELECT system_identifier FROM pg_control_system()) AND s.until_lsn <= %s`,
+		t.SQLName(), progressShard, postgres.InsertLSNSQL), t.Name(), v.TableOID).Scan(&text, &p.Settled.LSN)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return new(Progress), nil
 	}
