@@ -121,7 +121,7 @@ func inspect(ctx context.Context, conn *pgx.Conn, o Options, m Migration) (Step,
 		step.State = Found
 		step.Notes = append(step.Notes, "already exists and was not created by walrelay migrate: left unchanged")
 	}
-	return step, nil
+	return planRepair(ctx, conn, o, step)
 }
 
 // readHistory looks up a migration in the history table, which may not exist yet.

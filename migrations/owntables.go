@@ -50,9 +50,9 @@ func lockKey(schema string) string {
 // droppedNotes warns if Up creates the dead-letter table although the publication already existed:
 // the table may have been dropped with unpublished events in it. before is the status at the start
 // of Up.
-func droppedNotes(m Migration, before []Step) []string {
+func droppedNotes(m Step, before []Step) []string {
 	published := slices.ContainsFunc(before, func(s Step) bool { return s.Version == publicationVersion && s.State != Pending })
-	if m.Version != deadLetterVersion || !published {
+	if m.Version != deadLetterVersion || m.repairs || !published {
 		return nil
 	}
 	return []string{"if this table was dropped, the events that it held never reached Kafka: " +

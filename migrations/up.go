@@ -28,6 +28,8 @@ type Step struct {
 	At      time.Time // when it was applied
 	Changed bool      // this call of Up applied the migration
 	Notes   []string  // warnings and advice for the operator
+
+	repairs bool // SQL repairs an existing table
 }
 
 const (
@@ -40,8 +42,9 @@ const (
 	ddlLockTimeout = "5s"
 )
 
-// Up applies the pending migrations, each in its own transaction. It never alters an existing
-// outbox table, but describes it in the notes. It waits up to 30 seconds for a concurrent Up.
+// Up applies the pending migrations, each in its own transaction, and repairs the relay's own tables.
+// It never alters an existing outbox table, but describes it in the notes. It waits up to 30 seconds
+// for a concurrent Up.
 func Up(ctx context.Context, conn *pgx.Conn, o Options) (steps []Step, err error) {
 	if err := o.validate(); err != nil {
 		return nil, err
@@ -80,11 +83,11 @@ func Up(ctx context.Context, conn *pgx.Conn, o Options) (steps []Step, err error
 			continue // optional and not selected
 		}
 		if step.State == Pending {
-			if err := apply(ctx, conn, o, m); err != nil {
+			if err := apply(ctx, conn, o, step.Migration); err != nil {
 				return steps, fmt.Errorf("apply %s (%s): %w", m.Name, m.Makes, err)
 			}
 			step.State, step.Changed, step.At = Applied, true, time.Now()
-			step.Notes = append(step.Notes, droppedNotes(m, before)...)
+			step.Notes = append(step.Notes, droppedNotes(step, before)...)
 		}
 		steps = append(steps, step)
 	}

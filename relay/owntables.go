@@ -10,6 +10,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/catalog"
+	"walrelay/internal/deadletter"
 	"walrelay/internal/delivery"
 	"walrelay/internal/postgres"
 	"walrelay/internal/state"
@@ -48,7 +50,7 @@ func newOwnTables(m *sources, reg prometheus.Registerer) *ownTables {
 // Ensure implements delivery.Tables.
 func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) error {
 	m := t.sources
-	found, err := state.For(&m.outbox).ReadOwnTables(ctx, conn)
+	found, err := t.inspect(ctx, conn)
 	if err != nil {
 		return err
 	}
@@ -77,6 +79,34 @@ func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) er
 		return t.restoreState(ctx, conn, v)
 	}
 	return nil
+}
+
+// inspect looks up the tables. In the first session it also reports those that an ORM has damaged.
+func (t *ownTables) inspect(ctx context.Context, conn *pgx.Conn) (found state.OwnTables, err error) {
+	m := t.sources
+	steps := []func(context.Context) error{func(ctx context.Context) (err error) {
+		found, err = state.For(&m.outbox).ReadOwnTables(ctx, conn)
+		return err
+	}}
+	if !t.checked {
+		for _, shape := range []catalog.Shape{state.For(&m.outbox).Shape(), deadletter.For(&m.outbox).Shape()} {
+			steps = append(steps, func(ctx context.Context) error { return t.reportDamage(ctx, conn, shape) })
+		}
+	}
+	err = postgres.Pipeline(ctx, conn, steps...)
+	return found, err
+}
+
+func (t *ownTables) reportDamage(ctx context.Context, conn *pgx.Conn, shape catalog.Shape) error {
+	damage, err := shape.Check(ctx, conn)
+	if damage.SQL != "" {
+		t.sources.log.Error("one of the relay's own tables is damaged: writing to it can fail", "table", shape.Table, "problems", damage.String(),
+			"remedy", "run walrelay migrate up; "+excludeTables)
+	}
+	if postgres.IsRefused(conn, err) {
+		return nil
+	}
+	return err
 }
 
 // Check implements delivery.Tables.

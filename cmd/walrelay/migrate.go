@@ -48,7 +48,8 @@ func migrateUpCommand() *cobra.Command {
 		Use:   "up",
 		Short: "Apply pending migrations",
 		Long: `Applies each pending migration in its own transaction. It is safe to run repeatedly or concurrently.
-Objects that you created yourself are reported and left unchanged.
+Objects that you created yourself are reported and left unchanged. The state and dead-letter tables are
+repaired if an ORM has rebuilt them without their identity column, keys, defaults or time zones.
 
 --payload: jsonb normalises key order, whitespace and duplicate keys. Choose json, text or bytea if
 consumers need the writer's exact bytes.

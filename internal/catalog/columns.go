@@ -1,4 +1,4 @@
-// Package catalog reads column definitions from PostgreSQL's system catalogues.
+// Package catalog reads table definitions from PostgreSQL's system catalogues.
 package catalog
 
 import (

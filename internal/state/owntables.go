@@ -6,6 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/internal/catalog"
 	"walrelay/internal/postgres"
 )
 
@@ -14,6 +15,14 @@ type OwnTables struct {
 	State, DeadLetters uint32 // OIDs; 0 if the table does not exist
 	Slot, Publication  bool
 	Subscriber         bool // the database subscribes to some table; see ReadSubscription
+}
+
+// Shape returns the properties that walrelay_state must keep.
+func (t Table) Shape() catalog.Shape {
+	return catalog.Shape{
+		Table: t.SQLName(), Key: []string{"outbox", "shard"},
+		Defaults: map[string]string{"shard": "0", "phase": "''", "paused_topics": "'{}'", "pause_asked": "false", "updated_at": "now()"},
+	}
 }
 
 // ReadOwnTables queries the catalog. It takes no lock on a table.

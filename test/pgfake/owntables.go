@@ -25,6 +25,11 @@ func (s *Server) ownTables() {
 			return [][]any{{state, letters, len(s.slots) > 0, !s.catalog.NoPublication, false}}, nil
 		},
 	})
+	s.Handle(Statement{ // no row means no damage
+		Match: Tagged("shape"), Params: []uint32{pgtype.TextOID},
+		Columns: []Column{{"columns", pgtype.TextArrayOID}, {"defaults", pgtype.TextArrayOID}, {"times", pgtype.TextArrayOID}, {"keys", pgtype.JSONOID}},
+		Run:     func(*Call) ([][]any, error) { return nil, nil },
+	})
 	s.Handle(Statement{Match: Tagged("create-table"), Run: func(*Call) ([][]any, error) {
 		return nil, &Error{Code: "42501", Message: "permission denied for schema public"}
 	}})

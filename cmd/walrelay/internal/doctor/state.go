@@ -2,8 +2,10 @@ package doctor
 
 import (
 	"context"
+	"fmt"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/catalog"
 	"walrelay/internal/state"
 	"walrelay/relay"
 )
@@ -12,6 +14,20 @@ import (
 func (d *database) creatable(ctx context.Context, table string) (authorized bool) {
 	err := d.conn.QueryRow(ctx, "SELECT to_regclass($1) IS NULL AND has_schema_privilege($2::text, 'CREATE')", table, d.outbox.Table.Schema).Scan(&authorized)
 	return err == nil && authorized
+}
+
+// damaged reports a failure, and returns true, if one of the relay's own tables lacks part of its shape.
+func (d *database) damaged(ctx context.Context, check string, shape catalog.Shape) bool {
+	damage, err := shape.Check(ctx, d.conn)
+	switch {
+	case err != nil:
+		d.warn(check, err.Error())
+	case damage.SQL != "":
+		d.fail(check, fmt.Sprintf("table %s is damaged, probably because an ORM has rebuilt it: %s", shape.Table, damage), d.migrate(ctx)...)
+	default:
+		return false
+	}
+	return true
 }
 
 // withoutState reports what the relay would do with a missing or inaccessible walrelay_state.

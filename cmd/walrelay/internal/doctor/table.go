@@ -133,6 +133,7 @@ func (d *database) supportTables(ctx context.Context) {
 		d.fail("state", err.Error())
 	case why != "":
 		d.withoutState(ctx, why)
+	case d.damaged(ctx, "state", state.For(&d.outbox).Shape()):
 	default:
 		d.ok("state", "walrelay_state is writable")
 	}
@@ -151,6 +152,7 @@ func (d *database) supportTables(ctx context.Context) {
 	case why != "":
 		text, fix := d.explainUnusable(ctx, why)
 		d.warn("dead letters", text+": the relay would halt at a row that cannot be published", fix...)
+	case d.damaged(ctx, "dead letters", deadletter.For(&d.outbox).Shape()):
 	default:
 		d.ok("dead letters", "%s is writable", d.outbox.Table.DeadLetters())
 	}

@@ -1,0 +1,32 @@
+package migrations
+
+import (
+	"context"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/catalog"
+	"walrelay/internal/deadletter"
+	"walrelay/internal/state"
+)
+
+// planRepair makes the migration of one of the relay's own tables pending again if the table is
+// damaged. The step's SQL then repairs the table instead of creating it.
+func planRepair(ctx context.Context, conn *pgx.Conn, o Options, step Step) (Step, error) {
+	var shape catalog.Shape
+	switch step.Version {
+	case stateVersion:
+		shape = state.For(o.relay(conn)).Shape()
+	case deadLetterVersion:
+		shape = deadletter.For(o.relay(conn)).Shape()
+	default:
+		return step, nil
+	}
+	damage, err := shape.Check(ctx, conn)
+	if err != nil || damage.SQL == "" {
+		return step, err
+	}
+	step.State, step.SQL, step.repairs = Pending, damage.SQL, true
+	step.Notes = []string{"repairs the table, which another tool has rebuilt: " + damage.String()}
+	return step, nil
+}
