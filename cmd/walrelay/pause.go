@@ -17,6 +17,7 @@ import (
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/config"
 	"walrelay/internal/deadletter"
+	"walrelay/internal/slot"
 	"walrelay/relay"
 )
 
@@ -92,6 +93,9 @@ func (f *deadLetterFlags) pause(ctx context.Context, w io.Writer, b *deadletter.
 	if len(topics) > 0 && !cfg.Relay.UsesDeadLetters() {
 		return &usageError{errors.New("a relay with RELAY_AFTER_PUBLISH=keep cannot store the rows of a paused topic: pause the whole relay, or set RELAY_KEEP_DEAD_LETTERS=true")}
 	}
+	if len(topics) == 0 && cfg.Relay.Mode != relay.Polling {
+		warnOfSlotExpiry(ctx, w, cfg)
+	}
 	err := b.SetPause(ctx, true, topics, f.wait)
 	if err != nil && !deadletter.IsUnanswered(err) {
 		return err
@@ -102,6 +106,20 @@ func (f *deadLetterFlags) pause(ctx context.Context, w io.Writer, b *deadletter.
 		fmt.Fprintf(w, "paused: nothing is published until you run: %s resume\n%s\n", program(ctx), pauseCost(cfg))
 	}
 	return f.reportStored(w, err)
+}
+
+// warnOfSlotExpiry warns if the server would invalidate the slot during a long pause. A failed check
+// does not prevent the pause.
+func warnOfSlotExpiry(ctx context.Context, w io.Writer, cfg config.Config) {
+	conn, err := connect(ctx, cfg.Database)
+	if err != nil {
+		return
+	}
+	defer conn.Close(context.WithoutCancel(ctx))
+	settings, err := slot.ReadSettings(ctx, conn, cfg.Replication.Slot)
+	if err == nil && settings.Expiry() != "" {
+		fmt.Fprintf(w, "warning: a paused relay does not stream. %s.\n", settings.Expiry())
+	}
 }
 
 // pauseCost describes the effect of a pause on the database.

@@ -35,9 +35,9 @@ const (
 // DialFunc opens a network connection.
 type DialFunc func(ctx context.Context, network, addr string) (net.Conn, error)
 
-// pinned fixes the settings that affect the text format of values. Otherwise role or database
-// defaults could change payloads, event ids and timestamps.
+// pinned overrides the defaults of the server, the database and the role in every session.
 var pinned = map[string]string{
+	// The text format of payloads, event ids and timestamps.
 	"datestyle":          "ISO, YMD",
 	"intervalstyle":      "postgres",
 	"extra_float_digits": "1",
@@ -45,6 +45,22 @@ var pinned = map[string]string{
 	"client_encoding":    "UTF8",
 	"TimeZone":           "UTC",
 	"application_name":   ApplicationName,
+
+	// The meaning of statements.
+	"standard_conforming_strings":   "on",
+	"array_nulls":                   "on",
+	"transform_null_equals":         "off",
+	"xmloption":                     "content",
+	"row_security":                  "on",
+	"default_transaction_isolation": "read committed",
+
+	// Settings that end a session. A walsender decodes each transaction, however large, in one of its own.
+	"transaction_timeout":                 "0",
+	"idle_in_transaction_session_timeout": "0",
+	"exit_on_error":                       "off",
+
+	// The relay logs a walsender's notices, such as the warning that it waits for a standby.
+	"client_min_messages": "notice",
 }
 
 // keepAlive detects a dead peer on an idle connection within 20 seconds.

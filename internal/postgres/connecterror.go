@@ -108,8 +108,12 @@ func certificateError(err error) error {
 	return nil
 }
 
-// NoReplicationError reports that the role lacks the REPLICATION attribute.
+// NoReplicationError explains an insufficient_privilege error from logical replication. Usually the
+// role lacks the REPLICATION attribute.
 func NoReplicationError(user string, err error) error {
+	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Routine == "StartupDecodingContext" {
+		return &ModeError{Cause: "no_replication", Reason: "the server does not allow the pgoutput plugin", Remedy: "add it to output_plugin_libraries", Err: err}
+	}
 	role := pgx.Identifier{user}.Sanitize()
 	return &ModeError{
 		Cause:  "no_replication",

@@ -18,7 +18,7 @@ func ConnectReplication(ctx context.Context, db *pgx.ConnConfig, senderTimeout t
 	cfg := db.Config.Copy()
 	cfg.RuntimeParams["replication"] = "database"
 	cfg.RuntimeParams["wal_sender_timeout"] = strconv.FormatInt(senderTimeout.Milliseconds(), 10)
-	for _, timeout := range []string{"statement_timeout", "lock_timeout", "idle_session_timeout"} {
+	for _, timeout := range []string{"statement_timeout", "lock_timeout", "idle_session_timeout", "tcp_user_timeout"} {
 		cfg.RuntimeParams[timeout] = "0" // a role's default could terminate the stream
 	}
 	cfg.RuntimeParams["synchronous_commit"] = "local" // this connection also writes the state table

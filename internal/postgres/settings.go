@@ -81,7 +81,8 @@ func applyIfBackend(ctx context.Context, conn *pgconn.PgConn, pid uint32, settin
 	}
 	return queryPID(ctx, conn, fmt.Sprintf(`/* walrelay:settings */
 SELECT pg_backend_pid(), (SELECT count(set_config(name, CASE WHEN name = 'client_encoding' AND current_setting('server_encoding') = 'SQL_ASCII'
-         THEN 'SQL_ASCII' ELSE value END, false)) FROM (VALUES %s) s (name, value) WHERE pg_backend_pid() = %d)`,
+         THEN 'SQL_ASCII' ELSE value END, false)) FROM (VALUES %s) s (name, value) WHERE pg_backend_pid() = %d
+         AND (name <> 'transaction_timeout' OR current_setting('server_version_num')::int >= 170000))`,
 		strings.Join(values, ", "), pid))
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/jackc/pglogrepl"
@@ -109,6 +110,13 @@ func (k *Planner) Drop(ctx context.Context, name string) (p Plan, err error) {
 	if s.PID != 0 {
 		p.Consequences = append(p.Consequences, fmt.Sprintf("It is IN USE: %s (pid %d) is reading it and will be disconnected.", reader(s), s.PID))
 	}
+	settings, err := ReadSettings(ctx, k.Conn, name)
+	if err != nil {
+		return p, err
+	}
+	if slices.Contains(settings.Standbys, name) {
+		p.Consequences = append(p.Consequences, "It is listed in synchronized_standby_slots: EVERY FAILOVER SLOT STOPS until you remove it from that setting.")
+	}
 	err = k.owner().Verify(ctx, k.Conn, name)
 	_, foreign := errors.AsType[*ForeignError](err)
 	if err != nil && !foreign {
@@ -173,6 +181,13 @@ func (k *Planner) Create(ctx context.Context) (p Plan, err error) {
 	}
 	p = Plan{Title: fmt.Sprintf("Create slot %q in database %q.", k.Slot, k.Info.Database), Done: fmt.Sprintf("slot %q is created", k.Slot)}
 	p.Consequences = append(p.Consequences, "From now on the server retains all WAL until a relay has read it: start one soon.")
+	settings, err := ReadSettings(ctx, k.Conn, k.Slot)
+	if err != nil {
+		return p, err
+	}
+	if text := settings.Expiry(); text != "" {
+		p.Consequences = append(p.Consequences, text+".")
+	}
 	rows, known, err := k.pendingRows(ctx)
 	switch {
 	case err != nil:
@@ -243,6 +258,13 @@ func (k *Planner) Advance(ctx context.Context, to pglogrepl.LSN) (p Plan, err er
 		return p, fmt.Errorf("slot %q is already at %v and cannot move backwards: to publish events again, use walrelay replay", k.Slot, s.Confirmed)
 	case to > end:
 		return p, fmt.Errorf("the WAL ends at %v, before %v", end, to)
+	}
+	settings, err := ReadSettings(ctx, k.Conn, k.Slot)
+	if err != nil {
+		return p, err
+	}
+	if settings.Failover && settings.Blocked() != "" {
+		return p, fmt.Errorf("slot %q cannot be advanced: %s: %s", k.Slot, settings.Blocked(), UnavailableAdvice)
 	}
 	p = Plan{Title: fmt.Sprintf("Advance slot %q from %v to %v, over %s of WAL.", k.Slot, s.Confirmed, to, size.About(uint64(to-s.Confirmed))), Done: fmt.Sprintf("slot %q begins at %v", k.Slot, to)}
 	text, err := k.skipConsequence(ctx)

@@ -29,6 +29,8 @@ func TestSettingsOfTheDatabase(t *testing.T) {
 			"statement_timeout":             "10s",
 			"lock_timeout":                  "1ms",
 			"quote_all_identifiers":         "on",
+			"array_nulls":                   "off",
+			"transform_null_equals":         "on",
 			"enable_indexscan":              "off",
 			"jit_above_cost":                "0",
 		} {

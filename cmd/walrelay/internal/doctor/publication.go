@@ -41,7 +41,9 @@ func (d *database) checkStream(ctx context.Context, canDecode bool) {
 		}
 	} else {
 		d.skip("slot", "requires logical replication; fix the problems above first")
+		return
 	}
+	d.slotSettings(ctx)
 }
 
 // publication reports every problem of the publication, whereas the relay stops at the first.

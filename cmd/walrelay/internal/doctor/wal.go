@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -19,6 +20,7 @@ type capacity struct {
 	senders, maxSenders int
 	keep                string // max_slot_wal_keep_size
 	standbys            string // synchronous_standby_names
+	plugins             string // output_plugin_libraries; pgoutput if the server lacks or hides that setting
 	slot, active        bool   // whether the relay's slot exists, and whether it is active
 }
 
@@ -27,8 +29,9 @@ func (d *database) capacity(ctx context.Context) (r capacity, err error) {
 SELECT (SELECT count(*) FROM pg_replication_slots), current_setting('max_replication_slots')::int,
        (SELECT count(*) FROM pg_stat_replication), current_setting('max_wal_senders')::int,
        current_setting('max_slot_wal_keep_size'), current_setting('synchronous_standby_names'),
+       coalesce((SELECT setting FROM pg_settings WHERE name = 'output_plugin_libraries'), 'pgoutput'),
        EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1), EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND active)`,
-		d.cfg.Replication.Slot).Scan(&r.slots, &r.maxSlots, &r.senders, &r.maxSenders, &r.keep, &r.standbys, &r.slot, &r.active)
+		d.cfg.Replication.Slot).Scan(&r.slots, &r.maxSlots, &r.senders, &r.maxSenders, &r.keep, &r.standbys, &r.plugins, &r.slot, &r.active)
 	return r, err
 }
 
@@ -46,6 +49,10 @@ func (d *database) checkDecoding(ctx context.Context) bool {
 		ok = false
 	} else {
 		d.ok("wal_level", "is %s", level)
+	}
+	if !strings.Contains(r.plugins, "pgoutput") {
+		d.noWAL("plugin", "output_plugin_libraries does not allow pgoutput", do("add pgoutput to output_plugin_libraries, and reload the configuration"))
+		ok = false
 	}
 	if !r.slot && r.slots >= r.maxSlots {
 		d.noWAL("slots", fmt.Sprintf("all %d replication slots are in use, and the relay needs one", r.maxSlots),

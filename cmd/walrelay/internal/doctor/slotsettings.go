@@ -1,0 +1,49 @@
+package doctor
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"walrelay/internal/slot"
+)
+
+// slotSettings checks the settings of PostgreSQL 17 and later that can block or invalidate the slot.
+func (d *database) slotSettings(ctx context.Context) {
+	if d.server.Version < 170000 {
+		return
+	}
+	s, err := slot.ReadSettings(ctx, d.conn, d.cfg.Replication.Slot)
+	if err != nil {
+		d.warn("failover", err.Error())
+		return
+	}
+	d.failover(s)
+	if text := s.Expiry(); text != "" && d.outbox.Shard.First() {
+		d.warn("idle slot", text, d.provider.setting("idle_replication_slot_timeout", "0", false)...)
+	}
+}
+
+// failover checks the slot's failover flag and the standbys that it waits for. The relay never changes
+// the flag of an existing slot, because Patroni stops managing a slot that has it.
+func (d *database) failover(s slot.Settings) {
+	const check = "failover"
+	name, wanted := d.cfg.Replication.Slot, d.cfg.Replication.Failover
+	enabled := s.Failover || !d.status.Slot && wanted
+	alter := do("stop the relay, and run ALTER_REPLICATION_SLOT %s (FAILOVER %t) in psql with replication=database in its connection string", ident(name), wanted)
+	switch {
+	case enabled && s.Blocked() != "":
+		d.fail(check, s.Blocked(), do(slot.UnavailableAdvice))
+	case wanted && !enabled:
+		d.warn(check, fmt.Sprintf("%q is not a failover slot, so PostgreSQL does not synchronize it to standbys", name),
+			alter, do("or set REPLICATION_FAILOVER=false if Patroni manages the slot or there is no standby"))
+	case enabled && !wanted:
+		d.warn(check, fmt.Sprintf("%q is a failover slot: REPLICATION_FAILOVER=false applies only to a new slot", name), alter)
+	case !enabled:
+		d.skip(check, "REPLICATION_FAILOVER=false")
+	case len(s.Standbys) == 0:
+		d.ok(check, "standbys can synchronize %q; synchronized_standby_slots is not set, so the relay can get ahead of them", name)
+	default:
+		d.ok(check, "standbys can synchronize %q; the stream waits for %s", name, strings.Join(s.Standbys, ", "))
+	}
+}
