@@ -130,7 +130,8 @@ func readHistory(ctx context.Context, conn *pgx.Conn, schema string, m Migration
 	if err = conn.QueryRow(ctx, `select to_regclass($1) is not null`, history(schema)).Scan(&exists); err != nil || !exists {
 		return false, "", at, err
 	}
-	err = conn.QueryRow(ctx, `select checksum, applied_at from `+history(schema)+` where version = $1 and makes = $2`,
+	// The cast keeps the prepared statement valid if repairHistory changes the column's type.
+	err = conn.QueryRow(ctx, `select checksum, applied_at::timestamptz from `+history(schema)+` where version = $1 and makes = $2`,
 		m.Version, m.Makes).Scan(&checksum, &at)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return false, "", at, nil

@@ -2,6 +2,7 @@ package migrations
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/jackc/pgx/v5"
 
@@ -29,4 +30,19 @@ func planRepair(ctx context.Context, conn *pgx.Conn, o Options, step Step) (Step
 	step.State, step.SQL, step.repairs = Pending, damage.SQL, true
 	step.Notes = []string{"repairs the table, which another tool has rebuilt: " + damage.String()}
 	return step, nil
+}
+
+// repairHistory repairs walrelay_migrations, without which no migration can be recorded.
+func repairHistory(ctx context.Context, conn *pgx.Conn, schema string) error {
+	shape := catalog.Shape{
+		Table: history(schema), Key: []string{"version", "makes"}, Defaults: map[string]string{"applied_at": "now()", "applied_by": "current_user"},
+	}
+	damage, err := shape.Check(ctx, conn)
+	if err != nil || damage.SQL == "" {
+		return err
+	}
+	if err := conn.PgConn().Exec(ctx, damage.SQL).Close(); err != nil {
+		return fmt.Errorf("repair the migrations table %s (%s): %w", shape.Table, damage, err)
+	}
+	return nil
 }

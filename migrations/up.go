@@ -213,7 +213,7 @@ func createHistory(ctx context.Context, conn *pgx.Conn, schema string) error {
 	case !hasSchema:
 		return fmt.Errorf("schema %s does not exist: create schema %s", schema, quote(schema))
 	case hasTable:
-		return nil // CREATE TABLE IF NOT EXISTS would require the CREATE privilege
+		return repairHistory(ctx, conn, schema) // CREATE TABLE IF NOT EXISTS would require the CREATE privilege
 	}
 	_, err = conn.Exec(ctx, `create table `+history(schema)+` (
 		version int not null,

@@ -46,7 +46,7 @@ func (s Shape) Check(ctx context.Context, conn *pgx.Conn) (Damage, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	var t definition
-	err := postgres.Query(ctx, conn, `/* walrelay:shape */
+	err := postgres.Query(ctx, conn, `/* walrelay:own-shape */
 SELECT array_agg(attname::text), array_agg(attname::text) FILTER (WHERE atthasdef OR attidentity <> ''),
        array_agg(attname::text ORDER BY attnum) FILTER (WHERE atttypid = 'timestamp'::regtype),
        (SELECT json_agg(ARRAY(SELECT k.attname FROM pg_attribute k WHERE k.attrelid = i.indrelid AND k.attnum = ANY (i.indkey) ORDER BY 1))

@@ -26,7 +26,7 @@ func (s *Server) ownTables() {
 		},
 	})
 	s.Handle(Statement{ // no row means no damage
-		Match: Tagged("shape"), Params: []uint32{pgtype.TextOID},
+		Match: Tagged("own-shape"), Params: []uint32{pgtype.TextOID},
 		Columns: []Column{{"columns", pgtype.TextArrayOID}, {"defaults", pgtype.TextArrayOID}, {"times", pgtype.TextArrayOID}, {"keys", pgtype.JSONOID}},
 		Run:     func(*Call) ([][]any, error) { return nil, nil },
 	})

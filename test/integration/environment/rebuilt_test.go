@@ -7,11 +7,12 @@ import (
 )
 
 // After a load from Rails' schema.rb, the dead-letter table has no identity column and no time zones,
-// and walrelay_state, the publication and the history of migrations are missing.
+// walrelay_migrations is empty and lacks a default, and walrelay_state and the publication are missing.
 func TestTablesLoadedFromRailsSchema(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t)
 	f.DB.Exec(t, `DROP TABLE walrelay_state; TRUNCATE walrelay_migrations; DROP PUBLICATION `+f.DB.Name+`;
+		ALTER TABLE walrelay_migrations ALTER applied_by DROP DEFAULT, ALTER applied_at TYPE timestamp;
 		ALTER TABLE outbox_dead_letter ALTER letter DROP IDENTITY,
 			ALTER letter_held_at TYPE timestamp, ALTER letter_tried_at TYPE timestamp, ALTER letter_copied_at TYPE timestamp`)
 	expectFinding(t, f, "dead letters", "fail", "letter is not an identity column")
