@@ -283,7 +283,8 @@ func checkPublication(ctx context.Context, conn *pgx.Conn, o Options, m Migratio
 	}
 	var notes []string
 	if more {
-		notes = append(notes, fmt.Sprintf("publishes more than inserts, which slows down decoding; if no other consumer reads it: alter publication %s set (publish = 'insert')", name))
+		notes = append(notes, fmt.Sprintf("publishes more than inserts, which slows down decoding; "+
+			"if no other consumer reads it: alter publication %s set (publish = 'insert')", name))
 	}
 	if !viaRoot {
 		notes = append(notes, fmt.Sprintf("does not publish through the root, so the table must not be partitioned: alter publication %s set (publish_via_partition_root = true)", name))

@@ -89,7 +89,8 @@ func Apply(ctx context.Context, conn *pgx.Conn, log *slog.Logger, c Change) erro
 			return fmt.Errorf("%s slot %q: %w", verb, c.Slot, err)
 		}
 		if u.pid != 0 && time.Since(start) >= c.Grace {
-			err := exec(ctx, conn, fmt.Sprintf("/* walrelay:end */ SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = $1 AND active_pid = %d", u.pid), c.Slot)
+			const terminate = "/* walrelay:end */ SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = $1 AND active_pid = %d"
+			err := exec(ctx, conn, fmt.Sprintf(terminate, u.pid), c.Slot)
 			if postgres.IsPermissionDenied(err) {
 				return fmt.Errorf("slot %q is in use, and this role may not terminate its walsender (pid %d): stop the reader first", c.Slot, u.pid)
 			}

@@ -61,6 +61,7 @@ func TestOpenTransactionKeepsTheSlot(t *testing.T) {
 		t.Errorf("doctor advises dropping a healthy slot:\n%s", advice)
 	}
 
+	r.Stop(t)
 	if err := s.Control().Kill(); err != nil {
 		t.Fatal(err)
 	}
@@ -68,10 +69,12 @@ func TestOpenTransactionKeepsTheSlot(t *testing.T) {
 		t.Fatal(err)
 	}
 	f.DB.Exec(t, event)
-	f.Events(t, 6)
-	if log := r.Log(); strings.Contains(log, "slot dropped") || strings.Contains(log, "retained_wal") {
-		t.Errorf("the disk guard dropped the slot:\n%s", log)
+	next := f.Relay(t).Ready(t)
+	awaitMode(t, next, "wal")
+	if log := r.Log() + next.Log(); strings.Contains(log, "slot dropped") || strings.Contains(log, "retained_wal") {
+		t.Fatalf("the disk guard dropped the slot:\n%s", log)
 	}
+	f.Events(t, 6)
 }
 
 // A login role with REPLICATION can stream while its sessions act as another role, which the slot
@@ -80,7 +83,8 @@ func TestDiskGuardAfterSetRole(t *testing.T) {
 	t.Parallel()
 	f := auto(t, fixture.On(harness.Fresh(t, harness.NoSync())), fixture.Set("REPLICATION_MAX_RETAINED_WAL", "64MiB"))
 	group := f.UseRelayRole(t)
-	f.DB.Exec(t, fmt.Sprintf("ALTER ROLE %[1]s NOLOGIN NOREPLICATION; CREATE ROLE rotating LOGIN REPLICATION IN ROLE %[1]s; ALTER ROLE rotating SET role = %[1]s", group))
+	f.DB.Exec(t, fmt.Sprintf("ALTER ROLE %[1]s NOLOGIN NOREPLICATION;"+
+		"CREATE ROLE rotating LOGIN REPLICATION IN ROLE %[1]s; ALTER ROLE rotating SET role = %[1]s", group))
 	f.Setenv("DATABASE_URL", strings.Replace(f.DB.URL(), "postgres://postgres", "postgres://rotating", 1))
 
 	f.DB.Exec(t, "REVOKE EXECUTE ON FUNCTION pg_drop_replication_slot FROM PUBLIC")
