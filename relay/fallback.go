@@ -169,7 +169,7 @@ func (m *sources) enterPolling(ctx context.Context, conn *pgx.Conn, v table.Info
 	if m.wal != nil {
 		err = m.wal.BeginPolling(ctx, conn, v, stored.Phase)
 	} else {
-		err = state.For(&m.outbox).ClaimPolling(ctx, conn, v, "", func() {})
+		err = state.For(&m.outbox).ClaimPolling(ctx, conn, v.TableOID, func(state.Poller) state.Poller { return state.Poller{} })
 	}
 	if err != nil {
 		return err

@@ -256,14 +256,18 @@ func (s *Source) BeginPolling(ctx context.Context, conn *pgx.Conn, v table.Info,
 	if _, _, err := s.detectGap(ctx, conn, v, w, phase); err != nil {
 		return err
 	}
-	if err := s.claimPolling(ctx, conn, v); err != nil || !w.Usable(v) {
-		return err
+	if !w.Usable(v) {
+		s.polled.target.Store(nil) // no slot will replay these rows
+		return s.claimPolling(ctx, conn, v.TableOID, 0)
 	}
 	var from pglogrepl.LSN
 	if phase == state.Streaming { // the slot may have collected rows since the last stream ended
 		if from, err = s.firstUnpublished(ctx, conn, v, w); err != nil {
 			return err
 		}
+	}
+	if err := s.claimPolling(ctx, conn, v.TableOID, from); err != nil {
+		return err
 	}
 	s.polled.start(from)
 	if t := s.prev.tracker; t != nil {

@@ -84,6 +84,9 @@ func (s *Source) Prepare(ctx context.Context) (err error) {
 	if !w.Slot {
 		s.polled.stop()
 		s.polled.start(w.Current)
+		if err := s.claimPolling(ctx, sql, v.TableOID, w.Current); err != nil {
+			return err
+		}
 		if err := s.slots.Create(ctx, sql, repl, v, "NOEXPORT_SNAPSHOT", "nothing"); err != nil {
 			return err
 		}

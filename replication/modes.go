@@ -38,5 +38,5 @@ func (x *session) listsSettledRows() bool {
 // storesPolledRows reports whether walrelay_state lists the polled rows that the slot will replay.
 // A reusable id would not prove that a row is the one that was polled.
 func (s *Source) storesPolledRows(v table.Info) bool {
-	return s.Shared.Guarantee.Transactional() && !v.Model.ReusableIDs()
+	return (s.Shared.Guarantee.Transactional() || s.action.deletes()) && !v.Model.ReusableIDs()
 }

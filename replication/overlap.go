@@ -16,7 +16,6 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/internal/delivery"
 	"walrelay/internal/state"
-	"walrelay/internal/table"
 	"walrelay/outbox"
 )
 
@@ -60,12 +59,18 @@ func (p *polledRows) start(from pglogrepl.LSN) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.stored, p.snapshot = make(map[checkpoint.Row]bool), ""
-	if p.from == 0 || from != 0 && from < p.from {
-		p.from = from
-	}
+	p.from = earliest(p.from, from)
 	if p.rows == nil {
 		p.rows = make(map[checkpoint.Row]struct{})
 	}
+}
+
+// earliest returns the lower of two LSNs, ignoring 0.
+func earliest(a, b pglogrepl.LSN) pglogrepl.LSN {
+	if a == 0 || b == 0 {
+		return max(a, b)
+	}
+	return min(a, b)
 }
 
 func (p *polledRows) stop() {
@@ -133,12 +138,6 @@ func (p *polledRows) stopResending() {
 
 func resentBucket(key []byte) int { return int(crc32.ChecksumIEEE(key) % resentBuckets) }
 
-// claimPolling must precede the first row that a session polls. The record of polled rows stays
-// complete from one session to the next, unless another relay has polled in between.
-func (s *Source) claimPolling(ctx context.Context, conn *pgx.Conn, v table.Info) error {
-	return s.stateTable.ClaimPolling(ctx, conn, v, s.prev.process, s.polled.markIncomplete)
-}
-
 // TrackPolled wraps the Acker of an event that is published from the table, so that the stream
 // skips the event once Kafka has acknowledged it. Until then the application may delete its row,
 // which leaves the only copy in the slot.
@@ -192,9 +191,11 @@ func (x *session) wasPolled(ev *outbox.Event, row checkpoint.Row) (bool, error) 
 	if found || begin.FinalLSN < x.origin.delivered {
 		return true, nil
 	}
-	if stored, err := x.storedAsPolled(row); stored || err != nil {
+	stored, err := x.storedAsPolled(row)
+	if stored || err != nil {
 		return stored, err
 	}
+	exhaustive = exhaustive || x.lookup.polled.Covers(begin.FinalLSN)
 	// retained means that the relay cannot have deleted the row, neither on publishing nor for
 	// retention. If the row is absent, the application deleted it, possibly before a poll.
 	retained := !x.source.action.deletes() && x.source.clock.since(begin.CommitTime) < cleanupAge

@@ -7,12 +7,13 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/state"
 	"walrelay/internal/table"
 )
 
-// Once a polled row is settled, the exactly-once checkpoint no longer lists it. If it is also
-// deleted, another process could not tell it from a row that no poll saw. Exactly-once therefore
-// stores polled rows in walrelay_state before it settles them, if the slot will replay them.
+// If a polled row is no longer in the table, another process cannot tell it from a row that the
+// application deleted before a poll saw it. A relay that deletes rows, or delivers exactly once,
+// therefore stores polled rows in walrelay_state before it settles them, if the slot will replay them.
 
 // polledTarget holds the arguments for state.Table.AddPolled.
 type polledTarget struct {
@@ -29,6 +30,22 @@ func (s *Source) targetPolled(v table.Info, delivered pglogrepl.LSN) {
 	s.polled.target.Store(target)
 }
 
+// claimPolling must precede the first row that a session polls. from is an LSN such that no later commit
+// has been published yet, or 0 if none is known. The record of polled rows in memory stays complete
+// unless another relay has polled in between, and the stored one unless a poller has omitted rows.
+func (s *Source) claimPolling(ctx context.Context, conn *pgx.Conn, tableOID uint32, from pglogrepl.LSN) error {
+	return s.stateTable.ClaimPolling(ctx, conn, tableOID, func(last state.Poller) state.Poller {
+		if last.Process != s.prev.process {
+			s.polled.markIncomplete() // before the write, which may commit although it reports an error
+		}
+		next := state.Poller{Process: s.prev.process}
+		if s.polled.target.Load() != nil {
+			next.StoredFrom = earliest(last.StoredFrom, from)
+		}
+		return next
+	})
+}
+
 // StorePolled records published rows that are about to be settled outside the stream.
 func (s *Source) StorePolled(ctx context.Context, conn *pgx.Conn, published []checkpoint.Pending) error {
 	target := s.polled.target.Load()
@@ -43,10 +60,15 @@ func (s *Source) StorePolled(ctx context.Context, conn *pgx.Conn, published []ch
 	if err != nil {
 		return err
 	}
-	if full := s.polled.markStored(rows); (full || !added) && s.polled.target.Swap(nil) != nil {
+	full := s.polled.markStored(rows)
+	if added && !full {
+		return nil
+	}
+	s.polled.target.Store(nil)
+	if s.Shared.Guarantee.Transactional() {
 		s.Shared.Log.Warn("exactly-once: too many polled rows to record: further ones can be published twice if the application deletes rows", "limit", polledLimit)
 	}
-	return nil
+	return s.claimPolling(ctx, conn, target.tableOID, 0)
 }
 
 // unstored omits dead letters, which are not on Kafka, and locked rows that are being retried.

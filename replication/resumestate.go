@@ -78,7 +78,7 @@ func (x *session) loadResumeState(ctx context.Context, repl *pgconn.PgConn) erro
 	listed := m.load(in, plan)
 	x.stamp(&m.record)
 	if x.copying {
-		if err := x.source.claimPolling(ctx, x.sql, x.info); err != nil {
+		if err := x.source.claimPolling(ctx, x.sql, x.info.TableOID, 0); err != nil {
 			return err
 		}
 		if err := x.source.StorePolled(ctx, x.sql, listed); err != nil {

@@ -37,7 +37,15 @@ func digestOf(row checkpoint.Row) (d rowDigest) {
 func (d rowDigest) compare(other rowDigest) int { return bytes.Compare(d[:], other[:]) }
 
 // PolledSet is a set of rows that were passed to AddPolled.
-type PolledSet struct{ sorted []rowDigest }
+type PolledSet struct {
+	sorted []rowDigest
+	from   pglogrepl.LSN // see Poller.StoredFrom
+}
+
+// Covers reports whether the set has every polled row of the commit. A nil set covers none.
+func (s *PolledSet) Covers(commit pglogrepl.LSN) bool {
+	return s != nil && s.from != 0 && commit >= s.from
+}
 
 // Contains reports whether the row is in the set.
 func (s *PolledSet) Contains(row checkpoint.Row) bool {
@@ -75,13 +83,17 @@ ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system
 
 // ReadPolled returns the polled rows that may have committed at or after from.
 func (t Table) ReadPolled(ctx context.Context, conn *pgx.Conn, from pglogrepl.LSN) (*PolledSet, error) {
+	poller, err := t.ReadPoller(ctx, conn)
+	if err != nil {
+		return nil, err
+	}
 	rows, _ := conn.Query(ctx, fmt.Sprintf(`/* walrelay:polled-read */
 SELECT s.snapshot FROM %s s, pg_control_system() c
 WHERE s.outbox = $1 AND s.shard BETWEEN %d AND %d AND s.until_lsn > $2 AND s.system_id = c.system_identifier`,
 		t.SQLName(), firstPolledShard, lastPolledShard), t.Name(), from)
-	var set PolledSet
+	set := PolledSet{from: poller.StoredFrom}
 	var text []byte
-	_, err := pgx.ForEachRow(rows, []any{&text}, func() error {
+	_, err = pgx.ForEachRow(rows, []any{&text}, func() error {
 		for size := len(rowDigest{}); len(text) >= size; text = text[size:] {
 			set.sorted = append(set.sorted, rowDigest(text))
 		}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/postgres"
@@ -58,30 +59,53 @@ ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system
 	return nil
 }
 
-// ClaimPolling records that process is about to publish rows from the table. If it was not the last
-// to do so, ClaimPolling first calls changed, because a write that reports an error may still commit.
-// The caller holds the advisory lock. A relay that never streams passes "", so that a table which is
-// only ever polled needs no write.
-//
-// The name is a field of the stored settings. WriteSettings removes it, which counts as a change.
-func (t Table) ClaimPolling(ctx context.Context, conn *pgx.Conn, v table.Info, process string, changed func()) error {
+// Poller describes the last process that published rows from the table. Its fields are stored with the
+// Settings. WriteSettings removes them, which yields the zero value.
+type Poller struct {
+	Process string `json:"poller"` // empty for a relay that never streams
+
+	// StoredFrom, unless 0, means that every polled row that committed at or after it was passed to
+	// AddPolled, by this process or the pollers before it.
+	StoredFrom pglogrepl.LSN `json:"stored_from"`
+}
+
+// ReadPoller returns the last poller.
+func (t Table) ReadPoller(ctx context.Context, conn *pgx.Conn) (p Poller, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	var last string
-	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:poller-read */
-SELECT coalesce(max(snapshot::json ->> 'poller'), '') FROM %s WHERE outbox = $1 AND shard = %d`, t.SQLName(), settingsRow), t.Name()).Scan(&last)
-	if err != nil {
-		return fmt.Errorf("read the last poller from %s: %w", t.SQLName(), err)
+	var text string
+	err = postgres.Query(ctx, conn, fmt.Sprintf("/* walrelay:poller-read */ SELECT coalesce(max(snapshot), '') FROM %s WHERE outbox = $1 AND shard = %d",
+		t.SQLName(), settingsRow), t.Name()).Scan(&text)
+	if err == nil && text != "" {
+		err = json.Unmarshal([]byte(text), &p)
 	}
-	if last == process {
+	if err != nil {
+		return p, fmt.Errorf("read the last poller from %s: %w", t.SQLName(), err)
+	}
+	return p, nil
+}
+
+// ClaimPolling replaces the last poller with the result of next, if that differs. The caller holds the
+// advisory lock, and is about to publish rows from the table.
+func (t Table) ClaimPolling(ctx context.Context, conn *pgx.Conn, tableOID uint32, next func(last Poller) Poller) error {
+	last, err := t.ReadPoller(ctx, conn)
+	if err != nil {
+		return err
+	}
+	poller := next(last)
+	if poller == last {
 		return nil
 	}
-	changed()
+	text, err := json.Marshal(poller)
+	if err != nil {
+		return err
+	}
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
 	_, err = conn.Exec(ctx, fmt.Sprintf(`/* walrelay:poller-write */
-INSERT INTO %s AS s (outbox, shard, table_oid, system_id, snapshot)
-SELECT $1, %d, $2::oid, system_identifier, jsonb_build_object('poller', $3::text)::text FROM pg_control_system()
+INSERT INTO %s AS s (outbox, shard, table_oid, system_id, snapshot) SELECT $1, %d, $2::oid, system_identifier, $3::text FROM pg_control_system()
 ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = (coalesce(s.snapshot, '{}')::jsonb || excluded.snapshot::jsonb)::text, updated_at = now()`,
-		t.SQLName(), settingsRow), t.Name(), v.TableOID, process)
+		t.SQLName(), settingsRow), t.Name(), tableOID, string(text))
 	if err != nil {
 		return fmt.Errorf("write the poller to %s: %w", t.SQLName(), err)
 	}

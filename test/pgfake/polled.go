@@ -8,8 +8,8 @@ const polledShard = -1
 // pollerShard marks the slotRows that name the last process that polled.
 const pollerShard = -2
 
-// polledRows registers the statements that store which process polls and, in exactly-once, the rows
-// that it has polled.
+// polledRows registers the statements that store which process polls and the rows that it has
+// polled.
 func (s *Server) polledRows() {
 	const text = pgtype.TextOID
 	s.Handle(Statement{

@@ -10,7 +10,8 @@ import (
 )
 
 // With RELAY_AFTER_PUBLISH=delete, a row is missing from the table whether the relay has polled it
-// or the application has deleted it. The relay must tell them apart although its sessions restart.
+// or the application has deleted it. The relay must tell them apart although its sessions or its
+// process restart.
 func TestDeletedRowIsStreamedAfterSessionRestarts(t *testing.T) {
 	const ms, s = time.Millisecond, time.Second
 	fallback := func(more ...Step) []Step {
@@ -29,6 +30,7 @@ func TestDeletedRowIsStreamedAfterSessionRestarts(t *testing.T) {
 		},
 		"the polling connection is terminated": fallback(Step{6 * s, deleted}, Step{8 * s, Terminate{}}),
 		"the polling connection hangs":         fallback(Step{6 * s, deleted}, Step{8 * s, StallPostgres{0, 20 * s}}),
+		"the relay is killed during polling":   fallback(Step{6 * s, deleted}, Step{8 * s, Kill{0, s}}),
 		"PostgreSQL crashes during polling":    fallback(Step{6 * s, deleted}, Step{8 * s, Crash{s, 0}}),
 	} {
 		t.Run(name, func(t *testing.T) {
