@@ -137,3 +137,17 @@ func TestRecreatedTopicKeepsOrder(t *testing.T) {
 		t.Error("the deleted records are counted")
 	}
 }
+
+func TestSuspendedLeaderHasNoExemption(t *testing.T) {
+	var l ledger
+	stoppedAt := time.Now().Add(-20 * time.Second)
+	older := &event{copies: []record{{at: stoppedAt.Add(16 * time.Second), producer: 2}, {at: stoppedAt.Add(-time.Second), producer: 1}}}
+	newest := &event{copies: []record{{at: stoppedAt.Add(17 * time.Second), producer: 2}}}
+	if x := l.exemptStale(older, newest); x != lateRequest {
+		t.Errorf("without a suspension: %q", x)
+	}
+	l.resuming(stoppedAt)
+	if x := l.exemptStale(older, newest); x != "" {
+		t.Errorf("after a suspension: %q", x)
+	}
+}
