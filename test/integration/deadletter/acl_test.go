@@ -46,7 +46,8 @@ func TestWriteACLGrantedLate(t *testing.T) {
 		return nil, nil, false
 	})
 
-	f := fixture.New(t, fixture.Set("KAFKA_BROKERS", kafka.ListenAddrs()[0]), fixture.Set("ROUTER_TOPIC", "orders"), fixture.Set("KAFKA_UNKNOWN_TOPIC_WAIT", "0s"))
+	f := fixture.New(t, fixture.Set("KAFKA_BROKERS", kafka.ListenAddrs()[0]), fixture.Set("ROUTER_TOPIC", "orders"),
+		fixture.Set("KAFKA_UNKNOWN_TOPIC_WAIT", "0s"))
 	asRelay := func(o *relay.Options) { o.KafkaOpts = append(o.KafkaOpts, as("relay")) }
 	r := f.Relay(t, asRelay).Ready(t)
 	commit(t, f.Writer(t), event("a"), event("a"))
