@@ -14,7 +14,7 @@ func testWaitingRows(t *testing.T, released program) {
 		t.Run(s.String(), func(t *testing.T) {
 			t.Parallel()
 			f := newTable(t, released, s.mode, s.delivery, fixture.Set("RELAY_AFTER_PUBLISH", s.after),
-				fixture.Set("RELAY_KEEP_DEAD_LETTERS", "true"), fixture.Set("POLLING_BATCH_ROWS", "100"))
+				fixture.Set("RELAY_KEEP_DEAD_LETTERS", "true"), fixture.Set("POLLING_BATCH_ROWS", "100"), fixture.Set("ROUTER_HEADERS", "message-id={event_id}"))
 			topic := f.Service + ".order.placed" // of the load
 			w := f.Writer(t)
 			r := succession{f: f}
@@ -37,6 +37,9 @@ func testWaitingRows(t *testing.T, released program) {
 				}
 				stored := f.DB.Text(t, "SELECT max(letter) FROM outbox_dead_letter")
 
+				if after == released { // 1162333 reorders a large release if this is set
+					f.Setenv("ROUTER_HEADERS", "")
+				}
 				r.begin(t, after).Ready(t)
 				commit(t, w, "a", "b")
 				awaitWaiting(t, f, "= 4", "letter_reason <> 'paused'")
