@@ -43,7 +43,7 @@ var (
 	location    = regexp.MustCompile(`(?i)line \d+(, column \d+)?`)
 )
 
-var errTerraform = errors.New(`Terraform is not evaluated: import the deployed connector instead, with
+var errTerraform = errors.New(`this is Terraform, which is not evaluated: import the deployed connector instead, with
   curl -sSf "$CONNECT_URL/connectors/NAME" | walrelay import debezium -
 or, for MSK Connect,
   aws kafkaconnect describe-connector --connector-arn ARN | walrelay import debezium -`)

@@ -133,7 +133,7 @@ func TestIncompleteInputs(t *testing.T) {
 	compose := "services:\n  server:\n    environment:\n" + variables("      NAME: VALUE\n", "$$$$")
 	for _, c := range []struct{ text, want string }{
 		{"# main\n" + `resource "aws_mskconnect_connector" "loans" {` + "\n}", "aws kafkaconnect describe-connector"},
-		{`{"resource": {"kafka-connect_connector": {}}}`, "Terraform is not evaluated"},
+		{`{"resource": {"kafka-connect_connector": {}}}`, "Terraform, which is not evaluated"},
 		{curl + "-d @connector.json", "line 1: its body is in another file"},
 		{"\nPOST http://localhost/connectors\n\n< ./connector.json", "line 2: its body is in another file"},
 		{curl + `-d "$(cat a)"`, "is computed"},

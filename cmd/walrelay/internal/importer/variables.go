@@ -67,7 +67,7 @@ func (f *File) addContainer(environment map[string]string, partial bool) error {
 	case !configuresServer(environment):
 		return nil
 	case partial:
-		return errors.New("Debezium Server's container also reads a configuration file or variables that are defined elsewhere: " + exportServer)
+		return errors.New("the container of Debezium Server also reads a configuration file or variables that are defined elsewhere: " + exportServer)
 	}
 	return f.addServer(nil, environment)
 }
