@@ -28,7 +28,7 @@ type Options struct {
 	Registry    prometheus.Registerer // nil disables metrics; relays that share one need distinct labels
 	Log         *slog.Logger          // nil selects slog.Default()
 	Dial        postgres.DialFunc     // optional dialer for PostgreSQL
-	KafkaOpts   []kgo.Opt             // optional; [sink.New] refuses those that would break the order of events
+	KafkaOpts   []kgo.Opt             // optional; [sink.New] ignores or refuses those that would break the order of events
 	Trace       Trace                 // optional
 	SettleRows  int                   // rows per UPDATE or DELETE in WAL mode; 0 selects the default
 	Fleeting    bool                  // the table is temporary: use no state table and no dead letters

@@ -58,9 +58,7 @@ func (p *Producer) newClient() (*kgo.Client, error) {
 		kgo.ProducerBatchCompression(codec, kgo.NoCompression()),
 		kgo.ProducerLinger(p.cfg.Linger),
 		kgo.ProducerBatchMaxBytesFn(p.topics.batchLimit),
-		kgo.MaxBufferedRecords(maxBuffered),
 		kgo.UnknownTopicRetries(unknownTopicRetries),
-		kgo.ProducerOnDataLossDetected(p.onDataLoss),
 	}
 	client, err := kgo.NewClient(slices.Concat(opts, p.mode.clientOptions(), p.opts, p.guardOptions())...)
 	if err != nil {

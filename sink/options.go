@@ -4,34 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net"
-	"reflect"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-const (
-	needsIdempotence = "retries keep their order only with an idempotent producer and acks=all"
-	failsEarly       = "a record that the client fails by itself can be overtaken by the next one"
-)
-
-// reservedOptions are the kgo options that a caller may not change, by their name in
-// kgo.Client.OptValue.
-var reservedOptions = []struct{ name, why string }{
-	{"RequiredAcks", needsIdempotence},
-	{"DisableIdempotentWrite", needsIdempotence},
-	{"AllowIdempotentProduceCancellation", failsEarly},
-	{"RecordRetries", failsEarly},
-	{"RecordDeliveryTimeout", failsEarly},
-	{"MaxBufferedRecords", failsEarly},
-	{"MaxBufferedBytes", failsEarly},
-	{"ManualFlushing", "the relay decides when records are sent"},
-	{"ProducerBatchMaxBytes", "set KAFKA_MAX_MESSAGE_BYTES instead"},
-	{"RecordPartitioner", "set KAFKA_PARTITIONER or ROUTER_PARTITION instead"},
-	{"DefaultProduceTopicAlways", "set ROUTER_TOPIC instead"},
-	{"TransactionalID", "set RELAY_DELIVERY and KAFKA_TRANSACTIONAL_ID instead"},
-	{"ProducerOnDataLossDetected", "the relay reports lost records through this callback"},
+// refusedOptions are the kgo options that disable an ordering guard and that no later option can
+// undo, by their name in kgo.Client.OptValue.
+var refusedOptions = []struct{ name, why string }{
+	{"DisableIdempotentWrite", "retries keep their order only with an idempotent producer"},
+	{"AllowIdempotentProduceCancellation", "a record that the client fails by itself can be overtaken by the next one"},
 }
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
@@ -42,24 +26,18 @@ type callerOptions struct {
 	logger kgo.Logger // may be nil
 }
 
-// readOptions returns the dialer and the logger that opts select, or an error if they change a
-// reserved option. Options are opaque, so it compares two clients, neither of which connects.
+// readOptions returns the dialer and the logger that opts select, or an error if they include a
+// refused option. Options are opaque, so it reads them from a client that never connects.
 func readOptions(brokers []string, opts []kgo.Opt) (callerOptions, error) {
-	// Functions cannot be compared, so these defaults are replaced with values that can.
-	base := []kgo.Opt{kgo.SeedBrokers(brokers...), kgo.DisableClientMetrics(), kgo.RecordPartitioner(nil), kgo.ProducerBatchMaxBytes(minBatchLimit + 1)}
-	plain, err := kgo.NewClient(base...)
-	if err != nil {
-		return callerOptions{}, fmt.Errorf("create the kafka client: %w", err)
-	}
-	defer plain.Close()
+	base := []kgo.Opt{kgo.SeedBrokers(brokers...), kgo.DisableClientMetrics()}
 	custom, err := kgo.NewClient(slices.Concat(base, opts)...)
 	if err != nil {
 		return callerOptions{}, fmt.Errorf("create the kafka client: %w", err)
 	}
 	defer custom.Close()
 	var errs []error
-	for _, o := range reservedOptions {
-		if !reflect.DeepEqual(plain.OptValues(o.name), custom.OptValues(o.name)) {
+	for _, o := range refusedOptions {
+		if custom.OptValue(o.name).(bool) {
 			errs = append(errs, fmt.Errorf("the Kafka client option kgo.%s is not supported: %s", o.name, o.why))
 		}
 	}
@@ -86,5 +64,12 @@ func (p *Producer) guardOptions() []kgo.Opt {
 	if p.caller.logger != nil {
 		log = teeLog{log, p.caller.logger}
 	}
-	return []kgo.Opt{kgo.WithLogger(log), kgo.Dialer(p.dial), kgo.DialTLSConfig(nil)} // caller.dial applies any TLS configuration
+	return []kgo.Opt{
+		kgo.WithLogger(log),
+		kgo.Dialer(p.dial), kgo.DialTLSConfig(nil), // caller.dial applies any TLS configuration
+		kgo.ProducerOnDataLossDetected(p.onDataLoss),
+
+		// A record that the client fails by itself can be overtaken by the next one.
+		kgo.RecordRetries(math.MaxInt), kgo.RecordDeliveryTimeout(0), kgo.MaxBufferedRecords(maxBuffered), kgo.MaxBufferedBytes(0),
+	}
 }

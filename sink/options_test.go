@@ -3,7 +3,9 @@ package sink
 import (
 	"crypto/tls"
 	"log/slog"
+	"math"
 	"net"
+	"reflect"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -18,24 +20,26 @@ func TestOptionsThatBreakOrderAreRefused(t *testing.T) {
 	t.Parallel()
 	cfg := start(t, startFake(t), nil).cfg
 	options := map[string][]kgo.Opt{
-		"RequiredAcks":                       {kgo.RequiredAcks(kgo.LeaderAck()), kgo.DisableIdempotentWrite()},
 		"DisableIdempotentWrite":             {kgo.DisableIdempotentWrite()},
 		"AllowIdempotentProduceCancellation": {kgo.AllowIdempotentProduceCancellation()},
-		"RecordRetries":                      {kgo.RecordRetries(3)},
-		"RecordDeliveryTimeout":              {kgo.RecordDeliveryTimeout(time.Minute)},
-		"MaxBufferedRecords":                 {kgo.MaxBufferedRecords(10)},
-		"MaxBufferedBytes":                   {kgo.MaxBufferedBytes(1000)},
-		"ManualFlushing":                     {kgo.ManualFlushing()},
-		"ProducerBatchMaxBytes":              {kgo.ProducerBatchMaxBytes(1000)},
-		"RecordPartitioner":                  {kgo.RecordPartitioner(kgo.RoundRobinPartitioner())},
-		"DefaultProduceTopicAlways":          {kgo.DefaultProduceTopic("t"), kgo.DefaultProduceTopicAlways()},
-		"TransactionalID":                    {kgo.TransactionalID("other")},
-		"ProducerOnDataLossDetected":         {kgo.ProducerOnDataLossDetected(func(string, int32) {})},
 	}
 	for name, opts := range options {
 		_, err := New(cfg, prometheus.NewRegistry(), slog.New(slog.DiscardHandler), opts...)
 		if err == nil || !strings.Contains(err.Error(), "kgo."+name+" is not supported") {
 			t.Errorf("%s: got %v", name, err)
+		}
+	}
+}
+
+// Programs that pass these options keep running, and the client still fails no record by itself.
+func TestLimitsOnRecordsAreIgnored(t *testing.T) {
+	t.Parallel()
+	p := start(t, startFake(t), nil, kgo.RecordRetries(3), kgo.RecordDeliveryTimeout(time.Minute), kgo.MaxBufferedRecords(10), kgo.MaxBufferedBytes(1000),
+		kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
+	want := map[string]int64{"RecordRetries": math.MaxInt, "RecordDeliveryTimeout": 0, "MaxBufferedRecords": maxBuffered, "MaxBufferedBytes": 0}
+	for name, value := range want {
+		if got := reflect.ValueOf(p.client.Load().OptValue(name)).Int(); got != value {
+			t.Errorf("%s is %d, want %d", name, got, value)
 		}
 	}
 }

@@ -72,8 +72,9 @@ type Producer struct {
 }
 
 // New validates cfg and creates a producer, which connects on first use. opts override the kgo
-// options derived from cfg, but New refuses those that would break the order of records, such as
-// kgo.DisableIdempotentWrite. A kgo.WithLogger receives the client's log in addition to log.
+// options derived from cfg, except those on which the order of records depends: limits on retries and
+// buffered records are ignored, and kgo.DisableIdempotentWrite is refused. A kgo.WithLogger receives
+// the client's log in addition to log.
 func New(cfg Config, reg prometheus.Registerer, log *slog.Logger, opts ...kgo.Opt) (*Producer, error) {
 	if errs := cfg.Validate(); len(errs) > 0 {
 		return nil, errors.Join(errs...)
