@@ -91,6 +91,19 @@ func (x *session) storeProgress(ctx context.Context, conn *pgx.Conn, force bool)
 	return nil
 }
 
+// restartIfClaimable ends a session that could not claim the progress row, once that is possible.
+// A claim needs the connection that holds the advisory lock, which is busy streaming.
+func (x *session) restartIfClaimable(ctx context.Context) error {
+	if !x.resume.unclaimed {
+		return nil
+	}
+	unlocked, err := x.store.ProgressUnlocked(ctx, x.sql)
+	if unlocked {
+		x.requestRestart(delivery.ErrStateUnlocked)
+	}
+	return err
+}
+
 // recordPublished stores that the rows up to token are on Kafka, before they are settled, so that
 // no later stream resends a settled row. If one did and lost its slot halfway, polling would not
 // resend the newer settled rows, and their keys would end on older events. The write is

@@ -26,6 +26,8 @@ type resumeState struct {
 
 	reusableIDs bool // row ids may be reused, so the keys of list include the xid
 
+	unclaimed bool // the progress row of walrelay_state was locked when the session began
+
 	// passed is the number of leading rows of record.Ahead that the stream has passed.
 	passed atomic.Int64
 
@@ -100,7 +102,7 @@ func (x *session) loadResumeState(ctx context.Context, repl *pgconn.PgConn) erro
 	}
 	start := plan.start()
 	if !stored { // the progress row of walrelay_state is locked
-		start = plan.skipFrom
+		start, m.unclaimed = plan.skipFrom, true
 	} else if in.stored != nil {
 		start = m.settled
 	}

@@ -276,5 +276,8 @@ func (x *session) checkServer(ctx context.Context) error {
 	if err := x.observeGeneration(ctx); err != nil {
 		return err
 	}
+	if err := x.restartIfClaimable(ctx); err != nil {
+		return err
+	}
 	return x.source.action.compareSample(ctx, x)
 }

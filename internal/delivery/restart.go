@@ -32,6 +32,10 @@ var (
 	// ErrBlockedKeysStale means that a key is blocked by a dead letter that was never written.
 	ErrBlockedKeysStale = routine("blocked_keys", "restarting the session to reload the blocked keys")
 
+	// ErrStateUnlocked ends a session that began while walrelay_state was locked, and could
+	// therefore never store its progress.
+	ErrStateUnlocked = routine("state_unlocked", "restarting the session because walrelay_state is no longer locked")
+
 	// ErrCutover ends a stream at the LSN from which walrelay reshard assigns transactions to other
 	// shards. It recurs until all earlier events are published.
 	ErrCutover = routine("reshard", "the stream has reached the LSN at which the shard count changes")

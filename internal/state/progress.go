@@ -90,6 +90,21 @@ ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system
 	return len(rows) > 0, nil
 }
 
+// ProgressUnlocked reports whether ClaimProgress would find the row unlocked now.
+func (t Table) ProgressUnlocked(ctx context.Context, conn *pgx.Conn) (bool, error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	tag, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:progress-unlocked */ SELECT FROM %s WHERE outbox = $1 AND shard = %d FOR UPDATE SKIP LOCKED",
+		t.SQLName(), progressShard), t.Name())
+	if postgres.IsLockTimeout(err) {
+		return false, nil
+	}
+	if err != nil {
+		return false, fmt.Errorf("lock the progress in %s: %w", t.SQLName(), err)
+	}
+	return tag.RowsAffected() > 0, nil
+}
+
 // AdvanceProgress updates the progress. It returns false if the row is locked or another process
 // has claimed it. If durable is set, the commit waits for the local WAL flush.
 func (t Table) AdvanceProgress(ctx context.Context, conn *pgx.Conn, p Progress, stream string, durable bool) (advanced bool, err error) {

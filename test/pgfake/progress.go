@@ -44,6 +44,15 @@ func (s *Server) handleProgress() {
 	})
 	s.Handle(Statement{Match: Tagged("last-letter"), Params: []uint32{text}, Columns: []Column{{"letter_position", text}}, Run: s.lastLetter})
 	s.Handle(Statement{Match: Tagged("lead"), Columns: []Column{{"shard", pgtype.Int4OID}}, Run: s.lead})
+	s.Handle(Statement{Match: Tagged("progress-unlocked"), Run: func(c *Call) ([][]any, error) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		c.Tag = "SELECT 1"
+		if s.stateLocked {
+			c.Tag = "SELECT 0"
+		}
+		return nil, nil
+	}})
 	s.Handle(Statement{Match: Tagged("move"), Params: []uint32{text, text, text, pgLSN}, Run: s.moveProgress})
 }
 

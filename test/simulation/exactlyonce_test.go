@@ -68,3 +68,16 @@ func TestPlannedExactlyOnce(t *testing.T) {
 		})
 	}
 }
+
+// A session that starts while walrelay_state is locked must store its progress after the lock has
+// ended. Otherwise a transaction that is larger than the window stops the stream for good.
+func TestProgressIsStoredAfterALockAtTheStart(t *testing.T) {
+	setup := withStateTable(relay.WAL)
+	setup.Exact, setup.Delay = true, time.Millisecond
+	mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{time.Second, Write{Seed: 1, Rows: 10, Keys: 5}},
+		{3 * time.Second, LockState{6 * time.Second}},
+		{4 * time.Second, Kill{0, time.Second}},
+		{10 * time.Second, Write{Seed: 2, Rows: windowRows + 100, Keys: 5}},
+	}})
+}

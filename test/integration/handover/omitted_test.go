@@ -113,6 +113,24 @@ func TestSlotAdvancedWhileTheStateIsLocked(t *testing.T) {
 	expectGap(t, r, "slot_moved", "table")
 }
 
+func TestProgressIsStoredOnceTheStateIsUnlocked(t *testing.T) {
+	t.Parallel()
+	f := auto(t, fixture.On(harness.Fresh(t, harness.NoSync())), fixture.Set("RELAY_MODE", "wal"))
+	stop(t, f, streaming(t, f))
+	locker := f.DB.Connect(t)
+	if _, err := locker.Exec(t.Context(), "BEGIN; SELECT FROM walrelay_state FOR UPDATE"); err != nil {
+		t.Fatal(err)
+	}
+	streaming(t, f)
+	if _, err := locker.Exec(t.Context(), "COMMIT"); err != nil {
+		t.Fatal(err)
+	}
+	before := f.DB.Text(t, "SELECT pg_current_wal_lsn()::text")
+	f.DB.Exec(t, insert(1))
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT until_lsn > '"+before+"' FROM walrelay_state WHERE shard = -1")
+	expect(t, f, "1")
+}
+
 func TestExactlyOnceAcrossARestartWhilePolling(t *testing.T) {
 	t.Parallel()
 	f := auto(t, fixture.Set("RELAY_DELIVERY", "exactly-once"))
