@@ -86,7 +86,10 @@ func (w *world) operate(ctx context.Context, p *process, err error) time.Duratio
 	}
 	w.mu.Unlock()
 	if halted && w.isPoison(eventOfRow(poison.Row)) {
-		w.skipPoison(ctx, eventOfRow(poison.Row))
+		// During a shutdown the relay gives no advice, because earlier rows may be unpublished.
+		if poison.Remedy != "" || !p.stopped.Load() {
+			w.skipPoison(ctx, eventOfRow(poison.Row))
+		}
 	} else if !w.exempt(w.exitExemption(p, err)) {
 		w.violate(Progress, "relay %d exited: %v", p.n, err)
 	}

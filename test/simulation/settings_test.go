@@ -1,0 +1,44 @@
+package simulation
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"walrelay/relay"
+)
+
+// changePlan dead-letters a backlog of one key, restarts the relay with other settings, and writes
+// that key while the backlog is released.
+func changePlan(setup Setup, initial, changed Settings) Plan {
+	const s = time.Second
+	setup.Extended, setup.DeadLetters, setup.BatchRows, setup.Delay, setup.Partitions = true, true, 5, 5*time.Millisecond, 3
+	rows, _ := Write{Rows: 1, Keys: 1, Only: 1}.rows(setup)
+	return Plan{Setup: setup, Settings: initial, Steps: steps(every(6*s, 14*s, s/4, Write{Rows: 1, Keys: 1, Only: 1}), []Step{
+		{s, Pause{newRouting(setup, initial).topic(&rows[0]), 7 * s}},
+		{4 * s, Write{Seed: 1, Rows: 100, Keys: 1, Only: 1}},
+		{5 * s, Reconfigure{Set: changed}},
+	})}
+}
+
+func TestSettingsChangeWhileRowsWait(t *testing.T) {
+	for name, c := range map[string]struct {
+		initial, changed Settings
+		log              string
+	}{
+		"a header from a column": {Settings{"ROUTER_HEADERS": "messageid={id}"}, nil, "in the background"},
+		"another topic":          {nil, Settings{"ROUTER_TOPIC": "by.{payload.kind}"}, "in the background"},
+		"another key and format": {nil, Settings{"OUTBOX_COLUMN_AGGREGATE_ID": "payload.order", "ROUTER_FORMAT": structured}, "in the background"},
+		"halt":                   {nil, Settings{"RELAY_ON_POISON": "halt"}, "dead letters wait in"},
+	} {
+		for _, mode := range []relay.Mode{relay.WAL, relay.Polling} {
+			t.Run(name+"/"+string(mode), func(t *testing.T) {
+				t.Parallel()
+				r := mustPass(t, changePlan(withStateTable(mode), c.initial, c.changed))
+				if len(r.Exempted) > 0 || !strings.Contains(r.Log, c.log) {
+					t.Errorf("exemptions: %v; want none, and %q in the log\n%s", r.Exempted, c.log, r.Log)
+				}
+			})
+		}
+	}
+}
