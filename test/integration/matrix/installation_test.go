@@ -197,7 +197,8 @@ func (in *installation) write(keys ...string) {
 	var rows []string
 	for _, key := range keys {
 		n := len(in.events) + 1
-		e := event{n: n, id: fmt.Sprint(n), key: key, payload: fmt.Sprintf(`{"n": %d, "note": "größe"}`, n), createdAt: in.epoch.Add(time.Duration(n) * 100 * time.Millisecond)}
+		e := event{n: n, id: fmt.Sprint(n), key: key, payload: fmt.Sprintf(`{"n": %d, "note": "größe"}`, n)}
+		e.createdAt = in.epoch.Add(time.Duration(n) * 100 * time.Millisecond)
 		if in.choice[tableShape] != "row-id" {
 			hash := sha256.Sum256([]byte(e.id))
 			e.id = outbox.EventID(hash[:16]).String()

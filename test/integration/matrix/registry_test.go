@@ -13,7 +13,8 @@ import (
 
 var payloadSchemas = map[string]sr.Schema{
 	"registry": {Type: sr.TypeJSON, Schema: `{"$schema": "http://json-schema.org/draft-07/schema#", "type": "object", "required": ["n"]}`},
-	"avro":     {Type: sr.TypeAvro, Schema: `{"type": "record", "name": "shop.OrderCreated", "fields": [{"name": "n", "type": "long"}, {"name": "note", "type": ["null", "string"]}]}`},
+	"avro": {Type: sr.TypeAvro, Schema: `{"type": "record", "name": "shop.OrderCreated",
+		"fields": [{"name": "n", "type": "long"}, {"name": "note", "type": ["null", "string"]}]}`},
 	"protobuf": {Type: sr.TypeProtobuf, Schema: `syntax = "proto3"; package shop; message OrderCreated { int64 n = 1; string note = 2; }`},
 }
 
