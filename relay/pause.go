@@ -76,7 +76,11 @@ func (m *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, v table.I
 // on the same goroutine.
 func (m *sources) setPausedTopics(topics []string) {
 	if len(topics) > 0 && !slices.Equal(topics, m.pub.paused) {
-		m.log.Warn("rows of paused topics are stored in the dead-letter table", "topics", topics, "remedy", "walrelay resume --topic …")
+		effect := "rows of paused topics are stored in the dead-letter table"
+		if m.deadLetters.Buffer == nil {
+			effect = "the relay halts at the first row of a paused topic, because it does not use the dead-letter table"
+		}
+		m.log.Warn(effect, "topics", topics, "remedy", "walrelay resume --topic …")
 	}
 	m.pub.paused = topics
 }

@@ -51,7 +51,20 @@ func (w *world) ordered(older, newer record, p *process) bool {
 	if !p.settings.blocksKeys() && w.setAside[older.row.EventID] {
 		return false
 	}
-	return p.routing.destination(&older.row) == p.routing.destination(&newer.row)
+	return p.sameDestination(older, newer) && !w.deadLetteredApart(older, newer)
+}
+
+func (p *process) sameDestination(a, b record) bool {
+	return p.routing.destination(&a.row) == p.routing.destination(&b.row)
+}
+
+// deadLetteredApart reports whether newer can have left the outbox as a dead letter under earlier
+// settings, which gave older another destination. Later settings that merge the two cannot order them.
+func (w *world) deadLetteredApart(older, newer record) bool {
+	waited := interval{newer.txn.CommitTime, newer.attempt.read}
+	return newer.fate.DeadLettered && slices.ContainsFunc(w.exited, func(p *process) bool {
+		return waited.overlaps(interval{p.started, p.ended}) && !p.sameDestination(older, newer)
+	})
 }
 
 func byCommit(a, b record) int { return a.at - b.at }

@@ -77,6 +77,9 @@ func (w *world) operate(ctx context.Context, p *process, err error) time.Duratio
 		w.haltWithdrawn.Store(true)
 		return 2 * time.Second
 	}
+	if _, paused := errors.AsType[*delivery.PausedError](err); paused && p.settings.halts() {
+		return 2 * time.Second // it can neither publish nor store the row, until the Pause ends
+	}
 	poison, halted := errors.AsType[*delivery.PoisonError](err)
 	w.mu.Lock()
 	if halted {

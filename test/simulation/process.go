@@ -28,6 +28,7 @@ type process struct {
 	settings      Settings
 	routing       *routing
 	started       time.Time
+	ended         time.Time   // set before it joins world.exited
 	polling       atomic.Bool // it was polling when last sampled
 	killed        atomic.Bool
 	aborted       atomic.Bool  // a second SIGTERM was sent
@@ -76,6 +77,9 @@ func (r *replica) run(ctx context.Context) {
 		r.set(p)
 		err = p.relay.Run(runCtx)
 		r.set(nil)
+		r.w.mu.Lock()
+		p.ended, r.w.exited = time.Now(), append(r.w.exited, p)
+		r.w.mu.Unlock()
 		r.w.log.add(fmt.Appendf(nil, "[%d] t=%.3fs ended: %v\n", p.n, time.Since(bubbleStart).Seconds(), err))
 		stop()
 		p.stop()

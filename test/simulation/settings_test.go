@@ -21,6 +21,19 @@ func changePlan(setup Setup, initial, changed Settings) Plan {
 	})}
 }
 
+func TestHaltingRelayKeepsATopicPaused(t *testing.T) {
+	setup := withStateTable(relay.WAL)
+	setup.DeadLetters = true
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{time.Second, Pause{busyTopic, 10 * time.Second}},
+		{3 * time.Second, Reconfigure{Set: Settings{"RELAY_ON_POISON": "halt"}}},
+		{6 * time.Second, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
+	}})
+	if r.Records != 3 || !strings.Contains(r.Log, "halts at the first row of a paused topic") {
+		t.Errorf("%d records; want 3, and a warning\n%s", r.Records, r.Log)
+	}
+}
+
 func TestSettingsChangeWhileRowsWait(t *testing.T) {
 	for name, c := range map[string]struct {
 		initial, changed Settings

@@ -82,6 +82,7 @@ type world struct {
 	timeline
 	excuses    map[exit]time.Time
 	processes  int
+	exited     []*process
 	broken     []Violation
 	row        int64 // bytes of the largest row
 	lastReview time.Time
