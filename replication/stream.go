@@ -42,7 +42,10 @@ func (x *session) stream(abortCtx context.Context) error {
 		return x.drainBefore(skip)
 	case errors.As(err, &poison):
 		// Settle the earlier rows first, so that the next session starts at the poison event.
-		return errors.Join(err, x.drain(drainTimeout))
+		err = errors.Join(err, x.drain(drainTimeout))
+		if earlier := x.window.Failure(); earlier != nil { // it must be resolved first, or every session would end here
+			return earlier
+		}
 	}
 	return err
 }

@@ -81,3 +81,17 @@ func TestProgressIsStoredAfterALockAtTheStart(t *testing.T) {
 		{10 * time.Second, Write{Seed: 2, Rows: windowRows + 100, Keys: 5}},
 	}})
 }
+
+// A halting relay meets an oversized row while the broker rejects an earlier one. It must halt at
+// the earlier row first, because it can never get past the later one.
+func TestHaltsAtTheEarlierOfTwoPoisonRows(t *testing.T) {
+	for _, exact := range []bool{false, true} {
+		setup := plain(checkpoint.Mark)
+		setup.Exact, setup.Delay = exact, 5*time.Millisecond
+		mustPass(t, Plan{Setup: setup, Steps: []Step{
+			{time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+			{3 * time.Second, Write{Seed: 2, Rows: 10, Keys: 1, Only: 1, Poison: Refused}},
+			{3 * time.Second, Write{Seed: 3, Rows: 1, Keys: 1, Only: 1, Poison: TooLarge, Delete: true}},
+		}})
+	}
+}
