@@ -32,6 +32,7 @@ type deadLetter struct {
 type DeadLetter struct {
 	EventID     outbox.EventID
 	Key, Reason string
+	Request     string // not yet carried out; empty if there is none
 }
 
 // lettersOID is the OID of the dead-letter table.
@@ -43,7 +44,7 @@ func (s *Server) DeadLetters() []DeadLetter {
 	defer s.mu.Unlock()
 	var all []DeadLetter
 	for _, l := range s.unresolvedLocked() {
-		all = append(all, DeadLetter{l.of.EventID, l.key, l.reason})
+		all = append(all, DeadLetter{l.of.EventID, l.key, l.reason, l.request})
 	}
 	return all
 }

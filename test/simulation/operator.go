@@ -21,6 +21,7 @@ import (
 const reviewInterval = 7 * time.Second
 
 // reviewDeadLetters discards the dead letters that can never be published and retries the others.
+// It does not repeat a request that is still being carried out.
 func (w *world) reviewDeadLetters() {
 	if time.Since(w.lastReview) < reviewInterval {
 		return
@@ -28,7 +29,7 @@ func (w *world) reviewDeadLetters() {
 	w.lastReview = time.Now()
 	requested := false
 	for _, l := range w.pg.DeadLetters() {
-		if l.Reason != string(checkpoint.Poison) {
+		if l.Reason != string(checkpoint.Poison) || l.Request != "" {
 			continue
 		}
 		request := "retry"

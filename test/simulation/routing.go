@@ -84,6 +84,9 @@ func (r *routing) value(row *pgfake.Row, name string) (text string, ok bool) {
 		}
 		return *s, true
 	}
+	if raw, malformed := row.Text[name]; malformed {
+		return string(raw), raw != nil
+	}
 	switch name {
 	case "", "-":
 		return "", false
