@@ -35,7 +35,7 @@ func TestDoctorChangesNothing(t *testing.T) {
 	}
 	for _, delivery := range []string{"at-least-once", "exactly-once"} {
 		before, had := c.db.Text(t, catalogue), topics()
-		if bad, out := c.runDoctor(t, map[string]string{"RELAY_DELIVERY": delivery}); len(bad) > 0 {
+		if bad, out := c.runDoctor(t, map[string]string{"RELAY_DELIVERY": delivery, "REPLICATION_FAILOVER": "false"}); len(bad) > 0 {
 			t.Errorf("with %s:\n%s", delivery, out)
 		}
 		if after := c.db.Text(t, catalogue); after != before {

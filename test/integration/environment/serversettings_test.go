@@ -128,22 +128,25 @@ func TestHarmfulDefaultsAreOverridden(t *testing.T) {
 	})
 }
 
-// A walsender decodes a large transaction for longer than the database's transaction_timeout.
+// A walsender may decode a transaction for longer than the database's transaction_timeout. A lock on a
+// catalog that pgoutput reads delays it as a large transaction would.
 func TestTransactionTimeout(t *testing.T) {
 	t.Parallel()
-	f := fixture.New(t, fixture.On(harness.Fresh(t, harness.Major(18), harness.NoSync())))
-	conn := f.DB.Connect(t)
-	f.Binary(t).Ready(t).Stop(t)
-	for _, sql := range []string{
-		"CREATE TABLE history AS SELECT generate_series(1, 500000)",
-		"INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('Order', '1', 'created')",
-		"ALTER DATABASE " + f.DB.Name + " SET transaction_timeout = '100ms'",
-	} {
-		if _, err := conn.Exec(t.Context(), sql); err != nil {
+	f := fixture.New(t, fixture.On(harness.Fresh(t, harness.Major(18), harness.NoSync()))) // the lock would delay other tests' slots
+	w, locker := f.Writer(t), f.DB.Connect(t)
+	run := func(sql string) {
+		t.Helper()
+		if _, err := locker.Exec(t.Context(), sql); err != nil {
 			t.Fatal(err)
 		}
 	}
-	b := f.Binary(t)
+	run("ALTER DATABASE " + f.DB.Name + " SET transaction_timeout = '3s'")
+	b := f.Binary(t).Ready(t)
+	run("BEGIN; LOCK pg_publication_rel")
+	fixture.Commit(t, w, fixture.Order("1"))
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", `SELECT count(*) FROM pg_locks JOIN pg_replication_slots ON active_pid = pid
+		WHERE slot_name = '`+f.Slot+`' AND waitstart < now() - interval '4s'`)
+	run("COMMIT")
 	f.Events(t, 1)
 	b.Stop(t)
 }

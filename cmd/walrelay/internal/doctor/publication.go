@@ -36,14 +36,13 @@ func (d *database) checkStream(ctx context.Context, canDecode bool) {
 		d.slot(ctx)
 	} else if canDecode {
 		d.ok("slot", "the relay will create %q at startup", d.cfg.Replication.Slot)
+		d.slotSettings(ctx)
 		if d.outbox.Shard.First() {
 			d.transactions(ctx)
 		}
 	} else {
 		d.skip("slot", "requires logical replication; fix the problems above first")
-		return
 	}
-	d.slotSettings(ctx)
 }
 
 // publication reports every problem of the publication, whereas the relay stops at the first.

@@ -53,6 +53,7 @@ func (d *database) slot(ctx context.Context) {
 		d.warn(check, over+"; "+reads, do("start the relay or find out why it is lagging"),
 			do("as a last resort, walrelay slot drop releases the WAL; that loses events with RELAY_AFTER_PUBLISH=keep, or if the application deletes its rows"))
 	}
+	d.slotSettings(ctx)
 }
 
 // diskGuard warns if the role can stream but not drop its slot.
