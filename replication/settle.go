@@ -89,6 +89,9 @@ func (x *session) settleLoop(ctx context.Context) error {
 			after, left = 0, false
 			continue
 		}
+		if x.signals.newColumns.Load() && slices.ContainsFunc(pending, func(p checkpoint.Pending) bool { return p.Parked }) {
+			return errColumnsChanged // a dead letter copies only the columns that the session knows
+		}
 		err := x.recordPublished(ctx, pending[len(pending)-1].Token)
 		if err != nil {
 			return err

@@ -291,9 +291,8 @@ func (x *session) handleDecoded(kind decoder.Kind, err error) error {
 		if x.decoder.Renamed() { // if it has its name back, the next session publishes these rows
 			return errTableRenamed
 		}
-		// A dead letter copies the columns that the session knows, so it would lack a new one.
-		if on, _ := x.shared.DeadLetters.Buffer.Enabled(); on && x.txn.begin.FinalLSN >= x.origin.walEnd && x.decoder.HasNewColumns() {
-			return errColumnsChanged
+		if x.txn.begin.FinalLSN >= x.origin.walEnd && x.decoder.HasNewColumns() {
+			x.signals.newColumns.Store(true)
 		}
 	case decoder.KindTruncate:
 		if x.decoder.Truncated() {
