@@ -85,8 +85,9 @@ func (s *Server) relay() {
 	})
 	s.Handle(Statement{
 		Match: Tagged("definitions"), Params: []uint32{oid},
-		Columns: []Column{{"attname", text}, {"type", oid}, {"modifier", pgtype.Int4OID}, {"required", boolean}, {"default", text}, {"labels", pgtype.TextArrayOID}},
-		Run:     s.definitionsInfo,
+		Columns: []Column{{"attname", text}, {"type", oid}, {"modifier", pgtype.Int4OID}, {"required", boolean},
+			{"default", text}, {"labels", pgtype.TextArrayOID}},
+		Run: s.definitionsInfo,
 	})
 	s.Handle(Statement{Match: Tagged("value"), Columns: []Column{{"value", text}}, Run: valueInfo})
 	nothing := func(*Call) ([][]any, error) { return nil, nil }

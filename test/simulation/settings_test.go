@@ -8,17 +8,20 @@ import (
 	"walrelay/relay"
 )
 
-// changePlan dead-letters a backlog of one key, restarts the relay with other settings, and writes
-// that key while the backlog is released.
+// changePlan dead-letters a backlog of one key, restarts the relay if settings are changed, and
+// writes that key while the backlog is released.
 func changePlan(setup Setup, initial, changed Settings) Plan {
 	const s = time.Second
 	setup.Extended, setup.DeadLetters, setup.BatchRows, setup.Delay, setup.Partitions = true, true, 5, 5*time.Millisecond, 3
 	rows, _ := Write{Rows: 1, Keys: 1, Only: 1}.rows(setup)
-	return Plan{Setup: setup, Settings: initial, Steps: steps(every(6*s, 14*s, s/4, Write{Rows: 1, Keys: 1, Only: 1}), []Step{
+	p := Plan{Setup: setup, Settings: initial, Steps: steps(every(6*s, 16*s, s/4, Write{Rows: 1, Keys: 1, Only: 1}), []Step{
 		{s, Pause{newRouting(setup, initial).topic(&rows[0]), 7 * s}},
 		{4 * s, Write{Seed: 1, Rows: 100, Keys: 1, Only: 1}},
-		{5 * s, Reconfigure{Set: changed}},
 	})}
+	if changed != nil {
+		p.Steps = steps(p.Steps, []Step{{5 * s, Reconfigure{Set: changed}}})
+	}
+	return p
 }
 
 func TestHaltingRelayKeepsATopicPaused(t *testing.T) {
