@@ -8,6 +8,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/polling"
 	"walrelay/relay"
+	"walrelay/test/pgfake"
 )
 
 // maxStall is how long relays may publish nothing new after the last fault. The slowest recovery is
@@ -49,7 +50,11 @@ func (w *world) remainingWork(optional []*expected) string {
 	if pending > 0 && w.plan.Setup.After != checkpoint.Keep {
 		return fmt.Sprintf("%d rows are pending", pending)
 	}
-	if n := len(w.pg.DeadLetters()); n > 0 {
+	letters := w.pg.DeadLetters()
+	if w.anyProcess(func(p *process) bool { return p.settings.halts() }) { // it never writes to that table, so the request stays
+		letters = slices.DeleteFunc(letters, func(l pgfake.DeadLetter) bool { return l.Request == "discard" })
+	}
+	if n := len(letters); n > 0 {
 		return fmt.Sprintf("%d rows are dead-lettered", n)
 	}
 	if _, n := w.pg.Copies(); n > 0 && w.plan.Setup.Copies {
