@@ -121,7 +121,8 @@ func validBatchIsRejected(t *testing.T, mode string) {
 	f.Settled(t)
 	fixture.Commit(t, w, order("last"))
 	f.Settled(t)
-	contains(t, r.Log(), "kafka rejected a batch", "every event of the rejected batch is published")
+	contains(t, r.Log(), "kafka rejected a batch")
+	r.Await(t, "every event of the rejected batch is published") // a stream logs this at its next status update
 	r.Stop(t)
 	if v := oracle.Check(w.Committed(), oracle.FromRecords(f.Events(t, 2+len(batch)))); len(v.Lost) > 0 || len(v.Unexpected) > 0 {
 		t.Errorf("delivered: %d are lost, %d records are of no row", len(v.Lost), len(v.Unexpected)) // order is not checked: see verifyValidRecords
