@@ -21,12 +21,12 @@ func TestDeletedRowIsStreamedAfterSessionRestarts(t *testing.T) {
 	for name, steps := range map[string][]Step{
 		"walrelay_state is locked when polling begins": fallback(Step{3 * s, LockState{12 * s}}, Step{7 * s, deleted}), // seed 1019931950
 		"the table is locked during the handover": { // seed 1019931496
-			{2 * s, Kill{0, 2 * s}},
-			{2500 * ms, Housekeeping{Noise: 10_000}},
-			{3 * s, ReplaceSlot{}},
-			{3500 * ms, Write{Seed: 1, Rows: 3, Keys: 1}},
-			{3600 * ms, deleted},
-			{3700 * ms, lockTableDuringHandover{9 * s}},
+			{4 * s, Kill{0, 2 * s}},
+			{4500 * ms, Housekeeping{Noise: 10_000}},
+			{5 * s, ReplaceSlot{}},
+			{5500 * ms, Write{Seed: 1, Rows: 3, Keys: 1}},
+			{5600 * ms, deleted},
+			{5700 * ms, lockTableDuringHandover{9 * s}},
 		},
 		"the polling connection is terminated": fallback(Step{6 * s, deleted}, Step{8 * s, Terminate{}}),
 		"the polling connection hangs":         fallback(Step{6 * s, deleted}, Step{8 * s, StallPostgres{0, 20 * s}}),
