@@ -103,7 +103,8 @@ func (x *session) orderKey(ev *outbox.Event) (p orderKey) {
 	} else if key := x.shared.DeadLetters.Key(ev); key != nil {
 		p.key = max(unknownKey+1, maphash.Bytes(x.source.seed, key))
 	}
-	if topic := x.shared.DeadLetters.Topic(ev); topic != "" {
+	// If the row names a topic that is invalid or not allowed, the fix decides where it goes.
+	if topic := x.shared.DeadLetters.Topic(ev); topic != "" && (ev.Topic == nil || string(ev.Topic) == topic) {
 		p.topic = max(1, maphash.String(x.source.seed, topic))
 	}
 	return p

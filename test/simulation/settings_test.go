@@ -58,3 +58,20 @@ func TestSettingsChangeWhileRowsWait(t *testing.T) {
 		}
 	}
 }
+
+// Rows of different event types name the same topic, which is not allowed at first. If a poll defers one
+// of them, it must not dead-letter a later one.
+func TestRowsOfADisallowedTopicKeepTheirOrder(t *testing.T) {
+	setup := withStateTable(relay.Polling)
+	setup.Extended, setup.DeadLetters, setup.Delay = true, true, 30*time.Millisecond
+	settings := Settings{
+		"OUTBOX_COLUMN_PARTITION_KEY": "tenant", "ROUTER_TOPIC_MAP": "order=orders,order.closed=archive,user.created=signups",
+		"ROUTER_TOPIC_ALLOW": "own.a,orders,archive,signups,*.closed",
+	}
+	for seed := range uint64(4) {
+		mustPass(t, Plan{Setup: setup, Settings: settings, Steps: []Step{
+			{3 * time.Second, Write{Seed: 1464868258447434 + seed, Rows: 41, Keys: 5}},
+			{8 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
+		}})
+	}
+}
