@@ -42,10 +42,14 @@ func (x *session) stream(abortCtx context.Context) error {
 		return x.drainBefore(skip)
 	case errors.As(err, &poison):
 		// Settle the earlier rows first, so that the next session starts at the poison event.
-		err = errors.Join(err, x.drain(drainTimeout))
+		drainErr := x.drain(drainTimeout)
 		if earlier := x.window.Failure(); earlier != nil { // it must be resolved first, or every session would end here
 			return earlier
 		}
+		if drainErr != nil && !x.window.Drained() { // the advice to skip the event could skip unpublished ones too
+			return drainErr
+		}
+		return errors.Join(err, drainErr)
 	}
 	return err
 }

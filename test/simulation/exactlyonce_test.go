@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -93,5 +94,19 @@ func TestHaltsAtTheEarlierOfTwoPoisonRows(t *testing.T) {
 			{3 * time.Second, Write{Seed: 2, Rows: 10, Keys: 1, Only: 1, Poison: Refused}},
 			{3 * time.Second, Write{Seed: 3, Rows: 1, Keys: 1, Only: 1, Poison: TooLarge, Delete: true}},
 		}})
+	}
+}
+
+// An operator skips a deleted row by advancing the slot. The relay must not halt with that advice while
+// earlier events wait for their partition.
+func TestHaltsOnlyAfterEarlierEventsAreAcknowledged(t *testing.T) {
+	r := mustPass(t, Plan{Setup: plain(checkpoint.Delete), Steps: []Step{
+		{time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+		{2 * time.Second, OfflinePartition{busyTopic, time.Minute}},
+		{3 * time.Second, Write{Seed: 2, Rows: 30, Keys: 9, Only: 1, Delete: true}},
+		{4 * time.Second, Write{Seed: 3, Rows: 1, Keys: 1, Only: 1, Poison: Huge, Delete: true}},
+	}})
+	if _, halt, halted := strings.Cut(r.Log, "cannot be published"); !halted || strings.Contains(halt, "were not acknowledged") {
+		t.Errorf("want a halt without unacknowledged events\n%s", r.Log)
 	}
 }
