@@ -255,7 +255,7 @@ func (f *deadLetterFlags) submit(cmd *cobra.Command, request string) error {
 		switch {
 		case f.dryRun && f.json:
 			return printer.JSON(out, printer.GroupDeadLetters(deadLetters))
-		case f.dryRun:
+		case f.dryRun && len(deadLetters) > 0:
 			return printer.Groups(out, request, deadLetters, len(blocked))
 		case len(deadLetters) == 0:
 			if !f.json {

@@ -90,11 +90,15 @@ func (f *Filter) where(b *Admin) (string, []any) {
 		args = append(args, f.blockedBy)
 		all = append(all, "l.letter > "+For(&b.outbox).firstBlockerSQL(&b.schema, fmt.Sprintf("e.letter = any($%d)", len(args))))
 	}
+	var keys []string
+	for _, key := range f.Keys {
+		keys = append(keys, string(b.schema.KeyFormat.Stored([]byte(key))))
+	}
 	for _, some := range []struct {
 		column, typ string
 		values      []string
 	}{
-		{"l." + event, eventType, f.EventIDs}, {"l.letter_key", "text", f.Keys}, {text(c.AggregateType), "text", f.AggregateTypes},
+		{"l." + event, eventType, f.EventIDs}, {"l.letter_key", "text", keys}, {text(c.AggregateType), "text", f.AggregateTypes},
 		{text(c.EventType), "text", f.EventTypes}, {"l.letter_topic", "text", f.Topics}, {"l.letter_reason", "text", f.Reasons}, {"l.letter_code", "text", f.Codes},
 	} {
 		if some.values != nil {

@@ -112,7 +112,7 @@ func (s *sample) toDo() []ToDo {
 			text = fmt.Sprintf("%d rows are dead-lettered because they cannot be published", poison)
 		}
 		if blocked > 0 {
-			text += fmt.Sprintf(", blocking %d more with the same key", blocked)
+			text += fmt.Sprintf(", blocking %d more", blocked)
 		}
 		all = append(all, ToDo{text, "walrelay dead-letter list"})
 	}

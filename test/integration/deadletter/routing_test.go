@@ -75,6 +75,8 @@ func TestPausedRowKeepsItsRecord(t *testing.T) {
 		operator(t, f, 0, "pause", "--topic", f.Service+".eu")
 		insert(t, f, "'null'")
 		awaitDeadLetters(t, f, "42 paused")
+		contains(t, operator(t, f, 0, "dead-letter", "list", "--key", "42    "), "1 row of 1 key")
+		contains(t, operator(t, f, 0, "dead-letter", "discard", "--key", "43", "--dry-run"), "no dead-lettered row matches")
 		operator(t, f, 0, "resume", "--topic", f.Service+".eu")
 		for _, record := range f.Events(t, 2) {
 			got := fmt.Sprintf("%s [%s] %s", record.Topic, record.Key, record.Value)

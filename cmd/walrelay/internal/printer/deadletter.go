@@ -153,11 +153,16 @@ func deadLetterAdvice(program string, b *deadletter.Admin, l deadletter.Entry) s
 	case l.Reason == checkpoint.Paused:
 		return "To publish it: " + program + " resume --topic " + ShellWord(l.Topic)
 	}
+	fix := "topic = null"
+	if l.KeyUnknown {
+		fix = "<the column that holds the key> = '<a valid value of acceptable size>'"
+	}
 	return fmt.Sprintf(`Next steps:
   fix the cause of the error; if the row itself is wrong, edit it in the dead-letter table, for example
-    update %s set topic = null where %s = %s;
+    update %s set %s where %s = %s;
   publish it and the rows that it blocks: %s dead-letter retry --event-id %s
-  or discard it: %s dead-letter discard --event-id %s`, b.Table(), b.EventIDColumn(), sqlLiteral(l.EventID), program, ShellWord(l.EventID), program, ShellWord(l.EventID))
+  or discard it: %s dead-letter discard --event-id %s`,
+		b.Table(), fix, b.EventIDColumn(), sqlLiteral(l.EventID), program, ShellWord(l.EventID), program, ShellWord(l.EventID))
 }
 
 // deadLetterGroup counts the selected rows with one reason and topic.
