@@ -110,8 +110,17 @@ func (x *session) orderKey(ev *outbox.Event) (p orderKey) {
 	return p
 }
 
-// blocks reports whether block has deferred an earlier row with this key.
-func (b *batch) blocks(p orderKey) bool { return slices.ContainsFunc(b.blocked, p.same) }
+// blocks reports whether an earlier row with this key was deferred, and then defers this one too. If its
+// topic or key is unknown, that can block rows which the earlier one does not.
+func (b *batch) blocks(p orderKey) bool {
+	if !slices.ContainsFunc(b.blocked, p.same) {
+		return false
+	}
+	if !slices.Contains(b.blocked, p) {
+		b.blocked = append(b.blocked, p)
+	}
+	return true
+}
 
 // block leaves an unpublishable row, and later rows of its key, to the next poll if an earlier row
 // of the key is in flight. It reports whether it did. If the earlier row's topic is unavailable,

@@ -51,3 +51,12 @@ func TestValidateReportsEverySetting(t *testing.T) {
 		t.Errorf("%d problems, want 4: %v", len(errs), errs)
 	}
 }
+
+// A row with an unknown topic waits for a deferred row of its key, and later rows on any topic wait for it.
+func TestDeferredRowBlocksItsFollowers(t *testing.T) {
+	const key, orders, users = 7, 1, 2
+	b := &batch{blocked: []orderKey{{key, orders}}}
+	if b.blocks(orderKey{key, users}) || !b.blocks(orderKey{key: key}) || !b.blocks(orderKey{key, users}) || b.blocks(orderKey{key + 1, users}) {
+		t.Errorf("blocked: %v", b.blocked)
+	}
+}
