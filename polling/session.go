@@ -125,7 +125,8 @@ func (x *session) prepare(ctx context.Context, v table.Info, name string) error 
 }
 
 // prepareQuery prepares the query for a selection, its decoder and its settler.
-func (x *session) prepareQuery(ctx context.Context, from selection, columns []decoder.Column, more decoder.More, name string, settler *checkpoint.Settler) error {
+func (x *session) prepareQuery(ctx context.Context, from selection, columns []decoder.Column, more decoder.More, name string,
+	settler *checkpoint.Settler) error {
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
 	x.settler = settler

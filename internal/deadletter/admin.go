@@ -179,7 +179,8 @@ func (b *Admin) List(ctx context.Context, f Filter) ([]Entry, error) {
 	c := b.outbox.Columns
 	blockedBy := "''"
 	if b.blockKeys {
-		blockedBy = fmt.Sprintf("coalesce((select e.%s::text from %s e where e.letter = nullif(%s, l.letter)), '')", b.EventIDColumn(), b.Table(), For(&b.outbox).firstBlockerSQL(&b.schema))
+		blockedBy = fmt.Sprintf("coalesce((select e.%s::text from %s e where e.letter = nullif(%s, l.letter)), '')",
+			b.EventIDColumn(), b.Table(), For(&b.outbox).firstBlockerSQL(&b.schema))
 	}
 	where, args := f.where(b)
 	limit := ""

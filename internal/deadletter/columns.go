@@ -25,7 +25,8 @@ type attribute struct {
 func (d Store) readAttributes(ctx context.Context, conn *pgx.Conn) (table, letters []attribute, err error) {
 	rows := postgres.Query(ctx, conn, `/* walrelay:letter-columns */
 SELECT a.attrelid = to_regclass($1), a.attnum::int, a.attname::text,
-       coalesce((WITH RECURSIVE base (type, next) AS (SELECT t.oid, t.typbasetype UNION ALL SELECT n.oid, n.typbasetype FROM base JOIN pg_type n ON n.oid = base.next)
+       coalesce((WITH RECURSIVE base (type, next) AS (SELECT t.oid, t.typbasetype
+                   UNION ALL SELECT n.oid, n.typbasetype FROM base JOIN pg_type n ON n.oid = base.next)
                  SELECT type FROM base WHERE next = 0), 0),
        coalesce(format_type(t.oid, a.atttypmod), ''), a.attisdropped
 FROM pg_attribute a LEFT JOIN pg_type t ON t.oid = a.atttypid WHERE a.attrelid IN (to_regclass($1), to_regclass($2)) AND a.attnum > 0 ORDER BY a.attnum`,

@@ -61,7 +61,8 @@ func (d Store) Publishable(ctx context.Context, conn *pgx.Conn, t Schema, blockK
 	defer done()
 	err = conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:publishable */ SELECT array_remove(array_agg(letter_topic), NULL), coalesce(sum(n), 0)::bigint
 FROM (SELECT letter_topic, count(*) AS n FROM %s l WHERE %s GROUP BY 1) t`,
-		d.outbox.Table.DeadLetters().SQL(), strings.Replace(d.PublishableSQL(t, blockKeys), "any($4::", "any($1::", 1)), append([]string{}, paused...)).Scan(&topics, &rows)
+		d.outbox.Table.DeadLetters().SQL(), strings.Replace(d.PublishableSQL(t, blockKeys), "any($4::", "any($1::", 1)),
+		append([]string{}, paused...)).Scan(&topics, &rows)
 	if err != nil {
 		return nil, 0, fmt.Errorf("count the publishable dead letters: %w", err)
 	}

@@ -20,7 +20,8 @@ func (d Store) CheckUnused(ctx context.Context, conn *pgx.Conn, why string) (war
 	name := d.outbox.Table.DeadLetters()
 	var used, readable bool
 	err = conn.QueryRow(ctx, `/* walrelay:letters-used */
-SELECT coalesce(bool_or(pg_relation_size(attrelid) > 0), false), coalesce(bool_or(has_table_privilege(attrelid, 'SELECT') AND NOT row_security_active(attrelid)), false)
+SELECT coalesce(bool_or(pg_relation_size(attrelid) > 0), false),
+       coalesce(bool_or(has_table_privilege(attrelid, 'SELECT') AND NOT row_security_active(attrelid)), false)
 FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = $2`, name.SQL(), RequiredColumn).Scan(&used, &readable)
 	switch {
 	case err != nil:
@@ -28,7 +29,8 @@ FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = $2`, name.SQL()
 	case !used:
 		return "", nil
 	case !readable:
-		return fmt.Sprintf("role %q cannot read table %s: if dead letters wait there, they are not published and newer events overtake them", d.outbox.Database.User, name), nil
+		return fmt.Sprintf("role %q cannot read table %s: if dead letters wait there, they are not published and newer events overtake them",
+			d.outbox.Database.User, name), nil
 	}
 	var waiting int
 	err = conn.QueryRow(ctx, "/* walrelay:letters-waiting */ SELECT count(*) FROM "+name.SQL()+

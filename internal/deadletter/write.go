@@ -132,6 +132,8 @@ func (t *Schema) fromRecordSQL(table outbox.Table) string {
 	for i, a := range t.outbox {
 		names[i] = postgres.Literal(a.Name)
 	}
-	return fmt.Sprintf(`(select '(' || string_agg(coalesce('"' || replace(replace(r.value, chr(92), repeat(chr(92), 2)), '"', '""') || '"', ''), ',' order by c.n) || ')'
-		from unnest(array[%s]) with ordinality c (name, n) left join json_each_text(w.record::json) r on r.key = c.name)::%s`, strings.Join(names, ", "), table.SQL())
+	return fmt.Sprintf(`(select '(' ||
+		string_agg(coalesce('"' || replace(replace(r.value, chr(92), repeat(chr(92), 2)), '"', '""') || '"', ''), ',' order by c.n) || ')'
+		from unnest(array[%s]) with ordinality c (name, n) left join json_each_text(w.record::json) r on r.key = c.name)::%s`,
+		strings.Join(names, ", "), table.SQL())
 }

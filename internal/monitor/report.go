@@ -117,7 +117,8 @@ func (s *sample) toDo() []ToDo {
 		all = append(all, ToDo{text, "walrelay dead-letter list"})
 	}
 	if s.Slot != nil && s.Slot.OverLimit != "" {
-		all = append(all, ToDo{"The database's disk is at risk: " + s.Slot.OverLimit, "walrelay doctor  # shows whether the relay or an open transaction retains the WAL"})
+		all = append(all, ToDo{"The database's disk is at risk: " + s.Slot.OverLimit,
+			"walrelay doctor  # shows whether the relay or an open transaction retains the WAL"})
 	}
 	if !s.HasLeader && s.Sharding.mismatch == nil { // relays with the stored count hold other locks
 		all = append(all, ToDo{"No relay is active: nothing is published", "walrelay run"})

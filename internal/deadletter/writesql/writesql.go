@@ -25,7 +25,8 @@ type Builder struct {
 
 // Input returns the query that turns the array parameters $1 to $9 into rows.
 func (b Builder) Input() string {
-	return fmt.Sprintf(`select * from unnest($1::text[]::%s[], $2::text[]::%s[], $3::text[], $4::text[], $5::text[], $6::text[], $7::text[], $8::text[], $9::text[])
+	return fmt.Sprintf(`select * from unnest($1::text[]::%s[], $2::text[]::%s[],
+				$3::text[], $4::text[], $5::text[], $6::text[], $7::text[], $8::text[], $9::text[])
 				with ordinality as w (id, event_id, reason, topic, position, code, error, record, key, n)`, b.IDType, b.EventIDType)
 }
 
