@@ -86,8 +86,8 @@ $(SUITES): test-%: test-tools
 	@$(UP) -- $(SUITE) -name $* -- $(ARGS)
 
 # Packages whose goroutines share state.
-CONCURRENT := ./checkpoint ./polling ./relay ./replication ./router ./sink ./internal/maintenance \
-              ./internal/delivery ./internal/walsender ./test/pgfake
+CONCURRENT := ./checkpoint ./polling ./relay ./replication ./router ./sink ./internal/engine/maintenance \
+              ./internal/engine/delivery ./internal/conn/walsender ./test/pgfake
 RACE := CGO_ENABLED=1 $(GO) test -race -short -count=1 -vet=off -tags synctests -timeout 30m
 
 .PHONY: test-race
@@ -141,7 +141,7 @@ fuzz: ## Run each fuzz target: make fuzz FOR=1m
 
 .PHONY: settings
 settings: ## Regenerate the tables in docs/configuration.md
-	$(GO) test ./internal/config -run TestSettingsDocIsCurrent -update
+	$(GO) test ./internal/app/config -run TestSettingsDocIsCurrent -update
 
 .PHONY: manifests
 manifests: ## Regenerate deploy/kubernetes from the Helm chart

@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/deadletter/writesql"
+	"walrelay/internal/store/deadletter/writesql"
 	"walrelay/outbox"
 )
 

@@ -8,8 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"walrelay/internal/jsontext"
-	"walrelay/internal/timetext"
+	"walrelay/internal/format/textscan"
 	"walrelay/outbox"
 )
 
@@ -202,7 +201,7 @@ func (d *Decoder) jsonField(at *columnRef, f field, raw bool) (field, pgType) {
 	if cap(d.jsonBuf)-len(d.jsonBuf) < len(text) { // no copy: earlier values still point into the old buffer
 		d.jsonBuf = make([]byte, 0, 2*len(text))
 	}
-	value, quoted, ok := jsontext.Member(text, at.path, d.jsonBuf)
+	value, quoted, ok := textscan.Member(text, at.path, d.jsonBuf)
 	switch {
 	case !ok:
 		d.failed(at.name, errJSON)
@@ -212,7 +211,7 @@ func (d *Decoder) jsonField(at *columnRef, f field, raw bool) (field, pgType) {
 	case !quoted:
 		return field{form: formText, data: value}, typeJSON
 	case raw:
-		return field{form: formText, data: jsontext.Raw(text, at.path)}, typeJSON
+		return field{form: formText, data: textscan.Raw(text, at.path)}, typeJSON
 	}
 	d.jsonBuf = d.jsonBuf[:len(d.jsonBuf)+len(value)]
 	return field{form: formText, data: value}, typeText
@@ -337,7 +336,7 @@ func parseTimestamp(text []byte, zone *time.Location) (time.Time, error) {
 	if string(text) == "infinity" || string(text) == "-infinity" {
 		return time.Time{}, nil
 	}
-	s := timetext.Scanner{Text: text}
+	s := textscan.Time{Text: text}
 	year, month, day := s.Digits(4, 6), s.After('-', 2), s.After('-', 2)
 	hour, minute, second := s.After(' ', 2), s.After(':', 2), s.After(':', 2)
 	microsecond := s.Fraction(6)
@@ -368,7 +367,7 @@ func inZone(at time.Time, zone *time.Location) time.Time {
 }
 
 // offsetOf parses +HH[:MM[:SS]] as seconds east of UTC.
-func offsetOf(s *timetext.Scanner) int {
+func offsetOf(s *textscan.Time) int {
 	west := s.Has('-')
 	if !west && !s.Has('+') {
 		s.Bad = true

@@ -11,7 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/identity"
+	"walrelay/internal/format/identity"
 )
 
 // deadLetter is a row of inbox_dead_letter.

@@ -5,7 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/identity"
+	"walrelay/internal/format/identity"
 )
 
 // Event is a record that walrelay published.

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/inbox"
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
 	"walrelay/test/harness"
 )
 

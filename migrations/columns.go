@@ -11,8 +11,8 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/decoder"
-	"walrelay/internal/postgres"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
 

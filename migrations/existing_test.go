@@ -11,8 +11,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/slot"
-	"walrelay/internal/table"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/decoder"
-	"walrelay/internal/rowstatus"
+	"walrelay/internal/store/rowstatus"
 	"walrelay/outbox"
 )
 

@@ -11,9 +11,9 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
-	"walrelay/internal/postgres"
-	"walrelay/internal/slot"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/table"
 )
 
 // inspectServer describes the server and the outbox table, and rejects a standby.

@@ -23,8 +23,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
-	"walrelay/internal/daily"
-	"walrelay/internal/table"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
 
@@ -119,8 +118,8 @@ func placeholders(o Options) ([]string, error) {
 		"{{.SequenceSQL}}", sequence, "{{.SequenceLiteral}}", literal(sequence),
 		"{{.DefaultSQL}}", pgx.Identifier{t.Schema, outbox.Suffixed(t.Name, "_default")}.Sanitize(),
 		"{{.TableLiteral}}", literal(t.SQL()), "{{.SchemaLiteral}}", literal(quote(t.Schema)), "{{.EventIDLiteral}}", literal(quote(c.EventID)),
-		"{{.DayPrefixLiteral}}", literal(daily.Prefix(t.Name)), "{{.Storage}}", daily.Storage, "{{.StorageLiteral}}", literal(daily.Storage),
-		"{{.DaysAhead}}", strconv.Itoa(daily.Ahead),
+		"{{.DayPrefixLiteral}}", literal(table.DayPrefix(t.Name)), "{{.Storage}}", table.DayStorage, "{{.StorageLiteral}}", literal(table.DayStorage),
+		"{{.DaysAhead}}", strconv.Itoa(table.DaysAhead),
 	}, nil
 }
 

@@ -6,9 +6,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/catalog"
-	"walrelay/internal/deadletter"
-	"walrelay/internal/state"
+	"walrelay/internal/store/catalog"
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/state"
 )
 
 // planRepair makes the migration of one of the relay's own tables pending again if the table is

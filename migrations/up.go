@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
 )
 
 // State is the status of a migration in a database.

@@ -14,7 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/daily"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 	"walrelay/test/harness"
 )
@@ -167,9 +167,9 @@ func testDailyPartitions(t *testing.T, conn *pgx.Conn, o Options) {
 	now := time.Now()
 	var partition outbox.Table
 	var bound string
-	var days []daily.Day
+	var days []table.Day
 	_, err = pgx.ForEachRow(rows, []any{&partition.Schema, &partition.Name, &bound}, func() error {
-		if day, ok := daily.Parse(o.Table, o.Columns, partition, bound); ok {
+		if day, ok := table.ParseDay(o.Table, o.Columns, partition, bound); ok {
 			days = append(days, day)
 		} else if bound != "DEFAULT" {
 			t.Errorf("partition %s %s is not a daily partition", partition, bound)
@@ -179,13 +179,13 @@ func testDailyPartitions(t *testing.T, conn *pgx.Conn, o Options) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	first := daily.New(o.Table, o.Columns, now.AddDate(0, 0, -1))
-	if len(days) != daily.Ahead+2 || days[0] != first && days[0].Start.After(first.Start) {
+	first := table.NewDay(o.Table, o.Columns, now.AddDate(0, 0, -1))
+	if len(days) != table.DaysAhead+2 || days[0] != first && days[0].Start.After(first.Start) {
 		t.Fatalf("%d days, the first is %+v", len(days), days[0])
 	}
 	// A new partition must inherit the columns and constraints that the user has added.
 	exec(t, conn, `alter table `+o.Table.SQL()+` add column size int generated always as (octet_length(payload)) stored, add check (aggregate_type <> '')`)
-	exec(t, conn, daily.New(o.Table, o.Columns, days[0].Start.AddDate(0, 0, -1)).SQL())
+	exec(t, conn, table.NewDay(o.Table, o.Columns, days[0].Start.AddDate(0, 0, -1)).SQL())
 	var options int
 	if err := conn.QueryRow(t.Context(), `select count(distinct (c.reloptions, t.reloptions)) from pg_inherits i join pg_class c on c.oid = i.inhrelid join pg_class t on t.oid = c.reltoastrelid
 		where i.inhparent = $1::text::regclass`, o.Table.SQL()).Scan(&options); err != nil || options != 1 {
@@ -238,10 +238,10 @@ func TestPartitionsHaveTheStorageOfTheTable(t *testing.T) {
 		t.Fatal(err)
 	}
 	set := regexp.MustCompile(`(?m)^  [a-z.]*vacuum[a-z_]* = `).FindAllString(string(text), -1)
-	if want := strings.Count(daily.Storage, "="); len(set) != want {
+	if want := strings.Count(table.DayStorage, "="); len(set) != want {
 		t.Errorf("the plain file sets %d parameters, want %d", len(set), want)
 	}
-	for setting := range strings.SplitSeq(daily.Storage, ", ") {
+	for setting := range strings.SplitSeq(table.DayStorage, ", ") {
 		if !strings.Contains(string(text), setting) {
 			t.Errorf("the plain file lacks %s", setting)
 		}

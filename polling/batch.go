@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/delivery"
+	"walrelay/internal/engine/delivery"
 	"walrelay/outbox"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"walrelay/internal/size"
+	"walrelay/internal/base/size"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

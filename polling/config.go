@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"walrelay/internal/size"
+	"walrelay/internal/base/size"
 )
 
 // Notify selects whether LISTEN/NOTIFY wakes the source between polls.

@@ -8,8 +8,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/postgres"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
 )
 
 // lockedLimit is how long Copy waits for locks on published rows. New events are delayed meanwhile.

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/delivery"
+	"walrelay/internal/engine/delivery"
 )
 
 // GiveUp is the former name of CheckDiscarded.

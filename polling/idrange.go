@@ -6,7 +6,7 @@ import (
 	"math"
 	"time"
 
-	"walrelay/internal/table"
+	"walrelay/internal/store/table"
 )
 
 // recheckInterval is how often one range below the floor is read; see table.Outbox.RecheckFloor.

@@ -3,7 +3,7 @@ package polling
 import (
 	"github.com/prometheus/client_golang/prometheus"
 
-	"walrelay/internal/delivery"
+	"walrelay/internal/engine/delivery"
 )
 
 type metrics struct {

@@ -13,9 +13,9 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
-	"walrelay/internal/delivery"
-	"walrelay/internal/postgres"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
 

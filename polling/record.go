@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/table"
+	"walrelay/internal/store/table"
 )
 
 // recordState is polling's part of the exactly-once checkpoint record: the published, unsettled

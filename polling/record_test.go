@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/delivery"
+	"walrelay/internal/engine/delivery"
 )
 
 // published returns an open batch of three rows.

@@ -10,10 +10,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/deadletter"
-	"walrelay/internal/delivery"
-	"walrelay/internal/postgres"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/table"
 )
 
 const (

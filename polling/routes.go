@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"walrelay/decoder"
-	"walrelay/internal/deadletter"
-	"walrelay/internal/table"
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/table"
 )
 
 // routeDeadLetters passes the waiting dead letters through the router, and stores their topics and keys

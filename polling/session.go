@@ -12,11 +12,11 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
-	"walrelay/internal/delivery"
-	"walrelay/internal/leader"
-	"walrelay/internal/postgres"
-	"walrelay/internal/state"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/leader"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
 

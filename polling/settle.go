@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
 )
 
 // settle marks or deletes published rows; b is their batch, or nil. Locked rows go to x.unsettled,

@@ -8,9 +8,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/delivery"
-	"walrelay/internal/state"
-	"walrelay/internal/table"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 )
 
 // Snapshot publishes the remaining rows of an initial snapshot without changing the outbox. next

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/shard"
-	"walrelay/internal/size"
+	"walrelay/internal/base/size"
+	"walrelay/internal/store/shard"
 	"walrelay/router"
 )
 

@@ -8,10 +8,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/leader"
-	"walrelay/internal/postgres"
-	"walrelay/internal/state"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/leader"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 )
 
 const (

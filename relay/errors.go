@@ -1,8 +1,8 @@
 package relay
 
 import (
-	"walrelay/internal/delivery"
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
 )
 
 // Errors that [Relay.Run] may return. Match pointers to them with [errors.As].

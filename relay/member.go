@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"walrelay/internal/panics"
-	"walrelay/internal/postgres"
+	"walrelay/internal/base/panics"
+	"walrelay/internal/conn/postgres"
 )
 
 // Member connects a relay to the supervisor of a process that runs several. The zero value is a

@@ -10,12 +10,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/catalog"
-	"walrelay/internal/deadletter"
-	"walrelay/internal/delivery"
-	"walrelay/internal/postgres"
-	"walrelay/internal/state"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/catalog"
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 	"walrelay/migrations"
 )
 

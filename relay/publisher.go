@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/delivery"
+	"walrelay/internal/engine/delivery"
 	"walrelay/outbox"
 	"walrelay/router"
 	"walrelay/sink"

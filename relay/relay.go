@@ -16,10 +16,10 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/delivery"
-	"walrelay/internal/maintenance"
-	"walrelay/internal/monitor"
-	"walrelay/internal/panics"
+	"walrelay/internal/base/panics"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/maintenance"
+	"walrelay/internal/engine/monitor"
 	"walrelay/sink"
 )
 

@@ -9,8 +9,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/delivery"
-	"walrelay/internal/reshard"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/reshard"
 	"walrelay/sink"
 )
 

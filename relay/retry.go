@@ -9,9 +9,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/decoder"
-	"walrelay/internal/delivery"
-	"walrelay/internal/monitor"
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/monitor"
 	"walrelay/polling"
 	"walrelay/replication"
 	"walrelay/sink"

@@ -13,8 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"walrelay/decoder"
-	"walrelay/internal/delivery"
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
 )
 
 // A persistent decoding error must be distinguished from a server restart.

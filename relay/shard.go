@@ -11,12 +11,12 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/delivery"
-	"walrelay/internal/leader"
-	"walrelay/internal/postgres"
-	"walrelay/internal/shard"
-	"walrelay/internal/state"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/leader"
+	"walrelay/internal/store/shard"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 )
 
 // gateInterval is how often a relay that may not publish reads the sharding record again.

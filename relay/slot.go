@@ -8,8 +8,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/postgres"
-	"walrelay/internal/slot"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/slot"
 )
 
 // Intervals between two checks of the slot while the relay does not stream.

@@ -10,10 +10,10 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/deadletter"
-	"walrelay/internal/postgres"
-	"walrelay/internal/state"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 )
 
 const (

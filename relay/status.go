@@ -3,8 +3,8 @@ package relay
 import (
 	"context"
 
-	"walrelay/internal/monitor"
-	"walrelay/internal/panics"
+	"walrelay/internal/base/panics"
+	"walrelay/internal/engine/monitor"
 )
 
 // Status returns the state of the relay. It does no I/O and may be called at any time.

@@ -3,7 +3,7 @@ package relay
 import (
 	"time"
 
-	"walrelay/internal/monitor"
+	"walrelay/internal/engine/monitor"
 )
 
 // These types are not aliases of the internal ones, so that apidiff checks their fields.

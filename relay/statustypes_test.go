@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/monitor"
+	"walrelay/internal/engine/monitor"
 )
 
 // fill sets every exported field reachable from v to a non-zero value.

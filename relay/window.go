@@ -2,7 +2,7 @@ package relay
 
 import (
 	"walrelay/checkpoint"
-	"walrelay/internal/size"
+	"walrelay/internal/base/size"
 )
 
 const (

@@ -3,7 +3,7 @@ package relay
 import (
 	"testing"
 
-	"walrelay/internal/size"
+	"walrelay/internal/base/size"
 )
 
 func TestWindowBytes(t *testing.T) {

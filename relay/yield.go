@@ -7,9 +7,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"walrelay/internal/delivery"
-	"walrelay/internal/leader"
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/leader"
 )
 
 // A leader that cannot reach Kafka yields to a standby that can:

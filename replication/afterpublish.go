@@ -6,8 +6,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/slot"
-	"walrelay/internal/state"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
 )
 
 // afterPublish is what differs in a streaming session between the values of RELAY_AFTER_PUBLISH.

@@ -8,8 +8,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/size"
-	"walrelay/internal/slot"
+	"walrelay/internal/base/size"
+	"walrelay/internal/store/slot"
 	"walrelay/outbox"
 )
 

@@ -11,9 +11,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/postgres"
-	"walrelay/internal/slot"
-	"walrelay/internal/state"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
 )
 
 // The stream reports an LSN to PostgreSQL only after the settle goroutine has approved it, which

@@ -7,8 +7,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/postgres"
-	"walrelay/internal/state"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/state"
 )
 
 const (

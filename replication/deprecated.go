@@ -7,8 +7,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/delivery"
-	"walrelay/internal/slot"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/slot"
 )
 
 // Behind returns the bytes of WAL between position and current, or 0 if position is unknown.

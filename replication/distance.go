@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
 )
 
 // distance adapts settling to a server that is far away. A batch costs several round trips, so

@@ -8,9 +8,9 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"walrelay/internal/delivery"
-	"walrelay/internal/leader"
-	"walrelay/internal/walsender"
+	"walrelay/internal/conn/walsender"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/leader"
 )
 
 // feedback is the state of keepalives and standby status updates on the replication connection.

@@ -12,11 +12,11 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/delivery"
-	"walrelay/internal/postgres"
-	"walrelay/internal/slot"
-	"walrelay/internal/state"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 )
 
 // A gap opens when the relay finds that the slot will not deliver part of the WAL, and closes when

@@ -9,12 +9,12 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/delivery"
-	"walrelay/internal/leader"
-	"walrelay/internal/postgres"
-	"walrelay/internal/slot"
-	"walrelay/internal/state"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/leader"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
 

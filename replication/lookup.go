@@ -10,10 +10,10 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
-	"walrelay/internal/deadletter"
-	"walrelay/internal/postgres"
-	"walrelay/internal/state"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
 

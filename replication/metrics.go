@@ -6,7 +6,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"walrelay/internal/delivery"
+	"walrelay/internal/engine/delivery"
 )
 
 type metrics struct {

@@ -1,6 +1,6 @@
 package replication
 
-import "walrelay/internal/table"
+import "walrelay/internal/store/table"
 
 // These properties depend on a combination of the delivery guarantee, the state store and the
 // after-publish action, so none of those implementations can own them.

@@ -12,10 +12,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/leader"
-	"walrelay/internal/postgres"
-	"walrelay/internal/state"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/leader"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 )
 
 // Opening is a session that holds the advisory lock and has a slot, but does not stream yet. The

@@ -14,8 +14,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/delivery"
-	"walrelay/internal/state"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/state"
 	"walrelay/outbox"
 )
 

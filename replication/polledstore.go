@@ -7,8 +7,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/state"
-	"walrelay/internal/table"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 )
 
 // If a polled row is no longer in the table, another process cannot tell it from a row that the

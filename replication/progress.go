@@ -6,8 +6,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/delivery"
-	"walrelay/internal/state"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/state"
 )
 
 // progress schedules the writes of state.Progress. It belongs to the settle goroutine.

@@ -8,10 +8,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/delivery"
-	"walrelay/internal/slot"
-	"walrelay/internal/state"
-	"walrelay/internal/table"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 )
 
 // PostgreSQL silently omits rows that were inserted while the publication excluded them. The relay

@@ -5,7 +5,7 @@ import (
 	"io"
 	"testing"
 
-	"walrelay/internal/delivery"
+	"walrelay/internal/engine/delivery"
 )
 
 func TestDeliberateRestartsAreNotConnectionFailures(t *testing.T) {

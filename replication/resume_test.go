@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/state"
+	"walrelay/internal/store/state"
 	"walrelay/outbox"
 )
 

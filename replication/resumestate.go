@@ -11,9 +11,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/deadletter"
-	"walrelay/internal/postgres"
-	"walrelay/internal/state"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/state"
 	"walrelay/outbox"
 )
 

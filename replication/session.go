@@ -18,12 +18,12 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
-	"walrelay/internal/delivery"
-	"walrelay/internal/panics"
-	"walrelay/internal/postgres"
-	"walrelay/internal/state"
-	"walrelay/internal/table"
-	"walrelay/internal/walsender"
+	"walrelay/internal/base/panics"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/walsender"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
 

@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/delivery"
-	"walrelay/internal/leader"
-	"walrelay/internal/panics"
-	"walrelay/internal/postgres"
-	"walrelay/internal/slot"
+	"walrelay/internal/base/panics"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/leader"
+	"walrelay/internal/store/slot"
 )
 
 const (

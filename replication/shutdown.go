@@ -8,8 +8,8 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"walrelay/decoder"
-	"walrelay/internal/slot"
-	"walrelay/internal/walsender"
+	"walrelay/internal/conn/walsender"
+	"walrelay/internal/store/slot"
 )
 
 // shutDown ends the session gracefully. Callers prefer a transaction boundary, because only whole

@@ -6,9 +6,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/delivery"
-	"walrelay/internal/slot"
-	"walrelay/internal/state"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
 )
 
 // The initial snapshot publishes existing rows that RELAY_AFTER_PUBLISH=keep cannot mark. The ids

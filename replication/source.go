@@ -21,12 +21,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/delivery"
-	"walrelay/internal/postgres"
-	"walrelay/internal/slot"
-	"walrelay/internal/state"
-	"walrelay/internal/table"
-	"walrelay/internal/walsender"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/walsender"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
 

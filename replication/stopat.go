@@ -5,7 +5,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"walrelay/internal/delivery"
+	"walrelay/internal/engine/delivery"
 )
 
 // reachedStop reports whether the stream ends before a commit or keepalive at this LSN.

@@ -11,8 +11,8 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"walrelay/decoder"
-	"walrelay/internal/delivery"
-	"walrelay/internal/walsender"
+	"walrelay/internal/conn/walsender"
+	"walrelay/internal/engine/delivery"
 	"walrelay/outbox"
 )
 

@@ -6,8 +6,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/postgres"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
 )
 
 // sweepPosition is the progress of the reconciliation scan through a table that has no index on

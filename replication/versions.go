@@ -17,7 +17,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
 )
 

@@ -8,8 +8,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/internal/identity"
-	"walrelay/internal/jsontext"
+	"walrelay/internal/format/identity"
+	"walrelay/internal/format/textscan"
 	"walrelay/outbox"
 )
 
@@ -111,7 +111,7 @@ func contentType(ev *outbox.Event) string {
 	case pgtype.ByteaOID:
 		return bytesContent
 	}
-	o := jsontext.Reader{Text: ev.Payload}
+	o := textscan.Reader{Text: ev.Payload}
 	o.SkipSpace()
 	if c := o.Next(); (c == '{' || c == '[') && validJSON(ev.Payload) {
 		return jsonContent
@@ -120,7 +120,7 @@ func contentType(ev *outbox.Event) string {
 }
 
 func validJSON(text []byte) bool {
-	o := jsontext.Reader{Text: text}
+	o := textscan.Reader{Text: text}
 	o.SkipSpace()
 	valid := o.SkipValue(1)
 	o.SkipSpace()

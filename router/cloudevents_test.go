@@ -12,7 +12,7 @@ import (
 	cloudevent "github.com/cloudevents/sdk-go/v2/event"
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/internal/identity"
+	"walrelay/internal/format/identity"
 	"walrelay/outbox"
 )
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"walrelay/internal/identity"
+	"walrelay/internal/format/identity"
 )
 
 // Config defines the topic and format of records.

@@ -4,7 +4,7 @@ import (
 	"strconv"
 	"time"
 
-	"walrelay/internal/timetext"
+	"walrelay/internal/format/textscan"
 )
 
 const day = 24 * time.Hour
@@ -58,7 +58,7 @@ func (v value) instant(kind byte) (time.Time, bool) {
 	if kind != kindTime {
 		return parseTime(v.text)
 	}
-	s := timetext.Scanner{Text: v.text}
+	s := textscan.Time{Text: v.text}
 	seconds := s.Digits(2, 2)*3600 + s.After(':', 2)*60 + s.After(':', 2)
 	at := time.Unix(int64(seconds), int64(s.Fraction(9))).UTC()
 	return at, !s.Bad

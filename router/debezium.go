@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/internal/identity"
+	"walrelay/internal/format/identity"
 	"walrelay/outbox"
 )
 

@@ -3,12 +3,12 @@ package router
 import (
 	"bytes"
 
-	"walrelay/internal/jsontext"
+	"walrelay/internal/format/textscan"
 )
 
 // document is a JSON parse tree. Its node slice is reused between documents.
 type document struct {
-	jsontext.Reader
+	textscan.Reader
 	nodes []node // index 0 is unused and serves as the nil link
 }
 
@@ -41,7 +41,7 @@ const indexThreshold = 32
 
 // read parses text and reports whether it is valid JSON.
 func (d *document) read(text []byte) (root int32, ok bool) {
-	d.Reader = jsontext.Reader{Text: text}
+	d.Reader = textscan.Reader{Text: text}
 	d.nodes = append(d.nodes[:0], node{})
 	if root, ok = d.value(1); ok {
 		d.SkipSpace()
@@ -56,9 +56,9 @@ func (d *document) value(level int) (int32, bool) {
 	ok := false
 	switch d.nodes[at].kind {
 	case nodeObject:
-		ok = level <= jsontext.MaxDepth && d.fields(at, level)
+		ok = level <= textscan.MaxDepth && d.fields(at, level)
 	case nodeArray:
-		ok = level <= jsontext.MaxDepth && d.elements(at, level)
+		ok = level <= textscan.MaxDepth && d.elements(at, level)
 	case nodeString, nodeTrue, nodeFalse, nodeNull:
 		ok = d.SkipValue(level)
 	default:

@@ -9,7 +9,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"walrelay/internal/identity"
+	"walrelay/internal/format/identity"
 	"walrelay/outbox"
 )
 

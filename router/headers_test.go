@@ -5,7 +5,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
-	"walrelay/internal/jsontext"
+	"walrelay/internal/format/textscan"
 
 	"walrelay/outbox"
 )
@@ -103,11 +103,11 @@ func TestHeaderCountLimit(t *testing.T) {
 // Nesting is limited as in encoding/json, so deep input cannot overflow the stack.
 func TestHeadersDeep(t *testing.T) {
 	r := newRouter(t, defaults())
-	for _, depth := range []int{100, jsontext.MaxDepth, jsontext.MaxDepth + 1, 1 << 20} {
+	for _, depth := range []int{100, textscan.MaxDepth, textscan.MaxDepth + 1, 1 << 20} {
 		text := `{"a":` + strings.Repeat("[", depth-1) + strings.Repeat("]", depth-1) + `}`
 		ev := outbox.Event{Topic: []byte("t"), Headers: []byte(text)}
 		err := r.Route(&ev, &Record{})
-		if (err == nil) != json.Valid([]byte(text)) || (err == nil) != (depth <= jsontext.MaxDepth) {
+		if (err == nil) != json.Valid([]byte(text)) || (err == nil) != (depth <= textscan.MaxDepth) {
 			t.Errorf("depth %d: error %v", depth, err)
 		}
 	}

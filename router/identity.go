@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"walrelay/internal/identity"
+	"walrelay/internal/format/identity"
 	"walrelay/outbox"
 )
 

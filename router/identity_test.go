@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/identity"
+	"walrelay/internal/format/identity"
 	"walrelay/outbox"
 )
 

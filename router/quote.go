@@ -8,7 +8,7 @@ import (
 	"unicode/utf16"
 	"unicode/utf8"
 
-	"walrelay/internal/jsontext"
+	"walrelay/internal/format/textscan"
 )
 
 // appendQuoted appends text as a JSON string the way Kafka Connect does. Characters above U+FFFF
@@ -95,7 +95,7 @@ func appendString(dst, scratch, text []byte) (result, used []byte) {
 	if plain {
 		return append(dst, text...), scratch
 	}
-	o := jsontext.Reader{Text: text}
+	o := textscan.Reader{Text: text}
 	scratch, _ = o.AppendString(scratch[:0]) // validated during parsing
 	return appendQuoted(dst, scratch), scratch
 }

@@ -5,8 +5,8 @@ import (
 	"time"
 	"unsafe"
 
-	"walrelay/internal/identity"
-	"walrelay/internal/jsontext"
+	"walrelay/internal/format/identity"
+	"walrelay/internal/format/textscan"
 	"walrelay/outbox"
 )
 
@@ -163,7 +163,7 @@ func (rec *Record) sinceString(start int) string {
 }
 
 // headersParser parses the headers column.
-type headersParser struct{ jsontext.Reader }
+type headersParser struct{ textscan.Reader }
 
 // syntaxError reports only the offset, because headers may contain secrets.
 func (o *headersParser) syntaxError() error {
@@ -188,7 +188,7 @@ func (rec *Record) readHeaders(text []byte) error {
 	if text == nil {
 		return nil
 	}
-	o := headersParser{jsontext.Reader{Text: text}}
+	o := headersParser{textscan.Reader{Text: text}}
 	o.SkipSpace()
 	if o.TakeLiteral("null") {
 		return o.end()

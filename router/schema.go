@@ -1,6 +1,6 @@
 package router
 
-import "walrelay/internal/jsontext"
+import "walrelay/internal/format/textscan"
 
 // appendSchema appends an inferred schema in JsonConverter's format. It omits the closing brace so
 // that the caller can add a field name. path is the struct's name, empty within nested arrays.
@@ -57,7 +57,7 @@ func (x *expander) fieldPath(path []byte, name span) []byte {
 	if len(of) > 0 {
 		of = append(of, '.')
 	}
-	o := jsontext.Reader{Text: x.of(name)}
+	o := textscan.Reader{Text: x.of(name)}
 	of, _ = o.AppendString(of)
 	return of
 }
@@ -67,7 +67,7 @@ func (x *expander) appendStruct(dst []byte, at, schema int32) []byte {
 	n := &x.nodes[at]
 	switch n.kind {
 	case nodeString:
-		o := jsontext.Reader{Text: x.Text[n.start:n.end]}
+		o := textscan.Reader{Text: x.Text[n.start:n.end]}
 		dst, _ = o.AppendString(dst)
 		return dst
 	case nodeArray:
@@ -91,7 +91,7 @@ func (x *expander) appendStruct(dst []byte, at, schema int32) []byte {
 				dst = append(dst, ',')
 			}
 			first = false
-			o := jsontext.Reader{Text: x.of(x.shapes[field].name)}
+			o := textscan.Reader{Text: x.of(x.shapes[field].name)}
 			dst, _ = o.AppendString(dst)
 			dst = append(dst, '=')
 			dst = x.appendStruct(dst, child, field)

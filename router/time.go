@@ -3,13 +3,13 @@ package router
 import (
 	"time"
 
-	"walrelay/internal/timetext"
+	"walrelay/internal/format/textscan"
 )
 
 // parseTime parses a date, timestamp or timestamptz in DateStyle ISO or RFC 3339. A time without an
 // offset is UTC. It rejects infinity and BC dates.
 func parseTime(text []byte) (time.Time, bool) {
-	s := timetext.Scanner{Text: text}
+	s := textscan.Time{Text: text}
 	year, month, day := s.Digits(4, 6), s.After('-', 2), s.After('-', 2)
 	var hour, minute, second, nano, offset int
 	if s.Has(' ') || s.Has('T') {
@@ -28,7 +28,7 @@ func parseTime(text []byte) (time.Time, bool) {
 }
 
 // offsetOf parses Z or ±hh[:mm[:ss]] as seconds east of UTC.
-func offsetOf(s *timetext.Scanner) int {
+func offsetOf(s *textscan.Time) int {
 	sign := 1
 	switch {
 	case s.Has('Z'), len(s.Text) == 0:

@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl"
 	saslaws "github.com/twmb/franz-go/pkg/sasl/aws"
 
-	"walrelay/internal/awsconfig"
+	"walrelay/internal/base/awsconfig"
 )
 
 func mskMechanism() sasl.Mechanism {

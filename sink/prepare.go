@@ -7,8 +7,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/sr"
 
-	"walrelay/internal/jsontext"
-	"walrelay/internal/serde"
+	"walrelay/internal/format/serde"
+	"walrelay/internal/format/textscan"
 )
 
 var (
@@ -51,7 +51,7 @@ func (e *Entry) serialize(s *schema) error {
 	case s.encoder != nil:
 		return e.encode(s)
 	}
-	text := jsontext.Reader{Text: e.payload}
+	text := textscan.Reader{Text: e.payload}
 	text.SkipSpace()
 	valid := text.SkipValue(1)
 	if text.SkipSpace(); !valid || text.At < len(e.payload) {

@@ -20,7 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/panics"
+	"walrelay/internal/base/panics"
 )
 
 // An Acker receives the result of each accepted record, identified by the token that the caller

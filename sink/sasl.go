@@ -10,7 +10,7 @@ import (
 	saslplain "github.com/twmb/franz-go/pkg/sasl/plain"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
-	"walrelay/internal/plain"
+	"walrelay/internal/base/plain"
 )
 
 // SASLConfig holds the Kafka authentication settings.

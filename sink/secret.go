@@ -4,7 +4,7 @@ import (
 	"log/slog"
 	"sync"
 
-	"walrelay/internal/plain"
+	"walrelay/internal/base/plain"
 )
 
 // A Secret is a password or token that is redacted when formatted, marshaled or logged. If it comes

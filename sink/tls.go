@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"walrelay/internal/plain"
+	"walrelay/internal/base/plain"
 )
 
 // TLSConfig holds the TLS settings for broker connections.

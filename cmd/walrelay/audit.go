@@ -18,7 +18,7 @@ import (
 	"walrelay/cmd/walrelay/internal/audit"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/replay"
-	"walrelay/internal/config"
+	"walrelay/internal/app/config"
 )
 
 // auditHeapLimit keeps the process, including its code and stacks, within 64 MiB.

@@ -17,8 +17,8 @@ import (
 
 	"walrelay/cmd/walrelay/internal/compare"
 	"walrelay/cmd/walrelay/internal/demo"
-	"walrelay/internal/config"
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/config"
+	"walrelay/internal/app/localdev"
 )
 
 type compareFlags struct {

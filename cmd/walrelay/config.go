@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"walrelay/internal/config"
+	"walrelay/internal/app/config"
 )
 
 func configCommand() *cobra.Command {

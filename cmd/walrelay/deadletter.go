@@ -14,9 +14,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/config"
-	"walrelay/internal/deadletter"
-	"walrelay/internal/table"
+	"walrelay/internal/app/config"
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/table"
 	"walrelay/relay"
 )
 

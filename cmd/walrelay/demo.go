@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/demo"
-	"walrelay/internal/config"
+	"walrelay/internal/app/config"
 )
 
 func demoCommand() *cobra.Command {

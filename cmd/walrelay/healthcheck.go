@@ -12,8 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"walrelay/internal/config"
-	relayhttp "walrelay/internal/http"
+	"walrelay/internal/app/config"
 )
 
 // healthTimeout is shorter than the timeout of the Dockerfile's health check.
@@ -70,8 +69,8 @@ func withPrefix(environ []string, prefix string) []string {
 	return kept
 }
 
-func probe(ctx context.Context, cfg relayhttp.Config, path string) (string, error) {
-	if cfg.Addr == relayhttp.Off {
+func probe(ctx context.Context, cfg config.HTTP, path string) (string, error) {
+	if cfg.Addr == config.HTTPOff {
 		return "", &usageError{errors.New("HTTP_ADDR is off, so the relay cannot be checked")}
 	}
 	ctx, cancel := context.WithTimeout(ctx, healthTimeout)

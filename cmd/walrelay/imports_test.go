@@ -13,20 +13,22 @@ import (
 
 // layers orders the engine's packages. Each may import only from earlier layers.
 var layers = [][]string{
-	{"internal/awsconfig", "internal/panics", "internal/plain", "internal/shard", "internal/size", "internal/rowstatus", "internal/jsontext", "internal/timetext", "internal/http", "internal/usage", "internal/localdev/child", "internal/deadletter/writesql"},
-	{"outbox", "internal/postgres", "internal/walsender", "internal/localdev"},
-	{"internal/catalog", "internal/daily", "internal/identity", "internal/serde"},
+	{"internal/base/awsconfig", "internal/base/panics", "internal/base/plain", "internal/base/size", "internal/format/textscan"},
+	{"internal/store/shard", "internal/store/rowstatus", "internal/store/deadletter/writesql"},
+	{"outbox", "internal/conn/postgres", "internal/conn/walsender"},
+	{"internal/store/catalog", "internal/format/identity", "internal/format/serde"},
 	{"decoder", "router", "inbox"},
 	{"checkpoint"},
 	{"sink"},
-	{"internal/leader", "internal/table"},
-	{"internal/state"},
-	{"internal/slot", "internal/deadletter"},
-	{"internal/delivery", "migrations"},
+	{"internal/store/leader", "internal/store/table"},
+	{"internal/store/state"},
+	{"internal/store/slot", "internal/store/deadletter"},
+	{"internal/engine/delivery", "migrations"},
 	{"replication", "polling"},
-	{"internal/monitor", "internal/maintenance", "internal/reshard"},
+	{"internal/engine/monitor", "internal/engine/maintenance", "internal/engine/reshard"},
 	{"relay"},
-	{"internal/config"},
+	{"internal/app/config", "internal/app/localdev/child"},
+	{"internal/app/localdev"},
 }
 
 // layerOf returns -1 for a package outside the engine.
@@ -36,19 +38,21 @@ func layerOf(name string) int {
 
 // allowedImports restricts some packages further.
 var allowedImports = map[string][]string{
-	"outbox":               {"internal/rowstatus"},
-	"inbox":                {"outbox", "internal/identity"},
-	"checkpoint":           {"outbox", "internal/deadletter/writesql"},
-	"decoder":              {"outbox", "internal/jsontext", "internal/timetext"},
-	"router":               {"outbox", "internal/jsontext", "internal/timetext", "internal/identity"},
-	"sink":                 {"outbox", "router", "checkpoint", "internal/jsontext", "internal/panics", "internal/plain", "internal/serde", "internal/awsconfig"},
-	"internal/postgres":    {"internal/plain", "internal/awsconfig"},
-	"internal/leader":      {"internal/postgres", "internal/shard"},
-	"internal/walsender":   {},
-	"internal/daily":       {"outbox"},
-	"examples/go/service":  {"outbox"},
-	"examples/go/consumer": {"inbox"},
-	"packaging":            {},
+	"outbox":     {"internal/store/rowstatus"},
+	"inbox":      {"outbox", "internal/format/identity"},
+	"checkpoint": {"outbox", "internal/store/deadletter/writesql"},
+	"decoder":    {"outbox", "internal/format/textscan"},
+	"router":     {"outbox", "internal/format/textscan", "internal/format/identity"},
+	"sink": {
+		"outbox", "router", "checkpoint", "internal/format/textscan", "internal/format/serde",
+		"internal/base/panics", "internal/base/plain", "internal/base/awsconfig",
+	},
+	"internal/conn/postgres":  {"internal/base/plain", "internal/base/awsconfig"},
+	"internal/store/leader":   {"internal/conn/postgres", "internal/store/shard"},
+	"internal/conn/walsender": {},
+	"examples/go/service":     {"outbox"},
+	"examples/go/consumer":    {"inbox"},
+	"packaging":               {},
 }
 
 // impure lists imports that would give a pure package I/O, goroutines or logging.
@@ -76,7 +80,7 @@ func TestImportsPointOneWay(t *testing.T) {
 				t.Errorf("%s imports sink: sources reach Kafka through delivery.Publisher", name)
 			case listed && !slices.Contains(allowed, imported):
 				t.Errorf("%s imports %s; it may import %v", name, imported, allowed)
-			case strings.HasPrefix(name, "internal/localdev") && !strings.HasPrefix(imported, "internal/localdev"):
+			case strings.HasPrefix(name, "internal/app/localdev") && !strings.HasPrefix(imported, "internal/app/localdev"):
 				t.Errorf("%s imports %s: localdev must not depend on the relay", name, imported)
 			}
 		}

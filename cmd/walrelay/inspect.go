@@ -15,8 +15,8 @@ import (
 
 	"walrelay/cmd/walrelay/internal/inspect"
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/config"
-	"walrelay/internal/postgres"
+	"walrelay/internal/app/config"
+	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
 )
 

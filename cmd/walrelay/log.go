@@ -13,7 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"walrelay/internal/config"
+	"walrelay/internal/app/config"
 )
 
 // levels are the values of LOG_LEVEL, least verbose first.

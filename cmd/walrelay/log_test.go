@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/config"
+	"walrelay/internal/app/config"
 )
 
 func TestLoggedDurationsHaveUnits(t *testing.T) {

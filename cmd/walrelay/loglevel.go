@@ -12,8 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/config"
-	relayhttp "walrelay/internal/http"
+	"walrelay/internal/app/config"
 )
 
 // answerLimit is the timeout for a request to change the log level.
@@ -50,7 +49,7 @@ and in the same container. Anywhere else it fails without sending a signal.`,
 }
 
 // stepLogLevel moves the relay that reported s one level towards target and returns its new status.
-func stepLogLevel(ctx context.Context, cfg relayhttp.Config, s printer.StatusReport, target string) (printer.StatusReport, error) {
+func stepLogLevel(ctx context.Context, cfg config.HTTP, s printer.StatusReport, target string) (printer.StatusReport, error) {
 	want, current := rank(target), rank(s.LogLevel)
 	if want < 0 {
 		return s, &usageError{fmt.Errorf("%q is not a log level: use error, warn, info or debug", target)}

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/config"
+	"walrelay/internal/app/config"
 	"walrelay/test/harness"
 )
 

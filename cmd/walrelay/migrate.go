@@ -13,8 +13,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/spf13/cobra"
 
-	"walrelay/internal/config"
-	"walrelay/internal/postgres"
+	"walrelay/internal/app/config"
+	"walrelay/internal/conn/postgres"
 	"walrelay/migrations"
 	"walrelay/outbox"
 	"walrelay/relay"

@@ -15,9 +15,9 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/config"
-	"walrelay/internal/deadletter"
-	"walrelay/internal/slot"
+	"walrelay/internal/app/config"
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/slot"
 	"walrelay/relay"
 )
 

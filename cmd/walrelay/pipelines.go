@@ -13,8 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/pipeline"
-	"walrelay/internal/config"
-	"walrelay/internal/http"
+	"walrelay/internal/app/config"
 )
 
 // selectPipeline implements --pipeline.
@@ -159,7 +158,7 @@ func withHints(cmd *cobra.Command, message string) string {
 }
 
 // relayURL returns the URL of an endpoint of the running relay, for the selected pipeline.
-func relayURL(ctx context.Context, cfg http.Config, path string) string {
+func relayURL(ctx context.Context, cfg config.HTTP, path string) string {
 	if name := selectedPipeline(ctx); name != "" {
 		path += "?pipeline=" + url.QueryEscape(name)
 	}

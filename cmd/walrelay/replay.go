@@ -19,7 +19,7 @@ import (
 	"walrelay/cmd/walrelay/internal/demo"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/replay"
-	"walrelay/internal/config"
+	"walrelay/internal/app/config"
 	"walrelay/router"
 )
 

@@ -15,9 +15,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/config"
-	"walrelay/internal/slot"
-	"walrelay/internal/table"
+	"walrelay/internal/app/config"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/table"
 	"walrelay/relay"
 )
 

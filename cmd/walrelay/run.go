@@ -15,9 +15,9 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/config"
-	"walrelay/internal/http"
-	"walrelay/internal/size"
+	"walrelay/cmd/walrelay/internal/http"
+	"walrelay/internal/app/config"
+	"walrelay/internal/base/size"
 	"walrelay/relay"
 )
 
@@ -142,15 +142,15 @@ func newProcess(cfg config.Config, log *slog.Logger, trace relay.Trace) (*proces
 		return nil, config.Problems{err}
 	}
 	p := &process{relay: r}
-	if cfg.HTTP.Addr != http.Off && trace == nil { // monitoring queries would distort a trace
+	if cfg.HTTP.Addr != config.HTTPOff && trace == nil { // monitoring queries would distort a trace
 		p.monitored = r
 	}
 	report := p.reporter(config.Pipeline{Config: cfg}, r.Status)
 	return p, p.listen(cfg.HTTP, http.Options{Metrics: reg, Ready: r.Ready, Status: func() any { return report() }})
 }
 
-func (p *process) listen(cfg http.Config, o http.Options) error {
-	if cfg.Addr == http.Off {
+func (p *process) listen(cfg config.HTTP, o http.Options) error {
+	if cfg.Addr == config.HTTPOff {
 		return nil
 	}
 	p.http = http.New(cfg, o)
@@ -173,7 +173,7 @@ func buildInfo() prometheus.Collector {
 // Address returns the HTTP listen address, or "off".
 func (p *process) Address() string {
 	if p.http == nil {
-		return http.Off
+		return config.HTTPOff
 	}
 	return p.http.Addr().String()
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
 	"walrelay/test/harness"
 )
 

@@ -16,12 +16,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/config"
-	"walrelay/internal/postgres"
-	"walrelay/internal/shard"
-	"walrelay/internal/size"
-	"walrelay/internal/slot"
-	"walrelay/internal/table"
+	"walrelay/internal/app/config"
+	"walrelay/internal/base/size"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/shard"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/table"
 )
 
 func slotCommand() *cobra.Command {

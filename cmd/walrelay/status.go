@@ -18,8 +18,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/pipeline"
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/config"
-	relayhttp "walrelay/internal/http"
+	"walrelay/internal/app/config"
 	"walrelay/relay"
 )
 
@@ -126,7 +125,7 @@ func loadStatus(ctx context.Context) (s printer.StatusReport, note string, err e
 		return s, "", err
 	}
 	note = fmt.Sprintf("No relay answers on %s. Status from PostgreSQL:", cfg.HTTP.Addr)
-	if cfg.HTTP.Addr == relayhttp.Off {
+	if cfg.HTTP.Addr == config.HTTPOff {
 		note = "HTTP_ADDR is off. Status from PostgreSQL:"
 	}
 	if _, wrong := errors.AsType[*wrongRelayError](err); wrong {
@@ -156,8 +155,8 @@ func peek(ctx context.Context, of config.Pipeline) (s printer.StatusReport, err 
 }
 
 // fetchStatus reads /status.json and verifies that the relay serves the configured outbox.
-func fetchStatus(ctx context.Context, cfg relayhttp.Config) (s printer.StatusReport, err error) {
-	if cfg.Addr == relayhttp.Off {
+func fetchStatus(ctx context.Context, cfg config.HTTP) (s printer.StatusReport, err error) {
+	if cfg.Addr == config.HTTPOff {
 		return s, errors.New("HTTP_ADDR is off")
 	}
 	ctx, cancel := context.WithTimeout(ctx, healthTimeout)

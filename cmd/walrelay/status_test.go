@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/config"
+	"walrelay/internal/app/config"
 )
 
 func TestStepLevel(t *testing.T) {

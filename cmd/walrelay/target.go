@@ -8,8 +8,8 @@ import (
 	"strconv"
 
 	"walrelay/cmd/walrelay/internal/printer"
-	"walrelay/internal/config"
-	"walrelay/internal/postgres"
+	"walrelay/internal/app/config"
+	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/usage"
+	"walrelay/internal/app/localdev/child"
 	"walrelay/outbox"
 )
 
@@ -82,7 +82,7 @@ func (b *bench) auditOnce(ctx context.Context, d *database, topic string) error 
 		case err = <-ended:
 			running = false
 		case <-time.After(50 * time.Millisecond): // peak RSS is only readable while the process runs
-			if peak, _ := usage.Peak(cmd.Process.Pid); peak > 0 {
+			if peak, _ := child.Peak(cmd.Process.Pid); peak > 0 {
 				a.Peak = peak
 			}
 		}

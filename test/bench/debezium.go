@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
 	"walrelay/test/debezium"
 	"walrelay/test/harness/jars"
 )

@@ -11,8 +11,8 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/postgres"
-	"walrelay/internal/walsender"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/walsender"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"walrelay/internal/usage"
+	"walrelay/internal/app/localdev/child"
 )
 
 const (
@@ -192,13 +192,13 @@ func (d *database) finish(ctx context.Context, p *process, s span, after string,
 	if err != nil {
 		return errors.Join(err, p.checkRunning())
 	}
-	cpu, err := usage.CPU(p.Pid())
+	cpu, err := child.CPU(p.Pid())
 	if err != nil {
 		return err
 	}
 	s.last.at, s.last.cpu = at, cpu
 	f.Settled, f.CPU = s.rate(s.last), s.cpu()
-	f.Peak, err = usage.Peak(p.Pid())
+	f.Peak, err = child.Peak(p.Pid())
 	return err
 }
 

@@ -14,7 +14,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/usage"
+	"walrelay/internal/app/localdev/child"
 )
 
 const (
@@ -106,7 +106,7 @@ func (d *database) drainWithDelivery(ctx context.Context, slot, delivery string)
 		if err != nil {
 			return f, err
 		}
-		cpu, err := usage.CPU(p.Pid())
+		cpu, err := child.CPU(p.Pid())
 		if err != nil {
 			return f, errors.Join(err, p.checkRunning())
 		}
@@ -122,7 +122,7 @@ func (d *database) drainWithDelivery(ctx context.Context, slot, delivery string)
 			return f, fmt.Errorf("%d of %d records are acknowledged: %w\n%s", n, d.rows, err, p.tail())
 		}
 	}
-	if s.peak, err = usage.Peak(p.Pid()); err != nil {
+	if s.peak, err = child.Peak(p.Pid()); err != nil {
 		return f, err
 	}
 	return drainResult{

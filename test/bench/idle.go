@@ -9,7 +9,7 @@ import (
 	"os"
 	"time"
 
-	"walrelay/internal/usage"
+	"walrelay/internal/app/localdev/child"
 	"walrelay/migrations"
 )
 
@@ -82,7 +82,7 @@ func (d *database) idleTrial(ctx context.Context, r launch) (i idle, err error) 
 	if err != nil {
 		return i, err
 	}
-	cpu, _ := usage.CPU(p.Pid())
+	cpu, _ := child.CPU(p.Pid())
 	began := time.Now()
 	if err := sleepUntil(ctx, began.Add(2*d.duration)); err != nil {
 		return i, err
@@ -91,10 +91,10 @@ func (d *database) idleTrial(ctx context.Context, r launch) (i idle, err error) 
 	if err != nil {
 		return i, err
 	}
-	used, _ := usage.CPU(p.Pid())
+	used, _ := child.CPU(p.Pid())
 	i.Seconds, i.Statements = time.Since(began).Seconds(), after-before
 	i.CPU = float64((used - cpu).Microseconds()) / 1000 / i.Seconds
-	if i.Peak, err = usage.Peak(p.Pid()); err != nil {
+	if i.Peak, err = child.Peak(p.Pid()); err != nil {
 		return i, errors.Join(err, p.checkRunning())
 	}
 	if after == 0 {

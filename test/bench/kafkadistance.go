@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"walrelay/internal/usage"
+	"walrelay/internal/app/localdev/child"
 )
 
 const (
@@ -113,7 +113,7 @@ func (d *database) catchUpThroughProxy(ctx context.Context, slot string, t kafka
 		}
 		next = s.last.at.Add(sampleInterval / 2)
 	}
-	if s.peak, err = usage.Peak(p.Pid()); err != nil {
+	if s.peak, err = child.Peak(p.Pid()); err != nil {
 		return s, err
 	}
 	d.kafkaDelay.SetRoundTrip(0)

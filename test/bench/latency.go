@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"walrelay/internal/usage"
+	"walrelay/internal/app/localdev/child"
 
 	"golang.org/x/sync/errgroup"
 )
@@ -106,7 +106,7 @@ func (d *database) measureLatency(ctx context.Context, p *process, rate, rowsPer
 		defer cancel() // without a consumer there is nothing to wait for
 		return consume(arrived, d.broker.Addr(), ends, map[string]*timings{p.topic: events, baselineTopic: baseline})
 	})
-	cpu, _ := usage.CPU(p.Pid())
+	cpu, _ := child.CPU(p.Pid())
 	writing, wctx := errgroup.WithContext(ctx)
 	writing.Go(func() error { return d.commitAll(wctx, events, rate, rowsPerCommit) })
 	writing.Go(func() error { return d.produceAll(wctx, baseline, baselineTopic) })
@@ -123,7 +123,7 @@ func (d *database) measureLatency(ctx context.Context, p *process, rate, rowsPer
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
-	after, cerr := usage.CPU(p.Pid())
+	after, cerr := child.CPU(p.Pid())
 	stopConsumer()
 	if err := errors.Join(err, cerr, consuming.Wait()); err != nil {
 		return l, fmt.Errorf("%w\n%s", err, p.tail())

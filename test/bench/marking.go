@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/usage"
+	"walrelay/internal/app/localdev/child"
 )
 
 // statementRows is the number of rows that the relay marks with one statement.
@@ -141,7 +141,7 @@ func (d *database) orderedRows(ctx context.Context) ([]checkpoint.Pending, error
 func (d *database) charge(ctx context.Context, c *statementCost, rows int, run func() error) error {
 	read := func() (cpu time.Duration, wal float64, err error) {
 		if err = d.conn.QueryRow(ctx, "SELECT pg_current_wal_insert_lsn() - '0/0'").Scan(&wal); err == nil {
-			cpu, err = usage.CPU(int(d.conn.PgConn().PID()))
+			cpu, err = child.CPU(int(d.conn.PgConn().PID()))
 		}
 		return cpu, wal, err
 	}

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"walrelay/internal/usage"
+	"walrelay/internal/app/localdev/child"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -81,7 +81,7 @@ func (d *database) outageTrial(ctx context.Context) (o outage, err error) {
 	if _, err := d.awaitSettled(limited, p); err != nil {
 		return o, err
 	}
-	if o.Peak, err = usage.Peak(p.Pid()); err != nil {
+	if o.Peak, err = child.Peak(p.Pid()); err != nil {
 		return o, errors.Join(err, p.checkRunning())
 	}
 	if err := p.stop(); err != nil {

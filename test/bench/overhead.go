@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"walrelay/internal/usage"
+	"walrelay/internal/app/localdev/child"
 )
 
 const (
@@ -197,10 +197,10 @@ func (d *database) peerDrain(ctx context.Context, p peer, r *peerResult) (err er
 		f.Settled = s.rate(s.last)
 		r.record("catch-up until the last published_at update", f.Settled, "rows/s")
 	}
-	if s.last.cpu, err = usage.CPU(proc.Pid()); err != nil {
+	if s.last.cpu, err = child.CPU(proc.Pid()); err != nil {
 		return err
 	}
-	if f.Peak, err = usage.Peak(proc.Pid()); err != nil {
+	if f.Peak, err = child.Peak(proc.Pid()); err != nil {
 		return err
 	}
 	f.CPU = s.cpu()

@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/config"
-	"walrelay/internal/usage"
+	"walrelay/internal/app/config"
+	"walrelay/internal/app/localdev/child"
 )
 
 const (
@@ -82,7 +82,7 @@ func (b *bench) measurePipelines(ctx context.Context, label string, all []*datab
 	}
 	var memory int64
 	for _, p := range processes {
-		peak, err := usage.Peak(p.Pid())
+		peak, err := child.Peak(p.Pid())
 		if err := errors.Join(err, p.stop()); err != nil {
 			return err
 		}

@@ -10,8 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/localdev"
-	"walrelay/internal/usage"
+	"walrelay/internal/app/localdev"
+	"walrelay/internal/app/localdev/child"
 	"walrelay/test/harness/refusing"
 )
 
@@ -127,10 +127,10 @@ func (d *database) drainPoisoned(ctx context.Context, p poisonCase) (drainResult
 	if s.last.at, err = d.settled(ctx, id, "mark"); err != nil {
 		return f, errors.Join(err, r.checkRunning())
 	}
-	if s.last.cpu, err = usage.CPU(r.Pid()); err != nil {
+	if s.last.cpu, err = child.CPU(r.Pid()); err != nil {
 		return f, err
 	}
-	if f.Peak, err = usage.Peak(r.Pid()); err != nil {
+	if f.Peak, err = child.Peak(r.Pid()); err != nil {
 		return f, err
 	}
 	f.Settled, f.CPU, f.FromStart = s.rate(s.last), s.cpu(), s.last.at.Sub(r.started).Seconds()

@@ -15,7 +15,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"walrelay/internal/config"
+	"walrelay/internal/app/config"
 	"walrelay/relay"
 )
 

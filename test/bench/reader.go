@@ -12,7 +12,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"walrelay/internal/usage"
+	"walrelay/internal/app/localdev/child"
 )
 
 // noopCommand is the subcommand that runs the no-op reader in a separate process, like the relay.
@@ -36,7 +36,7 @@ func noopReader(args []string, out io.Writer) error {
 		return err
 	}
 	began := time.Now()
-	before, err := usage.CPU(os.Getpid())
+	before, err := child.CPU(os.Getpid())
 	if err != nil {
 		return err
 	}
@@ -44,11 +44,11 @@ func noopReader(args []string, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	after, err := usage.CPU(os.Getpid())
+	after, err := child.CPU(os.Getpid())
 	if err != nil {
 		return err
 	}
-	peak, err := usage.Peak(os.Getpid())
+	peak, err := child.Peak(os.Getpid())
 	if err != nil {
 		return err
 	}

@@ -12,8 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"walrelay/internal/localdev/child"
-	"walrelay/internal/usage"
+	"walrelay/internal/app/localdev/child"
 )
 
 // process is a running walrelay or peer.
@@ -151,7 +150,7 @@ func (b *bench) follow(ctx context.Context, p *process, n int64) (span, error) {
 			return s, err
 		}
 		now := time.Now()
-		cpu, err := usage.CPU(p.Pid())
+		cpu, err := child.CPU(p.Pid())
 		if err != nil {
 			return s, errors.Join(err, p.checkRunning())
 		}
@@ -161,7 +160,7 @@ func (b *bench) follow(ctx context.Context, p *process, n int64) (span, error) {
 		}
 		if rows >= n {
 			s.last = current
-			s.peak, err = usage.Peak(p.Pid())
+			s.peak, err = child.Peak(p.Pid())
 			return s, err
 		}
 		pause := sampleInterval

@@ -15,8 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/localdev"
-	"walrelay/internal/usage"
+	"walrelay/internal/app/localdev"
+	"walrelay/internal/app/localdev/child"
 	"walrelay/test/harness/delay"
 	"walrelay/test/harness/kraft"
 )
@@ -69,7 +69,7 @@ func (b *bench) open(ctx context.Context) (err error) {
 	if err := b.startKafka(ctx); err != nil {
 		return err
 	}
-	b.result.Machine = usage.Machine() + ", shared by all processes"
+	b.result.Machine = child.Machine() + ", shared by all processes"
 	b.result.Rows, b.result.At = b.rows, b.began.UTC().Format(time.RFC3339)
 	b.result.Commit = commit(ctx)
 	b.logf("%s, %s, on %s", b.result.PostgreSQL, b.result.Kafka, b.result.Machine)

@@ -10,7 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/usage"
+	"walrelay/internal/app/localdev/child"
 	"walrelay/test/harness/delay"
 )
 
@@ -148,7 +148,7 @@ func (d *database) walsenderCPU(ctx context.Context, r launch, shards int, choos
 	var times []time.Duration
 	rows, _ := d.conn.Query(ctx, "SELECT active_pid FROM pg_replication_slots WHERE database = current_database()")
 	_, err = pgx.ForEachRow(rows, []any{&pid}, func() error {
-		cpu, err := usage.CPU(pid)
+		cpu, err := child.CPU(pid)
 		times = append(times, cpu)
 		return err
 	})

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"walrelay/internal/usage"
+	"walrelay/internal/app/localdev/child"
 )
 
 const (
@@ -66,7 +66,7 @@ func (d *database) sustain(ctx context.Context) error {
 		return err
 	}
 	d.recordSustained(l)
-	peak, err := usage.Peak(p.Pid())
+	peak, err := child.Peak(p.Pid())
 	if err != nil {
 		return errors.Join(err, p.checkRunning())
 	}

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
 	"walrelay/test/harness/jars"
 )
 

@@ -5,7 +5,7 @@ package debezium
 import (
 	"context"
 
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
 	"walrelay/test/harness/jars"
 	"walrelay/test/harness/kraft"
 )

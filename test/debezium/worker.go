@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"time"
 
-	"walrelay/internal/localdev"
-	"walrelay/internal/localdev/child"
+	"walrelay/internal/app/localdev"
+	"walrelay/internal/app/localdev/child"
 	"walrelay/test/harness/jars"
 )
 

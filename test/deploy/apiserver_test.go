@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

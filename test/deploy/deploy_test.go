@@ -16,7 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/config"
+	"walrelay/internal/app/config"
 	"walrelay/relay"
 	"walrelay/test/harness"
 )

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"testing"
 
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
 )
 
 // FakeKafka starts a private kfake, for tests that inject protocol faults or must start quickly. It

@@ -14,7 +14,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
 )
 
 func TestMain(m *testing.M) { os.Exit(Run(m)) }

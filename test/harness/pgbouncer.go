@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
 )
 
 // PgBouncer starts PgBouncer in front of server (host:port, trust authentication) and returns its

@@ -20,7 +20,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
 )
 
 // Environment variables that configure the harness. harness/cmd/up sets most of them.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"walrelay/internal/shard"
+	"walrelay/internal/store/shard"
 	"walrelay/outbox"
 )
 

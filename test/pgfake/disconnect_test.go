@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/delivery"
+	"walrelay/internal/engine/delivery"
 	"walrelay/outbox"
 	"walrelay/replication"
 	"walrelay/test/pgfake"

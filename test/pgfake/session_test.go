@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/delivery"
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
 	"walrelay/outbox"
 	"walrelay/replication"
 	"walrelay/test/pgfake"

@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"walrelay/internal/shard"
+	"walrelay/internal/store/shard"
 )
 
 // ShardKey is the expression by which shards divide the table.

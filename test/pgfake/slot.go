@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"walrelay/internal/shard"
+	"walrelay/internal/store/shard"
 )
 
 // slot is a logical replication slot.

@@ -17,8 +17,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/delivery"
-	"walrelay/internal/state"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/state"
 	"walrelay/outbox"
 	"walrelay/replication"
 	"walrelay/test/pgfake"

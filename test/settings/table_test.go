@@ -3,7 +3,7 @@ package settings
 import (
 	"testing"
 
-	"walrelay/internal/config"
+	"walrelay/internal/app/config"
 )
 
 func TestTableListsEverySettingOnce(t *testing.T) {

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/delivery"
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
 	"walrelay/relay"
 	"walrelay/sink"
 )

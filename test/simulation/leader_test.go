@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/leader"
+	"walrelay/internal/store/leader"
 	"walrelay/relay"
 )
 

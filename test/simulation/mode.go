@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/size"
+	"walrelay/internal/base/size"
 	"walrelay/relay"
 )
 

@@ -1,7 +1,7 @@
 package simulation
 
 import (
-	"walrelay/internal/shard"
+	"walrelay/internal/store/shard"
 	"walrelay/test/pgfake"
 )
 

@@ -17,8 +17,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/localdev"
-	"walrelay/internal/localdev/child"
+	"walrelay/internal/app/localdev"
+	"walrelay/internal/app/localdev/child"
 )
 
 //go:embed patroni.yml

@@ -20,7 +20,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
 	"walrelay/test/harness/kraft"
 	"walrelay/test/integration/fixture"
 )

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/identity"
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
+	"walrelay/internal/format/identity"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

@@ -15,7 +15,7 @@ import (
 	"text/template"
 	"time"
 
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
 )
 
 const (

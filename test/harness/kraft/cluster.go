@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
 )
 
 // NewCluster starts n nodes, each both broker and controller. Every topic has n replicas, of which

@@ -8,7 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
 	"walrelay/test/harness/jars"
 )
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
 	"walrelay/outbox"
 	"walrelay/test/harness"
 )

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/localdev"
-	"walrelay/internal/postgres"
+	"walrelay/internal/app/localdev"
+	"walrelay/internal/conn/postgres"
 	"walrelay/migrations"
 	"walrelay/test/harness"
 	"walrelay/test/harness/oracle"

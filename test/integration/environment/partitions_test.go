@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/daily"
+	"walrelay/internal/store/table"
 	"walrelay/migrations"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
@@ -35,7 +35,7 @@ func TestPartitionsArePublished(t *testing.T) {
 // pastDay creates the partition for a past day and returns its name.
 func pastDay(t *testing.T, f *fixture.Fixture, ago int) string {
 	t.Helper()
-	day := daily.New(f.Table, f.Config(t).Outbox.Columns, time.Now().AddDate(0, 0, -ago))
+	day := table.NewDay(f.Table, f.Config(t).Outbox.Columns, time.Now().AddDate(0, 0, -ago))
 	f.DB.Exec(t, day.SQL())
 	return day.Table.Name
 }
@@ -119,7 +119,7 @@ func TestPartitionWithOpenTransactionIsKept(t *testing.T) {
 			f.Events(t, 1)
 			f.Settled(t)
 			first.Stop(t)
-			last := daily.New(f.Table, f.Config(t).Outbox.Columns, time.Now().AddDate(0, 0, daily.Ahead)).Table.Name
+			last := table.NewDay(f.Table, f.Config(t).Outbox.Columns, time.Now().AddDate(0, 0, table.DaysAhead)).Table.Name
 			f.DB.Exec(t, "DROP TABLE "+last)
 
 			tx, err := f.DB.Connect(t).Begin(t.Context())

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

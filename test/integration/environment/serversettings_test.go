@@ -10,8 +10,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/localdev"
-	"walrelay/internal/postgres"
+	"walrelay/internal/app/localdev"
+	"walrelay/internal/conn/postgres"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"walrelay/internal/config"
+	"walrelay/internal/app/config"
 	"walrelay/migrations"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"

@@ -10,7 +10,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

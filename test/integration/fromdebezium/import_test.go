@@ -15,7 +15,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/plain"
+	"walrelay/internal/base/plain"
 	"walrelay/test/debezium"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"

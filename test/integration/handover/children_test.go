@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
 	"walrelay/test/integration/fixture"
 )
 

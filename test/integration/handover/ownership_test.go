@@ -10,7 +10,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"walrelay/internal/slot"
+	"walrelay/internal/store/slot"
 	"walrelay/outbox"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"

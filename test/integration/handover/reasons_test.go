@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
 	"walrelay/relay"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"

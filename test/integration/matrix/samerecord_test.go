@@ -12,7 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
 	"walrelay/test/integration/fixture"
 )
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/config"
+	"walrelay/internal/app/config"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

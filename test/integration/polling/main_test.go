@@ -6,7 +6,7 @@ import (
 	"os"
 	"testing"
 
-	"walrelay/internal/delivery"
+	"walrelay/internal/engine/delivery"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"
 )

@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/leader"
-	"walrelay/internal/postgres"
-	"walrelay/internal/shard"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/leader"
+	"walrelay/internal/store/shard"
 	"walrelay/test/harness"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"

@@ -14,7 +14,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
 	"walrelay/relay"
 	"walrelay/test/harness"

@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"testing"
 
-	"walrelay/internal/deadletter"
-	"walrelay/internal/shard"
-	"walrelay/internal/table"
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/shard"
+	"walrelay/internal/store/table"
 )
 
 // Without its key, the dead letter of an undecodable row would belong to shard 1, whichever shard

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"walrelay/internal/shard"
+	"walrelay/internal/store/shard"
 	"walrelay/relay"
 	"walrelay/test/harness"
 	"walrelay/test/harness/oracle"

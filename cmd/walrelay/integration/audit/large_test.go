@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/cmd/walrelay/internal/audit"
-	"walrelay/internal/usage"
+	"walrelay/internal/app/localdev/child"
 	"walrelay/test/integration/fixture"
 )
 
@@ -65,7 +65,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	go func() {
 		var most int64
 		for {
-			now, err := usage.Peak(cmd.Process.Pid)
+			now, err := child.Peak(cmd.Process.Pid)
 			if err != nil || now == 0 {
 				peak <- most
 				return

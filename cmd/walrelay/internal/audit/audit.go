@@ -15,8 +15,8 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/replay"
-	"walrelay/internal/identity"
-	"walrelay/internal/table"
+	"walrelay/internal/format/identity"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 	"walrelay/router"
 	"walrelay/sink"

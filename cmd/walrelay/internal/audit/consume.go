@@ -9,7 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/identity"
+	"walrelay/internal/format/identity"
 )
 
 // idleTimeout is how long the audit waits for more records, or for an open transaction to end.

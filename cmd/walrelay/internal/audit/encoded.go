@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"hash/maphash"
 
-	"walrelay/internal/identity"
+	"walrelay/internal/format/identity"
 	"walrelay/router"
 	"walrelay/sink"
 )

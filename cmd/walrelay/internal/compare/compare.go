@@ -16,8 +16,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"walrelay/internal/postgres"
-	"walrelay/internal/usage"
+	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/conn/postgres"
 )
 
 // Options configures Run.
@@ -92,7 +92,7 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 		o.Servers = server
 	}
 	r := &Report{
-		At: time.Now().UTC().Truncate(time.Second), Machine: usage.Machine(), Servers: o.Servers,
+		At: time.Now().UTC().Truncate(time.Second), Machine: child.Machine(), Servers: o.Servers,
 		Rate: o.Rate, Seconds: o.For.Seconds(), Payload: o.Payload, PerTx: o.PerTx,
 	}
 	id := make([]byte, 4)

@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
 )
 

@@ -19,10 +19,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/localdev/child"
-	"walrelay/internal/postgres"
-	"walrelay/internal/slot"
-	"walrelay/internal/usage"
+	"walrelay/internal/app/localdev/child"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/slot"
 	"walrelay/migrations"
 	"walrelay/outbox"
 )
@@ -268,9 +267,9 @@ func (m *measurement) load(ctx context.Context, p *child.Process) (r Result, err
 	if err != nil {
 		return r, err
 	}
-	cpu, _ := usage.CPU(p.Pid()) // 0 if unavailable, which the report omits
+	cpu, _ := child.CPU(p.Pid()) // 0 if unavailable, which the report omits
 	seen := m.journal.count()
-	began, ticks := time.Now(), usage.MachineTicks()
+	began, ticks := time.Now(), child.MachineTicks()
 	r.from = began
 	written := make(chan error, 1)
 	var writing sync.WaitGroup
@@ -294,17 +293,17 @@ func (m *measurement) load(ctx context.Context, p *child.Process) (r Result, err
 				int(time.Since(began).Seconds()), int(m.setup.o.For.Seconds()), m.journal.waiting()))
 		}
 	}
-	r.Busy = usage.MachineTicks().BusySince(ticks)
+	r.Busy = child.MachineTicks().BusySince(ticks)
 	r.Written = float64(m.journal.count()-seen) / time.Since(began).Seconds()
 	if err := m.awaitConsumed(ctx, p); err != nil {
 		return r, err
 	}
 	took := time.Since(began)
-	after, _ := usage.CPU(p.Pid())
+	after, _ := child.CPU(p.Pid())
 	r.Mode, r.What, r.Events = m.mode.Name, m.mode.what, m.journal.count()-seen
 	r.Rate = float64(r.Events) / took.Seconds()
 	r.CPU = float64((after - cpu).Microseconds()) / float64(max(1, r.Events))
-	r.Peak, _ = usage.Peak(p.Pid())
+	r.Peak, _ = child.Peak(p.Pid())
 	to, err := m.position(ctx)
 	r.Cost.WAL = float64(to-from) / float64(max(1, r.Events))
 	return r, err

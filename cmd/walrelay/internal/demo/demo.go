@@ -16,8 +16,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/config"
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/config"
+	"walrelay/internal/app/localdev"
 	"walrelay/migrations"
 	"walrelay/outbox"
 	relaying "walrelay/relay"

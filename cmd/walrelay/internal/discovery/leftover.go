@@ -10,8 +10,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/postgres"
-	"walrelay/internal/slot"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/slot"
 )
 
 // peekGrace lets another replica finish slot.IsDrained before the slot is dropped.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/slot"
+	"walrelay/internal/store/slot"
 	"walrelay/outbox"
 )
 

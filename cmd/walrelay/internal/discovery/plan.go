@@ -5,9 +5,9 @@ import (
 	"slices"
 	"strings"
 
-	"walrelay/internal/config"
-	"walrelay/internal/slot"
-	"walrelay/internal/table"
+	"walrelay/internal/app/config"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 	"walrelay/relay"
 )

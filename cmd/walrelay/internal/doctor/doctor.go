@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"strings"
 
-	"walrelay/internal/config"
+	"walrelay/internal/app/config"
 	"walrelay/relay"
 )
 

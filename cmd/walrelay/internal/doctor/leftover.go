@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 
-	"walrelay/internal/size"
-	"walrelay/internal/slot"
+	"walrelay/internal/base/size"
+	"walrelay/internal/store/slot"
 )
 
 // leftoverSlot warns about the relay's slot in polling mode, in which nothing advances it.

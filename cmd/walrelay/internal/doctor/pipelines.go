@@ -11,11 +11,11 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/cmd/walrelay/internal/pipeline"
-	"walrelay/internal/config"
-	"walrelay/internal/leader"
-	"walrelay/internal/postgres"
-	"walrelay/internal/shard"
-	"walrelay/internal/slot"
+	"walrelay/internal/app/config"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/leader"
+	"walrelay/internal/store/shard"
+	"walrelay/internal/store/slot"
 	"walrelay/outbox"
 	"walrelay/relay"
 )

@@ -4,9 +4,9 @@ import (
 	"context"
 	"fmt"
 
-	"walrelay/internal/plain"
-	"walrelay/internal/state"
-	"walrelay/internal/table"
+	"walrelay/internal/base/plain"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 	"walrelay/polling"
 	"walrelay/relay"
 )

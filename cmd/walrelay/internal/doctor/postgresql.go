@@ -11,9 +11,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/postgres"
-	"walrelay/internal/slot"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/table"
 	"walrelay/relay"
 	"walrelay/router"
 )

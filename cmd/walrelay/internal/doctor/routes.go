@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/decoder"
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
 	"walrelay/router"
 )

@@ -8,7 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"walrelay/internal/http"
+	"walrelay/cmd/walrelay/internal/http"
+	"walrelay/internal/app/config"
 )
 
 // settings checks the environment and the HTTP address. It returns the parts that cannot be
@@ -37,7 +38,7 @@ func (e *checker) settings(ctx context.Context, o Options) (blocked map[Part]boo
 func (e *checker) checkHTTP(ctx context.Context) {
 	const check = "http"
 	addr := e.cfg.HTTP.Addr
-	if addr == http.Off {
+	if addr == config.HTTPOff {
 		e.ok(check, "HTTP_ADDR=off: no status page, metrics or probes")
 		return
 	}

@@ -4,9 +4,9 @@ import (
 	"context"
 	"fmt"
 
-	"walrelay/internal/shard"
-	"walrelay/internal/slot"
-	"walrelay/internal/state"
+	"walrelay/internal/store/shard"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
 	"walrelay/relay"
 )
 

@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"slices"
 
-	"walrelay/internal/postgres"
-	"walrelay/internal/size"
-	"walrelay/internal/slot"
+	"walrelay/internal/base/size"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/slot"
 	"walrelay/outbox"
 )
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"walrelay/internal/slot"
+	"walrelay/internal/store/slot"
 )
 
 // slotSettings checks the settings of PostgreSQL 17 and later that can block or invalidate the slot.

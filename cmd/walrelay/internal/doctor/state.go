@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/catalog"
-	"walrelay/internal/state"
+	"walrelay/internal/store/catalog"
+	"walrelay/internal/store/state"
 	"walrelay/relay"
 )
 

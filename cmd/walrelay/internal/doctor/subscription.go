@@ -3,8 +3,8 @@ package doctor
 import (
 	"context"
 
-	"walrelay/internal/postgres"
-	"walrelay/internal/state"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/state"
 )
 
 // checkSubscription warns if logical replication writes to the outbox. It reports whether the

@@ -10,11 +10,11 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/deadletter"
-	"walrelay/internal/leader"
-	"walrelay/internal/postgres"
-	"walrelay/internal/state"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/leader"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 	"walrelay/relay"
 )
 

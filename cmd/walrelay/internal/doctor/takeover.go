@@ -5,9 +5,9 @@ import (
 	"errors"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/postgres"
-	"walrelay/internal/slot"
-	"walrelay/internal/state"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
 	"walrelay/relay"
 )
 

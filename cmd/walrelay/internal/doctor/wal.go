@@ -10,8 +10,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/postgres"
-	"walrelay/internal/slot"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/slot"
 )
 
 // capacity holds the server's replication limits and their current use.

@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/decoder"
-	"walrelay/internal/catalog"
-	"walrelay/internal/deadletter"
+	"walrelay/internal/store/catalog"
+	"walrelay/internal/store/deadletter"
 	"walrelay/outbox"
 	"walrelay/router"
 )

@@ -15,7 +15,7 @@ import (
 	"github.com/tailscale/hujson"
 	"golang.org/x/text/encoding/charmap"
 
-	"walrelay/internal/plain"
+	"walrelay/internal/base/plain"
 )
 
 const (

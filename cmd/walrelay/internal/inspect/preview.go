@@ -8,9 +8,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/cmd/walrelay/internal/inspect/guess"
-	"walrelay/internal/config"
-	"walrelay/internal/state"
-	"walrelay/internal/table"
+	"walrelay/internal/app/config"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 	"walrelay/migrations"
 	"walrelay/relay"
 	"walrelay/router"

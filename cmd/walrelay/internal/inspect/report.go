@@ -2,7 +2,7 @@ package inspect
 
 import (
 	"walrelay/cmd/walrelay/internal/inspect/guess"
-	"walrelay/internal/table"
+	"walrelay/internal/store/table"
 )
 
 // Report is the result of inspecting one table.

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"walrelay/internal/leader"
+	"walrelay/internal/store/leader"
 )
 
 // work is a pipeline or one of its shards, as balance sees it.

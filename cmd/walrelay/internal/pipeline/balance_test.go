@@ -7,7 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"walrelay/internal/leader"
+	"walrelay/internal/store/leader"
 )
 
 func TestBalanceIsEvenAndStable(t *testing.T) {

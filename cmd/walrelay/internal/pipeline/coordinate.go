@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"walrelay/internal/leader"
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/leader"
 )
 
 const (

@@ -10,9 +10,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/config"
-	"walrelay/internal/postgres"
-	"walrelay/internal/table"
+	"walrelay/internal/app/config"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
 )
 
 // poolSize lets the other tables continue while one query is slow.

@@ -14,9 +14,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 
-	"walrelay/internal/config"
-	"walrelay/internal/leader"
-	"walrelay/internal/size"
+	"walrelay/internal/app/config"
+	"walrelay/internal/base/size"
+	"walrelay/internal/store/leader"
 )
 
 // claimTimeout bounds how long an unresponsive database delays the start of the other pipelines.

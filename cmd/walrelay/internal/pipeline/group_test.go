@@ -10,8 +10,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"walrelay/internal/config"
-	"walrelay/internal/size"
+	"walrelay/internal/app/config"
+	"walrelay/internal/base/size"
 	"walrelay/test/integration/fixture"
 )
 

@@ -6,7 +6,7 @@ import (
 	"regexp"
 	"strings"
 
-	"walrelay/internal/plain"
+	"walrelay/internal/base/plain"
 )
 
 // Program returns the start of a suggested command for a pipeline, whose name may be empty.

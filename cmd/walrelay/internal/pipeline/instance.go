@@ -8,7 +8,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"walrelay/internal/delivery"
+	"walrelay/internal/engine/delivery"
 	"walrelay/relay"
 )
 

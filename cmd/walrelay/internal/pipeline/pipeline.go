@@ -9,9 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"walrelay/internal/config"
-	"walrelay/internal/leader"
-	"walrelay/internal/postgres"
+	"walrelay/internal/app/config"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/leader"
 	"walrelay/outbox"
 	"walrelay/relay"
 )

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"walrelay/internal/state"
+	"walrelay/internal/store/state"
 )
 
 // startupTime is how long a new process waits for pipelines that are neither ready nor failed.

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/config"
-	"walrelay/internal/size"
+	"walrelay/internal/app/config"
+	"walrelay/internal/base/size"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )

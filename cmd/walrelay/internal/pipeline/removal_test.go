@@ -7,8 +7,8 @@ import (
 	"sync"
 	"testing"
 
-	"walrelay/internal/config"
-	"walrelay/internal/size"
+	"walrelay/internal/app/config"
+	"walrelay/internal/base/size"
 	"walrelay/test/integration/fixture"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"walrelay/cmd/walrelay/internal/discovery"
-	"walrelay/internal/config"
+	"walrelay/internal/app/config"
 )
 
 // Resolved is the set of pipelines at one moment, for commands other than run.

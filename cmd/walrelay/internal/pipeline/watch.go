@@ -13,8 +13,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/cmd/walrelay/internal/discovery"
-	"walrelay/internal/config"
-	"walrelay/internal/postgres"
+	"walrelay/internal/app/config"
+	"walrelay/internal/conn/postgres"
 )
 
 const scanInterval = 2 * time.Second

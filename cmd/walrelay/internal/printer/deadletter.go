@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/deadletter"
+	"walrelay/internal/store/deadletter"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"walrelay/internal/deadletter"
+	"walrelay/internal/store/deadletter"
 )
 
 var deadLetteredAt = time.Date(2026, 1, 31, 3, 12, 9, 0, time.UTC)

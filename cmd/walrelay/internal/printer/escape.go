@@ -8,7 +8,7 @@ import (
 	"strings"
 	"unicode"
 
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
 )
 
 // Escape renders database text for one line of a terminal, with unprintable characters as escapes.

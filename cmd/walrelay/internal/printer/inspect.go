@@ -9,7 +9,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/inspect"
 	"walrelay/cmd/walrelay/internal/inspect/guess"
-	"walrelay/internal/plain"
+	"walrelay/internal/base/plain"
 )
 
 const NextSteps = `

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"walrelay/internal/config"
+	"walrelay/internal/app/config"
 	"walrelay/relay"
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/deadletter"
+	"walrelay/internal/store/deadletter"
 )
 
 // maxResultLines limits how many rows are listed individually.

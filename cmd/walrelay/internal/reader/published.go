@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
-	"walrelay/internal/deadletter"
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/deadletter"
 )
 
 // PublishedRows returns the SQL condition that row t was published. It excludes dead-lettered and

@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/cmd/walrelay/internal/reader"
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
 )
 
 // Rows is an inclusive range of row ids in text form. An empty bound is open.

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"walrelay/internal/identity"
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/format/identity"
 	"walrelay/outbox"
 	"walrelay/router"
 	"walrelay/sink"

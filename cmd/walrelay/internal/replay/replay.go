@@ -16,9 +16,9 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
-	"walrelay/internal/identity"
-	"walrelay/internal/postgres"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/format/identity"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 	"walrelay/router"
 	"walrelay/sink"

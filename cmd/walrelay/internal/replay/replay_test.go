@@ -16,8 +16,8 @@ import (
 
 	"walrelay/cmd/walrelay/internal/reader"
 	"walrelay/decoder"
-	"walrelay/internal/config"
-	"walrelay/internal/table"
+	"walrelay/internal/app/config"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
 

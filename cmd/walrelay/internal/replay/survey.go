@@ -9,7 +9,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/reader"
-	"walrelay/internal/postgres"
+	"walrelay/internal/conn/postgres"
 	"walrelay/router"
 )
 

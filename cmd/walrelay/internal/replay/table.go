@@ -6,8 +6,8 @@ import (
 	"strconv"
 
 	"walrelay/cmd/walrelay/internal/reader"
-	"walrelay/internal/postgres"
-	"walrelay/internal/table"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
 )
 
 // span is the range of positions (after, to]. A row's position is its id if that is an integer, and

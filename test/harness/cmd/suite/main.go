@@ -17,7 +17,7 @@ import (
 	"strconv"
 	"strings"
 
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
 	"walrelay/test/harness"
 )
 

@@ -24,7 +24,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/internal/localdev"
+	"walrelay/internal/app/localdev"
 	"walrelay/test/harness"
 )
 

@@ -1,0 +1,64 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"net"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/internal/base/plain"
+)
+
+// refreshCredentials returns a hook that rereads the user and password, from the URL or libpq's
+// password file, just before authentication. If reading fails, for example while a file is being
+// replaced, the credentials from startup are used.
+func refreshCredentials(db *pgx.ConnConfig, read func() (string, error)) connectHook {
+	sign := iamHook(db)
+	return func(ctx context.Context, cfg *pgconn.Config, conn net.Conn) (net.Conn, error) {
+		if text, err := read(); err == nil {
+			if now, err := ParseURL(text); err == nil {
+				cfg.User, cfg.Password = now.User, now.Password
+			}
+		}
+		if sign != nil { // last, because the token names the user
+			return sign(ctx, cfg, conn)
+		}
+		return conn, nil
+	}
+}
+
+// connectHook runs between the TLS handshake and authentication.
+type connectHook = func(context.Context, *pgconn.Config, net.Conn) (net.Conn, error)
+
+// ReloadCredentials makes each new connection read the user and password from the URL in the file,
+// so that they can be rotated while the relay runs. An empty path changes nothing.
+func ReloadCredentials(db *pgx.ConnConfig, path string) {
+	if path != "" {
+		db.AfterNetConnect = refreshCredentials(db, func() (string, error) { return plain.ReadSecret(path) })
+	}
+}
+
+// authenticationError is the cause of a FatalError that new credentials can fix.
+type authenticationError struct{ err error }
+
+func (e authenticationError) Error() string { return e.err.Error() }
+func (e authenticationError) Unwrap() error { return e.err }
+
+// IsAuthenticationFailure reports whether credentials were rejected or could not be obtained.
+func IsAuthenticationFailure(err error) bool { return errors.As(err, new(authenticationError)) }
+
+func authenticationRemedy(db *pgx.ConnConfig) string {
+	if iamHook(db) != nil {
+		return "run GRANT rds_iam TO " + pgx.Identifier{db.User}.Sanitize() + ", allow rds-db:connect in the IAM policy, and use the RDS endpoint as the host"
+	}
+	return `check user and password in DATABASE_URL, and that pg_hba.conf has a line for this host (a "host replication" line is not needed)`
+}
+
+func replicationAuthenticationRemedy(db *pgx.ConnConfig) string {
+	if iamHook(db) != nil {
+		return "set rds.iam_auth_for_replication = 1 in the parameter group, and run GRANT rds_replication TO " + Ident(db.User)
+	}
+	return "allow replication connections to this database in pg_hba.conf and in any pooler"
+}

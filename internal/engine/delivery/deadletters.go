@@ -1,0 +1,195 @@
+package delivery
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/store/deadletter"
+	"walrelay/outbox"
+)
+
+// Router is the only source of an event's topic and record key. See router.Router.
+type Router interface {
+	Known(*outbox.Event) (topic string)
+	Key(*outbox.Event) []byte
+}
+
+// DeadLetters buffers rows for the dead-letter table, and logs and counts them. Only the active
+// session's goroutine may modify it.
+type DeadLetters struct {
+	Buffer    *checkpoint.DeadLetterBuffer
+	Diversion Diversion
+	KeyFormat deadletter.KeyFormat // that of the session's dead-letter table
+
+	log    *slog.Logger
+	rows   *prometheus.CounterVec
+	router Router
+
+	loggedAt  time.Time
+	unlogged  int // poison rows since loggedAt
+	threshold int // the highest of warnThresholds currently reached
+
+	count atomic.Int64 // dead letters not yet published or discarded, including buffered ones
+}
+
+// warnThresholds are the numbers of dead letters at which a warning is logged.
+var warnThresholds = [...]int{1_000, 10_000, 100_000}
+
+// poisonLogInterval rate-limits the log. A deleted topic can cause thousands of poison rows.
+const poisonLogInterval = time.Second
+
+// NewDeadLetters registers the dead-letter metrics.
+func NewDeadLetters(reg prometheus.Registerer, log *slog.Logger, letters *checkpoint.DeadLetterBuffer, router Router) *DeadLetters {
+	h := &DeadLetters{Buffer: letters, log: log, router: router, rows: prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "walrelay_rows_held_total", Help: "Dead-lettered rows by reason: poison (unpublishable), behind (blocked key) or paused (paused topic)."}, []string{"reason"})}
+	for _, reason := range []checkpoint.DeadLetterReason{checkpoint.Poison, checkpoint.Blocked, checkpoint.Paused} {
+		h.rows.WithLabelValues(string(reason))
+	}
+	reg.MustRegister(h.rows)
+	return h
+}
+
+// Topic returns the topic of an event, ignoring an invalid per-row override. It returns "" if the
+// event cannot be routed.
+func (h *DeadLetters) Topic(ev *outbox.Event) string { return h.router.Known(ev) }
+
+// Key returns the record key of an event as the dead-letter table stores it.
+func (h *DeadLetters) Key(ev *outbox.Event) []byte { return h.KeyFormat.Stored(h.router.Key(ev)) }
+
+// Reject dead-letters a row that failed with err. If that is not possible, it returns the error
+// with which the relay must halt. ev may be incomplete.
+func (h *DeadLetters) Reject(ev *outbox.Event, row checkpoint.Row, at outbox.Position, err error) *PoisonError {
+	on, why := h.Buffer.Enabled()
+	// A row without ids cannot be copied from the outbox.
+	if !on || !row.IsComplete() {
+		return &PoisonError{Row: row, Position: at, Err: err, HaltReason: why}
+	}
+	letter := CauseOf(err)
+	letter.KeyUnknown = ev.KeyUnread
+	h.add(ev, row, at, letter)
+	if letter.Reason != checkpoint.Poison {
+		return nil
+	}
+	if h.unlogged++; time.Since(h.loggedAt) >= poisonLogInterval {
+		h.log.Warn("row dead-lettered: it cannot be published", "row", row.ID(), "event_id", row.Event(), "key", truncateKey(h.Key(ev)),
+			"reason", letter.Code, "error", err, "rows_since_last_line", h.unlogged, "remedy", "fix the cause, then run: walrelay dead-letter retry --event-id "+row.Event())
+		h.loggedAt, h.unlogged = time.Now(), 0
+	}
+	return nil
+}
+
+// maxLoggedKey is how many bytes of a key are logged.
+const maxLoggedKey = 100
+
+// truncateKey shortens a key for the log.
+func truncateKey(key []byte) string {
+	if len(key) <= maxLoggedKey {
+		return string(key)
+	}
+	return fmt.Sprintf("%s… (%d bytes)", strings.ToValidUTF8(string(key[:maxLoggedKey]), ""), len(key))
+}
+
+// AddIfBlocked dead-letters a row if an earlier dead letter blocks its key on its topic or the
+// topic is diverted, and reports whether it did. It returns false for a row whose topic or key is
+// unknown: that row must be dead-lettered as unpublishable, which blocks every row that could follow it.
+func (h *DeadLetters) AddIfBlocked(ev *outbox.Event, row checkpoint.Row, at outbox.Position) bool {
+	if h.Buffer.BlockedKeys().Len() == 0 && len(h.Diversion.topics) == 0 {
+		return false
+	}
+	topic := h.Topic(ev)
+	switch {
+	case topic == "", ev.KeyUnread:
+		return false
+	case h.Buffer.BlockedKeys().Blocks(topic, h.Key(ev), at):
+		h.add(ev, row, at, checkpoint.DeadLetter{Reason: checkpoint.Blocked, Topic: topic})
+	case slices.Contains(h.Diversion.topics, topic) && row.IsComplete():
+		h.add(ev, row, at, checkpoint.DeadLetter{Reason: checkpoint.Paused, Topic: topic})
+	default:
+		return false
+	}
+	return true
+}
+
+func (h *DeadLetters) add(ev *outbox.Event, row checkpoint.Row, at outbox.Position, letter checkpoint.DeadLetter) {
+	if letter.Topic == "" {
+		letter.Topic = h.Topic(ev)
+	}
+	h.Buffer.Add(row, h.Key(ev), at, letter)
+	h.rows.WithLabelValues(string(letter.Reason)).Inc()
+	h.count.Add(1)
+	h.warnIfGrowing()
+}
+
+// SetRows sets the number of open dead letters at the start of a session. The count stays accurate
+// because only the leader adds or completes dead letters.
+func (h *DeadLetters) SetRows(rows int) {
+	h.count.Store(int64(rows))
+	h.warnIfGrowing()
+}
+
+// Rows returns the number of dead letters that are neither published nor discarded.
+func (h *DeadLetters) Rows() int { return int(h.count.Load()) }
+
+// warnIfGrowing logs each time the count rises past one of warnThresholds.
+func (h *DeadLetters) warnIfGrowing() {
+	rows, reached := h.Rows(), 0
+	for _, n := range warnThresholds {
+		if rows >= n {
+			reached = n
+		}
+	}
+	if reached > h.threshold {
+		h.log.Warn("dead letters are accumulating", "rows", rows, "remedy", "find the cause with walrelay dead-letter list, fix it, then run walrelay dead-letter retry")
+	}
+	h.threshold = reached
+}
+
+// CauseOf converts an error to the metadata of a dead letter. An error with a DeadLetter method
+// supplies the topic and the error code.
+func CauseOf(err error) checkpoint.DeadLetter {
+	letter := checkpoint.DeadLetter{Reason: checkpoint.Poison, Code: "rejected", Err: err.Error()}
+	var known interface {
+		error
+		DeadLetter() (topic, code string)
+	}
+	if errors.As(err, &known) {
+		letter.Topic, letter.Code = known.DeadLetter()
+	}
+	if _, paused := errors.AsType[*PausedError](err); paused {
+		letter.Reason, letter.Code, letter.Err = checkpoint.Paused, "", ""
+	}
+	return letter
+}
+
+// RowGoneError returns the error for a row that cannot be dead-lettered, because the application
+// has deleted it and its WAL record was too large to buffer.
+func (h *DeadLetters) RowGoneError(row checkpoint.Row) error {
+	letter := h.Buffer.Get(row)
+	why := letter.Err
+	switch letter.Reason {
+	case checkpoint.Blocked:
+		why = "an earlier row with the same key and topic is dead-lettered"
+	case checkpoint.Paused:
+		why = (&PausedError{Topic: letter.Topic}).Error()
+	}
+	return &PoisonError{Row: row, Position: letter.Position, Err: errors.New(why),
+		HaltReason: "the application has deleted the row, and it is too large to rebuild from the WAL"}
+}
+
+// PoisonTotal returns the number of poison rows dead-lettered since the process started.
+func (h *DeadLetters) PoisonTotal() float64 {
+	var m dto.Metric
+	if h.rows.WithLabelValues(string(checkpoint.Poison)).Write(&m) != nil {
+		return 0
+	}
+	return m.GetCounter().GetValue()
+}

@@ -1,0 +1,183 @@
+package maintenance
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"golang.org/x/sync/errgroup"
+
+	"walrelay/internal/base/panics"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/table"
+	"walrelay/sink"
+)
+
+// copyInterval is the interval between checks for dead letters to copy to RELAY_DEAD_LETTER_TOPIC.
+const copyInterval = time.Second
+
+// copier copies dead letters to RELAY_DEAD_LETTER_TOPIC at least once: a row is marked as copied
+// only after Kafka's acknowledgement. It has its own non-transactional client, so that problems
+// with that topic do not block events.
+type copier struct {
+	topic    string
+	limit    int // payload and headers are omitted above this many bytes
+	outbox   table.Outbox
+	pool     *postgres.Pool
+	sink     *sink.Producer
+	isLeader func() bool
+	log      *slog.Logger
+	failures failures
+	copied   prometheus.Counter
+}
+
+func newCopier(o Options) (*copier, error) {
+	c := &copier{topic: o.DeadLetterTopic, limit: int(o.Kafka.MaxMessageBytes), outbox: o.Outbox, isLeader: o.IsLeader, log: o.Log,
+		failures: failures{log: o.Log, failing: "cannot copy to the dead-letter topic; the rows remain in the dead-letter table", recovered: "copying to the dead-letter topic has resumed",
+			count: prometheus.NewCounter(prometheus.CounterOpts{
+				Name: "walrelay_dead_letter_copy_errors_total", Help: "Failed attempts to copy dead letters to RELAY_DEAD_LETTER_TOPIC."})},
+		copied: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "walrelay_dead_letters_copied_total", Help: "Dead letters copied to RELAY_DEAD_LETTER_TOPIC."}),
+	}
+	c.pool = cmp.Or(o.CopyPool, postgres.NewPool(o.Outbox.Database, 1))
+	o.Registry.MustRegister(c.failures.count, c.copied)
+	c.outbox.Publication = "" // inspecting the publication would block while the outbox is locked
+	o.Kafka.Transactional, o.Kafka.Linger = false, 0
+	o.Kafka.Schemas = sink.Schemas{} // no schema registry: a mismatch may have caused the dead letter
+	o.Kafka.UnknownTopicWait = 0     // fail at once; the rows stay in the dead-letter table
+	var err error
+	c.sink, err = sink.New(o.Kafka, prometheus.NewRegistry(), o.Log.With("client", "dead-letter topic"), o.KafkaOpts...)
+	return c, err
+}
+
+// run copies until ctx is cancelled or the Kafka client gets a fatal error.
+func (c *copier) run(ctx context.Context) error {
+	ctx, end := context.WithCancel(ctx)
+	defer func() {
+		end()
+		c.sink.Close(ctx) // no flush: unacknowledged copies are sent again later
+	}()
+	group, ctx := errgroup.WithContext(ctx)
+	group.Go(func() error { return c.sink.Run(ctx) })
+	group.Go(func() error {
+		for postgres.Sleep(ctx, copyInterval) == nil {
+			if c.isLeader() {
+				panics.Run(ctx, c.copyWhileLeader)
+			}
+		}
+		return nil
+	})
+	return group.Wait()
+}
+
+// copyWhileLeader copies dead letters until an error or the loss of leadership.
+func (c *copier) copyWhileLeader(ctx context.Context) {
+	defer c.pool.CloseIdle()
+	queue, err := deadletter.OpenCopyQueue(ctx, c.pool, &c.outbox, c.limit)
+	if err != nil {
+		c.failures.record(ctx, err)
+		return
+	}
+	for err == nil && c.isLeader() {
+		err = c.copyAll(ctx, queue)
+		if c.failures.record(ctx, err); err == nil {
+			err = postgres.Sleep(ctx, copyInterval)
+		}
+	}
+}
+
+// copyAll copies every dead letter that has no copy.
+func (c *copier) copyAll(ctx context.Context, queue *deadletter.CopyQueue) error {
+	for {
+		batch, err := queue.Next(ctx)
+		if len(batch) == 0 || err != nil {
+			return err
+		}
+		copies := make([]*pendingCopy, len(batch))
+		for i, row := range batch {
+			copies[i] = &pendingCopy{row: row}
+		}
+		err = c.copy(ctx, copies)
+		if err = errors.Join(err, queue.MarkDone(ctx, batch)); err != nil {
+			return err
+		}
+	}
+}
+
+// copy publishes a batch. Kafka rejects a whole batch for one bad record, so rejected records are
+// retried individually.
+func (c *copier) copy(ctx context.Context, copies []*pendingCopy) error {
+	rejected, err := c.send(ctx, copies...)
+	for _, l := range rejected {
+		if err == nil {
+			err = c.copyAlone(ctx, l)
+		}
+	}
+	return err
+}
+
+// copyAlone publishes one dead letter. If Kafka rejects it, it retries without the value, and then
+// skips the copy.
+func (c *copier) copyAlone(ctx context.Context, l *pendingCopy) error {
+	for {
+		rejected, err := c.send(ctx, l)
+		if len(rejected) == 0 || err != nil {
+			return err
+		}
+		if !l.row.HasValue {
+			break
+		}
+		l.row.HasValue = false
+	}
+	c.log.Warn("the dead-letter topic rejected a copy even without its value; the row remains in the dead-letter table", "topic", c.topic, "event_id", l.row.Event.ID.String(), "error", l.err)
+	c.failures.count.Inc()
+	l.row.Done = true
+	return nil
+}
+
+// send produces the copies and waits for the results. It returns those rejected for their content,
+// or for that of another record in their batch.
+func (c *copier) send(ctx context.Context, copies ...*pendingCopy) (rejected []*pendingCopy, err error) {
+	for _, l := range copies {
+		l.ack = make(ackChannel, 1)
+		e := c.sink.Acquire()
+		e.Record.SetAside(c.topic, &l.row.Event, l.row.Cause, l.row.HasValue)
+		if err := c.sink.Send(ctx, e, l.ack, 0); err != nil {
+			l.ack <- err
+		}
+	}
+	for _, l := range copies {
+		select {
+		case l.err = <-l.ack:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+		switch {
+		case l.err == nil:
+			l.row.Done = true
+			c.copied.Inc()
+		case sink.Classify(l.err) == sink.Row && !errors.Is(l.err, kerr.InvalidTopicException): // an invalid topic is not the row's fault
+			rejected = append(rejected, l)
+		default:
+			err = l.err
+		}
+	}
+	return rejected, err
+}
+
+// ackChannel receives the result of producing one record.
+type ackChannel chan error
+
+func (a ackChannel) Acked(_ uint64, err error) { a <- err }
+
+// pendingCopy is a copy in flight.
+type pendingCopy struct {
+	row *deadletter.Copy
+	ack ackChannel
+	err error // result of the last attempt
+}

@@ -1,0 +1,91 @@
+// Package maintenance runs the leader's background tasks on separate connections: deleting rows
+// after OUTBOX_RETENTION, managing daily partitions, and copying dead letters to
+// RELAY_DEAD_LETTER_TOPIC. A slow or retrying task does not delay publishing.
+package maintenance
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"golang.org/x/sync/errgroup"
+
+	"walrelay/internal/base/panics"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+	"walrelay/sink"
+)
+
+// Options configure the tasks.
+type Options struct {
+	Outbox          table.Outbox
+	Retention       time.Duration // OUTBOX_RETENTION; 0 keeps published rows
+	DeadLetterTopic string        // RELAY_DEAD_LETTER_TOPIC; empty disables copying
+	Kafka           sink.Config   // for the dead-letter topic
+	KafkaOpts       []kgo.Opt
+	IsLeader        func() bool // tasks run only while it returns true
+	Registry        prometheus.Registerer
+	Log             *slog.Logger
+
+	// Pools that are shared with other relays. If nil, the task has a connection of its own.
+	CopyPool, RetentionPool *postgres.Pool
+}
+
+// Tasks are the maintenance tasks of one outbox.
+type Tasks struct {
+	retention *retention
+	copier    *copier // nil without a dead-letter topic
+}
+
+// New creates the tasks and registers their metrics. It opens no connection.
+func New(o Options) (*Tasks, error) {
+	c := &Tasks{retention: newRetention(o)}
+	var err error
+	if o.DeadLetterTopic != "" {
+		c.copier, err = newCopier(o)
+	}
+	return c, err
+}
+
+// Run runs the tasks until ctx is cancelled. It fails only if the Kafka client of the dead-letter
+// topic gets a fatal error.
+func (c *Tasks) Run(ctx context.Context) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.Go(func() error { panics.Run(ctx, c.retention.run); return nil })
+	if c.copier != nil {
+		group.Go(func() error { return c.copier.run(ctx) })
+	}
+	return group.Wait()
+}
+
+// failures counts the failed rounds of a task. It logs each new error, and the recovery.
+type failures struct {
+	log       *slog.Logger
+	count     prometheus.Counter
+	failing   string // log message for an error
+	recovered string // log message for the recovery
+	last      string // error of the last round; empty after a success
+}
+
+// record records the result of a round, unless ctx is cancelled.
+func (f *failures) record(ctx context.Context, err error) {
+	switch {
+	case ctx.Err() != nil:
+	case err == nil:
+		if f.last != "" {
+			f.log.Info(f.recovered)
+		}
+		f.last = ""
+	default:
+		f.count.Inc()
+		if text := err.Error(); text != f.last {
+			f.last = text
+			f.log.Warn(f.failing, "error", err)
+		}
+	}
+}
+
+func ident(name string) string { return pgx.Identifier{name}.Sanitize() }

@@ -1,0 +1,153 @@
+package maintenance
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+	"walrelay/outbox"
+)
+
+// lockTimeout bounds both waiting for a table lock and holding it, because the application's
+// statements queue up meanwhile.
+const lockTimeout = "200ms"
+
+// partitions creates future daily partitions and drops expired ones. It ignores partitioning
+// schemes other than that of walrelay migrate. It is not safe for concurrent use.
+type partitions struct {
+	outbox   table.Outbox
+	keep     time.Duration // OUTBOX_RETENTION
+	isLeader func() bool
+	log      *slog.Logger
+
+	published string // SQL condition that row o is published
+
+	expired map[uint32]*expired  // by the OID of the partition
+	covered map[string]bool      // partition names whose day overlaps an existing partition
+	refused map[string]bool      // days whose partition cannot be created; already logged
+	warned  bool                 // the shortage of future partitions has been logged
+	ahead   *prometheus.GaugeVec // has no series unless the table has daily partitions
+	dropped prometheus.Counter
+}
+
+func newPartitions(o Options) *partitions {
+	p := &partitions{outbox: o.Outbox, keep: o.Retention, isLeader: o.IsLeader, log: o.Log, covered: map[string]bool{}, refused: map[string]bool{},
+		ahead: prometheus.NewGaugeVec(prometheus.GaugeOpts{
+			Name: "walrelay_retention_partitions_ahead", Help: "Consecutive days after today that have a partition. Absent without daily partitions."}, nil),
+		dropped: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "walrelay_retention_partitions_dropped_total", Help: "Daily partitions dropped after OUTBOX_RETENTION."}),
+	}
+	o.Registry.MustRegister(p.ahead)
+	if p.keep > 0 {
+		o.Registry.MustRegister(p.dropped)
+	}
+	return p
+}
+
+// layout describes a table with daily partitions at the server time now.
+type layout struct {
+	oid              uint32
+	now              time.Time
+	owner            string
+	superuser        bool                 // the owner is a superuser
+	days             map[string]partition // by name
+	defaultPartition *outbox.Table        // nil if there is none
+}
+
+// partition holds the rows of one day.
+type partition struct {
+	oid   uint32
+	table outbox.Table
+	end   time.Time // exclusive upper bound
+}
+
+// read returns the layout, or nil if the table has no daily partitions.
+func (p *partitions) read(ctx context.Context, conn *pgx.Conn) (*layout, error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	l := &layout{days: map[string]partition{}}
+	var byTime bool
+	err := conn.QueryRow(ctx, `/* walrelay:layout */
+SELECT c.oid, statement_timestamp(), r.rolname::text, r.rolsuper, p.partstrat = 'r' AND p.partnatts = 1 AND coalesce(a.attname = $2 AND a.atttypid = 'timestamptz'::regtype, false)
+FROM pg_partitioned_table p JOIN pg_class c ON c.oid = p.partrelid JOIN pg_roles r ON r.oid = c.relowner
+LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = p.partattrs[0]
+WHERE c.oid = to_regclass($1)`, p.outbox.Table.SQL(), p.outbox.Columns.CreatedAt).Scan(&l.oid, &l.now, &l.owner, &l.superuser, &byTime)
+	if errors.Is(err, pgx.ErrNoRows) || err == nil && !byTime {
+		return nil, nil
+	}
+	var rows pgx.Rows
+	if err == nil {
+		rows, err = conn.Query(ctx, `/* walrelay:partitions */
+SELECT c.oid, n.nspname::text, c.relname::text, pg_get_expr(c.relpartbound, c.oid)
+FROM pg_inherits i JOIN pg_class c ON c.oid = i.inhrelid JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE i.inhparent = $1 AND NOT i.inhdetachpending AND c.relkind = 'r'`, l.oid)
+	}
+	if err == nil {
+		var found partition
+		var bound string
+		_, err = pgx.ForEachRow(rows, []any{&found.oid, &found.table.Schema, &found.table.Name, &bound}, func() error {
+			if bound == "DEFAULT" {
+				all := found.table
+				l.defaultPartition = &all
+			} else if day, ok := table.ParseDay(p.outbox.Table, p.outbox.Columns, found.table, bound); ok {
+				found.end = day.Start.AddDate(0, 0, 1)
+				l.days[found.table.Name] = found
+			}
+			return nil
+		})
+	}
+	if err != nil {
+		return nil, fmt.Errorf("list the partitions of %s: %w", p.outbox.Table, err)
+	}
+	if len(l.days) == 0 {
+		return nil, nil
+	}
+	return l, nil
+}
+
+// assumeOwner switches to the table owner's role, so that new partitions have the same owner. The
+// check before a drop must see every row, so it also turns off row security and selects READ
+// COMMITTED, which sees commits made while waiting for the lock.
+func (p *partitions) assumeOwner(ctx context.Context, conn *pgx.Conn, l *layout) error {
+	owner, user := ident(l.owner), p.outbox.Database.User
+	err := run(ctx, conn, "/* walrelay:owner */ SET default_transaction_isolation = 'read committed'; SET row_security = off; SET enable_seqscan = off; SET jit = off; SET ROLE "+owner)
+	if !postgres.IsPermissionDenied(err) {
+		return err
+	}
+	remedy := fmt.Sprintf("GRANT %s TO %s", owner, ident(user))
+	if l.superuser {
+		remedy = fmt.Sprintf("its owner is a superuser, so give the table and each partition to another role (ALTER TABLE %s OWNER TO …) that may CREATE in schema %s, and grant that one to %s",
+			p.outbox.Table.SQL(), ident(p.outbox.Table.Schema), ident(user))
+	}
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("role %q is not a member of %q, which owns table %s: only the owner can create and drop partitions", user, l.owner, p.outbox.Table),
+		Remedy: remedy, Err: err,
+	}
+}
+
+// run sends the statements in one message, so that the server finishes them and releases their
+// locks even if this process hangs.
+func run(ctx context.Context, conn *pgx.Conn, sql string) error {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	return conn.PgConn().Exec(ctx, sql).Close()
+}
+
+// sqlState returns the SQLSTATE of err, or "".
+func sqlState(err error) string {
+	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return pg.Code
+	}
+	return ""
+}
+
+// timedOut reports whether a statement exceeded lockTimeout.
+func timedOut(err error) bool { return postgres.IsLockTimeout(err) || sqlState(err) == "57014" }

@@ -1,0 +1,143 @@
+package maintenance
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+)
+
+const (
+	retentionInterval = time.Minute // interval between retention runs
+	countInterval     = time.Hour   // without OUTBOX_RETENTION, runs only count future partitions
+	retentionBatch    = 1000        // rows per statement
+	retentionPause    = 20 * time.Millisecond
+
+	// Without integer ids, each round scans the whole table, so rounds are less frequent.
+	fullScansPerRetention = 100
+	maxFullScanInterval   = time.Hour
+)
+
+// retention deletes rows published more than OUTBOX_RETENTION ago, in throttled batches. With daily
+// partitions, it drops expired partitions instead and creates future ones.
+type retention struct {
+	keep       time.Duration // OUTBOX_RETENTION; if 0, future partitions are counted and nothing is changed
+	outbox     table.Outbox
+	pool       *postgres.Pool
+	partitions *partitions
+	rows       rowConditions
+	isLeader   func() bool
+	log        *slog.Logger
+	failures   failures
+	deleted    prometheus.Counter
+	last       prometheus.Gauge
+}
+
+func newRetention(o Options) *retention {
+	r := &retention{keep: o.Retention, outbox: o.Outbox, partitions: newPartitions(o), isLeader: o.IsLeader, log: o.Log,
+		failures: failures{log: o.Log, failing: "old rows could not be deleted", recovered: "deleting old rows has resumed",
+			count: prometheus.NewCounter(prometheus.CounterOpts{
+				Name: "walrelay_retention_errors_total", Help: "Failed retention rounds."})},
+		deleted: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "walrelay_retention_rows_deleted_total", Help: "Published rows that were deleted because they were older than OUTBOX_RETENTION."}),
+		last: prometheus.NewGauge(prometheus.GaugeOpts{
+			Name: "walrelay_retention_last_success_timestamp_seconds", Help: "Unix time of the last successful retention round."}),
+	}
+	r.pool = cmp.Or(o.RetentionPool, postgres.NewPool(o.Outbox.Database, 1))
+	if r.keep > 0 {
+		o.Registry.MustRegister(r.deleted, r.failures.count, r.last)
+	}
+	return r
+}
+
+// interval returns the delay after a successful round.
+func (r *retention) interval() time.Duration {
+	if r.rows.integerID {
+		return retentionInterval
+	}
+	return min(max(retentionInterval, r.keep/fullScansPerRetention), maxFullScanInterval)
+}
+
+// run runs rounds while this relay is the leader, until ctx is cancelled.
+func (r *retention) run(ctx context.Context) {
+	for ctx.Err() == nil {
+		pause := time.Second // between leadership checks
+		switch {
+		case !r.isLeader():
+			r.partitions.ahead.Reset() // only the leader exports this gauge
+		case r.keep == 0:
+			if err := r.round(ctx); err != nil {
+				r.log.Debug("cannot count future partitions", "error", err)
+			}
+			pause = countInterval
+		default:
+			err := r.round(ctx)
+			if r.failures.record(ctx, err); err == nil {
+				r.last.SetToCurrentTime()
+				pause = r.interval()
+			} else {
+				pause = retentionInterval
+			}
+		}
+		_ = postgres.Sleep(ctx, pause)
+	}
+}
+
+func (r *retention) round(ctx context.Context) error {
+	return r.pool.With(ctx, func(conn *pgx.Conn) error {
+		defer conn.Close(context.WithoutCancel(ctx)) // the round may change the role and timeouts
+		return r.roundOn(ctx, conn)
+	})
+}
+
+func (r *retention) roundOn(ctx context.Context, conn *pgx.Conn) error {
+	var conditionsErr error // prevents deleting, but not creating partitions
+	if r.keep > 0 {
+		r.rows, conditionsErr = readRowConditions(ctx, conn, &r.outbox, r.keep)
+	}
+	l, err := r.partitions.read(ctx, conn)
+	switch {
+	case err != nil:
+		return err
+	case l == nil && r.keep > 0 && conditionsErr != nil:
+		return conditionsErr
+	case l == nil && r.keep > 0:
+		return r.deleteRows(ctx, conn, r.outbox.Table)
+	case l == nil:
+		return nil
+	case r.keep == 0:
+		r.partitions.reportDaysAhead(l, nil)
+		return nil
+	}
+	if err := r.partitions.assumeOwner(ctx, conn, l); err != nil {
+		r.partitions.reportDaysAhead(l, err)
+		return err
+	}
+	err = r.partitions.create(ctx, conn, l)
+	r.partitions.reportDaysAhead(l, err)
+	if timedOut(err) {
+		err = nil // the next run retries
+	}
+	if conditionsErr != nil {
+		return errors.Join(err, conditionsErr)
+	}
+	r.partitions.published = r.rows.published
+	err = errors.Join(err, r.partitions.drop(ctx, conn, l))
+	if l.defaultPartition != nil {
+		err = errors.Join(err, r.deleteRows(ctx, conn, *l.defaultPartition))
+	}
+	return err
+}
+
+// throttle sleeps four times as long as the last statement took, which limits retention to a fifth
+// of one server core.
+func throttle(ctx context.Context, began time.Time) error {
+	return postgres.Sleep(ctx, max(retentionPause, 4*time.Since(began)))
+}

@@ -1,0 +1,113 @@
+package monitor
+
+import (
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"walrelay/internal/engine/delivery"
+)
+
+var (
+	pendingDesc          = desc("outbox_pending", "Outbox rows that Kafka has not acknowledged, excluding dead letters. Absent if unknown.")
+	lagDesc              = desc("outbox_lag_seconds", "Age of the oldest pending row, or 0. Absent if unknown.")
+	leaderDesc           = desc("outbox_led", "1 if any relay is the leader of the outbox. Absent if unknown.")
+	deadLetterReasonDesc = desc("outbox_set_aside", "Rows in the dead-letter table, by reason: poison, behind (blocked by a poison row) or paused. Absent if unknown.", "reason")
+	gapDesc              = desc("walrelay_wal_gap_timestamp_seconds", "When the last WAL gap was detected, in Unix time. recovery is incomplete if events are likely to be missing, otherwise table. Absent if there was no gap.", "recovery")
+	publishedDesc        = desc("outbox_published_total", "Events that Kafka has acknowledged to this process.")
+	errorsDesc           = desc("outbox_publish_errors_total", "Failed publish attempts, by reason: the Kafka error name, unreachable, unpublishable or other.", "reason")
+	deadLettersDesc      = desc("walrelay_dead_letters", "Rows in the dead-letter table; 0 on a standby.")
+	blockedKeysDesc      = desc("walrelay_keys_parked", "Keys that are blocked by a dead letter.")
+	slotLagDesc          = desc("walrelay_slot_lag_bytes", "WAL between the slot's confirmed_flush_lsn and the server's write position.")
+	slotRetainedDesc     = desc("walrelay_slot_retained_bytes", "WAL that the slot retains on the server's disk.")
+	slotSafeDesc         = desc("walrelay_slot_safe_wal_size_bytes", "WAL that can be written before the slot is lost; -1 if max_slot_wal_keep_size is unlimited.")
+	slotOverDesc         = desc("walrelay_slot_over_limit", "1 if the slot retains more than REPLICATION_MAX_RETAINED_WAL or is about to be lost.")
+	slotStatusDesc       = desc("walrelay_slot_wal_status", "1 for the slot's wal_status.", "status")
+)
+
+func desc(name, help string, labels ...string) *prometheus.Desc {
+	return prometheus.NewDesc(name, help, labels, nil)
+}
+
+// Describe implements prometheus.Collector.
+func (m *Monitor) Describe(to chan<- *prometheus.Desc) {
+	m.cycles.seconds.Describe(to)
+	for _, d := range []*prometheus.Desc{
+		pendingDesc, lagDesc, leaderDesc, deadLetterReasonDesc, gapDesc, publishedDesc, errorsDesc,
+		deadLettersDesc, blockedKeysDesc, slotLagDesc, slotRetainedDesc, slotSafeDesc, slotOverDesc, slotStatusDesc,
+	} {
+		to <- d
+	}
+}
+
+// Collect implements prometheus.Collector. It omits a gauge rather than report a stale value.
+func (m *Monitor) Collect(to chan<- prometheus.Metric) {
+	m.cycles.seconds.Collect(to)
+	out, snap, s := emitter(to), m.relay.Snapshot(), m.current()
+	if s != nil || snap.Progress.Leader {
+		if snap.Standby {
+			snap.DeadLetters = 0
+		}
+		out.gauge(deadLettersDesc, float64(snap.DeadLetters))
+		out.gauge(blockedKeysDesc, float64(snap.BlockedKeys))
+	}
+	switch {
+	case s != nil:
+		out.sample(s, m.lag(s))
+	case snap.streaming():
+		out.slot(&snap.Slot)
+	}
+	if !m.running.Load() {
+		return
+	}
+	out.counter(publishedDesc, float64(snap.Progress.Published))
+	// These two series always exist, so that rate() sees their first increase.
+	failed := map[string]float64{"unreachable": 0, "unpublishable": snap.Unpublishable}
+	for reason, n := range snap.Rejections {
+		failed[reason] += float64(n)
+	}
+	for reason, n := range failed {
+		out.counter(errorsDesc, n, reason)
+	}
+	if g := m.lastGap(snap.Gap); !g.At.IsZero() {
+		out.gauge(gapDesc, float64(g.At.Unix()), g.Recovery())
+	}
+}
+
+type emitter chan<- prometheus.Metric
+
+func (e emitter) gauge(d *prometheus.Desc, v float64, labels ...string) {
+	e <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v, labels...)
+}
+
+func (e emitter) counter(d *prometheus.Desc, v float64, labels ...string) {
+	e <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, v, labels...)
+}
+
+func (e emitter) sample(s *sample, lag time.Duration) {
+	if s.Counted {
+		e.gauge(pendingDesc, float64(s.Pending))
+		e.gauge(lagDesc, lag.Seconds())
+	}
+	e.gauge(leaderDesc, delivery.Bit(s.HasLeader))
+	rows := map[string]float64{"poison": 0, "behind": 0, "paused": 0}
+	for _, group := range s.DeadLetters {
+		rows[group.Reason] += float64(group.Rows)
+	}
+	for reason, n := range rows {
+		e.gauge(deadLetterReasonDesc, n, reason)
+	}
+	if s.Slot != nil {
+		e.slot(s.Slot)
+	}
+}
+
+func (e emitter) slot(s *SlotState) {
+	e.gauge(slotLagDesc, float64(s.lag()))
+	e.gauge(slotRetainedDesc, float64(s.retained()))
+	e.gauge(slotSafeDesc, float64(s.SafeWALSize))
+	e.gauge(slotOverDesc, delivery.Bit(s.OverLimit != ""))
+	for _, status := range []string{"reserved", "extended", "unreserved", "lost"} {
+		e.gauge(slotStatusDesc, delivery.Bit(s.WALStatus == status), status)
+	}
+}

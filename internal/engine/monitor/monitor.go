@@ -1,0 +1,163 @@
+// Package monitor derives the metrics, readiness and status of a relay from two inputs: a Snapshot
+// of the relay's memory and a periodic sample of PostgreSQL. Requests are answered from memory, so
+// they do not block while PostgreSQL or Kafka is unavailable.
+package monitor
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/base/panics"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/table"
+)
+
+const (
+	sampleInterval     = 5 * time.Second
+	idleSampleInterval = 15 * time.Second // if no row is pending and none has arrived
+	sampleCostFactor   = 20               // the delay after a sample is this multiple of its duration
+	maxSampleDelay     = time.Minute
+	staleAfter         = 30 * time.Second // lifetime of a sample; extended if sampling is slow
+	progressInterval   = 100 * time.Millisecond
+)
+
+// ReasonSwept is the Failure.Reason of a session that the relay ended on purpose, to publish
+// pending rows that its periodic table scan found. It is not reported as the last error.
+const ReasonSwept = "swept"
+
+// Target is the outbox that is sampled.
+type Target struct {
+	Outbox      table.Outbox
+	Slot        *slot.Manager
+	PollingOnly bool           // RELAY_MODE=polling
+	Pool        *postgres.Pool // lends a connection for each sample; nil keeps one open
+}
+
+// Relay is the monitored relay. Its methods must be safe for concurrent use and must not block.
+type Relay interface {
+	Progress() Progress
+	Snapshot() Snapshot
+}
+
+// Monitor reports on one relay. It is a prometheus.Collector and is safe for concurrent use.
+type Monitor struct {
+	target Target
+	relay  Relay
+	log    *slog.Logger
+
+	running      atomic.Bool
+	latest       atomic.Pointer[sample]  // nil before the first sample
+	sessionError atomic.Pointer[Failure] // kept after the relay has recovered
+	stall        stallDetector
+	cycles       *cycleTimer
+	history      history
+}
+
+// New returns a monitor. Until Run is called, it reports only what the snapshot contains.
+func New(target Target, r Relay, log *slog.Logger) *Monitor {
+	return &Monitor{target: target, relay: r, log: log, cycles: newCycleTimer()}
+}
+
+// Run samples the relay and PostgreSQL until ctx is cancelled.
+func (m *Monitor) Run(ctx context.Context) {
+	m.running.Store(true)
+	defer m.running.Store(false)
+	var group sync.WaitGroup
+	group.Go(func() { panics.Run(ctx, m.sampleDatabase) })
+	group.Go(func() { panics.Run(ctx, m.trackProgress) })
+	for ; ctx.Err() == nil; _ = postgres.Sleep(ctx, historyStep) {
+		m.history.record(m.relay.Snapshot(), m.current())
+	}
+	group.Wait()
+}
+
+func (m *Monitor) trackProgress(ctx context.Context) {
+	for postgres.Sleep(ctx, progressInterval) == nil {
+		now, p := time.Now(), m.relay.Progress()
+		m.stall.observePublished(now, p.Published)
+		m.cycles.observe(now, p)
+		if e := p.SessionError; e != nil && e.Reason != ReasonSwept {
+			m.sessionError.Store(e)
+		}
+	}
+}
+
+func (m *Monitor) sampleDatabase(ctx context.Context) {
+	db := &sampler{outbox: m.target.Outbox, slots: m.target.Slot, snapshot: m.relay.Snapshot}
+	defer db.close()
+	received, lastError := 0.0, ""
+	for ctx.Err() == nil {
+		interval := sampleInterval
+		s, began, err := m.takeSample(ctx, db)
+		switch {
+		case ctx.Err() != nil:
+			return
+		case err == nil:
+			s.Took, lastError = time.Since(began), ""
+			m.latest.Store(&s)
+			p := m.relay.Progress()
+			m.stall.observePending(began, s.Pending > 0 || p.Counts.InFlight > 0)
+			if p.Received == received && s.Counted && s.Pending == 0 && p.Leader {
+				interval = idleSampleInterval
+			}
+			received = p.Received
+		case err.Error() != lastError:
+			lastError = err.Error()
+			m.log.Debug("cannot count pending rows", "error", err)
+		}
+		_ = postgres.Sleep(ctx, max(interval, sampleDelay(time.Since(began), err)))
+	}
+}
+
+// takeSample returns a sample and the time at which it began, after any wait for the pool.
+func (m *Monitor) takeSample(ctx context.Context, db *sampler) (s sample, began time.Time, err error) {
+	if began = time.Now(); m.target.Pool == nil {
+		s, err = db.take(ctx)
+		return s, began, err
+	}
+	err = m.target.Pool.With(ctx, func(conn *pgx.Conn) error {
+		db.conn, began = conn, time.Now()
+		defer func() { db.conn = nil }()
+		if s, err = db.take(ctx); err != nil {
+			db.inspectedAt = time.Time{}
+		}
+		return err
+	})
+	return s, began, err
+}
+
+// sampleDelay returns the minimum delay after a sample, which bounds the load on PostgreSQL. A
+// failed sample counts as load only if it hit the statement timeout.
+func sampleDelay(took time.Duration, err error) time.Duration {
+	if err != nil && (!postgres.IsTimeout(err) || postgres.IsLockTimeout(err)) {
+		return 0
+	}
+	return min(sampleCostFactor*took, maxSampleDelay)
+}
+
+// current returns the latest sample, or nil if it is stale.
+func (m *Monitor) current() *sample {
+	s := m.latest.Load()
+	if s == nil || !m.running.Load() || time.Since(s.At) > staleAfter+(sampleCostFactor+2)*s.Took {
+		return nil
+	}
+	return s
+}
+
+// lag returns the age of the oldest pending row. If Kafka has acknowledged nothing since the
+// sample, that row is still pending and has aged.
+func (m *Monitor) lag(s *sample) time.Duration {
+	switch {
+	case s.Pending == 0:
+		return 0
+	case m.stall.lastAcked().After(s.At):
+		return s.Oldest
+	}
+	return s.Oldest + time.Since(s.At)
+}

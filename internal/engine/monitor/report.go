@@ -1,0 +1,176 @@
+package monitor
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/store/state"
+	"walrelay/sink"
+)
+
+// gapNotice is how long Status.ToDo warns that events in a range of undelivered WAL may be missing.
+const gapNotice = 24 * time.Hour
+
+// Status returns the current state of the relay.
+func (m *Monitor) Status() Status {
+	snap := m.relay.Snapshot()
+	s := Status{
+		Mode: snap.Mode, Why: snap.ModeReason, Phase: snap.Phase, Since: snap.Progress.Since, Ready: true,
+		InFlight: snap.Progress.Counts.InFlight, InFlightBytes: snap.Progress.Counts.Bytes, Unsettled: snap.Progress.Counts.Unsettled,
+		Poll: snap.Poll, Heard: snap.LastMessage, Last: m.lastFailure(snap.LastRejection),
+		Flow: Flow{
+			Table: m.target.Outbox.Table.String(), Topics: snap.Topics, AllTopics: snap.TopicCount,
+			Published: snap.Progress.Published, Latency: m.history.latencies(),
+		},
+	}
+	s.History, s.Rate = m.history.series()
+	if snap.Standby {
+		s.Phase = "standby" // also before the first session
+	}
+	if snap.PausedSince != nil {
+		s.Phase, s.Since = "paused", *snap.PausedSince
+	}
+	if err := m.ready(snap); err != nil {
+		s.Ready, s.Reason = false, err.Error()
+	}
+	if why := snap.Fallback; why != nil {
+		s.ToDo = []ToDo{{"The table is polled: " + why.Reason, why.Remedy}}
+	}
+	if since := snap.ThrottledSince; !since.IsZero() {
+		s.ToDo = append(s.ToDo, ToDo{"Kafka has been throttling the relay since " + since.UTC().Format(time.RFC3339) + ": a quota is exceeded",
+			"kafka-configs.sh --bootstrap-server \"$KAFKA_BROKERS\" --describe --entity-type clients  # or users; raise the relay's quota"})
+	}
+	if current := m.current(); current != nil {
+		latest := *current
+		latest.HasLeader = latest.HasLeader || snap.Progress.Leader // this relay may have become leader since the sample
+		s.addSample(&m.target, &latest, m.lag(current))
+	} else if snap.Poll == nil {
+		s.Slot = snap.Slot.status(m.target.Slot.Names.Slot())
+	}
+	if s.Slot != nil {
+		s.Settled = snap.SettledLSN
+	}
+	s.addGap(m.lastGap(snap.Gap))
+	return s
+}
+
+// Peek returns the status of an outbox from one sample of PostgreSQL, without a running relay.
+func Peek(ctx context.Context, t Target) (Status, error) {
+	db := &sampler{outbox: t.Outbox, slots: t.Slot, snapshot: func() Snapshot { return Snapshot{} }}
+	defer db.close()
+	latest, err := db.take(ctx)
+	if err != nil {
+		return Status{}, err
+	}
+	s := Status{Reason: "no relay answers", Flow: Flow{Table: t.Outbox.Table.String()}}
+	s.addSample(&t, &latest, latest.Oldest)
+	s.addGap(latest.Gap)
+	return s, nil
+}
+
+func (s *Status) addSample(t *Target, latest *sample, lag time.Duration) {
+	s.Waits = latest.backlog(lag)
+	s.ToDo = append(s.ToDo, latest.toDo()...)
+	if latest.Slot == nil {
+		return
+	}
+	s.Slot = latest.Slot.status(t.Slot.Names.Slot())
+	if t.PollingOnly && latest.Slot.ActivePID == 0 {
+		s.ToDo = append(s.ToDo, ToDo{fmt.Sprintf("Slot %s retains WAL, but RELAY_MODE=polling does not read it", s.Slot.Slot), "walrelay slot drop"})
+	}
+}
+
+func (s *SlotState) status(name string) *Slot {
+	out := &Slot{Slot: name, Current: s.Current.String(), Confirmed: s.ConfirmedFlush.String(),
+		WALStatus: s.WALStatus, SafeWALSize: s.SafeWALSize}
+	if s.Slot {
+		out.LagBytes, out.RetainedBytes = s.lag(), s.retained()
+	}
+	return out
+}
+
+// toDo lists the sampled conditions that need an operator.
+func (s *sample) toDo() []ToDo {
+	all := slices.Clone(s.Sharding.toDo)
+	if !s.Paused.Since.IsZero() {
+		all = append(all, ToDo{"Paused since " + s.Paused.Since.UTC().Format(time.RFC3339) + ": nothing is published", "walrelay resume"})
+	}
+	for _, topic := range slices.Sorted(maps.Keys(s.Paused.Topics)) {
+		all = append(all, ToDo{"Topic " + topic + " is paused: its rows go to the dead-letter table", "walrelay resume --topic " + topic})
+	}
+	rows := map[string]int64{}
+	for _, a := range s.DeadLetters {
+		rows[a.Reason] += a.Rows
+	}
+	if poison, blocked := rows[string(checkpoint.Poison)], rows[string(checkpoint.Blocked)]; poison+blocked > 0 {
+		text := "1 row is dead-lettered because it cannot be published"
+		if poison != 1 {
+			text = fmt.Sprintf("%d rows are dead-lettered because they cannot be published", poison)
+		}
+		if blocked > 0 {
+			text += fmt.Sprintf(", blocking %d more", blocked)
+		}
+		all = append(all, ToDo{text, "walrelay dead-letter list"})
+	}
+	if s.Slot != nil && s.Slot.OverLimit != "" {
+		all = append(all, ToDo{"The database's disk is at risk: " + s.Slot.OverLimit,
+			"walrelay doctor  # shows whether the relay or an open transaction retains the WAL"})
+	}
+	if !s.HasLeader && s.Sharding.mismatch == nil { // relays with the stored count hold other locks
+		all = append(all, ToDo{"No relay is active: nothing is published", "walrelay run"})
+	}
+	return all
+}
+
+// backlog converts the sample. oldest is the current age of the oldest pending row.
+func (s *sample) backlog(oldest time.Duration) Waits {
+	w := Waits{Counted: &s.At, Led: &s.HasLeader, Aside: s.DeadLetters, PausedTopics: slices.Sorted(maps.Keys(s.Paused.Topics))}
+	if s.Counted {
+		w.Pending, w.Oldest = &s.Pending, new(oldest.Seconds())
+	}
+	if !s.Paused.Since.IsZero() {
+		w.Paused = &s.Paused.Since
+	}
+	return w
+}
+
+func (s *Status) addGap(g state.Gap) {
+	if g.At.IsZero() {
+		return
+	}
+	s.Gap = &Gap{Cause: g.Cause, From: g.From.String(), To: g.To.String(), At: g.At, Open: g.Open, Recovery: g.Recovery()}
+	if g.WALOnly && (g.Open || time.Since(g.At) < gapNotice) {
+		s.ToDo = append(s.ToDo, ToDo{fmt.Sprintf("Events may be missing: the WAL from %v to %v was not delivered (%s)", g.From, g.To, g.Cause), g.Remedy()})
+	}
+}
+
+// lastGap returns the latest range of WAL that the stream did not deliver: either the one stored in
+// walrelay_state, or own, which this process detected.
+func (m *Monitor) lastGap(own *state.Gap) (g state.Gap) {
+	if s := m.latest.Load(); s != nil {
+		g = s.Gap
+	}
+	if own != nil && (own.At.After(g.At) || own.At.Equal(g.At) && g.Open) {
+		g = *own
+	}
+	return g
+}
+
+// lastFailure returns the later of the last session error and Kafka's last rejection, or nil.
+func (m *Monitor) lastFailure(rejection sink.Refusal) *Failure {
+	if f := m.sessionError.Load(); f != nil && !rejection.At.After(f.At) {
+		return new(*f)
+	}
+	if rejection.At.IsZero() {
+		return nil
+	}
+	f := &Failure{rejection.Reason, rejection.Text, rejection.At}
+	if rejection.Topic != "" {
+		f.Text = "topic " + rejection.Topic + ": " + f.Text
+	}
+	return f
+}

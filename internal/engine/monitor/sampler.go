@@ -1,0 +1,292 @@
+package monitor
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
+)
+
+// sampler queries the backlog, dead letters, pauses, leadership and the slot. It is independent of
+// the relay's sessions, because the backlog matters most while the relay cannot publish. It is not
+// safe for concurrent use.
+type sampler struct {
+	outbox   table.Outbox
+	slots    *slot.Manager
+	snapshot func() Snapshot
+
+	conn        *pgx.Conn
+	server      table.Info
+	inspectedAt time.Time // when the fields server and readable were last loaded
+	readable    struct{ state, deadLetters bool }
+	last        sample
+	lastSession time.Time // Progress.Since at the last sample
+	stateAt     time.Time // when readState last queried PostgreSQL
+	stateKey    stateKey  // the relay's state at that time
+	countedAt   time.Time
+
+	// Without a created_at column, lag is the time for which the lowest pending id has not changed.
+	first struct {
+		id    string
+		since time.Time
+	}
+}
+
+// stateKey changes whenever the leader may have changed pauses or dead letters.
+type stateKey struct {
+	leader, paused bool
+	session        time.Time
+	deadLetters    int
+}
+
+// sample is the state of the outbox in PostgreSQL at one time.
+type sample struct {
+	At          time.Time
+	Took        time.Duration
+	Counted     bool          // Pending and Oldest are known
+	Pending     int64         // unacknowledged rows, up to pendingLimit
+	Oldest      time.Duration // age of the oldest pending row
+	HasLeader   bool          // some relay holds the advisory lock
+	Paused      state.Pause
+	Sharding    shardingSample
+	DeadLetters []Aside
+	Slot        *SlotState // nil if the outbox has no slot
+	Gap         state.Gap  // the last range of undelivered WAL in walrelay_state; zero if none
+}
+
+const (
+	// refreshInterval is how long the table's description, pauses and dead-letter counts are
+	// cached. It bounds how long a manual change to them goes unnoticed.
+	refreshInterval = 10 * time.Minute
+
+	recountInterval     = 5 * time.Minute // pending rows are counted this often if the stream is caught up
+	pendingLimit        = 10_000_000      // bounds a count to a few seconds of one core
+	smallLag            = 16 << 20        // bytes of unconfirmed WAL up to which a stream counts as current
+	maxDeadLetterGroups = 20
+)
+
+// take returns a new sample. After an error it closes the connection; the next call reconnects.
+func (db *sampler) take(ctx context.Context) (s sample, err error) {
+	defer func() {
+		if err != nil {
+			db.close()
+		}
+	}()
+	if db.conn == nil {
+		db.inspectedAt = time.Time{}
+		if db.conn, err = postgres.Connect(ctx, db.outbox.Database, 0); err != nil {
+			db.conn = nil
+			return s, err
+		}
+	}
+	s.At = time.Now()
+	if s.At.Sub(db.inspectedAt) > refreshInterval {
+		if db.server, err = db.outbox.Describe(ctx, db.conn); err != nil {
+			return s, err
+		}
+		if err = db.checkReadable(ctx); err != nil {
+			return s, err
+		}
+		db.inspectedAt = s.At
+	}
+	if db.server.TableOID == 0 {
+		db.inspectedAt = time.Time{}
+		return s, fmt.Errorf("table %s does not exist: run walrelay migrate up", db.outbox.Table)
+	}
+	snap := db.snapshot()
+	if err = db.readState(ctx, &s, snap); err != nil {
+		return s, err
+	}
+	if err = db.readSlot(ctx, &s, snap); err != nil {
+		return s, err
+	}
+	if s.Counted = db.caughtUp(&s, snap); !s.Counted {
+		if err = db.count(ctx, &s, snap); err != nil {
+			return s, err
+		}
+		db.countedAt = s.At
+	}
+	db.last, db.lastSession = s, snap.Progress.Since
+	return s, nil
+}
+
+// readSlot sets s.Slot, unless the slot is missing or belongs to another outbox. While the relay
+// streams, it uses the slot status that the stream has already queried.
+func (db *sampler) readSlot(ctx context.Context, s *sample, snap Snapshot) (err error) {
+	reading := snap.Slot
+	if !snap.streaming() || !reading.Slot {
+		if reading.Status, err = db.slots.Status(ctx, db.conn); err != nil || !reading.Slot {
+			return err
+		}
+		reading.OverLimit = db.slots.OverLimit(reading.Status)
+		if owned, err := slot.Owned(ctx, db.conn, &db.outbox); !owned {
+			return err
+		}
+	}
+	s.Slot = &reading
+	return nil
+}
+
+// caughtUp reports whether the count can be skipped: the previous sample found no pending row,
+// nothing is in flight, and the slot has confirmed all WAL that existed at that sample.
+func (db *sampler) caughtUp(s *sample, snap Snapshot) bool {
+	before := &db.last
+	return snap.streaming() && snap.Progress.Since == db.lastSession && snap.Progress.Counts.Unsettled == 0 && snap.OldestRow == (checkpoint.Row{}) &&
+		before.Counted && before.Pending == 0 && before.Slot != nil && s.Slot != nil &&
+		s.Slot.At.After(before.At) && s.Slot.ConfirmedFlush >= before.Slot.Current &&
+		s.At.Sub(db.countedAt) < recountInterval
+}
+
+// readState reads leadership, the last WAL gap, pauses and dead-letter counts. To save queries, the
+// leader reuses the previous values for up to refreshInterval, unless its session, pause state or
+// number of dead letters has changed.
+func (db *sampler) readState(ctx context.Context, s *sample, snap Snapshot) (err error) {
+	key := stateKey{snap.Progress.Leader, snap.PausedSince != nil, snap.Progress.Since, snap.DeadLetters}
+	s.Gap = db.last.Gap
+	if s.HasLeader, s.Paused, s.DeadLetters = snap.Progress.Leader, db.last.Paused, db.last.DeadLetters; snap.Progress.Leader && key == db.stateKey && db.last.Sharding.toDo == nil && s.At.Sub(db.stateAt) < refreshInterval {
+		return nil
+	}
+	if !snap.Progress.Leader {
+		if s.HasLeader, err = db.hasLeader(ctx); err != nil {
+			return err
+		}
+	}
+	if db.readable.state {
+		if err := db.readSharding(ctx, s); err != nil {
+			return err
+		}
+		if _, s.Gap, err = state.For(&db.outbox).ReadSlot(ctx, db.conn); err != nil {
+			return err
+		}
+		if s.Paused, err = state.For(&db.outbox).ReadPause(ctx, db.conn); err != nil {
+			return err
+		}
+	}
+	if db.readable.deadLetters {
+		if s.DeadLetters, err = db.deadLetters(ctx); err != nil {
+			return err
+		}
+	}
+	db.stateKey, db.stateAt = key, s.At
+	return nil
+}
+
+// count counts the rows that Kafka has not acknowledged. Rows that are acknowledged but not yet
+// marked or deleted still look pending, so the query skips that many (snap.Unsettled) in id order.
+func (db *sampler) count(ctx context.Context, s *sample, snap Snapshot) error {
+	switch large := db.server.Layout.Large; {
+	case large && snap.Standby:
+		return nil // without an index, only the leader counts
+	case large && !db.server.Model.HasIntegerID() && snap.streaming() && s.Slot != nil && s.Slot.lag() < smallLag:
+		// Counting would read the whole table, and the stream has read nearly all pending rows.
+		s.Counted, s.Pending, s.Oldest = true, int64(snap.Progress.Counts.InFlight), snap.OldestInFlight
+		return nil
+	}
+	where := db.outbox.BacklogSQL(db.server)
+	id := pgx.Identifier{db.outbox.Columns.ID}.Sanitize()
+	// With RELAY_AFTER_PUBLISH=keep, published rows look pending too. Count from the oldest
+	// unacknowledged row, which is known only while streaming.
+	if db.outbox.AfterPublish == checkpoint.Keep {
+		if !snap.streaming() {
+			return nil
+		}
+		if s.Counted = true; snap.OldestRow == (checkpoint.Row{}) {
+			return nil
+		}
+		if !db.server.Model.HasIntegerID() { // UUIDs and text ids do not sort in insertion order
+			s.Pending = int64(snap.Progress.Counts.InFlight)
+			s.Oldest = max(snap.OldestInFlight, db.firstFor(snap.OldestRow.ID(), s))
+			return nil
+		}
+		where, snap.Progress.Counts.Unsettled = fmt.Sprintf("%s AND %s >= %s", where, id, postgres.Literal(snap.OldestRow.ID())), 0
+	}
+	sql := fmt.Sprintf(`/* walrelay:pending */ SELECT count(*), coalesce(extract(epoch FROM clock_timestamp() - min(at)), 0)::float8, coalesce(min(id::text), '')
+FROM (SELECT %s AS at, %s AS id FROM %s WHERE %s ORDER BY %s OFFSET %d LIMIT %d) t`,
+		db.createdAt(), id, db.outbox.Table.SQL(), where, id, snap.Progress.Counts.Unsettled, pendingLimit)
+	limited, done := postgres.WithTimeout(ctx)
+	defer done()
+	var age float64
+	var lowest string
+	if err := db.conn.QueryRow(limited, sql).Scan(&s.Pending, &age, &lowest); err != nil {
+		return fmt.Errorf("count pending rows in %s: %w", db.outbox.Table, err)
+	}
+	s.Counted, s.Oldest = true, max(0, time.Duration(age*float64(time.Second)))
+	if db.createdAt() == unknownTime {
+		s.Oldest = db.firstFor(lowest, s)
+	}
+	if db.server.Layout.Unindexed { // BacklogSQL can miss old rows that wait for their topic
+		s.Pending, s.Oldest = max(s.Pending, int64(snap.Progress.Counts.InFlight)), max(s.Oldest, snap.OldestInFlight)
+	}
+	return nil
+}
+
+// firstFor returns how long the samples have seen this id as the first pending row.
+func (db *sampler) firstFor(id string, s *sample) time.Duration {
+	if id != db.first.id || s.Pending == 0 {
+		db.first.id, db.first.since = id, s.At
+	}
+	return s.At.Sub(db.first.since)
+}
+
+// unknownTime stands in for a missing created_at column.
+const unknownTime = "NULL::timestamptz"
+
+// createdAt returns the SQL expression for a row's creation time. A timestamp without time zone is
+// interpreted in the server's zone.
+func (db *sampler) createdAt() string {
+	for _, c := range db.server.Columns {
+		name := pgx.Identifier{c.Name}.Sanitize()
+		switch {
+		case c.Name != db.outbox.Columns.CreatedAt:
+		case c.TypeOID == pgtype.TimestamptzOID:
+			return name
+		case c.TypeOID == pgtype.TimestampOID && db.server.Definition.Zone != nil:
+			return name + " AT TIME ZONE " + postgres.Literal(db.server.Definition.Zone.String())
+		}
+	}
+	return unknownTime
+}
+
+// checkReadable checks which of the relay's own tables this role can read. Querying them blindly
+// would write an error to the server log at every sample.
+func (db *sampler) checkReadable(ctx context.Context) error {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	const readable = `coalesce((SELECT has_table_privilege(attrelid, 'SELECT') FROM pg_attribute WHERE attrelid = to_regclass($%d) AND attname = '%s' AND NOT attisdropped), false)`
+	err := db.conn.QueryRow(ctx, "/* walrelay:beside */ SELECT "+fmt.Sprintf(readable, 1, state.RequiredColumn)+", "+fmt.Sprintf(readable, 2, deadletter.RequiredColumn),
+		state.For(&db.outbox).SQLName(), db.outbox.Table.DeadLetters().SQL()).Scan(&db.readable.state, &db.readable.deadLetters)
+	if err != nil {
+		return fmt.Errorf("find the state and dead-letter tables of %s: %w", db.outbox.Table, err)
+	}
+	return nil
+}
+
+func (db *sampler) close() {
+	if db.conn == nil {
+		return
+	}
+	ctx, done := context.WithTimeout(context.Background(), time.Second)
+	defer done()
+	_ = db.conn.Close(ctx)
+	db.conn = nil
+}
+
+// deadLetters counts, by reason and error code, the dead letters that have been neither published
+// nor discarded.
+func (db *sampler) deadLetters(ctx context.Context) ([]Aside, error) {
+	counts, err := deadletter.For(&db.outbox).CountByReason(ctx, db.conn, maxDeadLetterGroups)
+	all := make([]Aside, len(counts))
+	for i, c := range counts {
+		all[i] = Aside(c)
+	}
+	return all, err
+}

@@ -1,0 +1,76 @@
+package monitor
+
+import (
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+	"walrelay/sink"
+)
+
+// Progress is the part of a Snapshot that is cheap enough to read ten times a second.
+type Progress struct {
+	Leader    bool      // this relay is streaming or polling
+	Since     time.Time // start of the current Snapshot.Phase; changes with each database session
+	Received  float64   // rows read and produced by this process
+	Published int64     // events acknowledged to this process
+	Counts    delivery.Counts
+
+	// SessionError is why the last session ended, or nil if a later one made progress.
+	SessionError *Failure
+}
+
+// Snapshot is the in-memory state of a relay. Taking one does no I/O.
+type Snapshot struct {
+	Progress Progress
+
+	Mode        string
+	ModeReason  string
+	Fallback    *postgres.ModeError // why the relay polls instead of streaming, or nil
+	Poll        *Poll               // nil in WAL mode
+	Phase       string
+	Standby     bool
+	PausedSince *time.Time // nil unless the whole relay is paused
+	LastMessage time.Time  // when the last message from PostgreSQL arrived
+	SourceErr   error      // why streaming or polling is not ready, or nil
+
+	Slot       SlotState // as last seen by a streaming session
+	SettledLSN string
+	Gap        *state.Gap     // the last range of undelivered WAL that this process detected
+	OldestRow  checkpoint.Row // first unacknowledged row of the stream; zero if none
+
+	DeadLetters   int
+	BlockedKeys   int
+	Unpublishable float64 // rows rejected since the start
+
+	KafkaErr          error     // why Kafka is unreachable
+	ThrottledSince    time.Time // zero unless Kafka is enforcing a quota
+	OldestInFlight    time.Duration
+	Rejections        map[string]uint64 // failed produce attempts by reason
+	LastRejection     sink.Refusal
+	UnavailableTopics map[string]int // queued records by topic
+	Topics            []string       // at most MaxTopics
+	TopicCount        int
+
+	// Latency histograms. CommitToAck is nil with RELAY_MODE=polling.
+	PollQuery, ProduceToAck, CommitToAck prometheus.Metric
+}
+
+// MaxTopics limits the topics that a Status lists.
+const MaxTopics = 50
+
+func (s *Snapshot) streaming() bool { return s.Progress.Leader && s.Poll == nil }
+
+// SlotState is one reading of the replication slot.
+type SlotState struct {
+	slot.Status
+	OverLimit string // why the slot retains too much WAL; empty if it does not
+}
+
+func (s *SlotState) lag() uint64      { return slot.Lag(s.Current, s.ConfirmedFlush) }
+func (s *SlotState) retained() uint64 { return slot.Lag(s.Current, s.Restart) }

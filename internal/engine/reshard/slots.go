@@ -1,0 +1,121 @@
+package reshard
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/shard"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+	"walrelay/outbox"
+)
+
+// walsenderGrace is how long the walsender of a stopped relay may take to exit.
+const walsenderGrace = 5 * time.Second
+
+// eachShard calls f for each of count shards, until it fails.
+func (c *change) eachShard(ctx context.Context, count int, f func(*slot.Manager) error) error {
+	for _, id := range shard.All(count) {
+		m := c.options.Table.ForShard(id)
+		if err := m.Names.Resolve(ctx, c.conn, c.outbox.Table); err != nil {
+			return err
+		}
+		if err := f(m); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// prepare creates the publications of the new shards and, for a change in the WAL, their slots. The
+// old shards keep publishing meanwhile.
+func (c *change) prepare(ctx context.Context, inWAL bool) error {
+	c.sharding.Unused = c.options.Count
+	if err := c.state.WriteSharding(ctx, c.conn, c.info, c.sharding); err != nil {
+		return err
+	}
+	if err := c.dropSlots(ctx, c.options.Count); err != nil { // they may predate their publications
+		return err
+	}
+	if err := c.createPublications(ctx); err != nil || !inWAL {
+		return err
+	}
+	return c.eachShard(ctx, c.options.Count, func(m *slot.Manager) error {
+		c.options.Log.Info("creating slot; this waits for running write transactions", "slot", m.Names.Slot())
+		w, err := m.Status(ctx, c.conn)
+		if err != nil {
+			return err
+		}
+		c.publications[m.Outbox.Shard] = state.PublicationRecord{Version: w.Version, TableOID: w.TableOID, TableSince: w.Current}
+		return m.CreateWithSQL(ctx, c.conn, c.info)
+	})
+}
+
+func (c *change) createPublications(ctx context.Context) error {
+	if !c.options.Streams {
+		return nil
+	}
+	return c.options.Table.RepairShardPublications(ctx, c.conn, c.options.Count)
+}
+
+// startStreamsAt makes the new shards skip what committed before an LSN. Advancing their slots
+// would not do, because a crash of PostgreSQL can undo that.
+func (c *change) startStreamsAt(ctx context.Context, at pglogrepl.LSN, deletedAt int64) error {
+	return c.eachShard(ctx, c.options.Count, func(m *slot.Manager) error {
+		t := state.For(m.Outbox)
+		stored, err := t.ClaimProgress(ctx, c.conn.PgConn(), c.info, state.Progress{Settled: outbox.Position{LSN: at}}, m.Names.Stream())
+		if err != nil {
+			return err
+		}
+		if !stored {
+			return state.ErrLocked
+		}
+		if err := t.WritePublication(ctx, c.conn, c.info, c.publications[m.Outbox.Shard]); err != nil {
+			return err
+		}
+		_, err = t.WriteSlot(ctx, c.conn, c.info, state.SlotRecord{Slot: m.Names.Slot(), Confirmed: at, DeletedAt: deletedAt})
+		return err
+	})
+}
+
+// cleanUp withdraws the instructions to the relays, and drops unused slots and publications.
+func (c *change) cleanUp(ctx context.Context) error {
+	if c.sharding.Unused == 0 {
+		return nil
+	}
+	c.sharding.Stop, c.sharding.StopAt = false, 0
+	if err := c.state.WriteSharding(ctx, c.conn, c.info, c.sharding); err != nil {
+		return err
+	}
+	if err := c.dropSlots(ctx, c.sharding.Unused); err != nil {
+		return err
+	}
+	err := c.eachShard(ctx, c.sharding.Unused, func(m *slot.Manager) error {
+		err := m.DropShardPublication(ctx, c.conn)
+		if postgres.IsPermissionDenied(err) {
+			c.options.Log.Warn("an unused publication remains", "publication", m.Names.Publication(), "remedy", "drop it as its owner")
+			return nil
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	c.sharding.Unused = 0
+	return c.state.WriteSharding(ctx, c.conn, c.info, c.sharding)
+}
+
+func (c *change) dropSlots(ctx context.Context, count int) error {
+	return c.eachShard(ctx, count, func(m *slot.Manager) error {
+		err := slot.Apply(ctx, c.conn, c.options.Log, slot.Change{Slot: m.Names.Slot(), Owner: m.Owner(), Reason: "walrelay reshard", Grace: walsenderGrace})
+		if _, foreign := errors.AsType[*slot.ForeignError](err); foreign {
+			c.options.Log.Warn("not dropping a slot with another owner", "reason", err)
+			return nil
+		}
+		return err
+	})
+}

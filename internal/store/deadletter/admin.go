@@ -1,0 +1,315 @@
+package deadletter
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+)
+
+// Entry describes an open dead letter: one that is neither published nor discarded.
+type Entry struct {
+	Sequence      int64                       `json:"letter"` // increases in the order of writing
+	EventID       string                      `json:"event_id"`
+	RowID         rowID                       `json:"row"`
+	AggregateType string                      `json:"aggregate_type"`
+	AggregateID   string                      `json:"aggregate_id"`
+	EventType     string                      `json:"event_type"`
+	Key           *string                     `json:"key"`
+	Reason        checkpoint.DeadLetterReason `json:"reason"`
+	Code          string                      `json:"code,omitempty"`
+	Error         string                      `json:"error,omitempty"`
+	Topic         string                      `json:"topic,omitempty"`
+	Position      string                      `json:"position,omitempty"`
+	Attempts      int                         `json:"attempts"`
+	CreatedAt     time.Time                   `json:"held_at"`
+	TriedAt       time.Time                   `json:"tried_at"`
+	Request       string                      `json:"request,omitempty"`     // retry or discard, until a relay applies it
+	BlockedBy     string                      `json:"behind,omitempty"`      // event id of the poison row that blocks it
+	KeyUnknown    bool                        `json:"key_unknown,omitempty"` // the key cannot be read, so the row blocks all keys of its topic
+}
+
+// rowID is a row id in PostgreSQL's text format. Integer ids are encoded as JSON numbers.
+type rowID string
+
+func (id rowID) MarshalJSON() ([]byte, error) {
+	if _, err := strconv.ParseInt(string(id), 10, 64); err == nil {
+		return []byte(id), nil
+	}
+	return json.Marshal(string(id))
+}
+
+// Filter selects the open dead letters that match every field that is set. A list matches if any
+// element does.
+type Filter struct {
+	Sequences      []int64
+	EventIDs       []string
+	Keys           []string
+	AggregateTypes []string
+	EventTypes     []string
+	Topics         []string
+	Reasons        []string
+	Codes          []string
+	Since, Until   time.Time // when the row was dead-lettered; Until is exclusive
+	Limit          int       // 0 means no limit
+
+	blockedBy []int64 // selects the rows that the dead letters with these numbers block
+}
+
+// Empty reports whether no field other than Limit is set.
+func (f *Filter) Empty() bool {
+	_, args := f.where(new(Admin))
+	return len(args) == 0
+}
+
+// where returns the SQL condition on dead letter l, and its arguments.
+func (f *Filter) where(b *Admin) (string, []any) {
+	c := b.outbox.Columns
+	text := func(column string) string { return "(" + b.schema.displaySQL("l", column) + ")" }
+	event, eventType := b.schema.eventIDColumn()
+	all, args := []string{}, []any{}
+	add := func(condition string, arg any) {
+		args = append(args, arg)
+		all = append(all, fmt.Sprintf(condition, len(args)))
+	}
+	if f.Sequences != nil {
+		add("l.letter = any($%d)", f.Sequences)
+	}
+	if f.blockedBy != nil {
+		args = append(args, f.blockedBy)
+		all = append(all, "l.letter > "+For(&b.outbox).firstBlockerSQL(&b.schema, fmt.Sprintf("e.letter = any($%d)", len(args))))
+	}
+	var keys []string
+	for _, key := range f.Keys {
+		keys = append(keys, string(b.schema.KeyFormat.Stored([]byte(key))))
+	}
+	for _, some := range []struct {
+		column, typ string
+		values      []string
+	}{
+		{"l." + event, eventType, f.EventIDs}, {"l.letter_key", "text", keys}, {text(c.AggregateType), "text", f.AggregateTypes},
+		{text(c.EventType), "text", f.EventTypes}, {"l.letter_topic", "text", f.Topics}, {"l.letter_reason", "text", f.Reasons}, {"l.letter_code", "text", f.Codes},
+	} {
+		if some.values != nil {
+			add(strings.ReplaceAll(some.column, "%", "%%")+" = any($%d::text[]::"+some.typ+"[])", some.values)
+		}
+	}
+	if !f.Since.IsZero() {
+		add("l.letter_held_at >= $%d", f.Since)
+	}
+	if !f.Until.IsZero() {
+		add("l.letter_held_at < $%d", f.Until)
+	}
+	return strings.Join(append(all, "l.letter_done_at is null"), " and "), args
+}
+
+// Admin gives commands access to a dead-letter table. It owns a connection and is not safe for
+// concurrent use.
+type Admin struct {
+	outbox    table.Outbox
+	blockKeys bool
+	conn      *pgx.Conn
+	info      table.Info
+	schema    Schema
+}
+
+// Open connects and checks the dead-letter table. blockKeys is true if RELAY_POISON_SCOPE is key.
+func Open(ctx context.Context, o table.Outbox, blockKeys bool) (_ *Admin, err error) {
+	b := &Admin{outbox: o, blockKeys: blockKeys}
+	if b.conn, err = postgres.Connect(ctx, o.Database, 0); err != nil {
+		return nil, err
+	}
+	if b.info, err = o.Inspect(ctx, b.conn); err == nil {
+		var why string
+		if b.schema, why, err = For(&o).ReadSchema(ctx, b.conn, b.info); err == nil && why != "" {
+			err = &postgres.FatalError{Reason: why}
+		}
+	}
+	if err != nil {
+		return nil, errors.Join(err, b.Close(ctx))
+	}
+	return b, nil
+}
+
+// Close closes the connection.
+func (b *Admin) Close(ctx context.Context) error { return b.conn.Close(context.WithoutCancel(ctx)) }
+
+// Table returns the quoted name of the dead-letter table.
+func (b *Admin) Table() string { return b.outbox.Table.DeadLetters().SQL() }
+
+// EventIDColumn returns the quoted name of the event id column.
+func (b *Admin) EventIDColumn() string {
+	column, _ := b.schema.eventIDColumn()
+	return column
+}
+
+// ErrInvalidID means that a value is invalid for the type of the event id column.
+var ErrInvalidID = errors.New("is not an event id")
+
+// CheckIDs returns an error that wraps ErrInvalidID for the first invalid event id.
+func (b *Admin) CheckIDs(ctx context.Context, texts []string) error {
+	column, typ := b.schema.eventIDColumn()
+	for _, text := range texts {
+		_, err := b.conn.PgConn().Exec(ctx, fmt.Sprintf("/* walrelay:value */ SELECT %s::%s", postgres.Literal(text), typ)).ReadAll()
+		switch {
+		case postgres.IsInvalidValue(err) && typ == "uuid":
+			return fmt.Errorf("%q %w: write it as 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11", text, ErrInvalidID)
+		case postgres.IsInvalidValue(err):
+			return fmt.Errorf("%q %w: column %s of %s is of type %s", text, ErrInvalidID, column, b.Table(), typ)
+		case err != nil:
+			return fmt.Errorf("read an event id: %w", err)
+		}
+	}
+	return nil
+}
+
+// List returns the matching dead letters, oldest first.
+func (b *Admin) List(ctx context.Context, f Filter) ([]Entry, error) {
+	c := b.outbox.Columns
+	blockedBy := "''"
+	if b.blockKeys {
+		blockedBy = fmt.Sprintf("coalesce((select e.%s::text from %s e where e.letter = nullif(%s, l.letter)), '')",
+			b.EventIDColumn(), b.Table(), For(&b.outbox).firstBlockerSQL(&b.schema))
+	}
+	where, args := f.where(b)
+	limit := ""
+	if f.Limit > 0 {
+		limit = fmt.Sprintf(" limit %d", f.Limit)
+	}
+	text := func(column string) string { return "coalesce(l." + column + "::text, '')" }
+	of := func(column string) string { return "coalesce(" + b.schema.displaySQL("l", column) + ", '')" }
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	rows, err := b.conn.Query(ctx, fmt.Sprintf(`select l.letter, %s, l.%s::text, %s, %s, %s, l.letter_key, l.letter_reason, %s, %s, %s, %s,
+		l.letter_attempts, l.letter_held_at, l.letter_tried_at, %s, %s, %s from %s l where %s order by l.letter%s`,
+		text(b.EventIDColumn()), postgres.Ident(b.schema.Writes.ID), of(c.AggregateType), of(c.AggregateID), of(c.EventType),
+		text("letter_code"), text("letter_error"), text("letter_topic"), text("letter_position"), text("letter_request"), blockedBy,
+		b.schema.keyUnknownSQL("l"), b.Table(), where, limit), args...)
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", b.Table(), err)
+	}
+	all, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Entry])
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", b.Table(), err)
+	}
+	return all, nil
+}
+
+// Summary holds the totals of a set of dead letters.
+type Summary struct {
+	Rows, Keys int
+	Oldest     *time.Time // nil if the set is empty
+}
+
+// Summarize returns the totals of the matching dead letters. It ignores f.Limit.
+func (b *Admin) Summarize(ctx context.Context, f Filter) (s Summary, err error) {
+	where, args := f.where(b)
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	err = b.conn.QueryRow(ctx, fmt.Sprintf("select count(*), count(distinct letter_key), min(letter_held_at) from %s l where %s", b.Table(), where), args...).
+		Scan(&s.Rows, &s.Keys, &s.Oldest)
+	if err != nil {
+		return s, fmt.Errorf("summarize %s: %w", b.Table(), err)
+	}
+	return s, nil
+}
+
+// Unpublished returns the number of pending outbox rows.
+func (b *Admin) Unpublished(ctx context.Context) (n int, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	if err := b.conn.QueryRow(ctx, fmt.Sprintf("select count(*) from %s where %s", b.outbox.Table.SQL(), b.outbox.PendingSQL(b.info))).Scan(&n); err != nil {
+		return 0, fmt.Errorf("count the rows of %s: %w", b.outbox.Table, err)
+	}
+	return n, nil
+}
+
+// Field is a column of a dead-lettered row. A nil Value is NULL.
+type Field struct {
+	Name  string
+	Value *string
+}
+
+// Row returns the outbox columns of a dead letter in PostgreSQL's text format.
+func (b *Admin) Row(ctx context.Context, letter int64) ([]Field, error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	own, rest := b.schema.own, b.schema.hasRest
+	names := make([]string, 0, len(own)+1)
+	for _, name := range own {
+		names = append(names, postgres.Ident(name))
+	}
+	if rest {
+		names = append(names, "letter_rest")
+	}
+	// The simple query protocol returns every type as text.
+	results, err := b.conn.PgConn().Exec(ctx, fmt.Sprintf("select %s from %s where letter = %d", strings.Join(names, ", "), b.Table(), letter)).ReadAll()
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", b.Table(), err)
+	}
+	if len(results) != 1 || len(results[0].Rows) != 1 {
+		return nil, errors.New("the dead letter no longer exists: it has just been published or discarded")
+	}
+	values := results[0].Rows[0]
+	fields := make([]Field, len(own))
+	for i, name := range own {
+		fields[i].Name = name
+		if values[i] != nil {
+			text := string(values[i])
+			fields[i].Value = &text
+		}
+	}
+	if !rest || values[len(own)] == nil {
+		return fields, nil
+	}
+	return b.addRest(fields, values[len(own)])
+}
+
+// addRest adds the values in the JSON column letter_rest, which holds the outbox values for which
+// the dead-letter table has no compatible column.
+func (b *Admin) addRest(fields []Field, text []byte) ([]Field, error) {
+	var rest struct {
+		Event, Columns map[string]*string
+		Fields         map[string]string
+	}
+	if err := json.Unmarshal(text, &rest); err != nil {
+		return nil, fmt.Errorf("read letter_rest of %s: %w", b.Table(), err)
+	}
+	set := func(name string, value *string) {
+		at := slices.IndexFunc(fields, func(f Field) bool { return f.Name == name })
+		if at < 0 {
+			fields = append(fields, Field{name, value})
+		} else if fields[at].Value == nil { // a value that an operator has written to the column takes precedence
+			fields[at].Value = value
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(rest.Event)) {
+		value := rest.Event[key]
+		field, binary := strings.CutSuffix(key, "_hex")
+		if value != nil && binary {
+			value = new(`\x` + *value)
+		}
+		name := b.schema.columnFor(field)
+		for column, stored := range rest.Fields {
+			if stored == field {
+				name = column
+			}
+		}
+		set(name, value)
+	}
+	for _, name := range slices.Sorted(maps.Keys(rest.Columns)) {
+		set(name, rest.Columns[name])
+	}
+	return fields, nil
+}

@@ -1,0 +1,157 @@
+package deadletter
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/decoder"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+	"walrelay/outbox"
+	"walrelay/router"
+)
+
+const (
+	copyRows  = 500     // maximum dead letters per batch
+	copyBytes = 1 << 20 // maximum payload and header bytes per batch; a single row may exceed it
+)
+
+// Copy is a dead letter that has yet to be copied to RELAY_DEAD_LETTER_TOPIC.
+type Copy struct {
+	Event    outbox.Event
+	Cause    router.Letter
+	HasValue bool // payload and headers are included
+	Done     bool // set by the caller once it has produced or abandoned the copy
+
+	id   string // primary key of the dead letter (column "letter")
+	asOf string // time of the failure that this copy reports; a later one needs a new copy
+}
+
+// CopyQueue reads the dead letters that have yet to be copied to Kafka.
+type CopyQueue struct {
+	pool    *postgres.Pool
+	name    outbox.Table
+	rows    *decoder.Rows
+	readSQL string
+	markSQL string
+}
+
+// OpenCopyQueue inspects the table. Payload and headers are omitted if they exceed limit bytes.
+func OpenCopyQueue(ctx context.Context, pool *postgres.Pool, o *table.Outbox, limit int) (*CopyQueue, error) {
+	t := &CopyQueue{pool: pool, name: o.Table.DeadLetters()}
+	return t, pool.With(ctx, func(conn *pgx.Conn) error { return t.prepare(ctx, conn, o, limit) })
+}
+
+func (t *CopyQueue) prepare(ctx context.Context, conn *pgx.Conn, o *table.Outbox, limit int) error {
+	v, err := o.Inspect(ctx, conn)
+	if err != nil {
+		return err
+	}
+	found, why, err := For(o).ReadSchema(ctx, conn, v)
+	if err == nil && why != "" {
+		err = &postgres.FatalError{Reason: why}
+	}
+	if err != nil {
+		return err
+	}
+	if t.rows, err = decoder.NewRows(t.name, o.Columns, found.Columns, found.DecoderOptions); err != nil {
+		return err
+	}
+	t.rows.In(v.Definition.Zone)
+	r := found.Projection(limit)
+	const (
+		asOf   = "greatest(letter_held_at, letter_tried_at)"
+		reason = "letter_reason, letter_topic, letter_code, letter_error, letter_position"
+	)
+	// Rows of paused topics are not failures and are not copied. The condition matches a partial
+	// index. Locked rows are skipped: they could not be marked, and would be copied repeatedly.
+	t.readSQL = fmt.Sprintf(`/* walrelay:uncopied */
+		select %[1]s, l.large, o.letter, o.as_of, %[2]s
+		from (
+			select q.*, sum(q.stored) over (order by q.letter rows between unbounded preceding and 1 preceding) as before
+			from (
+				select %[3]s, %[4]s as stored, letter, %[5]s as as_of, %[2]s from %[6]s
+				where letter_reason <> 'paused' and letter_copied_at is distinct from %[5]s
+				order by letter limit %[7]d for no key update skip locked
+			) q
+		) o cross join lateral (select %[8]s as large offset 0) l
+		where coalesce(o.before, 0) < %[9]d
+		order by o.letter`, r.List, reason, r.Names, r.Stored, asOf, t.name.SQL(), copyRows, r.Large, copyBytes)
+	// SKIP LOCKED avoids a deadlock with the source, which updates the same rows.
+	t.markSQL = fmt.Sprintf(`/* walrelay:copied */
+		with free as materialized (select letter from %[1]s where letter = any($1::text[]::bigint[]) for no key update skip locked)
+		update %[1]s l set letter_copied_at = w.as_of from unnest($1::text[]::bigint[], $2::text[]::timestamptz[]) w (letter, as_of)
+		where l.letter = w.letter and l.letter in (select letter from free)`, t.name.SQL())
+	return nil
+}
+
+// Next returns the next batch of uncopied dead letters, oldest first.
+func (t *CopyQueue) Next(ctx context.Context) (letters []*Copy, err error) {
+	err = t.pool.With(ctx, func(conn *pgx.Conn) error {
+		letters, err = t.read(ctx, conn)
+		return err
+	})
+	return letters, err
+}
+
+func (t *CopyQueue) read(ctx context.Context, conn *pgx.Conn) (letters []*Copy, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	result := conn.PgConn().ExecParams(ctx, t.readSQL, nil, nil, nil, nil)
+	for size := 0; result.NextRow(); {
+		if size >= copyBytes || err != nil {
+			continue // decompressed values can exceed the query's limit; leave the rest for later
+		}
+		values := make([][]byte, len(result.Values()))
+		for i, v := range result.Values() {
+			values[i], size = bytes.Clone(v), size+len(v)
+		}
+		var l *Copy
+		l, err = t.decode(values)
+		letters = append(letters, l)
+	}
+	if _, err := result.Close(); err != nil {
+		return nil, fmt.Errorf("read %s: %w", t.name, err)
+	}
+	return letters, err
+}
+
+// decode builds a Copy that refers to values. Undecodable fields are omitted.
+func (t *CopyQueue) decode(values [][]byte) (*Copy, error) {
+	columns := len(t.rows.Columns())
+	text := func(i int) string { return string(values[columns+i]) }
+	large := text(0) == "t"
+	event, err := t.rows.Row(values[:columns], large)
+	if _, fault := errors.AsType[*decoder.RowError](err); err != nil && !fault {
+		return nil, err
+	}
+	return &Copy{Event: *event, HasValue: !large, id: text(1), asOf: text(2),
+		Cause: router.Letter{Reason: text(3), Topic: text(4), Code: text(5), Error: text(6), Position: text(7)}}, nil
+}
+
+// MarkDone records the copies whose Done field is set.
+func (t *CopyQueue) MarkDone(ctx context.Context, letters []*Copy) error {
+	var ids, asOf []string
+	for _, l := range letters {
+		if l.Done {
+			ids, asOf = append(ids, l.id), append(asOf, l.asOf)
+		}
+	}
+	if len(ids) == 0 {
+		return nil
+	}
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	err := t.pool.With(ctx, func(conn *pgx.Conn) error {
+		_, err := conn.Exec(ctx, t.markSQL, ids, asOf)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("mark rows of %s as copied: %w", t.name, err)
+	}
+	return nil
+}

@@ -1,0 +1,105 @@
+package deadletter
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/decoder"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+)
+
+// RetriedRows extends a query on the outbox (alias t) with each row's successfully retried dead
+// letter. An operator may have edited the dead letter, so the published event can differ from the
+// outbox row.
+type RetriedRows struct {
+	Join    string        // LEFT JOIN with alias "retried"; yields true, then Decoder's columns
+	Decoder *decoder.Rows // nil if no dead letter has been published
+}
+
+// RetriedRows builds the join and its decoder. It requires only SELECT on the dead-letter table.
+func (d Store) RetriedRows(ctx context.Context, conn *pgx.Conn, v table.Info) (r RetriedRows, err error) {
+	const published = "d.letter_done_at is not null and d.letter_request is distinct from 'discard'"
+	name := d.outbox.Table.DeadLetters()
+	var exists bool
+	err = conn.QueryRow(ctx, "select to_regclass($1) is not null", name.SQL()).Scan(&exists)
+	if err == nil && exists {
+		err = conn.QueryRow(ctx, "select exists (select from "+name.SQL()+" d where "+published+")").Scan(&exists)
+	}
+	if err != nil {
+		return r, fmt.Errorf("read table %s: %w", name, err)
+	}
+	if !exists {
+		return r, nil
+	}
+	var t Schema
+	why, err := d.readColumns(ctx, conn, v, &t)
+	if err != nil {
+		return r, err
+	}
+	if t.Columns == nil {
+		return r, &postgres.FatalError{Reason: why}
+	}
+	if r.Decoder, err = decoder.NewRows(name, d.outbox.Columns, t.Columns, v.Model.DecoderOptions); err != nil {
+		return r, err
+	}
+	r.Decoder.In(v.Definition.Zone)
+	list := []string{"true as walrelay_retried"}
+	for i, c := range r.Decoder.Columns() {
+		list = append(list, fmt.Sprintf("%s as walrelay_%d", t.valueSQL("d", c.Name), i))
+	}
+	same, err := d.sameRow(&t, v)
+	if err != nil {
+		return r, err
+	}
+	r.Join = fmt.Sprintf("left join lateral (select %s from %s d where %s and %s) retried on true",
+		strings.Join(list, ", "), name.SQL(), same, published)
+	return r, nil
+}
+
+// UnpublishedSQL returns the condition that outbox row t has an open or discarded dead letter. The
+// condition is false if the dead-letter table does not exist.
+func (d Store) UnpublishedSQL(ctx context.Context, conn *pgx.Conn, v table.Info) (string, error) {
+	letters := d.outbox.Table.DeadLetters()
+	var exists, permitted bool
+	err := conn.QueryRow(ctx, `/* walrelay:held */
+		select l.oid is not null, coalesce(has_table_privilege(l.oid, 'SELECT'), false) from (select to_regclass($1)::oid as oid) l`, letters.SQL()).Scan(&exists, &permitted)
+	switch {
+	case err != nil:
+		return "", fmt.Errorf("look up table %s: %w", letters, err)
+	case !exists:
+		return "false", nil
+	case !permitted:
+		return "", &postgres.FatalError{
+			Reason: fmt.Sprintf("role %q lacks SELECT on the dead-letter table %s", d.outbox.Database.User, letters),
+			Remedy: fmt.Sprintf("GRANT SELECT ON %s TO %s", letters.SQL(), postgres.Ident(d.outbox.Database.User)),
+		}
+	}
+	var table Schema
+	if _, err := d.readColumns(ctx, conn, v, &table); err != nil {
+		return "", err
+	}
+	same, err := d.sameRow(&table, v)
+	if err != nil {
+		return "", err
+	}
+	return fmt.Sprintf("exists (select from %s d where %s and (d.letter_done_at is null or d.letter_request = 'discard'))", letters.SQL(), same), nil
+}
+
+// sameRow returns the SQL condition that dead letter d belongs to outbox row t.
+func (d Store) sameRow(table *Schema, v table.Info) (string, error) {
+	var equal []string
+	for _, key := range slices.Compact([]string{v.Model.Keys.ID.Name, v.Model.Keys.Witness.Name}) {
+		if column, paired := table.pairs[key]; paired {
+			equal = append(equal, fmt.Sprintf("d.%s = t.%s", postgres.Ident(column.Name), postgres.Ident(key)))
+		}
+	}
+	if len(equal) == 0 {
+		return "", fmt.Errorf("table %s has no column %q: check OUTBOX_COLUMN_ID", d.outbox.Table.DeadLetters(), v.Model.Keys.ID.Name)
+	}
+	return strings.Join(equal, " and ") + table.andCurrentGeneration("d", v), nil
+}

@@ -1,0 +1,124 @@
+package deadletter
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
+	"walrelay/outbox"
+)
+
+// RepairAfterMove repairs the WAL positions and the sequence of a non-empty dead-letter table, in
+// case the database has moved to another cluster. The caller holds the advisory lock. alive is
+// called between steps to keep the lock's connection from timing out.
+func (d Store) RepairAfterMove(ctx context.Context, conn *pgx.Conn, v table.Info, alive func(context.Context) error) error {
+	if err := d.clearForeignPositions(ctx, conn, v); err != nil {
+		return err
+	}
+	return d.advanceLetterSequence(ctx, conn, alive)
+}
+
+// clearForeignPositions removes WAL positions that were recorded on another cluster. A dead letter
+// blocks only events after its position, so it would miss those of a cluster with lower LSNs. The
+// upper 16 bits of a position's timeline count how often the database had moved by then.
+func (d Store) clearForeignPositions(ctx context.Context, conn *pgx.Conn, v table.Info) error {
+	stored, _, err := state.For(d.outbox).ReadState(ctx, conn, v)
+	if err != nil {
+		return err
+	}
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	_, err = conn.Exec(ctx, fmt.Sprintf(`/* walrelay:foreign-positions */
+UPDATE %s SET letter_position = NULL WHERE letter_done_at IS NULL AND letter_reason <> 'paused'
+  AND (('x' || lpad(split_part(letter_position, '/', 1), 8, '0'))::bit(32)::int >> 16 < %d
+    OR ('x' || lpad(split_part(letter_position, '/', 2), 16, '0'))::bit(64)::bigint > (SELECT nullif(%s - '0/0', 0)))`,
+		d.outbox.Table.DeadLetters().SQL(), stored.PreviousServers, postgres.InsertLSNSQL)+d.andInShard())
+	if err != nil {
+		return fmt.Errorf("clear the WAL positions of a previous server in %s: %w", d.outbox.Table.DeadLetters(), err)
+	}
+	return nil
+}
+
+// sequenceStep bounds the sequence values that one statement consumes.
+const sequenceStep = 20_000
+
+// advanceLetterSequence makes new dead letters sort after the existing ones. Logical replication
+// and most migration services copy rows, but not sequences.
+func (d Store) advanceLetterSequence(ctx context.Context, conn *pgx.Conn, alive func(context.Context) error) error {
+	table := d.outbox.Table.DeadLetters().SQL()
+	limited, done := postgres.WithTimeout(ctx)
+	defer done()
+	advance := "setval(name, greatest(nextval(name), last))"
+	if !d.outbox.Shard.Whole() { // setval could undo the nextval of another shard
+		advance = "(SELECT max(n) FROM (SELECT nextval(name) FROM generate_series(0, greatest(0, last - nextval(name)))) drawn (n))"
+	}
+	var sequence string
+	var last, reached int64
+	err := conn.QueryRow(limited, `/* walrelay:letter-sequence */
+SELECT coalesce(name, ''), last, CASE WHEN has_sequence_privilege(name, 'UPDATE') THEN `+advance+` ELSE 0 END
+FROM (SELECT pg_get_serial_sequence($1, 'letter'), coalesce(max(letter), 0) FROM `+table+`) s (name, last)`, table).Scan(&sequence, &last, &reached)
+	for step := int64(1); err == nil && reached < last; step = min(2*step, sequenceStep) {
+		if reached, err = consumeLetterNumbers(ctx, conn, table, step); err == nil {
+			err = alive(ctx)
+		}
+	}
+	switch {
+	case postgres.IsInvalidValue(err): // a constraint rejects the placeholder rows of consumeLetterNumbers
+		return &postgres.FatalError{
+			Reason: fmt.Sprintf("role %q cannot verify the sequence of %s", d.outbox.Database.User, d.outbox.Table.DeadLetters()),
+			Remedy: fmt.Sprintf("GRANT UPDATE ON SEQUENCE %s TO %s", sequence, postgres.Ident(d.outbox.Database.User)), Err: err,
+		}
+	case err != nil:
+		return fmt.Errorf("advance the sequence of %s: %w", d.outbox.Table.DeadLetters(), err)
+	}
+	return nil
+}
+
+// consumeLetterNumbers advances the identity sequence without a privilege on it, by an INSERT that
+// it rolls back. It returns the highest unused number that it drew, or 0.
+func consumeLetterNumbers(ctx context.Context, conn *pgx.Conn, table string, n int64) (reached int64, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	tx, err := conn.Begin(ctx)
+	if err != nil {
+		return 0, err
+	}
+	err = tx.QueryRow(ctx, `/* walrelay:letter-numbers */
+WITH drawn AS (INSERT INTO `+table+` (letter_reason, letter_done_at) SELECT 'paused', now() FROM generate_series(1, $1::bigint)
+  ON CONFLICT DO NOTHING RETURNING letter)
+SELECT coalesce(max(letter), 0) FROM drawn`, n).Scan(&reached)
+	return reached, errors.Join(err, tx.Rollback(ctx))
+}
+
+// LastPosition returns the stream position, without its timeline, of the newest dead letter. It
+// returns zero unless that dead letter was written on this cluster and after the last progress
+// update in walrelay_state: an older position may belong to another cluster or publication. servers
+// is how often the database has moved to another cluster.
+func (d Store) LastPosition(ctx context.Context, conn *pgx.Conn, servers int32) (outbox.Position, error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	var text string
+	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:last-letter */
+SELECT l.letter_position FROM (SELECT letter_position, letter_held_at FROM %s ORDER BY letter DESC LIMIT 1) l
+WHERE l.letter_held_at BETWEEN %s AND now() AND l.letter_position IS NOT NULL`,
+		d.outbox.Table.DeadLetters().SQL()+d.whereInShard(), state.For(d.outbox).ProgressTimeSQL()), state.For(d.outbox).Name()).Scan(&text)
+	pg, answered := errors.AsType[*pgconn.PgError](err)
+	switch {
+	case errors.Is(err, pgx.ErrNoRows), answered && (pg.Code == "42P01" || pg.Code == "42703"), postgres.IsPermissionDenied(err):
+		return outbox.Position{}, nil // ReadSchema reports a missing or unusable table
+	case err != nil:
+		return outbox.Position{}, fmt.Errorf("read the position of the last dead letter: %w", err)
+	}
+	var at outbox.Position
+	var timeline int32
+	if _, err := fmt.Sscanf(text, "%x/%x/%x", &timeline, (*uint64)(&at.LSN), &at.Ordinal); err != nil || timeline>>16 != servers {
+		return outbox.Position{}, nil
+	}
+	return at, nil
+}

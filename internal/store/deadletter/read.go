@@ -1,0 +1,181 @@
+package deadletter
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/decoder"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+)
+
+// A dead letter is read as an outbox row: under the outbox's column names, and with the text that
+// PostgreSQL would send for that row. The decoder and the router then treat both alike.
+
+// readableColumns returns every column that a dead letter can provide.
+func (t *Schema) readableColumns() (columns []decoder.Column) {
+	for _, a := range t.outbox {
+		columns = append(columns, decoder.Column{Name: a.Name, TypeOID: t.readType(a.Name)})
+	}
+	for _, name := range t.own {
+		if _, exists := t.outboxColumn(name); !exists && t.pairs[name].Name == name {
+			columns = append(columns, decoder.Column{Name: name, TypeOID: t.readType(name)})
+		}
+	}
+	return columns
+}
+
+func (t *Schema) outboxColumn(name string) (attribute, bool) {
+	at := slices.IndexFunc(t.outbox, func(a attribute) bool { return a.Name == name })
+	if at < 0 {
+		return attribute{}, false
+	}
+	return t.outbox[at], true
+}
+
+// readType returns the type as which a column is decoded. It differs from the type in the outbox only
+// if that has changed, and older dead letters may not fit the new one.
+func (t *Schema) readType(name string) uint32 {
+	a, exists := t.outboxColumn(name)
+	l, paired := t.pairs[name]
+	switch field := t.fieldOf(name); {
+	case !paired, isInteger(a.OID) && isInteger(l.OID):
+		return a.OID
+	case !exists, field == "id", field == "event_id":
+		return l.OID
+	case l.OID == pgtype.ByteaOID && (field == "payload" || field == "headers"):
+		return l.OID
+	case l.OID == pgtype.TextOID && field == "payload" && (a.OID == pgtype.JSONOID || a.OID == pgtype.JSONBOID):
+		return l.OID
+	}
+	return a.OID
+}
+
+// valueSQL returns the expression, of type text, that reads one of Columns from the dead letter with
+// the given alias.
+func (t *Schema) valueSQL(alias, name string) string {
+	id := alias + "." + postgres.Ident(t.Writes.ID) + "::text"
+	switch {
+	case name == storedGeneration:
+		return postgres.Literal(generationPrefix) + " || " + generationSQL(alias, "0")
+	case name == storedID:
+		return id
+	case name == t.names.ID && t.Writes.Displace:
+		return "coalesce(" + alias + ".letter_rest ->> 'row_id', " + id + ")"
+	case slices.Contains(routeColumns, name):
+		return t.routeSQL(alias, name)
+	}
+	var sources []string // a value that an operator has written to the column takes precedence
+	if l, paired := t.pairs[name]; paired {
+		sources = append(sources, ownSQL(alias+"."+postgres.Ident(l.Name), l.OID, t.readType(name)))
+	}
+	if t.hasRest {
+		sources = append(sources, t.restSQL(alias+".letter_rest", name)...)
+	}
+	return "coalesce(" + strings.Join(append(sources, "null::text"), ", ") + ")"
+}
+
+// ownSQL prints the value of a dead-letter column as a value of the wanted type.
+func ownSQL(value string, stored, wanted uint32) string {
+	switch {
+	case stored == wanted:
+	case isTimestamp(stored) && isTimestamp(wanted):
+		value = switchZoneSQL(value)
+	case wanted == pgtype.ByteaOID:
+		return "convert_to(" + printSQL(value) + ", 'UTF8')::text"
+	}
+	return printSQL(value)
+}
+
+// restSQL returns the expressions for the places in letter_rest where a column's value can be.
+func (t *Schema) restSQL(rest, name string) []string {
+	stored := postgres.Literal(t.storedName(name))
+	field := fmt.Sprintf("%s #>> array['fields', %s]", rest, stored)
+	if mapped := t.fieldOf(name); mapped != "" {
+		// The column takes the value of its field if an earlier release wrote the dead letter, or if
+		// the dead letter does not know the column's name, as after a rename.
+		unknown := rest + " -> 'fields' is null"
+		if _, paired := t.pairs[name]; !paired {
+			unknown = fmt.Sprintf("%s #> array['columns', %s] is null", rest, stored)
+		}
+		field = fmt.Sprintf("coalesce(%s, case when %s then %s end)", field, unknown, postgres.Literal(mapped))
+	}
+	text := fmt.Sprintf("%s -> 'event' ->> (%s)", rest, field)
+	binary := fmt.Sprintf("decode(%s -> 'event' ->> ((%s) || '_hex'), 'hex')", rest, field)
+	if t.readType(name) == pgtype.ByteaOID {
+		text, binary = "convert_to("+text+", 'UTF8')::text", binary+"::text"
+	} else {
+		binary = "convert_from(" + binary + ", 'UTF8')"
+	}
+	return []string{fmt.Sprintf("%s #>> array['columns', %s]", rest, stored), text, binary}
+}
+
+// displaySQL returns the expression for the value of an OUTBOX_COLUMN_* setting in lists and filters.
+// A JSON field is NULL unless its column is jsonb: other types can hold text that PostgreSQL cannot parse.
+func (t *Schema) displaySQL(alias, setting string) string {
+	at, path := decoder.Locate(t.Columns, setting)
+	if at < 0 {
+		return "null::text"
+	}
+	column := t.Columns[at]
+	switch l := t.pairs[column.Name]; {
+	case path != nil && l.OID == pgtype.JSONBOID:
+		return table.TextSQL(alias+"."+postgres.Ident(l.Name), l.OID, path)
+	case path != nil:
+		return "null::text"
+	case column.TypeOID == pgtype.BPCharOID:
+		return "rtrim(" + t.valueSQL(alias, column.Name) + ")"
+	}
+	return t.valueSQL(alias, column.Name)
+}
+
+// columnFor returns the column name under which a field of letter_rest is displayed.
+func (t *Schema) columnFor(field string) string {
+	for _, m := range mappings(t.names) {
+		if m.field == field {
+			return t.storedName(m.column)
+		}
+	}
+	return field
+}
+
+// Projection returns the SQL that reads Columns from the dead-letter table. It omits payload and
+// headers if together they exceed limit bytes.
+func (t *Schema) Projection(limit int) table.Projection {
+	var names, list, small []string
+	stored, sizes := []string{"0"}, []string{"0"}
+	payload, _ := decoder.Locate(t.Columns, t.names.Payload)
+	headers, _ := decoder.Locate(t.Columns, t.names.Headers)
+	for i, c := range t.Columns {
+		l, paired := t.pairs[c.Name]
+		if paired {
+			names = append(names, postgres.Ident(l.Name))
+		}
+		value := t.valueSQL("o", c.Name)
+		switch {
+		case i != payload && i != headers:
+			list, small = append(list, value), append(small, value)
+		case t.routesOnly && !t.routesBy(i):
+			list, small = append(list, "null"), append(small, "null")
+		default:
+			list, small = append(list, "case when l.large then null else "+value+" end"), append(small, "null")
+			sizes = append(sizes, "coalesce(octet_length("+value+"), 0)")
+			if paired {
+				stored = append(stored, "coalesce(pg_column_size("+postgres.Ident(l.Name)+"), 0)")
+			}
+		}
+	}
+	if t.hasRest {
+		names, stored = append(names, "letter_rest"), append(stored, "coalesce(pg_column_size(letter_rest), 0)")
+	}
+	if t.routesOnly {
+		names = append(names, "letter", "letter_topic", "letter_key")
+	}
+	return table.Projection{
+		Names: strings.Join(names, ", "), Stored: strings.Join(stored, " + "), List: strings.Join(list, ", "), Small: small,
+		Large: fmt.Sprintf("o.stored > %d and %s > %d", limit/table.MaxCompression, strings.Join(sizes, " + "), limit),
+	}
+}

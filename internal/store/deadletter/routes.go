@@ -1,0 +1,187 @@
+package deadletter
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"unicode/utf8"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/decoder"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/deadletter/writesql"
+	"walrelay/internal/store/table"
+	"walrelay/outbox"
+)
+
+// Route is the topic and key of a dead letter, which decide what it blocks and what blocks it. The
+// table caches the router's result. The row or the settings may have changed since, so each session
+// routes the dead letters again before it uses that cache.
+type Route struct {
+	Letter     int64
+	Topic      string // "" if unknown
+	Key        []byte // in the table's KeyFormat; nil if there is none or it is unknown
+	KeyUnknown bool
+}
+
+// Equal reports whether two routes have the same topic and key.
+func (r Route) Equal(other Route) bool { return r.Topic == other.Topic && r.SameKey(other) }
+
+// SameKey reports whether two routes have the same key.
+func (r Route) SameKey(other Route) bool {
+	return r.KeyUnknown == other.KeyUnknown && (r.Key == nil) == (other.Key == nil) && bytes.Equal(r.Key, other.Key)
+}
+
+// KeyFormat converts a record key to the text in the column letter_key.
+type KeyFormat struct {
+	padded bool // the key may be a char(n), whose padding is not stored
+	ascii  bool // the key may have characters that the database's encoding lacks
+}
+
+// Stored returns the key as it is stored. A key that PostgreSQL cannot store as text, which a JSON
+// escape can produce, is quoted.
+func (f KeyFormat) Stored(key []byte) []byte {
+	for f.padded && len(key) > 0 && key[len(key)-1] == ' ' {
+		key = key[:len(key)-1]
+	}
+	if !utf8.Valid(key) || slices.ContainsFunc(key, func(c byte) bool { return c == 0 || f.ascii && c >= utf8.RuneSelf }) {
+		return strconv.AppendQuoteToASCII(nil, string(key))
+	}
+	return key
+}
+
+func (t *Schema) keyFormat(encoding string) (f KeyFormat) {
+	for _, setting := range []string{t.names.PartitionKey, t.names.AggregateID} {
+		if at, path := decoder.Locate(t.Columns, setting); at >= 0 {
+			f.padded = f.padded || t.Columns[at].TypeOID == pgtype.BPCharOID
+			f.ascii = f.ascii || path != nil && !writesql.AcceptsUnicode(encoding)
+		}
+	}
+	return f
+}
+
+// useShardKey makes dead letters store the key that PostgreSQL has used to assign their rows to a
+// shard. It equals the router's key, and is known even if the relay cannot read the row.
+func (t *Schema) useShardKey(o *table.Outbox, v table.Info) (err error) {
+	t.Writes.Key, err = o.ShardKeyOfSQL(v, "(w.o).")
+	t.Writes.InStream = o.Shard.OwnsSQL(t.Writes.Key)
+	return err
+}
+
+// routeColumns are the names in Columns of the parts of the stored Route.
+var routeColumns = []string{"letter_stored_number", "letter_stored_topic", "letter_stored_key", "letter_stored_key_unknown"}
+
+func (t *Schema) routeSQL(alias, name string) string {
+	parts := []string{alias + ".letter", alias + ".letter_topic", alias + ".letter_key", t.keyUnknownSQL(alias)}
+	return parts[slices.Index(routeColumns, name)] + "::text"
+}
+
+// keyUnknownSQL returns the condition that the key of a dead letter cannot be determined.
+func (t *Schema) keyUnknownSQL(alias string) string {
+	if !t.hasRest {
+		return "false"
+	}
+	return fmt.Sprintf("(%[1]s.letter_key IS NULL AND %[1]s.letter_rest -> 'key_unknown' IS NOT NULL)", alias)
+}
+
+// ForRouting returns the schema for reading what the router needs for the topic and key, together
+// with the StoredRoute.
+func (t *Schema) ForRouting() *Schema {
+	routing := *t
+	routing.routesOnly, routing.Columns = true, slices.Clone(t.Columns)
+	for _, name := range routeColumns {
+		routing.Columns = append(routing.Columns, decoder.Column{Name: name, TypeOID: pgtype.TextOID})
+	}
+	routing.DecoderOptions.Columns = slices.Concat(t.DecoderOptions.Columns, routeColumns)
+	return &routing
+}
+
+// routesBy reports whether the topic or key may depend on the column with this index in Columns.
+func (t *Schema) routesBy(column int) bool {
+	c := t.names
+	settings := append([]string{c.AggregateType, c.AggregateID, c.EventType, c.Topic, c.PartitionKey}, t.DecoderOptions.Columns...)
+	return slices.ContainsFunc(settings, func(setting string) bool {
+		at, _ := decoder.Locate(t.Columns, setting)
+		return at == column
+	})
+}
+
+// StoredRoute returns the route in the table, for an event that was read with ForRouting.
+func (t *Schema) StoredRoute(ev *outbox.Event) (Route, error) {
+	parts := ev.Columns[len(ev.Columns)-len(routeColumns):]
+	letter, err := strconv.ParseInt(string(parts[0].Text), 10, 64)
+	if err != nil {
+		return Route{}, fmt.Errorf("read the number of a dead letter: %w", err)
+	}
+	return Route{Letter: letter, Topic: string(parts[1].Text), Key: t.KeyFormat.Stored(parts[2].Text), KeyUnknown: string(parts[3].Text) == "true"}, nil
+}
+
+// Horizon separates the dead letters that a relay has routed from those that were written or changed
+// later, whether by an operator or by a relay with other settings. The zero value precedes all.
+type Horizon struct {
+	scope string // transaction ids are comparable, and routes valid, only within one scope
+	xmin  int64
+}
+
+// NextHorizon returns the horizon to pass next time, if the caller now routes the dead letters that
+// ChangedSQL selects with the transaction id since.
+func (d Store) NextHorizon(ctx context.Context, conn *pgx.Conn, v table.Info, t Schema, last Horizon) (next Horizon, since int64, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	err = conn.QueryRow(ctx, "/* walrelay:letter-horizon */ SELECT pg_postmaster_start_time()::text, pg_snapshot_xmin(pg_current_snapshot())::xid::text::bigint").
+		Scan(&next.scope, &next.xmin)
+	if err != nil {
+		return next, 0, fmt.Errorf("read the oldest running transaction id: %w", err)
+	}
+	next.scope += fmt.Sprintf(" %d %s", t.OID, v.Definition.Fingerprint)
+	if next.scope == last.scope {
+		since = last.xmin
+	}
+	return next, since, nil
+}
+
+// ChangedSQL returns the condition that dead letter l is open and has to be routed. $4 is an array of
+// the last dead letter that the caller has read, and the result of NextHorizon. Every transaction id is
+// younger than 0.
+func (d Store) ChangedSQL() string {
+	return "l.letter_done_at is null and l.letter > ($4::bigint[])[1] and age(l.xmin) <= age(($4::bigint[])[2]::text::xid)" + d.andInShard()
+}
+
+// UpdateRoutes stores routes.
+func (d Store) UpdateRoutes(ctx context.Context, conn *pgx.Conn, t Schema, routes []Route) error {
+	if len(routes) == 0 {
+		return nil
+	}
+	name := d.outbox.Table.DeadLetters()
+	letters, topics, keys, unknown := make([]int64, len(routes)), make([]string, len(routes)), make([]*string, len(routes)), make([]bool, len(routes))
+	for i, r := range routes {
+		letters[i], topics[i], unknown[i] = r.Letter, r.Topic, r.KeyUnknown
+		if r.Key != nil {
+			keys[i] = new(string(r.Key))
+		}
+	}
+	set := "letter_topic = nullif(r.topic, '')"
+	switch {
+	case !d.outbox.Shard.Whole(): // another key could belong to another shard, whose leader would not notice
+	case t.hasRest:
+		set += `, letter_key = r.key, letter_rest = CASE WHEN r.unknown THEN (coalesce(letter_rest, '{}')::jsonb || '{"key_unknown": true}')::json
+			WHEN letter_rest -> 'key_unknown' IS NOT NULL THEN (letter_rest::jsonb - 'key_unknown')::json ELSE letter_rest END`
+	case slices.Contains(unknown, true):
+		return &postgres.FatalError{Reason: fmt.Sprintf("table %s is too old for a dead letter whose key cannot be read", name), Remedy: "run walrelay migrate up"}
+	default:
+		set += ", letter_key = r.key"
+	}
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	_, err := conn.Exec(ctx, fmt.Sprintf(`/* walrelay:route */ UPDATE %s l SET %s
+		FROM unnest($1::bigint[], $2::text[], $3::text[], $4::boolean[]) r (letter, topic, key, unknown) WHERE l.letter = r.letter`, name.SQL(), set),
+		letters, topics, keys, unknown)
+	if err != nil {
+		return fmt.Errorf("update the topics and keys of dead letters: %w", err)
+	}
+	return nil
+}

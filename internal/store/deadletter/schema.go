@@ -1,0 +1,166 @@
+package deadletter
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/checkpoint"
+	"walrelay/decoder"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+	"walrelay/outbox"
+)
+
+// Schema describes a dead-letter table and how its columns correspond to those of the outbox.
+type Schema struct {
+	OID            uint32
+	Keys           checkpoint.Identity          // the row identity, with dead-letter column names
+	Columns        []decoder.Column             // the event's columns, with outbox column names
+	DecoderOptions decoder.More                 // options for decoding Columns
+	Writes         checkpoint.DeadLetterColumns // how to copy an outbox row
+	HasRows        bool                         // the table is not empty; published and discarded rows count
+	KeyFormat      KeyFormat
+
+	names      outbox.Columns
+	outbox     []attribute          // the columns of the outbox
+	pairs      map[string]attribute // dead-letter columns by outbox column name
+	own        []string             // columns copied from the outbox
+	hasRest    bool                 // the table has letter_rest, for values without a column
+	routesOnly bool                 // see ForRouting
+}
+
+// idColumns returns the quoted columns that identify the outbox row of a dead letter.
+func (t *Schema) idColumns() (row, event string) {
+	return pgx.Identifier{t.Writes.ID}.Sanitize(), pgx.Identifier{t.Writes.EventID}.Sanitize()
+}
+
+// eventIDColumn returns the quoted name and the type of the event id column, or else of the row id.
+func (t *Schema) eventIDColumn() (column, typ string) {
+	l, exists := t.pairs[t.names.EventID]
+	if !exists {
+		l = t.pairs[t.names.ID]
+	}
+	return pgx.Identifier{l.Name}.Sanitize(), l.Type
+}
+
+// ReadSchema inspects the dead-letter table. If it is missing or unusable, why holds the reason and
+// the fix.
+func (d Store) ReadSchema(ctx context.Context, conn *pgx.Conn, v table.Info) (t Schema, why string, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	name := d.outbox.Table.DeadLetters()
+	var permitted bool
+	err = postgres.Pipeline(ctx, conn, func(ctx context.Context) error {
+		return postgres.Query(ctx, conn, `/* walrelay:letter-table */
+SELECT coalesce(t.oid, 0), coalesce(has_table_privilege(t.oid, 'SELECT') AND has_table_privilege(t.oid, 'INSERT')
+       AND has_table_privilege(t.oid, 'UPDATE') AND has_table_privilege(t.oid, 'DELETE'), false)
+FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitted)
+	}, func(ctx context.Context) (err error) {
+		why, err = d.readColumns(ctx, conn, v, &t)
+		return err
+	})
+	switch {
+	case err != nil:
+		return t, "", fmt.Errorf("look up table %s: %w", name, err)
+	case t.OID == 0:
+		return t, fmt.Sprintf("table %s does not exist: run walrelay migrate up", name), nil
+	case !permitted:
+		return t, fmt.Sprintf("role %q lacks privileges on the dead-letter table: GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO %s", d.outbox.Database.User, name.SQL(), pgx.Identifier{d.outbox.Database.User}.Sanitize()), nil
+	case why != "":
+		return t, why, nil
+	}
+	for _, key := range []checkpoint.Key{v.Model.Keys.ID, v.Model.Keys.Witness} {
+		if _, paired := t.pairs[key.Name]; !paired {
+			return t, fmt.Sprintf("table %s has no column %q, which identifies rows: retry or discard its rows with the previous settings, then drop it and run walrelay migrate up", name, key.Name), nil
+		}
+	}
+	if !d.outbox.Shard.Whole() {
+		if err := t.useShardKey(d.outbox, v); err != nil {
+			return t, "", err
+		}
+	}
+	t.Keys, t.KeyFormat = v.Model.Keys, t.keyFormat(conn.PgConn().ParameterStatus("server_encoding"))
+	t.Keys.ID.Name = t.Writes.ID
+	if event, paired := t.pairs[v.Model.Keys.Witness.Name]; paired {
+		t.Keys.Witness.Name, t.Writes.EventID = event.Name, event.Name
+	}
+	t.Writes.Open = v.Model.PendingSQL("(w.o)")
+	if t.Writes.Unique = postgres.Ident(t.Writes.ID); v.HasColumn(d.outbox.Columns.EventID) && d.outbox.Columns.EventID != d.outbox.Columns.ID {
+		t.Writes.Unique += ", " + postgres.Ident(t.Writes.EventID)
+	} else if v.Model.HasIntegerID() && t.hasRest {
+		t.allowReusedIDs()
+		if v.IDGeneration.SQL != "" {
+			t.trackGenerations(d.outbox.SettleTarget(v))
+		}
+	} else if v.IDGeneration.Value != 0 {
+		return t, fmt.Sprintf("table %s is too old for an outbox whose row ids were restarted: run walrelay migrate up", name), nil
+	}
+	if err := postgres.Query(ctx, conn, "/* walrelay:letters */ SELECT EXISTS (SELECT FROM "+name.SQL()+")").Scan(&t.HasRows); err != nil {
+		return t, "", fmt.Errorf("read %s: %w", name, err)
+	}
+	return t, "", nil
+}
+
+// storedID is the name in Columns of the raw value of the dead letter's id column. It differs from
+// the event's row id if the dead letter was renumbered because a newer row reused that id.
+const storedID = "letter_stored_id"
+
+// allowReusedIDs supports an outbox that reuses row ids. If a new dead letter needs the id of an
+// old one, the old one gets a substitute id (checkpoint/displace.go). Both ids are therefore read:
+// the original goes into the published event, and the substitute identifies the row to update.
+func (t *Schema) allowReusedIDs() {
+	t.Writes.Displace = true
+	t.Columns = append(t.Columns, decoder.Column{Name: storedID, TypeOID: pgtype.Int8OID})
+	t.DecoderOptions.ID = storedID
+}
+
+// readColumns matches the columns of both tables. why is set if they are incompatible.
+func (d Store) readColumns(ctx context.Context, conn *pgx.Conn, v table.Info, t *Schema) (why string, err error) {
+	all, letters, err := d.readAttributes(ctx, conn)
+	if err != nil {
+		return "", err
+	}
+	t.names, t.pairs, t.DecoderOptions = d.outbox.Columns, matchColumns(all, letters), v.Model.DecoderOptions
+	t.outbox = slices.DeleteFunc(all, func(a attribute) bool { return a.Dropped })
+	for _, l := range letters {
+		switch {
+		case l.Dropped:
+		case l.Name == "letter_rest":
+			t.hasRest = true
+		case l.Name != "letter" && !strings.HasPrefix(l.Name, "letter_"):
+			t.own = append(t.own, l.Name)
+			if _, paired := t.pairs[l.Name]; !paired && l.Name != decoder.None && t.fieldOf(l.Name) != "" {
+				t.pairs[l.Name] = l // dropped from the outbox, but older dead letters have values
+			}
+		}
+	}
+	t.Writes = t.writeColumns(d.outbox.Table)
+	name := d.outbox.Table.DeadLetters()
+	rows, err := decoder.NewRows(name, d.outbox.Columns, t.readableColumns(), t.DecoderOptions)
+	if err != nil {
+		return err.Error(), nil
+	}
+	t.Columns = rows.Columns()
+	if t.hasRest {
+		return "", nil
+	}
+	for _, c := range t.Columns {
+		a, exists := t.outboxColumn(c.Name)
+		switch l, paired := t.pairs[c.Name]; {
+		case !paired:
+			return fmt.Sprintf("table %s cannot store the column %q of the outbox: run walrelay migrate up", name, c.Name), nil
+		case exists && (a.OID == pgtype.ByteaOID) != (l.OID == pgtype.ByteaOID):
+			return fmt.Sprintf("column %q of table %s is of type %s, which differs from the outbox: run walrelay migrate up", l.Name, name, l.Type), nil
+		}
+	}
+	return "", nil
+}
+
+// DiscardedAt is the published_at value of a discarded row that could not be deleted. Retention
+// treats it as expired.
+const DiscardedAt = "'epoch'"

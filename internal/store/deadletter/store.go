@@ -1,0 +1,113 @@
+// Package deadletter owns the dead-letter table. The relay uses Store. Commands use Admin, which only
+// records requests: the leader executes them, so that each key keeps its order.
+package deadletter
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+)
+
+// Store accesses the dead-letter table of an outbox on the caller's connection.
+type Store struct{ outbox *table.Outbox }
+
+// For returns the store of an outbox. The dead-letter table need not exist.
+func For(o *table.Outbox) Store { return Store{o} }
+
+// andInShard returns an SQL conjunct that selects the dead letters of the relay's shard, or "".
+// They follow their key, so a change of the shard count does not have to move them.
+func (d Store) andInShard() string {
+	if d.outbox.Shard.Whole() {
+		return ""
+	}
+	return " AND " + d.outbox.Shard.OwnsSQL("letter_key")
+}
+
+func (d Store) whereInShard() string { return strings.Replace(d.andInShard(), " AND ", " WHERE ", 1) }
+
+// RequiredColumn distinguishes a usable dead-letter table from another table of its name.
+const RequiredColumn = "letter_code"
+
+// ExistsSQL returns an SQL expression that is true if a dead letter of this generation meets the
+// condition.
+func (d Store) ExistsSQL(condition string, generation checkpoint.Generation) string {
+	name := d.outbox.Table.DeadLetters().SQL()
+	if generation != 0 { // the ids have restarted: exclude dead letters from before that
+		condition += fmt.Sprintf(" AND %s = %d", generationSQL(name, "0"), generation)
+	}
+	return fmt.Sprintf("EXISTS (SELECT FROM %s WHERE %s)", name, condition)
+}
+
+// maxBlockedKeys bounds the blocked keys, which are held in memory.
+const maxBlockedKeys = 100_000
+
+// Count returns the number of open dead letters.
+func (d Store) Count(ctx context.Context, conn *pgx.Conn) (n int, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	name := d.outbox.Table.DeadLetters()
+	if err := conn.QueryRow(ctx, "/* walrelay:count-letters */ SELECT count(*) FROM "+name.SQL()+" WHERE letter_done_at IS NULL"+d.andInShard()).Scan(&n); err != nil {
+		return 0, fmt.Errorf("count the rows of %s: %w", name, err)
+	}
+	return n, nil
+}
+
+// Completed returns the rows of the most recent published or discarded dead letters.
+func (d Store) Completed(ctx context.Context, conn *pgx.Conn, t Schema) (map[checkpoint.Row]struct{}, error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	name := d.outbox.Table.DeadLetters()
+	all := make(map[checkpoint.Row]struct{})
+	id, event := t.idColumns()
+	where := "letter_done_at IS NOT NULL"
+	if t.Writes.Displace {
+		if id == event { // only a reusable id identifies rows, so add the WAL position
+			event = "coalesce(substring(letter_position from '/(.*)'), '')"
+		}
+		// Also return open dead letters that were renumbered because their id was reused. The
+		// unique index no longer matches them, so a redelivered row would be dead-lettered twice.
+		id, where = t.valueSQL("l", t.names.ID), where+" OR letter_rest ->> 'row_id' IS NOT NULL"
+	}
+	rows, err := conn.Query(ctx, fmt.Sprintf("/* walrelay:done */ SELECT %s::text, %s::text FROM %s l WHERE (%s)%s ORDER BY letter DESC LIMIT %d",
+		id, event, name.SQL(), where, d.andInShard(), maxBlockedKeys))
+	if err == nil {
+		err = t.Keys.Scan(rows, func(row checkpoint.Row) error { all[row] = struct{}{}; return nil })
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read the completed dead letters of %s: %w", name, err)
+	}
+	return all, nil
+}
+
+// ReasonCount summarises the open dead letters with one reason and error code.
+type ReasonCount struct {
+	Reason, Code string
+	Rows         int64
+	Oldest       time.Time
+}
+
+// CountByReason returns the largest groups of open dead letters.
+func (d Store) CountByReason(ctx context.Context, conn *pgx.Conn, limit int) ([]ReasonCount, error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	rows, err := conn.Query(ctx, fmt.Sprintf(`/* walrelay:aside */ SELECT letter_reason, coalesce(letter_code, ''), count(*), min(letter_held_at)
+FROM %s WHERE letter_done_at IS NULL%s GROUP BY 1, 2 ORDER BY 3 DESC, 1, 2 LIMIT %d`, d.outbox.Table.DeadLetters().SQL(), d.andInShard(), limit))
+	if err != nil {
+		return nil, fmt.Errorf("count dead letters by reason: %w", err)
+	}
+	all, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (a ReasonCount, err error) {
+		err = row.Scan(&a.Reason, &a.Code, &a.Rows, &a.Oldest)
+		return a, err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("count dead letters by reason: %w", err)
+	}
+	return all, nil
+}

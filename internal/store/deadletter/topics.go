@@ -1,0 +1,45 @@
+package deadletter
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+)
+
+// awaitsTopicSQL is the condition that a dead letter waits only for a missing topic or ACL.
+const awaitsTopicSQL = "letter_done_at IS NULL AND letter_reason = 'poison' AND letter_code = 'topic' AND letter_request IS NULL"
+
+// AwaitedTopics returns the topics that have dead letters because they were missing or unauthorized.
+func (d Store) AwaitedTopics(ctx context.Context, conn *pgx.Conn) ([]string, error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	rows, _ := conn.Query(ctx, fmt.Sprintf("/* walrelay:awaited-topics */ SELECT DISTINCT letter_topic FROM %s WHERE letter_topic IS NOT NULL AND %s",
+		d.outbox.Table.DeadLetters().SQL(), awaitsTopicSQL+d.andInShard()))
+	topics, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	if err != nil {
+		return nil, fmt.Errorf("read the topics that dead letters wait for: %w", err)
+	}
+	return topics, nil
+}
+
+// RetryTopics requests a retry of the dead letters that wait for the topics, as an operator would,
+// and returns their number.
+func (d Store) RetryTopics(ctx context.Context, conn *pgx.Conn, topics []string) (rows int64, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	err = pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
+		tag, err := tx.Exec(ctx, fmt.Sprintf("/* walrelay:retry-topics */ UPDATE %s SET letter_request = 'retry' WHERE letter_topic = ANY ($1::text[]) AND %s",
+			d.outbox.Table.DeadLetters().SQL(), awaitsTopicSQL+d.andInShard()), topics)
+		if rows = tag.RowsAffected(); err != nil || rows == 0 {
+			return err
+		}
+		return d.outbox.NotifyRequest(ctx, tx)
+	})
+	if err != nil {
+		return 0, fmt.Errorf("request a retry of dead letters: %w", err)
+	}
+	return rows, nil
+}

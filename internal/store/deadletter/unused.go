@@ -1,0 +1,50 @@
+package deadletter
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+)
+
+// CheckUnused is for a relay that runs without the dead-letter table. It returns a *postgres.FatalError
+// if dead letters wait there: they would never be published, and newer events would overtake them. why
+// is the reason that ReadSchema gave, or "" if the relay is configured to halt.
+//
+// warning is set if the table may have rows and the role cannot read it.
+func (d Store) CheckUnused(ctx context.Context, conn *pgx.Conn, why string) (warning string, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	name := d.outbox.Table.DeadLetters()
+	var used, readable bool
+	err = conn.QueryRow(ctx, `/* walrelay:letters-used */
+SELECT coalesce(bool_or(pg_relation_size(attrelid) > 0), false),
+       coalesce(bool_or(has_table_privilege(attrelid, 'SELECT') AND NOT row_security_active(attrelid)), false)
+FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = $2`, name.SQL(), RequiredColumn).Scan(&used, &readable)
+	switch {
+	case err != nil:
+		return "", fmt.Errorf("look up table %s: %w", name, err)
+	case !used:
+		return "", nil
+	case !readable:
+		return fmt.Sprintf("role %q cannot read table %s: if dead letters wait there, they are not published and newer events overtake them",
+			d.outbox.Database.User, name), nil
+	}
+	var waiting int
+	err = conn.QueryRow(ctx, "/* walrelay:letters-waiting */ SELECT count(*) FROM "+name.SQL()+
+		" WHERE letter_done_at IS NULL AND letter_request IS DISTINCT FROM 'discard'"+d.andInShard()).Scan(&waiting)
+	switch {
+	case err != nil:
+		return "", fmt.Errorf("count the rows of %s: %w", name, err)
+	case waiting == 0:
+		return "", nil
+	case why != "":
+		return "", &postgres.FatalError{Reason: fmt.Sprintf("dead letters wait in %s (%d), and the relay cannot use that table: %s", name, waiting, why)}
+	}
+	return "", &postgres.FatalError{
+		Reason: fmt.Sprintf("dead letters wait in %s (%d), and a relay that halts instead of dead-lettering would never publish them", name, waiting),
+		Remedy: "run with RELAY_ON_POISON=dead-letter (and RELAY_KEEP_DEAD_LETTERS=true with keep) until walrelay dead-letter list shows none",
+	}
+}

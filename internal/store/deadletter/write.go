@@ -1,0 +1,139 @@
+package deadletter
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/outbox"
+)
+
+// A dead letter stores each value of its row in the corresponding column. If the outbox has gained a
+// column, or a type has changed, the value goes to the JSON column letter_rest in PostgreSQL's text
+// format. That column has three objects:
+//
+//   - "columns" holds the values of unmapped columns, by column name.
+//   - "event" holds those of mapped columns by field, so that they survive a rename. A bytea value
+//     is hexadecimal, and its field has the suffix "_hex".
+//   - "fields" gives the field of each column in "event", in case the mapping changes.
+
+// mapping pairs a configured outbox column with its field in letter_rest.
+type mapping struct{ column, field string }
+
+func mappings(c outbox.Columns) []mapping {
+	return []mapping{
+		{c.ID, "id"}, {c.EventID, "event_id"}, {c.AggregateType, "aggregate_type"}, {c.AggregateID, "aggregate_id"}, {c.EventType, "event_type"},
+		{c.Payload, "payload"}, {c.Headers, "headers"}, {c.Topic, "topic"}, {c.PartitionKey, "partition_key"}, {c.CreatedAt, "created_at"},
+	}
+}
+
+// fieldOf returns the field to which a whole column is mapped, or "".
+func (t *Schema) fieldOf(column string) string {
+	for _, m := range mappings(t.names) {
+		if m.column == column {
+			return m.field
+		}
+	}
+	return ""
+}
+
+// storedName returns the name of an outbox column in letter_rest. The name of its dead-letter column
+// is preferred, because it survives a rename.
+func (t *Schema) storedName(column string) string { return cmp.Or(t.pairs[column].Name, column) }
+
+// printSQL returns a value as PostgreSQL sends it. A cast to text differs from that for some types,
+// such as boolean, char(n) and inet.
+func printSQL(value string) string {
+	return fmt.Sprintf("case when num_nonnulls(%[1]s) = 1 then concat(%[1]s) end", value)
+}
+
+func isInteger(oid uint32) bool {
+	return oid == pgtype.Int2OID || oid == pgtype.Int4OID || oid == pgtype.Int8OID
+}
+
+func isTimestamp(oid uint32) bool { return oid == pgtype.TimestampOID || oid == pgtype.TimestamptzOID }
+
+// switchZoneSQL converts between timestamp and timestamptz, in the database's time zone.
+func switchZoneSQL(value string) string {
+	return "(" + value + " AT TIME ZONE (SELECT reset_val FROM pg_settings WHERE name = 'TimeZone'))"
+}
+
+// convertSQL converts a value of outbox column a to the type of dead-letter column l. It returns ""
+// if the conversion could lose data.
+func convertSQL(value string, a, l attribute) string {
+	switch {
+	case a.Type == l.Type, l.OID == pgtype.Int8OID && isInteger(a.OID):
+		return value
+	case isTimestamp(a.OID) && isTimestamp(l.OID) && a.OID != l.OID:
+		return switchZoneSQL(value)
+	case l.OID == pgtype.TextOID && a.OID != pgtype.ByteaOID, l.OID == pgtype.JSONOID && a.OID == pgtype.JSONBOID:
+		return "(" + printSQL(value) + ")::" + l.Type
+	}
+	return ""
+}
+
+// jsonObject builds the SQL for one object in letter_rest.
+type jsonObject struct{ keys, values []string }
+
+func (r *jsonObject) add(key, value string) {
+	r.keys, r.values = append(r.keys, postgres.Literal(key)), append(r.values, value)
+}
+
+func (r *jsonObject) sql() string {
+	return fmt.Sprintf("json_object(array[%s]::text[], array[%s]::text[])", strings.Join(r.keys, ", "), strings.Join(r.values, ", "))
+}
+
+// writeColumns returns the SQL that copies outbox row w.o. If an older table lacks letter_rest, values
+// without a compatible column use PostgreSQL's assignment cast or are omitted.
+func (t *Schema) writeColumns(table outbox.Table) (w checkpoint.DeadLetterColumns) {
+	w.ID, w.EventID = t.pairs[t.names.ID].Name, cmp.Or(t.pairs[t.names.EventID].Name, t.pairs[t.names.ID].Name)
+	var event, fields, others jsonObject
+	for _, a := range t.outbox {
+		value := "(w.o)." + postgres.Ident(a.Name)
+		l, paired := t.pairs[a.Name]
+		converted := ""
+		if paired {
+			converted = convertSQL(value, a, l)
+		}
+		if paired && converted == "" && !t.hasRest {
+			converted = value
+		}
+		switch field := t.fieldOf(a.Name); {
+		case converted != "":
+			w.Names, w.Values = append(w.Names, postgres.Ident(l.Name)), append(w.Values, converted)
+		case !t.hasRest || a.Name == t.names.PublishedAt:
+		case field == "":
+			others.add(t.storedName(a.Name), printSQL(value))
+		case a.OID == pgtype.ByteaOID:
+			fields.add(t.storedName(a.Name), postgres.Literal(field))
+			event.add(field+"_hex", "encode("+value+", 'hex')")
+		default:
+			fields.add(t.storedName(a.Name), postgres.Literal(field))
+			event.add(field, printSQL(value))
+		}
+	}
+	if len(event.keys)+len(others.keys) > 0 {
+		w.Names = append(w.Names, "letter_rest")
+		w.Values = append(w.Values, fmt.Sprintf("json_build_object('event', %s, 'fields', %s, 'columns', %s)", event.sql(), fields.sql(), others.sql()))
+	}
+	w.Key, w.FromRecord = "w.key", t.fromRecordSQL(table)
+	return w
+}
+
+// fromRecordSQL returns the expression that rebuilds an outbox row from w.record, a JSON object of
+// values in text format. It casts a row literal, because json_populate_record would not parse the
+// text of a JSON column.
+func (t *Schema) fromRecordSQL(table outbox.Table) string {
+	names := make([]string, len(t.outbox))
+	for i, a := range t.outbox {
+		names[i] = postgres.Literal(a.Name)
+	}
+	return fmt.Sprintf(`(select '(' ||
+		string_agg(coalesce('"' || replace(replace(r.value, chr(92), repeat(chr(92), 2)), '"', '""') || '"', ''), ',' order by c.n) || ')'
+		from unnest(array[%s]) with ordinality c (name, n) left join json_each_text(w.record::json) r on r.key = c.name)::%s`,
+		strings.Join(names, ", "), table.SQL())
+}

@@ -1,0 +1,140 @@
+package slot
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+)
+
+const (
+	// createTimeout bounds the creation of a slot, which waits for every running write transaction
+	// in the cluster.
+	createTimeout = 30 * time.Second
+
+	// cleanupTimeout bounds the cancellation of a slot creation.
+	cleanupTimeout = 5 * time.Second
+
+	cancelInterval = 100 * time.Millisecond // between two requests to cancel one statement
+
+	writerPoll = 100 * time.Millisecond // between two checks for running transactions
+)
+
+// Create issues CREATE_REPLICATION_SLOT. snapshot and option give the same snapshot action in the
+// old keyword syntax and in the option syntax, which failover slots require.
+func (m *Manager) Create(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn, v table.Info, snapshot, option string) error {
+	defer m.cancelOnTimeout(ctx, repl)()
+	cleanupCtx, done := postgres.WithGracePeriod(ctx, cleanupTimeout)
+	defer done()
+	createCtx, done := context.WithTimeout(cleanupCtx, 2*createTimeout)
+	defer done()
+	if m.Failover && v.Version >= 170000 {
+		snapshot = fmt.Sprintf("(SNAPSHOT '%s', FAILOVER true)", option)
+	}
+	m.Log.Info("creating slot; this waits for running write transactions", "slot", m.Names.Slot())
+	if _, err := postgres.QuerySimple(createCtx, repl, fmt.Sprintf(`CREATE_REPLICATION_SLOT "%s" LOGICAL pgoutput %s`, m.Names.Slot(), snapshot)); err != nil {
+		if ctx.Err() != nil { // the caller cancelled the statement, so do not look for a transaction to blame
+			return fmt.Errorf("create slot %q: %w", m.Names.Slot(), err)
+		}
+		return m.slotError(createCtx, sql, err)
+	}
+	return nil
+}
+
+// cancelOnTimeout cancels the connection's statement after createTimeout or when ctx ends. Closing
+// the connection is not enough: the walsender would keep waiting and leave a slot behind, and it
+// ignores statement_timeout.
+//
+// A cancel request that arrives before the statement has no effect, so it is repeated until stop is
+// called. Once stop returns, no request can hit the next statement.
+func (m *Manager) cancelOnTimeout(ctx context.Context, repl *pgconn.PgConn) (stop func()) {
+	running, end := context.WithCancel(context.WithoutCancel(ctx))
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		late := time.NewTimer(createTimeout)
+		defer late.Stop()
+		select {
+		case <-running.Done():
+		case <-ctx.Done():
+		case <-late.C:
+		}
+		limit, done := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+		defer done()
+		for running.Err() == nil && limit.Err() == nil {
+			if err := repl.CancelRequest(limit); err != nil && running.Err() == nil {
+				m.Log.Warn("could not cancel the creation of the slot", "error", err)
+			}
+			_ = postgres.Sleep(running, cancelInterval)
+		}
+	}()
+	return func() {
+		end()
+		<-ended
+	}
+}
+
+// freeSlotAdvice names no slot to drop: an inactive one may belong to a standby that is restarting.
+const freeSlotAdvice = "raise max_replication_slots, or ask the owners of the slots in pg_replication_slots whether one is no longer needed"
+
+// slotError explains why the slot could not be created.
+func (m *Manager) slotError(ctx context.Context, sql *pgx.Conn, err error) error {
+	var pg *pgconn.PgError
+	if !errors.As(err, &pg) {
+		return fmt.Errorf("create slot %q: %w", m.Names.Slot(), err)
+	}
+	switch pg.Code {
+	case "53400":
+		return &postgres.ModeError{
+			Cause:  "no_slot",
+			Reason: "every replication slot of the server is in use",
+			Remedy: freeSlotAdvice,
+			Err:    err,
+		}
+	case "42601":
+		return postgres.ReplicationCommandError(m.Outbox.Database, err)
+	case "42501":
+		return postgres.NoReplicationError(m.Outbox.Database.User, err)
+	case "57014":
+		return fmt.Errorf("slot %q could not be created within %v: it waits for %s: %w", m.Names.Slot(), createTimeout, blocker(ctx, sql), err)
+	}
+	return fmt.Errorf("create slot %q: %w", m.Names.Slot(), err)
+}
+
+// AwaitWriters waits for all currently running write transactions to end. It allocates a
+// transaction id as the upper bound. A snapshot's xmax would not do: it follows the last completed
+// transaction, and running ones can have higher ids.
+func (m *Manager) AwaitWriters(ctx context.Context, sql *pgx.Conn) error {
+	read := func(what string) (n uint64, err error) {
+		limited, done := postgres.WithTimeout(ctx)
+		defer done()
+		var text string
+		if err = sql.QueryRow(limited, "/* walrelay:running */ SELECT "+what+"::text").Scan(&text); err != nil {
+			return 0, fmt.Errorf("check for running transactions: %w", err)
+		}
+		_, err = fmt.Sscan(text, &n)
+		return n, err
+	}
+	own, err := read("pg_current_xact_id()")
+	if err != nil {
+		return err
+	}
+	for deadline := time.Now().Add(createTimeout); ; {
+		oldest, err := read("pg_snapshot_xmin(pg_current_snapshot())")
+		if err != nil || oldest > own {
+			return err
+		}
+		if time.Now().After(deadline) {
+			return fmt.Errorf("slot %q is not ready: a transaction whose rows it may lack has not ended within %v: %s", m.Names.Slot(), createTimeout, blocker(ctx, sql))
+		}
+		if err := postgres.Sleep(ctx, writerPoll); err != nil {
+			return err
+		}
+	}
+}

@@ -1,0 +1,157 @@
+package slot
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/base/size"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+)
+
+// Manager inspects, validates and creates the slot and the publication of one outbox.
+type Manager struct {
+	Outbox         *table.Outbox
+	Names          *Names
+	MaxRetainedWAL size.Bytes   // 0 is unlimited
+	Failover       bool         // create failover slots on PostgreSQL 17 and later
+	Log            *slog.Logger // required for creating a slot or publication
+
+	// OnClock, if set, receives the server's time with the local times before and after reading it.
+	OnClock func(before, server, after time.Time)
+}
+
+// Owner identifies the outbox for Apply.
+func (m *Manager) Owner() Owner {
+	return Owner{Table: m.Outbox.Table, Publication: m.Names.Publication()}
+}
+
+// CheckSlot returns an error if the relay cannot stream from the existing slot. It advises replacing
+// the slot only if it belongs to this outbox.
+func (m *Manager) CheckSlot(ctx context.Context, conn *pgx.Conn, w Status, database string) error {
+	unusable := m.checkUsable(w, database)
+	if _, foreign := errors.AsType[*postgres.FatalError](unusable); foreign {
+		return unusable
+	}
+	return cmp.Or(m.checkOwner(ctx, conn, w), unusable)
+}
+
+// checkOwner returns an error if the slot belongs to another outbox. If two relays shared a slot,
+// each would confirm, and so discard, WAL with the other's events.
+func (m *Manager) checkOwner(ctx context.Context, conn *pgx.Conn, w Status) error {
+	if len(w.otherOutboxes) > 0 {
+		return m.CheckPublication(w, table.Info{TableOID: w.TableOID})
+	}
+	err := m.Owner().Verify(ctx, conn, m.Names.Slot())
+	if other, foreign := errors.AsType[*ForeignError](err); foreign {
+		return &postgres.ModeError{
+			Cause:  "slot_taken",
+			Reason: fmt.Sprintf("slot %q belongs to %s", other.Slot, other.Owner),
+			Remedy: NamesAdvice(m.Outbox.Table),
+		}
+	}
+	return err
+}
+
+// checkUsable returns a FatalError for another application's slot, and a ModeError for one that must
+// be replaced.
+func (m *Manager) checkUsable(w Status, database string) error {
+	advice := m.ReplaceAdvice()
+	switch {
+	case w.Plugin == "":
+		return &postgres.FatalError{
+			Reason: fmt.Sprintf("slot %q belongs to another application: it is a physical slot", m.Names.Slot()),
+			Remedy: "set REPLICATION_SLOT to another name",
+		}
+	case w.Plugin != "pgoutput":
+		return &postgres.FatalError{
+			Reason: fmt.Sprintf("slot %q belongs to another application: its plugin is %q, not pgoutput", m.Names.Slot(), w.Plugin),
+			Remedy: "set REPLICATION_SLOT to another name",
+		}
+	case w.SlotDatabase != database:
+		return &postgres.FatalError{
+			Reason: fmt.Sprintf("slot %q belongs to database %q, not to %q", m.Names.Slot(), w.SlotDatabase, database),
+			Remedy: "set REPLICATION_SLOT to another name",
+		}
+	case w.WALStatus == "lost" || w.Invalidation != "":
+		reason := w.Invalidation
+		if reason == "" {
+			reason = "it exceeded max_slot_wal_keep_size"
+		}
+		return &postgres.ModeError{
+			Cause:  "slot_lost",
+			Reason: fmt.Sprintf("slot %q is lost: %s", m.Names.Slot(), reason),
+			Remedy: advice,
+		}
+	case w.TwoPhase:
+		// Since PostgreSQL 15 such a slot sends prepared transactions regardless of the client's
+		// options.
+		return &postgres.ModeError{
+			Cause:  "slot_lost",
+			Reason: fmt.Sprintf("slot %q was created with two_phase: PostgreSQL would send the rows of prepared transactions before they are committed", m.Names.Slot()),
+			Remedy: "set REPLICATION_SLOT to another name; or, if no other consumer needs the slot and it holds no event whose row is deleted, " + advice,
+		}
+	}
+	return nil
+}
+
+// ReplaceAdvice tells the operator how to replace an unusable slot.
+func (m *Manager) ReplaceAdvice() string {
+	if m.Outbox.AfterPublish == checkpoint.Keep {
+		return DropSQL(m.Names.Slot()) + " and publish the events that it held as in docs/modes.md#recovery-with-keep"
+	}
+	return fmt.Sprintf("SELECT pg_drop_replication_slot('%s') and start walrelay again: it publishes the pending rows from the table and creates a new slot (without table walrelay_state: publish or mark them first, %s)",
+		m.Names.Slot(), m.Outbox.CountPendingSQL())
+}
+
+// A slot is over its limit if less than 1/keepShare of max_slot_wal_keep_size remains, so that the
+// relay acts before PostgreSQL invalidates it.
+const keepShare = 10
+
+// OverLimit describes why the slot retains too much WAL, or returns "" if it does not.
+func (m *Manager) OverLimit(w Status) string {
+	retained := Lag(w.Current, w.Restart)
+	switch {
+	case !w.Slot || w.Restart == 0:
+		return ""
+	case m.MaxRetainedWAL > 0 && retained > uint64(m.MaxRetainedWAL):
+		return fmt.Sprintf("slot %q retains %v of WAL, more than REPLICATION_MAX_RETAINED_WAL=%v", m.Names.Slot(), size.Bytes(retained>>20<<20), m.MaxRetainedWAL)
+	case w.SafeWALSize >= 0 && w.KeepSize > 0 && w.SafeWALSize < w.KeepSize/keepShare:
+		return fmt.Sprintf("slot %q is about to be lost: %v of max_slot_wal_keep_size=%v are left", m.Names.Slot(), size.Bytes(w.SafeWALSize>>20<<20), size.Bytes(w.KeepSize))
+	}
+	return ""
+}
+
+// CaughtUp reports whether the slot retains mostly WAL that the relay has already confirmed.
+// PostgreSQL keeps such WAL from the start of the oldest open write transaction in the cluster, and
+// for some seconds after its end. Dropping the slot would lose events of a healthy stream, and no new
+// slot could be created until that transaction ends.
+func (m *Manager) CaughtUp(w Status) bool {
+	unconfirmed := Lag(w.Current, w.ConfirmedFlush)
+	return unconfirmed < Lag(w.ConfirmedFlush, w.Restart) && (m.MaxRetainedWAL == 0 || unconfirmed <= uint64(m.MaxRetainedWAL))
+}
+
+// ExplainRetention describes what retains the WAL of a slot that has caught up, and the fix.
+func ExplainRetention(ctx context.Context, conn *pgx.Conn) (cause, remedy string) {
+	const limit = "; the relay keeps the slot, and PostgreSQL invalidates it at max_slot_wal_keep_size"
+	open, err := Writers(ctx, conn)
+	if err != nil || len(open) == 0 {
+		return "the relay has caught up, and found no long-running write transaction",
+			"if the WAL is not released within a minute, see pg_stat_activity, column backend_xid, and pg_prepared_xacts" + limit
+	}
+	// No statement is offered: the transaction that retained the WAL may have ended a moment ago.
+	return fmt.Sprintf("the relay has caught up, but PostgreSQL retains WAL for open write transactions; the oldest is %s", open[0]),
+		"if that transaction is long-running, have its owner commit it or roll it back" + limit
+}
+
+// DropSQL returns the statement with which an operator drops a slot.
+func DropSQL(name string) string {
+	return "SELECT pg_drop_replication_slot(" + postgres.Literal(name) + ")"
+}

@@ -1,0 +1,142 @@
+package slot
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+	"walrelay/outbox"
+)
+
+// OtherOutboxes returns the outbox tables, other than except, that the publication lists
+// explicitly.
+func OtherOutboxes(ctx context.Context, conn *pgx.Conn, publication string, except outbox.Table) ([]outbox.Table, error) {
+	limited, done := postgres.WithTimeout(ctx)
+	defer done()
+	rows, err := conn.Query(limited, `/* walrelay:published */
+SELECT n.nspname::text, c.relname::text FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid
+JOIN pg_class c ON c.oid = r.prrelid JOIN pg_namespace n ON n.oid = c.relnamespace WHERE p.pubname = $1`, publication)
+	if err != nil {
+		return nil, fmt.Errorf("list the tables of publication %q: %w", publication, err)
+	}
+	published, err := pgx.CollectRows(rows, pgx.RowToStructByPos[outbox.Table])
+	if err != nil {
+		return nil, fmt.Errorf("list the tables of publication %q: %w", publication, err)
+	}
+	if len(published) == 0 {
+		return nil, nil
+	}
+	taken, _, err := table.Discover(ctx, conn)
+	return slices.DeleteFunc(taken, func(t outbox.Table) bool { return t == except || !slices.Contains(published, t) }), err
+}
+
+// EnsurePublication creates the publication if it is missing, and validates it.
+func (m *Manager) EnsurePublication(ctx context.Context, sql *pgx.Conn, w Status, v table.Info) (err error) {
+	if !w.Publication {
+		if _, err := postgres.QuerySimple(ctx, sql.PgConn(), "/* walrelay:publication */ "+m.createPublicationSQL(v)); err != nil {
+			if _, fromServer := errors.AsType[*pgconn.PgError](err); !fromServer || postgres.IsLockTimeout(err) || postgres.IsShutdown(err) {
+				return fmt.Errorf("create publication %q: %w", m.Names.Publication(), err)
+			}
+			command := m.createPublicationSQL(v)
+			if id := m.Outbox.Shard; !id.Whole() {
+				command = fmt.Sprintf("RELAY_SHARDS=%d walrelay migrate up", id.Count)
+			}
+			return &postgres.ModeError{
+				Cause:  "publication",
+				Reason: fmt.Sprintf("publication %q does not exist and cannot be created", m.Names.Publication()),
+				Remedy: "run as the owner of the table: " + command,
+				Err:    err,
+			}
+		}
+		m.Log.Info("publication created", "publication", m.Names.Publication(), "table", m.Outbox.Table.String())
+		if w, err = m.Status(ctx, sql); err != nil {
+			return err
+		}
+	}
+	return m.CheckPublication(w, v)
+}
+
+// CheckPublication returns an error unless inserts into the table reach the stream with all
+// required columns. After an error, the caller must not confirm the LSN of a keepalive: it could
+// lie past rows that the publication omitted.
+func (m *Manager) CheckPublication(w Status, v table.Info) error {
+	if err := cmp.Or(m.Outbox.CheckChild(w.child), m.checkShardPublication(w, v)); err != nil {
+		return err
+	}
+	name := pgx.Identifier{m.Names.Publication()}.Sanitize()
+	missed := ""
+	if w.Slot {
+		missed = "; rows committed meanwhile are in the table but not in the stream"
+	}
+	switch {
+	case w.TableOID != v.TableOID:
+		return &postgres.ModeError{
+			Cause:  "publication",
+			Reason: fmt.Sprintf("table %s was dropped or replaced by another table", m.Outbox.Table),
+			Remedy: fmt.Sprintf("ALTER PUBLICATION %s SET TABLE %s (ADD TABLE if the publication has other tables to keep) and start walrelay again%s",
+				name, m.Outbox.Table.SQL(), missed),
+		}
+	case !w.Publication:
+		return &postgres.ModeError{
+			Cause:  "publication",
+			Reason: fmt.Sprintf("publication %q does not exist", m.Names.Publication()),
+			Remedy: m.createPublicationSQL(v) + missed,
+		}
+	case len(w.otherOutboxes) > 0:
+		return &postgres.ModeError{
+			Cause:  "publication",
+			Reason: fmt.Sprintf("publication %q does not publish table %s: it belongs to %s", m.Names.Publication(), m.Outbox.Table, table.FormatNames(w.otherOutboxes)),
+			Remedy: NamesAdvice(m.Outbox.Table),
+		}
+	case !w.Inserts:
+		return &postgres.ModeError{
+			Cause:  "publication",
+			Reason: fmt.Sprintf("publication %q does not publish inserts", m.Names.Publication()),
+			Remedy: fmt.Sprintf("ALTER PUBLICATION %s SET (publish = 'insert')%s", name, missed),
+		}
+	case !w.Member && !w.ViaRoot:
+		return &postgres.ModeError{
+			Cause:  "publication",
+			Reason: fmt.Sprintf("publication %q does not publish table %s", m.Names.Publication(), m.Outbox.Table),
+			Remedy: fmt.Sprintf("ALTER PUBLICATION %s ADD TABLE %s; for a partitioned table also ALTER PUBLICATION %s SET (publish_via_partition_root = true)%s", name, m.Outbox.Table.SQL(), name, missed),
+		}
+	case !w.Member:
+		return &postgres.ModeError{
+			Cause:  "publication",
+			Reason: fmt.Sprintf("publication %q does not publish table %s", m.Names.Publication(), m.Outbox.Table),
+			Remedy: fmt.Sprintf("ALTER PUBLICATION %s ADD TABLE %s%s", name, m.Outbox.Table.SQL(), missed),
+		}
+	case len(w.MissingColumns) > 0:
+		return &postgres.ModeError{
+			Cause:  "publication",
+			Reason: fmt.Sprintf("publication %q omits columns of table %s: %s", m.Names.Publication(), m.Outbox.Table, strings.Join(w.MissingColumns, ", ")),
+			Remedy: m.wholeTableSQL(w.RowFilter) + "; streaming a GENERATED column requires PostgreSQL 18 and publish_generated_columns = stored",
+		}
+	}
+	return nil
+}
+
+// wholeTableSQL returns statements that remove the column list and keep the row filter. SET TABLE
+// would also remove the publication's other tables.
+func (m *Manager) wholeTableSQL(filter string) string {
+	name, table := pgx.Identifier{m.Names.Publication()}.Sanitize(), m.Outbox.Table.SQL()
+	if filter != "" {
+		filter = " WHERE " + filter
+	}
+	return fmt.Sprintf("BEGIN; ALTER PUBLICATION %s DROP TABLE %s; ALTER PUBLICATION %s ADD TABLE %s%s; COMMIT", name, table, name, table, filter)
+}
+
+const publicationOptions = "publish = 'insert', publish_via_partition_root = true"
+
+func (m *Manager) createPublicationSQL(v table.Info) string {
+	return fmt.Sprintf("CREATE PUBLICATION %s FOR TABLE %s WITH (%s)",
+		pgx.Identifier{m.Names.Publication()}.Sanitize(), m.memberSQL(v), publicationOptions)
+}

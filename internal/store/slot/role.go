@@ -1,0 +1,48 @@
+package slot
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+)
+
+// asLoginRole calls f, which uses conn, and repeats it as the login role if permission is denied.
+// A replication connection needs REPLICATION on the login role, whereas the slot functions check the
+// current role. The two differ after ALTER ROLE ... SET role, or with options=-c role=... in the URL.
+func asLoginRole(ctx context.Context, conn *pgx.Conn, f func() error) error {
+	if err := f(); !postgres.IsPermissionDenied(err) {
+		return err
+	}
+	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(ctx, "SET LOCAL ROLE NONE"); err != nil {
+			return err
+		}
+		return f()
+	})
+}
+
+// exec runs a statement that calls a slot function.
+func exec(ctx context.Context, conn *pgx.Conn, sql string, args ...any) error {
+	return asLoginRole(ctx, conn, func() error {
+		_, err := conn.Exec(ctx, sql, args...)
+		return err
+	})
+}
+
+// CheckDrop returns an error if the role may not drop slots. It changes nothing: no slot can have
+// the name that it tries, and PostgreSQL checks privileges before it looks for the slot.
+func CheckDrop(ctx context.Context, conn *pgx.Conn) error {
+	err := exec(ctx, conn, "/* walrelay:may-drop */ SELECT pg_drop_replication_slot('walrelay privilege check')")
+	if !postgres.IsPermissionDenied(err) {
+		return nil
+	}
+	user := conn.Config().User
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("role %q may not drop slots", user),
+		Remedy: "GRANT EXECUTE ON FUNCTION pg_drop_replication_slot(name) TO " + postgres.Ident(user),
+		Err:    err,
+	}
+}

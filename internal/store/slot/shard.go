@@ -1,0 +1,105 @@
+package slot
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/shard"
+	"walrelay/internal/store/table"
+)
+
+// ForShard returns a manager for a shard of the same table, with its own Outbox and Names.
+func (m *Manager) ForShard(id shard.ID) *Manager {
+	part, outbox := *m, *m.Outbox
+	part.Outbox, part.Names = &outbox, NewShardNames(m.Names.configured.slot, m.Names.configured.publication, id)
+	outbox.Shard, outbox.Names = id, part.Names
+	return &part
+}
+
+// checkShardPublication returns an error unless a shard's publication selects exactly its rows.
+// With any other filter, shards would miss rows or publish each other's.
+func (m *Manager) checkShardPublication(w Status, v table.Info) error {
+	if m.Outbox.Shard.Whole() || len(w.otherOutboxes) > 0 || w.Publishes() && m.Outbox.HasFilter(v, w.RowFilter) {
+		return nil
+	}
+	return &postgres.ModeError{
+		Cause:  "publication",
+		Reason: fmt.Sprintf("publication %q is missing or does not publish exactly the rows of shard %v of table %s", m.Names.Publication(), m.Outbox.Shard, m.Outbox.Table),
+		Remedy: fmt.Sprintf("run walrelay reshard %d as the owner of the table, which creates or corrects the publications", m.Outbox.Shard.Count),
+	}
+}
+
+// EnsureShardPublications calls EnsurePublication for each of count shards. The publications have
+// no effect until a slot is read with them.
+func (m *Manager) EnsureShardPublications(ctx context.Context, conn *pgx.Conn, count int) error {
+	return m.eachPublication(ctx, conn, count, (*Manager).EnsurePublication)
+}
+
+// RepairShardPublications is like EnsureShardPublications, but also corrects existing ones.
+func (m *Manager) RepairShardPublications(ctx context.Context, conn *pgx.Conn, count int) error {
+	return m.eachPublication(ctx, conn, count, (*Manager).repairPublication)
+}
+
+func (m *Manager) eachPublication(ctx context.Context, conn *pgx.Conn, count int, f func(*Manager, context.Context, *pgx.Conn, Status, table.Info) error) error {
+	for _, id := range shard.All(count) {
+		part := m.ForShard(id)
+		v, err := part.Outbox.Describe(ctx, conn)
+		if err == nil {
+			err = part.Outbox.CheckRowFilters(v)
+		}
+		if err != nil {
+			return err
+		}
+		w, err := part.Status(ctx, conn)
+		if err == nil {
+			err = f(part, ctx, conn, w, v)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// repairPublication is like EnsurePublication, but also corrects the publication of a shard.
+func (m *Manager) repairPublication(ctx context.Context, conn *pgx.Conn, w Status, v table.Info) (err error) {
+	if w.Publication && m.checkShardPublication(w, v) != nil {
+		if _, err := postgres.QuerySimple(ctx, conn.PgConn(), fmt.Sprintf("ALTER PUBLICATION %[1]s SET (%[2]s); ALTER PUBLICATION %[1]s SET TABLE %[3]s",
+			postgres.Ident(m.Names.Publication()), publicationOptions, m.memberSQL(v))); err != nil {
+			return fmt.Errorf("correct publication %q: %w", m.Names.Publication(), err)
+		}
+		w, err = m.Status(ctx, conn)
+	}
+	if err != nil {
+		return err
+	}
+	return m.EnsurePublication(ctx, conn, w, v)
+}
+
+// memberSQL returns the table as a publication lists it.
+func (m *Manager) memberSQL(v table.Info) string {
+	if m.Outbox.Shard.Whole() {
+		return m.Outbox.Table.SQL()
+	}
+	return fmt.Sprintf("%s WHERE (%s)", m.Outbox.Table.SQL(), v.Definition.Filter)
+}
+
+// DropShardPublication drops the publication of a shard. It never drops that of a whole table.
+func (m *Manager) DropShardPublication(ctx context.Context, conn *pgx.Conn) error {
+	w, err := m.Status(ctx, conn)
+	if err != nil || m.Outbox.Shard.Whole() || !w.Member {
+		return err
+	}
+	if _, err := postgres.QuerySimple(ctx, conn.PgConn(), "DROP PUBLICATION IF EXISTS "+postgres.Ident(m.Names.Publication())); err != nil {
+		return fmt.Errorf("drop publication %q: %w", m.Names.Publication(), err)
+	}
+	return nil
+}
+
+// CreateWithSQL creates the slot on an ordinary connection, and disables its lock_timeout.
+func (m *Manager) CreateWithSQL(ctx context.Context, conn *pgx.Conn, v table.Info) error {
+	return (&Planner{Conn: conn, Outbox: *m.Outbox, Info: v, Slot: m.Names.Slot(), Failover: m.Failover}).create(ctx)
+}

@@ -1,0 +1,41 @@
+package state
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/catalog"
+)
+
+// OwnTables describes the relay's own tables, and the objects that show an earlier installation.
+type OwnTables struct {
+	State, DeadLetters uint32 // OIDs; 0 if the table does not exist
+	Slot, Publication  bool
+	Subscriber         bool // the database subscribes to some table; see ReadSubscription
+}
+
+// Shape returns the properties that walrelay_state must keep.
+func (t Table) Shape() catalog.Shape {
+	return catalog.Shape{
+		Table: t.SQLName(), Key: []string{"outbox", "shard"},
+		Defaults: map[string]string{"shard": "0", "phase": "''", "paused_topics": "'{}'", "pause_asked": "false", "updated_at": "now()"},
+	}
+}
+
+// ReadOwnTables queries the catalog. It takes no lock on a table.
+func (t Table) ReadOwnTables(ctx context.Context, conn *pgx.Conn) (found OwnTables, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	err = postgres.Query(ctx, conn, `/* walrelay:own-tables */
+SELECT coalesce(to_regclass($1)::oid, 0), coalesce(to_regclass($2)::oid, 0),
+       EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $3 AND database = current_database()),
+       EXISTS (SELECT FROM pg_publication WHERE pubname = $4), EXISTS (SELECT FROM pg_subscription_rel)`,
+		t.SQLName(), t.outbox.Table.DeadLetters().SQL(), t.outbox.Names.Slot(), t.outbox.Names.Publication()).Scan(&found.State, &found.DeadLetters, &found.Slot, &found.Publication, &found.Subscriber)
+	if err != nil {
+		return found, fmt.Errorf("look up the relay's tables: %w", err)
+	}
+	return found, nil
+}

@@ -1,0 +1,48 @@
+package state
+
+import (
+	"context"
+	"maps"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/store/shard"
+	"walrelay/internal/store/table"
+)
+
+// ReadTablePause returns what is paused or unacknowledged in any shard of the table.
+func (t Table) ReadTablePause(ctx context.Context, conn *pgx.Conn, v table.Info) (Pause, error) {
+	all := Pause{Topics: make(map[string]time.Time)}
+	l, err := t.ReadSharding(ctx, conn, v)
+	if err != nil {
+		return all, err
+	}
+	for _, id := range shard.All(l.Count) {
+		p, err := t.Shard(id).ReadPause(ctx, conn)
+		if err != nil {
+			return all, err
+		}
+		if all.Since.IsZero() {
+			all.Since = p.Since
+		}
+		maps.Copy(all.Topics, p.Topics)
+		all.Unacknowledged = all.Unacknowledged || p.Unacknowledged
+	}
+	return all, nil
+}
+
+// RequestTablePause is RequestPause for every shard. It repeats the request if the shard count has
+// changed meanwhile.
+func (t Table) RequestTablePause(ctx context.Context, conn *pgx.Conn, v table.Info, pause bool, topics []string) error {
+	for requested := 0; ; {
+		l, err := t.ReadSharding(ctx, conn, v)
+		if err != nil || l.Count == requested {
+			return err
+		}
+		if err := t.requestPause(ctx, conn, t.names(l.Count), pause, topics); err != nil {
+			return err
+		}
+		requested = l.Count
+	}
+}

@@ -1,0 +1,135 @@
+package state
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+	"walrelay/outbox"
+)
+
+// Progress records how far the stream is settled and published. It is written after the rows are
+// settled and in the same database, so it remains valid after a crash, failover or restore.
+type Progress struct {
+	Settled   outbox.Position // all rows before it are settled; has no timeline; zero if unknown
+	Published outbox.Position // all rows before it are on Kafka; zero unless it is after Settled
+	Process   string          // the last leader; empty if unknown
+}
+
+// progressShard is the value of walrelay_state.shard in the row that stores Progress. Each row with
+// a lower value records a cluster from which the database has moved.
+const progressShard = -1
+
+// ReadProgress returns the progress of a stream, which is identified by its slot and publication
+// names. The result is zero if the row belongs to another cluster, table or stream, or is past the
+// end of the WAL.
+func (t Table) ReadProgress(ctx context.Context, conn *pgx.Conn, v table.Info, stream string) (p *Progress, err error) {
+	p = new(Progress)
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	var text string
+	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:progress */
+SELECT coalesce(s.snapshot, ''), coalesce(s.until_lsn, '0/0') FROM %s s
+WHERE s.outbox = $1 AND s.shard = %d AND s.table_oid = $2 AND s.system_id = (SELECT system_identifier FROM pg_control_system()) AND s.until_lsn <= %s`,
+		t.SQLName(), progressShard, postgres.InsertLSNSQL), t.Name(), v.TableOID).Scan(&text, &p.Settled.LSN)
+	if errors.Is(err, pgx.ErrNoRows) {
+		return new(Progress), nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read the progress in %s: %w", t.SQLName(), err)
+	}
+	if !p.parse(text, stream) {
+		return new(Progress), nil
+	}
+	return p, nil
+}
+
+// text encodes the fields that have no column as "process ordinal[+lsn+ordinal] stream". The
+// optional part is Published, which earlier releases ignore.
+func (p Progress) text(stream string) string {
+	published := ""
+	if p.Settled.Before(p.Published) {
+		published = fmt.Sprintf("+%d+%d", uint64(p.Published.LSN), p.Published.Ordinal)
+	}
+	return fmt.Sprintf("%s %d%s %s", p.Process, p.Settled.Ordinal, published, stream)
+}
+
+// parse decodes text and reports whether it belongs to stream.
+func (p *Progress) parse(text, stream string) bool {
+	process, rest, _ := strings.Cut(text, " ")
+	positions, name, _ := strings.Cut(rest, " ")
+	var published outbox.Position
+	n, _ := fmt.Sscanf(positions, "%d+%d+%d", &p.Settled.Ordinal, (*uint64)(&published.LSN), &published.Ordinal)
+	if n == 3 {
+		p.Published = published
+	}
+	p.Process = process
+	return n > 0 && name == stream
+}
+
+// ClaimProgress records this process as the leader at the start of a session. It returns false,
+// without waiting, if the row is locked.
+func (t Table) ClaimProgress(ctx context.Context, lockHolder *pgconn.PgConn, v table.Info, p Progress, stream string) (claimed bool, err error) {
+	rows, err := postgres.QuerySimple(ctx, lockHolder, fmt.Sprintf(`/* walrelay:lead */
+WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = %[2]s AND shard = %[3]d FOR UPDATE SKIP LOCKED)
+INSERT INTO %[1]s AS s (outbox, shard, table_oid, system_id, snapshot, until_lsn)
+SELECT %[2]s, %[3]d, %[4]d, system_identifier, %[5]s, %[6]s FROM pg_control_system()
+WHERE EXISTS (SELECT FROM locked) OR NOT EXISTS (SELECT FROM %[1]s WHERE outbox = %[2]s AND shard = %[3]d)
+ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id,
+  snapshot = excluded.snapshot, until_lsn = excluded.until_lsn, updated_at = now() RETURNING shard`,
+		t.SQLName(), postgres.Literal(t.Name()), progressShard, v.TableOID, postgres.Literal(p.text(stream)), postgres.Literal(p.Settled.LSN.String())))
+	if err != nil {
+		return false, fmt.Errorf("write %s: %w", t.SQLName(), err)
+	}
+	return len(rows) > 0, nil
+}
+
+// ProgressUnlocked reports whether ClaimProgress would find the row unlocked now.
+func (t Table) ProgressUnlocked(ctx context.Context, conn *pgx.Conn) (bool, error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	tag, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:progress-unlocked */ SELECT FROM %s WHERE outbox = $1 AND shard = %d FOR UPDATE SKIP LOCKED",
+		t.SQLName(), progressShard), t.Name())
+	if postgres.IsLockTimeout(err) {
+		return false, nil
+	}
+	if err != nil {
+		return false, fmt.Errorf("lock the progress in %s: %w", t.SQLName(), err)
+	}
+	return tag.RowsAffected() > 0, nil
+}
+
+// AdvanceProgress updates the progress. It returns false if the row is locked or another process
+// has claimed it. If durable is set, the commit waits for the local WAL flush.
+func (t Table) AdvanceProgress(ctx context.Context, conn *pgx.Conn, p Progress, stream string, durable bool) (advanced bool, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	commit := "off"
+	if durable {
+		commit = "local"
+	}
+	tag, err := conn.Exec(ctx, fmt.Sprintf(`/* walrelay:move */
+WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = $1 AND shard = %[2]d AND starts_with(snapshot, $2) FOR UPDATE SKIP LOCKED)
+UPDATE %[1]s SET snapshot = $3, until_lsn = $4, updated_at = now()
+WHERE outbox = $1 AND shard = %[2]d AND EXISTS (SELECT FROM locked) AND set_config('synchronous_commit', '%[3]s', true) IS NOT NULL`,
+		t.SQLName(), progressShard, commit), t.Name(), p.Process+" ", p.text(stream), p.Settled.LSN)
+	if postgres.IsLockTimeout(err) {
+		return false, nil
+	}
+	if err != nil {
+		return false, fmt.Errorf("write the progress to %s: %w", t.SQLName(), err)
+	}
+	return tag.RowsAffected() > 0, nil
+}
+
+// ProgressTimeSQL returns an SQL expression for the time of the last progress write. Its parameter
+// $1 is the name of the outbox.
+func (t Table) ProgressTimeSQL() string {
+	return fmt.Sprintf("(SELECT s.updated_at FROM %s s WHERE s.outbox = $1 AND s.shard = %d)", t.SQLName(), progressShard)
+}

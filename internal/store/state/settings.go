@@ -1,0 +1,113 @@
+package state
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+)
+
+// settingsRow is the value of walrelay_state.shard in the row that stores the Settings.
+const settingsRow = shardingRow + 1
+
+// Settings determine where a leader records which events are published. They are stored so that
+// walrelay reshard can verify its own.
+type Settings struct {
+	Delivery     string `json:"delivery"`
+	AfterPublish string `json:"after_publish"`
+}
+
+func (s Settings) String() string {
+	return fmt.Sprintf("RELAY_DELIVERY=%s RELAY_AFTER_PUBLISH=%s", s.Delivery, s.AfterPublish)
+}
+
+// ReadSettings returns the settings of the shard's last leader, or zero if none are stored.
+func (t Table) ReadSettings(ctx context.Context, conn *pgx.Conn) (s Settings, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	err = postgres.Query(ctx, conn, fmt.Sprintf("/* walrelay:settings-read */ SELECT snapshot::json FROM %s WHERE outbox = $1 AND shard = %d AND snapshot IS NOT NULL",
+		t.SQLName(), settingsRow), t.Name()).Scan(&s)
+	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
+		return s, fmt.Errorf("read the relay's settings from %s: %w", t.SQLName(), err)
+	}
+	return s, nil
+}
+
+// WriteSettings stores the settings.
+func (t Table) WriteSettings(ctx context.Context, conn *pgx.Conn, v table.Info, s Settings) error {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	text, err := json.Marshal(s)
+	if err != nil {
+		return err
+	}
+	// Literals save the round trip that prepares a statement.
+	_, err = conn.Exec(ctx, fmt.Sprintf(`/* walrelay:settings-write */
+INSERT INTO %[1]s (outbox, shard, table_oid, system_id, snapshot)
+SELECT %[2]s, %[3]d, %[4]d, system_identifier, %[5]s FROM pg_control_system()
+ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, snapshot = excluded.snapshot, updated_at = now()`,
+		t.SQLName(), postgres.Literal(t.Name()), settingsRow, v.TableOID, postgres.Literal(string(text))))
+	if err != nil {
+		return fmt.Errorf("write the relay's settings to %s: %w", t.SQLName(), err)
+	}
+	return nil
+}
+
+// Poller describes the last process that published rows from the table. Its fields are stored with the
+// Settings. WriteSettings removes them, which yields the zero value.
+type Poller struct {
+	Process string `json:"poller"` // empty for a relay that never streams
+
+	// StoredFrom, unless 0, means that every polled row that committed at or after it was passed to
+	// AddPolled, by this process or the pollers before it.
+	StoredFrom pglogrepl.LSN `json:"stored_from"`
+}
+
+// ReadPoller returns the last poller.
+func (t Table) ReadPoller(ctx context.Context, conn *pgx.Conn) (p Poller, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	var text string
+	err = postgres.Query(ctx, conn, fmt.Sprintf("/* walrelay:poller-read */ SELECT coalesce(max(snapshot), '') FROM %s WHERE outbox = $1 AND shard = %d",
+		t.SQLName(), settingsRow), t.Name()).Scan(&text)
+	if err == nil && text != "" {
+		err = json.Unmarshal([]byte(text), &p)
+	}
+	if err != nil {
+		return p, fmt.Errorf("read the last poller from %s: %w", t.SQLName(), err)
+	}
+	return p, nil
+}
+
+// ClaimPolling replaces the last poller with the result of next, if that differs. The caller holds the
+// advisory lock, and is about to publish rows from the table.
+func (t Table) ClaimPolling(ctx context.Context, conn *pgx.Conn, tableOID uint32, next func(last Poller) Poller) error {
+	last, err := t.ReadPoller(ctx, conn)
+	if err != nil {
+		return err
+	}
+	poller := next(last)
+	if poller == last {
+		return nil
+	}
+	text, err := json.Marshal(poller)
+	if err != nil {
+		return err
+	}
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	_, err = conn.Exec(ctx, fmt.Sprintf(`/* walrelay:poller-write */
+INSERT INTO %s AS s (outbox, shard, table_oid, system_id, snapshot) SELECT $1, %d, $2::oid, system_identifier, $3::text FROM pg_control_system()
+ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = (coalesce(s.snapshot, '{}')::jsonb || excluded.snapshot::jsonb)::text, updated_at = now()`,
+		t.SQLName(), settingsRow), t.Name(), tableOID, string(text))
+	if err != nil {
+		return fmt.Errorf("write the poller to %s: %w", t.SQLName(), err)
+	}
+	return nil
+}

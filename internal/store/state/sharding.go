@@ -1,0 +1,170 @@
+package state
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/shard"
+	"walrelay/internal/store/table"
+)
+
+// shardingRow is the value of walrelay_state.shard in the row that stores the Sharding.
+const shardingRow = recordShard + 256
+
+// Earlier releases do not read the sharding record, but read the paused topics before they publish anything.
+// This entry is not a timestamp, so it ends each of their sessions with an error that quotes it.
+const (
+	fenceKey  = "/shards" // not a valid topic name
+	fenceJSON = `{"` + fenceKey + `": "this table is sharded: upgrade walrelay, or run walrelay reshard 1"}`
+)
+
+// Sharding records into how many shards a table is split. Count changes only while no relay can
+// publish, so a relay that has read it under its advisory lock may rely on it.
+type Sharding struct {
+	Count int    `json:"count"`
+	Key   string `json:"key,omitempty"` // the hashed SQL expression, if Count exceeds 1
+
+	// Unused is a count whose slots and publications walrelay reshard has yet to use or drop, or 0.
+	Unused int `json:"unused,omitempty"`
+
+	// These instruct the relays, and apply only while walrelay reshard holds its lock.
+	Stop   bool          `json:"stop,omitempty"`    // release the advisory locks
+	StopAt pglogrepl.LSN `json:"stop_at,omitempty"` // stream only what committed before this LSN
+}
+
+// ShardCountError reports that RELAY_SHARDS differs from the stored count.
+type ShardCountError struct{ error }
+
+// Check returns an error if a relay for this shard may not publish the table.
+func (l Sharding) Check(id shard.ID) error {
+	if count := max(1, id.Count); count != l.Count {
+		return ShardCountError{fmt.Errorf("RELAY_SHARDS is %[1]d, but the table's shard count is %[2]d: set RELAY_SHARDS=%[2]d, or run walrelay reshard %[1]d", count, l.Count)}
+	}
+	return nil
+}
+
+// Name returns the value of walrelay_state.outbox. Each shard has rows of its own.
+func (t Table) Name() string { return t.outbox.Table.Name + t.outbox.Shard.Suffix("/") }
+
+// sameShardSQL returns the condition that row s belongs to this shard, of whichever table.
+func (t Table) sameShardSQL() string {
+	return "coalesce(substring(s.outbox from '/[0-9]+of[0-9]+$'), '') = " + postgres.Literal(t.outbox.Shard.Suffix("/"))
+}
+
+// Shard returns the state of another shard of the same table.
+func (t Table) Shard(id shard.ID) Table {
+	o := *t.outbox
+	o.Shard = id
+	return For(&o)
+}
+
+func (t Table) names(count int) (names []string) {
+	for _, id := range shard.All(count) {
+		names = append(names, t.Shard(id).Name())
+	}
+	return names
+}
+
+// ReadSharding returns the sharding record. If none is stored or readable, the table has one shard.
+func (t Table) ReadSharding(ctx context.Context, conn *pgx.Conn, v table.Info) (l Sharding, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	// Like ReadState, match a renamed table by its OID.
+	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:shards */ SELECT s.snapshot::json FROM %s s, pg_control_system() c
+		WHERE s.shard = %d AND (s.outbox = $1 OR s.table_oid = $2 AND s.system_id = c.system_identifier) ORDER BY s.outbox <> $1 LIMIT 1`,
+		t.SQLName(), shardingRow), t.outbox.Table.Name, v.TableOID).Scan(&l)
+	pg, answered := errors.AsType[*pgconn.PgError](err)
+	switch {
+	case errors.Is(err, pgx.ErrNoRows), answered && (pg.Code == "42P01" || pg.Code == "42703" || pg.Code == "42501"):
+		return Sharding{Count: 1}, nil
+	case err != nil:
+		return l, fmt.Errorf("read the shard count from %s: %w", t.SQLName(), err)
+	}
+	return l, nil
+}
+
+// WriteSharding stores the sharding record, and allows or forbids earlier releases to publish accordingly.
+func (t Table) WriteSharding(ctx context.Context, conn *pgx.Conn, v table.Info, l Sharding) error {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	fence := "{}"
+	if l.Count > 1 || l.Stop || l.StopAt != 0 {
+		fence = fenceJSON
+	}
+	_, err := conn.Exec(ctx, fmt.Sprintf(`/* walrelay:shards-write */
+		INSERT INTO %s AS s (outbox, shard, table_oid, system_id, snapshot, paused_topics)
+		SELECT $1, r.shard, $2, system_identifier, r.sharding, $4::text::jsonb FROM pg_control_system(), (VALUES (%d, $3::json::text), (0, NULL)) r (shard, sharding)
+		ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = coalesce(excluded.snapshot, s.snapshot), paused_topics = s.paused_topics - '%s' || excluded.paused_topics`,
+		t.SQLName(), shardingRow, fenceKey), t.outbox.Table.Name, v.TableOID, l, fence)
+	if err != nil {
+		return fmt.Errorf("write the shard count to %s: %w", t.SQLName(), err)
+	}
+	return nil
+}
+
+// InitSharding splits a table that has no stored sharding record and has never had a leader, and otherwise does
+// nothing. The caller holds the advisory lock of a shard.
+func (t Table) InitSharding(ctx context.Context, conn *pgx.Conn, v table.Info, l Sharding) error {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
+		tag, err := tx.Exec(ctx, fmt.Sprintf(`/* walrelay:shards-init */
+			INSERT INTO %[1]s (outbox, shard, table_oid, system_id) SELECT $1, %[2]d, $2, system_identifier FROM pg_control_system()
+			WHERE NOT EXISTS (SELECT FROM %[1]s WHERE (outbox = $1 OR table_oid = $2 AND system_id = system_identifier) AND phase <> '')
+			ON CONFLICT DO NOTHING`, t.SQLName(), shardingRow), t.outbox.Table.Name, v.TableOID)
+		if err != nil || tag.RowsAffected() == 0 {
+			return err
+		}
+		return t.SwitchSharding(ctx, conn, v, 1, l, Unknown)
+	})
+}
+
+// SwitchSharding replaces the state of the previous shards with that of new ones in the given phase.
+// They inherit the pauses and the list of previous servers. It must run in a transaction.
+func (t Table) SwitchSharding(ctx context.Context, conn *pgx.Conn, v table.Info, previous int, l Sharding, phase Phase) error {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	if err := t.WriteSharding(ctx, conn, v, l); err != nil {
+		return err
+	}
+	from, to := t.names(previous), t.names(l.Count)
+	var b pgx.Batch
+	// The rows stay, because the relay's role may lack DELETE. Their phase is not Unknown, or an
+	// earlier release would apply RELAY_EXISTING_ROWS before it reads the paused topics.
+	b.Queue(fmt.Sprintf(`UPDATE %s SET phase = CASE shard WHEN 0 THEN 'polling' ELSE '' END, snapshot = NULL, until_lsn = NULL
+		WHERE outbox = ANY ($1::text[] || $2::text[]) AND shard >= %d AND shard <> %d`, t.SQLName(), progressShard, shardingRow), from, to)
+	b.Queue(fmt.Sprintf(`INSERT INTO %[1]s (outbox, shard, table_oid, system_id, phase, paused_at, paused_topics)
+		SELECT name, 0, $3, system_identifier, $4, p.paused_at, coalesce(p.paused_topics - '%[2]s', '{}')
+		FROM unnest($2::text[]) name, pg_control_system() LEFT JOIN %[1]s p ON p.outbox = $1 AND p.shard = 0
+		ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, phase = excluded.phase,
+			paused_at = excluded.paused_at, paused_topics = excluded.paused_topics, updated_at = now()`, t.SQLName(), fenceKey), from[0], to, v.TableOID, string(phase))
+	b.Queue(fmt.Sprintf(`INSERT INTO %[1]s (outbox, shard, table_oid, system_id)
+		SELECT name, p.shard, p.table_oid, p.system_id FROM unnest($2::text[]) name, %[1]s p WHERE p.outbox = $1 AND p.shard < %[2]d
+		ON CONFLICT DO NOTHING`, t.SQLName(), progressShard), from[0], to)
+	if err := conn.SendBatch(ctx, &b).Close(); err != nil {
+		return fmt.Errorf("write the state of the shards to %s: %w", t.SQLName(), err)
+	}
+	return nil
+}
+
+// CheckKey returns an error if the table was split by another key than the settings select. Shards
+// that disagree about the key would overlap.
+func (t Table) CheckKey(l Sharding, v table.Info) error {
+	if l.Count == 1 {
+		return nil
+	}
+	key, err := t.outbox.ShardKeySQL(v)
+	if err != nil || key == l.Key {
+		return err
+	}
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("table %s is sharded by %s, but the record key is now %s", t.outbox.Table, l.Key, key),
+		Remedy: "restore OUTBOX_COLUMN_PARTITION_KEY, OUTBOX_COLUMN_AGGREGATE_ID and their columns; run walrelay reshard 1 before you change the key",
+	}
+}

@@ -1,0 +1,137 @@
+package state
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+)
+
+// The initial snapshot of a table whose rows cannot be marked is a list of row ids, stored as arrays
+// in the rows after snapshotShard. Ids are removed as they are published. Unlike a cursor, the list
+// survives a crash, holds back no vacuum, and is unaffected by later inserts and updates.
+const (
+	snapshotShard = 1 << 17 // this row holds the name of the slot that was created for the snapshot
+	chunkRows     = 2000
+)
+
+// RequestSnapshot records that the relay is about to create a slot for an initial snapshot. After a
+// crash, the relay would otherwise assume that it inherited the slot from a reader, such as
+// Debezium, that has already published the existing rows.
+func (t Table) RequestSnapshot(ctx context.Context, conn *pgx.Conn, v table.Info, slot string) error {
+	_, err := t.writeRow(ctx, conn, v, snapshotShard, slot, 0)
+	return err
+}
+
+// SnapshotRequested reports whether RequestSnapshot was called for the slot.
+func (t Table) SnapshotRequested(ctx context.Context, conn *pgx.Conn, slot string) (requested bool, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	err = conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:snapshot-requested */ SELECT EXISTS (SELECT FROM %s WHERE outbox = $1 AND shard = %d AND snapshot = $2)",
+		t.SQLName(), snapshotShard), t.Name(), slot).Scan(&requested)
+	if err != nil {
+		return false, fmt.Errorf("read the snapshot request from %s: %w", t.SQLName(), err)
+	}
+	return requested, nil
+}
+
+// TakeSnapshot stores the ids of the pending rows. In the same transaction it stores its MVCC
+// snapshot, so that the stream skips those rows. It sorts the whole table, so it has no timeout.
+// After an error, close the connection.
+func (t Table) TakeSnapshot(ctx context.Context, lockHolder *pgconn.PgConn, v table.Info) (State, error) {
+	defer postgres.Reserve(lockHolder)()
+	id, name := "l."+postgres.Ident(t.outbox.Columns.ID), postgres.Literal(t.Name())
+	pending := fmt.Sprintf("FROM %s l WHERE %s", t.outbox.Table.SQL(), t.outbox.PendingSQL(v))
+	results, err := lockHolder.Exec(ctx, fmt.Sprintf(`/* walrelay:snapshot-list */
+BEGIN ISOLATION LEVEL REPEATABLE READ READ WRITE;
+SET LOCAL statement_timeout = 0;
+INSERT INTO %[1]s (outbox, shard, table_oid, system_id, snapshot)
+SELECT %[2]s, %[3]d + 1 + chunk, %[4]d, (SELECT system_identifier FROM pg_control_system()), array_agg(id)::text
+FROM (SELECT %[5]s AS id, (row_number() OVER (ORDER BY %[6]s) - 1) / %[7]d AS chunk %[8]s) r GROUP BY chunk;
+SELECT pg_current_snapshot(), pg_current_wal_insert_lsn(), count(DISTINCT %[5]s) = count(*) %[8]s`,
+		t.SQLName(), name, snapshotShard, v.TableOID, id, strings.Join(v.Model.Order, ", "), chunkRows, pending)).ReadAll()
+	if err != nil {
+		return State{}, fmt.Errorf("list the rows of the initial snapshot: %w", err)
+	}
+	row := results[len(results)-1].Rows[0]
+	if string(row[2]) != "t" {
+		return State{}, &postgres.FatalError{
+			Reason: fmt.Sprintf("cannot take the initial snapshot: column %q of %s has NULL or duplicate values", t.outbox.Columns.ID, t.outbox.Table),
+			Remedy: "set OUTBOX_COLUMN_ID to a unique column, or set RELAY_EXISTING_ROWS=skip",
+		}
+	}
+	s := State{Phase: Streaming, Snapshot: string(row[0])}
+	if err = s.Until.Scan(string(row[1])); err == nil {
+		err = lockHolder.Exec(ctx, t.writeSQL(v, s)+"; COMMIT").Close()
+	}
+	if err != nil {
+		return State{}, fmt.Errorf("store the initial snapshot: %w", err)
+	}
+	return s, nil
+}
+
+// CancelSnapshot removes all remaining ids of the initial snapshot.
+func (t Table) CancelSnapshot(ctx context.Context, conn *pgx.Conn) error {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	_, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:snapshot-cancel */ UPDATE %s SET snapshot = NULL WHERE outbox = $1 AND shard > %d AND snapshot IS NOT NULL",
+		t.SQLName(), snapshotShard), t.Name())
+	if err != nil {
+		return fmt.Errorf("cancel the initial snapshot: %w", err)
+	}
+	return nil
+}
+
+// SnapshotChunk is a part of the initial snapshot. Chunks are published one at a time, in order.
+type SnapshotChunk struct {
+	IDs string // the unpublished row ids when the chunk was read, as an array literal
+
+	table  Table
+	shard  int32
+	idType string
+}
+
+// NextSnapshotChunk returns the first unfinished chunk, or nil.
+func (t Table) NextSnapshotChunk(ctx context.Context, conn *pgx.Conn, v table.Info) (*SnapshotChunk, error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	c := &SnapshotChunk{table: t, idType: v.Model.IDArrayType()}
+	err := conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:snapshot-chunk */ SELECT shard, snapshot FROM %s WHERE outbox = $1 AND shard > %d AND snapshot IS NOT NULL ORDER BY shard LIMIT 1",
+		t.SQLName(), snapshotShard), t.Name()).Scan(&c.shard, &c.IDs)
+	switch {
+	case errors.Is(err, pgx.ErrNoRows):
+		return nil, nil
+	case err != nil:
+		return nil, fmt.Errorf("read the initial snapshot from %s: %w", t.SQLName(), err)
+	}
+	return c, nil
+}
+
+// Remove records that the rows are published or dead-lettered. It ignores rows of other chunks.
+func (c *SnapshotChunk) Remove(ctx context.Context, conn *pgx.Conn, rows []checkpoint.Pending) error {
+	ids, _ := checkpoint.KeyStrings(rows)
+	return c.update(ctx, conn, fmt.Sprintf("(SELECT array_agg(id)::text FROM (SELECT unnest(snapshot::%[1]s) EXCEPT SELECT unnest($3::text[]::%[1]s)) r (id))", c.idType), ids)
+}
+
+// Clear removes all remaining ids. The row stays, because the relay's role may lack DELETE.
+func (c *SnapshotChunk) Clear(ctx context.Context, conn *pgx.Conn) error {
+	return c.update(ctx, conn, "NULL")
+}
+
+func (c *SnapshotChunk) update(ctx context.Context, conn *pgx.Conn, value string, args ...any) error {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	_, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:snapshot-progress */ UPDATE %s SET snapshot = %s WHERE outbox = $1 AND shard = $2", c.table.SQLName(), value),
+		append([]any{c.table.Name(), c.shard}, args...)...)
+	if err != nil {
+		return fmt.Errorf("store the progress of the initial snapshot: %w", err)
+	}
+	return nil
+}

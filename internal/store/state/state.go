@@ -1,0 +1,188 @@
+package state
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+)
+
+// Phase is the stage of the switch from polling to streaming.
+type Phase string
+
+const (
+	Unknown   Phase = ""          // the table has never had a leader
+	Polling   Phase = "polling"   // the slot, if there is one, may hold rows that were published from the table
+	Copying   Phase = "copying"   // the slot is ready, and the last pending rows are published from the table
+	Streaming Phase = "streaming" // rows come from the slot, except transactions visible in State.Snapshot
+)
+
+// State is the row of walrelay_state with shard 0. Only the holder of the advisory lock writes it,
+// so it cannot change while the lock is held.
+type State struct {
+	Phase    Phase
+	Snapshot string        // a pg_snapshot, or ""; rows visible in it were published from the table
+	Until    pglogrepl.LSN // every transaction visible in Snapshot committed before this LSN
+
+	// Changes to the table since the state was written. The next write clears them.
+	Moved    bool // the table is in another cluster (restore, pg_upgrade) or is Replaced
+	Replaced bool // its OID or name differs, so the stream may lack pending rows
+
+	// PreviousServers counts how often the database has moved to another cluster, whose timelines
+	// and LSNs are unrelated to the earlier ones.
+	PreviousServers int32
+
+	persistent bool
+}
+
+// Persistent reports whether walrelay_state is available. Without it the relay must not change
+// modes, because the next stream would republish the polled rows.
+func (s State) Persistent() bool { return s.persistent }
+
+// Replacing returns the state that results from writing s over previous. It keeps the fields of
+// previous that WriteState does not store.
+func (s State) Replacing(previous State) State {
+	s.persistent, s.PreviousServers = previous.persistent, previous.PreviousServers
+	return s
+}
+
+// CheckAccess reports whether walrelay_state exists. If this role cannot use it, why gives the reason
+// and the fix.
+func (t Table) CheckAccess(ctx context.Context, conn *pgx.Conn) (exists bool, why string, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	var allowed bool
+	err = postgres.Query(ctx, conn, `/* walrelay:state-table */
+SELECT t.oid IS NOT NULL, coalesce(has_table_privilege(t.oid, 'SELECT') AND has_table_privilege(t.oid, 'INSERT') AND has_table_privilege(t.oid, 'UPDATE'), false)
+FROM (SELECT to_regclass($1)::oid AS oid) t`, t.SQLName()).Scan(&exists, &allowed)
+	switch {
+	case err != nil:
+		return false, "", fmt.Errorf("look up %s: %w", t.SQLName(), err)
+	case !exists:
+		return false, fmt.Sprintf("table %s.%s does not exist: run walrelay migrate up", t.outbox.Table.Schema, table.StateTableName), nil
+	case !allowed:
+		return true, fmt.Sprintf("role %q lacks privileges on the state table: GRANT SELECT, INSERT, UPDATE ON %s TO %s",
+			t.outbox.Database.User, t.SQLName(), pgx.Identifier{t.outbox.Database.User}.Sanitize()), nil
+	}
+	return true, "", nil
+}
+
+// ReadState returns the state. If walrelay_state is unavailable, why gives the reason and the fix.
+func (t Table) ReadState(ctx context.Context, conn *pgx.Conn, v table.Info) (s State, why string, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	if _, why, err = t.CheckAccess(ctx, conn); err != nil || why != "" {
+		return s, why, err
+	}
+	s.persistent = true
+	// Match by name for a restored or replaced table, and by OID for a renamed one.
+	var name string
+	var otherCluster bool
+	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:state */
+SELECT s.outbox, s.phase, coalesce(s.snapshot, ''), coalesce(s.until_lsn, '0/0'), s.table_oid <> $2, s.system_id <> c.system_identifier,
+       (SELECT count(*) FROM %[1]s b WHERE b.outbox = s.outbox AND b.shard < %[2]d)
+FROM %[1]s s, pg_control_system() c
+WHERE s.shard = 0 AND (s.outbox = $1 OR s.table_oid = $2 AND s.system_id = c.system_identifier AND %[3]s)
+ORDER BY s.phase = '', s.outbox <> $1 LIMIT 1`, t.SQLName(), progressShard, t.sameShardSQL()), t.Name(), v.TableOID).
+		Scan(&name, &s.Phase, &s.Snapshot, &s.Until, &s.Replaced, &otherCluster, &s.PreviousServers)
+	switch {
+	case errors.Is(err, pgx.ErrNoRows):
+		return s, "", nil
+	case err != nil:
+		return s, "", fmt.Errorf("read %s: %w", t.SQLName(), err)
+	case name != t.Name():
+		// The outbox was renamed. Copy its state rows, including pauses, to the new name. Keep the
+		// originals for a table that takes over the old name.
+		_, err := conn.Exec(ctx, fmt.Sprintf(`/* walrelay:renamed */
+INSERT INTO %[1]s (outbox, shard, table_oid, system_id, phase, snapshot, until_lsn, paused_at, paused_topics)
+SELECT $1, shard, table_oid, system_id, phase, snapshot, until_lsn, paused_at, paused_topics FROM %[1]s WHERE outbox = $2
+ON CONFLICT DO NOTHING`, t.SQLName()), t.Name(), name)
+		if err != nil {
+			return s, "", fmt.Errorf("write %s: %w", t.SQLName(), err)
+		}
+		s.Replaced = true
+	}
+	if s.Moved = s.Replaced || otherCluster; s.Moved {
+		// The snapshot is obsolete: a restore changes transaction ids, and a slot migrated by
+		// pg_upgrade is already past it.
+		s.Snapshot, s.Until = "", 0
+	}
+	if otherCluster {
+		if s.PreviousServers, err = t.recordPreviousServer(ctx, conn); err != nil {
+			return s, "", err
+		}
+	}
+	return s, "", nil
+}
+
+// recordPreviousServer adds a row for the cluster that the table has left, unless it exists, and
+// returns the number of such rows.
+func (t Table) recordPreviousServer(ctx context.Context, conn *pgx.Conn) (n int32, err error) {
+	_, err = conn.Exec(ctx, fmt.Sprintf(`/* walrelay:left */
+INSERT INTO %[1]s (outbox, shard, table_oid, system_id, phase)
+SELECT s.outbox, least(l.shard, %[2]d) - 1, s.table_oid, s.system_id, s.phase
+FROM %[1]s s, LATERAL (SELECT b.shard, b.system_id FROM %[1]s b WHERE b.outbox = s.outbox AND b.shard <= 0 AND b.shard <> %[2]d ORDER BY b.shard LIMIT 1) l
+WHERE s.outbox = $1 AND s.shard = 0 AND (l.shard = 0 OR l.system_id <> s.system_id)
+ON CONFLICT DO NOTHING`, t.SQLName(), progressShard), t.Name())
+	if err == nil {
+		err = conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:servers */ SELECT count(*) FROM %s WHERE outbox = $1 AND shard < %d", t.SQLName(), progressShard), t.Name()).Scan(&n)
+	}
+	if err != nil {
+		return 0, fmt.Errorf("record the previous server in %s: %w", t.SQLName(), err)
+	}
+	return n, nil
+}
+
+// MarkedSince reports whether any row was marked as published after the state was written.
+func (t Table) MarkedSince(ctx context.Context, conn *pgx.Conn) (marked bool, err error) {
+	err = conn.QueryRow(ctx, fmt.Sprintf("SELECT EXISTS (SELECT FROM %s WHERE %s > (SELECT updated_at FROM %s WHERE outbox = $1 AND shard = 0))", // may scan the whole table
+		t.outbox.Table.SQL(), pgx.Identifier{t.outbox.Columns.PublishedAt}.Sanitize(), t.SQLName()), t.Name()).Scan(&marked)
+	if err != nil {
+		return false, fmt.Errorf("check for rows marked as published: %w", err)
+	}
+	return marked, nil
+}
+
+// writeSQL uses literals, because a replication connection supports only the simple query protocol.
+func (t Table) writeSQL(v table.Info, s State) string {
+	snapshot, until := "NULL", "NULL"
+	if s.Snapshot != "" {
+		snapshot, until = postgres.Literal(s.Snapshot), postgres.Literal(s.Until.String())
+	}
+	return "/* walrelay:note */\n" + fmt.Sprintf(`INSERT INTO %s AS s (outbox, shard, table_oid, system_id, phase, snapshot, until_lsn)
+VALUES (%s, 0, %d, (SELECT system_identifier FROM pg_control_system()), %s, %s, %s)
+ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, phase = excluded.phase,
+  snapshot = excluded.snapshot, until_lsn = excluded.until_lsn, updated_at = now()`,
+		t.SQLName(), postgres.Literal(t.Name()), v.TableOID, postgres.Literal(string(s.Phase)), snapshot, until)
+}
+
+// WriteState stores the state durably. It uses the connection that holds the advisory lock, so a
+// former leader cannot overwrite the state.
+func (t Table) WriteState(ctx context.Context, lockHolder *pgconn.PgConn, v table.Info, s State) error {
+	defer postgres.Reserve(lockHolder)()
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	if err := lockHolder.Exec(ctx, t.writeSQL(v, s)).Close(); err != nil {
+		return fmt.Errorf("write %s: %w", t.SQLName(), err)
+	}
+	return nil
+}
+
+// Covered returns the transactions in the slot that were already published from the table.
+func (s State) Covered() (checkpoint.Covered, error) {
+	if s.Phase != Streaming || s.Snapshot == "" {
+		return checkpoint.Covered{}, nil
+	}
+	snapshot, err := checkpoint.ParseSnapshot(s.Snapshot)
+	if err != nil {
+		return checkpoint.Covered{}, fmt.Errorf("%s contains an invalid snapshot: %w", table.StateTableName, err)
+	}
+	return checkpoint.Covered{Snapshot: snapshot, Until: s.Until}, nil
+}

@@ -1,0 +1,132 @@
+package table
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+)
+
+const skipBatch = 5000 // rows per UPDATE in SkipPending
+
+// CountPending counts up to limit pending rows and describes their age.
+func (o *Outbox) CountPending(ctx context.Context, conn *pgx.Conn, v Info, limit int) (n int, age string, err error) {
+	limited, done := postgres.WithTimeout(ctx)
+	defer done()
+	created, known := "NULL::timestamptz", false
+	for _, c := range v.Columns {
+		if c.Name == o.Columns.CreatedAt {
+			created, known = pgx.Identifier{c.Name}.Sanitize(), true
+		}
+	}
+	var oldest *time.Time
+	err = conn.QueryRow(limited, fmt.Sprintf("/* walrelay:existing */ SELECT count(*), min(at) FROM (SELECT %s AS at FROM %s l WHERE %s ORDER BY %s LIMIT %d) t",
+		created, o.Table.SQL(), o.PendingSQL(v), strings.Join(v.Model.Order, ", "), limit)).Scan(&n, &oldest)
+	if postgres.IsPermissionDenied(err) {
+		return 0, "", o.PrivilegeError("SELECT", err)
+	}
+	if err != nil {
+		return 0, "", fmt.Errorf("count existing rows: %w", err)
+	}
+	age = "of unknown age"
+	if known && oldest != nil {
+		age = "the oldest from " + oldest.UTC().Format(time.RFC3339)
+	}
+	return n, age, nil
+}
+
+// SkipPending marks all pending rows as published without publishing them. It reads their ids from
+// one snapshot on a second connection and updates them in batches, so rows that commit meanwhile
+// are not skipped, whatever their ids.
+func (o *Outbox) SkipPending(ctx context.Context, conn *pgx.Conn, v Info, log *slog.Logger) error {
+	if v.MarkSQL() == "" {
+		return &postgres.FatalError{
+			Reason: fmt.Sprintf("RELAY_EXISTING_ROWS=skip marks rows, and table %s has no column %q", o.Table, o.Columns.PublishedAt),
+			Remedy: "delete the rows to skip, or add the column",
+		}
+	}
+	reader, err := postgres.Connect(ctx, o.Database, 0)
+	if err != nil {
+		return err
+	}
+	defer reader.Close(context.WithoutCancel(ctx))
+	id, pending := pgx.Identifier{o.Columns.ID}.Sanitize(), o.PendingSQL(v)
+	read := fmt.Sprintf("/* walrelay:skip-read */ DECLARE skipped NO SCROLL CURSOR FOR SELECT l.%s::text FROM %s l WHERE %s", id, o.Table.SQL(), pending)
+	write := fmt.Sprintf("/* walrelay:skip */ UPDATE %s SET %s WHERE %s = ANY($1::text[]::%s) AND %s", o.Table.SQL(), v.MarkSQL(), id, v.Model.IDArrayType(), pending)
+	skipped, lastLog := int64(0), time.Now()
+	err = pgx.BeginTxFunc(ctx, reader, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(ctx, read); err != nil {
+			return err
+		}
+		for {
+			limited, done := postgres.WithTimeout(ctx)
+			rows, err := tx.Query(limited, fmt.Sprintf("FETCH %d FROM skipped", skipBatch))
+			var ids []string
+			if err == nil {
+				ids, err = pgx.CollectRows(rows, pgx.RowTo[string])
+			}
+			if err == nil && len(ids) > 0 {
+				tag, werr := conn.Exec(limited, write, ids)
+				skipped, err = skipped+tag.RowsAffected(), werr
+			}
+			done()
+			if err != nil || len(ids) == 0 {
+				return err
+			}
+			if time.Since(lastLog) > 5*time.Second {
+				lastLog = time.Now()
+				log.Info("marking existing rows to skip them", "rows", skipped)
+			}
+		}
+	})
+	if err != nil {
+		return fmt.Errorf("mark existing rows: %w", err)
+	}
+	log.Warn("existing rows were skipped: they are marked as published but were not sent to Kafka", "rows", skipped)
+	return nil
+}
+
+// sentName matches names of columns that probably record when a row was sent.
+var sentName = regexp.MustCompile(`(?i)publish|sent|process|dispatch|deliver`)
+
+// CountSentElsewhere looks for signs of another publisher. It returns a timestamp column with a
+// name like sent_at, and the number of rows among the first limit pending ones in which it is set.
+func (o *Outbox) CountSentElsewhere(ctx context.Context, conn *pgx.Conn, v Info, limit int) (column string, rows int, err error) {
+	times, err := o.TimestampColumns(ctx, conn, v)
+	if err != nil {
+		return "", 0, err
+	}
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	for _, column := range times {
+		if !sentName.MatchString(column) {
+			continue
+		}
+		err := conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:sent */ SELECT count(at) FROM (SELECT %s AS at FROM %s WHERE %s ORDER BY %s LIMIT %d) t",
+			postgres.Ident(column), o.Table.SQL(), o.PendingSQL(v), postgres.Ident(o.Columns.ID), limit)).Scan(&rows)
+		if err != nil {
+			return "", 0, fmt.Errorf("count the rows in which %s is set: %w", column, err)
+		}
+		if rows > 0 {
+			return column, rows, nil
+		}
+	}
+	return "", 0, nil
+}
+
+// FormatPending formats a count of pending rows for a message. If capped, n is a lower bound.
+func FormatPending(n int, capped bool) string {
+	switch {
+	case n == 1:
+		return "1 unpublished row"
+	case capped:
+		return fmt.Sprintf("at least %d unpublished rows", n)
+	}
+	return fmt.Sprintf("%d unpublished rows", n)
+}

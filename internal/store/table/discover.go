@@ -1,0 +1,80 @@
+package table
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/outbox"
+)
+
+// Discover returns the tables that look like an outbox: they have a payload column, and either
+// "outbox" in their name or typical event and status columns. Those with a dead-letter table are
+// returned as configured.
+func Discover(ctx context.Context, conn *pgx.Conn) (configured, others []outbox.Table, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	rows, err := conn.Query(ctx, `/* walrelay:outboxes */
+SELECT n.nspname::text, c.relname::text, a.names @> '{letterreason}'
+FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+CROSS JOIN LATERAL (SELECT array_agg(replace(lower(attname), '_', '')) AS names, bool_or(atttypid IN ('json'::regtype, 'jsonb'::regtype, 'bytea'::regtype)) AS holds
+                    FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) a
+WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence <> 't' AND n.nspname <> 'information_schema' AND n.nspname NOT LIKE 'pg\_%'
+  AND (a.holds OR a.names && '{payload,body,data,content,message,eventdata}')
+  AND (c.relname ILIKE '%outbox%'
+       OR a.names && '{aggregatetype,eventtype}' AND a.names && '{aggregateid,eventid,partitionkey}'
+          AND a.names && '{publishedat,published,processedat,processed,sentat,sent,dispatchedat,dispatched,status}')
+ORDER BY 1, 2`)
+	if err != nil {
+		return nil, nil, fmt.Errorf("look for other outbox tables: %w", err)
+	}
+	var found, deadLetterTables []outbox.Table
+	var t outbox.Table
+	var isDeadLetterTable bool
+	if _, err := pgx.ForEachRow(rows, []any{&t.Schema, &t.Name, &isDeadLetterTable}, func() error {
+		if isDeadLetterTable {
+			deadLetterTables = append(deadLetterTables, t)
+		} else {
+			found = append(found, t)
+		}
+		return nil
+	}); err != nil {
+		return nil, nil, fmt.Errorf("look for other outbox tables: %w", err)
+	}
+	for _, t := range found {
+		if slices.Contains(deadLetterTables, t.DeadLetters()) {
+			configured = append(configured, t)
+		} else {
+			others = append(others, t)
+		}
+	}
+	return configured, others, nil
+}
+
+// missingTableError reports that the outbox table does not exist, and suggests candidates.
+func (o *Outbox) missingTableError(ctx context.Context, conn *pgx.Conn, v Info) error {
+	remedy := "run walrelay migrate up, or set OUTBOX_TABLE to your table"
+	if configured, others, err := Discover(ctx, conn); err == nil && len(configured)+len(others) > 0 {
+		remedy += fmt.Sprintf(" (%s)", FormatNames(append(configured, others...)))
+	}
+	return &postgres.FatalError{Reason: fmt.Sprintf("table %s does not exist in database %q", o.Table, v.Database), Remedy: remedy}
+}
+
+// FormatNames lists up to five tables in the syntax of OUTBOX_TABLE, and counts the rest.
+func FormatNames(tables []outbox.Table) string {
+	const maxNames = 5
+	list := ""
+	for i, t := range tables {
+		if i == maxNames {
+			return fmt.Sprintf("%s and %d more", list, len(tables)-maxNames)
+		}
+		if i > 0 {
+			list += ", "
+		}
+		list += t.String()
+	}
+	return list
+}

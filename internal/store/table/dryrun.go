@@ -1,0 +1,136 @@
+package table
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+)
+
+// dryRunRows is the number of pending rows in a dry run. Rows that an earlier relay published but
+// failed to settle have the lowest ids, so they are included.
+const dryRunRows = 100
+
+// settledSearchLimit bounds the search for a settled row, since a large backlog may contain none.
+// The search starts at the lowest ids, which are settled first.
+const settledSearchLimit = 1000
+
+// DryRunSettle settles the next pending rows and rolls back. A trigger, foreign key or another
+// publication can reject the change despite sufficient privileges. If that were discovered only
+// after publishing, every restart would duplicate the same events. Call it with the advisory lock
+// held, before publishing anything.
+func (o *Outbox) DryRunSettle(ctx context.Context, conn *pgx.Conn, v Info) error {
+	if !v.Model.HasIntegerID() {
+		_, err := o.dryRun(ctx, conn, v, o.oldestRow(v), o.settledRow(v))
+		return err
+	}
+	next := fmt.Sprintf("%s ORDER BY %s LIMIT %d", o.BacklogSQL(v), pgx.Identifier{o.Columns.ID}.Sanitize(), dryRunRows)
+	_, err := o.dryRun(ctx, conn, v, next, "true"+o.lastRow())
+	return err
+}
+
+// DryRunOne is like DryRunSettle for a single row, preferably a settled one. Another publisher may
+// still be running, and locking a pending row would make a SKIP LOCKED worker reorder events.
+func (o *Outbox) DryRunOne(ctx context.Context, conn *pgx.Conn, v Info) error {
+	_, err := o.ProbeSettle(ctx, conn, v)
+	return err
+}
+
+// ProbeSettle is like DryRunOne, and also reports whether the statement affected a row.
+func (o *Outbox) ProbeSettle(ctx context.Context, conn *pgx.Conn, v Info) (tested bool, err error) {
+	if !v.Model.HasIntegerID() {
+		return o.dryRun(ctx, conn, v, o.settledRow(v), o.oldestRow(v))
+	}
+	return o.dryRun(ctx, conn, v, o.settledRow(v), "true"+o.lastRow())
+}
+
+// oldestRow returns the SQL condition for the first pending row. Without integer ids, polling sorts
+// by cmin, which an UPDATE or DELETE resets even if it is rolled back. A dry run on any other
+// pending row could therefore reorder events.
+func (o *Outbox) oldestRow(v Info) string {
+	return fmt.Sprintf("%[1]s = (SELECT l.%[1]s FROM %[2]s l WHERE %[3]s ORDER BY %[4]s LIMIT 1)",
+		postgres.Ident(o.Columns.ID), o.Table.SQL(), o.PendingSQL(v), strings.Join(v.Model.Order, ", "))
+}
+
+// settledRow returns an SQL condition that selects one row that is not pending.
+func (o *Outbox) settledRow(v Info) string {
+	pending := o.PendingSQL(v)
+	if !o.Shard.Whole() { // leave the pending rows of other shards alone too
+		pending = v.Model.PendingSQL("")
+	}
+	id := pgx.Identifier{o.Columns.ID}.Sanitize()
+	return fmt.Sprintf("%[1]s = ANY (ARRAY(SELECT r.id FROM (SELECT %[1]s AS id, (%[2]s) IS NOT TRUE AS settled FROM %[3]s ORDER BY %[1]s LIMIT %[4]d) r WHERE r.settled LIMIT 1))",
+		id, pending, o.Table.SQL(), settledSearchLimit)
+}
+
+// lastRow returns the SQL clauses that select the row with the highest id.
+func (o *Outbox) lastRow() string {
+	return " ORDER BY " + pgx.Identifier{o.Columns.ID}.Sanitize() + " DESC LIMIT 1"
+}
+
+// dryRun tries the conditions in order until one selects rows, marks or deletes those rows, and
+// rolls back.
+func (o *Outbox) dryRun(ctx context.Context, conn *pgx.Conn, v Info, conditions ...string) (tested bool, err error) {
+	if o.AfterPublish == checkpoint.Keep {
+		return false, nil
+	}
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	id, change := pgx.Identifier{o.Columns.ID}.Sanitize(), "DELETE FROM "+o.Table.SQL()
+	if o.AfterPublish == checkpoint.Mark {
+		change = fmt.Sprintf("UPDATE %s SET %s", o.Table.SQL(), v.MarkSQL())
+	}
+	for _, condition := range conditions {
+		// SET CONSTRAINTS checks the deferred ones.
+		result, err := postgres.Probe(ctx, conn.PgConn(), fmt.Sprintf("/* walrelay:trial */ %s WHERE %s IN (SELECT %s FROM %s WHERE %s FOR UPDATE SKIP LOCKED); SET CONSTRAINTS ALL IMMEDIATE",
+			change, id, id, o.Table.SQL(), condition))
+		switch {
+		case postgres.IsTimeout(err):
+			return false, nil
+		case err != nil:
+			return false, o.ExplainSettleError(fmt.Errorf("dry run: %w", err))
+		case result.CommandTag.RowsAffected() > 0:
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+// ExplainSettleError returns a FatalError with a fix if the table's definition or privileges
+// prevent settling. It returns other errors unchanged.
+func (o *Outbox) ExplainSettleError(err error) error {
+	pg, ok := errors.AsType[*pgconn.PgError](err)
+	if !ok {
+		return err
+	}
+	remedy := ""
+	switch class := pg.Code[:2]; {
+	case pg.Code == "55000":
+		remedy = fmt.Sprintf("a publication sends the table's updates or deletes: ALTER TABLE %s REPLICA IDENTITY FULL, or give it a primary key", o.Table.SQL())
+	case pg.Code == "23503":
+		remedy = "other tables refer to its rows: drop the foreign key, or set RELAY_AFTER_PUBLISH=mark"
+	case pg.Code == "42501":
+		remedy = "grant the missing privilege (walrelay migrate role prints the grants), including on tables that triggers write to"
+	case class == "P0", class == "23", class == "44", class == "22", class == "42", class == "0A", class == "38", class == "39":
+		remedy = fmt.Sprintf("change the trigger, rule or constraint that rejects the statement (see \\d %s in psql)", o.Table)
+	default:
+		return err
+	}
+	what := "marked as published"
+	if o.AfterPublish == checkpoint.Delete {
+		what = "deleted"
+	}
+	if pg.Where != "" {
+		err = fmt.Errorf("%w; %s", err, pg.Where)
+	}
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("rows of table %s cannot be %s after delivery to Kafka, so nothing is published", o.Table, what),
+		Remedy: remedy, Err: err,
+	}
+}

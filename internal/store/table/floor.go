@@ -1,0 +1,154 @@
+package table
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+)
+
+// Floor is an id below which a table with the HOT layout has no pending row, so that searches can
+// skip the published ones. Only the goroutine that runs sessions uses it.
+//
+// A lower id can commit after a higher one. However, an INSERT locks the table before it draws an
+// id, and holds that lock until its commit is visible. All ids up to a visible one are therefore
+// final once the transactions that held the lock at that time have ended.
+type Floor struct {
+	valid string // the epoch and condition for which the other fields hold
+	id    int64
+
+	final     int64    // no more rows can appear up to this id
+	candidate int64    // becomes final when writers have ended
+	writers   []string // virtual transaction ids
+	highest   int64    // the highest visible id, up to the sequence's last value
+	checked   int64    // where RecheckFloor continues
+}
+
+// recheckIDs is the number of ids that one call of RecheckFloor reads.
+const recheckIDs = 10_000
+
+// Floor returns the floor of the table, which starts at the lowest possible id.
+func (o *Outbox) Floor(v Info) *Floor {
+	if valid := v.Layout.epoch + o.PendingSQL(v); o.floor.valid != valid {
+		*o.floor = Floor{valid: valid, id: math.MinInt64, final: math.MinInt64, checked: math.MinInt64}
+	}
+	return o.floor
+}
+
+// ID returns the lowest id that may be pending.
+func (f *Floor) ID() int64 { return f.id }
+
+// Ceiling returns the id that is span above the floor, or math.MaxInt64 if no row is known past it.
+func (f *Floor) Ceiling(span uint64) int64 {
+	if f.highest <= f.id || uint64(f.highest-f.id) <= span {
+		return math.MaxInt64
+	}
+	return f.id + int64(span)
+}
+
+// PendingAboveFloorSQL is like PendingSQL, but skips the rows that RaiseFloor has passed.
+func (o *Outbox) PendingAboveFloorSQL(v Info) string {
+	if !v.Layout.HOT {
+		return o.PendingSQL(v)
+	}
+	return fmt.Sprintf("%s AND %s >= %d", o.PendingSQL(v), postgres.Ident(o.Columns.ID), o.Floor(v).id)
+}
+
+// RaiseFloor moves the floor to the first row that is pending or not final. The first call reads
+// all earlier rows, in ranges, and calls keepAlive between two. It ignores other layouts.
+func (o *Outbox) RaiseFloor(ctx context.Context, conn *pgx.Conn, v Info, keepAlive func(context.Context) error) error {
+	if !v.Layout.HOT {
+		return nil
+	}
+	f := o.Floor(v)
+	if err := o.observeWriters(ctx, conn, v, f); err != nil {
+		return err
+	}
+	for f.id < f.final {
+		next, pending, err := o.skipPublished(ctx, conn, v, f.id, RangeRows)
+		if err != nil {
+			return err
+		}
+		if f.id = min(next, f.final); pending || f.id == f.final {
+			break
+		}
+		if err := keepAlive(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// RecheckFloor reads the next range below the floor, where a row is pending only if it was reset or
+// given an old id. The floor then starts over, so that all such rows are published in id order.
+func (o *Outbox) RecheckFloor(ctx context.Context, conn *pgx.Conn, v Info) error {
+	f := o.Floor(v)
+	next, pending, err := o.skipPublished(ctx, conn, v, f.checked, recheckIDs)
+	switch {
+	case err != nil:
+	case next >= f.id:
+		f.checked = math.MinInt64
+	case pending:
+		f.id = math.MinInt64
+	default:
+		f.checked = next
+	}
+	return err
+}
+
+// observeWriters advances f.final. It must read the highest id before the locks.
+func (o *Outbox) observeWriters(ctx context.Context, conn *pgx.Conn, v Info, f *Floor) error {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	var writers []string
+	var prepared bool
+	err := postgres.Pipeline(ctx, conn, func(ctx context.Context) error {
+		return postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:highest-id */
+SELECT least(coalesce(max(%s), $3::bigint), coalesce(pg_sequence_last_value(pg_get_serial_sequence($1, $2)::regclass), $3::bigint)) FROM %s`,
+			postgres.Ident(o.Columns.ID), o.Table.SQL()), o.Table.SQL(), o.Columns.ID, int64(math.MinInt64)).Scan(&f.highest)
+	}, func(ctx context.Context) error {
+		return postgres.Query(ctx, conn, `/* walrelay:table-writers */
+SELECT array_agg(virtualtransaction), coalesce(bool_or(pid IS NULL), false) FROM pg_locks
+WHERE relation = $1 AND mode = 'RowExclusiveLock' AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`, v.TableOID).Scan(&writers, &prepared)
+	})
+	if err != nil {
+		return fmt.Errorf("list the transactions that write to %s: %w", o.Table, err)
+	}
+	if f.highest < f.final || f.writers != nil && f.highest < f.candidate { // the sequence may have been restarted
+		f.id, f.final, f.writers = math.MinInt64, math.MinInt64, nil
+	}
+	switch {
+	case prepared: // PREPARE TRANSACTION can change the virtual id of an awaited writer
+	case len(writers) == 0:
+		f.final, f.writers = f.highest, nil
+	case !slices.ContainsFunc(f.writers, func(w string) bool { return slices.Contains(writers, w) }):
+		if f.writers != nil {
+			f.final = f.candidate
+		}
+		f.candidate, f.writers = f.highest, writers
+	}
+	return nil
+}
+
+// skipPublished reads span ids, starting at the first row at or after from. It returns the first
+// pending id, or else the id at which to continue, which is math.MaxInt64 if no row follows.
+func (o *Outbox) skipPublished(ctx context.Context, conn *pgx.Conn, v Info, from, span int64) (next int64, pending bool, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	var first *int64
+	err = conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:floor */
+SELECT (SELECT %[1]s FROM %[2]s WHERE %[1]s >= $1::bigint AND %[1]s < walrelay_range.next AND %[3]s ORDER BY %[1]s LIMIT 1), next
+FROM (SELECT least(min(%[1]s)::numeric + $2::bigint, 9223372036854775807)::bigint FROM %[2]s WHERE %[1]s >= $1::bigint) walrelay_range (next)`,
+		postgres.Ident(o.Columns.ID), o.Table.SQL(), o.PendingSQL(v)), from, span).Scan(&first, &next)
+	if err != nil {
+		return 0, false, fmt.Errorf("find the first pending row of %s: %w", o.Table, err)
+	}
+	if first != nil {
+		return *first, true, nil
+	}
+	return next, false, nil
+}

@@ -1,0 +1,176 @@
+package table
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/decoder"
+	"walrelay/internal/conn/postgres"
+)
+
+// minServerVersion is the oldest release whose pgoutput has all features that the relay needs.
+const minServerVersion = 140000
+
+// Info describes the server and the table, as read from the catalog.
+type Info struct {
+	Version        int    // server_version_num
+	Database       string // current_database()
+	Standby        bool   // the server is in recovery
+	WALLevel       string
+	TableOID       uint32 // 0 if the table does not exist
+	Kind           string // relkind of the table
+	Logged         bool   // the table is WAL-logged
+	Child          string // see ChildSQL
+	Columns        []decoder.Column
+	HasPublishedAt bool // the table has the published_at column
+	Definition     Definition
+	Model          Model
+	Layout         Layout
+	IDGeneration   IDGeneration
+
+	// RowSecurity is true if policies apply to this role on the outbox or the relay's own tables.
+	// Inspect accepts only unconditional policies.
+	RowSecurity bool
+
+	problems []error // mismatches between the settings and the table
+
+	indexed []string // id and event id columns that lead an index
+	can     privileges
+	hidden  []string // tables in which row-level security hides rows from this role
+}
+
+// Inspect describes the table and checks that the relay can publish it. The error lists all
+// problems, each with its fix.
+func (o *Outbox) Inspect(ctx context.Context, conn *pgx.Conn) (Info, error) {
+	v, err := o.Describe(ctx, conn)
+	switch {
+	case err != nil:
+		return v, err
+	case v.TableOID == 0:
+		return v, o.missingTableError(ctx, conn, v)
+	case v.Standby:
+		return v, errors.New("the server is a standby: rows cannot be marked or deleted there; waiting for a primary (list it in DATABASE_URL with target_session_attrs=read-write)")
+	}
+	return v, postgres.Join(append(o.checkTable(ctx, conn, v), o.checkPrivileges(v)...)...)
+}
+
+// Describe is like Inspect, but validates only the server version.
+func (o *Outbox) Describe(ctx context.Context, conn *pgx.Conn) (Info, error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	var v Info
+	err := postgres.Pipeline(ctx, conn, func(ctx context.Context) (err error) {
+		if o.Names != nil {
+			err = o.Names.Resolve(ctx, conn, o.Table)
+		}
+		return err
+	}, func(ctx context.Context) error { return o.readServer(ctx, conn, &v) })
+	if err != nil || v.TableOID == 0 {
+		return v, err
+	}
+	err = postgres.Pipeline(ctx, conn, func(ctx context.Context) (err error) {
+		if v.can.use {
+			v.Definition, err = o.readDefinition(ctx, conn)
+		}
+		return err
+	}, func(ctx context.Context) (err error) {
+		v.Columns, err = readColumns(ctx, conn, v.TableOID)
+		return err
+	}, func(ctx context.Context) (err error) {
+		v.Layout, err = o.readLayout(ctx, conn, v.TableOID)
+		return err
+	})
+	if err != nil {
+		return v, err
+	}
+	if err := o.restrictToShard(&v); err != nil {
+		return v, err
+	}
+	v.HasPublishedAt = v.HasColumn(o.Columns.PublishedAt)
+	v.problems, err = o.readModel(ctx, conn, &v)
+	if err == nil && v.can.use {
+		v.IDGeneration, err = o.ReadIDGeneration(ctx, conn, v, "")
+	}
+	return v, err
+}
+
+// readServer reads the server's settings, and the table's identity and privileges.
+func (o *Outbox) readServer(ctx context.Context, conn *pgx.Conn, v *Info) error {
+	// Look the table up by name, because to_regclass requires USAGE on the schema.
+	err := postgres.Query(ctx, conn, `/* walrelay:server */
+SELECT current_setting('server_version_num')::int, current_database()::text, pg_is_in_recovery(), current_setting('wal_level'),
+       coalesce(t.oid, 0), coalesce(t.relkind::text, ''), coalesce(t.relpersistence = 'p', false),
+       coalesce((SELECT has_schema_privilege(oid, 'USAGE') FROM pg_namespace WHERE nspname = $1), true), coalesce(has_table_privilege(t.oid, 'SELECT'), false),
+       EXISTS (SELECT 1 FROM pg_attribute a WHERE a.attrelid = t.oid AND a.attname = $5 AND has_column_privilege(t.oid, a.attnum, 'UPDATE')),
+       coalesce(has_any_column_privilege(t.oid, 'UPDATE'), false), coalesce(has_table_privilege(t.oid, 'DELETE'), false),
+       ARRAY(SELECT a.attname::text FROM pg_index i JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = i.indkey[0]
+             JOIN pg_class k ON k.oid = i.indexrelid JOIN pg_am m ON m.oid = k.relam AND m.amname IN ('btree', 'hash')
+             WHERE i.indrelid = t.oid AND i.indisvalid AND i.indpred IS NULL AND a.attname IN ($3, $4)),
+       ARRAY(SELECT c.relname::text FROM unnest($6::text[], $7::text[]) AS need (name, commands)
+             JOIN pg_class c ON c.relname = need.name AND c.relnamespace = t.relnamespace
+             WHERE row_security_active(c.oid) AND EXISTS (SELECT 1 FROM unnest(string_to_array(need.commands, NULL)) AS command
+                   WHERE (SELECT bool_or(p.polpermissive AND q.unconditional) AND bool_and(p.polpermissive OR q.unconditional)
+                          FROM pg_policy p, LATERAL (SELECT
+                               coalesce(pg_get_expr(p.polqual, p.polrelid) = 'true', command = 'a' AND p.polwithcheck IS NOT NULL OR NOT p.polpermissive)
+                               AND (command IN ('r', 'd') OR coalesce(pg_get_expr(p.polwithcheck, p.polrelid) = 'true', true))) q (unconditional)
+                          WHERE p.polrelid = c.oid AND p.polcmd IN ('*', command::"char")
+                            AND EXISTS (SELECT 1 FROM unnest(p.polroles) AS role WHERE role = 0 OR pg_has_role(role, 'USAGE'))) IS NOT TRUE)),
+       EXISTS (SELECT 1 FROM pg_class c WHERE c.relname = ANY ($6::text[]::name[]) AND c.relnamespace = t.relnamespace AND row_security_active(c.oid)),
+       `+ChildSQL("t.oid")+`
+FROM (SELECT 1) one LEFT JOIN (SELECT c.* FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+                               WHERE n.nspname = $1 AND c.relname = $2 AND c.relkind IN ('r', 'p', 'v', 'm', 'f')) t ON true`,
+		o.Table.Schema, o.Table.Name, o.Columns.ID, o.Columns.EventID, o.Columns.PublishedAt,
+		[]string{o.Table.Name, o.Table.DeadLetters().Name, StateTableName}, o.commands()).
+		Scan(&v.Version, &v.Database, &v.Standby, &v.WALLevel, &v.TableOID, &v.Kind, &v.Logged,
+			&v.can.use, &v.can.read, &v.can.mark, &v.can.lock, &v.can.delete, &v.indexed, &v.hidden, &v.RowSecurity, &v.Child)
+	switch {
+	case err != nil:
+		return fmt.Errorf("inspect the server and the table: %w", err)
+	case v.Version < minServerVersion:
+		return &postgres.FatalError{
+			Reason: fmt.Sprintf("PostgreSQL %d.%d is too old", v.Version/10000, v.Version%10000),
+			Remedy: "walrelay needs PostgreSQL 14 or newer",
+		}
+	}
+	return nil
+}
+
+// commands returns the commands that the relay runs on the outbox, dead-letter and state tables, as
+// pg_policy.polcmd codes: r is SELECT, a INSERT, w UPDATE and d DELETE.
+func (o *Outbox) commands() []string {
+	switch o.AfterPublish {
+	case checkpoint.Keep:
+		return []string{"", "", ""}
+	case checkpoint.Delete:
+		return []string{"rwd", "rawd", "raw"}
+	}
+	return []string{"rw", "rawd", "raw"}
+}
+
+// HasColumn reports whether the table has the column.
+func (v Info) HasColumn(column string) bool {
+	return slices.ContainsFunc(v.Columns, func(c decoder.Column) bool { return c.Name == column })
+}
+
+// readColumns resolves a domain to the type at the end of its chain of base types, as pgoutput does.
+func readColumns(ctx context.Context, conn *pgx.Conn, table uint32) ([]decoder.Column, error) {
+	rows := postgres.Query(ctx, conn, `/* walrelay:columns */
+WITH RECURSIVE base AS (
+  SELECT a.attnum, a.attname, t.oid AS type, t.typbasetype FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
+  WHERE a.attrelid = $1 AND a.attnum > 0 AND NOT a.attisdropped
+  UNION ALL
+  SELECT b.attnum, b.attname, t.oid, t.typbasetype FROM base b JOIN pg_type t ON t.oid = b.typbasetype
+)
+SELECT attname::text, type FROM base WHERE typbasetype = 0 ORDER BY attnum`, table)
+	var columns []decoder.Column
+	var c decoder.Column
+	if err := rows.ForEach([]any{&c.Name, &c.TypeOID}, func() error { columns = append(columns, c); return nil }); err != nil {
+		return nil, fmt.Errorf("read the table's columns: %w", err)
+	}
+	return columns, nil
+}

@@ -1,0 +1,278 @@
+package table
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/checkpoint"
+	"walrelay/decoder"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/catalog"
+	"walrelay/internal/store/rowstatus"
+	"walrelay/outbox"
+)
+
+// Model describes how rows are identified, ordered, recognised as pending and marked.
+type Model struct {
+	Keys           checkpoint.Identity
+	Order          []string // polling sort keys, as SQL expressions over the alias l
+	DecoderOptions decoder.More
+
+	publishedAt string // name of the published_at column; empty if there is none
+	pending     []columnValues
+	marks       []string // SQL assignments that mark a row
+}
+
+// columnValues is a column and its accepted values. A nil value is NULL.
+type columnValues struct {
+	column string
+	values []*string
+}
+
+// sql returns the condition that the row alias has one of the values. It uses literals, because a
+// condition with parameters cannot match a partial index.
+func (s columnValues) sql(row string) string {
+	column := row + "." + postgres.Ident(s.column)
+	if row == "" {
+		column = postgres.Ident(s.column)
+	}
+	var terms []string
+	for _, v := range s.values {
+		if v == nil {
+			terms = append(terms, column+" IS NULL")
+		} else {
+			terms = append(terms, column+" = "+postgres.Literal(*v))
+		}
+	}
+	if len(terms) == 1 {
+		return terms[0]
+	}
+	return "(" + strings.Join(terms, " OR ") + ")"
+}
+
+// PendingSQL returns the SQL condition that a row is not marked. row is an optional table alias.
+func (m Model) PendingSQL(row string) string {
+	var all []string
+	for _, s := range m.pending {
+		all = append(all, s.sql(row))
+	}
+	switch {
+	case len(all) > 0:
+		return strings.Join(all, " AND ")
+	case m.publishedAt != "":
+		return columnValues{m.publishedAt, []*string{nil}}.sql(row)
+	}
+	return "true"
+}
+
+// SettleTarget describes the table for a checkpoint.Settler.
+func (o *Outbox) SettleTarget(v Info) checkpoint.Subject {
+	return checkpoint.Subject{Table: o.Table, Keys: v.Model.Keys, After: o.AfterPublish, Mark: v.MarkSQL(),
+		Policies: v.RowSecurity, Generation: v.IDGeneration.SQL, Open: v.Model.PendingSQL, ByID: slices.Contains(v.indexed, v.Model.Keys.ID.Name)}
+}
+
+// HasIntegerID reports whether row ids are integers, which are assumed to follow insertion order.
+func (m Model) HasIntegerID() bool { return len(m.Order) == 1 }
+
+// IDArrayType returns the SQL type of an array of row ids.
+func (m Model) IDArrayType() string { return m.Keys.ID.Type + "[]" }
+
+// MarkSQL returns the SQL assignments that mark a row as published.
+func (v Info) MarkSQL() string { return strings.Join(v.Model.marks, ", ") }
+
+// parseStates parses the value of OUTBOX_PENDING or OUTBOX_PUBLISHED.
+func parseStates(variable, text string) (states []columnValues, err error) {
+	columns, err := rowstatus.Parse(text)
+	if err != nil {
+		return nil, &postgres.FatalError{Reason: variable + ": " + err.Error(), Remedy: "write column=value, separated by commas; a column without a value means NULL"}
+	}
+	for _, c := range columns {
+		states = append(states, columnValues{c.Name, c.Values})
+	}
+	return states, nil
+}
+
+// StatusColumns returns the columns in a value of OUTBOX_PENDING or OUTBOX_PUBLISHED.
+func StatusColumns(setting string) (names []string) {
+	states, _ := parseStates("", setting) // CheckStatusSettings reports errors
+	for _, s := range states {
+		names = append(names, s.column)
+	}
+	return names
+}
+
+// CheckStatusSettings validates OUTBOX_PENDING and OUTBOX_PUBLISHED without a database.
+func CheckStatusSettings(pending, published string) (errs []error) {
+	if _, err := parseStates("OUTBOX_PENDING", pending); err != nil {
+		errs = append(errs, err)
+	}
+	after, err := parseStates("OUTBOX_PUBLISHED", published)
+	if err != nil {
+		errs = append(errs, err)
+	}
+	for _, s := range after {
+		if len(s.values) > 1 {
+			errs = append(errs, &postgres.FatalError{Reason: fmt.Sprintf("OUTBOX_PUBLISHED: column %q has two values", s.column), Remedy: "keep only the value that marks a row as published"})
+		}
+	}
+	return errs
+}
+
+// readModel derives v.Model from the settings and the table's columns. problems are configuration
+// errors for the user to fix, and err is a failed query.
+func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, v *Info) (problems []error, err error) {
+	m := &v.Model
+	if problems = CheckStatusSettings(o.Pending, o.Published); len(problems) > 0 {
+		return problems, nil
+	}
+	m.pending, _ = parseStates("OUTBOX_PENDING", o.Pending)
+	published, _ := parseStates("OUTBOX_PUBLISHED", o.Published)
+	if slices.Contains(o.ExtraColumns, outbox.WithDefinitions) {
+		if m.DecoderOptions.Definitions, err = catalog.Columns(ctx, conn, v.TableOID); err != nil {
+			return nil, err
+		}
+	}
+	for _, name := range o.ExtraColumns {
+		if at, _ := decoder.Locate(v.Columns, name); at < 0 {
+			if err := o.MissingColumn(name); err != nil {
+				problems = append(problems, &postgres.FatalError{Reason: fmt.Sprintf("table %s: %v", o.Table, err)})
+			}
+			name = decoder.None
+		}
+		m.DecoderOptions.Columns = append(m.DecoderOptions.Columns, name)
+	}
+	if len(problems) > 0 {
+		return problems, nil
+	}
+	if v.HasPublishedAt {
+		m.publishedAt, m.marks = o.Columns.PublishedAt, []string{postgres.Ident(o.Columns.PublishedAt) + " = now()"}
+	}
+	for _, s := range published {
+		value := "NULL"
+		if s.values[0] != nil {
+			value = postgres.Literal(*s.values[0])
+		}
+		m.marks = append(m.marks, postgres.Ident(s.column)+" = "+value)
+	}
+	id, event, created := v.Column(o.Columns.ID), v.Column(o.Columns.EventID), v.Column(o.Columns.CreatedAt)
+	integerID := slices.Contains([]uint32{pgtype.Int2OID, pgtype.Int4OID, pgtype.Int8OID}, id.TypeOID)
+	compact := integerID && event.TypeOID == pgtype.UUIDOID
+	m.Order = []string{"l." + postgres.Ident(o.Columns.ID)}
+	if compact && len(m.pending)+len(published) == 0 {
+		m.Keys = checkpoint.Identity{ID: checkpoint.Key{Name: o.Columns.ID, Type: "bigint"}, Witness: checkpoint.Key{Name: o.Columns.EventID, Type: "uuid"}}
+		return nil, nil
+	}
+	types, err := o.readTypes(ctx, conn, v.TableOID)
+	if err != nil || id.Name == "" {
+		return nil, err
+	}
+	m.Keys.ID = checkpoint.Key{Name: id.Name, Type: types[id.Name].name}
+	if compact { // checkpoint.Row stores every integer id as an int64
+		m.Keys.ID.Type = "bigint"
+	}
+	switch {
+	case event.Name != "" && event.Name != id.Name:
+		m.Keys.Witness = checkpoint.Key{Name: event.Name, Type: types[event.Name].name}
+	case integerID && created.Name != "" && types[created.Name].notNull: // distinguishes ids after a sequence restart
+		m.Keys.Witness = checkpoint.Key{Name: created.Name, Type: types[created.Name].name}
+	default:
+		m.Keys.Witness = m.Keys.ID
+	}
+	if !compact {
+		m.DecoderOptions.ID, m.DecoderOptions.Witness = m.Keys.ID.Name, m.Keys.Witness.Name
+	}
+	if !integerID { // neither a uuid nor now() orders the rows within a transaction
+		m.Order = insertionOrder(created.Name, types[created.Name].name)
+	}
+	return o.readStates(ctx, conn, v, published, types)
+}
+
+// columnType is a column's SQL type and nullability.
+type columnType struct {
+	name    string
+	notNull bool
+}
+
+func (o *Outbox) readTypes(ctx context.Context, conn *pgx.Conn, table uint32) (map[string]columnType, error) {
+	types := make(map[string]columnType)
+	rows, err := conn.Query(ctx, "/* walrelay:types */ SELECT attname::text, format_type(atttypid, atttypmod), attnotnull FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped", table)
+	if err == nil {
+		var name string
+		var t columnType
+		_, err = pgx.ForEachRow(rows, []any{&name, &t.name, &t.notNull}, func() error { types[name] = t; return nil })
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read the types of the table's columns: %w", err)
+	}
+	return types, nil
+}
+
+// readStates validates the status values and has PostgreSQL convert each to the text format of its
+// column's type, so that the decoder can compare it with streamed values byte for byte.
+func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, v *Info, published []columnValues, types map[string]columnType) (problems []error, err error) {
+	var failed error
+	canonical := func(variable, column string, value *string) ([]byte, bool) {
+		t, exists := types[column]
+		if !exists {
+			problems = append(problems, &postgres.FatalError{Reason: fmt.Sprintf("%s: table %s has no column %q", variable, o.Table, column), Remedy: "use an existing column"})
+			return nil, false
+		}
+		if value == nil {
+			return nil, true
+		}
+		results, err := conn.PgConn().Exec(ctx, fmt.Sprintf("/* walrelay:value */ SELECT %s::%s", postgres.Literal(*value), t.name)).ReadAll()
+		if err != nil && !postgres.IsInvalidValue(err) { // a connection failure does not mean that the value is invalid
+			failed = fmt.Errorf("read %q as a value of column %q: %w", *value, column, err)
+			return nil, false
+		}
+		if err != nil || len(results) != 1 || len(results[0].Rows) != 1 {
+			problems = append(problems, &postgres.FatalError{Reason: fmt.Sprintf("%s: %q is not a valid value for column %q of type %s", variable, *value, column, t.name), Remedy: "use a value of that type", Err: err})
+			return nil, false
+		}
+		return results[0].Rows[0][0], true
+	}
+	after := map[string][]byte{} // column values of a marked row
+	if v.HasPublishedAt {
+		after[o.Columns.PublishedAt] = []byte("a time")
+	}
+	for _, s := range published {
+		after[s.column], _ = canonical("OUTBOX_PUBLISHED", s.column, s.values[0])
+	}
+	endsPending := len(v.Model.pending) == 0 && v.HasPublishedAt
+	for _, s := range v.Model.pending {
+		c := decoder.Condition{Column: s.column}
+		written, changes := after[s.column]
+		for _, value := range s.values {
+			text, _ := canonical("OUTBOX_PENDING", s.column, value)
+			c.Values = append(c.Values, text)
+			changes = changes && ((text == nil) != (written == nil) || string(text) != string(written))
+		}
+		endsPending = endsPending || changes
+		if _, exists := types[s.column]; exists { // avoids reporting a missing column twice
+			v.Model.DecoderOptions.Open = append(v.Model.DecoderOptions.Open, c)
+		}
+	}
+	if failed != nil {
+		return nil, failed
+	}
+	if len(problems) == 0 && o.AfterPublish == checkpoint.Mark && !endsPending && len(v.Model.marks) > 0 {
+		problems = append(problems, &postgres.FatalError{
+			Reason: fmt.Sprintf("a published row of table %s would stay pending and be republished forever: after the update (%s) it still matches OUTBOX_PENDING", o.Table, v.MarkSQL()),
+			Remedy: "make OUTBOX_PUBLISHED set one of the columns of OUTBOX_PENDING to another value, as in OUTBOX_PENDING=status=NEW OUTBOX_PUBLISHED=status=SENT",
+		})
+	}
+	return problems, nil
+}
+
+// Column returns the named column, or the zero value if it does not exist.
+func (v *Info) Column(name string) decoder.Column {
+	if at := slices.IndexFunc(v.Columns, func(c decoder.Column) bool { return c.Name == name }); at >= 0 {
+		return v.Columns[at]
+	}
+	return decoder.Column{}
+}

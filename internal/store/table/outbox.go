@@ -1,0 +1,80 @@
+// Package table models the outbox table: how its rows are identified, ordered, recognised as pending
+// and marked as published, and whether the relay's role may do that. Outbox holds the settings, and
+// Info what they mean for the table as the catalog describes it.
+package table
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/shard"
+	"walrelay/outbox"
+)
+
+// Outbox holds the settings of an outbox table.
+type Outbox struct {
+	Database     *pgx.ConnConfig
+	Table        outbox.Table
+	Columns      outbox.Columns
+	AfterPublish checkpoint.AfterPublish
+
+	Publication string      // its row filter applies in every mode
+	Names       StreamNames // if set, overrides Publication; Describe resolves it
+
+	Shard               shard.ID // restricts the rows, the state and the advisory lock
+	IgnoresPartitionKey bool     // the record format takes the key from the aggregate id only
+
+	Pending, Published string                    // OUTBOX_PENDING and OUTBOX_PUBLISHED
+	ExtraColumns       []string                  // columns that the router needs
+	MissingColumn      func(column string) error // the error for a missing extra column; nil if optional
+
+	floor *Floor // shared by the copies that polling and streaming use
+}
+
+// NewOutbox parses the database URL and the table name. It does not connect.
+func NewOutbox(database string, cfg outbox.Config, after checkpoint.AfterPublish, dial postgres.DialFunc) (Outbox, error) {
+	db, err := postgres.ParseDatabase(database, dial)
+	if err != nil {
+		return Outbox{}, err
+	}
+	table, err := outbox.ParseTable(cfg.Table)
+	if err != nil {
+		return Outbox{}, fmt.Errorf("OUTBOX_TABLE: %w", err)
+	}
+	return Outbox{Database: db, Table: table, Columns: cfg.Columns, AfterPublish: after, Pending: cfg.Pending, Published: cfg.Published, floor: new(Floor)}, nil
+}
+
+// ReloadCredentialsFrom sets the file that contains DATABASE_URL; see postgres.ReloadCredentials.
+func (o *Outbox) ReloadCredentialsFrom(path string) { postgres.ReloadCredentials(o.Database, path) }
+
+// DatabaseName returns the name of the database in DATABASE_URL.
+func (o *Outbox) DatabaseName() string {
+	if o.Database.Database != "" {
+		return o.Database.Database
+	}
+	return o.Database.User // PostgreSQL's default
+}
+
+// StateTableName is the relay's state table, in the schema of the outbox.
+const StateTableName = "walrelay_state"
+
+// StreamNames provides the names of the slot and the publication. slot.Names implements it.
+type StreamNames interface {
+	// Resolve determines the names. Only the first successful call queries the server.
+	Resolve(context.Context, *pgx.Conn, outbox.Table) error
+	Slot() string
+	Publication() string
+	// TablePublication is the publication of the whole table, even for a shard.
+	TablePublication() string
+}
+
+func (o *Outbox) publication() string {
+	if o.Names != nil {
+		return o.Names.TablePublication()
+	}
+	return o.Publication
+}

@@ -1,0 +1,115 @@
+package table
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+)
+
+// CheckDiscarded reports whether an operator has discarded an unpublishable event by marking its
+// row. If not, it records why in the row's failure columns, if any, and returns the statement that
+// marks the row, or DeleteSQL if published rows are deleted and no column can mark one. Otherwise,
+// or if the row does not exist, remedy is empty.
+func (o *Outbox) CheckDiscarded(ctx context.Context, row checkpoint.Row, why error) (discarded bool, remedy string, err error) {
+	if !row.IsComplete() {
+		return false, "", nil
+	}
+	conn, err := postgres.Connect(ctx, o.Database, 0)
+	if err != nil {
+		return false, "", err
+	}
+	defer conn.Close(ctx)
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	v, err := o.Describe(ctx, conn)
+	if err != nil {
+		return false, "", err
+	}
+	id, secondary := row.Keys()
+	match := v.Model.Keys.MatchSQL("$1", "$2")
+	var marked bool
+	err = conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:given-up */ SELECT (%s) IS NOT TRUE FROM %s WHERE %s", v.Model.PendingSQL(""), o.Table.SQL(), match), id, secondary).Scan(&marked)
+	switch {
+	case errors.Is(err, pgx.ErrNoRows), isUnreadable(err):
+		return false, "", nil
+	case err != nil:
+		return false, "", fmt.Errorf("look for the row of event %s: %w", row.Event(), err)
+	case !marked:
+		note := ""
+		if err := o.noteFailure(ctx, conn, v, row, why); err != nil {
+			note = "; -- the failure was not recorded in the row: " + err.Error()
+		}
+		if v.MarkSQL() == "" && o.AfterPublish == checkpoint.Delete {
+			return false, o.DeleteSQL(row), nil
+		}
+		if v.MarkSQL() == "" {
+			return false, "", nil
+		}
+		return false, fmt.Sprintf("UPDATE %s SET %s WHERE %s = %s", o.Table.SQL(), v.MarkSQL(), postgres.Ident(o.Columns.ID), literalID(id)) + note, nil
+	}
+	return true, "", nil
+}
+
+// DeleteSQL returns the statement with which an operator deletes a row.
+func (o *Outbox) DeleteSQL(row checkpoint.Row) string {
+	return fmt.Sprintf("DELETE FROM %s WHERE %s = %s", o.Table.SQL(), postgres.Ident(o.Columns.ID), literalID(row.ID()))
+}
+
+// noteFailure increments the row's attempts and stores the error, if the table has these columns.
+func (o *Outbox) noteFailure(ctx context.Context, conn *pgx.Conn, v Info, row checkpoint.Row, why error) error {
+	id, secondary := row.Keys()
+	where := v.Model.Keys.MatchSQL("$1", "$2")
+	if !v.Model.HasIntegerID() {
+		// Polling orders rows with equal creation times by system columns that an UPDATE changes.
+		// Update the row only if no other pending row has the same creation time.
+		tied := ""
+		if v.HasColumn(o.Columns.CreatedAt) {
+			tied = fmt.Sprintf(" AND l.%[1]s = t.%[1]s", postgres.Ident(o.Columns.CreatedAt))
+		}
+		where += fmt.Sprintf(" AND NOT EXISTS (SELECT FROM %[1]s l WHERE %[2]s AND l.%[3]s <> t.%[3]s%[4]s)", o.Table.SQL(), v.Model.PendingSQL("l"), postgres.Ident(o.Columns.ID), tied)
+	}
+	var denied []string
+	for _, set := range []struct{ column, value string }{
+		{o.Columns.Attempts, "coalesce(" + postgres.Ident(o.Columns.Attempts) + ", 0) + 1"},
+		{o.Columns.Error, postgres.Literal(why.Error())},
+	} {
+		if !v.HasColumn(set.column) {
+			continue
+		}
+		tag, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:failure */ UPDATE %s t SET %s = %s WHERE %s", o.Table.SQL(), postgres.Ident(set.column), set.value, where), id, secondary)
+		switch {
+		case postgres.IsPermissionDenied(err):
+			denied = append(denied, postgres.Ident(set.column))
+		case err != nil:
+			return err
+		case tag.RowsAffected() == 0 && !v.Model.HasIntegerID():
+			return errors.New("an UPDATE would change its order among the pending rows")
+		}
+	}
+	if len(denied) > 0 {
+		return o.PrivilegeError("UPDATE ("+strings.Join(denied, ", ")+")", nil)
+	}
+	return nil
+}
+
+// literalID formats a row id as an SQL literal, without quotes if it is an integer.
+func literalID(id string) string {
+	if _, err := strconv.ParseInt(id, 10, 64); err == nil {
+		return id
+	}
+	return postgres.Literal(id)
+}
+
+// isUnreadable reports a missing column or SELECT privilege. RELAY_AFTER_PUBLISH=keep allows both.
+func isUnreadable(err error) bool {
+	pg, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && (pg.Code == "42703" || pg.Code == "42501")
+}

@@ -1,0 +1,83 @@
+package table
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+)
+
+// PollColumn returns the column by which polling sorts, or "" if there is none or the table is
+// never polled.
+func (o *Outbox) PollColumn(v Info) string {
+	by := o.Columns.ID
+	if !v.Model.HasIntegerID() {
+		by = o.Columns.CreatedAt
+	}
+	if o.AfterPublish == checkpoint.Keep || !v.HasColumn(by) {
+		return ""
+	}
+	return by
+}
+
+// MissingPollIndex returns a CREATE INDEX statement if the planner cannot read the pending rows in
+// order from an existing index, and "" otherwise. The HOT layout needs no index.
+func (o *Outbox) MissingPollIndex(ctx context.Context, conn *pgx.Conn, v Info) (missing string, err error) {
+	by := o.PollColumn(v)
+	if by == "" || v.Layout.HOT {
+		return "", nil
+	}
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	pending, column := v.Model.PendingSQL(""), postgres.Ident(by)
+	var plan []byte
+	err = pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
+		// The planner would scan a small table even if it has a suitable index.
+		if _, err := tx.Exec(ctx, "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL enable_sort = off"); err != nil {
+			return err
+		}
+		return tx.QueryRow(ctx, fmt.Sprintf("/* walrelay:index */ EXPLAIN (FORMAT JSON) SELECT * FROM %s WHERE %s ORDER BY %s LIMIT 1", o.Table.SQL(), pending, column)).Scan(&plan)
+	})
+	if err != nil {
+		return "", fmt.Errorf("look for an index: %w", err)
+	}
+	if usesOrderedIndex(plan) {
+		return "", nil
+	}
+	how, where := "INDEX CONCURRENTLY", " WHERE "+pending
+	if v.Kind == "p" { // partitioned tables do not support CONCURRENTLY
+		how = "INDEX"
+	}
+	if pending == "true" {
+		where = ""
+	}
+	return fmt.Sprintf("CREATE %s ON %s (%s)%s", how, o.Table.SQL(), column, where), nil
+}
+
+// usesOrderedIndex reports whether a JSON plan has no sequential scan, sort or filter.
+func usesOrderedIndex(plan []byte) bool {
+	type node struct {
+		Type   string `json:"Node Type"`
+		Filter string
+		Plans  []node
+	}
+	var all []struct{ Plan node }
+	if json.Unmarshal(plan, &all) != nil || len(all) == 0 {
+		return false
+	}
+	var good func(n node) bool
+	good = func(n node) bool {
+		for _, below := range n.Plans {
+			if !good(below) {
+				return false
+			}
+		}
+		return n.Filter == "" && n.Type != "Seq Scan" && !strings.HasSuffix(n.Type, "Sort")
+	}
+	return good(all[0].Plan)
+}

@@ -1,0 +1,60 @@
+package table
+
+import (
+	"fmt"
+	"regexp"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+)
+
+// coarseTime matches types in which consecutive transactions commonly have the same time.
+var coarseTime = regexp.MustCompile(`^timestamp\([012]\)`)
+
+// insertionOrder returns the ORDER BY expressions, over alias l, for a table whose ids do not
+// increase. created names the creation time column, or is empty.
+//
+// Rows inserted under a savepoint have their own xmin, but share now(), the commit timestamp and
+// the command counter (cmin) with their transaction. Sorting by xmin could reorder them, so it is
+// used only if nothing else separates transactions. Within one statement, only ctid gives an order.
+func insertionOrder(created, createdType string) []string {
+	const committed = "case when (select current_setting('track_commit_timestamp')::boolean) then pg_xact_commit_timestamp(l.xmin) end"
+	var order []string
+	if created != "" {
+		order = append(order, "l."+postgres.Ident(created))
+	}
+	order = append(order, "coalesce("+committed+", '-infinity')")
+	if created == "" || coarseTime.MatchString(createdType) {
+		order = append(order, "case when "+committed+" is null then -age(l.xmin) end")
+	}
+	return append(order, "l.cmin::text::bigint", "l.ctid")
+}
+
+// ReusableIDs reports whether only an integer identifies a row, so that no column distinguishes a
+// new row from an old one after TRUNCATE … RESTART IDENTITY. See IDGeneration.
+func (m Model) ReusableIDs() bool {
+	return m.HasIntegerID() && m.Keys.ID.Name != "" && m.Keys.Witness == m.Keys.ID
+}
+
+// AdviseIdentity returns a warning and its fix if the table has ReusableIDs.
+func (o *Outbox) AdviseIdentity(v Info) (warning, remedy string) {
+	if !v.Model.ReusableIDs() {
+		return "", ""
+	}
+	warning = fmt.Sprintf("only the integer %q identifies a row of %s: if its sequence is restarted, events can be duplicated, "+
+		"and if ids are reused in another way, such as setval, a new event can be mistaken for a published one and skipped",
+		o.Columns.ID, o.Table)
+	if v.HasColumn(o.Columns.CreatedAt) {
+		return warning, fmt.Sprintf("ALTER TABLE %s ALTER %s SET NOT NULL", o.Table.SQL(), postgres.Ident(o.Columns.CreatedAt))
+	}
+	column := "created_at"
+	for v.HasColumn(column) {
+		column = "row_" + column
+	}
+	add := " ADD " + column + " timestamptz NOT NULL DEFAULT now(); "
+	remedy = "BEGIN; ALTER TABLE " + o.Table.SQL() + add
+	if o.AfterPublish != checkpoint.Keep {
+		remedy += "ALTER TABLE IF EXISTS " + o.Table.DeadLetters().SQL() + add
+	}
+	return warning, remedy + "COMMIT; then restart with OUTBOX_COLUMN_CREATED_AT=" + column
+}

@@ -1,0 +1,105 @@
+package table
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/decoder"
+	"walrelay/internal/conn/postgres"
+)
+
+// ShardKeySQL returns the record key of a row as an SQL expression of type text. It is valid in a
+// publication's row filter.
+func (o *Outbox) ShardKeySQL(v Info) (string, error) { return o.ShardKeyOfSQL(v, "") }
+
+// ShardKeyOfSQL is ShardKeySQL with a prefix, such as "o.", before each column name.
+func (o *Outbox) ShardKeyOfSQL(v Info, prefix string) (string, error) {
+	var keys []string
+	for i, name := range []string{o.Columns.PartitionKey, o.Columns.AggregateID} {
+		at, path := decoder.Locate(v.Columns, name)
+		switch {
+		case at < 0:
+			continue
+		case i == 0 && o.IgnoresPartitionKey:
+			return "", &postgres.FatalError{
+				Reason: fmt.Sprintf("RELAY_SHARDS would split table %s by %q, which ROUTER_FORMAT=debezium does not use as the record key", o.Table, name),
+				Remedy: "set OUTBOX_COLUMN_PARTITION_KEY=-",
+			}
+		case path != nil && v.Columns[at].TypeOID != pgtype.JSONBOID:
+			return "", &postgres.FatalError{
+				Reason: fmt.Sprintf("RELAY_SHARDS cannot split table %s by %q: the column is not jsonb, so one value that PostgreSQL cannot parse would stop every shard", o.Table, name),
+				Remedy: "store the record key in a column of its own, or change the type to jsonb",
+			}
+		}
+		keys = append(keys, TextSQL(prefix+postgres.Ident(v.Columns[at].Name), v.Columns[at].TypeOID, path))
+	}
+	if len(keys) == 0 {
+		return "", &postgres.FatalError{
+			Reason: fmt.Sprintf("RELAY_SHARDS splits a table by its record key, and %s has none", o.Table),
+			Remedy: "set OUTBOX_COLUMN_AGGREGATE_ID or OUTBOX_COLUMN_PARTITION_KEY",
+		}
+	}
+	return "COALESCE(" + strings.Join(keys, ", ") + ")", nil
+}
+
+// outputFunctions replace casts to text that a row filter does not allow.
+var outputFunctions = map[uint32]string{
+	pgtype.UUIDOID: "uuid_out", pgtype.Int8OID: "int8out", pgtype.Int4OID: "int4out", pgtype.Int2OID: "int2out", pgtype.NumericOID: "numeric_out",
+}
+
+// TextSQL returns an expression of type text for a column, or for a field of a jsonb column.
+func TextSQL(column string, oid uint32, path []string) string {
+	if path != nil {
+		for i := range path {
+			path[i] = postgres.Literal(path[i])
+		}
+		return fmt.Sprintf("%s #>> ARRAY[%s]", column, strings.Join(path, ", "))
+	}
+	if output, ok := outputFunctions[oid]; ok {
+		return fmt.Sprintf("textin(%s(%s))", output, column)
+	}
+	return column + "::text"
+}
+
+// restrictToShard adds the shard's condition to the row filter, which every query for pending rows
+// applies.
+func (o *Outbox) restrictToShard(v *Info) error {
+	if o.Shard.Whole() {
+		return nil
+	}
+	key, err := o.ShardKeySQL(*v)
+	if err != nil {
+		return err
+	}
+	if v.Definition.Filter != "" {
+		v.Definition.Filter += " AND "
+	}
+	v.Definition.Filter += o.Shard.OwnsSQL(key)
+	return nil
+}
+
+// decoration matches what PostgreSQL adds or removes when it prints a shard's condition.
+var decoration = regexp.MustCompile(`::(text|bigint)\b|[\s()"]`)
+
+// HasFilter reports whether a publication's row filter selects the rows that v describes.
+func (o *Outbox) HasFilter(v Info, filter string) bool {
+	if o.Shard.Whole() {
+		return filter == v.Definition.Filter
+	}
+	return decoration.ReplaceAllString(filter, "") == decoration.ReplaceAllString(v.Definition.Filter, "")
+}
+
+// CheckRowFilters returns a ModeError if the server is too old to stream a shard.
+func (o *Outbox) CheckRowFilters(v Info) error {
+	if o.Shard.Whole() || v.Version >= 150000 {
+		return nil
+	}
+	return &postgres.ModeError{
+		Cause:  "publication",
+		Reason: "streaming with RELAY_SHARDS needs publications with row filters, which PostgreSQL 14 lacks",
+		Remedy: "set RELAY_MODE=polling, or upgrade to PostgreSQL 15 or later",
+	}
+}

@@ -1,0 +1,30 @@
+package table
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+)
+
+// CheckSnapshot verifies that the role can read every row. Streaming alone does not require that.
+func (o *Outbox) CheckSnapshot(ctx context.Context, conn *pgx.Conn, v Info) error {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	var readable, filtered bool
+	err := conn.QueryRow(ctx, "/* walrelay:snapshot-check */ SELECT has_table_privilege($1::oid, 'SELECT'), row_security_active($1::oid)", v.TableOID).Scan(&readable, &filtered)
+	switch {
+	case err != nil:
+		return fmt.Errorf("check the privileges on %s: %w", o.Table, err)
+	case !readable:
+		return o.PrivilegeError("SELECT", nil)
+	case filtered:
+		return &postgres.FatalError{
+			Reason: fmt.Sprintf("row-level security on %s could hide rows from the initial snapshot (RELAY_EXISTING_ROWS=publish)", o.Table),
+			Remedy: fmt.Sprintf("ALTER ROLE %s BYPASSRLS", postgres.Ident(o.Database.User)),
+		}
+	}
+	return nil
+}

@@ -1,0 +1,182 @@
+package table
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/decoder"
+	"walrelay/internal/conn/postgres"
+)
+
+// CheckTable checks that the table's structure suits the settings. It ignores privileges.
+func (o *Outbox) CheckTable(ctx context.Context, conn *pgx.Conn, v Info) error {
+	return postgres.Join(o.checkTable(ctx, conn, v)...)
+}
+
+func (o *Outbox) checkTable(ctx context.Context, conn *pgx.Conn, v Info) (all []error) {
+	report := func(remedy, reason string, args ...any) {
+		all = append(all, &postgres.FatalError{Reason: fmt.Sprintf(reason, args...), Remedy: remedy})
+	}
+	table, id := o.Table.SQL(), postgres.Ident(o.Columns.ID)
+	if kind := map[string]string{"v": "a view", "m": "a materialized view", "f": "a foreign table"}[v.Kind]; kind != "" {
+		report("set OUTBOX_TABLE and DATABASE_URL to the table that the application inserts into", "%s is %s, which logical replication cannot stream", o.Table, kind)
+		return all
+	}
+	invalid := make(map[string]bool)
+	for _, err := range decoder.CheckShape(o.Table, o.Columns, v.Columns, v.Model.DecoderOptions) {
+		problem := &postgres.FatalError{Reason: err.Error()}
+		if shape, ok := errors.AsType[*decoder.ShapeError](err); ok {
+			invalid[shape.Column] = true
+			if shape.Column == o.Columns.ID {
+				problem.Remedy = o.addIDRemedy(v)
+			}
+		}
+		all = append(all, problem)
+	}
+	all = append(all, v.problems...)
+	if o.AfterPublish == checkpoint.Keep {
+		return all
+	}
+	if !invalid[o.Columns.ID] && len(v.indexed) == 0 {
+		report(fmt.Sprintf("CREATE UNIQUE INDEX CONCURRENTLY ON %s (%s)", table, id),
+			"table %s has no index that starts with %s: marking or deleting a row would scan the whole table", o.Table, o.keyNames())
+	}
+	if o.AfterPublish == checkpoint.Mark && v.MarkSQL() == "" && len(v.problems) == 0 {
+		report(o.markRemedy(ctx, conn, v), "table %s has no column %q to mark rows with", o.Table, o.Columns.PublishedAt)
+	}
+	return all
+}
+
+// keyNames lists the columns by which a row can be looked up, for an error message.
+func (o *Outbox) keyNames() string {
+	if o.Columns.EventID == decoder.None {
+		return o.Columns.ID
+	}
+	return o.Columns.ID + " or " + o.Columns.EventID
+}
+
+// addIDRemedy explains how to add a row id column.
+func (o *Outbox) addIDRemedy(v Info) string {
+	id := o.Columns.ID
+	for v.HasColumn(id) {
+		id = "row_" + id
+	}
+	return fmt.Sprintf("or ALTER TABLE %s ADD COLUMN %s bigint GENERATED ALWAYS AS IDENTITY UNIQUE and set OUTBOX_COLUMN_ID=%s: "+
+		"existing rows are numbered in physical order, which may differ from insertion order", o.Table.SQL(), postgres.Ident(id), id)
+}
+
+// CheckStreamable returns a ModeError if the table is unlogged or has a child that cannot be streamed.
+func (o *Outbox) CheckStreamable(v Info) error {
+	if v.Logged {
+		return o.CheckChild(v.Child)
+	}
+	return &postgres.ModeError{
+		Cause:  "unlogged",
+		Reason: fmt.Sprintf("table %s is unlogged, so it cannot be streamed and is emptied if PostgreSQL crashes", o.Table),
+		Remedy: fmt.Sprintf("ALTER TABLE %s SET LOGGED", o.Table.SQL()),
+	}
+}
+
+// markRemedy explains how to provide a published_at column. The suggested DDL marks existing rows
+// as published, so that events sent by a previous publisher are not duplicated.
+func (o *Outbox) markRemedy(ctx context.Context, conn *pgx.Conn, v Info) string {
+	table, mark := o.Table.SQL(), postgres.Ident(o.Columns.PublishedAt)
+	useExisting := "set OUTBOX_COLUMN_PUBLISHED_AT to an existing column"
+	if times, err := o.TimestampColumns(ctx, conn, v); err == nil && len(times) > 0 {
+		useExisting = fmt.Sprintf("set OUTBOX_COLUMN_PUBLISHED_AT=%s if that column records when a row was published", strings.Join(times, " or ="))
+	}
+	return fmt.Sprintf("%[1]s; or add the column, marking existing rows as published: "+
+		"BEGIN; ALTER TABLE %[2]s ADD COLUMN %[3]s timestamptz DEFAULT now(); ALTER TABLE %[2]s ALTER COLUMN %[3]s DROP DEFAULT; COMMIT; "+
+		"or set RELAY_AFTER_PUBLISH=delete, which publishes all existing rows", useExisting, table, mark)
+}
+
+// TimestampColumns returns the unmapped, nullable timestamp columns without a default. Another
+// publisher may use one of them to mark rows.
+func (o *Outbox) TimestampColumns(ctx context.Context, conn *pgx.Conn, v Info) ([]string, error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	rows, err := conn.Query(ctx, `/* walrelay:times */
+SELECT attname::text FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped AND NOT attnotnull AND NOT atthasdef
+  AND atttypid IN ('timestamptz'::regtype, 'timestamp'::regtype) AND attname NOT IN ($2, $3) ORDER BY attnum`, v.TableOID, o.Columns.CreatedAt, o.Columns.PublishedAt)
+	if err != nil {
+		return nil, fmt.Errorf("read the table's columns: %w", err)
+	}
+	return pgx.CollectRows(rows, pgx.RowTo[string])
+}
+
+// privileges holds the relay role's privileges on the table.
+type privileges struct {
+	use    bool // USAGE on the schema
+	read   bool
+	mark   bool // UPDATE on the published_at column
+	lock   bool // UPDATE on any column, which FOR UPDATE requires
+	delete bool
+}
+
+// CheckSchema checks that the role has USAGE on the schema of the outbox.
+func (o *Outbox) CheckSchema(v Info) error {
+	if v.can.use {
+		return nil
+	}
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("role %q lacks USAGE on schema %q", o.Database.User, o.Table.Schema),
+		Remedy: fmt.Sprintf("GRANT USAGE ON SCHEMA %s TO %s", postgres.Ident(o.Table.Schema), postgres.Ident(o.Database.User)),
+	}
+}
+
+// checkPrivileges checks that the role can settle the rows that it publishes.
+func (o *Outbox) checkPrivileges(v Info) (all []error) {
+	if err := o.CheckSchema(v); err != nil {
+		all = append(all, err)
+	}
+	if o.AfterPublish == checkpoint.Keep {
+		return all
+	}
+	update := "UPDATE"
+	if v.HasPublishedAt {
+		update = fmt.Sprintf("UPDATE (%s)", postgres.Ident(o.Columns.PublishedAt))
+	}
+	var lacks []string
+	if !v.can.read {
+		lacks = append(lacks, "SELECT")
+	}
+	if !v.can.lock || o.AfterPublish == checkpoint.Mark && v.HasPublishedAt && !v.can.mark {
+		lacks = append(lacks, update)
+	}
+	if o.AfterPublish == checkpoint.Delete && !v.can.delete {
+		lacks = append(lacks, "DELETE")
+	}
+	if len(lacks) > 0 {
+		all = append(all, o.PrivilegeError(strings.Join(lacks, ", "), nil))
+	}
+	user := o.Database.User
+	for _, name := range v.hidden {
+		table := pgx.Identifier{o.Table.Schema, name}.Sanitize()
+		all = append(all, &postgres.FatalError{
+			Reason: fmt.Sprintf("row level security hides rows of table %s.%s from role %q", o.Table.Schema, name, user),
+			Remedy: fmt.Sprintf("ALTER ROLE %s BYPASSRLS, or CREATE POLICY walrelay ON %s TO %s USING (true) and exempt the role from restrictive policies", postgres.Ident(user), table, postgres.Ident(user)),
+		})
+	}
+	return all
+}
+
+// PrivilegeError reports a missing privilege on the table, with the GRANT that fixes it.
+func (o *Outbox) PrivilegeError(privilege string, err error) error {
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("role %q lacks %s on table %s", o.Database.User, privilege, o.Table),
+		Remedy: fmt.Sprintf("GRANT %s ON %s TO %s", privilege, o.Table.SQL(), postgres.Ident(o.Database.User)),
+		Err:    err,
+	}
+}
+
+// CheckPrivileges runs only the privilege checks of Inspect.
+func (o *Outbox) CheckPrivileges(v Info) error { return postgres.Join(o.checkPrivileges(v)...) }
+
+// RestrictedTables returns the unqualified names of the tables in which row-level security hides
+// rows from the role. CheckPrivileges reports one error for each, after all others.
+func (v Info) RestrictedTables() []string { return v.hidden }
