@@ -1,14 +1,17 @@
 package polling
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/table"
 )
 
@@ -25,83 +28,63 @@ var ErrLocked = errors.New("cannot mark or delete published rows: another transa
 //
 // If stopCtx is cancelled, Copy stops between two rows and returns an error.
 func (s *Source) Copy(stopCtx, abortCtx context.Context, conn *pgx.Conn, v table.Info, rows []string, lock func(context.Context) error) error {
-	x, err := s.borrow(stopCtx, conn, v.TableOID, lock)
+	locked, err := s.borrow(stopCtx, conn, lock)
 	if err != nil {
 		return fmt.Errorf("copy: %w", err)
 	}
-	if err := x.prepare(stopCtx, v, copyName); err != nil {
+	q, handler := s.rowsByID(v)
+	p, err := s.newPublisher(stopCtx, locked, v, q, handler)
+	if err != nil {
 		return err
 	}
-	defer x.finish()
-	if err := x.settleAgain(abortCtx); err != nil {
+	defer s.finish(p, v)
+	if err := p.SettleAgain(abortCtx); err != nil {
 		return err
 	}
-	// Send the ids in chunks to keep the array parameter small.
-	for len(rows) > 0 {
-		n := min(len(rows), s.cfg.BatchRows)
-		x.statement.filter, rows = arrayLiteral(rows[:n]), rows[n:]
-		for more := true; more; {
-			var err error
-			if more, err = x.copyBatch(stopCtx, abortCtx); err != nil {
+	for ids := range slices.Chunk(rows, s.cfg.BatchRows) { // keeps the array parameter small
+		filter := delivery.ArrayLiteral(ids)
+		for found := true; found; {
+			found, err = s.publishNext(stopCtx, abortCtx, p, filter)
+			if err != nil {
 				return err // not wrapped: that would freeze the text of a PoisonError before Remedy is set
 			}
 		}
 	}
-	if err := x.settleLocked(abortCtx); err != nil {
-		return fmt.Errorf("copy: %w", err)
+	if err := p.SettleWithin(abortCtx, lockedLimit); err != nil || len(p.Unsettled) > 0 {
+		return fmt.Errorf("copy: %w", cmp.Or(err, ErrLocked))
 	}
-	return x.ping(abortCtx) // report success only if the lock is still held
+	return locked.Ping(abortCtx) // report success only if the lock is still held
 }
 
-// borrow returns a session on the caller's connection. lock verifies the advisory lock if another
-// connection holds it, and is nil otherwise.
-func (s *Source) borrow(ctx context.Context, conn *pgx.Conn, table uint32, lock func(context.Context) error) (*session, error) {
-	x := &session{source: s, record: &s.record, outbox: &s.Outbox, shared: s.Shared, log: s.Shared.Log, conn: conn, notices: new(notices), table: table, notListening: true, lock: lock}
+// rowsByID selects the pending rows whose ids are in the filter.
+func (s *Source) rowsByID(v table.Info) (delivery.Query, *delivery.OutboxRows) {
+	q, rows := delivery.PendingRows(copyName, &s.Outbox, v)
+	q.Where += " and l." + q.ID + " = any($4::" + q.IDs + ")"
+	return q, rows
+}
+
+// borrow is lockedConn for a connection whose backend is not known yet.
+func (s *Source) borrow(ctx context.Context, conn *pgx.Conn, lock func(context.Context) error) (*delivery.LockedConn, error) {
+	locked := s.lockedConn(conn, lock)
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	return x, conn.QueryRow(ctx, "/* walrelay:pid */ SELECT pg_backend_pid()").Scan(&x.pid)
+	return locked, conn.QueryRow(ctx, "/* walrelay:pid */ SELECT pg_backend_pid()").Scan(&locked.PID)
 }
 
-// settleLocked retries locked rows for up to lockedLimit.
-func (x *session) settleLocked(ctx context.Context) error {
-	for deadline := time.Now().Add(lockedLimit); len(x.unsettled) > 0; {
-		if time.Now().After(deadline) {
-			return ErrLocked
-		}
-		if err := postgres.Sleep(ctx, time.Until(x.retryAt)); err != nil {
-			return err
-		}
-		if err := x.settleAgain(ctx); err != nil {
-			return err
-		}
+// publishNext reads, publishes and settles one batch before a session starts, and reports whether
+// there were rows.
+func (s *Source) publishNext(stopCtx, abortCtx context.Context, p *delivery.BatchPublisher, filter []byte) (found bool, err error) {
+	if err := cmp.Or(p.Conn.PingIfDue(abortCtx), stopCtx.Err()); err != nil {
+		return false, err
 	}
-	return nil
-}
-
-// copyBatch reads, publishes and settles one batch. more is false if there were no rows.
-func (x *session) copyBatch(stopCtx, abortCtx context.Context) (more bool, err error) {
-	if time.Since(x.verifiedAt) >= pingEvery {
-		if err := x.ping(abortCtx); err != nil {
-			return false, err
-		}
-	}
-	if stopCtx.Err() != nil {
-		return false, stopCtx.Err()
-	}
-	b, _, err := x.poll(abortCtx)
-	if err == nil && b != nil && x.lock != nil {
-		err = x.ping(abortCtx) // a new leader may have published these rows since the read
-	}
+	b, err := p.Read(abortCtx, filter)
 	if err != nil || b == nil {
 		return false, err
 	}
-	x.source.update(func(st *State) { st.batch = b })
-	err = x.publish(b, stopCtx, abortCtx)
-	if x.conn.IsClosed() || abortCtx.Err() != nil {
-		return false, errors.Join(err, abortCtx.Err())
+	s.update(func(st *State) { st.batch = b })
+	defer s.update(func(st *State) { st.batch = nil })
+	if err := p.Publish(stopCtx, abortCtx, b); err != nil || !b.Stuck {
+		return true, err
 	}
-	if err = errors.Join(err, x.settleBatch(abortCtx, b)); err == nil && b.stuck {
-		err = x.waitFor(b, abortCtx, func() bool { return false }, stopCtx.Done(), x.shared.Publisher.Wake())
-	}
-	return true, err
+	return true, p.AwaitTopic(stopCtx, abortCtx, b)
 }

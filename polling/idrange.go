@@ -6,6 +6,7 @@ import (
 	"math"
 	"time"
 
+	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/table"
 )
 
@@ -15,33 +16,32 @@ const recheckInterval = 5 * time.Second
 // idRange bounds the ids that a poll reads in a table with the HOT layout, which has no index on
 // pending rows. The range always starts at the table.Floor, so rows are still read in id order.
 type idRange struct {
-	info      table.Info
 	floor     int64
 	span      uint64
 	found     bool // the last poll returned rows
 	rechecked time.Time
 }
 
-// pollRange is like poll, but restricts the query to x.ids if the session has such a range.
-func (x *session) pollRange(stopCtx, abortCtx context.Context) (b *batch, more bool, err error) {
-	r := x.ids
-	if r == nil {
-		return x.poll(abortCtx)
+// pollRange is like poll, but restricts the query to x.ids if the table has the HOT layout.
+func (x *session) pollRange(stopCtx, abortCtx context.Context) (b *delivery.Batch, more bool, err error) {
+	if !x.info.Layout.HOT {
+		return x.poll(abortCtx, nil)
 	}
+	r := &x.ids
 	due := time.Since(r.rechecked) >= recheckInterval
 	if due {
 		r.rechecked = time.Now()
-		if err := x.outbox.RecheckFloor(abortCtx, x.conn, r.info); err != nil {
+		if err := x.outbox.RecheckFloor(abortCtx, x.conn.Conn, x.info); err != nil {
 			return nil, false, err
 		}
 	}
-	floor := x.outbox.Floor(r.info)
+	floor := x.outbox.Floor(x.info)
 	if due || r.found || floor.Ceiling(table.RangeRows) != math.MaxInt64 {
-		err := x.outbox.RaiseFloor(abortCtx, x.conn, r.info, func(ctx context.Context) error {
+		err := x.outbox.RaiseFloor(abortCtx, x.conn.Conn, x.info, func(ctx context.Context) error {
 			if err := stopCtx.Err(); err != nil {
 				return err
 			}
-			return x.ping(ctx)
+			return x.conn.Ping(ctx)
 		})
 		if stopCtx.Err() != nil {
 			return nil, false, nil
@@ -54,9 +54,9 @@ func (x *session) pollRange(stopCtx, abortCtx context.Context) (b *batch, more b
 		r.floor, r.span = floor.ID(), table.RangeRows
 	}
 	ceiling := floor.Ceiling(r.span)
-	x.statement.filter = fmt.Appendf(nil, "{%d,%d}", r.floor, ceiling)
-	b, more, err = x.poll(abortCtx)
-	if r.found = b != nil; !more && ceiling != math.MaxInt64 {
+	b, more, err = x.poll(abortCtx, fmt.Appendf(nil, "{%d,%d}", r.floor, ceiling))
+	r.found = b != nil
+	if !more && ceiling != math.MaxInt64 {
 		// A locked row or a long transaction may pin the floor, and later rows must not wait for it.
 		r.span, more = r.span<<1|1, true
 	}

@@ -1,6 +1,8 @@
 package polling
 
 import (
+	"time"
+
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/internal/engine/delivery"
@@ -30,6 +32,14 @@ func newMetrics(reg prometheus.Registerer, s *Source) *metrics {
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "walrelay_polling_deaf", Help: "1 while polling without NOTIFY, so that new rows wait for POLLING_INTERVAL."},
 			func() float64 { st := s.State(); return delivery.Bit(st.Phase == PhasePolling && st.Deaf) }))
 	return m
+}
+
+func (m *metrics) observe(rows int, took time.Duration) {
+	m.polls.Inc()
+	m.batchSeconds.Observe(took.Seconds())
+	if rows > 0 {
+		m.batchRows.Observe(float64(rows))
+	}
 }
 
 // Latency returns the histogram walrelay_poll_seconds.

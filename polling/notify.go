@@ -32,19 +32,20 @@ func (x *session) listen(ctx context.Context) error {
 	if x.source.cfg.Notify == Off {
 		return x.disableNotify("")
 	}
-	on, err := table.HasRelayTrigger(ctx, x.conn, x.table)
+	on, err := table.HasRelayTrigger(ctx, x.conn.Conn, x.info.TableOID)
 	if err != nil {
 		return err
 	}
 	if !on && x.source.cfg.NotifyChannel == "" {
 		reason := fmt.Sprintf("table %s has no enabled walrelay_notify trigger", x.outbox.Table)
-		const remedy = "run walrelay migrate up --notify (if the trigger is disabled: ALTER TABLE … ENABLE TRIGGER walrelay_notify), or set POLLING_NOTIFY_CHANNEL to use a trigger of your own"
+		const remedy = "run walrelay migrate up --notify (if the trigger is disabled: ALTER TABLE … ENABLE TRIGGER walrelay_notify), " +
+			"or set POLLING_NOTIFY_CHANNEL to use a trigger of your own"
 		if x.source.cfg.Notify == On {
 			return &postgres.FatalError{Reason: "POLLING_NOTIFY=on: " + reason, Remedy: remedy}
 		}
 		return x.disableNotify(reason + ": new rows wait for POLLING_INTERVAL; to be woken by each commit, " + remedy)
 	}
-	name := table.Channel(x.table)
+	name := table.Channel(x.info.TableOID)
 	limited, done := context.WithTimeout(ctx, probeLimit)
 	defer done()
 	// Send the probe on the relay's own channel. Other listeners on POLLING_NOTIFY_CHANNEL might

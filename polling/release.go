@@ -2,9 +2,7 @@ package polling
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -31,7 +29,8 @@ type release struct {
 	schema deadletter.Schema
 	paused []string
 
-	session      *session // nil before the first step
+	conn         *delivery.LockedConn // nil before the first step
+	pass         *retryPass
 	began        time.Time
 	published    uint64
 	waitingSince time.Time // zero unless the next batch has pending outbox rows
@@ -42,7 +41,8 @@ type release struct {
 // topic could stay diverted forever.
 func (s *Source) startRelease(ctx context.Context, conn *pgx.Conn, v table.Info, schema deadletter.Schema, paused []string) (bool, error) {
 	diversion, remainder := &s.Shared.DeadLetters.Diversion, time.Since(s.carried.releasedAt) < remainderTime
-	if s.carried.releasedAt = (time.Time{}); remainder || !diversion.Enabled() {
+	s.carried.releasedAt = time.Time{}
+	if remainder || !diversion.Enabled() {
 		return false, nil
 	}
 	topics, rows, err := deadletter.For(&s.Outbox).Publishable(ctx, conn, schema, s.Shared.DeadLetters.Buffer.BlocksKeys(), paused)
@@ -58,17 +58,18 @@ func (r *release) Step(stopCtx, abortCtx context.Context, host delivery.ReleaseH
 	if err := r.open(abortCtx, host); err != nil {
 		return 0, fmt.Errorf("retry dead letters: %w", err)
 	}
-	s, x := r.source, r.session
-	x.record, x.retries.hostRows = &recordState{stream: host.Record}, host.Record.Unsettled
-	x.updateRecord()
-	before := s.carried.settled
+	s, p := r.source, r.pass.publisher
+	p.Record, p.AlsoListed = new(delivery.BatchRecord), host.Record.Unsettled
+	p.Record.Restore(host.Record)
+	before := s.batches.Settled
 	status, err := r.publishBatch(stopCtx, abortCtx)
 	if err != nil {
 		return 0, fmt.Errorf("retry dead letters: %w", err)
 	}
-	published := s.carried.settled - before
+	published := s.batches.Settled - before
 	s.Shared.DeadLetters.SetRows(s.Shared.DeadLetters.Rows() - int(published))
-	if r.published += published; status == delivery.ReleaseFinished {
+	r.published += published
+	if status == delivery.ReleaseFinished {
 		s.carried.releasedAt = time.Now()
 		s.logPublished(r.published, r.began)
 	}
@@ -76,7 +77,7 @@ func (r *release) Step(stopCtx, abortCtx context.Context, host delivery.ReleaseH
 }
 
 func (r *release) open(ctx context.Context, host delivery.ReleaseHost) error {
-	if r.session != nil {
+	if r.conn != nil {
 		return nil
 	}
 	conn, err := host.Connect(ctx)
@@ -84,49 +85,42 @@ func (r *release) open(ctx context.Context, host delivery.ReleaseHost) error {
 		return err
 	}
 	lock := func(ctx context.Context) error { return host.VerifyLock(ctx, conn) }
-	if r.session, err = r.source.borrow(ctx, conn, r.schema.OID, lock); err != nil {
-		return err
+	r.conn, err = r.source.borrow(ctx, conn, lock)
+	if err == nil {
+		r.pass, err = r.source.newRetryPass(ctx, r.conn, r.info, r.schema)
 	}
-	err = r.session.prepareRetries(ctx, r.info, r.schema, r.paused)
-	r.session.retries.background = true
 	return err
 }
 
 func (r *release) Close() {
-	if r.session != nil {
-		r.session.close()
-		r.session = nil
+	if r.conn != nil {
+		closeConn(r.conn)
+		r.conn = nil
 	}
 }
 
 func (r *release) publishBatch(stopCtx, abortCtx context.Context) (delivery.ReleaseStatus, error) {
-	x := r.session
-	b, more, err := x.poll(abortCtx)
+	p := r.pass.publisher
+	b, err := p.Read(abortCtx, delivery.ArrayLiteral(r.paused))
 	if err != nil || b == nil {
 		return delivery.ReleaseFinished, err
 	}
-	if pending, err := x.hasPendingOutboxRows(abortCtx, b); err != nil || pending {
+	if pending, err := r.hasPendingOutboxRows(abortCtx, b); err != nil || pending {
 		return r.postpone(), err
 	}
 	r.waitingSince = time.Time{}
-	if err := x.ping(abortCtx); err != nil { // a new leader may have published these rows since the read
+	if err := p.Publish(stopCtx, abortCtx, b); err != nil {
 		return 0, err
 	}
-	err = x.publish(b, stopCtx, abortCtx)
-	if x.conn.IsClosed() || abortCtx.Err() != nil {
-		return 0, errors.Join(err, abortCtx.Err())
-	}
-	if err := errors.Join(err, x.settleBatch(abortCtx, b)); err != nil {
-		return 0, err
-	}
-	if err := x.recordFailures(abortCtx); err != nil {
+	if err := r.pass.recordFailures(abortCtx); err != nil {
 		return 0, err
 	}
 	// The host's next checkpoint record does not list this batch, so it must be settled first.
-	switch err := x.awaitSettled(stopCtx, abortCtx); {
-	case b.stuck:
+	err = p.AwaitSettled(stopCtx, abortCtx)
+	switch {
+	case b.Stuck:
 		return delivery.ReleaseWaiting, err
-	case more || b.deferred:
+	case b.More || b.Deferred():
 		return delivery.ReleaseAdvanced, err
 	default:
 		return delivery.ReleaseFinished, err
@@ -142,28 +136,24 @@ func (r *release) postpone() delivery.ReleaseStatus {
 	if time.Since(r.waitingSince) < pendingLimit {
 		return delivery.ReleaseWaiting
 	}
-	r.session.log.Warn("the outbox rows of dead letters are still pending: other topics wait until the remaining dead letters are published",
+	r.source.Shared.Log.Warn("the outbox rows of dead letters are still pending: other topics wait until the remaining dead letters are published",
 		"possible_cause", "another transaction has locked the rows; see pg_stat_activity")
 	return delivery.ReleaseFinished
 }
 
 // hasPendingOutboxRows reports whether the outbox row of a dead letter in the batch may be pending.
 // The host could read that row after its dead letter is published, and would queue it again.
-func (x *session) hasPendingOutboxRows(ctx context.Context, b *batch) (bool, error) {
-	if x.source.afterPublish == checkpoint.Keep && x.source.State().Phase != PhasePolling {
+func (r *release) hasPendingOutboxRows(ctx context.Context, b *delivery.Batch) (bool, error) {
+	if r.source.afterPublish == checkpoint.Keep && r.source.State().Phase != PhasePolling {
 		return false, nil // such a stream settles no rows, and never reopens a dead letter
 	}
-	rows := make([]checkpoint.Pending, 0, len(b.rows))
-	for i := range b.rows {
-		values := b.row(i)
-		for k := range values {
-			values[k] = slices.Clone(values[k]) // bytea is decoded in place
-		}
-		if ev, _ := x.statement.rows.Row(values, b.rows[i].large); ev != nil { // publishRow reports errors
-			rows = append(rows, checkpoint.Pending{Row: x.rowOf(ev)})
+	rows := make([]checkpoint.Pending, 0, b.Len())
+	for i := range b.Len() {
+		if ev := b.Peek(i); ev != nil { // Publish reports errors
+			rows = append(rows, checkpoint.Pending{Row: r.schema.RowOf(ev)})
 		}
 	}
-	pending, err := x.pendingOutboxRows(ctx, rows)
+	pending, err := r.pass.pendingOutboxRows(ctx, rows)
 	if postgres.IsLockTimeout(err) {
 		return true, nil
 	}
@@ -176,13 +166,9 @@ func (x *session) stepRelease(stopCtx, abortCtx context.Context) (delivery.Relea
 	if r == nil || stopCtx.Err() != nil {
 		return delivery.ReleaseWaiting, nil
 	}
-	host := delivery.ReleaseHost{
+	return r.Step(stopCtx, abortCtx, delivery.ReleaseHost{
 		Connect:    func(ctx context.Context) (*pgx.Conn, error) { return postgres.Connect(ctx, x.outbox.Database, 0) },
-		VerifyLock: func(ctx context.Context, _ *pgx.Conn) error { return x.ping(ctx) },
-		Record:     x.record.stream,
-	}
-	if rows := x.record.rows.Load(); rows != nil {
-		host.Record.Unsettled = slices.Clone(*rows)
-	}
-	return r.Step(stopCtx, abortCtx, host)
+		VerifyLock: func(ctx context.Context, _ *pgx.Conn) error { return x.conn.Ping(ctx) },
+		Record:     x.source.record.Current(),
+	})
 }

@@ -15,7 +15,8 @@ import (
 
 // Snapshot publishes the remaining rows of an initial snapshot without changing the outbox. next
 // returns the first unfinished chunk, or nil. See Copy for the other parameters.
-func (s *Source) Snapshot(stopCtx, abortCtx context.Context, conn *pgx.Conn, v table.Info, next func(context.Context) (*state.SnapshotChunk, error), lock func(context.Context) error) error {
+func (s *Source) Snapshot(stopCtx, abortCtx context.Context, conn *pgx.Conn, v table.Info,
+	next func(context.Context) (*state.SnapshotChunk, error), lock func(context.Context) error) error {
 	chunk, err := next(stopCtx)
 	if chunk == nil {
 		return err
@@ -23,55 +24,61 @@ func (s *Source) Snapshot(stopCtx, abortCtx context.Context, conn *pgx.Conn, v t
 	if err := s.Outbox.CheckSnapshot(stopCtx, conn, v); err != nil {
 		return err
 	}
-	x, err := s.borrow(stopCtx, conn, v.TableOID, lock)
+	locked, err := s.borrow(stopCtx, conn, lock)
 	if err != nil {
 		return fmt.Errorf("initial snapshot: %w", err)
 	}
-	settler := checkpoint.NewSettler(conn, s.configuredOutbox().SettleTarget(v), s.Shared.DeadLetters.Buffer)
-	if err := x.prepareQuery(stopCtx, pendingRows(x.outbox, v, true), v.Columns, v.Model.DecoderOptions, copyName, settler); err != nil {
+	settler := &snapshotSettler{checkpoint.NewSettler(conn, s.configuredOutbox().SettleTarget(v), s.Shared.DeadLetters.Buffer), conn, chunk}
+	q, rows := s.rowsByID(v)
+	p, err := delivery.NewBatchPublisher(stopCtx, locked, q, settler, rows, &s.record)
+	if err != nil {
 		return err
 	}
-	defer x.finish()
-	x.log.Info("publishing the initial snapshot", "table", x.outbox.Table.String())
-	before := s.carried.settled
-	for chunk != nil {
-		if err = x.snapshotBatch(stopCtx, abortCtx, chunk); err == nil {
-			chunk, err = next(stopCtx)
-		}
-		if err != nil {
+	defer s.finish(p, v)
+	s.Shared.Log.Info("publishing the initial snapshot", "table", s.Outbox.Table.String())
+	began, before := time.Now(), s.batches.Settled
+	for settler.chunk != nil {
+		if err := s.snapshotBatch(stopCtx, abortCtx, p, settler.chunk); err != nil {
 			return err // not wrapped: that would freeze the text of a PoisonError before Remedy is set
 		}
+		settler.chunk, err = next(stopCtx)
+		if err != nil {
+			return err
+		}
 	}
-	x.log.Info("initial snapshot published", "rows", s.carried.settled-before, "took", time.Since(x.began).Round(time.Millisecond))
+	s.Shared.Log.Info("initial snapshot published", "rows", s.batches.Settled-before, "took", time.Since(began).Round(time.Millisecond))
 	return nil
 }
 
 // snapshotBatch publishes the next batch of a chunk.
-func (x *session) snapshotBatch(stopCtx, abortCtx context.Context, chunk *state.SnapshotChunk) error {
-	x.chunk, x.statement.filter = chunk, []byte(chunk.IDs)
-	found, err := x.copyBatch(stopCtx, abortCtx)
+func (s *Source) snapshotBatch(stopCtx, abortCtx context.Context, p *delivery.BatchPublisher, chunk *state.SnapshotChunk) error {
+	found, err := s.publishNext(stopCtx, abortCtx, p, []byte(chunk.IDs))
 	if err != nil {
 		return err
 	}
 	if !found {
-		x.log.Warn("skipping rows of the initial snapshot that were deleted or are no longer pending", "row_ids", fmt.Sprintf("%.200s", chunk.IDs))
-		return chunk.Clear(abortCtx, x.conn)
+		s.Shared.Log.Warn("skipping rows of the initial snapshot that were deleted or are no longer pending", "row_ids", fmt.Sprintf("%.200s", chunk.IDs))
+		return chunk.Clear(abortCtx, p.Conn.Conn)
 	}
-	if err = x.awaitSettled(stopCtx, abortCtx); err == nil && x.shared.DeadLetters.Buffer.Stale() {
+	err = p.AwaitSettled(stopCtx, abortCtx)
+	if err == nil && s.Shared.DeadLetters.Buffer.Stale() {
 		return delivery.ErrBlockedKeysStale
 	}
 	return err
 }
 
-// runSettler settles rows. During an initial snapshot it also removes them from the stored list of
-// remaining ids, in the same transaction, so that a crash leaves no row both on that list and
-// dead-lettered.
-func (x *session) runSettler(ctx context.Context, rows []checkpoint.Pending) (outcomes []checkpoint.Outcome, err error) {
-	if x.chunk == nil {
-		return x.settler.Settle(ctx, rows, x.outcomes[:0])
-	}
-	err = pgx.BeginFunc(ctx, x.conn, func(pgx.Tx) (err error) {
-		if outcomes, err = x.settler.Settle(ctx, rows, x.outcomes[:0]); err != nil {
+// snapshotSettler also removes settled rows from the stored list of remaining ids. It does both in
+// one transaction, so that a crash leaves no row both on that list and dead-lettered.
+type snapshotSettler struct {
+	*checkpoint.Settler
+	conn  *pgx.Conn
+	chunk *state.SnapshotChunk
+}
+
+func (s *snapshotSettler) Settle(ctx context.Context, rows []checkpoint.Pending, outcomes []checkpoint.Outcome) ([]checkpoint.Outcome, error) {
+	err := pgx.BeginFunc(ctx, s.conn, func(pgx.Tx) (err error) {
+		outcomes, err = s.Settler.Settle(ctx, rows, outcomes)
+		if err != nil {
 			return err
 		}
 		var settled []checkpoint.Pending
@@ -80,7 +87,7 @@ func (x *session) runSettler(ctx context.Context, rows []checkpoint.Pending) (ou
 				settled = append(settled, rows[i])
 			}
 		}
-		return x.chunk.Remove(ctx, x.conn, settled)
+		return s.chunk.Remove(ctx, s.conn, settled)
 	})
 	return outcomes, err
 }

@@ -10,7 +10,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/maphash"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -57,7 +56,7 @@ type Source struct {
 	Outbox  table.Outbox
 	Shared  *delivery.Shared
 	metrics *metrics
-	seed    maphash.Seed // for orderKey
+	batches delivery.BatchTable
 	state   atomic.Pointer[State]
 	yield   atomic.Bool
 
@@ -70,9 +69,6 @@ type Source struct {
 
 	// State that outlives a session. Only the goroutine that runs the sessions accesses it.
 	carried struct {
-		settled uint64 // rows settled so far
-		bytes   int64  // byte limit of a poll; below BatchBytes on a slow connection
-
 		routed deadletter.Horizon // older dead letters have this relay's topics and keys
 
 		releasedAt time.Time // when a background release left its remainder to the next session
@@ -82,7 +78,7 @@ type Source struct {
 		table     uint32
 	}
 
-	record recordState // contents of the checkpoint record; used only in exactly-once
+	record delivery.BatchRecord // used only in exactly-once
 }
 
 // State is a snapshot of the source for readiness and metrics.
@@ -94,8 +90,7 @@ type State struct {
 	Full  bool      // a full batch is in flight
 	Idle  bool      // the last batch was not full and is settled
 
-	batch     *batch // the batch in flight, or nil
-	unsettled int
+	batch *delivery.Batch // the batch in flight, or nil
 }
 
 // Phase is the stage of the current session.
@@ -115,13 +110,13 @@ func New(o Options) (*Source, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Source{cfg: o.Config, afterPublish: table.AfterPublish, Outbox: table, Shared: o.Shared, seed: maphash.MakeSeed()}
+	s := &Source{cfg: o.Config, afterPublish: table.AfterPublish, Outbox: table, Shared: o.Shared}
 	if s.afterPublish == checkpoint.Keep {
 		s.Outbox.AfterPublish = checkpoint.Mark
 	}
-	s.carried.bytes = int64(s.cfg.BatchBytes)
 	s.state.Store(&State{Phase: PhaseStopped, Since: time.Now()})
 	s.metrics = newMetrics(o.Registry, s)
+	s.batches = delivery.BatchTable{Shared: s.Shared, Outbox: &s.Outbox, MaxRows: s.cfg.BatchRows, MaxBytes: int64(s.cfg.BatchBytes), OnRead: s.metrics.observe}
 	return s, nil
 }
 
@@ -154,6 +149,12 @@ func (s *Source) connect(ctx context.Context) (*pgx.Conn, *notices, error) {
 	return conn, n, err
 }
 
+// lockedConn wraps a connection. lock verifies the advisory lock, and is nil if conn holds it.
+func (s *Source) lockedConn(conn *pgx.Conn, lock func(context.Context) error) *delivery.LockedConn {
+	heard := func(at time.Time) { s.update(func(st *State) { st.Heard = at }) }
+	return &delivery.LockedConn{Conn: conn, Table: &s.batches, VerifyLock: lock, OnPing: heard}
+}
+
 // CheckDiscarded reports whether an operator has discarded the poison row in the outbox. If not, it
 // sets p.Remedy to the statement that does so.
 func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (given bool, err error) {
@@ -163,7 +164,7 @@ func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (g
 
 // Progress returns a value that changes whenever rows are settled.
 func (s *Source) Progress() string {
-	return strconv.FormatUint(s.carried.settled, 10) + " rows settled"
+	return strconv.FormatUint(s.batches.Settled, 10) + " rows settled"
 }
 
 // State returns the current state.
@@ -175,9 +176,9 @@ func (s *Source) Interval() time.Duration { return s.cfg.Interval }
 // Counts returns the numbers of in-flight and unsettled rows.
 func (s *Source) Counts() delivery.Counts {
 	st := s.state.Load()
-	c := delivery.Counts{Unsettled: st.unsettled}
+	c := delivery.Counts{Unsettled: int(s.batches.Locked.Load())}
 	if st.batch != nil {
-		stats := st.batch.window.Tracker.Stats()
+		stats := st.batch.Window.Tracker.Stats()
 		c.InFlight, c.Bytes, c.Unsettled = stats.InFlightRows, stats.InFlightBytes, c.Unsettled+stats.Unsettled
 	}
 	return c

@@ -1,15 +1,8 @@
-package polling
+package delivery
 
 import (
 	"testing"
-	"time"
-
-	"go.uber.org/goleak"
-
-	"walrelay/internal/base/size"
 )
-
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // A batch copies its values, distinguishes NULL from empty, and can reuse its buffer.
 func TestBatchCopiesValues(t *testing.T) {
@@ -42,20 +35,10 @@ func TestBatchCopiesValues(t *testing.T) {
 	}
 }
 
-func TestValidateReportsEverySetting(t *testing.T) {
-	good := Config{Interval: time.Second, BatchRows: 100, BatchBytes: size.Bytes(1 << 20), Notify: Auto}
-	if errs := good.Validate(); len(errs) > 0 {
-		t.Errorf("valid config: %v", errs)
-	}
-	if errs := (Config{Interval: time.Hour, BatchRows: 0, BatchBytes: 1, Notify: "sometimes"}).Validate(); len(errs) != 4 {
-		t.Errorf("%d problems, want 4: %v", len(errs), errs)
-	}
-}
-
 // A row with an unknown topic waits for a deferred row of its key, and later rows on any topic wait for it.
 func TestDeferredRowBlocksItsFollowers(t *testing.T) {
 	const key, orders, users = 7, 1, 2
-	b := &batch{blocked: []orderKey{{key, orders}}}
+	b := &Batch{blocked: []orderKey{{key, orders}}}
 	if b.blocks(orderKey{key, users}) || !b.blocks(orderKey{key: key}) || !b.blocks(orderKey{key, users}) || b.blocks(orderKey{key + 1, users}) {
 		t.Errorf("blocked: %v", b.blocked)
 	}

@@ -1,21 +1,20 @@
-package polling
+package delivery
 
 import (
 	"slices"
 	"testing"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/engine/delivery"
 )
 
 // published returns an open batch of three rows.
-func published(t *testing.T, s *Source) *batch {
+func published(t *testing.T, s *BatchRecord) *Batch {
 	b := newBatch(3, 1, valueBuffer{})
-	b.record = &s.record
+	b.record = s
 	for range 3 {
 		b.add([][]byte{{'x'}}, false)
 	}
-	if err := b.open(new(delivery.Shared)); err != nil {
+	if err := b.open(new(Shared)); err != nil {
 		t.Fatal(err)
 	}
 	return b
@@ -23,14 +22,14 @@ func published(t *testing.T, s *Source) *batch {
 
 // The checkpoint record of a polling relay holds the stream position and all unsettled rows.
 func TestCheckpointPreservesStreamPosition(t *testing.T) {
-	s := &Source{}
+	s := new(BatchRecord)
 	stream := checkpoint.Saved{Timeline: 3, Source: 7, Position: checkpoint.Point{End: 100, XID: 5}}
 	from := stream
 	from.Unsettled = []checkpoint.Pending{{Row: checkpoint.Row{RowID: 1}, XID: 5}}
-	s.RestoreCheckpoint(42, from)
+	s.Restore(from)
 	b := published(t, s)
 	for i := range 3 {
-		b.window.Tracker.Add(checkpoint.Row{RowID: int64(10 + i)}, 1)
+		b.Window.Tracker.Add(checkpoint.Row{RowID: int64(10 + i)}, 1)
 	}
 	ids := func(token uint64) (ids []int64) {
 		to := checkpoint.Saved{Unsettled: make([]checkpoint.Pending, 0, 9)}
@@ -47,7 +46,7 @@ func TestCheckpointPreservesStreamPosition(t *testing.T) {
 		t.Errorf("before the batch is settled: rows %v", got)
 	}
 	left := []checkpoint.Pending{{Row: checkpoint.Row{RowID: 12}}}
-	s.record.rows.Store(&left)
+	s.rows.Store(&left)
 	b.finished.Store(true)
 	if got := ids(3); !slices.Equal(got, []int64{12}) {
 		t.Errorf("after the batch is settled: rows %v", got)
@@ -56,23 +55,23 @@ func TestCheckpointPreservesStreamPosition(t *testing.T) {
 
 // Rows in the checkpoint record count as published, so it must not list dead-lettered rows.
 func TestCheckpointOmitsDeadLetters(t *testing.T) {
-	s := &Source{}
-	s.RestoreCheckpoint(42, checkpoint.Saved{})
+	s := new(BatchRecord)
+	s.Restore(checkpoint.Saved{})
 	b := published(t, s)
 	for i := range 3 {
 		row := checkpoint.Row{RowID: int64(10 + i)}
 		if i == 1 {
-			b.window.Tracker.AddDeadLetter(row)
+			b.Window.Tracker.AddDeadLetter(row)
 			continue
 		}
-		b.Acked(b.window.Tracker.Add(row, 1), nil)
+		b.Acked(b.Window.Tracker.Add(row, 1), nil)
 	}
 	var to checkpoint.Saved
 	b.Save(3, &to)
 	if u := to.Unsettled; len(u) != 2 || u[0].Row.RowID != 10 || u[1].Row.RowID != 12 {
 		t.Errorf("checkpoint rows = %+v", u)
 	}
-	if all := b.window.Tracker.Pending(nil, 3); len(all) != 3 || all[0].Parked || !all[1].Parked {
+	if all := b.Window.Tracker.Pending(nil, 3); len(all) != 3 || all[0].Parked || !all[1].Parked {
 		t.Errorf("pending rows = %+v", all)
 	}
 }

@@ -1,0 +1,93 @@
+package delivery
+
+import (
+	"hash/maphash"
+	"slices"
+
+	"walrelay/checkpoint"
+	"walrelay/outbox"
+)
+
+// OutboxRows is the RowHandler for pending outbox rows. It dead-letters those that are unpublishable
+// or blocked.
+type OutboxRows struct {
+	Generation checkpoint.Generation // of the row ids
+
+	seed maphash.Seed
+	keys []orderKey // one per row added to the batch's tracker, indexed by its token - 1
+}
+
+func (o *OutboxRows) Begin(b *Batch) {
+	o.seed, o.keys = maphash.MakeSeed(), o.keys[:0]
+	b.Window.EnableResend(ResendOptions{CheckLease: b.reader.Conn.checkLease})
+}
+
+func (o *OutboxRows) Identify(ev *outbox.Event) checkpoint.Row {
+	return checkpoint.RowOf(ev).WithOrigin(o.Generation, 0)
+}
+
+func (o *OutboxRows) Admit(b *Batch, ev *outbox.Event, row checkpoint.Row) bool {
+	letters := b.Window.Shared.DeadLetters
+	key := o.orderKey(letters, ev)
+	if b.blocks(key) {
+		return false
+	}
+	o.keys = append(o.keys, key)
+	if letters.AddIfBlocked(ev, row, outbox.Position{}) {
+		b.Window.Tracker.AddDeadLetter(row)
+		return false
+	}
+	return true
+}
+
+// Reject leaves the row, and later rows of its key, to the next poll if an earlier row of the key is
+// in flight. If the earlier row's topic is unavailable, the next poll reads that row again, and a
+// dead letter written now would wrongly block it.
+func (o *OutboxRows) Reject(b *Batch, ev *outbox.Event, row checkpoint.Row, token uint64, why error) error {
+	buffer, key := b.Window.Shared.DeadLetters.Buffer, o.keys[token-1]
+	precedes := func(other uint64) bool { return other < token && o.keys[other-1].same(key) }
+	if on, _ := buffer.Enabled(); on && buffer.BlocksKeys() && slices.ContainsFunc(b.Window.Tracker.InFlightTokens(), precedes) {
+		b.blocked = append(b.blocked, key)
+		b.Window.Tracker.Withdraw(token)
+		return nil
+	}
+	return b.Window.DeadLetter(ev, row, token, outbox.Position{}, why)
+}
+
+// orderKey holds the hashes of the record key and topic within which events are ordered. A zero key
+// means no key. A zero topic is unknown and matches every topic.
+type orderKey struct{ key, topic uint64 }
+
+// unknownKey is the hash of a key that could not be read. It matches every key.
+const unknownKey = 1
+
+// same reports whether events with these keys must stay in order.
+func (p orderKey) same(q orderKey) bool {
+	sameKey := p.key == q.key || p.key == unknownKey || q.key == unknownKey
+	return p.key != 0 && q.key != 0 && sameKey && (p.topic == q.topic || p.topic == 0 || q.topic == 0)
+}
+
+func (o *OutboxRows) orderKey(letters *DeadLetters, ev *outbox.Event) (p orderKey) {
+	if ev.KeyUnread {
+		p.key = unknownKey
+	} else if key := letters.Key(ev); key != nil {
+		p.key = max(unknownKey+1, maphash.Bytes(o.seed, key))
+	}
+	// If the row names a topic that is invalid or not allowed, the fix decides where it goes.
+	if topic := letters.Topic(ev); topic != "" && (ev.Topic == nil || string(ev.Topic) == topic) {
+		p.topic = max(1, maphash.String(o.seed, topic))
+	}
+	return p
+}
+
+// blocks reports whether an earlier row with this key was deferred, and then defers this one too. If its
+// topic or key is unknown, that can block rows which the earlier one does not.
+func (b *Batch) blocks(p orderKey) bool {
+	if !slices.ContainsFunc(b.blocked, p.same) {
+		return false
+	}
+	if !slices.Contains(b.blocked, p) {
+		b.blocked = append(b.blocked, p)
+	}
+	return true
+}

@@ -1,0 +1,183 @@
+package delivery
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+	"walrelay/outbox"
+)
+
+// BatchTable is what the batch readers and publishers of one outbox share. It outlives them.
+type BatchTable struct {
+	*Shared
+	Outbox   *table.Outbox
+	MaxRows  int   // per batch
+	MaxBytes int64 // per batch
+	OnRead   func(rows int, took time.Duration)
+
+	Settled uint64       // rows settled so far
+	Locked  atomic.Int64 // published rows that the last attempt could not settle
+	slowBy  int64        // bytes by which a slow connection reduces MaxBytes
+}
+
+// BatchPublisher reads a batch of rows with a query, produces it, waits for Kafka and settles it. It
+// owns no connection, lock or goroutine, and has no record in flight after a successful call.
+type BatchPublisher struct {
+	*BatchReader
+	Settler Settler
+	Rows    RowHandler
+
+	Record     *BatchRecord
+	AlsoListed []checkpoint.Pending // unsettled rows of other publishers, which Record must keep
+
+	InheritedIDs bool // Unsettled has rows of an earlier session that only a reusable id identifies
+	outcomes     []checkpoint.Outcome
+	retryAt      time.Time // next attempt to settle the unsettled rows
+	backoff      time.Duration
+	began        time.Time
+	warned       time.Time // time of the last warning about locked rows
+}
+
+// RowHandler is what differs between publishing outbox rows and retrying dead letters.
+type RowHandler interface {
+	// Begin is called before the first row of a batch.
+	Begin(*Batch)
+	// Identify returns the row that the Settler gets for an event.
+	Identify(*outbox.Event) checkpoint.Row
+	// Admit reports whether the row may be produced. If so, it is the next to be added to the window.
+	Admit(*Batch, *outbox.Event, checkpoint.Row) bool
+	// Reject dead-letters or withdraws an unpublishable row. An error ends the batch.
+	Reject(b *Batch, ev *outbox.Event, row checkpoint.Row, token uint64, why error) error
+}
+
+// NewBatchPublisher prepares the statements of the settler and the query.
+func NewBatchPublisher(ctx context.Context, conn *LockedConn, q Query, s Settler, rows RowHandler, record *BatchRecord) (*BatchPublisher, error) {
+	limited, done := postgres.WithTimeout(ctx)
+	defer done()
+	if err := s.Prepare(limited); err != nil {
+		return nil, err
+	}
+	reader, err := NewBatchReader(ctx, conn, q)
+	return &BatchPublisher{BatchReader: reader, Settler: s, Rows: rows, Record: record, backoff: retryMin, began: time.Now()}, err
+}
+
+// Publish produces a batch that Read has returned, and settles it. Rows of unavailable topics are
+// deferred: the next Read returns them again, before any later row of their topic. If stopCtx is
+// cancelled, Publish stops between two rows. After an error, records may still be in flight.
+func (p *BatchPublisher) Publish(stopCtx, abortCtx context.Context, b *Batch) error {
+	if p.Conn.VerifyLock != nil { // a new leader may have published these rows since the read
+		if err := p.Conn.Ping(abortCtx); err != nil {
+			return err
+		}
+	}
+	b.record = p.Record
+	err := p.produce(stopCtx, abortCtx, b)
+	if p.Conn.IsClosed() || abortCtx.Err() != nil {
+		return errors.Join(err, abortCtx.Err())
+	}
+	// Settle even after a failure, so that acknowledged rows are not redelivered.
+	return errors.Join(err, p.settleBatch(abortCtx, b))
+}
+
+// errDeferred stops a batch early. The next poll reads its remaining rows again.
+var errDeferred = errors.New("deferred to the next poll")
+
+// produce sends a batch to Kafka and waits for the acknowledgements.
+func (p *BatchPublisher) produce(stopCtx, abortCtx context.Context, b *Batch) (err error) {
+	w, kafka := b.Window, p.table.Publisher
+	w.Wait = func(cond func() bool, also <-chan struct{}) error {
+		if stopCtx.Err() != nil || w.Broken() || also == nil && kafka.Waiting() != nil {
+			return errDeferred
+		}
+		return p.waitFor(abortCtx, b, cond, stopCtx.Done(), also)
+	}
+	p.Rows.Begin(b)
+	for i := 0; i < b.Len() && err == nil && !w.Broken() && stopCtx.Err() == nil; i++ {
+		err = p.produceRow(b, i)
+	}
+	if err == nil {
+		err = w.ResendRejected()
+	}
+	if errors.Is(err, errDeferred) {
+		err = nil
+	}
+	w.Flush(false) // no more rows follow, so do not linger
+	b.Waiting = kafka.Waiting()
+	answered := func() bool {
+		b.recalled = w.Recall() > 0 || b.recalled
+		return w.Drained()
+	}
+	for !answered() {
+		if werr := p.waitFor(abortCtx, b, answered, nil, kafka.Wake()); werr != nil {
+			return errors.Join(werr, err)
+		}
+	}
+	if w.Failed() {
+		err = w.Failure()
+		if !IsAbandoned(err) {
+			return err
+		}
+	}
+	w.FinishIsolation()
+	for _, token := range w.Tracker.InFlightTokens() { // never sent to Kafka, or abandoned
+		w.Tracker.Withdraw(token)
+	}
+	b.Stuck = b.recalled && len(w.Tracker.Pending(nil, 1)) == 0
+	return err
+}
+
+// produceRow produces, dead-letters or defers row i.
+func (p *BatchPublisher) produceRow(b *Batch, i int) error {
+	if err := p.Conn.checkLease(); err != nil {
+		return err
+	}
+	ev, fault, err := b.Event(i)
+	if err != nil {
+		return err
+	}
+	b.Window.KeepOrder(ev)
+	row := p.Rows.Identify(ev)
+	if !p.Rows.Admit(b, ev, row) {
+		return nil
+	}
+	rejection := b.Window.CheckPublishable(ev, row, fault)
+	token := b.Window.Tracker.Add(row, ev.Size)
+	if rejection == nil {
+		rejection, err = b.Window.Produce(ev, row, token)
+	}
+	if err != nil || rejection == nil {
+		return err
+	}
+	return p.Rows.Reject(b, ev, row, token, rejection)
+}
+
+// AwaitTopic waits, after a Stuck batch, until a topic may have become available or a ping was due.
+func (p *BatchPublisher) AwaitTopic(stopCtx, abortCtx context.Context, b *Batch) error {
+	return p.waitFor(abortCtx, b, func() bool { return false }, stopCtx.Done(), p.table.Publisher.Wake())
+}
+
+// waitFor returns if cond is true, Kafka responds, a channel is ready or a ping was due. Callers
+// recheck their condition, and must stop producing after an error.
+func (p *BatchPublisher) waitFor(abortCtx context.Context, b *Batch, cond func() bool, stop, also <-chan struct{}) error {
+	b.waiter.Arm()
+	if cond() {
+		return nil
+	}
+	timer := time.NewTimer(PingInterval - min(PingInterval, time.Since(p.Conn.VerifiedAt)))
+	defer timer.Stop()
+	select {
+	case <-abortCtx.Done():
+		return abortCtx.Err()
+	case <-b.waiter.C:
+	case <-stop:
+	case <-also:
+	case <-timer.C:
+		return p.Conn.Ping(abortCtx)
+	}
+	return nil
+}

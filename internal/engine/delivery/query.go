@@ -1,0 +1,262 @@
+package delivery
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/decoder"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+	"walrelay/outbox"
+)
+
+// Query describes which rows a BatchReader reads, and in which order. The table's alias is l.
+type Query struct {
+	Name  string // of the prepared statement
+	Tag   string // names the query in its comment; "poll" if empty
+	Table outbox.Table
+	ID    string   // quoted row id column
+	IDs   string   // array type of the row id
+	Order []string // ORDER BY expressions
+	Where string   // condition; may use $4, the filter of Read
+
+	FingerprintSQL string // expression whose value changes with the table definition
+	Fingerprint    string // its value when the statement is prepared
+
+	Columns        []decoder.Column
+	DecoderOptions decoder.More
+	Zone           *time.Location   // for timestamps without a time zone
+	Projection     table.Projection // if empty, the columns that the decoder needs
+}
+
+// PendingRows returns the query for the pending rows of an outbox, and their handler.
+func PendingRows(name string, o *table.Outbox, v table.Info) (Query, *OutboxRows) {
+	rows, q := new(OutboxRows), Query{
+		Name: name, Table: o.Table, ID: postgres.Ident(o.Columns.ID), IDs: v.Model.IDArrayType(), Order: v.Model.Order, Where: o.PendingSQL(v),
+		FingerprintSQL: o.FingerprintSQL(), Fingerprint: v.Definition.Fingerprint,
+		Columns: v.Columns, DecoderOptions: v.Model.DecoderOptions, Zone: v.Definition.Zone,
+	}
+	if v.Model.ReusableIDs() { // end the session before it reads rows of another generation
+		rows.Generation = v.IDGeneration.Value
+		q.FingerprintSQL = "case when " + v.IDGeneration.IsCurrentSQL(rows.Generation) + " then " + q.FingerprintSQL + " end"
+	}
+	return q, rows
+}
+
+// BatchReader runs a Query.
+type BatchReader struct {
+	Conn      *LockedConn
+	Unsettled []checkpoint.Pending // published rows that are locked, which the query excludes
+	Took      time.Duration        // duration of the last query
+
+	table   *BatchTable
+	query   Query
+	decoder *decoder.Rows
+	buffer  valueBuffer // reused between batches
+}
+
+// NewBatchReader prepares a query and its decoder.
+func NewBatchReader(ctx context.Context, conn *LockedConn, q Query) (*BatchReader, error) {
+	t := conn.Table
+	rows, err := decoder.NewRows(q.Table, t.Outbox.Columns, q.Columns, q.DecoderOptions)
+	if err != nil {
+		return nil, &postgres.FatalError{Reason: err.Error()}
+	}
+	rows.In(q.Zone)
+	if q.Projection.List == "" {
+		q.Projection = table.NewProjection(t.Outbox.Columns, rows.Columns(), t.RowLimit)
+	}
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	_, err = conn.Prepare(ctx, q.Name, querySQL(q))
+	if postgres.IsPermissionDenied(err) {
+		return nil, t.Outbox.PrivilegeError("SELECT", err)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("prepare the poll: %w", err)
+	}
+	conn.VerifiedAt = time.Now()
+	return &BatchReader{Conn: conn, table: t, query: q, decoder: rows}, nil
+}
+
+// querySQL returns the query for one batch. It is a single statement, so it has a single snapshot.
+// $1 lists the published, unsettled ids to exclude; $2 and $3 limit rows and bytes.
+//
+// It takes no row locks and does not use SKIP LOCKED, which would let a later row of a key overtake
+// a locked one. It keeps no highest id, because a lower id may commit later.
+//
+// The byte limit uses stored sizes, which avoids detoasting. The last two columns hold the backend
+// pid and the table's fingerprint. If no row matches, they are returned in a row of NULLs.
+func querySQL(from Query) string {
+	r := from.Projection
+	var orderKeys, q, o []string
+	for i, order := range from.Order {
+		orderKeys = append(orderKeys, fmt.Sprintf("%s as place%d", order, i))
+		q, o = append(q, fmt.Sprintf("q.place%d", i)), append(o, fmt.Sprintf("o.place%d", i))
+	}
+	return fmt.Sprintf(`/* walrelay:%[14]s */
+		select %[1]s, l.large, s.pid, s.mark
+		from (select pg_backend_pid() as pid, %[8]s as mark) s left join ((
+			select q.*, sum(q.stored) over (order by %[10]s rows between unbounded preceding and 1 preceding) as before
+			from (
+				select %[3]s, %[11]s, %[4]s as stored from %[5]s l
+				where %[6]s and l.%[9]s not in (select unnest($1::%[13]s))
+				order by %[2]s limit $2
+			) q
+		) o cross join lateral (select %[7]s as large offset 0) l) on coalesce(o.before, 0) < $3
+		order by %[12]s`,
+		r.List, strings.Join(from.Order, ", "), r.Names, r.Stored, from.Table.SQL(), from.Where, r.Large, from.FingerprintSQL, from.ID,
+		strings.Join(q, ", "), strings.Join(orderKeys, ", "), strings.Join(o, ", "), from.IDs, cmp.Or(from.Tag, "poll"))
+}
+
+// Read returns the next batch, or nil if no row matches. It invalidates the previous batch. filter
+// is the array $4, or nil if the query has none.
+func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	began, limit, columns := time.Now(), r.table.byteLimit(), len(r.decoder.Columns())
+	args := [][]byte{r.unsettledIDs(), strconv.AppendInt(nil, int64(r.table.MaxRows), 10), strconv.AppendInt(nil, limit, 10)}
+	if filter != nil {
+		args = append(args, filter)
+	}
+	result := r.Conn.PgConn().ExecPrepared(ctx, r.query.Name, args, nil, nil)
+	var mismatch error
+	var first time.Time
+	for result.NextRow() {
+		values := result.Values()
+		if b == nil {
+			mismatch = r.checkIdentity(values[columns+1], values[columns+2])
+			if values[columns] == nil {
+				break // empty result
+			}
+			first, b = time.Now(), newBatch(r.table.MaxRows, columns, r.buffer)
+		}
+		// Compressed values can exceed the limit once expanded. Leave the rest to the next poll.
+		if len(b.buffer.arena) < int(limit) && mismatch == nil {
+			b.add(values[:columns], string(values[columns]) == "t")
+		}
+	}
+	_, err = result.Close()
+	if b != nil {
+		r.table.adaptByteLimit(len(b.buffer.arena), time.Since(first))
+	}
+	unsendable := err != nil && postgres.IsUnsendableValue(err) // the rows before the failing one have arrived
+	if unsendable && b == nil && mismatch == nil {
+		b, err = r.readUnsendable(ctx, filter, err)
+	}
+	if err != nil && !(unsendable && b != nil) {
+		return nil, fmt.Errorf("poll: %w", err)
+	}
+	r.Took = time.Since(began)
+	r.Conn.renewLease(began)
+	if r.Took >= PingInterval {
+		if err := r.Conn.Ping(ctx); err != nil {
+			return nil, err
+		}
+	}
+	if mismatch != nil || b == nil {
+		r.table.OnRead(0, r.Took)
+		return nil, mismatch
+	}
+	r.table.OnRead(b.Len(), r.Took)
+	r.buffer, b.reader = b.buffer, r
+	b.More = unsendable || b.Len() == r.table.MaxRows || len(b.buffer.arena) >= int(limit)/2
+	return b, b.open(r.table.Shared)
+}
+
+// readUnsendable returns a batch with only the next row, which PostgreSQL failed to send with err.
+// It omits payload and headers. If another column cannot be sent, its non-ASCII bytes are escaped.
+func (r *BatchReader) readUnsendable(ctx context.Context, filter []byte, err error) (*Batch, error) {
+	small := r.query.Projection.Small
+	list := make([]string, len(small))
+	for i, value := range small {
+		list[i] = fmt.Sprintf("encode(convert_to((%s)::text, getdatabaseencoding()), 'escape')", value)
+	}
+	values, readErr := r.readNext(ctx, filter, list)
+	if values == nil {
+		return nil, errors.Join(err, readErr)
+	}
+	for i := range small { // the key and topic must be exact, or the row would block the wrong ones
+		if !bytes.ContainsRune(values[i], '\\') {
+			continue
+		}
+		attempt := slices.Clone(list)
+		attempt[i] = small[i]
+		exact, readErr := r.readNext(ctx, filter, attempt)
+		if exact != nil {
+			list, values = attempt, exact
+		} else if !postgres.IsUnsendableValue(readErr) {
+			return nil, errors.Join(err, readErr)
+		}
+	}
+	b := newBatch(1, len(list), r.buffer)
+	b.add(values, true)
+	b.rows[0].fault = &UnsendableError{Err: err}
+	return b, nil
+}
+
+// readNext returns the listed expressions for the row that the next poll would read first, or nil.
+func (r *BatchReader) readNext(ctx context.Context, filter []byte, list []string) ([][]byte, error) {
+	from := r.query
+	args := [][]byte{r.unsettledIDs()}
+	where := strings.ReplaceAll(from.Where, "$4", "$2") + " and l." + from.ID + " not in (select unnest($1::" + from.IDs + "))"
+	if filter != nil {
+		args = append(args, filter)
+	}
+	sql := fmt.Sprintf("/* walrelay:unprintable */ select %s from (select %s from %s l where %s order by %s limit 1) o",
+		strings.Join(list, ", "), from.Projection.Names, from.Table.SQL(), where, strings.Join(from.Order, ", "))
+	result := r.Conn.PgConn().ExecParams(ctx, sql, args, nil, nil, nil).Read()
+	if result.Err != nil || len(result.Rows) == 0 {
+		return nil, result.Err
+	}
+	return result.Rows[0], nil
+}
+
+func (t *BatchTable) byteLimit() int64 { return t.MaxBytes - t.slowBy }
+
+// adaptByteLimit sizes the next poll by the transfer time of the last one. The advisory lock
+// cannot be verified during a transfer, and a long transfer hits the statement timeout.
+func (t *BatchTable) adaptByteLimit(bytes int, took time.Duration) {
+	limit := 2 * t.byteLimit()
+	if took > PingInterval {
+		limit = int64(float64(bytes) * float64(PingInterval/2) / float64(took))
+	}
+	t.slowBy = t.MaxBytes - max(1, min(limit, t.MaxBytes))
+}
+
+// checkIdentity verifies that the query ran on the session's backend and that the table definition
+// is unchanged.
+func (r *BatchReader) checkIdentity(pid, mark []byte) error {
+	if string(pid) != strconv.Itoa(int(r.Conn.PID)) {
+		return postgres.PoolerError(&r.table.Outbox.Database.Config)
+	}
+	if string(mark) != r.query.Fingerprint {
+		return fmt.Errorf("table %s or its publication has changed: restarting the session", r.table.Outbox.Table)
+	}
+	return nil
+}
+
+func (r *BatchReader) unsettledIDs() []byte {
+	ids := make([]string, len(r.Unsettled))
+	for i, p := range r.Unsettled {
+		ids[i] = p.Row.ID()
+	}
+	return ArrayLiteral(ids)
+}
+
+// ArrayLiteral formats strings as a PostgreSQL array.
+func ArrayLiteral(all []string) []byte {
+	quoted := make([]string, len(all))
+	for i, s := range all {
+		quoted[i] = `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(s) + `"`
+	}
+	return []byte("{" + strings.Join(quoted, ",") + "}")
+}

@@ -1,0 +1,22 @@
+package polling
+
+import (
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"walrelay/internal/base/size"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+func TestValidateReportsEverySetting(t *testing.T) {
+	good := Config{Interval: time.Second, BatchRows: 100, BatchBytes: size.Bytes(1 << 20), Notify: Auto}
+	if errs := good.Validate(); len(errs) > 0 {
+		t.Errorf("valid config: %v", errs)
+	}
+	if errs := (Config{Interval: time.Hour, BatchRows: 0, BatchBytes: 1, Notify: "sometimes"}).Validate(); len(errs) != 4 {
+		t.Errorf("%d problems, want 4: %v", len(errs), errs)
+	}
+}

@@ -1,0 +1,134 @@
+package polling
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/table"
+	"walrelay/outbox"
+)
+
+// retryPass publishes the dead letters that are no longer blocked, oldest first. It is the row
+// handler and the settler of its publisher.
+type retryPass struct {
+	*checkpoint.Settler
+	publisher *delivery.BatchPublisher
+	source    *Source
+	info      table.Info
+	schema    deadletter.Schema
+
+	adoptsRows bool // see Settle
+
+	// The current batch's failures, and the keys that they block. In later batches the query excludes those keys.
+	failed  []deadletter.Failure
+	blocked checkpoint.BlockedKeys
+}
+
+// newRetryPass prepares a publisher whose filter is the paused topics.
+func (s *Source) newRetryPass(ctx context.Context, conn *delivery.LockedConn, v table.Info, schema deadletter.Schema) (r *retryPass, err error) {
+	store := deadletter.For(s.configuredOutbox())
+	r = &retryPass{Settler: store.NewSettler(conn.Conn, v, schema), source: s, info: v, schema: schema}
+	q := s.selectDeadLetters(deadLettersName, v, &schema, store.PublishableSQL(schema, s.Shared.DeadLetters.Buffer.BlocksKeys()))
+	r.publisher, err = delivery.NewBatchPublisher(ctx, conn, q, r, r, &s.record)
+	if err != nil {
+		return nil, err
+	}
+	s.Shared.Publisher.Revalidate()
+	return r, nil
+}
+
+// Begin does not enable resending: most retried dead letters fail again, so bisection would be slower.
+func (r *retryPass) Begin(*delivery.Batch) { r.blocked = checkpoint.BlockedKeys{} }
+
+func (r *retryPass) Identify(ev *outbox.Event) checkpoint.Row { return r.schema.RowOf(ev) }
+
+func (r *retryPass) Admit(_ *delivery.Batch, ev *outbox.Event, _ checkpoint.Row) bool {
+	letters := r.source.Shared.DeadLetters
+	return r.blocked.Len() == 0 || !r.blocked.Blocks(letters.Topic(ev), letters.Key(ev), outbox.Position{})
+}
+
+func (r *retryPass) Reject(b *delivery.Batch, ev *outbox.Event, row checkpoint.Row, token uint64, why error) error {
+	letters := r.source.Shared.DeadLetters
+	cause, topic := delivery.CauseOf(why), letters.Topic(ev)
+	cause.Topic = cmp.Or(cause.Topic, topic)
+	switch {
+	case !letters.Buffer.BlocksKeys():
+	case ev.KeyUnread:
+		r.blocked.BlockAll(topic, outbox.Position{})
+	default:
+		r.blocked.Block(topic, letters.Key(ev), outbox.Position{})
+	}
+	r.failed = append(r.failed, deadletter.Failure{Row: row, Cause: cause, Err: why})
+	b.Window.Tracker.Withdraw(token)
+	return nil
+}
+
+// Settle marks dead letters as published. An outbox row is still pending if it was locked when it
+// was dead-lettered. With adoptsRows, which exactly-once needs, the next publisher inherits such
+// rows and settles them without publishing them again.
+func (r *retryPass) Settle(ctx context.Context, letters []checkpoint.Pending, outcomes []checkpoint.Outcome) ([]checkpoint.Outcome, error) {
+	outcomes, err := r.Settler.Settle(ctx, letters, outcomes)
+	if err != nil || !r.adoptsRows {
+		return outcomes, err
+	}
+	pending, err := r.pendingOutboxRows(ctx, letters)
+	r.source.carried.unsettled = append(r.source.carried.unsettled, pending...)
+	r.publisher.AlsoListed = r.source.carried.unsettled
+	return outcomes, err
+}
+
+// pendingOutboxRows returns the pending outbox rows of the dead letters.
+func (r *retryPass) pendingOutboxRows(ctx context.Context, letters []checkpoint.Pending) (pending []checkpoint.Pending, err error) {
+	o, keys, generation := &r.source.Outbox, r.info.Model.Keys, r.info.IDGeneration.Value
+	// Skip dead letters from before a sequence restart: their row ids may now belong to new events.
+	letters = slices.DeleteFunc(slices.Clone(letters), func(p checkpoint.Pending) bool { return p.Row.Generation() != generation })
+	ids, events := checkpoint.KeyStrings(letters)
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	// CASE keeps the planner from using the partial polling index, which would scan the backlog for each row.
+	sql := fmt.Sprintf("/* walrelay:locked */ SELECT w.id::text, w.event_id::text FROM %s AS w (id, event_id) "+
+		"JOIN (SELECT * FROM %s WHERE CASE WHEN %s THEN true END) o ON o.%s = w.id AND o.%s = w.event_id",
+		keys.Unnest("$1", "$2"), o.Table.SQL(), o.PendingSQL(r.info), postgres.Ident(keys.ID.Name), postgres.Ident(keys.Witness.Name))
+	rows, err := r.publisher.Conn.Query(ctx, sql, ids, events)
+	if err == nil {
+		err = keys.Scan(rows, func(row checkpoint.Row) error {
+			pending = append(pending, checkpoint.Pending{Row: row.WithOrigin(generation, 0)})
+			return nil
+		})
+	}
+	if err != nil {
+		return nil, fmt.Errorf("find pending outbox rows of retried dead letters: %w", err)
+	}
+	return pending, nil
+}
+
+// recordFailures stores the failed retries of a batch in one statement. There can be thousands, and
+// publishing waits meanwhile.
+func (r *retryPass) recordFailures(ctx context.Context) error {
+	if len(r.failed) == 0 {
+		return nil
+	}
+	s := r.source
+	var last *deadletter.Failure // the last poison row
+	poison := 0
+	for i, f := range r.failed {
+		s.Shared.DeadLetters.Buffer.MarkRejected(f.Row, nil)
+		if f.Cause.Reason == checkpoint.Poison {
+			last, poison = &r.failed[i], poison+1
+		}
+	}
+	if err := deadletter.For(&s.Outbox).RecordFailures(ctx, r.publisher.Conn.Conn, r.schema, r.failed); err != nil {
+		return err
+	}
+	if last != nil {
+		s.Shared.Log.Warn("dead letters still cannot be published", "rows", poison, "row", last.Row.ID(), "event_id", last.Row.Event(), "error", last.Err)
+	}
+	r.failed = r.failed[:0]
+	return nil
+}
