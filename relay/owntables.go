@@ -84,17 +84,14 @@ func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) er
 // inspect looks up the tables. In the first session it also reports those that an ORM has damaged.
 func (t *ownTables) inspect(ctx context.Context, conn *pgx.Conn) (found state.OwnTables, err error) {
 	m := t.sources
-	steps := []func(context.Context) error{func(ctx context.Context) (err error) {
-		found, err = state.For(&m.outbox).ReadOwnTables(ctx, conn)
-		return err
-	}}
-	if !t.checked {
-		for _, shape := range []catalog.Shape{state.For(&m.outbox).Shape(), deadletter.For(&m.outbox).Shape()} {
-			steps = append(steps, func(ctx context.Context) error { return t.reportDamage(ctx, conn, shape) })
-		}
+	found, err = state.For(&m.outbox).ReadOwnTables(ctx, conn)
+	if err != nil || t.checked {
+		return found, err
 	}
-	err = postgres.Pipeline(ctx, conn, steps...)
-	return found, err
+	if err := t.reportDamage(ctx, conn, state.For(&m.outbox).Shape()); err != nil {
+		return found, err
+	}
+	return found, t.reportDamage(ctx, conn, deadletter.For(&m.outbox).Shape())
 }
 
 func (t *ownTables) reportDamage(ctx context.Context, conn *pgx.Conn, shape catalog.Shape) error {

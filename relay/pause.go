@@ -23,15 +23,13 @@ const (
 // topic pauses. It runs under the advisory lock before anything is published. verifyLock, if set,
 // keeps the connection that holds the lock from timing out.
 func (m *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, v table.Info, verifyLock func(context.Context) error) error {
-	var p state.Pause
-	listen := func(ctx context.Context) error { return table.ListenForRequests(ctx, conn, v.TableOID) }
-	read := func(ctx context.Context) (err error) {
-		p, err = state.For(&m.outbox).ReadPause(ctx, conn)
+	if err := table.ListenForRequests(ctx, conn, v.TableOID); err != nil {
 		return err
 	}
 	defer m.paused.Store(nil)
 	var loggedAt time.Time
-	for err := postgres.Pipeline(ctx, conn, listen, read); ; err = read(ctx) {
+	for {
+		p, err := state.For(&m.outbox).ReadPause(ctx, conn)
 		if err == nil && p.Unacknowledged {
 			if err = state.For(&m.outbox).AcknowledgePause(ctx, conn); err == nil {
 				continue // read again: a newer request may have been acknowledged unseen

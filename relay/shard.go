@@ -63,18 +63,12 @@ func (g *shardGate) admit(ctx context.Context, conn *pgx.Conn, v table.Info, has
 	} else if !hasState {
 		return nil
 	}
-	var stored state.Settings
-	err := postgres.Pipeline(ctx, conn, func(ctx context.Context) error {
-		l, err := g.check(ctx, conn, v)
-		g.shared.StopAt = l.StopAt
-		return err
-	}, func(ctx context.Context) error {
-		stored, _ = state.For(&g.sources.outbox).ReadSettings(ctx, conn) // unreadable settings are replaced
-		return nil
-	})
+	l, err := g.check(ctx, conn, v)
+	g.shared.StopAt = l.StopAt
 	if err != nil {
 		return err
 	}
+	stored, _ := state.For(&g.sources.outbox).ReadSettings(ctx, conn) // unreadable settings are replaced
 	return g.recordSettings(ctx, conn, v, stored)
 }
 

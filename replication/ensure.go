@@ -23,17 +23,15 @@ func NeedsPolling(err error) bool { return errors.Is(err, errNeedsPolling) }
 // ensure validates or creates the publication and the slot, under the advisory lock. The
 // publication is created first, because a slot cannot decode WAL that predates its publication.
 func (x *session) ensure(ctx context.Context, repl *pgconn.PgConn) error {
-	var w slot.Status
+	w, err := x.source.slots.Find(ctx, x.sql)
+	if err != nil {
+		return err
+	}
+	if err := slot.CheckStandbys(w); err != nil {
+		return err
+	}
 	var why string
-	err := postgres.Pipeline(ctx, x.sql, func(ctx context.Context) (err error) {
-		if w, err = x.source.slots.Find(ctx, x.sql); err == nil {
-			err = slot.CheckStandbys(w)
-		}
-		return err
-	}, func(ctx context.Context) (err error) {
-		x.store, x.stored, why, err = x.shared.Storage.Open(ctx, x.sql, x.info)
-		return err
-	})
+	x.store, x.stored, why, err = x.shared.Storage.Open(ctx, x.sql, x.info)
 	if err != nil {
 		return err
 	}
@@ -80,16 +78,10 @@ func (x *session) ensure(ctx context.Context, repl *pgconn.PgConn) error {
 
 // checkSlot detects a WAL gap, and verifies that an existing slot belongs to this outbox. It returns
 // the new state of the slot.
-func (x *session) checkSlot(ctx context.Context, repl *pgconn.PgConn, w slot.Status) (_ slot.Status, err error) {
-	continuity := func(ctx context.Context) (err error) {
-		w, err = x.checkContinuity(ctx, repl, w)
-		return err
-	}
-	ownership := func(ctx context.Context) error { return x.source.slots.CheckSlot(ctx, x.sql, w, x.info.Database) }
-	if w.Usable(x.info) { // it will not be recreated, so the checks are independent
-		err = postgres.Pipeline(ctx, x.sql, continuity, ownership)
-	} else if err = continuity(ctx); err == nil && w.Slot {
-		err = ownership(ctx)
+func (x *session) checkSlot(ctx context.Context, repl *pgconn.PgConn, w slot.Status) (slot.Status, error) {
+	w, err := x.checkContinuity(ctx, repl, w)
+	if err == nil && w.Slot {
+		err = x.source.slots.CheckSlot(ctx, x.sql, w, x.info.Database)
 	}
 	return w, err
 }

@@ -114,22 +114,20 @@ func (x *session) loadResumeState(ctx context.Context, repl *pgconn.PgConn) erro
 }
 
 // readResumeInput queries PostgreSQL and, in exactly-once, Kafka, which fences the previous producer.
-// It adopts the slot in the same round trip.
+// It first adopts the slot.
 func (x *session) readResumeInput(ctx context.Context) (in resumeInput, err error) {
 	in = resumeInput{confirmed: x.origin.confirmed, server: serverIdentity{timeline: x.origin.timeline, source: x.sourceHash()}, previous: x.source.previous()}
 	in.reusableIDs = x.info.Model.ReusableIDs()
-	err = postgres.Pipeline(ctx, x.sql, x.adoptSlot, func(ctx context.Context) (err error) {
-		in.server.started, in.server.walEnd, err = postgres.StartTimeAndLSN(ctx, x.sql)
-		return err
-	}, func(ctx context.Context) (err error) {
+	if err := x.adoptSlot(ctx); err != nil {
+		return in, err
+	}
+	in.server.started, in.server.walEnd, err = postgres.StartTimeAndLSN(ctx, x.sql)
+	if err == nil {
 		in.stored, err = x.store.ReadProgress(ctx, x.sql, x.info, x.source.streamName())
-		return err
-	}, func(ctx context.Context) (err error) {
-		if x.resumesAfterDeadLetter() {
-			in.deadLetter, err = deadletter.For(x.outbox).LastPosition(ctx, x.sql, x.stored.PreviousServers)
-		}
-		return err
-	})
+	}
+	if err == nil && x.resumesAfterDeadLetter() {
+		in.deadLetter, err = deadletter.For(x.outbox).LastPosition(ctx, x.sql, x.stored.PreviousServers)
+	}
 	if err == nil {
 		in.record, err = x.shared.Guarantee.Resume(ctx, x.sql, x.outbox, x.info)
 	}

@@ -55,15 +55,13 @@ func (d Store) ReadSchema(ctx context.Context, conn *pgx.Conn, v table.Info) (t 
 	defer done()
 	name := d.outbox.Table.DeadLetters()
 	var permitted bool
-	err = postgres.Pipeline(ctx, conn, func(ctx context.Context) error {
-		return postgres.Query(ctx, conn, `/* walrelay:letter-table */
+	err = postgres.Query(ctx, conn, `/* walrelay:letter-table */
 SELECT coalesce(t.oid, 0), coalesce(has_table_privilege(t.oid, 'SELECT') AND has_table_privilege(t.oid, 'INSERT')
        AND has_table_privilege(t.oid, 'UPDATE') AND has_table_privilege(t.oid, 'DELETE'), false)
 FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitted)
-	}, func(ctx context.Context) (err error) {
+	if err == nil {
 		why, err = d.readColumns(ctx, conn, v, &t)
-		return err
-	})
+	}
 	switch {
 	case err != nil:
 		return t, "", fmt.Errorf("look up table %s: %w", name, err)

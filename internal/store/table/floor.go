@@ -106,15 +106,14 @@ func (o *Outbox) observeWriters(ctx context.Context, conn *pgx.Conn, v Info, f *
 	defer done()
 	var writers []string
 	var prepared bool
-	err := postgres.Pipeline(ctx, conn, func(ctx context.Context) error {
-		return postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:highest-id */
+	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:highest-id */
 SELECT least(coalesce(max(%s), $3::bigint), coalesce(pg_sequence_last_value(pg_get_serial_sequence($1, $2)::regclass), $3::bigint)) FROM %s`,
-			postgres.Ident(o.Columns.ID), o.Table.SQL()), o.Table.SQL(), o.Columns.ID, int64(math.MinInt64)).Scan(&f.highest)
-	}, func(ctx context.Context) error {
-		return postgres.Query(ctx, conn, `/* walrelay:table-writers */
+		postgres.Ident(o.Columns.ID), o.Table.SQL()), o.Table.SQL(), o.Columns.ID, int64(math.MinInt64)).Scan(&f.highest)
+	if err == nil {
+		err = postgres.Query(ctx, conn, `/* walrelay:table-writers */
 SELECT array_agg(virtualtransaction), coalesce(bool_or(pid IS NULL), false) FROM pg_locks
 WHERE relation = $1 AND mode = 'RowExclusiveLock' AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`, v.TableOID).Scan(&writers, &prepared)
-	})
+	}
 	if err != nil {
 		return fmt.Errorf("list the transactions that write to %s: %w", o.Table, err)
 	}

@@ -64,27 +64,24 @@ func (o *Outbox) Describe(ctx context.Context, conn *pgx.Conn) (Info, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	var v Info
-	err := postgres.Pipeline(ctx, conn, func(ctx context.Context) (err error) {
-		if o.Names != nil {
-			err = o.Names.Resolve(ctx, conn, o.Table)
+	if o.Names != nil {
+		if err := o.Names.Resolve(ctx, conn, o.Table); err != nil {
+			return v, err
 		}
-		return err
-	}, func(ctx context.Context) error { return o.readServer(ctx, conn, &v) })
+	}
+	err := o.readServer(ctx, conn, &v)
 	if err != nil || v.TableOID == 0 {
 		return v, err
 	}
-	err = postgres.Pipeline(ctx, conn, func(ctx context.Context) (err error) {
-		if v.can.use {
-			v.Definition, err = o.readDefinition(ctx, conn)
-		}
-		return err
-	}, func(ctx context.Context) (err error) {
+	if v.can.use {
+		v.Definition, err = o.readDefinition(ctx, conn)
+	}
+	if err == nil {
 		v.Columns, err = readColumns(ctx, conn, v.TableOID)
-		return err
-	}, func(ctx context.Context) (err error) {
+	}
+	if err == nil {
 		v.Layout, err = o.readLayout(ctx, conn, v.TableOID)
-		return err
-	})
+	}
 	if err != nil {
 		return v, err
 	}
