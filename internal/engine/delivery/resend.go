@@ -38,10 +38,6 @@ type resender struct {
 
 func (r *resender) disable() { r.enabled, r.copies, r.bytes = false, nil, 0 }
 
-// groupGrowth multiplies the group size after an invalid row, as long as groups succeed. Starting
-// from one row is fastest if many are invalid.
-const groupGrowth = 16
-
 // EnableResend makes the window keep copies of its rows if Kafka has recently rejected a batch. Call
 // it before the first row.
 func (w *Window) EnableResend(o ResendOptions) {
@@ -65,7 +61,11 @@ func (w *Window) canResend() bool { return w.resend.enabled && !w.resend.otherEr
 func (w *Window) Resend() error {
 	rejection := w.failure.Load()
 	w.Shared.Isolation.copyRows = copiedRows
-	err := w.bisect()
+	_, err := w.awaitGroup()
+	if err == nil {
+		w.dropCompleted()
+		err = Bisect(slices.Clone(w.resend.copies), w.sendGroup, w.rejectCopy, w.completed)
+	}
 	if err != nil {
 		w.failure.CompareAndSwap(nil, rejection)
 		w.resend.disable()
@@ -83,40 +83,6 @@ func (w *Window) ResendRejected() error {
 	}
 	if w.NeedsResend() {
 		return w.Resend()
-	}
-	return nil
-}
-
-// bisect sends the failed rows in groups, one at a time. If a record fails, so do all later ones of
-// its partition, so resending the failed rows in order preserves the order of each key.
-func (w *Window) bisect() error {
-	if _, err := w.awaitGroup(); err != nil {
-		return err
-	}
-	w.dropCompleted()
-	rows := slices.Clone(w.resend.copies)
-	suspects, size := len(rows), 1 // the first suspects rows include a rejected batch
-	for len(rows) > 0 {
-		if suspects > 0 {
-			size = (suspects + 1) / 2
-		}
-		size = min(size, len(rows))
-		group := rows[:size]
-		rejection, err := w.sendGroup(group)
-		if rejection != nil && size == 1 {
-			err = w.rejectCopy(group[0], rejection)
-		}
-		if err != nil {
-			return err
-		}
-		failed := slices.DeleteFunc(group, w.completed)
-		rows = rows[size-len(failed):]
-		copy(rows, failed)
-		if rejection != nil {
-			suspects, size = len(failed), 1
-		} else {
-			suspects, size = max(0, suspects-size), size*groupGrowth
-		}
 	}
 	return nil
 }

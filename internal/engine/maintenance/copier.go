@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -13,6 +14,7 @@ import (
 
 	"walrelay/internal/base/panics"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/table"
 	"walrelay/sink"
@@ -85,7 +87,8 @@ func (c *copier) copyWhileLeader(ctx context.Context) {
 	}
 	for err == nil && c.isLeader() {
 		err = c.copyAll(ctx, queue)
-		if c.failures.record(ctx, err); err == nil {
+		c.failures.record(ctx, err)
+		if err == nil {
 			err = postgres.Sleep(ctx, copyInterval)
 		}
 	}
@@ -103,46 +106,43 @@ func (c *copier) copyAll(ctx context.Context, queue *deadletter.CopyQueue) error
 			copies[i] = &pendingCopy{row: row}
 		}
 		err = c.copy(ctx, copies)
-		if err = errors.Join(err, queue.MarkDone(ctx, batch)); err != nil {
+		if err := errors.Join(err, queue.MarkDone(ctx, batch)); err != nil {
 			return err
 		}
 	}
 }
 
-// copy publishes a batch. Kafka rejects a whole batch for one bad record, so rejected records are
-// retried individually.
+// copy publishes a batch, and searches it for the records that Kafka rejects.
 func (c *copier) copy(ctx context.Context, copies []*pendingCopy) error {
-	rejected, err := c.send(ctx, copies...)
-	for _, l := range rejected {
-		if err == nil {
-			err = c.copyAlone(ctx, l)
-		}
+	rejection, err := c.send(ctx, copies...)
+	if rejection == nil || err != nil {
+		return err
 	}
-	return err
+	done := func(l *pendingCopy) bool { return l.row.Done }
+	send := func(group []*pendingCopy) (rejection, err error) { return c.send(ctx, group...) }
+	reject := func(l *pendingCopy, rejection error) error { return c.reject(ctx, l, rejection) }
+	return delivery.Bisect(slices.DeleteFunc(slices.Clone(copies), done), send, reject, done)
 }
 
-// copyAlone publishes one dead letter. If Kafka rejects it, it retries without the value, and then
-// skips the copy.
-func (c *copier) copyAlone(ctx context.Context, l *pendingCopy) error {
-	for {
-		rejected, err := c.send(ctx, l)
-		if len(rejected) == 0 || err != nil {
-			return err
-		}
-		if !l.row.HasValue {
-			break
-		}
+// reject retries an invalid copy without its value, and skips it if Kafka rejects that too.
+func (c *copier) reject(ctx context.Context, l *pendingCopy, rejection error) (err error) {
+	if l.row.HasValue {
 		l.row.HasValue = false
+		rejection, err = c.send(ctx, l)
 	}
-	c.log.Warn("the dead-letter topic rejected a copy even without its value; the row remains in the dead-letter table", "topic", c.topic, "event_id", l.row.Event.ID.String(), "error", l.err)
+	if rejection == nil || err != nil {
+		return err
+	}
+	c.log.Warn("the dead-letter topic rejected a copy even without its value; the row remains in the dead-letter table",
+		"topic", c.topic, "event_id", l.row.Event.ID.String(), "error", rejection)
 	c.failures.count.Inc()
 	l.row.Done = true
 	return nil
 }
 
-// send produces the copies and waits for the results. It returns those rejected for their content,
-// or for that of another record in their batch.
-func (c *copier) send(ctx context.Context, copies ...*pendingCopy) (rejected []*pendingCopy, err error) {
+// send produces the copies and waits for the results. rejection is set if Kafka rejected a batch for
+// the content of a record.
+func (c *copier) send(ctx context.Context, copies ...*pendingCopy) (rejection, err error) {
 	for _, l := range copies {
 		l.ack = make(ackChannel, 1)
 		e := c.sink.Acquire()
@@ -162,12 +162,12 @@ func (c *copier) send(ctx context.Context, copies ...*pendingCopy) (rejected []*
 			l.row.Done = true
 			c.copied.Inc()
 		case sink.Classify(l.err) == sink.Row && !errors.Is(l.err, kerr.InvalidTopicException): // an invalid topic is not the row's fault
-			rejected = append(rejected, l)
+			rejection = l.err
 		default:
 			err = l.err
 		}
 	}
-	return rejected, err
+	return rejection, err
 }
 
 // ackChannel receives the result of producing one record.

@@ -64,10 +64,13 @@ func (p *page) Acked(token uint64, err error) {
 	}
 }
 
+// done reports whether row i is acknowledged or skipped.
+func (p *page) done(i int) bool { return p.rows[i].acked.Load() || p.rows[i].fault != nil }
+
 // completed returns the number of leading rows that are acknowledged or skipped.
 func (p *page) completed() int {
 	for i := range p.rows {
-		if r := &p.rows[i]; !r.acked.Load() && r.fault == nil {
+		if !p.done(i) {
 			return i
 		}
 	}

@@ -2,10 +2,12 @@ package replay
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
 	"walrelay/internal/format/identity"
 	"walrelay/outbox"
 	"walrelay/router"
@@ -22,31 +24,68 @@ func replayedHeader() router.Header {
 func (r *Replay) producePage(stopCtx, abortCtx context.Context, t *rowSource, p *page) error {
 	// Flush on return instead of lingering: no more records follow until these are acknowledged.
 	defer r.sink.Hurry()
-	for i := range p.rows {
-		if err := r.throttle(stopCtx); err != nil {
-			return err
+	var suspects []int
+	for i := 0; i < len(p.rows) && p.rows[i].position <= r.isolateTo; i++ {
+		suspects = append(suspects, i)
+	}
+	first := len(suspects)
+	send := func(group []int) (rejection, err error) { return r.resend(stopCtx, abortCtx, t, p, group) }
+	skip := func(i int, rejection error) error { p.skip(i, rejection); return nil }
+	err := delivery.Bisect(suspects, send, skip, p.done)
+	for i := first; i < len(p.rows) && err == nil; i++ {
+		err = r.produceOrSkip(stopCtx, t, p, i, p.rows[i].values)
+	}
+	if errors.Is(err, errPageFailed) {
+		return nil
+	}
+	return err
+}
+
+// errPageFailed means that a produce has failed, so that no later row may follow. See page.failure.
+var errPageFailed = errors.New("an earlier row has failed")
+
+// resend produces some rows of a rejected batch, and waits for their results.
+func (r *Replay) resend(stopCtx, abortCtx context.Context, t *rowSource, p *page, group []int) (rejection, err error) {
+	for _, i := range group {
+		values := slices.Clone(p.rows[i].values)
+		for k := range values {
+			values[k] = slices.Clone(values[k]) // bytea is decoded in place
 		}
-		if p.failure.Load() != nil {
-			return nil
-		}
-		err := r.produceRow(stopCtx, t, p, i)
-		if err != nil && !isRowError(err) {
-			return err
+		err := r.produceOrSkip(stopCtx, t, p, i, values)
+		if errors.Is(err, errPageFailed) {
+			break
 		}
 		if err != nil {
-			p.skip(i, err)
-		}
-		p.produced = i + 1
-		if p.rows[i].position <= r.isolateTo {
-			r.sink.Hurry()
-			r.await(abortCtx, p)
-			if f := p.failure.Load(); f != nil && sink.Classify(*f) == sink.Row {
-				// This row was sent alone, so it must be the one that Kafka rejected.
-				p.skip(i, *f)
-				p.failure.Store(nil)
-			}
+			return nil, err
 		}
 	}
+	r.sink.Hurry()
+	r.await(abortCtx, p)
+	failure := p.Failure()
+	if failure == nil || abortCtx.Err() != nil {
+		return nil, abortCtx.Err()
+	}
+	if sink.Classify(failure) != sink.Row {
+		return nil, errPageFailed
+	}
+	p.failure.Store(nil)
+	return failure, nil
+}
+
+// produceOrSkip produces row i, which has the given values, or skips it if it is unpublishable.
+func (r *Replay) produceOrSkip(stopCtx context.Context, t *rowSource, p *page, i int, values [][]byte) error {
+	if err := r.throttle(stopCtx); err != nil {
+		return err
+	}
+	if p.failure.Load() != nil {
+		return errPageFailed
+	}
+	if err := r.produceRow(stopCtx, t, p, i, values); isRowError(err) {
+		p.skip(i, err)
+	} else if err != nil {
+		return err
+	}
+	p.produced = max(p.produced, i+1)
 	return nil
 }
 
@@ -59,10 +98,11 @@ func (r *Replay) throttle(stopCtx context.Context) error {
 	return stopCtx.Err()
 }
 
-func (r *Replay) produceRow(stopCtx context.Context, t *rowSource, p *page, i int) error {
-	ev, err := t.reader.Rows.Row(p.rows[i].values, p.rows[i].large)
+func (r *Replay) produceRow(stopCtx context.Context, t *rowSource, p *page, i int, values [][]byte) error {
+	ev, err := t.reader.Rows.Row(values, p.rows[i].large)
 	if ev != nil { // ev can be partly filled in even if decoding failed
-		if p.rows[i].event = string(ev.IDText); ev.IDText == nil {
+		p.rows[i].event = string(ev.IDText)
+		if ev.IDText == nil {
 			p.rows[i].event = ev.ID.String()
 		}
 	}

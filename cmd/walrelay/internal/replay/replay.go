@@ -54,7 +54,7 @@ type Replay struct {
 	limiter limiter
 	after   int64 // all matching rows up to this position are acknowledged or skipped
 	to      int64 // the last position to replay
-	// After Kafka rejects a batch, rows up to this position are sent singly to find the invalid one.
+	// After Kafka rejects a batch, rows up to this position are bisected to find the invalid one.
 	isolateTo int64
 	retry     time.Duration
 	result    Result
@@ -175,8 +175,10 @@ func (r *Replay) publish(stopCtx, abortCtx context.Context, s *Survey) error {
 	var next *page
 	for {
 		p := next
-		if next = nil; p == nil {
-			if p, err = t.page(stopCtx, span{r.after, r.to}); p == nil || err != nil {
+		next = nil
+		if p == nil {
+			p, err = t.page(stopCtx, span{r.after, r.to})
+			if p == nil || err != nil {
 				return err
 			}
 		}
@@ -238,7 +240,7 @@ const (
 )
 
 // prepareRetry returns the page's produce error if it is fatal. Otherwise it backs off or, if Kafka
-// rejected a batch, has the rows resent singly to find the invalid record.
+// rejected a batch, has the rows bisected to find the invalid record.
 func (r *Replay) prepareRetry(stopCtx context.Context, p *page, err error) error {
 	switch sink.Classify(err) {
 	case sink.Fatal:
@@ -246,7 +248,7 @@ func (r *Replay) prepareRetry(stopCtx context.Context, p *page, err error) error
 	case sink.Row:
 		last := &p.rows[p.produced-1]
 		r.isolateTo = last.position
-		r.o.Log.Warn("kafka rejected a batch: retrying its events one at a time", "error", err, "up_to_row", last.id)
+		r.o.Log.Warn("kafka rejected a batch: retrying its events in smaller groups", "error", err, "up_to_row", last.id)
 		return nil
 	}
 	r.o.Log.Warn("producing to kafka failed: retrying", "error", err)
