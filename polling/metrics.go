@@ -29,7 +29,8 @@ func newMetrics(reg prometheus.Registerer, s *Source) *metrics {
 	reg.MustRegister(m.polls, m.notifications, m.batchRows, m.batchSeconds,
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "walrelay_polling", Help: "1 while the table is polled."},
 			func() float64 { return delivery.Bit(s.State().Phase == PhasePolling) }),
-		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "walrelay_polling_deaf", Help: "1 while polling without NOTIFY, so that new rows wait for POLLING_INTERVAL."},
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "walrelay_polling_deaf",
+			Help: "1 while polling without NOTIFY, so that new rows wait for POLLING_INTERVAL."},
 			func() float64 { st := s.State(); return delivery.Bit(st.Phase == PhasePolling && st.Deaf) }))
 	return m
 }

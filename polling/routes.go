@@ -73,7 +73,8 @@ func (s *Source) changedRoutes(b *delivery.Batch, routing *deadletter.Schema) (r
 			}
 			now.Key, now.KeyUnknown = stored.Key, stored.KeyUnknown
 		}
-		if _, unsendable := errors.AsType[*delivery.UnsendableError](fault); unsendable || !now.Equal(stored) { // PostgreSQL may be unable to send the stored key
+		_, unsendable := errors.AsType[*delivery.UnsendableError](fault) // the stored key may be the cause
+		if unsendable || !now.Equal(stored) {
 			routes = append(routes, now)
 		}
 	}

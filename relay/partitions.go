@@ -62,7 +62,8 @@ func (p *partitionMonitor) check(ctx context.Context) error {
 	if len(topics) == 0 {
 		p.disconnect()
 	}
-	if topics = slices.AppendSeq(topics, maps.Keys(p.since)); len(topics) == 0 {
+	topics = slices.AppendSeq(topics, maps.Keys(p.since))
+	if len(topics) == 0 {
 		return nil
 	}
 	slices.Sort(topics)
@@ -107,11 +108,13 @@ func (p *partitionMonitor) divert() {
 		if p.wait == 0 || time.Since(since) < p.wait {
 			continue
 		}
-		if expired = append(expired, topic); !slices.Contains(p.diverted, topic) {
+		expired = append(expired, topic)
+		if !slices.Contains(p.diverted, topic) {
 			p.log.Warn("rows of the topic are stored in the dead-letter table until its partitions are available", "topic", topic)
 		}
 	}
-	if slices.Sort(expired); !slices.Equal(expired, p.diverted) {
+	slices.Sort(expired)
+	if !slices.Equal(expired, p.diverted) {
 		p.diverted = expired
 		p.diversion.SetUnavailable(expired)
 	}

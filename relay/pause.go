@@ -31,7 +31,8 @@ func (m *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, v table.I
 	for {
 		p, err := state.For(&m.outbox).ReadPause(ctx, conn)
 		if err == nil && p.Unacknowledged {
-			if err = state.For(&m.outbox).AcknowledgePause(ctx, conn); err == nil {
+			err = state.For(&m.outbox).AcknowledgePause(ctx, conn)
+			if err == nil {
 				continue // read again: a newer request may have been acknowledged unseen
 			}
 		}

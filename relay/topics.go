@@ -94,7 +94,8 @@ func (t *topicMonitor) retry(ctx context.Context, conn *pgx.Conn, topics []strin
 	if err != nil {
 		return err
 	}
-	if t.readAt = (deadLetterKey{}); rows == 0 {
+	t.readAt = deadLetterKey{}
+	if rows == 0 {
 		return nil
 	}
 	for _, topic := range topics {

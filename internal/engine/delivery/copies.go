@@ -27,7 +27,8 @@ func (w *Window) copyRow(ev *outbox.Event, row checkpoint.Row, token uint64) {
 	if !r.enabled {
 		return
 	}
-	if w.Shared.Isolation.copyRows--; w.Shared.Isolation.copyRows <= 0 {
+	w.Shared.Isolation.copyRows--
+	if w.Shared.Isolation.copyRows <= 0 {
 		r.disable()
 		return
 	}

@@ -50,7 +50,8 @@ const poisonLogInterval = time.Second
 // NewDeadLetters registers the dead-letter metrics.
 func NewDeadLetters(reg prometheus.Registerer, log *slog.Logger, letters *checkpoint.DeadLetterBuffer, router Router) *DeadLetters {
 	h := &DeadLetters{Buffer: letters, log: log, router: router, rows: prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "walrelay_rows_held_total", Help: "Dead-lettered rows by reason: poison (unpublishable), behind (blocked key) or paused (paused topic)."}, []string{"reason"})}
+		Name: "walrelay_rows_held_total", Help: "Dead-lettered rows by reason: poison (unpublishable), behind (blocked key) or paused (paused topic)."},
+		[]string{"reason"})}
 	for _, reason := range []checkpoint.DeadLetterReason{checkpoint.Poison, checkpoint.Blocked, checkpoint.Paused} {
 		h.rows.WithLabelValues(string(reason))
 	}
@@ -79,9 +80,11 @@ func (h *DeadLetters) Reject(ev *outbox.Event, row checkpoint.Row, at outbox.Pos
 	if letter.Reason != checkpoint.Poison {
 		return nil
 	}
-	if h.unlogged++; time.Since(h.loggedAt) >= poisonLogInterval {
+	h.unlogged++
+	if time.Since(h.loggedAt) >= poisonLogInterval {
 		h.log.Warn("row dead-lettered: it cannot be published", "row", row.ID(), "event_id", row.Event(), "key", truncateKey(h.Key(ev)),
-			"reason", letter.Code, "error", err, "rows_since_last_line", h.unlogged, "remedy", "fix the cause, then run: walrelay dead-letter retry --event-id "+row.Event())
+			"reason", letter.Code, "error", err, "rows_since_last_line", h.unlogged,
+			"remedy", "fix the cause, then run: walrelay dead-letter retry --event-id "+row.Event())
 		h.loggedAt, h.unlogged = time.Now(), 0
 	}
 	return nil
@@ -148,7 +151,8 @@ func (h *DeadLetters) warnIfGrowing() {
 		}
 	}
 	if reached > h.threshold {
-		h.log.Warn("dead letters are accumulating", "rows", rows, "remedy", "find the cause with walrelay dead-letter list, fix it, then run walrelay dead-letter retry")
+		h.log.Warn("dead letters are accumulating", "rows", rows,
+			"remedy", "find the cause with walrelay dead-letter list, fix it, then run walrelay dead-letter retry")
 	}
 	h.threshold = reached
 }

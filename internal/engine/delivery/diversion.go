@@ -36,7 +36,8 @@ func (d *Diversion) Begin(hasTable bool) (unavailable []string) {
 	latest := d.latest.Load()
 	d.applied.Store(latest)
 	d.enabled.Store(hasTable && d.HasState)
-	if d.topics, d.Release = nil, nil; latest != nil && d.Enabled() {
+	d.topics, d.Release = nil, nil
+	if latest != nil && d.Enabled() {
 		d.topics = *latest
 	}
 	return d.topics

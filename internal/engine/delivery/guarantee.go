@@ -130,7 +130,8 @@ func (g ExactlyOnce) Resume(ctx context.Context, conn *pgx.Conn, o *table.Outbox
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
 	var system, next string
-	if err := conn.QueryRow(limited, "/* walrelay:system */ SELECT system_identifier::text, pg_current_xact_id()::text FROM pg_control_system()").Scan(&system, &next); err != nil {
+	const sql = "/* walrelay:system */ SELECT system_identifier::text, pg_current_xact_id()::text FROM pg_control_system()"
+	if err := conn.QueryRow(limited, sql).Scan(&system, &next); err != nil {
 		return nil, fmt.Errorf("read the system identifier: %w", err)
 	}
 	own, err := strconv.ParseUint(next, 10, 64)

@@ -24,11 +24,13 @@ func NewIsolation(g Guarantee) *Isolation { return &Isolation{firstBatch: g.Isol
 // Start selects the unacknowledged rows of the failed window for resending in small groups. Call it
 // between sessions, after Kafka has responded to every record.
 func (s *Isolation) Start() {
-	if s.groupSize = 1; !s.failed.isolating {
+	s.groupSize = 1
+	if !s.failed.isolating {
 		s.groupSize = s.firstBatch
 	}
 	hadCopies := s.failed.resend.isRejection != nil && s.copyRows > 0
-	if s.copyRows = copiedRows; hadCopies || s.failed.isolating {
+	s.copyRows = copiedRows
+	if hadCopies || s.failed.isolating {
 		s.copyRows = 0 // bisection did not finish, for example because a topic is unavailable
 	}
 	s.rows = make(map[checkpoint.Row]struct{})

@@ -176,7 +176,8 @@ func (w *Window) Complete(token uint64, err error) (failure error) {
 	}
 	first := w.failure.CompareAndSwap(nil, &err)
 	w.failedRows.Add(1) // after the store above, so that Failed is accurate once Drained is true
-	if w.Tracker.Wake(); !first {
+	w.Tracker.Wake()
+	if !first {
 		return nil
 	}
 	return err
@@ -233,7 +234,8 @@ func (s *Shared) HandleOutcome(p checkpoint.Pending, outcome checkpoint.Outcome,
 func (s *Shared) removed(row checkpoint.Row) {
 	s.Metrics.Removed.Inc()
 	if s.warnedRemoved.CompareAndSwap(false, true) {
-		s.Log.Warn("the application removes rows itself: they are published from the WAL, but polling never sees them and they cannot be recovered if the slot is lost",
+		s.Log.Warn("the application removes rows itself: they are published from the WAL, but polling never sees them and they cannot be "+
+			"recovered if the slot is lost",
 			"row", row.ID(), "event_id", row.Event())
 	}
 }

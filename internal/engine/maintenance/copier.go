@@ -40,7 +40,8 @@ type copier struct {
 
 func newCopier(o Options) (*copier, error) {
 	c := &copier{topic: o.DeadLetterTopic, limit: int(o.Kafka.MaxMessageBytes), outbox: o.Outbox, isLeader: o.IsLeader, log: o.Log,
-		failures: failures{log: o.Log, failing: "cannot copy to the dead-letter topic; the rows remain in the dead-letter table", recovered: "copying to the dead-letter topic has resumed",
+		failures: failures{log: o.Log, failing: "cannot copy to the dead-letter topic; the rows remain in the dead-letter table",
+			recovered: "copying to the dead-letter topic has resumed",
 			count: prometheus.NewCounter(prometheus.CounterOpts{
 				Name: "walrelay_dead_letter_copy_errors_total", Help: "Failed attempts to copy dead letters to RELAY_DEAD_LETTER_TOPIC."})},
 		copied: prometheus.NewCounter(prometheus.CounterOpts{

@@ -32,7 +32,8 @@ func readRowConditions(ctx context.Context, conn *pgx.Conn, o *table.Outbox, kee
 	case !server.HasPublishedAt:
 		return r, &postgres.FatalError{
 			Reason: fmt.Sprintf("OUTBOX_RETENTION: table %s has no column %q that records when a row was published", o.Table, o.Columns.PublishedAt),
-			Remedy: fmt.Sprintf("map the column with OUTBOX_COLUMN_PUBLISHED_AT, or ALTER TABLE %s ADD COLUMN published_at timestamptz: rows that are published from then on are deleted", o.Table.SQL()),
+			Remedy: fmt.Sprintf("map the column with OUTBOX_COLUMN_PUBLISHED_AT, or ALTER TABLE %s ADD COLUMN published_at timestamptz: rows "+
+				"that are published from then on are deleted", o.Table.SQL()),
 		}
 	}
 	at := "o." + ident(o.Columns.PublishedAt)
@@ -93,7 +94,8 @@ func (r *retention) deleteByID(ctx context.Context, conn *pgx.Conn, table outbox
 		if stop && cursor < 0 {
 			stop, cursor = false, -1
 		}
-		if more = seen == retentionBatch && !stop; more {
+		more = seen == retentionBatch && !stop
+		if more {
 			if err := throttle(ctx, began); err != nil {
 				return total, err
 			}
@@ -106,11 +108,13 @@ func (r *retention) deleteByID(ctx context.Context, conn *pgx.Conn, table outbox
 // It returns their count and the size in pages of the largest relation.
 const deleteByPageSQL = `/* walrelay:retention */
 WITH old AS MATERIALIZED (
-	SELECT o.tableoid AS part, o.ctid AS place FROM {table} o WHERE o.ctid >= format('(%s,0)', $1::bigint)::tid AND o.ctid < format('(%s,0)', $2::bigint)::tid AND {old} LIMIT {batch} FOR UPDATE SKIP LOCKED
+	SELECT o.tableoid AS part, o.ctid AS place FROM {table} o WHERE o.ctid >= format('(%s,0)', $1::bigint)::tid AND o.ctid < format('(%s,0)', $2::bigint)::tid
+		AND {old} LIMIT {batch} FOR UPDATE SKIP LOCKED
 ), gone AS (
 	DELETE FROM {table} o WHERE o.ctid = ANY (ARRAY(SELECT place FROM old)) AND (o.tableoid, o.ctid) IN (SELECT part, place FROM old) RETURNING 1
 )
-SELECT (SELECT count(*) FROM gone), greatest(pg_relation_size({oid}), (SELECT max(pg_relation_size(relid)) FROM pg_partition_tree({oid}))) / current_setting('block_size')::bigint`
+SELECT (SELECT count(*) FROM gone), greatest(pg_relation_size({oid}), (SELECT max(pg_relation_size(relid)) FROM pg_partition_tree({oid})))
+	/ current_setting('block_size')::bigint`
 
 // minPages is the number of heap pages that one DELETE scans while it finds many expired rows.
 const minPages = 32

@@ -71,12 +71,14 @@ func (p *partitions) dropIfExpired(ctx context.Context, conn *pgx.Conn, l *layou
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
 	var pending bool
-	err = conn.QueryRow(limited, fmt.Sprintf("/* walrelay:waiting */ SELECT EXISTS (SELECT FROM %s o WHERE (%s) IS NOT TRUE)", day.table.SQL(), p.published)).Scan(&pending)
+	err = conn.QueryRow(limited, fmt.Sprintf("/* walrelay:waiting */ SELECT EXISTS (SELECT FROM %s o WHERE (%s) IS NOT TRUE)",
+		day.table.SQL(), p.published)).Scan(&pending)
 	if err != nil {
 		return false, err
 	}
 	if pending {
-		if known.scannedAt = (time.Time{}); !known.logged {
+		known.scannedAt = time.Time{}
+		if !known.logged {
 			known.logged = true
 			p.log.Info("keeping an expired partition: it has unpublished rows", "partition", day.table)
 		}
@@ -115,7 +117,8 @@ WHERE ctid >= format('(%%s,0)', $1::bigint)::tid AND ctid < format('(%%s,0)', $2
 			return last, false, err
 		}
 		if at != nil && at.After(last) {
-			if last = *at; last.After(cutoff) {
+			last = *at
+			if last.After(cutoff) {
 				return last, true, nil
 			}
 		}

@@ -76,7 +76,8 @@ func (p *partitions) read(ctx context.Context, conn *pgx.Conn) (*layout, error) 
 	l := &layout{days: map[string]partition{}}
 	var byTime bool
 	err := conn.QueryRow(ctx, `/* walrelay:layout */
-SELECT c.oid, statement_timestamp(), r.rolname::text, r.rolsuper, p.partstrat = 'r' AND p.partnatts = 1 AND coalesce(a.attname = $2 AND a.atttypid = 'timestamptz'::regtype, false)
+SELECT c.oid, statement_timestamp(), r.rolname::text, r.rolsuper, p.partstrat = 'r' AND p.partnatts = 1
+	AND coalesce(a.attname = $2 AND a.atttypid = 'timestamptz'::regtype, false)
 FROM pg_partitioned_table p JOIN pg_class c ON c.oid = p.partrelid JOIN pg_roles r ON r.oid = c.relowner
 LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = p.partattrs[0]
 WHERE c.oid = to_regclass($1)`, p.outbox.Table.SQL(), p.outbox.Columns.CreatedAt).Scan(&l.oid, &l.now, &l.owner, &l.superuser, &byTime)
@@ -118,13 +119,15 @@ WHERE i.inhparent = $1 AND NOT i.inhdetachpending AND c.relkind = 'r'`, l.oid)
 // COMMITTED, which sees commits made while waiting for the lock.
 func (p *partitions) assumeOwner(ctx context.Context, conn *pgx.Conn, l *layout) error {
 	owner, user := ident(l.owner), p.outbox.Database.User
-	err := run(ctx, conn, "/* walrelay:owner */ SET default_transaction_isolation = 'read committed'; SET row_security = off; SET enable_seqscan = off; SET jit = off; SET ROLE "+owner)
+	err := run(ctx, conn, "/* walrelay:owner */ SET default_transaction_isolation = 'read committed'; SET row_security = off; SET "+
+		"enable_seqscan = off; SET jit = off; SET ROLE "+owner)
 	if !postgres.IsPermissionDenied(err) {
 		return err
 	}
 	remedy := fmt.Sprintf("GRANT %s TO %s", owner, ident(user))
 	if l.superuser {
-		remedy = fmt.Sprintf("its owner is a superuser, so give the table and each partition to another role (ALTER TABLE %s OWNER TO …) that may CREATE in schema %s, and grant that one to %s",
+		remedy = fmt.Sprintf("its owner is a superuser, so give the table and each partition to another role (ALTER TABLE %s OWNER TO …) "+
+			"that may CREATE in schema %s, and grant that one to %s",
 			p.outbox.Table.SQL(), ident(p.outbox.Table.Schema), ident(user))
 	}
 	return &postgres.FatalError{

@@ -79,7 +79,8 @@ func (r *retention) run(ctx context.Context) {
 			pause = countInterval
 		default:
 			err := r.round(ctx)
-			if r.failures.record(ctx, err); err == nil {
+			r.failures.record(ctx, err)
+			if err == nil {
 				r.last.SetToCurrentTime()
 				pause = r.interval()
 			} else {

@@ -99,7 +99,8 @@ func (f *Filter) where(b *Admin) (string, []any) {
 		values      []string
 	}{
 		{"l." + event, eventType, f.EventIDs}, {"l.letter_key", "text", keys}, {text(c.AggregateType), "text", f.AggregateTypes},
-		{text(c.EventType), "text", f.EventTypes}, {"l.letter_topic", "text", f.Topics}, {"l.letter_reason", "text", f.Reasons}, {"l.letter_code", "text", f.Codes},
+		{text(c.EventType), "text", f.EventTypes}, {"l.letter_topic", "text", f.Topics}, {"l.letter_reason", "text", f.Reasons},
+		{"l.letter_code", "text", f.Codes},
 	} {
 		if some.values != nil {
 			add(strings.ReplaceAll(some.column, "%", "%%")+" = any($%d::text[]::"+some.typ+"[])", some.values)
@@ -127,12 +128,15 @@ type Admin struct {
 // Open connects and checks the dead-letter table. blockKeys is true if RELAY_POISON_SCOPE is key.
 func Open(ctx context.Context, o table.Outbox, blockKeys bool) (_ *Admin, err error) {
 	b := &Admin{outbox: o, blockKeys: blockKeys}
-	if b.conn, err = postgres.Connect(ctx, o.Database, 0); err != nil {
+	b.conn, err = postgres.Connect(ctx, o.Database, 0)
+	if err != nil {
 		return nil, err
 	}
-	if b.info, err = o.Inspect(ctx, b.conn); err == nil {
+	b.info, err = o.Inspect(ctx, b.conn)
+	if err == nil {
 		var why string
-		if b.schema, why, err = For(&o).ReadSchema(ctx, b.conn, b.info); err == nil && why != "" {
+		b.schema, why, err = For(&o).ReadSchema(ctx, b.conn, b.info)
+		if err == nil && why != "" {
 			err = &postgres.FatalError{Reason: why}
 		}
 	}

@@ -23,7 +23,8 @@ func (d Store) CleanUp(ctx context.Context, conn *pgx.Conn, v table.Info, schema
 	defer done()
 	var expired, discards bool
 	err := conn.QueryRow(limited, fmt.Sprintf(`/* walrelay:clean-up */ SELECT count(letter_done_at) > 0, count(*) > count(letter_done_at)
-		FROM %s WHERE (%s OR letter_request = 'discard' AND letter_done_at IS NULL)`, d.outbox.Table.DeadLetters().SQL(), expiredSQL)+d.andInShard()).Scan(&expired, &discards)
+		FROM %s WHERE (%s OR letter_request = 'discard' AND letter_done_at IS NULL)`,
+		d.outbox.Table.DeadLetters().SQL(), expiredSQL)+d.andInShard()).Scan(&expired, &discards)
 	if err != nil {
 		return fmt.Errorf("find expired and discarded dead letters: %w", err)
 	}
@@ -69,7 +70,8 @@ func (d Store) applyDiscards(ctx context.Context, conn *pgx.Conn, v table.Info, 
 			return err
 		}
 	}
-	tag, err := conn.Exec(limited, fmt.Sprintf("/* walrelay:discard */ UPDATE %s SET letter_done_at = now() WHERE letter_request = 'discard' AND letter_done_at IS NULL", d.outbox.Table.DeadLetters().SQL())+d.andInShard())
+	tag, err := conn.Exec(limited, fmt.Sprintf("/* walrelay:discard */ UPDATE %s SET letter_done_at = now() WHERE letter_request = "+
+		"'discard' AND letter_done_at IS NULL", d.outbox.Table.DeadLetters().SQL())+d.andInShard())
 	if err != nil {
 		return fmt.Errorf("discard dead letters: %w", err)
 	}
@@ -87,11 +89,13 @@ func (d Store) deleteDiscardedRows(ctx context.Context, conn *pgx.Conn, v table.
 	locked := fmt.Sprintf(`/* walrelay:give-up */ WITH locked AS MATERIALIZED (
 		SELECT o.tableoid AS part, o.ctid AS tuple FROM %s l JOIN %s o ON o.%s = l.%s AND o.%s = l.%s
 		WHERE l.letter_request = 'discard' AND l.letter_done_at IS NULL AND (%s) IS NOT TRUE%s FOR UPDATE OF o SKIP LOCKED
-	) `, d.outbox.Table.DeadLetters().SQL(), d.outbox.Table.SQL(), postgres.Ident(ours.ID.Name), postgres.Ident(theirs.ID.Name), postgres.Ident(ours.Witness.Name), postgres.Ident(theirs.Witness.Name), v.Model.PendingSQL("o"), schema.andCurrentGeneration("l", v)+d.andInShard())
+	) `, d.outbox.Table.DeadLetters().SQL(), d.outbox.Table.SQL(), postgres.Ident(ours.ID.Name), postgres.Ident(theirs.ID.Name),
+		postgres.Ident(ours.Witness.Name), postgres.Ident(theirs.Witness.Name), v.Model.PendingSQL("o"), schema.andCurrentGeneration("l", v)+d.andInShard())
 	const those = " WHERE o.ctid = ANY (ARRAY(SELECT tuple FROM locked)) AND (o.tableoid, o.ctid) IN (SELECT part, tuple FROM locked)"
 	_, err := conn.Exec(ctx, locked+"DELETE FROM "+d.outbox.Table.SQL()+" o"+those)
 	if _, refused := errors.AsType[*pgconn.PgError](err); refused {
-		if err = nil; v.HasPublishedAt {
+		err = nil
+		if v.HasPublishedAt {
 			_, err = conn.Exec(ctx, locked+"UPDATE "+d.outbox.Table.SQL()+" o SET "+postgres.Ident(d.outbox.Columns.PublishedAt)+" = "+DiscardedAt+those)
 		}
 	}

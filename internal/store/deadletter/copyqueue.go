@@ -58,7 +58,8 @@ func (t *CopyQueue) prepare(ctx context.Context, conn *pgx.Conn, o *table.Outbox
 	if err != nil {
 		return err
 	}
-	if t.rows, err = decoder.NewRows(t.name, o.Columns, found.Columns, found.DecoderOptions); err != nil {
+	t.rows, err = decoder.NewRows(t.name, o.Columns, found.Columns, found.DecoderOptions)
+	if err != nil {
 		return err
 	}
 	t.rows.In(v.Definition.Zone)

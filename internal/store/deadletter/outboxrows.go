@@ -44,7 +44,8 @@ func (d Store) RetriedRows(ctx context.Context, conn *pgx.Conn, v table.Info) (r
 	if t.Columns == nil {
 		return r, &postgres.FatalError{Reason: why}
 	}
-	if r.Decoder, err = decoder.NewRows(name, d.outbox.Columns, t.Columns, v.Model.DecoderOptions); err != nil {
+	r.Decoder, err = decoder.NewRows(name, d.outbox.Columns, t.Columns, v.Model.DecoderOptions)
+	if err != nil {
 		return r, err
 	}
 	r.Decoder.In(v.Definition.Zone)
@@ -67,7 +68,8 @@ func (d Store) UnpublishedSQL(ctx context.Context, conn *pgx.Conn, v table.Info)
 	letters := d.outbox.Table.DeadLetters()
 	var exists, permitted bool
 	err := conn.QueryRow(ctx, `/* walrelay:held */
-		select l.oid is not null, coalesce(has_table_privilege(l.oid, 'SELECT'), false) from (select to_regclass($1)::oid as oid) l`, letters.SQL()).Scan(&exists, &permitted)
+		select l.oid is not null, coalesce(has_table_privilege(l.oid, 'SELECT'), false) from (select to_regclass($1)::oid as oid) l`,
+		letters.SQL()).Scan(&exists, &permitted)
 	switch {
 	case err != nil:
 		return "", fmt.Errorf("look up table %s: %w", letters, err)

@@ -64,7 +64,8 @@ func (d Store) advanceLetterSequence(ctx context.Context, conn *pgx.Conn, alive 
 SELECT coalesce(name, ''), last, CASE WHEN has_sequence_privilege(name, 'UPDATE') THEN `+advance+` ELSE 0 END
 FROM (SELECT pg_get_serial_sequence($1, 'letter'), coalesce(max(letter), 0) FROM `+table+`) s (name, last)`, table).Scan(&sequence, &last, &reached)
 	for step := int64(1); err == nil && reached < last; step = min(2*step, sequenceStep) {
-		if reached, err = consumeLetterNumbers(ctx, conn, table, step); err == nil {
+		reached, err = consumeLetterNumbers(ctx, conn, table, step)
+		if err == nil {
 			err = alive(ctx)
 		}
 	}

@@ -56,7 +56,8 @@ func (b *Admin) Request(ctx context.Context, request string, letters []Entry) er
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	err := pgx.BeginFunc(ctx, b.conn, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, fmt.Sprintf("update %s set letter_request = $1 where letter = any($2) and letter_done_at is null", b.Table()), request, ids); err != nil {
+		if _, err := tx.Exec(ctx, fmt.Sprintf("update %s set letter_request = $1 where letter = any($2) and letter_done_at is null",
+			b.Table()), request, ids); err != nil {
 			return err
 		}
 		return b.outbox.NotifyRequest(ctx, tx)
@@ -99,7 +100,8 @@ func (b *Admin) Await(ctx context.Context, letters []Entry, limit time.Duration)
 	if why != nil && !IsUnanswered(why) {
 		return nil, why
 	}
-	if open, err = b.List(ctx, Filter{Sequences: ids}); err != nil {
+	open, err = b.List(ctx, Filter{Sequences: ids})
+	if err != nil {
 		return nil, err
 	}
 	return open, why

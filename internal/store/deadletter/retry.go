@@ -127,7 +127,9 @@ func (d Store) RecordFailures(ctx context.Context, conn *pgx.Conn, schema Schema
 	_, err := conn.Exec(limited, fmt.Sprintf(`/* walrelay:refused */ UPDATE %s l SET letter_reason = r.reason, letter_topic = nullif(r.topic, ''), letter_code = nullif(r.code, ''), letter_error = nullif(r.error, ''),
 		letter_request = nullif(letter_request, 'retry'), letter_attempts = letter_attempts + 1, letter_tried_at = now()
 		FROM unnest($1::text[], $2::text[], $3::text[], $4::text[], $5::text[], $6::text[]) r (id, event_id, reason, topic, code, error)
-		WHERE l.%s::text = r.id AND l.%s::text = r.event_id`, d.outbox.Table.DeadLetters().SQL(), postgres.Ident(schema.Writes.ID), postgres.Ident(schema.Writes.EventID)), ids, events, text[0], text[1], text[2], text[3])
+		WHERE l.%s::text = r.id AND l.%s::text = r.event_id`,
+		d.outbox.Table.DeadLetters().SQL(), postgres.Ident(schema.Writes.ID), postgres.Ident(schema.Writes.EventID)), ids, events, text[0], text[1],
+		text[2], text[3])
 	if err != nil {
 		return fmt.Errorf("record failed dead-letter retries: %w", err)
 	}

@@ -132,7 +132,8 @@ type Horizon struct {
 func (d Store) NextHorizon(ctx context.Context, conn *pgx.Conn, v table.Info, t Schema, last Horizon) (next Horizon, since int64, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	err = conn.QueryRow(ctx, "/* walrelay:letter-horizon */ SELECT pg_postmaster_start_time()::text, pg_snapshot_xmin(pg_current_snapshot())::xid::text::bigint").
+	err = conn.QueryRow(ctx, "/* walrelay:letter-horizon */ SELECT pg_postmaster_start_time()::text, "+
+		"pg_snapshot_xmin(pg_current_snapshot())::xid::text::bigint").
 		Scan(&next.scope, &next.xmin)
 	if err != nil {
 		return next, 0, fmt.Errorf("read the oldest running transaction id: %w", err)
@@ -171,7 +172,8 @@ func (d Store) UpdateRoutes(ctx context.Context, conn *pgx.Conn, t Schema, route
 		set += `, letter_key = r.key, letter_rest = CASE WHEN r.unknown THEN (coalesce(letter_rest, '{}')::jsonb || '{"key_unknown": true}')::json
 			WHEN letter_rest -> 'key_unknown' IS NOT NULL THEN (letter_rest::jsonb - 'key_unknown')::json ELSE letter_rest END`
 	case slices.Contains(unknown, true):
-		return &postgres.FatalError{Reason: fmt.Sprintf("table %s is too old for a dead letter whose key cannot be read", name), Remedy: "run walrelay migrate up"}
+		return &postgres.FatalError{Reason: fmt.Sprintf("table %s is too old for a dead letter whose key cannot be read", name),
+			Remedy: "run walrelay migrate up"}
 	default:
 		set += ", letter_key = r.key"
 	}

@@ -68,13 +68,15 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitte
 	case t.OID == 0:
 		return t, fmt.Sprintf("table %s does not exist: run walrelay migrate up", name), nil
 	case !permitted:
-		return t, fmt.Sprintf("role %q lacks privileges on the dead-letter table: GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO %s", d.outbox.Database.User, name.SQL(), pgx.Identifier{d.outbox.Database.User}.Sanitize()), nil
+		return t, fmt.Sprintf("role %q lacks privileges on the dead-letter table: GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO %s",
+			d.outbox.Database.User, name.SQL(), pgx.Identifier{d.outbox.Database.User}.Sanitize()), nil
 	case why != "":
 		return t, why, nil
 	}
 	for _, key := range []checkpoint.Key{v.Model.Keys.ID, v.Model.Keys.Witness} {
 		if _, paired := t.pairs[key.Name]; !paired {
-			return t, fmt.Sprintf("table %s has no column %q, which identifies rows: retry or discard its rows with the previous settings, then drop it and run walrelay migrate up", name, key.Name), nil
+			return t, fmt.Sprintf("table %s has no column %q, which identifies rows: retry or discard its rows with the previous settings, "+
+				"then drop it and run walrelay migrate up", name, key.Name), nil
 		}
 	}
 	if !d.outbox.Shard.Whole() {
@@ -88,7 +90,8 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitte
 		t.Keys.Witness.Name, t.Writes.EventID = event.Name, event.Name
 	}
 	t.Writes.Open = v.Model.PendingSQL("(w.o)")
-	if t.Writes.Unique = postgres.Ident(t.Writes.ID); v.HasColumn(d.outbox.Columns.EventID) && d.outbox.Columns.EventID != d.outbox.Columns.ID {
+	t.Writes.Unique = postgres.Ident(t.Writes.ID)
+	if v.HasColumn(d.outbox.Columns.EventID) && d.outbox.Columns.EventID != d.outbox.Columns.ID {
 		t.Writes.Unique += ", " + postgres.Ident(t.Writes.EventID)
 	} else if v.Model.HasIntegerID() && t.hasRest {
 		t.allowReusedIDs()

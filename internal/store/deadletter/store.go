@@ -53,7 +53,8 @@ func (d Store) Count(ctx context.Context, conn *pgx.Conn) (n int, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	name := d.outbox.Table.DeadLetters()
-	if err := conn.QueryRow(ctx, "/* walrelay:count-letters */ SELECT count(*) FROM "+name.SQL()+" WHERE letter_done_at IS NULL"+d.andInShard()).Scan(&n); err != nil {
+	sql := "/* walrelay:count-letters */ SELECT count(*) FROM " + name.SQL() + " WHERE letter_done_at IS NULL" + d.andInShard()
+	if err := conn.QueryRow(ctx, sql).Scan(&n); err != nil {
 		return 0, fmt.Errorf("count the rows of %s: %w", name, err)
 	}
 	return n, nil

@@ -33,7 +33,8 @@ func (d Store) RetryTopics(ctx context.Context, conn *pgx.Conn, topics []string)
 	err = pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
 		tag, err := tx.Exec(ctx, fmt.Sprintf("/* walrelay:retry-topics */ UPDATE %s SET letter_request = 'retry' WHERE letter_topic = ANY ($1::text[]) AND %s",
 			d.outbox.Table.DeadLetters().SQL(), awaitsTopicSQL+d.andInShard()), topics)
-		if rows = tag.RowsAffected(); err != nil || rows == 0 {
+		rows = tag.RowsAffected()
+		if err != nil || rows == 0 {
 			return err
 		}
 		return d.outbox.NotifyRequest(ctx, tx)

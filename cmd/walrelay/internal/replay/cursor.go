@@ -34,8 +34,10 @@ func (l *idCursor) source() string {
 func (l *idCursor) open(ctx context.Context, newest int64) error {
 	t := l.t
 	conn := t.reader.Conn.PgConn()
-	sql := fmt.Sprintf("/* walrelay:replay-list */ declare walrelay_list scroll cursor with hold for select t.%[1]s::text, %[2]s::text from %[3]s t where %[4]s order by %[2]s, t.%[1]s",
-		t.reader.ID, t.reader.Micros("t"), t.reader.Outbox.Table.SQL(), reader.And(t.selection.Published, t.selection.Indexed, t.selection.Where, fmt.Sprintf("%s <= %d", t.reader.Micros("t"), newest)))
+	sql := fmt.Sprintf("/* walrelay:replay-list */ declare walrelay_list scroll cursor with hold for select t.%[1]s::text, %[2]s::text "+
+		"from %[3]s t where %[4]s order by %[2]s, t.%[1]s",
+		t.reader.ID, t.reader.Micros("t"), t.reader.Outbox.Table.SQL(), reader.And(t.selection.Published, t.selection.Indexed, t.selection.Where,
+			fmt.Sprintf("%s <= %d", t.reader.Micros("t"), newest)))
 	// The commit materializes the cursor with a full table scan, so the timeout is disabled.
 	for _, sql := range []string{"begin read only", "set local statement_timeout = 0", sql, "commit"} {
 		if _, err := conn.Exec(ctx, sql).ReadAll(); err != nil {
@@ -56,7 +58,8 @@ func (l *idCursor) open(ctx context.Context, newest int64) error {
 // read fetches the n ids after a cursor position. It fetches one more, which becomes --from-id of the
 // resume command if the replay stops at the end of this window.
 func (l *idCursor) read(ctx context.Context, after int64, n int) error {
-	results, err := l.t.reader.Conn.PgConn().Exec(ctx, fmt.Sprintf("move absolute %d in walrelay_list; fetch forward %d from walrelay_list", after, n+1)).ReadAll()
+	results, err := l.t.reader.Conn.PgConn().Exec(ctx, fmt.Sprintf("move absolute %d in walrelay_list; fetch forward %d from walrelay_list",
+		after, n+1)).ReadAll()
 	if err != nil {
 		return l.t.reader.ReadError(err)
 	}
@@ -73,7 +76,8 @@ func (l *idCursor) read(ctx context.Context, after int64, n int) error {
 
 // window returns the first n rows of the span, if there are any.
 func (l *idCursor) window(ctx context.Context, s span, n int) (w window, found bool, err error) {
-	if n = int(min(int64(n), s.to-s.after)); n <= 0 {
+	n = int(min(int64(n), s.to-s.after))
+	if n <= 0 {
 		return w, false, nil
 	}
 	if err := l.read(ctx, s.after, n); err != nil || len(l.ids) == 0 {

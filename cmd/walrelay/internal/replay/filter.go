@@ -112,7 +112,8 @@ func (r Rows) conditions(ctx context.Context, t *reader.Reader) (all []string, e
 			continue
 		}
 		if t.Server.Model.HasIntegerID() {
-			if numbers[i], err = strconv.ParseInt(bound.id, 10, 64); err != nil {
+			numbers[i], err = strconv.ParseInt(bound.id, 10, 64)
+			if err != nil {
 				return nil, filterError("--%s: %q is not an integer, but table %s has integer row ids", bound.flag, bound.id, t.Outbox.Table)
 			}
 			all = append(all, fmt.Sprintf("t.%s %s %d", t.ID, bound.operator, numbers[i]))
@@ -123,7 +124,8 @@ func (r Rows) conditions(ctx context.Context, t *reader.Reader) (all []string, e
 			return nil, err
 		}
 		var exists bool
-		if err := t.Conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:bound */ select exists (select from %s t where t.%s = %s)", t.Outbox.Table.SQL(), t.ID, id)).Scan(&exists); err != nil {
+		if err := t.Conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:bound */ select exists (select from %s t where t.%s = %s)",
+			t.Outbox.Table.SQL(), t.ID, id)).Scan(&exists); err != nil {
 			return nil, t.ReadError(err)
 		}
 		if !exists {

@@ -82,7 +82,8 @@ func New(o Options) (*Replay, error) {
 	r := &Replay{o: o, limiter: newLimiter(o.Rate), retry: retryMin}
 	var err error
 	// Passing checkpoint.Keep (rows are never modified) omits the check for UPDATE or DELETE privilege.
-	if r.outbox, err = table.NewOutbox(o.Database, o.Outbox, checkpoint.Keep, nil); err != nil {
+	r.outbox, err = table.NewOutbox(o.Database, o.Outbox, checkpoint.Keep, nil)
+	if err != nil {
 		return nil, err
 	}
 	if o.Topic != "" && identity.Format(o.Router.Format) == identity.Debezium {
@@ -90,11 +91,13 @@ func New(o Options) (*Replay, error) {
 		// override the router's settings instead.
 		o.Router.Topic, o.Router.TopicMap, o.Router.TopicRegex, o.Router.TopicRename = o.Topic, "", "", ""
 	}
-	if r.router, err = router.NewForTable(o.Router, r.outbox.DatabaseName(), r.outbox.Table); err != nil {
+	r.router, err = router.NewForTable(o.Router, r.outbox.DatabaseName(), r.outbox.Table)
+	if err != nil {
 		return nil, err
 	}
 	r.outbox.ExtraColumns, r.outbox.MissingColumn = r.router.Columns(), r.router.Missing
-	if r.sink, err = sink.New(o.Kafka, prometheus.NewRegistry(), o.Log); err != nil {
+	r.sink, err = sink.New(o.Kafka, prometheus.NewRegistry(), o.Log)
+	if err != nil {
 		return nil, err
 	}
 	r.aborted, r.abort = context.WithCancel(context.Background())

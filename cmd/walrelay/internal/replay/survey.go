@@ -68,7 +68,8 @@ type counter struct {
 
 func (r *Replay) count(c *counter, row *reader.Row) error {
 	s := c.s
-	if c.rows++; c.rows%reader.WindowRows == 0 {
+	c.rows++
+	if c.rows%reader.WindowRows == 0 {
 		r.o.Line.Set(fmt.Sprintf("%d rows counted", c.rows), false)
 	}
 	if !row.Published {

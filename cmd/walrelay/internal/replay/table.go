@@ -45,10 +45,12 @@ func openTable(ctx context.Context, o *Options, source *table.Outbox) (*rowSourc
 func (t *rowSource) prepare(ctx context.Context, o *Options) (err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	if t.selection.Published, err = t.reader.PublishedRows(ctx); err != nil {
+	t.selection.Published, err = t.reader.PublishedRows(ctx)
+	if err != nil {
 		return err
 	}
-	if t.selection.Indexed, t.selection.Where, err = o.Filter.conditions(ctx, t.reader); err != nil {
+	t.selection.Indexed, t.selection.Where, err = o.Filter.conditions(ctx, t.reader)
+	if err != nil {
 		return err
 	}
 	source, bounds := fmt.Sprintf("%s t", t.reader.Outbox.Table.SQL()), fmt.Sprintf("t.%[1]s > $1::bigint and t.%[1]s <= $2::bigint", t.reader.ID)
@@ -68,7 +70,8 @@ func (t *rowSource) prepare(ctx context.Context, o *Options) (err error) {
 		) o cross join lateral (select %s as large offset 0) l
 		where coalesce(o.before, 0) < %d
 		order by o.walrelay_position`,
-		r.List, position, t.reader.ID, r.Names, r.Stored, source, reader.And(bounds, t.selection.Published, t.selection.Indexed, t.selection.Where), r.Large, t.maxBytes)
+		r.List, position, t.reader.ID, r.Names, r.Stored, source, reader.And(bounds, t.selection.Published, t.selection.Indexed, t.selection.Where),
+		r.Large, t.maxBytes)
 	return nil
 }
 
@@ -86,7 +89,8 @@ func (t *rowSource) window(ctx context.Context, s span, n int) (w window, found 
 	}
 	var last *int64
 	err = t.reader.Conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:replay-window */
-		select max(q.id)::bigint from (select t.%[1]s as id from %[2]s t where t.%[1]s > $1::bigint and t.%[1]s <= $2::bigint and %[3]s order by t.%[1]s limit $3) q`,
+		select max(q.id)::bigint from (select t.%[1]s as id from %[2]s t where t.%[1]s > $1::bigint and t.%[1]s <= $2::bigint and %[3]s
+			order by t.%[1]s limit $3) q`,
 		t.reader.ID, t.reader.Outbox.Table.SQL(), reader.And(t.selection.Indexed)), s.after, s.to, n).Scan(&last)
 	if last == nil || err != nil {
 		return w, false, t.reader.ReadError(err)
@@ -143,7 +147,8 @@ func (t *rowSource) extend(ctx context.Context, p *page, s *span) (found bool, e
 		}
 		// Check the limits again: the statement counts compressed bytes, and a window can have more
 		// rows than a page.
-		if full = full || t.full(p) && position != p.last; !full {
+		full = full || t.full(p) && position != p.last
+		if !full {
 			p.add(position, string(values[columns+2]), values[:columns], string(values[columns]) == "t")
 			p.next = w.next(position)
 			// Advance row by row: the byte limit may end the result before the end of the window.
