@@ -23,11 +23,6 @@ type afterPublish interface {
 	nextSnapshotChunk(context.Context, *session) (*state.SnapshotChunk, error)
 
 	settleListed(context.Context, *session, []checkpoint.Pending) (locked []checkpoint.Pending, err error)
-
-	// These compare the stream with the pending rows of the table.
-	newSweep(*session) *sweep
-	readVersions(context.Context, *session) error
-	compareSample(context.Context, *session) error
 }
 
 func newAfterPublish(setting checkpoint.AfterPublish) afterPublish {
@@ -61,10 +56,6 @@ func (settleRows) settleListed(ctx context.Context, x *session, rows []checkpoin
 	return x.settleList(ctx, rows)
 }
 
-func (settleRows) newSweep(x *session) *sweep                          { return x.newSweep() }
-func (settleRows) readVersions(ctx context.Context, x *session) error  { return x.readVersions(ctx) }
-func (settleRows) compareSample(ctx context.Context, x *session) error { return x.compareSample(ctx) }
-
 // keepRows leaves streamed rows unchanged, so only the slot shows which rows are published.
 type keepRows struct{}
 
@@ -91,7 +82,3 @@ func (keepRows) nextSnapshotChunk(ctx context.Context, x *session) (*state.Snaps
 func (keepRows) settleListed(ctx context.Context, x *session, rows []checkpoint.Pending) ([]checkpoint.Pending, error) {
 	return nil, x.removeFromSnapshot(ctx, rows)
 }
-
-func (keepRows) newSweep(*session) *sweep                      { return nil }
-func (keepRows) readVersions(context.Context, *session) error  { return nil }
-func (keepRows) compareSample(context.Context, *session) error { return nil }

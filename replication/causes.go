@@ -7,6 +7,10 @@ const (
 
 	// CauseEncoding: the row has text that cannot be converted to UTF-8, so decoding fails at it.
 	CauseEncoding = "encoding"
+
+	// CauseChanged: the row was updated after its insert. It is no longer reported, because the
+	// stream publishes the inserted values.
+	CauseChanged = "row_changed"
 )
 
 // FromTable reports whether rows are read from the table for this cause.

@@ -120,6 +120,25 @@ SELECT o.%[3]s::text, o.%[4]s::text FROM %[1]s o WHERE o.tableoid = (SELECT part
 	})
 }
 
+// current returns the table's version of an event that has outdated columns. It returns the stream's
+// version of any other event, and of one whose row was deleted.
+func (x *session) current(ev *outbox.Event, rowErr *decoder.RowError) (*outbox.Event, *decoder.RowError, error) {
+	switch {
+	case !x.decoder.Outdated():
+		return ev, rowErr, nil
+	case x.txn.begin.FinalLSN >= x.origin.walEnd:
+		return nil, nil, errColumnsChanged
+	case !x.rereadLogged:
+		x.rereadLogged = true
+		x.log.Info("rows in the slot differ from the table: publishing the table's version of those that still exist", "cause", CauseReshaped)
+	}
+	stored, storedErr, err := x.reread(x.rowOf(ev), rowErr)
+	if stored == nil {
+		return ev, rowErr, err
+	}
+	return stored, storedErr, nil
+}
+
 // reread returns the row as the table has it now, or nil if the table cannot provide it.
 // streamErr is why the stream's version is unusable, if it is.
 func (x *session) reread(row checkpoint.Row, streamErr *decoder.RowError) (ev *outbox.Event, rowErr *decoder.RowError, err error) {

@@ -85,17 +85,18 @@ type session struct {
 	// Owned by the stream goroutine.
 	lookup          lookup
 	overlapReported bool
+	rereadLogged    bool
 	recentIDs       recentIDs
 	feedback        feedback
 	txn             txn
 	shutdown        shutdown
 	releasing       releasing
 
-	settling settling // owned by the settle goroutine
-	approval approval // shared by the stream and settle goroutines
-	versions versions // shared by the stream and settle goroutines
-	probe    probe    // shared with the Kafka client's callbacks
-	signals  signals  // shared by all goroutines
+	settling settling    // owned by the settle goroutine
+	approval approval    // shared by the stream and settle goroutines
+	updates  updateCheck // shared by the stream and settle goroutines
+	probe    probe       // shared with the Kafka client's callbacks
+	signals  signals     // shared by all goroutines
 
 	generation atomic.Pointer[table.IDGeneration] // nil unless row ids are reusable
 }
@@ -184,9 +185,7 @@ func (x *session) prepare(ctx context.Context) (err error) {
 	x.decoder.In(x.info.Definition.Zone)
 	x.shared.DeadLetters.Buffer.SetRowEncoder(x.decoder.TextRecord)
 	x.window.EnableResend(delivery.ResendOptions{CheckLease: x.checkLease, EncodeRow: x.decoder.TextRecord})
-	if err := x.source.action.readVersions(ctx, x); err != nil {
-		return err
-	}
+	x.updates.wanted.Store(true)
 	x.txn.position.Timeline = x.stored.PreviousServers<<16 | x.origin.timeline // the high bits keep positions increasing after a move to a new cluster
 	return nil
 }

@@ -48,7 +48,7 @@ func (x *session) settleLoop(ctx context.Context) error {
 	settler := checkpoint.NewSettler(x.sql, x.outbox.SettleTarget(x.info), x.shared.DeadLetters.Buffer)
 	defer x.settling.distance.close()
 	work := x.tracker.NewWaiter()
-	if w := x.source.action.newSweep(x); w != nil {
+	if w := x.newSweep(); w != nil {
 		defer inBackground(ctx, func(ctx context.Context) { x.sweepLoop(ctx, w) })()
 	}
 	due := time.NewTicker(periodicInterval)
@@ -91,6 +91,9 @@ func (x *session) settleLoop(ctx context.Context) error {
 		}
 		if x.signals.newColumns.Load() && slices.ContainsFunc(pending, func(p checkpoint.Pending) bool { return p.Parked }) {
 			return errColumnsChanged // a dead letter copies only the columns that the session knows
+		}
+		if err := x.updates.compare(ctx, x.sql, x.source, x.info); err != nil {
+			return err
 		}
 		err := x.recordPublished(ctx, pending[len(pending)-1].Token)
 		if err != nil {
@@ -279,8 +282,6 @@ func (x *session) checkServer(ctx context.Context) error {
 	if err := x.observeGeneration(ctx); err != nil {
 		return err
 	}
-	if err := x.restartIfClaimable(ctx); err != nil {
-		return err
-	}
-	return x.source.action.compareSample(ctx, x)
+	x.updates.wanted.Store(true)
+	return x.restartIfClaimable(ctx)
 }

@@ -365,7 +365,9 @@ func (x *session) insert(ev *outbox.Event, rowErr *decoder.RowError) (err error)
 	unpublishable := x.window.CheckPublishable(ev, row, decodeErr)
 	token := x.tracker.Add(row, ev.Size)
 	if unpublishable == nil {
-		x.sample(ev)
+		if ev == x.decoder.Event() {
+			x.updates.sample(ev)
+		}
 		ev.Position = at
 		if x.settling.fresh.Load() == 0 && x.txn.begin.FinalLSN >= x.origin.walEnd {
 			x.settling.fresh.Store(token)

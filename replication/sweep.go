@@ -147,7 +147,7 @@ func (x *session) publishMissed(missed []string) error {
 
 func (x *session) newSweep() *sweep {
 	switch {
-	case !x.shared.Storage.Persistent():
+	case !x.shared.Storage.Persistent(), !x.source.action.settles():
 		return nil
 	case x.source.sweep > 0:
 		return &sweep{interval: x.source.sweep}

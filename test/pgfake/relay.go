@@ -52,12 +52,10 @@ func (s *Server) relay() {
 			{"may_delete", boolean}, {"indexed", pgtype.TextArrayOID}, {"hidden", pgtype.TextArrayOID}, {"row_security", boolean}, {"child", text}},
 		Run: s.serverInfo,
 	})
-	for tag, params := range map[string][]uint32{"versions": nil, "version": {int8}} { // the fake's application never updates rows
-		s.Handle(Statement{
-			Match: Tagged(tag), Params: params, Columns: []Column{{"id", int8}, {"md5", text}},
-			Run: func(*Call) ([][]any, error) { return nil, nil },
-		})
-	}
+	s.Handle(Statement{ // the fake's application never updates rows
+		Match: Tagged("version"), Params: []uint32{int8}, Columns: []Column{{"id", int8}, {"md5", text}},
+		Run: func(*Call) ([][]any, error) { return nil, nil },
+	})
 	s.Handle(Statement{ // the outbox has an index on pending rows
 		Match: Tagged("access"), Columns: []Column{{"ordered", boolean}, {"indexed", boolean}, {"large", boolean}, {"hot", boolean}, {"epoch", text}},
 		Run: func(*Call) ([][]any, error) { return [][]any{{true, true, false, false, ""}}, nil },

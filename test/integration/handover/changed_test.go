@@ -81,35 +81,35 @@ func TestTheTableChanges(t *testing.T) {
 	}
 }
 
-// ORMs often update a row in the transaction that inserts it. A backlog is published with the
-// committed values. For live rows, the stream has the inserted values and the relay warns.
+// ORMs often update a row in the transaction that inserts it. The stream publishes the inserted
+// values, whether the row is live or part of a backlog, and the relay warns.
 func TestRowsThatAreChanged(t *testing.T) {
 	t.Parallel()
-	for _, payload := range []string{"jsonb", "bytea"} {
+	for payload, afterPublish := range map[string]string{"jsonb": "mark", "bytea": "delete"} {
 		t.Run(payload, func(t *testing.T) {
 			t.Parallel()
-			f := auto(t, fixture.Set("RELAY_MODE", "wal"), fixture.Payload(payload))
+			f := auto(t, fixture.Set("RELAY_MODE", "wal"), fixture.Set("RELAY_AFTER_PUBLISH", afterPublish), fixture.Payload(payload))
 			write := func(key string) {
-				f.DB.Exec(t, "BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '"+key+"', 'placed', '{\"total\": 0}'); "+
-					"UPDATE outbox SET payload = '{\"total\": 42}' WHERE aggregate_id = '"+key+"'; COMMIT")
+				f.DB.Exec(t, `BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '`+key+`', 'placed', '{"total": 0}');
+					UPDATE outbox SET payload = '{"total": 42}' WHERE aggregate_id = '`+key+`'; COMMIT`)
 			}
 			r := f.Relay(t).Ready(t)
 			awaitMode(t, r, "wal")
-			r.Stop(t)
 			write("1")
-			write("2")
-			r = f.Relay(t).Ready(t)
-			for _, record := range f.Events(t, 2) {
-				if string(record.Value) != `{"total": 42}` {
-					t.Errorf("key %s: %s", record.Key, record.Value)
-				}
-			}
-			awaitMode(t, r, "wal")
-			write("3")
 			r.Await(t, "the application changes rows")
 			r.Stop(t)
-			if n := len(f.Events(t, 3)); n != 3 {
-				t.Errorf("%d records of 3 events", n)
+			write("2")
+			r = f.Relay(t).Ready(t)
+			r.Await(t, "the application changes rows")
+			r.Stop(t)
+			records := f.Events(t, 2)
+			if len(records) != 2 {
+				t.Errorf("%d records of 2 events", len(records))
+			}
+			for _, record := range records {
+				if string(record.Value) != `{"total": 0}` {
+					t.Errorf("key %s: got %s, want the inserted payload", record.Key, record.Value)
+				}
 			}
 		})
 	}

@@ -105,7 +105,7 @@ func TestSlotMovedBySomeoneElse(t *testing.T) {
 func TestSlotIsDrainedAfterChanges(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ sql, setting, value string }{
-		"row updated":    {sql: transient(1) + insert(0) + "UPDATE outbox SET payload = '2';" + transient(3)},
+		"row updated":    {sql: transient(1) + insert(2) + "UPDATE outbox SET payload = '0';" + transient(3)},
 		"ids restarted":  {sql: insert(1) + insert(2) + "TRUNCATE outbox RESTART IDENTITY;" + insert(3)},
 		"column renamed": {transient(1) + insert(2) + transient(3) + "ALTER TABLE outbox RENAME payload TO body", "OUTBOX_COLUMN_PAYLOAD", "body"},
 		"column added":   {transient(1) + insert(2) + transient(3) + "ALTER TABLE outbox ADD extra jsonb", "OUTBOX_COLUMN_HEADERS", "extra"},

@@ -1,0 +1,78 @@
+package replication
+
+import (
+	"context"
+	"crypto/md5"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/checkpoint"
+	"walrelay/decoder"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+	"walrelay/outbox"
+)
+
+// sampledSize is the size from which a payload is not compared.
+const sampledSize = 1 << 16
+
+// updateCheck warns if the application updates rows after inserting them, as some ORMs do. The
+// stream publishes the inserted values. A sample suffices, because such updates are routine.
+type updateCheck struct {
+	wanted  atomic.Bool             // the settle goroutine requests the next sample
+	sampled atomic.Pointer[version] // nil once it is compared
+}
+
+// version identifies the payload of a row at one point in time.
+type version struct {
+	id      string
+	payload string // hexadecimal MD5, the fastest hash that both PostgreSQL and Go provide
+}
+
+// sample records the payload hash of a streamed event, if one is wanted.
+func (c *updateCheck) sample(ev *outbox.Event) {
+	if !c.wanted.Load() || len(ev.Payload) >= sampledSize {
+		return
+	}
+	c.wanted.Store(false)
+	sum := md5.Sum(ev.Payload)
+	c.sampled.Store(&version{checkpoint.RowOf(ev).ID(), hex.EncodeToString(sum[:])})
+}
+
+// compare warns, once per process, if the sampled row now has a different payload. It must run
+// before the row is settled, which may delete it.
+func (c *updateCheck) compare(ctx context.Context, conn *pgx.Conn, s *Source, v table.Info) error {
+	was, names := c.sampled.Swap(nil), s.Outbox.Columns
+	if was == nil || !s.action.settles() || !v.HasColumn(names.Payload) || s.warnedChanged.Load() {
+		return nil
+	}
+	id, payload := pgx.Identifier{names.ID}.Sanitize(), pgx.Identifier{names.Payload}.Sanitize()
+	streamed := "convert_to(" + payload + "::text, CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END)"
+	if slices.Contains(v.Columns, decoder.Column{Name: names.Payload, TypeOID: pgtype.ByteaOID}) {
+		streamed = payload
+	}
+	sql := fmt.Sprintf("/* walrelay:version */ SELECT %[1]s::text, coalesce(md5(%s), md5('')) FROM %s l WHERE pg_column_size(%s) < %d AND %[1]s = $1",
+		id, streamed, s.Outbox.Table.SQL(), payload, sampledSize)
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	var is version
+	err := conn.QueryRow(ctx, sql, was.id).Scan(&is.id, &is.payload)
+	_, rejected := errors.AsType[*pgconn.PgError](err) // for example because of a lock or invalid UTF-8
+	switch {
+	case rejected, errors.Is(err, pgx.ErrNoRows):
+	case err != nil:
+		return fmt.Errorf("compare an event with its row: %w", err)
+	case is != *was:
+		s.warnedChanged.Store(true)
+		s.Shared.Log.Warn("the application changes rows after inserting them, but the stream contains only the inserted values", "row", was.id,
+			"remedy", "insert each event with its final values; or set RELAY_MODE=polling, which publishes rows as they were committed")
+	}
+	return nil
+}
