@@ -3,8 +3,6 @@ package replication
 import (
 	"context"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"walrelay/checkpoint"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/state"
@@ -16,13 +14,13 @@ type afterPublish interface {
 	deletes() bool // published rows are removed
 
 	// These prepare the slot, with and without walrelay_state.
-	ensureSlot(context.Context, *session, *pgconn.PgConn, slot.Status) error
-	createSlotWithoutState(context.Context, *session, *pgconn.PgConn, slot.Status) error
+	ensureSlot(context.Context, *startup, slot.Status) error
+	createSlotWithoutState(context.Context, *startup, slot.Status) error
 
 	// nextSnapshotChunk returns unpublished rows of the initial snapshot, or nil if there are none.
-	nextSnapshotChunk(context.Context, *session) (*state.SnapshotChunk, error)
+	nextSnapshotChunk(context.Context, *startup) (*state.SnapshotChunk, error)
 
-	settleListed(context.Context, *session, []checkpoint.Pending) (locked []checkpoint.Pending, err error)
+	settleListed(context.Context, *startup, []checkpoint.Pending) (locked []checkpoint.Pending, err error)
 }
 
 func newAfterPublish(setting checkpoint.AfterPublish) afterPublish {
@@ -39,20 +37,20 @@ type settleRows struct{ remove bool }
 func (settleRows) settles() bool   { return true }
 func (a settleRows) deletes() bool { return a.remove }
 
-func (settleRows) ensureSlot(ctx context.Context, x *session, repl *pgconn.PgConn, w slot.Status) error {
-	return x.ensureSlotForSettling(ctx, repl, w)
+func (settleRows) ensureSlot(ctx context.Context, x *startup, w slot.Status) error {
+	return x.ensureSlotForSettling(ctx, w)
 }
 
-func (settleRows) createSlotWithoutState(ctx context.Context, x *session, repl *pgconn.PgConn, w slot.Status) error {
-	return x.create(ctx, repl, w)
+func (settleRows) createSlotWithoutState(ctx context.Context, x *startup, w slot.Status) error {
+	return x.create(ctx, w)
 }
 
 // nextSnapshotChunk returns nil, because existing rows are published by polling instead.
-func (settleRows) nextSnapshotChunk(context.Context, *session) (*state.SnapshotChunk, error) {
+func (settleRows) nextSnapshotChunk(context.Context, *startup) (*state.SnapshotChunk, error) {
 	return nil, nil
 }
 
-func (settleRows) settleListed(ctx context.Context, x *session, rows []checkpoint.Pending) ([]checkpoint.Pending, error) {
+func (settleRows) settleListed(ctx context.Context, x *startup, rows []checkpoint.Pending) ([]checkpoint.Pending, error) {
 	return x.settleList(ctx, rows)
 }
 
@@ -62,23 +60,23 @@ type keepRows struct{}
 func (keepRows) settles() bool { return false }
 func (keepRows) deletes() bool { return false }
 
-func (keepRows) ensureSlot(ctx context.Context, x *session, repl *pgconn.PgConn, w slot.Status) error {
-	return x.ensureSlotForKeep(ctx, repl, w)
+func (keepRows) ensureSlot(ctx context.Context, x *startup, w slot.Status) error {
+	return x.ensureSlotForKeep(ctx, w)
 }
 
-func (keepRows) createSlotWithoutState(ctx context.Context, x *session, repl *pgconn.PgConn, w slot.Status) (err error) {
+func (keepRows) createSlotWithoutState(ctx context.Context, x *startup, w slot.Status) (err error) {
 	if x.shared.Storage.Persistent() && !w.Publication { // if the publication exists, a relay may have run before and lost its slot
-		if _, x.source.prev.skipExisting, err = x.source.existingRows.Unknown(ctx, x.sql, x.info, false); err != nil {
+		if _, x.source.setup.skipExisting, err = x.source.existingRows.Unknown(ctx, x.sql, x.info, false); err != nil {
 			return err
 		}
 	}
-	return x.create(ctx, repl, w)
+	return x.create(ctx, w)
 }
 
-func (keepRows) nextSnapshotChunk(ctx context.Context, x *session) (*state.SnapshotChunk, error) {
+func (keepRows) nextSnapshotChunk(ctx context.Context, x *startup) (*state.SnapshotChunk, error) {
 	return x.store.NextSnapshotChunk(ctx, x.sql, x.info)
 }
 
-func (keepRows) settleListed(ctx context.Context, x *session, rows []checkpoint.Pending) ([]checkpoint.Pending, error) {
+func (keepRows) settleListed(ctx context.Context, x *startup, rows []checkpoint.Pending) ([]checkpoint.Pending, error) {
 	return nil, x.removeFromSnapshot(ctx, rows)
 }

@@ -56,7 +56,7 @@ func (x *session) requestApproval() {
 }
 
 // approvalDue returns the time until the next approval, or a negative value if none is needed.
-func (x *session) approvalDue() time.Duration {
+func (x *settling) approvalDue() time.Duration {
 	a := &x.approval
 	now, approved := x.tracker.Watermark(), *a.approved.Load()
 	interval := approveInterval
@@ -76,7 +76,7 @@ func (x *session) approvalDue() time.Duration {
 
 // approve allows the stream to confirm the latest settled LSN, after storing it and checking that
 // the relay is not a synchronous standby. It does nothing until approvalDue returns 0.
-func (x *session) approve(ctx context.Context, conn *pgx.Conn) error {
+func (x *settling) approve(ctx context.Context, conn *pgx.Conn) error {
 	if x.approvalDue() != 0 {
 		return nil
 	}
@@ -109,7 +109,7 @@ func (x *session) approve(ctx context.Context, conn *pgx.Conn) error {
 	if err := slot.CheckStandbys(w); err != nil {
 		return err
 	}
-	if mark.LSN >= x.covered.Until {
+	if mark.LSN >= x.overlap.covered.Until {
 		x.source.polled.stop()
 	}
 	a.last = time.Now()

@@ -15,14 +15,14 @@ import (
 
 const (
 	// Bounds of the session's wal_sender_timeout. A short timeout releases the slot of a failed
-	// host quickly. Source.recordSession raises it if sessions keep timing out.
+	// host quickly. senderTimeout.expired raises it if sessions keep timing out.
 	minSenderTimeout = 15 * time.Second
 	maxSenderTimeout = 5 * time.Minute
 )
 
 // connectReplication opens a replication connection.
 func (s *Source) connectReplication(ctx context.Context) (*pgconn.PgConn, error) {
-	return postgres.ConnectReplication(ctx, s.Outbox.Database, s.prev.senderTimeout, s.Shared.Log)
+	return postgres.ConnectReplication(ctx, s.Outbox.Database, s.timeout.value, s.Shared.Log)
 }
 
 // Verify checks, without the advisory lock, that the table can be streamed and that the role may open

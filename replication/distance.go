@@ -64,8 +64,8 @@ func (d *distance) close() {
 }
 
 // storeBetweenBatches stores the progress, unless that will happen during the next batch.
-func (x *session) storeBetweenBatches(ctx context.Context, next []checkpoint.Pending) error {
-	d := &x.settling.distance
+func (x *settling) storeBetweenBatches(ctx context.Context, next []checkpoint.Pending) error {
+	d := &x.distance
 	if d.conn != nil && len(next) >= x.source.batch {
 		return nil
 	}
@@ -75,7 +75,7 @@ func (x *session) storeBetweenBatches(ctx context.Context, next []checkpoint.Pen
 	return x.storeAndApprove(ctx, x.sql)
 }
 
-func (x *session) storeAndApprove(ctx context.Context, conn *pgx.Conn) error {
+func (x *settling) storeAndApprove(ctx context.Context, conn *pgx.Conn) error {
 	if err := x.storeProgress(ctx, conn, false); err != nil {
 		return err
 	}
@@ -84,8 +84,8 @@ func (x *session) storeAndApprove(ctx context.Context, conn *pgx.Conn) error {
 
 // runBatch calls settle, which must use nothing of the session but its SQL connection. During a
 // backlog on a distant server it stores the progress concurrently, and sizes the next batch.
-func (x *session) runBatch(ctx context.Context, rows int, settle func() error) error {
-	d := &x.settling.distance
+func (x *settling) runBatch(ctx context.Context, rows int, settle func() error) error {
+	d := &x.distance
 	if rows < x.source.batch || !d.distant() || !x.defersSettling() {
 		return settle()
 	}
@@ -102,8 +102,8 @@ func (x *session) runBatch(ctx context.Context, rows int, settle func() error) e
 
 // storeUntil stores the progress whenever that is due, until done is closed. A failed write must
 // end the session, because it could still arrive and replace a later one.
-func (x *session) storeUntil(ctx context.Context, done <-chan struct{}) (err error) {
-	d := &x.settling.distance
+func (x *settling) storeUntil(ctx context.Context, done <-chan struct{}) (err error) {
+	d := &x.distance
 	if d.conn == nil && !d.refused {
 		if d.conn, err = x.connectSameServer(ctx); err != nil && ctx.Err() == nil {
 			x.log.Info("cannot open another connection to store the progress: catching up more slowly", "error", err)

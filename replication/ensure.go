@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/state"
@@ -22,7 +20,7 @@ func NeedsPolling(err error) bool { return errors.Is(err, errNeedsPolling) }
 
 // ensure validates or creates the publication and the slot, under the advisory lock. The
 // publication is created first, because a slot cannot decode WAL that predates its publication.
-func (x *session) ensure(ctx context.Context, repl *pgconn.PgConn) error {
+func (x *startup) ensure(ctx context.Context) error {
 	w, err := x.source.slots.Find(ctx, x.sql)
 	if err != nil {
 		return err
@@ -35,8 +33,8 @@ func (x *session) ensure(ctx context.Context, repl *pgconn.PgConn) error {
 	if err != nil {
 		return err
 	}
-	x.source.prev.stateless = !x.store.Persistent()
-	if w.Slot && x.source.prev.creating && x.stored.Phase == state.Unknown {
+	x.source.stateless = !x.store.Persistent()
+	if w.Slot && x.source.setup.creating && x.stored.Phase == state.Unknown {
 		// The session that created the slot ended before it had checked for existing rows.
 		if err := x.source.drop(ctx, x.sql, reasonUnchecked); err != nil {
 			return err
@@ -46,7 +44,7 @@ func (x *session) ensure(ctx context.Context, repl *pgconn.PgConn) error {
 	if x.stored.Phase == state.Copying {
 		x.source.polled.start(0)
 	}
-	if w, err = x.checkSlot(ctx, repl, w); err != nil {
+	if w, err = x.checkSlot(ctx, w); err != nil {
 		return err
 	}
 	if w.Slot {
@@ -59,7 +57,7 @@ func (x *session) ensure(ctx context.Context, repl *pgconn.PgConn) error {
 		if err := x.source.checkLimit(w); err != nil {
 			return err
 		}
-	} else if x.source.prev.streamed {
+	} else if x.source.last.streamed {
 		return &postgres.ModeError{
 			Cause:  "slot_gone",
 			Reason: fmt.Sprintf("slot %q is gone: someone dropped it", x.outbox.Names.Slot()),
@@ -71,15 +69,15 @@ func (x *session) ensure(ctx context.Context, repl *pgconn.PgConn) error {
 		if w.Slot {
 			return nil
 		}
-		return x.source.action.createSlotWithoutState(ctx, x, repl, w)
+		return x.source.action.createSlotWithoutState(ctx, x, w)
 	}
-	return x.source.action.ensureSlot(ctx, x, repl, w)
+	return x.source.action.ensureSlot(ctx, x, w)
 }
 
 // checkSlot detects a WAL gap, and verifies that an existing slot belongs to this outbox. It returns
 // the new state of the slot.
-func (x *session) checkSlot(ctx context.Context, repl *pgconn.PgConn, w slot.Status) (slot.Status, error) {
-	w, err := x.checkContinuity(ctx, repl, w)
+func (x *startup) checkSlot(ctx context.Context, w slot.Status) (slot.Status, error) {
+	w, err := x.checkContinuity(ctx, w)
 	if err == nil && w.Slot {
 		err = x.source.slots.CheckSlot(ctx, x.sql, w, x.info.Database)
 	}
@@ -88,42 +86,42 @@ func (x *session) checkSlot(ctx context.Context, repl *pgconn.PgConn, w slot.Sta
 
 // ensureSlotForSettling implements ensureSlot for RELAY_AFTER_PUBLISH=mark and delete. The stored
 // phase determines whether the slot has all pending rows.
-func (x *session) ensureSlotForSettling(ctx context.Context, repl *pgconn.PgConn, w slot.Status) error {
+func (x *startup) ensureSlotForSettling(ctx context.Context, w slot.Status) error {
 	phase := x.stored.Phase
 	switch {
 	case x.record.UnfinishedSnapshot:
-		return x.pollInsteadOfSnapshot(ctx, repl)
+		return x.pollInsteadOfSnapshot(ctx)
 	case phase == state.Unknown && !w.Slot && !x.source.fallback:
-		if err := postgres.Ping(ctx, repl); err != nil { // a former leader must not skip its successor's rows
+		if err := postgres.Ping(ctx, x.repl); err != nil { // a former leader must not skip its successor's rows
 			return fmt.Errorf("verify the advisory lock: %w", err)
 		}
 		if err := x.source.existingRows.Existing(ctx, x.sql, x.info); err != nil {
 			return err
 		}
-		if err := x.writeState(ctx, repl, state.State{Phase: state.Polling}); err != nil { // RELAY_EXISTING_ROWS applies only once
+		if err := x.writeState(ctx, state.State{Phase: state.Polling}); err != nil { // RELAY_EXISTING_ROWS applies only once
 			return err
 		}
 	case phase == state.Unknown && !w.Slot:
 	case phase == state.Unknown: // an operator or a relay without walrelay_state created the slot
-		return x.writeState(ctx, repl, state.State{Phase: state.Streaming})
+		return x.writeState(ctx, state.State{Phase: state.Streaming})
 	case x.gap.Open && w.Slot && phase == state.Streaming:
 		// Poll first: the rows that the stream missed are older than those in the slot. The polling
 		// session changes the phase, which shows it that no other relay has polled meanwhile.
 		return errNeedsPolling
 	case x.gap.Open && w.Slot && phase != state.Polling:
-		return errors.Join(errNeedsPolling, x.writeState(ctx, repl, state.State{Phase: state.Polling}))
+		return errors.Join(errNeedsPolling, x.writeState(ctx, state.State{Phase: state.Polling}))
 	case x.stored.Replaced && w.Slot:
-		return x.adoptReplacedTable(ctx, repl)
+		return x.adoptReplacedTable(ctx)
 	case phase == state.Streaming && w.Slot && x.stored.Moved:
-		return x.writeState(ctx, repl, state.State{Phase: state.Streaming})
+		return x.writeState(ctx, state.State{Phase: state.Streaming})
 	case phase == state.Streaming && w.Slot:
 		return nil
 	case phase == state.Copying && w.Slot:
 		x.copying = true
 		return nil
-	case phase == state.Polling && w.Slot && w.ConfirmedFlush == x.source.prev.prepared:
+	case phase == state.Polling && w.Slot && w.ConfirmedFlush == x.source.setup.prepared:
 		x.copying = true
-		return x.writeState(ctx, repl, state.State{Phase: state.Copying})
+		return x.writeState(ctx, state.State{Phase: state.Copying})
 	case phase != state.Polling: // the slot was dropped while no relay ran
 		x.log.Warn("the slot is gone: publishing pending rows from the table, then creating a new slot", "slot", x.outbox.Names.Slot())
 	}
@@ -132,16 +130,16 @@ func (x *session) ensureSlotForSettling(ctx context.Context, repl *pgconn.PgConn
 	}
 	// RELAY_MODE=wal streams from a new slot at once. If rows are pending, create returns
 	// errNeedsPolling instead.
-	if err := x.create(ctx, repl, w); err != nil {
+	if err := x.create(ctx, w); err != nil {
 		return err
 	}
-	return x.writeState(ctx, repl, state.State{Phase: state.Streaming})
+	return x.writeState(ctx, state.State{Phase: state.Streaming})
 }
 
 // adoptReplacedTable continues with the existing slot after the table was replaced or renamed.
 // Pending rows may predate the table's membership in the publication, so they are polled first. If
 // there are none, streaming resumes directly.
-func (x *session) adoptReplacedTable(ctx context.Context, repl *pgconn.PgConn) error {
+func (x *startup) adoptReplacedTable(ctx context.Context) error {
 	rows, err := x.source.countPending(ctx, x.info, func(ctx context.Context, q string) ([][]string, error) {
 		return postgres.QuerySimple(ctx, x.sql.PgConn(), q)
 	})
@@ -149,15 +147,15 @@ func (x *session) adoptReplacedTable(ctx context.Context, repl *pgconn.PgConn) e
 		return err
 	}
 	if rows == 0 {
-		return x.writeState(ctx, repl, state.State{Phase: state.Streaming})
+		return x.writeState(ctx, state.State{Phase: state.Streaming})
 	}
 	x.log.Info("the table was replaced or renamed: publishing its pending rows first", "rows", table.FormatPending(rows, rows >= countLimit))
-	return errors.Join(errNeedsPolling, x.writeState(ctx, repl, state.State{Phase: state.Polling}))
+	return errors.Join(errNeedsPolling, x.writeState(ctx, state.State{Phase: state.Polling}))
 }
 
 // writeState stores the state through the connection that holds the advisory lock.
-func (x *session) writeState(ctx context.Context, repl *pgconn.PgConn, s state.State) error {
-	if err := x.store.WriteState(ctx, repl, x.info, s); err != nil {
+func (x *startup) writeState(ctx context.Context, s state.State) error {
+	if err := x.store.WriteState(ctx, x.repl, x.info, s); err != nil {
 		return err
 	}
 	x.stored = s.Replacing(x.stored)
@@ -166,11 +164,11 @@ func (x *session) writeState(ctx context.Context, repl *pgconn.PgConn, s state.S
 
 // create creates the slot, and the publication if it is missing. It fails if the table has pending
 // rows, unless they are to be skipped.
-func (x *session) create(ctx context.Context, repl *pgconn.PgConn, w slot.Status) error {
+func (x *startup) create(ctx context.Context, w slot.Status) error {
 	if err := x.source.preparePublication(ctx, x.sql, x.info, w, &x.record); err != nil {
 		return err
 	}
-	if err := x.outbox.RaiseFloor(ctx, x.sql, x.info, func(ctx context.Context) error { return postgres.Ping(ctx, repl) }); err != nil {
+	if err := x.outbox.RaiseFloor(ctx, x.sql, x.info, func(ctx context.Context) error { return postgres.Ping(ctx, x.repl) }); err != nil {
 		return err
 	}
 	// Fail early, because creating a slot can be slow. createSlot repeats the count in the slot's
@@ -181,10 +179,10 @@ func (x *session) create(ctx context.Context, repl *pgconn.PgConn, w slot.Status
 	if err != nil {
 		return err
 	}
-	if rows > 0 && !x.source.prev.skipExisting {
+	if rows > 0 && !x.source.setup.skipExisting {
 		return x.pendingRowsError(rows)
 	}
-	return x.createSlot(ctx, repl)
+	return x.createSlot(ctx)
 }
 
 // countPending counts up to countLimit pending rows in the snapshot that run uses.
@@ -207,7 +205,7 @@ func (s *Source) countPending(ctx context.Context, v table.Info, run func(contex
 }
 
 // pendingRowsError returns the error for n pending rows that a new slot would not stream.
-func (x *session) pendingRowsError(n int) error {
+func (x *startup) pendingRowsError(n int) error {
 	if x.store.Persistent() && (x.source.action.settles() || x.info.HasPublishedAt) {
 		return errNeedsPolling
 	}
@@ -245,13 +243,13 @@ func (s *Source) warnStateless(why string) {
 // ensureSlotForKeep implements ensureSlot for RELAY_AFTER_PUBLISH=keep. Streamed rows are not
 // marked, so without a slot the operator must decide which rows to publish. Rows that are published
 // from the table are marked if it has published_at; otherwise see snapshot.go.
-func (x *session) ensureSlotForKeep(ctx context.Context, repl *pgconn.PgConn, w slot.Status) error {
+func (x *startup) ensureSlotForKeep(ctx context.Context, w slot.Status) error {
 	phase := x.stored.Phase
 	if w.Slot {
 		switch {
-		case phase == state.Copying, phase == state.Polling && w.ConfirmedFlush == x.source.prev.prepared:
+		case phase == state.Copying, phase == state.Polling && w.ConfirmedFlush == x.source.setup.prepared:
 			x.copying = true
-			return x.writeState(ctx, repl, state.State{Phase: state.Copying})
+			return x.writeState(ctx, state.State{Phase: state.Copying})
 		case phase == state.Polling:
 			return errNeedsPolling
 		case x.gap.Open && (x.gap.Cause == causeGone || x.gap.Cause == causeLost):
@@ -262,13 +260,13 @@ func (x *session) ensureSlotForKeep(ctx context.Context, repl *pgconn.PgConn, w 
 				return err
 			}
 			if publish {
-				return errors.Join(errNeedsPolling, x.writeState(ctx, repl, state.State{Phase: state.Polling}))
+				return errors.Join(errNeedsPolling, x.writeState(ctx, state.State{Phase: state.Polling}))
 			}
 			fallthrough
 		case phase != state.Unknown && x.stored.Moved:
-			return x.writeState(ctx, repl, state.State{Phase: state.Streaming})
+			return x.writeState(ctx, state.State{Phase: state.Streaming})
 		case phase == state.Unknown:
-			return x.startWithExistingSlot(ctx, repl)
+			return x.startWithExistingSlot(ctx)
 		}
 		return nil
 	}
@@ -277,23 +275,23 @@ func (x *session) ensureSlotForKeep(ctx context.Context, repl *pgconn.PgConn, w 
 		if err != nil {
 			return err
 		}
-		x.source.prev.skipExisting = skip
+		x.source.setup.skipExisting = skip
 		if publish && !x.info.HasPublishedAt {
-			return x.createSlotForSnapshot(ctx, repl, w)
+			return x.createSlotForSnapshot(ctx, w)
 		}
 		if publish {
-			return errors.Join(errNeedsPolling, x.writeState(ctx, repl, state.State{Phase: state.Polling}))
+			return errors.Join(errNeedsPolling, x.writeState(ctx, state.State{Phase: state.Polling}))
 		}
 	}
-	if err := x.create(ctx, repl, w); err != nil {
+	if err := x.create(ctx, w); err != nil {
 		return err
 	}
-	return x.writeState(ctx, repl, state.State{Phase: state.Streaming})
+	return x.writeState(ctx, state.State{Phase: state.Streaming})
 }
 
 // warnIfShared logs, at the first start, if an existing slot may also serve other outboxes.
-func (x *session) warnIfShared(ctx context.Context) error {
-	if x.stored.Phase != state.Unknown || x.source.prev.streamed {
+func (x *startup) warnIfShared(ctx context.Context) error {
+	if x.stored.Phase != state.Unknown || x.source.last.streamed {
 		return nil
 	}
 	warning, err := x.source.slots.CheckShared(ctx, x.sql)

@@ -43,14 +43,14 @@ func (x *session) lastConfirmed() pglogrepl.LSN {
 // here, and producing them now would put them after newer events.
 func (x *session) checkLease() error {
 	now := time.Now()
-	if leader.Elapsed(x.feedback.lastActive, now) > x.source.prev.senderTimeout {
+	if leader.Elapsed(x.feedback.lastActive, now) > x.source.timeout.value {
 		return errLease
 	}
 	if fills := x.wire.Fills(); fills != x.feedback.fills {
 		silent := now.Sub(x.feedback.lastReceived)
 		x.feedback.fills, x.feedback.lastReceived = fills, now
 		switch {
-		case silent > x.source.prev.senderTimeout:
+		case silent > x.source.timeout.value:
 			return errSilent
 		case silent > pingAfter+x.source.cfg.StatusInterval+pingTimeout:
 			return x.verifyConnection()
@@ -78,7 +78,7 @@ func (x *session) tick() error {
 		return err
 	}
 	x.feedback.lastActive = now
-	x.shared.Lease.Renew(now, x.source.prev.senderTimeout)
+	x.shared.Lease.Renew(now, x.source.timeout.value)
 	x.window.FinishIsolation()
 	if x.feedback.trusted.Load() {
 		x.tracker.Idle(x.feedback.keepaliveLSN)
@@ -86,7 +86,7 @@ func (x *session) tick() error {
 	if x.tracker.Confirmable() > x.approval.approved.Load().LSN {
 		x.tracker.Wake() // the settle goroutine may be idle
 	}
-	if x.feedback.received >= max(x.origin.walEnd, x.covered.Until) {
+	if x.feedback.received >= max(x.origin.walEnd, x.overlap.covered.Until) {
 		x.lookup.close()
 	}
 	if !x.feedback.serverShutdown.until.IsZero() && now.After(x.feedback.serverShutdown.until) {
@@ -98,6 +98,19 @@ func (x *session) tick() error {
 	}
 	x.source.update(func(st *State) { st.Told, st.Heard, st.Full = now, x.feedback.lastReceived, full })
 	return x.setDeadline()
+}
+
+// resumeReading follows a period in which the stream was not read. It sends a status update if one is
+// due, and verifies that the replication connection, which holds the advisory lock, is still open.
+func (x *session) resumeReading() error {
+	x.feedback.lastReceived = time.Now()
+	switch {
+	case x.wire.Ended():
+		return errConnectionClosed
+	case x.feedback.lastReceived.After(x.statusDue()):
+		return x.tick()
+	}
+	return x.checkLease()
 }
 
 // statusDue returns the time of the next status update.
@@ -147,7 +160,7 @@ func (x *session) keepalive(msg []byte) error {
 		return delivery.ErrCutover
 	}
 	if !x.tracker.InTransaction() {
-		x.reached(end)
+		x.resume.reached(end)
 	}
 	x.feedback.received, x.feedback.keepaliveLSN = max(x.feedback.received, end), end
 	if x.feedback.trusted.Load() {

@@ -9,7 +9,6 @@ import (
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sync/errgroup"
 
 	"walrelay/internal/conn/postgres"
@@ -136,10 +135,10 @@ func (s *Source) LastGap() *state.Gap { return s.lastGap.Load() }
 // warnAfterFailover logs the WAL that the slot of a promoted standby has passed without a record of
 // it in walrelay_state. The standby may then lack the dead letters of that range too. It is not a
 // gap, because the slot of an idle relay is always slightly past its record; see SlotRecord.Limit.
-func (x *session) warnAfterFailover() {
+func (x *startup) warnAfterFailover() {
 	last := x.record.Timeline
 	if !x.store.Persistent() {
-		last = cmp.Or(x.source.prev.record.Timeline, 1)
+		last = cmp.Or(x.source.last.record.Timeline, 1)
 	}
 	if last == 0 || last == x.origin.timeline || x.origin.confirmed <= x.record.Confirmed {
 		return
@@ -154,7 +153,7 @@ var errSlotMoved = &delivery.RestartError{Reason: delivery.ReasonGap, Text: "the
 // startAtOrigin starts the stream, and fails if the slot has moved since the session opened. A
 // pause or an initial snapshot can leave it inactive for hours in between. The check runs
 // concurrently, to save a round trip.
-func (x *session) startAtOrigin(ctx context.Context, repl *pgconn.PgConn) error {
+func (x *startup) startAtOrigin(ctx context.Context) error {
 	var confirmed pglogrepl.LSN
 	var check errgroup.Group
 	check.Go(func() (err error) {
@@ -163,7 +162,7 @@ func (x *session) startAtOrigin(ctx context.Context, repl *pgconn.PgConn) error 
 		confirmed, _, err = x.queryConfirmed(limited, x.sql.PgConn())
 		return err
 	})
-	if err := cmp.Or(x.start(ctx, repl), check.Wait()); err != nil || confirmed <= x.origin.confirmed {
+	if err := cmp.Or(x.start(ctx), check.Wait()); err != nil || confirmed <= x.origin.confirmed {
 		return err
 	}
 	if _, err := x.source.openGap(ctx, x.sql, x.info, state.Gap{Cause: causeMoved, From: x.origin.confirmed, To: confirmed}); err != nil {
@@ -173,13 +172,12 @@ func (x *session) startAtOrigin(ctx context.Context, repl *pgconn.PgConn) error 
 }
 
 // adoptSlot records the position from which the session streams and closes an open gap.
-func (x *session) adoptSlot(ctx context.Context) error {
+func (x *startup) adoptSlot(ctx context.Context) error {
 	x.warnAfterFailover()
 	x.record.Timeline = x.origin.timeline
 	if err := x.storeRecord(ctx, x.sql, x.origin.confirmed); err != nil {
 		return err
 	}
-	x.origin.delivered = x.record.Confirmed
 	g := x.gap
 	if !g.Open {
 		return nil

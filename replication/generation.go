@@ -2,47 +2,33 @@ package replication
 
 import (
 	"context"
+	"log/slog"
 	"strconv"
+	"sync/atomic"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
+	"walrelay/decoder"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
 
-// This file distinguishes events that have the same row id because the id sequence was restarted. A
-// generation is the period between two restarts. It matters only if an integer is all that
-// identifies a row; see checkpoint.Generation.
+// reusedIDs distinguishes events that have the same row id because the id sequence was restarted. A
+// generation is the period between two restarts; see checkpoint.Generation. A session has none
+// unless an integer is all that identifies a row.
+type reusedIDs struct {
+	outbox *table.Outbox
+	info   *table.Info
+	log    *slog.Logger
 
-// observeGeneration reads the current generation, which applies to the rows streamed from now on.
-func (x *session) observeGeneration(ctx context.Context) error {
-	if !x.info.Model.ReusableIDs() {
-		return nil
-	}
-	now, err := x.outbox.ReadIDGeneration(ctx, x.sql, x.info, x.outbox.Names.Slot())
-	switch last := x.generation.Load(); {
-	case err != nil:
-		return err
-	case now.SQL != x.info.IDGeneration.SQL: // the id column now uses a different sequence
-		return errColumnsChanged
-	case last == nil || last.Value != now.Value:
-		x.generation.Store(&now)
-	}
-	return nil
-}
+	generation atomic.Pointer[table.IDGeneration] // written by the settle goroutine
 
-// rowOf returns the identity of an event of the current transaction.
-func (x *session) rowOf(ev *outbox.Event) checkpoint.Row {
-	row := checkpoint.RowOf(ev)
-	if g := x.generation.Load(); g != nil {
-		return row.WithOrigin(g.At(x.txn.begin.FinalLSN), x.txn.begin.XID)
-	}
-	return row
-}
-
-// recentIDs is a direct-mapped cache of streamed row ids. With consecutive ids it holds the last
-// recentIDCount of them.
-type recentIDs struct {
-	entries []recentID
-	warned  bool
+	// recent is a direct-mapped cache of streamed ids, and belongs to the stream goroutine. With
+	// consecutive ids it holds the last recentIDCount of them.
+	recent []recentID
+	warned bool
 }
 
 type recentID struct {
@@ -53,22 +39,48 @@ type recentID struct {
 
 const recentIDCount = 1 << 15
 
+// observe reads the current generation, which applies to the rows streamed from now on.
+func (r *reusedIDs) observe(ctx context.Context, conn *pgx.Conn) error {
+	if r == nil {
+		return nil
+	}
+	now, err := r.outbox.ReadIDGeneration(ctx, conn, *r.info, r.outbox.Names.Slot())
+	last := r.generation.Load()
+	switch {
+	case err != nil:
+		return err
+	case now.SQL != r.info.IDGeneration.SQL: // the id column now uses a different sequence
+		return errColumnsChanged
+	case last == nil || last.Value != now.Value:
+		r.generation.Store(&now)
+	}
+	return nil
+}
+
+// rowOf returns the identity of an event of the transaction.
+func (r *reusedIDs) rowOf(ev *outbox.Event, txn *decoder.Begin) checkpoint.Row {
+	if r == nil {
+		return checkpoint.RowOf(ev)
+	}
+	return checkpoint.RowOf(ev).WithOrigin(r.generation.Load().At(txn.FinalLSN), txn.XID)
+}
+
 // warnIfReused logs, once per session, an id that the stream delivers twice in one generation. Both
 // events are published, but statements that address a row by its id can reach the wrong one.
-func (x *session) warnIfReused(row checkpoint.Row) {
-	r := &x.recentIDs
+func (r *reusedIDs) warnIfReused(row checkpoint.Row, commit pglogrepl.LSN) {
 	id, err := strconv.ParseInt(row.ID(), 10, 64)
 	if err != nil || r.warned {
 		return
 	}
-	if r.entries == nil {
-		r.entries = make([]recentID, recentIDCount)
+	if r.recent == nil {
+		r.recent = make([]recentID, recentIDCount)
 	}
-	entry, now := &r.entries[uint64(id)%recentIDCount], recentID{id, row.Generation(), true}
-	if r.warned = *entry == now; r.warned {
-		_, remedy := x.outbox.AdviseIdentity(x.info)
-		x.log.Warn("a row id was reused: if one of its events is dead-lettered or polled, it can be mistaken for the other and lost",
-			"row", row.ID(), "lsn", x.txn.begin.FinalLSN.String(), "remedy", remedy)
+	entry, now := &r.recent[uint64(id)%recentIDCount], recentID{id, row.Generation(), true}
+	if *entry == now {
+		r.warned = true
+		_, remedy := r.outbox.AdviseIdentity(*r.info)
+		r.log.Warn("a row id was reused: if one of its events is dead-lettered or polled, it can be mistaken for the other and lost",
+			"row", row.ID(), "lsn", commit.String(), "remedy", remedy)
 	}
 	*entry = now
 }

@@ -31,7 +31,7 @@ const (
 func (s *Source) drop(ctx context.Context, sql *pgx.Conn, reason string) error {
 	err := slot.Apply(ctx, sql, s.Shared.Log, slot.Change{Slot: s.Outbox.Names.Slot(), Owner: s.slots.Owner(), Reason: reason, Grace: walsenderGrace})
 	if err == nil {
-		s.prev.prepared, s.prev.creating = 0, false
+		s.setup.prepared, s.setup.creating = 0, false
 		s.polled.stop()
 	}
 	return err
@@ -248,8 +248,8 @@ func (s *Source) BeginPolling(ctx context.Context, conn *pgx.Conn, v table.Info,
 	if err != nil {
 		return err
 	}
-	if s.prev.stateless { // the caller has just read walrelay_state, so it is available now
-		s.prev.stateless = false
+	if s.stateless { // the caller has just read walrelay_state, so it is available now
+		s.stateless = false
 	}
 	s.observePublication(w)
 	s.polled.generation.Store(uint32(v.IDGeneration.Value))
@@ -270,9 +270,9 @@ func (s *Source) BeginPolling(ctx context.Context, conn *pgx.Conn, v table.Info,
 		return err
 	}
 	s.polled.start(from)
-	if t := s.prev.tracker; t != nil {
+	if t := s.last.tracker; t != nil {
 		_, delivered := t.PublishedRows(outbox.Position{})
-		for _, p := range append(delivered, s.prev.list...) {
+		for _, p := range append(delivered, s.last.list...) {
 			s.polled.add(p.Row)
 		}
 	}

@@ -101,7 +101,7 @@ func (s *Source) Prepare(ctx context.Context) (err error) {
 		return err
 	}
 	if w, err = s.slots.Status(ctx, sql); err == nil {
-		s.prev.prepared = w.ConfirmedFlush
+		s.setup.prepared = w.ConfirmedFlush
 	}
 	return err
 }
@@ -132,12 +132,12 @@ func insertLSN(ctx context.Context, sql *pgx.Conn) (at pglogrepl.LSN, err error)
 
 // guard checks, once per monitorInterval before streaming starts, whether the slot must be
 // recreated or retains too much WAL.
-func (x *session) guard(ctx context.Context) error {
+func (x *startup) guard(ctx context.Context) error {
 	now := time.Now()
-	if now.Before(x.settling.nextCheck) {
+	if now.Before(x.nextCheck) {
 		return nil
 	}
-	x.settling.nextCheck = now.Add(monitorInterval)
+	x.nextCheck = now.Add(monitorInterval)
 	w, err := x.source.slots.Status(ctx, x.sql)
 	if err != nil {
 		return err
@@ -148,7 +148,7 @@ func (x *session) guard(ctx context.Context) error {
 
 // snapshotPending takes the MVCC snapshot that divides the rows between polling and streaming. It
 // returns it with the ids of the rows that are pending in it.
-func (x *session) snapshotPending(ctx context.Context) (snapshot string, rows []string, err error) {
+func (x *startup) snapshotPending(ctx context.Context) (snapshot string, rows []string, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	err = pgx.BeginTxFunc(ctx, x.sql, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
@@ -167,7 +167,7 @@ func (x *session) snapshotPending(ctx context.Context) (snapshot string, rows []
 // Forget discards what this process remembers of its last stream. That is obsolete once the table
 // has been polled.
 func (s *Source) Forget() {
-	s.prev.tracker, s.prev.list, s.prev.missed, s.prev.streamed = nil, nil, nil, false
+	s.last.tracker, s.last.list, s.next.missed, s.last.streamed = nil, nil, nil, false
 }
 
 // Unsettled returns the rows that the last session published but did not settle. Their XIDs let the
@@ -177,21 +177,21 @@ func (s *Source) Forget() {
 // In at-least-once it returns no rows if the server may have lost the updates of earlier ones.
 // Polling publishes those again, and the newer events of their keys must follow them.
 func (s *Source) Unsettled(ctx context.Context, sql *pgx.Conn) ([]checkpoint.Pending, error) {
-	if s.prev.tracker == nil || !s.action.settles() {
+	if s.last.tracker == nil || !s.action.settles() {
 		return nil, nil
 	}
 	started, _, err := postgres.StartTimeAndLSN(ctx, sql)
 	if err != nil {
 		return nil, err
 	}
-	if !started.Equal(s.prev.started) && !s.Shared.Guarantee.Transactional() && !s.Stateless() {
+	if !started.Equal(s.last.serverStarted) && !s.Shared.Guarantee.Transactional() && !s.Stateless() {
 		if lost, err := s.progressLost(ctx, sql); err != nil || lost {
 			return nil, err
 		}
 	}
-	rows := slices.DeleteFunc(s.prev.tracker.Pending(nil, s.prev.tracker.Capacity()), func(p checkpoint.Pending) bool { return p.Parked })
+	rows := slices.DeleteFunc(s.last.tracker.Pending(nil, s.last.tracker.Capacity()), func(p checkpoint.Pending) bool { return p.Parked })
 	for i := range rows {
-		if !started.Equal(s.prev.started) {
+		if !started.Equal(s.last.serverStarted) {
 			rows[i].XID = 0
 		}
 	}
@@ -219,15 +219,15 @@ func (s *Source) progressLost(ctx context.Context, sql *pgx.Conn) (bool, error) 
 	if err != nil {
 		return false, err
 	}
-	settled, _ := s.prev.tracker.SettledPosition()
+	settled, _ := s.last.tracker.SettledPosition()
 	return stored.Settled.Before(settled), nil
 }
 
 // Stateless reports whether the last session ran without walrelay_state.
-func (s *Source) Stateless() bool { return s.prev.stateless }
+func (s *Source) Stateless() bool { return s.stateless }
 
 // Streamed reports whether this process has streamed since the last call of Forget.
-func (s *Source) Streamed() bool { return s.prev.streamed }
+func (s *Source) Streamed() bool { return s.last.streamed }
 
 // CanResume reports whether a stream can continue without polling first: the slot is usable, and no
 // open gap awaits recovery from the table.

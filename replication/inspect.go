@@ -49,7 +49,7 @@ func (s *Source) checkLimit(w slot.Status) error {
 
 // checkStreamLimit is checkLimit for a running stream. If the stream has caught up, it reports the
 // transaction that retains the WAL, once each time the limit is crossed.
-func (x *session) checkStreamLimit(ctx context.Context, w slot.Status) error {
+func (x *settling) checkStreamLimit(ctx context.Context, w slot.Status) error {
 	s := x.source
 	// The stream may have advanced since w was read.
 	s.settledLSN.Store(uint64(min(w.Current, max(x.record.Confirmed, x.tracker.Confirmable()))))

@@ -4,30 +4,36 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
-	"walrelay/outbox"
 )
 
 // lookup reads single rows for the stream's goroutine. Its connection is opened on first use and
 // closed once the stream has caught up.
 type lookup struct {
-	ctx   context.Context // ends when the session is aborted
+	outbox *table.Outbox
+	info   *table.Info
+	shared *delivery.Shared
+
+	ctx     context.Context // ends when the session is aborted
+	connect func(context.Context) (*pgx.Conn, error)
+	resume  func() error // runs after each query, during which the stream was not read
+
 	conn  *pgx.Conn
 	rows  *decoder.Rows
-	sql   string // the SELECT of session.reread, up to and including WHERE
+	sql   string // the SELECT of refresh, up to and including WHERE
 	large string // SQL condition: the row exceeds the size limit
 
 	present map[checkpoint.Row]struct{} // rows that prefetch has seen in the outbox
-	polled  *state.PolledSet            // nil until storedAsPolled has read it
+	polled  *state.PolledSet            // nil until overlap.findPolled has read it
 }
 
 const (
@@ -43,53 +49,46 @@ func (l *lookup) close() {
 }
 
 // query runs f on the lookup connection.
-func (x *session) query(f func(context.Context, *pgx.Conn) error) (err error) {
-	ctx, done := postgres.WithTimeout(x.lookup.ctx)
+func (l *lookup) query(f func(context.Context, *pgx.Conn) error) (err error) {
+	ctx, done := postgres.WithTimeout(l.ctx)
 	defer done()
-	if x.lookup.conn == nil {
-		if x.lookup.conn, err = x.connectSameServer(ctx); err != nil {
+	if l.conn == nil {
+		l.conn, err = l.connect(ctx)
+		if err != nil {
 			return err
 		}
 	}
-	if err := f(ctx, x.lookup.conn); err != nil {
+	if err := f(ctx, l.conn); err != nil {
 		return err
 	}
-	// The stream was not read during the query. Send a status update if one is due, and verify that
-	// the replication connection, which holds the advisory lock, is still open.
-	if x.feedback.lastReceived = time.Now(); x.wire.Ended() {
-		return errConnectionClosed
-	}
-	if x.feedback.lastReceived.After(x.statusDue()) {
-		return x.tick()
-	}
-	return x.checkLease()
+	return l.resume()
 }
 
 // matchSQL returns the condition that selects the row, given its keys as $1 and $2.
-func (x *session) matchSQL(row checkpoint.Row) string {
-	match := x.info.Model.Keys.MatchSQL("$1", "$2")
-	if x.info.Model.ReusableIDs() {
-		match += " AND " + x.info.IDGeneration.IsCurrentSQL(row.Generation())
+func (l *lookup) matchSQL(row checkpoint.Row) string {
+	match := l.info.Model.Keys.MatchSQL("$1", "$2")
+	if l.info.Model.ReusableIDs() {
+		match += " AND " + l.info.IDGeneration.IsCurrentSQL(row.Generation())
 	}
 	return match
 }
 
 // inTable reports whether the outbox or its dead-letter table has the row.
-func (x *session) inTable(row checkpoint.Row) (found bool, err error) {
-	if _, ok := x.lookup.present[asPolled(row)]; ok {
+func (l *lookup) inTable(row checkpoint.Row) (found bool, err error) {
+	if _, ok := l.present[asPolled(row)]; ok {
 		return true, nil
 	}
-	is := x.matchSQL(row)
-	sql := fmt.Sprintf("/* walrelay:in-table */ SELECT EXISTS (SELECT FROM %s WHERE %s)", x.outbox.Table.SQL(), is)
-	if on, _ := x.shared.DeadLetters.Buffer.Enabled(); on {
-		sql += " OR " + deadletter.For(x.outbox).ExistsSQL(is, row.Generation())
+	is := l.matchSQL(row)
+	sql := fmt.Sprintf("/* walrelay:in-table */ SELECT EXISTS (SELECT FROM %s WHERE %s)", l.outbox.Table.SQL(), is)
+	if on, _ := l.shared.DeadLetters.Buffer.Enabled(); on {
+		sql += " OR " + deadletter.For(l.outbox).ExistsSQL(is, row.Generation())
 	}
 	id, secondary := row.Keys()
-	err = x.query(func(ctx context.Context, conn *pgx.Conn) error {
+	err = l.query(func(ctx context.Context, conn *pgx.Conn) error {
 		if err := conn.QueryRow(ctx, sql, id, secondary).Scan(&found); err != nil || !found {
 			return err
 		}
-		return x.prefetch(ctx, conn, row)
+		return l.prefetch(ctx, conn, row)
 	})
 	if err != nil {
 		return false, fmt.Errorf("look up row %s: %w", id, err)
@@ -100,8 +99,8 @@ func (x *session) inTable(row checkpoint.Row) (found bool, err error) {
 // prefetch caches the keys of the rows stored next to row, for which inTable is likely to be called
 // next. After a long period of polling, one query per replayed row would delay new events for
 // minutes. A TID range scan needs no index and works for every type of id.
-func (x *session) prefetch(ctx context.Context, conn *pgx.Conn, row checkpoint.Row) error {
-	l, keys := &x.lookup, x.info.Model.Keys
+func (l *lookup) prefetch(ctx context.Context, conn *pgx.Conn, row checkpoint.Row) error {
+	keys := l.info.Model.Keys
 	if l.present == nil || len(l.present) > prefetchLimit {
 		l.present = make(map[checkpoint.Row]struct{})
 	}
@@ -110,7 +109,7 @@ func (x *session) prefetch(ctx context.Context, conn *pgx.Conn, row checkpoint.R
 WITH r AS MATERIALIZED (SELECT tableoid AS part, (ctid::text::point)[0]::bigint AS page FROM %[1]s WHERE %[2]s LIMIT 1)
 SELECT o.%[3]s::text, o.%[4]s::text FROM %[1]s o WHERE o.tableoid = (SELECT part FROM r) AND o.%[3]s IS NOT NULL AND o.%[4]s IS NOT NULL
   AND o.ctid >= (SELECT format('(%%s,0)', page)::tid FROM r) AND o.ctid < (SELECT format('(%%s,0)', page + %[5]d)::tid FROM r)`,
-		x.outbox.Table.SQL(), x.matchSQL(row), pgx.Identifier{keys.ID.Name}.Sanitize(), pgx.Identifier{keys.Witness.Name}.Sanitize(), prefetchPages), id, secondary)
+		l.outbox.Table.SQL(), l.matchSQL(row), pgx.Identifier{keys.ID.Name}.Sanitize(), pgx.Identifier{keys.Witness.Name}.Sanitize(), prefetchPages), id, secondary)
 	if err != nil {
 		return err
 	}
@@ -120,80 +119,66 @@ SELECT o.%[3]s::text, o.%[4]s::text FROM %[1]s o WHERE o.tableoid = (SELECT part
 	})
 }
 
-// current returns the table's version of an event that has outdated columns. It returns the stream's
-// version of any other event, and of one whose row was deleted.
-func (x *session) current(ev *outbox.Event, rowErr *decoder.RowError) (*outbox.Event, *decoder.RowError, error) {
-	switch {
-	case !x.decoder.Outdated():
-		return ev, rowErr, nil
-	case x.txn.begin.FinalLSN >= x.origin.walEnd:
-		return nil, nil, errColumnsChanged
-	case !x.rereadLogged:
-		x.rereadLogged = true
-		x.log.Info("rows in the slot differ from the table: publishing the table's version of those that still exist", "cause", CauseReshaped)
+// refresh replaces a streamed row that has outdated columns with the table's version. It leaves the
+// row unchanged if the table cannot provide it. xid is the transaction that inserted it.
+func (l *lookup) refresh(r *streamedRow, row checkpoint.Row, xid uint32) error {
+	if err := l.prepareReread(); err != nil {
+		return err
 	}
-	stored, storedErr, err := x.reread(x.rowOf(ev), rowErr)
-	if stored == nil {
-		return ev, rowErr, err
-	}
-	return stored, storedErr, nil
-}
-
-// reread returns the row as the table has it now, or nil if the table cannot provide it.
-// streamErr is why the stream's version is unusable, if it is.
-func (x *session) reread(row checkpoint.Row, streamErr *decoder.RowError) (ev *outbox.Event, rowErr *decoder.RowError, err error) {
-	if err := x.prepareReread(); err != nil {
-		return nil, nil, err
-	}
-	keys := x.info.Model.Keys
+	keys := l.info.Model.Keys
 	id, secondary := row.Keys()
 	where, args := keys.MatchSQL("$1", "$2"), [][]byte{[]byte(id), []byte(secondary)}
 	switch {
 	case id == "":
-		return nil, nil, nil
+		return nil
 	case !row.IsComplete(): // the row was inserted before the event id column was added
-		where, args = pgx.Identifier{x.outbox.Columns.ID}.Sanitize()+" = $1", args[:1]
-	case keys.ID == keys.Witness && x.info.Model.IDArrayType() != "uuid[]" && streamErr == nil:
+		where, args = pgx.Identifier{l.outbox.Columns.ID}.Sanitize()+" = $1", args[:1]
+	case keys.ID == keys.Witness && l.info.Model.IDArrayType() != "uuid[]" && r.fault == nil:
 		// The id may have been reused after TRUNCATE, so accept only a row that the streamed
 		// transaction wrote.
-		where += fmt.Sprintf(" AND xmin = '%d'::xid", x.txn.begin.XID)
-	case x.info.Model.ReusableIDs():
-		where += fmt.Sprintf(" AND (xmin = '%d'::xid OR %s)", x.txn.begin.XID, x.info.IDGeneration.IsCurrentSQL(row.Generation()))
+		where += fmt.Sprintf(" AND xmin = '%d'::xid", xid)
+	case l.info.Model.ReusableIDs():
+		where += fmt.Sprintf(" AND (xmin = '%d'::xid OR %s)", xid, l.info.IDGeneration.IsCurrentSQL(row.Generation()))
 	}
 	var found [][][]byte
-	err = x.query(func(ctx context.Context, conn *pgx.Conn) error {
-		result := conn.PgConn().ExecParams(ctx, x.lookup.sql+where+" LIMIT 1) o, LATERAL (SELECT "+x.lookup.large+" AS large) l", args, nil, nil, nil).Read()
+	err := l.query(func(ctx context.Context, conn *pgx.Conn) error {
+		result := conn.PgConn().ExecParams(ctx, l.sql+where+" LIMIT 1) o, LATERAL (SELECT "+l.large+" AS large) l", args, nil, nil, nil).Read()
 		found = result.Rows
 		return result.Err
 	})
 	switch {
 	case postgres.IsPermissionDenied(err), postgres.IsUnsendableValue(err), err == nil && len(found) == 0:
-		return nil, nil, nil
+		return nil
 	case err != nil:
-		return nil, nil, fmt.Errorf("read row %s from the table: %w", id, err)
+		return fmt.Errorf("read row %s from the table: %w", id, err)
 	}
 	large := string(found[0][0]) == "t"
-	ev, err = x.lookup.rows.Row(found[0][1:], large)
-	if err != nil && !errors.As(err, &rowErr) {
-		return nil, nil, err
+	ev, err := l.rows.Row(found[0][1:], large)
+	fault, ok := errors.AsType[*decoder.RowError](err)
+	if err != nil && !ok {
+		return err
 	}
 	if large {
-		ev.Size = x.shared.RowLimit + 1
+		ev.Size = l.shared.RowLimit + 1
 	}
-	return ev, rowErr, nil
+	if ev != nil {
+		r.event, r.fault = ev, fault
+	}
+	return nil
 }
 
-func (x *session) prepareReread() (err error) {
-	l := &x.lookup
+func (l *lookup) prepareReread() (err error) {
 	if l.rows != nil {
 		return nil
 	}
-	if l.rows, err = decoder.NewRows(x.outbox.Table, x.outbox.Columns, x.info.Columns, x.info.Model.DecoderOptions); err != nil {
+	l.shared.Log.Info("rows in the slot differ from the table: publishing the table's version of those that still exist", "cause", CauseReshaped)
+	l.rows, err = decoder.NewRows(l.outbox.Table, l.outbox.Columns, l.info.Columns, l.info.Model.DecoderOptions)
+	if err != nil {
 		return err
 	}
-	l.rows.In(x.info.Definition.Zone)
-	r := table.NewProjection(x.outbox.Columns, l.rows.Columns(), x.shared.RowLimit)
-	l.sql = fmt.Sprintf("/* walrelay:reread */ SELECT l.large, %s FROM (SELECT %s, %s AS stored FROM %s WHERE ", r.List, r.Names, r.Stored, x.outbox.Table.SQL())
+	l.rows.In(l.info.Definition.Zone)
+	r := table.NewProjection(l.outbox.Columns, l.rows.Columns(), l.shared.RowLimit)
+	l.sql = fmt.Sprintf("/* walrelay:reread */ SELECT l.large, %s FROM (SELECT %s, %s AS stored FROM %s WHERE ", r.List, r.Names, r.Stored, l.outbox.Table.SQL())
 	l.large = r.Large
 	return nil
 }

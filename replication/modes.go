@@ -25,7 +25,7 @@ func (x *session) defersSettling() bool {
 }
 
 // resumesAfterDeadLetter reports whether the last dead letter can show more progress than is stored.
-func (x *session) resumesAfterDeadLetter() bool {
+func (x *startup) resumesAfterDeadLetter() bool {
 	return x.store.Persistent() && !x.shared.Guarantee.Transactional() && x.shared.DeadLetters.Buffer != nil
 }
 

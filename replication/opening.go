@@ -21,9 +21,8 @@ import (
 // Opening is a session that holds the advisory lock and has a slot, but does not stream yet. The
 // caller first publishes from the table any rows that the stream will not deliver.
 type Opening struct {
-	session  *session
-	repl     *pgconn.PgConn
-	lock     *leader.Lock // held on repl
+	startup  *startup
+	lock     *leader.Lock // held on startup.repl
 	snapshot string       // the pg_snapshot in which Rows listed the pending rows
 }
 
@@ -31,16 +30,16 @@ type Opening struct {
 // must close the result.
 func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 	s.setPhase(PhaseConnecting)
-	o := &Opening{session: &session{source: s, outbox: &s.Outbox, shared: s.Shared, log: s.Shared.Log}}
+	o := &Opening{startup: &startup{session: &session{source: s, outbox: &s.Outbox, shared: s.Shared, log: s.Shared.Log}}}
 	defer func() {
 		if err != nil {
 			o.Close()
 		}
 	}()
-	x := o.session
+	x := o.startup
 	db := s.Outbox.Database.Copy()
 	db.OnNotification = func(_ *pgconn.PgConn, n *pgconn.Notification) {
-		x.settling.requested = x.settling.requested || table.IsRequest(n)
+		x.notified = x.notified || table.IsRequest(n)
 	}
 	if x.sql, err = postgres.Connect(ctx, db, 0); err != nil {
 		return nil, err
@@ -48,7 +47,7 @@ func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 	if x.info, err = s.inspect(ctx, x.sql); err != nil {
 		return nil, err
 	}
-	if o.repl, o.lock, err = s.acquireLeadership(ctx, x.sql, x.info.TableOID); err != nil {
+	if x.repl, o.lock, err = s.acquireLeadership(ctx, x.sql, x.info.TableOID); err != nil {
 		return nil, err
 	}
 	s.polled.generation.Store(uint32(x.info.IDGeneration.Value))
@@ -57,7 +56,7 @@ func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 
 // prepareSlot runs the steps of Open that can leave the lock's connection idle for a long time.
 func (o *Opening) prepareSlot(ctx context.Context) error {
-	x, s := o.session, o.session.source
+	x, s := o.startup, o.startup.source
 	var identified errgroup.Group
 	identified.Go(func() error { return o.identifyServer(ctx) })
 	err := s.Shared.Tables.Ensure(ctx, x.sql, x.info)
@@ -67,65 +66,65 @@ func (o *Opening) prepareSlot(ctx context.Context) error {
 	if err := s.Outbox.DryRunOne(ctx, x.sql, x.info); err != nil {
 		return err
 	}
-	if err := x.ensure(ctx, o.repl); err != nil {
+	if err := x.ensure(ctx); err != nil {
 		return err
 	}
 	if err := x.adoptPublication(ctx); err != nil {
 		return err
 	}
-	if err := x.readSlot(ctx, o.repl); err != nil {
+	if err := x.readSlot(ctx); err != nil {
 		return err
 	}
-	return s.whileGuarded(ctx, func(ctx context.Context) error { return x.loadResumeState(ctx, o.repl) })
+	return s.whileGuarded(ctx, x.loadResumeState)
 }
 
 // identifyServer reads the timeline and the end of the WAL on the replication connection.
 func (o *Opening) identifyServer(ctx context.Context) error {
-	defer postgres.Reserve(o.repl)()
+	defer postgres.Reserve(o.startup.repl)()
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	id, err := pglogrepl.IdentifySystem(ctx, o.repl)
+	id, err := pglogrepl.IdentifySystem(ctx, o.startup.repl)
 	if err != nil {
-		return postgres.ReplicationCommandError(o.session.outbox.Database, fmt.Errorf("identify the server: %w", err))
+		return postgres.ReplicationCommandError(o.startup.outbox.Database, fmt.Errorf("identify the server: %w", err))
 	}
-	o.session.origin.walEnd, o.session.origin.timeline = id.XLogPos, id.Timeline
+	o.startup.origin.walEnd, o.startup.origin.timeline = id.XLogPos, id.Timeline
 	return nil
 }
 
 // Close ends the session. Produced events may still be in flight; the caller must wait for them
 // before it opens the next session.
 func (o *Opening) Close() {
-	if o.session.wire == nil && o.repl != nil {
-		postgres.Close(o.repl)
+	if o.startup.wire == nil && o.startup.repl != nil {
+		postgres.Close(o.startup.repl)
 	}
-	if o.session.sql != nil {
-		o.session.close()
+	if o.startup.sql != nil {
+		o.startup.close()
 	}
-	o.session.source.setPhase(PhaseStopped)
+	o.startup.source.setPhase(PhaseStopped)
 }
 
 // Table returns the connection and table description for reading rows before streaming starts.
-func (o *Opening) Table() (*pgx.Conn, table.Info) { return o.session.sql, o.session.info }
+func (o *Opening) Table() (*pgx.Conn, table.Info) { return o.startup.sql, o.startup.info }
 
 // DryRunSettle verifies that published rows can be marked or deleted. No other publisher of the
 // table may be running.
 func (o *Opening) DryRunSettle(ctx context.Context) error {
-	return o.session.outbox.DryRunSettle(ctx, o.session.sql, o.session.info)
+	return o.startup.outbox.DryRunSettle(ctx, o.startup.sql, o.startup.info)
 }
 
 // CheckpointRecord returns the table's checkpoint record, or nil in at-least-once.
 func (o *Opening) CheckpointRecord() *checkpoint.Saved {
-	return o.session.shared.Guarantee.Record(&o.session.resume.record)
+	return o.startup.shared.Guarantee.Record(&o.startup.resume.record)
 }
 
 // BeginTableReads reports whether rows may have to be published from the table. If so, the caller
 // must call VerifyLock regularly, or the server closes the connection that holds the advisory lock.
 func (o *Opening) BeginTableReads(context.Context) (bool, error) {
-	if !o.session.shared.Storage.Persistent() {
+	if !o.startup.shared.Storage.Persistent() {
 		return false, nil
 	}
-	o.session.source.setPhase(PhaseCopying)
-	o.session.shared.DeadLetters.Diversion.HasState = o.session.store.Persistent()
+	o.startup.source.setPhase(PhaseCopying)
+	o.startup.shared.DeadLetters.Diversion.HasState = o.startup.store.Persistent()
 	return true, nil
 }
 
@@ -135,25 +134,25 @@ func (o *Opening) VerifyLock(ctx context.Context) error {
 	if err := o.lock.Verify(ctx); err != nil {
 		return err
 	}
-	return o.session.guard(ctx)
+	return o.startup.guard(ctx)
 }
 
 // Rows returns, in order, the ids of the rows to publish from the table: all pending rows during a
 // switch from polling, and otherwise those that the reconciliation scan found. If needed is true,
 // the caller must call Copied, even if there are no rows.
 func (o *Opening) Rows(ctx context.Context) (rows []string, needed bool, err error) {
-	if !o.session.copying {
-		return o.session.source.prev.missed, len(o.session.source.prev.missed) > 0, nil
+	if !o.startup.copying {
+		return o.startup.source.next.missed, len(o.startup.source.next.missed) > 0, nil
 	}
-	if err := o.session.outbox.RaiseFloor(ctx, o.session.sql, o.session.info, o.VerifyLock); err != nil {
+	if err := o.startup.outbox.RaiseFloor(ctx, o.startup.sql, o.startup.info, o.VerifyLock); err != nil {
 		return nil, false, err
 	}
-	if o.snapshot, rows, err = o.session.snapshotPending(ctx); err != nil {
+	if o.snapshot, rows, err = o.startup.snapshotPending(ctx); err != nil {
 		return nil, false, err
 	}
 	if len(rows) > copyLimit {
-		o.session.source.prev.prepared = 0
-		return nil, false, errors.Join(errNeedsPolling, o.session.writeState(ctx, o.repl, state.State{Phase: state.Polling}))
+		o.startup.source.setup.prepared = 0
+		return nil, false, errors.Join(errNeedsPolling, o.startup.writeState(ctx, state.State{Phase: state.Polling}))
 	}
 	return rows, true, nil
 }
@@ -161,19 +160,19 @@ func (o *Opening) Rows(ctx context.Context) (rows []string, needed bool, err err
 // Copied records that the result of Rows is published and settled, which completes a switch from
 // polling to streaming.
 func (o *Opening) Copied(ctx context.Context, rows int) error {
-	if o.session.copying {
-		at, err := insertLSN(ctx, o.session.sql)
+	if o.startup.copying {
+		at, err := insertLSN(ctx, o.startup.sql)
 		if err != nil {
 			return err
 		}
-		if err := o.session.writeState(ctx, o.repl, state.State{Phase: state.Streaming, Snapshot: o.snapshot, Until: at}); err != nil {
+		if err := o.startup.writeState(ctx, state.State{Phase: state.Streaming, Snapshot: o.snapshot, Until: at}); err != nil {
 			return err
 		}
-		o.session.source.polled.handOver(o.snapshot)
-		o.session.source.prev.prepared, o.session.source.prev.tracker = 0, nil // the stored snapshot now determines which rows to skip
-		o.session.log.Info("handover complete: streaming from the slot", "slot", o.session.outbox.Names.Slot(), "rows_copied", rows, "snapshot", o.snapshot, "lsn", at.String())
+		o.startup.source.polled.handOver(o.snapshot)
+		o.startup.source.setup.prepared, o.startup.source.last.tracker = 0, nil // the stored snapshot now determines which rows to skip
+		o.startup.log.Info("handover complete: streaming from the slot", "slot", o.startup.outbox.Names.Slot(), "rows_copied", rows, "snapshot", o.snapshot, "lsn", at.String())
 	}
-	o.session.source.prev.missed, o.session.resume.record.Unsettled = nil, nil // the caller has settled them
+	o.startup.source.next.missed, o.startup.resume.record.Unsettled = nil, nil // the caller has settled them
 	return nil
 }
 
@@ -181,10 +180,10 @@ func (o *Opening) Copied(ctx context.Context, rows int) error {
 // the events in flight are acknowledged and the progress is stored. Cancelling abortCtx ends it
 // immediately.
 func (o *Opening) Stream(stopCtx, abortCtx context.Context) error {
-	o.session.source.setPhase(PhaseConnecting)
-	err := o.session.prepare(stopCtx)
+	o.startup.source.setPhase(PhaseConnecting)
+	err := o.startup.prepare(stopCtx)
 	if err == nil {
-		err = o.session.startAtOrigin(stopCtx, o.repl)
+		err = o.startup.startAtOrigin(stopCtx)
 	}
 	if err != nil {
 		if stopCtx.Err() != nil {
@@ -192,7 +191,7 @@ func (o *Opening) Stream(stopCtx, abortCtx context.Context) error {
 		}
 		return err
 	}
-	err = o.session.run(stopCtx, abortCtx)
-	o.session.source.recordSession(o.session, err)
+	err = o.startup.run(stopCtx, abortCtx)
+	o.startup.source.recordSession(o.startup.session, err)
 	return err
 }

@@ -35,10 +35,10 @@ func (s *Source) targetPolled(v table.Info, delivered pglogrepl.LSN) {
 // unless another relay has polled in between, and the stored one unless a poller has omitted rows.
 func (s *Source) claimPolling(ctx context.Context, conn *pgx.Conn, tableOID uint32, from pglogrepl.LSN) error {
 	return s.stateTable.ClaimPolling(ctx, conn, tableOID, func(last state.Poller) state.Poller {
-		if last.Process != s.prev.process {
+		if last.Process != s.process {
 			s.polled.markIncomplete() // before the write, which may commit although it reports an error
 		}
-		next := state.Poller{Process: s.prev.process}
+		next := state.Poller{Process: s.process}
 		if s.polled.target.Load() != nil {
 			next.StoredFrom = earliest(last.StoredFrom, from)
 		}
@@ -93,21 +93,4 @@ func (p *polledRows) markStored(rows []checkpoint.Row) (full bool) {
 		p.stored[row] = true
 	}
 	return len(p.stored) >= polledLimit
-}
-
-// storedAsPolled reports whether any process has passed the row to StorePolled.
-func (x *session) storedAsPolled(row checkpoint.Row) (bool, error) {
-	if !x.source.storesPolledRows(x.info) {
-		return false, nil
-	}
-	if x.lookup.polled != nil {
-		return x.lookup.polled.Contains(row), nil
-	}
-	var found bool
-	err := x.query(func(ctx context.Context, conn *pgx.Conn) (err error) {
-		x.lookup.polled, err = x.source.stateTable.ReadPolled(ctx, conn, x.txn.begin.FinalLSN)
-		found = err == nil && x.lookup.polled.Contains(row)
-		return err
-	})
-	return found, err
 }

@@ -35,8 +35,8 @@ func newProgress(g delivery.Guarantee) progress {
 
 // progressDue returns the time until the next write, or a negative value if there is nothing to
 // write.
-func (x *session) progressDue() time.Duration {
-	p, rows := &x.settling.progress, x.tracker.Unpersisted()
+func (x *settling) progressDue() time.Duration {
+	p, rows := &x.progress, x.tracker.Unpersisted()
 	switch {
 	case !x.persistsProgress() || rows == 0 && !p.unreplicated:
 		return -1
@@ -47,8 +47,8 @@ func (x *session) progressDue() time.Duration {
 }
 
 // storeProgress stores the progress if a write is due, or if force is set.
-func (x *session) storeProgress(ctx context.Context, conn *pgx.Conn, force bool) error {
-	p, now, rows := &x.settling.progress, time.Now(), x.tracker.Unpersisted()
+func (x *settling) storeProgress(ctx context.Context, conn *pgx.Conn, force bool) error {
+	p, now, rows := &x.progress, time.Now(), x.tracker.Unpersisted()
 	late := now.Sub(p.lastWrite) >= p.interval
 	switch {
 	case !x.persistsProgress():
@@ -65,8 +65,8 @@ func (x *session) storeProgress(ctx context.Context, conn *pgx.Conn, force bool)
 	at, token := x.tracker.SettledPosition()
 	if x.store.Persistent() {
 		published, covered := x.tracker.PublishedPosition()
-		advanced, err := x.store.AdvanceProgress(ctx, conn, state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.prev.process}, x.source.streamName(), p.durable)
-		if !x.settling.distance.distant() { // otherwise the duration is network time, not load
+		advanced, err := x.store.AdvanceProgress(ctx, conn, state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.process}, x.source.streamName(), p.durable)
+		if !x.distance.distant() { // otherwise the duration is network time, not load
 			p.next = time.Now().Add(progressPauseFactor * time.Since(now))
 		}
 		if p.lastWrite = now; err != nil {
@@ -93,7 +93,7 @@ func (x *session) storeProgress(ctx context.Context, conn *pgx.Conn, force bool)
 
 // restartIfClaimable ends a session that could not claim the progress row, once that is possible.
 // A claim needs the connection that holds the advisory lock, which is busy streaming.
-func (x *session) restartIfClaimable(ctx context.Context) error {
+func (x *settling) restartIfClaimable(ctx context.Context) error {
 	if !x.resume.unclaimed {
 		return nil
 	}
@@ -108,8 +108,8 @@ func (x *session) restartIfClaimable(ctx context.Context) error {
 // no later stream resends a settled row. If one did and lost its slot halfway, polling would not
 // resend the newer settled rows, and their keys would end on older events. The write is
 // asynchronous: the commit of the settle statement flushes it.
-func (x *session) recordPublished(ctx context.Context, token uint64) error {
-	p := &x.settling.progress
+func (x *settling) recordPublished(ctx context.Context, token uint64) error {
+	p := &x.progress
 	if !x.defersSettling() || token < p.covered {
 		return nil
 	}
@@ -118,7 +118,7 @@ func (x *session) recordPublished(ctx context.Context, token uint64) error {
 	if next == p.covered { // the position cannot advance until a dead letter is written
 		return nil
 	}
-	advanced, err := x.store.AdvanceProgress(ctx, x.sql, state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.prev.process}, x.source.streamName(), false)
+	advanced, err := x.store.AdvanceProgress(ctx, x.sql, state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.process}, x.source.streamName(), false)
 	if advanced {
 		p.covered = next
 		x.tracker.MarkPersisted(next)

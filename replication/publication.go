@@ -96,7 +96,7 @@ func (s *Source) recordPublication(ctx context.Context, conn *pgx.Conn, v table.
 // adoptPublication records the version of the publication for an inherited slot, and when
 // streaming resumes after a WAL gap. If the publication has changed since the last recorded
 // version, the gap is extended to cover that period.
-func (x *session) adoptPublication(ctx context.Context) error {
+func (x *startup) adoptPublication(ctx context.Context) error {
 	old := x.record.Publication.Version
 	if old.Name != "" && !x.gap.Open {
 		return nil
@@ -125,7 +125,7 @@ func (x *session) adoptPublication(ctx context.Context) error {
 
 // extendGapPastWriters waits for the running write transactions and extends the gap past their
 // commits. ALTER PUBLICATION does not wait for them, so they may hold rows that the stream omits.
-func (x *session) extendGapPastWriters(ctx context.Context) error {
+func (x *startup) extendGapPastWriters(ctx context.Context) error {
 	x.log.Info("the publication has changed: waiting for running write transactions before streaming")
 	if err := x.source.slots.AwaitWriters(ctx, x.sql); err != nil {
 		return err
@@ -151,7 +151,7 @@ func (s *Source) reportUnlogged(partitions []string) {
 
 // checkPublication returns an error, and reports the gap, if the stream may have omitted rows since
 // the last check.
-func (x *session) checkPublication(ctx context.Context, w slot.Status) error {
+func (x *settling) checkPublication(ctx context.Context, w slot.Status) error {
 	x.source.reportUnlogged(w.UnloggedPartitions)
 	if err := x.source.slots.CheckPublication(w, x.info); err != nil {
 		x.feedback.trusted.Store(false)

@@ -19,15 +19,15 @@ import (
 
 // checkContinuity detects a gap before the session streams, and replaces a lost slot at once if the
 // WAL is the only copy of the events. It returns the new state of the slot.
-func (x *session) checkContinuity(ctx context.Context, repl *pgconn.PgConn, w slot.Status) (_ slot.Status, err error) {
+func (x *startup) checkContinuity(ctx context.Context, w slot.Status) (_ slot.Status, err error) {
 	x.source.observePublication(w)
 	if !x.store.Persistent() {
-		x.record.Publication, x.record.Verified = x.source.prev.record.Publication, x.source.prev.record.Verified
+		x.record.Publication, x.record.Verified = x.source.last.record.Publication, x.source.last.record.Verified
 		switch {
 		case w.Lost():
 			x.source.reportGap(state.Gap{Cause: causeLost, From: w.ConfirmedFlush, To: w.Current})
-		case !w.Slot && x.source.prev.streamed:
-			x.source.reportGap(state.Gap{Cause: causeGone, From: x.source.prev.settled, To: w.Current})
+		case !w.Slot && x.source.last.streamed:
+			x.source.reportGap(state.Gap{Cause: causeGone, From: x.source.last.settled, To: w.Current})
 		}
 		return w, nil
 	}
@@ -40,7 +40,7 @@ func (x *session) checkContinuity(ctx context.Context, repl *pgconn.PgConn, w sl
 	if !x.gap.Open || !x.source.mustRecreate(w) {
 		return w, nil
 	}
-	if err := x.source.recreate(ctx, x.sql, repl, x.info, w); err != nil {
+	if err := x.source.recreate(ctx, x.sql, x.repl, x.info, w); err != nil {
 		return w, err
 	}
 	return x.source.slots.Status(ctx, x.sql)
@@ -70,9 +70,9 @@ func (s *Source) recreate(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgCon
 // observePublication tracks the first LSN at which the publication was seen to include the table.
 func (s *Source) observePublication(w slot.Status) {
 	if !w.Publishes() {
-		s.prev.publishedAt = 0
-	} else if s.prev.publishedAt <= w.ConfirmedFlush || s.prev.publishedAt > w.Current {
-		s.prev.publishedAt = w.Current
+		s.setup.publishedAt = 0
+	} else if s.setup.publishedAt <= w.ConfirmedFlush || s.setup.publishedAt > w.Current {
+		s.setup.publishedAt = w.Current
 	}
 }
 
@@ -117,7 +117,7 @@ func (x *session) streamError(err error) error {
 			Err: err,
 		}
 	case pg.Code == "42704" && recoverable && x.source.fallback: // the publication did not exist at that LSN
-		return skip(causePublication, x.source.prev.publishedAt)
+		return skip(causePublication, x.source.setup.publishedAt)
 	}
 	return fmt.Errorf("stream: %w", err)
 }
@@ -128,15 +128,15 @@ func (x *session) drainBefore(u *undecodable) error {
 	err := x.drain(drainTimeout)
 	u.gap.From = x.tracker.Confirmable()
 	if x.tracker.InFlight() == 0 && x.tracker.Unsettled() == 0 && u.gap.From < u.gap.To {
-		x.source.prev.undecodable = u
+		x.source.next.undecodable = u
 	}
 	return errors.Join(u, err)
 }
 
 // skipUndecodable advances the slot past the range at which the previous session failed.
-func (x *session) skipUndecodable(ctx context.Context, w slot.Status) error {
-	u := x.source.prev.undecodable
-	x.source.prev.undecodable = nil
+func (x *startup) skipUndecodable(ctx context.Context, w slot.Status) error {
+	u := x.source.next.undecodable
+	x.source.next.undecodable = nil
 	if u == nil || w.ConfirmedFlush >= u.gap.To {
 		return nil
 	}

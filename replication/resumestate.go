@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 
 	"github.com/jackc/pglogrepl"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
@@ -64,7 +63,7 @@ const lockedLimit = windowRows / 2
 // loadResumeState decides where to resume, settles the rows that earlier sessions published, and
 // records this process as the leader. It runs under the advisory lock, before anything is
 // published.
-func (x *session) loadResumeState(ctx context.Context, repl *pgconn.PgConn) error {
+func (x *startup) loadResumeState(ctx context.Context) error {
 	in, err := x.readResumeInput(ctx)
 	if err != nil {
 		return err
@@ -96,7 +95,7 @@ func (x *session) loadResumeState(ctx context.Context, repl *pgconn.PgConn) erro
 			return x.outbox.ExplainSettleError(err)
 		}
 	}
-	stored, err := x.store.ClaimProgress(ctx, repl, x.info, state.Progress{Settled: m.settled, Published: m.published, Process: x.source.prev.process}, x.source.streamName())
+	stored, err := x.store.ClaimProgress(ctx, x.repl, x.info, state.Progress{Settled: m.settled, Published: m.published, Process: x.source.process}, x.source.streamName())
 	if err != nil {
 		return err
 	}
@@ -115,7 +114,7 @@ func (x *session) loadResumeState(ctx context.Context, repl *pgconn.PgConn) erro
 
 // readResumeInput queries PostgreSQL and, in exactly-once, Kafka, which fences the previous producer.
 // It first adopts the slot.
-func (x *session) readResumeInput(ctx context.Context) (in resumeInput, err error) {
+func (x *startup) readResumeInput(ctx context.Context) (in resumeInput, err error) {
 	in = resumeInput{confirmed: x.origin.confirmed, server: serverIdentity{timeline: x.origin.timeline, source: x.sourceHash()}, previous: x.source.previous()}
 	in.reusableIDs = x.info.Model.ReusableIDs()
 	if err := x.adoptSlot(ctx); err != nil {
@@ -135,7 +134,7 @@ func (x *session) readResumeInput(ctx context.Context) (in resumeInput, err erro
 }
 
 func (s *Source) previous() *previousSession {
-	tracker, notReplayed := s.prev.tracker, s.prev.list
+	tracker, notReplayed := s.last.tracker, s.last.list
 	if tracker == nil {
 		return nil
 	}
@@ -144,8 +143,8 @@ func (s *Source) previous() *previousSession {
 	tracker.KeepAcknowledged()
 	settled, _ := tracker.SettledPosition()
 	return &previousSession{
-		process: s.prev.process, serverStarted: s.prev.started, settled: settled, published: s.prev.published,
-		confirmable: s.prev.settled, inheritedLocked: s.prev.inheritedLocked,
+		process: s.process, serverStarted: s.last.serverStarted, settled: settled, published: s.last.published,
+		confirmable: s.last.settled, inheritedLocked: s.last.inheritedLocked,
 		acked: func(at outbox.Position) (outbox.Position, []checkpoint.Pending) {
 			from, rows := tracker.PublishedRows(at)
 			return from, append(rows, notReplayed...)
@@ -182,12 +181,12 @@ func (x *session) stamp(record *checkpoint.Saved) {
 }
 
 // settleList settles published rows and returns those that are locked or not visible yet.
-func (x *session) settleList(ctx context.Context, rows []checkpoint.Pending) (locked []checkpoint.Pending, err error) {
+func (x *startup) settleList(ctx context.Context, rows []checkpoint.Pending) (locked []checkpoint.Pending, err error) {
 	if len(rows) == 0 {
 		return nil, nil
 	}
 	settler := checkpoint.NewSettler(x.sql, x.outbox.SettleTarget(x.info), nil)
-	awaitsCommits := x.shared.Guarantee.AwaitsInherited(x.origin.serverStarted.Equal(x.source.prev.started))
+	awaitsCommits := x.shared.Guarantee.AwaitsInherited(x.origin.serverStarted.Equal(x.source.last.serverStarted))
 	var outcomes []checkpoint.Outcome
 	for part := range slices.Chunk(rows, settleBatch) {
 		limited, done := postgres.WithTimeout(ctx)
@@ -216,17 +215,28 @@ func (x *session) settleList(ctx context.Context, rows []checkpoint.Pending) (lo
 
 // isPublished reports whether a row at or after the settled position is already published.
 func (m *resumeState) isPublished(row checkpoint.Row, xid uint32, at outbox.Position) bool {
-	i, listed := m.list[listKey(row, xid, m.reusableIDs)]
+	_, listed := m.find(row, xid)
+	return listed || at.Before(m.published)
+}
+
+// find returns the index of a listed row in record.Ahead, or unordered.
+func (m *resumeState) find(row checkpoint.Row, xid uint32) (i int, listed bool) {
+	i, listed = m.list[listKey(row, xid, m.reusableIDs)]
 	if !listed && m.reusableIDs && row.Generation() != checkpoint.UnknownGeneration {
 		i, listed = m.list[asPolled(row)]
 	}
+	return i, listed
+}
+
+// pass records that the stream has reached a published row.
+func (m *resumeState) pass(row checkpoint.Row, xid uint32) {
+	i, listed := m.find(row, xid)
 	if listed && i != unordered {
 		m.passed.Store(int64(i)) // not i+1: checkpoints must list this row until the tracker has it
 	}
 	if listed && m.reusableIDs {
 		m.forget(row, xid)
 	}
-	return listed || at.Before(m.published)
 }
 
 // forget removes a row with a reusable id from the rows to skip. The stream delivers each event
@@ -247,13 +257,13 @@ func (m *resumeState) remaining() []checkpoint.Pending {
 
 // reached frees the list of rows to skip once the stream, now at the given LSN, has passed them
 // all.
-func (x *session) reached(at pglogrepl.LSN) {
-	if at < x.resume.until {
+func (m *resumeState) reached(at pglogrepl.LSN) {
+	if at < m.until {
 		return
 	}
-	x.resume.list = nil
-	if a := x.resume.inherited.Load(); a != nil && a.persisted {
-		x.resume.inherited.Store(nil)
+	m.list = nil
+	if a := m.inherited.Load(); a != nil && a.persisted {
+		m.inherited.Store(nil)
 	}
 }
 

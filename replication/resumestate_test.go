@@ -21,6 +21,7 @@ func TestSkipListShrinksAsTheStreamAdvances(t *testing.T) {
 		if !resume.isPublished(p.Row, p.XID, outbox.Position{LSN: 100, Ordinal: uint32(i)}) {
 			t.Errorf("row %d is not skipped", p.Row.RowID)
 		}
+		resume.pass(p.Row, p.XID)
 		if got := resume.remaining(); !slices.Equal(got, rows[i:]) {
 			t.Errorf("at row %d, %v remain, want %v", p.Row.RowID, got, rows[i:])
 		}

@@ -3,10 +3,8 @@ package replication
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
-	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -19,7 +17,6 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/internal/base/panics"
-	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/walsender"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/state"
@@ -57,48 +54,45 @@ const (
 )
 
 // session is one attempt to stream, with its own connections, decoder and tracker. It is never
-// reused after an error.
+// reused after an error. Its methods run on the stream goroutine or are shared; those that precede
+// the stream belong to startup, and those of the settle goroutine to settling.
 type session struct {
 	source *Source
 	outbox *table.Outbox    // &source.Outbox
 	shared *delivery.Shared // source.Shared
 	log    *slog.Logger
 
-	sql          *pgx.Conn
-	wire         *walsender.Stream
-	decoder      *decoder.Decoder
-	tracker      *checkpoint.Tracker
-	window       *delivery.Window // produces the rows that tracker accounts for
-	backPressure delivery.BackPressure
+	info   table.Info
+	origin origin
+	store  state.Store // state.None if walrelay_state is unavailable
+	resume resumeState // which rows of the stream are on Kafka
 
-	info    table.Info
-	origin  origin
-	store   state.Store        // state.None if walrelay_state is unavailable
-	stored  state.State        // as last read from or written to store
-	copying bool               // switching from polling: pending rows are published from the table first
-	covered checkpoint.Covered // transactions of the slot that were published from the table
-	resume  resumeState        // which rows of the stream are on Kafka
-
-	record state.SlotRecord // owned by the settle goroutine once the stream runs
-	gap    state.Gap        // the last WAL gap in walrelay_state when the session started
+	// Owned by the settle goroutine once the stream runs.
+	sql       *pgx.Conn
+	notified  bool // an operator request has arrived on sql
+	record    state.SlotRecord
+	nextCheck time.Time // when checkServer is due
 
 	// Owned by the stream goroutine.
-	lookup          lookup
-	overlapReported bool
-	rereadLogged    bool
-	recentIDs       recentIDs
-	feedback        feedback
-	txn             txn
-	shutdown        shutdown
-	releasing       releasing
+	wire         *walsender.Stream
+	decoder      *decoder.Decoder
+	window       *delivery.Window // produces the rows that tracker accounts for
+	backPressure delivery.BackPressure
+	txn          txn
+	feedback     feedback
+	shutdown     shutdown
+	releasing    releasing
+	lookup       lookup
+	overlap      overlap
 
-	settling settling    // owned by the settle goroutine
-	approval approval    // shared by the stream and settle goroutines
-	updates  updateCheck // shared by the stream and settle goroutines
-	probe    probe       // shared with the Kafka client's callbacks
-	signals  signals     // shared by all goroutines
-
-	generation atomic.Pointer[table.IDGeneration] // nil unless row ids are reusable
+	// Shared by the goroutines.
+	tracker   *checkpoint.Tracker
+	approval  approval
+	signals   signals
+	ids       *reusedIDs // nil unless row ids are reusable
+	updates   updateCheck
+	probe     probe
+	firstLive atomic.Uint64 // token of the first row that committed after the session began, or 0
 }
 
 // origin describes the server and the slot at the start of the session.
@@ -107,7 +101,6 @@ type origin struct {
 	serverStarted time.Time     // pg_postmaster_start_time()
 	timeline      int32
 	confirmed     pglogrepl.LSN // the slot's confirmed_flush_lsn
-	delivered     pglogrepl.LSN // confirmed LSN in walrelay_state; unlike the slot's, a crash cannot rewind it
 	pid           int32         // process id of this session's walsender
 }
 
@@ -125,91 +118,6 @@ type shutdown struct {
 	target    pglogrepl.LSN   // end of the WAL when the shutdown began
 	since     time.Time       // when the shutdown or restart request was noticed, or zero
 	err       error           // the session's result if the loop returns errEnded
-}
-
-// readSlot reads the slot's confirmed LSN and the walsender's PID on the replication connection.
-func (x *session) readSlot(ctx context.Context, repl *pgconn.PgConn) (err error) {
-	x.origin.confirmed, x.origin.pid, err = x.queryConfirmed(ctx, repl)
-	return err
-}
-
-func (x *session) queryConfirmed(ctx context.Context, conn *pgconn.PgConn) (confirmed pglogrepl.LSN, pid int32, err error) {
-	rows, err := postgres.QuerySimple(ctx, conn, fmt.Sprintf("/* walrelay:confirmed */ SELECT confirmed_flush_lsn, pg_backend_pid() FROM pg_replication_slots WHERE slot_name = '%s'", x.outbox.Names.Slot()))
-	if err != nil {
-		return 0, 0, fmt.Errorf("read the confirmed LSN of the slot: %w", err)
-	}
-	if len(rows) != 1 {
-		return 0, 0, fmt.Errorf("slot %q is gone", x.outbox.Names.Slot())
-	}
-	if confirmed, err = pglogrepl.ParseLSN(rows[0][0]); err != nil {
-		return 0, 0, fmt.Errorf("slot %q: confirmed_flush_lsn %q: %w", x.outbox.Names.Slot(), rows[0][0], err)
-	}
-	if _, err := fmt.Sscan(rows[0][1], &pid); err != nil { // PgConn.PID is wrong through a proxy
-		return 0, 0, fmt.Errorf("read the PID of the walsender: %w", err)
-	}
-	return confirmed, pid, nil
-}
-
-// prepare creates the tracker, window and decoder.
-func (x *session) prepare(ctx context.Context) (err error) {
-	if x.covered, err = x.stored.Covered(); err != nil {
-		return err
-	}
-	if err := x.observeGeneration(ctx); err != nil {
-		return err
-	}
-	m := &x.resume
-	rows, window := windowRows, 0
-	if x.defersSettling() {
-		rows, window = min(max(x.source.maxUnsettled, windowRows), checkpoint.MaxRows), windowRows
-	}
-	x.tracker = checkpoint.NewTracker(checkpoint.Options{
-		Rows: rows, Window: window, Start: x.origin.confirmed, Settles: x.source.action.settles(), Place: m.settled, Strict: x.listsSettledRows(),
-	})
-	x.window = &delivery.Window{Tracker: x.tracker, Shared: x.shared, Acker: x, Wait: x.wait}
-	if err := x.tracker.AddRecovered(m.record.Unsettled); err != nil {
-		return err
-	}
-	x.approval.approved.Store(new(x.tracker.Watermark()))
-	x.signals.room = x.tracker.NewWaiter()
-	x.signals.wake = make(chan struct{}, 1)
-	x.settling.progress = newProgress(x.shared.Guarantee)
-	x.feedback.trusted.Store(true) // ensure has just checked the publication
-	x.decoder = decoder.New(x.outbox.Table, x.outbox.Columns, x.shared.RowLimit)
-	x.decoder.Read(x.info.Model.DecoderOptions)
-	if p := x.record.Publication; p.TableOID == x.info.TableOID {
-		x.decoder.AcceptFormerNames(p.TableOID, p.TableSince, x.origin.walEnd)
-	}
-	x.decoder.Expect(x.info.Columns)
-	x.decoder.AcceptOutdated(x.info.Columns)
-	x.decoder.In(x.info.Definition.Zone)
-	x.shared.DeadLetters.Buffer.SetRowEncoder(x.decoder.TextRecord)
-	x.window.EnableResend(delivery.ResendOptions{CheckLease: x.checkLease, EncodeRow: x.decoder.TextRecord})
-	x.updates.wanted.Store(true)
-	x.txn.position.Timeline = x.stored.PreviousServers<<16 | x.origin.timeline // the high bits keep positions increasing after a move to a new cluster
-	return nil
-}
-
-// start issues START_REPLICATION. With LSN 0/0 the server starts at the slot's confirmed LSN.
-func (x *session) start(ctx context.Context, repl *pgconn.PgConn) (err error) {
-	sql := fmt.Sprintf(`START_REPLICATION SLOT "%s" LOGICAL 0/0 (proto_version '1', publication_names '%s')`,
-		x.outbox.Names.Slot(), strings.ReplaceAll(pgx.Identifier{x.outbox.Names.Publication()}.Sanitize(), "'", "''"))
-	x.wire, err = walsender.Start(ctx, repl, sql, walsender.Options{Limit: x.shared.RowLimit, Notice: x.notice, BeforeRead: x.flush})
-	var pg *pgconn.PgError
-	if errors.As(err, &pg) && pg.Code == "55000" {
-		return x.slotLost(err)
-	}
-	return err
-}
-
-// slotLost explains SQLSTATE 55000 from START_REPLICATION, whose text varies between versions.
-func (x *session) slotLost(err error) error {
-	return &postgres.ModeError{
-		Cause:  "slot_lost",
-		Reason: fmt.Sprintf("slot %q cannot be read any more", x.outbox.Names.Slot()),
-		Remedy: x.source.slots.ReplaceAdvice(),
-		Err:    err,
-	}
 }
 
 func (x *session) close() {
@@ -235,10 +143,11 @@ func (x *session) run(stopCtx, abortCtx context.Context) error {
 	x.shutdown.requested, x.lookup.ctx = stopCtx.Done(), abortCtx
 	defer x.lookup.close()
 	defer x.scheduleRelease(stopCtx, abortCtx)()
-	settling, stop := context.WithCancel(abortCtx)
+	settler := &settling{session: x, progress: newProgress(x.shared.Guarantee)}
+	settleCtx, stop := context.WithCancel(abortCtx)
 	var group errgroup.Group
 	group.Go(func() error {
-		if err := panics.Guard(settling, x.settleLoop); err != nil && settling.Err() == nil {
+		if err := panics.Guard(settleCtx, settler.settleLoop); err != nil && settleCtx.Err() == nil {
 			x.signals.sqlFailure.CompareAndSwap(nil, &err)
 			x.interrupt()
 		}
@@ -250,7 +159,7 @@ func (x *session) run(stopCtx, abortCtx context.Context) error {
 	if err == nil && x.signals.sqlFailure.Load() == nil {
 		limited, done := context.WithTimeout(abortCtx, finishTimeout)
 		defer done()
-		if err := x.storeProgress(limited, x.sql, true); err != nil { // not fatal: the slot has the position too, unless PostgreSQL crashes
+		if err := settler.storeProgress(limited, x.sql, true); err != nil { // not fatal: the slot has the position too, unless PostgreSQL crashes
 			x.log.Info("could not store the final progress", "error", err)
 		}
 	}

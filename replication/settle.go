@@ -31,32 +31,29 @@ const (
 	retryMax = 500 * time.Millisecond
 )
 
-// settling is the state of the settle goroutine.
+// settling is the part of a session that runs on the settle goroutine.
 type settling struct {
-	swept     atomic.Pointer[[]string] // the result of the reconciliation scan
-	progress  progress
-	distance  distance
-	nextCheck time.Time     // when checkServer is due
-	missed    []string      // ids of pending rows that the stream never delivered
-	requested bool          // set by the NOTIFY callback for an operator request
-	fresh     atomic.Uint64 // token of the first row that committed after the session began, or 0
+	*session
+	progress progress
+	distance distance
+	swept    atomic.Pointer[[]string] // the result of the reconciliation scan
 }
 
 // settleLoop settles acknowledged rows and monitors the server. No other goroutine uses the SQL
 // connection while it runs.
-func (x *session) settleLoop(ctx context.Context) error {
+func (x *settling) settleLoop(ctx context.Context) error {
 	settler := checkpoint.NewSettler(x.sql, x.outbox.SettleTarget(x.info), x.shared.DeadLetters.Buffer)
-	defer x.settling.distance.close()
+	defer x.distance.close()
 	work := x.tracker.NewWaiter()
 	if w := x.newSweep(); w != nil {
-		defer inBackground(ctx, func(ctx context.Context) { x.sweepLoop(ctx, w) })()
+		defer inBackground(ctx, w.run)()
 	}
 	due := time.NewTicker(periodicInterval)
 	defer due.Stop()
 	if err := x.runPeriodic(ctx); err != nil {
 		return err
 	}
-	if err := x.settling.distance.measure(ctx, x.sql); err != nil {
+	if err := x.distance.measure(ctx, x.sql); err != nil {
 		return err
 	}
 	var (
@@ -68,7 +65,7 @@ func (x *session) settleLoop(ctx context.Context) error {
 	)
 	for ctx.Err() == nil {
 		work.Arm()
-		pending = x.tracker.PendingAfter(pending[:0], after, max(x.source.batch, x.settling.distance.batch))
+		pending = x.tracker.PendingAfter(pending[:0], after, max(x.source.batch, x.distance.batch))
 		if err := x.storeBetweenBatches(ctx, pending); err != nil {
 			return err
 		}
@@ -109,7 +106,7 @@ func (x *session) settleLoop(ctx context.Context) error {
 			return fmt.Errorf("mark or delete %d published rows: %w", len(pending), err)
 		}
 		if slices.Contains(outcomes, checkpoint.Removed) { // a missing row may mean that the id sequence was restarted
-			if err := x.observeGeneration(ctx); err != nil {
+			if err := x.ids.observe(ctx, x.sql); err != nil {
 				return err
 			}
 		}
@@ -150,13 +147,13 @@ func inBackground(ctx context.Context, f func(context.Context)) (stop func()) {
 
 // runPeriodic checks the server if that is due, and acts on the result of the reconciliation scan.
 // The check comes first, because a WAL gap may be why rows were missed.
-func (x *session) runPeriodic(ctx context.Context) error {
+func (x *settling) runPeriodic(ctx context.Context) error {
 	if x.shared.DeadLetters.Diversion.Outdated() {
 		x.requestRestart(delivery.ErrDiversionOutdated)
 	}
-	missed := x.settling.swept.Load()
-	if now := time.Now(); missed != nil || x.settling.requested || !now.Before(x.settling.nextCheck) {
-		x.settling.nextCheck = now.Add(monitorInterval)
+	missed := x.swept.Load()
+	if now := time.Now(); missed != nil || x.notified || !now.Before(x.nextCheck) {
+		x.nextCheck = now.Add(monitorInterval)
 		if err := x.checkServer(ctx); err != nil {
 			return err
 		}
@@ -169,7 +166,7 @@ func (x *session) runPeriodic(ctx context.Context) error {
 
 // idleUntil waits for acknowledged rows, for pause unless it is negative, or for the next periodic
 // check, which it runs.
-func (x *session) idleUntil(ctx context.Context, work *checkpoint.Waiter, due <-chan time.Time, pause time.Duration) error {
+func (x *settling) idleUntil(ctx context.Context, work *checkpoint.Waiter, due <-chan time.Time, pause time.Duration) error {
 	var timeout <-chan time.Time
 	if pause >= 0 {
 		timer := time.NewTimer(pause)
@@ -192,8 +189,8 @@ func (x *session) idleUntil(ctx context.Context, work *checkpoint.Waiter, due <-
 }
 
 // applyOutcomes passes the outcomes to the tracker and returns the number of settled rows.
-func (x *session) applyOutcomes(pending []checkpoint.Pending, outcomes []checkpoint.Outcome) (settled int, err error) {
-	fresh, deleted := x.settling.fresh.Load(), false
+func (x *settling) applyOutcomes(pending []checkpoint.Pending, outcomes []checkpoint.Outcome) (settled int, err error) {
+	fresh, deleted := x.firstLive.Load(), false
 	for i, p := range pending {
 		if outcomes[i] == checkpoint.RowGone {
 			if oldest, _ := x.tracker.Oldest(); oldest != p.Row {
@@ -236,7 +233,7 @@ func (x *session) requestRestart(why *delivery.RestartError) {
 // checkServer reads the state of the slot and publication, and returns an error if streaming must
 // end. If a lock on the table prevents the check, the publication may be omitting rows unnoticed,
 // so the LSNs of keepalives are not confirmed until a later check succeeds.
-func (x *session) checkServer(ctx context.Context) error {
+func (x *settling) checkServer(ctx context.Context) error {
 	w, err := x.source.slots.Status(ctx, x.sql)
 	if postgres.IsLockTimeout(err) {
 		x.feedback.trusted.Store(false)
@@ -266,8 +263,8 @@ func (x *session) checkServer(ctx context.Context) error {
 		return err
 	}
 	x.feedback.trusted.Store(true)
-	if x.settling.requested {
-		x.settling.requested = false
+	if x.notified {
+		x.notified = false
 		x.requestRestart(delivery.ErrOperatorRequest)
 	}
 	if w.SafeWALSize < 0 && w.WALStatus != "" && w.WALStatus != "lost" && !x.source.warnedUnlimited.Swap(true) {
@@ -279,7 +276,7 @@ func (x *session) checkServer(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := x.observeGeneration(ctx); err != nil {
+	if err := x.ids.observe(ctx, x.sql); err != nil {
 		return err
 	}
 	x.updates.wanted.Store(true)

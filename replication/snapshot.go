@@ -3,8 +3,6 @@ package replication
 import (
 	"context"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"walrelay/checkpoint"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/slot"
@@ -16,24 +14,24 @@ import (
 // published from the table. The stream delivers the rest.
 
 // createSlotForSnapshot creates the slot and stores the ids of the existing rows.
-func (x *session) createSlotForSnapshot(ctx context.Context, repl *pgconn.PgConn, w slot.Status) error {
+func (x *startup) createSlotForSnapshot(ctx context.Context, w slot.Status) error {
 	if err := x.source.preparePublication(ctx, x.sql, x.info, w, &x.record); err != nil {
 		return err
 	}
 	if err := x.source.stateTable.RequestSnapshot(ctx, x.sql, x.info, x.outbox.Names.Slot()); err != nil {
 		return err
 	}
-	if err := x.source.slots.Create(ctx, x.sql, repl, x.info, "NOEXPORT_SNAPSHOT", "nothing"); err != nil {
+	if err := x.source.slots.Create(ctx, x.sql, x.repl, x.info, "NOEXPORT_SNAPSHOT", "nothing"); err != nil {
 		return err
 	}
 	x.log.Info("slot created", "slot", x.outbox.Names.Slot())
-	return x.takeSnapshot(ctx, repl)
+	return x.takeSnapshot(ctx)
 }
 
 // startWithExistingSlot handles a first start that finds a slot. It takes an initial snapshot only
 // if an interrupted createSlotForSnapshot left that slot. Any other slot is assumed to come from a
 // previous reader, such as Debezium, that has published the existing rows.
-func (x *session) startWithExistingSlot(ctx context.Context, repl *pgconn.PgConn) error {
+func (x *startup) startWithExistingSlot(ctx context.Context) error {
 	snapshot, err := x.source.stateTable.SnapshotRequested(ctx, x.sql, x.outbox.Names.Slot())
 	if snapshot {
 		snapshot, _, err = x.source.existingRows.Unknown(ctx, x.sql, x.info, false) // RELAY_EXISTING_ROWS may have changed since
@@ -42,19 +40,19 @@ func (x *session) startWithExistingSlot(ctx context.Context, repl *pgconn.PgConn
 	case err != nil:
 		return err
 	case snapshot:
-		return x.takeSnapshot(ctx, repl)
+		return x.takeSnapshot(ctx)
 	}
 	x.log.Info("the slot already exists: rows before its position are not published", "slot", x.outbox.Names.Slot())
-	return x.writeState(ctx, repl, state.State{Phase: state.Streaming})
+	return x.writeState(ctx, state.State{Phase: state.Streaming})
 }
 
-func (x *session) takeSnapshot(ctx context.Context, repl *pgconn.PgConn) error {
+func (x *startup) takeSnapshot(ctx context.Context) error {
 	if err := x.source.slots.AwaitWriters(ctx, x.sql); err != nil {
 		return err
 	}
 	x.source.setPhase(PhaseCopying)
 	x.log.Info("listing the rows of the initial snapshot", "table", x.outbox.Table.String())
-	stored, err := x.source.stateTable.TakeSnapshot(ctx, repl, x.info)
+	stored, err := x.source.stateTable.TakeSnapshot(ctx, x.repl, x.info)
 	if err == nil {
 		x.stored = stored.Replacing(x.stored)
 	}
@@ -63,9 +61,9 @@ func (x *session) takeSnapshot(ctx context.Context, repl *pgconn.PgConn) error {
 
 // pollInsteadOfSnapshot handles a change from keep to mark or delete during the initial snapshot.
 // Its remaining rows are pending and older than those in the slot, so polling publishes them.
-func (x *session) pollInsteadOfSnapshot(ctx context.Context, repl *pgconn.PgConn) error {
+func (x *startup) pollInsteadOfSnapshot(ctx context.Context) error {
 	x.log.Warn("RELAY_AFTER_PUBLISH changed during the initial snapshot: publishing all pending rows, including any that the snapshot has already published")
-	if err := x.writeState(ctx, repl, state.State{Phase: state.Polling}); err != nil {
+	if err := x.writeState(ctx, state.State{Phase: state.Polling}); err != nil {
 		return err
 	}
 	if err := x.source.stateTable.CancelSnapshot(ctx, x.sql); err != nil {
@@ -76,7 +74,7 @@ func (x *session) pollInsteadOfSnapshot(ctx context.Context, repl *pgconn.PgConn
 
 // removeFromSnapshot removes published rows from the initial snapshot's remaining ids. The previous
 // session may have ended after Kafka committed them, but before it recorded that.
-func (x *session) removeFromSnapshot(ctx context.Context, published []checkpoint.Pending) error {
+func (x *startup) removeFromSnapshot(ctx context.Context, published []checkpoint.Pending) error {
 	if len(published) == 0 {
 		return nil
 	}
@@ -90,9 +88,9 @@ func (x *session) removeFromSnapshot(ctx context.Context, published []checkpoint
 // NextSnapshotChunk returns the next rows of the initial snapshot, or nil if none remain. A snapshot
 // can take long, so a pending operator request interrupts it with an error.
 func (o *Opening) NextSnapshotChunk(ctx context.Context) (*state.SnapshotChunk, error) {
-	x := o.session
+	x := o.startup
 	chunk, err := x.source.action.nextSnapshotChunk(ctx, x)
-	if chunk != nil && x.settling.requested {
+	if chunk != nil && x.notified {
 		return nil, delivery.ErrOperatorRequest
 	}
 	return chunk, err

@@ -101,31 +101,14 @@ type Source struct {
 	warnedUnlogged  atomic.Pointer[[]string] // partitions at the last check
 	warnedStateless bool                     // used only by Open
 
-	// State carried over from earlier sessions. It needs no lock, because one session runs at a
-	// time.
-	prev struct {
-		process       string    // identifies this process in walrelay_state
-		started       time.Time // start time of the last session's server
-		tracker       *checkpoint.Tracker
-		published     outbox.Position      // all rows before it are on Kafka
-		list          []checkpoint.Pending // published rows that the last stream did not reach, in stream order
-		senderTimeout time.Duration
-		silentEnds    int              // consecutive timeouts without progress
-		settled       pglogrepl.LSN    // LSN up to which the last session settled all rows
-		streamed      bool             // a session has streamed, so a missing slot is an error
-		skipExisting  bool             // do not publish rows that predate a new slot
-		creating      bool             // a new slot may exist that was not checked for existing rows
-		prepared      pglogrepl.LSN    // the slot's confirmed LSN after Prepare, or 0
-		missed        []string         // ids of pending rows that the stream never delivered
-		stateless     bool             // walrelay_state is unavailable
-		publishedAt   pglogrepl.LSN    // an LSN from which the publication is known to include the table
-		record        state.SlotRecord // the last session's record; used if walrelay_state is unavailable
-		undecodable   *undecodable     // WAL that the next session skips
-		sweep         sweepPosition
-		discarded     map[checkpoint.Row]bool
+	process string // identifies this process in walrelay_state
 
-		inheritedLocked bool // the last session started with published rows that were locked
-	}
+	// State that outlives a session. It needs no lock, because one session runs at a time.
+	last      lastStream
+	next      nextSession
+	setup     slotSetup
+	timeout   senderTimeout
+	stateless bool // walrelay_state is unavailable
 }
 
 // State is a snapshot of the source for readiness checks and metrics.
@@ -166,38 +149,12 @@ func New(o Options) (*Source, error) {
 		Outbox: &s.Outbox, Names: names, MaxRetainedWAL: o.Config.MaxRetainedWAL, Failover: o.Config.Failover, Log: s.Shared.Log,
 		OnClock: func(before, server, after time.Time) { s.clock.observe(s.Shared.Log, before, server, after) },
 	}
-	s.prev.senderTimeout = minSenderTimeout
-	s.prev.discarded = make(map[checkpoint.Row]bool)
-	s.prev.process = processPrefix + rand.Text()
+	s.timeout.value = minSenderTimeout
+	s.next.discarded = make(map[checkpoint.Row]bool)
+	s.process = processPrefix + rand.Text()
 	s.state.Store(&State{Phase: PhaseStopped, Since: time.Now()})
 	s.metrics = newMetrics(o.Registry, s)
 	return s, nil
-}
-
-// recordSession saves the resume state of a session that has ended with err.
-func (s *Source) recordSession(x *session, err error) {
-	p := &s.prev
-	settled := x.tracker.Confirmable()
-	progress := settled > p.settled || p.tracker == nil
-	p.tracker, p.list, p.streamed, p.settled = x.tracker, x.resume.remaining(), true, settled
-	published, _ := x.tracker.PublishedPosition()
-	p.published = later(x.resume.published, published)
-	p.started, p.record = x.origin.serverStarted, x.record
-	p.inheritedLocked = len(x.resume.record.Unsettled) > 0
-	if len(x.settling.missed) > 0 {
-		p.missed = x.settling.missed
-	}
-	switch {
-	case progress:
-		p.silentEnds, p.senderTimeout = 0, minSenderTimeout
-	case endedSilently(err):
-		// PostgreSQL 14 and 15 send no keepalives while they decode a large transaction on other
-		// tables. With a fixed timeout, every session would fail at that transaction.
-		if p.silentEnds++; p.silentEnds >= 2 && p.senderTimeout < maxSenderTimeout {
-			p.silentEnds, p.senderTimeout = 0, min(2*p.senderTimeout, maxSenderTimeout)
-			s.Shared.Log.Info("two sessions were disconnected without progress: raising wal_sender_timeout", "wal_sender_timeout", p.senderTimeout)
-		}
-	}
 }
 
 // Slot returns the name of the slot.
@@ -224,14 +181,14 @@ func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (b
 			s.Outbox.Names.Slot(), pglogrepl.LSN(p.Position.LSN))
 	}
 	if p.Remedy = remedy; discarded {
-		s.prev.discarded[p.Row] = true
+		s.next.discarded[p.Row] = true
 	}
 	return discarded, err
 }
 
 // Progress describes the LSN up to which the last session settled all rows. Equal results mean that
 // nothing advanced.
-func (s *Source) Progress() string { return "position " + s.prev.settled.String() }
+func (s *Source) Progress() string { return "position " + s.last.settled.String() }
 
 // State returns the current state.
 func (s *Source) State() State { return *s.state.Load() }

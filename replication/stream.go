@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pglogrepl"
@@ -13,7 +12,6 @@ import (
 	"walrelay/decoder"
 	"walrelay/internal/conn/walsender"
 	"walrelay/internal/engine/delivery"
-	"walrelay/outbox"
 )
 
 // stream reads, publishes and confirms until the session ends.
@@ -284,8 +282,8 @@ func (x *session) handleDecoded(kind decoder.Kind, err error) error {
 		}
 		x.wire.Committed(x.txn.begin.CommitTime)
 		x.txn.position.LSN, x.txn.position.Ordinal = x.txn.begin.FinalLSN, 0
-		x.txn.copied = x.covered.Covers(x.txn.begin.XID, x.txn.begin.FinalLSN)
-		x.reached(x.txn.begin.FinalLSN)
+		x.txn.copied = x.overlap.covered.Covers(x.txn.begin.XID, x.txn.begin.FinalLSN)
+		x.resume.reached(x.txn.begin.FinalLSN)
 		return x.tracker.Open(x.txn.begin.XID, x.txn.begin.FinalLSN)
 	case decoder.KindInsert:
 		return x.insert(x.decoder.Event(), row)
@@ -295,7 +293,7 @@ func (x *session) handleDecoded(kind decoder.Kind, err error) error {
 		if x.decoder.Renamed() { // if it has its name back, the next session publishes these rows
 			return errTableRenamed
 		}
-		if x.txn.begin.FinalLSN >= x.origin.walEnd && x.decoder.HasNewColumns() {
+		if x.live() && x.decoder.HasNewColumns() {
 			x.signals.newColumns.Store(true)
 		}
 	case decoder.KindTruncate:
@@ -309,96 +307,4 @@ func (x *session) handleDecoded(kind decoder.Kind, err error) error {
 func (x *session) commit(end pglogrepl.LSN) error {
 	x.feedback.received = max(x.feedback.received, end)
 	return x.tracker.Close(end)
-}
-
-// insert handles one Insert message. ev is nil if it belongs to another table.
-func (x *session) insert(ev *outbox.Event, rowErr *decoder.RowError) (err error) {
-	if !x.tracker.InTransaction() {
-		return errors.New("replication protocol error: insert outside a transaction")
-	}
-	at := x.txn.position
-	x.txn.position.Ordinal++
-	if at.Before(x.resume.settled) || rowErr == nil && (ev == nil || ev.Published) {
-		if x.resume.reusableIDs && ev != nil {
-			x.resume.forget(x.rowOf(ev), x.txn.begin.XID)
-		}
-		x.tracker.Skip(1)
-		return nil
-	}
-	x.window.KeepOrder(ev)
-	if ev, rowErr, err = x.current(ev, rowErr); err != nil {
-		return err
-	}
-	row := x.rowOf(ev)
-	if x.resume.reusableIDs {
-		x.warnIfReused(row)
-	}
-	if x.txn.copied {
-		polled, err := x.wasPolled(ev, row)
-		if err != nil {
-			return err
-		}
-		if polled {
-			x.tracker.Skip(1)
-			return nil
-		}
-		x.source.observeDeletes(true)
-	}
-	switch {
-	case x.source.prev.discarded[row] && x.source.action.deletes():
-		// An operator discarded this event by marking its row. Do not delete the row: if the slot
-		// replays the event to another process, the row is the only evidence that it was discarded.
-		x.tracker.Skip(1)
-		return nil
-	case x.resume.isPublished(row, x.txn.begin.XID, at), x.source.prev.discarded[row], x.shared.DeadLetters.Buffer.DoneAt(row, at):
-		x.tracker.AddResolved(row)
-		return nil
-	}
-	var decodeErr error
-	if rowErr != nil {
-		decodeErr = rowErr
-	}
-	if x.shared.DeadLetters.AddIfBlocked(ev, row, at) {
-		x.tracker.AddDeadLetter(row)
-		return nil
-	}
-	unpublishable := x.window.CheckPublishable(ev, row, decodeErr)
-	token := x.tracker.Add(row, ev.Size)
-	if unpublishable == nil {
-		if ev == x.decoder.Event() {
-			x.updates.sample(ev)
-		}
-		ev.Position = at
-		if x.settling.fresh.Load() == 0 && x.txn.begin.FinalLSN >= x.origin.walEnd {
-			x.settling.fresh.Store(token)
-		}
-		if x.probe.token.Load() == 0 {
-			x.probe.from.Store(x.txn.begin.CommitTime.UnixNano())
-			x.probe.token.Store(token)
-		}
-		if unpublishable, err = x.window.Produce(ev, row, token); err != nil || unpublishable == nil {
-			return err
-		}
-		x.probe.token.CompareAndSwap(token, 0)
-	}
-	return x.window.DeadLetter(ev, row, token, at, unpublishable)
-}
-
-// probe times one event at a time, from the commit to Kafka's acknowledgement.
-type probe struct {
-	token atomic.Uint64 // 0 if no event is being timed
-	from  atomic.Int64  // commit time of its transaction, nanoseconds since 1970
-}
-
-// Acked receives the result of a produce. It runs on the Kafka client's callback goroutine.
-func (x *session) Acked(token uint64, err error) {
-	if token == x.probe.token.Load() {
-		if err == nil {
-			x.source.metrics.latency.Observe(x.source.clock.since(time.Unix(0, x.probe.from.Load())).Seconds())
-		}
-		x.probe.token.Store(0)
-	}
-	if x.window.Complete(token, err) != nil {
-		x.interrupt()
-	}
 }

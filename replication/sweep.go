@@ -37,16 +37,17 @@ type sweep struct {
 	interval time.Duration
 	once     bool // stop after one complete pass
 
-	session  *session
+	session  *settling
 	position *sweepPosition
 	seen     []string // ids that were pending in the last round
 	complete bool     // seen holds the first pending rows of the table, not a sample
 	done     bool
 }
 
-// sweepLoop runs the reconciliation scan until it finds missed rows or ctx is cancelled.
-func (x *session) sweepLoop(ctx context.Context, w *sweep) {
-	w.session, w.position = x, &x.source.prev.sweep
+// run scans until it finds missed rows or ctx is cancelled.
+func (w *sweep) run(ctx context.Context) {
+	x := w.session
+	w.position = &x.source.next.sweep
 	if w.position.table != x.info.TableOID {
 		*w.position = sweepPosition{table: x.info.TableOID, rows: table.RangeRows}
 	}
@@ -55,7 +56,7 @@ func (x *session) sweepLoop(ctx context.Context, w *sweep) {
 		pause := monitorInterval
 		switch {
 		case len(missed) > 0:
-			x.settling.swept.Store(&missed)
+			x.swept.Store(&missed)
 			return
 		case w.done || ctx.Err() != nil:
 			return
@@ -99,7 +100,7 @@ func (w *sweep) round(ctx context.Context) (missed []string, err error) {
 func (w *sweep) verify(ctx context.Context, conn *pgx.Conn) (missed []string, err error) {
 	x, p := w.session, w.position
 	if missed, err = x.outbox.StillPending(ctx, conn, x.info, w.seen); len(missed) > 0 {
-		if err = x.awaitFence(ctx, conn); err == nil {
+		if err = w.awaitFence(ctx, conn); err == nil {
 			missed, err = x.outbox.StillPending(ctx, conn, x.info, missed)
 		}
 	}
@@ -116,14 +117,14 @@ func (w *sweep) verify(ctx context.Context, conn *pgx.Conn) (missed []string, er
 }
 
 // awaitFence writes a message to the WAL and waits until the stream is settled up to it.
-func (x *session) awaitFence(ctx context.Context, conn *pgx.Conn) (err error) {
+func (w *sweep) awaitFence(ctx context.Context, conn *pgx.Conn) (err error) {
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
 	var fence pglogrepl.LSN
 	if err := conn.QueryRow(limited, fenceSQL).Scan(&fence); err != nil {
 		return fmt.Errorf("write a fence message to the WAL: %w", err)
 	}
-	for err == nil && x.tracker.Confirmable() < fence {
+	for err == nil && w.session.tracker.Confirmable() < fence {
 		err = postgres.Sleep(ctx, approveInterval)
 	}
 	return err
@@ -137,25 +138,25 @@ SELECT CASE WHEN message BETWEEN before AND after THEN message ELSE after END::t
 FROM (SELECT pg_current_wal_insert_lsn() AS before, pg_logical_emit_message(true, 'walrelay', 'sweep') AS message, pg_current_wal_insert_lsn() AS after OFFSET 0) f`
 
 // publishMissed returns the error that ends the session, so that the next one publishes the rows.
-func (x *session) publishMissed(missed []string) error {
-	x.settling.missed = missed
+func (x *settling) publishMissed(missed []string) error {
+	x.source.next.missed = missed
 	x.source.metrics.swept.Add(float64(len(missed)))
 	x.log.Warn("rows were not in the stream: they are published from the table, late", "rows", len(missed), "first_row", missed[0],
 		"possible_cause", "the publication, the slot or published_at was changed by hand, or a partition was attached")
 	return errMissed
 }
 
-func (x *session) newSweep() *sweep {
+func (x *settling) newSweep() *sweep {
 	switch {
 	case !x.shared.Storage.Persistent(), !x.source.action.settles():
 		return nil
 	case x.source.sweep > 0:
-		return &sweep{interval: x.source.sweep}
+		return &sweep{session: x, interval: x.source.sweep}
 	case x.origin.timeline > 1 && !x.store.Persistent():
 		// After a failover, the slot may be past a dead-lettered row whose dead letter never
 		// reached the standby, so the row is pending again. Without walrelay_state nothing else
 		// detects that, so one pass runs even if the scan is disabled.
-		return &sweep{interval: monitorInterval, once: true}
+		return &sweep{session: x, interval: monitorInterval, once: true}
 	}
 	return nil
 }

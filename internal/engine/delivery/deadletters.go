@@ -105,21 +105,32 @@ func truncateKey(key []byte) string {
 // topic is diverted, and reports whether it did. It returns false for a row whose topic or key is
 // unknown: that row must be dead-lettered as unpublishable, which blocks every row that could follow it.
 func (h *DeadLetters) AddIfBlocked(ev *outbox.Event, row checkpoint.Row, at outbox.Position) bool {
+	reason := h.BlockReason(ev, row, at)
+	if reason != "" {
+		h.AddBlocked(ev, row, at, reason)
+	}
+	return reason != ""
+}
+
+// BlockReason returns why the row must wait in the dead-letter table, or "".
+func (h *DeadLetters) BlockReason(ev *outbox.Event, row checkpoint.Row, at outbox.Position) checkpoint.DeadLetterReason {
 	if h.Buffer.BlockedKeys().Len() == 0 && len(h.Diversion.topics) == 0 {
-		return false
+		return ""
 	}
 	topic := h.Topic(ev)
 	switch {
 	case topic == "", ev.KeyUnread:
-		return false
 	case h.Buffer.BlockedKeys().Blocks(topic, h.Key(ev), at):
-		h.add(ev, row, at, checkpoint.DeadLetter{Reason: checkpoint.Blocked, Topic: topic})
+		return checkpoint.Blocked
 	case slices.Contains(h.Diversion.topics, topic) && row.IsComplete():
-		h.add(ev, row, at, checkpoint.DeadLetter{Reason: checkpoint.Paused, Topic: topic})
-	default:
-		return false
+		return checkpoint.Paused
 	}
-	return true
+	return ""
+}
+
+// AddBlocked dead-letters a row for the reason that BlockReason returned.
+func (h *DeadLetters) AddBlocked(ev *outbox.Event, row checkpoint.Row, at outbox.Position, reason checkpoint.DeadLetterReason) {
+	h.add(ev, row, at, checkpoint.DeadLetter{Reason: reason})
 }
 
 func (h *DeadLetters) add(ev *outbox.Event, row checkpoint.Row, at outbox.Position, letter checkpoint.DeadLetter) {

@@ -1,0 +1,176 @@
+package replication
+
+import (
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/decoder"
+	"walrelay/outbox"
+)
+
+// streamedRow is the content of one Insert message.
+type streamedRow struct {
+	event *outbox.Event     // nil for a row of another table
+	fault *decoder.RowError // why event is incomplete, or nil
+	at    outbox.Position
+	id    checkpoint.Row
+}
+
+// facts is what is known about a streamed row.
+type facts struct {
+	settled   bool // it is before the position up to which earlier sessions settled all rows
+	noEvent   bool // it belongs to another table, or was inserted as published
+	polled    bool // polling has published and settled it
+	published bool // it is on Kafka, or its dead letter is published or discarded
+	discarded bool // an operator has discarded it by marking its row
+	deletes   bool // settling it would delete it
+
+	blocked checkpoint.DeadLetterReason // why it must wait in the dead-letter table, or empty
+}
+
+// decision is what the stream does with a row.
+type decision uint8
+
+const (
+	skipRow   decision = iota
+	settleRow          // it needs no publishing, but may not be settled yet
+	blockRow           // dead-letter it, because its key is blocked or its topic paused
+	publishRow
+)
+
+func decide(f facts) decision {
+	switch {
+	case f.settled, f.noEvent, f.polled:
+		return skipRow
+	case f.discarded && f.deletes:
+		// If the slot replays the event to another process, its row is the only evidence that it
+		// was discarded.
+		return skipRow
+	case f.published, f.discarded:
+		return settleRow
+	case f.blocked != "":
+		return blockRow
+	}
+	return publishRow
+}
+
+// insert handles one Insert message. It identifies the row, decides what to do, acts on that, and
+// records the row in the tracker, which holds back the confirmed LSN until the row is settled.
+func (x *session) insert(ev *outbox.Event, fault *decoder.RowError) error {
+	if !x.tracker.InTransaction() {
+		return errors.New("replication protocol error: insert outside a transaction")
+	}
+	r := streamedRow{event: ev, fault: fault, at: x.txn.position}
+	x.txn.position.Ordinal++
+	known, err := x.identify(&r)
+	if err != nil {
+		return err
+	}
+	switch decide(known) {
+	case skipRow:
+		x.tracker.Skip(1)
+	case settleRow:
+		x.resume.pass(r.id, x.txn.begin.XID)
+		x.tracker.AddResolved(r.id)
+	case blockRow:
+		x.shared.DeadLetters.AddBlocked(r.event, r.id, r.at, known.blocked)
+		x.tracker.AddDeadLetter(r.id)
+	case publishRow:
+		return x.publish(&r)
+	}
+	return nil
+}
+
+// identify sets r.id and returns what is known about the row. It stops early for a row that needs
+// no action.
+func (x *session) identify(r *streamedRow) (f facts, err error) {
+	begin := &x.txn.begin
+	f.settled = r.at.Before(x.resume.settled)
+	f.noEvent = r.fault == nil && (r.event == nil || r.event.Published)
+	if f.settled || f.noEvent {
+		if x.ids != nil && r.event != nil {
+			x.resume.forget(x.ids.rowOf(r.event, begin), begin.XID)
+		}
+		return f, nil
+	}
+	x.window.KeepOrder(r.event)
+	if x.decoder.Outdated() {
+		if x.live() {
+			return f, errColumnsChanged
+		}
+		if err := x.lookup.refresh(r, x.ids.rowOf(r.event, begin), begin.XID); err != nil {
+			return f, err
+		}
+	}
+	r.id = x.ids.rowOf(r.event, begin)
+	if x.ids != nil {
+		x.ids.warnIfReused(r.id, begin.FinalLSN)
+	}
+	if x.txn.copied {
+		f.polled, err = x.overlap.wasPolled(r.event, r.id, begin)
+	}
+	f.published = x.resume.isPublished(r.id, begin.XID, r.at) || x.shared.DeadLetters.Buffer.DoneAt(r.id, r.at)
+	f.discarded = x.source.next.discarded[r.id]
+	f.deletes = x.outbox.AfterPublish == checkpoint.Delete
+	f.blocked = x.shared.DeadLetters.BlockReason(r.event, r.id, r.at)
+	return f, err
+}
+
+// live reports whether the current transaction committed after the session began.
+func (x *session) live() bool { return x.txn.begin.FinalLSN >= x.origin.walEnd }
+
+// publish produces the row, or dead-letters it if it is unpublishable. The tracker gets the row
+// first, because Acked can run before Produce returns.
+func (x *session) publish(r *streamedRow) (err error) {
+	var fault error
+	if r.fault != nil {
+		fault = r.fault
+	}
+	rejection := x.window.CheckPublishable(r.event, r.id, fault)
+	token := x.tracker.Add(r.id, r.event.Size)
+	if rejection == nil {
+		r.event.Position = r.at
+		x.observe(r.event, token)
+		rejection, err = x.window.Produce(r.event, r.id, token)
+		if err != nil || rejection == nil {
+			return err
+		}
+		x.probe.token.CompareAndSwap(token, 0)
+	}
+	return x.window.DeadLetter(r.event, r.id, token, r.at, rejection)
+}
+
+// observe takes the samples behind the latency metric and the warnings about updated and deleted rows.
+func (x *session) observe(ev *outbox.Event, token uint64) {
+	if !x.decoder.Outdated() {
+		x.updates.sample(ev)
+	}
+	if x.firstLive.Load() == 0 && x.live() {
+		x.firstLive.Store(token)
+	}
+	if x.probe.token.Load() == 0 {
+		x.probe.from.Store(x.txn.begin.CommitTime.UnixNano())
+		x.probe.token.Store(token)
+	}
+}
+
+// probe times one event at a time, from the commit to Kafka's acknowledgement.
+type probe struct {
+	token atomic.Uint64 // 0 if no event is being timed
+	from  atomic.Int64  // commit time of its transaction, nanoseconds since 1970
+}
+
+// Acked records the result of a produce. It runs on the Kafka client's callback goroutine.
+func (x *session) Acked(token uint64, err error) {
+	if token == x.probe.token.Load() {
+		if err == nil {
+			x.source.metrics.latency.Observe(x.source.clock.since(time.Unix(0, x.probe.from.Load())).Seconds())
+		}
+		x.probe.token.Store(0)
+	}
+	if x.window.Complete(token, err) != nil {
+		x.interrupt()
+	}
+}

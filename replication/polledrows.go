@@ -1,0 +1,162 @@
+package replication
+
+import (
+	"hash/crc32"
+	"math/big"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/jackc/pglogrepl"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/engine/delivery"
+	"walrelay/outbox"
+)
+
+const (
+	// polledLimit bounds the memory of polledRows to a few megabytes.
+	polledLimit = 1 << 16
+
+	// resentBuckets is the size of polledRows.resent. A collision only causes duplicates.
+	resentBuckets = 1 << 16
+)
+
+// polledRows holds the rows that this process has published and that the slot will replay.
+type polledRows struct {
+	generation atomic.Uint32                // checkpoint.Generation: identifies the last restart of the id sequence
+	target     atomic.Pointer[polledTarget] // nil unless rows are also stored in walrelay_state
+
+	mu     sync.Mutex
+	rows   map[checkpoint.Row]struct{} // nil unless the slot may replay polled rows
+	stored map[checkpoint.Row]bool     // rows written to walrelay_state since start; nil like rows
+
+	// rows contains every polled row that committed at or after from, provided that this process
+	// ended the polling: snapshot then equals the one in walrelay_state. from is 0 if another relay
+	// may have polled, or if rows has reached polledLimit.
+	from     pglogrepl.LSN
+	snapshot string
+
+	noResend bool
+	resent   big.Int // bit set of hashed record keys whose rows are no longer skipped
+}
+
+// start begins or continues to record rows. from is an LSN such that no later commit has been
+// published yet, or 0 if none is known.
+func (p *polledRows) start(from pglogrepl.LSN) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.stored, p.snapshot = make(map[checkpoint.Row]bool), ""
+	p.from = earliest(p.from, from)
+	if p.rows == nil {
+		p.rows = make(map[checkpoint.Row]struct{})
+	}
+}
+
+// earliest returns the lower of two LSNs, ignoring 0.
+func earliest(a, b pglogrepl.LSN) pglogrepl.LSN {
+	if a == 0 || b == 0 {
+		return max(a, b)
+	}
+	return min(a, b)
+}
+
+func (p *polledRows) stop() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.rows, p.stored, p.from, p.resent, p.noResend = nil, nil, 0, big.Int{}, false
+}
+
+// markIncomplete records that another relay may have published rows from the table.
+func (p *polledRows) markIncomplete() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.from = 0
+}
+
+func (p *polledRows) handOver(snapshot string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.snapshot = snapshot
+}
+
+func (p *polledRows) active() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.rows != nil
+}
+
+func (p *polledRows) add(row checkpoint.Row) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.rows) >= polledLimit {
+		p.from = 0
+	} else if p.rows != nil {
+		p.rows[asPolled(row)] = struct{}{}
+	}
+}
+
+func (p *polledRows) find(row checkpoint.Row, commit pglogrepl.LSN, snapshot string) (found, complete bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	_, found = p.rows[asPolled(row)]
+	return found, p.from != 0 && commit >= p.from && snapshot == p.snapshot
+}
+
+// resend stops skipping the rows of a key. A nil key has no order to keep.
+func (p *polledRows) resend(key []byte) {
+	if key == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.resent.SetBit(&p.resent, resentBucket(key), 1)
+}
+
+func (p *polledRows) isResent(key []byte) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return key != nil && !p.noResend && p.resent.Bit(resentBucket(key)) == 1
+}
+
+// stopResending stops publishing polled rows a second time. It is called if such a row may have
+// needed a dead letter. None can be written for a settled row, so the session ends, and resending
+// the row would end every later session too.
+func (p *polledRows) stopResending() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.noResend = true
+}
+
+func resentBucket(key []byte) int { return int(crc32.ChecksumIEEE(key) % resentBuckets) }
+
+// TrackPolled wraps the Acker of an event that is published from the table, so that the stream
+// skips the event once Kafka has acknowledged it. Until then the application may delete its row,
+// which leaves the only copy in the slot.
+func (s *Source) TrackPolled(ev *outbox.Event, to delivery.Acker) delivery.Acker {
+	if !s.polled.active() {
+		return to
+	}
+	return polledAcker{to, &s.polled, checkpoint.RowOf(ev).WithOrigin(checkpoint.Generation(s.polled.generation.Load()), 0)}
+}
+
+type polledAcker struct {
+	delivery.Acker
+	polled *polledRows
+	row    checkpoint.Row
+}
+
+func (a polledAcker) Acked(token uint64, err error) {
+	if err == nil {
+		a.polled.add(a.row)
+	}
+	a.Acker.Acked(token, err)
+}
+
+// Listed remembers the rows of an exactly-once checkpoint record as published. A polling session
+// overwrites that record, but a later stream must still skip them.
+func (s *Source) Listed(record checkpoint.Saved) {
+	for _, p := range slices.Concat(record.Ahead, record.Unsettled) {
+		s.polled.add(p.Row)
+	}
+}
