@@ -36,7 +36,7 @@ const (
 )
 
 // Expired reports whether a session ended because its lease expired.
-func Expired(err error) bool { return errors.Is(err, delivery.ErrLease) }
+func Expired(err error) bool { return errors.Is(err, leader.ErrExpired) }
 
 // session polls on one connection, which holds the advisory lock. A single goroutine owns it.
 type session struct {

@@ -165,6 +165,7 @@ func (r *Relay) report(err error) {
 	if _, discarded := errors.AsType[*delivery.PoisonError](err); discarded {
 		return // classifyPoison has logged it
 	}
+	r.yield.kafkaFailed.Store(errors.As(err, new(*delivery.PublishError)) || errors.As(err, new(resumeError)))
 	if last := r.failed.Swap(e); last != nil && last.Text == e.Text {
 		r.log.Debug("session ended again", "reason", e.Reason, "error", err)
 		return

@@ -3,7 +3,6 @@ package relay
 import (
 	"context"
 	"math/rand/v2"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -33,6 +32,7 @@ var errYielded = &delivery.RestartError{Reason: "yielded", Text: "Kafka is unrea
 // yieldState connects the supervisor with negotiateTakeovers.
 type yieldState struct {
 	cutOff      atomic.Bool                        // this leader has failed to reach some broker for yieldAfter
+	kafkaFailed atomic.Bool                        // Relay.failed is an error from Kafka
 	requestedAt atomic.Int64                       // when this standby last saw a request, in Unix nanoseconds
 	interrupt   atomic.Pointer[context.CancelFunc] // ends the current session and its drain
 }
@@ -86,7 +86,7 @@ func (r *Relay) negotiateTakeovers(ctx context.Context) {
 
 // kafkaSuspect reports whether there is a reason to probe the brokers.
 func (r *Relay) kafkaSuspect() bool {
-	if f := r.failed.Load(); f != nil && strings.HasPrefix(f.Reason, "kafka_") && time.Since(f.At) < yieldAfter {
+	if f := r.failed.Load(); f != nil && r.yield.kafkaFailed.Load() && time.Since(f.At) < yieldAfter {
 		return true
 	}
 	return r.sink.Reachable() != nil || r.sink.Oldest() >= probeTimeout

@@ -10,7 +10,6 @@ import (
 
 	"walrelay/internal/conn/walsender"
 	"walrelay/internal/engine/delivery"
-	"walrelay/internal/store/leader"
 )
 
 // feedback is the state of keepalives and standby status updates on the replication connection.
@@ -19,7 +18,6 @@ type feedback struct {
 	keepaliveLSN pglogrepl.LSN // end of the WAL according to the last keepalive
 	trusted      atomic.Bool   // the last check found the publication intact, so keepalives may be confirmed
 
-	lastActive   time.Time // when tick last ran; the server's timeout counts from its status update
 	lastReceived time.Time // when data last arrived
 	fills        uint64    // number of socket reads at lastReceived
 	lastSent     time.Time // when the last status update was sent
@@ -42,11 +40,11 @@ func (x *session) lastConfirmed() pglogrepl.LSN {
 // longer than wal_sender_timeout. Another relay may have published the rows that are still buffered
 // here, and producing them now would put them after newer events.
 func (x *session) checkLease() error {
-	now := time.Now()
-	if leader.Elapsed(x.feedback.lastActive, now) > x.source.timeout.value {
-		return errLease
+	if err := x.shared.Lease.Check(); err != nil {
+		return err
 	}
 	if fills := x.wire.Fills(); fills != x.feedback.fills {
+		now := time.Now()
 		silent := now.Sub(x.feedback.lastReceived)
 		x.feedback.fills, x.feedback.lastReceived = fills, now
 		switch {
@@ -77,7 +75,6 @@ func (x *session) tick() error {
 	if err := x.checkLease(); err != nil {
 		return err
 	}
-	x.feedback.lastActive = now
 	x.shared.Lease.Renew(now, x.source.timeout.value)
 	x.window.FinishIsolation()
 	if x.feedback.trusted.Load() {

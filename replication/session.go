@@ -19,6 +19,7 @@ import (
 	"walrelay/internal/base/panics"
 	"walrelay/internal/conn/walsender"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/leader"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
@@ -198,7 +199,6 @@ var (
 	errFilterChanged    = &delivery.RestartError{Reason: delivery.ReasonSchemaChanged, Text: "the publication's row filter was changed: restarting the session"}
 	errColumnsChanged   = &delivery.RestartError{Reason: delivery.ReasonSchemaChanged, Text: "the columns of the table have changed: inspecting it again"}
 	errTableRenamed     = &delivery.RestartError{Reason: delivery.ReasonSchemaChanged, Text: "the table was renamed: inspecting it again"}
-	errLease            = errors.New("the process was suspended for longer than wal_sender_timeout: another relay may have taken over")
 	errSilent           = errors.New("no message from PostgreSQL for longer than wal_sender_timeout: another relay may have taken over")
 	errWalsender        = errors.New("the walsender of this relay has exited, although its connection appears open")
 	errServerShutdown   = errors.New("the server is shutting down and waits for this relay to disconnect")
@@ -209,7 +209,7 @@ func IsServerShutdown(err error) bool { return errors.Is(err, errServerShutdown)
 
 // Expired reports whether the session ended because the process or its connection stalled for
 // longer than wal_sender_timeout.
-func Expired(err error) bool { return errors.Is(err, errLease) || errors.Is(err, errSilent) }
+func Expired(err error) bool { return errors.Is(err, leader.ErrExpired) || errors.Is(err, errSilent) }
 
 // signals wake the stream goroutine from a read or a wait, and carry the reason.
 type signals struct {

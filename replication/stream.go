@@ -17,7 +17,8 @@ import (
 // stream reads, publishes and confirms until the session ends.
 func (x *session) stream(abortCtx context.Context) error {
 	now := time.Now()
-	x.feedback.lastActive, x.feedback.lastReceived = now, now
+	x.feedback.lastReceived = now
+	x.shared.Lease.Renew(now, x.source.timeout.value)
 	x.source.update(func(st *State) {
 		st.Phase, st.Since, st.Heard, st.Told, st.tracker = PhaseStreaming, now, now, now, x.tracker
 	})

@@ -2,7 +2,6 @@ package delivery
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -12,17 +11,8 @@ import (
 	"walrelay/internal/store/leader"
 )
 
-const (
-	// PingInterval is how often the advisory lock is verified, also while waiting for Kafka.
-	PingInterval = leader.IdleTimeout / 3
-
-	// lease is how long rows may be produced after the lock was last verified. It expires well
-	// before another relay can acquire the lock.
-	lease = 2 * PingInterval
-)
-
-// ErrLease means that the process or connection stalled long enough for a takeover.
-var ErrLease = errors.New("the process was stopped for longer than its lease: another relay may have taken over")
+// PingInterval is how often the advisory lock is verified, also while waiting for Kafka.
+const PingInterval = leader.IdleTimeout / 3
 
 // LockedConn is a connection that is used under a table's advisory lock. The caller owns both.
 type LockedConn struct {
@@ -62,14 +52,6 @@ func (c *LockedConn) PingIfDue(ctx context.Context) error {
 		return nil
 	}
 	return c.Ping(ctx)
-}
-
-// checkLease fails if the advisory lock was last verified too long ago to produce another row.
-func (c *LockedConn) checkLease() error {
-	if leader.Elapsed(c.VerifiedAt, time.Now()) > lease {
-		return ErrLease
-	}
-	return nil
 }
 
 // renewLease extends the time for which rows may be produced, after a successful query on the

@@ -19,7 +19,7 @@ type OutboxRows struct {
 
 func (o *OutboxRows) Begin(b *Batch) {
 	o.seed, o.keys = maphash.MakeSeed(), o.keys[:0]
-	b.Window.EnableResend(ResendOptions{CheckLease: b.reader.Conn.checkLease})
+	b.Window.EnableResend(ResendOptions{CheckLease: b.reader.Conn.Table.Lease.Check})
 }
 
 func (o *OutboxRows) Identify(ev *outbox.Event) checkpoint.Row {

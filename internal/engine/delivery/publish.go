@@ -133,7 +133,7 @@ func (p *BatchPublisher) produce(stopCtx, abortCtx context.Context, b *Batch) (e
 
 // produceRow produces, dead-letters or defers row i.
 func (p *BatchPublisher) produceRow(b *Batch, i int) error {
-	if err := p.Conn.checkLease(); err != nil {
+	if err := p.Conn.Table.Lease.Check(); err != nil {
 		return err
 	}
 	ev, fault, err := b.Event(i)
