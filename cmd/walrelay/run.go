@@ -8,7 +8,6 @@ import (
 	"runtime"
 	"runtime/debug"
 	"strings"
-	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -21,8 +20,13 @@ import (
 	"walrelay/relay"
 )
 
-// outsideHeap is the memory that Go's limit does not count, mainly the executable's pages.
-const outsideHeap = 23 << 20
+const (
+	// outsideHeap is the memory that Go's limit does not count, mainly the executable's pages.
+	outsideHeap = 29 << 20
+
+	// minHeap keeps the garbage collector from running continuously at the smallest RELAY_MEMORY_LIMIT.
+	minHeap = 9 << 20
+)
 
 func runCommand() *cobra.Command {
 	return &cobra.Command{
@@ -37,7 +41,7 @@ HTTP_ADDR serves / (status page), /metrics, /healthz (liveness) and /readyz (rea
 "walrelay config" lists all settings. With RELAY_PIPELINES or OUTBOX_TABLES, one process publishes
 several outboxes, and replicas divide them evenly.
 
-The relay uses half of the CPUs unless GOMAXPROCS is set.
+A process with a single relay uses half of the CPUs unless GOMAXPROCS is set.
 
 SIGUSR1 raises log verbosity and SIGUSR2 lowers it (error, warn, info, debug), starting at LOG_LEVEL.`,
 		Example: `  DATABASE_URL=postgres://walrelay@db:5432/shop KAFKA_BROKERS=kafka:9092 walrelay run
@@ -55,12 +59,9 @@ SIGUSR1 raises log verbosity and SIGUSR2 lowers it (error, warn, info, debug), s
 				log.Warn(w)
 			}
 			limitMemory(cfg.Relay.MemoryLimit)
-			limitProcessors()
-			trimCtx, stopTrimming := context.WithCancel(cmd.Context())
-			var trimming sync.WaitGroup
-			trimming.Go(func() { trimExecutable(trimCtx) })
-			defer trimming.Wait()
-			defer stopTrimming()
+			if config.Single(all) {
+				limitProcessors()
+			}
 			p, err := newProcessFor(cmd.Context(), all, log)
 			if err != nil {
 				return err
@@ -102,7 +103,7 @@ func formatDuration(_ []string, a slog.Attr) slog.Attr {
 // limitMemory sets Go's soft memory limit, unless GOMEMLIMIT is set.
 func limitMemory(limit size.Bytes) {
 	if os.Getenv("GOMEMLIMIT") == "" {
-		debug.SetMemoryLimit(int64(limit) - outsideHeap)
+		debug.SetMemoryLimit(max(int64(limit)-outsideHeap, minHeap))
 	}
 }
 
