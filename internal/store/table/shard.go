@@ -3,6 +3,7 @@ package table
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgtype"
@@ -81,15 +82,26 @@ func (o *Outbox) restrictToShard(v *Info) error {
 	return nil
 }
 
-// decoration matches what PostgreSQL adds or removes when it prints a shard's condition.
-var decoration = regexp.MustCompile(`::(text|bigint)\b|[\s()"]`)
+// sqlToken matches a string literal, a quoted identifier, a cast, a word or a symbol other than a parenthesis.
+var sqlToken = regexp.MustCompile(`'(?:[^']|'')*'|"(?:[^"]|"")*"|::(?:text|bigint)\b|[\pL\pN_$]+|[^\s()]`)
+
+// filterTokens splits a row filter into tokens. It omits the casts, parentheses and identifier quotes
+// that PostgreSQL adds or removes when it prints a shard's condition.
+func filterTokens(filter string) (tokens []string) {
+	for _, token := range sqlToken.FindAllString(filter, -1) {
+		if !strings.HasPrefix(token, "::") {
+			tokens = append(tokens, strings.TrimSuffix(strings.TrimPrefix(token, `"`), `"`))
+		}
+	}
+	return tokens
+}
 
 // HasFilter reports whether a publication's row filter selects the rows that v describes.
 func (o *Outbox) HasFilter(v Info, filter string) bool {
 	if o.Shard.Whole() {
 		return filter == v.Definition.Filter
 	}
-	return decoration.ReplaceAllString(filter, "") == decoration.ReplaceAllString(v.Definition.Filter, "")
+	return slices.Equal(filterTokens(filter), filterTokens(v.Definition.Filter))
 }
 
 // CheckRowFilters returns a ModeError if the server is too old to stream a shard.
