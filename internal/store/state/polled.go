@@ -3,8 +3,6 @@ package state
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
-	"encoding/base64"
 	"fmt"
 	"slices"
 
@@ -15,24 +13,7 @@ import (
 	"walrelay/internal/conn/postgres"
 )
 
-// These rows of walrelay_state list the outbox rows that were published from the table while the
-// slot also held them. Each holds concatenated digests, and in until_lsn an LSN after the commits
-// of those rows. It is reused once the stream has passed that LSN.
-const (
-	firstPolledShard = recordShard + 1<<14
-	lastPolledShard  = firstPolledShard + 255
-	polledRowBytes   = 4096 // a row of this size is not extended
-)
-
-// rowDigest is 96 bits of the SHA-256 of a row's keys, in base64.
-type rowDigest [16]byte
-
-func digestOf(row checkpoint.Row) (d rowDigest) {
-	id, secondary := row.Keys()
-	sum := sha256.Sum256([]byte(id + "\x00" + secondary))
-	base64.StdEncoding.Encode(d[:], sum[:12])
-	return d
-}
+const polledRowBytes = 4096 // a row of this size is not extended
 
 func (d rowDigest) compare(other rowDigest) int { return bytes.Compare(d[:], other[:]) }
 

@@ -4,27 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/table"
-	"walrelay/outbox"
 )
-
-// Progress records how far the stream is settled and published. It is written after the rows are
-// settled and in the same database, so it remains valid after a crash, failover or restore.
-type Progress struct {
-	Settled   outbox.Position // all rows before it are settled; has no timeline; zero if unknown
-	Published outbox.Position // all rows before it are on Kafka; zero unless it is after Settled
-	Process   string          // the last leader; empty if unknown
-}
-
-// progressShard is the value of walrelay_state.shard in the row that stores Progress. Each row with
-// a lower value records a cluster from which the database has moved.
-const progressShard = -1
 
 // ReadProgress returns the progress of a stream, which is identified by its slot and publication
 // names. The result is zero if the row belongs to another cluster, table or stream, or is past the
@@ -48,29 +34,6 @@ WHERE s.outbox = $1 AND s.shard = %d AND s.table_oid = $2 AND s.system_id = (SEL
 		return new(Progress), nil
 	}
 	return p, nil
-}
-
-// text encodes the fields that have no column as "process ordinal[+lsn+ordinal] stream". The
-// optional part is Published, which earlier releases ignore.
-func (p Progress) text(stream string) string {
-	published := ""
-	if p.Settled.Before(p.Published) {
-		published = fmt.Sprintf("+%d+%d", uint64(p.Published.LSN), p.Published.Ordinal)
-	}
-	return fmt.Sprintf("%s %d%s %s", p.Process, p.Settled.Ordinal, published, stream)
-}
-
-// parse decodes text and reports whether it belongs to stream.
-func (p *Progress) parse(text, stream string) bool {
-	process, rest, _ := strings.Cut(text, " ")
-	positions, name, _ := strings.Cut(rest, " ")
-	var published outbox.Position
-	n, _ := fmt.Sscanf(positions, "%d+%d+%d", &p.Settled.Ordinal, (*uint64)(&published.LSN), &published.Ordinal)
-	if n == 3 {
-		p.Published = published
-	}
-	p.Process = process
-	return n > 0 && name == stream
 }
 
 // ClaimProgress records this process as the leader at the start of a session. It returns false,

@@ -6,22 +6,11 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/table"
 )
-
-// settingsRow is the value of walrelay_state.shard in the row that stores the Settings.
-const settingsRow = shardingRow + 1
-
-// Settings determine where a leader records which events are published. They are stored so that
-// walrelay reshard can verify its own.
-type Settings struct {
-	Delivery     string `json:"delivery"`
-	AfterPublish string `json:"after_publish"`
-}
 
 func (s Settings) String() string {
 	return fmt.Sprintf("RELAY_DELIVERY=%s RELAY_AFTER_PUBLISH=%s", s.Delivery, s.AfterPublish)
@@ -57,16 +46,6 @@ ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system
 		return fmt.Errorf("write the relay's settings to %s: %w", t.SQLName(), err)
 	}
 	return nil
-}
-
-// Poller describes the last process that published rows from the table. Its fields are stored with the
-// Settings. WriteSettings removes them, which yields the zero value.
-type Poller struct {
-	Process string `json:"poller"` // empty for a relay that never streams
-
-	// StoredFrom, unless 0, means that every polled row that committed at or after it was passed to
-	// AddPolled, by this process or the pollers before it.
-	StoredFrom pglogrepl.LSN `json:"stored_from"`
 }
 
 // ReadPoller returns the last poller.

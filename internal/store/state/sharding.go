@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -13,30 +12,6 @@ import (
 	"walrelay/internal/store/shard"
 	"walrelay/internal/store/table"
 )
-
-// shardingRow is the value of walrelay_state.shard in the row that stores the Sharding.
-const shardingRow = recordShard + 256
-
-// Earlier releases do not read the sharding record, but read the paused topics before they publish anything.
-// This entry is not a timestamp, so it ends each of their sessions with an error that quotes it.
-const (
-	fenceKey  = "/shards" // not a valid topic name
-	fenceJSON = `{"` + fenceKey + `": "this table is sharded: upgrade walrelay, or run walrelay reshard 1"}`
-)
-
-// Sharding records into how many shards a table is split. Count changes only while no relay can
-// publish, so a relay that has read it under its advisory lock may rely on it.
-type Sharding struct {
-	Count int    `json:"count"`
-	Key   string `json:"key,omitempty"` // the hashed SQL expression, if Count exceeds 1
-
-	// Unused is a count whose slots and publications walrelay reshard has yet to use or drop, or 0.
-	Unused int `json:"unused,omitempty"`
-
-	// These instruct the relays, and apply only while walrelay reshard holds its lock.
-	Stop   bool          `json:"stop,omitempty"`    // release the advisory locks
-	StopAt pglogrepl.LSN `json:"stop_at,omitempty"` // stream only what committed before this LSN
-}
 
 // ShardCountError reports that RELAY_SHARDS differs from the stored count.
 type ShardCountError struct{ error }

@@ -14,13 +14,7 @@ import (
 	"walrelay/internal/store/table"
 )
 
-// The initial snapshot of a table whose rows cannot be marked is a list of row ids, stored as arrays
-// in the rows after snapshotShard. Ids are removed as they are published. Unlike a cursor, the list
-// survives a crash, holds back no vacuum, and is unaffected by later inserts and updates.
-const (
-	snapshotShard = 1 << 17 // this row holds the name of the slot that was created for the snapshot
-	chunkRows     = 2000
-)
+const chunkRows = 2000 // row ids per row of walrelay_state
 
 // RequestSnapshot records that the relay is about to create a slot for an initial snapshot. After a
 // crash, the relay would otherwise assume that it inherited the slot from a reader, such as

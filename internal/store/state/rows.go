@@ -1,0 +1,218 @@
+package state
+
+import (
+	"crypto/sha256"
+	"encoding/base64"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+
+	"walrelay/checkpoint"
+	"walrelay/outbox"
+)
+
+// rowKind is a value of walrelay_state.shard, which is unrelated to RELAY_SHARDS. It determines what
+// the snapshot column holds. Releases share these rows, so neither values nor formats may change.
+// Store new facts in a column or table of their own.
+type rowKind int32
+
+// Row 0 holds State, with a pg_snapshot, and Pause.
+const (
+	// Progress. Each row with a lower value records a cluster from which the database has moved.
+	progressShard rowKind = -1
+
+	recordShard      rowKind = 65536 // SlotRecord, in recordFormat
+	gapShard         rowKind = 65537 // Gap, as JSON
+	publicationShard rowKind = 65538 // PublicationRecord, as JSON
+	shardingRow      rowKind = 65792 // Sharding, as JSON
+	settingsRow      rowKind = 65793 // Settings and Poller, as one JSON object
+
+	// Copies of the SlotRecord that were written while its usual row was locked.
+	firstSpareShard rowKind = 69632
+	lastSpareShard  rowKind = 73728
+
+	// Concatenated rowDigests of outbox rows that were published from the table while the slot also
+	// held them. until_lsn is after their commits, and the row is reused once the stream has passed it.
+	firstPolledShard rowKind = 81920
+	lastPolledShard  rowKind = 82175
+
+	// The name of the slot that was created for the initial snapshot. Each higher row holds an array
+	// of the snapshot's unpublished row ids. Unlike a cursor, this list survives a crash, holds back
+	// no vacuum, and is unaffected by later inserts and updates.
+	snapshotShard rowKind = 131072
+)
+
+// Progress records how far the stream is settled and published. It is written after the rows are
+// settled and in the same database, so it remains valid after a crash, failover or restore.
+type Progress struct {
+	Settled   outbox.Position // all rows before it are settled; has no timeline; zero if unknown
+	Published outbox.Position // all rows before it are on Kafka; zero unless it is after Settled
+	Process   string          // the last leader; empty if unknown
+}
+
+// text encodes the fields that have no column as "process ordinal[+lsn+ordinal] stream". The
+// optional part is Published, which earlier releases ignore.
+func (p Progress) text(stream string) string {
+	published := ""
+	if p.Settled.Before(p.Published) {
+		published = fmt.Sprintf("+%d+%d", uint64(p.Published.LSN), p.Published.Ordinal)
+	}
+	return fmt.Sprintf("%s %d%s %s", p.Process, p.Settled.Ordinal, published, stream)
+}
+
+// parse decodes text and reports whether it belongs to stream.
+func (p *Progress) parse(text, stream string) bool {
+	process, rest, _ := strings.Cut(text, " ")
+	positions, name, _ := strings.Cut(rest, " ")
+	var published outbox.Position
+	n, _ := fmt.Sscanf(positions, "%d+%d+%d", &p.Settled.Ordinal, (*uint64)(&published.LSN), &published.Ordinal)
+	if n == 3 {
+		p.Published = published
+	}
+	p.Process = process
+	return n > 0 && name == stream
+}
+
+// SlotRecord stores how far the relay may have advanced its slot. It is written before an LSN is
+// confirmed to PostgreSQL, so a slot that is past Limit was recreated or advanced by someone else.
+type SlotRecord struct {
+	Slot      string
+	Confirmed pglogrepl.LSN // every event before it is delivered or lies in a reported gap
+
+	// Limit is the highest LSN that may be confirmed: Confirmed plus the WAL that writing this
+	// record generates. Without that margin, confirming the WAL of one write would require another
+	// write, and the slot would never reach the end of the WAL, which pg_upgrade demands. Limit is
+	// 0 if there is no record for this cluster.
+	Limit pglogrepl.LSN
+
+	// DeletedAt is when the application last deleted an unpublished row, in Unix seconds, or 0.
+	DeletedAt int64
+
+	// Verified is the slot's confirmed LSN when the catalog last matched Publication.
+	Verified pglogrepl.LSN
+
+	// Publication rarely changes, so it has its own row, which WritePublication writes.
+	Publication PublicationRecord
+
+	Timeline int32 // of the server on which the record was written, or 0
+
+	// UnfinishedSnapshot is set by ReadSlot if rows of the initial snapshot remain.
+	UnfinishedSnapshot bool
+
+	spare rowKind // shard of the newest spare row, or 0
+}
+
+// recordFormat encodes Slot, Confirmed, DeletedAt, Verified and Timeline. The margin in Limit depends
+// on the length of this text, so the numbers have a fixed width.
+const recordFormat = "%s %016X %010d %016X %07X"
+
+// merge adopts a stored copy of the record unless r is at least as recent.
+func (r *SlotRecord) merge(text string, limit pglogrepl.LSN, sameCluster bool) error {
+	const required = 4 // Timeline may be absent
+	next := *r
+	if n, err := fmt.Sscanf(text, recordFormat, &next.Slot, (*uint64)(&next.Confirmed), &next.DeletedAt, (*uint64)(&next.Verified), &next.Timeline); n < required {
+		return err
+	}
+	if next.Limit = limit; !sameCluster {
+		next.Confirmed, next.Limit, next.Verified, next.Timeline = 0, 0, 0, 0
+	}
+	if r.Slot == "" || next.Limit > r.Limit {
+		*r = next
+	}
+	return nil
+}
+
+func (r SlotRecord) text() string {
+	return fmt.Sprintf(recordFormat, r.Slot, uint64(r.Confirmed), r.DeletedAt, uint64(r.Verified), r.Timeline)
+}
+
+// Gap is a range of WAL that the stream did not deliver.
+type Gap struct {
+	Cause string        `json:"cause"`
+	From  pglogrepl.LSN `json:"from"` // 0 if unknown
+	To    pglogrepl.LSN `json:"to"`   // provisional while Open
+	At    time.Time     `json:"at"`
+	Open  bool          `json:"open"` // streaming has not resumed
+
+	// WALOnly is set if the missed events cannot be recovered from the table: with
+	// RELAY_AFTER_PUBLISH=keep, or if the application is known to delete its rows.
+	WALOnly bool `json:"wal_only"`
+}
+
+// PublicationVersion identifies the catalog rows that publish the table, and their contents.
+// PostgreSQL keeps no history of a publication, but every change replaces one of these rows.
+type PublicationVersion struct {
+	Name    string `json:"name"`
+	OID     string `json:"oid"`
+	Xmin    string `json:"xmin"`    // of the pg_publication row
+	Options string `json:"options"` // hash of that row
+
+	Members string `json:"members"` // OIDs of the catalog rows that add the table or its schema to it
+	Scope   string `json:"scope"`   // hash of the added table or schema, column list and row filter
+
+	// Storage lists "OID:version" for the table or its partitions, if the publication includes them
+	// only indirectly. SET UNLOGGED and SET SCHEMA can remove those from it, and change the version.
+	Storage string `json:"storage"`
+	Types   string `json:"types"` // hash of the column types, whose change also rewrites the table
+}
+
+// PublicationRecord is the publication as a leader last saw it. It is zero before the first slot
+// in a cluster.
+type PublicationRecord struct {
+	Version PublicationVersion `json:"version"`
+
+	// TableOID identifies the outbox table, and TableSince is the LSN at which that OID was first
+	// recorded. They let a stream recognize later inserts made while the table had another name.
+	TableOID   uint32        `json:"table_oid"`
+	TableSince pglogrepl.LSN `json:"table_since"`
+}
+
+// Earlier releases do not read the sharding record, but read the paused topics before they publish anything.
+// This entry is not a timestamp, so it ends each of their sessions with an error that quotes it.
+const (
+	fenceKey  = "/shards" // not a valid topic name
+	fenceJSON = `{"` + fenceKey + `": "this table is sharded: upgrade walrelay, or run walrelay reshard 1"}`
+)
+
+// Sharding records into how many shards a table is split. Count changes only while no relay can
+// publish, so a relay that has read it under its advisory lock may rely on it.
+type Sharding struct {
+	Count int    `json:"count"`
+	Key   string `json:"key,omitempty"` // the hashed SQL expression, if Count exceeds 1
+
+	// Unused is a count whose slots and publications walrelay reshard has yet to use or drop, or 0.
+	Unused int `json:"unused,omitempty"`
+
+	// These instruct the relays, and apply only while walrelay reshard holds its lock.
+	Stop   bool          `json:"stop,omitempty"`    // release the advisory locks
+	StopAt pglogrepl.LSN `json:"stop_at,omitempty"` // stream only what committed before this LSN
+}
+
+// Settings determine where a leader records which events are published. They are stored so that
+// walrelay reshard can verify its own.
+type Settings struct {
+	Delivery     string `json:"delivery"`
+	AfterPublish string `json:"after_publish"`
+}
+
+// Poller describes the last process that published rows from the table. Its fields are stored with the
+// Settings. WriteSettings removes them, which yields the zero value.
+type Poller struct {
+	Process string `json:"poller"` // empty for a relay that never streams
+
+	// StoredFrom, unless 0, means that every polled row that committed at or after it was passed to
+	// AddPolled, by this process or the pollers before it.
+	StoredFrom pglogrepl.LSN `json:"stored_from"`
+}
+
+// rowDigest is 96 bits of the SHA-256 of a row's keys, in base64.
+type rowDigest [16]byte
+
+func digestOf(row checkpoint.Row) (d rowDigest) {
+	id, secondary := row.Keys()
+	sum := sha256.Sum256([]byte(id + "\x00" + secondary))
+	base64.StdEncoding.Encode(d[:], sum[:12])
+	return d
+}
