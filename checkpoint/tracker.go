@@ -8,6 +8,9 @@
 //
 // The tracker does no I/O and has no clock, goroutine or logger. It only compares LSNs that the
 // server sent, and never computes one.
+//
+// Outside programs need only AfterPublish, its values and Row. The other exports serve the relay
+// itself.
 package checkpoint
 
 import (

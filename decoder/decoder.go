@@ -6,6 +6,8 @@
 //
 // LSNs come from Begin and Commit messages. Those in the XLogData header are 0 for Relation and
 // Type messages, and for a Begin that is followed by an Origin.
+//
+// Its exports serve the relay itself. None is meant for outside programs.
 package decoder
 
 import (

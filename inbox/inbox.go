@@ -4,6 +4,8 @@
 // It calls SQL functions in the consumer's database. Install them with "walrelay migrate inbox" or
 // "walrelay migrate up --functions". Consumer is a complete franz-go consumer; Inbox.Process is for
 // programs with their own poll loop.
+//
+// All exports are meant for outside programs.
 package inbox
 
 import (

@@ -1,6 +1,8 @@
 // Package migrations renders and applies walrelay's SQL: the outbox table, its publication, the
 // relay's own tables, the SQL functions and a least-privilege role. Object names follow
 // OUTBOX_TABLE, OUTBOX_COLUMN_* and REPLICATION_PUBLICATION.
+//
+// All exports are meant for outside programs.
 package migrations
 
 import (

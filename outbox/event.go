@@ -1,4 +1,7 @@
 // Package outbox describes the outbox table and its events, and appends events to it.
+//
+// The exports are meant for outside programs, except Event.KeyUnread, Event.TopicUnread and
+// Event.Zone.
 package outbox
 
 import (

@@ -5,6 +5,9 @@
 // runs one session of the source at a time: a session connects, takes the table's advisory lock and
 // publishes until an error, after which the relay starts another. To settle a row is to mark it as
 // published or to delete it.
+//
+// The exports are meant for outside programs, except Member, CheckExisting, CheckLostSlot and
+// Relay.CanPublish.
 package relay
 
 import (

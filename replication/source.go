@@ -6,6 +6,8 @@
 // goroutines. The stream goroutine owns the replication connection. The settle goroutine owns the
 // SQL connection, on which it settles rows and monitors the server. If either fails, both end, and
 // the next session starts with new connections, a new decoder and a new tracker.
+//
+// Outside programs need only Config. The other exports serve the relay itself.
 package replication
 
 import (

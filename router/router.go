@@ -1,6 +1,9 @@
 // Package router converts outbox events to Kafka records: topic, key, value and headers.
 //
 // It is deterministic, and uses no I/O, clock, goroutine or logger.
+//
+// Outside programs need only Config and the types of its fields. The other exports serve the relay
+// itself.
 package router
 
 import (

@@ -3,6 +3,9 @@
 // Every record that Produce accepts is reported once: as acknowledged by all in-sync replicas, or
 // as failed. Records with the same key reach their partition in the order of the Produce calls.
 // Predictable broker rejections are detected before the record is sent.
+//
+// Outside programs need only Config and the types of its fields. The other exports serve the relay
+// itself.
 package sink
 
 import (
