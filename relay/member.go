@@ -24,6 +24,7 @@ type Member struct {
 
 	// TableRemoved, if set, reports whether the table was dropped or renamed. Run then returns without
 	// reporting a WAL gap or falling back to polling, and the supervisor must report what was lost.
+	// The table is identified by its OID, so state that was copied from another table is discarded.
 	TableRemoved func() bool
 }
 

@@ -57,6 +57,9 @@ func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) er
 	if err := t.checkSubscription(ctx, conn, found); err != nil {
 		return err
 	}
+	if err := t.checkIdentity(ctx, conn, v, found); err != nil {
+		return err
+	}
 	if warning, remedy := m.outbox.AdviseIdentity(v); warning != "" && !t.checked {
 		m.log.Warn(warning, "remedy", remedy)
 	}
@@ -79,6 +82,22 @@ func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) er
 		return t.restoreState(ctx, conn, v)
 	}
 	return nil
+}
+
+// checkIdentity keeps a discovered table from using the slot or the state of another table.
+func (t *ownTables) checkIdentity(ctx context.Context, conn *pgx.Conn, v table.Info, found state.OwnTables) error {
+	m := t.sources
+	if m.member.tableRemoved() {
+		return fmt.Errorf("%s is now the name of another table", m.outbox.Table)
+	}
+	if m.member.TableRemoved == nil || found.Slot {
+		return nil
+	}
+	reset, err := state.For(&m.outbox).ResetIfCopied(ctx, conn, v)
+	if reset {
+		m.log.Info("the stored state is that of another table: starting anew")
+	}
+	return err
 }
 
 // inspect looks up the tables. In the first session it also reports those that an ORM has damaged.

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/spf13/cobra"
 
+	"walrelay/checkpoint"
 	"walrelay/internal/app/config"
 	"walrelay/internal/conn/postgres"
 	"walrelay/migrations"
@@ -142,6 +143,17 @@ func missingSQL(ctx context.Context, f migrateFlags, all bool, stderr io.Writer)
 	return migrations.PrintMissing(ctx, conn, o)
 }
 
+const markExistingSQL = `
+-- RELAY_EXISTING_ROWS=publish marks the rows that are older than the slot, if the table has the column.
+do $walrelay$
+begin
+  grant update (%s) on %s to %s;
+exception when undefined_column then
+  null;
+end
+$walrelay$;
+`
+
 func migrateRoleCommand() *cobra.Command {
 	var name string
 	cmd := &cobra.Command{
@@ -151,7 +163,7 @@ func migrateRoleCommand() *cobra.Command {
 
   mark     LOGIN REPLICATION, CONNECT, USAGE, SELECT, UPDATE of published_at and the OUTBOX_PUBLISHED columns
   delete   the same, and DELETE
-  keep     LOGIN REPLICATION, CONNECT, USAGE, SELECT
+  keep     LOGIN REPLICATION, CONNECT, USAGE, SELECT; with RELAY_EXISTING_ROWS=publish, UPDATE of published_at
 
 RELAY_MODE=polling does not need REPLICATION. OUTBOX_RETENTION needs DELETE and, with daily partitions,
 membership in the table's owner, which you must grant yourself: GRANT <owner> TO walrelay.
@@ -168,6 +180,9 @@ Run "walrelay migrate up" first: only the table's owner can create the publicati
 			sql, err := migrations.Role(o, name, string(cfg.Relay.AfterPublish))
 			if err != nil {
 				return &usageError{err}
+			}
+			if cfg.Relay.AfterPublish == checkpoint.Keep && cfg.Relay.ExistingRows == relay.PublishRows {
+				sql += fmt.Sprintf(markExistingSQL, postgres.Ident(o.Columns.PublishedAt), o.Table.SQL(), postgres.Ident(name))
 			}
 			_, err = io.WriteString(cmd.OutOrStdout(), sql)
 			return err

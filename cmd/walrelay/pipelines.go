@@ -92,7 +92,7 @@ func splitSelection(selection string) (name, table string) {
 // forEachTable repeats a command for the selected tables of OUTBOX_TABLES, even if some fail. For
 // migrate, these include the tables that matching schemas still lack.
 func forEachTable(selection string, run func(*cobra.Command, []string) error) func(*cobra.Command, []string) error {
-	return func(cmd *cobra.Command, args []string) error {
+	return func(cmd *cobra.Command, args []string) (err error) {
 		ctx := cmd.Context()
 		all, _, err := config.LoadAll(os.Environ(), "KAFKA_BROKERS")
 		if err != nil {
@@ -108,6 +108,9 @@ func forEachTable(selection string, run func(*cobra.Command, []string) error) fu
 				return noTableError(selection)
 			}
 			fmt.Fprintln(cmd.OutOrStdout(), "-- nothing to do: OUTBOX_TABLES has no match yet")
+		}
+		if cmd.Parent().Name() == "migrate" && cmd.Name() == "up" && len(tables) > 0 {
+			defer func() { err = errors.Join(err, pipeline.RecordOwners(ctx, all, selection)) }()
 		}
 		for _, p := range tables {
 			if err := enterPipeline(cmd, p); err != nil {

@@ -33,6 +33,8 @@ type Pipelines struct {
 
 	Tables     []string `env:"OUTBOX_TABLES" doc:"Comma-separated tables or patterns, such as tenant_*.outbox, instead of OUTBOX_TABLE. Each matching table gets a pipeline, including tables created later. Topics and headers can use {schema} and {table}."`
 	SlotBudget int      `env:"REPLICATION_SLOT_BUDGET" envDefault:"4" doc:"With OUTBOX_TABLES and RELAY_MODE=auto, further tables are polled once the server has this many slots whose names start with walrelay."`
+
+	ConnectionBudget int `env:"RELAY_CONNECTION_BUDGET" envDefault:"0" doc:"With OUTBOX_TABLES, tables that would need more PostgreSQL connections than this are not published, and fail readiness. 0 is three quarters of the server's or database's limit."`
 }
 
 // Validate rejects invalid patterns, and names that do not map to distinct variable prefixes.
@@ -49,6 +51,9 @@ func (p Pipelines) Validate() (errs []error) {
 	}
 	if p.SlotBudget < 0 {
 		errs = append(errs, fmt.Errorf("REPLICATION_SLOT_BUDGET: %d is negative: use 0 or more", p.SlotBudget))
+	}
+	if p.ConnectionBudget < 0 {
+		errs = append(errs, fmt.Errorf("RELAY_CONNECTION_BUDGET: %d is negative: use 0 or more", p.ConnectionBudget))
 	}
 	seen := make(map[string]string)
 	for _, name := range p.Names {
@@ -70,6 +75,7 @@ type Pipeline struct {
 
 	Shard         int            // 1 to RELAY_SHARDS in the result of Relays; otherwise 0
 	Except        []outbox.Table // tables that OUTBOX_TABLES skips, because they have their own pipeline
+	TableOID      uint32         // of a table of OUTBOX_TABLES; otherwise 0
 	PollingReason string         // why the slot budget overrides RELAY_MODE, if it does
 }
 

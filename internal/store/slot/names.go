@@ -19,6 +19,14 @@ import (
 // DefaultName is the default name of both the slot and the publication.
 const DefaultName = "walrelay"
 
+const (
+	// OwnerComment starts the comment on the publication of a table of OUTBOX_TABLES.
+	OwnerComment = "walrelay OUTBOX_TABLES:"
+
+	// ShardSuffix is the regular expression for the end of the name of a shard's publication.
+	ShardSuffix = "_[0-9]+of[0-9]+$"
+)
+
 // Names holds the slot and publication names of an outbox. If the defaults are configured but
 // belong to another outbox, Resolve derives names from the table's. It is safe for concurrent use.
 type Names struct {
@@ -117,7 +125,8 @@ func DatabasePrefix(base string) string {
 	return fmt.Sprintf("%s_%08x_db", DefaultName, crc32.ChecksumIEEE([]byte(base)))
 }
 
-// resolveTable chooses names that no other outbox of the database uses.
+// resolveTable chooses names that no other outbox of the database uses. A table keeps the names that
+// OUTBOX_TABLES gave it, even under an earlier name, and those from which its shards' are derived.
 func (n *Names) resolveTable(ctx context.Context, conn *pgx.Conn, table outbox.Table) error {
 	n.mu.Lock()
 	tableResolved := n.mu.tableResolved
@@ -129,8 +138,12 @@ func (n *Names) resolveTable(ctx context.Context, conn *pgx.Conn, table outbox.T
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
 	rows := postgres.Query(limited, conn, `/* walrelay:names */
-SELECT p.pubname::text FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid JOIN pg_class c ON c.oid = r.prrelid JOIN pg_namespace s ON s.oid = c.relnamespace
-WHERE s.nspname = $1 AND c.relname = $2 AND p.pubname IN ($3, $4) ORDER BY p.pubname = $3 LIMIT 1`, table.Schema, table.Name, DefaultName, own)
+SELECT CASE WHEN p.pubname IN ($3, $4) THEN p.pubname::text ELSE regexp_replace(p.pubname, '`+ShardSuffix+`', '') END
+FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid JOIN pg_class c ON c.oid = r.prrelid JOIN pg_namespace s ON s.oid = c.relnamespace
+WHERE s.nspname = $1 AND c.relname = $2 AND (p.pubname IN ($3, $4) OR starts_with(p.pubname, $3::text) AND (
+  p.pubname ~ '`+ShardSuffix+`' OR starts_with(obj_description(p.oid, 'pg_publication'), '`+OwnerComment+`')
+  OR EXISTS (SELECT FROM pg_replication_slots WHERE slot_name::text = p.pubname || '_db' || datoid AND database = current_database())))
+ORDER BY p.pubname <> $4, p.pubname <> $3, p.pubname ~ '`+ShardSuffix+`', p.oid DESC LIMIT 1`, table.Schema, table.Name, DefaultName, own)
 	var found string
 	if err := rows.Scan(&found); err != nil && !errors.Is(err, pgx.ErrNoRows) {
 		return fmt.Errorf("look up the publication of %s: %w", table, err)

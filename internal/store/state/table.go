@@ -36,14 +36,6 @@ func (t Table) HadLeader(ctx context.Context, conn *pgx.Conn, v table.Info) bool
 	return err == nil && s.Phase != Unknown
 }
 
-// NeverLed reports whether no relay has published the table. Unlike HadLeader, it never writes and
-// returns errors.
-func (t Table) NeverLed(ctx context.Context, conn *pgx.Conn, tableOID uint32) (never bool, err error) {
-	err = conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:never-led */
-SELECT NOT EXISTS (SELECT FROM %s WHERE shard = 0 AND phase <> '' AND (outbox = $1 OR table_oid = $2))`, t.SQLName()), t.Name(), tableOID).Scan(&never)
-	return never, err
-}
-
 // ResetSQL returns the statement with which an operator makes the next start a first start.
 func (t Table) ResetSQL() string {
 	return fmt.Sprintf("DELETE FROM %s WHERE outbox = %s", t.SQLName(), postgres.Literal(t.Name()))

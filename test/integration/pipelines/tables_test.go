@@ -123,13 +123,7 @@ func TestPolledTablesShareConnections(t *testing.T) {
 	ts := newTenants(t, "REPLICATION_SLOT_BUDGET=0", "OUTBOX_RETENTION=1h", "RELAY_DELIVERY=exactly-once")
 	schemas := strings.Fields("t_1 t_2 t_3 t_4 t_5 t_6 t_a-b t_a_b") // the last two derive the same name
 	ts.add(t, schemas...)
-	grants := fixture.Command(t, ts.env, "migrate", "role")
-	if code := grants.Code(t); code != 0 {
-		t.Fatalf("migrate role: exit code %d", code)
-	}
-	ts.DB.Exec(t, grants.Log()+"ALTER ROLE walrelay PASSWORD 'secret'")
-	_, address, _ := strings.Cut(ts.DB.URL(), "@")
-	env := append(ts.env, "RELAY_DEAD_LETTER_TOPIC="+ts.Service+".dead", "DATABASE_URL=postgres://walrelay:secret@"+address)
+	env := append(ts.minimalRole(t), "RELAY_DEAD_LETTER_TOPIC="+ts.Service+".dead")
 	p := fixture.Command(t, env, "run")
 	ts.publish(t, schemas...)
 	for _, schema := range schemas {
@@ -140,20 +134,6 @@ func TestPolledTablesShareConnections(t *testing.T) {
 	}
 	ts.await(t, "0", fmt.Sprintf("SELECT greatest(count(*) - %d, 0) FROM pg_stat_activity WHERE usename = 'walrelay'", len(schemas)+3))
 	ts.awaitSlots(t, "")
-}
-
-func TestTableWhoseRowsAreDeletedGetsASlot(t *testing.T) {
-	t.Parallel()
-	ts := newTenants(t, "REPLICATION_SLOT_BUDGET=0")
-	ts.add(t, "t_a", "t_b")
-	p := fixture.Command(t, ts.env, "run").Ready(t)
-	ts.insertAndDelete(t, "t_b")
-	awaitLog(t, p, "events of t_b.outbox may be missing")
-	awaitStreaming(t, p, "t_b.outbox")
-	ts.insertAndDelete(t, "t_b")
-	ts.Events(t, 1)
-	ts.awaitSlots(t, "walrelay_t_b_outbox")
-	awaitStatus(t, ts.env, p, "t_b.outbox: Events may be missing")
 }
 
 // insertAndDelete writes an event that exists only in the WAL.
@@ -176,42 +156,15 @@ func awaitStatus(t *testing.T, env []string, p *fixture.Binary, text string) {
 	})
 }
 
-func TestTableWhoseRowsAreDeletedHasPriority(t *testing.T) {
+// Retention and cleanup jobs delete rows too, so the statistics say nothing about the application.
+func TestStatisticsDoNotExceedTheBudget(t *testing.T) {
 	t.Parallel()
-	ts := newTenants(t, "REPLICATION_SLOT_BUDGET=1", "RELAY_AFTER_PUBLISH=delete")
-	ts.add(t, "t_a", "t_b")
-	ts.DB.Exec(t, insertInto("t_a"))
-	run(t, ts.env, "doctor", 0) // deletes that row and rolls back
-	ts.insertAndDelete(t, "t_b")
-	p := fixture.Command(t, ts.env, "run")
-	awaitStreaming(t, p, "t_b.outbox")
-	ts.publish(t, "t_a")
-	ts.awaitSlots(t, "walrelay_t_b_outbox")
-	awaitStatus(t, ts.env, p, "Polling misses rows")
-}
-
-func TestOwnDeletesDoNotExceedTheBudget(t *testing.T) {
-	t.Parallel()
-	ts := newTenants(t, "REPLICATION_SLOT_BUDGET=0", "RELAY_AFTER_PUBLISH=delete")
-	ts.add(t, "t_a")
-	p := fixture.Command(t, ts.env, "run").Ready(t)
-	ts.publish(t, "t_a")
-	p.Kill(t)
-	ts.await(t, "1", "SELECT least(1, n_tup_ins, n_tup_del) FROM pg_stat_user_tables WHERE relname = 'outbox'")
-	awaitLog(t, fixture.Command(t, ts.env, "run"), "these tables are polled: t_a.outbox")
-}
-
-func TestDeletedRowsWithoutAFreeSlotAreReported(t *testing.T) {
-	t.Parallel()
-	ts := newTenants(t)
-	ts.DB.Exec(t, "SELECT pg_create_physical_replication_slot('other_' || n) FROM generate_series(1, current_setting('max_replication_slots')::int) n")
+	ts := newTenants(t, "REPLICATION_SLOT_BUDGET=0")
 	ts.add(t, "t_a")
 	ts.insertAndDelete(t, "t_a")
-	const missing = "events of t_a.outbox may be missing"
-	p := fixture.Command(t, ts.env, "run")
-	awaitLog(t, p, missing)
-	awaitStatus(t, ts.env, p, missing)
-	run(t, ts.env, "doctor", 1, missing)
+	p := fixture.Command(t, ts.env, "run").Ready(t)
+	awaitLog(t, p, "these tables are polled: t_a.outbox")
+	awaitStatus(t, ts.env, p, "Polling misses rows")
 }
 
 func TestExistingSlotsAreKept(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -17,58 +18,116 @@ import (
 // peekGrace lets another replica finish slot.IsDrained before the slot is dropped.
 const peekGrace = 5 * time.Second
 
-// leftover is a publication, and possibly its inactive slot, that no matching table uses.
+// verdict is what is known about the owner of a leftover.
+type verdict int
+
+const (
+	unknown   verdict = iota // it may belong to another relay, which is stopped
+	orphaned                 // it is named after a publication that is missing or empty
+	unmatched                // its table was renamed and no longer matches
+	dropped                  // its recorded table matched and no longer exists
+)
+
+// leftover is an inactive slot of this database that no matching table uses.
 type leftover struct {
-	publication publication
-	slot        *slot.Slot
-	dropped     bool // its table matched OUTBOX_TABLES and no longer exists
+	slot    slot.Slot
+	owner   slot.Owner
+	verdict verdict
 }
 
-// findLeftovers relies on the publication outliving its table, so it also finds the slots of
-// tables that were dropped while no relay was running.
-func (s *Scanner) findLeftovers(c *Catalog, all []publication) {
-	for _, p := range all {
-		if slices.ContainsFunc(c.tables, func(t Table) bool { return t.OID != 0 && (t.Publication == p.Name || slices.Contains(p.Tables, t.OID)) }) {
+// findLeftovers must run while c.tables still includes the tables with a pipeline of their own.
+func (c *Catalog) findLeftovers() (found []leftover) {
+	publications := map[string]string{} // by slot
+	add := func(name string) {
+		if s, exists := c.slotOf(name); exists {
+			publications[s.Name] = name
+		}
+	}
+	for _, p := range c.publications {
+		add(p.Name)
+	}
+	for name := range c.owners {
+		add(name)
+	}
+	for _, s := range c.slots {
+		if s.Database != c.database || s.PID != 0 || !strings.HasPrefix(s.Name, slot.DefaultName) {
 			continue
 		}
-		l := leftover{publication: p, dropped: p.Empty && s.owns(p.Name)}
-		switch found, exists := c.slotOf(p.Name); {
-		case exists && found.PID == 0 && (p.Empty || s.owns(p.Name)):
-			l.slot = &found
-			c.leftovers = append(c.leftovers, l)
-		case !exists && l.dropped && s.publications[p.Name] != 0:
-			c.leftovers = append(c.leftovers, l)
+		l := leftover{slot: s, owner: slot.Owner{Publication: publications[s.Name]}}
+		p, o := c.publication(l.owner.Publication), c.owners[l.owner.Publication]
+		user := slices.IndexFunc(c.tables, func(t Table) bool { return t.Slot == s.Name || p.lists(t) && !c.matches(t.Name) })
+		empty, ours := p.Name == "" || p.Empty, o.oid != 0 && c.matches(o.name)
+		// A relay with the default slot name may use any publication.
+		derived := strings.HasPrefix(s.Name, slot.DefaultName+"_") && strings.HasSuffix(s.Name, fmt.Sprint("_db", c.location.database)) &&
+			s.Name != fmt.Sprint(slot.DatabasePrefix(slot.DefaultName), c.location.database)
+		switch {
+		case user >= 0 && c.tables[user].replacesDropped() && c.matches(c.tables[user].Name):
+			l.verdict, l.owner.Table = dropped, c.tables[user].Name
+		case user >= 0:
+			continue
+		case ours && empty && !c.exists[o.oid]:
+			l.verdict = dropped
+		case ours && slices.Contains(p.Tables, o.oid) && !slices.ContainsFunc(c.tables, p.lists):
+			l.verdict = unmatched
+		case empty && derived && !c.exists[o.oid]:
+			l.verdict = orphaned
 		}
+		found = append(found, l)
+	}
+	return found
+}
+
+// report adds the slot to the plan's findings, unless CleanUp drops it.
+func (l leftover) report(p *Plan) {
+	const problem = "slot %q retains WAL, but %s: if it is no longer needed, run %s"
+	switch name := l.slot.Name; l.verdict {
+	case unknown:
+		p.Warnings = append(p.Warnings, fmt.Sprintf("slot %q is inactive and retains WAL: it serves no table of OUTBOX_TABLES, so check that its relay runs", name))
+	case orphaned:
+		p.Problems = append(p.Problems, fmt.Errorf(problem, name, "its publication is missing or has no table", slot.DropSQL(name)))
+	case unmatched:
+		p.Problems = append(p.Problems, fmt.Errorf(problem, name, "no table of its publication matches OUTBOX_TABLES since a rename", slot.DropSQL(name)))
+	case dropped:
 	}
 }
 
-// CleanUp drops the slots of dropped tables and, if the role owns them, their publications.
+// CleanUp drops the slots of dropped tables and, in a later scan, the publications that the role owns.
 func (c *Catalog) CleanUp(ctx context.Context, conn *pgx.Conn, log *slog.Logger) error {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
+	var errs []error
 	for _, l := range c.leftovers {
-		if l.dropped && l.slot != nil {
-			drained, contended := slot.IsDrained(ctx, conn, l.slot.Name, l.publication.Name)
-			if contended {
-				continue // another replica is cleaning up; the next scan checks again
-			}
-			change := slot.Change{Slot: l.slot.Name, Owner: slot.Owner{Publication: l.publication.Name}, Reason: "its table was dropped", Grace: peekGrace}
-			err := slot.Apply(ctx, conn, log, change)
-			if _, foreign := errors.AsType[*slot.ForeignError](err); foreign {
-				return fmt.Errorf("the slot of a dropped table is kept: %w", err)
-			}
-			if err != nil {
-				return fmt.Errorf("the slot of a dropped table retains WAL: %w: run %s", err, slot.DropSQL(l.slot.Name))
-			}
-			if !drained {
-				log.Warn("a table was dropped: any events that were still in its slot are discarded", "slot", l.slot.Name, "confirmed_lsn", l.slot.Confirmed.String())
-			}
+		if l.verdict == dropped {
+			errs = append(errs, l.drop(ctx, conn, log))
 		}
-		if l.dropped && l.publication.Droppable {
-			if _, err := conn.Exec(ctx, "/* walrelay:drop-publication */ DROP PUBLICATION IF EXISTS "+pgx.Identifier{l.publication.Name}.Sanitize()); err != nil {
-				log.Debug("cannot drop an empty publication", "publication", l.publication.Name, "error", err) // another replica may be faster
-			}
+	}
+	for _, p := range c.publications {
+		o := c.owners[p.Name]
+		reused := slices.ContainsFunc(c.tables, func(t Table) bool { return t.Publication == p.Name })
+		if !p.Owned || o.oid == 0 || c.exists[o.oid] || !c.matches(o.name) || !c.isFree(p.Name) || reused {
+			continue
 		}
+		if _, err := conn.Exec(ctx, "/* walrelay:drop-publication */ DROP PUBLICATION IF EXISTS "+postgres.Ident(p.Name)); err != nil {
+			log.Debug("cannot drop an empty publication", "publication", p.Name, "error", err) // another replica may be faster
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (l leftover) drop(ctx context.Context, conn *pgx.Conn, log *slog.Logger) error {
+	drained, contended := slot.IsDrained(ctx, conn, l.slot.Name, l.owner.Publication)
+	if contended {
+		return nil // another replica is cleaning up; the next scan checks again
+	}
+	err := slot.Apply(ctx, conn, log, slot.Change{Slot: l.slot.Name, Owner: l.owner, Reason: "its table was dropped", Grace: peekGrace})
+	if _, foreign := errors.AsType[*slot.ForeignError](err); foreign {
+		return fmt.Errorf("the slot of a dropped table is kept: %w", err)
+	}
+	if err != nil {
+		return fmt.Errorf("the slot of a dropped table retains WAL: %w: run %s", err, slot.DropSQL(l.slot.Name))
+	}
+	if !drained {
+		log.Warn("a table was dropped: any events that were still in its slot are discarded", "slot", l.slot.Name, "confirmed_lsn", l.slot.Confirmed.String())
 	}
 	return nil
 }

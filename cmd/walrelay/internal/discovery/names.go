@@ -1,15 +1,11 @@
 package discovery
 
 import (
-	"context"
 	"fmt"
 	"hash/crc32"
-	"maps"
 	"regexp"
 	"slices"
 	"strings"
-
-	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/store/slot"
 	"walrelay/outbox"
@@ -17,21 +13,14 @@ import (
 
 // pattern is one entry of OUTBOX_TABLES.
 type pattern struct {
-	glob         outbox.Table
-	tables       *regexp.Regexp // matches schema.table
-	publications *regexp.Regexp // matches the names that are derived from such tables
-	prefix       string         // of those names
+	glob   outbox.Table
+	tables *regexp.Regexp // matches schema.table
 }
 
 func newPattern(text string) pattern {
 	glob, _ := outbox.ParseTable(text) // validated with the settings
-	derived := slot.DefaultName + "_" + strings.TrimPrefix(glob.String(), "public.")
-	derived = regexp.MustCompile(`[^a-z0-9*]`).ReplaceAllString(strings.ToLower(derived), "_")
-	prefix, _, _ := strings.Cut(derived, "*")
-	compile := func(glob, suffix string) *regexp.Regexp {
-		return regexp.MustCompile("(?s)^" + strings.ReplaceAll(regexp.QuoteMeta(strings.ToValidUTF8(glob, "*")), `\*`, ".*") + suffix + "$")
-	}
-	return pattern{glob, compile(glob.String(), ""), compile(derived, "(_[0-9a-f]{8})?"), prefix[:min(len(prefix), maxUniquePrefix)]}
+	quoted := regexp.QuoteMeta(strings.ToValidUTF8(glob.String(), "*"))
+	return pattern{glob, regexp.MustCompile("(?s)^" + strings.ReplaceAll(quoted, `\*`, ".*") + "$")}
 }
 
 // fixedName returns the table part of the pattern, or "" if it has a wildcard.
@@ -42,90 +31,101 @@ func (p pattern) fixedName() string {
 	return p.glob.Name
 }
 
-// derives reports whether a publication is named after a table that matches p. A name of the
-// maximum length may be truncated.
-func (p pattern) derives(publication string) bool {
-	return p.publications.MatchString(publication) || len(publication) == outbox.NameLimit && strings.HasPrefix(publication, p.prefix)
+// matches reports whether the template publishes a table of this name.
+func (c *Catalog) matches(name outbox.Table) bool {
+	return !slices.Contains(c.template.Except, name) && slices.ContainsFunc(c.patterns, func(p pattern) bool { return p.tables.MatchString(name.String()) })
 }
 
-const maxUniquePrefix = outbox.NameLimit - len("_01234567")
-
-// uniqueName distinguishes tables for which slot.NameFor is equal, such as "a-b" and "a_b".
-func uniqueName(t outbox.Table) string {
+// candidateName returns the nth choice for the name of a table's publication, counting from 0. The
+// first may be taken by a similar name, such as "a-b" for "a_b", or by an earlier table of that name.
+func candidateName(t outbox.Table, n int) string {
 	name := slot.NameFor(t)
-	return fmt.Sprintf("%s_%08x", name[:min(len(name), maxUniquePrefix)], crc32.ChecksumIEEE([]byte(t.String())))
+	if n == 0 {
+		return name
+	}
+	prefix := name[:min(len(name), outbox.NameLimit-len("_01234567"))]
+	return fmt.Sprintf("%s_%08x", prefix, crc32.ChecksumIEEE([]byte(t.String()))+uint32(n-1))
 }
 
-// publication is a publication whose name starts with slot.DefaultName.
-type publication struct {
-	Name      string
-	Tables    []uint32
-	Empty     bool // it has neither tables nor schemas
-	Droppable bool
+var shardSuffix = regexp.MustCompile(slot.ShardSuffix)
+
+func (p publication) lists(t Table) bool { return slices.Contains(p.Tables, t.OID) }
+
+// serves reports whether p is a publication of the whole table t, and not one that a shard or
+// another application uses.
+func (p publication) serves(t Table) bool {
+	derived := p.Name == slot.DefaultName || p.Name == slot.NameFor(t.Name)
+	return p.lists(t) && (derived || len(p.Tables) == 1 && (!p.Filtered || !shardSuffix.MatchString(p.Name)))
 }
 
-// assignNames sets the slot and publication of each table, and lists those that no table uses.
-func (s *Scanner) assignNames(ctx context.Context, conn *pgx.Conn, c *Catalog) error {
-	rows, _ := conn.Query(ctx, `/* walrelay:discover-publications */
-SELECT pubname::text, ARRAY(SELECT prrelid FROM pg_publication_rel WHERE prpubid = p.oid),
-       NOT puballtables AND NOT EXISTS (SELECT FROM pg_depend WHERE refclassid = 'pg_publication'::regclass AND refobjid = p.oid),
-       pg_has_role(pubowner, 'USAGE')
-FROM pg_publication p WHERE starts_with(pubname, $1) ORDER BY 1`, slot.DefaultName)
-	all, err := pgx.CollectRows(rows, pgx.RowToStructByPos[publication])
-	if err != nil {
-		return err
+// publication returns the zero value if none has that name.
+func (c *Catalog) publication(name string) publication {
+	if i := slices.IndexFunc(c.publications, func(p publication) bool { return p.Name == name }); i >= 0 {
+		return c.publications[i]
 	}
-	taken := make(map[string]bool)
-	for _, p := range all {
-		taken[p.Name] = s.adopt(c, p) || !p.Empty
-	}
-	maps.DeleteFunc(s.publications, func(name string, _ uint32) bool { _, exists := taken[name]; return !exists })
+	return publication{}
+}
+
+// assignNames sets the slot and publication of each table. Existing ones are matched by the table's
+// OID. Its name only suggests the name of a new publication.
+func (c *Catalog) assignNames() {
+	assigned := map[string]bool{}
 	for i := range c.tables {
 		t := &c.tables[i]
-		if t.Publication == "" {
-			if t.Publication = slot.NameFor(t.Name); taken[t.Publication] {
-				t.Publication = uniqueName(t.Name)
+		t.Publication = c.findPublication(*t, assigned)
+		assigned[t.Publication] = t.Publication != ""
+	}
+	for i := range c.tables {
+		t := &c.tables[i]
+		for n := 0; t.Publication == ""; n++ {
+			if name := candidateName(t.Name, n); !assigned[name] && c.isFree(name) {
+				t.Publication, assigned[name] = name, true
 			}
-			taken[t.Publication] = true
 		}
-		var found slot.Slot
-		found, t.hasSlot = c.slotOf(t.Publication)
-		if t.Slot = found.Name; t.OID != 0 {
-			s.publications[t.Publication] = t.OID
-		}
+		found, hasSlot := c.slotOf(t.Publication)
+		previous := c.owners[t.Publication].oid
+		t.Slot, t.hasSlot = found.Name, hasSlot
+		t.inherits = hasSlot && previous != 0 && !c.exists[previous] && t.record.Slot != t.Slot && t.record.Publication.TableOID != t.OID
 	}
-	s.findLeftovers(c, all)
-	return nil
 }
 
-// owns reports whether a publication was created for a table of this template.
-func (s *Scanner) owns(publication string) bool {
-	return s.publications[publication] != 0 || slices.ContainsFunc(s.patterns, func(p pattern) bool { return p.derives(publication) })
+// findPublication returns the name of the table's publication, or "". It prefers one with a slot.
+func (c *Catalog) findPublication(t Table, assigned map[string]bool) (found string) {
+	var names []string
+	for _, p := range c.publications {
+		if p.serves(t) || t.OID != 0 && c.owners[p.Name].oid == t.OID && (p.Empty || p.lists(t)) {
+			names = append(names, p.Name)
+		}
+	}
+	// The slot remains the table's if the publication was dropped or emptied. Its relay reports that.
+	if r := t.record.Publication; t.OID != 0 && r.TableOID == t.OID && strings.HasPrefix(r.Version.Name, slot.DefaultName) {
+		p := c.publication(r.Version.Name)
+		if _, hasSlot := c.slotOf(r.Version.Name); hasSlot && (len(p.Tables) == 0 || p.lists(t)) {
+			names = append(names, r.Version.Name)
+		}
+	}
+	for _, name := range slices.DeleteFunc(names, func(name string) bool { return assigned[name] }) {
+		if _, hasSlot := c.slotOf(name); hasSlot {
+			return name
+		}
+		if found == "" || name == slot.NameFor(t.Name) {
+			found = name
+		}
+	}
+	return found
 }
 
-// adopt gives an existing publication to the oldest matching table in it. A table thus keeps its
-// slot if it is renamed or was published by a single relay before.
-func (s *Scanner) adopt(c *Catalog, p publication) bool {
-	i := slices.IndexFunc(c.tables, func(t Table) bool {
-		return slices.Contains(p.Tables, t.OID) || t.OID != 0 && s.publications[p.Name] == t.OID
-	})
-	if i < 0 {
-		return false
-	}
-	t := &c.tables[i]
-	if p.Name != slot.DefaultName && p.Name != slot.NameFor(t.Name) && !s.owns(p.Name) {
-		return false
-	}
-	if _, hasSlot := c.slotOf(t.Publication); !hasSlot {
-		t.Publication = p.Name
-	}
-	return true
+// isFree reports whether a table can take this name without inheriting another table's events.
+func (c *Catalog) isFree(name string) bool {
+	_, hasSlot := c.slotOf(name)
+	p := c.publication(name)
+	return !hasSlot && (p.Name == "" || p.Empty)
 }
 
 // slotOf returns the slot of a publication. A new slot always has the database in its name, because
 // other databases of the server may have the same schemas.
 func (c *Catalog) slotOf(publication string) (_ slot.Slot, exists bool) {
-	qualified := fmt.Sprint(slot.DatabasePrefix(publication), c.databaseOID)
+	qualified := fmt.Sprint(slot.DatabasePrefix(publication), c.location.database)
 	for _, name := range []string{qualified, publication} {
 		if i := slices.IndexFunc(c.slots, func(s slot.Slot) bool { return s.Name == name && s.Database == c.database }); i >= 0 {
 			return c.slots[i], true

@@ -23,7 +23,11 @@ type Plan struct {
 type Entry struct {
 	Table         Table
 	PollingReason string // why it gets no slot; empty if RELAY_MODE applies
+	OverBudget    bool   // no connection is left for it
 }
+
+// Waits reports whether the table's pipeline must not start yet.
+func (e Entry) Waits() bool { return e.Table.Migrating || e.Table.inherits }
 
 // Pipeline returns the settings of the entry's pipeline.
 func (e Entry) Pipeline(template config.Pipeline) (config.Pipeline, error) {
@@ -32,31 +36,40 @@ func (e Entry) Pipeline(template config.Pipeline) (config.Pipeline, error) {
 		// Use %v, not %w: one table's name does not make the configuration invalid.
 		return p, fmt.Errorf("table %q is not published: %v", e.Table.Name, err)
 	}
-	if p.PollingReason = e.PollingReason; p.PollingReason != "" {
+	p.TableOID, p.PollingReason = e.Table.OID, e.PollingReason
+	if p.PollingReason != "" {
 		p.Config.Relay.Mode = relay.Polling
 	}
 	return p, nil
 }
 
-// Plan applies the slot budget. The catalogs of earlier templates, which may be nil, have priority
+// Plan applies the budgets. The catalogs of earlier templates, which may be nil, have priority
 // on the same server.
 func (c *Catalog) Plan(earlier []*Catalog) Plan {
 	slots := make(map[string]bool)
 	for _, s := range c.slots {
 		slots[s.Name] = true
 	}
+	connections := 0
 	for _, other := range earlier {
 		if other != nil && other.server == c.server {
-			other.allocate(slots)
+			connections, _ = other.admit(other.allocate(slots), connections)
 		}
 	}
 	p := Plan{Entries: c.allocate(slots)}
+	if _, err := c.admit(p.Entries, connections); err != nil {
+		p.Problems = append(p.Problems, err)
+	}
 	var polled []outbox.Table
 	for _, e := range p.Entries {
-		if e.PollingReason != "" {
+		if e.Table.inherits && !e.Table.replacesDropped() {
+			p.Problems = append(p.Problems, fmt.Errorf("table %s is not published, because slot %q may hold the events of a dropped table: "+
+				"run walrelay migrate up and walrelay migrate role", e.Table.Name, e.Table.Slot))
+		}
+		if e.PollingReason != "" && !e.OverBudget {
 			polled = append(polled, e.Table.Name)
 		}
-		if e.Table.DeletesRows && !e.Table.hasSlot && c.template.Config.Relay.Mode == relay.Auto {
+		if e.Table.deletesRows() && !e.Table.hasSlot && c.template.Config.Relay.Mode == relay.Auto {
 			p.Problems = append(p.Problems, fmt.Errorf("events of %s may be missing: the application deletes unpublished rows, and the table has no slot yet: "+
 				"set RELAY_MODE=wal and provide a slot for every table (max_replication_slots)", e.Table.Name))
 		}
@@ -69,10 +82,7 @@ func (c *Catalog) Plan(earlier []*Catalog) Plan {
 		p.Warnings = append(p.Warnings, fmt.Sprintf("no table of database %q matches %s yet", c.database, text))
 	}
 	for _, l := range c.leftovers {
-		if !l.dropped {
-			p.Problems = append(p.Problems, fmt.Errorf("slot %q retains WAL, but no table of its publication matches OUTBOX_TABLES: if it is no longer needed, run %s",
-				l.slot.Name, slot.DropSQL(l.slot.Name)))
-		}
+		l.report(&p)
 	}
 	return p
 }
@@ -83,7 +93,7 @@ func (c *Catalog) allocate(slots map[string]bool) (entries []Entry) {
 	cfg := c.template.Config
 	existing := slices.DeleteFunc(slices.Clone(c.tables), func(t Table) bool { return t.OID == 0 })
 	for _, t := range existing {
-		if cfg.Relay.Mode == relay.WAL || cfg.Relay.Mode == relay.Auto && t.DeletesRows {
+		if cfg.Relay.Mode == relay.WAL || cfg.Relay.Mode == relay.Auto && t.deletesRows() {
 			slots[t.Slot] = true
 		}
 	}

@@ -1,6 +1,6 @@
 // Package discovery turns OUTBOX_TABLES into pipelines: it finds the matching tables, names their
-// slots and publications, applies the slot budget, and cleans up after dropped tables. It stores
-// nothing, so replicas and commands reach the same result from the system catalogs.
+// slots and publications, applies the slot and connection budgets, and cleans up after dropped tables.
+// Its only record is a comment on each publication, so replicas and commands reach the same result.
 package discovery
 
 import (
@@ -11,7 +11,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/checkpoint"
 	"walrelay/internal/app/config"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/slot"
@@ -19,7 +18,6 @@ import (
 	"walrelay/internal/store/table"
 	"walrelay/migrations"
 	"walrelay/outbox"
-	"walrelay/relay"
 )
 
 // Table is a table that matches OUTBOX_TABLES.
@@ -29,36 +27,49 @@ type Table struct {
 	Slot, Publication string
 	Prepared          bool // the role can read the table and walrelay_state
 	Migrating         bool // walrelay migrate up has not finished
-	DeletesRows       bool // the application deletes unpublished rows, which polling would miss
 
-	hasSlot     bool
-	manyDeletes bool // in the statistics, which do not show who deleted the rows
+	hasSlot    bool
+	inherits   bool // it was added to the publication of a dropped table, whose events the slot may hold
+	record     state.SlotRecord
+	unreadable bool // reading record failed
 }
+
+// deletesRows reports whether a stream saw the application delete unpublished rows, which polling would miss.
+func (t Table) deletesRows() bool { return t.record.DeletedAt != 0 }
+
+// replacesDropped reports whether the table's own state confirms that it has never used the slot.
+func (t Table) replacesDropped() bool { return t.inherits && t.Prepared && !t.unreadable }
 
 // Catalog is the result of one scan. It is immutable.
 type Catalog struct {
-	template    config.Pipeline
-	server      string // its start time, which identifies it under any address
-	database    string
-	databaseOID uint32
-	maxSlots    int
-	slots       []slot.Slot // of the whole server
-	tables      []Table     // oldest first
-	unmatched   []string    // patterns without a table
-	leftovers   []leftover
+	template config.Pipeline
+	patterns []pattern
+	server   string // its start time, which identifies it under any address
+	database string
+	location location
+
+	maxSlots, connectionBudget int
+
+	slots        []slot.Slot // of the whole server
+	publications []publication
+	owners       map[string]owner // by publication, which may have been dropped
+	exists       map[uint32]bool  // for the tables in owners
+	tables       []Table          // oldest first
+	unmatched    []string         // patterns without a table
+	leftovers    []leftover
 }
 
 // Scanner finds the tables of one template. It is not safe for concurrent use.
 type Scanner struct {
-	template     config.Pipeline
-	patterns     []pattern
-	publications map[string]uint32 // the table that each publication served in earlier scans
-	deleters     map[uint32]bool   // what each table's slot record showed when it was last read
+	template config.Pipeline
+	patterns []pattern
+	owners   map[string]owner            // see Catalog.currentOwners
+	records  map[uint32]state.SlotRecord // of the tables that had no slot in the last scan
 }
 
 // NewScanner returns a scanner for a validated pipeline with OUTBOX_TABLES.
 func NewScanner(template config.Pipeline) *Scanner {
-	s := &Scanner{template: template, publications: map[string]uint32{}, deleters: map[uint32]bool{}}
+	s := &Scanner{template: template}
 	for _, text := range template.Config.Pipelines.Tables {
 		s.patterns = append(s.patterns, newPattern(text))
 	}
@@ -69,10 +80,28 @@ func NewScanner(template config.Pipeline) *Scanner {
 func (s *Scanner) Scan(ctx context.Context, conn *pgx.Conn) (*Catalog, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	c := &Catalog{template: s.template}
+	c := &Catalog{template: s.template, patterns: s.patterns}
+	// With one snapshot, a table that is being created or renamed cannot appear to be dropped.
+	err := pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(pgx.Tx) error {
+		return s.readCatalogs(ctx, conn, c)
+	})
+	if err != nil {
+		return nil, fmt.Errorf("find the tables of OUTBOX_TABLES: %w", err)
+	}
+	s.readSlotRecords(ctx, conn, c)
+	c.assignNames()
+	c.leftovers = c.findLeftovers()
+	c.tables = slices.DeleteFunc(c.tables, func(t Table) bool { return slices.Contains(s.template.Except, t.Name) })
+	s.owners = c.currentOwners()
+	return c, nil
+}
+
+func (s *Scanner) readCatalogs(ctx context.Context, conn *pgx.Conn, c *Catalog) error {
 	err := conn.QueryRow(ctx, `/* walrelay:discover-server */
-SELECT pg_postmaster_start_time()::text, datname::text, oid, least(current_setting('max_replication_slots')::int, current_setting('max_wal_senders')::int)
-FROM pg_database WHERE datname = current_database()`).Scan(&c.server, &c.database, &c.databaseOID, &c.maxSlots)
+SELECT pg_postmaster_start_time()::text, datname::text, system_identifier, oid,
+       least(current_setting('max_replication_slots')::int, current_setting('max_wal_senders')::int), `+connectionBudgetSQL+`
+FROM pg_database d, pg_control_system() WHERE datname = current_database()`).
+		Scan(&c.server, &c.database, &c.location.cluster, &c.location.database, &c.maxSlots, &c.connectionBudget)
 	if err == nil {
 		c.slots, err = slot.List(ctx, conn)
 	}
@@ -80,35 +109,20 @@ FROM pg_database WHERE datname = current_database()`).Scan(&c.server, &c.databas
 		err = s.readTables(ctx, conn, c)
 	}
 	if err == nil {
-		err = s.assignNames(ctx, conn, c)
+		err = s.readOwners(ctx, conn, c)
 	}
-	if err != nil {
-		return nil, fmt.Errorf("find the tables of OUTBOX_TABLES: %w", err)
-	}
-	c.tables = slices.DeleteFunc(c.tables, func(t Table) bool { return slices.Contains(s.template.Except, t.Name) })
-	s.readSlotRecords(ctx, conn, c)
-	return c, nil
+	return err
 }
 
 // tablesSQL lists the matching tables, and the matching schemas that lack a table with a fixed name.
-//
-// The last column is true if the statistics show far more deleted rows than marked or dead-lettered
-// ones. A cleanup job after a statistics reset looks similar, but it also deletes more rows than
-// were inserted. Unless the relay marks rows ($5), the table must also be empty, because the
-// statistics count the DELETE that walrelay doctor rolls back.
 const tablesSQL = `/* walrelay:discover */
 SELECT DISTINCT coalesce(c.oid, 0), n.nspname::text, coalesce(c.relname::text, p.fixed),
-       coalesce(has_schema_privilege(n.oid, 'USAGE') AND has_any_column_privilege(c.oid, 'SELECT') AND has_table_privilege(s.oid, 'SELECT'), false),
-       (SELECT coalesce(sum(pg_stat_get_tuples_deleted(part)) BETWEEN
-                 2 * (sum(pg_stat_get_tuples_updated(part)) + coalesce(pg_stat_get_tuples_inserted(d.oid), 0)) + 1 AND sum(pg_stat_get_tuples_inserted(part)), false)
-               AND ($5 OR coalesce(sum(pg_stat_get_live_tuples(part)), 0) = 0)
-        FROM unnest(c.oid || ARRAY(SELECT inhrelid FROM pg_inherits WHERE inhparent = c.oid)) part)
+       coalesce(has_schema_privilege(n.oid, 'USAGE') AND has_any_column_privilege(c.oid, 'SELECT') AND has_table_privilege(s.oid, 'SELECT'), false)
 FROM unnest($1::text[], $2::text[], $3::text[]) p (schemas, tables, fixed)
 JOIN pg_namespace n ON n.nspname LIKE p.schemas AND n.nspname NOT LIKE 'pg\_%' AND n.nspname <> 'information_schema'
 LEFT JOIN pg_class c ON c.relnamespace = n.oid AND c.relname LIKE p.tables AND c.relkind IN ('r', 'p') AND NOT c.relispartition
                     AND (p.fixed <> '' OR c.relname NOT LIKE 'walrelay\_%' AND c.relname NOT LIKE '%\_dead\_letter')
 LEFT JOIN pg_class s ON s.relnamespace = n.oid AND s.relname = $4
-LEFT JOIN pg_class d ON d.relnamespace = n.oid AND d.relname = (c.relname || '_dead_letter')::name
 WHERE c.oid IS NOT NULL OR p.fixed <> '' ORDER BY 1, 2, 3`
 
 func (s *Scanner) readTables(ctx context.Context, conn *pgx.Conn, c *Catalog) (err error) {
@@ -117,11 +131,9 @@ func (s *Scanner) readTables(ctx context.Context, conn *pgx.Conn, c *Catalog) (e
 	for _, p := range s.patterns {
 		schemas, tables, fixed = append(schemas, like.Replace(p.glob.Schema)), append(tables, like.Replace(p.glob.Name)), append(fixed, p.fixedName())
 	}
-	marks := s.template.Config.Relay.AfterPublish == checkpoint.Mark
-	rows, _ := conn.Query(ctx, tablesSQL, schemas, tables, fixed, table.StateTableName, marks)
+	rows, _ := conn.Query(ctx, tablesSQL, schemas, tables, fixed, table.StateTableName)
 	c.tables, err = pgx.CollectRows(rows, func(row pgx.CollectableRow) (t Table, err error) {
-		err = row.Scan(&t.OID, &t.Name.Schema, &t.Name.Name, &t.Prepared, &t.manyDeletes)
-		t.DeletesRows = t.manyDeletes && marks
+		err = row.Scan(&t.OID, &t.Name.Schema, &t.Name.Name, &t.Prepared)
 		found = append(found, t.Name.Schema)
 		return t, err
 	})
@@ -140,28 +152,29 @@ func (s *Scanner) readTables(ctx context.Context, conn *pgx.Conn, c *Catalog) (e
 	return err
 }
 
-// readSlotRecords finds the tables without a slot whose stream once saw the application delete
-// rows, or whose rows were deleted before any relay ran. A record changes only while there is a
-// slot, so it is read once after the slot is gone.
+// readSlotRecords reads the slot record of each table, except those that stream from the slot of their
+// recorded publication. A record changes only while there is a slot, so it is otherwise read once.
 func (s *Scanner) readSlotRecords(ctx context.Context, conn *pgx.Conn, c *Catalog) {
-	known := make(map[uint32]bool)
+	known := make(map[uint32]state.SlotRecord)
 	for i, t := range c.tables {
-		if t.hasSlot || !t.Prepared || s.template.Config.Relay.Mode != relay.Auto {
+		name := c.findPublication(t, nil)
+		_, hasSlot := c.slotOf(name)
+		if !t.Prepared || hasSlot && c.owners[name].oid == t.OID {
 			continue
 		}
-		deletes, cached := s.deleters[t.OID]
-		if !cached {
-			stored := state.For(&table.Outbox{Table: t.Name})
-			record, _, err := stored.ReadSlot(ctx, conn)
-			if err == nil && t.manyDeletes {
-				deletes, err = stored.NeverLed(ctx, conn, t.OID)
+		record, cached := s.records[t.OID]
+		if !cached || hasSlot {
+			var err error
+			record, _, err = state.For(&table.Outbox{Table: t.Name}).ReadSlot(ctx, conn)
+			if err != nil { // a locked or dropped schema must not fail the others; the next scan retries
+				c.tables[i].unreadable = true
+				continue
 			}
-			if err != nil {
-				continue // a locked or dropped schema must not fail the others; the next scan retries
-			}
-			deletes = deletes || record.DeletedAt != 0
 		}
-		known[t.OID], c.tables[i].DeletesRows = deletes, deletes || t.DeletesRows
+		c.tables[i].record = record
+		if !hasSlot {
+			known[t.OID] = record
+		}
 	}
-	s.deleters = known
+	s.records = known
 }

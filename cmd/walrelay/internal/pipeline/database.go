@@ -58,10 +58,12 @@ func Connect(ctx context.Context, cfg config.Config) (conn *pgx.Conn, id Identit
 	if err != nil {
 		return nil, id, err
 	}
-	if conn, err = postgres.Connect(ctx, c, 0); err != nil {
+	conn, err = postgres.Connect(ctx, c, 0)
+	if err != nil {
 		return nil, id, err
 	}
-	if id, err = identify(ctx, conn); err != nil {
+	id, err = identify(ctx, conn)
+	if err != nil {
 		conn.Close(ctx)
 		return nil, id, err
 	}

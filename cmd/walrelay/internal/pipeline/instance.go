@@ -61,7 +61,9 @@ func (p *Pipeline) newInstance() (err error) {
 		in.relay.Abort()
 		p.log.Error("relay panicked", "error", err, "stack", string(stack))
 	}}
-	o.Member.TableRemoved = p.tableRemoved
+	if p.Settings.TableOID != 0 {
+		o.Member.TableRemoved = p.tableRemoved
+	}
 	if in.relay, err = relay.New(o); err == nil {
 		p.current.Store(in)
 	}

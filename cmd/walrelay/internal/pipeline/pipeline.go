@@ -30,23 +30,22 @@ const (
 type Pipeline struct {
 	Settings config.Pipeline
 
-	group         *Group
-	db            *database
-	log           *slog.Logger
-	unit          leader.Unit
-	assignment    assignment
-	claimed       atomic.Bool
-	discovered    bool        // by OUTBOX_TABLES
-	missedDeletes atomic.Bool // this process polled the table while the application deleted rows
-	placed        atomic.Bool // it has been assigned to some replica
-	current       atomic.Pointer[instance]
-	failure       atomic.Pointer[relay.Failure] // nil unless the pipeline is failed
+	group      *Group
+	db         *database
+	log        *slog.Logger
+	unit       leader.Unit
+	assignment assignment
+	claimed    atomic.Bool
+	placed     atomic.Bool // it has been assigned to some replica
+	current    atomic.Pointer[instance]
+	failure    atomic.Pointer[relay.Failure] // nil unless the pipeline is failed
 }
 
 func (g *Group) newPipeline(settings config.Pipeline, db *database) *Pipeline {
 	table, _ := outbox.ParseTable(settings.Config.Outbox.Table) // relay.New reports an invalid name
 	p := &Pipeline{Settings: settings, group: g, db: db, log: g.log, unit: leader.NewUnit(table.String(), settings.Shard, max(1, settings.Config.Relay.Shards))}
-	if p.assignment.work.pipeline = settings.Name; settings.Name != "" {
+	p.assignment.work.pipeline = settings.Name
+	if settings.Name != "" {
 		p.log = slog.New(hintHandler{p.log.Handler(), settings.Name}).With("pipeline", settings.Name)
 	}
 	if settings.Shard != 0 {
@@ -86,7 +85,8 @@ func (p *Pipeline) supervise(ctx context.Context) error {
 	}
 	for err := p.group.claim(ctx, p); err != nil; err = p.group.claim(ctx, p) {
 		if !retry(err) {
-			if p.discard(); p.failure.Load() == nil {
+			p.discard()
+			if p.failure.Load() == nil {
 				return nil // cancelled during the first attempt
 			}
 			return err
@@ -106,7 +106,8 @@ func (p *Pipeline) supervise(ctx context.Context) error {
 		for err != nil && retry(err) {
 			err = p.newInstance()
 		}
-		if stopMonitor(); p.current.Load() == in {
+		stopMonitor()
+		if p.current.Load() == in {
 			return err // not restarted: ctx is cancelled
 		}
 	}
@@ -116,7 +117,8 @@ func (p *Pipeline) run(ctx context.Context, in *instance) error {
 	defer context.AfterFunc(p.group.aborted, in.relay.Abort)()
 	previous := p.failure.Load()
 	defer time.AfterFunc(recoveryTime, func() {
-		if previous != nil && p.failure.CompareAndSwap(previous, nil) {
+		recovered := previous != nil && p.failure.CompareAndSwap(previous, nil)
+		if recovered {
 			p.log.Info("pipeline restarted")
 		}
 	}).Stop()
@@ -164,12 +166,6 @@ func (p *Pipeline) Status() (s relay.Status) {
 	if f := p.failure.Load(); f != nil {
 		s.Phase, s.Since, s.Last = "failed", f.At, f
 		s.ToDo = slices.DeleteFunc(s.ToDo, func(t relay.ToDo) bool { return t.Command == "walrelay run" })
-	}
-	if p.missedDeletes.Load() {
-		s.ToDo = append(s.ToDo, relay.ToDo{
-			Text:    "Events may be missing: the application deleted unpublished rows while the table had no slot",
-			Command: "have the application resend them, and restart with RELAY_MODE=wal",
-		})
 	}
 	return Annotate(p.Settings, s)
 }

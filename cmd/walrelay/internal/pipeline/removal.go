@@ -21,14 +21,15 @@ const (
 // often fails before the next scan notices that.
 func (p *Pipeline) tableRemoved() (removed bool) {
 	name, err := outbox.ParseTable(p.Settings.Config.Outbox.Table)
-	if err != nil || !p.discovered || p.db.unavailable.Load() != nil {
+	if err != nil || p.Settings.TableOID == 0 || p.db.unavailable.Load() != nil {
 		return false
 	}
 	ctx, done := context.WithTimeout(p.group.aborted, removalCheckTimeout)
 	defer done()
 	err = p.db.queries.With(ctx, func(conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, `/* walrelay:table-removed */
-SELECT NOT EXISTS (SELECT FROM pg_tables WHERE schemaname = $1 AND tablename = $2)`, name.Schema, name.Name).Scan(&removed)
+SELECT NOT EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE nspname = $1 AND relname = $2 AND c.oid = $3)`,
+			name.Schema, name.Name, p.Settings.TableOID).Scan(&removed)
 	})
 	return err == nil && removed
 }

@@ -17,12 +17,16 @@ func TestStreamOfARemovedTableRaisesNoAlarm(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.Set("RELAY_MODE", "auto"))
 	var output fixture.Log
-	g, err := NewGroup([]config.Pipeline{{Name: "a", Config: f.Config(t)}}, "", slog.New(slog.NewTextHandler(&output, nil)), func(size.Bytes) {})
+	var oid uint32
+	conn := f.DB.Connect(t)
+	if err := conn.QueryRow(t.Context(), "SELECT 'outbox'::regclass::oid").Scan(&oid); err != nil {
+		t.Fatal(err)
+	}
+	g, err := NewGroup([]config.Pipeline{{Name: "a", Config: f.Config(t), TableOID: oid}}, "", slog.New(slog.NewTextHandler(&output, nil)), func(size.Bytes) {})
 	if err != nil {
 		t.Fatal(err)
 	}
 	p := g.relays()[0]
-	p.discovered = true
 	first := p.current.Load()
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
@@ -30,7 +34,6 @@ func TestStreamOfARemovedTableRaisesNoAlarm(t *testing.T) {
 	defer stop()
 	running.Go(func() { _ = g.Run(ctx) }) // it reports the missing table
 	fixture.Await(t, "streaming", func() bool { return p.Status().Phase == "streaming" })
-	conn := f.DB.Connect(t)
 	fixture.Await(t, "DROP TABLE, which can deadlock", func() bool {
 		_, err := conn.Exec(ctx, "DROP TABLE outbox CASCADE")
 		return err == nil

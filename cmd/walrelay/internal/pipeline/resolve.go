@@ -59,6 +59,29 @@ func selected(all []config.Pipeline, selection string) (some []config.Pipeline) 
 	return some
 }
 
+// RecordOwners stores which table each publication of the selected templates serves. It is the last
+// step of walrelay migrate up, because the relay's role need not own the publications.
+func RecordOwners(ctx context.Context, all []config.Pipeline, selection string) error {
+	for _, p := range selected(all, selection) {
+		if !p.Discovers() {
+			continue
+		}
+		conn, _, err := Connect(ctx, p.Config)
+		if err != nil {
+			return p.Wrap(err)
+		}
+		catalog, err := discovery.NewScanner(p).Scan(ctx, conn)
+		if err == nil {
+			err = catalog.RecordOwners(ctx, conn)
+		}
+		conn.Close(ctx)
+		if err != nil {
+			return p.Wrap(err)
+		}
+	}
+	return nil
+}
+
 func scanOnce(ctx context.Context, template config.Pipeline) (*discovery.Catalog, error) {
 	conn, _, err := Connect(ctx, template.Config)
 	if err != nil {

@@ -29,9 +29,8 @@ type watcher struct {
 	scanned  chan struct{} // closed after the first attempt
 
 	// Only run uses these.
-	running       map[string]tablePipeline // by name
-	warned        []string
-	missedDeletes map[uint32]bool // by table OID; see Pipeline.missedDeletes
+	running map[string]tablePipeline // by name
+	warned  []string
 }
 
 // tablePipeline is a running pipeline and the entry from which it was configured.
@@ -49,7 +48,7 @@ func (g *Group) newWatcher(template config.Pipeline, db *database) *watcher {
 	registry, _ := health.newRegistry()
 	health.current.Store(&instance{registry: registry})
 	return &watcher{template: template, scanner: discovery.NewScanner(template), earlier: g.watchers, health: health,
-		scanned: make(chan struct{}), running: map[string]tablePipeline{}, missedDeletes: map[uint32]bool{}}
+		scanned: make(chan struct{}), running: map[string]tablePipeline{}}
 }
 
 // run scans until ctx is cancelled. If a scan fails, the running pipelines continue.
@@ -78,8 +77,12 @@ func (w *watcher) run(ctx context.Context) {
 func (w *watcher) reconcile(ctx context.Context) error {
 	var catalog *discovery.Catalog
 	err := w.health.db.queries.With(ctx, func(conn *pgx.Conn) (err error) {
-		if catalog, err = w.scanner.Scan(ctx, conn); err != nil {
+		catalog, err = w.scanner.Scan(ctx, conn)
+		if err != nil {
 			return err
+		}
+		if err := catalog.RecordOwners(ctx, conn); err != nil {
+			w.health.log.Debug("cannot record the owner of a publication", "error", err) // another replica may be faster
 		}
 		return catalog.CleanUp(ctx, conn, w.health.log)
 	})
@@ -108,10 +111,8 @@ func (w *watcher) stopOutdated(entries []discovery.Entry) {
 	for name, p := range w.running {
 		if !slices.ContainsFunc(entries, p.serves) {
 			w.health.group.log.Info("stopping: the table was dropped, renamed or reconfigured", "pipeline", name)
-			if i := slices.IndexFunc(entries, func(e discovery.Entry) bool { return e.Table.OID == p.entry.Table.OID }); i < 0 {
+			if !slices.ContainsFunc(entries, func(e discovery.Entry) bool { return e.Table.OID == p.entry.Table.OID }) {
 				p.pipeline.reportRemoval()
-			} else if p.entry.PollingReason != "" && entries[i].Table.DeletesRows {
-				w.missedDeletes[p.entry.Table.OID] = true
 			}
 			stopping.Go(p.stop)
 			delete(w.running, name)
@@ -124,7 +125,8 @@ func (w *watcher) stopOutdated(entries []discovery.Entry) {
 // state table existed is restarted when they do, instead of waiting for its backoff.
 func (p tablePipeline) serves(e discovery.Entry) bool {
 	was, is := p.entry.Table, e.Table
-	return was.Name == is.Name && was.Slot == is.Slot && (p.entry.PollingReason == "") == (e.PollingReason == "") && (was.Prepared || !is.Prepared)
+	same := was.OID == is.OID && was.Name == is.Name && was.Slot == is.Slot
+	return same && !e.OverBudget && (p.entry.PollingReason == "") == (e.PollingReason == "") && (was.Prepared || !is.Prepared)
 }
 
 func (w *watcher) startNew(ctx context.Context, entries []discovery.Entry) error {
@@ -132,7 +134,7 @@ func (w *watcher) startNew(ctx context.Context, entries []discovery.Entry) error
 	var errs []error
 	for _, e := range entries {
 		name := w.template.TablePipeline(e.Table.Name.String())
-		if _, running := w.running[name]; running || e.Table.Migrating || !config.Selects(g.selection, name) || ctx.Err() != nil {
+		if _, running := w.running[name]; running || e.Waits() || e.OverBudget || !config.Selects(g.selection, name) || ctx.Err() != nil {
 			continue
 		}
 		if err := w.template.CheckCapacity(len(g.relays()) + 1); err != nil {
@@ -149,8 +151,6 @@ func (w *watcher) startNew(ctx context.Context, entries []discovery.Entry) error
 			continue
 		}
 		p.log.Info("table discovered", "table", e.Table.Name.String(), "mode", settings.Config.Relay.Mode)
-		p.discovered = true
-		p.missedDeletes.Store(w.missedDeletes[e.Table.OID])
 		w.running[name] = tablePipeline{e, p, g.start(ctx, p)}
 	}
 	return errors.Join(errs...)
