@@ -115,7 +115,7 @@ func (m *Manager) AwaitWriters(ctx context.Context, sql *pgx.Conn) error {
 		limited, done := postgres.WithTimeout(ctx)
 		defer done()
 		var text string
-		if err = sql.QueryRow(limited, "/* walrelay:running */ SELECT "+what+"::text").Scan(&text); err != nil {
+		if err := sql.QueryRow(limited, "/* walrelay:running */ SELECT "+what+"::text").Scan(&text); err != nil {
 			return 0, fmt.Errorf("check for running transactions: %w", err)
 		}
 		_, err = fmt.Sscan(text, &n)
@@ -131,7 +131,8 @@ func (m *Manager) AwaitWriters(ctx context.Context, sql *pgx.Conn) error {
 			return err
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("slot %q is not ready: a transaction whose rows it may lack has not ended within %v: %s", m.Names.Slot(), createTimeout, blocker(ctx, sql))
+			return fmt.Errorf("slot %q is not ready: a transaction whose rows it may lack has not ended within %v: %s",
+				m.Names.Slot(), createTimeout, blocker(ctx, sql))
 		}
 		if err := postgres.Sleep(ctx, writerPoll); err != nil {
 			return err

@@ -94,8 +94,9 @@ func (m *Manager) checkUsable(w Status, database string) error {
 		// Since PostgreSQL 15 such a slot sends prepared transactions regardless of the client's
 		// options.
 		return &postgres.ModeError{
-			Cause:  "slot_lost",
-			Reason: fmt.Sprintf("slot %q was created with two_phase: PostgreSQL would send the rows of prepared transactions before they are committed", m.Names.Slot()),
+			Cause: "slot_lost",
+			Reason: fmt.Sprintf("slot %q was created with two_phase: PostgreSQL would send the rows of prepared transactions before they are committed",
+				m.Names.Slot()),
 			Remedy: "set REPLICATION_SLOT to another name; or, if no other consumer needs the slot and it holds no event whose row is deleted, " + advice,
 		}
 	}
@@ -107,7 +108,8 @@ func (m *Manager) ReplaceAdvice() string {
 	if m.Outbox.AfterPublish == checkpoint.Keep {
 		return DropSQL(m.Names.Slot()) + " and publish the events that it held as in docs/modes.md#recovery-with-keep"
 	}
-	return fmt.Sprintf("SELECT pg_drop_replication_slot('%s') and start walrelay again: it publishes the pending rows from the table and creates a new slot (without table walrelay_state: publish or mark them first, %s)",
+	return fmt.Sprintf("SELECT pg_drop_replication_slot('%s') and start walrelay again: it publishes the pending rows from the table and creates a new slot "+
+		"(without table walrelay_state: publish or mark them first, %s)",
 		m.Names.Slot(), m.Outbox.CountPendingSQL())
 }
 
@@ -124,7 +126,8 @@ func (m *Manager) OverLimit(w Status) string {
 	case m.MaxRetainedWAL > 0 && retained > uint64(m.MaxRetainedWAL):
 		return fmt.Sprintf("slot %q retains %v of WAL, more than REPLICATION_MAX_RETAINED_WAL=%v", m.Names.Slot(), size.Bytes(retained>>20<<20), m.MaxRetainedWAL)
 	case w.SafeWALSize >= 0 && w.KeepSize > 0 && w.SafeWALSize < w.KeepSize/keepShare:
-		return fmt.Sprintf("slot %q is about to be lost: %v of max_slot_wal_keep_size=%v are left", m.Names.Slot(), size.Bytes(w.SafeWALSize>>20<<20), size.Bytes(w.KeepSize))
+		return fmt.Sprintf("slot %q is about to be lost: %v of max_slot_wal_keep_size=%v are left",
+			m.Names.Slot(), size.Bytes(w.SafeWALSize>>20<<20), size.Bytes(w.KeepSize))
 	}
 	return ""
 }

@@ -173,7 +173,8 @@ func NameFor(t outbox.Table) string {
 		name = DefaultName + "_" + t.Schema + "_" + t.Name
 	}
 	name = strings.Map(func(r rune) rune {
-		if r = unicode.ToLower(r); r >= 'a' && r <= 'z' || r >= '0' && r <= '9' {
+		r = unicode.ToLower(r)
+		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' {
 			return r
 		}
 		return '_'

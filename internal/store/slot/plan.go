@@ -72,7 +72,8 @@ func (k *Planner) skipConsequence(ctx context.Context) (string, error) {
 	case err != nil:
 		return "", err
 	case !known && k.Outbox.AfterPublish == checkpoint.Keep:
-		return "RELAY_AFTER_PUBLISH=keep does not mark rows, so unpublished rows cannot be identified: they are LOST to the stream and are not published automatically.", nil
+		return "RELAY_AFTER_PUBLISH=keep does not mark rows, so unpublished rows cannot be identified: " +
+			"they are LOST to the stream and are not published automatically.", nil
 	case !known:
 		return fmt.Sprintf("The pending rows of %s could not be counted. They would no longer be streamed.", k.Outbox.Table), nil
 	case rows == "":
@@ -122,12 +123,14 @@ func (k *Planner) Drop(ctx context.Context, name string) (p Plan, err error) {
 	if err != nil && !foreign {
 		return p, err
 	}
-	if foreign = foreign || name != k.Slot; foreign {
+	foreign = foreign || name != k.Slot
+	if foreign {
 		what := "a physical slot, of a standby or a backup"
 		if s.Plugin != "physical" {
 			what = fmt.Sprintf("a slot of database %q with plugin %s", s.Database, s.Plugin)
 		}
-		p.Consequences = append(p.Consequences, fmt.Sprintf("It is NOT THE SLOT OF THIS RELAY (REPLICATION_SLOT=%s), but %s. Its reader loses %s of unread WAL and may have to be reinitialised.", k.Slot, what, size.About(s.LagBytes)))
+		p.Consequences = append(p.Consequences, fmt.Sprintf("It is NOT THE SLOT OF THIS RELAY (REPLICATION_SLOT=%s), but %s. "+
+			"Its reader loses %s of unread WAL and may have to be reinitialised.", k.Slot, what, size.About(s.LagBytes)))
 	} else {
 		text, err := k.skipConsequence(ctx)
 		if err != nil {
@@ -266,7 +269,8 @@ func (k *Planner) Advance(ctx context.Context, to pglogrepl.LSN) (p Plan, err er
 	if settings.Failover && settings.Blocked() != "" {
 		return p, fmt.Errorf("slot %q cannot be advanced: %s: %s", k.Slot, settings.Blocked(), UnavailableAdvice)
 	}
-	p = Plan{Title: fmt.Sprintf("Advance slot %q from %v to %v, over %s of WAL.", k.Slot, s.Confirmed, to, size.About(uint64(to-s.Confirmed))), Done: fmt.Sprintf("slot %q begins at %v", k.Slot, to)}
+	p = Plan{Title: fmt.Sprintf("Advance slot %q from %v to %v, over %s of WAL.", k.Slot, s.Confirmed, to, size.About(uint64(to-s.Confirmed))),
+		Done: fmt.Sprintf("slot %q begins at %v", k.Slot, to)}
 	text, err := k.skipConsequence(ctx)
 	if err != nil {
 		return p, err
@@ -282,7 +286,8 @@ func (k *Planner) Advance(ctx context.Context, to pglogrepl.LSN) (p Plan, err er
 	p.Do = func(ctx context.Context) error {
 		// Grace exceeds the timeout of Apply, so a relay that has started meanwhile is not
 		// terminated.
-		return k.explain(k.Slot, Apply(ctx, k.Conn, k.Log, Change{Slot: k.Slot, Owner: k.owner(), AdvanceTo: to, Reason: "walrelay slot advance", Grace: 2 * releaseTimeout}))
+		return k.explain(k.Slot, Apply(ctx, k.Conn, k.Log, Change{Slot: k.Slot, Owner: k.owner(), AdvanceTo: to,
+			Reason: "walrelay slot advance", Grace: 2 * releaseTimeout}))
 	}
 	return p, nil
 }

@@ -57,7 +57,8 @@ func (m *Manager) EnsurePublication(ctx context.Context, sql *pgx.Conn, w Status
 			}
 		}
 		m.Log.Info("publication created", "publication", m.Names.Publication(), "table", m.Outbox.Table.String())
-		if w, err = m.Status(ctx, sql); err != nil {
+		w, err = m.Status(ctx, sql)
+		if err != nil {
 			return err
 		}
 	}
@@ -92,8 +93,9 @@ func (m *Manager) CheckPublication(w Status, v table.Info) error {
 		}
 	case len(w.otherOutboxes) > 0:
 		return &postgres.ModeError{
-			Cause:  "publication",
-			Reason: fmt.Sprintf("publication %q does not publish table %s: it belongs to %s", m.Names.Publication(), m.Outbox.Table, table.FormatNames(w.otherOutboxes)),
+			Cause: "publication",
+			Reason: fmt.Sprintf("publication %q does not publish table %s: it belongs to %s",
+				m.Names.Publication(), m.Outbox.Table, table.FormatNames(w.otherOutboxes)),
 			Remedy: NamesAdvice(m.Outbox.Table),
 		}
 	case !w.Inserts:
@@ -106,7 +108,8 @@ func (m *Manager) CheckPublication(w Status, v table.Info) error {
 		return &postgres.ModeError{
 			Cause:  "publication",
 			Reason: fmt.Sprintf("publication %q does not publish table %s", m.Names.Publication(), m.Outbox.Table),
-			Remedy: fmt.Sprintf("ALTER PUBLICATION %s ADD TABLE %s; for a partitioned table also ALTER PUBLICATION %s SET (publish_via_partition_root = true)%s", name, m.Outbox.Table.SQL(), name, missed),
+			Remedy: fmt.Sprintf("ALTER PUBLICATION %s ADD TABLE %s; for a partitioned table also ALTER PUBLICATION %s SET (publish_via_partition_root = true)%s",
+				name, m.Outbox.Table.SQL(), name, missed),
 		}
 	case !w.Member:
 		return &postgres.ModeError{

@@ -26,8 +26,9 @@ func (m *Manager) checkShardPublication(w Status, v table.Info) error {
 		return nil
 	}
 	return &postgres.ModeError{
-		Cause:  "publication",
-		Reason: fmt.Sprintf("publication %q is missing or does not publish exactly the rows of shard %v of table %s", m.Names.Publication(), m.Outbox.Shard, m.Outbox.Table),
+		Cause: "publication",
+		Reason: fmt.Sprintf("publication %q is missing or does not publish exactly the rows of shard %v of table %s",
+			m.Names.Publication(), m.Outbox.Shard, m.Outbox.Table),
 		Remedy: fmt.Sprintf("run walrelay reshard %d as the owner of the table, which creates or corrects the publications", m.Outbox.Shard.Count),
 	}
 }
@@ -43,7 +44,8 @@ func (m *Manager) RepairShardPublications(ctx context.Context, conn *pgx.Conn, c
 	return m.eachPublication(ctx, conn, count, (*Manager).repairPublication)
 }
 
-func (m *Manager) eachPublication(ctx context.Context, conn *pgx.Conn, count int, f func(*Manager, context.Context, *pgx.Conn, Status, table.Info) error) error {
+func (m *Manager) eachPublication(ctx context.Context, conn *pgx.Conn, count int,
+	f func(*Manager, context.Context, *pgx.Conn, Status, table.Info) error) error {
 	for _, id := range shard.All(count) {
 		part := m.ForShard(id)
 		v, err := part.Outbox.Describe(ctx, conn)

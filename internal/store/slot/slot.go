@@ -42,7 +42,8 @@ func List(ctx context.Context, conn *pgx.Conn) ([]Slot, error) {
 SELECT s.slot_name::text, coalesce(s.plugin::text, 'physical'), coalesce(s.database::text, ''),
        coalesce(greatest(pg_wal_lsn_diff(w.at, s.restart_lsn), 0), 0)::bigint,
        coalesce(greatest(pg_wal_lsn_diff(w.at, coalesce(s.confirmed_flush_lsn, s.restart_lsn)), 0), 0)::bigint,
-       coalesce(s.wal_status, CASE WHEN s.restart_lsn IS NULL THEN 'unused' ELSE '' END), coalesce(to_jsonb(s)->>'invalidation_reason', ''), coalesce(s.active_pid, 0),
+       coalesce(s.wal_status, CASE WHEN s.restart_lsn IS NULL THEN 'unused' ELSE '' END),
+       coalesce(to_jsonb(s)->>'invalidation_reason', ''), coalesce(s.active_pid, 0),
        coalesce(r.application_name || coalesce(' at ' || host(r.client_addr), CASE r.client_port WHEN -1 THEN ' at a socket' ELSE '' END), ''),
        coalesce(s.confirmed_flush_lsn, '0/0')
 FROM (SELECT CASE WHEN EXISTS (SELECT FROM pg_replication_slots) THEN `+currentLSNSQL+` END AS at) w, pg_replication_slots s

@@ -16,9 +16,11 @@ func CheckStandbys(w Status) error {
 		return nil
 	}
 	return &postgres.ModeError{
-		Cause:  "synchronous_standby",
-		Reason: fmt.Sprintf("synchronous_standby_names = '%s' makes this relay a synchronous standby: commits would wait for Kafka and return without a replica", w.Standbys),
-		Remedy: fmt.Sprintf("name your standbys in synchronous_standby_names instead of '*', leaving out %s (Patroni's synchronous_mode_strict sets '*' while no replica is available: restore one)", postgres.ApplicationName),
+		Cause: "synchronous_standby",
+		Reason: fmt.Sprintf("synchronous_standby_names = '%s' makes this relay a synchronous standby: "+
+			"commits would wait for Kafka and return without a replica", w.Standbys),
+		Remedy: fmt.Sprintf("name your standbys in synchronous_standby_names instead of '*', leaving out %s "+
+			"(Patroni's synchronous_mode_strict sets '*' while no replica is available: restore one)", postgres.ApplicationName),
 	}
 }
 

@@ -123,7 +123,8 @@ func (m *Manager) Status(ctx context.Context, conn *pgx.Conn) (Status, error) {
 	sent := time.Now()
 	w := Status{At: sent}
 	var clock time.Time
-	err := postgres.Query(ctx, conn, statusSQL, m.Outbox.Table.SQL(), m.Names.Publication(), m.Outbox.Table.Schema, m.Outbox.Table.Name, m.Names.Slot(), m.columnNames()).
+	err := postgres.Query(ctx, conn, statusSQL, m.Outbox.Table.SQL(), m.Names.Publication(),
+		m.Outbox.Table.Schema, m.Outbox.Table.Name, m.Names.Slot(), m.columnNames()).
 		Scan(&w.TableOID, &w.Current, &w.Publication, &w.Inserts, &w.ViaRoot, &w.Member, &w.RowFilter, &w.MissingColumns,
 			&w.Slot, &w.Plugin, &w.TwoPhase, &w.SlotDatabase, &w.ActivePID, &w.ConfirmedFlush, &w.Restart, &w.WALStatus, &w.SafeWALSize, &w.KeepSize,
 			&w.Invalidation, &w.Standbys, &clock, &w.Version, &w.RecentlyPublished, &w.UnloggedPartitions, &w.child)
@@ -161,7 +162,8 @@ func (m *Manager) Find(ctx context.Context, conn *pgx.Conn) (Status, error) {
 // every prefix is included, because a column name can contain dots.
 func (m *Manager) columnNames() (all []string) {
 	c := m.Outbox.Columns
-	names := append([]string{c.ID, c.EventID, c.AggregateType, c.AggregateID, c.EventType, c.Payload, c.Headers, c.Topic, c.PartitionKey, c.CreatedAt, c.PublishedAt}, m.Outbox.ExtraColumns...)
+	names := append([]string{c.ID, c.EventID, c.AggregateType, c.AggregateID, c.EventType, c.Payload,
+		c.Headers, c.Topic, c.PartitionKey, c.CreatedAt, c.PublishedAt}, m.Outbox.ExtraColumns...)
 	for _, name := range names {
 		for i := range name {
 			if name[i] == '.' {
