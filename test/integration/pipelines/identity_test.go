@@ -138,7 +138,7 @@ func TestTablesBeyondTheConnectionBudgetAreNamed(t *testing.T) {
 	limit("8")
 	p := fixture.Command(t, ts.env, "run")
 	ts.publish(t, "t_a")
-	awaitStatus(t, ts.env, p, "not published: t_b.outbox")
+	awaitLog(t, p, "not published: t_b.outbox")
 	awaitMetric(t, p, `walrelay_pipeline_failed{pipeline="OUTBOX_TABLES"} 1`)
 	limit("12")
 	ts.publish(t, "t_b")
