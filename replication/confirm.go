@@ -124,6 +124,9 @@ func (x *settling) approve(ctx context.Context, conn *pgx.Conn) error {
 // locked, it skips the write, so that publishing continues. Another process may then find
 // the slot past the stored LSN and report a WAL gap that does not exist.
 func (x *session) storeRecord(ctx context.Context, conn *pgx.Conn, lsn pglogrepl.LSN) error {
+	if removed := x.shared.TableRemoved; removed != nil && removed() { // after a swap of schemas, the name leads to another table's state
+		return fmt.Errorf("table %s was dropped or renamed", x.outbox.Table)
+	}
 	r := x.record
 	r.Slot, r.Confirmed, r.DeletedAt = x.outbox.Names.Slot(), max(lsn, r.Confirmed), x.source.deletedAt.Load()
 	var err error

@@ -109,6 +109,23 @@ func TestSwappedTenantsKeepTheirSlots(t *testing.T) {
 	noGap(t, p)
 }
 
+func TestSwapUnderLoadReportsNoGap(t *testing.T) {
+	t.Parallel()
+	ts := newTenants(t)
+	ts.add(t, "t_a", "t_b")
+	p := fixture.Command(t, ts.env, "run")
+	awaitStreaming(t, p, "t_a.outbox")
+	awaitStreaming(t, p, "t_b.outbox")
+	ts.publish(t, "t_a", "t_b")
+	ts.DB.Exec(t, "ALTER SCHEMA t_a RENAME TO x; ALTER SCHEMA t_b RENAME TO t_a; ALTER SCHEMA x RENAME TO t_b")
+	fixture.Await(t, "both new pipelines", func() bool {
+		ts.write(t, "t_a", "1")
+		return strings.Count(p.Log(), "table discovered") == 4
+	})
+	ts.publish(t, "t_a", "t_b")
+	noGap(t, p)
+}
+
 func TestRenamedTenantMovesToItsOwnShardedPipeline(t *testing.T) {
 	t.Parallel()
 	ts := newTenants(t, keepAll...)
