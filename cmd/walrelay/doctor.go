@@ -18,6 +18,7 @@ func doctorCommand() *cobra.Command {
 		Long: `Checks what "walrelay run" needs with the current environment: the settings, PostgreSQL (table,
 publication and slot), Kafka and the schema registry. Each check reports ok, warn, fail, or skip if
 it is not needed or could not be performed. Fixes are printed below the check.
+The output ends with the open items of the production checklist, which do not affect the exit code.
 
 It commits no changes. It tests writes in a transaction that it rolls back, so triggers on the
 outbox fire. The exit code is 1 if any check fails.`,
@@ -26,14 +27,26 @@ outbox fire. The exit code is 1 if any check fails.`,
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			out := cmd.OutOrStdout()
-			if asJSON {
-				all := []doctor.Finding{}
-				passed := doctor.RunAll(cmd.Context(), os.Environ(), selectedPipeline(cmd.Context()), func(f doctor.Finding) { all = append(all, f) })
-				return errors.Join(printer.FindingsJSON(out, passed, all), exitStatus(passed))
-			}
 			p := &printer.Findings{Out: out}
-			passed := doctor.RunAll(cmd.Context(), os.Environ(), selectedPipeline(cmd.Context()), p.Print)
-			return errors.Join(p.Summary(), exitStatus(passed))
+			findings, checklist := []doctor.Finding{}, []doctor.Finding{}
+			passed := doctor.RunAll(cmd.Context(), os.Environ(), selectedPipeline(cmd.Context()), func(f doctor.Finding) {
+				switch {
+				case f.Status == doctor.ToDo:
+					checklist = append(checklist, f)
+				case asJSON:
+					findings = append(findings, f)
+				default:
+					p.Print(f)
+				}
+			})
+			if asJSON {
+				return errors.Join(printer.FindingsJSON(out, passed, findings, checklist), exitStatus(passed))
+			}
+			err := p.Summary()
+			for _, item := range checklist {
+				p.Print(item)
+			}
+			return errors.Join(err, exitStatus(passed))
 		},
 	}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print one JSON object")

@@ -45,6 +45,7 @@ func (c *cluster) create(ctx context.Context, missing []topic, guess bool) bool 
 					t.configs[config.Name] = *config.Value
 				}
 			}
+			c.checked = append(c.checked, t)
 			good = c.checkNewTopic(t) && good
 		case errors.Is(err, kerr.TopicAlreadyExists):
 		case errors.Is(err, kerr.TopicAuthorizationFailed), errors.Is(err, kerr.ClusterAuthorizationFailed):

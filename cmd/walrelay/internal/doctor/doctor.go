@@ -19,6 +19,7 @@ const (
 	Warn Status = "warn" // the relay would run, but degraded or at risk
 	Fail Status = "fail" // some or all events would not be published
 	Skip Status = "skip" // the check could not run or does not apply
+	ToDo Status = "todo" // an open item of the production checklist
 )
 
 // Finding is the result of one check, with the steps that fix a problem.
@@ -39,6 +40,7 @@ const (
 	PostgreSQL Part = "postgresql"
 	Kafka      Part = "kafka"
 	Pipelines  Part = "pipelines"
+	Production Part = "production" // the checklist, whose findings all have the status ToDo
 )
 
 // Step is one step of a fix.
@@ -74,6 +76,9 @@ type Options struct {
 func Run(ctx context.Context, o Options) bool {
 	e := &checker{cfg: o.Config, found: o.Found, part: Settings}
 	blocked := e.settings(ctx, o)
+	if len(o.Problems) == 0 {
+		e.settingsChecklist()
+	}
 	var routes routes
 	if e.part = PostgreSQL; blocked[PostgreSQL] {
 		e.skip("all", "correct the settings first")

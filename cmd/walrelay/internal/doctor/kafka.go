@@ -30,7 +30,8 @@ type cluster struct {
 	*checker
 	client  *kgo.Client
 	brokers []kmsg.MetadataResponseBroker
-	alive   int // node id of a reachable broker
+	alive   int     // node id of a reachable broker
+	checked []topic // for the production checklist
 
 	minISRCapped bool
 }
@@ -62,6 +63,7 @@ func (e *checker) kafka(ctx context.Context, routes routes) {
 	c.checkClock(ctx)
 	c.checkProducer(ctx)
 	c.minISRCapped = c.capsMinISR(ctx)
+	defer c.topicChecklist()
 	c.topics(ctx, routes)
 	if deadLetterTopic := e.cfg.Relay.DeadLetterTopic; deadLetterTopic != "" && !slices.Contains(routes.topics, deadLetterTopic) {
 		routes.topics, routes.guess = []string{deadLetterTopic}, false

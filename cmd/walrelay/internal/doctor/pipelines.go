@@ -35,10 +35,22 @@ func RunAll(ctx context.Context, environ []string, selection string, found func(
 		resolved = pipeline.Resolve(ctx, all, selection)
 	}
 	all = resolved.Pipelines
+	var checklist []Finding
 	for _, p := range all {
-		if !Run(ctx, Options{Config: p.Config, Found: func(f Finding) { found(f.forPipeline(p.Name)) }}) {
+		report := func(f Finding) {
+			if f.Status == ToDo {
+				f.Pipeline = p.Name
+				checklist = append(checklist, f)
+				return
+			}
+			found(f.forPipeline(p.Name))
+		}
+		if !Run(ctx, Options{Config: p.Config, Found: report}) {
 			e.failed = true
 		}
+	}
+	for _, item := range mergeChecklists(checklist, len(all), selection != "") {
+		found(item)
 	}
 	for _, text := range warnings {
 		e.warn("environment", text)

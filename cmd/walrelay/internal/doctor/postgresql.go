@@ -59,6 +59,7 @@ func (e *checker) postgresql(ctx context.Context) routes {
 		e.skip("the rest", "requires a supported server")
 		return routes{}
 	}
+	d.connectionChecklist()
 	return d.runChecks(ctx)
 }
 

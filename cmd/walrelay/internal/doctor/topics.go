@@ -66,6 +66,7 @@ func (c *cluster) topics(ctx context.Context, r routes) {
 		}
 	}
 	c.configs(ctx, existing)
+	c.checked = append(c.checked, existing...)
 	good := refused == 0
 	for _, t := range existing {
 		good = c.writable(t) && good

@@ -20,7 +20,10 @@ type Findings struct {
 // findingIndent is the column at which a finding's text starts.
 const findingIndent = 20
 
-var partTitles = map[doctor.Part]string{doctor.Settings: "Settings", doctor.PostgreSQL: "PostgreSQL", doctor.Kafka: "Kafka", doctor.Pipelines: "All pipelines"}
+var partTitles = map[doctor.Part]string{
+	doctor.Settings: "Settings", doctor.PostgreSQL: "PostgreSQL", doctor.Kafka: "Kafka", doctor.Pipelines: "All pipelines",
+	doctor.Production: "Before production (docs/production.md)",
+}
 
 // Print writes a finding and the steps of its fix. Steps are not wrapped, so they can be pasted.
 func (p *Findings) Print(f doctor.Finding) {
@@ -64,7 +67,7 @@ func prompt(how doctor.How, i int) string {
 	return "do"
 }
 
-// Summary prints the closing line.
+// Summary prints the line that sums up the checks.
 func (p *Findings) Summary() (err error) {
 	failed, warned := p.counts[doctor.Fail], p.counts[doctor.Warn]
 	fmt.Fprintln(p.Out)
@@ -98,12 +101,13 @@ func tally(failed, warned int) string {
 }
 
 // FindingsJSON writes the JSON report.
-func FindingsJSON(w io.Writer, passed bool, all []doctor.Finding) error {
+func FindingsJSON(w io.Writer, passed bool, all, checklist []doctor.Finding) error {
 	enc := json.NewEncoder(w)
 	enc.SetEscapeHTML(false)
 	enc.SetIndent("", "  ")
 	return enc.Encode(struct {
-		Passed   bool             `json:"well"`
-		Findings []doctor.Finding `json:"findings"`
-	}{passed, all})
+		Passed    bool             `json:"well"`
+		Findings  []doctor.Finding `json:"findings"`
+		Checklist []doctor.Finding `json:"checklist"`
+	}{passed, all, checklist})
 }

@@ -1,0 +1,87 @@
+package doctor
+
+import (
+	"crypto/tls"
+	"fmt"
+	"net"
+	"slices"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/format/identity"
+)
+
+// todo reports an open item of the checklist in docs/production.md. The relay works without it, so
+// it is neither a warning nor a failure.
+func (e *checker) todo(check, text string, fix ...Step) {
+	e.found(Finding{Part: Production, Check: check, Status: ToDo, Text: text, Fix: fix})
+}
+
+// settingsChecklist reports the open items that the settings alone reveal.
+func (e *checker) settingsChecklist() {
+	if r := e.cfg.Router; r.Topic == "" && r.TopicMap == "" && r.Format != string(identity.Debezium) {
+		e.todo("order", "by default each event type has its own topic, so the events of one aggregate are not ordered across types",
+			do("choose the topics before there are consumers: ROUTER_TOPIC={service}.{aggregate} keeps that order"))
+	}
+	if e.cfg.Relay.AfterPublish == checkpoint.Mark && e.cfg.Relay.Retention == 0 {
+		e.todo("retention", "the relay never deletes published rows, so the outbox table keeps growing",
+			set("OUTBOX_RETENTION=7d"), do("apply walrelay migrate role again, which grants DELETE"))
+	}
+	if !e.cfg.Kafka.TLS.Enabled {
+		e.todo("kafka tls", "connections to Kafka are not encrypted", set("KAFKA_TLS=true"))
+	}
+	if host, _, err := net.SplitHostPort(e.cfg.HTTP.Addr); err != nil || host == "localhost" || net.ParseIP(host).IsLoopback() {
+		e.todo("metrics", fmt.Sprintf("HTTP_ADDR is %s, so Prometheus cannot scrape the relay from another host", e.cfg.HTTP.Addr), set("HTTP_ADDR=:8080"))
+	}
+}
+
+// connectionChecklist reports the open items of the PostgreSQL connection. A local connection needs
+// no TLS, and may lead to a proxy that adds it.
+func (d *database) connectionChecklist() {
+	conn := d.conn.PgConn()
+	if conn.ParameterStatus("is_superuser") == "on" {
+		d.todo("role", "the relay connects as a superuser", do("create a role with walrelay migrate role, and use it in DATABASE_URL"))
+	}
+	_, encrypted := conn.Conn().(*tls.Conn)
+	if remote, ok := conn.Conn().RemoteAddr().(*net.TCPAddr); ok && !encrypted && !remote.IP.IsLoopback() {
+		d.todo("postgres tls", "connections to PostgreSQL are not encrypted", do("enable TLS on the server, and add sslmode=verify-full to DATABASE_URL"))
+	}
+}
+
+// topicChecklist reports existing and future topics that are not replicated safely.
+func (c *cluster) topicChecklist() {
+	var single, unsynced []string
+	for _, t := range c.checked {
+		switch {
+		case t.replicas == 1:
+			single = append(single, t.name)
+		case number(t.configs["min.insync.replicas"]) == 1:
+			unsynced = append(unsynced, t.name)
+		}
+	}
+	fix := do("use at least 3 brokers, and give each topic 3 replicas and min.insync.replicas=2")
+	if len(single) > 0 {
+		c.todo("replication", "one broker failure can lose events, because the replication factor is 1 for "+shortList(single), fix)
+	}
+	if len(unsynced) > 0 {
+		c.todo("replication", "one broker failure can lose events, because min.insync.replicas is 1 for "+shortList(unsynced), fix)
+	}
+}
+
+// mergeChecklists returns the open items of several pipelines. An item that all of them have is
+// listed once, without a pipeline, unless they were selected from a larger set.
+func mergeChecklists(items []Finding, pipelines int, selected bool) (merged []Finding) {
+	count := make(map[string]int)
+	for _, item := range items {
+		count[item.Text]++
+	}
+	for _, item := range items {
+		switch {
+		case selected || count[item.Text] < pipelines:
+			merged = append(merged, item.forPipeline(item.Pipeline))
+		case !slices.ContainsFunc(merged, func(f Finding) bool { return f.Text == item.Text }):
+			item.Pipeline = ""
+			merged = append(merged, item)
+		}
+	}
+	return merged
+}
