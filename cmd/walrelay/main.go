@@ -88,13 +88,29 @@ On your own servers:
 For an existing outbox table, start with "walrelay inspect". To replace Debezium, start with
 "walrelay import debezium".
 
+Most deployments need only these variables; "walrelay config" describes all of them:
+
+  DATABASE_URL, KAFKA_BROKERS                 the servers (required)
+  KAFKA_TLS, KAFKA_SASL_MECHANISM,
+  KAFKA_SASL_USERNAME, KAFKA_SASL_PASSWORD    encryption and authentication for Kafka
+  ROUTER_TOPIC                                topic names; by default one topic per event type
+  KAFKA_TOPIC_PARTITIONS,
+  KAFKA_TOPIC_REPLICATION_FACTOR              for the topics that the relay creates
+  OUTBOX_RETENTION                            how long published rows are kept; by default forever
+  REPLICATION_MAX_RETAINED_WAL                how much WAL the slot may retain
+  HTTP_ADDR                                   metrics, probes and the status page
+
 Exit codes:
   0  success, or a clean shutdown after SIGTERM or SIGINT
   1  runtime failure
   2  invalid flags or environment`,
 		SilenceUsage:  true,
 		SilenceErrors: true,
-	}, runCommand(), doctorCommand(), demoCommand(), compareCommand(), replayCommand(), auditCommand(), tracedCommand(), migrateCommand(), slotCommand(), reshardCommand(), deadLetterCommand(), pauseCommand(), resumeCommand(), statusCommand(), logLevelCommand(), configCommand(), healthcheckCommand(), versionCommand())
+	})
+	addSection(root, "Everyday commands", migrateCommand(), doctorCommand(), runCommand(), statusCommand(), deadLetterCommand(), configCommand())
+	addSection(root, "Evaluating and migrating", demoCommand(), compareCommand(), inspectCommand(), importCommand())
+	addSection(root, "Maintenance and recovery", auditCommand(), replayCommand(), pauseCommand(), resumeCommand(), slotCommand(), reshardCommand())
+	root.AddCommand(tracedCommand(), logLevelCommand(), healthcheckCommand(), versionCommand())
 	root.CompletionOptions.HiddenDefaultCmd = true
 	pipeline := root.PersistentFlags().String("pipeline", "", "act on the pipeline with this `name` in RELAY_PIPELINES, or on this schema.table of OUTBOX_TABLES")
 	root.PersistentPreRunE = func(cmd *cobra.Command, args []string) error {
@@ -104,8 +120,16 @@ Exit codes:
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		return &usageError{fmt.Errorf("%w\nsee: %s --help", err, cmd.CommandPath())}
 	})
-	root.AddCommand(inspectCommand(), importCommand())
 	return root
+}
+
+// addSection adds commands that the help lists under one title.
+func addSection(root *cobra.Command, title string, commands ...*cobra.Command) {
+	root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})
+	for _, cmd := range commands {
+		cmd.GroupID = title
+	}
+	root.AddCommand(commands...)
 }
 
 // commandGroup adds subcommands to cmd, which prints its help if none is given.
