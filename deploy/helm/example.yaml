@@ -1,5 +1,5 @@
 # A leader and a standby for one outbox. deploy/kubernetes/walrelay.yaml is generated from these values.
-image: registry.example.com/walrelay:v0.1.0
+image: registry.example.com/walrelay:your-tag
 env:
   KAFKA_BROKERS: kafka.kafka.svc:9093
   KAFKA_TLS: true

@@ -114,7 +114,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: "walrelay"}
       containers:
         - name: walrelay
-          image: "registry.example.com/walrelay:v0.1.0"
+          image: "registry.example.com/walrelay:your-tag"
           resources:
             requests: {cpu: "100m", memory: 64Mi}
             limits: {memory: 96Mi}

@@ -97,6 +97,59 @@ groups:
           description: 'For the error, run: walrelay status'
           runbook: docs/runbook.md#outboxpipelinefailed
 
+      - alert: OutboxKafkaLostRecords
+        expr: sum by (job, pipeline) (increase(walrelay_sink_data_loss_total[1h])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: 'Kafka lost acknowledged events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}'
+          description: 'The log names the partition. To find the events, run: walrelay audit'
+          runbook: docs/runbook.md#outboxkafkalostrecords
+
+      - alert: OutboxRecordsWaitForTopic
+        expr: max by (job, pipeline) (walrelay_sink_records_waiting) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} wait for a missing or unauthorized topic'
+          description: 'For the topic and the cause, read the log and run: walrelay status'
+          runbook: docs/runbook.md#outboxrecordswaitfortopic
+
+      - alert: OutboxFallbackToPolling
+        expr: max by (job, pipeline) (walrelay_fallback) == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The relay of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} cannot stream and has been polling for 30 minutes'
+          description: 'For the cause and the fix, run: walrelay status'
+          runbook: docs/runbook.md#outboxfallbacktopolling
+
+      - alert: OutboxPauseForgotten
+        expr: max by (job, pipeline) (walrelay_paused + walrelay_topics_paused) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: 'The relay of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}, or one of its topics, has been paused for an hour'
+          description: 'For what is paused, run: walrelay status'
+          runbook: docs/runbook.md#outboxpauseforgotten
+
+      - alert: OutboxTopicAtRisk
+        expr: max by (job, pipeline) (walrelay_sink_topics_at_risk) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A topic of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} has a risky configuration'
+          description: 'The log names the topic. For the fix, run: walrelay doctor'
+          runbook: docs/runbook.md#outboxtopicatrisk
+
+      - alert: OutboxPartitionsRunOut
+        expr: max by (job, pipeline) (walrelay_retention_partitions_ahead) < 7
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: 'The outbox of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} has daily partitions for less than a week'
+          description: 'For the cause, read the log and run: walrelay doctor'
+          runbook: docs/runbook.md#outboxpartitionsrunout
+
       # Service-level thresholds.
       - alert: OutboxPendingHigh
         expr: max by (job, pipeline, shard) (outbox_pending) > 1000

@@ -267,3 +267,102 @@ tests:
               summary: Events of shop wait for an unavailable Kafka partition
               description: 'For the waiting events, run: walrelay dead-letter list'
               runbook: docs/runbook.md#outboxtopicunavailable
+
+  - name: OutboxKafkaLostRecords fires for the affected job only, and resolves
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_sink_data_loss_total{job="shop"}', values: '0+0x5 1+0x200'}
+      - {series: 'walrelay_sink_data_loss_total{job="restarted"}', values: '3+0x5 0+0x200'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: OutboxKafkaLostRecords
+        exp_alerts:
+          - exp_labels: {job: shop, severity: critical}
+            exp_annotations:
+              summary: Kafka lost acknowledged events of shop
+              description: 'The log names the partition. To find the events, run: walrelay audit'
+              runbook: docs/runbook.md#outboxkafkalostrecords
+      - {eval_time: 90m, alertname: OutboxKafkaLostRecords}
+
+  - name: OutboxRecordsWaitForTopic fires for the affected job only, and resolves
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_sink_records_waiting{job="shop",topic="a"}', values: '3+0x10 0+0x10'}
+      - {series: 'walrelay_sink_records_waiting{job="brief",topic="a"}', values: '0+0x5 3 3 0+0x10'}
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: OutboxRecordsWaitForTopic
+        exp_alerts:
+          - exp_labels: {job: shop, severity: warning}
+            exp_annotations:
+              summary: Events of shop wait for a missing or unauthorized topic
+              description: 'For the topic and the cause, read the log and run: walrelay status'
+              runbook: docs/runbook.md#outboxrecordswaitfortopic
+      - {eval_time: 15m, alertname: OutboxRecordsWaitForTopic}
+
+  - name: OutboxFallbackToPolling fires for the affected job only, and resolves
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_fallback{job="shop",instance="a"}', values: '1+0x40 0+0x10'}
+      - {series: 'walrelay_fallback{job="shop",instance="b"}', values: '0+0x50'}
+      - {series: 'walrelay_fallback{job="brief"}', values: '0+0x20 1+0x20 0+0x10'}
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: OutboxFallbackToPolling
+        exp_alerts:
+          - exp_labels: {job: shop, severity: warning}
+            exp_annotations:
+              summary: The relay of shop cannot stream and has been polling for 30 minutes
+              description: 'For the cause and the fix, run: walrelay status'
+              runbook: docs/runbook.md#outboxfallbacktopolling
+      - {eval_time: 45m, alertname: OutboxFallbackToPolling}
+
+  - name: OutboxPauseForgotten fires for the affected job only, and resolves
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_paused{job="shop"}', values: '1+0x30 0+0x60'}
+      - {series: 'walrelay_topics_paused{job="shop"}', values: '0+0x20 2+0x50 0+0x20'}
+      - {series: 'walrelay_paused{job="brief"}', values: '0+0x40 1+0x30 0+0x20'}
+      - {series: 'walrelay_topics_paused{job="brief"}', values: '0+0x90'}
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: OutboxPauseForgotten
+        exp_alerts:
+          - exp_labels: {job: shop, severity: warning}
+            exp_annotations:
+              summary: The relay of shop, or one of its topics, has been paused for an hour
+              description: 'For what is paused, run: walrelay status'
+              runbook: docs/runbook.md#outboxpauseforgotten
+      - {eval_time: 80m, alertname: OutboxPauseForgotten}
+
+  - name: OutboxTopicAtRisk fires for the affected job only, and resolves
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_sink_topics_at_risk{job="shop"}', values: '1+0x20 0+0x10'}
+      - {series: 'walrelay_sink_topics_at_risk{job="safe"}', values: '0+0x30'}
+    alert_rule_test:
+      - eval_time: 18m
+        alertname: OutboxTopicAtRisk
+        exp_alerts:
+          - exp_labels: {job: shop, severity: warning}
+            exp_annotations:
+              summary: A topic of shop has a risky configuration
+              description: 'The log names the topic. For the fix, run: walrelay doctor'
+              runbook: docs/runbook.md#outboxtopicatrisk
+      - {eval_time: 25m, alertname: OutboxTopicAtRisk}
+
+  - name: OutboxPartitionsRunOut fires for the affected job only, and resolves
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_retention_partitions_ahead{job="shop"}', values: '6+0x70 14+0x20'}
+      - {series: 'walrelay_retention_partitions_ahead{job="safe"}', values: '14+0x90'}
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: OutboxPartitionsRunOut
+        exp_alerts:
+          - exp_labels: {job: shop, severity: warning}
+            exp_annotations:
+              summary: The outbox of shop has daily partitions for less than a week
+              description: 'For the cause, read the log and run: walrelay doctor'
+              runbook: docs/runbook.md#outboxpartitionsrunout
+      - {eval_time: 80m, alertname: OutboxPartitionsRunOut}

@@ -135,7 +135,7 @@ func TestEveryMetricExists(t *testing.T) {
 func TestEveryAlertHasItsCommandAndItsSection(t *testing.T) {
 	text, runbook := read(t, rules), read(t, "../../docs/runbook.md")
 	alerts := strings.Split(text, "- alert: ")[1:]
-	if len(alerts) != 13 {
+	if len(alerts) != 19 {
 		t.Errorf("%d alerts", len(alerts))
 	}
 	for _, alert := range alerts {
@@ -143,7 +143,7 @@ func TestEveryAlertHasItsCommandAndItsSection(t *testing.T) {
 		if !strings.Contains(rest, "runbook: docs/runbook.md#"+strings.ToLower(name)+"\n") || !strings.Contains(runbook, "\n## "+name+"\n") {
 			t.Errorf("%s has no section in docs/runbook.md", name)
 		}
-		if !regexp.MustCompile(`description: .*walrelay (status|dead-letter)`).MatchString(rest) {
+		if !regexp.MustCompile(`description: .*walrelay (status|dead-letter|audit|doctor)`).MatchString(rest) {
 			t.Errorf("%s names no command", name)
 		}
 	}

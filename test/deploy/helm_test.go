@@ -45,6 +45,8 @@ func TestChartValidatesValues(t *testing.T) {
 	for set, want := range map[string]string{
 		"image=":                            "image is required",
 		"replicaCount=3":                    "replicaCount",
+		"sidecars[0].name=proxy":            "image",
+		"prometheusRule.runbookURL=wiki":    "runbookURL",
 		"shards=0":                          "shards",
 		"memoryMiB=8":                       "memoryMiB",
 		"pipelines.Orders.shards=2":         "Orders",
@@ -68,7 +70,7 @@ func TestChartConfiguresTheRelay(t *testing.T) {
 	kinds := byKind(t, write(t, t.TempDir()+"/all.yaml", rendered))
 
 	job := at(kinds["Job"], "spec", "template", "spec")
-	for _, container := range []any{at(job, "initContainers", 0), at(job, "containers", 0)} {
+	for _, container := range []any{at(job, "initContainers", 1), at(job, "containers", 0)} {
 		var args []string
 		for _, arg := range at(container, "args").([]any) {
 			args = append(args, arg.(string))
@@ -99,6 +101,34 @@ func TestChartSelectsTheReadinessProbe(t *testing.T) {
 		if !strings.Contains(mustRun(t, "", "helm", "template", "shop", chart, "-f", allFeatures, "--set", "requireAllPipelines="+value), want) {
 			t.Errorf("requireAllPipelines=%s: no probe with %s", value, want)
 		}
+	}
+}
+
+// The migration needs the proxy and the CA as much as the relay does, with any number of pipelines.
+func TestChartAddsSidecarsAndCABundle(t *testing.T) {
+	harness.Only(t, harness.Packaging)
+	for _, values := range []string{exampleValues, allFeatures} {
+		rendered := mustRun(t, "", "helm", "template", "shop", chart, "-f", values,
+			"--set", "migration.enabled=true,caBundle=rds,sidecars[0].name=proxy,sidecars[0].image=proxy")
+		kinds := byKind(t, write(t, t.TempDir()+"/all.yaml", rendered))
+		for _, kind := range []string{"Deployment", "Job"} {
+			pod := at(kinds[kind], "spec", "template", "spec")
+			sidecar, mount := at(pod, "initContainers", 0), at(pod, "containers", 0, "volumeMounts", 2)
+			if at(sidecar, "name") != "proxy" || at(sidecar, "restartPolicy") != "Always" {
+				t.Errorf("%s of %s: the first init container is %v, want the sidecar", kind, values, sidecar)
+			}
+			if at(mount, "mountPath") != "/etc/walrelay/ca" || at(mount, "name") != at(pod, "volumes", 2, "name") || at(pod, "volumes", 2, "configMap", "name") != "rds" {
+				t.Errorf("%s of %s: the CA bundle is not mounted: %v", kind, values, pod)
+			}
+		}
+	}
+}
+
+func TestChartLinksAlertsToTheRunbook(t *testing.T) {
+	harness.Only(t, harness.Packaging)
+	rendered := mustRun(t, "", "helm", "template", "shop", chart, "-f", allFeatures)
+	if got, want := strings.Count(rendered, "runbook: https://wiki.example.com/runbook#outbox"), strings.Count(read(t, rules), "- alert:"); got != want {
+		t.Errorf("%d alerts have the runbook's URL, want %d", got, want)
 	}
 }
 

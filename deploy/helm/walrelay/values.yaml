@@ -13,6 +13,14 @@ env: {}
 #   KAFKA_TLS_CA: {name: kafka-ca, key: ca.crt}
 secrets: {}
 
+# An existing ConfigMap of CA certificates, mounted at /etc/walrelay/ca. Refer to its files with
+# sslrootcert in DATABASE_URL, or with KAFKA_TLS_CA_FILE.
+caBundle: ""
+
+# Containers, such as a database proxy, that start before the relay and the migration and stop after
+# them. They need Kubernetes 1.29. Their default securityContext is the relay's.
+sidecars: []
+
 # RELAY_SHARDS. To change it later, follow docs/shards.md.
 shards: 1
 
@@ -47,6 +55,7 @@ networkPolicy:
   enabled: false
   monitoringNamespace: monitoring
   # PostgreSQL, every Kafka broker, and any schema registry or token endpoint. DNS is always allowed.
+  # An IAM role for a service account needs 443, to obtain credentials from AWS STS.
   egressPorts: [5432, 9092, 9093]
 
 # The next two need the Prometheus Operator.
@@ -59,6 +68,8 @@ serviceMonitor:
 prometheusRule:
   enabled: false
   labels: {}
+  # Where your copy of docs/runbook.md is served, for the alerts' runbook annotation.
+  runbookURL: ""
 
 # An existing account, for example with an IAM role for RDS or MSK.
 serviceAccountName: ""

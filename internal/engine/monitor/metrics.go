@@ -18,6 +18,9 @@ var (
 	errorsDesc           = desc("outbox_publish_errors_total", "Failed publish attempts, by reason: the Kafka error name, unreachable, unpublishable or other.", "reason")
 	deadLettersDesc      = desc("walrelay_dead_letters", "Rows in the dead-letter table; 0 on a standby.")
 	blockedKeysDesc      = desc("walrelay_keys_parked", "Keys that are blocked by a dead letter.")
+	fallbackDesc         = desc("walrelay_fallback", "1 while this relay polls because it cannot stream; 0 on a standby.")
+	pausedDesc           = desc("walrelay_paused", "1 while an operator has paused the whole relay. Absent if unknown.")
+	pausedTopicsDesc     = desc("walrelay_topics_paused", "Topics that an operator has paused. Absent if unknown.")
 	slotLagDesc          = desc("walrelay_slot_lag_bytes", "WAL between the slot's confirmed_flush_lsn and the server's write position.")
 	slotRetainedDesc     = desc("walrelay_slot_retained_bytes", "WAL that the slot retains on the server's disk.")
 	slotSafeDesc         = desc("walrelay_slot_safe_wal_size_bytes", "WAL that can be written before the slot is lost; -1 if max_slot_wal_keep_size is unlimited.")
@@ -33,7 +36,7 @@ func desc(name, help string, labels ...string) *prometheus.Desc {
 func (m *Monitor) Describe(to chan<- *prometheus.Desc) {
 	m.cycles.seconds.Describe(to)
 	for _, d := range []*prometheus.Desc{
-		pendingDesc, lagDesc, leaderDesc, deadLetterReasonDesc, gapDesc, publishedDesc, errorsDesc,
+		pendingDesc, lagDesc, leaderDesc, deadLetterReasonDesc, gapDesc, publishedDesc, errorsDesc, fallbackDesc, pausedDesc, pausedTopicsDesc,
 		deadLettersDesc, blockedKeysDesc, slotLagDesc, slotRetainedDesc, slotSafeDesc, slotOverDesc, slotStatusDesc,
 	} {
 		to <- d
@@ -60,6 +63,7 @@ func (m *Monitor) Collect(to chan<- prometheus.Metric) {
 	if !m.running.Load() {
 		return
 	}
+	out.gauge(fallbackDesc, delivery.Bit(snap.Fallback != nil && !snap.Standby))
 	out.counter(publishedDesc, float64(snap.Progress.Published))
 	// These two series always exist, so that rate() sees their first increase.
 	failed := map[string]float64{"unreachable": 0, "unpublishable": snap.Unpublishable}
@@ -90,6 +94,8 @@ func (e emitter) sample(s *sample, lag time.Duration) {
 		e.gauge(lagDesc, lag.Seconds())
 	}
 	e.gauge(leaderDesc, delivery.Bit(s.HasLeader))
+	e.gauge(pausedDesc, delivery.Bit(!s.Paused.Since.IsZero()))
+	e.gauge(pausedTopicsDesc, float64(len(s.Paused.Topics)))
 	rows := map[string]float64{"poison": 0, "behind": 0, "paused": 0}
 	for _, group := range s.DeadLetters {
 		rows[group.Reason] += float64(group.Rows)

@@ -1,4 +1,4 @@
-image: registry.example.com/walrelay:v0.1.0
+image: registry.example.com/walrelay:your-tag
 imagePullSecrets: [{name: registry}]
 replicas: 3
 env:
@@ -23,8 +23,10 @@ migration:
     PIPELINE_BILLING_EU_DATABASE_URL: {name: billing-owner, key: url}
 networkPolicy: {enabled: true}
 serviceMonitor: {enabled: true, labels: {release: prometheus}}
-prometheusRule: {enabled: true, labels: {release: prometheus}}
+prometheusRule: {enabled: true, runbookURL: "https://wiki.example.com/runbook", labels: {release: prometheus}}
 serviceAccountName: relay
 podAnnotations: {team: shop}
 nodeSelector: {kubernetes.io/os: linux}
 tolerations: [{key: dedicated, operator: Exists}]
+caBundle: database-ca
+sidecars: [{name: proxy, image: registry.example.com/proxy, args: [--port=5432]}]

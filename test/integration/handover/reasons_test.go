@@ -93,6 +93,7 @@ func TestFallbackCauses(t *testing.T) {
 			// Under load, the initial poll can precede the first attempt to stream.
 			fixture.Await(t, "the relay reports why it polls", func() bool { return strings.Contains(r.Status().Because, c.words[0]) })
 			r.Await(t, "cause="+c.cause)
+			fixture.Await(t, "the fallback metric is set", func() bool { return r.Metric(t, "walrelay_fallback") == 1 })
 			contains(t, r.Log(), c.words...)
 			postgres.Sleep(t.Context(), 2500*time.Millisecond) // two retries, which must not log again
 			if n := strings.Count(r.Log(), "polling instead of following the WAL"); n != 1 {

@@ -34,6 +34,9 @@ volumes:
             items: [{key: {{ quote $secret.key }}, path: {{ $variable }}}]
         {{- end }}
   - {name: tmp, emptyDir: {}}
+  {{- with .values.caBundle }}
+  - {name: ca, configMap: {name: {{ quote . }}}}
+  {{- end }}
 {{- end -}}
 
 {{/* Container fields common to the relay and the migration. */}}
@@ -50,6 +53,17 @@ securityContext:
 volumeMounts:
   - {name: secrets, mountPath: /run/secrets/walrelay, readOnly: true}
   - {name: tmp, mountPath: /tmp} # lets "walrelay audit" sort in one pass
+  {{- if .Values.caBundle }}
+  - {name: ca, mountPath: /etc/walrelay/ca, readOnly: true}
+  {{- end }}
+{{- end -}}
+
+{{/* Entries of initContainers. restartPolicy makes them sidecars, which do not keep a Job from finishing. */}}
+{{- define "walrelay.sidecars" -}}
+{{- $restricted := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) -}}
+{{- range .Values.sidecars }}
+- {{ mergeOverwrite (dict "securityContext" (deepCopy $restricted)) . (dict "restartPolicy" "Always") | toJson }}
+{{- end }}
 {{- end -}}
 
 {{- define "walrelay.secretEnv" -}}

@@ -24,6 +24,10 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {{ include "walrelay.labels" . }}
+      {{- if .Values.sidecars }}
+      initContainers:
+        {{- include "walrelay.sidecars" . | trim | nindent 8 }}
+      {{- end }}
       containers:
         - name: walrelay
           {{- include "walrelay.container" . | nindent 10 }}

@@ -18,12 +18,14 @@ spec:
       {{- include "walrelay.pod" (dict "values" .Values "secrets" $secrets) | nindent 6 }}
       restartPolicy: Never
       {{- $pipelines := keys .Values.pipelines | sortAlpha | default (list "") }}
+      {{- if or .Values.sidecars (rest $pipelines) }}
+      initContainers:
+        {{- include "walrelay.sidecars" . | trim | nindent 8 }}
+      {{- end }}
       {{- range $i, $pipeline := $pipelines }}
       {{- /* Init containers run in turn, so the pod requests the memory of only one. */}}
       {{- if eq $pipeline (last $pipelines) }}
       containers:
-      {{- else if eq $i 0 }}
-      initContainers:
       {{- end }}
         - name: migrate-{{ $i }}
           {{- include "walrelay.container" $ | nindent 10 }}

@@ -5,5 +5,6 @@ metadata:
   name: {{ quote .Release.Name }}
   labels: {{ merge (include "walrelay.labels" . | fromYaml) .Values.prometheusRule.labels | toJson }}
 spec:
-  {{- .Files.Get "rules.yaml" | nindent 2 }}
+  {{- $runbook := .Values.prometheusRule.runbookURL | default "docs/runbook.md" }}
+  {{- .Files.Get "rules.yaml" | replace "runbook: docs/runbook.md" (print "runbook: " $runbook) | nindent 2 }}
 {{- end }}

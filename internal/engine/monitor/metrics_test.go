@@ -1,0 +1,35 @@
+package monitor
+
+import (
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
+)
+
+func TestPauseMetrics(t *testing.T) {
+	var paused sample
+	paused.Paused.Since, paused.Paused.Topics = time.Now(), map[string]time.Time{"a": {}, "b": {}}
+	for s, want := range map[*sample][2]float64{{}: {0, 0}, &paused: {1, 2}} {
+		metrics := make(chan prometheus.Metric, 100)
+		emitter(metrics).sample(s, 0)
+		close(metrics)
+		got := [2]float64{-1, -1}
+		for metric := range metrics {
+			var m dto.Metric
+			if err := metric.Write(&m); err != nil {
+				t.Fatal(err)
+			}
+			switch metric.Desc() {
+			case pausedDesc:
+				got[0] = m.GetGauge().GetValue()
+			case pausedTopicsDesc:
+				got[1] = m.GetGauge().GetValue()
+			}
+		}
+		if got != want {
+			t.Errorf("paused relay and topics: got %v, want %v", got, want)
+		}
+	}
+}
