@@ -113,7 +113,7 @@ func runAudit(cmd *cobra.Command, o audit.Options, output auditOutput) error {
 	} else {
 		republish := program(cmd.Context()) + " replay --event-id ID,…"
 		if cfg.Relay.AfterPublish == checkpoint.Keep { // replay refuses keep
-			republish = "see docs/modes.md#recovery-with-keep"
+			republish = "see docs/recovery.md#recovery-with-keep"
 		}
 		printAudit(cmd.OutOrStdout(), report, republish)
 	}

@@ -48,7 +48,7 @@ func TestCommands(t *testing.T) {
 		run(t, "README.md", kafka, map[string]string{"outbox": `{"total": 9.90}`})
 	})
 	t.Run("getting started", func(t *testing.T) {
-		run(t, "docs/getting-started.md", kafka, map[string]string{"outbox": `{"parcels": 2}`, "billing_outbox": `{"order": 42}`})
+		run(t, "docs/getting-started.md", kafka, map[string]string{"outbox": `{"parcels": 2}`})
 	})
 	t.Run("from polling", func(t *testing.T) { fromPolling(t, kafka) })
 	t.Run("polling beside the relay", func(t *testing.T) { withConcurrentWorker(t, kafka) })
@@ -59,7 +59,7 @@ func TestCommands(t *testing.T) {
 func run(t *testing.T, page string, kafka *harness.Cluster, events map[string]string) {
 	server := harness.Fresh(t, harness.NoSync())
 	shop := prepare(t, server)
-	address := strings.NewReplacer("localhost:5432", hostPort(t, server), "localhost:9092", kafka.Brokers(), "127.0.0.1:8081", "127.0.0.1:0")
+	address := strings.NewReplacer("localhost:5432", hostPort(t, server), "localhost:9092", kafka.Brokers())
 
 	folder := t.TempDir()
 	script := script(t, folder, address.Replace(read(t, page)))

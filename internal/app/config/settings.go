@@ -59,27 +59,42 @@ func (s Setting) newHolder() any {
 
 var markdownText = strings.NewReplacer("|", `\|`, "<", "&lt;")
 
+// section returns the heading under which the manual lists s, and its description there. The
+// settings of two optional features are separated from their groups.
+func (s Setting) section() (heading, doc string) {
+	if rest, ok := strings.CutPrefix(s.Doc, "Debezium format: "); ok {
+		return "Debezium format", strings.ToUpper(rest[:1]) + rest[1:]
+	}
+	if strings.HasPrefix(s.Name, "ROUTER_SCHEMA_") {
+		return "Schema registry", s.Doc
+	}
+	return s.Group, s.Doc
+}
+
 // Markdown renders the settings tables of docs/configuration.md.
 func Markdown() string {
-	var b strings.Builder
-	group := ""
+	var headings []string
+	rows := make(map[string]string)
 	for _, s := range Settings() {
-		if s.Group != group {
-			group = s.Group
-			fmt.Fprintf(&b, "\n## %s\n\n| variable | default | meaning |\n|---|---|---|\n", group)
+		heading, doc := s.section()
+		if rows[heading] == "" {
+			headings = append(headings, heading)
 		}
-		def := "`" + s.Default + "`"
+		name, def := "`"+s.Name+"`", "`"+s.Default+"`"
 		switch {
 		case s.Required:
 			def = "**required**"
 		case s.Default == "":
 			def = ""
 		}
-		doc := s.Doc
 		if s.Secret {
-			doc += " `" + s.Name + "_FILE` reads it from a file."
+			name += ", `" + s.Name + "_FILE`"
 		}
-		fmt.Fprintf(&b, "| `%s` | %s | %s |\n", s.Name, def, markdownText.Replace(doc))
+		rows[heading] += fmt.Sprintf("| %s | %s | %s |\n", name, def, markdownText.Replace(doc))
 	}
-	return strings.TrimPrefix(b.String(), "\n")
+	var tables []string
+	for _, heading := range headings {
+		tables = append(tables, "## "+heading+"\n\n| variable | default | meaning |\n|---|---|---|\n"+rows[heading])
+	}
+	return strings.Join(tables, "\n")
 }
