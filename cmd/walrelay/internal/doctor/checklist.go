@@ -11,7 +11,7 @@ import (
 )
 
 // todo reports an open item of the checklist in docs/production.md. The relay works without it, so
-// it is neither a warning nor a failure.
+// it is neither a warning nor a failure. Its fix needs a decision, so it is prose, not a step to paste.
 func (e *checker) todo(check, text string, fix ...Step) {
 	e.found(Finding{Part: Production, Check: check, Status: ToDo, Text: text, Fix: fix})
 }
@@ -24,13 +24,14 @@ func (e *checker) settingsChecklist() {
 	}
 	if e.cfg.Relay.AfterPublish == checkpoint.Mark && e.cfg.Relay.Retention == 0 {
 		e.todo("retention", "the relay never deletes published rows, so the outbox table keeps growing",
-			set("OUTBOX_RETENTION=7d"), do("apply walrelay migrate role again, which grants DELETE"))
+			do("set OUTBOX_RETENTION to as long as you may need to replay, and apply walrelay migrate role again"))
 	}
 	if !e.cfg.Kafka.TLS.Enabled {
-		e.todo("kafka tls", "connections to Kafka are not encrypted", set("KAFKA_TLS=true"))
+		e.todo("kafka tls", "connections to Kafka are not encrypted", do("use a TLS listener in KAFKA_BROKERS, and set KAFKA_TLS=true"))
 	}
 	if host, _, err := net.SplitHostPort(e.cfg.HTTP.Addr); err != nil || host == "localhost" || net.ParseIP(host).IsLoopback() {
-		e.todo("metrics", fmt.Sprintf("HTTP_ADDR is %s, so Prometheus cannot scrape the relay from another host", e.cfg.HTTP.Addr), set("HTTP_ADDR=:8080"))
+		e.todo("metrics", fmt.Sprintf("HTTP_ADDR is %s, so Prometheus cannot scrape the relay from another host", e.cfg.HTTP.Addr),
+			do("set HTTP_ADDR=:8080, and allow only trusted networks to reach it"))
 	}
 }
 
