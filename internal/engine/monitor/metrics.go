@@ -60,10 +60,10 @@ func (m *Monitor) Collect(to chan<- prometheus.Metric) {
 	case snap.streaming():
 		out.slot(&snap.Slot)
 	}
+	out.gauge(fallbackDesc, delivery.Bit(snap.Fallback != nil && !snap.Standby))
 	if !m.running.Load() {
 		return
 	}
-	out.gauge(fallbackDesc, delivery.Bit(snap.Fallback != nil && !snap.Standby))
 	out.counter(publishedDesc, float64(snap.Progress.Published))
 	// These two series always exist, so that rate() sees their first increase.
 	failed := map[string]float64{"unreachable": 0, "unpublishable": snap.Unpublishable}

@@ -82,7 +82,8 @@ func (c *deployment) runDoctor(t *testing.T, more map[string]string) (bad []find
 	text, err := cmd.CombinedOutput()
 	out = string(text)
 	failed := false
-	for line := range strings.Lines(out) {
+	checks, _, _ := strings.Cut(out, "\nBefore production") // the checklist's steps belong to no problem
+	for line := range strings.Lines(checks) {
 		line = strings.TrimSuffix(line, "\n")
 		switch {
 		case strings.HasPrefix(line, "fail  "), strings.HasPrefix(line, "warn  "):
