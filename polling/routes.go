@@ -12,6 +12,9 @@ import (
 	"walrelay/internal/store/table"
 )
 
+// minRoutedRows keeps a small POLLING_BATCH_ROWS from delaying the start of every session.
+const minRoutedRows = 1000
+
 // routeDeadLetters passes the waiting dead letters through the router, and stores their topics and keys
 // where these differ. It skips those that this relay has routed before, unless they have changed.
 func (s *Source) routeDeadLetters(ctx context.Context, conn *delivery.LockedConn, v table.Info, schema deadletter.Schema) error {
@@ -21,7 +24,7 @@ func (s *Source) routeDeadLetters(ctx context.Context, conn *delivery.LockedConn
 		return err
 	}
 	changed := s.selectDeadLetters(routesName, v, routing, store.ChangedSQL())
-	changed.Tag = "letter-routes"
+	changed.Tag, changed.MinRows = "letter-routes", minRoutedRows
 	reader, err := delivery.NewBatchReader(ctx, conn, changed)
 	if err != nil {
 		return err

@@ -28,6 +28,8 @@ type Query struct {
 	Order []string // ORDER BY expressions
 	Where string   // condition; may use $4, the filter of Read
 
+	MinRows int // raises the row limit of a batch, for a query whose rows are not published
+
 	FingerprintSQL string // expression whose value changes with the table definition
 	Fingerprint    string // its value when the statement is prepared
 
@@ -123,7 +125,7 @@ func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err er
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	began, limit, columns := time.Now(), r.table.byteLimit(), len(r.decoder.Columns())
-	args := [][]byte{r.unsettledIDs(), strconv.AppendInt(nil, int64(r.table.MaxRows), 10), strconv.AppendInt(nil, limit, 10)}
+	args := [][]byte{r.unsettledIDs(), strconv.AppendInt(nil, int64(r.maxRows()), 10), strconv.AppendInt(nil, limit, 10)}
 	if filter != nil {
 		args = append(args, filter)
 	}
@@ -137,7 +139,7 @@ func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err er
 			if values[columns] == nil {
 				break // empty result
 			}
-			first, b = time.Now(), newBatch(r.table.MaxRows, columns, r.buffer)
+			first, b = time.Now(), newBatch(r.maxRows(), columns, r.buffer)
 		}
 		// Compressed values can exceed the limit once expanded. Leave the rest to the next poll.
 		if len(b.buffer.arena) < int(limit) && mismatch == nil {
@@ -168,7 +170,7 @@ func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err er
 	}
 	r.table.OnRead(b.Len(), r.Took)
 	r.buffer, b.reader = b.buffer, r
-	b.More = unsendable || b.Len() == r.table.MaxRows || len(b.buffer.arena) >= int(limit)/2
+	b.More = unsendable || b.Len() == r.maxRows() || len(b.buffer.arena) >= int(limit)/2
 	return b, b.open(r.table.Shared)
 }
 
@@ -219,6 +221,8 @@ func (r *BatchReader) readNext(ctx context.Context, filter []byte, list []string
 	}
 	return result.Rows[0], nil
 }
+
+func (r *BatchReader) maxRows() int { return max(r.table.MaxRows, r.query.MinRows) }
 
 func (t *BatchTable) byteLimit() int64 { return t.MaxBytes - t.slowBy }
 
