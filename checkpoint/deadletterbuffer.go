@@ -1,6 +1,7 @@
 package checkpoint
 
 import (
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -74,6 +75,7 @@ type DeadLetterBuffer struct {
 	encodeRow      func() []byte    // encodes the current streamed row as JSON; nil when polling
 	done           map[Row]struct{} // dead letters that have been published or discarded
 	blocked        BlockedKeys
+	needless       map[Row]outbox.Position // the session's copy of mu.needless
 
 	waiting       atomic.Int64 // len(mu.queue)
 	bytes         atomic.Int64 // total size of the queued rows' JSON
@@ -86,6 +88,10 @@ type DeadLetterBuffer struct {
 		queue       []Row // oldest first
 
 		rejected map[Row]error // broker errors, kept until the dead letter is written
+
+		// needless holds streamed rows that were dead-lettered although they were already settled.
+		// Finding one restarts the session, which would never end if the next one replayed it too.
+		needless map[Row]outbox.Position
 	}
 }
 
@@ -94,6 +100,7 @@ type DeadLetterBuffer struct {
 func NewDeadLetterBuffer(blocksKeys bool) *DeadLetterBuffer {
 	l := &DeadLetterBuffer{blocksKeys: blocksKeys}
 	l.mu.deadLetters, l.mu.rejected = map[Row]DeadLetter{}, map[Row]error{}
+	l.mu.needless = map[Row]outbox.Position{}
 	return l
 }
 
@@ -117,6 +124,7 @@ func (l *DeadLetterBuffer) Begin(columns DeadLetterColumns, blocked BlockedKeys,
 	l.blockedCount.Store(int64(l.blocked.Len()))
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.needless = maps.Clone(l.mu.needless)
 	clear(l.mu.deadLetters)
 	l.mu.queue = nil
 	l.waiting.Store(0)
@@ -211,6 +219,21 @@ func (l *DeadLetterBuffer) markRemoved(row Row) bool {
 	letter.gone = true
 	l.mu.deadLetters[row] = letter
 	return true
+}
+
+// maxNeedless bounds mu.needless. A session that skips this many rows has made progress.
+const maxNeedless = 1 << 17
+
+// markNeedless records that a queued dead letter is for a row that was already settled, and requests
+// a reload of the blocked keys, because that row must not block its key.
+func (l *DeadLetterBuffer) markNeedless(row Row) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.mu.needless) >= maxNeedless {
+		clear(l.mu.needless)
+	}
+	l.mu.needless[row] = l.mu.deadLetters[row].Position
+	l.stale.Store(true)
 }
 
 // Done reports whether the row's dead letter has been published or discarded. Such a row must be

@@ -162,7 +162,7 @@ func (s *Settler) findExisting(ctx context.Context, rows []Pending, outcomes []O
 			continue
 		}
 		if !live {
-			s.deadLetters.stale.Store(true)
+			s.deadLetters.markNeedless(rows[k].Row)
 		}
 	}
 	return nil

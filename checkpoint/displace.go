@@ -44,6 +44,9 @@ func (c DeadLetterColumns) idOnly() bool { return c.Displace && c.ID == c.EventI
 // reusable id, two events can share it. The set of completed dead letters is then keyed by id and
 // WAL position (without the timeline), so DoneAt looks the row up by both.
 func (l *DeadLetterBuffer) DoneAt(row Row, at outbox.Position) bool {
+	if l != nil && len(l.needless) > 0 && at.LSN != 0 && l.needless[row] == at {
+		return true
+	}
 	if l != nil && len(l.done) > 0 && l.columns.idOnly() {
 		_, position, _ := strings.Cut(at.String(), "/")
 		row = Row{Text: row.ID() + "\x00" + position}
