@@ -26,6 +26,7 @@ func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.C
 	if s.Shared.DeadLetters.Buffer == nil {
 		return s.checkUnused(stopCtx, conn, "") // RELAY_ON_POISON=halt
 	}
+	s.Shared.DeadLetters.Unblocking = nil
 	store := deadletter.For(&s.Outbox)
 	table, why, err := store.ReadSchema(stopCtx, conn, v)
 	if err != nil {
@@ -50,6 +51,10 @@ func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.C
 		return err
 	}
 	done, err := store.Completed(stopCtx, conn, table)
+	if err != nil {
+		return err
+	}
+	s.Shared.DeadLetters.Unblocking, err = store.Unblocking(stopCtx, conn, table, s.Shared.DeadLetters.Buffer.BlocksKeys())
 	if err != nil {
 		return err
 	}

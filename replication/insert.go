@@ -23,7 +23,7 @@ type facts struct {
 	settled   bool // it is before the position up to which earlier sessions settled all rows
 	noEvent   bool // it belongs to another table, or was inserted as published
 	polled    bool // polling has published and settled it
-	published bool // it is on Kafka, or its dead letter is published or discarded
+	published bool // it is on Kafka, or has a dead letter
 	discarded bool // an operator has discarded it by marking its row
 	deletes   bool // settling it would delete it
 
@@ -111,7 +111,7 @@ func (x *session) identify(r *streamedRow) (f facts, err error) {
 	if x.txn.copied {
 		f.polled, err = x.overlap.wasPolled(r.event, r.id, begin)
 	}
-	f.published = x.resume.isPublished(r.id, begin.XID, r.at) || x.shared.DeadLetters.Buffer.DoneAt(r.id, r.at)
+	f.published = x.resume.isPublished(r.id, begin.XID, r.at) || x.shared.DeadLetters.Covers(r.id, r.at)
 	f.discarded = x.source.next.discarded[r.id]
 	f.deletes = x.outbox.AfterPublish == checkpoint.Delete
 	f.blocked = x.shared.DeadLetters.BlockReason(r.event, r.id, r.at)

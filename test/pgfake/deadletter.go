@@ -140,6 +140,10 @@ func (s *Server) letters() {
 		return [][]any{{int32(slot.ActivePID)}}, err
 	}})
 	s.Handle(Statement{Match: Tagged("parked"), Params: []uint32{pgtype.TextArrayOID}, Columns: []Column{{"letter_topic", text}, {"letter_key", text}, {"first", text}}, Run: s.blockedKeys})
+	s.Handle(Statement{
+		Match: Tagged("unblocking"), Params: []uint32{boolean}, Run: s.unblocking,
+		Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"letter_position", text}},
+	})
 	s.letterRoutes()
 	s.Handle(Statement{Match: Tagged("letters-used"), Params: []uint32{text, text}, Columns: []Column{{"used", boolean}, {"readable", boolean}}, Run: func(*Call) ([][]any, error) {
 		s.mu.Lock()

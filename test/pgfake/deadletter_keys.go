@@ -87,6 +87,23 @@ func (s *Server) blockedKeys(c *Call) ([][]any, error) {
 	return append(keys, topics...), nil
 }
 
+// unblocking lists the streamed poison rows that block no key.
+func (s *Server) unblocking(c *Call) ([][]any, error) {
+	var blocksKeys bool
+	if err := c.Scan(0, &blocksKeys); err != nil {
+		return nil, err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var rows [][]any
+	for _, l := range s.selectedLocked(c) {
+		if l.reason == "poison" && l.position != "" && (l.keyless || !blocksKeys) {
+			rows = append(rows, []any{l.of.id(), [16]byte(l.of.EventID), l.position})
+		}
+	}
+	return rows, nil
+}
+
 // unblockedLocked returns the dead-lettered rows that may be published now.
 func (s *Server) unblockedLocked(c *Call, paused []string) []*row {
 	earlier, blocksKeys := newBlockers(), strings.Contains(c.SQL, "jsonb_object_agg")

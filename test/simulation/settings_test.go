@@ -1,10 +1,12 @@
 package simulation
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 	"time"
 
+	"walrelay/checkpoint"
 	"walrelay/relay"
 )
 
@@ -73,5 +75,56 @@ func TestRowsOfADisallowedTopicKeepTheirOrder(t *testing.T) {
 			{3 * time.Second, Write{Seed: 1464868258447434 + seed, Rows: 41, Keys: 5}},
 			{8 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
 		}})
+	}
+}
+
+// After a crash, the stream replays rows that the previous process has dead-lettered. They block no
+// key, and the new settings allow their topic, but only their release may publish them.
+func TestReplayedRowsWaitForTheirDeadLetters(t *testing.T) {
+	setup := plain(checkpoint.Delete)
+	setup.Extended, setup.DeadLetters, setup.Exact = true, true, true
+	settings := Settings{"RELAY_POISON_SCOPE": "row", "ROUTER_TOPIC_ALLOW": "none"}
+	r := mustPass(t, Plan{Setup: setup, Settings: settings, Steps: []Step{
+		{time.Second, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
+		{3 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
+		{3 * time.Second, Crash{Down: time.Second / 2}},
+	}})
+	if r.Records != 3 {
+		t.Errorf("%d records, want 3\n%s", r.Records, r.Log)
+	}
+}
+
+// After a crash of PostgreSQL, the slot replays published rows that the new settings do not allow.
+// They get no dead letter, and must not restart the session each time they are replayed.
+func TestPublishedRowsAreReplayedAsPoison(t *testing.T) {
+	for _, scope := range []string{"key", "row"} {
+		t.Run(scope, func(t *testing.T) {
+			setup := plain(checkpoint.Mark)
+			setup.Extended, setup.DeadLetters, setup.Exact, setup.Delay = true, true, true, time.Millisecond
+			r := mustPass(t, Plan{Setup: setup, Settings: Settings{"RELAY_POISON_SCOPE": scope}, Steps: []Step{
+				{time.Second, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
+				{4 * time.Second, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
+				{6 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
+				{9 * time.Second, Blackout{Down: time.Second}},
+			}})
+			if n := strings.Count(r.Log, "reload the blocked keys"); n > 2 {
+				t.Errorf("%d restarts, want at most one for each transaction\n%s", n, r.Log)
+			}
+		})
+	}
+}
+
+// Routing a backlog of dead letters again delays the start of a session, so it must not take a
+// round trip for each small batch.
+func TestDeadLettersAreRoutedInLargeBatches(t *testing.T) {
+	setup := withStateTable(relay.WAL)
+	setup.Extended, setup.DeadLetters, setup.BatchRows, setup.Delay = true, true, 1, 30*time.Millisecond
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{15 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: TooLarge}},
+		{16 * time.Second, Write{Seed: 2, Rows: 400, Keys: 1, Only: 1}},
+		{24 * time.Second, Reconfigure{Set: Settings{"ROUTER_SOURCE": "urn:shop"}}},
+	}})
+	if !regexp.MustCompile(`\[2\] t=[23]\d\.\d+s level=INFO msg=streaming`).MatchString(r.Log) {
+		t.Errorf("the second process does not stream within 15 s\n%s", r.Log)
 	}
 }

@@ -30,6 +30,9 @@ type DeadLetters struct {
 	Diversion Diversion
 	KeyFormat deadletter.KeyFormat // that of the session's dead-letter table
 
+	// Unblocking holds the rows whose dead letters were open when the session began, but block no key.
+	Unblocking map[checkpoint.Row]outbox.Position
+
 	log    *slog.Logger
 	rows   *prometheus.CounterVec
 	router Router
@@ -99,6 +102,15 @@ func truncateKey(key []byte) string {
 		return string(key)
 	}
 	return fmt.Sprintf("%s… (%d bytes)", strings.ToValidUTF8(string(key[:maxLoggedKey]), ""), len(key))
+}
+
+// Covers reports whether a streamed row was dead-lettered before, so that the stream must not publish it.
+// It may miss a row that blocks its key, which BlockReason finds.
+func (h *DeadLetters) Covers(row checkpoint.Row, at outbox.Position) bool {
+	if len(h.Unblocking) > 0 && h.Unblocking[row.WithOrigin(0, 0)] == (outbox.Position{LSN: at.LSN, Ordinal: at.Ordinal}) {
+		return true
+	}
+	return h.Buffer.DoneAt(row, at)
 }
 
 // AddIfBlocked dead-letters a row if an earlier dead letter blocks its key on its topic or the

@@ -88,3 +88,32 @@ GROUP BY 1, 2 ORDER BY letter_key IS NULL LIMIT %[6]d`, name.SQL(), blockingSQL,
 	}
 	return keys, unknown, nil
 }
+
+// Unblocking returns the positions of the newest streamed poison rows that block no key, because they have
+// none or because blocksKeys is false. Nothing else keeps a stream that replays them from publishing them.
+func (d Store) Unblocking(ctx context.Context, conn *pgx.Conn, t Schema, blocksKeys bool) (map[checkpoint.Row]outbox.Position, error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	name := d.outbox.Table.DeadLetters()
+	id, event := t.idColumns()
+	rows, err := conn.Query(ctx, fmt.Sprintf(`/* walrelay:unblocking */ SELECT %s::text, %s::text, letter_position FROM %s l
+WHERE letter_done_at IS NULL AND letter_reason = 'poison' AND letter_position IS NOT NULL AND (letter_key IS NULL OR NOT $1)%s
+ORDER BY letter DESC LIMIT %d`, id, event, name.SQL(), d.andInShard(), maxBlockedKeys), blocksKeys)
+	positions := make(map[checkpoint.Row]outbox.Position)
+	var text string
+	if err == nil {
+		err = t.Keys.Scan(rows, func(row checkpoint.Row) error {
+			var at outbox.Position
+			var timeline uint32 // ignored, as in BlockedKeys
+			if _, err := fmt.Sscanf(text, "%x/%x/%x", &timeline, &at.LSN, &at.Ordinal); err != nil {
+				return fmt.Errorf("position %q: %w", text, err)
+			}
+			positions[row] = at
+			return nil
+		}, &text)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read the poison rows of %s: %w", name, err)
+	}
+	return positions, nil
+}
