@@ -115,7 +115,7 @@ func (s *Source) publishDeadLetters(stopCtx, abortCtx context.Context, conn *pgx
 	r.publisher.AlsoListed = s.carried.unsettled
 	// Streaming with RELAY_AFTER_PUBLISH=keep never settles outbox rows.
 	r.adoptsRows = s.Shared.Guarantee.Transactional() && (s.afterPublish != checkpoint.Keep || lock == nil)
-	began, published, filter := time.Now(), s.batches.Settled, delivery.ArrayLiteral(paused)
+	began, published, filter := time.Now(), s.Shared.Settled.Rows, delivery.ArrayLiteral(paused)
 	for more := true; more; {
 		more, err = s.publishNext(stopCtx, abortCtx, r.publisher, filter)
 		if err == nil {
@@ -133,7 +133,7 @@ func (s *Source) publishDeadLetters(stopCtx, abortCtx context.Context, conn *pgx
 	if err := r.publisher.AwaitSettled(stopCtx, abortCtx); err != nil {
 		return err
 	}
-	s.logPublished(s.batches.Settled-published, began)
+	s.logPublished(s.Shared.Settled.Rows-published, began)
 	return nil
 }
 

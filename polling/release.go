@@ -61,12 +61,12 @@ func (r *release) Step(stopCtx, abortCtx context.Context, host delivery.ReleaseH
 	s, p := r.source, r.pass.publisher
 	p.Record, p.AlsoListed = new(delivery.BatchRecord), host.Record.Unsettled
 	p.Record.Restore(host.Record)
-	before := s.batches.Settled
+	before := s.Shared.Settled.Rows
 	status, err := r.publishBatch(stopCtx, abortCtx)
 	if err != nil {
 		return 0, fmt.Errorf("retry dead letters: %w", err)
 	}
-	published := s.batches.Settled - before
+	published := s.Shared.Settled.Rows - before
 	s.Shared.DeadLetters.SetRows(s.Shared.DeadLetters.Rows() - int(published))
 	r.published += published
 	if status == delivery.ReleaseFinished {

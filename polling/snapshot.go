@@ -36,7 +36,7 @@ func (s *Source) Snapshot(stopCtx, abortCtx context.Context, conn *pgx.Conn, v t
 	}
 	defer s.finish(p, v)
 	s.Shared.Log.Info("publishing the initial snapshot", "table", s.Outbox.Table.String())
-	began, before := time.Now(), s.batches.Settled
+	began, before := time.Now(), s.Shared.Settled.Rows
 	for settler.chunk != nil {
 		if err := s.snapshotBatch(stopCtx, abortCtx, p, settler.chunk); err != nil {
 			return err // not wrapped: that would freeze the text of a PoisonError before Remedy is set
@@ -46,7 +46,7 @@ func (s *Source) Snapshot(stopCtx, abortCtx context.Context, conn *pgx.Conn, v t
 			return err
 		}
 	}
-	s.Shared.Log.Info("initial snapshot published", "rows", s.batches.Settled-before, "took", time.Since(began).Round(time.Millisecond))
+	s.Shared.Log.Info("initial snapshot published", "rows", s.Shared.Settled.Rows-before, "took", time.Since(began).Round(time.Millisecond))
 	return nil
 }
 

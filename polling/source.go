@@ -10,6 +10,7 @@
 package polling
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -113,7 +114,7 @@ func New(o Options) (*Source, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Source{cfg: o.Config, afterPublish: table.AfterPublish, Outbox: table, Shared: o.Shared}
+	s := &Source{cfg: o.Config, afterPublish: table.AfterPublish, Outbox: table, Shared: cmp.Or(o.Shared, new(delivery.Shared))}
 	if s.afterPublish == checkpoint.Keep {
 		s.Outbox.AfterPublish = checkpoint.Mark
 	}
@@ -167,7 +168,7 @@ func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (g
 
 // Progress returns a value that changes whenever rows are settled.
 func (s *Source) Progress() string {
-	return strconv.FormatUint(s.batches.Settled, 10) + " rows settled"
+	return strconv.FormatUint(s.Shared.Settled.Rows, 10) + " rows settled"
 }
 
 // State returns the current state.

@@ -102,7 +102,7 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 	b := newBackoff()
 	for {
 		began := time.Now()
-		before := r.source.Progress()
+		before := r.source.progress()
 		term := r.yield.beginTerm()
 		err := r.session(term, stopCtx, abortCtx)
 		// ended is true if the session did not end because of a shutdown. Its error is then not
@@ -133,12 +133,12 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 			}
 			continue
 		}
-		advanced := r.source.Progress() != before || time.Since(began) > stableSession
+		advanced := r.source.progress() != before || time.Since(began) > stableSession
 		if advanced {
 			b.reset()
 			r.failed.Store(nil)
 		}
-		if stuck := b.stuck(err, r.source.Progress(), time.Now()); stuck != nil {
+		if stuck := b.stuck(err, r.source.progress(), time.Now()); stuck != nil {
 			if r.source.fallBack(abortCtx, stuck) {
 				continue
 			}

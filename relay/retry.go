@@ -141,7 +141,7 @@ const (
 type backoff struct {
 	next     time.Duration
 	failures []time.Time // times of the non-transient failures since position last changed
-	position string
+	position progress
 }
 
 func newBackoff() *backoff { return &backoff{next: backoffMin} }
@@ -164,7 +164,7 @@ func (b *backoff) wait(ctx context.Context) bool {
 }
 
 // stuck records a failure and returns an error if the relay is stuck.
-func (b *backoff) stuck(err error, settled string, now time.Time) *postgres.ModeError {
+func (b *backoff) stuck(err error, settled progress, now time.Time) *postgres.ModeError {
 	pg, answered := errors.AsType[*pgconn.PgError](err)
 	_, malformed := errors.AsType[*decoder.MalformedError](err)
 	if !malformed && (!answered || isTransient(pg.Code) || postgres.IsAuthenticationFailure(err)) {
@@ -183,7 +183,7 @@ func (b *backoff) stuck(err error, settled string, now time.Time) *postgres.Mode
 	}
 	return &postgres.ModeError{
 		Cause:  "no_progress",
-		Reason: "every session fails with the same error at " + settled,
+		Reason: "every session fails with the same error at " + settled.String(),
 		Remedy: "see PostgreSQL's log; if the cause cannot be fixed, drop the slot with walrelay slot drop, which first shows what is lost, and start walrelay again",
 		Err:    err,
 	}

@@ -26,22 +26,22 @@ func TestRepeatedErrorAtOnePositionIsStuck(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		ends []error
-		at   []int // settled position when each session ended
+		at   []uint64 // settled position when each session ended
 		gap  time.Duration
 		want bool
 	}{
-		{"three within a minute at one position", []error{broken, broken, broken}, []int{5, 5, 5}, 10 * time.Second, true},
-		{"a stream that cannot be read", []error{garbage, garbage, garbage}, []int{5, 5, 5}, time.Second, true},
-		{"two", []error{broken, broken}, []int{5, 5}, time.Second, false},
-		{"slowly", []error{broken, broken, broken}, []int{5, 5, 5}, 40 * time.Second, false},
-		{"with progress", []error{broken, broken, broken}, []int{5, 6, 7}, time.Second, false},
-		{"a restart", []error{restart, restart, restart, restart}, []int{5, 5, 5, 5}, time.Second, false},
-		{"a broken connection", []error{io.EOF, io.EOF, io.EOF}, []int{5, 5, 5}, time.Second, false},
+		{"three within a minute at one position", []error{broken, broken, broken}, []uint64{5, 5, 5}, 10 * time.Second, true},
+		{"a stream that cannot be read", []error{garbage, garbage, garbage}, []uint64{5, 5, 5}, time.Second, true},
+		{"two", []error{broken, broken}, []uint64{5, 5}, time.Second, false},
+		{"slowly", []error{broken, broken, broken}, []uint64{5, 5, 5}, 40 * time.Second, false},
+		{"with progress", []error{broken, broken, broken}, []uint64{5, 6, 7}, time.Second, false},
+		{"a restart", []error{restart, restart, restart, restart}, []uint64{5, 5, 5, 5}, time.Second, false},
+		{"a broken connection", []error{io.EOF, io.EOF, io.EOF}, []uint64{5, 5, 5}, time.Second, false},
 	} {
 		b := newBackoff()
 		var got error
 		for i, err := range c.ends {
-			if stuck := b.stuck(err, fmt.Sprint(c.at[i]), now.Add(time.Duration(i)*c.gap)); stuck != nil {
+			if stuck := b.stuck(err, progress{Progress: delivery.Progress{Rows: c.at[i]}}, now.Add(time.Duration(i)*c.gap)); stuck != nil {
 				got = stuck
 			}
 		}

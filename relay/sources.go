@@ -3,6 +3,7 @@ package relay
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync/atomic"
 	"time"
@@ -34,6 +35,7 @@ type sources struct {
 	slots       *slot.Manager       // reads the state of the slot, in every mode
 	poll        *polling.Source
 	outbox      table.Outbox
+	shared      *delivery.Shared
 	deadLetters *delivery.DeadLetters
 	isolation   *delivery.Isolation
 	pub         *publisher
@@ -108,15 +110,30 @@ func (m *sources) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (
 	return m.wal.CheckDiscarded(ctx, p)
 }
 
-// Progress returns a description of the settled position, which changes whenever it advances.
-func (m *sources) Progress() string {
-	if m.current().mode == Polling {
-		return m.poll.Progress()
+// progress is the settled position of the active source. Equal values mean that nothing advanced.
+type progress struct {
+	delivery.Progress
+	mode Mode
+}
+
+func (m *sources) progress() progress {
+	p := progress{m.shared.Settled, m.current().mode}
+	if p.mode == Polling {
+		p.LSN = 0
+	} else if m.outbox.AfterPublish != checkpoint.Keep { // with keep, count initial snapshot rows, which advance no LSN
+		p.Rows = 0
 	}
-	if m.outbox.AfterPublish == checkpoint.Keep { // count initial snapshot rows, which advance no LSN
-		return m.wal.Progress() + ", " + m.poll.Progress() + " from the table"
+	return p
+}
+
+func (p progress) String() string {
+	switch {
+	case p.mode == Polling:
+		return fmt.Sprintf("%d rows settled", p.Rows)
+	case p.Rows > 0:
+		return fmt.Sprintf("position %v, %d rows settled from the table", p.LSN, p.Rows)
 	}
-	return m.wal.Progress()
+	return "position " + p.LSN.String()
 }
 
 // Ready returns nil if the active source is healthy, paused or switching modes, or is a fit standby.

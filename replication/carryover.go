@@ -49,6 +49,7 @@ func (s *Source) recordSession(x *session, err error) {
 	case endedSilently(err):
 		s.timeout.expired(s.Shared.Log)
 	}
+	s.Shared.Settled.LSN = settled
 	published, _ := x.tracker.PublishedPosition()
 	s.last = lastStream{
 		streamed:        true,

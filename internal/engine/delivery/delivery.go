@@ -47,10 +47,19 @@ type Shared struct {
 	// while the shard count changes.
 	StopAt pglogrepl.LSN
 
+	// Settled is advanced by the sessions. The relay compares it between them.
+	Settled Progress
+
 	// StorePolled, if set, receives published rows before polling settles them.
 	StorePolled func(context.Context, *pgx.Conn, []checkpoint.Pending) error
 
 	warnedRemoved atomic.Bool
+}
+
+// Progress is how far the sources have got.
+type Progress struct {
+	LSN  pglogrepl.LSN // the last stream settled all rows before it
+	Rows uint64        // rows read from a table and settled
 }
 
 // Tables maintains walrelay_state and the dead-letter table, under the advisory lock.

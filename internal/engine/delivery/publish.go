@@ -20,9 +20,8 @@ type BatchTable struct {
 	MaxBytes int64 // per batch
 	OnRead   func(rows int, took time.Duration)
 
-	Settled uint64       // rows settled so far
-	Locked  atomic.Int64 // published rows that the last attempt could not settle
-	slowBy  int64        // bytes by which a slow connection reduces MaxBytes
+	Locked atomic.Int64 // published rows that the last attempt could not settle
+	slowBy int64        // bytes by which a slow connection reduces MaxBytes
 }
 
 // BatchPublisher reads a batch of rows with a query, produces it, waits for Kafka and settles it. It

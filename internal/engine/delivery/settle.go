@@ -64,7 +64,7 @@ func (p *BatchPublisher) settle(ctx context.Context, rows []checkpoint.Pending, 
 			}
 		}
 		p.table.Metrics.Settled.Add(float64(n))
-		p.table.Settled += uint64(n)
+		p.table.Settled.Rows += uint64(n)
 	}
 	p.table.Locked.Store(int64(len(p.Unsettled)))
 	if p.table.Guarantee.Transactional() {
