@@ -162,7 +162,8 @@ func (s *Source) lockedConn(conn *pgx.Conn, lock func(context.Context) error) *d
 // CheckDiscarded reports whether an operator has discarded the poison row in the outbox. If not, it
 // sets p.Remedy to the statement that does so.
 func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (given bool, err error) {
-	given, p.Remedy, err = s.Outbox.CheckDiscarded(ctx, p.Row, p.Err)
+	given, discard, err := s.Outbox.CheckDiscarded(ctx, p.Row, p.Err)
+	p.Remedy = discard.SQL
 	return given, err
 }
 

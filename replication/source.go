@@ -166,23 +166,26 @@ func (s *Source) Slot() string { return s.Outbox.Names.Slot() }
 // so, later sessions skip the event. It also sets p.Remedy to the statement that discards the
 // event.
 func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (bool, error) {
-	discarded, remedy, err := s.Outbox.CheckDiscarded(ctx, p.Row, p.Err)
-	if !s.action.settles() && p.Position.LSN == 0 && remedy == "" { // a row of the initial snapshot
+	discarded, discard, err := s.Outbox.CheckDiscarded(ctx, p.Row, p.Err)
+	streamed, hasStatement := p.Position.LSN != 0, discard != table.Discard{}
+	remedy := discard.SQL
+	switch {
+	case !hasStatement && !streamed && !s.action.settles(): // a row of the initial snapshot
 		remedy = "delete its row, or set RELAY_KEEP_DEAD_LETTERS=true to dead-letter it"
-	}
-	if remedy == "" || remedy == s.Outbox.DeleteSQL(p.Row) && p.Position.LSN != 0 {
-		if oldest, ok := s.Oldest(); ok && oldest != p.Row && err == nil && !discarded && p.Position.LSN != 0 {
+	case !hasStatement, discard.Deletes && streamed:
+		if oldest, ok := s.Oldest(); ok && oldest != p.Row && err == nil && !discarded && streamed {
 			return false, fmt.Errorf("row %s must be published first, because advancing the slot would skip it too", oldest.ID())
 		}
 		// Without a row to mark, the only way to skip the event is to advance the slot past its
 		// transaction. A row that remains must be deleted too, or gap recovery would publish it.
-		if remedy != "" {
+		if discard.Deletes {
 			remedy += "; "
 		}
 		remedy += fmt.Sprintf("SELECT pg_replication_slot_advance('%s', pg_lsn '%s' + 1), which discards its whole transaction",
 			s.Outbox.Names.Slot(), pglogrepl.LSN(p.Position.LSN))
 	}
-	if p.Remedy = remedy; discarded {
+	p.Remedy = remedy
+	if discarded {
 		s.next.discarded[p.Row] = true
 	}
 	return discarded, err

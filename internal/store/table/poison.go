@@ -14,24 +14,29 @@ import (
 	"walrelay/internal/conn/postgres"
 )
 
+// Discard is how an operator discards an unpublishable event. It is zero if the row offers no way.
+type Discard struct {
+	SQL     string
+	Deletes bool // SQL deletes the row, which does not remove its event from the WAL
+}
+
 // CheckDiscarded reports whether an operator has discarded an unpublishable event by marking its
 // row. If not, it records why in the row's failure columns, if any, and returns the statement that
-// marks the row, or DeleteSQL if published rows are deleted and no column can mark one. Otherwise,
-// or if the row does not exist, remedy is empty.
-func (o *Outbox) CheckDiscarded(ctx context.Context, row checkpoint.Row, why error) (discarded bool, remedy string, err error) {
+// marks the row, or deletes it if published rows are deleted and no column can mark one.
+func (o *Outbox) CheckDiscarded(ctx context.Context, row checkpoint.Row, why error) (discarded bool, remedy Discard, err error) {
 	if !row.IsComplete() {
-		return false, "", nil
+		return false, Discard{}, nil
 	}
 	conn, err := postgres.Connect(ctx, o.Database, 0)
 	if err != nil {
-		return false, "", err
+		return false, Discard{}, err
 	}
 	defer conn.Close(ctx)
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	v, err := o.Describe(ctx, conn)
 	if err != nil {
-		return false, "", err
+		return false, Discard{}, err
 	}
 	id, secondary := row.Keys()
 	match := v.Model.Keys.MatchSQL("$1", "$2")
@@ -39,28 +44,24 @@ func (o *Outbox) CheckDiscarded(ctx context.Context, row checkpoint.Row, why err
 	err = conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:given-up */ SELECT (%s) IS NOT TRUE FROM %s WHERE %s", v.Model.PendingSQL(""), o.Table.SQL(), match), id, secondary).Scan(&marked)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows), isUnreadable(err):
-		return false, "", nil
+		return false, Discard{}, nil
 	case err != nil:
-		return false, "", fmt.Errorf("look for the row of event %s: %w", row.Event(), err)
+		return false, Discard{}, fmt.Errorf("look for the row of event %s: %w", row.Event(), err)
 	case !marked:
 		note := ""
 		if err := o.noteFailure(ctx, conn, v, row, why); err != nil {
 			note = "; -- the failure was not recorded in the row: " + err.Error()
 		}
+		where := postgres.Ident(o.Columns.ID) + " = " + literalID(id)
 		if v.MarkSQL() == "" && o.AfterPublish == checkpoint.Delete {
-			return false, o.DeleteSQL(row), nil
+			return false, Discard{SQL: fmt.Sprintf("DELETE FROM %s WHERE %s", o.Table.SQL(), where), Deletes: true}, nil
 		}
 		if v.MarkSQL() == "" {
-			return false, "", nil
+			return false, Discard{}, nil
 		}
-		return false, fmt.Sprintf("UPDATE %s SET %s WHERE %s = %s", o.Table.SQL(), v.MarkSQL(), postgres.Ident(o.Columns.ID), literalID(id)) + note, nil
+		return false, Discard{SQL: fmt.Sprintf("UPDATE %s SET %s WHERE %s%s", o.Table.SQL(), v.MarkSQL(), where, note)}, nil
 	}
-	return true, "", nil
-}
-
-// DeleteSQL returns the statement with which an operator deletes a row.
-func (o *Outbox) DeleteSQL(row checkpoint.Row) string {
-	return fmt.Sprintf("DELETE FROM %s WHERE %s = %s", o.Table.SQL(), postgres.Ident(o.Columns.ID), literalID(row.ID()))
+	return true, Discard{}, nil
 }
 
 // noteFailure increments the row's attempts and stores the error, if the table has these columns.
