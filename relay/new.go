@@ -109,7 +109,7 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 	shared := &delivery.Shared{Outbox: outbox, Publisher: pub, DeadLetters: m.deadLetters, Isolation: m.isolation,
 		Metrics: delivery.NewMetrics(o.Registry, m.view), RowLimit: o.Kafka.RowLimit(), Log: o.Log}
 	shared.TableRemoved = o.Member.TableRemoved
-	m.shared, m.gate = shared, &shardGate{sources: m, shared: shared}
+	m.shared, m.gate = shared, &shardGate{sources: m}
 	m.tables = newOwnTables(m, o.Registry)
 	m.storage, shared.Tables = state.For(&m.outbox), m.tables
 	if o.Fleeting {

@@ -48,7 +48,19 @@ func newOwnTables(m *sources, reg prometheus.Registerer) *ownTables {
 }
 
 // Ensure implements delivery.Tables.
-func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) error {
+func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) (delivery.Admission, error) {
+	if err := t.createMissing(ctx, conn, v); err != nil {
+		return delivery.Admission{}, err
+	}
+	admission, err := t.sources.gate.admit(ctx, conn, v, t.known.State != 0)
+	if err == nil && t.stateDropped && t.known.State != 0 {
+		err = t.restoreState(ctx, conn, v) // only a relay that is admitted may write to the state
+	}
+	return admission, err
+}
+
+// createMissing verifies the tables, reports dropped ones, and creates those that are missing.
+func (t *ownTables) createMissing(ctx context.Context, conn *pgx.Conn, v table.Info) error {
 	m := t.sources
 	found, err := t.inspect(ctx, conn)
 	if err != nil {
@@ -71,15 +83,7 @@ func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) er
 		}
 	}
 	if found.DeadLetters == 0 && m.deadLetters.Buffer != nil {
-		if err := t.create(ctx, conn, m.outbox.Table.DeadLetters().SQL(), migrations.CreateDeadLetters); err != nil {
-			return err
-		}
-	}
-	if err := m.gate.admit(ctx, conn, v, t.known.State != 0); err != nil {
-		return err
-	}
-	if t.stateDropped && t.known.State != 0 {
-		return t.restoreState(ctx, conn, v)
+		return t.create(ctx, conn, m.outbox.Table.DeadLetters().SQL(), migrations.CreateDeadLetters)
 	}
 	return nil
 }

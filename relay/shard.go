@@ -37,7 +37,6 @@ func (o Options) shardID() (shard.ID, error) {
 // waits without a lock, so that it does not delay the relays that may publish.
 type shardGate struct {
 	sources *sources
-	shared  *delivery.Shared
 	closed  atomic.Pointer[closedError] // nil unless the relay waits
 }
 
@@ -54,22 +53,20 @@ func (e *closedError) Error() string {
 }
 
 // admit runs under the advisory lock, before a session changes the slot or the state.
-func (g *shardGate) admit(ctx context.Context, conn *pgx.Conn, v table.Info, hasState bool) error {
-	g.shared.StopAt = 0
+func (g *shardGate) admit(ctx context.Context, conn *pgx.Conn, v table.Info, hasState bool) (delivery.Admission, error) {
 	if !g.sources.outbox.Shard.Whole() {
 		if err := g.initSharding(ctx, conn, v); err != nil {
-			return err
+			return delivery.Admission{}, err
 		}
 	} else if !hasState {
-		return nil
+		return delivery.Admission{}, nil
 	}
 	l, err := g.check(ctx, conn, v)
-	g.shared.StopAt = l.StopAt
 	if err != nil {
-		return err
+		return delivery.Admission{}, err
 	}
 	stored, _ := state.For(&g.sources.outbox).ReadSettings(ctx, conn) // unreadable settings are replaced
-	return g.recordSettings(ctx, conn, v, stored)
+	return delivery.Admission{StopAt: l.StopAt}, g.recordSettings(ctx, conn, v, stored)
 }
 
 // recordSettings stores the settings that walrelay reshard must share. Publishing does not depend

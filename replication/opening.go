@@ -59,10 +59,11 @@ func (o *Opening) prepareSlot(ctx context.Context) error {
 	x, s := o.startup, o.startup.source
 	var identified errgroup.Group
 	identified.Go(func() error { return o.identifyServer(ctx) })
-	err := s.Shared.Tables.Ensure(ctx, x.sql, x.info)
+	admission, err := s.Shared.Tables.Ensure(ctx, x.sql, x.info)
 	if err := cmp.Or(identified.Wait(), err); err != nil {
 		return err
 	}
+	x.admission = admission
 	if err := s.Outbox.DryRunOne(ctx, x.sql, x.info); err != nil {
 		return err
 	}

@@ -63,10 +63,11 @@ type session struct {
 	shared *delivery.Shared // source.Shared
 	log    *slog.Logger
 
-	info   table.Info
-	origin origin
-	store  state.Store // state.None if walrelay_state is unavailable
-	resume resumeState // which rows of the stream are on Kafka
+	info      table.Info
+	admission delivery.Admission
+	origin    origin
+	store     state.Store // state.None if walrelay_state is unavailable
+	resume    resumeState // which rows of the stream are on Kafka
 
 	// Owned by the settle goroutine once the stream runs.
 	sql       *pgx.Conn

@@ -43,10 +43,6 @@ type Shared struct {
 	Storage   state.Store
 	Tables    Tables
 
-	// StopAt, unless 0, ends a stream before the first commit at or after it. Tables.Ensure sets it
-	// while the shard count changes.
-	StopAt pglogrepl.LSN
-
 	// Settled is advanced by the sessions. The relay compares it between them.
 	Settled Progress
 
@@ -65,17 +61,26 @@ type Progress struct {
 // Tables maintains walrelay_state and the dead-letter table, under the advisory lock.
 type Tables interface {
 	// Ensure creates missing tables if the role may, and reports dropped ones. Each session calls
-	// it first.
-	Ensure(context.Context, *pgx.Conn, table.Info) error
+	// it first. It fails if the sharding record forbids the session to publish.
+	Ensure(context.Context, *pgx.Conn, table.Info) (Admission, error)
 	// Check returns an error, which ends the session, if a table was dropped since Ensure.
 	Check(context.Context, *pgx.Conn) error
+}
+
+// Admission is the extent to which the sharding record lets a session publish.
+type Admission struct {
+	// StopAt, unless 0, ends a stream before the first commit at or after it, where the shard count changes.
+	StopAt pglogrepl.LSN
 }
 
 // NoTables is the Tables of a relay that has no tables of its own.
 type NoTables struct{}
 
-func (NoTables) Ensure(context.Context, *pgx.Conn, table.Info) error { return nil }
-func (NoTables) Check(context.Context, *pgx.Conn) error              { return nil }
+func (NoTables) Ensure(context.Context, *pgx.Conn, table.Info) (Admission, error) {
+	return Admission{}, nil
+}
+
+func (NoTables) Check(context.Context, *pgx.Conn) error { return nil }
 
 // Publisher produces events to Kafka. Only the session's goroutine calls Publish, in source order.
 // Publish must not block or retain ev.
