@@ -72,7 +72,9 @@ func (c Config) UsesDeadLetters() bool {
 	return c.OnPoison != Halt && (c.AfterPublish != checkpoint.Keep || c.KeepDeadLetters)
 }
 
-var errNoDeadLetters = errors.New("RELAY_DEAD_LETTER_TOPIC receives copies of dead letters, but the relay halts instead of dead-lettering (RELAY_ON_POISON=halt, or RELAY_AFTER_PUBLISH=keep): unset it, or use RELAY_ON_POISON=dead-letter with mark, delete or RELAY_KEEP_DEAD_LETTERS=true")
+var errNoDeadLetters = errors.New("RELAY_DEAD_LETTER_TOPIC receives copies of dead letters, but the relay halts instead of dead-lettering " +
+	"(RELAY_ON_POISON=halt, or RELAY_AFTER_PUBLISH=keep): " +
+	"unset it, or use RELAY_ON_POISON=dead-letter with mark, delete or RELAY_KEEP_DEAD_LETTERS=true")
 
 var errNoRetention = errors.New("OUTBOX_RETENTION deletes rows that are marked as published: it requires RELAY_AFTER_PUBLISH=mark")
 
@@ -86,7 +88,8 @@ func (c Config) Validate() []error {
 		errs = append(errs, fmt.Errorf("RELAY_DELIVERY: %q is unknown: use at-least-once or exactly-once", c.Delivery))
 	}
 	if c.Mode == Auto && c.AfterPublish == checkpoint.Keep {
-		errs = append(errs, errors.New("RELAY_MODE=auto may poll, but RELAY_AFTER_PUBLISH=keep does not record which rows are published: set RELAY_MODE=wal, or use mark or delete"))
+		errs = append(errs, errors.New("RELAY_MODE=auto may poll, but RELAY_AFTER_PUBLISH=keep does not record which rows are published: "+
+			"set RELAY_MODE=wal, or use mark or delete"))
 	}
 	if c.OnPoison != SetAside && c.OnPoison != Halt {
 		errs = append(errs, fmt.Errorf("RELAY_ON_POISON: %q is unknown: use dead-letter or halt", c.OnPoison))
@@ -109,7 +112,8 @@ func (c Config) Validate() []error {
 		errs = append(errs, fmt.Errorf("RELAY_SWEEP_INTERVAL: %v is out of range: 0s, or 1s to 1h", c.SweepInterval))
 	}
 	if c.Mode == Polling && c.AfterPublish == checkpoint.Keep {
-		errs = append(errs, errors.New("RELAY_MODE=polling needs to know which rows are published, but RELAY_AFTER_PUBLISH=keep does not record that: use mark or delete, or RELAY_MODE=wal"))
+		errs = append(errs, errors.New("RELAY_MODE=polling needs to know which rows are published, but RELAY_AFTER_PUBLISH=keep does not record that: "+
+			"use mark or delete, or RELAY_MODE=wal"))
 	}
 	if !c.AfterPublish.Valid() {
 		errs = append(errs, fmt.Errorf("RELAY_AFTER_PUBLISH: %q is unknown: use mark, delete or keep", c.AfterPublish))

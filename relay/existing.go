@@ -49,10 +49,11 @@ func (m *sources) Existing(ctx context.Context, conn *pgx.Conn, v table.Info) er
 		}
 		if sent > 0 {
 			return &postgres.FatalError{
-				Reason: fmt.Sprintf("table %s holds %s (%s), no relay has run on it before, and %d of them have a timestamp in column %q: another publisher may have published them",
+				Reason: fmt.Sprintf("table %s holds %s (%s), no relay has run on it before, "+
+					"and %d of them have a timestamp in column %q: another publisher may have published them",
 					m.outbox.Table, table.FormatPending(n, false), age, sent, column),
-				Remedy: fmt.Sprintf("set OUTBOX_COLUMN_PUBLISHED_AT=%s if that column records when a row was published; or RELAY_EXISTING_ROWS=publish to publish them all, "+
-					"or RELAY_EXISTING_ROWS=skip to mark them as published without sending them", column),
+				Remedy: fmt.Sprintf("set OUTBOX_COLUMN_PUBLISHED_AT=%s if that column records when a row was published; "+
+					"or RELAY_EXISTING_ROWS=publish to publish them all, or RELAY_EXISTING_ROWS=skip to mark them as published without sending them", column),
 			}
 		}
 	}
@@ -86,16 +87,19 @@ func (m *sources) Unknown(ctx context.Context, conn *pgx.Conn, v table.Info, ran
 			return true, false, nil
 		}
 		m.log.Warn("publishing starts from now: existing rows are skipped", "rows", rows, "age", age,
-			"remedy", "to publish them too: stop the relay, run walrelay slot drop and "+state.For(&m.outbox).ResetSQL()+", then start walrelay with RELAY_EXISTING_ROWS=publish")
+			"remedy", "to publish them too: stop the relay, run walrelay slot drop and "+state.For(&m.outbox).ResetSQL()+
+				", then start walrelay with RELAY_EXISTING_ROWS=publish")
 		return false, true, nil
 	}
 	if m.existing == PublishRows && v.HasPublishedAt {
-		if publish, err = state.For(&m.outbox).MarkedSince(ctx, conn); publish || err != nil {
+		publish, err = state.For(&m.outbox).MarkedSince(ctx, conn)
+		if publish || err != nil {
 			return publish, false, err
 		}
 	}
 	return false, false, &postgres.FatalError{
-		Reason: fmt.Sprintf("the slot of table %s is gone, and it holds %s (%s) that are not marked: RELAY_AFTER_PUBLISH=keep does not record which are on Kafka", m.outbox.Table, rows, age),
+		Reason: fmt.Sprintf("the slot of table %s is gone, and it holds %s (%s) that are not marked: "+
+			"RELAY_AFTER_PUBLISH=keep does not record which are on Kafka", m.outbox.Table, rows, age),
 		Remedy: m.lostSlotRemedy(v),
 	}
 }

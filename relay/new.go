@@ -48,14 +48,17 @@ func New(o Options) (*Relay, error) {
 	}
 	postgres.RequirePrimary(outbox.Database)
 	outbox.Database.AfterConnect = r.auth.connected
-	if pub.router, err = router.NewForTable(o.Router, outbox.DatabaseName(), outbox.Table); err != nil {
+	pub.router, err = router.NewForTable(o.Router, outbox.DatabaseName(), outbox.Table)
+	if err != nil {
 		return nil, err
 	}
 	outbox.ExtraColumns, outbox.MissingColumn = pub.router.Columns(), pub.router.Missing
-	if r.source, err = newSources(o, outbox, slots, pub); err != nil {
+	r.source, err = newSources(o, outbox, slots, pub)
+	if err != nil {
 		return nil, err
 	}
-	if pub.sink, err = sink.New(o.Kafka, o.Registry, o.Log, o.KafkaOpts...); err != nil {
+	pub.sink, err = sink.New(o.Kafka, o.Registry, o.Log, o.KafkaOpts...)
+	if err != nil {
 		return nil, err
 	}
 	r.sink = pub.sink
@@ -143,7 +146,8 @@ func newOutbox(o Options) (*table.Outbox, *slot.Manager, error) {
 		return nil, nil, err
 	}
 	t.ReloadCredentialsFrom(o.URLFile)
-	if t.Shard, err = o.shardID(); err != nil {
+	t.Shard, err = o.shardID()
+	if err != nil {
 		return nil, nil, err
 	}
 	t.IgnoresPartitionKey = o.Router.Format == "debezium"

@@ -186,7 +186,8 @@ func (t *ownTables) report(found state.OwnTables) {
 	case replaced(t.known.State, found.State):
 		t.stateDropped = true
 		t.dropped.WithLabelValues("state").Inc()
-		m.log.Error("the state table was dropped: events may be redelivered, and pauses end unless the relay can recreate it", "table", table, "remedy", excludeTables)
+		m.log.Error("the state table was dropped: events may be redelivered, and pauses end unless the relay can recreate it",
+			"table", table, "remedy", excludeTables)
 	case found.State == 0 && installed:
 		m.log.Warn("the state table is missing: if it was dropped, pauses have ended and events may be redelivered", "table", table, "remedy", excludeTables)
 	}
@@ -225,7 +226,8 @@ func (t *ownTables) create(ctx context.Context, conn *pgx.Conn, table string, mi
 	case conn.IsClosed() || ctx.Err() != nil || answered && isTransient(pg.Code):
 		return fmt.Errorf("create table %s: %w", table, err)
 	case !answered || pg.Code != duplicateTable:
-		m.log.Info("running without a table that this role cannot create", "table", table, "error", err, "remedy", "run walrelay migrate up as the owner of the schema")
+		m.log.Info("running without a table that this role cannot create", "table", table, "error", err,
+			"remedy", "run walrelay migrate up as the owner of the schema")
 		return nil
 	}
 	found, err := state.For(&m.outbox).ReadOwnTables(ctx, conn)

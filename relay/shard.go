@@ -28,7 +28,8 @@ func (o Options) shardID() (shard.ID, error) {
 	case count <= 1 && o.Shard == 0, o.Fleeting:
 		return shard.ID{}, nil
 	case count <= 1 || o.Shard < 1 || o.Shard > count:
-		return shard.ID{}, fmt.Errorf("shard %d is invalid with RELAY_SHARDS=%d: create one relay for each Options.Shard from 1 to the count, or leave it 0 without shards", o.Shard, count)
+		return shard.ID{}, fmt.Errorf("shard %d is invalid with RELAY_SHARDS=%d: "+
+			"create one relay for each Options.Shard from 1 to the count, or leave it 0 without shards", o.Shard, count)
 	}
 	return shard.ID{Index: o.Shard, Count: o.Relay.Shards}, nil
 }

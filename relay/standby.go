@@ -68,7 +68,8 @@ func (m *sources) updateFitness(ctx context.Context) time.Duration {
 	err := m.verify(ctx, previous != nil)
 	switch {
 	case err == nil:
-		if m.fitness.problem.Store(nil); previous != nil && previous != errUnverified {
+		m.fitness.problem.Store(nil)
+		if previous != nil && previous != errUnverified {
 			m.log.Info("this standby can take over again")
 		}
 		return verifyInterval
@@ -76,7 +77,8 @@ func (m *sources) updateFitness(ctx context.Context) time.Duration {
 		return reverifyDelay
 	}
 	problem := fmt.Errorf("this standby cannot take over: %w", err)
-	if m.fitness.problem.Store(&problem); previous == nil || previous.Error() != problem.Error() {
+	m.fitness.problem.Store(&problem)
+	if previous == nil || previous.Error() != problem.Error() {
 		m.log.Warn("this standby cannot take over", "error", err)
 	}
 	return reverifyDelay
@@ -128,7 +130,8 @@ func (m *sources) verifyDeadLetters(ctx context.Context, conn *pgx.Conn, v table
 	}
 	store, why := deadletter.For(&m.outbox), ""
 	if m.deadLetters.Buffer != nil {
-		if _, why, err = store.ReadSchema(ctx, conn, v); err != nil || why == "" {
+		_, why, err = store.ReadSchema(ctx, conn, v)
+		if err != nil || why == "" {
 			return err
 		}
 	}

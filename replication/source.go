@@ -144,7 +144,8 @@ func New(o Options) (*Source, error) {
 	}
 	s := &Source{
 		cfg: o.Config, action: newAfterPublish(table.AfterPublish), Outbox: table,
-		Shared: cmp.Or(o.Shared, new(delivery.Shared)), existingRows: o.Table, fallback: o.Fallback, sweep: o.Sweep, maxUnsettled: o.Owed, settleTimeout: o.Patience, batch: cmp.Or(o.SettleRows, settleBatch),
+		Shared: cmp.Or(o.Shared, new(delivery.Shared)), existingRows: o.Table, fallback: o.Fallback, sweep: o.Sweep,
+		maxUnsettled: o.Owed, settleTimeout: o.Patience, batch: cmp.Or(o.SettleRows, settleBatch),
 	}
 	s.stateTable = state.For(&s.Outbox)
 	s.slots = &slot.Manager{

@@ -21,7 +21,8 @@ type work struct {
 func balance(all []*work) {
 	classes := make(map[string][]*work)
 	for _, w := range all {
-		if w.target = w.placement.Assignee; len(w.placement.Candidates) > 0 {
+		w.target = w.placement.Assignee
+		if len(w.placement.Candidates) > 0 {
 			key := fmt.Sprint(w.placement.Candidates)
 			classes[key] = append(classes[key], w)
 		}

@@ -94,7 +94,8 @@ func (g *Group) decide(db *database, placements map[leader.Unit]leader.Placement
 			continue
 		}
 		a := &p.assignment
-		if all = append(all, &a.work); p.db != db {
+		all = append(all, &a.work)
+		if p.db != db {
 			continue
 		}
 		current := placements[p.unit]
@@ -130,9 +131,11 @@ func (p *Pipeline) bid(now, takeFrom time.Time) leader.Bid {
 		a.offered = now.Sub(a.since) >= unableTime || now.Sub(a.since) >= settleTime && slices.Contains(a.work.placement.Candidates, self)
 		return leader.Bid{Candidate: able, Assignee: !a.offered}
 	}
-	if p.placed.Store(true); current.active() {
+	p.placed.Store(true)
+	if current.active() {
 		p.log.Info("handing over to another replica")
-		if current.revoke(); !current.relay.ReachesKafka() {
+		current.revoke()
+		if !current.relay.ReachesKafka() {
 			current.relay.Abort() // a graceful shutdown would only wait for its timeout
 		}
 		if failed {

@@ -64,7 +64,8 @@ func (p *Pipeline) newInstance() (err error) {
 	if p.Settings.TableOID != 0 {
 		o.Member.TableRemoved = p.tableRemoved
 	}
-	if in.relay, err = relay.New(o); err == nil {
+	in.relay, err = relay.New(o)
+	if err == nil {
 		p.current.Store(in)
 	}
 	return err

@@ -17,7 +17,8 @@ import (
 // startReplica runs pipelines a and b as if startupTime had passed.
 func startReplica(t *testing.T, a, b *fixture.Fixture) (g *Group, stop func()) {
 	t.Helper()
-	g, err := NewGroup([]config.Pipeline{{Name: "a", Config: a.Config(t)}, {Name: "b", Config: b.Config(t)}}, "", slog.New(slog.DiscardHandler), func(size.Bytes) {})
+	pipelines := []config.Pipeline{{Name: "a", Config: a.Config(t)}, {Name: "b", Config: b.Config(t)}}
+	g, err := NewGroup(pipelines, "", slog.New(slog.DiscardHandler), func(size.Bytes) {})
 	if err != nil {
 		t.Fatal(err)
 	}
