@@ -40,7 +40,8 @@ func (r Row) Generation() Generation {
 
 // inputTypes returns the element types of the settle statement's key arrays.
 func (s Subject) inputTypes() (id, secondary string) {
-	if id, secondary = s.Keys.types(); s.Generation != "" {
+	id, secondary = s.Keys.types()
+	if s.Generation != "" {
 		secondary = "text"
 	}
 	return id, secondary

@@ -102,7 +102,8 @@ func (i Identity) Unnest(id, secondary string) string {
 // their values.
 func (i Identity) MatchSQL(id, secondary string) string {
 	a, b := i.types()
-	return fmt.Sprintf("%s = %s::text::%s AND %s = %s::text::%s", pgx.Identifier{i.ID.Name}.Sanitize(), id, a, pgx.Identifier{i.Witness.Name}.Sanitize(), secondary, b)
+	return fmt.Sprintf("%s = %s::text::%s AND %s = %s::text::%s",
+		pgx.Identifier{i.ID.Name}.Sanitize(), id, a, pgx.Identifier{i.Witness.Name}.Sanitize(), secondary, b)
 }
 
 // KeyStrings returns the keys of the rows as arguments for Identity.Unnest.

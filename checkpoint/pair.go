@@ -73,7 +73,8 @@ func (p *Pair) Settle(ctx context.Context, rows []Pending, out []Outcome) ([]Out
 		}
 		return p.Settler.Settle(ctx, rows[half:], out)
 	default:
-		if err = exec(ctx, p.second.conn, "commit"); err != nil { // the outcome of the commit is unknown
+		err = exec(ctx, p.second.conn, "commit")
+		if err != nil { // the outcome of the commit is unknown
 			p.Release()
 		}
 		out = append(out, later...)
@@ -94,7 +95,8 @@ func allLocked(outcomes []Outcome) bool {
 
 // ensureSecond opens the second connection if necessary and reports whether it is available.
 func (p *Pair) ensureSecond(ctx context.Context) bool {
-	if p.used = time.Now(); p.second != nil || p.secondDisabled {
+	p.used = time.Now()
+	if p.second != nil || p.secondDisabled {
 		return p.second != nil
 	}
 	conn, err := p.Connect(ctx)
@@ -103,7 +105,8 @@ func (p *Pair) ensureSecond(ctx context.Context) bool {
 		return false
 	}
 	p.second = NewSettler(conn, p.Subject, nil)
-	if err = exec(ctx, conn, secondIdle); err == nil {
+	err = exec(ctx, conn, secondIdle)
+	if err == nil {
 		err = p.second.Prepare(ctx)
 	}
 	if err != nil {

@@ -152,7 +152,8 @@ func (t *Tracker) PublishedRows(at outbox.Position) (from outbox.Position, rows 
 			}
 		}
 	}
-	if from = t.mu.listStart; from.Before(at) {
+	from = t.mu.listStart
+	if from.Before(at) {
 		from = at
 	}
 	return from, rows

@@ -125,7 +125,8 @@ var errCorruptRecord = errors.New("the record is truncated or has trailing data"
 func ParseSaved(b []byte) (Saved, error) {
 	var s Saved
 	if len(b) == 0 || b[0] != versionCompact && b[0] != versionText {
-		return s, fmt.Errorf("the record has format version %x, but this walrelay reads versions up to %d: run the release that wrote it, or a later one", b[:min(len(b), 1)], versionText)
+		return s, fmt.Errorf("the record has format version %x, but this walrelay reads versions up to %d: run the release that wrote it, or a later one",
+			b[:min(len(b), 1)], versionText)
 	}
 	r := reader{b: b[1:]}
 	s.Timeline = int32(r.uvarint(32))
@@ -157,7 +158,8 @@ type reader struct {
 
 func (r *reader) uvarint(bits int) uint64 {
 	v, n := binary.Uvarint(r.b)
-	if r.bad = r.bad || n <= 0 || bits < 64 && v>>bits != 0; r.bad {
+	r.bad = r.bad || n <= 0 || bits < 64 && v>>bits != 0
+	if r.bad {
 		return 0
 	}
 	r.b = r.b[n:]
@@ -166,7 +168,8 @@ func (r *reader) uvarint(bits int) uint64 {
 
 func (r *reader) varint() int64 {
 	v, n := binary.Varint(r.b)
-	if r.bad = r.bad || n <= 0; r.bad {
+	r.bad = r.bad || n <= 0
+	if r.bad {
 		return 0
 	}
 	r.b = r.b[n:]
@@ -175,7 +178,8 @@ func (r *reader) varint() int64 {
 
 func (r *reader) rows() []Pending {
 	n := r.uvarint(32)
-	if r.bad = r.bad || n > uint64(len(r.b)/minRowSize); r.bad || n == 0 {
+	r.bad = r.bad || n > uint64(len(r.b)/minRowSize)
+	if r.bad || n == 0 {
 		return nil
 	}
 	rows := make([]Pending, n)
@@ -190,14 +194,16 @@ func (r *reader) rows() []Pending {
 }
 
 func (r *reader) eventID() (id outbox.EventID) {
-	if r.bad = r.bad || len(r.b) < len(id); !r.bad {
+	r.bad = r.bad || len(r.b) < len(id)
+	if !r.bad {
 		r.b = r.b[copy(id[:], r.b):]
 	}
 	return id
 }
 
 func (r *reader) uint32() uint32 {
-	if r.bad = r.bad || len(r.b) < 4; r.bad {
+	r.bad = r.bad || len(r.b) < 4
+	if r.bad {
 		return 0
 	}
 	v := binary.BigEndian.Uint32(r.b)

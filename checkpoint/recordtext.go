@@ -47,7 +47,8 @@ func (r Row) encodedTextSize() (n int64) {
 		secondary = ""
 	}
 	for _, name := range []string{id, secondary} {
-		if n += 2 + int64(len(name)); len(name) == uuidLen {
+		n += 2 + int64(len(name))
+		if len(name) == uuidLen {
 			n -= int64(len(name) - len(outbox.EventID{}))
 		}
 	}
@@ -79,7 +80,8 @@ func appendSentinel(dst []byte, row Row) []byte {
 
 func (r *reader) sentinel() (row Row) {
 	rows := r.textRows()
-	if r.bad = r.bad || len(rows) > 1; r.bad || len(rows) == 0 {
+	r.bad = r.bad || len(rows) > 1
+	if r.bad || len(rows) == 0 {
 		return row
 	}
 	return rows[0].Row
@@ -87,7 +89,8 @@ func (r *reader) sentinel() (row Row) {
 
 func (r *reader) textRows() []Pending {
 	n := r.uvarint(32)
-	if r.bad = r.bad || n > uint64(len(r.b)/3); r.bad || n == 0 { // an encoded row has at least three bytes
+	r.bad = r.bad || n > uint64(len(r.b)/3) // an encoded row has at least three bytes
+	if r.bad || n == 0 {
 		return nil
 	}
 	rows := make([]Pending, n)
@@ -113,7 +116,8 @@ func (r *reader) textKey(before, same string) string {
 		return r.eventID().String()
 	default:
 		shared, size := how-newText, r.uvarint(32)
-		if r.bad = r.bad || shared > uint64(len(before)) || size > uint64(len(r.b)); !r.bad {
+		r.bad = r.bad || shared > uint64(len(before)) || size > uint64(len(r.b))
+		if !r.bad {
 			name := before[:shared] + string(r.b[:size])
 			r.b = r.b[size:]
 			return name

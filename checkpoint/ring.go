@@ -25,7 +25,8 @@ func newRing(rows, chunk int) *ring {
 	size := 1 << r.shift
 	r.mask = uint64(size - 1)
 	n := (rows + size - 1) / size
-	if r.rows = n * size; n > 1 {
+	r.rows = n * size
+	if n > 1 {
 		n = 1 << bits.Len(uint(n))
 	}
 	r.chunks = make([]atomic.Pointer[[]slot], n)

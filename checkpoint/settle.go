@@ -175,7 +175,8 @@ func (s Subject) settleSQL(wanted, ready, extra, allOrNone string) string {
 		) present on true
 		where (select count(*) from touched) < cardinality($1)
 		  and ` + untouched
-	return strings.NewReplacer("{table}", s.Table.SQL(), "{id}", ident(s.Keys.ID.Name), "{event_id}", ident(s.Keys.Witness.Name), "{same}", s.sameRowSQL()).Replace(statement)
+	return strings.NewReplacer("{table}", s.Table.SQL(), "{id}", ident(s.Keys.ID.Name),
+		"{event_id}", ident(s.Keys.Witness.Name), "{same}", s.sameRowSQL()).Replace(statement)
 }
 
 // sameRowSQL returns the condition that table row o is input row w. If the id is indexed, IS TRUE

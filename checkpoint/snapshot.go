@@ -25,7 +25,8 @@ func ParseSnapshot(text string) (Snapshot, error) {
 	var s Snapshot
 	for i, to := range []*uint64{&s.xmin, &s.xmax} {
 		var err error
-		if *to, err = strconv.ParseUint(parts[i], 10, 64); err != nil {
+		*to, err = strconv.ParseUint(parts[i], 10, 64)
+		if err != nil {
 			return Snapshot{}, fmt.Errorf("snapshot %q: %w", text, err)
 		}
 	}

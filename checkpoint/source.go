@@ -40,7 +40,8 @@ func (t *Tracker) Available() (rows int, bytes int64) {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.makeRoomLocked(); t.textSize.Load() >= t.textLimit() {
+	t.makeRoomLocked()
+	if t.textSize.Load() >= t.textLimit() {
 		return 0, bytes
 	}
 	return rows, bytes
@@ -188,7 +189,8 @@ func (t *Tracker) Close(end pglogrepl.LSN) error {
 		q.tail().upTo = end
 		return nil
 	case q.full():
-		if t.advanceLocked(); q.full() {
+		t.advanceLocked()
+		if q.full() {
 			q.grow()
 		}
 	}

@@ -265,7 +265,10 @@ func (t *Tracker) Wake() { t.notify() }
 // notify wakes all armed waiters without blocking. A full channel already has a wake-up pending.
 func (t *Tracker) notify() {
 	for _, w := range *t.waiters.Load() {
-		if w.armed.Load() && w.armed.CompareAndSwap(true, false) {
+		if !w.armed.Load() {
+			continue
+		}
+		if w.armed.CompareAndSwap(true, false) {
 			select {
 			case w.c <- struct{}{}:
 			default:
@@ -416,7 +419,8 @@ func (q *queue) at(i int) *transaction {
 
 func (q *queue) pop() {
 	q.count--
-	if q.head++; q.head == len(q.ring) {
+	q.head++
+	if q.head == len(q.ring) {
 		q.head = 0
 	}
 	if q.count == 0 && len(q.ring) > q.minSize {

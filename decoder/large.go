@@ -51,7 +51,8 @@ func (d *Decoder) decodeLarge(n int) (Kind, error) {
 		}
 		msg := make([]byte, n)
 		msg[0] = byte(kind)
-		if l.read(msg[1:]); l.err != nil {
+		l.read(msg[1:])
+		if l.err != nil {
 			return kind, nil
 		}
 		return d.Decode(msg)

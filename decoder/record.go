@@ -28,7 +28,8 @@ func (d *Decoder) record(embedded typeSet) []byte {
 		dst = append(dst, "{,"[min(i, 1)])
 		dst = append(appendJSONString(dst, name), ':')
 		form := rest[0]
-		if rest = rest[1:]; form == formNull {
+		rest = rest[1:]
+		if form == formNull {
 			dst = append(dst, "null"...)
 			continue
 		}

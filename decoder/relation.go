@@ -100,7 +100,8 @@ func (d *Decoder) describe(id uint32, count int, body reader) relation {
 	for mapping := range colCount {
 		name, need := d.columns[mapping], requirementOf(mapping)
 		at := find(name)
-		switch rel.mapped[mapping] = at; {
+		rel.mapped[mapping] = at
+		switch {
 		case at.slot < 0:
 			if (need.required || d.expected[mapping]) && (name != None || mapping == colID || mapping == colPayload) {
 				problem(name, at, need)
@@ -239,12 +240,14 @@ func locate(columns []Column, name string) (at int, path []string) {
 	if name == None || name == "" {
 		return -1, nil
 	}
-	if at = find(name); at >= 0 {
+	at = find(name)
+	if at >= 0 {
 		return at, nil
 	}
 	for i := len(name) - 1; i > 0; i-- {
 		if name[i] == '.' {
-			if at = find(name[:i]); at >= 0 {
+			at = find(name[:i])
+			if at >= 0 {
 				return at, strings.Split(name[i+1:], ".")
 			}
 		}

@@ -175,7 +175,8 @@ func (d *Decoder) extra() []outbox.Value {
 		case f.form != formText && f.form != formBinary:
 		case at.path != nil:
 			f, t := d.jsonField(at, f, false)
-			if v.Text, v.Type = f.data, pgtype.JSONOID; t == typeText {
+			v.Text, v.Type = f.data, pgtype.JSONOID
+			if t == typeText {
 				v.Type = pgtype.TextOID
 			}
 		default:

@@ -29,7 +29,8 @@ func (d *Decoder) value(r mapping) (f field, t pgType, ok bool) {
 	}
 	f, t = d.row[at.slot], at.typ
 	if at.path != nil && (f.form == formText || f.form == formBinary) {
-		if f, t = d.jsonField(at, f, r == colPayload || r == colHeaders); f.form == formNull {
+		f, t = d.jsonField(at, f, r == colPayload || r == colHeaders)
+		if f.form == formNull {
 			return field{}, 0, false // a missing JSON field is not an error
 		}
 	}
@@ -145,7 +146,8 @@ func (d *Decoder) uuid(r mapping) outbox.EventID {
 		}
 		id = outbox.EventID(f.data)
 	default:
-		if id, ok = outbox.ParseEventID(f.data); !ok {
+		id, ok = outbox.ParseEventID(f.data)
+		if !ok {
 			err = errUUID
 		}
 	}
@@ -170,7 +172,8 @@ func (d *Decoder) timestamp(r mapping) time.Time {
 		}
 		at, err = parseTimestamp(f.data, zone)
 	case formBinary:
-		if at, err = binaryTimestamp(f.data); t == typeTimestamp && !at.IsZero() {
+		at, err = binaryTimestamp(f.data)
+		if t == typeTimestamp && !at.IsZero() {
 			at = inZone(at, d.zone)
 		}
 	default:
@@ -297,7 +300,8 @@ func parseInteger(text []byte) (int64, error) {
 		if v > limit/10 {
 			return 0, errInteger
 		}
-		if v = v*10 + uint64(c-'0'); v > limit {
+		v = v*10 + uint64(c-'0')
+		if v > limit {
 			return 0, errInteger
 		}
 	}

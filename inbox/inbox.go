@@ -183,7 +183,8 @@ func (in *Inbox[Tx]) prune(ctx context.Context, query string, args ...any) (dele
 		if err := in.begin(ctx, func(tx Tx) error { return in.row(ctx, tx, query, args...).Scan(&n) }); err != nil {
 			return deleted, fmt.Errorf("prune the inbox: %w", explain(err))
 		}
-		if deleted += n; n < pruneBatch {
+		deleted += n
+		if n < pruneBatch {
 			return deleted, nil
 		}
 	}

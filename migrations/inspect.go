@@ -19,7 +19,8 @@ import (
 // inspectServer describes the server and the outbox table, and rejects a standby.
 func inspectServer(ctx context.Context, conn *pgx.Conn, o Options) (v table.Info, err error) {
 	relay := o.relay(conn)
-	switch v, err = relay.Describe(ctx, conn); {
+	v, err = relay.Describe(ctx, conn)
+	switch {
 	case err != nil:
 		return v, err
 	case v.Standby:
@@ -49,7 +50,8 @@ func ServerNotes(ctx context.Context, conn *pgx.Conn, o Options) ([]string, erro
 	}
 	var version int
 	var walLevel, keep string
-	err := conn.QueryRow(ctx, `select current_setting('server_version_num')::int, current_setting('wal_level'), current_setting('max_slot_wal_keep_size')`).Scan(&version, &walLevel, &keep)
+	err := conn.QueryRow(ctx,
+		`select current_setting('server_version_num')::int, current_setting('wal_level'), current_setting('max_slot_wal_keep_size')`).Scan(&version, &walLevel, &keep)
 	if err != nil {
 		return nil, fmt.Errorf("read the server's settings: %w", err)
 	}
@@ -73,9 +75,11 @@ func selectMigrations(ctx context.Context, conn *pgx.Conn, o Options, v table.In
 	}
 	switch {
 	case v.Kind == "r" && o.Partitioned:
-		return o, nil, fmt.Errorf("%s exists and is not partitioned, and migrate never alters an existing table: omit --partitioned, or choose another OUTBOX_TABLE", o.Table)
+		return o, nil, fmt.Errorf("%s exists and is not partitioned, and migrate never alters an existing table: omit --partitioned, or choose another OUTBOX_TABLE",
+			o.Table)
 	case v.TableOID != 0 && o.HOT && !v.Layout.HOT:
-		return o, nil, fmt.Errorf("%s exists without the HOT layout, and migrate never alters an existing table: omit --hot, or convert it as in docs/outbox-table.md#hot-updates", o.Table)
+		return o, nil, fmt.Errorf(
+			"%s exists without the HOT layout, and migrate never alters an existing table: omit --hot, or convert it as in docs/outbox-table.md#hot-updates", o.Table)
 	case v.Kind == "p":
 		requested := o.Partitioned
 		o.Partitioned = true
@@ -127,7 +131,8 @@ func inspect(ctx context.Context, conn *pgx.Conn, o Options, m Migration) (Step,
 // readHistory looks up a migration in the history table, which may not exist yet.
 func readHistory(ctx context.Context, conn *pgx.Conn, schema string, m Migration) (found bool, checksum string, at time.Time, err error) {
 	var exists bool
-	if err = conn.QueryRow(ctx, `select to_regclass($1) is not null`, history(schema)).Scan(&exists); err != nil || !exists {
+	err = conn.QueryRow(ctx, `select to_regclass($1) is not null`, history(schema)).Scan(&exists)
+	if err != nil || !exists {
 		return false, "", at, err
 	}
 	// The cast keeps the prepared statement valid if repairHistory changes the column's type.
@@ -179,7 +184,8 @@ func checkTable(ctx context.Context, conn *pgx.Conn, o Options) (bool, []string,
 		notes, err := checkSimilarTables(ctx, conn, o)
 		notes = append(notes, o.statusColumnNotes()...)
 		if c := o.Columns; err == nil && (c.EventID == decoder.None || c.EventID == c.ID) {
-			err = fmt.Errorf("%s does not exist, and a new outbox needs an event id column: unset OUTBOX_COLUMN_EVENT_ID, or name an existing table in OUTBOX_TABLE", o.Table)
+			err = fmt.Errorf("%s does not exist, and a new outbox needs an event id column: unset OUTBOX_COLUMN_EVENT_ID, or name an existing table in OUTBOX_TABLE",
+				o.Table)
 		}
 		return false, notes, err
 	}
@@ -214,7 +220,8 @@ func checkSimilarTables(ctx context.Context, conn *pgx.Conn, o Options) (notes [
 	case o.Chosen:
 		return []string{fmt.Sprintf("there is also %s: if the service writes there, name it in OUTBOX_TABLE", table.FormatNames(others))}, nil
 	}
-	return nil, fmt.Errorf("%s does not exist, and %s looks like an outbox: set OUTBOX_TABLE=%s if the service writes there, or OUTBOX_TABLE=%s to create a new table",
+	return nil, fmt.Errorf(
+		"%s does not exist, and %s looks like an outbox: set OUTBOX_TABLE=%s if the service writes there, or OUTBOX_TABLE=%s to create a new table",
 		o.Table, table.FormatNames(others), others[0], o.Table)
 }
 
@@ -266,7 +273,8 @@ func checkPublication(ctx context.Context, conn *pgx.Conn, o Options, m Migratio
 		case err != nil:
 			return false, nil, err
 		case len(neighbours) > 0:
-			return false, nil, fmt.Errorf("publication %s does not include %s, it belongs to %s: %s", name, o.Table, table.FormatNames(neighbours), slot.NamesAdvice(o.Table))
+			return false, nil, fmt.Errorf("publication %s does not include %s, it belongs to %s: %s",
+				name, o.Table, table.FormatNames(neighbours), slot.NamesAdvice(o.Table))
 		case !created: // the table does not exist yet; check again after it is created
 			return false, nil, nil
 		case empty && inserts && viaRoot:
@@ -287,7 +295,8 @@ func checkPublication(ctx context.Context, conn *pgx.Conn, o Options, m Migratio
 			"if no other consumer reads it: alter publication %s set (publish = 'insert')", name))
 	}
 	if !viaRoot {
-		notes = append(notes, fmt.Sprintf("does not publish through the root, so the table must not be partitioned: alter publication %s set (publish_via_partition_root = true)", name))
+		notes = append(notes,
+			fmt.Sprintf("does not publish through the root, so the table must not be partitioned: alter publication %s set (publish_via_partition_root = true)", name))
 	}
 	return true, notes, nil
 }
@@ -310,7 +319,8 @@ func checkTrigger(ctx context.Context, conn *pgx.Conn, o Options) (exists bool, 
 
 // tableExists reports whether a table exists. The name must already be quoted.
 func tableExists(ctx context.Context, conn *pgx.Conn, table string) (exists bool, err error) {
-	if err = conn.QueryRow(ctx, `select to_regclass($1) is not null`, table).Scan(&exists); err != nil {
+	err = conn.QueryRow(ctx, `select to_regclass($1) is not null`, table).Scan(&exists)
+	if err != nil {
 		err = fmt.Errorf("look up table %s: %w", table, err)
 	}
 	return exists, err

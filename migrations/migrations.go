@@ -113,7 +113,8 @@ func placeholders(o Options) ([]string, error) {
 		"{{.UnpublishedIndex}}", quote(outbox.Suffixed(t.Name, "_unpublished")),
 		"{{.NotifyFunction}}", pgx.Identifier{t.Schema, outbox.Suffixed(t.Name, "_notify")}.Sanitize(),
 		"{{.State}}", t.Schema + "." + stateTable, "{{.StateSQL}}", pgx.Identifier{t.Schema, stateTable}.Sanitize(),
-		"{{.Letters}}", t.DeadLetters().String(), "{{.LettersSQL}}", t.DeadLetters().SQL(), "{{.LettersLiteral}}", literal(t.DeadLetters().SQL()), "{{.IDLiteral}}", literal(c.ID),
+		"{{.Letters}}", t.DeadLetters().String(), "{{.LettersSQL}}", t.DeadLetters().SQL(), "{{.LettersLiteral}}",
+		literal(t.DeadLetters().SQL()), "{{.IDLiteral}}", literal(c.ID),
 		"{{.Publication}}", o.Publication, "{{.PublicationSQL}}", quote(o.Publication),
 
 		// For daily partitions.
@@ -234,7 +235,8 @@ func load(name string, fill *strings.Replacer) (Migration, error) {
 	text := fill.Replace(string(source))
 	version := functionsVersion
 	if number, _, numbered := strings.Cut(name, "_"); numbered {
-		if version, err = strconv.Atoi(number); err != nil {
+		version, err = strconv.Atoi(number)
+		if err != nil {
 			return Migration{}, err
 		}
 	}
@@ -245,7 +247,8 @@ func load(name string, fill *strings.Replacer) (Migration, error) {
 	}
 	sum := sha256.Sum256(source)
 	return Migration{
-		Version: version, Name: strings.TrimSuffix(path.Base(name), ".sql"), Makes: makes, SQL: text, Optional: version == notifyVersion || version == functionsVersion,
+		Version: version, Name: strings.TrimSuffix(path.Base(name), ".sql"), Makes: makes, SQL: text,
+		Optional: version == notifyVersion || version == functionsVersion,
 		Checksum: hex.EncodeToString(sum[:]),
 	}, nil
 }
@@ -295,7 +298,8 @@ func Role(o Options, role, afterPublish string) (string, error) {
 		optional[i] = literal(name)
 	}
 	pairs = append(pairs, "{{.OptionalLiterals}}", strings.Join(optional, ", "), "{{.RowID}}", quote(o.Columns.ID))
-	pairs = append(pairs, "{{.Marked}}", marked, "{{.RoleName}}", role, "{{.Role}}", quote(role), "{{.RoleLiteral}}", literal(role), "{{.AfterPublish}}", afterPublish)
+	pairs = append(pairs, "{{.Marked}}", marked, "{{.RoleName}}", role, "{{.Role}}", quote(role),
+		"{{.RoleLiteral}}", literal(role), "{{.AfterPublish}}", afterPublish)
 	return strings.NewReplacer(pairs...).Replace(filterLines(string(source), enabled)), nil
 }
 

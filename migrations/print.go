@@ -39,7 +39,8 @@ func PrintMissing(ctx context.Context, conn *pgx.Conn, o Options) (string, error
 	if len(missing) == 0 {
 		return "-- Nothing is missing: all migrations are applied.\n", nil
 	}
-	if o, err = o.resolvePublication(ctx, conn); err != nil {
+	o, err = o.resolvePublication(ctx, conn)
+	if err != nil {
 		return "", err
 	}
 	return script(o, missing), nil

@@ -34,7 +34,8 @@ func (a *Appender) row(d Draft, trace map[string]string) (row fields, id EventID
 	if err != nil {
 		return row, id, fmt.Errorf("marshal payload: %w", err)
 	}
-	if id = d.ID; id == (EventID{}) {
+	id = d.ID
+	if id == (EventID{}) {
 		id = newEventID(time.Now())
 	}
 	row = fields{id.String(), d.AggregateType, d.AggregateID, d.EventType, payload}

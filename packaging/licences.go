@@ -18,7 +18,8 @@ func licences(target, to string) error {
 	if err != nil {
 		return err
 	}
-	if to, err = filepath.Abs(to); err != nil {
+	to, err = filepath.Abs(to)
+	if err != nil {
 		return err
 	}
 	system, arch, _ := strings.Cut(target, "/")

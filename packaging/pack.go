@@ -26,7 +26,8 @@ func (r release) nfpm(format, arch, dir, out string) error {
 	if err != nil {
 		return err
 	}
-	if out, err = filepath.Abs(out); err != nil {
+	out, err = filepath.Abs(out)
+	if err != nil {
 		return err
 	}
 	cmd := exec.Command(program, "package", "--config", config, "--packager", format, "--target", out)

@@ -30,7 +30,8 @@ func describe() (release, error) {
 	}
 	r := release{time: at.UTC()}
 	const tags = "v[0-9]*.[0-9]*.[0-9]*"
-	if r.version, err = output(".", "git", "describe", "--tags", "--exact-match", "--match", tags); err != nil {
+	r.version, err = output(".", "git", "describe", "--tags", "--exact-match", "--match", tags)
+	if err != nil {
 		older, _ := output(".", "git", "describe", "--tags", "--abbrev=0", "--match", tags) // a shallow clone has no tags
 		r.version = module.PseudoVersion("v0", older, r.time, hash[:12])
 	}

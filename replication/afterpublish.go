@@ -66,7 +66,8 @@ func (keepRows) ensureSlot(ctx context.Context, x *startup, w slot.Status) error
 
 func (keepRows) createSlotWithoutState(ctx context.Context, x *startup, w slot.Status) (err error) {
 	if x.shared.Storage.Persistent() && !w.Publication { // if the publication exists, a relay may have run before and lost its slot
-		if _, x.source.setup.skipExisting, err = x.source.existingRows.Unknown(ctx, x.sql, x.info, false); err != nil {
+		_, x.source.setup.skipExisting, err = x.source.existingRows.Unknown(ctx, x.sql, x.info, false)
+		if err != nil {
 			return err
 		}
 	}

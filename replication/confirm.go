@@ -91,7 +91,8 @@ func (x *settling) approve(ctx context.Context, conn *pgx.Conn) error {
 		}
 	}
 	mark := x.tracker.Watermark()
-	if a.idle++; !mark.SameRows(*a.approved.Load()) {
+	a.idle++
+	if !mark.SameRows(*a.approved.Load()) {
 		a.idle = 0
 	}
 	if flush || a.idle == 0 || mark.LSN > x.record.Limit {
@@ -102,7 +103,8 @@ func (x *settling) approve(ctx context.Context, conn *pgx.Conn) error {
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
 	var w slot.Status
-	err := conn.QueryRow(limited, "/* walrelay:standbys */ SELECT current_setting('synchronous_standby_names'), pg_current_wal_flush_lsn()").Scan(&w.Standbys, &w.Current)
+	err := conn.QueryRow(limited,
+		"/* walrelay:standbys */ SELECT current_setting('synchronous_standby_names'), pg_current_wal_flush_lsn()").Scan(&w.Standbys, &w.Current)
 	if err != nil {
 		return fmt.Errorf("read synchronous_standby_names: %w", err)
 	}
@@ -130,7 +132,8 @@ func (x *session) storeRecord(ctx context.Context, conn *pgx.Conn, lsn pglogrepl
 	r := x.record
 	r.Slot, r.Confirmed, r.DeletedAt = x.outbox.Names.Slot(), max(lsn, r.Confirmed), x.source.deletedAt.Load()
 	var err error
-	switch r.Limit, err = x.store.WriteSlot(ctx, conn, x.info, r); {
+	r.Limit, err = x.store.WriteSlot(ctx, conn, x.info, r)
+	switch {
 	case errors.Is(err, state.ErrLocked):
 		x.source.unrecorded.Store(uint64(lsn))
 	case err != nil:

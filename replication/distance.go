@@ -105,7 +105,8 @@ func (x *settling) runBatch(ctx context.Context, rows int, settle func() error) 
 func (x *settling) storeUntil(ctx context.Context, done <-chan struct{}) (err error) {
 	d := &x.distance
 	if d.conn == nil && !d.refused {
-		if d.conn, err = x.connectSameServer(ctx); err != nil && ctx.Err() == nil {
+		d.conn, err = x.connectSameServer(ctx)
+		if err != nil && ctx.Err() == nil {
 			x.log.Info("cannot open another connection to store the progress: catching up more slowly", "error", err)
 		}
 		d.refused = err != nil

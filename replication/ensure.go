@@ -44,7 +44,8 @@ func (x *startup) ensure(ctx context.Context) error {
 	if x.stored.Phase == state.Copying {
 		x.source.polled.start(0)
 	}
-	if w, err = x.checkSlot(ctx, w); err != nil {
+	w, err = x.checkSlot(ctx, w)
+	if err != nil {
 		return err
 	}
 	if w.Slot {
@@ -187,7 +188,8 @@ func (x *startup) create(ctx context.Context, w slot.Status) error {
 
 // countPending counts up to countLimit pending rows in the snapshot that run uses.
 func (s *Source) countPending(ctx context.Context, v table.Info, run func(context.Context, string) ([][]string, error)) (int, error) {
-	rows, err := run(ctx, fmt.Sprintf("/* walrelay:unmarked */ SELECT count(*) FROM (SELECT 1 FROM %s WHERE %s LIMIT %d) t", s.Outbox.Table.SQL(), s.Outbox.PendingAboveFloorSQL(v), countLimit))
+	rows, err := run(ctx, fmt.Sprintf("/* walrelay:unmarked */ SELECT count(*) FROM (SELECT 1 FROM %s WHERE %s LIMIT %d) t",
+		s.Outbox.Table.SQL(), s.Outbox.PendingAboveFloorSQL(v), countLimit))
 	if postgres.IsPermissionDenied(err) {
 		return 0, s.Outbox.PrivilegeError("SELECT", err)
 	}
@@ -218,8 +220,9 @@ func (x *startup) pendingRowsError(n int) error {
 		remedy = "run walrelay migrate up, which lets a relay publish them first; or "
 	}
 	return &postgres.ModeError{
-		Cause:  "existing_rows",
-		Reason: fmt.Sprintf("slot %q does not exist and table %s already holds %s, which a new slot would never stream", x.outbox.Names.Slot(), x.outbox.Table, table.FormatPending(n, n >= countLimit)),
+		Cause: "existing_rows",
+		Reason: fmt.Sprintf("slot %q does not exist and table %s already holds %s, which a new slot would never stream",
+			x.outbox.Names.Slot(), x.outbox.Table, table.FormatPending(n, n >= countLimit)),
 		Remedy: remedy + settle + " and start walrelay again",
 	}
 }
@@ -229,7 +232,8 @@ func (s *Source) slotGoneAdvice(stored state.State) string {
 	if stored.Persistent() {
 		return "start walrelay again: it publishes the pending rows from the table and creates a new slot"
 	}
-	return fmt.Sprintf("rows committed since then are not in any stream; publish or mark the pending rows (%s), then start walrelay again: it creates a new slot", s.Outbox.CountPendingSQL())
+	return fmt.Sprintf("rows committed since then are not in any stream; publish or mark the pending rows (%s), then start walrelay again: it creates a new slot",
+		s.Outbox.CountPendingSQL())
 }
 
 // warnStateless logs once why RELAY_MODE=auto cannot change modes.

@@ -62,7 +62,8 @@ func (x *session) checkLease() error {
 func (x *session) verifyConnection() error {
 	err := x.sendStatus(false) // TLS hides the EOF, but a second write to a closed peer fails
 	time.Sleep(closeCheckInterval)
-	if err = errors.Join(err, x.sendStatus(false)); err != nil || x.wire.Ended() {
+	err = errors.Join(err, x.sendStatus(false))
+	if err != nil || x.wire.Ended() {
 		return errors.Join(errConnectionClosed, err)
 	}
 	return nil
@@ -185,8 +186,10 @@ func (x *session) detectShutdown(end pglogrepl.LSN) {
 	if x.approval.approved.Load().LSN >= end || end != f.end {
 		f.end, f.count, f.until = end, 0, time.Time{}
 	}
-	if f.count++; f.count == shutdownRequests {
+	f.count++
+	if f.count == shutdownRequests {
 		f.until = time.Now().Add(shutdownGrace)
-		x.log.Warn("PostgreSQL is shutting down and waits for this relay: disconnecting after the grace period", "grace", shutdownGrace, "in_flight", x.tracker.InFlight())
+		x.log.Warn("PostgreSQL is shutting down and waits for this relay: disconnecting after the grace period",
+			"grace", shutdownGrace, "in_flight", x.tracker.InFlight())
 	}
 }

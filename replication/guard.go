@@ -138,11 +138,13 @@ func (s *Source) Guard(ctx context.Context) (remains bool, err error) {
 			if err := s.discard(ctx, sql, v, w); err != nil {
 				return err
 			}
-			if w, err = s.slots.Status(ctx, sql); err != nil {
+			w, err = s.slots.Status(ctx, sql)
+			if err != nil {
 				return err
 			}
 		}
-		if remains = w.Usable(v); s.mustRecreate(w) {
+		remains = w.Usable(v)
+		if s.mustRecreate(w) {
 			remains, err = s.recreateOutsideSession(ctx, sql, w)
 		}
 		return ignoreForeign(err)
@@ -262,7 +264,8 @@ func (s *Source) BeginPolling(ctx context.Context, conn *pgx.Conn, v table.Info,
 	}
 	var from pglogrepl.LSN
 	if phase == state.Streaming { // the slot may have collected rows since the last stream ended
-		if from, err = s.firstUnpublished(ctx, conn, v, w); err != nil {
+		from, err = s.firstUnpublished(ctx, conn, v, w)
+		if err != nil {
 			return err
 		}
 	}

@@ -69,7 +69,8 @@ func (s *Source) Prepare(ctx context.Context) (err error) {
 		if err := s.discard(ctx, sql, v, w); err != nil {
 			return err
 		}
-		if w, err = s.slots.Status(ctx, sql); err != nil {
+		w, err = s.slots.Status(ctx, sql)
+		if err != nil {
 			return err
 		}
 	}
@@ -100,7 +101,8 @@ func (s *Source) Prepare(ctx context.Context) (err error) {
 	if err := s.slots.AwaitWriters(ctx, sql); err != nil {
 		return err
 	}
-	if w, err = s.slots.Status(ctx, sql); err == nil {
+	w, err = s.slots.Status(ctx, sql)
+	if err == nil {
 		s.setup.prepared = w.ConfirmedFlush
 	}
 	return err
@@ -114,7 +116,8 @@ func (s *Source) recordFirstSlot(ctx context.Context, sql *pgx.Conn, v table.Inf
 		return err
 	}
 	r.Slot, r.Confirmed = s.Outbox.Names.Slot(), w.ConfirmedFlush
-	if _, err = s.stateTable.WriteSlot(ctx, sql, v, r); errors.Is(err, state.ErrLocked) {
+	_, err = s.stateTable.WriteSlot(ctx, sql, v, r)
+	if errors.Is(err, state.ErrLocked) {
 		return nil // the first stream stores it
 	}
 	return err

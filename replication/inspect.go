@@ -53,9 +53,11 @@ func (x *settling) checkStreamLimit(ctx context.Context, w slot.Status) error {
 	s := x.source
 	// The stream may have advanced since w was read.
 	s.settledLSN.Store(uint64(min(w.Current, max(x.record.Confirmed, x.tracker.Confirmable()))))
-	if reason := s.slots.OverLimit(w); reason != "" && !s.lagsOverLimit(w) && !s.warnedRetention.Swap(true) {
-		cause, remedy := slot.ExplainRetention(ctx, x.sql)
-		x.log.Warn("the database's disk is at risk: "+reason, "wal_status", w.WALStatus, "reason", cause, "remedy", remedy)
+	if reason := s.slots.OverLimit(w); reason != "" && !s.lagsOverLimit(w) {
+		if warned := s.warnedRetention.Swap(true); !warned {
+			cause, remedy := slot.ExplainRetention(ctx, x.sql)
+			x.log.Warn("the database's disk is at risk: "+reason, "wal_status", w.WALStatus, "reason", cause, "remedy", remedy)
+		}
 	}
 	return s.checkLimit(w)
 }

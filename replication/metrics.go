@@ -31,7 +31,8 @@ func newMetrics(reg prometheus.Registerer, s *Source) *metrics {
 		m.gaps.WithLabelValues(cause)
 	}
 	reg.MustRegister(m.latency, m.swept, m.gaps,
-		gauge("walrelay_settled_lsn", "LSN before which all rows are published and marked or deleted, as a byte offset.", func() float64 { return float64(s.Stats().SettledLSN) }),
+		gauge("walrelay_settled_lsn", "LSN before which all rows are published and marked or deleted, as a byte offset.",
+			func() float64 { return float64(s.Stats().SettledLSN) }),
 		gauge("walrelay_confirmed_lsn", "Last LSN confirmed to PostgreSQL, as a byte offset.", func() float64 { return float64(m.confirmed.Load()) }),
 		gauge("walrelay_streaming", "1 while the relay streams from the slot.", func() float64 { return delivery.Bit(s.State().Phase == PhaseStreaming) }),
 		gauge("walrelay_last_message_age_seconds", "Time since the last replication message from PostgreSQL.", func() float64 { return age(s.State().Heard) }),

@@ -41,13 +41,16 @@ func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 	db.OnNotification = func(_ *pgconn.PgConn, n *pgconn.Notification) {
 		x.notified = x.notified || table.IsRequest(n)
 	}
-	if x.sql, err = postgres.Connect(ctx, db, 0); err != nil {
+	x.sql, err = postgres.Connect(ctx, db, 0)
+	if err != nil {
 		return nil, err
 	}
-	if x.info, err = s.inspect(ctx, x.sql); err != nil {
+	x.info, err = s.inspect(ctx, x.sql)
+	if err != nil {
 		return nil, err
 	}
-	if x.repl, o.lock, err = s.acquireLeadership(ctx, x.sql, x.info.TableOID); err != nil {
+	x.repl, o.lock, err = s.acquireLeadership(ctx, x.sql, x.info.TableOID)
+	if err != nil {
 		return nil, err
 	}
 	s.polled.generation.Store(uint32(x.info.IDGeneration.Value))
@@ -148,7 +151,8 @@ func (o *Opening) Rows(ctx context.Context) (rows []string, needed bool, err err
 	if err := o.startup.outbox.RaiseFloor(ctx, o.startup.sql, o.startup.info, o.VerifyLock); err != nil {
 		return nil, false, err
 	}
-	if o.snapshot, rows, err = o.startup.snapshotPending(ctx); err != nil {
+	o.snapshot, rows, err = o.startup.snapshotPending(ctx)
+	if err != nil {
 		return nil, false, err
 	}
 	if len(rows) > copyLimit {
@@ -171,7 +175,8 @@ func (o *Opening) Copied(ctx context.Context, rows int) error {
 		}
 		o.startup.source.polled.handOver(o.snapshot)
 		o.startup.source.setup.prepared, o.startup.source.last.tracker = 0, nil // the stored snapshot now determines which rows to skip
-		o.startup.log.Info("handover complete: streaming from the slot", "slot", o.startup.outbox.Names.Slot(), "rows_copied", rows, "snapshot", o.snapshot, "lsn", at.String())
+		o.startup.log.Info("handover complete: streaming from the slot",
+			"slot", o.startup.outbox.Names.Slot(), "rows_copied", rows, "snapshot", o.snapshot, "lsn", at.String())
 	}
 	o.startup.source.next.missed, o.startup.resume.record.Unsettled = nil, nil // the caller has settled them
 	return nil

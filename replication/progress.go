@@ -65,11 +65,13 @@ func (x *settling) storeProgress(ctx context.Context, conn *pgx.Conn, force bool
 	at, token := x.tracker.SettledPosition()
 	if x.store.Persistent() {
 		published, covered := x.tracker.PublishedPosition()
-		advanced, err := x.store.AdvanceProgress(ctx, conn, state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.process}, x.source.streamName(), p.durable)
+		advanced, err := x.store.AdvanceProgress(ctx, conn, state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.process},
+			x.source.streamName(), p.durable)
 		if !x.distance.distant() { // otherwise the duration is network time, not load
 			p.next = time.Now().Add(progressPauseFactor * time.Since(now))
 		}
-		if p.lastWrite = now; err != nil {
+		p.lastWrite = now
+		if err != nil {
 			return err
 		}
 		if !advanced { // walrelay_state is locked: let the stream advance only as rows are settled
@@ -118,7 +120,8 @@ func (x *settling) recordPublished(ctx context.Context, token uint64) error {
 	if next == p.covered { // the position cannot advance until a dead letter is written
 		return nil
 	}
-	advanced, err := x.store.AdvanceProgress(ctx, x.sql, state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.process}, x.source.streamName(), false)
+	advanced, err := x.store.AdvanceProgress(ctx, x.sql,
+		state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.process}, x.source.streamName(), false)
 	if advanced {
 		p.covered = next
 		x.tracker.MarkPersisted(next)

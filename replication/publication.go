@@ -17,7 +17,10 @@ import (
 // PostgreSQL silently omits rows that were inserted while the publication excluded them. The relay
 // compares catalog versions, so that it also detects an interruption that is already over.
 
-var errPublicationGap = &delivery.RestartError{Reason: delivery.ReasonGap, Text: "the publication was interrupted: restarting the session to recover from the gap"}
+var errPublicationGap = &delivery.RestartError{
+	Reason: delivery.ReasonGap,
+	Text:   "the publication was interrupted: restarting the session to recover from the gap",
+}
 
 // publicationGap returns the range of WAL since the publication was last known to be intact.
 func publicationGap(r state.SlotRecord, w slot.Status) state.Gap {
@@ -66,7 +69,8 @@ func (s *Source) preparePublication(ctx context.Context, conn *pgx.Conn, v table
 		return err
 	}
 	if !w.Publication {
-		if w, err = s.slots.Status(ctx, conn); err != nil {
+		w, err = s.slots.Status(ctx, conn)
+		if err != nil {
 			return err
 		}
 	}

@@ -31,7 +31,8 @@ func (x *startup) checkContinuity(ctx context.Context, w slot.Status) (_ slot.St
 		}
 		return w, nil
 	}
-	if x.record, x.gap, err = x.source.detectGap(ctx, x.sql, x.info, w, x.stored.Phase); err != nil {
+	x.record, x.gap, err = x.source.detectGap(ctx, x.sql, x.info, w, x.stored.Phase)
+	if err != nil {
 		return w, err
 	}
 	if w.Usable(x.info) {
@@ -144,8 +145,15 @@ func (x *startup) skipUndecodable(ctx context.Context, w slot.Status) error {
 	if err != nil || !started.Equal(u.started) {
 		return err
 	}
-	if x.gap, err = x.source.openGap(ctx, x.sql, x.info, u.gap); err != nil {
+	x.gap, err = x.source.openGap(ctx, x.sql, x.info, u.gap)
+	if err != nil {
 		return err
 	}
-	return slot.Apply(ctx, x.sql, x.log, slot.Change{Slot: x.outbox.Names.Slot(), Owner: x.source.slots.Owner(), AdvanceTo: u.gap.To, Reason: u.err.Error(), Grace: walsenderGrace})
+	return slot.Apply(ctx, x.sql, x.log, slot.Change{
+		Slot:      x.outbox.Names.Slot(),
+		Owner:     x.source.slots.Owner(),
+		AdvanceTo: u.gap.To,
+		Reason:    u.err.Error(),
+		Grace:     walsenderGrace,
+	})
 }

@@ -87,7 +87,8 @@ func (x *session) verifyWalsender(ctx context.Context, conn *pgx.Conn) error {
 		return *failure
 	}
 	var pid int32
-	err := conn.QueryRow(ctx, "/* walrelay:slot-pid */ SELECT coalesce(max(active_pid), 0) FROM pg_replication_slots WHERE slot_name = $1::text", x.outbox.Names.Slot()).Scan(&pid)
+	err := conn.QueryRow(ctx, "/* walrelay:slot-pid */ SELECT coalesce(max(active_pid), 0) FROM pg_replication_slots WHERE slot_name = $1::text",
+		x.outbox.Names.Slot()).Scan(&pid)
 	if err != nil {
 		return fmt.Errorf("look up the walsender of the slot: %w", err)
 	}

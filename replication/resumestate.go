@@ -91,11 +91,13 @@ func (x *startup) loadResumeState(ctx context.Context) error {
 	// that they are settled in order, and only after the stored position has passed them.
 	replayed := m.settled.Before(m.published) || !x.copying && in.replaysUnsettled()
 	if in.record != nil || !replayed {
-		if m.record.Unsettled, err = x.source.action.settleListed(ctx, x, listed); err != nil {
+		m.record.Unsettled, err = x.source.action.settleListed(ctx, x, listed)
+		if err != nil {
 			return x.outbox.ExplainSettleError(err)
 		}
 	}
-	stored, err := x.store.ClaimProgress(ctx, x.repl, x.info, state.Progress{Settled: m.settled, Published: m.published, Process: x.source.process}, x.source.streamName())
+	stored, err := x.store.ClaimProgress(ctx, x.repl, x.info,
+		state.Progress{Settled: m.settled, Published: m.published, Process: x.source.process}, x.source.streamName())
 	if err != nil {
 		return err
 	}
@@ -164,7 +166,8 @@ func (m *resumeState) load(in resumeInput, plan resumePlan) []checkpoint.Pending
 	m.list = make(map[checkpoint.Row]int, len(listed))
 	for i, p := range listed {
 		key := listKey(p.Row, p.XID, m.reusableIDs)
-		if m.list[key] = i; i >= len(plan.skip) {
+		m.list[key] = i
+		if i >= len(plan.skip) {
 			m.list[key] = unordered
 		}
 	}

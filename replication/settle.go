@@ -267,9 +267,11 @@ func (x *settling) checkServer(ctx context.Context) error {
 		x.notified = false
 		x.requestRestart(delivery.ErrOperatorRequest)
 	}
-	if w.SafeWALSize < 0 && w.WALStatus != "" && w.WALStatus != "lost" && !x.source.warnedUnlimited.Swap(true) {
-		x.log.Warn("the server retains WAL for this slot without a limit: while no relay runs, it can fill the disk",
-			"remedy", postgres.WALKeepSizeAdvice)
+	if w.SafeWALSize < 0 && w.WALStatus != "" && w.WALStatus != "lost" {
+		if warned := x.source.warnedUnlimited.Swap(true); !warned {
+			x.log.Warn("the server retains WAL for this slot without a limit: while no relay runs, it can fill the disk",
+				"remedy", postgres.WALKeepSizeAdvice)
+		}
 	}
 	if x.shared.DeadLetters.Rows() > 0 { // otherwise a dropped dead-letter table loses nothing; the next write detects it
 		if err := x.shared.Tables.Check(ctx, x.sql); err != nil {

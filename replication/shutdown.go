@@ -36,7 +36,8 @@ func (x *session) drain(limit time.Duration) error {
 	var err error
 	for x.recall(); err == nil && !x.drained(); x.recall() {
 		x.signals.interrupted.Store(false)
-		if err = x.failure(); err != nil {
+		err = x.failure()
+		if err != nil {
 			break
 		}
 		if !deadline.IsZero() && time.Now().After(deadline) && !x.stopping() { // during shutdown, RELAY_SHUTDOWN_TIMEOUT applies instead

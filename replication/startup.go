@@ -34,14 +34,16 @@ func (x *startup) readSlot(ctx context.Context) (err error) {
 }
 
 func (x *startup) queryConfirmed(ctx context.Context, conn *pgconn.PgConn) (confirmed pglogrepl.LSN, pid int32, err error) {
-	rows, err := postgres.QuerySimple(ctx, conn, fmt.Sprintf("/* walrelay:confirmed */ SELECT confirmed_flush_lsn, pg_backend_pid() FROM pg_replication_slots WHERE slot_name = '%s'", x.outbox.Names.Slot()))
+	rows, err := postgres.QuerySimple(ctx, conn,
+		fmt.Sprintf("/* walrelay:confirmed */ SELECT confirmed_flush_lsn, pg_backend_pid() FROM pg_replication_slots WHERE slot_name = '%s'", x.outbox.Names.Slot()))
 	if err != nil {
 		return 0, 0, fmt.Errorf("read the confirmed LSN of the slot: %w", err)
 	}
 	if len(rows) != 1 {
 		return 0, 0, fmt.Errorf("slot %q is gone", x.outbox.Names.Slot())
 	}
-	if confirmed, err = pglogrepl.ParseLSN(rows[0][0]); err != nil {
+	confirmed, err = pglogrepl.ParseLSN(rows[0][0])
+	if err != nil {
 		return 0, 0, fmt.Errorf("slot %q: confirmed_flush_lsn %q: %w", x.outbox.Names.Slot(), rows[0][0], err)
 	}
 	if _, err := fmt.Sscan(rows[0][1], &pid); err != nil { // PgConn.PID is wrong through a proxy

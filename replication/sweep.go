@@ -82,10 +82,12 @@ func (w *sweep) round(ctx context.Context) (missed []string, err error) {
 		return nil, err
 	}
 	defer postgres.Close(conn.PgConn())
-	if missed, err = w.verify(ctx, conn); err != nil || len(missed) > 0 || w.done {
+	missed, err = w.verify(ctx, conn)
+	if err != nil || len(missed) > 0 || w.done {
 		return missed, err
 	}
-	if w.seen, w.complete, err = w.scan(ctx, conn); err != nil {
+	w.seen, w.complete, err = w.scan(ctx, conn)
+	if err != nil {
 		w.seen, w.complete = nil, false
 		return nil, err
 	}
@@ -99,8 +101,10 @@ func (w *sweep) round(ctx context.Context) (missed []string, err error) {
 // verify consumes w.seen and returns the rows to publish from the table.
 func (w *sweep) verify(ctx context.Context, conn *pgx.Conn) (missed []string, err error) {
 	x, p := w.session, w.position
-	if missed, err = x.outbox.StillPending(ctx, conn, x.info, w.seen); len(missed) > 0 {
-		if err = w.awaitFence(ctx, conn); err == nil {
+	missed, err = x.outbox.StillPending(ctx, conn, x.info, w.seen)
+	if len(missed) > 0 {
+		err = w.awaitFence(ctx, conn)
+		if err == nil {
 			missed, err = x.outbox.StillPending(ctx, conn, x.info, missed)
 		}
 	}
@@ -135,7 +139,8 @@ func (w *sweep) awaitFence(ctx context.Context, conn *pgx.Conn) (err error) {
 // between the insert positions before and after the call.
 const fenceSQL = `/* walrelay:fence */
 SELECT CASE WHEN message BETWEEN before AND after THEN message ELSE after END::text
-FROM (SELECT pg_current_wal_insert_lsn() AS before, pg_logical_emit_message(true, 'walrelay', 'sweep') AS message, pg_current_wal_insert_lsn() AS after OFFSET 0) f`
+FROM (SELECT pg_current_wal_insert_lsn() AS before, pg_logical_emit_message(true, 'walrelay', 'sweep') AS message, ` +
+	`pg_current_wal_insert_lsn() AS after OFFSET 0) f`
 
 // publishMissed returns the error that ends the session, so that the next one publishes the rows.
 func (x *settling) publishMissed(missed []string) error {

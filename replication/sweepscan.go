@@ -64,15 +64,19 @@ func (w *sweep) scanAll(ctx context.Context, conn *pgx.Conn) (first []string, er
 		if err != nil {
 			return nil, err
 		}
-		if first = append(first, ids...); len(ids) > 0 && !v.Model.HasIntegerID() {
-			if first, err = o.StillPending(ctx, conn, v, first); err != nil { // sorts them
+		first = append(first, ids...)
+		if len(ids) > 0 && !v.Model.HasIntegerID() {
+			first, err = o.StillPending(ctx, conn, v, first) // sorts them
+			if err != nil {
 				return nil, err
 			}
 		}
-		if first = first[:min(len(first), sweepRows)]; len(first) == 0 {
+		first = first[:min(len(first), sweepRows)]
+		if len(first) == 0 {
 			p.passed = r.Through
 		}
-		if after = r.Through; after == "" || len(first) == sweepRows && v.Model.HasIntegerID() {
+		after = r.Through
+		if after == "" || len(first) == sweepRows && v.Model.HasIntegerID() {
 			return first, nil
 		}
 		if err := postgres.Sleep(ctx, time.Since(began)); err != nil {
@@ -85,7 +89,8 @@ func (w *sweep) scanAll(ctx context.Context, conn *pgx.Conn) (first []string, er
 func (w *sweep) scanRange(ctx context.Context, conn *pgx.Conn, after string) (ids []string, r table.Range, err error) {
 	o, v, p := w.session.outbox, w.session.info, w.position
 	for {
-		if r, err = o.NextRange(ctx, conn, after, p.rows); err == nil {
+		r, err = o.NextRange(ctx, conn, after, p.rows)
+		if err == nil {
 			ids, err = o.FirstIDs(ctx, conn, v, o.PendingSQL(v)+" AND "+o.RangeSQL(r), sweepRows)
 		}
 		if !tooSlow(err) || p.rows == 1 {

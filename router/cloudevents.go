@@ -29,14 +29,16 @@ func parseCloudEvents(c *Config, headers []field) (*cloudEvents, []error) {
 	var errs []error
 	for _, h := range headers {
 		if strings.Trim(h.name, "abcdefghijklmnopqrstuvwxyz0123456789") != "" {
-			errs = append(errs, fmt.Errorf("ROUTER_HEADERS: %s is not a valid CloudEvents attribute name: use letters a-z and digits, as in name={column}", clip(h.name)))
+			errs = append(errs,
+				fmt.Errorf("ROUTER_HEADERS: %s is not a valid CloudEvents attribute name: use letters a-z and digits, as in name={column}", clip(h.name)))
 		} else if strings.Contains(reservedAttributes, " "+h.name+" ") {
 			errs = append(errs, fmt.Errorf("ROUTER_HEADERS: the relay sets the attribute %s: remove it", h.name))
 		}
 	}
 	source := escapeURI(c.Source)
 	if _, err := url.Parse(source); err != nil {
-		errs = append(errs, fmt.Errorf("ROUTER_SOURCE: %s is not a URI reference, which CloudEvents requires: use for example /orders or urn:shop:orders", clip(c.Source)))
+		errs = append(errs,
+			fmt.Errorf("ROUTER_SOURCE: %s is not a URI reference, which CloudEvents requires: use for example /orders or urn:shop:orders", clip(c.Source)))
 	}
 	return &cloudEvents{structured: c.Format == formatStructured, source: source}, errs
 }
@@ -218,7 +220,8 @@ func attributeHeader(rec *Record, name string) string {
 func (a *attributes) finish(ev *outbox.Event, typ, content string) {
 	rec := a.rec
 	if !a.structured {
-		if rec.Value = rec.copied(ev.Payload); rec.Value != nil {
+		rec.Value = rec.copied(ev.Payload)
+		if rec.Value != nil {
 			rec.add("content-type", rec.copied(bytesOf(typ)))
 		}
 		return

@@ -152,7 +152,8 @@ func (rec *Record) addFields(fields []field, ev *outbox.Event) {
 	for i := range fields {
 		start := len(rec.buf)
 		var ok bool
-		if rec.buf, ok = fields[i].appendText(rec.buf, ev); ok {
+		rec.buf, ok = fields[i].appendText(rec.buf, ev)
+		if ok {
 			rec.add(fields[i].name, rec.since(start))
 		}
 	}

@@ -84,7 +84,8 @@ func (r *Router) configure(c *Config) []error {
 	var errs, more []error
 	r.byEvent, errs = parseTopicMap(c.TopicMap)
 	r.allowed, more = parsePatterns(c.TopicAllow)
-	if errs = append(errs, more...); len(errs) == 0 {
+	errs = append(errs, more...)
+	if len(errs) == 0 {
 		for key, topic := range r.byEvent {
 			if c.TopicRename == "" && !r.allowed.allow(topic) {
 				errs = append(errs, fmt.Errorf("ROUTER_TOPIC_MAP sends %s to %s, which matches no pattern of ROUTER_TOPIC_ALLOW: allow the topic", key, topic))

@@ -57,8 +57,9 @@ func typeOf(oid uint32) connectType {
 	case pgtype.Float8OID:
 		return connectType{kindDouble, `"type":"double","optional":true`}
 	case pgtype.NumericOID:
-		return connectType{kindDecimal, `"type":"struct","fields":[{"type":"int32","optional":false,"field":"scale"},{"type":"bytes","optional":false,"field":"value"}],` +
-			`"optional":true,"name":"io.debezium.data.VariableScaleDecimal","version":1,"doc":"Variable scaled decimal"`}
+		return connectType{kindDecimal,
+			`"type":"struct","fields":[{"type":"int32","optional":false,"field":"scale"},{"type":"bytes","optional":false,"field":"value"}],` +
+				`"optional":true,"name":"io.debezium.data.VariableScaleDecimal","version":1,"doc":"Variable scaled decimal"`}
 	case pgtype.ByteaOID:
 		return connectType{kindBytes, `"type":"bytes","optional":true`}
 	case pgtype.DateOID:

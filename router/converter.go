@@ -54,7 +54,8 @@ func (c converter) appendSchema(dst []byte, v value) []byte {
 		dst = append(append(dst, t.schema[:own]...), `"optional":false`...)
 		t.schema = t.schema[own+len(optional):]
 	}
-	if dst = append(dst, t.schema...); v.column == nil {
+	dst = append(dst, t.schema...)
+	if v.column == nil {
 		return dst
 	}
 	if precision, scale, _ := v.column.digits(); t.kind == kindFixed {
@@ -64,7 +65,8 @@ func (c converter) appendSchema(dst []byte, v value) []byte {
 		dst = append(dst, `,"name":"io.debezium.data.Enum","version":1,"parameters":{"allowed":`...)
 		dst = append(appendQuoted(dst, bytesOf(strings.Join(v.column.Labels, ","))), '}')
 	}
-	if v.text = v.fallback(); v.text != nil {
+	v.text = v.fallback()
+	if v.text != nil {
 		dst = v.appendJSON(append(dst, `,"default":`...))
 	}
 	return dst

@@ -51,7 +51,8 @@ func parseDebezium(c *Config, cols *columns) (*debezium, []error) {
 		{&d.header, "ROUTER_HEADER_CONVERTER", c.HeaderConverter, []string{"simple", "string", "json", "json-schema-auto", "json-schema"}},
 	} {
 		var err error
-		if *p.to, err = parseConverter(p.setting, p.written, p.allowed...); err != nil {
+		*p.to, err = parseConverter(p.setting, p.written, p.allowed...)
+		if err != nil {
 			errs = append(errs, err)
 		}
 	}
@@ -80,7 +81,8 @@ func (c *Config) rejectDebeziumSettings() []error {
 		set     bool
 	}{
 		{"ROUTER_KEY_CONVERTER", c.KeyConverter != ""}, {"ROUTER_VALUE_CONVERTER", c.ValueConverter != ""}, {"ROUTER_HEADER_CONVERTER", c.HeaderConverter != ""},
-		{"ROUTER_ENVELOPE", c.Envelope != ""}, {"ROUTER_EXPAND_JSON", c.ExpandJSON != "" && c.ExpandJSON != "false"}, {"ROUTER_TOMBSTONE_ON_EMPTY", c.TombstoneOnEmpty},
+		{"ROUTER_ENVELOPE", c.Envelope != ""}, {"ROUTER_EXPAND_JSON", c.ExpandJSON != "" && c.ExpandJSON != "false"},
+		{"ROUTER_TOMBSTONE_ON_EMPTY", c.TombstoneOnEmpty},
 		{"ROUTER_ENVELOPE_NAMESPACE", c.EnvelopeNamespace != ""}, {"ROUTER_TOPIC_RENAME", c.TopicRename != ""}, {"ROUTER_LEGACY_ENCODING", c.LegacyEncoding},
 		{"ROUTER_BINARY_HANDLING", c.BinaryHandling != ""}, {"ROUTER_DECIMAL_HANDLING", c.DecimalHandling != ""}, {"ROUTER_TIME_PRECISION", c.TimePrecision != ""},
 	} {
@@ -97,7 +99,8 @@ func (d *debezium) prepare(ev *outbox.Event) *outbox.Event {
 	if d == nil || d.legacy {
 		return ev
 	}
-	if d.declared.update(ev.Definitions); ev.AggregateType != nil || d.declared.route == nil {
+	d.declared.update(ev.Definitions)
+	if ev.AggregateType != nil || d.declared.route == nil {
 		return ev
 	}
 	defaulted := *ev
@@ -164,7 +167,8 @@ func (d *debezium) fieldValue(rec *Record, f *field, ev *outbox.Event) value {
 	}
 	start := len(rec.buf)
 	var ok bool
-	if rec.buf, ok = f.appendText(rec.buf, ev); !ok {
+	rec.buf, ok = f.appendText(rec.buf, ev)
+	if !ok {
 		return value{}
 	}
 	return value{text: rec.since(start)}

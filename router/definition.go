@@ -53,7 +53,8 @@ func (d *declarations) update(source *outbox.Definitions) {
 	if source == d.source {
 		return
 	}
-	if *d = (declarations{source: source}); source == nil {
+	*d = (declarations{source: source})
+	if source == nil {
 		return
 	}
 	d.id, d.route = declare(source.EventID), declare(source.AggregateType)
@@ -151,14 +152,16 @@ func zeroOf(oid uint32) (string, bool) {
 func (d *debezium) typed(rec *Record, v value, column *declared) value {
 	v.modes, v.column = &d.modes, column
 	if column != nil {
-		if v.oid = column.Type; v.text == nil {
+		v.oid = column.Type
+		if v.text == nil {
 			v.text = v.fallback()
 		}
 	}
 	if v.oid != pgtype.ByteaOID || d.modes.binary == "" {
 		return v
 	}
-	if v.oid = pgtype.TextOID; v.text == nil {
+	v.oid = pgtype.TextOID
+	if v.text == nil {
 		return v
 	}
 	start := len(rec.buf)

@@ -43,7 +43,8 @@ const indexThreshold = 32
 func (d *document) read(text []byte) (root int32, ok bool) {
 	d.Reader = textscan.Reader{Text: text}
 	d.nodes = append(d.nodes[:0], node{})
-	if root, ok = d.value(1); ok {
+	root, ok = d.value(1)
+	if ok {
 		d.SkipSpace()
 		ok = d.At == len(d.Text)
 	}
@@ -72,7 +73,8 @@ func (d *document) value(level int) (int32, bool) {
 func (d *document) elements(parent int32, level int) bool {
 	d.At++
 	last := int32(0)
-	if d.SkipSpace(); d.Take(']') {
+	d.SkipSpace()
+	if d.Take(']') {
 		return true
 	}
 	for {
@@ -82,7 +84,8 @@ func (d *document) elements(parent int32, level int) bool {
 		}
 		d.link(parent, last, child)
 		last = child
-		if d.SkipSpace(); d.Take(']') {
+		d.SkipSpace()
+		if d.Take(']') {
 			return true
 		}
 		if !d.Take(',') {
@@ -96,7 +99,8 @@ func (d *document) elements(parent int32, level int) bool {
 func (d *document) fields(parent int32, level int) bool {
 	d.At++
 	last, count := int32(0), 0
-	if d.SkipSpace(); d.Take('}') {
+	d.SkipSpace()
+	if d.Take('}') {
 		return true
 	}
 	var names map[string]int32
@@ -106,7 +110,8 @@ func (d *document) fields(parent int32, level int) bool {
 			return false
 		}
 		name.end = d.At
-		if d.SkipSpace(); !d.Take(':') {
+		d.SkipSpace()
+		if !d.Take(':') {
 			return false
 		}
 		d.SkipSpace()
@@ -115,7 +120,8 @@ func (d *document) fields(parent int32, level int) bool {
 			return false
 		}
 		d.nodes[child].name = name
-		if count++; count == indexThreshold {
+		count++
+		if count == indexThreshold {
 			names = make(map[string]int32)
 			for at := d.nodes[parent].child; at != 0; at = d.nodes[at].next {
 				names[string(d.of(d.nodes[at].name))] = at
@@ -127,11 +133,13 @@ func (d *document) fields(parent int32, level int) bool {
 			d.nodes[earlier].next = next
 		} else {
 			d.link(parent, last, child)
-			if last = child; names != nil {
+			last = child
+			if names != nil {
 				names[string(d.of(name))] = child
 			}
 		}
-		if d.SkipSpace(); d.Take('}') {
+		d.SkipSpace()
+		if d.Take('}') {
 			return true
 		}
 		if !d.Take(',') {

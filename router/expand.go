@@ -155,7 +155,8 @@ func (x *expander) inferElement(first int32) (int32, expansion) {
 			continue
 		}
 		x.plain = x.plain && all == 0
-		if all = x.merge(all, element); x.budget < 0 {
+		all = x.merge(all, element)
+		if x.budget < 0 {
 			return 0, schemaConflict
 		}
 	}

@@ -172,7 +172,8 @@ func (o *headersParser) syntaxError() error {
 
 // end checks that only white space remains.
 func (o *headersParser) end() error {
-	if o.SkipSpace(); o.At < len(o.Text) {
+	o.SkipSpace()
+	if o.At < len(o.Text) {
 		return o.syntaxError()
 	}
 	return nil
@@ -194,7 +195,8 @@ func (rec *Record) readHeaders(text []byte) error {
 		return o.end()
 	}
 	if empty := o; empty.Take('[') { // PHP and Lua encode an empty map as []
-		if empty.SkipSpace(); empty.Take(']') {
+		empty.SkipSpace()
+		if empty.Take(']') {
 			return empty.end()
 		}
 	}
@@ -227,7 +229,8 @@ func (rec *Record) readHeaders(text []byte) error {
 func (rec *Record) readEntry(o *headersParser) error {
 	start := len(rec.buf)
 	var ok bool
-	if rec.buf, ok = o.AppendString(rec.buf); !ok {
+	rec.buf, ok = o.AppendString(rec.buf)
+	if !ok {
 		return o.syntaxError()
 	}
 	key := rec.sinceString(start)
@@ -238,7 +241,8 @@ func (rec *Record) readEntry(o *headersParser) error {
 	o.SkipSpace()
 	if o.Next() == '"' {
 		start = len(rec.buf)
-		if rec.buf, ok = o.AppendString(rec.buf); !ok {
+		rec.buf, ok = o.AppendString(rec.buf)
+		if !ok {
 			return o.syntaxError()
 		}
 		rec.add(key, rec.since(start))

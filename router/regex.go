@@ -17,7 +17,8 @@ func (r *Router) parseTopic(c *Config) (template, error) {
 			return nil, fmt.Errorf("ROUTER_TOPIC_REGEX: %w", err)
 		}
 		var err error
-		if r.regex, err = regexp.Compile(`\A(?:` + c.TopicRegex + `)\z`); err != nil {
+		r.regex, err = regexp.Compile(`\A(?:` + c.TopicRegex + `)\z`)
+		if err != nil {
 			return nil, fmt.Errorf("ROUTER_TOPIC_REGEX: %w", err)
 		}
 		groups = r.regex.SubexpNames()

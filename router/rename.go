@@ -22,7 +22,8 @@ func parseRenames(s string) (rules []rename, errs []error) {
 		}
 		rule := rename{replacement: replacement}
 		var err error
-		if rule.first, err = regexp.Compile(expression); err == nil {
+		rule.first, err = regexp.Compile(expression)
+		if err == nil {
 			rule.whole, err = regexp.Compile(`\A(?:` + expression + `)\z`)
 		}
 		if err != nil {

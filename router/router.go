@@ -196,7 +196,8 @@ func (r *Router) topic(ev *outbox.Event) (string, error) {
 		return explicit, nil
 	}
 	r.key = r.template.columns(r.key[:0], ev)
-	if topic, ok := r.topics[topicKey{aggregate: string(ev.AggregateType), event: string(ev.EventType), columns: string(r.key), nullAggregate: ev.AggregateType == nil}]; ok {
+	if topic, ok := r.topics[topicKey{aggregate: string(ev.AggregateType), event: string(ev.EventType),
+		columns: string(r.key), nullAggregate: ev.AggregateType == nil}]; ok {
 		return topic, nil
 	}
 	topic, err := r.resolveTopic(ev)

@@ -138,7 +138,8 @@ func (t template) setService(name string) error {
 		shortest += p.text
 	}
 	if len(shortest) > maxTopicLength {
-		return fmt.Errorf("ROUTER_SERVICE: with the name %s, ROUTER_TOPIC produces topic names of at least %d bytes, over the limit of %d: shorten it", clip(name), len(shortest), maxTopicLength)
+		return fmt.Errorf("ROUTER_SERVICE: with the name %s, ROUTER_TOPIC produces topic names of at least %d bytes, over the limit of %d: shorten it",
+			clip(name), len(shortest), maxTopicLength)
 	}
 	if fault := topicFault(shortest); fixed && fault != "" {
 		return fmt.Errorf("ROUTER_SERVICE: with the name %s, ROUTER_TOPIC produces %q, which %s: use another name", clip(name), shortest, fault)

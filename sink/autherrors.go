@@ -55,7 +55,8 @@ func (c *Config) authHint(err error) string {
 	}
 	switch {
 	case isTLSAlert(err) && c.TLS.CertFile == "":
-		return "the broker rejected the TLS handshake: if it requires a client certificate, set KAFKA_TLS_CERT_FILE and KAFKA_TLS_KEY_FILE; otherwise check KAFKA_TLS_MIN_VERSION"
+		return "the broker rejected the TLS handshake: if it requires a client certificate, set KAFKA_TLS_CERT_FILE and KAFKA_TLS_KEY_FILE; " +
+			"otherwise check KAFKA_TLS_MIN_VERSION"
 	case isTLSAlert(err):
 		return "the broker rejected the TLS handshake: check that it trusts the certificate of KAFKA_TLS_CERT_FILE"
 	}
@@ -78,7 +79,8 @@ func (c *Config) protocolHint(err error) string {
 	case eof && c.TLS.Enabled && c.SASL.Mechanism != "":
 		return "the listener may not use TLS (set KAFKA_TLS=false, " + otherPort + "), or require a client certificate (KAFKA_TLS_CERT_FILE)"
 	case eof && c.TLS.Enabled:
-		return "the listener may not use TLS (set KAFKA_TLS=false, " + otherPort + "), or require authentication (KAFKA_SASL_MECHANISM) or a client certificate (KAFKA_TLS_CERT_FILE)"
+		return "the listener may not use TLS (set KAFKA_TLS=false, " +
+			otherPort + "), or require authentication (KAFKA_SASL_MECHANISM) or a client certificate (KAFKA_TLS_CERT_FILE)"
 	case eof && c.SASL.Mechanism == "":
 		return "the listener may require TLS (set KAFKA_TLS=true) or require authentication (set KAFKA_SASL_MECHANISM)"
 	case eof, !network && !c.TLS.Enabled:

@@ -138,7 +138,8 @@ func scanCheckpoints(ctx context.Context, leader *kgo.Broker, id [16]byte, key s
 				open.value = nil
 			}
 		}
-		if opts.Offset = next; next == before {
+		opts.Offset = next
+		if next == before {
 			return nil, fmt.Errorf("the fetch returned no records at offset %d of %d", next, end)
 		}
 	}

@@ -15,7 +15,8 @@ func (c *Config) NewTopic(name string) kmsg.CreateTopicsRequestTopic { return c.
 // Explain diagnoses a failed first connection. hint is the suggested fix, or empty for a plain
 // network error. wasRefused reports an authentication or certificate failure.
 func (c *Config) Explain(err error) (hint string, wasRefused bool) {
-	if hint = c.authHint(err); hint == "" {
+	hint = c.authHint(err)
+	if hint == "" {
 		hint = c.protocolHint(err)
 	}
 	return hint, isAuthFailure(err)

@@ -67,7 +67,8 @@ func (e *Entry) onProduced(_ *kgo.Record, err error) {
 		return
 	}
 	p, t, slot := e.p, e.topic, e.slot
-	if e.trial = false; t.queue.endTrial(e, err) {
+	e.trial = false
+	if t.queue.endTrial(e, err) {
 		p.ages.remove(slot)
 		t.inFlight.Add(-1)
 		p.removeOutstanding()
@@ -167,5 +168,6 @@ func (e *Entry) wrapTimestampError(err error) error {
 		return err
 	}
 	return &RowError{e.Record.Topic, BadTimestamp, fmt.Errorf(
-		"%w: the row's timestamp (ROUTER_TIMESTAMP) is outside the range that the topic accepts: correct it, or widen message.timestamp.before.max.ms and message.timestamp.after.max.ms", err)}
+		"%w: the row's timestamp (ROUTER_TIMESTAMP) is outside the range that the topic accepts: "+
+			"correct it, or widen message.timestamp.before.max.ms and message.timestamp.after.max.ms", err)}
 }

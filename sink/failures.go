@@ -60,7 +60,8 @@ func newFailureStats(log *slog.Logger) *failureStats {
 // observeAge is called every second with the age of the oldest outstanding record.
 func (r *failureStats) observeAge(oldest time.Duration) {
 	timeout := oldest >= delayThreshold
-	if r.delayed.Swap(timeout) && !timeout {
+	wasDelayed := r.delayed.Swap(timeout)
+	if wasDelayed && !timeout {
 		r.mu.Lock()
 		clear(r.mu.logged)
 		r.mu.Unlock()

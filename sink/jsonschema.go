@@ -40,10 +40,12 @@ func (r *Registry) compile(ctx context.Context, subject string, root sr.SubjectS
 			if err != nil {
 				return nil, unusable(err)
 			}
-			if location.Fragment = ""; seen[location.String()] {
+			location.Fragment = ""
+			if seen[location.String()] {
 				continue
 			}
-			if seen[location.String()] = true; len(seen) > maxSchemaDocuments {
+			seen[location.String()] = true
+			if len(seen) > maxSchemaDocuments {
 				return nil, unusable(fmt.Errorf("it consists of more than %d schemas", maxSchemaDocuments))
 			}
 			parent := documents[i].schema.Subject

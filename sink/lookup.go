@@ -52,7 +52,14 @@ func (ts *topics) lookup(ctx context.Context, due map[string]*topic) error {
 				ts.notReady(t, kerr.LeaderNotAvailable)
 				continue
 			}
-			t.found = &topicInfo{id: r.TopicID, limit: ts.configuredLimit(t.name), loadedAt: now, epoch: epoch, partitions: len(r.Partitions), replicas: len(r.Partitions[0].Replicas)}
+			t.found = &topicInfo{
+				id:         r.TopicID,
+				limit:      ts.configuredLimit(t.name),
+				loadedAt:   now,
+				epoch:      epoch,
+				partitions: len(r.Partitions),
+				replicas:   len(r.Partitions[0].Replicas),
+			}
 			present = append(present, t)
 		case err == nil:
 			ts.notReady(t, kerr.LeaderNotAvailable)
@@ -370,6 +377,7 @@ func (ts *topics) warnNoConfigs(err error) {
 		return
 	}
 	ts.configsWarned = true
-	ts.p.log.Warn("a topic's max.message.bytes and cleanup.policy cannot be read, so only KAFKA_MAX_MESSAGE_BYTES is checked: grant the relay's user DescribeConfigs on its topics",
+	ts.p.log.Warn("a topic's max.message.bytes and cleanup.policy cannot be read, so only KAFKA_MAX_MESSAGE_BYTES is checked: "+
+		"grant the relay's user DescribeConfigs on its topics",
 		"error", err)
 }

@@ -88,10 +88,14 @@ func (ts *transactions) warnIfBlocked(ctx context.Context) {
 	}
 	slices.Sort(names)
 	partitions := strings.Join(names, ",")
-	ts.p.failures.record(Refusal{Reason: kerr.ConcurrentTransactions.Message, Text: "the last transaction cannot end until these partitions are available: " + partitions})
+	ts.p.failures.record(Refusal{
+		Reason: kerr.ConcurrentTransactions.Message,
+		Text:   "the last transaction cannot end until these partitions are available: " + partitions,
+	})
 	if !ts.ending.warned {
 		ts.ending.warned = true
 		ts.p.log.Warn("kafka cannot end the last transaction, which blocks all topics", "transactional_id", id, "partitions", partitions,
-			"reason", kerr.ConcurrentTransactions.Message, "remedy", "at least one of these partitions has no leader or too few in-sync replicas: restart its brokers; pausing its topic does not help")
+			"reason", kerr.ConcurrentTransactions.Message,
+			"remedy", "at least one of these partitions has no leader or too few in-sync replicas: restart its brokers; pausing its topic does not help")
 	}
 }

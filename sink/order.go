@@ -62,8 +62,10 @@ func (p *Producer) join(e *Entry) bool {
 // failureReported records that an Acker has received a failure of the topic, which lets Produce
 // accept the topic's records again.
 func (p *Producer) failureReported(t *topic) {
-	if g := t.generation.Load(); g.closed.Load() && !g.reported.Swap(true) {
-		notify(p.wake)
+	if g := t.generation.Load(); g.closed.Load() {
+		if reported := g.reported.Swap(true); !reported {
+			notify(p.wake)
+		}
 	}
 }
 

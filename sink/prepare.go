@@ -54,8 +54,10 @@ func (e *Entry) serialize(s *schema) error {
 	text := textscan.Reader{Text: e.payload}
 	text.SkipSpace()
 	valid := text.SkipValue(1)
-	if text.SkipSpace(); !valid || text.At < len(e.payload) {
-		return &RowError{e.Record.Topic, NoSchema, errors.New("the value is neither JSON nor in the Confluent wire format: correct the payload, or unset ROUTER_SCHEMA_REGISTRY_URL")}
+	text.SkipSpace()
+	if !valid || text.At < len(e.payload) {
+		return &RowError{e.Record.Topic, NoSchema,
+			errors.New("the value is neither JSON nor in the Confluent wire format: correct the payload, or unset ROUTER_SCHEMA_REGISTRY_URL")}
 	}
 	if s.validator != nil {
 		if err := s.validate(e.payload); err != nil {
@@ -71,7 +73,8 @@ func (e *Entry) encode(s *schema) (err error) {
 	limit := int(e.p.cfg.MaxMessageBytes)
 	e.encoded, err = s.encoder.Append(append(e.encoded[:0], s.prefix[:]...), e.payload, limit)
 	if errors.Is(err, serde.ErrTooLarge) {
-		return &RowError{e.Record.Topic, TooLarge, fmt.Errorf("the encoded value exceeds KAFKA_MAX_MESSAGE_BYTES (%d): raise it, and the topic's max.message.bytes if that is lower", limit)}
+		return &RowError{e.Record.Topic, TooLarge,
+			fmt.Errorf("the encoded value exceeds KAFKA_MAX_MESSAGE_BYTES (%d): raise it, and the topic's max.message.bytes if that is lower", limit)}
 	}
 	if err != nil {
 		return e.schemaMismatch(s, err)
@@ -87,5 +90,6 @@ func (e *Entry) encode(s *schema) (err error) {
 }
 
 func (e *Entry) schemaMismatch(s *schema, err error) error {
-	return &RowError{e.Record.Topic, NoSchema, fmt.Errorf("the value does not match schema %d: %w: correct the payload, or register a version that accepts it", s.id, err)}
+	return &RowError{e.Record.Topic, NoSchema,
+		fmt.Errorf("the value does not match schema %d: %w: correct the payload, or register a version that accepts it", s.id, err)}
 }

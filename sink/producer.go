@@ -104,12 +104,14 @@ func New(cfg Config, reg prometheus.Registerer, log *slog.Logger, opts ...kgo.Op
 		return nil, err
 	}
 	p.opts = append(connect, opts...)
-	if p.caller, err = readOptions(cfg.Brokers, p.opts); err != nil {
+	p.caller, err = readOptions(cfg.Brokers, p.opts)
+	if err != nil {
 		return nil, err
 	}
 	p.topics = newTopics(p)
 	if cfg.Schemas.URL != "" {
-		if p.topics.registry, err = NewRegistry(cfg.Schemas, log); err != nil {
+		p.topics.registry, err = NewRegistry(cfg.Schemas, log)
+		if err != nil {
 			return nil, err
 		}
 	}

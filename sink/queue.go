@@ -214,7 +214,8 @@ func (q *queue) endTrial(e *Entry, err error) (requeued bool) {
 	p := e.p
 	requeued = Classify(err) == Topic
 	q.mu.Lock()
-	if q.trying.Store(false); requeued {
+	q.trying.Store(false)
+	if requeued {
 		e.resetKafkaRecord()
 		e.unprepare()
 		q.entries = slices.Insert(q.entries, 0, e)

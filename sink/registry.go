@@ -53,7 +53,8 @@ func NewRegistry(cfg Schemas, log *slog.Logger) (*Registry, error) {
 	}
 	token := newSecretFile(cfg.Token, "ROUTER_SCHEMA_REGISTRY_TOKEN", log)
 	r := &Registry{cfg: cfg}
-	if r.versions, err = parseVersions(cfg.Version); err != nil {
+	r.versions, err = parseVersions(cfg.Version)
+	if err != nil {
 		return nil, err
 	}
 	for _, u := range addresses {

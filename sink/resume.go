@@ -73,7 +73,8 @@ func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, 
 	}
 	var saved checkpoint.Saved
 	if value != nil {
-		if saved, err = checkpoint.ParseSaved(value); err != nil {
+		saved, err = checkpoint.ParseSaved(value)
+		if err != nil {
 			return checkpoint.Saved{}, fmt.Errorf("read the checkpoint from topic %s: %w", checkpointTopic, err)
 		}
 	}
@@ -101,7 +102,8 @@ func (p *Producer) producerIDError(id string, err error) error {
 	hint := ""
 	switch {
 	case errors.Is(err, kerr.TransactionalIDAuthorizationFailed):
-		hint = fmt.Sprintf(": grant the relay's user Write and Describe on transactional ids that begin with %q (KAFKA_TRANSACTIONAL_ID), or set RELAY_DELIVERY=at-least-once", p.cfg.TransactionalID)
+		hint = fmt.Sprintf(": grant the relay's user Write and Describe on transactional ids that begin with %q (KAFKA_TRANSACTIONAL_ID), "+
+			"or set RELAY_DELIVERY=at-least-once", p.cfg.TransactionalID)
 	case errors.Is(err, kerr.ConcurrentTransactions), errors.Is(err, context.DeadlineExceeded):
 		hint = ": check that all brokers are running: Kafka cannot end the previous transaction while its coordinator or one of its partitions is unavailable"
 	case errors.Is(err, kerr.InvalidTransactionTimeout):
@@ -116,7 +118,8 @@ func (p *Producer) awaitTopic(ctx context.Context, name string) error {
 		if f := t.info.Load(); f != nil {
 			if f.err == nil && f.minInSync > 0 && !f.compacted { // minInSync is 0 if the config is unreadable
 				t.info.CompareAndSwap(f, nil) // so that the next attempt sees a corrected policy
-				return fmt.Errorf("topic %s is not compacted, so Kafka would delete the checkpoint: kafka-configs.sh --alter --entity-type topics --entity-name %s --add-config cleanup.policy=compact", name, name)
+				return fmt.Errorf("topic %s is not compacted, so Kafka would delete the checkpoint: "+
+					"kafka-configs.sh --alter --entity-type topics --entity-name %s --add-config cleanup.policy=compact", name, name)
 			}
 			return f.err
 		}

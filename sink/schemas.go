@@ -36,7 +36,8 @@ func (r *Registry) lookup(ctx context.Context, topic, record string, cached *sch
 	found, err := r.fetch(ctx, subject, version)
 	switch {
 	case errors.Is(err, errNotRegistered) && version != latestVersion:
-		return &schema{reason: fmt.Errorf("%w: version %d of subject %s is not in the schema registry: register it, or correct ROUTER_SCHEMA_VERSION", ErrNoSchema, version, subject)}, nil
+		return &schema{reason: fmt.Errorf("%w: version %d of subject %s is not in the schema registry: register it, or correct ROUTER_SCHEMA_VERSION",
+			ErrNoSchema, version, subject)}, nil
 	case errors.Is(err, errNotRegistered):
 		return &schema{reason: fmt.Errorf("%w: subject %s is not in the schema registry: register a schema", ErrNoSchema, subject)}, nil
 	case err != nil:

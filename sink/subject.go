@@ -64,7 +64,8 @@ func (s Schemas) validateSubjects() (errs []error) {
 	}
 	example := router.Record{EventType: []byte("Created"), AggregateType: []byte("Order")}
 	if s.Record != "" && !recordName.Match(s.AppendRecordName(nil, &example)) {
-		errs = append(errs, fmt.Errorf("ROUTER_SCHEMA_RECORD: %q is not a record name: use letters, digits, dots, hyphens, underscores, {event_type} and {aggregate_type}", s.Record))
+		errs = append(errs,
+			fmt.Errorf("ROUTER_SCHEMA_RECORD: %q is not a record name: use letters, digits, dots, hyphens, underscores, {event_type} and {aggregate_type}", s.Record))
 	}
 	if _, err := parseVersions(s.Version); err != nil {
 		errs = append(errs, err)

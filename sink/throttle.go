@@ -42,7 +42,8 @@ func (t *throttle) record(now time.Time, delay time.Duration) (first bool) {
 		t.mu.total += min(delay, until.Sub(t.mu.until))
 		t.mu.until = until
 	}
-	if first = t.mu.since.IsZero(); first {
+	first = t.mu.since.IsZero()
+	if first {
 		t.mu.since = now
 	}
 	return first

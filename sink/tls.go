@@ -96,7 +96,8 @@ func (c TLSConfig) read() (p pemFiles, err error) {
 		if f.path == "" {
 			continue
 		}
-		if *f.to, err = plain.ReadFile(f.path); err != nil {
+		*f.to, err = plain.ReadFile(f.path)
+		if err != nil {
 			return p, fmt.Errorf("%s: %w", f.name, err)
 		}
 	}
@@ -129,9 +130,11 @@ func (c TLSConfig) build(p pemFiles, now time.Time) (*tls.Config, error) {
 	// These errors omit the current time, because a reload error is logged whenever its text
 	// changes.
 	if leaf := pair.Leaf; now.After(leaf.NotAfter) {
-		return nil, fmt.Errorf("%s: the certificate in %s was valid until %s: renew it, or correct the system clock", c.variable("CERT_FILE"), c.CertFile, leaf.NotAfter.UTC().Format(time.RFC3339))
+		return nil, fmt.Errorf("%s: the certificate in %s was valid until %s: renew it, or correct the system clock",
+			c.variable("CERT_FILE"), c.CertFile, leaf.NotAfter.UTC().Format(time.RFC3339))
 	} else if now.Before(leaf.NotBefore) {
-		return nil, fmt.Errorf("%s: the certificate in %s is not valid before %s: correct the system clock", c.variable("CERT_FILE"), c.CertFile, leaf.NotBefore.UTC().Format(time.RFC3339))
+		return nil, fmt.Errorf("%s: the certificate in %s is not valid before %s: correct the system clock",
+			c.variable("CERT_FILE"), c.CertFile, leaf.NotBefore.UTC().Format(time.RFC3339))
 	}
 	cfg.Certificates = []tls.Certificate{pair}
 	return cfg, nil
@@ -215,7 +218,8 @@ func (c *certificates) dial(ctx context.Context, network, addr string) (net.Conn
 	}
 	config := c.current().Clone()
 	if config.ServerName == "" {
-		if config.ServerName, _, err = net.SplitHostPort(addr); err != nil {
+		config.ServerName, _, err = net.SplitHostPort(addr)
+		if err != nil {
 			return nil, errors.Join(fmt.Errorf("read the broker's address: %w", err), conn.Close())
 		}
 	}

@@ -135,7 +135,8 @@ func (f *topicInfo) check(r *router.Record, size int, configured int32) error {
 			"the record is a batch of %d bytes and KAFKA_MAX_MESSAGE_BYTES is %d: raise it, and the topic's max.message.bytes if that is lower", size, configured)}
 	case size > int(f.limit):
 		return &RowError{r.Topic, TooLarge, fmt.Errorf(
-			"the record is a batch of %d bytes and the topic's max.message.bytes is %d: raise it with kafka-configs.sh --alter --entity-type topics --entity-name %s --add-config max.message.bytes=%d",
+			"the record is a batch of %d bytes and the topic's max.message.bytes is %d: "+
+				"raise it with kafka-configs.sh --alter --entity-type topics --entity-name %s --add-config max.message.bytes=%d",
 			size, f.limit, r.Topic, size)}
 	case f.compacted && r.Key == nil:
 		return &RowError{r.Topic, NoKey, fmt.Errorf(
@@ -286,7 +287,8 @@ func (ts *topics) run(ctx context.Context) error {
 			err = ts.lookupDue(attempt, waiting)
 		}
 		ended := attempt.Err() != nil
-		if cancel(); ctx.Err() != nil {
+		cancel()
+		if ctx.Err() != nil {
 			return nil
 		}
 		if err != nil && !ended {

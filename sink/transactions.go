@@ -252,7 +252,8 @@ func (ts *transactions) fill(ctx context.Context) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		if commitNow, err = ts.take(ts.pacing.limit); err != nil {
+		commitNow, err = ts.take(ts.pacing.limit)
+		if err != nil {
 			return err
 		}
 	}
@@ -338,7 +339,8 @@ func (ts *transactions) commitCheckpoint(ctx context.Context) error {
 		if err != nil && !isFenced(err) {
 			// Use %v, not %w: a wrapped Kafka error could be classified as the fault of an event,
 			// which would then be dead-lettered.
-			err = fmt.Errorf("write the checkpoint to topic %s: %v: check that the relay's user has Write on it, and that it accepts %d bytes", checkpointTopic, err, size)
+			err = fmt.Errorf("write the checkpoint to topic %s: %v: check that the relay's user has Write on it, and that it accepts %d bytes",
+				checkpointTopic, err, size)
 		}
 		ts.onResult(err)
 	})
@@ -402,7 +404,8 @@ func (ts *transactions) abort(ctx context.Context, err error) error {
 	ts.metrics.aborted.Add(1)
 	if isFenced(err) {
 		ts.p.log.Warn("kafka fenced the transactional producer", "transactional_id", ts.id(), "error", err,
-			"possible_cause", fmt.Sprintf("another relay became the leader, a transaction exceeded %v, or a relay for a copy of this database uses the same KAFKA_TRANSACTIONAL_ID", transactionTimeout))
+			"possible_cause", fmt.Sprintf("another relay became the leader, a transaction exceeded %v, "+
+				"or a relay for a copy of this database uses the same KAFKA_TRANSACTIONAL_ID", transactionTimeout))
 	}
 	return ts.failure()
 }
@@ -460,7 +463,8 @@ func (ts *transactions) checkpointIdle(ctx context.Context) bool {
 	if ts.last.to == nil || rows() == 0 || ts.queued() || ts.failure() != nil {
 		return false
 	}
-	if ts.last.to.Save(ts.last.token, ts.reset()); rows() > 0 {
+	ts.last.to.Save(ts.last.token, ts.reset())
+	if rows() > 0 {
 		return true
 	}
 	err := ts.beginTransaction(ts.p.client.Load())

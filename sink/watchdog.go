@@ -74,7 +74,8 @@ func (p *stallDetector) stalled(oldest, quiet time.Duration, connected bool) boo
 // GiveBack discards all queued records, and replaces the client so that in-flight records fail. It
 // is for at-least-once delivery only.
 func (p *Producer) GiveBack() {
-	if p.discardQueued(true); p.outstanding.Load() == 0 {
+	p.discardQueued(true)
+	if p.outstanding.Load() == 0 {
 		return
 	}
 	p.requestReplace("records of the previous session were still unacknowledged")

@@ -155,7 +155,8 @@ func printAudit(w io.Writer, r *audit.Report, republish string) {
 		fmt.Fprintln(w, "\nTo republish missing events:", republish)
 	}
 	if r.Mismatched > 0 {
-		fmt.Fprintln(w, "\nCheck that ROUTER_* and KAFKA_PARTITIONER match the producer of the mismatched records,\nand that the rows were not updated after they were published.")
+		fmt.Fprintln(w,
+			"\nCheck that ROUTER_* and KAFKA_PARTITIONER match the producer of the mismatched records,\nand that the rows were not updated after they were published.")
 	}
 	fmt.Fprintln(w, "\nlimits")
 	for _, limit := range r.Limits {

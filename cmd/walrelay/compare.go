@@ -186,10 +186,12 @@ func startServers(ctx context.Context, logf func(string, ...any)) (*servers, err
 		return nil, err
 	}
 	s := &servers{what: fmt.Sprintf("PostgreSQL %d.%d and an embedded broker", binaries.Major, binaries.Minor)}
-	if s.postgres, err = localdev.New(ctx, localdev.Options{Binaries: binaries}); err != nil {
+	s.postgres, err = localdev.New(ctx, localdev.Options{Binaries: binaries})
+	if err != nil {
 		return nil, err
 	}
-	if s.broker, err = localdev.StartBroker(localdev.BrokerOptions{}); err != nil {
+	s.broker, err = localdev.StartBroker(localdev.BrokerOptions{})
+	if err != nil {
 		return nil, errors.Join(err, s.postgres.Close())
 	}
 	logf("started %s (temporary)", s.what)

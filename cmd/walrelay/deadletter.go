@@ -151,7 +151,8 @@ Rows blocked by a discarded row are then published, unless they also match the f
   walrelay dead-letter discard --key 42 --yes`,
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if f.applyTimes(); f.filter.Empty() {
+			f.applyTimes()
+			if f.filter.Empty() {
 				return &usageError{fmt.Errorf("specify which rows to discard, for example with --event-id or --key\nsee: %s --help", cmd.CommandPath())}
 			}
 			return f.submit(cmd, deadletter.Discard)
@@ -238,7 +239,9 @@ func (f *deadLetterFlags) withTable(cmd *cobra.Command, do func(context.Context,
 func (f *deadLetterFlags) submit(cmd *cobra.Command, request string) error {
 	return f.withTable(cmd, func(ctx context.Context, b *deadletter.Admin, cfg config.Config) error {
 		if cfg.Relay.OnPoison == relay.Halt {
-			return &usageError{errors.New("a relay with RELAY_ON_POISON=halt ignores the dead-letter table: run it with RELAY_ON_POISON=dead-letter until the table is empty")}
+			return &usageError{
+				errors.New("a relay with RELAY_ON_POISON=halt ignores the dead-letter table: run it with RELAY_ON_POISON=dead-letter until the table is empty"),
+			}
 		}
 		if !cfg.Relay.UsesDeadLetters() {
 			return &usageError{errors.New("a relay with RELAY_AFTER_PUBLISH=keep ignores the dead-letter table: run it with RELAY_KEEP_DEAD_LETTERS=true")}
@@ -279,7 +282,8 @@ func (f *deadLetterFlags) submit(cmd *cobra.Command, request string) error {
 			if f.wait == 0 {
 				return a.PrintSubmitted(out, f.json)
 			}
-			if a.Remaining, err = b.Await(ctx, append(deadLetters[:len(deadLetters):len(deadLetters)], blocked...), f.wait); err != nil && !deadletter.IsUnanswered(err) {
+			a.Remaining, err = b.Await(ctx, append(deadLetters[:len(deadLetters):len(deadLetters)], blocked...), f.wait)
+			if err != nil && !deadletter.IsUnanswered(err) {
 				return err
 			}
 		}
@@ -289,7 +293,9 @@ func (f *deadLetterFlags) submit(cmd *cobra.Command, request string) error {
 
 // confirm prompts before a discard. It fails if standard input is not interactive.
 func confirm(cmd *cobra.Command, deadLetters []deadletter.Entry, blocked int) error {
-	unconfirmed := &usageError{fmt.Errorf("%s would be discarded and never published: add --yes to confirm, or --dry-run to preview", printer.Count(len(deadLetters), "row"))}
+	unconfirmed := &usageError{
+		fmt.Errorf("%s would be discarded and never published: add --yes to confirm, or --dry-run to preview", printer.Count(len(deadLetters), "row")),
+	}
 	in, ok := cmd.InOrStdin().(*os.File)
 	if !ok {
 		return unconfirmed

@@ -13,10 +13,12 @@ func (f *timeFlag) Set(text string) (err error) {
 		f.Time = time.Now().Add(-ago)
 		return nil
 	}
-	if f.Time, err = time.Parse(time.RFC3339, text); err == nil {
+	f.Time, err = time.Parse(time.RFC3339, text)
+	if err == nil {
 		return nil
 	}
-	if f.Time, err = time.Parse(time.DateOnly, text); err == nil {
+	f.Time, err = time.Parse(time.DateOnly, text)
+	if err == nil {
 		return nil
 	}
 	return errors.New("write 2026-01-31T08:00:00Z, 2026-01-31, or 2h for two hours ago")

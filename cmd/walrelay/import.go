@@ -56,7 +56,8 @@ func runImport(cmd *cobra.Command, path, workerPath string) error {
 	}
 	var worker *importer.File
 	if workerPath != "" {
-		if worker, err = parseImport(cmd, workerPath); err != nil {
+		worker, err = parseImport(cmd, workerPath)
+		if err != nil {
 			return err
 		}
 	}
@@ -64,7 +65,8 @@ func runImport(cmd *cobra.Command, path, workerPath string) error {
 	defer cancel()
 	var conn *pgx.Conn
 	if os.Getenv("DATABASE_URL") != "" || os.Getenv("DATABASE_URL_FILE") != "" {
-		if conn, err = connectReadOnly(ctx); err != nil {
+		conn, err = connectReadOnly(ctx)
+		if err != nil {
 			return err
 		}
 		defer conn.Close(ctx)

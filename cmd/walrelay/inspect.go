@@ -94,7 +94,8 @@ func (v *inspectPrinter) inspect(ctx context.Context, table string) (err error) 
 	}
 	defer func() { err = errors.Join(err, conn.Close(context.WithoutCancel(ctx))) }()
 	if table == "" {
-		if table, err = v.choose(ctx, conn); table == "" || err != nil {
+		table, err = v.choose(ctx, conn)
+		if table == "" || err != nil {
 			return err
 		}
 	}

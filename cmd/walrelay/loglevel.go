@@ -38,7 +38,8 @@ and in the same container. Anywhere else it fails without sending a signal.`,
 				return err
 			}
 			for len(args) > 0 && s.LogLevel != strings.ToLower(args[0]) {
-				if s, err = stepLogLevel(cmd.Context(), cfg.HTTP, s, args[0]); err != nil {
+				s, err = stepLogLevel(cmd.Context(), cfg.HTTP, s, args[0])
+				if err != nil {
 					return err
 				}
 			}

@@ -129,7 +129,8 @@ func missingSQL(ctx context.Context, f migrateFlags, all bool, stderr io.Writer)
 	if err != nil || all {
 		// Print all migrations without connecting. If err is anything but a missing DATABASE_URL, the
 		// second call returns it again.
-		if _, o, err = migrateOptions(f, false); err != nil {
+		_, o, err = migrateOptions(f, false)
+		if err != nil {
 			return "", err
 		}
 		return migrations.Print(o)
@@ -224,7 +225,8 @@ func migrateOptions(f migrateFlags, connects bool) (config.Config, migrations.Op
 	if err != nil {
 		return cfg, migrations.Options{}, err
 	}
-	o := migrations.Options{Table: table, Columns: cfg.Outbox.Columns, Publication: cfg.Replication.Publication, Slot: cfg.Replication.Slot, Payload: f.payload, Chosen: os.Getenv("OUTBOX_TABLE") != "",
+	o := migrations.Options{Table: table, Columns: cfg.Outbox.Columns, Publication: cfg.Replication.Publication,
+		Slot: cfg.Replication.Slot, Payload: f.payload, Chosen: os.Getenv("OUTBOX_TABLE") != "",
 		Pending: cfg.Outbox.Pending, Published: cfg.Outbox.Published, Notify: f.notify, Polling: cfg.Relay.Mode == relay.Polling, Retention: cfg.Relay.Retention > 0,
 		KeepDeadLetters: cfg.Relay.KeepDeadLetters, Partitioned: f.partitioned, HOT: f.hot, Functions: f.functions}
 	if os.Getenv("RELAY_AFTER_PUBLISH") != "" {

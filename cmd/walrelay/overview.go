@@ -92,7 +92,8 @@ func peekAll(ctx context.Context) (printer.StatusReport, error) {
 	group.SetLimit(peekConcurrency)
 	for i, p := range relays {
 		group.Go(func() (err error) {
-			if reports[i], err = peek(ctx, p); err != nil {
+			reports[i], err = peek(ctx, p)
+			if err != nil {
 				reports[i].Reason, errs[i] = err.Error(), p.Wrap(err)
 			}
 			return nil

@@ -88,10 +88,14 @@ Without --topic, paused topics stay paused.`,
 
 func (f *deadLetterFlags) pause(ctx context.Context, w io.Writer, b *deadletter.Admin, cfg config.Config, topics []string) error {
 	if len(topics) > 0 && cfg.Relay.OnPoison == relay.Halt {
-		return &usageError{errors.New("a relay with RELAY_ON_POISON=halt would halt at the first row of a paused topic: pause the whole relay, or set RELAY_ON_POISON=dead-letter")}
+		return &usageError{
+			errors.New("a relay with RELAY_ON_POISON=halt would halt at the first row of a paused topic: pause the whole relay, or set RELAY_ON_POISON=dead-letter"),
+		}
 	}
 	if len(topics) > 0 && !cfg.Relay.UsesDeadLetters() {
-		return &usageError{errors.New("a relay with RELAY_AFTER_PUBLISH=keep cannot store the rows of a paused topic: pause the whole relay, or set RELAY_KEEP_DEAD_LETTERS=true")}
+		return &usageError{
+			errors.New("a relay with RELAY_AFTER_PUBLISH=keep cannot store the rows of a paused topic: pause the whole relay, or set RELAY_KEEP_DEAD_LETTERS=true"),
+		}
 	}
 	if len(topics) == 0 && cfg.Relay.Mode != relay.Polling {
 		warnOfSlotExpiry(ctx, w, cfg)
@@ -101,7 +105,8 @@ func (f *deadLetterFlags) pause(ctx context.Context, w io.Writer, b *deadletter.
 		return err
 	}
 	if len(topics) > 0 {
-		fmt.Fprintf(w, "paused: %s\nTheir rows are stored in the dead-letter table until you run: %s resume%s\n", strings.Join(topics, ", "), program(ctx), topicFlags(topics))
+		fmt.Fprintf(w, "paused: %s\nTheir rows are stored in the dead-letter table until you run: %s resume%s\n",
+			strings.Join(topics, ", "), program(ctx), topicFlags(topics))
 	} else {
 		fmt.Fprintf(w, "paused: nothing is published until you run: %s resume\n%s\n", program(ctx), pauseCost(cfg))
 	}
@@ -130,7 +135,8 @@ func pauseCost(cfg config.Config) string {
 	case relay.WAL:
 		return "Meanwhile the replication slot retains WAL on the database's disk, and the relay sets no limit: monitor walrelay_slot_retained_bytes."
 	}
-	return fmt.Sprintf("Meanwhile the replication slot retains WAL, up to REPLICATION_MAX_RETAINED_WAL=%v. Beyond that it is dropped, and the rows are published from the table.",
+	return fmt.Sprintf(
+		"Meanwhile the replication slot retains WAL, up to REPLICATION_MAX_RETAINED_WAL=%v. Beyond that it is dropped, and the rows are published from the table.",
 		cfg.Replication.MaxRetainedWAL)
 }
 

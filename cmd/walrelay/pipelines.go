@@ -50,7 +50,8 @@ func selectPipeline(cmd *cobra.Command, name string) error {
 	if name != "" {
 		var problems config.Problems
 		chosen.Environ, problems = config.PipelineEnv(os.Environ(), name)
-		if problems = append(problems, (config.Pipelines{Names: names}).Validate()...); len(problems) > 0 && !viaHTTP {
+		problems = append(problems, (config.Pipelines{Names: names}).Validate()...)
+		if len(problems) > 0 && !viaHTTP {
 			return problems
 		}
 	}
@@ -70,7 +71,9 @@ func selectPipeline(cmd *cobra.Command, name string) error {
 	case is("reshard"):
 		return &usageError{errors.New("tables of OUTBOX_TABLES cannot be sharded: first give the table its own pipeline in RELAY_PIPELINES")}
 	case table == "" && !is("migrate"):
-		return &usageError{fmt.Errorf("%s acts on one table: add --pipeline %s, as listed by walrelay status", cmd.CommandPath(), chosen.TablePipeline("SCHEMA.TABLE"))}
+		return &usageError{
+			fmt.Errorf("%s acts on one table: add --pipeline %s, as listed by walrelay status", cmd.CommandPath(), chosen.TablePipeline("SCHEMA.TABLE")),
+		}
 	default:
 		cmd.RunE = forEachTable(name, cmd.RunE)
 	}

@@ -124,7 +124,13 @@ func (f *replayFlags) check(cmd *cobra.Command) error {
 			return fmt.Errorf("--topic: %w", err)
 		}
 	}
-	f.filter = replay.Filter{Rows: replay.Rows{From: f.fromID, To: f.toID}, EventIDs: f.eventIDs, AggregateType: f.aggregateType, AggregateID: f.aggregateID, EventType: f.eventType}
+	f.filter = replay.Filter{
+		Rows:          replay.Rows{From: f.fromID, To: f.toID},
+		EventIDs:      f.eventIDs,
+		AggregateType: f.aggregateType,
+		AggregateID:   f.aggregateID,
+		EventType:     f.eventType,
+	}
 	return errors.Join(resolveTime("since", &f.since, &f.filter.Since), resolveTime("until", &f.until, &f.filter.Until))
 }
 
@@ -196,7 +202,8 @@ func (f *replayFlags) replay(ctx context.Context, r *replay.Replay, log *slog.Lo
 	began := time.Now()
 	result, err := r.Run(ctx, survey)
 	if err == nil && result.Skipped == 0 {
-		fmt.Fprintf(stdout, "%s published again in %v%s\n", printer.Count(int(result.Published), "event"), time.Since(began).Round(time.Millisecond), skippedNote(survey))
+		fmt.Fprintf(stdout, "%s published again in %v%s\n",
+			printer.Count(int(result.Published), "event"), time.Since(began).Round(time.Millisecond), skippedNote(survey))
 		return nil
 	}
 	if ctx.Err() != nil && err != nil {

@@ -69,7 +69,8 @@ With the current count, it only drops unused slots and creates or corrects the p
 			if previous == to.Count {
 				verb = "already has"
 			}
-			_, err = fmt.Fprintf(cmd.OutOrStdout(), "table %s %s %s: only relays with RELAY_SHARDS=%d publish it\n", cfg.Outbox.Table, verb, printer.Count(to.Count, "shard"), to.Count)
+			_, err = fmt.Fprintf(cmd.OutOrStdout(), "table %s %s %s: only relays with RELAY_SHARDS=%d publish it\n",
+				cfg.Outbox.Table, verb, printer.Count(to.Count, "shard"), to.Count)
 			return err
 		},
 	}

@@ -81,7 +81,8 @@ func printSlots(w io.Writer, all []slot.Slot, own ...string) error {
 		if slices.Contains(own, s.Name) {
 			s.Name += " *"
 		}
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", s.Name, s.Plugin, printer.Dash(s.Database), size.About(s.RetainedBytes), size.About(s.LagBytes), printer.Dash(s.Status), by)
+		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
+			s.Name, s.Plugin, printer.Dash(s.Database), size.About(s.RetainedBytes), size.About(s.LagBytes), printer.Dash(s.Status), by)
 	}
 	if err := table.Flush(); err != nil {
 		return err
@@ -132,7 +133,8 @@ Use it to skip WAL that PostgreSQL cannot decode. The slot must be inactive.`,
 		var lsn pglogrepl.LSN
 		if to != "" {
 			var err error
-			if lsn, err = pglogrepl.ParseLSN(strings.TrimSpace(to)); err != nil || lsn == 0 {
+			lsn, err = pglogrepl.ParseLSN(strings.TrimSpace(to))
+			if err != nil || lsn == 0 {
 				return slot.Plan{}, &usageError{fmt.Errorf("--to: %q is not a valid LSN: use the form 16/B374D848", to)}
 			}
 		}
@@ -222,7 +224,14 @@ func withSlots(ctx context.Context, do func(context.Context, []*slot.Planner) er
 			return err
 		}
 		table.Publication = table.Names.Publication()
-		own = append(own, &slot.Planner{Conn: conn, Outbox: table, Info: server, Slot: table.Names.Slot(), Failover: cfg.Replication.Failover, Sweep: cfg.Relay.SweepInterval})
+		own = append(own, &slot.Planner{
+			Conn:     conn,
+			Outbox:   table,
+			Info:     server,
+			Slot:     table.Names.Slot(),
+			Failover: cfg.Replication.Failover,
+			Sweep:    cfg.Relay.SweepInterval,
+		})
 	}
 	return do(ctx, own)
 }

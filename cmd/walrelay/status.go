@@ -132,12 +132,14 @@ func loadStatus(ctx context.Context) (s printer.StatusReport, note string, err e
 		note = fmt.Sprintf("Warning: %v. Status from PostgreSQL:", err)
 	}
 	fetchErr := err
-	if s, err = peekAll(ctx); errors.As(err, new(config.Problems)) {
+	s, err = peekAll(ctx)
+	if errors.As(err, new(config.Problems)) {
 		// Use %v, not %w: a wrapped configuration error would change the exit code from 1 to 2.
 		return s, "", fmt.Errorf("%w; cannot query PostgreSQL instead: %v", fetchErr, err)
 	}
 	if _, wrong := errors.AsType[*wrongRelayError](fetchErr); wrong {
-		if s.Reason = fetchErr.Error(); err != nil {
+		s.Reason = fetchErr.Error()
+		if err != nil {
 			err = errors.Join(fetchErr, err)
 		}
 	}

@@ -42,7 +42,8 @@ func (b *bench) audit(ctx context.Context) (err error) {
 	began := time.Now()
 	if err := execute(ctx, d.url("unix"), "DROP PUBLICATION "+publication, "ALTER TABLE outbox SET UNLOGGED",
 		fmt.Sprintf(`INSERT INTO outbox (event_id, aggregate_type, aggregate_id, event_type, payload, published_at)
-			SELECT lpad(to_hex(n), 32, '0')::uuid, 'order', 'customer-' || n %% %d, 'OrderCreated', '{"n": 1}', now() FROM generate_series(1, %d) n`, auditKeys, b.auditEvents),
+			SELECT lpad(to_hex(n), 32, '0')::uuid, 'order', 'customer-' || n %% %d, 'OrderCreated', '{"n": 1}', now() FROM generate_series(1, %d) n`,
+			auditKeys, b.auditEvents),
 		"VACUUM (ANALYZE) outbox", "CHECKPOINT"); err != nil {
 		return err
 	}
@@ -104,7 +105,8 @@ func (b *bench) auditOnce(ctx context.Context, d *database, topic string) error 
 
 // produceAudited writes the records that a relay would have written.
 func (b *bench) produceAudited(ctx context.Context, topic string) error {
-	client, err := kgo.NewClient(kgo.SeedBrokers(b.broker.Addr()), kgo.DefaultProduceTopic(topic), kgo.ProducerLinger(5*time.Millisecond), kgo.MaxBufferedRecords(20_000))
+	client, err := kgo.NewClient(kgo.SeedBrokers(b.broker.Addr()), kgo.DefaultProduceTopic(topic),
+		kgo.ProducerLinger(5*time.Millisecond), kgo.MaxBufferedRecords(20_000))
 	if err != nil {
 		return fmt.Errorf("create a producer: %w", err)
 	}
@@ -113,7 +115,8 @@ func (b *bench) produceAudited(ctx context.Context, topic string) error {
 	value := []byte(`{"n": 1}`)
 	for n := 1; n <= b.auditEvents; n++ {
 		id := outbox.EventID{12: byte(n >> 24), 13: byte(n >> 16), 14: byte(n >> 8), 15: byte(n)}
-		client.Produce(ctx, &kgo.Record{Key: fmt.Appendf(nil, "customer-%d", n%auditKeys), Value: value, Headers: []kgo.RecordHeader{{Key: "event_id", Value: id.Append(nil)}}}, func(_ *kgo.Record, err error) {
+		client.Produce(ctx, &kgo.Record{Key: fmt.Appendf(nil, "customer-%d", n%auditKeys), Value: value,
+			Headers: []kgo.RecordHeader{{Key: "event_id", Value: id.Append(nil)}}}, func(_ *kgo.Record, err error) {
 			if err != nil {
 				select {
 				case failed <- err:

@@ -35,7 +35,8 @@ func (b *bench) databaseOf(ctx context.Context, name string, k shape) (d *databa
 		return nil, err
 	}
 	d = &database{bench: b, name: name, shape: k}
-	if d.conn, err = pgx.Connect(ctx, b.pg.SocketURL(name)); err != nil {
+	d.conn, err = pgx.Connect(ctx, b.pg.SocketURL(name))
+	if err != nil {
 		return nil, fmt.Errorf("connect to database %s: %w", name, err)
 	}
 	if _, err := d.conn.Exec(ctx, k.create()); err != nil {
@@ -129,7 +130,8 @@ FROM generate_series({first}, {last}) n`
 type overrides struct{ topic, headers string }
 
 func insert(first, last string, by overrides) string {
-	return strings.NewReplacer("{first}", first, "{last}", last, "{topic}", cmp.Or(by.topic, "NULL"), "{headers}", cmp.Or(by.headers, "NULL::jsonb")).Replace(insertSQL)
+	return strings.NewReplacer("{first}", first, "{last}", last, "{topic}", cmp.Or(by.topic, "NULL"),
+		"{headers}", cmp.Or(by.headers, "NULL::jsonb")).Replace(insertSQL)
 }
 
 // fill generates a backlog on the server, perTransaction rows per commit, and logs its size.
@@ -150,7 +152,8 @@ func (d *database) fill(ctx context.Context, rows, perTransaction int, by overri
 	if err != nil {
 		return fmt.Errorf("query the backlog size: %w", err)
 	}
-	d.logf("%d rows in transactions of %d, %.0f bytes of jsonb each, %s of WAL for a slot, in %.1f s", rows, perTransaction, payload, wal, time.Since(began).Seconds())
+	d.logf("%d rows in transactions of %d, %.0f bytes of jsonb each, %s of WAL for a slot, in %.1f s",
+		rows, perTransaction, payload, wal, time.Since(began).Seconds())
 	return nil
 }
 
@@ -159,7 +162,8 @@ func (d *database) fill(ctx context.Context, rows, perTransaction int, by overri
 func (d *database) settled(ctx context.Context, id, after string) (time.Time, error) {
 	for {
 		var open bool
-		err := d.conn.QueryRow(ctx, fmt.Sprintf("SELECT EXISTS (SELECT FROM outbox WHERE id = $1::text::%s AND ($2 OR %s))", cmp.Or(d.shape.typ, "bigint"), d.shape.pending()), id, after == "delete").Scan(&open)
+		err := d.conn.QueryRow(ctx, fmt.Sprintf("SELECT EXISTS (SELECT FROM outbox WHERE id = $1::text::%s AND ($2 OR %s))",
+			cmp.Or(d.shape.typ, "bigint"), d.shape.pending()), id, after == "delete").Scan(&open)
 		if err != nil {
 			return time.Time{}, fmt.Errorf("check whether row %s is pending: %w", id, err)
 		}

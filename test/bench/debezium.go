@@ -15,7 +15,9 @@ import (
 )
 
 // jvmFlags are the defaults of Kafka Connect's start script.
-var jvmFlags = []string{"-server", "-Xms256M", "-Xmx2G", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35", "-XX:+ExplicitGCInvokesConcurrent"}
+var jvmFlags = []string{
+	"-server", "-Xms256M", "-Xmx2G", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35", "-XX:+ExplicitGCInvokesConcurrent",
+}
 
 // tuned returns the connector properties that Debezium documents as affecting latency, throughput
 // or WAL retention, and producer properties that match walrelay's.
@@ -47,8 +49,10 @@ func (b *bench) debeziums(ctx context.Context) ([]peer, error) {
 	plain := &connect{bench: b, install: install}
 	better := &connect{bench: b, install: install, worker: flush, connector: tuned()}
 	return []peer{
-		{id: "debezium", name: "Debezium", version: debezium.What, settings: "snapshot.mode=no_data", after: "keep", launch: launch{other: plain.start}, close: plain.close},
-		{id: "debezium-tuned", name: "Debezium, tuned", version: debezium.What, settings: "snapshot.mode=no_data " + strings.Join(named, " "), after: "keep", launch: launch{other: better.start}, close: better.close},
+		{id: "debezium", name: "Debezium", version: debezium.What, settings: "snapshot.mode=no_data",
+			after: "keep", launch: launch{other: plain.start}, close: plain.close},
+		{id: "debezium-tuned", name: "Debezium, tuned", version: debezium.What, settings: "snapshot.mode=no_data " + strings.Join(named, " "),
+			after: "keep", launch: launch{other: better.start}, close: better.close},
 	}, nil
 }
 
@@ -76,8 +80,11 @@ func (c *connect) start(ctx context.Context, r launch, p *process) (err error) {
 	p.Process, p.log = c.jvm.Process(), c.jvm.LogPath()
 	p.end = func() error { return c.jvm.StopConnector(ctx, r.slot) }
 	more := map[string]string{
-		"topic.creation.default.partitions": fmt.Sprint(partitions), "topic.creation.default.replication.factor": "1",
-		"transforms.outbox.table.field.event.id": "event_id", "transforms.outbox.table.field.event.key": "aggregate_id", "transforms.outbox.route.by.field": "aggregate_type",
+		"topic.creation.default.partitions":         fmt.Sprint(partitions),
+		"topic.creation.default.replication.factor": "1",
+		"transforms.outbox.table.field.event.id":    "event_id",
+		"transforms.outbox.table.field.event.key":   "aggregate_id",
+		"transforms.outbox.route.by.field":          "aggregate_type",
 		"transforms.outbox.route.topic.replacement": p.topic,
 	}
 	maps.Copy(more, c.connector)

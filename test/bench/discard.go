@@ -123,7 +123,8 @@ func (r *stream) count(typ byte, msg []byte) error {
 }
 
 func (r *stream) insert() {
-	if r.seen.inserts++; r.seen.inserts == 1 {
+	r.seen.inserts++
+	if r.seen.inserts == 1 {
 		r.seen.first = time.Now()
 	}
 	if r.seen.inserts == r.wanted {

@@ -15,7 +15,8 @@ const plainJSON = "plain JSON"
 const (
 	avroMoney = `{"type": "bytes", "logicalType": "decimal", "precision": 12, "scale": 2}`
 	avroOrder = `{"type": "record", "name": "Order", "fields": [{"name": "order_id", "type": "long"},
-		{"name": "customer", "type": {"type": "record", "name": "Customer", "fields": [{"name": "id", "type": "string"}, {"name": "email", "type": ["null", "string"]}]}},
+		{"name": "customer", "type": {"type": "record", "name": "Customer", ` +
+		`"fields": [{"name": "id", "type": "string"}, {"name": "email", "type": ["null", "string"]}]}},
 		{"name": "lines", "type": {"type": "array", "items": {"type": "record", "name": "Line", "fields": [
 			{"name": "sku", "type": "string"}, {"name": "quantity", "type": "int"}, {"name": "price", "type": ` + avroMoney + `}]}}},
 		{"name": "currency", "type": {"type": "enum", "name": "Currency", "symbols": ["USD", "EUR"]}}, {"name": "total", "type": ` + avroMoney + `},

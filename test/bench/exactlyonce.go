@@ -122,7 +122,8 @@ func (d *database) drainWithDelivery(ctx context.Context, slot, delivery string)
 			return f, fmt.Errorf("%d of %d records are acknowledged: %w\n%s", n, d.rows, err, p.tail())
 		}
 	}
-	if s.peak, err = child.Peak(p.Pid()); err != nil {
+	s.peak, err = child.Peak(p.Pid())
+	if err != nil {
 		return f, err
 	}
 	return drainResult{
@@ -192,12 +193,14 @@ func (d *database) measureStartup(ctx context.Context) error {
 			}
 			r.name = r.slot + "_again" // with a name set, start reuses the existing topic
 			for n := int64(0); n == 0 && err == nil; {
-				if n, err = p.count(ctx); err == nil && n == 0 {
+				n, err = p.count(ctx)
+				if err == nil && n == 0 {
 					err = sleepUntil(ctx, time.Now().Add(2*time.Millisecond))
 				}
 			}
 			took = time.Since(p.started)
-			if err = errors.Join(err, p.stop()); err != nil {
+			err = errors.Join(err, p.stop())
+			if err != nil {
 				return err
 			}
 		}

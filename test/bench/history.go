@@ -64,7 +64,8 @@ func (b *bench) saveHistory(ctx context.Context) error {
 		return fmt.Errorf("save the results: %w", err)
 	}
 	_, err = f.WriteString(samples)
-	if err = errors.Join(err, f.Close()); err != nil {
+	err = errors.Join(err, f.Close())
+	if err != nil {
 		return fmt.Errorf("save the results: %w", err)
 	}
 	if before == "" {

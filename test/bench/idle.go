@@ -94,7 +94,8 @@ func (d *database) idleTrial(ctx context.Context, r launch) (i idle, err error) 
 	used, _ := child.CPU(p.Pid())
 	i.Seconds, i.Statements = time.Since(began).Seconds(), after-before
 	i.CPU = float64((used - cpu).Microseconds()) / 1000 / i.Seconds
-	if i.Peak, err = child.Peak(p.Pid()); err != nil {
+	i.Peak, err = child.Peak(p.Pid())
+	if err != nil {
 		return i, errors.Join(err, p.checkRunning())
 	}
 	if after == 0 {

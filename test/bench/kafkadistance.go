@@ -105,15 +105,18 @@ func (d *database) catchUpThroughProxy(ctx context.Context, slot string, t kafka
 		if err := errors.Join(sleepUntil(ctx, next), p.checkRunning()); err != nil {
 			return s, err
 		}
-		if s.last.rows, err = d.recordCount(ctx, p.topic); err != nil {
+		s.last.rows, err = d.recordCount(ctx, p.topic)
+		if err != nil {
 			return s, err
 		}
-		if s.last.at = time.Now(); s.first.at.IsZero() {
+		s.last.at = time.Now()
+		if s.first.at.IsZero() {
 			s.first = s.last
 		}
 		next = s.last.at.Add(sampleInterval / 2)
 	}
-	if s.peak, err = child.Peak(p.Pid()); err != nil {
+	s.peak, err = child.Peak(p.Pid())
+	if err != nil {
 		return s, err
 	}
 	d.kafkaDelay.SetRoundTrip(0)

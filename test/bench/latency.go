@@ -75,7 +75,8 @@ func (d *database) measure(ctx context.Context, r launch, rate int) (l latency, 
 	if err := d.awaitRelay(ctx, r, p); err != nil {
 		return l, err
 	}
-	if l, err = d.measureLatency(ctx, p, rate, 1); err != nil {
+	l, err = d.measureLatency(ctx, p, rate, 1)
+	if err != nil {
 		return l, err
 	}
 	return l, p.stop()
@@ -141,7 +142,8 @@ func (d *database) awaitRelay(ctx context.Context, r launch, p *process) error {
 	defer cancel()
 	for {
 		var active bool
-		err := d.conn.QueryRow(ctx, `SELECT CASE WHEN $2 THEN EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))
+		err := d.conn.QueryRow(ctx, `SELECT CASE WHEN $2 THEN EXISTS (SELECT FROM pg_locks `+
+			`WHERE locktype = 'advisory' AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))
 			ELSE EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND active) END`, r.slot, r.mode == polling).Scan(&active)
 		if err != nil {
 			return fmt.Errorf("check whether the relay has started: %w", err)

@@ -136,7 +136,9 @@ func parseFlags(args []string) (options, error) {
 	f := flag.NewFlagSet("bench", flag.ContinueOnError)
 	f.IntVar(&o.rows, "rows", 500_000, "rows of a backlog")
 	f.DurationVar(&o.duration, "for", 30*time.Second, "length of an outage and of each measurement of latency")
-	only := f.String("only", strings.Join(slices.DeleteFunc(slices.Clone(names), func(name string) bool { return name == peersSection || name == sustainedSection }), ","), "sections to run")
+	only := f.String("only", strings.Join(slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+		return name == peersSection || name == sustainedSection
+	}), ","), "sections to run")
 	f.StringVar(&o.kafka, "kafka", "real", "real (Apache Kafka, if Java is available) or fake (kfake)")
 	f.StringVar(&o.json, "json", "", "`file` that all results are written to as JSON")
 	f.StringVar(&o.history, "history", "", "`directory` for results per commit, which benchstat compares")

@@ -21,7 +21,8 @@ func (b *bench) withBacklog(ctx context.Context, name string, k shape, measure f
 	if err != nil {
 		return err
 	}
-	if err = d.slots(ctx, "backlog"); err == nil {
+	err = d.slots(ctx, "backlog")
+	if err == nil {
 		err = d.fill(ctx, d.rows, perTransaction, overrides{})
 	}
 	if err == nil {
@@ -140,7 +141,8 @@ func (d *database) orderedRows(ctx context.Context) ([]checkpoint.Pending, error
 // charge adds the cost of a statement on d.conn to c.
 func (d *database) charge(ctx context.Context, c *statementCost, rows int, run func() error) error {
 	read := func() (cpu time.Duration, wal float64, err error) {
-		if err = d.conn.QueryRow(ctx, "SELECT pg_current_wal_insert_lsn() - '0/0'").Scan(&wal); err == nil {
+		err = d.conn.QueryRow(ctx, "SELECT pg_current_wal_insert_lsn() - '0/0'").Scan(&wal)
+		if err == nil {
 			cpu, err = child.CPU(int(d.conn.PgConn().PID()))
 		}
 		return cpu, wal, err

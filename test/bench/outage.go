@@ -73,7 +73,8 @@ func (d *database) outageTrial(ctx context.Context) (o outage, err error) {
 	defer p.Kill()
 	l := d.startLoad(ctx, loadRate, 0)
 	err = d.breakBroker(ctx, p, &o)
-	if o.Committed, err = l.stop(err); err != nil {
+	o.Committed, err = l.stop(err)
+	if err != nil {
 		return o, err
 	}
 	limited, cancel := context.WithTimeout(ctx, catchUp)
@@ -81,7 +82,8 @@ func (d *database) outageTrial(ctx context.Context) (o outage, err error) {
 	if _, err := d.awaitSettled(limited, p); err != nil {
 		return o, err
 	}
-	if o.Peak, err = child.Peak(p.Pid()); err != nil {
+	o.Peak, err = child.Peak(p.Pid())
+	if err != nil {
 		return o, errors.Join(err, p.checkRunning())
 	}
 	if err := p.stop(); err != nil {
@@ -89,7 +91,8 @@ func (d *database) outageTrial(ctx context.Context) (o outage, err error) {
 	}
 	c, err := d.check(limited, p.topic)
 	o.Lost, o.Reordered, o.Duplicates = o.Committed-c.distinct, c.reordered, c.duplicates
-	d.logf("%d committed, %d lost, %d out of order, %d duplicates, peak %.0f MiB, caught up after %.1f s", o.Committed, o.Lost, o.Reordered, o.Duplicates, mib(o.Peak), o.Lag)
+	d.logf("%d committed, %d lost, %d out of order, %d duplicates, peak %.0f MiB, caught up after %.1f s",
+		o.Committed, o.Lost, o.Reordered, o.Duplicates, mib(o.Peak), o.Lag)
 	return o, err
 }
 

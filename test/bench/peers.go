@@ -191,16 +191,19 @@ func (d *database) peerDrain(ctx context.Context, p peer, r *peerResult) (err er
 		r.record("catch-up until Kafka has the last record", f.Rate, "rows/s")
 	}
 	if p.after == "mark" {
-		if s.last.at, err = d.awaitAllMarked(ctx); err != nil {
+		s.last.at, err = d.awaitAllMarked(ctx)
+		if err != nil {
 			return err
 		}
 		f.Settled = s.rate(s.last)
 		r.record("catch-up until the last published_at update", f.Settled, "rows/s")
 	}
-	if s.last.cpu, err = child.CPU(proc.Pid()); err != nil {
+	s.last.cpu, err = child.CPU(proc.Pid())
+	if err != nil {
 		return err
 	}
-	if f.Peak, err = child.Peak(proc.Pid()); err != nil {
+	f.Peak, err = child.Peak(proc.Pid())
+	if err != nil {
 		return err
 	}
 	f.CPU = s.cpu()
@@ -349,7 +352,8 @@ func (d *database) idleRetention(ctx context.Context, slot string) (written, ret
 			return 0, 0, err
 		}
 	}
-	err = d.conn.QueryRow(ctx, `SELECT pg_wal_lsn_diff(pg_current_wal_lsn(), $1::pg_lsn)::bigint, pg_wal_lsn_diff(pg_current_wal_lsn(), greatest(restart_lsn, $1::pg_lsn))::bigint
+	err = d.conn.QueryRow(ctx,
+		`SELECT pg_wal_lsn_diff(pg_current_wal_lsn(), $1::pg_lsn)::bigint, pg_wal_lsn_diff(pg_current_wal_lsn(), greatest(restart_lsn, $1::pg_lsn))::bigint
 		FROM pg_replication_slots WHERE slot_name = $2`, began, slot).Scan(&written, &retained)
 	return written, retained, err
 }
@@ -365,7 +369,8 @@ func (d *database) awaitEvents(ctx context.Context, p *process, events int) (f t
 			quiet, last = time.Now(), n
 		}
 		if time.Since(quiet) > time.Second {
-			if f, err = d.check(ctx, p.topic); err != nil || f.distinct >= events || time.Since(quiet) > arriveWait/2 {
+			f, err = d.check(ctx, p.topic)
+			if err != nil || f.distinct >= events || time.Since(quiet) > arriveWait/2 {
 				return f, err
 			}
 		}

@@ -172,7 +172,8 @@ func (d *database) measureTenants(ctx context.Context, n int) error {
 		return err
 	}
 	var connections float64
-	if err := d.conn.QueryRow(ctx, "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'walrelay'").Scan(&connections); err != nil {
+	if err := d.conn.QueryRow(ctx,
+		"SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'walrelay'").Scan(&connections); err != nil {
 		return fmt.Errorf("count connections: %w", err)
 	}
 	if err := d.addTenants(ctx, n, n+1, "--pipeline", fmt.Sprintf("tenant_%d.outbox", n)); err != nil {
@@ -216,6 +217,7 @@ func (d *database) migrateWith(ctx context.Context, setting string, flags ...str
 }
 
 func (d *database) insertForTenant(ctx context.Context, i int) error {
-	_, err := d.conn.Exec(ctx, fmt.Sprintf("INSERT INTO tenant_%d.outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('order', '1', 'OrderCreated', $1)", i), string(body(i)))
+	_, err := d.conn.Exec(ctx,
+		fmt.Sprintf("INSERT INTO tenant_%d.outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('order', '1', 'OrderCreated', $1)", i), string(body(i)))
 	return err
 }

@@ -63,7 +63,8 @@ func (b *bench) rejections(ctx context.Context) error {
 	refusing.Requests(broker.Cluster(), kerr.InvalidRecord, func(req *kmsg.ProduceRequest) bool { return refusing.Contains(req, refuse) })
 	withFake := *b
 	withFake.broker = &fake{running: broker}
-	if withFake.client, err = kgo.NewClient(kgo.SeedBrokers(broker.Addr())); err != nil {
+	withFake.client, err = kgo.NewClient(kgo.SeedBrokers(broker.Addr()))
+	if err != nil {
 		return fmt.Errorf("create a Kafka client: %w", err)
 	}
 	defer withFake.client.Close()
@@ -113,7 +114,12 @@ func (d *database) drainPoisoned(ctx context.Context, p poisonCase) (drainResult
 	if err != nil {
 		return f, err
 	}
-	r, err := d.start(ctx, launch{url: d.url("TCP"), slot: d.slot("drain"), after: "mark", env: []string{"RELAY_POISON_SCOPE=" + p.scope, "KAFKA_COMPRESSION=none"}})
+	r, err := d.start(ctx, launch{
+		url:   d.url("TCP"),
+		slot:  d.slot("drain"),
+		after: "mark",
+		env:   []string{"RELAY_POISON_SCOPE=" + p.scope, "KAFKA_COMPRESSION=none"},
+	})
 	if err != nil {
 		return f, err
 	}
@@ -124,13 +130,16 @@ func (d *database) drainPoisoned(ctx context.Context, p poisonCase) (drainResult
 		return f, err
 	}
 	s.last = sample{rows: int64(d.rows)}
-	if s.last.at, err = d.settled(ctx, id, "mark"); err != nil {
+	s.last.at, err = d.settled(ctx, id, "mark")
+	if err != nil {
 		return f, errors.Join(err, r.checkRunning())
 	}
-	if s.last.cpu, err = child.CPU(r.Pid()); err != nil {
+	s.last.cpu, err = child.CPU(r.Pid())
+	if err != nil {
 		return f, err
 	}
-	if f.Peak, err = child.Peak(r.Pid()); err != nil {
+	f.Peak, err = child.Peak(r.Pid())
+	if err != nil {
 		return f, err
 	}
 	f.Settled, f.CPU, f.FromStart = s.rate(s.last), s.cpu(), s.last.at.Sub(r.started).Seconds()
@@ -147,7 +156,8 @@ func (d *database) verifyPoisoned(ctx context.Context, topic string, p poisonCas
 		bad = d.rows / p.bad
 	}
 	var deadLetters int
-	if err := d.conn.QueryRow(ctx, "SELECT count(*) FROM outbox_dead_letter WHERE topic = $1 OR headers->>'note' = $2", noTopic, refuse).Scan(&deadLetters); err != nil {
+	if err := d.conn.QueryRow(ctx, "SELECT count(*) FROM outbox_dead_letter WHERE topic = $1 OR headers->>'note' = $2",
+		noTopic, refuse).Scan(&deadLetters); err != nil {
 		return fmt.Errorf("count dead letters: %w", err)
 	}
 	var all int

@@ -93,7 +93,8 @@ func (d *database) pollLatencies(ctx context.Context) error {
 				return err
 			}
 		}
-		l, err := d.measure(ctx, launch{url: d.url("TCP"), slot: d.slot("notify_" + notify), after: "mark", mode: polling, env: []string{"POLLING_NOTIFY=" + notify}}, slowRate)
+		l, err := d.measure(ctx,
+			launch{url: d.url("TCP"), slot: d.slot("notify_" + notify), after: "mark", mode: polling, env: []string{"POLLING_NOTIFY=" + notify}}, slowRate)
 		if err != nil {
 			return err
 		}

@@ -78,7 +78,8 @@ func (d *database) runNoop(ctx context.Context, socket, slot string, rows int) (
 func (d *database) receive(ctx context.Context, socket, slot, end string, rows int) (drainResult, error) {
 	program := filepath.Join(d.pg.Binaries().Dir, "pg_recvlogical")
 	if _, err := os.Stat(program); err != nil {
-		if program, err = exec.LookPath("pg_recvlogical"); err != nil {
+		program, err = exec.LookPath("pg_recvlogical")
+		if err != nil {
 			return drainResult{}, errNoReceiver
 		}
 	}

@@ -76,7 +76,8 @@ func (b *bench) start(ctx context.Context, r launch) (*process, error) {
 	}
 	cmd.Env = append(cmd.Env, r.env...)
 	p.started = time.Now()
-	if p.Process, err = child.Start(cmd, nil, syscall.SIGKILL); err != nil {
+	p.Process, err = child.Start(cmd, nil, syscall.SIGKILL)
+	if err != nil {
 		return nil, err
 	}
 	return p, nil

@@ -73,11 +73,13 @@ func (r *result) tables() []table {
 		all = append(all, latencyTable(r.Latencies))
 	}
 	if len(r.Deliveries) > 0 {
-		all = append(all, drainTable("Exactly once", fmt.Sprintf("%d rows in transactions of %d, RELAY_AFTER_PUBLISH=keep; first to last acknowledgement.", r.Rows, perTransaction), r.Deliveries))
+		all = append(all, drainTable("Exactly once",
+			fmt.Sprintf("%d rows in transactions of %d, RELAY_AFTER_PUBLISH=keep; first to last acknowledgement.", r.Rows, perTransaction), r.Deliveries))
 	}
 	if len(r.Poisoned) > 0 {
-		all = append(all, drainTable("Rows that cannot be published", fmt.Sprintf("%d rows in transactions of %d, RELAY_AFTER_PUBLISH=mark, KAFKA_COMPRESSION=none; until the last row "+
-			"is marked. Bad rows are dead-lettered.", r.Rows, perTransaction), r.Poisoned))
+		all = append(all, drainTable("Rows that cannot be published",
+			fmt.Sprintf("%d rows in transactions of %d, RELAY_AFTER_PUBLISH=mark, KAFKA_COMPRESSION=none; until the last row "+
+				"is marked. Bad rows are dead-lettered.", r.Rows, perTransaction), r.Poisoned))
 	}
 	for _, t := range []struct {
 		title, note string

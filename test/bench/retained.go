@@ -11,7 +11,8 @@ import (
 )
 
 // retainedTable is an outbox with a status column and no index for polling.
-var retainedTable = shape{name: "uuid with a status", typ: "uuid", ids: "id uuid PRIMARY KEY DEFAULT gen_random_uuid()", mark: "status text NOT NULL DEFAULT 'NEW'", unindexed: true,
+var retainedTable = shape{name: "uuid with a status", typ: "uuid", ids: "id uuid PRIMARY KEY DEFAULT gen_random_uuid()",
+	mark: "status text NOT NULL DEFAULT 'NEW'", unindexed: true,
 	settings: map[string]string{"OUTBOX_COLUMN_EVENT_ID": "-", "OUTBOX_PENDING": "status=NEW", "OUTBOX_PUBLISHED": "status=SENT"}}
 
 // pollRetained polls a table with many published rows, using the index that inspect recommends.
@@ -23,9 +24,11 @@ func (b *bench) pollRetained(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, d.close()) }()
 	began := time.Now()
 	// An unlogged table and sequential ids speed up loading and do not affect the poll query.
-	if err := execute(ctx, d.url("unix"), "SET maintenance_work_mem = '1GB'", "DROP PUBLICATION "+publication, "ALTER TABLE outbox DROP CONSTRAINT outbox_pkey", "ALTER TABLE outbox SET UNLOGGED",
+	if err := execute(ctx, d.url("unix"), "SET maintenance_work_mem = '1GB'", "DROP PUBLICATION "+publication,
+		"ALTER TABLE outbox DROP CONSTRAINT outbox_pkey", "ALTER TABLE outbox SET UNLOGGED",
 		fmt.Sprintf(`INSERT INTO outbox (id, aggregate_type, aggregate_id, event_type, payload, created_at, status)
-			SELECT ('00000000-0000-4000-8000-' || lpad(to_hex(n), 12, '0'))::uuid, 'order', 'customer', 'OrderCreated', '{"n": 1}', now() - (%[1]d - n) * interval '10 ms', 'SENT' FROM generate_series(1, %[1]d) n`, b.retainedRows),
+			SELECT ('00000000-0000-4000-8000-' || lpad(to_hex(n), 12, '0'))::uuid, 'order', 'customer', 'OrderCreated', '{"n": 1}', `+
+			`now() - (%[1]d - n) * interval '10 ms', 'SENT' FROM generate_series(1, %[1]d) n`, b.retainedRows),
 		"ALTER TABLE outbox ADD PRIMARY KEY (id)", "VACUUM (ANALYZE) outbox"); err != nil {
 		return err
 	}

@@ -48,13 +48,16 @@ type broker interface {
 
 // open builds the relay and starts the servers.
 func (b *bench) open(ctx context.Context) (err error) {
-	if b.folder, err = localdev.NewFolder("", "bench"); err != nil {
+	b.folder, err = localdev.NewFolder("", "bench")
+	if err != nil {
 		return err
 	}
-	if b.self, err = os.Executable(); err != nil {
+	b.self, err = os.Executable()
+	if err != nil {
 		return fmt.Errorf("find this program: %w", err)
 	}
-	if b.binary = b.prebuilt; b.binary == "" {
+	b.binary = b.prebuilt
+	if b.binary == "" {
 		b.binary = filepath.Join(b.folder.Path, "walrelay")
 		b.logf("building walrelay")
 		build := exec.CommandContext(ctx, "go", "build", "-ldflags", "-s -w", "-o", b.binary, "walrelay/cmd/walrelay")
@@ -101,7 +104,8 @@ func (b *bench) startKafka(ctx context.Context) error {
 		case err != nil:
 			return err
 		default:
-			if b.kafkaDelay, err = delay.Listen(); err != nil {
+			b.kafkaDelay, err = delay.Listen()
+			if err != nil {
 				return err
 			}
 			k, err := kraft.New(ctx, install, "", kraft.With(kraft.Listener{Name: distantListener, Protocol: "PLAINTEXT", Advertised: b.kafkaDelay.Addr()}))

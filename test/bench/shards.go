@@ -47,14 +47,16 @@ func (b *bench) shards(ctx context.Context) error {
 				setting := fmt.Sprint("RELAY_SHARDS=", n)
 				limited, done := context.WithTimeout(ctx, 3*arriveWait)
 				var value float64
-				if err = d.migrateWith(limited, setting); err == nil {
+				err = d.migrateWith(limited, setting)
+				if err == nil {
 					value, err = c.measure(d, limited, launch{url: d.url("TCP"), slot: d.name, mode: c.mode, after: c.after, env: []string{setting}}, n)
 				}
 				done()
 				if err := errors.Join(err, d.close()); err != nil {
 					return err
 				}
-				if b.result.record(c.label+", "+setting, value, c.unit); n == 1 {
+				b.result.record(c.label+", "+setting, value, c.unit)
+				if n == 1 {
 					unsharded = value
 				} else {
 					b.result.record(c.label+", "+setting+" ÷ 1", value/unsharded, "")
@@ -138,7 +140,8 @@ func (d *database) walsenderCPU(ctx context.Context, r launch, shards int, choos
 		return 0, err
 	}
 	defer p.Kill()
-	if _, err = d.follow(ctx, p, int64(d.rows)); err == nil && r.after == "mark" {
+	_, err = d.follow(ctx, p, int64(d.rows))
+	if err == nil && r.after == "mark" {
 		err = d.awaitTrue(ctx, p, "SELECT NOT EXISTS (SELECT FROM outbox WHERE published_at IS NULL)")
 	}
 	if err := errors.Join(err, d.awaitTrue(ctx, p, caughtUp, shards)); err != nil {

@@ -108,7 +108,8 @@ func (b *bench) tables(ctx context.Context) error {
 func (b *bench) compareWithNative(ctx context.Context, i int, k shape) (err error) {
 	var both [2]*database
 	for n, k := range []shape{{name: nativeTable}, k} {
-		if both[n], err = b.databaseOf(ctx, fmt.Sprintf("tables_%d_%d", i, n), k); err == nil {
+		both[n], err = b.databaseOf(ctx, fmt.Sprintf("tables_%d_%d", i, n), k)
+		if err == nil {
 			defer func(d *database) { err = errors.Join(err, d.close()) }(both[n])
 			err = both[n].backlog(ctx, b.rounds+1)
 		}
@@ -175,11 +176,13 @@ func (b *bench) formats(ctx context.Context) (err error) {
 	}
 	var all []drainResult
 	for n, format := range trials {
-		f, err := d.drainWithRelay(ctx, "TCP", trial{slot: fmt.Sprint("turn_", n), after: "keep", env: []string{"ROUTER_FORMAT=" + format, "ROUTER_TOPIC={service}.order.created"}}, d.rows)
+		f, err := d.drainWithRelay(ctx,
+			"TCP", trial{slot: fmt.Sprint("turn_", n), after: "keep", env: []string{"ROUTER_FORMAT=" + format, "ROUTER_TOPIC={service}.order.created"}}, d.rows)
 		if err != nil {
 			return fmt.Errorf("%s: %w", format, err)
 		}
-		if f.What = format; format == "native" {
+		f.What = format
+		if format == "native" {
 			f.What = nativeFormat
 		}
 		d.logDrain(f)

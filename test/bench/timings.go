@@ -42,7 +42,13 @@ func (f *timings) summary(from int) percentiles {
 		_ = h.RecordValue(max(us, 1)) // cannot fail: arriveWait keeps values in range
 	}
 	ms := func(us int64) float64 { return float64(us) / 1000 }
-	return percentiles{P50: ms(h.ValueAtPercentile(50)), P99: ms(h.ValueAtPercentile(99)), P999: ms(h.ValueAtPercentile(99.9)), Max: ms(h.Max()), N: h.TotalCount()}
+	return percentiles{
+		P50:  ms(h.ValueAtPercentile(50)),
+		P99:  ms(h.ValueAtPercentile(99)),
+		P999: ms(h.ValueAtPercentile(99.9)),
+		Max:  ms(h.Max()),
+		N:    h.TotalCount(),
+	}
 }
 
 type percentiles struct {

@@ -168,7 +168,8 @@ func (d *database) slotLossTrial(ctx context.Context) error {
 }
 
 func (d *database) drop(ctx context.Context, p *process, slot string) error {
-	return d.until(ctx, p, "the slot is dropped", `SELECT NOT coalesce(bool_or(CASE WHEN active THEN pg_terminate_backend(active_pid) ELSE pg_drop_replication_slot(slot_name) IS NULL END), false)
+	return d.until(ctx, p, "the slot is dropped",
+		`SELECT NOT coalesce(bool_or(CASE WHEN active THEN pg_terminate_backend(active_pid) ELSE pg_drop_replication_slot(slot_name) IS NULL END), false)
 		FROM pg_replication_slots WHERE slot_name = '`+slot+`'`)
 }
 
@@ -211,7 +212,8 @@ func (d *database) takeover(ctx context.Context, mode string, signal syscall.Sig
 		return err
 	}
 	defer leader.Kill()
-	holds := `SELECT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND granted AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))`
+	holds := `SELECT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND granted ` +
+		`AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))`
 	if err := d.until(ctx, leader, "the leader has the lock", holds); err != nil {
 		return err
 	}
@@ -289,7 +291,8 @@ func (d *database) walLimitTrial(ctx context.Context) error {
 			if _, err := d.conn.Exec(ctx, `SELECT pg_logical_emit_message(false, 'fill', repeat('x', 1000000))`); err != nil {
 				return fmt.Errorf("write WAL: %w", err)
 			}
-			if err := d.conn.QueryRow(ctx, `SELECT max(pg_current_wal_lsn() - restart_lsn)::bigint FROM pg_replication_slots WHERE slot_name = $1`, r.slot).Scan(&now); err != nil {
+			if err := d.conn.QueryRow(ctx, `SELECT max(pg_current_wal_lsn() - restart_lsn)::bigint FROM pg_replication_slots WHERE slot_name = $1`,
+				r.slot).Scan(&now); err != nil {
 				return fmt.Errorf("query the slot: %w", err)
 			}
 			if now == nil {
@@ -315,7 +318,8 @@ func (d *database) walLimitTrial(ctx context.Context) error {
 		return err
 	}
 	lost := committed - f.distinct
-	d.logf("the slot was dropped after %.1f s, with at most %d MiB of WAL: %d committed, %d lost, %d out of order, %d duplicates", took.Seconds(), retained>>20, committed, lost, f.reordered, f.duplicates)
+	d.logf("the slot was dropped after %.1f s, with at most %d MiB of WAL: %d committed, %d lost, %d out of order, %d duplicates",
+		took.Seconds(), retained>>20, committed, lost, f.reordered, f.duplicates)
 	d.result.record("peak retained WAL, broker outage, limit 64 MiB", mib(retained), "MiB")
 	d.result.recordViolations("lost, slot dropped during a broker outage", lost)
 	d.result.recordViolations("out of order, slot dropped during a broker outage", f.reordered)

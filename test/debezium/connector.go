@@ -21,7 +21,8 @@ func Connector(database, table, slot, publication string, more map[string]string
 	password, _ := u.User.Password()
 	properties := map[string]string{
 		"connector.class": "io.debezium.connector.postgresql.PostgresConnector", "tasks.max": "1", "plugin.name": "pgoutput",
-		"database.hostname": u.Hostname(), "database.port": u.Port(), "database.user": u.User.Username(), "database.password": password, "database.dbname": u.Path[1:],
+		"database.hostname": u.Hostname(), "database.port": u.Port(), "database.user": u.User.Username(),
+		"database.password": password, "database.dbname": u.Path[1:],
 		"topic.prefix": slot, "table.include.list": table, "slot.name": slot, "publication.name": publication,
 		"snapshot.mode": "no_data", "tombstones.on.delete": "false",
 		"transforms": "outbox", "transforms.outbox.type": "io.debezium.transforms.outbox.EventRouter",

@@ -49,7 +49,8 @@ func New(ctx context.Context, install *jars.Install, o Options) (*Worker, error)
 		return nil, err
 	}
 	w := &Worker{install: install, options: o, dir: dir}
-	if err = w.configure(); err == nil {
+	err = w.configure()
+	if err == nil {
 		err = w.Start(ctx)
 	}
 	if err != nil {
@@ -89,10 +90,12 @@ func (w *Worker) Start(ctx context.Context) error {
 		return fmt.Errorf("open the log: %w", err)
 	}
 	defer log.Close() // the child has its own copy
-	cmd := exec.Command(w.install.Java, append(slices.Clone(w.options.Flags), "-Dorg.slf4j.simpleLogger.defaultLogLevel=info", "-Dorg.slf4j.simpleLogger.showDateTime=true",
-		"-cp", w.install.ClassPath(), "org.apache.kafka.connect.cli.ConnectStandalone", filepath.Join(w.dir.Path, "worker.properties"))...)
+	cmd := exec.Command(w.install.Java,
+		append(slices.Clone(w.options.Flags), "-Dorg.slf4j.simpleLogger.defaultLogLevel=info", "-Dorg.slf4j.simpleLogger.showDateTime=true",
+			"-cp", w.install.ClassPath(), "org.apache.kafka.connect.cli.ConnectStandalone", filepath.Join(w.dir.Path, "worker.properties"))...)
 	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, w.dir.Path
-	if w.process, err = child.Start(cmd, nil, syscall.SIGKILL); err != nil {
+	w.process, err = child.Start(cmd, nil, syscall.SIGKILL)
+	if err != nil {
 		return err
 	}
 	for {

@@ -57,11 +57,13 @@ func StartApicurio(t testing.TB) *SchemaRegistry {
 	t.Cleanup(func() { <-exited })
 
 	r := &SchemaRegistry{URL: fmt.Sprintf("http://127.0.0.1:%d/apis/ccompat/v6", ports[0])}
-	if r.client, err = sr.NewClient(sr.URLs(r.URL), sr.HTTPClient(&http.Client{Timeout: time.Minute, Transport: &http.Transport{DisableKeepAlives: true}})); err != nil {
+	r.client, err = sr.NewClient(sr.URLs(r.URL), sr.HTTPClient(&http.Client{Timeout: time.Minute, Transport: &http.Transport{DisableKeepAlives: true}}))
+	if err != nil {
 		t.Fatal(err)
 	}
 	for ; starting.Err() == nil; time.Sleep(100 * time.Millisecond) {
-		if _, err = r.client.Subjects(starting); err == nil {
+		_, err = r.client.Subjects(starting)
+		if err == nil {
 			return r
 		}
 	}

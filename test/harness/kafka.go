@@ -193,7 +193,8 @@ func (c *Cluster) BoundAddr(t testing.TB, name string) string {
 func (c *Cluster) listener(t testing.TB, name string) (addr, direct string) {
 	t.Helper()
 	if b, ok := c.broker.(*kraft.Broker); ok {
-		if addr, direct, ok = b.Listener(name); ok {
+		addr, direct, ok = b.Listener(name)
+		if ok {
 			return addr, direct
 		}
 	}

@@ -161,7 +161,8 @@ func (s *Server) unlock(c *Conn, key int64) bool {
 	if !taken || l.holder != c {
 		return false
 	}
-	if l.count--; l.count == 0 {
+	l.count--
+	if l.count == 0 {
 		delete(s.locks, key)
 		s.cond.Broadcast()
 	}

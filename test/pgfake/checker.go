@@ -170,7 +170,8 @@ func (j *Checker) statusLocked(w *walsender, write, flush, apply lsn) {
 	if v.flush == 0 {
 		before := j.confirmed[w.confirmKey()]
 		if floor := min(before, v.started); flush < floor {
-			j.reportOnceLocked(w, NoEarlyAck, "carried", "status flush=%s goes back: this process confirmed %s before, and the server remembers %s", flush, before, v.started)
+			j.reportOnceLocked(w, NoEarlyAck, "carried", "status flush=%s goes back: this process confirmed %s before, and the server remembers %s",
+				flush, before, v.started)
 		}
 	}
 	v.flush = flush

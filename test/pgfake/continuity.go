@@ -56,7 +56,12 @@ func (s *Server) continuity() {
 	s.polledRows()
 	s.Handle(Statement{Match: Tagged("advance"), Params: []uint32{text, pgLSN}, Run: s.advance})
 	s.Handle(Statement{Match: Tagged("in-table"), Params: []uint32{text, text}, Columns: []Column{{"exists", boolean}}, Run: s.inTable})
-	s.Handle(Statement{Match: Tagged("neighbours"), Params: []uint32{text, text}, Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}}, Run: s.neighbours})
+	s.Handle(Statement{
+		Match:   Tagged("neighbours"),
+		Params:  []uint32{text, text},
+		Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}},
+		Run:     s.neighbours,
+	})
 	s.Handle(Statement{
 		Match: Tagged("slot-read"), Params: []uint32{text},
 		Columns: []Column{{"shard", int4}, {"snapshot", text}, {"until_lsn", pgLSN}, {"same", boolean}},
@@ -106,7 +111,8 @@ func (s *Server) slotRowLocked(owner shard.ID, column int32) slotRow {
 
 func (c *Call) scanLSN(i int, to *lsn) (err error) {
 	var text string
-	if err = c.Scan(i, &text); err == nil {
+	err = c.Scan(i, &text)
+	if err == nil {
 		*to, err = pglogrepl.ParseLSN(text)
 	}
 	return err

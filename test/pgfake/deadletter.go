@@ -132,24 +132,35 @@ func (s *Server) letters() {
 		defer s.mu.Unlock()
 		return [][]any{{int64(len(s.selectedLocked(c)))}}, nil
 	}})
-	s.Handle(Statement{Match: Tagged("publishable"), Params: []uint32{pgtype.TextArrayOID}, Columns: []Column{{"topics", pgtype.TextArrayOID}, {"rows", int8}}, Run: s.publishable})
+	s.Handle(Statement{
+		Match:   Tagged("publishable"),
+		Params:  []uint32{pgtype.TextArrayOID},
+		Columns: []Column{{"topics", pgtype.TextArrayOID}, {"rows", int8}},
+		Run:     s.publishable,
+	})
 	s.Handle(Statement{Match: Tagged("slot-pid"), Params: []uint32{text}, Columns: []Column{{"active_pid", pgtype.Int4OID}}, Run: func(c *Call) ([][]any, error) {
 		var name string
 		err := c.Scan(0, &name)
 		slot, _ := s.Slot(name)
 		return [][]any{{int32(slot.ActivePID)}}, err
 	}})
-	s.Handle(Statement{Match: Tagged("parked"), Params: []uint32{pgtype.TextArrayOID}, Columns: []Column{{"letter_topic", text}, {"letter_key", text}, {"first", text}}, Run: s.blockedKeys})
+	s.Handle(Statement{
+		Match:   Tagged("parked"),
+		Params:  []uint32{pgtype.TextArrayOID},
+		Columns: []Column{{"letter_topic", text}, {"letter_key", text}, {"first", text}},
+		Run:     s.blockedKeys,
+	})
 	s.Handle(Statement{
 		Match: Tagged("unblocking"), Params: []uint32{boolean}, Run: s.unblocking,
 		Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"letter_position", text}},
 	})
 	s.letterRoutes()
-	s.Handle(Statement{Match: Tagged("letters-used"), Params: []uint32{text, text}, Columns: []Column{{"used", boolean}, {"readable", boolean}}, Run: func(*Call) ([][]any, error) {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		return [][]any{{s.catalog.DeadLetterTable && len(s.deadLettered) > 0, true}}, nil
-	}})
+	s.Handle(Statement{Match: Tagged("letters-used"), Params: []uint32{text, text},
+		Columns: []Column{{"used", boolean}, {"readable", boolean}}, Run: func(*Call) ([][]any, error) {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			return [][]any{{s.catalog.DeadLetterTable && len(s.deadLettered) > 0, true}}, nil
+		}})
 	s.Handle(Statement{Match: Tagged("letters-waiting"), Columns: []Column{{"count", int8}}, Run: func(c *Call) ([][]any, error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -204,7 +215,11 @@ func (s *Server) letters() {
 		Column{"letter_topic", text}, Column{"letter_code", text}, Column{"letter_error", text}, Column{"letter_position", text})
 	s.Handle(Statement{Match: Tagged("uncopied"), Describe: columns, Run: s.uncopied})
 	s.Handle(Statement{Match: Tagged("copied"), Params: []uint32{pgtype.TextArrayOID, pgtype.TextArrayOID}, Run: s.noteCopied})
-	s.Handle(Statement{Match: Tagged("refused"), Params: []uint32{pgtype.TextArrayOID, pgtype.TextArrayOID, pgtype.TextArrayOID, pgtype.TextArrayOID, pgtype.TextArrayOID, pgtype.TextArrayOID}, Run: s.refuseAgain})
+	s.Handle(Statement{
+		Match:  Tagged("refused"),
+		Params: []uint32{pgtype.TextArrayOID, pgtype.TextArrayOID, pgtype.TextArrayOID, pgtype.TextArrayOID, pgtype.TextArrayOID, pgtype.TextArrayOID},
+		Run:    s.refuseAgain,
+	})
 }
 
 // letterColumns returns the columns of the outbox and of the dead-letter table. The latter has the

@@ -187,7 +187,8 @@ func (s *Server) Backup() *Backup {
 	s.wal.flushTo(s.wal.insert)
 	img := &Backup{
 		wal:   wal{insert: s.wal.insert, flush: s.wal.flush, entries: append([]entry(nil), s.wal.entries...)},
-		table: s.table, slots: make(map[string]slot), states: slices.Clone(s.states), slotRows: slices.Clone(s.slotRows), progress: slices.Clone(s.progresses), deadLettered: deadLettersAt(s.deadLettered, s.wal.insert),
+		table: s.table, slots: make(map[string]slot), states: slices.Clone(s.states), slotRows: slices.Clone(s.slotRows),
+		progress: slices.Clone(s.progresses), deadLettered: deadLettersAt(s.deadLettered, s.wal.insert),
 		timeline: s.timeline, nextXID: s.nextXID, lastXID: s.nextXID - 1,
 	}
 	img.table.rows, img.table.waiting = maps.Clone(s.table.rows), nil

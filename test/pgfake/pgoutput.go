@@ -121,7 +121,8 @@ func (r *row) append(out []byte, rel relation) []byte {
 			at := len(b)
 			b = append(b, 't', 0, 0, 0, 0)
 			var null bool
-			if b, null = r.appendText(b, col.name); null {
+			b, null = r.appendText(b, col.name)
+			if null {
 				b = append(b[:at], 'n')
 				continue
 			}

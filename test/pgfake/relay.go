@@ -96,7 +96,12 @@ func (s *Server) relay() {
 		Run: func(*Call) ([][]any, error) { return [][]any{{""}}, nil }})
 	s.Handle(Statement{Match: Tagged("times"), Params: []uint32{oid, text, text}, Columns: []Column{{"attname", text}}, Run: nothing})
 	s.Handle(Statement{Match: Tagged("names"), Columns: []Column{{"pubname", text}}, Run: nothing})
-	s.Handle(Statement{Match: Tagged("shared-slot"), Params: []uint32{text, text, text, text, text}, Columns: []Column{{"nspname", text}, {"relname", text}}, Run: nothing})
+	s.Handle(Statement{
+		Match:   Tagged("shared-slot"),
+		Params:  []uint32{text, text, text, text, text},
+		Columns: []Column{{"nspname", text}, {"relname", text}},
+		Run:     nothing,
+	})
 	// The relay stores an initial snapshot in walrelay_state only if the outbox cannot record which
 	// rows are published. The fake's outbox can, so these statements find none.
 	s.Handle(Statement{Match: Tagged("snapshot-chunk"), Params: []uint32{text}, Columns: []Column{{"shard", pgtype.Int4OID}, {"snapshot", text}}, Run: nothing})
@@ -109,7 +114,8 @@ func (s *Server) relay() {
 			{"member", boolean}, {"rowfilter", text}, {"missing", pgtype.TextArrayOID},
 			{"slot", boolean}, {"plugin", text}, {"two_phase", boolean}, {"slot_database", text}, {"active_pid", pgtype.Int4OID},
 			{"confirmed_flush_lsn", pgLSN}, {"restart_lsn", pgLSN}, {"wal_status", text}, {"safe_wal_size", int8},
-			{"keep_size", int8}, {"invalidation_reason", text}, {"standbys", text}, {"clock_timestamp", pgtype.TimestamptzOID}, {"version", pgtype.JSONOID}, {"recent", boolean},
+			{"keep_size", int8}, {"invalidation_reason", text}, {"standbys", text},
+			{"clock_timestamp", pgtype.TimestamptzOID}, {"version", pgtype.JSONOID}, {"recent", boolean},
 			{"unlogged", pgtype.TextArrayOID}, {"child", text}},
 		Run: s.watchInfo,
 	})
@@ -158,7 +164,10 @@ func (s *Server) serverInfo(*Call) ([][]any, error) {
 		level = "logical"
 	}
 	minor := map[int]int32{14: 24, 15: 19, 16: 15, 17: 11, 18: 6}[s.cfg.Major]
-	row := []any{int32(s.cfg.Major)*10000 + minor, s.cfg.Database, s.catalog.Recovery, level, s.tableOIDLocked(), "r", true, true, true, true, true, true, []string{"id"}, []string{}, false, ""}
+	row := []any{
+		int32(s.cfg.Major)*10000 + minor, s.cfg.Database, s.catalog.Recovery, level, s.tableOIDLocked(),
+		"r", true, true, true, true, true, true, []string{"id"}, []string{}, false, "",
+	}
 	if s.catalog.TableGone {
 		row[4] = uint32(0)
 	}

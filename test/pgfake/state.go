@@ -77,8 +77,10 @@ func (s *Server) handleState() {
 	})
 	s.Handle(Statement{
 		Match: Tagged("state"), Params: []uint32{text, pgtype.OIDOID},
-		Columns: []Column{{"outbox", text}, {"phase", text}, {"snapshot", text}, {"until_lsn", pgLSN}, {"replaced", boolean}, {"elsewhere", boolean}, {"servers", pgtype.Int8OID}},
-		Run:     s.stateInfo,
+		Columns: []Column{
+			{"outbox", text}, {"phase", text}, {"snapshot", text}, {"until_lsn", pgLSN}, {"replaced", boolean}, {"elsewhere", boolean}, {"servers", pgtype.Int8OID},
+		},
+		Run: s.stateInfo,
 	})
 	s.Handle(Statement{Match: Tagged("note"), Run: s.noteState})
 }

@@ -183,7 +183,13 @@ func (s *Server) Fates(t *Txn) []Fate {
 	defer s.mu.Unlock()
 	fates := make([]Fate, len(t.rows))
 	for i, r := range t.rows {
-		fates[i] = Fate{Streamed: r.streamed, Removed: r.gone == removedByApp, Returned: r.returned && r.gone != removedByApp, DeadLettered: r.everDeadLettered, Released: r.releasedAt}
+		fates[i] = Fate{
+			Streamed:     r.streamed,
+			Removed:      r.gone == removedByApp,
+			Returned:     r.returned && r.gone != removedByApp,
+			DeadLettered: r.everDeadLettered,
+			Released:     r.releasedAt,
+		}
 		if r.settled != 0 {
 			fates[i].Settled = r.settledAt
 		}

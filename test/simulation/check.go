@@ -44,7 +44,8 @@ func (w *world) checkMemory(p *process, st relay.Status) {
 		maxTracked = deferredRows
 	}
 	if st.InFlight+st.Unsettled > maxTracked || st.InFlight > maxRows {
-		w.violate(BoundedMemory, "relay %d has %d rows in flight (limit %d) and %d unsettled (limit for both %d)", p.n, st.InFlight, maxRows, st.Unsettled, maxTracked)
+		w.violate(BoundedMemory, "relay %d has %d rows in flight (limit %d) and %d unsettled (limit for both %d)",
+			p.n, st.InFlight, maxRows, st.Unsettled, maxTracked)
 	}
 	if st.InFlightBytes > maxBytes+row {
 		w.violate(BoundedMemory, "relay %d has %d bytes in flight; the limit is %d and one row", p.n, st.InFlightBytes, maxBytes)

@@ -36,7 +36,8 @@ func (w *world) checkContent(r *kgo.Record, e *expected, a *attempt) {
 	value, headers := r.Value, r.Headers[:len(r.Headers)-1] // without attemptHeader
 	if routing.format == structured {
 		var err error
-		if value, err = unwrap(value, routing.attributes(row)); err != nil {
+		value, err = unwrap(value, routing.attributes(row))
+		if err != nil {
 			wrong("is not the right CloudEvent: %v", err)
 			return
 		}
@@ -91,7 +92,8 @@ func (r *routing) recordHeaders(row *pgfake.Row, streamed bool) []property {
 		return append(writer, property{name: "content-type", text: "application/cloudevents+json; charset=UTF-8"})
 	case cloudEvents:
 		for _, p := range r.attributes(row) {
-			if p.name = "ce_" + p.name; p.name == "ce_datacontenttype" {
+			p.name = "ce_" + p.name
+			if p.name == "ce_datacontenttype" {
 				p.name = "content-type"
 			}
 			writer = append(writer, p)

@@ -80,7 +80,8 @@ func (w *world) checkReconnect(r *reader, a *attempt, e *expected) {
 			w.violateAt(a.read.Sub(w.began), BoundedDuplicates, "relay %d resends an event although it and all before it were acknowledged: %v", a.process.n, e)
 		}
 	}
-	if r.last = e.at; a.acked {
+	r.last = e.at
+	if a.acked {
 		r.acked[e.at] = a
 		delete(r.unacked, e.at)
 	} else {

@@ -15,7 +15,8 @@ func (w *world) checkOrder(records []record) {
 			if !w.ordered(r, newer, newer.attempt.process) {
 				continue
 			}
-			if reason = w.orderExemption(r, newer); reason == none {
+			reason = w.orderExemption(r, newer)
+			if reason == none {
 				w.violateAt(0, Ordered, "%v\n  was overtaken by %v", r.expected, newer.expected)
 				break
 			}
@@ -37,7 +38,8 @@ func (w *world) checkNewest(records []record) {
 		if r.at <= last.at || r.copy < r.records-1 || !w.ordered(last, r, r.attempt.process) || !w.ordered(last, r, last.attempt.process) {
 			continue
 		}
-		if reason = w.staleKeyExemption(last, r); reason == none {
+		reason = w.staleKeyExemption(last, r)
+		if reason == none {
 			w.violateAt(0, Newest, "a key ends on %v\n  which is older than %v", last.expected, r.expected)
 			return
 		}

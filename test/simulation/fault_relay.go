@@ -49,7 +49,8 @@ type Blackout struct {
 }
 
 func (a Blackout) String() string {
-	return fmt.Sprintf("relay %d is killed and PostgreSQL crashes at the same moment; both are down for %v, and PostgreSQL recovers for %v", a.Relay, a.Down, a.Recovery)
+	return fmt.Sprintf("relay %d is killed and PostgreSQL crashes at the same moment; both are down for %v, and PostgreSQL recovers for %v",
+		a.Relay, a.Down, a.Recovery)
 }
 
 func (a Blackout) do(w *world) {

@@ -36,10 +36,13 @@ var produceErrors = []*kerr.Error{
 }
 
 var requestErrors = []RequestError{
-	{Key: kmsg.Metadata, Err: kerr.LeaderNotAvailable}, {Key: kmsg.Metadata, Err: kerr.UnknownTopicOrPartition}, {Key: kmsg.Metadata, Err: kerr.TopicAuthorizationFailed},
-	{Key: kmsg.CreateTopics, Err: kerr.NotController}, {Key: kmsg.CreateTopics, Err: kerr.RequestTimedOut}, {Key: kmsg.CreateTopics, Err: kerr.PolicyViolation}, {Key: kmsg.CreateTopics, Err: kerr.TopicAuthorizationFailed},
+	{Key: kmsg.Metadata, Err: kerr.LeaderNotAvailable}, {Key: kmsg.Metadata, Err: kerr.UnknownTopicOrPartition},
+	{Key: kmsg.Metadata, Err: kerr.TopicAuthorizationFailed},
+	{Key: kmsg.CreateTopics, Err: kerr.NotController}, {Key: kmsg.CreateTopics, Err: kerr.RequestTimedOut},
+	{Key: kmsg.CreateTopics, Err: kerr.PolicyViolation}, {Key: kmsg.CreateTopics, Err: kerr.TopicAuthorizationFailed},
 	{Key: kmsg.DescribeConfigs, Err: kerr.TopicAuthorizationFailed}, {Key: kmsg.DescribeConfigs, Err: kerr.UnknownServerError},
-	{Key: kmsg.InitProducerID, Err: kerr.CoordinatorNotAvailable}, {Key: kmsg.InitProducerID, Err: kerr.CoordinatorLoadInProgress}, {Key: kmsg.InitProducerID, Err: kerr.UnknownServerError},
+	{Key: kmsg.InitProducerID, Err: kerr.CoordinatorNotAvailable}, {Key: kmsg.InitProducerID, Err: kerr.CoordinatorLoadInProgress},
+	{Key: kmsg.InitProducerID, Err: kerr.UnknownServerError},
 }
 
 var kafkaFaults = []fault{

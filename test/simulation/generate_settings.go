@@ -55,7 +55,8 @@ func (g *generator) changes(setup Setup, base Settings, candidates []settings.Se
 		if value == base[s.Name] {
 			value = ""
 		}
-		if changes[s.Name] = value; !compatible(setup, base.with(changes)) {
+		changes[s.Name] = value
+		if !compatible(setup, base.with(changes)) {
 			delete(changes, s.Name)
 		}
 	}

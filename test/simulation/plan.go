@@ -61,7 +61,8 @@ func (s Setup) String() string {
 	if s.Settle > 0 {
 		deadLettering += fmt.Sprintf("; rows are settled %d at a time", s.Settle)
 	}
-	return delivery + fmt.Sprintf(", PostgreSQL %d, %d brokers, %d partitions, %d relays (%s), messages of %d bytes at most, status every %v, network delay %v, buffers of %d bytes, slots linger %v; %s; %v; %v",
+	return delivery + fmt.Sprintf(", PostgreSQL %d, %d brokers, %d partitions, %d relays (%s), messages of %d bytes at most, "+
+		"status every %v, network delay %v, buffers of %d bytes, slots linger %v; %s; %v; %v",
 		s.Major, s.Brokers, s.Partitions, s.Relays, s.After, s.MaxMessage, s.Status, s.Delay, s.Buffer, s.Linger, deadLettering, s.Shape, s.Table)
 }
 

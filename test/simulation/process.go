@@ -157,7 +157,8 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 		o.Shard = 1 + replica%setup.Shards
 	}
 	var err error
-	if p.relay, err = relay.New(o); err != nil {
+	p.relay, err = relay.New(o)
+	if err != nil {
 		return nil, nil, err
 	}
 	ctx, cancel := context.WithCancel(context.Background())

@@ -37,7 +37,8 @@ func (w *world) slotState() (worst pgfake.SlotState, exist bool) {
 // storedPhase returns the phase in walrelay_state. It is "streaming" only if all shards stream.
 func (w *world) storedPhase() (phase string) {
 	for _, id := range w.shards() {
-		if phase = w.pg.State(id).Phase; phase != "streaming" {
+		phase = w.pg.State(id).Phase
+		if phase != "streaming" {
 			break
 		}
 	}

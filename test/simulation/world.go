@@ -256,7 +256,8 @@ func (w *world) open(servers *errgroup.Group) error {
 	} else if len(ports) > 1 {
 		opts = append(opts, kfake.SeedTopics(int32(w.plan.Setup.Partitions), w.topics...))
 	}
-	if w.kafka, err = kfake.NewCluster(opts...); err != nil {
+	w.kafka, err = kfake.NewCluster(opts...)
+	if err != nil {
 		return err
 	}
 	return w.lead(0)

@@ -79,7 +79,8 @@ func read(base string) (Table, error) {
 	}
 	t.Schema, t.Rows = texts[0][:at[0]], texts[0][at[0]:]
 	for line := range strings.Lines(texts[1]) {
-		if line = strings.TrimRight(line, "\r\n"); line != "" {
+		line = strings.TrimRight(line, "\r\n")
+		if line != "" {
 			t.User = append(t.User, line)
 		}
 	}

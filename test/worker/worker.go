@@ -72,7 +72,12 @@ func (w *Worker) batch(ctx context.Context, tx pgx.Tx, client *kgo.Client) (int,
 	var records []*kgo.Record
 	for _, e := range events {
 		ids = append(ids, e.ID)
-		records = append(records, &kgo.Record{Topic: w.Topic(e.Type), Key: []byte(e.Key), Value: []byte(e.Payload), Headers: []kgo.RecordHeader{{Key: "message-id", Value: []byte(e.Event)}}})
+		records = append(records, &kgo.Record{
+			Topic:   w.Topic(e.Type),
+			Key:     []byte(e.Key),
+			Value:   []byte(e.Payload),
+			Headers: []kgo.RecordHeader{{Key: "message-id", Value: []byte(e.Event)}},
+		})
 	}
 	if err := client.ProduceSync(ctx, records...).FirstErr(); err != nil {
 		return 0, fmt.Errorf("produce batch: %w", err)

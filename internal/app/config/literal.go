@@ -23,7 +23,8 @@ func checkLiterals(environ []string) (problems Problems, warnings []string) {
 		switch {
 		case s.Secret || !strings.EqualFold(s.normalise(value), value):
 		case s.Name == "OUTBOX_TABLE" && wildcard.MatchString(value):
-			problems = append(problems, fmt.Errorf("%s: %q looks like a pattern, but a relay serves one table: write schema.table, or use OUTBOX_TABLES for several (%s)", s.Name, value, literal))
+			problems = append(problems,
+				fmt.Errorf("%s: %q looks like a pattern, but a relay serves one table: write schema.table, or use OUTBOX_TABLES for several (%s)", s.Name, value, literal))
 		case s.Name == "OUTBOX_TABLE" && trailingComment.MatchString(value):
 			problems = append(problems, fmt.Errorf("%s: %q ends in a comment: move it to its own line (%s)", s.Name, value, literal))
 		case trailingComment.MatchString(value):

@@ -59,7 +59,8 @@ var parsers = map[reflect.Type]env.ParserFunc{
 }
 
 func parseBool(text string) (any, error) {
-	switch text = strings.ToLower(text); text {
+	text = strings.ToLower(text)
+	switch text {
 	case "yes", "on":
 		return true, nil
 	case "no", "off":
@@ -95,7 +96,8 @@ func parseList(text string) (any, error) {
 // splitList splits at commas and drops empty items.
 func splitList(text string) (all []string) {
 	for item := range strings.SplitSeq(text, ",") {
-		if item = plain.Value(item); item != "" {
+		item = plain.Value(item)
+		if item != "" {
 			all = append(all, item)
 		}
 	}

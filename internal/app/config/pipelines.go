@@ -92,7 +92,8 @@ func Prefix(pipeline string) string {
 // Override adds the pipeline's prefix to the assignment NAME=value, unless NAME is unknown or
 // applies to the whole process.
 func Override(pipeline, assignment string) string {
-	if pipeline, _, _ = strings.Cut(pipeline, "/"); !pipelineName.MatchString(pipeline) {
+	pipeline, _, _ = strings.Cut(pipeline, "/")
+	if !pipelineName.MatchString(pipeline) {
 		return assignment // there is no RELAY_PIPELINES
 	}
 	if name, _, _ := strings.Cut(assignment, "="); slices.Contains(processWide, name) || !slices.Contains(variableNames(), name) {
@@ -167,8 +168,10 @@ func LoadAll(environ []string, optional ...string) (all []Pipeline, warnings []s
 	}
 	if len(names) == 0 {
 		cfg, warnings, err := Load(environ, optional...)
-		if all = []Pipeline{{Config: cfg, Environ: environ}}; err == nil {
-			if problems = completeTogether(all); len(problems) > 0 {
+		all = []Pipeline{{Config: cfg, Environ: environ}}
+		if err == nil {
+			problems = completeTogether(all)
+			if len(problems) > 0 {
 				err = problems
 			}
 		}
@@ -225,7 +228,8 @@ func completeTogether(all []Pipeline) (problems Problems) {
 	}
 	claims, limit := Claims{}, all[0].MemoryLimit(relays)
 	for i, p := range all {
-		if all[i].Config.Relay.MemoryLimit = limit; p.Discovers() {
+		all[i].Config.Relay.MemoryLimit = limit
+		if p.Discovers() {
 			all[i].Except = tablesWithPipeline(p, all)
 			continue
 		}

@@ -72,7 +72,8 @@ func MemoryShares(relays []Pipeline) (limit size.Bytes, shares int) {
 // CheckCapacity returns an error if the process of p cannot run this many relays.
 func (p Pipeline) CheckCapacity(relays int) error {
 	if relays > MaxPipelines {
-		return fmt.Errorf("RELAY_PIPELINES, RELAY_SHARDS and OUTBOX_TABLES: %d tables and shards exceed the maximum of %d: split them across deployments", relays, MaxPipelines)
+		return fmt.Errorf("RELAY_PIPELINES, RELAY_SHARDS and OUTBOX_TABLES: %d tables and shards exceed the maximum of %d: split them across deployments",
+			relays, MaxPipelines)
 	}
 	if limit, least := p.MemoryLimit(relays), relay.MinMemoryLimit+size.Bytes(relays-1)*minMemoryPerRelay; limit < least {
 		return fmt.Errorf("RELAY_MEMORY_LIMIT: %v is too small for %d pipelines or shards: use at least %v", limit, relays, least)

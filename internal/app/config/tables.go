@@ -65,12 +65,15 @@ func checkDiscovery(cfg Config, vars map[string]string) (problems Problems) {
 	// Each discovered table is a first start, so skipping existing rows would lose its first events.
 	switch r := cfg.Relay; {
 	case r.ExistingRows == relay.SkipRows:
-		problems = append(problems, errors.New("RELAY_EXISTING_ROWS=skip would discard the first events of each new table of OUTBOX_TABLES: unset it, and mark old rows as published yourself"))
+		problems = append(problems,
+			errors.New("RELAY_EXISTING_ROWS=skip would discard the first events of each new table of OUTBOX_TABLES: unset it, and mark old rows as published yourself"))
 	case r.ExistingRows == relay.AutoRows && r.AfterPublish == checkpoint.Keep:
-		problems = append(problems, errors.New("RELAY_AFTER_PUBLISH=keep would skip the first events of each new table of OUTBOX_TABLES: set RELAY_EXISTING_ROWS=publish"))
+		problems = append(problems,
+			errors.New("RELAY_AFTER_PUBLISH=keep would skip the first events of each new table of OUTBOX_TABLES: set RELAY_EXISTING_ROWS=publish"))
 	}
 	if cfg.Relay.Shards > 1 {
-		problems = append(problems, errors.New("OUTBOX_TABLES cannot be combined with RELAY_SHARDS: give a busy table its own pipeline in RELAY_PIPELINES, and shard that"))
+		problems = append(problems,
+			errors.New("OUTBOX_TABLES cannot be combined with RELAY_SHARDS: give a busy table its own pipeline in RELAY_PIPELINES, and shard that"))
 	}
 	return problems
 }

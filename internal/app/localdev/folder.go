@@ -75,7 +75,8 @@ func (f *Folder) release() error {
 
 func removeAll(path string) (err error) {
 	for range removeTries {
-		if err = os.RemoveAll(path); err == nil {
+		err = os.RemoveAll(path)
+		if err == nil {
 			return nil
 		}
 		time.Sleep(removePause)

@@ -23,12 +23,14 @@ func (s *Server) initialise(ctx context.Context, parent string) (err error) {
 	if parent == "" {
 		parent = temporary(s.as)
 	}
-	if s.dir, err = s.makeFolder(parent); err != nil {
+	s.dir, err = s.makeFolder(parent)
+	if err != nil {
 		return err
 	}
 	s.socket = s.dir
 	if len(filepath.Join(s.dir.Path, ".s.PGSQL.65535")) > longestSocket {
-		if s.socket, err = s.makeFolder("/tmp"); err != nil {
+		s.socket, err = s.makeFolder("/tmp")
+		if err != nil {
 			return err
 		}
 	}

@@ -26,7 +26,8 @@ func FreePorts(n int) ([]int, error) {
 			continue
 		}
 		defer l.Close() // held until all are found, so that they differ
-		if ports = append(ports, port); len(ports) == n {
+		ports = append(ports, port)
+		if len(ports) == n {
 			return ports, nil
 		}
 	}

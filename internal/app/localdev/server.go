@@ -94,7 +94,8 @@ func New(ctx context.Context, opts Options) (*Server, error) {
 
 	ctx, cancel := context.WithTimeout(ctx, startLimit)
 	defer cancel()
-	if err = s.initialise(ctx, opts.Parent); err == nil {
+	err = s.initialise(ctx, opts.Parent)
+	if err == nil {
 		err = s.Start(ctx)
 	}
 	if err != nil {

@@ -21,7 +21,8 @@ const (
 )
 
 // Remedy is the fix for an error of Retrieve.
-const Remedy = "give the relay AWS credentials: a role of its instance, task or service account, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE; and AWS_REGION"
+const Remedy = "give the relay AWS credentials: a role of its instance, task or service account, " +
+	"AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE; and AWS_REGION"
 
 // Chain wraps the SDK's default chain (environment, web identity, shared files, container, instance
 // role), which caches and renews credentials. It is loaded on first use, so that its errors are

@@ -27,7 +27,8 @@ func ConnectError(cfg *pgx.ConnConfig, err error) error {
 				Err:    untrusted,
 			}
 		}
-		return &unreachableError{"no connection to PostgreSQL at " + hosts(cfg) + " (" + causes(err) + "): check host, port and sslmode in DATABASE_URL, and that the server is running", err}
+		return &unreachableError{"no connection to PostgreSQL at " + hosts(cfg) +
+			" (" + causes(err) + "): check host, port and sslmode in DATABASE_URL, and that the server is running", err}
 	}
 	// Report only the server's error, because pgconn's wrapper adds a line per address.
 	switch pg.Code {
@@ -118,8 +119,9 @@ func NoReplicationError(user string, err error) error {
 	return &ModeError{
 		Cause:  "no_replication",
 		Reason: fmt.Sprintf("role %q may not use replication", user),
-		Remedy: "run as a superuser: ALTER ROLE " + role + " REPLICATION (RDS and Aurora: GRANT rds_replication TO " + role + "; walrelay migrate role prints a complete role)",
-		Err:    err,
+		Remedy: "run as a superuser: ALTER ROLE " + role + " REPLICATION (RDS and Aurora: GRANT rds_replication TO " + role +
+			"; walrelay migrate role prints a complete role)",
+		Err: err,
 	}
 }
 
@@ -127,7 +129,8 @@ func NoReplicationError(user string, err error) error {
 // some use their own parameter names.
 const (
 	WALLevelAdvice = "run ALTER SYSTEM SET wal_level = logical and restart PostgreSQL " +
-		"(RDS and Aurora: rds.logical_replication = 1 in the parameter group; Cloud SQL: the flag cloudsql.logical_decoding = on; Azure: the server parameter wal_level)"
+		"(RDS and Aurora: rds.logical_replication = 1 in the parameter group; " +
+		"Cloud SQL: the flag cloudsql.logical_decoding = on; Azure: the server parameter wal_level)"
 	WALKeepSizeAdvice = "ALTER SYSTEM SET max_slot_wal_keep_size = '10GB'; SELECT pg_reload_conf() " +
 		"(RDS and Aurora: in the parameter group; Cloud SQL: as a flag; CloudNativePG: in postgresql.parameters)"
 )

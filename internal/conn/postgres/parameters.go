@@ -48,7 +48,8 @@ func libpqParameters(text string) ([]string, error) {
 		case "connectTimeout": // JDBC
 			name = "connect_timeout"
 		case "targetServerType":
-			if name, value = "target_session_attrs", serverTypes[value]; value == "" {
+			name, value = "target_session_attrs", serverTypes[value]
+			if value == "" {
 				return nil, errors.New("DATABASE_URL cannot be read: targetServerType has an invalid value: use primary")
 			}
 		}

@@ -32,7 +32,8 @@ func (p *Pool) With(ctx context.Context, f func(*pgx.Conn) error) (err error) {
 	select {
 	case conn = <-p.idle:
 	default:
-		if conn, err = Connect(ctx, p.database, 0); err != nil {
+		conn, err = Connect(ctx, p.database, 0)
+		if err != nil {
 			return err
 		}
 	}

@@ -117,7 +117,8 @@ func queryPID(ctx context.Context, conn *pgconn.PgConn, sql string) (uint32, err
 // PoolerError reports that the connection goes through a pooler that shares backends.
 func PoolerError(cfg *pgconn.Config) error {
 	return &FatalError{
-		Reason: strings.Join(addresses(cfg), " or ") + " is a pooler that shares server connections between clients (PgBouncer calls it transaction mode): the advisory lock cannot ensure a single leader",
+		Reason: strings.Join(addresses(cfg), " or ") +
+			" is a pooler that shares server connections between clients (PgBouncer calls it transaction mode): the advisory lock cannot ensure a single leader",
 		Remedy: "point DATABASE_URL directly at PostgreSQL, or at a pooler in session mode",
 	}
 }

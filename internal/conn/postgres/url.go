@@ -33,8 +33,9 @@ const host = `(?:\[[0-9A-Fa-f:.]+(?:%[\w.]+)?\]|[^\s/@:?#,\[\]]*)(?::\d*)?`
 // Errors for a malformed DATABASE_URL. They never quote the value, because any misplaced part of it
 // could be the password.
 var (
-	errNoURL     = errors.New("DATABASE_URL cannot be read: write postgres://user:password@host:5432/database, or host=… dbname=…")
-	errNoServer  = errors.New("DATABASE_URL cannot be read: write postgres://user:password@host:5432/database, with the special characters of user, password and database as %XX (@ is %40, / is %2F, % is %25)")
+	errNoURL    = errors.New("DATABASE_URL cannot be read: write postgres://user:password@host:5432/database, or host=… dbname=…")
+	errNoServer = errors.New("DATABASE_URL cannot be read: write postgres://user:password@host:5432/database, " +
+		"with the special characters of user, password and database as %XX (@ is %40, / is %2F, % is %25)")
 	errNoKeyword = errors.New("DATABASE_URL cannot be read: a keyword has an invalid value, or a value with a space is not in 'single quotes'")
 )
 

@@ -64,7 +64,8 @@ func detach(conn net.Conn) (net.Conn, error) {
 
 // watch registers the private epoll instance with Go's poller in place of the socket.
 func (s *socket) watch() (err error) {
-	if s.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err != nil {
+	s.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC)
+	if err != nil {
 		return os.NewSyscallError("epoll_create1", err)
 	}
 	err = errors.Join(unix.SetNonblock(s.epoll, true), unix.EpollCtl(s.epoll, unix.EPOLL_CTL_ADD, s.fd, &unix.EpollEvent{Events: unix.EPOLLONESHOT}))
@@ -202,7 +203,8 @@ func (s *socket) gather(p []byte) int {
 		if n <= 0 || err != nil {
 			break // the next Read reports any error
 		}
-		if got += n; got >= len(p)/2 {
+		got += n
+		if got >= len(p)/2 {
 			break
 		}
 	}

@@ -117,14 +117,16 @@ func (m *Monitor) sampleDatabase(ctx context.Context) {
 
 // takeSample returns a sample and the time at which it began, after any wait for the pool.
 func (m *Monitor) takeSample(ctx context.Context, db *sampler) (s sample, began time.Time, err error) {
-	if began = time.Now(); m.target.Pool == nil {
+	began = time.Now()
+	if m.target.Pool == nil {
 		s, err = db.take(ctx)
 		return s, began, err
 	}
 	err = m.target.Pool.With(ctx, func(conn *pgx.Conn) error {
 		db.conn, began = conn, time.Now()
 		defer func() { db.conn = nil }()
-		if s, err = db.take(ctx); err != nil {
+		s, err = db.take(ctx)
+		if err != nil {
 			db.inspectedAt = time.Time{}
 		}
 		return err

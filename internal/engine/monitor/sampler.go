@@ -83,17 +83,20 @@ func (db *sampler) take(ctx context.Context) (s sample, err error) {
 	}()
 	if db.conn == nil {
 		db.inspectedAt = time.Time{}
-		if db.conn, err = postgres.Connect(ctx, db.outbox.Database, 0); err != nil {
+		db.conn, err = postgres.Connect(ctx, db.outbox.Database, 0)
+		if err != nil {
 			db.conn = nil
 			return s, err
 		}
 	}
 	s.At = time.Now()
 	if s.At.Sub(db.inspectedAt) > refreshInterval {
-		if db.server, err = db.outbox.Describe(ctx, db.conn); err != nil {
+		db.server, err = db.outbox.Describe(ctx, db.conn)
+		if err != nil {
 			return s, err
 		}
-		if err = db.checkReadable(ctx); err != nil {
+		err = db.checkReadable(ctx)
+		if err != nil {
 			return s, err
 		}
 		db.inspectedAt = s.At
@@ -103,14 +106,18 @@ func (db *sampler) take(ctx context.Context) (s sample, err error) {
 		return s, fmt.Errorf("table %s does not exist: run walrelay migrate up", db.outbox.Table)
 	}
 	snap := db.snapshot()
-	if err = db.readState(ctx, &s, snap); err != nil {
+	err = db.readState(ctx, &s, snap)
+	if err != nil {
 		return s, err
 	}
-	if err = db.readSlot(ctx, &s, snap); err != nil {
+	err = db.readSlot(ctx, &s, snap)
+	if err != nil {
 		return s, err
 	}
-	if s.Counted = db.caughtUp(&s, snap); !s.Counted {
-		if err = db.count(ctx, &s, snap); err != nil {
+	s.Counted = db.caughtUp(&s, snap)
+	if !s.Counted {
+		err = db.count(ctx, &s, snap)
+		if err != nil {
 			return s, err
 		}
 		db.countedAt = s.At
@@ -124,7 +131,8 @@ func (db *sampler) take(ctx context.Context) (s sample, err error) {
 func (db *sampler) readSlot(ctx context.Context, s *sample, snap Snapshot) (err error) {
 	reading := snap.Slot
 	if !snap.streaming() || !reading.Slot {
-		if reading.Status, err = db.slots.Status(ctx, db.conn); err != nil || !reading.Slot {
+		reading.Status, err = db.slots.Status(ctx, db.conn)
+		if err != nil || !reading.Slot {
 			return err
 		}
 		reading.OverLimit = db.slots.OverLimit(reading.Status)
@@ -152,11 +160,13 @@ func (db *sampler) caughtUp(s *sample, snap Snapshot) bool {
 func (db *sampler) readState(ctx context.Context, s *sample, snap Snapshot) (err error) {
 	key := stateKey{snap.Progress.Leader, snap.PausedSince != nil, snap.Progress.Since, snap.DeadLetters}
 	s.Gap = db.last.Gap
-	if s.HasLeader, s.Paused, s.DeadLetters = snap.Progress.Leader, db.last.Paused, db.last.DeadLetters; snap.Progress.Leader && key == db.stateKey && db.last.Sharding.toDo == nil && s.At.Sub(db.stateAt) < refreshInterval {
+	s.HasLeader, s.Paused, s.DeadLetters = snap.Progress.Leader, db.last.Paused, db.last.DeadLetters
+	if snap.Progress.Leader && key == db.stateKey && db.last.Sharding.toDo == nil && s.At.Sub(db.stateAt) < refreshInterval {
 		return nil
 	}
 	if !snap.Progress.Leader {
-		if s.HasLeader, err = db.hasLeader(ctx); err != nil {
+		s.HasLeader, err = db.hasLeader(ctx)
+		if err != nil {
 			return err
 		}
 	}
@@ -164,15 +174,18 @@ func (db *sampler) readState(ctx context.Context, s *sample, snap Snapshot) (err
 		if err := db.readSharding(ctx, s); err != nil {
 			return err
 		}
-		if _, s.Gap, err = state.For(&db.outbox).ReadSlot(ctx, db.conn); err != nil {
+		_, s.Gap, err = state.For(&db.outbox).ReadSlot(ctx, db.conn)
+		if err != nil {
 			return err
 		}
-		if s.Paused, err = state.For(&db.outbox).ReadPause(ctx, db.conn); err != nil {
+		s.Paused, err = state.For(&db.outbox).ReadPause(ctx, db.conn)
+		if err != nil {
 			return err
 		}
 	}
 	if db.readable.deadLetters {
-		if s.DeadLetters, err = db.deadLetters(ctx); err != nil {
+		s.DeadLetters, err = db.deadLetters(ctx)
+		if err != nil {
 			return err
 		}
 	}
@@ -199,7 +212,8 @@ func (db *sampler) count(ctx context.Context, s *sample, snap Snapshot) error {
 		if !snap.streaming() {
 			return nil
 		}
-		if s.Counted = true; snap.OldestRow == (checkpoint.Row{}) {
+		s.Counted = true
+		if snap.OldestRow == (checkpoint.Row{}) {
 			return nil
 		}
 		if !db.server.Model.HasIntegerID() { // UUIDs and text ids do not sort in insertion order
@@ -261,8 +275,10 @@ func (db *sampler) createdAt() string {
 func (db *sampler) checkReadable(ctx context.Context) error {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	const readable = `coalesce((SELECT has_table_privilege(attrelid, 'SELECT') FROM pg_attribute WHERE attrelid = to_regclass($%d) AND attname = '%s' AND NOT attisdropped), false)`
-	err := db.conn.QueryRow(ctx, "/* walrelay:beside */ SELECT "+fmt.Sprintf(readable, 1, state.RequiredColumn)+", "+fmt.Sprintf(readable, 2, deadletter.RequiredColumn),
+	const readable = `coalesce((SELECT has_table_privilege(attrelid, 'SELECT') FROM pg_attribute ` +
+		`WHERE attrelid = to_regclass($%d) AND attname = '%s' AND NOT attisdropped), false)`
+	err := db.conn.QueryRow(ctx,
+		"/* walrelay:beside */ SELECT "+fmt.Sprintf(readable, 1, state.RequiredColumn)+", "+fmt.Sprintf(readable, 2, deadletter.RequiredColumn),
 		state.For(&db.outbox).SQLName(), db.outbox.Table.DeadLetters().SQL()).Scan(&db.readable.state, &db.readable.deadLetters)
 	if err != nil {
 		return fmt.Errorf("find the state and dead-letter tables of %s: %w", db.outbox.Table, err)

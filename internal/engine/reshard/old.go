@@ -35,16 +35,19 @@ type oldShards []oldShard
 func (c *change) survey(ctx context.Context) (all oldShards, err error) {
 	err = c.eachShard(ctx, c.sharding.Count, func(m *slot.Manager) (err error) {
 		s, why := oldShard{slots: m}, ""
-		if s.state, why, err = state.For(m.Outbox).ReadState(ctx, c.conn, c.info); err != nil {
+		s.state, why, err = state.For(m.Outbox).ReadState(ctx, c.conn, c.info)
+		if err != nil {
 			return err
 		}
 		if why != "" {
 			return &postgres.FatalError{Reason: "shards require walrelay_state", Remedy: why}
 		}
-		if s.record, s.gap, err = state.For(m.Outbox).ReadSlot(ctx, c.conn); err != nil {
+		s.record, s.gap, err = state.For(m.Outbox).ReadSlot(ctx, c.conn)
+		if err != nil {
 			return err
 		}
-		if s.settings, err = state.For(m.Outbox).ReadSettings(ctx, c.conn); err != nil {
+		s.settings, err = state.For(m.Outbox).ReadSettings(ctx, c.conn)
+		if err != nil {
 			return err
 		}
 		s.slot, err = m.Status(ctx, c.conn)
@@ -122,7 +125,8 @@ func (c *change) check(ctx context.Context, old oldShards, inWAL bool) error {
 	case old.neverLed() == len(old) && !old.hasSlot():
 		return nil
 	case old.neverLed() > 0:
-		return refuse("a slot or shard has never been read by a relay, so it is unknown which rows are published", fmt.Sprintf("run a relay with RELAY_SHARDS=%d first", c.sharding.Count))
+		return refuse("a slot or shard has never been read by a relay, so it is unknown which rows are published",
+			fmt.Sprintf("run a relay with RELAY_SHARDS=%d first", c.sharding.Count))
 	case c.outbox.AfterPublish == checkpoint.Keep:
 		return refuse("with RELAY_AFTER_PUBLISH=keep, the table does not show which rows are published", stream)
 	case old.deletedAt() != 0 && (c.options.Streams || old.hasSlot()):
@@ -183,7 +187,8 @@ func (c *change) awaitStreams(ctx context.Context, before oldShards, at pglogrep
 		} else if err == nil && time.Since(leaderSeen) > leaderGrace {
 			err = &postgres.FatalError{
 				Reason: fmt.Sprintf("no relay reads slot %q, which may hold unpublished events", now.before(at)[0].slots.Names.Slot()),
-				Remedy: fmt.Sprintf("start a relay of this release with RELAY_SHARDS=%d; or add --from-table, unless the application deletes rows before they are published", c.sharding.Count),
+				Remedy: fmt.Sprintf("start a relay of this release with RELAY_SHARDS=%d; "+
+					"or add --from-table, unless the application deletes rows before they are published", c.sharding.Count),
 			}
 		}
 		return false, err

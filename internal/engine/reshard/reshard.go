@@ -86,7 +86,8 @@ func Run(ctx context.Context, o Options) (previous int, err error) {
 // open connects and waits for the command's lock.
 func open(ctx context.Context, o Options) (_ *change, err error) {
 	c := &change{options: o, outbox: o.Table.Outbox, state: state.For(o.Table.Outbox), publications: make(map[shard.ID]state.PublicationRecord)}
-	if c.conn, err = postgres.Connect(ctx, c.outbox.Database, leader.IdleTimeout); err != nil {
+	c.conn, err = postgres.Connect(ctx, c.outbox.Database, leader.IdleTimeout)
+	if err != nil {
 		return nil, err
 	}
 	defer func() {
@@ -94,7 +95,8 @@ func open(ctx context.Context, o Options) (_ *change, err error) {
 			c.conn.Close(ctx)
 		}
 	}()
-	if c.info, err = c.outbox.Inspect(ctx, c.conn); err != nil {
+	c.info, err = c.outbox.Inspect(ctx, c.conn)
+	if err != nil {
 		return nil, err
 	}
 	c.lock = leader.New(c.conn.PgConn(), c.info.TableOID, shard.ID{})
@@ -112,7 +114,8 @@ func (c *change) run(ctx context.Context) (err error) {
 	}
 	next := state.Sharding{Count: c.options.Count, Unused: c.sharding.Count}
 	if next.Count > 1 {
-		if next.Key, err = c.outbox.ShardKeySQL(c.info); err != nil {
+		next.Key, err = c.outbox.ShardKeySQL(c.info)
+		if err != nil {
 			return err
 		}
 		if err := c.state.CheckKey(c.sharding, c.info); err != nil {
@@ -141,7 +144,8 @@ func (c *change) run(ctx context.Context) (err error) {
 	}
 	var at pglogrepl.LSN
 	if inWAL {
-		if at, err = c.finishStreams(ctx); err != nil {
+		at, err = c.finishStreams(ctx)
+		if err != nil {
 			return err
 		}
 	}
@@ -182,7 +186,8 @@ func (c *change) switchTo(ctx context.Context, next state.Sharding, at pglogrepl
 	}
 	phase := state.Streaming
 	if at == 0 {
-		if phase = state.Polling; old.neverLed() == len(old) {
+		phase = state.Polling
+		if old.neverLed() == len(old) {
 			phase = state.Unknown
 		}
 		if err := c.check(ctx, old, false); err != nil {

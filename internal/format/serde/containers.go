@@ -98,7 +98,8 @@ func (s *state) eachField(visit func(name []byte) error) error {
 	if !s.in.Take('{') {
 		return s.readEmptyArray()
 	}
-	if s.depth++; s.depth > maxDepth {
+	s.depth++
+	if s.depth > maxDepth {
 		return errDepth
 	}
 	for first := true; ; first = false {
@@ -108,7 +109,8 @@ func (s *state) eachField(visit func(name []byte) error) error {
 		}
 		at := s.in.At
 		name, err := s.readString()
-		if s.in.SkipSpace(); err != nil || !s.in.Take(':') {
+		s.in.SkipSpace()
+		if err != nil || !s.in.Take(':') {
 			return errSyntax
 		}
 		s.in.SkipSpace()
@@ -138,7 +140,8 @@ func (s *state) eachElement(encode encodeFunc) (int, error) {
 	if !s.in.Take('[') {
 		return 0, expected("an array")
 	}
-	if s.depth++; s.depth > maxDepth {
+	s.depth++
+	if s.depth > maxDepth {
 		return 0, errDepth
 	}
 	for n := 0; ; n++ {
@@ -181,7 +184,8 @@ func (s *state) nextItem(first bool, closing byte) (more bool, err error) {
 	if len(s.out) > s.limit {
 		return false, ErrTooLarge
 	}
-	if s.in.SkipSpace(); s.in.Take(closing) {
+	s.in.SkipSpace()
+	if s.in.Take(closing) {
 		return false, nil
 	}
 	if !first && !s.in.Take(',') {

@@ -47,7 +47,8 @@ func (s *state) readString() ([]byte, error) {
 	}
 	start := s.in.At
 	var ok bool
-	if s.unescaped, ok = s.in.AppendString(s.unescaped[:0]); !ok {
+	s.unescaped, ok = s.in.AppendString(s.unescaped[:0])
+	if !ok {
 		return nil, errSyntax
 	}
 	if !utf8.Valid(s.unescaped) || hasLoneSurrogate(s.in.Text[start:s.in.At], s.unescaped) {
@@ -103,7 +104,8 @@ func (s *state) readDecimal() (d decimal, ok bool) {
 			d.scale -= exponent
 			return d, err == nil && -maxDigits <= exponent && exponent <= maxDigits
 		default:
-			if d.scale += fraction; c != '0' || len(d.digits) > 0 {
+			d.scale += fraction
+			if c != '0' || len(d.digits) > 0 {
 				d.digits = append(d.digits, c)
 			}
 		}

@@ -76,7 +76,8 @@ func (e *Encoder) Append(dst, payload []byte, limit int) ([]byte, error) {
 	s.depth, s.omitted, s.spans, s.retries = 0, 0, s.spans[:0], retriesPerByte*len(payload)
 	s.in.SkipSpace()
 	err := e.root(s)
-	if s.in.SkipSpace(); err == nil && s.in.At < len(payload) {
+	s.in.SkipSpace()
+	if err == nil && s.in.At < len(payload) {
 		err = errSyntax
 	}
 	if err == nil && len(s.out) > limit {
@@ -85,7 +86,8 @@ func (e *Encoder) Append(dst, payload []byte, limit int) ([]byte, error) {
 	if err == nil {
 		dst = s.out
 	}
-	if s.in.Text, s.out = nil, nil; len(payload) <= maxPooledInput {
+	s.in.Text, s.out = nil, nil
+	if len(payload) <= maxPooledInput {
 		states.Put(s)
 	}
 	return dst, err

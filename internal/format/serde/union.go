@@ -113,7 +113,8 @@ func (u *union) encode(s *state) error {
 		if err == nil || errors.Is(err, ErrTooLarge) {
 			return err
 		}
-		if s.retries -= s.in.At - at; s.retries < 0 {
+		s.retries -= s.in.At - at
+		if s.retries < 0 {
 			return errAmbiguous
 		}
 		if s.in.At > furthest {
@@ -127,7 +128,8 @@ func (u *union) encode(s *state) error {
 		if named != nil {
 			return errUnknown
 		}
-		if named = u.find(string(name)); named == nil {
+		named = u.find(string(name))
+		if named == nil {
 			return errUnknown
 		}
 		return named.encode(s)

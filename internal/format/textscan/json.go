@@ -262,12 +262,14 @@ func Member(text []byte, path []string, dst []byte) (value []byte, quoted, ok bo
 			return nil, false, ok
 		}
 	}
-	if o.SkipSpace(); o.TakeLiteral("null") {
+	o.SkipSpace()
+	if o.TakeLiteral("null") {
 		return nil, false, true
 	}
 	if o.Next() == '"' {
 		from := len(dst)
-		if dst, ok = o.AppendString(dst); !ok {
+		dst, ok = o.AppendString(dst)
+		if !ok {
 			return nil, false, false
 		}
 		return dst[from:len(dst):len(dst)], true, true
@@ -290,16 +292,19 @@ func (o *Reader) find(name string, buf []byte) (found, ok bool) {
 		if !ok {
 			return false, false
 		}
-		if o.SkipSpace(); !o.Take(':') {
+		o.SkipSpace()
+		if !o.Take(':') {
 			return false, false
 		}
-		if o.SkipSpace(); string(key) == name {
+		o.SkipSpace()
+		if string(key) == name {
 			return true, true
 		}
 		if !o.SkipValue(2) {
 			return false, false
 		}
-		if o.SkipSpace(); !o.Take(',') && o.Next() != '}' {
+		o.SkipSpace()
+		if !o.Take(',') && o.Next() != '}' {
 			return false, false
 		}
 	}

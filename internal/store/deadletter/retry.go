@@ -77,7 +77,8 @@ func (d Store) Postpone(ctx context.Context, conn *pgx.Conn, pausedArray string)
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
 	tag, err := conn.Exec(limited, fmt.Sprintf(`/* walrelay:postpone */ UPDATE %s SET letter_request = NULL,
-		letter_reason = CASE WHEN letter_topic IS NULL THEN letter_reason WHEN letter_topic = ANY($1::text[]) THEN 'paused' ELSE 'behind' END WHERE letter_request = 'retry' AND letter_done_at IS NULL`, d.outbox.Table.DeadLetters().SQL())+d.andInShard(), pausedArray)
+		letter_reason = CASE WHEN letter_topic IS NULL THEN letter_reason WHEN letter_topic = ANY($1::text[]) THEN 'paused' ELSE 'behind' END `+
+		`WHERE letter_request = 'retry' AND letter_done_at IS NULL`, d.outbox.Table.DeadLetters().SQL())+d.andInShard(), pausedArray)
 	if err != nil {
 		return false, fmt.Errorf("postpone dead-letter retries: %w", err)
 	}
@@ -124,7 +125,8 @@ func (d Store) RecordFailures(ctx context.Context, conn *pgx.Conn, schema Schema
 	}
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
-	_, err := conn.Exec(limited, fmt.Sprintf(`/* walrelay:refused */ UPDATE %s l SET letter_reason = r.reason, letter_topic = nullif(r.topic, ''), letter_code = nullif(r.code, ''), letter_error = nullif(r.error, ''),
+	_, err := conn.Exec(limited, fmt.Sprintf(`/* walrelay:refused */ UPDATE %s l `+
+		`SET letter_reason = r.reason, letter_topic = nullif(r.topic, ''), letter_code = nullif(r.code, ''), letter_error = nullif(r.error, ''),
 		letter_request = nullif(letter_request, 'retry'), letter_attempts = letter_attempts + 1, letter_tried_at = now()
 		FROM unnest($1::text[], $2::text[], $3::text[], $4::text[], $5::text[], $6::text[]) r (id, event_id, reason, topic, code, error)
 		WHERE l.%s::text = r.id AND l.%s::text = r.event_id`,

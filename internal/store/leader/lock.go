@@ -154,7 +154,8 @@ func LockedTable(ctx context.Context, conn *pgx.Conn, pid int32, except uint32) 
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	err = conn.QueryRow(ctx, `/* walrelay:led-by */
-SELECT coalesce(min(n.nspname || '.' || c.relname), '') FROM pg_locks l JOIN pg_class c ON c.oid::bigint = (l.classid::bigint << 32 | l.objid::bigint) >> 16 & 4294967295
+SELECT coalesce(min(n.nspname || '.' || c.relname), '') FROM pg_locks l `+
+		`JOIN pg_class c ON c.oid::bigint = (l.classid::bigint << 32 | l.objid::bigint) >> 16 & 4294967295
 JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE l.pid = $1 AND l.locktype = 'advisory' AND l.objsubid = 1 AND l.classid::bigint >> 16 = $2 AND c.oid <> $3`, pid, int64(namespace), except).Scan(&table)
 	if err != nil {

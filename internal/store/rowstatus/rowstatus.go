@@ -19,15 +19,18 @@ type Column struct {
 func Parse(text string) (columns []Column, err error) {
 	for _, part := range split(text) {
 		name, value, _ := strings.Cut(part, "=")
-		if name, value = strings.TrimSpace(name), strings.TrimSpace(value); name == "" {
-			if part = strings.TrimSpace(part); part == "" {
+		name, value = strings.TrimSpace(name), strings.TrimSpace(value)
+		if name == "" {
+			part = strings.TrimSpace(part)
+			if part == "" {
 				continue
 			}
 			return nil, fmt.Errorf("%q names no column", part)
 		}
 		var v *string
 		if quoted, ok := strings.CutPrefix(value, `"`); ok {
-			if quoted, ok = strings.CutSuffix(quoted, `"`); !ok {
+			quoted, ok = strings.CutSuffix(quoted, `"`)
+			if !ok {
 				return nil, fmt.Errorf("%s has no closing quote", value)
 			}
 			value = strings.ReplaceAll(quoted, `""`, `"`)

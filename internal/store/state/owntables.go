@@ -33,7 +33,8 @@ func (t Table) ReadOwnTables(ctx context.Context, conn *pgx.Conn) (found OwnTabl
 SELECT coalesce(to_regclass($1)::oid, 0), coalesce(to_regclass($2)::oid, 0),
        EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $3 AND database = current_database()),
        EXISTS (SELECT FROM pg_publication WHERE pubname = $4), EXISTS (SELECT FROM pg_subscription_rel)`,
-		t.SQLName(), t.outbox.Table.DeadLetters().SQL(), t.outbox.Names.Slot(), t.outbox.Names.Publication()).Scan(&found.State, &found.DeadLetters, &found.Slot, &found.Publication, &found.Subscriber)
+		t.SQLName(), t.outbox.Table.DeadLetters().SQL(), t.outbox.Names.Slot(), t.outbox.Names.Publication()).
+		Scan(&found.State, &found.DeadLetters, &found.Slot, &found.Publication, &found.Subscriber)
 	if err != nil {
 		return found, fmt.Errorf("look up the relay's tables: %w", err)
 	}

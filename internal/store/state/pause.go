@@ -24,7 +24,9 @@ func (t Table) ReadPause(ctx context.Context, conn *pgx.Conn) (p Pause, err erro
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	var since *time.Time
-	err = postgres.Query(ctx, conn, fmt.Sprintf("/* walrelay:paused */ SELECT paused_at, paused_topics - '%s', pause_asked FROM %s WHERE outbox = $1 AND shard = 0", fenceKey, t.SQLName()), t.Name()).
+	err = postgres.Query(ctx, conn,
+		fmt.Sprintf("/* walrelay:paused */ SELECT paused_at, paused_topics - '%s', pause_asked FROM %s WHERE outbox = $1 AND shard = 0",
+			fenceKey, t.SQLName()), t.Name()).
 		Scan(&since, &p.Topics, &p.Unacknowledged)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return p, nil
@@ -46,7 +48,8 @@ func (t Table) ReadPause(ctx context.Context, conn *pgx.Conn) (p Pause, err erro
 func (t Table) AcknowledgePause(ctx context.Context, conn *pgx.Conn) error {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	if _, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:hear */ UPDATE %s SET pause_asked = false WHERE outbox = $1 AND shard = 0", t.SQLName()), t.Name()); err != nil {
+	_, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:hear */ UPDATE %s SET pause_asked = false WHERE outbox = $1 AND shard = 0", t.SQLName()), t.Name())
+	if err != nil {
 		return fmt.Errorf("acknowledge the pause request: %w", err)
 	}
 	return nil

@@ -115,7 +115,8 @@ func (r *SlotRecord) merge(text string, limit pglogrepl.LSN, sameCluster bool) e
 	if n, err := fmt.Sscanf(text, recordFormat, &next.Slot, (*uint64)(&next.Confirmed), &next.DeletedAt, (*uint64)(&next.Verified), &next.Timeline); n < required {
 		return err
 	}
-	if next.Limit = limit; !sameCluster {
+	next.Limit = limit
+	if !sameCluster {
 		next.Confirmed, next.Limit, next.Verified, next.Timeline = 0, 0, 0, 0
 	}
 	if r.Slot == "" || next.Limit > r.Limit {

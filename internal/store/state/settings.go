@@ -20,8 +20,9 @@ func (s Settings) String() string {
 func (t Table) ReadSettings(ctx context.Context, conn *pgx.Conn) (s Settings, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	err = postgres.Query(ctx, conn, fmt.Sprintf("/* walrelay:settings-read */ SELECT snapshot::json FROM %s WHERE outbox = $1 AND shard = %d AND snapshot IS NOT NULL",
-		t.SQLName(), settingsRow), t.Name()).Scan(&s)
+	err = postgres.Query(ctx, conn,
+		fmt.Sprintf("/* walrelay:settings-read */ SELECT snapshot::json FROM %s WHERE outbox = $1 AND shard = %d AND snapshot IS NOT NULL",
+			t.SQLName(), settingsRow), t.Name()).Scan(&s)
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
 		return s, fmt.Errorf("read the relay's settings from %s: %w", t.SQLName(), err)
 	}

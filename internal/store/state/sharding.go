@@ -19,7 +19,9 @@ type ShardCountError struct{ error }
 // Check returns an error if a relay for this shard may not publish the table.
 func (l Sharding) Check(id shard.ID) error {
 	if count := max(1, id.Count); count != l.Count {
-		return ShardCountError{fmt.Errorf("RELAY_SHARDS is %[1]d, but the table's shard count is %[2]d: set RELAY_SHARDS=%[2]d, or run walrelay reshard %[1]d", count, l.Count)}
+		return ShardCountError{
+			fmt.Errorf("RELAY_SHARDS is %[1]d, but the table's shard count is %[2]d: set RELAY_SHARDS=%[2]d, or run walrelay reshard %[1]d", count, l.Count),
+		}
 	}
 	return nil
 }
@@ -75,7 +77,8 @@ func (t Table) WriteSharding(ctx context.Context, conn *pgx.Conn, v table.Info, 
 	_, err := conn.Exec(ctx, fmt.Sprintf(`/* walrelay:shards-write */
 		INSERT INTO %s AS s (outbox, shard, table_oid, system_id, snapshot, paused_topics)
 		SELECT $1, r.shard, $2, system_identifier, r.sharding, $4::text::jsonb FROM pg_control_system(), (VALUES (%d, $3::json::text), (0, NULL)) r (shard, sharding)
-		ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = coalesce(excluded.snapshot, s.snapshot), paused_topics = s.paused_topics - '%s' || excluded.paused_topics`,
+		ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = coalesce(excluded.snapshot, s.snapshot), `+
+		`paused_topics = s.paused_topics - '%s' || excluded.paused_topics`,
 		t.SQLName(), shardingRow, fenceKey), t.outbox.Table.Name, v.TableOID, l, fence)
 	if err != nil {
 		return fmt.Errorf("write the shard count to %s: %w", t.SQLName(), err)

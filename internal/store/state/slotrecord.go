@@ -31,7 +31,8 @@ func (g Gap) Recovery() string {
 // Remedy tells the operator what to do about the gap.
 func (g Gap) Remedy() string {
 	if g.WALOnly {
-		return "find unpublished rows with walrelay audit and publish them with walrelay replay, or with RELAY_AFTER_PUBLISH=keep as in docs/recovery.md#recovery-with-keep; the application must resend events whose rows it deleted"
+		return "find unpublished rows with walrelay audit and publish them with walrelay replay, " +
+			"or with RELAY_AFTER_PUBLISH=keep as in docs/recovery.md#recovery-with-keep; the application must resend events whose rows it deleted"
 	}
 	return "none, unless the application deletes rows before they are published: pending rows are published from the table"
 }

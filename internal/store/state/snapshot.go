@@ -62,7 +62,8 @@ SELECT pg_current_snapshot(), pg_current_wal_insert_lsn(), count(DISTINCT %[5]s)
 		}
 	}
 	s := State{Phase: Streaming, Snapshot: string(row[0])}
-	if err = s.Until.Scan(string(row[1])); err == nil {
+	err = s.Until.Scan(string(row[1]))
+	if err == nil {
 		err = lockHolder.Exec(ctx, t.writeSQL(v, s)+"; COMMIT").Close()
 	}
 	if err != nil {
@@ -97,8 +98,9 @@ func (t Table) NextSnapshotChunk(ctx context.Context, conn *pgx.Conn, v table.In
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	c := &SnapshotChunk{table: t, idType: v.Model.IDArrayType()}
-	err := conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:snapshot-chunk */ SELECT shard, snapshot FROM %s WHERE outbox = $1 AND shard > %d AND snapshot IS NOT NULL ORDER BY shard LIMIT 1",
-		t.SQLName(), snapshotShard), t.Name()).Scan(&c.shard, &c.IDs)
+	err := conn.QueryRow(ctx,
+		fmt.Sprintf("/* walrelay:snapshot-chunk */ SELECT shard, snapshot FROM %s WHERE outbox = $1 AND shard > %d AND snapshot IS NOT NULL ORDER BY shard LIMIT 1",
+			t.SQLName(), snapshotShard), t.Name()).Scan(&c.shard, &c.IDs)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		return nil, nil
@@ -111,7 +113,8 @@ func (t Table) NextSnapshotChunk(ctx context.Context, conn *pgx.Conn, v table.In
 // Remove records that the rows are published or dead-lettered. It ignores rows of other chunks.
 func (c *SnapshotChunk) Remove(ctx context.Context, conn *pgx.Conn, rows []checkpoint.Pending) error {
 	ids, _ := checkpoint.KeyStrings(rows)
-	return c.update(ctx, conn, fmt.Sprintf("(SELECT array_agg(id)::text FROM (SELECT unnest(snapshot::%[1]s) EXCEPT SELECT unnest($3::text[]::%[1]s)) r (id))", c.idType), ids)
+	return c.update(ctx, conn,
+		fmt.Sprintf("(SELECT array_agg(id)::text FROM (SELECT unnest(snapshot::%[1]s) EXCEPT SELECT unnest($3::text[]::%[1]s)) r (id))", c.idType), ids)
 }
 
 // Clear removes all remaining ids. The row stays, because the relay's role may lack DELETE.
@@ -122,7 +125,8 @@ func (c *SnapshotChunk) Clear(ctx context.Context, conn *pgx.Conn) error {
 func (c *SnapshotChunk) update(ctx context.Context, conn *pgx.Conn, value string, args ...any) error {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	_, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:snapshot-progress */ UPDATE %s SET snapshot = %s WHERE outbox = $1 AND shard = $2", c.table.SQLName(), value),
+	_, err := conn.Exec(ctx,
+		fmt.Sprintf("/* walrelay:snapshot-progress */ UPDATE %s SET snapshot = %s WHERE outbox = $1 AND shard = $2", c.table.SQLName(), value),
 		append([]any{c.table.Name(), c.shard}, args...)...)
 	if err != nil {
 		return fmt.Errorf("store the progress of the initial snapshot: %w", err)

@@ -60,7 +60,8 @@ func (t Table) CheckAccess(ctx context.Context, conn *pgx.Conn) (exists bool, wh
 	defer done()
 	var allowed bool
 	err = postgres.Query(ctx, conn, `/* walrelay:state-table */
-SELECT t.oid IS NOT NULL, coalesce(has_table_privilege(t.oid, 'SELECT') AND has_table_privilege(t.oid, 'INSERT') AND has_table_privilege(t.oid, 'UPDATE'), false)
+SELECT t.oid IS NOT NULL, coalesce(has_table_privilege(t.oid, 'SELECT') `+
+		`AND has_table_privilege(t.oid, 'INSERT') AND has_table_privilege(t.oid, 'UPDATE'), false)
 FROM (SELECT to_regclass($1)::oid AS oid) t`, t.SQLName()).Scan(&exists, &allowed)
 	switch {
 	case err != nil:
@@ -78,7 +79,8 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, t.SQLName()).Scan(&exists, &allowe
 func (t Table) ReadState(ctx context.Context, conn *pgx.Conn, v table.Info) (s State, why string, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	if _, why, err = t.CheckAccess(ctx, conn); err != nil || why != "" {
+	_, why, err = t.CheckAccess(ctx, conn)
+	if err != nil || why != "" {
 		return s, why, err
 	}
 	s.persistent = true
@@ -109,13 +111,15 @@ ON CONFLICT DO NOTHING`, t.SQLName()), t.Name(), name)
 		}
 		s.Replaced = true
 	}
-	if s.Moved = s.Replaced || otherCluster; s.Moved {
+	s.Moved = s.Replaced || otherCluster
+	if s.Moved {
 		// The snapshot is obsolete: a restore changes transaction ids, and a slot migrated by
 		// pg_upgrade is already past it.
 		s.Snapshot, s.Until = "", 0
 	}
 	if otherCluster {
-		if s.PreviousServers, err = t.recordPreviousServer(ctx, conn); err != nil {
+		s.PreviousServers, err = t.recordPreviousServer(ctx, conn)
+		if err != nil {
 			return s, "", err
 		}
 	}
@@ -132,7 +136,8 @@ FROM %[1]s s, LATERAL (SELECT b.shard, b.system_id FROM %[1]s b WHERE b.outbox =
 WHERE s.outbox = $1 AND s.shard = 0 AND (l.shard = 0 OR l.system_id <> s.system_id)
 ON CONFLICT DO NOTHING`, t.SQLName(), progressShard), t.Name())
 	if err == nil {
-		err = conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:servers */ SELECT count(*) FROM %s WHERE outbox = $1 AND shard < %d", t.SQLName(), progressShard), t.Name()).Scan(&n)
+		err = conn.QueryRow(ctx,
+			fmt.Sprintf("/* walrelay:servers */ SELECT count(*) FROM %s WHERE outbox = $1 AND shard < %d", t.SQLName(), progressShard), t.Name()).Scan(&n)
 	}
 	if err != nil {
 		return 0, fmt.Errorf("record the previous server in %s: %w", t.SQLName(), err)
@@ -142,7 +147,8 @@ ON CONFLICT DO NOTHING`, t.SQLName(), progressShard), t.Name())
 
 // MarkedSince reports whether any row was marked as published after the state was written.
 func (t Table) MarkedSince(ctx context.Context, conn *pgx.Conn) (marked bool, err error) {
-	err = conn.QueryRow(ctx, fmt.Sprintf("SELECT EXISTS (SELECT FROM %s WHERE %s > (SELECT updated_at FROM %s WHERE outbox = $1 AND shard = 0))", // may scan the whole table
+	// may scan the whole table
+	err = conn.QueryRow(ctx, fmt.Sprintf("SELECT EXISTS (SELECT FROM %s WHERE %s > (SELECT updated_at FROM %s WHERE outbox = $1 AND shard = 0))",
 		t.outbox.Table.SQL(), pgx.Identifier{t.outbox.Columns.PublishedAt}.Sanitize(), t.SQLName()), t.Name()).Scan(&marked)
 	if err != nil {
 		return false, fmt.Errorf("check for rows marked as published: %w", err)

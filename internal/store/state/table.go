@@ -26,7 +26,9 @@ func (t Table) SQLName() string {
 // Exists reports whether walrelay_state exists. It requires no privilege on the table or its
 // schema.
 func (t Table) Exists(ctx context.Context, conn *pgx.Conn) (exists bool, err error) {
-	err = conn.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = $1 AND c.relname = 'walrelay_state')", t.outbox.Table.Schema).Scan(&exists)
+	err = conn.QueryRow(ctx,
+		"SELECT EXISTS (SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = $1 AND c.relname = 'walrelay_state')",
+		t.outbox.Table.Schema).Scan(&exists)
 	return exists, err
 }
 

@@ -22,8 +22,10 @@ type Definition struct {
 // or rewritten, gains a column, or has its policies or publication entry changed. It does not lock
 // the table.
 func (o *Outbox) FingerprintSQL() string {
-	return fmt.Sprintf(`(select concat_ws('.', c.oid, c.relnatts, c.relfilenode, case when row_security_active(c.oid) then array(select xmin from pg_policy where polrelid = c.oid order by oid) end,
-	(select r.xmin from pg_publication_rel r join pg_publication p on p.oid = r.prpubid where p.pubname = %s and r.prrelid = c.oid)) from pg_class c where c.oid = to_regclass(%s))`,
+	return fmt.Sprintf(`(select concat_ws('.', c.oid, c.relnatts, c.relfilenode, `+
+		`case when row_security_active(c.oid) then array(select xmin from pg_policy where polrelid = c.oid order by oid) end,
+	(select r.xmin from pg_publication_rel r join pg_publication p on p.oid = r.prpubid where p.pubname = %s and r.prrelid = c.oid)) `+
+		`from pg_class c where c.oid = to_regclass(%s))`,
 		postgres.Literal(o.publication()), postgres.Literal(o.Table.SQL()))
 }
 
@@ -37,11 +39,13 @@ SELECT coalesce(%s, ''), coalesce((SELECT to_jsonb(pt)->>'rowfilter' FROM pg_pub
          WHERE pt.pubname = %s AND pt.schemaname = %s AND pt.tablename = %s), ''),
        z.reset_val, extract(epoch FROM (now() AT TIME ZONE z.reset_val) - (now() AT TIME ZONE 'UTC'))::int
 FROM pg_settings z WHERE z.name = 'TimeZone'`,
-		o.FingerprintSQL(), postgres.Literal(o.publication()), postgres.Literal(o.Table.Schema), postgres.Literal(o.Table.Name))).Scan(&s.Fingerprint, &s.Filter, &zone, &offset)
+		o.FingerprintSQL(), postgres.Literal(o.publication()), postgres.Literal(o.Table.Schema), postgres.Literal(o.Table.Name))).
+		Scan(&s.Fingerprint, &s.Filter, &zone, &offset)
 	if err != nil {
 		return s, fmt.Errorf("read the table definition and row filter: %w", err)
 	}
-	if s.Zone, err = time.LoadLocation(zone); err != nil { // for example a POSIX zone specification
+	s.Zone, err = time.LoadLocation(zone)
+	if err != nil { // for example a POSIX zone specification
 		s.Zone = time.FixedZone(zone, offset)
 	}
 	return s, nil

@@ -20,7 +20,8 @@ func Discover(ctx context.Context, conn *pgx.Conn) (configured, others []outbox.
 	rows, err := conn.Query(ctx, `/* walrelay:outboxes */
 SELECT n.nspname::text, c.relname::text, a.names @> '{letterreason}'
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-CROSS JOIN LATERAL (SELECT array_agg(replace(lower(attname), '_', '')) AS names, bool_or(atttypid IN ('json'::regtype, 'jsonb'::regtype, 'bytea'::regtype)) AS holds
+CROSS JOIN LATERAL (SELECT array_agg(replace(lower(attname), '_', '')) AS names, `+
+		`bool_or(atttypid IN ('json'::regtype, 'jsonb'::regtype, 'bytea'::regtype)) AS holds
                     FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) a
 WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence <> 't' AND n.nspname <> 'information_schema' AND n.nspname NOT LIKE 'pg\_%'
   AND (a.holds OR a.names && '{payload,body,data,content,message,eventdata}')

@@ -65,7 +65,8 @@ func (o *Outbox) settledRow(v Info) string {
 		pending = v.Model.PendingSQL("")
 	}
 	id := pgx.Identifier{o.Columns.ID}.Sanitize()
-	return fmt.Sprintf("%[1]s = ANY (ARRAY(SELECT r.id FROM (SELECT %[1]s AS id, (%[2]s) IS NOT TRUE AS settled FROM %[3]s ORDER BY %[1]s LIMIT %[4]d) r WHERE r.settled LIMIT 1))",
+	return fmt.Sprintf(
+		"%[1]s = ANY (ARRAY(SELECT r.id FROM (SELECT %[1]s AS id, (%[2]s) IS NOT TRUE AS settled FROM %[3]s ORDER BY %[1]s LIMIT %[4]d) r WHERE r.settled LIMIT 1))",
 		id, pending, o.Table.SQL(), settledSearchLimit)
 }
 
@@ -88,8 +89,9 @@ func (o *Outbox) dryRun(ctx context.Context, conn *pgx.Conn, v Info, conditions 
 	}
 	for _, condition := range conditions {
 		// SET CONSTRAINTS checks the deferred ones.
-		result, err := postgres.Probe(ctx, conn.PgConn(), fmt.Sprintf("/* walrelay:trial */ %s WHERE %s IN (SELECT %s FROM %s WHERE %s FOR UPDATE SKIP LOCKED); SET CONSTRAINTS ALL IMMEDIATE",
-			change, id, id, o.Table.SQL(), condition))
+		result, err := postgres.Probe(ctx, conn.PgConn(),
+			fmt.Sprintf("/* walrelay:trial */ %s WHERE %s IN (SELECT %s FROM %s WHERE %s FOR UPDATE SKIP LOCKED); SET CONSTRAINTS ALL IMMEDIATE",
+				change, id, id, o.Table.SQL(), condition))
 		switch {
 		case postgres.IsTimeout(err):
 			return false, nil

@@ -73,7 +73,8 @@ func (o *Outbox) RaiseFloor(ctx context.Context, conn *pgx.Conn, v Info, keepAli
 		if err != nil {
 			return err
 		}
-		if f.id = min(next, f.final); pending || f.id == f.final {
+		f.id = min(next, f.final)
+		if pending || f.id == f.final {
 			break
 		}
 		if err := keepAlive(ctx); err != nil {
@@ -112,7 +113,8 @@ SELECT least(coalesce(max(%s), $3::bigint), coalesce(pg_sequence_last_value(pg_g
 	if err == nil {
 		err = postgres.Query(ctx, conn, `/* walrelay:table-writers */
 SELECT array_agg(virtualtransaction), coalesce(bool_or(pid IS NULL), false) FROM pg_locks
-WHERE relation = $1 AND mode = 'RowExclusiveLock' AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`, v.TableOID).Scan(&writers, &prepared)
+WHERE relation = $1 AND mode = 'RowExclusiveLock' AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`,
+			v.TableOID).Scan(&writers, &prepared)
 	}
 	if err != nil {
 		return fmt.Errorf("list the transactions that write to %s: %w", o.Table, err)

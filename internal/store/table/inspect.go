@@ -54,7 +54,8 @@ func (o *Outbox) Inspect(ctx context.Context, conn *pgx.Conn) (Info, error) {
 	case v.TableOID == 0:
 		return v, o.missingTableError(ctx, conn, v)
 	case v.Standby:
-		return v, errors.New("the server is a standby: rows cannot be marked or deleted there; waiting for a primary (list it in DATABASE_URL with target_session_attrs=read-write)")
+		return v, errors.New(
+			"the server is a standby: rows cannot be marked or deleted there; waiting for a primary (list it in DATABASE_URL with target_session_attrs=read-write)")
 	}
 	return v, postgres.Join(append(o.checkTable(ctx, conn, v), o.checkPrivileges(v)...)...)
 }

@@ -68,7 +68,9 @@ func (o *Outbox) BacklogSQL(v Info) string {
 	// Without the upper bound, the planner expects a third of the table and scans all of it.
 	return fmt.Sprintf(`%[3]s AND %[1]s <= (SELECT max(%[1]s) FROM %[2]s) AND %[1]s > (
   SELECT walrelay_tail.start FROM (
-    SELECT greatest((SELECT max(%[1]s) FROM %[2]s) - %[4]d * 2::numeric ^ k, -9223372036854775808)::bigint FROM generate_series(0, 51) k OFFSET 0) walrelay_tail (start)
-  WHERE NOT EXISTS (SELECT FROM (SELECT %[3]s FROM %[2]s WHERE %[1]s <= walrelay_tail.start ORDER BY %[1]s DESC LIMIT %[5]d) probe (pending) WHERE pending) LIMIT 1)`,
+    SELECT greatest((SELECT max(%[1]s) FROM %[2]s) - %[4]d * 2::numeric ^ k, -9223372036854775808)::bigint `+
+		`FROM generate_series(0, 51) k OFFSET 0) walrelay_tail (start)
+  WHERE NOT EXISTS (SELECT FROM (SELECT %[3]s FROM %[2]s WHERE %[1]s <= walrelay_tail.start `+
+		`ORDER BY %[1]s DESC LIMIT %[5]d) probe (pending) WHERE pending) LIMIT 1)`,
 		postgres.Ident(o.Columns.ID), o.Table.SQL(), o.PendingSQL(v), tailIDs, probeRows)
 }

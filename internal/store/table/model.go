@@ -89,7 +89,10 @@ func (v Info) MarkSQL() string { return strings.Join(v.Model.marks, ", ") }
 func parseStates(variable, text string) (states []columnValues, err error) {
 	columns, err := rowstatus.Parse(text)
 	if err != nil {
-		return nil, &postgres.FatalError{Reason: variable + ": " + err.Error(), Remedy: "write column=value, separated by commas; a column without a value means NULL"}
+		return nil, &postgres.FatalError{
+			Reason: variable + ": " + err.Error(),
+			Remedy: "write column=value, separated by commas; a column without a value means NULL",
+		}
 	}
 	for _, c := range columns {
 		states = append(states, columnValues{c.Name, c.Values})
@@ -117,7 +120,10 @@ func CheckStatusSettings(pending, published string) (errs []error) {
 	}
 	for _, s := range after {
 		if len(s.values) > 1 {
-			errs = append(errs, &postgres.FatalError{Reason: fmt.Sprintf("OUTBOX_PUBLISHED: column %q has two values", s.column), Remedy: "keep only the value that marks a row as published"})
+			errs = append(errs, &postgres.FatalError{
+				Reason: fmt.Sprintf("OUTBOX_PUBLISHED: column %q has two values", s.column),
+				Remedy: "keep only the value that marks a row as published",
+			})
 		}
 	}
 	return errs
@@ -127,13 +133,15 @@ func CheckStatusSettings(pending, published string) (errs []error) {
 // errors for the user to fix, and err is a failed query.
 func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, v *Info) (problems []error, err error) {
 	m := &v.Model
-	if problems = CheckStatusSettings(o.Pending, o.Published); len(problems) > 0 {
+	problems = CheckStatusSettings(o.Pending, o.Published)
+	if len(problems) > 0 {
 		return problems, nil
 	}
 	m.pending, _ = parseStates("OUTBOX_PENDING", o.Pending)
 	published, _ := parseStates("OUTBOX_PUBLISHED", o.Published)
 	if slices.Contains(o.ExtraColumns, outbox.WithDefinitions) {
-		if m.DecoderOptions.Definitions, err = catalog.Columns(ctx, conn, v.TableOID); err != nil {
+		m.DecoderOptions.Definitions, err = catalog.Columns(ctx, conn, v.TableOID)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -200,7 +208,8 @@ type columnType struct {
 
 func (o *Outbox) readTypes(ctx context.Context, conn *pgx.Conn, table uint32) (map[string]columnType, error) {
 	types := make(map[string]columnType)
-	rows, err := conn.Query(ctx, "/* walrelay:types */ SELECT attname::text, format_type(atttypid, atttypmod), attnotnull FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped", table)
+	rows, err := conn.Query(ctx, "/* walrelay:types */ SELECT attname::text, format_type(atttypid, atttypmod), attnotnull "+
+		"FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped", table)
 	if err == nil {
 		var name string
 		var t columnType
@@ -219,7 +228,10 @@ func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, v *Info, publis
 	canonical := func(variable, column string, value *string) ([]byte, bool) {
 		t, exists := types[column]
 		if !exists {
-			problems = append(problems, &postgres.FatalError{Reason: fmt.Sprintf("%s: table %s has no column %q", variable, o.Table, column), Remedy: "use an existing column"})
+			problems = append(problems, &postgres.FatalError{
+				Reason: fmt.Sprintf("%s: table %s has no column %q", variable, o.Table, column),
+				Remedy: "use an existing column",
+			})
 			return nil, false
 		}
 		if value == nil {
@@ -231,7 +243,11 @@ func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, v *Info, publis
 			return nil, false
 		}
 		if err != nil || len(results) != 1 || len(results[0].Rows) != 1 {
-			problems = append(problems, &postgres.FatalError{Reason: fmt.Sprintf("%s: %q is not a valid value for column %q of type %s", variable, *value, column, t.name), Remedy: "use a value of that type", Err: err})
+			problems = append(problems, &postgres.FatalError{
+				Reason: fmt.Sprintf("%s: %q is not a valid value for column %q of type %s", variable, *value, column, t.name),
+				Remedy: "use a value of that type",
+				Err:    err,
+			})
 			return nil, false
 		}
 		return results[0].Rows[0][0], true
@@ -262,7 +278,8 @@ func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, v *Info, publis
 	}
 	if len(problems) == 0 && o.AfterPublish == checkpoint.Mark && !endsPending && len(v.Model.marks) > 0 {
 		problems = append(problems, &postgres.FatalError{
-			Reason: fmt.Sprintf("a published row of table %s would stay pending and be republished forever: after the update (%s) it still matches OUTBOX_PENDING", o.Table, v.MarkSQL()),
+			Reason: fmt.Sprintf("a published row of table %s would stay pending and be republished forever: after the update (%s) it still matches OUTBOX_PENDING",
+				o.Table, v.MarkSQL()),
 			Remedy: "make OUTBOX_PUBLISHED set one of the columns of OUTBOX_PENDING to another value, as in OUTBOX_PENDING=status=NEW OUTBOX_PUBLISHED=status=SENT",
 		})
 	}

@@ -41,7 +41,8 @@ func (o *Outbox) CheckDiscarded(ctx context.Context, row checkpoint.Row, why err
 	id, secondary := row.Keys()
 	match := v.Model.Keys.MatchSQL("$1", "$2")
 	var marked bool
-	err = conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:given-up */ SELECT (%s) IS NOT TRUE FROM %s WHERE %s", v.Model.PendingSQL(""), o.Table.SQL(), match), id, secondary).Scan(&marked)
+	err = conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:given-up */ SELECT (%s) IS NOT TRUE FROM %s WHERE %s", v.Model.PendingSQL(""), o.Table.SQL(), match),
+		id, secondary).Scan(&marked)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows), isUnreadable(err):
 		return false, Discard{}, nil
@@ -75,7 +76,8 @@ func (o *Outbox) noteFailure(ctx context.Context, conn *pgx.Conn, v Info, row ch
 		if v.HasColumn(o.Columns.CreatedAt) {
 			tied = fmt.Sprintf(" AND l.%[1]s = t.%[1]s", postgres.Ident(o.Columns.CreatedAt))
 		}
-		where += fmt.Sprintf(" AND NOT EXISTS (SELECT FROM %[1]s l WHERE %[2]s AND l.%[3]s <> t.%[3]s%[4]s)", o.Table.SQL(), v.Model.PendingSQL("l"), postgres.Ident(o.Columns.ID), tied)
+		where += fmt.Sprintf(" AND NOT EXISTS (SELECT FROM %[1]s l WHERE %[2]s AND l.%[3]s <> t.%[3]s%[4]s)",
+			o.Table.SQL(), v.Model.PendingSQL("l"), postgres.Ident(o.Columns.ID), tied)
 	}
 	var denied []string
 	for _, set := range []struct{ column, value string }{
@@ -85,7 +87,8 @@ func (o *Outbox) noteFailure(ctx context.Context, conn *pgx.Conn, v Info, row ch
 		if !v.HasColumn(set.column) {
 			continue
 		}
-		tag, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:failure */ UPDATE %s t SET %s = %s WHERE %s", o.Table.SQL(), postgres.Ident(set.column), set.value, where), id, secondary)
+		tag, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:failure */ UPDATE %s t SET %s = %s WHERE %s",
+			o.Table.SQL(), postgres.Ident(set.column), set.value, where), id, secondary)
 		switch {
 		case postgres.IsPermissionDenied(err):
 			denied = append(denied, postgres.Ident(set.column))

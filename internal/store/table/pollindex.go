@@ -41,7 +41,8 @@ func (o *Outbox) MissingPollIndex(ctx context.Context, conn *pgx.Conn, v Info) (
 		if _, err := tx.Exec(ctx, "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL enable_sort = off"); err != nil {
 			return err
 		}
-		return tx.QueryRow(ctx, fmt.Sprintf("/* walrelay:index */ EXPLAIN (FORMAT JSON) SELECT * FROM %s WHERE %s ORDER BY %s LIMIT 1", o.Table.SQL(), pending, column)).Scan(&plan)
+		return tx.QueryRow(ctx,
+			fmt.Sprintf("/* walrelay:index */ EXPLAIN (FORMAT JSON) SELECT * FROM %s WHERE %s ORDER BY %s LIMIT 1", o.Table.SQL(), pending, column)).Scan(&plan)
 	})
 	if err != nil {
 		return "", fmt.Errorf("look for an index: %w", err)

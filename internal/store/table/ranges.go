@@ -31,8 +31,9 @@ func (o *Outbox) RangeSQL(r Range) string {
 // NextRange returns the range of that many rows after a bound. It requires Layout.OrderedIDs.
 func (o *Outbox) NextRange(ctx context.Context, conn *pgx.Conn, after string, rows int) (Range, error) {
 	r := Range{After: after}
-	last, err := postgres.QuerySimple(ctx, conn.PgConn(), fmt.Sprintf("/* walrelay:range */ SELECT %[1]s FROM %[2]s WHERE %[3]s ORDER BY %[1]s OFFSET %[4]d LIMIT 1",
-		postgres.Ident(o.Columns.ID), o.Table.SQL(), o.RangeSQL(r), rows-1))
+	last, err := postgres.QuerySimple(ctx, conn.PgConn(),
+		fmt.Sprintf("/* walrelay:range */ SELECT %[1]s FROM %[2]s WHERE %[3]s ORDER BY %[1]s OFFSET %[4]d LIMIT 1",
+			postgres.Ident(o.Columns.ID), o.Table.SQL(), o.RangeSQL(r), rows-1))
 	if len(last) > 0 {
 		r.Through = postgres.Literal(last[0][0])
 	}
@@ -55,7 +56,8 @@ func (o *Outbox) StillPending(ctx context.Context, conn *pgx.Conn, v Info, ids [
 	}
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	rows, _ := conn.Query(ctx, fmt.Sprintf("/* walrelay:suspects */ SELECT l.%[1]s::text FROM %[2]s l WHERE l.%[1]s = ANY($1::text[]::%[5]s) AND %[3]s ORDER BY %[4]s",
-		postgres.Ident(o.Columns.ID), o.Table.SQL(), o.PendingSQL(v), strings.Join(v.Model.Order, ", "), v.Model.IDArrayType()), ids)
+	rows, _ := conn.Query(ctx,
+		fmt.Sprintf("/* walrelay:suspects */ SELECT l.%[1]s::text FROM %[2]s l WHERE l.%[1]s = ANY($1::text[]::%[5]s) AND %[3]s ORDER BY %[4]s",
+			postgres.Ident(o.Columns.ID), o.Table.SQL(), o.PendingSQL(v), strings.Join(v.Model.Order, ", "), v.Model.IDArrayType()), ids)
 	return pgx.CollectRows(rows, pgx.RowTo[string])
 }

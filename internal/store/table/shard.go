@@ -31,7 +31,8 @@ func (o *Outbox) ShardKeyOfSQL(v Info, prefix string) (string, error) {
 			}
 		case path != nil && v.Columns[at].TypeOID != pgtype.JSONBOID:
 			return "", &postgres.FatalError{
-				Reason: fmt.Sprintf("RELAY_SHARDS cannot split table %s by %q: the column is not jsonb, so one value that PostgreSQL cannot parse would stop every shard", o.Table, name),
+				Reason: fmt.Sprintf("RELAY_SHARDS cannot split table %s by %q: the column is not jsonb, so one value that PostgreSQL cannot parse would stop every shard",
+					o.Table, name),
 				Remedy: "store the record key in a column of its own, or change the type to jsonb",
 			}
 		}

@@ -14,7 +14,8 @@ func (o *Outbox) CheckSnapshot(ctx context.Context, conn *pgx.Conn, v Info) erro
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	var readable, filtered bool
-	err := conn.QueryRow(ctx, "/* walrelay:snapshot-check */ SELECT has_table_privilege($1::oid, 'SELECT'), row_security_active($1::oid)", v.TableOID).Scan(&readable, &filtered)
+	err := conn.QueryRow(ctx, "/* walrelay:snapshot-check */ SELECT has_table_privilege($1::oid, 'SELECT'), row_security_active($1::oid)",
+		v.TableOID).Scan(&readable, &filtered)
 	switch {
 	case err != nil:
 		return fmt.Errorf("check the privileges on %s: %w", o.Table, err)

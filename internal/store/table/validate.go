@@ -102,7 +102,8 @@ func (o *Outbox) TimestampColumns(ctx context.Context, conn *pgx.Conn, v Info) (
 	defer done()
 	rows, err := conn.Query(ctx, `/* walrelay:times */
 SELECT attname::text FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped AND NOT attnotnull AND NOT atthasdef
-  AND atttypid IN ('timestamptz'::regtype, 'timestamp'::regtype) AND attname NOT IN ($2, $3) ORDER BY attnum`, v.TableOID, o.Columns.CreatedAt, o.Columns.PublishedAt)
+  AND atttypid IN ('timestamptz'::regtype, 'timestamp'::regtype) AND attname NOT IN ($2, $3) ORDER BY attnum`,
+		v.TableOID, o.Columns.CreatedAt, o.Columns.PublishedAt)
 	if err != nil {
 		return nil, fmt.Errorf("read the table's columns: %w", err)
 	}
@@ -159,7 +160,8 @@ func (o *Outbox) checkPrivileges(v Info) (all []error) {
 		table := pgx.Identifier{o.Table.Schema, name}.Sanitize()
 		all = append(all, &postgres.FatalError{
 			Reason: fmt.Sprintf("row level security hides rows of table %s.%s from role %q", o.Table.Schema, name, user),
-			Remedy: fmt.Sprintf("ALTER ROLE %s BYPASSRLS, or CREATE POLICY walrelay ON %s TO %s USING (true) and exempt the role from restrictive policies", postgres.Ident(user), table, postgres.Ident(user)),
+			Remedy: fmt.Sprintf("ALTER ROLE %s BYPASSRLS, or CREATE POLICY walrelay ON %s TO %s USING (true) and exempt the role from restrictive policies",
+				postgres.Ident(user), table, postgres.Ident(user)),
 		})
 	}
 	return all

@@ -118,7 +118,8 @@ func New(ctx context.Context, install *Install, advertised string, opts ...Optio
 	for _, o := range opts {
 		o(b)
 	}
-	if err = b.prepare(advertised); err == nil {
+	err = b.prepare(advertised)
+	if err == nil {
 		err = b.Start(ctx)
 	}
 	if err != nil {
@@ -179,7 +180,8 @@ func (b *Broker) Start(ctx context.Context) error {
 	cmd := exec.Command(b.install.Java, append(flags,
 		"-cp", b.install.ClassPath(), "kafka.Kafka", filepath.Join(b.dir.Path, "server.properties"))...)
 	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, b.dir.Path
-	if b.mu.process, err = child.Start(cmd, nil, syscall.SIGKILL); err != nil {
+	b.mu.process, err = child.Start(cmd, nil, syscall.SIGKILL)
+	if err != nil {
 		return err
 	}
 	return b.waitLocked(ctx)

@@ -46,7 +46,8 @@ func formatNode(ctx context.Context, in *jars.Install, dir string, s settings) e
 	if err := writeProperties(properties, s); err != nil {
 		return err
 	}
-	cmd := exec.CommandContext(ctx, in.Java, "-XX:TieredStopAtLevel=1", "-cp", in.ClassPath(), "kafka.tools.StorageTool", "format", "-t", clusterID, "-c", properties)
+	cmd := exec.CommandContext(ctx, in.Java, "-XX:TieredStopAtLevel=1", "-cp", in.ClassPath(),
+		"kafka.tools.StorageTool", "format", "-t", clusterID, "-c", properties)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("format Kafka's data folder: %w\n%s", err, out)
 	}

@@ -40,7 +40,9 @@ func FromRecords(records []*kgo.Record) []Consumed {
 	for _, r := range records {
 		if id, ok := harness.EventIDOf(r); ok {
 			_, replayed := harness.HeaderOf(r, "replayed")
-			consumed = append(consumed, Consumed{EventID: id, Topic: r.Topic, Key: string(r.Key), Partition: r.Partition, Offset: r.Offset, At: r.Timestamp, Replayed: replayed})
+			consumed = append(consumed, Consumed{
+				EventID: id, Topic: r.Topic, Key: string(r.Key), Partition: r.Partition, Offset: r.Offset, At: r.Timestamp, Replayed: replayed,
+			})
 		}
 	}
 	return consumed

@@ -93,7 +93,8 @@ func (l *Load) write(ctx context.Context, w *Writer, number, share int) error {
 	alone := false
 	for n := 0; ctx.Err() == nil; {
 		size := l.Rows
-		if alone = l.Mixed && !alone; alone {
+		alone = l.Mixed && !alone
+		if alone {
 			size = 1
 		}
 		if share > 0 {
@@ -105,7 +106,8 @@ func (l *Load) write(ctx context.Context, w *Writer, number, share int) error {
 		}
 		switch err := commit(ctx, w, events); {
 		case err == nil:
-			if n += size; share > 0 && n >= share {
+			n += size
+			if share > 0 && n >= share {
 				return nil
 			}
 		case errors.Is(err, ErrUnknown):

@@ -101,7 +101,8 @@ func (l *Link) pipe(d Direction) *pipe {
 func (l *Link) closed() {
 	l.network.mu.Lock()
 	defer l.network.mu.Unlock()
-	if l.open--; l.open == 0 {
+	l.open--
+	if l.open == 0 {
 		delete(l.network.links, l)
 	}
 }

@@ -56,15 +56,18 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	a := &audit{o: o, format: identity.Format(o.Router.Format)}
 	var err error
 	// Passing checkpoint.Keep (rows are never modified) omits the check for UPDATE or DELETE privilege.
-	if a.outbox, err = table.NewOutbox(o.Database, o.Outbox, checkpoint.Keep, nil); err != nil {
+	a.outbox, err = table.NewOutbox(o.Database, o.Outbox, checkpoint.Keep, nil)
+	if err != nil {
 		return nil, err
 	}
-	if a.router, err = router.NewForTable(o.Router, a.outbox.DatabaseName(), a.outbox.Table); err != nil {
+	a.router, err = router.NewForTable(o.Router, a.outbox.DatabaseName(), a.outbox.Table)
+	if err != nil {
 		return nil, err
 	}
 	a.outbox.Publication, a.outbox.ExtraColumns, a.outbox.MissingColumn = o.Publication, a.router.Columns(), a.router.Missing
 	if a.usesRegistry() && !o.IgnoreValues {
-		if a.reencoder, err = newReencoder(o); err != nil {
+		a.reencoder, err = newReencoder(o)
+		if err != nil {
 			return nil, err
 		}
 	}

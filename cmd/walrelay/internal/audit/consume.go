@@ -54,7 +54,8 @@ func (c *consumer) consume(ctx context.Context) error {
 			if err != nil || part == nil {
 				return
 			}
-			if err = c.addRecords(part, f.Records); part.next >= part.end {
+			err = c.addRecords(part, f.Records)
+			if part.next >= part.end {
 				c.client.PauseFetchPartitions(map[string][]int32{f.Topic: {f.Partition}})
 				delete(unread, topicPartition{f.Topic, f.Partition})
 			}

@@ -57,7 +57,8 @@ func (p *pass) readKafka(ctx context.Context) error {
 	group.Go(func() error { p.audit.o.Line.Follow(progressCtx, c.total, c.read.Load); return nil })
 	err = c.consume(ctx)
 	stopProgress()
-	if err = errors.Join(err, group.Wait()); err == nil {
+	err = errors.Join(err, group.Wait())
+	if err == nil {
 		err = c.readLogStarts(ctx) // retention may have deleted records in the meantime
 	}
 	if err != nil {

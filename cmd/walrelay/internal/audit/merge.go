@@ -53,7 +53,8 @@ func (m *merger[T]) refill(c *cursor[T]) bool {
 	}
 	size := int64(unsafe.Sizeof(item[T]{}))
 	c.items, c.at = c.items[:min(int64(cap(c.items)), (c.end-c.next)/size)], 0
-	if m.err = m.ctx.Err(); m.err == nil {
+	m.err = m.ctx.Err()
+	if m.err == nil {
 		m.err = m.file.readAt(rawBytes(c.items), c.next)
 	}
 	c.next += int64(len(c.items)) * size
@@ -71,7 +72,8 @@ func (m *merger[T]) peek() *item[T] {
 
 func (m *merger[T]) advance() {
 	c := &m.cursors[m.heap[0].cursor]
-	if c.at++; c.at < len(c.items) || m.refill(c) {
+	c.at++
+	if c.at < len(c.items) || m.refill(c) {
 		m.heap[0].sortKey = c.items[c.at].sortKey
 	} else {
 		last := len(m.heap) - 1

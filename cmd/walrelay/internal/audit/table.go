@@ -85,7 +85,8 @@ type tableScan struct {
 }
 
 func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
-	if s.scanned++; s.scanned%reader.WindowRows == 0 {
+	s.scanned++
+	if s.scanned%reader.WindowRows == 0 {
 		due := time.Since(s.printed) > progressInterval
 		if due {
 			s.printed = time.Now()
@@ -135,7 +136,8 @@ func (s *tableScan) add(ctx context.Context, row *reader.Row, rec *router.Record
 	if s.pass.audit.reencoder != nil {
 		s.pass.audit.reencoder.keepPayload(ctx, &l, rec)
 	}
-	if entry.label, err = s.pass.labels.add(&l); err != nil {
+	entry.label, err = s.pass.labels.add(&l)
+	if err != nil {
 		return err
 	}
 	return s.pass.rows.add(fingerprint, entry)

@@ -19,7 +19,8 @@ type tempFile struct {
 
 func (f *tempFile) append(b []byte) (err error) {
 	if f.file == nil {
-		if f.file, err = os.CreateTemp("", "walrelay-audit-"); err == nil {
+		f.file, err = os.CreateTemp("", "walrelay-audit-")
+		if err == nil {
 			err = os.Remove(f.file.Name())
 		}
 		if err != nil {

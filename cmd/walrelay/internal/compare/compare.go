@@ -100,7 +100,8 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	base := setup{o: o, conn: conn, admin: kadm.NewClient(client), schema: schema, suffix: hex.EncodeToString(id)}
 
 	o.Logf("baseline: the writers alone")
-	if r.Baseline, err = base.measure(ctx, nil); err != nil {
+	r.Baseline, err = base.measure(ctx, nil)
+	if err != nil {
 		return nil, err
 	}
 	for _, mode := range All() {
@@ -133,7 +134,8 @@ func targetSchema(ctx context.Context, conn *pgx.Conn) (schema, server string, e
 	var allowed *bool
 	var found *string
 	var user string
-	err = conn.QueryRow(ctx, `SELECT current_schema(), has_schema_privilege(current_schema(), 'CREATE'), current_user::text, 'PostgreSQL ' || split_part(current_setting('server_version'), ' ', 1)`).
+	err = conn.QueryRow(ctx, `SELECT current_schema(), has_schema_privilege(current_schema(), 'CREATE'), `+
+		`current_user::text, 'PostgreSQL ' || split_part(current_setting('server_version'), ' ', 1)`).
 		Scan(&found, &allowed, &user, &server)
 	switch {
 	case err != nil:

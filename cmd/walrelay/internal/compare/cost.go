@@ -48,7 +48,8 @@ func (m *measurement) costSince(ctx context.Context, before counters) (Cost, err
 
 // position returns the current WAL insert LSN as a byte offset.
 func (m *measurement) position(ctx context.Context) (lsn int64, err error) {
-	if err = m.setup.conn.QueryRow(ctx, `SELECT pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '0/0')::bigint`).Scan(&lsn); err != nil {
+	err = m.setup.conn.QueryRow(ctx, `SELECT pg_wal_lsn_diff(pg_current_wal_insert_lsn(), '0/0')::bigint`).Scan(&lsn)
+	if err != nil {
 		return 0, fmt.Errorf("read the end of the WAL: %w", err)
 	}
 	return lsn, nil

@@ -150,8 +150,9 @@ func (r *Report) stageBars() string {
 		out.WriteString(markup("<h3>%s</h3>", spans[i].name))
 		for _, m := range r.Modes {
 			median := m.Spans[i].P50
-			out.WriteString(markup(`<div class="row"><span>%s</span><div class="stack"><span class="b%d" style="width:%.2f%%"></span></div><span>%s ms</span></div>`+"\n",
-				m.Mode, colour(m.Mode), 100*median/longest, ms(median)))
+			out.WriteString(
+				markup(`<div class="row"><span>%s</span><div class="stack"><span class="b%d" style="width:%.2f%%"></span></div><span>%s ms</span></div>`+"\n",
+					m.Mode, colour(m.Mode), 100*median/longest, ms(median)))
 		}
 	}
 	return out.String()

@@ -58,7 +58,8 @@ func (j *journal) note(id outbox.EventID, s stage, at time.Time) {
 	}
 	times[s] = at
 	if s == consumed {
-		if j.mu.waiting--; j.mu.waiting == 0 {
+		j.mu.waiting--
+		if j.mu.waiting == 0 {
 			select {
 			case j.drained <- struct{}{}:
 			default:

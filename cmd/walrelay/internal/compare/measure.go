@@ -129,7 +129,8 @@ func (m *measurement) create(ctx context.Context) error {
 func (m *measurement) streamable(ctx context.Context) error {
 	var level string
 	var allowed bool
-	err := m.setup.conn.QueryRow(ctx, `SELECT current_setting('wal_level'), rolreplication OR rolsuper OR (SELECT coalesce(bool_or(pg_has_role(oid, 'MEMBER')), false)
+	err := m.setup.conn.QueryRow(ctx,
+		`SELECT current_setting('wal_level'), rolreplication OR rolsuper OR (SELECT coalesce(bool_or(pg_has_role(oid, 'MEMBER')), false)
 		FROM pg_roles WHERE rolname = 'rds_replication') FROM pg_roles WHERE rolname = current_user`).Scan(&level, &allowed)
 	switch {
 	case err != nil:

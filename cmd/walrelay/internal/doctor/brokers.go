@@ -60,7 +60,8 @@ func (c *cluster) transactionSettings(ctx context.Context) {
 		return
 	}
 	if log, err := c.describe(ctx, []string{"__transaction_state"}); err == nil && len(log) == 1 && log[0].ErrorCode == kerr.UnknownTopicOrPartition.Code {
-		c.fail(check, fmt.Sprintf("Kafka cannot create its transaction log: %s is %d, but the cluster has %s", logReplicas, settings[logReplicas], brokers(len(c.brokers))),
+		c.fail(check, fmt.Sprintf("Kafka cannot create its transaction log: %s is %d, but the cluster has %s",
+			logReplicas, settings[logReplicas], brokers(len(c.brokers))),
 			do("add brokers, or lower %s and transaction.state.log.min.isr", logReplicas))
 	}
 }

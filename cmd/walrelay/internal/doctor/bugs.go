@@ -32,7 +32,8 @@ func bugsOf(version int) (what []string, fixed int) {
 		if minor >= b.fixed[major] {
 			continue
 		}
-		if fixed = max(fixed, b.fixed[major]); minor >= b.introduced[major] {
+		fixed = max(fixed, b.fixed[major])
+		if minor >= b.introduced[major] {
 			what = append(what, b.what)
 		}
 	}

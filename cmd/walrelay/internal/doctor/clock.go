@@ -19,7 +19,8 @@ func (e *checker) clock(of string, sent, server, answered time.Time) {
 		off = server.Sub(answered)
 	}
 	if off.Abs() >= maxClockSkew {
-		e.warn("clock", fmt.Sprintf("clock skew: %s reports %s, but this machine's time is %s", of, server.UTC().Format(time.RFC3339), answered.UTC().Format(time.RFC3339)), do("synchronize the clocks (NTP)"))
+		e.warn("clock", fmt.Sprintf("clock skew: %s reports %s, but this machine's time is %s",
+			of, server.UTC().Format(time.RFC3339), answered.UTC().Format(time.RFC3339)), do("synchronize the clocks (NTP)"))
 		return
 	}
 	e.ok("clock", "the %s clock agrees with this machine's", of)

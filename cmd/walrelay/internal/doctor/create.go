@@ -55,7 +55,8 @@ func (c *cluster) create(ctx context.Context, missing []topic, guess bool) bool 
 			c.fail(check, fmt.Sprintf("%s cannot be created: %v%s", r.Topic, err, message), set("KAFKA_TOPIC_REPLICATION_FACTOR=%d", len(c.brokers)))
 			good = false
 		default:
-			c.fail(check, fmt.Sprintf("%s cannot be created: %v%s", r.Topic, err, message), do("correct KAFKA_TOPIC_PARTITIONS and KAFKA_TOPIC_CONFIG, or create the topic manually"))
+			c.fail(check, fmt.Sprintf("%s cannot be created: %v%s", r.Topic, err, message),
+				do("correct KAFKA_TOPIC_PARTITIONS and KAFKA_TOPIC_CONFIG, or create the topic manually"))
 			good = false
 		}
 	}

@@ -80,12 +80,14 @@ func Run(ctx context.Context, o Options) bool {
 		e.settingsChecklist()
 	}
 	var routes routes
-	if e.part = PostgreSQL; blocked[PostgreSQL] {
+	e.part = PostgreSQL
+	if blocked[PostgreSQL] {
 		e.skip("all", "correct the settings first")
 	} else {
 		routes = e.postgresql(ctx)
 	}
-	if e.part = Kafka; blocked[Kafka] {
+	e.part = Kafka
+	if blocked[Kafka] {
 		e.skip("all", "correct the settings first")
 	} else {
 		e.kafka(ctx, routes)

@@ -149,7 +149,8 @@ func (c *cluster) ping(ctx context.Context, to []*kgo.Broker) ([]*kmsg.MetadataR
 			req := kmsg.NewPtrMetadataRequest()
 			req.Topics = []kmsg.MetadataRequestTopic{}
 			resp, err := b.Request(ctx, req)
-			if errs[i] = err; err == nil {
+			errs[i] = err
+			if err == nil {
 				responses[i] = resp.(*kmsg.MetadataResponse)
 			}
 			return nil

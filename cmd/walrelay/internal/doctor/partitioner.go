@@ -144,7 +144,8 @@ func (c *cluster) sampleKeys(ctx context.Context, topics []string) (map[string]*
 			if !pending {
 				return
 			}
-			if samples[r.Topic].add(r); r.Offset >= end.Offset-1 {
+			samples[r.Topic].add(r)
+			if r.Offset >= end.Offset-1 {
 				delete(ends[r.Topic], r.Partition)
 				unread--
 			}

@@ -161,7 +161,8 @@ WITH clients AS (
 	SELECT datid, usesysid FROM pg_stat_activity
 	WHERE datid IS NOT NULL AND usesysid IS NOT NULL AND pid <> pg_backend_pid() AND pid NOT IN (SELECT pid FROM pg_stat_replication))
 SELECT current_setting('max_connections')::int,
-       (SELECT count(*) FROM clients) + current_setting('superuser_reserved_connections')::int + coalesce(current_setting('reserved_connections', true)::int, 0),
+       (SELECT count(*) ` +
+	`FROM clients) + current_setting('superuser_reserved_connections')::int + coalesce(current_setting('reserved_connections', true)::int, 0),
        CASE WHEN r.rolsuper THEN -1 ELSE r.rolconnlimit END, (SELECT count(*) FROM pg_stat_activity WHERE usesysid = r.oid AND pid <> pg_backend_pid()),
        CASE WHEN r.rolsuper THEN -1 ELSE d.datconnlimit END, (SELECT count(*) FROM pg_stat_activity WHERE datid = d.oid AND pid <> pg_backend_pid()),
        r.rolname::text, coalesce(to_regclass($1)::oid, 0)
@@ -180,7 +181,8 @@ func readBudgets(ctx context.Context, conn *pgx.Conn, p config.Pipeline, id pipe
 	var server, role, db budget
 	var user string
 	var oid uint32
-	if err := conn.QueryRow(ctx, capacitySQL, name.SQL()).Scan(&server.limit, &server.used, &role.limit, &role.used, &db.limit, &db.used, &user, &oid); err != nil {
+	if err := conn.QueryRow(ctx, capacitySQL, name.SQL()).
+		Scan(&server.limit, &server.used, &role.limit, &role.used, &db.limit, &db.used, &user, &oid); err != nil {
 		return nil, err
 	}
 	names := slot.NewShardNames(cfg.Replication.Slot, cfg.Replication.Publication, shard.All(cfg.Relay.Shards)[max(0, p.Shard-1)])
@@ -189,7 +191,8 @@ func readBudgets(ctx context.Context, conn *pgx.Conn, p config.Pipeline, id pipe
 	r, slotErr := (&database{checker: &checker{cfg: cfg}, conn: conn}).capacity(ctx)
 	running, lockErr := leader.IsHeld(ctx, conn, oid)
 	host, err := findProvider(ctx, conn)
-	if err = cmp.Or(nameErr, slotErr, lockErr, err); err != nil {
+	err = cmp.Or(nameErr, slotErr, lockErr, err)
+	if err != nil {
 		return nil, err
 	}
 

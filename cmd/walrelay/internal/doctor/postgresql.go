@@ -46,7 +46,8 @@ func (e *checker) postgresql(ctx context.Context) routes {
 	}
 	outbox.ExtraColumns, outbox.MissingColumn = r.Columns(), r.Missing
 	d := &database{checker: e, outbox: outbox}
-	if d.conn, err = postgres.Connect(ctx, outbox.Database, 0); err != nil {
+	d.conn, err = postgres.Connect(ctx, outbox.Database, 0)
+	if err != nil {
 		text, fix := explain(err)
 		e.fail("connection", text, fix...)
 		e.skip("the rest", "requires a connection to PostgreSQL")
@@ -65,20 +66,24 @@ func (e *checker) postgresql(ctx context.Context) routes {
 
 // load makes the session read-only and reads the server and table metadata that the checks use.
 func (d *database) load(ctx context.Context) (err error) {
-	if err = d.readOnly(ctx, true); err != nil {
+	err = d.readOnly(ctx, true)
+	if err != nil {
 		return err
 	}
-	if err = d.loadShards(ctx); err != nil {
+	err = d.loadShards(ctx)
+	if err != nil {
 		return err
 	}
-	if err = d.cfg.Replication.Name(ctx, d.conn, d.outbox.Table); err != nil {
+	err = d.cfg.Replication.Name(ctx, d.conn, d.outbox.Table)
+	if err != nil {
 		return err
 	}
 	d.outbox.Publication = d.cfg.Replication.Publication
 	d.slots = &slot.Manager{
 		Outbox: &d.outbox, Names: slot.NewNames(d.cfg.Replication.Slot, d.cfg.Replication.Publication), MaxRetainedWAL: d.cfg.Replication.MaxRetainedWAL,
 	}
-	if d.server, err = d.outbox.Describe(ctx, d.conn); err != nil {
+	d.server, err = d.outbox.Describe(ctx, d.conn)
+	if err != nil {
 		return err
 	}
 	d.provider, err = findProvider(ctx, d.conn)
@@ -155,7 +160,8 @@ func (d *database) checkServer(ctx context.Context) {
 		d.ok("version", "%s", version)
 	}
 	if d.server.Standby {
-		d.fail("primary", "the server is a read-only standby", do("point DATABASE_URL at the primary, or list all servers in it with target_session_attrs=read-write"))
+		d.fail("primary", "the server is a read-only standby",
+			do("point DATABASE_URL at the primary, or list all servers in it with target_session_attrs=read-write"))
 	} else {
 		d.ok("primary", "the server accepts writes")
 	}

@@ -17,7 +17,8 @@ import (
 // checkStream checks the publication and the slot. canDecode is the result of checkDecoding.
 func (d *database) checkStream(ctx context.Context, canDecode bool) {
 	var err error
-	if d.status, err = d.slots.Status(ctx, d.conn); err != nil {
+	d.status, err = d.slots.Status(ctx, d.conn)
+	if err != nil {
 		d.fail("publication", err.Error())
 		return
 	}
@@ -28,7 +29,8 @@ func (d *database) checkStream(ctx context.Context, canDecode bool) {
 	}
 	if d.outbox.Shard.First() {
 		for _, name := range d.status.UnloggedPartitions {
-			d.fail("publication", fmt.Sprintf("partition %s is unlogged: its rows are not streamed, and are lost if PostgreSQL crashes", name), sql("ALTER TABLE %s SET LOGGED", name))
+			d.fail("publication", fmt.Sprintf("partition %s is unlogged: its rows are not streamed, and are lost if PostgreSQL crashes", name),
+				sql("ALTER TABLE %s SET LOGGED", name))
 		}
 	}
 	d.firstStream(ctx)
@@ -77,7 +79,8 @@ func (d *database) publication(ctx context.Context) {
 	case len(neighbours) > 0:
 		report(fmt.Sprintf("belongs to %s and does not include %s", table.FormatNames(neighbours), d.outbox.Table), do("%s", slot.NamesAdvice(d.outbox.Table)))
 	case !w.ViaRoot && d.server.Kind == "p":
-		report(fmt.Sprintf("does not publish the partitions of %s under the root table's name", d.outbox.Table), sql("ALTER PUBLICATION %s SET (publish_via_partition_root = true)", name))
+		report(fmt.Sprintf("does not publish the partitions of %s under the root table's name", d.outbox.Table),
+			sql("ALTER PUBLICATION %s SET (publish_via_partition_root = true)", name))
 	default:
 		report(fmt.Sprintf("does not include %s", d.outbox.Table), sql("ALTER PUBLICATION %s ADD TABLE %s", name, tbl))
 	}
@@ -112,12 +115,14 @@ func (d *database) publication(ctx context.Context) {
 
 // canCreatePublication reports whether the role owns the table and has CREATE on the database.
 func (d *database) canCreatePublication(ctx context.Context) (authorized bool) {
-	err := d.conn.QueryRow(ctx, "SELECT has_database_privilege(current_database(), 'CREATE') AND pg_has_role(relowner, 'USAGE') FROM pg_class WHERE oid = $1", d.server.TableOID).Scan(&authorized)
+	err := d.conn.QueryRow(ctx, "SELECT has_database_privilege(current_database(), 'CREATE') AND pg_has_role(relowner, 'USAGE') FROM pg_class WHERE oid = $1",
+		d.server.TableOID).Scan(&authorized)
 	return err == nil && authorized
 }
 
 func (d *database) publishesMore(ctx context.Context) (more bool) {
-	err := d.conn.QueryRow(ctx, "SELECT pubinsert AND (pubupdate OR pubdelete OR pubtruncate) FROM pg_publication WHERE pubname = $1", d.cfg.Replication.Publication).Scan(&more)
+	err := d.conn.QueryRow(ctx, "SELECT pubinsert AND (pubupdate OR pubdelete OR pubtruncate) FROM pg_publication WHERE pubname = $1",
+		d.cfg.Replication.Publication).Scan(&more)
 	return err == nil && more
 }
 
@@ -126,7 +131,8 @@ func (d *database) publishesMore(ctx context.Context) (more bool) {
 // so it confirms by peeking at the first change, which does not advance the slot.
 func (d *database) predatesPublication(ctx context.Context) bool {
 	var newer bool
-	err := d.conn.QueryRow(ctx, `SELECT coalesce(age(p.xmin) < age(s.catalog_xmin), false) FROM pg_publication p, pg_replication_slots s WHERE p.pubname = $1 AND s.slot_name = $2`,
+	err := d.conn.QueryRow(ctx,
+		`SELECT coalesce(age(p.xmin) < age(s.catalog_xmin), false) FROM pg_publication p, pg_replication_slots s WHERE p.pubname = $1 AND s.slot_name = $2`,
 		d.cfg.Replication.Publication, d.cfg.Replication.Slot).Scan(&newer)
 	if err != nil || !newer || d.status.ActivePID != 0 || d.server.Version >= 180000 {
 		return false

@@ -36,7 +36,8 @@ func (d *database) sharding(ctx context.Context) bool {
 	l, err := t.ReadSharding(ctx, d.conn, d.server)
 	key := ""
 	if err == nil && count > 1 {
-		if key, err = d.outbox.ShardKeySQL(d.server); err == nil {
+		key, err = d.outbox.ShardKeySQL(d.server)
+		if err == nil {
 			err = t.CheckKey(l, d.server)
 		}
 	}
@@ -77,7 +78,8 @@ func (d *database) checkShards(ctx context.Context, canDecode bool) {
 		checker.cfg.Replication.Slot, checker.cfg.Replication.Publication = m.Names.Slot(), m.Names.Publication()
 		part.checker, part.slots, part.outbox = &checker, m, *m.Outbox
 		var err error
-		if part.server, err = m.Outbox.Describe(ctx, d.conn); err != nil {
+		part.server, err = m.Outbox.Describe(ctx, d.conn)
+		if err != nil {
 			d.fail("shards", err.Error())
 			return
 		}

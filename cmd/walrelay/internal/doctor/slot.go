@@ -38,7 +38,8 @@ func (d *database) slot(ctx context.Context) {
 	if s, _, err := slot.Find(ctx, d.conn, name); err == nil && s.PID != 0 {
 		reads = fmt.Sprintf("in use by %s, pid %d", s.Reader, s.PID)
 	}
-	text := fmt.Sprintf("%q lags by %s and retains %s of WAL (%s); %s", name, size.About(slot.Lag(w.Current, w.ConfirmedFlush)), size.About(slot.Lag(w.Current, w.Restart)), w.WALStatus, reads)
+	text := fmt.Sprintf("%q lags by %s and retains %s of WAL (%s); %s",
+		name, size.About(slot.Lag(w.Current, w.ConfirmedFlush)), size.About(slot.Lag(w.Current, w.Restart)), w.WALStatus, reads)
 	over := d.slots.OverLimit(w)
 	if over == "" && w.WALStatus == "unreserved" {
 		over = fmt.Sprintf("slot %q is about to be invalidated: its retained WAL exceeds max_slot_wal_keep_size", name)

@@ -84,7 +84,9 @@ func (d *database) missing(ctx context.Context) {
 // migrate returns the steps that run the migrations, which often need a more privileged role.
 func (d *database) migrate(ctx context.Context) []Step {
 	var authorized bool
-	err := d.conn.QueryRow(ctx, "SELECT coalesce(has_schema_privilege(to_regnamespace($1), 'CREATE'), false) AND has_database_privilege(current_database(), 'CREATE')", ident(d.outbox.Table.Schema)).Scan(&authorized)
+	err := d.conn.QueryRow(ctx,
+		"SELECT coalesce(has_schema_privilege(to_regnamespace($1), 'CREATE'), false) AND has_database_privilege(current_database(), 'CREATE')",
+		ident(d.outbox.Table.Schema)).Scan(&authorized)
 	if err == nil && authorized {
 		return []Step{shell("walrelay migrate up")}
 	}
@@ -107,7 +109,8 @@ func (d *database) privileges() bool {
 	}
 	for _, name := range hidden {
 		table := pgx.Identifier{d.outbox.Table.Schema, name}.Sanitize()
-		d.fail("row security", fmt.Sprintf("hides rows of table %s.%s from role %q: they would never be published", d.outbox.Table.Schema, name, d.outbox.Database.User),
+		d.fail("row security",
+			fmt.Sprintf("hides rows of table %s.%s from role %q: they would never be published", d.outbox.Table.Schema, name, d.outbox.Database.User),
 			sql("CREATE POLICY walrelay ON %s TO %s USING (true)", table, user))
 	}
 	if len(hidden) == 0 {
@@ -188,17 +191,21 @@ func (d *database) retention(ctx context.Context) {
 	}
 	var deletes, owns bool
 	var owner string
-	err := d.conn.QueryRow(ctx, "SELECT has_table_privilege(oid, 'DELETE'), pg_has_role(relowner, 'MEMBER'), relowner::regrole::text FROM pg_class WHERE oid = $1", d.server.TableOID).Scan(&deletes, &owns, &owner)
+	err := d.conn.QueryRow(ctx, "SELECT has_table_privilege(oid, 'DELETE'), pg_has_role(relowner, 'MEMBER'), relowner::regrole::text FROM pg_class WHERE oid = $1",
+		d.server.TableOID).Scan(&deletes, &owns, &owner)
 	user := ident(d.outbox.Database.User)
 	switch {
 	case err != nil:
 		d.warn(check, err.Error())
 	case !deletes:
-		d.warn(check, fmt.Sprintf("role %q lacks the DELETE privilege on %s", d.outbox.Database.User, d.outbox.Table), sql("GRANT DELETE ON %s TO %s", d.outbox.Table.SQL(), user))
+		d.warn(check, fmt.Sprintf("role %q lacks the DELETE privilege on %s", d.outbox.Database.User, d.outbox.Table),
+			sql("GRANT DELETE ON %s TO %s", d.outbox.Table.SQL(), user))
 	case !d.server.HasPublishedAt:
-		d.warn(check, fmt.Sprintf("table %s has no publication time column %q, so retention deletes nothing", d.outbox.Table, d.outbox.Columns.PublishedAt), set("OUTBOX_COLUMN_PUBLISHED_AT=…"))
+		d.warn(check, fmt.Sprintf("table %s has no publication time column %q, so retention deletes nothing", d.outbox.Table, d.outbox.Columns.PublishedAt),
+			set("OUTBOX_COLUMN_PUBLISHED_AT=…"))
 	case d.server.Kind == "p" && !owns:
-		d.warn(check, fmt.Sprintf("creating and dropping partitions of %s requires ownership, but role %q is not a member of the owning role", d.outbox.Table, d.outbox.Database.User), sql("GRANT %s TO %s", owner, user))
+		d.warn(check, fmt.Sprintf("creating and dropping partitions of %s requires ownership, but role %q is not a member of the owning role",
+			d.outbox.Table, d.outbox.Database.User), sql("GRANT %s TO %s", owner, user))
 	default:
 		d.ok(check, "the role can delete rows older than %v", d.cfg.Relay.Retention)
 	}
@@ -247,7 +254,8 @@ func (d *database) probeWrites(ctx context.Context) {
 		return
 	}
 	hasLeader, err := leader.IsHeld(ctx, d.conn, d.server.TableOID)
-	if d.hasLeader = hasLeader; err == nil && hasLeader {
+	d.hasLeader = hasLeader
+	if err == nil && hasLeader {
 		d.skip(check, "not tested while a relay is active on this table")
 		return
 	}
@@ -290,7 +298,8 @@ func (d *database) probeFix(ctx context.Context, err error, other []Step) []Step
 	if d.outbox.AfterPublish == checkpoint.Delete {
 		event = 8
 	}
-	rows, qerr := d.conn.Query(ctx, "SELECT tgname::text FROM pg_trigger WHERE tgrelid = $1 AND NOT tgisinternal AND tgenabled <> 'D' AND tgtype::int & $2::int <> 0", d.server.TableOID, event)
+	rows, qerr := d.conn.Query(ctx,
+		"SELECT tgname::text FROM pg_trigger WHERE tgrelid = $1 AND NOT tgisinternal AND tgenabled <> 'D' AND tgtype::int & $2::int <> 0", d.server.TableOID, event)
 	if qerr != nil {
 		return other
 	}
@@ -298,5 +307,8 @@ func (d *database) probeFix(ctx context.Context, err error, other []Step) []Step
 	if qerr != nil || len(names) != 1 {
 		return other
 	}
-	return []Step{sql("ALTER TABLE %s DISABLE TRIGGER %s", table, ident(names[0])), do("or change the trigger to allow updates of column %s", d.outbox.Columns.PublishedAt)}
+	return []Step{
+		sql("ALTER TABLE %s DISABLE TRIGGER %s", table, ident(names[0])),
+		do("or change the trigger to allow updates of column %s", d.outbox.Columns.PublishedAt),
+	}
 }

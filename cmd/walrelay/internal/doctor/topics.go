@@ -194,7 +194,8 @@ func (c *cluster) durable(t topic) bool {
 	case minISR == 1 && len(c.brokers) > 1 && t.replicas > 1:
 		c.warn(check, fmt.Sprintf("%s has min.insync.replicas=1: one broker failure can lose acknowledged events", t.name), c.alter(t.name, name, "2"))
 	case len(c.brokers) > 1 && t.replicas == 1:
-		c.warn(check, fmt.Sprintf("%s has 1 replica in a cluster of %d brokers: one broker failure can lose events", t.name, len(c.brokers)), do("increase it to 3 replicas (kafka-reassign-partitions.sh) and set min.insync.replicas=2"))
+		c.warn(check, fmt.Sprintf("%s has 1 replica in a cluster of %d brokers: one broker failure can lose events", t.name, len(c.brokers)),
+			do("increase it to 3 replicas (kafka-reassign-partitions.sh) and set min.insync.replicas=2"))
 	default:
 		return true
 	}
@@ -208,7 +209,8 @@ func (c *cluster) sizeOK(t topic) bool {
 	if limit == 0 || limit >= ours || t.name == sink.CheckpointTopic {
 		return true
 	}
-	c.warn(check, fmt.Sprintf("%s has max.message.bytes=%d, but KAFKA_MAX_MESSAGE_BYTES is %d: larger rows would be dead-lettered", t.name, limit, ours), c.alter(t.name, name, strconv.Itoa(ours)))
+	c.warn(check, fmt.Sprintf("%s has max.message.bytes=%d, but KAFKA_MAX_MESSAGE_BYTES is %d: larger rows would be dead-lettered", t.name, limit, ours),
+		c.alter(t.name, name, strconv.Itoa(ours)))
 	return false
 }
 
@@ -251,7 +253,8 @@ func (c *cluster) allow(resource string, operations ...string) Step {
 	if c.cfg.Kafka.SASL.Username == "" {
 		user = "User:NAME" // the broker derives the principal from a certificate or token
 	}
-	return shell("kafka-acls.sh --bootstrap-server %s --add --allow-principal %s %s --operation %s", c.servers(), quoted(user), resource, strings.Join(operations, " --operation "))
+	return shell("kafka-acls.sh --bootstrap-server %s --add --allow-principal %s %s --operation %s",
+		c.servers(), quoted(user), resource, strings.Join(operations, " --operation "))
 }
 
 // quoted quotes word for a POSIX shell if necessary.

@@ -26,7 +26,8 @@ func (t *translation) translateDatabase() {
 	values, complete := make(map[string]string), true
 	for _, name := range []string{"hostname", "port", "user", "dbname", "sslmode", "sslrootcert", "sslcert", "sslkey"} {
 		key := "database." + name
-		if c.classify(key, translated, setting); t.db == nil {
+		c.classify(key, translated, setting)
+		if t.db == nil {
 			values[name] = t.connectionValue(c, key, setting)
 			complete = complete && (values[name] != "" || !c.has(key))
 		}

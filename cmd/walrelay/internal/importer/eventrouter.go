@@ -23,7 +23,8 @@ func (t *translation) translateEventRouter(p *pipeline, prefix string) {
 		{prefix + "table.field.event.payload", "payload", "OUTBOX_COLUMN_PAYLOAD"},
 		{prefix + "route.by.field", "aggregatetype", "OUTBOX_COLUMN_AGGREGATE_TYPE"},
 	} {
-		if s[column.setting] = c.use(column.key, column.fallback, column.setting); s[column.setting] == "" {
+		s[column.setting] = c.use(column.key, column.fallback, column.setting)
+		if s[column.setting] == "" {
 			c.refuse(column.key, "is empty: name a column")
 		}
 	}

@@ -53,7 +53,8 @@ func Import(ctx context.Context, file, worker *File, conn *pgx.Conn) (*Result, e
 	}
 	inherited := file.worker
 	if worker != nil {
-		if inherited = worker.worker; inherited == nil {
+		inherited = worker.worker
+		if inherited == nil {
 			return nil, fmt.Errorf("%s defines no worker: give the worker's .properties file or its KafkaConnect resource", worker.name)
 		}
 	}
@@ -124,7 +125,8 @@ func (t *translation) translate(ctx context.Context, conn *pgx.Conn) error {
 	}
 	if conn != nil {
 		var err error
-		if t.db, err = readDatabase(ctx, conn); err != nil {
+		t.db, err = readDatabase(ctx, conn)
+		if err != nil {
 			return err
 		}
 	}

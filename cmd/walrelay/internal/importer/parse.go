@@ -101,7 +101,8 @@ func readText(r io.Reader) ([]byte, error) {
 		return nil, fmt.Errorf("byte %d is NUL: save the file as UTF-8 text", at)
 	}
 	text = []byte(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(text)))
-	if text = codeFence.ReplaceAll(text, nil); len(bytes.TrimSpace(text)) == 0 {
+	text = codeFence.ReplaceAll(text, nil)
+	if len(bytes.TrimSpace(text)) == 0 {
 		return nil, errors.New("the input is empty")
 	}
 	if !utf8.Valid(text) { // Java's encoding of .properties files

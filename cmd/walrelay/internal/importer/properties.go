@@ -150,7 +150,8 @@ func (s *propertySet) keys(prefix string) []string {
 // splitList returns the non-empty entries of a comma-separated list.
 func splitList(list string) (entries []string) {
 	for entry := range strings.SplitSeq(list, ",") {
-		if entry = strings.TrimSpace(entry); entry != "" {
+		entry = strings.TrimSpace(entry)
+		if entry != "" {
 			entries = append(entries, entry)
 		}
 	}

@@ -45,7 +45,8 @@ func (f *File) parseRequests(text []byte) error {
 // addRequest adds the connector that a request creates or replaces, and ignores requests to other
 // APIs. target contains the method and the URL.
 func (f *File) addRequest(target, body string) error {
-	switch body = strings.TrimSpace(body); {
+	body = strings.TrimSpace(body)
+	switch {
 	case strings.Contains(target, "/connector-plugins/"): // only validates
 		return nil
 	case strings.Contains(target, "PATCH") && configPath.MatchString(target):

@@ -52,7 +52,8 @@ func (t *translation) capturedTables() []outbox.Table {
 			tables = slices.DeleteFunc(tables, func(table outbox.Table) bool { return re.MatchString(filter.subject(table)) == filter.excludes })
 		}
 	}
-	if tables = slices.DeleteFunc(tables, t.auxiliary); len(tables) == 0 {
+	tables = slices.DeleteFunc(tables, t.auxiliary)
+	if len(tables) == 0 {
 		t.result.problem("The table filters select no known table: name the outbox in table.include.list.")
 		return []outbox.Table{{}}
 	}

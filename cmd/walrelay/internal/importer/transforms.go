@@ -45,7 +45,8 @@ func (t *translation) translateTransforms(p *pipeline) (routed bool) {
 		}
 	}
 	if !routed && p.table.Name != "" {
-		t.result.problem("Table %s does not pass through the event router, and walrelay publishes no change events: keep a connector for it, and remove it from this file.", p.table)
+		t.result.problem(
+			"Table %s does not pass through the event router, and walrelay publishes no change events: keep a connector for it, and remove it from this file.", p.table)
 	}
 	return routed
 }

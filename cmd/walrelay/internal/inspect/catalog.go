@@ -27,7 +27,8 @@ SELECT n.nspname::text, c.relname::text, c.relkind::text, c.relpersistence = 'p'
        format_type(CASE WHEN t.typtype = 'd' THEN t.typbasetype ELSE t.oid END, CASE WHEN t.typtype = 'd' THEN t.typtypmod ELSE a.atttypmod END),
        a.attnotnull, a.attidentity <> '', a.attgenerated <> '', coalesce(pg_get_expr(d.adbin, d.adrelid), ''),
        ARRAY(SELECT enumlabel::text FROM pg_enum e WHERE e.enumtypid IN (t.oid, t.typbasetype) ORDER BY enumsortorder),
-       ARRAY(SELECT pg_get_constraintdef(k.oid) FROM pg_constraint k WHERE k.contype = 'c' AND (k.conrelid = c.oid AND k.conkey = ARRAY[a.attnum] OR k.contypid = t.oid AND t.typtype = 'd') ORDER BY k.conname)
+       ARRAY(SELECT pg_get_constraintdef(k.oid) FROM pg_constraint k WHERE k.contype = 'c' ` +
+	`AND (k.conrelid = c.oid AND k.conkey = ARRAY[a.attnum] OR k.contypid = t.oid AND t.typtype = 'd') ORDER BY k.conname)
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped
 JOIN pg_type t ON t.oid = a.atttypid LEFT JOIN pg_attrdef d ON d.adrelid = c.oid AND d.adnum = a.attnum
 WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f') AND c.relpersistence <> 't' AND n.nspname <> 'information_schema' AND n.nspname NOT LIKE 'pg\_%'
@@ -36,7 +37,8 @@ ORDER BY n.nspname, c.relname, a.attnum`
 
 // checksSQL reads multi-column CHECK constraints, which may tie a status value to a timestamp.
 const checksSQL = `/* walrelay:inspect-checks */
-SELECT n.nspname::text, c.relname::text, pg_get_constraintdef(k.oid) FROM pg_constraint k JOIN pg_class c ON c.oid = k.conrelid JOIN pg_namespace n ON n.oid = c.relnamespace
+SELECT n.nspname::text, c.relname::text, pg_get_constraintdef(k.oid) FROM pg_constraint k ` +
+	`JOIN pg_class c ON c.oid = k.conrelid JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE k.contype = 'c' AND cardinality(k.conkey) > 1 AND ($2 = '' OR n.nspname = $1 AND c.relname = $2)`
 
 const indexesSQL = `/* walrelay:inspect-indexes */
@@ -56,23 +58,24 @@ func describe(ctx context.Context, conn *pgx.Conn, name outbox.Table) ([]guess.T
 	var t guess.Table
 	var c guess.Column
 	var labels, checks []string
-	_, err = pgx.ForEachRow(rows, []any{&t.Name.Schema, &t.Name.Name, &t.Kind, &t.Logged, &c.Name, &c.Type, &c.NotNull, &c.Identity, &c.Generated, &c.Default, &labels, &checks}, func() error {
-		if len(all) == 0 || all[len(all)-1].Name != t.Name {
-			all = append(all, t)
-		}
-		column, last := c, &all[len(all)-1]
-		if column.Generated {
-			column.Default = ""
-		}
-		if len(labels) > 0 {
-			column.Values = slices.Clone(labels)
-		}
-		for _, check := range checks {
-			column.Values = append(column.Values, guess.AllowedValues(check)...)
-		}
-		last.Columns = append(last.Columns, column)
-		return nil
-	})
+	_, err = pgx.ForEachRow(rows,
+		[]any{&t.Name.Schema, &t.Name.Name, &t.Kind, &t.Logged, &c.Name, &c.Type, &c.NotNull, &c.Identity, &c.Generated, &c.Default, &labels, &checks}, func() error {
+			if len(all) == 0 || all[len(all)-1].Name != t.Name {
+				all = append(all, t)
+			}
+			column, last := c, &all[len(all)-1]
+			if column.Generated {
+				column.Default = ""
+			}
+			if len(labels) > 0 {
+				column.Values = slices.Clone(labels)
+			}
+			for _, check := range checks {
+				column.Values = append(column.Values, guess.AllowedValues(check)...)
+			}
+			last.Columns = append(last.Columns, column)
+			return nil
+		})
 	if err != nil {
 		return nil, fmt.Errorf("read the catalog: %w", err)
 	}

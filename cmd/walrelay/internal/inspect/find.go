@@ -41,7 +41,14 @@ func Candidates(ctx context.Context, conn *pgx.Conn) ([]Candidate, error) {
 	for _, t := range tables {
 		g := guess.Of(t)
 		if why := g.Likely(t); why != "" {
-			all = append(all, Candidate{Table: t.Name, Name: t.Name.String(), Evidence: why, Refused: g.Refused, SetUp: slices.Contains(setUp, t.Name), columns: shape(t)})
+			all = append(all, Candidate{
+				Table:    t.Name,
+				Name:     t.Name.String(),
+				Evidence: why,
+				Refused:  g.Refused,
+				SetUp:    slices.Contains(setUp, t.Name),
+				columns:  shape(t),
+			})
 		}
 	}
 	slices.SortStableFunc(all, func(a, b Candidate) int { return strings.Compare(a.Refused, b.Refused) })

@@ -62,7 +62,8 @@ func (r *Report) render(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v 
 	}
 	reading := table.NewProjection(columns, rows.Columns(), previewMaxBytes)
 	sql := fmt.Sprintf(`/* walrelay:inspect-records */ SELECT %s, l.large FROM (SELECT q.*, %s AS stored FROM (SELECT * FROM %s WHERE %s LIMIT %d) q%s LIMIT %d) o
-CROSS JOIN LATERAL (SELECT %s AS large OFFSET 0) l`, reading.List, reading.Stored, o.Table.SQL(), o.PendingSQL(v), previewScanRows, order, previewRows, reading.Large)
+CROSS JOIN LATERAL (SELECT %s AS large OFFSET 0) l`,
+		reading.List, reading.Stored, o.Table.SQL(), o.PendingSQL(v), previewScanRows, order, previewRows, reading.Large)
 	result := conn.PgConn().ExecParams(ctx, sql, nil, nil, nil, nil)
 	width := len(rows.Columns())
 	for result.NextRow() {

@@ -111,7 +111,8 @@ func (r *Report) count(ctx context.Context, conn *pgx.Conn, t *guess.Table) erro
 	}
 	if pending > 0 {
 		r.Settings = append(r.Settings, guess.Setting{Name: "RELAY_EXISTING_ROWS", Value: "publish", Alternatives: []string{"skip"},
-			Question: fmt.Sprintf("Publish the existing pending rows (%d)? By default the relay publishes up to 10,000 and refuses to start with more. skip marks them as published.", pending)})
+			Question: fmt.Sprintf("Publish the existing pending rows (%d)? By default the relay publishes up to 10,000 and refuses to start with more. "+
+				"skip marks them as published.", pending)})
 	}
 	return nil
 }
@@ -148,7 +149,8 @@ func (r *Report) disposition(g Group) Disposition {
 	marked := slices.ContainsFunc(g.State, func(s State) bool { return s.Column == r.PublishedColumn && s.Value != nil })
 	pending := !marked
 	for _, c := range r.Pending { // each column must match one of its values
-		if pending = slices.ContainsFunc(r.Pending, func(other guess.Condition) bool { return other.Column == c.Column && has(other) }); !pending {
+		pending = slices.ContainsFunc(r.Pending, func(other guess.Condition) bool { return other.Column == c.Column && has(other) })
+		if !pending {
 			break
 		}
 	}

@@ -52,7 +52,8 @@ func DeadLetters(w io.Writer, program string, deadLetters []deadletter.Entry, su
 	table := tabwriter.NewWriter(&lines, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "SINCE (UTC)\tKEY\tREASON\tCODE\tTOPIC\tTRIES\tEVENT ID")
 	for _, l := range deadLetters {
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", l.CreatedAt.UTC().Format(MinuteLayout), Clip(keyOf(l), 16), Escape(string(l.Reason)), Escape(Dash(l.Code)), Clip(Dash(l.Topic), 32), Dash(attempts(l)), Escape(l.EventID))
+		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", l.CreatedAt.UTC().Format(MinuteLayout), Clip(keyOf(l), 16),
+			Escape(string(l.Reason)), Escape(Dash(l.Code)), Clip(Dash(l.Topic), 32), Dash(attempts(l)), Escape(l.EventID))
 	}
 	if err := table.Flush(); err != nil {
 		return err
@@ -68,7 +69,8 @@ func DeadLetters(w io.Writer, program string, deadLetters []deadletter.Entry, su
 			fmt.Fprintf(w, "  %s\n", Fold(w, Escape(strings.Join(strings.Fields(text), " ")), 2, 2))
 		}
 	}
-	fmt.Fprintf(w, "\n%s of %s, the oldest since %s UTC (%s)\n", Count(sum.Rows, "row"), Count(sum.Keys, "key"), sum.Oldest.UTC().Format(MinuteLayout), Ago(*sum.Oldest, now))
+	fmt.Fprintf(w, "\n%s of %s, the oldest since %s UTC (%s)\n",
+		Count(sum.Rows, "row"), Count(sum.Keys, "key"), sum.Oldest.UTC().Format(MinuteLayout), Ago(*sum.Oldest, now))
 	if len(deadLetters) < sum.Rows {
 		fmt.Fprintf(w, "These are the first %d; --limit 0 lists all.\n", len(deadLetters))
 	}
@@ -125,7 +127,8 @@ func ShowDeadLetter(ctx context.Context, w io.Writer, program string, b *deadlet
 	fmt.Fprintln(w, "\ncolumns:")
 	var long []deadletter.Field // printed after the table
 	for _, f := range fields {
-		switch f.Name = Escape(f.Name); {
+		f.Name = Escape(f.Name)
+		switch {
 		case f.Value == nil:
 			fmt.Fprintf(table, "  %s\tNULL\n", f.Name)
 		case len(*f.Value) > 100 || strings.ContainsAny(*f.Value, "\n\t"):

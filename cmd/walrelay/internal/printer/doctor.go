@@ -34,7 +34,8 @@ func (p *Findings) Print(f doctor.Finding) {
 	if f.Pipeline != "" {
 		title = "Pipeline " + f.Pipeline + ": " + title
 	}
-	if p.counts[f.Status]++; title != p.title {
+	p.counts[f.Status]++
+	if title != p.title {
 		if p.title != "" {
 			fmt.Fprintln(p.Out)
 		}

@@ -44,7 +44,9 @@ func Candidates(w io.Writer, all []inspect.Candidate) {
 		for _, c := range group {
 			names = append(names, c.Name)
 		}
-		paragraph(w, "", fmt.Sprintf("%s have the same columns. Run one relay per table, list them as pipelines in RELAY_PIPELINES, or have the services share one table.", strings.Join(names, ", ")))
+		paragraph(w, "",
+			fmt.Sprintf("%s have the same columns. Run one relay per table, list them as pipelines in RELAY_PIPELINES, or have the services share one table.",
+				strings.Join(names, ", ")))
 	}
 	if publishable := slices.DeleteFunc(slices.Clone(all), func(c inspect.Candidate) bool { return c.Refused != "" }); len(publishable) > 1 {
 		fmt.Fprintf(w, "For details: walrelay inspect %s\n", ShellWord(publishable[0].Name))

@@ -88,7 +88,8 @@ func (a RequestResult) Print(w io.Writer, asJSON bool) error {
 		if l.Why == "" && len(lines) > maxResultLines {
 			continue
 		}
-		if listed++; listed > maxResultLines {
+		listed++
+		if listed > maxResultLines {
 			continue
 		}
 		text := fmt.Sprintf("%-9s  %s  key %s", l.Outcome, Escape(l.EventID), Clip(keyOf(l.Entry), 16))
@@ -116,7 +117,8 @@ func (a RequestResult) printUnblocked(w io.Writer) {
 		case !found:
 			published++
 		case a.Remaining[i].Reason == checkpoint.Poison:
-			fmt.Fprintf(w, "held       %s  key %s  was unblocked, but cannot be published either: %s\n", Escape(l.EventID), Clip(keyOf(l), 16), Escape(a.Remaining[i].Error))
+			fmt.Fprintf(w, "held       %s  key %s  was unblocked, but cannot be published either: %s\n",
+				Escape(l.EventID), Clip(keyOf(l), 16), Escape(a.Remaining[i].Error))
 		}
 	}
 	if published > 0 {

@@ -105,7 +105,8 @@ func Status(w io.Writer, s StatusReport, note string, now time.Time) {
 		if s.SafeWALSize >= 0 {
 			headroom = ", " + bytesText(float64(s.SafeWALSize)) + " until invalidation"
 		}
-		out.line("slot", "%s: lag %s, retains %s of WAL (%s%s)", s.Slot.Slot, bytesText(float64(s.LagBytes)), bytesText(float64(s.RetainedBytes)), s.WALStatus, headroom)
+		out.line("slot", "%s: lag %s, retains %s of WAL (%s%s)",
+			s.Slot.Slot, bytesText(float64(s.LagBytes)), bytesText(float64(s.RetainedBytes)), s.WALStatus, headroom)
 	}
 	if g := s.Gap; g != nil {
 		out.line("WAL gap", "%s ago: %s to %s (%s, recovery: %s)", durationText(now.Sub(g.At)), g.From, g.To, g.Cause, g.Recovery)

@@ -46,20 +46,24 @@ func Open(ctx context.Context, source *table.Outbox) (*Reader, error) {
 func (t *Reader) prepare(ctx context.Context) (err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	if _, err = t.Conn.Exec(ctx, "SET default_transaction_read_only = on; SET jit = off"); err != nil {
+	_, err = t.Conn.Exec(ctx, "SET default_transaction_read_only = on; SET jit = off")
+	if err != nil {
 		return fmt.Errorf("prepare to read: %w", err)
 	}
-	if t.Server, err = t.Outbox.Describe(ctx, t.Conn); err != nil {
+	t.Server, err = t.Outbox.Describe(ctx, t.Conn)
+	if err != nil {
 		return err
 	}
 	if t.Server.TableOID == 0 {
 		_, err = t.Outbox.Inspect(ctx, t.Conn) // its error suggests existing tables
 		return err
 	}
-	if err = t.Outbox.CheckTable(ctx, t.Conn, t.Server); err != nil {
+	err = t.Outbox.CheckTable(ctx, t.Conn, t.Server)
+	if err != nil {
 		return err
 	}
-	if t.Rows, err = decoder.NewRows(t.Outbox.Table, t.Outbox.Columns, t.Server.Columns, t.Server.Model.DecoderOptions); err != nil {
+	t.Rows, err = decoder.NewRows(t.Outbox.Table, t.Outbox.Columns, t.Server.Columns, t.Server.Model.DecoderOptions)
+	if err != nil {
 		return &postgres.FatalError{Reason: err.Error()}
 	}
 	t.Rows.In(t.Server.Definition.Zone)
@@ -108,7 +112,10 @@ func (t *Reader) NoTimeColumnError() error {
 		remedy += fmt.Sprintf(", or add one for future rows: ALTER TABLE %s ADD %s timestamptz, ALTER %[2]s SET DEFAULT clock_timestamp()",
 			t.Outbox.Table.SQL(), Ident(t.Outbox.Columns.CreatedAt))
 	}
-	return &postgres.FatalError{Reason: fmt.Sprintf("table %s has no column %q to select rows by time", t.Outbox.Table, t.Outbox.Columns.CreatedAt), Remedy: remedy}
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("table %s has no column %q to select rows by time", t.Outbox.Table, t.Outbox.Columns.CreatedAt),
+		Remedy: remedy,
+	}
 }
 
 // localTime reports whether t.Time is a created_at column of type timestamp without time zone, which
@@ -135,7 +142,8 @@ func (t *Reader) Micros(row string) string {
 	if t.Time == "" {
 		return noTimeSQL
 	}
-	return fmt.Sprintf("(case when isfinite(%[1]s) then floor(extract(epoch from %[1]s) * 1000000)::bigint when %[1]s < now() then 0 else %[2]s end)", t.timeOf(row), noTimeSQL)
+	return fmt.Sprintf("(case when isfinite(%[1]s) then floor(extract(epoch from %[1]s) * 1000000)::bigint when %[1]s < now() then 0 else %[2]s end)",
+		t.timeOf(row), noTimeSQL)
 }
 
 // timeOf returns the column Time of a row alias, converted from local time if necessary.

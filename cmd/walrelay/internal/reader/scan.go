@@ -84,8 +84,11 @@ func (t *Reader) Scan(ctx context.Context, sel Selection, f func(*Row) error) er
 		if err == nil && t.IDType() == "bigint" && s.count > size/2 && id < math.MaxInt64-WindowRows {
 			// The previous window had few id gaps, so compute the next one's end instead of querying it.
 			last = strconv.FormatInt(id+int64(size), 10)
-		} else if last, more, err = t.windowEnd(ctx, And(after, sel.Indexed), size); err != nil {
-			return err
+		} else {
+			last, more, err = t.windowEnd(ctx, And(after, sel.Indexed), size)
+			if err != nil {
+				return err
+			}
 		}
 		upTo := ""
 		if more {
@@ -141,7 +144,8 @@ func (s *scan) prepare(ctx context.Context, sel Selection) (err error) {
 	if sel.AsPublished {
 		ctx, cancel := postgres.WithTimeout(ctx)
 		defer cancel()
-		if s.retried, err = deadletter.For(s.reader.Outbox).RetriedRows(ctx, s.reader.Conn, s.reader.Server); err != nil {
+		s.retried, err = deadletter.For(s.reader.Outbox).RetriedRows(ctx, s.reader.Conn, s.reader.Server)
+		if err != nil {
 			return err
 		}
 	}

@@ -37,7 +37,8 @@ func selectTests(suite harness.Suite) ([]selection, error) {
 		importPath, dir, _ := strings.Cut(strings.TrimSpace(line), " ")
 		s := selection{path: importPath}
 		if suite != "" {
-			if s.tests, err = members(dir, suite); err != nil {
+			s.tests, err = members(dir, suite)
+			if err != nil {
 				return nil, err
 			}
 			if len(s.tests) == 0 {

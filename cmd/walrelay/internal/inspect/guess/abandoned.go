@@ -3,7 +3,8 @@ package guess
 import "strings"
 
 // abandonedWords are column names that flag a row which the previous worker will not retry.
-const abandonedWords = "failed dead deadletter deadlettered abandoned cancelled canceled discarded poison poisoned quarantined blocked ignored skipped suppressed rejected givenup"
+const abandonedWords = "failed dead deadletter deadlettered abandoned cancelled canceled discarded " +
+	"poison poisoned quarantined blocked ignored skipped suppressed rejected givenup"
 
 // abandonedFilter returns the conditions that exclude abandoned rows. failed_at may only record the
 // last attempt, so it counts only if a partial index excludes those rows too.

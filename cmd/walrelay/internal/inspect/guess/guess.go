@@ -85,14 +85,16 @@ func Of(t Table) Guess {
 	w.mapIndexedTime()
 	w.rejectUniqueKey()
 	w.mapStream()
-	if w.result.Refused = w.library.refused; w.result.Refused == "" {
+	w.result.Refused = w.library.refused
+	if w.result.Refused == "" {
 		w.result.Refused = t.refusal(w.roles[Payload].column)
 	}
 	if w.result.Refused == "" && w.isWatermillForwarder() {
 		w.result.Refused = "the payload is the envelope of Watermill's forwarder, with the topic and the base64-encoded message inside: consumers could not read it"
 	}
 	if w.result.Refused == noPayload && len(w.payloadCandidates) > 0 {
-		w.result.Refused = fmt.Sprintf("the payload column is ambiguous (%s): if the rows are events, configure the relay manually with OUTBOX_COLUMN_PAYLOAD", strings.Join(w.payloadCandidates, ", "))
+		w.result.Refused = fmt.Sprintf("the payload column is ambiguous (%s): if the rows are events, configure the relay manually with OUTBOX_COLUMN_PAYLOAD",
+			strings.Join(w.payloadCandidates, ", "))
 	}
 	if w.result.Refused != "" {
 		return Guess{Table: t.Name, Library: w.result.Library, Refused: w.result.Refused}
@@ -102,7 +104,8 @@ func Of(t Table) Guess {
 	w.settings()
 	w.addWarnings()
 	w.result.Time = w.roles[CreatedAt].column
-	if w.result.Order = w.result.Time; w.columnFor(ID).is(integer) {
+	w.result.Order = w.result.Time
+	if w.columnFor(ID).is(integer) {
 		w.result.Order = w.roles[ID].column
 	}
 	return w.result
@@ -265,7 +268,8 @@ func (w *guesser) mapEventID() {
 		return
 	}
 	fits := func(c Column) bool { return c.NotNull && c.is(uuid, text) && !c.Generated }
-	w.mapByName(rule{EventID, "eventid eventuuid eventguid eventidentifier messageid messageuuid uuid guid uid identifier externalid publicid deduplicationid idempotencykey", fits})
+	w.mapByName(rule{EventID,
+		"eventid eventuuid eventguid eventidentifier messageid messageuuid uuid guid uid identifier externalid publicid deduplicationid idempotencykey", fits})
 	if c := w.columnFor(EventID); slices.ContainsFunc(c.Seen, func(s Count) bool { return s.Rows > 1 }) {
 		w.unassign(EventID, "has duplicate values")
 		w.warn("%s is not used as the event id: rows share its values, and consumers would drop them as duplicates.", c.Name)

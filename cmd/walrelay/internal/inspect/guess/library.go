@@ -28,16 +28,24 @@ func libraries() []library {
 	return []library{
 		{name: "Spring Modulith", columns: "listenerid eventtype serializedevent publicationdate completiondate", listeners: true,
 			pending: []Condition{{"status", "PUBLISHED"}}, published: &Condition{"status", "COMPLETED"},
-			warnings: []string{"Each row belongs to one listener, and only the externaliser's rows are meant for Kafka. Topic and key are in the event class's @Externalized annotation, not in the table."}},
+			warnings: []string{
+				"Each row belongs to one listener, and only the externaliser's rows are meant for Kafka. " +
+					"Topic and key are in the event class's @Externalized annotation, not in the table.",
+			}},
 		{name: "DotNetCore.CAP", columns: "version name content retries added expiresat statusname",
-			roles:   map[Role]columnPath{Payload: {"content", ".Value"}, Headers: {"content", ".Headers"}, PartitionKey: {"content", ".Headers.cap-kafka-key"}, AggregateID: {"content", ".Headers.cap-msg-id"}, Topic: {"name", ""}, EventType: {}, AggregateType: {}},
+			roles: map[Role]columnPath{
+				Payload: {"content", ".Value"}, Headers: {"content", ".Headers"}, PartitionKey: {"content", ".Headers.cap-kafka-key"},
+				AggregateID: {"content", ".Headers.cap-msg-id"}, Topic: {"name", ""}, EventType: {}, AggregateType: {},
+			},
 			pending: []Condition{{"statusname", "Scheduled"}, {"statusname", "Failed"}}, published: &Condition{"statusname", "Succeeded"},
 			warnings: []string{"Rows in state Delayed or Queued are not published, even when they are due: that is the job of CAP's scheduler."}},
 		{name: "django-outbox-pattern", columns: "version destination body added expiresat retry status headers",
 			pending: []Condition{{"status", "1"}}, published: &Condition{"status", "2"}},
 		{name: "Eventuate Tram", columns: "destination headers payload published creationtime",
-			roles:    map[Role]columnPath{PartitionKey: {"headers", ".PARTITION_ID"}, Headers: {"headers", ""}, AggregateID: {"id", ""}},
-			warnings: []string{"Eventuate's relay combines payload and headers in the record value. walrelay sends the payload as the value and the headers as record headers."}},
+			roles: map[Role]columnPath{PartitionKey: {"headers", ".PARTITION_ID"}, Headers: {"headers", ""}, AggregateID: {"id", ""}},
+			warnings: []string{
+				"Eventuate's relay combines payload and headers in the record value. walrelay sends the payload as the value and the headers as record headers.",
+			}},
 		{name: "sbmt-outbox", columns: "uuid eventname eventkey bucket status options payload errorscount",
 			roles:   map[Role]columnPath{PartitionKey: {"options", ".key"}, AggregateID: {"eventkey", ""}, Headers: {"options", ".headers"}, AggregateType: {}},
 			pending: []Condition{{"status", "0"}}, published: &Condition{"status", "2"}},
@@ -52,7 +60,8 @@ func libraries() []library {
 		{name: "Watermill", columns: "offset uuid createdat payload metadata transactionid", afterPublish: keeps,
 			warnings: []string{"Watermill uses one table per topic: run one relay for each."}},
 		{name: "Debezium's outbox event router", columns: "id aggregatetype aggregateid type payload", afterPublish: deletes, format: "debezium"},
-		{name: "eShop's IntegrationEventLog", columns: "eventid eventtypename state timessent creationtime content", pending: []Condition{{"state", "0"}}, published: &Condition{"state", "2"}},
+		{name: "eShop's IntegrationEventLog", columns: "eventid eventtypename state timessent creationtime content",
+			pending: []Condition{{"state", "0"}}, published: &Condition{"state", "2"}},
 
 		{name: "MassTransit", columns: "outboxid lockid rowversion delivered lastsequencenumber",
 			refused: "it tracks MassTransit's delivery progress: the events are in OutboxMessage"},

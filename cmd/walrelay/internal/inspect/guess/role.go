@@ -39,26 +39,40 @@ type rule struct {
 // type precedes aggregate type because "type" may be either.
 func rules() []rule {
 	return []rule{
-		{PublishedAt, "publishedat publishedon publishedtime publishedonutc publishedatutc datepublished publisheddate publishdate published sentat senton sentonutc sentdate senttime datesent sent " +
-			"dispatchedat dispatchedon dispatched relayedat relayed deliveredat delivereddate delivered emittedat producedat exportedat forwardedat pushedat transmittedat " +
-			"processedat processedon processedonutc processedatutc processeddate processedtime dateprocessed processed handledat completedat completedon completiondate completed " +
+		{PublishedAt, "publishedat publishedon publishedtime publishedonutc publishedatutc datepublished publisheddate " +
+			"publishdate published sentat senton sentonutc sentdate senttime datesent sent " +
+			"dispatchedat dispatchedon dispatched relayedat relayed deliveredat delivereddate delivered " +
+			"emittedat producedat exportedat forwardedat pushedat transmittedat " +
+			"processedat processedon processedonutc processedatutc processeddate processedtime dateprocessed " +
+			"processed handledat completedat completedon completiondate completed " +
 			"finishedat consumedat ackedat acknowledgedat doneat succeededat", Column.fitsPublishedAt},
-		{CreatedAt, "createdat created createdon createdatutc createdonutc createdtime createddate creationtime creationdate createtime createdate datecreated createdtimestamp " +
-			"occurredat occurredon occurredonutc occurred occurredtime occurreddate dateoccurred occuredat occuredon occurrencetime insertedat inserted inserttime insertedon dateadded added addedat " +
-			"raisedat recordedat recordedon storedat registeredat enqueuedat enqueuetime queuedat publicationdate timestamp eventtime eventtimestamp eventdate eventat messagetime " +
+		{CreatedAt, "createdat created createdon createdatutc createdonutc createdtime createddate " +
+			"creationtime creationdate createtime createdate datecreated createdtimestamp " +
+			"occurredat occurredon occurredonutc occurred occurredtime occurreddate dateoccurred occuredat occuredon " +
+			"occurrencetime insertedat inserted inserttime insertedon dateadded added addedat " +
+			"raisedat recordedat recordedon storedat registeredat enqueuedat enqueuetime queuedat publicationdate " +
+			"timestamp eventtime eventtimestamp eventdate eventat messagetime " +
 			"senttime sentat emittedat at time ts datetime", Column.fitsCreatedAt},
-		{Headers, "headers header messageheaders eventheaders kafkaheaders recordheaders headerbag headersjson metadata meta eventmetadata messagemetadata kafkametadata", Column.fitsHeaders},
+		{Headers,
+			"headers header messageheaders eventheaders kafkaheaders recordheaders headerbag headersjson metadata meta eventmetadata messagemetadata kafkametadata",
+			Column.fitsHeaders},
 		{Topic, "topic topicname kafkatopic kafkatopicname destinationtopic targettopic eventtopic messagetopic destination destinationname", Column.fitsTopic},
 		{PartitionKey, "partitionkey kafkakey kafkapartitionkey messagekey recordkey eventkey orderingkey shardingkey shardkey key", Column.fitsKey},
-		{Payload, "payload eventpayload messagepayload payloadjson jsonpayload body messagebody eventbody bodyjson content eventcontent messagecontent eventdata messagedata data serializedevent serializedpayload serializeddata serializedmessage " +
+		{Payload, "payload eventpayload messagepayload payloadjson jsonpayload body messagebody eventbody bodyjson content eventcontent " +
+			"messagecontent eventdata messagedata data serializedevent serializedpayload serializeddata serializedmessage " +
 			"eventjson jsondata datajson json value messagevalue recordvalue kafkavalue kafkapayload contents message event envelope document", Column.fitsPayload},
-		{EventType, "eventtype eventname eventtypename eventkind eventclass payloadtype messagetype messagename messagetypename datatype typename type kind name event messageclass action eventaction operation", Column.fitsTypeName},
-		{AggregateType, "aggregatetype aggregatename aggregatekind aggregate aggregateroottype aggregateroot aggregateclass entitytype entityname entitykind entity resourcetype resource objecttype subjecttype " +
+		{EventType, "eventtype eventname eventtypename eventkind eventclass payloadtype messagetype messagename messagetypename " +
+			"datatype typename type kind name event messageclass action eventaction operation", Column.fitsTypeName},
+		{AggregateType, "aggregatetype aggregatename aggregatekind aggregate aggregateroottype aggregateroot aggregateclass " +
+			"entitytype entityname entitykind entity resourcetype resource objecttype subjecttype " +
 			"streamtype streamcategory modeltype sourcetype ownertype recordtype domain type", Column.fitsTypeName},
-		{AggregateID, "aggregateid aggregateidentifier aggregateuuid aggregatekey aggregaterootid entityid entityuuid entitykey entityidentifier resourceid objectid subjectid " +
-			"streamid modelid sourceid ownerid recordid rootid referenceid refid businesskey aggregate entity", Column.fitsKey},
-		{Attempts, "attempts attemptcount attemptscount numberofattempts retrycount retries retry tries trycount errorscount errorcount retriescount timesattempted deliveryattempts publishattempts", func(c Column) bool { return c.is(integer) }},
-		{Error, "error lasterror errormessage lasterrormessage errorlog errortext errordetails failurereason lastfailure failedreason", func(c Column) bool { return c.is(text) && c.Values == nil }},
+		{AggregateID,
+			"aggregateid aggregateidentifier aggregateuuid aggregatekey aggregaterootid entityid entityuuid entitykey entityidentifier resourceid objectid subjectid " +
+				"streamid modelid sourceid ownerid recordid rootid referenceid refid businesskey aggregate entity", Column.fitsKey},
+		{Attempts, "attempts attemptcount attemptscount numberofattempts retrycount retries retry tries trycount errorscount errorcount " +
+			"retriescount timesattempted deliveryattempts publishattempts", func(c Column) bool { return c.is(integer) }},
+		{Error, "error lasterror errormessage lasterrormessage errorlog errortext errordetails failurereason lastfailure failedreason",
+			func(c Column) bool { return c.is(text) && c.Values == nil }},
 	}
 }
 

@@ -46,7 +46,8 @@ func (w *guesser) settings() {
 func (w *guesser) askForHeaders() {
 	var names []string
 	for _, c := range w.table.Columns {
-		if !w.isMapped(c.Name) && c.is(text, uuid, integer) && oneOf(normalise(c.Name), "traceparent tracestate traceid spanid correlationid causationid conversationid tenantid contenttype schemaversion eventversion payloadrevision") {
+		if !w.isMapped(c.Name) && c.is(text, uuid, integer) && oneOf(normalise(c.Name),
+			"traceparent tracestate traceid spanid correlationid causationid conversationid tenantid contenttype schemaversion eventversion payloadrevision") {
 			names = append(names, c.Name)
 		}
 	}
@@ -92,8 +93,10 @@ func (w *guesser) askForKey() {
 	var values []string
 	for _, c := range w.table.Columns {
 		name := normalise(c.Name)
-		if c.is(uuid, text, integer) && !w.isMapped(c.Name) && !w.table.unique(c.Name) && !c.isSequence() && c.Values == nil && (strings.HasSuffix(name, "id") || strings.HasSuffix(name, "key")) &&
-			!oneOf(name, "lockid conversationid requestid initiatorid inboxmessageid inboxconsumerid outboxid traceid spanid publisherid ownerid version routingkey dedupekey deduplicationkey idempotencykey") {
+		if c.is(uuid, text, integer) && !w.isMapped(c.Name) && !w.table.unique(c.Name) && !c.isSequence() &&
+			c.Values == nil && (strings.HasSuffix(name, "id") || strings.HasSuffix(name, "key")) &&
+			!oneOf(name, "lockid conversationid requestid initiatorid inboxmessageid inboxconsumerid outboxid traceid "+
+				"spanid publisherid ownerid version routingkey dedupekey deduplicationkey idempotencykey") {
 			values = append(values, c.Name)
 		}
 	}
@@ -104,7 +107,8 @@ func (w *guesser) askForKey() {
 
 // stateSettings determines how the table tracks publishing and returns the matching settings.
 func (w *guesser) stateSettings() []Setting {
-	if w.result.PublishedColumn = w.roles[PublishedAt].column; w.result.PublishedColumn != "" {
+	w.result.PublishedColumn = w.roles[PublishedAt].column
+	if w.result.PublishedColumn != "" {
 		w.result.StateColumns = []string{w.result.PublishedColumn}
 	}
 	s, found := w.libraryState()
@@ -208,7 +212,8 @@ func (w *guesser) askAfterPublish(add func(question, name string, values ...stri
 	add(question+" keep leaves them, and needs RELAY_MODE=wal.", "RELAY_AFTER_PUBLISH", "delete", "keep")
 	if w.library.afterPublish == "" && len(times) == 0 {
 		w.problem("no column tracks publishing: add one, or set RELAY_AFTER_PUBLISH",
-			fmt.Sprintf("BEGIN; ALTER TABLE %[1]s ADD COLUMN published_at timestamptz DEFAULT now(); ALTER TABLE %[1]s ALTER COLUMN published_at DROP DEFAULT; COMMIT", w.table.Name.SQL()),
+			fmt.Sprintf("BEGIN; ALTER TABLE %[1]s ADD COLUMN published_at timestamptz DEFAULT now(); ALTER TABLE %[1]s ALTER COLUMN published_at DROP DEFAULT; COMMIT",
+				w.table.Name.SQL()),
 			"needs only a brief lock and no rewrite. Existing rows then count as published")
 	}
 }

@@ -28,9 +28,11 @@ type state struct {
 
 // Common status values, most likely first.
 const (
-	pendingWords = "pending new unsent notsent unpublished notpublished unprocessed notprocessed notdispatched undelivered created ready readytosend readytopublish queued enqueued scheduled " +
+	pendingWords = "pending new unsent notsent unpublished notpublished unprocessed notprocessed notdispatched " +
+		"undelivered created ready readytosend readytopublish queued enqueued scheduled " +
 		"waiting awaiting open initial init initialized initialised todo tosend topublish stored raised registered received started"
-	publishedWords = "published sent delivered dispatched processed completed complete succeeded success successful done finished produced relayed emitted transmitted forwarded acked acknowledged handled consumed closed"
+	publishedWords = "published sent delivered dispatched processed completed complete succeeded success successful done " +
+		"finished produced relayed emitted transmitted forwarded acked acknowledged handled consumed closed"
 )
 
 // Names of boolean or 0/1 columns. flags are true after publishing, invertedFlags before.

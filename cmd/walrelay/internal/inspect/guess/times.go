@@ -6,7 +6,8 @@ import (
 )
 
 // unrelatedTimes are name suffixes of nullable timestamps that do not record publishing.
-const unrelatedTimes = "until retry retryat attemptat tryat expiresat expireat expiry updatedat updatedon modifiedat modifiedon deletedat availableat scheduledat scheduledfor notbefore lockedat claimedat startedat leasedat " +
+const unrelatedTimes = "until retry retryat attemptat tryat expiresat expireat expiry updatedat updatedon modifiedat " +
+	"modifiedon deletedat availableat scheduledat scheduledfor notbefore lockedat claimedat startedat leasedat " +
 	"receivedat errorat failedat"
 
 // unknownTimes returns the unmapped timestamps that could be published_at under an unrecognised

@@ -40,7 +40,8 @@ func (w *guesser) addWarnings() {
 func (w *guesser) warnFilter() {
 	switch {
 	case len(w.result.Pending) > 0:
-		w.warn("Only rows that match OUTBOX_PENDING=%s are published. Check that the application inserts every event in that state.", formatConditions(w.result.Pending...))
+		w.warn("Only rows that match OUTBOX_PENDING=%s are published. Check that the application inserts every event in that state.",
+			formatConditions(w.result.Pending...))
 	case w.result.PublishedColumn != "":
 		w.warn("%s is assumed to be NULL until a row is published. Rows inserted with a value in it are skipped.", w.result.PublishedColumn)
 	}
@@ -73,8 +74,9 @@ func (w *guesser) warnAlternatives() {
 
 // These patterns match normalised column names.
 var (
-	destinationName = regexp.MustCompile(`topic|destination|routing|(queue|channel|exchange|route|target|subject|stream|broker|cluster|transport|endpoint)s?(name|address|url)?$`)
-	dueTimeName     = regexp.MustCompile(`^due|avail|schedul|visible|delay|defer|notbefore|^next|after(utc)?$|^(eta|enqueuetime)$|` +
+	destinationName = regexp.MustCompile(
+		`topic|destination|routing|(queue|channel|exchange|route|target|subject|stream|broker|cluster|transport|endpoint)s?(name|address|url)?$`)
+	dueTimeName = regexp.MustCompile(`^due|avail|schedul|visible|delay|defer|notbefore|^next|after(utc)?$|^(eta|enqueuetime)$|` +
 		`(run|deliver|delivery|publish|send|process|execute|dispatch|fire|release|retry|ready|hold)(at|on|time|date|until)(utc|ms)?$`)
 )
 
