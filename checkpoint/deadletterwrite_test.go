@@ -25,7 +25,8 @@ func (x *table) deadLetter(names ...string) {
 		x.deadLetters = NewDeadLetterBuffer(true)
 	}
 	x.deadLetters.Begin(DeadLetterColumns{ID: "seq", EventID: "uid", Unique: "seq, uid", Names: []string{"seq", "uid", "aggregate_id", "payload"},
-		Values: []string{"(w.o).seq", "(w.o).uid", "(w.o).aggregate_id", "(w.o).payload"}, Key: "(w.o).aggregate_id", Open: `(w.o)."sent at" is null`}, BlockedKeys{}, nil)
+		Values: []string{"(w.o).seq", "(w.o).uid", "(w.o).aggregate_id", "(w.o).payload"},
+		Key:    "(w.o).aggregate_id", Open: `(w.o)."sent at" is null`}, BlockedKeys{}, nil)
 	for _, name := range names {
 		x.deadLetters.Add(x.rows[name].Row, []byte(name), outbox.Position{}, DeadLetter{Reason: Poison, Topic: "t", Err: "because\x00"})
 	}
@@ -113,7 +114,8 @@ func TestCompletedDeadLetterIsRequeued(t *testing.T) {
 	x.exec(x.app, `update "Outbox events" set "sent at" = null where aggregate_id = 'a'; delete from "Outbox events" where aggregate_id = 'b'`)
 	x.deadLetter("a", "b")
 	x.expect([]string{"a", "b"}, Touched, Marked)
-	if got := x.db.Text(t, `select string_agg(letter_key || ' ' || letter || ' ' || (letter_done_at is null), ', ' order by letter) from "Outbox events_dead_letter"`); got != "b 2 false, a 4 true" {
+	got := x.db.Text(t, `select string_agg(letter_key || ' ' || letter || ' ' || (letter_done_at is null), ', ' order by letter) from "Outbox events_dead_letter"`)
+	if got != "b 2 false, a 4 true" {
 		t.Errorf("unexpected dead letters: %s", got)
 	}
 }

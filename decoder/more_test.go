@@ -38,11 +38,15 @@ func TestMore(t *testing.T) {
 		if ev.Published != c.published {
 			t.Errorf("%+v: published is %v", c, ev.Published)
 		}
-		if string(ev.Ref) != "k'1\x00k'1" || string(ev.IDText) != "k'1" || string(ev.AggregateID) != `o"1` || string(ev.Key()) != "7" || string(ev.Payload) != `{"a":  [1]}` ||
+		if string(ev.Ref) != "k'1\x00k'1" || string(ev.IDText) != "k'1" || string(ev.AggregateID) != `o"1` ||
+			string(ev.Key()) != "7" || string(ev.Payload) != `{"a":  [1]}` ||
 			string(ev.Headers) != `{"id": "o\"1", "key": {"of": 7}, "n": 1.50}` || ev.AggregateType != nil {
 			t.Errorf("%q %q %q %q %s %s", ev.Ref, ev.IDText, ev.AggregateID, ev.Key(), ev.Payload, ev.Headers)
 		}
-		want := []outbox.Value{{Text: []byte("order.created"), Type: pgtype.TextOID}, {Type: pgtype.Int4OID}, {Text: []byte("1.50"), Type: pgtype.JSONOID}, {Text: []byte(`\x00ff`), Type: pgtype.ByteaOID}, {Type: pgtype.TextOID}}
+		want := []outbox.Value{
+			{Text: []byte("order.created"), Type: pgtype.TextOID}, {Type: pgtype.Int4OID}, {Text: []byte("1.50"), Type: pgtype.JSONOID},
+			{Text: []byte(`\x00ff`), Type: pgtype.ByteaOID}, {Type: pgtype.TextOID},
+		}
 		if c.bucket != "" {
 			want[1].Text = []byte(c.bucket)
 		}

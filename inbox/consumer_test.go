@@ -74,7 +74,9 @@ func TestConsumer(t *testing.T) {
 		}
 	}
 	run(func(e inbox.Event) bool { return e.ID == "a2" || e.ID == "c1" }, "a1 b1 b2 b3", "a2 a3 c1 c2 orders/0/8 orders/0/9")
-	if got := db.Text(t, `SELECT concat_ws(' ', topic, key, convert_from(payload, 'UTF8'), headers->>'event_type', reason) FROM inbox_dead_letter WHERE event_id = 'a2'`); got != "orders a {} Created event a2 at orders/0/2: no such customer" {
+	got := db.Text(t,
+		`SELECT concat_ws(' ', topic, key, convert_from(payload, 'UTF8'), headers->>'event_type', reason) FROM inbox_dead_letter WHERE event_id = 'a2'`)
+	if got != "orders a {} Created event a2 at orders/0/2: no such customer" {
 		t.Errorf("dead letter: %s", got)
 	}
 	run(func(inbox.Event) bool { return false }, "a1 b1 b2 b3 a2 a3 c1 c2", "orders/0/8 orders/0/9")
@@ -97,7 +99,13 @@ func TestConsumerWithoutInbox(t *testing.T) {
 
 func TestFromRecord(t *testing.T) {
 	for _, header := range []string{"event_id", "id", "ce_id"} {
-		r := &kgo.Record{Topic: "orders", Partition: 2, Offset: 7, Key: []byte("42"), Headers: []kgo.RecordHeader{{Key: header, Value: []byte("e1")}, {Key: header, Value: []byte("theirs")}}}
+		r := &kgo.Record{
+			Topic:     "orders",
+			Partition: 2,
+			Offset:    7,
+			Key:       []byte("42"),
+			Headers:   []kgo.RecordHeader{{Key: header, Value: []byte("e1")}, {Key: header, Value: []byte("theirs")}},
+		}
 		if e := inbox.FromRecord(r); e.ID != "e1" || string(e.Key) != "42" || e.Payload != nil || e.Offset != 7 {
 			t.Errorf("%s: %+v", header, e)
 		}

@@ -154,7 +154,8 @@ func BenchmarkProcess(b *testing.B) {
 	harness.Compare(b, func() error {
 		return pgx.BeginFunc(b.Context(), pool, func(tx pgx.Tx) error {
 			n++
-			done, err := tx.Exec(b.Context(), `INSERT INTO handled (event_id, topic) VALUES ($1, $2) ON CONFLICT DO NOTHING`, fmt.Sprintf("%s%012x", id[:24], n), "orders")
+			done, err := tx.Exec(b.Context(), `INSERT INTO handled (event_id, topic) VALUES ($1, $2) ON CONFLICT DO NOTHING`,
+				fmt.Sprintf("%s%012x", id[:24], n), "orders")
 			if err != nil || done.RowsAffected() == 0 {
 				return err
 			}

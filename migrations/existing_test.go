@@ -36,18 +36,22 @@ func TestAllProblemsAreReportedTogether(t *testing.T) {
 			want: []string{"OUTBOX_COLUMN_EVENT_TYPE", `column "payload"`, `no column "published_at"`},
 		},
 		"text ids": {
-			sql: existingTable + `alter table outbox alter event_id drop default, alter event_id type text, alter id drop identity; alter table outbox alter id type text`,
+			sql: existingTable +
+				`alter table outbox alter event_id drop default, alter event_id type text, alter id drop identity; alter table outbox alter id type text`,
 		},
 		"numeric ids": {
-			sql:  existingTable + `alter table outbox alter id drop identity; alter table outbox alter id type numeric`,
-			want: []string{`ADD COLUMN "row_id" bigint GENERATED ALWAYS AS IDENTITY UNIQUE and set OUTBOX_COLUMN_ID=row_id: existing rows are numbered in physical order`},
+			sql: existingTable + `alter table outbox alter id drop identity; alter table outbox alter id type numeric`,
+			want: []string{
+				`ADD COLUMN "row_id" bigint GENERATED ALWAYS AS IDENTITY UNIQUE and set OUTBOX_COLUMN_ID=row_id: existing rows are numbered in physical order`,
+			},
 		},
 		"renamed published_at": {
 			sql:  existingTable + `alter table outbox rename published_at to sent_at`,
 			want: []string{"set OUTBOX_COLUMN_PUBLISHED_AT=sent_at if that column records when"},
 		},
 		"no index and a mixed-case name": {
-			table: "Shop.Outbox Events", sql: existingTable + `alter table outbox drop constraint outbox_pkey; alter table outbox rename to "Outbox Events"; alter table "Outbox Events" set schema "Shop"`,
+			table: "Shop.Outbox Events", sql: existingTable +
+				`alter table outbox drop constraint outbox_pkey; alter table outbox rename to "Outbox Events"; alter table "Outbox Events" set schema "Shop"`,
 			want: []string{`CREATE UNIQUE INDEX CONCURRENTLY ON "Shop"."Outbox Events" ("id")`},
 		},
 		"view":              {sql: `create view outbox as select 1 as id`, want: []string{"public.outbox is a view"}},

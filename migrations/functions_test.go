@@ -68,14 +68,18 @@ func TestAppendFunction(t *testing.T) {
 			`'Order', '42', 'Created', '{"a": 1}', '{"h": "x"}', 'key', 'topic', '01930000-0000-7000-8000-00000000002a'`,
 		} {
 			id := text(t, service, `outbox_append(`+call+`)`)
-			if got := text(t, owner, `select concat_ws(' ', aggregate_type, aggregate_id, event_type, payload) from outbox where event_id = $1::text::uuid`, id); got != `Order 42 Created {"a": 1}` {
+			got := text(t, owner, `select concat_ws(' ', aggregate_type, aggregate_id, event_type, payload) from outbox where event_id = $1::text::uuid`, id)
+			if got != `Order 42 Created {"a": 1}` {
 				t.Errorf("%s wrote %s", call, got)
 			}
 		}
-		if got := text(t, owner, `select concat_ws(' ', headers, partition_key, topic, event_id) from outbox where topic is not null`); got != `{"h": "x"} key topic 01930000-0000-7000-8000-00000000002a` {
+		if got := text(t, owner,
+			`select concat_ws(' ', headers, partition_key, topic, event_id) `+
+				`from outbox where topic is not null`); got != `{"h": "x"} key topic 01930000-0000-7000-8000-00000000002a` {
 			t.Errorf("the optional arguments were stored as %s", got)
 		}
-		if got := text(t, owner, `select payload is null from outbox where event_id = $1::text::uuid`, text(t, service, `outbox_append('Order', '42', 'Deleted', null)`)); got != "true" {
+		if got := text(t, owner, `select payload is null from outbox where event_id = $1::text::uuid`,
+			text(t, service, `outbox_append('Order', '42', 'Deleted', null)`)); got != "true" {
 			t.Error("a NULL payload was not stored as a tombstone")
 		}
 
@@ -106,7 +110,9 @@ func TestAppendManyFunction(t *testing.T) {
 	if ids != want || len(ids) != 2*36+1 {
 		t.Errorf("the ids are %s; in the table, in its order: %s", ids, want)
 	}
-	if got := text(t, owner, `select string_agg(concat_ws(' ', aggregate_id, event_type, payload, headers, topic, partition_key), '; ' order by id) from outbox`); got != `7 Created {"it's": "\"quoted\""} {"h": "x"}; 7 Deleted t k` {
+	if got := text(t, owner,
+		`select string_agg(concat_ws(' ', aggregate_id, event_type, payload, headers, topic, partition_key), '; ' order by id) `+
+			`from outbox`); got != `7 Created {"it's": "\"quoted\""} {"h": "x"}; 7 Deleted t k` {
 		t.Errorf("stored rows: %s", got)
 	}
 	good := `{"aggregate_type": "a", "aggregate_id": "1", "event_type": "e"}`
@@ -138,7 +144,8 @@ func TestFunctionsFollowTheTable(t *testing.T) {
 	const append = `"Shop"."my ""events_append"`
 	text(t, owner, append+`('Order', 42, 'Created', '{"path": "C:\\x"}')`)
 	text(t, owner, append+`('Order', 42, 'Created', '\x00ff'::bytea)`)
-	if got := text(t, owner, `select string_agg(concat_ws(' ', kind, aggregate_id, encode(payload, 'escape')), '; ' order by nr) from "Shop"."my ""events"`); got != `Order 42 {"path": "C:\\\\x"}; Order 42 \000\377` {
+	got := text(t, owner, `select string_agg(concat_ws(' ', kind, aggregate_id, encode(payload, 'escape')), '; ' order by nr) from "Shop"."my ""events"`)
+	if got != `Order 42 {"path": "C:\\\\x"}; Order 42 \000\377` {
 		t.Errorf("stored rows: %s", got)
 	}
 	refuses(t, owner, `select `+append+`('Order', 42, 'Created', '{}', topic => 't')`, "22023", `topic is given, and "Shop"."my ""events" has no column topic`)
@@ -206,7 +213,8 @@ func TestDeadLetterBlocksKey(t *testing.T) {
 	const deadLetter = `select inbox_set_aside('billing', '%s', 'orders', '42', '{}', '{"h": "x"}', 'no such customer');`
 	exec(t, consumer, strings.ReplaceAll(deadLetter, "%s", "e1"))
 	exec(t, consumer, strings.ReplaceAll(deadLetter, "%s", "e1")) // a second failure
-	refuses(t, consumer, `begin; select inbox_claim('billing', 'e2', 'orders', '42')`, "WR001", "event e2 is blocked: an earlier event of its key is dead-lettered")
+	refuses(t, consumer, `begin; select inbox_claim('billing', 'e2', 'orders', '42')`,
+		"WR001", "event e2 is blocked: an earlier event of its key is dead-lettered")
 	exec(t, consumer, strings.ReplaceAll(deadLetter, "%s", "e2"))
 	exec(t, consumer, `begin; select inbox_claim('billing', 'e3', 'orders', '43'); select inbox_claim('mail', 'e2', 'orders', '42'); commit`)
 	refuses(t, consumer, `begin; select inbox_claim('billing', 'e2', 'orders', '42')`, "WR001", "event e2 is blocked")
@@ -234,7 +242,8 @@ func TestExistingInboxTable(t *testing.T) {
 		t.Errorf("an event that was handled before is %s", got)
 	}
 	exec(t, consumer, `rollback`)
-	if got := text(t, owner, `select string_agg(topic || ' ' || (processed_at > now() - interval '1 day'), '; ' order by event_id) from inbox`); got != "orders true; billing true" {
+	if got := text(t, owner,
+		`select string_agg(topic || ' ' || (processed_at > now() - interval '1 day'), '; ' order by event_id) from inbox`); got != "orders true; billing true" {
 		t.Errorf("the table has %s", got)
 	}
 	if got := text(t, consumer, `inbox_prune('0 s')`); got != "2" {
@@ -248,7 +257,8 @@ func TestExistingInboxTable(t *testing.T) {
 	}
 	exec(t, owner, sql)
 	exec(t, owner, `begin`)
-	if got := text(t, owner, `done_claim('billing', '01930000-0000-7000-8000-00000000002a'::uuid)`) + text(t, owner, `done_claim('billing', '01930000-0000-7000-8000-00000000002A')`); got != "truefalse" {
+	if got := text(t, owner, `done_claim('billing', '01930000-0000-7000-8000-00000000002a'::uuid)`) + text(t, owner,
+		`done_claim('billing', '01930000-0000-7000-8000-00000000002A')`); got != "truefalse" {
 		t.Errorf("the same uuid twice is %s", got)
 	}
 	exec(t, owner, `commit`)

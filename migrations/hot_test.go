@@ -16,7 +16,8 @@ func TestHOTLayout(t *testing.T) {
 				t.Fatalf("HOT=%v: got %v, %v", o.HOT, steps, err)
 			}
 		}
-		db.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'a', 'b', 'c', to_jsonb(repeat('x', n % 500)) FROM generate_series(1, 2000) n")
+		db.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) "+
+			"SELECT 'a', 'b', 'c', to_jsonb(repeat('x', n % 500)) FROM generate_series(1, 2000) n")
 		if n := db.Text(t, "UPDATE outbox SET published_at = now(); SELECT pg_stat_get_xact_tuples_hot_updated('outbox'::regclass)"); n != "2000" {
 			t.Errorf("%s of 2000 updates were HOT", n)
 		}

@@ -187,7 +187,8 @@ func testDailyPartitions(t *testing.T, conn *pgx.Conn, o Options) {
 	exec(t, conn, `alter table `+o.Table.SQL()+` add column size int generated always as (octet_length(payload)) stored, add check (aggregate_type <> '')`)
 	exec(t, conn, table.NewDay(o.Table, o.Columns, days[0].Start.AddDate(0, 0, -1)).SQL())
 	var options int
-	if err := conn.QueryRow(t.Context(), `select count(distinct (c.reloptions, t.reloptions)) from pg_inherits i join pg_class c on c.oid = i.inhrelid join pg_class t on t.oid = c.reltoastrelid
+	if err := conn.QueryRow(t.Context(),
+		`select count(distinct (c.reloptions, t.reloptions)) from pg_inherits i join pg_class c on c.oid = i.inhrelid join pg_class t on t.oid = c.reltoastrelid
 		where i.inhparent = $1::text::regclass`, o.Table.SQL()).Scan(&options); err != nil || options != 1 {
 		t.Errorf("partitions have different autovacuum settings: %d, %v", options, err)
 	}
@@ -226,7 +227,8 @@ func TestPartitionedNeedsOnlyInsertPrivilege(t *testing.T) {
 	exec(t, conn, `create role `+role+`; grant insert on outbox to `+role+`; set role `+role)
 	exec(t, conn, `insert into outbox (aggregate_type, aggregate_id, event_type) values ('a', '1', 'c')`)
 	exec(t, conn, `reset role; drop owned by `+role+`; drop role `+role)
-	if _, err := conn.Exec(t.Context(), `insert into outbox (aggregate_type, aggregate_id, event_type, event_id) select 'a', '1', 'c', event_id from outbox`); err == nil {
+	_, err := conn.Exec(t.Context(), `insert into outbox (aggregate_type, aggregate_id, event_type, event_id) select 'a', '1', 'c', event_id from outbox`)
+	if err == nil {
 		t.Error("an event id was accepted twice in a day")
 	}
 }
@@ -407,10 +409,11 @@ func TestRoleHasLeastPrivilege(t *testing.T) {
 			`select pg_try_advisory_lock(1, 0)`:          true,
 			`select slot_name from pg_replication_slots`: true,
 			// A temporary slot outlives its connection briefly, so each name is unique.
-			fmt.Sprintf(`select pg_create_logical_replication_slot('walrelay_role_test_%d', 'pgoutput', true)`, i):                                                       !polling,
-			`select system_identifier from pg_control_system()`:                                                                                                          true,
-			`select pg_logical_emit_message(true, 'walrelay', 'sweep')`:                                                                                                  true,
-			`insert into walrelay_state (outbox, table_oid, system_id, phase) values ('x', 1, 1, 'polling') on conflict (outbox, shard) do update set phase = 'copying'`: true,
+			fmt.Sprintf(`select pg_create_logical_replication_slot('walrelay_role_test_%d', 'pgoutput', true)`, i): !polling,
+			`select system_identifier from pg_control_system()`:                                                    true,
+			`select pg_logical_emit_message(true, 'walrelay', 'sweep')`:                                            true,
+			`insert into walrelay_state (outbox, table_oid, system_id, phase) ` +
+				`values ('x', 1, 1, 'polling') on conflict (outbox, shard) do update set phase = 'copying'`: true,
 			`select from outbox_dead_letter`: true,
 			`delete from walrelay_state`:     false,
 			`delete from outbox_dead_letter`: mode != "keep",

@@ -31,7 +31,8 @@ func TestInsert(t *testing.T) {
 		{"plain", Config{}, draft, plain, values},
 		{
 			"full", Config{}, full,
-			`INSERT INTO "public"."outbox" ("event_id", "aggregate_type", "aggregate_id", "event_type", "payload", "headers", "partition_key", "topic") VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`,
+			`INSERT INTO "public"."outbox" ("event_id", "aggregate_type", "aggregate_id", "event_type", "payload", "headers", "partition_key", "topic") ` +
+				`VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`,
 			append(values[:5:5], `{"quote":"\"","tenant":"7"}`, "p", "orders"),
 		},
 		{

@@ -20,7 +20,8 @@ import (
 func TestMain(m *testing.M) { os.Exit(harness.Run(m)) }
 
 const table = `CREATE TABLE outbox (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, event_id uuid NOT NULL UNIQUE, aggregate_type text NOT NULL,
-	aggregate_id text NOT NULL, event_type text NOT NULL, payload jsonb, headers jsonb, topic text, partition_key text, created_at timestamptz NOT NULL DEFAULT now())`
+	aggregate_id text NOT NULL, event_type text NOT NULL, payload jsonb, headers jsonb, topic text, ` +
+	`partition_key text, created_at timestamptz NOT NULL DEFAULT now())`
 
 func appender(t testing.TB) *outbox.Appender {
 	t.Helper()
@@ -127,10 +128,13 @@ func TestAppendAll(t *testing.T) {
 			if !slices.Equal(text, written) {
 				t.Errorf("%d ids, %d rows: they are not the same", len(text), len(written))
 			}
-			if got := db.Text(t, `SELECT count(*) || ' ' || count(topic) || ' ' || count(partition_key) || ' ' || count(*) FILTER (WHERE headers = '{"h": "\""}') FROM outbox`); got != "1500 750 750 750" {
+			if got := db.Text(t,
+				`SELECT count(*) || ' ' || count(topic) || ' ' || count(partition_key) || ' ' || count(*) FILTER (WHERE headers = '{"h": "\""}') `+
+					`FROM outbox`); got != "1500 750 750 750" {
 				t.Errorf("rows, topics, keys, headers: %s", got)
 			}
-			if got := db.Text(t, `SELECT count(*) FROM (SELECT (payload->>'n')::int - lag((payload->>'n')::int) OVER (ORDER BY id) AS step FROM outbox) s WHERE step <> 1`); got != "0" {
+			if got := db.Text(t,
+				`SELECT count(*) FROM (SELECT (payload->>'n')::int - lag((payload->>'n')::int) OVER (ORDER BY id) AS step FROM outbox) s WHERE step <> 1`); got != "0" {
 				t.Errorf("%s rows are out of order", got)
 			}
 

@@ -63,11 +63,13 @@ func TestPlanResume(t *testing.T) {
 		{"exactly-once, reconnect", resumeInput{stored: stored("self", 200, 0), previous: previous(running, 400), record: record()}, 300, 0, true},
 		{"exactly-once, restore", resumeInput{stored: stored("other", 150, 0), record: record()}, 150, 0, false},
 		{"exactly-once, state just created", resumeInput{stored: stored("", 0, 0), record: record(stamped(running))}, 100, 200, true},
-		{"exactly-once, record of the first release", resumeInput{stored: stored("", 0, 0), record: record(func(r *checkpoint.Saved) { r.Position.XID = 9 })}, 100, 200, true},
+		{"exactly-once, record of the first release",
+			resumeInput{stored: stored("", 0, 0), record: record(func(r *checkpoint.Saved) { r.Position.XID = 9 })}, 100, 200, true},
 		{"exactly-once without state", resumeInput{previous: previous(running, 400), record: record(stamped(running))}, 100, 200, true},
 		{"exactly-once without state, restart or restore", resumeInput{record: record(stamped(earlier))}, 100, 0, false},
 		{"exactly-once without state, other timeline", resumeInput{record: record(stamped(running), func(r *checkpoint.Saved) { r.Timeline = 2 })}, 100, 0, false},
-		{"exactly-once without state, past the WAL", resumeInput{record: record(stamped(running), func(r *checkpoint.Saved) { r.SetPosition(at(1001)) })}, 100, 0, false},
+		{"exactly-once without state, past the WAL",
+			resumeInput{record: record(stamped(running), func(r *checkpoint.Saved) { r.SetPosition(at(1001)) })}, 100, 0, false},
 		{"exactly-once without state, other publication", resumeInput{record: record(stamped(running), func(r *checkpoint.Saved) {
 			r.SetPosition(outbox.Position{LSN: 200, Ordinal: 3})
 			r.Source++

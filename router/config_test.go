@@ -54,7 +54,8 @@ func TestValidate(t *testing.T) {
 		{"map without =", map[string]string{"ROUTER_TOPIC_MAP": "order"}, []string{`ROUTER_TOPIC_MAP: entry "order" has no '='`}},
 		{"map without key", map[string]string{"ROUTER_TOPIC_MAP": "=orders"}, []string{`key "" is neither`}},
 		{"map key of dots", map[string]string{"ROUTER_TOPIC_MAP": "..=a,order.=b,.created=c"}, []string{`key ".."`, `key "order."`, `key ".created"`}},
-		{"map topic", map[string]string{"ROUTER_TOPIC_MAP": "order=a b,user=,line=" + long + ",x=.."}, []string{`topic "a b" contains ' '`, `topic "" is empty`, "is 250 bytes long", `topic ".." is`}},
+		{"map topic", map[string]string{"ROUTER_TOPIC_MAP": "order=a b,user=,line=" + long + ",x=.."},
+			[]string{`topic "a b" contains ' '`, `topic "" is empty`, "is 250 bytes long", `topic ".." is`}},
 		{"map twice", map[string]string{"ROUTER_TOPIC_MAP": "OrderLine=a,order_line=b"}, []string{`"OrderLine=a" and "order_line=b" are the same key "order-line"`}},
 		{"map event twice", map[string]string{"ROUTER_TOPIC_MAP": "order.OrderCreated.v1=a,Order.created=a"}, []string{`the same key "order.created"`}},
 

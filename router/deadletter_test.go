@@ -10,7 +10,8 @@ import (
 func TestDeadLetterRecord(t *testing.T) {
 	letter := Letter{Reason: "poison", Topic: "order events", Code: "unroutable", Error: "no legal name", Position: "00000001/0000000000000002/00000003"}
 	const fixed = `event_id="00000000-0000-0000-0000-000000000000" event_type="created" aggregate_type="Order" aggregate_id="42" `
-	const noted = `position="00000001/0000000000000002/00000003" dead_letter_reason="poison" dead_letter_topic="order events" dead_letter_code="unroutable" dead_letter_error="no legal name"`
+	const noted = `position="00000001/0000000000000002/00000003" dead_letter_reason="poison" dead_letter_topic="order ` +
+		`events" dead_letter_code="unroutable" dead_letter_error="no legal name"`
 	for _, c := range []struct {
 		name, headers string
 		letter        Letter
@@ -22,7 +23,14 @@ func TestDeadLetterRecord(t *testing.T) {
 		{"without value", `{"traceparent": "00-ab"}`, letter, false, fixed + noted + ` dead_letter_value="omitted"`},
 		{"behind", ``, Letter{Reason: "behind"}, true, fixed + `dead_letter_reason="behind"`},
 	} {
-		ev := outbox.Event{AggregateType: []byte("Order"), AggregateID: []byte("42"), EventType: []byte("created"), PartitionKey: []byte("k"), Payload: []byte(`{"a":  1.0}`), Headers: []byte(c.headers)}
+		ev := outbox.Event{
+			AggregateType: []byte("Order"),
+			AggregateID:   []byte("42"),
+			EventType:     []byte("created"),
+			PartitionKey:  []byte("k"),
+			Payload:       []byte(`{"a":  1.0}`),
+			Headers:       []byte(c.headers),
+		}
 		var rec Record
 		rec.SetAside("dead", &ev, c.letter, c.value)
 		var got []string

@@ -149,10 +149,19 @@ func TestEnvelopeAndConverters(t *testing.T) {
 		{"json", "true", `{"payload":{"a":1},"kind":"x","n":null}`},
 		{"string", "", `Struct{payload={"a": 1},kind=x}`},
 		{"string", "true", `Struct{payload=Struct{a=1},kind=x}`},
-		{"json-schema", "true", `{"schema":{"type":"struct","fields":[{"type":"struct","fields":[{"type":"int32","optional":true,"field":"a"}],"optional":true,"name":"payload","field":"payload"},` +
-			`{"type":"string","optional":true,"field":"kind"},{"type":"int32","optional":true,"field":"n"}],"optional":false,"name":"Order.Value"},"payload":{"payload":{"a":1},"kind":"x","n":null}}`},
+		{"json-schema", "true", `{"schema":{"type":"struct","fields":[{"type":"struct","fields":[{"type":"int32",` +
+			`"optional":true,"field":"a"}],"optional":true,"name":"payload","field":"payload"},` +
+			`{"type":"string","optional":true,"field":"kind"},{"type":"int32","optional":true,"field":"n"}],` +
+			`"optional":false,"name":"Order.Value"},"payload":{"payload":{"a":1},"kind":"x","n":null}}`},
 	} {
-		r := newRouter(t, Config{Format: formatDebezium, KeyConverter: "json", ValueConverter: c.value, ExpandJSON: c.expand, Envelope: "kind,n={number}", Headers: "number"})
+		r := newRouter(t, Config{
+			Format:         formatDebezium,
+			KeyConverter:   "json",
+			ValueConverter: c.value,
+			ExpandJSON:     c.expand,
+			Envelope:       "kind,n={number}",
+			Headers:        "number",
+		})
 		ev := event()
 		ev.Payload, ev.PayloadType = []byte(`{"a": 1}`), pgtype.JSONBOID
 		ev.Columns = []outbox.Value{{Type: pgtype.Int4OID}, {Text: []byte("x"), Type: pgtype.TextOID}} // the columns number and kind
@@ -188,7 +197,8 @@ func TestValidateDebezium(t *testing.T) {
 		{map[string]string{"ROUTER_EXPAND_JSON": "true"}, "ROUTER_EXPAND_JSON requires ROUTER_FORMAT=debezium"},
 		{map[string]string{"ROUTER_FORMAT": "debezium", "ROUTER_VALUE_CONVERTER": "avro"}, `ROUTER_VALUE_CONVERTER: "avro" is unknown: use one of`},
 		{map[string]string{"ROUTER_FORMAT": "debezium", "ROUTER_EXPAND_JSON": "yes"}, `ROUTER_EXPAND_JSON: "yes" is unknown`},
-		{map[string]string{"ROUTER_FORMAT": "debezium", "ROUTER_VALUE_CONVERTER": "bytes", "ROUTER_ENVELOPE": "a"}, "ROUTER_ENVELOPE puts the payload into an object"},
+		{map[string]string{"ROUTER_FORMAT": "debezium", "ROUTER_VALUE_CONVERTER": "bytes", "ROUTER_ENVELOPE": "a"},
+			"ROUTER_ENVELOPE puts the payload into an object"},
 		{map[string]string{"ROUTER_TOPIC_REGEX": "a("}, "ROUTER_TOPIC_REGEX: error parsing regexp"},
 		{map[string]string{"ROUTER_TOPIC_REGEX": "a)(b"}, "ROUTER_TOPIC_REGEX: error parsing regexp"},
 	} {

@@ -16,7 +16,8 @@ import (
 // FuzzRoute checks that Route never panics, returns only valid topics, and does not alias the
 // event.
 func FuzzRoute(f *testing.F) {
-	f.Add("Order", "4711", "order.created.v1", "", "", []byte(`{"n": 1}`), []byte(`{"traceparent": "00-\ud83d\ude00", "a": [1, {"b": null}], "c": null}`), int64(1_790_000_000_123_456), int32(1), uint8(0b0110_0000))
+	f.Add("Order", "4711", "order.created.v1", "", "", []byte(`{"n": 1}`), []byte(`{"traceparent": "00-\ud83d\ude00", "a": [1, {"b": null}], "c": null}`),
+		int64(1_790_000_000_123_456), int32(1), uint8(0b0110_0000))
 	f.Add("Größe", "", "..", "p", "a/b", []byte{}, []byte(`{"a": "\ud800"}`), int64(-1), int32(0), uint8(0))
 	f.Add("HTTPServer", "1", "", "", "..", []byte(nil), []byte(`[]`), int64(0), int32(-1), uint8(0xff))
 	f.Fuzz(func(t *testing.T, aggregate, id, event, partition, topic string, payload, headers []byte, created int64, timeline int32, nulls uint8) {

@@ -28,7 +28,8 @@ func (c *counts) Acked(_ uint64, err error) {
 // offline returns a producer that has metadata for topic t and never connects.
 func offline(tb testing.TB) *Producer {
 	p, err := New(Config{
-		Brokers: []string{"127.0.0.1:1"}, ClientID: "x", Compression: "none", MaxMessageBytes: 1000012, TopicPartitions: -1, TopicReplicationFactor: -1, TransactionalID: "x", TransactionInterval: time.Second,
+		Brokers: []string{"127.0.0.1:1"}, ClientID: "x", Compression: "none", MaxMessageBytes: 1000012, TopicPartitions: -1,
+		TopicReplicationFactor: -1, TransactionalID: "x", TransactionInterval: time.Second,
 	}, prometheus.NewRegistry(), slog.New(slog.DiscardHandler))
 	if err != nil {
 		tb.Fatal(err)

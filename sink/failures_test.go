@@ -66,7 +66,9 @@ func TestRetriableErrorIsLoggedOnceAndCounted(t *testing.T) {
 func TestParseDebugLog(t *testing.T) {
 	r := newFailureStats(nil)
 	r.mu.logged["NOT_LEADER_FOR_PARTITION a.b"], r.mu.logged["REQUEST_TIMED_OUT c"] = true, true
-	r.parseDebugLog("produced", []any{"broker", "1", "to", "a.b[0{0=>7}, 1{retrying@-1,12(NOT_LEADER_FOR_PARTITION: For requests [x] (y))}], c[3{retrying@-1,1(REQUEST_TIMED_OUT: z)}]"})
+	r.parseDebugLog("produced", []any{
+		"broker", "1", "to", "a.b[0{0=>7}, 1{retrying@-1,12(NOT_LEADER_FOR_PARTITION: For requests [x] (y))}], c[3{retrying@-1,1(REQUEST_TIMED_OUT: z)}]",
+	})
 	r.parseDebugLog("wrote Produce v9", []any{"to", "c[3{retrying@-1,1(REQUEST_TIMED_OUT: z)}]"})
 	if r.mu.counts["NOT_LEADER_FOR_PARTITION"] != 1 || r.mu.counts["REQUEST_TIMED_OUT"] != 1 || r.mu.last.Topic != "c" {
 		t.Errorf("%v, last %+v", r.mu.counts, r.mu.last)

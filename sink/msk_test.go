@@ -101,7 +101,8 @@ func TestMSKCredentialChain(t *testing.T) {
 				t.Fatal(err)
 			}
 			sts := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				if r.FormValue("Action") != "AssumeRoleWithWebIdentity" || r.FormValue("WebIdentityToken") != "a-service-account" || r.FormValue("RoleArn") != "arn:aws:iam::1:role/relay" {
+				if r.FormValue("Action") != "AssumeRoleWithWebIdentity" || r.FormValue("WebIdentityToken") != "a-service-account" ||
+					r.FormValue("RoleArn") != "arn:aws:iam::1:role/relay" {
 					t.Errorf("asked for %v", r.Form)
 				}
 				fmt.Fprintf(w, `<AssumeRoleWithWebIdentityResponse><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>AKROLE</AccessKeyId>`+

@@ -85,7 +85,8 @@ func (r *running) refresh(topic string) {
 
 func (r *running) expectRisk(k risk, warnings, topics int) {
 	r.t.Helper()
-	text := map[risk]string{lowMinInSync: "min.insync.replicas is 1", lowMessageLimit: "max.message.bytes is below", partitionsChanged: "partition count changed", pastRetention: "older than its topic's retention"}[k]
+	text := map[risk]string{lowMinInSync: "min.insync.replicas is 1", lowMessageLimit: "max.message.bytes is below",
+		partitionsChanged: "partition count changed", pastRetention: "older than its topic's retention"}[k]
 	if n := strings.Count(r.log.String(), text); n != warnings {
 		r.t.Errorf("%v: logged %d times, want %d", k, n, warnings)
 	}

@@ -15,7 +15,8 @@ import (
 	"walrelay/router"
 )
 
-const orderSchema = `{"type": "object", "required": ["id"], "properties": {"id": {"type": "integer"}, "lines": {"type": "array", "items": {"type": "object", "required": ["sku"]}}}}`
+const orderSchema = `{"type": "object", "required": ["id"], "properties": {"id": {"type": "integer"}, ` +
+	`"lines": {"type": "array", "items": {"type": "object", "required": ["sku"]}}}}`
 
 // registry starts a mock schema registry.
 func registry(t *testing.T) *srfake.Registry {

@@ -52,15 +52,22 @@ func TestSecurityIsValidated(t *testing.T) {
 		"old version":         {tls: TLSConfig{Enabled: true, MinVersion: "1.1"}, want: []string{`KAFKA_TLS_MIN_VERSION: "1.1" is unknown`}},
 		"unknown mechanism":   {sasl: SASLConfig{Mechanism: "plain", Username: "u"}, want: []string{`KAFKA_SASL_MECHANISM: "plain" is unknown: use PLAIN`}},
 		"mechanism alone":     {sasl: SASLConfig{Mechanism: "PLAIN"}, want: []string{"KAFKA_SASL_USERNAME is not set", "KAFKA_SASL_PASSWORD is not set"}},
-		"user alone":          {sasl: SASLConfig{Username: "u", Password: secretOf("x")}, want: []string{"KAFKA_SASL_USERNAME has no effect", "KAFKA_SASL_PASSWORD has no effect"}},
-		"user with a token":   {sasl: SASLConfig{Mechanism: "OAUTHBEARER", Username: "u", OAuth: OAuthConfig{Token: secretOf("x")}}, want: []string{"KAFKA_SASL_USERNAME has no effect with"}},
-		"msk":                 {sasl: SASLConfig{Mechanism: "AWS_MSK_IAM"}},
-		"oauth with nothing":  {sasl: SASLConfig{Mechanism: "OAUTHBEARER"}, want: []string{"KAFKA_SASL_OAUTH_TOKEN_URL is not set"}},
-		"token and url":       {sasl: SASLConfig{Mechanism: "OAUTHBEARER", OAuth: OAuthConfig{Token: secretOf("x"), TokenURL: "https://i/t"}}, want: []string{"are both set"}},
-		"url alone":           {sasl: SASLConfig{Mechanism: "OAUTHBEARER", OAuth: OAuthConfig{TokenURL: "https://i/t"}}, want: []string{"KAFKA_SASL_OAUTH_CLIENT_ID is not set", "KAFKA_SASL_OAUTH_CLIENT_SECRET is not set"}},
-		"password in the url": {sasl: SASLConfig{Mechanism: "OAUTHBEARER", OAuth: OAuthConfig{TokenURL: "https://u:hunter22@i/t", ClientID: "c", ClientSecret: secretOf("x")}}, want: []string{"KAFKA_SASL_OAUTH_TOKEN_URL is not a URL"}},
-		"token with Bearer":   {sasl: SASLConfig{Mechanism: "OAUTHBEARER", OAuth: OAuthConfig{Token: secretOf("Bearer hunter22")}}, want: []string{"KAFKA_SASL_OAUTH_TOKEN contains whitespace"}},
-		"extension":           {sasl: SASLConfig{Mechanism: "OAUTHBEARER", OAuth: OAuthConfig{Token: secretOf("x"), Extensions: map[string]string{"auth": "y"}}}, want: []string{`KAFKA_SASL_OAUTH_EXTENSIONS: "auth"`}},
+		"user alone": {sasl: SASLConfig{Username: "u", Password: secretOf("x")},
+			want: []string{"KAFKA_SASL_USERNAME has no effect", "KAFKA_SASL_PASSWORD has no effect"}},
+		"user with a token": {sasl: SASLConfig{Mechanism: "OAUTHBEARER", Username: "u", OAuth: OAuthConfig{Token: secretOf("x")}},
+			want: []string{"KAFKA_SASL_USERNAME has no effect with"}},
+		"msk":                {sasl: SASLConfig{Mechanism: "AWS_MSK_IAM"}},
+		"oauth with nothing": {sasl: SASLConfig{Mechanism: "OAUTHBEARER"}, want: []string{"KAFKA_SASL_OAUTH_TOKEN_URL is not set"}},
+		"token and url": {sasl: SASLConfig{Mechanism: "OAUTHBEARER", OAuth: OAuthConfig{Token: secretOf("x"), TokenURL: "https://i/t"}},
+			want: []string{"are both set"}},
+		"url alone": {sasl: SASLConfig{Mechanism: "OAUTHBEARER", OAuth: OAuthConfig{TokenURL: "https://i/t"}},
+			want: []string{"KAFKA_SASL_OAUTH_CLIENT_ID is not set", "KAFKA_SASL_OAUTH_CLIENT_SECRET is not set"}},
+		"password in the url": {sasl: SASLConfig{Mechanism: "OAUTHBEARER", OAuth: OAuthConfig{TokenURL: "https://u:hunter22@i/t",
+			ClientID: "c", ClientSecret: secretOf("x")}}, want: []string{"KAFKA_SASL_OAUTH_TOKEN_URL is not a URL"}},
+		"token with Bearer": {sasl: SASLConfig{Mechanism: "OAUTHBEARER", OAuth: OAuthConfig{Token: secretOf("Bearer hunter22")}},
+			want: []string{"KAFKA_SASL_OAUTH_TOKEN contains whitespace"}},
+		"extension": {sasl: SASLConfig{Mechanism: "OAUTHBEARER", OAuth: OAuthConfig{Token: secretOf("x"), Extensions: map[string]string{"auth": "y"}}},
+			want: []string{`KAFKA_SASL_OAUTH_EXTENSIONS: "auth"`}},
 	} {
 		t.Run(strings.ReplaceAll(name, " ", "-"), func(t *testing.T) {
 			errs := append(c.tls.Validate(), c.sasl.Validate()...)
@@ -98,7 +105,9 @@ func TestWarningsAboutClearText(t *testing.T) {
 }
 
 func TestSecretsAreRedacted(t *testing.T) {
-	cfg := Config{SASL: SASLConfig{Mechanism: "PLAIN", Password: secretOf("hunter22"), OAuth: OAuthConfig{Token: secretOf("hunter22"), ClientSecret: secretOf("hunter22")}}}
+	cfg := Config{
+		SASL: SASLConfig{Mechanism: "PLAIN", Password: secretOf("hunter22"), OAuth: OAuthConfig{Token: secretOf("hunter22"), ClientSecret: secretOf("hunter22")}},
+	}
 	var out bytes.Buffer
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%x"} {
 		fmt.Fprintf(&out, verb+"\n", cfg)

@@ -10,7 +10,8 @@ import (
 func TestTopicConfigIsReadAndChecked(t *testing.T) {
 	for text, want := range map[string]TopicConfig{
 		"retention.ms=1000": {{"retention.ms", "1000"}},
-		" retention.ms = 1000 , cleanup.policy=compact,delete,min.insync.replicas=2": {{"retention.ms", "1000"}, {"cleanup.policy", "compact,delete"}, {"min.insync.replicas", "2"}},
+		" retention.ms = 1000 , cleanup.policy=compact,delete,min.insync.replicas=2": {{"retention.ms", "1000"},
+			{"cleanup.policy", "compact,delete"}, {"min.insync.replicas", "2"}},
 		"redpanda.remote.read=true": {{"redpanda.remote.read", "true"}},
 		"retention.ms=-1":           {{"retention.ms", "-1"}},
 	} {

@@ -22,9 +22,11 @@ func runInspect(t *testing.T, db *harness.Database, args ...string) (code int, s
 
 func TestInspect(t *testing.T) {
 	db := harness.Postgres(t).Database(t)
-	db.Exec(t, `CREATE TABLE shop_outbox (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, event_id uuid NOT NULL UNIQUE DEFAULT gen_random_uuid(), aggregate_type text NOT NULL,
+	db.Exec(t, `CREATE TABLE shop_outbox (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, `+
+		`event_id uuid NOT NULL UNIQUE DEFAULT gen_random_uuid(), aggregate_type text NOT NULL,
 		aggregate_id text NOT NULL, kind text NOT NULL, body jsonb NOT NULL, sent_at timestamptz, created_at timestamptz NOT NULL DEFAULT now());
-		INSERT INTO shop_outbox (aggregate_type, aggregate_id, kind, body) SELECT 'Order', i, 'paid', jsonb_build_object('note', repeat(E'a long text with \x1b[31m in it, ', 40)) FROM generate_series(1, 5) i;
+		INSERT INTO shop_outbox (aggregate_type, aggregate_id, kind, body) `+
+		`SELECT 'Order', i, 'paid', jsonb_build_object('note', repeat(E'a long text with \x1b[31m in it, ', 40)) FROM generate_series(1, 5) i;
 		CREATE TABLE mail_outbox (id bigint PRIMARY KEY, letter_type text, letter_id bigint)`)
 	before := db.Text(t, "SELECT count(*) FROM pg_class")
 
@@ -33,7 +35,10 @@ func TestInspect(t *testing.T) {
 	if code != exitOK || stderr != "" {
 		t.Fatalf("exit code %d, stderr %s", code, stderr)
 	}
-	for _, want := range []string{"public.mail_outbox", "not an outbox: no payload column", "sent_at         published at", "5     sent_at=NULL", "OUTBOX_COLUMN_EVENT_TYPE=kind\n", "#RELAY_EXISTING_ROWS=skip\n"} {
+	for _, want := range []string{
+		"public.mail_outbox", "not an outbox: no payload column", "sent_at         published at",
+		"5     sent_at=NULL", "OUTBOX_COLUMN_EVENT_TYPE=kind\n", "#RELAY_EXISTING_ROWS=skip\n",
+	} {
 		if !strings.Contains(stdout, want) {
 			t.Errorf("missing %q:\n%s", want, stdout)
 		}
@@ -60,7 +65,8 @@ func TestInspect(t *testing.T) {
 		Settings []struct{ Name, Value string }
 		Records  []struct{ Topic, Key string }
 	}
-	if err := json.Unmarshal([]byte(stdout), &report); err != nil || code != exitOK || report.Table != "public.shop_outbox" || len(report.Records) != 3 || report.Records[0].Key != "1" {
+	err := json.Unmarshal([]byte(stdout), &report)
+	if err != nil || code != exitOK || report.Table != "public.shop_outbox" || len(report.Records) != 3 || report.Records[0].Key != "1" {
 		t.Errorf("--json: exit code %d, error %v, stderr %s, report %+v", code, err, stderr, report)
 	}
 

@@ -14,9 +14,10 @@ import (
 // omit a safety check. Migrations are exempt: they define the objects and take their own lock.
 func TestSQLHasOneOwner(t *testing.T) {
 	owners := map[string]*regexp.Regexp{
-		"internal/store/leader":     regexp.MustCompile(`pg_(try_)?advisory_|locktype = 'advisory'`),
-		"internal/store/slot":       regexp.MustCompile(`(?i)drop_replication_slot`),
-		"internal/store/state":      regexp.MustCompile(`(FROM|INTO|UPDATE|JOIN) \S*walrelay_state|'walrelay_state'|\b(until_lsn|pause_asked|paused_at)\b|\bshard (=|<|IN) |WHERE outbox =`),
+		"internal/store/leader": regexp.MustCompile(`pg_(try_)?advisory_|locktype = 'advisory'`),
+		"internal/store/slot":   regexp.MustCompile(`(?i)drop_replication_slot`),
+		"internal/store/state": regexp.MustCompile(
+			`(FROM|INTO|UPDATE|JOIN) \S*walrelay_state|'walrelay_state'|\b(until_lsn|pause_asked|paused_at)\b|\bshard (=|<|IN) |WHERE outbox =`),
 		"internal/store/deadletter": regexp.MustCompile(`\bletter_[a-z]`),
 	}
 	found := make(map[string]bool)

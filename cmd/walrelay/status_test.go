@@ -14,7 +14,8 @@ func TestStepLevel(t *testing.T) {
 		from slog.Level
 		step int
 		want slog.Level
-	}{{slog.LevelInfo, 1, slog.LevelDebug}, {slog.LevelDebug, 1, slog.LevelDebug}, {slog.LevelInfo, -1, slog.LevelWarn}, {slog.LevelError, -1, slog.LevelError}, {slog.LevelError, 1, slog.LevelWarn}} {
+	}{{slog.LevelInfo, 1, slog.LevelDebug}, {slog.LevelDebug, 1, slog.LevelDebug}, {slog.LevelInfo, -1, slog.LevelWarn},
+		{slog.LevelError, -1, slog.LevelError}, {slog.LevelError, 1, slog.LevelWarn}} {
 		if got := stepLevel(c.from, c.step); got != c.want {
 			t.Errorf("%v by %d: %v, want %v", c.from, c.step, got, c.want)
 		}
@@ -39,7 +40,10 @@ func TestFinalErrorFollowsLogFormat(t *testing.T) {
 }
 
 func TestEffectiveSettings(t *testing.T) {
-	cfg, _, err := config.Load([]string{"DATABASE_URL=postgres://me:secret@db/shop", "KAFKA_BROKERS=a:1,b:2", "RELAY_MODE=WAL", "KAFKA_SASL_MECHANISM=plain", "KAFKA_SASL_USERNAME=u", "KAFKA_SASL_PASSWORD=hush", "LOG_LEVEL=info"})
+	cfg, _, err := config.Load([]string{
+		"DATABASE_URL=postgres://me:secret@db/shop", "KAFKA_BROKERS=a:1,b:2", "RELAY_MODE=WAL", "KAFKA_SASL_MECHANISM=plain",
+		"KAFKA_SASL_USERNAME=u", "KAFKA_SASL_PASSWORD=hush", "LOG_LEVEL=info",
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -30,7 +30,14 @@ func TestCommandsVerifyTheRelay(t *testing.T) {
 			{"log-level", "billing", server + "shop", exitFailure, "not public.billing"},
 			{"log-level", "", server + "shop", exitOK, "info"},
 		} {
-			env := map[string]string{"HTTP_ADDR": relay.Listener.Addr().String(), "OUTBOX_TABLE": c.table, "DATABASE_URL": c.url, "PGDATABASE": "", "PGHOST": "", "PGSERVICE": ""}
+			env := map[string]string{
+				"HTTP_ADDR":    relay.Listener.Addr().String(),
+				"OUTBOX_TABLE": c.table,
+				"DATABASE_URL": c.url,
+				"PGDATABASE":   "",
+				"PGHOST":       "",
+				"PGSERVICE":    "",
+			}
 			if code, stdout, stderr := call(t, env, c.command); code != c.code || !strings.Contains(stdout+stderr, c.want) {
 				t.Errorf("%s relay, %+v: exit code %d\n%s%s", version, c, code, stdout, stderr)
 			}

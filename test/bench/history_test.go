@@ -29,7 +29,8 @@ func TestHistoryComparesCommits(t *testing.T) {
 			}
 		}
 	}
-	if text, err := os.ReadFile(filepath.Join(folder, "v1.txt")); err != nil || !strings.Contains(string(text), "BenchmarkDrain/walrelay,_keep/TCP 1 100000 rows/s 4.5 cpu-µs/row\n") {
+	if text, err := os.ReadFile(filepath.Join(folder, "v1.txt")); err != nil ||
+		!strings.Contains(string(text), "BenchmarkDrain/walrelay,_keep/TCP 1 100000 rows/s 4.5 cpu-µs/row\n") {
 		t.Errorf("%v: %s", err, text)
 	}
 }

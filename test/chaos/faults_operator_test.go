@@ -123,8 +123,10 @@ func poisonRow(w *world, r *rand.Rand) {
 		what, sql = "too large", `to_jsonb(repeat('x', 1100000)), NULL`
 	}
 	w.inject("poison row", "%s", what)
-	id := w.f.DB.Text(w.t, fmt.Sprintf("INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, topic) SELECT 'Order', 'locked-k%d', 'OrderPlaced', %s RETURNING event_id",
-		r.IntN(keys), sql))
+	id := w.f.DB.Text(w.t,
+		fmt.Sprintf(
+			"INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, topic) SELECT 'Order', 'locked-k%d', 'OrderPlaced', %s RETURNING event_id",
+			r.IntN(keys), sql))
 	w.poison = append(w.poison, id)
 	deadLetters := w.f.Table.DeadLetters().SQL()
 	awaitCount := func(what, count, want string) bool {
@@ -138,11 +140,13 @@ func poisonRow(w *world, r *rand.Rand) {
 		}
 		return err == nil
 	}
-	if !awaitCount("the poison row is dead-lettered and blocks its key", "count(*) FILTER (WHERE event_id = '"+id+"' AND letter_reason = 'poison') || ' ' || (count(*) FILTER (WHERE letter_reason = 'behind') >= 3)", "1 true") {
+	if !awaitCount("the poison row is dead-lettered and blocks its key",
+		"count(*) FILTER (WHERE event_id = '"+id+"' AND letter_reason = 'poison') || ' ' || (count(*) FILTER (WHERE letter_reason = 'behind') >= 3)", "1 true") {
 		return
 	}
 	w.sustain(r, w.between(r, time.Second, 5*time.Second)) // may replace the leader; the key must stay blocked
-	w.f.DB.Exec(w.t, "UPDATE "+deadLetters+" SET letter_request = 'discard' WHERE event_id = '"+id+"'; SELECT pg_notify('walrelay_' || 'outbox'::regclass::oid::bigint || '_ask', '')")
+	w.f.DB.Exec(w.t, "UPDATE "+deadLetters+
+		" SET letter_request = 'discard' WHERE event_id = '"+id+"'; SELECT pg_notify('walrelay_' || 'outbox'::regclass::oid::bigint || '_ask', '')")
 	awaitCount("the blocked rows are published", "count(*)", "0")
 }
 

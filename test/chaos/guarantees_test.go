@@ -220,7 +220,9 @@ func (w *world) report(v checkResult, servers string) {
 	if w.mode == polling {
 		notes[noEarlyAck] = "there is no slot"
 	}
-	for _, guarantee := range []string{delivered, noEarlyAck, ordered, endsWithNewest, boundedDuplicates, faithful, progress, boundedMemory, nothingDropped, harmless, accurateStatus} {
+	for _, guarantee := range []string{
+		delivered, noEarlyAck, ordered, endsWithNewest, boundedDuplicates, faithful, progress, boundedMemory, nothingDropped, harmless, accurateStatus,
+	} {
 		state := "ok"
 		for _, b := range w.mu.broken {
 			if b.guarantee == guarantee {
@@ -231,6 +233,7 @@ func (w *world) report(v checkResult, servers string) {
 		fmt.Fprintf(w.out, "  %-20s %-6s %s\n", guarantee, state, notes[guarantee])
 	}
 	if w.t.Failed() {
-		w.t.Logf("the same schedule again: go test ./test/chaos -v -timeout 1h -chaos.mode=%s -chaos.delivery=%s -chaos.seed=%d -chaos.for=%v", w.mode, w.delivery, w.seed, *duration)
+		w.t.Logf("the same schedule again: go test ./test/chaos -v -timeout 1h -chaos.mode=%s -chaos.delivery=%s -chaos.seed=%d -chaos.for=%v",
+			w.mode, w.delivery, w.seed, *duration)
 	}
 }

@@ -66,7 +66,8 @@ func (w *world) sample(ctx context.Context, conn *pgx.Conn, open []sample) ([]sa
 	var slot pglogrepl.LSN // 0 unless streaming
 	if err := conn.QueryRow(ctx, `SELECT coalesce(max(confirmed_flush_lsn), '0/0')::text FROM pg_replication_slots, walrelay_state
 		WHERE outbox = 'outbox' AND shard = 0 AND slot_name = $1 AND phase = 'streaming'
-		  AND (SELECT snapshot::json ->> 'open' FROM walrelay_state WHERE outbox = 'outbox' AND shard = 65537) IS DISTINCT FROM 'true'`, w.f.Slot).Scan(&slot); err != nil {
+		  AND (SELECT snapshot::json ->> 'open' FROM walrelay_state WHERE outbox = 'outbox' AND shard = 65537) IS DISTINCT FROM 'true'`,
+		w.f.Slot).Scan(&slot); err != nil {
 		return nil, err
 	}
 	for len(open) > 0 && open[0].lsn <= slot {

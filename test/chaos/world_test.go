@@ -295,8 +295,10 @@ func (w *world) marked(events []*event) (all []*event) {
 	for i, e := range events {
 		ids[i] = strconv.FormatInt(e.RowID, 10)
 	}
-	text := w.f.DB.Text(w.t, fmt.Sprintf("SELECT ',' || coalesce(string_agg(id::text, ','), '') || ',' FROM outbox WHERE published_at < clock_timestamp() - interval '%d s' AND id IN (%s)",
-		readLimit/time.Second, strings.Join(ids, ",")))
+	text := w.f.DB.Text(w.t,
+		fmt.Sprintf(
+			"SELECT ',' || coalesce(string_agg(id::text, ','), '') || ',' FROM outbox WHERE published_at < clock_timestamp() - interval '%d s' AND id IN (%s)",
+			readLimit/time.Second, strings.Join(ids, ",")))
 	for i, e := range events {
 		if strings.Contains(text, ","+ids[i]+",") {
 			all = append(all, e)
@@ -314,7 +316,9 @@ func (w *world) confirmed(ctx context.Context) bool {
 	written := w.f.DB.Text(w.t, "SELECT pg_current_wal_lsn()")
 	err := until(ctx, "the slot has confirmed "+written, func() (bool, string) {
 		w.checkRunning()
-		slot := w.f.DB.Text(w.t, fmt.Sprintf("SELECT coalesce((SELECT (confirmed_flush_lsn >= '%s' AND phase = 'streaming') || ' ' || confirmed_flush_lsn || ' ' || phase FROM pg_replication_slots, walrelay_state WHERE outbox = 'outbox' AND shard = 0 AND slot_name = '%s'), 'no slot')", written, w.f.Slot))
+		slot := w.f.DB.Text(w.t,
+			fmt.Sprintf("SELECT coalesce((SELECT (confirmed_flush_lsn >= '%s' AND phase = 'streaming') || ' ' || confirmed_flush_lsn || ' ' || phase "+
+				"FROM pg_replication_slots, walrelay_state WHERE outbox = 'outbox' AND shard = 0 AND slot_name = '%s'), 'no slot')", written, w.f.Slot))
 		return strings.HasPrefix(slot, "t"), slot
 	})
 	if err != nil {

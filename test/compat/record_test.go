@@ -117,14 +117,16 @@ func (s scenario) record(t *testing.T, db *harness.Database, kafka *harness.Clus
 	if err := worker.Put(ctx, s.name, all); err != nil {
 		t.Fatal(err)
 	}
-	db.Eventually(ctx, t, "1", "SELECT count(*) FROM pg_replication_slots JOIN pg_stat_replication ON pid = active_pid WHERE state = 'streaming' AND slot_name = '"+slot+"'")
+	db.Eventually(ctx, t,
+		"1", "SELECT count(*) FROM pg_replication_slots JOIN pg_stat_replication ON pid = active_pid WHERE state = 'streaming' AND slot_name = '"+slot+"'")
 	conn := db.Connect(t)
 	if _, err := conn.Exec(ctx, "SET timezone = 'UTC'"); err != nil {
 		t.Fatal(err)
 	}
 	for i, payload := range s.payloads {
 		l := line{Config: s.name, Table: columns, Connector: connector, Statement: fmt.Sprintf(
-			"insert into %s values ('7b000000-0000-4000-8000-%012d', '%s', 'book-%[2]d', 'Borrowed', %[4]s::%s, %[2]d, true, timestamptz '2025-03-01 09:30Z' + %[2]d * interval '0.25 s', '2025-02-15 08:00:01.5')",
+			"insert into %s values ('7b000000-0000-4000-8000-%012d', '%s', 'book-%[2]d', 'Borrowed', %[4]s::%s, %[2]d, "+
+				"true, timestamptz '2025-03-01 09:30Z' + %[2]d * interval '0.25 s', '2025-02-15 08:00:01.5')",
 			table, i, s.name, payload, s.payloadType)}
 		if err := conn.QueryRow(ctx, l.Statement+" returning row_to_json("+table+"), payload::text").Scan(&l.Row, &l.Payload); err != nil {
 			t.Fatal(err)

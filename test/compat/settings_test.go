@@ -11,7 +11,8 @@ import (
 
 // ignoredProperties matches the properties that do not affect the record of an insert.
 var ignoredProperties = regexp.MustCompile(`^(name|connector\.class|tasks\.max|plugin\.name|topic\.prefix|predicates|transforms|tombstones\.on\.delete|` +
-	`(predicates|database|slot|publication|snapshot|heartbeat|schema|table|column|errors|lsn|status|xmin|offset|max|poll|retriable|provide|skipped|signal|notification|producer|replica)\..*|` +
+	`(predicates|database|slot|publication|snapshot|heartbeat|schema|table|column|errors|lsn|status|xmin|` +
+	`offset|max|poll|retriable|provide|skipped|signal|notification|producer|replica)\..*|` +
 	`EventRouter\.(type|predicate|negate|table\.op\.invalid\.behavior|tracing\..*|debug\..*))$`)
 
 // unknownProperty reports a connector property with no known equivalent in the relay.

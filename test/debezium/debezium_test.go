@@ -24,7 +24,8 @@ func TestConnectorReadsTheURL(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, want := range map[string]string{
-		"database.hostname": "db.example", "database.port": "5433", "database.user": "relay", "database.password": "s@fe", "database.dbname": "shop", "topic.prefix": "x", "slot.name": "s",
+		"database.hostname": "db.example", "database.port": "5433", "database.user": "relay", "database.password": "s@fe",
+		"database.dbname": "shop", "topic.prefix": "x", "slot.name": "s",
 	} {
 		if got[name] != want {
 			t.Errorf("%s=%q, want %q", name, got[name], want)

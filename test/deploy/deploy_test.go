@@ -71,7 +71,8 @@ func metrics(t *testing.T) map[string]bool {
 	// These three are registered by cmd/walrelay.
 	n := names{prometheus.NewRegistry(), map[string]bool{"walrelay_build_info": true, "walrelay_pipeline_failed": true, "process_resident_memory_bytes": true}}
 	nowhere := func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed }
-	r, err := relay.New(relay.Options{Dial: nowhere, KafkaOpts: []kgo.Opt{kgo.Dialer(nowhere)}, Database: cfg.Database.URL, Outbox: cfg.Outbox, Replication: cfg.Replication, Polling: cfg.Polling, Router: cfg.Router,
+	r, err := relay.New(relay.Options{Dial: nowhere, KafkaOpts: []kgo.Opt{kgo.Dialer(nowhere)}, Database: cfg.Database.URL,
+		Outbox: cfg.Outbox, Replication: cfg.Replication, Polling: cfg.Polling, Router: cfg.Router,
 		Kafka: cfg.Kafka, Relay: cfg.Relay, Registry: n, Log: slog.New(slog.NewTextHandler(io.Discard, nil))})
 	if err != nil {
 		t.Fatal(err)
@@ -154,7 +155,11 @@ func TestRules(t *testing.T) {
 	if err != nil {
 		harness.Skip(t, "promtool test rules", "promtool is not on PATH: Debian has it in package prometheus")
 	}
-	for _, args := range [][]string{{"check", "rules", rules}, {"check", "config", "../../deploy/prometheus/prometheus.yaml"}, {"test", "rules", "../../deploy/prometheus/walrelay.test.yaml"}} {
+	for _, args := range [][]string{
+		{"check", "rules", rules},
+		{"check", "config", "../../deploy/prometheus/prometheus.yaml"},
+		{"test", "rules", "../../deploy/prometheus/walrelay.test.yaml"},
+	} {
 		if out, err := exec.CommandContext(t.Context(), promtool, args...).CombinedOutput(); err != nil {
 			t.Errorf("promtool %s: %v\n%s", strings.Join(args, " "), err, out)
 		}

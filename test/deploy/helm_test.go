@@ -117,7 +117,8 @@ func TestChartAddsSidecarsAndCABundle(t *testing.T) {
 			if at(sidecar, "name") != "proxy" || at(sidecar, "restartPolicy") != "Always" {
 				t.Errorf("%s of %s: the first init container is %v, want the sidecar", kind, values, sidecar)
 			}
-			if at(mount, "mountPath") != "/etc/walrelay/ca" || at(mount, "name") != at(pod, "volumes", 2, "name") || at(pod, "volumes", 2, "configMap", "name") != "rds" {
+			if at(mount, "mountPath") != "/etc/walrelay/ca" || at(mount, "name") != at(pod, "volumes", 2, "name") ||
+				at(pod, "volumes", 2, "configMap", "name") != "rds" {
 				t.Errorf("%s of %s: the CA bundle is not mounted: %v", kind, values, pod)
 			}
 		}
@@ -152,7 +153,8 @@ func TestAPIServerAcceptsChart(t *testing.T) {
 	mustRun(t, cluster, "kubectl", "create", "-f", crds+"servicemonitors.yaml", "-f", crds+"prometheusrules.yaml", "-f", write(t, t.TempDir()+"/namespace.yaml",
 		"apiVersion: v1\nkind: Namespace\nmetadata: {name: shop, labels: {pod-security.kubernetes.io/warn: restricted}}"))
 	validate := func(manifests string) error {
-		_, err := run(t, cluster, "kubectl", "create", "--dry-run=server", "--validate=strict", "--warnings-as-errors", "-f", write(t, t.TempDir()+"/all.yaml", manifests))
+		_, err := run(t, cluster, "kubectl", "create", "--dry-run=server", "--validate=strict",
+			"--warnings-as-errors", "-f", write(t, t.TempDir()+"/all.yaml", manifests))
 		return err
 	}
 	plain, all := read(t, kubernetes), mustRun(t, "", "helm", "template", "shop", chart, "-f", allFeatures)

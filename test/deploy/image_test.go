@@ -136,7 +136,9 @@ func TestImageRelays(t *testing.T) {
 // The build needs no file that .dockerignore excludes.
 func TestBuildContextIsComplete(t *testing.T) {
 	ignored := strings.Fields(read(t, "../../.dockerignore"))
-	out, err := exec.CommandContext(t.Context(), "go", "list", "-deps", "-f", "{{if .Module}}{{if .Module.Main}}{{$d := .Dir}}{{range .GoFiles}}{{$d}}/{{.}}\n{{end}}{{range .EmbedFiles}}{{$d}}/{{.}}\n{{end}}{{end}}{{end}}", "walrelay/cmd/walrelay").Output()
+	out, err := exec.CommandContext(t.Context(),
+		"go", "list", "-deps", "-f", "{{if .Module}}{{if .Module.Main}}{{$d := .Dir}}{{range .GoFiles}}{{$d}}/{{.}}\n"+
+			"{{end}}{{range .EmbedFiles}}{{$d}}/{{.}}\n{{end}}{{end}}{{end}}", "walrelay/cmd/walrelay").Output()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -183,8 +183,9 @@ func TestKubernetes(t *testing.T) {
 	}
 	label := fmt.Sprint(at(pods, "metadata", "labels"))
 	for what, selector := range map[string]any{
-		"Deployment": at(kinds["Deployment"], "spec", "selector", "matchLabels"), "PodDisruptionBudget": at(kinds["PodDisruptionBudget"], "spec", "selector", "matchLabels"),
-		"NetworkPolicy": at(kinds["NetworkPolicy"], "spec", "podSelector", "matchLabels"), "Service": at(kinds["Service"], "spec", "selector"),
+		"Deployment":          at(kinds["Deployment"], "spec", "selector", "matchLabels"),
+		"PodDisruptionBudget": at(kinds["PodDisruptionBudget"], "spec", "selector", "matchLabels"),
+		"NetworkPolicy":       at(kinds["NetworkPolicy"], "spec", "podSelector", "matchLabels"), "Service": at(kinds["Service"], "spec", "selector"),
 	} {
 		if fmt.Sprint(selector) != label {
 			t.Errorf("%s selects %v, and the pods have %s", what, selector, label)

@@ -80,8 +80,10 @@ func write(t *testing.T, db *harness.Database, aggregate string) orders {
 	go func() {
 		n := 0
 		for ; ctx.Err() == nil; n++ {
-			if _, err := conn.Exec(context.WithoutCancel(ctx), `INSERT INTO outbox_events (aggregate_type, aggregate_id, event_type, payload) VALUES ($1, $2, 'created', $3)`,
-				aggregate, strconv.Itoa(n%10), fmt.Sprintf(`{"n": %d}`, n)); err != nil {
+			_, err := conn.Exec(context.WithoutCancel(ctx),
+				`INSERT INTO outbox_events (aggregate_type, aggregate_id, event_type, payload) VALUES ($1, $2, 'created', $3)`,
+				aggregate, strconv.Itoa(n%10), fmt.Sprintf(`{"n": %d}`, n))
+			if err != nil {
 				t.Error(err)
 				break
 			}
@@ -101,7 +103,8 @@ func oldTable(t *testing.T, db *harness.Database, aggregate string) {
 		t.Fatal(pollingPage + " has no table")
 	}
 	db.Exec(t, table)
-	db.Exec(t, `INSERT INTO outbox_events (aggregate_type, aggregate_id, event_type, payload, status) SELECT '`+aggregate+`', 'failed ' || n, 'created', '{"n": 0}', 'FAILED' FROM generate_series(1, 20) n`)
+	db.Exec(t, `INSERT INTO outbox_events (aggregate_type, aggregate_id, event_type, payload, status) SELECT '`+
+		aggregate+`', 'failed ' || n, 'created', '{"n": 0}', 'FAILED' FROM generate_series(1, 20) n`)
 }
 
 // topicStats summarizes the records on a topic.
@@ -112,7 +115,8 @@ type topicStats struct {
 }
 
 func (a topicStats) String() string {
-	return fmt.Sprintf("%d events, %d missing; %d records by the worker, %d by the relay; %d came again, %d behind a later one of their key", a.events, a.missing, a.polled, a.relayed, a.repeated, a.swapped)
+	return fmt.Sprintf("%d events, %d missing; %d records by the worker, %d by the relay; %d came again, %d behind a later one of their key",
+		a.events, a.missing, a.polled, a.relayed, a.repeated, a.swapped)
 }
 
 func readTopicStats(t *testing.T, kafka *harness.Cluster, topic string, events int) topicStats {
@@ -209,7 +213,8 @@ func withConcurrentWorker(t *testing.T, kafka *harness.Cluster) {
 		t.Fatal(err)
 	}
 	at := []string{"DATABASE_URL=" + db.URL(), "KAFKA_BROKERS=" + kafka.Brokers()}
-	environ := append(slices.Clone(at), "REPLICATION_SLOT="+db.Name, "HTTP_ADDR=127.0.0.1:0", "LOG_FORMAT=json", "OUTBOX_TABLE=outbox_events", "OUTBOX_COLUMN_PUBLISHED_AT=processed_at",
+	environ := append(slices.Clone(at), "REPLICATION_SLOT="+db.Name, "HTTP_ADDR=127.0.0.1:0", "LOG_FORMAT=json",
+		"OUTBOX_TABLE=outbox_events", "OUTBOX_COLUMN_PUBLISHED_AT=processed_at",
 		"OUTBOX_PENDING=status=PENDING", "OUTBOX_PUBLISHED=status=SENT", "ROUTER_TOPIC=events.{aggregate_type}", "ROUTER_HEADERS=message-id={event_id}")
 	if up := fixture.Command(t, environ, "migrate", "up"); up.Code(t) != 0 {
 		t.Fatal(up.Log())

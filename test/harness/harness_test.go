@@ -85,7 +85,8 @@ func TestCleanupDropsDatabase(t *testing.T) {
 			}
 			db.Exec(t, "CREATE TABLE x (n int)")
 			db.Exec(t, "BEGIN; INSERT INTO x VALUES (1); PREPARE TRANSACTION '"+slot+"'")
-			if got := db.Text(t, "SELECT current_setting('server_version_num')::int / 10000"); got != strings.TrimPrefix(t.Name()[strings.LastIndex(t.Name(), "postgres-"):], "postgres-")[:2] {
+			got := db.Text(t, "SELECT current_setting('server_version_num')::int / 10000")
+			if got != strings.TrimPrefix(t.Name()[strings.LastIndex(t.Name(), "postgres-"):], "postgres-")[:2] {
 				t.Errorf("major %s in %s", got, t.Name())
 			}
 			db.Eventually(within(t, 5*time.Second), t, "1", "SELECT count(*) FROM pg_prepared_xacts WHERE database = current_database()")

@@ -177,7 +177,8 @@ func TestViolationMessage(t *testing.T) {
 		s.until("commit")
 		s.status(txn.End, txn.End)
 		v := r.srv.Checker().Violations()
-		want := fmt.Sprintf(`guarantee "no early ack" is violated by 10.0.0.9 at 00:00:00.000000: status flush=%s covers transaction %d (commit %s, end %s), but event %s (row 1) of it is not resolved`,
+		want := fmt.Sprintf(`guarantee "no early ack" is violated by 10.0.0.9 at 00:00:00.000000: `+
+			`status flush=%s covers transaction %d (commit %s, end %s), but event %s (row 1) of it is not resolved`,
 			txn.End, txn.XID, txn.Final, txn.End, txn.Rows()[0].EventID)
 		if len(v) != 1 || v[0].String() != want {
 			r.t.Errorf("got  %v\nwant %s", v, want)

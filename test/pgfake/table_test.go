@@ -53,7 +53,8 @@ func TestSettleModel(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
-		if _, err := conn.Exec(ctx, "/* walrelay:test-settle-0 */ SELECT $1::bigint[], $2::uuid[]", []int64{}, []string{}); !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := conn.Exec(ctx, "/* walrelay:test-settle-0 */ SELECT $1::bigint[], $2::uuid[]",
+			[]int64{}, []string{}); !errors.Is(err, context.DeadlineExceeded) {
 			r.t.Errorf("cancelled: %v", err)
 		}
 		r.srv.UnlockTable()

@@ -85,7 +85,8 @@ func releasePlan(setup Setup, rows int, more ...Step) Plan {
 func TestReleaseDoesNotDelayOtherTopics(t *testing.T) {
 	eachDiverting(t, func(t *testing.T, setup Setup) {
 		setup.BatchRows = 5
-		r := run(t, releasePlan(setup, 1000, Step{9 * time.Second, SlowKafka{20 * time.Millisecond, 5 * time.Second}}, Step{14 * time.Second, othersFlow{time.Second}}))
+		r := run(t,
+			releasePlan(setup, 1000, Step{9 * time.Second, SlowKafka{20 * time.Millisecond, 5 * time.Second}}, Step{14 * time.Second, othersFlow{time.Second}}))
 		if len(r.Violations) > 0 || r.Duplicates > 0 {
 			t.Fatalf("%d duplicates; %v\n%s", r.Duplicates, r.Violations, r.Log)
 		}

@@ -26,7 +26,10 @@ func TestPlannedExactlyOnce(t *testing.T) {
 		return Step{at, Write{Seed: uint64(at), Rows: 5, Keys: 2, Poison: what}}
 	}
 	among := []Step{few(3990 * time.Millisecond), poison(4*time.Second, Unroutable), few(4050 * time.Millisecond), few(4200 * time.Millisecond)}
-	retried := []Step{{2 * time.Second, Write{Seed: 3, Rows: 5, Keys: 1, Poison: Unroutable}}, {3 * time.Second, Write{Seed: 4, Rows: 5, Keys: 1}}, {4 * time.Second, review{}}, few(4050 * time.Millisecond), few(4200 * time.Millisecond)}
+	retried := []Step{
+		{2 * time.Second, Write{Seed: 3, Rows: 5, Keys: 1, Poison: Unroutable}}, {3 * time.Second, Write{Seed: 4, Rows: 5, Keys: 1}},
+		{4 * time.Second, review{}}, few(4050 * time.Millisecond), few(4200 * time.Millisecond),
+	}
 	crashes := []Action{Kill{0, time.Second}, Terminate{Replication: true}, Terminate{Replication: false}, Outage{-1, 3 * time.Second}}
 	for _, c := range []struct {
 		name  string
@@ -37,22 +40,28 @@ func TestPlannedExactlyOnce(t *testing.T) {
 	}{
 		{"a large transaction is published in part", exact(plain(checkpoint.Mark)), []Step{{4 * time.Second, large}},
 			[]Action{Kill{0, time.Second}, Terminate{Replication: true}, Outage{-1, 3 * time.Second}}, 4 * time.Second},
-		{"rows are locked, and cannot be marked", exact(withStateTable(relay.Polling)), []Step{few(3900 * time.Millisecond), {3950 * time.Millisecond, LockRows{3, 6 * time.Second}}, few(4 * time.Second)},
+		{"rows are locked, and cannot be marked", exact(withStateTable(relay.Polling)),
+			[]Step{few(3900 * time.Millisecond), {3950 * time.Millisecond, LockRows{3, 6 * time.Second}}, few(4 * time.Second)},
 			[]Action{Kill{0, time.Second}}, 4 * time.Second},
 		{"the slot is dropped", exact(withStateTable(relay.Auto)), []Step{few(4 * time.Second), {4050 * time.Millisecond, DropSlot{}}, few(4100 * time.Millisecond)},
 			[]Action{Kill{0, time.Second}}, 4 * time.Second},
-		{"rows are published from the table, and the slot reverts to its saved LSN", swept, []Step{few(3 * time.Second), {3900 * time.Millisecond, Unpublish{300 * time.Millisecond}}, few(4 * time.Second)},
+		{"rows are published from the table, and the slot reverts to its saved LSN", swept,
+			[]Step{few(3 * time.Second), {3900 * time.Millisecond, Unpublish{300 * time.Millisecond}}, few(4 * time.Second)},
 			[]Action{Crash{time.Second, 0}}, 8800 * time.Millisecond},
 		{"the response to a commit is lost", exact(plain(checkpoint.Delete)), []Step{few(4 * time.Second), few(4100 * time.Millisecond)},
-			[]Action{RequestError{kmsg.EndTxn, kerr.UnknownServerError, 1, time.Second}, RequestError{kmsg.EndTxn, kerr.ProducerFenced, 1, time.Second}}, 4 * time.Second},
+			[]Action{RequestError{kmsg.EndTxn, kerr.UnknownServerError, 1, time.Second},
+				RequestError{kmsg.EndTxn, kerr.ProducerFenced, 1, time.Second}}, 4 * time.Second},
 		{"a row is dead-lettered", deadLettering(plain(checkpoint.Mark)), among, crashes, 4 * time.Second},
 		{"a row is dead-lettered, and settled rows are deleted", deadLettering(plain(checkpoint.Delete)), among, crashes[:1], 4 * time.Second},
 		{"a row is dead-lettered in polling mode", deadLettering(withStateTable(relay.Polling)), among, crashes, 4 * time.Second},
-		{"rows are dead-lettered while they are locked", deadLettering(withStateTable(relay.Auto)), append([]Step{{4 * time.Second, LockRows{5, 400 * time.Millisecond}}}, among...), []Action{DropSlot{}, crashes[0]}, 4 * time.Second},
-		{"a broker rejects a row", deadLettering(plain(checkpoint.Mark)), []Step{poison(4*time.Second, Refused), few(4050 * time.Millisecond), few(4200 * time.Millisecond)}, crashes[:1], 4 * time.Second},
+		{"rows are dead-lettered while they are locked", deadLettering(withStateTable(relay.Auto)),
+			append([]Step{{4 * time.Second, LockRows{5, 400 * time.Millisecond}}}, among...), []Action{DropSlot{}, crashes[0]}, 4 * time.Second},
+		{"a broker rejects a row", deadLettering(plain(checkpoint.Mark)),
+			[]Step{poison(4*time.Second, Refused), few(4050 * time.Millisecond), few(4200 * time.Millisecond)}, crashes[:1], 4 * time.Second},
 		{"rows that were dead-lettered are published", deadLettering(plain(checkpoint.Mark)), retried, crashes, 5300 * time.Millisecond},
 		{"rows that were dead-lettered are published in polling mode", deadLettering(withStateTable(relay.Polling)), retried, crashes, 4400 * time.Millisecond},
-		{"dead letters are published while their rows are locked", deadLettering(withStateTable(relay.Polling)), append([]Step{{3001 * time.Millisecond, LockRows{5, 6 * time.Second}}}, retried...), crashes[:1], 4400 * time.Millisecond},
+		{"dead letters are published while their rows are locked", deadLettering(withStateTable(relay.Polling)),
+			append([]Step{{3001 * time.Millisecond, LockRows{5, 6 * time.Second}}}, retried...), crashes[:1], 4400 * time.Millisecond},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()

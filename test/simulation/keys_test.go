@@ -10,7 +10,10 @@ import (
 // A session starts by validating OUTBOX_PENDING and OUTBOX_PUBLISHED on the server. Losing the
 // connection then must cause a reconnect, not a configuration error.
 func TestConnectionsEndWhileTheStatusIsRead(t *testing.T) {
-	p := Plan{Setup: plain(checkpoint.Mark), Steps: append(every(3*time.Second, 60*time.Second, 731*time.Millisecond, Terminate{}), few(time.Second), few(65*time.Second))}
+	p := Plan{
+		Setup: plain(checkpoint.Mark),
+		Steps: append(every(3*time.Second, 60*time.Second, 731*time.Millisecond, Terminate{}), few(time.Second), few(65*time.Second)),
+	}
 	p.Setup.Delay, p.Setup.Shape = 30*time.Millisecond, Shape{Status: true}
 	p.Steps = sorted(p.Steps)
 	r := run(t, p)

@@ -68,16 +68,21 @@ func TestClosedTopic(t *testing.T) {
 		return s
 	}
 	for name, setup := range map[string]Setup{
-		"wal": deadLettering(withStateTable(relay.WAL)), "polling": deadLettering(withStateTable(relay.Polling)), "delete": deadLettering(plain(checkpoint.Delete)), "halt": plain(checkpoint.Mark),
+		"wal": deadLettering(withStateTable(relay.WAL)), "polling": deadLettering(withStateTable(relay.Polling)),
+		"delete": deadLettering(plain(checkpoint.Delete)), "halt": plain(checkpoint.Mark),
 	} {
 		for _, exists := range []bool{false, true} {
 			for what, steps := range map[string][]Step{
-				"in time":                      {{0, CloseTopic{closed, exists, 40 * time.Second, true}}, write(time.Second, 1), write(5*time.Second, 2), write(30*time.Second, 3)},
-				"timed out":                    {{0, CloseTopic{closed, exists, 100 * time.Second, false}}, write(time.Second, 1), write(30*time.Second, 2), write(70*time.Second, 3)},
-				"SIGTERM":                      {{0, CloseTopic{closed, exists, 40 * time.Second, true}}, write(time.Second, 1), {8 * time.Second, Term{0, time.Minute, time.Second}}, write(10*time.Second, 2)},
-				"the stream breaks":            {{0, CloseTopic{closed, exists, 40 * time.Second, true}}, write(time.Second, 1), {8 * time.Second, Terminate{Replication: true}}, write(10*time.Second, 2)},
-				"a process is killed":          {{0, CloseTopic{closed, exists, 40 * time.Second, true}}, write(time.Second, 1), {8 * time.Second, Kill{0, time.Second}}, write(10*time.Second, 2)},
-				"Kafka is unavailable as well": {{0, CloseTopic{closed, exists, 40 * time.Second, false}}, write(time.Second, 1), {8 * time.Second, Outage{-1, 10 * time.Second}}, write(10*time.Second, 2)},
+				"in time":   {{0, CloseTopic{closed, exists, 40 * time.Second, true}}, write(time.Second, 1), write(5*time.Second, 2), write(30*time.Second, 3)},
+				"timed out": {{0, CloseTopic{closed, exists, 100 * time.Second, false}}, write(time.Second, 1), write(30*time.Second, 2), write(70*time.Second, 3)},
+				"SIGTERM": {{0, CloseTopic{closed, exists, 40 * time.Second, true}}, write(time.Second, 1),
+					{8 * time.Second, Term{0, time.Minute, time.Second}}, write(10*time.Second, 2)},
+				"the stream breaks": {{0, CloseTopic{closed, exists, 40 * time.Second, true}}, write(time.Second, 1),
+					{8 * time.Second, Terminate{Replication: true}}, write(10*time.Second, 2)},
+				"a process is killed": {{0, CloseTopic{closed, exists, 40 * time.Second, true}},
+					write(time.Second, 1), {8 * time.Second, Kill{0, time.Second}}, write(10*time.Second, 2)},
+				"Kafka is unavailable as well": {{0, CloseTopic{closed, exists, 40 * time.Second, false}}, write(time.Second, 1),
+					{8 * time.Second, Outage{-1, 10 * time.Second}}, write(10*time.Second, 2)},
 			} {
 				p := Plan{Setup: setup, Steps: steps}
 				t.Run(fmt.Sprintf("%s/%s/exists=%v", name, what, exists), func(t *testing.T) {

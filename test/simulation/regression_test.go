@@ -140,22 +140,24 @@ func TestRegressions(t *testing.T) {
 			{7103 * time.Millisecond, Write{Seed: 2, Rows: 1, Keys: 3, Delete: true}},
 			{7105 * time.Millisecond, Write{Seed: 3, Rows: 2, Keys: 3, Size: 1300}},
 		}},
-		"a backup is restored that has the last row which proves a checkpoint, and other transactions come before that checkpoint": {Setup: exact(checkpoint.Keep), Steps: []Step{
-			{time.Second, Write{Seed: 1, Rows: 3, Keys: 3}},
-			{3 * time.Second, Write{Seed: 2, Rows: 3, Keys: 3}},
-			{6 * time.Second, Write{Seed: 4, Rows: 9, Keys: 3, Size: 1300}},
-			{7200 * time.Millisecond, Terminate{Replication: true}},
-			{7400 * time.Millisecond, Write{Seed: 5, Rows: 1, Keys: 3}},
-			{7600 * time.Millisecond, Restore{2 * time.Second, 1300 * time.Millisecond}},
-			{8 * time.Second, Write{Seed: 6, Rows: 3, Keys: 3}},
-			{8 * time.Second, Write{Seed: 7, Rows: 50, Keys: 3, Size: 1300}}, // the WAL passes the old checkpoint before the relay reconnects
-		}},
-		"a session begins after the checkpoint on Kafka, rewrites it when its own rows are settled, and PostgreSQL crashes": {Setup: exact(checkpoint.Mark), Steps: []Step{
-			{2 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1}},
-			{10 * time.Second, ProduceError{kerr.InvalidRecord, 0, 1500 * time.Millisecond}},
-			{11 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1}},
-			{13700 * time.Millisecond, Crash{1500 * time.Millisecond, 600 * time.Millisecond}},
-		}},
+		"a backup is restored that has the last row which proves a checkpoint, and other transactions come before that checkpoint": {Setup: exact(checkpoint.Keep),
+			Steps: []Step{
+				{time.Second, Write{Seed: 1, Rows: 3, Keys: 3}},
+				{3 * time.Second, Write{Seed: 2, Rows: 3, Keys: 3}},
+				{6 * time.Second, Write{Seed: 4, Rows: 9, Keys: 3, Size: 1300}},
+				{7200 * time.Millisecond, Terminate{Replication: true}},
+				{7400 * time.Millisecond, Write{Seed: 5, Rows: 1, Keys: 3}},
+				{7600 * time.Millisecond, Restore{2 * time.Second, 1300 * time.Millisecond}},
+				{8 * time.Second, Write{Seed: 6, Rows: 3, Keys: 3}},
+				{8 * time.Second, Write{Seed: 7, Rows: 50, Keys: 3, Size: 1300}}, // the WAL passes the old checkpoint before the relay reconnects
+			}},
+		"a session begins after the checkpoint on Kafka, rewrites it when its own rows are settled, and PostgreSQL crashes": {Setup: exact(checkpoint.Mark),
+			Steps: []Step{
+				{2 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1}},
+				{10 * time.Second, ProduceError{kerr.InvalidRecord, 0, 1500 * time.Millisecond}},
+				{11 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1}},
+				{13700 * time.Millisecond, Crash{1500 * time.Millisecond, 600 * time.Millisecond}},
+			}},
 		"a backup is restored that lacks rows which were published after one that is dead-lettered": {Setup: withDeadLetters, Steps: []Step{
 			{1500 * time.Millisecond, Write{Seed: 5, Rows: 3, Keys: 3}},
 			{1999 * time.Millisecond, Write{Seed: 77, Rows: 5, Keys: 2, Poison: Unroutable}},

@@ -29,14 +29,15 @@ func TestResumeState(t *testing.T) {
 			Step{at + 2*ms, Write{Seed: seed + 1, Rows: 1, Keys: 1, Only: key}}) // often produced just as the rejection arrives
 	}
 	scenarios := []resumeCase{
-		{name: "another relay redelivers the first events of a key and crashes, and the former leader takes over", in: paired(havingState(settling(streams()))), steps: []Step{
-			{time.Second, Write{Seed: 1, Rows: 1, Keys: 1}},
-			{time.Second, LockRows{1, 25 * time.Second}},                                   // prevents confirmation of later rows
-			{2 * time.Second, Write{Seed: 2, Rows: 500, Size: 12 << 10, Keys: 1, Only: 1}}, // more bytes than a relay may have in flight at once
-			{4 * time.Second, Refuse{kerr.NotEnoughReplicas, 2, 20, 0, 9 * time.Second}},
-			{4 * time.Second, Unplug{0, 8 * time.Second}},
-			{11 * time.Second, Kill{1, 20 * time.Second}},
-		}},
+		{name: "another relay redelivers the first events of a key and crashes, and the former leader takes over",
+			in: paired(havingState(settling(streams()))), steps: []Step{
+				{time.Second, Write{Seed: 1, Rows: 1, Keys: 1}},
+				{time.Second, LockRows{1, 25 * time.Second}},                                   // prevents confirmation of later rows
+				{2 * time.Second, Write{Seed: 2, Rows: 500, Size: 12 << 10, Keys: 1, Only: 1}}, // more bytes than a relay may have in flight at once
+				{4 * time.Second, Refuse{kerr.NotEnoughReplicas, 2, 20, 0, 9 * time.Second}},
+				{4 * time.Second, Unplug{0, 8 * time.Second}},
+				{11 * time.Second, Kill{1, 20 * time.Second}},
+			}},
 		{name: "a broker rejects an event and accepts the next one of its key", in: all, steps: steps([]Step{warm}, rejected)},
 		{name: "a broker rejects a row, and the relay crashes before its dead letter is written", in: withDeadLetters(all), steps: []Step{warm,
 			{4 * time.Second, LockTable{3 * time.Second}},
@@ -61,7 +62,8 @@ func TestResumeState(t *testing.T) {
 		{name: "a relay is killed, and the next one a moment after its start", in: all, steps: steps([]Step{warm,
 			{5003 * ms, Kill{0, time.Second}}, {6020 * ms, Kill{0, time.Second}}, {7050 * ms, Kill{0, time.Second}}}, load(4*time.Second, 8*time.Second, 50*ms))},
 		{name: "a commit record begins exactly where the slot has confirmed the WAL", in: all, steps: []Step{warm,
-			{2 * time.Second, adjoin{Write{Seed: 2, Rows: 3, Keys: 3}, 18 * time.Second}}, few(3 * time.Second), {19900 * ms, Kill{0, time.Second}}, few(24 * time.Second),
+			{2 * time.Second, adjoin{Write{Seed: 2, Rows: 3, Keys: 3}, 18 * time.Second}}, few(3 * time.Second),
+			{19900 * ms, Kill{0, time.Second}}, few(24 * time.Second),
 		}},
 		{name: "walrelay_state is locked for an hour", in: havingState(all), steps: []Step{warm,
 			{2 * time.Second, LockState{time.Hour}}, few(3 * time.Second), {4 * time.Second, Kill{0, time.Second}}, few(4500 * ms), few(9 * time.Second),
@@ -73,26 +75,34 @@ func TestResumeState(t *testing.T) {
 		}},
 		{name: "published rows are locked for a long time, and the relay crashes", in: append(exactly(streams()), exactly(tables())...), steps: []Step{warm,
 			{4 * time.Second, Write{Seed: 2, Rows: 3, Keys: 3}}, {4 * time.Second, LockRows{9, 40 * time.Second}}, few(5 * time.Second),
-			{6 * time.Second, Kill{0, time.Second}}, few(6500 * ms), {15 * time.Second, Terminate{Replication: false}}, few(16 * time.Second), {20 * time.Second, Terminate{Replication: true}}, few(25 * time.Second),
+			{6 * time.Second, Kill{0, time.Second}}, few(6500 * ms), {15 * time.Second, Terminate{Replication: false}},
+			few(16 * time.Second), {20 * time.Second, Terminate{Replication: true}}, few(25 * time.Second),
 		}},
 		{name: "published rows are invisible for a long time, and the relay crashes", in: all, steps: []Step{warm,
 			{4 * time.Second, Write{Seed: 2, Rows: 3, Keys: 3, How: Hidden, Late: 40 * time.Second}}, few(5 * time.Second),
-			{6 * time.Second, Kill{0, time.Second}}, few(6500 * ms), {15 * time.Second, Terminate{Replication: false}}, few(16 * time.Second), {20 * time.Second, Terminate{Replication: true}}, few(25 * time.Second),
+			{6 * time.Second, Kill{0, time.Second}}, few(6500 * ms), {15 * time.Second, Terminate{Replication: false}},
+			few(16 * time.Second), {20 * time.Second, Terminate{Replication: true}}, few(25 * time.Second),
 		}},
 		{name: "a relay is idle", in: slices.Concat(all, tables()), steps: []Step{warm, few(2 * time.Second), {30 * time.Second, expectIdle{10 * time.Minute}}}},
 		{name: "sessions keep failing inside a large transaction", in: all, steps: steps([]Step{warm,
 			{3 * time.Second, SlowKafka{100 * ms, 2 * time.Minute}}, {4 * time.Second, Write{Seed: 2, Rows: 10_000, Keys: 50}}, {90 * time.Second, flowing{}}},
 			every(5*time.Second, 90*time.Second, 2*time.Second, Terminate{Replication: true}))},
-		{name: "a relay crashes inside a transaction that is larger than its window, after settling all received rows", in: exactly(streams()), steps: []Step{warm, // seed 710722
+		// seed 710722
+		{name: "a relay crashes inside a transaction that is larger than its window, after settling all received rows", in: exactly(streams()), steps: []Step{warm,
 			{2 * time.Second, starve{17_500, Kill{0, time.Second}}}, {2 * time.Second, Write{Seed: 2, Rows: 20_000, Keys: 50}},
 		}},
 		{name: "an application deletes its rows at once", in: slices.Concat(withDeadLetters(all), tables(), exactly(tables())), steps: []Step{warm,
-			{4 * time.Second, Write{Seed: 2, Rows: 20, Keys: 5, Delete: true}}, few(4100 * ms), {4100 * ms, Erase{9}}, {4110 * ms, Write{Seed: 3, Rows: 20, Keys: 5, Delete: true}},
-			{4150 * ms, Kill{0, time.Second}}, {4200 * ms, Write{Seed: 4, Rows: 20, Keys: 5, Delete: true}}, few(4200 * ms), {8 * time.Second, Crash{time.Second, 0}}, few(12 * time.Second),
+			{4 * time.Second, Write{Seed: 2, Rows: 20, Keys: 5, Delete: true}}, few(4100 * ms),
+			{4100 * ms, Erase{9}}, {4110 * ms, Write{Seed: 3, Rows: 20, Keys: 5, Delete: true}},
+			{4150 * ms, Kill{0, time.Second}}, {4200 * ms, Write{Seed: 4, Rows: 20, Keys: 5, Delete: true}},
+			few(4200 * ms), {8 * time.Second, Crash{time.Second, 0}}, few(12 * time.Second),
 		}},
-		{name: "transactions are open or invisible while the relay switches from polling to streaming", in: slices.Concat(autoSetups(), exactly(autoSetups())), steps: steps([]Step{warm},
-			every(0, 8*time.Second, 700*ms, Write{Rows: 3, Keys: 3, How: Hidden}), every(350*ms, 8*time.Second, 700*ms, Write{Rows: 3, Keys: 3, How: Slow}), load(0, 8*time.Second, 50*ms))},
-		{name: "dead letters are discarded and published, and relay and PostgreSQL crash one after the other", in: withDeadLetters(exactly(streams())), steps: []Step{ // seed 91266682
+		{name: "transactions are open or invisible while the relay switches from polling to streaming",
+			in: slices.Concat(autoSetups(), exactly(autoSetups())), steps: steps([]Step{warm},
+				every(0, 8*time.Second, 700*ms, Write{Rows: 3, Keys: 3, How: Hidden}),
+				every(350*ms, 8*time.Second, 700*ms, Write{Rows: 3, Keys: 3, How: Slow}), load(0, 8*time.Second, 50*ms))},
+		// seed 91266682
+		{name: "dead letters are discarded and published, and relay and PostgreSQL crash one after the other", in: withDeadLetters(exactly(streams())), steps: []Step{
 			{2000 * ms, Write{Seed: 95700052475906, Rows: 1, Keys: 8, Size: 30, Poison: Unreadable}},
 			{4616 * ms, Write{Seed: 95700052475907, Rows: 18, Keys: 6, Size: 59, Poison: Unroutable, Delete: true}},
 			{5014 * ms, review{}},
@@ -103,7 +113,8 @@ func TestResumeState(t *testing.T) {
 			{time.Second, Write{Seed: 1, Rows: 1, Keys: 1}}, {1500 * ms, Kill{0, 10 * time.Second}}, {5 * time.Second, Restore{4200 * ms, 300 * ms}},
 			{7 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1}}, {8 * time.Second, Promote{Down: 300 * ms}},
 		}},
-		{name: "relays are given another publication", in: all, steps: steps([]Step{warm, {5003 * ms, Rename{Publication: "other"}}, {5003 * ms, Kill{0, time.Second}}}, load(4*time.Second, 7*time.Second, 50*ms))},
+		{name: "relays are given another publication", in: all,
+			steps: steps([]Step{warm, {5003 * ms, Rename{Publication: "other"}}, {5003 * ms, Kill{0, time.Second}}}, load(4*time.Second, 7*time.Second, 50*ms))},
 		{name: "relays are given another slot", in: keeping(all), steps: steps([]Step{warm,
 			{4503 * ms, Rename{Slot: "other"}}, {5003 * ms, Kill{0, time.Second}}}, load(4*time.Second, 7*time.Second, 50*ms))},
 	}
@@ -128,15 +139,17 @@ func TestResumeState(t *testing.T) {
 		restored, dies := []Step{{c.at, Restore{0, 500 * ms}}}, []Step{{c.at, Kill{0, 700 * ms}}}
 		scenarios = append(scenarios,
 			resumeCase{name: c.name, in: all, steps: steps(busy, restored)},
-			resumeCase{name: c.name + ", and the slot stays active for a while", in: all, steps: steps(busy, restored, []Step{{c.at + 510*ms, HoldSlot{5 * time.Second}}})}, // seed 710404
+			resumeCase{name: c.name + ", and the slot stays active for a while", in: all,
+				steps: steps(busy, restored, []Step{{c.at + 510*ms, HoldSlot{5 * time.Second}}})}, // seed 710404
 			resumeCase{name: c.name + ", and the relay crashes", in: streams(), steps: steps(busy, restored, dies)},
 			resumeCase{name: c.name + ", and the relay crashes", in: exactly(streams()), steps: steps(busy, restored, dies)},
 			resumeCase{name: c.name + ", after a dead letter", in: withDeadLetters(all), steps: steps(busy, poison, restored)})
 	}
 	// Regression for seed 91269139. The race occurs in a few percent of runs, so use -count=20.
 	for after := 4100 * ms; after < 5*time.Second; after += 50 * ms {
-		scenarios = append(scenarios, resumeCase{name: fmt.Sprintf("the lock is lost %v after rows began to wait for their copy, and another relay leads", after), in: far(autoSetups()[:1]), steps: []Step{
-			{0, Write{Seed: 1, Rows: 50, Keys: 5}}, {time.Second, between{Write{Seed: 2, Rows: 300, Keys: 5}, after, Terminate{Replication: true}}}}})
+		scenarios = append(scenarios, resumeCase{name: fmt.Sprintf("the lock is lost %v after rows began to wait for their copy, and another relay leads", after),
+			in: far(autoSetups()[:1]), steps: []Step{
+				{0, Write{Seed: 1, Rows: 50, Keys: 5}}, {time.Second, between{Write{Seed: 2, Rows: 300, Keys: 5}, after, Terminate{Replication: true}}}}})
 	}
 	for _, h := range scenarios {
 		for _, setup := range h.in {
@@ -165,7 +178,13 @@ func TestFailoverLosesUpdates(t *testing.T) {
 	for _, setup := range slices.Concat(havingState(settling(streams())), exactly(settling(streams()))) {
 		t.Run(short(setup), func(t *testing.T) {
 			t.Parallel()
-			r := run(t, Plan{Setup: setup, Steps: []Step{few(time.Second), few(4 * time.Second), {4070 * time.Millisecond, Housekeeping{}}, {4080 * time.Millisecond, Promote{Down: time.Second / 2, Bare: true}}, few(8 * time.Second)}})
+			r := run(t, Plan{
+				Setup: setup,
+				Steps: []Step{
+					few(time.Second), few(4 * time.Second), {4070 * time.Millisecond, Housekeeping{}},
+					{4080 * time.Millisecond, Promote{Down: time.Second / 2, Bare: true}}, few(8 * time.Second),
+				},
+			})
 			if len(r.Violations) > 0 || r.Unsettled > 0 || setup.Exact && setup.State && r.Duplicates > 0 {
 				t.Fatalf("%v; %d rows are published and not settled\n%s\n%s", r.Violations, r.Unsettled, r.Plan, r.Log)
 			}

@@ -76,7 +76,8 @@ func TestAllProblemsAreReportedByVariable(t *testing.T) {
 func TestRequiredVariables(t *testing.T) {
 	_, _, err := Load(nil)
 	text := err.Error()
-	if strings.Count(text, "\n") != 1 || !strings.Contains(text, "DATABASE_URL (or DATABASE_URL_FILE) is not set") || !strings.Contains(text, "KAFKA_BROKERS is not set") {
+	if strings.Count(text, "\n") != 1 || !strings.Contains(text, "DATABASE_URL (or DATABASE_URL_FILE) is not set") ||
+		!strings.Contains(text, "KAFKA_BROKERS is not set") {
 		t.Errorf("got %s", text)
 	}
 }
@@ -103,7 +104,8 @@ func TestLibpqVariables(t *testing.T) {
 }
 
 func TestUnknownVariables(t *testing.T) {
-	_, warnings, err := Load(minimalEnv("OUTBOX_DB=shop", "RELAY_ENV=prod", "KAFKA_HOME=/opt/kafka", "KAFKA_HEAP_OPTS=-Xmx1g", "HTTP_PROXY=http://proxy:3128", "LOG_DIR=/var/log",
+	_, warnings, err := Load(minimalEnv("OUTBOX_DB=shop", "RELAY_ENV=prod", "KAFKA_HOME=/opt/kafka",
+		"KAFKA_HEAP_OPTS=-Xmx1g", "HTTP_PROXY=http://proxy:3128", "LOG_DIR=/var/log",
 		"OUTBOX_SERVICE_HOST=10.0.0.1", "OUTBOX_SERVICE_PORT_HTTP=80", "OUTBOX_PORT=tcp://10.0.0.1:80", "RELAY_PORT_80_TCP_ADDR=10.0.0.1",
 		"KAFKA_PORT_9092_TCP=tcp://10.0.0.1:9092", "DATABASE_NAME=shop"))
 	if err != nil {
@@ -125,7 +127,8 @@ func TestUnknownVariables(t *testing.T) {
 			t.Errorf("%s: %v", typo, err)
 		}
 	}
-	if _, warnings, err := Load(minimalEnv("KAKFA_CLIENT_ID=x", "SMTP_ADDR=x")); err != nil || len(warnings) != 1 || !strings.Contains(warnings[0], "KAFKA_CLIENT_ID") {
+	if _, warnings, err := Load(minimalEnv("KAKFA_CLIENT_ID=x", "SMTP_ADDR=x")); err != nil ||
+		len(warnings) != 1 || !strings.Contains(warnings[0], "KAFKA_CLIENT_ID") {
 		t.Errorf("misspelt prefix: %q, %v", warnings, err)
 	}
 }
@@ -142,7 +145,8 @@ func TestSecretsFromFiles(t *testing.T) {
 	if _, _, err := Load(minimalEnv("DATABASE_URL_FILE=" + path)); err == nil || !strings.Contains(err.Error(), "both set") {
 		t.Errorf("both: %v", err)
 	}
-	if _, _, err := Load([]string{"DATABASE_URL_FILE=" + path + "x", "KAFKA_BROKERS=k:9092"}); err == nil || !strings.Contains(err.Error(), "DATABASE_URL_FILE: the file cannot be read") {
+	if _, _, err := Load([]string{"DATABASE_URL_FILE=" + path + "x", "KAFKA_BROKERS=k:9092"}); err == nil ||
+		!strings.Contains(err.Error(), "DATABASE_URL_FILE: the file cannot be read") {
 		t.Errorf("missing: %v", err)
 	}
 }

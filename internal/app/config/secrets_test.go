@@ -9,10 +9,13 @@ import (
 // Whichever setting receives a password, errors, warnings and displayed values never reveal it.
 func TestNoSettingLeaksAPassword(t *testing.T) {
 	for _, s := range Settings() {
-		names, values := []string{s.Name}, []string{"kafka://u:XYZZY,PLUGH@h:1", "u:XYZZY/PLUGH@h:1", "u:XYZZY=PLUGH@h:1", "XYZZYPLUGH@h:1", "u:XYZZY\"PLUGH@h:1", "u:XYZZYplugh@h:1"}
+		names, values := []string{s.Name}, []string{
+			"kafka://u:XYZZY,PLUGH@h:1", "u:XYZZY/PLUGH@h:1", "u:XYZZY=PLUGH@h:1", "XYZZYPLUGH@h:1", "u:XYZZY\"PLUGH@h:1", "u:XYZZYplugh@h:1",
+		}
 		if s.Secret {
 			names = append(names, s.Name+"_FILE")
-			values = append(values, "XYZZYPLUGH", "postgres://u:XYZZY@PLUGH@h:port/shop", "postgres://u:XYZZY@h/shop?sslmode=PLUGH", "XYZZY PLUGH=XYZZY", "\"XYZZY\nPLUGH\"")
+			values = append(values, "XYZZYPLUGH", "postgres://u:XYZZY@PLUGH@h:port/shop",
+				"postgres://u:XYZZY@h/shop?sslmode=PLUGH", "XYZZY PLUGH=XYZZY", "\"XYZZY\nPLUGH\"")
 		}
 		for _, name := range names {
 			for _, value := range values {

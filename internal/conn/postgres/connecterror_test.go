@@ -29,12 +29,16 @@ func TestConnectErrors(t *testing.T) {
 	}{
 		"closed port":                   {nil, "sslmode=disable", false, []string{"connection refused", "check host, port and sslmode"}},
 		"closed port with TLS fallback": {nil, "sslmode=prefer", false, []string{"(connection refused)"}},
-		"another protocol":              {func(conn net.Conn) { _, _ = conn.Write([]byte("HTTP/1.1 400 Bad Request\r\n\r\n")) }, "sslmode=disable", false, []string{"check host, port"}},
-		"a server without TLS":          {func(conn net.Conn) { _, _ = conn.Write([]byte("N")) }, "sslmode=verify-full", false, []string{"refused TLS", "sslmode"}},
-		"no CONNECT":                    {refuse("42501", "permission denied for database"), "sslmode=disable", true, []string{`may not connect to database "shop"`, `GRANT CONNECT ON DATABASE "shop" TO "relay"`}},
-		"a pooler without a server":     {refuse("08P01", "server login has been failing"), "sslmode=disable", false, []string{"server login has been failing"}},
-		"a server that is full":         {refuse("53300", "sorry, too many clients already"), "sslmode=disable", false, []string{"too many clients"}},
-		"an unknown parameter":          {refuse("42704", "unrecognized configuration parameter"), "sslmode=disable", true, []string{"remove the parameter from DATABASE_URL"}},
+		"another protocol": {func(conn net.Conn) {
+			_, _ = conn.Write([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))
+		}, "sslmode=disable", false, []string{"check host, port"}},
+		"a server without TLS": {func(conn net.Conn) { _, _ = conn.Write([]byte("N")) }, "sslmode=verify-full", false, []string{"refused TLS", "sslmode"}},
+		"no CONNECT": {refuse("42501", "permission denied for database"), "sslmode=disable", true,
+			[]string{`may not connect to database "shop"`, `GRANT CONNECT ON DATABASE "shop" TO "relay"`}},
+		"a pooler without a server": {refuse("08P01", "server login has been failing"), "sslmode=disable", false, []string{"server login has been failing"}},
+		"a server that is full":     {refuse("53300", "sorry, too many clients already"), "sslmode=disable", false, []string{"too many clients"}},
+		"an unknown parameter": {refuse("42704", "unrecognized configuration parameter"),
+			"sslmode=disable", true, []string{"remove the parameter from DATABASE_URL"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			listener, err := net.Listen("tcp", "127.0.0.1:0")

@@ -49,7 +49,13 @@ func newTestCopier(t *testing.T, refuses func(batch []byte) bool) (*copier, *kgo
 	if err := env.ParseWithOptions(&cfg, env.Options{Environment: given}); err != nil {
 		t.Fatal(err)
 	}
-	c, err := newCopier(Options{DeadLetterTopic: "dead", Kafka: cfg, IsLeader: func() bool { return false }, Registry: prometheus.NewRegistry(), Log: slog.New(slog.DiscardHandler)})
+	c, err := newCopier(Options{
+		DeadLetterTopic: "dead",
+		Kafka:           cfg,
+		IsLeader:        func() bool { return false },
+		Registry:        prometheus.NewRegistry(),
+		Log:             slog.New(slog.DiscardHandler),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -71,14 +77,17 @@ func newTestCopier(t *testing.T, refuses func(batch []byte) bool) (*copier, *kgo
 }
 
 func newPendingCopy(key, payload string) *pendingCopy {
-	return &pendingCopy{row: &deadletter.Copy{Event: outbox.Event{AggregateID: []byte(key), Payload: []byte(payload)}, Cause: router.Letter{Reason: "poison"}, HasValue: true}}
+	return &pendingCopy{
+		row: &deadletter.Copy{Event: outbox.Event{AggregateID: []byte(key), Payload: []byte(payload)}, Cause: router.Letter{Reason: "poison"}, HasValue: true},
+	}
 }
 
 // A rejected copy is retried without its value and then skipped. Neither blocks other copies.
 func TestCopiesThatKafkaRefuses(t *testing.T) {
 	c, reader := newTestCopier(t, func(batch []byte) bool { return strings.Contains(string(batch), "refused") })
 	copies := []*pendingCopy{
-		newPendingCopy("a", "first"), newPendingCopy("b", strings.Repeat("x", 3000)), newPendingCopy("c", "refused"), newPendingCopy("refused", "d"), newPendingCopy("e", "last"),
+		newPendingCopy("a", "first"), newPendingCopy("b", strings.Repeat("x", 3000)), newPendingCopy("c", "refused"),
+		newPendingCopy("refused", "d"), newPendingCopy("e", "last"),
 	}
 	ctx, done := context.WithTimeout(t.Context(), time.Minute)
 	defer done()

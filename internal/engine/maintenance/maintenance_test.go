@@ -14,7 +14,12 @@ import (
 // A repeated error is logged once but counted each time. Errors caused by shutdown are ignored.
 func TestFailuresAreLoggedOnce(t *testing.T) {
 	var log bytes.Buffer
-	f := failures{log: slog.New(slog.NewTextHandler(&log, nil)), failing: "fails", recovered: "works", count: prometheus.NewCounter(prometheus.CounterOpts{Name: "failures"})}
+	f := failures{
+		log:       slog.New(slog.NewTextHandler(&log, nil)),
+		failing:   "fails",
+		recovered: "works",
+		count:     prometheus.NewCounter(prometheus.CounterOpts{Name: "failures"}),
+	}
 	reg := prometheus.NewRegistry()
 	reg.MustRegister(f.count)
 	ended, end := context.WithCancel(t.Context())

@@ -63,7 +63,8 @@ func TestCycleTimer(t *testing.T) {
 	session := start
 	var cycles *cycleTimer
 	observe := func(ms int, received float64, inFlight int) {
-		cycles.observe(start.Add(time.Duration(ms)*time.Millisecond), Progress{Leader: true, Since: session, Received: received, Counts: delivery.Counts{InFlight: inFlight}})
+		cycles.observe(start.Add(time.Duration(ms)*time.Millisecond),
+			Progress{Leader: true, Since: session, Received: received, Counts: delivery.Counts{InFlight: inFlight}})
 	}
 	for _, c := range []struct {
 		name string

@@ -133,12 +133,15 @@ func TestMessageIndexesAndImports(t *testing.T) {
 	}
 }
 
-const order = `{"note": "please ring twice", "lines": [{"sku": "8f14e45f", "price": 19.90, "quantity": 2}, {"sku": "6512bd43", "price": 4.50, "quantity": 2}], "total": 123.4500000000000000, "currency": "EUR", "customer": {"id": "customer-345", "email": "c4ca4238a0b9@example.org"}, "order_id": 12345, "placed_at": "2026-11-30T10:00:00Z"}`
+const order = `{"note": "please ring twice", "lines": [{"sku": "8f14e45f", "price": 19.90, "quantity": 2}, ` +
+	`{"sku": "6512bd43", "price": 4.50, "quantity": 2}], "total": 123.4500000000000000, "currency": "EUR", "customer": ` +
+	`{"id": "customer-345", "email": "c4ca4238a0b9@example.org"}, "order_id": 12345, "placed_at": "2026-11-30T10:00:00Z"}`
 
 func orderEncoders() map[string]*Encoder {
 	return map[string]*Encoder{
 		"avro": must(NewAvro(`{"type": "record", "name": "Order", "fields": [{"name": "order_id", "type": "long"},
-			{"name": "customer", "type": {"type": "record", "name": "Customer", "fields": [{"name": "id", "type": "string"}, {"name": "email", "type": ["null", "string"]}]}},
+			{"name": "customer", "type": {"type": "record", "name": "Customer", `+
+			`"fields": [{"name": "id", "type": "string"}, {"name": "email", "type": ["null", "string"]}]}},
 			{"name": "lines", "type": {"type": "array", "items": {"type": "record", "name": "Line", "fields": [
 				{"name": "sku", "type": "string"}, {"name": "quantity", "type": "int"}, {"name": "price", "type": `+money+`}]}}},
 			{"name": "currency", "type": {"type": "enum", "name": "Currency", "symbols": ["USD", "EUR"]}}, {"name": "total", "type": `+money+`},

@@ -51,7 +51,9 @@ func TestKeysAreStable(t *testing.T) {
 
 func TestUnitsAreDistinctAndFitBelowTheNamespace(t *testing.T) {
 	seen := make(map[Unit]bool)
-	for _, u := range []Unit{NewUnit("a.outbox", 0, 1), NewUnit("b.outbox", 0, 1), NewUnit("a.outbox", 1, 2), NewUnit("a.outbox", 2, 2), NewUnit("a.outbox", 1, 4)} {
+	for _, u := range []Unit{
+		NewUnit("a.outbox", 0, 1), NewUnit("b.outbox", 0, 1), NewUnit("a.outbox", 1, 2), NewUnit("a.outbox", 2, 2), NewUnit("a.outbox", 1, 4),
+	} {
 		if seen[u] || u>>idBits != 0 {
 			t.Errorf("unit %#x is repeated or has more than %d bits", u, idBits)
 		}

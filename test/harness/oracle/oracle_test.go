@@ -29,20 +29,23 @@ func TestCheck(t *testing.T) {
 		consumed                                             []Consumed
 		lost, unexpected, swapped, rekeyed, duplicate, stale int
 	}{
-		"all in order":                   {consumed: []Consumed{record(1, "a", 0), record(2, "b", 1), record(3, "a", 2)}},
-		"offsets decide, not the slice":  {consumed: []Consumed{record(3, "a", 2), record(2, "b", 1), record(1, "a", 0)}},
-		"keys do not order each other":   {consumed: []Consumed{record(2, "b", 0), record(1, "a", 1), record(3, "a", 2)}},
-		"lost":                           {consumed: []Consumed{record(1, "a", 0), record(2, "b", 1)}, lost: 1},
-		"swapped":                        {consumed: []Consumed{record(3, "a", 0), record(1, "a", 1), record(2, "b", 2)}, swapped: 1, stale: 1},
-		"a repeat is no swap":            {consumed: []Consumed{record(1, "a", 0), record(2, "b", 1), record(3, "a", 2), record(1, "a", 3)}, duplicate: 1, stale: 1},
-		"repeated up to the newest":      {consumed: []Consumed{record(1, "a", 0), record(2, "b", 1), record(3, "a", 2), record(1, "a", 3), record(3, "a", 4)}, duplicate: 2},
-		"a replay is not stale":          {consumed: []Consumed{record(1, "a", 0), record(2, "b", 1), record(3, "a", 2), {EventID: id(1), Topic: "orders", Key: "a", Offset: 3, Replayed: true}}, duplicate: 1},
+		"all in order":                  {consumed: []Consumed{record(1, "a", 0), record(2, "b", 1), record(3, "a", 2)}},
+		"offsets decide, not the slice": {consumed: []Consumed{record(3, "a", 2), record(2, "b", 1), record(1, "a", 0)}},
+		"keys do not order each other":  {consumed: []Consumed{record(2, "b", 0), record(1, "a", 1), record(3, "a", 2)}},
+		"lost":                          {consumed: []Consumed{record(1, "a", 0), record(2, "b", 1)}, lost: 1},
+		"swapped":                       {consumed: []Consumed{record(3, "a", 0), record(1, "a", 1), record(2, "b", 2)}, swapped: 1, stale: 1},
+		"a repeat is no swap":           {consumed: []Consumed{record(1, "a", 0), record(2, "b", 1), record(3, "a", 2), record(1, "a", 3)}, duplicate: 1, stale: 1},
+		"repeated up to the newest": {consumed: []Consumed{record(1, "a", 0), record(2, "b", 1),
+			record(3, "a", 2), record(1, "a", 3), record(3, "a", 4)}, duplicate: 2},
+		"a replay is not stale": {consumed: []Consumed{record(1, "a", 0), record(2, "b", 1), record(3, "a", 2),
+			{EventID: id(1), Topic: "orders", Key: "a", Offset: 3, Replayed: true}}, duplicate: 1},
 		"rolled back and yet on Kafka":   {consumed: []Consumed{record(1, "a", 0), record(2, "b", 1), record(3, "a", 2), record(9, "z", 3)}, unexpected: 1},
 		"under another key than the row": {consumed: []Consumed{record(1, "a", 0), record(2, "x", 1), record(3, "a", 2)}, rekeyed: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			v := Check(committed, c.consumed)
-			if len(v.Lost) != c.lost || len(v.Unexpected) != c.unexpected || len(v.Swapped) != c.swapped || len(v.Rekeyed) != c.rekeyed || v.Duplicates != c.duplicate || len(v.Repeated) != c.duplicate || len(v.Stale) != c.stale {
+			if len(v.Lost) != c.lost || len(v.Unexpected) != c.unexpected || len(v.Swapped) != c.swapped || len(v.Rekeyed) != c.rekeyed ||
+				v.Duplicates != c.duplicate || len(v.Repeated) != c.duplicate || len(v.Stale) != c.stale {
 				t.Errorf("%+v", v)
 			}
 		})

@@ -122,7 +122,8 @@ func refusedTables() []refusal {
 			want: []string{"table public.outbox", "ROUTER_TOPIC", `"kind"`},
 		},
 		{
-			name: "foreign table", sql: []string{"ALTER TABLE outbox RENAME TO events", "CREATE FOREIGN DATA WRAPPER nothing", "CREATE SERVER nowhere FOREIGN DATA WRAPPER nothing",
+			name: "foreign table", sql: []string{"ALTER TABLE outbox RENAME TO events",
+				"CREATE FOREIGN DATA WRAPPER nothing", "CREATE SERVER nowhere FOREIGN DATA WRAPPER nothing",
 				"CREATE FOREIGN TABLE outbox (id bigint) SERVER nowhere"}, rows: "SELECT count(*) FROM events",
 			want: []string{"public.outbox is a foreign table", "OUTBOX_TABLE"},
 		},
@@ -148,11 +149,17 @@ func refusedTables() []refusal {
 		},
 		{
 			name: "publication of another outbox", sql: []string{"CREATE TABLE outbox2 (LIKE outbox INCLUDING ALL)"}, env: map[string]string{"OUTBOX_TABLE": "outbox2"},
-			want: []string{`publication "walrelay" does not publish table public.outbox2: it belongs to public.outbox`, "set REPLICATION_SLOT=walrelay_outbox2 and REPLICATION_PUBLICATION=walrelay_outbox2"},
+			want: []string{
+				`publication "walrelay" does not publish table public.outbox2: it belongs to public.outbox`,
+				"set REPLICATION_SLOT=walrelay_outbox2 and REPLICATION_PUBLICATION=walrelay_outbox2",
+			},
 		},
 		{
 			name: "rows that somebody else has published", sql: []string{"ALTER TABLE outbox ADD COLUMN sent_at timestamptz", "UPDATE outbox SET sent_at = now()"},
-			want: []string{"1 unpublished row (the oldest from ", `1 of them have a timestamp in column "sent_at"`, "set OUTBOX_COLUMN_PUBLISHED_AT=sent_at", "RELAY_EXISTING_ROWS=skip"},
+			want: []string{
+				"1 unpublished row (the oldest from ", `1 of them have a timestamp in column "sent_at"`,
+				"set OUTBOX_COLUMN_PUBLISHED_AT=sent_at", "RELAY_EXISTING_ROWS=skip",
+			},
 		},
 		{
 			name: "no index", sql: []string{"ALTER TABLE outbox DROP CONSTRAINT outbox_pkey, DROP CONSTRAINT outbox_event_id_key"},
@@ -160,8 +167,10 @@ func refusedTables() []refusal {
 		},
 		{
 			name: "unmarked rows without a slot and a state", role: "REPLICATION",
-			sql:  []string{"DROP TABLE walrelay_state", "GRANT SELECT, UPDATE ON outbox TO {role}", "REVOKE CREATE ON SCHEMA public FROM PUBLIC"},
-			want: []string{`slot "{slot}" does not exist`, "public.outbox", "1 unpublished row", "walrelay migrate up", `UPDATE "public"."outbox" SET "published_at" = now()`},
+			sql: []string{"DROP TABLE walrelay_state", "GRANT SELECT, UPDATE ON outbox TO {role}", "REVOKE CREATE ON SCHEMA public FROM PUBLIC"},
+			want: []string{
+				`slot "{slot}" does not exist`, "public.outbox", "1 unpublished row", "walrelay migrate up", `UPDATE "public"."outbox" SET "published_at" = now()`,
+			},
 		},
 	}
 }
@@ -188,7 +197,11 @@ func refusedPublications() []refusal {
 		},
 		{
 			name: "column list", from: 15, sql: []string{"ALTER PUBLICATION walrelay SET TABLE outbox (id, event_id, aggregate_type, aggregate_id, event_type)"},
-			want: []string{`publication "walrelay" omits columns of table public.outbox`, "payload", `ALTER PUBLICATION "walrelay" DROP TABLE "public"."outbox"; ALTER PUBLICATION "walrelay" ADD TABLE "public"."outbox"`},
+			want: []string{
+				`publication "walrelay" omits columns of table public.outbox`,
+				"payload",
+				`ALTER PUBLICATION "walrelay" DROP TABLE "public"."outbox"; ALTER PUBLICATION "walrelay" ADD TABLE "public"."outbox"`,
+			},
 		},
 	}
 }
@@ -248,7 +261,11 @@ func refusedRoles() []refusal {
 		},
 		{
 			name: "row level security", role: "REPLICATION", sql: []string{"GRANT SELECT, UPDATE ON outbox TO {role}", "ALTER TABLE outbox ENABLE ROW LEVEL SECURITY"},
-			want: []string{`hides rows of table public.outbox from role "{role}"`, `ALTER ROLE "{role}" BYPASSRLS`, `CREATE POLICY walrelay ON "public"."outbox" TO "{role}" USING (true)`},
+			want: []string{
+				`hides rows of table public.outbox from role "{role}"`,
+				`ALTER ROLE "{role}" BYPASSRLS`,
+				`CREATE POLICY walrelay ON "public"."outbox" TO "{role}" USING (true)`,
+			},
 		},
 		{
 			name: "role without usage of the schema", role: "REPLICATION", env: map[string]string{"OUTBOX_TABLE": "shop.outbox"},

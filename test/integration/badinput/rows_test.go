@@ -35,11 +35,15 @@ func TestUnusualRows(t *testing.T) {
 	for _, mode := range []string{"wal", "polling"} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
-			f := fixture.New(t, fixture.Bare(), fixture.Set("RELAY_MODE", mode), fixture.Set("OUTBOX_TABLE", "public.messages"), fixture.Set("OUTBOX_COLUMN_EVENT_ID", "-"),
+			f := fixture.New(t, fixture.Bare(), fixture.Set("RELAY_MODE", mode),
+				fixture.Set("OUTBOX_TABLE", "public.messages"), fixture.Set("OUTBOX_COLUMN_EVENT_ID", "-"),
 				fixture.Set("OUTBOX_COLUMN_AGGREGATE_TYPE", "-"), fixture.Set("OUTBOX_COLUMN_EVENT_TYPE", "-"), fixture.Set("OUTBOX_COLUMN_AGGREGATE_ID", "owner"),
-				fixture.Set("OUTBOX_COLUMN_PAYLOAD", "body"), fixture.Set("OUTBOX_COLUMN_HEADERS", "options"), fixture.Set("OUTBOX_PENDING", "status=NEW"), fixture.Set("OUTBOX_PUBLISHED", "status=SENT"),
-				fixture.Set("ROUTER_TOPIC", "{service}.{body.kind}"), fixture.Set("ROUTER_HEADERS", "note"), fixture.Set("ROUTER_PARTITION", "part"), fixture.Set("KAFKA_TOPIC_PARTITIONS", "4"))
-			f.DB.Exec(t, `CREATE TABLE messages (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), name text, owner text NOT NULL, body text, note text, options text, part int,
+				fixture.Set("OUTBOX_COLUMN_PAYLOAD", "body"), fixture.Set("OUTBOX_COLUMN_HEADERS", "options"),
+				fixture.Set("OUTBOX_PENDING", "status=NEW"), fixture.Set("OUTBOX_PUBLISHED", "status=SENT"),
+				fixture.Set("ROUTER_TOPIC", "{service}.{body.kind}"), fixture.Set("ROUTER_HEADERS", "note"),
+				fixture.Set("ROUTER_PARTITION", "part"), fixture.Set("KAFKA_TOPIC_PARTITIONS", "4"))
+			f.DB.Exec(t,
+				`CREATE TABLE messages (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), name text, owner text NOT NULL, body text, note text, options text, part int,
 				status text NOT NULL DEFAULT 'NEW', created_at timestamptz NOT NULL DEFAULT clock_timestamp())`)
 			if b := fixture.Command(t, f.Environ(), "migrate", "up"); b.Code(t) != 0 {
 				t.Fatal(b.Log())

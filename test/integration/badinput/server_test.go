@@ -30,7 +30,8 @@ func TestWrongPassword(t *testing.T) {
 		"SELECT array_agg(auth_method) FROM pg_hba_file_rules WHERE '"+role+"' = ANY (user_name)")
 	f.Setenv("DATABASE_URL", roleURL(t, f.DB, role))
 
-	expect(t, run(t, f.Environ()).message(t, 1), `rejected authentication for user "`+role+`"`, "password authentication failed", "28P01", "DATABASE_URL", "pg_hba.conf")
+	expect(t, run(t, f.Environ()).message(t, 1), `rejected authentication for user "`+role+`"`,
+		"password authentication failed", "28P01", "DATABASE_URL", "pg_hba.conf")
 	for _, args := range [][]string{{"migrate", "up"}, {"migrate", "status"}} {
 		expect(t, run(t, f.Environ(), args...).message(t, 1), "password authentication failed", "DATABASE_URL", "pg_hba.conf")
 	}

@@ -20,14 +20,16 @@ func TestSchemaChangeWithDeadLetters(t *testing.T) {
 			VALUES ('Order', '1', 'Created', '{"a": 1}', 'k', '{"traceparent": "old"}', 'no topic', 7)`)
 		awaitDeadLetters(t, f, "k poison")
 		r.Stop(t)
-		f.DB.Exec(t, `ALTER TABLE outbox DROP created_at, ADD tenant text, ALTER payload TYPE bytea USING convert_to(payload::text, 'UTF8'), ALTER aggregate_id TYPE text;
+		f.DB.Exec(t,
+			`ALTER TABLE outbox DROP created_at, ADD tenant text, ALTER payload TYPE bytea USING convert_to(payload::text, 'UTF8'), ALTER aggregate_id TYPE text;
 			ALTER TABLE outbox RENAME id TO seq; ALTER TABLE outbox RENAME event_id TO uid; ALTER TABLE outbox RENAME payload TO body;
 			ALTER TABLE outbox RENAME headers TO meta; ALTER TABLE outbox RENAME partition_key TO customer`)
 		for role, column := range map[string]string{"ID": "seq", "EVENT_ID": "uid", "PAYLOAD": "body", "HEADERS": "meta", "PARTITION_KEY": "customer"} {
 			f.Setenv("OUTBOX_COLUMN_"+role, column)
 		}
 		r = f.Relay(t).Ready(t)
-		f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, body, customer, meta, tenant) VALUES ('Order', '12345678', 'Created', '\x6869', 'k', '{"traceparent": "new"}', 't1')`)
+		f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, body, customer, meta, tenant) `+
+			`VALUES ('Order', '12345678', 'Created', '\x6869', 'k', '{"traceparent": "new"}', 't1')`)
 		awaitDeadLetters(t, f, "k poison", "k behind")
 		same(t, copies(t, f, dead, 2), `k={"a": 1} poison unroutable `+f.Service+".order.created old", "k=hi behind "+f.Service+".order.created new")
 		for i, want := range []string{"Created, 7, {\"a\": 1}", "12345678, t1, \\x6869"} {
@@ -45,12 +47,14 @@ func TestSchemaChangeWithDeadLetters(t *testing.T) {
 // Dead-lettering works with an older dead-letter schema and renamed outbox columns.
 func TestOlderDeadLetterSchema(t *testing.T) {
 	atLeastOnce(t, func(t *testing.T, f *fixture.Fixture) {
-		f.DB.Exec(t, `ALTER TABLE outbox_dead_letter DROP letter_rest; ALTER TABLE outbox RENAME payload TO body; ALTER TABLE outbox RENAME partition_key TO customer`)
+		f.DB.Exec(t,
+			`ALTER TABLE outbox_dead_letter DROP letter_rest; ALTER TABLE outbox RENAME payload TO body; ALTER TABLE outbox RENAME partition_key TO customer`)
 		f.Setenv("KAFKA_TOPIC_PARTITIONS", "1")
 		f.Setenv("OUTBOX_COLUMN_PAYLOAD", "body")
 		f.Setenv("OUTBOX_COLUMN_PARTITION_KEY", "customer")
 		r := f.Relay(t).Ready(t)
-		f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, body, customer, topic) VALUES ('Order', '1', 'Created', '1', 'k', 'no topic'), ('Order', '2', 'Created', '2', 'k', NULL)`)
+		f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, body, customer, topic) `+
+			`VALUES ('Order', '1', 'Created', '1', 'k', 'no topic'), ('Order', '2', 'Created', '2', 'k', NULL)`)
 		awaitDeadLetters(t, f, "k poison", "k behind")
 		f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL, letter_topic = NULL") // as an older release wrote it
 		sendRequest(t, f, "retry", "letter_reason = 'poison'")
@@ -66,12 +70,14 @@ func TestOnlyTheSameTopicAndKeyWait(t *testing.T) {
 	atLeastOnce(t, func(t *testing.T, f *fixture.Fixture) {
 		r := f.Relay(t).Ready(t)
 		f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, topic) VALUES
-			('Invoice', '900', 'Created', '1', 'no topic'), ('Order', '900', 'Created', '2', NULL), ('Invoice', '900', 'Created', '3', NULL), ('Invoice', '900', 'Paid', '4', NULL),
+			('Invoice', '900', 'Created', '1', 'no topic'), ('Order', '900', 'Created', '2', NULL), `+
+			`('Invoice', '900', 'Created', '3', NULL), ('Invoice', '900', 'Paid', '4', NULL),
 			('', '901', 'Created', '5', NULL), ('Order', '901', 'Created', '6', NULL), ('Order', '', 'Created', '7', 'no topic'), ('Order', '', 'Created', '8', NULL)`)
 		awaitDeadLetters(t, f, "900 poison", "900 behind", "901 poison", "901 behind", " poison", " behind")
 		f.Events(t, 2)
 		f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, topic)
-			SELECT 'Order', k, 'Created', '11', t FROM (SELECT string_agg(md5(g::text), '') AS k FROM generate_series(1, 30000) g) k, (VALUES ('no topic'), (NULL)) t (t)`)
+			SELECT 'Order', k, 'Created', '11', t FROM (SELECT string_agg(md5(g::text), '') AS k `+
+			`FROM generate_series(1, 30000) g) k, (VALUES ('no topic'), (NULL)) t (t)`)
 		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "2", "SELECT count(*) FROM outbox_dead_letter WHERE length(letter_key) = 960000")
 		if list := operator(t, f, 0, "dead-letter", "list"); len(list)+len(r.Log()) > 20_000 {
 			t.Errorf("a long key is printed whole: %.300s", list)

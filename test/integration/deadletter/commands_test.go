@@ -100,8 +100,10 @@ func TestPauseAndResume(t *testing.T) {
 		operator(t, f, 0, "pause", "--topic", topic)
 		before := written(t, f, topic)
 		commit(t, w, event("other"))
-		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT count(*) > 200 FROM outbox_dead_letter WHERE letter_reason = 'paused' AND letter_done_at IS NULL")
-		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT published_at IS NOT NULL FROM outbox WHERE event_id = '"+w.Committed()[0].EventID.String()+"'")
+		f.DB.Eventually(fixture.Within(t, fixture.Limit), t,
+			"t", "SELECT count(*) > 200 FROM outbox_dead_letter WHERE letter_reason = 'paused' AND letter_done_at IS NULL")
+		f.DB.Eventually(fixture.Within(t, fixture.Limit), t,
+			"t", "SELECT published_at IS NOT NULL FROM outbox WHERE event_id = '"+w.Committed()[0].EventID.String()+"'")
 		if n := written(t, f, topic) - before; n > 0 {
 			t.Errorf("%d records went to the paused topic", n)
 		}

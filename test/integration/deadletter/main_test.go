@@ -27,7 +27,8 @@ func inBoth(t *testing.T, delivery string, test func(t *testing.T, f *fixture.Fi
 	for _, mode := range []string{"wal", "polling"} {
 		t.Run(mode+" "+delivery, func(t *testing.T) {
 			t.Parallel()
-			test(t, fixture.New(t, append([]fixture.Option{fixture.Set("RELAY_MODE", mode), fixture.Set("RELAY_DELIVERY", delivery), fixture.Set("POLLING_INTERVAL", "50ms")}, opts...)...))
+			test(t, fixture.New(t,
+				append([]fixture.Option{fixture.Set("RELAY_MODE", mode), fixture.Set("RELAY_DELIVERY", delivery), fixture.Set("POLLING_INTERVAL", "50ms")}, opts...)...))
 		})
 	}
 }
@@ -59,8 +60,10 @@ func awaitDeadLetters(t *testing.T, f *fixture.Fixture, want ...string) {
 // sendRequest stores a retry or discard request and notifies the relay.
 func sendRequest(t *testing.T, f *fixture.Fixture, request, where string) {
 	t.Helper()
-	f.DB.Exec(t, fmt.Sprintf("UPDATE %s SET letter_request = '%s' WHERE letter_done_at IS NULL AND %s; SELECT pg_notify('walrelay_' || to_regclass('%s')::oid::bigint || '_ask', '')",
-		f.Table.DeadLetters().SQL(), request, where, f.Table.SQL()))
+	f.DB.Exec(t,
+		fmt.Sprintf(
+			"UPDATE %s SET letter_request = '%s' WHERE letter_done_at IS NULL AND %s; SELECT pg_notify('walrelay_' || to_regclass('%s')::oid::bigint || '_ask', '')",
+			f.Table.DeadLetters().SQL(), request, where, f.Table.SQL()))
 }
 
 // without returns the rows except those at the given indexes.

@@ -19,7 +19,8 @@ func TestPoisonRowIsDeadLettered(t *testing.T) {
 		f.Events(t, 3)
 		f.Settled(t)
 		r.Await(t, "row dead-lettered")
-		if got := f.DB.Text(t, "SELECT letter_code || ' ' || (letter_error LIKE '%not a topic%') FROM outbox_dead_letter WHERE letter_reason = 'poison'"); got != "unroutable true" {
+		got := f.DB.Text(t, "SELECT letter_code || ' ' || (letter_error LIKE '%not a topic%') FROM outbox_dead_letter WHERE letter_reason = 'poison'")
+		if got != "unroutable true" {
 			t.Errorf("dead letter has code and error match %q", got)
 		}
 		r.Stop(t)
@@ -55,7 +56,8 @@ func TestRetryAndDiscard(t *testing.T) {
 		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "2", "SELECT letter_attempts FROM outbox_dead_letter WHERE letter_key = 'a' ORDER BY letter LIMIT 1")
 		awaitDeadLetters(t, f, "a poison", "a behind", "a behind", "a behind", "c poison")
 		sendRequest(t, f, "retry", "letter = (SELECT max(letter) FROM outbox_dead_letter WHERE letter_key = 'a')")
-		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM outbox_dead_letter WHERE letter_request IS NOT NULL AND letter_done_at IS NULL")
+		f.DB.Eventually(fixture.Within(t, fixture.Limit), t,
+			"0", "SELECT count(*) FROM outbox_dead_letter WHERE letter_request IS NOT NULL AND letter_done_at IS NULL")
 		awaitDeadLetters(t, f, "a poison", "a behind", "a behind", "a behind", "c poison")
 		sendRequest(t, f, "discard", "letter_reason = 'poison'")
 		awaitDeadLetters(t, f, "a poison", "a behind") // the third row cannot be published either
@@ -120,11 +122,13 @@ func TestDeletedRowsAreDeadLettered(t *testing.T) {
 			r := f.Relay(t).Ready(t)
 			for _, row := range []string{"1, 'a', 'not a topic'", "2, 'a', NULL", "3, 'b', NULL", "4, 'a', NULL"} {
 				f.DB.Exec(t, `BEGIN; INSERT INTO outbox ("the amount", aggregate_id, topic, aggregate_type, event_type, payload, notes, scan)
-					VALUES (`+row+`, 'Order', 'Created', '{"price": 1.10, "big": 9007199254740993}', '{a,NULL,"b c"}', '\x00ff'); UPDATE outbox SET payload = '0'; DELETE FROM outbox; COMMIT`)
+					VALUES (`+row+`, 'Order', 'Created', '{"price": 1.10, "big": 9007199254740993}', '{a,NULL,"b c"}', '\x00ff'); `+
+					`UPDATE outbox SET payload = '0'; DELETE FROM outbox; COMMIT`)
 			}
 			awaitDeadLetters(t, f, "a poison", "a behind", "a behind")
 			f.Events(t, 1)
-			if got, want := f.DB.Text(t, `SELECT payload::text || ' ' || notes::text || ' ' || "the amount" || ' ' || scan::text FROM outbox_dead_letter ORDER BY letter LIMIT 1`),
+			if got, want := f.DB.Text(t,
+				`SELECT payload::text || ' ' || notes::text || ' ' || "the amount" || ' ' || scan::text FROM outbox_dead_letter ORDER BY letter LIMIT 1`),
 				`{"big": 9007199254740993, "price": 1.10} {a,NULL,"b c"} 1 \x00ff`; got != want {
 				t.Errorf("the letter has %s, want %s", got, want)
 			}
@@ -152,7 +156,8 @@ func TestARemovedHugeRowHalts(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.Set("RELAY_MODE", "wal"))
 	r := f.Relay(t).Ready(t)
-	f.DB.Exec(t, `BEGIN; INSERT INTO outbox (aggregate_id, event_type, aggregate_type, payload) VALUES ('a', 'huge', 'Order', to_jsonb(repeat('x', 4200000))); DELETE FROM outbox; COMMIT`)
+	f.DB.Exec(t, `BEGIN; INSERT INTO outbox (aggregate_id, event_type, aggregate_type, payload) `+
+		`VALUES ('a', 'huge', 'Order', to_jsonb(repeat('x', 4200000))); DELETE FROM outbox; COMMIT`)
 	err := r.Wait(t)
 	for _, want := range []string{"more than the limit", "has deleted the row", "pg_replication_slot_advance('" + f.Slot + "', pg_lsn '0/"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -186,7 +191,8 @@ func TestDiscardDuringRetry(t *testing.T) {
 				PERFORM pg_notify('walrelay_' || 'outbox'::regclass::oid::bigint || '_ask', '');
 				RETURN NULL;
 			END $$;
-			CREATE TRIGGER operator AFTER UPDATE ON outbox_dead_letter FOR EACH ROW WHEN (old.letter_reason = 'poison' AND old.letter_done_at IS NULL AND new.letter_done_at IS NOT NULL) EXECUTE FUNCTION operator();
+			CREATE TRIGGER operator AFTER UPDATE ON outbox_dead_letter `+
+			`FOR EACH ROW WHEN (old.letter_reason = 'poison' AND old.letter_done_at IS NULL AND new.letter_done_at IS NOT NULL) EXECUTE FUNCTION operator();
 			UPDATE outbox_dead_letter SET topic = NULL`)
 		sendRequest(t, f, "retry", "letter_reason = 'poison'")
 		awaitDeadLetters(t, f)

@@ -38,7 +38,8 @@ func TestCommandsOnOtherTables(t *testing.T) {
 					Event string `json:"event_id"`
 					Row   any    `json:"row"`
 				}
-				if text := operator(t, f, 0, "dead-letter", "list", "--json", "--event-id", first); json.Unmarshal([]byte(text), &one) != nil || one.Event != first || one.Row == nil {
+				text := operator(t, f, 0, "dead-letter", "list", "--json", "--event-id", first)
+				if json.Unmarshal([]byte(text), &one) != nil || one.Event != first || one.Row == nil {
 					t.Errorf("%q is not the row %q", text, first)
 				}
 				if c.wrong != "" {

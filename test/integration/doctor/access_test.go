@@ -17,14 +17,16 @@ func TestDoctorFindsMissingACLs(t *testing.T) {
 	broker, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.EnableSASL(), kfake.EnableACLs(), kfake.SeedTopics(1, "shop.order.created"),
 		kfake.Superuser("PLAIN", "admin", "secret"), kfake.User("PLAIN", "relay", "hunter22",
 			may(kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationIdempotentWrite),
-			may(kmsg.ACLResourceTypeTopic, "shop.order.created", kmsg.ACLOperationDescribe), may(kmsg.ACLResourceTypeTopic, "shop.order.created", kmsg.ACLOperationDescribeConfigs)))
+			may(kmsg.ACLResourceTypeTopic, "shop.order.created", kmsg.ACLOperationDescribe),
+			may(kmsg.ACLResourceTypeTopic, "shop.order.created", kmsg.ACLOperationDescribeConfigs)))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(broker.Close)
 	t.Setenv(envAdmin, "secret")
-	c := &deployment{path: programs(t), env: map[string]string{"DATABASE_URL": "postgres://127.0.0.1:1/shop", "KAFKA_BROKERS": broker.ListenAddrs()[0], "HTTP_ADDR": "off",
-		"KAFKA_SASL_MECHANISM": "PLAIN", "KAFKA_SASL_USERNAME": "relay", "KAFKA_SASL_PASSWORD": "hunter22", envAdmin: "secret", "RELAY_DELIVERY": "exactly-once"}}
+	c := &deployment{path: programs(t),
+		env: map[string]string{"DATABASE_URL": "postgres://127.0.0.1:1/shop", "KAFKA_BROKERS": broker.ListenAddrs()[0], "HTTP_ADDR": "off",
+			"KAFKA_SASL_MECHANISM": "PLAIN", "KAFKA_SASL_USERNAME": "relay", "KAFKA_SASL_PASSWORD": "hunter22", envAdmin: "secret", "RELAY_DELIVERY": "exactly-once"}}
 	kafka := func(env map[string]string) (failed []finding, out string) {
 		bad, out := c.runDoctor(t, env)
 		for _, f := range bad {
@@ -54,7 +56,8 @@ func TestDoctorFindsMissingACLs(t *testing.T) {
 		return resp, nil, true
 	})
 	failed, out = kafka(map[string]string{"KAFKA_SASL_PASSWORD": "hunter23"})
-	if len(failed) != 1 || !strings.HasPrefix(failed[0].line, "fail  login") || !strings.Contains(strings.Join(failed[0].steps, ""), "check KAFKA_SASL_USERNAME and KAFKA_SASL_PASSWORD") {
+	if len(failed) != 1 || !strings.HasPrefix(failed[0].line, "fail  login") ||
+		!strings.Contains(strings.Join(failed[0].steps, ""), "check KAFKA_SASL_USERNAME and KAFKA_SASL_PASSWORD") {
 		t.Errorf("with a wrong password:\n%s", out)
 	}
 	if strings.Contains(out, "hunter") {

@@ -42,7 +42,8 @@ func TestProductionChecklist(t *testing.T) {
 
 	command := fixture.Command(t, f.Environ(), "doctor")
 	code := command.Code(t)
-	if checks, list, _ := strings.Cut(command.Log(), "Before production"); code != 0 || strings.Contains(checks, "todo ") || !strings.Contains(list, "todo  retention") {
+	if checks, list, _ := strings.Cut(command.Log(), "Before production"); code != 0 ||
+		strings.Contains(checks, "todo ") || !strings.Contains(list, "todo  retention") {
 		t.Errorf("exit code %d; the output must end with the checklist:\n%s", code, command.Log())
 	}
 }

@@ -47,17 +47,20 @@ var mistakes = []mistake{
 	{name: "a trigger rejects the update", sql: []string{`CREATE FUNCTION frozen() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'events are final'; END $$;
 		CREATE TRIGGER frozen BEFORE UPDATE ON outbox FOR EACH ROW EXECUTE FUNCTION frozen()`},
 		want: "fail  triggers", contains: "events are final", cleanup: "DROP FUNCTION frozen CASCADE"},
-	{name: "another publication requires a replica identity", sql: []string{"ALTER TABLE outbox REPLICA IDENTITY NOTHING; CREATE PUBLICATION other FOR TABLE outbox"},
+	{name: "another publication requires a replica identity",
+		sql:  []string{"ALTER TABLE outbox REPLICA IDENTITY NOTHING; CREATE PUBLICATION other FOR TABLE outbox"},
 		want: "fail  triggers", contains: "replica identity", cleanup: "DROP PUBLICATION other; ALTER TABLE outbox REPLICA IDENTITY DEFAULT"},
 	{name: "publication without the table", sql: []string{"ALTER PUBLICATION walrelay DROP TABLE outbox"},
 		want: "fail  publication", contains: "does not include public.outbox"},
 	{name: "publication without inserts", sql: []string{"ALTER PUBLICATION walrelay SET (publish = 'truncate')"},
 		want: "fail  publication", contains: "does not publish inserts"},
-	{name: "publication without columns", from: 15, sql: []string{"ALTER PUBLICATION walrelay DROP TABLE outbox; ALTER PUBLICATION walrelay ADD TABLE outbox (id, event_id, payload)"},
+	{name: "publication without columns", from: 15,
+		sql:  []string{"ALTER PUBLICATION walrelay DROP TABLE outbox; ALTER PUBLICATION walrelay ADD TABLE outbox (id, event_id, payload)"},
 		want: "fail  publication", contains: "omits columns: aggregate_type"},
 	{name: "slot of another tool", sql: []string{"SELECT pg_create_logical_replication_slot('walrelay', 'test_decoding')"},
 		want: "fail  slot ", contains: "test_decoding", cleanup: "SELECT pg_drop_replication_slot('walrelay')"},
-	{name: "slot older than its publication", until: 17, sql: []string{"DROP PUBLICATION walrelay", "SELECT pg_create_logical_replication_slot('walrelay', 'pgoutput')"},
+	{name: "slot older than its publication", until: 17,
+		sql: []string{"DROP PUBLICATION walrelay", "SELECT pg_create_logical_replication_slot('walrelay', 'pgoutput')"},
 		do: func(t *testing.T, c *deployment) {
 			c.db.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, published_at) VALUES ('Order', '2', 'OrderCreated', '{}', now())")
 			c.db.Exec(t, "CREATE PUBLICATION walrelay FOR TABLE outbox WITH (publish = 'insert', publish_via_partition_root = true)")
@@ -74,7 +77,9 @@ var mistakes = []mistake{
 				c.db.Exec(t, "SELECT pg_logical_emit_message(false, 'test', ''); SELECT pg_switch_wal()")
 			}
 		}, want: "warn  other slots", contains: `"debezium" (test_decoding) is inactive`},
-	{name: "a table full of old rows", sql: []string{"INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', n::text, 'OrderCreated', '{}' FROM generate_series(1, 10001) n"},
+	{name: "a table full of old rows", sql: []string{
+		"INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', n::text, 'OrderCreated', '{}' FROM generate_series(1, 10001) n",
+	},
 		want: "fail  rows", contains: "more than 10000 unpublished rows", cleanup: "DELETE FROM outbox WHERE published_at IS NULL"},
 	{name: "address in use", do: func(t *testing.T, c *deployment) {
 		taken, err := net.Listen("tcp", "127.0.0.1:0")
@@ -116,7 +121,9 @@ func TestDoctorFindsEachMistake(t *testing.T) {
 
 // atProvider imitates Amazon RDS, which allows neither ALTER SYSTEM nor the REPLICATION attribute.
 func (c *deployment) atProvider(t *testing.T) {
-	for _, statement := range []string{"CREATE ROLE rds_superuser", "ALTER ROLE walrelay NOREPLICATION", "ALTER SYSTEM SET wal_level = 'replica'", "ALTER SYSTEM SET max_slot_wal_keep_size = -1"} {
+	for _, statement := range []string{
+		"CREATE ROLE rds_superuser", "ALTER ROLE walrelay NOREPLICATION", "ALTER SYSTEM SET wal_level = 'replica'", "ALTER SYSTEM SET max_slot_wal_keep_size = -1",
+	} {
 		c.db.Exec(t, statement)
 	}
 	c.restart(t)
@@ -124,7 +131,10 @@ func (c *deployment) atProvider(t *testing.T) {
 	if len(bad) != 3 || strings.Contains(out, "ALTER") {
 		t.Errorf("want three lines, and nothing that RDS refuses:\n%s", out)
 	}
-	for _, want := range []string{"PostgreSQL 1", ", Amazon RDS\n", "do    set rds.logical_replication = 1 in the parameter group", `psql> GRANT rds_replication TO "walrelay";`, "do    set max_slot_wal_keep_size = 10GB in the parameter group"} {
+	for _, want := range []string{
+		"PostgreSQL 1", ", Amazon RDS\n", "do    set rds.logical_replication = 1 in the parameter group",
+		`psql> GRANT rds_replication TO "walrelay";`, "do    set max_slot_wal_keep_size = 10GB in the parameter group",
+	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("%q is missing:\n%s", want, out)
 		}

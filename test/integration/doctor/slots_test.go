@@ -103,7 +103,8 @@ func TestDropSlotInUse(t *testing.T) {
 // is also set while the slot is being created.
 func awaitReader(t *testing.T, f *fixture.Fixture) {
 	t.Helper()
-	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "true", `SELECT EXISTS (SELECT FROM pg_replication_slots s JOIN pg_stat_replication r ON r.pid = s.active_pid
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t,
+		"true", `SELECT EXISTS (SELECT FROM pg_replication_slots s JOIN pg_stat_replication r ON r.pid = s.active_pid
 		WHERE s.slot_name = '`+f.Slot+`' AND r.state = 'streaming')::text`)
 }
 

@@ -30,7 +30,8 @@ func tool(name string, args []string) int {
 	topic := flags.String("topic", "", "")
 	partitions := flags.Int("partitions", -1, "")
 	entity, entityName, config := flags.String("entity-type", "", ""), flags.String("entity-name", "", ""), flags.String("add-config", "", "")
-	principal, pattern, transactional := flags.String("allow-principal", "", ""), flags.String("resource-pattern-type", "literal", ""), flags.String("transactional-id", "", "")
+	principal, pattern, transactional := flags.String("allow-principal", "", ""),
+		flags.String("resource-pattern-type", "literal", ""), flags.String("transactional-id", "", "")
 	var operations list
 	flags.Var(&operations, "operation", "")
 	for _, verb := range []string{"create", "alter", "add"} {

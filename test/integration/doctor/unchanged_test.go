@@ -25,7 +25,8 @@ func TestDoctorChangesNothing(t *testing.T) {
 	kafka := harness.OwnKafka(t) // so that other tests cannot change the topic list
 	c := newDeployment(t, kafka)
 	c.db.Exec(t, "SELECT pg_create_logical_replication_slot('walrelay', 'pgoutput')")
-	c.db.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', n::text, 'OrderCreated', '{}' FROM generate_series(1, 10) n")
+	c.db.Exec(t,
+		"INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', n::text, 'OrderCreated', '{}' FROM generate_series(1, 10) n")
 	topics := func() string {
 		all, err := kadm.NewClient(kafka.Client(t)).ListTopicsWithInternal(t.Context())
 		if err != nil {

@@ -18,12 +18,15 @@ func TestDoctorWithoutServers(t *testing.T) {
 		env  map[string]string
 		want []string // a substring of each failure
 	}{
-		"postgresql is down":   {map[string]string{"DATABASE_URL": "postgres://relay:hunter22@" + nowhere + "/shop"}, []string{"no connection to PostgreSQL at " + nowhere}},
-		"kafka is down":        {map[string]string{"KAFKA_BROKERS": nowhere}, []string{"public.outbox does not exist", nowhere + " is unreachable"}},
-		"both are down":        {map[string]string{"DATABASE_URL": "postgres://relay:hunter22@" + nowhere + "/shop", "KAFKA_BROKERS": nowhere}, []string{"no connection to PostgreSQL", nowhere + " is unreachable"}},
-		"wrong database":       {map[string]string{"DATABASE_URL": server.URL("nowhere")}, []string{`database "nowhere" does not exist`}},
-		"broker without tls":   {map[string]string{"KAFKA_TLS": "true"}, []string{"public.outbox does not exist", "is unreachable"}},
-		"nothing is set":       {map[string]string{"DATABASE_URL": "", "KAFKA_BROKERS": ""}, []string{"DATABASE_URL (or DATABASE_URL_FILE) is not set", "KAFKA_BROKERS is not set"}},
+		"postgresql is down": {map[string]string{"DATABASE_URL": "postgres://relay:hunter22@" + nowhere + "/shop"},
+			[]string{"no connection to PostgreSQL at " + nowhere}},
+		"kafka is down": {map[string]string{"KAFKA_BROKERS": nowhere}, []string{"public.outbox does not exist", nowhere + " is unreachable"}},
+		"both are down": {map[string]string{"DATABASE_URL": "postgres://relay:hunter22@" + nowhere + "/shop", "KAFKA_BROKERS": nowhere},
+			[]string{"no connection to PostgreSQL", nowhere + " is unreachable"}},
+		"wrong database":     {map[string]string{"DATABASE_URL": server.URL("nowhere")}, []string{`database "nowhere" does not exist`}},
+		"broker without tls": {map[string]string{"KAFKA_TLS": "true"}, []string{"public.outbox does not exist", "is unreachable"}},
+		"nothing is set": {map[string]string{"DATABASE_URL": "", "KAFKA_BROKERS": ""},
+			[]string{"DATABASE_URL (or DATABASE_URL_FILE) is not set", "KAFKA_BROKERS is not set"}},
 		"kafka is not set yet": {map[string]string{"KAFKA_BROKERS": ""}, []string{"KAFKA_BROKERS is not set", "public.outbox does not exist"}},
 	} {
 		t.Run(strings.ReplaceAll(name, " ", "-"), func(t *testing.T) {
@@ -52,7 +55,10 @@ func TestDoctorWithoutServers(t *testing.T) {
 
 func TestDoctorOnAServerThatIsTooOld(t *testing.T) {
 	server := harness.Fresh(t, harness.Major(13), harness.NoSync())
-	c := &deployment{env: map[string]string{"DATABASE_URL": server.URL("postgres"), "KAFKA_BROKERS": harness.FakeKafka(t, localdev.BrokerOptions{}).Addr(), "HTTP_ADDR": "off"}, path: programs(t)}
+	c := &deployment{
+		env:  map[string]string{"DATABASE_URL": server.URL("postgres"), "KAFKA_BROKERS": harness.FakeKafka(t, localdev.BrokerOptions{}).Addr(), "HTTP_ADDR": "off"},
+		path: programs(t),
+	}
 	bad, out := c.runDoctor(t, nil)
 	if len(bad) != 1 || !strings.Contains(bad[0].line+strings.Join(bad[0].steps, " "), "PostgreSQL 14 or") {
 		t.Errorf("want one line that asks for PostgreSQL 14:\n%s", out)

@@ -53,7 +53,8 @@ func TestTLS(t *testing.T) {
 	server, authority := secured(t)
 	f := fixture.New(t, fixture.On(server), fixture.Set("REPLICATION_STATUS_INTERVAL", "10ms"))
 	f.DB.Exec(t, "CREATE ROLE relay LOGIN REPLICATION PASSWORD 'päss w@rd'; GRANT SELECT, UPDATE ON outbox TO relay")
-	f.Setenv("DATABASE_URL", strings.Replace(strings.Replace(f.DB.URL(), "postgres@", "relay:p%C3%A4ss%20w%40rd@", 1), "sslmode=disable", "sslmode=verify-full&sslrootcert="+authority.File, 1))
+	f.Setenv("DATABASE_URL", strings.Replace(strings.Replace(f.DB.URL(), "postgres@", "relay:p%C3%A4ss%20w%40rd@", 1),
+		"sslmode=disable", "sslmode=verify-full&sslrootcert="+authority.File, 1))
 	r := f.Relay(t).Ready(t)
 	committed := oracle.Load{Rows: 10, PayloadSize: 20000, Until: 2000}.Run(t.Context(), t, f.DB, f.Table)
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "2", "SELECT count(*) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE ssl AND usename = 'relay'")

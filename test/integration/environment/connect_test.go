@@ -39,20 +39,28 @@ func TestConnectsAsLibpqDoes(t *testing.T) {
 		env map[string]string // {db} is the database's name
 		tls bool
 	}{
-		"client certificate": {map[string]string{"DATABASE_URL": "postgres://bycert@" + base.Host + "/{db}?" + verify + "&sslcert=" + client.CertFile + "&sslkey=" + client.KeyFile}, true},
-		"passfile":           {map[string]string{"DATABASE_URL": "postgres://relay@" + base.Host + "/{db}?" + verify + "&passfile=" + passfile}, true},
-		"keywords":           {map[string]string{"DATABASE_URL": "host=" + host + " port=" + port + " user=relay password='" + password + "' dbname={db} sslmode=require"}, true},
-		"several hosts":      {map[string]string{"DATABASE_URL": "postgres://relay:" + url.PathEscape(password) + "@127.0.0.1:1," + base.Host + "/{db}?" + verify + "&target_session_attrs=read-write"}, true},
-		"unix socket":        {map[string]string{"DATABASE_URL": strings.Replace(server.SocketURL("postgres"), "/postgres?", "/{db}?", 1)}, false},
+		"client certificate": {map[string]string{
+			"DATABASE_URL": "postgres://bycert@" + base.Host + "/{db}?" + verify + "&sslcert=" + client.CertFile + "&sslkey=" + client.KeyFile,
+		}, true},
+		"passfile": {map[string]string{"DATABASE_URL": "postgres://relay@" + base.Host + "/{db}?" + verify + "&passfile=" + passfile}, true},
+		"keywords": {map[string]string{"DATABASE_URL": "host=" + host + " port=" + port +
+			" user=relay password='" + password + "' dbname={db} sslmode=require"}, true},
+		"several hosts": {map[string]string{
+			"DATABASE_URL": "postgres://relay:" + url.PathEscape(password) + "@127.0.0.1:1," + base.Host + "/{db}?" + verify + "&target_session_attrs=read-write",
+		}, true},
+		"unix socket": {map[string]string{"DATABASE_URL": strings.Replace(server.SocketURL("postgres"), "/postgres?", "/{db}?", 1)}, false},
 		"variables": {map[string]string{"PGHOST": host, "PGPORT": port, "PGUSER": "relay", "PGPASSWORD": password, "PGDATABASE": "{db}",
 			"PGSSLMODE": "verify-full", "PGSSLROOTCERT": authority.File, "PGTZ": "Asia/Tokyo", "PGAPPNAME": "other"}, true},
-		"PGPASSFILE": {map[string]string{"PGHOST": host, "PGPORT": port, "PGUSER": "relay", "PGPASSFILE": passfile, "PGDATABASE": "{db}", "PGSSLMODE": "require"}, true},
+		"PGPASSFILE": {map[string]string{"PGHOST": host, "PGPORT": port, "PGUSER": "relay",
+			"PGPASSFILE": passfile, "PGDATABASE": "{db}", "PGSSLMODE": "require"}, true},
 		"service": {map[string]string{"PGSERVICE": "outbox", "PGDATABASE": "{db}",
-			"PGSERVICEFILE": write("services", "[outbox]\nhost=%s\nport=%s\nuser=relay\npassword=%s\nsslmode=verify-full\nsslrootcert=%s\n", host, port, password, authority.File)}, true},
+			"PGSERVICEFILE": write("services", "[outbox]\nhost=%s\nport=%s\nuser=relay\npassword=%s\nsslmode=verify-full\nsslrootcert=%s\n",
+				host, port, password, authority.File)}, true},
 	} {
 		t.Run(strings.ReplaceAll(name, " ", "-"), func(t *testing.T) {
 			f := fixture.New(t, fixture.On(server))
-			f.DB.Exec(t, `DO $$ BEGIN CREATE ROLE relay LOGIN REPLICATION PASSWORD 'pass w:rd'; CREATE ROLE bycert LOGIN REPLICATION; EXCEPTION WHEN duplicate_object THEN END $$`)
+			f.DB.Exec(t,
+				`DO $$ BEGIN CREATE ROLE relay LOGIN REPLICATION PASSWORD 'pass w:rd'; CREATE ROLE bycert LOGIN REPLICATION; EXCEPTION WHEN duplicate_object THEN END $$`)
 			f.DB.Exec(t, "GRANT SELECT, UPDATE ON outbox TO relay, bycert")
 			f.Setenv("DATABASE_URL", "")
 			for name, value := range c.env {

@@ -41,7 +41,8 @@ func TestDistantServerStreamsDuringABatch(t *testing.T) {
 		CREATE TRIGGER hold AFTER UPDATE ON outbox REFERENCING NEW TABLE AS changed EXECUTE FUNCTION hold()`)
 	const insert = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) SELECT 'Order', n %% 100, 'created' FROM generate_series(1, %d) n"
 	f.DB.Exec(t, fmt.Sprintf(insert, 1))
-	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'")
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t,
+		"1", "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'")
 	f.DB.Exec(t, fmt.Sprintf(insert, rows-1))
 	fixture.Await(t, "a full batch is acknowledged", func() bool { return r.Status().Unsettled > 10_000 })
 	f.DB.Exec(t, "SELECT setval('stage', 1)")

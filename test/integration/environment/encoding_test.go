@@ -22,7 +22,8 @@ func TestInvalidTextEncoding(t *testing.T) {
 				f := fixture.New(t, fixture.Encoded(c.encoding), fixture.Payload("text"), fixture.Set("RELAY_MODE", mode), fixture.Set("ROUTER_TOPIC", "{service}.all"),
 					fixture.Set("KAFKA_TOPIC_PARTITIONS", "1"))
 				write := func(key, payload string) {
-					f.DB.Exec(t, "SET client_encoding = '"+c.encoding+"'; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '"+key+"', 'placed', '"+payload+"')")
+					f.DB.Exec(t, "SET client_encoding = '"+c.encoding+"'; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '"+
+						key+"', 'placed', '"+payload+"')")
 				}
 				r := f.Relay(t).Ready(t)
 				write("0", "caf\xe9\x81")
@@ -37,7 +38,8 @@ func TestInvalidTextEncoding(t *testing.T) {
 				if text := strings.Join(got, " "); text != c.published {
 					t.Errorf("%s is on Kafka, want %s", text, c.published)
 				}
-				if deadLettered := f.DB.Text(t, "SELECT coalesce(string_agg(aggregate_id, ' '), '') FROM outbox_dead_letter WHERE letter_done_at IS NULL"); deadLettered != c.deadLettered {
+				deadLettered := f.DB.Text(t, "SELECT coalesce(string_agg(aggregate_id, ' '), '') FROM outbox_dead_letter WHERE letter_done_at IS NULL")
+				if deadLettered != c.deadLettered {
 					t.Errorf("dead-lettered keys are %q, want %q", deadLettered, c.deadLettered)
 				}
 				r.Stop(t)

@@ -125,7 +125,8 @@ func (p *pair) awaitSlot(t *testing.T) {
 	standby := &harness.Database{Server: p.standby, Name: "postgres"}
 	for {
 		p.DB.Exec(t, "SELECT pg_log_standby_snapshot()")
-		if standby.Text(t, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = '"+p.Slot+"' AND synced AND NOT temporary AND invalidation_reason IS NULL") == "1" {
+		if standby.Text(t,
+			"SELECT count(*) FROM pg_replication_slots WHERE slot_name = '"+p.Slot+"' AND synced AND NOT temporary AND invalidation_reason IS NULL") == "1" {
 			return
 		}
 		select {

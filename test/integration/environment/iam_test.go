@@ -36,7 +36,9 @@ func TestIAMAuthentication(t *testing.T) {
 	f.Events(t, 1)
 	f.Settled(t)
 	b.Stop(t)
-	for _, command := range []string{"inspect", "slot list", "dead-letter list", "pause --status", "audit", "replay --since 1h --dry-run", "compare --modes wal --for 1s"} {
+	for _, command := range []string{
+		"inspect", "slot list", "dead-letter list", "pause --status", "audit", "replay --since 1h --dry-run", "compare --modes wal --for 1s",
+	} {
 		succeeds(t, f, command)
 	}
 	if got := finding(t, f, "connection"); got.Status != "ok" {

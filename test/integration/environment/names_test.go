@@ -64,7 +64,8 @@ func TestTransactionsBeyond32Bits(t *testing.T) {
 	r := f.Relay(t).Ready(t)
 	committed := oracle.Load{Rows: 3, Until: 300}.Run(ctx, t, f.DB, f.Table)
 	// The relay uses the transaction id to distinguish a deleted row from one not yet visible.
-	f.DB.Exec(t, "BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '1', 'created', '{}'); DELETE FROM outbox WHERE aggregate_id = '1'; COMMIT")
+	f.DB.Exec(t, "BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) "+
+		"VALUES ('Order', '1', 'created', '{}'); DELETE FROM outbox WHERE aggregate_id = '1'; COMMIT")
 	f.Events(t, len(committed)+1)
 	f.Settled(t)
 	r.Stop(t)

@@ -46,7 +46,8 @@ func insertSQL(f *fixture.Fixture, created string, n int, published string) stri
 	if published == "" {
 		published = "NULL"
 	}
-	return fmt.Sprintf("INSERT INTO %s (aggregate_type, aggregate_id, event_type, payload, created_at, published_at) SELECT 'Order', n::text, 'created', '{}', %s, %s FROM generate_series(1, %d) n",
+	return fmt.Sprintf("INSERT INTO %s (aggregate_type, aggregate_id, event_type, payload, created_at, published_at) "+
+		"SELECT 'Order', n::text, 'created', '{}', %s, %s FROM generate_series(1, %d) n",
 		f.Table.SQL(), created, published, n)
 }
 
@@ -70,7 +71,8 @@ func TestPartitionsPastRetention(t *testing.T) {
 		const days = "SELECT count(*) FROM pg_inherits WHERE inhparent = 'outbox'::regclass AND inhrelid <> 'outbox_default'::regclass"
 		f := fixture.New(t, fixture.On(s), fixture.Partitioned(), fixture.Set("OUTBOX_RETENTION", "24h"))
 		f.DB.Exec(t, `DO $$ DECLARE p regclass; BEGIN
-			FOR p IN SELECT inhrelid::regclass FROM pg_inherits WHERE inhparent = 'outbox'::regclass AND pg_get_expr((SELECT relpartbound FROM pg_class WHERE oid = inhrelid), inhrelid) <> 'DEFAULT'
+			FOR p IN SELECT inhrelid::regclass FROM pg_inherits WHERE inhparent = 'outbox'::regclass `+
+			`AND pg_get_expr((SELECT relpartbound FROM pg_class WHERE oid = inhrelid), inhrelid) <> 'DEFAULT'
 				ORDER BY inhrelid DESC LIMIT 10 LOOP EXECUTE 'DROP TABLE ' || p; END LOOP; END $$`)
 		gone, young, empty := pastDay(t, f, 5), pastDay(t, f, 4), pastDay(t, f, 3)
 		f.DB.Exec(t, insertSQL(f, ago(5), 1000, "now() - interval '30 hours'"))
@@ -84,7 +86,8 @@ func TestPartitionsPastRetention(t *testing.T) {
 		// Yesterday to 14 days ahead is 16 partitions; young adds one, and day 13 cannot be created.
 		f.DB.Eventually(limit, t, "16", days)
 		f.DB.Eventually(limit, t, "41", "SELECT count(*) FROM outbox_default")
-		if n := f.DB.Text(t, "SELECT count(*) FROM outbox WHERE created_at < now() - interval '3 days 12 hours' AND created_at > now() - interval '8 days'"); n != "1000" {
+		if n := f.DB.Text(t,
+			"SELECT count(*) FROM outbox WHERE created_at < now() - interval '3 days 12 hours' AND created_at > now() - interval '8 days'"); n != "1000" {
 			t.Errorf("%s rows are left of the day that stays, want all of them", n)
 		}
 		for name, want := range map[string]float64{"walrelay_retention_partitions_dropped_total": 2, "walrelay_retention_partitions_ahead": 12,
@@ -99,7 +102,8 @@ func TestPartitionsPastRetention(t *testing.T) {
 		if n := f.DB.Text(t, days); n != "16" {
 			t.Errorf("got %s daily partitions, want 16", n)
 		}
-		if n := f.DB.Text(t, "SELECT count(*) FROM pg_class c WHERE relispartition AND relkind = 'r' AND NOT coalesce(reloptions @> '{vacuum_truncate=false,autovacuum_vacuum_threshold=10000}', false)"); n != "0" {
+		if n := f.DB.Text(t, "SELECT count(*) FROM pg_class c WHERE relispartition AND relkind = 'r' "+
+			"AND NOT coalesce(reloptions @> '{vacuum_truncate=false,autovacuum_vacuum_threshold=10000}', false)"); n != "0" {
 			t.Errorf("%s partitions lack the vacuum storage parameters", n)
 		}
 	})
@@ -198,7 +202,8 @@ func TestCommitWhileWaitingToDropPartition(t *testing.T) {
 		r := f.Relay(t).Ready(t)
 		limit := time.Now().Add(fixture.Limit)
 		for waits := false; !waits; {
-			err := watcher.QueryRow(t.Context(), "SELECT EXISTS (SELECT FROM pg_locks WHERE relation = 'outbox'::regclass AND mode = 'AccessExclusiveLock' AND NOT granted)").Scan(&waits)
+			err := watcher.QueryRow(t.Context(),
+				"SELECT EXISTS (SELECT FROM pg_locks WHERE relation = 'outbox'::regclass AND mode = 'AccessExclusiveLock' AND NOT granted)").Scan(&waits)
 			if err != nil || time.Now().After(limit) {
 				t.Fatal("the relay never waited for the lock", err)
 			}
@@ -324,7 +329,8 @@ func TestPartitionsWithoutRetention(t *testing.T) {
 func TestCustomPartitioning(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.Bare(), fixture.Set("OUTBOX_RETENTION", "24h"), fixture.Set("RELAY_MODE", "polling"))
-	f.DB.Exec(t, `CREATE TABLE outbox (id bigserial, event_id uuid DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text, event_type text, payload jsonb,
+	f.DB.Exec(t,
+		`CREATE TABLE outbox (id bigserial, event_id uuid DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text, event_type text, payload jsonb,
 		created_at timestamptz DEFAULT now(), published_at timestamptz, PRIMARY KEY (id, created_at)) PARTITION BY RANGE (created_at);
 		CREATE TABLE everything PARTITION OF outbox FOR VALUES FROM ('2000-01-01') TO ('2100-01-01')`)
 	f.DB.Exec(t, insertSQL(f, ago(3), 100, "now() - interval '30 hours'"))

@@ -22,12 +22,15 @@ func TestRetention(t *testing.T) {
 				t.Fatal(err)
 			}
 			first.Stop(t)
-			f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, published_at) SELECT 'Order', n::text, 'created', now() FROM generate_series(1, 5000) n`)
-			f.DB.Exec(t, `UPDATE outbox SET published_at = CASE WHEN id % 100 = 0 THEN NULL WHEN id <= 3500 THEN now() - interval '25 hours' ELSE now() - interval '23 hours' END`)
+			f.DB.Exec(t,
+				`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, published_at) SELECT 'Order', n::text, 'created', now() FROM generate_series(1, 5000) n`)
+			f.DB.Exec(t,
+				`UPDATE outbox SET published_at = CASE WHEN id % 100 = 0 THEN NULL WHEN id <= 3500 THEN now() - interval '25 hours' ELSE now() - interval '23 hours' END`)
 			if _, err := lock.Exec(t.Context(), "SELECT FROM outbox WHERE id IN (7, 2001) FOR UPDATE"); err != nil {
 				t.Fatal(err)
 			}
-			left := "SELECT count(*) FILTER (WHERE published_at < now() - interval '24 hours') || ' old, ' || count(*) FILTER (WHERE published_at > now() - interval '24 hours' AND id > 3500 AND id % 100 <> 0) || ' young' FROM outbox"
+			left := "SELECT count(*) FILTER (WHERE published_at < now() - interval '24 hours') || ' old, ' || count(*) FILTER " +
+				"(WHERE published_at > now() - interval '24 hours' AND id > 3500 AND id % 100 <> 0) || ' young' FROM outbox"
 			r := f.Relay(t).Ready(t)
 			f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "2 old, 1485 young", left)
 			if n := f.DB.Text(t, "SELECT count(*) FROM outbox WHERE id % 100 = 0"); n != "50" {
@@ -54,7 +57,8 @@ func TestRetentionWithoutPrivilege(t *testing.T) {
 	role := f.Slot + "_keeper"
 	f.DB.Exec(t, fmt.Sprintf("CREATE ROLE %s LOGIN; GRANT SELECT, UPDATE (published_at) ON outbox TO %s", role, role))
 	defer func() { f.DB.Exec(t, fmt.Sprintf("DROP OWNED BY %s; DROP ROLE %s", role, role)) }()
-	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, published_at) VALUES ('Order', '1', 'created', now() - interval '2 hours'), ('Order', '1', 'created', NULL)")
+	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, published_at) "+
+		"VALUES ('Order', '1', 'created', now() - interval '2 hours'), ('Order', '1', 'created', NULL)")
 	cfg, err := pgx.ParseConfig(f.DB.URL())
 	if err != nil {
 		t.Fatal(err)
@@ -77,7 +81,8 @@ func TestRetentionBelowZero(t *testing.T) {
 		f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"), fixture.Set("OUTBOX_RETENTION", "1h"))
 		f.DB.Exec(t, "ALTER TABLE outbox ALTER id TYPE "+kind)
 		f.DB.Exec(t, `INSERT INTO outbox (id, aggregate_type, aggregate_id, event_type, published_at) OVERRIDING SYSTEM VALUE
-			SELECT n, 'Order', '1', 'created', now() - CASE WHEN n BETWEEN -2990 AND -1 THEN interval '1 minute' ELSE interval '2 hours' END FROM generate_series(-3000, 5) n`)
+			SELECT n, 'Order', '1', 'created', now() - CASE WHEN n BETWEEN -2990 AND -1 THEN interval '1 minute' `+
+			`ELSE interval '2 hours' END FROM generate_series(-3000, 5) n`)
 		r := f.Relay(t).Ready(t)
 		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "2990, -2990 to -1", "SELECT count(*) || ', ' || min(id) || ' to ' || max(id) FROM outbox")
 		r.Stop(t)
@@ -99,10 +104,12 @@ func TestRetentionOfOtherTables(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			f := fixture.New(t, append(c.opts, fixture.Bare(), fixture.Set("RELAY_MODE", "polling"), fixture.Set("OUTBOX_RETENTION", "24h"), fixture.Set("OUTBOX_TABLE", "public.messages"),
-				fixture.Set("OUTBOX_COLUMN_EVENT_ID", "-"), fixture.Set("OUTBOX_COLUMN_AGGREGATE_TYPE", "-"), fixture.Set("OUTBOX_COLUMN_EVENT_TYPE", "-"),
-				fixture.Set("ROUTER_TOPIC", "{service}.all"), fixture.Set("RELAY_EXISTING_ROWS", "publish"))...)
-			f.DB.Exec(t, "CREATE TABLE messages ("+c.table+", n int, aggregate_id text, payload text, created_at timestamptz NOT NULL DEFAULT now(), published_at timestamptz)")
+			f := fixture.New(t,
+				append(c.opts, fixture.Bare(), fixture.Set("RELAY_MODE", "polling"), fixture.Set("OUTBOX_RETENTION", "24h"), fixture.Set("OUTBOX_TABLE", "public.messages"),
+					fixture.Set("OUTBOX_COLUMN_EVENT_ID", "-"), fixture.Set("OUTBOX_COLUMN_AGGREGATE_TYPE", "-"), fixture.Set("OUTBOX_COLUMN_EVENT_TYPE", "-"),
+					fixture.Set("ROUTER_TOPIC", "{service}.all"), fixture.Set("RELAY_EXISTING_ROWS", "publish"))...)
+			f.DB.Exec(t,
+				"CREATE TABLE messages ("+c.table+", n int, aggregate_id text, payload text, created_at timestamptz NOT NULL DEFAULT now(), published_at timestamptz)")
 			// Interleave expired and recent rows, as after space reuse. Every third row is recent.
 			f.DB.Exec(t, fmt.Sprintf(`INSERT INTO messages (n, payload, status, published_at) SELECT n, repeat('x', 300), %s,
 				now() - CASE WHEN n %% 3 = 0 THEN interval '23 hours' ELSE interval '25 hours' END FROM generate_series(1, 30000) n`, c.status))
@@ -122,8 +129,10 @@ func TestRetentionOfOtherTables(t *testing.T) {
 			if c.status != "NULL" {
 				failed = 2000 // the FAILED rows, out of 3000, that are older than the retention
 			}
-			if got, want := f.DB.Text(t, "SELECT count(*) FILTER (WHERE n % 3 = 0 AND n > 0) || ' young, ' || count(*) FILTER (WHERE status = 'FAILED' AND n % 3 <> 0) || ' failed, ' || count(*) FILTER (WHERE n < 0) || ' new' FROM messages"),
-				fmt.Sprintf("10000 young, %d failed, 5 new", failed); got != want {
+			got, want := f.DB.Text(t, "SELECT count(*) FILTER (WHERE n % 3 = 0 AND n > 0) || ' young, ' || count(*) FILTER (WHERE status = 'FAILED' "+
+				"AND n % 3 <> 0) || ' failed, ' || count(*) FILTER (WHERE n < 0) || ' new' FROM messages"),
+				fmt.Sprintf("10000 young, %d failed, 5 new", failed)
+			if got != want {
 				t.Errorf("%s are left, want %s", got, want)
 			}
 			if err := lock.Rollback(t.Context()); err != nil {
@@ -137,7 +146,8 @@ func TestRetentionOfOtherTables(t *testing.T) {
 // Without a published_at column, retention is disabled and the log explains why.
 func TestRetentionWithoutATime(t *testing.T) {
 	t.Parallel()
-	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"), fixture.Set("OUTBOX_RETENTION", "1h"), fixture.Set("OUTBOX_PENDING", "topic=new"), fixture.Set("OUTBOX_PUBLISHED", "topic=sent"))
+	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"), fixture.Set("OUTBOX_RETENTION", "1h"),
+		fixture.Set("OUTBOX_PENDING", "topic=new"), fixture.Set("OUTBOX_PUBLISHED", "topic=sent"))
 	f.DB.Exec(t, "ALTER TABLE outbox DROP COLUMN published_at")
 	r := f.Relay(t).Ready(t)
 	r.Await(t, "that records when a row was published")

@@ -42,7 +42,8 @@ func TestSettingsOfTheDatabase(t *testing.T) {
 		through(f, proxy.Addr())
 		r := f.Relay(t).Ready(t)
 		f.DB.Exec(t, `INSERT INTO public.outbox (event_id, aggregate_type, aggregate_id, event_type, payload, headers, created_at)
-			VALUES ('00000000-0000-4000-8000-000000000001', 'Order', '1', 'created', decode('00ff5c41', 'hex'), '{"f": 0.30000000000000004, "u": "\u00fc\u20ac"}', '2001-02-03 04:05:06.789012+05:30')`)
+			VALUES ('00000000-0000-4000-8000-000000000001', 'Order', '1', 'created', decode('00ff5c41', 'hex'), `+
+			`'{"f": 0.30000000000000004, "u": "\u00fc\u20ac"}', '2001-02-03 04:05:06.789012+05:30')`)
 		records := f.Events(t, 1)
 		if got := string(records[0].Value); got != "\x00\xff\\A" {
 			t.Errorf("payload %q", got)

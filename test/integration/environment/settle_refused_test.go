@@ -24,7 +24,8 @@ func TestSettlingIsRefused(t *testing.T) {
 			fix: "DROP TRIGGER guard ON outbox", want: []string{"events are never changed", "refuse()", "cannot be marked"},
 		},
 		{
-			name: "deferred trigger", after: "delete", sql: refuse + "CREATE CONSTRAINT TRIGGER guard AFTER DELETE ON outbox DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION refuse()",
+			name: "deferred trigger", after: "delete",
+			sql: refuse + "CREATE CONSTRAINT TRIGGER guard AFTER DELETE ON outbox DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION refuse()",
 			fix: "DROP TRIGGER guard ON outbox", want: []string{"events are never changed", "cannot be deleted"},
 		},
 		{

@@ -63,7 +63,8 @@ func TestBlueGreenCutover(t *testing.T) {
 			publish(blue, 2)
 			old.Stop(t)
 			end := blue.DB.Text(t, "SELECT pg_current_wal_lsn()")
-			blue.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'move' AND replay_lsn >= '"+end+"'")
+			blue.DB.Eventually(fixture.Within(t, fixture.Limit), t,
+				"1", "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'move' AND replay_lsn >= '"+end+"'")
 			green.DB.Exec(t, "SELECT setval(pg_get_serial_sequence('outbox', 'id'), 2)")
 			if value == "keep" {
 				green.DB.Exec(t, "SELECT pg_create_logical_replication_slot('"+green.Slot+"', 'pgoutput')")

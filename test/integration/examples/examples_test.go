@@ -142,7 +142,8 @@ func run(t *testing.T, l language, folder string) {
 	if got := env.DB.Text(t, `SELECT string_agg(convert_from(payload, 'UTF8')::json->>'id', ' ' ORDER BY id) FROM inbox_dead_letter`); got != "bad blocked" {
 		t.Errorf("dead letters: %s", got)
 	}
-	t.Logf("%-10s %-24s events %d, effects %s, killed %d times, duplicates skipped %d, dead letters 2", l.name, l.drivers, orders+5, env.DB.Text(t, invoices), killed, copies)
+	t.Logf("%-10s %-24s events %d, effects %s, killed %d times, duplicates skipped %d, dead letters 2",
+		l.name, l.drivers, orders+5, env.DB.Text(t, invoices), killed, copies)
 	consumer.Kill(t)
 	t.Run("unusual records", func(t *testing.T) { testUnusualRecords(t, l, folder) })
 }

@@ -62,7 +62,8 @@ func TestPausedRelay(t *testing.T) {
 	b.Pause(t)
 	// Stay suspended until the server has had no feedback for three seconds.
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t",
-		"SELECT reply_time < clock_timestamp() - interval '3 s' FROM pg_stat_replication r JOIN pg_replication_slots s ON s.active_pid = r.pid WHERE s.slot_name = '"+f.Slot+"'")
+		"SELECT reply_time < clock_timestamp() - interval '3 s' FROM pg_stat_replication r "+
+			"JOIN pg_replication_slots s ON s.active_pid = r.pid WHERE s.slot_name = '"+f.Slot+"'")
 	b.Continue(t)
 	committed := load.Stop()
 	f.Settled(t)

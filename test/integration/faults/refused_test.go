@@ -28,7 +28,8 @@ func TestReadinessReportsProduceErrors(t *testing.T) {
 		return refuseAll(req.(*kmsg.ProduceRequest), kerr.NotEnoughReplicas.Code), nil, true
 	})
 	f := fixture.New(t, fixture.Set("KAFKA_BROKERS", k.Addr()))
-	f.DB.Exec(t, fmt.Sprintf("INSERT INTO %s (aggregate_type, aggregate_id, event_type, payload, created_at) SELECT 'Order', g::text, 'created', '{}', now() - interval '1 hour' FROM generate_series(1, 12) g", f.Table.SQL()))
+	f.DB.Exec(t, fmt.Sprintf("INSERT INTO %s (aggregate_type, aggregate_id, event_type, payload, created_at) "+
+		"SELECT 'Order', g::text, 'created', '{}', now() - interval '1 hour' FROM generate_series(1, 12) g", f.Table.SQL()))
 	r := f.Relay(t)
 	observe(t, r)
 	message := ""

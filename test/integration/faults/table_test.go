@@ -92,7 +92,8 @@ func TestRenamedColumns(t *testing.T) {
 		fixture.Set("OUTBOX_COLUMN_HEADERS", "meta"), fixture.Set("OUTBOX_COLUMN_TOPIC", "wohin"), fixture.Set("OUTBOX_COLUMN_PARTITION_KEY", "schlüssel"),
 		fixture.Set("OUTBOX_COLUMN_CREATED_AT", "seit"), fixture.Set("OUTBOX_COLUMN_PUBLISHED_AT", "gesendet"), fixture.Schema("sales"))
 	r := f.Relay(t).Ready(t)
-	f.DB.Exec(t, `INSERT INTO sales."Event log" ("kind of thing", thing, what, "select", meta, "schlüssel") SELECT 'Order', n, 'OrderPlaced', '{}', '{"a": "b"}', 'k' || n
+	f.DB.Exec(t,
+		`INSERT INTO sales."Event log" ("kind of thing", thing, what, "select", meta, "schlüssel") SELECT 'Order', n, 'OrderPlaced', '{}', '{"a": "b"}', 'k' || n
 		FROM generate_series(1, 100) n`)
 	records := f.Events(t, 100)
 	hasHeaders(t, records[0], map[string]string{"a": "b", "aggregate_type": "Order"})

@@ -27,7 +27,8 @@ func TestFormats(t *testing.T) {
 			t.Run(c.format+"/"+mode, func(t *testing.T) {
 				t.Parallel()
 				options := []fixture.Option{fixture.Set("RELAY_MODE", mode), fixture.Set("ROUTER_FORMAT", c.format), fixture.Set("ROUTER_TOPIC", "{service}.{kind}"),
-					fixture.Set("ROUTER_HEADERS", "number,seen"), fixture.Set("ROUTER_PARTITION", "part"), fixture.Set("ROUTER_TIMESTAMP", "seen"), fixture.Set("KAFKA_TOPIC_PARTITIONS", "4")}
+					fixture.Set("ROUTER_HEADERS", "number,seen"), fixture.Set("ROUTER_PARTITION", "part"),
+					fixture.Set("ROUTER_TIMESTAMP", "seen"), fixture.Set("KAFKA_TOPIC_PARTITIONS", "4")}
 				if c.format == "debezium" {
 					options = append(options, fixture.Set("ROUTER_VALUE_CONVERTER", "json"), fixture.Set("ROUTER_EXPAND_JSON", "true"))
 				}

@@ -79,7 +79,8 @@ func TestCutoverByCopyingTheSlot(t *testing.T) {
 			for _, table := range c.tables {
 				want = append(want, table+" 1", table+" 2")
 			}
-			records, err := f.Kafka.ConsumeMatching(t, "^"+f.Service).Until(fixture.Within(t, fixture.Limit), func(all []*kgo.Record) bool { return len(all) >= len(want) })
+			records, err := f.Kafka.ConsumeMatching(t, "^"+f.Service).Until(fixture.Within(t, fixture.Limit),
+				func(all []*kgo.Record) bool { return len(all) >= len(want) })
 			relay.Stop(t)
 			for _, r := range records {
 				got = append(got, string(r.Key))

@@ -99,7 +99,8 @@ func newWorld(t *testing.T) *world {
 	server := harness.Fresh(t, harness.NoSync()) // a private server, because the slot names are fixed
 	w.db = &harness.Database{Server: server, Name: "shop"}
 	(&harness.Database{Server: server, Name: "postgres"}).Exec(t, "CREATE DATABASE shop")
-	w.db.Exec(t, "CREATE TABLE outbox (id uuid PRIMARY KEY, aggregatetype varchar(255) NOT NULL, aggregateid varchar(255) NOT NULL, type varchar(255) NOT NULL, payload jsonb)")
+	w.db.Exec(t, "CREATE TABLE outbox (id uuid PRIMARY KEY, aggregatetype varchar(255) NOT NULL, "+
+		"aggregateid varchar(255) NOT NULL, type varchar(255) NOT NULL, payload jsonb)")
 	w.page = readPage(t, strings.NewReplacer("localhost:5432", host(t, w.db.URL()), "localhost:9092", w.kafka.Brokers(), "http://localhost:8083", w.connect.URL))
 	w.reader = w.kafka.Consume(t, w.topic())
 	t.Cleanup(func() {
@@ -273,7 +274,8 @@ func (w *world) commit(ctx context.Context, conn *pgx.Conn, writer, number int) 
 	for i := range 1 + number%2*(perTransaction-1) {
 		row := oracle.Committed{EventID: oracle.NewID(), Key: fmt.Sprintf("%d-%d", writer, (number+i)%7)}
 		rows = append(rows, row)
-		sql += fmt.Sprintf(`INSERT INTO outbox (id, aggregatetype, aggregateid, type, payload) VALUES ('%s', '%s', '%s', 'Placed', '{"key": "%[3]s", "number": %d}');`,
+		sql += fmt.Sprintf(
+			`INSERT INTO outbox (id, aggregatetype, aggregateid, type, payload) VALUES ('%s', '%s', '%s', 'Placed', '{"key": "%[3]s", "number": %d}');`,
 			row.EventID, w.kind, row.Key, number)
 	}
 	if _, err := conn.PgConn().Exec(ctx, sql).ReadAll(); err != nil {

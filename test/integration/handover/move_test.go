@@ -115,7 +115,8 @@ func beginLongTx(t *testing.T, f *fixture.Fixture, n int) (all []*longTx) {
 func (l *longTx) insert(t *testing.T, key string) {
 	t.Helper()
 	row := oracle.Committed{Key: key}
-	err := l.tx.QueryRow(t.Context(), `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', $1, 'OrderPlaced', '{}') RETURNING id, event_id`, key).
+	err := l.tx.QueryRow(t.Context(),
+		`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', $1, 'OrderPlaced', '{}') RETURNING id, event_id`, key).
 		Scan(&row.RowID, &row.EventID)
 	if err != nil {
 		t.Fatal(err)
@@ -287,7 +288,8 @@ func TestTheSnapshotIsStored(t *testing.T) {
 // publishing the last pending rows from the table.
 func copying(t *testing.T, f *fixture.Fixture) {
 	t.Helper()
-	f.DB.Exec(t, "INSERT INTO walrelay_state (outbox, shard, table_oid, system_id, phase) SELECT 'outbox', 0, 'outbox'::regclass, system_identifier, 'copying' FROM pg_control_system()")
+	f.DB.Exec(t, "INSERT INTO walrelay_state (outbox, shard, table_oid, system_id, phase) "+
+		"SELECT 'outbox', 0, 'outbox'::regclass, system_identifier, 'copying' FROM pg_control_system()")
 }
 
 // A transaction can commit before the slot's start LSN yet stay invisible while it waits for a

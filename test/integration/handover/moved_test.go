@@ -17,7 +17,8 @@ func TestPendingRowsSurviveTableMove(t *testing.T) {
 	moves := map[string]func(*testing.T, *fixture.Fixture){
 		"dump and restore": func(t *testing.T, f *fixture.Fixture) {
 			dropSlotIfAny(t, f)
-			f.DB.Exec(t, "UPDATE walrelay_state SET system_id = system_id + 1, table_oid = 1, snapshot = '900000000:900000000:', until_lsn = 'FF/0' WHERE phase = 'streaming'")
+			f.DB.Exec(t,
+				"UPDATE walrelay_state SET system_id = system_id + 1, table_oid = 1, snapshot = '900000000:900000000:', until_lsn = 'FF/0' WHERE phase = 'streaming'")
 			f.DB.Exec(t, "UPDATE walrelay_state SET system_id = system_id + 1, table_oid = 1 WHERE phase <> 'streaming'")
 		},
 		"upgrade": func(t *testing.T, f *fixture.Fixture) {
@@ -80,8 +81,10 @@ func TestPendingRowsSurviveTableMove(t *testing.T) {
 				if moved := name != "another name" && name != "copy takes the name"; moved && mode != "polling" && !strings.HasPrefix(last, "00010001/") {
 					t.Errorf("position %s on another server", last)
 				}
-				if got := f.DB.Text(t, fmt.Sprintf("SELECT count(*) FROM walrelay_state, pg_control_system() c WHERE outbox = '%s' AND shard = 0 AND table_oid = '%s'::regclass AND system_id = c.system_identifier",
-					f.Table.Name, f.Table.Name)); got != "1" {
+				got := f.DB.Text(t, fmt.Sprintf("SELECT count(*) FROM walrelay_state, pg_control_system() c "+
+					"WHERE outbox = '%s' AND shard = 0 AND table_oid = '%s'::regclass AND system_id = c.system_identifier",
+					f.Table.Name, f.Table.Name))
+				if got != "1" {
 					t.Errorf("walrelay_state does not say where the table is now")
 				}
 			})
@@ -151,7 +154,8 @@ func TestAStoppedRelayHasConfirmedItsMarks(t *testing.T) {
 func TestKeepStartsFromNowWithoutAState(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.Bare(), fixture.Set("RELAY_AFTER_PUBLISH", "keep"), fixture.Set("RELAY_EXISTING_ROWS", "skip"))
-	f.DB.Exec(t, "CREATE TABLE outbox (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, event_id uuid NOT NULL DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id text, event_type text, payload jsonb)")
+	f.DB.Exec(t, "CREATE TABLE outbox (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, event_id uuid NOT NULL DEFAULT gen_random_uuid(), "+
+		"aggregate_type text, aggregate_id text, event_type text, payload jsonb)")
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'old', 'created', '{}')")
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")

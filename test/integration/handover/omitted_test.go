@@ -28,7 +28,8 @@ func TestRowsWrittenUnderATemporaryName(t *testing.T) {
 
 func TestTableThatLeavesAnIndirectPublication(t *testing.T) {
 	t.Parallel()
-	const eachPartition = "DO $$DECLARE p regclass; BEGIN FOR p IN SELECT relid FROM pg_partition_tree('outbox') WHERE isleaf LOOP EXECUTE format('ALTER TABLE %%s SET %s', p); END LOOP; END$$;"
+	const eachPartition = "DO $$DECLARE p regclass; BEGIN FOR p IN SELECT relid FROM pg_partition_tree('outbox') " +
+		"WHERE isleaf LOOP EXECUTE format('ALTER TABLE %%s SET %s', p); END LOOP; END$$;"
 	type change struct{ target, sql string }
 	changes := map[string]change{
 		"unlogged":           {"ALL TABLES", "ALTER TABLE outbox SET UNLOGGED;" + insert(1) + "ALTER TABLE outbox SET LOGGED"},

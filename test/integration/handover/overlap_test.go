@@ -14,7 +14,8 @@ func TestPolledRowsAreLookedUpInBatches(t *testing.T) {
 	const rows = 3000
 	f := auto(t)
 	stop(t, f, streaming(t, f))
-	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', n, 'placed', '0' FROM generate_series(1, "+strconv.Itoa(rows)+") n")
+	f.DB.Exec(t,
+		"INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', n, 'placed', '0' FROM generate_series(1, "+strconv.Itoa(rows)+") n")
 	// Simulate a relay that has published all rows by polling.
 	f.DB.Exec(t, "UPDATE outbox SET published_at = now()")
 	f.DB.Exec(t, "UPDATE walrelay_state SET phase = 'polling' WHERE shard = 0")

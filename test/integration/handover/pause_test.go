@@ -56,7 +56,8 @@ func TestAnotherWorkerIsNotDisturbed(t *testing.T) {
 			f.DB.Exec(t, `CREATE SEQUENCE touched;
 				CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN IF old.published_at IS NULL THEN PERFORM nextval(''touched''); END IF; RETURN new; END';
 				CREATE TRIGGER touch BEFORE UPDATE ON outbox FOR EACH ROW EXECUTE FUNCTION touch();
-				INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, published_at) SELECT 'Order', 'a', 'created', '{}', CASE WHEN n = 1 THEN now() END FROM generate_series(1, 50) n`)
+				INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, published_at) `+
+				`SELECT 'Order', 'a', 'created', '{}', CASE WHEN n = 1 THEN now() END FROM generate_series(1, 50) n`)
 			command := func(args ...string) {
 				t.Helper()
 				if c := fixture.Command(t, f.Environ(), args...); c.Code(t) != 0 {

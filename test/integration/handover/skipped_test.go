@@ -21,9 +21,10 @@ func TestExistingRowsOfOtherTablesAreSkipped(t *testing.T) {
 		for _, mode := range []string{"auto", "polling"} {
 			t.Run(name+"/"+mode, func(t *testing.T) {
 				t.Parallel()
-				f := fixture.New(t, append(c.opts, fixture.Bare(), fixture.Set("RELAY_MODE", mode), fixture.Set("RELAY_EXISTING_ROWS", "skip"), fixture.Set("OUTBOX_TABLE", "public.messages"),
-					fixture.Set("OUTBOX_COLUMN_EVENT_ID", "-"), fixture.Set("OUTBOX_COLUMN_AGGREGATE_TYPE", "-"), fixture.Set("OUTBOX_COLUMN_EVENT_TYPE", "-"),
-					fixture.Set("ROUTER_TOPIC", "{service}.all"))...)
+				f := fixture.New(t,
+					append(c.opts, fixture.Bare(), fixture.Set("RELAY_MODE", mode), fixture.Set("RELAY_EXISTING_ROWS", "skip"), fixture.Set("OUTBOX_TABLE", "public.messages"),
+						fixture.Set("OUTBOX_COLUMN_EVENT_ID", "-"), fixture.Set("OUTBOX_COLUMN_AGGREGATE_TYPE", "-"), fixture.Set("OUTBOX_COLUMN_EVENT_TYPE", "-"),
+						fixture.Set("ROUTER_TOPIC", "{service}.all"))...)
 				f.DB.Exec(t, "CREATE TABLE messages ("+c.columns+", aggregate_id text, payload text, created_at timestamptz NOT NULL DEFAULT now())")
 				f.DB.Exec(t, "INSERT INTO messages (payload) SELECT '{}' FROM generate_series(1, 12000) n")
 				if c := fixture.Command(t, f.Environ(), "migrate", "up"); c.Code(t) != 0 {

@@ -82,7 +82,8 @@ func TestReconciliationSkipsStreamedRows(t *testing.T) {
 	}
 	rows := open.commit(t)
 	fixture.Await(t, "the sweep has seen the rows twice", func() bool {
-		return f.DB.Text(t, "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'walrelay' AND datname = current_database() AND query ~ 'walrelay:fence'") != "0"
+		return f.DB.Text(t,
+			"SELECT count(*) FROM pg_stat_activity WHERE application_name = 'walrelay' AND datname = current_database() AND query ~ 'walrelay:fence'") != "0"
 	})
 	postgres.Sleep(t.Context(), 2500*time.Millisecond) // covers two more scans
 	kafka.Resume()
@@ -168,7 +169,8 @@ func TestWarnsIfApplicationDeletesRows(t *testing.T) {
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")
 	for range 5 {
-		f.DB.Exec(t, `BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'a', 'created', '{}'); DELETE FROM outbox; COMMIT`)
+		f.DB.Exec(t,
+			`BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'a', 'created', '{}'); DELETE FROM outbox; COMMIT`)
 	}
 	f.Events(t, 5)
 	fixture.Await(t, "it was logged", func() bool {

@@ -23,7 +23,8 @@ func insertPublished(t *testing.T, f *fixture.Fixture, rows int) {
 // While the reconciliation scan hangs on an old row, new rows are counted, published and marked.
 func TestSlowScanDoesNotBlockStreaming(t *testing.T) {
 	t.Parallel()
-	f := fixture.New(t, fixture.HOT(), fixture.Set("OUTBOX_PENDING", "status=NEW"), fixture.Set("OUTBOX_PUBLISHED", "status=SENT"), fixture.Set("RELAY_SWEEP_INTERVAL", "1s"))
+	f := fixture.New(t, fixture.HOT(), fixture.Set("OUTBOX_PENDING", "status=NEW"),
+		fixture.Set("OUTBOX_PUBLISHED", "status=SENT"), fixture.Set("RELAY_SWEEP_INTERVAL", "1s"))
 	f.DB.Exec(t, "CREATE TYPE status AS ENUM ('NEW', 'SENT', 'SLOW'); ALTER TABLE outbox ADD status status DEFAULT 'SENT'")
 	insertPublished(t, f, 15_000)
 	f.DB.Exec(t, "ALTER TABLE outbox ALTER status SET DEFAULT 'NEW'")
@@ -35,7 +36,8 @@ func TestSlowScanDoesNotBlockStreaming(t *testing.T) {
 		  $$BEGIN IF a::text = 'SLOW' THEN PERFORM pg_sleep(3600); END IF; RETURN a::text = b::text; END$$;
 		CREATE OPERATOR = (LEFTARG = status, RIGHTARG = status, FUNCTION = slow)`)
 	b := f.Binary(t).Ready(t)
-	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'")
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t,
+		"t", "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'")
 	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("a"))
 	f.Settled(t)

@@ -111,7 +111,8 @@ func (o *outbox) await(want, sql string) {
 
 func (o *outbox) awaitDeadLetters(want string) {
 	o.t.Helper()
-	o.await(want, "SELECT coalesce(string_agg(payload::text || ' ' || letter_reason, ', ' ORDER BY letter), '') FROM outbox_dead_letter WHERE letter_done_at IS NULL")
+	o.await(want,
+		"SELECT coalesce(string_agg(payload::text || ' ' || letter_reason, ', ' ORDER BY letter), '') FROM outbox_dead_letter WHERE letter_done_at IS NULL")
 }
 
 // expect waits for the last of the payloads and requires exactly this sequence on the topic.

@@ -166,7 +166,9 @@ func TestSameTableUnderAnotherAddressIsRefused(t *testing.T) {
 func TestDefaultSlotNamesAreDistinct(t *testing.T) {
 	t.Parallel()
 	on := fixture.On(harness.Fresh(t, harness.NoSync()))
-	defaults := []fixture.Option{on, fixture.Bare(), fixture.Set("REPLICATION_SLOT", ""), fixture.Set("REPLICATION_PUBLICATION", ""), fixture.Set("RELAY_MODE", "auto")}
+	defaults := []fixture.Option{
+		on, fixture.Bare(), fixture.Set("REPLICATION_SLOT", ""), fixture.Set("REPLICATION_PUBLICATION", ""), fixture.Set("RELAY_MODE", "auto"),
+	}
 	a, c := fixture.New(t, defaults...), fixture.New(t, defaults...)
 	env := append(environ(a, a, c), "PIPELINE_B_OUTBOX_TABLE=events")
 	for _, name := range []string{"a", "b", "c"} {

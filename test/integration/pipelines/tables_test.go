@@ -127,7 +127,8 @@ func TestPolledTablesShareConnections(t *testing.T) {
 	p := fixture.Command(t, env, "run")
 	ts.publish(t, schemas...)
 	for _, schema := range schemas {
-		ts.DB.Exec(t, fmt.Sprintf("INSERT INTO %q.outbox (aggregate_type, aggregate_id, event_type, payload, topic) VALUES ('Order', '2', 'Created', '{}', '?')", schema))
+		ts.DB.Exec(t,
+			fmt.Sprintf("INSERT INTO %q.outbox (aggregate_type, aggregate_id, event_type, payload, topic) VALUES ('Order', '2', 'Created', '{}', '?')", schema))
 	}
 	for _, schema := range schemas {
 		awaitMetric(t, p, `walrelay_dead_letters_copied_total{pipeline="`+schema+`.outbox"} 1`)

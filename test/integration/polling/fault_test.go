@@ -96,7 +96,8 @@ func TestKafkaOutage(t *testing.T) {
 	pid := f.DB.Text(t, leader)
 	kafka.Pause()
 	for range 30 {
-		fixture.Commit(t, w, fixture.Order("1"), fixture.Order("2"), fixture.Order("3"), fixture.Order("4"), fixture.Order("5"), fixture.Order("6"), fixture.Order("7"), fixture.Order("8"), fixture.Order("9"), fixture.Order("10"))
+		fixture.Commit(t, w, fixture.Order("1"), fixture.Order("2"), fixture.Order("3"), fixture.Order("4"), fixture.Order("5"),
+			fixture.Order("6"), fixture.Order("7"), fixture.Order("8"), fixture.Order("9"), fixture.Order("10"))
 	}
 	fixture.Await(t, "a batch is in flight", func() bool { return r.Status().InFlight > 0 })
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t",
@@ -140,7 +141,8 @@ func TestTakeover(t *testing.T) {
 			// The standby tries the lock once a second. One attempt can show two query_start values, for
 			// Parse and Execute, so five values prove three attempts.
 			fixture.Await(t, "the standby has tried the lock three times", func() bool {
-				try := f.DB.Text(t, "SELECT coalesce(round(extract(epoch FROM max(query_start)))::text, '') FROM pg_stat_activity WHERE query ~ 'try_advisory_lock' AND datname = current_database() AND pid <> pg_backend_pid()")
+				try := f.DB.Text(t, "SELECT coalesce(round(extract(epoch FROM max(query_start)))::text, '') FROM pg_stat_activity "+
+					"WHERE query ~ 'try_advisory_lock' AND datname = current_database() AND pid <> pg_backend_pid()")
 				if try != "" {
 					tries[try] = true
 				}

@@ -46,7 +46,8 @@ func TestNoTrigger(t *testing.T) {
 	r := f.Relay(t).Ready(t)
 	fixture.Commit(t, w, fixture.Order("1"))
 	f.Settled(t)
-	f.DB.Exec(t, "SELECT pg_terminate_backend(l.pid) FROM pg_locks l WHERE locktype = 'advisory' AND database = (SELECT oid FROM pg_database WHERE datname = current_database())")
+	f.DB.Exec(t, "SELECT pg_terminate_backend(l.pid) FROM pg_locks l WHERE locktype = 'advisory' "+
+		"AND database = (SELECT oid FROM pg_database WHERE datname = current_database())")
 	fixture.Commit(t, w, fixture.Order("1"))
 	f.Settled(t)
 	if n := strings.Count(r.Log(), "walrelay migrate up --notify"); n != 1 {

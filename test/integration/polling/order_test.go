@@ -135,10 +135,12 @@ func TestForeignTable(t *testing.T) {
 	t.Parallel()
 	f := polling(t, fixture.Bare(), fixture.Set("OUTBOX_COLUMN_ID", "seq"), fixture.Set("OUTBOX_COLUMN_PUBLISHED_AT", "sent at"))
 	f.DB.Exec(t, `CREATE TABLE outbox (seq bigint GENERATED ALWAYS AS IDENTITY, event_id uuid NOT NULL DEFAULT gen_random_uuid(),
-		aggregate_type varchar(20) NOT NULL, aggregate_id bigint NOT NULL, event_type text NOT NULL, payload json, "sent at" timestamptz, PRIMARY KEY (seq, aggregate_id)) PARTITION BY HASH (aggregate_id);
+		aggregate_type varchar(20) NOT NULL, aggregate_id bigint NOT NULL, event_type text NOT NULL, payload json, `+
+		`"sent at" timestamptz, PRIMARY KEY (seq, aggregate_id)) PARTITION BY HASH (aggregate_id);
 		CREATE TABLE outbox_0 PARTITION OF outbox FOR VALUES WITH (MODULUS 2, REMAINDER 0);
 		CREATE TABLE outbox_1 PARTITION OF outbox FOR VALUES WITH (MODULUS 2, REMAINDER 1);
-		INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', n % 10, 'created', json_build_object('n', n) FROM generate_series(1, 5000) n`)
+		INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) `+
+		`SELECT 'Order', n % 10, 'created', json_build_object('n', n) FROM generate_series(1, 5000) n`)
 	r := f.Relay(t).Ready(t)
 	r.Await(t, `CREATE INDEX ON \"public\".\"outbox\" (\"seq\") WHERE \"sent at\" IS NULL`)
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0", `SELECT count(*) FROM outbox WHERE "sent at" IS NULL`)

@@ -23,7 +23,8 @@ func TestTransactionPooler(t *testing.T) {
 	}
 	u.Host = pooler(t, f)
 	f.Setenv("DATABASE_URL", u.String())
-	if err := f.Relay(t).Wait(t); err == nil || !strings.Contains(err.Error(), "is a pooler that shares server connections") || !strings.Contains(err.Error(), "session mode") {
+	if err := f.Relay(t).Wait(t); err == nil || !strings.Contains(err.Error(), "is a pooler that shares server connections") ||
+		!strings.Contains(err.Error(), "session mode") {
 		t.Errorf("the relay exited with %v", err)
 	}
 }

@@ -23,7 +23,8 @@ func TestApicurio(t *testing.T) {
 		t.Run(c.mode+"/"+c.delivery, func(t *testing.T) {
 			f := fixture.New(t, fixture.Set("RELAY_MODE", c.mode), fixture.Set("RELAY_DELIVERY", c.delivery),
 				fixture.Set("ROUTER_SCHEMA_REGISTRY_URL", registry.URL), fixture.Set("ROUTER_SCHEMA_CHECK", "true"))
-			id := registry.Register(t, f.Service+".order.created-value", `{"$schema": "http://json-schema.org/draft-07/schema#", "type": "object", "properties": {"total": {"$ref": "amount.json"}}}`,
+			id := registry.Register(t, f.Service+".order.created-value",
+				`{"$schema": "http://json-schema.org/draft-07/schema#", "type": "object", "properties": {"total": {"$ref": "amount.json"}}}`,
 				sr.SchemaReference{Name: "amount.json", Subject: "amount", Version: 1})
 			f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES
 				('Order', 'first', 'OrderCreated', '{"total": 1}'), ('Order', 'invalid', 'OrderCreated', '{"total": "1"}'),

@@ -19,7 +19,8 @@ import (
 
 const (
 	customerID = "0198c1de-7a10-7c3b-9f6e-2b1d4a5c6e7f"
-	payload    = `{%s"id": 9007199254740993, "customer": {"id": "` + customerID + `"}, "state": "PAID", "total": -19.90, "placed": "2026-01-31T13:00:00.123456+01:00"}`
+	payload    = `{%s"id": 9007199254740993, "customer": {"id": "` + customerID +
+		`"}, "state": "PAID", "total": -19.90, "placed": "2026-01-31T13:00:00.123456+01:00"}`
 )
 
 // encodings has one case per schema type. In the fields order and decoded, %s marks where version 2
@@ -40,8 +41,9 @@ var encodings = []struct {
 			{"name": "state", "type": {"type": "enum", "name": "State", "symbols": ["NEW", "PAID"]}},
 			{"name": "total", "type": {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}},
 			{"name": "placed", "type": {"type": "long", "logicalType": "timestamp-micros"}}]}`,
-		coupon:  `{"name": "coupon", "type": "string", "default": "none"},`,
-		decoded: `{%s"customer": {"id": "` + customerID + `"}, "id": 9007199254740993, "placed": "2026-01-31 12:00:00.123456+00:00", "state": "PAID", "total": "-19.90"}`,
+		coupon: `{"name": "coupon", "type": "string", "default": "none"},`,
+		decoded: `{%s"customer": {"id": "` + customerID +
+			`"}, "id": 9007199254740993, "placed": "2026-01-31 12:00:00.123456+00:00", "state": "PAID", "total": "-19.90"}`,
 		omitted: `"coupon": "none", `,
 	},
 	{
@@ -69,7 +71,8 @@ func TestConfluentDeserializers(t *testing.T) {
 					References: []sr.SchemaReference{{Name: c.reference, Subject: c.reference, Version: 1}}})
 			}
 			write := func(extra string) {
-				f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'k', 'OrderCreated', '"+fmt.Sprintf(payload, extra)+"')")
+				f.DB.Exec(t,
+					"INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'k', 'OrderCreated', '"+fmt.Sprintf(payload, extra)+"')")
 			}
 			command := func(want int, args ...string) string {
 				t.Helper()

@@ -28,20 +28,23 @@ var customTables = map[string]struct {
 	"text with a status": {
 		opts: []fixture.Option{fixture.Set("OUTBOX_COLUMN_EVENT_ID", "event"), fixture.Set("OUTBOX_COLUMN_PUBLISHED_AT", "-"),
 			fixture.Set("OUTBOX_PENDING", "status=NEW"), fixture.Set("OUTBOX_PUBLISHED", "status=SENT")},
-		table: `CREATE TABLE messages (id varchar(60) PRIMARY KEY, event char(12), n int, owner text, kind text, body text, created_at timestamp NOT NULL, status text NOT NULL DEFAULT 'SENT')`,
-		ids:   `md5(n::text) || ', "it''s" \'`,
+		table: `CREATE TABLE messages (id varchar(60) PRIMARY KEY, event char(12), n int, owner text, kind text, ` +
+			`body text, created_at timestamp NOT NULL, status text NOT NULL DEFAULT 'SENT')`,
+		ids: `md5(n::text) || ', "it''s" \'`,
 	},
 }
 
 func customTable(t *testing.T, name string) *fixture.Fixture {
 	t.Helper()
 	o := customTables[name]
-	f := fixture.New(t, append(o.opts, fixture.Bare(), fixture.Set("RELAY_MODE", "polling"), fixture.Set("POLLING_BATCH_ROWS", "70"), fixture.Set("OUTBOX_TABLE", "public.messages"),
-		fixture.Set("OUTBOX_COLUMN_AGGREGATE_TYPE", "-"), fixture.Set("OUTBOX_COLUMN_AGGREGATE_ID", "owner"), fixture.Set("OUTBOX_COLUMN_EVENT_TYPE", "kind"),
-		fixture.Set("OUTBOX_COLUMN_PAYLOAD", "body"), fixture.Set("ROUTER_TOPIC", "{service}.{kind}"))...)
+	f := fixture.New(t,
+		append(o.opts, fixture.Bare(), fixture.Set("RELAY_MODE", "polling"), fixture.Set("POLLING_BATCH_ROWS", "70"), fixture.Set("OUTBOX_TABLE", "public.messages"),
+			fixture.Set("OUTBOX_COLUMN_AGGREGATE_TYPE", "-"), fixture.Set("OUTBOX_COLUMN_AGGREGATE_ID", "owner"), fixture.Set("OUTBOX_COLUMN_EVENT_TYPE", "kind"),
+			fixture.Set("OUTBOX_COLUMN_PAYLOAD", "body"), fixture.Set("ROUTER_TOPIC", "{service}.{kind}"))...)
 	f.DB.Exec(t, o.table)
 	f.DB.Exec(t, fmt.Sprintf(`INSERT INTO messages (id, n, owner, kind, body, created_at)
-		SELECT %s, n, 'k' || n %% 10, CASE WHEN n %% 3 = 0 THEN 'paid' ELSE 'placed' END, '{}', now() - (1000 - n) * interval '1 minute' FROM generate_series(1, 330) n`, o.ids))
+		SELECT %s, n, 'k' || n %% 10, CASE WHEN n %% 3 = 0 THEN 'paid' ELSE 'placed' END, '{}', now() - (1000 - n) * interval '1 minute' `+
+		`FROM generate_series(1, 330) n`, o.ids))
 	if name == "uuid" {
 		f.DB.Exec(t, `UPDATE messages SET published_at = now() WHERE n <= 300`)
 	} else {
@@ -99,7 +102,8 @@ func TestCustomTables(t *testing.T) {
 				{[]string{"--event-type", "paid", "--aggregate-id", "k2"}, "n <= 300 AND n % 3 = 0 AND n % 10 = 2"},
 				{[]string{"--from-id", id(42), "--to-id", id(77)}, "n BETWEEN 42 AND 77"},
 				{[]string{"--from-id", id(280)}, "n BETWEEN 280 AND 300"},
-				{[]string{"--since", f.DB.Text(t, `SELECT to_char((now() - interval '850.5 minutes') AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"')`)}, "n BETWEEN 150 AND 300"},
+				{[]string{"--since", f.DB.Text(t, `SELECT to_char((now() - interval '850.5 minutes') AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"')`)},
+					"n BETWEEN 150 AND 300"},
 			} {
 				topic := f.Service + "." + fmt.Sprint(i)
 				replay(t, f, 0, append(c.args, "--topic", topic)...)

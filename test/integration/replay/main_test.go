@@ -75,7 +75,8 @@ func replayed(t *testing.T, f *fixture.Fixture, n int) (again []*kgo.Record) {
 func exactly(t *testing.T, f *fixture.Fixture, again []*kgo.Record, where string) {
 	t.Helper()
 	want := map[string]int{}
-	for i, id := range strings.Split(f.DB.Text(t, fmt.Sprintf("SELECT coalesce(string_agg(event_id::text, ',' ORDER BY id), '') FROM %s WHERE %s", f.Table.SQL(), where)), ",") {
+	for i, id := range strings.Split(f.DB.Text(t,
+		fmt.Sprintf("SELECT coalesce(string_agg(event_id::text, ',' ORDER BY id), '') FROM %s WHERE %s", f.Table.SQL(), where)), ",") {
 		want[id] = i
 	}
 	seen, newest := map[string]int{}, map[string]int{}

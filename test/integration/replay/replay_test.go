@@ -182,7 +182,8 @@ func TestFilters(t *testing.T) {
 				}
 				exactly(t, f, own, where)
 			}
-			if log := replay(t, f, 0, "--all", "--dry-run"); !strings.Contains(log, "240  in all, the oldest 20h0m") || !strings.Contains(log, f.Service+".payment.order-placed") {
+			log := replay(t, f, 0, "--all", "--dry-run")
+			if !strings.Contains(log, "240  in all, the oldest 20h0m") || !strings.Contains(log, f.Service+".payment.order-placed") {
 				t.Errorf("unexpected dry run output:\n%s", log)
 			}
 			replay(t, f, 1, "--event-type", "no such")

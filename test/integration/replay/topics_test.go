@@ -24,7 +24,8 @@ func TestWarnsAboutCompactedTopics(t *testing.T) {
 
 func TestTopicFlagAppliesToDebeziumFormat(t *testing.T) {
 	t.Parallel()
-	f := fixture.New(t, fixture.Set("ROUTER_FORMAT", "debezium"), fixture.Set("ROUTER_TOPIC", "{service}.live"), fixture.Set("ROUTER_TOPIC_RENAME", "(.*)=>${1}.v2"))
+	f := fixture.New(t, fixture.Set("ROUTER_FORMAT", "debezium"), fixture.Set("ROUTER_TOPIC", "{service}.live"),
+		fixture.Set("ROUTER_TOPIC_RENAME", "(.*)=>${1}.v2"))
 	rows(t, f, 1, "now()")
 	replay(t, f, 0, "--all", "--topic", f.Service+".rebuild")
 	if got := replayed(t, f, 1)[0].Topic; got != f.Service+".rebuild" {

@@ -100,7 +100,10 @@ func TestRetriedDeadLetterKeepsItsContentType(t *testing.T) {
 // After the database moves to another server, dead letters hold LSNs of the old server, and the
 // sequence that numbers them may have been reset.
 func TestKeyStaysBlockedAndOrderedAfterAMove(t *testing.T) {
-	for name, privilege := range map[string]string{"may set the sequence": "GRANT UPDATE ON ALL SEQUENCES IN SCHEMA public TO ", "may not": "REVOKE ALL ON ALL SEQUENCES IN SCHEMA public FROM "} {
+	for name, privilege := range map[string]string{
+		"may set the sequence": "GRANT UPDATE ON ALL SEQUENCES IN SCHEMA public TO ",
+		"may not":              "REVOKE ALL ON ALL SEQUENCES IN SCHEMA public FROM ",
+	} {
 		t.Run(name, func(t *testing.T) {
 			inBothModes(t, func(t *testing.T, mode string) {
 				o := newOutbox(t, mode, "")

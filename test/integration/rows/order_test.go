@@ -54,7 +54,8 @@ func TestPolledUUIDTableKeepsInsertionOrder(t *testing.T) {
 		created      string
 		transactions []string
 	}{
-		"savepoint":                       {"timestamptz DEFAULT now()", []string{"BEGIN;" + insert("a", 1) + "SAVEPOINT s;" + insert("a", 2) + "RELEASE s;" + insert("a", 3) + "COMMIT"}},
+		"savepoint": {"timestamptz DEFAULT now()",
+			[]string{"BEGIN;" + insert("a", 1) + "SAVEPOINT s;" + insert("a", 2) + "RELEASE s;" + insert("a", 3) + "COMMIT"}},
 		"transactions in the same second": {"timestamp(0) DEFAULT '2026-01-01'", []string{insert("a", 1) + insert("a", 2), insert("a", 3)}},
 		// Only the system column cmin shows the insertion order here. The rolled-back UPDATE with which
 		// the relay tests its write access at startup must not overwrite it.

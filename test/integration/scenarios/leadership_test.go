@@ -65,7 +65,8 @@ func TestLockExpiresUnlessHeld(t *testing.T) {
 	err := held.Hold(ctx, func(ctx context.Context) error {
 		acquire(2, "SELECT 1")
 		acquire(3, "BEGIN")
-		db.Eventually(ctx, t, "1", "SELECT count(*) FROM pg_locks l JOIN pg_database d ON d.oid = l.database WHERE locktype = 'advisory' AND datname = current_database()")
+		db.Eventually(ctx, t,
+			"1", "SELECT count(*) FROM pg_locks l JOIN pg_database d ON d.oid = l.database WHERE locktype = 'advisory' AND datname = current_database()")
 		return held.Verify(ctx)
 	})
 	if err != nil {

@@ -71,7 +71,10 @@ func (w *cluster) testSASL(t *testing.T) {
 
 // client returns the settings for fetching tokens from the issuer.
 func (w *cluster) client(secret string) []string {
-	return []string{"KAFKA_SASL_OAUTH_TOKEN_URL=" + w.issuer.url, "KAFKA_SASL_OAUTH_CLIENT_ID=relay", "KAFKA_SASL_OAUTH_CLIENT_SECRET=" + secret, "KAFKA_SASL_OAUTH_SCOPE=produce"}
+	return []string{
+		"KAFKA_SASL_OAUTH_TOKEN_URL=" + w.issuer.url, "KAFKA_SASL_OAUTH_CLIENT_ID=relay",
+		"KAFKA_SASL_OAUTH_CLIENT_SECRET=" + secret, "KAFKA_SASL_OAUTH_SCOPE=produce",
+	}
 }
 
 // Invalid certificates or credentials make the relay exit at its first connection.
@@ -89,20 +92,23 @@ func (w *cluster) testAuthFailures(t *testing.T) {
 		env      map[string]string
 		want     []string
 	}{
-		"wrong-ca":              {"TLS", w.tlsEnv("KAFKA_TLS_CA_FILE=" + w.untrustedCA.File), []string{"unknown authority", "KAFKA_TLS_CA_FILE contains"}},
-		"no-ca":                 {"TLS", w.tlsEnv("KAFKA_TLS_CA_FILE="), []string{"unknown authority", "the CA that signed", "KAFKA_TLS_CA_FILE"}},
-		"wrong-name":            {"ELSEWHERE", w.tlsEnv(), []string{"127.0.0.1", "KAFKA_TLS_SERVER_NAME"}},
-		"expired-broker":        {"EXPIRED", w.tlsEnv(), []string{"expired", "renew the broker's certificate"}},
-		"no-certificate":        {"MTLS", w.tlsEnv(), []string{"certificate", "KAFKA_TLS_CERT_FILE"}},
-		"untrusted-certificate": {"MTLS", w.tlsEnv("KAFKA_TLS_CERT_FILE="+untrusted.CertFile, "KAFKA_TLS_KEY_FILE="+untrusted.KeyFile), []string{"certificate", "trusts the certificate of KAFKA_TLS_CERT_FILE"}},
-		"plain-wrong-password":  {"LOGIN", login("PLAIN", wrong), []string{"SASL_AUTHENTICATION_FAILED", "KAFKA_SASL_USERNAME and KAFKA_SASL_PASSWORD"}},
-		"scram-wrong-password":  {"LOGIN", login("SCRAM-SHA-256", wrong), []string{"SASL_AUTHENTICATION_FAILED", "KAFKA_SASL_PASSWORD"}},
-		"unknown-user":          {"LOGIN", login("SCRAM-SHA-512", "KAFKA_SASL_USERNAME=nobody"), []string{"SASL_AUTHENTICATION_FAILED", "the user exists for SCRAM-SHA-512"}},
-		"mechanism-not-offered": {"STRICT", login("SCRAM-SHA-256"), []string{"UNSUPPORTED_SASL_MECHANISM", "KAFKA_SASL_MECHANISM=SCRAM-SHA-256", "sasl.enabled.mechanisms"}},
-		"login-not-asked-for":   {"TLS", login("SCRAM-SHA-256"), []string{"ILLEGAL_SASL_STATE", "unset KAFKA_SASL_MECHANISM"}},
-		"wrong-client-secret":   {"LOGIN", token(w.client("another")...), []string{"401", "invalid_client", "KAFKA_SASL_OAUTH_CLIENT_SECRET"}},
-		"token-for-others":      {"LOGIN", token("KAFKA_SASL_OAUTH_TOKEN=" + w.issuer.token(time.Hour, "others")), []string{"issuer, audience and scope"}},
-		"token-expired":         {"LOGIN", token("KAFKA_SASL_OAUTH_TOKEN=" + w.issuer.token(-time.Hour, audience)), []string{"issuer, audience and scope"}},
+		"wrong-ca":       {"TLS", w.tlsEnv("KAFKA_TLS_CA_FILE=" + w.untrustedCA.File), []string{"unknown authority", "KAFKA_TLS_CA_FILE contains"}},
+		"no-ca":          {"TLS", w.tlsEnv("KAFKA_TLS_CA_FILE="), []string{"unknown authority", "the CA that signed", "KAFKA_TLS_CA_FILE"}},
+		"wrong-name":     {"ELSEWHERE", w.tlsEnv(), []string{"127.0.0.1", "KAFKA_TLS_SERVER_NAME"}},
+		"expired-broker": {"EXPIRED", w.tlsEnv(), []string{"expired", "renew the broker's certificate"}},
+		"no-certificate": {"MTLS", w.tlsEnv(), []string{"certificate", "KAFKA_TLS_CERT_FILE"}},
+		"untrusted-certificate": {"MTLS", w.tlsEnv("KAFKA_TLS_CERT_FILE="+untrusted.CertFile, "KAFKA_TLS_KEY_FILE="+untrusted.KeyFile),
+			[]string{"certificate", "trusts the certificate of KAFKA_TLS_CERT_FILE"}},
+		"plain-wrong-password": {"LOGIN", login("PLAIN", wrong), []string{"SASL_AUTHENTICATION_FAILED", "KAFKA_SASL_USERNAME and KAFKA_SASL_PASSWORD"}},
+		"scram-wrong-password": {"LOGIN", login("SCRAM-SHA-256", wrong), []string{"SASL_AUTHENTICATION_FAILED", "KAFKA_SASL_PASSWORD"}},
+		"unknown-user": {"LOGIN", login("SCRAM-SHA-512", "KAFKA_SASL_USERNAME=nobody"),
+			[]string{"SASL_AUTHENTICATION_FAILED", "the user exists for SCRAM-SHA-512"}},
+		"mechanism-not-offered": {"STRICT", login("SCRAM-SHA-256"),
+			[]string{"UNSUPPORTED_SASL_MECHANISM", "KAFKA_SASL_MECHANISM=SCRAM-SHA-256", "sasl.enabled.mechanisms"}},
+		"login-not-asked-for": {"TLS", login("SCRAM-SHA-256"), []string{"ILLEGAL_SASL_STATE", "unset KAFKA_SASL_MECHANISM"}},
+		"wrong-client-secret": {"LOGIN", token(w.client("another")...), []string{"401", "invalid_client", "KAFKA_SASL_OAUTH_CLIENT_SECRET"}},
+		"token-for-others":    {"LOGIN", token("KAFKA_SASL_OAUTH_TOKEN=" + w.issuer.token(time.Hour, "others")), []string{"issuer, audience and scope"}},
+		"token-expired":       {"LOGIN", token("KAFKA_SASL_OAUTH_TOKEN=" + w.issuer.token(-time.Hour, audience)), []string{"issuer, audience and scope"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

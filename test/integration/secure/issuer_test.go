@@ -70,7 +70,8 @@ func (i *issuer) serve(w nethttp.ResponseWriter, r *nethttp.Request) {
 func (i *issuer) token(lifetime time.Duration, audience string) string {
 	now := time.Now()
 	head := part([]byte(`{"alg":"RS256","kid":"1","typ":"JWT"}`))
-	body := part(fmt.Appendf(nil, `{"sub":"relay","iss":%q,"aud":%q,"iat":%d,"exp":%d,"scope":"produce"}`, issuerName, audience, now.Unix(), now.Add(lifetime).Unix()))
+	body := part(fmt.Appendf(nil, `{"sub":"relay","iss":%q,"aud":%q,"iat":%d,"exp":%d,"scope":"produce"}`,
+		issuerName, audience, now.Unix(), now.Add(lifetime).Unix()))
 	digest := sha256.Sum256([]byte(head + "." + body))
 	signature, err := rsa.SignPKCS1v15(rand.Reader, i.key, crypto.SHA256, digest[:])
 	if err != nil {

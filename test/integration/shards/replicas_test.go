@@ -75,5 +75,6 @@ func (d *deployment) restart(t *testing.T, i int) {
 func awaitProgress(t *testing.T, f *fixture.Fixture) {
 	t.Helper()
 	last := f.DB.Text(t, "SELECT coalesce(max(id), 0) + 100 FROM outbox")
-	awaitSQL(t, f, "t", fmt.Sprintf("SELECT coalesce(max(id), 0) >= %[1]s AND NOT EXISTS (SELECT FROM outbox WHERE published_at IS NULL AND id <= %[1]s) FROM outbox", last))
+	awaitSQL(t, f,
+		"t", fmt.Sprintf("SELECT coalesce(max(id), 0) >= %[1]s AND NOT EXISTS (SELECT FROM outbox WHERE published_at IS NULL AND id <= %[1]s) FROM outbox", last))
 }

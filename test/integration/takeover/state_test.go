@@ -34,7 +34,8 @@ func testKilledDuringModeChange(t *testing.T, released program) {
 					CREATE TRIGGER stand_still BEFORE INSERT OR UPDATE ON walrelay_state FOR EACH ROW WHEN (new.phase = '`+next+`') EXECUTE FUNCTION stand_still()`)
 				r := succession{f: f}
 				r.begin(t, released)
-				f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT EXISTS (SELECT "+waits+") OR EXISTS (SELECT FROM walrelay_state WHERE phase = 'streaming')")
+				f.DB.Eventually(fixture.Within(t, fixture.Limit), t,
+					"t", "SELECT EXISTS (SELECT "+waits+") OR EXISTS (SELECT FROM walrelay_state WHERE phase = 'streaming')")
 				r.kill(t)
 				f.DB.Exec(t, "SELECT pg_terminate_backend(pid) "+waits)
 				f.DB.Exec(t, "DROP TRIGGER stand_still ON walrelay_state")

@@ -47,14 +47,16 @@ func TestFindsMissingDuplicateAndReorderedEvents(t *testing.T) {
 	}
 
 	// Two rows are marked as published but have no record.
-	f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, published_at) SELECT 'Order', 'lost', 'OrderPlaced', '{}', now() FROM generate_series(1, 2)`)
+	f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, published_at) `+
+		`SELECT 'Order', 'lost', 'OrderPlaced', '{}', now() FROM generate_series(1, 2)`)
 	f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'waits', 'OrderPlaced', '{}')`)
 	r := run(t, f, 1, "--examples", "1")
 	if r.Rows != 2002 || r.Found != 2000 || r.Missing != 2 || r.Unpublished != 1 {
 		t.Errorf("two are missing and one is pending: %+v", r)
 	}
 	if len(r.Examples.Missing) != 1 || r.Examples.Missing[0].Key != "lost" ||
-		f.DB.Text(t, "SELECT count(*) FROM outbox WHERE aggregate_id = 'lost' AND event_id = '"+r.Examples.Missing[0].EventID+"' AND id = "+r.Examples.Missing[0].RowID) != "1" {
+		f.DB.Text(t,
+			"SELECT count(*) FROM outbox WHERE aggregate_id = 'lost' AND event_id = '"+r.Examples.Missing[0].EventID+"' AND id = "+r.Examples.Missing[0].RowID) != "1" {
 		t.Errorf("the example is not one of them: %+v", r.Examples.Missing)
 	}
 
@@ -65,7 +67,9 @@ func TestFindsMissingDuplicateAndReorderedEvents(t *testing.T) {
 			t.Fatal(b.Log())
 		}
 	}
-	if r = run(t, f, 0); r.Missing != 0 || r.OutOfOrder != 1 || len(r.Examples.OutOfOrder) != 1 || r.Examples.OutOfOrder[0].EventID != lost[1] || r.Examples.OutOfOrder[0].After != lost[0] {
+	r = run(t, f, 0)
+	if r.Missing != 0 || r.OutOfOrder != 1 || len(r.Examples.OutOfOrder) != 1 ||
+		r.Examples.OutOfOrder[0].EventID != lost[1] || r.Examples.OutOfOrder[0].After != lost[0] {
 		t.Errorf("one arrived after its successor: %+v", r)
 	}
 
@@ -81,11 +85,13 @@ func TestFindsMissingDuplicateAndReorderedEvents(t *testing.T) {
 // The table has UUID row ids and a status column, and the records are in Debezium format.
 func TestCustomTable(t *testing.T) {
 	t.Parallel()
-	f := fixture.New(t, fixture.Bare(), fixture.Set("RELAY_MODE", "polling"), fixture.Set("ROUTER_FORMAT", "debezium"), fixture.Set("ROUTER_HEADER_CONVERTER", "json"),
+	f := fixture.New(t, fixture.Bare(), fixture.Set("RELAY_MODE", "polling"),
+		fixture.Set("ROUTER_FORMAT", "debezium"), fixture.Set("ROUTER_HEADER_CONVERTER", "json"),
 		fixture.Set("ROUTER_TOPIC", "{service}.{aggregate}"), fixture.Set("OUTBOX_TABLE", "public.messages"), fixture.Set("OUTBOX_COLUMN_EVENT_ID", "-"),
 		fixture.Set("OUTBOX_COLUMN_AGGREGATE_TYPE", "body.kind"), fixture.Set("OUTBOX_COLUMN_AGGREGATE_ID", "owner"), fixture.Set("OUTBOX_COLUMN_EVENT_TYPE", "-"),
 		fixture.Set("OUTBOX_COLUMN_PAYLOAD", "body"), fixture.Set("OUTBOX_PENDING", "status=NEW"), fixture.Set("OUTBOX_PUBLISHED", "status=SENT"))
-	f.DB.Exec(t, `CREATE TABLE messages (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), owner text, body jsonb, status text NOT NULL DEFAULT 'NEW', created_at timestamptz NOT NULL DEFAULT clock_timestamp())`)
+	f.DB.Exec(t, `CREATE TABLE messages (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), owner text, body jsonb, `+
+		`status text NOT NULL DEFAULT 'NEW', created_at timestamptz NOT NULL DEFAULT clock_timestamp())`)
 	f.DB.Exec(t, `INSERT INTO messages (owner, body) SELECT 'k' || n % 7, '{"kind": "Parcel"}' FROM generate_series(1, 300) n`)
 	r := f.Relay(t).Ready(t)
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM messages WHERE status <> 'SENT'")

@@ -172,7 +172,8 @@ func TestEditedDeadLetterIsComparedAsPublished(t *testing.T) {
 			t.Parallel()
 			f := newFixture(t, "ROUTER_FORMAT", format)
 			f.Relay(t).Ready(t)
-			f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, topic) VALUES ('Order', '1', 'Placed', '{}', 'not valid');`+insert(2, "n", "'{}'"))
+			f.DB.Exec(t,
+				`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, topic) VALUES ('Order', '1', 'Placed', '{}', 'not valid');`+insert(2, "n", "'{}'"))
 			f.Settled(t)
 			wantCounts(t, run(t, f, 0), audit.Counts{Rows: 1, Found: 1})
 			f.DB.Exec(t, `UPDATE outbox_dead_letter SET topic = null, payload = '{"fixed": true}' WHERE id = 1`)

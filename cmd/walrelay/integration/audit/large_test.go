@@ -40,7 +40,8 @@ func TestMemoryIsBounded(t *testing.T) {
 	const piece = 50_000
 	for left := events; left > 0; left -= piece {
 		f.DB.Exec(t, fmt.Sprintf(`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
-			SELECT 'Order', 'k' || n %% 10000, 'OrderPlaced', jsonb_build_object('n', n, 'pad', repeat(md5(n::text), CASE WHEN n <= 2000 THEN 1500 ELSE 8 END)) FROM generate_series(1, %d) n`, min(left, piece)))
+			SELECT 'Order', 'k' || n %% 10000, 'OrderPlaced', jsonb_build_object('n', n, 'pad', repeat(md5(n::text), CASE WHEN n <= 2000 THEN 1500 ELSE 8 END)) `+
+			`FROM generate_series(1, %d) n`, min(left, piece)))
 	}
 	f.DB.Eventually(fixture.Within(t, 10*time.Minute), t, "0", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
 	relay.Stop(t)
@@ -86,7 +87,8 @@ func TestMemoryIsBounded(t *testing.T) {
 		t.Errorf("of %d events: %+v", events, r)
 	}
 	const most = 64 << 20
-	t.Logf("an audit takes %v, %v of CPU and %d MiB", took.Round(time.Millisecond), (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Round(time.Millisecond), memory>>20)
+	t.Logf("an audit takes %v, %v of CPU and %d MiB",
+		took.Round(time.Millisecond), (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Round(time.Millisecond), memory>>20)
 	if memory == 0 || memory > most {
 		t.Errorf("%d bytes of memory, %d at most", memory, most)
 	}

@@ -17,7 +17,8 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(fixture.Run(m)) }
 
-const columns = `aggregate_type text DEFAULT 'Order', aggregate_id text DEFAULT '1', event_type text DEFAULT 'Created', payload text, topic text, published_at timestamptz`
+const columns = `aggregate_type text DEFAULT 'Order', aggregate_id text DEFAULT '1', ` +
+	`event_type text DEFAULT 'Created', payload text, topic text, published_at timestamptz`
 
 // run returns the combined output of a command that must succeed.
 func run(t *testing.T, f *fixture.Fixture, args ...string) string {
@@ -71,7 +72,8 @@ func TestOrderAdviceGivesInsertionOrder(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			f, report := adopt(t, c.mode, fmt.Sprintf("CREATE TABLE outbox (%s PRIMARY KEY DEFAULT gen_random_uuid(), %s) %s; INSERT INTO outbox (payload) VALUES ('0')", c.id, columns, c.suffix))
+			f, report := adopt(t, c.mode,
+				fmt.Sprintf("CREATE TABLE outbox (%s PRIMARY KEY DEFAULT gen_random_uuid(), %s) %s; INSERT INTO outbox (payload) VALUES ('0')", c.id, columns, c.suffix))
 			if report.Ordering == nil {
 				t.Fatal("inspect gives no advice on ordering")
 			}
@@ -112,7 +114,10 @@ func TestOrderAdviceGivesInsertionOrder(t *testing.T) {
 
 func TestExistingNotifyTriggerWakesTheRelay(t *testing.T) {
 	t.Parallel()
-	for channel, statement := range map[string]string{"New Rows": "PERFORM pg_notify('New Rows', NEW.id::text)", "wake": "-- notify workers, then return\nNOTIFY Wake"} {
+	for channel, statement := range map[string]string{
+		"New Rows": "PERFORM pg_notify('New Rows', NEW.id::text)",
+		"wake":     "-- notify workers, then return\nNOTIFY Wake",
+	} {
 		f, _ := adopt(t, "polling", `CREATE TABLE outbox (id bigserial PRIMARY KEY, `+columns+`);
 			CREATE FUNCTION wake() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN `+statement+`; RETURN NEW; END$$;
 			CREATE TRIGGER wake_worker AFTER INSERT ON outbox FOR EACH ROW EXECUTE FUNCTION wake()`)

@@ -21,8 +21,10 @@ import (
 func TestMain(m *testing.M) { os.Exit(fixture.Run(m)) }
 
 // leftovers counts the PostgreSQL objects that compare creates.
-const leftovers = `SELECT (SELECT count(*) FROM pg_class WHERE relname LIKE 'walrelay_compare%') + (SELECT count(*) FROM pg_proc WHERE proname LIKE 'walrelay_compare%')
-	+ (SELECT count(*) FROM pg_publication WHERE pubname LIKE 'walrelay_compare%') + (SELECT count(*) FROM pg_replication_slots WHERE slot_name LIKE 'walrelay_compare%' AND database = current_database())
+const leftovers = `SELECT (SELECT count(*) FROM pg_class WHERE relname LIKE 'walrelay_compare%') + (SELECT count(*) ` +
+	`FROM pg_proc WHERE proname LIKE 'walrelay_compare%')
+	+ (SELECT count(*) FROM pg_publication WHERE pubname LIKE 'walrelay_compare%') + (SELECT count(*) ` +
+	`FROM pg_replication_slots WHERE slot_name LIKE 'walrelay_compare%' AND database = current_database())
 	+ (SELECT count(*) FROM pg_class WHERE relname = 'walrelay_migrations')`
 
 func environ(f *fixture.Fixture) []string {
@@ -34,7 +36,8 @@ func TestCompare(t *testing.T) {
 	f := fixture.New(t, fixture.Bare())
 	createStateTable(t, f)
 	page := filepath.Join(t.TempDir(), "report.html")
-	env := append(environ(f), "OUTBOX_TABLE=sales.events", "OUTBOX_COLUMN_ID=seq", "OUTBOX_COLUMN_PUBLISHED_AT=sent_at", "OUTBOX_PENDING=status=NEW", "OUTBOX_PUBLISHED=status=SENT",
+	env := append(environ(f), "OUTBOX_TABLE=sales.events", "OUTBOX_COLUMN_ID=seq", "OUTBOX_COLUMN_PUBLISHED_AT=sent_at",
+		"OUTBOX_PENDING=status=NEW", "OUTBOX_PUBLISHED=status=SENT",
 		"ROUTER_FORMAT=debezium", "ROUTER_TOPIC_ALLOW=orders", "ROUTER_PARTITION=shard", "RELAY_AFTER_PUBLISH=delete", "RELAY_MODE=polling")
 	b := fixture.Command(t, env, "compare", "--for", "2s", "--rate", "100", "--per-tx", "2", "--json", page+".json", "--html", page)
 	if code := b.Code(t); code != 0 {
@@ -88,7 +91,8 @@ func createStateTable(t *testing.T, f *fixture.Fixture) {
 func TestInterrupted(t *testing.T) {
 	f := fixture.New(t, fixture.Bare())
 	b := fixture.Command(t, environ(f), "compare", "--for", "1m")
-	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", "SELECT count(*) FROM pg_replication_slots WHERE slot_name LIKE 'walrelay_compare%' AND database = current_database() AND active")
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t,
+		"1", "SELECT count(*) FROM pg_replication_slots WHERE slot_name LIKE 'walrelay_compare%' AND database = current_database() AND active")
 	b.Terminate(t)
 	if code := b.Code(t); code != 1 || !strings.Contains(b.Log(), "interrupted") {
 		t.Errorf("exit code %d:\n%s", code, b.Log())

@@ -45,7 +45,10 @@ func TestLabelsRoundTrip(t *testing.T) {
 	defer store.close()
 	want := map[labelRef]label{}
 	for i := range byte(5) {
-		l := label{recordName: []byte("Order"), payload: []byte("{}"), eventID: []byte{i}, rowID: []byte("7"), key: bytes.Repeat([]byte{i}, labelBuffer/3), created: 1, timestamp: -2, tombstone: i%2 == 0}
+		l := label{
+			recordName: []byte("Order"), payload: []byte("{}"), eventID: []byte{i}, rowID: []byte("7"),
+			key: bytes.Repeat([]byte{i}, labelBuffer/3), created: 1, timestamp: -2, tombstone: i%2 == 0,
+		}
 		ref, err := store.add(&l)
 		if err != nil {
 			t.Fatal(err)

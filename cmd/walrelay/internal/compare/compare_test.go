@@ -42,7 +42,8 @@ func TestTrace(t *testing.T) {
 		t.Fatal(err)
 	}
 	first, second := j.mu.events[ids[0]], j.mu.events[ids[1]]
-	if first[received].Before(began.Round(0)) || first[acked].Before(first[received]) || second[received].IsZero() || !second[acked].IsZero() || len(j.mu.events) != 2 {
+	if first[received].Before(began.Round(0)) || first[acked].Before(first[received]) ||
+		second[received].IsZero() || !second[acked].IsZero() || len(j.mu.events) != 2 {
 		t.Errorf("first %v, second %v", first, second)
 	}
 	if err := readTrace(strings.NewReader("no stamp of a relay, whatever it is"), j); err == nil {
@@ -73,7 +74,10 @@ func report(t *testing.T) *Report {
 		if j.waiting() != 0 {
 			t.Fatalf("%d events are still in flight", j.waiting())
 		}
-		m := Result{Mode: []string{"wal", "polling+notify"}[k], Events: 1000, Rate: 99, Written: 100, CPU: 42, Peak: 30 << 20, Cost: Cost{Transactions: 2, Updated: 1, Dead: 1, WAL: 1400}}
+		m := Result{
+			Mode: []string{"wal", "polling+notify"}[k], Events: 1000, Rate: 99, Written: 100, CPU: 42,
+			Peak: 30 << 20, Cost: Cost{Transactions: 2, Updated: 1, Dead: 1, WAL: 1400},
+		}
 		m.fill(j, began)
 		r.Modes = append(r.Modes, m)
 	}
@@ -97,7 +101,10 @@ func TestText(t *testing.T) {
 	if err := report(t).Text(&out); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"p50: wal is 100 times faster than polling+notify", "100 events/s for 5 s", "commit → consumer", "wal", "polling+notify", "writers alone", "polling was skipped: a <reason>"} {
+	for _, want := range []string{
+		"p50: wal is 100 times faster than polling+notify", "100 events/s for 5 s", "commit → consumer",
+		"wal", "polling+notify", "writers alone", "polling was skipped: a <reason>",
+	} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("%q is missing:\n%s", want, &out)
 		}

@@ -26,7 +26,8 @@ func TestLedgerCountsLostDuplicateAndRolledBackEvents(t *testing.T) {
 	l.consumed(arrival{id: id(2), at: now}) // before COMMIT returned
 	l.committed([]outbox.EventID{id(2), id(3)}, now.Add(time.Millisecond))
 	l.consumed(arrival{id: id(3), at: now.Add(4 * time.Millisecond)})
-	if got := l.totals(); got.lost+got.duplicates+got.uncommitted != 0 || got.events != 3 || got.timed != 2 || got.p99.Round(time.Millisecond) != 3*time.Millisecond {
+	if got := l.totals(); got.lost+got.duplicates+got.uncommitted != 0 || got.events != 3 ||
+		got.timed != 2 || got.p99.Round(time.Millisecond) != 3*time.Millisecond {
 		t.Errorf("a clean run: %+v", got)
 	}
 	if len(shown) != 3 || shown[1] != 0 {

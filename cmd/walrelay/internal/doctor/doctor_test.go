@@ -47,7 +47,12 @@ func TestClockSkew(t *testing.T) {
 }
 
 func TestShellQuoting(t *testing.T) {
-	for word, want := range map[string]string{"User:relay": "User:relay", "User:CN=a b": "'User:CN=a b'", "it's": `'it'\''s'`, "$ConnectionString": "'$ConnectionString'"} {
+	for word, want := range map[string]string{
+		"User:relay":        "User:relay",
+		"User:CN=a b":       "'User:CN=a b'",
+		"it's":              `'it'\''s'`,
+		"$ConnectionString": "'$ConnectionString'",
+	} {
 		if got := quoted(word); got != want {
 			t.Errorf("%s: %s, want %s", word, got, want)
 		}

@@ -103,7 +103,8 @@ func TestTranslated(t *testing.T) {
 			"DATABASE_URL='postgres://a%20b@localhost:5432/c'"},
 		{connector + "database.user=${file:" + secret + "}\nsnapshot.mode=never", "", "RELAY_EXISTING_ROWS=skip"},
 		{source + "key.converter.schemas.enable=false\nvalue.converter=JsonConverter",
-			"key.converter=JsonConverter\nvalue.converter.schemas.enable=false\nbootstrap.servers=SSL://localhost:1\nsecurity.protocol=SASL_SSL\nsasl.jaas.config=" + secret,
+			"key.converter=JsonConverter\nvalue.converter.schemas.enable=false\nbootstrap.servers=SSL://localhost:1\n" +
+				"security.protocol=SASL_SSL\nsasl.jaas.config=" + secret,
 			"ROUTER_KEY_CONVERTER=json-schema-auto ROUTER_VALUE_CONVERTER=json-schema-auto KAFKA_BROKERS=localhost:1 KAFKA_TLS=true"},
 		{strings.Replace(legacy, "table.include.list", "table.whitelist", 1) + "plugin.name=decoderbufs", "",
 			"OUTBOX_TABLE=public.loans REPLICATION_SLOT=walrelay_loans"},

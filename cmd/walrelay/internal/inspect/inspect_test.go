@@ -13,9 +13,12 @@ import (
 func TestMain(m *testing.M) { os.Exit(harness.Run(m)) }
 
 // awkward is a table whose names and values all need quoting.
-const awkward = `CREATE SCHEMA "Shop"; CREATE TABLE "Shop"."Order Events" ("order" bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, "Event Type" text NOT NULL, "aggregate-id" text NOT NULL,
-	"select" jsonb NOT NULL, "Status" text NOT NULL DEFAULT 'it''s new, here' CHECK ("Status" IN ('it''s new, here', 'SENT')), "Created At" timestamptz NOT NULL DEFAULT now());
-INSERT INTO "Shop"."Order Events" ("Event Type", "aggregate-id", "select", "Status", "Created At") VALUES ('made', '1', '{"a": 1}', DEFAULT, now() - interval '3 days'), ('made', '2', '{}', DEFAULT, now()),
+const awkward = `CREATE SCHEMA "Shop"; ` +
+	`CREATE TABLE "Shop"."Order Events" ("order" bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, "Event Type" text NOT NULL, "aggregate-id" text NOT NULL,
+	"select" jsonb NOT NULL, "Status" text NOT NULL DEFAULT 'it''s new, here' CHECK ("Status" IN ('it''s new, here', 'SENT')), ` +
+	`"Created At" timestamptz NOT NULL DEFAULT now());
+INSERT INTO "Shop"."Order Events" ("Event Type", "aggregate-id", "select", "Status", "Created At") ` +
+	`VALUES ('made', '1', '{"a": 1}', DEFAULT, now() - interval '3 days'), ('made', '2', '{}', DEFAULT, now()),
 	('made', '3', '{}', 'SENT', now())`
 
 func TestNamesThatNeedQuoting(t *testing.T) {
@@ -57,7 +60,8 @@ OUTBOX_PUBLISHED=Status=SENT
 func TestCandidates(t *testing.T) {
 	const events = ` (id uuid PRIMARY KEY, event_type text NOT NULL, payload jsonb NOT NULL, published_at timestamptz)`
 	db := harness.Postgres(t).Database(t)
-	db.Exec(t, `CREATE TABLE orders (id bigint PRIMARY KEY, status text NOT NULL, data jsonb); CREATE TABLE documents (id uuid PRIMARY KEY, type text, body text, created_at timestamptz);
+	db.Exec(t, `CREATE TABLE orders (id bigint PRIMARY KEY, status text NOT NULL, data jsonb); `+
+		`CREATE TABLE documents (id uuid PRIMARY KEY, type text, body text, created_at timestamptz);
 		CREATE TABLE inbox (id uuid PRIMARY KEY, event_type text, event_id uuid, payload jsonb, processed_at timestamptz);
 		CREATE SCHEMA a; CREATE SCHEMA b; CREATE TABLE a.outbox`+events+`; CREATE TABLE b.outbox`+events+`;
 		CREATE TABLE domain_events (event_id uuid PRIMARY KEY, event_name text NOT NULL, body jsonb NOT NULL, is_sent boolean NOT NULL DEFAULT false);
@@ -89,9 +93,11 @@ func TestCandidates(t *testing.T) {
 // The preview reports unpublishable and oversized rows.
 func TestPreview(t *testing.T) {
 	db := harness.Postgres(t).Database(t)
-	db.Exec(t, `CREATE TABLE outbox (id bigint GENERATED ALWAYS AS IDENTITY, created_at timestamptz NOT NULL DEFAULT now(), topic text NOT NULL, payload text, done boolean NOT NULL DEFAULT false,
+	db.Exec(t, `CREATE TABLE outbox (id bigint GENERATED ALWAYS AS IDENTITY, created_at timestamptz NOT NULL DEFAULT now(), `+
+		`topic text NOT NULL, payload text, done boolean NOT NULL DEFAULT false,
 		PRIMARY KEY (id, created_at)) PARTITION BY RANGE (created_at); CREATE TABLE outbox_rest PARTITION OF outbox DEFAULT;
-		INSERT INTO outbox (topic, payload, done) VALUES ('old', '', true), ('large', repeat('x', 2000000), false), ('no topic', '', false), ('small', 'it', false), ('fourth', '', false)`)
+		INSERT INTO outbox (topic, payload, done) VALUES ('old', '', true), ('large', repeat('x', 2000000), false), `+
+		`('no topic', '', false), ('small', 'it', false), ('fourth', '', false)`)
 	conn := db.Connect(t)
 	r, err := Table(t.Context(), conn, "outbox")
 	if err != nil {
@@ -101,7 +107,8 @@ func TestPreview(t *testing.T) {
 	if len(r.Problems) > 0 || len(r.Records) != 3 {
 		t.Fatalf("problems %v, records %+v", r.Problems, r.Records)
 	}
-	if large, refused, small := r.Records[0], r.Records[1], r.Records[2]; !large.Large || large.Topic != "large" || !strings.Contains(refused.Refused, `"no topic"`) || small.Value == nil || *small.Value != "it" {
+	large, refused, small := r.Records[0], r.Records[1], r.Records[2]
+	if !large.Large || large.Topic != "large" || !strings.Contains(refused.Refused, `"no topic"`) || small.Value == nil || *small.Value != "it" {
 		t.Errorf("records %+v", r.Records)
 	}
 	db.Exec(t, r.Index)

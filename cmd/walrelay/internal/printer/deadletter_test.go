@@ -12,7 +12,10 @@ import (
 var deadLetteredAt = time.Date(2026, 1, 31, 3, 12, 9, 0, time.UTC)
 
 func newDeadLetter(n int64, key, reason, topic, text string) deadletter.Entry {
-	l := deadletter.Entry{Sequence: n, EventID: "0190b5f0-3c1e-7a52-8f7e-00000000000" + string(rune('0'+n)), Key: &key, Topic: topic, Error: text, Attempts: 1, CreatedAt: deadLetteredAt}
+	l := deadletter.Entry{
+		Sequence: n, EventID: "0190b5f0-3c1e-7a52-8f7e-00000000000" + string(rune('0'+n)), Key: &key,
+		Topic: topic, Error: text, Attempts: 1, CreatedAt: deadLetteredAt,
+	}
 	if l.Reason = "poison"; reason != "" {
 		l.Reason = "behind"
 		l.BlockedBy = reason
@@ -74,7 +77,9 @@ func TestListShowsTheWholeError(t *testing.T) {
 }
 
 func TestDryRun(t *testing.T) {
-	deadLetters := []deadletter.Entry{newDeadLetter(1, "a", "", "", ""), newDeadLetter(2, "a", "it", "", ""), newDeadLetter(3, "b", "", "t", ""), newDeadLetter(4, "c", "", "t", "")}
+	deadLetters := []deadletter.Entry{
+		newDeadLetter(1, "a", "", "", ""), newDeadLetter(2, "a", "it", "", ""), newDeadLetter(3, "b", "", "t", ""), newDeadLetter(4, "c", "", "t", ""),
+	}
 	expect(t, printed(t, func(w *strings.Builder) error { return Groups(w, deadletter.Discard, deadLetters, 1) }), `TO DISCARD  REASON  TOPIC
 2           poison  t
 1           behind  -
@@ -87,7 +92,13 @@ func TestDryRun(t *testing.T) {
 
 func TestRequestResult(t *testing.T) {
 	first, second, third := newDeadLetter(1, "a", "", "", "no topic"), newDeadLetter(2, "b", "", "", "too large"), newDeadLetter(3, "b", "it", "", "")
-	a := RequestResult{Program: "walrelay", Request: deadletter.Retry, Selected: []deadletter.Entry{first, second, third}, Blocked: []deadletter.Entry{newDeadLetter(4, "a", "", "", "")}, Remaining: []deadletter.Entry{second, third}}
+	a := RequestResult{
+		Program:   "walrelay",
+		Request:   deadletter.Retry,
+		Selected:  []deadletter.Entry{first, second, third},
+		Blocked:   []deadletter.Entry{newDeadLetter(4, "a", "", "", "")},
+		Remaining: []deadletter.Entry{second, third},
+	}
 	expect(t, printed(t, func(w *strings.Builder) error { return a.Print(w, false) }), `published  0190b5f0-3c1e-7a52-8f7e-000000000001  key a
 held       0190b5f0-3c1e-7a52-8f7e-000000000002  key b  still cannot be published: too large
 held       0190b5f0-3c1e-7a52-8f7e-000000000003  key b  blocked by it
@@ -106,7 +117,8 @@ held       0190b5f0-3c1e-7a52-8f7e-000000000003  key b  blocked by it
 	if a.Selected = a.Selected[2:]; a.Retryable() {
 		t.Error("a blocked row alone must not trigger a retry")
 	}
-	if got := printed(t, func(w *strings.Builder) error { return a.Print(w, true) }); !strings.Contains(got, `"outcome":"published"`) || strings.Count(got, "\n") != 1 {
+	got := printed(t, func(w *strings.Builder) error { return a.Print(w, true) })
+	if !strings.Contains(got, `"outcome":"published"`) || strings.Count(got, "\n") != 1 {
 		t.Errorf("as JSON: %s", got)
 	}
 }

@@ -23,7 +23,10 @@ func TestStatusFitsATerminal(t *testing.T) {
 			t.Errorf("%d characters: %s", n, line)
 		}
 	}
-	for _, want := range []string{"NOT READY: very long", "streaming for 1m30s", "<script>", "48,000 rows, the oldest for 2m5s", "retains 3.0 GiB of WAL (extended)", "→ walrelay dead-letter list"} {
+	for _, want := range []string{
+		"NOT READY: very long", "streaming for 1m30s", "<script>", "48,000 rows, the oldest for 2m5s",
+		"retains 3.0 GiB of WAL (extended)", "→ walrelay dead-letter list",
+	} {
 		if !strings.Contains(b.String(), want) {
 			t.Errorf("no %q in\n%s", want, b.String())
 		}

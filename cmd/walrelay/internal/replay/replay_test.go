@@ -109,7 +109,8 @@ func TestConditions(t *testing.T) {
 		r := &reader.Reader{Outbox: &table.Outbox{Columns: columns}, Time: "created_at", Server: table.Info{
 			Columns: []decoder.Column{{Name: "Key"}, {Name: "event_type"}, {Name: "created_at", TypeOID: typ}}, Definition: table.Definition{Zone: berlin}}}
 		selective, others, err := f.conditions(t.Context(), r)
-		if want := `t."Key"::text = 'x'' or true --' and t."event_type"::text = 'Placed' and t."created_at" >= ` + since; err != nil || selective != "" || others != want {
+		want := `t."Key"::text = 'x'' or true --' and t."event_type"::text = 'Placed' and t."created_at" >= ` + since
+		if err != nil || selective != "" || others != want {
 			t.Errorf("%v, %q\n%s\nwant\n%s", err, selective, others, want)
 		}
 	}

@@ -20,8 +20,10 @@ func TestSettings(t *testing.T) {
 		},
 		{
 			"enum status",
-			describe(t, "payment_outbox", "id uuid | pk", "saga_id uuid | notnull", "created_at timestamp with time zone | notnull", "type character varying | notnull", "payload jsonb | notnull",
-				"order_status order_status | notnull values=PENDING,PAID,CANCELLED", "outbox_status outbox_status | notnull values=STARTED,COMPLETED,FAILED", "version integer | notnull"),
+			describe(t, "payment_outbox", "id uuid | pk", "saga_id uuid | notnull", "created_at timestamp with time zone | notnull",
+				"type character varying | notnull", "payload jsonb | notnull",
+				"order_status order_status | notnull values=PENDING,PAID,CANCELLED",
+				"outbox_status outbox_status | notnull values=STARTED,COMPLETED,FAILED", "version integer | notnull"),
 			`OUTBOX_TABLE=public.payment_outbox
 OUTBOX_COLUMN_EVENT_ID=-
 OUTBOX_COLUMN_AGGREGATE_TYPE=-
@@ -36,7 +38,8 @@ OUTBOX_PUBLISHED=outbox_status=COMPLETED
 		},
 		{
 			"boolean flag and PascalCase names",
-			describe(t, "DomainEvents", "Id uuid | pk", "StreamId uuid | notnull", "EventName text | notnull", "Data jsonb | notnull", "OccurredOn timestamp with time zone | notnull", "IsPublished boolean | notnull default=false"),
+			describe(t, "DomainEvents", "Id uuid | pk", "StreamId uuid | notnull", "EventName text | notnull", "Data jsonb | notnull",
+				"OccurredOn timestamp with time zone | notnull", "IsPublished boolean | notnull default=false"),
 			`OUTBOX_TABLE=public.DomainEvents
 OUTBOX_COLUMN_ID=Id
 OUTBOX_COLUMN_EVENT_ID=-
@@ -68,7 +71,8 @@ OUTBOX_PENDING=state=0
 		},
 		{
 			"partial index reveals the pending status",
-			describe(t, "event_outbox", "seq bigint | identity unique", "id uuid | pk", "topic text | notnull", "payload text | notnull", "status text | notnull only=(status~=~'X'::text) seen=X,sent"),
+			describe(t, "event_outbox", "seq bigint | identity unique", "id uuid | pk", "topic text | notnull",
+				"payload text | notnull", "status text | notnull only=(status~=~'X'::text) seen=X,sent"),
 			`OUTBOX_TABLE=public.event_outbox
 OUTBOX_COLUMN_ID=seq
 OUTBOX_COLUMN_EVENT_ID=id
@@ -82,7 +86,8 @@ OUTBOX_PUBLISHED=status=sent
 		},
 		{
 			"business status is ignored",
-			describe(t, "order_events", "id integer | pk serial", "order_id integer | notnull", "event_type text | notnull", "order_status text | notnull default='new'", "body jsonb | notnull", "sent_at timestamp without time zone"),
+			describe(t, "order_events", "id integer | pk serial", "order_id integer | notnull", "event_type text | notnull",
+				"order_status text | notnull default='new'", "body jsonb | notnull", "sent_at timestamp without time zone"),
 			`OUTBOX_TABLE=public.order_events
 OUTBOX_COLUMN_EVENT_ID=-
 OUTBOX_COLUMN_AGGREGATE_TYPE=-
@@ -108,7 +113,8 @@ OUTBOX_COLUMN_PUBLISHED_AT=-
 		},
 		{
 			"abandoned rows are excluded",
-			describe(t, "outbox_events", "id bigint | pk serial", "aggregate_type text | notnull", "aggregate_id text | notnull", "event_type text | notnull", "payload jsonb", "published_at timestamp with time zone",
+			describe(t, "outbox_events", "id bigint | pk serial", "aggregate_type text | notnull", "aggregate_id text | notnull",
+				"event_type text | notnull", "payload jsonb", "published_at timestamp with time zone",
 				"failed boolean | notnull default=false", "abandoned_at timestamp with time zone", "failed_at timestamp with time zone"),
 			`OUTBOX_TABLE=public.outbox_events
 OUTBOX_COLUMN_EVENT_ID=-
@@ -118,7 +124,8 @@ OUTBOX_PENDING=published_at,failed=false,abandoned_at
 		},
 		{
 			"non-English names and unique keys",
-			describe(t, "outbox", "id bigint | pk serial", "chave text | notnull", "idempotency_key text | notnull", "event_key text | notnull unique", "payload jsonb", "criado_em timestamp with time zone | notnull", "enviado_em timestamp with time zone"),
+			describe(t, "outbox", "id bigint | pk serial", "chave text | notnull", "idempotency_key text | notnull", "event_key text | notnull unique",
+				"payload jsonb", "criado_em timestamp with time zone | notnull", "enviado_em timestamp with time zone"),
 			`OUTBOX_TABLE=public.outbox
 OUTBOX_COLUMN_EVENT_ID=idempotency_key
 OUTBOX_COLUMN_AGGREGATE_TYPE=-
@@ -131,7 +138,8 @@ OUTBOX_COLUMN_EVENT_TYPE=-
 		},
 		{
 			"default name with unsuitable content",
-			describe(t, "outbox", "id uuid | pk", "aggregate_type text | notnull", "aggregate_id text | notnull", "event_type text | notnull", "payload text | notnull", "headers text | seen=none", "topic integer", "processed_at timestamp with time zone"),
+			describe(t, "outbox", "id uuid | pk", "aggregate_type text | notnull", "aggregate_id text | notnull", "event_type text | notnull",
+				"payload text | notnull", "headers text | seen=none", "topic integer", "processed_at timestamp with time zone"),
 			`OUTBOX_TABLE=public.outbox
 OUTBOX_COLUMN_EVENT_ID=-
 OUTBOX_COLUMN_HEADERS=-
@@ -159,7 +167,8 @@ func TestTablesWithoutEvents(t *testing.T) {
 		want  string
 	}{
 		{describe(t, "jobs", "id bigint | pk serial", "queue text | notnull", "payload text | notnull", "attempts smallint | notnull", "reserved_at integer"), "job"},
-		{describe(t, "outbox", "id bigint | pk serial", "record_type text | notnull", "record_id bigint | notnull", "published_at timestamp with time zone"), "a row points to a row of another table (record_type, record_id)"},
+		{describe(t, "outbox", "id bigint | pk serial", "record_type text | notnull", "record_id bigint | notnull", "published_at timestamp with time zone"),
+			"a row points to a row of another table (record_type, record_id)"},
 		{describe(t, "inbox_messages", "id uuid | pk", "payload jsonb | notnull"), "an inbox"},
 		{describe(t, "outbox_dead_letter", "id uuid | pk", "payload jsonb | notnull", "letter_reason text"), "walrelay's own"},
 		{describe(t, "outbox", "id uuid | pk", "code character varying(10)"), "no payload column"},
@@ -173,10 +182,15 @@ func TestTablesWithoutEvents(t *testing.T) {
 
 // An event store's stream becomes the key, and a NULL flag means pending.
 func TestEventStreamAndNullFlag(t *testing.T) {
-	table := describe(t, "events", "id bigint | pk serial", "stream text | notnull", "version integer | notnull", "type text | notnull", "data jsonb | notnull", "published boolean | default=false seen=false,NULL")
+	table := describe(t, "events", "id bigint | pk serial", "stream text | notnull", "version integer | notnull",
+		"type text | notnull", "data jsonb | notnull", "published boolean | default=false seen=false,NULL")
 	table.Indexes = append(table.Indexes, Index{Columns: []string{"stream", "version"}, Unique: true})
 	got := formatSettings(Of(table))
-	for _, want := range []string{"OUTBOX_COLUMN_AGGREGATE_ID=stream\n", "OUTBOX_PENDING=published=false,published\n", "# ROUTER_TOPIC={service}.events | {type}\n"} {
+	for _, want := range []string{
+		"OUTBOX_COLUMN_AGGREGATE_ID=stream\n",
+		"OUTBOX_PENDING=published=false,published\n",
+		"# ROUTER_TOPIC={service}.events | {type}\n",
+	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("got\n%s\nwhich lacks %s", got, want)
 		}
@@ -186,7 +200,8 @@ func TestEventStreamAndNullFlag(t *testing.T) {
 // Each problem comes with the SQL that fixes it.
 func TestProblems(t *testing.T) {
 	g := Of(describe(t, "my outbox", "topic text | notnull", "payload jsonb | notnull"))
-	if len(g.Problems) != 2 || !strings.Contains(g.Problems[0].Fix, `ALTER TABLE "public"."my outbox" ADD COLUMN row_id bigint GENERATED ALWAYS AS IDENTITY UNIQUE`) ||
+	if len(g.Problems) != 2 ||
+		!strings.Contains(g.Problems[0].Fix, `ALTER TABLE "public"."my outbox" ADD COLUMN row_id bigint GENERATED ALWAYS AS IDENTITY UNIQUE`) ||
 		!strings.Contains(g.Problems[1].Fix, "ADD COLUMN published_at timestamptz DEFAULT now()") {
 		t.Errorf("problems %+v", g.Problems)
 	}
@@ -198,7 +213,8 @@ func TestProblems(t *testing.T) {
 
 // The first suggestion follows the timestamp column's name and the letter case of the known status.
 func TestPublishedStatusSuggestions(t *testing.T) {
-	table := describe(t, "outbox", "id bigint | pk serial", "topic text | notnull", "payload jsonb | notnull", "state text | notnull default='NEW'", "delivered_at timestamp with time zone")
+	table := describe(t, "outbox", "id bigint | pk serial", "topic text | notnull", "payload jsonb | notnull",
+		"state text | notnull default='NEW'", "delivered_at timestamp with time zone")
 	if got := formatSettings(Of(table)); !strings.Contains(got, "# OUTBOX_PUBLISHED=state=DELIVERED | state=PUBLISHED") {
 		t.Errorf("without a constraint:\n%s", got)
 	}
