@@ -1,0 +1,74 @@
+package takeover
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"walrelay/test/harness/oracle"
+	"walrelay/test/integration/fixture"
+)
+
+// replica is one of two processes that run on the same table at the same time.
+type replica struct {
+	program  program
+	mode     string
+	pipeline string // the value of RELAY_PIPELINES
+
+	process *fixture.Binary
+}
+
+func (r *replica) String() string {
+	return strings.TrimSpace(fmt.Sprintf("%s %s %s", r.program, r.mode, r.pipeline))
+}
+
+func (r *replica) start(t *testing.T, f *fixture.Fixture) {
+	t.Helper()
+	environ := append(f.Environ(), "RELAY_MODE="+r.mode, "RELAY_PIPELINES="+r.pipeline)
+	r.process = fixture.Program(t, r.program.path(t), environ, "run").Ready(t)
+}
+
+// hasLed reports whether the process has ever begun to stream or poll.
+func (r *replica) hasLed() bool {
+	log := r.process.Log()
+	return strings.Contains(log, `"msg":"streaming"`) || strings.Contains(log, `"msg":"polling"`)
+}
+
+// During a rolling upgrade or rollback, each version remains a standby until the other has exited.
+// Delivery is at-least-once, so that Kafka would neither fence a second leader nor hide its duplicates.
+func TestMixedDeploymentHasOneLeader(t *testing.T) {
+	t.Parallel()
+	for _, pair := range [][2]*replica{
+		{{program: latestRelease, mode: "wal"}, {program: current, mode: "wal"}},
+		{{program: latestRelease, mode: "polling"}, {program: current, mode: "polling"}},
+		{{program: latestRelease, mode: "wal"}, {program: current, mode: "polling"}},
+		{{program: latestRelease, mode: "polling", pipeline: "orders"}, {program: current, mode: "polling", pipeline: "orders"}},
+		{{program: latestRelease, mode: "polling"}, {program: current, mode: "wal", pipeline: "orders"}},
+	} {
+		leader, standby := pair[0], pair[1]
+		t.Run(fmt.Sprintf("%v and %v", leader, standby), func(t *testing.T) {
+			t.Parallel()
+			f := newTable(t, latestRelease, "wal", "at-least-once")
+			leader.start(t, f)
+			load := f.StartLoad(t, oracle.Load{Rows: 5, Mixed: true})
+			for range 2 {
+				fixture.Await(t, leader.String()+" is the leader", leader.hasLed)
+				standby.start(t, f) // a relay is ready only after it has competed for the table
+				f.More(t, 500)
+				if standby.hasLed() {
+					t.Fatalf("%v became a leader while %v was running:\n%s", standby, leader, standby.process.Log())
+				}
+				leader.process.Stop(t)
+				leader, standby = standby, leader
+			}
+			fixture.Await(t, leader.String()+" is the leader again", leader.hasLed)
+			f.More(t, 200)
+			committed := load.Stop()
+			f.Settled(t)
+			leader.process.Stop(t)
+			if v := f.Verify(t, committed); len(v.Repeated) > 0 {
+				t.Errorf("%d of %d events were published twice", len(v.Repeated), len(committed))
+			}
+		})
+	}
+}
