@@ -39,7 +39,8 @@ const (
 type approval struct {
 	approved atomic.Pointer[checkpoint.Watermark]
 	last     time.Time
-	idle     int // consecutive approvals without an event
+	warned   time.Time // when storeRecord last reported a lock
+	idle     int       // consecutive approvals without an event
 
 	// The stream increments requested to get an approval at once.
 	requested, served atomic.Int64
@@ -111,36 +112,39 @@ func (x *settling) approve(ctx context.Context, conn *pgx.Conn) error {
 	if err := slot.CheckStandbys(w); err != nil {
 		return err
 	}
-	if mark.LSN >= x.overlap.covered.Until {
-		x.source.polled.stop()
+	if !x.store.Persistent() || mark.LSN <= x.record.Limit { // otherwise walrelay_state is locked
+		if mark.LSN >= x.overlap.covered.Until {
+			x.source.polled.stop()
+		}
+		a.approved.Store(&mark)
 	}
 	a.last = time.Now()
-	a.approved.Store(&mark)
 	a.walEnd.Store(uint64(w.Current))
 	a.served.Store(request)
 	x.interrupt()
 	return nil
 }
 
-// storeRecord stores in walrelay_state that the slot may advance to lsn. If the whole table is
-// locked, it skips the write, so that publishing continues. Another process may then find
-// the slot past the stored LSN and report a WAL gap that does not exist.
+// storeRecord stores in walrelay_state that the slot may advance to lsn. If the record is locked, it
+// only warns: publishing continues, but the slot does not advance.
 func (x *session) storeRecord(ctx context.Context, conn *pgx.Conn, lsn pglogrepl.LSN) error {
 	if removed := x.shared.TableRemoved; removed != nil && removed() { // after a swap of schemas, the name leads to another table's state
 		return fmt.Errorf("table %s was dropped or renamed", x.outbox.Table)
 	}
 	r := x.record
 	r.Slot, r.Confirmed, r.DeletedAt = x.outbox.Names.Slot(), max(lsn, r.Confirmed), x.source.deletedAt.Load()
-	var err error
-	r.Limit, err = x.store.WriteSlot(ctx, conn, x.info, r)
-	switch {
-	case errors.Is(err, state.ErrLocked):
-		x.source.unrecorded.Store(uint64(lsn))
-	case err != nil:
-		return err
-	default:
-		x.record = r
-		x.source.unrecorded.Store(0)
+	limit, err := x.store.WriteSlot(ctx, conn, x.info, r)
+	if errors.Is(err, state.ErrLocked) {
+		if time.Since(x.approval.warned) > time.Minute {
+			x.approval.warned = time.Now()
+			x.log.Warn("walrelay_state is locked: publishing continues, but the slot retains WAL until the lock is released",
+				"slot", r.Slot, "remedy", "end the transaction that has locked walrelay_state")
+		}
+		return nil
 	}
-	return nil
+	if err == nil {
+		r.Limit = limit
+		x.record = r
+	}
+	return err
 }

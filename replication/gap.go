@@ -78,7 +78,7 @@ func (s *Source) detectGap(ctx context.Context, conn *pgx.Conn, v table.Info, w 
 		found.Cause, found.From = causeLost, cmp.Or(record.Confirmed, w.ConfirmedFlush)
 	case w.Omits():
 		found = publicationGap(record, w)
-	case record.Limit != 0 && w.ConfirmedFlush > max(record.Limit, pglogrepl.LSN(s.unrecorded.Load())):
+	case record.Limit != 0 && w.ConfirmedFlush > record.Limit:
 		last, err := s.stateTable.ReadProgress(ctx, conn, v, s.streamName())
 		if err != nil || last.Process != "" && !strings.HasPrefix(last.Process, processPrefix) {
 			return record, gap, err

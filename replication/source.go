@@ -92,7 +92,6 @@ type Source struct {
 
 	polled     polledRows
 	deletedAt  atomic.Int64  // Unix time when the application last deleted an unpublished row, or 0
-	unrecorded atomic.Uint64 // LSN confirmed but not stored, because walrelay_state was locked
 	settledLSN atomic.Uint64 // the stream has settled all rows before it; for the disk guard
 	lastGap    atomic.Pointer[state.Gap]
 

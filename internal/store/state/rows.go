@@ -29,7 +29,7 @@ const (
 	shardingRow      rowKind = 65792 // Sharding, as JSON
 	settingsRow      rowKind = 65793 // Settings and Poller, as one JSON object
 
-	// Copies of the SlotRecord that were written while its usual row was locked.
+	// Copies of the SlotRecord that earlier releases wrote while its usual row was locked. They are only read.
 	firstSpareShard rowKind = 69632
 	lastSpareShard  rowKind = 73728
 
@@ -100,8 +100,6 @@ type SlotRecord struct {
 
 	// UnfinishedSnapshot is set by ReadSlot if rows of the initial snapshot remain.
 	UnfinishedSnapshot bool
-
-	spare rowKind // shard of the newest spare row, or 0
 }
 
 // recordFormat encodes Slot, Confirmed, DeletedAt, Verified and Timeline. The margin in Limit depends

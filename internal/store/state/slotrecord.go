@@ -40,9 +40,6 @@ func (g Gap) Remedy() string {
 // ErrLocked reports that another transaction has locked walrelay_state.
 var ErrLocked = errors.New("another transaction has locked walrelay_state")
 
-// errRowLocked is ErrLocked for a lock that leaves the other rows of the table writable.
-var errRowLocked = fmt.Errorf("%w", ErrLocked)
-
 // ReadSlot returns the slot record and the last gap. Each is zero if it has not been stored.
 func (t Table) ReadSlot(ctx context.Context, conn *pgx.Conn) (r SlotRecord, g Gap, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
@@ -69,8 +66,6 @@ ORDER BY 1`, t.SQLName(), recordShard, publicationShard, firstSpareShard, lastSp
 		case shard > snapshotShard:
 			r.UnfinishedSnapshot = true
 			return nil
-		case shard >= firstSpareShard:
-			r.spare = shard
 		}
 		return r.merge(text, limit, sameCluster)
 	}
@@ -96,15 +91,10 @@ func (t Table) malformedRow(shard rowKind, err error) error {
 	}
 }
 
-// WriteSlot stores the record durably and returns its Limit. If its row is locked, it uses a spare
-// row, because row locks cannot block an insert. Otherwise the next leader could not tell the
-// relay's own progress from a slot that someone else has advanced.
+// WriteSlot stores the record durably and returns its Limit. It returns ErrLocked, without waiting,
+// if the row is locked.
 func (t Table) WriteSlot(ctx context.Context, conn *pgx.Conn, v table.Info, r SlotRecord) (pglogrepl.LSN, error) {
-	limit, err := t.writeRow(ctx, conn, v, recordShard, r.text(), r.Confirmed)
-	for shard := max(r.spare, firstSpareShard); errors.Is(err, errRowLocked) && shard <= lastSpareShard; shard++ {
-		limit, err = t.writeRow(ctx, conn, v, shard, r.text(), r.Confirmed)
-	}
-	return limit, err
+	return t.writeRow(ctx, conn, v, recordShard, r.text(), r.Confirmed)
 }
 
 // WriteGap replaces the last gap.
@@ -130,9 +120,7 @@ WHERE EXISTS (SELECT FROM locked) OR NOT EXISTS (SELECT FROM %[1]s WHERE outbox 
 ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, snapshot = excluded.snapshot,
   until_lsn = greatest(excluded.until_lsn, CASE WHEN s.system_id = excluded.system_id THEN s.until_lsn END), updated_at = now()
 RETURNING until_lsn`, t.SQLName(), recordWALBytes), t.Name(), int32(shard), v.TableOID, text, lsn).Scan(&limit)
-	if errors.Is(err, pgx.ErrNoRows) {
-		err = errRowLocked
-	} else if postgres.IsLockTimeout(err) {
+	if errors.Is(err, pgx.ErrNoRows) || postgres.IsLockTimeout(err) {
 		err = ErrLocked
 	}
 	if err != nil {

@@ -98,9 +98,12 @@ func TestSlotAdvancedWhileTheStateIsLocked(t *testing.T) {
 	for n := 1; n <= 2; n++ { // the relay's own progress is not a gap
 		r := streaming(t, f)
 		f.DB.Exec(t, insert(n))
-		f.Confirmed(t)
+		f.Settled(t)
+		r.Await(t, "walrelay_state is locked")
 		expectNoGap(t, r)
-		stop(t, f, r)
+		r.Stop(t)
+		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", `SELECT NOT active AND confirmed_flush_lsn <= until_lsn
+			FROM pg_replication_slots, walrelay_state WHERE slot_name = '`+f.Slot+"' AND shard = 65536")
 	}
 	f.DB.Exec(t, insert(3)+insert(4))
 	f.DB.Exec(t, "SELECT pg_replication_slot_advance('"+f.Slot+"', pg_current_wal_lsn())")
@@ -110,8 +113,25 @@ func TestSlotAdvancedWhileTheStateIsLocked(t *testing.T) {
 	if _, err := locker.Exec(t.Context(), "COMMIT"); err != nil {
 		t.Fatal(err)
 	}
-	expect(t, f, "1 2 3 4 5")
+	expect(t, f, "1 1 2 3 4 5") // the first relay could store no progress, so the second one resent its event
 	expectGap(t, r, "slot_moved", "table")
+}
+
+// An earlier release stored the slot record in row 69632 while row 65536 was locked.
+func TestSpareSlotRecordIsRead(t *testing.T) {
+	t.Parallel()
+	f := auto(t, fixture.Set("RELAY_MODE", "wal"))
+	r := streaming(t, f)
+	f.DB.Exec(t, insert(1))
+	f.Confirmed(t)
+	stop(t, f, r)
+	f.DB.Exec(t, `INSERT INTO walrelay_state (outbox, shard, table_oid, system_id, snapshot, until_lsn)
+		SELECT outbox, 69632, table_oid, system_id, snapshot, until_lsn FROM walrelay_state WHERE shard = 65536;
+		UPDATE walrelay_state SET until_lsn = '0/1' WHERE shard = 65536`)
+	r = streaming(t, f)
+	f.DB.Exec(t, insert(2))
+	expect(t, f, "1 2")
+	expectNoGap(t, r)
 }
 
 func TestProgressIsStoredOnceTheStateIsUnlocked(t *testing.T) {
