@@ -47,7 +47,12 @@ func (o *Outbox) checkTable(ctx context.Context, conn *pgx.Conn, v Info) (all []
 			"table %s has no index that starts with %s: marking or deleting a row would scan the whole table", o.Table, o.keyNames())
 	}
 	if o.AfterPublish == checkpoint.Mark && v.MarkSQL() == "" && len(v.problems) == 0 {
-		report(o.markRemedy(ctx, conn, v), "table %s has no column %q to mark rows with", o.Table, o.Columns.PublishedAt)
+		if o.Columns.PublishedAt == decoder.None {
+			report("set it to a timestamp column, or choose RELAY_AFTER_PUBLISH=delete or keep",
+				"RELAY_AFTER_PUBLISH=mark cannot mark the rows of %s, because OUTBOX_COLUMN_PUBLISHED_AT is %q", o.Table, decoder.None)
+		} else {
+			report(o.markRemedy(ctx, conn, v), "table %s has no column %q to mark rows with", o.Table, o.Columns.PublishedAt)
+		}
 	}
 	return all
 }

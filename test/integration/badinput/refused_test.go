@@ -140,6 +140,10 @@ func refusedTables() []refusal {
 			want: []string{`no column "published_at"`, "OUTBOX_COLUMN_PUBLISHED_AT", "RELAY_AFTER_PUBLISH=delete"},
 		},
 		{
+			name: "marking without a column", env: map[string]string{"OUTBOX_COLUMN_PUBLISHED_AT": "-"},
+			want: []string{`because OUTBOX_COLUMN_PUBLISHED_AT is "-": set it to a timestamp column`},
+		},
+		{
 			name: "view", sql: []string{"ALTER TABLE outbox RENAME TO events", "CREATE VIEW outbox AS SELECT * FROM events"},
 			want: []string{"public.outbox is a view", "OUTBOX_TABLE"},
 		},
