@@ -2,6 +2,7 @@ package handover
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -22,7 +23,7 @@ func transient(n int) string {
 func expect(t *testing.T, f *fixture.Fixture, want string) {
 	t.Helper()
 	var got []string
-	for _, record := range f.Events(t, len(strings.Fields(want))) {
+	for _, record := range f.Events(t, len(slices.Compact(strings.Fields(want)))) { // Events counts distinct events
 		got = append(got, string(record.Value))
 	}
 	if strings.Join(got, " ") != want {
