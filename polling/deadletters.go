@@ -67,7 +67,7 @@ func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.C
 		}
 		if unknown > 0 {
 			s.Shared.Log.Warn("the key of a dead letter cannot be read: it blocks all keys of its topic", "topics", unknown,
-				"remedy", "find it with walrelay dead-letter list, correct the row, then run walrelay dead-letter retry")
+				"remedy", "find it with "+s.Outbox.Command("dead-letter list")+", correct the row, then run "+s.Outbox.Command("dead-letter retry"))
 		}
 	}
 	s.Shared.DeadLetters.Buffer.Begin(table.Writes, keys, done)
@@ -83,7 +83,7 @@ func (s *Source) checkUnused(ctx context.Context, conn *pgx.Conn, why string) er
 	warning, err := deadletter.For(&s.Outbox).CheckUnused(ctx, conn, why)
 	if warning != "" && !s.warnedUnreadable {
 		s.warnedUnreadable = true
-		s.Shared.Log.Warn(warning, "remedy", "apply the output of walrelay migrate role")
+		s.Shared.Log.Warn(warning, "remedy", "apply the output of "+s.Outbox.Command("migrate role"))
 	}
 	return err
 }

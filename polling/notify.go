@@ -38,7 +38,7 @@ func (x *session) listen(ctx context.Context) error {
 	}
 	if !on && x.source.cfg.NotifyChannel == "" {
 		reason := fmt.Sprintf("table %s has no enabled walrelay_notify trigger", x.outbox.Table)
-		const remedy = "run walrelay migrate up --notify (if the trigger is disabled: ALTER TABLE … ENABLE TRIGGER walrelay_notify), " +
+		remedy := "run " + x.outbox.Command("migrate up --notify") + " (if the trigger is disabled: ALTER TABLE … ENABLE TRIGGER walrelay_notify), " +
 			"or set POLLING_NOTIFY_CHANNEL to use a trigger of your own"
 		if x.source.cfg.Notify == On {
 			return &postgres.FatalError{Reason: "POLLING_NOTIFY=on: " + reason, Remedy: remedy}

@@ -102,7 +102,7 @@ func (l *sideLock) ensure(ctx context.Context) (ours bool, err error) {
 	if ours { // walrelay reshard may have assigned the keys to other relays while the lock was free
 		var sharding state.Sharding
 		sharding, err = state.For(l.outbox).ReadSharding(ctx, conn, v)
-		ours = err == nil && sharding.Check(l.outbox.Shard) == nil
+		ours = err == nil && sharding.Check(l.outbox) == nil
 	}
 	if !ours {
 		conn.Close(ctx)

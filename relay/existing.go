@@ -87,7 +87,7 @@ func (m *sources) Unknown(ctx context.Context, conn *pgx.Conn, v table.Info, ran
 			return true, false, nil
 		}
 		m.log.Warn("publishing starts from now: existing rows are skipped", "rows", rows, "age", age,
-			"remedy", "to publish them too: stop the relay, run walrelay slot drop and "+state.For(&m.outbox).ResetSQL()+
+			"remedy", "to publish them too: stop the relay, run "+m.outbox.Command("slot drop")+" and "+state.For(&m.outbox).ResetSQL()+
 				", then start walrelay with RELAY_EXISTING_ROWS=publish")
 		return false, true, nil
 	}
@@ -118,8 +118,8 @@ func (m *sources) lostSlotRemedy(v table.Info) string {
 	}
 	// A reset must drop the recreated slot too, because a first start that finds one skips all rows.
 	return add + fmt.Sprintf("GRANT UPDATE (%[2]s) ON %[1]s TO %[3]s; mark the rows that are already on Kafka (UPDATE %[1]s SET %[2]s = now() WHERE …), "+
-		"and start walrelay with %[4]s, which publishes the rest; to reset to a first start: stop the relay, run walrelay slot drop and %[5]s",
-		target, column, pgx.Identifier{m.outbox.Database.User}.Sanitize(), settings, state.For(&m.outbox).ResetSQL())
+		"and start walrelay with %[4]s, which publishes the rest; to reset to a first start: stop the relay, run %[5]s and %[6]s",
+		target, column, pgx.Identifier{m.outbox.Database.User}.Sanitize(), settings, m.outbox.Command("slot drop"), state.For(&m.outbox).ResetSQL())
 }
 
 // CheckLostSlot returns the error, if any, with which a relay with RELAY_AFTER_PUBLISH=keep would

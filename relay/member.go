@@ -19,6 +19,9 @@ type Member struct {
 	// deleting old rows. If nil, the relay opens its own.
 	Queries, Retention *postgres.Pool
 
+	// Program, if set, replaces "walrelay" in the commands that logs and errors suggest.
+	Program string
+
 	// OnPanic, if set, is called instead of crashing the process.
 	OnPanic panics.Handler
 

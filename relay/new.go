@@ -101,6 +101,7 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 		buffer = checkpoint.NewDeadLetterBuffer(o.Relay.PoisonScope == KeyScope)
 	}
 	m.deadLetters = delivery.NewDeadLetters(o.Registry, o.Log, buffer, pub.router)
+	m.deadLetters.Program, pub.program = outbox.Program, outbox.Program
 	m.guarantee = delivery.AtLeastOnce{}
 	if o.Relay.Delivery == ExactlyOnce {
 		m.guarantee = delivery.ExactlyOnce{Kafka: pub}
@@ -150,6 +151,7 @@ func newOutbox(o Options) (*table.Outbox, *slot.Manager, error) {
 	if err != nil {
 		return nil, nil, err
 	}
+	t.Program = table.Program(o.Member.Program)
 	t.IgnoresPartitionKey = o.Router.Format == "debezium"
 	names := slot.NewShardNames(o.Replication.Slot, o.Replication.Publication, t.Shard)
 	t.Publication, t.Names = o.Replication.Publication, names

@@ -121,7 +121,7 @@ func (t *ownTables) reportDamage(ctx context.Context, conn *pgx.Conn, shape cata
 	damage, err := shape.Check(ctx, conn)
 	if damage.SQL != "" {
 		t.sources.log.Error("one of the relay's own tables is damaged: writing to it can fail", "table", shape.Table, "problems", damage.String(),
-			"remedy", "run walrelay migrate up; "+excludeTables)
+			"remedy", "run "+t.sources.outbox.Command("migrate up")+"; "+excludeTables)
 	}
 	if postgres.IsRefused(conn, err) {
 		return nil
@@ -194,11 +194,12 @@ func (t *ownTables) report(found state.OwnTables) {
 	if m.deadLetters.Buffer == nil {
 		return
 	}
-	remedy := "run walrelay audit --since <time> to list the missing events, and walrelay replay --event-id <ids> to publish them; " + excludeTables
+	audit := m.outbox.Command("audit --since <time>")
+	remedy := "run " + audit + " to list the missing events, and " + m.outbox.Command("replay --event-id <ids>") + " to publish them; " + excludeTables
 	if m.outbox.AfterPublish == checkpoint.Delete {
 		remedy = "restore the table from a backup: with RELAY_AFTER_PUBLISH=delete, audit and replay cannot find its events; " + excludeTables
 	} else if m.outbox.AfterPublish == checkpoint.Keep {
-		remedy = "restore the table from a backup, or list the missing events with walrelay audit --since <time> and insert them again; " + excludeTables
+		remedy = "restore the table from a backup, or list the missing events with " + audit + " and insert them again; " + excludeTables
 	}
 	switch table := m.outbox.Table.DeadLetters().SQL(); {
 	case replaced(t.known.DeadLetters, found.DeadLetters):
@@ -227,7 +228,7 @@ func (t *ownTables) create(ctx context.Context, conn *pgx.Conn, table string, mi
 		return fmt.Errorf("create table %s: %w", table, err)
 	case !answered || pg.Code != duplicateTable:
 		m.log.Info("running without a table that this role cannot create", "table", table, "error", err,
-			"remedy", "run walrelay migrate up as the owner of the schema")
+			"remedy", "run "+m.outbox.Command("migrate up")+" as the owner of the schema")
 		return nil
 	}
 	found, err := state.For(&m.outbox).ReadOwnTables(ctx, conn)

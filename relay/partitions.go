@@ -95,7 +95,7 @@ func (p *partitionMonitor) observe(unavailable map[string]error) {
 		if _, known := p.since[topic]; !known {
 			p.since[topic] = time.Now()
 			p.log.Warn("a partition is unavailable, which can block other topics", "topic", topic, "error", err,
-				"remedy", "restart its brokers, or run: walrelay pause --topic "+topic)
+				"remedy", "restart its brokers, or run: "+p.outbox.Command("pause --topic "+topic))
 		}
 	}
 	p.gauge.Set(float64(len(p.since)))

@@ -54,7 +54,7 @@ func (m *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, v table.I
 		}
 		m.paused.Store(new(p.Since))
 		if time.Since(loggedAt) > pauseLogInterval {
-			m.log.Warn("paused: nothing is published until you run walrelay resume", "since", p.Since.UTC().Format(time.RFC3339))
+			m.log.Warn("paused: nothing is published until you run "+m.outbox.Command("resume"), "since", p.Since.UTC().Format(time.RFC3339))
 			loggedAt = time.Now()
 		}
 		if err := postgres.Sleep(ctx, pauseCheckInterval); err != nil {
@@ -79,7 +79,7 @@ func (m *sources) setPausedTopics(topics []string) {
 		if m.deadLetters.Buffer == nil {
 			effect = "the relay halts at the first row of a paused topic, because it does not use the dead-letter table"
 		}
-		m.log.Warn(effect, "topics", topics, "remedy", "walrelay resume --topic …")
+		m.log.Warn(effect, "topics", topics, "remedy", m.outbox.Command("resume --topic …"))
 	}
 	m.pub.paused = topics
 }

@@ -9,6 +9,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 	"walrelay/router"
 	"walrelay/sink"
@@ -16,12 +17,13 @@ import (
 
 // publisher routes events and produces them to Kafka. All sessions of a relay share it.
 type publisher struct {
-	router *router.Router
-	sink   *sink.Producer
-	trace  Trace                                              // may be nil
-	polled func(*outbox.Event, delivery.Acker) delivery.Acker // wraps the Acker of an event from the table; may be nil
-	listed func(checkpoint.Saved)                             // called with each checkpoint record that is read; may be nil
-	paused []string                                           // paused topics; used only on the source's goroutine
+	router  *router.Router
+	sink    *sink.Producer
+	program table.Program
+	trace   Trace                                              // may be nil
+	polled  func(*outbox.Event, delivery.Acker) delivery.Acker // wraps the Acker of an event from the table; may be nil
+	listed  func(checkpoint.Saved)                             // called with each checkpoint record that is read; may be nil
+	paused  []string                                           // paused topics; used only on the source's goroutine
 }
 
 // Trace observes each event when it is read and when Kafka acknowledges it. Its methods are on the
@@ -62,7 +64,7 @@ func (p *publisher) Publish(ev *outbox.Event, token uint64, to delivery.Acker) e
 	e := p.sink.Acquire()
 	err := p.router.Route(ev, &e.Record)
 	if err == nil && len(p.paused) > 0 && slices.Contains(p.paused, e.Record.Topic) {
-		err = &delivery.PausedError{Topic: strings.Clone(e.Record.Topic)}
+		err = &delivery.PausedError{Topic: strings.Clone(e.Record.Topic), Program: p.program}
 	}
 	if err == nil {
 		err = p.sink.Produce(e, to, token)

@@ -12,6 +12,7 @@ import (
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/engine/monitor"
+	"walrelay/internal/store/table"
 	"walrelay/polling"
 	"walrelay/replication"
 	"walrelay/sink"
@@ -164,7 +165,7 @@ func (b *backoff) wait(ctx context.Context) bool {
 }
 
 // stuck records a failure and returns an error if the relay is stuck.
-func (b *backoff) stuck(err error, settled progress, now time.Time) *postgres.ModeError {
+func (b *backoff) stuck(err error, settled progress, now time.Time, p table.Program) *postgres.ModeError {
 	pg, answered := errors.AsType[*pgconn.PgError](err)
 	_, malformed := errors.AsType[*decoder.MalformedError](err)
 	if !malformed && (!answered || isTransient(pg.Code) || postgres.IsAuthenticationFailure(err)) {
@@ -184,8 +185,9 @@ func (b *backoff) stuck(err error, settled progress, now time.Time) *postgres.Mo
 	return &postgres.ModeError{
 		Cause:  "no_progress",
 		Reason: "every session fails with the same error at " + settled.String(),
-		Remedy: "see PostgreSQL's log; if the cause cannot be fixed, drop the slot with walrelay slot drop, which first shows what is lost, and start walrelay again",
-		Err:    err,
+		Remedy: "see PostgreSQL's log; if the cause cannot be fixed, drop the slot with " + p.Command("slot drop") +
+			", which first shows what is lost, and start walrelay again",
+		Err: err,
 	}
 }
 

@@ -140,7 +140,7 @@ func (g *shardGate) check(ctx context.Context, conn *pgx.Conn, v table.Info) (st
 	if err != nil {
 		return l, err
 	}
-	if err := l.Check(o.Shard); err != nil {
+	if err := l.Check(o); err != nil {
 		return l, &closedError{err}
 	}
 	if err := state.For(o).CheckKey(l, v); err != nil || !l.Stop && l.StopAt == 0 {

@@ -217,7 +217,7 @@ func (x *startup) pendingRowsError(n int) error {
 	}
 	remedy := ""
 	if x.shared.Storage.Persistent() {
-		remedy = "run walrelay migrate up, which lets a relay publish them first; or "
+		remedy = "run " + x.outbox.Command("migrate up") + ", which lets a relay publish them first; or "
 	}
 	return &postgres.ModeError{
 		Cause: "existing_rows",

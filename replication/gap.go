@@ -126,7 +126,7 @@ func (s *Source) logGap(message string, g state.Gap) {
 		level = slog.LevelError
 	}
 	s.Shared.Log.Log(context.Background(), level, message, "slot", s.Outbox.Names.Slot(), "cause", g.Cause,
-		"from_lsn", g.From.String(), "to_lsn", g.To.String(), "recovery", g.Recovery(), "remedy", g.Remedy())
+		"from_lsn", g.From.String(), "to_lsn", g.To.String(), "recovery", g.Recovery(), "remedy", g.Remedy(s.Outbox.Program))
 }
 
 // LastGap returns the last gap that this process has reported, or nil.
@@ -145,8 +145,8 @@ func (x *startup) warnAfterFailover() {
 	}
 	x.log.Warn("unverified WAL range: the slot is past the progress in walrelay_state after a failover, so dead letters of this range may be missing",
 		"slot", x.outbox.Names.Slot(), "from_lsn", x.record.Confirmed.String(), "to_lsn", x.origin.confirmed.String(),
-		"remedy", "none, unless the application deletes rows or RELAY_AFTER_PUBLISH is keep: then compare walrelay dead-letter list "+
-			"with the log before the failover; with keep, a key can also end on an older event: see docs/recovery.md#recovery-with-keep")
+		"remedy", "none, unless the application deletes rows or RELAY_AFTER_PUBLISH is keep: then compare "+x.outbox.Command("dead-letter list")+
+			" with the log before the failover; with keep, a key can also end on an older event: see docs/recovery.md#recovery-with-keep")
 }
 
 var errSlotMoved = &delivery.RestartError{Reason: delivery.ReasonGap, Text: "the slot was moved before streaming started"}

@@ -46,7 +46,7 @@ func (s *Source) comparePublication(ctx context.Context, conn *pgx.Conn, v table
 	case w.Version.RedefinedSince(old):
 		s.Shared.Log.Warn("the publication was redefined: if it excluded the table in between, the stream lacks events in this range",
 			"publication", w.Version.Name, "from_lsn", g.From.String(), "to_lsn", g.To.String(),
-			"remedy", "none after a single ALTER PUBLICATION or ALTER TABLE; otherwise run walrelay audit")
+			"remedy", "none after a single ALTER PUBLICATION or ALTER TABLE; otherwise run "+s.Outbox.Command("audit"))
 	}
 	return opened, s.recordPublication(ctx, conn, v, w, r)
 }
@@ -57,7 +57,7 @@ func (s *Source) warnIfUnverified(w slot.Status) {
 	if w.RecentlyPublished {
 		s.Shared.Log.Warn("unverified WAL range: the publication may have changed after the slot's position; if it excluded the table, the stream lacks events",
 			"publication", w.Version.Name, "from_lsn", w.ConfirmedFlush.String(), "to_lsn", w.Current.String(),
-			"remedy", "none if the publication is unchanged since the slot was created or last read; otherwise run walrelay audit")
+			"remedy", "none if the publication is unchanged since the slot was created or last read; otherwise run "+s.Outbox.Command("audit"))
 	}
 }
 

@@ -113,8 +113,9 @@ func (x *session) streamError(err error) error {
 		return &postgres.ModeError{
 			Cause:  CauseEncoding,
 			Reason: fmt.Sprintf("slot %q holds a row with text that cannot be converted to UTF-8", x.outbox.Names.Slot()),
-			Remedy: fmt.Sprintf("walrelay slot advance --to %v skips its transaction and all other unpublished events before that LSN: "+
-				"then find the skipped rows with walrelay audit, and publish them with walrelay replay", to),
+			Remedy: fmt.Sprintf("%s --to %v skips its transaction and all other unpublished events before that LSN: "+
+				"then find the skipped rows with %s, and publish them with %s",
+				x.outbox.Command("slot advance"), to, x.outbox.Command("audit"), x.outbox.Command("replay")),
 			Err: err,
 		}
 	case pg.Code == "42704" && recoverable && x.source.fallback: // the publication did not exist at that LSN

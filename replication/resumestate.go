@@ -72,7 +72,7 @@ func (x *startup) loadResumeState(ctx context.Context) error {
 	if in.record != nil && plan.rewound() && !x.copying {
 		x.log.Warn("exactly-once: PostgreSQL has no valid progress up to the checkpoint on Kafka, so events in this range may be published again",
 			"from_lsn", plan.start().LSN.String(), "to_lsn", plan.skipFrom.LSN.String(),
-			"possible_cause", "a failover, a restore, or a restart without table walrelay_state, which walrelay migrate up creates")
+			"possible_cause", "a failover, a restore, or a restart without table walrelay_state, which "+x.outbox.Command("migrate up")+" creates")
 	}
 	x.origin.serverStarted = in.server.started
 	m := &x.resume

@@ -120,7 +120,7 @@ func NoReplicationError(user string, err error) error {
 		Cause:  "no_replication",
 		Reason: fmt.Sprintf("role %q may not use replication", user),
 		Remedy: "run as a superuser: ALTER ROLE " + role + " REPLICATION (RDS and Aurora: GRANT rds_replication TO " + role +
-			"; walrelay migrate role prints a complete role)",
+			"; walrelay's migrate role command prints a complete role)",
 		Err: err,
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
 
@@ -28,6 +29,7 @@ type Router interface {
 type DeadLetters struct {
 	Buffer    *checkpoint.DeadLetterBuffer
 	Diversion Diversion
+	Program   table.Program
 	KeyFormat deadletter.KeyFormat // that of the session's dead-letter table
 
 	// Unblocking holds the rows whose dead letters were open when the session began, but block no key.
@@ -87,7 +89,7 @@ func (h *DeadLetters) Reject(ev *outbox.Event, row checkpoint.Row, at outbox.Pos
 	if time.Since(h.loggedAt) >= poisonLogInterval {
 		h.log.Warn("row dead-lettered: it cannot be published", "row", row.ID(), "event_id", row.Event(), "key", truncateKey(h.Key(ev)),
 			"reason", letter.Code, "error", err, "rows_since_last_line", h.unlogged,
-			"remedy", "fix the cause, then run: walrelay dead-letter retry --event-id "+row.Event())
+			"remedy", "fix the cause, then run: "+h.Program.Command("dead-letter retry --event-id "+row.Event()))
 		h.loggedAt, h.unlogged = time.Now(), 0
 	}
 	return nil
@@ -175,7 +177,7 @@ func (h *DeadLetters) warnIfGrowing() {
 	}
 	if reached > h.threshold {
 		h.log.Warn("dead letters are accumulating", "rows", rows,
-			"remedy", "find the cause with walrelay dead-letter list, fix it, then run walrelay dead-letter retry")
+			"remedy", "find the cause with "+h.Program.Command("dead-letter list")+", fix it, then run "+h.Program.Command("dead-letter retry"))
 	}
 	h.threshold = reached
 }
@@ -206,7 +208,7 @@ func (h *DeadLetters) RowGoneError(row checkpoint.Row) error {
 	case checkpoint.Blocked:
 		why = "an earlier row with the same key and topic is dead-lettered"
 	case checkpoint.Paused:
-		why = (&PausedError{Topic: letter.Topic}).Error()
+		why = (&PausedError{Topic: letter.Topic, Program: h.Program}).Error()
 	}
 	return &PoisonError{Row: row, Position: letter.Position, Err: errors.New(why),
 		HaltReason: "the application has deleted the row, and it is too large to rebuild from the WAL"}

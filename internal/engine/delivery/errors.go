@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
 
@@ -49,10 +50,13 @@ func (e *PublishError) Error() string { return fmt.Sprintf("publish: %v", e.Err)
 func (e *PublishError) Unwrap() error { return e.Err }
 
 // PausedError rejects an event because its topic is paused.
-type PausedError struct{ Topic string }
+type PausedError struct {
+	Topic   string
+	Program table.Program
+}
 
 func (e *PausedError) Error() string {
-	return "topic " + e.Topic + " is paused: walrelay resume --topic " + e.Topic
+	return "topic " + e.Topic + " is paused: " + e.Program.Command("resume --topic "+e.Topic)
 }
 
 // DeadLetter returns the topic and the error code.

@@ -9,6 +9,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 	"walrelay/sink"
 )
 
@@ -54,7 +55,7 @@ func (m *Monitor) Status() Status {
 	if s.Slot != nil {
 		s.Settled = snap.SettledLSN
 	}
-	s.addGap(m.lastGap(snap.Gap))
+	s.addGap(m.lastGap(snap.Gap), m.target.Outbox.Program)
 	return s
 }
 
@@ -68,7 +69,7 @@ func Peek(ctx context.Context, t Target) (Status, error) {
 	}
 	s := Status{Reason: "no relay answers", Flow: Flow{Table: t.Outbox.Table.String()}}
 	s.addSample(&t, &latest, latest.Oldest)
-	s.addGap(latest.Gap)
+	s.addGap(latest.Gap, t.Outbox.Program)
 	return s, nil
 }
 
@@ -138,13 +139,13 @@ func (s *sample) backlog(oldest time.Duration) Waits {
 	return w
 }
 
-func (s *Status) addGap(g state.Gap) {
+func (s *Status) addGap(g state.Gap, p table.Program) {
 	if g.At.IsZero() {
 		return
 	}
 	s.Gap = &Gap{Cause: g.Cause, From: g.From.String(), To: g.To.String(), At: g.At, Open: g.Open, Recovery: g.Recovery()}
 	if g.WALOnly && (g.Open || time.Since(g.At) < gapNotice) {
-		s.ToDo = append(s.ToDo, ToDo{fmt.Sprintf("Events may be missing: the WAL from %v to %v was not delivered (%s)", g.From, g.To, g.Cause), g.Remedy()})
+		s.ToDo = append(s.ToDo, ToDo{fmt.Sprintf("Events may be missing: the WAL from %v to %v was not delivered (%s)", g.From, g.To, g.Cause), g.Remedy(p)})
 	}
 }
 

@@ -103,7 +103,7 @@ func (db *sampler) take(ctx context.Context) (s sample, err error) {
 	}
 	if db.server.TableOID == 0 {
 		db.inspectedAt = time.Time{}
-		return s, fmt.Errorf("table %s does not exist: run walrelay migrate up", db.outbox.Table)
+		return s, fmt.Errorf("table %s does not exist: run %s", db.outbox.Table, db.outbox.Command("migrate up"))
 	}
 	snap := db.snapshot()
 	err = db.readState(ctx, &s, snap)

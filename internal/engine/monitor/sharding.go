@@ -15,7 +15,7 @@ func (db *sampler) readSharding(ctx context.Context, s *sample) error {
 	if err != nil {
 		return err
 	}
-	s.Sharding = shardingSample{mismatch: l.Check(db.outbox.Shard)}
+	s.Sharding = shardingSample{mismatch: l.Check(&db.outbox)}
 	if s.Sharding.mismatch != nil {
 		s.Sharding.toDo = []ToDo{{fmt.Sprintf("The table's shard count is %d, so a relay with these settings does not publish", l.Count),
 			fmt.Sprintf("export RELAY_SHARDS=%d  # or, to change the count: walrelay reshard %d", l.Count, max(1, db.outbox.Shard.Count))}}

@@ -83,7 +83,8 @@ GROUP BY 1, 2 ORDER BY letter_key IS NULL LIMIT %[6]d`, name.SQL(), blockingSQL,
 	case keys.Len() > maxBlockedKeys:
 		return keys, 0, &postgres.FatalError{
 			Reason: fmt.Sprintf("more than %d keys are blocked by dead letters in %s", maxBlockedKeys, name),
-			Remedy: "find the cause with walrelay dead-letter list, fix it, then retry or discard them; or set RELAY_POISON_SCOPE=row to stop blocking keys",
+			Remedy: "find the cause with " + d.outbox.Command("dead-letter list") +
+				", fix it, then retry or discard them; or set RELAY_POISON_SCOPE=row to stop blocking keys",
 		}
 	}
 	return keys, unknown, nil

@@ -173,7 +173,7 @@ func (d Store) UpdateRoutes(ctx context.Context, conn *pgx.Conn, t Schema, route
 			WHEN letter_rest -> 'key_unknown' IS NOT NULL THEN (letter_rest::jsonb - 'key_unknown')::json ELSE letter_rest END`
 	case slices.Contains(unknown, true):
 		return &postgres.FatalError{Reason: fmt.Sprintf("table %s is too old for a dead letter whose key cannot be read", name),
-			Remedy: "run walrelay migrate up"}
+			Remedy: "run " + d.outbox.Command("migrate up")}
 	default:
 		set += ", letter_key = r.key"
 	}

@@ -66,7 +66,7 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitte
 	case err != nil:
 		return t, "", fmt.Errorf("look up table %s: %w", name, err)
 	case t.OID == 0:
-		return t, fmt.Sprintf("table %s does not exist: run walrelay migrate up", name), nil
+		return t, fmt.Sprintf("table %s does not exist: run %s", name, d.outbox.Command("migrate up")), nil
 	case !permitted:
 		return t, fmt.Sprintf("role %q lacks privileges on the dead-letter table: GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO %s",
 			d.outbox.Database.User, name.SQL(), pgx.Identifier{d.outbox.Database.User}.Sanitize()), nil
@@ -76,7 +76,7 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitte
 	for _, key := range []checkpoint.Key{v.Model.Keys.ID, v.Model.Keys.Witness} {
 		if _, paired := t.pairs[key.Name]; !paired {
 			return t, fmt.Sprintf("table %s has no column %q, which identifies rows: retry or discard its rows with the previous settings, "+
-				"then drop it and run walrelay migrate up", name, key.Name), nil
+				"then drop it and run %s", name, key.Name, d.outbox.Command("migrate up")), nil
 		}
 	}
 	if !d.outbox.Shard.Whole() {
@@ -99,7 +99,7 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitte
 			t.trackGenerations(d.outbox.SettleTarget(v))
 		}
 	} else if v.IDGeneration.Value != 0 {
-		return t, fmt.Sprintf("table %s is too old for an outbox whose row ids were restarted: run walrelay migrate up", name), nil
+		return t, fmt.Sprintf("table %s is too old for an outbox whose row ids were restarted: run %s", name, d.outbox.Command("migrate up")), nil
 	}
 	if err := postgres.Query(ctx, conn, "/* walrelay:letters */ SELECT EXISTS (SELECT FROM "+name.SQL()+")").Scan(&t.HasRows); err != nil {
 		return t, "", fmt.Errorf("read %s: %w", name, err)
@@ -154,9 +154,9 @@ func (d Store) readColumns(ctx context.Context, conn *pgx.Conn, v table.Info, t 
 		a, exists := t.outboxColumn(c.Name)
 		switch l, paired := t.pairs[c.Name]; {
 		case !paired:
-			return fmt.Sprintf("table %s cannot store the column %q of the outbox: run walrelay migrate up", name, c.Name), nil
+			return fmt.Sprintf("table %s cannot store the column %q of the outbox: run %s", name, c.Name, d.outbox.Command("migrate up")), nil
 		case exists && (a.OID == pgtype.ByteaOID) != (l.OID == pgtype.ByteaOID):
-			return fmt.Sprintf("column %q of table %s is of type %s, which differs from the outbox: run walrelay migrate up", l.Name, name, l.Type), nil
+			return fmt.Sprintf("column %q of table %s is of type %s, which differs from the outbox: run %s", l.Name, name, l.Type, d.outbox.Command("migrate up")), nil
 		}
 	}
 	return "", nil

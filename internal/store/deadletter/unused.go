@@ -45,6 +45,6 @@ FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = $2`, name.SQL()
 	}
 	return "", &postgres.FatalError{
 		Reason: fmt.Sprintf("dead letters wait in %s (%d), and a relay that halts instead of dead-lettering would never publish them", name, waiting),
-		Remedy: "run with RELAY_ON_POISON=dead-letter (and RELAY_KEEP_DEAD_LETTERS=true with keep) until walrelay dead-letter list shows none",
+		Remedy: "run with RELAY_ON_POISON=dead-letter (and RELAY_KEEP_DEAD_LETTERS=true with keep) until " + d.outbox.Command("dead-letter list") + " shows none",
 	}
 }

@@ -47,7 +47,7 @@ func (m *Manager) EnsurePublication(ctx context.Context, sql *pgx.Conn, w Status
 			}
 			command := m.createPublicationSQL(v)
 			if id := m.Outbox.Shard; !id.Whole() {
-				command = fmt.Sprintf("RELAY_SHARDS=%d walrelay migrate up", id.Count)
+				command = fmt.Sprintf("RELAY_SHARDS=%d %s", id.Count, m.Outbox.Command("migrate up"))
 			}
 			return &postgres.ModeError{
 				Cause:  "publication",

@@ -29,7 +29,8 @@ func (m *Manager) checkShardPublication(w Status, v table.Info) error {
 		Cause: "publication",
 		Reason: fmt.Sprintf("publication %q is missing or does not publish exactly the rows of shard %v of table %s",
 			m.Names.Publication(), m.Outbox.Shard, m.Outbox.Table),
-		Remedy: fmt.Sprintf("run walrelay reshard %d as the owner of the table, which creates or corrects the publications", m.Outbox.Shard.Count),
+		Remedy: fmt.Sprintf("run %s %d as the owner of the table, which creates or corrects the publications",
+			m.Outbox.Command("reshard"), m.Outbox.Shard.Count),
 	}
 }
 

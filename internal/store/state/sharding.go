@@ -17,10 +17,10 @@ import (
 type ShardCountError struct{ error }
 
 // Check returns an error if a relay for this shard may not publish the table.
-func (l Sharding) Check(id shard.ID) error {
-	if count := max(1, id.Count); count != l.Count {
+func (l Sharding) Check(o *table.Outbox) error {
+	if count := max(1, o.Shard.Count); count != l.Count {
 		return ShardCountError{
-			fmt.Errorf("RELAY_SHARDS is %[1]d, but the table's shard count is %[2]d: set RELAY_SHARDS=%[2]d, or run walrelay reshard %[1]d", count, l.Count),
+			fmt.Errorf("RELAY_SHARDS is %[1]d, but the table's shard count is %[2]d: set RELAY_SHARDS=%[2]d, or run %[3]s %[1]d", count, l.Count, o.Command("reshard")),
 		}
 	}
 	return nil
@@ -143,6 +143,7 @@ func (t Table) CheckKey(l Sharding, v table.Info) error {
 	}
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("table %s is sharded by %s, but the record key is now %s", t.outbox.Table, l.Key, key),
-		Remedy: "restore OUTBOX_COLUMN_PARTITION_KEY, OUTBOX_COLUMN_AGGREGATE_ID and their columns; run walrelay reshard 1 before you change the key",
+		Remedy: "restore OUTBOX_COLUMN_PARTITION_KEY, OUTBOX_COLUMN_AGGREGATE_ID and their columns; run " + t.outbox.Command("reshard 1") +
+			" before you change the key",
 	}
 }

@@ -29,9 +29,9 @@ func (g Gap) Recovery() string {
 }
 
 // Remedy tells the operator what to do about the gap.
-func (g Gap) Remedy() string {
+func (g Gap) Remedy(p table.Program) string {
 	if g.WALOnly {
-		return "find unpublished rows with walrelay audit and publish them with walrelay replay, " +
+		return "find unpublished rows with " + p.Command("audit") + " and publish them with " + p.Command("replay") + ", " +
 			"or with RELAY_AFTER_PUBLISH=keep as in docs/recovery.md#recovery-with-keep; the application must resend events whose rows it deleted"
 	}
 	return "none, unless the application deletes rows before they are published: pending rows are published from the table"
@@ -85,8 +85,8 @@ ORDER BY 1`, t.SQLName(), recordShard, publicationShard, firstSpareShard, lastSp
 func (t Table) malformedRow(shard rowKind, err error) error {
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("a row of %s is malformed, so WAL gaps cannot be detected", t.SQLName()),
-		Remedy: fmt.Sprintf("run DELETE FROM %s WHERE outbox = %s AND shard = %d, start the relay, and check for missing events with walrelay audit",
-			t.SQLName(), postgres.Literal(t.Name()), shard),
+		Remedy: fmt.Sprintf("run DELETE FROM %s WHERE outbox = %s AND shard = %d, start the relay, and check for missing events with %s",
+			t.SQLName(), postgres.Literal(t.Name()), shard, t.outbox.Command("audit")),
 		Err: err,
 	}
 }

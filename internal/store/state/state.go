@@ -67,7 +67,7 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, t.SQLName()).Scan(&exists, &allowe
 	case err != nil:
 		return false, "", fmt.Errorf("look up %s: %w", t.SQLName(), err)
 	case !exists:
-		return false, fmt.Sprintf("table %s.%s does not exist: run walrelay migrate up", t.outbox.Table.Schema, table.StateTableName), nil
+		return false, fmt.Sprintf("table %s.%s does not exist: run %s", t.outbox.Table.Schema, table.StateTableName, t.outbox.Command("migrate up")), nil
 	case !allowed:
 		return true, fmt.Sprintf("role %q lacks privileges on the state table: GRANT SELECT, INSERT, UPDATE ON %s TO %s",
 			t.outbox.Database.User, t.SQLName(), pgx.Identifier{t.outbox.Database.User}.Sanitize()), nil

@@ -57,7 +57,7 @@ ORDER BY 1, 2`)
 
 // missingTableError reports that the outbox table does not exist, and suggests candidates.
 func (o *Outbox) missingTableError(ctx context.Context, conn *pgx.Conn, v Info) error {
-	remedy := "run walrelay migrate up, or set OUTBOX_TABLE to your table"
+	remedy := "run " + o.Command("migrate up") + ", or set OUTBOX_TABLE to your table"
 	if configured, others, err := Discover(ctx, conn); err == nil && len(configured)+len(others) > 0 {
 		remedy += fmt.Sprintf(" (%s)", FormatNames(append(configured, others...)))
 	}

@@ -118,7 +118,7 @@ func (o *Outbox) ExplainSettleError(err error) error {
 	case pg.Code == "23503":
 		remedy = "other tables refer to its rows: drop the foreign key, or set RELAY_AFTER_PUBLISH=mark"
 	case pg.Code == "42501":
-		remedy = "grant the missing privilege (walrelay migrate role prints the grants), including on tables that triggers write to"
+		remedy = "grant the missing privilege (" + o.Command("migrate role") + " prints the grants), including on tables that triggers write to"
 	case class == "P0", class == "23", class == "44", class == "22", class == "42", class == "0A", class == "38", class == "39":
 		remedy = fmt.Sprintf("change the trigger, rule or constraint that rejects the statement (see \\d %s in psql)", o.Table)
 	default:

@@ -4,6 +4,7 @@
 package table
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -17,6 +18,8 @@ import (
 
 // Outbox holds the settings of an outbox table.
 type Outbox struct {
+	Program // for advice about this table
+
 	Database     *pgx.ConnConfig
 	Table        outbox.Table
 	Columns      outbox.Columns
@@ -34,6 +37,12 @@ type Outbox struct {
 
 	floor *Floor // shared by the copies that polling and streaming use
 }
+
+// Program is the start of a suggested command, with the flags that select a table. Empty means "walrelay".
+type Program string
+
+// Command returns the command line that an operator should run.
+func (p Program) Command(args string) string { return cmp.Or(string(p), "walrelay") + " " + args }
 
 // NewOutbox parses the database URL and the table name. It does not connect.
 func NewOutbox(database string, cfg outbox.Config, after checkpoint.AfterPublish, dial postgres.DialFunc) (Outbox, error) {

@@ -1,7 +1,6 @@
 package pipeline
 
 import (
-	"bytes"
 	"context"
 	"log/slog"
 	"os"
@@ -54,10 +53,16 @@ func TestPanicRestartsOnlyItsPipeline(t *testing.T) {
 }
 
 func TestLoggedCommandsNameThePipeline(t *testing.T) {
-	var out bytes.Buffer
-	log := slog.New(hintHandler{slog.NewTextHandler(&out, nil), "a;b.outbox"}).With("shard", 1)
-	log.Warn("lost", "remedy", "run walrelay slot drop and start walrelay again")
-	if want := "run walrelay --pipeline 'a;b.outbox' slot drop and start walrelay again"; !strings.Contains(out.String(), want) {
-		t.Errorf("got %s, want %s", &out, want)
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"))
+	f.Setenv("OUTBOX_TABLE", "missing")
+	var output fixture.Log
+	g, err := NewGroup([]config.Pipeline{{Name: "a;b", Config: f.Config(t)}}, "", slog.New(slog.NewTextHandler(&output, nil)), func(size.Bytes) {})
+	if err != nil {
+		t.Fatal(err)
 	}
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	running.Go(func() { _ = g.Run(t.Context()) }) // it reports the missing table
+	fixture.Await(t, "the advice", func() bool { return strings.Contains(output.String(), "run walrelay --pipeline 'a;b' migrate up") })
 }

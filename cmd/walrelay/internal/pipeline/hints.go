@@ -1,8 +1,6 @@
 package pipeline
 
 import (
-	"context"
-	"log/slog"
 	"regexp"
 	"strings"
 
@@ -27,30 +25,10 @@ func Command(pipeline, command string) string {
 
 var needsPipeline = regexp.MustCompile(`\bwalrelay (migrate|slot|pause|resume|dead-letter|audit|replay|reshard)\b`)
 
-// Hints adds --pipeline to the commands in a message that require it.
+// Hints adds --pipeline to the commands that require it, in the output of a command or a status.
+// A running relay writes its own advice with relay.Member.Program.
 func Hints(pipeline, message string) string {
 	return needsPipeline.ReplaceAllStringFunc(message, func(command string) string {
 		return Program(pipeline) + strings.TrimPrefix(command, "walrelay")
 	})
-}
-
-// hintHandler applies Hints to the log of a relay, which does not know the name of its pipeline.
-type hintHandler struct {
-	slog.Handler
-	pipeline string
-}
-
-func (h hintHandler) Handle(ctx context.Context, r slog.Record) error {
-	out := slog.NewRecord(r.Time, r.Level, Hints(h.pipeline, r.Message), r.PC)
-	for a := range r.Attrs {
-		if text := a.Value.String(); needsPipeline.MatchString(text) {
-			a.Value = slog.StringValue(Hints(h.pipeline, text))
-		}
-		out.AddAttrs(a)
-	}
-	return h.Handler.Handle(ctx, out)
-}
-
-func (h hintHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return hintHandler{h.Handler.WithAttrs(attrs), h.pipeline}
 }

@@ -61,6 +61,7 @@ func (p *Pipeline) newInstance() (err error) {
 		in.relay.Abort()
 		p.log.Error("relay panicked", "error", err, "stack", string(stack))
 	}}
+	o.Member.Program = Program(p.Settings.Name)
 	if p.Settings.TableOID != 0 {
 		o.Member.TableRemoved = p.tableRemoved
 	}

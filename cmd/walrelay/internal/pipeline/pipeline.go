@@ -46,7 +46,7 @@ func (g *Group) newPipeline(settings config.Pipeline, db *database) *Pipeline {
 	p := &Pipeline{Settings: settings, group: g, db: db, log: g.log, unit: leader.NewUnit(table.String(), settings.Shard, max(1, settings.Config.Relay.Shards))}
 	p.assignment.work.pipeline = settings.Name
 	if settings.Name != "" {
-		p.log = slog.New(hintHandler{p.log.Handler(), settings.Name}).With("pipeline", settings.Name)
+		p.log = p.log.With("pipeline", settings.Name)
 	}
 	if settings.Shard != 0 {
 		p.log = p.log.With("shard", settings.Shard)
