@@ -79,30 +79,44 @@ func (s Subject) DeadLetterGenerationSQL() string {
 	return fmt.Sprintf("case when w.record = '' or %s then %s else %d end", s.sameGenerationSQL(), s.Generation, UnknownGeneration)
 }
 
-// A checkpoint record stores one Generation for Saved.Unsettled and one for Saved.Ahead, at these
-// offsets in Saved.Server.EventID. Earlier releases write zeros there and can read any value.
-const (
-	unsettledGenerationAt = 8
-	aheadGenerationAt     = 12
-)
+// listGenerations holds the generations of Saved.Unsettled and Saved.Ahead. In a checkpoint record
+// with text keys, it takes the place of the second half of Saved.Server.EventID. Earlier releases
+// write zeros there and can read any value.
+type listGenerations struct{ unsettled, ahead Generation }
 
-// putGeneration stores the generation that all rows share, or else UnknownGeneration.
-func putGeneration(field []byte, rows []Pending) {
-	var g Generation
-	for i, p := range rows {
-		if i == 0 {
-			g = p.Row.Generation()
-		} else if g != p.Row.Generation() {
-			g = UnknownGeneration
-		}
-	}
-	binary.BigEndian.PutUint32(field, uint32(g))
+func generationsOf(s Saved) listGenerations {
+	return listGenerations{sharedGeneration(s.Unsettled), sharedGeneration(s.Ahead)}
 }
 
-// takeGeneration moves a stored generation from field to the rows.
-func takeGeneration(field []byte, rows []Pending) {
-	for i := range rows {
-		rows[i].Row = rows[i].Row.WithOrigin(Generation(binary.BigEndian.Uint32(field)), 0)
+// sharedGeneration returns the generation that all rows share, or else UnknownGeneration.
+func sharedGeneration(rows []Pending) (g Generation) {
+	for i, p := range rows {
+		if i > 0 && g != p.Row.Generation() {
+			return UnknownGeneration
+		}
+		g = p.Row.Generation()
 	}
-	binary.BigEndian.PutUint32(field, 0)
+	return g
+}
+
+// pack returns the stored form of server and g.
+func (g listGenerations) pack(server Row) Row {
+	binary.BigEndian.PutUint32(server.EventID[8:], uint32(g.unsettled))
+	binary.BigEndian.PutUint32(server.EventID[12:], uint32(g.ahead))
+	return server
+}
+
+// unpackGenerations is the inverse of pack.
+func unpackGenerations(stored Row) (g listGenerations, server Row) {
+	g.unsettled = Generation(binary.BigEndian.Uint32(stored.EventID[8:]))
+	g.ahead = Generation(binary.BigEndian.Uint32(stored.EventID[12:]))
+	return g, listGenerations{}.pack(stored)
+}
+
+// assign gives each of the rows this generation.
+func (g Generation) assign(rows []Pending) []Pending {
+	for i := range rows {
+		rows[i].Row = rows[i].Row.WithOrigin(g, 0)
+	}
+	return rows
 }

@@ -1,6 +1,9 @@
 package checkpoint
 
-import "testing"
+import (
+	"bytes"
+	"testing"
+)
 
 func TestRecordKeepsGenerations(t *testing.T) {
 	rows := func(generations ...Generation) (list []Pending) {
@@ -15,6 +18,9 @@ func TestRecordKeepsGenerations(t *testing.T) {
 	must(t, err)
 	if got.Server != server || got.Unsettled[1].Row.Generation() != 7 || got.Ahead[2].Row.Generation() != UnknownGeneration {
 		t.Errorf("decoded %+v, want generation 7 in Unsettled and an unknown one in Ahead", got)
+	}
+	if stored := []byte{10, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7, 255, 255, 255, 255}; !bytes.Contains(encoded, stored) {
+		t.Errorf("the record %x lacks %x, in which released versions expect the server and the generations", encoded, stored)
 	}
 	if plain := (Saved{Server: server, Unsettled: rows(0, 0), Ahead: rows(0, 0, 0)}).Append(nil); encoded[0] != versionText || len(encoded) != len(plain) {
 		t.Errorf("generations changed the layout from %x to %x", plain, encoded)

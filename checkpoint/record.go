@@ -96,15 +96,15 @@ func (s Saved) Append(dst []byte) []byte {
 		dst = binary.AppendUvarint(dst, n)
 	}
 	if texts {
-		putGeneration(s.Server.EventID[unsettledGenerationAt:], s.Unsettled)
-		putGeneration(s.Server.EventID[aheadGenerationAt:], s.Ahead)
-		dst = append(binary.AppendVarint(dst, s.Server.RowID), s.Server.EventID[:]...)
+		dst = appendRow(dst, generationsOf(s).pack(s.Server))
 		return appendTextRows(appendTextRows(appendSentinel(dst, s.Witness), s.Unsettled), s.Ahead)
 	}
-	for _, r := range []Row{s.Server, s.Witness} {
-		dst = append(binary.AppendVarint(dst, r.RowID), r.EventID[:]...)
-	}
+	dst = appendRow(appendRow(dst, s.Server), s.Witness)
 	return appendRows(appendRows(dst, s.Unsettled), s.Ahead)
+}
+
+func appendRow(dst []byte, r Row) []byte {
+	return append(binary.AppendVarint(dst, r.RowID), r.EventID[:]...)
 }
 
 func appendRows(dst []byte, rows []Pending) []byte {
@@ -136,10 +136,10 @@ func ParseSaved(b []byte) (Saved, error) {
 	p.Part = Part{XID: uint32(r.uvarint(32)), Final: pglogrepl.LSN(r.uvarint(64)), Rows: uint32(r.uvarint(32))}
 	s.Server = Row{RowID: r.varint(), EventID: r.eventID()}
 	if b[0] == versionText {
+		var g listGenerations
+		g, s.Server = unpackGenerations(s.Server)
 		s.Witness = r.sentinel()
-		s.Unsettled, s.Ahead = r.textRows(), r.textRows()
-		takeGeneration(s.Server.EventID[unsettledGenerationAt:], s.Unsettled)
-		takeGeneration(s.Server.EventID[aheadGenerationAt:], s.Ahead)
+		s.Unsettled, s.Ahead = g.unsettled.assign(r.textRows()), g.ahead.assign(r.textRows())
 	} else {
 		s.Witness = Row{RowID: r.varint(), EventID: r.eventID()}
 		s.Unsettled, s.Ahead = r.rows(), r.rows()

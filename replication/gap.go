@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
-	"strings"
 	"time"
 
 	"github.com/jackc/pglogrepl"
@@ -29,11 +28,6 @@ const (
 	causePublication = "publication" // the publication did not include the table, or a child of it
 	causePolled      = "polled"      // the stream skipped rows without proof that polling had published them
 )
-
-// processPrefix starts the process name that this release stores in walrelay_state. A last leader
-// without it ran an earlier release, which advances the slot without updating state.SlotRecord. A
-// slot that is past that record is then not a sign of a gap.
-const processPrefix = "2-"
 
 // deletesMemory is how long WALOnly stays true after the last observed delete. A single cleanup
 // must not disable the fallback to polling permanently.
@@ -80,7 +74,7 @@ func (s *Source) detectGap(ctx context.Context, conn *pgx.Conn, v table.Info, w 
 		found = publicationGap(record, w)
 	case record.Limit != 0 && w.ConfirmedFlush > record.Limit:
 		last, err := s.stateTable.ReadProgress(ctx, conn, v, s.streamName())
-		if err != nil || last.Process != "" && !strings.HasPrefix(last.Process, processPrefix) {
+		if err != nil || last.Process != "" && !last.Process.RecordsSlot() { // an earlier release may have advanced the slot itself
 			return record, gap, err
 		}
 		found.Cause, found.To = causeMoved, w.ConfirmedFlush

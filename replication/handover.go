@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/jackc/pglogrepl"
@@ -205,7 +204,7 @@ func (s *Source) Unsettled(ctx context.Context, sql *pgx.Conn) ([]checkpoint.Pen
 // published. Without stored progress, that is the end of the WAL.
 func (s *Source) firstUnpublished(ctx context.Context, sql *pgx.Conn, v table.Info, w slot.Status) (pglogrepl.LSN, error) {
 	progress, err := s.stateTable.ReadProgress(ctx, sql, v, s.streamName())
-	if err != nil || !strings.HasPrefix(progress.Process, processPrefix) {
+	if err != nil || !progress.Process.RecordsSlot() {
 		return w.Current, err
 	}
 	stored, _, err := s.stateTable.ReadState(ctx, sql, v)

@@ -41,7 +41,7 @@ type serverIdentity struct {
 
 // previousSession is what the last session of this process knew when it ended.
 type previousSession struct {
-	process            string
+	process            state.Process
 	serverStarted      time.Time
 	settled, published outbox.Position
 	confirmable        pglogrepl.LSN // the session cannot have confirmed a later LSN

@@ -17,7 +17,7 @@ func TestPlanResume(t *testing.T) {
 	at := func(n lsn) outbox.Position { return outbox.Position{LSN: n} }
 	running, earlier := time.Unix(2000, 0), time.Unix(1000, 0)
 	a, b := checkpoint.Pending{Row: checkpoint.Row{RowID: 7}}, checkpoint.Pending{Row: checkpoint.Row{RowID: 8}}
-	stored := func(process string, settled, published lsn) *state.Progress {
+	stored := func(process state.Process, settled, published lsn) *state.Progress {
 		return &state.Progress{Process: process, Settled: at(settled), Published: at(published)}
 	}
 	// Both the previous session and the checkpoint record list the published rows a and b from LSN

@@ -127,7 +127,7 @@ func (x *startup) readResumeInput(ctx context.Context) (in resumeInput, err erro
 		in.stored, err = x.store.ReadProgress(ctx, x.sql, x.info, x.source.streamName())
 	}
 	if err == nil && x.resumesAfterDeadLetter() {
-		in.deadLetter, err = deadletter.For(x.outbox).LastPosition(ctx, x.sql, x.stored.PreviousServers)
+		in.deadLetter, err = deadletter.For(x.outbox).LastPosition(ctx, x.sql, x.stored.Moves)
 	}
 	if err == nil {
 		in.record, err = x.shared.Guarantee.Resume(ctx, x.sql, x.outbox, x.info)

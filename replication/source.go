@@ -13,7 +13,6 @@ package replication
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"fmt"
 	"sync/atomic"
 	"time"
@@ -102,7 +101,7 @@ type Source struct {
 	warnedUnlogged  atomic.Pointer[[]string] // partitions at the last check
 	warnedStateless bool                     // used only by Open
 
-	process string // identifies this process in walrelay_state
+	process state.Process // identifies this process in walrelay_state
 
 	// State that outlives a session. It needs no lock, because one session runs at a time.
 	last      lastStream
@@ -153,7 +152,7 @@ func New(o Options) (*Source, error) {
 	}
 	s.timeout.value = minSenderTimeout
 	s.next.discarded = make(map[checkpoint.Row]bool)
-	s.process = processPrefix + rand.Text()
+	s.process = state.NewProcess()
 	s.state.Store(&State{Phase: PhaseStopped, Since: time.Now()})
 	s.metrics = newMetrics(o.Registry, s)
 	return s, nil

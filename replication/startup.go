@@ -93,7 +93,7 @@ func (x *startup) prepare(ctx context.Context) error {
 	x.shared.DeadLetters.Buffer.SetRowEncoder(x.decoder.TextRecord)
 	x.window.EnableResend(delivery.ResendOptions{CheckLease: x.checkLease, EncodeRow: x.decoder.TextRecord})
 	x.updates.wanted.Store(true)
-	x.txn.position.Timeline = x.stored.PreviousServers<<16 | x.origin.timeline // the high bits keep positions increasing after a move to a new cluster
+	x.txn.position.Timeline = x.stored.Moves.Timeline(x.origin.timeline)
 	return nil
 }
 

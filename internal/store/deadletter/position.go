@@ -25,8 +25,7 @@ func (d Store) RepairAfterMove(ctx context.Context, conn *pgx.Conn, v table.Info
 }
 
 // clearForeignPositions removes WAL positions that were recorded on another cluster. A dead letter
-// blocks only events after its position, so it would miss those of a cluster with lower LSNs. The
-// upper 16 bits of a position's timeline count how often the database had moved by then.
+// blocks only events after its position, so it would miss those of a cluster with lower LSNs.
 func (d Store) clearForeignPositions(ctx context.Context, conn *pgx.Conn, v table.Info) error {
 	stored, _, err := state.For(d.outbox).ReadState(ctx, conn, v)
 	if err != nil {
@@ -36,9 +35,10 @@ func (d Store) clearForeignPositions(ctx context.Context, conn *pgx.Conn, v tabl
 	defer done()
 	_, err = conn.Exec(ctx, fmt.Sprintf(`/* walrelay:foreign-positions */
 UPDATE %s SET letter_position = NULL WHERE letter_done_at IS NULL AND letter_reason <> 'paused'
-  AND (('x' || lpad(split_part(letter_position, '/', 1), 8, '0'))::bit(32)::int >> 16 < %d
+  AND (%s < %d
     OR ('x' || lpad(split_part(letter_position, '/', 2), 16, '0'))::bit(64)::bigint > (SELECT nullif(%s - '0/0', 0)))`,
-		d.outbox.Table.DeadLetters().SQL(), stored.PreviousServers, postgres.InsertLSNSQL)+d.andInShard())
+		d.outbox.Table.DeadLetters().SQL(), state.MovesInSQL("('x' || lpad(split_part(letter_position, '/', 1), 8, '0'))::bit(32)::int"),
+		stored.Moves, postgres.InsertLSNSQL)+d.andInShard())
 	if err != nil {
 		return fmt.Errorf("clear the WAL positions of a previous server in %s: %w", d.outbox.Table.DeadLetters(), err)
 	}
@@ -99,9 +99,8 @@ SELECT coalesce(max(letter), 0) FROM drawn`, n).Scan(&reached)
 
 // LastPosition returns the stream position, without its timeline, of the newest dead letter. It
 // returns zero unless that dead letter was written on this cluster and after the last progress
-// update in walrelay_state: an older position may belong to another cluster or publication. servers
-// is how often the database has moved to another cluster.
-func (d Store) LastPosition(ctx context.Context, conn *pgx.Conn, servers int32) (outbox.Position, error) {
+// update in walrelay_state: an older position may belong to another cluster or publication.
+func (d Store) LastPosition(ctx context.Context, conn *pgx.Conn, moves state.Moves) (outbox.Position, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	var text string
@@ -118,7 +117,7 @@ WHERE l.letter_held_at BETWEEN %s AND now() AND l.letter_position IS NOT NULL`,
 	}
 	var at outbox.Position
 	var timeline int32
-	if _, err := fmt.Sscanf(text, "%x/%x/%x", &timeline, (*uint64)(&at.LSN), &at.Ordinal); err != nil || timeline>>16 != servers {
+	if _, err := fmt.Sscanf(text, "%x/%x/%x", &timeline, (*uint64)(&at.LSN), &at.Ordinal); err != nil || state.MovesIn(timeline) != moves {
 		return outbox.Position{}, nil
 	}
 	return at, nil

@@ -81,7 +81,7 @@ func (t Table) AdvanceProgress(ctx context.Context, conn *pgx.Conn, p Progress, 
 WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = $1 AND shard = %[2]d AND starts_with(snapshot, $2) FOR UPDATE SKIP LOCKED)
 UPDATE %[1]s SET snapshot = $3, until_lsn = $4, updated_at = now()
 WHERE outbox = $1 AND shard = %[2]d AND EXISTS (SELECT FROM locked) AND set_config('synchronous_commit', '%[3]s', true) IS NOT NULL`,
-		t.SQLName(), progressShard, commit), t.Name(), p.Process+" ", p.text(stream), p.Settled.LSN)
+		t.SQLName(), progressShard, commit), t.Name(), string(p.Process)+" ", p.text(stream), p.Settled.LSN)
 	if postgres.IsLockTimeout(err) {
 		return false, nil
 	}

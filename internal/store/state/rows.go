@@ -1,6 +1,7 @@
 package state
 
 import (
+	"crypto/rand"
 	"crypto/sha256"
 	"encoding/base64"
 	"fmt"
@@ -44,12 +45,37 @@ const (
 	snapshotShard rowKind = 131072
 )
 
+// Moves counts how often the database has moved to another cluster, whose timelines and LSNs are
+// unrelated to the earlier ones. Events and dead letters carry it in the upper 16 bits of their
+// position's timeline, so that positions keep increasing after a move.
+type Moves int32
+
+// Timeline returns the timeline of a position, given that of the server.
+func (m Moves) Timeline(server int32) int32 { return int32(m)<<16 | server }
+
+// MovesIn returns the count in the timeline of a position.
+func MovesIn(timeline int32) Moves { return Moves(timeline >> 16) }
+
+// MovesInSQL is MovesIn for an SQL expression of type int.
+func MovesInSQL(timeline string) string { return timeline + " >> 16" }
+
+// Process names one run of a relay. The name is random, after a prefix that the first release lacks.
+type Process string
+
+const processPrefix = "2-"
+
+// NewProcess returns a unique name.
+func NewProcess() Process { return Process(processPrefix + rand.Text()) }
+
+// RecordsSlot reports whether the process is known to store its SlotRecord before it advances the slot.
+func (p Process) RecordsSlot() bool { return strings.HasPrefix(string(p), processPrefix) }
+
 // Progress records how far the stream is settled and published. It is written after the rows are
 // settled and in the same database, so it remains valid after a crash, failover or restore.
 type Progress struct {
 	Settled   outbox.Position // all rows before it are settled; has no timeline; zero if unknown
 	Published outbox.Position // all rows before it are on Kafka; zero unless it is after Settled
-	Process   string          // the last leader; empty if unknown
+	Process   Process         // the last leader; empty if unknown
 }
 
 // text encodes the fields that have no column as "process ordinal[+lsn+ordinal] stream". The
@@ -71,7 +97,7 @@ func (p *Progress) parse(text, stream string) bool {
 	if n == 3 {
 		p.Published = published
 	}
-	p.Process = process
+	p.Process = Process(process)
 	return n > 0 && name == stream
 }
 
@@ -199,7 +225,7 @@ type Settings struct {
 // Poller describes the last process that published rows from the table. Its fields are stored with the
 // Settings. WriteSettings removes them, which yields the zero value.
 type Poller struct {
-	Process string `json:"poller"` // empty for a relay that never streams
+	Process Process `json:"poller"` // empty for a relay that never streams
 
 	// StoredFrom, unless 0, means that every polled row that committed at or after it was passed to
 	// AddPolled, by this process or the pollers before it.

@@ -68,3 +68,14 @@ func roundTrip[Row any](t *testing.T, stored string) {
 		t.Errorf("got %s and error %v, want %s", got, err, stored)
 	}
 }
+
+func TestPackedValuesKeepTheirStoredForm(t *testing.T) {
+	if timeline := Moves(2).Timeline(3); timeline != 0x00020003 || MovesIn(timeline) != 2 {
+		t.Errorf("timeline 3 after 2 moves is %08x, which counts %d moves", timeline, MovesIn(timeline))
+	}
+	for name, want := range map[Process]bool{"": false, "JBSWY3DP": false, "2-JBSWY3DP": true, NewProcess(): true} {
+		if name.RecordsSlot() != want {
+			t.Errorf("process %q: RecordsSlot is not %t", name, want)
+		}
+	}
+}

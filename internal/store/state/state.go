@@ -35,9 +35,7 @@ type State struct {
 	Moved    bool // the table is in another cluster (restore, pg_upgrade) or is Replaced
 	Replaced bool // its OID or name differs, so the stream may lack pending rows
 
-	// PreviousServers counts how often the database has moved to another cluster, whose timelines
-	// and LSNs are unrelated to the earlier ones.
-	PreviousServers int32
+	Moves Moves
 
 	persistent bool
 }
@@ -49,7 +47,7 @@ func (s State) Persistent() bool { return s.persistent }
 // Replacing returns the state that results from writing s over previous. It keeps the fields of
 // previous that WriteState does not store.
 func (s State) Replacing(previous State) State {
-	s.persistent, s.PreviousServers = previous.persistent, previous.PreviousServers
+	s.persistent, s.Moves = previous.persistent, previous.Moves
 	return s
 }
 
@@ -93,7 +91,7 @@ SELECT s.outbox, s.phase, coalesce(s.snapshot, ''), coalesce(s.until_lsn, '0/0')
 FROM %[1]s s, pg_control_system() c
 WHERE s.shard = 0 AND (s.outbox = $1 OR s.table_oid = $2 AND s.system_id = c.system_identifier AND %[3]s)
 ORDER BY s.phase = '', s.outbox <> $1 LIMIT 1`, t.SQLName(), progressShard, t.sameShardSQL()), t.Name(), v.TableOID).
-		Scan(&name, &s.Phase, &s.Snapshot, &s.Until, &s.Replaced, &otherCluster, &s.PreviousServers)
+		Scan(&name, &s.Phase, &s.Snapshot, &s.Until, &s.Replaced, &otherCluster, &s.Moves)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		return s, "", nil
@@ -118,7 +116,7 @@ ON CONFLICT DO NOTHING`, t.SQLName()), t.Name(), name)
 		s.Snapshot, s.Until = "", 0
 	}
 	if otherCluster {
-		s.PreviousServers, err = t.recordPreviousServer(ctx, conn)
+		s.Moves, err = t.recordPreviousServer(ctx, conn)
 		if err != nil {
 			return s, "", err
 		}
@@ -128,7 +126,7 @@ ON CONFLICT DO NOTHING`, t.SQLName()), t.Name(), name)
 
 // recordPreviousServer adds a row for the cluster that the table has left, unless it exists, and
 // returns the number of such rows.
-func (t Table) recordPreviousServer(ctx context.Context, conn *pgx.Conn) (n int32, err error) {
+func (t Table) recordPreviousServer(ctx context.Context, conn *pgx.Conn) (n Moves, err error) {
 	_, err = conn.Exec(ctx, fmt.Sprintf(`/* walrelay:left */
 INSERT INTO %[1]s (outbox, shard, table_oid, system_id, phase)
 SELECT s.outbox, least(l.shard, %[2]d) - 1, s.table_oid, s.system_id, s.phase
