@@ -46,6 +46,10 @@ type DeadLetterColumns struct {
 	Open        string   // SQL condition that the row is still pending
 	Displace    bool     // a new row may reuse the id of an old dead letter; see displace.go
 
+	// IncludeMarked gives a streamed row a dead letter even if it is already marked. An older event of
+	// its key may have been dead-lettered in the same replay, and the key would end on that duplicate.
+	IncludeMarked bool
+
 	// InStream, if set, is the SQL condition for storing the row's position. If an update of the key
 	// has moved the row to another shard, that shard would take the position for its own progress.
 	InStream string
@@ -65,8 +69,7 @@ type DeadLetterColumns struct {
 // statement that writes its dead letter.
 //
 // The buffer outlives sessions, which run one at a time. Only the source's goroutine calls Begin,
-// Disable, BlockedKeys, Done, Add and Rejection. MarkRejected is called between sessions. A nil
-// buffer is disabled and empty.
+// Disable, BlockedKeys, Done, Add and Rejection. A nil buffer is disabled and empty.
 type DeadLetterBuffer struct {
 	blocksKeys     bool // a dead letter blocks later rows of its key
 	enabled        bool
@@ -87,7 +90,7 @@ type DeadLetterBuffer struct {
 		deadLetters map[Row]DeadLetter
 		queue       []Row // oldest first
 
-		rejected map[Row]error // broker errors, kept until the dead letter is written
+		rejected map[Row]error // kept until the dead letter is written
 
 		// needless holds streamed rows that were dead-lettered although they were already settled.
 		// Finding one restarts the session, which would never end if the next one replayed it too.
@@ -267,8 +270,8 @@ func (l *DeadLetterBuffer) Get(row Row) DeadLetter {
 	return l.mu.deadLetters[row]
 }
 
-// MarkRejected records that a broker rejected the row when it was produced on its own, so that the
-// next session dead-letters it. A nil error clears the mark.
+// MarkRejected records that the row was rejected, so that the next session dead-letters it without
+// producing it. A nil error clears the mark.
 func (l *DeadLetterBuffer) MarkRejected(row Row, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -14,6 +14,9 @@ import (
 func (s *Settler) deadLetterSQL() writesql.Builder {
 	to := s.deadLetters.columns
 	idType, eventIDType := s.inputTypes()
+	if to.IncludeMarked {
+		to.Open = "(" + to.Open + " or w.position <> '')"
+	}
 	return writesql.Builder{
 		Outbox: s.Table.SQL(), DeadLetters: s.Table.DeadLetters().SQL(),
 		ID: pgx.Identifier{to.ID}.Sanitize(), EventID: pgx.Identifier{to.EventID}.Sanitize(), IDType: idType, EventIDType: eventIDType,
@@ -99,7 +102,7 @@ func (s *Settler) writeDeadLetters(ctx context.Context, rows []Pending, out []Ou
 	if err != nil {
 		return fmt.Errorf("write %d dead letters: %w", len(due), err)
 	}
-	if err := s.findExisting(ctx, batch, outcomes); err != nil {
+	if err := s.findExisting(ctx, batch, outcomes, first); err != nil {
 		return err
 	}
 	for k, i := range due {
@@ -128,8 +131,8 @@ func (s *Settler) writeDeadLetters(ctx context.Context, rows []Pending, out []Ou
 // findExisting corrects the outcomes of rows that were already marked or deleted, by looking up
 // their dead letters, which an earlier process may have written. A deleted row without a dead
 // letter becomes RowGone. Any other such row without an open dead letter must not block its key, so
-// findExisting requests a reload of the blocked keys.
-func (s *Settler) findExisting(ctx context.Context, rows []Pending, outcomes []Outcome) error {
+// findExisting requests a reload of the blocked keys. The statement has reached only the first written rows.
+func (s *Settler) findExisting(ctx context.Context, rows []Pending, outcomes []Outcome, written int) error {
 	var known []Pending
 	for k := range rows {
 		if outcomes[k] == Marked || outcomes[k] == Removed {
@@ -159,6 +162,9 @@ func (s *Settler) findExisting(ctx context.Context, rows []Pending, outcomes []O
 			outcomes[k] = Marked
 		case outcomes[k] == Removed:
 			outcomes[k] = RowGone
+			continue
+		case k > written && s.deadLetters.columns.IncludeMarked && rows[k].XID != 0:
+			outcomes[k] = Locked
 			continue
 		}
 		if !live {

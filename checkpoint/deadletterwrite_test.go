@@ -150,6 +150,26 @@ func TestDeletedRowIsDeadLetteredFromStream(t *testing.T) {
 	})
 }
 
+// A replayed row that is already marked follows the dead letter of an older, deleted row.
+func TestMarkedRowIsDeadLetteredAfterDeletedRow(t *testing.T) {
+	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, Mark)
+	x.insert(x.app, "deleted", "marked")
+	x.deadLetter()
+	x.deadLetters.columns.IncludeMarked = true
+	for i, name := range []string{"deleted", "marked"} {
+		record := x.db.Text(t, `select to_json(o)::text from "Outbox events" o where aggregate_id = '`+name+`'`)
+		x.deadLetters.SetRowEncoder(func() []byte { return []byte(record) })
+		x.deadLetters.Add(x.rows[name].Row, []byte(name), outbox.Position{LSN: 1, Ordinal: uint32(i)}, DeadLetter{Reason: Poison, Err: "because"})
+	}
+	x.exec(x.app, `delete from "Outbox events" where aggregate_id = 'deleted'; update "Outbox events" set "sent at" = now()`)
+	x.expect([]string{"deleted", "marked"}, Locked, Locked)
+	x.expect([]string{"deleted", "marked"}, Marked, Marked)
+	x.expectDeadLetters("deleted marked")
+	if x.deadLetters.Stale() {
+		t.Error("the blocked keys are stale")
+	}
+}
+
 // The dead letter of a deleted row is the only copy of the event, so its commit must wait for the
 // synchronous standby before the LSN is confirmed.
 func TestDeadLetterOfDeletedRowWaitsForStandby(t *testing.T) {

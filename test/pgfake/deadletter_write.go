@@ -39,7 +39,8 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 			break
 		}
 		again := slices.ContainsFunc(s.deadLettered, func(l *deadLetter) bool { return (l.gone == 0 || keep) && l.of == r })
-		if !again && (r.marked.IsZero() || keep) {
+		pending := r.marked.IsZero() || records[i] != "" // the WAL has the row as it was inserted
+		if !again && (pending || keep || positions[i] != "" && containsSQL(c.SQL, "or w.position <> ''")) {
 			l := &deadLetter{of: r, key: r.key(), reason: reasons[i], code: codes[i], topic: topics[i], position: positions[i], state: 1}
 			if !shardCondition.MatchString(c.SQL) { // a shard stores the key that the server computes
 				l.setKey(keys[i])

@@ -1,0 +1,25 @@
+package simulation
+
+import (
+	"testing"
+	"time"
+
+	"walrelay/checkpoint"
+)
+
+// Without walrelay_state, the slot replays published rows after a crash. If one that the application has
+// deleted is then dead-lettered, the newer rows of its key must follow it again, although they are marked.
+func TestMarkedRowsFollowAReplayedDeadLetter(t *testing.T) {
+	setup := plain(checkpoint.Mark)
+	setup.Extended, setup.DeadLetters = true, true
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{time.Second, Write{Seed: 1, Rows: 2, Keys: 1, Only: 1, Delete: true}},
+		{2 * time.Second, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
+		{6 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
+		{9 * time.Second, Blackout{Down: time.Second}},
+		{15 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
+	}})
+	if r.Records != 10 {
+		t.Errorf("%d records, want two copies of all five events\n%s", r.Records, r.Log)
+	}
+}
