@@ -23,6 +23,7 @@ import (
 type resumeInput struct {
 	server     serverIdentity
 	confirmed  pglogrepl.LSN     // the slot's confirmed_flush_lsn
+	recorded   pglogrepl.LSN     // the same LSN in walrelay_state, which a crash does not rewind; or 0
 	stored     *state.Progress   // nil without walrelay_state
 	deadLetter outbox.Position   // position of the newest dead letter, if written after stored
 	previous   *previousSession  // nil if this process has not streamed
@@ -71,8 +72,10 @@ func planResume(in resumeInput) resumePlan {
 	hasState := in.stored != nil
 	if hasState {
 		plan.settled, plan.published = later(plan.settled, in.stored.Settled), in.stored.Published
-		// A dead letter is written only after every earlier row is published or dead-lettered.
-		if in.stored.Process != "" && in.deadLetter.LSN <= in.server.walEnd {
+		if in.stored.Process == "" { // the progress belongs to another publication
+			plan.settled = later(plan.settled, outbox.Position{LSN: in.recorded})
+		} else if in.deadLetter.LSN <= in.server.walEnd {
+			// A dead letter is written only after every earlier row is published or dead-lettered.
 			plan.published = later(plan.published, in.deadLetter)
 		}
 	}

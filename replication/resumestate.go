@@ -119,6 +119,9 @@ func (x *startup) loadResumeState(ctx context.Context) error {
 func (x *startup) readResumeInput(ctx context.Context) (in resumeInput, err error) {
 	in = resumeInput{confirmed: x.origin.confirmed, server: serverIdentity{timeline: x.origin.timeline, source: x.sourceHash()}, previous: x.source.previous()}
 	in.reusableIDs = x.info.Model.ReusableIDs()
+	if x.store.Persistent() && x.record.Slot == x.outbox.Names.Slot() {
+		in.recorded = x.record.Confirmed
+	}
 	if err := x.adoptSlot(ctx); err != nil {
 		return in, err
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
+	"walrelay/relay"
 )
 
 // Without walrelay_state, the slot replays published rows after a crash. If one that the application has
@@ -21,5 +22,21 @@ func TestMarkedRowsFollowAReplayedDeadLetter(t *testing.T) {
 	}})
 	if r.Records != 10 {
 		t.Errorf("%d records, want two copies of all five events\n%s", r.Records, r.Log)
+	}
+}
+
+// The progress of another publication does not apply, but the slot's stored position does: the slot would
+// have been there if PostgreSQL had not crashed.
+func TestCrashBeforeTheFirstSessionWithAnotherPublication(t *testing.T) {
+	setup := withStateTable(relay.WAL)
+	setup.After, setup.Exact = checkpoint.Keep, true
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{time.Second, Write{Seed: 1, Rows: 5, Keys: 2}},
+		{4 * time.Second, Rename{Publication: "other"}},
+		{5 * time.Second, Blackout{Down: time.Second}},
+		{9 * time.Second, Write{Seed: 2, Rows: 5, Keys: 2}},
+	}})
+	if r.Records != 10 {
+		t.Errorf("%d records, want 10\n%s", r.Records, r.Log)
 	}
 }
