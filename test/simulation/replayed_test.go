@@ -1,8 +1,11 @@
 package simulation
 
 import (
+	"strings"
 	"testing"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
 
 	"walrelay/checkpoint"
 	"walrelay/relay"
@@ -38,5 +41,21 @@ func TestCrashBeforeTheFirstSessionWithAnotherPublication(t *testing.T) {
 	}})
 	if r.Records != 10 {
 		t.Errorf("%d records, want 10\n%s", r.Records, r.Log)
+	}
+}
+
+// Later rows overtake a rejected row with RELAY_POISON_SCOPE=row. If the session ends before its dead letter
+// is written, the next one must dead-letter it too, although the broker would accept it by then.
+func TestRejectedRowIsDeadLetteredByTheNextSession(t *testing.T) {
+	setup := withStateTable(relay.WAL)
+	setup.Extended, setup.DeadLetters = true, true
+	r := mustPass(t, Plan{Setup: setup, Settings: Settings{"RELAY_POISON_SCOPE": "row"}, Steps: []Step{
+		{time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+		{2 * time.Second, Refuse{kerr.InvalidRecord, 2, 0, 0, 4 * time.Second}},
+		{2 * time.Second, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1, How: Hidden, Late: 12 * time.Second}},
+		{8 * time.Second, Terminate{Replication: true}},
+	}})
+	if n := strings.Count(r.Log, "row dead-lettered"); n != 2 {
+		t.Errorf("%d sessions dead-letter the row, want 2\n%s", n, r.Log)
 	}
 }

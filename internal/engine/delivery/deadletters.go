@@ -85,6 +85,9 @@ func (h *DeadLetters) Reject(ev *outbox.Event, row checkpoint.Row, at outbox.Pos
 	if letter.Reason != checkpoint.Poison {
 		return nil
 	}
+	if !h.Buffer.BlocksKeys() { // later rows overtake this one, so it needs its dead letter even if the session ends first
+		h.Buffer.MarkRejected(row, err)
+	}
 	h.unlogged++
 	if time.Since(h.loggedAt) >= poisonLogInterval {
 		h.log.Warn("row dead-lettered: it cannot be published", "row", row.ID(), "event_id", row.Event(), "key", truncateKey(h.Key(ev)),
