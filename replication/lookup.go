@@ -34,17 +34,21 @@ type lookup struct {
 
 	present map[checkpoint.Row]struct{} // rows that prefetch has seen in the outbox
 	polled  *state.PolledSet            // nil until overlap.findPolled has read it
+
+	ids    map[string]bool // all row ids of both tables; nil unless listIDs has found few
+	listed bool            // listIDs has run
 }
 
 const (
 	prefetchPages = 32
 	prefetchLimit = 1 << 15 // rows in lookup.present before it is emptied
+	listLimit     = 1 << 12 // rows in lookup.ids
 )
 
 func (l *lookup) close() {
 	if l.conn != nil {
 		postgres.Close(l.conn.PgConn())
-		l.conn, l.present, l.polled = nil, nil, nil
+		l.conn, l.present, l.polled, l.ids, l.listed = nil, nil, nil, nil, false
 	}
 }
 
@@ -78,6 +82,9 @@ func (l *lookup) inTable(row checkpoint.Row) (found bool, err error) {
 	if _, ok := l.present[asPolled(row)]; ok {
 		return true, nil
 	}
+	if l.ids != nil && !l.ids[row.ID()] {
+		return false, nil
+	}
 	is := l.matchSQL(row)
 	sql := fmt.Sprintf("/* walrelay:in-table */ SELECT EXISTS (SELECT FROM %s WHERE %s)", l.outbox.Table.SQL(), is)
 	if on, _ := l.shared.DeadLetters.Buffer.Enabled(); on {
@@ -85,8 +92,11 @@ func (l *lookup) inTable(row checkpoint.Row) (found bool, err error) {
 	}
 	id, secondary := row.Keys()
 	err = l.query(func(ctx context.Context, conn *pgx.Conn) error {
-		if err := conn.QueryRow(ctx, sql, id, secondary).Scan(&found); err != nil || !found {
+		if err := conn.QueryRow(ctx, sql, id, secondary).Scan(&found); err != nil {
 			return err
+		}
+		if !found {
+			return l.listIDs(ctx, conn)
 		}
 		return l.prefetch(ctx, conn, row)
 	})
@@ -94,6 +104,28 @@ func (l *lookup) inTable(row checkpoint.Row) (found bool, err error) {
 		return false, fmt.Errorf("look up row %s: %w", id, err)
 	}
 	return found, nil
+}
+
+// listIDs reads all row ids once, if there are few, so that further deleted rows need no query. The table
+// of an application that deletes its rows is normally almost empty.
+func (l *lookup) listIDs(ctx context.Context, conn *pgx.Conn) error {
+	if l.listed {
+		return nil
+	}
+	from := "SELECT format('%s', " + postgres.Ident(l.info.Model.Keys.ID.Name) + ") FROM " // unlike a cast, it prints the id as pgoutput does
+	sql := "/* walrelay:all-ids */ " + from + l.outbox.Table.SQL()
+	if on, _ := l.shared.DeadLetters.Buffer.Enabled(); on {
+		sql += " UNION ALL " + from + l.outbox.Table.DeadLetters().SQL()
+	}
+	var id string
+	ids := make(map[string]bool)
+	rows, _ := conn.Query(ctx, fmt.Sprintf("%s LIMIT %d", sql, listLimit)) // ForEachRow returns the error
+	tag, err := pgx.ForEachRow(rows, []any{&id}, func() error { ids[id] = true; return nil })
+	if err == nil && tag.RowsAffected() < listLimit {
+		l.ids = ids
+	}
+	l.listed = true
+	return err
 }
 
 // prefetch caches the keys of the rows stored next to row, for which inTable is likely to be called

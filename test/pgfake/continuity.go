@@ -3,6 +3,8 @@ package pgfake
 import (
 	"errors"
 	"slices"
+	"strconv"
+	"strings"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5/pgtype"
@@ -56,6 +58,7 @@ func (s *Server) continuity() {
 	s.polledRows()
 	s.Handle(Statement{Match: Tagged("advance"), Params: []uint32{text, pgLSN}, Run: s.advance})
 	s.Handle(Statement{Match: Tagged("in-table"), Params: []uint32{text, text}, Columns: []Column{{"exists", boolean}}, Run: s.inTable})
+	s.Handle(Statement{Match: Tagged("all-ids"), Columns: []Column{{"id", text}}, Run: s.allIDs})
 	s.Handle(Statement{
 		Match:   Tagged("neighbours"),
 		Params:  []uint32{text, text},
@@ -164,6 +167,25 @@ func (s *Server) inTable(c *Call) ([][]any, error) {
 		found = found || l.EventID == event
 	}
 	return [][]any{{found}}, err
+}
+
+// allIDs returns the row ids in the outbox and the dead-letter table, up to the statement's limit.
+func (s *Server) allIDs(c *Call) (rows [][]any, _ error) {
+	limit, err := strconv.Atoi(c.SQL[strings.LastIndexByte(c.SQL, ' ')+1:])
+	if err == nil {
+		err = s.await(c)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, l := range s.unresolvedLocked() {
+		rows = append(rows, []any{l.of.id()})
+	}
+	for _, r := range s.table.rows {
+		if r.txn.shown && len(rows) < limit {
+			rows = append(rows, []any{r.id()})
+		}
+	}
+	return rows[:min(limit, len(rows))], err
 }
 
 // neighbours returns the rows on the pages after a row. The model stores rows in id order.

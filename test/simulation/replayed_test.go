@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -57,5 +58,22 @@ func TestRejectedRowIsDeadLetteredByTheNextSession(t *testing.T) {
 	}})
 	if n := strings.Count(r.Log, "row dead-lettered"); n != 2 {
 		t.Errorf("%d sessions dead-letter the row, want 2\n%s", n, r.Log)
+	}
+}
+
+// The slot replays a large transaction from a period of polling, whose rows the application has deleted.
+// One query for each of them would take minutes on a distant server.
+func TestDeletedRowsOfAPolledPeriodNeedNoQueryEach(t *testing.T) {
+	setup := withStateTable(relay.Auto)
+	setup.Delay, setup.DeadLetters = 30*time.Millisecond, true
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{15 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
+		{18 * time.Second, Kill{0, 3 * time.Second}},
+		{19 * time.Second, Housekeeping{Noise: 10_000}},
+		{19500 * time.Millisecond, ReplaceSlot{}},
+		{20 * time.Second, Write{Seed: 2, Rows: 6000, Delete: true, Keys: 6000}},
+	}})
+	if r.Records != 6001 || !regexp.MustCompile(`\[2\] t=\d\d\.\d+s ended`).MatchString(r.Log) {
+		t.Errorf("%d records, want 6001 within 100 s\n%s", r.Records, r.Log)
 	}
 }
