@@ -61,6 +61,8 @@ type expected struct {
 	lost    bool // PostgreSQL lost the commit
 	trace   *trace
 	records int
+
+	destinations map[*routing]destination
 }
 
 func (e *expected) String() string {

@@ -57,7 +57,20 @@ func (w *world) ordered(older, newer record, p *process) bool {
 }
 
 func (p *process) sameDestination(a, b record) bool {
-	return p.routing.destination(&a.row) == p.routing.destination(&b.row)
+	return a.destination(p.routing) == b.destination(p.routing)
+}
+
+// destination caches its results, because checkOrder can compare an event with thousands of others.
+func (e *expected) destination(r *routing) destination {
+	d, known := e.destinations[r]
+	if !known {
+		d = r.destination(&e.row)
+		if e.destinations == nil {
+			e.destinations = make(map[*routing]destination)
+		}
+		e.destinations[r] = d
+	}
+	return d
 }
 
 // deadLetteredApart reports whether newer can have left the outbox as a dead letter under earlier
