@@ -19,6 +19,7 @@ type mistake struct {
 	do          func(*testing.T, *deployment) // further setup
 	want        string                        // prefix of the finding
 	contains    string                        // substring of the finding
+	todo        string                        // checklist item that is open until the fix is applied
 	cleanup     string                        // SQL that restores the deployment
 	from, until int                           // applicable PostgreSQL major versions; 0 is unbounded
 }
@@ -27,7 +28,7 @@ var mistakes = []mistake{
 	{name: "no logical decoding", sql: []string{"ALTER SYSTEM SET wal_level = 'replica'"}, restart: true,
 		want: "fail  wal_level", contains: "is replica"},
 	{name: "no limit for slots", sql: []string{"ALTER SYSTEM SET max_slot_wal_keep_size = -1", "SELECT pg_reload_conf()"},
-		want: "warn  wal limit", contains: "disk is full"},
+		want: "warn  wal limit", contains: "disk is full", todo: "wal limit"},
 	{name: "no free slot", sql: []string{"SELECT pg_create_physical_replication_slot('standby')", "ALTER SYSTEM SET max_replication_slots = 1"}, restart: true,
 		want: "fail  slots", contains: "all 1 replication slots", cleanup: "SELECT pg_drop_replication_slot('standby')"},
 	{name: "role lacks REPLICATION", sql: []string{"ALTER ROLE walrelay NOREPLICATION"},
@@ -159,11 +160,14 @@ func (c *deployment) testMistake(t *testing.T, m mistake) {
 	if len(bad) != 1 || !strings.HasPrefix(bad[0].line, m.want) || !strings.Contains(bad[0].line, m.contains) {
 		t.Errorf("want one line, %q with %q:\n%s", m.want, m.contains, out)
 	}
+	if m.todo != "" && !strings.Contains(out, "\ntodo  "+m.todo) {
+		t.Errorf("the checklist lacks %q:\n%s", m.todo, out)
+	}
 	more := m.env
 	for _, f := range bad {
 		more = c.applyFix(t, f, more)
 	}
-	if bad, out := c.runDoctor(t, more); len(bad) > 0 {
+	if bad, out := c.runDoctor(t, more); len(bad) > 0 || m.todo != "" && strings.Contains(out, "\ntodo  "+m.todo) {
 		t.Errorf("problems remain after applying the fixes:\n%s", out)
 	}
 	if m.cleanup != "" {

@@ -35,16 +35,21 @@ func (e *checker) settingsChecklist() {
 	}
 }
 
-// connectionChecklist reports the open items of the PostgreSQL connection. A local connection needs
-// no TLS, and may lead to a proxy that adds it.
+// connectionChecklist reports the open items of the PostgreSQL connection.
 func (d *database) connectionChecklist() {
 	conn := d.conn.PgConn()
 	if conn.ParameterStatus("is_superuser") == "on" {
 		d.todo("role", "the relay connects as a superuser", do("create a role with walrelay migrate role, and use it in DATABASE_URL"))
 	}
-	_, encrypted := conn.Conn().(*tls.Conn)
-	if remote, ok := conn.Conn().RemoteAddr().(*net.TCPAddr); ok && !encrypted && !remote.IP.IsLoopback() {
-		d.todo("postgres tls", "connections to PostgreSQL are not encrypted", do("enable TLS on the server, and add sslmode=verify-full to DATABASE_URL"))
+	d.transportChecklist(conn.Conn())
+}
+
+// transportChecklist reports an unencrypted PostgreSQL connection. A local connection needs no TLS,
+// and may lead to a proxy that adds it.
+func (e *checker) transportChecklist(conn net.Conn) {
+	_, encrypted := conn.(*tls.Conn)
+	if remote, ok := conn.RemoteAddr().(*net.TCPAddr); ok && !encrypted && !remote.IP.IsLoopback() {
+		e.todo("postgres tls", "connections to PostgreSQL are not encrypted", do("enable TLS on the server, and add sslmode=verify-full to DATABASE_URL"))
 	}
 }
 

@@ -1,6 +1,8 @@
 package doctor
 
 import (
+	"crypto/tls"
+	"net"
 	"strings"
 	"testing"
 	"time"
@@ -55,6 +57,34 @@ func TestShellQuoting(t *testing.T) {
 	} {
 		if got := quoted(word); got != want {
 			t.Errorf("%s: %s, want %s", word, got, want)
+		}
+	}
+}
+
+// connTo is an unconnected net.Conn that only reports a remote address.
+type connTo struct {
+	net.Conn
+	remote net.Addr
+}
+
+func (c connTo) RemoteAddr() net.Addr { return c.remote }
+
+func TestChecklistWantsTLSToARemoteDatabase(t *testing.T) {
+	remote := connTo{remote: &net.TCPAddr{IP: net.ParseIP("192.0.2.1")}}
+	for name, c := range map[string]struct {
+		conn net.Conn
+		want string
+	}{
+		"remote":          {remote, "todo postgres tls"},
+		"remote with TLS": {tls.Client(remote, &tls.Config{}), ""},
+		"loopback":        {connTo{remote: &net.TCPAddr{IP: net.IPv6loopback}}, ""},
+		"Unix socket":     {connTo{remote: &net.UnixAddr{}}, ""},
+	} {
+		got := ""
+		e := &checker{found: func(f Finding) { got += string(f.Status) + " " + f.Check }}
+		e.transportChecklist(c.conn)
+		if got != c.want {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
 	}
 }
