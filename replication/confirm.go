@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"sync/atomic"
 	"time"
 
@@ -134,6 +135,9 @@ func (x *session) storeRecord(ctx context.Context, conn *pgx.Conn, lsn pglogrepl
 	r := x.record
 	r.Slot, r.Confirmed, r.DeletedAt = x.outbox.Names.Slot(), max(lsn, r.Confirmed), x.source.deletedAt.Load()
 	limit, err := x.store.WriteSlot(ctx, conn, x.info, r)
+	if x.notesProgress() {
+		limit, err = math.MaxUint64, x.source.slots.Note(ctx, conn, lsn) // an LSN that passes no row needs no note
+	}
 	if errors.Is(err, state.ErrLocked) {
 		if time.Since(x.approval.warned) > time.Minute {
 			x.approval.warned = time.Now()

@@ -35,6 +35,11 @@ func (x *session) listsSettledRows() bool {
 	return x.shared.Guarantee.Transactional() && x.store.Persistent()
 }
 
+// notesProgress reports whether confirmed LSNs are noted in the WAL, for lack of walrelay_state.
+func (x *session) notesProgress() bool {
+	return x.shared.Guarantee.Transactional() && !x.store.Persistent()
+}
+
 // storesPolledRows reports whether walrelay_state lists the polled rows that the slot will replay.
 // A reusable id would not prove that a row is the one that was polled.
 func (s *Source) storesPolledRows(v table.Info) bool {

@@ -23,7 +23,7 @@ import (
 type resumeInput struct {
 	server     serverIdentity
 	confirmed  pglogrepl.LSN     // the slot's confirmed_flush_lsn
-	recorded   pglogrepl.LSN     // the same LSN in walrelay_state, which a crash does not rewind; or 0
+	recorded   pglogrepl.LSN     // the same LSN in walrelay_state or in a note, which a crash does not rewind; or 0
 	stored     *state.Progress   // nil without walrelay_state
 	deadLetter outbox.Position   // position of the newest dead letter, if written after stored
 	previous   *previousSession  // nil if this process has not streamed
@@ -92,6 +92,8 @@ func planResume(in resumeInput) resumePlan {
 		plan.skipFrom, listed = in.record.StreamPosition(), in.record.Ahead
 		if in.recordPositionValid() {
 			plan.published = later(plan.published, plan.skipFrom)
+		} else if !hasState { // any role can forge a note, so trust it only as far as the record goes
+			plan.settled = later(plan.settled, outbox.Position{LSN: min(in.recorded, plan.skipFrom.LSN+1)})
 		}
 	case previous == nil:
 	case hasState && in.stored.Process != previous.process:

@@ -49,6 +49,7 @@ func TestPlanResume(t *testing.T) {
 		{"slot after the stored progress", resumeInput{stored: stored("other", 50, 0)}, 100, 0, false},
 		{"dead letter after the stored progress", resumeInput{stored: stored("other", 200, 250), deadLetter: at(280)}, 200, 280, false},
 		{"dead letter of another stream", resumeInput{stored: stored("", 0, 0), deadLetter: at(280)}, 100, 0, false},
+		{"slot record of another stream", resumeInput{stored: stored("", 0, 0), recorded: 150}, 150, 0, false},
 		{"dead letter past the WAL", resumeInput{stored: stored("other", 200, 0), deadLetter: at(1001)}, 200, 0, false},
 
 		{"reconnect", resumeInput{stored: stored("self", 200, 0), previous: previous(running, 400)}, 300, 400, true},
@@ -67,6 +68,9 @@ func TestPlanResume(t *testing.T) {
 			resumeInput{stored: stored("", 0, 0), record: record(func(r *checkpoint.Saved) { r.Position.XID = 9 })}, 100, 200, true},
 		{"exactly-once without state", resumeInput{previous: previous(running, 400), record: record(stamped(running))}, 100, 200, true},
 		{"exactly-once without state, restart or restore", resumeInput{record: record(stamped(earlier))}, 100, 0, false},
+		{"exactly-once without state, restart with a note", resumeInput{record: record(stamped(earlier)), recorded: 200}, 200, 0, true},
+		{"exactly-once without state, restore with a note", resumeInput{record: record(stamped(earlier)), recorded: 150}, 150, 0, false},
+		{"exactly-once without state, forged note", resumeInput{record: record(stamped(earlier)), recorded: 900}, 201, 0, true},
 		{"exactly-once without state, other timeline", resumeInput{record: record(stamped(running), func(r *checkpoint.Saved) { r.Timeline = 2 })}, 100, 0, false},
 		{"exactly-once without state, past the WAL",
 			resumeInput{record: record(stamped(running), func(r *checkpoint.Saved) { r.SetPosition(at(1001)) })}, 100, 0, false},

@@ -135,6 +135,9 @@ func (x *startup) readResumeInput(ctx context.Context) (in resumeInput, err erro
 	if err == nil {
 		in.record, err = x.shared.Guarantee.Resume(ctx, x.sql, x.outbox, x.info)
 	}
+	if err == nil && x.notesProgress() && planResume(in).rewound() {
+		in.recorded, err = x.source.slots.LastNote(ctx, x.sql)
+	}
 	return in, err
 }
 

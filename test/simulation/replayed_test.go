@@ -77,3 +77,35 @@ func TestDeletedRowsOfAPolledPeriodNeedNoQueryEach(t *testing.T) {
 		t.Errorf("%d records, want 6001 within 100 s\n%s", r.Records, r.Log)
 	}
 }
+
+// Without walrelay_state, exactly-once finds its position in the WAL after the slot has moved back. The new
+// settings would send replayed rows through the dead-letter table.
+func TestExactlyOnceWithoutStateSurvivesARestart(t *testing.T) {
+	const restart = 6 * time.Second
+	for name, fault := range map[string][]Step{
+		"crash":               {{restart, Blackout{Down: time.Second}}},
+		"two crashes":         {{restart, Blackout{Down: time.Second}}, {restart + 4*time.Second, Crash{Down: time.Second}}},
+		"failover":            {{restart, Promote{Down: 3 * time.Second}}},
+		"another publication": {{restart, Rename{Publication: "other"}}, {restart, Blackout{Down: time.Second}}},
+		"busy slot":           {{restart, Crash{Down: time.Second}}, {restart + 1010*time.Millisecond, HoldSlot{5 * time.Second}}},
+	} {
+		for _, after := range []checkpoint.AfterPublish{checkpoint.Delete, checkpoint.Keep} {
+			t.Run(name+"/"+string(after), func(t *testing.T) {
+				t.Parallel()
+				setup := plain(after)
+				setup.Extended, setup.DeadLetters, setup.Exact = true, true, true
+				r := mustPass(t, Plan{Setup: setup, Steps: steps([]Step{
+					{time.Second, Write{Seed: 1, Rows: 5, Keys: 2}},
+					{2 * time.Second, Write{Seed: 2, Rows: 5, Keys: 2}},
+					{3 * time.Second, Write{Seed: 3, Rows: 5, Keys: 2}},
+					{restart + time.Second/2, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
+					{20 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
+					{25 * time.Second, Write{Seed: 4, Rows: 5, Keys: 2}},
+				}, fault)})
+				if r.Records != 20 {
+					t.Errorf("%d records, want 20\n%s", r.Records, r.Log)
+				}
+			})
+		}
+	}
+}
