@@ -173,7 +173,9 @@ func (s *Server) letters() {
 			if err := c.Scan(0, &ids); err != nil {
 				return nil, err
 			}
-			return s.lettersWhere(func(l *deadLetter) bool { return slices.Contains(ids, l.of.ID) }), nil
+			first, last := slices.Min(ids), slices.Max(ids)
+			return s.lettersAmong(func(l *deadLetter) bool { return l.of.ID >= first && l.of.ID <= last },
+				func(l *deadLetter) bool { return slices.Contains(ids, l.of.ID) }), nil
 		},
 	})
 	s.Handle(Statement{
@@ -268,11 +270,18 @@ func (s *Server) lockedRows(c *Call) ([][]any, error) {
 // lettersWhere returns a result row for each outbox row whose latest dead letter matches: row id,
 // event id, and whether the dead letter still awaits publication or discard.
 func (s *Server) lettersWhere(match func(*deadLetter) bool) [][]any {
+	return s.lettersAmong(func(*deadLetter) bool { return true }, match)
+}
+
+// lettersAmong is lettersWhere for some of the rows, which is much faster if they are few.
+func (s *Server) lettersAmong(selected, match func(*deadLetter) bool) [][]any {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	latest := map[*row]*deadLetter{}
 	for _, l := range s.deadLettered {
-		latest[l.of] = l
+		if selected(l) {
+			latest[l.of] = l
+		}
 	}
 	var rows [][]any
 	for _, l := range latest {

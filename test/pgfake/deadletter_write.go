@@ -21,7 +21,7 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 	s.mu.Lock()
 	streamed := map[outbox.EventID]*row{}
 	if slices.ContainsFunc(records, func(r string) bool { return r != "" }) {
-		streamed = s.removedLocked()
+		streamed = s.removedLocked(slices.Min(ids), slices.Max(ids))
 	}
 	if err := c.Conn.waitLocked(func() bool { return !s.table.locked }); err != nil {
 		s.mu.Unlock()
@@ -38,7 +38,7 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 			ready = i
 			break
 		}
-		again := slices.ContainsFunc(s.deadLettered, func(l *deadLetter) bool { return (l.gone == 0 || keep) && l.of == r })
+		again := r.everDeadLettered && slices.ContainsFunc(s.deadLettered, func(l *deadLetter) bool { return (l.gone == 0 || keep) && l.of == r })
 		pending := r.marked.IsZero() || records[i] != "" // the WAL has the row as it was inserted
 		if !again && (pending || keep || positions[i] != "" && containsSQL(c.SQL, "or w.position <> ''")) {
 			l := &deadLetter{of: r, key: r.key(), reason: reasons[i], code: codes[i], topic: topics[i], position: positions[i], state: 1}
@@ -100,15 +100,15 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 	return out.rows(), nil
 }
 
-// removedLocked returns the rows that exist only in the WAL.
-func (s *Server) removedLocked() map[outbox.EventID]*row {
+// removedLocked returns the rows in a range of ids that exist only in the WAL.
+func (s *Server) removedLocked(first, last int64) map[outbox.EventID]*row {
 	rows := map[outbox.EventID]*row{}
 	for _, e := range s.wal.entries {
 		if e.kind != entryCommit {
 			continue
 		}
 		for _, r := range e.txn.rows {
-			if r.gone != present {
+			if r.ID >= first && r.ID <= last && r.gone != present {
 				rows[r.EventID] = r
 			}
 		}
