@@ -12,7 +12,7 @@ const noteShard = -100
 // notes handles the statements with which a relay without walrelay_state keeps its position in the WAL.
 func (s *Server) notes() {
 	const text, int4 = pgtype.TextOID, pgtype.Int4OID
-	s.Handle(Statement{Match: Tagged("note"), Params: []uint32{text, text}, Run: func(c *Call) ([][]any, error) {
+	s.Handle(Statement{Match: Tagged("emit-note"), Params: []uint32{text, text}, Run: func(c *Call) ([][]any, error) {
 		r := slotRow{shard: noteShard}
 		err := c.Scan(1, &r.text)
 		s.mu.Lock()
