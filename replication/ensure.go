@@ -49,7 +49,7 @@ func (x *startup) ensure(ctx context.Context) error {
 		return err
 	}
 	if w.Slot {
-		if err := x.source.slots.CheckPublication(w, x.info); err != nil {
+		if err := x.source.slots.CheckPublication(ctx, x.sql, w, x.info); err != nil {
 			return err
 		}
 		if err := x.warnIfShared(ctx); err != nil {

@@ -107,7 +107,7 @@ func (x *startup) adoptPublication(ctx context.Context) error {
 	}
 	w, err := x.source.slots.Status(ctx, x.sql)
 	if err == nil {
-		err = x.source.slots.CheckPublication(w, x.info)
+		err = x.source.slots.CheckPublication(ctx, x.sql, w, x.info)
 	}
 	if err != nil {
 		return err
@@ -157,7 +157,7 @@ func (s *Source) reportUnlogged(partitions []string) {
 // the last check.
 func (x *settling) checkPublication(ctx context.Context, w slot.Status) error {
 	x.source.reportUnlogged(w.UnloggedPartitions)
-	if err := x.source.slots.CheckPublication(w, x.info); err != nil {
+	if err := x.source.slots.CheckPublication(ctx, x.sql, w, x.info); err != nil {
 		x.feedback.trusted.Store(false)
 		if removed := x.shared.TableRemoved; w.Omits() && (removed == nil || !removed()) {
 			_, gapErr := x.source.openGap(ctx, x.sql, x.info, publicationGap(x.record, w))

@@ -248,7 +248,7 @@ func (x *settling) checkServer(ctx context.Context) error {
 	if err := x.checkPublication(ctx, w); err != nil {
 		return err
 	}
-	if !x.outbox.HasFilter(x.info, w.RowFilter) {
+	if x.outbox.Shard.Whole() && w.RowFilter != x.info.Definition.Filter { // checkPublication covers shards
 		return errFilterChanged
 	}
 	if w.ActivePID != x.origin.pid {

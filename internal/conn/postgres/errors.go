@@ -43,6 +43,12 @@ func describe(reason, remedy string, err error) string {
 	return reason + ": " + remedy
 }
 
+// HasCode reports whether the server answered with one of these SQLSTATE codes, or a code in one of these classes.
+func HasCode(err error, codes ...string) bool {
+	pg, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && slices.ContainsFunc(codes, func(code string) bool { return strings.HasPrefix(pg.Code, code) })
+}
+
 // IsPermissionDenied reports whether a statement failed because the role lacks a privilege.
 func IsPermissionDenied(err error) bool {
 	pg, ok := errors.AsType[*pgconn.PgError](err)

@@ -47,7 +47,7 @@ func (m *Manager) CheckSlot(ctx context.Context, conn *pgx.Conn, w Status, datab
 // each would confirm, and so discard, WAL with the other's events.
 func (m *Manager) checkOwner(ctx context.Context, conn *pgx.Conn, w Status) error {
 	if len(w.otherOutboxes) > 0 {
-		return m.CheckPublication(w, table.Info{TableOID: w.TableOID})
+		return m.CheckPublication(ctx, conn, w, table.Info{TableOID: w.TableOID})
 	}
 	err := m.Owner().Verify(ctx, conn, m.Names.Slot())
 	if other, foreign := errors.AsType[*ForeignError](err); foreign {

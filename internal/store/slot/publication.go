@@ -62,14 +62,14 @@ func (m *Manager) EnsurePublication(ctx context.Context, sql *pgx.Conn, w Status
 			return err
 		}
 	}
-	return m.CheckPublication(w, v)
+	return m.CheckPublication(ctx, sql, w, v)
 }
 
 // CheckPublication returns an error unless inserts into the table reach the stream with all
 // required columns. After an error, the caller must not confirm the LSN of a keepalive: it could
 // lie past rows that the publication omitted.
-func (m *Manager) CheckPublication(w Status, v table.Info) error {
-	if err := cmp.Or(m.Outbox.CheckChild(w.child), m.checkShardPublication(w, v)); err != nil {
+func (m *Manager) CheckPublication(ctx context.Context, conn *pgx.Conn, w Status, v table.Info) error {
+	if err := cmp.Or(m.Outbox.CheckChild(w.child), m.checkShardPublication(ctx, conn, w, v)); err != nil {
 		return err
 	}
 	name := pgx.Identifier{m.Names.Publication()}.Sanitize()

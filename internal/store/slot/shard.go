@@ -2,6 +2,7 @@ package slot
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
@@ -21,9 +22,14 @@ func (m *Manager) ForShard(id shard.ID) *Manager {
 
 // checkShardPublication returns an error unless a shard's publication selects exactly its rows.
 // With any other filter, shards would miss rows or publish each other's.
-func (m *Manager) checkShardPublication(w Status, v table.Info) error {
-	if m.Outbox.Shard.Whole() || len(w.otherOutboxes) > 0 || w.Publishes() && m.Outbox.HasFilter(v, w.RowFilter) {
+func (m *Manager) checkShardPublication(ctx context.Context, conn *pgx.Conn, w Status, v table.Info) error {
+	if m.Outbox.Shard.Whole() || len(w.otherOutboxes) > 0 {
 		return nil
+	}
+	if w.Publishes() {
+		if same, err := m.Outbox.HasShardFilter(ctx, conn, v, w.RowFilter); same || err != nil {
+			return err
+		}
 	}
 	return &postgres.ModeError{
 		Cause: "publication",
@@ -69,7 +75,7 @@ func (m *Manager) eachPublication(ctx context.Context, conn *pgx.Conn, count int
 
 // repairPublication is like EnsurePublication, but also corrects the publication of a shard.
 func (m *Manager) repairPublication(ctx context.Context, conn *pgx.Conn, w Status, v table.Info) (err error) {
-	if w.Publication && m.checkShardPublication(w, v) != nil {
+	if w.Publication && errors.As(m.checkShardPublication(ctx, conn, w, v), new(*postgres.ModeError)) {
 		if _, err := postgres.QuerySimple(ctx, conn.PgConn(), fmt.Sprintf("ALTER PUBLICATION %[1]s SET (%[2]s); ALTER PUBLICATION %[1]s SET TABLE %[3]s",
 			postgres.Ident(m.Names.Publication()), publicationOptions, m.memberSQL(v))); err != nil {
 			return fmt.Errorf("correct publication %q: %w", m.Names.Publication(), err)

@@ -3,6 +3,7 @@ package table
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"time"
 	_ "time/tzdata"
 
@@ -16,6 +17,8 @@ type Definition struct {
 	Fingerprint string         // changes if the table is altered or replaced; see FingerprintSQL
 	Filter      string         // SQL: the publication's row filter and the shard's condition, if any
 	Zone        *time.Location // the default TimeZone, used to interpret timestamps without a zone
+
+	verified *atomic.Pointer[string] // Filter as HasShardFilter last found it in a shard's publication
 }
 
 // FingerprintSQL returns an SQL expression whose value changes if the table is replaced, truncated

@@ -1,11 +1,12 @@
 package table
 
 import (
+	"context"
 	"fmt"
-	"regexp"
-	"slices"
 	"strings"
+	"sync/atomic"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/decoder"
@@ -80,29 +81,31 @@ func (o *Outbox) restrictToShard(v *Info) error {
 		v.Definition.Filter += " AND "
 	}
 	v.Definition.Filter += o.Shard.OwnsSQL(key)
+	v.Definition.verified = new(atomic.Pointer[string])
 	return nil
 }
 
-// sqlToken matches a string literal, a quoted identifier, a cast, a word or a symbol other than a parenthesis.
-var sqlToken = regexp.MustCompile(`'(?:[^']|'')*'|"(?:[^"]|"")*"|::(?:text|bigint)\b|[\pL\pN_$]+|[^\s()]`)
-
-// filterTokens splits a row filter into tokens. It omits the casts, parentheses and identifier quotes
-// that PostgreSQL adds or removes when it prints a shard's condition.
-func filterTokens(filter string) (tokens []string) {
-	for _, token := range sqlToken.FindAllString(filter, -1) {
-		if !strings.HasPrefix(token, "::") {
-			tokens = append(tokens, strings.TrimSuffix(strings.TrimPrefix(token, `"`), `"`))
-		}
+// HasShardFilter reports whether a publication's row filter is the one that v describes. PostgreSQL
+// prints a filter in its own style, so the server compares the parse trees: SELECT DISTINCT can be
+// ordered only by an expression that it selects. The query needs no privilege on the table.
+func (o *Outbox) HasShardFilter(ctx context.Context, conn *pgx.Conn, v Info, filter string) (bool, error) {
+	if filter == "" {
+		return false, nil
 	}
-	return tokens
-}
-
-// HasFilter reports whether a publication's row filter selects the rows that v describes.
-func (o *Outbox) HasFilter(v Info, filter string) bool {
-	if o.Shard.Whole() {
-		return filter == v.Definition.Filter
+	if last := v.Definition.verified.Load(); filter == v.Definition.Filter || last != nil && filter == *last {
+		return true, nil
 	}
-	return slices.Equal(filterTokens(filter), filterTokens(v.Definition.Filter))
+	_, err := postgres.QuerySimple(ctx, conn.PgConn(), fmt.Sprintf(
+		"/* walrelay:same-filter */ SELECT DISTINCT (%s) IS TRUE FROM (SELECT (NULL::%s).*) t WHERE false ORDER BY (%s) IS TRUE",
+		v.Definition.Filter, o.Table.SQL(), filter))
+	switch {
+	case postgres.HasCode(err, "42P10"): // invalid_column_reference
+		return false, nil
+	case err != nil:
+		return false, fmt.Errorf("compare the row filter of shard %v: %w", o.Shard, err)
+	}
+	v.Definition.verified.Store(&filter)
+	return true, nil
 }
 
 // CheckRowFilters returns a ModeError if the server is too old to stream a shard.

@@ -1,24 +1,58 @@
 package table
 
 import (
-	"slices"
+	"fmt"
+	"strings"
 	"testing"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/store/shard"
+	"walrelay/outbox"
+	"walrelay/test/harness"
 )
 
-func TestFilterTokens(t *testing.T) {
-	for _, c := range []struct {
-		written, printed string
-		same             bool
-	}{
-		{`hashtext("key"::text) % 4 = 1`, `((hashtext(key) % 4) = 1)`, true},
-		{`"p" #>> ARRAY['it''s']`, `(p #>> ARRAY['it''s'::text])`, true},
-		{`p #>> ARRAY['a b']`, `p #>> ARRAY['ab']`, false},
-		{`p #>> ARRAY['(a)']`, `p #>> ARRAY['a']`, false},
-		{`p #>> ARRAY['a::text']`, `p #>> ARRAY['a']`, false},
-		{`hashtext("order id")`, `hashtext(orderid)`, false},
-	} {
-		if same := slices.Equal(filterTokens(c.written), filterTokens(c.printed)); same != c.same {
-			t.Errorf("%s and %s: same is %t, want %t", c.written, c.printed, same, c.same)
+func TestShardFilterIsComparedExactly(t *testing.T) {
+	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
+		db := server.Database(t)
+		if db.Text(t, "SELECT current_setting('server_version_num')::int < 150000") == "t" {
+			t.Skip("row filters require PostgreSQL 15")
 		}
-	}
+		db.Exec(t, `CREATE TABLE outbox (id bigint PRIMARY KEY, "My Key" varchar(9), doc jsonb, kind text, a bool, b bool);
+			CREATE PUBLICATION whole FOR TABLE outbox WHERE (a OR b AND kind IN ('x', '(y)'));
+			CREATE PUBLICATION part FOR TABLE outbox`)
+		o, err := NewOutbox(db.URL(), outbox.Config{Table: "outbox", Columns: outbox.Columns{ID: "id", PartitionKey: "doc.it's", AggregateID: "My Key"}},
+			checkpoint.Keep, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		o.Publication, o.Shard = "whole", shard.ID{Index: 2, Count: 4}
+		conn := db.Connect(t)
+		if _, err := conn.Exec(t.Context(), "SET ROLE pg_monitor"); err != nil { // it has no privilege on the table
+			t.Fatal(err)
+		}
+		v, err := o.Describe(t.Context(), conn)
+		if err != nil {
+			t.Fatal(err)
+		}
+		key, err := o.ShardKeySQL(v)
+		if err != nil {
+			t.Fatal(err)
+		}
+		owns := o.Shard.OwnsSQL(key)
+		for filter, want := range map[string]bool{
+			v.Definition.Filter: true,
+			"(a OR b AND kind IN ('x', '(y)')) AND " + shard.ID{Index: 3, Count: 4}.OwnsSQL(key): false,
+			"a OR b AND kind IN ('x', '(y)') AND " + owns:                                        false,
+			"(a OR b) AND kind IN ('x', '(y)') AND " + owns:                                      false,
+			"(a OR b AND kind IN ('x', 'y')) AND " + owns:                                        false,
+			strings.Replace(v.Definition.Filter, `"C"`, `"POSIX"`, 1):                            false,
+			"true": false,
+		} {
+			db.Exec(t, fmt.Sprintf("ALTER PUBLICATION part SET TABLE outbox WHERE (%s)", filter))
+			printed := db.Text(t, "SELECT rowfilter FROM pg_publication_tables WHERE pubname = 'part'")
+			if got, err := o.HasShardFilter(t.Context(), conn, v, printed); got != want || err != nil {
+				t.Errorf("%s: got %t, %v; want %t", printed, got, err, want)
+			}
+		}
+	})
 }

@@ -93,7 +93,7 @@ func (d *database) publication(ctx context.Context) {
 			sql("BEGIN; ALTER PUBLICATION %[1]s DROP TABLE %[2]s; ALTER PUBLICATION %[1]s ADD TABLE %[2]s%[3]s; COMMIT", name, tbl, filter))
 	}
 	// Also run the relay's own check, so that doctor never passes what the relay rejects.
-	if err := d.slots.CheckPublication(w, d.server); err != nil && problems == 0 {
+	if err := d.slots.CheckPublication(ctx, d.conn, w, d.server); err != nil && problems == 0 {
 		text, fix := explain(err)
 		d.noWAL(check, text, fix...)
 		problems++

@@ -101,7 +101,7 @@ func (d *database) shardPublication(ctx context.Context) {
 		return
 	}
 	if err == nil {
-		err = d.slots.CheckPublication(d.status, d.server)
+		err = d.slots.CheckPublication(ctx, d.conn, d.status, d.server)
 	}
 	if err != nil {
 		text, fix := explain(err)
