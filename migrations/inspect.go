@@ -130,8 +130,7 @@ func inspect(ctx context.Context, conn *pgx.Conn, o Options, m Migration) (Step,
 
 // readHistory looks up a migration in the history table, which may not exist yet.
 func readHistory(ctx context.Context, conn *pgx.Conn, schema string, m Migration) (found bool, checksum string, at time.Time, err error) {
-	var exists bool
-	err = conn.QueryRow(ctx, `select to_regclass($1) is not null`, history(schema)).Scan(&exists)
+	exists, err := tableExists(ctx, conn, history(schema))
 	if err != nil || !exists {
 		return false, "", at, err
 	}

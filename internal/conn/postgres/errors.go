@@ -50,10 +50,10 @@ func HasCode(err error, codes ...string) bool {
 }
 
 // IsPermissionDenied reports whether a statement failed because the role lacks a privilege.
-func IsPermissionDenied(err error) bool {
-	pg, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && pg.Code == "42501"
-}
+func IsPermissionDenied(err error) bool { return HasCode(err, "42501") }
+
+// IsUnreadable reports whether a table or column is missing, or the role lacks a privilege on it.
+func IsUnreadable(err error) bool { return HasCode(err, "42P01", "42703", "42501") }
 
 // IsRefused reports whether the server answered a statement with an error and the connection is
 // still usable. A check that only produces a warning must not end the session in that case.
@@ -62,17 +62,11 @@ func IsRefused(conn *pgx.Conn, err error) bool {
 }
 
 // IsLockTimeout reports whether a statement timed out waiting for a lock.
-func IsLockTimeout(err error) bool {
-	pg, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && pg.Code == "55P03"
-}
+func IsLockTimeout(err error) bool { return HasCode(err, "55P03") }
 
 // IsUnsendableValue reports whether the server failed to send a value because it cannot be
 // converted to UTF-8 or is too large for one message.
-func IsUnsendableValue(err error) bool {
-	pg, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && (pg.Code == "22021" || pg.Code == "22P05" || pg.Code == "54000" || pg.Code == "XX000")
-}
+func IsUnsendableValue(err error) bool { return HasCode(err, "22021", "22P05", "54000", "XX000") }
 
 // Problems is a list of errors that are reported together, one per line.
 type Problems []error
@@ -109,23 +103,11 @@ func Join(errs ...error) error {
 
 // IsInvalidValue reports whether PostgreSQL rejected a value for its type: invalid syntax, a domain
 // constraint or an unknown object name (SQLSTATE classes 22, 23 and 42).
-func IsInvalidValue(err error) bool {
-	pg, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && slices.Contains([]string{"22", "23", "42"}, pg.Code[:min(2, len(pg.Code))])
-}
+func IsInvalidValue(err error) bool { return HasCode(err, "22", "23", "42") }
 
 // IsTimeout reports whether a statement was cancelled or timed out waiting for a lock.
-func IsTimeout(err error) bool {
-	pg, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && (pg.Code == "57014" || IsLockTimeout(err))
-}
+func IsTimeout(err error) bool { return HasCode(err, "57014", "55P03") }
 
 // IsShutdown reports whether the server terminated the backend, crashed, or is starting or
 // stopping.
-func IsShutdown(err error) bool {
-	var pg *pgconn.PgError
-	if errors.As(err, &pg) {
-		return pg.Code == "57P01" || pg.Code == "57P02" || pg.Code == "57P03"
-	}
-	return false
-}
+func IsShutdown(err error) bool { return HasCode(err, "57P01", "57P02", "57P03") }

@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // Query runs a statement with the timeout of WithTimeout. Unlike pgx, it spends a round trip on
@@ -15,12 +16,24 @@ func Query(ctx context.Context, conn *pgx.Conn, sql string, args ...any) Result 
 		seen[sql] = true
 		args = append([]any{pgx.QueryExecModeExec}, args...)
 	}
+	return Prepared(ctx, conn, sql, args...)
+}
+
+// Prepared is like Query, but prepares the statement on first use, as pgx does.
+func Prepared(ctx context.Context, conn *pgx.Conn, sql string, args ...any) Result {
 	ctx, done := WithTimeout(ctx)
 	rows, _ := conn.Query(ctx, sql, args...) // rows holds the error
 	return Result{rows: rows, done: done}
 }
 
-// Result is the result of Query.
+// Exec is like Prepared for a statement that returns no rows.
+func Exec(ctx context.Context, conn *pgx.Conn, sql string, args ...any) (pgconn.CommandTag, error) {
+	ctx, done := WithTimeout(ctx)
+	defer done()
+	return conn.Exec(ctx, sql, args...)
+}
+
+// Result is the result of Query or Prepared.
 type Result struct {
 	rows pgx.Rows
 	done context.CancelFunc
@@ -31,6 +44,12 @@ func (r Result) ForEach(dest []any, f func() error) error {
 	defer r.done()
 	_, err := pgx.ForEachRow(r.rows, dest, f)
 	return err
+}
+
+// Collect converts each row of r with f.
+func Collect[T any](r Result, f pgx.RowToFunc[T]) ([]T, error) {
+	defer r.done()
+	return pgx.CollectRows(r.rows, f)
 }
 
 // Scan scans the only row into dest, or returns pgx.ErrNoRows.

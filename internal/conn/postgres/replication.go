@@ -84,7 +84,7 @@ func replicationError(db *pgx.ConnConfig, err error) error {
 // ReplicationCommandError explains the failure of the first replication command. A proxy that drops
 // unknown startup parameters opens an ordinary connection, on which the command is a syntax error.
 func ReplicationCommandError(db *pgx.ConnConfig, err error) error {
-	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Code == "42601" {
+	if HasCode(err, "42601") {
 		return replicationError(db, err)
 	}
 	return err

@@ -21,25 +21,26 @@ func (p *partitions) create(ctx context.Context, conn *pgx.Conn, l *layout) erro
 		if _, exists := l.days[name]; exists || p.covered[name] || p.refused[name] {
 			continue
 		}
-		err := run(ctx, conn, fmt.Sprintf("/* walrelay:make-day */ SET LOCAL lock_timeout = '%[1]s'; %[2]s; SET LOCAL statement_timeout = '%[1]s'; %[3]s",
+		_, err := postgres.QuerySimple(ctx, conn.PgConn(), fmt.Sprintf(
+			"/* walrelay:make-day */ SET LOCAL lock_timeout = '%[1]s'; %[2]s; SET LOCAL statement_timeout = '%[1]s'; %[3]s",
 			lockTimeout, day.CreateSQL, day.AttachSQL))
-		switch code := sqlState(err); {
+		switch {
 		case err == nil:
 			l.days[name] = partition{table: day.Table, end: day.Start.AddDate(0, 0, 1)}
 			p.log.Info("created a partition", "partition", day.Table)
-		case code == "42P17": // its bounds overlap those of another partition
+		case postgres.HasCode(err, "42P17"): // its bounds overlap those of another partition
 			p.covered[name] = true
-		case code == "23514": // the DEFAULT partition has rows of this day
+		case postgres.HasCode(err, "23514"): // the DEFAULT partition has rows of this day
 			p.refused[name] = true
 			p.log.Warn("cannot create a daily partition: its rows are in the DEFAULT partition, and are deleted one by one", "partition", day.Table)
-		case code == "42P07": // a table with this name exists
+		case postgres.HasCode(err, "42P07"): // a table with this name exists
 			p.refused[name] = true
 			p.log.Warn("cannot create a daily partition: its name is taken", "partition", day.Table)
-		case timedOut(err):
+		case postgres.IsTimeout(err):
 			return err
 		case postgres.IsPermissionDenied(err):
 			return &postgres.FatalError{Reason: fmt.Sprintf("role %q may not create partition %s", l.owner, day.Table),
-				Remedy: fmt.Sprintf("GRANT CREATE ON SCHEMA %s TO %s", ident(p.outbox.Table.Schema), ident(l.owner)), Err: err}
+				Remedy: fmt.Sprintf("GRANT CREATE ON SCHEMA %s TO %s", postgres.Ident(p.outbox.Table.Schema), postgres.Ident(l.owner)), Err: err}
 		default:
 			return fmt.Errorf("create partition %s: %w", day.Table, err)
 		}

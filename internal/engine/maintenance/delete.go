@@ -36,7 +36,7 @@ func readRowConditions(ctx context.Context, conn *pgx.Conn, o *table.Outbox, kee
 				"that are published from then on are deleted", o.Table.SQL()),
 		}
 	}
-	at := "o." + ident(o.Columns.PublishedAt)
+	at := "o." + postgres.Ident(o.Columns.PublishedAt)
 	since := fmt.Sprintf("statement_timestamp() - make_interval(secs => %g)", keep.Seconds())
 	r.integerID, r.published, r.recent = server.Model.HasIntegerID(), at+" IS NOT NULL", at+" >= "+since
 	r.expired = at + " < " + since
@@ -82,9 +82,7 @@ func (r *retention) deleteByID(ctx context.Context, conn *pgx.Conn, table outbox
 		var seen, removed int64
 		var recent bool
 		began := time.Now()
-		limited, done := postgres.WithTimeout(ctx)
-		err := conn.QueryRow(limited, sql, cursor, retentionBatch).Scan(&seen, &cursor, &recent, &removed)
-		done()
+		err := postgres.Prepared(ctx, conn, sql, cursor, retentionBatch).Scan(&seen, &cursor, &recent, &removed)
 		if err != nil {
 			return total, r.deleteError(table, err)
 		}
@@ -126,9 +124,7 @@ func (r *retention) deleteByPage(ctx context.Context, conn *pgx.Conn, table outb
 	for from, pages, size := int64(0), int64(minPages), int64(1); from < size && r.isLeader(); {
 		var removed int64
 		began := time.Now()
-		limited, done := postgres.WithTimeout(ctx)
-		err := conn.QueryRow(limited, sql, from, from+pages).Scan(&removed, &size)
-		done()
+		err := postgres.Prepared(ctx, conn, sql, from, from+pages).Scan(&removed, &size)
 		if err != nil {
 			return total, r.deleteError(table, err)
 		}
@@ -152,14 +148,14 @@ func (r *retention) deleteByPage(ctx context.Context, conn *pgx.Conn, table outb
 }
 
 func (r *retention) expand(sql string, table outbox.Table) string {
-	return strings.NewReplacer("{table}", table.SQL(), "{oid}", postgres.Literal(table.SQL())+"::regclass", "{id}", ident(r.outbox.Columns.ID),
+	return strings.NewReplacer("{table}", table.SQL(), "{oid}", postgres.Literal(table.SQL())+"::regclass", "{id}", postgres.Ident(r.outbox.Columns.ID),
 		"{old}", r.rows.expired, "{young}", r.rows.recent, "{batch}", fmt.Sprint(retentionBatch)).Replace(sql)
 }
 
 func (r *retention) deleteError(table outbox.Table, err error) error {
 	if postgres.IsPermissionDenied(err) {
 		return &postgres.FatalError{Reason: fmt.Sprintf("role %q lacks DELETE on table %s", r.outbox.Database.User, table),
-			Remedy: fmt.Sprintf("GRANT DELETE ON %s TO %s", table.SQL(), ident(r.outbox.Database.User)), Err: err}
+			Remedy: fmt.Sprintf("GRANT DELETE ON %s TO %s", table.SQL(), postgres.Ident(r.outbox.Database.User)), Err: err}
 	}
 	return fmt.Errorf("delete old rows of %s: %w", table, err)
 }

@@ -46,12 +46,12 @@ func (p *partitions) drop(ctx context.Context, conn *pgx.Conn, l *layout) error 
 		}
 		removed, err := p.dropIfExpired(ctx, conn, l, day)
 		switch {
-		case timedOut(err):
+		case postgres.IsTimeout(err):
 			p.log.Debug("partition is in use; the drop will be retried", "partition", day.table, "error", err)
 			return nil // dropping any other partition needs the same lock on the parent table
 		case postgres.IsPermissionDenied(err):
 			return &postgres.FatalError{Reason: fmt.Sprintf("role %q may not drop partition %s", l.owner, day.table),
-				Remedy: fmt.Sprintf("ALTER TABLE %s OWNER TO %s", day.table.SQL(), ident(l.owner)), Err: err}
+				Remedy: fmt.Sprintf("ALTER TABLE %s OWNER TO %s", day.table.SQL(), postgres.Ident(l.owner)), Err: err}
 		case err != nil:
 			return fmt.Errorf("drop partition %s: %w", day.table, err)
 		case removed:
@@ -68,10 +68,8 @@ func (p *partitions) dropIfExpired(ctx context.Context, conn *pgx.Conn, l *layou
 	if l.now.Before(known.due) {
 		return false, nil
 	}
-	limited, done := postgres.WithTimeout(ctx)
-	defer done()
 	var pending bool
-	err = conn.QueryRow(limited, fmt.Sprintf("/* walrelay:waiting */ SELECT EXISTS (SELECT FROM %s o WHERE (%s) IS NOT TRUE)",
+	err = postgres.Prepared(ctx, conn, fmt.Sprintf("/* walrelay:waiting */ SELECT EXISTS (SELECT FROM %s o WHERE (%s) IS NOT TRUE)",
 		day.table.SQL(), p.published)).Scan(&pending)
 	if err != nil {
 		return false, err
@@ -103,16 +101,14 @@ func (p *partitions) dropIfExpired(ctx context.Context, conn *pgx.Conn, l *layou
 // if leadership was lost during the scan.
 func (p *partitions) lastPublished(ctx context.Context, conn *pgx.Conn, day partition, cutoff time.Time) (last time.Time, complete bool, err error) {
 	sql := fmt.Sprintf(`/* walrelay:youngest */ SELECT max(%s), pg_relation_size($3::oid) / current_setting('block_size')::bigint FROM %s
-WHERE ctid >= format('(%%s,0)', $1::bigint)::tid AND ctid < format('(%%s,0)', $2::bigint)::tid`, ident(p.outbox.Columns.PublishedAt), day.table.SQL())
+WHERE ctid >= format('(%%s,0)', $1::bigint)::tid AND ctid < format('(%%s,0)', $2::bigint)::tid`, postgres.Ident(p.outbox.Columns.PublishedAt), day.table.SQL())
 	for page, pages := int64(0), int64(1); page < pages; page += maxPages {
 		if !p.isLeader() {
 			return last, false, nil
 		}
 		began := time.Now()
 		var at *time.Time
-		limited, done := postgres.WithTimeout(ctx)
-		err := conn.QueryRow(limited, sql, page, page+maxPages, day.oid).Scan(&at, &pages)
-		done()
+		err := postgres.Prepared(ctx, conn, sql, page, page+maxPages, day.oid).Scan(&at, &pages)
 		if err != nil {
 			return last, false, err
 		}
@@ -147,12 +143,10 @@ func (p *partitions) dropLocked(ctx context.Context, conn *pgx.Conn, l *layout, 
 	}
 	sql := strings.NewReplacer("{limit}", lockTimeout, "{tables}", tables, "{day}", day.table.SQL(), "{literal}", postgres.Literal(day.table.SQL()),
 		"{oid}", fmt.Sprint(day.oid), "{parent}", fmt.Sprint(l.oid), "{published}", p.published).Replace(dropSQL)
-	if err := run(ctx, conn, sql); err != nil {
+	if _, err := postgres.QuerySimple(ctx, conn.PgConn(), sql); err != nil {
 		return false, err
 	}
-	limited, done := postgres.WithTimeout(ctx)
-	defer done()
-	err = conn.QueryRow(limited, "/* walrelay:dropped */ SELECT NOT EXISTS (SELECT FROM pg_class WHERE oid = $1)", day.oid).Scan(&removed)
+	err = postgres.Prepared(ctx, conn, "/* walrelay:dropped */ SELECT NOT EXISTS (SELECT FROM pg_class WHERE oid = $1)", day.oid).Scan(&removed)
 	return removed, err
 }
 

@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
@@ -87,5 +86,3 @@ func (f *failures) record(ctx context.Context, err error) {
 		}
 	}
 }
-
-func ident(name string) string { return pgx.Identifier{name}.Sanitize() }

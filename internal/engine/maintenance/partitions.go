@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/internal/conn/postgres"
@@ -17,7 +16,8 @@ import (
 )
 
 // lockTimeout bounds both waiting for a table lock and holding it, because the application's
-// statements queue up meanwhile.
+// statements queue up meanwhile. Statements that take such a lock are sent in one message, so that the
+// server finishes them and releases it even if this process hangs.
 const lockTimeout = "200ms"
 
 // partitions creates future daily partitions and drops expired ones. It ignores partitioning
@@ -71,11 +71,9 @@ type partition struct {
 
 // read returns the layout, or nil if the table has no daily partitions.
 func (p *partitions) read(ctx context.Context, conn *pgx.Conn) (*layout, error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	l := &layout{days: map[string]partition{}}
 	var byTime bool
-	err := conn.QueryRow(ctx, `/* walrelay:layout */
+	err := postgres.Prepared(ctx, conn, `/* walrelay:layout */
 SELECT c.oid, statement_timestamp(), r.rolname::text, r.rolsuper, p.partstrat = 'r' AND p.partnatts = 1
 	AND coalesce(a.attname = $2 AND a.atttypid = 'timestamptz'::regtype, false)
 FROM pg_partitioned_table p JOIN pg_class c ON c.oid = p.partrelid JOIN pg_roles r ON r.oid = c.relowner
@@ -84,20 +82,16 @@ WHERE c.oid = to_regclass($1)`, p.outbox.Table.SQL(), p.outbox.Columns.CreatedAt
 	if errors.Is(err, pgx.ErrNoRows) || err == nil && !byTime {
 		return nil, nil
 	}
-	var rows pgx.Rows
 	if err == nil {
-		rows, err = conn.Query(ctx, `/* walrelay:partitions */
+		rows := postgres.Prepared(ctx, conn, `/* walrelay:partitions */
 SELECT c.oid, n.nspname::text, c.relname::text, pg_get_expr(c.relpartbound, c.oid)
 FROM pg_inherits i JOIN pg_class c ON c.oid = i.inhrelid JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE i.inhparent = $1 AND NOT i.inhdetachpending AND c.relkind = 'r'`, l.oid)
-	}
-	if err == nil {
 		var found partition
 		var bound string
-		_, err = pgx.ForEachRow(rows, []any{&found.oid, &found.table.Schema, &found.table.Name, &bound}, func() error {
+		err = rows.ForEach([]any{&found.oid, &found.table.Schema, &found.table.Name, &bound}, func() error {
 			if bound == "DEFAULT" {
-				all := found.table
-				l.defaultPartition = &all
+				l.defaultPartition = new(found.table)
 			} else if day, ok := table.ParseDay(p.outbox.Table, p.outbox.Columns, found.table, bound); ok {
 				found.end = day.Start.AddDate(0, 0, 1)
 				l.days[found.table.Name] = found
@@ -118,39 +112,20 @@ WHERE i.inhparent = $1 AND NOT i.inhdetachpending AND c.relkind = 'r'`, l.oid)
 // check before a drop must see every row, so it also turns off row security and selects READ
 // COMMITTED, which sees commits made while waiting for the lock.
 func (p *partitions) assumeOwner(ctx context.Context, conn *pgx.Conn, l *layout) error {
-	owner, user := ident(l.owner), p.outbox.Database.User
-	err := run(ctx, conn, "/* walrelay:owner */ SET default_transaction_isolation = 'read committed'; SET row_security = off; SET "+
+	owner, user := postgres.Ident(l.owner), p.outbox.Database.User
+	_, err := postgres.QuerySimple(ctx, conn.PgConn(), "/* walrelay:owner */ SET default_transaction_isolation = 'read committed'; SET row_security = off; SET "+
 		"enable_seqscan = off; SET jit = off; SET ROLE "+owner)
 	if !postgres.IsPermissionDenied(err) {
 		return err
 	}
-	remedy := fmt.Sprintf("GRANT %s TO %s", owner, ident(user))
+	remedy := fmt.Sprintf("GRANT %s TO %s", owner, postgres.Ident(user))
 	if l.superuser {
 		remedy = fmt.Sprintf("its owner is a superuser, so give the table and each partition to another role (ALTER TABLE %s OWNER TO …) "+
 			"that may CREATE in schema %s, and grant that one to %s",
-			p.outbox.Table.SQL(), ident(p.outbox.Table.Schema), ident(user))
+			p.outbox.Table.SQL(), postgres.Ident(p.outbox.Table.Schema), postgres.Ident(user))
 	}
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("role %q is not a member of %q, which owns table %s: only the owner can create and drop partitions", user, l.owner, p.outbox.Table),
 		Remedy: remedy, Err: err,
 	}
 }
-
-// run sends the statements in one message, so that the server finishes them and releases their
-// locks even if this process hangs.
-func run(ctx context.Context, conn *pgx.Conn, sql string) error {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	return conn.PgConn().Exec(ctx, sql).Close()
-}
-
-// sqlState returns the SQLSTATE of err, or "".
-func sqlState(err error) string {
-	if pg, ok := errors.AsType[*pgconn.PgError](err); ok {
-		return pg.Code
-	}
-	return ""
-}
-
-// timedOut reports whether a statement exceeded lockTimeout.
-func timedOut(err error) bool { return postgres.IsLockTimeout(err) || sqlState(err) == "57014" }

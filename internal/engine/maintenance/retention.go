@@ -123,7 +123,7 @@ func (r *retention) roundOn(ctx context.Context, conn *pgx.Conn) error {
 	}
 	err = r.partitions.create(ctx, conn, l)
 	r.partitions.reportDaysAhead(l, err)
-	if timedOut(err) {
+	if postgres.IsTimeout(err) {
 		err = nil // the next run retries
 	}
 	if conditionsErr != nil {

@@ -10,8 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
 	"walrelay/internal/base/panics"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/slot"
@@ -90,11 +88,15 @@ func (m *Monitor) trackProgress(ctx context.Context) {
 
 func (m *Monitor) sampleDatabase(ctx context.Context) {
 	db := &sampler{outbox: m.target.Outbox, slots: m.target.Slot, snapshot: m.relay.Snapshot}
-	defer db.close()
+	pool := m.target.Pool
+	if pool == nil {
+		pool = postgres.NewPool(db.outbox.Database, 1)
+		defer pool.CloseIdle()
+	}
 	received, lastError := 0.0, ""
 	for ctx.Err() == nil {
 		interval := sampleInterval
-		s, began, err := m.takeSample(ctx, db)
+		s, began, err := db.take(ctx, pool)
 		switch {
 		case ctx.Err() != nil:
 			return
@@ -113,25 +115,6 @@ func (m *Monitor) sampleDatabase(ctx context.Context) {
 		}
 		_ = postgres.Sleep(ctx, max(interval, sampleDelay(time.Since(began), err)))
 	}
-}
-
-// takeSample returns a sample and the time at which it began, after any wait for the pool.
-func (m *Monitor) takeSample(ctx context.Context, db *sampler) (s sample, began time.Time, err error) {
-	began = time.Now()
-	if m.target.Pool == nil {
-		s, err = db.take(ctx)
-		return s, began, err
-	}
-	err = m.target.Pool.With(ctx, func(conn *pgx.Conn) error {
-		db.conn, began = conn, time.Now()
-		defer func() { db.conn = nil }()
-		s, err = db.take(ctx)
-		if err != nil {
-			db.inspectedAt = time.Time{}
-		}
-		return err
-	})
-	return s, began, err
 }
 
 // sampleDelay returns the minimum delay after a sample, which bounds the load on PostgreSQL. A

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/sink"
@@ -62,8 +63,9 @@ func (m *Monitor) Status() Status {
 // Peek returns the status of an outbox from one sample of PostgreSQL, without a running relay.
 func Peek(ctx context.Context, t Target) (Status, error) {
 	db := &sampler{outbox: t.Outbox, slots: t.Slot, snapshot: func() Snapshot { return Snapshot{} }}
-	defer db.close()
-	latest, err := db.take(ctx)
+	pool := postgres.NewPool(t.Outbox.Database, 1)
+	defer pool.CloseIdle()
+	latest, _, err := db.take(ctx, pool)
 	if err != nil {
 		return Status{}, err
 	}

@@ -24,7 +24,7 @@ type sampler struct {
 	slots    *slot.Manager
 	snapshot func() Snapshot
 
-	conn        *pgx.Conn
+	conn        *pgx.Conn // borrowed for the current sample
 	server      table.Info
 	inspectedAt time.Time // when the fields server and readable were last loaded
 	readable    struct{ state, deadLetters bool }
@@ -74,21 +74,21 @@ const (
 	maxDeadLetterGroups = 20
 )
 
-// take returns a new sample. After an error it closes the connection; the next call reconnects.
-func (db *sampler) take(ctx context.Context) (s sample, err error) {
-	defer func() {
-		if err != nil {
-			db.close()
-		}
-	}()
-	if db.conn == nil {
+// take returns a new sample and the time at which it began, after any wait for the pool.
+func (db *sampler) take(ctx context.Context, pool *postgres.Pool) (s sample, began time.Time, err error) {
+	began = time.Now()
+	err = pool.With(ctx, func(conn *pgx.Conn) error {
+		db.conn, began = conn, time.Now()
+		s, err = db.read(ctx)
+		return err
+	})
+	if err != nil {
 		db.inspectedAt = time.Time{}
-		db.conn, err = postgres.Connect(ctx, db.outbox.Database, 0)
-		if err != nil {
-			db.conn = nil
-			return s, err
-		}
 	}
+	return s, began, err
+}
+
+func (db *sampler) read(ctx context.Context) (s sample, err error) {
 	s.At = time.Now()
 	if s.At.Sub(db.inspectedAt) > refreshInterval {
 		db.server, err = db.outbox.Describe(ctx, db.conn)
@@ -102,7 +102,6 @@ func (db *sampler) take(ctx context.Context) (s sample, err error) {
 		db.inspectedAt = s.At
 	}
 	if db.server.TableOID == 0 {
-		db.inspectedAt = time.Time{}
 		return s, fmt.Errorf("table %s does not exist: run %s", db.outbox.Table, db.outbox.Command("migrate up"))
 	}
 	snap := db.snapshot()
@@ -226,11 +225,9 @@ func (db *sampler) count(ctx context.Context, s *sample, snap Snapshot) error {
 	sql := fmt.Sprintf(`/* walrelay:pending */ SELECT count(*), coalesce(extract(epoch FROM clock_timestamp() - min(at)), 0)::float8, coalesce(min(id::text), '')
 FROM (SELECT %s AS at, %s AS id FROM %s WHERE %s ORDER BY %s OFFSET %d LIMIT %d) t`,
 		db.createdAt(), id, db.outbox.Table.SQL(), where, id, snap.Progress.Counts.Unsettled, pendingLimit)
-	limited, done := postgres.WithTimeout(ctx)
-	defer done()
 	var age float64
 	var lowest string
-	if err := db.conn.QueryRow(limited, sql).Scan(&s.Pending, &age, &lowest); err != nil {
+	if err := postgres.Prepared(ctx, db.conn, sql).Scan(&s.Pending, &age, &lowest); err != nil {
 		return fmt.Errorf("count pending rows in %s: %w", db.outbox.Table, err)
 	}
 	s.Counted, s.Oldest = true, max(0, time.Duration(age*float64(time.Second)))
@@ -257,15 +254,11 @@ const unknownTime = "NULL::timestamptz"
 // createdAt returns the SQL expression for a row's creation time. A timestamp without time zone is
 // interpreted in the server's zone.
 func (db *sampler) createdAt() string {
-	for _, c := range db.server.Columns {
-		name := pgx.Identifier{c.Name}.Sanitize()
-		switch {
-		case c.Name != db.outbox.Columns.CreatedAt:
-		case c.TypeOID == pgtype.TimestamptzOID:
-			return name
-		case c.TypeOID == pgtype.TimestampOID && db.server.Definition.Zone != nil:
-			return name + " AT TIME ZONE " + postgres.Literal(db.server.Definition.Zone.String())
-		}
+	switch c := db.server.Column(db.outbox.Columns.CreatedAt); {
+	case c.TypeOID == pgtype.TimestamptzOID:
+		return postgres.Ident(c.Name)
+	case c.TypeOID == pgtype.TimestampOID && db.server.Definition.Zone != nil:
+		return postgres.Ident(c.Name) + " AT TIME ZONE " + postgres.Literal(db.server.Definition.Zone.String())
 	}
 	return unknownTime
 }
@@ -273,27 +266,15 @@ func (db *sampler) createdAt() string {
 // checkReadable checks which of the relay's own tables this role can read. Querying them blindly
 // would write an error to the server log at every sample.
 func (db *sampler) checkReadable(ctx context.Context) error {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	const readable = `coalesce((SELECT has_table_privilege(attrelid, 'SELECT') FROM pg_attribute ` +
 		`WHERE attrelid = to_regclass($%d) AND attname = '%s' AND NOT attisdropped), false)`
-	err := db.conn.QueryRow(ctx,
+	err := postgres.Prepared(ctx, db.conn,
 		"/* walrelay:beside */ SELECT "+fmt.Sprintf(readable, 1, state.RequiredColumn)+", "+fmt.Sprintf(readable, 2, deadletter.RequiredColumn),
 		state.For(&db.outbox).SQLName(), db.outbox.Table.DeadLetters().SQL()).Scan(&db.readable.state, &db.readable.deadLetters)
 	if err != nil {
 		return fmt.Errorf("find the state and dead-letter tables of %s: %w", db.outbox.Table, err)
 	}
 	return nil
-}
-
-func (db *sampler) close() {
-	if db.conn == nil {
-		return
-	}
-	ctx, done := context.WithTimeout(context.Background(), time.Second)
-	defer done()
-	_ = db.conn.Close(ctx)
-	db.conn = nil
 }
 
 // deadLetters counts, by reason and error code, the dead letters that have been neither published

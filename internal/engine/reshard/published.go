@@ -7,10 +7,10 @@ import (
 	"slices"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
+	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/state"
 	"walrelay/outbox"
 )
@@ -65,8 +65,7 @@ func (c *change) deferredRows(ctx context.Context, s oldShard) ([]checkpoint.Pen
 	var rows []checkpoint.Pending
 	err = await(ctx, "the walsender of an old shard to exit", func(ctx context.Context) (_ bool, err error) {
 		rows, err = c.peek(ctx, s, progress.Settled, progress.Published)
-		pg, refused := errors.AsType[*pgconn.PgError](err)
-		if refused && pg.Code == "55006" { // the slot is still active
+		if postgres.HasCode(err, "55006") { // the slot is still active
 			return false, nil
 		}
 		return true, err

@@ -43,8 +43,6 @@ type definition struct {
 // Check compares the table with the shape. It needs no privilege on the table. A missing table or column
 // is no damage, because a migration creates it.
 func (s Shape) Check(ctx context.Context, conn *pgx.Conn) (Damage, error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	var t definition
 	err := postgres.Query(ctx, conn, `/* walrelay:own-shape */
 SELECT array_agg(attname::text), array_agg(attname::text) FILTER (WHERE atthasdef OR attidentity <> ''),

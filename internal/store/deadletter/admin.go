@@ -132,14 +132,7 @@ func Open(ctx context.Context, o table.Outbox, blockKeys bool) (_ *Admin, err er
 	if err != nil {
 		return nil, err
 	}
-	b.info, err = o.Inspect(ctx, b.conn)
-	if err == nil {
-		var why string
-		b.schema, why, err = For(&o).ReadSchema(ctx, b.conn, b.info)
-		if err == nil && why != "" {
-			err = &postgres.FatalError{Reason: why}
-		}
-	}
+	b.info, b.schema, err = For(&o).requireSchema(ctx, b.conn)
 	if err != nil {
 		return nil, errors.Join(err, b.Close(ctx))
 	}
@@ -193,17 +186,12 @@ func (b *Admin) List(ctx context.Context, f Filter) ([]Entry, error) {
 	}
 	text := func(column string) string { return "coalesce(l." + column + "::text, '')" }
 	of := func(column string) string { return "coalesce(" + b.schema.displaySQL("l", column) + ", '')" }
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	rows, err := b.conn.Query(ctx, fmt.Sprintf(`select l.letter, %s, l.%s::text, %s, %s, %s, l.letter_key, l.letter_reason, %s, %s, %s, %s,
+	rows := postgres.Prepared(ctx, b.conn, fmt.Sprintf(`select l.letter, %s, l.%s::text, %s, %s, %s, l.letter_key, l.letter_reason, %s, %s, %s, %s,
 		l.letter_attempts, l.letter_held_at, l.letter_tried_at, %s, %s, %s from %s l where %s order by l.letter%s`,
 		text(b.EventIDColumn()), postgres.Ident(b.schema.Writes.ID), of(c.AggregateType), of(c.AggregateID), of(c.EventType),
 		text("letter_code"), text("letter_error"), text("letter_topic"), text("letter_position"), text("letter_request"), blockedBy,
 		b.schema.keyUnknownSQL("l"), b.Table(), where, limit), args...)
-	if err != nil {
-		return nil, fmt.Errorf("read %s: %w", b.Table(), err)
-	}
-	all, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Entry])
+	all, err := postgres.Collect(rows, pgx.RowToStructByPos[Entry])
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", b.Table(), err)
 	}
@@ -219,10 +207,8 @@ type Summary struct {
 // Summarize returns the totals of the matching dead letters. It ignores f.Limit.
 func (b *Admin) Summarize(ctx context.Context, f Filter) (s Summary, err error) {
 	where, args := f.where(b)
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	err = b.conn.QueryRow(ctx, fmt.Sprintf("select count(*), count(distinct letter_key), min(letter_held_at) from %s l where %s", b.Table(), where), args...).
-		Scan(&s.Rows, &s.Keys, &s.Oldest)
+	err = postgres.Prepared(ctx, b.conn, fmt.Sprintf("select count(*), count(distinct letter_key), min(letter_held_at) from %s l where %s",
+		b.Table(), where), args...).Scan(&s.Rows, &s.Keys, &s.Oldest)
 	if err != nil {
 		return s, fmt.Errorf("summarize %s: %w", b.Table(), err)
 	}
@@ -231,9 +217,8 @@ func (b *Admin) Summarize(ctx context.Context, f Filter) (s Summary, err error) 
 
 // Unpublished returns the number of pending outbox rows.
 func (b *Admin) Unpublished(ctx context.Context) (n int, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	if err := b.conn.QueryRow(ctx, fmt.Sprintf("select count(*) from %s where %s", b.outbox.Table.SQL(), b.outbox.PendingSQL(b.info))).Scan(&n); err != nil {
+	err = postgres.Prepared(ctx, b.conn, fmt.Sprintf("select count(*) from %s where %s", b.outbox.Table.SQL(), b.outbox.PendingSQL(b.info))).Scan(&n)
+	if err != nil {
 		return 0, fmt.Errorf("count the rows of %s: %w", b.outbox.Table, err)
 	}
 	return n, nil

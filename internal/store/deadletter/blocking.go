@@ -47,14 +47,12 @@ func (d Store) unblockedSQL(t *Schema) string {
 // position is zero if one of them was polled. It omits the keys of paused and diverted topics, and those that
 // a dead letter with an unknown key blocks anyway. unknown is the number of topics that have one.
 func (d Store) BlockedKeys(ctx context.Context, conn *pgx.Conn, t Schema, diverted []string) (keys checkpoint.BlockedKeys, unknown int, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	name := d.outbox.Table.DeadLetters()
 	var topic, first string
 	var key []byte
 	// letter_position is timeline/LSN/ordinal. Ignore the timeline: after a failover, the same
 	// events are streamed with the same LSNs on a new timeline.
-	rows, err := conn.Query(ctx, fmt.Sprintf(`/* walrelay:parked */
+	rows := postgres.Prepared(ctx, conn, fmt.Sprintf(`/* walrelay:parked */
 WITH unknown AS MATERIALIZED (SELECT e.letter_topic AS topic, min(e.letter) AS letter FROM %[1]s e WHERE %[2]s AND %[3]s GROUP BY 1)
 SELECT coalesce(letter_topic, ''), letter_key, min(coalesce(split_part(letter_position, '/', 2) || '/' || split_part(letter_position, '/', 3), '0/0'))
 FROM %[1]s l WHERE (letter_topic IS NULL OR letter_reason <> 'paused' AND letter_topic <> ALL($1::text[]))
@@ -62,21 +60,19 @@ FROM %[1]s l WHERE (letter_topic IS NULL OR letter_reason <> 'paused' AND letter
   AND NOT EXISTS (SELECT FROM unknown u WHERE u.letter < l.letter AND (u.topic IS NULL OR u.topic = l.letter_topic))
 GROUP BY 1, 2 ORDER BY letter_key IS NULL LIMIT %[6]d`, name.SQL(), blockingSQL, t.keyUnknownSQL("e"), t.keyUnknownSQL("l"), d.andInShard(), maxBlockedKeys+1),
 		append([]string{}, diverted...))
-	if err == nil {
-		_, err = pgx.ForEachRow(rows, []any{&topic, (*pgtype.DriverBytes)(&key), &first}, func() error {
-			var at outbox.Position
-			if _, err := fmt.Sscanf(first, "%x/%x", &at.LSN, &at.Ordinal); err != nil {
-				return fmt.Errorf("position %q: %w", first, err)
-			}
-			if key == nil {
-				unknown++
-				keys.BlockAll(topic, at)
-			} else {
-				keys.Block(topic, t.KeyFormat.Stored(key), at)
-			}
-			return nil
-		})
-	}
+	err = rows.ForEach([]any{&topic, (*pgtype.DriverBytes)(&key), &first}, func() error {
+		var at outbox.Position
+		if _, err := fmt.Sscanf(first, "%x/%x", &at.LSN, &at.Ordinal); err != nil {
+			return fmt.Errorf("position %q: %w", first, err)
+		}
+		if key == nil {
+			unknown++
+			keys.BlockAll(topic, at)
+		} else {
+			keys.Block(topic, t.KeyFormat.Stored(key), at)
+		}
+		return nil
+	})
 	switch {
 	case err != nil:
 		return keys, 0, fmt.Errorf("read the keys of %s: %w", name, err)

@@ -19,10 +19,8 @@ const expiredSQL = "letter_done_at < now() - interval '1 day'"
 // CleanUp deletes expired dead letters and applies discard requests. Publishing waits meanwhile, so
 // one scan first determines which of the two is needed.
 func (d Store) CleanUp(ctx context.Context, conn *pgx.Conn, v table.Info, schema Schema, log *slog.Logger) error {
-	limited, done := postgres.WithTimeout(ctx)
-	defer done()
 	var expired, discards bool
-	err := conn.QueryRow(limited, fmt.Sprintf(`/* walrelay:clean-up */ SELECT count(letter_done_at) > 0, count(*) > count(letter_done_at)
+	err := postgres.Prepared(ctx, conn, fmt.Sprintf(`/* walrelay:clean-up */ SELECT count(letter_done_at) > 0, count(*) > count(letter_done_at)
 		FROM %s WHERE (%s OR letter_request = 'discard' AND letter_done_at IS NULL)`,
 		d.outbox.Table.DeadLetters().SQL(), expiredSQL)+d.andInShard()).Scan(&expired, &discards)
 	if err != nil {
@@ -50,9 +48,7 @@ func (d Store) purge(ctx context.Context, conn *pgx.Conn, v table.Info, schema S
 		}
 		except = fmt.Sprintf(" AND NOT EXISTS (SELECT FROM %s t WHERE d.letter_request = 'discard' AND %s)", d.outbox.Table.SQL(), same)
 	}
-	limited, done := postgres.WithTimeout(ctx)
-	defer done()
-	_, err := conn.Exec(limited, fmt.Sprintf("/* walrelay:purge */ DELETE FROM %[1]s d WHERE %[3]s AND letter < (SELECT max(letter) FROM %[1]s%[2]s)",
+	_, err := postgres.Exec(ctx, conn, fmt.Sprintf("/* walrelay:purge */ DELETE FROM %[1]s d WHERE %[3]s AND letter < (SELECT max(letter) FROM %[1]s%[2]s)",
 		d.outbox.Table.DeadLetters().SQL(), d.whereInShard(), expiredSQL)+except+d.andInShard())
 	if err != nil {
 		return fmt.Errorf("delete completed dead letters: %w", err)
@@ -63,14 +59,12 @@ func (d Store) purge(ctx context.Context, conn *pgx.Conn, v table.Info, schema S
 // applyDiscards completes the dead letters with a discard request. It first deletes their marked
 // outbox rows, whose published_at would wrongly claim that they were published.
 func (d Store) applyDiscards(ctx context.Context, conn *pgx.Conn, v table.Info, schema Schema, log *slog.Logger) error {
-	limited, done := postgres.WithTimeout(ctx)
-	defer done()
 	if d.outbox.AfterPublish == checkpoint.Mark {
-		if err := d.deleteDiscardedRows(limited, conn, v, schema); err != nil {
+		if err := d.deleteDiscardedRows(ctx, conn, v, schema); err != nil {
 			return err
 		}
 	}
-	tag, err := conn.Exec(limited, fmt.Sprintf("/* walrelay:discard */ UPDATE %s SET letter_done_at = now() WHERE letter_request = "+
+	tag, err := postgres.Exec(ctx, conn, fmt.Sprintf("/* walrelay:discard */ UPDATE %s SET letter_done_at = now() WHERE letter_request = "+
 		"'discard' AND letter_done_at IS NULL", d.outbox.Table.DeadLetters().SQL())+d.andInShard())
 	if err != nil {
 		return fmt.Errorf("discard dead letters: %w", err)
@@ -92,11 +86,11 @@ func (d Store) deleteDiscardedRows(ctx context.Context, conn *pgx.Conn, v table.
 	) `, d.outbox.Table.DeadLetters().SQL(), d.outbox.Table.SQL(), postgres.Ident(ours.ID.Name), postgres.Ident(theirs.ID.Name),
 		postgres.Ident(ours.Witness.Name), postgres.Ident(theirs.Witness.Name), v.Model.PendingSQL("o"), schema.andCurrentGeneration("l", v)+d.andInShard())
 	const those = " WHERE o.ctid = ANY (ARRAY(SELECT tuple FROM locked)) AND (o.tableoid, o.ctid) IN (SELECT part, tuple FROM locked)"
-	_, err := conn.Exec(ctx, locked+"DELETE FROM "+d.outbox.Table.SQL()+" o"+those)
+	_, err := postgres.Exec(ctx, conn, locked+"DELETE FROM "+d.outbox.Table.SQL()+" o"+those)
 	if _, refused := errors.AsType[*pgconn.PgError](err); refused {
 		err = nil
 		if v.HasPublishedAt {
-			_, err = conn.Exec(ctx, locked+"UPDATE "+d.outbox.Table.SQL()+" o SET "+postgres.Ident(d.outbox.Columns.PublishedAt)+" = "+DiscardedAt+those)
+			_, err = postgres.Exec(ctx, conn, locked+"UPDATE "+d.outbox.Table.SQL()+" o SET "+postgres.Ident(d.outbox.Columns.PublishedAt)+" = "+DiscardedAt+those)
 		}
 	}
 	if err != nil {

@@ -3,6 +3,7 @@ package deadletter
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -85,9 +86,7 @@ positions:
 				renamed[a.Name] = l
 			}
 		}
-		for name, l := range renamed {
-			pairs[name] = l
-		}
+		maps.Copy(pairs, renamed)
 		break
 	}
 	return pairs

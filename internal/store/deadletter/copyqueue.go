@@ -47,14 +47,7 @@ func OpenCopyQueue(ctx context.Context, pool *postgres.Pool, o *table.Outbox, li
 }
 
 func (t *CopyQueue) prepare(ctx context.Context, conn *pgx.Conn, o *table.Outbox, limit int) error {
-	v, err := o.Inspect(ctx, conn)
-	if err != nil {
-		return err
-	}
-	found, why, err := For(o).ReadSchema(ctx, conn, v)
-	if err == nil && why != "" {
-		err = &postgres.FatalError{Reason: why}
-	}
+	v, found, err := For(o).requireSchema(ctx, conn)
 	if err != nil {
 		return err
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/state"
@@ -31,9 +30,7 @@ func (d Store) clearForeignPositions(ctx context.Context, conn *pgx.Conn, v tabl
 	if err != nil {
 		return err
 	}
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	_, err = conn.Exec(ctx, fmt.Sprintf(`/* walrelay:foreign-positions */
+	_, err = postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:foreign-positions */
 UPDATE %s SET letter_position = NULL WHERE letter_done_at IS NULL AND letter_reason <> 'paused'
   AND (%s < %d
     OR ('x' || lpad(split_part(letter_position, '/', 2), 16, '0'))::bit(64)::bigint > (SELECT nullif(%s - '0/0', 0)))`,
@@ -52,15 +49,13 @@ const sequenceStep = 20_000
 // and most migration services copy rows, but not sequences.
 func (d Store) advanceLetterSequence(ctx context.Context, conn *pgx.Conn, alive func(context.Context) error) error {
 	table := d.outbox.Table.DeadLetters().SQL()
-	limited, done := postgres.WithTimeout(ctx)
-	defer done()
 	advance := "setval(name, greatest(nextval(name), last))"
 	if !d.outbox.Shard.Whole() { // setval could undo the nextval of another shard
 		advance = "(SELECT max(n) FROM (SELECT nextval(name) FROM generate_series(0, greatest(0, last - nextval(name)))) drawn (n))"
 	}
 	var sequence string
 	var last, reached int64
-	err := conn.QueryRow(limited, `/* walrelay:letter-sequence */
+	err := postgres.Prepared(ctx, conn, `/* walrelay:letter-sequence */
 SELECT coalesce(name, ''), last, CASE WHEN has_sequence_privilege(name, 'UPDATE') THEN `+advance+` ELSE 0 END
 FROM (SELECT pg_get_serial_sequence($1, 'letter'), coalesce(max(letter), 0) FROM `+table+`) s (name, last)`, table).Scan(&sequence, &last, &reached)
 	for step := int64(1); err == nil && reached < last; step = min(2*step, sequenceStep) {
@@ -101,16 +96,13 @@ SELECT coalesce(max(letter), 0) FROM drawn`, n).Scan(&reached)
 // returns zero unless that dead letter was written on this cluster and after the last progress
 // update in walrelay_state: an older position may belong to another cluster or publication.
 func (d Store) LastPosition(ctx context.Context, conn *pgx.Conn, moves state.Moves) (outbox.Position, error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	var text string
 	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:last-letter */
 SELECT l.letter_position FROM (SELECT letter_position, letter_held_at FROM %s ORDER BY letter DESC LIMIT 1) l
 WHERE l.letter_held_at BETWEEN %s AND now() AND l.letter_position IS NOT NULL`,
 		d.outbox.Table.DeadLetters().SQL()+d.whereInShard(), state.For(d.outbox).ProgressTimeSQL()), state.For(d.outbox).Name()).Scan(&text)
-	pg, answered := errors.AsType[*pgconn.PgError](err)
 	switch {
-	case errors.Is(err, pgx.ErrNoRows), answered && (pg.Code == "42P01" || pg.Code == "42703"), postgres.IsPermissionDenied(err):
+	case errors.Is(err, pgx.ErrNoRows), postgres.IsUnreadable(err):
 		return outbox.Position{}, nil // ReadSchema reports a missing or unusable table
 	case err != nil:
 		return outbox.Position{}, fmt.Errorf("read the position of the last dead letter: %w", err)

@@ -35,13 +35,7 @@ func (b *Admin) BlockedBy(ctx context.Context, letters []Entry) ([]Entry, error)
 		return nil, nil
 	}
 	waiting, err := b.List(ctx, Filter{blockedBy: poison, Reasons: []string{string(checkpoint.Blocked)}})
-	var rest []Entry
-	for _, l := range waiting {
-		if !known[l.Sequence] {
-			rest = append(rest, l)
-		}
-	}
-	return rest, err
+	return slices.DeleteFunc(waiting, func(l Entry) bool { return known[l.Sequence] }), err
 }
 
 // Request stores a request and notifies the leader. A retry is stored only for poison rows; the
@@ -113,9 +107,7 @@ func (b *Admin) due(ctx context.Context, letters []int64, paused []string) (due 
 	if b.blockKeys {
 		free += " and " + For(&b.outbox).unblockedSQL(&b.schema)
 	}
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	err = b.conn.QueryRow(ctx, fmt.Sprintf(`select exists (select from %s l where l.letter = any($1) and l.letter_done_at is null
+	err = postgres.Prepared(ctx, b.conn, fmt.Sprintf(`select exists (select from %s l where l.letter = any($1) and l.letter_done_at is null
 		and (l.letter_request is not null or l.letter_reason <> 'poison' and %s))`, b.Table(), free), letters, paused).Scan(&due)
 	if err != nil {
 		return false, fmt.Errorf("check pending requests in %s: %w", b.Table(), err)

@@ -130,9 +130,7 @@ type Horizon struct {
 // NextHorizon returns the horizon to pass next time, if the caller now routes the dead letters that
 // ChangedSQL selects with the transaction id since.
 func (d Store) NextHorizon(ctx context.Context, conn *pgx.Conn, v table.Info, t Schema, last Horizon) (next Horizon, since int64, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	err = conn.QueryRow(ctx, "/* walrelay:letter-horizon */ SELECT pg_postmaster_start_time()::text, "+
+	err = postgres.Prepared(ctx, conn, "/* walrelay:letter-horizon */ SELECT pg_postmaster_start_time()::text, "+
 		"pg_snapshot_xmin(pg_current_snapshot())::xid::text::bigint").
 		Scan(&next.scope, &next.xmin)
 	if err != nil {
@@ -177,9 +175,7 @@ func (d Store) UpdateRoutes(ctx context.Context, conn *pgx.Conn, t Schema, route
 	default:
 		set += ", letter_key = r.key"
 	}
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	_, err := conn.Exec(ctx, fmt.Sprintf(`/* walrelay:route */ UPDATE %s l SET %s
+	_, err := postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:route */ UPDATE %s l SET %s
 		FROM unnest($1::bigint[], $2::text[], $3::text[], $4::boolean[]) r (letter, topic, key, unknown) WHERE l.letter = r.letter`, name.SQL(), set),
 		letters, topics, keys, unknown)
 	if err != nil {

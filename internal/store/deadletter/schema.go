@@ -51,8 +51,6 @@ func (t *Schema) eventIDColumn() (column, typ string) {
 // ReadSchema inspects the dead-letter table. If it is missing or unusable, why holds the reason and
 // the fix.
 func (d Store) ReadSchema(ctx context.Context, conn *pgx.Conn, v table.Info) (t Schema, why string, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	name := d.outbox.Table.DeadLetters()
 	var permitted bool
 	err = postgres.Query(ctx, conn, `/* walrelay:letter-table */
@@ -105,6 +103,19 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitte
 		return t, "", fmt.Errorf("read %s: %w", name, err)
 	}
 	return t, "", nil
+}
+
+// requireSchema is like ReadSchema, but an unusable table is a FatalError.
+func (d Store) requireSchema(ctx context.Context, conn *pgx.Conn) (v table.Info, t Schema, err error) {
+	v, err = d.outbox.Inspect(ctx, conn)
+	if err != nil {
+		return v, t, err
+	}
+	t, why, err := d.ReadSchema(ctx, conn, v)
+	if err == nil && why != "" {
+		err = &postgres.FatalError{Reason: why}
+	}
+	return v, t, err
 }
 
 // storedID is the name in Columns of the raw value of the dead letter's id column. It differs from

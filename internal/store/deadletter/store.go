@@ -50,11 +50,9 @@ const maxBlockedKeys = 100_000
 
 // Count returns the number of open dead letters.
 func (d Store) Count(ctx context.Context, conn *pgx.Conn) (n int, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	name := d.outbox.Table.DeadLetters()
 	sql := "/* walrelay:count-letters */ SELECT count(*) FROM " + name.SQL() + " WHERE letter_done_at IS NULL" + d.andInShard()
-	if err := conn.QueryRow(ctx, sql).Scan(&n); err != nil {
+	if err := postgres.Prepared(ctx, conn, sql).Scan(&n); err != nil {
 		return 0, fmt.Errorf("count the rows of %s: %w", name, err)
 	}
 	return n, nil
@@ -96,17 +94,9 @@ type ReasonCount struct {
 
 // CountByReason returns the largest groups of open dead letters.
 func (d Store) CountByReason(ctx context.Context, conn *pgx.Conn, limit int) ([]ReasonCount, error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	rows, err := conn.Query(ctx, fmt.Sprintf(`/* walrelay:aside */ SELECT letter_reason, coalesce(letter_code, ''), count(*), min(letter_held_at)
+	rows := postgres.Prepared(ctx, conn, fmt.Sprintf(`/* walrelay:aside */ SELECT letter_reason, coalesce(letter_code, ''), count(*), min(letter_held_at)
 FROM %s WHERE letter_done_at IS NULL%s GROUP BY 1, 2 ORDER BY 3 DESC, 1, 2 LIMIT %d`, d.outbox.Table.DeadLetters().SQL(), d.andInShard(), limit))
-	if err != nil {
-		return nil, fmt.Errorf("count dead letters by reason: %w", err)
-	}
-	all, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (a ReasonCount, err error) {
-		err = row.Scan(&a.Reason, &a.Code, &a.Rows, &a.Oldest)
-		return a, err
-	})
+	all, err := postgres.Collect(rows, pgx.RowToStructByPos[ReasonCount])
 	if err != nil {
 		return nil, fmt.Errorf("count dead letters by reason: %w", err)
 	}

@@ -14,11 +14,9 @@ const awaitsTopicSQL = "letter_done_at IS NULL AND letter_reason = 'poison' AND 
 
 // AwaitedTopics returns the topics that have dead letters because they were missing or unauthorized.
 func (d Store) AwaitedTopics(ctx context.Context, conn *pgx.Conn) ([]string, error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	rows, _ := conn.Query(ctx, fmt.Sprintf("/* walrelay:awaited-topics */ SELECT DISTINCT letter_topic FROM %s WHERE letter_topic IS NOT NULL AND %s",
+	rows := postgres.Prepared(ctx, conn, fmt.Sprintf("/* walrelay:awaited-topics */ SELECT DISTINCT letter_topic FROM %s WHERE letter_topic IS NOT NULL AND %s",
 		d.outbox.Table.DeadLetters().SQL(), awaitsTopicSQL+d.andInShard()))
-	topics, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	topics, err := postgres.Collect(rows, pgx.RowTo[string])
 	if err != nil {
 		return nil, fmt.Errorf("read the topics that dead letters wait for: %w", err)
 	}

@@ -15,11 +15,9 @@ import (
 //
 // warning is set if the table may have rows and the role cannot read it.
 func (d Store) CheckUnused(ctx context.Context, conn *pgx.Conn, why string) (warning string, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	name := d.outbox.Table.DeadLetters()
 	var used, readable bool
-	err = conn.QueryRow(ctx, `/* walrelay:letters-used */
+	err = postgres.Prepared(ctx, conn, `/* walrelay:letters-used */
 SELECT coalesce(bool_or(pg_relation_size(attrelid) > 0), false),
        coalesce(bool_or(has_table_privilege(attrelid, 'SELECT') AND NOT row_security_active(attrelid)), false)
 FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = $2`, name.SQL(), RequiredColumn).Scan(&used, &readable)
@@ -33,7 +31,7 @@ FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = $2`, name.SQL()
 			d.outbox.Database.User, name), nil
 	}
 	var waiting int
-	err = conn.QueryRow(ctx, "/* walrelay:letters-waiting */ SELECT count(*) FROM "+name.SQL()+
+	err = postgres.Prepared(ctx, conn, "/* walrelay:letters-waiting */ SELECT count(*) FROM "+name.SQL()+
 		" WHERE letter_done_at IS NULL AND letter_request IS DISTINCT FROM 'discard'"+d.andInShard()).Scan(&waiting)
 	switch {
 	case err != nil:

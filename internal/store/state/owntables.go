@@ -27,8 +27,6 @@ func (t Table) Shape() catalog.Shape {
 
 // ReadOwnTables queries the catalog. It takes no lock on a table.
 func (t Table) ReadOwnTables(ctx context.Context, conn *pgx.Conn) (found OwnTables, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	err = postgres.Query(ctx, conn, `/* walrelay:own-tables */
 SELECT coalesce(to_regclass($1)::oid, 0), coalesce(to_regclass($2)::oid, 0),
        EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $3 AND database = current_database()),

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/internal/conn/postgres"
 )
@@ -21,18 +20,13 @@ type Pause struct {
 
 // ReadPause returns the pause state. Without walrelay_state nothing is paused.
 func (t Table) ReadPause(ctx context.Context, conn *pgx.Conn) (p Pause, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	var since *time.Time
 	err = postgres.Query(ctx, conn,
 		fmt.Sprintf("/* walrelay:paused */ SELECT paused_at, paused_topics - '%s', pause_asked FROM %s WHERE outbox = $1 AND shard = 0",
 			fenceKey, t.SQLName()), t.Name()).
 		Scan(&since, &p.Topics, &p.Unacknowledged)
-	if errors.Is(err, pgx.ErrNoRows) {
+	if errors.Is(err, pgx.ErrNoRows) || postgres.IsUnreadable(err) {
 		return p, nil
-	}
-	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && (pg.Code == "42P01" || pg.Code == "42703" || pg.Code == "42501") {
-		return p, nil // the table is missing, outdated or inaccessible
 	}
 	if err != nil {
 		return p, fmt.Errorf("read the pause state: %w", err)
@@ -46,9 +40,7 @@ func (t Table) ReadPause(ctx context.Context, conn *pgx.Conn) (p Pause, err erro
 // AcknowledgePause records that the leader has seen all requests so far. The leader must call
 // ReadPause afterwards, before it publishes anything.
 func (t Table) AcknowledgePause(ctx context.Context, conn *pgx.Conn) error {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	_, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:hear */ UPDATE %s SET pause_asked = false WHERE outbox = $1 AND shard = 0", t.SQLName()), t.Name())
+	_, err := postgres.Exec(ctx, conn, fmt.Sprintf("/* walrelay:hear */ UPDATE %s SET pause_asked = false WHERE outbox = $1 AND shard = 0", t.SQLName()), t.Name())
 	if err != nil {
 		return fmt.Errorf("acknowledge the pause request: %w", err)
 	}

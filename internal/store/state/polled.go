@@ -37,14 +37,12 @@ func (s *PolledSet) Contains(row checkpoint.Row) bool {
 // AddPolled records that the rows are on Kafka. It may overwrite rows that committed before
 // delivered. It returns false if the list is full, which takes at least 65,536 rows.
 func (t Table) AddPolled(ctx context.Context, conn *pgx.Conn, tableOID uint32, rows []checkpoint.Row, delivered pglogrepl.LSN) (added bool, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	var text []byte
 	for _, row := range rows {
 		d := digestOf(row)
 		text = append(text, d[:]...)
 	}
-	tag, err := conn.Exec(ctx, fmt.Sprintf(`/* walrelay:polled-write */
+	tag, err := postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:polled-write */
 WITH free AS MATERIALIZED (
   SELECT s.shard FROM %[1]s s, pg_control_system() c WHERE s.outbox = $1 AND s.shard BETWEEN %[2]d AND %[3]d
     AND (s.until_lsn <= $4 OR s.system_id <> c.system_identifier OR coalesce(octet_length(s.snapshot), 0) < %[4]d)

@@ -17,8 +17,6 @@ import (
 // end of the WAL.
 func (t Table) ReadProgress(ctx context.Context, conn *pgx.Conn, v table.Info, stream string) (p *Progress, err error) {
 	p = new(Progress)
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	var text string
 	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:progress */
 SELECT coalesce(s.snapshot, ''), coalesce(s.until_lsn, '0/0') FROM %s s
@@ -55,9 +53,7 @@ ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system
 
 // ProgressUnlocked reports whether ClaimProgress would find the row unlocked now.
 func (t Table) ProgressUnlocked(ctx context.Context, conn *pgx.Conn) (bool, error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	tag, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:progress-unlocked */ SELECT FROM %s WHERE outbox = $1 AND shard = %d FOR UPDATE SKIP LOCKED",
+	tag, err := postgres.Exec(ctx, conn, fmt.Sprintf("/* walrelay:progress-unlocked */ SELECT FROM %s WHERE outbox = $1 AND shard = %d FOR UPDATE SKIP LOCKED",
 		t.SQLName(), progressShard), t.Name())
 	if postgres.IsLockTimeout(err) {
 		return false, nil
@@ -71,13 +67,11 @@ func (t Table) ProgressUnlocked(ctx context.Context, conn *pgx.Conn) (bool, erro
 // AdvanceProgress updates the progress. It returns false if the row is locked or another process
 // has claimed it. If durable is set, the commit waits for the local WAL flush.
 func (t Table) AdvanceProgress(ctx context.Context, conn *pgx.Conn, p Progress, stream string, durable bool) (advanced bool, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	commit := "off"
 	if durable {
 		commit = "local"
 	}
-	tag, err := conn.Exec(ctx, fmt.Sprintf(`/* walrelay:move */
+	tag, err := postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:move */
 WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = $1 AND shard = %[2]d AND starts_with(snapshot, $2) FOR UPDATE SKIP LOCKED)
 UPDATE %[1]s SET snapshot = $3, until_lsn = $4, updated_at = now()
 WHERE outbox = $1 AND shard = %[2]d AND EXISTS (SELECT FROM locked) AND set_config('synchronous_commit', '%[3]s', true) IS NOT NULL`,

@@ -2,7 +2,6 @@ package state
 
 import (
 	"context"
-	"encoding/json"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -42,9 +41,5 @@ func (p PublicationVersion) RedefinedSince(old PublicationVersion) bool {
 
 // WritePublication replaces the publication record, which ReadSlot returns.
 func (t Table) WritePublication(ctx context.Context, conn *pgx.Conn, v table.Info, p PublicationRecord) error {
-	text, err := json.Marshal(p)
-	if err == nil {
-		_, err = t.writeRow(ctx, conn, v, publicationShard, string(text), 0)
-	}
-	return err
+	return t.writeJSON(ctx, conn, v, publicationShard, p)
 }

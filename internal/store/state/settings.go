@@ -18,8 +18,6 @@ func (s Settings) String() string {
 
 // ReadSettings returns the settings of the shard's last leader, or zero if none are stored.
 func (t Table) ReadSettings(ctx context.Context, conn *pgx.Conn) (s Settings, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	err = postgres.Query(ctx, conn,
 		fmt.Sprintf("/* walrelay:settings-read */ SELECT snapshot::json FROM %s WHERE outbox = $1 AND shard = %d AND snapshot IS NOT NULL",
 			t.SQLName(), settingsRow), t.Name()).Scan(&s)
@@ -31,14 +29,12 @@ func (t Table) ReadSettings(ctx context.Context, conn *pgx.Conn) (s Settings, er
 
 // WriteSettings stores the settings.
 func (t Table) WriteSettings(ctx context.Context, conn *pgx.Conn, v table.Info, s Settings) error {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	text, err := json.Marshal(s)
 	if err != nil {
 		return err
 	}
 	// Literals save the round trip that prepares a statement.
-	_, err = conn.Exec(ctx, fmt.Sprintf(`/* walrelay:settings-write */
+	_, err = postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:settings-write */
 INSERT INTO %[1]s (outbox, shard, table_oid, system_id, snapshot)
 SELECT %[2]s, %[3]d, %[4]d, system_identifier, %[5]s FROM pg_control_system()
 ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, snapshot = excluded.snapshot, updated_at = now()`,
@@ -51,8 +47,6 @@ ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system
 
 // ReadPoller returns the last poller.
 func (t Table) ReadPoller(ctx context.Context, conn *pgx.Conn) (p Poller, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	var text string
 	err = postgres.Query(ctx, conn, fmt.Sprintf("/* walrelay:poller-read */ SELECT coalesce(max(snapshot), '') FROM %s WHERE outbox = $1 AND shard = %d",
 		t.SQLName(), settingsRow), t.Name()).Scan(&text)
@@ -80,9 +74,7 @@ func (t Table) ClaimPolling(ctx context.Context, conn *pgx.Conn, tableOID uint32
 	if err != nil {
 		return err
 	}
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	_, err = conn.Exec(ctx, fmt.Sprintf(`/* walrelay:poller-write */
+	_, err = postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:poller-write */
 INSERT INTO %s AS s (outbox, shard, table_oid, system_id, snapshot) SELECT $1, %d, $2::oid, system_identifier, $3::text FROM pg_control_system()
 ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = (coalesce(s.snapshot, '{}')::jsonb || excluded.snapshot::jsonb)::text, updated_at = now()`,
 		t.SQLName(), settingsRow), t.Name(), tableOID, string(text))

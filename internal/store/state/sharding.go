@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/shard"
@@ -50,15 +49,12 @@ func (t Table) names(count int) (names []string) {
 
 // ReadSharding returns the sharding record. If none is stored or readable, the table has one shard.
 func (t Table) ReadSharding(ctx context.Context, conn *pgx.Conn, v table.Info) (l Sharding, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	// Like ReadState, match a renamed table by its OID.
 	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:shards */ SELECT s.snapshot::json FROM %s s, pg_control_system() c
 		WHERE s.shard = %d AND (s.outbox = $1 OR s.table_oid = $2 AND s.system_id = c.system_identifier) ORDER BY s.outbox <> $1 LIMIT 1`,
 		t.SQLName(), shardingRow), t.outbox.Table.Name, v.TableOID).Scan(&l)
-	pg, answered := errors.AsType[*pgconn.PgError](err)
 	switch {
-	case errors.Is(err, pgx.ErrNoRows), answered && (pg.Code == "42P01" || pg.Code == "42703" || pg.Code == "42501"):
+	case errors.Is(err, pgx.ErrNoRows), postgres.IsUnreadable(err):
 		return Sharding{Count: 1}, nil
 	case err != nil:
 		return l, fmt.Errorf("read the shard count from %s: %w", t.SQLName(), err)
@@ -68,13 +64,11 @@ func (t Table) ReadSharding(ctx context.Context, conn *pgx.Conn, v table.Info) (
 
 // WriteSharding stores the sharding record, and allows or forbids earlier releases to publish accordingly.
 func (t Table) WriteSharding(ctx context.Context, conn *pgx.Conn, v table.Info, l Sharding) error {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	fence := "{}"
 	if l.Count > 1 || l.Stop || l.StopAt != 0 {
 		fence = fenceJSON
 	}
-	_, err := conn.Exec(ctx, fmt.Sprintf(`/* walrelay:shards-write */
+	_, err := postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:shards-write */
 		INSERT INTO %s AS s (outbox, shard, table_oid, system_id, snapshot, paused_topics)
 		SELECT $1, r.shard, $2, system_identifier, r.sharding, $4::text::jsonb FROM pg_control_system(), (VALUES (%d, $3::json::text), (0, NULL)) r (shard, sharding)
 		ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = coalesce(excluded.snapshot, s.snapshot), `+

@@ -42,8 +42,6 @@ var ErrLocked = errors.New("another transaction has locked walrelay_state")
 
 // ReadSlot returns the slot record and the last gap. Each is zero if it has not been stored.
 func (t Table) ReadSlot(ctx context.Context, conn *pgx.Conn) (r SlotRecord, g Gap, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	var (
 		shard       rowKind
 		text        string
@@ -99,9 +97,13 @@ func (t Table) WriteSlot(ctx context.Context, conn *pgx.Conn, v table.Info, r Sl
 
 // WriteGap replaces the last gap.
 func (t Table) WriteGap(ctx context.Context, conn *pgx.Conn, v table.Info, g Gap) error {
-	text, err := json.Marshal(g)
+	return t.writeJSON(ctx, conn, v, gapShard, g)
+}
+
+func (t Table) writeJSON(ctx context.Context, conn *pgx.Conn, v table.Info, kind rowKind, record any) error {
+	text, err := json.Marshal(record)
 	if err == nil {
-		_, err = t.writeRow(ctx, conn, v, gapShard, string(text), 0)
+		_, err = t.writeRow(ctx, conn, v, kind, string(text), 0)
 	}
 	return err
 }
@@ -110,8 +112,6 @@ func (t Table) WriteGap(ctx context.Context, conn *pgx.Conn, v table.Info, g Gap
 // write. It never lowers until_lsn within a cluster, because a former leader's statement may arrive
 // late.
 func (t Table) writeRow(ctx context.Context, conn *pgx.Conn, v table.Info, shard rowKind, text string, lsn pglogrepl.LSN) (limit pglogrepl.LSN, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:slot-write */
 WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = $1 AND shard = $2 FOR UPDATE SKIP LOCKED)
 INSERT INTO %[1]s AS s (outbox, shard, table_oid, system_id, snapshot, until_lsn)

@@ -26,10 +26,9 @@ func (t Table) RequestSnapshot(ctx context.Context, conn *pgx.Conn, v table.Info
 
 // SnapshotRequested reports whether RequestSnapshot was called for the slot.
 func (t Table) SnapshotRequested(ctx context.Context, conn *pgx.Conn, slot string) (requested bool, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	err = conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:snapshot-requested */ SELECT EXISTS (SELECT FROM %s WHERE outbox = $1 AND shard = %d AND snapshot = $2)",
-		t.SQLName(), snapshotShard), t.Name(), slot).Scan(&requested)
+	err = postgres.Prepared(ctx, conn,
+		fmt.Sprintf("/* walrelay:snapshot-requested */ SELECT EXISTS (SELECT FROM %s WHERE outbox = $1 AND shard = %d AND snapshot = $2)",
+			t.SQLName(), snapshotShard), t.Name(), slot).Scan(&requested)
 	if err != nil {
 		return false, fmt.Errorf("read the snapshot request from %s: %w", t.SQLName(), err)
 	}
@@ -74,10 +73,9 @@ SELECT pg_current_snapshot(), pg_current_wal_insert_lsn(), count(DISTINCT %[5]s)
 
 // CancelSnapshot removes all remaining ids of the initial snapshot.
 func (t Table) CancelSnapshot(ctx context.Context, conn *pgx.Conn) error {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	_, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:snapshot-cancel */ UPDATE %s SET snapshot = NULL WHERE outbox = $1 AND shard > %d AND snapshot IS NOT NULL",
-		t.SQLName(), snapshotShard), t.Name())
+	_, err := postgres.Exec(ctx, conn,
+		fmt.Sprintf("/* walrelay:snapshot-cancel */ UPDATE %s SET snapshot = NULL WHERE outbox = $1 AND shard > %d AND snapshot IS NOT NULL",
+			t.SQLName(), snapshotShard), t.Name())
 	if err != nil {
 		return fmt.Errorf("cancel the initial snapshot: %w", err)
 	}
@@ -95,10 +93,8 @@ type SnapshotChunk struct {
 
 // NextSnapshotChunk returns the first unfinished chunk, or nil.
 func (t Table) NextSnapshotChunk(ctx context.Context, conn *pgx.Conn, v table.Info) (*SnapshotChunk, error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	c := &SnapshotChunk{table: t, idType: v.Model.IDArrayType()}
-	err := conn.QueryRow(ctx,
+	err := postgres.Prepared(ctx, conn,
 		fmt.Sprintf("/* walrelay:snapshot-chunk */ SELECT shard, snapshot FROM %s WHERE outbox = $1 AND shard > %d AND snapshot IS NOT NULL ORDER BY shard LIMIT 1",
 			t.SQLName(), snapshotShard), t.Name()).Scan(&c.shard, &c.IDs)
 	switch {
@@ -123,9 +119,7 @@ func (c *SnapshotChunk) Clear(ctx context.Context, conn *pgx.Conn) error {
 }
 
 func (c *SnapshotChunk) update(ctx context.Context, conn *pgx.Conn, value string, args ...any) error {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	_, err := conn.Exec(ctx,
+	_, err := postgres.Exec(ctx, conn,
 		fmt.Sprintf("/* walrelay:snapshot-progress */ UPDATE %s SET snapshot = %s WHERE outbox = $1 AND shard = $2", c.table.SQLName(), value),
 		append([]any{c.table.Name(), c.shard}, args...)...)
 	if err != nil {

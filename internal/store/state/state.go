@@ -54,8 +54,6 @@ func (s State) Replacing(previous State) State {
 // CheckAccess reports whether walrelay_state exists. If this role cannot use it, why gives the reason
 // and the fix.
 func (t Table) CheckAccess(ctx context.Context, conn *pgx.Conn) (exists bool, why string, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	var allowed bool
 	err = postgres.Query(ctx, conn, `/* walrelay:state-table */
 SELECT t.oid IS NOT NULL, coalesce(has_table_privilege(t.oid, 'SELECT') `+
@@ -75,8 +73,6 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, t.SQLName()).Scan(&exists, &allowe
 
 // ReadState returns the state. If walrelay_state is unavailable, why gives the reason and the fix.
 func (t Table) ReadState(ctx context.Context, conn *pgx.Conn, v table.Info) (s State, why string, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	_, why, err = t.CheckAccess(ctx, conn)
 	if err != nil || why != "" {
 		return s, why, err
@@ -100,7 +96,7 @@ ORDER BY s.phase = '', s.outbox <> $1 LIMIT 1`, t.SQLName(), progressShard, t.sa
 	case name != t.Name():
 		// The outbox was renamed. Copy its state rows, including pauses, to the new name. Keep the
 		// originals for a table that takes over the old name.
-		_, err := conn.Exec(ctx, fmt.Sprintf(`/* walrelay:renamed */
+		_, err := postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:renamed */
 INSERT INTO %[1]s (outbox, shard, table_oid, system_id, phase, snapshot, until_lsn, paused_at, paused_topics)
 SELECT $1, shard, table_oid, system_id, phase, snapshot, until_lsn, paused_at, paused_topics FROM %[1]s WHERE outbox = $2
 ON CONFLICT DO NOTHING`, t.SQLName()), t.Name(), name)
@@ -127,14 +123,14 @@ ON CONFLICT DO NOTHING`, t.SQLName()), t.Name(), name)
 // recordPreviousServer adds a row for the cluster that the table has left, unless it exists, and
 // returns the number of such rows.
 func (t Table) recordPreviousServer(ctx context.Context, conn *pgx.Conn) (n Moves, err error) {
-	_, err = conn.Exec(ctx, fmt.Sprintf(`/* walrelay:left */
+	_, err = postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:left */
 INSERT INTO %[1]s (outbox, shard, table_oid, system_id, phase)
 SELECT s.outbox, least(l.shard, %[2]d) - 1, s.table_oid, s.system_id, s.phase
 FROM %[1]s s, LATERAL (SELECT b.shard, b.system_id FROM %[1]s b WHERE b.outbox = s.outbox AND b.shard <= 0 AND b.shard <> %[2]d ORDER BY b.shard LIMIT 1) l
 WHERE s.outbox = $1 AND s.shard = 0 AND (l.shard = 0 OR l.system_id <> s.system_id)
 ON CONFLICT DO NOTHING`, t.SQLName(), progressShard), t.Name())
 	if err == nil {
-		err = conn.QueryRow(ctx,
+		err = postgres.Prepared(ctx, conn,
 			fmt.Sprintf("/* walrelay:servers */ SELECT count(*) FROM %s WHERE outbox = $1 AND shard < %d", t.SQLName(), progressShard), t.Name()).Scan(&n)
 	}
 	if err != nil {
@@ -170,10 +166,7 @@ ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system
 // WriteState stores the state durably. It uses the connection that holds the advisory lock, so a
 // former leader cannot overwrite the state.
 func (t Table) WriteState(ctx context.Context, lockHolder *pgconn.PgConn, v table.Info, s State) error {
-	defer postgres.Reserve(lockHolder)()
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	if err := lockHolder.Exec(ctx, t.writeSQL(v, s)).Close(); err != nil {
+	if _, err := postgres.QuerySimple(ctx, lockHolder, t.writeSQL(v, s)); err != nil {
 		return fmt.Errorf("write %s: %w", t.SQLName(), err)
 	}
 	return nil

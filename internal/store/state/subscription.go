@@ -24,10 +24,8 @@ type Subscription struct {
 // ReadSubscription finds the subscription that writes to the outbox or its partitions. A disabled
 // one counts, because it can be enabled again.
 func (t Table) ReadSubscription(ctx context.Context, conn *pgx.Conn) (s Subscription, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	var hasState bool
-	err = conn.QueryRow(ctx, `/* walrelay:subscription */
+	err = postgres.Prepared(ctx, conn, `/* walrelay:subscription */
 SELECT coalesce(min(s.subname::text) FILTER (WHERE to_regclass($1) IN (r.srrelid, pg_partition_root(r.srrelid))), ''),
        ARRAY(SELECT name FROM unnest(ARRAY[$2, $3]::text[]) name WHERE NOT EXISTS (SELECT FROM pg_subscription_rel WHERE srrelid = to_regclass(name))),
        coalesce(bool_or(r.srrelid = to_regclass($2) AND r.srsubstate IN ('i', 'd')), false),
@@ -38,7 +36,7 @@ FROM pg_subscription_rel r JOIN pg_subscription s ON s.oid = r.srsubid`,
 		return Subscription{}, nil
 	}
 	if err == nil && hasState && !s.Mirrored {
-		err = conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:mirrored */
+		err = postgres.Prepared(ctx, conn, fmt.Sprintf(`/* walrelay:mirrored */
 SELECT EXISTS (SELECT FROM %s s, pg_control_system() c WHERE s.outbox = $1 AND s.shard = 0 AND s.system_id <> c.system_identifier)`,
 			t.SQLName()), t.Name()).Scan(&s.Mirrored)
 	}

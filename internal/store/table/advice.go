@@ -27,11 +27,9 @@ func (o *Outbox) AdviseOrder(ctx context.Context, conn *pgx.Conn, v Info) (*Orde
 	if v.Model.HasIntegerID() || o.AfterPublish == checkpoint.Keep {
 		return nil, nil
 	}
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	var column string
 	var indexed bool
-	err := conn.QueryRow(ctx, `/* walrelay:sequence-column */
+	err := postgres.Prepared(ctx, conn, `/* walrelay:sequence-column */
 SELECT coalesce(s.attname::text, ''), coalesce(s.indexed, false) FROM (SELECT) one LEFT JOIN (
   SELECT a.attname, EXISTS (SELECT FROM pg_index i WHERE i.indrelid = $1 AND i.indkey[0] = a.attnum AND i.indisvalid AND i.indpred IS NULL) AS indexed
   FROM pg_attribute a LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
@@ -103,16 +101,14 @@ type NotifyTrigger struct {
 // FindNotifyTrigger returns the application's enabled NOTIFY trigger. It returns nil if there is
 // none, or if the table has the walrelay_notify trigger.
 func FindNotifyTrigger(ctx context.Context, conn *pgx.Conn, table uint32) (*NotifyTrigger, error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	// Bit 4 of tgtype is INSERT (pg_trigger.h). ForEachRow reports the error of Query.
-	rows, _ := conn.Query(ctx, `/* walrelay:notify-triggers */
+	// Bit 4 of tgtype is INSERT (pg_trigger.h).
+	rows := postgres.Prepared(ctx, conn, `/* walrelay:notify-triggers */
 SELECT t.tgname::text, p.prosrc FROM pg_trigger t JOIN pg_proc p ON p.oid = t.tgfoid
 WHERE t.tgrelid = $1 AND NOT t.tgisinternal AND t.tgenabled IN ('O', 'A') AND t.tgtype::int & 4 <> 0 ORDER BY 1`, table)
 	var found *NotifyTrigger
 	var name, source string
 	var installed bool
-	_, err := pgx.ForEachRow(rows, []any{&name, &source}, func() error {
+	err := rows.ForEach([]any{&name, &source}, func() error {
 		installed = installed || name == "walrelay_notify"
 		m := notifyCall.FindStringSubmatch(sqlComment.ReplaceAllString(source, " "))
 		if m != nil && (found == nil || found.Channel == "") {

@@ -17,17 +17,14 @@ const skipBatch = 5000 // rows per UPDATE in SkipPending
 
 // CountPending counts up to limit pending rows and describes their age.
 func (o *Outbox) CountPending(ctx context.Context, conn *pgx.Conn, v Info, limit int) (n int, age string, err error) {
-	limited, done := postgres.WithTimeout(ctx)
-	defer done()
-	created, known := "NULL::timestamptz", false
-	for _, c := range v.Columns {
-		if c.Name == o.Columns.CreatedAt {
-			created, known = pgx.Identifier{c.Name}.Sanitize(), true
-		}
+	created := "NULL::timestamptz"
+	if v.HasColumn(o.Columns.CreatedAt) {
+		created = postgres.Ident(o.Columns.CreatedAt)
 	}
 	var oldest *time.Time
-	err = conn.QueryRow(limited, fmt.Sprintf("/* walrelay:existing */ SELECT count(*), min(at) FROM (SELECT %s AS at FROM %s l WHERE %s ORDER BY %s LIMIT %d) t",
-		created, o.Table.SQL(), o.PendingSQL(v), strings.Join(v.Model.Order, ", "), limit)).Scan(&n, &oldest)
+	err = postgres.Prepared(ctx, conn,
+		fmt.Sprintf("/* walrelay:existing */ SELECT count(*), min(at) FROM (SELECT %s AS at FROM %s l WHERE %s ORDER BY %s LIMIT %d) t",
+			created, o.Table.SQL(), o.PendingSQL(v), strings.Join(v.Model.Order, ", "), limit)).Scan(&n, &oldest)
 	if postgres.IsPermissionDenied(err) {
 		return 0, "", o.PrivilegeError("SELECT", err)
 	}
@@ -35,7 +32,7 @@ func (o *Outbox) CountPending(ctx context.Context, conn *pgx.Conn, v Info, limit
 		return 0, "", fmt.Errorf("count existing rows: %w", err)
 	}
 	age = "of unknown age"
-	if known && oldest != nil {
+	if oldest != nil {
 		age = "the oldest from " + oldest.UTC().Format(time.RFC3339)
 	}
 	return n, age, nil
@@ -66,20 +63,15 @@ func (o *Outbox) SkipPending(ctx context.Context, conn *pgx.Conn, v Info, log *s
 			return err
 		}
 		for {
-			limited, done := postgres.WithTimeout(ctx)
-			rows, err := tx.Query(limited, fmt.Sprintf("FETCH %d FROM skipped", skipBatch))
-			var ids []string
-			if err == nil {
-				ids, err = pgx.CollectRows(rows, pgx.RowTo[string])
-			}
-			if err == nil && len(ids) > 0 {
-				tag, werr := conn.Exec(limited, write, ids)
-				skipped, err = skipped+tag.RowsAffected(), werr
-			}
-			done()
+			ids, err := postgres.Collect(postgres.Prepared(ctx, reader, fmt.Sprintf("FETCH %d FROM skipped", skipBatch)), pgx.RowTo[string])
 			if err != nil || len(ids) == 0 {
 				return err
 			}
+			tag, err := postgres.Exec(ctx, conn, write, ids)
+			if err != nil {
+				return err
+			}
+			skipped += tag.RowsAffected()
 			if time.Since(lastLog) > 5*time.Second {
 				lastLog = time.Now()
 				log.Info("marking existing rows to skip them", "rows", skipped)
@@ -103,13 +95,11 @@ func (o *Outbox) CountSentElsewhere(ctx context.Context, conn *pgx.Conn, v Info,
 	if err != nil {
 		return "", 0, err
 	}
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	for _, column := range times {
 		if !sentName.MatchString(column) {
 			continue
 		}
-		err := conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:sent */ SELECT count(at) FROM (SELECT %s AS at FROM %s WHERE %s ORDER BY %s LIMIT %d) t",
+		err := postgres.Prepared(ctx, conn, fmt.Sprintf("/* walrelay:sent */ SELECT count(at) FROM (SELECT %s AS at FROM %s WHERE %s ORDER BY %s LIMIT %d) t",
 			postgres.Ident(column), o.Table.SQL(), o.PendingSQL(v), postgres.Ident(o.Columns.ID), limit)).Scan(&rows)
 		if err != nil {
 			return "", 0, fmt.Errorf("count the rows in which %s is set: %w", column, err)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -15,9 +16,7 @@ import (
 // "outbox" in their name or typical event and status columns. Those with a dead-letter table are
 // returned as configured.
 func Discover(ctx context.Context, conn *pgx.Conn) (configured, others []outbox.Table, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	rows, err := conn.Query(ctx, `/* walrelay:outboxes */
+	rows := postgres.Prepared(ctx, conn, `/* walrelay:outboxes */
 SELECT n.nspname::text, c.relname::text, a.names @> '{letterreason}'
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 CROSS JOIN LATERAL (SELECT array_agg(replace(lower(attname), '_', '')) AS names, `+
@@ -29,13 +28,10 @@ WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence <> '
        OR a.names && '{aggregatetype,eventtype}' AND a.names && '{aggregateid,eventid,partitionkey}'
           AND a.names && '{publishedat,published,processedat,processed,sentat,sent,dispatchedat,dispatched,status}')
 ORDER BY 1, 2`)
-	if err != nil {
-		return nil, nil, fmt.Errorf("look for other outbox tables: %w", err)
-	}
 	var found, deadLetterTables []outbox.Table
 	var t outbox.Table
 	var isDeadLetterTable bool
-	if _, err := pgx.ForEachRow(rows, []any{&t.Schema, &t.Name, &isDeadLetterTable}, func() error {
+	if err := rows.ForEach([]any{&t.Schema, &t.Name, &isDeadLetterTable}, func() error {
 		if isDeadLetterTable {
 			deadLetterTables = append(deadLetterTables, t)
 		} else {
@@ -67,15 +63,12 @@ func (o *Outbox) missingTableError(ctx context.Context, conn *pgx.Conn, v Info) 
 // FormatNames lists up to five tables in the syntax of OUTBOX_TABLE, and counts the rest.
 func FormatNames(tables []outbox.Table) string {
 	const maxNames = 5
-	list := ""
-	for i, t := range tables {
-		if i == maxNames {
-			return fmt.Sprintf("%s and %d more", list, len(tables)-maxNames)
-		}
-		if i > 0 {
-			list += ", "
-		}
-		list += t.String()
+	var names []string
+	for _, t := range tables {
+		names = append(names, t.String())
 	}
-	return list
+	if len(names) > maxNames {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), len(names)-maxNames)
+	}
+	return strings.Join(names, ", ")
 }

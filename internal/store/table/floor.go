@@ -103,8 +103,6 @@ func (o *Outbox) RecheckFloor(ctx context.Context, conn *pgx.Conn, v Info) error
 
 // observeWriters advances f.final. It must read the highest id before the locks.
 func (o *Outbox) observeWriters(ctx context.Context, conn *pgx.Conn, v Info, f *Floor) error {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	var writers []string
 	var prepared bool
 	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:highest-id */
@@ -138,10 +136,8 @@ WHERE relation = $1 AND mode = 'RowExclusiveLock' AND database = (SELECT oid FRO
 // skipPublished reads span ids, starting at the first row at or after from. It returns the first
 // pending id, or else the id at which to continue, which is math.MaxInt64 if no row follows.
 func (o *Outbox) skipPublished(ctx context.Context, conn *pgx.Conn, v Info, from, span int64) (next int64, pending bool, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	var first *int64
-	err = conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:floor */
+	err = postgres.Prepared(ctx, conn, fmt.Sprintf(`/* walrelay:floor */
 SELECT (SELECT %[1]s FROM %[2]s WHERE %[1]s >= $1::bigint AND %[1]s < walrelay_range.next AND %[3]s ORDER BY %[1]s LIMIT 1), next
 FROM (SELECT least(min(%[1]s)::numeric + $2::bigint, 9223372036854775807)::bigint FROM %[2]s WHERE %[1]s >= $1::bigint) walrelay_range (next)`,
 		postgres.Ident(o.Columns.ID), o.Table.SQL(), o.PendingSQL(v)), from, span).Scan(&first, &next)

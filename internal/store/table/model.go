@@ -24,25 +24,19 @@ type Model struct {
 	DecoderOptions decoder.More
 
 	publishedAt string // name of the published_at column; empty if there is none
-	pending     []columnValues
+	pending     []rowstatus.Column
 	marks       []string // SQL assignments that mark a row
 }
 
-// columnValues is a column and its accepted values. A nil value is NULL.
-type columnValues struct {
-	column string
-	values []*string
-}
-
-// sql returns the condition that the row alias has one of the values. It uses literals, because a
+// inStatusSQL returns the condition that the row alias has one of the values. It uses literals, because a
 // condition with parameters cannot match a partial index.
-func (s columnValues) sql(row string) string {
-	column := row + "." + postgres.Ident(s.column)
+func inStatusSQL(s rowstatus.Column, row string) string {
+	column := row + "." + postgres.Ident(s.Name)
 	if row == "" {
-		column = postgres.Ident(s.column)
+		column = postgres.Ident(s.Name)
 	}
 	var terms []string
-	for _, v := range s.values {
+	for _, v := range s.Values {
 		if v == nil {
 			terms = append(terms, column+" IS NULL")
 		} else {
@@ -59,13 +53,13 @@ func (s columnValues) sql(row string) string {
 func (m Model) PendingSQL(row string) string {
 	var all []string
 	for _, s := range m.pending {
-		all = append(all, s.sql(row))
+		all = append(all, inStatusSQL(s, row))
 	}
 	switch {
 	case len(all) > 0:
 		return strings.Join(all, " AND ")
 	case m.publishedAt != "":
-		return columnValues{m.publishedAt, []*string{nil}}.sql(row)
+		return inStatusSQL(rowstatus.Column{Name: m.publishedAt, Values: []*string{nil}}, row)
 	}
 	return "true"
 }
@@ -86,7 +80,7 @@ func (m Model) IDArrayType() string { return m.Keys.ID.Type + "[]" }
 func (v Info) MarkSQL() string { return strings.Join(v.Model.marks, ", ") }
 
 // parseStates parses the value of OUTBOX_PENDING or OUTBOX_PUBLISHED.
-func parseStates(variable, text string) (states []columnValues, err error) {
+func parseStates(variable, text string) ([]rowstatus.Column, error) {
 	columns, err := rowstatus.Parse(text)
 	if err != nil {
 		return nil, &postgres.FatalError{
@@ -94,17 +88,14 @@ func parseStates(variable, text string) (states []columnValues, err error) {
 			Remedy: "write column=value, separated by commas; a column without a value means NULL",
 		}
 	}
-	for _, c := range columns {
-		states = append(states, columnValues{c.Name, c.Values})
-	}
-	return states, nil
+	return columns, nil
 }
 
 // StatusColumns returns the columns in a value of OUTBOX_PENDING or OUTBOX_PUBLISHED.
 func StatusColumns(setting string) (names []string) {
 	states, _ := parseStates("", setting) // CheckStatusSettings reports errors
 	for _, s := range states {
-		names = append(names, s.column)
+		names = append(names, s.Name)
 	}
 	return names
 }
@@ -119,9 +110,9 @@ func CheckStatusSettings(pending, published string) (errs []error) {
 		errs = append(errs, err)
 	}
 	for _, s := range after {
-		if len(s.values) > 1 {
+		if len(s.Values) > 1 {
 			errs = append(errs, &postgres.FatalError{
-				Reason: fmt.Sprintf("OUTBOX_PUBLISHED: column %q has two values", s.column),
+				Reason: fmt.Sprintf("OUTBOX_PUBLISHED: column %q has two values", s.Name),
 				Remedy: "keep only the value that marks a row as published",
 			})
 		}
@@ -162,10 +153,10 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, v *Info) (proble
 	}
 	for _, s := range published {
 		value := "NULL"
-		if s.values[0] != nil {
-			value = postgres.Literal(*s.values[0])
+		if s.Values[0] != nil {
+			value = postgres.Literal(*s.Values[0])
 		}
-		m.marks = append(m.marks, postgres.Ident(s.column)+" = "+value)
+		m.marks = append(m.marks, postgres.Ident(s.Name)+" = "+value)
 	}
 	id, event, created := v.Column(o.Columns.ID), v.Column(o.Columns.EventID), v.Column(o.Columns.CreatedAt)
 	integerID := slices.Contains([]uint32{pgtype.Int2OID, pgtype.Int4OID, pgtype.Int8OID}, id.TypeOID)
@@ -208,14 +199,11 @@ type columnType struct {
 
 func (o *Outbox) readTypes(ctx context.Context, conn *pgx.Conn, table uint32) (map[string]columnType, error) {
 	types := make(map[string]columnType)
-	rows, err := conn.Query(ctx, "/* walrelay:types */ SELECT attname::text, format_type(atttypid, atttypmod), attnotnull "+
+	rows := postgres.Prepared(ctx, conn, "/* walrelay:types */ SELECT attname::text, format_type(atttypid, atttypmod), attnotnull "+
 		"FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped", table)
-	if err == nil {
-		var name string
-		var t columnType
-		_, err = pgx.ForEachRow(rows, []any{&name, &t.name, &t.notNull}, func() error { types[name] = t; return nil })
-	}
-	if err != nil {
+	var name string
+	var t columnType
+	if err := rows.ForEach([]any{&name, &t.name, &t.notNull}, func() error { types[name] = t; return nil }); err != nil {
 		return nil, fmt.Errorf("read the types of the table's columns: %w", err)
 	}
 	return types, nil
@@ -223,7 +211,8 @@ func (o *Outbox) readTypes(ctx context.Context, conn *pgx.Conn, table uint32) (m
 
 // readStates validates the status values and has PostgreSQL convert each to the text format of its
 // column's type, so that the decoder can compare it with streamed values byte for byte.
-func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, v *Info, published []columnValues, types map[string]columnType) (problems []error, err error) {
+func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, v *Info, published []rowstatus.Column,
+	types map[string]columnType) (problems []error, err error) {
 	var failed error
 	canonical := func(variable, column string, value *string) ([]byte, bool) {
 		t, exists := types[column]
@@ -257,19 +246,19 @@ func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, v *Info, publis
 		after[o.Columns.PublishedAt] = []byte("a time")
 	}
 	for _, s := range published {
-		after[s.column], _ = canonical("OUTBOX_PUBLISHED", s.column, s.values[0])
+		after[s.Name], _ = canonical("OUTBOX_PUBLISHED", s.Name, s.Values[0])
 	}
 	endsPending := len(v.Model.pending) == 0 && v.HasPublishedAt
 	for _, s := range v.Model.pending {
-		c := decoder.Condition{Column: s.column}
-		written, changes := after[s.column]
-		for _, value := range s.values {
-			text, _ := canonical("OUTBOX_PENDING", s.column, value)
+		c := decoder.Condition{Column: s.Name}
+		written, changes := after[s.Name]
+		for _, value := range s.Values {
+			text, _ := canonical("OUTBOX_PENDING", s.Name, value)
 			c.Values = append(c.Values, text)
 			changes = changes && ((text == nil) != (written == nil) || string(text) != string(written))
 		}
 		endsPending = endsPending || changes
-		if _, exists := types[s.column]; exists { // avoids reporting a missing column twice
+		if _, exists := types[s.Name]; exists { // avoids reporting a missing column twice
 			v.Model.DecoderOptions.Open = append(v.Model.DecoderOptions.Open, c)
 		}
 	}

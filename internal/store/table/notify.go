@@ -23,8 +23,6 @@ func Channel(table uint32) string { return fmt.Sprintf("walrelay_%d", table) }
 
 // ListenForRequests subscribes the connection to notifications of operator requests.
 func ListenForRequests(ctx context.Context, conn *pgx.Conn, table uint32) error {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	if err := postgres.Query(ctx, conn, "/* walrelay:heed */ LISTEN "+pgx.Identifier{Channel(table) + requestSuffix}.Sanitize()).Err(); err != nil {
 		return fmt.Errorf("listen for requests: %w", err)
 	}
@@ -42,9 +40,7 @@ func (o *Outbox) NotifyRequest(ctx context.Context, tx pgx.Tx) error {
 
 // HasRelayTrigger reports whether the table has an enabled walrelay_notify trigger.
 func HasRelayTrigger(ctx context.Context, conn *pgx.Conn, table uint32) (enabled bool, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	err = conn.QueryRow(ctx, `/* walrelay:trigger */
+	err = postgres.Prepared(ctx, conn, `/* walrelay:trigger */
 SELECT EXISTS (SELECT 1 FROM pg_trigger t WHERE t.tgrelid = $1 AND NOT t.tgisinternal AND t.tgname = 'walrelay_notify' AND t.tgenabled IN ('O', 'A'))`,
 		table).Scan(&enabled)
 	if err != nil {

@@ -60,13 +60,8 @@ func NewOutbox(database string, cfg outbox.Config, after checkpoint.AfterPublish
 // ReloadCredentialsFrom sets the file that contains DATABASE_URL; see postgres.ReloadCredentials.
 func (o *Outbox) ReloadCredentialsFrom(path string) { postgres.ReloadCredentials(o.Database, path) }
 
-// DatabaseName returns the name of the database in DATABASE_URL.
-func (o *Outbox) DatabaseName() string {
-	if o.Database.Database != "" {
-		return o.Database.Database
-	}
-	return o.Database.User // PostgreSQL's default
-}
+// DatabaseName returns the name of the database in DATABASE_URL, which defaults to that of the user.
+func (o *Outbox) DatabaseName() string { return cmp.Or(o.Database.Database, o.Database.User) }
 
 // StateTableName is the relay's state table, in the schema of the outbox.
 const StateTableName = "walrelay_state"

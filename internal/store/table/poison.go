@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
@@ -44,7 +43,7 @@ func (o *Outbox) CheckDiscarded(ctx context.Context, row checkpoint.Row, why err
 	err = conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:given-up */ SELECT (%s) IS NOT TRUE FROM %s WHERE %s", v.Model.PendingSQL(""), o.Table.SQL(), match),
 		id, secondary).Scan(&marked)
 	switch {
-	case errors.Is(err, pgx.ErrNoRows), isUnreadable(err):
+	case errors.Is(err, pgx.ErrNoRows), postgres.HasCode(err, "42703", "42501"): // keep requires neither the columns nor SELECT
 		return false, Discard{}, nil
 	case err != nil:
 		return false, Discard{}, fmt.Errorf("look for the row of event %s: %w", row.Event(), err)
@@ -110,10 +109,4 @@ func literalID(id string) string {
 		return id
 	}
 	return postgres.Literal(id)
-}
-
-// isUnreadable reports a missing column or SELECT privilege. RELAY_AFTER_PUBLISH=keep allows both.
-func isUnreadable(err error) bool {
-	pg, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && (pg.Code == "42703" || pg.Code == "42501")
 }

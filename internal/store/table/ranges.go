@@ -42,11 +42,9 @@ func (o *Outbox) NextRange(ctx context.Context, conn *pgx.Conn, after string, ro
 
 // FirstIDs returns the ids of the first rows that match an SQL condition, in polling order.
 func (o *Outbox) FirstIDs(ctx context.Context, conn *pgx.Conn, v Info, where string, limit int) ([]string, error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	rows, _ := conn.Query(ctx, fmt.Sprintf("/* walrelay:open-rows */ SELECT l.%s::text FROM %s l WHERE %s ORDER BY %s LIMIT $1",
+	rows := postgres.Prepared(ctx, conn, fmt.Sprintf("/* walrelay:open-rows */ SELECT l.%s::text FROM %s l WHERE %s ORDER BY %s LIMIT $1",
 		postgres.Ident(o.Columns.ID), o.Table.SQL(), where, strings.Join(v.Model.Order, ", ")), pgx.QueryExecModeExec, limit)
-	return pgx.CollectRows(rows, pgx.RowTo[string]) // also reports the error of Query
+	return postgres.Collect(rows, pgx.RowTo[string])
 }
 
 // StillPending returns those of the ids whose rows are pending, in polling order.
@@ -54,10 +52,8 @@ func (o *Outbox) StillPending(ctx context.Context, conn *pgx.Conn, v Info, ids [
 	if len(ids) == 0 {
 		return nil, nil
 	}
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	rows, _ := conn.Query(ctx,
+	rows := postgres.Prepared(ctx, conn,
 		fmt.Sprintf("/* walrelay:suspects */ SELECT l.%[1]s::text FROM %[2]s l WHERE l.%[1]s = ANY($1::text[]::%[5]s) AND %[3]s ORDER BY %[4]s",
 			postgres.Ident(o.Columns.ID), o.Table.SQL(), o.PendingSQL(v), strings.Join(v.Model.Order, ", "), v.Model.IDArrayType()), ids)
-	return pgx.CollectRows(rows, pgx.RowTo[string])
+	return postgres.Collect(rows, pgx.RowTo[string])
 }

@@ -11,10 +11,8 @@ import (
 
 // CheckSnapshot verifies that the role can read every row. Streaming alone does not require that.
 func (o *Outbox) CheckSnapshot(ctx context.Context, conn *pgx.Conn, v Info) error {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	var readable, filtered bool
-	err := conn.QueryRow(ctx, "/* walrelay:snapshot-check */ SELECT has_table_privilege($1::oid, 'SELECT'), row_security_active($1::oid)",
+	err := postgres.Prepared(ctx, conn, "/* walrelay:snapshot-check */ SELECT has_table_privilege($1::oid, 'SELECT'), row_security_active($1::oid)",
 		v.TableOID).Scan(&readable, &filtered)
 	switch {
 	case err != nil:

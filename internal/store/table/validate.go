@@ -103,16 +103,15 @@ func (o *Outbox) markRemedy(ctx context.Context, conn *pgx.Conn, v Info) string 
 // TimestampColumns returns the unmapped, nullable timestamp columns without a default. Another
 // publisher may use one of them to mark rows.
 func (o *Outbox) TimestampColumns(ctx context.Context, conn *pgx.Conn, v Info) ([]string, error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	rows, err := conn.Query(ctx, `/* walrelay:times */
+	rows := postgres.Prepared(ctx, conn, `/* walrelay:times */
 SELECT attname::text FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped AND NOT attnotnull AND NOT atthasdef
   AND atttypid IN ('timestamptz'::regtype, 'timestamp'::regtype) AND attname NOT IN ($2, $3) ORDER BY attnum`,
 		v.TableOID, o.Columns.CreatedAt, o.Columns.PublishedAt)
+	names, err := postgres.Collect(rows, pgx.RowTo[string])
 	if err != nil {
 		return nil, fmt.Errorf("read the table's columns: %w", err)
 	}
-	return pgx.CollectRows(rows, pgx.RowTo[string])
+	return names, nil
 }
 
 // privileges holds the relay role's privileges on the table.
