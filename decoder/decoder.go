@@ -13,7 +13,6 @@ package decoder
 import (
 	"bytes"
 	"encoding/binary"
-	"slices"
 	"time"
 
 	"github.com/jackc/pglogrepl"
@@ -81,10 +80,10 @@ type Decoder struct {
 type relation struct {
 	definitions *outbox.Definitions
 
-	id       uint32  // 0 before the first Relation message
-	slots    []int16 // index in Decoder.row of each column, or -1 if it is unused
-	width    int     // length of Decoder.row
-	columns  []byte  // copy of the message's column list
+	id       uint32   // 0 before the first Relation message
+	slots    []int16  // index in Decoder.row of each column, or -1 if it is unused
+	width    int      // length of Decoder.row
+	columns  []Column // as published; a domain has its own OID
 	mapped   [colCount]columnRef
 	extra    []columnRef // the additional columns that the router reads (More.Columns)
 	pending  []columnRef // the columns that determine whether a row is pending (More.Open)
@@ -123,7 +122,7 @@ func (d *Decoder) In(zone *time.Location) { d.zone = zone }
 // *ShapeError, unless that column is published_at.
 func (d *Decoder) Expect(columns []Column) {
 	for mapping := range colPublishedAt {
-		d.expected[mapping] = slices.ContainsFunc(columns, func(c Column) bool { return c.Name == d.columns[mapping] })
+		d.expected[mapping] = indexOf(columns, d.columns[mapping]) >= 0
 	}
 }
 

@@ -15,14 +15,10 @@ func (d *Decoder) Outdated() bool { return d.relation.outdated }
 // adapt maps the columns of a Relation message that predates a schema change. It follows renames
 // and ignores missing optional columns. Any other mismatch is stored in rowShapeErr, which fails
 // each row instead of the stream.
-func (d *Decoder) adapt(id uint32, count int, body reader) relation {
-	columns := make([]Column, count)
-	for i := range columns {
-		name, oid := body.column()
-		columns[i] = Column{string(name), oid}
-	}
+func (d *Decoder) adapt(id uint32, published []Column) relation {
+	columns := slices.Clone(published)
 	unmatched := d.applyRenames(columns)
-	rel := d.describe(id, count, describeColumns(columns))
+	rel := d.describe(id, columns)
 	rel.outdated, rel.shapeErr = true, nil
 	for _, problem := range rel.problems {
 		// A missing optional column is read as NULL, unless some old column has no current
@@ -47,18 +43,15 @@ func (d *Decoder) adapt(id uint32, count int, body reader) relation {
 // counterpart. A rename is recognized by position and type, but only if all columns with unchanged
 // names are still in the same positions.
 func (d *Decoder) applyRenames(columns []Column) (unmatched bool) {
-	index := func(in []Column, name string) int {
-		return slices.IndexFunc(in, func(c Column) bool { return c.Name == name })
-	}
 	aligned := len(columns) <= len(d.current)
 	for i, c := range columns {
-		if at := index(d.current, c.Name); at >= 0 && at != i {
+		if at := indexOf(d.current, c.Name); at >= 0 && at != i {
 			aligned = false
 		}
 	}
 	for i, c := range columns {
 		switch {
-		case index(d.current, c.Name) >= 0:
+		case indexOf(d.current, c.Name) >= 0:
 		case aligned && d.baseOID(c.TypeOID) == d.current[i].TypeOID:
 			columns[i].Name = d.current[i].Name
 		default:
@@ -71,12 +64,5 @@ func (d *Decoder) applyRenames(columns []Column) (unmatched bool) {
 // HasNewColumns reports whether the last Relation message of the outbox has a column that was not
 // passed to AcceptOutdated.
 func (d *Decoder) HasNewColumns() bool {
-	columns := reader{msg: d.relation.columns}
-	for range d.relation.slots {
-		name, _ := columns.column()
-		if !slices.ContainsFunc(d.current, func(c Column) bool { return c.Name == string(name) }) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(d.relation.columns, func(c Column) bool { return indexOf(d.current, c.Name) < 0 })
 }

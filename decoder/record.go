@@ -20,13 +20,12 @@ func (d *Decoder) record(embedded typeSet) []byte {
 	if !d.insert || len(d.tuple) == 0 {
 		return nil
 	}
-	dst := make([]byte, 0, len(d.tuple)+len(d.relation.columns))
+	dst := make([]byte, 0, len(d.tuple)+24*len(d.relation.columns)) // a guess at the names and punctuation
 	rest := d.tuple
-	columns := reader{msg: d.relation.columns}
 	for i, slot := range d.relation.slots {
-		name, oid := columns.column()
+		column := d.relation.columns[i]
 		dst = append(dst, "{,"[min(i, 1)])
-		dst = append(appendJSONString(dst, name), ':')
+		dst = append(appendJSONString(dst, []byte(column.Name)), ':')
 		form := rest[0]
 		rest = rest[1:]
 		if form == formNull {
@@ -39,7 +38,7 @@ func (d *Decoder) record(embedded typeSet) []byte {
 		n := binary.BigEndian.Uint32(rest)
 		text := rest[4 : 4+n]
 		rest = rest[4+n:]
-		switch typ := d.typeOf(oid); {
+		switch typ := d.typeOf(column.TypeOID); {
 		case embedded.has(typ):
 			dst = append(dst, text...)
 			continue

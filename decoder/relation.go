@@ -1,10 +1,10 @@
 package decoder
 
 import (
-	"bytes"
+	"cmp"
 	"fmt"
+	"slices"
 	"strings"
-	"unsafe"
 
 	"walrelay/outbox"
 )
@@ -16,7 +16,7 @@ func (d *Decoder) decodeRelation(r *reader) error {
 	id := r.uint32("relation id")
 	schema, name := r.string("schema"), r.string("name")
 	r.byte("replica identity")
-	columns := int(r.uint16("number of columns"))
+	count := int(r.uint16("number of columns"))
 	if !r.ok() {
 		return r.err(KindRelation)
 	}
@@ -24,9 +24,12 @@ func (d *Decoder) decodeRelation(r *reader) error {
 		return malformed(KindRelation, 1, "relation id is 0")
 	}
 	ours := string(schema) == d.table.Schema && string(name) == d.table.Name || d.hasFormerName(id)
-	body := *r
-	for range columns {
-		r.column()
+	var columns []Column
+	for ; count > 0 && r.ok(); count-- {
+		name, oid := r.column()
+		if ours {
+			columns = append(columns, Column{string(name), oid})
+		}
 	}
 	r.end()
 	if !r.ok() {
@@ -47,9 +50,9 @@ func (d *Decoder) decodeRelation(r *reader) error {
 	}
 	delete(d.others, id)
 	d.other = 0
-	d.relation = d.describe(id, columns, body)
+	d.relation = d.describe(id, columns)
 	if d.relation.shapeErr != nil && d.current != nil {
-		d.relation = d.adapt(id, columns, body)
+		d.relation = d.adapt(id, columns)
 	}
 	d.row = make([]field, d.relation.width)
 	if d.relation.shapeErr != nil {
@@ -67,18 +70,11 @@ func (r *reader) column() (name []byte, oid uint32) {
 	return name, oid
 }
 
-// describe resolves the column mapping. body is a validated message, positioned at its first
-// column.
-func (d *Decoder) describe(id uint32, count int, body reader) relation {
-	rel := relation{id: id, slots: make([]int16, count), columns: bytes.Clone(body.msg[body.off:])}
-	own, columns := reader{msg: rel.columns}, make([]Column, count)
-	for i := range columns {
-		rel.slots[i] = -1
-		name, oid := own.column()
-		columns[i] = Column{unsafe.String(unsafe.SliceData(name), len(name)), oid} // safe: name aliases rel.columns, which never changes
-	}
+// describe resolves the column mapping.
+func (d *Decoder) describe(id uint32, columns []Column) relation {
+	rel := relation{id: id, slots: slices.Repeat([]int16{-1}, len(columns)), columns: columns}
 	find := func(name string) columnRef {
-		i, path := locate(columns, name)
+		i, path := Locate(columns, name)
 		if i < 0 {
 			return columnRef{name: name, slot: -1}
 		}
@@ -89,9 +85,9 @@ func (d *Decoder) describe(id uint32, count int, body reader) relation {
 		return columnRef{name, rel.slots[i], d.typeOf(columns[i].TypeOID), d.baseOID(columns[i].TypeOID), path}
 	}
 	problem := func(name string, at columnRef, need requirement) {
-		found := listColumns(body, count)
+		found := listColumns(columns)
 		if at.slot >= 0 {
-			i, _ := locate(columns, name)
+			i, _ := Locate(columns, name)
 			found = d.typeName(columns[i].TypeOID)
 		}
 		rel.problems = append(rel.problems, &ShapeError{Table: d.table, Column: name, Variable: need.variable,
@@ -145,21 +141,16 @@ func (d *Decoder) describe(id uint32, count int, body reader) relation {
 }
 
 // listColumns lists the first column names for an error message.
-func listColumns(body reader, columns int) string {
+func listColumns(columns []Column) string {
 	const most = 20
 	var list []string
-	for i := range columns {
-		if i == most {
-			list = append(list, fmt.Sprintf("and %d more", columns-most))
-			break
-		}
-		name, _ := body.column()
-		list = append(list, string(name))
+	for _, c := range columns[:min(len(columns), most)] {
+		list = append(list, c.Name)
 	}
-	if len(list) == 0 {
-		return "no column"
+	if len(columns) > most {
+		list = append(list, fmt.Sprintf("and %d more", len(columns)-most))
 	}
-	return strings.Join(list, ", ")
+	return cmp.Or(strings.Join(list, ", "), "no column")
 }
 
 // Limits of the type cache. Type messages directly precede their Relation, at most one per column,
@@ -224,33 +215,27 @@ type columnRef struct {
 const None = "-"
 
 // Locate returns the index of the column that a setting refers to, or -1, and any JSON path in it.
-func Locate(columns []Column, name string) (at int, path []string) { return locate(columns, name) }
-
-// locate prefers an exact column name. Otherwise the longest prefix before a dot that is a column
+// It prefers an exact column name. Otherwise the longest prefix before a dot that is a column
 // name is the column, and the rest is a JSON path.
-func locate(columns []Column, name string) (at int, path []string) {
-	find := func(name string) int {
-		for i, c := range columns {
-			if c.Name == name {
-				return i
-			}
-		}
-		return -1
-	}
+func Locate(columns []Column, name string) (at int, path []string) {
 	if name == None || name == "" {
 		return -1, nil
 	}
-	at = find(name)
+	at = indexOf(columns, name)
 	if at >= 0 {
 		return at, nil
 	}
 	for i := len(name) - 1; i > 0; i-- {
 		if name[i] == '.' {
-			at = find(name[:i])
+			at = indexOf(columns, name[:i])
 			if at >= 0 {
 				return at, strings.Split(name[i+1:], ".")
 			}
 		}
 	}
 	return -1, nil
+}
+
+func indexOf(columns []Column, name string) int {
+	return slices.IndexFunc(columns, func(c Column) bool { return c.Name == name })
 }

@@ -21,14 +21,14 @@ func NewRows(table outbox.Table, cols outbox.Columns, columns []Column, more Mor
 	// Omit more.Open, the conditions for a pending row: the query's WHERE clause applies them.
 	d.Read(More{Columns: more.Columns, ID: more.ID, Witness: more.Witness, Definitions: more.Definitions})
 	d.columns[colPublishedAt], d.queried = None, true
-	all := d.describe(1, len(columns), describeColumns(columns))
+	all := d.describe(1, columns)
 	var needed []Column
 	for i, slot := range all.slots {
 		if slot >= 0 {
 			needed = append(needed, columns[i])
 		}
 	}
-	d.relation = d.describe(1, len(needed), describeColumns(needed))
+	d.relation = d.describe(1, needed)
 	d.row = make([]field, d.relation.width)
 	if d.relation.shapeErr != nil {
 		return nil, d.relation.shapeErr

@@ -1,10 +1,6 @@
 package decoder
 
-import (
-	"encoding/binary"
-
-	"walrelay/outbox"
-)
+import "walrelay/outbox"
 
 // Column is a table column from the catalog. For a domain, TypeOID is the base type.
 type Column struct {
@@ -17,17 +13,5 @@ type Column struct {
 func CheckShape(table outbox.Table, cols outbox.Columns, columns []Column, more More) []error {
 	d := New(table, cols, 0)
 	d.Read(more)
-	return d.describe(1, len(columns), describeColumns(columns)).problems
-}
-
-// describeColumns encodes columns as in a Relation message.
-func describeColumns(columns []Column) reader {
-	var body []byte
-	for _, c := range columns {
-		body = append(body, 0)
-		body = append(append(body, c.Name...), 0)
-		body = binary.BigEndian.AppendUint32(body, c.TypeOID)
-		body = append(body, 0xff, 0xff, 0xff, 0xff)
-	}
-	return reader{msg: body}
+	return d.describe(1, columns).problems
 }

@@ -7,6 +7,7 @@ import (
 	"math"
 	"strconv"
 	"time"
+	"unsafe"
 
 	"walrelay/internal/format/textscan"
 	"walrelay/outbox"
@@ -278,37 +279,13 @@ func binaryInteger(b []byte, t pgType) (int64, error) {
 	return 0, errWidth
 }
 
-// parseInteger is strconv.ParseInt without the conversion to a string.
+// parseInteger reads PostgreSQL's text format, which has no plus sign, without allocating.
 func parseInteger(text []byte) (int64, error) {
-	digits := text
-	negative := len(text) > 0 && text[0] == '-'
-	if negative {
-		digits = text[1:]
-	}
-	if len(digits) == 0 {
+	v, err := strconv.ParseInt(unsafe.String(unsafe.SliceData(text), len(text)), 10, 64)
+	if err != nil || text[0] == '+' {
 		return 0, errInteger
 	}
-	limit := uint64(math.MaxInt64)
-	if negative {
-		limit++
-	}
-	var v uint64
-	for _, c := range digits {
-		if c < '0' || c > '9' {
-			return 0, errInteger
-		}
-		if v > limit/10 {
-			return 0, errInteger
-		}
-		v = v*10 + uint64(c-'0')
-		if v > limit {
-			return 0, errInteger
-		}
-	}
-	if negative {
-		return int64(-v), nil
-	}
-	return int64(v), nil
+	return v, nil
 }
 
 // appendHex appends bytes as the text of a bytea.

@@ -1,13 +1,16 @@
 package router
 
+import "bytes"
+
 // appendArray converts a PostgreSQL array such as {a,"b c",NULL} to a bracketed list, encoding each
 // element with add. Nested arrays stay nested.
-func (v value) appendArray(dst []byte, opening, separator string, add func(value, []byte) []byte) []byte {
-	a := array{text: v.text, whole: v, separator: separator, add: add}
-	if at := a.skipBounds(); at < 0 {
+func (v value) appendArray(dst []byte, separator string, add func(value, []byte) []byte) []byte {
+	at := bytes.IndexByte(v.text, '{') // after any explicit bounds, such as [2:3]=
+	if at < 0 {
 		return appendQuoted(dst, v.text)
 	}
-	return a.append(dst, opening)
+	a := array{text: v.text, at: at, whole: v, separator: separator, add: add}
+	return a.append(dst)
 }
 
 // array parses the text format of a PostgreSQL array.
@@ -19,19 +22,8 @@ type array struct {
 	add       func(value, []byte) []byte
 }
 
-// skipBounds skips explicit bounds such as [2:3]=. It returns -1 if no array follows.
-func (a *array) skipBounds() int {
-	for a.at < len(a.text) && a.text[a.at] != '{' {
-		a.at++
-	}
-	if a.at == len(a.text) {
-		return -1
-	}
-	return a.at
-}
-
-func (a *array) append(dst []byte, opening string) []byte {
-	dst = append(dst, opening...)
+func (a *array) append(dst []byte) []byte {
+	dst = append(dst, '[')
 	a.at++
 	for first := true; a.at < len(a.text) && a.text[a.at] != '}'; first = false {
 		if a.text[a.at] == ',' {
@@ -41,7 +33,7 @@ func (a *array) append(dst []byte, opening string) []byte {
 			dst = append(dst, a.separator...)
 		}
 		if a.at < len(a.text) && a.text[a.at] == '{' {
-			dst = a.append(dst, opening)
+			dst = a.append(dst)
 			continue
 		}
 		dst = a.add(a.whole.element(a.next()), dst)

@@ -115,18 +115,10 @@ func contentType(ev *outbox.Event) string {
 	}
 	o := textscan.Reader{Text: ev.Payload}
 	o.SkipSpace()
-	if c := o.Next(); (c == '{' || c == '[') && validJSON(ev.Payload) {
+	if c := o.Next(); (c == '{' || c == '[') && textscan.Valid(ev.Payload) {
 		return jsonContent
 	}
 	return textContent
-}
-
-func validJSON(text []byte) bool {
-	o := textscan.Reader{Text: text}
-	o.SkipSpace()
-	valid := o.SkipValue(1)
-	o.SkipSpace()
-	return valid && o.At == len(text)
 }
 
 // dataEncoding returns how structured mode embeds the payload. The JSON event format (section 3.1)
@@ -137,7 +129,7 @@ func dataEncoding(payload []byte, declared, detected string) string {
 	}
 	media, _, _ := strings.Cut(declared, ";")
 	media = strings.ToLower(strings.TrimSpace(media))
-	if (strings.HasSuffix(media, "/json") || strings.HasSuffix(media, "+json")) && validJSON(payload) {
+	if (strings.HasSuffix(media, "/json") || strings.HasSuffix(media, "+json")) && textscan.Valid(payload) {
 		return jsonContent
 	}
 	return textContent

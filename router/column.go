@@ -29,14 +29,9 @@ func (c *columns) require(name, setting string) (int, error) {
 			return 0, fmt.Errorf("%s: %s is not a column reference: use column, or column.field for a value inside JSON", setting, clip(name))
 		}
 	}
-	for i, a := range *c {
-		if a.name == name {
-			(*c)[i].optional = false
-			return i, nil
-		}
-	}
-	*c = append(*c, columnRef{name: name, setting: setting})
-	return len(*c) - 1, nil
+	at := c.addOptional(name, setting)
+	(*c)[at].optional = false
+	return at, nil
 }
 
 // addOptional registers a column that the table need not have, and returns its index.

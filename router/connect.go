@@ -145,7 +145,7 @@ func (v value) appendJSON(dst []byte) []byte {
 		dst = v.appendPlain(dst)
 		return append(dst, '"')
 	case kindArray:
-		return v.appendArray(dst, "[", ",", value.appendJSON)
+		return v.appendArray(dst, ",", value.appendJSON)
 	}
 	return appendQuoted(dst, v.text)
 }

@@ -1,7 +1,9 @@
 package router
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgtype"
@@ -22,18 +24,14 @@ const (
 
 // parseConverter parses a converter name. The first allowed name is the default.
 func parseConverter(setting, s string, allowed ...string) (converter, error) {
-	if s == "" {
-		s = allowed[0]
+	s = cmp.Or(s, allowed[0])
+	if !slices.Contains(allowed, s) {
+		return 0, fmt.Errorf("%s: %s is unknown: use one of %q", setting, clip(s), allowed)
 	}
-	for _, word := range allowed {
-		if s == word {
-			return map[string]converter{
-				"string": stringConverter, "json": jsonConverter, "json-schema": schemaConverter, "json-schema-not-null": requiredConverter,
-				"json-schema-auto": autoConverter, "bytes": bytesConverter, "simple": headerConverter,
-			}[s], nil
-		}
-	}
-	return 0, fmt.Errorf("%s: %s is unknown: use one of %q", setting, clip(s), allowed)
+	return map[string]converter{
+		"string": stringConverter, "json": jsonConverter, "json-schema": schemaConverter, "json-schema-not-null": requiredConverter,
+		"json-schema-auto": autoConverter, "bytes": bytesConverter, "simple": headerConverter,
+	}[s], nil
 }
 
 // withSchema reports whether the converter embeds a schema.
@@ -107,7 +105,7 @@ func (v value) appendText(dst []byte, c converter) []byte {
 	case kind == kindArray && c == headerConverter:
 		return v.appendJSON(dst)
 	case kind == kindArray:
-		return v.appendArray(dst, "[", ", ", func(v value, dst []byte) []byte {
+		return v.appendArray(dst, ", ", func(v value, dst []byte) []byte {
 			if v.text == nil {
 				return append(dst, "null"...)
 			}

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"regexp"
 	"strings"
 	"unicode"
 )
@@ -20,7 +21,7 @@ func kebab(s string) string {
 	runes := []rune(s)
 	separated := false
 	for i, c := range runes {
-		if isSeparator(c) {
+		if strings.ContainsRune(`-_./:\ `, c) {
 			separated = true
 			continue
 		}
@@ -31,14 +32,6 @@ func kebab(s string) string {
 		b.WriteRune(lower(c))
 	}
 	return b.String()
-}
-
-func isSeparator(c rune) bool {
-	switch c {
-	case '-', '_', '.', '/', ':', '\\', ' ':
-		return true
-	}
-	return false
 }
 
 func startsWord(runes []rune, i int) bool {
@@ -61,11 +54,13 @@ func lower(c rune) rune {
 	return l
 }
 
+var versionSuffix = regexp.MustCompile(`\.[vV][0-9]+$`)
+
 // kebabEvent converts an event type to lower kebab case, and strips the normalised aggregate name
 // as a prefix and ".v<number>" as a suffix, unless nothing would remain. The prefix must end at a
 // word boundary: OrderlineAdded of Order keeps it.
 func kebabEvent(aggregate, eventType string) string {
-	rest := kebab(withoutVersion(eventType))
+	rest := kebab(versionSuffix.ReplaceAllString(eventType, ""))
 	if rest == aggregate {
 		rest = ""
 	} else if aggregate != "" {
@@ -75,19 +70,4 @@ func kebabEvent(aggregate, eventType string) string {
 		return kebab(eventType)
 	}
 	return rest
-}
-
-func withoutVersion(eventType string) string {
-	dot := strings.LastIndexByte(eventType, '.')
-	if dot < 0 {
-		return eventType
-	}
-	version := eventType[dot+1:]
-	if len(version) < 2 || version[0] != 'v' && version[0] != 'V' {
-		return eventType
-	}
-	if strings.Trim(version[1:], "0123456789") != "" {
-		return eventType
-	}
-	return eventType[:dot]
 }

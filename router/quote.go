@@ -1,9 +1,11 @@
 package router
 
 import (
+	"bytes"
 	"encoding/base64"
 	"encoding/binary"
 	"math"
+	"slices"
 	"strconv"
 	"unicode/utf16"
 	"unicode/utf8"
@@ -85,14 +87,7 @@ func appendUnit(dst []byte, r rune) []byte {
 
 // appendString re-encodes a quoted JSON string like appendQuoted. It returns scratch for reuse.
 func appendString(dst, scratch, text []byte) (result, used []byte) {
-	plain := true
-	for _, c := range text {
-		if c == '\\' || c >= 0xF0 {
-			plain = false
-			break
-		}
-	}
-	if plain {
+	if !slices.ContainsFunc(text, func(c byte) bool { return c == '\\' || c >= 0xF0 }) {
 		return append(dst, text...), scratch
 	}
 	o := textscan.Reader{Text: text}
@@ -115,44 +110,22 @@ func appendDouble(dst []byte, f float64, bits int) []byte {
 		}
 		return append(dst, "Infinity"...)
 	}
-	size := math.Abs(f)
-	start := len(dst)
-	if size != 0 && (size < 1e-3 || size >= 1e7) {
-		dst = strconv.AppendFloat(dst, f, 'e', -1, bits) // 1.5e+07
-		return javaExponent(dst, start)
-	}
-	dst = strconv.AppendFloat(dst, f, 'f', -1, bits)
-	for _, c := range dst[start:] {
-		if c == '.' {
-			return dst
-		}
-	}
-	return append(dst, ".0"...)
-}
-
-// javaExponent rewrites dst[start:] from the form 1e+07 to 1.0E7.
-func javaExponent(dst []byte, start int) []byte {
 	var scratch [32]byte
-	text := append(scratch[:0], dst[start:]...)
-	dst = dst[:start]
-	point, rest := false, 0
-	for i, c := range text {
-		if c == 'e' {
-			rest = i + 1
-			break
-		}
-		point = point || c == '.'
-		dst = append(dst, c)
+	format := byte('f')
+	if size := math.Abs(f); size != 0 && (size < 1e-3 || size >= 1e7) {
+		format = 'e'
 	}
-	if !point {
+	digits, exponent, scientific := bytes.Cut(strconv.AppendFloat(scratch[:0], f, format, -1, bits), []byte("e")) // 1.5e+07
+	dst = append(dst, digits...)
+	if !slices.Contains(digits, '.') {
 		dst = append(dst, ".0"...)
 	}
+	if !scientific {
+		return dst
+	}
 	dst = append(dst, 'E')
-	if text[rest] == '-' {
+	if exponent[0] == '-' {
 		dst = append(dst, '-')
 	}
-	for rest++; rest < len(text)-1 && text[rest] == '0'; rest++ {
-		continue
-	}
-	return append(dst, text[rest:]...)
+	return append(dst, bytes.TrimLeft(exponent[1:], "0")...)
 }

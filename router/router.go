@@ -7,6 +7,7 @@
 package router
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"regexp"
@@ -71,10 +72,7 @@ func New(cfg Config, database string) (*Router, error) {
 	if err != nil {
 		return nil, err
 	}
-	service := cfg.Service
-	if service == "" {
-		service = kebab(database)
-	}
+	service := cmp.Or(cfg.Service, kebab(database))
 	if err := tmpl.setService(service); err != nil {
 		if cfg.Service == "" {
 			err = fmt.Errorf("ROUTER_SERVICE is empty, and the name of database %q cannot be used instead: %w", database, err)
@@ -218,20 +216,15 @@ func (r *Router) topic(ev *outbox.Event) (string, error) {
 func (r *Router) resolveTopic(ev *outbox.Event) (string, error) {
 	aggregate := kebab(string(ev.AggregateType))
 	event := kebabEvent(aggregate, string(ev.EventType))
+	keys := []mapKey{{aggregate, event}, {aggregate, ""}}
 	if ev.AggregateType == nil {
 		whole, _ := parseMapKey(string(ev.EventType)) // parse the event type as aggregate.event
-		if topic, ok := r.byEvent[whole]; ok {
+		keys = append([]mapKey{whole, {event, ""}}, keys...)
+	}
+	for _, key := range keys {
+		if topic, ok := r.byEvent[key]; ok {
 			return topic, nil
 		}
-		if topic, ok := r.byEvent[mapKey{event, ""}]; ok {
-			return topic, nil
-		}
-	}
-	if topic, ok := r.byEvent[mapKey{aggregate, event}]; ok {
-		return topic, nil
-	}
-	if topic, ok := r.byEvent[mapKey{aggregate, ""}]; ok {
-		return topic, nil
 	}
 	if r.regex != nil {
 		return r.renderMatch(ev, aggregate, event)

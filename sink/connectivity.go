@@ -221,8 +221,5 @@ func (r *connectivity) downLocked(err error, broker string) {
 
 // reportFatal makes Run return an error.
 func (r *connectivity) reportFatal(err error, hint string) {
-	select {
-	case r.fatal <- fmt.Errorf("kafka denied access: %w: %s", err, hint):
-	default:
-	}
+	offer(r.fatal, fmt.Errorf("kafka denied access: %w: %s", err, hint))
 }

@@ -1,6 +1,10 @@
 package sink
 
-import "github.com/twmb/franz-go/pkg/kmsg"
+import (
+	"cmp"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
 
 // CheckpointTopic stores the checkpoints of relays with RELAY_DELIVERY=exactly-once.
 const CheckpointTopic = checkpointTopic
@@ -15,9 +19,5 @@ func (c *Config) NewTopic(name string) kmsg.CreateTopicsRequestTopic { return c.
 // Explain diagnoses a failed first connection. hint is the suggested fix, or empty for a plain
 // network error. wasRefused reports an authentication or certificate failure.
 func (c *Config) Explain(err error) (hint string, wasRefused bool) {
-	hint = c.authHint(err)
-	if hint == "" {
-		hint = c.protocolHint(err)
-	}
-	return hint, isAuthFailure(err)
+	return cmp.Or(c.authHint(err), c.protocolHint(err)), isAuthFailure(err)
 }

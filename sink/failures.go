@@ -120,13 +120,8 @@ func (r *failureStats) parseDebugLog(msg string, keyvals []any) {
 	if msg != "produced" {
 		return
 	}
-	i := slices.Index(keyvals, any("to"))
-	if i < 0 || i+1 == len(keyvals) {
-		return
-	}
-	line, _ := keyvals[i+1].(string)
 	topic := ""
-	for _, found := range produceLogPattern.FindAllStringSubmatch(line, -1) {
+	for _, found := range produceLogPattern.FindAllStringSubmatch(logValue[string](keyvals, "to"), -1) {
 		if found[1] != "" {
 			topic = found[1]
 			continue

@@ -126,12 +126,7 @@ func (ts *topics) retryDenied(t *topic, r *topicFailure) {
 }
 
 func allHaveLeaders(topic *kmsg.MetadataResponseTopic) bool {
-	for i := range topic.Partitions {
-		if topic.Partitions[i].Leader < 0 || topic.Partitions[i].ErrorCode != 0 {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(topic.Partitions, func(p kmsg.MetadataResponseTopicPartition) bool { return p.Leader < 0 || p.ErrorCode != 0 })
 }
 
 func (ts *topics) deniedHint(refused error) string {

@@ -72,7 +72,7 @@ func newMetrics(reg prometheus.Registerer, p *Producer) *metrics {
 		Name: "walrelay_sink_throttled_seconds_total", Help: "Time for which at least one broker delayed the relay to enforce a quota."}, p.throttle.seconds))
 	for s := range numTopicStates {
 		gauge("walrelay_sink_topics", "Topics by state: open (writable), pending (being looked up) or unwritable (missing or denied for too long).",
-			prometheus.Labels{"state": s.String()}, func() float64 { return float64(p.topics.count(s)) })
+			prometheus.Labels{"state": s.String()}, func() float64 { return float64(p.topics.count(func(t *topic) bool { return t.state() == s })) })
 	}
 	for r := range numRisks {
 		gauge("walrelay_sink_topics_at_risk", "Topics with a risky configuration: "+

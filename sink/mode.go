@@ -82,12 +82,7 @@ func (ts *transactions) promise(e *Entry) func(*kgo.Record, error) {
 	return func(_ *kgo.Record, err error) { e.onProducedInTransaction(ts, err) }
 }
 
-func (ts *transactions) restartStalled() {
-	select {
-	case ts.errs <- errStalled:
-	default:
-	}
-}
+func (ts *transactions) restartStalled() { offer(ts.errs, errStalled) }
 
 // replaceClient makes all records fail until Resume, which creates the new client while the relay
 // holds the advisory lock. Without that lock, a new transactional client could fence the leader.

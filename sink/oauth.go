@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -168,10 +169,8 @@ func (e *tokenEndpoint) fetchLocked(ctx context.Context) (*oauth2.Token, error) 
 var errorCodes = []string{"invalid_request", "invalid_client", "invalid_grant", "unauthorized_client", "unsupported_grant_type", "invalid_scope"}
 
 func errorCode(code string) string {
-	for _, known := range errorCodes {
-		if code == known {
-			return "(" + code + ")"
-		}
+	if slices.Contains(errorCodes, code) {
+		return "(" + code + ")"
 	}
 	return "(no standard OAuth error code)"
 }

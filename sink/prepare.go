@@ -51,11 +51,7 @@ func (e *Entry) serialize(s *schema) error {
 	case s.encoder != nil:
 		return e.encode(s)
 	}
-	text := textscan.Reader{Text: e.payload}
-	text.SkipSpace()
-	valid := text.SkipValue(1)
-	text.SkipSpace()
-	if !valid || text.At < len(e.payload) {
+	if !textscan.Valid(e.payload) {
 		return &RowError{e.Record.Topic, NoSchema,
 			errors.New("the value is neither JSON nor in the Confluent wire format: correct the payload, or unset ROUTER_SCHEMA_REGISTRY_URL")}
 	}

@@ -333,9 +333,12 @@ func (p *Producer) Close(ctx context.Context) {
 }
 
 // notify signals a channel of capacity 1 without blocking.
-func notify(c chan<- struct{}) {
+func notify(c chan<- struct{}) { offer(c, struct{}{}) }
+
+// offer sends v unless the channel is full.
+func offer[T any](c chan<- T, v T) {
 	select {
-	case c <- struct{}{}:
+	case c <- v:
 	default:
 	}
 }

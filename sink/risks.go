@@ -87,11 +87,5 @@ func (t *topic) warnIfExpired(at, now time.Time, log *slog.Logger) {
 
 // countRisk returns the number of topics that have the risk.
 func (ts *topics) countRisk(r risk) int {
-	n := 0
-	for _, t := range ts.all() {
-		if t.risks[r].Load() {
-			n++
-		}
-	}
-	return n
+	return ts.count(func(t *topic) bool { return t.risks[r].Load() })
 }

@@ -59,11 +59,7 @@ func (c TLSConfig) Validate() []error {
 	if len(errs) > 0 || !c.Enabled {
 		return errs
 	}
-	content, err := c.read()
-	if err == nil {
-		_, err = c.build(content, time.Now())
-	}
-	if err != nil {
+	if _, err := newCertificates(c, nil); err != nil {
 		errs = append(errs, err)
 	}
 	return errs

@@ -189,10 +189,10 @@ func (ts *topics) all() []*topic {
 	return slices.Collect(maps.Values(ts.mu.byName))
 }
 
-func (ts *topics) count(s topicState) int {
+func (ts *topics) count(matches func(*topic) bool) int {
 	n := 0
 	for _, t := range ts.all() {
-		if t.state() == s {
+		if matches(t) {
 			n++
 		}
 	}

@@ -308,10 +308,7 @@ func (ts *transactions) beginTransaction(client *kgo.Client) error {
 // drop the promises of records that it receives while it is failing its buffers.
 func (ts *transactions) onResult(err error) {
 	if err != nil {
-		select {
-		case ts.errs <- err:
-		default:
-		}
+		offer(ts.errs, err)
 	}
 	if ts.inFlight.Add(-1) == 0 {
 		notify(ts.drained)

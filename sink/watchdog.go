@@ -96,12 +96,7 @@ func (p *Producer) lookupContext(ctx context.Context) (context.Context, context.
 }
 
 // requestReplace asks topics.run to replace the client without draining it.
-func (p *Producer) requestReplace(reason string) {
-	select {
-	case p.forceReplace <- reason:
-	default:
-	}
-}
+func (p *Producer) requestReplace(reason string) { offer(p.forceReplace, reason) }
 
 var errStalled = errors.New("the kafka client is stalled")
 

@@ -3,11 +3,12 @@ package serde
 import (
 	"cmp"
 	"encoding/binary"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"math"
 	"slices"
+
+	"walrelay/outbox"
 )
 
 // NewAvro compiles an Avro schema. references must be in dependency order. If the schema is a
@@ -267,17 +268,9 @@ func avroDecimal(precision, scale, size int) encodeFunc {
 func avroUUID(write func(dst, text []byte, id [16]byte) []byte) encodeFunc {
 	return func(s *state) error {
 		text, _ := s.readString()
-		if len(text) != 36 || text[8] != '-' || text[13] != '-' || text[18] != '-' || text[23] != '-' {
+		id, ok := outbox.ParseEventID(text)
+		if !ok {
 			return expected("a UUID")
-		}
-		var id [16]byte
-		rest := id[:]
-		for _, group := range [...][]byte{text[:8], text[9:13], text[14:18], text[19:23], text[24:]} {
-			n, err := hex.Decode(rest, group)
-			if err != nil {
-				return expected("a UUID")
-			}
-			rest = rest[n:]
 		}
 		s.out = write(s.out, text, id)
 		return nil

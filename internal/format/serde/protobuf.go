@@ -56,13 +56,13 @@ func (c *protoCompiler) message(m protoreflect.MessageDescriptor) encodeFunc {
 	}
 	switch m.FullName() {
 	case "confluent.type.Decimal":
-		return confluentDecimal(c.record(m).encode)
+		return orObject(confluentDecimal, c.record(m))
 	case "google.type.Decimal":
-		return googleDecimal(c.record(m).encode)
+		return orObject(googleDecimal, c.record(m))
 	case "google.type.Date":
-		return protoCivil(dateOnly, c.record(m).encode)
+		return orObject(protoCivil(dateOnly), c.record(m))
 	case "google.type.TimeOfDay":
-		return protoCivil(timeOfDay, c.record(m).encode)
+		return orObject(protoCivil(timeOfDay), c.record(m))
 	}
 	return c.record(m).encode
 }
@@ -230,9 +230,9 @@ var protoIntegers = map[protoreflect.Kind]struct {
 	protoreflect.Sint32Kind:   {protowire.VarintType, int32Type, appendZigzag},
 	protoreflect.Sint64Kind:   {protowire.VarintType, int64Type, appendZigzag},
 	protoreflect.Fixed32Kind:  {protowire.Fixed32Type, uint32Type, appendFixed32},
-	protoreflect.Fixed64Kind:  {protowire.Fixed64Type, uint64Type, appendFixed64},
+	protoreflect.Fixed64Kind:  {protowire.Fixed64Type, uint64Type, protowire.AppendFixed64},
 	protoreflect.Sfixed32Kind: {protowire.Fixed32Type, int32Type, appendFixed32},
-	protoreflect.Sfixed64Kind: {protowire.Fixed64Type, int64Type, appendFixed64},
+	protoreflect.Sfixed64Kind: {protowire.Fixed64Type, int64Type, protowire.AppendFixed64},
 }
 
 // protoEnum accepts a name or a number. Only an open enum can store an undeclared number.
@@ -302,38 +302,36 @@ func protoValue(r *record) encodeFunc {
 	}
 }
 
-// confluentDecimal accepts a number as well as the message's ordinary object form.
-func confluentDecimal(object encodeFunc) encodeFunc {
+// orObject accepts a short form as well as the message's ordinary object form.
+func orObject(short encodeFunc, object *record) encodeFunc {
 	return func(s *state) error {
 		if s.in.Next() == '{' {
-			return object(s)
+			return object.encode(s)
 		}
-		d, ok := s.readDecimal()
-		if !ok {
-			return expected("a decimal number")
-		}
-		s.out = protowire.AppendTag(s.out, 1, protowire.BytesType)
-		start := s.reserveVarint()
-		s.out = d.appendUnscaled(s.out, 1)
-		s.setVarint(start, uint64(len(s.out)-start))
-		s.out = appendVarintField(appendVarintField(s.out, 2, int64(max(1, len(d.digits)))), 3, int64(d.scale))
-		return nil
+		return short(s)
 	}
 }
 
-// googleDecimal accepts a number as well as the message's ordinary object form.
-func googleDecimal(object encodeFunc) encodeFunc {
-	return func(s *state) error {
-		if s.in.Next() == '{' {
-			return object(s)
-		}
-		text, ok := s.readNumber()
-		if !ok {
-			return expected("a decimal number")
-		}
-		s.out = protowire.AppendBytes(protowire.AppendTag(s.out, 1, protowire.BytesType), text)
-		return nil
+func confluentDecimal(s *state) error {
+	d, ok := s.readDecimal()
+	if !ok {
+		return expected("a decimal number")
 	}
+	s.out = protowire.AppendTag(s.out, 1, protowire.BytesType)
+	start := s.reserveVarint()
+	s.out = d.appendUnscaled(s.out, 1)
+	s.setVarint(start, uint64(len(s.out)-start))
+	s.out = appendVarintField(appendVarintField(s.out, 2, int64(max(1, len(d.digits)))), 3, int64(d.scale))
+	return nil
+}
+
+func googleDecimal(s *state) error {
+	text, ok := s.readNumber()
+	if !ok {
+		return expected("a decimal number")
+	}
+	s.out = protowire.AppendBytes(protowire.AppendTag(s.out, 1, protowire.BytesType), text)
+	return nil
 }
 
 // maxDynamicBytes bounds the JSON of a value for viaProtoJSON, which builds a tree many times

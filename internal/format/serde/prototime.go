@@ -20,13 +20,9 @@ func protoTimestamp(s *state) error {
 	return nil
 }
 
-// protoCivil encodes a google.type.Date or TimeOfDay from a date or time, or from the message's
-// ordinary object form.
-func protoCivil(kind timeKind, object encodeFunc) encodeFunc {
+// protoCivil encodes a google.type.Date or TimeOfDay from a date or time.
+func protoCivil(kind timeKind) encodeFunc {
 	return func(s *state) error {
-		if s.in.Next() == '{' {
-			return object(s)
-		}
 		t, err := s.readTime(kind)
 		if err != nil {
 			return err

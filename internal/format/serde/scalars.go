@@ -209,8 +209,6 @@ func appendZigzag(dst []byte, n uint64) []byte { return binary.AppendVarint(dst,
 func appendFixed32(dst []byte, n uint64) []byte {
 	return binary.LittleEndian.AppendUint32(dst, uint32(n))
 }
-func appendFixed64(dst []byte, n uint64) []byte { return binary.LittleEndian.AppendUint64(dst, n) }
-
 func (s *state) readFloat(bits int) (float64, error) {
 	switch {
 	case s.in.Next() != '"':
@@ -247,7 +245,7 @@ func encodeFloat(s *state) error {
 
 func encodeDouble(s *state) error {
 	f, err := s.readFloat(64)
-	s.out = appendFixed64(s.out, math.Float64bits(f))
+	s.out = binary.LittleEndian.AppendUint64(s.out, math.Float64bits(f))
 	return err
 }
 

@@ -2,6 +2,7 @@
 package textscan
 
 import (
+	"encoding/hex"
 	"unicode/utf16"
 	"unicode/utf8"
 )
@@ -231,24 +232,18 @@ func (o *Reader) takeUnicode() (rune, bool) {
 }
 
 func hex4(b []byte) (rune, bool) {
-	if len(b) < 4 {
-		return 0, false
-	}
-	var v rune
-	for _, c := range b[:4] {
-		switch {
-		case '0' <= c && c <= '9':
-			c -= '0'
-		case 'a' <= c && c <= 'f':
-			c -= 'a' - 10
-		case 'A' <= c && c <= 'F':
-			c -= 'A' - 10
-		default:
-			return 0, false
-		}
-		v = v<<4 | rune(c)
-	}
-	return v, true
+	var unit [2]byte
+	n, err := hex.Decode(unit[:], b[:min(len(b), 4)])
+	return rune(unit[0])<<8 | rune(unit[1]), err == nil && n == len(unit)
+}
+
+// Valid reports whether text is one JSON value.
+func Valid(text []byte) bool {
+	o := Reader{Text: text}
+	o.SkipSpace()
+	valid := o.SkipValue(1)
+	o.SkipSpace()
+	return valid && o.At == len(text)
 }
 
 // Member returns the value at a path of field names. A string is unescaped and appended to dst; any
@@ -256,13 +251,9 @@ func hex4(b []byte) (rune, bool) {
 // false if the scanned text is invalid JSON.
 func Member(text []byte, path []string, dst []byte) (value []byte, quoted, ok bool) {
 	o := Reader{Text: text}
-	for _, name := range path {
-		o.SkipSpace()
-		if found, ok := o.find(name, dst); !found {
-			return nil, false, ok
-		}
+	if found, ok := o.findPath(path, dst); !found {
+		return nil, false, ok
 	}
-	o.SkipSpace()
 	if o.TakeLiteral("null") {
 		return nil, false, true
 	}
@@ -279,6 +270,17 @@ func Member(text []byte, path []string, dst []byte) (value []byte, quoted, ok bo
 		return nil, false, false
 	}
 	return text[from:o.At:o.At], false, true
+}
+
+// findPath calls find for each name of a path.
+func (o *Reader) findPath(path []string, buf []byte) (found, ok bool) {
+	o.SkipSpace()
+	for _, name := range path {
+		if found, ok := o.find(name, buf); !found {
+			return false, ok
+		}
+	}
+	return true, true
 }
 
 // find advances from the start of an object to the value of the named field. ok is false for
@@ -314,15 +316,9 @@ func (o *Reader) find(name string, buf []byte) (found, ok bool) {
 // Raw returns the raw text of the value at path, including any quotes, or nil if it is missing.
 func Raw(text []byte, path []string) []byte {
 	o := Reader{Text: text}
-	for _, name := range path {
-		o.SkipSpace()
-		if found, _ := o.find(name, nil); !found {
-			return nil
-		}
-	}
-	o.SkipSpace()
+	found, _ := o.findPath(path, nil)
 	from := o.At
-	if !o.SkipValue(1) {
+	if !found || !o.SkipValue(1) {
 		return nil
 	}
 	return text[from:o.At:o.At]
