@@ -72,26 +72,16 @@ func (d *document) value(level int) (int32, bool) {
 
 func (d *document) elements(parent int32, level int) bool {
 	d.At++
-	last := int32(0)
-	d.SkipSpace()
-	if d.Take(']') {
-		return true
-	}
-	for {
+	for last := int32(0); ; {
+		if more, ok := d.NextItem(last == 0, ']'); !more {
+			return ok
+		}
 		child, ok := d.value(level + 1)
 		if !ok {
 			return false
 		}
 		d.link(parent, last, child)
 		last = child
-		d.SkipSpace()
-		if d.Take(']') {
-			return true
-		}
-		if !d.Take(',') {
-			return false
-		}
-		d.SkipSpace()
 	}
 }
 
@@ -99,22 +89,19 @@ func (d *document) elements(parent int32, level int) bool {
 func (d *document) fields(parent int32, level int) bool {
 	d.At++
 	last, count := int32(0), 0
-	d.SkipSpace()
-	if d.Take('}') {
-		return true
-	}
 	var names map[string]int32
 	for {
+		if more, ok := d.NextItem(count == 0, '}'); !more {
+			return ok
+		}
 		name := span{start: d.At}
 		if d.Next() != '"' || !d.SkipValue(level) {
 			return false
 		}
 		name.end = d.At
-		d.SkipSpace()
-		if !d.Take(':') {
+		if !d.TakeColon() {
 			return false
 		}
-		d.SkipSpace()
 		child, ok := d.value(level + 1)
 		if !ok {
 			return false
@@ -138,14 +125,6 @@ func (d *document) fields(parent int32, level int) bool {
 				names[string(d.of(name))] = child
 			}
 		}
-		d.SkipSpace()
-		if d.Take('}') {
-			return true
-		}
-		if !d.Take(',') {
-			return false
-		}
-		d.SkipSpace()
 	}
 }
 

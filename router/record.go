@@ -203,25 +203,18 @@ func (rec *Record) readHeaders(text []byte) error {
 	if !o.Take('{') {
 		return unroutable(`headers column is not a JSON object: use an object such as {"traceparent": "…"}, or NULL`)
 	}
-	o.SkipSpace()
-	if o.Take('}') {
-		return o.end()
-	}
 	for entries := 1; ; entries++ {
-		if entries > maxHeaders {
+		switch more, ok := o.NextItem(entries == 1, '}'); {
+		case !ok:
+			return o.syntaxError()
+		case !more:
+			return o.end()
+		case entries > maxHeaders:
 			return unroutable("headers column has more than %d entries", maxHeaders)
 		}
 		if err := rec.readEntry(&o); err != nil {
 			return err
 		}
-		o.SkipSpace()
-		if o.Take('}') {
-			return o.end()
-		}
-		if !o.Take(',') {
-			return o.syntaxError()
-		}
-		o.SkipSpace()
 	}
 }
 
@@ -230,15 +223,10 @@ func (rec *Record) readEntry(o *headersParser) error {
 	start := len(rec.buf)
 	var ok bool
 	rec.buf, ok = o.AppendString(rec.buf)
-	if !ok {
+	if !ok || !o.TakeColon() {
 		return o.syntaxError()
 	}
 	key := rec.sinceString(start)
-	o.SkipSpace()
-	if !o.Take(':') {
-		return o.syntaxError()
-	}
-	o.SkipSpace()
 	if o.Next() == '"' {
 		start = len(rec.buf)
 		rec.buf, ok = o.AppendString(rec.buf)

@@ -3,6 +3,7 @@
 package localdev
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -70,7 +71,7 @@ func Find(ctx context.Context, cfg Config, major int) (Binaries, error) {
 			return b, nil
 		}
 	}
-	if cache, err := cacheFolder(cfg); err == nil && major == tooOld().Major {
+	if cache, err := CacheFolder(cfg); err == nil && major == tooOld().Major {
 		if b, err := identify(ctx, filepath.Join(folderOf(cache, tooOld()), "bin")); err == nil {
 			return b, nil
 		}
@@ -121,10 +122,7 @@ func installed(ctx context.Context, bin, path string, folders []string) []Binari
 		}
 	}
 	for _, pattern := range folders {
-		dirs, err := filepath.Glob(pattern)
-		if err != nil {
-			continue // unreachable: the patterns are valid constants
-		}
+		dirs, _ := filepath.Glob(pattern) // the patterns are valid constants
 		for _, dir := range dirs {
 			add(&rest, dir)
 		}
@@ -134,12 +132,7 @@ func installed(ctx context.Context, bin, path string, folders []string) []Binari
 }
 
 func newestFirst(all []Binaries) {
-	slices.SortStableFunc(all, func(a, b Binaries) int {
-		if a.Major != b.Major {
-			return b.Major - a.Major
-		}
-		return b.Minor - a.Minor
-	})
+	slices.SortStableFunc(all, func(a, b Binaries) int { return cmp.Or(b.Major-a.Major, b.Minor-a.Minor) })
 }
 
 var versionPattern = regexp.MustCompile(`\(PostgreSQL\) (\d+)(?:\.(\d+))?`)

@@ -1,9 +1,9 @@
 package localdev
 
 import (
+	"cmp"
 	"fmt"
-	"net"
-	"strconv"
+	"net/netip"
 
 	"github.com/twmb/franz-go/pkg/kfake"
 )
@@ -20,18 +20,15 @@ type BrokerOptions struct {
 // Broker is an in-process fake of the Kafka protocol, listening on 127.0.0.1.
 type Broker struct {
 	cluster *kfake.Cluster
-	port    int
+	addr    netip.AddrPort
 }
 
 // StartBroker returns a broker that is ready to accept connections.
 func StartBroker(opts BrokerOptions) (*Broker, error) {
-	if opts.Partitions == 0 {
-		opts.Partitions = 3
-	}
 	clusterOpts := []kfake.Opt{
 		kfake.NumBrokers(1),
 		kfake.Ports(opts.Port),
-		kfake.DefaultNumPartitions(opts.Partitions),
+		kfake.DefaultNumPartitions(cmp.Or(opts.Partitions, 3)),
 		kfake.ClusterID("walrelay-local"),
 	}
 	if opts.AutoCreate {
@@ -44,24 +41,14 @@ func StartBroker(opts BrokerOptions) (*Broker, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start the embedded broker: %w", err)
 	}
-	_, port, err := net.SplitHostPort(cluster.ListenAddrs()[0])
-	if err != nil {
-		cluster.Close()
-		return nil, fmt.Errorf("start the embedded broker: read its address: %w", err)
-	}
-	number, err := strconv.Atoi(port)
-	if err != nil {
-		cluster.Close()
-		return nil, fmt.Errorf("start the embedded broker: read its port: %w", err)
-	}
-	return &Broker{cluster: cluster, port: number}, nil
+	return &Broker{cluster, netip.MustParseAddrPort(cluster.ListenAddrs()[0])}, nil
 }
 
 // Addr returns host:port, for KAFKA_BROKERS.
-func (b *Broker) Addr() string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(b.port)) }
+func (b *Broker) Addr() string { return b.addr.String() }
 
 // Port returns the listening port.
-func (b *Broker) Port() int { return b.port }
+func (b *Broker) Port() int { return int(b.addr.Port()) }
 
 // Cluster returns the underlying fake, for fault injection.
 func (b *Broker) Cluster() *kfake.Cluster { return b.cluster }

@@ -35,7 +35,7 @@ func (p Progress) String() string {
 // Fetch downloads a release into the cache unless it is already there. A file lock serializes
 // concurrent calls, even across processes. progress may be nil.
 func Fetch(ctx context.Context, cfg Config, release Release, progress func(Progress)) (Binaries, error) {
-	cache, err := cacheFolder(cfg)
+	cache, err := CacheFolder(cfg)
 	if err != nil {
 		return Binaries{}, err
 	}
@@ -160,7 +160,7 @@ func readableByAll(tree string) error {
 
 // fetched lists the cached installations, newest first.
 func fetched(ctx context.Context, cfg Config) []Binaries {
-	cache, err := cacheFolder(cfg)
+	cache, err := CacheFolder(cfg)
 	if err != nil {
 		return nil
 	}
@@ -177,12 +177,9 @@ func folderOf(cache string, r Release) string {
 	return filepath.Join(cache, fmt.Sprintf("postgres-%s-%s-%s", r.Artifact, runtime.GOOS, runtime.GOARCH))
 }
 
-// CacheFolder returns the download cache directory, creating it if necessary.
-func CacheFolder(cfg Config) (string, error) { return cacheFolder(cfg) }
-
-// cacheFolder creates and returns the download cache directory. For root the default is outside the
+// CacheFolder creates and returns the download cache directory. For root the default is outside the
 // home directory, which the unprivileged server user cannot access.
-func cacheFolder(cfg Config) (string, error) {
+func CacheFolder(cfg Config) (string, error) {
 	dir := cfg.Cache
 	switch {
 	case dir != "":

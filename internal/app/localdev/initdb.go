@@ -123,15 +123,8 @@ func (s *Server) LogTail() string {
 		return ""
 	}
 	defer f.Close()
-	if info, err := f.Stat(); err == nil && info.Size() > tailBytes {
-		if _, err := f.Seek(-tailBytes, io.SeekEnd); err != nil {
-			return ""
-		}
-	}
-	tail, err := io.ReadAll(io.LimitReader(f, tailBytes))
-	if err != nil {
-		return ""
-	}
+	_, _ = f.Seek(-tailBytes, io.SeekEnd) // fails for a shorter log, which is then read from its start
+	tail, _ := io.ReadAll(io.LimitReader(f, tailBytes))
 	return string(tail)
 }
 

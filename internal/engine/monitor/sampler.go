@@ -183,7 +183,7 @@ func (db *sampler) readState(ctx context.Context, s *sample, snap Snapshot) (err
 		}
 	}
 	if db.readable.deadLetters {
-		s.DeadLetters, err = db.deadLetters(ctx)
+		s.DeadLetters, err = deadletter.For(&db.outbox).CountByReason(ctx, db.conn, maxDeadLetterGroups)
 		if err != nil {
 			return err
 		}
@@ -275,15 +275,4 @@ func (db *sampler) checkReadable(ctx context.Context) error {
 		return fmt.Errorf("find the state and dead-letter tables of %s: %w", db.outbox.Table, err)
 	}
 	return nil
-}
-
-// deadLetters counts, by reason and error code, the dead letters that have been neither published
-// nor discarded.
-func (db *sampler) deadLetters(ctx context.Context) ([]Aside, error) {
-	counts, err := deadletter.For(&db.outbox).CountByReason(ctx, db.conn, maxDeadLetterGroups)
-	all := make([]Aside, len(counts))
-	for i, c := range counts {
-		all[i] = Aside(c)
-	}
-	return all, err
 }

@@ -1,6 +1,10 @@
 package monitor
 
-import "time"
+import (
+	"time"
+
+	"walrelay/internal/store/deadletter"
+)
 
 // Status is the state of a relay, as served by the status page and walrelay status --json.
 type Status struct {
@@ -80,12 +84,7 @@ type ToDo struct {
 }
 
 // Aside counts the dead letters that share a reason and a code.
-type Aside struct {
-	Reason string    `json:"reason"` // poison (unpublishable), behind (blocked by its key) or paused
-	Code   string    `json:"code"`   // why a poison row cannot be published
-	Rows   int64     `json:"rows"`
-	Oldest time.Time `json:"since"`
-}
+type Aside = deadletter.ReasonCount
 
 // Gap is a range of WAL that the stream did not deliver.
 type Gap struct {

@@ -109,11 +109,9 @@ func (s *state) eachField(visit func(name []byte) error) error {
 		}
 		at := s.in.At
 		name, err := s.readString()
-		s.in.SkipSpace()
-		if err != nil || !s.in.Take(':') {
+		if err != nil || !s.in.TakeColon() {
 			return errSyntax
 		}
-		s.in.SkipSpace()
 		if err := visit(name); err != nil {
 			again := s.in
 			again.At = at
@@ -184,15 +182,11 @@ func (s *state) nextItem(first bool, closing byte) (more bool, err error) {
 	if len(s.out) > s.limit {
 		return false, ErrTooLarge
 	}
-	s.in.SkipSpace()
-	if s.in.Take(closing) {
-		return false, nil
-	}
-	if !first && !s.in.Take(',') {
+	more, ok := s.in.NextItem(first, closing)
+	if !ok {
 		return false, errSyntax
 	}
-	s.in.SkipSpace()
-	return true, nil
+	return more, nil
 }
 
 // reserveVarint appends a placeholder for a length or count, and returns the offset after it.

@@ -64,18 +64,18 @@ func parseTime(text []byte, kind timeKind) (time.Time, bool) {
 		t, ok := parseOtherInstant(text)
 		return t, ok && kind == instant
 	}
-	in, c := timeScanner{Reader: textscan.Reader{Text: text}}, epoch
+	in, c := timeScanner{textscan.Time{Text: text}}, epoch
 	if kind != timeOfDay {
-		c[0], c[1], c[2] = in.digits(4, 4), in.after('-'), in.after('-')
+		c[0], c[1], c[2] = in.Digits(4, 4), in.After('-', 2), in.After('-', 2)
 	}
-	hasClock := kind == timeOfDay || in.Take('T') || in.Take(' ') || in.Take('t')
+	hasClock := kind == timeOfDay || in.Has('T') || in.Has(' ') || in.Has('t')
 	offset, zoned := 0, false
 	if hasClock {
 		in.clock(&c)
 		offset, zoned = in.zone()
 	}
 	t, ok := c.time()
-	ok = ok && !in.failed && in.At == len(text)
+	ok = ok && !in.Bad && len(in.Text) == 0
 	if kind == dateOnly { // platforms without a date type write midnight
 		return t, ok && offset == 0 && c == civil{c[0], c[1], c[2]}
 	}
@@ -83,75 +83,52 @@ func parseTime(text []byte, kind timeKind) (time.Time, bool) {
 }
 
 // timeScanner reads the variants of ISO 8601 that platforms write.
-type timeScanner struct {
-	textscan.Reader
-	failed bool
-}
+type timeScanner struct{ textscan.Time }
 
 func isDigit(c byte) bool { return '0' <= c && c <= '9' }
 
-func (in *timeScanner) digits(least, most int) (n int) {
-	start := in.At
-	for ; in.At-start < most && isDigit(in.Next()); in.At++ {
-		n = n*10 + int(in.Next()-'0')
-	}
-	in.failed = in.failed || in.At-start < least
-	return n
-}
-
-// after reads a separator and two digits.
-func (in *timeScanner) after(separator byte) int {
-	if !in.Take(separator) {
-		in.failed = true
-	}
-	return in.digits(2, 2)
-}
-
 // clock reads a time of day. Java omits the seconds if they are zero.
 func (in *timeScanner) clock(c *civil) {
-	c[3], c[4] = in.digits(1, 2), in.after(':')
-	if in.Next() != ':' {
+	c[3], c[4] = in.Digits(1, 2), in.After(':', 2)
+	if !in.Has(':') {
 		return
 	}
-	c[5] = in.after(':')
-	if !in.Take('.') && !in.Take(',') {
-		return
+	c[5] = in.Digits(2, 2)
+	if in.Has('.') || in.Has(',') {
+		c[6] = in.Decimals(9)
+		in.Digits(0, len(in.Text))
 	}
-	start := in.At
-	c[6] = in.digits(1, 9)
-	for range 9 - (in.At - start) {
-		c[6] *= 10
-	}
-	in.digits(0, len(in.Text))
 }
 
 // zone reads an optional time zone, and returns its offset in seconds east of UTC.
 func (in *timeScanner) zone() (offset int, present bool) {
-	if in.At == len(in.Text) {
+	if len(in.Text) == 0 {
 		return 0, false
 	}
-	in.Take(' ')
-	switch sign := in.Next(); {
-	case in.Take('Z') || in.Take('z') || in.TakeLiteral("UTC") || in.TakeLiteral("GMT"):
-	case in.Take('+') || in.Take('-'):
-		hours, minutes, seconds := in.digits(2, 2), 0, 0
-		if in.Take(':') || isDigit(in.Next()) {
-			minutes = in.digits(2, 2)
+	in.Has(' ')
+	switch west := bytes.HasPrefix(in.Text, []byte("-")); {
+	case in.Has('Z') || in.Has('z'):
+	case bytes.HasPrefix(in.Text, []byte("UTC")) || bytes.HasPrefix(in.Text, []byte("GMT")):
+		in.Text = in.Text[3:]
+	case in.Has('+') || in.Has('-'):
+		hours, minutes, seconds := in.Digits(2, 2), 0, 0
+		if in.Has(':') || len(in.Text) > 0 && isDigit(in.Text[0]) {
+			minutes = in.Digits(2, 2)
 		}
-		if in.Take(':') { // PostgreSQL writes seconds for dates before standard time
-			seconds = in.digits(2, 2)
+		if in.Has(':') { // PostgreSQL writes seconds for dates before standard time
+			seconds = in.Digits(2, 2)
 		}
-		in.failed = in.failed || hours > 23 || minutes > 59 || seconds > 59
+		in.Bad = in.Bad || hours > 23 || minutes > 59 || seconds > 59
 		offset = hours*3600 + minutes*60 + seconds
-		if sign == '-' {
+		if west {
 			offset = -offset
 		}
 	default:
-		in.failed = true
+		in.Bad = true
 	}
-	if in.Take('[') { // Java adds the region, as in RFC 9557; the offset already determines the instant
-		in.At += bytes.IndexByte(in.Text[in.At:], ']') + 1
-		in.failed = in.failed || in.Text[in.At-1] != ']'
+	if in.Has('[') { // Java adds the region, as in RFC 9557; the offset already determines the instant
+		_, rest, closed := bytes.Cut(in.Text, []byte("]"))
+		in.Text, in.Bad = rest, in.Bad || !closed
 	}
 	return offset, true
 }
@@ -162,9 +139,9 @@ func parseOtherInstant(text []byte) (time.Time, bool) {
 	if rest, ok := bytes.CutPrefix(text, []byte("/Date(")); ok {
 		rest, ok = bytes.CutSuffix(rest, []byte(")/"))
 		if at := bytes.LastIndexAny(rest, "+-"); at > 0 {
-			suffix := timeScanner{Reader: textscan.Reader{Text: rest, At: at}}
+			suffix := timeScanner{textscan.Time{Text: rest[at:]}}
 			suffix.zone()
-			rest, ok = rest[:at], ok && !suffix.failed && suffix.At == len(rest)
+			rest, ok = rest[:at], ok && !suffix.Bad && len(suffix.Text) == 0
 		}
 		millis, err := strconv.ParseInt(view(rest), 10, 64)
 		t := time.UnixMilli(millis).UTC()

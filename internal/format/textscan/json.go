@@ -53,6 +53,26 @@ func (o *Reader) SkipSpace() {
 	}
 }
 
+// NextItem advances to the next item of an array or object, or past its closing bracket. ok is false
+// for invalid JSON.
+func (o *Reader) NextItem(first bool, closing byte) (more, ok bool) {
+	o.SkipSpace()
+	if o.Take(closing) {
+		return false, true
+	}
+	more = first || o.Take(',')
+	o.SkipSpace()
+	return more, more
+}
+
+// TakeColon advances from the end of a field's name to its value.
+func (o *Reader) TakeColon() bool {
+	o.SkipSpace()
+	ok := o.Take(':')
+	o.SkipSpace()
+	return ok
+}
+
 // SkipValue skips one value at the given nesting depth and reports whether it is valid.
 func (o *Reader) SkipValue(level int) bool {
 	switch o.Next() {
@@ -78,32 +98,13 @@ func (o *Reader) skipList(level int, closing byte) bool {
 		return false
 	}
 	o.At++
-	o.SkipSpace()
-	if o.Take(closing) {
-		return true
-	}
-	for {
-		if closing == '}' {
-			if !o.skipString() {
-				return false
-			}
-			o.SkipSpace()
-			if !o.Take(':') {
-				return false
-			}
-			o.SkipSpace()
+	for first := true; ; first = false {
+		if more, ok := o.NextItem(first, closing); !more {
+			return ok
 		}
-		if !o.SkipValue(level + 1) {
+		if closing == '}' && (!o.skipString() || !o.TakeColon()) || !o.SkipValue(level+1) {
 			return false
 		}
-		o.SkipSpace()
-		if o.Take(closing) {
-			return true
-		}
-		if !o.Take(',') {
-			return false
-		}
-		o.SkipSpace()
 	}
 }
 
@@ -291,14 +292,9 @@ func (o *Reader) find(name string, buf []byte) (found, ok bool) {
 	}
 	for o.SkipSpace(); !o.Take('}'); o.SkipSpace() {
 		key, ok := o.AppendString(buf[len(buf):])
-		if !ok {
+		if !ok || !o.TakeColon() {
 			return false, false
 		}
-		o.SkipSpace()
-		if !o.Take(':') {
-			return false, false
-		}
-		o.SkipSpace()
 		if string(key) == name {
 			return true, true
 		}

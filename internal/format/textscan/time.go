@@ -42,6 +42,11 @@ func (s *Time) Fraction(digits int) int {
 	if !s.Has('.') {
 		return 0
 	}
+	return s.Decimals(digits)
+}
+
+// Decimals is like Fraction after the decimal point.
+func (s *Time) Decimals(digits int) int {
 	before := len(s.Text)
 	v := s.Digits(1, digits)
 	for n := before - len(s.Text); n < digits; n++ {

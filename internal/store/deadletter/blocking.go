@@ -93,22 +93,20 @@ func (d Store) Unblocking(ctx context.Context, conn *pgx.Conn, t Schema, blocksK
 	defer done()
 	name := d.outbox.Table.DeadLetters()
 	id, event := t.idColumns()
-	rows, err := conn.Query(ctx, fmt.Sprintf(`/* walrelay:unblocking */ SELECT %s::text, %s::text, letter_position FROM %s l
+	rows, _ := conn.Query(ctx, fmt.Sprintf(`/* walrelay:unblocking */ SELECT %s::text, %s::text, letter_position FROM %s l
 WHERE letter_done_at IS NULL AND letter_reason = 'poison' AND letter_position IS NOT NULL AND (letter_key IS NULL OR NOT $1)%s
 ORDER BY letter DESC LIMIT %d`, id, event, name.SQL(), d.andInShard(), maxBlockedKeys), blocksKeys)
 	positions := make(map[checkpoint.Row]outbox.Position)
 	var text string
-	if err == nil {
-		err = t.Keys.Scan(rows, func(row checkpoint.Row) error {
-			var at outbox.Position
-			var timeline uint32 // ignored, as in BlockedKeys
-			if _, err := fmt.Sscanf(text, "%x/%x/%x", &timeline, &at.LSN, &at.Ordinal); err != nil {
-				return fmt.Errorf("position %q: %w", text, err)
-			}
-			positions[row] = at
-			return nil
-		}, &text)
-	}
+	err := t.Keys.Scan(rows, func(row checkpoint.Row) error {
+		var at outbox.Position
+		var timeline uint32 // ignored, as in BlockedKeys
+		if _, err := fmt.Sscanf(text, "%x/%x/%x", &timeline, &at.LSN, &at.Ordinal); err != nil {
+			return fmt.Errorf("position %q: %w", text, err)
+		}
+		positions[row] = at
+		return nil
+	}, &text)
 	if err != nil {
 		return nil, fmt.Errorf("read the poison rows of %s: %w", name, err)
 	}

@@ -74,11 +74,9 @@ func (d Store) Completed(ctx context.Context, conn *pgx.Conn, t Schema) (map[che
 		// unique index no longer matches them, so a redelivered row would be dead-lettered twice.
 		id, where = t.valueSQL("l", t.names.ID), where+" OR letter_rest ->> 'row_id' IS NOT NULL"
 	}
-	rows, err := conn.Query(ctx, fmt.Sprintf("/* walrelay:done */ SELECT %s::text, %s::text FROM %s l WHERE (%s)%s ORDER BY letter DESC LIMIT %d",
+	rows, _ := conn.Query(ctx, fmt.Sprintf("/* walrelay:done */ SELECT %s::text, %s::text FROM %s l WHERE (%s)%s ORDER BY letter DESC LIMIT %d",
 		id, event, name.SQL(), where, d.andInShard(), maxBlockedKeys))
-	if err == nil {
-		err = t.Keys.Scan(rows, func(row checkpoint.Row) error { all[row] = struct{}{}; return nil })
-	}
+	err := t.Keys.Scan(rows, func(row checkpoint.Row) error { all[row] = struct{}{}; return nil })
 	if err != nil {
 		return nil, fmt.Errorf("read the completed dead letters of %s: %w", name, err)
 	}
@@ -87,9 +85,10 @@ func (d Store) Completed(ctx context.Context, conn *pgx.Conn, t Schema) (map[che
 
 // ReasonCount summarises the open dead letters with one reason and error code.
 type ReasonCount struct {
-	Reason, Code string
-	Rows         int64
-	Oldest       time.Time
+	Reason string    `json:"reason"` // poison (unpublishable), behind (blocked by its key) or paused
+	Code   string    `json:"code"`   // why a poison row cannot be published
+	Rows   int64     `json:"rows"`
+	Oldest time.Time `json:"since"`
 }
 
 // CountByReason returns the largest groups of open dead letters.
