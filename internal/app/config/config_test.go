@@ -222,9 +222,9 @@ func TestSettingsDocIsCurrent(t *testing.T) {
 		t.Fatalf("%s lacks %q or %q", path, begin, end)
 	}
 	switch {
-	case old == Markdown():
+	case old == markdown():
 	case *update:
-		if err := os.WriteFile(path, []byte(before+begin+Markdown()+end+after), 0o644); err != nil {
+		if err := os.WriteFile(path, []byte(before+begin+markdown()+end+after), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	default:

@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 
+	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/internal/base/plain"
-	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/polling"
 	"walrelay/relay"
@@ -22,7 +22,7 @@ func (d *database) pollingAdvice(ctx context.Context) {
 	if d.cfg.Relay.Mode == relay.WAL {
 		return
 	}
-	if warning, err := d.outbox.AdviseDeletes(ctx, d.conn, d.server, state.For(&d.outbox).HadLeader); err != nil {
+	if warning, err := advice.Deletes(ctx, d.conn, &d.outbox, d.server); err != nil {
 		d.warn("deletes", err.Error())
 	} else if warning != "" {
 		d.warn("deletes", warning)
@@ -33,22 +33,22 @@ func (d *database) pollingAdvice(ctx context.Context) {
 }
 
 func (d *database) insertionOrder(ctx context.Context) {
-	advice, err := d.outbox.AdviseOrder(ctx, d.conn, d.server)
+	order, err := advice.Order(ctx, d.conn, &d.outbox, d.server)
 	if err != nil {
 		d.warn("order", err.Error())
 	}
-	if advice == nil {
+	if order == nil {
 		return
 	}
 	var steps []Step
-	if advice.SQL != "" {
-		steps = append(steps, sql("%s", advice.SQL))
+	if order.SQL != "" {
+		steps = append(steps, sql("%s", order.SQL))
 	}
-	steps = append(steps, do("%s", advice.Then))
-	for _, setting := range advice.Settings {
+	steps = append(steps, do("%s", order.Then))
+	for _, setting := range order.Settings {
 		steps = append(steps, set("%s", setting))
 	}
-	d.warn("order", advice.Warning, steps...)
+	d.warn("order", order.Warning, steps...)
 }
 
 func (d *database) notifyTrigger(ctx context.Context) {
@@ -61,7 +61,7 @@ func (d *database) notifyTrigger(ctx context.Context) {
 			d.fail(check, "POLLING_NOTIFY=on, but the table has no enabled walrelay_notify trigger", shell("walrelay migrate up --notify"))
 		}
 	}
-	trigger, err := table.FindNotifyTrigger(ctx, d.conn, d.server.TableOID)
+	trigger, err := advice.FindNotifyTrigger(ctx, d.conn, d.server.TableOID)
 	switch {
 	case err != nil:
 		d.warn(check, err.Error())

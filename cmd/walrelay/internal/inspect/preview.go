@@ -7,9 +7,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/cmd/walrelay/internal/inspect/guess"
 	"walrelay/internal/app/config"
-	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/migrations"
 	"walrelay/relay"
@@ -64,15 +64,15 @@ func (r *Report) advise(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v 
 		r.Warnings = append(r.Warnings, warning+". To fix it: "+fix)
 	}
 	var err error
-	r.Ordering, err = o.AdviseOrder(ctx, conn, v)
+	r.Ordering, err = advice.Order(ctx, conn, o, v)
 	r.addProblem(err)
 	if cfg.Relay.Mode == relay.WAL {
 		return
 	}
-	if warning, err := o.AdviseDeletes(ctx, conn, v, state.For(o).HadLeader); !r.addProblem(err) && warning != "" {
+	if warning, err := advice.Deletes(ctx, conn, o, v); !r.addProblem(err) && warning != "" {
 		r.Warnings = append(r.Warnings, warning+".")
 	}
-	trigger, err := table.FindNotifyTrigger(ctx, conn, v.TableOID)
+	trigger, err := advice.FindNotifyTrigger(ctx, conn, v.TableOID)
 	switch {
 	case r.addProblem(err) || trigger == nil:
 	case trigger.Channel == "":

@@ -1,8 +1,8 @@
 package inspect
 
 import (
+	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/cmd/walrelay/internal/inspect/guess"
-	"walrelay/internal/store/table"
 )
 
 // Report is the result of inspecting one table.
@@ -14,5 +14,5 @@ type Report struct {
 	Index     string   `json:"index,omitempty"`     // CREATE INDEX statement, if polling lacks an index
 	Records   []Record `json:"records,omitempty"`
 
-	Ordering *table.OrderAdvice `json:"ordering,omitempty"` // nil if polling keeps insertion order
+	Ordering *advice.Ordering `json:"ordering,omitempty"` // nil if polling keeps insertion order
 }

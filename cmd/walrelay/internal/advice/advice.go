@@ -1,4 +1,5 @@
-package table
+// Package advice examines how well a table suits polling, for walrelay doctor and walrelay inspect.
+package advice
 
 import (
 	"cmp"
@@ -12,18 +13,20 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 )
 
-// OrderAdvice explains how to give polling an exact insertion order.
-type OrderAdvice struct {
+// Ordering explains how to give polling an exact insertion order.
+type Ordering struct {
 	Warning  string   `json:"warning"`
 	SQL      string   `json:"sql,omitempty"` // empty if a suitable column exists
 	Then     string   `json:"then"`
 	Settings []string `json:"settings"` // NAME=value
 }
 
-// AdviseOrder returns nil if the row id gives the insertion order, or the table is never polled.
-func (o *Outbox) AdviseOrder(ctx context.Context, conn *pgx.Conn, v Info) (*OrderAdvice, error) {
+// Order returns nil if the row id gives the insertion order, or the table is never polled.
+func Order(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) (*Ordering, error) {
 	if v.Model.HasIntegerID() || o.AfterPublish == checkpoint.Keep {
 		return nil, nil
 	}
@@ -38,29 +41,29 @@ SELECT coalesce(s.attname::text, ''), coalesce(s.indexed, false) FROM (SELECT) o
 	if err != nil {
 		return nil, fmt.Errorf("look for a sequence column: %w", err)
 	}
-	a := &OrderAdvice{
+	a := &Ordering{
 		Warning: fmt.Sprintf("polling cannot always keep insertion order in %s, because row id %q is not a sequence: "+
 			"savepoints, multi-row INSERTs and updates of pending rows can reorder events. Streaming keeps commit order", o.Table, o.Columns.ID),
 		Then: fmt.Sprintf("once no older row is pending or dead-lettered, stop the relay and drop the empty table %s if it exists (it is keyed by row id). "+
 			"Then run walrelay migrate up, walrelay migrate role and the relay with these settings", o.Table.DeadLetters()),
 	}
-	table := o.Table.SQL()
+	name := o.Table.SQL()
 	switch {
 	case column == "":
 		for column = "row_id"; v.HasColumn(column); {
 			column = "row_" + column
 		}
 		a.Warning += ". Adding a sequence column rewrites the table under an exclusive lock and numbers existing rows in physical order"
-		a.SQL = fmt.Sprintf("ALTER TABLE %s ADD COLUMN %s bigint GENERATED ALWAYS AS IDENTITY UNIQUE", table, column)
+		a.SQL = fmt.Sprintf("ALTER TABLE %s ADD COLUMN %s bigint GENERATED ALWAYS AS IDENTITY UNIQUE", name, column)
 		if v.Kind == "p" {
 			// Before PostgreSQL 17 an identity column cannot be added to a table with partitions.
-			a.SQL = fmt.Sprintf("ALTER TABLE %[1]s ADD COLUMN %[2]s bigserial; CREATE INDEX ON %[1]s (%[2]s)", table, column)
+			a.SQL = fmt.Sprintf("ALTER TABLE %[1]s ADD COLUMN %[2]s bigserial; CREATE INDEX ON %[1]s (%[2]s)", name, column)
 			a.Warning += ". Writers need USAGE on the new sequence: grant it in the same transaction"
 		}
 	case !indexed && v.Kind == "p":
-		a.SQL = fmt.Sprintf("CREATE INDEX ON %s (%s)", table, postgres.Ident(column))
+		a.SQL = fmt.Sprintf("CREATE INDEX ON %s (%s)", name, postgres.Ident(column))
 	case !indexed:
-		a.SQL = fmt.Sprintf("CREATE UNIQUE INDEX CONCURRENTLY ON %s (%s)", table, postgres.Ident(column))
+		a.SQL = fmt.Sprintf("CREATE UNIQUE INDEX CONCURRENTLY ON %s (%s)", name, postgres.Ident(column))
 	}
 	a.Settings = []string{"OUTBOX_COLUMN_ID=" + column}
 	if o.Columns.EventID == decoder.None { // consumers must keep seeing the same event ids
@@ -69,10 +72,9 @@ SELECT coalesce(s.attname::text, ''), coalesce(s.indexed, false) FROM (SELECT) o
 	return a, nil
 }
 
-// AdviseDeletes returns a warning if the table's statistics show that most rows are deleted without
+// Deletes returns a warning if the table's statistics show that most rows are deleted without
 // being marked. They do not show who deleted a row, so it returns "" if the relay may have done so.
-// hadLeader reports whether a relay has published the table.
-func (o *Outbox) AdviseDeletes(ctx context.Context, conn *pgx.Conn, v Info, hadLeader func(context.Context, *pgx.Conn, Info) bool) (string, error) {
+func Deletes(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) (string, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	var inserted, updated, deleted int64
@@ -85,7 +87,7 @@ FROM pg_stat_user_tables WHERE relid = $1 OR relid IN (SELECT relid FROM pg_part
 	if deleted <= 2*updated || 2*deleted < inserted {
 		return "", nil
 	}
-	if o.AfterPublish == checkpoint.Delete && hadLeader(ctx, conn, v) {
+	if o.AfterPublish == checkpoint.Delete && state.For(o).HadLeader(ctx, conn, v) {
 		return "", nil
 	}
 	return fmt.Sprintf("PostgreSQL counts %d inserts and %d deletes in %s. If the application deletes its rows before they are published, "+
