@@ -47,14 +47,14 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	case errors.As(err, &problems):
 		fmt.Fprintf(stderr, "walrelay: the configuration has %s; \"walrelay config\" lists every variable:\n", printer.Count(len(problems), "problem"))
 		for _, p := range problems {
-			fmt.Fprintf(stderr, "  %v\n", p)
+			fmt.Fprintln(stderr, printer.FoldList(stderr, "  "+p.Error()))
 		}
 		return exitConfig
 	case errors.As(err, &usage):
 		fmt.Fprintf(stderr, "walrelay: %v\n", err)
 		return exitConfig
 	}
-	fmt.Fprintf(stderr, "walrelay: %s\n", withHints(cmd, err.Error()))
+	fmt.Fprintf(stderr, "walrelay: %s\n", printer.FoldList(stderr, withHints(cmd, err.Error())))
 	return exitFailure
 }
 

@@ -20,6 +20,7 @@ import (
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/replay"
 	"walrelay/internal/app/config"
+	"walrelay/internal/conn/postgres"
 	"walrelay/router"
 )
 
@@ -131,7 +132,7 @@ func (f *replayFlags) check(cmd *cobra.Command) error {
 		AggregateID:   f.aggregateID,
 		EventType:     f.eventType,
 	}
-	return errors.Join(resolveTime("since", &f.since, &f.filter.Since), resolveTime("until", &f.until, &f.filter.Until))
+	return postgres.Join(resolveTime("since", &f.since, &f.filter.Since), resolveTime("until", &f.until, &f.filter.Until))
 }
 
 // resolveTime parses a time and rewrites text as an absolute time, for the resume command.

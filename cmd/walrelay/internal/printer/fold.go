@@ -50,3 +50,15 @@ func Fold(to io.Writer, text string, at, indent int) string {
 	}
 	return out.String()
 }
+
+// FoldList wraps the indented lines of a message with a hanging indent. A terminal would wrap them at
+// its left edge, which makes a list of long problems look like one paragraph.
+func FoldList(to io.Writer, message string) string {
+	lines := strings.Split(message, "\n")
+	for i, line := range lines {
+		if item, indented := strings.CutPrefix(line, "  "); indented {
+			lines[i] = "  " + Fold(to, item, 2, 6)
+		}
+	}
+	return strings.Join(lines, "\n")
+}
