@@ -93,9 +93,8 @@ func (m *sources) prepareStream(ctx context.Context) error {
 	if p := m.current(); p.why != nil && (!m.wal.WALOnly() || p.why.Cause == "no_progress") {
 		at = p.since.Add(m.retry)
 	}
-	var guard diskGuard
-	for m.await(ctx, func() bool {
-		guard.check(ctx, m)
+	guard := diskGuard{sources: m}
+	for guard.until(ctx, func() bool {
 		st := m.poll.State()
 		return st.Phase == polling.PhasePolling && (st.Idle || m.wal.WALOnly()) && !m.stateless.Load() && !time.Now().Before(at)
 	}) {
@@ -107,10 +106,7 @@ func (m *sources) prepareStream(ctx context.Context) error {
 		if err == nil {
 			m.lastPrepareError = ""
 			m.poll.Yield()
-			m.await(ctx, func() bool { // wait until polling ends and cancels ctx, or the slot is dropped
-				guard.check(ctx, m)
-				return guard.noSlot
-			})
+			guard.until(ctx, func() bool { return guard.noSlot }) // or until polling ends and cancels ctx
 			err = errors.New("the slot was dropped before the backlog was published")
 		}
 		if ctx.Err() != nil {
@@ -128,16 +124,6 @@ func (m *sources) prepareStream(ctx context.Context) error {
 		at = time.Now().Add(m.retry)
 	}
 	return nil
-}
-
-// await polls condition until it holds. It returns false if ctx is cancelled first.
-func (m *sources) await(ctx context.Context, condition func() bool) bool {
-	for !condition() {
-		if postgres.Sleep(ctx, awaitInterval) != nil {
-			return false
-		}
-	}
-	return true
 }
 
 // enterPolling records in walrelay_state that the table is polled, and takes over the stream's

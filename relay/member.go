@@ -2,7 +2,6 @@ package relay
 
 import (
 	"context"
-	"time"
 
 	"walrelay/internal/base/panics"
 	"walrelay/internal/conn/postgres"
@@ -33,9 +32,6 @@ type Member struct {
 
 func (m Member) tableRemoved() bool { return m.TableRemoved != nil && m.TableRemoved() }
 
-// unassignedProbeInterval is how often a relay that waits for its assignment checks Kafka.
-const unassignedProbeInterval = 5 * time.Second
-
 // unassigned reports whether the relay is waiting for Member.Assigned.
 func (m Member) unassigned() bool {
 	select {
@@ -48,25 +44,19 @@ func (m Member) unassigned() bool {
 
 // superviseOnceAssigned waits for Member.Assigned and then calls supervise.
 func (r *Relay) superviseOnceAssigned(stopCtx, abortCtx context.Context) error {
-	for member := r.source.member; member.unassigned(); {
-		// Every broker must respond once, or a replica that lost its work because it reaches only some
-		// would get it straight back.
-		if r.yield.cutOff.Load() {
-			r.yield.cutOff.Store(r.probeKafka(stopCtx) != nil)
-		}
+	if assigned := r.source.member.Assigned; assigned != nil {
 		select {
-		case <-member.Assigned:
+		case <-assigned:
 		case <-stopCtx.Done():
 			return nil
-		case <-time.After(unassignedProbeInterval):
-			r.sink.Probe(stopCtx)
 		}
 	}
-	r.yield.cutOff.Store(false)
 	return panics.Guard(stopCtx, func(ctx context.Context) error { return r.supervise(ctx, abortCtx) })
 }
 
 // ReachesKafka reports whether Kafka responded when the relay last contacted it. It is also
 // false for a leader that has lost some of the brokers, and for an unassigned relay that has not
 // reached all of them yet.
-func (r *Relay) ReachesKafka() bool { return r.sink.Reachable() == nil && !r.yield.cutOff.Load() }
+func (r *Relay) ReachesKafka() bool {
+	return r.sink.Reachable() == nil && !r.yield.cutOff.Load() && (r.yield.reachesAll.Load() || !r.source.member.unassigned())
+}

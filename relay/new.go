@@ -38,7 +38,6 @@ func New(o Options) (*Relay, error) {
 	}
 	r := &Relay{cfg: o.Relay, log: o.Log, metrics: newMetrics(o.Registry)}
 	r.aborted, r.abort = context.WithCancel(panics.WithHandler(context.Background(), o.Member.OnPanic))
-	r.yield.cutOff.Store(o.Member.unassigned())
 	o.Kafka.Transactional = o.Relay.Delivery == ExactlyOnce
 	o.Kafka.BufferBytes = o.windowBytes()
 	pub := &publisher{trace: o.Trace}
@@ -66,7 +65,7 @@ func New(o Options) (*Relay, error) {
 		r.sink.RequireLease(r.source.poll.Shared.Lease.Valid)
 	}
 	r.partitions = newPartitionMonitor(o, r.source)
-	r.source.poll.Shared.OnTakeoverRequest = r.yield.onRequest
+	r.source.poll.Shared.OnTakeoverRequest = r.onRequest
 	target := monitor.Target{Outbox: r.source.outbox, Slot: r.source.slots, PollingOnly: o.Relay.Mode == Polling}
 	target.Pool = o.Member.Queries
 	r.monitor = monitor.New(target, (*monitored)(r), o.Log)

@@ -73,7 +73,7 @@ func (r *Relay) Run(ctx context.Context) error {
 	defer stopMaintenance()
 	group.Go(func() error { return stopOnError(r.maintenance.Run(tasksCtx)) })
 	group.Go(func() error { panics.Run(tasksCtx, r.partitions.run); return nil })
-	group.Go(func() error { panics.Run(tasksCtx, r.negotiateTakeovers); return nil })
+	group.Go(func() error { panics.Run(tasksCtx, r.monitorKafka); return nil })
 	group.Go(func() error { panics.Run(tasksCtx, r.source.monitorTopics); return nil })
 	group.Go(func() error { panics.Run(tasksCtx, r.source.monitorFitness); return nil })
 	err := r.superviseOnceAssigned(stopCtx, abortCtx)

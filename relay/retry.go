@@ -154,14 +154,7 @@ func (b *backoff) reset() { b.next = backoffMin }
 func (b *backoff) wait(ctx context.Context) bool {
 	d := b.next/2 + rand.N(b.next/2+1)
 	b.next = min(2*b.next, backoffMax)
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-timer.C:
-		return true
-	}
+	return postgres.Sleep(ctx, d) == nil
 }
 
 // stuck records a failure and returns an error if the relay is stuck.

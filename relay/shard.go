@@ -168,27 +168,19 @@ func (g *shardGate) check(ctx context.Context, conn *pgx.Conn, v table.Info) (st
 
 // wait blocks until the sharding record allows the relay to publish.
 func (g *shardGate) wait(ctx context.Context, closed *closedError) error {
-	m := g.sources
 	defer g.closed.Store(nil)
 	g.close(closed)
-	conn, err := postgres.Connect(ctx, m.outbox.Database, 0)
-	if err != nil {
-		return err
-	}
-	defer conn.Close(context.WithoutCancel(ctx))
-	v, err := m.outbox.Describe(ctx, conn)
-	if err != nil {
-		return err
-	}
-	for {
-		if _, err := g.check(ctx, conn, v); !errors.As(err, &closed) {
-			return err
+	return g.sources.outbox.WithConn(ctx, func(conn *pgx.Conn, v table.Info) error {
+		for {
+			if _, err := g.check(ctx, conn, v); !errors.As(err, &closed) {
+				return err
+			}
+			g.close(closed)
+			if err := postgres.Sleep(ctx, gateInterval); err != nil {
+				return err
+			}
 		}
-		g.close(closed)
-		if err := postgres.Sleep(ctx, gateInterval); err != nil {
-			return err
-		}
-	}
+	})
 }
 
 // close reports why the relay waits. Like a standby, it forgets what it has published, because

@@ -2,8 +2,6 @@ package relay
 
 import (
 	"context"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -42,63 +40,61 @@ func (m *sources) warnOfSlot(ctx context.Context, conn *pgx.Conn) error {
 	return nil
 }
 
-// diskGuard periodically calls replication.Source.Guard, which keeps the slot from retaining too
-// much WAL while no stream reads it.
+// diskGuard keeps the slot from retaining too much WAL while no stream session does: while the relay
+// polls, and between two sessions, which can last as long as a Kafka outage.
 type diskGuard struct {
+	*sources
+	betweenSessions bool
+
 	next   time.Time
-	noSlot bool
+	noSlot bool // the last check left no slot to guard
 	warned bool
 }
 
-// check enforces the slot's WAL limit during a polling session, if a check is due.
-func (g *diskGuard) check(ctx context.Context, m *sources) {
-	if g.noSlot || !g.due(m) || !m.isLeader() && m.paused.Load() == nil {
-		return
+// until runs the guard until done returns true. It returns false if ctx is cancelled first.
+func (g *diskGuard) until(ctx context.Context, done func() bool) bool {
+	for {
+		if g.due() {
+			g.check(ctx)
+		}
+		if done() {
+			return true
+		}
+		if postgres.Sleep(ctx, awaitInterval) != nil {
+			return false
+		}
 	}
-	remains, err := m.wal.Guard(ctx)
-	g.noSlot = !remains
-	g.checked(ctx, m, err)
 }
 
-func (g *diskGuard) due(m *sources) bool {
-	return (m.mode == Auto || m.wal.WALOnly()) && !m.stateless.Load() && !time.Now().Before(g.next)
+// run runs the guard until ctx is cancelled.
+func (g *diskGuard) run(ctx context.Context) error {
+	g.until(ctx, func() bool { return false })
+	return nil
 }
 
-func (g *diskGuard) checked(ctx context.Context, m *sources, err error) {
-	g.next = time.Now().Add(guardInterval)
-	if m.wal.WALOnly() {
+func (g *diskGuard) due() bool {
+	switch {
+	case g.wal == nil, g.mode != Auto && !g.wal.WALOnly(), g.stateless.Load(), time.Now().Before(g.next):
+		return false
+	case g.betweenSessions:
+		return !g.wal.Stateless()
+	}
+	return !g.noSlot && (g.isLeader() || g.paused.Load() != nil)
+}
+
+func (g *diskGuard) check(ctx context.Context) {
+	remains, err := true, error(nil)
+	if g.betweenSessions && g.guarantee.Transactional() { // exactly-once holds no advisory lock between sessions
+		err = g.wal.GuardIfNoLeader(ctx)
+	} else {
+		remains, err = g.wal.Guard(ctx)
+	}
+	g.noSlot, g.next = !remains, time.Now().Add(guardInterval)
+	if g.wal.WALOnly() {
 		g.next = time.Now().Add(walOnlyGuardInterval)
 	}
 	if err != nil && ctx.Err() == nil && !g.warned {
 		g.warned = true
-		m.log.Warn("the disk guard cannot check, drop or recreate the slot", "slot", m.wal.Slot(), "error", err)
-	}
-}
-
-// guardBetweenSessions enforces the slot's WAL limit until stop is called, because the wait between
-// two sessions can last as long as a Kafka outage. locked is whether the relay holds the advisory
-// lock meanwhile.
-func (m *sources) guardBetweenSessions(ctx context.Context, locked *atomic.Bool) (stop func()) {
-	if m.wal == nil || m.wal.Stateless() {
-		return func() {}
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	var running sync.WaitGroup
-	running.Go(func() {
-		var g diskGuard
-		for postgres.Sleep(ctx, lockCheckInterval) == nil {
-			switch {
-			case !g.due(m):
-			case m.guarantee.Transactional(): // exactly-once holds no advisory lock between sessions
-				g.checked(ctx, m, m.wal.GuardIfNoLeader(ctx))
-			case locked.Load():
-				_, err := m.wal.Guard(ctx)
-				g.checked(ctx, m, err)
-			}
-		}
-	})
-	return func() {
-		cancel()
-		running.Wait()
+		g.log.Warn("the disk guard cannot check, drop or recreate the slot", "slot", g.wal.Slot(), "error", err)
 	}
 }

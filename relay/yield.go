@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/leader"
@@ -14,7 +16,8 @@ import (
 // A leader that cannot reach Kafka yields to a standby that can:
 //
 //  1. After failing to reach some broker for yieldAfter, the leader takes the request lock.
-//  2. A standby that sees the request and reaches every broker takes the offer lock.
+//  2. A standby that sees the request probes every broker. If it passes CanPublish, like a candidate
+//     among replicas, it takes the offer lock on the connection on which it waits.
 //  3. The leader sees the offer and tries Kafka once more, because the outage may just have ended
 //     for both. If that fails too, it aborts its session and abandons the records in flight.
 //
@@ -25,22 +28,25 @@ const (
 	yieldInterval = 2 * time.Second
 	probeTimeout  = 5 * time.Second // plus yieldInterval, well within leader.IdleTimeout
 	yieldPause    = 3 * time.Second // gives the standby several attempts at the lock
+
+	unassignedInterval = 5 * time.Second // between the probes of a relay that waits for Member.Assigned
 )
 
 var errYielded = &delivery.RestartError{Reason: "yielded", Text: "Kafka is unreachable from this relay: yielded to a standby that can reach it"}
 
-// yieldState connects the supervisor with negotiateTakeovers.
+// yieldState connects the supervisor with monitorKafka.
 type yieldState struct {
 	cutOff      atomic.Bool                        // this leader has failed to reach some broker for yieldAfter
 	kafkaFailed atomic.Bool                        // Relay.failed is an error from Kafka
-	requestedAt atomic.Int64                       // when this standby last saw a request, in Unix nanoseconds
+	requested   atomic.Bool                        // this standby has seen a request since its last probe
+	reachesAll  atomic.Bool                        // every broker responded to this standby's last probe
 	interrupt   atomic.Pointer[context.CancelFunc] // ends the current session and its drain
 }
 
-func (y *yieldState) onRequest() { y.requestedAt.Store(time.Now().UnixNano()) }
-
-func (y *yieldState) requested() bool {
-	return time.Since(time.Unix(0, y.requestedAt.Load())) < 2*leader.RequestInterval
+// onRequest reports whether this standby offers to take over.
+func (r *Relay) onRequest() bool {
+	r.yield.requested.Store(true)
+	return r.yield.reachesAll.Load() && r.CanPublish()
 }
 
 // beginTerm returns a context that is cancelled if the relay yields before the next call.
@@ -69,13 +75,25 @@ func (r *Relay) awaitSuccessor(ctx context.Context) bool {
 	return postgres.Sleep(ctx, yieldPause+rand.N(time.Second)) == nil
 }
 
-// negotiateTakeovers runs both sides of the protocol until ctx ends. It contacts neither server
-// while all relays are healthy.
-func (r *Relay) negotiateTakeovers(ctx context.Context) {
-	for postgres.Sleep(ctx, yieldInterval) == nil {
+// monitorKafka probes the brokers until ctx ends, for yielding and for the assignment to replicas. It
+// contacts neither server while the relay is assigned and all relays are healthy.
+func (r *Relay) monitorKafka(ctx context.Context) {
+	interval := yieldInterval
+	if r.source.member.unassigned() {
+		interval = 0 // it is no candidate before the first probe
+	}
+	for postgres.Sleep(ctx, interval) == nil {
+		unassigned, requested := r.source.member.unassigned(), r.yield.requested.Swap(false)
+		// Every broker must respond to an unassigned relay once, or a replica that lost its work because it
+		// reaches only some would get it straight back.
+		if !unassigned || !r.yield.reachesAll.Load() {
+			r.yield.reachesAll.Store((unassigned || requested) && r.probeKafka(ctx) == nil)
+		}
+		interval = yieldInterval
 		switch standby := r.source.view().Standby; {
-		case standby && r.yield.requested() && r.source.fitness.err() == nil:
-			r.offerTakeover(ctx)
+		case unassigned:
+			interval = unassignedInterval
+			r.sink.Probe(ctx)
 		case standby && r.sink.Reachable() != nil:
 			r.sink.Probe(ctx) // a response makes a former leader ready again
 		case !standby && r.kafkaSuspect():
@@ -100,13 +118,13 @@ func (r *Relay) probeKafka(ctx context.Context) error {
 
 // requestTakeover returns once Kafka is reachable or the relay is no longer the leader.
 func (r *Relay) requestTakeover(ctx context.Context) {
-	request := sideLock{outbox: &r.source.outbox, timeout: probeTimeout, signal: (*leader.Lock).Request}
-	defer request.release()
+	request := postgres.NewPool(r.source.outbox.Database, 1)
+	defer request.CloseIdle()
 	defer r.yield.cutOff.Store(false)
 	for began := time.Now(); ; {
 		r.yield.cutOff.Store(time.Since(began) >= yieldAfter)
 		// A supervisor that assigns relays moves them itself, according to ReachesKafka.
-		offered := r.yield.cutOff.Load() && r.source.member.Assigned == nil && isOffered(ctx, &request)
+		offered := r.yield.cutOff.Load() && r.source.member.Assigned == nil && r.source.isOffered(ctx, request)
 		err := r.probeKafka(ctx)
 		if err == nil || ctx.Err() != nil || r.source.view().Standby {
 			return
@@ -124,24 +142,15 @@ func (r *Relay) requestTakeover(ctx context.Context) {
 
 // isOffered holds the request and reports whether a standby has answered it. PostgreSQL errors
 // count as no answer; the session reports them.
-func isOffered(ctx context.Context, request *sideLock) bool {
-	if held, _ := request.ensure(ctx); !held {
-		return false
-	}
+func (m *sources) isOffered(ctx context.Context, request *postgres.Pool) (offered bool) {
 	ctx, done := context.WithTimeout(ctx, probeTimeout)
 	defer done()
-	free, err := request.lock.Offer().IsFree(ctx)
-	return err == nil && !free
-}
-
-// offerTakeover holds the offer for as long as it is requested and this standby reaches Kafka.
-func (r *Relay) offerTakeover(ctx context.Context) {
-	offer := sideLock{outbox: &r.source.outbox, timeout: probeTimeout, signal: (*leader.Lock).Offer}
-	defer offer.release()
-	for r.yield.requested() && r.source.view().Standby && r.probeKafka(ctx) == nil {
-		_, _ = offer.ensure(ctx) // fails if another standby has offered, which serves as well
-		if postgres.Sleep(ctx, yieldInterval) != nil {
-			return
+	_ = request.With(ctx, func(conn *pgx.Conn) error {
+		v, err := m.outbox.Describe(ctx, conn)
+		if err == nil && m.gate.closed.Load() == nil {
+			offered, err = leader.New(conn.PgConn(), v.TableOID, m.outbox.Shard).RequestTakeover(ctx)
 		}
-	}
+		return err
+	})
+	return offered
 }

@@ -76,7 +76,7 @@ func (x *session) tick() error {
 	if err := x.checkLease(); err != nil {
 		return err
 	}
-	x.shared.Lease.Renew(now, x.source.timeout.value)
+	x.shared.Lease.Renew(now, x.source.cfg.StatusInterval, x.source.timeout.value)
 	x.window.FinishIsolation()
 	if x.feedback.trusted.Load() {
 		x.tracker.Idle(x.feedback.keepaliveLSN)

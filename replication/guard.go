@@ -28,6 +28,8 @@ const (
 	lockPoll       = 100 * time.Millisecond
 )
 
+var errSlotLost = &delivery.RestartError{Reason: delivery.ReasonGap, Text: "the slot was dropped or invalidated before streaming started"}
+
 func (s *Source) drop(ctx context.Context, sql *pgx.Conn, reason string) error {
 	err := slot.Apply(ctx, sql, s.Shared.Log, slot.Change{Slot: s.Outbox.Names.Slot(), Owner: s.slots.Owner(), Reason: reason, Grace: walsenderGrace})
 	if err == nil {
@@ -56,20 +58,13 @@ func (s *Source) Release(ctx context.Context) error {
 
 // withSlot calls f with a new connection and the current state of the slot.
 func (s *Source) withSlot(ctx context.Context, f func(*pgx.Conn, table.Info, slot.Status) error) error {
-	sql, err := postgres.Connect(ctx, s.Outbox.Database, 0)
-	if err != nil {
-		return err
-	}
-	defer sql.Close(context.WithoutCancel(ctx))
-	v, err := s.Outbox.Describe(ctx, sql)
-	if err != nil {
-		return err
-	}
-	w, err := s.slots.Status(ctx, sql)
-	if err != nil {
-		return err
-	}
-	return f(sql, v, w)
+	return s.Outbox.WithConn(ctx, func(sql *pgx.Conn, v table.Info) error {
+		w, err := s.slots.Status(ctx, sql)
+		if err != nil {
+			return err
+		}
+		return f(sql, v, w)
+	})
 }
 
 // Abandon switches the table to polling, drops the slot and reports the gap. It does not wait for
@@ -129,19 +124,25 @@ func (s *Source) replaceable(w slot.Status) bool {
 	return s.fallback && w.Slot && (w.Lost() || w.TwoPhase || s.lagsOverLimit(w))
 }
 
+// discardIfReplaceable returns the new state of the slot.
+func (s *Source) discardIfReplaceable(ctx context.Context, sql *pgx.Conn, v table.Info, w slot.Status) (slot.Status, error) {
+	if !s.replaceable(w) {
+		return w, nil
+	}
+	if err := s.discard(ctx, sql, v, w); err != nil {
+		return w, err
+	}
+	return s.slots.Status(ctx, sql)
+}
+
 // Guard drops the slot if it retains too much WAL and the relay can poll instead. It recreates a
 // lost slot if the WAL is the only copy of the events. It is for a leader that polls or waits for
 // Kafka, and reports whether a slot remains to be checked.
 func (s *Source) Guard(ctx context.Context) (remains bool, err error) {
 	err = s.withSlot(ctx, func(sql *pgx.Conn, v table.Info, w slot.Status) (err error) {
-		if s.replaceable(w) {
-			if err := s.discard(ctx, sql, v, w); err != nil {
-				return err
-			}
-			w, err = s.slots.Status(ctx, sql)
-			if err != nil {
-				return err
-			}
+		w, err = s.discardIfReplaceable(ctx, sql, v, w)
+		if err != nil {
+			return err
 		}
 		remains = w.Usable(v)
 		if s.mustRecreate(w) {
@@ -166,7 +167,7 @@ func (s *Source) GuardIfNoLeader(ctx context.Context) error {
 		if acquired, err := lock.TryAcquire(ctx); !acquired {
 			return err
 		}
-		return lock.Hold(ctx, func(ctx context.Context) error {
+		return s.Shared.Lease.Hold(ctx, lock, leader.PingInterval, func(ctx context.Context) error {
 			_, err := s.Guard(ctx)
 			return err
 		})
@@ -190,37 +191,22 @@ func (s *Source) recreateOutsideSession(ctx context.Context, sql *pgx.Conn, w sl
 	return err == nil, err
 }
 
-// checkIdleSlot returns an error if a session that does not stream yet must end, so that the slot
-// can be recreated or dropped.
-func (s *Source) checkIdleSlot(w slot.Status) error {
-	if s.mustRecreate(w) {
-		return &delivery.RestartError{Reason: delivery.ReasonGap, Text: "the slot was dropped or invalidated before streaming started"}
+// checkIdleSlot is the disk guard of a session that does not stream yet, and may wait for Kafka or an
+// operator. It returns an error if the session must end, so that the slot can be recreated or dropped.
+func (o *Opening) checkIdleSlot(ctx context.Context) (failure error) {
+	if !o.hasSlot.Load() {
+		return nil
 	}
-	return s.checkLimit(w)
-}
-
-// whileGuarded runs f, which may wait for Kafka, and cancels it if checkIdleSlot fails.
-func (s *Source) whileGuarded(ctx context.Context, f func(context.Context) error) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	result := make(chan error)
-	go func() {
-		var failure error
-		for failure == nil && postgres.Sleep(ctx, monitorInterval) == nil {
-			_ = s.withSlot(ctx, func(_ *pgx.Conn, _ table.Info, w slot.Status) error { // after an error, the next iteration checks again
-				failure = s.checkIdleSlot(w)
-				return nil
-			})
+	s := o.startup.source
+	_ = s.withSlot(ctx, func(_ *pgx.Conn, _ table.Info, w slot.Status) error { // after an error, the next call checks again
+		s.update(func(st *State) { st.Watch = Watch(w) })
+		failure = errSlotLost
+		if !s.mustRecreate(w) {
+			failure = s.checkLimit(w)
 		}
-		cancel()
-		result <- failure
-	}()
-	err := f(ctx)
-	cancel()
-	if failure := <-result; failure != nil {
-		return failure
-	}
-	return err
+		return nil
+	})
+	return failure
 }
 
 // MustWait reports whether the relay should retry streaming instead of polling. That is the case if

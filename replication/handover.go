@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
@@ -64,14 +63,9 @@ func (s *Source) Prepare(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if s.replaceable(w) {
-		if err := s.discard(ctx, sql, v, w); err != nil {
-			return err
-		}
-		w, err = s.slots.Status(ctx, sql)
-		if err != nil {
-			return err
-		}
+	w, err = s.discardIfReplaceable(ctx, sql, v, w)
+	if err != nil {
+		return err
 	}
 	if w.Slot {
 		if err := s.slots.CheckSlot(ctx, sql, w, v.Database); err != nil {
@@ -130,22 +124,6 @@ func insertLSN(ctx context.Context, sql *pgx.Conn) (at pglogrepl.LSN, err error)
 		return 0, fmt.Errorf("read the WAL insert position: %w", err)
 	}
 	return at, nil
-}
-
-// guard checks, once per monitorInterval before streaming starts, whether the slot must be
-// recreated or retains too much WAL.
-func (x *startup) guard(ctx context.Context) error {
-	now := time.Now()
-	if now.Before(x.nextCheck) {
-		return nil
-	}
-	x.nextCheck = now.Add(monitorInterval)
-	w, err := x.source.slots.Status(ctx, x.sql)
-	if err != nil {
-		return err
-	}
-	x.source.update(func(st *State) { st.Watch = Watch(w) })
-	return x.source.checkIdleSlot(w)
 }
 
 // snapshotPending takes the MVCC snapshot that divides the rows between polling and streaming. It

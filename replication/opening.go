@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
@@ -24,6 +25,11 @@ type Opening struct {
 	startup  *startup
 	lock     *leader.Lock // held on startup.repl
 	snapshot string       // the pg_snapshot in which Rows listed the pending rows
+
+	// The disk guard runs from the time that the session has a slot until it streams.
+	hasSlot   atomic.Bool
+	guarded   context.Context // cancelled if the guard fails
+	stopGuard func() error    // nil until the relay is the leader
 }
 
 // Open waits to become the leader, prepares the slot and determines where to resume. The caller
@@ -54,7 +60,11 @@ func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 		return nil, err
 	}
 	s.polled.generation.Store(uint32(x.info.IDGeneration.Value))
-	return o, o.lock.Hold(ctx, o.prepareSlot)
+	o.guarded, o.stopGuard = postgres.Every(ctx, monitorInterval, o.checkIdleSlot)
+	if err := s.Shared.Lease.Hold(o.guarded, o.lock, leader.PingInterval, o.prepareSlot); err != nil {
+		return nil, cmp.Or(o.stopGuard(), err)
+	}
+	return o, nil
 }
 
 // prepareSlot runs the steps of Open that can leave the lock's connection idle for a long time.
@@ -73,13 +83,14 @@ func (o *Opening) prepareSlot(ctx context.Context) error {
 	if err := x.ensure(ctx); err != nil {
 		return err
 	}
+	o.hasSlot.Store(true)
 	if err := x.adoptPublication(ctx); err != nil {
 		return err
 	}
 	if err := x.readSlot(ctx); err != nil {
 		return err
 	}
-	return s.whileGuarded(ctx, x.loadResumeState)
+	return x.loadResumeState(ctx)
 }
 
 // identifyServer reads the timeline and the end of the WAL on the replication connection.
@@ -98,6 +109,9 @@ func (o *Opening) identifyServer(ctx context.Context) error {
 // Close ends the session. Produced events may still be in flight; the caller must wait for them
 // before it opens the next session.
 func (o *Opening) Close() {
+	if o.stopGuard != nil {
+		_ = o.stopGuard() // the next session checks the slot again
+	}
 	if o.startup.wire == nil && o.startup.repl != nil {
 		postgres.Close(o.startup.repl)
 	}
@@ -135,10 +149,10 @@ func (o *Opening) BeginTableReads(context.Context) (bool, error) {
 // VerifyLock verifies the advisory lock and resets the idle timeout of its connection. It also
 // fails if the slot must be recreated, or dropped because it retains too much WAL.
 func (o *Opening) VerifyLock(ctx context.Context) error {
-	if err := o.lock.Verify(ctx); err != nil {
+	if err := o.lock.Verify(ctx); err != nil || o.guarded.Err() == nil {
 		return err
 	}
-	return o.startup.guard(ctx)
+	return o.stopGuard()
 }
 
 // Rows returns, in order, the ids of the rows to publish from the table: all pending rows during a
@@ -187,7 +201,10 @@ func (o *Opening) Copied(ctx context.Context, rows int) error {
 // immediately.
 func (o *Opening) Stream(stopCtx, abortCtx context.Context) error {
 	o.startup.source.setPhase(PhaseConnecting)
-	err := o.startup.prepare(stopCtx)
+	err := o.stopGuard() // checkServer takes over
+	if err == nil {
+		err = o.startup.prepare(stopCtx)
+	}
 	if err == nil {
 		err = o.startup.startAtOrigin(stopCtx)
 	}

@@ -120,7 +120,7 @@ func (x *startup) adoptPublication(ctx context.Context) error {
 		x.gap.From = min(x.gap.From, x.record.Verified)
 	}
 	if changed || x.gap.Open && x.gap.Cause == causePublication {
-		if err := x.source.whileGuarded(ctx, x.extendGapPastWriters); err != nil {
+		if err := x.extendGapPastWriters(ctx); err != nil {
 			return err
 		}
 	}

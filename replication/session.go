@@ -70,10 +70,9 @@ type session struct {
 	resume    resumeState // which rows of the stream are on Kafka
 
 	// Owned by the settle goroutine once the stream runs.
-	sql       *pgx.Conn
-	notified  bool // an operator request has arrived on sql
-	record    state.SlotRecord
-	nextCheck time.Time // when checkServer is due
+	sql      *pgx.Conn
+	notified bool // an operator request has arrived on sql
+	record   state.SlotRecord
 
 	// Owned by the stream goroutine.
 	wire         *walsender.Stream

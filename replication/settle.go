@@ -34,9 +34,10 @@ const (
 // settling is the part of a session that runs on the settle goroutine.
 type settling struct {
 	*session
-	progress progress
-	distance distance
-	swept    atomic.Pointer[[]string] // the result of the reconciliation scan
+	progress  progress
+	distance  distance
+	nextCheck time.Time                // when checkServer is due
+	swept     atomic.Pointer[[]string] // the result of the reconciliation scan
 }
 
 // settleLoop settles acknowledged rows and monitors the server. No other goroutine uses the SQL

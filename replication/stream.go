@@ -18,7 +18,7 @@ import (
 func (x *session) stream(abortCtx context.Context) error {
 	now := time.Now()
 	x.feedback.lastReceived = now
-	x.shared.Lease.Renew(now, x.source.timeout.value)
+	x.shared.Lease.Renew(now, x.source.cfg.StatusInterval, x.source.timeout.value)
 	x.source.update(func(st *State) {
 		st.Phase, st.Since, st.Heard, st.Told, st.tracker = PhaseStreaming, now, now, now, x.tracker
 	})

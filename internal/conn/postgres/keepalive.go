@@ -2,11 +2,12 @@ package postgres
 
 import (
 	"context"
-	"fmt"
-	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"golang.org/x/sync/errgroup"
+
+	"walrelay/internal/base/panics"
 )
 
 const (
@@ -22,47 +23,40 @@ func Ping(ctx context.Context, conn *pgconn.PgConn) error {
 	return err
 }
 
-// KeepAlive runs work and pings conn meanwhile, so that idle_session_timeout expires only if the
-// whole process stalls. If a ping fails, it cancels work and returns the ping's error. work may use
-// conn only through QuerySimple or after calling Reserve.
-func KeepAlive(ctx context.Context, conn *pgconn.PgConn, interval time.Duration, work func(context.Context) error) (err error) {
-	conn.CustomData()[reservationKey] = make(chan struct{}, 1)
-	working, cancel := context.WithCancel(ctx)
-	var pinger sync.WaitGroup
-	var lost error
-	pinger.Go(func() {
-		defer cancel()
-		for lost == nil && Sleep(working, interval) == nil {
-			lost = pingIfIdle(ctx, conn) // not with working: cancelling a ping closes the connection
+// Every calls check after each interval, on another goroutine, until it fails or stop is called. A
+// failure cancels checked. stop waits for the goroutine and returns the failure; it may be repeated.
+func Every(ctx context.Context, interval time.Duration, check func(context.Context) error) (checked context.Context, stop func() error) {
+	ctx, cancel := context.WithCancel(ctx)
+	group, checked := errgroup.WithContext(ctx)
+	group.Go(func() (err error) {
+		for err == nil && Sleep(ctx, interval) == nil {
+			err = panics.Guard(ctx, check)
 		}
+		return err
 	})
-	defer func() {
-		cancel()
-		pinger.Wait()
-		if lost != nil {
-			err = fmt.Errorf("ping PostgreSQL: %w", lost)
-		}
-	}()
-	return work(working)
+	return checked, func() error { cancel(); return group.Wait() }
 }
 
-// pingIfIdle does nothing inside a transaction, because CREATE_REPLICATION_SLOT must be the first
-// statement in its own. If the connection is closed, its user already has the error.
-func pingIfIdle(ctx context.Context, conn *pgconn.PgConn) error {
+// PingIfIdle is Ping for a connection that another goroutine uses, through QuerySimple or after
+// calling Reserve. It does nothing inside a transaction, because CREATE_REPLICATION_SLOT must be the
+// first statement in its own. If the connection is closed, its user already has the error.
+func PingIfIdle(ctx context.Context, conn *pgconn.PgConn, timeout time.Duration) (pinged bool, err error) {
 	defer Reserve(conn)()
 	if conn.IsClosed() || conn.TxStatus() != 'I' {
-		return nil
+		return false, nil
 	}
-	ctx, done := WithTimeout(ctx)
+	ctx, done := context.WithTimeout(ctx, timeout)
 	defer done()
-	return conn.Exec(ctx, pingSQL).Close()
+	return true, conn.Exec(ctx, pingSQL).Close()
 }
 
-// Reserve keeps KeepAlive from using conn until release is called. It is not reentrant.
+// Reserve keeps PingIfIdle from using conn until release is called. It is not reentrant, and the
+// first call for a connection must not be concurrent with another.
 func Reserve(conn *pgconn.PgConn) (release func()) {
-	semaphore, pinged := conn.CustomData()[reservationKey].(chan struct{})
-	if !pinged {
-		return func() {}
+	semaphore, ok := conn.CustomData()[reservationKey].(chan struct{})
+	if !ok {
+		semaphore = make(chan struct{}, 1)
+		conn.CustomData()[reservationKey] = semaphore
 	}
 	semaphore <- struct{}{}
 	return func() { <-semaphore }

@@ -32,8 +32,8 @@ type Shared struct {
 	// Lease is renewed by the session. In at-least-once, no record is sent to Kafka without it.
 	Lease leader.Lease
 
-	// OnTakeoverRequest, if set, is called on a standby while the leader wants to yield.
-	OnTakeoverRequest func()
+	// OnTakeoverRequest, if set, is the OnRequest of a standby's leader.Lock.
+	OnTakeoverRequest func() bool
 
 	// TableRemoved is relay.Member.TableRemoved. It may be nil.
 	TableRemoved func() bool

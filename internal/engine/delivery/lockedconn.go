@@ -12,7 +12,7 @@ import (
 )
 
 // PingInterval is how often the advisory lock is verified, also while waiting for Kafka.
-const PingInterval = leader.IdleTimeout / 3
+const PingInterval = leader.PingInterval
 
 // LockedConn is a connection that is used under a table's advisory lock. The caller owns both.
 type LockedConn struct {
@@ -66,5 +66,5 @@ func (c *LockedConn) renewLease(requested time.Time) {
 // verified records that the advisory lock was held at the given time or later.
 func (c *LockedConn) verified(at time.Time) {
 	c.VerifiedAt = at
-	c.Table.Lease.Renew(at, leader.IdleTimeout)
+	c.Table.Lease.Renew(at, PingInterval, leader.IdleTimeout)
 }

@@ -15,17 +15,33 @@ func TestLease(t *testing.T) {
 		want  error
 	}{
 		"never renewed":        {func(*Lease) {}, ErrExpired},
-		"renewed":              {func(l *Lease) { l.Renew(ago(0), time.Hour) }, nil},
-		"expired":              {func(l *Lease) { l.Renew(ago(time.Hour), time.Minute) }, ErrExpired},
-		"renewed after expiry": {func(l *Lease) { l.Renew(ago(2*time.Hour), time.Hour); l.Renew(ago(0), time.Hour) }, nil},
-		"revoked":              {func(l *Lease) { l.Renew(ago(0), time.Hour); l.Revoke() }, ErrExpired},
-		"older renewal":        {func(l *Lease) { l.Renew(ago(0), time.Hour); l.Renew(ago(2*time.Hour), time.Hour) }, nil},
-		"shorter renewal":      {func(l *Lease) { l.Renew(ago(time.Hour), 2*time.Hour); l.Renew(ago(time.Minute), time.Second) }, nil},
+		"renewed":              {func(l *Lease) { l.Renew(ago(0), 0, time.Hour) }, nil},
+		"expired":              {func(l *Lease) { l.Renew(ago(time.Hour), 0, time.Minute) }, ErrExpired},
+		"renewed after expiry": {func(l *Lease) { l.Renew(ago(2*time.Hour), 0, time.Hour); l.Renew(ago(0), 0, time.Hour) }, nil},
+		"revoked":              {func(l *Lease) { l.Renew(ago(0), 0, time.Hour); l.Revoke() }, ErrExpired},
+		"older renewal":        {func(l *Lease) { l.Renew(ago(0), 0, time.Hour); l.Renew(ago(2*time.Hour), 0, time.Hour) }, nil},
+		"shorter renewal":      {func(l *Lease) { l.Renew(ago(time.Hour), 0, 2*time.Hour); l.Renew(ago(time.Minute), 0, time.Second) }, nil},
 	} {
 		var l Lease
 		c.steps(&l)
 		if err := l.Check(); !errors.Is(err, c.want) || l.Valid() != (c.want == nil) {
 			t.Errorf("%s: Check() = %v and Valid() = %v, want the error %v", name, err, l.Valid(), c.want)
+		}
+	}
+}
+
+func TestLeaseEndsBeforeTheServersTimeout(t *testing.T) {
+	for name, c := range map[string]struct{ interval, timeout, want time.Duration }{
+		"polling":                   {PingInterval, IdleTimeout, 10 * time.Second},
+		"streaming":                 {time.Second, 15 * time.Second, 10 * time.Second},
+		"longest status interval":   {10 * time.Second, 15 * time.Second, 12500 * time.Millisecond},
+		"raised wal_sender_timeout": {10 * time.Second, time.Minute, 55 * time.Second},
+	} {
+		var l Lease
+		now := time.Now()
+		l.Renew(now, c.interval, c.timeout)
+		if got := l.current.Load().remaining(now); got != c.want {
+			t.Errorf("%s: the lease lasts %v, want %v", name, got, c.want)
 		}
 	}
 }
@@ -40,8 +56,8 @@ func TestKeysAreStable(t *testing.T) {
 		"shard":               {second.key, 0x7772_fedcba98_0402},
 		"shard's shared key":  {second.shared, 0x7772_fedcba98_0000},
 		"reshard":             {NewReshard(nil, table).key, 0x7772_fedcba98_ffff},
-		"request of a shard":  {second.Request().key, 0x7779_fedcba98_0402},
-		"offer for the table": {whole.Offer().key, 0x777a_fedcba98_0000},
+		"request of a shard":  {second.signal(requestNamespace).key, 0x7779_fedcba98_0402},
+		"offer for the table": {whole.signal(offerNamespace).key, 0x777a_fedcba98_0000},
 	} {
 		if c.got != c.want {
 			t.Errorf("%s: %#x, want %#x", name, c.got, c.want)

@@ -31,8 +31,9 @@ func key(tableOID uint32) int64 { return namespace<<48 | int64(tableOID)<<16 }
 // Lock is the session-level advisory lock of one outbox table on one connection. Closing the
 // connection releases it.
 type Lock struct {
-	// OnRequest, if set, is called periodically while a standby waits for a leader that holds Request.
-	OnRequest func()
+	// OnRequest, if set, is called every second while a standby waits for a leader that requests a
+	// takeover. It reports whether this relay is a candidate, and must not block.
+	OnRequest func() bool
 
 	limited bool // IdleTimeout is set on conn
 
@@ -55,7 +56,11 @@ func New(conn *pgconn.PgConn, tableOID uint32, id shard.ID) *Lock {
 // TryAcquire takes the lock unless another connection holds it. Either way, the connection is
 // subject to IdleTimeout from then on.
 func (l *Lock) TryAcquire(ctx context.Context) (acquired bool, err error) {
-	rows, err := postgres.QuerySimple(ctx, l.conn, l.limitSQL()+fmt.Sprintf("/* walrelay:lock */ SELECT %s, pg_backend_pid()", l.acquireSQL()))
+	sql := fmt.Sprintf("/* walrelay:lock */ SELECT %s, pg_backend_pid()", l.acquireSQL())
+	if !l.limited {
+		sql = limitSQL(IdleTimeout) + sql
+	}
+	rows, err := postgres.QuerySimple(ctx, l.conn, sql)
 	l.limited = err == nil
 	if err == nil && len(rows) == 1 {
 		acquired = rows[0][0] == "t"
@@ -67,12 +72,9 @@ func (l *Lock) TryAcquire(ctx context.Context) (acquired bool, err error) {
 	return acquired, nil
 }
 
-// limitSQL returns the statements that apply IdleTimeout, unless they have run already.
-func (l *Lock) limitSQL() string {
-	if l.limited {
-		return ""
-	}
-	return fmt.Sprintf("SET idle_session_timeout = %d; SET idle_in_transaction_session_timeout = %[1]d; ", IdleTimeout.Milliseconds())
+// limitSQL returns the statements that close a connection after idle, or never if that is 0.
+func limitSQL(idle time.Duration) string {
+	return fmt.Sprintf("SET idle_session_timeout = %d; SET idle_in_transaction_session_timeout = %[1]d; ", idle.Milliseconds())
 }
 
 // IsFree reports whether no other connection holds the lock. It takes and releases the lock in one
@@ -96,19 +98,21 @@ func (l *Lock) AwaitFree(ctx context.Context, onStandby func()) error {
 }
 
 func (l *Lock) standBy(ctx context.Context, try func(context.Context) (bool, error), onStandby func()) error {
-	for attempt := 1; ; attempt++ {
+	for attempt, requested := 1, false; ; attempt++ {
 		if done, err := try(ctx); done || err != nil {
 			return err
 		}
 		if attempt == 1 {
 			onStandby()
 		}
-		if attempt%int(RequestInterval/retryInterval) == 0 {
-			if err := l.checkRequest(ctx); err != nil {
+		if l.OnRequest != nil && (requested || attempt%requestAttempts == 0) {
+			free, err := l.signal(requestNamespace).IsFree(ctx)
+			if err != nil {
 				return err
 			}
+			requested = !free
 		}
-		if err := postgres.Sleep(ctx, retryInterval); err != nil {
+		if err := l.awaitRetry(ctx, requested && l.OnRequest()); err != nil {
 			return err
 		}
 	}
@@ -121,12 +125,6 @@ func (l *Lock) PID() uint32 { return l.pid }
 // the connection's idle_session_timeout.
 func (l *Lock) Verify(ctx context.Context) error { return postgres.Ping(ctx, l.conn) }
 
-// Hold keeps the acquired lock alive while work waits for other connections or for Kafka, and
-// cancels work if the lock is lost. postgres.KeepAlive describes how work may use the connection.
-func (l *Lock) Hold(ctx context.Context, work func(context.Context) error) error {
-	return postgres.KeepAlive(ctx, l.conn, IdleTimeout/3, work)
-}
-
 // Release releases the lock and leaves the connection open.
 func (l *Lock) Release(ctx context.Context) error {
 	if _, err := postgres.QuerySimple(ctx, l.conn, "/* walrelay:unlock */ SELECT "+l.releaseSQL()); err != nil {
@@ -135,18 +133,10 @@ func (l *Lock) Release(ctx context.Context) error {
 	return nil
 }
 
-// IsHeld reports whether any relay holds the advisory lock. It is briefly free between sessions.
-func IsHeld(ctx context.Context, conn *pgx.Conn, tableOID uint32) (held bool, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	// pg_locks splits a bigint key into classid and objid, with objsubid 1.
-	err = conn.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_locks l JOIN pg_database d ON d.oid = l.database
-WHERE d.datname = current_database() AND l.locktype = 'advisory' AND l.objsubid = 1 AND l.granted
-  AND l.classid::bigint << 32 | l.objid::bigint = $1)`, key(tableOID)).Scan(&held)
-	if err != nil {
-		return false, fmt.Errorf("check for an active relay: %w", err)
-	}
-	return held, nil
+// IsHeld reports whether the table or any of its shards has a leader.
+func IsHeld(ctx context.Context, conn *pgx.Conn, tableOID uint32) (bool, error) {
+	holders, err := ReadHolders(ctx, conn, tableOID)
+	return len(holders.Shards) > 0, err
 }
 
 // LockedTable returns the table, other than except, whose lock the backend holds, or "".

@@ -2,37 +2,49 @@ package leader
 
 import (
 	"context"
-	"time"
+
+	"walrelay/internal/conn/postgres"
 )
 
 // A leader that cannot publish finds a successor through two more advisory locks. They are only
 // signals: they never authorize publishing, and they are free while the leader is healthy.
 const (
-	requestNamespace = 0x7779
-	offerNamespace   = 0x777a
+	requestNamespace = 0x7779 // the leader wants a standby to take over
+	offerNamespace   = 0x777a // a standby is able to
+
+	requestAttempts = 5 // a standby checks for a request once in this many attempts at the lock
 )
-
-// RequestInterval is how often a standby checks for a takeover request.
-const RequestInterval = 5 * time.Second
-
-// Request returns the lock that a leader holds while it wants a standby to take over.
-func (l *Lock) Request() *Lock { return l.signal(requestNamespace) }
-
-// Offer returns the lock that a standby holds while it is able to answer a Request.
-func (l *Lock) Offer() *Lock { return l.signal(offerNamespace) }
 
 func (l *Lock) signal(namespace int64) *Lock {
 	return &Lock{conn: l.conn, key: namespace<<48 | l.key&(1<<48-1)}
 }
 
-// checkRequest calls OnRequest if the leader wants a standby to take over.
-func (l *Lock) checkRequest(ctx context.Context) error {
-	if l.OnRequest == nil {
-		return nil
+// RequestTakeover holds the request until the connection is closed, and reports whether a standby
+// has answered it.
+func (l *Lock) RequestTakeover(ctx context.Context) (offered bool, err error) {
+	if held, err := l.signal(requestNamespace).TryAcquire(ctx); !held {
+		return false, err
 	}
-	free, err := l.Request().IsFree(ctx)
-	if err == nil && !free {
-		l.OnRequest()
+	free, err := l.signal(offerNamespace).IsFree(ctx)
+	return err == nil && !free, err
+}
+
+// awaitRetry waits for a standby's next attempt at the lock. A candidate holds the offer meanwhile,
+// subject to IdleTimeout, so that the leader does not yield to a standby that hangs.
+func (l *Lock) awaitRetry(ctx context.Context, candidate bool) error {
+	if !candidate {
+		return postgres.Sleep(ctx, retryInterval)
+	}
+	offer := l.signal(offerNamespace)
+	held, err := offer.TryAcquire(ctx) // another standby's offer serves as well
+	if err == nil {
+		err = postgres.Sleep(ctx, retryInterval)
+	}
+	if err == nil && held {
+		err = offer.Release(ctx)
+	}
+	if err == nil && !l.limited { // the caller of AwaitFree goes on to use the connection
+		_, err = postgres.QuerySimple(ctx, l.conn, limitSQL(0))
 	}
 	return err
 }

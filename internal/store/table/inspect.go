@@ -97,6 +97,20 @@ func (o *Outbox) Describe(ctx context.Context, conn *pgx.Conn) (Info, error) {
 	return v, err
 }
 
+// WithConn calls f with a temporary connection and the result of Describe.
+func (o *Outbox) WithConn(ctx context.Context, f func(*pgx.Conn, Info) error) error {
+	conn, err := postgres.Connect(ctx, o.Database, 0)
+	if err != nil {
+		return err
+	}
+	defer postgres.Close(conn.PgConn())
+	v, err := o.Describe(ctx, conn)
+	if err != nil {
+		return err
+	}
+	return f(conn, v)
+}
+
 // readServer reads the server's settings, and the table's identity and privileges.
 func (o *Outbox) readServer(ctx context.Context, conn *pgx.Conn, v *Info) error {
 	// Look the table up by name, because to_regclass requires USAGE on the schema.

@@ -2,6 +2,8 @@ package scenarios
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"testing"
 	"time"
 
@@ -62,7 +64,7 @@ func TestLockExpiresUnlessHeld(t *testing.T) {
 		return lock
 	}
 	held := acquire(1, "SELECT 1")
-	err := held.Hold(ctx, func(ctx context.Context) error {
+	err := new(leader.Lease).Hold(ctx, held, leader.PingInterval, func(ctx context.Context) error {
 		acquire(2, "SELECT 1")
 		acquire(3, "BEGIN")
 		db.Eventually(ctx, t,
@@ -71,5 +73,31 @@ func TestLockExpiresUnlessHeld(t *testing.T) {
 	})
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+// A candidate answers a request on the connection on which it waits, and leaves that as it found it.
+func TestStandbyOffersOnItsWaitingConnection(t *testing.T) {
+	t.Parallel()
+	db, ctx := harness.Postgres(t).Database(t), fixture.Within(t, 2*time.Minute)
+	current, waiting := leader.New(db.Connect(t).PgConn(), 1, shard.ID{}), db.Connect(t).PgConn()
+	if ok, err := current.TryAcquire(ctx); !ok {
+		t.Fatalf("acquire the lock: %v", err)
+	}
+	standby := leader.New(waiting, 1, shard.ID{})
+	standby.OnRequest = func() bool { return true }
+	free := make(chan error, 1)
+	go func() { free <- standby.AwaitFree(ctx, func() {}) }()
+	eventually(t, "the standby offers to take over", func() bool {
+		offered, _ := current.RequestTakeover(ctx)
+		return offered
+	})
+	if err := errors.Join(current.Release(ctx), <-free); err != nil {
+		t.Fatal(err)
+	}
+	rows, err := postgres.QuerySimple(ctx, waiting, `SELECT count(*), current_setting('idle_session_timeout'),
+		current_setting('idle_in_transaction_session_timeout') FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()`)
+	if err != nil || !slices.Equal(rows[0], []string{"0", "0", "0"}) {
+		t.Errorf("locks and idle timeouts of the standby's connection = %v, %v; want none", rows, err)
 	}
 }
