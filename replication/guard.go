@@ -194,9 +194,6 @@ func (s *Source) recreateOutsideSession(ctx context.Context, sql *pgx.Conn, w sl
 // checkIdleSlot is the disk guard of a session that does not stream yet, and may wait for Kafka or an
 // operator. It returns an error if the session must end, so that the slot can be recreated or dropped.
 func (o *Opening) checkIdleSlot(ctx context.Context) (failure error) {
-	if !o.hasSlot.Load() {
-		return nil
-	}
 	s := o.startup.source
 	_ = s.withSlot(ctx, func(_ *pgx.Conn, _ table.Info, w slot.Status) error { // after an error, the next call checks again
 		s.update(func(st *State) { st.Watch = Watch(w) })

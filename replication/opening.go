@@ -60,7 +60,17 @@ func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 		return nil, err
 	}
 	s.polled.generation.Store(uint32(x.info.IDGeneration.Value))
-	o.guarded, o.stopGuard = postgres.Every(ctx, monitorInterval, o.checkIdleSlot)
+	o.guarded, o.stopGuard = postgres.Every(ctx, monitorInterval, func(guarding context.Context) error {
+		if !o.hasSlot.Load() {
+			return nil
+		}
+		// One slow query on the other connection could let the lock time out. stopGuard must not cancel
+		// the ping, which would close its connection.
+		if _, err := postgres.PingIfIdle(ctx, x.repl, leader.PingInterval); err != nil {
+			return fmt.Errorf("ping PostgreSQL: %w", err)
+		}
+		return o.checkIdleSlot(guarding)
+	})
 	if err := s.Shared.Lease.Hold(o.guarded, o.lock, leader.PingInterval, o.prepareSlot); err != nil {
 		return nil, cmp.Or(o.stopGuard(), err)
 	}
@@ -136,7 +146,7 @@ func (o *Opening) CheckpointRecord() *checkpoint.Saved {
 }
 
 // BeginTableReads reports whether rows may have to be published from the table. If so, the caller
-// must call VerifyLock regularly, or the server closes the connection that holds the advisory lock.
+// must call VerifyLock regularly.
 func (o *Opening) BeginTableReads(context.Context) (bool, error) {
 	if !o.startup.shared.Storage.Persistent() {
 		return false, nil

@@ -10,6 +10,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/relay"
+	"walrelay/test/pgfake"
 )
 
 // Without walrelay_state, the slot replays published rows after a crash. If one that the application has
@@ -107,5 +108,19 @@ func TestExactlyOnceWithoutStateSurvivesARestart(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// A session reads the dead letters that a replay must skip in one statement. On a slow connection that takes
+// longer than the idle timeout of the other one, which holds the advisory lock.
+func TestLockSurvivesASlowStartupQuery(t *testing.T) {
+	setup := withStateTable(relay.WAL)
+	setup.Shape.Keys, setup.DeadLetters, setup.Delay, setup.Buffer = pgfake.UUID, true, 30*time.Millisecond, 4<<10
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{30 * time.Second, Pause{"app.order.created", 4 * time.Minute}},
+		{time.Minute, Write{Seed: 1, Rows: 32_000, Keys: 1, Only: 1}},
+	}})
+	if strings.Contains(r.Log, "57P05") {
+		t.Errorf("the server has closed an idle connection\n%s", r.Log)
 	}
 }
