@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"walrelay/test/harness"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"
 )
@@ -69,6 +70,28 @@ func TestMixedDeploymentHasOneLeader(t *testing.T) {
 			if v := f.Verify(t, committed); len(v.Repeated) > 0 {
 				t.Errorf("%d of %d events were published twice", len(v.Repeated), len(committed))
 			}
+		})
+	}
+}
+
+func TestLeaderWithoutKafkaYieldsToAnotherRelease(t *testing.T) {
+	harness.Only(t, harness.Long)
+	t.Parallel()
+	for _, pair := range [][2]program{{latestRelease, current}, {current, latestRelease}} {
+		t.Run(fmt.Sprintf("%v to %v", pair[0], pair[1]), func(t *testing.T) {
+			t.Parallel()
+			f, unreachable := newTable(t, latestRelease, "wal", "at-least-once"), harness.NewProxy(t)
+			unreachable.Refuse()
+			leader, standby := &replica{}, &replica{program: pair[1], mode: "wal"}
+			leader.process = fixture.Program(t, pair[0].path(t), append(f.Environ(), "KAFKA_BROKERS="+unreachable.Addr()), "run")
+			fixture.Await(t, "the relay without Kafka is the leader", leader.hasLed)
+			standby.start(t, f)
+			fixture.Await(t, "the standby takes over", standby.hasLed)
+			if log := leader.process.Log(); !strings.Contains(log, "yielding to a standby") {
+				t.Errorf("the leader did not yield:\n%s", log)
+			}
+			leader.process.Stop(t)
+			standby.process.Stop(t)
 		})
 	}
 }
