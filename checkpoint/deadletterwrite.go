@@ -21,7 +21,7 @@ func (s *Settler) deadLetterSQL() writesql.Builder {
 		Outbox: s.Table.SQL(), DeadLetters: s.Table.DeadLetters().SQL(),
 		ID: pgx.Identifier{to.ID}.Sanitize(), EventID: pgx.Identifier{to.EventID}.Sanitize(), IDType: idType, EventIDType: eventIDType,
 		Unique: to.Unique, Names: to.Names, Values: to.Values, Key: to.Key, Pending: to.Open, SameRow: s.sameRowSQL(),
-		InStream: to.InStream, FromRecord: to.FromRecord,
+		InStream: to.InStream, FromRecord: to.FromRecord, Guard: s.Guard,
 	}
 }
 

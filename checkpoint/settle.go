@@ -65,6 +65,7 @@ type Subject struct {
 	ByID  bool                    // an index begins with the row id
 
 	Generation string // SQL expression for the current Generation; empty if ids are not reusable
+	Guard      string // optional SQL conjunct, starting with AND, that fails if Table has become the name of another table
 	Policies   bool   // row-level security applies, and the caller has verified that it hides no row
 }
 
@@ -161,7 +162,7 @@ func (s Subject) settleSQL(wanted, ready, extra, allOrNone string) string {
 			   or exists (select from {table} o where o.ctid = l.tuple and o.tableoid = l.part offset 0)
 		), touched as (
 			` + change + `
-			where o.ctid = any (array(select tuple from locked))
+			where o.ctid = any (array(select tuple from locked)){guard}
 			  and ((o.tableoid, o.ctid) in (select part, tuple from locked)) is true
 			  and (not ` + allOrNone + `::boolean or (select count(distinct n) from available) = cardinality($1))
 			returning o.{id} as id, o.{event_id} as event_id
@@ -173,10 +174,10 @@ func (s Subject) settleSQL(wanted, ready, extra, allOrNone string) string {
 			where {same}
 			offset 0
 		) present on true
-		where (select count(*) from touched) < cardinality($1)
+		where (select count(*) from touched) < cardinality($1){guard}
 		  and ` + untouched
 	return strings.NewReplacer("{table}", s.Table.SQL(), "{id}", ident(s.Keys.ID.Name),
-		"{event_id}", ident(s.Keys.Witness.Name), "{same}", s.sameRowSQL()).Replace(statement)
+		"{event_id}", ident(s.Keys.Witness.Name), "{same}", s.sameRowSQL(), "{guard}", s.Guard).Replace(statement)
 }
 
 // sameRowSQL returns the condition that table row o is input row w. If the id is indexed, IS TRUE

@@ -23,7 +23,7 @@ func (d *Decoder) decodeRelation(r *reader) error {
 	if id == 0 {
 		return malformed(KindRelation, 1, "relation id is 0")
 	}
-	ours := string(schema) == d.table.Schema && string(name) == d.table.Name || d.hasFormerName(id)
+	ours := d.isOutbox(id, string(schema) == d.table.Schema && string(name) == d.table.Name)
 	var columns []Column
 	for ; count > 0 && r.ok(); count-- {
 		name, oid := r.column()

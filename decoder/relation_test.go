@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/jackc/pglogrepl"
+
 	"walrelay/outbox"
 )
 
@@ -105,6 +107,37 @@ func TestColumnMappedToSeveralFields(t *testing.T) {
 	ev := d.Event()
 	if ev.ID.String() != exampleUUID || string(ev.AggregateID) != exampleUUID || string(ev.PartitionKey) != exampleUUID {
 		t.Errorf("%s", describeEvent(ev))
+	}
+}
+
+func TestRequireOID(t *testing.T) {
+	const own, other, from, to = 1, 2, 100, 200
+	for _, c := range []struct {
+		id            uint32
+		name          string
+		commit        pglogrepl.LSN
+		ours, renamed bool
+	}{
+		{own, "former", from - 1, true, false},
+		{own, "outbox", to, true, false},
+		{own, "later", to, false, true},
+		{other, "outbox", from - 1, true, false}, // the table that was replaced
+		{other, "outbox", from, false, false},
+		{other, "outbox", to, false, true},
+		{other, "unrelated", to, false, false},
+	} {
+		d := newDecoder(0)
+		d.AcceptFormerNames(own, from, to)
+		d.RequireOID(true)
+		d.begin.FinalLSN = c.commit
+		for _, msg := range [][]byte{encodeRelation(c.id, "public", c.name, nativeColumns()), encodeInsert(c.id, nativeText())} {
+			if _, err := d.Decode(msg); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if ours := d.Event() != nil; ours != c.ours || d.Renamed() != c.renamed {
+			t.Errorf("%+v: got ours %t, renamed %t", c, ours, d.Renamed())
+		}
 	}
 }
 

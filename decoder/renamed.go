@@ -6,6 +6,7 @@ type renamedTable struct {
 	oid      uint32
 	from, to pglogrepl.LSN
 	seen     bool // the relation had another name at or after to
+	required bool // see RequireOID
 }
 
 // AcceptFormerNames treats the relation with this OID as the outbox, whatever its name, in
@@ -15,13 +16,21 @@ func (d *Decoder) AcceptFormerNames(oid uint32, from, to pglogrepl.LSN) {
 	d.renamed = renamedTable{oid: oid, from: from, to: to}
 }
 
+// RequireOID, after AcceptFormerNames, identifies the outbox by its OID. Another relation with its
+// name is then skipped within that range, and counts as a rename after it.
+func (d *Decoder) RequireOID(required bool) { d.renamed.required = required }
+
 // Renamed reports whether the relation of AcceptFormerNames had another name after that range. Its
 // rows are then skipped, although only the catalog can show whether it is still the outbox.
 func (d *Decoder) Renamed() bool { return d.renamed.seen }
 
-// hasFormerName reports whether relation id is the outbox under an earlier name. It returns false
-// if another relation has already been identified as the outbox.
-func (d *Decoder) hasFormerName(id uint32) bool {
-	r, commit := d.renamed, d.begin.FinalLSN
-	return id == r.oid && r.from <= commit && commit < r.to && (d.relation.id == 0 || d.relation.id == id)
+// isOutbox reports whether relation id is the outbox. named is true if it has the outbox's name. An
+// earlier name does not count if another relation has already been identified as the outbox.
+func (d *Decoder) isOutbox(id uint32, named bool) bool {
+	r, commit := &d.renamed, d.begin.FinalLSN
+	if r.required && named && id != r.oid {
+		r.seen = r.seen || commit >= r.to
+		return commit < min(r.from, r.to) // the table that the outbox has replaced
+	}
+	return named || id == r.oid && (r.required || r.from <= commit) && commit < r.to && (d.relation.id == 0 || d.relation.id == id)
 }

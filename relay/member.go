@@ -28,6 +28,9 @@ type Member struct {
 	// reporting a WAL gap or falling back to polling, and the supervisor must report what was lost.
 	// The table is identified by its OID, so state that was copied from another table is discarded.
 	TableRemoved func() bool
+
+	// TableOID, if not 0, binds the relay to this table: it fails once the name leads to another.
+	TableOID uint32
 }
 
 func (m Member) tableRemoved() bool { return m.TableRemoved != nil && m.TableRemoved() }

@@ -153,6 +153,6 @@ func newOutbox(o Options) (*table.Outbox, *slot.Manager, error) {
 	t.Program = table.Program(o.Member.Program)
 	t.IgnoresPartitionKey = o.Router.Format == "debezium"
 	names := slot.NewShardNames(o.Replication.Slot, o.Replication.Publication, t.Shard)
-	t.Publication, t.Names = o.Replication.Publication, names
+	t.Publication, t.Names, t.OID = o.Replication.Publication, names, o.Member.TableOID
 	return &t, &slot.Manager{Outbox: &t, Names: names, MaxRetainedWAL: o.Replication.MaxRetainedWAL}, nil
 }

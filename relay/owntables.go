@@ -94,8 +94,11 @@ func (t *ownTables) checkIdentity(ctx context.Context, conn *pgx.Conn, v table.I
 	if m.member.tableRemoved() {
 		return fmt.Errorf("%s is now the name of another table", m.outbox.Table)
 	}
-	if m.member.TableRemoved == nil || found.Slot {
+	if m.member.TableRemoved == nil || found.State == 0 {
 		return nil
+	}
+	if err := state.For(&m.outbox).CheckNotSwapped(ctx, conn, v); err != nil || found.Slot {
+		return err
 	}
 	reset, err := state.For(&m.outbox).ResetIfCopied(ctx, conn, v)
 	if reset {

@@ -129,9 +129,6 @@ func (x *settling) approve(ctx context.Context, conn *pgx.Conn) error {
 // storeRecord stores in walrelay_state that the slot may advance to lsn. If the record is locked, it
 // only warns: publishing continues, but the slot does not advance.
 func (x *session) storeRecord(ctx context.Context, conn *pgx.Conn, lsn pglogrepl.LSN) error {
-	if removed := x.shared.TableRemoved; removed != nil && removed() { // after a swap of schemas, the name leads to another table's state
-		return fmt.Errorf("table %s was dropped or renamed", x.outbox.Table)
-	}
 	r := x.record
 	r.Slot, r.Confirmed, r.DeletedAt = x.outbox.Names.Slot(), max(lsn, r.Confirmed), x.source.deletedAt.Load()
 	limit, err := x.store.WriteSlot(ctx, conn, x.info, r)

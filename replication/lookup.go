@@ -70,7 +70,7 @@ func (l *lookup) query(f func(context.Context, *pgx.Conn) error) (err error) {
 
 // matchSQL returns the condition that selects the row, given its keys as $1 and $2.
 func (l *lookup) matchSQL(row checkpoint.Row) string {
-	match := l.info.Model.Keys.MatchSQL("$1", "$2")
+	match := l.info.Model.Keys.MatchSQL("$1", "$2") + l.outbox.GuardSQL("AND")
 	if l.info.Model.ReusableIDs() {
 		match += " AND " + l.info.IDGeneration.IsCurrentSQL(row.Generation())
 	}
@@ -172,6 +172,7 @@ func (l *lookup) refresh(r *streamedRow, row checkpoint.Row, xid uint32) error {
 	case l.info.Model.ReusableIDs():
 		where += fmt.Sprintf(" AND (xmin = '%d'::xid OR %s)", xid, l.info.IDGeneration.IsCurrentSQL(row.Generation()))
 	}
+	where += l.outbox.GuardSQL("AND")
 	var found [][][]byte
 	err := l.query(func(ctx context.Context, conn *pgx.Conn) error {
 		result := conn.PgConn().ExecParams(ctx, l.sql+where+" LIMIT 1) o, LATERAL (SELECT "+l.large+" AS large) l", args, nil, nil, nil).Read()

@@ -86,6 +86,7 @@ func (x *startup) prepare(ctx context.Context) error {
 	x.decoder.Read(x.info.Model.DecoderOptions)
 	if p := x.record.Publication; p.TableOID == x.info.TableOID {
 		x.decoder.AcceptFormerNames(p.TableOID, p.TableSince, x.origin.walEnd)
+		x.decoder.RequireOID(x.outbox.OID != 0)
 	}
 	x.decoder.Expect(x.info.Columns)
 	x.decoder.AcceptOutdated(x.info.Columns)

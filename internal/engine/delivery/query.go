@@ -209,7 +209,7 @@ func (r *BatchReader) readUnsendable(ctx context.Context, filter []byte, err err
 func (r *BatchReader) readNext(ctx context.Context, filter []byte, list []string) ([][]byte, error) {
 	from := r.query
 	args := [][]byte{r.unsettledIDs()}
-	where := strings.ReplaceAll(from.Where, "$4", "$2") + " and l." + from.ID + " not in (select unnest($1::" + from.IDs + "))"
+	where := strings.ReplaceAll(from.Where, "$4", "$2") + " and l." + from.ID + " not in (select unnest($1::" + from.IDs + "))" + r.table.Outbox.GuardSQL("AND")
 	if filter != nil {
 		args = append(args, filter)
 	}

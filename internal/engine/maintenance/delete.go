@@ -39,7 +39,7 @@ func readRowConditions(ctx context.Context, conn *pgx.Conn, o *table.Outbox, kee
 	at := "o." + postgres.Ident(o.Columns.PublishedAt)
 	since := fmt.Sprintf("statement_timestamp() - make_interval(secs => %g)", keep.Seconds())
 	r.integerID, r.published, r.recent = server.Model.HasIntegerID(), at+" IS NOT NULL", at+" >= "+since
-	r.expired = at + " < " + since
+	r.expired = at + " < " + since + o.GuardSQL("AND")
 	state, err := o.PublishedState(ctx, conn, "o")
 	if state != "" {
 		r.published += " AND " + state

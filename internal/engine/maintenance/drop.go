@@ -142,7 +142,7 @@ func (p *partitions) dropLocked(ctx context.Context, conn *pgx.Conn, l *layout, 
 		tables += ", ONLY " + l.defaultPartition.SQL()
 	}
 	sql := strings.NewReplacer("{limit}", lockTimeout, "{tables}", tables, "{day}", day.table.SQL(), "{literal}", postgres.Literal(day.table.SQL()),
-		"{oid}", fmt.Sprint(day.oid), "{parent}", fmt.Sprint(l.oid), "{published}", p.published).Replace(dropSQL)
+		"{oid}", fmt.Sprint(day.oid), "{parent}", fmt.Sprint(l.oid)+p.outbox.GuardSQL("AND"), "{published}", p.published).Replace(dropSQL)
 	if _, err := postgres.QuerySimple(ctx, conn.PgConn(), sql); err != nil {
 		return false, err
 	}

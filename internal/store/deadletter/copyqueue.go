@@ -69,17 +69,17 @@ func (t *CopyQueue) prepare(ctx context.Context, conn *pgx.Conn, o *table.Outbox
 			select q.*, sum(q.stored) over (order by q.letter rows between unbounded preceding and 1 preceding) as before
 			from (
 				select %[3]s, %[4]s as stored, letter, %[5]s as as_of, %[2]s from %[6]s
-				where letter_reason <> 'paused' and letter_copied_at is distinct from %[5]s
+				where letter_reason <> 'paused' and letter_copied_at is distinct from %[5]s%[10]s
 				order by letter limit %[7]d for no key update skip locked
 			) q
 		) o cross join lateral (select %[8]s as large offset 0) l
 		where coalesce(o.before, 0) < %[9]d
-		order by o.letter`, r.List, reason, r.Names, r.Stored, asOf, t.name.SQL(), copyRows, r.Large, copyBytes)
+		order by o.letter`, r.List, reason, r.Names, r.Stored, asOf, t.name.SQL(), copyRows, r.Large, copyBytes, o.GuardSQL("AND"))
 	// SKIP LOCKED avoids a deadlock with the source, which updates the same rows.
 	t.markSQL = fmt.Sprintf(`/* walrelay:copied */
 		with free as materialized (select letter from %[1]s where letter = any($1::text[]::bigint[]) for no key update skip locked)
 		update %[1]s l set letter_copied_at = w.as_of from unnest($1::text[]::bigint[], $2::text[]::timestamptz[]) w (letter, as_of)
-		where l.letter = w.letter and l.letter in (select letter from free)`, t.name.SQL())
+		where l.letter = w.letter and l.letter in (select letter from free)`, t.name.SQL()) + o.GuardSQL("AND")
 	return nil
 }
 

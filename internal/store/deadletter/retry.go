@@ -26,7 +26,7 @@ func (d Store) MarkPublished(ctx context.Context, conn *pgx.Conn, v table.Info, 
 	}
 	id, event := t.idColumns()
 	ids, events := checkpoint.KeyStrings(published)
-	open := "l.letter_done_at IS NULL"
+	open := "l.letter_done_at IS NULL" + d.outbox.GuardSQL("AND")
 	if t.tracksGenerations() { // the rows of a checkpoint record's list share their generation
 		generation := published[0].Row.Generation()
 		if generation == checkpoint.UnknownGeneration {
@@ -85,7 +85,7 @@ const OrderColumn = "letter"
 // NewSettler returns a settler that marks dead letters as published.
 func (d Store) NewSettler(conn *pgx.Conn, v table.Info, schema Schema) *checkpoint.Settler {
 	target := checkpoint.TimestampTarget(d.outbox.Table.DeadLetters(), outbox.Columns{PublishedAt: "letter_done_at"}, checkpoint.Mark)
-	target.Keys, target.Policies, target.Mark = schema.Keys, v.RowSecurity, d.publishedSQL()
+	target.Keys, target.Policies, target.Mark, target.Guard = schema.Keys, v.RowSecurity, d.publishedSQL(), d.outbox.GuardSQL("AND")
 	return checkpoint.NewSettler(conn, target, nil)
 }
 
@@ -122,8 +122,8 @@ func (d Store) RecordFailures(ctx context.Context, conn *pgx.Conn, schema Schema
 		letter_request = nullif(letter_request, 'retry'), letter_attempts = letter_attempts + 1, letter_tried_at = now()
 		FROM unnest($1::text[], $2::text[], $3::text[], $4::text[], $5::text[], $6::text[]) r (id, event_id, reason, topic, code, error)
 		WHERE l.%s::text = r.id AND l.%s::text = r.event_id`,
-		d.outbox.Table.DeadLetters().SQL(), postgres.Ident(schema.Writes.ID), postgres.Ident(schema.Writes.EventID)), ids, events, text[0], text[1],
-		text[2], text[3])
+		d.outbox.Table.DeadLetters().SQL(), postgres.Ident(schema.Writes.ID), postgres.Ident(schema.Writes.EventID))+d.outbox.GuardSQL("AND"),
+		ids, events, text[0], text[1], text[2], text[3])
 	if err != nil {
 		return fmt.Errorf("record failed dead-letter retries: %w", err)
 	}

@@ -176,8 +176,8 @@ func (d Store) UpdateRoutes(ctx context.Context, conn *pgx.Conn, t Schema, route
 		set += ", letter_key = r.key"
 	}
 	_, err := postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:route */ UPDATE %s l SET %s
-		FROM unnest($1::bigint[], $2::text[], $3::text[], $4::boolean[]) r (letter, topic, key, unknown) WHERE l.letter = r.letter`, name.SQL(), set),
-		letters, topics, keys, unknown)
+		FROM unnest($1::bigint[], $2::text[], $3::text[], $4::boolean[]) r (letter, topic, key, unknown) WHERE l.letter = r.letter`, name.SQL(), set)+
+		d.outbox.GuardSQL("AND"), letters, topics, keys, unknown)
 	if err != nil {
 		return fmt.Errorf("update the topics and keys of dead letters: %w", err)
 	}

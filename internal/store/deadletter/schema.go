@@ -99,7 +99,8 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitte
 	} else if v.IDGeneration.Value != 0 {
 		return t, fmt.Sprintf("table %s is too old for an outbox whose row ids were restarted: run %s", name, d.outbox.Command("migrate up")), nil
 	}
-	if err := postgres.Query(ctx, conn, "/* walrelay:letters */ SELECT EXISTS (SELECT FROM "+name.SQL()+")").Scan(&t.HasRows); err != nil {
+	sql := "/* walrelay:letters */ SELECT EXISTS (SELECT FROM " + name.SQL() + ")" + d.outbox.GuardSQL("WHERE")
+	if err := postgres.Query(ctx, conn, sql).Scan(&t.HasRows); err != nil {
 		return t, "", fmt.Errorf("read %s: %w", name, err)
 	}
 	return t, "", nil

@@ -21,13 +21,13 @@ type Store struct{ outbox *table.Outbox }
 // For returns the store of an outbox. The dead-letter table need not exist.
 func For(o *table.Outbox) Store { return Store{o} }
 
-// andInShard returns an SQL conjunct that selects the dead letters of the relay's shard, or "".
+// andInShard returns an SQL conjunct that selects the dead letters of the relay's table and shard, or "".
 // They follow their key, so a change of the shard count does not have to move them.
 func (d Store) andInShard() string {
 	if d.outbox.Shard.Whole() {
-		return ""
+		return d.outbox.GuardSQL("AND")
 	}
-	return " AND " + d.outbox.Shard.OwnsSQL("letter_key")
+	return " AND " + d.outbox.Shard.OwnsSQL("letter_key") + d.outbox.GuardSQL("AND")
 }
 
 func (d Store) whereInShard() string { return strings.Replace(d.andInShard(), " AND ", " WHERE ", 1) }

@@ -12,6 +12,26 @@ import (
 	"walrelay/internal/store/table"
 )
 
+// CheckNotSwapped refuses a table that has state under another name, while its present name has the
+// state of another table. State and dead letters are found by name, so it would use the wrong ones.
+func (t Table) CheckNotSwapped(ctx context.Context, conn *pgx.Conn, v table.Info) error {
+	var former string
+	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:swapped */
+SELECT coalesce((SELECT own.outbox FROM %[1]s s JOIN %[1]s own USING (shard, system_id) JOIN pg_control_system() c ON c.system_identifier = system_id
+  WHERE shard = 0 AND s.outbox = $1 AND s.table_oid <> $2 AND own.table_oid = $2 ORDER BY own.updated_at DESC LIMIT 1), '')`, t.SQLName())+
+		t.outbox.GuardSQL("WHERE"), t.Name(), v.TableOID).Scan(&former)
+	switch {
+	case err != nil && !postgres.IsPermissionDenied(err): // ReadState reports missing privileges
+		return fmt.Errorf("read %s: %w", t.SQLName(), err)
+	case former == "":
+		return nil
+	}
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("table %s was %s.%s, and its new name has another table's state and dead letters", t.outbox.Table, t.outbox.Table.Schema, former),
+		Remedy: "rename it back; if the other table is no longer published, instead rename the dead-letter table too and run " + t.ResetSQL(),
+	}
+}
+
 // ResetIfCopied clears the stream's state if it was written for another table, as after a schema was
 // cloned or restored. It keeps the pauses and the previous servers. The table must have no slot, and
 // the caller must hold its advisory lock.
@@ -38,7 +58,7 @@ func (t Table) ResetIfCopied(ctx context.Context, conn *pgx.Conn, v table.Info) 
 	tag, err := postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:reset-copied */
 UPDATE %[1]s SET table_oid = $2, phase = CASE shard WHEN 0 THEN $3 ELSE '' END, snapshot = NULL, until_lsn = NULL
 WHERE outbox = $1 AND shard >= %[2]d AND shard <> %[3]d AND EXISTS (SELECT FROM %[1]s WHERE outbox = $1 AND shard = 0 AND table_oid <> $2)`,
-		t.SQLName(), progressShard, shardingRow), t.Name(), v.TableOID, string(phase))
+		t.SQLName(), progressShard, shardingRow)+t.outbox.GuardSQL("AND"), t.Name(), v.TableOID, string(phase))
 	if err != nil {
 		return false, fmt.Errorf("reset the copied rows of %s: %w", t.SQLName(), err)
 	}

@@ -23,7 +23,7 @@ func (t Table) ReadPause(ctx context.Context, conn *pgx.Conn) (p Pause, err erro
 	var since *time.Time
 	err = postgres.Query(ctx, conn,
 		fmt.Sprintf("/* walrelay:paused */ SELECT paused_at, paused_topics - '%s', pause_asked FROM %s WHERE outbox = $1 AND shard = 0",
-			fenceKey, t.SQLName()), t.Name()).
+			fenceKey, t.SQLName())+t.outbox.GuardSQL("AND"), t.Name()).
 		Scan(&since, &p.Topics, &p.Unacknowledged)
 	if errors.Is(err, pgx.ErrNoRows) || postgres.IsUnreadable(err) {
 		return p, nil
@@ -40,7 +40,8 @@ func (t Table) ReadPause(ctx context.Context, conn *pgx.Conn) (p Pause, err erro
 // AcknowledgePause records that the leader has seen all requests so far. The leader must call
 // ReadPause afterwards, before it publishes anything.
 func (t Table) AcknowledgePause(ctx context.Context, conn *pgx.Conn) error {
-	_, err := postgres.Exec(ctx, conn, fmt.Sprintf("/* walrelay:hear */ UPDATE %s SET pause_asked = false WHERE outbox = $1 AND shard = 0", t.SQLName()), t.Name())
+	_, err := postgres.Exec(ctx, conn, fmt.Sprintf("/* walrelay:hear */ UPDATE %s SET pause_asked = false WHERE outbox = $1 AND shard = 0", t.SQLName())+
+		t.outbox.GuardSQL("AND"), t.Name())
 	if err != nil {
 		return fmt.Errorf("acknowledge the pause request: %w", err)
 	}
@@ -63,8 +64,8 @@ func (t Table) requestPause(ctx context.Context, conn *pgx.Conn, names []string,
 	// A new row has the phase Unknown, so the next start still counts as the first.
 	sql := fmt.Sprintf(`INSERT INTO %s AS s (outbox, shard, table_oid, system_id, paused_at, paused_topics, pause_asked)
 SELECT unnest($1::text[]), 0, to_regclass($4), system_identifier, CASE WHEN $2 AND cardinality($3::text[]) = 0 THEN now() END,
-       (SELECT coalesce(jsonb_object_agg(t, now()) FILTER (WHERE $2), '{}') FROM unnest($3::text[]) t), true FROM pg_control_system()
-ON CONFLICT (outbox, shard) DO UPDATE SET %s, pause_asked = true`, t.SQLName(), change)
+       (SELECT coalesce(jsonb_object_agg(t, now()) FILTER (WHERE $2), '{}') FROM unnest($3::text[]) t), true FROM pg_control_system()%s
+ON CONFLICT (outbox, shard) DO UPDATE SET %s, pause_asked = true`, t.SQLName(), t.outbox.GuardSQL("WHERE"), change)
 	err := pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, sql, names, pause, append([]string{}, topics...), t.outbox.Table.SQL()); err != nil {
 			return err

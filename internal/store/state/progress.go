@@ -38,13 +38,14 @@ WHERE s.outbox = $1 AND s.shard = %d AND s.table_oid = $2 AND s.system_id = (SEL
 // without waiting, if the row is locked.
 func (t Table) ClaimProgress(ctx context.Context, lockHolder *pgconn.PgConn, v table.Info, p Progress, stream string) (claimed bool, err error) {
 	rows, err := postgres.QuerySimple(ctx, lockHolder, fmt.Sprintf(`/* walrelay:lead */
-WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = %[2]s AND shard = %[3]d FOR UPDATE SKIP LOCKED)
+WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = %[2]s AND shard = %[3]d%[7]s FOR UPDATE SKIP LOCKED)
 INSERT INTO %[1]s AS s (outbox, shard, table_oid, system_id, snapshot, until_lsn)
 SELECT %[2]s, %[3]d, %[4]d, system_identifier, %[5]s, %[6]s FROM pg_control_system()
 WHERE EXISTS (SELECT FROM locked) OR NOT EXISTS (SELECT FROM %[1]s WHERE outbox = %[2]s AND shard = %[3]d)
 ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id,
   snapshot = excluded.snapshot, until_lsn = excluded.until_lsn, updated_at = now() RETURNING shard`,
-		t.SQLName(), postgres.Literal(t.Name()), progressShard, v.TableOID, postgres.Literal(p.text(stream)), postgres.Literal(p.Settled.LSN.String())))
+		t.SQLName(), postgres.Literal(t.Name()), progressShard, v.TableOID, postgres.Literal(p.text(stream)), postgres.Literal(p.Settled.LSN.String()),
+		t.outbox.GuardSQL("AND")))
 	if err != nil {
 		return false, fmt.Errorf("write %s: %w", t.SQLName(), err)
 	}
@@ -75,7 +76,7 @@ func (t Table) AdvanceProgress(ctx context.Context, conn *pgx.Conn, p Progress, 
 WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = $1 AND shard = %[2]d AND starts_with(snapshot, $2) FOR UPDATE SKIP LOCKED)
 UPDATE %[1]s SET snapshot = $3, until_lsn = $4, updated_at = now()
 WHERE outbox = $1 AND shard = %[2]d AND EXISTS (SELECT FROM locked) AND set_config('synchronous_commit', '%[3]s', true) IS NOT NULL`,
-		t.SQLName(), progressShard, commit), t.Name(), string(p.Process)+" ", p.text(stream), p.Settled.LSN)
+		t.SQLName(), progressShard, commit)+t.outbox.GuardSQL("AND"), t.Name(), string(p.Process)+" ", p.text(stream), p.Settled.LSN)
 	if postgres.IsLockTimeout(err) {
 		return false, nil
 	}

@@ -50,9 +50,9 @@ func (t Table) ReadSlot(ctx context.Context, conn *pgx.Conn) (r SlotRecord, g Ga
 	)
 	rows := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:slot-read */
 SELECT s.shard, s.snapshot, coalesce(s.until_lsn, '0/0'), s.system_id = c.system_identifier FROM %[1]s s, pg_control_system() c
-WHERE s.outbox = $1 AND (s.shard BETWEEN %[2]d AND %[3]d OR s.shard BETWEEN %[4]d AND %[5]d) AND s.snapshot IS NOT NULL
+WHERE s.outbox = $1 AND (s.shard BETWEEN %[2]d AND %[3]d OR s.shard BETWEEN %[4]d AND %[5]d) AND s.snapshot IS NOT NULL%[7]s
 UNION ALL (SELECT shard, '', '0/0'::pg_lsn, true FROM %[1]s WHERE outbox = $1 AND shard > %[6]d AND snapshot IS NOT NULL LIMIT 1)
-ORDER BY 1`, t.SQLName(), recordShard, publicationShard, firstSpareShard, lastSpareShard, snapshotShard), t.Name())
+ORDER BY 1`, t.SQLName(), recordShard, publicationShard, firstSpareShard, lastSpareShard, snapshotShard, t.outbox.GuardSQL("AND")), t.Name())
 	parse := func() error {
 		switch {
 		case shard == gapShard:
@@ -113,13 +113,13 @@ func (t Table) writeJSON(ctx context.Context, conn *pgx.Conn, v table.Info, kind
 // late.
 func (t Table) writeRow(ctx context.Context, conn *pgx.Conn, v table.Info, shard rowKind, text string, lsn pglogrepl.LSN) (limit pglogrepl.LSN, err error) {
 	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:slot-write */
-WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = $1 AND shard = $2 FOR UPDATE SKIP LOCKED)
+WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = $1 AND shard = $2%[3]s FOR UPDATE SKIP LOCKED)
 INSERT INTO %[1]s AS s (outbox, shard, table_oid, system_id, snapshot, until_lsn)
 SELECT $1, $2, $3::oid, system_identifier, $4::text, $5::pg_lsn + (%[2]d + octet_length($1 || $4)) FROM pg_control_system()
 WHERE EXISTS (SELECT FROM locked) OR NOT EXISTS (SELECT FROM %[1]s WHERE outbox = $1 AND shard = $2)
 ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, snapshot = excluded.snapshot,
   until_lsn = greatest(excluded.until_lsn, CASE WHEN s.system_id = excluded.system_id THEN s.until_lsn END), updated_at = now()
-RETURNING until_lsn`, t.SQLName(), recordWALBytes), t.Name(), int32(shard), v.TableOID, text, lsn).Scan(&limit)
+RETURNING until_lsn`, t.SQLName(), recordWALBytes, t.outbox.GuardSQL("AND")), t.Name(), int32(shard), v.TableOID, text, lsn).Scan(&limit)
 	if errors.Is(err, pgx.ErrNoRows) || postgres.IsLockTimeout(err) {
 		err = ErrLocked
 	}

@@ -75,7 +75,7 @@ SELECT pg_current_snapshot(), pg_current_wal_insert_lsn(), count(DISTINCT %[5]s)
 func (t Table) CancelSnapshot(ctx context.Context, conn *pgx.Conn) error {
 	_, err := postgres.Exec(ctx, conn,
 		fmt.Sprintf("/* walrelay:snapshot-cancel */ UPDATE %s SET snapshot = NULL WHERE outbox = $1 AND shard > %d AND snapshot IS NOT NULL",
-			t.SQLName(), snapshotShard), t.Name())
+			t.SQLName(), snapshotShard)+t.outbox.GuardSQL("AND"), t.Name())
 	if err != nil {
 		return fmt.Errorf("cancel the initial snapshot: %w", err)
 	}
@@ -120,8 +120,8 @@ func (c *SnapshotChunk) Clear(ctx context.Context, conn *pgx.Conn) error {
 
 func (c *SnapshotChunk) update(ctx context.Context, conn *pgx.Conn, value string, args ...any) error {
 	_, err := postgres.Exec(ctx, conn,
-		fmt.Sprintf("/* walrelay:snapshot-progress */ UPDATE %s SET snapshot = %s WHERE outbox = $1 AND shard = $2", c.table.SQLName(), value),
-		append([]any{c.table.Name(), c.shard}, args...)...)
+		fmt.Sprintf("/* walrelay:snapshot-progress */ UPDATE %s SET snapshot = %s WHERE outbox = $1 AND shard = $2", c.table.SQLName(), value)+
+			c.table.outbox.GuardSQL("AND"), append([]any{c.table.Name(), c.shard}, args...)...)
 	if err != nil {
 		return fmt.Errorf("store the progress of the initial snapshot: %w", err)
 	}

@@ -85,8 +85,8 @@ func (t Table) ReadState(ctx context.Context, conn *pgx.Conn, v table.Info) (s S
 SELECT s.outbox, s.phase, coalesce(s.snapshot, ''), coalesce(s.until_lsn, '0/0'), s.table_oid <> $2, s.system_id <> c.system_identifier,
        (SELECT count(*) FROM %[1]s b WHERE b.outbox = s.outbox AND b.shard < %[2]d)
 FROM %[1]s s, pg_control_system() c
-WHERE s.shard = 0 AND (s.outbox = $1 OR s.table_oid = $2 AND s.system_id = c.system_identifier AND %[3]s)
-ORDER BY s.phase = '', s.outbox <> $1 LIMIT 1`, t.SQLName(), progressShard, t.sameShardSQL()), t.Name(), v.TableOID).
+WHERE s.shard = 0 AND (s.outbox = $1 OR s.table_oid = $2 AND s.system_id = c.system_identifier AND %[3]s)%[4]s
+ORDER BY s.phase = '', s.outbox <> $1 LIMIT 1`, t.SQLName(), progressShard, t.sameShardSQL(), t.outbox.GuardSQL("AND")), t.Name(), v.TableOID).
 		Scan(&name, &s.Phase, &s.Snapshot, &s.Until, &s.Replaced, &otherCluster, &s.Moves)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
@@ -98,8 +98,8 @@ ORDER BY s.phase = '', s.outbox <> $1 LIMIT 1`, t.SQLName(), progressShard, t.sa
 		// originals for a table that takes over the old name.
 		_, err := postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:renamed */
 INSERT INTO %[1]s (outbox, shard, table_oid, system_id, phase, snapshot, until_lsn, paused_at, paused_topics)
-SELECT $1, shard, table_oid, system_id, phase, snapshot, until_lsn, paused_at, paused_topics FROM %[1]s WHERE outbox = $2
-ON CONFLICT DO NOTHING`, t.SQLName()), t.Name(), name)
+SELECT $1, shard, table_oid, system_id, phase, snapshot, until_lsn, paused_at, paused_topics FROM %[1]s WHERE outbox = $2%[2]s
+ON CONFLICT DO NOTHING`, t.SQLName(), t.outbox.GuardSQL("AND")), t.Name(), name)
 		if err != nil {
 			return s, "", fmt.Errorf("write %s: %w", t.SQLName(), err)
 		}
@@ -127,8 +127,8 @@ func (t Table) recordPreviousServer(ctx context.Context, conn *pgx.Conn) (n Move
 INSERT INTO %[1]s (outbox, shard, table_oid, system_id, phase)
 SELECT s.outbox, least(l.shard, %[2]d) - 1, s.table_oid, s.system_id, s.phase
 FROM %[1]s s, LATERAL (SELECT b.shard, b.system_id FROM %[1]s b WHERE b.outbox = s.outbox AND b.shard <= 0 AND b.shard <> %[2]d ORDER BY b.shard LIMIT 1) l
-WHERE s.outbox = $1 AND s.shard = 0 AND (l.shard = 0 OR l.system_id <> s.system_id)
-ON CONFLICT DO NOTHING`, t.SQLName(), progressShard), t.Name())
+WHERE s.outbox = $1 AND s.shard = 0 AND (l.shard = 0 OR l.system_id <> s.system_id)%[3]s
+ON CONFLICT DO NOTHING`, t.SQLName(), progressShard, t.outbox.GuardSQL("AND")), t.Name())
 	if err == nil {
 		err = postgres.Prepared(ctx, conn,
 			fmt.Sprintf("/* walrelay:servers */ SELECT count(*) FROM %s WHERE outbox = $1 AND shard < %d", t.SQLName(), progressShard), t.Name()).Scan(&n)
@@ -157,10 +157,10 @@ func (t Table) writeSQL(v table.Info, s State) string {
 		snapshot, until = postgres.Literal(s.Snapshot), postgres.Literal(s.Until.String())
 	}
 	return "/* walrelay:note */\n" + fmt.Sprintf(`INSERT INTO %s AS s (outbox, shard, table_oid, system_id, phase, snapshot, until_lsn)
-VALUES (%s, 0, %d, (SELECT system_identifier FROM pg_control_system()), %s, %s, %s)
+VALUES (%s, 0, %d, (SELECT system_identifier FROM pg_control_system()%s), %s, %s, %s)
 ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, phase = excluded.phase,
   snapshot = excluded.snapshot, until_lsn = excluded.until_lsn, updated_at = now()`,
-		t.SQLName(), postgres.Literal(t.Name()), v.TableOID, postgres.Literal(string(s.Phase)), snapshot, until)
+		t.SQLName(), postgres.Literal(t.Name()), v.TableOID, t.outbox.GuardSQL("WHERE"), postgres.Literal(string(s.Phase)), snapshot, until)
 }
 
 // WriteState stores the state durably. It uses the connection that holds the advisory lock, so a

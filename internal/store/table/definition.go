@@ -41,8 +41,8 @@ func (o *Outbox) readDefinition(ctx context.Context, conn *pgx.Conn) (s Definiti
 SELECT coalesce(%s, ''), coalesce((SELECT to_jsonb(pt)->>'rowfilter' FROM pg_publication_tables pt
          WHERE pt.pubname = %s AND pt.schemaname = %s AND pt.tablename = %s), ''),
        z.reset_val, extract(epoch FROM (now() AT TIME ZONE z.reset_val) - (now() AT TIME ZONE 'UTC'))::int
-FROM pg_settings z WHERE z.name = 'TimeZone'`,
-		o.FingerprintSQL(), postgres.Literal(o.publication()), postgres.Literal(o.Table.Schema), postgres.Literal(o.Table.Name))).
+FROM pg_settings z WHERE z.name = 'TimeZone'%s`,
+		o.FingerprintSQL(), postgres.Literal(o.publication()), postgres.Literal(o.Table.Schema), postgres.Literal(o.Table.Name), o.GuardSQL("AND"))).
 		Scan(&s.Fingerprint, &s.Filter, &zone, &offset)
 	if err != nil {
 		return s, fmt.Errorf("read the table definition and row filter: %w", err)

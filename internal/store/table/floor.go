@@ -107,7 +107,7 @@ func (o *Outbox) observeWriters(ctx context.Context, conn *pgx.Conn, v Info, f *
 	var prepared bool
 	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:highest-id */
 SELECT least(coalesce(max(%s), $3::bigint), coalesce(pg_sequence_last_value(pg_get_serial_sequence($1, $2)::regclass), $3::bigint)) FROM %s`,
-		postgres.Ident(o.Columns.ID), o.Table.SQL()), o.Table.SQL(), o.Columns.ID, int64(math.MinInt64)).Scan(&f.highest)
+		postgres.Ident(o.Columns.ID), o.Table.SQL())+o.GuardSQL("WHERE"), o.Table.SQL(), o.Columns.ID, int64(math.MinInt64)).Scan(&f.highest)
 	if err == nil {
 		err = postgres.Query(ctx, conn, `/* walrelay:table-writers */
 SELECT array_agg(virtualtransaction), coalesce(bool_or(pid IS NULL), false) FROM pg_locks
@@ -140,7 +140,7 @@ func (o *Outbox) skipPublished(ctx context.Context, conn *pgx.Conn, v Info, from
 	err = postgres.Prepared(ctx, conn, fmt.Sprintf(`/* walrelay:floor */
 SELECT (SELECT %[1]s FROM %[2]s WHERE %[1]s >= $1::bigint AND %[1]s < walrelay_range.next AND %[3]s ORDER BY %[1]s LIMIT 1), next
 FROM (SELECT least(min(%[1]s)::numeric + $2::bigint, 9223372036854775807)::bigint FROM %[2]s WHERE %[1]s >= $1::bigint) walrelay_range (next)`,
-		postgres.Ident(o.Columns.ID), o.Table.SQL(), o.PendingSQL(v)), from, span).Scan(&first, &next)
+		postgres.Ident(o.Columns.ID), o.Table.SQL(), o.PendingSQL(v))+o.GuardSQL("WHERE"), from, span).Scan(&first, &next)
 	if err != nil {
 		return 0, false, fmt.Errorf("find the first pending row of %s: %w", o.Table, err)
 	}

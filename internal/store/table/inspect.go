@@ -74,6 +74,9 @@ func (o *Outbox) Describe(ctx context.Context, conn *pgx.Conn) (Info, error) {
 	if err != nil || v.TableOID == 0 {
 		return v, err
 	}
+	if o.OID != 0 && v.TableOID != o.OID {
+		return v, fmt.Errorf("%s is now the name of another table", o.Table)
+	}
 	if v.can.use {
 		v.Definition, err = o.readDefinition(ctx, conn)
 	}

@@ -66,7 +66,7 @@ func (m Model) PendingSQL(row string) string {
 
 // SettleTarget describes the table for a checkpoint.Settler.
 func (o *Outbox) SettleTarget(v Info) checkpoint.Subject {
-	return checkpoint.Subject{Table: o.Table, Keys: v.Model.Keys, After: o.AfterPublish, Mark: v.MarkSQL(),
+	return checkpoint.Subject{Table: o.Table, Keys: v.Model.Keys, After: o.AfterPublish, Mark: v.MarkSQL(), Guard: o.GuardSQL("AND"),
 		Policies: v.RowSecurity, Generation: v.IDGeneration.SQL, Open: v.Model.PendingSQL, ByID: slices.Contains(v.indexed, v.Model.Keys.ID.Name)}
 }
 

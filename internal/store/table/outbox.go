@@ -22,6 +22,7 @@ type Outbox struct {
 
 	Database     *pgx.ConnConfig
 	Table        outbox.Table
+	OID          uint32 // if not 0, Table must be the name of this table; see GuardSQL
 	Columns      outbox.Columns
 	AfterPublish checkpoint.AfterPublish
 
@@ -62,6 +63,20 @@ func (o *Outbox) ReloadCredentialsFrom(path string) { postgres.ReloadCredentials
 
 // DatabaseName returns the name of the database in DATABASE_URL, which defaults to that of the user.
 func (o *Outbox) DatabaseName() string { return cmp.Or(o.Database.Database, o.Database.User) }
+
+// GuardSQL returns keyword, which is WHERE or AND, and a condition that raises an error unless Table
+// is still the name of OID. It returns "" without an OID.
+//
+// Renaming a schema locks no table, so at any time the names of the outbox, its dead letters and its
+// state may become another tenant's. The condition is evaluated once, after the statement's own names
+// are resolved. A regclass literal would not do, because it may be resolved before them.
+func (o *Outbox) GuardSQL(keyword string) string {
+	if o.OID == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" %s (SELECT CASE to_regclass(%s)::oid WHEN %d::oid THEN 'true' ELSE %s END::boolean)",
+		keyword, postgres.Literal(o.Table.SQL()), o.OID, postgres.Literal("table "+o.Table.String()+" was dropped or renamed"))
+}
 
 // StateTableName is the relay's state table, in the schema of the outbox.
 const StateTableName = "walrelay_state"

@@ -38,7 +38,7 @@ func (o *Outbox) CheckDiscarded(ctx context.Context, row checkpoint.Row, why err
 		return false, Discard{}, err
 	}
 	id, secondary := row.Keys()
-	match := v.Model.Keys.MatchSQL("$1", "$2")
+	match := v.Model.Keys.MatchSQL("$1", "$2") + o.GuardSQL("AND")
 	var marked bool
 	err = conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:given-up */ SELECT (%s) IS NOT TRUE FROM %s WHERE %s", v.Model.PendingSQL(""), o.Table.SQL(), match),
 		id, secondary).Scan(&marked)
@@ -67,7 +67,7 @@ func (o *Outbox) CheckDiscarded(ctx context.Context, row checkpoint.Row, why err
 // noteFailure increments the row's attempts and stores the error, if the table has these columns.
 func (o *Outbox) noteFailure(ctx context.Context, conn *pgx.Conn, v Info, row checkpoint.Row, why error) error {
 	id, secondary := row.Keys()
-	where := v.Model.Keys.MatchSQL("$1", "$2")
+	where := v.Model.Keys.MatchSQL("$1", "$2") + o.GuardSQL("AND")
 	if !v.Model.HasIntegerID() {
 		// Polling orders rows with equal creation times by system columns that an UPDATE changes.
 		// Update the row only if no other pending row has the same creation time.

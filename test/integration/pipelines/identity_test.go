@@ -101,7 +101,7 @@ func TestSwappedTenantsKeepTheirSlots(t *testing.T) {
 	p := fixture.Command(t, ts.env, "run")
 	awaitStreaming(t, p, "t_a.outbox")
 	awaitStreaming(t, p, "t_b.outbox")
-	ts.DB.Exec(t, "ALTER SCHEMA t_a RENAME TO x; ALTER SCHEMA t_b RENAME TO t_a; ALTER SCHEMA x RENAME TO t_b")
+	ts.DB.Exec(t, swapSchemas)
 	ts.write(t, "t_a", "1")
 	ts.write(t, "t_b", "2")
 	ts.expect(t, "t_a=1", "t_b=2")
@@ -117,7 +117,7 @@ func TestSwapUnderLoadReportsNoGap(t *testing.T) {
 	awaitStreaming(t, p, "t_a.outbox")
 	awaitStreaming(t, p, "t_b.outbox")
 	ts.publish(t, "t_a", "t_b")
-	ts.DB.Exec(t, "ALTER SCHEMA t_a RENAME TO x; ALTER SCHEMA t_b RENAME TO t_a; ALTER SCHEMA x RENAME TO t_b")
+	ts.DB.Exec(t, swapSchemas)
 	fixture.Await(t, "both new pipelines", func() bool {
 		ts.write(t, "t_a", "1")
 		return strings.Count(p.Log(), "table discovered") == 4

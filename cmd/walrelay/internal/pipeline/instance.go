@@ -63,7 +63,7 @@ func (p *Pipeline) newInstance() (err error) {
 	}}
 	o.Member.Program = Program(p.Settings.Name)
 	if p.Settings.TableOID != 0 {
-		o.Member.TableRemoved = p.tableRemoved
+		o.Member.TableOID, o.Member.TableRemoved = p.Settings.TableOID, p.tableRemoved
 	}
 	in.relay, err = relay.New(o)
 	if err == nil {

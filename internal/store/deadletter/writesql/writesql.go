@@ -21,6 +21,7 @@ type Builder struct {
 	SameRow             string   // condition: outbox row o is input row w
 	InStream            string   // optional condition for storing the position of w
 	FromRecord          string   // optional expression that rebuilds a deleted row from w.record
+	Guard               string   // see checkpoint.Subject
 }
 
 // Input returns the query that turns the array parameters $1 to $9 into rows.
@@ -57,7 +58,7 @@ func (b Builder) InsertOnly() string {
 	return "/* walrelay:hold-kept */ with wanted as (" + b.Input() + "), " + b.insert(Synchronous, idReused) + `
 		present as (select w.n from wanted w where exists (select from ` + b.Outbox + ` o where ` + b.SameRow + ` offset 0))
 		select n, case when n in (select n from present) then n in (select n from ready) end, pg_current_snapshot()::text, $10::boolean
-		from wanted`
+		from wanted where true` + b.Guard
 }
 
 // insert builds the CTEs. write is the SQL condition for dead-lettering an input row w, and
@@ -106,13 +107,13 @@ func (b Builder) Displace() string {
 			letter_rest = (coalesce(l.letter_rest, '{}')::jsonb || jsonb_build_object('row_id', l.%[2]s::text))::json
 		from (select w.*, p.o from (%[3]s) w left join lateral (select o from %[4]s o where %[5]s offset 0) p on true) w
 		where l.%[2]s = w.id and %[6]s`,
-		b.DeadLetters, b.ID, b.Input(), b.Outbox, b.SameRow, different)
+		b.DeadLetters, b.ID, b.Input(), b.Outbox, b.SameRow, different) + b.Guard
 }
 
 // Lookup returns the query for the dead letters of a set of rows, and whether each is still open.
 func (b Builder) Lookup(rows string) string {
 	return fmt.Sprintf(`/* walrelay:kept */ SELECT l.%[1]s::text, l.%[2]s::text, l.letter_done_at IS NULL
-FROM %[4]s AS w (id, event_id) JOIN %[3]s l ON l.%[1]s = w.id AND l.%[2]s = w.event_id`, b.ID, b.EventID, b.DeadLetters, rows)
+FROM %[4]s AS w (id, event_id) JOIN %[3]s l ON l.%[1]s = w.id AND l.%[2]s = w.event_id`, b.ID, b.EventID, b.DeadLetters, rows) + b.Guard
 }
 
 // Storable returns text in a form that a database with the given server_encoding accepts. An error
