@@ -60,6 +60,7 @@ func (s *Source) detectGap(ctx context.Context, conn *pgx.Conn, v table.Info, w 
 	s.settledLSN.Store(uint64(record.Confirmed))
 	s.targetPolled(v, record.Confirmed)
 	streamed := record.Slot != "" || phase == state.Streaming || phase == state.Copying
+	streamed = streamed || s.last.streamed && !w.Usable(v) // a restore may have removed the record
 	awaitsFirstStream := record.Publication.Version.Name != "" && w.Usable(v)
 	if gap.Open || !streamed && !awaitsFirstStream {
 		return record, gap, nil

@@ -140,3 +140,18 @@ func TestHaltLeavesNoPublishedRowPending(t *testing.T) {
 		{3 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1, Only: 2, Poison: Huge, Delete: true}},
 	}})
 }
+
+// A restore takes walrelay_state back to before the first stream, and the slot is then dropped. The running
+// relay still knows that it has streamed.
+func TestSlotDroppedAfterAnEarlyRestoreIsReported(t *testing.T) {
+	setup := withStateTable(relay.WAL)
+	setup.Slot, setup.Delay = true, 5*time.Millisecond
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{1283 * time.Millisecond, Restore{1186 * time.Millisecond, 2438 * time.Millisecond}},
+		{2441 * time.Millisecond, Write{Seed: 1, Rows: 3, Keys: 1, Delete: true}},
+		{2451 * time.Millisecond, DropSlot{}},
+	}})
+	if !strings.Contains(r.Log, "cause=slot_gone") {
+		t.Errorf("no gap is reported\n%s", r.Log)
+	}
+}
