@@ -52,7 +52,7 @@ func TestIdentityIgnoresForwardedHeaders(t *testing.T) {
 			ev := event()
 			ev.Payload, ev.Headers = payload, []byte(`{"event_id": "x", "id": "x", "outbox_source": "x"}`)
 			rec := routeFrom(t, cfg, "orders", ev)
-			if got := identity.Of(rec).Key(); got != ev.ID.String() || identity.Header(rec, "outbox_source") != nil {
+			if got := identityOf(rec).Key(); got != ev.ID.String() || identity.Header(rec, "outbox_source") != nil {
 				t.Errorf("%s: identity %q, headers %q", name, got, rec.Headers)
 			}
 			ev.IDText = []byte("7")
@@ -64,7 +64,7 @@ func TestIdentityIgnoresForwardedHeaders(t *testing.T) {
 				cfg.Source = "shop/db"
 			}
 			for _, table := range []string{"orders", "payments"} {
-				if got, want := identity.Of(routeFrom(t, cfg, table, ev)).Key(), "shop/db/public."+table+"#7"; got != want {
+				if got, want := identityOf(routeFrom(t, cfg, table, ev)).Key(), "shop/db/public."+table+"#7"; got != want {
 					t.Errorf("%s: identity %q, want %q", name, got, want)
 				}
 			}
@@ -84,3 +84,5 @@ func TestShadowingHeadersAreRenamed(t *testing.T) {
 		t.Errorf("headers %s, want %s", got, want)
 	}
 }
+
+func identityOf(r *kgo.Record) identity.Identity { return identity.Detect(r).Read(r) }

@@ -26,17 +26,10 @@ const (
 )
 
 func (c Class) String() string {
-	switch c {
-	case Session:
-		return "session"
-	case Row:
-		return "row"
-	case Topic:
-		return "topic"
-	case Fatal:
-		return "fatal"
+	if c >= numClasses {
+		return "unknown"
 	}
-	return "unknown"
+	return [numClasses]string{Session: "session", Row: "row", Topic: "topic", Fatal: "fatal"}[c]
 }
 
 // Classify returns the class of an error passed to an Acker or returned by Produce.

@@ -436,12 +436,8 @@ func (ts *transactions) discardClient(ctx context.Context, client *kgo.Client) {
 // isFenced reports whether the producer epoch was superseded, by another producer or by a
 // transaction timeout. Kafka does not distinguish the two.
 func isFenced(err error) bool {
-	for _, code := range []error{kerr.ProducerFenced, kerr.InvalidProducerEpoch, kerr.InvalidProducerIDMapping, kerr.InvalidTxnState} {
-		if errors.Is(err, code) {
-			return true
-		}
-	}
-	return false
+	codes := []error{kerr.ProducerFenced, kerr.InvalidProducerEpoch, kerr.InvalidProducerIDMapping, kerr.InvalidTxnState}
+	return slices.ContainsFunc(codes, func(code error) bool { return errors.Is(err, code) })
 }
 
 func (ts *transactions) id() string {

@@ -74,7 +74,7 @@ func (table *Table) testAppend(t *testing.T) {
 	}
 	var got []string
 	for _, r := range consume(t, broker.Addr(), len(ids)) {
-		got = append(got, string(identity.Of(r).ID))
+		got = append(got, string(identity.Detect(r).Read(r).ID))
 		if !strings.Contains(string(r.Value), "marker") {
 			t.Errorf("value %q lacks the payload", r.Value)
 		}

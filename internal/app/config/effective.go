@@ -44,9 +44,6 @@ func Effective(cfg Config) []Value {
 // defaultOf returns the parsed default of a setting.
 func defaultOf(s Setting) (any, error) {
 	holder := s.newHolder()
-	if s.Default == "" {
-		return reflect.ValueOf(holder).Elem().Field(0).Interface(), nil
-	}
 	err := parseError(holder, map[string]string{s.Name: s.Default})
 	return reflect.ValueOf(holder).Elem().Field(0).Interface(), err
 }

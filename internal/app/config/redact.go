@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -24,10 +25,6 @@ func redactPasswords(problems Problems, vars map[string]string) Problems {
 
 // quotesPartOf reports whether text contains any token of value. Parsers may quote only a part.
 func quotesPartOf(text, value string) bool {
-	for _, piece := range strings.FieldsFunc(value, func(r rune) bool { return strings.ContainsRune("/:,;=. ", r) }) {
-		if strings.Contains(text, piece) {
-			return true
-		}
-	}
-	return false
+	pieces := strings.FieldsFunc(value, func(r rune) bool { return strings.ContainsRune("/:,;=. ", r) })
+	return slices.ContainsFunc(pieces, func(piece string) bool { return strings.Contains(text, piece) })
 }

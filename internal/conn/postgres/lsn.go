@@ -21,8 +21,6 @@ const (
 
 // StartTimeAndLSN returns the server's start time, which reveals restarts, and InsertLSNSQL.
 func StartTimeAndLSN(ctx context.Context, conn *pgx.Conn) (started time.Time, end pglogrepl.LSN, err error) {
-	ctx, done := WithTimeout(ctx)
-	defer done()
 	if err := Query(ctx, conn, "/* walrelay:life */ SELECT pg_postmaster_start_time(), "+InsertLSNSQL).Scan(&started, &end); err != nil {
 		return started, 0, fmt.Errorf("read the server's start time: %w", err)
 	}

@@ -79,9 +79,6 @@ func (i Identity) Key() string {
 	return string(i.Source) + "#" + string(i.ID)
 }
 
-// Of returns the identity of a record of unknown format.
-func Of(r *kgo.Record) Identity { return Detect(r).Read(r) }
-
 // Detect returns the format of a record. It relies on the order of the headers: a native record
 // starts with NativeIDHeader, whichever headers its writer has added.
 func Detect(r *kgo.Record) Format {

@@ -33,7 +33,7 @@ func TestOf(t *testing.T) {
 		for i := 0; i < len(c.headers); i += 2 {
 			r.Headers = append(r.Headers, kgo.RecordHeader{Key: c.headers[i], Value: []byte(c.headers[i+1])})
 		}
-		if got := Of(r).Key(); got != c.want {
+		if got := Detect(r).Read(r).Key(); got != c.want {
 			t.Errorf("%s: key %q, want %q", c.name, got, c.want)
 		}
 	}

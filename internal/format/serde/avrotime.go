@@ -1,6 +1,7 @@
 package serde
 
 import (
+	"bytes"
 	"encoding/binary"
 	"slices"
 	"time"
@@ -101,10 +102,8 @@ func (a avroTime) isQuotedCount(quoted []byte) bool {
 		return false
 	}
 	text := quoted[1 : len(quoted)-1]
-	for i, c := range text {
-		if !isDigit(c) && (i > 0 || c != '-') {
-			return false
-		}
+	if len(bytes.TrimLeft(bytes.TrimPrefix(text, []byte("-")), "0123456789")) > 0 {
+		return false
 	}
 	layouts := compactDates
 	if a.kind == timeOfDay {
