@@ -70,9 +70,19 @@ func (x *startup) ensure(ctx context.Context) error {
 		if w.Slot {
 			return nil
 		}
-		return x.source.action.createSlotWithoutState(ctx, x, w)
+		// If the publication exists, a relay may have run before and lost its slot.
+		if !x.source.settles() && x.shared.Storage.Persistent() && !w.Publication {
+			_, x.source.setup.skipExisting, err = x.source.existingRows.Unknown(ctx, x.sql, x.info, false)
+			if err != nil {
+				return err
+			}
+		}
+		return x.create(ctx, w)
 	}
-	return x.source.action.ensureSlot(ctx, x, w)
+	if x.source.settles() {
+		return x.ensureSlotForSettling(ctx, w)
+	}
+	return x.ensureSlotForKeep(ctx, w)
 }
 
 // checkSlot detects a WAL gap, and verifies that an existing slot belongs to this outbox. It returns
@@ -85,7 +95,7 @@ func (x *startup) checkSlot(ctx context.Context, w slot.Status) (slot.Status, er
 	return w, err
 }
 
-// ensureSlotForSettling implements ensureSlot for RELAY_AFTER_PUBLISH=mark and delete. The stored
+// ensureSlotForSettling prepares the slot for RELAY_AFTER_PUBLISH=mark and delete. The stored
 // phase determines whether the slot has all pending rows.
 func (x *startup) ensureSlotForSettling(ctx context.Context, w slot.Status) error {
 	phase := x.stored.Phase
@@ -208,7 +218,7 @@ func (s *Source) countPending(ctx context.Context, v table.Info, run func(contex
 
 // pendingRowsError returns the error for n pending rows that a new slot would not stream.
 func (x *startup) pendingRowsError(n int) error {
-	if x.store.Persistent() && (x.source.action.settles() || x.info.HasPublishedAt) {
+	if x.store.Persistent() && (x.source.settles() || x.info.HasPublishedAt) {
 		return errNeedsPolling
 	}
 	settle := "delete the rows that are already on Kafka" // with RELAY_AFTER_PUBLISH=keep the table may lack published_at
@@ -244,7 +254,7 @@ func (s *Source) warnStateless(why string) {
 	}
 }
 
-// ensureSlotForKeep implements ensureSlot for RELAY_AFTER_PUBLISH=keep. Streamed rows are not
+// ensureSlotForKeep prepares the slot for RELAY_AFTER_PUBLISH=keep. Streamed rows are not
 // marked, so without a slot the operator must decide which rows to publish. Rows that are published
 // from the table are marked if it has published_at; otherwise see snapshot.go.
 func (x *startup) ensureSlotForKeep(ctx context.Context, w slot.Status) error {

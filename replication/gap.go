@@ -36,7 +36,7 @@ const deletesMemory = 7 * 24 * time.Hour
 // WALOnly reports whether events that the stream misses cannot be recovered from the table: with
 // RELAY_AFTER_PUBLISH=keep, or if the application is known to delete rows before they are
 // published.
-func (s *Source) WALOnly() bool { return !s.action.settles() || s.deletedAt.Load() != 0 }
+func (s *Source) WALOnly() bool { return !s.settles() || s.deletedAt.Load() != 0 }
 
 // observeDeletes records whether the application was seen to delete an unpublished row, which makes
 // WALOnly true.

@@ -157,7 +157,7 @@ func (s *Source) Forget() {
 // In at-least-once it returns no rows if the server may have lost the updates of earlier ones.
 // Polling publishes those again, and the newer events of their keys must follow them.
 func (s *Source) Unsettled(ctx context.Context, sql *pgx.Conn) ([]checkpoint.Pending, error) {
-	if s.last.tracker == nil || !s.action.settles() {
+	if s.last.tracker == nil || !s.settles() {
 		return nil, nil
 	}
 	started, _, err := postgres.StartTimeAndLSN(ctx, sql)
@@ -212,7 +212,7 @@ func (s *Source) Streamed() bool { return s.last.streamed }
 // CanResume reports whether a stream can continue without polling first: the slot is usable, and no
 // open gap awaits recovery from the table.
 func (s *Source) CanResume(ctx context.Context, sql *pgx.Conn) (bool, error) {
-	if usable, err := s.HasUsableSlot(ctx, sql); !usable || err != nil || !s.action.settles() {
+	if usable, err := s.HasUsableSlot(ctx, sql); !usable || err != nil || !s.settles() {
 		return usable, err
 	}
 	_, gap, err := s.stateTable.ReadSlot(ctx, sql)

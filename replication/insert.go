@@ -113,7 +113,7 @@ func (x *session) identify(r *streamedRow) (f facts, err error) {
 	}
 	f.published = x.resume.isPublished(r.id, begin.XID, r.at) || x.shared.DeadLetters.Covers(r.id, r.at)
 	f.discarded = x.source.next.discarded[r.id]
-	f.deletes = x.outbox.AfterPublish == checkpoint.Delete
+	f.deletes = x.source.deletes()
 	f.blocked = x.shared.DeadLetters.BlockReason(r.event, r.id, r.at)
 	return f, err
 }

@@ -1,9 +1,17 @@
 package replication
 
-import "walrelay/internal/store/table"
+import (
+	"walrelay/checkpoint"
+	"walrelay/internal/store/table"
+)
 
-// These properties depend on a combination of the delivery guarantee, the state store and the
-// after-publish action, so none of those implementations can own them.
+// These properties depend on the delivery guarantee, the state store and RELAY_AFTER_PUBLISH.
+
+// settles reports whether the table shows which rows are published, even if the slot is lost.
+func (s *Source) settles() bool { return s.Outbox.AfterPublish != checkpoint.Keep }
+
+// deletes reports whether published rows are removed.
+func (s *Source) deletes() bool { return s.Outbox.AfterPublish == checkpoint.Delete }
 
 // persistsProgress reports whether progress is stored, in PostgreSQL or on Kafka. If not, the
 // tracker remembers as many published rows as it can hold, so that this process can skip them if
@@ -14,7 +22,7 @@ func (x *session) persistsProgress() bool {
 
 // recoversFromTable reports whether polling can publish the rows that the stream misses.
 func (x *session) recoversFromTable() bool {
-	return x.store.Persistent() && x.source.action.settles()
+	return x.store.Persistent() && x.source.settles()
 }
 
 // defersSettling reports whether settling may lag far behind publishing, with walrelay_state
@@ -43,5 +51,5 @@ func (x *session) notesProgress() bool {
 // storesPolledRows reports whether walrelay_state lists the polled rows that the slot will replay.
 // A reusable id would not prove that a row is the one that was polled.
 func (s *Source) storesPolledRows(v table.Info) bool {
-	return (s.Shared.Guarantee.Transactional() || s.action.deletes()) && !v.Model.ReusableIDs()
+	return (s.Shared.Guarantee.Transactional() || s.deletes()) && !v.Model.ReusableIDs()
 }

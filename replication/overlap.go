@@ -61,7 +61,7 @@ func (o *overlap) check(key []byte, row checkpoint.Row, txn *decoder.Begin) (pol
 	}
 	// retained means that the relay cannot have deleted the row, neither on publishing nor for
 	// retention. If the row is absent, the application deleted it, possibly before a poll.
-	retained := !s.action.deletes() && s.clock.since(txn.CommitTime) < cleanupAge
+	retained := !s.deletes() && s.clock.since(txn.CommitTime) < cleanupAge
 	if row.IsComplete() && (complete || retained || s.WALOnly()) {
 		present, err := o.lookup.inTable(row)
 		if !present && !complete {

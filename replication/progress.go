@@ -65,7 +65,7 @@ func (x *settling) storeProgress(ctx context.Context, conn *pgx.Conn, force bool
 	at, token := x.tracker.SettledPosition()
 	if x.store.Persistent() {
 		published, covered := x.tracker.PublishedPosition()
-		advanced, err := x.store.AdvanceProgress(ctx, conn, state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.process},
+		advanced, err := x.source.stateTable.AdvanceProgress(ctx, conn, state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.process},
 			x.source.streamName(), p.durable)
 		if !x.distance.distant() { // otherwise the duration is network time, not load
 			p.next = time.Now().Add(progressPauseFactor * time.Since(now))
@@ -99,7 +99,7 @@ func (x *settling) restartIfClaimable(ctx context.Context) error {
 	if !x.resume.unclaimed {
 		return nil
 	}
-	unlocked, err := x.store.ProgressUnlocked(ctx, x.sql)
+	unlocked, err := x.source.stateTable.ProgressUnlocked(ctx, x.sql)
 	if unlocked {
 		x.requestRestart(delivery.ErrStateUnlocked)
 	}
@@ -120,7 +120,7 @@ func (x *settling) recordPublished(ctx context.Context, token uint64) error {
 	if next == p.covered { // the position cannot advance until a dead letter is written
 		return nil
 	}
-	advanced, err := x.store.AdvanceProgress(ctx, x.sql,
+	advanced, err := x.source.stateTable.AdvanceProgress(ctx, x.sql,
 		state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.process}, x.source.streamName(), false)
 	if advanced {
 		p.covered = next

@@ -91,7 +91,7 @@ func (x *startup) loadResumeState(ctx context.Context) error {
 	// that they are settled in order, and only after the stored position has passed them.
 	replayed := m.settled.Before(m.published) || !x.copying && in.replaysUnsettled()
 	if in.record != nil || !replayed {
-		m.record.Unsettled, err = x.source.action.settleListed(ctx, x, listed)
+		m.record.Unsettled, err = x.settleList(ctx, listed)
 		if err != nil {
 			return x.outbox.ExplainSettleError(err)
 		}
@@ -193,6 +193,9 @@ func (x *session) stamp(record *checkpoint.Saved) {
 func (x *startup) settleList(ctx context.Context, rows []checkpoint.Pending) (locked []checkpoint.Pending, err error) {
 	if len(rows) == 0 {
 		return nil, nil
+	}
+	if !x.source.settles() {
+		return nil, x.removeFromSnapshot(ctx, rows)
 	}
 	settler := checkpoint.NewSettler(x.sql, x.outbox.SettleTarget(x.info), nil)
 	awaitsCommits := x.shared.Guarantee.AwaitsInherited(x.origin.serverStarted.Equal(x.source.last.serverStarted))

@@ -204,7 +204,7 @@ func (x *settling) applyOutcomes(pending []checkpoint.Pending, outcomes []checkp
 		// A missing row shows that the application deletes rows, except with
 		// RELAY_AFTER_PUBLISH=delete if the row predates this session: an earlier session may have
 		// deleted it.
-		deleted = deleted || outcomes[i] == checkpoint.Removed && (isFresh || !x.source.action.deletes())
+		deleted = deleted || outcomes[i] == checkpoint.Removed && (isFresh || !x.source.deletes())
 		done, err := x.shared.HandleOutcome(p, outcomes[i], isFresh)
 		if err != nil {
 			return settled, err

@@ -75,9 +75,6 @@ func (x *startup) pollInsteadOfSnapshot(ctx context.Context) error {
 // removeFromSnapshot removes published rows from the initial snapshot's remaining ids. The previous
 // session may have ended after Kafka committed them, but before it recorded that.
 func (x *startup) removeFromSnapshot(ctx context.Context, published []checkpoint.Pending) error {
-	if len(published) == 0 {
-		return nil
-	}
 	chunk, err := x.store.NextSnapshotChunk(ctx, x.sql, x.info)
 	if chunk == nil {
 		return err
@@ -89,7 +86,10 @@ func (x *startup) removeFromSnapshot(ctx context.Context, published []checkpoint
 // can take long, so a pending operator request interrupts it with an error.
 func (o *Opening) NextSnapshotChunk(ctx context.Context) (*state.SnapshotChunk, error) {
 	x := o.startup
-	chunk, err := x.source.action.nextSnapshotChunk(ctx, x)
+	if x.source.settles() { // polling publishes the existing rows
+		return nil, nil
+	}
+	chunk, err := x.store.NextSnapshotChunk(ctx, x.sql, x.info)
 	if chunk != nil && x.notified {
 		return nil, delivery.ErrOperatorRequest
 	}

@@ -82,7 +82,6 @@ type Source struct {
 	clock      clock
 
 	existingRows  Table
-	action        afterPublish
 	fallback      bool
 	sweep         time.Duration
 	maxUnsettled  int
@@ -141,7 +140,7 @@ func New(o Options) (*Source, error) {
 		return nil, err
 	}
 	s := &Source{
-		cfg: o.Config, action: newAfterPublish(table.AfterPublish), Outbox: table,
+		cfg: o.Config, Outbox: table,
 		Shared: cmp.Or(o.Shared, new(delivery.Shared)), existingRows: o.Table, fallback: o.Fallback, sweep: o.Sweep,
 		maxUnsettled: o.Owed, settleTimeout: o.Patience, batch: cmp.Or(o.SettleRows, settleBatch),
 	}
@@ -169,7 +168,7 @@ func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (b
 	streamed, hasStatement := p.Position.LSN != 0, discard != table.Discard{}
 	remedy := discard.SQL
 	switch {
-	case !hasStatement && !streamed && !s.action.settles(): // a row of the initial snapshot
+	case !hasStatement && !streamed && !s.settles(): // a row of the initial snapshot
 		remedy = "delete its row, or set RELAY_KEEP_DEAD_LETTERS=true to dead-letter it"
 	case !hasStatement, discard.Deletes && streamed:
 		if oldest, ok := s.Oldest(); ok && oldest != p.Row && err == nil && !discarded && streamed {

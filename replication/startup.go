@@ -72,7 +72,7 @@ func (x *startup) prepare(ctx context.Context) error {
 		rows, window = min(max(x.source.maxUnsettled, windowRows), checkpoint.MaxRows), windowRows
 	}
 	x.tracker = checkpoint.NewTracker(checkpoint.Options{
-		Rows: rows, Window: window, Start: x.origin.confirmed, Settles: x.source.action.settles(), Place: m.settled, Strict: x.listsSettledRows(),
+		Rows: rows, Window: window, Start: x.origin.confirmed, Settles: x.source.settles(), Place: m.settled, Strict: x.listsSettledRows(),
 	})
 	x.window = &delivery.Window{Tracker: x.tracker, Shared: x.shared, Acker: x.session, Wait: x.wait}
 	if err := x.tracker.AddRecovered(m.record.Unsettled); err != nil {

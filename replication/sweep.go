@@ -153,7 +153,7 @@ func (x *settling) publishMissed(missed []string) error {
 
 func (x *settling) newSweep() *sweep {
 	switch {
-	case !x.shared.Storage.Persistent(), !x.source.action.settles():
+	case !x.shared.Storage.Persistent(), !x.source.settles():
 		return nil
 	case x.source.sweep > 0:
 		return &sweep{session: x, interval: x.source.sweep}

@@ -50,7 +50,7 @@ func (c *updateCheck) sample(ev *outbox.Event) {
 // before the row is settled, which may delete it.
 func (c *updateCheck) compare(ctx context.Context, conn *pgx.Conn, s *Source, v table.Info) error {
 	was, names := c.sampled.Swap(nil), s.Outbox.Columns
-	if was == nil || !s.action.settles() || !v.HasColumn(names.Payload) || s.warnedChanged.Load() {
+	if was == nil || !s.settles() || !v.HasColumn(names.Payload) || s.warnedChanged.Load() {
 		return nil
 	}
 	id, payload := pgx.Identifier{names.ID}.Sanitize(), pgx.Identifier{names.Payload}.Sanitize()

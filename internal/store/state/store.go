@@ -23,8 +23,6 @@ type Store interface {
 	WriteState(ctx context.Context, lockHolder *pgconn.PgConn, v table.Info, s State) error
 	ReadProgress(ctx context.Context, conn *pgx.Conn, v table.Info, stream string) (*Progress, error)
 	ClaimProgress(ctx context.Context, lockHolder *pgconn.PgConn, v table.Info, p Progress, stream string) (claimed bool, err error)
-	ProgressUnlocked(ctx context.Context, conn *pgx.Conn) (bool, error)
-	AdvanceProgress(ctx context.Context, conn *pgx.Conn, p Progress, stream string, durable bool) (advanced bool, err error)
 	WriteSlot(ctx context.Context, conn *pgx.Conn, v table.Info, r SlotRecord) (limit pglogrepl.LSN, err error)
 	NextSnapshotChunk(ctx context.Context, conn *pgx.Conn, v table.Info) (*SnapshotChunk, error)
 }
@@ -60,12 +58,6 @@ func (None) ReadProgress(context.Context, *pgx.Conn, table.Info, string) (*Progr
 
 func (None) ClaimProgress(context.Context, *pgconn.PgConn, table.Info, Progress, string) (bool, error) {
 	return true, nil
-}
-
-func (None) ProgressUnlocked(context.Context, *pgx.Conn) (bool, error) { return true, nil }
-
-func (None) AdvanceProgress(context.Context, *pgx.Conn, Progress, string, bool) (bool, error) {
-	return false, nil
 }
 
 func (None) WriteSlot(context.Context, *pgx.Conn, table.Info, SlotRecord) (pglogrepl.LSN, error) {
