@@ -5,6 +5,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/table"
 )
 
@@ -44,7 +45,7 @@ func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 
 // Close ends the session. Records may still be in flight; the next session must wait for them.
 func (o *Opening) Close() {
-	closeConn(o.session.conn)
+	postgres.Close(o.session.conn.PgConn())
 	o.session.source.phase(PhaseStopped)
 }
 

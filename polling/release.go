@@ -94,7 +94,7 @@ func (r *release) open(ctx context.Context, host delivery.ReleaseHost) error {
 
 func (r *release) Close() {
 	if r.conn != nil {
-		closeConn(r.conn)
+		postgres.Close(r.conn.PgConn())
 		r.conn = nil
 	}
 }

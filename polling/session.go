@@ -18,14 +18,8 @@ import (
 	"walrelay/internal/store/table"
 )
 
-const (
-	// idleTimeout is when the server closes a silent connection and releases its lock. It bounds
-	// the takeover time after the leader's host fails.
-	idleTimeout = leader.IdleTimeout
-
-	// unsettledLimit is the number of published, locked rows at which reading stops.
-	unsettledLimit = 16384
-)
+// unsettledLimit is the number of published, locked rows at which reading stops.
+const unsettledLimit = 16384
 
 // Names of the prepared statements that read rows.
 const (
@@ -282,10 +276,4 @@ func (x *session) settleRemaining(abortCtx context.Context) error {
 		return fmt.Errorf("cannot mark or delete %d published rows because they are locked: they are redelivered after the next start", len(p.Unsettled))
 	}
 	return err
-}
-
-func closeConn(conn *delivery.LockedConn) {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	conn.Close(ctx)
 }

@@ -25,6 +25,7 @@ import (
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/leader"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
@@ -149,7 +150,7 @@ func (s *Source) connect(ctx context.Context) (*pgx.Conn, *notices, error) {
 	n := new(notices)
 	db := s.Outbox.Database.Copy()
 	db.OnNotification = n.record
-	conn, err := postgres.Connect(ctx, db, idleTimeout)
+	conn, err := postgres.Connect(ctx, db, leader.IdleTimeout)
 	return conn, n, err
 }
 
@@ -212,7 +213,7 @@ func (s *Source) Ready() error {
 	case PhaseStandby:
 		return nil
 	case PhasePolling:
-		if silent := now.Sub(st.Heard); silent > s.cfg.Interval+idleTimeout {
+		if silent := now.Sub(st.Heard); silent > s.cfg.Interval+leader.IdleTimeout {
 			return fmt.Errorf("no response from PostgreSQL for %v", silent.Round(time.Second))
 		}
 		return nil

@@ -17,6 +17,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/internal/base/panics"
+	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/walsender"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/leader"
@@ -125,9 +126,7 @@ func (x *session) close() {
 	if x.wire != nil {
 		x.wire.Close()
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	x.sql.Close(ctx)
+	postgres.Close(x.sql.PgConn())
 }
 
 // run runs the stream and settle goroutines until either ends. A failure of the settle goroutine
