@@ -25,10 +25,14 @@ func (d *Decoder) decodeRelation(r *reader) error {
 	}
 	ours := d.isOutbox(id, string(schema) == d.table.Schema && string(name) == d.table.Name)
 	var columns []Column
+	var text string // the names share one allocation
+	if ours {
+		columns, text = make([]Column, 0, min(count, len(r.msg))), string(r.msg)
+	}
 	for ; count > 0 && r.ok(); count-- {
-		name, oid := r.column()
-		if ours {
-			columns = append(columns, Column{string(name), oid})
+		at := r.off + 1 // after the flags
+		if name, oid := r.column(); ours && r.ok() {
+			columns = append(columns, Column{text[at : at+len(name)], oid})
 		}
 	}
 	r.end()

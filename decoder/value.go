@@ -7,7 +7,6 @@ import (
 	"math"
 	"strconv"
 	"time"
-	"unsafe"
 
 	"walrelay/internal/format/textscan"
 	"walrelay/outbox"
@@ -281,7 +280,7 @@ func binaryInteger(b []byte, t pgType) (int64, error) {
 
 // parseInteger reads PostgreSQL's text format, which has no plus sign, without allocating.
 func parseInteger(text []byte) (int64, error) {
-	v, err := strconv.ParseInt(unsafe.String(unsafe.SliceData(text), len(text)), 10, 64)
+	v, err := strconv.ParseInt(string(text), 10, 64)
 	if err != nil || text[0] == '+' {
 		return 0, errInteger
 	}
