@@ -6,8 +6,6 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sync/errgroup"
-
-	"walrelay/internal/base/panics"
 )
 
 const (
@@ -30,7 +28,7 @@ func Every(ctx context.Context, interval time.Duration, check func(context.Conte
 	group, checked := errgroup.WithContext(ctx)
 	group.Go(func() (err error) {
 		for err == nil && Sleep(ctx, interval) == nil {
-			err = panics.Guard(ctx, check)
+			err = check(ctx)
 		}
 		return err
 	})
