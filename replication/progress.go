@@ -65,8 +65,8 @@ func (x *settling) storeProgress(ctx context.Context, conn *pgx.Conn, force bool
 	at, token := x.tracker.SettledPosition()
 	if x.store.Persistent() {
 		published, covered := x.tracker.PublishedPosition()
-		advanced, err := x.source.stateTable.AdvanceProgress(ctx, conn, state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.process},
-			x.source.streamName(), p.durable)
+		advanced, err := x.source.stateTable.AdvanceProgress(ctx, conn,
+			state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.process}, x.source.streamName(), p.durable)
 		if !x.distance.distant() { // otherwise the duration is network time, not load
 			p.next = time.Now().Add(progressPauseFactor * time.Since(now))
 		}
