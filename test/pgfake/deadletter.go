@@ -49,16 +49,16 @@ func (s *Server) DeadLetters() []DeadLetter {
 	return all
 }
 
-// Request stores a "retry" or "discard" request. Call Notify to wake the relay.
-func (s *Server) Request(event outbox.EventID, request string) {
+// Request stores a "retry" or "discard" request for each event, in a transaction of its own. Call Notify to wake the relay.
+func (s *Server) Request(requests map[outbox.EventID]string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, l := range s.unresolvedLocked() {
-		if l.of.EventID == event {
+		if request, ok := requests[l.of.EventID]; ok {
 			l.request = request
+			s.writeOtherLocked(true)
 		}
 	}
-	s.writeOtherLocked(true)
 }
 
 // Notify queues a notification, which each listener receives with its next response.

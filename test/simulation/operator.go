@@ -27,7 +27,7 @@ func (w *world) reviewDeadLetters() {
 		return
 	}
 	w.lastReview = time.Now()
-	requested := false
+	requests := make(map[outbox.EventID]string)
 	for _, l := range w.pg.DeadLetters() {
 		if l.Reason != string(checkpoint.Poison) || l.Request != "" {
 			continue
@@ -37,10 +37,10 @@ func (w *world) reviewDeadLetters() {
 			request = "discard"
 			w.ledger.discard(l.EventID)
 		}
-		w.pg.Request(l.EventID, request)
-		requested = true
+		requests[l.EventID] = request
 	}
-	if requested {
+	if len(requests) > 0 {
+		w.pg.Request(requests)
 		w.pg.Notify()
 	}
 }
