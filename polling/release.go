@@ -42,7 +42,7 @@ type release struct {
 func (s *Source) startRelease(ctx context.Context, conn *pgx.Conn, v table.Info, schema deadletter.Schema, paused []string) (bool, error) {
 	diversion, remainder := &s.Shared.DeadLetters.Diversion, time.Since(s.carried.releasedAt) < remainderTime
 	s.carried.releasedAt = time.Time{}
-	if remainder || !diversion.Enabled() {
+	if remainder || !diversion.Enabled() || diversion.Replays {
 		return false, nil
 	}
 	topics, rows, err := deadletter.For(&s.Outbox).Publishable(ctx, conn, schema, s.Shared.DeadLetters.Buffer.BlocksKeys(), paused)

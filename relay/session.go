@@ -89,6 +89,6 @@ func (m *sources) pollSession(stopCtx, abortCtx context.Context) error {
 	if m.wal != nil && m.current().why == nil && !m.stateless.Load() {
 		o.Temporary()
 	}
-	m.deadLetters.Diversion.HasState = !m.stateless.Load()
+	m.deadLetters.Diversion.HasState, m.deadLetters.Diversion.Replays = !m.stateless.Load(), false
 	return o.Poll(stopCtx, abortCtx, m.pub.paused)
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync/atomic"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
@@ -25,11 +24,6 @@ type Opening struct {
 	startup  *startup
 	lock     *leader.Lock // held on startup.repl
 	snapshot string       // the pg_snapshot in which Rows listed the pending rows
-
-	// The disk guard runs from the time that the session has a slot until it streams.
-	hasSlot   atomic.Bool
-	guarded   context.Context // cancelled if the guard fails
-	stopGuard func() error    // nil until the relay is the leader
 }
 
 // Open waits to become the leader, prepares the slot and determines where to resume. The caller
@@ -60,8 +54,8 @@ func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 		return nil, err
 	}
 	s.polled.generation.Store(uint32(x.info.IDGeneration.Value))
-	o.guarded, o.stopGuard = postgres.Every(ctx, monitorInterval, func(guarding context.Context) error {
-		if !o.hasSlot.Load() {
+	x.guarded, x.stopGuard = postgres.Every(ctx, monitorInterval, func(guarding context.Context) error {
+		if !x.hasSlot.Load() {
 			return nil
 		}
 		// One slow query on the other connection could let the lock time out. stopGuard must not cancel
@@ -71,8 +65,8 @@ func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 		}
 		return o.checkIdleSlot(guarding)
 	})
-	if err := s.Shared.Lease.Hold(o.guarded, o.lock, leader.PingInterval, o.prepareSlot); err != nil {
-		return nil, cmp.Or(o.stopGuard(), err)
+	if err := s.Shared.Lease.Hold(x.guarded, o.lock, leader.PingInterval, o.prepareSlot); err != nil {
+		return nil, cmp.Or(x.stopGuard(), err)
 	}
 	return o, nil
 }
@@ -93,7 +87,7 @@ func (o *Opening) prepareSlot(ctx context.Context) error {
 	if err := x.ensure(ctx); err != nil {
 		return err
 	}
-	o.hasSlot.Store(true)
+	x.hasSlot.Store(true)
 	if err := x.adoptPublication(ctx); err != nil {
 		return err
 	}
@@ -119,8 +113,8 @@ func (o *Opening) identifyServer(ctx context.Context) error {
 // Close ends the session. Produced events may still be in flight; the caller must wait for them
 // before it opens the next session.
 func (o *Opening) Close() {
-	if o.stopGuard != nil {
-		_ = o.stopGuard() // the next session checks the slot again
+	if o.startup.stopGuard != nil {
+		_ = o.startup.stopGuard() // the next session checks the slot again
 	}
 	if o.startup.wire == nil && o.startup.repl != nil {
 		postgres.Close(o.startup.repl)
@@ -152,17 +146,18 @@ func (o *Opening) BeginTableReads(context.Context) (bool, error) {
 		return false, nil
 	}
 	o.startup.source.setPhase(PhaseCopying)
-	o.startup.shared.DeadLetters.Diversion.HasState = o.startup.store.Persistent()
+	x, diversion := o.startup, &o.startup.shared.DeadLetters.Diversion
+	diversion.HasState, diversion.Replays = x.store.Persistent(), x.copying || x.stored.Until > x.origin.confirmed
 	return true, nil
 }
 
 // VerifyLock verifies the advisory lock and resets the idle timeout of its connection. It also
 // fails if the slot must be recreated, or dropped because it retains too much WAL.
 func (o *Opening) VerifyLock(ctx context.Context) error {
-	if err := o.lock.Verify(ctx); err != nil || o.guarded.Err() == nil {
+	if err := o.lock.Verify(ctx); err != nil || o.startup.guarded.Err() == nil {
 		return err
 	}
-	return o.stopGuard()
+	return o.startup.stopGuard()
 }
 
 // Rows returns, in order, the ids of the rows to publish from the table: all pending rows during a
@@ -211,7 +206,7 @@ func (o *Opening) Copied(ctx context.Context, rows int) error {
 // immediately.
 func (o *Opening) Stream(stopCtx, abortCtx context.Context) error {
 	o.startup.source.setPhase(PhaseConnecting)
-	err := o.stopGuard() // checkServer takes over
+	err := o.startup.stopGuard() // checkServer takes over
 	if err == nil {
 		err = o.startup.prepare(stopCtx)
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
@@ -25,6 +26,11 @@ type startup struct {
 	stored  state.State    // as last read from or written to store
 	gap     state.Gap      // the last WAL gap in walrelay_state
 	copying bool           // switching from polling: pending rows are published from the table first
+
+	// The disk guard runs from the time that the session has a slot until it streams.
+	hasSlot   atomic.Bool
+	guarded   context.Context // cancelled if the guard fails
+	stopGuard func() error    // nil until the relay is the leader
 }
 
 // readSlot reads the slot's confirmed LSN and the walsender's PID on the replication connection.

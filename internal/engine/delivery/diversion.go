@@ -21,6 +21,9 @@ type Diversion struct {
 	// rows, which would be stored after newer events of their keys.
 	HasState bool
 
+	// Replays is whether the stream starts with rows that were polled, and may publish some of them again.
+	Replays bool
+
 	// Release is the session's background release, or nil.
 	Release Release
 
