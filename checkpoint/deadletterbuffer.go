@@ -46,8 +46,8 @@ type DeadLetterColumns struct {
 	Open        string   // SQL condition that the row is still pending
 	Displace    bool     // a new row may reuse the id of an old dead letter; see displace.go
 
-	// IncludeMarked gives a streamed row a dead letter even if it is already marked. An older event of
-	// its key may have been dead-lettered in the same replay, and the key would end on that duplicate.
+	// IncludeMarked gives streamed rows a dead letter even if they are already marked, once a deleted row
+	// has one. That row may be a duplicate, and its key would end on it otherwise.
 	IncludeMarked bool
 
 	// InStream, if set, is the SQL condition for storing the row's position. If an update of the key

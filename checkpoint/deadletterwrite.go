@@ -14,7 +14,7 @@ import (
 func (s *Settler) deadLetterSQL() writesql.Builder {
 	to := s.deadLetters.columns
 	idType, eventIDType := s.inputTypes()
-	if to.IncludeMarked {
+	if to.IncludeMarked && s.rebuilt {
 		to.Open = "(" + to.Open + " or w.position <> '')"
 	}
 	return writesql.Builder{
@@ -112,7 +112,7 @@ func (s *Settler) writeDeadLetters(ctx context.Context, rows []Pending, out []Ou
 	}
 	for k, i := range due {
 		if outcomes[k] == RowGone && s.deadLetters.markRemoved(rows[i].Row) {
-			outcomes[k] = Locked // retry, this time from the streamed copy
+			outcomes[k], s.rebuilt = Locked, true // retry, this time from the streamed copy
 		}
 		if outcomes[k] == RowGone && rows[i].XID == 0 {
 			// The row was deleted after it was polled, so its dead letter can never be written.

@@ -51,6 +51,7 @@ type Settler struct {
 	conn        *pgx.Conn
 	deadLetters *DeadLetterBuffer // nil if dead-lettering is disabled
 	prepared    bool
+	rebuilt     bool // a dead letter is written from the streamed copy of a deleted row
 	keys        keyArrays
 	oldest      map[keyHash]Row // the oldest unsettled row of each key
 }

@@ -37,8 +37,7 @@ func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.C
 		s.Shared.DeadLetters.Buffer.Disable(why)
 		return s.checkUnused(stopCtx, conn, why)
 	}
-	// With delete, a marked row is deleted too, and a replay could find neither it nor a dead letter.
-	table.Writes.IncludeMarked = s.Shared.Guarantee.SettlesInOrder() || s.afterPublish == checkpoint.Delete
+	table.Writes.IncludeMarked = s.Shared.Guarantee.SettlesInOrder() && !s.Shared.DeadLetters.Diversion.HasState
 	s.Shared.DeadLetters.KeyFormat = table.KeyFormat
 	s.Shared.DeadLetters.Buffer.Begin(table.Writes, checkpoint.BlockedKeys{}, nil) // enabled early, so that a rejected retry does not halt the relay
 	if !table.HasRows {

@@ -37,7 +37,8 @@ type polledRows struct {
 	from     pglogrepl.LSN
 	snapshot string
 
-	resent big.Int // bit set of hashed record keys whose rows are no longer skipped
+	noResend bool
+	resent   big.Int // bit set of hashed record keys whose rows are no longer skipped
 }
 
 // start begins or continues to record rows. from is an LSN such that no later commit has been
@@ -63,7 +64,7 @@ func earliest(a, b pglogrepl.LSN) pglogrepl.LSN {
 func (p *polledRows) stop() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.rows, p.stored, p.from, p.resent = nil, nil, 0, big.Int{}
+	p.rows, p.stored, p.from, p.resent, p.noResend = nil, nil, 0, big.Int{}, false
 }
 
 // markIncomplete records that another relay may have published rows from the table.
@@ -115,7 +116,16 @@ func (p *polledRows) resend(key []byte) {
 func (p *polledRows) isResent(key []byte) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return key != nil && p.resent.Bit(resentBucket(key)) == 1
+	return key != nil && !p.noResend && p.resent.Bit(resentBucket(key)) == 1
+}
+
+// stopResending stops publishing polled rows a second time. It is called if such a row may have
+// needed a dead letter. None can be written for a settled row, so the session ends, and resending
+// the row would end every later session too.
+func (p *polledRows) stopResending() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.noResend = true
 }
 
 func resentBucket(key []byte) int { return int(crc32.ChecksumIEEE(key) % resentBuckets) }

@@ -116,6 +116,7 @@ func (x *settling) settleLoop(ctx context.Context) error {
 			return err
 		}
 		if x.shared.DeadLetters.Buffer.Stale() {
+			x.source.polled.stopResending()
 			return delivery.ErrBlockedKeysStale // restart now, or rows would be blocked by a dead letter that no longer exists
 		}
 		if n > 0 {

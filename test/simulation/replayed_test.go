@@ -124,3 +124,40 @@ func TestLockSurvivesASlowStartupQuery(t *testing.T) {
 		t.Errorf("the server has closed an idle connection\n%s", r.Log)
 	}
 }
+
+// The slot replays a marked row that the new settings do not allow, while a newer event of its key already has
+// a dead letter. A dead letter for the older one would be released after it.
+func TestMarkedRowDoesNotFollowANewerDeadLetter(t *testing.T) {
+	setup := plain(checkpoint.Mark)
+	setup.Extended, setup.DeadLetters = true, true
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{time.Second, Write{Seed: 1, Rows: 2, Keys: 1, Only: 1}},
+		{3 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
+		{6 * time.Second, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
+		{9 * time.Second, Blackout{Down: time.Second}},
+		{15 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
+	}})
+	if r.Records != 5 {
+		t.Errorf("%d records, want 5\n%s", r.Records, r.Log)
+	}
+}
+
+// The slot replays rows that RELAY_MODE=polling has published and deleted. A background release would queue
+// their duplicates after the newer dead letters of their keys.
+func TestReleaseEndsBeforePolledRowsAreReplayed(t *testing.T) {
+	setup := withStateTable(relay.Auto)
+	setup.Extended, setup.DeadLetters, setup.Exact, setup.After, setup.BatchRows, setup.Delay = true, true, true, checkpoint.Delete, 2, 5*time.Millisecond
+	setup.Mixed = true
+	seed := uint64(1)
+	for setup.mode(seed, 1) != relay.WAL || setup.mode(seed, 2) != relay.Polling || setup.mode(seed, 3) != relay.Auto {
+		seed++
+	}
+	mustPass(t, Plan{Seed: seed, Setup: setup, Steps: []Step{
+		{5 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
+		{7 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "app.order.created"}}},
+		{10 * time.Second, Write{Seed: 2, Rows: 2, Keys: 1, Only: 1}},
+		{11 * time.Second, Pause{"app.order.created", 8 * time.Second}},
+		{14 * time.Second, Write{Seed: 3, Rows: 400, Keys: 1, Only: 1}},
+		{18 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
+	}})
+}

@@ -126,7 +126,7 @@ func TestKeyEndsOnNewestAfterPolling(t *testing.T) {
 }
 
 // After polling, the slot streams a deleted poison row, which blocks its key, and then rows of that
-// key that polling has published. Those are already marked, and must follow it again.
+// key that polling has published. Those are already marked, so they cannot be dead-lettered.
 func TestResentRowOfABlockedKey(t *testing.T) {
 	const ms = time.Millisecond
 	mustPass(t, Plan{Setup: withDeadLetters(havingState(streams()))[0], Steps: []Step{
