@@ -77,45 +77,32 @@ func typeOf(oid uint32) connectType {
 	case pgtype.XMLOID:
 		return connectType{kindText, `"type":"string","optional":true,"name":"io.debezium.data.Xml","version":1`}
 	}
-	if element := elementOf(oid); element != 0 {
+	if element := elementOf[oid]; element != 0 {
 		return connectType{kindArray, `"type":"array","items":{` + typeOf(element).schema + `},"optional":true`}
 	}
 	return connectType{kindText, `"type":"string","optional":true`}
 }
 
-// elementOf returns an array's element type, or 0 if Debezium does not treat the type as an array.
-func elementOf(oid uint32) uint32 {
-	switch oid {
-	case pgtype.BoolArrayOID:
-		return pgtype.BoolOID
-	case pgtype.Int2ArrayOID:
-		return pgtype.Int2OID
-	case pgtype.Int4ArrayOID:
-		return pgtype.Int4OID
-	case pgtype.Int8ArrayOID:
-		return pgtype.Int8OID
-	case pgtype.Float4ArrayOID:
-		return pgtype.Float4OID
-	case pgtype.Float8ArrayOID:
-		return pgtype.Float8OID
-	case pgtype.NumericArrayOID:
-		return pgtype.NumericOID
-	case pgtype.TextArrayOID, pgtype.VarcharArrayOID, pgtype.BPCharArrayOID, pgtype.QCharArrayOID:
-		return pgtype.TextOID
-	case pgtype.UUIDArrayOID:
-		return pgtype.UUIDOID
-	case pgtype.JSONArrayOID, pgtype.JSONBArrayOID:
-		return pgtype.JSONBOID
-	case pgtype.DateArrayOID:
-		return pgtype.DateOID
-	case pgtype.TimeArrayOID:
-		return pgtype.TimeOID
-	case pgtype.TimestampArrayOID:
-		return pgtype.TimestampOID
-	case pgtype.TimestamptzArrayOID:
-		return pgtype.TimestamptzOID
-	}
-	return 0
+// elementOf maps each type that Debezium treats as an array to the type of its elements.
+var elementOf = map[uint32]uint32{
+	pgtype.BoolArrayOID:        pgtype.BoolOID,
+	pgtype.Int2ArrayOID:        pgtype.Int2OID,
+	pgtype.Int4ArrayOID:        pgtype.Int4OID,
+	pgtype.Int8ArrayOID:        pgtype.Int8OID,
+	pgtype.Float4ArrayOID:      pgtype.Float4OID,
+	pgtype.Float8ArrayOID:      pgtype.Float8OID,
+	pgtype.NumericArrayOID:     pgtype.NumericOID,
+	pgtype.TextArrayOID:        pgtype.TextOID,
+	pgtype.VarcharArrayOID:     pgtype.TextOID,
+	pgtype.BPCharArrayOID:      pgtype.TextOID,
+	pgtype.QCharArrayOID:       pgtype.TextOID,
+	pgtype.UUIDArrayOID:        pgtype.UUIDOID,
+	pgtype.JSONArrayOID:        pgtype.JSONBOID,
+	pgtype.JSONBArrayOID:       pgtype.JSONBOID,
+	pgtype.DateArrayOID:        pgtype.DateOID,
+	pgtype.TimeArrayOID:        pgtype.TimeOID,
+	pgtype.TimestampArrayOID:   pgtype.TimestampOID,
+	pgtype.TimestamptzArrayOID: pgtype.TimestamptzOID,
 }
 
 // appendJSON appends the value as Connect's JsonConverter writes it without a schema.

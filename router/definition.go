@@ -210,14 +210,14 @@ func (v value) connectType() connectType {
 
 // element returns an element of the array v.
 func (v value) element(text []byte) value {
-	return value{text: text, oid: elementOf(v.oid), modes: v.modes}
+	return value{text: text, oid: elementOf[v.oid], modes: v.modes}
 }
 
 // ReproducesType reports whether the debezium format encodes a column's type as Debezium does. Any
 // other type is published in PostgreSQL's text format.
 func ReproducesType(c outbox.ColumnDefinition) bool {
 	_, scalar := zeroOf(c.Type)
-	switch element := elementOf(c.Type); element {
+	switch element := elementOf[c.Type]; element {
 	case 0:
 		return scalar || c.Type == pgtype.ByteaOID || len(c.Labels) > 0
 	case pgtype.NumericOID, pgtype.DateOID, pgtype.TimeOID, pgtype.TimestampOID, pgtype.TimestamptzOID:
