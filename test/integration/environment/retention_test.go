@@ -36,7 +36,9 @@ func TestRetention(t *testing.T) {
 			if n := f.DB.Text(t, "SELECT count(*) FROM outbox WHERE id % 100 = 0"); n != "50" {
 				t.Errorf("%s: %s of 50 rows that were not published are left", mode, n)
 			}
-			if n := r.Metric(t, "walrelay_retention_rows_deleted_total"); n != 3463 {
+			const deleted = "walrelay_retention_rows_deleted_total" // it rises just after each commit
+			fixture.Await(t, "the deleted rows are counted", func() bool { return r.Metric(t, deleted) >= 3463 })
+			if n := r.Metric(t, deleted); n != 3463 {
 				t.Errorf("%s: %v rows are counted as deleted, want 3463", mode, n)
 			}
 			if err := lock.Rollback(t.Context()); err != nil {
