@@ -119,12 +119,18 @@ func (l *lookup) listIDs(ctx context.Context, conn *pgx.Conn) error {
 	}
 	var id string
 	ids := make(map[string]bool)
-	rows, _ := conn.Query(ctx, fmt.Sprintf("%s LIMIT %d", sql, listLimit)) // ForEachRow returns the error
-	tag, err := pgx.ForEachRow(rows, []any{&id}, func() error { ids[id] = true; return nil })
-	if err == nil && tag.RowsAffected() < listLimit {
-		l.ids = ids
-	}
 	l.listed = true
+	err := postgres.WithShortTimeout(ctx, conn, func(tx pgx.Tx) error {
+		rows, _ := tx.Query(ctx, fmt.Sprintf("%s LIMIT %d", sql, listLimit)) // ForEachRow returns the error
+		tag, err := pgx.ForEachRow(rows, []any{&id}, func() error { ids[id] = true; return nil })
+		if err == nil && tag.RowsAffected() < listLimit {
+			l.ids = ids
+		}
+		return err
+	})
+	if postgres.IsTimeout(err) { // the table may have millions of dead rows
+		return nil
+	}
 	return err
 }
 
