@@ -224,6 +224,16 @@ func (s *Server) letters() {
 	})
 }
 
+// DeadLettered returns the events of all dead letters, including published and discarded ones.
+func (s *Server) DeadLettered() (events []outbox.EventID) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, l := range s.deadLettered {
+		events = append(events, l.of.EventID)
+	}
+	return events
+}
+
 // letterColumns returns the columns of the outbox and of the dead-letter table. The latter has the
 // outbox's columns, the serial column "letter", and "letter_rest".
 func (s *Server) letterColumns(*Call) ([][]any, error) {

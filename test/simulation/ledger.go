@@ -132,6 +132,18 @@ func (l *ledger) acked(id outbox.EventID) bool {
 	return slices.ContainsFunc(l.traceLocked(id).attempts, func(a *attempt) bool { return a.acked })
 }
 
+// inDoubt reports whether a broker has accepted an event that no relay knows to be published.
+func (l *ledger) inDoubt() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, t := range l.events {
+		if t.written && !slices.ContainsFunc(t.attempts, func(a *attempt) bool { return a.acked }) {
+			return true
+		}
+	}
+	return false
+}
+
 func (l *ledger) countResolved() (n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -129,11 +129,20 @@ func (w *world) refusedFirstBacklog(err error) bool {
 }
 
 // markPublished performs the manual recovery from a lost slot with RELAY_AFTER_PUBLISH=keep: the
-// operator marks the rows that are on Kafka, and the relay publishes the rest from the table.
+// operator marks the rows that are on Kafka or dead-lettered, and the relay publishes the rest from the table.
 func (w *world) markPublished() {
-	complete := true
+	complete, handled := true, make(map[outbox.EventID]bool)
+	if w.plan.Setup.Exact && w.ledger.inDoubt() {
+		records, _ := w.read(5 * time.Second) // like walrelay audit, it leaves out what it cannot verify
+		for _, r := range records {
+			handled[eventOf(r)] = true
+		}
+	}
+	for _, id := range w.pg.DeadLettered() {
+		handled[id] = true
+	}
 	for _, e := range w.eventsOf(w.pg.Txns()) {
-		if st, ok := w.pg.Row(e.row.ID); ok && st.Row.EventID == e.row.EventID && st.Marked.IsZero() && w.ledger.acked(e.row.EventID) {
+		if st, ok := w.pg.Row(e.row.ID); ok && st.Row.EventID == e.row.EventID && st.Marked.IsZero() && (handled[e.row.EventID] || w.ledger.acked(e.row.EventID)) {
 			complete = w.pg.MarkRow(e.row.ID, time.Now()) && complete
 		}
 	}

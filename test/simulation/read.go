@@ -10,7 +10,7 @@ import (
 )
 
 // read returns all records that a read_committed consumer sees, in offset order per partition.
-func (w *world) read() ([]*kgo.Record, error) {
+func (w *world) read(timeout time.Duration) ([]*kgo.Record, error) {
 	partitions := make(map[string]map[int32]kgo.Offset)
 	left := make(map[string]int64) // high watermark of each partition that is not fully read
 	for _, topic := range w.topics {
@@ -28,8 +28,6 @@ func (w *world) read() ([]*kgo.Record, error) {
 	if len(left) == 0 {
 		return nil, nil
 	}
-	w.kafkaNet.SetLatency(0)
-	w.kafkaNet.SetBuffer(1 << 20)
 	client, err := kgo.NewClient(
 		kgo.SeedBrokers(brokerAddress(0)), kgo.Dialer(w.kafkaNet.From("10.9.9.9")), kgo.DisableClientMetrics(),
 		kgo.ConsumePartitions(partitions), kgo.FetchMaxWait(100*time.Millisecond),
@@ -39,7 +37,7 @@ func (w *world) read() ([]*kgo.Record, error) {
 		return nil, err
 	}
 	defer client.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	var records []*kgo.Record
 	for len(left) > 0 {

@@ -218,7 +218,9 @@ func (w *world) runScenario(r *Result) {
 		}
 		relays.Wait()
 	}
-	records, err := w.read()
+	w.kafkaNet.SetLatency(0)
+	w.kafkaNet.SetBuffer(1 << 20)
+	records, err := w.read(time.Minute)
 	if err != nil {
 		w.violate(NothingRuns, "kafka could not be read: %v", err)
 	}
