@@ -121,6 +121,7 @@ func (p *Producer) awaitTopic(ctx context.Context, name string) error {
 				return fmt.Errorf("topic %s is not compacted, so Kafka would delete the checkpoint: "+
 					"kafka-configs.sh --alter --entity-type topics --entity-name %s --add-config cleanup.policy=compact", name, name)
 			}
+			t.wanted.Store(f.err != nil) // the next lookup tries to create it again
 			return f.err
 		}
 		p.topics.requestLookup(t)

@@ -119,3 +119,16 @@ func TestHaltsOnlyAfterEarlierEventsAreAcknowledged(t *testing.T) {
 		t.Errorf("want a halt without unacknowledged events\n%s", r.Log)
 	}
 }
+
+// No event asks for the checkpoint topic, so the relay itself must try again to create it.
+func TestCheckpointTopicIsCreatedOnceThatIsAllowed(t *testing.T) {
+	setup := withStateTable(relay.WAL)
+	setup.Exact, setup.Delay = true, time.Millisecond
+	r := mustPass(t, Plan{Setup: setup, Settings: Settings{"KAFKA_UNKNOWN_TOPIC_WAIT": "0s"}, Steps: []Step{
+		{0, RequestError{Key: kmsg.CreateTopics, Err: kerr.TopicAuthorizationFailed, Count: 3, For: 5 * time.Second}},
+		{time.Second, Write{Seed: 1, Rows: 1, Keys: 1}},
+	}})
+	if !strings.Contains(r.Log, "TOPIC_AUTHORIZATION_FAILED") {
+		t.Errorf("the creation was not refused\n%s", r.Log)
+	}
+}
