@@ -112,7 +112,11 @@ func (s *Source) publishDeadLetters(stopCtx, abortCtx context.Context, conn *pgx
 	if err != nil {
 		return err
 	}
-	defer func() { _ = r.Close(context.WithoutCancel(stopCtx)) }() // the outbox's settler reuses the statement name
+	defer func() { // the outbox's settler reuses the statement name
+		limited, done := postgres.WithTimeout(abortCtx)
+		defer done()
+		_ = r.Close(limited)
+	}()
 	r.publisher.AlsoListed = s.carried.unsettled
 	// Streaming with RELAY_AFTER_PUBLISH=keep never settles outbox rows.
 	r.adoptsRows = s.Shared.Guarantee.Transactional() && (s.afterPublish != checkpoint.Keep || lock == nil)
@@ -148,7 +152,7 @@ func (s *Source) logPublished(rows uint64, began time.Time) {
 func (s *Source) selectDeadLetters(name string, v table.Info, schema *deadletter.Schema, where string) delivery.Query {
 	from := s.Outbox.Table.DeadLetters()
 	return delivery.Query{
-		Name: name, Table: from, ID: postgres.Ident(schema.Keys.ID.Name), IDs: v.Model.IDArrayType(), Order: []string{deadletter.OrderColumn}, Where: where,
+		Name: name, Table: from, Keys: schema.Keys, Order: []string{deadletter.OrderColumn}, Where: where,
 		FingerprintSQL: "to_regclass(" + postgres.Literal(from.SQL()) + ")::oid::text", Fingerprint: strconv.FormatUint(uint64(schema.OID), 10),
 		Columns: schema.Columns, DecoderOptions: schema.DecoderOptions, Zone: v.Definition.Zone, Projection: schema.Projection(s.Shared.RowLimit),
 	}

@@ -71,7 +71,7 @@ func (x *session) acquireLock(ctx context.Context) error {
 func (x *session) prepare(ctx context.Context) (err error) {
 	q, rows := delivery.PendingRows(pollName, x.outbox, x.info)
 	if x.info.Layout.HOT {
-		q.Where += " and l." + q.ID + " between ($4::bigint[])[1] and ($4::bigint[])[2]"
+		q.Where += " and l." + postgres.Ident(q.Keys.ID.Name) + " between ($5::bigint[])[1] and ($5::bigint[])[2]"
 	}
 	x.publisher, err = x.source.newPublisher(ctx, x.conn, x.info, q, rows)
 	return err

@@ -15,7 +15,7 @@ func (s *Server) letterRoutes() {
 		Run: func(*Call) ([][]any, error) { return [][]any{{"", int64(0)}}, nil },
 	})
 	s.Handle(Statement{
-		Match: Tagged("letter-routes"), Params: []uint32{s.cfg.Keys.array(), int8, int8, pgtype.Int8ArrayOID}, Run: s.readRoutes,
+		Match: Tagged("letter-routes"), Params: []uint32{s.cfg.Keys.array(), int8, int8, pgtype.UUIDArrayOID, pgtype.Int8ArrayOID}, Run: s.readRoutes,
 		Describe: projecting(Column{"letter", text}, Column{"topic", text}, Column{"key", text}, Column{"unknown", text},
 			Column{"large", pgtype.BoolOID}, Column{"pid", pgtype.Int4OID}, Column{"mark", text}),
 	})
@@ -30,7 +30,7 @@ func (s *Server) readRoutes(c *Call) ([][]any, error) {
 	if err := c.Scan(1, &limit); err != nil {
 		return nil, err
 	}
-	if err := c.Conn.types.Scan(pgtype.Int8ArrayOID, c.formats[3], c.args[3], &after); err != nil {
+	if err := c.Conn.types.Scan(pgtype.Int8ArrayOID, c.formats[4], c.args[4], &after); err != nil {
 		return nil, err
 	}
 	large, err := strconv.Atoi(largeLimit.FindStringSubmatch(c.SQL)[1])

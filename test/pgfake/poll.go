@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/outbox"
 )
 
 // polled registers the statements of a relay that reads the table.
@@ -50,7 +52,7 @@ func (s *Server) polled() {
 		Run:     func(*Call) ([][]any, error) { return [][]any{{false}}, nil },
 	})
 	s.Handle(Statement{
-		Match: Tagged("poll"), Params: []uint32{s.cfg.Keys.array(), int8, int8, s.cfg.Keys.array()},
+		Match: Tagged("poll"), Params: []uint32{s.cfg.Keys.array(), int8, int8, pgtype.UUIDArrayOID, s.cfg.Keys.array()},
 		Describe: projecting(Column{"large", boolean}, pid[0], Column{"mark", text}), Run: s.poll,
 	})
 }
@@ -60,18 +62,19 @@ type printed []byte
 
 var largeLimit = regexp.MustCompile(`> (\d+) as large`)
 
-// poll returns the next batch of pending rows, without the excluded ids and within the row and byte
+// poll returns the next batch of pending rows, without the excluded ones and within the row and byte
 // limits.
 func (s *Server) poll(c *Call) ([][]any, error) {
-	var without, only []int64
+	var ids, only []int64
+	var events [][16]byte
 	var limit, bytes int64
 	var paused []string
-	args := []any{&without, &limit, &bytes, &only}[:c.NArgs()]
-	if targetsDeadLetters(c.SQL) { // $4 lists the paused topics, whatever the type of the row ids
-		if err := c.Conn.types.Scan(pgtype.TextArrayOID, c.formats[3], c.args[3], &paused); err != nil {
+	args := []any{&ids, &limit, &bytes, &events, &only}[:c.NArgs()]
+	if targetsDeadLetters(c.SQL) { // $5 lists the paused topics, whatever the type of the row ids
+		if err := c.Conn.types.Scan(pgtype.TextArrayOID, c.formats[4], c.args[4], &paused); err != nil {
 			return nil, err
 		}
-		args = args[:3]
+		args = args[:4]
 	}
 	for i, dst := range args {
 		if err := c.Scan(i, dst); err != nil {
@@ -91,7 +94,10 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	slices.Sort(without)
+	without := make(map[outbox.EventID]int64, len(ids))
+	for i, id := range ids {
+		without[events[i]] = id
+	}
 	slices.Sort(only)
 	var rows [][]any
 	stored := int64(0)
@@ -103,10 +109,10 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 	}
 	owns, columns := c.shard(), projectionOf(c.SQL)
 	for r := range from {
-		if _, left := slices.BinarySearch(without, r.ID); left || !owns(r.key()) {
+		if without[r.EventID] == r.ID || !owns(r.key()) {
 			continue
 		}
-		if _, requested := slices.BinarySearch(only, r.ID); c.NArgs() == 4 && table != lettersOID && !requested {
+		if _, requested := slices.BinarySearch(only, r.ID); c.NArgs() == 5 && table != lettersOID && !requested {
 			continue
 		}
 		if int64(len(rows)) == limit || stored >= bytes {

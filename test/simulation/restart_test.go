@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -120,4 +121,20 @@ func TestAcknowledgedEventsAreNotResentAfterAFailure(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The connection stalls at the end of a retry of dead letters. That must not delay a shutdown past its timeout.
+func TestShutdownDuringAStalledRetry(t *testing.T) {
+	setup := withStateTable(relay.WAL)
+	setup.DeadLetters, setup.Delay = true, 5*time.Millisecond
+	p := Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": "2s"}, Steps: []Step{
+		{time.Second, Pause{"app.order.created", 4 * time.Second}},
+		{3 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+	}}
+	ended, err := time.ParseDuration(regexp.MustCompile(`t=(\S+) level=INFO msg="published dead letters"`).FindStringSubmatch(mustPass(t, p).Log)[1])
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.Steps = append(p.Steps, Step{ended + time.Millisecond, StallPostgres{0, 40 * time.Second}}, Step{ended + time.Second, Term{0, time.Minute, time.Second}})
+	mustPass(t, p)
 }

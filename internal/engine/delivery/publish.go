@@ -83,6 +83,10 @@ func (p *BatchPublisher) Publish(stopCtx, abortCtx context.Context, b *Batch) er
 	return errors.Join(err, p.settleBatch(abortCtx, b))
 }
 
+// inFlightPing is how often the lock is verified while records wait for Kafka. If its connection has
+// been closed, a standby can take over within a second, and they must not be sent after that.
+const inFlightPing = 200 * time.Millisecond
+
 // errDeferred stops a batch early. The next poll reads its remaining rows again.
 var errDeferred = errors.New("deferred to the next poll")
 
@@ -93,7 +97,7 @@ func (p *BatchPublisher) produce(stopCtx, abortCtx context.Context, b *Batch) (e
 		if stopCtx.Err() != nil || w.Broken() || also == nil && kafka.Waiting() != nil {
 			return errDeferred
 		}
-		return p.waitFor(abortCtx, b, cond, stopCtx.Done(), also)
+		return p.waitFor(abortCtx, b, inFlightPing, cond, stopCtx.Done(), also)
 	}
 	p.Rows.Begin(b)
 	for i := 0; i < b.Len() && err == nil && !w.Broken() && stopCtx.Err() == nil; i++ {
@@ -112,7 +116,7 @@ func (p *BatchPublisher) produce(stopCtx, abortCtx context.Context, b *Batch) (e
 		return w.Drained()
 	}
 	for !answered() {
-		if werr := p.waitFor(abortCtx, b, answered, nil, kafka.Wake()); werr != nil {
+		if werr := p.waitFor(abortCtx, b, inFlightPing, answered, nil, kafka.Wake()); werr != nil {
 			return errors.Join(werr, err)
 		}
 	}
@@ -157,17 +161,17 @@ func (p *BatchPublisher) produceRow(b *Batch, i int) error {
 
 // AwaitTopic waits, after a Stuck batch, until a topic may have become available or a ping was due.
 func (p *BatchPublisher) AwaitTopic(stopCtx, abortCtx context.Context, b *Batch) error {
-	return p.waitFor(abortCtx, b, func() bool { return false }, stopCtx.Done(), p.table.Publisher.Wake())
+	return p.waitFor(abortCtx, b, PingInterval, func() bool { return false }, stopCtx.Done(), p.table.Publisher.Wake())
 }
 
 // waitFor returns if cond is true, Kafka responds, a channel is ready or a ping was due. Callers
 // recheck their condition, and must stop producing after an error.
-func (p *BatchPublisher) waitFor(abortCtx context.Context, b *Batch, cond func() bool, stop, also <-chan struct{}) error {
+func (p *BatchPublisher) waitFor(abortCtx context.Context, b *Batch, ping time.Duration, cond func() bool, stop, also <-chan struct{}) error {
 	b.waiter.Arm()
 	if cond() {
 		return nil
 	}
-	timer := time.NewTimer(PingInterval - min(PingInterval, time.Since(p.Conn.VerifiedAt)))
+	timer := time.NewTimer(ping - min(ping/2, time.Since(p.Conn.VerifiedAt)))
 	defer timer.Stop()
 	select {
 	case <-abortCtx.Done():

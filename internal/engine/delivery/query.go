@@ -23,10 +23,9 @@ type Query struct {
 	Name  string // of the prepared statement
 	Tag   string // names the query in its comment; "poll" if empty
 	Table outbox.Table
-	ID    string   // quoted row id column
-	IDs   string   // array type of the row id
+	Keys  checkpoint.Identity
 	Order []string // ORDER BY expressions
-	Where string   // condition; may use $4, the filter of Read
+	Where string   // condition; may use $5, the filter of Read
 
 	MinRows int // raises the row limit of a batch, for a query whose rows are not published
 
@@ -42,7 +41,7 @@ type Query struct {
 // PendingRows returns the query for the pending rows of an outbox, and their handler.
 func PendingRows(name string, o *table.Outbox, v table.Info) (Query, *OutboxRows) {
 	rows, q := new(OutboxRows), Query{
-		Name: name, Table: o.Table, ID: postgres.Ident(o.Columns.ID), IDs: v.Model.IDArrayType(), Order: v.Model.Order, Where: o.PendingSQL(v),
+		Name: name, Table: o.Table, Keys: v.Model.Keys, Order: v.Model.Order, Where: o.PendingSQL(v),
 		FingerprintSQL: o.FingerprintSQL(), Fingerprint: v.Definition.Fingerprint,
 		Columns: v.Columns, DecoderOptions: v.Model.DecoderOptions, Zone: v.Definition.Zone,
 	}
@@ -89,8 +88,15 @@ func NewBatchReader(ctx context.Context, conn *LockedConn, q Query) (*BatchReade
 	return &BatchReader{Conn: conn, table: t, query: q, decoder: rows}, nil
 }
 
+// excludingSQL returns the condition of the query without the rows whose keys are in two array
+// parameters. The id alone would not do: after a restore, it can belong to another event.
+func (q Query) excludingSQL(ids, secondaries string) string {
+	return fmt.Sprintf("%s and (l.%s, l.%s) not in (select * from %s)",
+		q.Where, postgres.Ident(q.Keys.ID.Name), postgres.Ident(q.Keys.Witness.Name), q.Keys.Unnest(ids, secondaries))
+}
+
 // querySQL returns the query for one batch. It is a single statement, so it has a single snapshot.
-// $1 lists the published, unsettled ids to exclude; $2 and $3 limit rows and bytes.
+// $1 and $4 list the published, unsettled rows to exclude; $2 and $3 limit rows and bytes.
 //
 // It takes no row locks and does not use SKIP LOCKED, which would let a later row of a key overtake
 // a locked one. It keeps no highest id, because a lower id may commit later.
@@ -104,28 +110,29 @@ func querySQL(from Query) string {
 		orderKeys = append(orderKeys, fmt.Sprintf("%s as place%d", order, i))
 		q, o = append(q, fmt.Sprintf("q.place%d", i)), append(o, fmt.Sprintf("o.place%d", i))
 	}
-	return fmt.Sprintf(`/* walrelay:%[14]s */
+	return fmt.Sprintf(`/* walrelay:%[9]s */
 		select %[1]s, l.large, s.pid, s.mark
 		from (select pg_backend_pid() as pid, %[8]s as mark) s left join ((
 			select q.*, sum(q.stored) over (order by %[10]s rows between unbounded preceding and 1 preceding) as before
 			from (
 				select %[3]s, %[11]s, %[4]s as stored from %[5]s l
-				where %[6]s and l.%[9]s not in (select unnest($1::%[13]s))
+				where %[6]s
 				order by %[2]s limit $2
 			) q
 		) o cross join lateral (select %[7]s as large offset 0) l) on coalesce(o.before, 0) < $3
 		order by %[12]s`,
-		r.List, strings.Join(from.Order, ", "), r.Names, r.Stored, from.Table.SQL(), from.Where, r.Large, from.FingerprintSQL, from.ID,
-		strings.Join(q, ", "), strings.Join(orderKeys, ", "), strings.Join(o, ", "), from.IDs, cmp.Or(from.Tag, "poll"))
+		r.List, strings.Join(from.Order, ", "), r.Names, r.Stored, from.Table.SQL(), from.excludingSQL("$1", "$4"), r.Large, from.FingerprintSQL,
+		cmp.Or(from.Tag, "poll"), strings.Join(q, ", "), strings.Join(orderKeys, ", "), strings.Join(o, ", "))
 }
 
 // Read returns the next batch, or nil if no row matches. It invalidates the previous batch. filter
-// is the array $4, or nil if the query has none.
+// is the array $5, or nil if the query has none.
 func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	began, limit, columns := time.Now(), r.table.byteLimit(), len(r.decoder.Columns())
-	args := [][]byte{r.unsettledIDs(), strconv.AppendInt(nil, int64(r.maxRows()), 10), strconv.AppendInt(nil, limit, 10)}
+	ids, secondaries := checkpoint.KeyStrings(r.Unsettled)
+	args := [][]byte{ArrayLiteral(ids), strconv.AppendInt(nil, int64(r.maxRows()), 10), strconv.AppendInt(nil, limit, 10), ArrayLiteral(secondaries)}
 	if filter != nil {
 		args = append(args, filter)
 	}
@@ -208,8 +215,9 @@ func (r *BatchReader) readUnsendable(ctx context.Context, filter []byte, err err
 // readNext returns the listed expressions for the row that the next poll would read first, or nil.
 func (r *BatchReader) readNext(ctx context.Context, filter []byte, list []string) ([][]byte, error) {
 	from := r.query
-	args := [][]byte{r.unsettledIDs()}
-	where := strings.ReplaceAll(from.Where, "$4", "$2") + " and l." + from.ID + " not in (select unnest($1::" + from.IDs + "))" + r.table.Outbox.GuardSQL("AND")
+	ids, secondaries := checkpoint.KeyStrings(r.Unsettled)
+	args := [][]byte{ArrayLiteral(ids), ArrayLiteral(secondaries)}
+	where := strings.ReplaceAll(from.excludingSQL("$1", "$2"), "$5", "$3") + r.table.Outbox.GuardSQL("AND")
 	if filter != nil {
 		args = append(args, filter)
 	}
@@ -246,14 +254,6 @@ func (r *BatchReader) checkIdentity(pid, mark []byte) error {
 		return fmt.Errorf("table %s or its publication has changed: restarting the session", r.table.Outbox.Table)
 	}
 	return nil
-}
-
-func (r *BatchReader) unsettledIDs() []byte {
-	ids := make([]string, len(r.Unsettled))
-	for i, p := range r.Unsettled {
-		ids[i] = p.Row.ID()
-	}
-	return ArrayLiteral(ids)
 }
 
 // ArrayLiteral formats strings as a PostgreSQL array.

@@ -42,11 +42,11 @@ WHERE l.%s = w.id AND l.%s = w.event_id AND %s`, d.outbox.Table.DeadLetters().SQ
 	return nil
 }
 
-// PublishableSQL returns the condition that dead letter l is ready to be published. $4 lists the
+// PublishableSQL returns the condition that dead letter l is ready to be published. $5 lists the
 // paused topics.
 func (d Store) PublishableSQL(t Schema, blockKeys bool) string {
 	free := `l.letter_done_at is null and (l.letter_reason = 'behind' or l.letter_reason = 'poison' and l.letter_request = 'retry' or l.letter_reason = 'paused')
-		and not coalesce(l.letter_topic = any($4::text[]), false) and l.letter_request is distinct from 'discard'` + d.andInShard()
+		and not coalesce(l.letter_topic = any($5::text[]), false) and l.letter_request is distinct from 'discard'` + d.andInShard()
 	if !blockKeys {
 		return free
 	}
@@ -57,7 +57,7 @@ func (d Store) PublishableSQL(t Schema, blockKeys bool) string {
 func (d Store) Publishable(ctx context.Context, conn *pgx.Conn, t Schema, blockKeys bool, paused []string) (topics []string, rows int, err error) {
 	err = postgres.Prepared(ctx, conn, fmt.Sprintf(`/* walrelay:publishable */ SELECT array_remove(array_agg(letter_topic), NULL), coalesce(sum(n), 0)::bigint
 FROM (SELECT letter_topic, count(*) AS n FROM %s l WHERE %s GROUP BY 1) t`,
-		d.outbox.Table.DeadLetters().SQL(), strings.Replace(d.PublishableSQL(t, blockKeys), "any($4::", "any($1::", 1)),
+		d.outbox.Table.DeadLetters().SQL(), strings.Replace(d.PublishableSQL(t, blockKeys), "any($5::", "any($1::", 1)),
 		append([]string{}, paused...)).Scan(&topics, &rows)
 	if err != nil {
 		return nil, 0, fmt.Errorf("count the publishable dead letters: %w", err)
