@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"walrelay/internal/base/panics"
+	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/engine/maintenance"
 	"walrelay/internal/engine/monitor"
@@ -108,6 +109,7 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 		// ended is true if the session did not end because of a shutdown. Its error is then not
 		// reported as a failed shutdown, even if one is requested during the drain below.
 		ended := stopCtx.Err() == nil || delivery.RoutineRestart(err) != nil || errors.Is(err, errModeChanged)
+		endedAt := time.Now()
 		if ferr := r.drain(term, abortCtx); ferr != nil {
 			return errors.Join(err, ferr)
 		}
@@ -124,6 +126,9 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 			return err
 		}
 		v, err := r.classify(abortCtx, err)
+		if v == exit && time.Since(endedAt) > time.Second && errors.As(err, new(*postgres.ModeError)) {
+			continue // the slot or publication may have been repaired during the wait for Kafka
+		}
 		if v == exit || v == retryLater && r.source.member.tableRemoved() {
 			return err
 		}

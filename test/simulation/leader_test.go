@@ -98,3 +98,31 @@ func TestLeaderFrozenBetweenSessionsLosesTheLock(t *testing.T) {
 		t.Error("the relay did not hold the lock while it waited for Kafka")
 	}
 }
+
+// PostgreSQL restarts while a polling leader waits for a slow broker to describe a topic. The leader must not
+// send its record after the standby has published newer events of the key.
+func TestPollerNoticesAClosedConnectionWhileItWaitsForKafka(t *testing.T) {
+	setup := withStateTable(relay.Polling)
+	setup.Relays, setup.Partitions = 2, 4
+	mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{2662 * time.Millisecond, SlowKafka{1870 * time.Millisecond, 8567 * time.Millisecond}},
+		{3472 * time.Millisecond, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+		{9777 * time.Millisecond, Write{Seed: 2, Rows: 5, Keys: 1, Only: 1}},
+		{9865 * time.Millisecond, Stop{Timeout: 10 * time.Second, Down: 2 * time.Second}},
+	}})
+}
+
+// The publication is repaired while the relay that found the fault still waits for Kafka.
+func TestNoExitForAPublicationThatWasRepairedMeanwhile(t *testing.T) {
+	setup := withStateTable(relay.WAL)
+	setup.Relays, setup.Exact, setup.Delay = 2, true, time.Millisecond
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+		{2 * time.Second, IsolateLeader{-1, time.Minute}},
+		{3 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
+		{3500 * time.Millisecond, Unpublish{4 * time.Second}},
+	}})
+	if !strings.Contains(r.Log, "waiting for kafka before the stream starts again") {
+		t.Errorf("the relay did not wait for Kafka\n%s", r.Log)
+	}
+}
