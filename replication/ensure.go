@@ -166,6 +166,11 @@ func (x *startup) adoptReplacedTable(ctx context.Context) error {
 
 // writeState stores the state through the connection that holds the advisory lock.
 func (x *startup) writeState(ctx context.Context, s state.State) error {
+	if s.Phase == state.Streaming && x.record.Slot == "" { // without its record, a replaced slot would pass for this one
+		if err := x.source.recordFirstSlot(ctx, x.sql, x.info, x.record); err != nil {
+			return err
+		}
+	}
 	if err := x.store.WriteState(ctx, x.repl, x.info, s); err != nil {
 		return err
 	}

@@ -109,7 +109,7 @@ func (x *session) identify(r *streamedRow) (f facts, err error) {
 		x.ids.warnIfReused(r.id, begin.FinalLSN)
 	}
 	if x.txn.copied {
-		f.polled, err = x.overlap.wasPolled(r.event, r.id, begin)
+		f.polled, err = x.overlap.wasPolled(r, begin)
 	}
 	f.published = x.resume.isPublished(r.id, begin.XID, r.at) || x.shared.DeadLetters.Covers(r.id, r.at)
 	f.discarded = x.source.next.discarded[r.id]

@@ -34,7 +34,7 @@ func (x *session) defersSettling() bool {
 
 // resumesAfterDeadLetter reports whether the last dead letter can show more progress than is stored.
 func (x *startup) resumesAfterDeadLetter() bool {
-	return x.store.Persistent() && !x.shared.Guarantee.Transactional() && x.shared.DeadLetters.Buffer != nil
+	return !x.shared.Guarantee.Transactional() && x.shared.DeadLetters.Buffer != nil
 }
 
 // listsSettledRows reports whether checkpoint records must list a settled row until PostgreSQL has
@@ -43,9 +43,11 @@ func (x *session) listsSettledRows() bool {
 	return x.shared.Guarantee.Transactional() && x.store.Persistent()
 }
 
-// notesProgress reports whether confirmed LSNs are noted in the WAL, for lack of walrelay_state.
+// notesProgress reports whether confirmed LSNs are noted in the WAL, for lack of walrelay_state. In
+// at-least-once that keeps a replayed row from being dead-lettered after newer events of its key.
 func (x *session) notesProgress() bool {
-	return x.shared.Guarantee.Transactional() && !x.store.Persistent()
+	deadLetters, _ := x.shared.DeadLetters.Buffer.Enabled()
+	return !x.store.Persistent() && (x.shared.Guarantee.Transactional() || deadLetters)
 }
 
 // storesPolledRows reports whether walrelay_state lists the polled rows that the slot will replay.

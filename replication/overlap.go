@@ -33,8 +33,8 @@ type overlap struct {
 
 // wasPolled reports whether to skip a row of a covered transaction. If not, the application counts
 // as one that deletes rows.
-func (o *overlap) wasPolled(ev *outbox.Event, row checkpoint.Row, txn *decoder.Begin) (bool, error) {
-	polled, err := o.check(o.source.Shared.OrderKey(ev), row, txn)
+func (o *overlap) wasPolled(r *streamedRow, txn *decoder.Begin) (bool, error) {
+	polled, err := o.check(o.source.Shared.OrderKey(r.event), r.id, r.at, txn)
 	if !polled && err == nil {
 		o.source.observeDeletes(true)
 	}
@@ -44,15 +44,15 @@ func (o *overlap) wasPolled(ev *outbox.Event, row checkpoint.Row, txn *decoder.B
 // check implements wasPolled. A row that is no longer in the table may have been deleted before a
 // poll saw it, so it is published even at the risk of a duplicate. In at-least-once the later rows of
 // its key are then published again too, so that the key ends on its newest event.
-func (o *overlap) check(key []byte, row checkpoint.Row, txn *decoder.Begin) (polled bool, err error) {
+func (o *overlap) check(key []byte, row checkpoint.Row, at outbox.Position, txn *decoder.Begin) (polled bool, err error) {
 	s := o.source
 	switch {
-	case s.polled.isResent(key):
+	case s.polled.isResent(key, at):
 		return false, nil
 	case txn.FinalLSN < o.delivered:
 		return true, nil
 	case row.Generation() == checkpoint.UnknownGeneration: // a polled row with this id may have been another event
-		s.polled.resend(key)
+		s.polled.resend(key, at)
 		return false, nil
 	}
 	found, complete, err := o.findPolled(row, txn.FinalLSN)
@@ -65,7 +65,7 @@ func (o *overlap) check(key []byte, row checkpoint.Row, txn *decoder.Begin) (pol
 	if row.IsComplete() && (complete || retained || s.WALOnly()) {
 		present, err := o.lookup.inTable(row)
 		if !present && !complete {
-			s.polled.resend(key)
+			s.polled.resend(key, at)
 		}
 		return present, err
 	}

@@ -2,7 +2,6 @@ package replication
 
 import (
 	"hash/crc32"
-	"math/big"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -18,7 +17,7 @@ const (
 	// polledLimit bounds the memory of polledRows to a few megabytes.
 	polledLimit = 1 << 16
 
-	// resentBuckets is the size of polledRows.resent. A collision only causes duplicates.
+	// resentBuckets bounds the size of polledRows.resent. A collision only causes duplicates.
 	resentBuckets = 1 << 16
 )
 
@@ -38,7 +37,7 @@ type polledRows struct {
 	snapshot string
 
 	noResend bool
-	resent   big.Int // bit set of hashed record keys whose rows are no longer skipped
+	resent   map[int]outbox.Position // by hashed record key: the position from which rows are no longer skipped
 }
 
 // start begins or continues to record rows. from is an LSN such that no later commit has been
@@ -64,7 +63,7 @@ func earliest(a, b pglogrepl.LSN) pglogrepl.LSN {
 func (p *polledRows) stop() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.rows, p.stored, p.from, p.resent, p.noResend = nil, nil, 0, big.Int{}, false
+	p.rows, p.stored, p.from, p.resent, p.noResend = nil, nil, 0, nil, false
 }
 
 // markIncomplete records that another relay may have published rows from the table.
@@ -103,20 +102,23 @@ func (p *polledRows) find(row checkpoint.Row, commit pglogrepl.LSN, snapshot str
 	return found, p.from != 0 && commit >= p.from && snapshot == p.snapshot
 }
 
-// resend stops skipping the rows of a key. A nil key has no order to keep.
-func (p *polledRows) resend(key []byte) {
-	if key == nil {
-		return
-	}
+// resend stops skipping the rows of a key from a position on. A nil key has no order to keep.
+func (p *polledRows) resend(key []byte, from outbox.Position) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.resent.SetBit(&p.resent, resentBucket(key), 1)
+	if p.resent == nil {
+		p.resent = make(map[int]outbox.Position)
+	}
+	if key != nil {
+		p.resent[resentBucket(key)] = from
+	}
 }
 
-func (p *polledRows) isResent(key []byte) bool {
+func (p *polledRows) isResent(key []byte, at outbox.Position) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return key != nil && !p.noResend && p.resent.Bit(resentBucket(key)) == 1
+	from, resent := p.resent[resentBucket(key)]
+	return key != nil && !p.noResend && resent && !at.Before(from)
 }
 
 // stopResending stops publishing polled rows a second time. It is called if such a row may have

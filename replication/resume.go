@@ -70,14 +70,19 @@ func (p resumePlan) rewound() bool { return p.start().Before(p.skipFrom) }
 func planResume(in resumeInput) resumePlan {
 	plan := resumePlan{settled: outbox.Position{LSN: in.confirmed}}
 	hasState := in.stored != nil
-	if hasState {
-		plan.settled, plan.published = later(plan.settled, in.stored.Settled), in.stored.Published
-		if in.stored.Process == "" { // the progress belongs to another publication
-			plan.settled = later(plan.settled, outbox.Position{LSN: in.recorded})
-		} else if in.deadLetter.LSN <= in.server.walEnd {
-			// A dead letter is written only after every earlier row is published or dead-lettered.
-			plan.published = later(plan.published, in.deadLetter)
-		}
+	if in.deadLetter.LSN > in.server.walEnd {
+		in.deadLetter = outbox.Position{}
+	}
+	// A dead letter is written only after every earlier row is published or dead-lettered. Its position
+	// applies if this slot is known to have streamed it.
+	switch {
+	case !hasState && in.deadLetter.LSN < in.recorded:
+		plan.published = in.deadLetter
+	case !hasState:
+	case in.stored.Process != "":
+		plan.settled, plan.published = later(plan.settled, in.stored.Settled), later(in.stored.Published, in.deadLetter)
+	case in.recorded != 0: // the progress belongs to another publication, whose ordinals can differ
+		plan.settled, plan.published = later(plan.settled, outbox.Position{LSN: in.recorded}), outbox.Position{LSN: in.deadLetter.LSN}
 	}
 	previous := in.previous
 	sameServer := previous != nil && previous.serverStarted.Equal(in.server.started) && previous.published.LSN <= in.server.walEnd
@@ -115,6 +120,12 @@ func planResume(in resumeInput) resumePlan {
 		plan.skip = in.distinct(listed)
 	}
 	return plan
+}
+
+// needsNote reports whether only a note in the WAL can keep the stream from replaying published rows.
+func (in resumeInput) needsNote() bool {
+	plan := planResume(in)
+	return in.stored == nil && (plan.start().Before(in.deadLetter) || in.record != nil && plan.rewound())
 }
 
 // replaysUnsettled reports whether the stream delivers every row that the previous session left

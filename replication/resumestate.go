@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"slices"
+	"strings"
 	"sync/atomic"
 
 	"github.com/jackc/pglogrepl"
@@ -75,6 +76,9 @@ func (x *startup) loadResumeState(ctx context.Context) error {
 			"possible_cause", "a failover, a restore, or a restart without table walrelay_state, which "+x.outbox.Command("migrate up")+" creates")
 	}
 	x.origin.serverStarted = in.server.started
+	if !in.server.started.Equal(x.source.last.serverStarted) { // a restore may have made their rows pending again
+		clear(x.source.next.discarded)
+	}
 	m := &x.resume
 	listed := m.load(in, plan)
 	x.stamp(&m.record)
@@ -130,15 +134,40 @@ func (x *startup) readResumeInput(ctx context.Context) (in resumeInput, err erro
 		in.stored, err = x.store.ReadProgress(ctx, x.sql, x.info, x.source.streamName())
 	}
 	if err == nil && x.resumesAfterDeadLetter() {
-		in.deadLetter, err = deadletter.For(x.outbox).LastPosition(ctx, x.sql, x.stored.Moves)
+		in.deadLetter, err = deadletter.For(x.outbox).LastPosition(ctx, x.sql, x.stored)
+	}
+	if err == nil {
+		err = x.keepFormerProgress(ctx, &in)
 	}
 	if err == nil {
 		in.record, err = x.shared.Guarantee.Resume(ctx, x.sql, x.outbox, x.info)
 	}
-	if err == nil && x.notesProgress() && planResume(in).rewound() {
+	if err == nil && in.needsNote() {
 		in.recorded, err = x.source.slots.LastNote(ctx, x.sql)
 	}
 	return in, err
+}
+
+// keepFormerProgress adopts the progress of the previous publication, if that ends in an unconfirmed
+// transaction. A position counts Insert messages, so both publications must deliver the same ones.
+func (x *startup) keepFormerProgress(ctx context.Context, in *resumeInput) error {
+	if in.stored == nil || !strings.HasPrefix(in.stored.OtherStream, x.outbox.Names.Slot()+" ") {
+		return nil
+	}
+	former, err := x.store.ReadProgress(ctx, x.sql, x.info, in.stored.OtherStream)
+	if err != nil {
+		return err
+	}
+	last := max(former.Settled.LSN, former.Published.LSN, in.deadLetter.LSN)
+	if last < max(in.confirmed, in.recorded) {
+		return nil
+	}
+	_, publication, _ := strings.Cut(in.stored.OtherStream, " ")
+	same, err := x.source.slots.SameInserts(ctx, x.sql, publication, last)
+	if same {
+		in.stored = former
+	}
+	return err
 }
 
 func (s *Source) previous() *previousSession {

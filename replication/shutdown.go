@@ -36,8 +36,8 @@ func (x *session) drain(limit time.Duration) error {
 	var err error
 	for x.recall(); err == nil && !x.drained(); x.recall() {
 		x.signals.interrupted.Store(false)
-		err = x.failure()
-		if err != nil {
+		if failure := x.failure(); failure != nil && !x.haltsAtRejection() {
+			err = failure
 			break
 		}
 		if !deadline.IsZero() && time.Now().After(deadline) && !x.stopping() { // during shutdown, RELAY_SHUTDOWN_TIMEOUT applies instead

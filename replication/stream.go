@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,6 +32,8 @@ func (x *session) stream(abortCtx context.Context) error {
 	var poison *delivery.PoisonError
 	var skip *undecodable
 	switch {
+	case x.haltsAtRejection():
+		return cmp.Or(x.window.Failure(), x.drain(drainTimeout)) // advancing the slot past it would leave earlier rows pending
 	case errors.Is(err, errEnded):
 		return x.shutdown.err
 	case abortCtx.Err() != nil:
@@ -51,6 +54,13 @@ func (x *session) stream(abortCtx context.Context) error {
 		return errors.Join(err, drainErr)
 	}
 	return err
+}
+
+// haltsAtRejection reports whether the only failure is that of one record, which cannot be dead-lettered.
+func (x *session) haltsAtRejection() bool {
+	failure, failed := errors.AsType[*delivery.PublishError](x.window.Failure())
+	deadLetters, _ := x.shared.DeadLetters.Buffer.Enabled()
+	return failed && failure.Alone && !deadLetters && x.shutdown.since.IsZero() && x.signals.sqlFailure.Load() == nil
 }
 
 // awaitInFlight keeps the advisory lock until Kafka has answered for every produced event.

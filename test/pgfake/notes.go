@@ -9,7 +9,7 @@ import (
 // noteShard marks the slotRows that model logical messages. They are lost with the WAL, as those rows are.
 const noteShard = -100
 
-// notes handles the statements with which a relay without walrelay_state keeps its position in the WAL.
+// notes handles the statements with which a relay finds its position in the WAL.
 func (s *Server) notes() {
 	const text, int4 = pgtype.TextOID, pgtype.Int4OID
 	s.Handle(Statement{Match: Tagged("emit-note"), Params: []uint32{text, text}, Run: func(c *Call) ([][]any, error) {
@@ -26,6 +26,13 @@ func (s *Server) notes() {
 		return nil, err
 	}})
 	s.Handle(Statement{Match: Tagged("last-note"), Params: []uint32{text, text, int4, text}, Columns: []Column{{"lsn", text}}, Run: s.lastNote})
+	s.Handle(Statement{
+		Match: Tagged("same-inserts"), Params: []uint32{text, text, text, pgLSN}, Columns: []Column{{"same", pgtype.BoolOID}},
+		Run: func(c *Call) ([][]any, error) {
+			_, err := s.lastNote(c)     // it needs the inactive slot too
+			return [][]any{{true}}, err // all publications have the same tables
+		},
+	})
 }
 
 func (s *Server) lastNote(c *Call) ([][]any, error) {

@@ -42,7 +42,7 @@ func (s *Server) handleProgress() {
 			return [][]any{{time.Unix(1+int64(s.boots), 0), s.wal.insert.String()}}, nil
 		},
 	})
-	s.Handle(Statement{Match: Tagged("last-letter"), Params: []uint32{text}, Columns: []Column{{"letter_position", text}}, Run: s.lastLetter})
+	s.Handle(Statement{Match: Tagged("last-letter"), Columns: []Column{{"letter_position", text}}, Run: s.lastLetter})
 	s.Handle(Statement{Match: Tagged("lead"), Columns: []Column{{"shard", pgtype.Int4OID}}, Run: s.lead})
 	s.Handle(Statement{Match: Tagged("progress-unlocked"), Run: func(c *Call) ([][]any, error) {
 		s.mu.Lock()
@@ -72,17 +72,21 @@ func (s *Server) progressInfo(c *Call) ([][]any, error) {
 // lastLetter returns the WAL position of the newest dead letter's event, if the dead letter was
 // written after the relay last stored its stream position in walrelay_state.
 func (s *Server) lastLetter(c *Call) ([][]any, error) {
-	owner, err := c.stateOwner()
-	if err != nil {
-		return nil, err
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	since := new(progress) // without walrelay_state, the statement has no parameter
+	if c.NArgs() > 0 {
+		owner, err := c.stateOwner()
+		if err != nil {
+			return nil, err
+		}
+		since = s.progressOfLocked(owner)
+	}
 	owns, n := c.shard(), len(s.deadLettered)
 	for n > 0 && !owns(s.deadLettered[n-1].of.key()) {
 		n--
 	}
-	if p := s.progressOfLocked(owner); p != nil && n > 0 && s.deadLettered[n-1].made > p.end && s.deadLettered[n-1].position != "" {
+	if since != nil && n > 0 && s.deadLettered[n-1].made > since.end && s.deadLettered[n-1].position != "" {
 		return [][]any{{s.deadLettered[n-1].position}}, nil
 	}
 	return nil, nil

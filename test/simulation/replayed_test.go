@@ -161,3 +161,35 @@ func TestReleaseEndsBeforePolledRowsAreReplayed(t *testing.T) {
 		{18 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
 	}})
 }
+
+// Without walrelay_state, the slot replays a published row that the new settings do not allow. The table
+// does not show that it was published, and its dead letter would be released after a newer one.
+func TestReplayedRowIsNotDeadLetteredAfterANewerOne(t *testing.T) {
+	for _, after := range []checkpoint.AfterPublish{checkpoint.Delete, checkpoint.Keep} {
+		setup := plain(after)
+		setup.Extended, setup.DeadLetters = true, true
+		r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+			{time.Second, Write{Seed: 1, Rows: 2, Keys: 1, Only: 1}},
+			{3 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
+			{6 * time.Second, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
+			{9 * time.Second, Blackout{Down: time.Second}},
+			{15 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
+		}})
+		if r.Records != 5 {
+			t.Errorf("%s: %d records, want 5\n%s", after, r.Records, r.Log)
+		}
+	}
+}
+
+// The relay is killed inside a transaction, and is restarted with another publication. The published rows
+// must not be replayed, because the new settings would dead-letter them.
+func TestPublicationChangesInsideATransaction(t *testing.T) {
+	setup := withStateTable(relay.WAL)
+	setup.After, setup.Exact, setup.Delay, setup.Extended, setup.DeadLetters = checkpoint.Delete, true, 30*time.Millisecond, true, true
+	setup.Buffer = 4 << 10
+	mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{10 * time.Second, Write{Seed: 1, Rows: 2000, Size: 1500, Keys: 1, Only: 1}},
+		{11 * time.Second, Rename{Publication: "other"}},
+		{16 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}, For: 20 * time.Second, Kill: true}},
+	}})
+}

@@ -141,6 +141,14 @@ func TestHaltLeavesNoPublishedRowPending(t *testing.T) {
 	}})
 }
 
+// The same holds for a deleted row that the broker rejects.
+func TestHaltAtARejectionLeavesNoPublishedRowPending(t *testing.T) {
+	mustPass(t, Plan{Setup: plain(checkpoint.Mark), Steps: []Step{
+		{2 * time.Second, Write{Seed: 1, Rows: 2, Keys: 1, Only: 1, How: Hidden, Late: 5 * time.Second}},
+		{3 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1, Only: 2, Poison: Refused, Delete: true}},
+	}})
+}
+
 // A restore takes walrelay_state back to before the first stream, and the slot is then dropped. The running
 // relay still knows that it has streamed.
 func TestSlotDroppedAfterAnEarlyRestoreIsReported(t *testing.T) {

@@ -94,13 +94,16 @@ SELECT coalesce(max(letter), 0) FROM drawn`, n).Scan(&reached)
 
 // LastPosition returns the stream position, without its timeline, of the newest dead letter. It
 // returns zero unless that dead letter was written on this cluster and after the last progress
-// update in walrelay_state: an older position may belong to another cluster or publication.
-func (d Store) LastPosition(ctx context.Context, conn *pgx.Conn, moves state.Moves) (outbox.Position, error) {
-	var text string
+// update in walrelay_state, if any: an older position may belong to another cluster or publication.
+func (d Store) LastPosition(ctx context.Context, conn *pgx.Conn, stored state.State) (outbox.Position, error) {
+	text, since, args := "", "'-infinity'", []any{}
+	if stored.Persistent() {
+		since, args = state.For(d.outbox).ProgressTimeSQL(), append(args, state.For(d.outbox).Name())
+	}
 	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:last-letter */
 SELECT l.letter_position FROM (SELECT letter_position, letter_held_at FROM %s ORDER BY letter DESC LIMIT 1) l
 WHERE l.letter_held_at BETWEEN %s AND now() AND l.letter_position IS NOT NULL`,
-		d.outbox.Table.DeadLetters().SQL()+d.whereInShard(), state.For(d.outbox).ProgressTimeSQL()), state.For(d.outbox).Name()).Scan(&text)
+		d.outbox.Table.DeadLetters().SQL()+d.whereInShard(), since), args...).Scan(&text)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows), postgres.IsUnreadable(err):
 		return outbox.Position{}, nil // ReadSchema reports a missing or unusable table
@@ -109,7 +112,7 @@ WHERE l.letter_held_at BETWEEN %s AND now() AND l.letter_position IS NOT NULL`,
 	}
 	var at outbox.Position
 	var timeline int32
-	if _, err := fmt.Sscanf(text, "%x/%x/%x", &timeline, (*uint64)(&at.LSN), &at.Ordinal); err != nil || state.MovesIn(timeline) != moves {
+	if _, err := fmt.Sscanf(text, "%x/%x/%x", &timeline, (*uint64)(&at.LSN), &at.Ordinal); err != nil || state.MovesIn(timeline) != stored.Moves {
 		return outbox.Position{}, nil
 	}
 	return at, nil

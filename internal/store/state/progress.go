@@ -28,9 +28,7 @@ WHERE s.outbox = $1 AND s.shard = %d AND s.table_oid = $2 AND s.system_id = (SEL
 	if err != nil {
 		return nil, fmt.Errorf("read the progress in %s: %w", t.SQLName(), err)
 	}
-	if !p.parse(text, stream) {
-		return new(Progress), nil
-	}
+	p.parse(text, stream)
 	return p, nil
 }
 

@@ -76,6 +76,8 @@ type Progress struct {
 	Settled   outbox.Position // all rows before it are settled; has no timeline; zero if unknown
 	Published outbox.Position // all rows before it are on Kafka; zero unless it is after Settled
 	Process   Process         // the last leader; empty if unknown
+
+	OtherStream string // the stream that the stored row belongs to, if that is another; the rest is then zero
 }
 
 // text encodes the fields that have no column as "process ordinal[+lsn+ordinal] stream". The
@@ -88,8 +90,8 @@ func (p Progress) text(stream string) string {
 	return fmt.Sprintf("%s %d%s %s", p.Process, p.Settled.Ordinal, published, stream)
 }
 
-// parse decodes text and reports whether it belongs to stream.
-func (p *Progress) parse(text, stream string) bool {
+// parse decodes text if it belongs to stream.
+func (p *Progress) parse(text, stream string) {
 	process, rest, _ := strings.Cut(text, " ")
 	positions, name, _ := strings.Cut(rest, " ")
 	var published outbox.Position
@@ -98,7 +100,9 @@ func (p *Progress) parse(text, stream string) bool {
 		p.Published = published
 	}
 	p.Process = Process(process)
-	return n > 0 && name == stream
+	if n == 0 || name != stream {
+		*p = Progress{OtherStream: name}
+	}
 }
 
 // SlotRecord stores how far the relay may have advanced its slot. It is written before an LSN is

@@ -17,10 +17,12 @@ func TestProgressRoundTrip(t *testing.T) {
 		"P 7 " + stream: {Settled: at, Process: "P"}, // written by an earlier release
 	} {
 		var got Progress
-		if !got.parse(text, stream) || got != want {
+		got.parse(text, stream)
+		if got != want {
 			t.Errorf("%q: %+v, want %+v", text, got, want)
 		}
-		if got.parse(text, "walrelay a") {
+		got.parse(text, "walrelay a")
+		if got != (Progress{OtherStream: stream}) {
 			t.Errorf("parse(%q) accepted the wrong stream", text)
 		}
 	}

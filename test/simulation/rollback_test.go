@@ -1,0 +1,72 @@
+package simulation
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/relay"
+)
+
+// A standby lacks the updates of three polled batches, of which the checkpoint record lists only the last.
+func TestListedBatchFollowsOnesThatAreRepublished(t *testing.T) {
+	setup := withStateTable(relay.Polling)
+	setup.Exact, setup.Delay, setup.BatchRows = true, time.Millisecond, 7
+	warned := false
+	for at := 2150 * time.Millisecond; at < 2250*time.Millisecond; at += 10 * time.Millisecond {
+		r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+			{2 * time.Second, Write{Seed: 1, Rows: 20, Keys: 1, Only: 1}},
+			{at, Promote{Down: time.Second, Bare: true}},
+		}})
+		warned = warned || strings.Contains(r.Log, "a published row is pending again")
+	}
+	if !warned {
+		t.Error("no relay has noticed the lost updates")
+	}
+}
+
+// After a restore, new rows reuse the ids of those that the checkpoint record lists, and an open transaction
+// reuses their transaction id. The poll must not take the new rows for the listed ones.
+func TestReusedIDIsPolledInOrder(t *testing.T) {
+	setup := withStateTable(relay.Auto)
+	setup.Exact, setup.Delay, setup.Mixed = true, time.Millisecond, true
+	seed := uint64(1)
+	for setup.mode(seed, 1) != relay.WAL || setup.mode(seed, 2) != relay.Polling {
+		seed++
+	}
+	mustPass(t, Plan{Seed: seed, Setup: setup, Steps: steps([]Step{
+		{6 * time.Second, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
+		{6050 * time.Millisecond, Kill{0, 4 * time.Second}},
+		{6060 * time.Millisecond, Restore{Age: time.Second, Down: time.Second}},
+		{9 * time.Second, Write{Seed: 2, Rows: 10, Keys: 1, Only: 1}},
+	}, every(8*time.Second, 8200*time.Millisecond, 10*time.Millisecond, LongTransaction{10 * time.Second}))})
+}
+
+// A failover goes back to the relay's first start, and the slot is then replaced. If the standby shows that the
+// relay has adopted a slot, it must also show which one.
+func TestSlotReplacedAfterAnEarlyFailover(t *testing.T) {
+	setup := withStateTable(relay.Auto)
+	setup.Slot = true
+	for txns := range 6 {
+		mustPass(t, Plan{Setup: setup, Steps: []Step{
+			{500 * time.Millisecond, Kill{0, 6 * time.Second}},
+			{time.Second, Promote{Txns: txns, Down: time.Second}},
+			{3 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
+			{4 * time.Second, ReplaceSlot{}},
+		}})
+	}
+}
+
+// A restore undoes the mark with which the operator has discarded an event, so the relay must halt again.
+func TestDiscardLostInARestore(t *testing.T) {
+	setup := plain(checkpoint.Delete)
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{time.Second, Kill{0, 5 * time.Second}},
+		{2 * time.Second, Write{Seed: 1, Rows: 5, Keys: 1, Poison: Unreadable}},
+		{12 * time.Second, Restore{Age: 7 * time.Second, Down: time.Second}},
+	}})
+	if r.Poison != 2 {
+		t.Errorf("the relay has halted %d times, want 2\n%s", r.Poison, r.Log)
+	}
+}
