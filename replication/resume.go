@@ -78,7 +78,8 @@ func planResume(in resumeInput) resumePlan {
 	switch {
 	case !hasState && in.deadLetter.LSN < in.recorded:
 		plan.published = in.deadLetter
-	case !hasState:
+	case !hasState: // any role can forge a note, so trust it only as far as the dead letter
+		plan.published = outbox.Position{LSN: min(in.recorded, in.deadLetter.LSN)}
 	case in.stored.Process != "":
 		plan.settled, plan.published = later(plan.settled, in.stored.Settled), later(in.stored.Published, in.deadLetter)
 	case in.recorded != 0: // the progress belongs to another publication, whose ordinals can differ

@@ -52,7 +52,7 @@ func TestPlanResume(t *testing.T) {
 		{"slot record of another stream", resumeInput{stored: stored("", 0, 0), recorded: 150}, 150, 0, false},
 		{"dead letter of another publication",
 			resumeInput{stored: stored("", 0, 0), recorded: 150, deadLetter: outbox.Position{LSN: 280, Ordinal: 3}}, 150, 280, false},
-		{"dead letter without state", resumeInput{deadLetter: at(280), recorded: 200}, 100, 0, false},
+		{"dead letter without state", resumeInput{deadLetter: at(280), recorded: 200}, 100, 200, false},
 		{"dead letter without state, before a note", resumeInput{deadLetter: at(280), recorded: 900}, 100, 280, false},
 		{"dead letter past the WAL", resumeInput{stored: stored("other", 200, 0), deadLetter: at(1001)}, 200, 0, false},
 
