@@ -27,7 +27,7 @@ type Saved struct {
 
 	// Witness is a sentinel row that detects a failover or restore: if the server has this row, it
 	// has the WAL history to which Position refers. It is the last row before Position, or else the
-	// first of Ahead. While the table is polled, it is a row of the last settled batch.
+	// first of Ahead. Only earlier releases check it; it is written to allow a rollback.
 	Witness Row
 
 	// Server is not a row: it encodes the start time, in Unix microseconds, of the PostgreSQL

@@ -153,7 +153,7 @@ func (r *release) hasPendingOutboxRows(ctx context.Context, b *delivery.Batch) (
 			rows = append(rows, checkpoint.Pending{Row: r.schema.RowOf(ev)})
 		}
 	}
-	pending, err := r.source.pendingOutboxRows(ctx, r.conn.Conn, r.info, rows)
+	pending, err := r.pass.pendingOutboxRows(ctx, rows)
 	if postgres.IsLockTimeout(err) {
 		return true, nil
 	}

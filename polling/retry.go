@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/jackc/pgx/v5"
-
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
@@ -79,15 +77,15 @@ func (r *retryPass) Settle(ctx context.Context, letters []checkpoint.Pending, ou
 	if err != nil || !r.adoptsRows {
 		return outcomes, err
 	}
-	pending, err := r.source.pendingOutboxRows(ctx, r.publisher.Conn.Conn, r.info, letters)
+	pending, err := r.pendingOutboxRows(ctx, letters)
 	r.source.carried.unsettled = append(r.source.carried.unsettled, pending...)
 	r.publisher.AlsoListed = r.source.carried.unsettled
 	return outcomes, err
 }
 
 // pendingOutboxRows returns the pending outbox rows of the dead letters.
-func (s *Source) pendingOutboxRows(ctx context.Context, conn *pgx.Conn, v table.Info, letters []checkpoint.Pending) (pending []checkpoint.Pending, err error) {
-	o, keys, generation := &s.Outbox, v.Model.Keys, v.IDGeneration.Value
+func (r *retryPass) pendingOutboxRows(ctx context.Context, letters []checkpoint.Pending) (pending []checkpoint.Pending, err error) {
+	o, keys, generation := &r.source.Outbox, r.info.Model.Keys, r.info.IDGeneration.Value
 	// Skip dead letters from before a sequence restart: their row ids may now belong to new events.
 	letters = slices.DeleteFunc(slices.Clone(letters), func(p checkpoint.Pending) bool { return p.Row.Generation() != generation })
 	ids, events := checkpoint.KeyStrings(letters)
@@ -96,8 +94,8 @@ func (s *Source) pendingOutboxRows(ctx context.Context, conn *pgx.Conn, v table.
 	// CASE keeps the planner from using the partial polling index, which would scan the backlog for each row.
 	sql := fmt.Sprintf("/* walrelay:locked */ SELECT w.id::text, w.event_id::text FROM %s AS w (id, event_id) "+
 		"JOIN (SELECT * FROM %s WHERE CASE WHEN %s THEN true END) o ON o.%s = w.id AND o.%s = w.event_id",
-		keys.Unnest("$1", "$2"), o.Table.SQL(), o.PendingSQL(v), postgres.Ident(keys.ID.Name), postgres.Ident(keys.Witness.Name))
-	rows, err := conn.Query(ctx, sql, ids, events)
+		keys.Unnest("$1", "$2"), o.Table.SQL(), o.PendingSQL(r.info), postgres.Ident(keys.ID.Name), postgres.Ident(keys.Witness.Name))
+	rows, err := r.publisher.Conn.Query(ctx, sql, ids, events)
 	if err == nil {
 		err = keys.Scan(rows, func(row checkpoint.Row) error {
 			pending = append(pending, checkpoint.Pending{Row: row.WithOrigin(generation, 0)})
@@ -105,7 +103,7 @@ func (s *Source) pendingOutboxRows(ctx context.Context, conn *pgx.Conn, v table.
 		})
 	}
 	if err != nil {
-		return nil, fmt.Errorf("find the pending outbox rows of published events: %w", err)
+		return nil, fmt.Errorf("find pending outbox rows of retried dead letters: %w", err)
 	}
 	return pending, nil
 }

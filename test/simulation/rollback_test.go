@@ -1,30 +1,12 @@
 package simulation
 
 import (
-	"strings"
 	"testing"
 	"time"
 
 	"walrelay/checkpoint"
 	"walrelay/relay"
 )
-
-// A standby lacks the updates of three polled batches, of which the checkpoint record lists only the last.
-func TestListedBatchFollowsOnesThatAreRepublished(t *testing.T) {
-	setup := withStateTable(relay.Polling)
-	setup.Exact, setup.Delay, setup.BatchRows = true, time.Millisecond, 7
-	warned := false
-	for at := 2150 * time.Millisecond; at < 2250*time.Millisecond; at += 10 * time.Millisecond {
-		r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-			{2 * time.Second, Write{Seed: 1, Rows: 20, Keys: 1, Only: 1}},
-			{at, Promote{Down: time.Second, Bare: true}},
-		}})
-		warned = warned || strings.Contains(r.Log, "a published row is pending again")
-	}
-	if !warned {
-		t.Error("no relay has noticed the lost updates")
-	}
-}
 
 // After a restore, new rows reuse the ids of those that the checkpoint record lists, and an open transaction
 // reuses their transaction id. The poll must not take the new rows for the listed ones.

@@ -133,7 +133,6 @@ func (b *Batch) Save(token uint64, to *checkpoint.Saved) {
 	}
 	published := to.Ahead[len(ahead):]
 	*to = b.record.stream
-	to.Witness = *b.record.witness.Load()
 	to.Unsettled, to.Ahead = append(append(rows, *b.record.rows.Load()...), published...), append(ahead, to.Ahead...)
 }
 
@@ -141,15 +140,13 @@ func (b *Batch) Save(token uint64, to *checkpoint.Saved) {
 // published, unsettled rows, and preserves the stream's position, without which a later stream
 // would redeliver events.
 type BatchRecord struct {
-	stream  checkpoint.Saved                     // the restored record, without its unsettled rows
-	rows    atomic.Pointer[[]checkpoint.Pending] // Save reads it on another goroutine
-	witness atomic.Pointer[checkpoint.Row]       // a row that the last batch has settled
+	stream checkpoint.Saved                     // the restored record, without its unsettled rows
+	rows   atomic.Pointer[[]checkpoint.Pending] // Save reads it on another goroutine
 }
 
 // Restore replaces the contents of the record.
 func (r *BatchRecord) Restore(from checkpoint.Saved) {
 	r.rows.Store(new(from.Unsettled))
-	r.witness.Store(new(from.Witness))
 	from.Unsettled = nil
 	r.stream = from
 }
@@ -158,7 +155,7 @@ func (r *BatchRecord) Restore(from checkpoint.Saved) {
 func (r *BatchRecord) Current() checkpoint.Saved {
 	saved := r.stream
 	if rows := r.rows.Load(); rows != nil {
-		saved.Unsettled, saved.Witness = slices.Clone(*rows), *r.witness.Load()
+		saved.Unsettled = slices.Clone(*rows)
 	}
 	return saved
 }

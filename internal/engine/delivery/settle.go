@@ -45,9 +45,6 @@ func (p *BatchPublisher) settle(ctx context.Context, rows []checkpoint.Pending, 
 		}
 		p.Conn.renewLease(requested)
 		p.table.WarnIfMatchedByID(b == nil && p.InheritedIDs, part, outcomes)
-		if _, outboxRows := p.Rows.(*OutboxRows); outboxRows && slices.Contains(outcomes, checkpoint.Touched) {
-			p.Record.witness.Store(new(part[slices.Index(outcomes, checkpoint.Touched)].Row))
-		}
 		n := 0
 		for i, row := range part {
 			if outcomes[i] == checkpoint.Invisible && p.table.Guarantee.AbandonsInvisible(time.Since(p.began)) {
