@@ -58,6 +58,9 @@ type Decoder struct {
 	renamed renamedTable
 	current []Column // the table's current columns; if nil, an incompatible Relation is an error
 
+	messages *messages // nil unless ReadMessages was called
+
+	kind      Kind // of the last message
 	begin     Begin
 	commit    Commit
 	truncated bool
@@ -133,11 +136,12 @@ func (d *Decoder) Expect(columns []Column) {
 // continue. A *ShapeError means that the table does not match the column mapping. Any other error
 // means that the stream is malformed.
 func (d *Decoder) Decode(msg []byte) (Kind, error) {
-	d.insert, d.truncated, d.tuple = false, false, nil
+	d.kind, d.insert, d.truncated, d.tuple = 0, false, false, nil
 	if len(msg) == 0 {
 		return 0, errEmpty
 	}
 	kind, r := Kind(msg[0]), reader{msg: msg, off: 1}
+	d.kind = kind
 	switch kind {
 	case KindInsert:
 		return kind, d.decodeInsert(msg)
@@ -156,7 +160,7 @@ func (d *Decoder) Decode(msg []byte) (Kind, error) {
 		r.string("origin name")
 		r.end()
 	case KindMessage:
-		r.message()
+		return kind, d.decodeMessage(&r)
 	case KindUpdate, KindDelete:
 		// Only inserts are events, but a publication may send other changes.
 		return kind, nil
@@ -173,8 +177,11 @@ func (d *Decoder) Begin() Begin { return d.begin }
 func (d *Decoder) Commit() Commit { return d.commit }
 
 // Event returns the inserted row, without its Position. It returns nil unless the last message was
-// an insert into the outbox.
+// an insert into the outbox, or a logical message that ReadMessages has selected.
 func (d *Decoder) Event() *outbox.Event {
+	if d.fromMessage() {
+		return &d.messages.row.event
+	}
 	if !d.insert {
 		return nil
 	}
@@ -203,15 +210,6 @@ func (r *reader) commit() Commit {
 	}
 	r.end()
 	return c
-}
-
-// message validates and skips a message from pg_logical_emit_message.
-func (r *reader) message() {
-	r.byte("flags")
-	r.uint64("LSN")
-	r.string("prefix")
-	r.bytes(r.uint32("length"), "content")
-	r.end()
 }
 
 func (d *Decoder) decodeTruncate(r *reader) {

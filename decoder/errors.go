@@ -17,6 +17,9 @@ type RowError struct {
 }
 
 func (e *RowError) Error() string {
+	if e.Column == "" { // a logical message is invalid as a whole
+		return fmt.Sprintf("decode row %d (event %s): %v", e.RowID, e.EventID, e.Err)
+	}
 	return fmt.Sprintf("decode row %d (event %s): column %q: %v", e.RowID, e.EventID, e.Column, e.Err)
 }
 

@@ -13,13 +13,13 @@ const metadataLimit = 1 << 20
 
 // DecodeLarge is like Decode but streams an n-byte message from r without buffering it. For an
 // outbox row it keeps the ids and other columns of up to 1 KiB; Payload and Headers are nil, and
-// Event.Size is n. Rows of other relations, updates, deletes and logical messages are skipped.
+// Event.Size is n. Rows of other relations, updates, deletes and the content of logical messages are skipped.
 //
 // It consumes exactly n bytes, even on a decoding error. An error from r is wrapped and cannot be
 // resumed from, so r must handle read deadlines itself. Memory use is at most 1 MiB, and about 1
 // KiB per mapped column for a row.
 func (d *Decoder) DecodeLarge(r io.Reader, n int) (Kind, error) {
-	d.insert, d.truncated, d.tuple = false, false, nil
+	d.kind, d.insert, d.truncated, d.tuple = 0, false, false, nil
 	if n <= 0 {
 		return 0, errEmpty
 	}
@@ -31,7 +31,7 @@ func (d *Decoder) DecodeLarge(r io.Reader, n int) (Kind, error) {
 	readErr := d.large.err
 	d.large.close()
 	if readErr != nil {
-		d.insert, d.truncated = false, false
+		d.kind, d.insert, d.truncated = 0, false, false
 		return kind, fmt.Errorf("read a %s of %d bytes: %w", kind, n, readErr)
 	}
 	return kind, err
@@ -40,10 +40,13 @@ func (d *Decoder) DecodeLarge(r io.Reader, n int) (Kind, error) {
 func (d *Decoder) decodeLarge(n int) (Kind, error) {
 	l := &d.large
 	kind := Kind(l.byte())
+	d.kind = kind
 	switch kind {
+	case KindMessage:
+		return kind, d.decodeLargeMessage()
 	case KindInsert:
 		return kind, d.decodeLargeInsert(n)
-	case KindUpdate, KindDelete, KindMessage:
+	case KindUpdate, KindDelete:
 		return kind, nil
 	case KindBegin, KindCommit, KindRelation, KindTruncate, KindOrigin, KindType:
 		if n > metadataLimit {

@@ -10,7 +10,7 @@ func (d *Decoder) AcceptOutdated(current []Column) { d.current = current }
 
 // Outdated reports whether the last row was written before a schema change, with columns that do
 // not fit the configured column mapping.
-func (d *Decoder) Outdated() bool { return d.relation.outdated }
+func (d *Decoder) Outdated() bool { return d.relation.outdated && !d.fromMessage() }
 
 // adapt maps the columns of a Relation message that predates a schema change. It follows renames
 // and ignores missing optional columns. Any other mismatch is stored in rowShapeErr, which fails

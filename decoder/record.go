@@ -17,6 +17,9 @@ func (d *Decoder) TextRecord() []byte { return d.record(0) }
 func (d *Decoder) Record() []byte { return d.record(setOf(typeJSON, typeJSONB)) }
 
 func (d *Decoder) record(embedded typeSet) []byte {
+	if d.fromMessage() {
+		return d.messages.record()
+	}
 	if !d.insert || len(d.tuple) == 0 {
 		return nil
 	}

@@ -54,7 +54,7 @@ func (id EventID) Append(dst []byte) []byte {
 type Position struct {
 	Timeline int32         // the server's timeline; 0 if the event was not streamed
 	LSN      pglogrepl.LSN // start of the commit record of its transaction (Begin's final LSN)
-	Ordinal  uint32        // zero-based index among the transaction's streamed inserts, of any table
+	Ordinal  uint32        // zero-based index among the transaction's streamed inserts, of any table, and published messages
 }
 
 // Append appends the position as timeline/LSN/ordinal in fixed-width hexadecimal (8/16/8 digits), so

@@ -135,3 +135,18 @@ func (c Config) Validate() []error {
 	}
 	return errs
 }
+
+// CheckMessages returns an error for each setting that conflicts with a REPLICATION_MESSAGE_PREFIX.
+func (c Config) CheckMessages(prefix string) (errs []error) {
+	require := func(holds bool, setting, because string) {
+		if prefix != "" && !holds {
+			errs = append(errs, fmt.Errorf("REPLICATION_MESSAGE_PREFIX needs %s, because %s", setting, because))
+		}
+	}
+	require(c.Mode == WAL, "RELAY_MODE=wal", "polling cannot see a message")
+	require(c.AfterPublish == checkpoint.Keep, "RELAY_AFTER_PUBLISH=keep", "a message has no row to mark or delete")
+	require(c.KeepDeadLetters, "RELAY_KEEP_DEAD_LETTERS=true", "an unpublishable message can wait only in the dead-letter table")
+	require(c.OnPoison != Halt, "RELAY_ON_POISON=dead-letter", "an unpublishable message can wait only in the dead-letter table")
+	require(c.Shards <= 1, "RELAY_SHARDS=1", "every shard would publish every message")
+	return errs
+}

@@ -24,7 +24,7 @@ import (
 
 // New validates the options and registers the metrics. It opens no connection.
 func New(o Options) (*Relay, error) {
-	if errs := o.Relay.Validate(); len(errs) > 0 {
+	if errs := append(o.Relay.Validate(), o.Relay.CheckMessages(o.Replication.MessagePrefix)...); len(errs) > 0 {
 		return nil, errors.Join(errs...)
 	}
 	if err := o.Kafka.Schemas.CheckFormat(o.Router.Format); err != nil {
@@ -150,6 +150,7 @@ func newOutbox(o Options) (*table.Outbox, *slot.Manager, error) {
 	if err != nil {
 		return nil, nil, err
 	}
+	t.MessagePrefix = o.Replication.MessagePrefix
 	t.Program = table.Program(o.Member.Program)
 	t.IgnoresPartitionKey = o.Router.Format == "debezium"
 	names := slot.NewShardNames(o.Replication.Slot, o.Replication.Publication, t.Shard)

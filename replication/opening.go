@@ -84,6 +84,9 @@ func (o *Opening) prepareSlot(ctx context.Context) error {
 	if err := s.Outbox.DryRunOne(ctx, x.sql, x.info); err != nil {
 		return err
 	}
+	if err := s.Outbox.CheckMessages(ctx, x.sql, x.info); err != nil {
+		return err
+	}
 	if err := x.ensure(ctx); err != nil {
 		return err
 	}

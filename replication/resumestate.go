@@ -133,6 +133,9 @@ func (x *startup) readResumeInput(ctx context.Context) (in resumeInput, err erro
 	if err == nil {
 		in.stored, err = x.store.ReadProgress(ctx, x.sql, x.info, x.source.streamName())
 	}
+	if err == nil {
+		err = x.checkPrefix(in.stored)
+	}
 	if err == nil && x.resumesAfterDeadLetter() {
 		in.deadLetter, err = deadletter.For(x.outbox).LastPosition(ctx, x.sql, x.stored)
 	}
@@ -151,7 +154,7 @@ func (x *startup) readResumeInput(ctx context.Context) (in resumeInput, err erro
 // keepFormerProgress adopts the progress of the previous publication, if that ends in an unconfirmed
 // transaction. A position counts Insert messages, so both publications must deliver the same ones.
 func (x *startup) keepFormerProgress(ctx context.Context, in *resumeInput) error {
-	if in.stored == nil || !strings.HasPrefix(in.stored.OtherStream, x.outbox.Names.Slot()+" ") {
+	if in.stored == nil || x.outbox.MessagePrefix != "" || !strings.HasPrefix(in.stored.OtherStream, x.outbox.Names.Slot()+" ") {
 		return nil
 	}
 	former, err := x.store.ReadProgress(ctx, x.sql, x.info, in.stored.OtherStream)
@@ -325,12 +328,12 @@ func (x *session) Save(token uint64, to *checkpoint.Saved) {
 }
 
 // streamName identifies the stream that stored progress belongs to.
-func (s *Source) streamName() string { return s.slots.Names.Stream() }
+func (s *Source) streamName() string { return s.slots.Names.Stream() + s.streamSuffix() }
 
 // sourceHash hashes the publication and table names. A position counts the Insert messages within a
 // transaction, so it is valid only for the same publication and table.
 func (x *session) sourceHash() uint32 {
 	h := fnv.New32a()
-	fmt.Fprintf(h, "%s %s", x.outbox.Names.Publication(), x.outbox.Table)
+	fmt.Fprintf(h, "%s %s%s", x.outbox.Names.Publication(), x.outbox.Table, x.source.streamSuffix())
 	return h.Sum32()
 }

@@ -57,7 +57,7 @@ func (o Options) outbox(names *slot.Names) (table.Outbox, error) {
 		return *o.Shared.Outbox, nil
 	}
 	t, err := table.NewOutbox(o.Database, o.Outbox, o.AfterPublish, o.Dial)
-	t.Names, t.Publication = names, o.Config.Publication
+	t.Names, t.Publication, t.MessagePrefix = names, o.Config.Publication, o.Config.MessagePrefix
 	return t, err
 }
 
@@ -99,6 +99,7 @@ type Source struct {
 	warnedRetention atomic.Bool
 	warnedUnlogged  atomic.Pointer[[]string] // partitions at the last check
 	warnedStateless bool                     // used only by Open
+	warnedIgnored   time.Time                // used only by the stream
 
 	process state.Process // identifies this process in walrelay_state
 

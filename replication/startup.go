@@ -17,6 +17,7 @@ import (
 	"walrelay/internal/conn/walsender"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 )
 
 // startup is a session before it streams, while its replication connection still accepts SQL.
@@ -97,6 +98,9 @@ func (x *startup) prepare(ctx context.Context) error {
 	x.decoder.Expect(x.info.Columns)
 	x.decoder.AcceptOutdated(x.info.Columns)
 	x.decoder.In(x.info.Definition.Zone)
+	if prefix := x.outbox.MessagePrefix; prefix != "" {
+		x.decoder.ReadMessages(prefix, x.info.Columns, table.MessageIDLimit(x.info.Model.Keys.Witness))
+	}
 	x.shared.DeadLetters.Buffer.SetRowEncoder(x.decoder.TextRecord)
 	x.window.EnableResend(delivery.ResendOptions{CheckLease: x.checkLease, EncodeRow: x.decoder.TextRecord})
 	x.updates.wanted.Store(true)
@@ -106,8 +110,12 @@ func (x *startup) prepare(ctx context.Context) error {
 
 // start issues START_REPLICATION. With LSN 0/0 the server starts at the slot's confirmed LSN.
 func (x *startup) start(ctx context.Context) (err error) {
-	sql := fmt.Sprintf(`START_REPLICATION SLOT "%s" LOGICAL 0/0 (proto_version '1', publication_names '%s')`,
-		x.outbox.Names.Slot(), strings.ReplaceAll(pgx.Identifier{x.outbox.Names.Publication()}.Sanitize(), "'", "''"))
+	messages := ""
+	if x.outbox.MessagePrefix != "" {
+		messages = ", messages 'true'"
+	}
+	sql := fmt.Sprintf(`START_REPLICATION SLOT "%s" LOGICAL 0/0 (proto_version '1', publication_names '%s'%s)`,
+		x.outbox.Names.Slot(), strings.ReplaceAll(pgx.Identifier{x.outbox.Names.Publication()}.Sanitize(), "'", "''"), messages)
 	x.wire, err = walsender.Start(ctx, x.repl, sql, walsender.Options{Limit: x.shared.RowLimit, Notice: x.notice, BeforeRead: x.flush})
 	var pg *pgconn.PgError
 	if errors.As(err, &pg) && pg.Code == "55000" {

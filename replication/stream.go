@@ -298,6 +298,8 @@ func (x *session) handleDecoded(kind decoder.Kind, err error) error {
 		return x.tracker.Open(x.txn.begin.XID, x.txn.begin.FinalLSN)
 	case decoder.KindInsert:
 		return x.insert(x.decoder.Event(), row)
+	case decoder.KindMessage:
+		return x.message(row)
 	case decoder.KindCommit:
 		return x.commit(x.decoder.Commit().EndLSN)
 	case decoder.KindRelation:

@@ -49,6 +49,7 @@ var table = []Setting{
 	{Name: "REPLICATION_PUBLICATION", Simulation: values{"walrelay"}},
 	{Name: "REPLICATION_STATUS_INTERVAL", Simulation: values{"100ms", "1s", "5s"}},
 	{Name: "REPLICATION_FAILOVER", Simulation: values{"false"}},
+	{Name: "REPLICATION_MESSAGE_PREFIX", Simulation: values{"outbox"}, Matrix: values{"outbox"}},
 	{Name: "REPLICATION_MAX_RETAINED_WAL", Simulation: values{"64MiB"}},
 	{Name: "REPLICATION_RETRY_INTERVAL", Simulation: values{"1s", "5s", "30s"}},
 

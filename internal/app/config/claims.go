@@ -38,6 +38,9 @@ func (c Claims) Add(p Pipeline, server, database string) error {
 	case r.Publication != slot.DefaultName:
 		wanted = append(wanted, claim{server, database, "slot " + r.Slot, "REPLICATION_SLOT"})
 	}
+	if prefix := p.Config.Replication.MessagePrefix; prefix != "" {
+		wanted = append(wanted, claim{server, database, "the message prefix " + prefix, "REPLICATION_MESSAGE_PREFIX"})
+	}
 	for _, w := range wanted {
 		if other := c[w]; other != "" && other != p.Name {
 			configured, _, _ := strings.Cut(p.Name, "/") // a discovered table has no variables of its own

@@ -179,6 +179,7 @@ func validate(cfg *Config) Problems {
 	if err := cfg.Kafka.Schemas.CheckFormat(cfg.Router.Format); err != nil {
 		problems = append(problems, err)
 	}
+	problems = append(problems, cfg.Relay.CheckMessages(cfg.Replication.MessagePrefix)...)
 	parts := reflect.ValueOf(cfg).Elem()
 	for i := range parts.NumField() {
 		if v, ok := parts.Field(i).Addr().Interface().(interface{ Validate() []error }); ok {

@@ -71,6 +71,10 @@ func checkDiscovery(cfg Config, vars map[string]string) (problems Problems) {
 		problems = append(problems,
 			errors.New("RELAY_AFTER_PUBLISH=keep would skip the first events of each new table of OUTBOX_TABLES: set RELAY_EXISTING_ROWS=publish"))
 	}
+	if cfg.Replication.MessagePrefix != "" {
+		problems = append(problems,
+			errors.New("OUTBOX_TABLES cannot be combined with REPLICATION_MESSAGE_PREFIX, because every table would publish every message: use OUTBOX_TABLE"))
+	}
 	if cfg.Relay.Shards > 1 {
 		problems = append(problems,
 			errors.New("OUTBOX_TABLES cannot be combined with RELAY_SHARDS: give a busy table its own pipeline in RELAY_PIPELINES, and shard that"))

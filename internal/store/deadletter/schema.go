@@ -152,7 +152,7 @@ func (d Store) readColumns(ctx context.Context, conn *pgx.Conn, v table.Info, t 
 			}
 		}
 	}
-	t.Writes = t.writeColumns(d.outbox.Table)
+	t.Writes = t.writeColumns(d.outbox.Table, d.outbox.MessagePrefix != "")
 	name := d.outbox.Table.DeadLetters()
 	rows, err := decoder.NewRows(name, d.outbox.Columns, t.readableColumns(), t.DecoderOptions)
 	if err != nil {
@@ -161,6 +161,9 @@ func (d Store) readColumns(ctx context.Context, conn *pgx.Conn, v table.Info, t 
 	t.Columns = rows.Columns()
 	if t.hasRest {
 		return "", nil
+	}
+	if d.outbox.MessagePrefix != "" {
+		return fmt.Sprintf("table %s is too old to store logical messages: run %s", name, d.outbox.Command("migrate up")), nil
 	}
 	for _, c := range t.Columns {
 		a, exists := t.outboxColumn(c.Name)

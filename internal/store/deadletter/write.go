@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/checkpoint"
+	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
 )
@@ -20,6 +21,9 @@ import (
 //   - "event" holds those of mapped columns by field, so that they survive a rename. A bytea value
 //     is hexadecimal, and its field has the suffix "_hex".
 //   - "fields" gives the field of each column in "event", in case the mapping changes.
+//
+// A logical message has all values but its ids in "columns". PostgreSQL has not validated them, and one
+// that its column rejects would fail the statement forever.
 
 // mapping pairs a configured outbox column with its field in letter_rest.
 type mapping struct{ column, field string }
@@ -89,7 +93,7 @@ func (r *jsonObject) sql() string {
 
 // writeColumns returns the SQL that copies outbox row w.o. If an older table lacks letter_rest, values
 // without a compatible column use PostgreSQL's assignment cast or are omitted.
-func (t *Schema) writeColumns(table outbox.Table) (w checkpoint.DeadLetterColumns) {
+func (t *Schema) writeColumns(table outbox.Table, messages bool) (w checkpoint.DeadLetterColumns) {
 	w.ID, w.EventID = t.pairs[t.names.ID].Name, cmp.Or(t.pairs[t.names.EventID].Name, t.pairs[t.names.ID].Name)
 	var event, fields, others jsonObject
 	for _, a := range t.outbox {
@@ -116,12 +120,33 @@ func (t *Schema) writeColumns(table outbox.Table) (w checkpoint.DeadLetterColumn
 			event.add(field, printSQL(value))
 		}
 	}
+	rest := "null"
 	if len(event.keys)+len(others.keys) > 0 {
-		w.Names = append(w.Names, "letter_rest")
-		w.Values = append(w.Values, fmt.Sprintf("json_build_object('event', %s, 'fields', %s, 'columns', %s)", event.sql(), fields.sql(), others.sql()))
+		rest = fmt.Sprintf("json_build_object('event', %s, 'fields', %s, 'columns', %s)", event.sql(), fields.sql(), others.sql())
+	}
+	if messages {
+		rest = fmt.Sprintf("case when %s then %s else %s end", isMessageSQL, t.messageRestSQL(), rest)
+	}
+	if rest != "null" {
+		w.Names, w.Values = append(w.Names, "letter_rest"), append(w.Values, rest)
 	}
 	w.Key, w.FromRecord = "w.key", t.fromRecordSQL(table)
 	return w
+}
+
+// isMessageSQL is the condition that w.record comes from a logical message.
+const isMessageSQL = "nullif(w.record, '')::json -> '" + decoder.MessageMarker + "' is not null"
+
+// messageRestSQL returns letter_rest for a logical message.
+func (t *Schema) messageRestSQL() string {
+	var stored jsonObject
+	for _, a := range t.outbox {
+		if a.Name != t.names.ID && a.Name != t.names.EventID {
+			stored.add(a.Name, postgres.Literal(t.storedName(a.Name)))
+		}
+	}
+	return fmt.Sprintf(`json_build_object('columns', (select json_object_agg(c.value, r.value)
+		from json_each_text(%s) c join json_each_text(w.record::json) r using (key)))`, stored.sql())
 }
 
 // fromRecordSQL returns the expression that rebuilds an outbox row from w.record, a JSON object of
@@ -134,6 +159,7 @@ func (t *Schema) fromRecordSQL(table outbox.Table) string {
 	}
 	return fmt.Sprintf(`(select '(' ||
 		string_agg(coalesce('"' || replace(replace(r.value, chr(92), repeat(chr(92), 2)), '"', '""') || '"', ''), ',' order by c.n) || ')'
-		from unnest(array[%s]) with ordinality c (name, n) left join json_each_text(w.record::json) r on r.key = c.name)::%s`,
-		strings.Join(names, ", "), table.SQL())
+		from unnest(array[%s]) with ordinality c (name, n) left join json_each_text(w.record::json) r on r.key = c.name
+		  and (c.name in (%s, %s) or (select not %s)))::%s`,
+		strings.Join(names, ", "), postgres.Literal(t.names.ID), postgres.Literal(t.names.EventID), isMessageSQL, table.SQL())
 }

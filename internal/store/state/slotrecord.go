@@ -32,7 +32,8 @@ func (g Gap) Recovery() string {
 func (g Gap) Remedy(p table.Program) string {
 	if g.WALOnly {
 		return "find unpublished rows with " + p.Command("audit") + " and publish them with " + p.Command("replay") + ", " +
-			"or with RELAY_AFTER_PUBLISH=keep as in docs/recovery.md#recovery-with-keep; the application must resend events whose rows it deleted"
+			"or with RELAY_AFTER_PUBLISH=keep as in docs/recovery.md#recovery-with-keep; " +
+			"the application must resend logical messages, and events whose rows it deleted"
 	}
 	return "none, unless the application deletes rows before they are published: pending rows are published from the table"
 }

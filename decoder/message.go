@@ -1,0 +1,239 @@
+package decoder
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"time"
+	"unicode/utf8"
+
+	"github.com/jackc/pglogrepl"
+
+	"walrelay/outbox"
+)
+
+// MessageMarker is the field by which TextRecord identifies the row of a logical message.
+const MessageMarker = "letter_message"
+
+// transactional is the flag of a logical message that is delivered only if its transaction commits.
+const transactional = 1
+
+// messages converts logical messages to rows of the outbox, and those to events.
+type messages struct {
+	prefix string
+	row    *Decoder // decodes fields.values
+	fields messageFields
+
+	at    [colCount]int // the column of each mapping, or -1
+	maxID int           // bytes of the longest event id that the table can hold
+
+	committed  time.Time // the last commit time that was formatted
+	commitText []byte
+
+	published bool // the last message was an event
+	ignored   bool // it had the prefix, but was not transactional
+	buffered  bool // fields has its content
+}
+
+// ReadMessages makes the decoder return an event for each transactional logical message with the prefix.
+// Its content is a JSON object whose fields are the given columns of the outbox. An event id may have up
+// to maxID bytes. Call it after Read and In.
+func (d *Decoder) ReadMessages(prefix string, columns []Column, maxID int) {
+	row := &Decoder{table: d.table, columns: d.columns, zone: d.zone, more: d.more}
+	row.columns[colPublishedAt], row.more.Open = None, nil // a message is always pending
+	row.relation = row.describe(1, columns)
+	row.row = make([]field, row.relation.width)
+	m := &messages{prefix: prefix, row: row, fields: newMessageFields(row), maxID: maxID}
+	for mapping, name := range row.columns {
+		m.at[mapping], _ = Locate(columns, name)
+	}
+	if m.at[colEventID] < 0 {
+		m.at[colEventID] = m.at[colID]
+	}
+	d.messages = m
+}
+
+// IgnoredMessage reports whether the last message had the prefix of ReadMessages, but was not transactional.
+func (d *Decoder) IgnoredMessage() bool {
+	return d.kind == KindMessage && d.messages != nil && d.messages.ignored
+}
+
+// fromMessage reports whether the current event comes from a logical message.
+func (d *Decoder) fromMessage() bool {
+	return d.kind == KindMessage && d.messages != nil && d.messages.published
+}
+
+// decodeMessage handles a message from pg_logical_emit_message.
+func (d *Decoder) decodeMessage(r *reader) error {
+	flags, lsn := r.byte("flags"), pglogrepl.LSN(r.uint64("LSN"))
+	prefix := r.string("prefix")
+	content := r.bytes(r.uint32("length"), "content")
+	r.end()
+	m := d.messages
+	if m == nil || !m.accept(r.ok() && string(prefix) == m.prefix, flags) {
+		return r.err(KindMessage)
+	}
+	if d.rowLimit > 0 && len(content) > d.rowLimit {
+		return m.oversized(lsn, len(content), d.rowLimit)
+	}
+	return m.decode(content, lsn, d.begin.CommitTime)
+}
+
+// decodeLargeMessage is the streaming counterpart of decodeMessage. It reads only the header.
+func (d *Decoder) decodeLargeMessage() error {
+	m, l := d.messages, &d.large
+	if m == nil {
+		return nil
+	}
+	const prefixAt, lengthSize = 9, 4 // the flags and the LSN precede the prefix
+	head := make([]byte, prefixAt+len(m.prefix)+1+lengthSize)
+	l.read(head[:min(len(head), l.left)])
+	if !m.accept(l.left > 0 && l.err == nil && string(head[prefixAt:len(head)-lengthSize]) == m.prefix+"\x00", head[0]) {
+		return nil
+	}
+	return m.oversized(pglogrepl.LSN(binary.BigEndian.Uint64(head[1:])), l.left, d.rowLimit)
+}
+
+// accept reports whether a message is an event. One that is not transactional survives a rollback.
+func (m *messages) accept(ours bool, flags byte) bool {
+	m.published, m.ignored = ours && flags&transactional != 0, ours && flags&transactional == 0
+	return m.published
+}
+
+// decode builds the event. If the content is invalid, it builds the row of its dead letter instead.
+func (m *messages) decode(content []byte, lsn pglogrepl.LSN, committed time.Time) error {
+	m.buffered = true
+	column, err := m.fields.parse(content)
+	if err == nil {
+		column, err = m.row.relation.columns[m.at[colEventID]].Name, m.checkEventID()
+	}
+	if err == nil {
+		m.setRowID(lsn)
+		m.setCreatedAt(committed)
+		if m.decodeRow(len(content)) == nil {
+			return nil
+		}
+		column, err = m.row.errColumn, m.row.rowErr
+	}
+	m.keepOriginal(content, lsn)
+	m.setCreatedAt(committed)
+	_ = m.decodeRow(len(content)) // the event needs only its ids and its key
+	return m.fault(column, err)
+}
+
+func (m *messages) checkEventID() error {
+	switch id := m.fields.values[m.at[colEventID]]; {
+	case len(id) == 0:
+		return errors.New("is missing, but a message needs an event id")
+	case len(id) > m.maxID:
+		return fmt.Errorf("is longer than %d bytes", m.maxID)
+	case !utf8.Valid(id):
+		return errNotUTF8
+	}
+	return nil
+}
+
+// keepOriginal reduces the row to its ids and its key, as far as they can be read. The content becomes the
+// payload. Without its other columns, the row stays unpublishable until an operator completes it.
+func (m *messages) keepOriginal(content []byte, lsn pglogrepl.LSN) {
+	_, _ = m.fields.parse(content) // again, because decodeRow changes bytea values in place
+	values := m.fields.values
+	for i, value := range values {
+		if !utf8.Valid(value) || !slices.Contains([]int{m.at[colEventID], m.at[colAggregateID], m.at[colPartitionKey]}, i) {
+			values[i] = nil
+		}
+	}
+	if m.checkEventID() != nil {
+		values[m.at[colEventID]] = lsnAsUUID(lsn).Append(nil)
+	}
+	m.setRowID(lsn)
+	payload := m.at[colPayload]
+	values[payload] = content
+	if m.fields.types[payload] == typeBytea || !utf8.Valid(content) || slices.Contains(content, 0) {
+		values[payload] = appendHex(nil, content)
+	}
+}
+
+// oversized builds an event without an event id, which cannot be dead-lettered and so halts the relay.
+func (m *messages) oversized(lsn pglogrepl.LSN, size, limit int) error {
+	m.buffered = false
+	clear(m.fields.values)
+	m.setRowID(lsn)
+	_ = m.decodeRow(size)
+	return m.fault("", fmt.Errorf("the message has %d bytes, more than the limit of %d (four times KAFKA_MAX_MESSAGE_BYTES)", size, limit))
+}
+
+func (m *messages) fault(column string, err error) error {
+	return &RowError{RowID: m.row.event.RowID, EventID: m.row.event.ID, Column: column, Err: err}
+}
+
+// setRowID derives a separate row id from the message's LSN, within the range of its column.
+func (m *messages) setRowID(lsn pglogrepl.LSN) {
+	at, id := m.at[colID], uint64(lsn)&math.MaxInt64
+	if at == m.at[colEventID] {
+		return
+	}
+	f, from := &m.fields, len(m.fields.buf)
+	switch f.types[at] {
+	case typeUUID:
+		f.buf = lsnAsUUID(lsn).Append(f.buf)
+	case typeInt4:
+		f.buf = strconv.AppendUint(f.buf, id%math.MaxInt32+1, 10)
+	case typeInt2:
+		f.buf = strconv.AppendUint(f.buf, id%math.MaxInt16+1, 10)
+	default:
+		f.buf = strconv.AppendUint(f.buf, id, 10)
+	}
+	f.values[at] = f.buf[from:]
+}
+
+func lsnAsUUID(lsn pglogrepl.LSN) (id outbox.EventID) {
+	binary.BigEndian.PutUint64(id[8:], uint64(lsn))
+	return id
+}
+
+// setCreatedAt supplies the commit time if the message has no creation time.
+func (m *messages) setCreatedAt(committed time.Time) {
+	at := m.at[colCreatedAt]
+	if at < 0 || m.fields.values[at] != nil {
+		return
+	}
+	if m.commitText == nil || !committed.Equal(m.committed) {
+		m.committed, m.commitText = committed, m.fields.appendTime(m.commitText[:0], at, committed)
+	}
+	m.fields.values[at] = m.commitText
+}
+
+func (m *messages) decodeRow(size int) error {
+	for i, slot := range m.row.relation.slots {
+		switch value := m.fields.values[i]; {
+		case slot < 0:
+		case value == nil:
+			m.row.row[slot] = field{form: formNull}
+		default:
+			m.row.row[slot] = field{form: formText, data: value}
+		}
+	}
+	return m.row.decodeRow(size, false)
+}
+
+// record implements TextRecord.
+func (m *messages) record() []byte {
+	if !m.buffered {
+		return nil
+	}
+	dst := []byte(`{"` + MessageMarker + `":"t"`)
+	for i, value := range m.fields.values {
+		name, slot := m.row.relation.columns[i].Name, m.row.relation.slots[i]
+		if slot >= 0 && m.row.row[slot].form == formBinary { // decoded in place
+			value = appendHex(nil, m.row.row[slot].data)
+		}
+		if value != nil {
+			dst = appendJSONString(append(appendJSONString(append(dst, ','), []byte(name)), ':'), value)
+		}
+	}
+	return append(dst, '}')
+}

@@ -1,0 +1,183 @@
+package decoder
+
+import (
+	"bytes"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+	"unicode/utf8"
+
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/internal/format/textscan"
+	"walrelay/outbox"
+)
+
+// messageFields converts the JSON object of a logical message to column values in PostgreSQL's text format.
+type messageFields struct {
+	columns []Column
+	types   []pgType
+	used    []bool // the event depends on the column, so a wrong value is an error
+	zone    *time.Location
+
+	values [][]byte // by column; nil is NULL. They alias the content or buf.
+	buf    []byte
+}
+
+var (
+	errNotObject = errors.New("the message is not a JSON object")
+	errNotUTF8   = errors.New("the message is not valid UTF-8")
+	errNotString = errors.New("is not a JSON string")
+	errNotScalar = errors.New("is not a JSON string, number or boolean")
+	errNUL       = errors.New(`contains \u0000, which PostgreSQL cannot store as text`)
+)
+
+func newMessageFields(row *Decoder) messageFields {
+	rel := &row.relation
+	f := messageFields{columns: rel.columns, zone: row.zone, values: make([][]byte, len(rel.columns)), buf: []byte{}}
+	for i, c := range rel.columns {
+		fromLSN := c.Name == row.columns[colID] && rel.mapped[colEventID].name != c.Name
+		f.types, f.used = append(f.types, row.typeOf(c.TypeOID)), append(f.used, rel.slots[i] >= 0 && !fromLSN)
+	}
+	return f
+}
+
+// parse sets the values, and returns the first error with its column, if it has one. It reads as many
+// fields as it can, so that the key of an invalid message is known if possible.
+func (f *messageFields) parse(content []byte) (column string, err error) {
+	clear(f.values)
+	f.buf = f.buf[:0]
+	if !utf8.Valid(content) {
+		err = errNotUTF8
+	}
+	r := textscan.Reader{Text: content}
+	r.SkipSpace()
+	valid := r.Take('{')
+	for first, more := true, valid; more; first = false {
+		more, valid = r.NextItem(first, '}')
+		if !more {
+			break
+		}
+		i, raw := f.nextField(&r)
+		more, valid = raw != nil, raw != nil
+		if i < 0 {
+			continue
+		}
+		value, wrong := f.convert(i, raw)
+		f.values[i] = value
+		if err == nil && wrong != nil && f.used[i] {
+			column, err = f.columns[i].Name, wrong
+		}
+	}
+	r.SkipSpace()
+	if !valid || r.At < len(content) {
+		return "", fmt.Errorf("%w with at most %d levels: error at byte %d", errNotObject, textscan.MaxDepth, min(r.At, len(content)))
+	}
+	return column, err
+}
+
+// nextField returns the column that the next field names, or -1, and the text of its value. That is nil
+// if the JSON is invalid.
+func (f *messageFields) nextField(r *textscan.Reader) (column int, raw []byte) {
+	end := len(f.buf)
+	var valid bool
+	f.buf, valid = r.AppendString(f.buf)
+	name := f.buf[end:]
+	f.buf = f.buf[:end]
+	if !valid || !r.TakeColon() {
+		return -1, nil
+	}
+	from := r.At
+	if !r.SkipValue(2) {
+		return -1, nil
+	}
+	return slices.IndexFunc(f.columns, func(c Column) bool { return c.Name == string(name) }), r.Text[from:r.At:r.At]
+}
+
+// convert returns a JSON value in the text format of column i. The result is nil after an error.
+func (f *messageFields) convert(i int, raw []byte) ([]byte, error) {
+	t, quoted := f.types[i], raw[0] == '"'
+	switch {
+	case raw[0] == 'n':
+		return nil, nil
+	case t == typeJSON, t == typeJSONB:
+		return raw, nil
+	case quoted:
+		return f.convertString(i, raw)
+	case t == typeInt2, t == typeInt4, t == typeInt8:
+		return f.integer(raw)
+	case t != typeOther:
+		return nil, errNotString
+	case raw[0] == '{', raw[0] == '[':
+		return nil, errNotScalar
+	case f.columns[i].TypeOID == pgtype.BoolOID && (raw[0] == 't' || raw[0] == 'f'):
+		return raw[:1], nil
+	}
+	return raw, nil
+}
+
+func (f *messageFields) convertString(i int, raw []byte) ([]byte, error) {
+	from, r := len(f.buf), textscan.Reader{Text: raw}
+	f.buf, _ = r.AppendString(f.buf)
+	text := f.buf[from:len(f.buf):len(f.buf)]
+	if bytes.IndexByte(text, 0) >= 0 {
+		return nil, errNUL
+	}
+	switch f.types[i] {
+	case typeInt2, typeInt4, typeInt8:
+		return f.integer(text)
+	case typeUUID:
+		id, valid := outbox.ParseEventID(text)
+		if !valid {
+			return nil, errUUID
+		}
+		return id.Append(text[:0]), nil // in lower case
+	case typeBytea:
+		if _, err := hex.AppendDecode(f.buf[len(f.buf):], bytes.TrimPrefix(text, []byte(`\x`))); err != nil || !bytes.HasPrefix(text, []byte(`\x`)) {
+			return nil, errors.New(`is not bytea in the form \x0a1b`)
+		}
+	case typeTimestamp, typeTimestamptz:
+		return f.timestamp(i, text), nil
+	}
+	return text, nil
+}
+
+// integer returns the number as PostgreSQL prints it.
+func (f *messageFields) integer(text []byte) ([]byte, error) {
+	n, err := strconv.ParseInt(string(text), 10, 64)
+	if err != nil {
+		return nil, errInteger
+	}
+	from := len(f.buf)
+	f.buf = strconv.AppendInt(f.buf, n, 10)
+	return f.buf[from:], nil
+}
+
+// timestamp converts RFC 3339, and what to_json writes for a timestamp without time zone. Other text is
+// taken to be in PostgreSQL's format.
+func (f *messageFields) timestamp(i int, text []byte) []byte {
+	const separator = len(time.DateOnly)
+	if len(text) <= separator || text[separator] != 'T' {
+		return text
+	}
+	at, err := time.Parse(time.RFC3339Nano, string(text))
+	if err != nil {
+		text[separator] = ' '
+		return text
+	}
+	from := len(f.buf)
+	f.buf = f.appendTime(f.buf, i, at)
+	return f.buf[from:]
+}
+
+// appendTime appends a time in the text format of column i.
+func (f *messageFields) appendTime(dst []byte, i int, at time.Time) []byte {
+	const layout = "2006-01-02 15:04:05.999999"
+	if f.types[i] == typeTimestamp {
+		return at.In(f.zone).AppendFormat(dst, layout)
+	}
+	return append(at.UTC().AppendFormat(dst, layout), "+00"...)
+}
