@@ -58,7 +58,7 @@ type Decoder struct {
 	renamed renamedTable
 	current []Column // the table's current columns; if nil, an incompatible Relation is an error
 
-	messages *messages // nil unless ReadMessages was called
+	messages *messageDecoder // nil unless ReadMessages was called
 
 	kind      Kind // of the last message
 	begin     Begin

@@ -21,8 +21,10 @@ const MessageMarker = "letter_message"
 // transactional is the flag of a logical message that is delivered only if its transaction commits.
 const transactional = 1
 
-// messages converts logical messages to rows of the outbox, and those to events.
-type messages struct {
+const nilUUID = "00000000-0000-0000-0000-000000000000"
+
+// messageDecoder converts logical messages to rows of the outbox, and those to events.
+type messageDecoder struct {
 	prefix string
 	row    *Decoder // decodes fields.values
 	fields messageFields
@@ -46,7 +48,7 @@ func (d *Decoder) ReadMessages(prefix string, columns []Column, maxID int) {
 	row.columns[colPublishedAt], row.more.Open = None, nil // a message is always pending
 	row.relation = row.describe(1, columns)
 	row.row = make([]field, row.relation.width)
-	m := &messages{prefix: prefix, row: row, fields: newMessageFields(row), maxID: maxID}
+	m := &messageDecoder{prefix: prefix, row: row, fields: newMessageFields(row), maxID: maxID}
 	for mapping, name := range row.columns {
 		m.at[mapping], _ = Locate(columns, name)
 	}
@@ -98,13 +100,13 @@ func (d *Decoder) decodeLargeMessage() error {
 }
 
 // accept reports whether a message is an event. One that is not transactional survives a rollback.
-func (m *messages) accept(ours bool, flags byte) bool {
+func (m *messageDecoder) accept(ours bool, flags byte) bool {
 	m.published, m.ignored = ours && flags&transactional != 0, ours && flags&transactional == 0
 	return m.published
 }
 
 // decode builds the event. If the content is invalid, it builds the row of its dead letter instead.
-func (m *messages) decode(content []byte, lsn pglogrepl.LSN, committed time.Time) error {
+func (m *messageDecoder) decode(content []byte, lsn pglogrepl.LSN, committed time.Time) error {
 	m.buffered = true
 	column, err := m.fields.parse(content)
 	if err == nil {
@@ -124,10 +126,12 @@ func (m *messages) decode(content []byte, lsn pglogrepl.LSN, committed time.Time
 	return m.fault(column, err)
 }
 
-func (m *messages) checkEventID() error {
+func (m *messageDecoder) checkEventID() error {
 	switch id := m.fields.values[m.at[colEventID]]; {
 	case len(id) == 0:
 		return errors.New("is missing, but a message needs an event id")
+	case string(id) == nilUUID:
+		return errors.New("is the nil UUID, which identifies no event")
 	case len(id) > m.maxID:
 		return fmt.Errorf("is longer than %d bytes", m.maxID)
 	case !utf8.Valid(id):
@@ -138,7 +142,7 @@ func (m *messages) checkEventID() error {
 
 // keepOriginal reduces the row to its ids and its key, as far as they can be read. The content becomes the
 // payload. Without its other columns, the row stays unpublishable until an operator completes it.
-func (m *messages) keepOriginal(content []byte, lsn pglogrepl.LSN) {
+func (m *messageDecoder) keepOriginal(content []byte, lsn pglogrepl.LSN) {
 	_, _ = m.fields.parse(content) // again, because decodeRow changes bytea values in place
 	values := m.fields.values
 	for i, value := range values {
@@ -158,7 +162,7 @@ func (m *messages) keepOriginal(content []byte, lsn pglogrepl.LSN) {
 }
 
 // oversized builds an event without an event id, which cannot be dead-lettered and so halts the relay.
-func (m *messages) oversized(lsn pglogrepl.LSN, size, limit int) error {
+func (m *messageDecoder) oversized(lsn pglogrepl.LSN, size, limit int) error {
 	m.buffered = false
 	clear(m.fields.values)
 	m.setRowID(lsn)
@@ -166,12 +170,12 @@ func (m *messages) oversized(lsn pglogrepl.LSN, size, limit int) error {
 	return m.fault("", fmt.Errorf("the message has %d bytes, more than the limit of %d (four times KAFKA_MAX_MESSAGE_BYTES)", size, limit))
 }
 
-func (m *messages) fault(column string, err error) error {
+func (m *messageDecoder) fault(column string, err error) error {
 	return &RowError{RowID: m.row.event.RowID, EventID: m.row.event.ID, Column: column, Err: err}
 }
 
 // setRowID derives a separate row id from the message's LSN, within the range of its column.
-func (m *messages) setRowID(lsn pglogrepl.LSN) {
+func (m *messageDecoder) setRowID(lsn pglogrepl.LSN) {
 	at, id := m.at[colID], uint64(lsn)&math.MaxInt64
 	if at == m.at[colEventID] {
 		return
@@ -196,7 +200,7 @@ func lsnAsUUID(lsn pglogrepl.LSN) (id outbox.EventID) {
 }
 
 // setCreatedAt supplies the commit time if the message has no creation time.
-func (m *messages) setCreatedAt(committed time.Time) {
+func (m *messageDecoder) setCreatedAt(committed time.Time) {
 	at := m.at[colCreatedAt]
 	if at < 0 || m.fields.values[at] != nil {
 		return
@@ -207,7 +211,7 @@ func (m *messages) setCreatedAt(committed time.Time) {
 	m.fields.values[at] = m.commitText
 }
 
-func (m *messages) decodeRow(size int) error {
+func (m *messageDecoder) decodeRow(size int) error {
 	for i, slot := range m.row.relation.slots {
 		switch value := m.fields.values[i]; {
 		case slot < 0:
@@ -221,7 +225,7 @@ func (m *messages) decodeRow(size int) error {
 }
 
 // record implements TextRecord.
-func (m *messages) record() []byte {
+func (m *messageDecoder) record() []byte {
 	if !m.buffered {
 		return nil
 	}

@@ -18,10 +18,11 @@ import (
 
 // messageFields converts the JSON object of a logical message to column values in PostgreSQL's text format.
 type messageFields struct {
-	columns []Column
-	types   []pgType
-	used    []bool // the event depends on the column, so a wrong value is an error
-	zone    *time.Location
+	columns  []Column
+	types    []pgType
+	used     []bool // the event depends on the column, so a wrong value is an error
+	document []bool // it is a text column for the payload or the headers, which can also take JSON
+	zone     *time.Location
 
 	values [][]byte // by column; nil is NULL. They alias the content or buf.
 	buf    []byte
@@ -41,6 +42,8 @@ func newMessageFields(row *Decoder) messageFields {
 	for i, c := range rel.columns {
 		fromLSN := c.Name == row.columns[colID] && rel.mapped[colEventID].name != c.Name
 		f.types, f.used = append(f.types, row.typeOf(c.TypeOID)), append(f.used, rel.slots[i] >= 0 && !fromLSN)
+		holdsJSON := rel.slots[i] >= 0 && (rel.slots[i] == rel.mapped[colPayload].slot || rel.slots[i] == rel.mapped[colHeaders].slot)
+		f.document = append(f.document, holdsJSON && f.types[i] == typeText)
 	}
 	return f
 }
@@ -103,7 +106,7 @@ func (f *messageFields) convert(i int, raw []byte) ([]byte, error) {
 	switch {
 	case raw[0] == 'n':
 		return nil, nil
-	case t == typeJSON, t == typeJSONB:
+	case t == typeJSON, t == typeJSONB, f.document[i] && (raw[0] == '{' || raw[0] == '['):
 		return raw, nil
 	case quoted:
 		return f.convertString(i, raw)
