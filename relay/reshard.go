@@ -28,7 +28,7 @@ type ReshardOptions struct {
 // only relays with the new count publish. If it is interrupted, call it again.
 func Reshard(ctx context.Context, o Options, to ReshardOptions) (previous int, err error) {
 	o.Relay.Shards = to.Count
-	if errs := o.Relay.Validate(); len(errs) > 0 {
+	if errs := append(o.Relay.Validate(), o.Relay.CheckMessages(o.Replication.MessagePrefix)...); len(errs) > 0 {
 		return 0, errors.Join(errs...)
 	}
 	o.Relay.Shards, o.Shard, o.Log = 1, 0, cmp.Or(o.Log, slog.Default())
