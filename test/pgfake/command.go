@@ -146,6 +146,7 @@ func (c *Conn) startReplication(words []string) error {
 	if werr != nil {
 		return werr
 	}
+	w.messages = options["messages"] == "true"
 	return w.serve()
 }
 

@@ -57,6 +57,7 @@ func (s *Server) continuity() {
 	})
 	s.polledRows()
 	s.notes()
+	s.messageChecks()
 	s.Handle(Statement{Match: Tagged("advance"), Params: []uint32{text, pgLSN}, Run: s.advance})
 	s.Handle(Statement{Match: Tagged("in-table"), Params: []uint32{text, text}, Columns: []Column{{"exists", boolean}}, Run: s.inTable})
 	s.Handle(Statement{Match: Tagged("all-ids"), Columns: []Column{{"id", text}}, Run: s.allIDs})

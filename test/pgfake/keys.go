@@ -61,7 +61,9 @@ func (k Keys) ID(r *Row) string {
 	case UUID:
 		return r.EventID.String()
 	case Text:
-		return fmt.Sprintf(rowText, r.ID)
+		if !r.Message {
+			return fmt.Sprintf(rowText, r.ID)
+		}
 	}
 	return fmt.Sprint(r.ID)
 }
@@ -77,10 +79,9 @@ func (s *Server) number(id string) int64 {
 		}
 		return n
 	case Text:
-		if _, err := fmt.Sscanf(id, strings.TrimSuffix(rowText, ", it's"), &n); err != nil {
-			return -1
+		if _, err := fmt.Sscanf(id, strings.TrimSuffix(rowText, ", it's"), &n); err == nil {
+			return n
 		}
-		return n
 	}
 	if _, err := fmt.Sscan(id, &n); err != nil {
 		return -1

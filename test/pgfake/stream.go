@@ -37,6 +37,7 @@ type walsender struct {
 	start      lsn // transactions that committed before this LSN are not sent
 	wake       chan struct{}
 	timeout    time.Duration // wal_sender_timeout; 0: none
+	messages   bool          // the client has asked for logical messages
 
 	// Owned by the send goroutine.
 	next      int               // entry to decode next

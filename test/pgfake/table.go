@@ -27,6 +27,7 @@ type Row struct {
 
 	Relation string            // if set, another table of the publication that receives the insert
 	Deleted  bool              // deleted again by the same transaction: streamed, never in the table
+	Message  bool              // a logical message instead of an insert; it needs an EventID
 	Text     map[string][]byte // raw column text that overrides the fields above, for malformed rows
 }
 

@@ -61,6 +61,9 @@ func (t *Tx) Insert(rows ...Row) {
 		}
 		start, end := s.wal.put(rowRecord + len(r.Payload))
 		r.lsn = start
+		if r.Message {
+			s.emitLocked(r, end)
+		}
 		t.firstLocked(&span, start, end)
 		t.txn.rows = append(t.txn.rows, r)
 	}

@@ -81,11 +81,15 @@ func (w *walsender) rowsLocked() {
 	t := w.open
 	for ; w.row < len(t.rows); w.row++ {
 		r := t.rows[w.row]
-		if !w.slot.streams(r) {
+		if !w.slot.streams(r) || r.Message && !w.messages {
 			continue
 		}
 		if len(w.c.out) >= flushAt {
 			return
+		}
+		if r.Message {
+			w.c.out = r.appendMessage(w.c.out)
+			continue
 		}
 		rel := w.s.relationOf(r)
 		if w.relations[rel.oid] != rel.shape {

@@ -16,7 +16,23 @@ func Generate(seed uint64) Plan {
 	if seed%3 == 0 {
 		return vary(generate(seed, defaultConfiguration))
 	}
-	return vary(generate(seed, (*generator).configuration))
+	return vary(generate(seed, func(g *generator) Setup {
+		s := g.configuration()
+		s.Messages = s.After == checkpoint.Keep && s.DeadLetters && seed%2 == 0
+		return s
+	}))
+}
+
+// generateWithMessages returns a plan whose transactions mix rows and logical messages.
+func generateWithMessages(seed uint64) Plan {
+	return vary(generate(seed, func(g *generator) Setup {
+		s := g.configuration()
+		for s.After != checkpoint.Keep || !s.DeadLetters {
+			s = g.configuration()
+		}
+		s.Messages = true
+		return s
+	}))
 }
 
 // generateSharded returns a plan with two to four shards. They poll with odd seeds, and stream with

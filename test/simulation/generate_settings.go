@@ -16,7 +16,8 @@ var drawnElsewhere = []string{
 	"RELAY_MODE", "RELAY_DELIVERY", "RELAY_AFTER_PUBLISH", "RELAY_KEEP_DEAD_LETTERS", "RELAY_DEAD_LETTER_TOPIC", "RELAY_EXISTING_ROWS",
 	"RELAY_SHARDS", "RELAY_SWEEP_INTERVAL", "OUTBOX_COLUMN_EVENT_ID", "OUTBOX_PENDING", "OUTBOX_PUBLISHED",
 	"REPLICATION_SLOT", "REPLICATION_PUBLICATION", "REPLICATION_STATUS_INTERVAL", "REPLICATION_MAX_RETAINED_WAL", "REPLICATION_RETRY_INTERVAL",
-	"POLLING_BATCH_ROWS", "POLLING_BATCH_BYTES", "KAFKA_COMPRESSION", "KAFKA_MAX_MESSAGE_BYTES", "KAFKA_TOPIC_PARTITIONS", allowList,
+	"REPLICATION_MESSAGE_PREFIX", "POLLING_BATCH_ROWS", "POLLING_BATCH_BYTES", "KAFKA_COMPRESSION", "KAFKA_MAX_MESSAGE_BYTES", "KAFKA_TOPIC_PARTITIONS",
+	allowList,
 }
 
 // drawable holds the other settings that the table assigns to the simulation.
@@ -28,7 +29,7 @@ var drawable = slices.DeleteFunc(settings.All(), func(s settings.Setting) bool {
 func compatible(setup Setup, s Settings) bool {
 	format := s["ROUTER_FORMAT"]
 	switch {
-	case s.halts() && (setup.Copies || s[allowList] != ""):
+	case s.halts() && (setup.Copies || setup.Messages || s[allowList] != ""):
 	case !s.createsTopics() && setup.Exact: // the scenario does not create the checkpoint topic
 	case setup.Shards > 1 && format == debezium && s["OUTBOX_COLUMN_PARTITION_KEY"] != "-":
 	default:

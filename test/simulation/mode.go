@@ -8,6 +8,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/internal/base/size"
 	"walrelay/relay"
+	"walrelay/test/pgfake"
 )
 
 // Table holds the part of a Setup that concerns polling. The zero value means RELAY_MODE=wal
@@ -106,6 +107,9 @@ func (s Setup) environment(mode relay.Mode, n names) map[string]string {
 	}
 	if s.Shards > 1 {
 		env["RELAY_SHARDS"] = fmt.Sprint(s.Shards)
+	}
+	if s.Messages {
+		env["REPLICATION_MESSAGE_PREFIX"] = pgfake.MessagePrefix
 	}
 	if s.Copies {
 		env["RELAY_DEAD_LETTER_TOPIC"] = copiesTopic

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -89,10 +90,10 @@ func (w *world) operate(ctx context.Context, p *process, err error) time.Duratio
 		w.counts.Exits++
 	}
 	w.mu.Unlock()
-	if halted && w.isPoison(eventOfRow(poison.Row)) {
+	if halted && w.isPoison(w.haltedAt(poison)) {
 		// During a shutdown the relay gives no advice, because earlier rows may be unpublished.
 		if poison.Remedy != "" || !p.stopped.Load() {
-			w.skipPoison(ctx, eventOfRow(poison.Row))
+			w.skipPoison(ctx, w.haltedAt(poison))
 		}
 	} else if !w.exempt(w.exitExemption(p, err)) {
 		w.violate(Progress, "relay %d exited: %v", p.n, err)
@@ -111,6 +112,27 @@ func (w *world) operate(ctx context.Context, p *process, err error) time.Duratio
 		return 0
 	}
 	return 2 * time.Second
+}
+
+// haltedAt returns the event at which a relay has halted. Of an oversized message it knows only the position.
+func (w *world) haltedAt(p *delivery.PoisonError) outbox.EventID {
+	if p.Row.IsComplete() {
+		return eventOfRow(p.Row)
+	}
+	for txn := range w.allCommits() {
+		for _, r := range txn.Rows() {
+			if txn.Final == p.Position.LSN && r.Message && len(r.Payload) > 4*w.plan.Setup.MaxMessage {
+				return r.EventID
+			}
+		}
+	}
+	return eventOfRow(p.Row)
+}
+
+func (w *world) allCommits() map[*pgfake.Txn]bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return maps.Clone(w.commits)
 }
 
 // refusedToHalt reports whether a relay with RELAY_ON_POISON=halt has refused to start because

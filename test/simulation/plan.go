@@ -43,6 +43,7 @@ type Setup struct {
 	Copies      bool          // dead letters are also copied to a topic
 	Settle      int           // rows marked or deleted per batch; 0 for the default
 	Extended    bool          // rows have further columns and JSON fields for settings to refer to
+	Messages    bool          // REPLICATION_MESSAGE_PREFIX is set, and half of the events are logical messages
 	Shape       Shape
 	Table
 }
@@ -54,6 +55,9 @@ func (s Setup) String() string {
 	}
 	if s.DeadLetters {
 		deadLettering = "poison rows are dead-lettered"
+	}
+	if s.Messages {
+		delivery += " with messages"
 	}
 	if s.Copies {
 		deadLettering += " and copied to a topic"
@@ -103,9 +107,9 @@ func (p Plan) with(i int, a Action) Plan {
 	return p
 }
 
-// deletesRows reports whether the application deletes any of its rows.
+// deletesRows reports whether the application writes events that polling cannot see.
 func (p Plan) deletesRows() bool {
-	return slices.ContainsFunc(p.Steps, func(s Step) bool {
+	return p.Setup.Messages || slices.ContainsFunc(p.Steps, func(s Step) bool {
 		write, _ := s.Do.(Write)
 		_, erase := s.Do.(Erase)
 		return write.Delete || erase

@@ -117,6 +117,9 @@ func (a Write) do(w *world) {
 	half := (len(rows) + 1) / 2 // round up, so that a one-row Slow transaction inserts before it waits
 	late := cmp.Or(a.Late, holdFor)
 	tx.Insert(rows[:half]...)
+	if w.plan.Setup.Messages {
+		tx.Raw(pgfake.LogicalMessage(pgfake.MessagePrefix+"-other", 0, []byte("{}")))
+	}
 	if a.How == Slow {
 		w.later(late, func() {
 			tx.Insert(rows[half:]...)
@@ -195,6 +198,10 @@ func (a Write) rows(s Setup) ([]pgfake.Row, outbox.EventID) {
 	}
 	if s.Extended {
 		a.extend(rows, rng, s.Partitions)
+	}
+	for i := range rows {
+		r := &rows[i]
+		r.Message = s.Messages && r.Relation == "" && r.PublishedAt.IsZero() && rng.IntN(2) == 0
 	}
 	return rows, poison
 }
