@@ -24,10 +24,11 @@ func (in *installation) checkAudit(records []*kgo.Record) {
 		in.mustName(in.command(refused, "audit"), "RELAY_AFTER_PUBLISH")
 		return
 	}
-	published := len(in.originals())
+	published := len(slices.DeleteFunc(in.originals(), func(e event) bool { return e.message }))
 	in.audit(0, auditCounts{Published: published, Found: published})
 
 	in.duplicate(records[0]) // the number of records alone no longer reveals the loss
+	in.rowsOnly = true
 	in.write("a")
 	lost := in.events[len(in.events)-1]
 	in.events = in.events[:len(in.events)-1]

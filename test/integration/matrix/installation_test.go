@@ -63,6 +63,7 @@ type event struct {
 	n                int // the payload's field
 	createdAt        time.Time
 	replayed         bool
+	message          bool // written as a logical message
 }
 
 // installation is one plan, set up with its own database and topic.
@@ -81,10 +82,11 @@ type installation struct {
 	epoch      time.Time
 	events     []event // one for each expected record
 	urgentFrom int     // the first event with the header of the added column, or 0
+	rowsOnly   bool    // write emits no more messages
 }
 
-func install(t *testing.T, p plan, register registrar) *installation {
-	f := fixture.New(t, fixture.Bare())
+func install(t *testing.T, p plan, register registrar, opts ...fixture.Option) *installation {
+	f := fixture.New(t, append(opts, fixture.Bare())...)
 	in := &installation{
 		plan: p, t: t, f: f, table: cmp.Or(p.settings["OUTBOX_TABLE"], "public.outbox"), topic: f.Service + ".order.created", shards: 1,
 		client: f.Kafka.Client(t, kgo.RecordPartitioner(kgo.ManualPartitioner())),
@@ -192,9 +194,17 @@ func (in *installation) start() {
 	}
 }
 
-// write commits one transaction with an event for each key. UUIDs do not sort in insertion order.
+// write commits one transaction with an event for each key. UUIDs do not sort in insertion order. With a
+// message prefix, every second event is a message.
 func (in *installation) write(keys ...string) {
-	var rows []string
+	var rows, statements []string
+	insert := func() {
+		if len(rows) > 0 {
+			statements = append(statements, "INSERT INTO "+in.table+" ("+in.shape.idColumn+
+				in.rename(", aggregate_type, aggregate_id, event_type, payload, headers, {created_at}) VALUES ")+strings.Join(rows, ", "))
+		}
+		rows = nil
+	}
 	for _, key := range keys {
 		n := len(in.events) + 1
 		e := event{n: n, id: fmt.Sprint(n), key: key, payload: fmt.Sprintf(`{"n": %d, "note": "größe"}`, n)}
@@ -203,12 +213,30 @@ func (in *installation) write(keys ...string) {
 			hash := sha256.Sum256([]byte(e.id))
 			e.id = outbox.EventID(hash[:16]).String()
 		}
+		e.message = in.has("REPLICATION_MESSAGE_PREFIX") && n%2 == 0 && !in.rowsOnly
 		in.events = append(in.events, e)
+		if e.message {
+			insert()
+			statements = append(statements, "SAVEPOINT s", in.emit(e), "ROLLBACK TO s", in.emit(e))
+			continue
+		}
 		rows = append(rows, fmt.Sprintf(`('%s', 'Order', '%s', 'OrderCreated', '%s', '{"traceparent": "%s", "event_id": "%s"}', '%s')`,
 			e.id, e.key, e.payload, traceparent, forwardedID, e.createdAt.Format(time.RFC3339Nano)))
 	}
-	in.f.DB.Exec(in.t, "INSERT INTO "+in.table+" ("+in.shape.idColumn+
-		in.rename(", aggregate_type, aggregate_id, event_type, payload, headers, {created_at}) VALUES ")+strings.Join(rows, ", "))
+	insert()
+	in.f.DB.Exec(in.t, "BEGIN; "+strings.Join(statements, "; ")+"; COMMIT")
+}
+
+// emit returns the statement that writes an event as a logical message.
+func (in *installation) emit(e event) string {
+	urgent := "null"
+	if in.urgentFrom > 0 { // the column's default does not apply
+		urgent = "true"
+	}
+	content := fmt.Sprintf(`{%q: %q, "aggregate_type": "Order", "aggregate_id": %q, "event_type": "OrderCreated", "payload": %s,
+		"headers": {"traceparent": %q, "event_id": %q}, %q: %q, "urgent": %s}`,
+		in.shape.idColumn, e.id, e.key, e.payload, traceparent, forwardedID, in.rename("{created_at}"), e.createdAt.Format(time.RFC3339Nano), urgent)
+	return fmt.Sprintf("SELECT pg_logical_emit_message(true, '%s', '%s')", in.settings["REPLICATION_MESSAGE_PREFIX"], content)
 }
 
 func (in *installation) awaitSQL(want, sql string) {

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )
 
@@ -25,6 +26,22 @@ func TestMatrix(t *testing.T) {
 			exercise(install(t, p, mockRegistry))
 		})
 	}
+}
+
+// TestMatrix uses one version of PostgreSQL. The plans with logical messages also run on the others.
+func TestMatrixOfMessages(t *testing.T) {
+	t.Parallel()
+	harness.Only(t, harness.Versions)
+	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
+		for _, p := range plans() {
+			if p.choice[afterPublish] == "messages" {
+				t.Run(p.choice.String(), func(t *testing.T) {
+					t.Parallel()
+					exercise(install(t, p, mockRegistry, fixture.On(server)))
+				})
+			}
+		}
+	})
 }
 
 func exercise(in *installation) {
@@ -57,6 +74,13 @@ func TestUnsupportedPairsAreRefusedByName(t *testing.T) {
 			case "replay":
 				in.command(0, "migrate", "up")
 				in.mustName(in.command(refused, "replay", "--all"), names...)
+			case "reshard":
+				in.command(0, "migrate", "up")
+				in.mustName(in.command(refused, "reshard", "2"), names...)
+			case "row-id":
+				in.command(0, "migrate", "up")
+				in.mustName(in.command(refused, "run"), names...)
+				in.mustName(in.command(refused, "doctor"), names...)
 			case "release":
 				in.command(0, "migrate", "up")
 				in.mustName(in.command(refused, "pause", "--topic", in.topic), names...)

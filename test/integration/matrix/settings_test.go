@@ -20,6 +20,7 @@ type plan struct {
 var byDimension = []string{
 	"RELAY_MODE", "RELAY_DELIVERY", "RELAY_AFTER_PUBLISH", "RELAY_KEEP_DEAD_LETTERS", "OUTBOX_COLUMN_EVENT_ID", "OUTBOX_PENDING", "OUTBOX_PUBLISHED",
 	"ROUTER_FORMAT", "ROUTER_HEADERS", "ROUTER_SCHEMA_REGISTRY_URL", "ROUTER_SCHEMA_CHECK", "KAFKA_PARTITIONER", "RELAY_SHARDS",
+	"REPLICATION_MESSAGE_PREFIX",
 }
 
 // newPlan returns a plan that draws no setting.
@@ -37,6 +38,10 @@ func newPlan(c combination) plan {
 	if c[afterPublish] == "keep-dead-letters" {
 		s["RELAY_AFTER_PUBLISH"] = "keep"
 		fromTable("RELAY_KEEP_DEAD_LETTERS")
+	}
+	if c[afterPublish] == "messages" {
+		s["RELAY_AFTER_PUBLISH"] = "keep"
+		fromTable("RELAY_KEEP_DEAD_LETTERS", "REPLICATION_MESSAGE_PREFIX")
 	}
 	if c[header] == "headers" {
 		fromTable("ROUTER_HEADERS")
@@ -76,7 +81,8 @@ func (p plan) accepts(s settings.Setting) bool {
 	case "ROUTER_SCHEMA_SUBJECT", "ROUTER_SCHEMA_RECORD", "ROUTER_SCHEMA_VERSION", "ROUTER_SCHEMA_REFRESH":
 		return c[registry] != "plain"
 	case "OUTBOX_TABLES":
-		return !p.has("OUTBOX_TABLE") && !p.has("RELAY_PIPELINES") && c[sharding] == "unsharded" && c[disturbance] != "reshard"
+		return !p.has("OUTBOX_TABLE") && !p.has("RELAY_PIPELINES") && c[sharding] == "unsharded" && c[disturbance] != "reshard" &&
+			c[afterPublish] != "messages"
 	case "REPLICATION_SLOT_BUDGET":
 		return p.has("OUTBOX_TABLES") && c[mode] == "auto"
 	}
