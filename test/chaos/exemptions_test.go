@@ -47,7 +47,7 @@ func (l *ledger) exemptLoss(e *event, used int) exemption {
 
 // exemptSwap returns the exemption, if any, for an event that first appeared after a newer one.
 func exemptSwap(older, newer *event) exemption {
-	if older.RowID > newer.RowID && newer.first().fromTable {
+	if newer.RowID != 0 && older.RowID > newer.RowID && newer.first().fromTable {
 		return idOrder
 	}
 	return ""
@@ -58,7 +58,7 @@ func (l *ledger) exemptStale(older, newest *event) exemption {
 	last, overtaken := older.last(), newest.last()
 	suspended := slices.ContainsFunc(l.mu.suspensions, func(s suspension) bool { return s.from.Before(overtaken.at) && overtaken.at.Before(s.to) })
 	switch {
-	case older.RowID > newest.RowID && overtaken.fromTable:
+	case newest.RowID != 0 && older.RowID > newest.RowID && overtaken.fromTable:
 		return idOrder
 	case len(older.copies) > 1 && last.producer != overtaken.producer && last.at.Before(overtaken.at) && !suspended:
 		return lateRequest

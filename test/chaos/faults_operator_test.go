@@ -14,7 +14,7 @@ import (
 // that works.
 func operatorFaults() []fault {
 	return []fault{
-		{"slot dropped while down", long, slot, withoutStandby(func(w *world, _ *rand.Rand) {
+		{"slot dropped while down", long, marksAndSlot, withoutStandby(func(w *world, _ *rand.Rand) {
 			w.inject("slot dropped while down", "")
 			w.checkRunning()
 			w.relay.Kill(w.t)
@@ -38,7 +38,7 @@ func operatorFaults() []fault {
 				}
 			}
 		})},
-		{"WAL limit exceeded", long, slot, withoutStandby(func(w *world, r *rand.Rand) {
+		{"WAL limit exceeded", long, marksAndSlot, withoutStandby(func(w *world, r *rand.Rand) {
 			streaming := r.IntN(2) == 0
 			w.inject("WAL limit exceeded", "under the stream: %v", streaming)
 			w.checkRunning()
@@ -61,7 +61,7 @@ func operatorFaults() []fault {
 			w.start()
 		})},
 		{"poison row", always, anyMode, poisonRow},
-		{"mark refused", short, anyMode, withoutStandby(markRefused)},
+		{"mark refused", short, marks, withoutStandby(markRefused)},
 		{"password replaced", short, anyMode, func(w *world, _ *rand.Rand) {
 			w.inject("password replaced", "")
 			w.setPassword(fmt.Sprintf("secret %d", w.faults["password replaced"]))
@@ -123,10 +123,15 @@ func poisonRow(w *world, r *rand.Rand) {
 		what, sql = "too large", `to_jsonb(repeat('x', 1100000)), NULL`
 	}
 	w.inject("poison row", "%s", what)
-	id := w.f.DB.Text(w.t,
-		fmt.Sprintf(
-			"INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, topic) SELECT 'Order', 'locked-k%d', 'OrderPlaced', %s RETURNING event_id",
-			r.IntN(keys), sql))
+	write := fmt.Sprintf(
+		"INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, topic) SELECT 'Order', 'locked-k%d', 'OrderPlaced', %s RETURNING event_id",
+		r.IntN(keys), sql)
+	if w.mode == messages {
+		write = fmt.Sprintf(`SELECT event_id FROM (SELECT gen_random_uuid(), 'Order', 'locked-k%d', 'OrderPlaced', %s)
+			e (event_id, aggregate_type, aggregate_id, event_type, payload, topic), pg_logical_emit_message(true, '%s', to_json(e)::text)`,
+			r.IntN(keys), sql, messagePrefix)
+	}
+	id := w.f.DB.Text(w.t, write)
 	w.poison = append(w.poison, id)
 	deadLetters := w.f.Table.DeadLetters().SQL()
 	awaitCount := func(what, count, want string) bool {

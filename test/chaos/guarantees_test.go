@@ -66,7 +66,7 @@ func (w *world) drained() bool {
 	err := until(ctx, "every row is marked", func() (bool, string) {
 		w.checkRunning()
 		n := w.f.DB.Text(w.t, unmarked)
-		return n == "0", n + " are not"
+		return n == "0" || w.mode == messages, n + " are not"
 	})
 	if err != nil {
 		w.violated(progress, "%v\n%s", err, tail(w.relay.Log()))
@@ -155,7 +155,9 @@ func (w *world) checkGuarantees() checkResult {
 func (w *world) compareTable() {
 	known := map[outbox.EventID]bool{}
 	for _, e := range w.ledger.mu.order {
-		known[e.EventID] = true
+		if e.RowID != 0 { // a message has no row
+			known[e.EventID] = true
+		}
 	}
 	inTable := 0
 	for _, row := range w.f.Rows(w.t) {
@@ -219,6 +221,9 @@ func (w *world) report(v checkResult, servers string) {
 	}
 	if w.mode == polling {
 		notes[noEarlyAck] = "there is no slot"
+	}
+	if w.mode == messages {
+		notes[noEarlyAck] = "no row is marked, so only a loss would show it"
 	}
 	for _, guarantee := range []string{
 		delivered, noEarlyAck, ordered, endsWithNewest, boundedDuplicates, faithful, progress, boundedMemory, nothingDropped, harmless, accurateStatus,

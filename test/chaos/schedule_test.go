@@ -20,9 +20,11 @@ type fault struct {
 type scope uint8
 
 const (
-	anyMode  scope = iota
-	slot           // needs a slot: not in polling mode
-	autoOnly       // switches modes: only in auto mode
+	anyMode      scope = iota
+	slot               // needs a slot: not in polling mode
+	autoOnly           // switches modes: only in auto mode
+	marks              // needs marked rows: not with messages
+	marksAndSlot       // needs both
 )
 
 // tier selects the runs that include a fault.
@@ -37,6 +39,9 @@ const (
 const (
 	polling = "polling"
 	auto    = "auto"
+
+	// messages is RELAY_MODE=wal with keep, where half of the events are logical messages.
+	messages = "messages"
 )
 
 func kinds(mode string) []fault {
@@ -45,8 +50,13 @@ func kinds(mode string) []fault {
 	all = append(all, kafkaFaults()...)
 	all = append(all, operatorFaults()...)
 	all = append(all, schemaFaults()...)
-	all = append(all, shardFaults()...)
-	return slices.DeleteFunc(all, func(f fault) bool { return f.scope == slot && mode == polling || f.scope == autoOnly && mode != auto })
+	if mode != messages {
+		all = append(all, shardFaults()...)
+	}
+	return slices.DeleteFunc(all, func(f fault) bool {
+		needsSlot, needsMarks := f.scope == slot || f.scope == marksAndSlot, f.scope == marks || f.scope == marksAndSlot
+		return needsSlot && mode == polling || needsMarks && mode == messages || f.scope == autoOnly && mode != auto
+	})
 }
 
 // schedule yields each kind of fault once per round, in random order. In short runs the mandatory

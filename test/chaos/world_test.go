@@ -33,6 +33,8 @@ const (
 
 	// lagLimit bounds the final catch-up after the writers have stopped.
 	lagLimit = 2 * time.Minute
+
+	messagePrefix = "outbox"
 )
 
 // world is the state of one run. Unless noted, only the test's goroutine may call its methods.
@@ -89,8 +91,13 @@ func newWorld(t *testing.T, mode, delivery string, seed uint64, server *harness.
 	t.Helper()
 	w := &world{t: t, mode: mode, delivery: delivery, out: t.Output(), seed: seed, began: time.Now(), faults: map[string]int{}}
 	w.episodes = []*episode{{kind: "startup", began: w.began}}
-	w.f = fixture.New(t, fixture.On(server), fixture.To(kafka), fixture.Set("RELAY_MODE", mode), fixture.Notify(),
-		fixture.Set("REPLICATION_RETRY_INTERVAL", "2s"), fixture.Set("RELAY_SWEEP_INTERVAL", "5s"))
+	settings := []fixture.Option{fixture.Set("RELAY_MODE", mode)}
+	if mode == messages {
+		settings = []fixture.Option{fixture.Set("RELAY_MODE", "wal"), fixture.Set("RELAY_AFTER_PUBLISH", "keep"),
+			fixture.Set("RELAY_KEEP_DEAD_LETTERS", "true"), fixture.Set("REPLICATION_MESSAGE_PREFIX", messagePrefix)}
+	}
+	w.f = fixture.New(t, append(settings, fixture.On(server), fixture.To(kafka), fixture.Notify(),
+		fixture.Set("REPLICATION_RETRY_INTERVAL", "2s"), fixture.Set("RELAY_SWEEP_INTERVAL", "5s"))...)
 	w.f.Setenv("RELAY_DELIVERY", w.delivery)
 	w.pg, w.readsFrom = proxyFor(t, w.f.DB.URL())
 	w.createRole()
@@ -189,7 +196,7 @@ func (w *world) begin() {
 	w.peer = w.spawn()
 	w.readOrders()
 	w.readAudit()
-	if w.mode != polling { // polling has no slot
+	if w.mode != polling && w.mode != messages { // it compares the slot with the marked rows
 		w.group.Go(func() error { return w.monitorSlot(w.ctx) })
 	}
 	w.slow = w.writer()
@@ -203,6 +210,9 @@ func (w *world) writer() *oracle.Writer {
 	writer := oracle.NewWriter(w.t, w.f.DB, w.f.Table)
 	writer.SetJournal(w.ledger)
 	writer.SetURL(w.writesTo)
+	if w.mode == messages {
+		writer.MixMessages(messagePrefix)
+	}
 	return writer
 }
 

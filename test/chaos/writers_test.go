@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"time"
 
@@ -92,7 +93,11 @@ func (w *world) commit(ctx context.Context, writer *oracle.Writer, sharing int, 
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commitLimit)
 	defer cancel()
-	if err := writer.Commit(ctx, events...); errors.Is(err, oracle.ErrUnknown) {
+	write := func() error { return writer.Commit(ctx, events...) }
+	if w.mode == messages {
+		write = func() error { return writer.Savepoint(ctx, events, slices.Repeat(events[:1], 2)) }
+	}
+	if err := write(); errors.Is(err, oracle.ErrUnknown) {
 		return err
 	}
 	return nil

@@ -63,6 +63,8 @@ type Writer struct {
 	busy      sync.Mutex // held during a transaction, so that cleanup waits for it
 
 	journal Journal // nil: none
+	prefix  string  // of logical messages; empty if all events are rows
+	written int     // events, counted only if there is a prefix
 
 	mu struct {
 		sync.Mutex
@@ -88,6 +90,9 @@ func NewWriter(t testing.TB, db *harness.Database, table outbox.Table) *Writer {
 
 // SetJournal reports all subsequent transactions to j.
 func (w *Writer) SetJournal(j Journal) { w.journal = j }
+
+// MixMessages writes every second event as a logical message with the prefix. Its RowID is 0.
+func (w *Writer) MixMessages(prefix string) { w.prefix = prefix }
 
 // SetURL sets another URL for writes, such as that of a proxy.
 func (w *Writer) SetURL(url string) { w.url = url }
@@ -238,6 +243,10 @@ func (w *Writer) claim(ctx context.Context, id outbox.EventID) (inserted bool, e
 	return tag.RowsAffected() == 1, nil
 }
 
+const emitSQL = `SELECT pg_logical_emit_message(true, $9, json_build_object('event_id', $1::uuid, 'aggregate_type', $2::text,
+  'aggregate_id', $3::text, 'event_type', $4::text, 'payload', nullif($5::text, '')::jsonb, 'headers', nullif($6::text, '')::jsonb,
+  'topic', nullif($7::text, ''), 'partition_key', nullif($8::text, ''))::text)`
+
 func (w *Writer) insert(ctx context.Context, tx pgx.Tx, events []Event) ([]Committed, error) {
 	sql := "INSERT INTO " + w.table + " (event_id, aggregate_type, aggregate_id, event_type, payload, headers, topic, partition_key) " +
 		"VALUES ($1, $2, $3, $4, nullif($5::text, '')::jsonb, nullif($6::text, '')::jsonb, nullif($7::text, ''), nullif($8::text, '')) RETURNING id"
@@ -245,6 +254,13 @@ func (w *Writer) insert(ctx context.Context, tx pgx.Tx, events []Event) ([]Commi
 	batch := &pgx.Batch{}
 	for i, e := range events {
 		rows[i] = Committed{EventID: NewID(), Key: e.key()}
+		if w.prefix != "" {
+			w.written++
+		}
+		if w.written%2 == 1 {
+			batch.Queue(emitSQL, rows[i].EventID, e.AggregateType, e.AggregateID, e.EventType, e.Payload, e.Headers, e.Topic, e.PartitionKey, w.prefix)
+			continue
+		}
 		batch.Queue(sql, rows[i].EventID, e.AggregateType, e.AggregateID, e.EventType, e.Payload, e.Headers, e.Topic, e.PartitionKey).
 			QueryRow(func(row pgx.Row) error { return row.Scan(&rows[i].RowID) })
 	}
