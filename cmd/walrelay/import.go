@@ -24,7 +24,8 @@ standard input. Prints the settings on standard output, and on standard error a 
 each property as translated, not needed or unsupported. Secrets are named, but not printed.
 
 It never executes the file or connects to a host named in it. If DATABASE_URL is set, it also checks
-the table, slot and publication there, read-only.
+the table, slot and publication there, read-only. A connector that routes decoded logical messages
+needs that check, because a table declares the messages' fields; the report prints its definition.
 
 Exit code 0 means that the records will be identical to Debezium's. Exit code 1 means that they would
 differ, that the connector also prunes the outbox, or that a file or the database could not be read.`,

@@ -1,9 +1,11 @@
 package importer
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
@@ -48,8 +50,26 @@ ORDER BY 1, 2`, deadletter.RequiredColumn) // ForEachRow returns the error
 	return db, nil
 }
 
+// publishedTables returns the tables of a publication, or all tables if it does not exist and
+// Debezium would create it with tables.
+func (t *translation) publishedTables(ctx context.Context) ([]outbox.Table, error) {
+	name := cmp.Or(t.connector.peek("publication.name"), "dbz_publication")
+	var exists bool
+	var oids []uint32
+	err := t.db.conn.QueryRow(ctx, `
+SELECT EXISTS (SELECT FROM pg_publication WHERE pubname = $1), array(
+  SELECT coalesce(pg_partition_root(c.oid)::oid, c.oid)
+  FROM pg_publication_tables JOIN pg_namespace n ON n.nspname = schemaname JOIN pg_class c ON c.relnamespace = n.oid AND c.relname = tablename
+  WHERE pubname = $1)`, name).Scan(&exists, &oids)
+	if err != nil {
+		return nil, fmt.Errorf("read publication %s: %w", name, err)
+	}
+	all := !exists && !strings.EqualFold(t.connector.peek("publication.autocreate.mode"), "no_tables")
+	return slices.DeleteFunc(slices.Clone(t.db.tables), func(table outbox.Table) bool { return !all && !slices.Contains(oids, t.db.oids[table]) }), nil
+}
+
 func (t *translation) readColumns(ctx context.Context, p *pipeline) (err error) {
-	if t.db != nil && p.table.Name != "" {
+	if t.db != nil && t.db.oids[p.table] != 0 {
 		p.columns, err = catalog.Columns(ctx, t.db.conn, t.db.oids[p.table])
 	}
 	return err
@@ -105,6 +125,8 @@ func (t *translation) checkColumn(p *pipeline, name, converter string) {
 	case p.columns == nil || name == "":
 	case c == nil:
 		t.result.problem("Table %s has no column %q: check the connector's column names, which are case-sensitive.", p.table, name)
+	case p.messages != nil:
+		t.checkMessageColumn(p, c, converter)
 	case !router.ReproducesType(*c):
 		t.result.problem("Column %q of %s has a type that walrelay may encode differently: compare the records before the cutover.", name, p.table)
 	case p.settings[converter] != "string":

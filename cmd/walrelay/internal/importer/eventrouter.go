@@ -47,8 +47,11 @@ func (t *translation) translateEventRouter(p *pipeline, prefix string) {
 	t.translateTopic(p, prefix)
 	t.translateConverters(p, strings.Contains(strings.ToLower(c.peek(prefix+"table.fields.additional.placement")), ":envelope"))
 	t.translatePlacements(p, prefix)
+	if p.messages != nil {
+		t.adaptEventRouter(p, prefix)
+	}
 	t.checkTable(p)
-	if s["ROUTER_ENVELOPE"] != "" && s["ROUTER_VALUE_CONVERTER"] == withSchema {
+	if s["ROUTER_ENVELOPE"] != "" && s["ROUTER_VALUE_CONVERTER"] == withSchema && p.messages == nil {
 		s["ROUTER_ENVELOPE_NAMESPACE"] = t.sourceTopic(p, "ROUTER_ENVELOPE_NAMESPACE")
 		t.result.note("Debezium names an envelope's schema after the first aggregate type that it sees after a start; walrelay uses each row's own.")
 		if key := prefix + "table.field.event.schema.version"; c.has(key) {
@@ -129,7 +132,12 @@ func (t *translation) translatePlacements(p *pipeline, prefix string) {
 		if len(parts) == 3 {
 			field = parts[2] + "={" + column + "}"
 		}
-		if !strict && p.columns == nil {
+		if p.messages != nil {
+			p.messages.placed = append(p.messages.placed, column)
+		}
+		if !strict && p.messages != nil {
+			c.refuse(strictKey, "Debezium omits a field that a message lacks, but walrelay writes it as null: remove the property if messages have all fields")
+		} else if !strict && p.columns == nil {
 			c.refuse(strictKey, "the result depends on the table's columns: set DATABASE_URL")
 		} else if !strict && p.column(column) == nil {
 			continue

@@ -30,6 +30,7 @@ type pipeline struct {
 	name     string // in RELAY_PIPELINES
 	settings settings
 	columns  []outbox.ColumnDefinition // nil without a database
+	messages *messageInput             // nil if the input is the table's rows
 }
 
 // translation holds the state of importing one connector.
@@ -133,8 +134,12 @@ func (t *translation) translate(ctx context.Context, conn *pgx.Conn) error {
 	t.translateDatabase()
 	t.translateKafka()
 	t.translateModes()
+	tables, err := t.capturedTables(ctx)
+	if err != nil {
+		return err
+	}
 	var pipelines []*pipeline
-	for _, table := range t.capturedTables() {
+	for _, table := range tables {
 		p := &pipeline{table: table, settings: maps.Clone(t.common)}
 		if err := t.readColumns(ctx, p); err != nil {
 			return err
@@ -142,6 +147,12 @@ func (t *translation) translate(ctx context.Context, conn *pgx.Conn) error {
 		if t.translateTransforms(p) {
 			t.result.add(p)
 			pipelines = append(pipelines, p)
+		}
+	}
+	if t.decodesMessages() {
+		pipelines, err = t.translateMessages(ctx, pipelines)
+		if err != nil {
+			return err
 		}
 	}
 	if len(pipelines) == 0 {

@@ -1,6 +1,7 @@
 package importer
 
 import (
+	"context"
 	"regexp"
 	"slices"
 	"strings"
@@ -12,14 +13,21 @@ import (
 var literalTable = regexp.MustCompile(`^\^?([\pL\d_-]+)(?:\\?\.|\[\.\])([\pL\d_-]+)\$?$`)
 
 // capturedTables applies the connector's schema and table filters. If they yield no table, it
-// returns the zero Table, so that the remaining properties are still classified.
-func (t *translation) capturedTables() []outbox.Table {
-	c := t.connector
+// returns the zero Table, so that the remaining properties are still classified. A connector that
+// decodes logical messages needs no table, and commonly captures none by means of an empty
+// publication or the name of a table that does not exist.
+func (t *translation) capturedTables(ctx context.Context) (tables []outbox.Table, err error) {
+	c, messages := t.connector, t.decodesMessages()
 	include := c.either("table.include.list", "table.whitelist")
-	var tables []outbox.Table
-	if t.db != nil {
+	switch listed := c.use(include, "", "OUTBOX_TABLE") != ""; {
+	case t.db != nil && messages && !listed:
+		tables, err = t.publishedTables(ctx)
+		if err != nil {
+			return nil, err
+		}
+	case t.db != nil:
 		tables = slices.Clone(t.db.tables)
-	} else if c.use(include, "", "OUTBOX_TABLE") == "" {
+	case !listed && !messages:
 		c.refuse(include, "is not set, so the tables are unknown: set DATABASE_URL, or list the outbox tables")
 	}
 	for _, pattern := range splitList(c.peek(include)) {
@@ -32,7 +40,10 @@ func (t *translation) capturedTables() []outbox.Table {
 		case slices.ContainsFunc(tables, func(table outbox.Table) bool { return strings.EqualFold(table.String(), m[1]+"."+m[2]) }):
 		case t.db == nil:
 			tables = append(tables, outbox.Table{Schema: m[1], Name: m[2]})
-		case !t.auxiliary(outbox.Table{Schema: m[1], Name: m[2]}):
+		case t.auxiliary(outbox.Table{Schema: m[1], Name: m[2]}):
+		case messages:
+			t.result.note("Table %s.%s does not exist; walrelay does not publish it.", m[1], m[2])
+		default:
 			c.refuse(include, "table "+m[1]+"."+m[2]+" does not exist: check DATABASE_URL")
 		}
 	}
@@ -53,11 +64,15 @@ func (t *translation) capturedTables() []outbox.Table {
 		}
 	}
 	tables = slices.DeleteFunc(tables, t.auxiliary)
+	if messages {
+		// This table exists only for walrelay, even if the filters select it.
+		return slices.DeleteFunc(tables, func(table outbox.Table) bool { return table == messageTable() }), nil
+	}
 	if len(tables) == 0 {
 		t.result.problem("The table filters select no known table: name the outbox in table.include.list.")
-		return []outbox.Table{{}}
+		return []outbox.Table{{}}, nil
 	}
-	return tables
+	return tables, nil
 }
 
 var heartbeatTarget = regexp.MustCompile(`(?i)\b(?:insert\s+into|update)\s+([\w."]+)`)

@@ -13,8 +13,8 @@ const (
 	stockTransforms  = "org.apache.kafka.connect.transforms."
 )
 
-// translateTransforms follows a table's records through the transforms, and reports whether the
-// table is an outbox.
+// translateTransforms follows a table's rows, or the logical messages, through the transforms, and
+// reports whether they are routed as outbox events.
 func (t *translation) translateTransforms(p *pipeline) (routed bool) {
 	c := t.connector
 	for _, alias := range splitList(c.use("transforms", "", "ROUTER_FORMAT")) {
@@ -23,12 +23,19 @@ func (t *translation) translateTransforms(p *pipeline) (routed bool) {
 			continue
 		}
 		switch class := c.use(prefix+"type", "", "ROUTER_FORMAT"); {
+		case class == decodeClass:
+			t.translateDecoding(p, prefix)
+		case class == eventRouterClass && p.messages != nil && !p.messages.decoded: // passes raw messages through
 		case class == eventRouterClass:
 			// Only the first EventRouter has an effect; later ones pass its records through.
 			if !routed {
 				t.translateEventRouter(p, prefix)
 			}
 			routed = true
+		case class == stockTransforms+"Filter" && p.messages != nil:
+			t.result.note("Transform %s drops the logical messages; walrelay does not publish them.", alias)
+			c.classifyRest("message.prefix.", notNeeded, "the messages are dropped")
+			return false
 		case class == stockTransforms+"Filter":
 			t.result.note("Transform %s drops the records of %s; walrelay does not publish that table.", alias, p.table)
 			return false
@@ -44,7 +51,12 @@ func (t *translation) translateTransforms(p *pipeline) (routed bool) {
 			c.classifyRest(prefix, unsupported, "belongs to an unsupported transform")
 		}
 	}
-	if !routed && p.table.Name != "" {
+	switch {
+	case routed:
+	case p.messages != nil:
+		t.result.problem("Logical messages do not pass through the decoding transform and then the event router, so Debezium publishes them "+
+			"as change events on topic %s. walrelay cannot: keep a connector for them.", t.sourceTopic(p, "ROUTER_FORMAT"))
+	case p.table.Name != "":
 		t.result.problem(
 			"Table %s does not pass through the event router, and walrelay publishes no change events: keep a connector for it, and remove it from this file.", p.table)
 	}
@@ -55,12 +67,15 @@ func onlyContextHeaders(list string) bool {
 	return !slices.ContainsFunc(splitList(list), func(name string) bool { return !strings.HasPrefix(name, "__debezium.context.") })
 }
 
-// sourceTopic returns the topic of a table's records before any transform.
+// sourceTopic returns the topic of a pipeline's records before any transform.
 func (t *translation) sourceTopic(p *pipeline, target string) string {
 	c := t.connector
 	key := c.either("topic.prefix", "database.server.name")
 	if !c.has(key) {
 		c.refuse(key, "is not set, and Debezium has no default")
+	}
+	if p.messages != nil {
+		return c.use(key, "", target) + ".message"
 	}
 	return c.use(key, "", target) + "." + p.table.String()
 }

@@ -46,8 +46,9 @@ var unusedRules = []rule{
 	{"*.name.adjustment.mode sanitize.field.names topic.delimiter include.schema.comments topic.naming.strategy sourceinfo.struct.maker",
 		unsupported, "can change names or schemas: only the default is supported"},
 	{"database.initial.statements slot.stream.params", unsupported, "can change what Debezium reads: remove the property if it does not"},
-	{"message.prefix.exclude.list", notNeeded, "walrelay ignores logical decoding messages"},
-	{"message.prefix.include.list", unsupported, "walrelay publishes table rows, not logical decoding messages"},
+	{"message.prefix.exclude.list", notNeeded, "the connector routes no logical messages, so walrelay ignores them all"},
+	{"message.prefix.include.list", unsupported, "Debezium publishes these messages as change events on the topic that ends in .message; " +
+		"walrelay replaces only DecodeLogicalDecodingMessageContent followed by the event router"},
 	{"column.* datatype.* converters post.processors", unsupported, "walrelay does not filter or convert columns"},
 	{"topic.creation.*", unsupported, "walrelay has no topic groups: create these topics yourself, and remove the property"},
 	{"transforms.* predicates predicates.*", notNeeded, "does not apply to the outbox's records"},
