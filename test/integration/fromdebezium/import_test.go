@@ -67,42 +67,55 @@ func compareImport(t *testing.T, kafka *harness.Cluster, worker *debezium.Worker
 		return
 	}
 
-	slot := name[max(0, len(name)-40):]
-	if err := worker.Put(t.Context(), name, config.local(t, db, slot)); err != nil {
-		t.Fatal(err)
-	}
-	defer func() {
-		if err := worker.Delete(context.WithoutCancel(t.Context()), name); err != nil {
-			t.Error(err)
-		}
-	}()
-	relay := fixture.Command(t, localEnviron(settings, db, kafka, slot), "run").Ready(t)
-	db.Eventually(fixture.Within(t, fixture.Limit), t, "1",
-		"SELECT count(*) FROM pg_replication_slots JOIN pg_stat_replication ON pid = active_pid WHERE state = 'streaming' AND slot_name = '"+slot+"'")
-
+	relay := startBoth(t, kafka, worker, db, name, config, settings)
 	rows := config.insertRows(t, db, name)
 	consumer := kafka.ConsumeMatching(t, name, "^"+regexp.QuoteMeta(settings["ROUTER_TOPIC"])+"$")
 	_, err = consumer.Until(fixture.Within(t, fixture.Limit), func(all []*kgo.Record) bool { return len(all) >= 2*rows })
 	relay.Stop(t)
-	var got, want []string
-	for _, r := range consumer.Records() {
-		if _, fromDebezium := harness.HeaderOf(r, "__debezium.context.taskId"); fromDebezium {
-			want = append(want, describe(r))
-		} else {
-			got = append(got, describe(r))
-		}
-	}
+	got, want := byPublisher(consumer.Records())
 	if err != nil || len(got) != rows || len(want) != rows {
 		t.Fatalf("%d rows gave %d records from walrelay and %d from Debezium: %v", rows, len(got), len(want), err)
 	}
-	slices.Sort(got)
-	slices.Sort(want)
 	for i := range want {
 		if got[i] != want[i] {
 			t.Errorf("records differ:\nwalrelay: %s\nDebezium: %s", got[i], want[i])
 		}
 	}
 	t.Logf("compared %d records", rows)
+}
+
+// startBoth starts a connector and a relay with its imported settings, and waits until both stream.
+func startBoth(
+	t *testing.T, kafka *harness.Cluster, worker *debezium.Worker, db *harness.Database, name string, config configuration, settings map[string]string,
+) *fixture.Binary {
+	t.Helper()
+	slot := name[max(0, len(name)-40):]
+	if err := worker.Put(t.Context(), name, config.local(t, db, slot)); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := worker.Delete(context.WithoutCancel(t.Context()), name); err != nil {
+			t.Error(err)
+		}
+	})
+	relay := fixture.Command(t, localEnviron(settings, db, kafka, slot), "run").Ready(t)
+	db.Eventually(fixture.Within(t, fixture.Limit), t, "1",
+		"SELECT count(*) FROM pg_replication_slots JOIN pg_stat_replication ON pid = active_pid WHERE state = 'streaming' AND slot_name = '"+slot+"'")
+	return relay
+}
+
+// byPublisher returns the sorted descriptions of walrelay's records and of Debezium's.
+func byPublisher(records []*kgo.Record) (ours, theirs []string) {
+	for _, r := range records {
+		if _, fromDebezium := harness.HeaderOf(r, "__debezium.context.taskId"); fromDebezium {
+			theirs = append(theirs, describe(r))
+		} else {
+			ours = append(ours, describe(r))
+		}
+	}
+	slices.Sort(ours)
+	slices.Sort(theirs)
+	return ours, theirs
 }
 
 // runImport imports a file with the database checks, and returns the settings and the report.
