@@ -21,6 +21,8 @@ type database struct {
 	name  string
 	shape shape
 	conn  *pgx.Conn
+
+	messages bool // fill and single-event commits emit logical messages instead of inserting rows
 }
 
 // sockets are the transports over which a relay can connect to PostgreSQL.
@@ -116,14 +118,18 @@ func (d *database) slots(ctx context.Context, names ...string) error {
 // slot prefixes name with the database, because slot names are cluster-wide.
 func (d *database) slot(name string) string { return d.name + "_" + name }
 
-// insertSQL generates rows with about 300 bytes of jsonb, spread over 1,000 keys.
-const insertSQL = `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, topic, headers, payload)
-SELECT 'order', 'customer-' || n % 1000, 'OrderCreated', {topic}, {headers}, jsonb_build_object(
+// keySQL and payloadSQL generate event number n: about 300 bytes of jsonb, spread over 1,000 keys.
+const keySQL = `'customer-' || n % 1000`
+
+const payloadSQL = `jsonb_build_object(
   'order_id', n, 'customer', jsonb_build_object('id', 'customer-' || n % 1000, 'email', left(md5(n::text), 12) || '@example.org'),
   'lines', jsonb_build_array(
      jsonb_build_object('sku', left(md5((n * 7)::text), 8), 'quantity', n % 9 + 1, 'price', 19.90),
      jsonb_build_object('sku', left(md5((n * 11)::text), 8), 'quantity', n % 5 + 1, 'price', 4.50)),
-  'currency', 'EUR', 'total', (n % 90000) / 100.0, 'placed_at', '2026-11-30T10:00:00Z', 'note', 'please ring twice')
+  'currency', 'EUR', 'total', (n % 90000) / 100.0, 'placed_at', '2026-11-30T10:00:00Z', 'note', 'please ring twice')`
+
+const insertSQL = `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, topic, headers, payload)
+SELECT 'order', ` + keySQL + `, 'OrderCreated', {topic}, {headers}, ` + payloadSQL + `
 FROM generate_series({first}, {last}) n`
 
 // overrides holds SQL expressions over the row number n for columns that default to NULL.
@@ -137,8 +143,13 @@ func insert(first, last string, by overrides) string {
 // fill generates a backlog on the server, perTransaction rows per commit, and logs its size.
 func (d *database) fill(ctx context.Context, rows, perTransaction int, by overrides) error {
 	began := time.Now()
-	sql := fmt.Sprintf("DO $$ BEGIN FOR i IN 1..%d BY %d LOOP ", rows, perTransaction) +
-		insert("i", fmt.Sprintf("least(i + %d, %d)", perTransaction-1, rows), by) + "; COMMIT; END LOOP; END $$"
+	last := fmt.Sprintf("least(i + %d, %d)", perTransaction-1, rows)
+	write, what, sample := insert("i", last, by), "rows", "SELECT payload FROM outbox LIMIT 1000"
+	if d.messages {
+		write, what = "PERFORM "+emitSQL(keySQL, payloadSQL)+" FROM generate_series(i, "+last+") n", "messages"
+		sample = "SELECT " + payloadSQL + " AS payload FROM generate_series(1, 1000) n"
+	}
+	sql := fmt.Sprintf("DO $$ BEGIN FOR i IN 1..%d BY %d LOOP %s; COMMIT; END LOOP; END $$", rows, perTransaction, write)
 	// The fill is not measured, so its commits need not wait for the disk.
 	for _, statement := range []string{"SET synchronous_commit = off", sql, "RESET synchronous_commit", "VACUUM (ANALYZE) outbox", "CHECKPOINT"} {
 		if _, err := d.conn.Exec(ctx, statement); err != nil {
@@ -147,13 +158,13 @@ func (d *database) fill(ctx context.Context, rows, perTransaction int, by overri
 	}
 	var payload float64
 	var wal string
-	err := d.conn.QueryRow(ctx, `SELECT (SELECT avg(octet_length(payload::text))::float8 FROM (SELECT payload FROM outbox LIMIT 1000) t),
+	err := d.conn.QueryRow(ctx, `SELECT (SELECT avg(octet_length(payload::text))::float8 FROM (`+sample+`) t),
 		coalesce(pg_size_pretty(pg_wal_lsn_diff(pg_current_wal_lsn(), (SELECT min(confirmed_flush_lsn) FROM pg_replication_slots))), 'nothing')`).Scan(&payload, &wal)
 	if err != nil {
 		return fmt.Errorf("query the backlog size: %w", err)
 	}
-	d.logf("%d rows in transactions of %d, %.0f bytes of jsonb each, %s of WAL for a slot, in %.1f s",
-		rows, perTransaction, payload, wal, time.Since(began).Seconds())
+	d.logf("%d %s in transactions of %d, %.0f bytes of jsonb each, %s of WAL for a slot, in %.1f s",
+		rows, what, perTransaction, payload, wal, time.Since(began).Seconds())
 	return nil
 }
 

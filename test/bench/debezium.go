@@ -28,8 +28,18 @@ func tuned() map[string]string {
 	}
 }
 
-// debeziums returns Debezium with default and with tuned settings, or nothing if it cannot run
-// here.
+// decoding returns the connector properties that route logical messages. Their payload reaches the
+// converter as a struct, which only JsonConverter turns back into JSON.
+func decoding() map[string]string {
+	return map[string]string{
+		"message.prefix.include.list": messagePrefix, "transforms": "decode,outbox",
+		"transforms.decode.type": "io.debezium.connector.postgresql.transforms.DecodeLogicalDecodingMessageContent",
+		"value.converter":        "org.apache.kafka.connect.json.JsonConverter", "value.converter.schemas.enable": "false",
+	}
+}
+
+// debeziums returns Debezium with default settings, and tuned for rows and for messages, or nothing
+// if it cannot run here.
 func (b *bench) debeziums(ctx context.Context) ([]peer, error) {
 	install, err := debezium.Find(ctx, localdev.Config{Cache: os.Getenv("WALRELAY_CACHE")}, true, func(s string) { b.logf("%s", s) })
 	if errors.Is(err, jars.ErrUnavailable) || err == nil && !strings.HasPrefix(b.result.Kafka, "Apache") {
@@ -48,11 +58,16 @@ func (b *bench) debeziums(ctx context.Context) ([]peer, error) {
 	}
 	plain := &connect{bench: b, install: install}
 	better := &connect{bench: b, install: install, worker: flush, connector: tuned()}
+	decoder := &connect{bench: b, install: install, worker: flush, connector: tuned()}
+	maps.Copy(decoder.connector, decoding())
 	return []peer{
 		{id: "debezium", name: "Debezium", version: debezium.What, settings: "snapshot.mode=no_data",
 			after: "keep", launch: launch{other: plain.start}, close: plain.close},
 		{id: "debezium-tuned", name: "Debezium, tuned", version: debezium.What, settings: "snapshot.mode=no_data " + strings.Join(named, " "),
 			after: "keep", launch: launch{other: better.start}, close: better.close},
+		{id: debeziumMessagesPeer, name: "Debezium, tuned, messages", version: debezium.What,
+			settings: "as tuned, with DecodeLogicalDecodingMessageContent and JsonConverter without schemas",
+			after:    "keep", messages: true, launch: launch{other: decoder.start}, close: decoder.close},
 	}, nil
 }
 

@@ -82,6 +82,11 @@ func (d *database) measure(ctx context.Context, r launch, rate int) (l latency, 
 	return l, p.stop()
 }
 
+// latencyEvents returns the number of events that measureLatency commits, including the warm-up.
+func (b *bench) latencyEvents(rate int) int {
+	return int((b.warmUp + b.duration).Seconds() * float64(rate))
+}
+
 // measureLatency commits rate events per second, rowsPerCommit at a time, and measures their
 // latency through the running process p. Records produced directly to Kafka are the baseline.
 func (d *database) measureLatency(ctx context.Context, p *process, rate, rowsPerCommit int) (l latency, err error) {
@@ -96,7 +101,7 @@ func (d *database) measureLatency(ctx context.Context, p *process, rate, rowsPer
 	}
 	length := d.warmUp + d.duration
 	began := time.Now()
-	events := newTimings(began, int(length.Seconds()*float64(rate)))
+	events := newTimings(began, d.latencyEvents(rate))
 	baseline := newTimings(began, int(length.Seconds()*baselineRate))
 
 	ctx, cancel := context.WithTimeout(ctx, length+arriveWait)

@@ -4,6 +4,7 @@
 //	go run ./test/bench
 //	go run ./test/bench --only drain --rows 20000
 //	go run ./test/bench --only peers --peers walrelay,worker --rounds 5
+//	go run ./test/bench --only messages --rounds 5 --rates 1000
 //
 // It starts a temporary PostgreSQL (fsync on) and Kafka. Each measured program is a separate
 // process.
@@ -87,13 +88,17 @@ func sections() []section {
 		{"kafka-distance", "catch-up of 10 kB events with Kafka 70 ms and 300 ms away", (*bench).kafkaDistance},
 		{sustainedSection, "the highest sustained rate, held for ten times --for (not run by default)", (*bench).sustained},
 		{peersSection, "comparison with Debezium and a polling worker (not run by default)", (*bench).peers},
+		{messagesSection, "logical messages compared with rows, for walrelay and Debezium (not run by default)", (*bench).compareMessages},
+		{messageMemorySection, "peak memory on a backlog of ten times --rows messages (not run by default)", (*bench).messageMemory},
 	}
 }
 
 // These sections run only if --only lists them.
 const (
-	peersSection     = "peers"
-	sustainedSection = "sustained"
+	peersSection         = "peers"
+	sustainedSection     = "sustained"
+	messagesSection      = "messages"
+	messageMemorySection = "messages-memory"
 )
 
 func main() {
@@ -137,17 +142,17 @@ func parseFlags(args []string) (options, error) {
 	f.IntVar(&o.rows, "rows", 500_000, "rows of a backlog")
 	f.DurationVar(&o.duration, "for", 30*time.Second, "length of an outage and of each measurement of latency")
 	only := f.String("only", strings.Join(slices.DeleteFunc(slices.Clone(names), func(name string) bool {
-		return name == peersSection || name == sustainedSection
+		return slices.Contains([]string{peersSection, sustainedSection, messagesSection, messageMemorySection}, name)
 	}), ","), "sections to run")
 	f.StringVar(&o.kafka, "kafka", "real", "real (Apache Kafka, if Java is available) or fake (kfake)")
 	f.StringVar(&o.json, "json", "", "`file` that all results are written to as JSON")
 	f.StringVar(&o.history, "history", "", "`directory` for results per commit, which benchstat compares")
 	f.DurationVar(&o.warmUp, "warm-up", 3*time.Second, "unmeasured load before each latency measurement")
-	peers := f.String("peers", strings.Join(peerIDs, ","), "programs to compare in the peers section")
+	peers := f.String("peers", strings.Join(peerIDs, ","), "programs to compare in the peers and messages sections")
 	f.StringVar(&o.profile, "profile", "", "`directory` for CPU profiles of each drain; profiling slows the relay slightly")
 	f.StringVar(&o.prebuilt, "binary", "", "`path` of the walrelay binary to measure (default: build it)")
 	f.StringVar(&o.versus, "versus", "", "`path` of a second walrelay binary for the versus sections")
-	rates := f.String("rates", "200,2000", "commits per second for the latency, versus-latency and peers sections")
+	rates := f.String("rates", "200,2000", "commits per second for the latency, versus-latency, peers and messages sections")
 	f.IntVar(&o.rounds, "rounds", 3, "number of alternating rounds in sections that repeat measurements")
 	f.IntVar(&o.retainedRows, "standing", 10_000_000, "published rows of sections standing and idle-reads")
 	f.IntVar(&o.auditEvents, "audited", 10_000_000, "events of section audit")

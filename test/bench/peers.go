@@ -19,7 +19,13 @@ const (
 )
 
 // peerIDs are the values of --peers.
-var peerIDs = []string{"walrelay", "keep", "exactly-once", "polling", "debezium", "debezium-tuned", "worker"}
+var peerIDs = []string{"walrelay", "keep", "exactly-once", "polling", "debezium", "debezium-tuned", "worker", messagesPeer, debeziumMessagesPeer}
+
+// These figures are evaluated as well as printed.
+const (
+	catchUpFigure = "catch-up until Kafka has the last record"
+	peakFigure    = "catch-up peak RSS"
+)
 
 // peer is a program, with its settings, that publishes the outbox.
 type peer struct {
@@ -28,6 +34,7 @@ type peer struct {
 	settings  string // non-default settings, for the report
 	after     string // keep or mark
 	drainOnly bool   // measure only catch-up
+	messages  bool   // the events are logical messages instead of rows
 	launch    launch
 	close     func() error // stops the peer's JVM; nil if it has none
 }
@@ -35,8 +42,21 @@ type peer struct {
 // peerTrial takes measurements of a peer in an empty database and adds them to the result.
 type peerTrial func(*database, context.Context, peer, *peerResult) error
 
-// selectedPeers returns the peers that --peers lists.
-func (b *bench) selectedPeers(ctx context.Context) ([]peer, error) {
+// peerPhase is a trial that every peer takes in each of its rounds.
+type peerPhase struct {
+	name    string
+	measure peerTrial
+	rounds  int
+	warmUp  bool
+}
+
+func (b *bench) speedPhases() []peerPhase {
+	return []peerPhase{{"catch-up", (*database).peerDrain, b.rounds, true}, {"latency", (*database).peerLatency, b.rounds, true}}
+}
+
+// selectedPeers returns the peers that both ids and --peers list.
+func (b *bench) selectedPeers(ctx context.Context, ids []string) ([]peer, error) {
+	ids = slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return !slices.Contains(b.peerIDs, id) })
 	version := b.result.Commit
 	all := []peer{
 		{id: "walrelay", name: relayLabel, version: version, after: "mark"},
@@ -48,24 +68,34 @@ func (b *bench) selectedPeers(ctx context.Context) ([]peer, error) {
 		{id: "worker", name: "polling worker", version: "test/worker", after: "mark",
 			settings: fmt.Sprintf("batches of %d rows, %v sleep after an empty poll", workerBatch, workerPause),
 			launch:   launch{self: []string{workerCommand}, mode: polling}},
+		b.messageRelay(),
 	}
-	if slices.ContainsFunc(b.peerIDs, func(id string) bool { return strings.HasPrefix(id, "debezium") }) {
+	if slices.ContainsFunc(ids, func(id string) bool { return strings.HasPrefix(id, "debezium") }) {
 		others, err := b.debeziums(ctx)
 		if err != nil {
 			return nil, err
 		}
 		all = append(all, others...)
 	}
-	return slices.DeleteFunc(all, func(p peer) bool { return !slices.Contains(b.peerIDs, p.id) }), nil
+	return slices.DeleteFunc(all, func(p peer) bool { return !slices.Contains(ids, p.id) }), nil
 }
 
-// peers measures each peer on the same servers and data, reversing their order in every round.
-// A peer that fails is skipped from then on.
+// peers compares the peers that publish rows.
 func (b *bench) peers(ctx context.Context) error {
-	all, err := b.selectedPeers(ctx)
+	all, err := b.selectedPeers(ctx, peerIDs)
 	if err != nil {
 		return err
 	}
+	_, err = b.race(ctx, slices.DeleteFunc(all, func(p peer) bool { return p.messages }), append(b.speedPhases(),
+		peerPhase{"idle slot", (*database).peerIdle, 1, false},
+		peerPhase{"kill -9", (*database).peerKill, b.rounds, false}, // last, because it discards the warm JVM
+	))
+	return err
+}
+
+// race measures each peer on the same servers and data, reversing their order in every round. A peer
+// that fails is skipped from then on. It adds a result per peer to the report, and returns them.
+func (b *bench) race(ctx context.Context, all []peer, phases []peerPhase) ([]peerResult, error) {
 	errs := make([]error, len(all))
 	databases := 0
 	run := func(i int, measure peerTrial, r *peerResult) {
@@ -77,6 +107,7 @@ func (b *bench) peers(ctx context.Context) error {
 		databases++
 		d, err := b.database(ctx, fmt.Sprint("peer_", databases))
 		if err == nil {
+			d.messages = all[i].messages
 			err = errors.Join(measure(d, ctx, all[i], r), d.close())
 		}
 		if err != nil {
@@ -84,20 +115,11 @@ func (b *bench) peers(ctx context.Context) error {
 			b.logf("%v", errs[i])
 		}
 	}
+	var results []peerResult
 	for _, p := range all {
-		b.result.Peers = append(b.result.Peers, peerResult{Name: p.name, Version: p.version, Settings: p.settings})
+		results = append(results, peerResult{Name: p.name, Version: p.version, Settings: p.settings})
 	}
-	for _, phase := range []struct {
-		name    string
-		measure peerTrial
-		rounds  int
-		warmUp  bool
-	}{
-		{"catch-up", (*database).peerDrain, b.rounds, true},
-		{"latency", (*database).peerLatency, b.rounds, true},
-		{"idle slot", (*database).peerIdle, 1, false},
-		{"kill -9", (*database).peerKill, b.rounds, false}, // last, because it discards the warm JVM
-	} {
+	for _, phase := range phases {
 		for i, p := range all {
 			// The first peer warms up the broker; JVM peers warm up themselves.
 			if phase.warmUp && (i == 0 || p.close != nil) {
@@ -112,7 +134,7 @@ func (b *bench) peers(ctx context.Context) error {
 					i = len(all) - 1 - i
 				}
 				if !all[i].drainOnly || phase.name == "catch-up" {
-					run(i, phase.measure, &b.result.Peers[i])
+					run(i, phase.measure, &results[i])
 				}
 			}
 		}
@@ -122,7 +144,8 @@ func (b *bench) peers(ctx context.Context) error {
 			errs = append(errs, p.close())
 		}
 	}
-	return errors.Join(errs...)
+	b.result.Peers = append(b.result.Peers, results...)
+	return results, errors.Join(errs...)
 }
 
 // peerLaunch returns the launch settings of a peer and creates its slot, unless it polls.
@@ -162,14 +185,22 @@ func (d *database) stopPeer(proc *process) error {
 		"SELECT NOT EXISTS (SELECT FROM pg_replication_slots WHERE active AND database = current_database())")
 }
 
-// peerDrain measures catch-up. Both rates cover the whole backlog and start at the first record in
+func (d *database) peerDrain(ctx context.Context, p peer, r *peerResult) error {
+	return d.drainBacklog(ctx, p, d.rows, r)
+}
+
+// drainBacklog measures catch-up. Both rates cover the whole backlog and start at the first record in
 // Kafka, so they exclude startup and include any updates that a peer defers.
-func (d *database) peerDrain(ctx context.Context, p peer, r *peerResult) (err error) {
+func (d *database) drainBacklog(ctx context.Context, p peer, events int, r *peerResult) (err error) {
 	l, err := d.peerLaunch(ctx, p)
 	if err != nil {
 		return err
 	}
-	if err := d.fill(ctx, d.rows, perTransaction, overrides{}); err != nil {
+	if err := d.fill(ctx, events, perTransaction, overrides{}); err != nil {
+		return err
+	}
+	before, err := d.cost(ctx)
+	if err != nil {
 		return err
 	}
 	proc, err := d.start(ctx, l)
@@ -177,21 +208,21 @@ func (d *database) peerDrain(ctx context.Context, p peer, r *peerResult) (err er
 		return err
 	}
 	defer func() { err = errors.Join(err, d.stopPeer(proc)) }()
-	s, err := d.follow(ctx, proc, int64(d.rows))
+	s, err := d.follow(ctx, proc, int64(events))
 	if err != nil {
 		return err
 	}
-	if s.first.rows >= int64(d.rows) {
+	if s.first.rows >= int64(events) {
 		return errors.New("the backlog is too small to time: increase --rows")
 	}
-	s.last.rows = int64(d.rows)
+	s.last.rows = int64(events)
 	f := drainResult{What: p.name, Socket: "TCP"}
 	if p.id != exactlyOnce { // end offsets include uncommitted records and transaction markers
 		f.Rate = s.rate(s.last)
-		r.record("catch-up until Kafka has the last record", f.Rate, "rows/s")
+		r.record(catchUpFigure, f.Rate, "rows/s")
 	}
 	if p.after == "mark" {
-		s.last.at, err = d.awaitAllMarked(ctx)
+		s.last.at, err = d.awaitAllMarked(ctx, events)
 		if err != nil {
 			return err
 		}
@@ -206,17 +237,23 @@ func (d *database) peerDrain(ctx context.Context, p peer, r *peerResult) (err er
 	if err != nil {
 		return err
 	}
+	after, err := d.cost(ctx)
+	if err != nil {
+		return err
+	}
+	serverCPU, _ := after.perEvent(before, events)
 	f.CPU = s.cpu()
 	r.record("catch-up CPU", f.CPU, "µs/event")
-	r.record("catch-up peak RSS", mib(f.Peak), "MiB")
+	r.record("catch-up PostgreSQL CPU", serverCPU, "µs/event")
+	r.record(peakFigure, mib(f.Peak), "MiB")
 	d.logDrain(f)
 	return nil
 }
 
 // awaitAllMarked returns the time at which no row of the backlog was pending any more. It polls the
 // last row first, which is cheap, and then checks the rest, since updates may run in parallel.
-func (d *database) awaitAllMarked(ctx context.Context) (at time.Time, err error) {
-	_, err = d.settled(ctx, fmt.Sprint(d.rows), "mark")
+func (d *database) awaitAllMarked(ctx context.Context, rows int) (at time.Time, err error) {
+	_, err = d.settled(ctx, fmt.Sprint(rows), "mark")
 	for pending := true; pending && err == nil; {
 		at = time.Now()
 		err = d.conn.QueryRow(ctx, "SELECT EXISTS (SELECT FROM outbox WHERE published_at IS NULL)").Scan(&pending)
@@ -224,7 +261,7 @@ func (d *database) awaitAllMarked(ctx context.Context) (at time.Time, err error)
 	return at, err
 }
 
-// peerLatency measures commit-to-consumer latency at each of --rates.
+// peerLatency measures commit-to-consumer latency and PostgreSQL's cost at each of --rates.
 func (d *database) peerLatency(ctx context.Context, p peer, r *peerResult) (err error) {
 	proc, _, err := d.startPeer(ctx, p)
 	if err != nil {
@@ -232,15 +269,26 @@ func (d *database) peerLatency(ctx context.Context, p peer, r *peerResult) (err 
 	}
 	defer func() { err = errors.Join(err, d.stopPeer(proc)) }()
 	for _, rate := range d.rates {
+		before, err := d.cost(ctx)
+		if err != nil {
+			return err
+		}
 		l, err := d.measureLatency(ctx, proc, rate, 1)
 		if err != nil {
 			return err
 		}
+		after, err := d.cost(ctx)
+		if err != nil {
+			return err
+		}
+		serverCPU, wal := after.perEvent(before, d.latencyEvents(rate))
 		d.logf("%s, %d commits/s: p50 %.2f p99 %.2f ms", p.name, rate, l.Relay.P50, l.Relay.P99)
 		at := fmt.Sprintf(" at %d commits/s", rate)
 		r.record("p50"+at, l.Relay.P50, "ms")
 		r.record("p99"+at, l.Relay.P99, "ms")
 		r.record("CPU"+at, l.CPU, "µs/event")
+		r.record("PostgreSQL CPU"+at, serverCPU, "µs/event")
+		r.record("WAL"+at, wal, "bytes/event")
 		r.record("achieved rate"+at, l.Achieved, "")
 	}
 	return nil

@@ -18,11 +18,20 @@ func (r *peerResult) record(name string, value float64, unit string) {
 	r.Series = appendSample(r.Series, name, value, unit)
 }
 
+// values returns a figure's value in each round.
+func (r *peerResult) values(name string) []float64 {
+	if i := slices.IndexFunc(r.Series, func(s series) bool { return s.Name == name }); i >= 0 {
+		return r.Series[i].Values
+	}
+	return nil
+}
+
 // peerTable has a column per peer and a row per figure, with "-" for what was not measured.
 func peerTable(all []peerResult, rows int) table {
 	t := table{title: "Peers", head: []string{""}}
 	t.note = fmt.Sprintf("Catch-up: %d rows in transactions of %d, about 300 bytes of jsonb, timed from the first record.\n"+
 		"Latency: commit to consumer, single-row commits. CPU and RSS: the publishing process only.\n"+
+		"PostgreSQL CPU: all server processes, with the writers' backends at a steady rate and without a later vacuum.\n"+
 		"Debezium keeps one JVM for all catch-up and latency rounds, after a warm-up round of each.", rows, perTransaction)
 	for column, r := range all {
 		t.head = append(t.head, r.Name)

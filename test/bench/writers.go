@@ -17,6 +17,7 @@ import (
 // disk, so higher rates use more connections.
 func (d *database) commitAll(ctx context.Context, f *timings, rate, rowsPerCommit int) error {
 	writers := 1 + rate/rowsPerCommit/250
+	emit := "SELECT " + emitSQL("$1::text", "$2::jsonb")
 	var next atomic.Int64
 	group, ctx := errgroup.WithContext(ctx)
 	for range writers {
@@ -39,9 +40,12 @@ func (d *database) commitAll(ctx context.Context, f *timings, rate, rowsPerCommi
 					keys[n], bodies[n] = strconv.Itoa((i+n)%1000), string(body(i+n))
 				}
 				insert := `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) `
-				if rowsPerCommit == 1 {
+				switch {
+				case d.messages && rowsPerCommit == 1:
+					_, err = conn.Exec(ctx, emit, keys[0], bodies[0])
+				case rowsPerCommit == 1:
 					_, err = conn.Exec(ctx, insert+`VALUES ('order', $1, 'OrderCreated', $2)`, keys[0], bodies[0])
-				} else {
+				default:
 					_, err = conn.Exec(ctx, insert+`SELECT 'order', key, 'OrderCreated', body FROM unnest($1::text[], $2::jsonb[]) e (key, body)`, keys, bodies)
 				}
 				if err != nil {
