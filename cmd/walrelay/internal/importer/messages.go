@@ -147,14 +147,16 @@ func (t *translation) noteMessageDifferences(p *pipeline) {
 	r.note("Debezium also publishes non-transactional messages. walrelay only counts and logs them: " +
 		"check that the writers pass true as the first argument of pg_logical_emit_message.")
 	if p.hasStringPayload() {
-		r.note("The records are identical only if the field %q is a JSON string; any other value becomes a dead letter. "+
+		r.note("The records are identical only if the field %q is a JSON string; walrelay reads an object or array as a string of its JSON text. "+
 			"If the writers emit objects, make the column json and import again.", payload)
 	} else {
 		r.note("The records are identical only if the field %q is a JSON object; walrelay encodes other values differently. "+
 			"If the writers emit strings, make the column text and import again.", payload)
 	}
-	r.note("A message that is malformed or lacks a field stops Debezium. walrelay reads a missing field as NULL, " +
-		"and stores a malformed message, or one with a field that does not have its column's type, as a dead letter.")
+	r.note("A message that is malformed or lacks a field that the event router reads stops Debezium. walrelay reads a missing field as NULL, " +
+		"and stores a message that it cannot convert as a dead letter.")
+	r.note("Debezium keeps the JSON type of a key or additional field, but walrelay accepts only a string for a text column: " +
+		"give the columns of numbers and booleans the type bigint or boolean.")
 	if p.settings["ROUTER_EXPAND_JSON"] != "" {
 		r.note("If the objects in an array of a payload have different fields, Debezium may order the fields differently, " +
 			"and its JSON schema declares the objects required; walrelay declares them optional.")

@@ -69,6 +69,9 @@ func (t *translation) checkMessageColumn(p *pipeline, c *outbox.ColumnDefinition
 		// A schema names the UUID type, and Debezium chooses the width of each integer by its value.
 		agrees = !payload && !schema
 	}
+	if c.Type == pgtype.UUIDOID {
+		t.result.note("walrelay writes the uuid column %q in lower case, but Debezium keeps a message's spelling: make the column text if they differ.", c.Name)
+	}
 	switch {
 	case !agrees:
 		t.result.problem("Debezium encodes the field %q of a message by its JSON type, which differs from the type of that column of %s: "+
