@@ -2,7 +2,9 @@
 package textscan
 
 import (
+	"encoding/binary"
 	"encoding/hex"
+	"math/bits"
 	"unicode/utf16"
 	"unicode/utf8"
 )
@@ -148,10 +150,24 @@ func (o *Reader) skipString() bool {
 				return false
 			}
 		default:
-			o.At++
+			o.At += 1 + plainWords(o.Text[o.At+1:])
 		}
 	}
 	return false
+}
+
+// plainWords returns a number of leading bytes that are not a quote, a backslash or a control
+// character. It tests eight at a time, and leaves a shorter remainder to the caller.
+func plainWords(text []byte) (n int) {
+	const ones, highBits = 0x0101010101010101, 0x8080808080808080
+	for ; n+8 <= len(text); n += 8 {
+		word := binary.LittleEndian.Uint64(text[n:])
+		// A subtraction borrows at the first such byte, which sets its high bit.
+		if special := ((word - ones*' ') | ((word ^ ones*'"') - ones) | ((word ^ ones*'\\') - ones)) &^ word & highBits; special != 0 {
+			return n + bits.TrailingZeros64(special)/8
+		}
+	}
+	return n
 }
 
 // AppendString consumes a string and appends its unescaped value, which is never longer than the
@@ -178,7 +194,7 @@ func (o *Reader) AppendString(dst []byte) ([]byte, bool) {
 			dst = utf8.AppendRune(dst, r)
 			run = o.At
 		default:
-			o.At++
+			o.At += 1 + plainWords(o.Text[o.At+1:])
 		}
 	}
 	return dst, false

@@ -1,6 +1,10 @@
 package textscan
 
-import "testing"
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+)
 
 func TestMember(t *testing.T) {
 	const text = ` {"a": {"b c": "x\u00e9\n", "n": 1.50, "o": { "k" : [1, 2] } , "z": null}, "a2": "y", "e": {}} `
@@ -30,6 +34,24 @@ func TestMember(t *testing.T) {
 		}
 		if string(buf) != "\x00\x00\x00" {
 			t.Errorf("%q: existing buffer contents were overwritten: %q", c.path, buf)
+		}
+	}
+}
+
+// Strings are scanned eight bytes at a time, so each byte is tried at each offset.
+func TestStringsAgreeWithEncodingJSON(t *testing.T) {
+	for c := range 256 {
+		for at := range 20 {
+			text := []byte(`"` + strings.Repeat("é", 10) + `"`)
+			text[1+at] = byte(c)
+			if got, want := Valid(text), json.Valid(text); got != want {
+				t.Errorf("Valid(%q) = %v, want %v", text, got, want)
+			}
+			r := Reader{Text: text}
+			value, ok := r.AppendString(nil)
+			if ok && c != '\\' && string(value) != strings.Split(string(text), `"`)[1] || !ok && json.Valid(text) {
+				t.Errorf("AppendString(%q) = %q, %v", text, value, ok)
+			}
 		}
 	}
 }
