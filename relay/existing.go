@@ -118,7 +118,8 @@ func (m *sources) lostSlotRemedy(v table.Info) string {
 	}
 	// A reset must drop the recreated slot too, because a first start that finds one skips all rows.
 	return add + fmt.Sprintf("GRANT UPDATE (%[2]s) ON %[1]s TO %[3]s; mark the rows that are already on Kafka or dead-lettered "+
-		"(UPDATE %[1]s SET %[2]s = now() WHERE …), and start walrelay with %[4]s, which publishes the rest; to reset to a first start: stop the relay, run %[5]s and %[6]s",
+		"(UPDATE %[1]s SET %[2]s = now() WHERE …), and start walrelay with %[4]s, which publishes the rest; "+
+		"to reset to a first start: stop the relay, run %[5]s and %[6]s",
 		target, column, pgx.Identifier{m.outbox.Database.User}.Sanitize(), settings, m.outbox.Command("slot drop"), state.For(&m.outbox).ResetSQL())
 }
 
