@@ -21,10 +21,14 @@ const functionsVersion = 0
 
 // The current definitions. The append.sql and inbox.sql next to the numbered migrations are the
 // first released versions; tests upgrade from them and roll back to them.
+//
+// appendFile generates outbox_append from its [rows] lines and outbox_emit from its [messages] lines.
 const (
 	appendFile     = "functions/append.sql"
 	inboxFile      = "functions/inbox.sql"
 	searchPathFile = "functions/search_path.sql" // included by both as {{.SearchPath}}
+	batchFile      = "functions/append_many.sql" // included by appendFile as {{.Batch}}
+	messageFile    = "functions/message.sql"     // included by appendFile as {{.Message}}
 )
 
 // idLimit is the maximum length in bytes of a type, id or key passed to outbox_append. A longer
@@ -48,13 +52,17 @@ func functions(o Options, pairs []string) ([]Migration, error) {
 	fill := strings.NewReplacer(slices.Concat(pairs, producer, consumer)...)
 	var all []Migration
 	for _, name := range []string{appendFile, inboxFile} {
-		m, err := load(name, fill)
+		m, err := load(name, fill, "rows")
 		if err != nil {
 			return nil, fmt.Errorf("read %s: %w", name, err)
 		}
 		all = append(all, m)
 	}
-	return all, nil
+	if o.MessagePrefix == "" {
+		return all, nil
+	}
+	emit, err := loadEmit(o, slices.Concat(pairs, producer))
+	return append(all, emit), err
 }
 
 // Inbox returns the SQL that installs or upgrades an inbox. The database needs no outbox.
@@ -124,8 +132,11 @@ func objectPlaceholders(placeholder string, t outbox.Table, suffix string) []str
 // functionsExist reports whether the main function of a repeatable migration exists.
 func functionsExist(ctx context.Context, conn *pgx.Conn, o Options, m Migration) (exists bool, err error) {
 	name := outbox.Suffixed(o.Table.Name, "_append")
-	if m.Name == "inbox" {
+	switch m.Name {
+	case "inbox":
 		name = "inbox_claim"
+	case emitName:
+		name = outbox.Suffixed(o.Table.Name, emitSuffix)
 	}
 	err = conn.QueryRow(ctx, `select exists (select from pg_proc p join pg_namespace n on n.oid = p.pronamespace where n.nspname = $1 and p.proname = $2)`,
 		o.Table.Schema, name).Scan(&exists)

@@ -217,7 +217,7 @@ func installFirstVersion(t *testing.T, conn *pgx.Conn, o Options) {
 	}
 }
 
-func mustUp(t *testing.T, conn *pgx.Conn, o Options) []Step {
+func mustUp(t testing.TB, conn *pgx.Conn, o Options) []Step {
 	t.Helper()
 	steps, err := Up(t.Context(), conn, o)
 	if err != nil {

@@ -2,7 +2,7 @@
 // relay's own tables, the SQL functions and a least-privilege role. Object names follow
 // OUTBOX_TABLE, OUTBOX_COLUMN_* and REPLICATION_PUBLICATION.
 //
-// All exports are meant for outside programs.
+// All exports except Emitter and Emitters are meant for outside programs.
 package migrations
 
 import (
@@ -53,6 +53,9 @@ type Options struct {
 	Columns     outbox.Columns
 	Publication string
 	Slot        string // REPLICATION_SLOT; with default names, a second outbox gets its own publication
+	// MessagePrefix is REPLICATION_MESSAGE_PREFIX. If set, outbox_emit is installed even without
+	// Functions.
+	MessagePrefix string
 	// OUTBOX_PENDING and OUTBOX_PUBLISHED.
 	Pending, Published string
 	// Chosen means that OUTBOX_TABLE is set explicitly. Otherwise, Up refuses to create the table if
@@ -79,6 +82,8 @@ type Options struct {
 	Partitioned bool
 	// HOT creates a new table for heap-only tuple updates: half-empty pages and no partial index.
 	HOT bool
+
+	derivedSlot string // replaces the default Slot if that belongs to another outbox
 }
 
 // Migration is one rendered SQL file.
@@ -88,7 +93,7 @@ type Migration struct {
 	Makes    string // what it creates, such as "table public.outbox"; a key in walrelay_migrations
 	SQL      string
 	Optional bool   // applied only if the options select it
-	Checksum string // SHA-256 of the file before its placeholders are replaced
+	Checksum string // SHA-256 of the file before its placeholders are replaced; for outbox_emit, of SQL
 }
 
 // placeholders returns placeholder and value pairs for strings.NewReplacer. Columns and names
@@ -137,6 +142,9 @@ func (o Options) validate() error {
 		return errors.New("--hot cannot be combined with --partitioned, because polling it needs an identity column: omit one of them")
 	case o.HOT && cmp.Or(o.After, checkpoint.Mark) != checkpoint.Mark:
 		return fmt.Errorf("--hot speeds up updates, but RELAY_AFTER_PUBLISH=%s updates no rows: omit --hot", o.After)
+	}
+	if err := o.validateEmit(); err != nil {
+		return err
 	}
 	c := o.Columns
 	for _, name := range []string{o.Table.Schema, o.Table.Name, o.Publication, c.ID, c.EventID, c.CreatedAt, c.PublishedAt} {
@@ -219,19 +227,27 @@ func All(o Options) ([]Migration, error) {
 
 // wants reports whether the options select a migration.
 func (o Options) wants(m Migration) bool {
-	return !m.Optional || m.Version == notifyVersion && o.Notify || m.Version == functionsVersion && o.Functions
+	return !m.Optional || m.Name == emitName || m.Version == notifyVersion && o.Notify || m.Version == functionsVersion && o.Functions
 }
 
-func load(name string, fill *strings.Replacer) (Migration, error) {
+// load renders a file. The conditions select among its conditional lines (see filterLines).
+func load(name string, fill *strings.Replacer, conditions ...string) (Migration, error) {
 	source, err := files.ReadFile(name)
 	if err != nil {
 		return Migration{}, err
 	}
-	searchPath, err := files.ReadFile(searchPathFile)
-	if err != nil {
-		return Migration{}, err
+	enabled := map[string]bool{}
+	for _, condition := range conditions {
+		enabled[condition] = true
 	}
-	source = bytes.Replace(source, []byte("{{.SearchPath}}\n"), searchPath, 1)
+	source = []byte(filterLines(string(source), enabled))
+	for placeholder, file := range map[string]string{"{{.SearchPath}}\n": searchPathFile, "{{.Batch}}\n": batchFile, "{{.Message}}\n": messageFile} {
+		included, err := files.ReadFile(file)
+		if err != nil {
+			return Migration{}, err
+		}
+		source = bytes.Replace(source, []byte(placeholder), included, 1)
+	}
 	text := fill.Replace(string(source))
 	version := functionsVersion
 	if number, _, numbered := strings.Cut(name, "_"); numbered {
@@ -281,6 +297,7 @@ func Role(o Options, role, afterPublish string) (string, error) {
 	enabled := map[string]bool{
 		afterPublish: true, "writes": afterPublish != "keep", "letters": o.KeepDeadLetters, "halts": !o.KeepDeadLetters,
 		"polling": o.Polling, "wal": !o.Polling, "retention": o.Retention, "forever": !o.Retention, "timed": o.Columns.PublishedAt != decoder.None,
+		"messages": o.MessagePrefix != "",
 	}
 	marked, err := o.updatedColumns(afterPublish)
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 )
 
 // defaults are the options that an empty environment gives.
-func defaults(t *testing.T) Options {
+func defaults(t testing.TB) Options {
 	t.Helper()
 	var c outbox.Config
 	if err := env.ParseWithOptions(&c, env.Options{Environment: map[string]string{}}); err != nil {

@@ -38,6 +38,21 @@ grant usage on schema {{.Schema}} to {{.Role}};
 [keep timed] -- (RELAY_EXISTING_ROWS=publish has to mark them: grant update ({{.Marked}}) on {{.TableSQL}} to {{.Role}}.)
 [keep] revoke update, delete on {{.TableSQL}} from {{.Role}};
 [keep] grant select on {{.TableSQL}} to {{.Role}};
+[messages]
+[messages] -- REPLICATION_MESSAGE_PREFIX: the relay notes its position in messages of its own, which needs a
+[messages] -- grant if pg_logical_emit_message is revoked from PUBLIC. The signatures depend on the version.
+[messages] do $walrelay$
+[messages] declare
+[messages]   overload regprocedure;
+[messages] begin
+[messages]   for overload in
+[messages]     select oid from pg_proc where proname = 'pg_logical_emit_message' and pronamespace = 'pg_catalog'::regnamespace
+[messages]       and not has_function_privilege({{.RoleLiteral}}, oid, 'execute')
+[messages]   loop
+[messages]     execute format('grant execute on function %s to %I', overload, {{.RoleLiteral}});
+[messages]   end loop;
+[messages] end
+[messages] $walrelay$;
 [writes]
 [writes] -- The state table records progress and handovers between streaming and polling.
 [writes] grant select, insert, update on {{.StateSQL}} to {{.Role}};

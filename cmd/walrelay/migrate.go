@@ -67,7 +67,11 @@ published is a heap-only tuple (HOT) update. Use it with OUTBOX_RETENTION.
 
 --functions installs outbox_append for producers and inbox_claim for consumers. Run it with the relay's
 OUTBOX_* settings, and again after an upgrade or a change to the table. For a consumer's own database,
-use "walrelay migrate inbox".`,
+use "walrelay migrate inbox".
+
+With REPLICATION_MESSAGE_PREFIX, it also installs outbox_emit, which takes the arguments of outbox_append
+and writes a logical message instead of a row. Give the relay the same prefix before the first call: a
+relay without it skips the messages. After a change to the table, --functions regenerates outbox_emit.`,
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return withDatabase(cmd.Context(), f, func(ctx context.Context, conn *pgx.Conn, o migrations.Options) error {
@@ -228,7 +232,7 @@ func migrateOptions(f migrateFlags, connects bool) (config.Config, migrations.Op
 	o := migrations.Options{Table: table, Columns: cfg.Outbox.Columns, Publication: cfg.Replication.Publication,
 		Slot: cfg.Replication.Slot, Payload: f.payload, Chosen: os.Getenv("OUTBOX_TABLE") != "",
 		Pending: cfg.Outbox.Pending, Published: cfg.Outbox.Published, Notify: f.notify, Polling: cfg.Relay.Mode == relay.Polling, Retention: cfg.Relay.Retention > 0,
-		KeepDeadLetters: cfg.Relay.KeepDeadLetters, Partitioned: f.partitioned, HOT: f.hot, Functions: f.functions}
+		KeepDeadLetters: cfg.Relay.KeepDeadLetters, Partitioned: f.partitioned, HOT: f.hot, Functions: f.functions, MessagePrefix: cfg.Replication.MessagePrefix}
 	if os.Getenv("RELAY_AFTER_PUBLISH") != "" {
 		o.After = cfg.Relay.AfterPublish
 	}

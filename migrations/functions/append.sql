@@ -1,7 +1,11 @@
--- makes: functions {{.Append}} and {{.AppendMany}}
+[rows] -- makes: functions {{.Append}} and {{.AppendMany}}
+[messages] -- makes: function {{.Append}}
 --
--- Write events from any language, in the caller's transaction. A producer needs no privilege on the
--- table, only EXECUTE on the overloads of these two functions.
+[rows] -- Write events from any language, in the caller's transaction. A producer needs no privilege on the
+[rows] -- table, only EXECUTE on the overloads of these two functions.
+[messages] -- Write events as logical messages, in the caller's transaction. No row is inserted, so the table's
+[messages] -- triggers, CHECK constraints and unique indexes do not apply. A producer needs only EXECUTE on the
+[messages] -- overloads of this function.
 --
 -- The functions are generated from the table's columns and the OUTBOX_* settings. Run this again if
 -- either changes; grants are preserved.
@@ -12,7 +16,8 @@ declare
   installer_schemas constant name[] := current_schemas(false);
   target constant regclass := {{.TableLiteral}}::regclass;
   append constant text := {{.AppendLiteral}}; -- quoted names
-  append_many constant text := {{.AppendManyLiteral}};
+[rows]   append_many constant text := {{.AppendManyLiteral}};
+[messages]   emit text; -- the statements that write the message
   pending constant jsonb := {{.Pending}}; -- OUTBOX_PENDING, as {column: [value, ...]}
   -- UUID version 7 (RFC 9562) is time-ordered, which keeps index inserts local.
   new_uuid constant text := $sql$(lpad(to_hex((extract(epoch from clock_timestamp()) * 1000)::bigint), 12, '0') || '7' || substr(gen_random_uuid()::text, 16))::uuid$sql$;
@@ -198,6 +203,8 @@ begin
       else format('(%s)::text::%s', expression, columns -> name ->> 'type') end, ', ' order by name)
   into insert_columns, insert_values from jsonb_each_text(assignments) a (name, expression);
   checks := 'case' || checks || ' end';
+[messages]
+[messages] {{.Message}}
 
   -- One overload for each type in which drivers pass an aggregate id and a payload.
   foreach aggregate_overload in array array['text', 'anyelement'] loop
@@ -219,48 +226,18 @@ begin
   if problem is not null then
     raise exception using errcode = '22023', message = %L || problem;
   end if;
-  insert into %s as o (%s) values (%s)%s;
+[rows]   insert into %s as o (%s) values (%s)%s;
+[messages] %s
   return new_id;
 end
-$body$, id_type, new_id, payload_type, value, checks, {{.AppendText}} || ': ', target, insert_columns, insert_values,
-        case when not assignments ? id_column then format(' returning o.%I into new_id', id_column) end));
+[rows] $body$, id_type, new_id, payload_type, value, checks, {{.AppendText}} || ': ', target, insert_columns, insert_values,
+[rows]         case when not assignments ? id_column then format(' returning o.%I into new_id', id_column) end));
+[messages] $body$, id_type, new_id, payload_type, value, checks, {{.AppendText}} || ': ', emit));
       functions := functions || format('%s(text, %s, text, %s, jsonb, text, text, %s)', append, aggregate_overload, overload, id_type);
     end loop;
   end loop;
-
-  value := format('(select *, %s as new_payload from rows from (json_to_recordset(events::json) as (aggregate_type text, aggregate_id text,
-      event_type text, payload json, headers jsonb, partition_key text, topic text, event_id %s))
-    with ordinality e (aggregate_type, aggregate_id, event_type, payload, headers, partition_key, topic, event_id, n)) e',
-    case payload_type when 'bytea' then 'convert_to(payload::text, ''UTF8'')' else 'payload::' || payload_type end, id_type);
-  foreach overload in array array['text', 'json', 'jsonb'] loop
-    execute format('create or replace function %s(events %s)
-      returns setof %s language plpgsql security definer set search_path = %s as %L',
-      append_many, overload, id_type, function_path, format($body$
-declare
-  fields constant text[] := '{aggregate_type, aggregate_id, event_type, payload, headers, partition_key, topic, event_id}';
-  problem text;
-begin
-  if json_typeof(events::json) is distinct from 'array' then
-    raise exception using errcode = '22023', message = %1$L || 'expected a JSON array of events';
-  end if;
-  select format('event %%s is not a JSON object', n) into problem
-  from json_array_elements(events::json) with ordinality e (event, n) where json_typeof(event) <> 'object' order by n limit 1;
-  if problem is null then
-    select format('event %%s has unknown field %%s: use %%s', n, key, array_to_string(fields, ', ')) into problem
-    from json_array_elements(events::json) with ordinality e (event, n), json_object_keys(event) key
-    where key <> all (fields) order by n limit 1;
-  end if;
-  if problem is null then
-    select format('event %%s: %%s', n, %2$s) into problem from %3$s where %2$s is not null order by n limit 1;
-  end if;
-  if problem is not null then
-    raise exception using errcode = '22023', message = %1$L || problem;
-  end if;
-  return query insert into %4$s as o (%5$s) select %6$s from (select *, %7$s as new_id from %3$s) e order by n returning o.%8$I::%9$s;
-end
-$body$, {{.AppendManyText}} || ': ', checks, value, target, insert_columns, insert_values, new_id, id_column, id_type));
-    functions := functions || format('%s(%s)', append_many, overload);
-  end loop;
+[rows]
+[rows] {{.Batch}}
 
   foreach value in array functions loop
     execute format('revoke all on function %s from public', value);
