@@ -36,13 +36,14 @@ type Appender struct {
 }
 
 type appenderConfig struct {
-	table         Table
-	columns       Columns
-	statusColumns []string                                             // the columns named in OUTBOX_PENDING
-	statusValues  []any                                                // the values that make a new row pending
-	inserts       [8]string                                            // INSERT statements, indexed by a bit set of the optional columns used
-	marshal       func(any) ([]byte, error)                            // nil: json.Marshal
-	inject        func(ctx context.Context, headers map[string]string) // nil: nothing is added to the headers
+	table               Table
+	columns             Columns
+	statusColumns       []string                                             // the columns named in OUTBOX_PENDING
+	statusValues        []any                                                // the values that make a new row pending
+	inserts             [8]string                                            // INSERT statements, indexed by a bit set of the optional columns used
+	emitText, emitBytes string                                               // calls of outbox_emit, by the type of the payload
+	marshal             func(any) ([]byte, error)                            // nil: json.Marshal
+	inject              func(ctx context.Context, headers map[string]string) // nil: nothing is added to the headers
 }
 
 // PgxTx is the subset of pgx.Tx that Append uses.
@@ -85,6 +86,7 @@ func NewAppender(cfg Config) (*Appender, error) {
 	for set := range a.inserts {
 		a.inserts[set] = a.statement(set)
 	}
+	a.emitText, a.emitBytes = emitStatement(table, "text"), emitStatement(table, "bytea")
 	return a, nil
 }
 

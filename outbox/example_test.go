@@ -75,3 +75,22 @@ func ExampleAppender_AppendAll() {
 	}
 	_ = closeOrders
 }
+
+// Write the event as a logical message, which leaves no row to vacuum. The relay and "walrelay migrate
+// up" need REPLICATION_MESSAGE_PREFIX.
+func ExampleAppender_Emit() {
+	events, err := outbox.NewAppender(outbox.Config{})
+	if err != nil {
+		panic(err)
+	}
+	shipOrder := func(ctx context.Context, db *pgx.Conn, orderID string) error {
+		return pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
+			if _, err := tx.Exec(ctx, "UPDATE orders SET shipped = true WHERE id = $1", orderID); err != nil {
+				return err
+			}
+			_, err := events.Emit(ctx, tx, outbox.Draft{AggregateType: "Order", AggregateID: orderID, EventType: "OrderShipped", Payload: struct{}{}})
+			return err
+		})
+	}
+	_ = shipOrder
+}
