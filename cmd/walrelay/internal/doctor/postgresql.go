@@ -45,6 +45,7 @@ func (e *checker) postgresql(ctx context.Context) routes {
 		return routes{}
 	}
 	outbox.ExtraColumns, outbox.MissingColumn = r.Columns(), r.Missing
+	outbox.MessagePrefix = e.cfg.Replication.MessagePrefix
 	d := &database{checker: e, outbox: outbox}
 	d.conn, err = postgres.Connect(ctx, outbox.Database, 0)
 	if err != nil {
@@ -130,6 +131,7 @@ func (d *database) runChecks(ctx context.Context) routes {
 	if streams {
 		d.otherSlots(ctx)
 	}
+	d.messages(ctx)
 	return d.route(ctx)
 }
 

@@ -30,7 +30,7 @@ func (d *database) failover(s slot.Settings) {
 	const check = "failover"
 	name, wanted := d.cfg.Replication.Slot, d.cfg.Replication.Failover
 	enabled := s.Failover || !d.status.Slot && wanted
-	alter := do("stop the relay, and run ALTER_REPLICATION_SLOT %s (FAILOVER %t) in psql with replication=database in its connection string", ident(name), wanted)
+	alter := d.alterFailover(wanted)
 	switch {
 	case enabled && s.Blocked() != "":
 		d.fail(check, s.Blocked(), do(slot.UnavailableAdvice))
@@ -46,4 +46,10 @@ func (d *database) failover(s slot.Settings) {
 	default:
 		d.ok(check, "standbys can synchronize %q; the stream waits for %s", name, strings.Join(s.Standbys, ", "))
 	}
+}
+
+// alterFailover returns the step that changes the failover flag of the existing slot.
+func (d *database) alterFailover(enabled bool) Step {
+	return do("stop the relay, and run ALTER_REPLICATION_SLOT %s (FAILOVER %t) in psql with replication=database in its connection string",
+		ident(d.cfg.Replication.Slot), enabled)
 }
