@@ -43,6 +43,9 @@ Rows are selected by created_at. The Kafka user needs Read, Describe and Describ
 topics. A large audit uses about 250 bytes per event in TMPDIR, or several passes if TMPDIR is not
 writable.
 
+Events written as logical messages (REPLICATION_MESSAGE_PREFIX) have no row and cannot be audited.
+Their records are ignored, even with --strict, and the rows are audited as usual.
+
 Exit code 1 means that an event is missing, mismatched or unroutable, or that the audit did not
 finish. Events that retention or compaction may have removed are unverified, and fail the audit only
 with --strict. Duplicates and ordering do not affect the exit code.`,
@@ -96,6 +99,7 @@ func runAudit(cmd *cobra.Command, o audit.Options, output auditOutput) error {
 	}
 	o.Database, o.Outbox, o.Publication, o.AfterPublish, o.Router, o.Kafka =
 		cfg.Database.URL, cfg.Outbox, cfg.Replication.Publication, cfg.Relay.AfterPublish, cfg.Router, cfg.Kafka
+	o.MessagePrefix = cfg.Replication.MessagePrefix
 	ctx, stop := stopOnSignals(cmd.Context(), o.Log, func() {})
 	defer stop()
 	report, err := audit.Run(ctx, o)
@@ -145,6 +149,9 @@ func printAudit(w io.Writer, r *audit.Report, republish string) {
 	line(r.OutOfOrder, "out of order within their key")
 	if r.Unpublished > 0 {
 		line(r.Unpublished, "not published: pending, dead-lettered or discarded (see walrelay status)")
+	}
+	if r.UnauditedPrefix != "" {
+		fmt.Fprintln(w, "\nThese numbers cover rows only: events written as logical messages cannot be audited.")
 	}
 	printExamples(w, "missing", r.Examples.Missing, r.Missing)
 	printExamples(w, "mismatched", r.Examples.Mismatched, r.Mismatched)

@@ -62,7 +62,10 @@ unavailable topic stops the replay after KAFKA_UNKNOWN_TOPIC_WAIT.
 
 Replay requires RELAY_AFTER_PUBLISH=mark and reaches back as far as OUTBOX_RETENTION. It includes
 rows that were marked without being published (manually, by their writer, or by
-RELAY_EXISTING_ROWS=skip).`,
+RELAY_EXISTING_ROWS=skip).
+
+Events written as logical messages have no row and cannot be replayed. REPLICATION_MESSAGE_PREFIX
+requires RELAY_AFTER_PUBLISH=keep, so the rows of such an outbox cannot be replayed either.`,
 		Example: `  walrelay replay --event-type OrderCreated --since 2h --dry-run
   walrelay replay --event-type OrderCreated --since 2h
   walrelay replay --aggregate-type Order --aggregate-id 42
@@ -163,7 +166,7 @@ func (f *replayFlags) run(cmd *cobra.Command) error {
 	r, err := replay.New(replay.Options{
 		Database: cfg.Database.URL, Outbox: cfg.Outbox, AfterPublish: cfg.Relay.AfterPublish, Router: cfg.Router, Kafka: cfg.Kafka,
 		PageRows: cfg.Polling.BatchRows, PageBytes: int(cfg.Polling.BatchBytes), ShutdownTimeout: cfg.Relay.ShutdownTimeout,
-		Filter: f.filter, Topic: f.topic, Rate: f.rate, Log: log, Line: line,
+		Filter: f.filter, Topic: f.topic, Rate: f.rate, Log: log, Line: line, MessagePrefix: cfg.Replication.MessagePrefix,
 	})
 	if err != nil {
 		return config.Problems{err}

@@ -31,6 +31,8 @@ type Options struct {
 	Router       router.Config
 	Kafka        sink.Config
 
+	MessagePrefix string // REPLICATION_MESSAGE_PREFIX; only reported, because messages cannot be audited
+
 	Since, Until time.Time // bounds on created_at, or else published_at; Until is exclusive
 	IgnoreValues bool      // do not compare record values
 	Examples     int       // how many examples to report of each kind of finding
@@ -77,6 +79,10 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	}
 	if o.IgnoreValues {
 		a.report.limit("values were not compared (--ignore-values)")
+	}
+	if o.MessagePrefix != "" {
+		a.report.UnauditedPrefix = o.MessagePrefix
+		a.report.limit("logical messages with prefix %q have no row and are not audited: a lost one would not be detected", o.MessagePrefix)
 	}
 	a.report.finish()
 	return &a.report, nil

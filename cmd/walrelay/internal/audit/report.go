@@ -21,7 +21,9 @@ type Report struct {
 	Records     int64 `json:"records"`     // records read from Kafka
 	Repeats     int64 `json:"repeats"`     // records beyond the first of their event
 	Replayed    int64 `json:"replayed"`    // duplicates caused by walrelay replay
-	Foreign     int64 `json:"foreign"`     // records that belong to no audited row
+	Foreign     int64 `json:"foreign"`     // records that belong to no audited row, such as those of messages
+
+	UnauditedPrefix string `json:"unaudited_message_prefix,omitempty"` // the prefix of the logical messages, which no count covers
 
 	OldestMissing *time.Time `json:"oldest_missing,omitempty"`
 	NewestMissing *time.Time `json:"newest_missing,omitempty"`

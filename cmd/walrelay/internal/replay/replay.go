@@ -29,6 +29,7 @@ type Options struct {
 	Database        string // DATABASE_URL
 	Outbox          outbox.Config
 	AfterPublish    checkpoint.AfterPublish
+	MessagePrefix   string // REPLICATION_MESSAGE_PREFIX
 	Router          router.Config
 	Kafka           sink.Config
 	PageRows        int           // maximum rows per page

@@ -31,6 +31,13 @@ type Survey struct {
 // Survey counts the matching rows. Run does not go past the last row counted here, even if the
 // relay publishes more in the meantime.
 func (r *Replay) Survey(ctx context.Context) (*Survey, error) {
+	if r.o.MessagePrefix != "" {
+		return nil, &postgres.FatalError{
+			Reason: "logical messages (REPLICATION_MESSAGE_PREFIX) have no row and cannot be replayed, " +
+				"and RELAY_AFTER_PUBLISH=keep does not record which rows are published",
+			Remedy: resetOffsetsHint,
+		}
+	}
 	if r.o.AfterPublish != checkpoint.Mark {
 		what := "deletes rows once they are published"
 		if r.o.AfterPublish == checkpoint.Keep {
