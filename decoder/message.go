@@ -15,8 +15,9 @@ import (
 	"walrelay/outbox"
 )
 
-// MessageMarker is the field by which TextRecord identifies the row of a logical message.
-const MessageMarker = "letter_message"
+// MessageMarker is the field by which TextRecord identifies the row of a logical message. It is empty,
+// because no column can have that name.
+const MessageMarker = ""
 
 // transactional is the flag of a logical message that is delivered only if its transaction commits.
 const transactional = 1
