@@ -78,7 +78,10 @@ func TestUnsupportedPairsAreRefusedByName(t *testing.T) {
 				in.command(0, "migrate", "up")
 				in.mustName(in.command(refused, "reshard", "2"), names...)
 			case "row-id":
+				in.mustName(in.command(refused, "migrate", "up"), names...)
+				in.f.Setenv("REPLICATION_MESSAGE_PREFIX", "")
 				in.command(0, "migrate", "up")
+				in.f.Setenv("REPLICATION_MESSAGE_PREFIX", in.settings["REPLICATION_MESSAGE_PREFIX"])
 				in.mustName(in.command(refused, "run"), names...)
 				in.mustName(in.command(refused, "doctor"), names...)
 			case "release":
