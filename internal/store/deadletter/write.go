@@ -106,6 +106,9 @@ func (t *Schema) writeColumns(table outbox.Table, messages bool) (w checkpoint.D
 		if paired && converted == "" && !t.hasRest {
 			converted = value
 		}
+		if messages && t.holdsAnyText(a) {
+			converted = fmt.Sprintf("case when %s then w.record::json ->> %s else %s end", isMessageSQL, postgres.Literal(a.Name), converted)
+		}
 		switch field := t.fieldOf(a.Name); {
 		case converted != "":
 			w.Names, w.Values = append(w.Names, postgres.Ident(l.Name)), append(w.Values, converted)
@@ -137,11 +140,18 @@ func (t *Schema) writeColumns(table outbox.Table, messages bool) (w checkpoint.D
 // isMessageSQL is the condition that w.record comes from a logical message.
 const isMessageSQL = "nullif(w.record, '')::json -> '" + decoder.MessageMarker + "' is not null"
 
-// messageRestSQL returns letter_rest for a logical message.
+// holdsAnyText reports whether the dead-letter column of a can store a message's value, which
+// PostgreSQL has not validated.
+func (t *Schema) holdsAnyText(a attribute) bool {
+	l := t.pairs[a.Name]
+	return a.OID != pgtype.ByteaOID && (l.Type == "text" || l.Type == "character varying")
+}
+
+// messageRestSQL returns letter_rest for a logical message. It has the values that their columns could reject or change.
 func (t *Schema) messageRestSQL() string {
 	var stored jsonObject
 	for _, a := range t.outbox {
-		if a.Name != t.names.ID && a.Name != t.names.EventID {
+		if a.Name != t.names.ID && a.Name != t.names.EventID && !t.holdsAnyText(a) {
 			stored.add(a.Name, postgres.Literal(t.storedName(a.Name)))
 		}
 	}
