@@ -116,6 +116,9 @@ func (m *sources) lostSlotRemedy(v table.Info) string {
 	if !v.HasPublishedAt {
 		add = fmt.Sprintf("ALTER TABLE %s ADD %s timestamptz; ", target, column)
 	}
+	if m.outbox.MessagePrefix != "" {
+		add = "stop the writers until the relay streams, because their new rows would overtake their messages, and a reset would lose those messages; " + add
+	}
 	// A reset must drop the recreated slot too, because a first start that finds one skips all rows.
 	return add + fmt.Sprintf("GRANT UPDATE (%[2]s) ON %[1]s TO %[3]s; mark the rows that are already on Kafka or dead-lettered "+
 		"(UPDATE %[1]s SET %[2]s = now() WHERE …), and start walrelay with %[4]s, which publishes the rest; "+

@@ -210,6 +210,7 @@ func withSlots(ctx context.Context, do func(context.Context, []*slot.Planner) er
 	if err != nil {
 		return err
 	}
+	table.MessagePrefix = cfg.Replication.MessagePrefix
 	table.ReloadCredentialsFrom(cfg.Database.File)
 	conn, err := postgres.Connect(ctx, table.Database, 0)
 	if err != nil {

@@ -26,6 +26,9 @@ func (e *PoisonError) Error() string {
 	}
 	text := fmt.Sprintf("event %s (row %s%s) cannot be published: %v; fix the cause and restart walrelay",
 		e.Row.Event(), e.Row.ID(), at, e.Err)
+	if e.Row.ID() == "" { // an oversized logical message
+		text = fmt.Sprintf("the event at position %s cannot be published: %v; fix the cause and restart walrelay", e.Position, e.Err)
+	}
 	if e.HaltReason != "" {
 		text += "; it could not be dead-lettered: " + e.HaltReason
 	}

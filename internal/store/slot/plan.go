@@ -71,6 +71,8 @@ func (k *Planner) skipConsequence(ctx context.Context) (string, error) {
 	switch {
 	case err != nil:
 		return "", err
+	case k.Outbox.MessagePrefix != "":
+		return "The slot has the only copy of the unpublished logical messages: they are LOST permanently. Unpublished rows are not published automatically.", nil
 	case !known && k.Outbox.AfterPublish == checkpoint.Keep:
 		return "RELAY_AFTER_PUBLISH=keep does not mark rows, so unpublished rows cannot be identified: " +
 			"they are LOST to the stream and are not published automatically.", nil

@@ -105,7 +105,7 @@ func TestHaltsWithoutOptIn(t *testing.T) {
 	o.exec("DELETE FROM outbox WHERE payload = '2'", insert("a", poison, 4, 4))
 	output := o.command(1, "run")
 	contains(t, output, "skipping rows of the initial snapshot")
-	contains(t, output, "discards its whole transaction")
+	contains(t, output, "discards the rest of its transaction too")
 	o.expect(1, 3)
 	o.awaitDeadLetters("")
 }
