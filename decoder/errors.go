@@ -18,7 +18,7 @@ type RowError struct {
 
 func (e *RowError) Error() string {
 	if e.Column == "" { // a logical message is invalid as a whole
-		return fmt.Sprintf("decode row %d (event %s): %v", e.RowID, e.EventID, e.Err)
+		return e.Err.Error()
 	}
 	return fmt.Sprintf("decode row %d (event %s): column %q: %v", e.RowID, e.EventID, e.Column, e.Err)
 }

@@ -121,6 +121,9 @@ func (m *messageDecoder) decode(content []byte, lsn pglogrepl.LSN, committed tim
 		}
 		column, err = m.row.errColumn, m.row.rowErr
 	}
+	if errors.Is(err, errTimestamp) {
+		err = errors.New("is not a timestamp such as 2026-01-02T03:04:05Z")
+	}
 	m.keepOriginal(content, lsn)
 	m.setCreatedAt(committed)
 	_ = m.decodeRow(len(content)) // the event needs only its ids and its key

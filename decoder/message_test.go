@@ -58,7 +58,8 @@ func recordOf(tb testing.TB, d *Decoder) (values map[string]string) {
 func TestMessageBecomesAnEvent(t *testing.T) {
 	d := newMessageDecoder(nil, More{})
 	content := ` {"id": "ignored", "event_id": "` + strings.ToUpper(messageID) + `", "aggregate_type": "Order", "aggregate_id": "gr\u00f6\u00dfe",
-		"event_type": "Created", "payload": {"b" :1.50, "a":"\u0000"}, "headers": {"k": "v"}, "topic": null, "published_at": "2020-01-01T00:00:00Z", "other": [1]} `
+		"event_type": "Created", "payload": {"b" :1.50, "a":"\u0000"}, "headers": {"k": "v"}, "topic": null, "partition_key": null,
+		"published_at": "2020-01-01T00:00:00Z", "other": [1]} `
 	if _, err := d.Decode(encodeMessage(1, "outbox", content)); err != nil {
 		t.Fatal(err)
 	}
@@ -78,6 +79,7 @@ func TestMessageValuesTakeTheTextFormat(t *testing.T) {
 		json, want string
 	}{
 		{pgtype.TextOID, `""`, ""},
+		{pgtype.TextOID, `-4.20`, "-4.20"},
 		{pgtype.BoolOID, `true`, "t"},
 		{pgtype.Int4OID, `-7`, "-7"},
 		{pgtype.Int8OID, `"+007"`, "7"},
@@ -125,9 +127,11 @@ var invalidMessages = []struct{ content, problem, key string }{
 	{`{` + ownFields + `,}`, "not a JSON object", "42"},
 	{`{"aggregate_id": "42"}`, "needs an event id", "42"},
 	{`{` + ownFields + `, "event_id": "7"}`, "is not a uuid", "42"},
-	{`{"event_type": 5, "event_id": "` + messageID + `", "partition_key": "p"}`, `"event_type": is not a JSON string`, "p"},
+	{`{"event_type": [], "event_id": "` + messageID + `", "partition_key": "p"}`, `"event_type": is not a JSON string`, "p"},
 	{`{` + ownFields + `, "event_type": null}`, `"event_type": is NULL`, "42"},
-	{`{` + ownFields + `, "created_at": "yesterday"}`, "is not a timestamp", "42"},
+	{`{` + ownFields + `, "created_at": "yesterday"}`, "is not a timestamp such as", "42"},
+	{`{` + ownFields + `, "body": {}}`, `is missing, and the message has a field that is not a column: "body"`, "42"},
+	{`{"aggregate_id": 42}`, "needs an event id", "42"},
 	{`{` + ownFields + `, "topic": "a\u0000"}`, `\u0000`, "42"},
 	{`{` + ownFields + ", \"payload\": \"\xff\"}", "not valid UTF-8", "42"},
 	{`{` + ownFields + ", \"partition_key\": \"\xff\"}", "not valid UTF-8", "42"},
@@ -229,7 +233,10 @@ func FuzzMessageContent(f *testing.F) {
 		if string(payload) == "null" {
 			payload = nil
 		}
-		if json.Unmarshal(fields["aggregate_id"], &key) != nil || key != string(ev.AggregateID) || !bytes.Equal(payload, ev.Payload) || ev.ID == (outbox.EventID{}) {
+		if json.Unmarshal(fields["aggregate_id"], &key) != nil {
+			key = string(fields["aggregate_id"]) // a number
+		}
+		if key != string(ev.AggregateID) || !bytes.Equal(payload, ev.Payload) || ev.ID == (outbox.EventID{}) {
 			t.Fatalf("unexpected event %s", describeEvent(ev))
 		}
 	})

@@ -21,12 +21,19 @@ type messageFields struct {
 	columns  []Column
 	types    []pgType
 	used     []bool // the event depends on the column, so a wrong value is an error
+	expected []bool // it is used, and has no substitute if its field is missing
 	document []bool // it is a text column for the payload or the headers, which can also take JSON
 	zone     *time.Location
 
-	values [][]byte // by column; nil is NULL. They alias the content or buf.
-	buf    []byte
+	values  [][]byte // by column; nil is NULL. They alias the content or buf.
+	missing []bool   // the expected columns without a field
+	unknown []byte   // the quoted name of a field without a column
+	buf     []byte
 }
+
+// ErrUnknownField is the cause of a RowError for a logical message that has a field without a column,
+// and lacks the field of another. That column may have been renamed, so it cannot be read as NULL.
+var ErrUnknownField = errors.New("is missing, and the message has a field that is not a column")
 
 var (
 	errNotObject = errors.New("the message is not a JSON object")
@@ -42,6 +49,7 @@ func newMessageFields(row *Decoder) messageFields {
 	for i, c := range rel.columns {
 		fromLSN := c.Name == row.columns[colID] && rel.mapped[colEventID].name != c.Name
 		f.types, f.used = append(f.types, row.typeOf(c.TypeOID)), append(f.used, rel.slots[i] >= 0 && !fromLSN)
+		f.expected = append(f.expected, f.used[i] && c.Name != row.columns[colCreatedAt])
 		holdsJSON := rel.slots[i] >= 0 && (rel.slots[i] == rel.mapped[colPayload].slot || rel.slots[i] == rel.mapped[colHeaders].slot)
 		f.document = append(f.document, holdsJSON && f.types[i] == typeText)
 	}
@@ -52,7 +60,7 @@ func newMessageFields(row *Decoder) messageFields {
 // fields as it can, so that the key of an invalid message is known if possible.
 func (f *messageFields) parse(content []byte) (column string, err error) {
 	clear(f.values)
-	f.buf = f.buf[:0]
+	f.buf, f.missing, f.unknown = f.buf[:0], append(f.missing[:0], f.expected...), nil
 	if !utf8.Valid(content) {
 		err = errNotUTF8
 	}
@@ -70,7 +78,7 @@ func (f *messageFields) parse(content []byte) (column string, err error) {
 			continue
 		}
 		value, wrong := f.convert(i, raw)
-		f.values[i] = value
+		f.values[i], f.missing[i] = value, false
 		if err == nil && wrong != nil && f.used[i] {
 			column, err = f.columns[i].Name, wrong
 		}
@@ -79,16 +87,19 @@ func (f *messageFields) parse(content []byte) (column string, err error) {
 	if !valid || r.At < len(content) {
 		return "", fmt.Errorf("%w with at most %d levels: error at byte %d", errNotObject, textscan.MaxDepth, min(r.At, len(content)))
 	}
+	if i := slices.Index(f.missing, true); err == nil && f.unknown != nil && i >= 0 {
+		return f.columns[i].Name, fmt.Errorf("%w: %.80s", ErrUnknownField, f.unknown)
+	}
 	return column, err
 }
 
 // nextField returns the column that the next field names, or -1, and the text of its value. That is nil
 // if the JSON is invalid.
 func (f *messageFields) nextField(r *textscan.Reader) (column int, raw []byte) {
-	end := len(f.buf)
+	start, end := r.At, len(f.buf)
 	var valid bool
 	f.buf, valid = r.AppendString(f.buf)
-	name := f.buf[end:]
+	name, quoted := f.buf[end:], r.Text[start:min(r.At, len(r.Text))]
 	f.buf = f.buf[:end]
 	if !valid || !r.TakeColon() {
 		return -1, nil
@@ -97,7 +108,11 @@ func (f *messageFields) nextField(r *textscan.Reader) (column int, raw []byte) {
 	if !r.SkipValue(2) {
 		return -1, nil
 	}
-	return slices.IndexFunc(f.columns, func(c Column) bool { return c.Name == string(name) }), r.Text[from:r.At:r.At]
+	column = slices.IndexFunc(f.columns, func(c Column) bool { return c.Name == string(name) })
+	if column < 0 {
+		f.unknown = quoted
+	}
+	return column, r.Text[from:r.At:r.At]
 }
 
 // convert returns a JSON value in the text format of column i. The result is nil after an error.
@@ -112,6 +127,8 @@ func (f *messageFields) convert(i int, raw []byte) ([]byte, error) {
 		return f.convertString(i, raw)
 	case t == typeInt2, t == typeInt4, t == typeInt8:
 		return f.integer(raw)
+	case t == typeText && !f.document[i] && (raw[0] == '-' || '0' <= raw[0] && raw[0] <= '9'): // such as a numeric aggregate id
+		return raw, nil
 	case t != typeOther:
 		return nil, errNotString
 	case raw[0] == '{', raw[0] == '[':

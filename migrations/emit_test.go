@@ -101,8 +101,8 @@ func TestEmitMatchesAppend(t *testing.T) {
 				if err := json.Unmarshal([]byte(text(t, conn, `select to_json(outbox) from outbox`)), &want); err != nil {
 					t.Fatal(err)
 				}
-				maps.DeleteFunc(want, func(column string, value json.RawMessage) bool {
-					return string(value) == "null" || column == "created_at" || column == "id" && o.Columns.EventID != "-"
+				maps.DeleteFunc(want, func(column string, _ json.RawMessage) bool {
+					return column == "unset" || column == "created_at" || column == "published_at" || column == "id" && o.Columns.EventID != "-"
 				})
 				if got := emitted(t, conn, o); len(got) != 1 || fmt.Sprintf("%s", got[0]) != fmt.Sprintf("%s", want) {
 					t.Errorf("%s\n got %s\nwant %s", call, got, want)

@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -36,13 +37,16 @@ func (x *startup) checkPrefix(stored *state.Progress) error {
 	}
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("the last relay published the logical messages with the prefix %q, which this one would skip", former),
-		Remedy: fmt.Sprintf("set REPLICATION_MESSAGE_PREFIX=%s; or, if all of them are published and no more are emitted, run %s",
+		Remedy: fmt.Sprintf("set REPLICATION_MESSAGE_PREFIX=%s; or, if all of them are published and no more are emitted, run as the table's owner: %s",
 			former, x.source.stateTable.ForgetProgressSQL()),
 	}
 }
 
 // message handles a logical message.
 func (x *session) message(fault *decoder.RowError) error {
+	if fault != nil && x.live() && errors.Is(fault, decoder.ErrUnknownField) {
+		return errColumnsChanged // the field may belong to a new column, which the next session knows
+	}
 	if ev := x.decoder.Event(); ev != nil {
 		return x.insert(ev, fault)
 	}

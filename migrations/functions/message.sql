@@ -14,7 +14,7 @@
   declare
     variables text := '';
     value_checks text := '';
-    fields text[]; -- arguments of concat for the fields that every message has
+    fields text[]; -- arguments of concat for the fields that are never NULL
     nullable_fields text := ''; -- statements that add the others
     field text;
     never_null boolean;
@@ -61,11 +61,12 @@
         when c.base = 'bytea' then $sql$E'"\\\\x', encode(%s, 'hex'), '"'$sql$ -- independent of bytea_output
         when c.base in ('text', 'uuid', 'smallint', 'integer', 'bigint', 'numeric', 'boolean', 'date') or c.base like 'timestamp%' then 'to_json(%s)'
         else 'to_json(concat(%s))' end, variable));
-      -- NULL fields are skipped one by one, because json_strip_nulls would rewrite the payload.
+      -- NULL is explicit, so that the relay can tell a dropped column from a renamed one.
       if never_null then
         fields := fields || field;
       else
-        nullable_fields := nullable_fields || format(E'    if not (%s is null) then\n      content := concat(content, %s);\n    end if;\n', variable, field);
+        nullable_fields := nullable_fields || format(E'    content := case when %s is null then content || %L else concat(content, %s) end;\n',
+          variable, ',' || to_json(c.name)::text || ':null', field);
       end if;
     end loop;
 

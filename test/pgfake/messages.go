@@ -27,10 +27,12 @@ func (r *row) appendMessage(out []byte) []byte {
 	content := []byte{'{'}
 	for _, col := range r.shape.columns {
 		text, null := r.appendText(nil, col.name)
-		if null || col.name == "id" && r.keys != UUID {
+		if col.name == "id" && r.keys != UUID {
 			continue
 		}
-		if col.oid != pgtype.JSONBOID && col.oid != pgtype.Int4OID {
+		if null {
+			text = []byte("null")
+		} else if col.oid != pgtype.JSONBOID && col.oid != pgtype.Int4OID {
 			text, _ = json.Marshal(string(text))
 		}
 		content = append(append(append(content, `"`+col.name+`":`...), text...), ',')

@@ -229,12 +229,12 @@ func (in *installation) write(keys ...string) {
 
 // emit returns the statement that writes an event as a logical message.
 func (in *installation) emit(e event) string {
-	urgent := "null"
+	urgent := ""
 	if in.urgentFrom > 0 { // the column's default does not apply
-		urgent = "true"
+		urgent = `, "urgent": true`
 	}
 	content := fmt.Sprintf(`{%q: %q, "aggregate_type": "Order", "aggregate_id": %q, "event_type": "OrderCreated", "payload": %s,
-		"headers": {"traceparent": %q, "event_id": %q}, %q: %q, "urgent": %s}`,
+		"headers": {"traceparent": %q, "event_id": %q}, %q: %q%s}`,
 		in.shape.idColumn, e.id, e.key, e.payload, traceparent, forwardedID, in.rename("{created_at}"), e.createdAt.Format(time.RFC3339Nano), urgent)
 	return fmt.Sprintf("SELECT pg_logical_emit_message(true, '%s', '%s')", in.settings["REPLICATION_MESSAGE_PREFIX"], content)
 }

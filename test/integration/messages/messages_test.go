@@ -138,7 +138,7 @@ func TestPausedMessageKeepsItsRecord(t *testing.T) {
 	r := f.Relay(t).Ready(t)
 	const body = `{"b":1e1000000,  "a": "\u0000"}`
 	message := func() string {
-		return event("too long", "null", `"body": `+body, `"size": "huge"`, `"created_at": "2026-01-02T03:04:05Z"`)
+		return strings.Replace(event("too long", body, `"size": "huge"`, `"created_at": "2026-01-02T03:04:05Z"`), "payload", "body", 1)
 	}
 	emit(t, f, message())
 	expectValues(t, f, body)
@@ -161,6 +161,46 @@ func TestPausedMessageKeepsItsRecord(t *testing.T) {
 	r.Stop(t)
 }
 
+func TestMessageIsRepairedLikeARow(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	r := f.Relay(t).Ready(t)
+	emit(t, f, event("a", "1", `"topic": "bad topic"`), event("a", "2"))
+	awaitDeadLetters(t, f, 2)
+	f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL WHERE topic = 'bad topic'")
+	operator(t, f, "dead-letter", "retry")
+	expectValues(t, f, "1", "2")
+	r.Stop(t)
+}
+
+func TestMessagesSurviveChangesOfTheTable(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	r := f.Relay(t).Ready(t)
+	emit(t, f, event("a", "1"))
+	expectValues(t, f, "1")
+	f.DB.Exec(t, "ALTER TABLE outbox ADD tenant text;"+emitSQL(true, "outbox", event("a", "2", `"tenant": "acme"`)))
+	expectValues(t, f, "1", "2")
+
+	// The field of a dropped column is ignored if it cannot belong to another one.
+	f.DB.Exec(t, "ALTER TABLE outbox DROP tenant")
+	r.Stop(t)
+	emit(t, f, event("a", "3", `"tenant": "acme", "headers": null, "topic": null, "partition_key": null`))
+	r = f.Relay(t).Ready(t)
+	expectValues(t, f, "1", "2", "3")
+
+	// A message with a column's former name must not become a tombstone, in the backlog or later.
+	r.Stop(t)
+	emit(t, f, event("b", "4"))
+	f.DB.Exec(t, "ALTER TABLE outbox RENAME payload TO body")
+	f.Setenv("OUTBOX_COLUMN_PAYLOAD", "body")
+	r = f.Relay(t).Ready(t)
+	emit(t, f, event("c", "5"), strings.Replace(event("a", "6"), "payload", "body", 1))
+	expectValues(t, f, "1", "2", "3", "6")
+	awaitDeadLetters(t, f, 2)
+	r.Stop(t)
+}
+
 func TestOversizedMessageHaltsTheRelayWithAWayPast(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -176,7 +216,7 @@ func TestOversizedMessageHaltsTheRelayWithAWayPast(t *testing.T) {
 	emit(t, f, event("a", "2"))
 	code := first.Code(t)
 	advance := regexp.MustCompile(`SELECT pg_replication_slot_advance\(.*? \+ 1\)`).FindString(first.Log())
-	if code != 1 || advance == "" || !strings.Contains(first.Log(), "the message has 100000000 bytes") {
+	if code != 1 || advance == "" || !strings.Contains(first.Log(), "cannot be published: the message has 100000000 bytes") {
 		t.Fatalf("exit code %d\n%s", code, first.Log())
 	}
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "false", "SELECT active::text FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
@@ -224,6 +264,20 @@ func TestLostSlotIsReportedAsAnIncompleteGap(t *testing.T) {
 	r.Stop(t)
 	if !strings.Contains(r.Log(), "incomplete") || !strings.Contains(r.Log(), "must resend logical messages") {
 		t.Errorf("the loss is not reported:\n%s", r.Log())
+	}
+}
+
+func TestAdviceThatDropsTheSlotNamesTheMessages(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	f.Relay(t).Ready(t).Stop(t)
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "false", "SELECT active::text FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
+	f.DB.Exec(t, insertSQL("1"))
+	if output := operator(t, f, "slot", "drop", "--yes"); !strings.Contains(output, "logical messages: they are LOST") {
+		t.Errorf("slot drop does not warn:\n%s", output)
+	}
+	if err := f.Relay(t).Wait(t); err == nil || !strings.Contains(err.Error(), "a reset would lose those messages") {
+		t.Errorf("the recovery advice does not warn: %v", err)
 	}
 }
 

@@ -154,8 +154,8 @@ func (t *translation) noteMessageDifferences(p *pipeline) {
 			"If the writers emit strings, make the column text and import again.", payload)
 	}
 	r.note("A message that is malformed or lacks a field that the event router reads stops Debezium. walrelay reads a missing field as NULL, " +
-		"and stores a message that it cannot convert as a dead letter.")
-	r.note("Debezium keeps the JSON type of a key or additional field, but walrelay accepts only a string for a text column: " +
+		"unless the message also has an unknown field. It stores such a message, or one that it cannot convert, as a dead letter.")
+	r.note("Debezium keeps the JSON type of a key or additional field, but in a text column walrelay makes a number a string and refuses a boolean: " +
 		"give the columns of numbers and booleans the type bigint or boolean.")
 	if p.settings["ROUTER_EXPAND_JSON"] != "" {
 		r.note("If the objects in an array of a payload have different fields, Debezium may order the fields differently, " +
