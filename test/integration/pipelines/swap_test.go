@@ -145,7 +145,9 @@ func TestDeadLettersFollowTheirTableInASwap(t *testing.T) {
 			run(t, ts.env, "dead-letter discard --key 1 --yes --pipeline t_a.outbox", 0)
 			ts.write(t, "t_a", "3")
 			ts.expect(t, "t_a=3", "t_b=1")
-			if strings.Contains(p.Log(), "old rows could not be deleted") {
+			// Until they stop, the old pipelines rightly refuse to delete from each other's table.
+			log := p.Log()
+			if strings.Contains(log[strings.LastIndex(log, "table discovered"):], "old rows could not be deleted") {
 				t.Error("retention failed")
 			}
 			noGap(t, p)
