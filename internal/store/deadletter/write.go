@@ -22,8 +22,8 @@ import (
 //     is hexadecimal, and its field has the suffix "_hex".
 //   - "fields" gives the field of each column in "event", in case the mapping changes.
 //
-// A logical message has all values but its ids in "columns". PostgreSQL has not validated them, and one
-// that its column rejects would fail the statement forever.
+// Apart from its ids and its text values, a logical message is stored in "columns". PostgreSQL has not
+// validated its values, and one that its column rejects would fail the statement forever.
 
 // mapping pairs a configured outbox column with its field in letter_rest.
 type mapping struct{ column, field string }

@@ -60,6 +60,11 @@ func awaitDeadLetters(t *testing.T, f *fixture.Fixture, want int) {
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, fmt.Sprint(want), "SELECT count(*) FROM outbox_dead_letter WHERE letter_done_at IS NULL")
 }
 
+func awaitInactiveSlot(t *testing.T, f *fixture.Fixture) {
+	t.Helper()
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "false", "SELECT active::text FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
+}
+
 func operator(t *testing.T, f *fixture.Fixture, args ...string) string {
 	t.Helper()
 	c := fixture.Command(t, f.Environ(), args...)
@@ -219,7 +224,7 @@ func TestOversizedMessageHaltsTheRelayWithAWayPast(t *testing.T) {
 	if code != 1 || advance == "" || !strings.Contains(first.Log(), "cannot be published: the message has 100000000 bytes") {
 		t.Fatalf("exit code %d\n%s", code, first.Log())
 	}
-	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "false", "SELECT active::text FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
+	awaitInactiveSlot(t, f)
 	f.DB.Exec(t, advance)
 	second := f.Binary(t).Ready(t)
 	expectValues(t, f, "1", "2")
@@ -256,7 +261,7 @@ func TestLostSlotIsReportedAsAnIncompleteGap(t *testing.T) {
 	f := newFixture(t)
 	f.Relay(t).Ready(t).Stop(t)
 	emit(t, f, event("a", "1"))
-	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "false", "SELECT active::text FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
+	awaitInactiveSlot(t, f)
 	f.DB.Exec(t, "SELECT pg_drop_replication_slot('"+f.Slot+"')")
 	r := f.Relay(t).Ready(t)
 	emit(t, f, event("a", "2"))
@@ -271,7 +276,7 @@ func TestAdviceThatDropsTheSlotNamesTheMessages(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	f.Relay(t).Ready(t).Stop(t)
-	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "false", "SELECT active::text FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
+	awaitInactiveSlot(t, f)
 	f.DB.Exec(t, insertSQL("1"))
 	if output := operator(t, f, "slot", "drop", "--yes"); !strings.Contains(output, "logical messages: they are LOST") {
 		t.Errorf("slot drop does not warn:\n%s", output)
