@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
 )
 
@@ -50,6 +51,7 @@ type Settler struct {
 	Subject
 	conn        *pgx.Conn
 	deadLetters *DeadLetterBuffer // nil if dead-lettering is disabled
+	statement   postgres.Statement
 	prepared    bool
 	rebuilt     bool // a dead letter is written from the streamed copy of a deleted row
 	keys        keyArrays
@@ -231,8 +233,7 @@ func (s *Settler) run(ctx context.Context, rows []Pending, out []Outcome, allOrN
 		out[i] = Touched
 	}
 	ids, events, format := s.keys.encode(s.inputRows(rows))
-	result := s.conn.PgConn().ExecPrepared(ctx, settleName, [][]byte{ids, events, strconv.AppendBool(nil, allOrNone)},
-		[]int16{format, format, pgx.TextFormatCode}, nil)
+	result := s.statement.Exec(ctx, [][]byte{ids, events, strconv.AppendBool(nil, allOrNone)}, []int16{format, format, pgx.TextFormatCode})
 	var decodeErr error
 	for result.NextRow() {
 		if err := readOutcome(result.Values(), rows, out); decodeErr == nil {
@@ -257,13 +258,15 @@ func (s *Settler) Prepare(ctx context.Context) error {
 	if s.Policies {
 		sql += "; set row_security = on"
 	}
-	if err := exec(ctx, s.conn, sql); err != nil {
+	if err := postgres.Configure(ctx, s.conn, sql); err != nil {
 		return fmt.Errorf("configure the connection: %w", err)
 	}
 	if s.After != Keep {
-		if _, err := s.conn.Prepare(ctx, settleName, s.settleSQL(s.inputSQL(), "wanted", "", "$3")); err != nil {
+		statement, err := postgres.Prepare(ctx, s.conn, settleName, s.settleSQL(s.inputSQL(), "wanted", "", "$3"))
+		if err != nil {
 			return fmt.Errorf("prepare the statement: %w", err)
 		}
+		s.statement = statement
 	}
 	s.prepared = true
 	return nil
@@ -272,7 +275,7 @@ func (s *Settler) Prepare(ctx context.Context) error {
 // Close deallocates the prepared statement, so that another Settler can use the connection.
 func (s *Settler) Close(ctx context.Context) error {
 	s.prepared = false
-	return s.conn.Deallocate(ctx, settleName)
+	return s.statement.Close(ctx)
 }
 
 // readOutcome decodes one result row of the settle statement into out. Its columns are the ordinal,

@@ -74,6 +74,11 @@ func (s *Source) borrow(ctx context.Context, conn *pgx.Conn, lock func(context.C
 // publishNext reads, publishes and settles one batch before a session starts, and reports whether
 // there were rows.
 func (s *Source) publishNext(stopCtx, abortCtx context.Context, p *delivery.BatchPublisher, filter []byte) (found bool, err error) {
+	if s.pooled != nil {
+		if err := s.pooled.Wait(stopCtx, 0); err != nil {
+			return false, err
+		}
+	}
 	if err := cmp.Or(p.Conn.PingIfDue(abortCtx), stopCtx.Err()); err != nil {
 		return false, err
 	}

@@ -26,12 +26,20 @@ func newMetrics(reg prometheus.Registerer, s *Source) *metrics {
 		batchSeconds: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name: "walrelay_poll_seconds", Help: "Duration of polling queries.", Buckets: prometheus.ExponentialBuckets(0.0005, 2, 16)}),
 	}
-	reg.MustRegister(m.polls, m.notifications, m.batchRows, m.batchSeconds,
+	if s.pooled != nil {
+		m.batchRows, m.batchSeconds = s.pooled.Pool().Histogram(m.batchRows), s.pooled.Pool().Histogram(m.batchSeconds)
+	} else {
+		reg.MustRegister(m.batchRows, m.batchSeconds)
+	}
+	reg.MustRegister(m.polls, m.notifications,
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "walrelay_polling", Help: "1 while the table is polled."},
 			func() float64 { return delivery.Bit(s.State().Phase == PhasePolling) }),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "walrelay_polling_deaf",
-			Help: "1 while polling without NOTIFY, so that new rows wait for POLLING_INTERVAL."},
-			func() float64 { st := s.State(); return delivery.Bit(st.Phase == PhasePolling && st.Deaf) }))
+			Help: "1 while neither NOTIFY nor a slot wakes the polls, so that new rows wait for POLLING_INTERVAL."},
+			func() float64 {
+				st := s.State()
+				return delivery.Bit(st.Phase == PhasePolling && st.Deaf && !s.woken())
+			}))
 	return m
 }
 

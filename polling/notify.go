@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -16,14 +17,17 @@ import (
 // probeLimit is how long the session waits for its own test notification.
 const probeLimit = 5 * time.Second
 
-// notices records notifications. Only the goroutine that reads the connection accesses it.
+// notices records notifications. In a pool, they can arrive during the turns of other tables.
 type notices struct {
-	received  bool // a notification has arrived since the last poll began
-	requested bool // an operator request is pending
+	received  atomic.Bool // a notification has arrived since the last poll began
+	requested atomic.Bool // an operator request is pending
 }
 
 func (n *notices) record(_ *pgconn.PgConn, notification *pgconn.Notification) {
-	n.received, n.requested = true, n.requested || table.IsRequest(notification)
+	n.received.Store(true)
+	if table.IsRequest(notification) {
+		n.requested.Store(true)
+	}
 }
 
 // listen subscribes to insert notifications and sends itself a probe, because a pooler or proxy may
@@ -55,7 +59,7 @@ func (x *session) listen(ctx context.Context) error {
 		sql += "; LISTEN " + pgx.Identifier{x.source.cfg.NotifyChannel}.Sanitize()
 	}
 	_, err = x.conn.Exec(limited, sql)
-	if err == nil && !x.notices.received {
+	if err == nil && !x.notices.received.Load() {
 		err = x.conn.PgConn().WaitForNotification(limited)
 	}
 	if err == nil {
@@ -85,7 +89,8 @@ func (o *Opening) Temporary() { o.session.temporary = true }
 // disableNotify falls back to polling at the interval. It logs the reason once per process.
 func (x *session) disableNotify(reason string) error {
 	x.notListening = true
-	if reason != "" && !x.temporary && !x.source.loggedNoNotify {
+	usesSlot := x.source.pooled != nil && x.source.pooled.Pool().UsesSlot()
+	if reason != "" && !x.temporary && !usesSlot && !x.source.loggedNoNotify {
 		x.source.loggedNoNotify = true
 		x.log.Info(reason, "interval", x.source.cfg.Interval)
 	}
@@ -94,7 +99,7 @@ func (x *session) disableNotify(reason string) error {
 
 // wait returns on a notification, after d, or when stopCtx is cancelled.
 func (x *session) wait(stopCtx context.Context, d time.Duration) error {
-	if x.notices.received {
+	if x.notices.received.Load() {
 		x.source.metrics.notifications.Inc()
 		return nil
 	}

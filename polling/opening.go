@@ -43,9 +43,12 @@ func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 	return o, s.Outbox.DryRunOne(ctx, conn, x.info)
 }
 
-// Close ends the session. Records may still be in flight; the next session must wait for them.
+// Close ends the session. Records may still be in flight; the next session must wait for them. A
+// pooled table keeps its turn and its lock until the caller closes it.
 func (o *Opening) Close() {
-	postgres.Close(o.session.conn.PgConn())
+	if o.session.source.pooled == nil {
+		postgres.Close(o.session.conn.PgConn())
+	}
 	o.session.source.phase(PhaseStopped)
 }
 

@@ -22,7 +22,7 @@ const (
 	remainderTime = 10 * time.Second
 )
 
-// release implements delivery.Release on a connection of its own.
+// release implements delivery.Release on a connection of its own, or that of its pooled table.
 type release struct {
 	source *Source
 	info   table.Info
@@ -93,7 +93,7 @@ func (r *release) open(ctx context.Context, host delivery.ReleaseHost) error {
 }
 
 func (r *release) Close() {
-	if r.conn != nil {
+	if r.conn != nil && r.source.pooled == nil {
 		postgres.Close(r.conn.PgConn())
 		r.conn = nil
 	}
@@ -167,7 +167,12 @@ func (x *session) stepRelease(stopCtx, abortCtx context.Context) (delivery.Relea
 		return delivery.ReleaseWaiting, nil
 	}
 	return r.Step(stopCtx, abortCtx, delivery.ReleaseHost{
-		Connect:    func(ctx context.Context) (*pgx.Conn, error) { return postgres.Connect(ctx, x.outbox.Database, 0) },
+		Connect: func(ctx context.Context) (*pgx.Conn, error) {
+			if x.source.pooled != nil {
+				return x.conn.Conn, nil
+			}
+			return postgres.Connect(ctx, x.outbox.Database, 0)
+		},
 		VerifyLock: func(ctx context.Context, _ *pgx.Conn) error { return x.conn.Ping(ctx) },
 		Record:     x.source.record.Current(),
 	})

@@ -48,21 +48,27 @@ type session struct {
 	publisher    *delivery.BatchPublisher
 	ids          idRange // used if the table has the HOT layout
 	backPressure delivery.BackPressure
-	checked      time.Time // time of the last check that the relay's own tables exist
+	invisibleFor time.Duration // the wait for an announced transaction, which doubles each time
+	checked      time.Time     // time of the last check that the relay's own tables exist
 }
 
 // acquireLock waits for the advisory lock on the connection that polls.
-func (x *session) acquireLock(ctx context.Context) error {
+func (x *session) acquireLock(ctx context.Context) (err error) {
 	lock := leader.New(x.conn.PgConn(), x.info.TableOID, x.outbox.Shard)
 	lock.OnRequest = x.shared.OnTakeoverRequest
-	err := lock.Acquire(ctx, func() {
+	onStandby := func() {
 		// Forget the rows that this relay published but did not settle. The other leader publishes
 		// them again and may fail halfway. If this relay then settled the rest without publishing
 		// them, the last record of a key in Kafka could be an older event.
 		x.source.carried.unsettled = nil
 		x.source.phase(PhaseStandby)
 		x.log.Info("standby: another relay holds the lock of this table", "table", x.outbox.Table.String())
-	})
+	}
+	if t := x.source.pooled; t != nil {
+		err = t.Acquire(ctx, lock, onStandby)
+	} else {
+		err = lock.Acquire(ctx, onStandby)
+	}
 	x.conn.PID = lock.PID()
 	return err
 }
@@ -73,7 +79,12 @@ func (x *session) prepare(ctx context.Context) (err error) {
 	if x.info.Layout.HOT {
 		q.Where += " and l." + postgres.Ident(q.Keys.ID.Name) + " between ($5::bigint[])[1] and ($5::bigint[])[2]"
 	}
-	x.publisher, err = x.source.newPublisher(ctx, x.conn, x.info, q, rows)
+	var handler delivery.RowHandler = rows
+	if t := x.source.pooled; t != nil {
+		t.Inserts.Start(q.Keys.ID.Name)
+		handler = announcedRows{rows, &t.Inserts}
+	}
+	x.publisher, err = x.source.newPublisher(ctx, x.conn, x.info, q, handler)
 	return err
 }
 
@@ -148,10 +159,14 @@ func (x *session) run(stopCtx, abortCtx context.Context) error {
 		if idle && x.source.yield.Load() {
 			return ErrYielded
 		}
-		if more || release == delivery.ReleaseAdvanced || stopCtx.Err() != nil {
-			continue
+		switch due := more || release == delivery.ReleaseAdvanced; {
+		case stopCtx.Err() != nil:
+		case x.source.pooled != nil:
+			err = x.endTurn(stopCtx, abortCtx, due, idle)
+		case !due:
+			err = x.pause(stopCtx, abortCtx)
 		}
-		if err := x.pause(stopCtx, abortCtx); err != nil {
+		if err != nil {
 			return err
 		}
 	}
@@ -165,7 +180,7 @@ func (x *session) restartReason(stopCtx context.Context, release delivery.Releas
 		return delivery.ErrBlockedKeysStale
 	case stopCtx.Err() != nil:
 		return nil
-	case x.notices.requested:
+	case x.notices.requested.Load():
 		return delivery.ErrOperatorRequest
 	case release == delivery.ReleaseFinished:
 		return delivery.ErrReleaseFinished
@@ -196,6 +211,9 @@ func (s *Source) disconnected() { s.carried.unsettled = nil }
 func (x *session) tableCheckInterval() time.Duration {
 	if x.shared.DeadLetters.Rows() > 0 {
 		return delivery.PingInterval
+	}
+	if x.source.pooled != nil {
+		return 5 * time.Minute
 	}
 	return 30 * time.Second
 }
@@ -233,7 +251,10 @@ func (x *session) cycle(stopCtx, abortCtx context.Context) (more, deferred bool,
 
 // poll reads one batch, or returns nil if no row matches. more reports that rows may remain.
 func (x *session) poll(ctx context.Context, filter []byte) (b *delivery.Batch, more bool, err error) {
-	x.notices.received = false // later commits send a new notification
+	x.notices.received.Store(false) // later commits send a new notification
+	if t := x.source.pooled; t != nil {
+		t.Inserts.BeginPoll()
+	}
 	b, err = x.publisher.Read(ctx, filter)
 	return b, b != nil && b.More, err
 }
@@ -247,7 +268,7 @@ func (x *session) pause(stopCtx, abortCtx context.Context) error {
 		if len(x.publisher.Unsettled) > 0 {
 			d = min(d, x.publisher.RetryIn())
 		}
-		if d <= 0 || stopCtx.Err() != nil || x.notices.received {
+		if d <= 0 || stopCtx.Err() != nil || x.notices.received.Load() {
 			break
 		}
 		if err := x.wait(stopCtx, min(d, delivery.PingInterval)); err != nil {

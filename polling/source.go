@@ -24,8 +24,10 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/pool"
 	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/leader"
+	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
@@ -41,6 +43,7 @@ type Options struct {
 	Names        table.StreamNames // resolves slot and publication names; nil uses Publication
 	Dial         postgres.DialFunc // nil uses the default dialer
 	Registry     prometheus.Registerer
+	Pooled       *pool.Table // lends the connection; nil if each session opens its own
 }
 
 func (o Options) outbox() (table.Outbox, error) {
@@ -60,10 +63,12 @@ type Source struct {
 	cfg     Config
 	Outbox  table.Outbox
 	Shared  *delivery.Shared
+	pooled  *pool.Table
 	metrics *metrics
 	batches delivery.BatchTable
 	state   atomic.Pointer[State]
 	yield   atomic.Bool
+	lost    atomic.Pointer[state.Gap] // the last report of deleted rows
 
 	afterPublish checkpoint.AfterPublish // the configured value; Outbox.AfterPublish replaces keep with mark
 
@@ -115,7 +120,7 @@ func New(o Options) (*Source, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Source{cfg: o.Config, afterPublish: table.AfterPublish, Outbox: table, Shared: cmp.Or(o.Shared, new(delivery.Shared))}
+	s := &Source{cfg: o.Config, pooled: o.Pooled, afterPublish: table.AfterPublish, Outbox: table, Shared: cmp.Or(o.Shared, new(delivery.Shared))}
 	if s.afterPublish == checkpoint.Keep {
 		s.Outbox.AfterPublish = checkpoint.Mark
 	}
@@ -148,6 +153,14 @@ func (s *Source) Settle(table uint32, rows []checkpoint.Pending) {
 // connect opens the session's connection.
 func (s *Source) connect(ctx context.Context) (*pgx.Conn, *notices, error) {
 	n := new(notices)
+	if s.pooled != nil {
+		channels := []string{table.Channel(s.Outbox.OID), table.RequestChannel(s.Outbox.OID)}
+		if s.cfg.NotifyChannel != "" {
+			channels = append(channels, s.cfg.NotifyChannel)
+		}
+		conn, err := s.pooled.Open(ctx, pool.Session{Lease: &s.Shared.Lease, Channels: channels, OnNotification: n.record})
+		return conn, n, err
+	}
 	db := s.Outbox.Database.Copy()
 	db.OnNotification = n.record
 	conn, err := postgres.Connect(ctx, db, leader.IdleTimeout)
@@ -177,7 +190,7 @@ func (s *Source) Progress() string {
 func (s *Source) State() State { return *s.state.Load() }
 
 // Interval returns the time between polls of an idle table.
-func (s *Source) Interval() time.Duration { return s.cfg.Interval }
+func (s *Source) Interval() time.Duration { return s.idleInterval() }
 
 // Counts returns the numbers of in-flight and unsettled rows.
 func (s *Source) Counts() delivery.Counts {
@@ -209,6 +222,11 @@ func (s *Source) update(change func(*State)) {
 func (s *Source) Ready() error {
 	st := s.State()
 	now := time.Now()
+	if s.pooled != nil {
+		if err := s.pooled.Err(); err != nil || st.Phase == PhasePolling {
+			return err
+		}
+	}
 	switch st.Phase {
 	case PhaseStandby:
 		return nil

@@ -29,6 +29,10 @@ const (
 func (r *Relay) drain(term, abortCtx context.Context) error {
 	lease := &r.source.shared.Lease
 	defer lease.Revoke()
+	if t := r.source.member.Pooled; t != nil { // it still holds the lock
+		t.Drain(abortCtx)
+		return nil
+	}
 	r.sink.Recall() // the next session rereads records queued for unavailable topics
 	if r.sink.Outstanding() == 0 {
 		return nil

@@ -5,6 +5,7 @@ import (
 
 	"walrelay/internal/base/panics"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/pool"
 )
 
 // Member connects a relay to the supervisor of a process that runs several. The zero value is a
@@ -31,6 +32,10 @@ type Member struct {
 
 	// TableOID, if not 0, binds the relay to this table: it fails once the name leads to another.
 	TableOID uint32
+
+	// Pooled, if set, is the table's place in the result of NewPool, whose connection and producer
+	// the relay uses. It requires TableOID, Assigned, Queries and Retention.
+	Pooled *pool.Table
 }
 
 func (m Member) tableRemoved() bool { return m.TableRemoved != nil && m.TableRemoved() }
@@ -61,5 +66,8 @@ func (r *Relay) superviseOnceAssigned(stopCtx, abortCtx context.Context) error {
 // false for a leader that has lost some of the brokers, and for an unassigned relay that has not
 // reached all of them yet.
 func (r *Relay) ReachesKafka() bool {
+	if r.source.member.Pooled != nil {
+		return r.sink.Reachable() == nil
+	}
 	return r.sink.Reachable() == nil && !r.yield.cutOff.Load() && (r.yield.reachesAll.Load() || !r.source.member.unassigned())
 }

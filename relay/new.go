@@ -56,31 +56,43 @@ func New(o Options) (*Relay, error) {
 	if err != nil {
 		return nil, err
 	}
-	pub.sink, err = sink.New(o.Kafka, o.Registry, o.Log, o.KafkaOpts...)
+	r.sink, err = newProducer(o, r.source)
 	if err != nil {
 		return nil, err
 	}
-	r.sink = pub.sink
-	if !o.Kafka.Transactional { // in exactly-once, Kafka fences a former leader
-		r.sink.RequireLease(r.source.poll.Shared.Lease.Valid)
-	}
+	pub.sink = r.sink
 	r.partitions = newPartitionMonitor(o, r.source)
 	r.source.poll.Shared.OnTakeoverRequest = r.onRequest
 	target := monitor.Target{Outbox: r.source.outbox, Slot: r.source.slots, PollingOnly: o.Relay.Mode == Polling}
-	target.Pool = o.Member.Queries
+	target.Pool, target.Pooled = o.Member.Queries, o.Member.Pooled != nil
 	r.monitor = monitor.New(target, (*monitored)(r), o.Log)
 	o.Registry.MustRegister(r.monitor)
 	tasks := maintenance.Options{Outbox: r.source.outbox, Retention: o.Relay.Retention, DeadLetterTopic: o.Relay.DeadLetterTopic,
 		Kafka: o.Kafka, KafkaOpts: o.KafkaOpts, IsLeader: r.source.isLeader, Registry: o.Registry, Log: o.Log}
 	tasks.CopyPool, tasks.RetentionPool = o.Member.Queries, o.Member.Retention
+	if t := o.Member.Pooled; t != nil {
+		tasks.Pooled = &maintenance.Pooled{Copying: &t.Pool().Copying, HasNewDeadLetters: r.source.watchDeadLetters()}
+	}
 	if o.Fleeting {
 		tasks.DeadLetterTopic = "" // a temporary table has no dead letters
 	}
 	if !outbox.Shard.First() {
 		tasks.DeadLetterTopic, tasks.IsLeader = "", func() bool { return false }
 	}
-	r.maintenance, err = maintenance.New(tasks)
-	return r, err
+	r.maintenance = maintenance.New(tasks)
+	return r, nil
+}
+
+// newProducer returns the producer of the relay, or that of its worker.
+func newProducer(o Options, m *sources) (*sink.Producer, error) {
+	if t := o.Member.Pooled; t != nil {
+		return t.Producer(), nil
+	}
+	producer, err := sink.New(o.Kafka, o.Registry, o.Log, o.KafkaOpts...)
+	if err == nil && !o.Kafka.Transactional { // in exactly-once, Kafka fences a former leader
+		producer.RequireLease(m.shared.Lease.Valid)
+	}
+	return producer, err
 }
 
 // newSources creates the sources that RELAY_MODE needs.
@@ -112,6 +124,10 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 	shared := &delivery.Shared{Outbox: outbox, Publisher: pub, DeadLetters: m.deadLetters, Isolation: m.isolation,
 		Metrics: delivery.NewMetrics(o.Registry, m.view), RowLimit: o.Kafka.RowLimit(), Log: o.Log}
 	shared.TableRemoved = o.Member.TableRemoved
+	if t := o.Member.Pooled; t != nil {
+		shared.Yield = t.Wait
+		m.fitness.problem.Store(nil) // the pool's fitness decides which replica gets the table
+	}
 	m.shared, m.gate = shared, &shardGate{sources: m}
 	m.tables = newOwnTables(m, o.Registry)
 	m.storage, shared.Tables = state.For(&m.outbox), m.tables
@@ -121,7 +137,7 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 	o.Polling.BatchBytes = o.batchBytes()
 	shared.Guarantee, shared.Storage = m.guarantee, m.storage
 	var err error
-	m.poll, err = polling.New(polling.Options{Config: o.Polling, Shared: shared, Registry: o.Registry})
+	m.poll, err = polling.New(polling.Options{Config: o.Polling, Shared: shared, Registry: o.Registry, Pooled: o.Member.Pooled})
 	if err == nil && m.mode != Polling {
 		m.wal, err = replication.New(replication.Options{
 			Config: o.Replication, Shared: shared, Names: slots.Names, Registry: o.Registry,

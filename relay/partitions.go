@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -13,6 +14,7 @@ import (
 
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/pool"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/sink"
@@ -32,6 +34,8 @@ type partitionMonitor struct {
 	wait      time.Duration
 	log       *slog.Logger
 	gauge     prometheus.Gauge
+	pooled    *pool.Table // nil if the relay has its own producer
+	blocked   atomic.Bool // see protectPool
 
 	since       map[string]time.Time // start of each unavailable topic's outage
 	diverted    []string             // sorted
@@ -43,22 +47,26 @@ func newPartitionMonitor(o Options, m *sources) *partitionMonitor {
 		Help: "Topics with a partition that delays events because it has no leader or too few in-sync replicas."})
 	o.Registry.MustRegister(gauge)
 	return &partitionMonitor{sink: m.pub.sink, outbox: &m.outbox, diversion: &m.deadLetters.Diversion,
-		shared: o.Member.Queries, own: postgres.NewPool(m.outbox.Database, 1),
+		pooled: o.Member.Pooled, shared: o.Member.Queries, own: postgres.NewPool(m.outbox.Database, 1),
 		wait: o.Kafka.PartitionWait, log: o.Log, gauge: gauge, since: make(map[string]time.Time)}
 }
 
 func (p *partitionMonitor) run(ctx context.Context) {
 	defer p.disconnect()
 	for postgres.Sleep(ctx, partitionCheckInterval) == nil {
-		if err := p.check(ctx); err != nil { // the sink and the session report connection failures
-			p.log.Debug("could not check for unavailable partitions", "error", err)
-			p.disconnect()
-		}
+		p.tick(ctx)
+	}
+}
+
+func (p *partitionMonitor) tick(ctx context.Context) {
+	if err := p.check(ctx); err != nil { // the sink and the session report connection failures
+		p.log.Debug("could not check for unavailable partitions", "error", err)
+		p.disconnect()
 	}
 }
 
 func (p *partitionMonitor) check(ctx context.Context) error {
-	topics := p.sink.OverdueTopics()
+	topics := p.overdueTopics()
 	if len(topics) == 0 {
 		p.disconnect()
 	}
@@ -72,10 +80,15 @@ func (p *partitionMonitor) check(ctx context.Context) error {
 		return err
 	}
 	p.observe(unavailable)
+	if p.diversion.Enabled() {
+		p.divert()
+	}
+	if p.pooled != nil {
+		return p.protectPool(ctx)
+	}
 	if !p.diversion.Enabled() {
 		return nil
 	}
-	p.divert()
 	abandon, err := p.waitsForPausedTopic(ctx)
 	if abandon {
 		p.sink.Abandon()
@@ -121,7 +134,7 @@ func (p *partitionMonitor) divert() {
 }
 
 // waitsForPausedTopic reports whether the next session would dead-letter an overdue record.
-func (p *partitionMonitor) waitsForPausedTopic(ctx context.Context) (_ bool, err error) {
+func (p *partitionMonitor) waitsForPausedTopic(ctx context.Context) (bool, error) {
 	overdue := p.sink.OverdueTopics()
 	if len(overdue) == 0 {
 		return false, nil
@@ -129,12 +142,40 @@ func (p *partitionMonitor) waitsForPausedTopic(ctx context.Context) (_ bool, err
 	if slices.ContainsFunc(overdue, func(topic string) bool { return slices.Contains(p.diverted, topic) }) {
 		return true, nil
 	}
-	var pause state.Pause
+	pause, err := p.readPause(ctx)
+	return slices.ContainsFunc(overdue, func(topic string) bool { _, paused := pause.Topics[topic]; return paused }), err
+}
+
+func (p *partitionMonitor) readPause(ctx context.Context) (pause state.Pause, err error) {
 	err = cmp.Or(p.shared, p.own).With(ctx, func(conn *pgx.Conn) error {
 		pause, err = state.For(p.outbox).ReadPause(ctx, conn)
 		return err
 	})
-	return slices.ContainsFunc(overdue, func(topic string) bool { _, paused := pause.Topics[topic]; return paused }), err
+	return pause, err
+}
+
+// overdueTopics ignores the records of other tables in a shared producer.
+func (p *partitionMonitor) overdueTopics() []string {
+	if p.pooled != nil && !p.pooled.HasTurn() {
+		return nil
+	}
+	return p.sink.OverdueTopics()
+}
+
+// protectPool ends the turn of a table that waits for an unavailable partition, and keeps it from
+// taking another until it would not produce to that partition.
+func (p *partitionMonitor) protectPool(ctx context.Context) error {
+	if slices.ContainsFunc(p.overdueTopics(), func(topic string) bool { return !p.since[topic].IsZero() }) {
+		defer p.sink.Abandon() // after blocked is set
+	}
+	pause, err := p.readPause(ctx)
+	blocked := false
+	for topic := range p.since {
+		_, paused := pause.Topics[topic]
+		blocked = blocked || !paused && !slices.Contains(p.diverted, topic)
+	}
+	p.blocked.Store(blocked && pause.Since.IsZero())
+	return err
 }
 
 // disconnect closes the monitor's own connection, but leaves a shared pool open.

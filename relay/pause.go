@@ -9,7 +9,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 )
@@ -57,7 +56,7 @@ func (m *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, v table.I
 			m.log.Warn("paused: nothing is published until you run "+m.outbox.Command("resume"), "since", p.Since.UTC().Format(time.RFC3339))
 			loggedAt = time.Now()
 		}
-		if err := postgres.Sleep(ctx, pauseCheckInterval); err != nil {
+		if err := m.shared.Sleep(ctx, m.pauseInterval()); err != nil {
 			return err
 		}
 		if _, err := m.gate.check(ctx, conn, v); err != nil {

@@ -6,8 +6,8 @@
 // publishes until an error, after which the relay starts another. To settle a row is to mark it as
 // published or to delete it.
 //
-// The exports are meant for outside programs, except Member, CheckExisting, CheckLostSlot and
-// Relay.CanPublish.
+// The exports are meant for outside programs, except Member, NewPool, CheckExisting, CheckLostSlot
+// and Relay.CanPublish.
 package relay
 
 import (
@@ -24,6 +24,7 @@ import (
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/engine/maintenance"
 	"walrelay/internal/engine/monitor"
+	"walrelay/internal/engine/pool"
 	"walrelay/sink"
 )
 
@@ -59,9 +60,6 @@ func (r *Relay) Run(ctx context.Context) error {
 		context.AfterFunc(abortCtx, func() { timer.Stop() })
 	})()
 
-	// The sink must keep running until the last session has drained.
-	sinkCtx, stopSink := context.WithCancel(context.WithoutCancel(ctx))
-	defer stopSink()
 	var group errgroup.Group
 	stopOnError := func(err error) error {
 		if err != nil {
@@ -69,14 +67,21 @@ func (r *Relay) Run(ctx context.Context) error {
 		}
 		return err
 	}
-	group.Go(func() error { return stopOnError(r.sink.Run(sinkCtx)) })
+	// The sink must keep running until the last session has drained.
+	sinkCtx, stopSink := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopSink()
 	tasksCtx, stopMaintenance := context.WithCancel(stopCtx)
 	defer stopMaintenance()
 	group.Go(func() error { return stopOnError(r.maintenance.Run(tasksCtx)) })
-	group.Go(func() error { panics.Run(tasksCtx, r.partitions.run); return nil })
-	group.Go(func() error { panics.Run(tasksCtx, r.monitorKafka); return nil })
-	group.Go(func() error { panics.Run(tasksCtx, r.source.monitorTopics); return nil })
-	group.Go(func() error { panics.Run(tasksCtx, r.source.monitorFitness); return nil })
+	tasks := []func(context.Context){r.monitorPooled}
+	ownSink := r.source.member.Pooled == nil
+	if ownSink {
+		group.Go(func() error { return stopOnError(r.sink.Run(sinkCtx)) })
+		tasks = []func(context.Context){r.partitions.run, r.monitorKafka, r.source.monitorTopics, r.source.monitorFitness}
+	}
+	for _, task := range tasks {
+		group.Go(func() error { panics.Run(tasksCtx, task); return nil })
+	}
 	err := r.superviseOnceAssigned(stopCtx, abortCtx)
 	stopMaintenance()
 	stopSink()
@@ -90,7 +95,9 @@ func (r *Relay) Run(ctx context.Context) error {
 	if err != nil {
 		skipFlush() // the remaining events are redelivered after the next start
 	}
-	r.sink.Close(closeCtx)
+	if ownSink {
+		r.sink.Close(closeCtx)
+	}
 	return err
 }
 
@@ -101,7 +108,8 @@ func (r *Relay) Abort() { r.abort() }
 // starts a graceful shutdown; cancelling abortCtx cuts it short.
 func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 	b := newBackoff()
-	for {
+	defer r.source.leavePool()
+	for r.awaitPartitions(stopCtx) {
 		began := time.Now()
 		before := r.source.progress()
 		term := r.yield.beginTerm()
@@ -125,7 +133,8 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 		if err == nil || stopCtx.Err() != nil {
 			return err
 		}
-		v, err := r.classify(abortCtx, err)
+		v, err := r.classify(abortCtx, err) // a pooled table keeps its turn, because this may open a connection
+		r.source.leavePool()
 		if v == exit && time.Since(endedAt) > time.Second && errors.As(err, new(*postgres.ModeError)) {
 			continue // the slot or publication may have been repaired during the wait for Kafka
 		}
@@ -160,6 +169,7 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 			return nil
 		}
 	}
+	return nil
 }
 
 // report counts a session error and logs it, at debug level if it repeats the previous one.
@@ -174,7 +184,7 @@ func (r *Relay) report(err error) {
 		return // classifyPoison has logged it
 	}
 	r.yield.kafkaFailed.Store(errors.As(err, new(*delivery.PublishError)) || errors.As(err, new(resumeError)))
-	if last := r.failed.Swap(e); last != nil && last.Text == e.Text {
+	if last := r.failed.Swap(e); last != nil && last.Text == e.Text || errors.Is(err, pool.ErrDisconnected) { // the worker logs that once
 		r.log.Debug("session ended again", "reason", e.Reason, "error", err)
 		return
 	}

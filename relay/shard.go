@@ -207,7 +207,7 @@ func (m *sources) Session(stopCtx, abortCtx context.Context) error {
 	for {
 		err := m.runSession(stopCtx, abortCtx)
 		closed, ok := errors.AsType[*closedError](err)
-		if !ok {
+		if !ok || m.member.Pooled != nil { // waiting would take a connection, so a pooled table backs off
 			return err
 		}
 		if err := m.gate.wait(stopCtx, closed); err != nil {

@@ -46,11 +46,15 @@ func Peek(ctx context.Context, o Options) (Status, error) {
 type monitored Relay
 
 func (r *monitored) Progress() monitor.Progress {
-	return monitor.Progress{
+	p := monitor.Progress{
 		Leader: r.source.isLeader(), Since: r.source.phaseSince(),
 		Received: counterValue(r.source.poll.Shared.Metrics.Received), Published: r.sink.Published(),
 		Counts: r.source.view().Counts, SessionError: r.failed.Load(),
 	}
+	if t := r.source.member.Pooled; t != nil {
+		p.Published, p.Drained = t.Usage().Published, r.source.poll.State().Idle && !t.Queued()
+	}
+	return p
 }
 
 func (r *monitored) Snapshot() monitor.Snapshot {
@@ -60,13 +64,21 @@ func (r *monitored) Snapshot() monitor.Snapshot {
 		Standby: m.view().Standby, PausedSince: m.paused.Load(), SourceErr: m.Ready(),
 		SettledLSN:  "0/0",
 		DeadLetters: m.deadLetters.Rows(), Unpublishable: m.deadLetters.PoisonTotal() + counterValue(r.metrics.poison),
-		KafkaErr: r.sink.Reachable(), OldestInFlight: r.sink.Oldest(), UnavailableTopics: r.sink.Waiting(),
-		PollQuery: m.poll.Latency(), ProduceToAck: r.sink.Latency(),
+		KafkaErr: r.sink.Reachable(), ThrottledSince: r.sink.ThrottledSince(), Gap: m.poll.LastGap(),
 	}
 	s.BlockedKeys, _ = m.deadLetters.Buffer.Counts()
-	s.Rejections, s.LastRejection = r.sink.Refusals()
-	s.ThrottledSince = r.sink.ThrottledSince()
-	s.Topics, s.TopicCount = r.sink.Topics(monitor.MaxTopics)
+	t := m.member.Pooled
+	if t == nil || t.HasTurn() {
+		s.OldestInFlight, s.UnavailableTopics = r.sink.Oldest(), r.sink.Waiting()
+	}
+	if t == nil {
+		s.Rejections, s.LastRejection = r.sink.Refusals()
+		s.Topics, s.TopicCount = r.sink.Topics(monitor.MaxTopics)
+		s.PollQuery, s.ProduceToAck = m.poll.Latency(), r.sink.Latency()
+	} else {
+		usage := t.Usage()
+		s.Rejections, s.LastRejection = usage.Rejections, usage.LastRejection
+	}
 	if m.wal != nil {
 		s.Slot.Status, s.Slot.OverLimit = m.wal.LastSlotStatus()
 		s.SettledLSN, s.Gap, s.CommitToAck = m.wal.Stats().SettledLSN.String(), m.wal.LastGap(), m.wal.Latency()

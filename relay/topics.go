@@ -43,14 +43,23 @@ type topicRetry struct {
 }
 
 func (m *sources) monitorTopics(ctx context.Context) {
-	t := topicMonitor{sources: m, retries: make(map[string]topicRetry)}
+	t := m.newTopicMonitor()
 	for postgres.Sleep(ctx, topicCheckInterval) == nil {
-		if !m.isLeader() || m.deadLetters.Rows() == 0 {
-			continue
-		}
-		if err := t.check(ctx); err != nil { // the sink and the session report connection failures
-			m.log.Debug("could not check the topics of dead letters", "error", err)
-		}
+		t.tick(ctx)
+	}
+}
+
+func (m *sources) newTopicMonitor() *topicMonitor {
+	return &topicMonitor{sources: m, retries: make(map[string]topicRetry)}
+}
+
+func (t *topicMonitor) tick(ctx context.Context) {
+	m := t.sources
+	if !m.isLeader() || m.deadLetters.Rows() == 0 {
+		return
+	}
+	if err := t.check(ctx); err != nil { // the sink and the session report connection failures
+		m.log.Debug("could not check the topics of dead letters", "error", err)
 	}
 }
 

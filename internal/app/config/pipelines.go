@@ -222,7 +222,7 @@ func completeTogether(all []Pipeline) (problems Problems) {
 	if Single(all) {
 		return nil
 	}
-	relays := len(Relays(all))
+	relays := UsageOf(all)
 	if err := all[0].CheckCapacity(relays); err != nil {
 		problems = append(problems, err)
 	}

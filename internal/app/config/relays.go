@@ -3,15 +3,23 @@ package config
 import (
 	"fmt"
 	"slices"
+	"sync"
 
+	"walrelay/checkpoint"
 	"walrelay/internal/base/size"
+	"walrelay/internal/engine/pool"
 	"walrelay/relay"
 )
 
-// Each relay after the first raises the default and the minimum of RELAY_MEMORY_LIMIT.
+// MaxPooledTables is the largest number of pooled tables in one process.
+const MaxPooledTables = 5000
+
+// Each relay after the first, and each pooled table, raises the default and the minimum of RELAY_MEMORY_LIMIT.
 const (
 	defaultMemoryPerRelay size.Bytes = 16 << 20
 	minMemoryPerRelay     size.Bytes = 8 << 20
+	defaultMemoryPerTable size.Bytes = 128 << 10
+	minMemoryPerTable     size.Bytes = 96 << 10
 )
 
 // Single reports whether the result of LoadAll is one relay that needs no supervisor.
@@ -51,32 +59,79 @@ func (p Pipeline) Wrap(err error) error {
 	return err
 }
 
-// MemoryLimit returns the memory limit of a process with this many relays.
-func (p Pipeline) MemoryLimit(relays int) size.Bytes {
+// Usage counts what a process runs.
+type Usage struct {
+	Relays int // pipelines and shards with connections and a producer of their own
+	Pooled int // tables that share workers
+}
+
+// Add returns u with one more entry of Relays, or one less if n is -1.
+func (u Usage) Add(p Pipeline, n int) Usage {
+	if p.Pooled() {
+		u.Pooled += n
+	} else {
+		u.Relays += n
+	}
+	return u
+}
+
+// UsageOf counts the entries of Relays(all).
+func UsageOf(all []Pipeline) (u Usage) {
+	for _, p := range Relays(all) {
+		u = u.Add(p, 1)
+	}
+	return u
+}
+
+// memory returns what the relays after the first and the pooled tables add to a limit. A worker
+// counts as a relay, and includes its first table.
+func (u Usage) memory(perRelay, perTable size.Bytes) size.Bytes {
+	workers := min(u.Pooled, pool.Workers)
+	return size.Bytes(max(0, u.Relays+workers-1))*perRelay + size.Bytes(u.Pooled-workers)*perTable
+}
+
+// Pooled reports whether p is a table of OUTBOX_TABLES that shares workers with others.
+func (p Pipeline) Pooled() bool {
+	return p.TableOID != 0 && p.Config.Relay.Mode == relay.Polling && p.PoolsPolledTables()
+}
+
+// PoolsPolledTables reports whether the polled tables of a template share workers. Exactly-once needs
+// a producer per table, and keep needs a slot.
+func (p Pipeline) PoolsPolledTables() bool {
+	return p.Config.Relay.Delivery != relay.ExactlyOnce && p.Config.Relay.AfterPublish != checkpoint.Keep
+}
+
+// MemoryLimit returns the memory limit of a process.
+func (p Pipeline) MemoryLimit(u Usage) size.Bytes {
 	if normaliseEnv(p.Environ)["RELAY_MEMORY_LIMIT"] != "" {
 		return p.Config.Relay.MemoryLimit
 	}
-	return relay.DefaultOptions().Relay.MemoryLimit + size.Bytes(max(0, relays-1))*defaultMemoryPerRelay
+	return defaultMemoryLimit() + u.memory(defaultMemoryPerRelay, defaultMemoryPerTable)
 }
+
+var defaultMemoryLimit = sync.OnceValue(func() size.Bytes { return relay.DefaultOptions().Relay.MemoryLimit })
 
 // MemoryShares returns a memory limit and the number of relays that divide it. With OUTBOX_TABLES
 // it assumes as many relays as fit, because a running relay cannot shrink its buffers.
 func MemoryShares(relays []Pipeline) (limit size.Bytes, shares int) {
 	if !slices.ContainsFunc(relays, Pipeline.Discovers) {
-		return relays[0].MemoryLimit(len(relays)), len(relays)
+		return relays[0].MemoryLimit(Usage{Relays: len(relays)}), len(relays)
 	}
-	limit = relays[0].MemoryLimit(MaxPipelines)
+	limit = relays[0].MemoryLimit(Usage{Relays: MaxPipelines})
 	return limit, min(MaxPipelines, 1+int((limit-relay.MinMemoryLimit)/minMemoryPerRelay))
 }
 
-// CheckCapacity returns an error if the process of p cannot run this many relays.
-func (p Pipeline) CheckCapacity(relays int) error {
-	if relays > MaxPipelines {
+// CheckCapacity returns an error if the process of p cannot run this much.
+func (p Pipeline) CheckCapacity(u Usage) error {
+	if u.Relays > MaxPipelines {
 		return fmt.Errorf("RELAY_PIPELINES, RELAY_SHARDS and OUTBOX_TABLES: %d tables and shards exceed the maximum of %d: split them across deployments",
-			relays, MaxPipelines)
+			u.Relays, MaxPipelines)
 	}
-	if limit, least := p.MemoryLimit(relays), relay.MinMemoryLimit+size.Bytes(relays-1)*minMemoryPerRelay; limit < least {
-		return fmt.Errorf("RELAY_MEMORY_LIMIT: %v is too small for %d pipelines or shards: use at least %v", limit, relays, least)
+	if u.Pooled > MaxPooledTables {
+		return fmt.Errorf("OUTBOX_TABLES: %d pooled tables exceed the maximum of %d: split them across deployments", u.Pooled, MaxPooledTables)
+	}
+	if limit, least := p.MemoryLimit(u), relay.MinMemoryLimit+u.memory(minMemoryPerRelay, minMemoryPerTable); limit < least {
+		return fmt.Errorf("RELAY_MEMORY_LIMIT: %v is too small for %d pipelines or shards: use at least %v", limit, u.Relays+u.Pooled, least)
 	}
 	return nil
 }

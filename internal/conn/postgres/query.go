@@ -12,11 +12,19 @@ import (
 // preparing the statement only if the connection has run it before. The caller must call one method
 // of the result, which also reports errors.
 func Query(ctx context.Context, conn *pgx.Conn, sql string, args ...any) Result {
+	if shared(conn) != nil { // each table has its own statements, which seldom recur
+		return Once(ctx, conn, sql, args...)
+	}
 	if seen := conn.PgConn().CustomData(); seen[sql] == nil {
 		seen[sql] = true
-		args = append([]any{pgx.QueryExecModeExec}, args...)
+		return Once(ctx, conn, sql, args...)
 	}
 	return Prepared(ctx, conn, sql, args...)
+}
+
+// Once is like Query, but never prepares the statement.
+func Once(ctx context.Context, conn *pgx.Conn, sql string, args ...any) Result {
+	return Prepared(ctx, conn, sql, append([]any{pgx.QueryExecModeExec}, args...)...)
 }
 
 // Prepared is like Query, but prepares the statement on first use, as pgx does.

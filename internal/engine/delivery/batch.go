@@ -45,8 +45,8 @@ type row struct {
 }
 
 // newBatch returns an empty batch that reuses the memory of t.
-func newBatch(rows, columns int, t valueBuffer) *Batch {
-	return &Batch{rows: make([]row, 0, rows), values: make([][]byte, columns), buffer: valueBuffer{arena: t.arena[:0], ends: t.ends[:0]}}
+func newBatch(columns int, t valueBuffer) *Batch {
+	return &Batch{values: make([][]byte, columns), buffer: valueBuffer{arena: t.arena[:0], ends: t.ends[:0]}}
 }
 
 // open creates the window that tracks the batch's rows in flight. Call it after the last add.

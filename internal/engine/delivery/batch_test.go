@@ -7,7 +7,7 @@ import (
 // A batch copies its values, distinguishes NULL from empty, and can reuse its buffer.
 func TestBatchCopiesValues(t *testing.T) {
 	rows := [][][]byte{{[]byte("one"), nil, {}}, {nil, []byte("two"), []byte("three")}}
-	b := newBatch(2, 3, valueBuffer{})
+	b := newBatch(3, valueBuffer{})
 	for range 2 {
 		scratch := make([]byte, 0, 16)
 		for _, values := range rows {
@@ -31,7 +31,7 @@ func TestBatchCopiesValues(t *testing.T) {
 				}
 			}
 		}
-		b = newBatch(2, 3, b.buffer)
+		b = newBatch(3, b.buffer)
 	}
 }
 

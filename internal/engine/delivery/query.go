@@ -58,10 +58,11 @@ type BatchReader struct {
 	Unsettled []checkpoint.Pending // published rows that are locked, which the query excludes
 	Took      time.Duration        // duration of the last query
 
-	table   *BatchTable
-	query   Query
-	decoder *decoder.Rows
-	buffer  valueBuffer // reused between batches
+	table     *BatchTable
+	query     Query
+	statement postgres.Statement
+	decoder   *decoder.Rows
+	buffer    valueBuffer // reused between batches
 }
 
 // NewBatchReader prepares a query and its decoder.
@@ -77,7 +78,7 @@ func NewBatchReader(ctx context.Context, conn *LockedConn, q Query) (*BatchReade
 	}
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	_, err = conn.Prepare(ctx, q.Name, querySQL(q))
+	statement, err := postgres.Prepare(ctx, conn.Conn, q.Name, querySQL(q))
 	if postgres.IsPermissionDenied(err) {
 		return nil, t.Outbox.PrivilegeError("SELECT", err)
 	}
@@ -85,7 +86,7 @@ func NewBatchReader(ctx context.Context, conn *LockedConn, q Query) (*BatchReade
 		return nil, fmt.Errorf("prepare the poll: %w", err)
 	}
 	conn.VerifiedAt = time.Now()
-	return &BatchReader{Conn: conn, table: t, query: q, decoder: rows}, nil
+	return &BatchReader{Conn: conn, table: t, query: q, statement: statement, decoder: rows}, nil
 }
 
 // excludingSQL returns the condition of the query without the rows whose keys are in two array
@@ -136,7 +137,7 @@ func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err er
 	if filter != nil {
 		args = append(args, filter)
 	}
-	result := r.Conn.PgConn().ExecPrepared(ctx, r.query.Name, args, nil, nil)
+	result := r.statement.Exec(ctx, args, nil)
 	var mismatch error
 	var first time.Time
 	for result.NextRow() {
@@ -146,7 +147,7 @@ func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err er
 			if values[columns] == nil {
 				break // empty result
 			}
-			first, b = time.Now(), newBatch(r.maxRows(), columns, r.buffer)
+			first, b = time.Now(), newBatch(columns, r.buffer)
 		}
 		// Compressed values can exceed the limit once expanded. Leave the rest to the next poll.
 		if len(b.buffer.arena) < int(limit) && mismatch == nil {
@@ -176,7 +177,10 @@ func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err er
 		return nil, mismatch
 	}
 	r.table.OnRead(b.Len(), r.Took)
-	r.buffer, b.reader = b.buffer, r
+	b.reader = r
+	if r.table.Yield == nil { // thousands of pooled tables must not keep a buffer each
+		r.buffer = b.buffer
+	}
 	b.More = unsendable || b.Len() == r.maxRows() || len(b.buffer.arena) >= int(limit)/2
 	return b, b.open(r.table.Shared)
 }
@@ -206,7 +210,7 @@ func (r *BatchReader) readUnsendable(ctx context.Context, filter []byte, err err
 			return nil, errors.Join(err, readErr)
 		}
 	}
-	b := newBatch(1, len(list), r.buffer)
+	b := newBatch(len(list), r.buffer)
 	b.add(values, true)
 	b.rows[0].fault = &UnsendableError{Err: err}
 	return b, nil

@@ -9,7 +9,7 @@ import (
 
 // published returns an open batch of three rows.
 func published(t *testing.T, s *BatchRecord) *Batch {
-	b := newBatch(3, 1, valueBuffer{})
+	b := newBatch(1, valueBuffer{})
 	b.record = s
 	for range 3 {
 		b.add([][]byte{{'x'}}, false)

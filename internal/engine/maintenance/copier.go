@@ -20,8 +20,11 @@ import (
 	"walrelay/sink"
 )
 
-// copyInterval is the interval between checks for dead letters to copy to RELAY_DEAD_LETTER_TOPIC.
-const copyInterval = time.Second
+// The intervals between checks for dead letters to copy to RELAY_DEAD_LETTER_TOPIC.
+const (
+	copyInterval       = time.Second
+	pooledCopyInterval = 5 * time.Second
+)
 
 // copier copies dead letters to RELAY_DEAD_LETTER_TOPIC at least once: a row is marked as copied
 // only after Kafka's acknowledgement. It has its own non-transactional client, so that problems
@@ -31,6 +34,8 @@ type copier struct {
 	limit    int // payload and headers are omitted above this many bytes
 	outbox   table.Outbox
 	pool     *postgres.Pool
+	pooled   *Pooled
+	newSink  func() (*sink.Producer, error)
 	sink     *sink.Producer
 	isLeader func() bool
 	log      *slog.Logger
@@ -38,8 +43,8 @@ type copier struct {
 	copied   prometheus.Counter
 }
 
-func newCopier(o Options) (*copier, error) {
-	c := &copier{topic: o.DeadLetterTopic, limit: int(o.Kafka.MaxMessageBytes), outbox: o.Outbox, isLeader: o.IsLeader, log: o.Log,
+func newCopier(o Options) *copier {
+	c := &copier{topic: o.DeadLetterTopic, limit: int(o.Kafka.MaxMessageBytes), outbox: o.Outbox, pooled: o.Pooled, isLeader: o.IsLeader, log: o.Log,
 		failures: failures{log: o.Log, failing: "cannot copy to the dead-letter topic; the rows remain in the dead-letter table",
 			recovered: "copying to the dead-letter topic has resumed",
 			count: prometheus.NewCounter(prometheus.CounterOpts{
@@ -53,13 +58,53 @@ func newCopier(o Options) (*copier, error) {
 	o.Kafka.Transactional, o.Kafka.Linger = false, 0
 	o.Kafka.Schemas = sink.Schemas{} // no schema registry: a mismatch may have caused the dead letter
 	o.Kafka.UnknownTopicWait = 0     // fail at once; the rows stay in the dead-letter table
-	var err error
-	c.sink, err = sink.New(o.Kafka, prometheus.NewRegistry(), o.Log.With("client", "dead-letter topic"), o.KafkaOpts...)
-	return c, err
+	c.newSink = func() (*sink.Producer, error) {
+		return sink.New(o.Kafka, prometheus.NewRegistry(), o.Log.With("client", "dead-letter topic"), o.KafkaOpts...)
+	}
+	return c
 }
 
 // run copies until ctx is cancelled or the Kafka client gets a fatal error.
 func (c *copier) run(ctx context.Context) error {
+	if c.pooled != nil {
+		return c.runPooled(ctx)
+	}
+	return c.withSink(ctx, func(ctx context.Context) {
+		for postgres.Sleep(ctx, copyInterval) == nil {
+			if c.isLeader() {
+				panics.Run(ctx, c.copyWhileLeader)
+			}
+		}
+	})
+}
+
+// runPooled is run for a table that has no Kafka client of its own.
+func (c *copier) runPooled(ctx context.Context) (err error) {
+	due := false
+	copyOnce := func(ctx context.Context) {
+		queue, err := deadletter.OpenCopyQueue(ctx, c.pool, &c.outbox, c.limit)
+		if err == nil {
+			err = c.copyAll(ctx, queue)
+		}
+		c.failures.record(ctx, err)
+		due = err != nil
+	}
+	for err == nil && postgres.Sleep(ctx, pooledCopyInterval) == nil {
+		if c.isLeader() && (c.pooled.HasNewDeadLetters() || due) {
+			c.pooled.Copying.Lock()
+			err = c.withSink(ctx, func(ctx context.Context) { panics.Run(ctx, copyOnce) })
+			c.pooled.Copying.Unlock()
+		}
+	}
+	return err
+}
+
+// withSink runs a Kafka client for the duration of work, and returns its fatal error.
+func (c *copier) withSink(ctx context.Context, work func(context.Context)) (err error) {
+	c.sink, err = c.newSink()
+	if err != nil {
+		return err
+	}
 	ctx, end := context.WithCancel(ctx)
 	defer func() {
 		end()
@@ -67,14 +112,8 @@ func (c *copier) run(ctx context.Context) error {
 	}()
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return c.sink.Run(ctx) })
-	group.Go(func() error {
-		for postgres.Sleep(ctx, copyInterval) == nil {
-			if c.isLeader() {
-				panics.Run(ctx, c.copyWhileLeader)
-			}
-		}
-		return nil
-	})
+	work(ctx)
+	end()
 	return group.Wait()
 }
 

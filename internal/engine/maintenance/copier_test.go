@@ -49,19 +49,18 @@ func newTestCopier(t *testing.T, refuses func(batch []byte) bool) (*copier, *kgo
 	if err := env.ParseWithOptions(&cfg, env.Options{Environment: given}); err != nil {
 		t.Fatal(err)
 	}
-	c, err := newCopier(Options{
+	c := newCopier(Options{
 		DeadLetterTopic: "dead",
 		Kafka:           cfg,
 		IsLeader:        func() bool { return false },
 		Registry:        prometheus.NewRegistry(),
 		Log:             slog.New(slog.DiscardHandler),
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
 	ctx, end := context.WithCancel(context.Background())
 	var group errgroup.Group
-	group.Go(func() error { return c.run(ctx) })
+	running := make(chan struct{})
+	group.Go(func() error { return c.withSink(ctx, func(ctx context.Context) { close(running); <-ctx.Done() }) })
+	<-running
 	t.Cleanup(func() {
 		end()
 		if err := group.Wait(); err != nil {

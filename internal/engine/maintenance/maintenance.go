@@ -6,6 +6,7 @@ package maintenance
 import (
 	"context"
 	"log/slog"
+	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -31,6 +32,15 @@ type Options struct {
 
 	// Pools that are shared with other relays. If nil, the task has a connection of its own.
 	CopyPool, RetentionPool *postgres.Pool
+
+	Pooled *Pooled // nil unless the table is one of a pool
+}
+
+// Pooled makes the tasks cheap enough for thousands of tables. Retention runs less often, and the
+// dead-letter topic has a Kafka client only while there is something to copy.
+type Pooled struct {
+	Copying           sync.Locker // held while the client exists
+	HasNewDeadLetters func() bool // since the last call
 }
 
 // Tasks are the maintenance tasks of one outbox.
@@ -40,13 +50,12 @@ type Tasks struct {
 }
 
 // New creates the tasks and registers their metrics. It opens no connection.
-func New(o Options) (*Tasks, error) {
+func New(o Options) *Tasks {
 	c := &Tasks{retention: newRetention(o)}
-	var err error
 	if o.DeadLetterTopic != "" {
-		c.copier, err = newCopier(o)
+		c.copier = newCopier(o)
 	}
-	return c, err
+	return c
 }
 
 // Run runs the tasks until ctx is cancelled. It fails only if the Kafka client of the dead-letter

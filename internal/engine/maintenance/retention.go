@@ -15,9 +15,10 @@ import (
 )
 
 const (
-	retentionInterval = time.Minute // interval between retention runs
-	countInterval     = time.Hour   // without OUTBOX_RETENTION, runs only count future partitions
-	retentionBatch    = 1000        // rows per statement
+	retentionInterval = time.Minute      // interval between retention runs
+	countInterval     = time.Hour        // without OUTBOX_RETENTION, runs only count future partitions
+	pooledInterval    = 10 * time.Minute // the least interval for a pooled table
+	retentionBatch    = 1000             // rows per statement
 	retentionPause    = 20 * time.Millisecond
 
 	// Without integer ids, each round scans the whole table, so rounds are less frequent.
@@ -29,6 +30,7 @@ const (
 // partitions, it drops expired partitions instead and creates future ones.
 type retention struct {
 	keep       time.Duration // OUTBOX_RETENTION; if 0, future partitions are counted and nothing is changed
+	pooled     bool
 	outbox     table.Outbox
 	pool       *postgres.Pool
 	partitions *partitions
@@ -41,7 +43,7 @@ type retention struct {
 }
 
 func newRetention(o Options) *retention {
-	r := &retention{keep: o.Retention, outbox: o.Outbox, partitions: newPartitions(o), isLeader: o.IsLeader, log: o.Log,
+	r := &retention{keep: o.Retention, pooled: o.Pooled != nil, outbox: o.Outbox, partitions: newPartitions(o), isLeader: o.IsLeader, log: o.Log,
 		failures: failures{log: o.Log, failing: "old rows could not be deleted", recovered: "deleting old rows has resumed",
 			count: prometheus.NewCounter(prometheus.CounterOpts{
 				Name: "walrelay_retention_errors_total", Help: "Failed retention rounds."})},
@@ -59,10 +61,14 @@ func newRetention(o Options) *retention {
 
 // interval returns the delay after a successful round.
 func (r *retention) interval() time.Duration {
-	if r.rows.integerID {
-		return retentionInterval
+	least := retentionInterval
+	if r.pooled {
+		least = pooledInterval
 	}
-	return min(max(retentionInterval, r.keep/fullScansPerRetention), maxFullScanInterval)
+	if r.rows.integerID {
+		return least
+	}
+	return min(max(least, r.keep/fullScansPerRetention), maxFullScanInterval)
 }
 
 // run runs rounds while this relay is the leader, until ctx is cancelled.
@@ -93,7 +99,9 @@ func (r *retention) run(ctx context.Context) {
 
 func (r *retention) round(ctx context.Context) error {
 	return r.pool.With(ctx, func(conn *pgx.Conn) error {
-		defer conn.Close(context.WithoutCancel(ctx)) // the round may change the role and timeouts
+		if r.keep > 0 || !r.pooled { // a pooled table leaves the connection to the next one if it can
+			defer conn.Close(context.WithoutCancel(ctx)) // the round may change the role and timeouts
+		}
 		return r.roundOn(ctx, conn)
 	})
 }

@@ -48,7 +48,9 @@ func (m *Monitor) Describe(to chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector. It omits a gauge rather than report a stale value.
 func (m *Monitor) Collect(to chan<- prometheus.Metric) {
-	m.cycles.seconds.Collect(to)
+	if !m.target.Pooled {
+		m.cycles.seconds.Collect(to)
+	}
 	out, snap, s := emitter(to), m.relay.Snapshot(), m.current()
 	if s != nil || snap.Progress.Leader {
 		if snap.Standby {

@@ -35,6 +35,7 @@ type Target struct {
 	Slot        *slot.Manager
 	PollingOnly bool           // RELAY_MODE=polling
 	Pool        *postgres.Pool // lends a connection for each sample; nil keeps one open
+	Pooled      bool           // one of thousands of tables: it has no history and no histogram, and is sampled rarely
 }
 
 // Relay is the monitored relay. Its methods must be safe for concurrent use and must not block.
@@ -52,6 +53,7 @@ type Monitor struct {
 	running      atomic.Bool
 	latest       atomic.Pointer[sample]  // nil before the first sample
 	sessionError atomic.Pointer[Failure] // kept after the relay has recovered
+	rate         atomic.Pointer[float64] // events per second of a pooled table
 	stall        stallDetector
 	cycles       *cycleTimer
 	history      history
@@ -66,6 +68,10 @@ func New(target Target, r Relay, log *slog.Logger) *Monitor {
 func (m *Monitor) Run(ctx context.Context) {
 	m.running.Store(true)
 	defer m.running.Store(false)
+	if m.target.Pooled {
+		m.runPooled(ctx)
+		return
+	}
 	var group sync.WaitGroup
 	group.Go(func() { panics.Run(ctx, m.sampleDatabase) })
 	group.Go(func() { panics.Run(ctx, m.trackProgress) })
@@ -77,13 +83,17 @@ func (m *Monitor) Run(ctx context.Context) {
 
 func (m *Monitor) trackProgress(ctx context.Context) {
 	for postgres.Sleep(ctx, progressInterval) == nil {
-		now, p := time.Now(), m.relay.Progress()
-		m.stall.observePublished(now, p.Published)
-		m.cycles.observe(now, p)
-		if e := p.SessionError; e != nil && e.Reason != ReasonSwept {
-			m.sessionError.Store(e)
-		}
+		m.cycles.observe(time.Now(), m.observeProgress())
 	}
+}
+
+func (m *Monitor) observeProgress() Progress {
+	p := m.relay.Progress()
+	m.stall.observePublished(time.Now(), p.Published)
+	if e := p.SessionError; e != nil && e.Reason != ReasonSwept {
+		m.sessionError.Store(e)
+	}
+	return p
 }
 
 func (m *Monitor) sampleDatabase(ctx context.Context) {
@@ -129,7 +139,7 @@ func sampleDelay(took time.Duration, err error) time.Duration {
 // current returns the latest sample, or nil if it is stale.
 func (m *Monitor) current() *sample {
 	s := m.latest.Load()
-	if s == nil || !m.running.Load() || time.Since(s.At) > staleAfter+(sampleCostFactor+2)*s.Took {
+	if s == nil || !m.running.Load() || time.Since(s.At) > staleAfter+(sampleCostFactor+2)*s.Took+s.Extended {
 		return nil
 	}
 	return s

@@ -30,6 +30,9 @@ func (m *Monitor) Status() Status {
 		},
 	}
 	s.History, s.Rate = m.history.series()
+	if m.target.Pooled {
+		s.Rate = m.rate.Load()
+	}
 	if snap.Standby {
 		s.Phase = "standby" // also before the first session
 	}

@@ -48,10 +48,15 @@ type stateKey struct {
 	deadLetters    int
 }
 
+func stateKeyOf(snap Snapshot) stateKey {
+	return stateKey{snap.Progress.Leader, snap.PausedSince != nil, snap.Progress.Since, snap.DeadLetters}
+}
+
 // sample is the state of the outbox in PostgreSQL at one time.
 type sample struct {
 	At          time.Time
 	Took        time.Duration
+	Extended    time.Duration // by how much a pooled table delays its next sample
 	Counted     bool          // Pending and Oldest are known
 	Pending     int64         // unacknowledged rows, up to pendingLimit
 	Oldest      time.Duration // age of the oldest pending row
@@ -157,7 +162,7 @@ func (db *sampler) caughtUp(s *sample, snap Snapshot) bool {
 // leader reuses the previous values for up to refreshInterval, unless its session, pause state or
 // number of dead letters has changed.
 func (db *sampler) readState(ctx context.Context, s *sample, snap Snapshot) (err error) {
-	key := stateKey{snap.Progress.Leader, snap.PausedSince != nil, snap.Progress.Since, snap.DeadLetters}
+	key := stateKeyOf(snap)
 	s.Gap = db.last.Gap
 	s.HasLeader, s.Paused, s.DeadLetters = snap.Progress.Leader, db.last.Paused, db.last.DeadLetters
 	if snap.Progress.Leader && key == db.stateKey && db.last.Sharding.toDo == nil && s.At.Sub(db.stateAt) < refreshInterval {

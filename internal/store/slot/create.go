@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -29,7 +31,7 @@ const (
 // Create issues CREATE_REPLICATION_SLOT. snapshot and option give the same snapshot action in the
 // old keyword syntax and in the option syntax, which failover slots require.
 func (m *Manager) Create(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn, v table.Info, snapshot, option string) error {
-	defer m.cancelOnTimeout(ctx, repl)()
+	defer cancelOnTimeout(ctx, repl, m.Log)()
 	cleanupCtx, done := postgres.WithGracePeriod(ctx, cleanupTimeout)
 	defer done()
 	createCtx, done := context.WithTimeout(cleanupCtx, 2*createTimeout)
@@ -47,13 +49,34 @@ func (m *Manager) Create(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn
 	return nil
 }
 
+// WakePrefix begins the name of a temporary slot that only wakes pooled tables.
+const WakePrefix = DefaultName + "_wake_"
+
+// IsWake reports whether a slot is named WakePrefix and 16 hexadecimal digits.
+func IsWake(name string) bool {
+	id, found := strings.CutPrefix(name, WakePrefix)
+	return found && len(id) == 16 && strings.Trim(id, "0123456789abcdef") == ""
+}
+
+// CreateTemporary creates a slot that PostgreSQL drops when the connection closes.
+func CreateTemporary(ctx context.Context, repl *pgconn.PgConn, name string, log *slog.Logger) error {
+	defer cancelOnTimeout(ctx, repl, log)()
+	cleanupCtx, done := postgres.WithGracePeriod(ctx, cleanupTimeout)
+	defer done()
+	sql := fmt.Sprintf(`CREATE_REPLICATION_SLOT "%s" TEMPORARY LOGICAL pgoutput NOEXPORT_SNAPSHOT`, name)
+	if _, err := postgres.QuerySimple(cleanupCtx, repl, sql); err != nil {
+		return fmt.Errorf("create a temporary slot, which waits for running write transactions: %w", err)
+	}
+	return nil
+}
+
 // cancelOnTimeout cancels the connection's statement after createTimeout or when ctx ends. Closing
 // the connection is not enough: the walsender would keep waiting and leave a slot behind, and it
 // ignores statement_timeout.
 //
 // A cancel request that arrives before the statement has no effect, so it is repeated until stop is
 // called. Once stop returns, no request can hit the next statement.
-func (m *Manager) cancelOnTimeout(ctx context.Context, repl *pgconn.PgConn) (stop func()) {
+func cancelOnTimeout(ctx context.Context, repl *pgconn.PgConn, log *slog.Logger) (stop func()) {
 	running, end := context.WithCancel(context.WithoutCancel(ctx))
 	ended := make(chan struct{})
 	go func() {
@@ -69,7 +92,7 @@ func (m *Manager) cancelOnTimeout(ctx context.Context, repl *pgconn.PgConn) (sto
 		defer done()
 		for running.Err() == nil && limit.Err() == nil {
 			if err := repl.CancelRequest(limit); err != nil && running.Err() == nil {
-				m.Log.Warn("could not cancel the creation of the slot", "error", err)
+				log.Warn("could not cancel the creation of the slot", "error", err)
 			}
 			_ = postgres.Sleep(running, cancelInterval)
 		}

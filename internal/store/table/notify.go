@@ -21,9 +21,12 @@ const requestSuffix = "_ask"
 // Channel returns the NOTIFY channel of the insert trigger on the table with this OID.
 func Channel(table uint32) string { return fmt.Sprintf("walrelay_%d", table) }
 
+// RequestChannel returns the channel that announces operator requests.
+func RequestChannel(table uint32) string { return Channel(table) + requestSuffix }
+
 // ListenForRequests subscribes the connection to notifications of operator requests.
 func ListenForRequests(ctx context.Context, conn *pgx.Conn, table uint32) error {
-	if err := postgres.Query(ctx, conn, "/* walrelay:heed */ LISTEN "+pgx.Identifier{Channel(table) + requestSuffix}.Sanitize()).Err(); err != nil {
+	if err := postgres.Query(ctx, conn, "/* walrelay:heed */ LISTEN "+postgres.Ident(RequestChannel(table))).Err(); err != nil {
 		return fmt.Errorf("listen for requests: %w", err)
 	}
 	return nil

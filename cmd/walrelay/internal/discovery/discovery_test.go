@@ -22,7 +22,7 @@ func tenant(schema string, oid uint32) Table {
 }
 
 func newCatalog(tables ...Table) *Catalog {
-	c := &Catalog{patterns: []pattern{newPattern("t_*.outbox")}, database: "shop", location: location{1, 5}, maxSlots: 10, connectionBudget: 72,
+	c := &Catalog{patterns: []pattern{newPattern("t_*.outbox")}, database: "shop", location: location{1, 5}, maxSlots: 10, budget: resources{72, 3200},
 		tables: tables, owners: map[string]owner{}, exists: map[uint32]bool{}}
 	c.template.Config.Relay.Mode, c.template.Config.Pipelines.SlotBudget = relay.Auto, 1
 	return c
@@ -64,6 +64,7 @@ func TestLeftovers(t *testing.T) {
 			c := newCatalog()
 			c.slots = []slot.Slot{{Name: test.slot, Database: "shop"}, {Name: "walrelay", Database: "other"}, {Name: "debezium", Database: "shop"}}
 			c.publications, c.exists[100] = test.publications, test.exists
+			c.indexPublications()
 			if test.recorded != "" {
 				c.owners[nameA] = owner{c.location, 100, tenant(test.recorded, 100).Name}
 			}
@@ -121,5 +122,33 @@ func TestObservedDeletesExceedTheSlotBudget(t *testing.T) {
 	c.assignNames()
 	if p := c.Plan(nil); p.Entries[0].PollingReason == "" || p.Entries[1].PollingReason != "" || len(p.Problems) != 1 {
 		t.Errorf("got %+v", p)
+	}
+}
+
+func TestPooledTablesShareConnectionsButNotLocks(t *testing.T) {
+	var tables []Table
+	for i := range 100 {
+		tables = append(tables, Table{Name: outbox.Table{Schema: fmt.Sprint("t_", i), Name: "outbox"}, OID: uint32(i + 1)})
+	}
+	for _, test := range []struct {
+		name     string
+		delivery relay.Delivery
+		budget   resources
+		admitted int
+		problem  string
+	}{
+		{"ten connections serve all", relay.AtLeastOnce, resources{10, 3200}, 100, ""},
+		{"too few for all workers", relay.AtLeastOnce, resources{7, 3200}, 2, "all tables need 10"},
+		{"a small lock table", relay.AtLeastOnce, resources{72, 60}, 60, "raise max_locks_per_transaction"},
+		{"exactly-once is not pooled", relay.ExactlyOnce, resources{72, 3200}, 67, "all tables need 105"},
+	} {
+		c := newCatalog(slices.Clone(tables)...)
+		c.budget, c.template.Config.Relay.Delivery, c.template.Config.Pipelines.SlotBudget = test.budget, test.delivery, 0
+		c.assignNames()
+		p := c.Plan(nil)
+		admitted := len(slices.DeleteFunc(p.Entries, func(e Entry) bool { return e.OverBudget }))
+		if problems := fmt.Sprint(p.Problems); admitted != test.admitted || !strings.Contains(problems, test.problem) || test.problem == "" && p.Problems != nil {
+			t.Errorf("%s: got %d tables and %s, want %d and %q", test.name, admitted, problems, test.admitted, test.problem)
+		}
 	}
 }

@@ -103,8 +103,8 @@ func (c *Catalog) CleanUp(ctx context.Context, conn *pgx.Conn, log *slog.Logger)
 	}
 	for _, p := range c.publications {
 		o := c.owners[p.Name]
-		reused := slices.ContainsFunc(c.tables, func(t Table) bool { return t.Publication == p.Name })
-		if !p.Owned || o.oid == 0 || c.exists[o.oid] || !c.matches(o.name) || !c.isFree(p.Name) || reused {
+		reuses := func(t Table) bool { return t.Publication == p.Name }
+		if !p.Owned || o.oid == 0 || c.exists[o.oid] || !c.matches(o.name) || !c.isFree(p.Name) || slices.ContainsFunc(c.tables, reuses) {
 			continue
 		}
 		if _, err := conn.Exec(ctx, "/* walrelay:drop-publication */ DROP PUBLICATION IF EXISTS "+postgres.Ident(p.Name)); err != nil {

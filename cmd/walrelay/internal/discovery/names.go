@@ -59,16 +59,25 @@ func (p publication) serves(t Table) bool {
 }
 
 // publication returns the zero value if none has that name.
-func (c *Catalog) publication(name string) publication {
-	if i := slices.IndexFunc(c.publications, func(p publication) bool { return p.Name == name }); i >= 0 {
-		return c.publications[i]
+func (c *Catalog) publication(name string) publication { return c.byName[name] }
+
+func (c *Catalog) indexPublications() {
+	c.byName, c.byTable = make(map[string]publication, len(c.publications)), make(map[uint32][]publication, len(c.publications))
+	for _, p := range c.publications {
+		c.byName[p.Name] = p
+		for _, oid := range p.Tables {
+			c.byTable[oid] = append(c.byTable[oid], p)
+		}
+		if owner := c.owners[p.Name].oid; owner != 0 && p.Empty {
+			c.byTable[owner] = append(c.byTable[owner], p)
+		}
 	}
-	return publication{}
 }
 
 // assignNames sets the slot and publication of each table. Existing ones are matched by the table's
 // OID. Its name only suggests the name of a new publication.
 func (c *Catalog) assignNames() {
+	c.indexPublications()
 	assigned := map[string]bool{}
 	for i := range c.tables {
 		t := &c.tables[i]
@@ -92,7 +101,7 @@ func (c *Catalog) assignNames() {
 // findPublication returns the name of the table's publication, or "". It prefers one with a slot.
 func (c *Catalog) findPublication(t Table, assigned map[string]bool) (found string) {
 	var names []string
-	for _, p := range c.publications {
+	for _, p := range c.byTable[t.OID] {
 		if p.serves(t) || t.OID != 0 && c.owners[p.Name].oid == t.OID && (p.Empty || p.lists(t)) {
 			names = append(names, p.Name)
 		}

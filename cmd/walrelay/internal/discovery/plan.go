@@ -23,7 +23,7 @@ type Plan struct {
 type Entry struct {
 	Table         Table
 	PollingReason string // why it gets no slot; empty if RELAY_MODE applies
-	OverBudget    bool   // no connection is left for it
+	OverBudget    bool   // no connection or advisory lock is left for it
 }
 
 // Waits reports whether the table's pipeline must not start yet.
@@ -50,16 +50,14 @@ func (c *Catalog) Plan(earlier []*Catalog) Plan {
 	for _, s := range c.slots {
 		slots[s.Name] = true
 	}
-	connections := 0
+	var used resources
 	for _, other := range earlier {
 		if other != nil && other.server == c.server {
-			connections, _ = other.admit(other.allocate(slots), connections)
+			used, _ = other.admit(other.allocate(slots), used)
 		}
 	}
 	p := Plan{Entries: c.allocate(slots)}
-	if _, err := c.admit(p.Entries, connections); err != nil {
-		p.Problems = append(p.Problems, err)
-	}
+	_, p.Problems = c.admit(p.Entries, used)
 	var polled []outbox.Table
 	for _, e := range p.Entries {
 		if e.Table.inherits && !e.Table.replacesDropped() {
@@ -99,7 +97,7 @@ func (c *Catalog) allocate(slots map[string]bool) (entries []Entry) {
 	}
 	used := 0
 	for name := range slots {
-		if strings.HasPrefix(name, slot.DefaultName) {
+		if strings.HasPrefix(name, slot.DefaultName) && !slot.IsWake(name) {
 			used++
 		}
 	}

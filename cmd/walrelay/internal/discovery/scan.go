@@ -48,14 +48,17 @@ type Catalog struct {
 	database string
 	location location
 
-	maxSlots, connectionBudget int
+	maxSlots int
+	budget   resources
 
 	slots        []slot.Slot // of the whole server
 	publications []publication
-	owners       map[string]owner // by publication, which may have been dropped
-	exists       map[uint32]bool  // for the tables in owners
-	tables       []Table          // oldest first
-	unmatched    []string         // patterns without a table
+	byName       map[string]publication
+	byTable      map[uint32][]publication // those that list a table, or have it as their owner
+	owners       map[string]owner         // by publication, which may have been dropped
+	exists       map[uint32]bool          // for the tables in owners
+	tables       []Table                  // oldest first
+	unmatched    []string                 // patterns without a table
 	leftovers    []leftover
 }
 
@@ -99,9 +102,9 @@ func (s *Scanner) Scan(ctx context.Context, conn *pgx.Conn) (*Catalog, error) {
 func (s *Scanner) readCatalogs(ctx context.Context, conn *pgx.Conn, c *Catalog) error {
 	err := conn.QueryRow(ctx, `/* walrelay:discover-server */
 SELECT pg_postmaster_start_time()::text, datname::text, system_identifier, oid,
-       least(current_setting('max_replication_slots')::int, current_setting('max_wal_senders')::int), `+connectionBudgetSQL+`
+       least(current_setting('max_replication_slots')::int, current_setting('max_wal_senders')::int), `+connectionBudgetSQL+`, `+lockBudgetSQL+`
 FROM pg_database d, pg_control_system() WHERE datname = current_database()`).
-		Scan(&c.server, &c.database, &c.location.cluster, &c.location.database, &c.maxSlots, &c.connectionBudget)
+		Scan(&c.server, &c.database, &c.location.cluster, &c.location.database, &c.maxSlots, &c.budget.connections, &c.budget.locks)
 	if err == nil {
 		c.slots, err = slot.List(ctx, conn)
 	}

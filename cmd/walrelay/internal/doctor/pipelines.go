@@ -78,7 +78,7 @@ func (e *checker) checkDiscovery(r pipeline.Resolved) {
 	}
 	if len(r.Pipelines) == 0 {
 		e.fail("tables", "there is no table to check", do("check OUTBOX_TABLES and --pipeline"))
-	} else if err := r.Pipelines[0].CheckCapacity(len(config.Relays(r.Pipelines))); err != nil {
+	} else if err := r.Pipelines[0].CheckCapacity(config.UsageOf(r.Pipelines)); err != nil {
 		e.fail("tables", err.Error())
 	}
 }

@@ -90,7 +90,7 @@ func (g *Group) decide(db *database, placements map[leader.Unit]leader.Placement
 	var all []*work
 	var own []*Pipeline
 	for _, p := range g.mu.pipelines {
-		if !p.claimed.Load() || p.db != db && p.db.unavailable.Load() != nil {
+		if p.pool != nil || !p.claimed.Load() || p.db != db && p.db.unavailable.Load() != nil {
 			continue
 		}
 		a := &p.assignment
@@ -108,6 +108,12 @@ func (g *Group) decide(db *database, placements map[leader.Unit]leader.Placement
 	bids = make(map[leader.Unit]leader.Bid, len(own))
 	for _, p := range own {
 		bids[p.unit] = p.bid(now, takeFrom)
+	}
+	for _, w := range g.watchers {
+		if p := w.pool.Load(); p != nil && w.health.db == db {
+			bids[p.unit] = p.bid(g, placements[p.unit].Candidates, now, takeFrom)
+			vacant = vacant || !p.placed
+		}
 	}
 	return bids, vacant
 }
@@ -134,13 +140,17 @@ func (p *Pipeline) bid(now, takeFrom time.Time) leader.Bid {
 	p.placed.Store(true)
 	if current.active() {
 		p.log.Info("handing over to another replica")
-		current.revoke()
-		if !current.relay.ReachesKafka() {
-			current.relay.Abort() // a graceful shutdown would only wait for its timeout
-		}
+		current.handOver()
 		if failed {
 			a.avoidUntil = now.Add(failurePenalty)
 		}
 	}
 	return leader.Bid{Candidate: able}
+}
+
+func (in *instance) handOver() {
+	in.revoke()
+	if !in.relay.ReachesKafka() {
+		in.relay.Abort() // a graceful shutdown would only wait for its timeout
+	}
 }

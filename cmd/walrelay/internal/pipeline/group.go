@@ -30,7 +30,7 @@ type Group struct {
 	replica   leader.Replica
 	databases map[config.Database]*database
 	watchers  []*watcher
-	resize    func(relays int)
+	resize    func(config.Usage)
 
 	// Each relay sizes its buffers for memory/shares.
 	memory size.Bytes
@@ -42,6 +42,7 @@ type Group struct {
 	mu      struct {
 		sync.Mutex
 		pipelines []*Pipeline // sorted by name and shard
+		usage     config.Usage
 		claims    config.Claims
 		errs      []error // the result of Run
 	}
@@ -54,14 +55,14 @@ func NewGroup(all []config.Pipeline, selection string, log *slog.Logger, limitMe
 	g.mu.claims = config.Claims{}
 	g.aborted, g.abort = context.WithCancel(context.Background())
 	all = config.Relays(selected(all, selection))
-	g.resize = func(relays int) { limitMemory(all[0].MemoryLimit(relays)) }
+	g.resize = func(u config.Usage) { limitMemory(all[0].MemoryLimit(u)) }
 	g.memory, g.shares = config.MemoryShares(all)
 	for _, settings := range all {
 		db, err := g.database(settings.Config)
 		if err == nil && settings.Discovers() {
 			g.watchers = append(g.watchers, g.newWatcher(settings, db))
 		} else if err == nil {
-			_, err = g.add(settings, db)
+			err = g.add(g.newPipeline(settings, db))
 		}
 		if err != nil {
 			g.discard()
@@ -71,26 +72,38 @@ func NewGroup(all []config.Pipeline, selection string, log *slog.Logger, limitMe
 	return g, nil
 }
 
-// add creates a pipeline and its first relay.
-func (g *Group) add(settings config.Pipeline, db *database) (*Pipeline, error) {
-	p := g.newPipeline(settings, db)
+// add adds a pipeline and creates its first relay.
+func (g *Group) add(p *Pipeline) error {
 	if err := p.newInstance(); err != nil {
-		return nil, settings.Wrap(err)
+		return p.Settings.Wrap(err)
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	at, _ := slices.BinarySearchFunc(g.mu.pipelines, p, compare)
 	g.mu.pipelines = slices.Insert(g.mu.pipelines, at, p)
-	g.resize(len(g.mu.pipelines))
-	return p, nil
+	g.mu.usage = g.mu.usage.Add(p.Settings, 1)
+	g.resize(g.mu.usage)
+	return nil
+}
+
+func (g *Group) usage() config.Usage {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.mu.usage
 }
 
 // start supervises p until ctx is cancelled. remove stops it earlier, and waits for that.
 func (g *Group) start(ctx context.Context, p *Pipeline) (remove func()) {
 	own, cancel := context.WithCancel(ctx)
 	stopped := make(chan struct{})
+	if p.pool != nil {
+		p.pool.users.Add(1)
+	}
 	g.running.Go(func() {
 		defer close(stopped)
+		if p.pool != nil {
+			defer p.pool.leave(p.pooled)
+		}
 		err := p.supervise(own)
 		g.mu.Lock()
 		defer g.mu.Unlock()
@@ -105,7 +118,8 @@ func (g *Group) start(ctx context.Context, p *Pipeline) (remove func()) {
 		defer g.mu.Unlock()
 		g.mu.pipelines = slices.DeleteFunc(g.mu.pipelines, func(other *Pipeline) bool { return other == p })
 		g.mu.claims.Remove(p.Settings)
-		g.resize(len(g.mu.pipelines))
+		g.mu.usage = g.mu.usage.Add(p.Settings, -1)
+		g.resize(g.mu.usage)
 	}
 }
 
@@ -181,6 +195,9 @@ func (g *Group) Gather() ([]*dto.MetricFamily, error) {
 	}
 	for _, w := range g.watchers {
 		all = append(all, w.health.current.Load().registry)
+		if p := w.pool.Load(); p != nil {
+			all = append(all, p.registry)
+		}
 	}
 	return all.Gather()
 }

@@ -28,8 +28,7 @@ type instance struct {
 	panicked context.Context // its cause is the panic
 }
 
-// newRegistry returns a registry, and a registerer that adds the labels of p.
-func (p *Pipeline) newRegistry() (*prometheus.Registry, prometheus.Registerer) {
+func (p *Pipeline) labels() prometheus.Labels {
 	labels := prometheus.Labels{}
 	if p.Settings.Name != "" {
 		labels["pipeline"] = p.Settings.Name
@@ -37,8 +36,13 @@ func (p *Pipeline) newRegistry() (*prometheus.Registry, prometheus.Registerer) {
 	if p.Settings.Shard != 0 {
 		labels["shard"] = strconv.Itoa(p.Settings.Shard)
 	}
+	return labels
+}
+
+// newRegistry returns a registry, and a registerer that adds the labels of p.
+func (p *Pipeline) newRegistry() (*prometheus.Registry, prometheus.Registerer) {
 	registry := prometheus.NewRegistry()
-	labelled := prometheus.WrapRegistererWith(labels, registry)
+	labelled := prometheus.WrapRegistererWith(p.labels(), registry)
 	labelled.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "walrelay_pipeline_failed", Help: "1 if the pipeline could not start or has stopped with an error, until it recovers.",
 	}, func() float64 { return delivery.Bit(p.failure.Load() != nil) }))
@@ -61,7 +65,7 @@ func (p *Pipeline) newInstance() (err error) {
 		in.relay.Abort()
 		p.log.Error("relay panicked", "error", err, "stack", string(stack))
 	}}
-	o.Member.Program = Program(p.Settings.Name)
+	o.Member.Program, o.Member.Pooled = Program(p.Settings.Name), p.pooled
 	if p.Settings.TableOID != 0 {
 		o.Member.TableOID, o.Member.TableRemoved = p.Settings.TableOID, p.tableRemoved
 	}

@@ -11,6 +11,7 @@ import (
 
 	"walrelay/internal/app/config"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/pool"
 	"walrelay/internal/store/leader"
 	"walrelay/outbox"
 	"walrelay/relay"
@@ -33,6 +34,8 @@ type Pipeline struct {
 	group      *Group
 	db         *database
 	log        *slog.Logger
+	pool       *tablePool  // nil unless Settings.Pooled
+	pooled     *pool.Table // its place there
 	unit       leader.Unit
 	assignment assignment
 	claimed    atomic.Bool

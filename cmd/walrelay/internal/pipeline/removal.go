@@ -14,7 +14,7 @@ const (
 
 	// removalDelay keeps the relay of a removed table, with its last sample of the backlog, until the
 	// watcher stops the pipeline. It restarts only if the table is back before the next scan.
-	removalDelay = 3 * scanInterval
+	removalDelay = 2 * maxScanInterval
 )
 
 // tableRemoved reports whether a table of OUTBOX_TABLES is known to be dropped or renamed. Its relay

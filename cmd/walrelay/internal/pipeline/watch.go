@@ -17,7 +17,12 @@ import (
 	"walrelay/internal/conn/postgres"
 )
 
-const scanInterval = 2 * time.Second
+// The delay after a scan is scanCostFactor times its duration, within these bounds.
+const (
+	scanInterval    = 2 * time.Second
+	maxScanInterval = 6 * time.Second
+	scanCostFactor  = 50
+)
 
 // watcher keeps a pipeline running for each table of one OUTBOX_TABLES setting.
 type watcher struct {
@@ -26,11 +31,15 @@ type watcher struct {
 	earlier  []*watcher // these have priority in the slot budget
 	health   *Pipeline  // has no relay; it reports the problems of discovery
 	catalog  atomic.Pointer[discovery.Catalog]
-	scanned  chan struct{} // closed after the first attempt
+	pool     atomic.Pointer[tablePool] // nil until a table needs it
+	scanned  chan struct{}             // closed after the first attempt
 
 	// Only run uses these.
-	running map[string]tablePipeline // by name
-	warned  []string
+	running  map[string]tablePipeline // by name
+	warned   []string
+	scanTook time.Duration
+	poolErr  error     // why the last pool stopped
+	poolDue  time.Time // when another may start
 }
 
 // tablePipeline is a running pipeline and the entry from which it was configured.
@@ -61,6 +70,7 @@ func (w *watcher) run(ctx context.Context) {
 		case <-patience.Done():
 		}
 	}
+	defer w.stopPool()
 	for first := true; ctx.Err() == nil; first = false {
 		if err := w.reconcile(ctx); err == nil {
 			w.health.failure.Store(nil)
@@ -70,14 +80,16 @@ func (w *watcher) run(ctx context.Context) {
 		if first {
 			close(w.scanned)
 		}
-		_ = postgres.Sleep(ctx, scanInterval)
+		_ = postgres.Sleep(ctx, min(max(scanInterval, scanCostFactor*w.scanTook), maxScanInterval))
 	}
 }
 
 func (w *watcher) reconcile(ctx context.Context) error {
 	var catalog *discovery.Catalog
 	err := w.health.db.queries.With(ctx, func(conn *pgx.Conn) (err error) {
+		began := time.Now()
 		catalog, err = w.scanner.Scan(ctx, conn)
+		w.scanTook = time.Since(began)
 		if err != nil {
 			return err
 		}
@@ -102,16 +114,21 @@ func (w *watcher) reconcile(ctx context.Context) error {
 	}
 	w.warned = plan.Warnings
 	w.stopOutdated(plan.Entries)
+	w.removeFailedPool()
 	return errors.Join(append(plan.Problems, err, w.startNew(ctx, plan.Entries))...)
 }
 
 // stopOutdated stops the pipelines whose table is gone or needs different settings.
 func (w *watcher) stopOutdated(entries []discovery.Entry) {
 	var stopping sync.WaitGroup
+	byOID := make(map[uint32]discovery.Entry, len(entries))
+	for _, e := range entries {
+		byOID[e.Table.OID] = e
+	}
 	for name, p := range w.running {
-		if !slices.ContainsFunc(entries, p.serves) {
+		if e, exists := byOID[p.entry.Table.OID]; !p.serves(e) {
 			w.health.group.log.Info("stopping: the table was dropped, renamed or reconfigured", "pipeline", name)
-			if !slices.ContainsFunc(entries, func(e discovery.Entry) bool { return e.Table.OID == p.entry.Table.OID }) {
+			if !exists {
 				p.pipeline.reportRemoval()
 			}
 			stopping.Go(p.stop)
@@ -137,17 +154,27 @@ func (w *watcher) startNew(ctx context.Context, entries []discovery.Entry) error
 		if _, running := w.running[name]; running || e.Waits() || e.OverBudget || !config.Selects(g.selection, name) || ctx.Err() != nil {
 			continue
 		}
-		if err := w.template.CheckCapacity(len(g.relays()) + 1); err != nil {
-			return errors.Join(append(errs, fmt.Errorf("%s and newer tables are not published: %w", e.Table.Name, err))...)
-		}
 		settings, err := e.Pipeline(w.template)
 		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		p, err := g.add(settings, w.health.db)
-		if err != nil {
+		if err := w.template.CheckCapacity(g.usage().Add(settings, 1)); err != nil {
+			return errors.Join(append(errs, fmt.Errorf("%s and newer tables are not published: %w", e.Table.Name, err))...)
+		}
+		p := g.newPipeline(settings, w.health.db)
+		if settings.Pooled() {
+			p.pool, err = w.ensurePool()
+			if err != nil {
+				return errors.Join(append(errs, err)...)
+			}
+			p.pooled = p.pool.Add(e.Table.OID, e.Table.Publication)
+		}
+		if err := g.add(p); err != nil {
 			errs = append(errs, err)
+			if p.pool != nil {
+				p.pool.Remove(p.pooled)
+			}
 			continue
 		}
 		p.log.Info("table discovered", "table", e.Table.Name.String(), "mode", settings.Config.Relay.Mode)

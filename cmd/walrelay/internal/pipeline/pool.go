@@ -1,0 +1,133 @@
+package pipeline
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"walrelay/internal/base/panics"
+	"walrelay/internal/engine/pool"
+	"walrelay/internal/store/leader"
+	"walrelay/relay"
+)
+
+// tablePool is the running pool of one OUTBOX_TABLES setting.
+type tablePool struct {
+	*pool.Pool
+	registry *prometheus.Registry
+	users    sync.WaitGroup // the pipelines that run in it
+	cancel   context.CancelFunc
+	result   chan error
+
+	// The replicas that are candidates for unit divide the tables. Group.mu guards these fields.
+	unit        leader.Unit
+	candidateAt time.Time // when the unit last had a candidate
+	placed      bool      // its tables have been divided
+}
+
+// ensurePool returns the watcher's pool, and starts it if necessary.
+func (w *watcher) ensurePool() (*tablePool, error) {
+	if p := w.pool.Load(); p != nil {
+		return p, nil
+	}
+	if time.Now().Before(w.poolDue) {
+		return nil, w.poolErr
+	}
+	g := w.health.group
+	p := &tablePool{registry: prometheus.NewRegistry(), result: make(chan error, 1), candidateAt: time.Now()}
+	p.unit = leader.NewUnit(fmt.Sprintf("pool %q %q", w.template.Config.Pipelines.Tables, g.selection), 0, 0)
+	o := w.template.RelayOptions()
+	o.Log, o.Relay.MemoryLimit, o.MemoryShares = w.health.log, g.memory, g.shares
+	o.Registry, o.Member.Queries = prometheus.WrapRegistererWith(w.health.labels(), p.registry), w.health.db.queries
+	var err error
+	p.Pool, err = relay.NewPool(o)
+	if err != nil {
+		return nil, err
+	}
+	ctx := panics.WithHandler(context.Background(), func(err error, stack []byte) {
+		w.health.log.Error("the pool panicked", "error", err, "stack", string(stack))
+	})
+	ctx, p.cancel = context.WithCancel(ctx)
+	go func() { p.result <- p.Run(ctx) }()
+	w.pool.Store(p)
+	return p, nil
+}
+
+func (p *tablePool) leave(t *pool.Table) {
+	p.Remove(t)
+	p.users.Done()
+}
+
+// stopPool waits until the pooled pipelines have stopped, and then stops their pool.
+func (w *watcher) stopPool() {
+	if p := w.pool.Load(); p != nil {
+		p.users.Wait()
+		w.pool.Store(nil)
+		p.cancel()
+		w.poolErr, w.poolDue = fmt.Errorf("the pooled tables are not published: %w", <-p.result), time.Now().Add(maxRestartDelay)
+	}
+}
+
+// removeFailedPool stops the pipelines of a pool that has failed. A later scan starts them again.
+func (w *watcher) removeFailedPool() {
+	p := w.pool.Load()
+	if p == nil || !closed(p.Stopped()) {
+		return
+	}
+	var stopping sync.WaitGroup
+	for name, t := range w.running {
+		if t.pipeline.pool == p {
+			t.pipeline.current.Load().relay.Abort()
+			stopping.Go(t.stop)
+			delete(w.running, name)
+		}
+	}
+	stopping.Wait()
+	w.stopPool()
+}
+
+// bid starts the relays of this replica's tables and stops the others. If no replica has been able
+// to publish for a while, each tries all tables, and their advisory locks decide.
+func (p *tablePool) bid(g *Group, candidates []leader.Replica, now, takeFrom time.Time) leader.Bid {
+	bid := leader.Bid{Candidate: p.CanPublish()}
+	if len(candidates) > 0 {
+		p.candidateAt = now
+	} else if now.Sub(p.candidateAt) >= settleTime {
+		candidates = []leader.Replica{g.replica}
+	}
+	if len(candidates) == 0 || now.Before(takeFrom) {
+		return bid
+	}
+	p.placed = true
+	for _, t := range g.mu.pipelines {
+		if t.pool != p || !t.claimed.Load() {
+			continue
+		}
+		current := t.current.Load()
+		if owner(t.Settings.TableOID, candidates) == g.replica {
+			current.assign()
+		} else if current.active() {
+			t.log.Info("handing over to another replica")
+			current.handOver()
+		}
+		t.placed.Store(true)
+	}
+	return bid
+}
+
+// owner picks a replica by rendezvous hashing, so that one that joins or leaves moves only its share.
+func owner(table uint32, candidates []leader.Replica) (best leader.Replica) {
+	var highest uint64
+	for _, replica := range candidates {
+		sum := sha256.Sum256(fmt.Appendf(nil, "%d %d", table, replica))
+		if score := binary.BigEndian.Uint64(sum[:]); score >= highest {
+			best, highest = replica, score
+		}
+	}
+	return best
+}

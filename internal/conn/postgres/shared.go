@@ -1,0 +1,82 @@
+package postgres
+
+import (
+	"context"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// sharedKey is the key in PgConn.CustomData of a connection's *sharedState.
+const sharedKey = "walrelay:shared"
+
+// sharedLockTimeout is how long a locked table can delay the other tables of a shared connection.
+const sharedLockTimeout = "; set lock_timeout = '50ms'"
+
+// DefaultSettings undoes the settings of Configure that the queries of another table must not inherit.
+const DefaultSettings = "set row_security = on; reset plan_cache_mode; reset enable_seqscan"
+
+type sharedState struct {
+	settings string // the argument of the last Configure
+}
+
+// Share declares that the sessions of many tables use conn in turn.
+func Share(conn *pgx.Conn) { conn.PgConn().CustomData()[sharedKey] = new(sharedState) }
+
+func shared(conn *pgx.Conn) *sharedState {
+	state, _ := conn.PgConn().CustomData()[sharedKey].(*sharedState)
+	return state
+}
+
+// Configure runs SET statements. A shared connection skips them if they are in effect, and always
+// keeps its short lock_timeout.
+func Configure(ctx context.Context, conn *pgx.Conn, settings string) error {
+	state := shared(conn)
+	if state == nil {
+		return conn.PgConn().Exec(ctx, settings).Close()
+	}
+	if state.settings == settings {
+		return nil
+	}
+	err := conn.PgConn().Exec(ctx, settings+sharedLockTimeout).Close()
+	if err == nil {
+		state.settings = settings
+	}
+	return err
+}
+
+// Settings returns the argument of the last Configure on a shared connection.
+func Settings(conn *pgx.Conn) string { return shared(conn).settings }
+
+// Statement is a statement that a session runs for every batch. On a shared connection it is parsed
+// each time, because the plans of thousands of tables would fill the backend's memory.
+type Statement struct {
+	conn      *pgx.Conn
+	name, sql string // name is empty on a shared connection
+}
+
+// Prepare has PostgreSQL check a statement, and keep it under name unless conn is shared.
+func Prepare(ctx context.Context, conn *pgx.Conn, name, sql string) (s Statement, err error) {
+	if shared(conn) != nil {
+		_, err = conn.PgConn().Prepare(ctx, "", sql, nil)
+		return Statement{conn: conn, sql: sql}, err
+	}
+	_, err = conn.Prepare(ctx, name, sql)
+	return Statement{conn: conn, name: name}, err
+}
+
+// Exec runs the statement. formats has the format codes of args, or is nil for text.
+func (s Statement) Exec(ctx context.Context, args [][]byte, formats []int16) *pgconn.ResultReader {
+	if s.name == "" {
+		return s.conn.PgConn().ExecParams(ctx, s.sql, args, nil, formats, nil)
+	}
+	return s.conn.PgConn().ExecPrepared(ctx, s.name, args, formats, nil)
+}
+
+// Close frees the statement's name. It does nothing for the zero Statement.
+func (s Statement) Close(ctx context.Context) error {
+	if s.name == "" {
+		return nil
+	}
+	return s.conn.Deallocate(ctx, s.name)
+}

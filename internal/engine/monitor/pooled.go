@@ -1,0 +1,53 @@
+package monitor
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"walrelay/internal/conn/postgres"
+)
+
+// standbySampleInterval applies to a pooled table that another replica publishes.
+const standbySampleInterval = 2 * time.Minute
+
+// runPooled samples a pooled table when its state changes or it has a backlog. Otherwise its own
+// polls show that no row is pending.
+func (m *Monitor) runPooled(ctx context.Context) {
+	db := &sampler{outbox: m.target.Outbox, slots: m.target.Slot, snapshot: m.relay.Snapshot}
+	var sampled time.Time
+	published, observed := m.relay.Progress().Published, time.Now()
+	for wait := rand.N(sampleInterval); postgres.Sleep(ctx, wait) == nil; wait = sampleInterval {
+		p, snap, last := m.observeProgress(), m.relay.Snapshot(), m.latest.Load()
+		m.rate.Store(new(float64(p.Published-published) / max(time.Since(observed), time.Second).Seconds()))
+		published, observed = p.Published, time.Now()
+		unchanged := last != nil && stateKeyOf(snap) == db.stateKey
+		interval := idleSampleInterval
+		switch {
+		case p.Leader && p.Drained && unchanged && time.Since(sampled) < refreshInterval:
+			s := *last
+			s.At, s.Counted, s.Pending, s.Oldest = time.Now(), true, 0, 0
+			m.latest.Store(&s)
+			m.stall.observePending(s.At, false)
+			continue
+		case last == nil && !p.Leader && !snap.Standby && snap.PausedSince == nil && p.SessionError == nil && time.Since(p.Since) < staleAfter:
+			continue // it is starting, like all others
+		case snap.Standby:
+			interval = standbySampleInterval
+		}
+		if unchanged && time.Since(sampled) < interval {
+			continue
+		}
+		s, began, err := db.take(ctx, m.target.Pool)
+		delay := sampleDelay(time.Since(began), err)
+		if err == nil {
+			s.Took, s.Extended, sampled = time.Since(began), interval, began
+			m.latest.Store(&s)
+			m.stall.observePending(began, s.Pending > 0 || p.Counts.InFlight > 0)
+		} else if ctx.Err() == nil {
+			m.log.Debug("cannot count pending rows", "error", err)
+			delay = max(delay, idleSampleInterval)
+		}
+		_ = postgres.Sleep(ctx, delay-sampleInterval)
+	}
+}

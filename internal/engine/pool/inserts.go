@@ -1,0 +1,153 @@
+package pool
+
+import (
+	"sync"
+
+	"walrelay/checkpoint"
+)
+
+// insertLimit bounds each of the two sets of Inserts.
+const insertLimit = 2048
+
+// unknownID stands for the latest insert whose row id is not recorded.
+const unknownID = ""
+
+// Inserts compares the inserts that the slot announces with the rows that polls read. Either can come
+// first. An insert that no poll has read is not visible yet, or its row has been deleted.
+//
+// The comparison is for reporting only. If it lacks information, it reports nothing.
+type Inserts struct {
+	mu        sync.Mutex
+	column    string            // the row id; empty unless a session polls
+	announced map[string]insert // by row id: not polled yet
+	polled    map[string]bool   // not announced yet
+	polls     uint64
+
+	// Rows of the transactions that are visible in since may have been polled without a record. It
+	// is nil until the next Resolve if that applies to later transactions too.
+	since *checkpoint.Snapshot
+}
+
+type insert struct {
+	xid     uint32
+	poll    uint64 // the number of polls that had begun when it was announced
+	visible bool   // Resolve has found the row, so the next poll reads it unless it is not pending
+}
+
+// Start begins the comparison for a session that polls by the given row id column.
+func (in *Inserts) Start(column string) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.column, in.polled, in.since = column, nil, nil
+}
+
+func (in *Inserts) stop() {
+	in.Start("")
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	for id := range in.announced {
+		if id != unknownID {
+			delete(in.announced, id)
+		}
+	}
+}
+
+// forget discards the polled rows, because the slot will not announce all of them.
+func (in *Inserts) forget() {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.polled, in.since = nil, nil
+}
+
+// announce records an insert, and reports whether a poll must follow. idOf returns the value of a
+// column, or unknownID.
+func (in *Inserts) announce(xid uint32, idOf func(column string) string) (wake bool) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	id := unknownID
+	if in.column != "" {
+		id = idOf(in.column)
+	}
+	if in.polled[id] {
+		delete(in.polled, id)
+		return false
+	}
+	if len(in.announced) >= insertLimit {
+		id = unknownID
+	}
+	if in.announced == nil {
+		in.announced = make(map[string]insert)
+	}
+	in.announced[id] = insert{xid: xid, poll: in.polls}
+	return in.column != ""
+}
+
+// BeginPoll must precede each query.
+func (in *Inserts) BeginPoll() {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.polls++
+}
+
+// Polled records a row that a poll has read.
+func (in *Inserts) Polled(id string) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	_, announced := in.announced[id]
+	switch {
+	case announced:
+		delete(in.announced, id)
+	case in.since == nil || id == unknownID:
+	case len(in.polled) >= insertLimit:
+		in.polled, in.since = nil, nil
+	case in.polled == nil:
+		in.polled = map[string]bool{id: true}
+	default:
+		in.polled[id] = true
+	}
+}
+
+// Unmatched returns the ids that were announced before the last poll and not read by it, and whether
+// Resolve is due. Call it only if that poll has left no pending row.
+func (in *Inserts) Unmatched() (ids []string, due bool) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if len(in.announced) == 0 {
+		in.announced = nil // a map keeps the memory of its largest size
+	}
+	for id, i := range in.announced {
+		due = due || i.poll < in.polls
+		if i.poll < in.polls && id != unknownID {
+			ids = append(ids, id)
+		}
+	}
+	return ids, due || in.since == nil
+}
+
+// Resolve classifies the unmatched inserts. absent has those of their ids that a statement with the
+// snapshot now did not find. It returns the ids of the lost rows, and whether to poll again soon.
+func (in *Inserts) Resolve(now checkpoint.Snapshot, absent map[string]bool) (lost []string, again bool) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.since == nil {
+		in.since = &now
+	}
+	for id, i := range in.announced {
+		switch {
+		case i.poll == in.polls: // announced since the poll began, so another is due anyway
+		case !now.Sees(i.xid):
+			again = true
+		case absent[id]:
+			delete(in.announced, id)
+			if !in.since.Sees(i.xid) {
+				lost = append(lost, id)
+			}
+		case i.visible:
+			delete(in.announced, id)
+		default:
+			i.visible, again = true, true
+			in.announced[id] = i
+		}
+	}
+	return lost, again
+}

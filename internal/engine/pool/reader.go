@@ -1,0 +1,135 @@
+package pool
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/internal/conn/walsender"
+)
+
+const (
+	// messageLimit is the size of the largest row whose id is read. A larger one only wakes its table.
+	messageLimit = 256 << 10
+
+	statusInterval = 5 * time.Second
+)
+
+// reader announces the inserts in a stream to their tables. It confirms whatever it has received.
+type reader struct {
+	pool *Pool
+	wire *walsender.Stream
+
+	columns  map[uint32][]string // by table
+	xid      uint32
+	received pglogrepl.LSN
+	fills    uint64
+	heard    time.Time
+}
+
+func ignoreNotice(*pgconn.Notice) {}
+
+// run returns once the stream has failed or been closed.
+func (r *reader) run(context.Context) error {
+	r.columns, r.heard = make(map[uint32][]string), time.Now()
+	err := r.confirm()
+	for err == nil {
+		err = r.next()
+		if errors.Is(err, walsender.ErrDeadline) {
+			err = r.confirm()
+		}
+	}
+	return fmt.Errorf("read the slot: %w", err)
+}
+
+// confirm sends a status update, and checks that the server has responded to earlier ones.
+func (r *reader) confirm() error {
+	now := time.Now()
+	if fills := r.wire.Fills(); fills != r.fills {
+		r.fills, r.heard = fills, now
+	}
+	if now.Sub(r.heard) > 2*senderTimeout {
+		return errors.New("PostgreSQL does not respond")
+	}
+	if err := r.wire.SendStatus(r.received, r.received, now, true); err != nil {
+		return err
+	}
+	return r.wire.SetReadDeadline(now.Add(statusInterval))
+}
+
+func (r *reader) next() error {
+	typ, body, large, err := r.wire.Next()
+	switch {
+	case err != nil:
+		return err
+	case large > 0:
+		return r.skipLarge(large)
+	case typ == 'E':
+		return walsender.ServerError(body)
+	case typ == 'c' || typ == 'C':
+		return errors.New("the server has ended the stream")
+	case typ != 'd' || len(body) == 0:
+		return nil
+	case body[0] == pglogrepl.PrimaryKeepaliveMessageByteID:
+		end, reply, err := walsender.ParseKeepalive(body)
+		r.received = max(r.received, end)
+		if err == nil && reply {
+			err = r.wire.SendStatus(r.received, r.received, time.Now(), false)
+		}
+		return err
+	case len(body) <= walsender.HeaderLen:
+		return errors.New("protocol error: truncated XLogData")
+	}
+	return r.handle(body[walsender.HeaderLen:])
+}
+
+func (r *reader) handle(data []byte) error {
+	parsed, err := pglogrepl.Parse(data)
+	switch m := parsed.(type) {
+	case *pglogrepl.BeginMessage:
+		r.xid = m.Xid
+	case *pglogrepl.CommitMessage:
+		r.received = max(r.received, m.TransactionEndLSN)
+	case *pglogrepl.RelationMessage:
+		r.columns[m.RelationID] = nil
+		for _, c := range m.Columns {
+			r.columns[m.RelationID] = append(r.columns[m.RelationID], c.Name)
+		}
+	case *pglogrepl.InsertMessage:
+		r.announce(m.RelationID, m.Tuple.Columns)
+	}
+	return err
+}
+
+func (r *reader) announce(table uint32, values []*pglogrepl.TupleDataColumn) {
+	idOf := func(column string) string {
+		if i := slices.Index(r.columns[table], column); i >= 0 && i < len(values) {
+			return string(values[i].Data)
+		}
+		return unknownID
+	}
+	if t := r.pool.table(table); t != nil && t.Inserts.announce(r.xid, idOf) {
+		t.wake()
+	}
+}
+
+// skipLarge reads only the type of a message and the table that follows it.
+func (r *reader) skipLarge(length int) error {
+	var head [walsender.HeaderLen + 1 + 4]byte
+	body := r.wire.Large(r.confirm)
+	if _, err := io.ReadFull(body, head[:]); err != nil {
+		return err
+	}
+	if message := head[walsender.HeaderLen:]; pglogrepl.MessageType(message[0]) == pglogrepl.MessageTypeInsert {
+		r.announce(binary.BigEndian.Uint32(message[1:]), nil)
+	}
+	_, err := io.CopyN(io.Discard, body, int64(length-len(head)))
+	return err
+}

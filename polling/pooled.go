@@ -1,0 +1,135 @@
+package polling
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/pool"
+	"walrelay/internal/store/state"
+	"walrelay/outbox"
+)
+
+const (
+	// causeDeleted is the Gap.Cause of rows that the application deleted before a poll read them.
+	causeDeleted = "deleted"
+
+	lostReportInterval = time.Minute
+)
+
+// announcedRows passes the rows that are read to the comparison with the pool's slot.
+type announcedRows struct {
+	delivery.RowHandler
+	inserts *pool.Inserts
+}
+
+func (a announcedRows) Identify(ev *outbox.Event) checkpoint.Row {
+	row := a.RowHandler.Identify(ev)
+	a.inserts.Polled(row.ID())
+	return row
+}
+
+// woken reports whether the slot of a pool announces new rows.
+func (s *Source) woken() bool { return s.pooled != nil && s.pooled.Woken() }
+
+// idleInterval returns the time between the polls of a table without pending rows.
+func (s *Source) idleInterval() time.Duration {
+	switch {
+	case s.pooled == nil:
+		return s.cfg.Interval
+	case s.woken():
+		return max(s.cfg.Interval, pool.MaxInterval)
+	}
+	return s.pooled.Stretch(s.cfg.Interval, !s.State().Deaf)
+}
+
+// endTurn lets the other tables of the worker run until the next poll. due means that rows remain.
+func (x *session) endTurn(stopCtx, abortCtx context.Context, due, idle bool) error {
+	s := x.source
+	d := max(s.cfg.Interval, 2*x.publisher.Took)
+	switch {
+	case due:
+		d = 0
+	case len(x.publisher.Unsettled) > 0:
+		d = min(d, x.publisher.RetryIn())
+	case idle && x.shared.DeadLetters.Diversion.Release == nil:
+		again, err := x.resolveInserts(abortCtx)
+		if err != nil {
+			return err
+		}
+		if again { // a commit is decoded just before it becomes visible, or long before with a synchronous standby
+			x.invisibleFor = min(max(2*x.invisibleFor, time.Millisecond), d)
+			d = x.invisibleFor
+		} else {
+			x.invisibleFor, d = 0, max(d, s.idleInterval())
+		}
+	}
+	err := s.pooled.Wait(stopCtx, d)
+	if x.notices.received.Load() {
+		s.metrics.notifications.Inc()
+	}
+	if errors.Is(err, context.Canceled) {
+		return nil // the caller checks stopCtx
+	}
+	return err
+}
+
+// resolveInserts looks for the announced rows that the last poll has not read, and reports whether
+// another poll may find them.
+func (x *session) resolveInserts(ctx context.Context) (again bool, err error) {
+	inserts := &x.source.pooled.Inserts
+	ids, due := inserts.Unmatched()
+	if !due || !x.source.woken() {
+		return false, nil
+	}
+	var (
+		text    string
+		at      pglogrepl.LSN
+		missing []string
+	)
+	id := x.info.Model.Keys.ID
+	sql := fmt.Sprintf(`/* walrelay:announced */ SELECT pg_current_snapshot()::text, pg_current_wal_lsn(),
+ARRAY(SELECT w.id FROM unnest($1::text[], $1::text[]::%s) w (id, value) WHERE NOT EXISTS (SELECT FROM %s l WHERE l.%s = w.value))`,
+		x.info.Model.IDArrayType(), x.outbox.Table.SQL(), postgres.Ident(id.Name))
+	if err := postgres.Once(ctx, x.conn.Conn, sql, ids).Scan(&text, &at, &missing); err != nil {
+		return false, fmt.Errorf("look up the rows that the slot has announced: %w", err)
+	}
+	snapshot, err := checkpoint.ParseSnapshot(text)
+	if err != nil {
+		return false, err
+	}
+	absent := make(map[string]bool, len(missing))
+	for _, id := range missing {
+		absent[id] = true
+	}
+	lost, again := inserts.Resolve(snapshot, absent)
+	if len(lost) > 0 {
+		err = x.reportLost(ctx, lost, at)
+	}
+	return again, err
+}
+
+// reportLost logs and records, at most once per lostReportInterval, that rows were deleted unread.
+func (x *session) reportLost(ctx context.Context, rows []string, before pglogrepl.LSN) error {
+	if last := x.source.lost.Load(); last != nil && time.Since(last.At) < lostReportInterval {
+		return nil
+	}
+	gap := state.Gap{Cause: causeDeleted, To: before, At: time.Now(), WALOnly: true}
+	x.source.lost.Store(&gap)
+	x.log.Error("events are lost: the application deleted their rows before a poll read them", "table", x.outbox.Table.String(),
+		"rows", len(rows), "row", rows[0], "remedy", "set RELAY_MODE=wal, which gives every table a slot, and resend the events")
+	err := state.For(x.outbox).WriteGap(ctx, x.conn.Conn, x.info, gap)
+	if errors.Is(err, state.ErrLocked) || postgres.IsRefused(x.conn.Conn, err) {
+		return nil // the log and the metric report it
+	}
+	return err
+}
+
+// LastGap returns the last report of rows that were deleted before a poll, or nil.
+func (s *Source) LastGap() *state.Gap { return s.lost.Load() }
