@@ -1,10 +1,14 @@
 package simulation
 
 import (
+	"cmp"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"walrelay/relay"
+	"walrelay/replication"
 )
 
 // Each fault is injected at many instants of the switch from polling to streaming, under load and
@@ -62,6 +66,39 @@ func TestFaultDuringModeSwitch(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// terminateDuringCopy ends the connection that holds the lock once the handover has sent a batch,
+// whose acknowledgement then takes longer than the next ping.
+type terminateDuringCopy struct{}
+
+func (terminateDuringCopy) String() string {
+	return "the replication connection ends during the handover"
+}
+
+func (terminateDuringCopy) do(w *world) {
+	w.later(0, func() {
+		status := w.replicas[0].process().relay.Status
+		for end := time.Now().Add(5 * time.Second); status().Phase != string(replication.PhaseCopying) && time.Now().Before(end); {
+			time.Sleep(2 * time.Millisecond)
+		}
+		SlowKafka{400 * time.Millisecond, 2 * time.Second}.do(w)
+		time.Sleep(750 * time.Millisecond)
+		Terminate{Replication: true}.do(w)
+	})
+}
+
+func TestLockLostDuringHandoverCopy(t *testing.T) {
+	p := Plan{Setup: withStateTable(relay.Auto), Steps: []Step{{time.Second, terminateDuringCopy{}}}}
+	p.Setup.Delay = 7 * time.Millisecond
+	for at := time.Duration(0); at < 6*time.Second; at += 10 * time.Millisecond {
+		p.Steps = append(p.Steps, Step{at, Write{Seed: 1 + uint64(at), Rows: 1, Keys: 3}})
+	}
+	slices.SortStableFunc(p.Steps, func(a, b Step) int { return cmp.Compare(a.At, b.At) })
+	r := run(t, p)
+	if len(r.Violations) > 0 || r.Duplicates > 0 || !strings.Contains(r.Log, "ping PostgreSQL") {
+		t.Errorf("got %d duplicates and %v, want none after a failed ping\n%s", r.Duplicates, r.Violations, r.Log)
 	}
 }
 

@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -13,6 +14,9 @@ import (
 
 // PingInterval is how often the advisory lock is verified, also while waiting for Kafka.
 const PingInterval = leader.PingInterval
+
+// errUnverified wraps the error of LockedConn.VerifyLock.
+var errUnverified = errors.New("ping PostgreSQL")
 
 // LockedConn is a connection that is used under a table's advisory lock. The caller owns both.
 type LockedConn struct {
@@ -38,7 +42,7 @@ func (c *LockedConn) Ping(ctx context.Context) error {
 	}
 	if c.VerifyLock != nil {
 		if err := c.VerifyLock(ctx); err != nil {
-			return fmt.Errorf("ping PostgreSQL: %w", err)
+			return fmt.Errorf("%w: %w", errUnverified, err)
 		}
 	}
 	c.verified(requested)

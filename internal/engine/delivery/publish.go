@@ -79,8 +79,28 @@ func (p *BatchPublisher) Publish(stopCtx, abortCtx context.Context, b *Batch) er
 	if p.Conn.IsClosed() || abortCtx.Err() != nil {
 		return errors.Join(err, abortCtx.Err())
 	}
+	if errors.Is(err, errUnverified) && !p.table.Guarantee.Transactional() {
+		p.awaitSent(abortCtx, b)
+	}
 	// Settle even after a failure, so that acknowledged rows are not redelivered.
 	return errors.Join(err, p.settleBatch(abortCtx, b))
+}
+
+// sentLimit is how long awaitSent waits for responses.
+const sentLimit = time.Second
+
+// awaitSent stops sending after the lock's connection has failed, and waits for the responses to the
+// requests that were already sent. Their rows can still be settled, which avoids duplicates.
+func (p *BatchPublisher) awaitSent(abortCtx context.Context, b *Batch) {
+	p.table.Lease.Revoke()
+	ctx, done := context.WithTimeout(abortCtx, sentLimit)
+	defer done()
+	for b.waiter.Arm(); !b.Window.Drained() && ctx.Err() == nil; b.waiter.Arm() {
+		select {
+		case <-b.waiter.C:
+		case <-ctx.Done():
+		}
+	}
 }
 
 // inFlightPing is how often the lock is verified while records wait for Kafka. If its connection has
