@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"walrelay/checkpoint"
+	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/engine/pool"
@@ -33,6 +34,14 @@ func (a announcedRows) Identify(ev *outbox.Event) checkpoint.Row {
 	row := a.RowHandler.Identify(ev)
 	a.inserts.Polled(row.ID())
 	return row
+}
+
+// pendingConditions describes a pending row to the pool's slot.
+func (x *session) pendingConditions() []decoder.Condition {
+	if open := x.info.Model.DecoderOptions.Open; len(open) > 0 {
+		return open
+	}
+	return []decoder.Condition{{Column: x.outbox.Columns.PublishedAt, Values: [][]byte{nil}}}
 }
 
 // woken reports whether the slot of a pool announces new rows.

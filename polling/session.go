@@ -81,7 +81,7 @@ func (x *session) prepare(ctx context.Context) (err error) {
 	}
 	var handler delivery.RowHandler = rows
 	if t := x.source.pooled; t != nil {
-		t.Inserts.Start(q.Keys.ID.Name)
+		t.Inserts.Start(q.Keys.ID.Name, x.pendingConditions())
 		handler = announcedRows{rows, &t.Inserts}
 	}
 	x.publisher, err = x.source.newPublisher(ctx, x.conn, x.info, q, handler)

@@ -1,9 +1,12 @@
 package pool
 
 import (
+	"bytes"
+	"slices"
 	"sync"
 
 	"walrelay/checkpoint"
+	"walrelay/decoder"
 )
 
 // insertLimit bounds each of the two sets of Inserts.
@@ -18,7 +21,8 @@ const unknownID = ""
 // The comparison is for reporting only. If it lacks information, it reports nothing.
 type Inserts struct {
 	mu        sync.Mutex
-	column    string            // the row id; empty unless a session polls
+	column    string // the row id; empty unless a session polls
+	pending   []decoder.Condition
 	announced map[string]insert // by row id: not polled yet
 	polled    map[string]bool   // not announced yet
 	polls     uint64
@@ -34,15 +38,15 @@ type insert struct {
 	visible bool   // Resolve has found the row, so the next poll reads it unless it is not pending
 }
 
-// Start begins the comparison for a session that polls by the given row id column.
-func (in *Inserts) Start(column string) {
+// Start begins the comparison for a session, given its row id column and the conditions of a pending row.
+func (in *Inserts) Start(column string, pending []decoder.Condition) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	in.column, in.polled, in.since = column, nil, nil
+	in.column, in.pending, in.polled, in.since = column, pending, nil, nil
 }
 
 func (in *Inserts) stop() {
-	in.Start("")
+	in.Start("", nil)
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	for id := range in.announced {
@@ -59,14 +63,22 @@ func (in *Inserts) forget() {
 	in.polled, in.since = nil, nil
 }
 
-// announce records an insert, and reports whether a poll must follow. idOf returns the value of a
-// column, or unknownID.
-func (in *Inserts) announce(xid uint32, idOf func(column string) string) (wake bool) {
+// row returns the text of an inserted row's column, which is nil for NULL.
+type row func(column string) (value []byte, known bool)
+
+// fails reports whether the row is known not to meet a condition.
+func (r row) fails(c decoder.Condition) bool {
+	value, known := r(c.Column)
+	return known && !slices.ContainsFunc(c.Values, func(v []byte) bool { return (v == nil) == (value == nil) && bytes.Equal(v, value) })
+}
+
+// announce records an insert, and reports whether a poll must follow.
+func (in *Inserts) announce(xid uint32, inserted row) (wake bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	id := unknownID
-	if in.column != "" {
-		id = idOf(in.column)
+	if value, _ := inserted(in.column); !slices.ContainsFunc(in.pending, inserted.fails) { // otherwise it is no event
+		id = string(value)
 	}
 	if in.polled[id] {
 		delete(in.polled, id)

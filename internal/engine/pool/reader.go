@@ -109,13 +109,13 @@ func (r *reader) handle(data []byte) error {
 }
 
 func (r *reader) announce(table uint32, values []*pglogrepl.TupleDataColumn) {
-	idOf := func(column string) string {
+	inserted := func(column string) ([]byte, bool) {
 		if i := slices.Index(r.columns[table], column); i >= 0 && i < len(values) {
-			return string(values[i].Data)
+			return values[i].Data, true
 		}
-		return unknownID
+		return nil, false
 	}
-	if t := r.pool.table(table); t != nil && t.Inserts.announce(r.xid, idOf) {
+	if t := r.pool.table(table); t != nil && t.Inserts.announce(r.xid, inserted) {
 		t.wake()
 	}
 }
