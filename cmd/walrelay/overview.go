@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
@@ -48,32 +49,28 @@ func (p *process) overviewEndpoints(members []*pipeline.Pipeline) http.Options {
 	return http.Options{
 		Ready:        func() error { return pipeline.Ready(members) },
 		ReplicaReady: func() error { return pipeline.ReplicaReady(members) },
-		Status: func() any {
+		Overview: func(filter string, limit int) any {
 			info, reports := p.info(), make([]printer.StatusReport, len(members))
+			databases := make(map[string]target) // by URL, because parsing one reads files
 			for i, m := range members {
-				reports[i] = printer.StatusReport{Pipeline: m.Settings.Name, Status: m.Status(), ProcessInfo: info}
-				reports[i].Database, reports[i].Server = databaseOf(m.Settings.Config.Database.URL)
+				url := m.Settings.Config.Database.URL
+				db, known := databases[url]
+				if !known {
+					db.database, db.server = databaseOf(url)
+					databases[url] = db
+				}
+				reports[i] = printer.StatusReport{Pipeline: m.Settings.Name, Status: m.Status(), Database: db.database, Server: db.server, ProcessInfo: info}
 			}
-			return overview(info, reports).Body()
+			return printer.NewOverview(info, reports, printer.View{Filter: filter, Limit: limit}, time.Now()).Body()
 		},
 	}
-}
-
-// overview combines the reports of several relays, without their history and settings.
-func overview(info printer.ProcessInfo, reports []printer.StatusReport) printer.StatusReport {
-	all := printer.StatusReport{Status: relay.Status{Ready: true}, ProcessInfo: info, Pipelines: []printer.StatusReport{}}
-	for _, s := range reports {
-		s.History, s.Settings = relay.History{}, nil
-		all.Ready, all.Pipelines = all.Ready && s.Ready, append(all.Pipelines, s)
-	}
-	return all
 }
 
 // peekConcurrency bounds the connections of walrelay status.
 const peekConcurrency = 8
 
 // peekAll reads the status of the selected pipelines from PostgreSQL. It fails only if none answers.
-func peekAll(ctx context.Context) (printer.StatusReport, error) {
+func peekAll(ctx context.Context, view printer.View) (printer.StatusReport, error) {
 	all, _, err := config.LoadAll(os.Environ(), "KAFKA_BROKERS")
 	if err != nil {
 		return printer.StatusReport{}, err
@@ -94,7 +91,7 @@ func peekAll(ctx context.Context) (printer.StatusReport, error) {
 		group.Go(func() (err error) {
 			reports[i], err = peek(ctx, p)
 			if err != nil {
-				reports[i].Reason, errs[i] = err.Error(), p.Wrap(err)
+				errs[i] = p.Wrap(err)
 			}
 			return nil
 		})
@@ -106,7 +103,7 @@ func peekAll(ctx context.Context) (printer.StatusReport, error) {
 	if err := errors.Join(append(resolved.Errors, resolved.Problems...)...); err != nil {
 		reports = append(reports, printer.StatusReport{Pipeline: "OUTBOX_TABLES", Status: relay.Status{Reason: err.Error()}})
 	}
-	return overview(reports[0].ProcessInfo, reports), nil
+	return printer.NewOverview(reports[0].ProcessInfo, reports, view, time.Now()), nil
 }
 
 func noTableError(selection string) error {

@@ -6,10 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"net/http"
+	"net/url"
 	"os"
 	"os/signal"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -36,6 +39,7 @@ func (p *process) reporter(of config.Pipeline, status func() relay.Status) func(
 	return func() printer.StatusReport {
 		s := fixed
 		s.Status, s.ProcessInfo = status(), p.info()
+		s.Classify(time.Now())
 		return s
 	}
 }
@@ -51,8 +55,12 @@ func (p *process) info() printer.ProcessInfo {
 // watchInterval is the refresh interval of --watch.
 const watchInterval = 2 * time.Second
 
+// overviewLimit is the number of pipelines that the text form lists without --all.
+const overviewLimit = 40
+
 func statusCommand() *cobra.Command {
-	var watch, asJSON bool
+	var watch, asJSON, all bool
+	var view printer.View
 	cmd := &cobra.Command{
 		Use:   "status",
 		Short: "Show readiness, backlog, slot lag and suggested actions",
@@ -60,17 +68,28 @@ func statusCommand() *cobra.Command {
 database than OUTBOX_TABLE and DATABASE_URL specify, the command queries PostgreSQL for the backlog,
 dead letters, pauses, leadership and the replication slot.
 
+With several pipelines, it counts them by state and lists the first 40, one per line, with problems
+first. On a terminal, long lines are shortened; --pipeline shows one pipeline in full.
+
 It is read-only. Exit code 1 means that neither source was available. For an exit code that reflects
 readiness, use "walrelay healthcheck --ready".`,
 		Example: `  walrelay status
   walrelay status --watch
+  walrelay status --filter "no leader"
   walrelay status --json | jq .pending`,
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, stop := signal.NotifyContext(cmd.Context(), os.Interrupt, syscall.SIGTERM)
 			defer stop()
+			switch {
+			case asJSON: // scripts get every matching pipeline
+			case all:
+				view.Limit = math.MaxInt32 // unlike 0, this still puts problems first
+			default:
+				view.Limit = overviewLimit
+			}
 			for {
-				s, note, err := loadStatus(ctx)
+				s, note, err := loadStatus(ctx, view)
 				var text strings.Builder
 				switch {
 				case ctx.Err() != nil:
@@ -86,6 +105,8 @@ readiness, use "walrelay healthcheck --ready".`,
 						enc.SetIndent("", "  ")
 					}
 					_ = enc.Encode(s.Body()) // cannot fail: plain data, written to memory
+				case s.Pipelines != nil:
+					printer.Overview(&text, s, note, printer.Columns(cmd.OutOrStdout()))
 				default:
 					printer.Status(&text, s, note, time.Now())
 				}
@@ -105,16 +126,18 @@ readiness, use "walrelay healthcheck --ready".`,
 	}
 	cmd.Flags().BoolVar(&watch, "watch", false, "refresh every two seconds until Ctrl-C")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print the contents of /status.json; with --watch, one line per refresh")
+	cmd.Flags().StringVar(&view.Filter, "filter", "", "list only pipelines with this `text` in their name, database, table, state or problem")
+	cmd.Flags().BoolVar(&all, "all", false, "list every pipeline, not only the first 40")
 	return cmd
 }
 
 // loadStatus queries the relay and falls back to PostgreSQL. note explains a fallback.
-func loadStatus(ctx context.Context) (s printer.StatusReport, note string, err error) {
+func loadStatus(ctx context.Context, view printer.View) (s printer.StatusReport, note string, err error) {
 	cfg, _, err := config.Load(withPrefix(os.Environ(), "HTTP_ADDR="), "DATABASE_URL", "KAFKA_BROKERS")
 	if err != nil {
 		return s, "", err
 	}
-	s, err = fetchStatus(ctx, cfg.HTTP)
+	s, err = fetchView(ctx, cfg.HTTP, view)
 	if server := targetFromEnv().server; err == nil && !isTable(s.Pipeline) && differs(server, s.Server) {
 		s.ToDo = append(s.ToDo, relay.ToDo{
 			Text:    fmt.Sprintf("This relay connects to %s, but your environment specifies %s", s.Server, server),
@@ -132,7 +155,7 @@ func loadStatus(ctx context.Context) (s printer.StatusReport, note string, err e
 		note = fmt.Sprintf("Warning: %v. Status from PostgreSQL:", err)
 	}
 	fetchErr := err
-	s, err = peekAll(ctx)
+	s, err = peekAll(ctx, view)
 	if errors.As(err, new(config.Problems)) {
 		// Use %v, not %w: a wrapped configuration error would change the exit code from 1 to 2.
 		return s, "", fmt.Errorf("%w; cannot query PostgreSQL instead: %v", fetchErr, err)
@@ -152,12 +175,24 @@ func peek(ctx context.Context, of config.Pipeline) (s printer.StatusReport, err 
 	defer done()
 	s = newStatusReport(of)
 	status, err := relay.Peek(ctx, of.RelayOptions())
+	if err != nil {
+		status.Reason = err.Error()
+	}
 	s.Status = pipeline.Annotate(of, status)
+	s.Classify(time.Now())
 	return s, err
 }
 
-// fetchStatus reads /status.json and verifies that the relay serves the configured outbox.
-func fetchStatus(ctx context.Context, cfg config.HTTP) (s printer.StatusReport, err error) {
+// maxStatusBytes allows for the overview of 5,000 tables with a long error each.
+const maxStatusBytes = 64 << 20
+
+// fetchStatus is fetchView for callers that need no list of pipelines.
+func fetchStatus(ctx context.Context, cfg config.HTTP) (printer.StatusReport, error) {
+	return fetchView(ctx, cfg, printer.View{Limit: 1})
+}
+
+// fetchView reads /status.json and verifies that the relay serves the configured outbox.
+func fetchView(ctx context.Context, cfg config.HTTP, view printer.View) (s printer.StatusReport, err error) {
 	if cfg.Addr == config.HTTPOff {
 		return s, errors.New("HTTP_ADDR is off")
 	}
@@ -167,6 +202,7 @@ func fetchStatus(ctx context.Context, cfg config.HTTP) (s printer.StatusReport, 
 	if err != nil {
 		return s, err
 	}
+	req.URL.RawQuery = withView(req.URL.Query(), view).Encode()
 	// Unlike the default transport, this one ignores HTTP_PROXY.
 	res, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Do(req)
 	if err != nil {
@@ -180,11 +216,14 @@ func fetchStatus(ctx context.Context, cfg config.HTTP) (s printer.StatusReport, 
 	if res.StatusCode != http.StatusOK {
 		return s, fmt.Errorf("the server on %s is not a compatible relay: %s", cfg.Addr, res.Status)
 	}
-	if err := json.NewDecoder(io.LimitReader(res.Body, 16<<20)).Decode(&s); err != nil {
+	if err := json.NewDecoder(io.LimitReader(res.Body, maxStatusBytes)).Decode(&s); err != nil {
 		return s, fmt.Errorf("the server on %s is not a relay: %w", cfg.Addr, err)
 	}
 	if s.Table == "" && s.PID == 0 {
 		return s, fmt.Errorf("the server on %s is not a relay: check HTTP_ADDR", cfg.Addr)
+	}
+	if s.Pipelines != nil && s.Summary == nil { // older releases ignore the view
+		s = printer.NewOverview(s.ProcessInfo, s.Pipelines, view, time.Now())
 	}
 	if isTable(selected) && s.Pipeline != selected {
 		return s, &wrongRelayError{addr: cfg.Addr, pipeline: selected}
@@ -202,6 +241,16 @@ func fetchStatus(ctx context.Context, cfg config.HTTP) (s printer.StatusReport, 
 		return s, nil // the environment describes its template
 	}
 	return s, targetFromEnv().verify(cfg.Addr, s)
+}
+
+func withView(query url.Values, view printer.View) url.Values {
+	if view.Filter != "" {
+		query.Set("filter", view.Filter)
+	}
+	if view.Limit > 0 {
+		query.Set("limit", strconv.Itoa(view.Limit))
+	}
+	return query
 }
 
 // reachableAddr replaces a wildcard listen address with the loopback address.

@@ -2,6 +2,7 @@
 package http
 
 import (
+	"cmp"
 	"context"
 	_ "embed"
 	"encoding/json"
@@ -9,6 +10,7 @@ import (
 	"fmt"
 	"net"
 	nethttp "net/http"
+	"strconv"
 	"syscall"
 	"time"
 
@@ -42,18 +44,22 @@ type Options struct {
 	// ReplicaReady, if set, replaces Ready for /readyz/replica.
 	ReplicaReady func() error
 
-	// Select, if set, supplies Ready and Status instead. Its arguments are the query parameters of
+	// Overview, if set, replaces Status. Its arguments are the query parameters of the same names, or
+	// zero values.
+	Overview func(filter string, limit int) any
+
+	// Select, if set, supplies the functions above instead. Its arguments are the query parameters of
 	// the same names, which may be empty.
 	Select func(pipeline, shard string) (selected Options, found bool)
 }
 
 // scoped calls handle with the options of the requested pipeline, or of the process.
-func (o Options) scoped(handle func(nethttp.ResponseWriter, Options)) nethttp.HandlerFunc {
+func (o Options) scoped(handle func(nethttp.ResponseWriter, *nethttp.Request, Options)) nethttp.HandlerFunc {
 	return func(w nethttp.ResponseWriter, r *nethttp.Request) {
 		if o.Select == nil {
-			handle(w, o)
+			handle(w, r, o)
 		} else if selected, found := o.Select(r.URL.Query().Get("pipeline"), r.URL.Query().Get("shard")); found {
-			handle(w, selected)
+			handle(w, r, selected)
 		} else {
 			respond(w, nethttp.StatusNotFound, "no such pipeline")
 		}
@@ -74,7 +80,7 @@ func New(cfg config.HTTP, o Options) *Server {
 	mux.HandleFunc("GET /healthz", func(w nethttp.ResponseWriter, _ *nethttp.Request) {
 		respond(w, nethttp.StatusOK, "ok")
 	})
-	ready := func(w nethttp.ResponseWriter, o Options) {
+	ready := func(w nethttp.ResponseWriter, _ *nethttp.Request, o Options) {
 		if err := o.Ready(); err != nil {
 			respond(w, nethttp.StatusServiceUnavailable, err.Error())
 			return
@@ -82,24 +88,14 @@ func New(cfg config.HTTP, o Options) *Server {
 		respond(w, nethttp.StatusOK, "ok")
 	}
 	mux.HandleFunc("GET /readyz", o.scoped(ready))
-	mux.HandleFunc("GET /readyz/replica", o.scoped(func(w nethttp.ResponseWriter, o Options) {
+	mux.HandleFunc("GET /readyz/replica", o.scoped(func(w nethttp.ResponseWriter, r *nethttp.Request, o Options) {
 		if o.ReplicaReady != nil {
 			o.Ready = o.ReplicaReady
 		}
-		ready(w, o)
+		ready(w, r, o)
 	}))
-	status := o.scoped(func(w nethttp.ResponseWriter, o Options) {
-		body, err := json.MarshalIndent(o.Status(), "", "  ")
-		if err != nil {
-			respond(w, nethttp.StatusInternalServerError, err.Error())
-			return
-		}
-		w.Header().Set("Content-Type", "application/json")
-		w.Header().Set("Cache-Control", "no-store")
-		_, _ = w.Write(append(body, '\n'))
-	})
-	mux.HandleFunc("GET /status", status)
-	mux.HandleFunc("GET /status.json", status)
+	mux.HandleFunc("GET /status", o.scoped(serveStatus))
+	mux.HandleFunc("GET /status.json", o.scoped(serveStatus))
 	mux.HandleFunc("GET /{$}", func(w nethttp.ResponseWriter, _ *nethttp.Request) {
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
 		w.Header().Set("Content-Security-Policy",
@@ -111,6 +107,26 @@ func New(cfg config.HTTP, o Options) *Server {
 		Handler: mux, ReadTimeout: readTimeout, WriteTimeout: writeTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes,
 		ConnState: new(connLimiter).track,
 	}}
+}
+
+func serveStatus(w nethttp.ResponseWriter, r *nethttp.Request, o Options) {
+	if o.Overview != nil {
+		query := r.URL.Query()
+		limit, err := strconv.Atoi(cmp.Or(query.Get("limit"), "0"))
+		if err != nil || limit < 0 {
+			respond(w, nethttp.StatusBadRequest, "limit must be a number of pipelines, or 0 for all")
+			return
+		}
+		o.Status = func() any { return o.Overview(query.Get("filter"), limit) }
+	}
+	body, err := json.MarshalIndent(o.Status(), "", "  ")
+	if err != nil {
+		respond(w, nethttp.StatusInternalServerError, err.Error())
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	w.Header().Set("Cache-Control", "no-store")
+	_, _ = w.Write(append(body, '\n'))
 }
 
 func respond(w nethttp.ResponseWriter, code int, text string) {

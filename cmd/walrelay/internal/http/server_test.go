@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	nethttp "net/http"
 	"strings"
@@ -131,6 +132,35 @@ func TestValidate(t *testing.T) {
 	} {
 		if errs := (config.HTTP{Addr: addr}).Validate(); (len(errs) == 0) != good {
 			t.Errorf("%q: %v", addr, errs)
+		}
+	}
+}
+
+func TestOverviewParameters(t *testing.T) {
+	base := "http://" + start(t, Options{Metrics: prometheus.NewRegistry(), Select: func(pipeline, _ string) (Options, bool) {
+		return Options{Overview: func(filter string, limit int) any { return fmt.Sprintf("%s|%s|%d", pipeline, filter, limit) }}, true
+	}})
+	for _, c := range []struct {
+		query string
+		code  int
+		want  string
+	}{
+		{"", 200, `"||0"`},
+		{"?pipeline=a&filter=no+leader&limit=7", 200, `"a|no leader|7"`},
+		{"?limit=-1", 400, "limit must be"},
+		{"?limit=many", 400, "limit must be"},
+	} {
+		if code, body, _ := get(t, "GET", base+"/status.json"+c.query); code != c.code || !strings.HasPrefix(body, c.want) {
+			t.Errorf("%q: %d %s", c.query, code, body)
+		}
+	}
+}
+
+// Names and errors come from tenants.
+func TestStatusPageParsesNoHTML(t *testing.T) {
+	for _, bad := range []string{"innerHTML", "outerHTML", "insertAdjacentHTML", "document.write"} {
+		if strings.Contains(string(statusPage), bad) {
+			t.Errorf("the page uses %s", bad)
 		}
 	}
 }

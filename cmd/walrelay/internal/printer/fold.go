@@ -5,6 +5,8 @@ import (
 	"os"
 	"strings"
 	"unicode/utf8"
+
+	"golang.org/x/sys/unix"
 )
 
 // terminalWidth is the assumed width of a terminal.
@@ -25,6 +27,22 @@ func IsTerminal(stream any) bool {
 	}
 	null, err := os.Stat(os.DevNull) // /dev/null is a character device too, but not a terminal
 	return err != nil || !os.SameFile(info, null)
+}
+
+// Columns returns the width of the terminal, or 0 if stream is not one.
+func Columns(stream any) int {
+	if w, ok := stream.(EscapingWriter); ok {
+		stream = w.Raw
+	}
+	f, ok := stream.(*os.File)
+	if !ok {
+		return 0
+	}
+	size, err := unix.IoctlGetWinsize(int(f.Fd()), unix.TIOCGWINSZ)
+	if err != nil {
+		return 0
+	}
+	return int(size.Col)
 }
 
 // Fold wraps text that starts in column at, and indents continuation lines. Output to a pipe or

@@ -11,11 +11,14 @@ import (
 // StatusReport is the status of one relay or, if Pipelines is set, an overview.
 type StatusReport struct {
 	Pipeline string `json:"pipeline,omitempty"`
+	State    string `json:"state,omitempty"`   // see Classify
+	Problem  string `json:"problem,omitempty"` // one line; empty if the pipeline is healthy
 	relay.Status
 	Database string `json:"database"`
 	Server   string `json:"database_server"` // host:port, as the relay addresses it
 	ProcessInfo
 	Settings  []config.Value `json:"settings"`
+	Summary   *Summary       `json:"summary,omitempty"`
 	Pipelines []StatusReport `json:"pipelines,omitempty"`
 }
 
@@ -35,8 +38,9 @@ func (s StatusReport) Body() any {
 	return struct {
 		Ready bool `json:"ready"`
 		ProcessInfo
+		Summary   *Summary       `json:"summary"`
 		Pipelines []StatusReport `json:"pipelines"`
-	}{s.Ready, s.ProcessInfo, s.Pipelines}
+	}{s.Ready, s.ProcessInfo, s.Summary, s.Pipelines}
 }
 
 // name identifies a relay in an overview.
@@ -49,7 +53,9 @@ func (s StatusReport) name() string {
 
 // RunsAny reports whether s covers one of the named pipelines.
 func (s StatusReport) RunsAny(names []string) bool {
-	return s.Pipelines != nil && len(s.Pipelines) == 0 || // OUTBOX_TABLES matches nothing yet
-		slices.ContainsFunc(names, func(name string) bool { return config.Selects(name, s.Pipeline) }) ||
-		slices.ContainsFunc(s.Pipelines, func(p StatusReport) bool { return p.RunsAny(names) })
+	if s.Summary != nil {
+		return s.Summary.Total == 0 || // OUTBOX_TABLES matches nothing yet
+			slices.ContainsFunc(names, func(name string) bool { return slices.Contains(s.Summary.Names, name) })
+	}
+	return slices.ContainsFunc(names, func(name string) bool { return config.Selects(name, s.Pipeline) })
 }

@@ -1,11 +1,8 @@
 package printer
 
 import (
-	"cmp"
 	"fmt"
 	"io"
-	"maps"
-	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -51,12 +48,8 @@ func cutLine(text *string, width int) string {
 
 var numbers = message.NewPrinter(language.English)
 
-// Status prints the text form of the status.
+// Status prints the text form of one relay's status.
 func Status(w io.Writer, s StatusReport, note string, now time.Time) {
-	if s.Pipelines != nil {
-		printOverview(w, s.Pipelines, note)
-		return
-	}
 	out := fieldWriter{w}
 	if note != "" {
 		paragraph(w, "", note)
@@ -118,46 +111,6 @@ func Status(w io.Writer, s StatusReport, note string, now time.Time) {
 		out.line("action", "%s", t.Text)
 		out.line("", "→ %s", t.Command)
 	}
-}
-
-// printOverview prints a line for each pipeline, followed by their problems.
-func printOverview(w io.Writer, all []StatusReport, note string) {
-	if note != "" {
-		paragraph(w, "", note)
-	}
-	lines := [][]string{{"PIPELINE", "STATE", "BACKLOG", "TABLE"}}
-	var problems strings.Builder
-	polled := make(map[string][]string) // names by reason
-	for _, s := range all {
-		state, backlog := cmp.Or(s.Phase, "-"), "unknown"
-		if !s.Ready && (note == "" || s.Counted == nil) {
-			state = "NOT READY"
-			paragraph(&problems, "", s.name()+": "+strings.ReplaceAll(s.Reason, "\n", " "))
-		}
-		if s.Poll != nil && s.Poll.Because != "" {
-			polled[s.Why] = append(polled[s.Why], s.name())
-		}
-		if s.Pending != nil {
-			backlog = countGrouped(*s.Pending, "row")
-		}
-		for _, t := range s.ToDo {
-			paragraph(&problems, "", s.name()+": "+t.Text)
-			fmt.Fprintln(&problems, "  →", Escape(t.Command))
-		}
-		lines = append(lines, []string{s.name(), state, backlog, s.Database + " " + s.Table})
-	}
-	printColumns(w, lines, 24, 12, 16)
-	for _, why := range slices.Sorted(maps.Keys(polled)) {
-		paragraph(&problems, "", "Polled because "+why+": "+strings.Join(polled[why], ", "))
-	}
-	if len(polled) > 0 {
-		paragraph(&problems, "", "Polling misses rows that the application deletes before they are published. If it does, set RELAY_MODE=wal.")
-	}
-	details := "--json"
-	if slices.ContainsFunc(all, func(s StatusReport) bool { return s.Shard == "" }) {
-		details = "--pipeline NAME"
-	}
-	fmt.Fprintf(w, "\n%sFor details: walrelay status %s\n", &problems, details)
 }
 
 func countGrouped(n int64, what string) string {

@@ -35,11 +35,3 @@ func TestStatusFitsATerminal(t *testing.T) {
 		t.Error("a topic's escape sequence reached the terminal")
 	}
 }
-
-func TestOverviewJoinsTheLinesOfAReason(t *testing.T) {
-	var b strings.Builder
-	printOverview(&b, []StatusReport{{Status: relay.Status{Reason: "2 problems:\n  first\n  second"}}}, "")
-	if want := "2 problems: first second"; !strings.Contains(b.String(), want) {
-		t.Errorf("the overview lacks %q:\n%s", want, &b)
-	}
-}

@@ -1,0 +1,98 @@
+package printer
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"unicode/utf8"
+)
+
+const (
+	maxNameWidth   = 40 // a longer name shifts its own line only
+	minDetailWidth = 30
+	maxPolledNames = 5
+)
+
+// Overview prints the result of NewOverview with one line for each pipeline. It shortens the last
+// column to fit width, unless that is 0.
+func Overview(w io.Writer, s StatusReport, note string, width int) {
+	if note != "" {
+		paragraph(w, "", note)
+	}
+	var states []string
+	for _, c := range s.Summary.States {
+		states = append(states, numbers.Sprint(c.Count)+" "+c.State)
+	}
+	paragraph(w, "", strings.TrimSuffix(countGrouped(int64(s.Summary.Total), "pipeline")+": "+strings.Join(states, ", "), ": "))
+	fmt.Fprintln(w)
+	switch omitted := s.Summary.Matching - len(s.Pipelines); {
+	case s.Summary.Total == 0:
+		fmt.Fprintln(w, "No table matches OUTBOX_TABLES yet.")
+	case s.Summary.Matching == 0:
+		fmt.Fprintln(w, "No pipeline matches the filter.")
+	case omitted > 0:
+		printPipelines(w, s.Pipelines, width)
+		fmt.Fprintf(w, "… and %s more: add --filter TEXT or --all\n", numbers.Sprint(omitted))
+	default:
+		printPipelines(w, s.Pipelines, width)
+	}
+	fmt.Fprintln(w)
+	printPolled(w, s)
+	details := "--pipeline NAME"
+	if len(s.Pipelines) > 0 && !slices.ContainsFunc(s.Pipelines, func(p StatusReport) bool { return p.Shard == "" }) {
+		details = "--json"
+	}
+	fmt.Fprintln(w, "For details: walrelay status", details)
+}
+
+func printPipelines(w io.Writer, all []StatusReport, width int) {
+	lines := [][4]string{{"PIPELINE", "STATE", "BACKLOG", "PROBLEM OR TABLE"}}
+	for _, s := range all {
+		backlog := "unknown"
+		if s.Pending != nil {
+			backlog = countGrouped(*s.Pending, "row")
+		}
+		lines = append(lines, [4]string{Escape(s.name()), Escape(s.State), backlog, Escape(cmp.Or(s.Problem, s.Database+" "+s.Table))})
+	}
+	var widths [3]int
+	for _, line := range lines {
+		for i := range widths {
+			widths[i] = max(widths[i], min(utf8.RuneCountInString(line[i]), maxNameWidth))
+		}
+	}
+	for _, line := range lines {
+		start := fmt.Sprintf("%-*s  %-*s  %-*s  ", widths[0], line[0], widths[1], line[1], widths[2], line[2])
+		detail, room := []rune(line[3]), max(minDetailWidth, width-utf8.RuneCountInString(start))
+		if width > 0 && len(detail) > room {
+			detail = append(detail[:room-1], '…')
+		}
+		fmt.Fprintln(w, start+string(detail))
+	}
+}
+
+// printPolled explains why pipelines poll, and names a few of the listed ones.
+func printPolled(w io.Writer, s StatusReport) {
+	for _, reason := range slices.Sorted(maps.Keys(s.Summary.Polled)) {
+		var names []string
+		for _, p := range s.Pipelines {
+			if p.pollingReason() == reason {
+				names = append(names, p.name())
+			}
+		}
+		slices.Sort(names)
+		names = names[:min(len(names), maxPolledNames)]
+		which, others := strings.Join(names, ", "), s.Summary.Polled[reason]-len(names)
+		if len(names) == 0 {
+			which = countGrouped(int64(others), "pipeline")
+		} else if others > 0 {
+			which += " and " + numbers.Sprint(others) + " more"
+		}
+		paragraph(w, "", "Polled because "+reason+": "+which)
+	}
+	if len(s.Summary.Polled) > 0 {
+		paragraph(w, "", "Polling misses rows that the application deletes before they are published. If it does, set RELAY_MODE=wal.")
+	}
+}
