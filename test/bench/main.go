@@ -4,6 +4,7 @@
 //	go run ./test/bench
 //	go run ./test/bench --only drain --rows 20000
 //	go run ./test/bench --only peers --peers walrelay,worker --rounds 5
+//	go run ./test/bench --only tenants --tenants 100
 //	go run ./test/bench --only messages --rounds 5 --rates 1000
 //
 // It starts a temporary PostgreSQL (fsync on) and Kafka. Each measured program is a separate
@@ -44,6 +45,7 @@ type options struct {
 
 	releaseEnv   string // relay settings in sections "resume" and "retry"
 	retainedRows int    // published rows in the table of section "standing"
+	tenantCounts []int  // schemas in section "tenants"
 	auditEvents  int    // events in section "audit"
 }
 
@@ -82,7 +84,7 @@ func sections() []section {
 		{"resume", "the delay of other topics while 50,000 rows of a paused topic are published", (*bench).resume},
 		{"retry", "the delay of other topics while 50,000 dead letters are retried", (*bench).retry},
 		{"pipelines", "12 databases in one process, compared with 12 processes", (*bench).pipelines},
-		{"tenants", "the cost of 5 and 50 polled schemas, and the delay of a new one", (*bench).tenants},
+		{"tenants", "pooled tenant schemas: cost, latency, isolation, and the delay of a new one", (*bench).tenants},
 		{"shards", "polling throughput and walsender CPU with RELAY_SHARDS", (*bench).shards},
 		{"rejected", "a backlog in which the broker rejects one record in 10,000", (*bench).rejections},
 		{"kafka-distance", "catch-up of 10 kB events with Kafka 70 ms and 300 ms away", (*bench).kafkaDistance},
@@ -153,6 +155,7 @@ func parseFlags(args []string) (options, error) {
 	f.StringVar(&o.prebuilt, "binary", "", "`path` of the walrelay binary to measure (default: build it)")
 	f.StringVar(&o.versus, "versus", "", "`path` of a second walrelay binary for the versus sections")
 	rates := f.String("rates", "200,2000", "commits per second for the latency, versus-latency, peers and messages sections")
+	tenants := f.String("tenants", "100,1000", "numbers of schemas in section tenants, whose backlog has twice --rows")
 	f.IntVar(&o.rounds, "rounds", 3, "number of alternating rounds in sections that repeat measurements")
 	f.IntVar(&o.retainedRows, "standing", 10_000_000, "published rows of sections standing and idle-reads")
 	f.IntVar(&o.auditEvents, "audited", 10_000_000, "events of section audit")
@@ -171,12 +174,11 @@ func parseFlags(args []string) (options, error) {
 		}
 	}
 	o.only = strings.Split(*only, ",")
-	for _, text := range strings.Split(*rates, ",") {
-		rate, err := strconv.Atoi(strings.TrimSpace(text))
-		if err != nil || rate < 1 {
-			return o, fmt.Errorf("--rates: %q is not a positive integer", text)
-		}
-		o.rates = append(o.rates, rate)
+	var ratesErr, tenantsErr error
+	o.rates, ratesErr = parseNumbers("--rates", *rates, 1)
+	o.tenantCounts, tenantsErr = parseNumbers("--tenants", *tenants, minTenants)
+	if err := errors.Join(ratesErr, tenantsErr); err != nil {
+		return o, err
 	}
 	for _, name := range o.only {
 		if !slices.Contains(names, name) {
@@ -188,6 +190,18 @@ func parseFlags(args []string) (options, error) {
 			" fake, and no positional arguments")
 	}
 	return o, nil
+}
+
+// parseNumbers parses the comma-separated value of a flag.
+func parseNumbers(name, list string, minimum int) (all []int, err error) {
+	for text := range strings.SplitSeq(list, ",") {
+		n, err := strconv.Atoi(strings.TrimSpace(text))
+		if err != nil || n < minimum {
+			return nil, fmt.Errorf("%s: %q is not an integer of at least %d", name, text, minimum)
+		}
+		all = append(all, n)
+	}
+	return all, nil
 }
 
 func run(o options, out io.Writer) (err error) {

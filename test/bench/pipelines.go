@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"os/exec"
 	"strings"
 	"time"
 
@@ -16,9 +14,8 @@ import (
 )
 
 const (
-	pipelineCount  = 12
-	pipelineRate   = 50                     // events per second in each database
-	tenantInterval = 500 * time.Millisecond // between the events of a tenant
+	pipelineCount = 12
+	pipelineRate  = 50 // events per second in each database
 )
 
 // pipelines compares one process for many databases with a process for each.
@@ -127,97 +124,4 @@ func (b *bench) medianLatency(ctx context.Context, all []*database) (ms float64,
 		medians = append(medians, own.summary(int(b.warmUp.Seconds()*pipelineRate)).P50)
 	}
 	return median(medians), errors.Join(err, consuming.Wait())
-}
-
-// tenants measures the cost of polled tenant schemas, and how soon a new one is published.
-func (b *bench) tenants(ctx context.Context) error {
-	for _, n := range []int{5, 50} {
-		d, err := b.database(ctx, fmt.Sprintf("tenants%d", n))
-		if err != nil {
-			return err
-		}
-		if err := errors.Join(d.measureTenants(ctx, n), d.close()); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-const tenantTables = "OUTBOX_TABLES=tenant_*.outbox"
-
-func (d *database) measureTenants(ctx context.Context, n int) error {
-	ctx, cancel := context.WithTimeout(ctx, d.duration+3*arriveWait)
-	defer cancel()
-	if err := d.addTenants(ctx, 0, n); err != nil {
-		return err
-	}
-	p, err := d.start(ctx, launch{url: d.url("TCP"), slot: d.name, after: "mark", env: []string{tenantTables, "REPLICATION_SLOT=", "REPLICATION_SLOT_BUDGET=0"}})
-	if err != nil {
-		return err
-	}
-	defer p.Kill()
-	defer d.deleteTopics(p.topic)
-	warm, err := d.follow(ctx, p, int64(n))
-	if err != nil {
-		return err
-	}
-	events := n * int(d.duration/tenantInterval)
-	for i := range events {
-		if err := errors.Join(sleepUntil(ctx, warm.last.at.Add(time.Duration(i)*tenantInterval/time.Duration(n))), d.insertForTenant(ctx, i%n)); err != nil {
-			return err
-		}
-	}
-	loaded, err := d.follow(ctx, p, int64(n+events))
-	if err != nil {
-		return err
-	}
-	var connections float64
-	if err := d.conn.QueryRow(ctx,
-		"SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'walrelay'").Scan(&connections); err != nil {
-		return fmt.Errorf("count connections: %w", err)
-	}
-	if err := d.addTenants(ctx, n, n+1, "--pipeline", fmt.Sprintf("tenant_%d.outbox", n)); err != nil {
-		return err
-	}
-	created := time.Now()
-	added, err := d.follow(ctx, p, int64(n+events+1))
-	if err != nil {
-		return err
-	}
-	label := fmt.Sprintf("%d polled tenants: ", n)
-	d.result.record(label+"relay CPU", 100*(loaded.last.cpu-warm.last.cpu).Seconds()/loaded.last.at.Sub(warm.last.at).Seconds(), "% of a core")
-	d.result.record(label+"peak RSS", float64(loaded.peak)/(1<<20), "MiB")
-	d.result.record(label+"connections", connections, "")
-	d.result.record(label+"first event of a new tenant", added.last.at.Sub(created).Seconds(), "s")
-	return p.stop()
-}
-
-// addTenants creates and migrates the schemas in [from, to), and commits an event in each.
-func (d *database) addTenants(ctx context.Context, from, to int, flags ...string) error {
-	for i := from; i < to; i++ {
-		if _, err := d.conn.Exec(ctx, fmt.Sprintf("CREATE SCHEMA tenant_%d", i)); err != nil {
-			return fmt.Errorf("create a schema: %w", err)
-		}
-	}
-	err := d.migrateWith(ctx, tenantTables, flags...)
-	for i := from; i < to && err == nil; i++ {
-		err = d.insertForTenant(ctx, i)
-	}
-	return err
-}
-
-// migrateWith runs walrelay migrate up with one additional setting.
-func (d *database) migrateWith(ctx context.Context, setting string, flags ...string) error {
-	cmd := exec.CommandContext(ctx, d.binary, append([]string{"migrate", "up"}, flags...)...)
-	cmd.Env = append(minimalEnv(os.Environ()), "DATABASE_URL="+d.url("TCP"), setting)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("walrelay migrate up: %w\n%s", err, out)
-	}
-	return nil
-}
-
-func (d *database) insertForTenant(ctx context.Context, i int) error {
-	_, err := d.conn.Exec(ctx,
-		fmt.Sprintf("INSERT INTO tenant_%d.outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('order', '1', 'OrderCreated', $1)", i), string(body(i)))
-	return err
 }

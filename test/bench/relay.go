@@ -83,6 +83,21 @@ func (b *bench) start(ctx context.Context, r launch) (*process, error) {
 	return p, nil
 }
 
+// command runs a walrelay command on the database.
+func (d *database) command(ctx context.Context, args ...string) error {
+	return d.commandWith(ctx, "KAFKA_BROKERS="+d.broker.Addr(), args...)
+}
+
+// commandWith runs a walrelay command with DATABASE_URL and one other setting.
+func (d *database) commandWith(ctx context.Context, setting string, args ...string) error {
+	cmd := exec.CommandContext(ctx, d.binary, args...)
+	cmd.Env = append(minimalEnv(os.Environ()), "DATABASE_URL="+d.url("TCP"), setting)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("walrelay %s: %w\n%s", strings.Join(args, " "), err, out)
+	}
+	return nil
+}
+
 // minimalEnv removes walrelay and Go runtime settings, so that the defaults are measured.
 func minimalEnv(environ []string) []string {
 	var retained []string

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"os/exec"
 	"strings"
 	"time"
 
@@ -165,14 +163,4 @@ func (d *database) probe(ctx context.Context, consumer *kgo.Client, topic string
 			return time.Since(began), nil
 		}
 	}
-}
-
-// command runs a walrelay command on the database.
-func (d *database) command(ctx context.Context, args ...string) error {
-	cmd := exec.CommandContext(ctx, d.binary, args...)
-	cmd.Env = append(minimalEnv(os.Environ()), "DATABASE_URL="+d.url("TCP"), "KAFKA_BROKERS="+d.broker.Addr())
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("walrelay %s: %w\n%s", args[0], err, out)
-	}
-	return nil
 }

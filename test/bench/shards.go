@@ -47,7 +47,7 @@ func (b *bench) shards(ctx context.Context) error {
 				setting := fmt.Sprint("RELAY_SHARDS=", n)
 				limited, done := context.WithTimeout(ctx, 3*arriveWait)
 				var value float64
-				err = d.migrateWith(limited, setting)
+				err = d.commandWith(limited, setting, "migrate", "up")
 				if err == nil {
 					value, err = c.measure(d, limited, launch{url: d.url("TCP"), slot: d.name, mode: c.mode, after: c.after, env: []string{setting}}, n)
 				}

@@ -33,6 +33,21 @@ func (f *timings) markReceived(i int, at time.Time) {
 	}
 }
 
+// part returns n of the events, numbered from 0. It shares their times with f, but not the count of missing events.
+func (f *timings) part(from, n int) *timings {
+	return &timings{began: f.began, sent: f.sent[from : from+n], seen: f.seen[from : from+n]}
+}
+
+// unseen counts the events that have not arrived.
+func (f *timings) unseen() (n int) {
+	for i := range f.seen {
+		if f.seen[i].Load() == 0 {
+			n++
+		}
+	}
+	return n
+}
+
 // summary returns the latency percentiles of the events numbered from and higher. A record that
 // arrived before its COMMIT returned counts as 1 µs.
 func (f *timings) summary(from int) percentiles {
