@@ -59,7 +59,8 @@ func (p *process) overviewEndpoints(members []*pipeline.Pipeline) http.Options {
 					db.database, db.server = databaseOf(url)
 					databases[url] = db
 				}
-				reports[i] = printer.StatusReport{Pipeline: m.Settings.Name, Status: m.Status(), Database: db.database, Server: db.server, ProcessInfo: info}
+				reports[i] = printer.StatusReport{Pipeline: m.Settings.Name, Pooled: m.Settings.Pooled(), Status: m.Status(), ProcessInfo: info}
+				reports[i].Database, reports[i].Server = db.database, db.server
 			}
 			return printer.NewOverview(info, reports, printer.View{Filter: filter, Limit: limit}, time.Now()).Body()
 		},

@@ -27,7 +27,7 @@ import (
 
 // newStatusReport fills in what the configuration determines.
 func newStatusReport(of config.Pipeline) printer.StatusReport {
-	s := printer.StatusReport{Pipeline: of.Name, Settings: config.Effective(of.Config)}
+	s := printer.StatusReport{Pipeline: of.Name, Pooled: of.Pooled(), Settings: config.Effective(of.Config)}
 	s.Version = buildVersion()
 	s.Database, s.Server = databaseOf(of.Config.Database.URL)
 	return s
@@ -106,7 +106,7 @@ readiness, use "walrelay healthcheck --ready".`,
 					}
 					_ = enc.Encode(s.Body()) // cannot fail: plain data, written to memory
 				case s.Pipelines != nil:
-					printer.Overview(&text, s, note, printer.Columns(cmd.OutOrStdout()))
+					printer.Overview(&text, s, note, printer.Columns(cmd.OutOrStdout()), time.Now())
 				default:
 					printer.Status(&text, s, note, time.Now())
 				}

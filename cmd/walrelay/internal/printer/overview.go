@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 	"unicode/utf8"
 )
 
@@ -14,11 +15,14 @@ const (
 	maxNameWidth   = 40 // a longer name shifts its own line only
 	minDetailWidth = 30
 	maxPolledNames = 5
+
+	// staleCount is the age from which a line states it. A standby checks a pooled table rarely.
+	staleCount = 10 * time.Second
 )
 
 // Overview prints the result of NewOverview with one line for each pipeline. It shortens the last
 // column to fit width, unless that is 0.
-func Overview(w io.Writer, s StatusReport, note string, width int) {
+func Overview(w io.Writer, s StatusReport, note string, width int, now time.Time) {
 	if note != "" {
 		paragraph(w, "", note)
 	}
@@ -34,10 +38,10 @@ func Overview(w io.Writer, s StatusReport, note string, width int) {
 	case s.Summary.Matching == 0:
 		fmt.Fprintln(w, "No pipeline matches the filter.")
 	case omitted > 0:
-		printPipelines(w, s.Pipelines, width)
+		printPipelines(w, s.Pipelines, width, now)
 		fmt.Fprintf(w, "… and %s more: add --filter TEXT or --all\n", numbers.Sprint(omitted))
 	default:
-		printPipelines(w, s.Pipelines, width)
+		printPipelines(w, s.Pipelines, width, now)
 	}
 	fmt.Fprintln(w)
 	printPolled(w, s)
@@ -48,14 +52,18 @@ func Overview(w io.Writer, s StatusReport, note string, width int) {
 	fmt.Fprintln(w, "For details: walrelay status", details)
 }
 
-func printPipelines(w io.Writer, all []StatusReport, width int) {
+func printPipelines(w io.Writer, all []StatusReport, width int, now time.Time) {
 	lines := [][4]string{{"PIPELINE", "STATE", "BACKLOG", "PROBLEM OR TABLE"}}
 	for _, s := range all {
 		backlog := "unknown"
 		if s.Pending != nil {
 			backlog = countGrouped(*s.Pending, "row")
 		}
-		lines = append(lines, [4]string{Escape(s.name()), Escape(s.State), backlog, Escape(cmp.Or(s.Problem, s.Database+" "+s.Table))})
+		detail := cmp.Or(s.Problem, s.Database+" "+s.Table)
+		if s.Phase == "standby" && s.Counted != nil && now.Sub(*s.Counted) >= staleCount {
+			detail = "(" + durationText(now.Sub(*s.Counted)) + " ago) " + detail
+		}
+		lines = append(lines, [4]string{Escape(s.name()), Escape(s.State), backlog, Escape(detail)})
 	}
 	var widths [3]int
 	for _, line := range lines {

@@ -108,7 +108,7 @@ func TestViewSelectsPipelines(t *testing.T) {
 
 func TestOverviewOfAFleet(t *testing.T) {
 	var b strings.Builder
-	Overview(&b, NewOverview(ProcessInfo{}, fleet(), View{Limit: 4}, noon), "", 0)
+	Overview(&b, NewOverview(ProcessInfo{}, fleet(), View{Limit: 4}, noon), "", 0, noon)
 	const want = `5,000 pipelines: 1 failed, 1 no leader, 4,998 polling
 
 PIPELINE       STATE      BACKLOG      PROBLEM OR TABLE
@@ -130,12 +130,20 @@ func TestOverviewKeepsAPipelineOnOneLine(t *testing.T) {
 	reports := []StatusReport{report("a\n\x1b[2J.outbox", toDo(strings.Repeat("é", 200), "walrelay resume"))}
 	for width, end := range map[int]string{0: "é → walrelay resume", 100: "é…"} {
 		var b strings.Builder
-		Overview(&b, NewOverview(ProcessInfo{}, reports, View{}, noon), "", width)
+		Overview(&b, NewOverview(ProcessInfo{}, reports, View{}, noon), "", width, noon)
 		lines := strings.Split(b.String(), "\n")
 		i := slices.IndexFunc(lines, func(line string) bool { return strings.HasPrefix(line, `a\n\x1b[2J.outbox  needs action`) })
 		if i < 0 || !strings.HasSuffix(lines[i], end) || width > 0 && utf8.RuneCountInString(lines[i]) != width {
 			t.Errorf("width %d:\n%s", width, &b)
 		}
+	}
+}
+
+func TestOverviewDatesTheOldCountOfAStandby(t *testing.T) {
+	var b strings.Builder
+	Overview(&b, NewOverview(ProcessInfo{}, []StatusReport{report("a", standby)}, View{}, noon), "", 0, noon.Add(90*time.Second))
+	if want := "leader elsewhere  0 rows   (1m30s ago) shop a"; !strings.Contains(b.String(), want) {
+		t.Errorf("the overview lacks %q:\n%s", want, &b)
 	}
 }
 

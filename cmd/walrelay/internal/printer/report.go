@@ -13,6 +13,7 @@ type StatusReport struct {
 	Pipeline string `json:"pipeline,omitempty"`
 	State    string `json:"state,omitempty"`   // see Classify
 	Problem  string `json:"problem,omitempty"` // one line; empty if the pipeline is healthy
+	Pooled   bool   `json:"pooled,omitempty"`  // the table has no history, latency or topics
 	relay.Status
 	Database string `json:"database"`
 	Server   string `json:"database_server"` // host:port, as the relay addresses it
