@@ -4,6 +4,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 )
 
 // Setting is one environment variable, as defined by its struct tags.
@@ -21,14 +22,15 @@ type Setting struct {
 }
 
 // Settings lists every variable in the order of Config.
-func Settings() []Setting {
-	var all []Setting
+func Settings() []Setting { return slices.Clone(settings()) }
+
+var settings = sync.OnceValue(func() (all []Setting) {
 	root := reflect.TypeFor[Config]()
 	for i := range root.NumField() {
 		all = appendSettings(all, root.Field(i).Type, root.Field(i).Name, root.Field(i).Tag.Get("envPrefix"), []int{i})
 	}
 	return all
-}
+})
 
 func appendSettings(all []Setting, t reflect.Type, group, prefix string, parent []int) []Setting {
 	for i := range t.NumField() {

@@ -114,7 +114,7 @@ func (p Pipeline) ForTable(t outbox.Table, slot, publication string) (Pipeline, 
 		own.Environ = append(own.Environ, name+"="+plain.Quote(vars[name])) // the last assignment wins
 	}
 	var err error
-	own.Config, _, err = Load(own.Environ, "KAFKA_BROKERS") // the template has checked for it
+	own.Config, _, err = load(own.Environ, []string{"KAFKA_BROKERS"}, nil, nil) // the template has checked for it
 	return own, err
 }
 

@@ -62,10 +62,10 @@ func New(o Options) *Tasks {
 // topic gets a fatal error.
 func (c *Tasks) Run(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
-	group.Go(func() error { panics.Run(ctx, c.retention.run); return nil })
 	if c.copier != nil {
 		group.Go(func() error { return c.copier.run(ctx) })
 	}
+	panics.Run(ctx, c.retention.run)
 	return group.Wait()
 }
 

@@ -14,7 +14,7 @@ const standbySampleInterval = 2 * time.Minute
 // runPooled samples a pooled table when its state changes or it has a backlog. Otherwise its own
 // polls show that no row is pending.
 func (m *Monitor) runPooled(ctx context.Context) {
-	db := &sampler{outbox: m.target.Outbox, slots: m.target.Slot, snapshot: m.relay.Snapshot}
+	db := &sampler{outbox: m.target.Outbox, slots: m.target.Slot, snapshot: m.relay.Snapshot, pooled: true}
 	var sampled time.Time
 	published, observed := m.relay.Progress().Published, time.Now()
 	for wait := rand.N(sampleInterval); postgres.Sleep(ctx, wait) == nil; wait = sampleInterval {
@@ -32,7 +32,9 @@ func (m *Monitor) runPooled(ctx context.Context) {
 			continue
 		case last == nil && !p.Leader && !snap.Standby && snap.PausedSince == nil && p.SessionError == nil && time.Since(p.Since) < staleAfter:
 			continue // it is starting, like all others
-		case snap.Standby:
+		case last == nil && snap.Standby && time.Since(p.Since) < 2*sampleInterval:
+			continue // it may be about to be assigned
+		case snap.Standby && (last == nil || last.HasLeader):
 			interval = standbySampleInterval
 		}
 		if unchanged && time.Since(sampled) < interval {

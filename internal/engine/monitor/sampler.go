@@ -23,6 +23,7 @@ type sampler struct {
 	outbox   table.Outbox
 	slots    *slot.Manager
 	snapshot func() Snapshot
+	pooled   bool
 
 	conn        *pgx.Conn // borrowed for the current sample
 	server      table.Info
@@ -114,9 +115,11 @@ func (db *sampler) read(ctx context.Context) (s sample, err error) {
 	if err != nil {
 		return s, err
 	}
-	err = db.readSlot(ctx, &s, snap)
-	if err != nil {
-		return s, err
+	if !db.pooled || db.last.Slot != nil || db.inspectedAt.Equal(s.At) { // a pooled table rarely has a slot
+		err = db.readSlot(ctx, &s, snap)
+		if err != nil {
+			return s, err
+		}
 	}
 	s.Counted = db.caughtUp(&s, snap)
 	if !s.Counted {

@@ -118,15 +118,19 @@ FROM pg_database d, pg_control_system() WHERE datname = current_database()`).
 }
 
 // tablesSQL lists the matching tables, and the matching schemas that lack a table with a fixed name.
+// pg_class has no index on the schema, so joining the two would take quadratic time.
 const tablesSQL = `/* walrelay:discover */
-SELECT DISTINCT coalesce(c.oid, 0), n.nspname::text, coalesce(c.relname::text, p.fixed),
-       coalesce(has_schema_privilege(n.oid, 'USAGE') AND has_any_column_privilege(c.oid, 'SELECT') AND has_table_privilege(s.oid, 'SELECT'), false)
-FROM unnest($1::text[], $2::text[], $3::text[]) p (schemas, tables, fixed)
-JOIN pg_namespace n ON n.nspname LIKE p.schemas AND n.nspname NOT LIKE 'pg\_%' AND n.nspname <> 'information_schema'
-LEFT JOIN pg_class c ON c.relnamespace = n.oid AND c.relname LIKE p.tables AND c.relkind IN ('r', 'p') AND NOT c.relispartition
-                    AND (p.fixed <> '' OR c.relname NOT LIKE 'walrelay\_%' AND c.relname NOT LIKE '%\_dead\_letter')
-LEFT JOIN pg_class s ON s.relnamespace = n.oid AND s.relname = $4
-WHERE c.oid IS NOT NULL OR p.fixed <> '' ORDER BY 1, 2, 3`
+WITH p (schemas, tables, fixed) AS (SELECT * FROM unnest($1::text[], $2::text[], $3::text[]))
+SELECT DISTINCT t.oid, t.schema, t.name, coalesce(has_schema_privilege(t.namespace, 'USAGE') AND has_any_column_privilege(t.oid, 'SELECT')
+         AND (SELECT has_table_privilege(s.oid, 'SELECT') FROM pg_class s WHERE s.relname = $4 AND s.relnamespace = t.namespace), false)
+FROM (SELECT c.oid, c.relnamespace, (SELECT nspname::text FROM pg_namespace WHERE oid = c.relnamespace), c.relname::text, p.schemas
+      FROM p JOIN pg_class c ON c.relname LIKE p.tables AND c.relkind IN ('r', 'p') AND NOT c.relispartition
+                            AND (p.fixed <> '' OR c.relname NOT LIKE 'walrelay\_%' AND c.relname NOT LIKE '%\_dead\_letter')
+      UNION ALL
+      SELECT 0, n.oid, n.nspname::text, p.fixed, p.schemas FROM p JOIN pg_namespace n ON p.fixed <> '' AND n.nspname LIKE p.schemas
+      WHERE (SELECT relkind IN ('r', 'p') AND NOT relispartition FROM pg_class WHERE relname = p.fixed::name AND relnamespace = n.oid) IS NOT TRUE
+      OFFSET 0) t (oid, namespace, schema, name, pattern)
+WHERE t.schema LIKE t.pattern AND t.schema NOT LIKE 'pg\_%' AND t.schema <> 'information_schema' ORDER BY 1, 2, 3`
 
 func (s *Scanner) readTables(ctx context.Context, conn *pgx.Conn, c *Catalog) (err error) {
 	like := strings.NewReplacer(`\`, `\\`, "%", `\%`, "_", `\_`, "*", "%")
