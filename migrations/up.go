@@ -109,6 +109,8 @@ func Status(ctx context.Context, conn *pgx.Conn, o Options) (steps []Step, err e
 	for _, m := range all {
 		step, err := inspect(ctx, conn, o, m)
 		switch {
+		case postgres.IsLockTimeout(err): // each further migration would wait as long
+			return steps, fmt.Errorf("inspect %s: another session has locked one of its tables: %w", m.Name, err)
 		case err != nil:
 			problems = append(problems, err)
 		case step.State == Pending && !o.wants(m): // optional and not selected

@@ -27,6 +27,10 @@ const auditHeapLimit = 38 << 20
 // auditOutput holds the flags that affect only how the result is reported.
 type auditOutput struct{ json, strict bool }
 
+func (o auditOutput) passes(r *audit.Report) bool {
+	return !r.Failed() && (!o.strict || r.Unverified == 0)
+}
+
 func auditCommand() *cobra.Command {
 	var since, until timeFlag
 	var examples int
@@ -48,7 +52,11 @@ Their records are ignored, even with --strict, and the rows are audited as usual
 
 Exit code 1 means that an event is missing, mismatched or unroutable, or that the audit did not
 finish. Events that retention or compaction may have removed are unverified, and fail the audit only
-with --strict. Duplicates and ordering do not affect the exit code.`,
+with --strict. Duplicates and ordering do not affect the exit code.
+
+With OUTBOX_TABLES it audits all tables unless --pipeline names one, four at a time, and prints a line
+for each table with a finding. --json then prints one line per table, with the field pipeline. A table
+that cannot be audited is named, and the exit code is 1. Tables that share a topic each read it.`,
 		Example: `  walrelay audit
   walrelay audit --since 2h --strict
   walrelay audit --since 2026-01-31T08:00:00Z --until 2026-01-31T09:30:00Z
@@ -65,7 +73,11 @@ with --strict. Duplicates and ordering do not affect the exit code.`,
 			case examples < 0 || examples > 10_000:
 				return &usageError{errors.New("--examples must be between 0 and 10000")}
 			}
-			return runAudit(cmd, audit.Options{Since: since.Time, Until: until.Time, IgnoreValues: ignoreValues, Examples: examples}, output)
+			o := audit.Options{Since: since.Time, Until: until.Time, IgnoreValues: ignoreValues, Examples: examples}
+			if actsOnFleet(cmd.Context()) {
+				return auditFleet(cmd, o, output)
+			}
+			return runAudit(cmd, o, output)
 		},
 	}
 	since.Time = time.Now().Add(-24 * time.Hour)
@@ -91,18 +103,10 @@ func runAudit(cmd *cobra.Command, o audit.Options, output auditOutput) error {
 	for _, w := range warnings {
 		o.Log.Warn(w)
 	}
-	if os.Getenv("GOMEMLIMIT") == "" {
-		debug.SetMemoryLimit(auditHeapLimit)
-	}
-	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(400) // the live heap is small, so let the memory limit pace collection
-	}
-	o.Database, o.Outbox, o.Publication, o.AfterPublish, o.Router, o.Kafka =
-		cfg.Database.URL, cfg.Outbox, cfg.Replication.Publication, cfg.Relay.AfterPublish, cfg.Router, cfg.Kafka
-	o.MessagePrefix = cfg.Replication.MessagePrefix
+	limitAuditMemory(1)
 	ctx, stop := stopOnSignals(cmd.Context(), o.Log, func() {})
 	defer stop()
-	report, err := audit.Run(ctx, o)
+	report, err := audit.Run(ctx, withSettings(o, cfg))
 	if ctx.Err() != nil {
 		return errors.New("audit interrupted: there is no result")
 	}
@@ -121,7 +125,25 @@ func runAudit(cmd *cobra.Command, o audit.Options, output auditOutput) error {
 		}
 		printAudit(cmd.OutOrStdout(), report, republish)
 	}
-	return errors.Join(err, exitStatus(!report.Failed() && (!output.strict || report.Unverified == 0)))
+	return errors.Join(err, exitStatus(output.passes(report)))
+}
+
+// limitAuditMemory tunes the garbage collector for a number of concurrent audits.
+func limitAuditMemory(audits int64) {
+	if os.Getenv("GOMEMLIMIT") == "" {
+		debug.SetMemoryLimit(audits * auditHeapLimit)
+	}
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(400) // the live heap is small, so let the memory limit pace collection
+	}
+}
+
+// withSettings adds the relay's settings to the options from the flags.
+func withSettings(o audit.Options, cfg config.Config) audit.Options {
+	o.Database, o.Outbox, o.Publication, o.AfterPublish, o.Router, o.Kafka =
+		cfg.Database.URL, cfg.Outbox, cfg.Replication.Publication, cfg.Relay.AfterPublish, cfg.Router, cfg.Kafka
+	o.MessagePrefix = cfg.Replication.MessagePrefix
+	return o
 }
 
 func printAudit(w io.Writer, r *audit.Report, republish string) {
@@ -165,8 +187,12 @@ func printAudit(w io.Writer, r *audit.Report, republish string) {
 		fmt.Fprintln(w,
 			"\nCheck that ROUTER_* and KAFKA_PARTITIONER match the producer of the mismatched records,\nand that the rows were not updated after they were published.")
 	}
+	printLimits(w, r.Limits)
+}
+
+func printLimits(w io.Writer, limits []string) {
 	fmt.Fprintln(w, "\nlimits")
-	for _, limit := range r.Limits {
+	for _, limit := range limits {
 		fmt.Fprintln(w, "  "+limit)
 	}
 }

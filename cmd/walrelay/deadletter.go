@@ -56,29 +56,45 @@ func deadLetterListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "list",
 		Short: "List dead-lettered rows, oldest first",
-		Args:  noArgs,
+		Long: `Lists the dead-lettered rows, oldest first.
+
+With OUTBOX_TABLES it covers all tables unless --pipeline names one. --limit then applies to each table,
+and each JSON object has the field pipeline. A table that cannot be read is named, and the exit code is 1.`,
+		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if f.json && !cmd.Flags().Changed("limit") {
 				f.filter.Limit = 0
 			}
+			if actsOnFleet(cmd.Context()) {
+				return f.listFleet(cmd)
+			}
 			return f.withTable(cmd, func(ctx context.Context, b *deadletter.Admin, _ config.Config) error {
-				deadLetters, err := b.List(ctx, f.filter)
+				l, err := f.list(ctx, b)
 				if err != nil {
 					return err
 				}
 				if f.json {
-					return printer.JSON(cmd.OutOrStdout(), deadLetters)
+					return printer.JSON(cmd.OutOrStdout(), l.entries)
 				}
-				sum, err := b.Summarize(ctx, f.filter)
-				if err != nil {
-					return err
-				}
-				return printer.DeadLetters(cmd.OutOrStdout(), program(ctx), deadLetters, sum, f.filter.Empty(), time.Now())
+				return printer.DeadLetters(cmd.OutOrStdout(), program(ctx), l.entries, l.summary, f.filter.Empty(), time.Now())
 			})
 		},
 	}
 	f.add(cmd, listLimit, "list the first `n` rows; 0 lists all, the default with --json")
 	return cmd
+}
+
+type deadLetterList struct {
+	entries []deadletter.Entry
+	summary deadletter.Summary // of all matching rows; zero with --json
+}
+
+func (f *deadLetterFlags) list(ctx context.Context, b *deadletter.Admin) (l deadLetterList, err error) {
+	l.entries, err = b.List(ctx, f.filter)
+	if err == nil && !f.json && len(l.entries) > 0 {
+		l.summary, err = b.Summarize(ctx, f.filter)
+	}
+	return l, err
 }
 
 func deadLetterShowCommand() *cobra.Command {
@@ -209,7 +225,7 @@ func (f *deadLetterFlags) check() error {
 }
 
 // withTable validates the flags, opens the configured dead-letter table and calls do.
-func (f *deadLetterFlags) withTable(cmd *cobra.Command, do func(context.Context, *deadletter.Admin, config.Config) error) (err error) {
+func (f *deadLetterFlags) withTable(cmd *cobra.Command, do func(context.Context, *deadletter.Admin, config.Config) error) error {
 	f.applyTimes()
 	if err := f.check(); err != nil {
 		return err
@@ -218,21 +234,26 @@ func (f *deadLetterFlags) withTable(cmd *cobra.Command, do func(context.Context,
 	if err != nil {
 		return err
 	}
+	return f.withAdmin(cmd.Context(), cfg, func(b *deadletter.Admin) error { return do(cmd.Context(), b, cfg) })
+}
+
+// withAdmin opens the dead-letter table of one outbox and calls do. It is safe for concurrent use.
+func (f *deadLetterFlags) withAdmin(ctx context.Context, cfg config.Config, do func(*deadletter.Admin) error) (err error) {
 	o, err := table.NewOutbox(cfg.Database.URL, cfg.Outbox, cfg.Relay.AfterPublish, nil)
 	if err != nil {
 		return err
 	}
-	b, err := deadletter.Open(cmd.Context(), o, cfg.Relay.PoisonScope == relay.KeyScope)
+	b, err := deadletter.Open(ctx, o, cfg.Relay.PoisonScope == relay.KeyScope)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, b.Close(cmd.Context())) }()
-	if err := b.CheckIDs(cmd.Context(), f.filter.EventIDs); errors.Is(err, deadletter.ErrInvalidID) {
+	defer func() { err = errors.Join(err, b.Close(ctx)) }()
+	if err := b.CheckIDs(ctx, f.filter.EventIDs); errors.Is(err, deadletter.ErrInvalidID) {
 		return &usageError{err}
 	} else if err != nil {
 		return err
 	}
-	return do(cmd.Context(), b, cfg)
+	return do(b)
 }
 
 // submit stores a retry or discard request and reports its outcome.

@@ -71,7 +71,10 @@ use "walrelay migrate inbox".
 
 With REPLICATION_MESSAGE_PREFIX, it also installs outbox_emit, which takes the arguments of outbox_append
 and writes a logical message instead of a row. Give the relay the same prefix before the first call: a
-relay without it skips the messages. After a change to the table, --functions regenerates outbox_emit.`,
+relay without it skips the messages. After a change to the table, --functions regenerates outbox_emit.
+
+With OUTBOX_TABLES it migrates every matching schema. A table that fails or stays locked is named and
+does not stop the others. The exit code is then 1, unless --allow-partial is set and some table succeeded.`,
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return withDatabase(cmd.Context(), f, func(ctx context.Context, conn *pgx.Conn, o migrations.Options) error {
@@ -85,6 +88,7 @@ relay without it skips the messages. After a change to the table, --functions re
 		},
 	}
 	f.add(cmd)
+	cmd.Flags().Bool("allow-partial", false, "with OUTBOX_TABLES, exit with code 0 if only some tables fail")
 	return cmd
 }
 
@@ -145,6 +149,9 @@ func missingSQL(ctx context.Context, f migrateFlags, all bool, stderr io.Writer)
 		return migrations.Print(o)
 	}
 	defer func() { err = errors.Join(err, conn.Close(context.WithoutCancel(ctx))) }()
+	if err := limitLockWaits(ctx, conn); err != nil {
+		return "", err
+	}
 	return migrations.PrintMissing(ctx, conn, o)
 }
 
@@ -173,7 +180,10 @@ func migrateRoleCommand() *cobra.Command {
 RELAY_MODE=polling does not need REPLICATION. OUTBOX_RETENTION needs DELETE and, with daily partitions,
 membership in the table's owner, which you must grant yourself: GRANT <owner> TO walrelay.
 
-Run "walrelay migrate up" first: only the table's owner can create the publication.`,
+Run "walrelay migrate up" first: only the table's owner can create the publication.
+
+With OUTBOX_TABLES it needs the database, and prints a block for each table. A block that fails, for
+example because its table is not migrated, raises a warning and does not stop the others.`,
 		Example: `  walrelay migrate role | psql "$DATABASE_URL"
   RELAY_AFTER_PUBLISH=delete walrelay migrate role --name outbox_relay`,
 		Args: noArgs,
@@ -188,6 +198,9 @@ Run "walrelay migrate up" first: only the table's owner can create the publicati
 			}
 			if cfg.Relay.AfterPublish == checkpoint.Keep && cfg.Relay.ExistingRows == relay.PublishRows {
 				sql += fmt.Sprintf(markExistingSQL, postgres.Ident(o.Columns.PublishedAt), o.Table.SQL(), postgres.Ident(name))
+			}
+			if actsOnFleet(cmd.Context()) {
+				sql = isolateGrants(sql, selectedPipeline(cmd.Context()))
 			}
 			_, err = io.WriteString(cmd.OutOrStdout(), sql)
 			return err
@@ -252,6 +265,9 @@ func withDatabase(ctx context.Context, f migrateFlags, do func(context.Context, 
 		return err
 	}
 	defer func() { err = errors.Join(err, conn.Close(context.WithoutCancel(ctx))) }()
+	if err := limitLockWaits(ctx, conn); err != nil {
+		return err
+	}
 	return do(ctx, conn, o)
 }
 

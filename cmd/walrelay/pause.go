@@ -7,8 +7,8 @@ import (
 	"io"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
-	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -39,7 +39,11 @@ While a topic is paused, its rows are stored in order in the dead-letter table a
 continue. That costs an extra write per row, so resume before millions accumulate.
 
 The command returns once the relay has applied the pause and no affected record is in flight. It
-writes to walrelay_state, so run it with the relay's environment.`,
+writes to walrelay_state, so run it with the relay's environment.
+
+With OUTBOX_TABLES it pauses all existing tables unless --pipeline names one. It stores every request
+first, and then waits up to --wait for all tables together. A table that fails or does not answer is
+named, and the exit code is 1.`,
 		Example: `  walrelay pause
   walrelay pause --topic shop.order.created --topic shop.order.paid
   walrelay pause --status`,
@@ -47,6 +51,12 @@ writes to walrelay_state, so run it with the relay's environment.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if status && len(topics) > 0 {
 				return &usageError{errors.New("--status and --topic cannot be combined: --status shows all topics")}
+			}
+			if actsOnFleet(cmd.Context()) && status {
+				return f.printFleetPause(cmd)
+			}
+			if actsOnFleet(cmd.Context()) {
+				return f.pauseFleet(cmd, topics)
 			}
 			return f.withTable(cmd, func(ctx context.Context, b *deadletter.Admin, cfg config.Config) error {
 				if status {
@@ -71,11 +81,17 @@ func resumeCommand() *cobra.Command {
 		Long: `Resumes the relay or individual topics. Rows committed during the pause are published in order. A
 topic's rows in the dead-letter table are published before new ones, and the command waits for them.
 
-Without --topic, paused topics stay paused.`,
+Without --topic, paused topics stay paused.
+
+With OUTBOX_TABLES it resumes all tables unless --pipeline names one, including those that were paused
+individually. A table that fails or does not answer is named, and the exit code is 1.`,
 		Example: `  walrelay resume
   walrelay resume --topic shop.order.created`,
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if actsOnFleet(cmd.Context()) {
+				return f.resumeFleet(cmd, topics)
+			}
 			return f.withTable(cmd, func(ctx context.Context, b *deadletter.Admin, _ config.Config) error {
 				return f.resume(ctx, cmd.OutOrStdout(), b, topics)
 			})
@@ -86,7 +102,8 @@ Without --topic, paused topics stay paused.`,
 	return cmd
 }
 
-func (f *deadLetterFlags) pause(ctx context.Context, w io.Writer, b *deadletter.Admin, cfg config.Config, topics []string) error {
+// checkTopicPause rejects settings with which the relay cannot store the rows of a paused topic.
+func checkTopicPause(cfg config.Config, topics []string) error {
 	if len(topics) > 0 && cfg.Relay.OnPoison == relay.Halt {
 		return &usageError{
 			errors.New("a relay with RELAY_ON_POISON=halt would halt at the first row of a paused topic: pause the whole relay, or set RELAY_ON_POISON=dead-letter"),
@@ -96,6 +113,13 @@ func (f *deadLetterFlags) pause(ctx context.Context, w io.Writer, b *deadletter.
 		return &usageError{
 			errors.New("a relay with RELAY_AFTER_PUBLISH=keep cannot store the rows of a paused topic: pause the whole relay, or set RELAY_KEEP_DEAD_LETTERS=true"),
 		}
+	}
+	return nil
+}
+
+func (f *deadLetterFlags) pause(ctx context.Context, w io.Writer, b *deadletter.Admin, cfg config.Config, topics []string) error {
+	if err := checkTopicPause(cfg, topics); err != nil {
+		return err
 	}
 	if len(topics) == 0 && cfg.Relay.Mode != relay.Polling {
 		warnOfSlotExpiry(ctx, w, cfg)
@@ -178,7 +202,7 @@ func (f *deadLetterFlags) resume(ctx context.Context, w io.Writer, b *deadletter
 			return fmt.Errorf("topic %s is not paused: see %s pause --status", topic, program(ctx))
 		}
 	}
-	paused := deadletter.Filter{Topics: topics, Reasons: []string{string(checkpoint.Paused)}}
+	paused := pausedRows(topics...)
 	deadLetters, err := b.List(ctx, paused)
 	if err != nil {
 		return err
@@ -209,40 +233,60 @@ func (f *deadLetterFlags) resume(ctx context.Context, w io.Writer, b *deadletter
 	return err
 }
 
+// pausedRows selects the rows that wait in the dead-letter table because their topic is paused.
+func pausedRows(topics ...string) deadletter.Filter {
+	return deadletter.Filter{Topics: topics, Reasons: []string{string(checkpoint.Paused)}}
+}
+
 // printPause implements pause --status.
 func printPause(ctx context.Context, w io.Writer, b *deadletter.Admin) error {
-	p, err := b.Pause(ctx)
+	s, err := readPause(ctx, b)
 	if err != nil {
 		return err
 	}
-	if p.Since.IsZero() && len(p.Topics) == 0 {
+	if len(s.rows) == 0 {
 		_, err := fmt.Fprintln(w, "nothing is paused")
 		return err
 	}
-	now := time.Now()
-	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "PAUSED\tSINCE (UTC)\t\tPENDING ROWS")
-	if !p.Since.IsZero() {
-		rows, err := b.Unpublished(ctx)
-		if err != nil {
-			return err
-		}
-		fmt.Fprintf(table, "the relay\t%s\t%s\t%d, in the outbox\n", p.Since.UTC().Format(printer.MinuteLayout), printer.Ago(p.Since, now), rows)
-	}
-	for _, topic := range slices.Sorted(maps.Keys(p.Topics)) {
-		sum, err := b.Summarize(ctx, deadletter.Filter{Topics: []string{topic}, Reasons: []string{string(checkpoint.Paused)}})
-		if err != nil {
-			return err
-		}
-		fmt.Fprintf(table, "%s\t%s\t%s\t%d\n", printer.Escape(topic), p.Topics[topic].UTC().Format(printer.MinuteLayout), printer.Ago(p.Topics[topic], now), sum.Rows)
-	}
-	if err := table.Flush(); err != nil {
-		return err
-	}
-	if p.Unacknowledged {
+	err = printColumns(w, pauseHeader, s.rows)
+	if err == nil && s.unacknowledged {
 		_, err = fmt.Fprintln(w, "No relay has applied the last change yet.")
 	}
 	return err
+}
+
+const pauseHeader = "PAUSED\tSINCE (UTC)\t\tPENDING ROWS"
+
+// pauseStatus describes what is paused in one table.
+type pauseStatus struct {
+	rows           []string // with the columns of pauseHeader
+	unacknowledged bool
+}
+
+func readPause(ctx context.Context, b *deadletter.Admin) (s pauseStatus, err error) {
+	p, err := b.Pause(ctx)
+	if err != nil {
+		return s, err
+	}
+	s.unacknowledged = p.Unacknowledged
+	add := func(what string, since time.Time, pending string) {
+		s.rows = append(s.rows, fmt.Sprintf("%s\t%s\t%s\t%s", what, since.UTC().Format(printer.MinuteLayout), printer.Ago(since, time.Now()), pending))
+	}
+	if !p.Since.IsZero() {
+		rows, err := b.Unpublished(ctx)
+		if err != nil {
+			return s, err
+		}
+		add("the relay", p.Since, fmt.Sprintf("%d, in the outbox", rows))
+	}
+	for _, topic := range slices.Sorted(maps.Keys(p.Topics)) {
+		sum, err := b.Summarize(ctx, pausedRows(topic))
+		if err != nil {
+			return s, err
+		}
+		add(printer.Escape(topic), p.Topics[topic], strconv.Itoa(sum.Rows))
+	}
+	return s, nil
 }
 
 func topicFlags(topics []string) string {

@@ -70,12 +70,18 @@ func selectPipeline(cmd *cobra.Command, name string) error {
 		cmd.SetContext(context.WithValue(cmd.Context(), pipelineKey{}, name))
 	case is("reshard"):
 		return &usageError{errors.New("tables of OUTBOX_TABLES cannot be sharded: first give the table its own pipeline in RELAY_PIPELINES")}
-	case table == "" && !is("migrate"):
+	case is("migrate"):
+		cmd.RunE = migrateTables(name, cmd.RunE)
+	case table != "":
+		cmd.RunE = forTable(name, cmd.RunE)
+	case !supportsFleet(cmd):
 		return &usageError{
 			fmt.Errorf("%s acts on one table: add --pipeline %s, as listed by walrelay status", cmd.CommandPath(), chosen.TablePipeline("SCHEMA.TABLE")),
 		}
+	case cmd.Flags().Changed("pipeline") && cmd.Flag("pipeline").Value.String() == "": // probably an unset shell variable
+		return &usageError{errors.New("--pipeline is empty: name a table, or omit the flag to act on all tables of OUTBOX_TABLES")}
 	default:
-		cmd.RunE = forEachTable(name, cmd.RunE)
+		enterFleet(cmd, name)
 	}
 	return nil
 }
@@ -92,41 +98,21 @@ func splitSelection(selection string) (name, table string) {
 	return strings.ToLower(name), table
 }
 
-// forEachTable repeats a command for the selected tables of OUTBOX_TABLES, even if some fail. For
-// migrate, these include the tables that matching schemas still lack.
-func forEachTable(selection string, run func(*cobra.Command, []string) error) func(*cobra.Command, []string) error {
-	return func(cmd *cobra.Command, args []string) (err error) {
-		ctx := cmd.Context()
+// forTable runs a command with the settings of one table of OUTBOX_TABLES.
+func forTable(selection string, run func(*cobra.Command, []string) error) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
 		all, _, err := config.LoadAll(os.Environ(), "KAFKA_BROKERS")
 		if err != nil {
 			return err
 		}
-		resolved := pipeline.Resolve(ctx, all, selection)
-		tables, errs := resolved.Pipelines, resolved.Errors
-		if cmd.Parent().Name() == "migrate" && cmd.Name() != "role" {
-			tables = append(tables, resolved.Missing...)
+		resolved := pipeline.Resolve(cmd.Context(), all, selection)
+		if len(resolved.Pipelines) == 0 {
+			return cmp.Or(errors.Join(resolved.Errors...), noTableError(selection))
 		}
-		if len(tables)+len(errs) == 0 {
-			if isTable(selection) {
-				return noTableError(selection)
-			}
-			fmt.Fprintln(cmd.OutOrStdout(), "-- nothing to do: OUTBOX_TABLES has no match yet")
+		if err := enterPipeline(cmd, resolved.Pipelines[0]); err != nil {
+			return err
 		}
-		if cmd.Parent().Name() == "migrate" && cmd.Name() == "up" && len(tables) > 0 {
-			defer func() { err = errors.Join(err, pipeline.RecordOwners(ctx, all, selection)) }()
-		}
-		for _, p := range tables {
-			if err := enterPipeline(cmd, p); err != nil {
-				return err
-			}
-			if p.Name == selection {
-				return run(cmd, args)
-			}
-			fmt.Fprintf(cmd.OutOrStdout(), "-- pipeline %q\n", p.Name) // the output may be SQL
-			errs = append(errs, p.Wrap(run(cmd, args)))
-			cmd.SetContext(ctx)
-		}
-		return errors.Join(errs...)
+		return run(cmd, args)
 	}
 }
 

@@ -65,7 +65,9 @@ rows that were marked without being published (manually, by their writer, or by
 RELAY_EXISTING_ROWS=skip).
 
 Events written as logical messages have no row and cannot be replayed. REPLICATION_MESSAGE_PREFIX
-requires RELAY_AFTER_PUBLISH=keep, so the rows of such an outbox cannot be replayed either.`,
+requires RELAY_AFTER_PUBLISH=keep, so the rows of such an outbox cannot be replayed either.
+
+With OUTBOX_TABLES, --dry-run covers all tables unless --pipeline names one. Publishing requires it.`,
 		Example: `  walrelay replay --event-type OrderCreated --since 2h --dry-run
   walrelay replay --event-type OrderCreated --since 2h
   walrelay replay --aggregate-type Order --aggregate-id 42
@@ -76,6 +78,9 @@ requires RELAY_AFTER_PUBLISH=keep, so the rows of such an outbox cannot be repla
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := f.check(cmd); err != nil {
 				return &usageError{fmt.Errorf("%w\nsee: %s --help", err, cmd.CommandPath())}
+			}
+			if actsOnFleet(cmd.Context()) {
+				return f.surveyFleet(cmd)
 			}
 			return f.run(cmd)
 		},
@@ -163,11 +168,7 @@ func (f *replayFlags) run(cmd *cobra.Command) error {
 		log.Warn(w)
 	}
 	limitMemory(cfg.Relay.MemoryLimit)
-	r, err := replay.New(replay.Options{
-		Database: cfg.Database.URL, Outbox: cfg.Outbox, AfterPublish: cfg.Relay.AfterPublish, Router: cfg.Router, Kafka: cfg.Kafka,
-		PageRows: cfg.Polling.BatchRows, PageBytes: int(cfg.Polling.BatchBytes), ShutdownTimeout: cfg.Relay.ShutdownTimeout,
-		Filter: f.filter, Topic: f.topic, Rate: f.rate, Log: log, Line: line, MessagePrefix: cfg.Replication.MessagePrefix,
-	})
+	r, err := replay.New(f.options(cfg, log, line))
 	if err != nil {
 		return config.Problems{err}
 	}
@@ -179,6 +180,14 @@ func (f *replayFlags) run(cmd *cobra.Command) error {
 		return &usageError{fmt.Errorf("%w\nsee: %s --help", err, cmd.CommandPath())}
 	}
 	return err
+}
+
+func (f *replayFlags) options(cfg config.Config, log *slog.Logger, line *replay.Line) replay.Options {
+	return replay.Options{
+		Database: cfg.Database.URL, Outbox: cfg.Outbox, AfterPublish: cfg.Relay.AfterPublish, Router: cfg.Router, Kafka: cfg.Kafka,
+		PageRows: cfg.Polling.BatchRows, PageBytes: int(cfg.Polling.BatchBytes), ShutdownTimeout: cfg.Relay.ShutdownTimeout,
+		Filter: f.filter, Topic: f.topic, Rate: f.rate, Log: log, Line: line, MessagePrefix: cfg.Replication.MessagePrefix,
+	}
 }
 
 func (f *replayFlags) replay(ctx context.Context, r *replay.Replay, log *slog.Logger, line *replay.Line, stdout io.Writer) error {

@@ -10,14 +10,12 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"text/tabwriter"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/app/config"
-	"walrelay/internal/base/size"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/shard"
 	"walrelay/internal/store/slot"
@@ -37,58 +35,6 @@ required if standard input is not a terminal.`,
   walrelay slot drop                # release the WAL retained for a decommissioned relay
   walrelay slot drop old_debezium   # drop another program's slot`,
 	}, slotListCommand(), slotCreateCommand(), slotDropCommand(), slotAdvanceCommand())
-}
-
-func slotListCommand() *cobra.Command {
-	var asJSON bool
-	cmd := &cobra.Command{
-		Use:   "list",
-		Short: "List the server's slots with their lag and retained WAL",
-		Args:  noArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return withSlots(cmd.Context(), func(ctx context.Context, own []*slot.Planner) error {
-				all, err := slot.List(ctx, own[0].Conn)
-				if err != nil {
-					return err
-				}
-				if asJSON {
-					return printer.JSON(cmd.OutOrStdout(), all)
-				}
-				var names []string
-				for _, k := range own {
-					names = append(names, k.Slot)
-				}
-				return printSlots(cmd.OutOrStdout(), all, names...)
-			})
-		},
-	}
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print one JSON object per line")
-	return cmd
-}
-
-func printSlots(w io.Writer, all []slot.Slot, own ...string) error {
-	if len(all) == 0 {
-		_, err := fmt.Fprintln(w, "the server has no replication slot")
-		return err
-	}
-	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "SLOT\tPLUGIN\tDATABASE\tRETAINED\tLAG\tWAL\tREAD BY")
-	for _, s := range all {
-		by := printer.Dash(s.Reader)
-		if s.PID != 0 && s.Reader == "" {
-			by = fmt.Sprintf("pid %d", s.PID)
-		}
-		if slices.Contains(own, s.Name) {
-			s.Name += " *"
-		}
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
-			s.Name, s.Plugin, printer.Dash(s.Database), size.About(s.RetainedBytes), size.About(s.LagBytes), printer.Dash(s.Status), by)
-	}
-	if err := table.Flush(); err != nil {
-		return err
-	}
-	_, err := fmt.Fprintf(w, "\nREPLICATION_SLOT is %s (*). RETAINED is WAL on the server's disk.\n", strings.Join(own, ", "))
-	return err
 }
 
 func slotCreateCommand() *cobra.Command {

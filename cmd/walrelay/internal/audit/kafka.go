@@ -1,9 +1,11 @@
 package audit
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync/atomic"
 	"time"
 
@@ -11,6 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
+
+	"walrelay/sink"
 )
 
 const (
@@ -67,13 +71,29 @@ func (p *pass) readKafka(ctx context.Context) error {
 	return p.records.finish()
 }
 
-func (p *pass) connect() (*consumer, error) {
-	opts, err := p.audit.o.Kafka.Connect(p.audit.o.Log)
+// Ping returns an error unless some broker answers.
+func Ping(ctx context.Context, kafka sink.Config, log *slog.Logger) error {
+	client, err := newClient(kafka, log)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	if err := client.Ping(ctx); err != nil {
+		fix, _ := kafka.Explain(err)
+		return fmt.Errorf("connect to Kafka: %w: %s", err, cmp.Or(fix, "check KAFKA_BROKERS and that the brokers are running"))
+	}
+	return nil
+}
+
+func newClient(kafka sink.Config, log *slog.Logger) (*kgo.Client, error) {
+	opts, err := kafka.Connect(log)
 	if err != nil {
 		return nil, err
 	}
 	client, err := kgo.NewClient(append(opts,
-		kgo.SeedBrokers(p.audit.o.Kafka.Brokers...), kgo.ClientID(p.audit.o.Kafka.ClientID), kgo.DisableClientMetrics(),
+		kgo.SeedBrokers(kafka.Brokers...), kgo.ClientID(kafka.ClientID), kgo.DisableClientMetrics(),
 		kgo.DialTimeout(dialTimeout), kgo.RetryTimeout(requestTimeout),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.KeepControlRecords(), // the last offset of a partition may be a transaction marker
@@ -82,6 +102,14 @@ func (p *pass) connect() (*consumer, error) {
 	)...)
 	if err != nil {
 		return nil, fmt.Errorf("create the Kafka client: %w", err)
+	}
+	return client, nil
+}
+
+func (p *pass) connect() (*consumer, error) {
+	client, err := newClient(p.audit.o.Kafka, p.audit.o.Log)
+	if err != nil {
+		return nil, err
 	}
 	c := &consumer{pass: p, client: client, admin: kadm.NewClient(client), fetchBytes: minFetchBytes}
 	for _, t := range p.audit.report.Topics {

@@ -1,0 +1,116 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"walrelay/cmd/walrelay/internal/audit"
+	"walrelay/cmd/walrelay/internal/fleet"
+	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/cmd/walrelay/internal/replay"
+	"walrelay/internal/app/config"
+)
+
+// auditFleet audits every table of OUTBOX_TABLES over the same time range.
+func auditFleet(cmd *cobra.Command, o audit.Options, output auditOutput) error {
+	type tableReport struct {
+		Pipeline string `json:"pipeline"`
+		*audit.Report
+	}
+	out := cmd.OutOrStdout()
+	interrupted := false
+	err := withFleet(cmd, nil, func(all *fleet.Fleet, line *replay.Line) (err error) {
+		log := newLogger(all.Template.Config.Log, line)
+		limitAuditMemory(fleet.Workers)
+		ctx, stop := stopOnSignals(cmd.Context(), log, func() {})
+		defer stop()
+		defer func() { interrupted = ctx.Err() != nil }()
+		// Without Kafka, each table would wait for its own timeout.
+		if err := audit.Ping(ctx, all.Template.Config.Kafka, log); err != nil {
+			return err
+		}
+		var summary auditSummary
+		passed := true
+		fleet.Run(ctx, all, all.Tables, func(p config.Pipeline) (*audit.Report, error) {
+			own := withSettings(o, p.Config)
+			own.Log, own.Line = log.With("pipeline", p.Name), replay.NewLine(io.Discard, false)
+			return audit.Run(ctx, own)
+		}, func(p config.Pipeline, r *audit.Report) {
+			passed = passed && output.passes(r)
+			summary.add(p.Name, r)
+			if output.json && err == nil {
+				line.Clear()
+				err = printer.JSON(out, []tableReport{{p.Name, r}})
+			}
+		})
+		line.Clear()
+		if !output.json && ctx.Err() == nil && summary.tables > 0 {
+			err = summary.print(out, o, tableProgram(all))
+		}
+		if err != nil {
+			return err
+		}
+		return exitStatus(passed)
+	})
+	if interrupted {
+		return errors.New("audit interrupted: the result is incomplete")
+	}
+	return err
+}
+
+// auditSummary adds up the reports of several tables.
+type auditSummary struct {
+	tables int
+	total  audit.Report // its Limits are those of every table
+	rows   []string     // one for each table with a finding
+}
+
+func (s *auditSummary) add(name string, r *audit.Report) {
+	t := &s.total
+	if s.tables == 0 {
+		t.Limits = slices.Clone(r.Limits)
+	}
+	s.tables++
+	t.Limits = slices.DeleteFunc(t.Limits, func(limit string) bool { return !slices.Contains(r.Limits, limit) })
+	t.Rows += r.Rows
+	t.Found += r.Found
+	t.Missing += r.Missing
+	t.Mismatched += r.Mismatched
+	t.Unroutable += r.Unroutable
+	t.Unverified += r.Unverified
+	t.Repeated += r.Repeated
+	t.OutOfOrder += r.OutOfOrder
+	t.Unpublished += r.Unpublished
+	if r.Failed() || r.Unverified+r.Repeated+r.OutOfOrder > 0 {
+		s.rows = append(s.rows, auditRow(printer.Escape(name), r))
+	}
+}
+
+func auditRow(name string, r *audit.Report) string {
+	return fmt.Sprintf("%s\t%d\t%d\t%d\t%d\t%d\t%d\t%d", name, r.Rows, r.Found, r.Missing, r.Mismatched, r.Unverified, r.Repeated, r.OutOfOrder)
+}
+
+func (s *auditSummary) print(w io.Writer, o audit.Options, program string) error {
+	since, until := o.Since.UTC().Format(time.RFC3339), o.Until.UTC().Format(time.RFC3339)
+	fmt.Fprintf(w, "%s from %s to %s, %d with findings\n\n", printer.Count(s.tables, "table"), since, until, len(s.rows))
+	const header = "PIPELINE\tPUBLISHED\tON KAFKA\tMISSING\tMISMATCHED\tUNVERIFIED\tDUPLICATED\tOUT OF ORDER"
+	if err := printColumns(w, header, append(s.rows, auditRow("in all", &s.total))); err != nil {
+		return err
+	}
+	if n := s.total.Unroutable; n > 0 {
+		fmt.Fprintf(w, "\n%d of the unverified events cannot be routed with the current ROUTER_* settings.\n", n)
+	}
+	if n := s.total.Unpublished; n > 0 {
+		fmt.Fprintf(w, "\n%s not published: pending, dead-lettered or discarded (see walrelay status)\n", printer.Count(int(n), "row"))
+	}
+	if len(s.rows) > 0 {
+		fmt.Fprintf(w, "\nTo list the events of a table: %s audit --since %s --until %s\n", program, since, until)
+	}
+	printLimits(w, s.total.Limits)
+	return nil
+}

@@ -1,0 +1,111 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/spf13/cobra"
+
+	"walrelay/cmd/walrelay/internal/fleet"
+	"walrelay/cmd/walrelay/internal/pipeline"
+	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/internal/app/config"
+	"walrelay/internal/conn/postgres"
+)
+
+// tenantLockTimeout keeps a locked table from blocking the migration of the later ones. DDL statements
+// set their own timeout.
+const tenantLockTimeout = "2s"
+
+// migrateTables repeats a migrate command for the selected tables of OUTBOX_TABLES, even if some fail.
+// Except for role, these include the tables that matching schemas still lack.
+//
+// It handles one table at a time, because the slot budget goes to the tables that were created first,
+// and because the tables of one schema share the migration lock.
+func migrateTables(selection string, run func(*cobra.Command, []string) error) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) (err error) {
+		ctx := cmd.Context()
+		all, _, err := config.LoadAll(os.Environ(), "KAFKA_BROKERS")
+		if err != nil {
+			return err
+		}
+		resolved := pipeline.Resolve(ctx, all, selection)
+		if cmd.Name() != "role" {
+			resolved.Pipelines = append(resolved.Pipelines, resolved.Missing...)
+		}
+		f, err := fleet.New(templateOf(all, selection), resolved.Pipelines, resolved.Errors)
+		switch {
+		case err != nil:
+			return err
+		case len(f.Tables) == 0 && isTable(selection):
+			return noTableError(selection)
+		case len(f.Tables) == 0:
+			_, err = fmt.Fprintln(cmd.OutOrStdout(), "-- nothing to do: OUTBOX_TABLES has no match yet")
+			return err
+		}
+		if cmd.Name() == "up" {
+			defer func() { err = errors.Join(err, pipeline.RecordOwners(ctx, all, selection)) }()
+		}
+		if isTable(selection) {
+			if err := enterPipeline(cmd, f.Tables[0]); err != nil {
+				return err
+			}
+			return run(cmd, args)
+		}
+		enterFleet(cmd, selection)
+		fleetCtx := cmd.Context()
+		for _, p := range f.Tables {
+			if err := enterPipeline(cmd, p); err != nil {
+				return err
+			}
+			fmt.Fprintf(cmd.OutOrStdout(), "-- pipeline %q\n", p.Name) // the output may be SQL
+			if err := run(cmd, args); err != nil {
+				f.Fail(p, err)
+			}
+			cmd.SetContext(fleetCtx)
+		}
+		return migrationResult(cmd, f)
+	}
+}
+
+// migrationResult applies --allow-partial. If every table fails, the cause is probably not a tenant.
+func migrationResult(cmd *cobra.Command, f *fleet.Fleet) error {
+	err := f.Err()
+	if partial, _ := cmd.Flags().GetBool("allow-partial"); err == nil || !partial || f.Succeeded() == 0 {
+		return err
+	}
+	fmt.Fprintf(printer.EscapingWriter{Raw: cmd.ErrOrStderr()}, "warning: %s\n", withHints(cmd, err.Error()))
+	return nil
+}
+
+// limitLockWaits sets tenantLockTimeout if the command covers several tables.
+func limitLockWaits(ctx context.Context, conn *pgx.Conn) error {
+	if !actsOnFleet(ctx) {
+		return nil
+	}
+	_, err := conn.Exec(ctx, "SET lock_timeout = "+postgres.Literal(tenantLockTimeout))
+	return err
+}
+
+// isolateGrants wraps the role script of one table so that its failure is a warning, which neither stops
+// psql nor aborts a surrounding transaction. A missing privilege concerns all tables and remains an error.
+func isolateGrants(script, name string) string {
+	quote := "$table$"
+	for strings.Contains(script+name, strings.TrimSuffix(quote, "$")) { // a name can contain a dollar sign
+		quote = strings.TrimSuffix(quote, "$") + "_$"
+	}
+	return fmt.Sprintf(`do %[1]s
+begin
+%[2]s
+exception
+  when insufficient_privilege then raise;
+  when others then raise warning 'no privileges were granted for pipeline %%: %%', %[3]s, sqlerrm
+    using hint = 'Run walrelay migrate up, then walrelay migrate role again.';
+end
+%[1]s;
+`, quote, script, postgres.Literal(name))
+}

@@ -1,0 +1,194 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"walrelay/cmd/walrelay/internal/fleet"
+	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/cmd/walrelay/internal/replay"
+	"walrelay/internal/app/config"
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/state"
+	"walrelay/relay"
+	"walrelay/router"
+)
+
+// pauseFleet stores the request of every table before it waits for any relay.
+func (f *deadLetterFlags) pauseFleet(cmd *cobra.Command, topics []string) error {
+	if err := checkFleetTopics(topics); err != nil {
+		return err
+	}
+	ctx, out := cmd.Context(), cmd.OutOrStdout()
+	return f.withFleet(cmd, func(all *fleet.Fleet, line *replay.Line) error {
+		if err := checkTopicPause(all.Template.Config, topics); err != nil {
+			return err
+		}
+		// A streamed table has the settings that determine the cost of a pause.
+		cfg := all.Tables[max(0, slices.IndexFunc(all.Tables, func(p config.Pipeline) bool { return p.Config.Relay.Mode != relay.Polling }))].Config
+		if len(topics) == 0 && cfg.Relay.Mode != relay.Polling {
+			warnOfSlotExpiry(ctx, out, cfg)
+		}
+		var stored, already []config.Pipeline
+		eachAdmin(ctx, f, all, all.Tables, func(b *deadletter.Admin) (state.Pause, error) {
+			before, err := b.Pause(ctx)
+			if err != nil {
+				return before, err
+			}
+			return before, b.SetPause(ctx, true, topics, 0)
+		}, func(p config.Pipeline, before state.Pause) {
+			stored = append(stored, p)
+			if isPaused(before, topics) {
+				already = append(already, p)
+			}
+		})
+		_, note, err := f.awaitFleet(ctx, all, stored)
+		line.Clear()
+		if err != nil || len(stored) == 0 {
+			return err
+		}
+		if len(topics) > 0 {
+			fmt.Fprintf(out, "paused in %s: %s\nTheir rows are stored in the dead-letter tables until you run: %s resume%s\n",
+				printer.Count(all.Succeeded(), "table"), strings.Join(topics, ", "), program(ctx), topicFlags(topics))
+		} else {
+			fmt.Fprintf(out, "paused %s until you run: %s resume\n%s\n", printer.Count(all.Succeeded(), "table"), program(ctx), pauseCost(cfg))
+		}
+		if len(already) > 0 {
+			fmt.Fprintf(out, "Already paused, and also resumed by that command: %s\n", fleet.Names(pipelineNames(already)))
+		}
+		_, err = fmt.Fprintf(out, "Tables that are created later are not paused.\n%s", note)
+		return err
+	})
+}
+
+// resumeFleet resumes the tables that are paused, or the topics wherever they are paused.
+func (f *deadLetterFlags) resumeFleet(cmd *cobra.Command, topics []string) error {
+	ctx, out := cmd.Context(), cmd.OutOrStdout()
+	return f.withFleet(cmd, func(all *fleet.Fleet, line *replay.Line) error {
+		var stored []config.Pipeline
+		pausedTopics := make(map[string]time.Time)
+		eachAdmin(ctx, f, all, all.Tables, func(b *deadletter.Admin) (state.Pause, error) {
+			before, err := b.Pause(ctx)
+			if err != nil || !isPaused(before, topics) {
+				return before, err
+			}
+			return before, b.SetPause(ctx, false, topics, 0)
+		}, func(p config.Pipeline, before state.Pause) {
+			maps.Copy(pausedTopics, before.Topics)
+			if isPaused(before, topics) {
+				stored = append(stored, p)
+			}
+		})
+		notPaused := all.Succeeded() - len(stored)
+		applied, note, err := f.awaitFleet(ctx, all, stored)
+		if err != nil {
+			return err
+		}
+		if len(topics) > 0 && len(applied) > 0 {
+			note += fmt.Sprintf("%s left in the dead-letter tables\n", printer.Count(f.awaitPausedRows(ctx, all, applied, topics), "row"))
+		}
+		line.Clear()
+		fmt.Fprintf(out, "resumed %s, %d not paused\n%s", printer.Count(all.Succeeded()-notPaused, "table"), notPaused, note)
+		if len(topics) == 0 && len(pausedTopics) > 0 {
+			fmt.Fprintf(out, "Still paused: %s. See: %s pause --status\n", fleet.Names(slices.Sorted(maps.Keys(pausedTopics))), program(ctx))
+		}
+		for _, topic := range topics {
+			if _, paused := pausedTopics[topic]; !paused && all.Err() == nil {
+				return fmt.Errorf("topic %s is not paused in any table: see %s pause --status", topic, program(ctx))
+			}
+		}
+		return nil
+	})
+}
+
+// checkFleetTopics rejects a name such as {schema}.order, which would be stored and pause nothing.
+func checkFleetTopics(topics []string) error {
+	for _, topic := range topics {
+		if err := router.CheckTopic(topic); err != nil {
+			return &usageError{fmt.Errorf("--topic: %w: write the full name of a topic", err)}
+		}
+	}
+	return nil
+}
+
+// isPaused reports whether any of the topics is paused, or the whole relay if topics is empty.
+func isPaused(p state.Pause, topics []string) bool {
+	if len(topics) == 0 {
+		return !p.Since.IsZero()
+	}
+	return slices.ContainsFunc(topics, func(topic string) bool { return !p.Topics[topic].IsZero() })
+}
+
+// awaitFleet is reportStored for many tables. note has complete lines about requests that are applied later.
+func (f *deadLetterFlags) awaitFleet(ctx context.Context, all *fleet.Fleet, stored []config.Pipeline) (applied []config.Pipeline, note string, err error) {
+	if len(stored) == 0 {
+		return nil, "", nil
+	}
+	if f.wait == 0 {
+		return nil, "The relay applies the change within seconds.\n", nil
+	}
+	applied, withoutRelay, err := all.AwaitPause(ctx, stored, f.wait)
+	if len(withoutRelay) > 0 {
+		note = fmt.Sprintf("No relay publishes %s now. The change applies to the next one that starts.\n", fleet.Names(pipelineNames(withoutRelay)))
+	}
+	return applied, note, err
+}
+
+// awaitPausedRows waits until the rows of the resumed topics are published, and returns how many remain.
+// The relay publishes them for all tables meanwhile, so the tables share the time limit.
+func (f *deadLetterFlags) awaitPausedRows(ctx context.Context, all *fleet.Fleet, tables []config.Pipeline, topics []string) (left int) {
+	deadline := time.Now().Add(f.wait)
+	eachAdmin(ctx, f, all, tables, func(b *deadletter.Admin) (int, error) {
+		rows, err := b.List(ctx, pausedRows(topics...))
+		if err == nil && len(rows) > 0 {
+			rows, err = b.Await(ctx, rows, time.Until(deadline))
+		}
+		return len(rows), err
+	}, func(_ config.Pipeline, remaining int) { left += remaining })
+	return left
+}
+
+// printFleetPause implements pause --status.
+func (f *deadLetterFlags) printFleetPause(cmd *cobra.Command) error {
+	ctx, out := cmd.Context(), cmd.OutOrStdout()
+	return f.withFleet(cmd, func(all *fleet.Fleet, line *replay.Line) error {
+		var rows, unacknowledged []string
+		paused := 0
+		eachAdmin(ctx, f, all, all.Tables, func(b *deadletter.Admin) (pauseStatus, error) { return readPause(ctx, b) }, func(p config.Pipeline, s pauseStatus) {
+			for _, row := range s.rows {
+				rows = append(rows, printer.Escape(p.Name)+"\t"+row)
+			}
+			paused += min(1, len(s.rows))
+			if s.unacknowledged {
+				unacknowledged = append(unacknowledged, p.Name)
+			}
+		})
+		line.Clear()
+		if err := printColumns(out, "PIPELINE\t"+pauseHeader, rows); err != nil {
+			return err
+		}
+		fmt.Fprintf(out, "%d of %s paused, entirely or for some topics\n", paused, printer.Count(all.Succeeded(), "table"))
+		if len(unacknowledged) > 0 {
+			fmt.Fprintf(out, "No relay has applied the last change yet: %s\n", fleet.Names(unacknowledged))
+		}
+		return nil
+	})
+}
+
+// printColumns aligns tab-separated rows. Without rows it prints nothing.
+func printColumns(w io.Writer, header string, rows []string) error {
+	if len(rows) == 0 {
+		return nil
+	}
+	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, header+"\n"+strings.Join(rows, "\n"))
+	return table.Flush()
+}

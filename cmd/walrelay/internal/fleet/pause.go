@@ -1,0 +1,105 @@
+package fleet
+
+import (
+	"context"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/app/config"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/leader"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
+)
+
+const (
+	roundInterval = 200 * time.Millisecond // minimum time between checks of a table
+
+	// leaderGrace is how long a table's advisory lock must be free before waiting stops. A leader may
+	// release it briefly to apply a request.
+	leaderGrace = 3 * time.Second
+)
+
+// answer is the state of a table's last pause or resume request.
+type answer int
+
+const (
+	acknowledged answer = iota
+	unanswered
+	leaderless // unanswered, and no relay holds the advisory lock
+)
+
+// AwaitPause waits until the relays have applied the stored pause or resume requests of the tables.
+// All tables share the time limit, and those that exceed it fail. It returns the tables whose request
+// was applied, and those that no relay publishes.
+func (f *Fleet) AwaitPause(ctx context.Context, tables []config.Pipeline, limit time.Duration) (applied, withoutRelay []config.Pipeline, err error) {
+	template, err := outboxOf(f.Template)
+	if err != nil {
+		return nil, nil, err
+	}
+	pool := postgres.NewPool(template.Database, Workers)
+	defer pool.CloseIdle()
+	read := func(p config.Pipeline) (a answer, err error) {
+		err = pool.With(ctx, func(conn *pgx.Conn) (err error) {
+			a, err = readAnswer(ctx, conn, p)
+			return err
+		})
+		return a, err
+	}
+	deadline, freeSince := time.Now().Add(limit), make(map[string]time.Time)
+	for len(tables) > 0 {
+		// Compare with the start of the round, because a locked table delays the results of the others.
+		began := time.Now()
+		var waiting []config.Pipeline
+		Run(ctx, f, tables, read, func(p config.Pipeline, a answer) {
+			since, wasFree := freeSince[p.Name]
+			if a != leaderless {
+				delete(freeSince, p.Name)
+			} else if !wasFree {
+				freeSince[p.Name] = time.Now()
+			}
+			switch {
+			case a == acknowledged:
+				applied = append(applied, p)
+			case a == leaderless && wasFree && began.Sub(since) >= leaderGrace:
+				withoutRelay = append(withoutRelay, p)
+			case began.After(deadline):
+				f.Fail(p, deadletter.ErrTimeout)
+			default:
+				waiting = append(waiting, p)
+			}
+		})
+		tables = waiting
+		if len(tables) > 0 {
+			if err := postgres.Sleep(ctx, roundInterval); err != nil {
+				return nil, nil, err
+			}
+		}
+	}
+	return applied, withoutRelay, nil
+}
+
+func readAnswer(ctx context.Context, conn *pgx.Conn, p config.Pipeline) (answer, error) {
+	o, err := outboxOf(p)
+	if err != nil {
+		return unanswered, err
+	}
+	pause, err := state.For(&o).ReadTablePause(ctx, conn, table.Info{TableOID: p.TableOID})
+	if err != nil || !pause.Unacknowledged {
+		return acknowledged, err
+	}
+	held, err := leader.IsHeld(ctx, conn, p.TableOID)
+	if err != nil || held {
+		return unanswered, err
+	}
+	return leaderless, nil
+}
+
+// outboxOf returns an outbox whose statements fail if its name now belongs to another table.
+func outboxOf(p config.Pipeline) (table.Outbox, error) {
+	o, err := table.NewOutbox(p.Config.Database.URL, p.Config.Outbox, p.Config.Relay.AfterPublish, nil)
+	o.OID = p.TableOID
+	return o, err
+}
