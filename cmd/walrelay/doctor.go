@@ -22,6 +22,8 @@ With REPLICATION_MESSAGE_PREFIX it also checks outbox_emit, who may emit message
 the WAL, which holds their only copy.
 The output ends with the open items of the production checklist, which do not affect the exit code.
 
+With OUTBOX_TABLES it prints equal findings of several tables once. --json lists those of every table.
+
 It commits no changes. It tests writes in a transaction that it rolls back, so triggers on the
 outbox fire. The exit code is 1 if any check fails.`,
 		Example: `  walrelay doctor
@@ -35,19 +37,20 @@ outbox fire. The exit code is 1 if any check fails.`,
 				switch {
 				case f.Status == doctor.ToDo:
 					checklist = append(checklist, f)
-				case asJSON:
+				case asJSON, f.Groupable(): // a group is complete only after its last table
 					findings = append(findings, f)
 				default:
+					p.PrintGrouped(findings)
+					findings = nil
 					p.Print(f)
 				}
 			})
 			if asJSON {
 				return errors.Join(printer.FindingsJSON(out, passed, findings, checklist), exitStatus(passed))
 			}
+			p.PrintGrouped(findings)
 			err := p.Summary()
-			for _, item := range checklist {
-				p.Print(item)
-			}
+			p.PrintGrouped(checklist)
 			return errors.Join(err, exitStatus(passed))
 		},
 	}

@@ -30,6 +30,10 @@ type Finding struct {
 	Status   Status `json:"status"`
 	Text     string `json:"text"`
 	Fix      []Step `json:"cure,omitempty"` // in order
+
+	format string    // of Text, if Status is OK
+	set    *tableSet // nil unless the finding is groupable
+	kind   string    // see kindOf
 }
 
 // Part is the component that a finding concerns.
@@ -74,7 +78,13 @@ type Options struct {
 
 // Run runs all checks and reports whether none failed.
 func Run(ctx context.Context, o Options) bool {
-	e := &checker{cfg: o.Config, found: o.Found, part: Settings}
+	s := new(shared)
+	defer s.close()
+	return s.run(ctx, o)
+}
+
+func (s *shared) run(ctx context.Context, o Options) bool {
+	e := &checker{cfg: o.Config, found: o.Found, part: Settings, shared: s}
 	blocked := e.settings(ctx, o)
 	if len(o.Problems) == 0 {
 		e.settingsChecklist()
@@ -101,10 +111,11 @@ type checker struct {
 	found  func(Finding)
 	part   Part
 	failed bool
+	shared *shared
 }
 
 func (e *checker) ok(check, format string, args ...any) {
-	e.found(Finding{Part: e.part, Check: check, Status: OK, Text: fmt.Sprintf(format, args...)})
+	e.found(Finding{Part: e.part, Check: check, Status: OK, Text: fmt.Sprintf(format, args...), format: format})
 }
 
 func (e *checker) warn(check, text string, fix ...Step) {

@@ -27,7 +27,7 @@ func (c *cluster) exactlyOnce(ctx context.Context) {
 	default:
 		c.ok(check, "the relay can use transactional ids that begin with %q", id)
 	}
-	c.transactionSettings(ctx)
+	c.once(ctx, "transaction settings", c.transactionSettings)
 	c.checkpoints(ctx)
 }
 

@@ -41,35 +41,50 @@ func (e *checker) kafka(ctx context.Context, routes routes) {
 	if len(routes.topics) == 0 {
 		routes = e.exampleRoutes()
 	}
-	// Deferred, so that the schema registry is checked even if the brokers are unreachable.
-	defer e.registry(ctx, routes)
+	if connected := onceValue(e, "brokers", func() *cluster { return e.connectKafka(ctx) }); connected != nil {
+		c := *connected
+		c.checker = e
+		key := fmt.Sprintf("topics %q %t %q", routes.topics, routes.guess, e.cfg.Relay.DeadLetterTopic)
+		e.once(ctx, key, func(ctx context.Context) { c.checkTopics(ctx, routes) })
+	}
+	// The schema registry is checked even if the brokers are unreachable.
+	e.once(ctx, fmt.Sprintf("registry %#v", routes), func(ctx context.Context) { e.registry(ctx, routes) })
+}
+
+// connectKafka runs the checks that need no topic. It returns nil if no broker is reachable.
+func (e *checker) connectKafka(ctx context.Context) *cluster {
 	connect, err := e.cfg.Kafka.Connect(slog.New(slog.DiscardHandler))
 	if err != nil {
 		e.fail("connection", err.Error())
-		return
+		return nil
 	}
 	c := &cluster{checker: e}
 	c.client, err = kgo.NewClient(append(connect, kgo.SeedBrokers(e.cfg.Kafka.Brokers...), kgo.ClientID(e.cfg.Kafka.ClientID), kgo.DisableClientMetrics(),
 		kgo.DialTimeout(dialTimeout), kgo.RequestRetries(1), kgo.RetryTimeout(requestTimeout))...)
 	if err != nil {
 		e.fail("connection", err.Error())
-		return
+		return nil
 	}
-	defer c.client.Close()
+	e.shared.closeClient = c.client.Close
 	if !c.checkBrokers(ctx) {
 		e.skip("the rest", "requires a connection to Kafka")
-		return
+		return nil
 	}
 	c.checkClock(ctx)
 	c.checkProducer(ctx)
 	c.minISRCapped = c.capsMinISR(ctx)
+	return c
+}
+
+// checkTopics checks every topic that the relay writes to.
+func (c *cluster) checkTopics(ctx context.Context, routes routes) {
 	defer c.topicChecklist()
 	c.topics(ctx, routes)
-	if deadLetterTopic := e.cfg.Relay.DeadLetterTopic; deadLetterTopic != "" && !slices.Contains(routes.topics, deadLetterTopic) {
+	if deadLetterTopic := c.cfg.Relay.DeadLetterTopic; deadLetterTopic != "" && !slices.Contains(routes.topics, deadLetterTopic) {
 		routes.topics, routes.guess = []string{deadLetterTopic}, false
 		c.topics(ctx, routes)
 	}
-	if e.cfg.Relay.Delivery == relay.ExactlyOnce {
+	if c.cfg.Relay.Delivery == relay.ExactlyOnce {
 		c.exactlyOnce(ctx)
 	}
 }

@@ -34,21 +34,25 @@ func RunAll(ctx context.Context, environ []string, selection string, found func(
 	if err == nil {
 		resolved = pipeline.Resolve(ctx, all, selection)
 	}
-	all = resolved.Pipelines
 	var checklist []Finding
-	for _, p := range all {
-		report := func(f Finding) {
-			if f.Status == ToDo {
-				f.Pipeline = p.Name
-				checklist = append(checklist, f)
-				return
-			}
-			found(f.forPipeline(p.Name))
+	report := func(p config.Pipeline, f Finding) {
+		e.failed = e.failed || f.Status == Fail
+		if f.Status == ToDo {
+			f.Pipeline = p.Name
+			checklist = append(checklist, f)
+			return
 		}
-		if !Run(ctx, Options{Config: p.Config, Found: report}) {
-			e.failed = true
+		found(f.forPipeline(p.Name))
+	}
+	for _, configured := range all {
+		own := slices.DeleteFunc(slices.Clone(resolved.Pipelines), func(p config.Pipeline) bool { return !config.Selects(configured.Name, p.Name) })
+		if configured.Discovers() {
+			checkTables(ctx, configured.Name, own, report)
+		} else if len(own) > 0 {
+			Run(ctx, Options{Config: configured.Config, Found: func(f Finding) { report(configured, f) }})
 		}
 	}
+	all = resolved.Pipelines
 	for _, item := range mergeChecklists(checklist, len(all), selection != "") {
 		found(item)
 	}

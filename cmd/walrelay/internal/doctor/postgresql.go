@@ -99,12 +99,12 @@ func (d *database) readOnly(ctx context.Context, ok bool) error {
 
 // runChecks runs the checks in dependency order.
 func (d *database) runChecks(ctx context.Context) routes {
-	d.checkServer(ctx)
+	d.once(ctx, "server", d.checkServer)
 	streams := d.cfg.Relay.Mode != relay.Polling
 	if !streams {
 		d.skip("stream", "RELAY_MODE=polling needs no wal_level, publication or slot")
 		d.leftoverSlot(ctx)
-		d.otherSlots(ctx)
+		d.once(ctx, "other slots", d.otherSlots)
 	}
 	if d.server.Standby {
 		d.skip("the rest", "requires a connection to the primary")
@@ -129,7 +129,7 @@ func (d *database) runChecks(ctx context.Context) routes {
 		d.checkStream(ctx, decodes)
 	}
 	if streams {
-		d.otherSlots(ctx)
+		d.once(ctx, "other slots", d.otherSlots)
 	}
 	d.messages(ctx)
 	return d.route(ctx)

@@ -40,7 +40,7 @@ func (d *database) checkStream(ctx context.Context, canDecode bool) {
 		d.ok("slot", "the relay will create %q at startup", d.cfg.Replication.Slot)
 		d.slotSettings(ctx)
 		if d.outbox.Shard.First() {
-			d.transactions(ctx)
+			d.once(ctx, "transactions", d.transactions)
 		}
 	} else {
 		d.skip("slot", "requires logical replication; fix the problems above first")

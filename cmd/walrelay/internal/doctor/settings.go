@@ -29,7 +29,7 @@ func (e *checker) settings(ctx context.Context, o Options) (blocked map[Part]boo
 	}
 	if len(o.Problems) == 0 {
 		e.ok("environment", "RELAY_MODE=%s, RELAY_DELIVERY=%s", e.cfg.Relay.Mode, e.cfg.Relay.Delivery)
-		e.checkHTTP(ctx)
+		e.once(ctx, "http", e.checkHTTP)
 	}
 	return blocked
 }

@@ -105,7 +105,8 @@ func (d *database) transactions(ctx context.Context) {
 // inactiveSlotLimit is the retained WAL, in bytes, at which an inactive slot causes a warning.
 const inactiveSlotLimit = 256 << 20
 
-// otherSlots warns about other inactive slots whose retained WAL could fill the server's disk.
+// otherSlots warns about other inactive slots whose retained WAL could fill the server's disk. A
+// temporary slot, such as walrelay_wake_*, is active for as long as it exists.
 func (d *database) otherSlots(ctx context.Context) {
 	const check = "other slots"
 	all, err := slot.List(ctx, d.conn)
@@ -115,7 +116,7 @@ func (d *database) otherSlots(ctx context.Context) {
 	}
 	count := 0
 	for _, s := range all {
-		own := len(d.shards) == 0 && s.Name == d.cfg.Replication.Slot ||
+		own := len(d.shards) == 0 && s.Name == d.cfg.Replication.Slot || slices.Contains(d.shared.slots, s.Name) ||
 			slices.ContainsFunc(d.shards, func(m *slot.Manager) bool { return m.Names.Slot() == s.Name })
 		if own || s.PID != 0 || s.RetainedBytes < inactiveSlotLimit {
 			continue

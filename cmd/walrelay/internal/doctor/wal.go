@@ -61,7 +61,7 @@ func (d *database) checkDecoding(ctx context.Context) bool {
 	} else {
 		d.ok("slots", "%d of %d in use", r.slots, r.maxSlots)
 	}
-	if d.checkReplication(ctx, r) {
+	if onceValue(d.checker, fmt.Sprint("replication ", r.active), func() bool { return d.checkReplication(ctx, r) }) {
 		d.diskGuard(ctx)
 	} else {
 		ok = false

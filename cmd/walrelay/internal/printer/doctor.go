@@ -8,6 +8,7 @@ import (
 	"unicode/utf8"
 
 	"walrelay/cmd/walrelay/internal/doctor"
+	"walrelay/cmd/walrelay/internal/fleet"
 )
 
 // Findings prints doctor's findings as they arrive.
@@ -15,10 +16,15 @@ type Findings struct {
 	Out    io.Writer
 	title  string
 	counts map[doctor.Status]int
+
+	grouped bool // a printed finding stands for several tables
 }
 
-// findingIndent is the column at which a finding's text starts.
-const findingIndent = 20
+// The columns at which the text of a finding and that of a step start.
+const (
+	findingIndent = 20
+	stepIndent    = 12
+)
 
 var partTitles = map[doctor.Part]string{
 	doctor.Settings: "Settings", doctor.PostgreSQL: "PostgreSQL", doctor.Kafka: "Kafka", doctor.Pipelines: "All pipelines",
@@ -27,12 +33,45 @@ var partTitles = map[doctor.Part]string{
 
 // Print writes a finding and the steps of its fix. Steps are not wrapped, so they can be pasted.
 func (p *Findings) Print(f doctor.Finding) {
-	if p.counts == nil {
-		p.counts = make(map[doctor.Status]int)
-	}
 	title := partTitles[f.Part]
 	if f.Pipeline != "" {
 		title = "Pipeline " + f.Pipeline + ": " + title
+	}
+	p.print(title, f)
+}
+
+// PrintGrouped writes findings, with those that several tables share only once.
+func (p *Findings) PrintGrouped(findings []doctor.Finding) {
+	for _, g := range doctor.GroupFindings(findings) {
+		if g.Pipelines == nil {
+			p.Print(g.Finding)
+			continue
+		}
+		title := fmt.Sprintf("%d tables of OUTBOX_TABLES: %s", g.Of, partTitles[g.Part])
+		if g.Template != "" {
+			title = "Pipeline " + g.Template + ", " + title
+		}
+		tables := fleet.Names(g.Pipelines)
+		if len(g.Pipelines) == g.Of {
+			tables = "all tables"
+		}
+		p.grouped = p.grouped || len(g.Pipelines) > 1
+		if g.Status != doctor.OK && g.Status != doctor.Skip {
+			p.print(title, g.Finding)
+			fmt.Fprintf(p.Out, "      %-5s %s\n", "in", Fold(p.Out, Escape(tables), stepIndent, stepIndent))
+			continue
+		}
+		if n := len(g.Pipelines); n > 1 && n < g.Of {
+			tables = Count(n, "table")
+		}
+		g.Text += " [" + tables + "]"
+		p.print(title, g.Finding)
+	}
+}
+
+func (p *Findings) print(title string, f doctor.Finding) {
+	if p.counts == nil {
+		p.counts = make(map[doctor.Status]int)
 	}
 	p.counts[f.Status]++
 	if title != p.title {
@@ -72,6 +111,10 @@ func prompt(how doctor.How, i int) string {
 func (p *Findings) Summary() (err error) {
 	failed, warned := p.counts[doctor.Fail], p.counts[doctor.Warn]
 	fmt.Fprintln(p.Out)
+	if p.grouped {
+		const note = "Equal findings are shown once, with the names of the first table. For those of another, add --pipeline or --json."
+		fmt.Fprintln(p.Out, Fold(p.Out, note, 0, 0))
+	}
 	switch {
 	case failed > 0:
 		_, err = fmt.Fprintf(p.Out, "%s. Start with the first failure, which may cause the others.\n", tally(failed, warned))
