@@ -95,6 +95,32 @@ func TestChartConfiguresTheRelay(t *testing.T) {
 	relay.Stop(t)
 }
 
+func TestChartServesTenants(t *testing.T) {
+	harness.Only(t, harness.Packaging)
+	const tables = "env.OUTBOX_TABLES=t_*.outbox"
+	for _, c := range []struct {
+		set, memory string
+		partial     int // containers with --allow-partial
+	}{
+		{"shards=2", "80MiB", 0},
+		{tables, "189MiB", 1},
+		{tables + ",env.REPLICATION_SLOT_BUDGET=0,tenants=1000", "237MiB", 1},
+		{tables + ",env.RELAY_DELIVERY=exactly-once", "848MiB", 1},
+		{tables + ",memoryMiB=100", "100MiB", 1},
+		{tables + ",pipelines.all.env.RELAY_MODE=polling,pipelines.big.env.OUTBOX_TABLE=t_1.outbox", "141MiB", 1},
+		{"pipelines.eu-west." + tables, "189MiB", 1},
+	} {
+		rendered := mustRun(t, "", "helm", "template", "shop", chart, "-f", exampleValues, "--set", "migration.enabled=true,"+c.set)
+		kinds := byKind(t, write(t, t.TempDir()+"/all.yaml", rendered))
+		if got := texts(kinds["ConfigMap"]["data"])["RELAY_MEMORY_LIMIT"]; got != c.memory {
+			t.Errorf("%s: RELAY_MEMORY_LIMIT is %s, want %s", c.set, got, c.memory)
+		}
+		if got := strings.Count(rendered, `"--allow-partial"`); got != c.partial || strings.Contains(rendered, "hook-succeeded") != (got == 0) {
+			t.Errorf("%s: want %d partial migrations, and a Job that is kept only if there is one:\n%v", c.set, c.partial, kinds["Job"])
+		}
+	}
+}
+
 func TestChartSelectsTheReadinessProbe(t *testing.T) {
 	harness.Only(t, harness.Packaging)
 	for value, want := range map[string]string{"false": "{path: /readyz/replica,", "true": "{path: /readyz,"} {

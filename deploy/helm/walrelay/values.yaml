@@ -30,15 +30,21 @@ shards: 1
 #     secrets: {DATABASE_URL: {name: orders, key: url}}
 pipelines: {}
 
+# How many tables each OUTBOX_TABLES setting is expected to match. It only sizes the default memory.
+tenants: 100
+
 # RELAY_MEMORY_LIMIT and the memory request. The container's limit is 1.5 times as much, because it
 # also counts kernel memory and page cache. 0 means 64, plus 16 for each further pipeline or shard.
+# With OUTBOX_TABLES and 100 tenants it is 189, or 848 if each tenant needs a pipeline of its own
+# (RELAY_MODE=wal, exactly-once or keep).
 memoryMiB: 0
 cpuRequest: 100m
 
 # Must exceed RELAY_SHUTDOWN_TIMEOUT.
 terminationGracePeriodSeconds: 20
 
-# Runs "walrelay migrate up" for each pipeline before every install and upgrade.
+# Runs "walrelay migrate up" for each pipeline before every install and upgrade. With OUTBOX_TABLES it
+# fails only if every tenant does; to fail for any tenant, set args to [--allow-partial=false].
 migration:
   enabled: false
   args: []

@@ -17,12 +17,48 @@ PIPELINE_{{ . | upper | replace "-" "_" }}_
 {{- include "walrelay.flatten" (dict "values" .Values "field" "secrets") -}}
 {{- end -}}
 
-{{- define "walrelay.memoryMiB" -}}
-{{- $relays := 0 -}}
-{{- range .Values.pipelines -}}
-  {{- $relays = add $relays (.shards | default $.Values.shards) -}}
+{{/*
+The variables of one pipeline that decide how it serves OUTBOX_TABLES, as JSON. It is empty for a
+pipeline with a single table. Takes values and name, which is empty if there are no pipelines.
+*/}}
+{{- define "walrelay.tenantSettings" -}}
+{{- $env := include "walrelay.flatten" (dict "values" .values "field" "env") | fromJson -}}
+{{- $prefix := and .name (include "walrelay.prefix" .name) -}}
+{{- $own := dict -}}
+{{- range list "OUTBOX_TABLES" "REPLICATION_SLOT_BUDGET" "RELAY_MODE" "RELAY_DELIVERY" "RELAY_AFTER_PUBLISH" -}}
+  {{- $variable := hasKey $env (print $prefix .) | ternary (print $prefix .) . -}}
+  {{- $_ := set $own . (get $env $variable | toString | trim | lower) -}}
 {{- end -}}
-{{- .Values.memoryMiB | default (add 48 (mul 16 ($relays | default .Values.shards))) | int -}}
+{{- $single := or (not $own.OUTBOX_TABLES) (get $env (print $prefix "OUTBOX_TABLE")) -}}
+{{- toJson (empty $single | ternary $own dict) -}}
+{{- end -}}
+
+{{/* "true" if any pipeline has OUTBOX_TABLES. */}}
+{{- define "walrelay.hasTenants" -}}
+{{- $any := false -}}
+{{- range keys .Values.pipelines | default (list "") -}}
+  {{- $any = or $any (include "walrelay.tenantSettings" (dict "values" $.Values "name" .) | fromJson) -}}
+{{- end -}}
+{{- if $any }}true{{ end -}}
+{{- end -}}
+
+{{/* Follows the relay's default for RELAY_MEMORY_LIMIT, or its minimum for tenants that are not pooled. */}}
+{{- define "walrelay.memoryMiB" -}}
+{{- $total := 48 -}}
+{{- $tenants := .Values.tenants | default 100 | int -}}{{/* unset after helm upgrade --reuse-values */ -}}
+{{- range $name, $pipeline := .Values.pipelines | default (dict "" dict) -}}
+  {{- $s := include "walrelay.tenantSettings" (dict "values" $.Values "name" $name) | fromJson -}}
+  {{- if not $s -}}
+    {{- $total = add $total (mul 16 ($pipeline.shards | default $.Values.shards)) -}}
+  {{- else if or (eq $s.RELAY_MODE "wal") (eq $s.RELAY_DELIVERY "exactly-once") (eq $s.RELAY_AFTER_PUBLISH "keep") -}}
+    {{- $total = add $total (mul 8 $tenants) -}}
+  {{- else -}}
+    {{- $streamed := eq $s.RELAY_MODE "polling" | ternary 0 ($s.REPLICATION_SLOT_BUDGET | default "4" | atoi) -}}
+    {{- $workers := 4 -}}
+    {{- $total = add $total (mul 16 (min $tenants (add $streamed $workers))) (div (add $tenants 7) 8) -}}
+  {{- end -}}
+{{- end -}}
+{{- .Values.memoryMiB | default $total | int -}}
 {{- end -}}
 
 {{/* All variables except secrets, as a JSON object of strings. */}}

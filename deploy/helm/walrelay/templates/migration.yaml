@@ -7,8 +7,12 @@ metadata:
   labels: {{ include "walrelay.labels" . }}
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    {{- /* A Job can succeed although tenants failed, so keep its log, which names them. */}}
+    helm.sh/hook-delete-policy: before-hook-creation{{ if not (include "walrelay.hasTenants" .) }},hook-succeeded{{ end }}
 spec:
+  {{- if include "walrelay.hasTenants" . }}
+  ttlSecondsAfterFinished: 86400
+  {{- end }}
   backoffLimit: 2
   template:
     metadata:
@@ -29,7 +33,8 @@ spec:
       {{- end }}
         - name: migrate-{{ $i }}
           {{- include "walrelay.container" $ | nindent 10 }}
-          args: {{ concat (list "migrate" "up" (and $pipeline (print "--pipeline=" $pipeline))) $.Values.migration.args | compact | toJson }}
+          {{- $partial := and (include "walrelay.tenantSettings" (dict "values" $.Values "name" $pipeline) | fromJson) "--allow-partial" }}
+          args: {{ concat (list "migrate" "up" (and $pipeline (print "--pipeline=" $pipeline)) $partial) $.Values.migration.args | compact | toJson }}
           # A hook runs before the ConfigMap exists. "$$" keeps Kubernetes from expanding $(NAME).
           env:
             {{- range $variable, $value := include "walrelay.env" $ | fromJson }}
