@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -17,10 +16,6 @@ import (
 )
 
 const slotHeader = "SLOT\tPLUGIN\tDATABASE\tRETAINED\tLAG\tWAL\tREAD BY"
-
-// wakeSlot matches the temporary slot that wakes a relay's pooled tables. The slot of a table in a
-// schema named wake has more parts.
-var wakeSlot = regexp.MustCompile(`^walrelay_wake_[0-9a-f]+$`)
 
 func slotListCommand() *cobra.Command {
 	var asJSON bool
@@ -135,7 +130,7 @@ func printSlotTable(w io.Writer, header string, rows []string, legend string, al
 		return err
 	}
 	legend += " RETAINED is WAL on the server's disk."
-	if slices.ContainsFunc(all, func(s slot.Slot) bool { return s.PID != 0 && wakeSlot.MatchString(s.Name) }) {
+	if slices.ContainsFunc(all, func(s slot.Slot) bool { return s.PID != 0 && slot.IsWake(s.Name) }) {
 		legend += "\nA walrelay_wake_* slot is temporary: a running relay uses it to wake polled tables, and it disappears when that relay stops."
 	}
 	_, err := fmt.Fprintf(w, "\n%s\n", legend)

@@ -153,10 +153,11 @@ func TestFleetMigratesDespiteBrokenTables(t *testing.T) {
 
 func TestDoctorGroupsTenants(t *testing.T) {
 	t.Parallel()
-	ts := newFleet(t, "t_1", "t_10", "t_2", "t_3")
+	ts := newFleet(t, "t_1", "t_10", "t_2", "t_3", "t_4")
 	ts.DB.Exec(t, "ALTER TABLE t_1.outbox DROP payload; ALTER TABLE t_10.outbox DROP payload; ALTER TABLE t_2.outbox DROP aggregate_id")
 	out := commandOutput(t, ts.env, "doctor", 1)
-	contains(t, out, "4 tables of OUTBOX_TABLES: PostgreSQL", "in    t_1.outbox, t_10.outbox\n", "in    t_2.outbox\n", "the server accepts writes [all tables]")
+	contains(t, out, "need 9 more, and max_connections") // four workers, and five for the process
+	contains(t, out, "5 tables of OUTBOX_TABLES: PostgreSQL", "in    t_1.outbox, t_10.outbox\n", "in    t_2.outbox\n", "the server accepts writes [all tables]")
 	for _, text := range []string{"the server accepts writes", "idempotent writes are allowed", "the replication factor is 1", "the relay can create topics"} {
 		if n := strings.Count(out, text); n != 1 {
 			t.Errorf("%q is printed %d times:\n%s", text, n, out)
@@ -171,11 +172,11 @@ func TestDoctorGroupsTenants(t *testing.T) {
 	}
 	var got []string
 	for _, f := range report.Findings {
-		if f.Check == "producer" || f.Status == "fail" {
+		if f.Check == "producer" || f.Status == "fail" && f.Pipeline != "" {
 			got = append(got, strings.TrimSuffix(f.Pipeline, ".outbox")+" "+f.Check)
 		}
 	}
-	if want := "t_1 table, t_1 producer, t_10 table, t_10 producer, t_2 table, t_2 producer, t_3 producer"; strings.Join(got, ", ") != want {
+	if want := "t_1 table, t_1 producer, t_10 table, t_10 producer, t_2 table, t_2 producer, t_3 producer, t_4 producer"; strings.Join(got, ", ") != want {
 		t.Errorf("the JSON report has %q, want %s", got, want)
 	}
 }
@@ -194,7 +195,9 @@ func TestFleetSlots(t *testing.T) {
 	run(t, ts.env, "slot list", 0, "  t_a.outbox\n", "slot is temporary")
 	run(t, ts.env, "slot list --pipeline t_a.outbox", 0, " *", "slot is temporary")
 	run(t, ts.env, "slot drop --yes", 2, "add --pipeline SCHEMA.TABLE")
-	if out := commandOutput(t, ts.env, "doctor", 0); strings.Contains(out, "walrelay_wake_") {
+	out := commandOutput(t, ts.env, "doctor", 0)
+	contains(t, out, "need 1 more, and max_replication_slots") // to wake t_b
+	if strings.Contains(out, "walrelay_wake_") {
 		t.Errorf("doctor reports the slot of a running relay:\n%s", out)
 	}
 }

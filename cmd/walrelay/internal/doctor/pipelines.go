@@ -7,12 +7,14 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/cmd/walrelay/internal/pipeline"
 	"walrelay/internal/app/config"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/pool"
 	"walrelay/internal/store/leader"
 	"walrelay/internal/store/shard"
 	"walrelay/internal/store/slot"
@@ -117,19 +119,51 @@ type budget struct {
 	raise               func(limit int) []Step
 }
 
+// connection is the result of connecting to one DATABASE_URL.
+type connection struct {
+	conn *pgx.Conn
+	id   pipeline.Identity
+	err  error
+}
+
+// extraNeeds is what several relays share. It is counted with the first of them.
+type extraNeeds struct {
+	connections int
+	wakeSlot    bool // the temporary slot that wakes pooled tables, and its walsender
+}
+
 func (e *checker) checkCapacity(ctx context.Context, all []config.Pipeline) {
 	var totals []budget
-	claims, counted := config.Claims{}, make(map[config.Database]bool)
+	claims, servers := config.Claims{}, make(map[config.Database]*connection)
+	pooled := make(map[string]int) // tables so far, by template
 	for _, p := range config.Relays(all) {
-		conn, id, err := pipeline.Connect(ctx, p.Config)
-		var budgets []budget
-		if err == nil {
-			if err := claims.Add(p, id.Server, id.Database); err != nil {
+		var extra extraNeeds
+		c := servers[p.Config.Database]
+		if c == nil {
+			c, extra.connections = new(connection), pipeline.SharedConnections
+			c.conn, c.id, c.err = pipeline.Connect(ctx, p.Config)
+			servers[p.Config.Database] = c
+			if c.err == nil {
+				defer c.conn.Close(ctx)
+			}
+		}
+		if c.err == nil {
+			if err := claims.Add(p, c.id.Server, c.id.Database); err != nil {
 				e.fail("environment", err.Error())
 			}
-			budgets, err = readBudgets(ctx, conn, p, id, oneIf(!counted[p.Config.Database])*pipeline.SharedConnections)
-			counted[p.Config.Database] = true
-			conn.Close(ctx)
+		}
+		if p.Pooled() { // the first tables stand for the workers, and the others need nothing
+			template := strings.TrimSuffix(p.Name, p.Config.Outbox.Table)
+			pooled[template]++
+			extra.wakeSlot = pooled[template] == 1 && p.PollingReason != ""
+			if pooled[template] > pool.Workers {
+				continue
+			}
+		}
+		var budgets []budget
+		err := c.err
+		if err == nil {
+			budgets, err = readBudgets(ctx, c.conn, p, c.id, extra)
 		}
 		if err != nil {
 			e.skip("capacity", fmt.Sprintf("pipeline %s is not counted: %v", p.Name, err))
@@ -172,9 +206,8 @@ SELECT current_setting('max_connections')::int,
        r.rolname::text, coalesce(to_regclass($1)::oid, 0)
 FROM pg_roles r, pg_database d WHERE r.rolname = session_user AND d.datname = current_database()`
 
-// readBudgets returns the limits that apply to one relay, with its own needs and the given
-// number of shared connections.
-func readBudgets(ctx context.Context, conn *pgx.Conn, p config.Pipeline, id pipeline.Identity, shared int) ([]budget, error) {
+// readBudgets returns the limits that apply to one relay, with its own needs and the extra ones.
+func readBudgets(ctx context.Context, conn *pgx.Conn, p config.Pipeline, id pipeline.Identity, extra extraNeeds) ([]budget, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	cfg := p.Config
@@ -215,12 +248,13 @@ func readBudgets(ctx context.Context, conn *pgx.Conn, p config.Pipeline, id pipe
 		}
 	}
 	streams := cfg.Relay.Mode != relay.Polling
-	senders := oneIf(streams && !r.active)
-	if streams {
-		add(budget{limit: r.maxSlots, used: r.slots}, "slots", "max_replication_slots", oneIf(!r.slot))
+	wakes := extra.wakeSlot && !running
+	senders := oneIf(streams && !r.active || wakes)
+	if streams || extra.wakeSlot {
+		add(budget{limit: r.maxSlots, used: r.slots}, "slots", "max_replication_slots", oneIf(streams && !r.slot || wakes))
 		add(budget{limit: r.maxSenders, used: r.senders}, "walsenders", "max_wal_senders", senders)
 	}
-	connections := oneIf(!running) * (shared + max(1, oneIf(streams)*streamConnections))
+	connections := oneIf(!running) * (extra.connections + max(1, oneIf(streams)*streamConnections))
 	role.raise, db.raise = raiseConnectionLimit("ROLE", user), raiseConnectionLimit("DATABASE", id.Database)
 	add(server, "connections", "max_connections", connections)
 	add(role, "connections", fmt.Sprintf("the limit of role %q", user), connections+senders)
