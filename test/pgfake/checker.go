@@ -53,6 +53,8 @@ func (v Violation) String() string {
 //   - Status updates are at most half of wal_sender_timeout apart.
 //   - A row is settled only after its event is resolved.
 //   - The position stored in walrelay_state does not pass an unresolved or unsettled row.
+//
+// No relay can resume from a temporary slot, so its stream needs no lock and may confirm any event.
 type Checker struct {
 	s   *Server
 	cfg CheckerConfig
@@ -135,7 +137,7 @@ func (j *Checker) Expect(process string) {
 func (j *Checker) startedLocked(w *walsender) {
 	w.streamCheck = streamCheck{started: w.slot.confirmed, last: time.Now(), reported: make(map[string]bool)}
 	j.knowLocked(w, w.slot.confirmed)
-	if !j.cfg.NeedLock || j.locksLocked(w.c) {
+	if !j.cfg.NeedLock || w.slot.owner != nil || j.locksLocked(w.c) {
 		return
 	}
 	j.reportOnceLocked(w, Harmless, "lock", "slot %q is streamed on a connection that holds no advisory lock: two leaders are possible", w.slot.name)
@@ -180,7 +182,9 @@ func (j *Checker) statusLocked(w *walsender, write, flush, apply lsn) {
 	} else if _, ok := j.known[w.generation][flush]; !ok {
 		j.reportOnceLocked(w, NoEarlyAck, "unknown", "status flush=%s is no position of this server: neither the end of a commit nor of a keepalive", flush)
 	}
-	j.prefixLocked(w, flush)
+	if w.slot.owner == nil {
+		j.prefixLocked(w, flush)
+	}
 	key := w.confirmKey()
 	j.confirmed[key] = max(j.confirmed[key], flush)
 }

@@ -3,6 +3,7 @@ package pgfake
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/jackc/pglogrepl"
@@ -82,27 +83,30 @@ var slotName = regexp.MustCompile(`^[a-z0-9_]{1,63}$`)
 
 // createSlotCommand accepts the legacy syntax and, from PostgreSQL 15, an option list.
 func (c *Conn) createSlotCommand(words []string) error {
+	var o slotOptions
+	if len(words) > 2 && strings.EqualFold(words[2], "TEMPORARY") {
+		o.temporary, words = true, slices.Delete(words, 2, 3)
+	}
 	if len(words) < 4 || !strings.EqualFold(words[2], "LOGICAL") {
 		return syntaxError(words)
 	}
-	failover, use := false, false
 	for i := 4; i < len(words); i++ {
 		switch w := strings.ToUpper(words[i]); {
 		case w == "USE_SNAPSHOT", w == "USE":
-			use = true
+			o.useSnapshot = true
 		case w == "(" && c.s.cfg.Major < 15:
 			return syntaxError(words)
 		case w == "FAILOVER" && c.s.cfg.Major < 17:
 			return &Error{Code: "XX000", Message: "unrecognized option: failover"}
 		case w == "FAILOVER":
-			failover = i+1 >= len(words) || !strings.EqualFold(words[i+1], "false")
+			o.failover = i+1 >= len(words) || !strings.EqualFold(words[i+1], "false")
 		}
 	}
 	name := words[1]
 	if !slotName.MatchString(name) {
 		return &Error{Code: "42602", Message: fmt.Sprintf("replication slot name %q contains invalid character", name)}
 	}
-	sl, err := c.createSlot(name, words[3], failover, use)
+	sl, err := c.createSlot(name, words[3], o)
 	if err != nil {
 		return err
 	}
@@ -180,7 +184,7 @@ func (c *Conn) acquire(name string, at lsn) (*walsender, *Error) {
 	switch {
 	case !ok:
 		return nil, noSlot(name)
-	case sl.pid() != 0:
+	case sl.pid() != 0 && sl.owner != c:
 		return nil, slotActive(name, sl.pid())
 	case sl.database != s.cfg.Database:
 		return nil, &Error{Code: "55000", Message: fmt.Sprintf("replication slot %q was not created in this database", name)}

@@ -196,7 +196,9 @@ func (s *Server) Backup() *Backup {
 		img.rows = append(img.rows, rowImage{r, *r})
 	}
 	for name, sl := range s.slots {
-		img.slots[name] = *sl
+		if sl.owner == nil {
+			img.slots[name] = *sl
+		}
 	}
 	return img
 }

@@ -22,7 +22,11 @@ func (s *Server) ownTables() {
 			if s.catalog.DeadLetterTable {
 				letters = lettersOID
 			}
-			return [][]any{{state, letters, len(s.slots) > 0, !s.catalog.NoPublication, false}}, nil
+			persistent := false
+			for _, sl := range s.slots {
+				persistent = persistent || sl.owner == nil
+			}
+			return [][]any{{state, letters, persistent, !s.catalog.NoPublication, false}}, nil
 		},
 	})
 	s.Handle(Statement{ // no row means no damage

@@ -132,6 +132,7 @@ func New(cfg Config) *Server {
 	s.handlePauses()
 	s.polled()
 	s.handleModeSwitch()
+	s.handlePool()
 	return s
 }
 
@@ -234,8 +235,10 @@ func (s *Server) forget(c *Conn) {
 			delete(s.locks, key)
 		}
 	}
-	for _, sl := range s.slots {
-		if sl.active == c {
+	for name, sl := range s.slots {
+		if sl.owner == c {
+			delete(s.slots, name)
+		} else if sl.active == c {
 			sl.active = nil
 			sl.busyUntil = time.Now().Add(s.cfg.SlotLinger)
 			sl.busyPID = c.pid

@@ -22,6 +22,7 @@ type slot struct {
 	candidate struct{ valid, restart lsn } // restart becomes restart_lsn once the client confirms valid
 	lost      string                       // invalidation reason, such as wal_removed; empty if valid
 
+	owner     *Conn // a temporary slot is dropped with this connection; nil for other slots
 	active    *Conn
 	busyUntil time.Time // the slot appears active until this time, without a connection
 	busyPID   uint32
@@ -64,6 +65,8 @@ func (sl *slot) pid() uint32 {
 	switch {
 	case sl.active != nil:
 		return sl.active.pid
+	case sl.owner != nil:
+		return sl.owner.pid
 	case time.Now().Before(sl.busyUntil):
 		return sl.busyPID
 	}
@@ -112,9 +115,11 @@ func (s *Server) createSlotLocked(name, plugin string, failover bool) *slot {
 	return sl
 }
 
-// createSlot implements CREATE_REPLICATION_SLOT, which waits for all writing transactions. use
-// selects USE_SNAPSHOT.
-func (c *Conn) createSlot(name, plugin string, failover, use bool) (*slot, error) {
+// slotOptions are the options of CREATE_REPLICATION_SLOT.
+type slotOptions struct{ temporary, failover, useSnapshot bool }
+
+// createSlot implements CREATE_REPLICATION_SLOT, which waits for all writing transactions.
+func (c *Conn) createSlot(name, plugin string, o slotOptions) (*slot, error) {
 	s := c.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -133,8 +138,11 @@ func (c *Conn) createSlot(name, plugin string, failover, use bool) (*slot, error
 	if err != nil {
 		return nil, err
 	}
-	sl := s.createSlotLocked(name, plugin, failover)
-	if use && c.repeatable {
+	sl := s.createSlotLocked(name, plugin, o.failover)
+	if o.temporary {
+		sl.owner = c
+	}
+	if o.useSnapshot && c.repeatable {
 		// The slot's snapshot sees every transaction that has its commit record before the slot's start.
 		c.frozen = &frozen{open: slices.Collect(s.table.open(false))}
 	}
