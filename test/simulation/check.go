@@ -123,6 +123,7 @@ func (w *world) check(consumed []*kgo.Record) {
 	w.checkDelivery(committed)
 	w.checkRedeliveries(byID)
 	w.checkPauses(byID)
+	w.checkLossReports(byID)
 	copied, _ := w.pg.Copies()
 	for _, id := range copied {
 		if !w.ledger.copies[id] {
@@ -197,6 +198,21 @@ func (w *world) checkDelivery(committed []*expected) {
 			w.violateAt(0, NothingDropped, "a poison row was skipped silently: %v", e)
 		default:
 			w.violateAt(0, Delivered, "Kafka does not have %v", e)
+		}
+	}
+}
+
+// checkLossReports verifies that each row which a pooled table reports as lost was an event that the
+// application deleted and that the process never read. Ids can recur after a failover or restore.
+func (w *world) checkLossReports(byID map[outbox.EventID]*expected) {
+	for _, report := range w.log.deletedRows() {
+		id, lost := w.pg.RowNumber(report.row), false
+		for _, e := range byID {
+			read := slices.ContainsFunc(e.trace.attempts, func(a *attempt) bool { return a.process.n == report.process && a.read.Before(report.at) })
+			lost = lost || e.row.ID == id && (e.fate.Removed || e.fate.Returned || e.lost) && !read
+		}
+		if !lost {
+			w.violateAt(report.at.Sub(w.began), Faithful, "relay %d reports that the event of row %s is lost, but it is not", report.process, report.row)
 		}
 	}
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // lockHolder returns the connection that holds the advisory lock of pgfake's table, or nil.
-func (w *world) lockHolder() *pgfake.Conn { return w.pg.LockHolder(0x7772<<48 | 16384<<16) }
+func (w *world) lockHolder() *pgfake.Conn { return w.pg.LockHolder(0x7772<<48 | tableOID<<16) }
 
 // route is the network path from a relay's host to a broker's address.
 type route struct{ from, to string }

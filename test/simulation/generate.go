@@ -19,6 +19,7 @@ func Generate(seed uint64) Plan {
 	return vary(generate(seed, func(g *generator) Setup {
 		s := g.configuration()
 		s.Messages = s.After == checkpoint.Keep && s.DeadLetters && seed%2 == 0
+		s.Pool = SomePools
 		return s
 	}))
 }
@@ -31,6 +32,20 @@ func generateWithMessages(seed uint64) Plan {
 			s = g.configuration()
 		}
 		s.Messages = true
+		return s
+	}))
+}
+
+// generatePooled returns a plan in which most polling processes have a pool. In every third, the
+// mode is drawn at each start, so that streaming relays precede and follow them.
+func generatePooled(seed uint64) Plan {
+	return vary(generate(seed, func(g *generator) Setup {
+		s := g.configuration()
+		for s.After == checkpoint.Keep {
+			s = g.configuration()
+		}
+		s.Mode, s.Mixed, s.Exact, s.Pool = relay.Polling, seed%3 == 0, false, SomePools
+		s.State = s.State || s.Mixed
 		return s
 	}))
 }

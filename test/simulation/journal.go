@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"regexp"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
@@ -19,6 +20,8 @@ type journal struct {
 	left        int                // number of lines dropped between first and last
 	gaps        [][2]pglogrepl.LSN // WAL ranges that relays logged as lost
 	ranges      [][2]pglogrepl.LSN // the same, and those logged as unverified
+	deleted     []deletedRow
+	woken       int // temporary slots that began to stream
 }
 
 const (
@@ -37,6 +40,17 @@ func (j *journal) add(line []byte) {
 			j.gaps = append(j.gaps, [2]pglogrepl.LSN{from, to})
 		}
 	}
+	if m := deletedReport.FindSubmatch(line); m != nil {
+		n, _ := strconv.Atoi(string(m[1])) // the pattern admits only digits
+		row, err := strconv.Unquote(string(m[2]))
+		if err != nil { // slog quotes a value only if necessary
+			row = string(m[2])
+		}
+		j.deleted = append(j.deleted, deletedRow{n, row, time.Now()})
+	}
+	if bytes.Contains(line, []byte("waking pooled tables from the WAL")) {
+		j.woken++
+	}
 	if len(j.first) < firstLines {
 		j.first = append(j.first, line)
 		return
@@ -49,6 +63,27 @@ func (j *journal) add(line []byte) {
 }
 
 var gapReport = regexp.MustCompile(`msg="(WAL gap|unverified WAL range).* from_lsn=(\w+/\w+) to_lsn=(\w+/\w+)`)
+
+// deletedRow is the report of a pooled table that a row was deleted before a poll read it.
+type deletedRow struct {
+	process int
+	row     string
+	at      time.Time
+}
+
+var deletedReport = regexp.MustCompile(`(?m)^\[(\d+)\] .* msg="events are lost: the application deleted.* row=(.*?) remedy=`)
+
+func (j *journal) deletedRows() []deletedRow {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return slices.Clone(j.deleted)
+}
+
+func (j *journal) wakeSlots() int {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.woken
+}
 
 // reportedGap reports whether a relay logged a WAL gap that includes the commit LSN.
 func (j *journal) reportedGap(commit pglogrepl.LSN) bool {

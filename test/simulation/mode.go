@@ -22,6 +22,7 @@ type Table struct {
 	Sweep      time.Duration
 	Retry      time.Duration // REPLICATION_RETRY_INTERVAL
 	Shards     int           // RELAY_SHARDS; each shard has Setup.Relays processes
+	Pool       Pooling
 	BatchRows  int
 	BatchBytes size.Bytes
 }
@@ -63,6 +64,9 @@ func (t Table) String() string {
 	}
 	if t.Shards > 1 {
 		s += fmt.Sprintf(", %d shards", t.Shards)
+	}
+	if t.Pool != NoPool {
+		s += ", " + string(t.Pool)
 	}
 	if t.Early {
 		s += ", writers do not wait for a relay"

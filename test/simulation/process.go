@@ -22,6 +22,7 @@ type process struct {
 	n             int // sequence number within the scenario
 	host          string
 	relay         *relay.Relay
+	pool          *tablePool // nil unless the table is pooled
 	mode          relay.Mode
 	stop          context.CancelFunc // SIGTERM
 	names         names
@@ -47,6 +48,14 @@ func (p *process) deadLetters() bool { return p.w.plan.Setup.DeadLetters && !p.s
 // stopTime is the time since the first SIGTERM.
 func (p *process) stopTime() time.Duration {
 	return time.Since(bubbleStart) - time.Duration(p.stopRequested.Load())
+}
+
+// run returns the error with which the process exits.
+func (p *process) run(ctx context.Context) error {
+	if p.pool != nil {
+		return p.runPooled(ctx)
+	}
+	return p.relay.Run(ctx)
 }
 
 // kill simulates SIGKILL by cutting the process off from the network before aborting it.
@@ -75,7 +84,7 @@ func (r *replica) run(ctx context.Context) {
 		}
 		stop := context.AfterFunc(ctx, p.stop)
 		r.set(p)
-		err = p.relay.Run(runCtx)
+		err = p.run(runCtx)
 		r.set(nil)
 		r.w.mu.Lock()
 		p.ended, r.w.exited = time.Now(), append(r.w.exited, p)
@@ -157,6 +166,12 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 		o.Shard = 1 + replica%setup.Shards
 	}
 	var err error
+	if how := setup.pooling(w.plan.Seed, p.n); how != NoPool {
+		o.Member, err = p.joinPool(o, how)
+		if err != nil {
+			return nil, nil, err
+		}
+	}
 	p.relay, err = relay.New(o)
 	if err != nil {
 		return nil, nil, err

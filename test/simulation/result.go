@@ -51,6 +51,7 @@ type Result struct {
 type Counts struct {
 	Scenarios, Events, Records, Duplicates int
 	Processes, Statuses                    int
+	Pooled, Woken                          int // processes with a pool; temporary slots that they have streamed
 	Hits                                   int // Kafka requests answered with an injected error
 	Poison, Exits                          int // exits for a poison row, and for other reasons
 	Unsettled                              int // rows that are published and still pending
@@ -94,6 +95,8 @@ func (c *Counts) add(d Counts) {
 	c.Duplicates += d.Duplicates
 	c.Processes += d.Processes
 	c.Statuses += d.Statuses
+	c.Pooled += d.Pooled
+	c.Woken += d.Woken
 	c.Hits += d.Hits
 	c.Poison += d.Poison
 	c.Exits += d.Exits
@@ -113,6 +116,7 @@ func (c Counts) String() string {
 		c.Scenarios, c.Events, c.Records, c.Duplicates, c.Read, c.Moves)
 	fmt.Fprintf(&b, "%d processes, %d status updates checked, %d injected Kafka errors, %d exits for a poison row, %d other exits, window full in %d scenarios\n",
 		c.Processes, c.Statuses, c.Hits, c.Poison, c.Exits, c.Full)
+	fmt.Fprintf(&b, "%d processes with a pool, %d temporary slots\n", c.Pooled, c.Woken)
 	fmt.Fprintf(&b, "configurations: %v\ntables: %v\nsteps: %v\n", c.Modes, c.Shapes, c.Kinds)
 	for _, x := range exemptions {
 		fmt.Fprintf(&b, "exemption %s: %d in %d scenarios\n", x, c.Exempted[string(x)], c.Affected[string(x)])
@@ -163,6 +167,7 @@ func (w *world) report(r *Result) {
 	r.Log = w.log.String()
 	r.Counts = w.counts
 	r.Scenarios, r.Processes, r.Statuses = 1, w.processes, w.pg.Checker().Statuses()
+	r.Woken = w.log.wakeSlots()
 	r.Modes.add(w.plan.Setup.name(), 1)
 	r.Shapes.add(w.plan.Setup.Shape.String(), 1)
 	for _, step := range w.plan.Steps {

@@ -18,11 +18,12 @@ import (
 )
 
 var (
-	runs       = flag.Int("sim.runs", 0, "scenarios to run; 0: SIM_RUNS, else 500, or 100 with -short, or 40 with -race, or 1 with -sim.seed")
-	seed       = flag.Uint64("sim.seed", 0, "seed of the first scenario; 0: 1")
-	shrinkTime = flag.Duration("sim.shrink", time.Minute, "how long a failing plan is shrunk")
-	details    = flag.Int("sim.details", 2, "failing scenarios to shrink and print in full")
-	printPlans = flag.Bool("sim.plan", false, "print the plan of each scenario")
+	runs        = flag.Int("sim.runs", 0, "scenarios to run; 0: SIM_RUNS, else 500, or 100 with -short, or 40 with -race, or 1 with -sim.seed")
+	seed        = flag.Uint64("sim.seed", 0, "seed of the first scenario; 0: 1")
+	shrinkTime  = flag.Duration("sim.shrink", time.Minute, "how long a failing plan is shrunk")
+	details     = flag.Int("sim.details", 2, "failing scenarios to shrink and print in full")
+	printPlans  = flag.Bool("sim.plan", false, "print the plan of each scenario")
+	withoutPool = flag.Bool("sim.nopool", false, "run generated scenarios without pools, to find out whether a failure needs one")
 )
 
 func TestMain(m *testing.M) {
@@ -79,6 +80,9 @@ func TestScenarios(t *testing.T) {
 			t.Parallel()
 			for i := next.Add(1) - 1; i < n && (broken.Load() == 0 || !failFast()); i = next.Add(1) - 1 {
 				p := Generate(first + i)
+				if *withoutPool {
+					p.Setup.Pool = NoPool
+				}
 				select {
 				case <-progress.C:
 					t.Logf("%d of %d scenarios run, %d failed", i, n, broken.Load())

@@ -29,6 +29,7 @@ const (
 	defaultName     = "walrelay" // name of slot and publication
 	postgresAddress = "10.0.0.1:5432"
 	firstPort       = 9092
+	tableOID        = 16384 // pgfake's default
 
 	// finalStopLimit bounds a relay's shutdown when no fault is active.
 	finalStopLimit = time.Minute

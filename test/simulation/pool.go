@@ -1,0 +1,141 @@
+package simulation
+
+import (
+	"context"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/pool"
+	"walrelay/internal/store/leader"
+	"walrelay/internal/store/table"
+	"walrelay/polling"
+	"walrelay/relay"
+)
+
+// Pooling is whether a process that qualifies runs its table in a pool, as with OUTBOX_TABLES.
+type Pooling string
+
+const (
+	NoPool     Pooling = ""
+	PolledPool Pooling = "pooled"
+	WokenPool  Pooling = "pooled with a temporary slot"
+	SomePools  Pooling = "pooling is drawn at each start"
+)
+
+// pooling returns NoPool, PolledPool or WokenPool for the nth process.
+func (s Setup) pooling(seed uint64, n int) Pooling {
+	switch {
+	case s.mode(seed, n) != relay.Polling || s.Exact || s.After == checkpoint.Keep || s.Shards > 1:
+		return NoPool
+	case s.Pool == SomePools:
+		rng := rand.New(rand.NewPCG(seed, 0x706f6f6c<<32|uint64(n)))
+		return [...]Pooling{NoPool, PolledPool, WokenPool, WokenPool}[rng.IntN(4)]
+	}
+	return s.Pool
+}
+
+// tablePool is the pool of one process. pgfake has one outbox, so the other table of its worker is
+// a neighbour that only takes turns.
+type tablePool struct {
+	*pool.Pool
+	queries, retention *postgres.Pool
+	neighbour          *pool.Table
+	lastTurn           atomic.Pointer[time.Time] // of the neighbour
+}
+
+// joinPool creates the process's pool, and returns the outbox's place in it.
+func (p *process) joinPool(o relay.Options, how Pooling) (relay.Member, error) {
+	outbox, err := table.NewOutbox(o.Database, o.Outbox, o.Relay.AfterPublish, o.Dial)
+	if err != nil {
+		return relay.Member{}, err
+	}
+	t := &tablePool{queries: postgres.NewPool(outbox.Database, 2), retention: postgres.NewPool(outbox.Database, 1)}
+	o.Registry, o.Member.Queries = prometheus.NewRegistry(), t.queries
+	if how == WokenPool {
+		o.Relay.Mode = relay.Auto
+	}
+	t.Pool, err = relay.NewPool(o)
+	if err != nil {
+		return relay.Member{}, err
+	}
+	own := t.Add(tableOID, o.Replication.Publication)
+	var placeholders []*pool.Table // they fill the other workers
+	for i := range uint32(pool.Workers - 1) {
+		placeholders = append(placeholders, t.Add(1+i, ""))
+	}
+	t.neighbour = t.Add(pool.Workers, "")
+	for _, other := range placeholders {
+		t.Remove(other)
+	}
+	p.pool = t
+	p.w.mu.Lock()
+	p.w.counts.Pooled++
+	p.w.mu.Unlock()
+	assigned := make(chan struct{})
+	close(assigned) // as if no replica were a candidate: the advisory lock decides
+	return relay.Member{Assigned: assigned, Queries: t.queries, Retention: t.retention, TableOID: tableOID, Pooled: own}, nil
+}
+
+// runPooled runs the relay and its pool as the command does: the pool outlives the relay, and its
+// failure aborts the relay.
+func (p *process) runPooled(ctx context.Context) error {
+	defer p.pool.queries.CloseIdle()
+	defer p.pool.retention.CloseIdle()
+	ctx, stopRelay := context.WithCancel(ctx)
+	defer stopRelay()
+	poolCtx, stopPool := context.WithCancel(context.Background())
+	defer stopPool()
+	var running sync.WaitGroup
+	var failure error
+	running.Go(func() { failure = p.pool.Run(poolCtx) })
+	running.Go(func() { p.takeTurns(poolCtx) })
+	running.Go(func() {
+		<-p.pool.Stopped()
+		p.relay.Abort()
+		stopRelay()
+	})
+	err := p.relay.Run(ctx)
+	stopPool()
+	running.Wait()
+	if failure != nil {
+		return failure
+	}
+	return err
+}
+
+// maxTurnPause is the longest time between two requests of the neighbour for a turn.
+const maxTurnPause = 2 * time.Second
+
+// takeTurns runs the neighbour until the pool stops. Each turn checks what the outbox has left behind.
+func (p *process) takeTurns(ctx context.Context) {
+	t := p.pool.neighbour
+	rng := rand.New(rand.NewPCG(p.w.plan.Seed, uint64(p.n)))
+	for ctx.Err() == nil {
+		conn, err := t.Open(ctx, pool.Session{Lease: new(leader.Lease)})
+		for err == nil {
+			select {
+			case <-p.pool.Stopped():
+				t.Close()
+				return
+			default:
+			}
+			p.pool.lastTurn.Store(new(time.Now()))
+			if n := t.Producer().Outstanding(); n > 0 {
+				p.w.violate(NothingRuns, "relay %d has ended its turn with %d records in flight", p.n, n)
+			}
+			if holder := p.w.lockHolder(); holder != nil && holder.PID() == conn.PgConn().PID() && p.relay.Status().Phase == string(polling.PhaseStopped) {
+				p.w.violate(NothingRuns, "relay %d holds the advisory lock between two sessions", p.n)
+			}
+			sleep(ctx, time.Duration(rng.IntN(20))*time.Millisecond)
+			err = t.Wait(ctx, time.Duration(rng.Int64N(int64(maxTurnPause))))
+		}
+		t.Close()
+		sleep(ctx, 100*time.Millisecond)
+	}
+}
