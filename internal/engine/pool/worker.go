@@ -63,6 +63,7 @@ func newWorker(p *Pool, log *slog.Logger) *worker {
 func (w *worker) run(ctx context.Context) error {
 	for delay := minReconnectDelay; ctx.Err() == nil; {
 		if idle, done := w.beginIdle(ctx); w.tables.Load() == 0 {
+			w.failure.Store(nil) // no attempt to connect would clear it
 			<-idle.Done()
 			done()
 			continue
