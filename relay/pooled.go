@@ -57,14 +57,19 @@ func (r *Relay) awaitPartitions(ctx context.Context) bool {
 }
 
 // watchDeadLetters returns a function that reports whether dead letters may have been written since
-// its last call.
+// its last call. Every new session counts, even without open dead letters: those that it has just
+// published or discarded may have no copy yet.
 func (m *sources) watchDeadLetters() func() bool {
-	var seen deadLetterKey
+	type state struct {
+		session time.Time
+		rows    int
+	}
+	var seen state
 	return func() bool {
-		key := deadLetterKey{m.phaseSince(), m.deadLetters.PoisonTotal()}
-		changed := key != seen && (m.deadLetters.Rows() > 0 || key.poison != seen.poison)
+		now := state{m.phaseSince(), m.deadLetters.Rows()}
+		changed := now != seen
 		if _, unwritten := m.deadLetters.Buffer.Counts(); unwritten == 0 {
-			seen = key
+			seen = now
 		}
 		return changed
 	}

@@ -79,24 +79,33 @@ func (c *copier) run(ctx context.Context) error {
 }
 
 // runPooled is run for a table that has no Kafka client of its own.
-func (c *copier) runPooled(ctx context.Context) (err error) {
-	due := false
-	copyOnce := func(ctx context.Context) {
-		queue, err := deadletter.OpenCopyQueue(ctx, c.pool, &c.outbox, c.limit)
-		if err == nil {
-			err = c.copyAll(ctx, queue)
-		}
-		c.failures.record(ctx, err)
-		due = err != nil
-	}
-	for err == nil && postgres.Sleep(ctx, pooledCopyInterval) == nil {
-		if c.isLeader() && (c.pooled.HasNewDeadLetters() || due) {
-			c.pooled.Copying.Lock()
-			err = c.withSink(ctx, func(ctx context.Context) { panics.Run(ctx, copyOnce) })
-			c.pooled.Copying.Unlock()
+func (c *copier) runPooled(ctx context.Context) (fatal error) {
+	for failed := false; fatal == nil && postgres.Sleep(ctx, pooledCopyInterval) == nil; {
+		if c.isLeader() && (c.pooled.HasNewDeadLetters() || failed) {
+			panics.Run(ctx, func(ctx context.Context) {
+				var err error
+				err, fatal = c.copyIfAny(ctx)
+				c.failures.record(ctx, err)
+				failed = err != nil
+			})
 		}
 	}
-	return err
+	return fatal
+}
+
+// copyIfAny creates a Kafka client only if a dead letter has no copy. fatal is the client's error.
+func (c *copier) copyIfAny(ctx context.Context) (err, fatal error) {
+	queue, err := deadletter.OpenCopyQueue(ctx, c.pool, &c.outbox, c.limit)
+	if err != nil {
+		return err, nil
+	}
+	if batch, err := queue.Next(ctx); len(batch) == 0 || err != nil {
+		return err, nil
+	}
+	c.pooled.Copying.Lock()
+	defer c.pooled.Copying.Unlock()
+	fatal = c.withSink(ctx, func(ctx context.Context) { err = c.copyAll(ctx, queue) })
+	return err, fatal
 }
 
 // withSink runs a Kafka client for the duration of work, and returns its fatal error.
