@@ -71,7 +71,7 @@ func New(o Options) (*Relay, error) {
 		Kafka: o.Kafka, KafkaOpts: o.KafkaOpts, IsLeader: r.source.isLeader, Registry: o.Registry, Log: o.Log}
 	tasks.CopyPool, tasks.RetentionPool = o.Member.Queries, o.Member.Retention
 	if t := o.Member.Pooled; t != nil {
-		tasks.Pooled = &maintenance.Pooled{Copying: &t.Pool().Copying, HasNewDeadLetters: r.source.watchDeadLetters()}
+		tasks.Pooled = &maintenance.Pooled{Copying: t.Pool().Copying, HasNewDeadLetters: r.source.watchDeadLetters()}
 	}
 	if o.Fleeting {
 		tasks.DeadLetterTopic = "" // a temporary table has no dead letters

@@ -14,3 +14,23 @@ func TestPooledTableCopiesEveryDeadLetter(t *testing.T) {
 		mustPass(t, Plan{Setup: setup, Steps: []Step{{s, poison}, {3 * s, Kill{0, 2 * reviewInterval}}, {3*s + 2*reviewInterval, Housekeeping{}}}})
 	})
 }
+
+// otherCopies stands for another table whose copy to the dead-letter topic never ends.
+type otherCopies struct{}
+
+func (otherCopies) String() string { return "another table of the pool copies dead letters" }
+
+func (otherCopies) do(w *world) { w.replicas[0].process().pool.Copying <- struct{}{} }
+
+func TestPooledTableStopsWhileAnotherCopies(t *testing.T) {
+	const s = time.Second
+	eachPool(t, func(t *testing.T, setup Setup) {
+		setup.DeadLetters, setup.Copies = true, true
+		mustPass(t, Plan{Setup: setup, Steps: []Step{
+			{s, otherCopies{}},
+			{s, Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable}},
+			{12 * s, Term{0, time.Minute, 5 * s}},
+			{12*s + closeTime, exited{}},
+		}})
+	})
+}

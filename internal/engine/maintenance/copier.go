@@ -102,8 +102,12 @@ func (c *copier) copyIfAny(ctx context.Context) (err, fatal error) {
 	if batch, err := queue.Next(ctx); len(batch) == 0 || err != nil {
 		return err, nil
 	}
-	c.pooled.Copying.Lock()
-	defer c.pooled.Copying.Unlock()
+	select {
+	case c.pooled.Copying <- struct{}{}:
+		defer func() { <-c.pooled.Copying }()
+	case <-ctx.Done():
+		return ctx.Err(), nil
+	}
 	fatal = c.withSink(ctx, func(ctx context.Context) { err = c.copyAll(ctx, queue) })
 	return err, fatal
 }

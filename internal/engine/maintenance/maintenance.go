@@ -6,7 +6,6 @@ package maintenance
 import (
 	"context"
 	"log/slog"
-	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -39,8 +38,8 @@ type Options struct {
 // Pooled makes the tasks cheap enough for thousands of tables. Retention runs less often, and the
 // dead-letter topic has a Kafka client only while there is something to copy.
 type Pooled struct {
-	Copying           sync.Locker // held while the client exists
-	HasNewDeadLetters func() bool // since the last call
+	Copying           chan struct{} // a semaphore, held while the client exists
+	HasNewDeadLetters func() bool   // since the last call
 }
 
 // Tasks are the maintenance tasks of one outbox.

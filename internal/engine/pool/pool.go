@@ -65,7 +65,8 @@ type Pool struct {
 	covered atomic.Pointer[map[uint32]string] // the publications that the slot reads, by table; nil without a slot
 
 	// Copying serialises the copies to the dead-letter topic, each of which needs a Kafka client.
-	Copying sync.Mutex
+	// It is a semaphore, so that a table can stop while it waits.
+	Copying chan struct{}
 
 	mu struct {
 		sync.RWMutex
@@ -76,7 +77,7 @@ type Pool struct {
 
 // New creates the producers and registers their metrics. It opens no connection.
 func New(o Options) (*Pool, error) {
-	p := &Pool{options: o, stopped: make(chan struct{})}
+	p := &Pool{options: o, stopped: make(chan struct{}), Copying: make(chan struct{}, 1)}
 	p.mu.tables = make(map[uint32]*Table)
 	for i := 1; i <= Workers; i++ {
 		w := newWorker(p, o.Log.With("worker", i))
