@@ -78,6 +78,8 @@ func (r *Relay) Run(ctx context.Context) error {
 	if ownSink {
 		group.Go(func() error { return stopOnError(r.sink.Run(sinkCtx)) })
 		tasks = []func(context.Context){r.partitions.run, r.monitorKafka, r.source.monitorTopics, r.source.monitorFitness}
+	} else {
+		defer context.AfterFunc(abortCtx, r.source.member.Pooled.Abort)()
 	}
 	for _, task := range tasks {
 		group.Go(func() error { panics.Run(tasksCtx, task); return nil })

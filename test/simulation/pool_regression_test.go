@@ -34,3 +34,16 @@ func TestPooledTableStopsWhileAnotherCopies(t *testing.T) {
 		}})
 	})
 }
+
+// The connection stalls during the release of the lock, or during the worker's ping after 5 s.
+func TestPooledTableStopsInTimeOnHalfOpenConnection(t *testing.T) {
+	const s = time.Second
+	eachPool(t, func(t *testing.T, setup Setup) {
+		for _, signal := range []time.Duration{4100 * time.Millisecond, 5100 * time.Millisecond} {
+			mustPass(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": "1s"}, Steps: []Step{
+				{4 * s, StallPostgres{0, 20 * s}},
+				{signal, Term{0, time.Minute, s}},
+			}})
+		}
+	})
+}

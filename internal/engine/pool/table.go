@@ -117,7 +117,7 @@ func (t *Table) take(cancel <-chan struct{}) error {
 		t.conn = conn
 		t.worker.holder.Store(t)
 		t.usage.begin(t.worker.kafka)
-		ctx, done := context.WithTimeout(context.Background(), leader.PingInterval)
+		ctx, done := t.worker.limit(context.Background())
 		defer done()
 		return postgres.Configure(ctx, conn.Conn, t.settings)
 	case <-lost:
@@ -194,6 +194,16 @@ func (t *Table) Acquire(ctx context.Context, lock *leader.Lock, onStandby func()
 	}
 }
 
+// Abort keeps a connection that does not respond from delaying the end of the session by more than
+// cancelGrace. The session still needs a turn to release its lock. Any goroutine may call it.
+func (t *Table) Abort() {
+	w := t.worker
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.mu.abortedAt = time.Now()
+	w.mu.cancelOwn()
+}
+
 // Drain waits for the outcome of the records that the session has left in flight, and abandons them
 // after drainLimit, or at once if the lock may be lost or ctx is cancelled.
 func (t *Table) Drain(ctx context.Context) {
@@ -239,7 +249,7 @@ func (t *Table) release(unlisten string) error {
 	if t.lock == nil {
 		return nil // a session listens only after it has taken the lock
 	}
-	ctx, done := context.WithTimeout(context.Background(), leader.PingInterval)
+	ctx, done := t.worker.limit(context.Background())
 	defer done()
 	if err := t.lock.Release(ctx); err != nil {
 		return err

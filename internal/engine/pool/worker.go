@@ -43,6 +43,9 @@ type worker struct {
 		queue     []*Table
 		interrupt context.CancelFunc  // ends the current or last idle wait
 		listeners map[string][]*Table // by channel
+
+		cancelOwn context.CancelFunc // cancels the current or last statement that has called limit
+		abortedAt time.Time          // of the last table that was aborted
 	}
 }
 
@@ -55,7 +58,7 @@ type connection struct {
 
 func newWorker(p *Pool, log *slog.Logger) *worker {
 	w := &worker{pool: p, log: log, returned: make(chan struct{}, 1)}
-	w.mu.interrupt, w.mu.listeners = func() {}, make(map[string][]*Table)
+	w.mu.interrupt, w.mu.cancelOwn, w.mu.listeners = func() {}, func() {}, make(map[string][]*Table)
 	return w
 }
 
@@ -117,7 +120,7 @@ func (w *worker) serve(ctx context.Context, conn *connection) error {
 	for pinged := time.Now(); ctx.Err() == nil; {
 		if time.Since(pinged) >= leader.PingInterval { // a turn need not run any statement
 			pinged = time.Now()
-			limited, done := context.WithTimeout(ctx, leader.PingInterval)
+			limited, done := w.limit(ctx)
 			err := postgres.Ping(limited, conn.PgConn())
 			done()
 			if err != nil {
@@ -140,6 +143,18 @@ func (w *worker) serve(ctx context.Context, conn *connection) error {
 		}
 	}
 	return ctx.Err()
+}
+
+// limit returns the context for a statement of the pool itself, as opposed to one of a session.
+func (w *worker) limit(ctx context.Context) (context.Context, context.CancelFunc) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	timeout := leader.PingInterval
+	if time.Since(w.mu.abortedAt) < leader.PingInterval {
+		timeout = cancelGrace
+	}
+	ctx, w.mu.cancelOwn = context.WithTimeout(ctx, timeout)
+	return ctx, w.mu.cancelOwn
 }
 
 // beginIdle returns a context that the next call of interrupt cancels.
