@@ -98,8 +98,8 @@ test-race: ## Run the engine's unit tests and the simulation with the race detec
 CHAOS := $(UP) -kafka=false -postgres=false -- $(GO) test ./test/chaos -run TestChaos -v -vet=off -timeout 24h
 
 .PHONY: test-chaos
-test-chaos: test-tools ## Run 75 seconds of chaos for each relay mode and delivery mode
-	@$(CHAOS) -chaos.mode=wal,polling,auto,messages -chaos.for=75s $(ARGS)
+test-chaos: test-tools ## Run 75 seconds of chaos for each relay mode and delivery mode, and a shorter run for the pool
+	@$(CHAOS) -chaos.mode=wal,polling,auto,messages,pool -chaos.for=75s $(ARGS)
 
 .PHONY: chaos
 chaos: test-tools ## Run ten minutes of chaos per delivery mode: make chaos ARGS='-chaos.mode=wal'

@@ -1,0 +1,77 @@
+package chaos
+
+import (
+	"fmt"
+	"math/rand/v2"
+)
+
+// poolFault is one kind of failure or change in pool mode. run injects it and describes what it did,
+// without waiting for the relays to recover.
+type poolFault struct {
+	kind string
+	run  func(w *fleet, r *rand.Rand) string
+}
+
+// poolFaults creates as many tenants per round as it drops.
+func poolFaults() []poolFault {
+	return []poolFault{
+		{"kill -9", func(w *fleet, _ *rand.Rand) string {
+			i := w.busierReplica()
+			w.replicas[i].Kill(w.t)
+			w.restart(i)
+			return fmt.Sprint("replica ", i)
+		}},
+		{"SIGTERM", func(w *fleet, _ *rand.Rand) string {
+			i := w.busierReplica()
+			w.replicas[i].Stop(w.t)
+			w.restart(i)
+			return fmt.Sprint("replica ", i)
+		}},
+		{"SQL backend terminated", func(w *fleet, r *rand.Rand) string {
+			return w.terminateBackends(sqlClient + []string{"", " AND pid % 2 = 0"}[r.IntN(2)])
+		}},
+		{"walsender terminated", func(w *fleet, _ *rand.Rand) string { return w.terminateBackends(walsender) }},
+		{"tenants created", func(w *fleet, _ *rand.Rand) string {
+			a, b := w.anyName(), w.anyName()
+			w.createTenants(a, b)
+			return a + " and " + b
+		}},
+		{"pooled tenant dropped", func(w *fleet, r *rand.Rand) string {
+			all := w.enoughTenants()
+			return w.dropTenant(all[1+r.IntN(len(all)-1)])
+		}},
+		// Its slot goes to a table that was pooled until then.
+		{"streamed tenant dropped", func(w *fleet, _ *rand.Rand) string { return w.dropTenant(w.enoughTenants()[0]) }},
+		{"tenant renamed", func(w *fleet, r *rand.Rand) string {
+			all := w.tenants()
+			from, to := w.renameTenant(all[r.IntN(len(all))])
+			return from + " to " + to
+		}},
+		{"tenants swapped", func(w *fleet, r *rand.Rand) string {
+			all := w.tenants()
+			order := r.Perm(len(all))
+			a, b := w.swapTenants(all[order[0]], all[order[1]])
+			return a + " and " + b
+		}},
+	}
+}
+
+func (w *fleet) busierReplica() int {
+	if w.pooledTables(1) > w.pooledTables(0) {
+		return 1
+	}
+	return 0
+}
+
+// terminateBackends terminates the backends that match a pg_stat_activity condition.
+func (w *fleet) terminateBackends(which string) string {
+	return w.f.DB.Text(w.t, "SELECT count(pg_terminate_backend(pid)) || ' backends' FROM pg_stat_activity WHERE "+which)
+}
+
+// enoughTenants returns the tenants, after creating one if -chaos.only has selected only drops.
+func (w *fleet) enoughTenants() []*tenant {
+	if len(w.tenants()) < initialTenants/2 {
+		w.createTenants(w.anyName())
+	}
+	return w.tenants()
+}
