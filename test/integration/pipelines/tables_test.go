@@ -50,10 +50,10 @@ func (ts tenants) publish(t *testing.T, schemas ...string) {
 	}
 }
 
-// awaitSlots waits for the given slots, without their database suffix.
+// awaitSlots waits for the given slots, without their database suffix. It ignores the pool's temporary slot.
 func (ts tenants) awaitSlots(t *testing.T, want string) {
 	t.Helper()
-	ts.await(t, want, "SELECT coalesce(string_agg(split_part(slot_name, '_db', 1), ' ' ORDER BY slot_name), '') FROM pg_replication_slots")
+	ts.await(t, want, "SELECT coalesce(string_agg(split_part(slot_name, '_db', 1), ' ' ORDER BY slot_name), '') FROM pg_replication_slots WHERE NOT temporary")
 }
 
 func awaitLog(t *testing.T, b *fixture.Binary, text string) {

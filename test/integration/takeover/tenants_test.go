@@ -46,7 +46,7 @@ func TestTenantsKeepTheirSlots(t *testing.T) {
 				f.DB.Exec(t, sql)
 				written++
 			}
-			const namesSQL = `SELECT concat_ws('; ', (SELECT string_agg(slot_name, ' ' ORDER BY slot_name) FROM pg_replication_slots),
+			const namesSQL = `SELECT concat_ws('; ', (SELECT string_agg(slot_name, ' ' ORDER BY slot_name) FROM pg_replication_slots WHERE NOT temporary),
 				(SELECT string_agg(pubname || '=' || schemaname, ' ' ORDER BY pubname) FROM pg_publication_tables))`
 			var names string
 			for i, p := range []program{latestRelease, current, current, latestRelease} {
