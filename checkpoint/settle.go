@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/statement"
 	"walrelay/outbox"
 )
 
@@ -51,7 +51,7 @@ type Settler struct {
 	Subject
 	conn        *pgx.Conn
 	deadLetters *DeadLetterBuffer // nil if dead-lettering is disabled
-	statement   postgres.Statement
+	statement   statement.Prepared
 	prepared    bool
 	rebuilt     bool // a dead letter is written from the streamed copy of a deleted row
 	keys        keyArrays
@@ -258,15 +258,15 @@ func (s *Settler) Prepare(ctx context.Context) error {
 	if s.Policies {
 		sql += "; set row_security = on"
 	}
-	if err := postgres.Configure(ctx, s.conn, sql); err != nil {
+	if err := statement.Configure(ctx, s.conn, sql); err != nil {
 		return fmt.Errorf("configure the connection: %w", err)
 	}
 	if s.After != Keep {
-		statement, err := postgres.Prepare(ctx, s.conn, settleName, s.settleSQL(s.inputSQL(), "wanted", "", "$3"))
+		prepared, err := statement.Prepare(ctx, s.conn, settleName, s.settleSQL(s.inputSQL(), "wanted", "", "$3"))
 		if err != nil {
 			return fmt.Errorf("prepare the statement: %w", err)
 		}
-		s.statement = statement
+		s.statement = prepared
 	}
 	s.prepared = true
 	return nil

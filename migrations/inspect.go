@@ -224,6 +224,9 @@ func checkTable(ctx context.Context, conn *pgx.Conn, o Options) (bool, []string,
 
 // checkSimilarTables reports tables that look like an outbox, if the configured one is missing.
 func checkSimilarTables(ctx context.Context, conn *pgx.Conn, o Options) (notes []string, err error) {
+	if o.OneOfMany {
+		return nil, nil
+	}
 	_, others, err := table.Discover(ctx, conn)
 	switch {
 	case err != nil || len(others) == 0:

@@ -61,6 +61,8 @@ type Options struct {
 	// Chosen means that OUTBOX_TABLE is set explicitly. Otherwise, Up refuses to create the table if
 	// another one looks like an outbox.
 	Chosen bool
+	// OneOfMany means that the table is one of OUTBOX_TABLES, so that similar tables are expected.
+	OneOfMany bool
 	// After is RELAY_AFTER_PUBLISH, or empty if it is unknown.
 	After checkpoint.AfterPublish
 	// Payload is the payload column's type: jsonb, json, text or bytea. If empty, a new table gets

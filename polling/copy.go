@@ -74,8 +74,8 @@ func (s *Source) borrow(ctx context.Context, conn *pgx.Conn, lock func(context.C
 // publishNext reads, publishes and settles one batch before a session starts, and reports whether
 // there were rows.
 func (s *Source) publishNext(stopCtx, abortCtx context.Context, p *delivery.BatchPublisher, filter []byte) (found bool, err error) {
-	if s.pooled != nil {
-		if err := s.pooled.Wait(stopCtx, 0); err != nil {
+	if s.Shared.Pooled != nil {
+		if err := s.Shared.Pooled.Wait(stopCtx, 0); err != nil {
 			return false, err
 		}
 	}

@@ -26,8 +26,8 @@ func newMetrics(reg prometheus.Registerer, s *Source) *metrics {
 		batchSeconds: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name: "walrelay_poll_seconds", Help: "Duration of polling queries.", Buckets: prometheus.ExponentialBuckets(0.0005, 2, 16)}),
 	}
-	if s.pooled != nil {
-		m.batchRows, m.batchSeconds = s.pooled.Pool().Histogram(m.batchRows), s.pooled.Pool().Histogram(m.batchSeconds)
+	if s.Shared.Pooled != nil {
+		m.batchRows, m.batchSeconds = s.Shared.Pooled.Histogram(m.batchRows), s.Shared.Pooled.Histogram(m.batchSeconds)
 	} else {
 		reg.MustRegister(m.batchRows, m.batchSeconds)
 	}

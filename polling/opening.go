@@ -46,7 +46,7 @@ func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 // Close ends the session. Records may still be in flight; the next session must wait for them. A
 // pooled table keeps its turn and its lock until the caller closes it.
 func (o *Opening) Close() {
-	if o.session.source.pooled == nil {
+	if o.session.shared.Pooled == nil {
 		postgres.Close(o.session.conn.PgConn())
 	}
 	o.session.source.phase(PhaseStopped)

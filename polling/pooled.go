@@ -12,7 +12,6 @@ import (
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/pool"
 	"walrelay/internal/store/state"
 	"walrelay/outbox"
 )
@@ -27,7 +26,7 @@ const (
 // announcedRows passes the rows that are read to the comparison with the pool's slot.
 type announcedRows struct {
 	delivery.RowHandler
-	inserts *pool.Inserts
+	inserts *delivery.Inserts
 }
 
 func (a announcedRows) Identify(ev *outbox.Event) checkpoint.Row {
@@ -45,18 +44,7 @@ func (x *session) pendingConditions() []decoder.Condition {
 }
 
 // woken reports whether the slot of a pool announces new rows.
-func (s *Source) woken() bool { return s.pooled != nil && s.pooled.Woken() }
-
-// idleInterval returns the time between the polls of a table without pending rows.
-func (s *Source) idleInterval() time.Duration {
-	switch {
-	case s.pooled == nil:
-		return s.cfg.Interval
-	case s.woken():
-		return max(s.cfg.Interval, pool.MaxInterval)
-	}
-	return s.pooled.Stretch(s.cfg.Interval, !s.State().Deaf)
-}
+func (s *Source) woken() bool { return s.Shared.Pooled != nil && s.Shared.Pooled.Woken() }
 
 // endTurn lets the other tables of the worker run until the next poll. due means that rows remain.
 func (x *session) endTurn(stopCtx, abortCtx context.Context, due, idle bool) error {
@@ -76,10 +64,10 @@ func (x *session) endTurn(stopCtx, abortCtx context.Context, due, idle bool) err
 			x.invisibleFor = min(max(2*x.invisibleFor, time.Millisecond), d)
 			d = x.invisibleFor
 		} else {
-			x.invisibleFor, d = 0, max(d, s.idleInterval())
+			x.invisibleFor, d = 0, max(d, s.Interval())
 		}
 	}
-	err := s.pooled.Wait(stopCtx, d)
+	err := s.Shared.Pooled.Wait(stopCtx, d)
 	if x.notices.received.Load() {
 		s.metrics.notifications.Inc()
 	}
@@ -92,7 +80,7 @@ func (x *session) endTurn(stopCtx, abortCtx context.Context, due, idle bool) err
 // resolveInserts looks for the announced rows that the last poll has not read, and reports whether
 // another poll may find them.
 func (x *session) resolveInserts(ctx context.Context) (again bool, err error) {
-	inserts := &x.source.pooled.Inserts
+	inserts := x.shared.Pooled.Inserts()
 	ids, due := inserts.Unmatched()
 	if !due || !x.source.woken() {
 		return false, nil

@@ -93,7 +93,7 @@ func (r *release) open(ctx context.Context, host delivery.ReleaseHost) error {
 }
 
 func (r *release) Close() {
-	if r.conn != nil && r.source.pooled == nil {
+	if r.conn != nil && r.source.Shared.Pooled == nil {
 		postgres.Close(r.conn.PgConn())
 		r.conn = nil
 	}
@@ -168,7 +168,7 @@ func (x *session) stepRelease(stopCtx, abortCtx context.Context) (delivery.Relea
 	}
 	return r.Step(stopCtx, abortCtx, delivery.ReleaseHost{
 		Connect: func(ctx context.Context) (*pgx.Conn, error) {
-			if x.source.pooled != nil {
+			if x.shared.Pooled != nil {
 				return x.conn.Conn, nil
 			}
 			return postgres.Connect(ctx, x.outbox.Database, 0)

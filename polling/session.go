@@ -64,7 +64,7 @@ func (x *session) acquireLock(ctx context.Context) (err error) {
 		x.source.phase(PhaseStandby)
 		x.log.Info("standby: another relay holds the lock of this table", "table", x.outbox.Table.String())
 	}
-	if t := x.source.pooled; t != nil {
+	if t := x.shared.Pooled; t != nil {
 		err = t.Acquire(ctx, lock, onStandby)
 	} else {
 		err = lock.Acquire(ctx, onStandby)
@@ -80,9 +80,9 @@ func (x *session) prepare(ctx context.Context) (err error) {
 		q.Where += " and l." + postgres.Ident(q.Keys.ID.Name) + " between ($5::bigint[])[1] and ($5::bigint[])[2]"
 	}
 	var handler delivery.RowHandler = rows
-	if t := x.source.pooled; t != nil {
-		t.Inserts.Start(q.Keys.ID.Name, x.pendingConditions())
-		handler = announcedRows{rows, &t.Inserts}
+	if t := x.shared.Pooled; t != nil {
+		t.Inserts().Start(q.Keys.ID.Name, x.pendingConditions())
+		handler = announcedRows{rows, t.Inserts()}
 	}
 	x.publisher, err = x.source.newPublisher(ctx, x.conn, x.info, q, handler)
 	return err
@@ -161,7 +161,7 @@ func (x *session) run(stopCtx, abortCtx context.Context) error {
 		}
 		switch due := more || release == delivery.ReleaseAdvanced; {
 		case stopCtx.Err() != nil:
-		case x.source.pooled != nil:
+		case x.shared.Pooled != nil:
 			err = x.endTurn(stopCtx, abortCtx, due, idle)
 		case !due:
 			err = x.pause(stopCtx, abortCtx)
@@ -212,7 +212,7 @@ func (x *session) tableCheckInterval() time.Duration {
 	if x.shared.DeadLetters.Rows() > 0 {
 		return delivery.PingInterval
 	}
-	if x.source.pooled != nil {
+	if x.shared.Pooled != nil {
 		return 5 * time.Minute
 	}
 	return 30 * time.Second
@@ -252,8 +252,8 @@ func (x *session) cycle(stopCtx, abortCtx context.Context) (more, deferred bool,
 // poll reads one batch, or returns nil if no row matches. more reports that rows may remain.
 func (x *session) poll(ctx context.Context, filter []byte) (b *delivery.Batch, more bool, err error) {
 	x.notices.received.Store(false) // later commits send a new notification
-	if t := x.source.pooled; t != nil {
-		t.Inserts.BeginPoll()
+	if t := x.shared.Pooled; t != nil {
+		t.Inserts().BeginPoll()
 	}
 	b, err = x.publisher.Read(ctx, filter)
 	return b, b != nil && b.More, err

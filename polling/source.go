@@ -24,7 +24,6 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/pool"
 	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/leader"
 	"walrelay/internal/store/state"
@@ -43,7 +42,6 @@ type Options struct {
 	Names        table.StreamNames // resolves slot and publication names; nil uses Publication
 	Dial         postgres.DialFunc // nil uses the default dialer
 	Registry     prometheus.Registerer
-	Pooled       *pool.Table // lends the connection; nil if each session opens its own
 }
 
 func (o Options) outbox() (table.Outbox, error) {
@@ -63,7 +61,6 @@ type Source struct {
 	cfg     Config
 	Outbox  table.Outbox
 	Shared  *delivery.Shared
-	pooled  *pool.Table
 	metrics *metrics
 	batches delivery.BatchTable
 	state   atomic.Pointer[State]
@@ -120,7 +117,7 @@ func New(o Options) (*Source, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Source{cfg: o.Config, pooled: o.Pooled, afterPublish: table.AfterPublish, Outbox: table, Shared: cmp.Or(o.Shared, new(delivery.Shared))}
+	s := &Source{cfg: o.Config, afterPublish: table.AfterPublish, Outbox: table, Shared: cmp.Or(o.Shared, new(delivery.Shared))}
 	if s.afterPublish == checkpoint.Keep {
 		s.Outbox.AfterPublish = checkpoint.Mark
 	}
@@ -153,12 +150,12 @@ func (s *Source) Settle(table uint32, rows []checkpoint.Pending) {
 // connect opens the session's connection.
 func (s *Source) connect(ctx context.Context) (*pgx.Conn, *notices, error) {
 	n := new(notices)
-	if s.pooled != nil {
+	if s.Shared.Pooled != nil {
 		channels := []string{table.Channel(s.Outbox.OID), table.RequestChannel(s.Outbox.OID)}
 		if s.cfg.NotifyChannel != "" {
 			channels = append(channels, s.cfg.NotifyChannel)
 		}
-		conn, err := s.pooled.Open(ctx, pool.Session{Lease: &s.Shared.Lease, Channels: channels, OnNotification: n.record})
+		conn, err := s.Shared.Pooled.Open(ctx, delivery.PooledSession{Lease: &s.Shared.Lease, Channels: channels, OnNotification: n.record})
 		return conn, n, err
 	}
 	db := s.Outbox.Database.Copy()
@@ -190,7 +187,12 @@ func (s *Source) Progress() string {
 func (s *Source) State() State { return *s.state.Load() }
 
 // Interval returns the time between polls of an idle table.
-func (s *Source) Interval() time.Duration { return s.idleInterval() }
+func (s *Source) Interval() time.Duration {
+	if t := s.Shared.Pooled; t != nil {
+		return t.IdleInterval(s.cfg.Interval, !s.State().Deaf)
+	}
+	return s.cfg.Interval
+}
 
 // Counts returns the numbers of in-flight and unsettled rows.
 func (s *Source) Counts() delivery.Counts {
@@ -222,8 +224,8 @@ func (s *Source) update(change func(*State)) {
 func (s *Source) Ready() error {
 	st := s.State()
 	now := time.Now()
-	if s.pooled != nil {
-		if err := s.pooled.Err(); err != nil || st.Phase == PhasePolling {
+	if s.Shared.Pooled != nil {
+		if err := s.Shared.Pooled.Err(); err != nil || st.Phase == PhasePolling {
 			return err
 		}
 	}

@@ -125,7 +125,7 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 		Metrics: delivery.NewMetrics(o.Registry, m.view), RowLimit: o.Kafka.RowLimit(), Log: o.Log}
 	shared.TableRemoved = o.Member.TableRemoved
 	if t := o.Member.Pooled; t != nil {
-		shared.Yield = t.Wait
+		shared.Pooled = t
 		m.fitness.problem.Store(nil) // the pool's fitness decides which replica gets the table
 	}
 	m.shared, m.gate = shared, &shardGate{sources: m}
@@ -137,7 +137,7 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 	o.Polling.BatchBytes = o.batchBytes()
 	shared.Guarantee, shared.Storage = m.guarantee, m.storage
 	var err error
-	m.poll, err = polling.New(polling.Options{Config: o.Polling, Shared: shared, Registry: o.Registry, Pooled: o.Member.Pooled})
+	m.poll, err = polling.New(polling.Options{Config: o.Polling, Shared: shared, Registry: o.Registry})
 	if err == nil && m.mode != Polling {
 		m.wal, err = replication.New(replication.Options{
 			Config: o.Replication, Shared: shared, Names: slots.Names, Registry: o.Registry,

@@ -14,7 +14,7 @@ import (
 // layers orders the engine's packages. Each may import only from earlier layers.
 var layers = [][]string{
 	{"internal/base/awsconfig", "internal/base/panics", "internal/base/plain", "internal/base/size", "internal/format/textscan"},
-	{"internal/store/shard", "internal/store/rowstatus", "internal/store/deadletter/writesql"},
+	{"internal/store/shard", "internal/store/rowstatus", "internal/store/deadletter/writesql", "internal/conn/statement"},
 	{"outbox", "internal/conn/postgres", "internal/conn/walsender"},
 	{"internal/store/catalog", "internal/format/identity", "internal/format/serde"},
 	{"decoder", "router", "inbox"},
@@ -25,7 +25,7 @@ var layers = [][]string{
 	{"internal/store/slot", "internal/store/deadletter"},
 	{"internal/engine/delivery", "migrations"},
 	{"replication", "polling"},
-	{"internal/engine/monitor", "internal/engine/maintenance", "internal/engine/reshard"},
+	{"internal/engine/pool", "internal/engine/monitor", "internal/engine/maintenance", "internal/engine/reshard"},
 	{"relay"},
 	{"internal/app/config", "internal/app/localdev/child"},
 	{"internal/app/localdev"},
@@ -40,14 +40,14 @@ func layerOf(name string) int {
 var allowedImports = map[string][]string{
 	"outbox":     {"internal/store/rowstatus"},
 	"inbox":      {"outbox", "internal/format/identity"},
-	"checkpoint": {"outbox", "internal/store/deadletter/writesql"},
+	"checkpoint": {"outbox", "internal/store/deadletter/writesql", "internal/conn/statement"},
 	"decoder":    {"outbox", "internal/format/textscan"},
 	"router":     {"outbox", "internal/format/textscan", "internal/format/identity"},
 	"sink": {
 		"outbox", "router", "checkpoint", "internal/format/textscan", "internal/format/serde",
 		"internal/base/panics", "internal/base/plain", "internal/base/awsconfig",
 	},
-	"internal/conn/postgres":  {"internal/base/plain", "internal/base/awsconfig"},
+	"internal/conn/postgres":  {"internal/base/plain", "internal/base/awsconfig", "internal/conn/statement"},
 	"internal/store/leader":   {"internal/conn/postgres", "internal/store/shard"},
 	"internal/conn/walsender": {},
 	"examples/go/service":     {"outbox"},

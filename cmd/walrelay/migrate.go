@@ -268,6 +268,7 @@ func withDatabase(ctx context.Context, f migrateFlags, do func(context.Context, 
 	if err := limitLockWaits(ctx, conn); err != nil {
 		return err
 	}
+	o.OneOfMany = actsOnFleet(ctx)
 	return do(ctx, conn, o)
 }
 

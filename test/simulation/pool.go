@@ -11,6 +11,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
 	"walrelay/internal/engine/pool"
 	"walrelay/internal/store/leader"
 	"walrelay/internal/store/table"
@@ -117,7 +118,7 @@ func (p *process) takeTurns(ctx context.Context) {
 	t := p.pool.neighbour
 	rng := rand.New(rand.NewPCG(p.w.plan.Seed, uint64(p.n)))
 	for ctx.Err() == nil {
-		conn, err := t.Open(ctx, pool.Session{Lease: new(leader.Lease)})
+		conn, err := t.Open(ctx, delivery.PooledSession{Lease: new(leader.Lease)})
 		for err == nil {
 			select {
 			case <-p.pool.Stopped():

@@ -6,13 +6,15 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/internal/conn/statement"
 )
 
 // Query runs a statement with the timeout of WithTimeout. Unlike pgx, it spends a round trip on
 // preparing the statement only if the connection has run it before. The caller must call one method
 // of the result, which also reports errors.
 func Query(ctx context.Context, conn *pgx.Conn, sql string, args ...any) Result {
-	if shared(conn) != nil { // each table has its own statements, which seldom recur
+	if statement.IsShared(conn) { // each table has its own statements, which seldom recur
 		return Once(ctx, conn, sql, args...)
 	}
 	if seen := conn.PgConn().CustomData(); seen[sql] == nil {

@@ -13,7 +13,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/leader"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
@@ -50,19 +49,9 @@ type Shared struct {
 	// StorePolled, if set, receives published rows before polling settles them.
 	StorePolled func(context.Context, *pgx.Conn, []checkpoint.Pending) error
 
-	// Yield is set if the table shares its connection and producer with others. See Sleep.
-	Yield func(context.Context, time.Duration) error
+	Pooled Pooled // nil if the table has a connection and a producer of its own
 
 	warnedRemoved atomic.Bool
-}
-
-// Sleep waits for up to d while no record is in flight. Other tables may use the connection
-// meanwhile. It must not be used after an error.
-func (s *Shared) Sleep(ctx context.Context, d time.Duration) error {
-	if s.Yield != nil {
-		return s.Yield(ctx, d)
-	}
-	return postgres.Sleep(ctx, d)
 }
 
 // Progress is how far the sources have got.

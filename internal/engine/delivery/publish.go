@@ -181,8 +181,8 @@ func (p *BatchPublisher) produceRow(b *Batch, i int) error {
 
 // AwaitTopic waits, after a Stuck batch, until a topic may have become available or a ping was due.
 func (p *BatchPublisher) AwaitTopic(stopCtx, abortCtx context.Context, b *Batch) error {
-	if p.table.Yield != nil { // the producer's signals belong to the table whose turn it is
-		return p.table.Yield(stopCtx, retryMax)
+	if p.table.Pooled != nil { // the producer's signals belong to the table whose turn it is
+		return p.table.Sleep(stopCtx, retryMax)
 	}
 	return p.waitFor(abortCtx, b, PingInterval, func() bool { return false }, stopCtx.Done(), p.table.Publisher.Wake())
 }

@@ -14,6 +14,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/statement"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
@@ -60,7 +61,7 @@ type BatchReader struct {
 
 	table     *BatchTable
 	query     Query
-	statement postgres.Statement
+	statement statement.Prepared
 	decoder   *decoder.Rows
 	buffer    valueBuffer // reused between batches
 }
@@ -78,7 +79,7 @@ func NewBatchReader(ctx context.Context, conn *LockedConn, q Query) (*BatchReade
 	}
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	statement, err := postgres.Prepare(ctx, conn.Conn, q.Name, querySQL(q))
+	prepared, err := statement.Prepare(ctx, conn.Conn, q.Name, querySQL(q))
 	if postgres.IsPermissionDenied(err) {
 		return nil, t.Outbox.PrivilegeError("SELECT", err)
 	}
@@ -86,7 +87,7 @@ func NewBatchReader(ctx context.Context, conn *LockedConn, q Query) (*BatchReade
 		return nil, fmt.Errorf("prepare the poll: %w", err)
 	}
 	conn.VerifiedAt = time.Now()
-	return &BatchReader{Conn: conn, table: t, query: q, statement: statement, decoder: rows}, nil
+	return &BatchReader{Conn: conn, table: t, query: q, statement: prepared, decoder: rows}, nil
 }
 
 // excludingSQL returns the condition of the query without the rows whose keys are in two array
@@ -178,7 +179,7 @@ func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err er
 	}
 	r.table.OnRead(b.Len(), r.Took)
 	b.reader = r
-	if r.table.Yield == nil { // thousands of pooled tables must not keep a buffer each
+	if r.table.Pooled == nil { // thousands of pooled tables must not keep a buffer each
 		r.buffer = b.buffer
 	}
 	b.More = unsendable || b.Len() == r.maxRows() || len(b.buffer.arena) >= int(limit)/2

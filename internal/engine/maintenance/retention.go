@@ -40,10 +40,12 @@ type retention struct {
 	failures   failures
 	deleted    prometheus.Counter
 	last       prometheus.Gauge
+
+	interrupted bool // the current round has stopped early, because a session ended
 }
 
 func newRetention(o Options) *retention {
-	r := &retention{keep: o.Retention, pooled: o.Pooled != nil, outbox: o.Outbox, partitions: newPartitions(o), isLeader: o.IsLeader, log: o.Log,
+	r := &retention{keep: o.Retention, pooled: o.Pooled != nil, outbox: o.Outbox, log: o.Log,
 		failures: failures{log: o.Log, failing: "old rows could not be deleted", recovered: "deleting old rows has resumed",
 			count: prometheus.NewCounter(prometheus.CounterOpts{
 				Name: "walrelay_retention_errors_total", Help: "Failed retention rounds."})},
@@ -52,6 +54,13 @@ func newRetention(o Options) *retention {
 		last: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "walrelay_retention_last_success_timestamp_seconds", Help: "Unix time of the last successful retention round."}),
 	}
+	r.isLeader = func() bool {
+		leads := o.IsLeader()
+		r.interrupted = r.interrupted || !leads
+		return leads
+	}
+	r.partitions = newPartitions(o)
+	r.partitions.isLeader = r.isLeader
 	r.pool = cmp.Or(o.RetentionPool, postgres.NewPool(o.Outbox.Database, 1))
 	if r.keep > 0 {
 		o.Registry.MustRegister(r.deleted, r.failures.count, r.last)
@@ -84,13 +93,14 @@ func (r *retention) run(ctx context.Context) {
 			}
 			pause = countInterval
 		default:
+			r.interrupted = false
 			err := r.round(ctx)
 			r.failures.record(ctx, err)
-			if err == nil {
+			if err != nil {
+				pause = retentionInterval
+			} else if !r.interrupted { // otherwise the next session repeats the round
 				r.last.SetToCurrentTime()
 				pause = r.interval()
-			} else {
-				pause = retentionInterval
 			}
 		}
 		_ = postgres.Sleep(ctx, pause)

@@ -46,6 +46,7 @@ type Poll struct {
 	Because  string `json:"polling_because,omitempty"` // why the relay is not streaming
 	Interval string `json:"polling_interval"`
 	Notified bool   `json:"woken_by_notify"`
+	Woken    bool   `json:"woken_by_wal,omitempty"` // the slot of a pool announces new rows
 }
 
 // Flow describes the throughput of this process.

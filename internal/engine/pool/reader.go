@@ -115,7 +115,7 @@ func (r *reader) announce(table uint32, values []*pglogrepl.TupleDataColumn) {
 		}
 		return nil, false
 	}
-	if t := r.pool.table(table); t != nil && t.Inserts.announce(r.xid, inserted) {
+	if t := r.pool.table(table); t != nil && t.inserts.Announce(r.xid, inserted) {
 		t.wake()
 	}
 }

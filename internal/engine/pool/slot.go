@@ -42,7 +42,7 @@ var errOutdated = errors.New("the tables have changed")
 func (t *Table) Woken() bool { return t.worker.pool.coverage()[t.oid] != "" }
 
 // UsesSlot reports whether the pool tries to wake its tables from the WAL.
-func (p *Pool) UsesSlot() bool { return p.options.Slot }
+func (t *Table) UsesSlot() bool { return t.worker.pool.options.Slot }
 
 func (p *Pool) coverage() map[uint32]string {
 	if covered := p.covered.Load(); covered != nil {
@@ -56,7 +56,7 @@ func (p *Pool) setCoverage(covered *map[uint32]string) {
 	p.covered.Store(covered)
 	tables, _ := p.tables()
 	for _, t := range tables {
-		t.Inserts.forget()
+		t.inserts.Forget()
 		t.wake()
 	}
 }

@@ -8,16 +8,17 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/statement"
+	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/leader"
 	"walrelay/sink"
 )
 
 const (
-	// MaxInterval is the time between the polls of an idle table that the slot wakes.
-	MaxInterval = 30 * time.Second
+	// maxInterval is the time between the polls of an idle table that the slot wakes.
+	maxInterval = 30 * time.Second
 
 	// The idle tables of a worker run at most one statement per pollSpacing, or per wokenSpacing if
 	// a notification ends their wait.
@@ -39,8 +40,7 @@ var ErrDisconnected = errors.New("the connection was lost during the turn of a t
 // Table is the place of one table in a pool. It has one session at a time, from Open to Close, whose
 // goroutine alone calls the methods that take or need a turn.
 type Table struct {
-	Inserts Inserts
-
+	inserts     delivery.Inserts
 	worker      *worker
 	oid         uint32
 	publication string
@@ -50,18 +50,14 @@ type Table struct {
 	queuedAt    atomic.Pointer[time.Time] // nil unless the table waits for a turn
 	usage       usage
 
-	session  Session
+	session  delivery.PooledSession
 	conn     *connection  // nil between sessions
 	lock     *leader.Lock // nil unless the session may hold it
 	settings string       // of the connection at the end of the last turn
 }
 
-// Session is what a table's worker needs to know about its session.
-type Session struct {
-	Lease          *leader.Lease
-	Channels       []string // those on which the session may listen
-	OnNotification pgconn.NotificationHandler
-}
+// Inserts returns the comparison of what the slot announces with what the table polls.
+func (t *Table) Inserts() *delivery.Inserts { return &t.inserts }
 
 // Producer returns the worker's producer. Produce to it only during a turn.
 func (t *Table) Producer() *sink.Producer { return t.worker.kafka }
@@ -87,8 +83,8 @@ func (t *Table) Err() error {
 }
 
 // Open starts a session and waits for its first turn. Call Close even if it fails.
-func (t *Table) Open(ctx context.Context, s Session) (*pgx.Conn, error) {
-	t.session, t.settings = s, postgres.DefaultSettings
+func (t *Table) Open(ctx context.Context, s delivery.PooledSession) (*pgx.Conn, error) {
+	t.session, t.settings = s, statement.DefaultSettings
 	t.lease.Store(s.Lease)
 	for _, channel := range s.Channels {
 		t.worker.listen(t, channel)
@@ -119,7 +115,7 @@ func (t *Table) take(cancel <-chan struct{}) error {
 		t.usage.begin(t.worker.kafka)
 		ctx, done := t.worker.limit(context.Background())
 		defer done()
-		return postgres.Configure(ctx, conn.Conn, t.settings)
+		return statement.Configure(ctx, conn.Conn, t.settings)
 	case <-lost:
 	case <-cancel:
 	case <-t.worker.pool.stopped:
@@ -129,7 +125,7 @@ func (t *Table) take(cancel <-chan struct{}) error {
 }
 
 func (t *Table) endTurn() {
-	t.settings = postgres.Settings(t.conn.Conn)
+	t.settings = statement.Settings(t.conn.Conn)
 	t.usage.end(t.worker.kafka)
 	t.worker.holder.Store(nil)
 	t.worker.returned <- struct{}{}
@@ -167,6 +163,15 @@ func (t *Table) wake() {
 	}
 }
 
+// IdleInterval returns the time between the polls of a table without pending rows. interval is the
+// configured one, and notified is whether the session listens for inserts.
+func (t *Table) IdleInterval(interval time.Duration, notified bool) time.Duration {
+	if t.Woken() {
+		return max(interval, maxInterval)
+	}
+	return t.Stretch(interval, notified)
+}
+
 // Stretch lengthens the interval of a statement that every idle table may repeat, according to the
 // number of tables. notified is whether a notification ends the wait.
 func (t *Table) Stretch(interval time.Duration, notified bool) time.Duration {
@@ -174,7 +179,7 @@ func (t *Table) Stretch(interval time.Duration, notified bool) time.Duration {
 	if notified {
 		spacing = wokenSpacing
 	}
-	return max(interval, min(MaxInterval, time.Duration(t.worker.tables.Load())*spacing))
+	return max(interval, min(maxInterval, time.Duration(t.worker.tables.Load())*spacing))
 }
 
 // Acquire is like lock.Acquire, but lets the other tables have their turns. Close releases the lock.
@@ -229,7 +234,7 @@ func (t *Table) Drain(ctx context.Context) {
 // Close ends the session, if there is one, and releases its lock.
 func (t *Table) Close() {
 	t.Drain(context.Background())
-	t.Inserts.stop()
+	t.inserts.Stop()
 	var unlisten string
 	for _, channel := range t.session.Channels {
 		if t.worker.unlisten(t, channel) {
@@ -242,7 +247,7 @@ func (t *Table) Close() {
 		}
 		t.endTurn()
 	}
-	t.session, t.conn, t.lock = Session{}, nil, nil
+	t.session, t.conn, t.lock = delivery.PooledSession{}, nil, nil
 }
 
 func (t *Table) release(unlisten string) error {

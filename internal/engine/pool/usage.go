@@ -75,8 +75,8 @@ func (t *Table) Usage() Usage {
 
 // Histogram registers h for the whole pool, or returns the one of that name which another table has
 // registered. A histogram per table would multiply the number of series.
-func (p *Pool) Histogram(h prometheus.Histogram) prometheus.Histogram {
-	if registered, ok := errors.AsType[prometheus.AlreadyRegisteredError](p.options.Registry.Register(h)); ok {
+func (t *Table) Histogram(h prometheus.Histogram) prometheus.Histogram {
+	if registered, ok := errors.AsType[prometheus.AlreadyRegisteredError](t.worker.pool.options.Registry.Register(h)); ok {
 		return registered.ExistingCollector.(prometheus.Histogram)
 	}
 	return h

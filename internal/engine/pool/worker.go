@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn/ctxwatch"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/statement"
 	"walrelay/internal/store/leader"
 	"walrelay/sink"
 )
@@ -94,7 +95,7 @@ func (w *worker) connect(ctx context.Context) (_ *connection, err error) {
 	db.BuildContextWatcherHandler = func(c *pgconn.PgConn) ctxwatch.Handler { return &cancellation{c, &conn.idle} }
 	conn.Conn, err = postgres.Connect(ctx, db, leader.IdleTimeout)
 	if err == nil {
-		postgres.Share(conn.Conn)
+		statement.Share(conn.Conn)
 	}
 	return conn, err
 }

@@ -70,8 +70,8 @@ func TestClassify(t *testing.T) {
 	}
 }
 
-// fleet returns 5,000 polled tenants. The last three are busy, without a leader, and failed.
-func fleet() (all []StatusReport) {
+// tenantReports returns 5,000 polled tenants. The last three are busy, without a leader, and failed.
+func tenantReports() (all []StatusReport) {
 	for i := range 5000 {
 		all = append(all, report(fmt.Sprintf("t_%04d.outbox", i), func(s *StatusReport) { s.Why, s.Poll = "no slot", &relay.Poll{Because: "no slot"} }))
 	}
@@ -94,7 +94,7 @@ func TestViewSelectsPipelines(t *testing.T) {
 		{View{Filter: "second"}, 1, 1, []string{"t_4999"}},
 		{View{Filter: "t_.*"}, 0, 0, nil},
 	} {
-		s := NewOverview(ProcessInfo{}, fleet(), c.view, noon)
+		s := NewOverview(ProcessInfo{}, tenantReports(), c.view, noon)
 		if s.Ready || s.Summary.Total != 5000 || s.Summary.Problems != 2 || s.Summary.Matching != c.matching || len(s.Pipelines) != c.listed {
 			t.Fatalf("%+v: ready %v, %d listed, %+v", c.view, s.Ready, len(s.Pipelines), s.Summary)
 		}
@@ -108,7 +108,7 @@ func TestViewSelectsPipelines(t *testing.T) {
 
 func TestOverviewOfAFleet(t *testing.T) {
 	var b strings.Builder
-	Overview(&b, NewOverview(ProcessInfo{}, fleet(), View{Limit: 4}, noon), "", 0, noon)
+	Overview(&b, NewOverview(ProcessInfo{}, tenantReports(), View{Limit: 4}, noon), "", 0, noon)
 	const want = `5,000 pipelines: 1 failed, 1 no leader, 4,998 polling
 
 PIPELINE       STATE      BACKLOG      PROBLEM OR TABLE

@@ -1,4 +1,4 @@
-package pool
+package delivery
 
 import (
 	"fmt"
@@ -51,14 +51,14 @@ func TestInserts(t *testing.T) {
 					values["published_at"] = []byte("2026-01-01")
 				}
 				xid, _ := strconv.Atoi(args[1])
-				in.announce(uint32(xid), func(column string) ([]byte, bool) { return values[column], true })
+				in.Announce(uint32(xid), func(column string) ([]byte, bool) { return values[column], true })
 			case "poll":
 				in.BeginPoll()
 				for _, id := range args {
 					in.Polled(id)
 				}
 			case "forget":
-				in.forget()
+				in.Forget()
 			case "resolve":
 				now, err := checkpoint.ParseSnapshot(args[0] + ":" + args[0] + ":")
 				if err != nil {

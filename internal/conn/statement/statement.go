@@ -1,4 +1,7 @@
-package postgres
+// Package statement hides from a session whether its connection is its own, or is shared by the
+// sessions of many tables. It handles what would otherwise stay on the connection: settings and
+// prepared statements.
+package statement
 
 import (
 	"context"
@@ -22,6 +25,9 @@ type sharedState struct {
 
 // Share declares that the sessions of many tables use conn in turn.
 func Share(conn *pgx.Conn) { conn.PgConn().CustomData()[sharedKey] = new(sharedState) }
+
+// IsShared reports whether Share has been called for conn.
+func IsShared(conn *pgx.Conn) bool { return shared(conn) != nil }
 
 func shared(conn *pgx.Conn) *sharedState {
 	state, _ := conn.PgConn().CustomData()[sharedKey].(*sharedState)
@@ -48,33 +54,33 @@ func Configure(ctx context.Context, conn *pgx.Conn, settings string) error {
 // Settings returns the argument of the last Configure on a shared connection.
 func Settings(conn *pgx.Conn) string { return shared(conn).settings }
 
-// Statement is a statement that a session runs for every batch. On a shared connection it is parsed
+// Prepared is a statement that a session runs for every batch. On a shared connection it is parsed
 // each time, because the plans of thousands of tables would fill the backend's memory.
-type Statement struct {
+type Prepared struct {
 	conn      *pgx.Conn
 	name, sql string // name is empty on a shared connection
 }
 
 // Prepare has PostgreSQL check a statement, and keep it under name unless conn is shared.
-func Prepare(ctx context.Context, conn *pgx.Conn, name, sql string) (s Statement, err error) {
+func Prepare(ctx context.Context, conn *pgx.Conn, name, sql string) (s Prepared, err error) {
 	if shared(conn) != nil {
 		_, err = conn.PgConn().Prepare(ctx, "", sql, nil)
-		return Statement{conn: conn, sql: sql}, err
+		return Prepared{conn: conn, sql: sql}, err
 	}
 	_, err = conn.Prepare(ctx, name, sql)
-	return Statement{conn: conn, name: name}, err
+	return Prepared{conn: conn, name: name}, err
 }
 
 // Exec runs the statement. formats has the format codes of args, or is nil for text.
-func (s Statement) Exec(ctx context.Context, args [][]byte, formats []int16) *pgconn.ResultReader {
+func (s Prepared) Exec(ctx context.Context, args [][]byte, formats []int16) *pgconn.ResultReader {
 	if s.name == "" {
 		return s.conn.PgConn().ExecParams(ctx, s.sql, args, nil, formats, nil)
 	}
 	return s.conn.PgConn().ExecPrepared(ctx, s.name, args, formats, nil)
 }
 
-// Close frees the statement's name. It does nothing for the zero Statement.
-func (s Statement) Close(ctx context.Context) error {
+// Close frees the statement's name. It does nothing for the zero Prepared.
+func (s Prepared) Close(ctx context.Context) error {
 	if s.name == "" {
 		return nil
 	}

@@ -1,4 +1,4 @@
-package pool
+package delivery
 
 import (
 	"bytes"
@@ -15,7 +15,7 @@ const insertLimit = 2048
 // unknownID stands for the latest insert whose row id is not recorded.
 const unknownID = ""
 
-// Inserts compares the inserts that the slot announces with the rows that polls read. Either can come
+// Inserts compares the inserts that a pool's slot announces with the rows that polls read. Either can come
 // first. An insert that no poll has read is not visible yet, or its row has been deleted.
 //
 // The comparison is for reporting only. If it lacks information, it reports nothing.
@@ -23,8 +23,8 @@ type Inserts struct {
 	mu        sync.Mutex
 	column    string // the row id; empty unless a session polls
 	pending   []decoder.Condition
-	announced map[string]insert // by row id: not polled yet
-	polled    map[string]bool   // not announced yet
+	announced map[string]announcement // by row id: not polled yet
+	polled    map[string]bool         // not announced yet
 	polls     uint64
 
 	// Rows of the transactions that are visible in since may have been polled without a record. It
@@ -32,7 +32,7 @@ type Inserts struct {
 	since *checkpoint.Snapshot
 }
 
-type insert struct {
+type announcement struct {
 	xid     uint32
 	poll    uint64 // the number of polls that had begun when it was announced
 	visible bool   // Resolve has found the row, so the next poll reads it unless it is not pending
@@ -45,7 +45,8 @@ func (in *Inserts) Start(column string, pending []decoder.Condition) {
 	in.column, in.pending, in.polled, in.since = column, pending, nil, nil
 }
 
-func (in *Inserts) stop() {
+// Stop ends the comparison with its session.
+func (in *Inserts) Stop() {
 	in.Start("", nil)
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -56,24 +57,24 @@ func (in *Inserts) stop() {
 	}
 }
 
-// forget discards the polled rows, because the slot will not announce all of them.
-func (in *Inserts) forget() {
+// Forget discards the polled rows, because the slot will not announce all of them.
+func (in *Inserts) Forget() {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.polled, in.since = nil, nil
 }
 
-// row returns the text of an inserted row's column, which is nil for NULL.
-type row func(column string) (value []byte, known bool)
+// InsertedRow returns the text of an inserted row's column, which is nil for NULL.
+type InsertedRow func(column string) (value []byte, known bool)
 
 // fails reports whether the row is known not to meet a condition.
-func (r row) fails(c decoder.Condition) bool {
+func (r InsertedRow) fails(c decoder.Condition) bool {
 	value, known := r(c.Column)
 	return known && !slices.ContainsFunc(c.Values, func(v []byte) bool { return (v == nil) == (value == nil) && bytes.Equal(v, value) })
 }
 
-// announce records an insert, and reports whether a poll must follow.
-func (in *Inserts) announce(xid uint32, inserted row) (wake bool) {
+// Announce records an insert, and reports whether a poll must follow.
+func (in *Inserts) Announce(xid uint32, inserted InsertedRow) (wake bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	id := unknownID
@@ -88,9 +89,9 @@ func (in *Inserts) announce(xid uint32, inserted row) (wake bool) {
 		id = unknownID
 	}
 	if in.announced == nil {
-		in.announced = make(map[string]insert)
+		in.announced = make(map[string]announcement)
 	}
-	in.announced[id] = insert{xid: xid, poll: in.polls}
+	in.announced[id] = announcement{xid: xid, poll: in.polls}
 	return in.column != ""
 }
 
