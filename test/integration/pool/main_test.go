@@ -110,10 +110,15 @@ func (ts *tenants) expect(t *testing.T, want, sql string) {
 	}
 }
 
-// outboxLocks is the FROM clause for the advisory locks of the tenants' tables.
-const outboxLocks = `pg_locks l JOIN pg_class c ON c.oid::bigint = (l.classid::bigint << 32 | l.objid::bigint) >> 16 & 4294967295
-	WHERE l.locktype = 'advisory' AND l.objsubid = 1 AND l.mode = 'ExclusiveLock' AND l.granted AND c.relname = 'outbox'
-	AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())`
+const (
+	// isOutboxLock selects the leaders' advisory locks from pg_locks l, and lockedTable is the OID in their key.
+	isOutboxLock = `l.locktype = 'advisory' AND l.objsubid = 1 AND l.mode = 'ExclusiveLock' AND l.granted
+		AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())`
+	lockedTable = "((l.classid::bigint << 32 | l.objid::bigint) >> 16 & 4294967295)"
+
+	// outboxLocks is the FROM clause for those locks and their tables.
+	outboxLocks = "pg_locks l JOIN pg_class c ON c.oid::bigint = " + lockedTable + " WHERE c.relname = 'outbox' AND " + isOutboxLock
+)
 
 // busiestWorker waits until every table has a leader, and returns the schemas of the connection that
 // holds the most.
