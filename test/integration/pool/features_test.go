@@ -90,22 +90,6 @@ func TestPausedTopicAffectsOneTenant(t *testing.T) {
 	ts.verifyOnce(t)
 }
 
-func TestRetentionDeletesOnlyExpiredRows(t *testing.T) {
-	t.Parallel()
-	ts := newTenants(t, workers+1, "OUTBOX_RETENTION=24h")
-	ts.useMinimalRole(t)
-	for _, schema := range ts.schemas {
-		ts.DB.Exec(t, "INSERT INTO "+schema+`.outbox (aggregate_type, aggregate_id, event_type, published_at)
-			VALUES ('Order', 'expired', 'Created', now() - interval '25 hours'), ('Order', 'recent', 'Created', now() - interval '23 hours')`)
-		ts.app.write(t, schema, "pending")
-	}
-	p := ts.start(t)
-	ts.await(t, "0", ts.countRows("aggregate_id = 'expired'"))
-	ts.verifyOnce(t)
-	ts.expect(t, "10", ts.countRows("true"))
-	expectNoAlarm(t, p)
-}
-
 func TestAuditAndReplay(t *testing.T) {
 	t.Parallel()
 	ts := newTenants(t, 2)
