@@ -10,7 +10,7 @@ name: walrelay
 services:
   postgres:
     image: postgres:18
-    command: [postgres, -c, wal_level=logical, -c, max_slot_wal_keep_size=10GB]
+    command: [postgres, -c, wal_level=logical, -c, max_slot_wal_keep_size=12GB]
     environment:
       POSTGRES_PASSWORD: outbox
       POSTGRES_DB: shop

@@ -16,12 +16,7 @@ import (
 	"walrelay/outbox"
 )
 
-const (
-	// causeDeleted is the Gap.Cause of rows that the application deleted before a poll read them.
-	causeDeleted = "deleted"
-
-	lostReportInterval = time.Minute
-)
+const lostReportInterval = time.Minute
 
 // announcedRows passes the rows that are read to the comparison with the pool's slot.
 type announcedRows struct {
@@ -117,10 +112,10 @@ func (x *session) reportLost(ctx context.Context, rows []string, before pglogrep
 	if last := x.source.lost.Load(); last != nil && time.Since(last.At) < lostReportInterval {
 		return nil
 	}
-	gap := state.Gap{Cause: causeDeleted, To: before, At: time.Now(), WALOnly: true}
+	gap := state.Gap{Cause: state.CauseDeleted, To: before, At: time.Now(), WALOnly: true}
 	x.source.lost.Store(&gap)
 	x.log.Error("events are lost: the application deleted their rows before a poll read them", "table", x.outbox.Table.String(),
-		"rows", len(rows), "row", rows[0], "remedy", "set RELAY_MODE=wal, which gives every table a slot, and resend the events")
+		"rows", len(rows), "row", rows[0], "remedy", gap.Remedy(x.outbox.Program))
 	err := state.For(x.outbox).WriteGap(ctx, x.conn.Conn, x.info, gap)
 	if errors.Is(err, state.ErrLocked) || postgres.IsRefused(x.conn.Conn, err) {
 		return nil // the log and the metric report it

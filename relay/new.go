@@ -64,7 +64,10 @@ func New(o Options) (*Relay, error) {
 	r.partitions = newPartitionMonitor(o, r.source)
 	r.source.poll.Shared.OnTakeoverRequest = r.onRequest
 	target := monitor.Target{Outbox: r.source.outbox, Slot: r.source.slots, PollingOnly: o.Relay.Mode == Polling}
-	target.Pool, target.Pooled = o.Member.Queries, o.Member.Pooled != nil
+	target.Pool = o.Member.Queries
+	if t := o.Member.Pooled; t != nil {
+		target.Pooled = t.Pool().Len
+	}
 	r.monitor = monitor.New(target, (*monitored)(r), o.Log)
 	o.Registry.MustRegister(r.monitor)
 	tasks := maintenance.Options{Outbox: r.source.outbox, Retention: o.Relay.Retention, DeadLetterTopic: o.Relay.DeadLetterTopic,

@@ -30,9 +30,9 @@ type Config struct {
 
 	EnvelopeNamespace string `env:"ROUTER_ENVELOPE_NAMESPACE" doc:"Debezium format: prefix of the envelope's schema name. Debezium uses <topic.prefix>.<schema>.<table>."`
 	TopicRename       string `env:"ROUTER_TOPIC_RENAME" doc:"Debezium format: space-separated rules that rename the topic in order, like Kafka Connect's RegexRouter. Example: outbox.event.(.*)=>shop.${1}."`
-	BinaryHandling    string `env:"ROUTER_BINARY_HANDLING" case:"lower" doc:"Debezium format: binary.handling.mode. One of bytes (default), base64, base64-url-safe or hex."`
-	DecimalHandling   string `env:"ROUTER_DECIMAL_HANDLING" case:"lower" doc:"Debezium format: decimal.handling.mode. One of precise (default), double or string."`
-	TimePrecision     string `env:"ROUTER_TIME_PRECISION" case:"lower" doc:"Debezium format: time.precision.mode. One of adaptive (default), adaptive_time_microseconds, connect, isostring, microseconds or nanoseconds."`
+	BinaryHandling    string `env:"ROUTER_BINARY_HANDLING" case:"lower" doc:"Debezium format: as Debezium's binary.handling.mode. One of bytes (default), base64, base64-url-safe or hex."`
+	DecimalHandling   string `env:"ROUTER_DECIMAL_HANDLING" case:"lower" doc:"Debezium format: as Debezium's decimal.handling.mode. One of precise (default), double or string."`
+	TimePrecision     string `env:"ROUTER_TIME_PRECISION" case:"lower" doc:"Debezium format: as Debezium's time.precision.mode. One of adaptive (default), adaptive_time_microseconds, connect, isostring, microseconds or nanoseconds."`
 	LegacyEncoding    bool   `env:"ROUTER_LEGACY_ENCODING" envDefault:"false" doc:"Debezium format: encode every key as a string, and ignore column defaults, precision and NOT NULL. This keeps the bytes and partitions of earlier versions."`
 }
 

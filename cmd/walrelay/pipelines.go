@@ -76,7 +76,7 @@ func selectPipeline(cmd *cobra.Command, name string) error {
 		cmd.RunE = forTable(name, cmd.RunE)
 	case !supportsFleet(cmd):
 		return &usageError{
-			fmt.Errorf("%s acts on one table: add --pipeline %s, as listed by walrelay status", cmd.CommandPath(), chosen.TablePipeline("SCHEMA.TABLE")),
+			fmt.Errorf("this command acts on one table: add --pipeline %s, as listed by walrelay status", chosen.TablePipeline("SCHEMA.TABLE")),
 		}
 	case cmd.Flags().Changed("pipeline") && cmd.Flag("pipeline").Value.String() == "": // probably an unset shell variable
 		return &usageError{errors.New("--pipeline is empty: name a table, or omit the flag to act on all tables of OUTBOX_TABLES")}

@@ -131,7 +131,7 @@ const (
 	WALLevelAdvice = "run ALTER SYSTEM SET wal_level = logical and restart PostgreSQL " +
 		"(RDS and Aurora: rds.logical_replication = 1 in the parameter group; " +
 		"Cloud SQL: the flag cloudsql.logical_decoding = on; Azure: the server parameter wal_level)"
-	WALKeepSizeAdvice = "ALTER SYSTEM SET max_slot_wal_keep_size = '10GB'; SELECT pg_reload_conf() " +
+	WALKeepSizeAdvice = "ALTER SYSTEM SET max_slot_wal_keep_size = '12GB'; SELECT pg_reload_conf() " +
 		"(RDS and Aurora: in the parameter group; Cloud SQL: as a flag; CloudNativePG: in postgresql.parameters)"
 )
 

@@ -48,7 +48,7 @@ func (m *Monitor) Describe(to chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector. It omits a gauge rather than report a stale value.
 func (m *Monitor) Collect(to chan<- prometheus.Metric) {
-	if !m.target.Pooled {
+	if m.target.Pooled == nil {
 		m.cycles.seconds.Collect(to)
 	}
 	out, snap, s := emitter(to), m.relay.Snapshot(), m.current()

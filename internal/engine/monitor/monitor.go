@@ -35,7 +35,7 @@ type Target struct {
 	Slot        *slot.Manager
 	PollingOnly bool           // RELAY_MODE=polling
 	Pool        *postgres.Pool // lends a connection for each sample; nil keeps one open
-	Pooled      bool           // one of thousands of tables: it has no history and no histogram, and is sampled rarely
+	Pooled      func() int     // the number of tables in its pool; nil if it is in none
 }
 
 // Relay is the monitored relay. Its methods must be safe for concurrent use and must not block.
@@ -68,7 +68,7 @@ func New(target Target, r Relay, log *slog.Logger) *Monitor {
 func (m *Monitor) Run(ctx context.Context) {
 	m.running.Store(true)
 	defer m.running.Store(false)
-	if m.target.Pooled {
+	if m.target.Pooled != nil {
 		m.runPooled(ctx)
 		return
 	}

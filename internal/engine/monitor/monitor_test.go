@@ -1,7 +1,9 @@
 package monitor
 
 import (
+	"fmt"
 	"math"
+	"strings"
 	"testing"
 	"time"
 
@@ -9,6 +11,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/state"
 )
 
 // A stall starts when rows become pending, not when the last event was published.
@@ -131,5 +134,13 @@ func TestQuantile(t *testing.T) {
 	}
 	if got := quantile(0.5, nil, state()); got != 4 {
 		t.Errorf("above the last bound: %v", got)
+	}
+}
+
+func TestDeletedRowsHaveTheirOwnAdvice(t *testing.T) {
+	var s Status
+	s.addGap(state.Gap{Cause: state.CauseDeleted, At: time.Now(), WALOnly: true}, "")
+	if got := fmt.Sprint(s.ToDo); !strings.Contains(got, "RELAY_MODE=wal") || strings.Contains(got, "audit") || strings.Contains(got, "0/0") {
+		t.Errorf("got %s, want the setting that prevents the loss, and neither a range nor an audit, which cannot find deleted rows", got)
 	}
 }

@@ -8,11 +8,14 @@ import (
 	"walrelay/internal/conn/postgres"
 )
 
-// standbySampleInterval applies to a pooled table that another replica publishes.
-const standbySampleInterval = 2 * time.Minute
+// A pooled table that another replica publishes is sampled after standbySpacing for each table of the pool.
+const (
+	standbySpacing     = 500 * time.Millisecond
+	maxStandbyInterval = 2 * time.Minute
+)
 
 // runPooled samples a pooled table when its state changes or it has a backlog. Otherwise its own
-// polls show that no row is pending.
+// polls show that no row is pending. It keeps no history and no histogram.
 func (m *Monitor) runPooled(ctx context.Context) {
 	db := &sampler{outbox: m.target.Outbox, slots: m.target.Slot, snapshot: m.relay.Snapshot, pooled: true}
 	var sampled time.Time
@@ -35,7 +38,7 @@ func (m *Monitor) runPooled(ctx context.Context) {
 		case last == nil && snap.Standby && time.Since(p.Since) < 2*sampleInterval:
 			continue // it may be about to be assigned
 		case snap.Standby && (last == nil || last.HasLeader):
-			interval = standbySampleInterval
+			interval = min(max(sampleInterval, time.Duration(m.target.Pooled())*standbySpacing), maxStandbyInterval)
 		}
 		if unchanged && time.Since(sampled) < interval {
 			continue

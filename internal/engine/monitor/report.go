@@ -30,7 +30,7 @@ func (m *Monitor) Status() Status {
 		},
 	}
 	s.History, s.Rate = m.history.series()
-	if m.target.Pooled {
+	if m.target.Pooled != nil {
 		s.Rate = m.rate.Load()
 	}
 	if snap.Standby {
@@ -150,7 +150,7 @@ func (s *Status) addGap(g state.Gap, p table.Program) {
 	}
 	s.Gap = &Gap{Cause: g.Cause, From: g.From.String(), To: g.To.String(), At: g.At, Open: g.Open, Recovery: g.Recovery()}
 	if g.WALOnly && (g.Open || time.Since(g.At) < gapNotice) {
-		s.ToDo = append(s.ToDo, ToDo{fmt.Sprintf("Events may be missing: the WAL from %v to %v was not delivered (%s)", g.From, g.To, g.Cause), g.Remedy(p)})
+		s.ToDo = append(s.ToDo, ToDo{g.Summary(), g.Remedy(p)})
 	}
 }
 

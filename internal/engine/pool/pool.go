@@ -146,6 +146,13 @@ func (p *Pool) Remove(t *Table) {
 	t.worker.tables.Add(-1)
 }
 
+// Len returns the number of tables.
+func (p *Pool) Len() int {
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+	return len(p.mu.tables)
+}
+
 // table returns nil if the pool has no table with this OID.
 func (p *Pool) table(oid uint32) *Table {
 	p.mu.RLock()

@@ -28,8 +28,22 @@ func (g Gap) Recovery() string {
 	return "table"
 }
 
+// CauseDeleted is the Gap.Cause of rows that the application deleted before a poll read them.
+const CauseDeleted = "deleted"
+
+// Summary describes a gap from which the table cannot recover.
+func (g Gap) Summary() string {
+	if g.Cause == CauseDeleted {
+		return "Events are lost: the application deleted their rows before a poll read them"
+	}
+	return fmt.Sprintf("Events may be missing: the WAL from %v to %v was not delivered (%s)", g.From, g.To, g.Cause)
+}
+
 // Remedy tells the operator what to do about the gap.
 func (g Gap) Remedy(p table.Program) string {
+	if g.Cause == CauseDeleted {
+		return "set RELAY_MODE=wal, which gives every table a slot, and resend the events"
+	}
 	if g.WALOnly {
 		return "find unpublished rows with " + p.Command("audit") + " and publish them with " + p.Command("replay") + ", " +
 			"or with RELAY_AFTER_PUBLISH=keep as in docs/recovery.md#recovery-with-keep; " +

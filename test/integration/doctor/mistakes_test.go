@@ -134,7 +134,7 @@ func (c *deployment) atProvider(t *testing.T) {
 	}
 	for _, want := range []string{
 		"PostgreSQL 1", ", Amazon RDS\n", "do    set rds.logical_replication = 1 in the parameter group",
-		`psql> GRANT rds_replication TO "walrelay";`, "do    set max_slot_wal_keep_size = 10GB in the parameter group",
+		`psql> GRANT rds_replication TO "walrelay";`, "do    set max_slot_wal_keep_size = 12GB in the parameter group",
 	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("%q is missing:\n%s", want, out)

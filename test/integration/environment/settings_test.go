@@ -101,7 +101,7 @@ func TestNoLimitOfRetainedWAL(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.On(harness.Fresh(t, harness.NoSync(), harness.Setting("max_slot_wal_keep_size", "-1"))))
 	r := f.Relay(t)
-	r.Await(t, "max_slot_wal_keep_size = '10GB'")
+	r.Await(t, "max_slot_wal_keep_size = '12GB'")
 	f.DB.Exec(t, "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
 	r.Await(t, "session ended")
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '1', 'created', '{}')")

@@ -102,7 +102,7 @@ func (d *database) runChecks(ctx context.Context) routes {
 	d.once(ctx, "server", d.checkServer)
 	streams := d.cfg.Relay.Mode != relay.Polling
 	if !streams {
-		d.skip("stream", "RELAY_MODE=polling needs no wal_level, publication or slot")
+		d.skip("stream", "polling needs no wal_level, publication or slot")
 		d.leftoverSlot(ctx)
 		d.once(ctx, "other slots", d.otherSlots)
 	}

@@ -89,8 +89,8 @@ func (p *Pipeline) supervise(ctx context.Context) error {
 	for err := p.group.claim(ctx, p); err != nil; err = p.group.claim(ctx, p) {
 		if !retry(err) {
 			p.discard()
-			if p.failure.Load() == nil {
-				return nil // cancelled during the first attempt
+			if p.failure.Load() == nil || p.tableRemoved() {
+				return nil // cancelled during the first attempt, or no longer needed
 			}
 			return err
 		}
@@ -110,9 +110,14 @@ func (p *Pipeline) supervise(ctx context.Context) error {
 			err = p.newInstance()
 		}
 		stopMonitor()
-		if p.current.Load() == in {
-			return err // not restarted: ctx is cancelled
+		if p.current.Load() != in {
+			continue
 		}
+		// It was not restarted, because ctx is cancelled.
+		if err != nil && p.tableRemoved() {
+			return nil
+		}
+		return err
 	}
 }
 

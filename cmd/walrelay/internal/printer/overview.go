@@ -61,7 +61,7 @@ func printPipelines(w io.Writer, all []StatusReport, width int, now time.Time) {
 		}
 		detail := cmp.Or(s.Problem, s.Database+" "+s.Table)
 		if s.Phase == "standby" && s.Counted != nil && now.Sub(*s.Counted) >= staleCount {
-			detail = "(" + durationText(now.Sub(*s.Counted)) + " ago) " + detail
+			detail += " (checked " + durationText(now.Sub(*s.Counted)) + " ago)"
 		}
 		lines = append(lines, [4]string{Escape(s.name()), Escape(s.State), backlog, Escape(detail)})
 	}

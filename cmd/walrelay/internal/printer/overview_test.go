@@ -142,7 +142,7 @@ func TestOverviewKeepsAPipelineOnOneLine(t *testing.T) {
 func TestOverviewDatesTheOldCountOfAStandby(t *testing.T) {
 	var b strings.Builder
 	Overview(&b, NewOverview(ProcessInfo{}, []StatusReport{report("a", standby)}, View{}, noon), "", 0, noon.Add(90*time.Second))
-	if want := "leader elsewhere  0 rows   (1m30s ago) shop a"; !strings.Contains(b.String(), want) {
+	if want := "leader elsewhere  0 rows   shop a (checked 1m30s ago)"; !strings.Contains(b.String(), want) {
 		t.Errorf("the overview lacks %q:\n%s", want, &b)
 	}
 }

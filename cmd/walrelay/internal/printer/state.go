@@ -75,7 +75,7 @@ func (s *StatusReport) Classify(now time.Time) {
 }
 
 // oneLine preserves other spaces, which may be part of a name in a command.
-var oneLine = strings.NewReplacer("\n  ", " ", "\n", " ")
+var oneLine = strings.NewReplacer(":\n  ", ": ", "\n  ", "; ", "\n", " ")
 
 func orElse(problems []string, text string) []string {
 	if len(problems) == 0 {
