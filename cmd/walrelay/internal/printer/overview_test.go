@@ -48,7 +48,7 @@ func TestClassify(t *testing.T) {
 		state, problem string
 	}{
 		{report("idle"), "polling", ""},
-		{report("failed", failed), "failed", "2 problems: first second"},
+		{report("failed", failed), "failed", "2 problems: first; second"},
 		{report("unfit standby", standby, func(s *StatusReport) { s.Ready, s.Reason = false, "no privilege" }), "not ready", "no privilege"},
 		{report("another replica leads", standby, backlog(10)), "leader elsewhere", ""},
 		{report("leader unknown", standby, func(s *StatusReport) { s.Waits = relay.Waits{} }), "standby", ""},
@@ -112,7 +112,7 @@ func TestOverviewOfAFleet(t *testing.T) {
 	const want = `5,000 pipelines: 1 failed, 1 no leader, 4,998 polling
 
 PIPELINE       STATE      BACKLOG      PROBLEM OR TABLE
-t_4999.outbox  failed     0 rows       2 problems: first second
+t_4999.outbox  failed     0 rows       2 problems: first; second
 t_4998.outbox  no leader  0 rows       No relay is active: nothing is published
 t_4997.outbox  polling    48,000 rows  shop t_4997.outbox
 t_0000.outbox  polling    0 rows       shop t_0000.outbox
