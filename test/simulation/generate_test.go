@@ -76,7 +76,7 @@ func TestGeneratorDrawsEveryAction(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	action := regexp.MustCompile(`func \(\w* ?([A-Z]\w+)\) do\(`)
+	action := regexp.MustCompile(`func \((?:\w+ )?([A-Z]\w+)\) do\(`)
 	for _, file := range files {
 		for _, m := range action.FindAllStringSubmatch(readFile(t, file), -1) {
 			drawn.add(m[1], 0)
