@@ -1,8 +1,11 @@
 package simulation
 
 import (
+	"strings"
 	"testing"
 	"time"
+
+	"walrelay/relay"
 )
 
 func TestPooledTableCopiesEveryDeadLetter(t *testing.T) {
@@ -46,4 +49,13 @@ func TestPooledTableStopsInTimeOnHalfOpenConnection(t *testing.T) {
 			}})
 		}
 	})
+}
+
+func TestReplacedSlotIsNotReportedAsBroken(t *testing.T) {
+	setup := withStateTable(relay.Polling)
+	setup.Pool = WokenPool
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{{25 * time.Second, Unpublish{10 * time.Second}}}})
+	if r.Woken != 2 || strings.Contains(r.Log, "read the slot") {
+		t.Errorf("%d slots, want 2 without a read error:\n%s", r.Woken, r.Log)
+	}
 }

@@ -119,10 +119,9 @@ func (p *Pool) stream(ctx context.Context) error {
 	defer p.setCoverage(nil)
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return panics.Guard(ctx, (&reader{pool: p, wire: wire}).run) })
-	group.Go(func() error {
-		defer wire.Close()
-		return p.watch(ctx, name, covered)
-	})
+	group.Go(func() error { return p.watch(ctx, name, covered) })
+	<-ctx.Done() // the group has its first error now, so the one that closing causes cannot replace it
+	wire.Close()
 	return group.Wait()
 }
 
