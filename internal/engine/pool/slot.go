@@ -120,8 +120,8 @@ func (p *Pool) stream(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return panics.Guard(ctx, (&reader{pool: p, wire: wire}).run) })
 	group.Go(func() error { return p.watch(ctx, name, covered) })
-	<-ctx.Done()
-	wire.Close() // interrupts the reader, whose error must not hide the first
+	<-ctx.Done() // the group has its first error now, so the one that closing causes cannot replace it
+	wire.Close()
 	return group.Wait()
 }
 
