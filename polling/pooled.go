@@ -16,7 +16,13 @@ import (
 	"walrelay/outbox"
 )
 
-const lostReportInterval = time.Minute
+const (
+	lostReportInterval = time.Minute
+
+	// maxUnlocked is how long a table may wait for its next session before it assumes that another
+	// relay has had the lock meanwhile. A standby tries it every second.
+	maxUnlocked = time.Second
+)
 
 // announcedRows passes the rows that are read to the comparison with the pool's slot.
 type announcedRows struct {

@@ -194,7 +194,7 @@ func (x *session) restartReason(stopCtx context.Context, release delivery.Releas
 func (s *Source) finish(p *delivery.BatchPublisher, v table.Info) {
 	s.update(func(st *State) { st.Idle = false })
 	s.batches.Locked.Store(0)
-	s.carried.table = v.TableOID
+	s.carried.table, s.carried.endedAt = v.TableOID, time.Now()
 	s.carried.unsettled = slices.DeleteFunc(p.Unsettled, func(row checkpoint.Pending) bool { return s.Shared.DeadLetters.Buffer.Contains(row.Row) })
 	if p.Conn.IsClosed() {
 		s.disconnected()

@@ -83,6 +83,7 @@ type Source struct {
 		// Published rows that could not be settled, and the OID of their table.
 		unsettled []checkpoint.Pending
 		table     uint32
+		endedAt   time.Time // of the session that left them
 	}
 
 	record delivery.BatchRecord // used only in exactly-once
@@ -156,6 +157,9 @@ func (s *Source) connect(ctx context.Context) (*pgx.Conn, *notices, error) {
 			channels = append(channels, s.cfg.NotifyChannel)
 		}
 		conn, err := s.Shared.Pooled.Open(ctx, delivery.PooledSession{Lease: &s.Shared.Lease, Channels: channels, OnNotification: n.record})
+		if time.Since(s.carried.endedAt) > maxUnlocked {
+			s.disconnected()
+		}
 		return conn, n, err
 	}
 	db := s.Outbox.Database.Copy()

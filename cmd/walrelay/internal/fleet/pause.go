@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	roundInterval = 200 * time.Millisecond // minimum time between checks of a table
+	roundInterval    = 200 * time.Millisecond // minimum time between checks of a table
+	maxRoundInterval = 2 * time.Second        // a long round is followed by a long pause, which leaves the server to the relay
 
 	// leaderGrace is how long a table's advisory lock must be free before waiting stops. A leader may
 	// release it briefly to apply a request.
@@ -32,8 +33,8 @@ const (
 )
 
 // AwaitPause waits until the relays have applied the stored pause or resume requests of the tables.
-// All tables share the time limit, and those that exceed it fail. It returns the tables whose request
-// was applied, and those that no relay publishes.
+// A relay answers for one table after another, so the remaining tables fail only if limit passes without
+// any answer. It returns the tables whose request was applied, and those that no relay publishes.
 func (f *Fleet) AwaitPause(ctx context.Context, tables []config.Pipeline, limit time.Duration) (applied, withoutRelay []config.Pipeline, err error) {
 	template, err := outboxOf(f.Template)
 	if err != nil {
@@ -62,7 +63,7 @@ func (f *Fleet) AwaitPause(ctx context.Context, tables []config.Pipeline, limit 
 			}
 			switch {
 			case a == acknowledged:
-				applied = append(applied, p)
+				applied, deadline = append(applied, p), time.Now().Add(limit)
 			case a == leaderless && wasFree && began.Sub(since) >= leaderGrace:
 				withoutRelay = append(withoutRelay, p)
 			case began.After(deadline):
@@ -73,7 +74,7 @@ func (f *Fleet) AwaitPause(ctx context.Context, tables []config.Pipeline, limit 
 		})
 		tables = waiting
 		if len(tables) > 0 {
-			if err := postgres.Sleep(ctx, roundInterval); err != nil {
+			if err := postgres.Sleep(ctx, max(roundInterval, min(time.Since(began), maxRoundInterval))); err != nil {
 				return nil, nil, err
 			}
 		}
