@@ -136,7 +136,7 @@ func TestPausedTableDoesNotDelayOthers(t *testing.T) {
 
 	s.relay.Stop(t) // a pause survives a restart
 	s.relay = s.start(t)
-	s.othersContinue(t, func() {})
+	fixture.Await(t, "the new relay shows the pause", func() bool { return statuses(t, s.relay)[s.troubled].Phase == "paused" })
 	s.expectUnpublished(t, id)
 	s.run(t, "resume --pipeline "+s.troubled+".outbox")
 	s.verifyOnce(t)

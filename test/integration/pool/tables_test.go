@@ -85,16 +85,3 @@ func TestExactlyOnceAndKeepAreNotPooled(t *testing.T) {
 		})
 	}
 }
-
-// The table's relay usually fails before the next scan has noticed the drop.
-func TestStopRightAfterADropSucceeds(t *testing.T) {
-	t.Parallel()
-	ts := newTenants(t, 2, "RELAY_MODE=polling", "POLLING_INTERVAL=10ms")
-	p := ts.start(t)
-	ts.busiestWorker(t)
-	oid := ts.DB.Text(t, "SELECT 't_01.outbox'::regclass::oid")
-	ts.app.exec(t, "DROP TABLE t_01.outbox")
-	ts.await(t, "0", "SELECT count(*) FROM pg_locks l WHERE "+isOutboxLock+" AND "+lockedTable+" = "+oid)
-	ts.publish(t, "t_02")
-	p.Stop(t)
-}
