@@ -72,7 +72,7 @@ func (x *session) endTurn(stopCtx, abortCtx context.Context, due, idle bool) err
 	if x.notices.received.Load() {
 		s.metrics.notifications.Inc()
 	}
-	if errors.Is(err, context.Canceled) {
+	if errors.Is(err, context.Canceled) || stopCtx.Err() != nil && len(x.publisher.Unsettled) == 0 {
 		return nil // the caller checks stopCtx
 	}
 	return err

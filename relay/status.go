@@ -49,7 +49,7 @@ func (r *monitored) Progress() monitor.Progress {
 	p := monitor.Progress{
 		Leader: r.source.isLeader(), Since: r.source.phaseSince(),
 		Received: counterValue(r.source.poll.Shared.Metrics.Received), Published: r.sink.Published(),
-		Counts: r.source.view().Counts, SessionError: r.failed.Load(),
+		Counts: r.source.view().Counts, SessionError: r.failed.Load(), Paused: r.source.paused.Load() != nil,
 	}
 	if t := r.source.member.Pooled; t != nil {
 		p.Published, p.Drained = t.Usage().Published, r.source.poll.State().Idle && !t.Queued()

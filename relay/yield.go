@@ -58,7 +58,11 @@ func (y *yieldState) beginTerm() context.Context {
 
 // session runs one session, and aborts it if term ends.
 func (r *Relay) session(term, stopCtx, abortCtx context.Context) error {
-	stopCtx, stop := context.WithCancel(stopCtx)
+	withCancel := context.WithCancel
+	if t := r.source.member.Pooled; t != nil {
+		withCancel = t.BetweenTurns
+	}
+	stopCtx, stop := withCancel(stopCtx)
 	defer stop()
 	abortCtx, abort := context.WithCancel(abortCtx)
 	defer abort()

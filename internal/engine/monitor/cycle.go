@@ -50,6 +50,8 @@ func (t *cycleTimer) observe(now time.Time, p Progress) {
 			t.end(now)
 		}
 	case t.since.IsZero():
+	case p.Paused:
+		t.since = time.Time{} // a pause is not a slow cycle
 	case p.Leader && done >= t.target:
 		t.end(now)
 	case p.Leader && unfinished == 0 && now.Sub(p.Since) > rereadTimeout:

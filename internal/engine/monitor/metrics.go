@@ -94,11 +94,14 @@ func (e emitter) counter(d *prometheus.Desc, v float64, labels ...string) {
 }
 
 func (e emitter) sample(s *sample, lag time.Duration) {
+	e.gauge(leaderDesc, delivery.Bit(s.HasLeader))
+	if s.Elsewhere { // alerts take the maximum over the replicas, so old figures would outweigh those of the leader
+		return
+	}
 	if s.Counted {
 		e.gauge(pendingDesc, float64(s.Pending))
 		e.gauge(lagDesc, lag.Seconds())
 	}
-	e.gauge(leaderDesc, delivery.Bit(s.HasLeader))
 	e.gauge(pausedDesc, delivery.Bit(!s.Paused.Since.IsZero()))
 	e.gauge(pausedTopicsDesc, float64(len(s.Paused.Topics)))
 	rows := map[string]float64{"poison": 0, "behind": 0, "paused": 0}

@@ -33,3 +33,12 @@ func TestPauseMetrics(t *testing.T) {
 		}
 	}
 }
+
+func TestOldFiguresOfAnotherReplicasTableAreNotExported(t *testing.T) {
+	s := &sample{At: time.Now().Add(-time.Minute), Counted: true, Pending: 1, Oldest: time.Millisecond, HasLeader: true, Elsewhere: true}
+	lag, metrics := new(Monitor).lag(s), make(chan prometheus.Metric, 100)
+	emitter(metrics).sample(s, lag)
+	if lag != s.Oldest || len(metrics) != 1 || (<-metrics).Desc() != leaderDesc {
+		t.Errorf("got a lag of %v and other metrics than outbox_led", lag)
+	}
+}

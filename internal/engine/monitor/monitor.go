@@ -151,7 +151,7 @@ func (m *Monitor) lag(s *sample) time.Duration {
 	switch {
 	case s.Pending == 0:
 		return 0
-	case m.stall.lastAcked().After(s.At):
+	case s.Elsewhere, m.stall.lastAcked().After(s.At):
 		return s.Oldest
 	}
 	return s.Oldest + time.Since(s.At)

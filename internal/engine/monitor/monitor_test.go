@@ -84,6 +84,11 @@ func TestCycleTimer(t *testing.T) {
 				observe(ms, 5, 5)
 			}
 		}, 2, 30.2},
+		{"a pause follows the cycle", func() {
+			observe(100, 0, 0)
+			observe(200, 5, 5)
+			cycles.observe(start.Add(time.Minute), Progress{Paused: true, Since: start.Add(time.Second), Received: 5})
+		}, 0, 0},
 		{"rows are redelivered by the next session", func() {
 			observe(100, 0, 0)
 			observe(200, 5, 5)

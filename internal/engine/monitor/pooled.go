@@ -46,6 +46,7 @@ func (m *Monitor) runPooled(ctx context.Context) {
 		s, began, err := db.take(ctx, m.target.Pool)
 		delay := sampleDelay(time.Since(began), err)
 		if err == nil {
+			s.Elsewhere = snap.Standby && s.HasLeader
 			s.Took, s.Extended, sampled = time.Since(began), interval, began
 			m.latest.Store(&s)
 			m.stall.observePending(began, s.Pending > 0 || p.Counts.InFlight > 0)

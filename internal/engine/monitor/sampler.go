@@ -57,6 +57,7 @@ func stateKeyOf(snap Snapshot) stateKey {
 type sample struct {
 	At          time.Time
 	Took        time.Duration
+	Elsewhere   bool          // another replica publishes this pooled table, and has newer figures
 	Extended    time.Duration // by how much a pooled table delays its next sample
 	Counted     bool          // Pending and Oldest are known
 	Pending     int64         // unacknowledged rows, up to pendingLimit

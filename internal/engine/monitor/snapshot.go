@@ -20,6 +20,7 @@ type Progress struct {
 	Received  float64   // rows read and produced by this process
 	Published int64     // events acknowledged to this process
 	Counts    delivery.Counts
+	Paused    bool // an operator has paused the whole relay
 	Drained   bool // a pooled table had no pending row at its last poll, and no other poll is due
 
 	// SessionError is why the last session ended, or nil if a later one made progress.

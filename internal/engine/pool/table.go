@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -49,6 +50,10 @@ type Table struct {
 	lease       atomic.Pointer[leader.Lease]
 	queuedAt    atomic.Pointer[time.Time] // nil unless the table waits for a turn
 	usage       usage
+	stop        struct {
+		sync.Mutex
+		deferred context.CancelFunc // called at the end of the turn
+	}
 
 	session  delivery.PooledSession
 	conn     *connection  // nil between sessions
@@ -92,7 +97,35 @@ func (t *Table) Open(ctx context.Context, s delivery.PooledSession) (*pgx.Conn, 
 	if err := t.take(ctx.Done()); err != nil {
 		return nil, errors.Join(ctx.Err(), err)
 	}
-	return t.conn.Conn, nil
+	return t.conn.Conn, ctx.Err()
+}
+
+// BetweenTurns returns a context that ends with ctx, or with the turn that the table then has, or at
+// most cancelGrace later. pgx closes the connection if a context ends inside a transaction.
+func (t *Table) BetweenTurns(ctx context.Context) (context.Context, context.CancelFunc) {
+	later, end := postgres.WithGracePeriod(ctx, cancelGrace)
+	later, cancel := context.WithCancel(later)
+	stop := context.AfterFunc(ctx, func() {
+		t.stop.Lock()
+		defer t.stop.Unlock()
+		if t.HasTurn() {
+			t.stop.deferred = cancel
+		} else {
+			cancel()
+		}
+	})
+	return later, func() { stop(); cancel(); end() }
+}
+
+// setHolder starts or ends the table's turn.
+func (t *Table) setHolder(holder *Table) {
+	t.stop.Lock()
+	defer t.stop.Unlock()
+	t.worker.holder.Store(holder)
+	if t.stop.deferred != nil {
+		t.stop.deferred()
+		t.stop.deferred = nil
+	}
 }
 
 // take waits for a turn, and restores the session's settings.
@@ -111,7 +144,7 @@ func (t *Table) take(cancel <-chan struct{}) error {
 			return ErrDisconnected
 		}
 		t.conn = conn
-		t.worker.holder.Store(t)
+		t.setHolder(t)
 		t.usage.begin(t.worker.kafka)
 		ctx, done := t.worker.limit(context.Background())
 		defer done()
@@ -127,7 +160,7 @@ func (t *Table) take(cancel <-chan struct{}) error {
 func (t *Table) endTurn() {
 	t.settings = statement.Settings(t.conn.Conn)
 	t.usage.end(t.worker.kafka)
-	t.worker.holder.Store(nil)
+	t.setHolder(nil)
 	t.worker.returned <- struct{}{}
 }
 
