@@ -102,6 +102,13 @@ func TestLockLostDuringHandoverCopy(t *testing.T) {
 	}
 }
 
+func TestLostSlotNeedsNoOperator(t *testing.T) {
+	r := mustPass(t, Plan{Setup: withStateTable(relay.Auto), Steps: steps(load(time.Second, 20*time.Second, time.Second), []Step{{5 * time.Second, LoseSlot{}}})})
+	if !strings.Contains(r.Log, "cause=slot_lost") || strings.Contains(r.Log, "start walrelay again") {
+		t.Errorf("want a fallback without advice to restart:\n%s", r.Log)
+	}
+}
+
 // A stalled connection attempt does not delay shutdown.
 func TestStopsWhileItConnects(t *testing.T) {
 	for name, setup := range map[string]Setup{"with a slot": withStateTable(relay.WAL), "without one": withStateTable(relay.Auto)} {
