@@ -123,6 +123,7 @@ func (s *Source) warnIfUnindexed(ctx context.Context, conn *pgx.Conn, v table.In
 // run polls until stopCtx is cancelled or an error occurs.
 func (x *session) run(stopCtx, abortCtx context.Context) error {
 	x.source.update(func(st *State) {
+		st.info = new(x.info)
 		st.Phase, st.Since, st.Heard, st.Deaf = PhasePolling, time.Now(), x.conn.VerifiedAt, x.notListening
 	})
 	x.log.Info("polling", "table", x.outbox.Table.String(), "interval", x.source.cfg.Interval, "notify", !x.notListening)

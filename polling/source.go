@@ -99,6 +99,15 @@ type State struct {
 	Idle  bool      // the last batch was not full and is settled
 
 	batch *delivery.Batch // the batch in flight, or nil
+	info  *table.Info     // as the last polling session found it
+}
+
+// Table returns the description of the table while it is polled, and otherwise nil.
+func (s State) Table() *table.Info {
+	if s.Phase != PhasePolling {
+		return nil
+	}
+	return s.info
 }
 
 // Phase is the stage of the current session.

@@ -92,7 +92,7 @@ func (r *monitored) Snapshot() monitor.Snapshot {
 		return s
 	}
 	st := m.poll.State()
-	s.Phase, s.LastMessage, s.Fallback = string(st.Phase), st.Heard, active.why
+	s.Phase, s.LastMessage, s.Fallback, s.Table = string(st.Phase), st.Heard, active.why, st.Table()
 	s.Poll = &monitor.Poll{Interval: m.poll.Interval().String(), Notified: s.Progress.Leader && !st.Deaf, Woken: t != nil && t.Woken()}
 	if active.why != nil {
 		s.Poll.Because = active.why.Error()

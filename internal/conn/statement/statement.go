@@ -21,6 +21,7 @@ const DefaultSettings = "set row_security = on; reset plan_cache_mode; reset ena
 
 type sharedState struct {
 	settings string // the argument of the last Configure
+	cache    cache
 }
 
 // Share declares that the sessions of many tables use conn in turn.
@@ -54,18 +55,18 @@ func Configure(ctx context.Context, conn *pgx.Conn, settings string) error {
 // Settings returns the argument of the last Configure on a shared connection.
 func Settings(conn *pgx.Conn) string { return shared(conn).settings }
 
-// Prepared is a statement that a session runs for every batch. On a shared connection it is parsed
-// each time, because the plans of thousands of tables would fill the backend's memory.
+// Prepared is a statement that a session runs for every batch.
 type Prepared struct {
 	conn      *pgx.Conn
-	name, sql string // name is empty on a shared connection
+	name, sql string
+	cache     *cache // chooses the name instead, if conn is shared
 }
 
-// Prepare has PostgreSQL check a statement, and keep it under name unless conn is shared.
+// Prepare has PostgreSQL check a statement and keep it. A shared connection ignores name, and keeps
+// only as many statements as its cache holds.
 func Prepare(ctx context.Context, conn *pgx.Conn, name, sql string) (s Prepared, err error) {
-	if shared(conn) != nil {
-		_, err = conn.PgConn().Prepare(ctx, "", sql, nil)
-		return Prepared{conn: conn, sql: sql}, err
+	if state := shared(conn); state != nil {
+		return Prepared{conn: conn, sql: sql, cache: &state.cache}, state.cache.renew(ctx, conn.PgConn(), sql)
 	}
 	_, err = conn.Prepare(ctx, name, sql)
 	return Prepared{conn: conn, name: name}, err
@@ -73,13 +74,17 @@ func Prepare(ctx context.Context, conn *pgx.Conn, name, sql string) (s Prepared,
 
 // Exec runs the statement. formats has the format codes of args, or is nil for text.
 func (s Prepared) Exec(ctx context.Context, args [][]byte, formats []int16) *pgconn.ResultReader {
-	if s.name == "" {
+	name := s.name
+	if s.cache != nil {
+		name, _ = s.cache.lookUp(ctx, s.conn.PgConn(), s.sql) // ExecParams reports the error again
+	}
+	if name == "" {
 		return s.conn.PgConn().ExecParams(ctx, s.sql, args, nil, formats, nil)
 	}
-	return s.conn.PgConn().ExecPrepared(ctx, s.name, args, formats, nil)
+	return s.conn.PgConn().ExecPrepared(ctx, name, args, formats, nil)
 }
 
-// Close frees the statement's name. It does nothing for the zero Prepared.
+// Close frees the statement's name. It does nothing on a shared connection, or for the zero Prepared.
 func (s Prepared) Close(ctx context.Context) error {
 	if s.name == "" {
 		return nil

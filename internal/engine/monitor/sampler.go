@@ -98,7 +98,7 @@ func (db *sampler) take(ctx context.Context, pool *postgres.Pool) (s sample, beg
 func (db *sampler) read(ctx context.Context) (s sample, err error) {
 	s.At = time.Now()
 	if s.At.Sub(db.inspectedAt) > refreshInterval {
-		db.server, err = db.outbox.Describe(ctx, db.conn)
+		db.server, err = db.describe(ctx)
 		if err != nil {
 			return s, err
 		}
@@ -132,6 +132,14 @@ func (db *sampler) read(ctx context.Context) (s sample, err error) {
 	}
 	db.last, db.lastSession = s, snap.Progress.Since
 	return s, nil
+}
+
+// describe spares a pooled table the catalog queries, which cost more than the rest of a sample.
+func (db *sampler) describe(ctx context.Context) (table.Info, error) {
+	if known := db.snapshot().Table; db.pooled && known != nil {
+		return *known, nil
+	}
+	return db.outbox.Describe(ctx, db.conn)
 }
 
 // readSlot sets s.Slot, unless the slot is missing or belongs to another outbox. While the relay

@@ -10,6 +10,7 @@ import (
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 	"walrelay/sink"
 )
 
@@ -41,7 +42,8 @@ type Snapshot struct {
 	LastMessage time.Time  // when the last message from PostgreSQL arrived
 	SourceErr   error      // why streaming or polling is not ready, or nil
 
-	Slot       SlotState // as last seen by a streaming session
+	Table      *table.Info // as the polling session found it; nil without one
+	Slot       SlotState   // as last seen by a streaming session
 	SettledLSN string
 	Gap        *state.Gap     // the last range of undelivered WAL that this process detected
 	OldestRow  checkpoint.Row // first unacknowledged row of the stream; zero if none
