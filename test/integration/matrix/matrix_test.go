@@ -5,6 +5,7 @@ package matrix
 
 import (
 	"flag"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"strings"
@@ -12,6 +13,7 @@ import (
 
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
+	"walrelay/test/settings"
 )
 
 var seed = flag.Uint64("matrix.seed", 1, "selects the combinations, the drawn settings and the generated outboxes")
@@ -42,6 +44,27 @@ func TestMatrixOfMessages(t *testing.T) {
 			}
 		}
 	})
+}
+
+// The plans that can run in a pool also do, because the draw rarely combines the settings for one.
+func TestMatrixOfPool(t *testing.T) {
+	t.Parallel()
+	tables, pooled := settings.Named("OUTBOX_TABLES"), 0
+	for _, p := range plans() {
+		s := maps.Clone(p.settings)
+		if !p.accepts(tables) || s["RELAY_MODE"] == "wal" || s["RELAY_DELIVERY"] == "exactly-once" || s["RELAY_AFTER_PUBLISH"] == "keep" {
+			continue
+		}
+		s[tables.Name], s["REPLICATION_SLOT_BUDGET"] = tables.Matrix[0], "0"
+		pooled++
+		t.Run(p.choice.String(), func(t *testing.T) {
+			t.Parallel()
+			exercise(install(t, plan{p.choice, s}, mockRegistry))
+		})
+	}
+	if pooled == 0 {
+		t.Error("no plan can run in a pool")
+	}
 }
 
 func exercise(in *installation) {
