@@ -60,7 +60,7 @@ func (x *session) checkLease() error {
 // verifyConnection checks whether the walsender was terminated while no data arrived. It waits
 // briefly, because the EOF would follow the data that was just received.
 func (x *session) verifyConnection() error {
-	err := x.sendStatus(false) // TLS hides the EOF, but a second write to a closed peer fails
+	err := x.sendStatus(false) // unsent data can delay the EOF, but a second write to a closed peer fails
 	time.Sleep(closeCheckInterval)
 	err = errors.Join(err, x.sendStatus(false))
 	if err != nil || x.wire.Ended() {

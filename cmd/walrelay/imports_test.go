@@ -14,8 +14,8 @@ import (
 // layers orders the engine's packages. Each may import only from earlier layers.
 var layers = [][]string{
 	{"internal/base/awsconfig", "internal/base/panics", "internal/base/plain", "internal/base/size", "internal/format/textscan"},
-	{"internal/store/shard", "internal/store/rowstatus", "internal/store/deadletter/writesql", "internal/conn/statement"},
-	{"outbox", "internal/conn/postgres", "internal/conn/walsender"},
+	{"internal/store/shard", "internal/store/rowstatus", "internal/store/deadletter/writesql", "internal/conn/statement", "internal/conn/walsender"},
+	{"outbox", "internal/conn/postgres"},
 	{"internal/store/catalog", "internal/format/identity", "internal/format/serde"},
 	{"decoder", "router", "inbox"},
 	{"checkpoint"},
@@ -47,7 +47,7 @@ var allowedImports = map[string][]string{
 		"outbox", "router", "checkpoint", "internal/format/textscan", "internal/format/serde",
 		"internal/base/panics", "internal/base/plain", "internal/base/awsconfig",
 	},
-	"internal/conn/postgres":  {"internal/base/plain", "internal/base/awsconfig", "internal/conn/statement"},
+	"internal/conn/postgres":  {"internal/base/plain", "internal/base/awsconfig", "internal/conn/statement", "internal/conn/walsender"},
 	"internal/store/leader":   {"internal/conn/postgres", "internal/store/shard"},
 	"internal/conn/walsender": {},
 	"examples/go/service":     {"outbox"},

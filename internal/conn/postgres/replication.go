@@ -10,12 +10,15 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/internal/conn/walsender"
 )
 
 // ConnectReplication opens a logical replication connection, which also accepts SQL through the
 // simple query protocol.
 func ConnectReplication(ctx context.Context, db *pgx.ConnConfig, senderTimeout time.Duration, log *slog.Logger) (*pgconn.PgConn, error) {
 	cfg := db.Config.Copy()
+	cfg.DialFunc = walsender.Dialer(cfg.DialFunc)
 	cfg.RuntimeParams["replication"] = "database"
 	cfg.RuntimeParams["wal_sender_timeout"] = strconv.FormatInt(senderTimeout.Milliseconds(), 10)
 	for _, timeout := range []string{"statement_timeout", "lock_timeout", "idle_session_timeout", "tcp_user_timeout"} {

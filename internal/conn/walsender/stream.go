@@ -32,15 +32,8 @@ const (
 	backlogAge = 100 * time.Millisecond
 
 	// The walsender writes each message separately, so a fast reader would make one system call per
-	// row and send Kafka many small batches. During a backlog the reader therefore pauses, up to
-	// gatherPauses times, to let messages accumulate.
-	gatherPause  = time.Millisecond
-	gatherPauses = 5
-
-	// A Unix socket buffers only about 160 small messages (net.core.wmem_default includes
-	// per-message overhead) before the walsender blocks. One short pause fills about a third of it.
-	unixPause  = 100 * time.Microsecond
-	unixPauses = 1
+	// row. During a backlog the reader therefore pauses to let messages accumulate.
+	gatherPause = time.Millisecond
 )
 
 // ErrDeadline reports that the read deadline expired. A partially received message is kept, and the
@@ -52,20 +45,18 @@ var ErrDeadline = errors.New("read deadline passed")
 //
 // One goroutine does all reads and writes. Any goroutine may call SetReadDeadline and Close.
 type Stream struct {
-	conn   net.Conn
+	conn   net.Conn // socket, or TLS on top of it
+	socket *socket
 	buf    []byte
 	r, w   int // unread bytes are buf[r:w]
 	limit  int // longer messages must be read through Large
-	fills  uint64
 	status [frameLen + statusLen]byte
 
 	pace   pace
-	sent   int64                  // send time of the last message, in microseconds on the server's clock
-	late   int64                  // send time after which the current transaction counts as backlog
-	behind bool                   // the last message belonged to a backlog
-	gather func(p []byte) (n int) // pauses and reads the accumulated data
-	before func()                 // Options.BeforeRead
-	ended  func() bool
+	sent   int64  // send time of the last message, in microseconds on the server's clock
+	late   int64  // send time after which the current transaction counts as backlog
+	behind bool   // the last message belonged to a backlog
+	before func() // Options.BeforeRead
 }
 
 // Options configures a Stream.
@@ -82,8 +73,9 @@ type Options struct {
 }
 
 // Start sends sql, a START_REPLICATION command, and returns once the server is streaming. It
-// hijacks conn, which is unusable afterwards. On failure it closes the hijacked connection, and the
-// caller closes conn as usual. Server errors are of type *pgconn.PgError.
+// hijacks conn, which must have been opened through Dialer and is unusable afterwards. On failure it
+// closes the hijacked connection, and the caller closes conn as usual. Server errors are of type
+// *pgconn.PgError.
 func Start(ctx context.Context, conn *pgconn.PgConn, sql string, o Options) (*Stream, error) {
 	limited, done := context.WithTimeout(ctx, syncTimeout)
 	defer done()
@@ -94,14 +86,12 @@ func Start(ctx context.Context, conn *pgconn.PgConn, sql string, o Options) (*St
 	if err != nil {
 		return nil, fmt.Errorf("before START_REPLICATION: %w", err)
 	}
-	socket, err := detach(hijacked.Conn)
+	s, err := newStream(hijacked.Conn, o.Limit+HeaderLen)
+	if err == nil {
+		err = s.start(ctx, sql, o.Notice)
+	}
 	if err != nil {
 		hijacked.Conn.Close()
-		return nil, err
-	}
-	s := newStream(socket, o.Limit+HeaderLen)
-	if err := s.start(ctx, sql, o.Notice); err != nil {
-		socket.Close()
 		return nil, err
 	}
 	if o.BeforeRead != nil {
@@ -110,18 +100,14 @@ func Start(ctx context.Context, conn *pgconn.PgConn, sql string, o Options) (*St
 	return s, nil
 }
 
-func newStream(conn net.Conn, limit int) *Stream {
-	s := &Stream{conn: conn, buf: make([]byte, readBuffer), limit: limit, before: func() {}}
-	if c, ok := conn.(interface{ gather([]byte) int }); ok {
-		s.gather = c.gather
-	} else {
-		s.gather = func([]byte) int { time.Sleep(gatherPause); return 0 }
+func newStream(conn net.Conn, limit int) (*Stream, error) {
+	socket, err := socketOf(conn)
+	if err != nil {
+		return nil, err
 	}
-	s.ended = func() bool { return false }
-	if c, ok := conn.(interface{ Ended() bool }); ok {
-		s.ended = c.Ended
-	}
-	return s
+	s := &Stream{conn: conn, socket: socket, buf: make([]byte, readBuffer), limit: limit, before: func() {}}
+	socket.buffer(s.beforeRead)
+	return s, nil
 }
 
 // start sends START_REPLICATION as a simple query and reads until CopyBothResponse.
@@ -217,23 +203,24 @@ func (s *Stream) need(n int) error {
 	return nil
 }
 
+// beforeRead runs before each read from the network. If the previous read has drained the socket, it
+// may sleep so that more messages arrive in the meantime.
+func (s *Stream) beforeRead(drained bool) {
+	s.before()
+	switch {
+	case !drained:
+	case s.behind:
+		time.Sleep(gatherPause)
+	default:
+		time.Sleep(s.pace.readDelay())
+	}
+}
+
 // fill reads once from the connection into the free part of the buffer.
 func (s *Stream) fill() error {
-	if s.behind {
-		if n := s.gather(s.buf[s.w:]); n > 0 {
-			s.w += n
-			s.fills++
-			return nil
-		}
-	}
-	s.before()
-	if d := s.pace.readDelay(); d > 0 && !s.behind {
-		time.Sleep(d)
-	}
 	n, err := s.conn.Read(s.buf[s.w:])
 	s.w += n
 	if n > 0 {
-		s.fills++
 		return nil
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
@@ -272,8 +259,8 @@ func (l large) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// Fills returns the number of reads that returned data. An increase shows that the server is alive.
-func (s *Stream) Fills() uint64 { return s.fills }
+// Fills returns the number of network reads that returned data. An increase shows that the server is alive.
+func (s *Stream) Fills() uint64 { return s.socket.fills }
 
 // Committed sets the commit time of the transaction being received. Data compares it with the
 // messages' send times; both come from the server, so clock skew does not matter.
@@ -287,8 +274,8 @@ func (s *Stream) Committed(at time.Time) {
 func (s *Stream) Behind() bool { return s.behind }
 
 // Ended reports whether the server has closed or reset the connection, even if messages are unread.
-// It is always false with TLS or outside Linux, in which case only a write detects the close.
-func (s *Stream) Ended() bool { return s.ended() }
+// It is always false outside Linux, where only a write detects the close.
+func (s *Stream) Ended() bool { return s.socket.ended() }
 
 // SetReadDeadline sets the deadline for future reads and any blocked read.
 func (s *Stream) SetReadDeadline(t time.Time) error { return s.conn.SetReadDeadline(t) }

@@ -23,6 +23,16 @@ func message(typ byte, body []byte) []byte {
 	return b
 }
 
+// plainStream returns a stream that reads conn without TLS.
+func plainStream(t *testing.T, conn net.Conn, limit int) *Stream {
+	t.Helper()
+	s, err := newStream(&socket{Conn: conn}, limit)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
 // drip is a connection that returns data in random pieces, with random deadline errors.
 type drip struct {
 	net.Conn
@@ -67,7 +77,7 @@ func TestNextHandlesShortReads(t *testing.T) {
 			want = append(want, b)
 			stream = append(stream, message('d', b)...)
 		}
-		s := newStream(&drip{left: stream, rnd: rnd}, limit)
+		s := plainStream(t, &drip{left: stream, rnd: rnd}, limit)
 		for i := 0; i < len(want); {
 			typ, got, large, err := s.Next()
 			if errors.Is(err, ErrDeadline) {
@@ -93,7 +103,7 @@ func TestNextHandlesShortReads(t *testing.T) {
 }
 
 func TestNextRefusesANegativeLength(t *testing.T) {
-	s := newStream(&drip{left: []byte{'d', 0, 0, 0, 1}, rnd: rand.New(rand.NewPCG(1, 1))}, 100)
+	s := plainStream(t, &drip{left: []byte{'d', 0, 0, 0, 1}, rnd: rand.New(rand.NewPCG(1, 1))}, 100)
 	for {
 		_, _, _, err := s.Next()
 		if errors.Is(err, ErrDeadline) {
@@ -116,7 +126,7 @@ func (r repeat) Read(p []byte) (int, error) { return copy(p, r.messages), nil }
 
 func TestNextDoesNotAllocate(t *testing.T) {
 	row := message('d', append([]byte{'w'}, make([]byte, HeaderLen+300)...))
-	s := newStream(repeat{messages: bytes.Repeat(row, 100)}, 1000)
+	s := plainStream(t, repeat{messages: bytes.Repeat(row, 100)}, 1000)
 	allocated := testing.AllocsPerRun(1000, func() {
 		typ, msg, _, err := s.Next()
 		if err != nil || typ != 'd' {
@@ -141,7 +151,7 @@ func TestNextReturnsALongErrorWhole(t *testing.T) {
 	client, server := net.Pipe()
 	defer client.Close()
 	go server.Write(sent)
-	typ, body, large, err := newStream(client, 100).Next()
+	typ, body, large, err := plainStream(t, client, 100).Next()
 	if typ != 'E' || large != 0 || err != nil {
 		t.Fatalf("message %q, %d bytes are left to the caller, %v", typ, large, err)
 	}
@@ -162,7 +172,7 @@ func (s *sinkConn) field(at int) uint64              { return binary.BigEndian.U
 
 func TestStatusLayout(t *testing.T) {
 	c := &sinkConn{}
-	s := newStream(c, 100)
+	s := plainStream(t, c, 100)
 	if err := s.SendStatus(0x10, 0x20, epoch.Add(3*time.Microsecond), true); err != nil {
 		t.Fatal(err)
 	}
@@ -177,7 +187,7 @@ func TestStatusLayout(t *testing.T) {
 func TestLargeSendsStatusWhileALargeRowArrives(t *testing.T) {
 	server, client := net.Pipe()
 	defer server.Close()
-	s := newStream(client, 10)
+	s := plainStream(t, client, 10)
 	ticks := 0
 	r := s.Large(func() error {
 		ticks++
