@@ -14,16 +14,6 @@ mkdir "$work/source"
 git archive --output "$work/source.tar" "$release"
 tar -xf "$work/source.tar" -C "$work/source"
 rm -rf "$work/source/test" "$work/source/cmd" "$work/source/packaging" "$work/source/examples"
-
-# apidiff takes a moved type for a new one, although no outside program can name an internal package.
-# Move the release's internal packages to where they are now.
-for moved in internal/*/*/; do
-  old=internal/$(basename "$moved")
-  [ -d "$work/source/$old" ] || continue
-  mkdir -p "$work/source/$(dirname "$moved")"
-  mv "$work/source/$old" "$work/source/${moved%/}"
-  find "$work/source" -name '*.go' -exec sed -i.bak "s#\"walrelay/$old\([\"/]\)#\"walrelay/${moved%/}\1#" {} +
-done
 (cd "$work/source" && ../apidiff -m -w ../old.api walrelay)
 rm -rf "$work/source" "$work/source.tar"
 "$work/apidiff" -m -incompatible "$work/old.api" walrelay > "$work/changes" 2> "$work/log" ||

@@ -25,6 +25,7 @@ type program string
 const (
 	firstRelease  program = "a064659"
 	secondRelease program = "f59fa9e"
+	thirdRelease  program = "1162333"
 	latestRelease program = fixture.LatestRelease
 	current       program = "current"
 )
@@ -39,6 +40,10 @@ func TestOlderReleases(t *testing.T) {
 	for _, released := range []program{firstRelease, secondRelease} {
 		t.Run(string(released), func(t *testing.T) { testRelease(t, released) })
 	}
+	t.Run(string(thirdRelease), func(t *testing.T) {
+		testRelease(t, thirdRelease)
+		t.Run("waiting rows", func(t *testing.T) { testWaitingRows(t, thirdRelease) })
+	})
 }
 
 func testRelease(t *testing.T, released program) {
