@@ -65,7 +65,7 @@ func operatorFaults() []fault {
 		{"password replaced", short, anyMode, func(w *world, _ *rand.Rand) {
 			w.inject("password replaced", "")
 			w.setPassword(fmt.Sprintf("secret %d", w.faults["password replaced"]))
-			w.terminateBackends("usename = '" + role + "'")
+			w.terminateBackends("usename = '" + w.f.Role() + "'")
 		}},
 	}
 }

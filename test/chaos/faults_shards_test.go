@@ -3,6 +3,7 @@ package chaos
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"walrelay/test/integration/fixture"
@@ -19,7 +20,8 @@ func splitAndMerge(w *world, r *rand.Rand) {
 		environ = append(environ, "RELAY_MODE=polling") // PostgreSQL 14 has no row filters
 	}
 	replicas := []*fixture.Binary{fixture.Command(w.t, environ, "run"), fixture.Command(w.t, environ, "run")}
-	w.reshard(environ, count)
+	owner := append(slices.Clone(environ), "DATABASE_URL_FILE=", "DATABASE_URL="+w.readsFrom) // reshard creates publications
+	w.reshard(owner, count)
 	for i, replica := range replicas {
 		w.published(fixture.Within(w.t, recoverLimit), w.ledger.committed())
 		w.inject("kill -9", "of a sharded replica")
@@ -27,12 +29,12 @@ func splitAndMerge(w *world, r *rand.Rand) {
 		replicas[i] = fixture.Command(w.t, environ, "run")
 	}
 
-	interrupted := fixture.Command(w.t, environ, "reshard", "1")
+	interrupted := fixture.Command(w.t, owner, "reshard", "1")
 	w.wait(time.Duration(r.Int64N(int64(2 * time.Second))))
 	w.inject("SQL backend terminated", "during walrelay reshard")
 	w.terminateBackends(sqlClient)
 	interrupted.Code(w.t)
-	w.reshard(environ, 1)
+	w.reshard(owner, 1)
 	for _, replica := range replicas {
 		replica.Kill(w.t)
 	}

@@ -71,9 +71,10 @@ func (w *fleet) events() []tenantEvent {
 // createTenants migrates new schemas. Writers use them at once, before a relay has discovered them.
 func (w *fleet) createTenants(schemas ...string) {
 	w.f.DB.Exec(w.t, "CREATE SCHEMA "+strings.Join(schemas, "; CREATE SCHEMA "))
-	if code := fixture.Command(w.t, w.env, "migrate", "up").Code(w.t); code != 0 {
+	if code := fixture.Command(w.t, append(w.f.Environ(), w.settings...), "migrate", "up").Code(w.t); code != 0 {
 		w.t.Fatalf("migrate up: exit code %d", code)
 	}
+	w.f.Grant(w.t, w.settings...)
 	for _, schema := range schemas {
 		tn := &tenant{id: w.f.DB.Text(w.t, "SELECT '"+schema+".outbox'::regclass::oid")}
 		tn.mu.names = []string{schema}

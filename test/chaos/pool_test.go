@@ -30,7 +30,7 @@ const (
 type fleet struct {
 	t        *testing.T
 	f        *fixture.Fixture
-	env      []string
+	settings []string // in addition to the fixture's
 	began    time.Time
 	replicas [2]*fixture.Binary
 	started  []*fixture.Binary // including those that have exited
@@ -80,8 +80,8 @@ func poolChaos(t *testing.T) {
 // newFleet returns once both replicas publish.
 func newFleet(t *testing.T) *fleet {
 	w := &fleet{t: t, f: fixture.New(t, fixture.On(harness.Fresh(t, harness.NoSync())), fixture.Bare()), began: time.Now()}
-	w.env = append(w.f.Environ(), "REPLICATION_SLOT=", "REPLICATION_PUBLICATION=", "RELAY_MODE=auto", "REPLICATION_SLOT_BUDGET=1",
-		"OUTBOX_TABLES=t_*.outbox", "ROUTER_TOPIC={service}.events", "ROUTER_HEADERS=tenant={schema}", "KAFKA_TOPIC_PARTITIONS=3")
+	w.settings = []string{"REPLICATION_SLOT=", "REPLICATION_PUBLICATION=", "RELAY_MODE=auto", "REPLICATION_SLOT_BUDGET=1",
+		"OUTBOX_TABLES=t_*.outbox", "ROUTER_TOPIC={service}.events", "ROUTER_HEADERS=tenant={schema}", "KAFKA_TOPIC_PARTITIONS=3"}
 	w.log("pool, seed %d: PostgreSQL %s, %s", *seed, w.f.DB.Text(t, "SHOW server_version"), w.f.Kafka.What)
 	schemas := make([]string, initialTenants)
 	for i := range schemas {
@@ -97,7 +97,7 @@ func newFleet(t *testing.T) *fleet {
 
 // restart replaces a replica that has exited.
 func (w *fleet) restart(i int) {
-	w.replicas[i] = fixture.Command(w.t, w.env, "run")
+	w.replicas[i] = fixture.Command(w.t, w.f.RelayEnviron(w.t, w.settings...), "run")
 	w.started = append(w.started, w.replicas[i])
 	w.replicas[i].Addr(w.t) // the signal handler is installed by then
 }

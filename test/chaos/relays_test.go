@@ -9,9 +9,10 @@ import (
 // start replaces the targeted relay, which must have exited.
 func (w *world) start() { w.relay = w.spawn() }
 
+// spawn alternates between the schedulers that a relay gets on a small and on a large machine.
 func (w *world) spawn() *fixture.Binary {
 	w.starts++
-	return w.f.Binary(w.t)
+	return fixture.Command(w.t, append(w.f.Environ(), "GOMAXPROCS="+[]string{"1", "4"}[w.starts%2]), "run")
 }
 
 // checkRunning samples the relays' memory. An unexpected exit is a violation; the relay is replaced.

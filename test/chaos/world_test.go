@@ -131,48 +131,34 @@ func proxyFor(t *testing.T, database string) (*harness.Proxy, string) {
 	return p, u.String()
 }
 
-// role is what the relay logs in as.
-const role = "relay"
-
-// createRole creates the relay's role, the only one that needs a password.
+// createRole creates the relay's role, which has the minimal privileges and needs TLS and a password.
 func (w *world) createRole() {
 	w.t.Helper()
-	rules := "host all " + role + " 127.0.0.1/32 scram-sha-256\nlocal all all trust\nhost all all 127.0.0.1/32 trust\n"
-	if err := os.WriteFile(w.f.DB.Text(w.t, "SHOW hba_file"), []byte(rules), 0o600); err != nil {
-		w.t.Fatal(err)
-	}
-	w.f.DB.Exec(w.t, "CREATE ROLE "+role+" LOGIN SUPERUSER; SELECT pg_reload_conf()")
+	w.f.Grant(w.t)
 	w.urlFile = filepath.Join(w.t.TempDir(), "database-url")
 	w.setPassword("secret")
 	w.f.Setenv("DATABASE_URL", "")
 	w.f.Setenv("DATABASE_URL_FILE", w.urlFile)
-	ctx := fixture.Within(w.t, fixture.Limit)
-	err := until(ctx, "the server refuses a wrong password", func() (bool, string) {
-		conn, err := pgx.Connect(ctx, w.relayURL("another"))
-		if err == nil {
-			conn.Close(ctx)
-		}
-		return err != nil, "it lets everybody in"
-	})
-	if err != nil {
-		w.t.Fatal(err)
+	if conn, err := pgx.Connect(w.t.Context(), w.relayURL("another")); err == nil {
+		conn.Close(w.t.Context())
+		w.t.Fatal("the server accepts a wrong password")
 	}
 }
 
 // relayURL returns the relay's connection URL with the given password.
 func (w *world) relayURL(password string) string {
-	u, err := url.Parse(w.readsFrom)
+	u, err := url.Parse(harness.SecureURL(w.readsFrom, w.f.Role()))
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	u.User = url.UserPassword(role, password)
+	u.User = url.UserPassword(w.f.Role(), password)
 	return u.String()
 }
 
 // setPassword changes the role's password, then replaces DATABASE_URL_FILE.
 func (w *world) setPassword(password string) {
 	w.t.Helper()
-	w.f.DB.Exec(w.t, "ALTER ROLE "+role+" PASSWORD '"+password+"'")
+	w.f.DB.Exec(w.t, "ALTER ROLE "+w.f.Role()+" PASSWORD '"+password+"'")
 	if err := os.WriteFile(w.urlFile+".new", []byte(w.relayURL(password)+"\n"), 0o600); err != nil {
 		w.t.Fatal(err)
 	}

@@ -78,7 +78,7 @@ func Postgres(t testing.TB, opts ...Option) *Server {
 			settings[name] = value
 		}
 		var err error
-		server, err = localdev.New(context.WithoutCancel(ctx), localdev.Options{Binaries: binaries, Settings: settings, NoSync: true})
+		server, err = StartPostgres(context.WithoutCancel(ctx), localdev.Options{Binaries: binaries, Settings: settings, NoSync: true})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -93,7 +93,7 @@ func Fresh(t testing.TB, opts ...Option) *Server {
 	ctx := setUp(t)
 	c := applyOptions(opts)
 	binaries := binariesFor(t, ctx, c.major)
-	server, err := localdev.New(ctx, localdev.Options{Binaries: binaries, Settings: c.settings, NoSync: c.noSync})
+	server, err := StartPostgres(ctx, localdev.Options{Binaries: binaries, Settings: c.settings, NoSync: c.noSync})
 	if err != nil {
 		t.Fatal(err)
 	}

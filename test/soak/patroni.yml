@@ -36,6 +36,11 @@ postgresql:
   parameters:
     unix_socket_directories: {{printf "%q" .Home}}
     fsync: "off"
+    ssl: "on"
+    ssl_cert_file: {{print .Home "/server.pem" | printf "%q"}}
+    ssl_key_file: {{print .Home "/server.pem" | printf "%q"}}
   pg_hba:
+    - hostssl all relay 127.0.0.1/32 scram-sha-256
+    - host all relay 127.0.0.1/32 reject
     - host all all 127.0.0.1/32 trust
     - host replication all 127.0.0.1/32 trust

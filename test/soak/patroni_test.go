@@ -19,6 +19,7 @@ import (
 
 	"walrelay/internal/app/localdev"
 	"walrelay/internal/app/localdev/child"
+	"walrelay/test/harness"
 )
 
 //go:embed patroni.yml
@@ -59,6 +60,9 @@ func (s *soak) startPatroni() {
 		s.must(template.Must(template.New("").Parse(patroniConfig)).Execute(&config, n))
 		path := filepath.Join(n.Home, "patroni.yml")
 		s.must(errors.Join(os.Mkdir(n.Home, 0o700), os.WriteFile(path, []byte(config.String()), 0o600), account.Own(n.Home), account.Own(path)))
+		certificate, key, err := harness.SelfSigned()
+		pem := filepath.Join(n.Home, "server.pem")
+		s.must(errors.Join(err, os.WriteFile(pem, append(key, certificate...), 0o600), account.Own(pem)))
 		n.agent = s.spawn(&process{name: name, args: []string{"patroni", path}, env: []string{"HOME=" + n.Home}, dir: n.Home, account: account})
 		s.t.Cleanup(func() { s.must(n.halt(syscall.SIGQUIT)) })
 	}

@@ -24,6 +24,9 @@ const (
 
 var deliveries = []string{"at-least-once", "exactly-once"}
 
+// relayRole has the minimal privileges. patroni.yml requires TLS and SCRAM for it.
+const relayRole = "relay"
+
 // pipeline is one outbox. Its database, slot and topic have its name.
 type pipeline struct {
 	name    string
@@ -56,6 +59,12 @@ func (s *soak) createPipelines() {
 	for _, name := range names {
 		_, err := s.walrelay("migrate", "up", "--pipeline", name)
 		s.must(err)
+		script, err := s.walrelay("migrate", "role", "--pipeline", name, "--name", relayRole)
+		s.must(err)
+		db := &harness.Database{Server: server, Name: name}
+		db.Exec(s.t, string(script)+"\nALTER ROLE "+relayRole+" PASSWORD '"+harness.Password+"'")
+		// The later of two assignments takes effect.
+		s.env = append(s.env, "PIPELINE_"+strings.ToUpper(name)+"_DATABASE_URL="+harness.SecureURL(db.URL(), relayRole))
 		if strings.HasSuffix(name, "permanent") {
 			s.declareSlot(name)
 		}

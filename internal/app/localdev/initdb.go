@@ -19,7 +19,7 @@ import (
 const longestSocket = 103
 
 // initialise creates the server's directories and runs initdb.
-func (s *Server) initialise(ctx context.Context, parent string) (err error) {
+func (s *Server) initialise(ctx context.Context, parent string, files map[string][]byte) (err error) {
 	if parent == "" {
 		parent = temporary(s.as)
 	}
@@ -49,6 +49,12 @@ func (s *Server) initialise(ctx context.Context, parent string) (err error) {
 	}
 	if err := p.Err(); err != nil {
 		return fmt.Errorf("initdb: %w\n%s", err, s.LogTail())
+	}
+	for name, content := range files {
+		path := filepath.Join(s.data(), name)
+		if err := errors.Join(os.WriteFile(path, content, 0o600), s.as.Own(path)); err != nil {
+			return err
+		}
 	}
 	return s.configure()
 }

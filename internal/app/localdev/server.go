@@ -35,6 +35,7 @@ const (
 type Options struct {
 	Binaries Binaries
 	Settings map[string]string // PostgreSQL parameters that override defaultSettings
+	Files    map[string][]byte // written to the data directory before the first start
 	NoSync   bool              // set fsync=off
 	Parent   string            // parent directory; empty for the system's temporary directory
 	Keep     bool              // leave data and log in place after Close
@@ -94,7 +95,7 @@ func New(ctx context.Context, opts Options) (*Server, error) {
 
 	ctx, cancel := context.WithTimeout(ctx, startLimit)
 	defer cancel()
-	err = s.initialise(ctx, opts.Parent)
+	err = s.initialise(ctx, opts.Parent, opts.Files)
 	if err == nil {
 		err = s.Start(ctx)
 	}

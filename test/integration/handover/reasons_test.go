@@ -83,7 +83,7 @@ func TestFallbackCauses(t *testing.T) {
 			}
 			r := f.Relay(t, func(o *relay.Options) {
 				if role != "" {
-					o.Database = strings.Replace(o.Database, "postgres@", role+"@", 1)
+					o.Database = harness.SecureURL(o.Database, role)
 				}
 			}).Ready(t)
 			awaitMode(t, r, "polling")

@@ -167,7 +167,7 @@ func (o *generatedOutbox) command(t *testing.T, args ...string) string {
 func (o *generatedOutbox) start(t *testing.T, mode string, settings ...string) *fixture.Binary {
 	t.Helper()
 	o.f.Setenv("RELAY_MODE", mode)
-	relay := fixture.Command(t, append(o.f.Environ(), settings...), "run").Ready(t)
+	relay := fixture.Command(t, o.f.RelayEnviron(t, settings...), "run").Ready(t)
 	if mode == "wal" {
 		fixture.Await(t, "the relay streams", func() bool { return strings.Contains(relay.Log(), `"msg":"streaming"`) })
 	}

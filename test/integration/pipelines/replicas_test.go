@@ -58,7 +58,7 @@ func TestReplicaWithoutKafkaGetsNoWork(t *testing.T) {
 	proxy := harness.NewProxy(t)
 	proxy.To(f.Kafka.Brokers())
 	proxy.Refuse()
-	cutOff := fixture.Command(t, append(f.Environ(), "KAFKA_BROKERS="+proxy.Addr()), "run")
+	cutOff := fixture.Command(t, f.RelayEnviron(t, "KAFKA_BROKERS="+proxy.Addr()), "run")
 	awaitShares(t, 2, cutOff) // even without Kafka, a leader must run the disk guard
 	healthy := f.Binary(t)
 	awaitMetric(t, healthy, `walrelay_polling{shard="1"} 1`)

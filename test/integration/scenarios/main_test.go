@@ -111,7 +111,7 @@ func through(p *harness.Proxy, f *fixture.Fixture) fixture.Change {
 
 // as connects a relay as another role.
 func as(role string) fixture.Change {
-	return func(o *relay.Options) { o.Database = strings.Replace(o.Database, "postgres@", role+"@", 1) }
+	return func(o *relay.Options) { o.Database = harness.SecureURL(o.Database, role) }
 }
 
 // refusal asserts that err is a ModeError that contains the words.

@@ -150,7 +150,7 @@ func (s *servers) startPostgres(ctx context.Context, major int, fetch bool) erro
 		harness.Note(fmt.Sprintf("tests on PostgreSQL %d", major), err.Error())
 		return ctx.Err()
 	}
-	server, err := localdev.New(ctx, localdev.Options{Binaries: binaries, Settings: harness.Settings(), NoSync: true})
+	server, err := harness.StartPostgres(ctx, localdev.Options{Binaries: binaries, Settings: harness.Settings(), NoSync: true})
 	if err != nil {
 		return err
 	}
