@@ -40,7 +40,7 @@ func (b *bench) audit(ctx context.Context) (err error) {
 	}
 	defer b.deleteTopics(topic)
 	began := time.Now()
-	if err := execute(ctx, d.url("unix"), "DROP PUBLICATION "+publication, "ALTER TABLE outbox SET UNLOGGED",
+	if err := execute(ctx, d.adminURL(), "DROP PUBLICATION "+publication, "ALTER TABLE outbox SET UNLOGGED",
 		fmt.Sprintf(`INSERT INTO outbox (event_id, aggregate_type, aggregate_id, event_type, payload, published_at)
 			SELECT lpad(to_hex(n), 32, '0')::uuid, 'order', 'customer-' || n %% %d, 'OrderCreated', '{"n": 1}', now() FROM generate_series(1, %d) n`,
 			auditKeys, b.auditEvents),
@@ -69,7 +69,7 @@ func (b *bench) auditOnce(ctx context.Context, d *database, topic string) error 
 	a.Reading = time.Since(began).Seconds()
 
 	cmd := exec.CommandContext(ctx, b.binary, "audit", "--strict", "--since", "1h")
-	cmd.Env = append(minimalEnv(os.Environ()), "DATABASE_URL="+d.url("TCP"), "KAFKA_BROKERS="+b.broker.Addr(), "ROUTER_SERVICE=audit")
+	cmd.Env = append(minimalEnv(os.Environ()), "DATABASE_URL="+d.url(), "KAFKA_BROKERS="+b.broker.Addr(), "ROUTER_SERVICE=audit")
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
 	began = time.Now()

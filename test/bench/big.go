@@ -45,9 +45,9 @@ func (d *database) bigTrials(ctx context.Context) ([]drainResult, error) {
 		var f drainResult
 		var err error
 		if t.after == "" {
-			f, err = d.runNoop(ctx, "TCP", t.slot, d.rows)
+			f, err = d.runNoop(ctx, t.slot, d.rows)
 		} else {
-			f, err = d.drainWithRelay(ctx, "TCP", t, d.rows)
+			f, err = d.drainWithRelay(ctx, t, d.rows)
 		}
 		if err != nil {
 			return nil, err
@@ -98,5 +98,5 @@ func (d *database) largeTrial(ctx context.Context) (drainResult, error) {
 		return drainResult{}, fmt.Errorf("fill the backlog: %w", err)
 	}
 	d.logf("%d rows of %d bytes, in %.1f s", rows, largeBytes, time.Since(began).Seconds())
-	return d.drainWithRelay(ctx, "TCP", trial{slot: "mark", after: "mark"}, rows)
+	return d.drainWithRelay(ctx, trial{slot: "mark", after: "mark"}, rows)
 }

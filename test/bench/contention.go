@@ -17,7 +17,7 @@ const withProducer = "no-op reader with a producer"
 // noopWithProducer runs the no-op reader while unrelated records are produced at the given rate. It
 // shows how much the walsender slows down from sharing hardware with Kafka, a cost that no relay
 // can avoid.
-func (d *database) noopWithProducer(ctx context.Context, socket, slot string, rate float64, rows int) (drainResult, error) {
+func (d *database) noopWithProducer(ctx context.Context, slot string, rate float64, rows int) (drainResult, error) {
 	topic := d.slot(slot)
 	if err := d.topic(ctx, topic); err != nil {
 		return drainResult{}, err
@@ -27,7 +27,7 @@ func (d *database) noopWithProducer(ctx context.Context, socket, slot string, ra
 	defer stop()
 	var producer errgroup.Group
 	producer.Go(func() error { return d.produceAt(producing, topic, rate) })
-	f, err := d.runNoop(ctx, socket, slot, rows)
+	f, err := d.runNoop(ctx, slot, rows)
 	stop()
 	f.What = withProducer
 	return f, errors.Join(err, producer.Wait())
@@ -35,7 +35,7 @@ func (d *database) noopWithProducer(ctx context.Context, socket, slot string, ra
 
 // produceAt produces at a rate, in records per second, until the context ends.
 func (d *database) produceAt(ctx context.Context, topic string, rate float64) error {
-	client, err := kgo.NewClient(kgo.SeedBrokers(d.broker.Addr()), kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.SnappyCompression()),
+	client, err := d.baselineClient(kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.SnappyCompression()),
 		kgo.DefaultProduceTopic(topic), kgo.RequiredAcks(kgo.AllISRAcks()), kgo.MaxBufferedRecords(5000))
 	if err != nil {
 		return fmt.Errorf("create a producer: %w", err)

@@ -25,9 +25,6 @@ type database struct {
 	messages bool // fill and single-event commits emit logical messages instead of inserting rows
 }
 
-// sockets are the transports over which a relay can connect to PostgreSQL.
-var sockets = []string{"TCP", "unix"}
-
 func (b *bench) database(ctx context.Context, name string) (*database, error) {
 	return b.databaseOf(ctx, name, shape{})
 }
@@ -51,19 +48,11 @@ func (b *bench) databaseOf(ctx context.Context, name string, k shape) (d *databa
 	if _, err := migrations.Up(ctx, d.conn, options); err != nil {
 		return nil, fmt.Errorf("migrate database %s: %w", name, err)
 	}
-	return d, nil
+	return d, d.createRole(ctx, relayRole, options)
 }
 
 // defaultOptions returns the migration options of the default outbox.
 func defaultOptions() (migrations.Options, error) { return shape{}.options() }
-
-// url returns the connection URL for "TCP" or "unix".
-func (d *database) url(socket string) string {
-	if socket == "unix" {
-		return d.pg.SocketURL(d.name)
-	}
-	return d.pg.URL(d.name)
-}
 
 // close drops the database and its slots, which releases their WAL.
 func (d *database) close() error {

@@ -85,7 +85,9 @@ type connect struct {
 // it resumes from stored offsets only if the slot is the same.
 func (c *connect) start(ctx context.Context, r launch, p *process) (err error) {
 	if c.jvm == nil {
-		c.jvm, err = debezium.New(ctx, c.install, debezium.Options{Brokers: c.broker.Addr(), Flags: jvmFlags, Settings: c.worker})
+		settings := c.connectSettings()
+		maps.Copy(settings, c.worker)
+		c.jvm, err = debezium.New(ctx, c.install, debezium.Options{Brokers: c.target.addr, Flags: jvmFlags, Settings: settings})
 	} else if !c.jvm.Process().Running() {
 		err = c.jvm.Start(ctx)
 	}
@@ -95,12 +97,16 @@ func (c *connect) start(ctx context.Context, r launch, p *process) (err error) {
 	p.Process, p.log = c.jvm.Process(), c.jvm.LogPath()
 	p.end = func() error { return c.jvm.StopConnector(ctx, r.slot) }
 	more := map[string]string{
+		"database.sslmode":                          "disable",
 		"topic.creation.default.partitions":         fmt.Sprint(partitions),
 		"topic.creation.default.replication.factor": "1",
 		"transforms.outbox.table.field.event.id":    "event_id",
 		"transforms.outbox.table.field.event.key":   "aggregate_id",
 		"transforms.outbox.route.by.field":          "aggregate_type",
 		"transforms.outbox.route.topic.replacement": p.topic,
+	}
+	if c.socket == secure {
+		more["database.sslmode"] = "require"
 	}
 	maps.Copy(more, c.connector)
 	properties, err := debezium.Connector(r.url, "public.outbox", r.slot, publication, more)

@@ -37,8 +37,7 @@ func discard(ctx context.Context, url, slot string, n int) (discarded, error) {
 	if err != nil {
 		return discarded{}, err
 	}
-	cfg.RuntimeParams["replication"] = "database"
-	conn, err := pgconn.ConnectConfig(ctx, &cfg.Config)
+	conn, err := postgres.ConnectReplication(ctx, cfg, time.Minute, slog.Default())
 	if err != nil {
 		return discarded{}, err
 	}

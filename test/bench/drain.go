@@ -39,34 +39,23 @@ type drainResult struct {
 // rows and discard them, each from its own slot. Machine speed drifts, so each relay is compared
 // with the no-op readers just before and after it.
 func (b *bench) drain(ctx context.Context) error {
+	d, err := b.database(ctx, "drain")
+	if err != nil {
+		return err
+	}
+	all, err := d.drains(ctx)
+	if err := errors.Join(err, d.close()); err != nil {
+		return err
+	}
+	b.result.Drains = append(b.result.Drains, all...)
 	var peak int64
-	for _, socket := range sockets {
-		d, err := b.database(ctx, "drain_"+name(socket))
-		if err != nil {
-			return err
-		}
-		all, err := d.drains(ctx, socket)
-		if err := errors.Join(err, d.close()); err != nil {
-			return err
-		}
-		b.result.Drains = append(b.result.Drains, all...)
-
-		for _, f := range all {
-			if isRelay(f) {
-				peak = max(peak, f.Peak)
-			}
+	for _, f := range all {
+		if isRelay(f) {
+			peak = max(peak, f.Peak)
 		}
 	}
 	b.result.record("peak RSS, backlog", mib(peak), "MiB")
 	return nil
-}
-
-// name returns the socket type in a form that is valid in a database name.
-func name(socket string) string {
-	if socket == "unix" {
-		return "unix"
-	}
-	return "tcp"
 }
 
 // trial describes one pass of a relay or no-op reader over the backlog.
@@ -95,7 +84,7 @@ func plan(rounds int) []trial {
 	return trials
 }
 
-func (d *database) drains(ctx context.Context, socket string) ([]drainResult, error) {
+func (d *database) drains(ctx context.Context) ([]drainResult, error) {
 	trials := plan(d.rounds)
 	warm := trial{slot: "warm", after: "keep"}
 	slots := []string{"receive", warm.slot}
@@ -112,11 +101,11 @@ func (d *database) drains(ctx context.Context, socket string) ([]drainResult, er
 	if err != nil {
 		return nil, err
 	}
-	d.logf("%-4s warm-up drain for the broker's JIT compiler", socket)
-	if _, err := d.drainWithRelay(ctx, socket, warm, d.rows); err != nil {
+	d.logf("%-4s warm-up drain for the broker's JIT compiler", d.socket)
+	if _, err := d.drainWithRelay(ctx, warm, d.rows); err != nil {
 		return nil, err
 	}
-	received, err := d.receive(ctx, socket, "receive", end, d.rows)
+	received, err := d.receive(ctx, "receive", end, d.rows)
 	switch {
 	case errors.Is(err, errNoReceiver):
 		d.logf("skipped: %v", err)
@@ -130,11 +119,11 @@ func (d *database) drains(ctx context.Context, socket string) ([]drainResult, er
 		var f drainResult
 		switch t.after {
 		case "":
-			f, err = d.runNoop(ctx, socket, t.slot, d.rows)
+			f, err = d.runNoop(ctx, t.slot, d.rows)
 		case withProducer: // at the rate of the preceding relay
-			f, err = d.noopWithProducer(ctx, socket, t.slot, all[len(all)-2].Rate, d.rows)
+			f, err = d.noopWithProducer(ctx, t.slot, all[len(all)-2].Rate, d.rows)
 		default:
-			f, err = d.drainWithRelay(ctx, socket, t, d.rows)
+			f, err = d.drainWithRelay(ctx, t, d.rows)
 		}
 		if err != nil {
 			return nil, err
@@ -150,10 +139,10 @@ func (d *database) drains(ctx context.Context, socket string) ([]drainResult, er
 }
 
 // drainWithRelay drains the backlog with walrelay.
-func (d *database) drainWithRelay(ctx context.Context, socket string, t trial, rows int) (drainResult, error) {
+func (d *database) drainWithRelay(ctx context.Context, t trial, rows int) (drainResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, drainLimit)
 	defer cancel()
-	r := launch{url: d.url(socket), slot: d.slot(t.slot), after: t.after, binary: t.binary, self: t.self, env: append(d.shape.environ(), t.env...)}
+	r := launch{url: d.url(), slot: d.slot(t.slot), after: t.after, binary: t.binary, self: t.self, env: append(d.shape.environ(), t.env...)}
 	if d.profile != "" && t.self == nil {
 		r.self = []string{profileCommand, filepath.Join(d.profile, d.slot(t.slot)+".pprof")}
 	}
@@ -168,7 +157,7 @@ func (d *database) drainWithRelay(ctx context.Context, socket string, t trial, r
 		return drainResult{}, err
 	}
 	f := drainResult{
-		What: "walrelay, " + t.after, Socket: socket, Rows: rows, Rate: s.rate(s.last), CPU: s.cpu(), Peak: s.peak,
+		What: "walrelay, " + t.after, Socket: d.socket, Rows: rows, Rate: s.rate(s.last), CPU: s.cpu(), Peak: s.peak,
 		FromStart: s.last.at.Sub(p.started).Seconds(), First: s.first.at.Sub(p.started).Seconds(),
 	}
 	if t.after != "keep" {

@@ -54,7 +54,7 @@ func (b *bench) encodings(ctx context.Context) (err error) {
 		if encoding != plainJSON {
 			t.env = []string{"ROUTER_SCHEMA_REGISTRY_URL=" + registry.URL(), "ROUTER_SCHEMA_SUBJECT=" + encoding}
 		}
-		f, err := d.drainWithRelay(ctx, "TCP", t, d.rows)
+		f, err := d.drainWithRelay(ctx, t, d.rows)
 		if err != nil {
 			return fmt.Errorf("%s: %w", encoding, err)
 		}

@@ -46,7 +46,7 @@ func (d *database) deliveries(ctx context.Context) error {
 	if err := d.slots(ctx, "late"); err != nil {
 		return err
 	}
-	l, err := d.measure(ctx, launch{url: d.url("TCP"), slot: d.slot("late"), after: "mark", env: []string{"RELAY_DELIVERY=" + exactlyOnce}}, slowRate)
+	l, err := d.measure(ctx, launch{url: d.url(), slot: d.slot("late"), after: "mark", env: []string{"RELAY_DELIVERY=" + exactlyOnce}}, slowRate)
 	if err != nil {
 		return err
 	}
@@ -93,7 +93,7 @@ func (d *database) deliveryDrains(ctx context.Context) error {
 func (d *database) drainWithDelivery(ctx context.Context, slot, delivery string) (f drainResult, err error) {
 	ctx, cancel := context.WithTimeout(ctx, drainLimit)
 	defer cancel()
-	p, err := d.start(ctx, launch{url: d.url("TCP"), slot: slot, after: "keep",
+	p, err := d.start(ctx, launch{url: d.url(), slot: slot, after: "keep",
 		env: []string{"RELAY_DELIVERY=" + delivery, "KAFKA_TRANSACTIONAL_ID=" + slot}}) // a shared id would resume at the previous run's checkpoint
 	if err != nil {
 		return f, err
@@ -127,7 +127,7 @@ func (d *database) drainWithDelivery(ctx context.Context, slot, delivery string)
 		return f, err
 	}
 	return drainResult{
-		What: delivery, Socket: "TCP", Rows: d.rows, Rate: s.rate(s.last), CPU: s.cpu(), Peak: s.peak,
+		What: delivery, Socket: d.socket, Rows: d.rows, Rate: s.rate(s.last), CPU: s.cpu(), Peak: s.peak,
 		FromStart: s.last.at.Sub(p.started).Seconds(), First: s.first.at.Sub(p.started).Seconds(),
 	}, p.stop()
 }
@@ -175,7 +175,7 @@ func (d *database) measureStartup(ctx context.Context) error {
 				return err
 			}
 		}
-		r := launch{url: d.url("TCP"), slot: d.slot("start_" + strings.ReplaceAll(delivery, "-", "_")), after: "mark", env: []string{"RELAY_DELIVERY=" + delivery}}
+		r := launch{url: d.url(), slot: d.slot("start_" + strings.ReplaceAll(delivery, "-", "_")), after: "mark", env: []string{"RELAY_DELIVERY=" + delivery}}
 		if _, err := d.conn.Exec(ctx, "TRUNCATE outbox"); err != nil {
 			return fmt.Errorf("empty the table: %w", err)
 		}

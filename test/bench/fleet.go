@@ -60,13 +60,13 @@ func (f *fleet) createTenants(ctx context.Context) error {
 	}
 	var group errgroup.Group
 	for _, script := range scripts {
-		group.Go(func() error { return execute(ctx, f.url("unix"), script...) })
+		group.Go(func() error { return execute(ctx, f.adminURL(), script...) })
 	}
 	if err := group.Wait(); err != nil {
 		return err
 	}
 	// Do now what autovacuum would do to the catalogs during a measurement.
-	err = execute(ctx, f.url("unix"), "VACUUM (ANALYZE) pg_class, pg_attribute, pg_attrdef, pg_constraint, pg_depend, pg_description, pg_index, "+
+	err = execute(ctx, f.adminURL(), "VACUUM (ANALYZE) pg_class, pg_attribute, pg_attrdef, pg_constraint, pg_depend, pg_description, pg_index, "+
 		"pg_namespace, pg_publication, pg_publication_rel, pg_type")
 	f.logf("created %d tenants in %.1f s", f.size, time.Since(began).Seconds())
 	return err
@@ -94,7 +94,7 @@ func (f *fleet) commit(ctx context.Context, n, from, to int) (*timings, error) {
 	group, ctx := errgroup.WithContext(ctx)
 	for writer := range min(n, tenantWriters) {
 		group.Go(func() error {
-			conn, err := pgx.Connect(ctx, f.url("unix"))
+			conn, err := pgx.Connect(ctx, f.adminURL())
 			if err != nil {
 				return fmt.Errorf("connect a writer: %w", err)
 			}
@@ -150,7 +150,7 @@ func (f *fleet) pauseAndFill(ctx context.Context) error {
   SELECT 'order', n %% 1000, 'OrderCreated', '%[4]s', '%[5]s'::jsonb || jsonb_build_object('number', n) FROM generate_series(i, least(i + %[2]d - 1, %[1]d)) n;
   COMMIT;
 END LOOP; END $$`, f.backlogRows()-1, perTransaction, table, f.backlogTopic(), body(0))
-	if err := execute(ctx, f.url("unix"), "SET synchronous_commit = off", fill, "VACUUM (ANALYZE) "+table); err != nil {
+	if err := execute(ctx, f.adminURL(), "SET synchronous_commit = off", fill, "VACUUM (ANALYZE) "+table); err != nil {
 		return err
 	}
 	end, err := f.position(ctx)

@@ -8,7 +8,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/url"
 	"os"
 	"regexp"
 	"strconv"
@@ -23,20 +22,23 @@ const connectionInterval = 250 * time.Millisecond // between counts of the relay
 
 // startRelay gives the relay its own role, which identifies its connections and statements.
 func (f *fleet) startRelay(ctx context.Context) error {
-	if _, err := f.conn.Exec(ctx, "CREATE ROLE "+idleRole+" LOGIN SUPERUSER"); err != nil {
-		return fmt.Errorf("create a role for the relay: %w", err)
-	}
-	where, err := url.Parse(f.url("TCP"))
+	options, err := defaultOptions()
 	if err != nil {
 		return err
 	}
-	where.User = url.User(idleRole)
+	if err := f.createRole(ctx, idleRole, options); err != nil {
+		return err
+	}
+	// A new tenant then needs no grants, which would add to the time that is measured for it.
+	if _, err := f.conn.Exec(ctx, "GRANT pg_read_all_data, pg_write_all_data TO "+idleRole); err != nil {
+		return fmt.Errorf("give the relay access to all tenants: %w", err)
+	}
 	free, err := localdev.FreePorts(1)
 	if err != nil {
 		return err
 	}
 	f.addr = net.JoinHostPort("127.0.0.1", strconv.Itoa(free[0]))
-	f.relay, err = f.start(ctx, launch{url: where.String(), slot: f.name, after: "mark", env: []string{
+	f.relay, err = f.start(ctx, launch{url: f.urlOf(idleRole), slot: f.name, after: "mark", env: []string{
 		tenantTables, "REPLICATION_SLOT_BUDGET=0", "REPLICATION_SLOT=", "REPLICATION_PUBLICATION=", "HTTP_ADDR=" + f.addr,
 	}})
 	return err
@@ -77,7 +79,7 @@ func (f *fleet) wakesAll() (bool, error) {
 
 // peakConnections samples the relay's connections until ctx is cancelled.
 func (f *fleet) peakConnections(ctx context.Context) (peak int, err error) {
-	conn, err := pgx.Connect(ctx, f.url("unix"))
+	conn, err := pgx.Connect(ctx, f.adminURL())
 	if err != nil {
 		return 0, fmt.Errorf("connect: %w", err)
 	}

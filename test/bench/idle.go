@@ -5,12 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/url"
 	"os"
 	"time"
 
 	"walrelay/internal/app/localdev/child"
-	"walrelay/migrations"
 )
 
 // idle holds the resource use of a relay with nothing to publish.
@@ -51,21 +49,13 @@ func (d *database) idleTrial(ctx context.Context, r launch) (i idle, err error) 
 	if err != nil {
 		return i, err
 	}
-	role, err := migrations.Role(options, idleRole, "mark")
-	if err != nil {
+	if err := d.createRole(ctx, idleRole, options); err != nil {
 		return i, err
 	}
-	for _, sql := range []string{role, "ALTER ROLE " + idleRole + " SET log_statement = 'all'"} {
-		if _, err := d.conn.Exec(ctx, sql); err != nil {
-			return i, fmt.Errorf("create a role for the relay: %w", err)
-		}
+	if _, err := d.conn.Exec(ctx, "ALTER ROLE "+idleRole+" SET log_statement = 'all'"); err != nil {
+		return i, fmt.Errorf("log the relay's statements: %w", err)
 	}
-	where, err := url.Parse(d.url("TCP"))
-	if err != nil {
-		return i, err
-	}
-	where.User = url.User(idleRole)
-	r.url = where.String()
+	r.url = d.urlOf(idleRole)
 	p, err := d.start(ctx, r)
 	if err != nil {
 		return i, err

@@ -27,7 +27,7 @@ const idleReadsTime = 70 * time.Second
 
 func (d *database) countIdleReads(ctx context.Context, rows int) error {
 	// Narrow, dense rows without the event id's index keep the setup short.
-	err := execute(ctx, d.url("unix"), "ALTER TABLE outbox DROP CONSTRAINT outbox_event_id_key, SET (fillfactor = 99, autovacuum_enabled = off)",
+	err := execute(ctx, d.adminURL(), "ALTER TABLE outbox DROP CONSTRAINT outbox_event_id_key, SET (fillfactor = 99, autovacuum_enabled = off)",
 		fmt.Sprintf(`INSERT INTO outbox (event_id, aggregate_type, aggregate_id, event_type, published_at)
 			SELECT (SELECT gen_random_uuid()), '', '', '', now() FROM (SELECT generate_series(1, %d)) n`, rows), "ANALYZE outbox")
 	if err == nil {
@@ -36,7 +36,7 @@ func (d *database) countIdleReads(ctx context.Context, rows int) error {
 	if err != nil {
 		return err
 	}
-	p, err := d.start(ctx, launch{url: d.url("TCP"), slot: d.slot("idle"), after: "mark"})
+	p, err := d.start(ctx, launch{url: d.url(), slot: d.slot("idle"), after: "mark"})
 	if err != nil {
 		return err
 	}

@@ -59,7 +59,7 @@ func (b *bench) kafkaDistance(ctx context.Context) (err error) {
 		}
 	}
 	rows := min(b.rows, maxWideRows)
-	if err := execute(ctx, d.url("unix"), "ALTER TABLE outbox ALTER payload SET STORAGE EXTERNAL", "SET synchronous_commit = off",
+	if err := execute(ctx, d.adminURL(), "ALTER TABLE outbox ALTER payload SET STORAGE EXTERNAL", "SET synchronous_commit = off",
 		fmt.Sprintf(wideRowsSQL, rows), "CHECKPOINT"); err != nil {
 		return err
 	}
@@ -89,7 +89,7 @@ func (d *database) catchUpThroughProxy(ctx context.Context, slot string, t kafka
 	ctx, cancel := context.WithTimeout(ctx, drainLimit)
 	defer cancel()
 	d.kafkaDelay.SetRoundTrip(0)
-	p, err := d.start(ctx, launch{url: d.url("TCP"), slot: slot, after: "keep",
+	p, err := d.start(ctx, launch{url: d.url(), slot: slot, after: "keep",
 		env: []string{t.setting, "KAFKA_BROKERS=" + d.kafkaDelay.Addr(), "KAFKA_TRANSACTIONAL_ID=" + slot}})
 	if err != nil {
 		return span{}, err

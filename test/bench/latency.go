@@ -45,7 +45,7 @@ func (d *database) latencies(ctx context.Context) error {
 		if err := d.slots(ctx, slot); err != nil {
 			return err
 		}
-		l, err := d.measure(ctx, launch{url: d.url("TCP"), slot: d.slot(slot), after: "mark"}, rate)
+		l, err := d.measure(ctx, launch{url: d.url(), slot: d.slot(slot), after: "mark"}, rate)
 		if err != nil {
 			return err
 		}

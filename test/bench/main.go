@@ -8,7 +8,7 @@
 //	go run ./test/bench --only messages --rounds 5 --rates 1000
 //
 // It starts a temporary PostgreSQL (fsync on) and Kafka. Each measured program is a separate
-// process.
+// process, which connects with TLS and the minimal role.
 package main
 
 import (
@@ -34,6 +34,7 @@ type options struct {
 	peerIDs  []string
 	only     []string
 	kafka    string
+	socket   string
 	json     string
 	history  string
 
@@ -58,7 +59,7 @@ type section struct {
 
 func sections() []section {
 	return []section{
-		{"drain", "a backlog, TCP and unix socket, keep, mark and delete", (*bench).drain},
+		{"drain", "a backlog with keep, mark and delete", (*bench).drain},
 		{"big", "one transaction of all rows", (*bench).big},
 		{"large", "rows of 900 kB", (*bench).large},
 		{"outage", "a broker outage under load", (*bench).outage},
@@ -147,6 +148,7 @@ func parseFlags(args []string) (options, error) {
 		return slices.Contains([]string{peersSection, sustainedSection, messagesSection, messageMemorySection}, name)
 	}), ","), "sections to run")
 	f.StringVar(&o.kafka, "kafka", "real", "real (Apache Kafka, if Java is available) or fake (kfake)")
+	f.StringVar(&o.socket, "socket", secure, "how the measured programs connect: TLS (to both servers), TCP, or unix (to PostgreSQL)")
 	f.StringVar(&o.json, "json", "", "`file` that all results are written to as JSON")
 	f.StringVar(&o.history, "history", "", "`directory` for results per commit, which benchstat compares")
 	f.DurationVar(&o.warmUp, "warm-up", 3*time.Second, "unmeasured load before each latency measurement")
@@ -172,6 +174,9 @@ func parseFlags(args []string) (options, error) {
 		if !slices.Contains(peerIDs, id) {
 			return o, fmt.Errorf("--peers: unknown program %q: use %s", id, strings.Join(peerIDs, ", "))
 		}
+	}
+	if !slices.Contains([]string{secure, plainTCP, unixSocket}, o.socket) {
+		return o, fmt.Errorf("--socket: unknown value %q: use TLS, TCP or unix", o.socket)
 	}
 	o.only = strings.Split(*only, ",")
 	var ratesErr, tenantsErr error

@@ -34,7 +34,7 @@ func (b *bench) withBacklog(ctx context.Context, name string, k shape, measure f
 // markBacklog publishes and marks the backlog of withBacklog.
 func (d *database) markBacklog(ctx context.Context, what string, t trial) (drainResult, error) {
 	t.slot, t.after = "backlog", "mark"
-	f, err := d.drainWithRelay(ctx, "TCP", t, d.rows)
+	f, err := d.drainWithRelay(ctx, t, d.rows)
 	if err != nil {
 		return f, fmt.Errorf("%s: %w", what, err)
 	}

@@ -66,7 +66,7 @@ func (d *database) outageTrial(ctx context.Context) (o outage, err error) {
 	if err := d.slots(ctx, "mark"); err != nil {
 		return o, err
 	}
-	p, err := d.start(ctx, launch{url: d.url("TCP"), slot: d.slot("mark"), after: "mark"})
+	p, err := d.start(ctx, launch{url: d.url(), slot: d.slot("mark"), after: "mark"})
 	if err != nil {
 		return o, err
 	}
@@ -173,7 +173,7 @@ func (l *workload) stop(err error) (int, error) {
 // load commits at a steady pace until ctx is done. Rows are numbered per writer so that a consumer
 // can detect loss and reordering.
 func (d *database) load(ctx context.Context, writer int, pace, hold time.Duration, committed *atomic.Int64) error {
-	conn, err := pgx.Connect(ctx, d.url("unix"))
+	conn, err := pgx.Connect(ctx, d.adminURL())
 	if err != nil {
 		return fmt.Errorf("connect a writer: %w", err)
 	}

@@ -151,7 +151,7 @@ func (b *bench) race(ctx context.Context, all []peer, phases []peerPhase) ([]pee
 // peerLaunch returns the launch settings of a peer and creates its slot, unless it polls.
 func (d *database) peerLaunch(ctx context.Context, p peer) (launch, error) {
 	l := p.launch
-	l.url, l.slot, l.after = d.url("TCP"), d.slot("slot"), p.after
+	l.url, l.slot, l.after = d.url(), d.slot("slot"), p.after
 	if l.mode == polling {
 		return l, nil
 	}
@@ -216,7 +216,7 @@ func (d *database) drainBacklog(ctx context.Context, p peer, events int, r *peer
 		return errors.New("the backlog is too small to time: increase --rows")
 	}
 	s.last.rows = int64(events)
-	f := drainResult{What: p.name, Socket: "TCP"}
+	f := drainResult{What: p.name, Socket: d.socket}
 	if p.id != exactlyOnce { // end offsets include uncommitted records and transaction markers
 		f.Rate = s.rate(s.last)
 		r.record(catchUpFigure, f.Rate, "rows/s")

@@ -30,7 +30,7 @@ func (b *bench) pipelines(ctx context.Context) (err error) {
 			return createErr
 		}
 		defer func() { err = errors.Join(err, d.close()) }()
-		r := launch{name: d.name, url: d.url("TCP"), slot: d.slot("s"), after: "mark"}
+		r := launch{name: d.name, url: d.url(), slot: d.slot("s"), after: "mark"}
 		if err := errors.Join(d.slots(ctx, "s"), d.topic(ctx, d.pipelineTopic())); err != nil {
 			return err
 		}

@@ -62,7 +62,7 @@ func (b *bench) rejections(ctx context.Context) error {
 	defer broker.Close()
 	refusing.Requests(broker.Cluster(), kerr.InvalidRecord, func(req *kmsg.ProduceRequest) bool { return refusing.Contains(req, refuse) })
 	withFake := *b
-	withFake.broker = &fake{running: broker}
+	withFake.broker, withFake.target = &fake{running: broker}, kafkaTarget{addr: broker.Addr()}
 	withFake.client, err = kgo.NewClient(kgo.SeedBrokers(broker.Addr()))
 	if err != nil {
 		return fmt.Errorf("create a Kafka client: %w", err)
@@ -103,7 +103,7 @@ func (b *bench) drainPoisoned(ctx context.Context, all []poisonCase) error {
 func (d *database) drainPoisoned(ctx context.Context, p poisonCase) (drainResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, drainLimit)
 	defer cancel()
-	f := drainResult{What: p.what, Socket: "TCP", Rows: d.rows}
+	f := drainResult{What: p.what, Socket: d.socket, Rows: d.rows}
 	if err := d.slots(ctx, "drain"); err != nil {
 		return f, err
 	}
@@ -115,7 +115,7 @@ func (d *database) drainPoisoned(ctx context.Context, p poisonCase) (drainResult
 		return f, err
 	}
 	r, err := d.start(ctx, launch{
-		url:   d.url("TCP"),
+		url:   d.url(),
 		slot:  d.slot("drain"),
 		after: "mark",
 		env:   []string{"RELAY_POISON_SCOPE=" + p.scope, "KAFKA_COMPRESSION=none"},

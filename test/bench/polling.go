@@ -52,7 +52,7 @@ func (d *database) polls(ctx context.Context) error {
 func (d *database) drainByPolling(ctx context.Context, after string) (drainResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, drainLimit)
 	defer cancel()
-	p, err := d.start(ctx, launch{url: d.url("TCP"), slot: d.slot("drain_" + after), after: after, mode: polling})
+	p, err := d.start(ctx, launch{url: d.url(), slot: d.slot("drain_" + after), after: after, mode: polling})
 	if err != nil {
 		return drainResult{}, err
 	}
@@ -63,7 +63,7 @@ func (d *database) drainByPolling(ctx context.Context, after string) (drainResul
 		return drainResult{}, err
 	}
 	f := drainResult{
-		What: "polling, " + after, Socket: "TCP", Rows: d.rows, Rate: s.rate(s.last), CPU: s.cpu(), Peak: s.peak,
+		What: "polling, " + after, Socket: d.socket, Rows: d.rows, Rate: s.rate(s.last), CPU: s.cpu(), Peak: s.peak,
 		FromStart: s.last.at.Sub(p.started).Seconds(), First: s.first.at.Sub(p.started).Seconds(),
 	}
 	at, err := d.settled(ctx, fmt.Sprint(d.rows), after)
@@ -94,7 +94,7 @@ func (d *database) pollLatencies(ctx context.Context) error {
 			}
 		}
 		l, err := d.measure(ctx,
-			launch{url: d.url("TCP"), slot: d.slot("notify_" + notify), after: "mark", mode: polling, env: []string{"POLLING_NOTIFY=" + notify}}, slowRate)
+			launch{url: d.url(), slot: d.slot("notify_" + notify), after: "mark", mode: polling, env: []string{"POLLING_NOTIFY=" + notify}}, slowRate)
 		if err != nil {
 			return err
 		}

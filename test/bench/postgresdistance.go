@@ -54,7 +54,7 @@ func (b *bench) postgresDistance(ctx context.Context) error {
 }
 
 func (d *database) urlThrough(proxy *delay.Proxy) (string, error) {
-	u, err := url.Parse(d.url("TCP"))
+	u, err := url.Parse(d.url())
 	if err != nil {
 		return "", err
 	}
@@ -70,7 +70,7 @@ func (d *database) countStartupRoundTrips(ctx context.Context, proxy *delay.Prox
 	defer cancel()
 	through, err := d.urlThrough(proxy)
 	if err == nil {
-		err = execute(ctx, d.url("unix"), "SELECT pg_create_logical_replication_slot('walrelay', 'pgoutput')")
+		err = execute(ctx, d.adminURL(), "SELECT pg_create_logical_replication_slot('walrelay', 'pgoutput')")
 	}
 	if err != nil {
 		return err

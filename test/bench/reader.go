@@ -59,8 +59,8 @@ func noopReader(args []string, out io.Writer) error {
 }
 
 // runNoop runs the no-op reader.
-func (d *database) runNoop(ctx context.Context, socket, slot string, rows int) (drainResult, error) {
-	cmd := exec.CommandContext(ctx, d.self, noopCommand, "--url", d.url(socket), "--slot", d.slot(slot), "--rows", fmt.Sprint(rows))
+func (d *database) runNoop(ctx context.Context, slot string, rows int) (drainResult, error) {
+	cmd := exec.CommandContext(ctx, d.self, noopCommand, "--url", d.url(), "--slot", d.slot(slot), "--rows", fmt.Sprint(rows))
 	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
@@ -70,12 +70,12 @@ func (d *database) runNoop(ctx context.Context, socket, slot string, rows int) (
 	if err := json.Unmarshal(out, &r); err != nil {
 		return drainResult{}, fmt.Errorf("parse the no-op reader's output: %w", err)
 	}
-	return drainResult{What: noopReaderName, Socket: socket, Rows: rows, Rate: r.Rate, CPU: r.CPU, FromStart: r.FromStart, Peak: r.Peak}, nil
+	return drainResult{What: noopReaderName, Socket: d.socket, Rows: rows, Rate: r.Rate, CPU: r.CPU, FromStart: r.FromStart, Peak: r.Peak}, nil
 }
 
 // receive runs pg_recvlogical up to the LSN end. The rate includes process startup, because the
 // time of the first row is unknown.
-func (d *database) receive(ctx context.Context, socket, slot, end string, rows int) (drainResult, error) {
+func (d *database) receive(ctx context.Context, slot, end string, rows int) (drainResult, error) {
 	program := filepath.Join(d.pg.Binaries().Dir, "pg_recvlogical")
 	if _, err := os.Stat(program); err != nil {
 		program, err = exec.LookPath("pg_recvlogical")
@@ -83,7 +83,7 @@ func (d *database) receive(ctx context.Context, socket, slot, end string, rows i
 			return drainResult{}, errNoReceiver
 		}
 	}
-	cmd := exec.CommandContext(ctx, program, "--dbname="+d.url(socket), "--slot="+d.slot(slot), "--start", "--no-loop", "--endpos="+end,
+	cmd := exec.CommandContext(ctx, program, "--dbname="+d.url(), "--slot="+d.slot(slot), "--start", "--no-loop", "--endpos="+end,
 		"--option=proto_version=1", "--option=publication_names="+publication, "--fsync-interval=0", "--file=/dev/null")
 	began := time.Now()
 	if out, err := cmd.CombinedOutput(); err != nil {
@@ -92,7 +92,7 @@ func (d *database) receive(ctx context.Context, socket, slot, end string, rows i
 	took := time.Since(began).Seconds()
 	cpu := cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
 	return drainResult{
-		What: receiver, Socket: socket, Rows: rows, Rate: float64(rows) / took,
+		What: receiver, Socket: d.socket, Rows: rows, Rate: float64(rows) / took,
 		CPU: float64(cpu.Microseconds()) / float64(rows), FromStart: took,
 	}, nil
 }

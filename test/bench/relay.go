@@ -66,8 +66,9 @@ func (b *bench) start(ctx context.Context, r launch) (*process, error) {
 	}
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.Env = append(minimalEnv(os.Environ()),
-		"DATABASE_URL="+r.url, "KAFKA_BROKERS="+b.broker.Addr(), "REPLICATION_SLOT="+r.slot, "REPLICATION_PUBLICATION="+publication,
+		"DATABASE_URL="+r.url, "REPLICATION_SLOT="+r.slot, "REPLICATION_PUBLICATION="+publication,
 		"ROUTER_SERVICE="+r.service(), "RELAY_AFTER_PUBLISH="+r.after, "HTTP_ADDR=127.0.0.1:0")
+	cmd.Env = append(cmd.Env, b.kafkaEnv()...)
 	if r.after == "keep" {
 		r.mode = "wal" // keep requires WAL mode
 	}
@@ -91,7 +92,7 @@ func (d *database) command(ctx context.Context, args ...string) error {
 // commandWith runs a walrelay command with DATABASE_URL and one other setting.
 func (d *database) commandWith(ctx context.Context, setting string, args ...string) error {
 	cmd := exec.CommandContext(ctx, d.binary, args...)
-	cmd.Env = append(minimalEnv(os.Environ()), "DATABASE_URL="+d.url("TCP"), setting)
+	cmd.Env = append(minimalEnv(os.Environ()), "DATABASE_URL="+d.adminURL(), setting)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("walrelay %s: %w\n%s", strings.Join(args, " "), err, out)
 	}

@@ -57,7 +57,7 @@ func (d *database) releaseOnce(ctx context.Context, kind backlogKind, age backlo
 	if err := d.slots(ctx, "relay"); err != nil {
 		return err
 	}
-	l := launch{url: d.url("TCP"), slot: d.slot("relay"), after: "mark", mode: "wal", env: strings.Fields(d.releaseEnv)}
+	l := launch{url: d.url(), slot: d.slot("relay"), after: "mark", mode: "wal", env: strings.Fields(d.releaseEnv)}
 	r, err := d.start(ctx, l)
 	if err != nil {
 		return err

@@ -24,7 +24,7 @@ func (b *bench) pollRetained(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, d.close()) }()
 	began := time.Now()
 	// An unlogged table and sequential ids speed up loading and do not affect the poll query.
-	if err := execute(ctx, d.url("unix"), "SET maintenance_work_mem = '1GB'", "DROP PUBLICATION "+publication,
+	if err := execute(ctx, d.adminURL(), "SET maintenance_work_mem = '1GB'", "DROP PUBLICATION "+publication,
 		"ALTER TABLE outbox DROP CONSTRAINT outbox_pkey", "ALTER TABLE outbox SET UNLOGGED",
 		fmt.Sprintf(`INSERT INTO outbox (id, aggregate_type, aggregate_id, event_type, payload, created_at, status)
 			SELECT ('00000000-0000-4000-8000-' || lpad(to_hex(n), 12, '0'))::uuid, 'order', 'customer', 'OrderCreated', '{"n": 1}', `+
@@ -38,12 +38,12 @@ func (b *bench) pollRetained(ctx context.Context) (err error) {
 		return err
 	}
 	began = time.Now()
-	if err := execute(ctx, d.url("unix"), index); err != nil {
+	if err := execute(ctx, d.adminURL(), index); err != nil {
 		return err
 	}
 	d.logf("%s, in %.1f s", index, time.Since(began).Seconds())
 
-	p, err := d.start(ctx, launch{url: d.url("TCP"), slot: d.slot("poll"), after: "mark", mode: polling, env: append(d.shape.environ(), "POLLING_INTERVAL=10ms")})
+	p, err := d.start(ctx, launch{url: d.url(), slot: d.slot("poll"), after: "mark", mode: polling, env: append(d.shape.environ(), "POLLING_INTERVAL=10ms")})
 	if err != nil {
 		return err
 	}
@@ -83,7 +83,7 @@ func (b *bench) pollRetained(ctx context.Context) (err error) {
 // recommendedIndex returns the CREATE INDEX statement that "walrelay inspect" prints.
 func (d *database) recommendedIndex(ctx context.Context) (string, error) {
 	cmd := exec.CommandContext(ctx, d.binary, "inspect", "public.outbox", "--json")
-	cmd.Env, cmd.Stderr = append(minimalEnv(os.Environ()), append(d.shape.environ(), "DATABASE_URL="+d.url("TCP"))...), os.Stderr
+	cmd.Env, cmd.Stderr = append(minimalEnv(os.Environ()), append(d.shape.environ(), "DATABASE_URL="+d.adminURL())...), os.Stderr
 	out, err := cmd.Output()
 	var report struct{ Index string }
 	if jsonErr := json.Unmarshal(out, &report); jsonErr != nil || report.Index == "" { // inspect may exit nonzero and still recommend an index

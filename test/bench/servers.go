@@ -17,6 +17,7 @@ import (
 
 	"walrelay/internal/app/localdev"
 	"walrelay/internal/app/localdev/child"
+	"walrelay/test/harness"
 	"walrelay/test/harness/delay"
 	"walrelay/test/harness/kraft"
 )
@@ -31,6 +32,7 @@ type bench struct {
 	self   string // path of this program, for its subcommands
 	pg     *localdev.Server
 	broker broker
+	target kafkaTarget
 	client *kgo.Client // used by admin
 	admin  *kadm.Client
 	result result
@@ -72,7 +74,7 @@ func (b *bench) open(ctx context.Context) (err error) {
 	if err := b.startKafka(ctx); err != nil {
 		return err
 	}
-	b.result.Machine = child.Machine() + ", shared by all processes"
+	b.result.Machine = child.Machine() + ", shared by all processes, which connect through " + b.socket
 	b.result.Rows, b.result.At = b.rows, b.began.UTC().Format(time.RFC3339)
 	b.result.Commit = commit(ctx)
 	b.logf("%s, %s, on %s", b.result.PostgreSQL, b.result.Kafka, b.result.Machine)
@@ -89,7 +91,7 @@ func (b *bench) startPostgres(ctx context.Context) error {
 	b.result.PostgreSQL = fmt.Sprintf("PostgreSQL %d.%d", binaries.Major, binaries.Minor)
 	// Keep the data in memory and prevent automatic checkpoints, so that the disk does not dominate
 	// the measurements.
-	b.pg, err = localdev.New(ctx, localdev.Options{Binaries: binaries, Settings: map[string]string{
+	b.pg, err = harness.StartPostgres(ctx, localdev.Options{Binaries: binaries, Settings: map[string]string{
 		"shared_buffers": "1GB", "max_wal_size": "16GB", "checkpoint_timeout": "1h", "max_replication_slots": fmt.Sprint(40 + 20*b.rounds), "max_wal_senders": "40",
 	}})
 	return err
@@ -104,17 +106,9 @@ func (b *bench) startKafka(ctx context.Context) error {
 		case err != nil:
 			return err
 		default:
-			b.kafkaDelay, err = delay.Listen()
-			if err != nil {
+			if err := b.startApacheKafka(ctx, install); err != nil {
 				return err
 			}
-			k, err := kraft.New(ctx, install, "", kraft.With(kraft.Listener{Name: distantListener, Protocol: "PLAINTEXT", Advertised: b.kafkaDelay.Addr()}))
-			if err != nil {
-				return err
-			}
-			_, direct, _ := k.Listener(distantListener)
-			b.kafkaDelay.To(direct)
-			b.broker, b.result.Kafka = k, "Apache Kafka "+kraft.Version
 		}
 	}
 	if b.broker == nil {
@@ -122,7 +116,7 @@ func (b *bench) startKafka(ctx context.Context) error {
 		if err := k.Start(ctx); err != nil {
 			return err
 		}
-		b.broker, b.result.Kafka = k, "kfake (NOT A REAL KAFKA)"
+		b.broker, b.target, b.result.Kafka = k, kafkaTarget{addr: k.Addr()}, "kfake (NOT A REAL KAFKA)"
 	}
 	var err error
 	b.client, err = kgo.NewClient(kgo.SeedBrokers(b.broker.Addr()), kgo.MetadataMinAge(50*time.Millisecond))
@@ -130,6 +124,28 @@ func (b *bench) startKafka(ctx context.Context) error {
 		return fmt.Errorf("create a Kafka client: %w", err)
 	}
 	b.admin = kadm.NewClient(b.client)
+	return nil
+}
+
+func (b *bench) startApacheKafka(ctx context.Context, install *kraft.Install) (err error) {
+	if b.socket == secure {
+		b.target.tls, err = b.createCertificate()
+		if err != nil {
+			return err
+		}
+	}
+	b.kafkaDelay, err = delay.Listen()
+	if err != nil {
+		return err
+	}
+	k, err := kraft.New(ctx, install, "", kraft.With(b.listener(nearListener, "")), kraft.With(b.listener(distantListener, b.kafkaDelay.Addr())))
+	if err != nil {
+		return err
+	}
+	_, direct, _ := k.Listener(distantListener)
+	b.kafkaDelay.To(direct)
+	b.target.addr, _, _ = k.Listener(nearListener)
+	b.broker, b.result.Kafka = k, "Apache Kafka "+kraft.Version
 	return nil
 }
 

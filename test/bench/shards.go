@@ -49,7 +49,7 @@ func (b *bench) shards(ctx context.Context) error {
 				var value float64
 				err = d.commandWith(limited, setting, "migrate", "up")
 				if err == nil {
-					value, err = c.measure(d, limited, launch{url: d.url("TCP"), slot: d.name, mode: c.mode, after: c.after, env: []string{setting}}, n)
+					value, err = c.measure(d, limited, launch{url: d.url(), slot: d.name, mode: c.mode, after: c.after, env: []string{setting}}, n)
 				}
 				done()
 				if err := errors.Join(err, d.close()); err != nil {

@@ -32,7 +32,7 @@ func (d *database) sustain(ctx context.Context) error {
 	if err := d.slots(ctx, "mark"); err != nil {
 		return err
 	}
-	r := launch{url: d.url("TCP"), slot: d.slot("mark"), after: "mark"}
+	r := launch{url: d.url(), slot: d.slot("mark"), after: "mark"}
 	p, err := d.start(ctx, r)
 	if err != nil {
 		return err

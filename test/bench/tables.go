@@ -149,10 +149,10 @@ func (d *database) backlog(ctx context.Context, slots int) error {
 
 // redrain makes every row pending and drains the backlog from the slot with the given number.
 func (d *database) redrain(ctx context.Context, slotNumber int, env ...string) (drainResult, error) {
-	if err := execute(ctx, d.url("unix"), d.shape.resetSQL(), "VACUUM outbox", "CHECKPOINT"); err != nil {
+	if err := execute(ctx, d.adminURL(), d.shape.resetSQL(), "VACUUM outbox", "CHECKPOINT"); err != nil {
 		return drainResult{}, err
 	}
-	f, err := d.drainWithRelay(ctx, "TCP", trial{slot: fmt.Sprint("turn_", slotNumber), after: "mark", env: env}, d.rows)
+	f, err := d.drainWithRelay(ctx, trial{slot: fmt.Sprint("turn_", slotNumber), after: "mark", env: env}, d.rows)
 	f.What = d.shape.name
 	return f, err
 }
@@ -177,7 +177,7 @@ func (b *bench) formats(ctx context.Context) (err error) {
 	var all []drainResult
 	for n, format := range trials {
 		f, err := d.drainWithRelay(ctx,
-			"TCP", trial{slot: fmt.Sprint("turn_", n), after: "keep", env: []string{"ROUTER_FORMAT=" + format, "ROUTER_TOPIC={service}.order.created"}}, d.rows)
+			trial{slot: fmt.Sprint("turn_", n), after: "keep", env: []string{"ROUTER_FORMAT=" + format, "ROUTER_TOPIC={service}.order.created"}}, d.rows)
 		if err != nil {
 			return fmt.Errorf("%s: %w", format, err)
 		}

@@ -32,7 +32,7 @@ func (b *bench) tenants(ctx context.Context) error {
 	if err := d.slots(ctx, "s"); err != nil {
 		return errors.Join(err, d.close())
 	}
-	streamed, err := d.measure(ctx, launch{url: d.url("TCP"), slot: d.slot("s"), after: "mark"}, tenantRate)
+	streamed, err := d.measure(ctx, launch{url: d.url(), slot: d.slot("s"), after: "mark"}, tenantRate)
 	if err := errors.Join(err, d.close()); err != nil {
 		return err
 	}
@@ -208,7 +208,7 @@ func (f *fleet) measureIsolation(ctx context.Context) error {
 	if err := f.pauseAndFill(ctx); err != nil {
 		return err
 	}
-	locker, err := pgx.Connect(ctx, f.url("unix"))
+	locker, err := pgx.Connect(ctx, f.adminURL())
 	if err != nil {
 		return fmt.Errorf("connect: %w", err)
 	}

@@ -91,7 +91,7 @@ func (d *database) recordTransition(m transition) {
 // autoLaunch configures a relay in the default mode that creates its own slot and retries WAL mode
 // quickly after losing it.
 func (d *database) autoLaunch(env ...string) launch {
-	return launch{url: d.url("TCP"), slot: d.slot("auto"), after: "mark", env: append([]string{"REPLICATION_RETRY_INTERVAL=2s"}, env...)}
+	return launch{url: d.url(), slot: d.slot("auto"), after: "mark", env: append([]string{"REPLICATION_RETRY_INTERVAL=2s"}, env...)}
 }
 
 // awaitStreaming waits until the slot is active and the relay has published the rows that predate

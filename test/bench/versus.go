@@ -53,7 +53,7 @@ func (d *database) versusLatency(ctx context.Context) error {
 				if err := d.slots(ctx, slot); err != nil {
 					return err
 				}
-				l, err := d.measure(ctx, launch{url: d.url("TCP"), slot: d.slot(slot), after: "mark", binary: program}, rate)
+				l, err := d.measure(ctx, launch{url: d.url(), slot: d.slot(slot), after: "mark", binary: program}, rate)
 				if err != nil {
 					return fmt.Errorf("%s: %w", d.programLabel(program), err)
 				}
@@ -96,11 +96,11 @@ func (d *database) versusDrain(ctx context.Context) error {
 		for round := range d.rounds {
 			for i, program := range d.programs(round) {
 				if after == "mark" {
-					if err := execute(ctx, d.url("unix"), d.shape.resetSQL(), "VACUUM outbox", "CHECKPOINT"); err != nil {
+					if err := execute(ctx, d.adminURL(), d.shape.resetSQL(), "VACUUM outbox", "CHECKPOINT"); err != nil {
 						return err
 					}
 				}
-				f, err := d.drainWithRelay(ctx, "TCP", trial{slot: fmt.Sprintf("%s_%d_%d", after, round, i), after: after, binary: program}, d.rows)
+				f, err := d.drainWithRelay(ctx, trial{slot: fmt.Sprintf("%s_%d_%d", after, round, i), after: after, binary: program}, d.rows)
 				if err != nil {
 					return fmt.Errorf("%s: %w", d.programLabel(program), err)
 				}

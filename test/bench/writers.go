@@ -22,7 +22,7 @@ func (d *database) commitAll(ctx context.Context, f *timings, rate, rowsPerCommi
 	group, ctx := errgroup.WithContext(ctx)
 	for range writers {
 		group.Go(func() error {
-			conn, err := pgx.Connect(ctx, d.url("unix"))
+			conn, err := pgx.Connect(ctx, d.adminURL())
 			if err != nil {
 				return fmt.Errorf("connect a writer: %w", err)
 			}
@@ -63,7 +63,7 @@ func (d *database) commitAll(ctx context.Context, f *timings, rate, rowsPerCommi
 // produceAll produces the baseline records, offset by half an interval from the commits. It uses
 // the relay's producer settings: no linger, acks=all and Snappy.
 func (d *database) produceAll(ctx context.Context, f *timings, topic string) error {
-	client, err := kgo.NewClient(kgo.SeedBrokers(d.broker.Addr()), kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.SnappyCompression()),
+	client, err := d.baselineClient(kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.SnappyCompression()),
 		kgo.DefaultProduceTopic(topic), kgo.RequiredAcks(kgo.AllISRAcks()))
 	if err != nil {
 		return fmt.Errorf("create a producer: %w", err)

@@ -4,6 +4,8 @@ package worker
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"os"
 	"os/signal"
@@ -38,7 +40,7 @@ func (w *Worker) Run() error {
 		return err
 	}
 	defer conn.Close(ctx)
-	client, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(os.Getenv("KAFKA_BROKERS"), ",")...))
+	client, err := newClient()
 	if err != nil {
 		return err
 	}
@@ -57,6 +59,21 @@ func (w *Worker) Run() error {
 		}
 	}
 	return nil
+}
+
+// newClient uses TLS if KAFKA_TLS_CA_FILE is set.
+func newClient() (*kgo.Client, error) {
+	opts := []kgo.Opt{kgo.SeedBrokers(strings.Split(os.Getenv("KAFKA_BROKERS"), ",")...)}
+	if path := os.Getenv("KAFKA_TLS_CA_FILE"); path != "" {
+		certificates, err := os.ReadFile(path)
+		if err != nil {
+			return nil, err
+		}
+		roots := x509.NewCertPool()
+		roots.AppendCertsFromPEM(certificates)
+		opts = append(opts, kgo.DialTLSConfig(&tls.Config{RootCAs: roots}))
+	}
+	return kgo.NewClient(opts...)
 }
 
 func (w *Worker) batch(ctx context.Context, tx pgx.Tx, client *kgo.Client) (int, error) {
