@@ -17,7 +17,6 @@ import (
 )
 
 const (
-	emitName   = "emit" // the repeatable migration that installs outbox_emit
 	emitSuffix = "_emit"
 
 	// The marker is a comment in each overload's body that records the settings it was generated from.
@@ -40,10 +39,10 @@ type Emitter struct {
 // walrelay did not generate.
 func Emitters(ctx context.Context, conn *pgx.Conn, table outbox.Table) ([]Emitter, error) {
 	name := outbox.Suffixed(table.Name, emitSuffix)
-	rows, _ := conn.Query(ctx, `select format('%I.%I(%s)', n.nspname, p.proname, oidvectortypes(p.proargtypes)),
-			pg_get_userbyid(p.proowner)::text, m[1], m[2], m[3]
-		from pg_proc p join pg_namespace n on n.oid = p.pronamespace, regexp_match(p.prosrc, $3) m
-		where n.nspname = $1 and p.proname = $2 and m is not null order by p.oid`, table.Schema, name, markerPattern)
+	rows, _ := conn.Query(ctx, `select pg_catalog.format('%I.%I(%s)', n.nspname, p.proname, pg_catalog.oidvectortypes(p.proargtypes)),
+			pg_catalog.pg_get_userbyid(p.proowner)::pg_catalog.text, m[1], m[2], m[3]
+		from pg_catalog.pg_proc p join pg_catalog.pg_namespace n on n.oid operator(pg_catalog.=) p.pronamespace, pg_catalog.regexp_match(p.prosrc, $3) m
+		where n.nspname operator(pg_catalog.=) $1 and p.proname operator(pg_catalog.=) $2 and m is not null order by p.oid`, table.Schema, name, markerPattern)
 	all, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Emitter])
 	if err != nil {
 		return nil, fmt.Errorf("look up function %s.%s: %w", table.Schema, name, err)
@@ -67,6 +66,15 @@ func (o Options) slotNames() (name, prefix string) {
 	return name, slot.DatabasePrefix(name)
 }
 
+// withSettingsOf returns o with the prefix and slot that e was generated from.
+func (o Options) withSettingsOf(e Emitter) Options {
+	o.MessagePrefix, o.Slot = e.Prefix, e.Slot
+	if e.SlotPrefix != "" {
+		o.Slot, o.derivedSlot = slot.DefaultName, e.Slot
+	}
+	return o
+}
+
 // validateEmit rejects a prefix or slot name that is not safe in the function's body.
 func (o Options) validateEmit() error {
 	if o.MessagePrefix != "" && !regexp.MustCompile("^"+markerPattern+"$").MatchString(o.marker()) {
@@ -78,13 +86,16 @@ func (o Options) validateEmit() error {
 // loadEmit renders outbox_emit. Its checksum covers the settings, so that Up regenerates the
 // function when one of them changes.
 func loadEmit(o Options, pairs []string) (Migration, error) {
-	name, prefix := o.slotNames()
-	own := append(objectPlaceholders("Append", o.Table, emitSuffix), "{{.Prefix}}", literal(o.MessagePrefix), "{{.Slot}}", literal(name),
-		"{{.SlotPrefix}}", literal(prefix), "{{.Marker}}", o.marker(), "{{.MarkerPattern}}", literal(markerPattern))
-	m, err := load(appendFile, strings.NewReplacer(slices.Concat(own, pairs)...), "messages") // the first pair for a placeholder wins
+	m, err := load(appendFile, strings.NewReplacer(slices.Concat(emitPlaceholders(o), pairs)...), "messages") // the first pair for a placeholder wins
 	sum := sha256.Sum256([]byte(m.SQL))
 	m.Name, m.Checksum = emitName, hex.EncodeToString(sum[:])
 	return m, err
+}
+
+func emitPlaceholders(o Options) []string {
+	name, prefix := o.slotNames()
+	return append(objectPlaceholders("Append", o.Table, emitSuffix), "{{.Prefix}}", literal(o.MessagePrefix), "{{.Slot}}", literal(name),
+		"{{.SlotPrefix}}", literal(prefix), "{{.Marker}}", o.marker(), "{{.MarkerPattern}}", literal(markerPattern))
 }
 
 // emitOutdated reports whether m is outbox_emit and is installed for another prefix or slot. The

@@ -19,6 +19,13 @@ import (
 // Options.Functions is set. Each installs its functions or upgrades them in place.
 const functionsVersion = 0
 
+// The names of the repeatable migrations.
+const (
+	appendName = "append"
+	inboxName  = "inbox"
+	emitName   = "emit"
+)
+
 // The current definitions. The append.sql and inbox.sql next to the numbered migrations are the
 // first released versions; tests upgrade from them and roll back to them.
 //
@@ -29,6 +36,13 @@ const (
 	searchPathFile = "functions/search_path.sql" // included by both as {{.SearchPath}}
 	batchFile      = "functions/append_many.sql" // included by appendFile as {{.Batch}}
 	messageFile    = "functions/message.sql"     // included by appendFile as {{.Message}}
+)
+
+// The NOTIFY trigger runs as the owner of outbox_append. Its released migration joins text and an OID
+// with an operator that another role could overload, so All and appendFile substitute the expression.
+const (
+	releasedChannel = "'walrelay_' || tg_relid"
+	safeChannel     = "pg_catalog.concat('walrelay_', tg_relid)"
 )
 
 // idLimit is the maximum length in bytes of a type, id or key passed to outbox_append. A longer
@@ -57,6 +71,9 @@ func functions(o Options, pairs []string) ([]Migration, error) {
 			return nil, fmt.Errorf("read %s: %w", name, err)
 		}
 		all = append(all, m)
+	}
+	if o.MessagePrefix == "" {
+		o = o.withSettingsOf(o.unsafe.emit)
 	}
 	if o.MessagePrefix == "" {
 		return all, nil
@@ -97,6 +114,7 @@ func appendPlaceholders(o Options) ([]string, error) {
 		"{{.Name.CreatedAt}}", literal(c.CreatedAt), "{{.Name.PublishedAt}}", literal(c.PublishedAt),
 		// Escaping the dollar sign keeps a value from closing the DO block's quotes.
 		"{{.Pending}}", literal(strings.ReplaceAll(string(pending), "$", fmt.Sprintf(`\u%04x`, '$'))),
+		"{{.ReleasedChannel}}", literal(releasedChannel), "{{.SafeChannel}}", literal(safeChannel),
 		"{{.IDLimit}}", strconv.Itoa(idLimit),
 	}), nil
 }
@@ -129,16 +147,22 @@ func objectPlaceholders(placeholder string, t outbox.Table, suffix string) []str
 	return []string{p + "}}", t.String(), p + "SQL}}", t.SQL(), p + "Literal}}", literal(t.SQL()), p + "Text}}", literal(t.Name)}
 }
 
+// functionNames returns the PL/pgSQL functions by which a repeatable migration is recognised, the main one first.
+func functionNames(t outbox.Table, migration string) []string {
+	switch migration {
+	case inboxName:
+		return []string{"inbox_claim"}
+	case emitName:
+		return []string{outbox.Suffixed(t.Name, emitSuffix)}
+	}
+	return []string{outbox.Suffixed(t.Name, "_append"), outbox.Suffixed(t.Name, "_append_many")}
+}
+
 // functionsExist reports whether the main function of a repeatable migration exists.
 func functionsExist(ctx context.Context, conn *pgx.Conn, o Options, m Migration) (exists bool, err error) {
-	name := outbox.Suffixed(o.Table.Name, "_append")
-	switch m.Name {
-	case "inbox":
-		name = "inbox_claim"
-	case emitName:
-		name = outbox.Suffixed(o.Table.Name, emitSuffix)
-	}
-	err = conn.QueryRow(ctx, `select exists (select from pg_proc p join pg_namespace n on n.oid = p.pronamespace where n.nspname = $1 and p.proname = $2)`,
+	name := functionNames(o.Table, m.Name)[0]
+	err = conn.QueryRow(ctx, `select exists (select from pg_catalog.pg_proc p join pg_catalog.pg_namespace n on n.oid operator(pg_catalog.=) p.pronamespace
+		where n.nspname operator(pg_catalog.=) $1 and p.proname operator(pg_catalog.=) $2)`,
 		o.Table.Schema, name).Scan(&exists)
 	if err != nil {
 		err = fmt.Errorf("look up function %s.%s: %w", o.Table.Schema, name, err)

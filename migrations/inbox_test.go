@@ -284,6 +284,6 @@ func TestDocumentedGrantsAreSufficientAndMinimal(t *testing.T) {
 		exec(t, owner, `create role `+role+`;`+regexp.MustCompile(`to (billing|shop)\b`).ReplaceAllString(string(block[1]), "to "+role))
 		t.Cleanup(func() { db.DropRole(t, role) })
 		expect(t, owner, `select string_agg(proname || ' ' || n, ', ' order by proname) from (select proname, count(*) as n from pg_proc
-			where prosecdef and has_function_privilege('`+role+`', oid, 'execute') group by 1) f`, want)
+			where (prosecdef or proname = 'outbox_append') and has_function_privilege('`+role+`', oid, 'execute') group by 1) f`, want)
 	}
 }

@@ -76,6 +76,10 @@ func selectMigrations(ctx context.Context, conn *pgx.Conn, o Options, v table.In
 	if err != nil {
 		return o, nil, err
 	}
+	o, err = o.findUnsafe(ctx, conn)
+	if err != nil {
+		return o, nil, err
+	}
 	switch {
 	case v.Kind == "r" && o.Partitioned:
 		return o, nil, fmt.Errorf("%s exists and is not partitioned, and migrate never alters an existing table: omit --partitioned, or choose another OUTBOX_TABLE",
@@ -116,6 +120,8 @@ func inspect(ctx context.Context, conn *pgx.Conn, o Options, m Migration) (Step,
 	switch {
 	case err != nil:
 		return step, err
+	case o.unsafe.has(m):
+		step.Notes = append(step.Notes, "replaces functions of an earlier release that let a caller act as their owner")
 	case m.Version == functionsVersion && o.Functions:
 		return step, nil
 	case m.Name == emitName && exists && (recorded && checksum != m.Checksum || outdated):

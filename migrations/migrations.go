@@ -2,7 +2,7 @@
 // relay's own tables, the SQL functions and a least-privilege role. Object names follow
 // OUTBOX_TABLE, OUTBOX_COLUMN_* and REPLICATION_PUBLICATION.
 //
-// All exports except Emitter and Emitters are meant for outside programs.
+// All exports except Emitter, Emitters and UnsafeFunctions are meant for outside programs.
 package migrations
 
 import (
@@ -86,6 +86,8 @@ type Options struct {
 	HOT bool
 
 	derivedSlot string // replaces the default Slot if that belongs to another outbox
+
+	unsafe unsafeInstallation
 }
 
 // Migration is one rendered SQL file.
@@ -221,6 +223,9 @@ func All(o Options) ([]Migration, error) {
 		if name == plainFile && o.HOT {
 			m.SQL += fill.Replace(hotLayout)
 		}
+		if m.Version == notifyVersion {
+			m.SQL = strings.Replace(m.SQL, releasedChannel, safeChannel, 1)
+		}
 		all = append(all, m)
 	}
 	functions, err := functions(o, pairs)
@@ -229,7 +234,7 @@ func All(o Options) ([]Migration, error) {
 
 // wants reports whether the options select a migration.
 func (o Options) wants(m Migration) bool {
-	return !m.Optional || m.Name == emitName || m.Version == notifyVersion && o.Notify || m.Version == functionsVersion && o.Functions
+	return !m.Optional || m.Name == emitName || o.unsafe.has(m) || m.Version == notifyVersion && o.Notify || m.Version == functionsVersion && o.Functions
 }
 
 // load renders a file. The conditions select among its conditional lines (see filterLines).
@@ -298,8 +303,8 @@ func Role(o Options, role, afterPublish string) (string, error) {
 	}
 	enabled := map[string]bool{
 		afterPublish: true, "writes": afterPublish != "keep", "letters": o.KeepDeadLetters, "halts": !o.KeepDeadLetters,
-		"polling": o.Polling, "wal": !o.Polling, "retention": o.Retention, "forever": !o.Retention, "timed": o.Columns.PublishedAt != decoder.None,
-		"messages": o.MessagePrefix != "",
+		"polling": o.Polling, "wal": !o.Polling, "retention": o.Retention, "timed": o.Columns.PublishedAt != decoder.None,
+		"messages": o.MessagePrefix != "", "surplus": afterPublish == "keep" || afterPublish == "mark" && !o.Retention,
 	}
 	marked, err := o.updatedColumns(afterPublish)
 	if err != nil {

@@ -98,12 +98,12 @@ func TestRoleGrantsPerMode(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !strings.Contains(sql, want) || !strings.Contains(sql, `rolname = 're''lay'`) {
+		if !strings.Contains(sql, want) || !strings.Contains(sql, `quote_ident('re''lay')`) {
 			t.Errorf("%s: the SQL lacks %s\n%s", mode, want, sql)
 		}
 	}
 	for published, want := range map[string]string{
-		"published_at": `'published_at')`,
+		"published_at": `'published_at'])`,
 		"-":            `update ("status", "note")`,
 	} {
 		o := defaults(t)

@@ -137,7 +137,10 @@ func apply(ctx context.Context, conn *pgx.Conn, o Options, m Migration) error {
 			on conflict (version, makes) do update
 			set checksum = excluded.checksum, applied_at = excluded.applied_at, applied_by = excluded.applied_by`,
 			m.Version, m.Makes, m.Checksum)
-		return err
+		if err != nil || !o.unsafe.has(m) {
+			return err
+		}
+		return checkReplacement(ctx, conn, o, m)
 	})
 }
 

@@ -426,6 +426,7 @@ func TestRoleHasLeastPrivilege(t *testing.T) {
 		if err := relay.Close(t.Context()); err != nil {
 			t.Error(err)
 		}
+		exec(t, owner, `drop owned by `+quote(role)) // the script revokes nothing
 	}
 }
 

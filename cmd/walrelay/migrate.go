@@ -67,7 +67,8 @@ published is a heap-only tuple (HOT) update. Use it with OUTBOX_RETENTION.
 
 --functions installs outbox_append for producers and inbox_claim for consumers. Run it with the relay's
 OUTBOX_* settings, and again after an upgrade or a change to the table. For a consumer's own database,
-use "walrelay migrate inbox".
+use "walrelay migrate inbox". Functions of an earlier release that let a caller act as their owner are
+replaced even without --functions.
 
 With REPLICATION_MESSAGE_PREFIX, it also installs outbox_emit, which takes the arguments of outbox_append
 and writes a logical message instead of a row. Give the relay the same prefix before the first call: a
@@ -179,6 +180,9 @@ func migrateRoleCommand() *cobra.Command {
 
 RELAY_MODE=polling does not need REPLICATION. OUTBOX_RETENTION needs DELETE and, with daily partitions,
 membership in the table's owner, which you must grant yourself: GRANT <owner> TO walrelay.
+
+The script never revokes a privilege. It prints a notice for write privileges that these settings do not
+need. If the role already exists with its attributes, the table's owner can apply the script.
 
 Run "walrelay migrate up" first: only the table's owner can create the publication.
 

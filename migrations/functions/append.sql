@@ -12,40 +12,48 @@
 
 do $walrelay$
 declare
-  installer_path constant text := current_setting('search_path');
-  installer_schemas constant name[] := current_schemas(false);
-  target constant regclass := {{.TableLiteral}}::regclass;
-  append constant text := {{.AppendLiteral}}; -- quoted names
-[rows]   append_many constant text := {{.AppendManyLiteral}};
-[messages]   emit text; -- the statements that write the message
-  pending constant jsonb := {{.Pending}}; -- OUTBOX_PENDING, as {column: [value, ...]}
+  installer_path constant pg_catalog.text := pg_catalog.current_setting('search_path');
+  installer_schemas constant pg_catalog.name[] := pg_catalog.current_schemas(false);
+  target constant pg_catalog.regclass := {{.TableLiteral}}::pg_catalog.regclass;
+  append constant pg_catalog.text := {{.AppendLiteral}}; -- quoted names
+[rows]   append_many constant pg_catalog.text := {{.AppendManyLiteral}};
+[messages]   emit pg_catalog.text; -- the statements that write the message
+  pending constant pg_catalog.jsonb := {{.Pending}}; -- OUTBOX_PENDING, as {column: [value, ...]}
   -- UUID version 7 (RFC 9562) is time-ordered, which keeps index inserts local.
-  new_uuid constant text := $sql$(lpad(to_hex((extract(epoch from clock_timestamp()) * 1000)::bigint), 12, '0') || '7' || substr(gen_random_uuid()::text, 16))::uuid$sql$;
-  refusal constant text := format('cannot install %s on %s', {{.AppendText}}, target);
+  new_uuid constant pg_catalog.text := $sql$(pg_catalog.lpad(pg_catalog.to_hex((extract(epoch from pg_catalog.clock_timestamp()) * 1000.0)::bigint), 12, '0')
+    || '7' || pg_catalog.substr(pg_catalog.gen_random_uuid()::text, 16))::uuid$sql$;
+  refusal constant pg_catalog.text := pg_catalog.format('cannot install %s on %s', {{.AppendText}}, target);
 
-  function_path text;
-  owner regrole;
-  columns jsonb; -- the table's columns by name
-  id_type text;
-  id_column text;
-  payload_type text := 'jsonb';
-  mapped_by jsonb := '{}'; -- for each column, the argument that supplies all of it
+  main_function constant pg_catalog.name := {{.AppendText}};
+  -- Matches the types that format_type prints without a schema, unless their name is an SQL keyword.
+  unqualified_type constant pg_catalog.text := '^(?!(bit|boolean|character|real|double|smallint|integer|bigint|numeric|interval|time|timestamp)\M)(?=[^.]*$)';
+
+  definer pg_catalog.text; -- the attributes of a SECURITY DEFINER function
+  owner pg_catalog.regrole;
+  columns pg_catalog.jsonb; -- the table's columns by name
+  id_type pg_catalog.text;
+  id_column pg_catalog.text;
+  payload_type pg_catalog.text := 'jsonb';
+  mapped_by pg_catalog.jsonb := '{}'; -- for each column, the argument that supplies all of it
   has_aggregate_id boolean := false;
   -- SQL fragments over the arguments, new_id, and new_payload (the payload as payload_type).
-  assignments jsonb := '{}'; -- by column
-  new_id text := 'null';
-  checks text := ''; -- WHEN clauses that yield an error message
-  insert_columns text;
-  insert_values text;
-  value text;
-  existing text;
-  aggregate_overload text;
-  overload text;
-  functions text[];
-  c record;
+  assignments pg_catalog.jsonb := '{}'; -- by column
+  new_id pg_catalog.text := 'null';
+  checks pg_catalog.text := ''; -- WHEN clauses that yield an error message
+  insert_columns pg_catalog.text;
+  insert_values pg_catalog.text;
+  value pg_catalog.text;
+  existing pg_catalog.text;
+  overload pg_catalog.text;
+  arguments pg_catalog.text;
+  text_overload pg_catalog.text;
+  any_overload pg_catalog.text;
+  functions pg_catalog.text[];
+  granted pg_catalog.oid[]; -- installed functions whose privileges are preserved
+  c pg_catalog.record;
 begin
-  -- With this path, names of types and tables are printed with their schema.
-  perform set_config('search_path', 'pg_catalog, pg_temp', true);
+  -- With this path, the installer finds only built-in objects, and names of types and tables are printed with their schema.
+  perform pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
   select relowner into owner from pg_class where oid = target;
 {{.SearchPath}}
 
@@ -109,7 +117,7 @@ begin
       continue;
     elsif c.argument = 'created_at' then
       if c.fallback is null and not mapped_by ? c.name then
-        assignments := assignments || jsonb_build_object(c.name, 'now()');
+        assignments := assignments || jsonb_build_object(c.name, 'pg_catalog.now()');
       end if;
       continue;
     end if;
@@ -118,9 +126,9 @@ begin
     if mapped_by ? c.name and (c.path = '{}' or mapped_by ->> c.name <> 'headers') then
       continue when mapped_by ->> c.name = 'event_id' and not c.optional;
       existing := case mapped_by ->> c.name when 'payload' then assignments ->> c.name else mapped_by ->> c.name end;
-      existing := format(case when c.base = 'bytea' and existing = 'new_payload' then 'convert_from(%s, ''UTF8'')' else '%s::text' end, existing);
+      existing := format(case when c.base = 'bytea' and existing = 'new_payload' then 'pg_catalog.convert_from(%s, ''UTF8'')' else '%s::text' end, existing);
       if c.path <> '{}' then
-        existing := format('(%s::jsonb #>> %L)', existing, c.path);
+        existing := format('(%s::jsonb #>> %L::text[])', existing, c.path);
       end if;
       checks := checks || format(' when %1$s is not null and %1$s::text is distinct from %2$s then %3$L', c.argument, existing,
         format('%s differs from %s, which is set by %s: pass the same value or NULL', c.argument, c.setting, mapped_by ->> c.name));
@@ -132,12 +140,13 @@ begin
       value := 'new_payload';
       payload_type := case when c.path = '{}' then c.base else 'jsonb' end;
     elsif c.argument = 'headers' then
-      checks := checks || ' when jsonb_typeof(headers) <> ''object'' then ''headers must be a JSON object''';
+      checks := checks || ' when pg_catalog.jsonb_typeof(headers) <> ''object'' then ''headers must be a JSON object''';
     elsif c.argument <> 'topic' then
       if not c.optional then
         checks := checks || format(' when coalesce(%1$s::text, '''') = '''' then ''%1$s is empty''', c.argument);
       end if;
-      checks := checks || format(' when octet_length(%1$s::text) > {{.IDLimit}} then ''%1$s is '' || octet_length(%1$s::text) || '' bytes long, {{.IDLimit}} at most''', c.argument);
+      checks := checks || format(' when pg_catalog.octet_length(%1$s::text) > {{.IDLimit}}
+    then ''%1$s is '' || pg_catalog.octet_length(%1$s::text)::text || '' bytes long, {{.IDLimit}} at most''', c.argument);
     end if;
     has_aggregate_id := has_aggregate_id or c.argument = 'aggregate_id';
     if c.argument = 'partition_key' and (not has_aggregate_id or c.required and c.path = '{}') then
@@ -147,9 +156,10 @@ begin
     if c.path <> '{}' then
       existing := format('coalesce((%s)::jsonb, ''{}'')', coalesce(assignments ->> c.name, 'null'));
       for depth in 1 .. cardinality(c.path) - 1 loop -- jsonb_set does not create parent objects
-        existing := format('(select jsonb_set(d, %1$L, coalesce(d #> %1$L, ''{}'')) from (select %2$s) s (d))', c.path[1:depth], existing);
+        existing := format('(select pg_catalog.jsonb_set(d, %1$L, coalesce(d #> %1$L::text[], ''{}'')) from (select %2$s) s (d))', c.path[1:depth], existing);
       end loop;
-      value := format('jsonb_set_lax(%s, %L, to_jsonb(%s), true, ''return_target'')', existing, c.path, replace(value, 'headers::text', 'headers'));
+      value := format('pg_catalog.jsonb_set_lax(%s, %L, pg_catalog.to_jsonb(%s), true, ''return_target'')',
+        existing, c.path, replace(value, 'headers::text', 'headers'));
     else
       mapped_by := mapped_by || jsonb_build_object(c.name, c.argument);
       if c.argument = 'headers' and c.required and (c.fallback is null or c.base = 'bytea') then
@@ -179,7 +189,7 @@ begin
       raise exception '%: it has no writable column %: check OUTBOX_PENDING', refusal, quote_ident(c.name);
     end if;
     value := coalesce(assignments ->> c.name, c.fallback);
-    existing := format('array_position(%1$L::%2$s[], (%3$s)::text::%2$s) is not null', c.allowed, c.type, value);
+    existing := format('pg_catalog.array_position(%1$L::%2$s[], (%3$s)::text::%2$s) is not null', c.allowed, c.type, value);
     if assignments ? c.name then
       checks := checks || format(' when not (%s) then %L', existing,
         format('the event would never be published: OUTBOX_PENDING requires %I to be one of %s', c.name, c.allowed));
@@ -196,32 +206,42 @@ begin
   end if;
 
   select string_agg(quote_ident(name), ', ' order by name), string_agg(case
-      when expression in ('new_id', 'new_payload', 'now()') then expression
+      when expression in ('new_id', 'new_payload', 'pg_catalog.now()') then expression
       -- Assignment rejects a string that is too long for a varchar; a cast would truncate it.
       when columns -> name ->> 'base' = 'text' then format('(%s)::text', expression)
-      when columns -> name ->> 'base' = 'bytea' then format('convert_to((%s)::text, ''UTF8'')', expression)
+      when columns -> name ->> 'base' = 'bytea' then format('pg_catalog.convert_to((%s)::text, ''UTF8'')', expression)
       else format('(%s)::text::%s', expression, columns -> name ->> 'type') end, ', ' order by name)
   into insert_columns, insert_values from jsonb_each_text(assignments) a (name, expression);
   checks := 'case' || checks || ' end';
 [messages]
 [messages] {{.Message}}
 
-  -- One overload for each type in which drivers pass an aggregate id and a payload.
-  foreach aggregate_overload in array array['text', 'anyelement'] loop
-    foreach overload in array array['text', 'json', 'jsonb', 'bytea'] loop
-      value := case
-        when payload_type = overload then 'payload'
-        when payload_type = 'bytea' then 'convert_to(payload::text, ''UTF8'')'
-        when overload = 'bytea' then 'convert_from(payload, ''UTF8'')::' || payload_type
-        else 'payload::' || payload_type end;
-      execute format('create or replace function %s(aggregate_type text, aggregate_id %s, event_type text, payload %s,
-          headers jsonb default null, partition_key text default null, topic text default null, event_id %s default null)
-        returns %4$s language plpgsql security definer set search_path = %s as %L',
-        append, aggregate_overload, overload, id_type, function_path, format($body$
+  -- A function without an ACL was restored without its privileges, and is closed to PUBLIC like a new one.
+  -- The exception is the replacement of unsafe functions, which is automatic and so must not stop any writer.
+  select array_agg(oid) filter (where proacl is not null or unsafe) into granted
+  from (select p.oid, p.proacl, bool_or(p.prosecdef and 'anyelement'::regtype = any (p.proargtypes)) over () as unsafe
+    from pg_proc p join pg_class t on t.relnamespace = p.pronamespace
+[rows]     where t.oid = target and p.proname in (main_function, {{.AppendManyText}})) installed;
+[messages]     where t.oid = target and p.proname = main_function) installed;
+
+  -- Two overloads for each type in which drivers pass a payload: for an aggregate id of type text, and of any other type.
+  foreach overload in array array['text', 'json', 'jsonb', 'bytea'] loop
+    arguments := format('event_type text, payload %s, headers jsonb default null, partition_key text default null, topic text default null,
+      event_id %s default null', overload, id_type);
+    text_overload := format('%s(text, text, text, %s, jsonb, text, text, %s)', append, overload, id_type);
+    any_overload := format('%s(text, anyelement, text, %s, jsonb, text, text, %s)', append, overload, id_type);
+    functions := functions || text_overload || any_overload;
+    value := case
+      when payload_type = overload then 'payload'
+      when payload_type = 'bytea' then 'pg_catalog.convert_to(payload::text, ''UTF8'')'
+      when overload = 'bytea' then 'pg_catalog.convert_from(payload, ''UTF8'')::' || payload_type
+      else 'payload::' || payload_type end;
+    execute format('create or replace function %s(aggregate_type text, aggregate_id text, %s) returns %s language plpgsql %s as %L',
+      append, arguments, id_type, definer, format($body$
 declare
   new_id %s := %s;
   new_payload %s := %s;
-  problem text := %s;
+  problem pg_catalog.text := %s;
 begin
   if problem is not null then
     raise exception using errcode = '22023', message = %L || problem;
@@ -230,17 +250,41 @@ begin
 [messages] %s
   return new_id;
 end
-[rows] $body$, id_type, new_id, payload_type, value, checks, {{.AppendText}} || ': ', target, insert_columns, insert_values,
-[rows]         case when not assignments ? id_column then format(' returning o.%I into new_id', id_column) end));
-[messages] $body$, id_type, new_id, payload_type, value, checks, {{.AppendText}} || ': ', emit));
-      functions := functions || format('%s(text, %s, text, %s, jsonb, text, text, %s)', append, aggregate_overload, overload, id_type);
+$body$, regexp_replace(id_type, unqualified_type, 'pg_catalog.'), new_id, regexp_replace(payload_type, unqualified_type, 'pg_catalog.'), value,
+[rows]       checks, {{.AppendText}} || ': ', target, insert_columns, insert_values,
+[rows]       case when not assignments ? id_column then format(' returning o.%I into new_id', id_column) end));
+[messages]       checks, {{.AppendText}} || ': ', emit));
+
+    -- In earlier releases the anyelement overload wrote the event itself, so its grantees may lack the one that it now calls.
+    for c in
+      select case acl.grantee when 0 then 'public' else acl.grantee::regrole::text end as grantee, acl.is_grantable
+      from pg_proc p, aclexplode(coalesce(p.proacl, acldefault('f', p.proowner))) acl
+      where p.oid = to_regprocedure(any_overload) and p.prosecdef
+    loop
+      execute format('grant execute on function %s to %s %s', text_overload, c.grantee, case when c.is_grantable then 'with grant option' end);
     end loop;
+    -- The caller can define the id's type and its cast, so the cast must run with the caller's privileges.
+    execute format('create or replace function %s(aggregate_type text, aggregate_id anyelement, %s) returns %s language sql security invoker as %L',
+      append, arguments, id_type, format($body$
+[messages]   {{.Marker}}
+  select %s($1, $2::pg_catalog.text, $3, $4, $5, $6, $7, $8)
+$body$, append));
   end loop;
 [rows]
 [rows] {{.Batch}}
+[rows]
+[rows]   -- The NOTIFY trigger of earlier releases uses an operator that another role could overload.
+[rows]   for value in
+[rows]     select pg_get_functiondef(p.oid) from pg_trigger t join pg_proc p on p.oid = t.tgfoid
+[rows]     where t.tgrelid = target and t.tgname = 'walrelay_notify' and strpos(p.prosrc, {{.ReleasedChannel}}) > 0 and pg_has_role(p.proowner, 'usage')
+[rows]   loop
+[rows]     execute replace(value, {{.ReleasedChannel}}, {{.SafeChannel}});
+[rows]   end loop;
 
   foreach value in array functions loop
-    execute format('revoke all on function %s from public', value);
+    if array_position(granted, value::regprocedure::oid) is null then
+      execute format('revoke all on function %s from public', value);
+    end if;
     execute format('alter function %s owner to %s', value, owner);
   end loop;
   perform set_config('search_path', installer_path, true);

@@ -1,27 +1,28 @@
-  value := format('(select *, %s as new_payload from rows from (json_to_recordset(events::json) as (aggregate_type text, aggregate_id text,
+  value := format('(select *, %s as new_payload from rows from (pg_catalog.json_to_recordset(events::json) as (aggregate_type text, aggregate_id text,
       event_type text, payload json, headers jsonb, partition_key text, topic text, event_id %s))
     with ordinality e (aggregate_type, aggregate_id, event_type, payload, headers, partition_key, topic, event_id, n)) e',
-    case payload_type when 'bytea' then 'convert_to(payload::text, ''UTF8'')' else 'payload::' || payload_type end, id_type);
+    case payload_type when 'bytea' then 'pg_catalog.convert_to(payload::text, ''UTF8'')' else 'payload::' || payload_type end, id_type);
   foreach overload in array array['text', 'json', 'jsonb'] loop
     execute format('create or replace function %s(events %s)
-      returns setof %s language plpgsql security definer set search_path = %s as %L',
-      append_many, overload, id_type, function_path, format($body$
+      returns setof %s language plpgsql %s as %L',
+      append_many, overload, id_type, definer, format($body$
 declare
-  fields constant text[] := '{aggregate_type, aggregate_id, event_type, payload, headers, partition_key, topic, event_id}';
-  problem text;
+  fields constant pg_catalog.text[] := '{aggregate_type, aggregate_id, event_type, payload, headers, partition_key, topic, event_id}';
+  problem pg_catalog.text;
 begin
-  if json_typeof(events::json) is distinct from 'array' then
+  if pg_catalog.json_typeof(events::json) is distinct from 'array' then
     raise exception using errcode = '22023', message = %1$L || 'expected a JSON array of events';
   end if;
-  select format('event %%s is not a JSON object', n) into problem
-  from json_array_elements(events::json) with ordinality e (event, n) where json_typeof(event) <> 'object' order by n limit 1;
+  select pg_catalog.format('event %%s is not a JSON object', n) into problem
+  from pg_catalog.json_array_elements(events::json) with ordinality e (event, n)
+  where pg_catalog.json_typeof(event) <> 'object' order by n limit 1;
   if problem is null then
-    select format('event %%s has unknown field %%s: use %%s', n, key, array_to_string(fields, ', ')) into problem
-    from json_array_elements(events::json) with ordinality e (event, n), json_object_keys(event) key
+    select pg_catalog.format('event %%s has unknown field %%s: use %%s', n, key, pg_catalog.array_to_string(fields, ', ')) into problem
+    from pg_catalog.json_array_elements(events::json) with ordinality e (event, n), pg_catalog.json_object_keys(event) key
     where key <> all (fields) order by n limit 1;
   end if;
   if problem is null then
-    select format('event %%s: %%s', n, %2$s) into problem from %3$s where %2$s is not null order by n limit 1;
+    select pg_catalog.format('event %%s: %%s', n, %2$s) into problem from %3$s where %2$s is not null order by n limit 1;
   end if;
   if problem is not null then
     raise exception using errcode = '22023', message = %1$L || problem;

@@ -12,48 +12,48 @@
 
 do $walrelay$
 declare
-  installer_path constant text := current_setting('search_path');
-  installer_schemas constant name[] := current_schemas(false);
+  installer_path constant pg_catalog.text := pg_catalog.current_setting('search_path');
+  installer_schemas constant pg_catalog.name[] := pg_catalog.current_schemas(false);
   -- Quoted names.
-  inbox constant text := {{.InboxLiteral}};
-  dead_letters constant text := {{.DeadLettersLiteral}};
-  origins constant text := {{.OriginsLiteral}};
-  claim constant text := {{.ClaimLiteral}};
-  set_aside constant text := {{.SetAsideLiteral}};
-  next constant text := {{.NextLiteral}};
-  prune constant text := {{.PruneLiteral}};
-  prune_consumer constant text := {{.PruneConsumerLiteral}};
-  together constant text := {{.TogetherLiteral}};
-  same_origin constant text := {{.SameOriginLiteral}};
-  is_claimed constant text := {{.IsClaimedLiteral}};
-  original_id constant text := {{.OriginalIDLiteral}};
+  inbox constant pg_catalog.text := {{.InboxLiteral}};
+  dead_letters constant pg_catalog.text := {{.DeadLettersLiteral}};
+  origins constant pg_catalog.text := {{.OriginsLiteral}};
+  claim constant pg_catalog.text := {{.ClaimLiteral}};
+  set_aside constant pg_catalog.text := {{.SetAsideLiteral}};
+  next constant pg_catalog.text := {{.NextLiteral}};
+  prune constant pg_catalog.text := {{.PruneLiteral}};
+  prune_consumer constant pg_catalog.text := {{.PruneConsumerLiteral}};
+  together constant pg_catalog.text := {{.TogetherLiteral}};
+  same_origin constant pg_catalog.text := {{.SameOriginLiteral}};
+  is_claimed constant pg_catalog.text := {{.IsClaimedLiteral}};
+  original_id constant pg_catalog.text := {{.OriginalIDLiteral}};
+  main_function constant pg_catalog.name := {{.ClaimText}};
   -- Whether event_ref is a UUID: bare, quoted, or in the envelope of Kafka Connect's JsonConverter.
-  is_uuid constant text := $sql$(event_ref ~* '^(?:"?|\{.*"payload":")[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}(?:"\}?)?$')$sql$;
+  is_uuid constant pg_catalog.text := $sql$(event_ref ~* '^(?:"?|\{.*"payload":")[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}(?:"\}?)?$')$sql$;
 
-  target regclass;
+  target pg_catalog.regclass;
   created boolean := false;
-  function_path text;
-  definer text;
-  owner regrole;
-  columns text[];
-  unique_key text;
-  missing text;
-  added text[]; -- signatures that this run introduces
-  functions text[];
-  item text;
-  f record;
+  definer pg_catalog.text; -- the attributes of a SECURITY DEFINER function
+  owner pg_catalog.regrole;
+  columns pg_catalog.text[];
+  unique_key pg_catalog.text;
+  missing pg_catalog.text;
+  added pg_catalog.text[]; -- signatures that this run introduces
+  functions pg_catalog.text[];
+  item pg_catalog.text;
+  f pg_catalog.record;
   -- SQL fragments. $1 is the consumer, event_ref the event id, i a claim and l a dead letter.
-  typed_id text;
-  insert_columns text;
-  insert_values text;
-  claim_matches text;
-  claim_topic text;
-  origin_consumer text;
-  letter_matches text;
-  consumer_check text := '';
+  typed_id pg_catalog.text;
+  insert_columns pg_catalog.text;
+  insert_values pg_catalog.text;
+  claim_matches pg_catalog.text;
+  claim_topic pg_catalog.text;
+  origin_consumer pg_catalog.text;
+  letter_matches pg_catalog.text;
+  consumer_check pg_catalog.text := '';
 begin
-  -- With this path, names of types and tables are printed with their schema.
-  perform set_config('search_path', 'pg_catalog, pg_temp', true);
+  -- With this path, the installer finds only built-in objects, and names of types and tables are printed with their schema.
+  perform pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
 
   if to_regclass(inbox) is null then
     created := true;
@@ -89,7 +89,14 @@ begin
   end if;
 
 {{.SearchPath}}
-  definer := 'security definer set search_path = ' || function_path;
+
+  -- The triggers of a table that another role has created under one of these names would run as the inbox's owner.
+  select oid::regclass::text into item from pg_class
+  where oid in (to_regclass(dead_letters), to_regclass(origins)) and not pg_has_role(relowner, owner, 'member');
+  if found then
+    raise exception 'cannot install %: % belongs to another role than %: if it is part of this inbox, run ALTER TABLE % OWNER TO %',
+      {{.ClaimText}}, item, target, item, owner;
+  end if;
 
   -- Events that a consumer failed to handle, in arrival order. If two outboxes use the same id, the
   -- second event is stored as <id>#from:<source or topic>.
@@ -154,25 +161,30 @@ $body$, {{.ClaimText}} || ' was called outside of a transaction: the event would
   end if;
 
   select string_agg(name, ', ' order by name), string_agg(value, ', ' order by name) into insert_columns, insert_values
-  from (values ('event_id', typed_id), ('consumer', '$1'), ('topic', 'coalesce(from_topic, $1)'), ('processed_at', 'statement_timestamp()')) c (name, value)
+  from (values ('event_id', typed_id), ('consumer', '$1'), ('topic', 'coalesce(from_topic, $1)'), ('processed_at', 'pg_catalog.statement_timestamp()'))
+    c (name, value)
   where name = any (columns);
-  claim_matches := 'i.event_id = ' || typed_id;
+  -- A type of an extension, such as citext, has its own equality, which the unique key uses.
+  select format('i.event_id operator(%s.=) %s', coalesce(o.oprnamespace::regnamespace, 'pg_catalog'), typed_id) into claim_matches
+  from pg_attribute a join pg_type t on t.oid = a.atttypid
+  left join pg_operator o on (o.oprname, o.oprnamespace, o.oprleft, o.oprright) = ('=', t.typnamespace, t.oid, t.oid) and t.typtype = 'b'
+  where a.attrelid = target and a.attname = 'event_id';
   -- A claim without a topic stores the consumer's name, because the column may be NOT NULL.
   claim_topic := case when 'topic' = any (columns) then 'nullif(i.topic::text, $1)' else 'null::text' end;
   origin_consumer := case when 'consumer' = any (columns) then '$1' else '''''' end;
   if unique_key <> 'event_id' then
-    claim_matches := claim_matches || ' and i.consumer = $1';
+    claim_matches := claim_matches || ' and i.consumer operator(pg_catalog.=) $1';
   elsif 'consumer' = any (columns) then
-    consumer_check := format($sql$if exists (select from %s i where %s and i.consumer <> $1) then
-      raise exception using errcode = 'WR002', message = format('event %%s was claimed by another consumer, and ', event_ref) || %L;
+    consumer_check := format($sql$if exists (select from %s i where %s and i.consumer operator(pg_catalog.<>) $1) then
+      raise exception using errcode = 'WR002', message = pg_catalog.format('event %%s was claimed by another consumer, and ', event_ref) || %L;
     end if;$sql$, inbox, claim_matches,
       format('%s allows one claim per event: change its unique key to (consumer, event_id) and run walrelay migrate inbox again', target));
-    claim_matches := claim_matches || ' and coalesce(i.consumer, $1) = $1';
+    claim_matches := claim_matches || ' and coalesce(i.consumer, $1) operator(pg_catalog.=) $1';
   end if;
   -- The range covers id and id#from:..., and lets the lookup use the index.
   letter_matches := format($sql$l.consumer = $1 and l.event_id >= event_ref and l.event_id < event_ref || '$'
       and (l.event_id = event_ref or coalesce(from_source, from_topic) is not null and %s(l.event_id, l.topic, l.headers) = event_ref)
-      and (%s or %s(l.topic, l.headers->>'outbox_source', from_topic, from_source))$sql$, original_id, is_uuid, same_origin);
+      and (%s or %s(l.topic, l.headers->>'outbox_source'::text, from_topic, from_source))$sql$, original_id, is_uuid, same_origin);
 
   functions := array[same_origin || '(text, text, text, text)', original_id || '(text, text, jsonb)', is_claimed || '(text, text, text, text)',
     claim || '(text, text, text, text)', claim || '(text, uuid, text, text)', claim || '(text, text, text, text, text)',
@@ -188,9 +200,9 @@ $body$, {{.ClaimText}} || ' was called outside of a transaction: the event would
 
   execute format('create or replace function %s(stored text, topic text, headers jsonb) returns text language plpgsql immutable as %L', original_id, $body$
 declare
-  suffix constant text := '#from:' || coalesce(headers->>'outbox_source', topic);
+  suffix constant pg_catalog.text := '#from:' || coalesce(headers->>'outbox_source'::text, topic);
 begin
-  return case when right(stored, length(suffix)) = suffix then left(stored, -length(suffix)) else stored end;
+  return case when pg_catalog.right(stored, pg_catalog.length(suffix)) = suffix then pg_catalog.left(stored, -pg_catalog.length(suffix)) else stored end;
 end
 $body$);
 
@@ -214,27 +226,27 @@ $body$, inbox, origins, origin_consumer, claim_topic, claim_matches, is_uuid, sa
     execute format('create or replace function %s(consumer text, %s) returns boolean language plpgsql %s as %L', claim, f.arguments, definer, format($body$
 #variable_conflict use_column
 declare
-  event_ref text := $2::text;
-  from_topic text := nullif($3, '');
-  from_source text := %1$s;
+  event_ref pg_catalog.text := $2::text;
+  from_topic pg_catalog.text := nullif($3, '');
+  from_source pg_catalog.text := %1$s;
   is_new boolean;
   own_letter bigint;
-  letter record;
+  letter pg_catalog.record;
 begin
-  if ($1 <> '' and event_ref <> '' and octet_length($1) + octet_length(event_ref) <= {{.InboxIDLimit}}) is not true then
+  if ($1 <> '' and event_ref <> '' and pg_catalog.octet_length($1) + pg_catalog.octet_length(event_ref) <= {{.InboxIDLimit}}) is not true then
     raise exception using errcode = '22023', message = %2$L || case
       when coalesce($1, '') = '' then ': the consumer has no name'
       when coalesce(event_ref, '') = '' then ': the event has no id: pass the record''s header event_id'
       else ': the consumer name and event id together are longer than {{.InboxIDLimit}} bytes' end;
   end if;
   -- Most inboxes have never had a dead letter. Checking the table's size is cheaper than a query.
-  if pg_relation_size(%3$L) > 0 then
+  if pg_catalog.pg_relation_size(%3$L) > 0 then
     select l.id, l.event_id, l.topic, l.headers into letter from %3$s l where %4$s order by l.event_id limit 1;
     if found then
       own_letter := letter.id;
       event_ref := %5$s(letter.event_id, letter.topic, letter.headers);
       from_topic := coalesce(from_topic, letter.topic);
-      from_source := coalesce(from_source, letter.headers->>'outbox_source');
+      from_source := coalesce(from_source, letter.headers->>'outbox_source'::text);
     end if;
   end if;
 
@@ -246,18 +258,21 @@ begin
   if not %11$s then
     if is_new then
       -- A row remains if the claim was deleted by hand.
-      insert into %12$s values (%13$s, event_ref, array[from_topic], array[from_source], statement_timestamp())
+      insert into %12$s values (%13$s, event_ref, array[from_topic], array[from_source], pg_catalog.statement_timestamp())
       on conflict (consumer, event_id) do update set topics = excluded.topics, sources = excluded.sources, processed_at = excluded.processed_at;
     else
       perform from %6$s i where %14$s for no key update; -- serializes the claims of this id
       if not found then
-        raise exception using errcode = '40001', message = format('the claim of event %%s was pruned concurrently: retry the transaction', event_ref);
+        raise exception using errcode = '40001',
+          message = pg_catalog.format('the claim of event %%s was pruned concurrently: retry the transaction', event_ref);
       end if;
       is_new := not %15$s($1, event_ref, from_topic, from_source);
       if is_new then
-        insert into %12$s as o select %13$s, event_ref, array[%16$s, from_topic], array[null, from_source], statement_timestamp() from %6$s i where %14$s
+        insert into %12$s as o select %13$s, event_ref, array[%16$s, from_topic], array[null, from_source], pg_catalog.statement_timestamp()
+        from %6$s i where %14$s
         on conflict (consumer, event_id) do update
-        set topics = o.topics || from_topic, sources = o.sources || from_source, processed_at = excluded.processed_at;
+        set topics = pg_catalog.array_append(o.topics, from_topic), sources = pg_catalog.array_append(o.sources, from_source),
+          processed_at = excluded.processed_at;
         -- Restarts retention, and makes concurrent REPEATABLE READ claims fail instead of missing this one.
         update %6$s i set %17$s where %14$s;
       end if;
@@ -270,23 +285,24 @@ begin
   if not is_new then
     return false;
   end if;
-  while $4 is not null and pg_relation_size(%3$L) > 0 loop
+  while $4 is not null and pg_catalog.pg_relation_size(%3$L) > 0 loop
     select l.id, l.event_id, l.topic, l.headers into letter from %3$s l
     where l.key = $4 and l.consumer = $1 and l.topic = $3 and (own_letter is null or l.id < own_letter) order by l.id limit 1;
     exit when not found;
     -- The dead letter's "C" collation would prevent an index scan on an existing inbox table.
-    if not %15$s($1, %5$s(letter.event_id, letter.topic, letter.headers) collate "default", letter.topic, letter.headers->>'outbox_source') then
-      raise exception using errcode = 'WR001', message = format('event %%s is blocked: an earlier event of its key is dead-lettered', event_ref), hint = %18$L;
+    if not %15$s($1, %5$s(letter.event_id, letter.topic, letter.headers) collate "default", letter.topic, letter.headers->>'outbox_source'::text) then
+      raise exception using errcode = 'WR001',
+        message = pg_catalog.format('event %%s is blocked: an earlier event of its key is dead-lettered', event_ref), hint = %18$L;
     end if;
     -- One instance dead-lettered this event while another one handled it.
     delete from %3$s l where l.id = letter.id;
   end loop;
-  perform set_config('walrelay.last_claim', $1 || ' ' || event_ref, true);
+  perform pg_catalog.set_config('walrelay.last_claim', $1 || ' ' || event_ref, true);
   return true;
 end
 $body$, f.source, {{.ClaimText}}, dead_letters, letter_matches, original_id, inbox, insert_columns, insert_values, unique_key, consumer_check,
       is_uuid, origins, origin_consumer, claim_matches, is_claimed, claim_topic,
-      case when 'processed_at' = any (columns) then 'processed_at = statement_timestamp()' else 'event_id = i.event_id' end,
+      case when 'processed_at' = any (columns) then 'processed_at = pg_catalog.statement_timestamp()' else 'event_id = i.event_id' end,
       format('Dead-letter this event too, with %s. The earlier events are in %s.', set_aside, dead_letters)));
   end loop;
 
@@ -294,18 +310,19 @@ $body$, f.source, {{.ClaimText}}, dead_letters, letter_matches, original_id, inb
     returns void language plpgsql %s as %L', set_aside, definer, format($body$
 #variable_conflict use_column
 declare
-  event_ref constant text := %1$s($2, $3, $6);
-  from_topic constant text := $3;
-  from_source constant text := $6->>'outbox_source';
+  event_ref constant pg_catalog.text := %1$s($2, $3, $6);
+  from_topic constant pg_catalog.text := $3;
+  from_source constant pg_catalog.text := $6->>'outbox_source'::text;
   own_letter bigint;
-  stored text;
+  stored pg_catalog.text;
 begin
   foreach stored in array array[event_ref, event_ref || '#from:' || coalesce(from_source, from_topic)] loop
     -- The lock waits for an instance that is retrying this event.
     select l.id into own_letter from %2$s l where %3$s order by l.event_id = $2 desc limit 1 for update;
     if %4$s($1, event_ref, from_topic, from_source) then
-      if current_setting('walrelay.last_claim', true) = $1 || ' ' || event_ref then
-        raise exception using errcode = '25000', message = format('cannot dead-letter event %%s: this transaction has claimed it: roll the claim back first', event_ref);
+      if pg_catalog.current_setting('walrelay.last_claim', true) = $1 || ' ' || event_ref then
+        raise exception using errcode = '25000',
+          message = pg_catalog.format('cannot dead-letter event %%s: this transaction has claimed it: roll the claim back first', event_ref);
       end if;
       delete from %2$s l where l.id = own_letter; -- another instance has handled it
       return;
@@ -329,14 +346,15 @@ $body$, dead_letters));
 
   for f in
     select * from (values (prune, '', 'true'),
-      (prune_consumer, 'consumer text, ', case when 'consumer' = any (columns) then 'i.consumer = $1' else 'true' end)) v (name, argument, condition)
+      (prune_consumer, 'consumer text, ', case when 'consumer' = any (columns) then 'i.consumer operator(pg_catalog.=) $1' else 'true' end))
+      v (name, argument, condition)
     where 'processed_at' = any (columns)
   loop
     execute format('create or replace function %s(%solder_than interval, most integer default 10000)
       returns bigint language sql %s as %L', f.name, f.argument, definer, format($body$
   with expired as (
     select i.tableoid as partition, i.ctid as tuple from %1$s i
-    where %2$s and i.processed_at < now() - older_than limit most for update skip locked
+    where %2$s and i.processed_at operator(pg_catalog.<) (pg_catalog.now() - older_than) limit most for update skip locked
   ), claims as (
     -- A ctid is unique only within a partition. The first condition allows a TID scan.
     delete from %1$s i where i.ctid = any (array(select tuple from expired))
@@ -345,7 +363,7 @@ $body$, dead_letters));
   ), origins as (
     delete from %4$s o using claims c where o.consumer = c.consumer collate "C" and o.event_id = c.event_id collate "C"
   )
-  select count(*) from claims;
+  select pg_catalog.count(*) from claims;
 $body$, inbox, f.condition, replace(origin_consumer, '$1', 'i.consumer'), origins));
   end loop;
 

@@ -1,20 +1,35 @@
   -- Triggers on the table run with the search_path of these SECURITY DEFINER functions. It includes
-  -- the table's schema and the installer's schemas, except those in which a less privileged role
-  -- could create an object that would then run as the owner.
+  -- the schemas that it had before, the table's and the installer's, except those in which a less
+  -- privileged role could create an object that would then run as the owner.
+  --
+  -- The functions' own code must not rely on that path:
+  --  * A role can be granted CREATE later. Qualify every function, and every operator whose operands do
+  --    not have exactly the types of a built-in one.
+  --  * PL/pgSQL resolves the types of variables once per session, and a caller can have that happen with
+  --    its own path, in which a temporary domain hides a built-in type. Qualify them too.
   declare
-    excluded oid[];
-    dependent record;
+    installed_path pg_catalog.text;
+    function_path pg_catalog.text;
+    excluded pg_catalog.oid[];
+    dependent pg_catalog.record;
   begin
-    select 'pg_catalog, ' || coalesce(string_agg(quote_ident(nspname) || ', ', '' order by rank) filter (where trusted), '') || 'pg_temp',
+    select min(setting) into installed_path
+    from pg_proc p join pg_class t on t.relnamespace = p.pronamespace, unnest(p.proconfig) setting
+    where t.oid = target and p.proname = main_function and p.prosecdef and p.proowner = t.relowner and starts_with(setting, 'search_path=');
+
+    select 'pg_catalog, ' || coalesce(string_agg(quote_ident(nspname) || ', ', '' order by installed_rank, rank) filter (where trusted), '') || 'pg_temp',
       array_agg(oid) filter (where not trusted)
     into function_path, excluded
     from (
-      select n.oid, n.nspname, array_position(installer_schemas, n.nspname) as rank,
+      select n.oid, n.nspname, installed_rank, array_position(installer_schemas, n.nspname) as rank,
         not has_schema_privilege('public', n.oid, 'create') and not exists (
           select from pg_roles r
           where r.rolname !~ '^pg_' and has_schema_privilege(r.oid, n.oid, 'create') and not pg_has_role(r.oid, t.relowner, 'member')) as trusted
-      from pg_class t join pg_namespace n on n.oid = t.relnamespace or n.nspname = any (installer_schemas)
-      where t.oid = target and n.nspname !~ '^pg_') schemas;
+      from pg_class t, pg_namespace n, nullif(strpos(installed_path, ', ' || quote_ident(n.nspname) || ','), 0) installed_rank
+      where t.oid = target and n.nspname !~ '^pg_'
+        and (n.oid = t.relnamespace or n.nspname = any (installer_schemas) or installed_rank is not null)) schemas;
+    -- The second setting keeps the caller's session from changing how string literals are read.
+    definer := format('security definer set search_path = %s set standard_conforming_strings = on', function_path);
 
     select t.tgname, t.tgfoid::regprocedure as function, o.name, o.schema::regnamespace into dependent
     from pg_trigger t join pg_proc p on p.oid = t.tgfoid,

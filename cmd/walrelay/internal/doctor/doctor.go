@@ -17,7 +17,7 @@ type Status string
 const (
 	OK   Status = "ok"
 	Warn Status = "warn" // the relay would run, but degraded or at risk
-	Fail Status = "fail" // some or all events would not be published
+	Fail Status = "fail" // some or all events would not be published, or the installed functions are unsafe
 	Skip Status = "skip" // the check could not run or does not apply
 	ToDo Status = "todo" // an open item of the production checklist
 )

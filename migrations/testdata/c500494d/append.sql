@@ -1,0 +1,248 @@
+[rows] -- makes: functions {{.Append}} and {{.AppendMany}}
+[messages] -- makes: function {{.Append}}
+--
+[rows] -- Write events from any language, in the caller's transaction. A producer needs no privilege on the
+[rows] -- table, only EXECUTE on the overloads of these two functions.
+[messages] -- Write events as logical messages, in the caller's transaction. No row is inserted, so the table's
+[messages] -- triggers, CHECK constraints and unique indexes do not apply. A producer needs only EXECUTE on the
+[messages] -- overloads of this function.
+--
+-- The functions are generated from the table's columns and the OUTBOX_* settings. Run this again if
+-- either changes; grants are preserved.
+
+do $walrelay$
+declare
+  installer_path constant text := current_setting('search_path');
+  installer_schemas constant name[] := current_schemas(false);
+  target constant regclass := {{.TableLiteral}}::regclass;
+  append constant text := {{.AppendLiteral}}; -- quoted names
+[rows]   append_many constant text := {{.AppendManyLiteral}};
+[messages]   emit text; -- the statements that write the message
+  pending constant jsonb := {{.Pending}}; -- OUTBOX_PENDING, as {column: [value, ...]}
+  -- UUID version 7 (RFC 9562) is time-ordered, which keeps index inserts local.
+  new_uuid constant text := $sql$(lpad(to_hex((extract(epoch from clock_timestamp()) * 1000)::bigint), 12, '0') || '7' || substr(gen_random_uuid()::text, 16))::uuid$sql$;
+  refusal constant text := format('cannot install %s on %s', {{.AppendText}}, target);
+
+  function_path text;
+  owner regrole;
+  columns jsonb; -- the table's columns by name
+  id_type text;
+  id_column text;
+  payload_type text := 'jsonb';
+  mapped_by jsonb := '{}'; -- for each column, the argument that supplies all of it
+  has_aggregate_id boolean := false;
+  -- SQL fragments over the arguments, new_id, and new_payload (the payload as payload_type).
+  assignments jsonb := '{}'; -- by column
+  new_id text := 'null';
+  checks text := ''; -- WHEN clauses that yield an error message
+  insert_columns text;
+  insert_values text;
+  value text;
+  existing text;
+  aggregate_overload text;
+  overload text;
+  functions text[];
+  c record;
+begin
+  -- With this path, names of types and tables are printed with their schema.
+  perform set_config('search_path', 'pg_catalog, pg_temp', true);
+  select relowner into owner from pg_class where oid = target;
+{{.SearchPath}}
+
+  select jsonb_object_agg(a.attname, jsonb_build_object(
+      'type', format_type(a.atttypid, a.atttypmod),
+      'base', case when t.typcategory = 'S' then 'text' else coalesce(nullif(t.typbasetype, 0), t.oid)::regtype::text end,
+      'too_short', t.typcategory = 'S' and greatest(a.atttypmod, t.typtypmod) - 4 between 0 and 35, -- for a UUID
+      'required', a.attnotnull or t.typnotnull,
+      'generated', a.attgenerated <> '' or a.attidentity <> '',
+      'fallback', coalesce(pg_get_expr(d.adbin, d.adrelid), pg_get_expr(t.typdefaultbin, 0))))
+  into columns
+  from pg_attribute a join pg_type t on t.oid = a.atttypid left join pg_attrdef d on (d.adrelid, d.adnum) = (a.attrelid, a.attnum)
+  where a.attrelid = target and a.attnum > 0 and not a.attisdropped;
+
+  -- A setting names a column, or a field of a JSON column as column.field.field. If two settings
+  -- name the same column, the first one in this list supplies it.
+  for c in
+    select m.argument, m.setting, located.name, located.path, attributes.*, m.argument in ('headers', 'partition_key', 'topic') as optional
+    from (values (1, 'event_id', {{.Name.EventID}}), (2, 'row_id', {{.IDLiteral}}), (3, 'payload', {{.Name.Payload}}),
+      (4, 'headers', {{.Name.Headers}}), (5, 'event_type', {{.Name.EventType}}), (6, 'aggregate_type', {{.Name.AggregateType}}),
+      (7, 'aggregate_id', {{.Name.AggregateID}}), (8, 'partition_key', {{.Name.PartitionKey}}), (9, 'topic', {{.Name.Topic}}),
+      (10, 'created_at', {{.Name.CreatedAt}})) m (rank, argument, setting)
+    left join lateral (
+      select name, string_to_array(substr(m.setting, length(name) + 2), '.') as path from jsonb_object_keys(columns) name
+      where m.setting <> '-' and starts_with(m.setting || '.', name || '.') order by length(name) desc limit 1) located on true
+    left join jsonb_to_record(columns -> located.name) attributes (type text, base text, too_short boolean, required boolean, generated boolean, fallback text) on true
+    order by m.argument in ('partition_key', 'topic'), cardinality(located.path), m.rank
+  loop
+    if c.name is null or c.generated and c.argument not in ('event_id', 'row_id') then
+      if c.optional then
+        checks := checks || format(' when %s is not null then %L', c.argument,
+          format('%s is given, and %s has no column %s that it can be written to', c.argument, target, quote_ident(coalesce(nullif(c.setting, '-'), c.argument))));
+      elsif c.argument = 'payload' or c.name is null and c.setting <> '-' and c.argument <> 'created_at' then
+        raise exception '%: it has no writable column %: check the OUTBOX_COLUMN_* settings', refusal, quote_ident(c.setting);
+      end if;
+      continue;
+    end if;
+
+    if c.argument in ('event_id', 'row_id') then
+      continue when mapped_by ? c.name;
+      mapped_by := mapped_by || jsonb_build_object(c.name, 'event_id');
+      if c.argument = 'event_id' then
+        id_column := c.name;
+        id_type := case when c.base = 'uuid' then 'uuid' when c.base in ('smallint', 'integer', 'bigint') then 'bigint' else 'text' end;
+      end if;
+      if c.base in ('uuid', 'text') and not c.too_short and not c.generated and c.path = '{}' then
+        if c.argument = 'event_id' then
+          new_id := format('coalesce(event_id, %s::%s)', new_uuid, id_type);
+          assignments := assignments || jsonb_build_object(c.name, 'new_id');
+        elsif c.fallback is null then
+          assignments := assignments || jsonb_build_object(c.name, new_uuid);
+        end if;
+      elsif c.fallback is null and not c.generated then
+        raise exception '%: it generates only UUIDs, and id column % has type %: give the column a default', refusal, quote_ident(c.name), c.type;
+      elsif c.argument = 'event_id' and c.too_short and not c.generated then
+        new_id := format('coalesce(event_id, (%s)::text)', c.fallback);
+        assignments := assignments || jsonb_build_object(c.name, 'new_id');
+      elsif c.argument = 'event_id' then
+        checks := checks || format(' when event_id is not null then %L', format('event_id is given, but %s generates it: omit the argument', target));
+      end if;
+      continue;
+    elsif c.argument = 'created_at' then
+      if c.fallback is null and not mapped_by ? c.name then
+        assignments := assignments || jsonb_build_object(c.name, 'now()');
+      end if;
+      continue;
+    end if;
+
+    -- The relay reads this argument from a value that another argument supplies. They must agree.
+    if mapped_by ? c.name and (c.path = '{}' or mapped_by ->> c.name <> 'headers') then
+      continue when mapped_by ->> c.name = 'event_id' and not c.optional;
+      existing := case mapped_by ->> c.name when 'payload' then assignments ->> c.name else mapped_by ->> c.name end;
+      existing := format(case when c.base = 'bytea' and existing = 'new_payload' then 'convert_from(%s, ''UTF8'')' else '%s::text' end, existing);
+      if c.path <> '{}' then
+        existing := format('(%s::jsonb #>> %L)', existing, c.path);
+      end if;
+      checks := checks || format(' when %1$s is not null and %1$s::text is distinct from %2$s then %3$L', c.argument, existing,
+        format('%s differs from %s, which is set by %s: pass the same value or NULL', c.argument, c.setting, mapped_by ->> c.name));
+      continue;
+    end if;
+
+    value := c.argument || '::text';
+    if c.argument = 'payload' then
+      value := 'new_payload';
+      payload_type := case when c.path = '{}' then c.base else 'jsonb' end;
+    elsif c.argument = 'headers' then
+      checks := checks || ' when jsonb_typeof(headers) <> ''object'' then ''headers must be a JSON object''';
+    elsif c.argument <> 'topic' then
+      if not c.optional then
+        checks := checks || format(' when coalesce(%1$s::text, '''') = '''' then ''%1$s is empty''', c.argument);
+      end if;
+      checks := checks || format(' when octet_length(%1$s::text) > {{.IDLimit}} then ''%1$s is '' || octet_length(%1$s::text) || '' bytes long, {{.IDLimit}} at most''', c.argument);
+    end if;
+    has_aggregate_id := has_aggregate_id or c.argument = 'aggregate_id';
+    if c.argument = 'partition_key' and (not has_aggregate_id or c.required and c.path = '{}') then
+      value := 'coalesce(partition_key, aggregate_id::text)';
+    end if;
+
+    if c.path <> '{}' then
+      existing := format('coalesce((%s)::jsonb, ''{}'')', coalesce(assignments ->> c.name, 'null'));
+      for depth in 1 .. cardinality(c.path) - 1 loop -- jsonb_set does not create parent objects
+        existing := format('(select jsonb_set(d, %1$L, coalesce(d #> %1$L, ''{}'')) from (select %2$s) s (d))', c.path[1:depth], existing);
+      end loop;
+      value := format('jsonb_set_lax(%s, %L, to_jsonb(%s), true, ''return_target'')', existing, c.path, replace(value, 'headers::text', 'headers'));
+    else
+      mapped_by := mapped_by || jsonb_build_object(c.name, c.argument);
+      if c.argument = 'headers' and c.required and (c.fallback is null or c.base = 'bytea') then
+        value := 'coalesce(headers::text, ''{}'')';
+      elsif c.optional and c.required and c.fallback is not null and c.base <> 'bytea' then
+        value := format('coalesce(%s, (%s)::text)', value, c.fallback);
+      elsif c.optional and c.required then
+        checks := checks || format(' when %s is null then %L', value, format('%s is required, because column %I is NOT NULL', c.argument, c.name));
+      end if;
+    end if;
+    assignments := assignments || jsonb_build_object(c.name, value);
+  end loop;
+
+  -- The relay ignores a row that is not pending.
+  if pending = '{}' and columns -> {{.Name.PublishedAt}} ->> 'fallback' is not null then
+    if columns -> {{.Name.PublishedAt}} ->> 'required' = 'true' then
+      raise exception '%: column % is NOT NULL, so every new row counts as published: drop the constraint', refusal, quote_ident({{.Name.PublishedAt}});
+    end if;
+    assignments := assignments || jsonb_build_object({{.Name.PublishedAt}}, 'null');
+  end if;
+  for c in
+    select p.name, array(select jsonb_array_elements_text(p.allowed)) as allowed, attributes.*
+    from jsonb_each(pending) p (name, allowed)
+    left join jsonb_to_record(columns -> p.name) attributes (type text, generated boolean, fallback text) on true
+  loop
+    if c.type is null or c.generated then
+      raise exception '%: it has no writable column %: check OUTBOX_PENDING', refusal, quote_ident(c.name);
+    end if;
+    value := coalesce(assignments ->> c.name, c.fallback);
+    existing := format('array_position(%1$L::%2$s[], (%3$s)::text::%2$s) is not null', c.allowed, c.type, value);
+    if assignments ? c.name then
+      checks := checks || format(' when not (%s) then %L', existing,
+        format('the event would never be published: OUTBOX_PENDING requires %I to be one of %s', c.name, c.allowed));
+    else
+      assignments := assignments || jsonb_build_object(c.name, case when value is null then quote_nullable(c.allowed[1])
+        else format('case when %s then (%s)::text else %L end', existing, value, c.allowed[1]) end);
+    end if;
+  end loop;
+
+  select string_agg(quote_ident(name), ', ' order by name) into value from jsonb_each(columns) a (name, attributes)
+  where attributes @> '{"required": true, "generated": false, "fallback": null}' and not assignments ? name;
+  if value is not null then
+    raise exception '%: it has no value for %: give each such column a default, or write events with INSERT', refusal, value;
+  end if;
+
+  select string_agg(quote_ident(name), ', ' order by name), string_agg(case
+      when expression in ('new_id', 'new_payload', 'now()') then expression
+      -- Assignment rejects a string that is too long for a varchar; a cast would truncate it.
+      when columns -> name ->> 'base' = 'text' then format('(%s)::text', expression)
+      when columns -> name ->> 'base' = 'bytea' then format('convert_to((%s)::text, ''UTF8'')', expression)
+      else format('(%s)::text::%s', expression, columns -> name ->> 'type') end, ', ' order by name)
+  into insert_columns, insert_values from jsonb_each_text(assignments) a (name, expression);
+  checks := 'case' || checks || ' end';
+[messages]
+[messages] {{.Message}}
+
+  -- One overload for each type in which drivers pass an aggregate id and a payload.
+  foreach aggregate_overload in array array['text', 'anyelement'] loop
+    foreach overload in array array['text', 'json', 'jsonb', 'bytea'] loop
+      value := case
+        when payload_type = overload then 'payload'
+        when payload_type = 'bytea' then 'convert_to(payload::text, ''UTF8'')'
+        when overload = 'bytea' then 'convert_from(payload, ''UTF8'')::' || payload_type
+        else 'payload::' || payload_type end;
+      execute format('create or replace function %s(aggregate_type text, aggregate_id %s, event_type text, payload %s,
+          headers jsonb default null, partition_key text default null, topic text default null, event_id %s default null)
+        returns %4$s language plpgsql security definer set search_path = %s as %L',
+        append, aggregate_overload, overload, id_type, function_path, format($body$
+declare
+  new_id %s := %s;
+  new_payload %s := %s;
+  problem text := %s;
+begin
+  if problem is not null then
+    raise exception using errcode = '22023', message = %L || problem;
+  end if;
+[rows]   insert into %s as o (%s) values (%s)%s;
+[messages] %s
+  return new_id;
+end
+[rows] $body$, id_type, new_id, payload_type, value, checks, {{.AppendText}} || ': ', target, insert_columns, insert_values,
+[rows]         case when not assignments ? id_column then format(' returning o.%I into new_id', id_column) end));
+[messages] $body$, id_type, new_id, payload_type, value, checks, {{.AppendText}} || ': ', emit));
+      functions := functions || format('%s(text, %s, text, %s, jsonb, text, text, %s)', append, aggregate_overload, overload, id_type);
+    end loop;
+  end loop;
+[rows]
+[rows] {{.Batch}}
+
+  foreach value in array functions loop
+    execute format('revoke all on function %s from public', value);
+    execute format('alter function %s owner to %s', value, owner);
+  end loop;
+  perform set_config('search_path', installer_path, true);
+end
+$walrelay$;

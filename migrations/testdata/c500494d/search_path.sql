@@ -1,0 +1,32 @@
+  -- Triggers on the table run with the search_path of these SECURITY DEFINER functions. It includes
+  -- the table's schema and the installer's schemas, except those in which a less privileged role
+  -- could create an object that would then run as the owner.
+  declare
+    excluded oid[];
+    dependent record;
+  begin
+    select 'pg_catalog, ' || coalesce(string_agg(quote_ident(nspname) || ', ', '' order by rank) filter (where trusted), '') || 'pg_temp',
+      array_agg(oid) filter (where not trusted)
+    into function_path, excluded
+    from (
+      select n.oid, n.nspname, array_position(installer_schemas, n.nspname) as rank,
+        not has_schema_privilege('public', n.oid, 'create') and not exists (
+          select from pg_roles r
+          where r.rolname !~ '^pg_' and has_schema_privilege(r.oid, n.oid, 'create') and not pg_has_role(r.oid, t.relowner, 'member')) as trusted
+      from pg_class t join pg_namespace n on n.oid = t.relnamespace or n.nspname = any (installer_schemas)
+      where t.oid = target and n.nspname !~ '^pg_') schemas;
+
+    select t.tgname, t.tgfoid::regprocedure as function, o.name, o.schema::regnamespace into dependent
+    from pg_trigger t join pg_proc p on p.oid = t.tgfoid,
+      (select relname, relnamespace from pg_class union all select proname, pronamespace from pg_proc) o (name, schema)
+    where (t.tgrelid = target or t.tgrelid in (select relid from pg_partition_tree(target)))
+      and t.tgtype & 4 <> 0 -- fires on INSERT
+      and not t.tgisinternal and t.tgenabled in ('O', 'A') and t.tgname !~ '^walrelay_'
+      and coalesce(p.proconfig::text, '') !~ 'search_path=' and o.schema = any (excluded)
+      and lower(o.name) = any (regexp_split_to_array(lower(regexp_replace(p.prosrc, '''[^'']*''|--[^\n]*|"', '', 'g')), '[^\w.]+'))
+    limit 1;
+    if found then
+      raise exception 'trigger % on % refers to % without a schema, and schema % cannot be on the functions'' search_path because other roles can create objects in it: run ALTER FUNCTION % SET search_path = %',
+        dependent.tgname, target, dependent.name, dependent.schema, dependent.function, dependent.schema;
+    end if;
+  end;
