@@ -180,7 +180,7 @@ func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (b
 		if discard.Deletes {
 			remedy += "; "
 		}
-		remedy += fmt.Sprintf("SELECT pg_replication_slot_advance('%s', pg_lsn '%s' + 1), which discards the rest of its transaction too",
+		remedy += fmt.Sprintf("SELECT pg_catalog.pg_replication_slot_advance('%s', pg_lsn '%s' + 1), which discards the rest of its transaction too",
 			s.Outbox.Names.Slot(), pglogrepl.LSN(p.Position.LSN))
 	}
 	p.Remedy = remedy

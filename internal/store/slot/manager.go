@@ -108,7 +108,8 @@ func (m *Manager) ReplaceAdvice() string {
 	if m.Outbox.AfterPublish == checkpoint.Keep {
 		return DropSQL(m.Names.Slot()) + " and publish the events that it held as in docs/recovery.md#recovery-with-keep"
 	}
-	return fmt.Sprintf("SELECT pg_drop_replication_slot('%s') and start walrelay again: it publishes the pending rows from the table and creates a new slot "+
+	return fmt.Sprintf("SELECT pg_catalog.pg_drop_replication_slot('%s') and start walrelay again: "+
+		"it publishes the pending rows from the table and creates a new slot "+
 		"(without table walrelay_state: publish or mark them first, %s)",
 		m.Names.Slot(), m.Outbox.CountPendingSQL())
 }
@@ -156,5 +157,5 @@ func ExplainRetention(ctx context.Context, conn *pgx.Conn) (cause, remedy string
 
 // DropSQL returns the statement with which an operator drops a slot.
 func DropSQL(name string) string {
-	return "SELECT pg_drop_replication_slot(" + postgres.Literal(name) + ")"
+	return "SELECT pg_catalog.pg_drop_replication_slot(" + postgres.Literal(name) + ")"
 }

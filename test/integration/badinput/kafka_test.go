@@ -187,7 +187,8 @@ func TestPoisonRowWithoutMark(t *testing.T) {
 	f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, topic) VALUES ('Order', '42', 'OrderCreated', 'not a topic')`)
 	f.DB.Exec(t, insertRow)
 	message := r.message(t, 1)
-	advance := regexp.MustCompile(`DELETE FROM [^;]+; SELECT pg_replication_slot_advance\('` + f.Slot + `', pg_lsn '[0-9A-F/]+' \+ 1\)`).FindString(message)
+	advance := regexp.MustCompile(`DELETE FROM [^;]+; SELECT pg_catalog.pg_replication_slot_advance\('` + f.Slot +
+		`', pg_lsn '[0-9A-F/]+' \+ 1\)`).FindString(message)
 	if advance == "" {
 		t.Fatalf("no statement to discard the event in: %s", message)
 	}

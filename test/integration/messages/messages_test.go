@@ -220,7 +220,7 @@ func TestOversizedMessageHaltsTheRelayWithAWayPast(t *testing.T) {
 	f.DB.Exec(t, fmt.Sprintf(large, "outbox"))
 	emit(t, f, event("a", "2"))
 	code := first.Code(t)
-	advance := regexp.MustCompile(`SELECT pg_replication_slot_advance\(.*? \+ 1\)`).FindString(first.Log())
+	advance := regexp.MustCompile(`SELECT pg_catalog.pg_replication_slot_advance\(.*? \+ 1\)`).FindString(first.Log())
 	if code != 1 || advance == "" || !strings.Contains(first.Log(), "cannot be published: the message has 100000000 bytes") {
 		t.Fatalf("exit code %d\n%s", code, first.Log())
 	}

@@ -20,7 +20,7 @@ func TestSlotLostWhileRelayIsDown(t *testing.T) {
 	loseSlot(t, f)
 
 	mode := refusal(t, f.Relay(t).Wait(t), `slot "`+f.Slot+`" is lost`, f.Slot)
-	contains(t, mode.Remedy, "SELECT pg_drop_replication_slot('"+f.Slot+"')", `"published_at" IS NULL`)
+	contains(t, mode.Remedy, "SELECT pg_catalog.pg_drop_replication_slot('"+f.Slot+"')", `"published_at" IS NULL`)
 	f.DB.Exec(t, "SELECT pg_drop_replication_slot('"+f.Slot+"')")
 	// The missed row is published from the table.
 	r = f.Relay(t).Ready(t)
