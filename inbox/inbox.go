@@ -13,6 +13,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -37,7 +38,8 @@ type Inbox[Tx any] struct {
 	row           func(ctx context.Context, tx Tx, query string, args ...any) interface{ Scan(...any) error }
 }
 
-// calls are the statements that call the functions of the inbox.
+// calls are the statements that call the functions of the inbox. They run with the consumer's
+// search_path, so they qualify every name and pass arguments of the exact types.
 type calls struct{ claim, claimFrom, setAside, next, prune, pruneConsumer string }
 
 // PgxDB is a *pgxpool.Pool or a *pgx.Conn. A single connection does not reconnect.
@@ -97,13 +99,23 @@ func build[Tx any](cfg Config) (*Inbox[Tx], error) {
 		return outbox.Table{Schema: table.Schema, Name: outbox.Suffixed(table.Name, suffix)}.SQL()
 	}
 	return &Inbox[Tx]{consumer: cfg.Consumer, claimFunction: function("_claim"), calls: calls{
-		claim:         "SELECT " + function("_claim") + "($1::text, $2::text, $3::text, $4::text)",
-		claimFrom:     "SELECT " + function("_claim") + "($1::text, $2::text, $3::text, $4::text, $5::text)",
-		setAside:      "SELECT 1 FROM " + function("_set_aside") + "($1::text, $2::text, $3::text, $4::text, $5::bytea, $6::text::jsonb, $7::text)",
-		next:          "SELECT id, event_id, topic, key, payload, headers::text FROM " + function("_next") + "($1::text, $2::bigint)",
-		prune:         "SELECT " + function("_prune") + "(make_interval(secs => $1::float8), $2::int)",
-		pruneConsumer: "SELECT " + function("_prune_consumer") + "($1::text, make_interval(secs => $2::float8), $3::int)",
+		claim:     "SELECT " + function("_claim") + "(" + texts(4) + ")",
+		claimFrom: "SELECT " + function("_claim") + "(" + texts(5) + ")",
+		setAside: "SELECT 1 FROM " + function("_set_aside") + "(" + texts(4) +
+			", $5::pg_catalog.bytea, $6::pg_catalog.text::pg_catalog.jsonb, $7::pg_catalog.text)",
+		next:          "SELECT id, event_id, topic, key, payload, headers::pg_catalog.text FROM " + function("_next") + "(" + texts(1) + ", $2::bigint)",
+		prune:         "SELECT " + function("_prune") + "(pg_catalog.make_interval(secs => $1::double precision), $2::int)",
+		pruneConsumer: "SELECT " + function("_prune_consumer") + "(" + texts(1) + ", pg_catalog.make_interval(secs => $2::double precision), $3::int)",
 	}}, nil
+}
+
+// texts returns the first n parameters, as text.
+func texts(n int) string {
+	list := make([]string, n)
+	for i := range list {
+		list[i] = fmt.Sprintf("$%d::pg_catalog.text", i+1)
+	}
+	return strings.Join(list, ", ")
 }
 
 // Process records the event's id in the inbox table (claims it) and calls effect in the same
@@ -156,7 +168,8 @@ func (in *Inbox[Tx]) claim(ctx context.Context, tx Tx, e Event, id string, key [
 // outdated reports whether the database lacks the current version of the functions.
 func (in *Inbox[Tx]) outdated(ctx context.Context) (outdated bool, err error) {
 	err = in.begin(ctx, func(tx Tx) error {
-		return in.row(ctx, tx, "SELECT to_regprocedure($1::text) IS NULL", in.claimFunction+"(text, text, text, text, text)").Scan(&outdated)
+		signature := in.claimFunction + "(" + strings.Repeat("pg_catalog.text, ", 4) + "pg_catalog.text)"
+		return in.row(ctx, tx, "SELECT pg_catalog.to_regprocedure("+texts(1)+") IS NULL", signature).Scan(&outdated)
 	})
 	return outdated, err
 }

@@ -45,5 +45,6 @@ func (a *Appender) emit(ctx context.Context, d Draft, exec func(query string, ar
 // overload. The event id has none, because its type depends on the table.
 func emitStatement(t Table, payloadType string) string {
 	function := Table{t.Schema, Suffixed(t.Name, "_emit")}
-	return fmt.Sprintf("SELECT %s($2::text, $3::text, $4::text, $5::%s, $6::jsonb, $7::text, $8::text, $1)", function.SQL(), payloadType)
+	return fmt.Sprintf("SELECT %s($2::%[2]s, $3::%[2]s, $4::%[2]s, $5::pg_catalog.%[3]s, $6::pg_catalog.jsonb, $7::%[2]s, $8::%[2]s, $1)",
+		function.SQL(), "pg_catalog.text", payloadType)
 }
