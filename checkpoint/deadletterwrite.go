@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/internal/conn/searchpath"
 	"walrelay/internal/store/deadletter/writesql"
 	"walrelay/outbox"
 )
@@ -22,6 +23,7 @@ func (s *Settler) deadLetterSQL() writesql.Builder {
 		ID: pgx.Identifier{to.ID}.Sanitize(), EventID: pgx.Identifier{to.EventID}.Sanitize(), IDType: idType, EventIDType: eventIDType,
 		Unique: to.Unique, Names: to.Names, Values: to.Values, Key: to.Key, Pending: to.Open, SameRow: s.sameRowSQL(),
 		InStream: to.InStream, FromRecord: to.FromRecord, Guard: s.Guard,
+		IDOperators: s.Keys.ID.Operators, EventIDOperators: s.Keys.Witness.Operators,
 	}
 }
 
@@ -29,7 +31,7 @@ func (s *Settler) deadLetterSQL() writesql.Builder {
 func (s *Settler) writeDeadLettersSQL() string {
 	b := s.deadLetterSQL()
 	if s.After == Keep {
-		return b.InsertOnly()
+		return searchpath.WithUserPath(b.InsertOnly())
 	}
 	return "/* walrelay:hold */ " + strings.TrimPrefix(s.settleSQL(b.Input(), "ready", b.Insert(), "$10"), "/* walrelay:settle */")
 }
@@ -99,6 +101,9 @@ func (s *Settler) writeDeadLetters(ctx context.Context, rows []Pending, out []Ou
 		}
 		return nil
 	})
+	if err == nil {
+		err = searchpath.Repin(ctx, s.conn.PgConn())
+	}
 	if err != nil {
 		return fmt.Errorf("write %d dead letters: %w", len(due), err)
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"walrelay/internal/conn/searchpath"
 	"walrelay/outbox"
 )
 
@@ -17,7 +18,10 @@ import (
 // displace renumbers old dead letters that have the row ids which writeDeadLetters is about to
 // insert. args are the parameters of writesql.Builder.Input.
 func (s *Settler) displace(ctx context.Context, args []any) error {
-	_, err := s.conn.Exec(ctx, s.deadLetterSQL().Displace(), args...)
+	_, err := s.conn.Exec(ctx, searchpath.WriteSQL(s.deadLetterSQL().Displace()), args...)
+	if err == nil {
+		err = searchpath.Repin(ctx, s.conn.PgConn())
+	}
 	if err != nil {
 		return fmt.Errorf("renumber dead letters whose row ids were reused: %w", err)
 	}

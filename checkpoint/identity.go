@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"walrelay/internal/conn/searchpath"
 	"walrelay/outbox"
 )
 
@@ -75,7 +76,10 @@ func (r Row) ID() string {
 type Identity struct{ ID, Witness Key }
 
 // Key is a column name and its SQL type.
-type Key struct{ Name, Type string }
+type Key struct {
+	Name, Type string
+	Operators  searchpath.Operators // zero unless the type's operators are outside pg_catalog
+}
 
 // types returns the SQL types of the two keys.
 func (i Identity) types() (id, secondary string) {
@@ -102,8 +106,19 @@ func (i Identity) Unnest(id, secondary string) string {
 // their values.
 func (i Identity) MatchSQL(id, secondary string) string {
 	a, b := i.types()
-	return fmt.Sprintf("%s = %s::text::%s AND %s = %s::text::%s",
-		pgx.Identifier{i.ID.Name}.Sanitize(), id, a, pgx.Identifier{i.Witness.Name}.Sanitize(), secondary, b)
+	return i.ID.Operators.Equal(pgx.Identifier{i.ID.Name}.Sanitize(), id+"::text::"+a) + " AND " +
+		i.Witness.Operators.Equal(pgx.Identifier{i.Witness.Name}.Sanitize(), secondary+"::text::"+b)
+}
+
+// JoinSQL returns the condition that the row with the given alias has the keys w.id and w.event_id.
+func (i Identity) JoinSQL(alias string) string {
+	return i.ID.Operators.Equal(alias+"."+pgx.Identifier{i.ID.Name}.Sanitize(), "w.id") + " AND " +
+		i.Witness.Operators.Equal(alias+"."+pgx.Identifier{i.Witness.Name}.Sanitize(), "w.event_id")
+}
+
+// ComparableSQL returns two expressions for the keys as a list, for both sides of a row-wise IN.
+func (i Identity) ComparableSQL(id, secondary string) string {
+	return i.ID.Operators.Comparable(id) + ", " + i.Witness.Operators.Comparable(secondary)
 }
 
 // KeyStrings returns the keys of the rows as arguments for Identity.Unnest.

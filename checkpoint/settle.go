@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"walrelay/internal/conn/searchpath"
 	"walrelay/internal/conn/statement"
 	"walrelay/outbox"
 )
@@ -76,7 +77,7 @@ type Subject struct {
 // while cols.PublishedAt is NULL.
 func TimestampTarget(table outbox.Table, cols outbox.Columns, after AfterPublish) Subject {
 	mark := pgx.Identifier{cols.PublishedAt}.Sanitize()
-	return Subject{Table: table, Keys: Identity{Key{cols.ID, "bigint"}, Key{cols.EventID, "uuid"}}, After: after,
+	return Subject{Table: table, Keys: Identity{Key{Name: cols.ID, Type: "bigint"}, Key{Name: cols.EventID, Type: "uuid"}}, After: after,
 		Open: func(row string) string { return row + "." + mark + " is null" }, Mark: mark + " = now()"}
 }
 
@@ -146,7 +147,7 @@ func (s Subject) settleSQL(wanted, ready, extra, allOrNone string) string {
 	default:
 		panic("checkpoint: " + string(s.After) + " settles nothing")
 	}
-	untouched := "(w.id, w.event_id) not in (select id, event_id from touched)"
+	untouched := "(" + s.Keys.ComparableSQL("w.id", "w.event_id") + ") not in (select " + s.Keys.ComparableSQL("id", "event_id") + " from touched)"
 	if s.Generation != "" { // after a sequence restart, two input rows can have the same id
 		untouched = "(w.id not in (select id from touched) or w.n not in (select n from locked))"
 	}
@@ -180,20 +181,20 @@ func (s Subject) settleSQL(wanted, ready, extra, allOrNone string) string {
 		where (select count(*) from touched) < cardinality($1){guard}
 		  and ` + untouched
 	return strings.NewReplacer("{table}", s.Table.SQL(), "{id}", ident(s.Keys.ID.Name),
-		"{event_id}", ident(s.Keys.Witness.Name), "{same}", s.sameRowSQL(), "{guard}", s.Guard).Replace(statement)
+		"{event_id}", ident(s.Keys.Witness.Name), "{same}", s.sameRowSQL(), "{guard}", s.Guard).Replace(searchpath.WithUserPath(statement))
 }
 
 // sameRowSQL returns the condition that table row o is input row w. If the id is indexed, IS TRUE
 // keeps the planner off the event id's index, whose random values have poor locality.
 func (s Subject) sameRowSQL() string {
-	secondary := "o." + pgx.Identifier{s.Keys.Witness.Name}.Sanitize() + " = w.event_id"
+	secondary := s.Keys.Witness.Operators.Equal("o."+pgx.Identifier{s.Keys.Witness.Name}.Sanitize(), "w.event_id")
 	if s.ByID {
 		secondary = "(" + secondary + ") is true"
 	}
 	if s.Generation != "" {
 		secondary = s.sameOriginSQL()
 	}
-	return "o." + pgx.Identifier{s.Keys.ID.Name}.Sanitize() + " = w.id and " + secondary
+	return s.Keys.ID.Operators.Equal("o."+pgx.Identifier{s.Keys.ID.Name}.Sanitize(), "w.id") + " and " + secondary
 }
 
 // Settle settles the rows and appends their outcomes to out, in order. On success the changes are
@@ -240,7 +241,11 @@ func (s *Settler) run(ctx context.Context, rows []Pending, out []Outcome, allOrN
 			decodeErr = err
 		}
 	}
-	if _, err := result.Close(); err != nil {
+	_, err := result.Close()
+	if err == nil {
+		err = searchpath.Repin(ctx, s.conn.PgConn())
+	}
+	if err != nil {
 		for i := range out {
 			out[i] = untried
 		}

@@ -45,7 +45,7 @@ func TestSettleAvoidsPollingIndex(t *testing.T) {
 		x := newTable(t, server, `create table "Outbox events" (
 			uid uuid primary key default gen_random_uuid(), aggregate_id text not null, created_at timestamptz not null default now(), "sent at" timestamptz);
 			create index polls on "Outbox events" (created_at) where "sent at" is null`, Mark)
-		x.settler.Keys = Identity{Key{"uid", "uuid"}, Key{"uid", "uuid"}}
+		x.settler.Keys = Identity{Key{Name: "uid", Type: "uuid"}, Key{Name: "uid", Type: "uuid"}}
 		x.exec(x.app, `insert into "Outbox events" (aggregate_id, "sent at") select n::text, now() from generate_series(1, 5000) n`)
 		x.exec(x.app, `vacuum analyze "Outbox events"`)
 		if err := x.settler.Prepare(t.Context()); err != nil {

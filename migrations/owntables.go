@@ -2,9 +2,12 @@ package migrations
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
 )
 
 // The migrations of the relay's own tables.
@@ -27,7 +30,12 @@ func CreateDeadLetters(ctx context.Context, conn *pgx.Conn, o Options) error {
 // create applies migrations in one transaction, under the same advisory lock as Up. It does not
 // record them in walrelay_migrations, which another role may own. A later Up finds the tables and
 // leaves them unchanged.
-func create(ctx context.Context, conn *pgx.Conn, o Options, versions ...int) error {
+func create(ctx context.Context, conn *pgx.Conn, o Options, versions ...int) (err error) {
+	restore, err := postgres.PinSearchPath(ctx, conn)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, restore()) }()
 	all, err := All(o)
 	if err != nil {
 		return err
@@ -38,7 +46,7 @@ func create(ctx context.Context, conn *pgx.Conn, o Options, versions ...int) err
 			sql += m.SQL
 		}
 	}
-	return conn.PgConn().Exec(ctx, sql).Close()
+	return postgres.ExplainUnqualifiedName(conn.PgConn().Exec(ctx, sql).Close())
 }
 
 // lockKey returns the SQL expression for the advisory lock key of a schema's migrations. The

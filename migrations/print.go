@@ -2,11 +2,15 @@ package migrations
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
 )
 
 // publicationVersion is the migration that creates the publication.
@@ -25,7 +29,12 @@ func Print(o Options) (string, error) {
 }
 
 // PrintMissing returns the SQL of the migrations that Up would apply.
-func PrintMissing(ctx context.Context, conn *pgx.Conn, o Options) (string, error) {
+func PrintMissing(ctx context.Context, conn *pgx.Conn, o Options) (_ string, err error) {
+	restore, err := postgres.PinSearchPath(ctx, conn)
+	if err != nil {
+		return "", err
+	}
+	defer func() { err = errors.Join(err, restore()) }()
 	steps, err := Status(ctx, conn, o)
 	if err != nil {
 		return "", err
@@ -49,12 +58,22 @@ func PrintMissing(ctx context.Context, conn *pgx.Conn, o Options) (string, error
 func script(o Options, all []Migration) string {
 	var parts []string
 	for _, m := range all {
-		if m.Version == publicationVersion {
-			m.SQL = reuseEmptyPublication(o, m.SQL)
-		}
-		parts = append(parts, "-- "+m.Name+"\n"+m.SQL)
+		parts = append(parts, "-- "+m.Name+"\n"+executable(o, m))
 	}
 	return strings.Join(parts, "\n")
+}
+
+// executable returns the SQL of a migration in a form that is safe with the application's search_path.
+// The numbered files use unqualified names. The installers of functions pin the path themselves, after
+// they have read it.
+func executable(o Options, m Migration) string {
+	switch m.Version {
+	case functionsVersion:
+		return m.SQL
+	case publicationVersion:
+		m.SQL = reuseEmptyPublication(o, m.SQL)
+	}
+	return searchpath.PinnedBlock(m.SQL)
 }
 
 // reuseEmptyPublication wraps CREATE PUBLICATION so that it can run again after a migration tool

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
 )
 
 // State is the status of a migration in a database.
@@ -44,11 +45,17 @@ const (
 
 // Up applies the pending migrations, each in its own transaction, and repairs the relay's own tables.
 // It never alters an existing outbox table, but describes it in the notes. It waits up to 30 seconds
-// for a concurrent Up.
+// for a concurrent Up. Like Status, it changes the session's search_path until it returns, and
+// therefore refuses a pooler in transaction mode.
 func Up(ctx context.Context, conn *pgx.Conn, o Options) (steps []Step, err error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
+	restore, err := postgres.PinSearchPath(ctx, conn)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, restore()) }()
 	if _, err := inspectServer(ctx, conn, o); err != nil {
 		return nil, err
 	}
@@ -97,6 +104,11 @@ func Up(ctx context.Context, conn *pgx.Conn, o Options) (steps []Step, err error
 // Status returns the state of each migration and all problems that would stop Up. It changes
 // nothing and takes no lock.
 func Status(ctx context.Context, conn *pgx.Conn, o Options) (steps []Step, err error) {
+	restore, err := postgres.PinSearchPath(ctx, conn)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, restore()) }()
 	v, err := inspectServer(ctx, conn, o)
 	if err != nil {
 		return nil, err
@@ -122,18 +134,16 @@ func Status(ctx context.Context, conn *pgx.Conn, o Options) (steps []Step, err e
 }
 
 func apply(ctx context.Context, conn *pgx.Conn, o Options, m Migration) error {
-	if m.Version == publicationVersion {
-		m.SQL = reuseEmptyPublication(o, m.SQL)
-	}
 	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, "set local lock_timeout = '"+ddlLockTimeout+"'"); err != nil {
 			return err
 		}
-		// A file has several statements, which requires the simple protocol.
-		if _, err := tx.Conn().PgConn().Exec(ctx, m.SQL).ReadAll(); err != nil {
+		// The migration starts with the application's search_path, as the output of Print does.
+		sql := "select " + searchpath.SetUserSQL + ";\n" + executable(o, m) + "\n;" + searchpath.RepinSQL
+		if err := conn.PgConn().Exec(ctx, sql).Close(); err != nil {
 			return explain(err, o)
 		}
-		_, err := tx.Exec(ctx, `insert into `+history(o.Table.Schema)+` (version, makes, checksum) values ($1, $2, $3)
+		_, err := postgres.Write(ctx, conn, `insert into `+history(o.Table.Schema)+` (version, makes, checksum) values ($1, $2, $3)
 			on conflict (version, makes) do update
 			set checksum = excluded.checksum, applied_at = excluded.applied_at, applied_by = excluded.applied_by`,
 			m.Version, m.Makes, m.Checksum)
@@ -154,7 +164,7 @@ func explain(err error, o Options) error {
 	case "55P03": // lock_not_available
 		return fmt.Errorf("%w\nanother session has locked the table for more than %s: try again later", err, ddlLockTimeout)
 	}
-	return err
+	return postgres.ExplainUnqualifiedName(err)
 }
 
 // lock acquires the schema's session-level advisory lock and returns a function that releases it.
@@ -225,7 +235,7 @@ func createHistory(ctx context.Context, conn *pgx.Conn, schema string) error {
 		applied_by text not null default current_user,
 		primary key (version, makes))`)
 	if err != nil {
-		return fmt.Errorf("create the migrations table %s: %w", history(schema), err)
+		return fmt.Errorf("create the migrations table %s: %w", history(schema), postgres.ExplainUnqualifiedName(err))
 	}
 	return nil
 }

@@ -311,7 +311,7 @@ func TestFailedMigrationRollsBack(t *testing.T) {
 	if err := createHistory(t.Context(), conn, "public"); err != nil {
 		t.Fatal(err)
 	}
-	all[0].SQL += "; select 1/0"
+	all[0].SQL += "perform 1/0;"
 	var pg *pgconn.PgError
 	if err := apply(t.Context(), conn, o, all[0]); !errors.As(err, &pg) || pg.Code != "22012" {
 		t.Fatalf("got %v", err)

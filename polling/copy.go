@@ -59,7 +59,7 @@ func (s *Source) Copy(stopCtx, abortCtx context.Context, conn *pgx.Conn, v table
 // rowsByID selects the pending rows whose ids are in the filter.
 func (s *Source) rowsByID(v table.Info) (delivery.Query, *delivery.OutboxRows) {
 	q, rows := delivery.PendingRows(copyName, &s.Outbox, v)
-	q.Where += " and l." + postgres.Ident(q.Keys.ID.Name) + " = any($5::" + v.Model.IDArrayType() + ")"
+	q.Where += " and " + v.Model.IDInSQL("l."+postgres.Ident(q.Keys.ID.Name), "$5::"+v.Model.IDArrayType())
 	return q, rows
 }
 

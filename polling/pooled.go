@@ -93,8 +93,8 @@ func (x *session) resolveInserts(ctx context.Context) (again bool, err error) {
 	)
 	id := x.info.Model.Keys.ID
 	sql := fmt.Sprintf(`/* walrelay:announced */ SELECT pg_current_snapshot()::text, pg_current_wal_lsn(),
-ARRAY(SELECT w.id FROM unnest($1::text[], $1::text[]::%s) w (id, value) WHERE NOT EXISTS (SELECT FROM %s l WHERE l.%s = w.value))`,
-		x.info.Model.IDArrayType(), x.outbox.Table.SQL(), postgres.Ident(id.Name))
+ARRAY(SELECT w.id FROM unnest($1::text[], $1::text[]::%s) w (id, value) WHERE NOT EXISTS (SELECT FROM %s l WHERE %s))`,
+		x.info.Model.IDArrayType(), x.outbox.Table.SQL(), id.Operators.Equal("l."+postgres.Ident(id.Name), "w.value"))
 	if err := postgres.Once(ctx, x.conn.Conn, sql, ids).Scan(&text, &at, &missing); err != nil {
 		return false, fmt.Errorf("look up the rows that the slot has announced: %w", err)
 	}

@@ -93,8 +93,8 @@ func (r *retryPass) pendingOutboxRows(ctx context.Context, letters []checkpoint.
 	defer done()
 	// CASE keeps the planner from using the partial polling index, which would scan the backlog for each row.
 	sql := fmt.Sprintf("/* walrelay:locked */ SELECT w.id::text, w.event_id::text FROM %s AS w (id, event_id) "+
-		"JOIN (SELECT * FROM %s WHERE CASE WHEN %s THEN true END) o ON o.%s = w.id AND o.%s = w.event_id",
-		keys.Unnest("$1", "$2"), o.Table.SQL(), o.PendingSQL(r.info), postgres.Ident(keys.ID.Name), postgres.Ident(keys.Witness.Name))
+		"JOIN (SELECT * FROM %s WHERE CASE WHEN %s THEN true END) o ON %s",
+		keys.Unnest("$1", "$2"), o.Table.SQL(), o.PendingSQL(r.info), keys.JoinSQL("o"))
 	rows, err := r.publisher.Conn.Query(ctx, sql, ids, events)
 	if err == nil {
 		err = keys.Scan(rows, func(row checkpoint.Row) error {

@@ -176,6 +176,7 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 
 // report counts a session error and logs it, at debug level if it repeats the previous one.
 func (r *Relay) report(err error) {
+	err = postgres.ExplainUnqualifiedName(err)
 	e := &monitor.Failure{Reason: reason(err), Text: err.Error(), At: time.Now()}
 	r.metrics.sessions.WithLabelValues(e.Reason).Inc()
 	if restart := delivery.RoutineRestart(err); restart != nil {

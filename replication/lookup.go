@@ -170,7 +170,7 @@ func (l *lookup) refresh(r *streamedRow, row checkpoint.Row, xid uint32) error {
 	case id == "":
 		return nil
 	case !row.IsComplete(): // the row was inserted before the event id column was added
-		where, args = pgx.Identifier{l.outbox.Columns.ID}.Sanitize()+" = $1", args[:1]
+		where, args = keys.ID.Operators.Equal(postgres.Ident(l.outbox.Columns.ID), "$1"), args[:1]
 	case keys.ID == keys.Witness && l.info.Model.IDArrayType() != "uuid[]" && r.fault == nil:
 		// The id may have been reused after TRUNCATE, so accept only a row that the streamed
 		// transaction wrote.

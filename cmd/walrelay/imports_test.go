@@ -13,7 +13,7 @@ import (
 
 // layers orders the engine's packages. Each may import only from earlier layers.
 var layers = [][]string{
-	{"internal/base/awsconfig", "internal/base/panics", "internal/base/plain", "internal/base/size", "internal/format/textscan"},
+	{"internal/base/awsconfig", "internal/base/panics", "internal/base/plain", "internal/base/size", "internal/format/textscan", "internal/conn/searchpath"},
 	{"internal/store/shard", "internal/store/rowstatus", "internal/store/deadletter/writesql", "internal/conn/statement"},
 	{"outbox", "internal/conn/postgres", "internal/conn/walsender"},
 	{"internal/store/catalog", "internal/format/identity", "internal/format/serde"},
@@ -40,14 +40,14 @@ func layerOf(name string) int {
 var allowedImports = map[string][]string{
 	"outbox":     {"internal/store/rowstatus"},
 	"inbox":      {"outbox", "internal/format/identity"},
-	"checkpoint": {"outbox", "internal/store/deadletter/writesql", "internal/conn/statement"},
+	"checkpoint": {"outbox", "internal/store/deadletter/writesql", "internal/conn/statement", "internal/conn/searchpath"},
 	"decoder":    {"outbox", "internal/format/textscan"},
 	"router":     {"outbox", "internal/format/textscan", "internal/format/identity"},
 	"sink": {
 		"outbox", "router", "checkpoint", "internal/format/textscan", "internal/format/serde",
 		"internal/base/panics", "internal/base/plain", "internal/base/awsconfig",
 	},
-	"internal/conn/postgres":  {"internal/base/plain", "internal/base/awsconfig", "internal/conn/statement"},
+	"internal/conn/postgres":  {"internal/base/plain", "internal/base/awsconfig", "internal/conn/statement", "internal/conn/searchpath"},
 	"internal/store/leader":   {"internal/conn/postgres", "internal/store/shard"},
 	"internal/conn/walsender": {},
 	"examples/go/service":     {"outbox"},

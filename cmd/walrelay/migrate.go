@@ -279,7 +279,10 @@ func connect(ctx context.Context, db config.Database) (*pgx.Conn, error) {
 	}
 	pc.RuntimeParams["application_name"] = "walrelay"
 	pc.ConnectTimeout = cmp.Or(pc.ConnectTimeout, connectTimeout) // per host
-	return postgres.OrStandby(pc, func(pc *pgx.ConnConfig) (*pgx.Conn, error) { return pgx.ConnectConfig(ctx, pc) })
+	return postgres.OrStandby(pc, func(pc *pgx.ConnConfig) (*pgx.Conn, error) {
+		postgres.ApplySettingsAfterConnect(&pc.Config)
+		return pgx.ConnectConfig(ctx, pc)
+	})
 }
 
 func printSteps(w io.Writer, steps []migrations.Step) {

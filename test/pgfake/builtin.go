@@ -17,6 +17,7 @@ func (s *Server) builtin() {
 	s.Handle(Statement{Match: verbIs("set constraints"), Run: command("SET CONSTRAINTS")})
 	s.Handle(Statement{Match: verbIs("reset"), Run: reset})
 	s.Handle(Statement{Match: Tagged("settings"), Columns: []Column{{"pg_backend_pid", pgtype.Int4OID}, {"count", pgtype.Int8OID}}, Run: setAll})
+	s.Handle(Statement{Match: Tagged("user-path"), Run: command("SELECT 1")})
 	s.Handle(Statement{Match: verbIs("discard"), Run: command("DISCARD ALL")})
 	s.Handle(Statement{Match: verbIs("deallocate"), Run: command("DEALLOCATE")})
 	s.Handle(Statement{

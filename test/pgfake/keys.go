@@ -159,7 +159,7 @@ func (s *Server) typesInfo(*Call) ([][]any, error) {
 		pgtype.JSONBOID: "jsonb", pgtype.TimestamptzOID: "timestamp with time zone"}
 	var rows [][]any
 	for _, c := range s.table.shape.columns {
-		rows = append(rows, []any{c.name, names[c.oid], slices.Contains(notNull, c.name)})
+		rows = append(rows, []any{c.name, names[c.oid], slices.Contains(notNull, c.name), "", ""})
 	}
 	return rows, nil
 }

@@ -78,7 +78,7 @@ func (s *Server) relay() {
 	})
 	s.Handle(Statement{
 		Match: Tagged("types"), Params: []uint32{oid},
-		Columns: []Column{{"attname", text}, {"type", text}, {"attnotnull", boolean}},
+		Columns: []Column{{"attname", text}, {"type", text}, {"attnotnull", boolean}, {"operator_schema", text}, {"operand_type", text}},
 		Run:     s.typesInfo,
 	})
 	s.Handle(Statement{

@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/internal/conn/searchpath"
 )
 
 // startupParameters are sent in the startup packet, because poolers and proxies accept them there.
@@ -16,7 +18,7 @@ import (
 var startupParameters = []string{"application_name", "client_encoding", "options", "replication"}
 
 // ApplySettingsAfterConnect moves all settings except startupParameters into a statement that runs
-// after connecting, at the cost of one round trip.
+// after connecting, at the cost of one round trip. That statement also pins search_path; see searchpath.Pinned.
 //
 // Through a transaction pooler the settings would leak to other clients, so they are applied only
 // after checking that the backend is not shared. A replication backend is never shared.
@@ -54,9 +56,16 @@ func applySettings(ctx context.Context, conn *pgconn.PgConn, other *pgconn.Confi
 	// On a direct connection the PID from the handshake is the backend's. Poolers invent one.
 	reported := conn.PID()
 	pid, err := applyIfBackend(ctx, conn, reported, settings)
-	if err != nil || pid == reported {
-		return err
+	if err == nil && pid != reported {
+		err = applyThroughPooler(ctx, conn, other, pid, settings)
 	}
+	if err == nil {
+		conn.CustomData()[pinnedKey] = true
+	}
+	return err
+}
+
+func applyThroughPooler(ctx context.Context, conn *pgconn.PgConn, other *pgconn.Config, pid uint32, settings map[string]string) error {
 	if _, replication := other.RuntimeParams["replication"]; !replication {
 		if err := checkNotShared(ctx, other, pid); err != nil {
 			return err
@@ -70,19 +79,26 @@ func applySettings(ctx context.Context, conn *pgconn.PgConn, other *pgconn.Confi
 }
 
 // applyIfBackend applies the settings only if the backend has the given PID, and returns its actual
-// PID.
+// PID. It runs before search_path is pinned, so it qualifies every name.
 //
 // A SQL_ASCII database can contain arbitrary bytes, so they are requested without conversion. With
 // client_encoding=UTF8, one invalid row would fail the query and block all later rows.
 func applyIfBackend(ctx context.Context, conn *pgconn.PgConn, pid uint32, settings map[string]string) (uint32, error) {
-	var values []string
+	values := []string{"(" + Literal(searchpath.UserSetting) + ", " + searchpath.UserSQL + ")"}
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
-		values = append(values, "("+Literal(name)+", "+Literal(settings[name])+")")
+		value := settings[name]
+		if strings.EqualFold(name, "search_path") { // from DATABASE_URL
+			name = searchpath.UserSetting
+		}
+		values = append(values, "("+Literal(name)+", "+Literal(value)+")")
 	}
+	values = append(values, "('search_path', "+Literal(searchpath.Pinned)+")")
 	return queryPID(ctx, conn, fmt.Sprintf(`/* walrelay:settings */
-SELECT pg_backend_pid(), (SELECT count(set_config(name, CASE WHEN name = 'client_encoding' AND current_setting('server_encoding') = 'SQL_ASCII'
-         THEN 'SQL_ASCII' ELSE value END, false)) FROM (VALUES %s) s (name, value) WHERE pg_backend_pid() = %d
-         AND (name <> 'transaction_timeout' OR current_setting('server_version_num')::int >= 170000))`,
+SELECT pg_catalog.pg_backend_pid(), (
+  SELECT pg_catalog.count(pg_catalog.set_config(name, CASE WHEN name OPERATOR(pg_catalog.=) 'client_encoding'
+           AND pg_catalog.current_setting('server_encoding') OPERATOR(pg_catalog.=) 'SQL_ASCII' THEN 'SQL_ASCII' ELSE value END, false))
+  FROM (VALUES %s) s (name, value) WHERE pg_catalog.pg_backend_pid() OPERATOR(pg_catalog.=) %d
+    AND (name OPERATOR(pg_catalog.<>) 'transaction_timeout' OR pg_catalog.current_setting('server_version_num')::int OPERATOR(pg_catalog.>=) 170000))`,
 		strings.Join(values, ", "), pid))
 }
 
@@ -94,7 +110,7 @@ func checkNotShared(ctx context.Context, other *pgconn.Config, pid uint32) error
 		return fmt.Errorf("look for a pooler: %w", err)
 	}
 	defer conn.Close(ctx)
-	second, err := queryPID(ctx, conn, "/* walrelay:pid */ SELECT pg_backend_pid()")
+	second, err := queryPID(ctx, conn, "/* walrelay:pid */ SELECT pg_catalog.pg_backend_pid()")
 	if err == nil && second == pid {
 		err = PoolerError(other)
 	}

@@ -53,12 +53,13 @@ func ParseURL(text string) (*pgx.ConnConfig, error) {
 	return cfg, nil
 }
 
-// ConnectURL opens a connection without the relay's session settings, as an application would.
+// ConnectURL opens a connection with none of the relay's session settings but search_path.
 func ConnectURL(ctx context.Context, text string) (*pgx.Conn, error) {
 	cfg, err := ParseURL(text)
 	if err != nil {
 		return nil, err
 	}
+	ApplySettingsAfterConnect(&cfg.Config)
 	return pgx.ConnectConfig(ctx, cfg)
 }
 

@@ -93,8 +93,9 @@ func NewBatchReader(ctx context.Context, conn *LockedConn, q Query) (*BatchReade
 // excludingSQL returns the condition of the query without the rows whose keys are in two array
 // parameters. The id alone would not do: after a restore, it can belong to another event.
 func (q Query) excludingSQL(ids, secondaries string) string {
-	return fmt.Sprintf("%s and (l.%s, l.%s) not in (select * from %s)",
-		q.Where, postgres.Ident(q.Keys.ID.Name), postgres.Ident(q.Keys.Witness.Name), q.Keys.Unnest(ids, secondaries))
+	return fmt.Sprintf("%s and (%s) not in (select %s from %s w (id, event_id))", q.Where,
+		q.Keys.ComparableSQL("l."+postgres.Ident(q.Keys.ID.Name), "l."+postgres.Ident(q.Keys.Witness.Name)),
+		q.Keys.ComparableSQL("w.id", "w.event_id"), q.Keys.Unnest(ids, secondaries))
 }
 
 // querySQL returns the query for one batch. It is a single statement, so it has a single snapshot.

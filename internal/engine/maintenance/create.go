@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
 	"walrelay/internal/store/table"
 )
 
@@ -21,9 +22,9 @@ func (p *partitions) create(ctx context.Context, conn *pgx.Conn, l *layout) erro
 		if _, exists := l.days[name]; exists || p.covered[name] || p.refused[name] {
 			continue
 		}
-		_, err := postgres.QuerySimple(ctx, conn.PgConn(), fmt.Sprintf(
+		_, err := postgres.QuerySimple(ctx, conn.PgConn(), searchpath.ForEventTriggers(fmt.Sprintf(
 			"/* walrelay:make-day */ SET LOCAL lock_timeout = '%[1]s'; %[2]s; SET LOCAL statement_timeout = '%[1]s'; %[3]s",
-			lockTimeout, day.CreateSQL, day.AttachSQL))
+			lockTimeout, day.CreateSQL, day.AttachSQL)))
 		switch {
 		case err == nil:
 			l.days[name] = partition{table: day.Table, end: day.Start.AddDate(0, 0, 1)}

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
@@ -77,7 +78,7 @@ SELECT count(*), coalesce(max(id), 0), coalesce(bool_or(young), false), (SELECT 
 // happens at a negative id, it continues from 0: an exhausted sequence may have been restarted
 // below zero, which makes the lowest ids the newest.
 func (r *retention) deleteByID(ctx context.Context, conn *pgx.Conn, table outbox.Table) (total int64, err error) {
-	sql := r.expand(deleteByIDSQL, table)
+	sql := r.expand(searchpath.WithUserPath(deleteByIDSQL), table)
 	for cursor, more := int64(math.MinInt64), true; more && r.isLeader(); {
 		var seen, removed int64
 		var recent bool
@@ -120,7 +121,7 @@ const minPages = 32
 // deleteByPage scans the whole table, for ids that do not indicate age. It widens the page range
 // while few rows are expired.
 func (r *retention) deleteByPage(ctx context.Context, conn *pgx.Conn, table outbox.Table) (total int64, err error) {
-	sql := r.expand(deleteByPageSQL, table)
+	sql := r.expand(searchpath.WithUserPath(deleteByPageSQL), table)
 	for from, pages, size := int64(0), int64(minPages), int64(1); from < size && r.isLeader(); {
 		var removed int64
 		began := time.Now()

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
 )
 
 const (
@@ -158,6 +159,7 @@ DO $walrelay$ BEGIN
 	LOCK TABLE {tables} IN ACCESS EXCLUSIVE MODE;
 	IF EXISTS (SELECT FROM pg_inherits WHERE inhrelid = {oid} AND inhparent = {parent} AND inhrelid = {literal}::regclass)
 		AND NOT EXISTS (SELECT FROM {day} o WHERE ({published}) IS NOT TRUE) THEN
+		PERFORM ` + searchpath.SetUserSQL + `;
 		DROP TABLE {day};
 	END IF;
 END $walrelay$`

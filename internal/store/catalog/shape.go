@@ -93,7 +93,8 @@ func (s Shape) compare(t definition) (d Damage) {
 	if name := s.Key[0]; s.Identity && t.lacksDefault(name) {
 		column := postgres.Ident(name)
 		add(name+" is not an identity column", "ALTER "+column+" SET NOT NULL", "ALTER "+column+" ADD GENERATED ALWAYS AS IDENTITY")
-		d.SQL += fmt.Sprintf("SELECT setval(pg_get_serial_sequence(%s, %s), max(%s)) FROM %s;\n", postgres.Literal(s.Table), postgres.Literal(name), column, s.Table)
+		d.SQL += fmt.Sprintf("DO $walrelay$ BEGIN PERFORM setval(pg_get_serial_sequence(%s, %s), max(%s)) FROM %s; END $walrelay$;\n",
+			postgres.Literal(s.Table), postgres.Literal(name), column, s.Table)
 	}
 	return d
 }

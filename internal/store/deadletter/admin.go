@@ -94,16 +94,19 @@ func (f *Filter) where(b *Admin) (string, []any) {
 	for _, key := range f.Keys {
 		keys = append(keys, string(b.schema.KeyFormat.Stored([]byte(key))))
 	}
+	if f.EventIDs != nil {
+		args = append(args, f.EventIDs)
+		all = append(all, b.schema.Keys.Witness.Operators.In("l."+event, fmt.Sprintf("$%d::text[]::%s[]", len(args), eventType)))
+	}
 	for _, some := range []struct {
-		column, typ string
-		values      []string
+		column string
+		values []string
 	}{
-		{"l." + event, eventType, f.EventIDs}, {"l.letter_key", "text", keys}, {text(c.AggregateType), "text", f.AggregateTypes},
-		{text(c.EventType), "text", f.EventTypes}, {"l.letter_topic", "text", f.Topics}, {"l.letter_reason", "text", f.Reasons},
-		{"l.letter_code", "text", f.Codes},
+		{"l.letter_key", keys}, {text(c.AggregateType), f.AggregateTypes}, {text(c.EventType), f.EventTypes},
+		{"l.letter_topic", f.Topics}, {"l.letter_reason", f.Reasons}, {"l.letter_code", f.Codes},
 	} {
 		if some.values != nil {
-			add(strings.ReplaceAll(some.column, "%", "%%")+" = any($%d::text[]::"+some.typ+"[])", some.values)
+			add(strings.ReplaceAll(some.column, "%", "%%")+" = any($%d::text[])", some.values)
 		}
 	}
 	if !f.Since.IsZero() {

@@ -48,7 +48,7 @@ func (d Store) purge(ctx context.Context, conn *pgx.Conn, v table.Info, schema S
 		}
 		except = fmt.Sprintf(" AND NOT EXISTS (SELECT FROM %s t WHERE d.letter_request = 'discard' AND %s)", d.outbox.Table.SQL(), same)
 	}
-	_, err := postgres.Exec(ctx, conn, fmt.Sprintf("/* walrelay:purge */ DELETE FROM %[1]s d WHERE %[3]s AND letter < (SELECT max(letter) FROM %[1]s%[2]s)",
+	_, err := postgres.Write(ctx, conn, fmt.Sprintf("/* walrelay:purge */ DELETE FROM %[1]s d WHERE %[3]s AND letter < (SELECT max(letter) FROM %[1]s%[2]s)",
 		d.outbox.Table.DeadLetters().SQL(), d.whereInShard(), expiredSQL)+except+d.andInShard())
 	if err != nil {
 		return fmt.Errorf("delete completed dead letters: %w", err)
@@ -64,7 +64,7 @@ func (d Store) applyDiscards(ctx context.Context, conn *pgx.Conn, v table.Info, 
 			return err
 		}
 	}
-	tag, err := postgres.Exec(ctx, conn, fmt.Sprintf("/* walrelay:discard */ UPDATE %s SET letter_done_at = now() WHERE letter_request = "+
+	tag, err := postgres.Write(ctx, conn, fmt.Sprintf("/* walrelay:discard */ UPDATE %s SET letter_done_at = now() WHERE letter_request = "+
 		"'discard' AND letter_done_at IS NULL", d.outbox.Table.DeadLetters().SQL())+d.andInShard())
 	if err != nil {
 		return fmt.Errorf("discard dead letters: %w", err)
@@ -80,17 +80,21 @@ func (d Store) applyDiscards(ctx context.Context, conn *pgx.Conn, v table.Info, 
 // DiscardedAt.
 func (d Store) deleteDiscardedRows(ctx context.Context, conn *pgx.Conn, v table.Info, schema Schema) error {
 	ours, theirs := v.Model.Keys, schema.Keys
+	same := func(row, letter checkpoint.Key) string {
+		return row.Operators.Equal("o."+postgres.Ident(row.Name), "l."+postgres.Ident(letter.Name))
+	}
 	locked := fmt.Sprintf(`/* walrelay:give-up */ WITH locked AS MATERIALIZED (
-		SELECT o.tableoid AS part, o.ctid AS tuple FROM %s l JOIN %s o ON o.%s = l.%s AND o.%s = l.%s
+		SELECT o.tableoid AS part, o.ctid AS tuple FROM %s l JOIN %s o ON %s AND %s
 		WHERE l.letter_request = 'discard' AND l.letter_done_at IS NULL AND (%s) IS NOT TRUE%s FOR UPDATE OF o SKIP LOCKED
-	) `, d.outbox.Table.DeadLetters().SQL(), d.outbox.Table.SQL(), postgres.Ident(ours.ID.Name), postgres.Ident(theirs.ID.Name),
-		postgres.Ident(ours.Witness.Name), postgres.Ident(theirs.Witness.Name), v.Model.PendingSQL("o"), schema.andCurrentGeneration("l", v)+d.andInShard())
+	) `, d.outbox.Table.DeadLetters().SQL(), d.outbox.Table.SQL(), same(ours.ID, theirs.ID), same(ours.Witness, theirs.Witness),
+		v.Model.PendingSQL("o"), schema.andCurrentGeneration("l", v)+d.andInShard())
 	const those = " WHERE o.ctid = ANY (ARRAY(SELECT tuple FROM locked)) AND (o.tableoid, o.ctid) IN (SELECT part, tuple FROM locked)"
-	_, err := postgres.Exec(ctx, conn, locked+"DELETE FROM "+d.outbox.Table.SQL()+" o"+those)
+	_, err := postgres.Write(ctx, conn, locked+"DELETE FROM "+d.outbox.Table.SQL()+" o"+those)
 	if _, refused := errors.AsType[*pgconn.PgError](err); refused {
 		err = nil
 		if v.HasPublishedAt {
-			_, err = postgres.Exec(ctx, conn, locked+"UPDATE "+d.outbox.Table.SQL()+" o SET "+postgres.Ident(d.outbox.Columns.PublishedAt)+" = "+DiscardedAt+those)
+			set := postgres.Ident(d.outbox.Columns.PublishedAt) + " = " + DiscardedAt
+			_, err = postgres.Write(ctx, conn, locked+"UPDATE "+d.outbox.Table.SQL()+" o SET "+set+those)
 		}
 	}
 	if err != nil {

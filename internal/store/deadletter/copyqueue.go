@@ -141,7 +141,7 @@ func (t *CopyQueue) MarkDone(ctx context.Context, letters []*Copy) error {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	err := t.pool.With(ctx, func(conn *pgx.Conn) error {
-		_, err := conn.Exec(ctx, t.markSQL, ids, asOf)
+		_, err := postgres.Write(ctx, conn, t.markSQL, ids, asOf)
 		return err
 	})
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/table"
@@ -95,9 +96,9 @@ func (d Store) UnpublishedSQL(ctx context.Context, conn *pgx.Conn, v table.Info)
 // sameRow returns the SQL condition that dead letter d belongs to outbox row t.
 func (d Store) sameRow(table *Schema, v table.Info) (string, error) {
 	var equal []string
-	for _, key := range slices.Compact([]string{v.Model.Keys.ID.Name, v.Model.Keys.Witness.Name}) {
-		if column, paired := table.pairs[key]; paired {
-			equal = append(equal, fmt.Sprintf("d.%s = t.%s", postgres.Ident(column.Name), postgres.Ident(key)))
+	for _, key := range slices.Compact([]checkpoint.Key{v.Model.Keys.ID, v.Model.Keys.Witness}) {
+		if column, paired := table.pairs[key.Name]; paired {
+			equal = append(equal, key.Operators.Equal("d."+postgres.Ident(column.Name), "t."+postgres.Ident(key.Name)))
 		}
 	}
 	if len(equal) == 0 {

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
@@ -30,7 +31,7 @@ func (d Store) clearForeignPositions(ctx context.Context, conn *pgx.Conn, v tabl
 	if err != nil {
 		return err
 	}
-	_, err = postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:foreign-positions */
+	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:foreign-positions */
 UPDATE %s SET letter_position = NULL WHERE letter_done_at IS NULL AND letter_reason <> 'paused'
   AND (%s < %d
     OR ('x' || lpad(split_part(letter_position, '/', 2), 16, '0'))::bit(64)::bigint > (SELECT nullif(%s - '0/0', 0)))`,
@@ -85,10 +86,10 @@ func consumeLetterNumbers(ctx context.Context, conn *pgx.Conn, table string, n i
 	if err != nil {
 		return 0, err
 	}
-	err = tx.QueryRow(ctx, `/* walrelay:letter-numbers */
+	err = tx.QueryRow(ctx, searchpath.WithUserPath(`/* walrelay:letter-numbers */
 WITH drawn AS (INSERT INTO `+table+` (letter_reason, letter_done_at) SELECT 'paused', now() FROM generate_series(1, $1::bigint)
   ON CONFLICT DO NOTHING RETURNING letter)
-SELECT coalesce(max(letter), 0) FROM drawn`, n).Scan(&reached)
+SELECT coalesce(max(letter), 0) FROM drawn`), n).Scan(&reached)
 	return reached, errors.Join(err, tx.Rollback(ctx))
 }
 

@@ -50,7 +50,7 @@ func (b *Admin) Request(ctx context.Context, request string, letters []Entry) er
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	err := pgx.BeginFunc(ctx, b.conn, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, fmt.Sprintf("update %s set letter_request = $1 where letter = any($2) and letter_done_at is null",
+		if _, err := postgres.Write(ctx, b.conn, fmt.Sprintf("update %s set letter_request = $1 where letter = any($2) and letter_done_at is null",
 			b.Table()), request, ids); err != nil {
 			return err
 		}

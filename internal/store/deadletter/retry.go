@@ -24,7 +24,6 @@ func (d Store) MarkPublished(ctx context.Context, conn *pgx.Conn, v table.Info, 
 	if err != nil || why != "" || !t.HasRows {
 		return err
 	}
-	id, event := t.idColumns()
 	ids, events := checkpoint.KeyStrings(published)
 	open := "l.letter_done_at IS NULL" + d.outbox.GuardSQL("AND")
 	if t.tracksGenerations() { // the rows of a checkpoint record's list share their generation
@@ -34,8 +33,8 @@ func (d Store) MarkPublished(ctx context.Context, conn *pgx.Conn, v table.Info, 
 		}
 		open += fmt.Sprintf(" AND %s = %d", generationSQL("l", "0"), generation)
 	}
-	_, err = postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:finish */ UPDATE %s l SET %s FROM %s AS w (id, event_id)
-WHERE l.%s = w.id AND l.%s = w.event_id AND %s`, d.outbox.Table.DeadLetters().SQL(), d.publishedSQL(), t.Keys.Unnest("$1", "$2"), id, event, open), ids, events)
+	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:finish */ UPDATE %s l SET %s FROM %s AS w (id, event_id)
+WHERE %s AND %s`, d.outbox.Table.DeadLetters().SQL(), d.publishedSQL(), t.Keys.Unnest("$1", "$2"), t.Keys.JoinSQL("l"), open), ids, events)
 	if err != nil {
 		return fmt.Errorf("mark dead letters as published: %w", err)
 	}
@@ -70,7 +69,7 @@ FROM (SELECT letter_topic, count(*) AS n FROM %s l WHERE %s GROUP BY 1) t`,
 // without a topic stays poison and keeps blocking its key. If Postpone returns true, read the table
 // again: it may have changed a new request that is publishable.
 func (d Store) Postpone(ctx context.Context, conn *pgx.Conn, pausedArray string) (bool, error) {
-	tag, err := postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:postpone */ UPDATE %s SET letter_request = NULL,
+	tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:postpone */ UPDATE %s SET letter_request = NULL,
 		letter_reason = CASE WHEN letter_topic IS NULL THEN letter_reason WHEN letter_topic = ANY($1::text[]) THEN 'paused' ELSE 'behind' END `+
 		`WHERE letter_request = 'retry' AND letter_done_at IS NULL`, d.outbox.Table.DeadLetters().SQL())+d.andInShard(), pausedArray)
 	if err != nil {
@@ -117,7 +116,7 @@ func (d Store) RecordFailures(ctx context.Context, conn *pgx.Conn, schema Schema
 			text[k] = append(text[k], writesql.Storable(v, conn.PgConn().ParameterStatus("server_encoding")))
 		}
 	}
-	_, err := postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:refused */ UPDATE %s l `+
+	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:refused */ UPDATE %s l `+
 		`SET letter_reason = r.reason, letter_topic = nullif(r.topic, ''), letter_code = nullif(r.code, ''), letter_error = nullif(r.error, ''),
 		letter_request = nullif(letter_request, 'retry'), letter_attempts = letter_attempts + 1, letter_tried_at = now()
 		FROM unnest($1::text[], $2::text[], $3::text[], $4::text[], $5::text[], $6::text[]) r (id, event_id, reason, topic, code, error)

@@ -175,7 +175,7 @@ func (d Store) UpdateRoutes(ctx context.Context, conn *pgx.Conn, t Schema, route
 	default:
 		set += ", letter_key = r.key"
 	}
-	_, err := postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:route */ UPDATE %s l SET %s
+	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:route */ UPDATE %s l SET %s
 		FROM unnest($1::bigint[], $2::text[], $3::text[], $4::boolean[]) r (letter, topic, key, unknown) WHERE l.letter = r.letter`, name.SQL(), set)+
 		d.outbox.GuardSQL("AND"), letters, topics, keys, unknown)
 	if err != nil {

@@ -29,7 +29,8 @@ func (d Store) RetryTopics(ctx context.Context, conn *pgx.Conn, topics []string)
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	err = pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
-		tag, err := tx.Exec(ctx, fmt.Sprintf("/* walrelay:retry-topics */ UPDATE %s SET letter_request = 'retry' WHERE letter_topic = ANY ($1::text[]) AND %s",
+		tag, err := postgres.Write(ctx, conn, fmt.Sprintf(
+			"/* walrelay:retry-topics */ UPDATE %s SET letter_request = 'retry' WHERE letter_topic = ANY ($1::text[]) AND %s",
 			d.outbox.Table.DeadLetters().SQL(), awaitsTopicSQL+d.andInShard()), topics)
 		rows = tag.RowsAffected()
 		if err != nil || rows == 0 {

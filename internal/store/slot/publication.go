@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
@@ -41,7 +42,11 @@ JOIN pg_class c ON c.oid = r.prrelid JOIN pg_namespace n ON n.oid = c.relnamespa
 // EnsurePublication creates the publication if it is missing, and validates it.
 func (m *Manager) EnsurePublication(ctx context.Context, sql *pgx.Conn, w Status, v table.Info) (err error) {
 	if !w.Publication {
-		if _, err := postgres.QuerySimple(ctx, sql.PgConn(), "/* walrelay:publication */ "+m.createPublicationSQL(v)); err != nil {
+		create := "/* walrelay:publication */ " + m.createPublicationSQL(v)
+		if m.Outbox.Shard.Whole() { // a shard's row filter is an expression
+			create = searchpath.ForEventTriggers(create)
+		}
+		if _, err := postgres.QuerySimple(ctx, sql.PgConn(), create); err != nil {
 			if _, fromServer := errors.AsType[*pgconn.PgError](err); !fromServer || postgres.IsLockTimeout(err) || postgres.IsShutdown(err) {
 				return fmt.Errorf("create publication %q: %w", m.Names.Publication(), err)
 			}

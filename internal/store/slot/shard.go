@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
 	"walrelay/internal/store/shard"
 	"walrelay/internal/store/table"
 )
@@ -102,7 +103,8 @@ func (m *Manager) DropShardPublication(ctx context.Context, conn *pgx.Conn) erro
 	if err != nil || m.Outbox.Shard.Whole() || !w.Member {
 		return err
 	}
-	if _, err := postgres.QuerySimple(ctx, conn.PgConn(), "DROP PUBLICATION IF EXISTS "+postgres.Ident(m.Names.Publication())); err != nil {
+	drop := "DROP PUBLICATION IF EXISTS " + postgres.Ident(m.Names.Publication())
+	if _, err := postgres.QuerySimple(ctx, conn.PgConn(), searchpath.ForEventTriggers(drop)); err != nil {
 		return fmt.Errorf("drop publication %q: %w", m.Names.Publication(), err)
 	}
 	return nil

@@ -55,7 +55,7 @@ func (t Table) ResetIfCopied(ctx context.Context, conn *pgx.Conn, v table.Info) 
 	if sameName && record.Limit == 0 && (phase == Unknown || record.DeletedAt != 0) {
 		return false, nil
 	}
-	tag, err := postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:reset-copied */
+	tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:reset-copied */
 UPDATE %[1]s SET table_oid = $2, phase = CASE shard WHEN 0 THEN $3 ELSE '' END, snapshot = NULL, until_lsn = NULL
 WHERE outbox = $1 AND shard >= %[2]d AND shard <> %[3]d AND EXISTS (SELECT FROM %[1]s WHERE outbox = $1 AND shard = 0 AND table_oid <> $2)`,
 		t.SQLName(), progressShard, shardingRow)+t.outbox.GuardSQL("AND"), t.Name(), v.TableOID, string(phase))

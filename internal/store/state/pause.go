@@ -40,7 +40,7 @@ func (t Table) ReadPause(ctx context.Context, conn *pgx.Conn) (p Pause, err erro
 // AcknowledgePause records that the leader has seen all requests so far. The leader must call
 // ReadPause afterwards, before it publishes anything.
 func (t Table) AcknowledgePause(ctx context.Context, conn *pgx.Conn) error {
-	_, err := postgres.Exec(ctx, conn, fmt.Sprintf("/* walrelay:hear */ UPDATE %s SET pause_asked = false WHERE outbox = $1 AND shard = 0", t.SQLName())+
+	_, err := postgres.Write(ctx, conn, fmt.Sprintf("/* walrelay:hear */ UPDATE %s SET pause_asked = false WHERE outbox = $1 AND shard = 0", t.SQLName())+
 		t.outbox.GuardSQL("AND"), t.Name())
 	if err != nil {
 		return fmt.Errorf("acknowledge the pause request: %w", err)
@@ -67,7 +67,7 @@ SELECT unnest($1::text[]), 0, to_regclass($4), system_identifier, CASE WHEN $2 A
        (SELECT coalesce(jsonb_object_agg(t, now()) FILTER (WHERE $2), '{}') FROM unnest($3::text[]) t), true FROM pg_control_system()%s
 ON CONFLICT (outbox, shard) DO UPDATE SET %s, pause_asked = true`, t.SQLName(), t.outbox.GuardSQL("WHERE"), change)
 	err := pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, sql, names, pause, append([]string{}, topics...), t.outbox.Table.SQL()); err != nil {
+		if _, err := postgres.Write(ctx, conn, sql, names, pause, append([]string{}, topics...), t.outbox.Table.SQL()); err != nil {
 			return err
 		}
 		return t.outbox.NotifyRequest(ctx, tx)

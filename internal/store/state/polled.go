@@ -42,7 +42,7 @@ func (t Table) AddPolled(ctx context.Context, conn *pgx.Conn, tableOID uint32, r
 		d := digestOf(row)
 		text = append(text, d[:]...)
 	}
-	tag, err := postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:polled-write */
+	tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:polled-write */
 WITH free AS MATERIALIZED (
   SELECT s.shard FROM %[1]s s, pg_control_system() c WHERE s.outbox = $1 AND s.shard BETWEEN %[2]d AND %[3]d
     AND (s.until_lsn <= $4 OR s.system_id <> c.system_identifier OR coalesce(octet_length(s.snapshot), 0) < %[4]d)

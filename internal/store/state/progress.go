@@ -35,19 +35,19 @@ WHERE s.outbox = $1 AND s.shard = %d AND s.table_oid = $2 AND s.system_id = (SEL
 // ClaimProgress records this process as the leader at the start of a session. It returns false,
 // without waiting, if the row is locked.
 func (t Table) ClaimProgress(ctx context.Context, lockHolder *pgconn.PgConn, v table.Info, p Progress, stream string) (claimed bool, err error) {
-	rows, err := postgres.QuerySimple(ctx, lockHolder, fmt.Sprintf(`/* walrelay:lead */
+	rows, err := postgres.WriteSimple(ctx, lockHolder, fmt.Sprintf(`/* walrelay:lead */
 WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = %[2]s AND shard = %[3]d%[7]s FOR UPDATE SKIP LOCKED)
 INSERT INTO %[1]s AS s (outbox, shard, table_oid, system_id, snapshot, until_lsn)
 SELECT %[2]s, %[3]d, %[4]d, system_identifier, %[5]s, %[6]s FROM pg_control_system()
 WHERE EXISTS (SELECT FROM locked) OR NOT EXISTS (SELECT FROM %[1]s WHERE outbox = %[2]s AND shard = %[3]d)
 ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id,
-  snapshot = excluded.snapshot, until_lsn = excluded.until_lsn, updated_at = now() RETURNING shard`,
+  snapshot = excluded.snapshot, until_lsn = excluded.until_lsn, updated_at = now()`,
 		t.SQLName(), postgres.Literal(t.Name()), progressShard, v.TableOID, postgres.Literal(p.text(stream)), postgres.Literal(p.Settled.LSN.String()),
 		t.outbox.GuardSQL("AND")))
 	if err != nil {
 		return false, fmt.Errorf("write %s: %w", t.SQLName(), err)
 	}
-	return len(rows) > 0, nil
+	return rows > 0, nil
 }
 
 // ProgressUnlocked reports whether ClaimProgress would find the row unlocked now.
@@ -70,7 +70,7 @@ func (t Table) AdvanceProgress(ctx context.Context, conn *pgx.Conn, p Progress, 
 	if durable {
 		commit = "local"
 	}
-	tag, err := postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:move */
+	tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:move */
 WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = $1 AND shard = %[2]d AND starts_with(snapshot, $2) FOR UPDATE SKIP LOCKED)
 UPDATE %[1]s SET snapshot = $3, until_lsn = $4, updated_at = now()
 WHERE outbox = $1 AND shard = %[2]d AND EXISTS (SELECT FROM locked) AND set_config('synchronous_commit', '%[3]s', true) IS NOT NULL`,

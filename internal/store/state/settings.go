@@ -34,7 +34,7 @@ func (t Table) WriteSettings(ctx context.Context, conn *pgx.Conn, v table.Info, 
 		return err
 	}
 	// Literals save the round trip that prepares a statement.
-	_, err = postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:settings-write */
+	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:settings-write */
 INSERT INTO %[1]s (outbox, shard, table_oid, system_id, snapshot)
 SELECT %[2]s, %[3]d, %[4]d, system_identifier, %[5]s FROM pg_control_system()%[6]s
 ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, snapshot = excluded.snapshot, updated_at = now()`,
@@ -74,7 +74,7 @@ func (t Table) ClaimPolling(ctx context.Context, conn *pgx.Conn, tableOID uint32
 	if err != nil {
 		return err
 	}
-	_, err = postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:poller-write */
+	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:poller-write */
 INSERT INTO %s AS s (outbox, shard, table_oid, system_id, snapshot) SELECT $1, %d, $2::oid, system_identifier, $3::text FROM pg_control_system()%s
 ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = (coalesce(s.snapshot, '{}')::jsonb || excluded.snapshot::jsonb)::text, updated_at = now()`,
 		t.SQLName(), settingsRow, t.outbox.GuardSQL("WHERE")), t.Name(), tableOID, string(text))

@@ -68,7 +68,7 @@ func (t Table) WriteSharding(ctx context.Context, conn *pgx.Conn, v table.Info, 
 	if l.Count > 1 || l.Stop || l.StopAt != 0 {
 		fence = fenceJSON
 	}
-	_, err := postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:shards-write */
+	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:shards-write */
 		INSERT INTO %s AS s (outbox, shard, table_oid, system_id, snapshot, paused_topics)
 		SELECT $1, r.shard, $2, system_identifier, r.sharding, $4::text::jsonb FROM pg_control_system(), (VALUES (%d, $3::json::text), (0, NULL)) r (shard, sharding)
 		ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = coalesce(excluded.snapshot, s.snapshot), `+
@@ -85,8 +85,8 @@ func (t Table) WriteSharding(ctx context.Context, conn *pgx.Conn, v table.Info, 
 func (t Table) InitSharding(ctx context.Context, conn *pgx.Conn, v table.Info, l Sharding) error {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
-		tag, err := tx.Exec(ctx, fmt.Sprintf(`/* walrelay:shards-init */
+	return pgx.BeginFunc(ctx, conn, func(pgx.Tx) error {
+		tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:shards-init */
 			INSERT INTO %[1]s (outbox, shard, table_oid, system_id) SELECT $1, %[2]d, $2, system_identifier FROM pg_control_system()
 			WHERE NOT EXISTS (SELECT FROM %[1]s WHERE (outbox = $1 OR table_oid = $2 AND system_id = system_identifier) AND phase <> '')
 			ON CONFLICT DO NOTHING`, t.SQLName(), shardingRow), t.outbox.Table.Name, v.TableOID)
@@ -106,20 +106,25 @@ func (t Table) SwitchSharding(ctx context.Context, conn *pgx.Conn, v table.Info,
 		return err
 	}
 	from, to := t.names(previous), t.names(l.Count)
-	var b pgx.Batch
+	var err error
+	write := func(sql string, args ...any) {
+		if err == nil {
+			_, err = postgres.Write(ctx, conn, sql, args...)
+		}
+	}
 	// The rows stay, because the relay's role may lack DELETE. Their phase is not Unknown, or an
 	// earlier release would apply RELAY_EXISTING_ROWS before it reads the paused topics.
-	b.Queue(fmt.Sprintf(`UPDATE %s SET phase = CASE shard WHEN 0 THEN 'polling' ELSE '' END, snapshot = NULL, until_lsn = NULL
+	write(fmt.Sprintf(`UPDATE %s SET phase = CASE shard WHEN 0 THEN 'polling' ELSE '' END, snapshot = NULL, until_lsn = NULL
 		WHERE outbox = ANY ($1::text[] || $2::text[]) AND shard >= %d AND shard <> %d`, t.SQLName(), progressShard, shardingRow), from, to)
-	b.Queue(fmt.Sprintf(`INSERT INTO %[1]s (outbox, shard, table_oid, system_id, phase, paused_at, paused_topics)
+	write(fmt.Sprintf(`INSERT INTO %[1]s (outbox, shard, table_oid, system_id, phase, paused_at, paused_topics)
 		SELECT name, 0, $3, system_identifier, $4, p.paused_at, coalesce(p.paused_topics - '%[2]s', '{}')
 		FROM unnest($2::text[]) name, pg_control_system() LEFT JOIN %[1]s p ON p.outbox = $1 AND p.shard = 0
 		ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, phase = excluded.phase,
 			paused_at = excluded.paused_at, paused_topics = excluded.paused_topics, updated_at = now()`, t.SQLName(), fenceKey), from[0], to, v.TableOID, string(phase))
-	b.Queue(fmt.Sprintf(`INSERT INTO %[1]s (outbox, shard, table_oid, system_id)
+	write(fmt.Sprintf(`INSERT INTO %[1]s (outbox, shard, table_oid, system_id)
 		SELECT name, p.shard, p.table_oid, p.system_id FROM unnest($2::text[]) name, %[1]s p WHERE p.outbox = $1 AND p.shard < %[2]d
 		ON CONFLICT DO NOTHING`, t.SQLName(), progressShard), from[0], to)
-	if err := conn.SendBatch(ctx, &b).Close(); err != nil {
+	if err != nil {
 		return fmt.Errorf("write the state of the shards to %s: %w", t.SQLName(), err)
 	}
 	return nil

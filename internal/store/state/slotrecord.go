@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
@@ -127,14 +128,18 @@ func (t Table) writeJSON(ctx context.Context, conn *pgx.Conn, v table.Info, kind
 // write. It never lowers until_lsn within a cluster, because a former leader's statement may arrive
 // late.
 func (t Table) writeRow(ctx context.Context, conn *pgx.Conn, v table.Info, shard rowKind, text string, lsn pglogrepl.LSN) (limit pglogrepl.LSN, err error) {
-	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:slot-write */
-WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = $1 AND shard = $2%[3]s FOR UPDATE SKIP LOCKED)
+	err = postgres.Query(ctx, conn, searchpath.WithUserPath(fmt.Sprintf(`/* walrelay:slot-write */
+WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = $1 AND shard = $2%[3]s FOR UPDATE SKIP LOCKED), written AS (
 INSERT INTO %[1]s AS s (outbox, shard, table_oid, system_id, snapshot, until_lsn)
 SELECT $1, $2, $3::oid, system_identifier, $4::text, $5::pg_lsn + (%[2]d + octet_length($1 || $4)) FROM pg_control_system()
 WHERE EXISTS (SELECT FROM locked) OR NOT EXISTS (SELECT FROM %[1]s WHERE outbox = $1 AND shard = $2)
 ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, snapshot = excluded.snapshot,
   until_lsn = greatest(excluded.until_lsn, CASE WHEN s.system_id = excluded.system_id THEN s.until_lsn END), updated_at = now()
-RETURNING until_lsn`, t.SQLName(), recordWALBytes, t.outbox.GuardSQL("AND")), t.Name(), int32(shard), v.TableOID, text, lsn).Scan(&limit)
+RETURNING until_lsn)
+SELECT until_lsn FROM written`, t.SQLName(), recordWALBytes, t.outbox.GuardSQL("AND"))), t.Name(), int32(shard), v.TableOID, text, lsn).Scan(&limit)
+	if err == nil {
+		err = searchpath.Repin(ctx, conn.PgConn())
+	}
 	if errors.Is(err, pgx.ErrNoRows) || postgres.IsLockTimeout(err) {
 		err = ErrLocked
 	}

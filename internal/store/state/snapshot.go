@@ -11,6 +11,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
 	"walrelay/internal/store/table"
 )
 
@@ -42,14 +43,15 @@ func (t Table) TakeSnapshot(ctx context.Context, lockHolder *pgconn.PgConn, v ta
 	defer postgres.Reserve(lockHolder)()
 	id, name := "l."+postgres.Ident(t.outbox.Columns.ID), postgres.Literal(t.Name())
 	pending := fmt.Sprintf("FROM %s l WHERE %s", t.outbox.Table.SQL(), t.outbox.PendingSQL(v))
+	list := searchpath.WriteSQL(fmt.Sprintf(`INSERT INTO %[1]s (outbox, shard, table_oid, system_id, snapshot)
+SELECT %[2]s, %[3]d + 1 + chunk, %[4]d, (SELECT system_identifier FROM pg_control_system()), array_agg(id)::text
+FROM (SELECT %[5]s AS id, (row_number() OVER (ORDER BY %[6]s) - 1) / %[7]d AS chunk %[8]s) r GROUP BY chunk`,
+		t.SQLName(), name, snapshotShard, v.TableOID, id, strings.Join(v.Model.Order, ", "), chunkRows, pending))
 	results, err := lockHolder.Exec(ctx, fmt.Sprintf(`/* walrelay:snapshot-list */
 BEGIN ISOLATION LEVEL REPEATABLE READ READ WRITE;
 SET LOCAL statement_timeout = 0;
-INSERT INTO %[1]s (outbox, shard, table_oid, system_id, snapshot)
-SELECT %[2]s, %[3]d + 1 + chunk, %[4]d, (SELECT system_identifier FROM pg_control_system()), array_agg(id)::text
-FROM (SELECT %[5]s AS id, (row_number() OVER (ORDER BY %[6]s) - 1) / %[7]d AS chunk %[8]s) r GROUP BY chunk;
-SELECT pg_current_snapshot(), pg_current_wal_insert_lsn(), count(DISTINCT %[5]s) = count(*) %[8]s`,
-		t.SQLName(), name, snapshotShard, v.TableOID, id, strings.Join(v.Model.Order, ", "), chunkRows, pending)).ReadAll()
+%s; %s;
+SELECT pg_current_snapshot(), pg_current_wal_insert_lsn(), count(DISTINCT %s) = count(*) %s`, list, searchpath.RepinSQL, id, pending)).ReadAll()
 	if err != nil {
 		return State{}, fmt.Errorf("list the rows of the initial snapshot: %w", err)
 	}
@@ -63,7 +65,7 @@ SELECT pg_current_snapshot(), pg_current_wal_insert_lsn(), count(DISTINCT %[5]s)
 	s := State{Phase: Streaming, Snapshot: string(row[0])}
 	err = s.Until.Scan(string(row[1]))
 	if err == nil {
-		err = lockHolder.Exec(ctx, t.writeSQL(v, s)+"; COMMIT").Close()
+		err = lockHolder.Exec(ctx, searchpath.WriteSQL(t.writeSQL(v, s))+"; COMMIT").Close()
 	}
 	if err != nil {
 		return State{}, fmt.Errorf("store the initial snapshot: %w", err)
@@ -73,7 +75,7 @@ SELECT pg_current_snapshot(), pg_current_wal_insert_lsn(), count(DISTINCT %[5]s)
 
 // CancelSnapshot removes all remaining ids of the initial snapshot.
 func (t Table) CancelSnapshot(ctx context.Context, conn *pgx.Conn) error {
-	_, err := postgres.Exec(ctx, conn,
+	_, err := postgres.Write(ctx, conn,
 		fmt.Sprintf("/* walrelay:snapshot-cancel */ UPDATE %s SET snapshot = NULL WHERE outbox = $1 AND shard > %d AND snapshot IS NOT NULL",
 			t.SQLName(), snapshotShard)+t.outbox.GuardSQL("AND"), t.Name())
 	if err != nil {
@@ -119,7 +121,7 @@ func (c *SnapshotChunk) Clear(ctx context.Context, conn *pgx.Conn) error {
 }
 
 func (c *SnapshotChunk) update(ctx context.Context, conn *pgx.Conn, value string, args ...any) error {
-	_, err := postgres.Exec(ctx, conn,
+	_, err := postgres.Write(ctx, conn,
 		fmt.Sprintf("/* walrelay:snapshot-progress */ UPDATE %s SET snapshot = %s WHERE outbox = $1 AND shard = $2", c.table.SQLName(), value)+
 			c.table.outbox.GuardSQL("AND"), append([]any{c.table.Name(), c.shard}, args...)...)
 	if err != nil {

@@ -96,7 +96,7 @@ ORDER BY s.phase = '', s.outbox <> $1 LIMIT 1`, t.SQLName(), progressShard, t.sa
 	case name != t.Name():
 		// The outbox was renamed. Copy its state rows, including pauses, to the new name. Keep the
 		// originals for a table that takes over the old name.
-		_, err := postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:renamed */
+		_, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:renamed */
 INSERT INTO %[1]s (outbox, shard, table_oid, system_id, phase, snapshot, until_lsn, paused_at, paused_topics)
 SELECT $1, shard, table_oid, system_id, phase, snapshot, until_lsn, paused_at, paused_topics FROM %[1]s WHERE outbox = $2%[2]s
 ON CONFLICT DO NOTHING`, t.SQLName(), t.outbox.GuardSQL("AND")), t.Name(), name)
@@ -123,7 +123,7 @@ ON CONFLICT DO NOTHING`, t.SQLName(), t.outbox.GuardSQL("AND")), t.Name(), name)
 // recordPreviousServer adds a row for the cluster that the table has left, unless it exists, and
 // returns the number of such rows.
 func (t Table) recordPreviousServer(ctx context.Context, conn *pgx.Conn) (n Moves, err error) {
-	_, err = postgres.Exec(ctx, conn, fmt.Sprintf(`/* walrelay:left */
+	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:left */
 INSERT INTO %[1]s (outbox, shard, table_oid, system_id, phase)
 SELECT s.outbox, least(l.shard, %[2]d) - 1, s.table_oid, s.system_id, s.phase
 FROM %[1]s s, LATERAL (SELECT b.shard, b.system_id FROM %[1]s b WHERE b.outbox = s.outbox AND b.shard <= 0 AND b.shard <> %[2]d ORDER BY b.shard LIMIT 1) l
@@ -166,7 +166,7 @@ ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system
 // WriteState stores the state durably. It uses the connection that holds the advisory lock, so a
 // former leader cannot overwrite the state.
 func (t Table) WriteState(ctx context.Context, lockHolder *pgconn.PgConn, v table.Info, s State) error {
-	if _, err := postgres.QuerySimple(ctx, lockHolder, t.writeSQL(v, s)); err != nil {
+	if _, err := postgres.WriteSimple(ctx, lockHolder, t.writeSQL(v, s)); err != nil {
 		return fmt.Errorf("write %s: %w", t.SQLName(), err)
 	}
 	return nil

@@ -11,6 +11,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
 )
 
 // dryRunRows is the number of pending rows in a dry run. Rows that an earlier relay published but
@@ -54,8 +55,9 @@ func (o *Outbox) ProbeSettle(ctx context.Context, conn *pgx.Conn, v Info) (teste
 // by cmin, which an UPDATE or DELETE resets even if it is rolled back. A dry run on any other
 // pending row could therefore reorder events.
 func (o *Outbox) oldestRow(v Info) string {
-	return fmt.Sprintf("%[1]s = (SELECT l.%[1]s FROM %[2]s l WHERE %[3]s ORDER BY %[4]s LIMIT 1)",
-		postgres.Ident(o.Columns.ID), o.Table.SQL(), o.PendingSQL(v), strings.Join(v.Model.Order, ", "))
+	id := postgres.Ident(o.Columns.ID)
+	return v.Model.Keys.ID.Operators.Equal(id, fmt.Sprintf("(SELECT l.%s FROM %s l WHERE %s ORDER BY %s LIMIT 1)",
+		id, o.Table.SQL(), o.PendingSQL(v), strings.Join(v.Model.Order, ", ")))
 }
 
 // settledRow returns an SQL condition that selects one row that is not pending.
@@ -65,9 +67,9 @@ func (o *Outbox) settledRow(v Info) string {
 		pending = v.Model.PendingSQL("")
 	}
 	id := pgx.Identifier{o.Columns.ID}.Sanitize()
-	return fmt.Sprintf(
-		"%[1]s = ANY (ARRAY(SELECT r.id FROM (SELECT %[1]s AS id, (%[2]s) IS NOT TRUE AS settled FROM %[3]s ORDER BY %[1]s LIMIT %[4]d) r WHERE r.settled LIMIT 1))",
-		id, pending, o.Table.SQL(), settledSearchLimit)
+	return v.Model.IDInSQL(id, fmt.Sprintf(
+		"ARRAY(SELECT r.id FROM (SELECT %[1]s AS id, (%[2]s) IS NOT TRUE AS settled FROM %[3]s ORDER BY %[1]s LIMIT %[4]d) r WHERE r.settled LIMIT 1)",
+		id, pending, o.Table.SQL(), settledSearchLimit))
 }
 
 // lastRow returns the SQL clauses that select the row with the highest id.
@@ -89,9 +91,8 @@ func (o *Outbox) dryRun(ctx context.Context, conn *pgx.Conn, v Info, conditions 
 	}
 	for _, condition := range conditions {
 		// SET CONSTRAINTS checks the deferred ones.
-		result, err := postgres.Probe(ctx, conn.PgConn(),
-			fmt.Sprintf("/* walrelay:trial */ %s WHERE %s IN (SELECT %s FROM %s WHERE %s FOR UPDATE SKIP LOCKED); SET CONSTRAINTS ALL IMMEDIATE",
-				change, id, id, o.Table.SQL(), condition))
+		locked := v.Model.IDInSQL(id, fmt.Sprintf("ARRAY(SELECT %s FROM %s WHERE %s FOR UPDATE SKIP LOCKED)", id, o.Table.SQL(), condition))
+		result, err := postgres.Probe(ctx, conn.PgConn(), searchpath.WriteSQL("/* walrelay:trial */ "+change+" WHERE "+locked)+"; SET CONSTRAINTS ALL IMMEDIATE")
 		switch {
 		case postgres.IsTimeout(err):
 			return false, nil
@@ -119,6 +120,8 @@ func (o *Outbox) ExplainSettleError(err error) error {
 		remedy = "other tables refer to its rows: drop the foreign key, or set RELAY_AFTER_PUBLISH=mark"
 	case pg.Code == "42501":
 		remedy = "grant the missing privilege (" + o.Command("migrate role") + " prints the grants), including on tables that triggers write to"
+	case postgres.IsUnresolvedInFunction(err):
+		remedy = postgres.OwnPathAdvice + "; otherwise create the missing object, or change the trigger or constraint"
 	case class == "P0", class == "23", class == "44", class == "22", class == "42", class == "0A", class == "38", class == "39":
 		remedy = fmt.Sprintf("change the trigger, rule or constraint that rejects the statement (see \\d %s in psql)", o.Table)
 	default:

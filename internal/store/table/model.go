@@ -12,6 +12,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
 	"walrelay/internal/store/catalog"
 	"walrelay/internal/store/rowstatus"
 	"walrelay/outbox"
@@ -25,12 +26,13 @@ type Model struct {
 
 	publishedAt string // name of the published_at column; empty if there is none
 	pending     []rowstatus.Column
-	marks       []string // SQL assignments that mark a row
+	marks       []string              // SQL assignments that mark a row
+	types       map[string]columnType // by column name; nil if all that statements compare are built in
 }
 
 // inStatusSQL returns the condition that the row alias has one of the values. It uses literals, because a
 // condition with parameters cannot match a partial index.
-func inStatusSQL(s rowstatus.Column, row string) string {
+func (m Model) inStatusSQL(s rowstatus.Column, row string) string {
 	column := row + "." + postgres.Ident(s.Name)
 	if row == "" {
 		column = postgres.Ident(s.Name)
@@ -40,7 +42,7 @@ func inStatusSQL(s rowstatus.Column, row string) string {
 		if v == nil {
 			terms = append(terms, column+" IS NULL")
 		} else {
-			terms = append(terms, column+" = "+postgres.Literal(*v))
+			terms = append(terms, m.types[s.Name].operators.Equal(column, postgres.Literal(*v)))
 		}
 	}
 	if len(terms) == 1 {
@@ -53,13 +55,13 @@ func inStatusSQL(s rowstatus.Column, row string) string {
 func (m Model) PendingSQL(row string) string {
 	var all []string
 	for _, s := range m.pending {
-		all = append(all, inStatusSQL(s, row))
+		all = append(all, m.inStatusSQL(s, row))
 	}
 	switch {
 	case len(all) > 0:
 		return strings.Join(all, " AND ")
 	case m.publishedAt != "":
-		return inStatusSQL(rowstatus.Column{Name: m.publishedAt, Values: []*string{nil}}, row)
+		return m.inStatusSQL(rowstatus.Column{Name: m.publishedAt, Values: []*string{nil}}, row)
 	}
 	return "true"
 }
@@ -75,6 +77,9 @@ func (m Model) HasIntegerID() bool { return len(m.Order) == 1 }
 
 // IDArrayType returns the SQL type of an array of row ids.
 func (m Model) IDArrayType() string { return m.Keys.ID.Type + "[]" }
+
+// IDInSQL returns the condition that column, which holds row ids, is an element of array.
+func (m Model) IDInSQL(column, array string) string { return m.Keys.ID.Operators.In(column, array) }
 
 // MarkSQL returns the SQL assignments that mark a row as published.
 func (v Info) MarkSQL() string { return strings.Join(v.Model.marks, ", ") }
@@ -170,15 +175,16 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, v *Info) (proble
 	if err != nil || id.Name == "" {
 		return nil, err
 	}
-	m.Keys.ID = checkpoint.Key{Name: id.Name, Type: types[id.Name].name}
+	m.types = types
+	m.Keys.ID = m.key(id.Name)
 	if compact { // checkpoint.Row stores every integer id as an int64
 		m.Keys.ID.Type = "bigint"
 	}
 	switch {
 	case event.Name != "" && event.Name != id.Name:
-		m.Keys.Witness = checkpoint.Key{Name: event.Name, Type: types[event.Name].name}
+		m.Keys.Witness = m.key(event.Name)
 	case integerID && created.Name != "" && types[created.Name].notNull: // distinguishes ids after a sequence restart
-		m.Keys.Witness = checkpoint.Key{Name: created.Name, Type: types[created.Name].name}
+		m.Keys.Witness = m.key(created.Name)
 	default:
 		m.Keys.Witness = m.Keys.ID
 	}
@@ -191,19 +197,39 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, v *Info) (proble
 	return o.readStates(ctx, conn, v, published, types)
 }
 
+func (m Model) key(column string) checkpoint.Key {
+	return checkpoint.Key{Name: column, Type: m.types[column].name, Operators: m.types[column].operators}
+}
+
 // columnType is a column's SQL type and nullability.
 type columnType struct {
-	name    string
-	notNull bool
+	name      string
+	notNull   bool
+	operators searchpath.Operators
 }
+
+// typesSQL takes the operators of a type from its default operator class, which only a superuser can create.
+const typesSQL = `/* walrelay:types */
+WITH RECURSIVE base (attnum, type) AS (
+  SELECT attnum, atttypid FROM pg_attribute WHERE attrelid = $1 AND attnum > 0
+  UNION ALL SELECT b.attnum, t.typbasetype FROM base b JOIN pg_type t ON t.oid = b.type AND t.typtype = 'd'
+)
+SELECT a.attname::text, format_type(a.atttypid, a.atttypmod), a.attnotnull, coalesce(own.schema, ''), coalesce(own.type, '')
+FROM pg_attribute a LEFT JOIN LATERAL (
+  SELECT o.oprnamespace::regnamespace::text, format_type(b.type, NULL)
+  FROM base b JOIN pg_opclass c ON c.opcintype = b.type AND c.opcdefault JOIN pg_amop m ON m.amopfamily = c.opcfamily
+  JOIN pg_operator o ON o.oid = m.amopopr AND o.oprname = '=' AND o.oprleft = b.type AND o.oprright = b.type
+  WHERE b.attnum = a.attnum AND c.opcnamespace <> 'pg_catalog'::regnamespace AND has_schema_privilege(o.oprnamespace, 'USAGE') LIMIT 1
+) own (schema, type) ON true
+WHERE a.attrelid = $1 AND a.attnum > 0 AND NOT a.attisdropped`
 
 func (o *Outbox) readTypes(ctx context.Context, conn *pgx.Conn, table uint32) (map[string]columnType, error) {
 	types := make(map[string]columnType)
-	rows := postgres.Prepared(ctx, conn, "/* walrelay:types */ SELECT attname::text, format_type(atttypid, atttypmod), attnotnull "+
-		"FROM pg_attribute WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped", table)
+	rows := postgres.Prepared(ctx, conn, typesSQL, table)
 	var name string
 	var t columnType
-	if err := rows.ForEach([]any{&name, &t.name, &t.notNull}, func() error { types[name] = t; return nil }); err != nil {
+	fields := []any{&name, &t.name, &t.notNull, &t.operators.Schema, &t.operators.Type}
+	if err := rows.ForEach(fields, func() error { types[name] = t; return nil }); err != nil {
 		return nil, fmt.Errorf("read the types of the table's columns: %w", err)
 	}
 	return types, nil

@@ -75,8 +75,9 @@ func (o *Outbox) noteFailure(ctx context.Context, conn *pgx.Conn, v Info, row ch
 		if v.HasColumn(o.Columns.CreatedAt) {
 			tied = fmt.Sprintf(" AND l.%[1]s = t.%[1]s", postgres.Ident(o.Columns.CreatedAt))
 		}
-		where += fmt.Sprintf(" AND NOT EXISTS (SELECT FROM %[1]s l WHERE %[2]s AND l.%[3]s <> t.%[3]s%[4]s)",
-			o.Table.SQL(), v.Model.PendingSQL("l"), postgres.Ident(o.Columns.ID), tied)
+		column := postgres.Ident(o.Columns.ID)
+		where += fmt.Sprintf(" AND NOT EXISTS (SELECT FROM %s l WHERE %s AND %s%s)",
+			o.Table.SQL(), v.Model.PendingSQL("l"), v.Model.Keys.ID.Operators.Compare("l."+column, "<>", "t."+column), tied)
 	}
 	var denied []string
 	for _, set := range []struct{ column, value string }{
@@ -86,7 +87,7 @@ func (o *Outbox) noteFailure(ctx context.Context, conn *pgx.Conn, v Info, row ch
 		if !v.HasColumn(set.column) {
 			continue
 		}
-		tag, err := conn.Exec(ctx, fmt.Sprintf("/* walrelay:failure */ UPDATE %s t SET %s = %s WHERE %s",
+		tag, err := postgres.Write(ctx, conn, fmt.Sprintf("/* walrelay:failure */ UPDATE %s t SET %s = %s WHERE %s",
 			o.Table.SQL(), postgres.Ident(set.column), set.value, where), id, secondary)
 		switch {
 		case postgres.IsPermissionDenied(err):

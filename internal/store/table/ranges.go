@@ -52,8 +52,8 @@ func (o *Outbox) StillPending(ctx context.Context, conn *pgx.Conn, v Info, ids [
 	if len(ids) == 0 {
 		return nil, nil
 	}
-	rows := postgres.Prepared(ctx, conn,
-		fmt.Sprintf("/* walrelay:suspects */ SELECT l.%[1]s::text FROM %[2]s l WHERE l.%[1]s = ANY($1::text[]::%[5]s) AND %[3]s ORDER BY %[4]s",
-			postgres.Ident(o.Columns.ID), o.Table.SQL(), o.PendingSQL(v), strings.Join(v.Model.Order, ", "), v.Model.IDArrayType()), ids)
+	id := "l." + postgres.Ident(o.Columns.ID)
+	rows := postgres.Prepared(ctx, conn, fmt.Sprintf("/* walrelay:suspects */ SELECT %s::text FROM %s l WHERE %s AND %s ORDER BY %s",
+		id, o.Table.SQL(), v.Model.IDInSQL(id, "$1::text[]::"+v.Model.IDArrayType()), o.PendingSQL(v), strings.Join(v.Model.Order, ", ")), ids)
 	return postgres.Collect(rows, pgx.RowTo[string])
 }

@@ -29,6 +29,7 @@ var overridden = []struct{ name, harmful, sql, replication string }{
 	{"array_nulls", "off", "on", "on"},
 	{"transform_null_equals", "on", "off", "off"},
 	{"xmloption", "document", "content", "content"},
+	{"search_path", "public", "pg_catalog, pg_temp", "pg_catalog, pg_temp"},
 	{"row_security", "off", "on", "on"},
 	{"default_transaction_isolation", "serializable", "read committed", "read committed"},
 	{"default_transaction_read_only", "on", "off", "off"},
@@ -51,7 +52,7 @@ var notOverridden = map[string]string{
 		synchronized_standby_slots idle_replication_slot_timeout`,
 	"follows a default_ setting, or applies only to serializable transactions": `transaction_isolation transaction_read_only transaction_deferrable
 		default_transaction_deferrable`,
-	"the application's triggers, defaults and OUTBOX_PENDING may depend on it": `search_path session_replication_role restrict_nonsystem_relation_kind
+	"the application's triggers, defaults and OUTBOX_PENDING may depend on it": `session_replication_role restrict_nonsystem_relation_kind
 		default_text_search_config timezone_abbreviations lc_monetary lc_numeric lc_time`,
 	"changes only text that the server generates and parses, or messages": `quote_all_identifiers lc_messages escape_string_warning`,
 	"used if it is enabled":       `track_commit_timestamp`,

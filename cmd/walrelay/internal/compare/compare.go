@@ -18,6 +18,7 @@ import (
 
 	"walrelay/internal/app/localdev/child"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
 )
 
 // Options configures Run.
@@ -134,8 +135,8 @@ func targetSchema(ctx context.Context, conn *pgx.Conn) (schema, server string, e
 	var allowed *bool
 	var found *string
 	var user string
-	err = conn.QueryRow(ctx, `SELECT current_schema(), has_schema_privilege(current_schema(), 'CREATE'), `+
-		`current_user::text, 'PostgreSQL ' || split_part(current_setting('server_version'), ' ', 1)`).
+	err = conn.QueryRow(ctx, searchpath.WithUserPath(`SELECT current_schema(), has_schema_privilege(current_schema(), 'CREATE'), `+
+		`current_user::text, 'PostgreSQL ' || split_part(current_setting('server_version'), ' ', 1)`)).
 		Scan(&found, &allowed, &user, &server)
 	switch {
 	case err != nil:

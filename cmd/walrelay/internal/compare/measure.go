@@ -21,6 +21,7 @@ import (
 
 	"walrelay/internal/app/localdev/child"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
 	"walrelay/internal/store/slot"
 	"walrelay/migrations"
 	"walrelay/outbox"
@@ -158,7 +159,7 @@ func (m *measurement) drop(ctx context.Context) error {
 		"DROP TABLE IF EXISTS " + m.table.SQL(),
 		"DROP FUNCTION IF EXISTS " + pgx.Identifier{m.table.Schema, m.table.Name + "_notify"}.Sanitize(),
 	} {
-		if _, err := conn.Exec(ctx, sql); err != nil {
+		if _, err := conn.Exec(ctx, searchpath.ForEventTriggers(sql)); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", sql, err))
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
 	"walrelay/internal/store/slot"
 )
 
@@ -107,7 +108,8 @@ func (c *Catalog) CleanUp(ctx context.Context, conn *pgx.Conn, log *slog.Logger)
 		if !p.Owned || o.oid == 0 || c.exists[o.oid] || !c.matches(o.name) || !c.isFree(p.Name) || slices.ContainsFunc(c.tables, reuses) {
 			continue
 		}
-		if _, err := conn.Exec(ctx, "/* walrelay:drop-publication */ DROP PUBLICATION IF EXISTS "+postgres.Ident(p.Name)); err != nil {
+		drop := "/* walrelay:drop-publication */ DROP PUBLICATION IF EXISTS " + postgres.Ident(p.Name)
+		if _, err := conn.Exec(ctx, searchpath.ForEventTriggers(drop)); err != nil {
 			log.Debug("cannot drop an empty publication", "publication", p.Name, "error", err) // another replica may be faster
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
 	"walrelay/internal/store/slot"
 	"walrelay/outbox"
 )
@@ -113,8 +114,8 @@ func (c *Catalog) RecordOwners(ctx context.Context, conn *pgx.Conn) error {
 		if !p.Owned || !p.lists(t) || t.inherits || foreign || p.Comment == comment {
 			continue
 		}
-		_, err := conn.Exec(ctx, "/* walrelay:record-owner */ COMMENT ON PUBLICATION "+postgres.Ident(p.Name)+" IS "+postgres.Literal(comment))
-		if err != nil {
+		record := "/* walrelay:record-owner */ COMMENT ON PUBLICATION " + postgres.Ident(p.Name) + " IS " + postgres.Literal(comment)
+		if _, err := conn.Exec(ctx, searchpath.ForEventTriggers(record)); err != nil {
 			errs = append(errs, fmt.Errorf("record the table of publication %q: %w", p.Name, err))
 		}
 	}

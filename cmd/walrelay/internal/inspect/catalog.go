@@ -6,11 +6,13 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"unicode/utf8"
 
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/cmd/walrelay/internal/inspect/guess"
+	"walrelay/internal/conn/searchpath"
 	"walrelay/outbox"
 )
 
@@ -48,9 +50,10 @@ SELECT n.nspname::text, c.relname::text, i.indisunique, i.indisprimary, coalesce
 FROM pg_index i JOIN pg_class c ON c.oid = i.indrelid JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE i.indisvalid AND n.nspname <> 'information_schema' AND n.nspname NOT LIKE 'pg\_%' AND ($2 = '' OR n.nspname = $1 AND c.relname = $2)`
 
-// describe reads the catalog entries of one table, or of all tables if name is zero.
+// describe reads the catalog entries of one table, or of all tables if name is zero. With the
+// application's search_path, types and expressions are printed as its authors wrote them.
 func describe(ctx context.Context, conn *pgx.Conn, name outbox.Table) ([]guess.Table, error) {
-	rows, err := conn.Query(ctx, tablesSQL, name.Schema, name.Name)
+	rows, err := conn.Query(ctx, searchpath.WithUserPath(tablesSQL), name.Schema, name.Name)
 	if err != nil {
 		return nil, fmt.Errorf("read the catalog: %w", err)
 	}
@@ -64,6 +67,7 @@ func describe(ctx context.Context, conn *pgx.Conn, name outbox.Table) ([]guess.T
 				all = append(all, t)
 			}
 			column, last := c, &all[len(all)-1]
+			column.Type = strings.TrimPrefix(column.Type, "pg_catalog.") // if another type hides it
 			if column.Generated {
 				column.Default = ""
 			}
@@ -86,7 +90,7 @@ func describe(ctx context.Context, conn *pgx.Conn, name outbox.Table) ([]guess.T
 }
 
 func readChecks(ctx context.Context, conn *pgx.Conn, name outbox.Table, all []guess.Table) error {
-	rows, err := conn.Query(ctx, checksSQL, name.Schema, name.Name)
+	rows, err := conn.Query(ctx, searchpath.WithUserPath(checksSQL), name.Schema, name.Name)
 	if err != nil {
 		return fmt.Errorf("read the constraints: %w", err)
 	}
@@ -105,7 +109,7 @@ func readChecks(ctx context.Context, conn *pgx.Conn, name outbox.Table, all []gu
 }
 
 func readIndexes(ctx context.Context, conn *pgx.Conn, name outbox.Table, all []guess.Table) error {
-	rows, err := conn.Query(ctx, indexesSQL, name.Schema, name.Name)
+	rows, err := conn.Query(ctx, searchpath.WithUserPath(indexesSQL), name.Schema, name.Name)
 	if err != nil {
 		return fmt.Errorf("read the indexes: %w", err)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
 	"walrelay/internal/store/table"
 )
 
@@ -83,12 +84,15 @@ func (t *Reader) RowID(id string) string { return postgres.Literal(id) + "::" + 
 // IDType returns the SQL type of the row id.
 func (t *Reader) IDType() string { return withoutLength(t.Server.Model.Keys.ID.Type) }
 
-// EventKey returns the quoted name and the type of the event id column, or else of the row id.
-func (t *Reader) EventKey() (column, typ string) {
+// IDOperators compares row ids.
+func (t *Reader) IDOperators() searchpath.Operators { return t.Server.Model.Keys.ID.Operators }
+
+// EventKey returns the quoted name, the type and the operators of the event id column, or else of the row id.
+func (t *Reader) EventKey() (column, typ string, operators searchpath.Operators) {
 	if name := t.Outbox.Columns.EventID; t.Server.HasColumn(name) && name != t.Outbox.Columns.ID {
-		return Ident(name), withoutLength(t.Server.Model.Keys.Witness.Type)
+		return Ident(name), withoutLength(t.Server.Model.Keys.Witness.Type), t.Server.Model.Keys.Witness.Operators
 	}
-	return t.ID, t.IDType()
+	return t.ID, t.IDType(), t.IDOperators()
 }
 
 // withoutLength strips a type's length modifier. A cast to char(3) would truncate a longer value

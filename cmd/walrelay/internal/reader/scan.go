@@ -92,13 +92,13 @@ func (t *Reader) Scan(ctx context.Context, sel Selection, f func(*Row) error) er
 		}
 		upTo := ""
 		if more {
-			upTo = fmt.Sprintf("t.%s <= %s", t.ID, t.RowID(last))
+			upTo = t.IDOperators().Compare("t."+t.ID, "<=", t.RowID(last))
 		}
 		bytes, err := s.read(ctx, And(after, upTo, sel.Indexed, sel.Where), f)
 		if !more || err != nil {
 			return err
 		}
-		after = fmt.Sprintf("t.%s > %s", t.ID, t.RowID(last))
+		after = t.IDOperators().Compare("t."+t.ID, ">", t.RowID(last))
 		size = int(min(max(int64(size)*windowBytes/(bytes+1), minWindowRows), WindowRows))
 	}
 }

@@ -27,7 +27,8 @@ type idCursor struct {
 func (l *idCursor) source() string {
 	return fmt.Sprintf(`(select i.id as walrelay_row, i.at as walrelay_at, i.n + $3::bigint as walrelay_position
 			from unnest($1::text[]::%s[], $2::text[]::bigint[]) with ordinality i (id, at, n)) u
-		join %s t on t.%s = u.walrelay_row and %s = u.walrelay_at`, l.t.reader.IDType(), l.t.reader.Outbox.Table.SQL(), l.t.reader.ID, l.t.reader.Micros("t"))
+		join %s t on %s and %s = u.walrelay_at`, l.t.reader.IDType(), l.t.reader.Outbox.Table.SQL(),
+		l.t.reader.IDOperators().Equal("t."+l.t.reader.ID, "u.walrelay_row"), l.t.reader.Micros("t"))
 }
 
 // open declares the cursor over the rows whose time is at most newest.

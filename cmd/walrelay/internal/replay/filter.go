@@ -44,7 +44,7 @@ func filterError(format string, args ...any) error {
 func (f *Filter) conditions(ctx context.Context, t *reader.Reader) (selective, others string, err error) {
 	var indexed, all []string
 	if len(f.EventIDs) > 0 {
-		column, typ := t.EventKey()
+		column, typ, operators := t.EventKey()
 		quoted := make([]string, len(f.EventIDs))
 		for i, id := range f.EventIDs {
 			quoted[i] = postgres.Literal(id)
@@ -53,7 +53,7 @@ func (f *Filter) conditions(ctx context.Context, t *reader.Reader) (selective, o
 		if err := checkValue(ctx, t, "event-id", ids); err != nil {
 			return "", "", err
 		}
-		indexed = append(indexed, fmt.Sprintf("t.%s = any(%s)", column, ids))
+		indexed = append(indexed, operators.In("t."+column, ids))
 	}
 	bounds, err := f.Rows.conditions(ctx, t)
 	if err != nil {
@@ -119,20 +119,21 @@ func (r Rows) conditions(ctx context.Context, t *reader.Reader) (all []string, e
 			all = append(all, fmt.Sprintf("t.%s %s %d", t.ID, bound.operator, numbers[i]))
 			continue
 		}
-		id := t.RowID(bound.id)
+		id, operators := t.RowID(bound.id), t.IDOperators()
 		if err := checkValue(ctx, t, bound.flag, id); err != nil {
 			return nil, err
 		}
 		var exists bool
-		if err := t.Conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:bound */ select exists (select from %s t where t.%s = %s)",
-			t.Outbox.Table.SQL(), t.ID, id)).Scan(&exists); err != nil {
+		if err := t.Conn.QueryRow(ctx, fmt.Sprintf("/* walrelay:bound */ select exists (select from %s t where %s)",
+			t.Outbox.Table.SQL(), operators.Equal("t."+t.ID, id))).Scan(&exists); err != nil {
 			return nil, t.ReadError(err)
 		}
 		if !exists {
 			return nil, filterError("--%s: table %s has no row with the id %q", bound.flag, t.Outbox.Table, bound.id)
 		}
-		all = append(all, fmt.Sprintf("(%s, t.%s) %s (select %s, b.%[2]s from %[5]s b where b.%[2]s = %[6]s order by 1 limit 1)",
-			t.Micros("t"), t.ID, bound.operator, t.Micros("b"), t.Outbox.Table.SQL(), id))
+		all = append(all, fmt.Sprintf("(%s, %s) %s (select %s, %s from %s b where %s order by 1 limit 1)",
+			t.Micros("t"), operators.Comparable("t."+t.ID), bound.operator,
+			t.Micros("b"), operators.Comparable("b."+t.ID), t.Outbox.Table.SQL(), operators.Equal("b."+t.ID, id)))
 	}
 	if r.From != "" && r.To != "" && numbers[0] > numbers[1] {
 		return nil, filterError("--from-id is greater than --to-id")

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"strings"
 	"unicode/utf8"
+
+	"walrelay/internal/conn/searchpath"
 )
 
 // Builder holds the SQL fragments that depend on the two tables. All identifiers are quoted.
@@ -22,6 +24,8 @@ type Builder struct {
 	InStream            string   // optional condition for storing the position of w
 	FromRecord          string   // optional expression that rebuilds a deleted row from w.record
 	Guard               string   // see checkpoint.Subject
+
+	IDOperators, EventIDOperators searchpath.Operators
 }
 
 // Input returns the query that turns the array parameters $1 to $9 into rows.
@@ -54,11 +58,16 @@ const Synchronous = "set_config('synchronous_commit', 'on', true) is not null"
 // for a synchronous standby. Likewise only the dead letter records a successful retry, so a row
 // that is streamed again must not reopen it.
 func (b Builder) InsertOnly() string {
-	idReused := fmt.Sprintf("l.letter_done_at is not null and l.%[1]s is distinct from excluded.%[1]s", b.EventID)
+	idReused := "l.letter_done_at is not null and " + b.otherEventSQL("excluded."+b.EventID)
 	return "/* walrelay:hold-kept */ with wanted as (" + b.Input() + "), " + b.insert(Synchronous, idReused) + `
 		present as (select w.n from wanted w where exists (select from ` + b.Outbox + ` o where ` + b.SameRow + ` offset 0))
 		select n, case when n in (select n from present) then n in (select n from ready) end, pg_current_snapshot()::text, $10::boolean
 		from wanted where true` + b.Guard
+}
+
+// otherEventSQL returns the condition that dead letter l does not have the given event id.
+func (b Builder) otherEventSQL(eventID string) string {
+	return b.EventIDOperators.Comparable("l."+b.EventID) + " is distinct from " + b.EventIDOperators.Comparable(eventID)
 }
 
 // insert builds the CTEs. write is the SQL condition for dead-lettering an input row w, and
@@ -93,7 +102,7 @@ func (b Builder) insert(write, overwrite string) string {
 // Displace returns the statement that gives a negative id to each dead letter whose row id a
 // different event among the Input rows has reused.
 func (b Builder) Displace() string {
-	different := "l." + b.EventID + " is distinct from w.event_id"
+	different := b.otherEventSQL("w.event_id")
 	if b.ID == b.EventID {
 		// Only the id identifies a row. Tell two events with that id apart by their WAL positions
 		// or, if the new one was polled, by their contents.
@@ -113,7 +122,8 @@ func (b Builder) Displace() string {
 // Lookup returns the query for the dead letters of a set of rows, and whether each is still open.
 func (b Builder) Lookup(rows string) string {
 	return fmt.Sprintf(`/* walrelay:kept */ SELECT l.%[1]s::text, l.%[2]s::text, l.letter_done_at IS NULL
-FROM %[4]s AS w (id, event_id) JOIN %[3]s l ON l.%[1]s = w.id AND l.%[2]s = w.event_id`, b.ID, b.EventID, b.DeadLetters, rows) + b.Guard
+FROM %[4]s AS w (id, event_id) JOIN %[3]s l ON %[5]s AND %[6]s`, b.ID, b.EventID, b.DeadLetters, rows,
+		b.IDOperators.Equal("l."+b.ID, "w.id"), b.EventIDOperators.Equal("l."+b.EventID, "w.event_id")) + b.Guard
 }
 
 // Storable returns text in a form that a database with the given server_encoding accepts. An error
