@@ -84,6 +84,8 @@ func (r *Relay) classifyPoison(ctx context.Context, p *delivery.PoisonError, err
 	discarded, gerr := r.source.CheckDiscarded(ctx, p)
 	switch {
 	case gerr != nil:
+		r.log.Warn("an event cannot be published, but the relay cannot halt at it yet: starting another session",
+			"event_id", p.Row.Event(), "row", p.Row.ID(), "reason", p.Err, "error", gerr)
 		return retryLater, errors.Join(err, gerr)
 	case discarded:
 		r.log.Warn("event discarded: it cannot be published, and its row is marked", "event_id", p.Row.Event(), "row", p.Row.ID(), "reason", p.Err)

@@ -48,6 +48,9 @@ func (x *session) stream(abortCtx context.Context) error {
 		if earlier := x.window.Failure(); earlier != nil { // it must be resolved first, or every session would end here
 			return earlier
 		}
+		if earlier, halts := errors.AsType[*delivery.PoisonError](drainErr); halts { // likewise: its dead letter could not be written
+			return earlier
+		}
 		if drainErr != nil && !x.window.Drained() { // the advice to skip the event could skip unpublished ones too
 			return drainErr
 		}
