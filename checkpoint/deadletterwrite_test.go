@@ -103,6 +103,21 @@ func TestRedeliveredDeadLettersAreNotDuplicated(t *testing.T) {
 	}
 }
 
+// A row that an operator has marked gets no dead letter, so its key must be unblocked.
+func TestMarkedRowUnblocksItsKey(t *testing.T) {
+	for _, after := range []AfterPublish{Mark, Delete} {
+		x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, after)
+		x.insert(x.app, "discarded", "a")
+		x.exec(x.app, `update "Outbox events" set "sent at" = now() where aggregate_id = 'discarded'`)
+		x.deadLetter("discarded", "a")
+		x.expect([]string{"discarded", "a"}, Marked, Touched)
+		x.expectDeadLetters("a")
+		if !x.deadLetters.Stale() {
+			t.Errorf("%s: the blocked keys are not reloaded", after)
+		}
+	}
+}
+
 // A completed dead letter stays in the table for a while. It suppresses a redelivered row that was
 // deleted from the outbox, and it is queued again if an operator resets the row to pending.
 func TestCompletedDeadLetterIsRequeued(t *testing.T) {

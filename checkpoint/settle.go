@@ -126,25 +126,27 @@ func (s Subject) inputSQL() string {
 // The row is then reported as locked and retried. Checking that takes a second lookup, which is
 // skipped for versions older than every transaction that the snapshot considers running.
 //
-// wanted is the query for the input rows, ready names the subset that may be changed, and extra
-// holds optional further CTEs. If the boolean SQL parameter allOrNone is true, no row is changed
-// unless all can be. The last result column shows which rows could have been.
-func (s Subject) settleSQL(wanted, ready, extra, allOrNone string) string {
+// wanted is the query for the input rows, ready names the subset that may be changed, and letters
+// holds the CTEs that write their dead letters, if any. If the boolean SQL parameter allOrNone is true, no
+// row is changed unless all can be. The last result column shows which rows could have been.
+func (s Subject) settleSQL(wanted, ready, letters, allOrNone string) string {
 	ident := func(name string) string { return pgx.Identifier{name}.Sanitize() }
-	change, unsettled, marked := "", "", ""
+	change, unsettled, marked := "", "", "false"
 	switch s.After {
 	case Mark:
 		change = "update {table} o set " + s.Mark
+	case Delete:
+		change = "delete from {table} o"
+	default:
+		panic("checkpoint: " + string(s.After) + " settles nothing")
+	}
+	// A published row is deleted even if it is marked. A marked row that was to be dead-lettered gets
+	// no dead letter, so the statement must report it, or its key would stay blocked.
+	if s.After == Mark || letters != "" {
 		// CASE hides the condition from the planner. It could otherwise choose the partial polling
 		// index and scan the whole backlog for each row.
 		unsettled = "and case when " + s.Open("o") + " then true end"
 		marked = "(" + s.Open("o") + ") is not true"
-	case Delete:
-		// Rows that are already marked are deleted too.
-		change = "delete from {table} o"
-		marked = "false"
-	default:
-		panic("checkpoint: " + string(s.After) + " settles nothing")
 	}
 	untouched := "(w.id, w.event_id) not in (select id, event_id from touched)"
 	if s.Generation != "" { // after a sequence restart, two input rows can have the same id
@@ -153,7 +155,7 @@ func (s Subject) settleSQL(wanted, ready, extra, allOrNone string) string {
 	statement := `/* walrelay:settle */
 		with wanted as (
 			` + wanted + `
-		), ` + extra + `locked as materialized (
+		), ` + letters + `locked as materialized (
 			select w.n, l.* from ` + ready + ` w cross join lateral (
 				select o.tableoid as part, o.ctid as tuple, o.xmin as writer from {table} o
 				where {same} ` + unsettled + `

@@ -75,7 +75,7 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 		switch {
 		case !ok || !r.txn.shown || r.EventID != events[i]:
 			out.Absent = append(out.Absent, i)
-		case !r.marked.IsZero() && after == Mark:
+		case !r.marked.IsZero() && (after == Mark || after == Delete && c.reportsMarked()):
 			out.Marked = append(out.Marked, i)
 		default:
 			out.Locked = append(out.Locked, i)

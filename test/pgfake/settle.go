@@ -23,7 +23,7 @@ const (
 // the input indexes by outcome under one snapshot.
 type Settled struct {
 	Touched   []int // marked or deleted now
-	Marked    []int // in the table and marked already; none with Delete
+	Marked    []int // in the table and marked already, unless the statement deletes those too
 	Locked    []int // locked by another transaction
 	Absent    []int // not in the table as this snapshot sees it, or another event under that id
 	Available []int // could have been touched, but the statement asked for all rows or none
@@ -50,6 +50,9 @@ func (c *Call) requiredRows(param, n int) (int, error) {
 	return n, nil
 }
 
+// reportsMarked reports whether a DELETE statement leaves marked rows in the table.
+func (c *Call) reportsMarked() bool { return containsSQL(c.SQL, "is not true as marked") }
+
 // settle is like Settle, but changes nothing if fewer than required rows can be changed.
 func (c *Call) settle(ids []int64, events []outbox.EventID, after After, required int) (Settled, error) {
 	s := c.Conn.s
@@ -65,7 +68,7 @@ func (c *Call) settle(ids []int64, events []outbox.EventID, after After, require
 		switch {
 		case !ok || !r.txn.shown || r.EventID != events[i]:
 			out.Absent = append(out.Absent, i)
-		case after == Keep, !r.marked.IsZero() && after != Delete: // Delete also removes marked rows
+		case after == Keep, !r.marked.IsZero() && (after != Delete || c.reportsMarked()):
 			out.Marked = append(out.Marked, i)
 		case r.lockedBy == c.Conn: // this transaction has already changed the row
 			out.Touched = append(out.Touched, i)

@@ -22,3 +22,17 @@ func TestTwoOversizedEventsHaltInOrder(t *testing.T) { // seed 736592390
 		t.Errorf("the relay has halted %d times, want 2\n%s", r.Poison, r.Log)
 	}
 }
+
+// The operator discards the row at which the relay has halted, and then enables dead-lettering. The row gets no
+// dead letter, so it must not block its key.
+func TestDiscardedRowDoesNotBlockItsKey(t *testing.T) { // seed 736592624
+	for _, after := range []checkpoint.AfterPublish{checkpoint.Mark, checkpoint.Delete} {
+		setup := withStateTable(relay.WAL)
+		setup.After, setup.DeadLetters, setup.Slot = after, true, true
+		mustPass(t, Plan{Setup: setup, Settings: Settings{"RELAY_ON_POISON": "halt"}, Steps: []Step{
+			{2 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: TooLarge}},
+			{3 * time.Second, Reconfigure{Set: Settings{"RELAY_ON_POISON": ""}}},
+			{7 * time.Second, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
+		}})
+	}
+}
