@@ -64,7 +64,8 @@ func (o *overlap) check(key []byte, row checkpoint.Row, at outbox.Position, txn 
 	retained := !s.deletes() && s.clock.since(txn.CommitTime) < cleanupAge
 	if row.IsComplete() && (complete || retained || s.WALOnly()) {
 		present, err := o.lookup.inTable(row)
-		if !present && !complete {
+		// An earlier stream may have published and deleted the row without storing that progress.
+		if !present && (!complete || s.deletes()) {
 			s.polled.resend(key, at)
 		}
 		return present, err

@@ -5,6 +5,7 @@ import (
 	"sort"
 	"time"
 
+	"walrelay/checkpoint"
 	"walrelay/outbox"
 )
 
@@ -30,6 +31,7 @@ type reader struct {
 	last    int              // commit index of the last event
 	acked   map[int]*attempt // by commit index: the latest attempt, if Kafka acknowledged it
 	unacked map[int]bool
+	resent  map[string]bool // record keys of which it has streamed an event that was already published and deleted
 }
 
 // checkRedeliveries verifies that relays do not produce events that they must know to be published.
@@ -43,7 +45,7 @@ func (w *world) checkRedeliveries(byID map[outbox.EventID]*expected) {
 		}
 		r := readers[a.process]
 		if r == nil {
-			r = &reader{acked: make(map[int]*attempt), unacked: make(map[int]bool)}
+			r = &reader{acked: make(map[int]*attempt), unacked: make(map[int]bool), resent: make(map[string]bool)}
 			readers[a.process] = r
 		}
 		w.checkReconnect(r, a, e)
@@ -57,7 +59,14 @@ func (w *world) checkRedeliveries(byID map[outbox.EventID]*expected) {
 		if !a.streamed {
 			w.counts.Read++
 		}
-		if since := w.durableSince(e, a); !since.IsZero() && a.read.After(since) && !w.exempt(w.redeliveryExemption(e, a, since)) {
+		since, key := w.durableSince(e, a), e.destination(a.process.routing).key
+		if a.streamed && r.resent[key] { // the key's polled events must follow that event again
+			since = w.confirmedSince(e)
+		}
+		if a.streamed && w.plan.Setup.After == checkpoint.Delete && !e.fate.Settled.IsZero() && e.fate.Settled.Before(a.read) {
+			r.resent[key] = true
+		}
+		if !since.IsZero() && a.read.After(since) && !w.exempt(w.redeliveryExemption(e, a, since)) {
 			w.violateAt(a.read.Sub(w.began), BoundedDuplicates, "relay %d produces an event that PostgreSQL recorded as published at %.3fs: %v",
 				a.process.n, since.Sub(bubbleStart).Seconds(), e)
 		}
@@ -106,6 +115,11 @@ func (w *world) durableSince(e *expected, a *attempt) time.Time {
 			return settled // the stream must skip what was published from a table
 		}
 	}
+	return w.confirmedSince(e)
+}
+
+// confirmedSince returns when the slot had durably confirmed e, or zero.
+func (w *world) confirmedSince(e *expected) time.Time {
 	checkpoints := w.checkpoints
 	checkpoints = checkpoints[sort.Search(len(checkpoints), func(i int) bool { return checkpoints[i].at.After(e.txn.CommitTime) }):]
 	if len(e.trace.attempts) > 1 {

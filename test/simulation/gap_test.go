@@ -45,3 +45,18 @@ func TestPollingAfterLostUpdatesEndsOnNewestEvent(t *testing.T) {
 func TestMovedSlotLeavesNoPublishedRowPending(t *testing.T) {
 	mustPass(t, generate(14895, defaultConfiguration))
 }
+
+// The stream has published and deleted a row that its stored progress does not cover. After a period of polling, the
+// slot replays that row, which looks as if the application had deleted it. The polled row of its key must follow it again.
+func TestRowDeletedByAnEarlierStreamIsNotItsKeysLastRecord(t *testing.T) { // seed 736591291
+	const ms = time.Millisecond
+	setup := withStateTable(relay.WAL)
+	setup.After, setup.Mixed, setup.Early, setup.Extended = checkpoint.Delete, true, false, true
+	setup.Linger, setup.Retry = 1940*ms, 30*time.Second
+	mustPass(t, Plan{Seed: 736591291, Setup: setup, Steps: []Step{
+		{162 * ms, Write{Seed: 0x2be77dbb00014, Rows: 3, Size: 10, Keys: 1, Poison: Refused}}, // holds back the stored progress
+		{689 * ms, Write{Seed: 0x2be77dbb00013, Rows: 6, Size: 8, Keys: 2, Poison: Unreadable}},
+		{3128 * ms, Crash{2655 * ms, 1028 * ms}},
+		{9053 * ms, Unpublish{3350 * ms}},
+	}})
+}
