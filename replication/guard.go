@@ -251,6 +251,7 @@ func (s *Source) BeginPolling(ctx context.Context, conn *pgx.Conn, v table.Info,
 		if err != nil {
 			return err
 		}
+		s.polled.endStream(w.Current)
 	}
 	if err := s.claimPolling(ctx, conn, v.TableOID, from); err != nil {
 		return err

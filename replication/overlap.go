@@ -64,8 +64,7 @@ func (o *overlap) check(key []byte, row checkpoint.Row, at outbox.Position, txn 
 	retained := !s.deletes() && s.clock.since(txn.CommitTime) < cleanupAge
 	if row.IsComplete() && (complete || retained || s.WALOnly()) {
 		present, err := o.lookup.inTable(row)
-		// An earlier stream may have published and deleted the row without storing that progress.
-		if !present && (!complete || s.deletes()) {
+		if !present && !s.polled.knowsAllCopies(txn.FinalLSN, o.snapshot) {
 			s.polled.resend(key, at)
 		}
 		return present, err

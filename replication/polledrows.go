@@ -36,6 +36,9 @@ type polledRows struct {
 	from     pglogrepl.LSN
 	snapshot string
 
+	// An earlier stream may have published any commit before streamed, without storing that progress.
+	streamed pglogrepl.LSN
+
 	noResend bool
 	resent   map[int]outbox.Position // by hashed record key: the position from which rows are no longer skipped
 }
@@ -63,7 +66,7 @@ func earliest(a, b pglogrepl.LSN) pglogrepl.LSN {
 func (p *polledRows) stop() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.rows, p.stored, p.from, p.resent, p.noResend = nil, nil, 0, nil, false
+	p.rows, p.stored, p.from, p.streamed, p.resent, p.noResend = nil, nil, 0, 0, nil, false
 }
 
 // markIncomplete records that another relay may have published rows from the table.
@@ -99,7 +102,25 @@ func (p *polledRows) find(row checkpoint.Row, commit pglogrepl.LSN, snapshot str
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	_, found = p.rows[asPolled(row)]
-	return found, p.from != 0 && commit >= p.from && snapshot == p.snapshot
+	return found, p.coversLocked(commit, snapshot)
+}
+
+func (p *polledRows) coversLocked(commit pglogrepl.LSN, snapshot string) bool {
+	return p.from != 0 && commit >= p.from && snapshot == p.snapshot
+}
+
+// endStream records the end of the WAL when polling takes over from a stream.
+func (p *polledRows) endStream(at pglogrepl.LSN) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.streamed = at
+}
+
+// knowsAllCopies reports whether a row of the commit that find lacks is certain not to be on Kafka.
+func (p *polledRows) knowsAllCopies(commit pglogrepl.LSN, snapshot string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.coversLocked(commit, snapshot) && commit >= p.streamed
 }
 
 // resend stops skipping the rows of a key from a position on. A nil key has no order to keep.
