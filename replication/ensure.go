@@ -66,7 +66,9 @@ func (x *startup) ensure(ctx context.Context) error {
 		}
 	}
 	if !x.store.Persistent() {
-		x.source.warnStateless(why)
+		if x.shared.Storage.Persistent() { // walrelay compare never uses the table
+			x.source.warnStateless(why)
+		}
 		if w.Slot {
 			return nil
 		}
@@ -230,15 +232,19 @@ func (x *startup) pendingRowsError(n int) error {
 	if marks := x.info.MarkSQL(); marks != "" {
 		settle = fmt.Sprintf("mark the rows that are already on Kafka (UPDATE %s SET %s WHERE %s)", x.outbox.Table.SQL(), marks, x.outbox.PendingSQL(x.info))
 	}
-	remedy := ""
-	if x.shared.Storage.Persistent() {
-		remedy = "run " + x.outbox.Command("migrate up") + ", which lets a relay publish them first; or "
+	remedy := settle + " and start walrelay again"
+	switch migrate := "run " + x.outbox.Command("migrate up"); {
+	case !x.shared.Storage.Persistent():
+	case x.source.settles():
+		remedy = migrate + ", which lets a relay publish them first; or " + remedy
+	default: // the next relay takes this for a first start, at which it skips existing rows by default
+		remedy = settle + ", " + migrate + " and start walrelay again with RELAY_EXISTING_ROWS=publish, which publishes the rest"
 	}
 	return &postgres.ModeError{
 		Cause: "existing_rows",
 		Reason: fmt.Sprintf("slot %q does not exist and table %s already holds %s, which a new slot would never stream",
 			x.outbox.Names.Slot(), x.outbox.Table, table.FormatPending(n, n >= countLimit)),
-		Remedy: remedy + settle + " and start walrelay again",
+		Remedy: remedy,
 	}
 }
 
@@ -251,10 +257,15 @@ func (s *Source) slotGoneAdvice(stored state.State) string {
 		s.Outbox.CountPendingSQL())
 }
 
-// warnStateless logs once why RELAY_MODE=auto cannot change modes.
+// warnStateless logs once what the relay cannot do without walrelay_state.
 func (s *Source) warnStateless(why string) {
-	if s.fallback && !s.warnedStateless {
-		s.warnedStateless = true
+	if s.warnedStateless {
+		return
+	}
+	s.warnedStateless = true
+	s.Shared.Log.Warn("WAL gaps cannot be detected without walrelay_state: if the slot is replaced or advanced, or the publication changes "+
+		"while no relay runs, the stream skips events without a report", "reason", why)
+	if s.fallback {
 		s.Shared.Log.Warn("this relay cannot change between the WAL and polling", "reason", why)
 	}
 }
