@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -31,7 +32,8 @@ func (w *world) checkMemory(p *process, st relay.Status) {
 		maxBytes += transactionBytes
 	}
 	if st.Mode == string(relay.Polling) { // one batch, plus published rows that are locked
-		maxRows, maxBytes = maxRows+w.plan.Setup.BatchRows, int64(w.plan.Setup.BatchBytes)
+		s, d := w.plan.Setup, defaults()
+		maxRows, maxBytes = maxRows+cmp.Or(s.BatchRows, d.BatchRows), int64(cmp.Or(s.BatchBytes, d.BatchBytes))
 	}
 	w.mu.Lock()
 	row := w.row + 1024 // the largest payload, plus room for the other columns
@@ -40,7 +42,7 @@ func (w *world) checkMemory(p *process, st relay.Status) {
 	}
 	w.mu.Unlock()
 	maxTracked := maxRows
-	if s := w.plan.Setup; s.State && !s.Exact {
+	if w.hasState() && !w.plan.Setup.Exact {
 		maxTracked = deferredRows
 	}
 	if st.InFlight+st.Unsettled > maxTracked || st.InFlight > maxRows {
@@ -61,13 +63,18 @@ type expected struct {
 	lost    bool // PostgreSQL lost the commit
 	trace   *trace
 	records int
+	commit  commit
+	marks   marks
+
+	excepted   []Exception // those that have permitted something
+	unexpected []Exception // those that would have permitted the last violation, had the plan expected one
 
 	destinations map[*routing]destination
 }
 
 func (e *expected) String() string {
-	return fmt.Sprintf("event %s (row %d, committed at %.3fs, deleted=%v dead-lettered=%v)%v",
-		e.row.EventID, e.row.ID, e.txn.CommitTime.Sub(bubbleStart).Seconds(), e.fate.Removed, e.fate.DeadLettered, e.trace)
+	return fmt.Sprintf("event %s (row %d, committed at %.3fs, deleted=%v dead-lettered=%v, unexpected exceptions %v)%v",
+		e.row.EventID, e.row.ID, e.txn.CommitTime.Sub(bubbleStart).Seconds(), e.fate.Removed, e.fate.DeadLettered, e.unexpected, e.trace)
 }
 
 // record is one copy of an event on Kafka.
@@ -83,11 +90,13 @@ func (w *world) eventsOf(txns []*pgfake.Txn) []*expected {
 	var all []*expected
 	for _, txn := range txns {
 		fates := w.pg.Fates(txn)
+		w.mu.Lock()
 		for i, r := range txn.Rows() {
 			if r.Relation == "" && r.PublishedAt.IsZero() {
-				all = append(all, &expected{at: len(all), row: r, txn: txn, fate: fates[i]})
+				all = append(all, &expected{at: len(all), row: r, txn: txn, fate: fates[i], commit: w.commits[txn], marks: w.marks[r.EventID]})
 			}
 		}
+		w.mu.Unlock()
 	}
 	return all
 }
@@ -107,7 +116,6 @@ func (w *world) check(consumed []*kgo.Record) {
 	}
 	for _, e := range committed {
 		byID[e.row.EventID] = e
-		w.deadLettered = w.deadLettered || e.fate.DeadLettered
 	}
 	w.ledger.mu.Lock()
 	for id, e := range byID {
@@ -159,7 +167,7 @@ func (w *world) checkRecords(consumed []*kgo.Record, byID map[outbox.EventID]*ex
 		}
 		if !rec.lost {
 			byKey[rec.to] = append(byKey[rec.to], rec)
-		} else if !w.exempt(w.lostCommitExemption(rec)) {
+		} else if !w.commitMayBeLost(rec) {
 			w.violateAt(0, Faithful, "Kafka has an event that PostgreSQL does not: %v", rec.expected)
 		}
 	}
@@ -186,37 +194,6 @@ func numberMovedCopies(records []record) {
 	}
 }
 
-func (w *world) checkDelivery(committed []*expected) {
-	for _, e := range committed {
-		switch {
-		case e.records > 0:
-			if e.fate.Settled.IsZero() && !e.fate.Removed && !e.fate.DeadLettered {
-				w.counts.Unsettled++
-			}
-		case w.exempt(w.lossExemption(e)):
-		case w.poison[e.row.EventID]:
-			w.violateAt(0, NothingDropped, "a poison row was skipped silently: %v", e)
-		default:
-			w.violateAt(0, Delivered, "Kafka does not have %v", e)
-		}
-	}
-}
-
-// checkLossReports verifies that each row which a pooled table reports as lost was an event that the
-// application deleted and that the process never read. Ids can recur after a failover or restore.
-func (w *world) checkLossReports(byID map[outbox.EventID]*expected) {
-	for _, report := range w.log.deletedRows() {
-		id, lost := w.pg.RowNumber(report.row), false
-		for _, e := range byID {
-			read := slices.ContainsFunc(e.trace.attempts, func(a *attempt) bool { return a.process.n == report.process && a.read.Before(report.at) })
-			lost = lost || e.row.ID == id && (e.fate.Removed || e.fate.Returned || e.lost) && !read
-		}
-		if !lost {
-			w.violateAt(report.at.Sub(w.began), Faithful, "relay %d reports that the event of row %s is lost, but it is not", report.process, report.row)
-		}
-	}
-}
-
 // checkPauses verifies that no relay read and produced an event between the leader's
 // acknowledgement of walrelay pause and walrelay resume.
 func (w *world) checkPauses(byID map[outbox.EventID]*expected) {
@@ -226,7 +203,8 @@ func (w *world) checkPauses(byID map[outbox.EventID]*expected) {
 				continue
 			}
 			e := byID[a.event.id]
-			if topic := a.process.routing.topic(&e.row); (pause.topic == "" || pause.topic == topic) && !w.exempt(w.formerLeaderExemption(a)) {
+			paused := pause.topic == "" || pause.topic == a.process.routing.topic(&e.row)
+			if paused && !w.fenced(e) && !w.excepted(e, Unfenced.when(w.buffered(e))) {
 				w.violateAt(0, Paused, "produced during a pause: %v", e)
 			}
 		}

@@ -12,18 +12,20 @@ import (
 // checkDuplicate checks a second or later copy of an event.
 func (w *world) checkDuplicate(r record) {
 	w.counts.Duplicates++
-	if w.plan.Setup.Exact && !w.exempt(w.exactlyOnceExemption(r)) {
+	switch {
+	case w.plan.Setup.Exact && !w.excepted(r.expected, w.forgotten(r.expected, r.copy)):
 		w.violateAt(0, ExactlyOnce, "Kafka has %d copies of %v", r.copy+1, r.expected)
-	}
-	produced := 0
-	for _, a := range r.trace.attempts {
-		if !a.produced.IsZero() {
-			produced++
-		}
-	}
-	if r.copy >= produced && !w.exempt(w.clientRetryExemption(r)) {
+	case r.copy >= r.trace.produced() && !w.excepted(r.expected, Unfenced.when(!w.plan.Setup.Exact && w.lostProducerState(r.expected))):
 		w.violateAt(0, BoundedDuplicates, "Kafka has %d copies, more than were produced, of %v", r.copy+1, r.expected)
 	}
+}
+
+// fenced reports whether a former leader may have produced the event in a transaction that Kafka aborts.
+func (w *world) fenced(e *expected) bool { return w.plan.Setup.Exact && w.buffered(e) }
+
+// mayResend reports whether a relay may produce an event although it was known to be published.
+func (w *world) mayResend(e *expected) bool {
+	return w.fenced(e) || w.excepted(e, w.forgotten(e, 1), w.unfenced(e))
 }
 
 // reader is what one process has read so far.
@@ -66,7 +68,7 @@ func (w *world) checkRedeliveries(byID map[outbox.EventID]*expected) {
 		if a.streamed && w.plan.Setup.After == checkpoint.Delete && !e.fate.Settled.IsZero() && e.fate.Settled.Before(a.read) {
 			r.resent[key] = true
 		}
-		if !since.IsZero() && a.read.After(since) && !w.exempt(w.redeliveryExemption(e, a, since)) {
+		if !since.IsZero() && a.read.After(since) && !w.mayResend(e) {
 			w.violateAt(a.read.Sub(w.began), BoundedDuplicates, "relay %d produces an event that PostgreSQL recorded as published at %.3fs: %v",
 				a.process.n, since.Sub(bubbleStart).Seconds(), e)
 		}
@@ -74,7 +76,7 @@ func (w *world) checkRedeliveries(byID map[outbox.EventID]*expected) {
 }
 
 // checkReconnect verifies that a process which goes back in the stream starts at an unacknowledged
-// event. It must resend the events after that one, to keep each key's order.
+// event, unless another relay has led meanwhile. It must resend the events after that one, to keep each key's order.
 func (w *world) checkReconnect(r *reader, a *attempt, e *expected) {
 	if !a.streamed && !a.produced.IsZero() {
 		return
@@ -85,7 +87,8 @@ func (w *world) checkReconnect(r *reader, a *attempt, e *expected) {
 		// If the relay resumes after an unacknowledged event, it has dead-lettered or discarded
 		// that event, and may resend the ones that follow.
 		followsFailure := len(r.unacked) < before
-		if previous := r.acked[e.at]; previous != nil && a.streamed && !followsFailure && !w.exempt(w.reconnectExemption(e, previous, a)) {
+		previous := r.acked[e.at]
+		if previous != nil && a.streamed && !followsFailure && !w.pg.Checker().OtherLeader(a.process.host, previous.read, a.read) && !w.mayResend(e) {
 			w.violateAt(a.read.Sub(w.began), BoundedDuplicates, "relay %d resends an event although it and all before it were acknowledged: %v", a.process.n, e)
 		}
 	}

@@ -10,18 +10,10 @@ func (w *world) checkOrder(records []record) {
 			continue
 		}
 		i, _ := slices.BinarySearchFunc(seen, r, byCommit)
-		reason := none
-		for _, newer := range seen[i:] {
-			if !w.ordered(r, newer, newer.attempt.process) {
-				continue
-			}
-			reason = w.orderExemption(r, newer)
-			if reason == none {
-				w.violateAt(0, Ordered, "%v\n  was overtaken by %v", r.expected, newer.expected)
-				break
-			}
+		overtook := slices.IndexFunc(seen[i:], func(newer record) bool { return w.ordered(r, newer, newer.attempt.process) })
+		if overtook >= 0 && !w.excepted(r.expected, w.missed(r.expected)) {
+			w.violateAt(0, Ordered, "%v\n  was overtaken by %v", r.expected, seen[i+overtook].expected)
 		}
-		w.exempt(reason)
 		seen = slices.Insert(seen, i, r)
 	}
 }
@@ -33,24 +25,25 @@ func (w *world) checkNewest(records []record) {
 	if last.copy == 0 {
 		return
 	}
-	reason := none
+	own := slices.Concat(w.missed(last.expected), w.forgotten(last.expected, 1))
 	for _, r := range records {
 		if r.at <= last.at || r.copy < r.records-1 || !w.ordered(last, r, r.attempt.process) || !w.ordered(last, r, last.attempt.process) {
 			continue
 		}
-		reason = w.staleKeyExemption(last, r)
-		if reason == none {
+		irrecoverable := Missed.when(w.walOnly(r.expected) && w.missed(r.expected) != nil)
+		if !w.excepted(last.expected, own, irrecoverable, w.unfencedLast(last, r)) {
 			w.violateAt(0, Newest, "a key ends on %v\n  which is older than %v", last.expected, r.expected)
 			return
 		}
 	}
-	w.exempt(reason)
 }
 
 // ordered reports whether the settings of a process ask it to keep two events in order: they have
-// the same destination, and RELAY_POISON_SCOPE=row does not apply to the older one.
+// the same destination, and RELAY_POISON_SCOPE=row does not apply to the older one. A table gives only
+// the order of row ids, which is commit order if the second writer starts after the first is visible.
 func (w *world) ordered(older, newer record, p *process) bool {
-	if !p.settings.blocksKeys() && w.setAside[older.row.EventID] {
+	concurrent := older.txn != newer.txn && !newer.txn.Began.After(older.txn.Visible)
+	if concurrent && !newer.attempt.streamed || !p.settings.blocksKeys() && w.setAside[older.row.EventID] {
 		return false
 	}
 	return p.sameDestination(older, newer) && !w.deadLetteredApart(older, newer)

@@ -43,8 +43,9 @@ func (a StallPostgres) do(w *world) {
 	}
 	w.pg.Checker().Excuse(host)
 	w.blockWrites(a.For)
+	slot, _ := w.slotState()
 	w.mu.Lock()
-	w.stalls = append(w.stalls, stall{lasting(a.For), host})
+	w.stalls = append(w.stalls, stall{lasting(a.For), host, slot.ConfirmedFlushLSN})
 	w.mu.Unlock()
 	links := w.postgresLinks(host)
 	for _, l := range links {

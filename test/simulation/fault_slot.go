@@ -30,17 +30,17 @@ func (a ReplaceSlot) do(w *world) {
 	w.openGap(0)
 	Terminate{Replication: true}.do(w)
 	w.later(time.Millisecond, func() {
-		name := cmp.Or(a.Name, w.slot())
+		name, skipped := cmp.Or(a.Name, w.slot()), w.unconfirmed()
 		if _, exists := w.pg.Slot(w.shards()[0].Name(name)); exists && name != w.slot() || !w.dropSlots() {
 			return
 		}
 		Rename{Slot: name}.do(w)
-		phase := w.storedPhase()
-		w.mu.Lock()
-		if phase == "" || phase == "streaming" && !w.streamed {
-			w.adoptedSlot = time.Now().Add(time.Nanosecond)
+		if !w.pg.HasSlotRecord() {
+			for _, e := range skipped {
+				w.mark(e.row.EventID, func(m *marks) { m.beforeSlot = true })
+				w.forget(e)
+			}
 		}
-		w.mu.Unlock()
 		if a.Name != "" {
 			for i := range w.replicas {
 				Kill{Relay: i}.do(w)
@@ -113,9 +113,9 @@ func (a Unmark) do(w *world) {
 		if !ok || !st.Row.PublishedAt.IsZero() { // the checker expects no event for a row inserted as published
 			continue
 		}
-		w.mu.Lock()
-		w.unmarked[st.Row.EventID] = true
-		w.mu.Unlock()
+		if !st.Marked.IsZero() {
+			w.mark(st.Row.EventID, func(m *marks) { m.reset, m.forgotten = true, m.forgotten+1 })
+		}
 		w.pg.MarkRow(id, time.Time{})
 	}
 }

@@ -20,9 +20,9 @@ func TestTransactionOutlastsPublicationGap(t *testing.T) {
 				{3500 * time.Millisecond, Write{Seed: 2, Rows: 2, Keys: 1, How: Slow, Late: 10 * time.Second, Delete: after == checkpoint.Mark}},
 				{20 * time.Second, Write{Seed: 3, Rows: 2, Keys: 1}},
 			}}
-			p.Setup.After = after
-			if r := mustPass(t, p); r.Exempted[string(walGap)] != 1 {
-				t.Errorf("exemptions: %v; want one event in a reported gap\n%s", r.Exempted, r.Log)
+			p.Setup.After, p.Expect = after, []Exception{Missed}
+			if r := mustPass(t, p); r.Excepted[string(Missed)] != 1 {
+				t.Errorf("exceptions: %v; want one event in a reported gap\n%s", r.Excepted, r.Log)
 			}
 		})
 	}
@@ -43,7 +43,9 @@ func TestPollingAfterLostUpdatesEndsOnNewestEvent(t *testing.T) {
 // The slot is replaced while walrelay_state is locked and published rows are not visible yet. They
 // must still be marked, or the reconciliation scan republishes them after newer events.
 func TestMovedSlotLeavesNoPublishedRowPending(t *testing.T) {
-	mustPass(t, generate(14895, defaultConfiguration))
+	p := generate(14895, defaultConfiguration)
+	p.Expect = nil
+	mustPass(t, p)
 }
 
 // The stream has published and deleted a row that its stored progress does not cover. After a period of polling, the

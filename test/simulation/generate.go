@@ -11,8 +11,12 @@ import (
 	"walrelay/relay"
 )
 
-// Generate returns the plan of a seed. Every third seed uses the default configuration.
+// Generate returns the plan of a seed. Every third seed uses the default configuration, and every sixth the
+// theme of generateRecovery.
 func Generate(seed uint64) Plan {
+	if seed%6 == 1 {
+		return generateRecovery(seed)
+	}
 	if seed%3 == 0 {
 		return vary(generate(seed, defaultConfiguration))
 	}
@@ -70,6 +74,12 @@ func defaultConfiguration(*generator) Setup { return defaults() }
 
 // generate draws the servers, the writes and the faults.
 func generate(seed uint64, configure func(*generator) Setup) Plan {
+	return generateThemed(seed, configure, func(g *generator, s Setup) []Step {
+		return slices.Concat(g.inject(g.theme(), g.skewed(14)), g.inject(setupFaults(s), g.skewed(4)))
+	})
+}
+
+func generateThemed(seed uint64, configure func(*generator) Setup, faults func(*generator, Setup) []Step) Plan {
 	g := &generator{Rand: rand.New(rand.NewPCG(seed, 0x77616c72656c6179))}
 	setup := configure(g)
 	g.deploy(&setup)
@@ -80,18 +90,19 @@ func generate(seed uint64, configure func(*generator) Setup) Plan {
 	for range g.IntN(3) {
 		steps = append(steps, Step{g.moment(), Housekeeping{Noise: g.skewed(100_000)}})
 	}
-	inject := func(faults []fault, n int) {
-		for range n {
-			at := g.moment()
-			if g.one(3) { // while events are in flight
-				at = pick(g, g.writes).At + time.Duration(g.skewed(200))*time.Millisecond
-			}
-			steps = append(steps, Step{at, pick(g, faults)(g)})
+	return Plan{Seed: seed, Setup: setup, Steps: sorted(append(steps, faults(g, setup)...)), Expect: exceptions}
+}
+
+// inject draws n of the faults and their times.
+func (g *generator) inject(faults []fault, n int) (steps []Step) {
+	for range n {
+		at := g.moment()
+		if g.one(3) { // while events are in flight
+			at = pick(g, g.writes).At + time.Duration(g.skewed(200))*time.Millisecond
 		}
+		steps = append(steps, Step{at, pick(g, faults)(g)})
 	}
-	inject(g.theme(), g.skewed(14))
-	inject(setupFaults(setup), g.skewed(4))
-	return Plan{Seed: seed, Setup: setup, Steps: sorted(steps)}
+	return steps
 }
 
 // workload draws the application's transactions.

@@ -130,7 +130,7 @@ var relayFaults = []fault{
 }
 
 // setupFaults returns the faults that depend on the configuration. Without walrelay_state a relay
-// cannot be paused, and exits for good if it loses its slot.
+// cannot be paused, and needs an operator if it loses its slot, which only generateRecovery causes.
 func setupFaults(s Setup) []fault {
 	var faults []fault
 	if !s.Default {

@@ -65,6 +65,7 @@ func TestGeneratorDrawsEveryAction(t *testing.T) {
 			"deleted rows with the defaults":                  s.Default && kinds["insert and delete"] > 0,
 			"exactly-once: restore and failover":              s.Exact && kinds["Restore"] > 0 && kinds["Promote"] > 0,
 			"exactly-once: restore, dead letters, no state":   s.Exact && s.DeadLetters && !s.State && kinds["Restore"] > 0,
+			"slot replaced without a state table":             !s.State && kinds["ReplaceSlot"] > 0,
 			"table out of the publication with the sweep off": s.Sweep == 0 && kinds["Unpublish"] > 0,
 		} {
 			if drawn.add(name, 0); is {
@@ -116,15 +117,13 @@ func TestGeneratorDrawsEverySetting(t *testing.T) {
 	}
 }
 
-func TestExemptionsAreReportedAndDocumented(t *testing.T) {
-	page := readFile(t, "../../docs/simulation.md")
-	declared := regexp.MustCompile(`exemption = "(.+)"`).FindAllStringSubmatch(readFile(t, "exemptions.go"), -1)
-	if len(declared) != len(exemptions) {
-		t.Errorf("%d exemptions are declared and %d are reported", len(declared), len(exemptions))
-	}
-	for _, x := range exemptions {
-		if !strings.Contains(page, "| `"+string(x)+"` |") {
-			t.Errorf("docs/simulation.md does not describe %s", x)
+func TestExceptionsAreDocumented(t *testing.T) {
+	for _, name := range []string{"guarantees.md", "simulation.md"} {
+		page := strings.ToLower(readFile(t, "../../docs/"+name))
+		for _, x := range exceptions {
+			if !strings.Contains(page, "| "+string(x)+" |") {
+				t.Errorf("docs/%s does not describe the exception %q", name, x)
+			}
 		}
 	}
 }

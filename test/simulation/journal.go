@@ -17,9 +17,9 @@ import (
 type journal struct {
 	mu          sync.Mutex
 	first, last [][]byte
-	left        int                // number of lines dropped between first and last
-	gaps        [][2]pglogrepl.LSN // WAL ranges that relays logged as lost
-	ranges      [][2]pglogrepl.LSN // the same, and those logged as unverified
+	left        int // number of lines dropped between first and last
+	ranges      []loggedRange
+	stateless   bool // a relay has warned that it cannot detect gaps
 	deleted     []deletedRow
 	woken       int // temporary slots that began to stream
 }
@@ -35,11 +35,15 @@ func (j *journal) add(line []byte) {
 	if m := gapReport.FindSubmatch(line); m != nil {
 		from, _ := pglogrepl.ParseLSN(string(m[2]))
 		to, _ := pglogrepl.ParseLSN(string(m[3]))
-		j.ranges = append(j.ranges, [2]pglogrepl.LSN{from, to})
-		if string(m[1]) == "WAL gap" {
-			j.gaps = append(j.gaps, [2]pglogrepl.LSN{from, to})
+		r := loggedRange{from, to, reportedGap}
+		if string(m[1]) != "WAL gap" {
+			r.report = reportedUnverified
+		} else if bytes.Contains(line, []byte("recovery=incomplete")) {
+			r.report = reportedIncomplete
 		}
+		j.ranges = append(j.ranges, r)
 	}
+	j.stateless = j.stateless || bytes.Contains(line, []byte("WAL gaps cannot be detected"))
 	if m := deletedReport.FindSubmatch(line); m != nil {
 		n, _ := strconv.Atoi(string(m[1])) // the pattern admits only digits
 		row, err := strconv.Unquote(string(m[2]))
@@ -60,6 +64,25 @@ func (j *journal) add(line []byte) {
 		j.left++
 	}
 	j.last = append(j.last, line)
+}
+
+// report is how clearly a relay has logged that events are missing.
+type report uint8
+
+const (
+	unreported report = iota
+	reportedUnverified
+	reportedGap
+	reportedIncomplete
+)
+
+func (r report) String() string {
+	return [...]string{"nothing", "an unverified range", "a gap", "a gap with recovery=incomplete"}[r]
+}
+
+type loggedRange struct {
+	from, to pglogrepl.LSN
+	report   report
 }
 
 var gapReport = regexp.MustCompile(`msg="(WAL gap|unverified WAL range).* from_lsn=(\w+/\w+) to_lsn=(\w+/\w+)`)
@@ -85,18 +108,22 @@ func (j *journal) wakeSlots() int {
 	return j.woken
 }
 
-// reportedGap reports whether a relay logged a WAL gap that includes the commit LSN.
-func (j *journal) reportedGap(commit pglogrepl.LSN) bool {
+// report returns the clearest report of a range that includes the commit LSN.
+func (j *journal) report(commit pglogrepl.LSN) (clearest report) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return slices.ContainsFunc(j.gaps, func(g [2]pglogrepl.LSN) bool { return g[0] <= commit && commit <= g[1] })
+	for _, r := range j.ranges {
+		if r.from <= commit && commit <= r.to {
+			clearest = max(clearest, r.report)
+		}
+	}
+	return clearest
 }
 
-// reportedRange is like reportedGap, but also accepts a warning about an unverified range.
-func (j *journal) reportedRange(commit pglogrepl.LSN) bool {
+func (j *journal) warnedOfGaps() bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return slices.ContainsFunc(j.ranges, func(g [2]pglogrepl.LSN) bool { return g[0] <= commit && commit <= g[1] })
+	return j.stateless
 }
 
 func (j *journal) String() string {

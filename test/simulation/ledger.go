@@ -61,6 +61,16 @@ func (a *attempt) failedWith(classes ...sink.Class) bool {
 	return a.err != nil && slices.Contains(classes, sink.Classify(a.err))
 }
 
+// produced counts the attempts that reached the Kafka client.
+func (t *trace) produced() (n int) {
+	for _, a := range t.attempts {
+		if !a.produced.IsZero() {
+			n++
+		}
+	}
+	return n
+}
+
 // lastBy returns the latest attempt of a process, or nil.
 func (t *trace) lastBy(p *process) *attempt {
 	for _, a := range slices.Backward(t.attempts) {
@@ -124,6 +134,13 @@ func (l *ledger) resolved(id outbox.EventID) bool {
 	defer l.mu.Unlock()
 	t := l.events[id]
 	return t != nil && (t.resolved || t.discarded)
+}
+
+// wasRead reports whether a relay has received the event.
+func (l *ledger) wasRead(id outbox.EventID) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.traceLocked(id).attempts) > 0
 }
 
 func (l *ledger) acked(id outbox.EventID) bool {

@@ -122,6 +122,8 @@ func (s Setup) environment(mode relay.Mode, n names) map[string]string {
 		env["RELAY_EXISTING_ROWS"] = string(relay.PublishRows)
 		env["REPLICATION_RETRY_INTERVAL"] = s.Retry.String()
 		env["REPLICATION_MAX_RETAINED_WAL"] = s.maxRetained().String()
+	}
+	if s.BatchRows > 0 { // a relay without walrelay_state polls too, once the operator has created it
 		env["POLLING_BATCH_ROWS"] = fmt.Sprint(s.BatchRows)
 		env["POLLING_BATCH_BYTES"] = s.BatchBytes.String()
 	}

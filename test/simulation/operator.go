@@ -95,12 +95,15 @@ func (w *world) operate(ctx context.Context, p *process, err error) time.Duratio
 		if poison.Remedy != "" || !p.stopped.Load() {
 			w.skipPoison(ctx, w.haltedAt(poison))
 		}
-	} else if !w.exempt(w.exitExemption(p, err)) {
+	} else if !w.expectsExit(p, err) {
 		w.violate(Progress, "relay %d exited: %v", p.n, err)
 	}
-	if mode, ok := errors.AsType[*postgres.ModeError](err); ok && mode.Cause == "slot_lost" {
+	switch mode, ok := errors.AsType[*postgres.ModeError](err); {
+	case ok && mode.Cause == "slot_lost":
 		w.openGap(0)
 		w.pg.DropSlot(w.firstSlot())
+	case ok && strings.Contains(mode.Remedy, "migrate up"):
+		w.migrate(mode.Remedy)
 	}
 	if _, fatal := errors.AsType[*postgres.FatalError](err); fatal && w.plan.Setup.After == checkpoint.Keep {
 		w.markPublished()
@@ -112,6 +115,16 @@ func (w *world) operate(ctx context.Context, p *process, err error) time.Duratio
 		return 0
 	}
 	return 2 * time.Second
+}
+
+// migrate creates walrelay_state, and takes the other steps of the advice to do so.
+func (w *world) migrate(advice string) {
+	if strings.Contains(advice, "RELAY_EXISTING_ROWS=publish") {
+		w.markPublished()
+		w.backlogConfirmed.Store(true)
+	}
+	w.migrated.Store(true)
+	w.pg.Change(func(c *pgfake.Catalog) { c.StateTable = true })
 }
 
 // haltedAt returns the event at which a relay has halted. Of an oversized message it knows only the position.
@@ -129,7 +142,7 @@ func (w *world) haltedAt(p *delivery.PoisonError) outbox.EventID {
 	return eventOfRow(p.Row)
 }
 
-func (w *world) allCommits() map[*pgfake.Txn]bool {
+func (w *world) allCommits() map[*pgfake.Txn]commit {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return maps.Clone(w.commits)

@@ -23,6 +23,8 @@ type Plan struct {
 	Steps []Step // ordered by time
 
 	Settings Settings // of the relays, until a Reconfigure; most need Setup.Extended
+
+	Expect []Exception // any other is a violation; generated plans expect all
 }
 
 // Setup is a scenario's fixed configuration.
@@ -88,6 +90,7 @@ func (p Plan) String() string {
 	if len(p.Settings) > 0 {
 		fmt.Fprintf(&b, "  settings: %v\n", p.Settings)
 	}
+	fmt.Fprintf(&b, "  expected exceptions: %v\n", p.Expect)
 	for _, s := range p.Steps {
 		fmt.Fprintf(&b, "  %9.3fs  %s\n", s.At.Seconds(), s.Do)
 	}

@@ -66,8 +66,8 @@ func TestWorkerLosesItsConnectionWithRecordsInFlight(t *testing.T) {
 			{8 * s, inFlight{}},
 			{8 * s, Unplug{0, 5 * s}},
 		})})
-		if r.Duplicates > 0 || len(r.Exempted) > 0 {
-			t.Errorf("%d duplicates, exemptions: %v\n%s", r.Duplicates, r.Exempted, r.Log)
+		if r.Duplicates > 0 || len(r.Excepted) > 0 {
+			t.Errorf("%d duplicates, exceptions: %v\n%s", r.Duplicates, r.Excepted, r.Log)
 		}
 	})
 }
@@ -111,7 +111,9 @@ func TestSecondSignalStopsPoolDuringKafkaOutage(t *testing.T) {
 func TestPoolReportsDeletedRows(t *testing.T) {
 	setup := withStateTable(relay.Polling)
 	setup.Pool = WokenPool
-	r := mustPass(t, Plan{Setup: setup, Steps: []Step{few(2 * time.Second), {5 * time.Second, Write{Seed: 1, Rows: 3, Keys: 3, Delete: true}}}})
+	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
+		few(2 * time.Second), {5 * time.Second, Write{Seed: 1, Rows: 3, Keys: 3, Delete: true}},
+	}})
 	if !deletedReport.MatchString(r.Log) {
 		t.Errorf("no loss is reported:\n%s", r.Log)
 	}

@@ -133,7 +133,7 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 	p.mode = setup.mode(w.plan.Seed, p.n)
 	if p.mode == relay.Polling {
 		p.polling.Store(true)
-		w.openGap(0)
+		w.addGap(gap{interval: lasting(sampleInterval)})
 		w.mu.Lock()
 		w.polledOnly = true
 		w.mu.Unlock()

@@ -19,7 +19,7 @@ const maxStall = 3 * time.Minute
 func (w *world) awaitRecovery() {
 	var optional []*expected
 	if w.plan.Setup.Sweep == 0 {
-		optional = slices.DeleteFunc(w.eventsOf(w.pg.Txns()), func(e *expected) bool { return !w.mayStayPending(e) })
+		optional = slices.DeleteFunc(w.eventsOf(w.pg.Txns()), func(e *expected) bool { return !w.mayStayPending(e) && !e.marks.reset })
 	}
 	var deadline time.Time
 	for done, pause := -1, sampleInterval; ; pause = min(2*pause, 2*time.Second) {
@@ -60,16 +60,14 @@ func (w *world) remainingWork(optional []*expected) string {
 	if _, n := w.pg.Copies(); n > 0 && w.plan.Setup.Copies {
 		return fmt.Sprintf("%d dead letters are not on the dead-letter topic", n)
 	}
-	if w.anyProcess(func(p *process) bool {
-		return p.mode == relay.Polling && p.relay.Status().Phase == string(polling.PhasePolling)
-	}) {
-		return "" // the leader does not use a slot
+	if w.onlyPolls() {
+		return ""
 	}
 	slot, ok := w.slotState()
 	if !ok {
 		return "there is no slot"
 	}
-	if w.plan.Setup.State && w.storedPhase() != "streaming" || slot.ActivePID == 0 {
+	if w.hasState() && w.storedPhase() != "streaming" || slot.ActivePID == 0 {
 		return "no relay streams"
 	}
 	// A shard stores each LSN before it confirms it, which gives the other shards new WAL to confirm.
@@ -81,6 +79,13 @@ func (w *world) remainingWork(optional []*expected) string {
 		return fmt.Sprintf("the slot has confirmed %s and the WAL ends at %s", slot.ConfirmedFlushLSN, w.finalLSN)
 	}
 	return ""
+}
+
+// onlyPolls reports whether the leader uses no slot.
+func (w *world) onlyPolls() bool {
+	return w.anyProcess(func(p *process) bool {
+		return p.mode == relay.Polling && p.relay.Status().Phase == string(polling.PhasePolling)
+	})
 }
 
 // mayPoll reports whether a running relay, leader or standby, would poll as the leader.

@@ -264,7 +264,7 @@ func TestRegressions(t *testing.T) {
 			{5 * time.Second, ProduceError{kerr.ClusterAuthorizationFailed, 1, time.Second}}, // the relay must exit without waiting for the topic
 			{5 * time.Second, Write{Seed: 2, Rows: 50, Keys: 5}},
 		}},
-		"a takeover happens while the former leader waits for topic metadata": {Setup: standby, Steps: []Step{
+		"a takeover happens while the former leader waits for topic metadata": {Setup: standby, Expect: []Exception{Unfenced}, Steps: []Step{
 			{time.Second, Write{Seed: 1, Rows: 1, Keys: 1}},
 			{3 * time.Second, StallKafka{20 * time.Second}},
 			{3100 * time.Millisecond, Write{Seed: 2, Rows: 5000, Keys: 5}},
@@ -272,7 +272,7 @@ func TestRegressions(t *testing.T) {
 			{5 * time.Second, Terminate{Replication: true}},
 			{10 * time.Second, Write{Seed: 3, Rows: 50, Keys: 5}},
 		}},
-		"Kafka responds to the former leader just after a takeover": {Setup: standby, Steps: []Step{
+		"Kafka responds to the former leader just after a takeover": {Setup: standby, Expect: []Exception{Unfenced}, Steps: []Step{
 			{time.Second, Write{Seed: 1, Rows: 1, Keys: 1}},
 			{3 * time.Second, StallKafka{1800 * time.Millisecond}},
 			{3100 * time.Millisecond, Write{Seed: 2, Rows: 20_000, Keys: 5}},

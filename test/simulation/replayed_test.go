@@ -152,7 +152,7 @@ func TestReleaseEndsBeforePolledRowsAreReplayed(t *testing.T) {
 	for setup.mode(seed, 1) != relay.WAL || setup.mode(seed, 2) != relay.Polling || setup.mode(seed, 3) != relay.Auto {
 		seed++
 	}
-	mustPass(t, Plan{Seed: seed, Setup: setup, Steps: []Step{
+	mustPass(t, Plan{Seed: seed, Setup: setup, Expect: []Exception{Forgotten}, Steps: []Step{
 		{5 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
 		{7 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "app.order.created"}}},
 		{10 * time.Second, Write{Seed: 2, Rows: 2, Keys: 1, Only: 1}},

@@ -11,7 +11,7 @@ import (
 
 // The slot exists, but a Kafka outage delays the backlog that precedes the first stream.
 func TestPublicationInterruptedBeforeTheFirstStream(t *testing.T) {
-	p := Plan{Setup: withStateTable(relay.Auto), Steps: []Step{
+	p := Plan{Setup: withStateTable(relay.Auto), Expect: []Exception{Missed}, Steps: []Step{
 		{0, LongTransaction{2 * time.Second}},
 		{time.Second, Outage{Broker: -1, For: 10 * time.Second}},
 		{1100 * time.Millisecond, Write{Seed: 1, Rows: 2, Keys: 1}},
@@ -50,9 +50,9 @@ func TestDeadLetterLostInAFailoverIsReported(t *testing.T) {
 		if state {
 			p.Setup = withStateTable(relay.WAL)
 		}
-		p.Setup.DeadLetters = true
-		if r := mustPass(t, p); r.Exempted[string(lostDeadLetter)] != 1 {
-			t.Errorf("exemptions: %v; want a lost dead letter in a reported range\n%s", r.Exempted, r.Log)
+		p.Setup.DeadLetters, p.Expect = true, []Exception{Missed}
+		if r := mustPass(t, p); r.Excepted[string(Missed)] != 1 {
+			t.Errorf("exceptions: %v; want a lost dead letter in a reported range\n%s", r.Excepted, r.Log)
 		}
 	}
 }
@@ -62,16 +62,16 @@ func TestDeadLetterLostInAFailoverIsReported(t *testing.T) {
 // released, so the relay must publish the first and cannot read the second.
 func TestReleaseLostInAFailoverIsReported(t *testing.T) {
 	for _, exact := range []bool{false, true} {
-		for failover, want := range map[time.Duration]exemption{7 * time.Second: lostDeadLetter, 15 * time.Second: lostRelease} {
+		for failover, want := range map[time.Duration]Exception{7 * time.Second: Missed, 15 * time.Second: Forgotten} {
 			p := Plan{Setup: withStateTable(relay.WAL), Steps: []Step{
 				{time.Second, Pause{busyTopic, 9 * time.Second}},
 				{4 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
 				{6 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
 				{failover, promoteWithSlot{}},
 			}}
-			p.Setup.After, p.Setup.DeadLetters, p.Setup.Exact = checkpoint.Keep, true, exact
-			if r := mustPass(t, p); r.Exempted[string(want)] != 1 || !strings.Contains(r.Log, "#recovery-with-keep") {
-				t.Errorf("exactly-once %v: exemptions %v; want %s once, and the recovery in the log\n%s", exact, r.Exempted, want, r.Log)
+			p.Setup.After, p.Setup.DeadLetters, p.Setup.Exact, p.Expect = checkpoint.Keep, true, exact, []Exception{want}
+			if r := mustPass(t, p); r.Excepted[string(want)] != 1 || !strings.Contains(r.Log, "#recovery-with-keep") {
+				t.Errorf("exactly-once %v: exceptions %v; want %s once, and the recovery in the log\n%s", exact, r.Excepted, want, r.Log)
 			}
 		}
 	}
@@ -79,7 +79,7 @@ func TestReleaseLostInAFailoverIsReported(t *testing.T) {
 
 func TestSlotLostBeforeTheFirstStreamIsReported(t *testing.T) {
 	for cause, fault := range map[string]Action{"slot_moved": ReplaceSlot{}, "slot_gone": DropSlot{}} {
-		r := mustPass(t, Plan{Setup: withStateTable(relay.Auto), Steps: []Step{
+		r := mustPass(t, Plan{Setup: withStateTable(relay.Auto), Expect: []Exception{Missed}, Steps: []Step{
 			{0, Write{Seed: 1, Rows: 1, Keys: 1}},
 			{300 * time.Millisecond, Kill{0, 3 * time.Second}},
 			{time.Second, Write{Seed: 2, Rows: 20, Keys: 1, Delete: true}},
@@ -119,15 +119,17 @@ func TestPolledButUnpublishedRowIsStreamed(t *testing.T) {
 		p.Steps = sorted(append(p.Steps, Step{time.Second, CloseTopic{Topic: topic, For: 20 * time.Second}}))
 	}
 	p.Setup.Retry = 30 * time.Second
-	if r := mustPass(t, p); !strings.Contains(r.Log, "cause=no_progress") || len(r.Exempted) > 0 {
-		t.Errorf("exemptions: %v; want none, after a fallback to polling\n%s", r.Exempted, r.Log)
+	if r := mustPass(t, p); !strings.Contains(r.Log, "cause=no_progress") || len(r.Excepted) > 0 {
+		t.Errorf("exceptions: %v; want none, after a fallback to polling\n%s", r.Excepted, r.Log)
 	}
 }
 
 // The slot is replaced during a Kafka outage, and the disk guard drops the new one before a session
 // has seen it. The gap must include the events that only the first slot held.
 func TestDiskGuardReportsTheRangeOfAMovedSlot(t *testing.T) {
-	mustPass(t, generate(31589, defaultConfiguration))
+	p := generate(31589, defaultConfiguration)
+	p.Expect = []Exception{Missed}
+	mustPass(t, p)
 }
 
 // The operator can only skip a deleted, oversized row by advancing the slot. Before the relay halts
@@ -154,7 +156,7 @@ func TestHaltAtARejectionLeavesNoPublishedRowPending(t *testing.T) {
 func TestSlotDroppedAfterAnEarlyRestoreIsReported(t *testing.T) {
 	setup := withStateTable(relay.WAL)
 	setup.Slot, setup.Delay = true, 5*time.Millisecond
-	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
 		{1283 * time.Millisecond, Restore{1186 * time.Millisecond, 2438 * time.Millisecond}},
 		{2441 * time.Millisecond, Write{Seed: 1, Rows: 3, Keys: 1, Delete: true}},
 		{2451 * time.Millisecond, DropSlot{}},

@@ -60,8 +60,8 @@ type Counts struct {
 
 	Modes, Shapes tally // scenarios by configuration
 	Kinds         tally // steps by kind
-	Exempted      tally // cases by exemption
-	Affected      tally // scenarios by exemption
+	Excepted      tally // events by exception
+	Affected      tally // scenarios by exception
 }
 
 // tally counts by name. The zero value is ready to use.
@@ -106,7 +106,7 @@ func (c *Counts) add(d Counts) {
 	c.Modes.merge(d.Modes)
 	c.Shapes.merge(d.Shapes)
 	c.Kinds.merge(d.Kinds)
-	c.Exempted.merge(d.Exempted)
+	c.Excepted.merge(d.Excepted)
 	c.Affected.merge(d.Affected)
 }
 
@@ -118,8 +118,8 @@ func (c Counts) String() string {
 		c.Processes, c.Statuses, c.Hits, c.Poison, c.Exits, c.Full)
 	fmt.Fprintf(&b, "%d processes with a pool, %d temporary slots\n", c.Pooled, c.Woken)
 	fmt.Fprintf(&b, "configurations: %v\ntables: %v\nsteps: %v\n", c.Modes, c.Shapes, c.Kinds)
-	for _, x := range exemptions {
-		fmt.Fprintf(&b, "exemption %s: %d in %d scenarios\n", x, c.Exempted[string(x)], c.Affected[string(x)])
+	for _, x := range exceptions {
+		fmt.Fprintf(&b, "exception %s: %d events in %d scenarios\n", x, c.Excepted[string(x)], c.Affected[string(x)])
 	}
 	return b.String()
 }
@@ -173,7 +173,7 @@ func (w *world) report(r *Result) {
 	for _, step := range w.plan.Steps {
 		r.Kinds.add(kind(step.Do), 1)
 	}
-	for name := range r.Exempted {
+	for name := range r.Excepted {
 		r.Affected.add(name, 1)
 	}
 }

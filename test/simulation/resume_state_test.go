@@ -21,12 +21,19 @@ func TestResumeState(t *testing.T) {
 	const ms = time.Millisecond
 	warm := Step{time.Second, Write{Seed: 1, Rows: 50, Keys: 5}}
 	all := slices.Concat(streams(), exactly(streams()))
+	forgotten := []Exception{Forgotten}
 	var rejected []Step
 	for key := 1; key < 10; key++ {
 		at, seed := time.Duration(4+key)*time.Second, uint64(2*key)
 		rejected = append(rejected, Step{at, Refuse{kerr.InvalidRecord, seed, 0, 1, 2 * time.Second}},
 			Step{at, Write{Seed: seed, Rows: 1, Keys: 1, Only: key}},
 			Step{at + 2*ms, Write{Seed: seed + 1, Rows: 1, Keys: 1, Only: key}}) // often produced just as the rejection arrives
+	}
+	deleting := []Step{warm,
+		{4 * time.Second, Write{Seed: 2, Rows: 20, Keys: 5, Delete: true}}, few(4100 * ms),
+		{4100 * ms, Erase{9}}, {4110 * ms, Write{Seed: 3, Rows: 20, Keys: 5, Delete: true}},
+		{4150 * ms, Kill{0, time.Second}}, {4200 * ms, Write{Seed: 4, Rows: 20, Keys: 5, Delete: true}},
+		few(4200 * ms), {8 * time.Second, Crash{time.Second, 0}}, few(12 * time.Second),
 	}
 	scenarios := []resumeCase{
 		{name: "another relay redelivers the first events of a key and crashes, and the former leader takes over",
@@ -65,7 +72,7 @@ func TestResumeState(t *testing.T) {
 			{2 * time.Second, adjoin{Write{Seed: 2, Rows: 3, Keys: 3}, 18 * time.Second}}, few(3 * time.Second),
 			{19900 * ms, Kill{0, time.Second}}, few(24 * time.Second),
 		}},
-		{name: "walrelay_state is locked for an hour", in: havingState(all), steps: []Step{warm,
+		{name: "walrelay_state is locked for an hour", in: havingState(all), expect: forgotten, steps: []Step{warm,
 			{2 * time.Second, LockState{time.Hour}}, few(3 * time.Second), {4 * time.Second, Kill{0, time.Second}}, few(4500 * ms), few(9 * time.Second),
 			{20 * time.Second, flowing{}}, {21 * time.Second, Crash{time.Second, 0}}, few(30 * time.Minute), {31 * time.Minute, flowing{}}, few(59 * time.Minute),
 		}},
@@ -91,12 +98,8 @@ func TestResumeState(t *testing.T) {
 		{name: "a relay crashes inside a transaction that is larger than its window, after settling all received rows", in: exactly(streams()), steps: []Step{warm,
 			{2 * time.Second, starve{17_500, Kill{0, time.Second}}}, {2 * time.Second, Write{Seed: 2, Rows: 20_000, Keys: 50}},
 		}},
-		{name: "an application deletes its rows at once", in: slices.Concat(withDeadLetters(all), tables(), exactly(tables())), steps: []Step{warm,
-			{4 * time.Second, Write{Seed: 2, Rows: 20, Keys: 5, Delete: true}}, few(4100 * ms),
-			{4100 * ms, Erase{9}}, {4110 * ms, Write{Seed: 3, Rows: 20, Keys: 5, Delete: true}},
-			{4150 * ms, Kill{0, time.Second}}, {4200 * ms, Write{Seed: 4, Rows: 20, Keys: 5, Delete: true}},
-			few(4200 * ms), {8 * time.Second, Crash{time.Second, 0}}, few(12 * time.Second),
-		}},
+		{name: "an application deletes its rows at once", in: withDeadLetters(all), steps: deleting},
+		{name: "an application deletes its rows at once", in: slices.Concat(tables(), exactly(tables())), expect: []Exception{Missed}, steps: deleting},
 		{name: "transactions are open or invisible while the relay switches from polling to streaming",
 			in: slices.Concat(autoSetups(), exactly(autoSetups())), steps: steps([]Step{warm},
 				every(0, 8*time.Second, 700*ms, Write{Rows: 3, Keys: 3, How: Hidden}),
@@ -115,7 +118,7 @@ func TestResumeState(t *testing.T) {
 		}},
 		{name: "relays are given another publication", in: all,
 			steps: steps([]Step{warm, {5003 * ms, Rename{Publication: "other"}}, {5003 * ms, Kill{0, time.Second}}}, load(4*time.Second, 7*time.Second, 50*ms))},
-		{name: "relays are given another slot", in: keeping(all), steps: steps([]Step{warm,
+		{name: "relays are given another slot", in: keeping(all), expect: forgotten, steps: steps([]Step{warm,
 			{4503 * ms, Rename{Slot: "other"}}, {5003 * ms, Kill{0, time.Second}}}, load(4*time.Second, 7*time.Second, 50*ms))},
 	}
 	dies := []Step{{7003 * ms, Kill{0, 700 * ms}}}
@@ -125,9 +128,9 @@ func TestResumeState(t *testing.T) {
 		promoted := []Step{{7003 * ms, Promote{Txns: n, Down: 500 * ms}}}
 		name := fmt.Sprintf("a standby is promoted without the last %d transactions", n)
 		scenarios = append(scenarios,
-			resumeCase{name: name, in: all, steps: steps(busy, promoted)},
-			resumeCase{name: name + ", and the relay crashes with the old server", in: all, steps: steps(busy, dies, promoted)},
-			resumeCase{name: name + ", and maybe without a dead letter", in: withDeadLetters(all), steps: steps(busy, poison, promoted)})
+			resumeCase{name: name, in: all, expect: forgotten, steps: steps(busy, promoted)},
+			resumeCase{name: name + ", and the relay crashes with the old server", in: all, expect: forgotten, steps: steps(busy, dies, promoted)},
+			resumeCase{name: name + ", and maybe without a dead letter", in: withDeadLetters(all), expect: forgotten, steps: steps(busy, poison, promoted)})
 	}
 	for _, c := range []struct {
 		at   time.Duration // a backup is taken every two seconds
@@ -138,12 +141,12 @@ func TestResumeState(t *testing.T) {
 	} {
 		restored, dies := []Step{{c.at, Restore{0, 500 * ms}}}, []Step{{c.at, Kill{0, 700 * ms}}}
 		scenarios = append(scenarios,
-			resumeCase{name: c.name, in: all, steps: steps(busy, restored)},
-			resumeCase{name: c.name + ", and the slot stays active for a while", in: all,
+			resumeCase{name: c.name, in: all, expect: forgotten, steps: steps(busy, restored)},
+			resumeCase{name: c.name + ", and the slot stays active for a while", in: all, expect: forgotten,
 				steps: steps(busy, restored, []Step{{c.at + 510*ms, HoldSlot{5 * time.Second}}})}, // seed 710404
-			resumeCase{name: c.name + ", and the relay crashes", in: streams(), steps: steps(busy, restored, dies)},
-			resumeCase{name: c.name + ", and the relay crashes", in: exactly(streams()), steps: steps(busy, restored, dies)},
-			resumeCase{name: c.name + ", after a dead letter", in: withDeadLetters(all), steps: steps(busy, poison, restored)})
+			resumeCase{name: c.name + ", and the relay crashes", in: streams(), expect: forgotten, steps: steps(busy, restored, dies)},
+			resumeCase{name: c.name + ", and the relay crashes", in: exactly(streams()), expect: forgotten, steps: steps(busy, restored, dies)},
+			resumeCase{name: c.name + ", after a dead letter", in: withDeadLetters(all), expect: forgotten, steps: steps(busy, poison, restored)})
 	}
 	// Regression for seed 91269139. The race occurs in a few percent of runs, so use -count=20.
 	for after := 4100 * ms; after < 5*time.Second; after += 50 * ms {
@@ -155,11 +158,11 @@ func TestResumeState(t *testing.T) {
 		for _, setup := range h.in {
 			t.Run(h.name+"/"+short(setup), func(t *testing.T) {
 				t.Parallel()
-				r := run(t, Plan{Setup: setup, Steps: h.steps})
+				r := run(t, Plan{Setup: setup, Steps: h.steps, Expect: h.expect})
 				if len(r.Violations) > 0 {
 					t.Fatalf("%v\n%s\n%s", r.Violations, r.Plan, r.Log)
 				}
-				t.Logf("%d events, %d duplicates; exempt: %v", r.Events, r.Duplicates, r.Exempted)
+				t.Logf("%d events, %d duplicates; exceptions: %v", r.Events, r.Duplicates, r.Excepted)
 			})
 		}
 	}
@@ -167,9 +170,10 @@ func TestResumeState(t *testing.T) {
 
 // resumeCase is a sequence of steps to run under each of several setups.
 type resumeCase struct {
-	name  string
-	in    []Setup
-	steps []Step
+	name   string
+	in     []Setup
+	steps  []Step
+	expect []Exception
 }
 
 // A promoted standby can have rows without their published_at updates, and a slot already past

@@ -23,7 +23,7 @@ func TestLostDeadLetterIsRecovered(t *testing.T) {
 		for _, setup := range withDeadLetters(slices.Concat(streams(), exactly(streams()))) {
 			t.Run(name+"/"+short(setup), func(t *testing.T) {
 				t.Parallel()
-				mustPass(t, Plan{Setup: setup, Steps: steps([]Step{{time.Second, Write{Seed: 1, Rows: 200, Keys: 5}}, poison}, fault)})
+				mustPass(t, Plan{Setup: setup, Expect: []Exception{Forgotten}, Steps: steps([]Step{{time.Second, Write{Seed: 1, Rows: 200, Keys: 5}}, poison}, fault)})
 			})
 		}
 	}

@@ -53,8 +53,8 @@ func TestSettingsChangeWhileRowsWait(t *testing.T) {
 			t.Run(name+"/"+string(mode), func(t *testing.T) {
 				t.Parallel()
 				r := mustPass(t, changePlan(withStateTable(mode), c.initial, c.changed))
-				if len(r.Exempted) > 0 || !strings.Contains(r.Log, c.log) {
-					t.Errorf("exemptions: %v; want none, and %q in the log\n%s", r.Exempted, c.log, r.Log)
+				if len(r.Excepted) > 0 || !strings.Contains(r.Log, c.log) {
+					t.Errorf("exceptions: %v; want none, and %q in the log\n%s", r.Excepted, c.log, r.Log)
 				}
 			})
 		}

@@ -6,24 +6,23 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
+	"walrelay/checkpoint"
 	"walrelay/outbox"
 )
 
-// timeline records when faults had which effect, so that an exemption applies only to the events
-// that a fault affected. It is guarded by world.mu.
+// timeline records the simulator's state at each fault, so that an exception applies only to the events
+// that the fault affected. It is guarded by world.mu.
 type timeline struct {
-	deadLettered bool      // some row was dead-lettered; set by the final check
-	streamed     bool      // a relay has streamed
-	adoptedSlot  time.Time // when the slot was replaced, if that was before any relay had led
-	rollbacks    []rollback
+	marks        map[outbox.EventID]marks
+	lastRollback time.Time // of the last failover or restore that lost WAL
 	gaps         []gap
 	pauses       []pause
 	stalls       []stall
 	stateLocks   []interval // walrelay_state was locked
 	epochResets  []interval // brokers returned errors after which the client resets its producer epoch
 
-	finalLSN       pglogrepl.LSN // the slots must confirm it; only remainingWork uses it
-	lostSlotRecord bool          // a failover or restore went back to before the first stream
+	finalLSN     pglogrepl.LSN // the slots must confirm it; only remainingWork uses it
+	endedPolling bool          // the last leader had RELAY_MODE=polling
 
 	checkpoints []checkpointSample // confirmed LSNs that must survive a crash
 	candidate   checkpointSample   // joins checkpoints once it is checkpointAge old
@@ -38,20 +37,28 @@ func (i interval) overlaps(other interval) bool {
 	return !i.from.After(other.to) && !other.from.After(i.to)
 }
 
-// rollback is a failover or restore that lost WAL.
-type rollback struct {
-	at time.Time
+// marks is what faults have done to an event.
+type marks struct {
+	beforeSlot bool // its slot was replaced with a later one, and walrelay_state had no record of the first
+	undone     bool // a failover or restore lost its published_at update or dead letter, and left the slot past it
+	unrecorded bool // the same fault lost the record of the slot
+	reset      bool // someone reset its published_at
+	forgotten  int  // how often the record that it was sent has been lost
+}
 
-	// Events that the slot had passed, and whose published_at update or dead letter was lost.
-	unsettled map[outbox.EventID]bool
+// commit is the state of the slot when a transaction committed.
+type commit struct {
+	held      bool   // there was a valid slot
+	recorded  bool   // walrelay_state had a record of a slot
+	walsender uint32 // of the relay that was streaming, or 0
 }
 
 // gap is a period in which the scenario denies the relay a usable slot.
 type gap struct {
-	interval               // while open is set, interval.to is the end of the fault
-	open     bool          // no relay has streamed from a healthy slot since the fault
-	after    pglogrepl.LSN // confirmed_flush_lsn when the gap opened
-	initial  bool          // no relay had streamed yet, so none can detect the gap
+	interval                 // while open is set, interval.to is the end of the fault
+	open       bool          // no relay has streamed from a healthy slot since the fault
+	after      pglogrepl.LSN // confirmed_flush_lsn when the gap opened
+	unrecorded bool          // a fault caused it while walrelay_state had no record of the slot, so no later relay can detect it
 }
 
 type pause struct {
@@ -62,7 +69,8 @@ type pause struct {
 // stall is a period in which a relay's connections to PostgreSQL were half open.
 type stall struct {
 	interval
-	host string
+	host  string
+	after pglogrepl.LSN // confirmed_flush_lsn when it began
 }
 
 type checkpointSample struct {
@@ -75,13 +83,21 @@ type checkpointSample struct {
 // walrelay_state. The relay writes there once a second, with an asynchronous commit.
 const checkpointAge = 3 * time.Second
 
+// serverCheckInterval is how often a streaming relay checks the slot and walrelay_state.
+const serverCheckInterval = 5 * time.Second
+
 // openGap records that a fault will make the slot unusable for d. Call it before the fault, while
 // the slot's confirmed LSN can still be read.
 func (w *world) openGap(d time.Duration) {
+	w.addGap(gap{interval: lasting(d + sampleInterval), unrecorded: !w.pg.HasSlotRecord()})
+}
+
+func (w *world) addGap(g gap) {
 	slot, _ := w.slotState()
+	g.open, g.after = true, slot.ConfirmedFlushLSN
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.gaps = append(w.gaps, gap{interval: lasting(d + sampleInterval), open: true, after: slot.ConfirmedFlushLSN, initial: !w.streamed})
+	w.gaps = append(w.gaps, g)
 }
 
 func (w *world) inGap() bool {
@@ -94,7 +110,7 @@ func (w *world) inGap() bool {
 func (w *world) slotHealthy() bool {
 	slot, ok := w.slotState()
 	return ok && slot.InvalidationReason == "" && slot.RetainedWAL < int64(w.plan.Setup.maxRetained()) && w.pg.Published() &&
-		(!w.plan.Setup.State || w.storedPhase() == "streaming")
+		(!w.hasState() || w.storedPhase() == "streaming")
 }
 
 // sampleSlot ends the open gaps if a relay streams from a healthy slot. It also records confirmed
@@ -105,7 +121,6 @@ func (w *world) sampleSlot(streaming bool) {
 	healthy, now := streaming && w.slotHealthy() && !w.mayPoll(), time.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.streamed = w.streamed || streaming
 	for i := range w.gaps {
 		if g := &w.gaps[i]; g.open && healthy && now.After(g.to) {
 			g.open, g.to = false, now
@@ -115,7 +130,7 @@ func (w *world) sampleSlot(streaming bool) {
 		if now.Sub(c.at) < checkpointAge {
 			return
 		}
-		w.checkpoints = append(w.checkpoints, checkpointSample{at: now, lsn: c.lsn})
+		w.checkpoints = append(w.checkpoints, checkpointSample{now, c.lsn, c.walsender})
 	}
 	w.candidate = checkpointSample{now, slot.ConfirmedFlushLSN, slot.ActivePID}
 }
@@ -129,58 +144,94 @@ func (w *world) blockWrites(d time.Duration) {
 	}
 }
 
+// mark changes the marks of an event.
+func (w *world) mark(id outbox.EventID, change func(*marks)) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	m := w.marks[id]
+	change(&m)
+	w.marks[id] = m
+}
+
+// forget marks an event as forgotten, if it can have been sent.
+func (w *world) forget(e *expected) {
+	if w.ledger.wasRead(e.row.EventID) {
+		w.mark(e.row.EventID, func(m *marks) { m.forgotten++ })
+	}
+}
+
+// unconfirmed returns the events that their slots would stream.
+func (w *world) unconfirmed() []*expected {
+	return slices.DeleteFunc(w.eventsOf(w.pg.Txns()), func(e *expected) bool {
+		slot, exists := w.pg.Slot(w.slotOf(e.row))
+		return !exists || e.txn.End <= slot.ConfirmedFlushLSN
+	})
+}
+
+// restart takes PostgreSQL down with stop, which moves the slots back. Without a usable walrelay_state, they are the
+// only record of progress.
+func (w *world) restart(stop func()) {
+	since := time.Now().Add(-checkpointAge)
+	stop()
+	w.mu.Lock()
+	locked := slices.ContainsFunc(w.stateLocks, interval{since, time.Now()}.overlaps)
+	w.mu.Unlock()
+	if locked || !w.hasState() {
+		for _, e := range w.unconfirmed() {
+			w.forget(e)
+		}
+	}
+}
+
 // rollBack runs a failover or restore and records what it lost.
 func (w *world) rollBack(replace func()) {
 	_, before := w.pg.LSN()
 	replace()
 	_, after := w.pg.LSN()
-	slot, hasSlot := w.slotState()
-	lost := rollback{at: time.Now(), unsettled: make(map[outbox.EventID]bool)}
-	for _, e := range w.eventsOf(w.pg.Txns()) {
-		if own, _ := w.pg.Slot(w.slotOf(e.row)); e.txn.End > own.ConfirmedFlushLSN {
-			continue
-		}
-		st, ok := w.pg.Row(e.row.ID)
-		if ok && st.Row.EventID == e.row.EventID && st.Marked.IsZero() || e.fate.Removed && e.fate.DeadLettered {
-			lost.unsettled[e.row.EventID] = true
-		}
-	}
-	for _, l := range w.pg.DeadLetters() {
-		delete(lost.unsettled, l.EventID)
-	}
-	disrupted, phase := !w.slotHealthy() || w.inGap(), w.storedPhase()
-	unrecorded := w.plan.Setup.State && !w.pg.HasSlotRecord()
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.lostSlotRecord = w.lostSlotRecord || unrecorded
+	disrupted, unrecorded := !w.slotHealthy() || w.inGap(), w.hasState() && !w.pg.HasSlotRecord()
 	if disrupted {
-		initial := !hasSlot && phase != "streaming" // the server went back to before the slot was created
-		w.gaps = append(w.gaps, gap{interval: lasting(sampleInterval), open: true, after: slot.ConfirmedFlushLSN, initial: initial})
+		w.openGap(0)
 	}
 	if after < before {
-		w.rollbacks = append(w.rollbacks, lost)
+		w.markRolledBack(w.plan.Setup.After != checkpoint.Keep || disrupted, unrecorded)
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if after < before {
+		w.lastRollback = time.Now()
 	}
 	w.backups, w.recent = nil, nil
 }
 
-// rollbacksIn counts the failovers and restores that lost WAL in the interval.
-func (t *timeline) rollbacksIn(from, to time.Time) int {
-	n := 0
-	for _, r := range t.rollbacks {
-		if !r.at.Before(from) && !r.at.After(to) {
-			n++
+// markRolledBack marks the events that PostgreSQL does not show as published after a failover or restore.
+// readsTable is false if relays ignore pending rows, as they normally do with RELAY_AFTER_PUBLISH=keep.
+func (w *world) markRolledBack(readsTable, unrecorded bool) {
+	waiting := make(map[outbox.EventID]bool)
+	for _, l := range w.pg.DeadLetters() {
+		waiting[l.EventID] = true
+	}
+	for _, e := range w.eventsOf(w.pg.Txns()) {
+		slot, exists := w.pg.Slot(w.slotOf(e.row))
+		passed := e.txn.End <= slot.ConfirmedFlushLSN
+		st, ok := w.pg.Row(e.row.ID)
+		pending := readsTable && ok && st.Row.EventID == e.row.EventID && st.Marked.IsZero()
+		if pending || waiting[e.row.EventID] || exists && !passed {
+			w.forget(e)
+		}
+		if passed && !waiting[e.row.EventID] && (pending || w.walOnly(e) && e.fate.DeadLettered) {
+			w.mark(e.row.EventID, func(m *marks) { m.undone, m.unrecorded = true, m.unrecorded || unrecorded })
 		}
 	}
-	return n
 }
 
-// unsettledByRollback reports whether a failover or restore lost the event's row update or dead
-// letter, but left the slot past the event.
-func (t *timeline) unsettledByRollback(e *expected) bool {
-	return slices.ContainsFunc(t.rollbacks, func(r rollback) bool { return r.unsettled[e.row.EventID] })
-}
+func (t *timeline) rolledBackSince(at time.Time) bool { return !t.lastRollback.Before(at) }
 
-// contains reports whether the event was unconfirmed when the gap opened or committed during it.
-func (g gap) contains(e *expected) bool {
-	return e.txn.End > g.after && (g.open || !e.txn.CommitTime.After(g.to))
+// within reports whether the event was unconfirmed when the gap opened, or committed during it. The publication
+// applies at the insert, so a row that it omits can commit after the gap.
+func (e *expected) within(g gap) bool {
+	at := e.txn.CommitTime
+	if !e.fate.Streamed {
+		at = e.txn.Began
+	}
+	return e.txn.End > g.after && (g.open || !at.After(g.to))
 }

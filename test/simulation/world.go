@@ -61,6 +61,7 @@ type world struct {
 
 	backlogConfirmed atomic.Bool // the operator has set RELAY_EXISTING_ROWS=publish
 	haltWithdrawn    atomic.Bool // the operator has removed RELAY_ON_POISON=halt
+	migrated         atomic.Bool // the operator has created walrelay_state
 	faulted          atomic.Bool // a fault other than SIGTERM has been injected
 
 	// Semaphores. Waiting for a mutex would stop virtual time.
@@ -75,11 +76,10 @@ type world struct {
 	leader     int     // broker from which lead last assigned partition leaders
 	recent     []int64 // ids of rows that faults may touch
 	poison     map[outbox.EventID]bool
-	unmarked   map[outbox.EventID]bool // events reset to pending by Unmark
 	setAside   map[outbox.EventID]bool // events that were seen as dead letters with the reason poison
 	backups    []backup
-	commits    map[*pgfake.Txn]bool // all application commits, even those that PostgreSQL later lost
-	polledOnly bool                 // a relay has run with RELAY_MODE=polling
+	commits    map[*pgfake.Txn]commit // all application commits, even those that PostgreSQL later lost
+	polledOnly bool                   // a relay has run with RELAY_MODE=polling
 	timeline
 	excuses    map[exit]time.Time
 	processes  int
@@ -94,6 +94,8 @@ type world struct {
 type names struct{ slot, publication string }
 
 func (w *world) slot() string { return w.names.Load().slot }
+
+func (w *world) hasState() bool { return w.plan.Setup.State || w.migrated.Load() }
 
 // backup is a copy of the data directory.
 type backup struct {
@@ -147,8 +149,8 @@ func newWorld(p Plan, ticks *atomic.Int64) *world {
 		plan: p, ticks: ticks, postgresNet: memnet.New(), kafkaNet: memnet.New(), ledger: newLedger(), log: &journal{}, began: time.Now(),
 		isolated: make(map[route]int), setAside: make(map[outbox.EventID]bool),
 		topics: p.topics(), shardKey: newRouting(p.Setup, p.Settings).shardKey(),
-		banned: make(map[string]bool), unplugged: make(map[string]bool), poison: make(map[outbox.EventID]bool), unmarked: make(map[outbox.EventID]bool),
-		excuses: make(map[exit]time.Time), commits: make(map[*pgfake.Txn]bool),
+		banned: make(map[string]bool), unplugged: make(map[string]bool), poison: make(map[outbox.EventID]bool),
+		excuses: make(map[exit]time.Time), commits: make(map[*pgfake.Txn]commit), timeline: timeline{marks: make(map[outbox.EventID]marks)},
 		serverBusy: make(chan struct{}, 1), pausing: make(chan struct{}, 1),
 	}
 	w.names.Store(&names{defaultName, defaultName})
@@ -180,7 +182,7 @@ func (w *world) runScenario(r *Result) {
 	if w.plan.Setup.Slot {
 		w.createSlots(w.slot())
 	} else {
-		w.gaps = []gap{{interval: lasting(0), open: true, initial: true}}
+		w.gaps = []gap{{interval: lasting(0), open: true}}
 	}
 	running, stop := context.WithCancel(context.Background())
 	var relays sync.WaitGroup
@@ -209,6 +211,7 @@ func (w *world) runScenario(r *Result) {
 	w.cancelCuts()
 	w.pg.Publish(true) // in a restored backup, the table may be outside the publication
 	w.awaitRecovery()
+	w.endedPolling = w.onlyPolls()
 	stop()
 	if !within(finalStopLimit, relays.Wait) {
 		w.violate(NothingRuns, "a relay did not stop within %v", finalStopLimit)
@@ -373,7 +376,7 @@ func (w *world) outage(f func(), down, recovery time.Duration) {
 	w.later(0, func() {
 		w.serverBusy <- struct{}{}
 		defer func() { <-w.serverBusy }()
-		f()
+		w.restart(f)
 		time.Sleep(down)
 		if recovery > 0 {
 			w.pg.Recover()
@@ -413,9 +416,11 @@ func (w *world) committed(txn *pgfake.Txn) {
 	if txn == nil {
 		return
 	}
+	slot, exists := w.slotState()
+	c := commit{held: exists && slot.InvalidationReason == "", recorded: w.pg.HasSlotRecord(), walsender: slot.ActivePID}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.commits[txn] = true
+	w.commits[txn] = c
 	rows := txn.Rows()
 	for i, r := range rows {
 		if r.Relation == "" && (w.poison[r.EventID] || i < 3 || i > len(rows)-3) {

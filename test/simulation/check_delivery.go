@@ -1,0 +1,98 @@
+package simulation
+
+import (
+	"slices"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/outbox"
+)
+
+// checkDelivery verifies that every committed event is on Kafka, unless the operator has discarded it.
+func (w *world) checkDelivery(committed []*expected) {
+	deletesSeen := w.deletesSeen(committed)
+	for _, e := range committed {
+		switch {
+		case e.records > 0:
+			if e.fate.Settled.IsZero() && !e.fate.Removed && !e.fate.DeadLettered {
+				w.counts.Unsettled++
+			}
+		case e.trace.discarded:
+		case w.mayStayPending(e) && w.excepted(e, w.missed(e)):
+		case w.walOnly(e) && w.excepted(e, w.missed(e)):
+			w.checkReported(e, deletesSeen[w.slotOf(e.row)])
+		case w.poison[e.row.EventID]:
+			w.violateAt(0, NothingDropped, "a poison row was skipped silently: %v", e)
+		default:
+			w.violateAt(0, Delivered, "Kafka does not have %v", e)
+		}
+	}
+}
+
+// checkReported verifies that a relay has reported the loss of a missed event, unless it only polls or has no record of
+// the slot. Once it must know that the table cannot replace the WAL, the report must say so.
+func (w *world) checkReported(e *expected, deletesSeen time.Time) {
+	onlyPolls := w.endedPolling && slices.ContainsFunc(w.gaps, func(g gap) bool { return g.open && e.within(g) })
+	unrecorded := !e.commit.held && !e.commit.recorded || e.marks.unrecorded || w.inUnrecordedGap(e)
+	needed := reportedGap
+	switch {
+	case e.marks.undone:
+		needed = reportedUnverified
+	case w.plan.Setup.After == checkpoint.Keep, !deletesSeen.IsZero() && deletesSeen.Before(e.txn.CommitTime):
+		needed = reportedIncomplete
+	}
+	switch got := w.log.report(e.txn.Final); {
+	case got >= needed, onlyPolls:
+	case !unrecorded:
+		w.violateAt(0, Delivered, "the log has %v instead of %v for the lost %v", got, needed, e)
+	case !w.plan.Setup.State && !w.log.warnedOfGaps():
+		w.violateAt(0, Delivered, "no relay has warned that it cannot detect gaps, and Kafka does not have %v", e)
+	}
+}
+
+// deletesSeen returns, by slot, when walrelay_state must have shown for good that the application deletes rows: one
+// stream has published such a row, and confirmed it durably.
+func (w *world) deletesSeen(committed []*expected) map[string]time.Time {
+	seen := make(map[string]time.Time)
+	for _, e := range committed {
+		if !e.row.Deleted || e.records == 0 || e.fate.DeadLettered || !seen[w.slotOf(e.row)].IsZero() || w.rolledBackSince(e.txn.CommitTime) {
+			continue
+		}
+		i := slices.IndexFunc(w.checkpoints, func(c checkpointSample) bool { return c.walsender == e.commit.walsender && c.lsn >= e.txn.End })
+		if i >= 0 && w.plan.Setup.State {
+			seen[w.slotOf(e.row)] = w.checkpoints[i].at
+		}
+	}
+	return seen
+}
+
+// mayStayPending reports whether only the reconciliation scan would find the event, and RELAY_SWEEP_INTERVAL disables
+// that scan. The guarantees require it.
+func (w *world) mayStayPending(e *expected) bool {
+	return w.plan.Setup.Sweep == 0 && (e.marks.beforeSlot || !e.fate.Streamed && w.inUnrecordedGap(e))
+}
+
+func (w *world) inUnrecordedGap(e *expected) bool {
+	return slices.ContainsFunc(w.gaps, func(g gap) bool { return g.unrecorded && e.within(g) })
+}
+
+// commitMayBeLost reports whether Kafka may have a record of a transaction that PostgreSQL no longer has. A crash
+// loses only unflushed commits, which can be polled but are never streamed.
+func (w *world) commitMayBeLost(r record) bool {
+	return w.rolledBackSince(r.txn.CommitTime) || !r.attempt.streamed && w.pg.RestartedSince(r.txn.CommitTime, r.txn.CommitTime.Add(asyncFlush))
+}
+
+// checkLossReports verifies that each row which a pooled table reports as lost was an event that the
+// application deleted and that the process never read. Ids can recur after a failover or restore.
+func (w *world) checkLossReports(byID map[outbox.EventID]*expected) {
+	for _, report := range w.log.deletedRows() {
+		id, lost := w.pg.RowNumber(report.row), false
+		for _, e := range byID {
+			read := slices.ContainsFunc(e.trace.attempts, func(a *attempt) bool { return a.process.n == report.process && a.read.Before(report.at) })
+			lost = lost || e.row.ID == id && (e.fate.Removed || e.fate.Returned || e.lost) && !read
+		}
+		if !lost {
+			w.violateAt(report.at.Sub(w.began), Faithful, "relay %d reports that the event of row %s is lost, but it is not", report.process, report.row)
+		}
+	}
+}

@@ -1,0 +1,34 @@
+package simulation
+
+import (
+	"errors"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/relay"
+	"walrelay/sink"
+)
+
+// expectsExit reports whether the scenario gives a relay a reason to exit with err, other than a planned poison row:
+// the error needs an operator, or the shutdown was interrupted.
+func (w *world) expectsExit(p *process, err error) bool {
+	poison, halted := errors.AsType[*delivery.PoisonError](err)
+	mode, unusable := errors.AsType[*postgres.ModeError](err)
+	_, fatal := errors.AsType[*postgres.FatalError](err)
+	switch {
+	case halted:
+		return !p.deadLetters() && (sink.Classify(err) == sink.Topic || w.ledger.rejected(eventOfRow(poison.Row), p))
+	case unusable && p.mode == relay.WAL && mode.Cause == "no_progress":
+		return w.excused(exitMode)
+	case unusable && p.mode == relay.WAL:
+		return w.inGap()
+	case sink.Classify(err) == sink.Fatal:
+		return w.excused(exitFatal)
+	case fatal:
+		return w.plan.Setup.After == checkpoint.Keep && w.inGap() || w.refusedFirstBacklog(err)
+	case delivery.RoutineRestart(err) != nil:
+		return false
+	}
+	return p.stopped.Load() && (p.aborted.Load() || p.stopTime() >= p.settings.shutdownTimeout() || w.faulted.Load())
+}

@@ -1,0 +1,43 @@
+package simulation
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"walrelay/checkpoint"
+)
+
+// Generated scenarios violate no guarantee if they all have the theme of generateRecovery.
+func TestRecoveryScenarios(t *testing.T) {
+	forEachSeed(t, func(t *testing.T, seed uint64) {
+		if r := run(t, generateRecovery(seed)); len(r.Violations) > 0 {
+			reportFailure(t, r, *details > 0)
+		}
+	})
+}
+
+// Without walrelay_state, a relay cannot notice that the slot was replaced while it was down. It must warn of that.
+func TestUndetectableGapIsAnnounced(t *testing.T) {
+	const s = time.Second
+	p := Plan{Setup: plain(checkpoint.Keep), Expect: []Exception{Missed}, Steps: []Step{
+		{s, Write{Seed: 1, Rows: 5, Keys: 1}}, {6 * s, Kill{0, 6 * s}}, {7 * s, Write{Seed: 2, Rows: 20, Keys: 1}},
+		{9 * s, ReplaceSlot{}}, {20 * s, Write{Seed: 3, Rows: 5, Keys: 1}},
+	}}
+	if r := mustPass(t, p); r.Excepted[string(Missed)] != 20 || strings.Count(r.Log, "WAL gaps cannot be detected") != r.Processes {
+		t.Errorf("exceptions: %v; want 20 missed events, and one warning from each process\n%s", r.Excepted, r.Log)
+	}
+}
+
+// A relay without walrelay_state exits if its slot is gone. Its advice must recover every event.
+func TestAdviceRecoversFromALostSlotWithoutState(t *testing.T) { // seed 883340333
+	const s = time.Second
+	for _, after := range []checkpoint.AfterPublish{checkpoint.Mark, checkpoint.Delete, checkpoint.Keep} {
+		r := mustPass(t, Plan{Setup: plain(after), Steps: []Step{
+			{s, Write{Seed: 1, Rows: 5, Keys: 1}}, {6 * s, Kill{0, 6 * s}}, {7 * s, Write{Seed: 2, Rows: 20, Keys: 1}}, {9 * s, DropSlot{}},
+		}})
+		if r.Records != 25 {
+			t.Errorf("%s: %d records, want 25\n%s", after, r.Records, r.Log)
+		}
+	}
+}
