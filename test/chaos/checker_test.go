@@ -57,7 +57,7 @@ func TestMissingEventIsNoticed(t *testing.T) {
 	}
 	l.deleted(service+".order.placed", 1)
 	if settled, _ := l.settled(3); !settled {
-		t.Error("an exempt event is still awaited")
+		t.Error("an event of a deleted topic is still awaited")
 	}
 	if l.mu.unknown.committed != 1 {
 		t.Errorf("%d unknown outcomes", l.mu.unknown.committed)
@@ -78,15 +78,15 @@ func TestDuplicateOfConfirmedEventIsDetected(t *testing.T) {
 	}
 	l.restarting()
 	if v := l.check(); len(v.confirmed) != 1 {
-		t.Errorf("a PostgreSQL restart exempted a duplicate from the same relay: %v", v.exempt)
+		t.Errorf("a PostgreSQL restart excused a duplicate from the same relay: %v", v.excepted)
 	}
 }
 
-func TestDeletedTopicExemptsOnlyItsUnreadRecords(t *testing.T) {
+func TestDeletedTopicExcusesOnlyItsUnreadRecords(t *testing.T) {
 	l, _ := ledgerWith(t, 3)
 	l.deleted(service+".order.placed", 1)
-	if v := l.check(); len(v.lost) != 2 || v.exempt[topicDeleted] != 1 {
-		t.Errorf("lost %v, exempt %v", v.lost, v.exempt)
+	if v := l.check(); len(v.lost) != 2 || v.destroyed != 1 {
+		t.Errorf("lost %v, destroyed %d", v.lost, v.destroyed)
 	}
 }
 
@@ -96,7 +96,7 @@ func TestStaleKeyAndUnexplainedDuplicateAreNoticed(t *testing.T) {
 		l.read(recordFor(rows[i], int64(offset), time.Now()), 0)
 	}
 	if v := l.check(); len(v.stale) != 1 {
-		t.Errorf("stale %v, exempt %v", v.stale, v.exempt)
+		t.Errorf("stale %v, exceptions %v", v.stale, v.excepted)
 	}
 	for kind, want := range map[string]int{"SIGTERM": 1, "PostgreSQL fast restart": 1, "kill -9": 0} {
 		e := &episode{kind: kind}
@@ -138,16 +138,16 @@ func TestRecreatedTopicKeepsOrder(t *testing.T) {
 	}
 }
 
-func TestSuspendedLeaderHasNoExemption(t *testing.T) {
+func TestSuspendedLeaderHasNoException(t *testing.T) {
 	var l ledger
 	stoppedAt := time.Now().Add(-20 * time.Second)
 	older := &event{copies: []record{{at: stoppedAt.Add(16 * time.Second), producer: 2}, {at: stoppedAt.Add(-time.Second), producer: 1}}}
 	newest := &event{copies: []record{{at: stoppedAt.Add(17 * time.Second), producer: 2}}}
-	if x := l.exemptStale(older, newest); x != lateRequest {
+	if x := l.staleException(older, newest); x != unfenced {
 		t.Errorf("without a suspension: %q", x)
 	}
 	l.resuming(stoppedAt)
-	if x := l.exemptStale(older, newest); x != "" {
+	if x := l.staleException(older, newest); x != "" {
 		t.Errorf("after a suspension: %q", x)
 	}
 }

@@ -75,11 +75,12 @@ func (w *world) drained() bool {
 	return w.confirmed(ctx)
 }
 
-// checkResult holds the violations that no exemption covers, and how often each exemption applied.
+// checkResult holds the violations that no exception covers, and how often each exception applied.
 type checkResult struct {
 	oracle.Result
 	lost, swapped, stale, confirmed []string
-	exempt                          map[exemption]int
+	excepted                        map[exception]int
+	destroyed                       int // events that Kafka lost with a deleted topic
 }
 
 // check compares the committed events with the consumed records. Nothing may use the ledger meanwhile.
@@ -93,38 +94,51 @@ func (l *ledger) check() checkResult {
 			newest[stream{e.topic, e.Key}] = e
 		}
 	}
-	v := checkResult{Result: oracle.Check(committed, l.mu.consumed), exempt: map[exemption]int{}}
-	add := func(violations *[]string, why exemption, events ...*event) {
+	v := checkResult{Result: oracle.Check(committed, l.mu.consumed), excepted: map[exception]int{}}
+	add := func(violations *[]string, why exception, events ...*event) {
 		if why != "" {
-			v.exempt[why]++
+			v.excepted[why]++
 			return
 		}
 		*violations = append(*violations, fmt.Sprint(events))
 	}
 	for _, c := range v.Lost {
 		e := l.mu.events[c.EventID]
-		add(&v.lost, l.exemptLoss(e, v.exempt[topicDeleted]), e)
+		if e.unreadAtDeletion && v.destroyed < l.mu.destroyed { // the guarantees depend on Kafka's durability
+			v.destroyed++
+		} else {
+			add(&v.lost, "", e)
+		}
 	}
 	for _, s := range v.Swapped {
 		older, newer := l.mu.events[s.Late.EventID], l.mu.events[s.Before.EventID]
-		add(&v.swapped, exemptSwap(older, newer), older, newer)
+		if !inIDOrder(older, newer, newer.first()) {
+			add(&v.swapped, "", older, newer)
+		}
 	}
 	for _, c := range v.Stale {
 		older := l.mu.events[c.EventID]
 		newer := newest[stream{older.topic, older.Key}]
-		add(&v.stale, l.exemptStale(older, newer), older, newer)
+		if !inIDOrder(older, newer, newer.last()) {
+			add(&v.stale, l.staleException(older, newer), older, newer)
+		}
 	}
 	for _, d := range l.confirmedBefore() {
-		add(&v.confirmed, l.exemptConfirmed(d), d.event)
+		add(&v.confirmed, l.confirmedException(d), d.event)
 	}
 	return v
+}
+
+// inIDOrder reports whether r, a record of newer, correctly precedes older because it was read from the table. Id order
+// differs from commit order if writers do not lock the aggregate before they insert.
+func inIDOrder(older, newer *event, r record) bool {
+	return r.fromTable && newer.RowID != 0 && older.RowID > newer.RowID
 }
 
 // checkGuarantees records every violation in the finished run.
 func (w *world) checkGuarantees() checkResult {
 	l := w.ledger
 	v := l.check()
-	v.exempt[discarded] = len(w.poison)
 	expectNone := func(guarantee, what string, violations []string) {
 		if len(violations) > 0 {
 			w.violated(guarantee, "%d %s: %s", len(violations), what, first(violations))
@@ -203,8 +217,9 @@ func (w *world) report(v checkResult, servers string) {
 	fmt.Fprintf(w.out, "  %d faults: %s\n", total, strings.Join(faults, ", "))
 	fmt.Fprintf(w.out, "  %d events written, %d records on Kafka, %d relays started\n", len(l.mu.order), records, w.starts)
 	fmt.Fprintf(w.out, "  unknown outcomes: %d rows whose COMMIT was not answered were committed, %d were not\n", l.mu.unknown.committed, l.mu.unknown.not)
-	for _, why := range exemptions {
-		fmt.Fprintf(w.out, "  exemption %q (%s, %s): %d\n", why, w.mode, w.delivery, v.exempt[why])
+	fmt.Fprintf(w.out, "  %d unread records were deleted with their topic, %d poison rows were discarded\n", v.destroyed, len(w.poison))
+	for _, why := range exceptions {
+		fmt.Fprintf(w.out, "  exception %q (%s, %s): %d\n", why, w.mode, w.delivery, v.excepted[why])
 	}
 	notes := map[string]string{
 		delivered:         fmt.Sprintf("lost %d", len(v.lost)),

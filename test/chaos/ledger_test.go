@@ -72,7 +72,7 @@ type ledger struct {
 		sync.Mutex
 		events        map[outbox.EventID]*event
 		order         []*event // committed events, in commit order per key
-		low           int      // events in order[:low] are in Kafka or exempt
+		low           int      // events in order[:low] are in Kafka or on a deleted topic
 		consumed      []oracle.Consumed
 		offsets       map[string]map[int32]int64 // next offset to read, by topic and partition
 		duplicates    []duplicate
@@ -199,7 +199,7 @@ func (l *ledger) records() int {
 	return len(l.mu.consumed)
 }
 
-// settled reports whether the first n committed events are in Kafka or exempt. moved is closed when
+// settled reports whether the first n committed events are in Kafka or on a deleted topic. moved is closed when
 // the next new event arrives.
 func (l *ledger) settled(n int) (yes bool, moved <-chan struct{}) {
 	l.mu.Lock()
@@ -210,7 +210,7 @@ func (l *ledger) settled(n int) (yes bool, moved <-chan struct{}) {
 	return l.mu.low >= n, l.mu.moved
 }
 
-// missing returns the events among the first n that are neither in Kafka nor exempt.
+// missing returns the events among the first n that are neither in Kafka nor on a deleted topic.
 func (l *ledger) missing(n int) (all []*event) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
