@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
+
 	"walrelay/internal/store/leader"
 	"walrelay/relay"
 )
@@ -124,5 +126,21 @@ func TestNoExitForAPublicationThatWasRepairedMeanwhile(t *testing.T) {
 	}})
 	if !strings.Contains(r.Log, "waiting for kafka before the stream starts again") {
 		t.Errorf("the relay did not wait for Kafka\n%s", r.Log)
+	}
+}
+
+// A release resends a rejected batch row by row, which takes longer than the lease although Kafka answers each
+// request promptly. The relay must verify its lock and keep its stream alive meanwhile.
+func TestLeaseIsRenewedWhileRowsAreResentSingly(t *testing.T) { // seed 1058570643
+	const s = time.Second
+	setup := defaults()
+	setup.Slot, setup.Delay = true, 30*time.Millisecond
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{5 * s, Pause{busyTopic, 15 * s}},
+		{14 * s, Write{Seed: 1, Rows: 2100, Keys: 1, Only: 1}},
+		{14 * s, Refuse{kerr.InvalidRecord, 1, 300, 0, 30 * s}},
+	}})
+	if strings.Contains(r.Log, "reason=lease") {
+		t.Errorf("the lease has expired\n%s", r.Log)
 	}
 }

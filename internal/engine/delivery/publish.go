@@ -200,6 +200,7 @@ func (p *BatchPublisher) waitFor(abortCtx context.Context, b *Batch, ping time.D
 	case <-abortCtx.Done():
 		return abortCtx.Err()
 	case <-b.waiter.C:
+		return p.Conn.PingIfDue(abortCtx) // a series of prompt responses never lets the timer expire
 	case <-stop:
 	case <-also:
 	case <-timer.C:
