@@ -19,7 +19,10 @@ const maxStall = 3 * time.Minute
 func (w *world) awaitRecovery() {
 	var optional []*expected
 	if w.plan.Setup.Sweep == 0 {
-		optional = slices.DeleteFunc(w.eventsOf(w.pg.Txns()), func(e *expected) bool { return !w.mayStayPending(e) && !e.marks.reset })
+		events := w.eventsOf(w.pg.Txns())
+		w.mu.Lock()
+		optional = slices.DeleteFunc(events, func(e *expected) bool { return !w.mayStayPending(e) && !e.marks.reset })
+		w.mu.Unlock()
 	}
 	var deadline time.Time
 	for done, pause := -1, sampleInterval; ; pause = min(2*pause, 2*time.Second) {

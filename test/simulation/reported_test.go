@@ -165,3 +165,20 @@ func TestSlotDroppedAfterAnEarlyRestoreIsReported(t *testing.T) {
 		t.Errorf("no gap is reported\n%s", r.Log)
 	}
 }
+
+// One relay sees the application delete a row. The next one must report that the table cannot fill a gap.
+func TestGapIsIncompleteOnceDeletesWereSeen(t *testing.T) {
+	const s = time.Second
+	for _, after := range []checkpoint.AfterPublish{checkpoint.Mark, checkpoint.Delete} {
+		p := Plan{Setup: withStateTable(relay.Auto), Expect: []Exception{Missed}, Steps: []Step{
+			{3 * s, Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
+			{12 * s, Kill{0, 4 * s}},
+			{13 * s, Write{Seed: 2, Rows: 3, Keys: 1, Delete: true}},
+			{14 * s, DropSlot{}},
+		}}
+		p.Setup.After = after
+		if r := mustPass(t, p); r.Excepted[string(Missed)] != 3 {
+			t.Errorf("%s: exceptions: %v; want 3 missed events\n%s", after, r.Excepted, r.Log)
+		}
+	}
+}
