@@ -263,7 +263,7 @@ func (s *Source) warnStateless(why string) {
 		return
 	}
 	s.warnedStateless = true
-	s.Shared.Log.Warn("WAL gaps cannot be detected without walrelay_state: if the slot is replaced or advanced, or the publication changes "+
+	s.Shared.Log.Warn("gaps cannot be detected without walrelay_state: if the slot is replaced or advanced, or the publication changes "+
 		"while no relay runs, the stream skips events without a report", "reason", why)
 	if s.fallback {
 		s.Shared.Log.Warn("this relay cannot change between the WAL and polling", "reason", why)

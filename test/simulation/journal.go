@@ -43,7 +43,7 @@ func (j *journal) add(line []byte) {
 		}
 		j.ranges = append(j.ranges, r)
 	}
-	j.stateless = j.stateless || bytes.Contains(line, []byte("WAL gaps cannot be detected"))
+	j.stateless = j.stateless || bytes.Contains(line, []byte("gaps cannot be detected"))
 	if m := deletedReport.FindSubmatch(line); m != nil {
 		n, _ := strconv.Atoi(string(m[1])) // the pattern admits only digits
 		row, err := strconv.Unquote(string(m[2]))

@@ -24,7 +24,7 @@ func TestUndetectableGapIsAnnounced(t *testing.T) {
 		{s, Write{Seed: 1, Rows: 5, Keys: 1}}, {6 * s, Kill{0, 6 * s}}, {7 * s, Write{Seed: 2, Rows: 20, Keys: 1}},
 		{9 * s, ReplaceSlot{}}, {20 * s, Write{Seed: 3, Rows: 5, Keys: 1}},
 	}}
-	if r := mustPass(t, p); r.Excepted[string(Missed)] != 20 || strings.Count(r.Log, "WAL gaps cannot be detected") != r.Processes {
+	if r := mustPass(t, p); r.Excepted[string(Missed)] != 20 || strings.Count(r.Log, "gaps cannot be detected") != r.Processes {
 		t.Errorf("exceptions: %v; want 20 missed events, and one warning from each process\n%s", r.Excepted, r.Log)
 	}
 }
