@@ -136,13 +136,6 @@ func (l *ledger) resolved(id outbox.EventID) bool {
 	return t != nil && (t.resolved || t.discarded)
 }
 
-// wasRead reports whether a relay has received the event.
-func (l *ledger) wasRead(id outbox.EventID) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return len(l.traceLocked(id).attempts) > 0
-}
-
 func (l *ledger) acked(id outbox.EventID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -153,12 +153,8 @@ func (w *world) mark(id outbox.EventID, change func(*marks)) {
 	w.marks[id] = m
 }
 
-// forget marks an event as forgotten, if it can have been sent.
-func (w *world) forget(e *expected) {
-	if w.ledger.wasRead(e.row.EventID) {
-		w.mark(e.row.EventID, func(m *marks) { m.forgotten++ })
-	}
-}
+// forget marks an event as forgotten, even if no relay has read it yet: it may be on its way to one.
+func (w *world) forget(e *expected) { w.mark(e.row.EventID, func(m *marks) { m.forgotten++ }) }
 
 // unconfirmed returns the events that their slots would stream.
 func (w *world) unconfirmed() []*expected {
