@@ -33,7 +33,7 @@ dist: ## Build archives, .deb, .rpm and checksums in dist/
 	$(GO) run ./packaging
 
 # Trade memory for less garbage collection in the compiler, the linters and the tests.
-test test-extended lint dist: export GOGC := 400
+test test-integration test-extended lint dist: export GOGC := 400
 
 # UP starts the shared servers around a command. SUITE selects tests and prints progress.
 UP    := WALRELAY_BINARY='$(CURDIR)/.cache/walrelay' .cache/up
@@ -48,10 +48,12 @@ test-fast: ## Run the tests that need no server
 	$(GO) test -short $(ARGS) ./...
 
 .PHONY: test
-test: test-tools ## Test every feature with Kafka and one PostgreSQL version
-	@SIM_RUNS=30 $(UP) -- $(SUITE) -- $(ARGS) && echo "make test: ok" || { echo "make test: FAILED"; exit 1; }
+test: test-tools ## Run the unit tests, a simulation and the main paths on PostgreSQL and Kafka
+	@SIM_RUNS=30 $(UP) -- $(SUITE) -quick -- $(ARGS) || { echo "make test: FAILED"; exit 1; }
+	@echo "make test: ok"
+	@echo "make test-all adds: $(EXTENDED)"
 
-EXTENDED := lint apidiff vuln test-versions test-race test-long test-chaos test-packaging \
+EXTENDED := lint apidiff vuln test-integration test-versions test-race test-long test-chaos test-packaging \
             test-examples test-debezium test-apicurio
 
 # Runs the given targets in turn, continues after a failure, and prints a summary.
@@ -71,8 +73,12 @@ test-all: ## Run test and test-extended, as CI does
 test-extended: ## Run lint, apidiff, vuln and the test-* targets below
 	$(call run-each,$(EXTENDED))
 
+.PHONY: test-integration
+test-integration: test-tools ## Test every feature with Kafka and one PostgreSQL version
+	@$(UP) -- $(SUITE) -- $(ARGS)
+
 .PHONY: test-versions
-test-versions: test-tools ## Run the version-sensitive tests on the rest of PostgreSQL 14 to 18
+test-versions: test-tools ## Run the version-sensitive tests on the rest of PostgreSQL 14 to 19
 	@$(UP) -postgres=false -- $(SUITE) -name versions -- $(ARGS)
 
 SUITES := test-long test-packaging test-examples test-debezium test-apicurio
@@ -87,7 +93,8 @@ $(SUITES): test-%: test-tools
 
 # Packages whose goroutines share state.
 CONCURRENT := ./checkpoint ./polling ./relay ./replication ./router ./sink ./internal/engine/maintenance \
-              ./internal/engine/delivery ./internal/conn/walsender ./test/pgfake
+              ./internal/engine/delivery ./internal/engine/pool ./internal/conn/statement ./internal/conn/walsender \
+              ./cmd/walrelay/internal/pipeline ./cmd/walrelay/internal/discovery ./test/pgfake
 RACE := CGO_ENABLED=1 $(GO) test -race -short -count=1 -vet=off -tags synctests -timeout 30m
 
 .PHONY: test-race
@@ -111,7 +118,7 @@ soak: ## Run an hour of faults with Patroni and three brokers: make soak ARGS='-
 	@exec .cache/soak.test -test.run TestSoak -test.v -soak.dir=.cache/soak/$$(date +%Y%m%d-%H%M%S) $(ARGS)
 
 .PHONY: race
-race: test-tools ## Run all of make test with the race detector
+race: test-tools ## Run make test-integration with the race detector
 	@CGO_ENABLED=1 $(UP) -- $(SUITE) -- -race -timeout 60m $(ARGS)
 
 .PHONY: lint

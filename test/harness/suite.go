@@ -7,14 +7,14 @@ import (
 	"testing"
 )
 
-// Suite names a group of tests that make test-all runs and make test does not. Each has its own
-// target, make test-NAME.
+// Suite names a group of tests that make test-all runs and make test-integration does not. Each has
+// its own target, make test-NAME.
 type Suite string
 
 // The suites. The test runner (cmd/suite) finds their tests by the names of these constants.
 const (
 	Versions  Suite = "versions"  // needs a specific PostgreSQL major version
-	Long      Suite = "long"      // large or exhaustive variants of tests in make test
+	Long      Suite = "long"      // large or exhaustive variants of other tests
 	Packaging Suite = "packaging" // release archives, packages, the image and installation
 	Examples  Suite = "examples"  // the programs in examples/
 	Debezium  Suite = "debezium"  // a real Debezium

@@ -24,7 +24,7 @@ func publicTempDir(t *testing.T) string {
 // PostgreSQL is downloaded into an empty cache, starts, and is then found in the cache.
 func TestFetchedServerRuns(t *testing.T) {
 	if os.Getenv("HARNESS_FETCH") == "" {
-		t.Skip("fetches 15 MB: make test runs it")
+		t.Skip("fetches 15 MB: make test-integration runs it")
 	}
 	cache := publicTempDir(t)
 	cfg := Config{Bin: fetchOnly, Cache: cache, Repository: os.Getenv("PG_REPOSITORY")}

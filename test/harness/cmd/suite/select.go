@@ -23,7 +23,7 @@ type selection struct {
 
 // slowest lists the slow packages in ascending order of duration. They start first, so that none is
 // left running alone at the end.
-var slowest = []string{"faults", "handover", "deadletter", "environment", "chaos"}
+var slowest = []string{"faults", "takeover", "pipelines", "environment", "matrix", "deadletter", "handover"}
 
 func selectTests(suite harness.Suite) ([]selection, error) {
 	cmd := exec.Command("go", "list", "-f", "{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}} {{.Dir}}{{end}}", "./...")
