@@ -16,11 +16,12 @@ func (r Release) String() string { return fmt.Sprintf("PostgreSQL %d.%d", r.Majo
 // Releases returns the downloadable versions, newest first. Add new PostgreSQL releases here.
 func Releases() []Release {
 	return []Release{
-		{18, 6, "18.6.0"},
-		{17, 11, "17.11.0"},
-		{16, 15, "16.15.0"},
-		{15, 19, "15.19.0"},
-		{14, 24, "14.24.0"},
+		{19, 0, "19.0.0"},
+		{18, 7, "18.7.0"},
+		{17, 12, "17.12.0"},
+		{16, 16, "16.16.0"},
+		{15, 20, "15.20.0"},
+		{14, 25, "14.25.0"},
 	}
 }
 
