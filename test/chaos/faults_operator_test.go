@@ -56,7 +56,7 @@ func operatorFaults() []fault {
 			if w.mode == auto {
 				return
 			}
-			w.expectExit(fmt.Sprintf("slot %q is lost", w.f.Slot), fmt.Sprintf("SELECT pg_drop_replication_slot('%s')", w.f.Slot))
+			w.expectExit(fmt.Sprintf("slot %q is lost", w.f.Slot), fmt.Sprintf("SELECT pg_catalog.pg_drop_replication_slot('%s')", w.f.Slot))
 			w.dropSlot()
 			w.start()
 		})},

@@ -17,6 +17,10 @@ import (
 // Most reject or silently drop any others.
 var startupParameters = []string{"application_name", "client_encoding", "options", "replication"}
 
+// poolerRounds is how often checkNotShared compares the backends. If it missed a transaction pooler,
+// the application's statements would run with the relay's search_path.
+const poolerRounds = 5
+
 // ApplySettingsAfterConnect moves all settings except startupParameters into a statement that runs
 // after connecting, at the cost of one round trip. That statement also pins search_path; see searchpath.Pinned.
 //
@@ -67,7 +71,7 @@ func applySettings(ctx context.Context, conn *pgconn.PgConn, other *pgconn.Confi
 
 func applyThroughPooler(ctx context.Context, conn *pgconn.PgConn, other *pgconn.Config, pid uint32, settings map[string]string) error {
 	if _, replication := other.RuntimeParams["replication"]; !replication {
-		if err := checkNotShared(ctx, other, pid); err != nil {
+		if err := checkNotShared(ctx, conn, other, pid); err != nil {
 			return err
 		}
 	}
@@ -102,19 +106,27 @@ SELECT pg_catalog.pg_backend_pid(), (
 		strings.Join(values, ", "), pid))
 }
 
-// checkNotShared detects a transaction pooler by testing whether a second client gets the same
-// backend. Advisory locks, settings, LISTEN and prepared statements all need a dedicated one.
-func checkNotShared(ctx context.Context, other *pgconn.Config, pid uint32) error {
-	conn, err := pgconn.ConnectConfig(ctx, other)
+// checkNotShared detects a transaction pooler by testing whether a second client gets the backend of
+// conn, or conn gets another one. Advisory locks, settings, LISTEN and prepared statements all need a
+// dedicated backend. Other clients of a busy pooler can make one round pass by chance.
+func checkNotShared(ctx context.Context, conn *pgconn.PgConn, other *pgconn.Config, pid uint32) error {
+	second, err := pgconn.ConnectConfig(ctx, other)
 	if err != nil {
 		return fmt.Errorf("look for a pooler: %w", err)
 	}
-	defer conn.Close(ctx)
-	second, err := queryPID(ctx, conn, "/* walrelay:pid */ SELECT pg_catalog.pg_backend_pid()")
-	if err == nil && second == pid {
-		err = PoolerError(other)
+	defer second.Close(ctx)
+	for range poolerRounds {
+		for _, c := range []*pgconn.PgConn{second, conn, conn} { // twice, in case the pooler alternates between two backends
+			got, err := queryPID(ctx, c, "/* walrelay:pid */ SELECT pg_catalog.pg_backend_pid()")
+			if err != nil {
+				return err
+			}
+			if (got == pid) != (c == conn) {
+				return PoolerError(other)
+			}
+		}
 	}
-	return err
+	return nil
 }
 
 // queryPID runs a statement whose first column is pg_backend_pid(), and returns that value.

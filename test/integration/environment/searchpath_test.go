@@ -171,7 +171,7 @@ func TestOverloadsAreNeverCalled(t *testing.T) {
 			f := s.fixture(t)
 			f.DB.Exec(t, overloadsSQL)
 			withPath(f, "public,trap,pg_catalog")
-			for _, command := range []string{"migrate up " + s.migrate, "migrate up", "migrate status", "migrate print", "inspect public.outbox"} {
+			for _, command := range []string{"migrate up --functions " + s.migrate, "migrate up", "migrate status", "migrate print", "migrate role", "inspect public.outbox"} {
 				succeeds(t, f, command)
 			}
 			exercise(t, f, uuids)
