@@ -276,16 +276,18 @@ func checkPayload(o Options, columns []decoder.Column) error {
 	return nil
 }
 
+// checkPublication also looks in pg_publication_rel, because the view omits a partitioned table. For a
+// publication FOR ALL TABLES, that catalog lists the tables of the EXCEPT clause instead.
 func checkPublication(ctx context.Context, conn *pgx.Conn, o Options, m Migration) (bool, []string, error) {
-	var inserts, more, viaRoot, includes, created, empty bool
+	var inserts, more, viaRoot, includes, created, empty, all bool
 	err := conn.QueryRow(ctx, `select pubinsert, pubupdate or pubdelete or pubtruncate, pubviaroot,
 			exists (select from pg_publication_tables t where t.pubname = p.pubname and t.schemaname = $2 and t.tablename = $3)
 			or exists (select from pg_publication_rel r join pg_class c on c.oid = r.prrelid join pg_namespace n on n.oid = c.relnamespace
-				where r.prpubid = p.oid and n.nspname = $2 and c.relname = $3),
+				where r.prpubid = p.oid and not p.puballtables and n.nspname = $2 and c.relname = $3),
 			exists (select from pg_class c join pg_namespace n on n.oid = c.relnamespace where n.nspname = $2 and c.relname = $3),
-			not exists (select from pg_publication_tables t where t.pubname = p.pubname)
+			not exists (select from pg_publication_tables t where t.pubname = p.pubname), puballtables
 		from pg_publication p where pubname = $1`, o.Publication, o.Table.Schema, o.Table.Name).
-		Scan(&inserts, &more, &viaRoot, &includes, &created, &empty)
+		Scan(&inserts, &more, &viaRoot, &includes, &created, &empty, &all)
 	name := quote(o.Publication)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
@@ -302,6 +304,9 @@ func checkPublication(ctx context.Context, conn *pgx.Conn, o Options, m Migratio
 				name, o.Table, table.FormatNames(neighbours), slot.NamesAdvice(o.Table))
 		case !created: // the table does not exist yet; check again after it is created
 			return false, nil, nil
+		case all:
+			return false, nil, fmt.Errorf("publication %s is FOR ALL TABLES but omits %s: remove the table from its EXCEPT clause, "+
+				"or choose another REPLICATION_PUBLICATION", name, o.Table)
 		case empty && inserts && viaRoot:
 			// DROP SCHEMA removes the history and leaves an empty publication, which apply reuses. If
 			// the history remains, the table was replaced or removed from the publication.

@@ -177,7 +177,7 @@ func (p *Pool) inspect(ctx context.Context, name string) (map[uint32]string, err
 const publicationsSQL = `/* walrelay:wake-publications */
 SELECT c.oid, p.pubname::text FROM unnest($1::oid[], $2::text[]) t (oid, publication)
 JOIN pg_class c USING (oid) JOIN pg_publication_rel r ON r.prrelid = c.oid JOIN pg_publication p ON p.oid = r.prpubid AND p.pubname = t.publication
-WHERE p.pubinsert AND (c.relkind <> 'p' OR p.pubviaroot)`
+WHERE p.pubinsert AND NOT p.puballtables AND (c.relkind <> 'p' OR p.pubviaroot)`
 
 const serverSQL = `/* walrelay:wake-server */
 SELECT ` + postgres.DecodesSQL + `, current_setting('synchronous_standby_names'),

@@ -139,7 +139,8 @@ WITH tables AS (SELECT c.oid, c.relname, c.relnamespace FROM pg_class c JOIN pg_
                 WHERE n.nspname = $2 AND c.relname IN ($3, '`+table.StateTableName+`'))
 SELECT coalesce(s.plugin::text, ''), coalesce(s.database::text, ''), coalesce(s.database = current_database(), false),
        coalesce(s.confirmed_flush_lsn, '0/0'), coalesce(s.active_pid, 0), coalesce(a.application_name, $5), coalesce(t.oid, 0),
-       EXISTS (SELECT FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid WHERE p.pubname = $4 AND r.prrelid = t.oid),
+       EXISTS (SELECT FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid AND NOT p.puballtables
+               WHERE p.pubname = $4 AND r.prrelid = t.oid),
        EXISTS (SELECT FROM tables WHERE relname = '`+table.StateTableName+`'
                AND has_table_privilege(oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'))
 FROM pg_replication_slots s LEFT JOIN pg_stat_activity a ON a.pid = s.active_pid LEFT JOIN tables t ON t.relname = $3

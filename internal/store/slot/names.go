@@ -140,7 +140,7 @@ func (n *Names) resolveTable(ctx context.Context, conn *pgx.Conn, table outbox.T
 	rows := postgres.Query(limited, conn, `/* walrelay:names */
 SELECT CASE WHEN p.pubname IN ($3, $4) THEN p.pubname::text ELSE regexp_replace(p.pubname, '`+ShardSuffix+`', '') END
 FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid JOIN pg_class c ON c.oid = r.prrelid JOIN pg_namespace s ON s.oid = c.relnamespace
-WHERE s.nspname = $1 AND c.relname = $2 AND (p.pubname IN ($3, $4) OR starts_with(p.pubname, $3::text) AND (
+WHERE s.nspname = $1 AND c.relname = $2 AND NOT p.puballtables AND (p.pubname IN ($3, $4) OR starts_with(p.pubname, $3::text) AND (
   p.pubname ~ '`+ShardSuffix+`' OR starts_with(obj_description(p.oid, 'pg_publication'), '`+OwnerComment+`')
   OR EXISTS (SELECT FROM pg_replication_slots WHERE slot_name::text = p.pubname || '_db' || datoid AND database = current_database())))
 ORDER BY p.pubname <> $4, p.pubname <> $3, p.pubname ~ '`+ShardSuffix+`', p.oid DESC LIMIT 1`, table.Schema, table.Name, DefaultName, own)

@@ -24,7 +24,7 @@ func OtherOutboxes(ctx context.Context, conn *pgx.Conn, publication string, exce
 	defer done()
 	rows, err := conn.Query(limited, `/* walrelay:published */
 SELECT n.nspname::text, c.relname::text FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid
-JOIN pg_class c ON c.oid = r.prrelid JOIN pg_namespace n ON n.oid = c.relnamespace WHERE p.pubname = $1`, publication)
+JOIN pg_class c ON c.oid = r.prrelid JOIN pg_namespace n ON n.oid = c.relnamespace WHERE p.pubname = $1 AND NOT p.puballtables`, publication)
 	if err != nil {
 		return nil, fmt.Errorf("list the tables of publication %q: %w", publication, err)
 	}

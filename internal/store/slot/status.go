@@ -92,6 +92,10 @@ SELECT coalesce(t.oid, 0), CASE WHEN s.slot_name IS NOT NULL OR ` + postgres.Dec
                          'options', hashtextextended(p::text, 0)::text,
                          'scope', hashtextextended(concat(m.targets, to_jsonb(pt)->>'rowfilter'), 0)::text,
                          'storage', indirect.storage,
+                         'sequences', (SELECT t.oid || ':' || string_agg(q.relfilenode::text, ',' ORDER BY q.oid)
+                                       FROM pg_depend d JOIN pg_class q ON q.oid = d.objid AND q.relkind = 'S'
+                                       WHERE d.classid = 'pg_class'::regclass AND d.refclassid = d.classid AND d.refobjid = t.oid
+                                         AND indirect.storage IS NOT NULL AND current_setting('server_version_num')::int >= 190000),
                          'types', (SELECT hashtextextended(string_agg(concat(a.atttypid, ':', a.atttypmod), ' ' ORDER BY a.attnum), 0)::text
                                    FROM pg_attribute a WHERE a.attrelid = t.oid AND indirect.storage IS NOT NULL)),
        EXISTS (SELECT FROM unnest(m.xmins || p.xmin) x WHERE age(x) BETWEEN 0 AND age(s.catalog_xmin) AND s.catalog_xmin IS NOT NULL),

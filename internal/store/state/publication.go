@@ -9,7 +9,8 @@ import (
 	"walrelay/internal/store/table"
 )
 
-// rewrittenSince reports whether a relation in both lists of Storage has another version.
+// rewrittenSince reports whether a relation in both lists of Storage has another version, unless
+// it was only repacked.
 func (p PublicationVersion) rewrittenSince(old PublicationVersion) bool {
 	if p.Storage == old.Storage {
 		return false
@@ -17,11 +18,24 @@ func (p PublicationVersion) rewrittenSince(old PublicationVersion) bool {
 	before := " " + old.Storage + " "
 	for entry := range strings.FieldsSeq(p.Storage) {
 		oid, _, _ := strings.Cut(entry, ":")
-		if strings.Contains(before, " "+oid+":") && !strings.Contains(before, " "+entry+" ") {
+		_, was, found := strings.Cut(before, " "+oid+":")
+		was, _, _ = strings.Cut(was, " ")
+		if found && oid+":"+was != entry && !(p.sameSequences(old, oid) && schemaVersion(was) == schemaVersion(entry)) {
 			return true
 		}
 	}
 	return false
+}
+
+// sameSequences reports whether the relation owns sequences and none of them was rewritten.
+func (p PublicationVersion) sameSequences(old PublicationVersion, oid string) bool {
+	return p.Sequences == old.Sequences && strings.HasPrefix(p.Sequences, oid+":")
+}
+
+// schemaVersion returns the part of an entry of Storage that SET SCHEMA changes.
+func schemaVersion(entry string) string {
+	_, version, _ := strings.Cut(entry, "/")
+	return version
 }
 
 // InterruptedSince reports whether the publication was recreated, or was changed and changed back,

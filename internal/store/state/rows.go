@@ -185,6 +185,10 @@ type PublicationVersion struct {
 	// only indirectly. SET UNLOGGED and SET SCHEMA can remove those from it, and change the version.
 	Storage string `json:"storage"`
 	Types   string `json:"types"` // hash of the column types, whose change also rewrites the table
+
+	// Sequences is "OID:filenodes" for the sequences that the table owns, from PostgreSQL 19. SET UNLOGGED
+	// rewrites them. REPACK (CONCURRENTLY), which changes the table's version too, does not.
+	Sequences string `json:"sequences,omitempty"`
 }
 
 // PublicationRecord is the publication as a leader last saw it. It is zero before the first slot

@@ -40,9 +40,9 @@ func TestWrongPassword(t *testing.T) {
 
 func TestWALLevel(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t, harness.Fresh(t, harness.NoSync(), harness.Setting("wal_level", "replica")), harness.Kafka(t))
+	f := newFixture(t, harness.Fresh(t, harness.NoSync(), harness.Setting("wal_level", "minimal"), harness.Setting("max_wal_senders", "0")), harness.Kafka(t))
 	f.DB.Exec(t, insertRow)
-	expect(t, run(t, f.Environ()).message(t, 1), "wal_level is replica", "ALTER SYSTEM SET wal_level = logical", "restart PostgreSQL")
+	expect(t, run(t, f.Environ()).message(t, 1), "wal_level is minimal", "ALTER SYSTEM SET wal_level = logical", "restart PostgreSQL")
 	remains(t, f, unmarked, 1, "none")
 }
 

@@ -26,7 +26,7 @@ type mistake struct {
 
 var mistakes = []mistake{
 	{name: "no logical decoding", sql: []string{"ALTER SYSTEM SET wal_level = 'replica'"}, restart: true,
-		want: "fail  wal_level", contains: "is replica"},
+		want: "fail  wal_level", contains: "is replica", until: 18},
 	{name: "no limit for slots", sql: []string{"ALTER SYSTEM SET max_slot_wal_keep_size = -1", "SELECT pg_reload_conf()"},
 		want: "warn  wal limit", contains: "disk is full", todo: "wal limit"},
 	{name: "no free slot", sql: []string{"SELECT pg_create_physical_replication_slot('standby')", "ALTER SYSTEM SET max_replication_slots = 1"}, restart: true,
@@ -129,13 +129,14 @@ func (c *deployment) atProvider(t *testing.T) {
 	}
 	c.restart(t)
 	bad, out := c.runDoctor(t, nil)
-	if len(bad) != 3 || strings.Contains(out, "ALTER") {
-		t.Errorf("want three lines, and nothing that RDS refuses:\n%s", out)
+	fixes := []string{`psql> GRANT rds_replication TO "walrelay";`, "do    set max_slot_wal_keep_size = 12GB in the parameter group"}
+	if c.server.Major < 19 { // later versions stream with wal_level=replica
+		fixes = append(fixes, "do    set rds.logical_replication = 1 in the parameter group")
 	}
-	for _, want := range []string{
-		"PostgreSQL 1", ", Amazon RDS\n", "do    set rds.logical_replication = 1 in the parameter group",
-		`psql> GRANT rds_replication TO "walrelay";`, "do    set max_slot_wal_keep_size = 12GB in the parameter group",
-	} {
+	if len(bad) != len(fixes) || strings.Contains(out, "ALTER") {
+		t.Errorf("want %d lines, and nothing that RDS refuses:\n%s", len(fixes), out)
+	}
+	for _, want := range append(fixes, "PostgreSQL 1", ", Amazon RDS\n") {
 		if !strings.Contains(out, want) {
 			t.Errorf("%q is missing:\n%s", want, out)
 		}

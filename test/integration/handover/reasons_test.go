@@ -30,8 +30,8 @@ func TestFallbackCauses(t *testing.T) {
 		fix         func(*testing.T, *fixture.Fixture)
 	}{
 		{
-			name: "wal_level", cause: "wal_level", words: []string{"wal_level is replica", "ALTER SYSTEM SET wal_level = logical"},
-			server: []harness.Option{harness.NoSync(), harness.Setting("wal_level", "replica")}, fresh: true,
+			name: "wal_level", cause: "wal_level", words: []string{"wal_level is minimal", "ALTER SYSTEM SET wal_level = logical"},
+			server: []harness.Option{harness.NoSync(), harness.Setting("wal_level", "minimal"), harness.Setting("max_wal_senders", "0")}, fresh: true,
 		},
 		{
 			name: "no replication", cause: "no_replication", words: []string{"REPLICATION", "ALTER ROLE"},

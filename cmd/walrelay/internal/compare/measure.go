@@ -129,14 +129,16 @@ func (m *measurement) create(ctx context.Context) error {
 // streamable returns an unavailableError if logical replication cannot be used.
 func (m *measurement) streamable(ctx context.Context) error {
 	var level string
+	var version int
 	var allowed bool
 	err := m.setup.conn.QueryRow(ctx,
-		`SELECT current_setting('wal_level'), rolreplication OR rolsuper OR (SELECT coalesce(bool_or(pg_has_role(oid, 'MEMBER')), false)
-		FROM pg_roles WHERE rolname = 'rds_replication') FROM pg_roles WHERE rolname = current_user`).Scan(&level, &allowed)
+		`SELECT current_setting('server_version_num')::int, current_setting('wal_level'),
+		rolreplication OR rolsuper OR (SELECT coalesce(bool_or(pg_has_role(oid, 'MEMBER')), false)
+		FROM pg_roles WHERE rolname = 'rds_replication') FROM pg_roles WHERE rolname = current_user`).Scan(&version, &level, &allowed)
 	switch {
 	case err != nil:
 		return fmt.Errorf("check for logical replication: %w", err)
-	case level != "logical":
+	case !postgres.SupportsLogicalDecoding(version, level):
 		return &unavailableError{"wal_level is " + level + ", not logical"}
 	case !allowed:
 		return &unavailableError{"the DATABASE_URL role lacks the REPLICATION attribute"}

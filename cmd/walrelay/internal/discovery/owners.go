@@ -53,7 +53,7 @@ type publication struct {
 }
 
 const publicationsSQL = `/* walrelay:discover-publications */
-SELECT pubname::text, ARRAY(SELECT prrelid FROM pg_publication_rel WHERE prpubid = p.oid),
+SELECT pubname::text, ARRAY(SELECT prrelid FROM pg_publication_rel WHERE prpubid = p.oid AND NOT puballtables),
        NOT puballtables AND NOT EXISTS (SELECT FROM pg_depend WHERE refclassid = 'pg_publication'::regclass AND refobjid = p.oid),
        EXISTS (SELECT FROM pg_publication_rel r WHERE prpubid = p.oid AND to_jsonb(r)->>'prqual' IS NOT NULL),
        pg_has_role(pubowner, 'USAGE'), coalesce(obj_description(oid, 'pg_publication'), '')
