@@ -130,6 +130,9 @@ func exercise(t *testing.T, f *fixture.Fixture, id string) {
 	}
 	insert(1, "a", "NULL")
 	relay := f.Binary(t).Ready(t)
+	if slices.Contains(f.Environ(), "RELAY_MODE=wal") { // it polls until it can create the slot
+		fixture.Await(t, "the relay streams", func() bool { return strings.Contains(relay.Log(), `"msg":"streaming"`) })
+	}
 	insert(2, "b", "'not a topic'")
 	insert(3, "c", "'not a topic'")
 	insert(4, "d", "NULL")
