@@ -115,7 +115,7 @@ func (x *startup) ensureSlotForSettling(ctx context.Context, w slot.Status) erro
 			return err
 		}
 	case phase == state.Unknown && !w.Slot:
-	case phase == state.Unknown: // an operator or a relay without walrelay_state created the slot
+	case phase == state.Unknown && !x.gap.Open: // an operator or a relay without walrelay_state created the slot
 		return x.writeState(ctx, state.State{Phase: state.Streaming})
 	case x.gap.Open && w.Slot && phase == state.Streaming:
 		// Poll first: the rows that the stream missed are older than those in the slot. The polling

@@ -52,3 +52,17 @@ func TestDiscardLostInARestore(t *testing.T) {
 		t.Errorf("the relay has halted %d times, want 2\n%s", r.Poison, r.Log)
 	}
 }
+
+// A restore goes back to before the first start. The running relay knows that the application deletes rows, so it
+// recreates the slot at once. It must not take that slot for an inherited one, which has all pending rows.
+func TestPendingRowsPrecedeASlotRecreatedAfterAnEarlyRestore(t *testing.T) { // seed 229686469
+	const ms = time.Millisecond
+	setup := withStateTable(relay.WAL)
+	setup.Sweep = time.Second
+	mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 2, Delete: true}},
+		{1900 * ms, Restore{1800 * ms, 3 * time.Second}},
+		{2 * time.Second, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
+		{12 * time.Second, Write{Seed: 3, Rows: 1, Keys: 1, Only: 1}},
+	}})
+}
