@@ -154,8 +154,8 @@ func (a CloseTopic) String() string {
 }
 
 func (a CloseTopic) do(w *world) {
+	w.resetEpochs(a.For) // the client fails the batches that it has already sent to the topic
 	if a.Exists {
-		w.resetEpochs(a.For)
 		w.fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: a.Topic, Err: kerr.TopicAuthorizationFailed, Count: -1}, a.For)
 	} else {
 		w.fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Metadata}, Topic: a.Topic, Err: kerr.UnknownTopicOrPartition, Count: -1}, a.For)
