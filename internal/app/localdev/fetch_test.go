@@ -1,6 +1,7 @@
 package localdev
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -49,7 +50,7 @@ func TestFetchedServerRuns(t *testing.T) {
 	if binaries.Major != newest.Major || binaries.Minor != newest.Minor {
 		t.Errorf("fetched %s, want %s", binaries, newest)
 	}
-	if got := query(t, s.URL("postgres"), "SHOW server_version"); !strings.HasPrefix(got, "18.") {
+	if got := query(t, s.URL("postgres"), "SHOW server_version"); got != fmt.Sprintf("%d.%d", newest.Major, newest.Minor) {
 		t.Errorf("server_version = %s", got)
 	}
 	again, err := Ensure(t.Context(), cfg, 0, func(p Progress) { t.Errorf("fetched twice: %s", p) })

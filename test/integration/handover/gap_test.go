@@ -209,7 +209,7 @@ func TestSlotSkipsOnlyTheUndecodableTransaction(t *testing.T) {
 
 func TestSlotIsDrainedAroundMissingPublication(t *testing.T) {
 	t.Parallel()
-	f := auto(t)
+	f := auto(t, fixture.Superuser()) // the relay creates the publication again
 	stop(t, f, streaming(t, f))
 	f.DB.Exec(t, transient(1))
 	f.DB.Exec(t, `DROP PUBLICATION "`+f.Slot+`"`)

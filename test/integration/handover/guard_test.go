@@ -84,8 +84,8 @@ func TestDiskGuardAfterSetRole(t *testing.T) {
 	f := auto(t, fixture.On(harness.Fresh(t, harness.NoSync())), fixture.Set("REPLICATION_MAX_RETAINED_WAL", "64MiB"))
 	group := f.UseRelayRole(t)
 	f.DB.Exec(t, fmt.Sprintf("ALTER ROLE %[1]s NOLOGIN NOREPLICATION;"+
-		"CREATE ROLE rotating LOGIN REPLICATION IN ROLE %[1]s; ALTER ROLE rotating SET role = %[1]s", group))
-	f.Setenv("DATABASE_URL", strings.Replace(f.DB.URL(), "postgres://postgres", "postgres://rotating", 1))
+		"CREATE ROLE rotating LOGIN REPLICATION IN ROLE %[1]s; ALTER ROLE rotating SET role = %[1]s;", group)+harness.RequirePasswordSQL("rotating"))
+	f.Setenv("DATABASE_URL", harness.SecureURL(f.DB.URL(), "rotating"))
 
 	f.DB.Exec(t, "REVOKE EXECUTE ON FUNCTION pg_drop_replication_slot FROM PUBLIC")
 	warning := findings(t, f, "disk guard")

@@ -53,7 +53,7 @@ func TestAnotherWorkerIsNotDisturbed(t *testing.T) {
 			t.Parallel()
 			f := fixture.New(t, fixture.Set("RELAY_MODE", mode))
 			// A sequence records even updates that are rolled back.
-			f.DB.Exec(t, `CREATE SEQUENCE touched;
+			f.DB.Exec(t, `CREATE SEQUENCE touched; GRANT USAGE ON touched TO PUBLIC;
 				CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN IF old.published_at IS NULL THEN PERFORM nextval(''touched''); END IF; RETURN new; END';
 				CREATE TRIGGER touch BEFORE UPDATE ON outbox FOR EACH ROW EXECUTE FUNCTION touch();
 				INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, published_at) `+

@@ -34,7 +34,7 @@ func TestSlowScanDoesNotBlockStreaming(t *testing.T) {
 	f.DB.Exec(t, `UPDATE outbox SET status = 'SLOW' WHERE id = 2;
 		CREATE FUNCTION slow(a status, b status) RETURNS boolean STABLE LANGUAGE plpgsql AS
 		  $$BEGIN IF a::text = 'SLOW' THEN PERFORM pg_sleep(3600); END IF; RETURN a::text = b::text; END$$;
-		CREATE OPERATOR = (LEFTARG = status, RIGHTARG = status, FUNCTION = slow)`)
+		CREATE OPERATOR pg_catalog.= (LEFTARG = status, RIGHTARG = status, FUNCTION = slow)`)
 	b := f.Binary(t).Ready(t)
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t,
 		"t", "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'")

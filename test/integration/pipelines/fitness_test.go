@@ -71,7 +71,7 @@ func TestStandbyThatWouldIgnoreDeadLettersIsNotReady(t *testing.T) {
 // The replica's open connections stay up, including the one that holds its assignments.
 func TestReplicaThatCannotConnectGivesUpItsWork(t *testing.T) {
 	t.Parallel()
-	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"), fixture.Set("RELAY_SHARDS", "2"))
+	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"), fixture.Set("RELAY_SHARDS", "2"), fixture.Superuser())
 	healthy := f.Binary(t)
 	role := f.UseRelayRole(t)
 	lockedOut := f.Binary(t)

@@ -83,13 +83,13 @@ func (p *packageRun) excerpt(test string) (text string) {
 }
 
 // print shows the output of failed and unfinished tests. Of the others it shows only the lines in
-// which the invariant checkers count their exemptions.
+// which the invariant checkers count their exceptions.
 func (p *packageRun) print(out io.Writer, result string) {
 	for _, e := range p.output {
 		test := p.results[e.Test]
 		switch {
 		case strings.HasPrefix(e.Output, "=== "):
-		case result == "fail" && (test == "fail" || test == ""), strings.Contains(e.Output, "exemption "):
+		case result == "fail" && (test == "fail" || test == ""), strings.Contains(e.Output, "exception "):
 			fmt.Fprint(out, e.Output)
 		}
 	}
