@@ -47,7 +47,9 @@ var allowedImports = map[string][]string{
 		"outbox", "router", "checkpoint", "internal/format/textscan", "internal/format/serde",
 		"internal/base/panics", "internal/base/plain", "internal/base/awsconfig",
 	},
-	"internal/conn/postgres":  {"internal/base/plain", "internal/base/awsconfig", "internal/conn/statement", "internal/conn/searchpath", "internal/conn/walsender"},
+	"internal/conn/postgres": {
+		"internal/base/plain", "internal/base/awsconfig", "internal/conn/statement", "internal/conn/searchpath", "internal/conn/walsender",
+	},
 	"internal/store/leader":   {"internal/conn/postgres", "internal/store/shard"},
 	"internal/conn/walsender": {},
 	"examples/go/service":     {"outbox"},

@@ -174,7 +174,8 @@ func TestOverloadsAreNeverCalled(t *testing.T) {
 			f := s.fixture(t)
 			f.DB.Exec(t, overloadsSQL)
 			withPath(f, "public,trap,pg_catalog")
-			for _, command := range []string{"migrate up --functions " + s.migrate, "migrate up", "migrate status", "migrate print", "migrate role", "inspect public.outbox"} {
+			succeeds(t, f, "migrate up --functions "+s.migrate)
+			for _, command := range []string{"migrate up", "migrate status", "migrate print", "migrate role", "inspect public.outbox"} {
 				succeeds(t, f, command)
 			}
 			exercise(t, f, uuids)

@@ -11,7 +11,7 @@ func TestLeavingKeepDuringTheSnapshot(t *testing.T) {
 	o.Setenv("RELAY_SWEEP_INTERVAL", "0s")
 	o.exec(insert("a", valid, 1, 5))
 	o.crashAt("UPDATE", "new.shard = 131073")
-	o.exec(insert("a", valid, 6, 6), "GRANT ALL ON outbox TO "+o.DB.Name)
+	o.exec(insert("a", valid, 6, 6), "GRANT ALL ON outbox TO "+o.Role())
 	o.Setenv("RELAY_AFTER_PUBLISH", "delete")
 	o.Setenv("RELAY_KEEP_DEAD_LETTERS", "false")
 	contains(t, o.stream().Log(), "changed during the initial snapshot")

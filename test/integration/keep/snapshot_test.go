@@ -55,7 +55,7 @@ func TestSnapshotRefusesToMissRows(t *testing.T) {
 	o.exec(insert("a", valid, 1, 2), "ALTER TABLE outbox ENABLE ROW LEVEL SECURITY")
 	contains(t, o.command(1, "doctor"), "BYPASSRLS")
 	contains(t, o.command(1, "run"), "BYPASSRLS")
-	o.exec("ALTER ROLE " + o.DB.Name + " BYPASSRLS")
+	o.exec("ALTER ROLE " + o.Role() + " BYPASSRLS")
 	contains(t, o.command(1, "run"), "NULL or duplicate values")
 	o.exec("UPDATE outbox SET id = payload::int")
 	o.stream()

@@ -38,6 +38,7 @@ func TestRelayCreatesItsTables(t *testing.T) {
 func TestTablesDroppedWhileTheRelayRuns(t *testing.T) {
 	inBothModes(t, func(t *testing.T, mode string) {
 		o := newOutbox(t, mode, "", "RELAY_EXISTING_ROWS=skip")
+		o.Setenv("DATABASE_URL", o.DB.URL()) // the superuser can create the tables again
 		o.run("pause", "--topic", o.topic(), "--wait", "0")
 		r := o.Relay(t).Ready(t)
 		o.exec(insert("a", 1))
@@ -61,6 +62,7 @@ func TestTablesDroppedWhileTheRelayRuns(t *testing.T) {
 func TestDroppedStateDoesNotResumeTheRelay(t *testing.T) {
 	inBothModes(t, func(t *testing.T, mode string) {
 		o := newOutbox(t, mode, "")
+		o.Setenv("DATABASE_URL", o.DB.URL()) // the superuser can create the table again
 		o.run("pause", "--wait", "0")
 		r := o.Relay(t)
 		r.Await(t, "paused")

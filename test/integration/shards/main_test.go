@@ -19,7 +19,7 @@ func TestMain(m *testing.M) { os.Exit(fixture.Run(m)) }
 // newFixture returns a fixture with settings of the form NAME=value.
 func newFixture(t *testing.T, settings ...string) *fixture.Fixture {
 	t.Helper()
-	f := fixture.New(t)
+	f := fixture.New(t, fixture.Superuser()) // the relays create the shards' publications
 	setenv(f, "POLLING_INTERVAL=50ms REPLICATION_RETRY_INTERVAL=1s "+strings.Join(settings, " "))
 	if f.Config(t).Relay.Mode != relay.Polling && f.DB.Text(t, "SELECT current_setting('server_version_num')::int < 150000") == "t" {
 		harness.Skip(t, t.Name(), "streaming shards requires PostgreSQL 15")

@@ -59,7 +59,7 @@ type deployment struct {
 
 func deploy(t *testing.T, f *fixture.Fixture, shards int) *deployment {
 	f.Setenv("RELAY_SHARDS", fmt.Sprint(shards))
-	d := &deployment{environ: f.RelayEnviron(t)}
+	d := &deployment{environ: f.Environ()}
 	for i := range d.replicas {
 		d.replicas[i] = f.Binary(t)
 	}
