@@ -61,7 +61,8 @@ var notOverridden = map[string]string{
 		synchronize_seqscans logical_decoding_work_mem vacuum_defer_cleanup_age vacuum_failsafe_age vacuum_freeze_min_age vacuum_freeze_table_age
 		vacuum_multixact_failsafe_age vacuum_multixact_freeze_min_age vacuum_multixact_freeze_table_age`,
 	"concerns a feature that the relay does not use": `allow_alter_system backslash_quote check_function_bodies createrole_self_grant event_triggers
-		gin_pending_list_limit icu_validation_level lo_compat_privileges xmlbinary`,
+		gin_pending_list_limit icu_validation_level lo_compat_privileges max_repack_replication_slots xmlbinary`,
+	"ends the stream sooner at a server shutdown, as the relay does itself": `wal_sender_shutdown_timeout`,
 	"concerns crash recovery": `data_sync_retry recovery_init_sync_method restart_after_crash`,
 }
 
@@ -90,6 +91,11 @@ func TestEverySettingIsReviewed(t *testing.T) {
 	})
 }
 
+// configurable is false for a setting that the server's version accepts with only one value.
+func configurable(s *harness.Server, name string) bool {
+	return name != "standard_conforming_strings" || s.Major < 19
+}
+
 func TestHarmfulDefaultsAreOverridden(t *testing.T) {
 	t.Parallel()
 	harness.EachVersion(t, func(t *testing.T, s *harness.Server) {
@@ -97,7 +103,7 @@ func TestHarmfulDefaultsAreOverridden(t *testing.T) {
 		known := strings.Fields(db.Text(t, "SELECT string_agg(name, ' ') FROM pg_settings"))
 		var alter string
 		for _, o := range overridden {
-			if slices.Contains(known, o.name) {
+			if slices.Contains(known, o.name) && configurable(s, o.name) {
 				alter += fmt.Sprintf("ALTER DATABASE %s SET %s = '%s';", db.Name, o.name, o.harmful)
 			}
 		}

@@ -34,7 +34,9 @@ func TestSettingsOfTheDatabase(t *testing.T) {
 			"enable_indexscan":              "off",
 			"jit_above_cost":                "0",
 		} {
-			f.DB.Exec(t, fmt.Sprintf("ALTER DATABASE %s SET %s = '%s'", f.DB.Name, setting, value))
+			if configurable(s, setting) {
+				f.DB.Exec(t, fmt.Sprintf("ALTER DATABASE %s SET %s = '%s'", f.DB.Name, setting, value))
+			}
 		}
 		proxy := harness.NewProxy(t) // drops settings from the startup packet
 		proxy.To(server(t, f))
