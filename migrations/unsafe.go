@@ -19,8 +19,8 @@ const unsafeBody = `\n  (fault|problem|event_ref) text( :=|;).*errcode = '22023'
 // unsafeInstallation lists the installed functions that Up replaces even without Options.Functions.
 type unsafeInstallation struct {
 	append, inbox bool
-	emit          Emitter  // zero unless outbox_emit is unsafe
-	columns       []string // those that outbox_append writes
+	emit          Emitter   // zero unless outbox_emit is unsafe
+	columns       *[]string // those that outbox_append writes; a pointer, so that Options stays comparable
 }
 
 func (u unsafeInstallation) has(m Migration) bool {
@@ -60,8 +60,8 @@ func (o Options) findUnsafe(ctx context.Context, conn *pgx.Conn) (Options, error
 	unsafe := func(migration string) bool {
 		return slices.ContainsFunc(functionNames(o.Table, migration), func(name string) bool { return slices.Contains(names, name) })
 	}
-	o.unsafe = unsafeInstallation{append: unsafe(appendName), inbox: unsafe(inboxName)}
-	o.unsafe.columns, err = appendedColumns(ctx, conn, o.Table)
+	columns, err := appendedColumns(ctx, conn, o.Table)
+	o.unsafe = unsafeInstallation{append: unsafe(appendName), inbox: unsafe(inboxName), columns: &columns}
 	if err != nil || !unsafe(emitName) {
 		return o, err
 	}
@@ -93,7 +93,7 @@ func checkReplacement(ctx context.Context, conn *pgx.Conn, o Options, m Migratio
 	// A plain "migrate up" may run without the relay's settings. Without OUTBOX_PENDING, for example,
 	// the new functions would write rows that are never published.
 	after, err := appendedColumns(ctx, conn, o.Table)
-	lost := slices.DeleteFunc(slices.Clone(o.unsafe.columns), func(column string) bool { return slices.Contains(after, column) })
+	lost := slices.DeleteFunc(slices.Clone(*o.unsafe.columns), func(column string) bool { return slices.Contains(after, column) })
 	if err != nil || len(lost) == 0 {
 		return err
 	}
