@@ -65,6 +65,7 @@ func newEnv(t *testing.T) *testEnv {
 		t.Fatal(err)
 	}
 	env.DB.Exec(t, string(schema))
+	cfg.Database.URL = env.DB.URL() // with sslmode=require, node-postgres would reject the self-signed certificate
 	env.environ = environ(t, cfg, env.topic)
 	return env
 }
