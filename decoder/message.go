@@ -1,6 +1,7 @@
 package decoder
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -26,9 +27,18 @@ const nilUUID = "00000000-0000-0000-0000-000000000000"
 
 // messageDecoder converts logical messages to rows of the outbox, and those to events.
 type messageDecoder struct {
-	prefix string
-	row    *Decoder // decodes fields.values
-	fields messageFields
+	prefix  string
+	options MessageOptions
+	plain   *messageFields            // reads a message by the table's present columns
+	layouts map[string]*messageFields // read the messages that describe their fields
+
+	fields *messageFields // holds the current row
+	row    *Decoder       // fields.row
+
+	// For UnfamiliarMessage.
+	written    *messageFields // has read the last message
+	strangers  []string
+	unfamiliar bool
 
 	at    [colCount]int // the column of each mapping, or -1
 	maxID int           // bytes of the longest event id that the table can hold
@@ -45,12 +55,9 @@ type messageDecoder struct {
 // Its content is a JSON object whose fields are the given columns of the outbox. An event id may have up
 // to maxID bytes. Call it after Read and In.
 func (d *Decoder) ReadMessages(prefix string, columns []Column, maxID int) {
-	row := &Decoder{table: d.table, columns: d.columns, zone: d.zone, more: d.more}
-	row.columns[colPublishedAt], row.more.Open = None, nil // a message is always pending
-	row.relation = row.describe(1, columns)
-	row.row = make([]field, row.relation.width)
-	m := &messageDecoder{prefix: prefix, row: row, fields: newMessageFields(row), maxID: maxID}
-	for mapping, name := range row.columns {
+	m := &messageDecoder{prefix: prefix, plain: newMessageFields(d, columns), layouts: map[string]*messageFields{}, maxID: maxID}
+	m.use(m.plain)
+	for mapping, name := range m.row.columns {
 		m.at[mapping], _ = Locate(columns, name)
 	}
 	if m.at[colEventID] < 0 {
@@ -79,8 +86,8 @@ func (d *Decoder) decodeMessage(r *reader) error {
 	if m == nil || !m.accept(r.ok() && string(prefix) == m.prefix, flags) {
 		return r.err(KindMessage)
 	}
-	if d.rowLimit > 0 && len(content) > d.rowLimit {
-		return m.oversized(lsn, len(content), d.rowLimit)
+	if limit := cmp.Or(m.options.MaxBytes, d.rowLimit); limit > 0 && len(content) > limit {
+		return m.oversized(lsn, len(content), limit)
 	}
 	return m.decode(content, lsn, d.begin.CommitTime)
 }
@@ -97,7 +104,7 @@ func (d *Decoder) decodeLargeMessage() error {
 	if !m.accept(l.left > 0 && l.err == nil && string(head[prefixAt:len(head)-lengthSize]) == m.prefix+"\x00", head[0]) {
 		return nil
 	}
-	return m.oversized(pglogrepl.LSN(binary.BigEndian.Uint64(head[1:])), l.left, d.rowLimit)
+	return m.oversized(pglogrepl.LSN(binary.BigEndian.Uint64(head[1:])), l.left, cmp.Or(m.options.MaxBytes, d.rowLimit))
 }
 
 // accept reports whether a message is an event. One that is not transactional survives a rollback.
@@ -109,7 +116,10 @@ func (m *messageDecoder) accept(ours bool, flags byte) bool {
 // decode builds the event. If the content is invalid, it builds the row of its dead letter instead.
 func (m *messageDecoder) decode(content []byte, lsn pglogrepl.LSN, committed time.Time) error {
 	m.buffered = true
+	m.selectLayout(content)
 	column, err := m.fields.parse(content)
+	m.written, m.strangers = m.fields, append(m.strangers[:0], m.fields.strangers...)
+	m.unfamiliar = m.fields.differs || len(m.strangers) > 0
 	if err == nil {
 		column, err = m.row.relation.columns[m.at[colEventID]].Name, m.checkEventID()
 	}
@@ -124,6 +134,7 @@ func (m *messageDecoder) decode(content []byte, lsn pglogrepl.LSN, committed tim
 	if errors.Is(err, errTimestamp) {
 		err = errors.New("is not a timestamp such as 2026-01-02T03:04:05Z")
 	}
+	m.use(m.plain) // the dead letter has the present types
 	m.keepOriginal(content, lsn)
 	m.setCreatedAt(committed)
 	_ = m.decodeRow(len(content)) // the event needs only its ids and its key
@@ -168,6 +179,7 @@ func (m *messageDecoder) keepOriginal(content []byte, lsn pglogrepl.LSN) {
 // oversized builds an event without an event id, which cannot be dead-lettered and so halts the relay.
 func (m *messageDecoder) oversized(lsn pglogrepl.LSN, size, limit int) error {
 	m.buffered = false
+	m.use(m.plain)
 	clear(m.fields.values)
 	m.setRowID(lsn)
 	_ = m.decodeRow(size)
@@ -184,7 +196,7 @@ func (m *messageDecoder) setRowID(lsn pglogrepl.LSN) {
 	if at == m.at[colEventID] {
 		return
 	}
-	f, from := &m.fields, len(m.fields.buf)
+	f, from := m.fields, len(m.fields.buf)
 	switch f.types[at] {
 	case typeUUID:
 		f.buf = lsnAsUUID(lsn).Append(f.buf)

@@ -207,6 +207,7 @@ func TestMessageDoesNotAllocate(t *testing.T) {
 // FuzzMessageContent compares the parser with encoding/json, and requires a storable record for any content.
 func FuzzMessageContent(f *testing.F) {
 	f.Add(`{` + ownFields + `, "payload": {"a": [1, null]}, "headers": {}, "topic": "\ud83d\ude00", "created_at": "2026-01-02T03:04:05Z"}`)
+	f.Add(emittedMessage("3802", `"payload": [1]`))
 	f.Add(`{` + ownFields + `, "event_id": "00000000-0000-0000-0000-000000000000"}`)
 	for _, c := range invalidMessages {
 		f.Add(c.content)
@@ -227,6 +228,9 @@ func FuzzMessageContent(f *testing.F) {
 		var fields map[string]json.RawMessage
 		if err := json.Unmarshal([]byte(content), &fields); err != nil {
 			t.Fatalf("accepted invalid JSON: %v", err)
+		}
+		if strings.HasPrefix(content, layoutStart) {
+			return // its values depend on the types that it declares
 		}
 		var key string
 		ev, payload := d.Event(), fields["payload"]

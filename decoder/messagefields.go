@@ -18,21 +18,38 @@ import (
 
 // messageFields converts the JSON object of a logical message to column values in PostgreSQL's text format.
 type messageFields struct {
+	row      *Decoder // decodes values
 	columns  []Column
 	types    []pgType
 	used     []bool // the event depends on the column, so a wrong value is an error
-	expected []bool // it is used, and has no substitute if its field is missing
+	required []bool // it is an id, a type or the payload
 	document []bool // it is a text column for the payload or the headers, which can also take JSON
 	zone     *time.Location
 
-	values  [][]byte // by column; nil is NULL. They alias the content or buf.
-	missing []bool   // the expected columns without a field
-	unknown []byte   // the quoted name of a field without a column
-	buf     []byte
+	former   map[string]string // see MessageOptions
+	accepted map[string]bool   // names of fields that are known to have no column
+
+	// These are set for messages that describe their fields; see newLayout.
+	described     bool
+	differs       bool // their fields or types are not those of the table
+	added         []addedColumn
+	problem       error // why none of them can be published
+	problemColumn string
+
+	values    [][]byte // by column; nil is NULL. They alias the content or buf.
+	missing   []bool   // the required columns without a field
+	unknown   []byte   // the quoted name of a field without a column
+	strangers []string // the names of fields with a value that are neither a column nor accepted
+	buf       []byte
+}
+
+type addedColumn struct {
+	at   int
+	text string
 }
 
 // ErrUnknownField is the cause of a RowError for a logical message that has a field without a column,
-// and lacks the field of another. That column may have been renamed, so it cannot be read as NULL.
+// and lacks the field of a column that it needs. That column may have been renamed, so it cannot be read as NULL.
 var ErrUnknownField = errors.New("is missing, and the message has a field that is not a column")
 
 var (
@@ -43,15 +60,21 @@ var (
 	errNUL       = errors.New(`contains \u0000, which PostgreSQL cannot store as text`)
 )
 
-func newMessageFields(row *Decoder) messageFields {
+// newMessageFields returns a reader for messages with the given columns, and the settings of d.
+func newMessageFields(d *Decoder, columns []Column) *messageFields {
+	row := &Decoder{table: d.table, columns: d.columns, zone: d.zone, more: d.more}
+	row.columns[colPublishedAt], row.more.Open = None, nil // a message is always pending
+	row.relation = row.describe(1, columns)
+	row.row = make([]field, row.relation.width)
 	rel := &row.relation
-	f := messageFields{columns: rel.columns, zone: row.zone, values: make([][]byte, len(rel.columns)), buf: []byte{}}
-	for i, c := range rel.columns {
+	rel.rowShapeErr, _ = rel.shapeErr.(*ShapeError)
+	f := &messageFields{row: row, columns: columns, zone: row.zone, values: make([][]byte, len(columns)), buf: []byte{}, accepted: map[string]bool{}}
+	for i, c := range columns {
+		feeds := func(at columnRef) bool { return at.slot >= 0 && at.slot == rel.slots[i] }
 		fromLSN := c.Name == row.columns[colID] && rel.mapped[colEventID].name != c.Name
 		f.types, f.used = append(f.types, row.typeOf(c.TypeOID)), append(f.used, rel.slots[i] >= 0 && !fromLSN)
-		f.expected = append(f.expected, f.used[i] && c.Name != row.columns[colCreatedAt])
-		holdsJSON := rel.slots[i] >= 0 && (rel.slots[i] == rel.mapped[colPayload].slot || rel.slots[i] == rel.mapped[colHeaders].slot)
-		f.document = append(f.document, holdsJSON && f.types[i] == typeText)
+		f.required = append(f.required, slices.ContainsFunc(rel.mapped[colEventID:colPayload+1], feeds))
+		f.document = append(f.document, (feeds(rel.mapped[colPayload]) || feeds(rel.mapped[colHeaders])) && f.types[i] == typeText)
 	}
 	return f
 }
@@ -60,9 +83,15 @@ func newMessageFields(row *Decoder) messageFields {
 // fields as it can, so that the key of an invalid message is known if possible.
 func (f *messageFields) parse(content []byte) (column string, err error) {
 	clear(f.values)
-	f.buf, f.missing, f.unknown = f.buf[:0], append(f.missing[:0], f.expected...), nil
+	f.buf, f.missing, f.unknown, f.strangers = f.buf[:0], append(f.missing[:0], f.required...), nil, f.strangers[:0]
+	for _, c := range f.added {
+		from := len(f.buf)
+		f.buf = append(f.buf, c.text...) // a copy, because bytea is decoded in place
+		f.values[c.at] = f.buf[from:len(f.buf):len(f.buf)]
+	}
+	column, err = f.problemColumn, f.problem
 	if !utf8.Valid(content) {
-		err = errNotUTF8
+		column, err = "", errNotUTF8
 	}
 	r := textscan.Reader{Text: content}
 	r.SkipSpace()
@@ -101,6 +130,7 @@ func (f *messageFields) nextField(r *textscan.Reader) (column int, raw []byte) {
 	f.buf, valid = r.AppendString(f.buf)
 	name, quoted := f.buf[end:], r.Text[start:min(r.At, len(r.Text))]
 	f.buf = f.buf[:end]
+	afterColon := r.At + 1
 	if !valid || !r.TakeColon() {
 		return -1, nil
 	}
@@ -108,17 +138,40 @@ func (f *messageFields) nextField(r *textscan.Reader) (column int, raw []byte) {
 	if !r.SkipValue(2) {
 		return -1, nil
 	}
-	column = slices.IndexFunc(f.columns, func(c Column) bool { return c.Name == string(name) })
-	if column < 0 {
+	column, _ = f.columnOf(name)
+	switch {
+	case f.described:
+		// A space precedes a value of a JSON type, which can be null or have whitespace around it.
+		if column >= 0 && (f.types[column] == typeJSON || f.types[column] == typeJSONB) && string(r.Text[afterColon-1:afterColon+1]) == ": " {
+			from = afterColon
+			r.SkipSpace()
+		}
+	case column < 0:
 		f.unknown = quoted
+		fallthrough
+	case f.columns[column].Name != string(name):
+		if r.Text[from] != 'n' && !f.accepted[string(name)] && len(f.accepted)+len(f.strangers) < maxAcceptedNames {
+			f.strangers = append(f.strangers, string(name))
+		}
 	}
 	return column, r.Text[from:r.At:r.At]
+}
+
+// columnOf returns the column that has or had the name, or -1. known is also true for a dropped column.
+func (f *messageFields) columnOf(name []byte) (column int, known bool) {
+	if i := slices.IndexFunc(f.columns, func(c Column) bool { return c.Name == string(name) }); i >= 0 {
+		return i, true
+	}
+	present, known := f.former[string(name)]
+	return indexOf(f.columns, present), known
 }
 
 // convert returns a JSON value in the text format of column i. The result is nil after an error.
 func (f *messageFields) convert(i int, raw []byte) ([]byte, error) {
 	t, quoted := f.types[i], raw[0] == '"'
 	switch {
+	case raw[0] == ' ':
+		return raw[1:], nil
 	case raw[0] == 'n':
 		return nil, nil
 	case t == typeJSON, t == typeJSONB, f.document[i] && (raw[0] == '{' || raw[0] == '['):
