@@ -73,7 +73,7 @@ func TestFunctionsIgnoreOverloads(t *testing.T) {
 			c.configure(&o)
 			exec(t, owner, `revoke create on schema public from public;`+c.tables)
 			mustUp(t, owner, o)
-			exec(t, owner, createSlotSQL(o.Slot))
+			exec(t, owner, firstStartSQL(o))
 			expect(t, owner, `select distinct proconfig[1] from pg_proc where prosecdef`, "search_path=pg_catalog, public, pg_temp")
 			// UNNEST with several arguments is syntax.
 			expect(t, owner, `select string_agg(distinct m[1], ' ')
@@ -125,7 +125,7 @@ func TestFunctionsIgnoreTemporaryTypes(t *testing.T) {
 		mustUp(t, owner, o)
 		exec(t, owner, `alter table outbox add host inet default '::1', add at timestamptz(3) default now(), add n numeric(4, 1) default 1`)
 		mustUp(t, owner, o)
-		exec(t, owner, createSlotSQL(o.Slot))
+		exec(t, owner, firstStartSQL(o))
 		service := executor(t, db, owner)
 		exec(t, service, failing)
 		for _, name := range strings.Fields("text uuid jsonb inet pg_lsn") {
@@ -152,7 +152,7 @@ func TestEmitIgnoresTheCallersStringSyntax(t *testing.T) {
 	mustUp(t, owner, defaults(t))
 	exec(t, owner, `alter table outbox add path text default 'C:\new'`)
 	mustUp(t, owner, o)
-	exec(t, owner, createSlotSQL(o.Slot))
+	exec(t, owner, firstStartSQL(o))
 	service := executor(t, db, owner)
 	exec(t, service, `set standard_conforming_strings = off`)
 	exec(t, service, `select outbox_emit('a', '1', 'e', '{}')`)

@@ -1,7 +1,6 @@
 package migrations
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -12,16 +11,30 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/store/slot"
+	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
 )
 
 const (
 	emitSuffix = "_emit"
 
-	// The marker is a comment in each overload's body that records the settings it was generated from.
-	markerFormat  = "-- walrelay: prefix=%s slot=%s slot_prefix=%s"
-	markerPattern = "-- walrelay: prefix=([A-Za-z0-9_.-]+) slot=([a-z0-9_]+) slot_prefix=([a-z0-9_]*)"
+	// The marker is a comment in each overload's body that records its prefix. The first release with
+	// messages also recorded the slot there.
+	markerStart   = "-- walrelay: prefix="
+	markerPattern = markerStart + "([A-Za-z0-9_.-]+)(?: slot=([a-z0-9_]+) slot_prefix=([a-z0-9_]*))?"
+)
+
+// The installer shares these expressions over a function p and a table t. They need a pinned search_path.
+const (
+	isEmitterSQL = "right(p.proname, 5) = '" + emitSuffix + "'"
+	hasTableSQL  = `exists (select from pg_class t where t.relnamespace = p.pronamespace and t.relkind in ('r', 'p')
+		and (t.relname = left(p.proname, -5) or octet_length(p.proname) > 59 and starts_with(t.relname, left(p.proname, -5))))`
+
+	// The hash omits the constants whose text depends on the session.
+	columnsHashSQL = `(select encode(sha256(convert_to(string_agg(concat_ws(' ', a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull,
+		regexp_replace(pg_get_expr(d.adbin, d.adrelid), '''[^'']*''::(date|time|interval|double|real|bytea)', '', 'g')), ',' order by a.attname), 'UTF8')), 'hex')
+		from pg_attribute a left join pg_attrdef d on (d.adrelid, d.adnum) = (a.attrelid, a.attnum)
+		where a.attrelid = t.oid and a.attnum > 0 and not a.attisdropped)`
 )
 
 // Emitter describes one overload of an installed outbox_emit.
@@ -29,20 +42,24 @@ type Emitter struct {
 	Signature string // schema-qualified and quoted, with argument types
 	Owner     string // the role that it runs as
 	Prefix    string // the prefix of its messages
-	Slot      string // the slot that it requires
-	// SlotPrefix followed by the database's OID is the other name that the slot can have. It is
-	// empty if REPLICATION_SLOT is customised.
+
+	// Slot and SlotPrefix are set only for a function of the first release with messages, which requires
+	// that slot or one named SlotPrefix and the database's OID. Later ones read the slot from walrelay_state.
+	Slot       string
 	SlotPrefix string
 }
+
+// Name returns the qualified name that the overloads share.
+func (e Emitter) Name() string { return e.Signature[:strings.LastIndex(e.Signature, "(")] }
 
 // Emitters returns the overloads of the table's outbox_emit. It ignores functions of that name that
 // walrelay did not generate.
 func Emitters(ctx context.Context, conn *pgx.Conn, table outbox.Table) ([]Emitter, error) {
 	name := outbox.Suffixed(table.Name, emitSuffix)
-	rows, _ := conn.Query(ctx, `select pg_catalog.format('%I.%I(%s)', n.nspname, p.proname, pg_catalog.oidvectortypes(p.proargtypes)),
-			pg_catalog.pg_get_userbyid(p.proowner)::pg_catalog.text, m[1], m[2], m[3]
+	rows, _ := conn.Query(ctx, `/* walrelay:emitters */ select pg_catalog.format('%I.%I(%s)', n.nspname, p.proname, pg_catalog.oidvectortypes(p.proargtypes)),
+			pg_catalog.pg_get_userbyid(p.proowner)::pg_catalog.text, m[1], coalesce(m[2], ''), coalesce(m[3], '')
 		from pg_catalog.pg_proc p join pg_catalog.pg_namespace n on n.oid operator(pg_catalog.=) p.pronamespace, pg_catalog.regexp_match(p.prosrc, $3) m
-		where n.nspname operator(pg_catalog.=) $1 and p.proname operator(pg_catalog.=) $2 and m is not null order by p.oid`, table.Schema, name, markerPattern)
+		where n.nspname operator(pg_catalog.=) $1 and p.proname operator(pg_catalog.=) $2 and m[1] is not null order by p.oid`, table.Schema, name, markerPattern)
 	all, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Emitter])
 	if err != nil {
 		return nil, fmt.Errorf("look up function %s.%s: %w", table.Schema, name, err)
@@ -50,35 +67,53 @@ func Emitters(ctx context.Context, conn *pgx.Conn, table outbox.Table) ([]Emitte
 	return all, nil
 }
 
-// marker returns the marker for the options. The slot names follow slot.Names.
-func (o Options) marker() string {
-	name, prefix := o.slotNames()
-	return fmt.Sprintf(markerFormat, o.MessagePrefix, name, prefix)
-}
-
-// slotNames returns the values of Emitter.Slot and Emitter.SlotPrefix. The choice between the two
-// is left to the function, because another database can take the name before the relay first starts.
-func (o Options) slotNames() (name, prefix string) {
-	if cmp.Or(o.Slot, slot.DefaultName) != slot.DefaultName {
-		return o.Slot, ""
+// OtherEmitter returns the function of another outbox in the database that emits with the prefix, or "".
+// The session's search_path must be pinned.
+func OtherEmitter(ctx context.Context, conn *pgx.Conn, table outbox.Table, prefix string) (name string, err error) {
+	err = postgres.Query(ctx, conn, `/* walrelay:other-emitter */ select coalesce(min(p.oid::regproc::text), '')
+		from pg_proc p join pg_namespace n on n.oid = p.pronamespace
+		where (n.nspname, p.proname) <> ($1::text, $2::text) and `+isEmitterSQL+` and substring(p.prosrc from $3::text) = $4 and `+hasTableSQL,
+		table.Schema, outbox.Suffixed(table.Name, emitSuffix), markerPattern, prefix).Scan(&name)
+	if err != nil {
+		return "", fmt.Errorf("look up the functions with the message prefix %q: %w", prefix, err)
 	}
-	name = cmp.Or(o.derivedSlot, slot.DefaultName)
-	return name, slot.DatabasePrefix(name)
+	return name, nil
 }
 
-// withSettingsOf returns o with the prefix and slot that e was generated from.
-func (o Options) withSettingsOf(e Emitter) Options {
-	o.MessagePrefix, o.Slot = e.Prefix, e.Slot
-	if e.SlotPrefix != "" {
-		o.Slot, o.derivedSlot = slot.DefaultName, e.Slot
+// EmitterProblem returns why the table's installed outbox_emit must be generated again, or "". The
+// session's search_path must be pinned.
+func EmitterProblem(ctx context.Context, conn *pgx.Conn, table outbox.Table) (problem string, err error) {
+	err = conn.QueryRow(ctx, `select case
+			when bool_or(not has_table_privilege(p.proowner, to_regclass($3), 'select')) then 'its owner cannot read walrelay_state'
+			when not bool_or(strpos(p.prosrc, '-- columns: ' || `+columnsHashSQL+`) > 0) then 'it was generated for other columns than the table has'
+			else '' end
+		from pg_class t join pg_proc p on p.pronamespace = t.relnamespace
+		where t.oid = to_regclass($1) and p.proname = $2 and p.prosecdef and p.prosrc ~ $4`,
+		table.SQL(), outbox.Suffixed(table.Name, emitSuffix), stateTableOf(table), markerPattern).Scan(&problem)
+	if err != nil {
+		return "", fmt.Errorf("compare the emit function with %s: %w", table, err)
 	}
-	return o
+	return problem, nil
 }
 
-// validateEmit rejects a prefix or slot name that is not safe in the function's body.
+func stateTableOf(t outbox.Table) string { return pgx.Identifier{t.Schema, stateTable}.Sanitize() }
+
+// withInstalledPrefix makes Options.Functions regenerate an installed outbox_emit, even if the prefix is not set.
+func (o Options) withInstalledPrefix(ctx context.Context, conn *pgx.Conn) (Options, error) {
+	if !o.Functions || o.MessagePrefix != "" {
+		return o, nil
+	}
+	installed, err := Emitters(ctx, conn, o.Table)
+	if len(installed) > 0 {
+		o.MessagePrefix = installed[0].Prefix
+	}
+	return o, err
+}
+
+// validateEmit rejects a prefix that is not safe in the function's body.
 func (o Options) validateEmit() error {
-	if o.MessagePrefix != "" && !regexp.MustCompile("^"+markerPattern+"$").MatchString(o.marker()) {
-		return fmt.Errorf("message prefix %q or slot %q is invalid: check REPLICATION_MESSAGE_PREFIX and REPLICATION_SLOT", o.MessagePrefix, o.Slot)
+	if !regexp.MustCompile("^[A-Za-z0-9_.-]*$").MatchString(o.MessagePrefix) {
+		return fmt.Errorf("message prefix %q is invalid: check REPLICATION_MESSAGE_PREFIX", o.MessagePrefix)
 	}
 	return nil
 }
@@ -93,17 +128,22 @@ func loadEmit(o Options, pairs []string) (Migration, error) {
 }
 
 func emitPlaceholders(o Options) []string {
-	name, prefix := o.slotNames()
-	return append(objectPlaceholders("Append", o.Table, emitSuffix), "{{.Prefix}}", literal(o.MessagePrefix), "{{.Slot}}", literal(name),
-		"{{.SlotPrefix}}", literal(prefix), "{{.Marker}}", o.marker(), "{{.MarkerPattern}}", literal(markerPattern))
+	return append(objectPlaceholders("Append", o.Table, emitSuffix), "{{.Prefix}}", literal(o.MessagePrefix),
+		"{{.Marker}}", markerStart+o.MessagePrefix, "{{.MarkerPattern}}", literal(markerPattern),
+		"{{.StateLiteral}}", literal(stateTableOf(o.Table)), "{{.TableName}}", literal(o.Table.Name),
+		"{{.IsEmitter}}", isEmitterSQL, "{{.HasTable}}", hasTableSQL, "{{.ColumnsHash}}", columnsHashSQL)
 }
 
-// emitOutdated reports whether m is outbox_emit and is installed for another prefix or slot. The
-// history cannot show that if another migration tool installed it.
+// emitOutdated reports whether m is outbox_emit and is installed for another prefix or other columns. The
+// history shows neither an ALTER TABLE nor what another migration tool has installed.
 func emitOutdated(ctx context.Context, conn *pgx.Conn, o Options, m Migration) (bool, error) {
 	if m.Name != emitName {
 		return false, nil
 	}
 	installed, err := Emitters(ctx, conn, o.Table)
-	return slices.ContainsFunc(installed, func(e Emitter) bool { return fmt.Sprintf(markerFormat, e.Prefix, e.Slot, e.SlotPrefix) != o.marker() }), err
+	if err != nil || len(installed) == 0 {
+		return false, err
+	}
+	problem, err := EmitterProblem(ctx, conn, o.Table)
+	return problem != "" || o.MessagePrefix != "" && installed[0].Prefix != o.MessagePrefix, err
 }

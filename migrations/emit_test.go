@@ -27,6 +27,15 @@ func createSlotSQL(name string) string {
 	return `select pg_create_logical_replication_slot('` + name + `', 'pgoutput')`
 }
 
+// recordSQL stores what a relay records before it streams.
+func recordSQL(o Options) string {
+	return fmt.Sprintf(`insert into %s (outbox, shard, table_oid, system_id, snapshot)
+		values (%s, 65794, 0, 0, '{"prefix": %q, "slot": %q, "max_bytes": 1000}') on conflict (outbox, shard) do update set snapshot = excluded.snapshot`,
+		stateTableOf(o.Table), literal(o.Table.Name), o.MessagePrefix, o.Slot)
+}
+
+func firstStartSQL(o Options) string { return createSlotSQL(o.Slot) + "; " + recordSQL(o) }
+
 // emitted consumes the slot and returns the fields of its transactional messages with the prefix.
 func emitted(t *testing.T, conn *pgx.Conn, o Options) (all []map[string]json.RawMessage) {
 	t.Helper()
@@ -44,6 +53,7 @@ func emitted(t *testing.T, conn *pgx.Conn, o Options) (all []map[string]json.Raw
 		if err := json.Unmarshal(content, &fields); err != nil {
 			t.Fatalf("%s: %v", content, err)
 		}
+		delete(fields, "") // the description of the others
 		all = append(all, fields)
 	}
 	return all
@@ -88,21 +98,23 @@ func TestEmitMatchesAppend(t *testing.T) {
 				c.configure(&o)
 			}
 			mustUp(t, conn, o)
-			exec(t, conn, createSlotSQL(o.Slot))
+			exec(t, conn, firstStartSQL(o))
 			service := executor(t, db, conn)
 			exec(t, service, `set bytea_output = 'escape'`)
 			for _, call := range c.calls {
+				exec(t, service, `begin`) // for the same created_at
 				id := text(t, service, `outbox_emit('Order', 42, 'Created', `+call+`)`)
-				if count := text(t, conn, `select count(*) from outbox`); count != "0" {
-					t.Fatalf("outbox_emit inserted %s rows", count)
-				}
 				text(t, service, `outbox_append('Order', 42, 'Created', `+call+`, event_id => '`+id+`')`)
+				exec(t, service, `commit`)
+				if count := text(t, conn, `select count(*) from outbox`); count != "1" {
+					t.Fatalf("both functions inserted %s rows", count)
+				}
 				var want map[string]json.RawMessage
 				if err := json.Unmarshal([]byte(text(t, conn, `select to_json(outbox) from outbox`)), &want); err != nil {
 					t.Fatal(err)
 				}
 				maps.DeleteFunc(want, func(column string, _ json.RawMessage) bool {
-					return column == "unset" || column == "created_at" || column == "published_at" || column == "id" && o.Columns.EventID != "-"
+					return column == "id" && o.Columns.EventID != "-"
 				})
 				if got := emitted(t, conn, o); len(got) != 1 || fmt.Sprintf("%s", got[0]) != fmt.Sprintf("%s", want) {
 					t.Errorf("%s\n got %s\nwant %s", call, got, want)
@@ -120,7 +132,7 @@ func TestEmitRejects(t *testing.T) {
 		payload json not null)`)
 	o := emitOptions(t)
 	mustUp(t, conn, o)
-	exec(t, conn, createSlotSQL(o.Slot))
+	exec(t, conn, firstStartSQL(o))
 	for _, c := range []struct{ call, code, words string }{
 		{`'', 1, 'e', '{}'`, "22023", "outbox_emit: aggregate_type is empty"},
 		{`'a', 1, 'e', '{}', topic => 't'`, "22023", "has no column topic"},
@@ -130,6 +142,7 @@ func TestEmitRejects(t *testing.T) {
 		{`'a', 1, 'e', null`, "23502", "column payload is NOT NULL"},
 		{`'a', 1, 'e', 'null'`, "22023", "JSON null"},
 		{`'a', 1, 'e', E'{}\n'`, "22023", "trailing whitespace"},
+		{`'a', 1, 'e', to_json(repeat('x', 1000))`, "54000", "bytes, 1000 at most"},
 	} {
 		refuses(t, conn, `select outbox_emit(`+c.call+`)`, c.code, c.words)
 	}
@@ -176,6 +189,9 @@ func testEmitSlot(t *testing.T, server *harness.Server) {
 	o := emitOptions(t)
 	o.Slot = slot.DefaultName
 	mustUp(t, conn, o)
+	const noRelay = "outbox_emit: no relay has started with REPLICATION_MESSAGE_PREFIX=shop.events"
+	refuses(t, conn, emit, "55000", noRelay)
+	exec(t, conn, recordSQL(o))
 	refuses(t, conn, emit, "55000", `outbox_emit: replication slot "walrelay" does not exist`)
 	exec(t, other, createSlotSQL("walrelay"))
 	refuses(t, conn, emit, "55000", "does not belong to this database")
@@ -186,6 +202,7 @@ func testEmitSlot(t *testing.T, server *harness.Server) {
 		t.Fatal(err)
 	}
 	o.Slot = names.Slot()
+	exec(t, conn, recordSQL(o))
 	exec(t, other, `begin; select pg_current_xact_id()`)
 	creation := db.Connect(t).PgConn().Exec(t.Context(), createSlotSQL(o.Slot))
 	db.Eventually(t.Context(), t, "2", `select count(*) from pg_replication_slots`)
@@ -199,13 +216,14 @@ func testEmitSlot(t *testing.T, server *harness.Server) {
 		t.Errorf("the slot has %d messages, want 1", len(got))
 	}
 
-	// A second outbox has a slot that is named after its table.
-	second := o
-	second.Slot, second.Table.Name, second.Chosen = slot.DefaultName, "second", true
-	mustUp(t, conn, second)
-	refuses(t, conn, `select second_emit('a', '1', 'e', '{}')`, "55000", `"walrelay_second" does not exist`)
-	exec(t, conn, createSlotSQL("walrelay_second"))
-	exec(t, conn, `select second_emit('a', '1', 'e', '{}')`)
+	// Release c500494d records its prefix only with its progress.
+	exec(t, conn, `update walrelay_state set shard = -1, snapshot = '2-A 0 `+o.Slot+` walrelay'`)
+	refuses(t, conn, emit, "55000", noRelay)
+	exec(t, conn, `update walrelay_state set snapshot = snapshot || ' messages:shop.events'`)
+	exec(t, conn, emit)
+	exec(t, conn, strings.Replace(recordSQL(o), o.MessagePrefix, "other", 1))
+	refuses(t, conn, emit, "55000", noRelay)
+	exec(t, conn, recordSQL(o))
 
 	exec(t, conn, `alter system set max_slot_wal_keep_size = 0`)
 	exec(t, conn, `select pg_reload_conf()`)
@@ -227,19 +245,23 @@ func TestEmitFollowsTheSettings(t *testing.T) {
 	o.Columns.Topic = "-"
 	up(t, conn, o, "applied applied applied applied applied applied!")
 
-	// Another migration tool installs it for another slot, which the history does not show.
-	moved := o
-	moved.Slot = "moved"
-	sql, err := PrintMissing(t.Context(), conn, moved)
-	if err != nil {
-		t.Fatal(err)
+	// The history does not show an ALTER TABLE. --functions finds the prefix in the database.
+	exec(t, conn, `alter table outbox add tenant text`)
+	up(t, conn, o, "applied applied applied applied applied applied!")
+	exec(t, conn, `alter table outbox alter tenant set default 'acme'`)
+	if problem, err := EmitterProblem(t.Context(), conn, o.Table); problem == "" || err != nil {
+		t.Errorf("a new default is not noticed: %v", err)
 	}
-	exec(t, conn, sql)
+	withoutPrefix := defaults(t)
+	withoutPrefix.Functions = true
+	mustUp(t, conn, withoutPrefix)
+	if problem, err := EmitterProblem(t.Context(), conn, o.Table); problem != "" || err != nil {
+		t.Errorf("after --functions: %q, %v", problem, err)
+	}
 	all, err := Emitters(t.Context(), conn, o.Table)
-	if err != nil || len(all) != 8 || all[0].Slot != "moved" || all[0].Prefix != o.MessagePrefix {
+	if err != nil || len(all) != 8 || all[0].Prefix != o.MessagePrefix {
 		t.Errorf("installed: %+v, %v", all, err)
 	}
-	up(t, conn, o, "applied applied applied applied applied applied!")
 
 	o.MessagePrefix = "other"
 	_, err = Up(t.Context(), conn, o)
@@ -254,6 +276,23 @@ func TestEmitFollowsTheSettings(t *testing.T) {
 	if _, err := Print(o); err == nil {
 		t.Error("a prefix with a line break was accepted")
 	}
+}
+
+func TestPrefixBelongsToOneOutbox(t *testing.T) {
+	conn, o := database(t).Connect(t), emitOptions(t)
+	mustUp(t, conn, o)
+	exec(t, conn, `create schema billing`)
+	second := o
+	second.Table.Schema, second.Publication, second.Chosen = "billing", "billing", true
+	if _, err := Up(t.Context(), conn, second); err == nil || !strings.Contains(err.Error(), "belongs to another outbox, whose function is public.outbox_emit") {
+		t.Errorf("a second outbox with the prefix: %v", err)
+	}
+	second.MessagePrefix = "billing"
+	mustUp(t, conn, second)
+
+	exec(t, conn, `alter table public.outbox rename to events`)
+	o.Table.Name = "events"
+	mustUp(t, conn, o)
 }
 
 func TestRoleMayEmit(t *testing.T) {
@@ -286,7 +325,8 @@ func BenchmarkEmitSlotCheck(b *testing.B) {
 	if err := names.Resolve(b.Context(), conn, o.Table); err != nil {
 		b.Fatal(err)
 	}
-	db.Exec(b, createSlotSQL(names.Slot()))
+	o.Slot = names.Slot()
+	db.Exec(b, firstStartSQL(o))
 	definition := db.Text(b, `select pg_get_functiondef('outbox_emit(text, text, text, text, jsonb, text, text, uuid)'::regprocedure)`)
 	before, _, _ := strings.Cut(definition, "-- slot check")
 	_, after, _ := strings.Cut(definition, "-- end of slot check")

@@ -1,6 +1,7 @@
 package migrations
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -72,9 +73,7 @@ func functions(o Options, pairs []string) ([]Migration, error) {
 		}
 		all = append(all, m)
 	}
-	if o.MessagePrefix == "" {
-		o = o.withSettingsOf(o.unsafe.emit)
-	}
+	o.MessagePrefix = cmp.Or(o.MessagePrefix, o.unsafe.emit.Prefix)
 	if o.MessagePrefix == "" {
 		return all, nil
 	}

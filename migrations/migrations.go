@@ -2,7 +2,7 @@
 // relay's own tables, the SQL functions and a least-privilege role. Object names follow
 // OUTBOX_TABLE, OUTBOX_COLUMN_* and REPLICATION_PUBLICATION.
 //
-// All exports except Emitter, Emitters and UnsafeFunctions are meant for outside programs.
+// All exports except UnsafeFunctions and those with Emitter in their name are meant for outside programs.
 package migrations
 
 import (
@@ -84,8 +84,6 @@ type Options struct {
 	Partitioned bool
 	// HOT creates a new table for heap-only tuple updates: half-empty pages and no partial index.
 	HOT bool
-
-	derivedSlot string // replaces the default Slot if that belongs to another outbox
 
 	unsafe unsafeInstallation
 }

@@ -33,7 +33,8 @@ func installRelease(t *testing.T, conn *pgx.Conn, o Options) {
 	install("append", "rows", nil)
 	install("inbox", "rows", nil)
 	if o.MessagePrefix != "" {
-		install("append", "messages", emitPlaceholders(o))
+		marker := "-- walrelay: prefix=" + o.MessagePrefix + " slot=" + o.Slot + " slot_prefix="
+		install("append", "messages", append([]string{"{{.Marker}}", marker, "{{.Slot}}", literal(o.Slot), "{{.SlotPrefix}}", "''"}, emitPlaceholders(o)...))
 	}
 }
 
@@ -67,7 +68,7 @@ func TestUpReplacesUnsafeFunctions(t *testing.T) {
 		owner, o := db.Connect(t), emitOptions(t)
 		mustUp(t, owner, defaults(t))
 		installRelease(t, owner, o)
-		exec(t, owner, createSlotSQL(o.Slot))
+		exec(t, owner, firstStartSQL(o))
 		service, role := newRole(t, db, "s")
 		stranger, strangerRole := newRole(t, db, "x")
 		const arguments = `text, jsonb, text, text, uuid)`

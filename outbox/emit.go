@@ -9,8 +9,9 @@ import (
 // the SQL function outbox_emit, which "walrelay migrate up" installs if REPLICATION_MESSAGE_PREFIX is
 // set. The role needs EXECUTE on that function. Its column mappings apply, not the Appender's.
 //
-// The WAL holds the only copy of the event, so Emit fails with SQLSTATE 55000 while the relay's
-// replication slot is missing or invalid. Like any failed statement, that aborts tx.
+// The WAL holds the only copy of the event, so Emit fails with SQLSTATE 55000 until a relay has
+// started with the prefix, and while its replication slot is missing or invalid. It fails with 54000
+// if the event is too large for the relay. Like any failed statement, that aborts tx.
 func (a *Appender) Emit(ctx context.Context, tx PgxTx, d Draft) (EventID, error) {
 	return a.emit(ctx, d, func(query string, args []any) error {
 		_, err := tx.Exec(ctx, query, args...)

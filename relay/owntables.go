@@ -52,6 +52,9 @@ func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) (d
 	if err := t.createMissing(ctx, conn, v); err != nil {
 		return delivery.Admission{}, err
 	}
+	if err := CheckPrefix(ctx, conn, &t.sources.outbox, v); err != nil {
+		return delivery.Admission{}, err
+	}
 	admission, err := t.sources.gate.admit(ctx, conn, v, t.known.State != 0)
 	if err == nil && t.stateDropped && t.known.State != 0 {
 		err = t.restoreState(ctx, conn, v) // only a relay that is admitted may write to the state

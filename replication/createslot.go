@@ -18,6 +18,9 @@ const (
 // createSlot creates the slot and checks its initial snapshot for pending rows, which it would
 // never stream.
 func (x *startup) createSlot(ctx context.Context) error {
+	if err := x.refuseMessages(ctx); err != nil {
+		return err
+	}
 	run := func(ctx context.Context, q string) ([][]string, error) { return postgres.QuerySimple(ctx, x.repl, q) }
 	if _, err := run(ctx, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"); err != nil {
 		return fmt.Errorf("create slot: %w", err)

@@ -95,6 +95,9 @@ func (s *Source) discard(ctx context.Context, sql *pgx.Conn, v table.Info, w slo
 	if !w.Usable(v) { // detectGap reports the gap of an unusable slot
 		return ignoreForeign(s.drop(ctx, sql, "it is invalidated or uses two-phase decoding"))
 	}
+	if err := s.checkNoMessages(ctx, sql, v); err != nil {
+		return err
+	}
 	if err := s.drop(ctx, sql, s.slots.OverLimit(w)); err != nil {
 		return ignoreForeign(err)
 	}

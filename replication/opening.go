@@ -91,6 +91,9 @@ func (o *Opening) prepareSlot(ctx context.Context) error {
 		return err
 	}
 	x.hasSlot.Store(true)
+	if err := x.acceptMessages(ctx); err != nil {
+		return err
+	}
 	if err := x.adoptPublication(ctx); err != nil {
 		return err
 	}

@@ -133,9 +133,6 @@ func (x *startup) readResumeInput(ctx context.Context) (in resumeInput, err erro
 	if err == nil {
 		in.stored, err = x.store.ReadProgress(ctx, x.sql, x.info, x.source.streamName())
 	}
-	if err == nil {
-		err = x.checkPrefix(in.stored)
-	}
 	if err == nil && x.resumesAfterDeadLetter() {
 		in.deadLetter, err = deadletter.For(x.outbox).LastPosition(ctx, x.sql, x.stored)
 	}

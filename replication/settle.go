@@ -282,6 +282,9 @@ func (x *settling) checkServer(ctx context.Context) error {
 	if err := x.ids.observe(ctx, x.sql); err != nil {
 		return err
 	}
+	if err := x.checkColumns(ctx); err != nil {
+		return err
+	}
 	x.updates.wanted.Store(true)
 	return x.restartIfClaimable(ctx)
 }

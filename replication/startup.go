@@ -28,6 +28,8 @@ type startup struct {
 	gap     state.Gap      // the last WAL gap in walrelay_state
 	copying bool           // switching from polling: pending rows are published from the table first
 
+	messages decoder.MessageOptions // zero without REPLICATION_MESSAGE_PREFIX
+
 	// The disk guard runs from the time that the session has a slot until it streams.
 	hasSlot   atomic.Bool
 	guarded   context.Context // cancelled if the guard fails
@@ -100,6 +102,7 @@ func (x *startup) prepare(ctx context.Context) error {
 	x.decoder.In(x.info.Definition.Zone)
 	if prefix := x.outbox.MessagePrefix; prefix != "" {
 		x.decoder.ReadMessages(prefix, x.info.Columns, table.MessageIDLimit(x.info.Model.Keys.Witness))
+		x.decoder.SetMessageOptions(x.messages)
 	}
 	x.shared.DeadLetters.Buffer.SetRowEncoder(x.decoder.TextRecord)
 	x.window.EnableResend(delivery.ResendOptions{CheckLease: x.checkLease, EncodeRow: x.decoder.TextRecord})
@@ -110,13 +113,13 @@ func (x *startup) prepare(ctx context.Context) error {
 
 // start issues START_REPLICATION. With LSN 0/0 the server starts at the slot's confirmed LSN.
 func (x *startup) start(ctx context.Context) (err error) {
-	messages := ""
+	messages, limit := "", x.shared.RowLimit
 	if x.outbox.MessagePrefix != "" {
-		messages = ", messages 'true'"
+		messages, limit = ", messages 'true'", x.messages.MaxBytes+messageOverhead
 	}
 	sql := fmt.Sprintf(`START_REPLICATION SLOT "%s" LOGICAL 0/0 (proto_version '1', publication_names '%s'%s)`,
 		x.outbox.Names.Slot(), strings.ReplaceAll(pgx.Identifier{x.outbox.Names.Publication()}.Sanitize(), "'", "''"), messages)
-	x.wire, err = walsender.Start(ctx, x.repl, sql, walsender.Options{Limit: x.shared.RowLimit, Notice: x.notice, BeforeRead: x.flush})
+	x.wire, err = walsender.Start(ctx, x.repl, sql, walsender.Options{Limit: limit, Notice: x.notice, BeforeRead: x.flush})
 	var pg *pgconn.PgError
 	if errors.As(err, &pg) && pg.Code == "55000" {
 		return x.slotLost(err)

@@ -178,6 +178,7 @@ func withSlots(ctx context.Context, do func(context.Context, []*slot.Planner) er
 			Slot:     table.Names.Slot(),
 			Failover: cfg.Replication.Failover,
 			Sweep:    cfg.Relay.SweepInterval,
+			RowLimit: cfg.Kafka.RowLimit(),
 		})
 	}
 	return do(ctx, own)

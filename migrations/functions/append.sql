@@ -13,6 +13,9 @@
 do $walrelay$
 declare
   installer_path constant pg_catalog.text := pg_catalog.current_setting('search_path');
+  -- The functions contain the text of column defaults, which must mean the same in every caller's session.
+  text_settings constant pg_catalog.text[] := '{datestyle, intervalstyle, extra_float_digits}';
+  installer_settings constant pg_catalog.text[] := array(select pg_catalog.current_setting(s) from pg_catalog.unnest(text_settings) s);
   installer_schemas constant pg_catalog.name[] := pg_catalog.current_schemas(false);
   target constant pg_catalog.regclass := {{.TableLiteral}}::pg_catalog.regclass;
   append constant pg_catalog.text := {{.AppendLiteral}}; -- quoted names
@@ -54,6 +57,7 @@ declare
 begin
   -- With this path, the installer finds only built-in objects, and names of types and tables are printed with their schema.
   perform pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
+  perform set_config(s, v, true) from unnest(text_settings, '{ISO, postgres, 1}'::text[]) p (s, v);
   select relowner into owner from pg_class where oid = target;
 {{.SearchPath}}
 
@@ -287,6 +291,7 @@ $body$, append));
     end if;
     execute format('alter function %s owner to %s', value, owner);
   end loop;
+  perform set_config(s, v, true) from unnest(text_settings, installer_settings) p (s, v);
   perform set_config('search_path', installer_path, true);
 end
 $walrelay$;

@@ -11,28 +11,62 @@
       refusal, existing, existing, value;
   end if;
 
+  -- Every relay with this prefix would publish the messages of both outboxes. A function that has lost its
+  -- table to a rename belongs to no other outbox.
+  select min(p.oid::regproc::text) into existing from pg_proc p, pg_class own
+  where own.oid = target and (p.pronamespace, p.proname) <> (own.relnamespace, main_function)
+    and {{.IsEmitter}} and substring(p.prosrc from {{.MarkerPattern}}) = {{.Prefix}} and {{.HasTable}};
+  if existing is not null then
+    raise exception '%: the prefix % belongs to another outbox, whose function is %: set REPLICATION_MESSAGE_PREFIX to a prefix of its own',
+      refusal, {{.Prefix}}, existing;
+  end if;
+  if not has_table_privilege(owner, {{.StateLiteral}}, 'select') then
+    if not has_table_privilege({{.StateLiteral}}, 'select with grant option') then
+      raise exception '%: it reads the state table as the owner of the outbox: GRANT SELECT ON % TO %', refusal, {{.StateLiteral}}, owner;
+    end if;
+    execute format('grant select on %s to %s', {{.StateLiteral}}, owner);
+  end if;
+
   declare
+    -- The settings with which the relay's sessions print the values of rows.
+    output_settings constant pg_catalog.text := $sql$'{datestyle, intervalstyle, extra_float_digits, bytea_output, timezone, search_path}'::text[]$sql$;
+    output_values constant pg_catalog.text := $sql$'{"ISO, YMD", postgres, 1, hex, UTC, "pg_catalog, pg_temp"}'::text[]$sql$;
     variables pg_catalog.text := '';
     value_checks pg_catalog.text := '';
     fields pg_catalog.text[]; -- arguments of concat for the fields that are never NULL
+    null_fields pg_catalog.text := ''; -- the text of those that are always NULL
     nullable_fields pg_catalog.text := ''; -- statements that add the others
+    types pg_catalog.oid[]; -- the types in each of these three lists
+    null_types pg_catalog.oid[];
+    nullable_types pg_catalog.oid[];
+    uses_settings boolean := false; -- the text of some value depends on the session
+    hash pg_catalog.text;
     field pg_catalog.text;
-    never_null boolean;
     variable pg_catalog.text;
   begin
     for c in
-      select a.name, t.attnum, attributes.*, assignments ->> a.name as assigned,
+      with recursive bases (attnum, oid, parent) as (
+        select a.attnum, t.oid, t.typbasetype from pg_attribute a join pg_type t on t.oid = a.atttypid where a.attrelid = target
+        union all select b.attnum, t.oid, t.typbasetype from bases b join pg_type t on t.oid = b.parent)
+      select a.name, t.attnum, attributes.*, assignments ->> a.name as assigned, b.oid as base_oid,
+        case when y.typcategory = 'S' then 'text' else b.oid::regtype::text end as encoding,
+        coalesce(mapped_by ->> a.name, '') in ('event_id', 'aggregate_type', 'aggregate_id', 'event_type') as never_null,
         case when t.attidentity <> '' then format('pg_catalog.nextval(%L)', pg_get_serial_sequence(target::text, a.name)) end as identity
-      from jsonb_each(columns) a (name, definition) join pg_attribute t on t.attrelid = target and t.attname = a.name,
+      from jsonb_each(columns) a (name, definition) join pg_attribute t on t.attrelid = target and t.attname = a.name
+        join bases b on b.attnum = t.attnum and b.parent = 0 join pg_type y on y.oid = b.oid,
         jsonb_to_record(a.definition) attributes (type text, base text, required boolean, fallback text)
-      -- The relay supplies the separate row id and created_at, and ignores the status of a message.
+      -- The relay supplies the separate row id.
       where t.attgenerated = '' and (a.name = id_column or a.name <> {{.IDLiteral}})
-        and (mapped_by ? a.name or a.name not in ({{.Name.CreatedAt}}, {{.Name.PublishedAt}}) and not pending ? a.name)
       order by a.name <> id_column, t.attnum
     loop
       value := coalesce(case when c.base = 'bytea' and c.assigned <> 'new_payload' then format('pg_catalog.convert_to((%s)::text, ''UTF8'')', c.assigned) end,
-        c.assigned, c.fallback, c.identity);
-      continue when value is null;
+        c.assigned, regexp_replace(c.fallback, '^now[(][)]$', 'pg_catalog.now()'), c.identity, 'null');
+      -- NULL is explicit, so that the relay can tell it from a column that is added later.
+      if value = 'null' then
+        null_fields := null_fields || ',' || to_json(c.name)::text || ':null';
+        null_types := null_types || c.base_oid;
+        continue;
+      end if;
       -- Assignment to a variable of the column's type converts and rejects values as INSERT does. An
       -- argument that already has this type is used directly.
       if (value, c.type) in (('new_id', id_type), ('new_payload', payload_type)) then
@@ -43,63 +77,96 @@
         variable := 'column_' || c.attnum;
         variables := variables || format(E'    %s %s := %s;\n', variable, regexp_replace(c.type, unqualified_type, 'pg_catalog.'), value);
       end if;
-      never_null := coalesce(mapped_by ->> c.name, '') in ('event_id', 'aggregate_type', 'aggregate_id', 'event_type');
-      if c.required and not never_null then
-        value_checks := value_checks || format(E'    if %s is null then\n      raise exception using errcode = ''23502'', message = %L;\n    end if;\n',
+      if c.required and not c.never_null then
+        value_checks := value_checks || format(
+          E'    if %s is not distinct from null then\n      raise exception using errcode = ''23502'', message = %L;\n    end if;\n',
           variable, format('%s: column %I is NOT NULL', {{.AppendText}}, c.name));
       end if;
-      -- As a field of the message, JSON null would become a tombstone, and outer whitespace would be lost.
-      if c.assigned = 'new_payload' and c.base in ('json', 'jsonb') then
+      -- The first release with messages would read JSON null as a tombstone, and lose outer whitespace.
+      if c.assigned = 'new_payload' and c.encoding in ('json', 'jsonb') then
         value_checks := value_checks || format(E'    if %s then\n      raise exception using errcode = ''22023'', message = %L;\n    end if;\n',
-          format(case c.base when 'jsonb' then '%1$s::jsonb = ''null'''
+          format(case c.encoding when 'jsonb' then '%1$s::jsonb = ''null'''
             else '%1$s::text = ''null'' or pg_catalog.octet_length(pg_catalog.btrim(%1$s::text, %2$L)) < pg_catalog.octet_length(%1$s::text)' end,
             variable, E' \t\r\n'),
           {{.AppendText}} || ': a message cannot carry a payload that is JSON null' ||
-            case c.base when 'json' then ' or has leading or trailing whitespace: trim it, or' else ':' end || ' pass SQL NULL for a tombstone');
+            case c.encoding when 'json' then ' or has leading or trailing whitespace: trim it, or' else ':' end || ' pass SQL NULL for a tombstone');
       end if;
-      field := format('%L, %s', case when c.name <> id_column then ',' else '{' end || to_json(c.name)::text || ':', format(case
-        when c.base in ('json', 'jsonb') then '%s'
-        when c.base = 'bytea' then $sql$E'"\\\\x', pg_catalog.encode(%s, 'hex'), '"'$sql$ -- independent of bytea_output
-        when c.base in ('text', 'uuid', 'smallint', 'integer', 'bigint', 'numeric', 'boolean', 'date') or c.base like 'timestamp%' then 'pg_catalog.to_json(%s)'
-        else 'pg_catalog.to_json(pg_catalog.concat(%s))' end, variable));
-      -- NULL is explicit, so that the relay can tell a dropped column from a renamed one.
-      if never_null then
-        fields := fields || field;
+      value := case
+        when c.encoding in ('json', 'jsonb') then $sql$' ', %s$sql$ -- the space tells JSON null from NULL
+        when c.encoding = 'bytea' then $sql$E'"\\\\x', pg_catalog.encode(%s, 'hex'), '"'$sql$
+        when c.encoding in ('text', 'uuid', 'smallint', 'integer', 'bigint', 'numeric', 'boolean', 'date', 'timestamp without time zone')
+          or c.name = {{.Name.CreatedAt}} then 'pg_catalog.to_json(%s)' end;
+      uses_settings := uses_settings or value is null;
+      value := format('%L, ' || coalesce(value, 'pg_catalog.to_json(pg_catalog.concat(%s))'), ',' || to_json(c.name)::text || ':', variable);
+      if c.never_null then
+        fields := fields || value;
+        types := types || c.base_oid;
       else
-        nullable_fields := nullable_fields || format(E'    content := case when %s is null then content || %L else pg_catalog.concat(content, %s) end;\n',
-          variable, ',' || to_json(c.name)::text || ':null', field);
+        -- IS NULL would also be true for a composite value whose fields are all NULL.
+        nullable_fields := nullable_fields || format(
+          E'    content := case when %s is not distinct from null then content || %L else pg_catalog.concat(content, %s) end;\n',
+          variable, ',' || to_json(c.name)::text || ':null', value);
+        nullable_types := nullable_types || c.base_oid;
       end if;
     end loop;
 
+    -- The first field lets the relay read the message after the table is altered; see decoder/messagelayout.go.
+    -- The OID of a user-defined type does not survive a dump, and the relay reads all such types alike.
+    select format('{"":"%s %s"', left(encode(sha256(convert_to(concat(null_fields, fields, nullable_fields), 'UTF8')), 'hex'), 8),
+      string_agg(least(oid, 10000)::text, ' ' order by n)) into value from unnest(null_types || types || nullable_types) with ordinality t (oid, n);
+    value := format(E'    content := pg_catalog.concat(%L, %s);\n%s', value || null_fields, array_to_string(fields, ', '), nullable_fields);
+    if uses_settings then
+      variables := variables || format(E'    settings pg_catalog.text[] := array(select pg_catalog.current_setting(s) from pg_catalog.unnest(%s) s);\n',
+        output_settings);
+      field := format('    perform pg_catalog.set_config(s, v, true) from rows from (pg_catalog.unnest(%s), pg_catalog.unnest(%%s)) p (s, v);', output_settings);
+      value := concat(format(field, output_values), E'\n', value, format(field, 'settings'), E'\n');
+    end if;
+    select {{.ColumnsHash}} into hash from pg_class t where t.oid = target;
+
+    -- A relay records its prefix and slot before it streams, and from then on no other relay can advance
+    -- that slot past a message. The first release with messages recorded them in the name of its stream.
+    --
     -- The slot's database is looked up on each call, so that a copy of the database does not rely on
     -- the original's slot. pg_identify_object_as_address reads the catalog cache, which is faster than
     -- the join in pg_replication_slots. The message is emitted in an assignment, which is faster than PERFORM.
     emit := format($emit$  {{.Marker}}
+  -- columns: %9$s
   declare
-%1$s    usable boolean;
+%1$s    reader pg_catalog.jsonb;
+    usable boolean;
     content pg_catalog.text;
     lsn pg_catalog.pg_lsn;
   begin
 %2$s    -- slot check
+    select s.snapshot::jsonb into reader from %3$s s where s.outbox = %4$L and s.shard = 65794;
+    if reader is null then
+      select pg_catalog.jsonb_build_object('slot', m[1], 'prefix', m[2]) into reader
+      from %3$s s, pg_catalog.regexp_match(s.snapshot, '^[^ ]+ [^ ]+ ([^ ]+) .* messages:([^ ]+)$') m where s.outbox = %4$L and s.shard = -1;
+    end if;
     select true into usable from pg_catalog.pg_get_replication_slots() s
-    where s.slot_name in (%3$L, (%4$L || s.datoid::text)::name)
+    where s.slot_name = (reader ->> 'slot'::text)::name and reader ->> 'prefix'::text = %6$L
       and (pg_catalog.pg_identify_object_as_address('pg_database'::regclass, s.datoid, 0)).object_names[1] = pg_catalog.current_database()
       and s.confirmed_flush_lsn is not null and s.wal_status <> 'lost' and s.plugin = 'pgoutput' and not s.temporary;
     if usable is null then
-      select pg_catalog.format('replication slot "%%s" %%s', s.slot_name, case
-        when s.database is distinct from pg_catalog.current_database() then 'does not belong to this database'
-        when s.wal_status = 'lost' then 'is invalidated'
-        when s.plugin <> 'pgoutput' or s.temporary then 'is not a permanent pgoutput slot'
-        else 'is still being created' end) into problem
-      from pg_catalog.pg_replication_slots s
-      where s.slot_name = %3$L or s.slot_name = %4$L || s.datoid::text and s.database = pg_catalog.current_database()
-      order by s.slot_name = %3$L limit 1;
+      select case
+        when reader ->> 'prefix'::text is distinct from %6$L then %7$L
+        when reader ->> 'slot'::text = '' then 'the relay is still creating its replication slot'
+        else pg_catalog.format('replication slot "%%s" %%s', reader ->> 'slot'::text, case
+          when s.slot_name is null then 'does not exist'
+          when s.database is distinct from pg_catalog.current_database() then 'does not belong to this database'
+          when s.wal_status = 'lost' then 'is invalidated'
+          when s.plugin <> 'pgoutput' or s.temporary then 'is not a permanent pgoutput slot'
+          else 'is still being created' end) end into problem
+      from (select) one left join pg_catalog.pg_replication_slots s on s.slot_name = (reader ->> 'slot'::text)::name;
       raise exception using errcode = '55000', hint = 'Start the relay, which creates the slot, or run walrelay doctor.',
-        message = %5$L || coalesce(problem, %6$L) || ', so the event would never be published';
+        message = %5$L || problem || ', so the event would never be published';
     end if;
     -- end of slot check
-    content := pg_catalog.concat(%8$s);
-%9$s    lsn := pg_catalog.pg_logical_emit_message(true, %7$L, content || '}');
-  end;$emit$, variables, value_checks, {{.Slot}}, nullif({{.SlotPrefix}}, ''), {{.AppendText}} || ': ',
-      format('replication slot "%s" does not exist', {{.Slot}}), {{.Prefix}}, array_to_string(fields, ', '), nullable_fields);
+%8$s    if pg_catalog.octet_length(content)::bigint >= (reader ->> 'max_bytes'::text)::bigint then
+      raise exception using errcode = '54000', hint = 'The limit is four times the relay''s KAFKA_MAX_MESSAGE_BYTES.',
+        message = pg_catalog.format('%%sthe message has %%s bytes, %%s at most', %5$L, pg_catalog.octet_length(content) + 1, reader ->> 'max_bytes'::text);
+    end if;
+    lsn := pg_catalog.pg_logical_emit_message(true, %6$L, content || '}');
+  end;$emit$, variables, value_checks, {{.StateLiteral}}, {{.TableName}}, {{.AppendText}} || ': ', {{.Prefix}},
+      format('no relay has started with REPLICATION_MESSAGE_PREFIX=%s', {{.Prefix}}), value, hash);
   end;

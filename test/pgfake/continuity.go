@@ -78,7 +78,7 @@ func (s *Server) continuity() {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			for _, shard := range s.slotShardsLocked() {
-				if r := s.slotRowLocked(owner, shard); shard > 0 && r.end != 0 {
+				if r := s.slotRowLocked(owner, shard); shard > 0 && shard != messagesRow && r.end != 0 {
 					rows = append(rows, []any{r.shard, r.text, r.limit.String(), true})
 				}
 			}

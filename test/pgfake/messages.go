@@ -6,6 +6,8 @@ import (
 	"math"
 
 	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/internal/store/shard"
 )
 
 // MessagePrefix is the prefix of the logical messages that a Row with Message set is written as.
@@ -47,10 +49,35 @@ func LogicalMessage(prefix string, at lsn, content []byte) []byte {
 	return append(binary.BigEndian.AppendUint32(b, uint32(len(content))), content...)
 }
 
-// messageChecks handles the query with which the relay checks that the table can describe messages.
+// messagesRow is the row of walrelay_state that records the outbox's messages.
+const messagesRow = 65794
+
+// messageChecks handles the statements about logical messages. There is no outbox_emit, and no earlier release to stop.
 func (s *Server) messageChecks() {
+	const text, boolean, oid = pgtype.TextOID, pgtype.BoolOID, pgtype.OIDOID
+	noRows := func(*Call) ([][]any, error) { return nil, nil }
 	s.Handle(Statement{
-		Match: Tagged("not-null-domains"), Params: []uint32{pgtype.OIDOID}, Columns: []Column{{"attname", pgtype.TextOID}},
+		Match: Tagged("message-columns"), Params: []uint32{oid, text}, Run: noRows,
+		Columns: []Column{{"name", text}, {"not_null", boolean}, {"generated", boolean}, {"initial", text}, {"computed", boolean}},
+	})
+	s.Handle(Statement{
+		Match: Tagged("emitters"), Params: []uint32{text, text, text}, Run: noRows,
+		Columns: []Column{{"signature", text}, {"owner", text}, {"prefix", text}, {"slot", text}, {"slot_prefix", text}},
+	})
+	s.Handle(Statement{
+		Match: Tagged("other-emitter"), Params: []uint32{text, text, text, text}, Columns: []Column{{"name", text}},
 		Run: func(*Call) ([][]any, error) { return [][]any{{""}}, nil },
+	})
+	s.Handle(Statement{Match: Tagged("messages-fence"), Params: []uint32{text, oid}, Run: command("INSERT 0 0")})
+	s.Handle(Statement{
+		Match: Tagged("messages-read"), Params: []uint32{text, oid}, Columns: []Column{{"shard", pgtype.Int4OID}, {"snapshot", text}},
+		Run: func(*Call) ([][]any, error) {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			if r := s.slotRowLocked(shard.ID{}, messagesRow); r.end != 0 && s.catalog.StateTable {
+				return [][]any{{r.shard, r.text}}, nil
+			}
+			return nil, nil
+		},
 	})
 }

@@ -1,6 +1,7 @@
 package reshard
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -41,6 +42,10 @@ func (c *change) survey(ctx context.Context) (all oldShards, err error) {
 		}
 		if why != "" {
 			return &postgres.FatalError{Reason: "shards require walrelay_state", Remedy: why}
+		}
+		messages, err := state.For(m.Outbox).ReadMessages(ctx, c.conn, c.info)
+		if err := cmp.Or(err, state.For(m.Outbox).CheckMessages(messages, c.info)); err != nil {
+			return err
 		}
 		s.record, s.gap, err = state.For(m.Outbox).ReadSlot(ctx, c.conn)
 		if err != nil {

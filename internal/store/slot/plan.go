@@ -29,6 +29,7 @@ type Planner struct {
 	Slot     string        // REPLICATION_SLOT
 	Failover bool          // REPLICATION_FAILOVER
 	Sweep    time.Duration // RELAY_SWEEP_INTERVAL
+	RowLimit int           // bytes of the largest row or message that the relay reads
 }
 
 // Plan is a change that has not been made yet.
@@ -67,11 +68,15 @@ func (k *Planner) pendingRows(ctx context.Context) (text string, known bool, err
 
 // skipConsequence describes what discarding the slot's WAL means for pending rows.
 func (k *Planner) skipConsequence(ctx context.Context) (string, error) {
+	messages, err := state.For(&k.Outbox).ReadMessages(ctx, k.Conn, k.Info)
+	if err != nil {
+		return "", err
+	}
 	rows, known, err := k.pendingRows(ctx)
 	switch {
 	case err != nil:
 		return "", err
-	case k.Outbox.MessagePrefix != "":
+	case messages.Prefix != "", k.Outbox.MessagePrefix != "":
 		return "The slot has the only copy of the unpublished logical messages: they are LOST permanently. Unpublished rows are not published automatically.", nil
 	case !known && k.Outbox.AfterPublish == checkpoint.Keep:
 		return "RELAY_AFTER_PUBLISH=keep does not mark rows, so unpublished rows cannot be identified: " +
@@ -210,7 +215,29 @@ func (k *Planner) Create(ctx context.Context) (p Plan, err error) {
 		p.Consequences = append(p.Consequences, "Creation must wait for "+open[0].withAdvice()+".")
 	}
 	p.Do = k.create
-	return p, nil
+	if k.Outbox.MessagePrefix != "" {
+		p.Do, err = k.planMessages(ctx)
+	}
+	return p, err
+}
+
+// planMessages returns a function that creates the slot, and then lets outbox_emit write to it.
+func (k *Planner) planMessages(ctx context.Context) (func(context.Context) error, error) {
+	t := state.For(&k.Outbox)
+	m, err := t.ReadMessages(ctx, k.Conn, k.Info)
+	if err != nil {
+		return nil, err
+	}
+	if _, unusable, err := t.CheckAccess(ctx, k.Conn); unusable != "" || err != nil {
+		return k.create, err
+	}
+	return func(ctx context.Context) error {
+		if err := k.create(ctx); err != nil {
+			return err
+		}
+		m.Prefix, m.Slot, m.MaxBytes = k.Outbox.MessagePrefix, k.Slot, max(m.MaxBytes, k.RowLimit)
+		return t.WriteMessages(ctx, k.Conn, k.Info, m)
+	}, t.CheckMessages(m, k.Info)
 }
 
 // sweepAdvice describes what happens to pending rows that the slot lacks.

@@ -22,8 +22,8 @@ type Pause struct {
 func (t Table) ReadPause(ctx context.Context, conn *pgx.Conn) (p Pause, err error) {
 	var since *time.Time
 	err = postgres.Query(ctx, conn,
-		fmt.Sprintf("/* walrelay:paused */ SELECT paused_at, paused_topics - '%s', pause_asked FROM %s WHERE outbox = $1 AND shard = 0",
-			fenceKey, t.SQLName())+t.outbox.GuardSQL("AND"), t.Name()).
+		fmt.Sprintf("/* walrelay:paused */ SELECT paused_at, paused_topics - '%s' - '%s', pause_asked FROM %s WHERE outbox = $1 AND shard = 0",
+			fenceKey, messagesFenceKey, t.SQLName())+t.outbox.GuardSQL("AND"), t.Name()).
 		Scan(&since, &p.Topics, &p.Unacknowledged)
 	if errors.Is(err, pgx.ErrNoRows) || postgres.IsUnreadable(err) {
 		return p, nil

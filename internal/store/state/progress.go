@@ -89,8 +89,3 @@ WHERE outbox = $1 AND shard = %[2]d AND EXISTS (SELECT FROM locked) AND set_conf
 func (t Table) ProgressTimeSQL() string {
 	return fmt.Sprintf("(SELECT s.updated_at FROM %s s WHERE s.outbox = $1 AND s.shard = %d)", t.SQLName(), progressShard)
 }
-
-// ForgetProgressSQL returns the statement with which an operator deletes the progress.
-func (t Table) ForgetProgressSQL() string {
-	return fmt.Sprintf("DELETE FROM %s WHERE outbox = %s AND shard = %d", t.SQLName(), postgres.Literal(t.Name()), progressShard)
-}

@@ -29,6 +29,7 @@ const (
 	publicationShard rowKind = 65538 // PublicationRecord, as JSON
 	shardingRow      rowKind = 65792 // Sharding, as JSON
 	settingsRow      rowKind = 65793 // Settings and Poller, as one JSON object
+	messagesRow      rowKind = 65794 // Messages, as JSON; outbox_emit reads it too
 
 	// Copies of the SlotRecord that earlier releases wrote while its usual row was locked. They are only read.
 	firstSpareShard rowKind = 69632
@@ -208,6 +209,36 @@ const (
 	fenceKey  = "/shards" // not a valid topic name
 	fenceJSON = `{"` + fenceKey + `": "this table is sharded: upgrade walrelay, or run walrelay reshard 1"}`
 )
+
+// This entry stops earlier releases in the same way. Those that predate messages would skip them.
+const (
+	messagesFenceKey = "/messages"
+	messagesFence    = "this table has logical messages: upgrade walrelay, or follow docs/messages.md#rollback"
+)
+
+// PrefixLabel precedes the message prefix in the name of a stream.
+const PrefixLabel = " messages:"
+
+// Messages records that the outbox has logical messages. While it is stored, only a relay with this prefix
+// publishes the outbox. outbox_emit refuses an event unless the record names its prefix and a usable slot.
+type Messages struct {
+	Prefix string `json:"prefix"`
+	Slot   string `json:"slot"` // empty while the relay may still drop the slot that it is creating
+
+	// MaxBytes is the size of the largest message that outbox_emit accepts and that every relay reads. It
+	// never decreases, because the slot may hold such a message.
+	MaxBytes int `json:"max_bytes"`
+
+	// Columns names the columns of table TableOID in the order of their numbers, with "" for a dropped one.
+	// Former maps each earlier name to the present one, or to "".
+	TableOID uint32            `json:"table_oid"`
+	Columns  []string          `json:"columns"`
+	Former   map[string]string `json:"former,omitempty"`
+
+	// Complete is set by ReadMessages if the state shows an earlier leader, so that a missing prefix proves
+	// that there are no messages.
+	Complete bool `json:"-"`
+}
 
 // Sharding records into how many shards a table is split. Count changes only while no relay can
 // publish, so a relay that has read it under its advisory lock may rely on it.

@@ -3,6 +3,7 @@ package table
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -17,8 +18,47 @@ const (
 	maxMessageID = 1 << 10 // bytes of an event id whose column has no limit
 )
 
-// CheckMessages returns a FatalError if the dead-letter table could not store every logical message. It
-// does nothing without REPLICATION_MESSAGE_PREFIX.
+// MessageColumn is what the catalog knows about a column for which a logical message may have no field.
+type MessageColumn struct {
+	Name          string // empty if the column was dropped
+	NotNullDomain bool
+	Generated     bool
+
+	// Initial is the constant that the existing rows received when the column was added, or nil.
+	Initial *string
+	// Computed is set if the column has a default for which Initial does not stand.
+	Computed bool
+}
+
+// ReadMessageColumns returns all columns that the table has had, in the order of their numbers.
+func (o *Outbox) ReadMessageColumns(ctx context.Context, conn *pgx.Conn, v Info) ([]MessageColumn, error) {
+	const literal = `^('([^']|'')*'(::[^'|]+)?|[-0-9.]+|true|false)$`
+	rows := postgres.Query(ctx, conn, `/* walrelay:message-columns */
+SELECT CASE WHEN a.attisdropped THEN '' ELSE a.attname::text END, coalesce(t.typnotnull, false), a.attgenerated <> '',
+       (a.attmissingval::text::text[])[1], a.attidentity <> '' OR coalesce(NOT (a.atthasmissing AND e.text ~ $2) AND e.text IS NOT NULL, false)
+FROM pg_attribute a LEFT JOIN pg_type t ON t.oid = a.atttypid LEFT JOIN pg_attrdef d ON (d.adrelid, d.adnum) = (a.attrelid, a.attnum),
+     LATERAL (SELECT coalesce(pg_get_expr(d.adbin, d.adrelid), t.typdefault)) e (text)
+WHERE a.attrelid = $1 AND a.attnum > 0 ORDER BY a.attnum`, v.TableOID, literal)
+	var columns []MessageColumn
+	var c MessageColumn
+	err := rows.ForEach([]any{&c.Name, &c.NotNullDomain, &c.Generated, &c.Initial, &c.Computed}, func() error {
+		columns, c = append(columns, c), MessageColumn{}
+		return nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("read the columns of %s: %w", o.Table, err)
+	}
+	return columns, nil
+}
+
+// ColumnsChanged reports whether the names or types of the table's columns differ from those in v.
+func (o *Outbox) ColumnsChanged(ctx context.Context, conn *pgx.Conn, v Info) (bool, error) {
+	columns, err := readColumns(ctx, conn, v.TableOID)
+	return err == nil && !slices.Equal(columns, v.Columns), err
+}
+
+// CheckMessages returns a FatalError if a logical message could not give the same record as a row, or
+// could not be stored as a dead letter. It does nothing without REPLICATION_MESSAGE_PREFIX.
 func (o *Outbox) CheckMessages(ctx context.Context, conn *pgx.Conn, v Info) error {
 	if o.MessagePrefix == "" {
 		return nil
@@ -36,17 +76,30 @@ func (o *Outbox) CheckMessages(ctx context.Context, conn *pgx.Conn, v Info) erro
 	if !v.Model.HasIntegerID() && MessageIDLimit(keys.ID) < uuidLength {
 		return refuse(fmt.Sprintf("the row id of table %s has the type %s", o.Table, keys.ID.Type), "change it to bigint, uuid or text")
 	}
-	var column string
-	err := postgres.Query(ctx, conn, `/* walrelay:not-null-domains */
-SELECT coalesce(min(a.attname::text), '') FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
-WHERE a.attrelid = $1 AND a.attnum > 0 AND NOT a.attisdropped AND t.typnotnull`, v.TableOID).Scan(&column)
-	if err != nil {
-		return fmt.Errorf("read the types of %s: %w", o.Table, err)
+	if v.Definition.Filter != "" {
+		return refuse(fmt.Sprintf("publication %q has a row filter, which PostgreSQL does not apply to messages", o.publication()), "remove the filter")
 	}
-	if column != "" {
-		return refuse(fmt.Sprintf("the type of column %q of table %s is a NOT NULL domain", column, o.Table), "move the constraint to the column")
+	columns, err := o.ReadMessageColumns(ctx, conn, v)
+	for _, c := range columns {
+		switch {
+		case c.NotNullDomain:
+			return refuse(fmt.Sprintf("the type of column %q of table %s is a NOT NULL domain", c.Name, o.Table), "move the constraint to the column")
+		case c.Generated && o.buildsRecordFrom(v, c.Name):
+			return refuse(fmt.Sprintf("column %q of table %s is generated, which PostgreSQL does not do for messages", c.Name, o.Table),
+				"point the setting that names it to the column or JSON field that it is computed from")
+		}
 	}
-	return nil
+	return err
+}
+
+// buildsRecordFrom reports whether a setting takes a part of the record from the column.
+func (o *Outbox) buildsRecordFrom(v Info, column string) bool {
+	c := o.Columns
+	settings := []string{c.EventID, c.AggregateType, c.AggregateID, c.EventType, c.Payload, c.Headers, c.Topic, c.PartitionKey, c.CreatedAt}
+	return slices.ContainsFunc(append(settings, o.ExtraColumns...), func(setting string) bool {
+		at, _ := decoder.Locate(v.Columns, setting)
+		return at >= 0 && v.Columns[at].Name == column
+	})
 }
 
 // MessageIDLimit returns how many bytes of an id the key column can hold, or 0 unless it has a uuid or text type.

@@ -57,7 +57,11 @@ func TestDoctorChecksMessages(t *testing.T) {
 		env := map[string]string{"REPLICATION_MESSAGE_PREFIX": prefix}
 		expect(c.applyFix(t, expect(env, want)[0], env))
 	}
-	expect(map[string]string{"REPLICATION_SLOT": "other"}, `fail  emit function: checks slot "walrelay", but the relay uses "other"`, noSlot)
+	expect(map[string]string{"REPLICATION_SLOT": "other"}, noSlot)
+	c.db.Exec(t, "ALTER TABLE outbox ADD region text")
+	expect(nil, "warn  emit function: generated for other columns")
+	c.shell(t, admin, "walrelay migrate up")
+	expect(nil)
 
 	c.db.Exec(t, "CREATE DOMAIN required AS text NOT NULL DEFAULT ''; ALTER TABLE outbox ADD tenant required")
 	expect(nil, "fail  messages: NOT NULL domain")

@@ -1,6 +1,7 @@
 package matrix
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"regexp"
@@ -33,7 +34,7 @@ func TestSameRecordOnEveryPath(t *testing.T) {
 			}{
 				{"polled", o.poll}, {"replayed", o.replay}, {"sampled by doctor", o.doctor},
 				{"released after polling", o.releasePolled}, {"released after streaming", o.releaseStreamed}, {"retried", o.retry},
-				{"audited", o.audit},
+				{"audited", o.audit}, {"emitted", o.emit},
 			} {
 				if !t.Run(path.name, path.test) {
 					return // the next path would inherit its unpublished rows
@@ -153,6 +154,47 @@ func (o *generatedOutbox) retry(t *testing.T) {
 func (o *generatedOutbox) audit(t *testing.T) {
 	rows, _ := strconv.Atoi(o.f.DB.Text(t, "SELECT count(*) FROM outbox"))
 	checkAuditReport(t, o.command(t, "audit", "--since", "96h", "--strict", "--json"), auditCounts{Published: rows, Found: rows})
+}
+
+// A message from outbox_emit is compared with the row that outbox_append writes for the same arguments, in
+// a session with unusual settings. The columns without an argument get their values from defaults.
+func (o *generatedOutbox) emit(t *testing.T) {
+	alter := "CREATE SEQUENCE ids START 100000; ALTER TABLE outbox ALTER id SET DEFAULT nextval('ids')"
+	argument := map[string]string{"aggregate_id": "a"}
+	for _, c := range o.columns {
+		alter += ", ALTER " + c.name + " SET DEFAULT CASE current_setting('test.row')"
+		for row := range rowsPerPath {
+			if value := c.values[row%len(c.values)]; value != null {
+				alter += fmt.Sprintf(" WHEN '%d' THEN %s::%s", row, postgres.Literal(value), c.typ)
+				argument[c.name] = cmp.Or(value, argument[c.name])
+			}
+		}
+		alter += " END"
+	}
+	o.f.DB.Exec(t, alter)
+	for name, value := range map[string]string{
+		"REPLICATION_MESSAGE_PREFIX": "outbox", "RELAY_MODE": "wal", "RELAY_AFTER_PUBLISH": "keep", "RELAY_KEEP_DEAD_LETTERS": "true",
+	} {
+		o.f.Setenv(name, value)
+	}
+	o.command(t, "migrate", "up", "--functions")
+	relay := o.start(t, "wal")
+	sql := "SET LOCAL timezone = 'Asia/Kathmandu'; SET LOCAL datestyle = 'SQL, DMY'; SET LOCAL intervalstyle = iso_8601; SET LOCAL extra_float_digits = -5;"
+	for _, function := range []string{"append", "emit"} {
+		o.copies++
+		for row := range rowsPerPath {
+			sql += fmt.Sprintf(`SET LOCAL test.row = %d; SELECT outbox_%s('Order', %s, %s, '{"n":  1.50}', event_id => '%s');`,
+				row, function, postgres.Literal(argument["aggregate_id"]), postgres.Literal(argument["event_type"]), eventID(o.copies, row))
+		}
+	}
+	if zone := o.f.DB.Text(t, sql+"SHOW timezone"); zone != "Asia/Kathmandu" {
+		t.Errorf("outbox_emit has changed its caller's time zone to %s", zone)
+	}
+	for row, r := range o.records(t, o.copies-1, false) {
+		o.streamed[row] = o.describe(r)
+	}
+	o.compare(t, o.records(t, o.copies, false))
+	relay.Stop(t)
 }
 
 func (o *generatedOutbox) command(t *testing.T, args ...string) string {

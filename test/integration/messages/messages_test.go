@@ -194,15 +194,18 @@ func TestMessagesSurviveChangesOfTheTable(t *testing.T) {
 	r = f.Relay(t).Ready(t)
 	expectValues(t, f, "1", "2", "3")
 
-	// A message with a column's former name must not become a tombstone, in the backlog or later.
+	// A field follows its column to a new name, in the backlog and later.
 	r.Stop(t)
-	emit(t, f, event("b", "4"))
+	emit(t, f, event("a", "4"))
 	f.DB.Exec(t, "ALTER TABLE outbox RENAME payload TO body")
 	f.Setenv("OUTBOX_COLUMN_PAYLOAD", "body")
 	r = f.Relay(t).Ready(t)
-	emit(t, f, event("c", "5"), strings.Replace(event("a", "6"), "payload", "body", 1))
-	expectValues(t, f, "1", "2", "3", "6")
-	awaitDeadLetters(t, f, 2)
+	emit(t, f, event("a", "5"), strings.Replace(event("a", "6"), "payload", "body", 1))
+	expectValues(t, f, "1", "2", "3", "4", "5", "6")
+
+	// A misspelt payload must not become a tombstone.
+	emit(t, f, strings.Replace(event("a", "7"), "payload", "bodie", 1))
+	awaitDeadLetters(t, f, 1)
 	r.Stop(t)
 }
 
@@ -292,6 +295,7 @@ func TestTableThatCannotHoldEveryMessageIsRefused(t *testing.T) {
 		"NOT NULL domain":      "CREATE DOMAIN kind AS text NOT NULL; ALTER TABLE outbox ALTER event_type TYPE kind",
 		"that can hold a UUID": "ALTER TABLE outbox ALTER event_id DROP DEFAULT, ALTER event_id TYPE varchar(20)",
 		"encoding LATIN1":      "",
+		"is generated":         "ALTER TABLE outbox DROP partition_key, ADD partition_key text GENERATED ALWAYS AS (payload ->> 'key') STORED",
 	} {
 		var opts []fixture.Option
 		if change == "" {

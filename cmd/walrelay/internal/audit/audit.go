@@ -7,6 +7,7 @@
 package audit
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -80,9 +81,9 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	if o.IgnoreValues {
 		a.report.limit("values were not compared (--ignore-values)")
 	}
-	if o.MessagePrefix != "" {
-		a.report.UnauditedPrefix = o.MessagePrefix
-		a.report.limit("logical messages with prefix %q have no row and are not audited: a lost one would not be detected", o.MessagePrefix)
+	if prefix := cmp.Or(a.report.UnauditedPrefix, o.MessagePrefix); prefix != "" {
+		a.report.UnauditedPrefix = prefix
+		a.report.limit("logical messages with prefix %q have no row and are not audited: a lost one would not be detected", prefix)
 	}
 	a.report.finish()
 	return &a.report, nil

@@ -35,7 +35,7 @@ func (p *pass) readTable(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	p.audit.report.RangeColumn = t.Time
+	p.audit.report.RangeColumn, p.audit.report.UnauditedPrefix = t.Time, t.MessagePrefix
 	s := tableScan{pass: p, integerIDs: t.Server.Model.HasIntegerID(), topicIndex: map[string]int32{}, printed: time.Now()}
 	for i, topic := range p.audit.report.Topics {
 		s.topicIndex[topic.Topic] = int32(i)

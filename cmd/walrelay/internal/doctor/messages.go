@@ -7,11 +7,13 @@ import (
 	"strings"
 
 	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
 	"walrelay/migrations"
+	"walrelay/relay"
 )
 
 // messages checks what publishing logical messages needs. Without REPLICATION_MESSAGE_PREFIX, it
-// only checks that outbox_emit is not installed.
+// only checks that the outbox has none.
 func (d *database) messages(ctx context.Context) {
 	emitters, err := migrations.Emitters(ctx, d.conn, d.outbox.Table)
 	if err != nil {
@@ -19,30 +21,28 @@ func (d *database) messages(ctx context.Context) {
 		return
 	}
 	prefix := d.cfg.Replication.MessagePrefix
-	if prefix == "" {
-		if len(emitters) > 0 {
-			d.fail("messages", fmt.Sprintf("%s is installed, but REPLICATION_MESSAGE_PREFIX is not set: its messages would never be published", functionName(emitters)),
-				set("REPLICATION_MESSAGE_PREFIX=%s", emitters[0].Prefix), dropAdvice(emitters))
-		}
+	if prefix == "" && len(emitters) > 0 {
+		d.fail("messages", fmt.Sprintf("%s is installed, but REPLICATION_MESSAGE_PREFIX is not set: its messages would never be published", emitters[0].Name()),
+			set("REPLICATION_MESSAGE_PREFIX=%s", emitters[0].Prefix), dropAdvice(emitters))
 		return
 	}
-	if err := d.outbox.CheckMessages(ctx, d.conn, d.server); err != nil {
+	err = d.outbox.CheckMessages(ctx, d.conn, d.server)
+	if err == nil && (len(emitters) == 0 || emitters[0].Prefix == prefix) { // otherwise emitFunction explains the refusal
+		err = relay.CheckPrefix(ctx, d.conn, &d.outbox, d.server)
+	}
+	if err != nil {
 		text, fix := explain(err)
 		d.fail("messages", text, fix...)
+	}
+	if err != nil || prefix == "" {
 		return
 	}
 	d.ok("messages", "the relay publishes transactional messages with prefix %q", prefix)
 	d.emitFunction(ctx, emitters)
 	d.emitPrivileges(ctx, emitters)
-	d.messageSlot()
+	d.messageSlot(ctx)
 	d.messageFailover(ctx)
 	d.messageWALLimit(ctx)
-}
-
-// functionName returns the name that the overloads share.
-func functionName(emitters []migrations.Emitter) string {
-	signature := emitters[0].Signature
-	return signature[:strings.LastIndex(signature, "(")]
 }
 
 func dropAdvice(emitters []migrations.Emitter) Step {
@@ -53,31 +53,26 @@ func dropAdvice(emitters []migrations.Emitter) Step {
 	return do("or, if nothing calls it: DROP FUNCTION %s", strings.Join(signatures, ", "))
 }
 
-// emitFunction checks that outbox_emit was generated for the relay's prefix and slot.
+// emitFunction checks that outbox_emit was generated for the relay's prefix and the table's columns.
 func (d *database) emitFunction(ctx context.Context, emitters []migrations.Emitter) {
 	const check = "emit function"
 	if len(emitters) == 0 {
 		d.warn(check, "is not installed, and writers that call pg_logical_emit_message directly lose events while the slot is missing", d.migrate(ctx)...)
 		return
 	}
-	var databaseOID string
-	if err := d.conn.QueryRow(ctx, "SELECT oid::text FROM pg_database WHERE datname = current_database()").Scan(&databaseOID); err != nil {
+	function, prefix := emitters[0].Name(), d.cfg.Replication.MessagePrefix
+	problem, err := migrations.EmitterProblem(ctx, d.conn, d.outbox.Table)
+	switch {
+	case emitters[0].Prefix != prefix:
+		d.fail(check, fmt.Sprintf("%s emits with prefix %q instead of %q: its messages would never be published", function, emitters[0].Prefix, prefix),
+			set("REPLICATION_MESSAGE_PREFIX=%s", emitters[0].Prefix), dropAdvice(emitters))
+	case err != nil:
 		d.warn(check, err.Error())
-		return
+	case problem != "":
+		d.warn(check, fmt.Sprintf("%s is outdated: %s", function, problem), d.migrate(ctx)...)
+	default:
+		d.ok(check, "%s emits with prefix %q", function, prefix)
 	}
-	function, prefix, name := functionName(emitters), d.cfg.Replication.MessagePrefix, d.cfg.Replication.Slot
-	for _, e := range emitters {
-		switch {
-		case e.Prefix != prefix:
-			d.fail(check, fmt.Sprintf("%s emits with prefix %q instead of %q: its messages would never be published", function, e.Prefix, prefix),
-				set("REPLICATION_MESSAGE_PREFIX=%s", e.Prefix), dropAdvice(emitters))
-			return
-		case name != e.Slot && (e.SlotPrefix == "" || name != e.SlotPrefix+databaseOID):
-			d.fail(check, fmt.Sprintf("%s checks slot %q, but the relay uses %q", function, e.Slot, name), d.migrate(ctx)...)
-			return
-		}
-	}
-	d.ok(check, "%s emits with prefix %q and checks slot %q", function, prefix, name)
 }
 
 // emitPrivileges checks who can execute pg_logical_emit_message. The relay cannot tell who wrote a
@@ -112,7 +107,7 @@ FROM f`, d.server.TableOID).Scan(&overloads, &public, &allowed, &ordinary, &tabl
 	}
 	switch {
 	case len(emitters) > 0 && !slices.Contains(allowed, owner):
-		d.fail(check, fmt.Sprintf("%s fails, because its owner %q cannot execute pg_logical_emit_message", functionName(emitters), owner), grant(owner))
+		d.fail(check, fmt.Sprintf("%s fails, because its owner %q cannot execute pg_logical_emit_message", emitters[0].Name(), owner), grant(owner))
 	case !slices.Contains(allowed, user):
 		d.warn(check, fmt.Sprintf("role %q cannot execute pg_logical_emit_message, with which the relay notes its position in the WAL", user), grant(user))
 	case public:
@@ -127,15 +122,20 @@ FROM f`, d.server.TableOID).Scan(&overloads, &public, &allowed, &ordinary, &tabl
 }
 
 // messageSlot reports a slot that would not retain a message written now.
-func (d *database) messageSlot() {
+func (d *database) messageSlot(ctx context.Context) {
 	const check, consequence = "message slot", "the emit function raises an error, and messages that are emitted directly are lost"
+	stored, err := state.For(&d.outbox).ReadMessages(ctx, d.conn, d.server)
 	switch name := d.cfg.Replication.Slot; {
+	case err != nil:
+		d.warn(check, err.Error())
 	case !d.status.Slot:
 		d.warn(check, fmt.Sprintf("%q does not exist: until it does, %s", name, consequence), do("start the relay before the first writer"))
 	case d.status.Lost():
 		d.fail(check, fmt.Sprintf("%q is invalidated, and its unpublished messages cannot be recovered: until it is replaced, %s", name, consequence))
 	case d.status.ConfirmedFlush == 0:
 		d.warn(check, fmt.Sprintf("%q is still being created: until it is ready, %s", name, consequence), do("let the open write transactions end"))
+	case stored.Slot != name:
+		d.warn(check, fmt.Sprintf("no relay has read %q with this prefix: until one does, %s", name, consequence), do("start the relay before the first writer"))
 	default:
 		d.ok(check, "%q retains messages until they are published", name)
 	}

@@ -13,6 +13,7 @@ import (
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/searchpath"
+	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 )
 
@@ -25,6 +26,8 @@ type Reader struct {
 	Conn   *pgx.Conn
 	Server table.Info
 	Rows   *decoder.Rows
+
+	MessagePrefix string // of the outbox's logical messages, which have no rows; empty if none are recorded
 
 	ID   string // the row id column, quoted
 	Time string // the created_at column, or else published_at; empty if the table has neither
@@ -55,6 +58,11 @@ func (t *Reader) prepare(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	messages, err := state.For(t.Outbox).ReadMessages(ctx, t.Conn, t.Server)
+	if err != nil {
+		return err
+	}
+	t.MessagePrefix = messages.Prefix
 	if t.Server.TableOID == 0 {
 		_, err = t.Outbox.Inspect(ctx, t.Conn) // its error suggests existing tables
 		return err

@@ -28,15 +28,17 @@ type Survey struct {
 	newest int64 // the highest reader.Row.At
 }
 
+var errMessages = &postgres.FatalError{
+	Reason: "logical messages (REPLICATION_MESSAGE_PREFIX) have no row and cannot be replayed, " +
+		"and RELAY_AFTER_PUBLISH=keep does not record which rows are published",
+	Remedy: resetOffsetsHint,
+}
+
 // Survey counts the matching rows. Run does not go past the last row counted here, even if the
 // relay publishes more in the meantime.
 func (r *Replay) Survey(ctx context.Context) (*Survey, error) {
 	if r.o.MessagePrefix != "" {
-		return nil, &postgres.FatalError{
-			Reason: "logical messages (REPLICATION_MESSAGE_PREFIX) have no row and cannot be replayed, " +
-				"and RELAY_AFTER_PUBLISH=keep does not record which rows are published",
-			Remedy: resetOffsetsHint,
-		}
+		return nil, errMessages
 	}
 	if r.o.AfterPublish != checkpoint.Mark {
 		what := "deletes rows once they are published"
@@ -53,6 +55,9 @@ func (r *Replay) Survey(ctx context.Context) (*Survey, error) {
 		return nil, err
 	}
 	defer t.reader.Close()
+	if t.reader.MessagePrefix != "" {
+		return nil, errMessages
+	}
 	s := &Survey{Topics: map[string]int64{}, Order: describeOrder(t.reader), span: span{math.MaxInt64, math.MinInt64}}
 	c := counter{s: s, numbered: t.reader.Server.Model.HasIntegerID(), dated: t.reader.Time == t.reader.Outbox.Columns.CreatedAt}
 	if err := t.reader.Scan(ctx, t.selection, func(row *reader.Row) error { return r.count(&c, row) }); err != nil {

@@ -1,0 +1,109 @@
+package state
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+)
+
+// ReadMessages returns the record of the outbox's logical messages. It has no prefix if the outbox has no
+// messages, or if walrelay_state is unreadable.
+func (t Table) ReadMessages(ctx context.Context, conn *pgx.Conn, v table.Info) (m Messages, err error) {
+	var kind int32
+	var text string
+	// Like ReadState, match a renamed table by its OID.
+	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:messages-read */ SELECT s.shard, coalesce(s.snapshot, '') FROM %s s, pg_control_system() c
+		WHERE (s.shard IN (%d, %d) AND s.snapshot IS NOT NULL OR s.shard = 0 AND s.phase <> '')
+		  AND (s.outbox = $1 OR s.table_oid = $2 AND s.system_id = c.system_identifier)
+		ORDER BY abs(s.shard) DESC, s.outbox <> $1 LIMIT 1`, t.SQLName(), messagesRow, progressShard), t.outbox.Table.Name, v.TableOID).Scan(&kind, &text)
+	switch {
+	case errors.Is(err, pgx.ErrNoRows), postgres.IsUnreadable(err):
+		return m, nil
+	case err == nil && rowKind(kind) == messagesRow:
+		err = json.Unmarshal([]byte(text), &m)
+	case err == nil && rowKind(kind) == progressShard: // the first release with messages recorded them only in the name of its stream
+		var p Progress
+		p.parse(text, "")
+		if stream, prefix, found := strings.Cut(p.OtherStream, PrefixLabel); found {
+			m.Prefix = prefix
+			m.Slot, _, _ = strings.Cut(stream, " ")
+		}
+	}
+	if err != nil {
+		return m, fmt.Errorf("read the message prefix from %s: %w", t.SQLName(), err)
+	}
+	m.Complete = true
+	return m, nil
+}
+
+// CheckMessages refuses settings that would skip the recorded messages, which have no copy outside the slot.
+func (t Table) CheckMessages(m Messages, v table.Info) error {
+	if m.Prefix == "" || m.Prefix == t.outbox.MessagePrefix {
+		return nil
+	}
+	rows := fmt.Sprintf("(outbox = %s OR table_oid = %d)", postgres.Literal(t.outbox.Table.Name), v.TableOID)
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("table %s has logical messages with the prefix %q, which these settings would skip", t.outbox.Table, m.Prefix),
+		Remedy: fmt.Sprintf("set REPLICATION_MESSAGE_PREFIX=%[1]s; or, if all of them are published and no more are emitted, run as the table's owner: "+
+			"DELETE FROM %[2]s WHERE %[3]s AND shard IN (%[4]d, %[5]d); UPDATE %[2]s SET paused_topics = paused_topics - '%[6]s' WHERE %[3]s",
+			m.Prefix, t.SQLName(), rows, progressShard, messagesRow, messagesFenceKey),
+	}
+}
+
+// WriteMessages stores the record. It first stops earlier releases, which do not read it.
+func (t Table) WriteMessages(ctx context.Context, conn *pgx.Conn, v table.Info, m Messages) error {
+	if err := t.FenceMessages(ctx, conn, v); err != nil {
+		return err
+	}
+	return t.writeJSON(ctx, conn, v, messagesRow, m)
+}
+
+// FenceMessages makes earlier releases stop before they publish or confirm anything.
+func (t Table) FenceMessages(ctx context.Context, conn *pgx.Conn, v table.Info) error {
+	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:messages-fence */
+		INSERT INTO %[1]s AS s (outbox, shard, table_oid, system_id, paused_topics)
+		SELECT $1, 0, $2::oid, system_identifier, jsonb_build_object('%[2]s', '%[3]s') FROM pg_control_system()
+		WHERE NOT EXISTS (SELECT FROM %[1]s WHERE outbox = $1 AND shard = 0 AND paused_topics ? '%[2]s')
+		ON CONFLICT (outbox, shard) DO UPDATE SET paused_topics = s.paused_topics || excluded.paused_topics`,
+		t.SQLName(), messagesFenceKey, messagesFence), t.Name(), v.TableOID)
+	if err != nil {
+		return fmt.Errorf("write %s: %w", t.SQLName(), err)
+	}
+	return nil
+}
+
+// WithColumns returns m with the table's present column names, and notes those that have changed.
+func (m Messages) WithColumns(tableOID uint32, columns []string) Messages {
+	changed := map[string]string{}
+	for i, name := range m.Columns {
+		if m.TableOID == tableOID && i < len(columns) && name != "" && columns[i] != name {
+			changed[name] = columns[i]
+		}
+	}
+	former := map[string]string{}
+	for name, then := range m.Former {
+		if now, again := changed[then]; again {
+			then = now
+		}
+		former[name] = then
+	}
+	maps.Copy(former, changed)
+	maps.DeleteFunc(former, func(name, _ string) bool { return slices.Contains(columns, name) })
+	m.TableOID, m.Columns, m.Former = tableOID, columns, former
+	return m
+}
+
+// Equal reports whether both records would be stored alike.
+func (m Messages) Equal(other Messages) bool {
+	return m.Prefix == other.Prefix && m.Slot == other.Slot && m.MaxBytes == other.MaxBytes && m.TableOID == other.TableOID &&
+		slices.Equal(m.Columns, other.Columns) && maps.Equal(m.Former, other.Former)
+}
