@@ -84,6 +84,10 @@ func (ts *topics) lookup(ctx context.Context, due map[string]*topic) error {
 		case errors.Is(err, kerr.InvalidTopicException):
 			ts.markInvalid(t, err)
 		case errors.Is(err, kerr.TopicAuthorizationFailed):
+			if t.state() == topicOpen && t.denied.Load() == nil {
+				t.deleted = true // its ACLs are often deleted with it, and no event waits for it
+				continue
+			}
 			ts.markUnavailable(t, err, "grant the relay's user Describe and Write on the topic, and Create if it does not exist")
 		case kerr.IsRetriable(err):
 			ts.notReady(t, err)

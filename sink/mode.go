@@ -27,6 +27,7 @@ type deliveryMode interface {
 	abandon()                              // implements Producer.Abandon
 	warnIfBlocked(ctx context.Context)     // reports a condition that stops all topics
 	replaceClient(ctx context.Context, reason string) error
+	retireClient(ctx context.Context) error // replaces the client even if no record follows
 }
 
 // atLeastOnce passes records directly to an idempotent client.

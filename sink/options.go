@@ -60,7 +60,7 @@ func (t teeLog) Log(level kgo.LogLevel, msg string, keyvals ...any) {
 
 // guardOptions returns the options on which the order of records depends. They follow the caller's.
 func (p *Producer) guardOptions() []kgo.Opt {
-	var log kgo.Logger = newClientLog(p.log, p.failures, p.mode.onClientLog)
+	var log kgo.Logger = newClientLog(p.log, p.failures, p.observeClientLog())
 	if p.caller.logger != nil {
 		log = teeLog{log, p.caller.logger}
 	}

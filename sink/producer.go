@@ -72,6 +72,9 @@ type Producer struct {
 	abandon      chan struct{}                      // requests abandonOverdue
 	abandoning   atomic.Bool                        // the client is being replaced because its records are overdue
 	cancelLookup atomic.Pointer[context.CancelFunc] // interrupts the current request of topics.run
+
+	refreshFailures atomic.Pointer[refreshFailures] // of the current client
+	retire          chan struct{}                   // requests retireClient
 }
 
 // New validates cfg and creates a producer, which connects on first use. opts override the kgo
@@ -89,6 +92,7 @@ func New(cfg Config, reg prometheus.Registerer, log *slog.Logger, opts ...kgo.Op
 		wake:         make(chan struct{}, 1),
 		drained:      make(chan struct{}, 1),
 		abandon:      make(chan struct{}, 1),
+		retire:       make(chan struct{}, 1),
 		forceReplace: make(chan string, 1),
 	}
 	canceled, cancel := context.WithCancel(context.Background())

@@ -43,7 +43,7 @@ type topic struct {
 	loggedErr        error      // the last error that was logged
 	createdAt        time.Time  // when this producer last created the topic
 	missing          bool       // the broker reported the topic as unknown since lookupStart
-	deleted          bool       // the last lookup was only a refresh, and found that the topic is gone
+	deleted          bool       // the last lookup was only a refresh, and found that the topic is gone or denied
 	minimalConfig    bool       // create the checkpoint topic with the minimal configuration
 
 	client           *kgo.Client // the client that has cached the topic id and batch limit below
@@ -272,6 +272,10 @@ func (ts *topics) run(ctx context.Context) error {
 			ts.refreshAll()
 		case <-ts.p.abandon:
 			if err := ts.p.abandonOverdue(ctx); err != nil && ctx.Err() == nil {
+				return err
+			}
+		case <-ts.p.retire:
+			if err := ts.p.retireClient(ctx); err != nil && ctx.Err() == nil {
 				return err
 			}
 		case reason := <-ts.p.forceReplace:

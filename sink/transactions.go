@@ -87,7 +87,7 @@ const (
 
 var (
 	errNotResumed   = errors.New("exactly-once: a record was produced before Resume")
-	errTopicChanged = errors.New("a topic was recreated, or its partitions or limits changed: restarting the session")
+	errTopicChanged = errors.New("a topic was deleted or recreated, or its partitions or limits changed: restarting the session")
 )
 
 func newTransactions(p *Producer) *transactions {
