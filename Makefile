@@ -33,7 +33,7 @@ dist: ## Build archives, .deb, .rpm and checksums in dist/
 	$(GO) run ./packaging
 
 # Trade memory for less garbage collection in the compiler, the linters and the tests.
-test test-integration test-extended lint dist: export GOGC := 400
+test test-integration test-simulation test-extended lint dist: export GOGC := 400
 
 # UP starts the shared servers around a command. SUITE selects tests and prints progress.
 UP    := WALRELAY_BINARY='$(CURDIR)/.cache/walrelay' .cache/up
@@ -53,25 +53,43 @@ test: test-tools ## Run the unit tests, a simulation and the main paths on Postg
 	@echo "make test: ok"
 	@echo "make test-all adds: $(EXTENDED)"
 
-EXTENDED := lint apidiff vuln test-integration test-versions test-race test-long test-chaos test-packaging \
-            test-examples test-debezium test-apicurio
+EXTENDED := lint apidiff vuln test-integration test-simulation test-versions test-race test-long test-chaos \
+            test-packaging test-examples test-debezium test-apicurio
 
-# Runs the given targets in turn, continues after a failure, and prints a summary.
+# WAITING targets leave cores idle while they wait for servers, outages and downloads. BACKGROUND
+# targets need only CPU and do not depend on timing, so they run meanwhile at a lower priority. The
+# others run alone.
+WAITING    := test-chaos test-apicurio test-examples test-debezium test-long test-versions
+BACKGROUND := test-simulation lint apidiff vuln
+ALONE      := $(filter-out $(WAITING) $(BACKGROUND),$(EXTENDED))
+
+# Runs the given targets in turn, continues after a failure, and appends their results to RESULTS.
+RESULTS := .cache/results
 define run-each
-+@failed=0; summary=; for target in $(1); do \
+failed=0; for target in $(1); do \
   echo "==== make $$target"; began=$$(date +%s); result=ok; rm -f .cache/$$target.skipped; \
-  $(MAKE) --no-print-directory $$target || { result=FAILED; failed=1; }; \
+  $(2) $(MAKE) --no-print-directory $$target || { result=FAILED; failed=1; }; \
   if [ -e .cache/$$target.skipped ]; then result=NOT-RUN; fi; \
-  summary="$$summary $$target $$result $$(($$(date +%s) - began))"; \
-done; printf '%-15s %-7s %4d s\n' $$summary; exit $$failed
+  printf '%-15s %-7s %4d s\n' $$target $$result $$(($$(date +%s) - began)) >> $(RESULTS); \
+done; exit $$failed
 endef
 
-.PHONY: test-all test-extended
+.PHONY: test-all test-extended in-foreground in-background
 test-all: ## Run test and test-extended, as CI does
-	$(call run-each,test $(EXTENDED))
+	+@failed=0; for target in test test-extended; do $(MAKE) --no-print-directory $$target || failed=1; done; exit $$failed
 
-test-extended: ## Run lint, apidiff, vuln and the test-* targets below
-	$(call run-each,$(EXTENDED))
+test-extended: test-tools ## Run lint, apidiff, vuln and the test-* targets below
+	+@rm -f $(RESULTS); status=0; \
+	$(MAKE) --no-print-directory -j2 -k in-foreground in-background || status=1; \
+	cat .cache/background.log; \
+	($(call run-each,$(ALONE))) || status=1; \
+	cat $(RESULTS); exit $$status
+
+in-foreground:
+	+@$(call run-each,$(WAITING))
+
+in-background:
+	+@exec > .cache/background.log 2>&1; $(call run-each,$(BACKGROUND),nice -n 5)
 
 .PHONY: test-integration
 test-integration: test-tools ## Test every feature with Kafka and one PostgreSQL version
@@ -98,9 +116,13 @@ CONCURRENT := ./checkpoint ./polling ./relay ./replication ./router ./sink ./int
 RACE := CGO_ENABLED=1 $(GO) test -race -short -count=1 -vet=off -tags synctests -timeout 30m
 
 .PHONY: test-race
-test-race: ## Run the engine's unit tests and the simulation with the race detector
+test-race: ## Run the engine's unit tests with the race detector
 	$(RACE) $(CONCURRENT) $(ARGS)
-	$(RACE) ./test/simulation -run 'TestScenarios|TestRegressions|TestPlanned$$' $(ARGS)
+
+.PHONY: test-simulation
+test-simulation: test-tools ## Run the simulation's main scenarios with the race detector, and all those that make test omits
+	$(RACE) ./test/simulation -run 'TestScenarios|TestRegressions|TestPlanned$$' -timeout 60m $(ARGS)
+	@$(SUITE) -simulation -- -timeout 60m $(ARGS)
 
 CHAOS := $(UP) -kafka=false -postgres=false -- $(GO) test ./test/chaos -run TestChaos -v -vet=off -timeout 24h
 

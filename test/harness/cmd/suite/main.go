@@ -25,6 +25,7 @@ import (
 func main() {
 	name := flag.String("name", "", "suite to run; empty for all tests that belong to no suite")
 	quick := flag.Bool("quick", false, "run the fixed selection of make test")
+	simulated := flag.Bool("simulation", false, "run the simulation's tests that make test omits")
 	list := flag.Bool("list", false, "print the selected tests instead of running them")
 	flag.Parse()
 	suite := harness.Suite(*name)
@@ -37,6 +38,8 @@ func main() {
 		}
 	case *quick:
 		err = runQuick(selected)
+	case *simulated:
+		err = runSimulation()
 	case suite == "":
 		err = runIntegration(selected)
 	case suite == harness.Versions:

@@ -34,11 +34,13 @@ func runQuick(all []selection) error {
 }
 
 // runIntegration runs all tests that belong to no suite, except for those that other targets run in
-// full: make test has the smoke tests and the quick scenarios, and make test-chaos has TestChaos.
+// full: make test has the smoke tests, make test-simulation the simulation, and make test-chaos TestChaos.
 func runIntegration(all []selection) error {
 	others := slices.DeleteFunc(slices.Clone(all), func(s selection) bool { return s.path == smoke || s.path == simulation })
-	return errors.Join(
-		goTest(others, []string{"-skip", "^TestChaos$"}),
-		goTest([]selection{{path: simulation}}, []string{"-skip", "^(" + strings.Join(quickScenarios, "|") + ")$"}),
-	)
+	return goTest(others, []string{"-skip", "^TestChaos$"})
+}
+
+// runSimulation runs the simulation's tests that make test omits.
+func runSimulation() error {
+	return goTest([]selection{{path: simulation}}, []string{"-skip", "^(" + strings.Join(quickScenarios, "|") + ")$"})
 }

@@ -7,7 +7,6 @@ import (
 	"go/token"
 	"os"
 	"os/exec"
-	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -23,7 +22,12 @@ type selection struct {
 
 // slowest lists the slow packages in ascending order of duration. They start first, so that none is
 // left running alone at the end.
-var slowest = []string{"faults", "takeover", "pipelines", "environment", "matrix", "deadletter", "handover"}
+var slowest = []string{"polling", "replay", "exactlyonce", "scenarios", "keep", "doctor", "pool", "shards", "rows",
+	"faults", "takeover", "pipelines", "environment", "matrix", "deadletter", "handover"}
+
+func rank(s selection) int {
+	return slices.Index(slowest, strings.TrimPrefix(s.path, "walrelay/test/integration/"))
+}
 
 func selectTests(suite harness.Suite) ([]selection, error) {
 	cmd := exec.Command("go", "list", "-f", "{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}} {{.Dir}}{{end}}", "./...")
@@ -51,7 +55,7 @@ func selectTests(suite harness.Suite) ([]selection, error) {
 		return nil, fmt.Errorf("no test belongs to suite %q: see harness.Only", suite)
 	}
 	slices.SortStableFunc(selected, func(a, b selection) int {
-		return slices.Index(slowest, path.Base(b.path)) - slices.Index(slowest, path.Base(a.path))
+		return rank(b) - rank(a)
 	})
 	return selected, nil
 }

@@ -40,7 +40,7 @@ func TestCIRunsEveryTarget(t *testing.T) {
 	if len(suites) == 0 {
 		t.Fatal("no suite was found in test/harness/suite.go")
 	}
-	for _, name := range slices.Concat(suites, []string{"integration", "chaos"}, matches(`(?m)^test-(\w+):.*## `, makefile)) {
+	for _, name := range slices.Concat(suites, []string{"integration", "simulation", "chaos"}, matches(`(?m)^test-(\w+):.*## `, makefile)) {
 		if !slices.Contains(extended, "test-"+name) && !slices.Contains([]string{"fast", "all", "extended"}, name) {
 			t.Errorf("make test-%s is not in EXTENDED, so CI does not run it", name)
 		}
