@@ -98,7 +98,6 @@ const settings = `
 	set synchronous_commit = local;
 	set lock_timeout = '2s';
 	set default_transaction_isolation = 'read committed';
-	set default_transaction_read_only = off;
 	set row_security = off;
 	set plan_cache_mode = force_generic_plan;
 	set enable_seqscan = off;

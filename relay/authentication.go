@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// authGracePeriod allows for a secret that reaches the relay's file after the password was changed.
+// authGracePeriod allows for a secret that reaches the relay's file after the password or CA was changed.
 // Kubernetes updates mounted secrets only periodically.
 const authGracePeriod = 5 * time.Minute
 

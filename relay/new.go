@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -45,7 +46,7 @@ func New(o Options) (*Relay, error) {
 	if err != nil {
 		return nil, err
 	}
-	postgres.RequirePrimary(outbox.Database)
+	o.followPrimary(outbox)
 	outbox.Database.AfterConnect = r.auth.connected
 	pub.router, err = router.NewForTable(o.Router, outbox.DatabaseName(), outbox.Table)
 	if err != nil {
@@ -84,6 +85,15 @@ func New(o Options) (*Relay, error) {
 	}
 	r.maintenance = maintenance.New(tasks)
 	return r, nil
+}
+
+// followPrimary keeps the connections on the writable server. A supervisor probes for all its relays.
+func (o Options) followPrimary(outbox *table.Outbox) {
+	if shared := o.Member.Queries; shared != nil {
+		shared.FollowWith(outbox.Database)
+	} else {
+		postgres.FollowPrimary(outbox.Database, cmp.Or(o.Log, slog.Default()))
+	}
 }
 
 // newProducer returns the producer of the relay, or that of its worker.

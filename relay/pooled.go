@@ -15,7 +15,7 @@ func NewPool(o Options) (*pool.Pool, error) {
 	if err != nil {
 		return nil, err
 	}
-	postgres.RequirePrimary(outbox.Database)
+	o.followPrimary(outbox)
 	o.Kafka.BufferBytes = o.windowBytes()
 	return pool.New(pool.Options{Database: outbox.Database, Queries: o.Member.Queries, Kafka: o.Kafka, KafkaOpts: o.KafkaOpts,
 		Registry: o.Registry, Log: o.Log, Slot: o.Relay.Mode == Auto, MaxRetainedWAL: o.Replication.MaxRetainedWAL})

@@ -81,6 +81,9 @@ func (r *Relay) Run(ctx context.Context) error {
 	} else {
 		defer context.AfterFunc(abortCtx, r.source.member.Pooled.Abort)()
 	}
+	if r.source.member.Queries == nil {
+		tasks = append(tasks, postgres.NewPool(r.source.outbox.Database, 1).Probe)
+	}
 	for _, task := range tasks {
 		group.Go(func() error { panics.Run(tasksCtx, task); return nil })
 	}

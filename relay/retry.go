@@ -194,7 +194,7 @@ func isTransient(code string) bool {
 		"55006", "55P03", // slot in use, table locked
 		"53000", "53100", "53200", // insufficient resources
 		"53300", "57014", // too many connections, statement timeout
-		"25006",          // read only: a standby
+		"25006",          // read only: a standby, or a former primary
 		"40001", "40P01": // serialization failure, deadlock
 		return true
 	}

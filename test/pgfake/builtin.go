@@ -16,7 +16,8 @@ func (s *Server) builtin() {
 	s.Handle(Statement{Match: verbIs("set"), Run: set})
 	s.Handle(Statement{Match: verbIs("set constraints"), Run: command("SET CONSTRAINTS")})
 	s.Handle(Statement{Match: verbIs("reset"), Run: reset})
-	s.Handle(Statement{Match: Tagged("settings"), Columns: []Column{{"pg_backend_pid", pgtype.Int4OID}, {"count", pgtype.Int8OID}}, Run: setAll})
+	s.Handle(Statement{Match: Tagged("settings"), Run: setAll, Columns: []Column{{"pg_backend_pid", pgtype.Int4OID}, {"count", pgtype.Int8OID},
+		{"started", pgtype.Int8OID}, {"recovery", pgtype.BoolOID}, {"read_only", pgtype.TextOID}}})
 	s.Handle(Statement{Match: Tagged("user-path"), Run: command("SELECT 1")})
 	s.Handle(Statement{Match: verbIs("discard"), Run: command("DISCARD ALL")})
 	s.Handle(Statement{Match: verbIs("deallocate"), Run: command("DEALLOCATE")})
@@ -123,7 +124,10 @@ func setAll(call *Call) ([][]any, error) {
 	for _, p := range pairs {
 		call.Conn.setParameter(strings.ToLower(p[1]), p[2])
 	}
-	return [][]any{{int32(call.Conn.pid), int64(len(pairs))}}, nil
+	s := call.Conn.s
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return [][]any{{int32(call.Conn.pid), int64(len(pairs)), 1 + int64(s.boots), false, "off"}}, nil
 }
 
 func reset(call *Call) ([][]any, error) {

@@ -69,11 +69,11 @@ var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interva
 // Connect opens an SQL connection. idle is its idle_session_timeout; 0 disables the timeout.
 func Connect(ctx context.Context, base *pgx.ConnConfig, idle time.Duration) (*pgx.Conn, error) {
 	cfg := base.Copy()
+	reloadRootCAs(&cfg.Config, base.ConnString())
 	// The update that marks rows as published must be on the primary's disk before their LSN is
 	// confirmed. It must not wait for synchronous standbys, because the relay's own replication
 	// connection may count as one, and the relay would wait for itself.
 	cfg.RuntimeParams["synchronous_commit"] = "local"
-	cfg.RuntimeParams["default_transaction_read_only"] = "off"
 	cfg.RuntimeParams["jit"] = "off" // compiling a dead-letter query takes longer than running it
 	cfg.RuntimeParams["statement_timeout"] = strconv.FormatInt(statementTimeout.Milliseconds(), 10)
 	cfg.RuntimeParams["lock_timeout"] = strconv.FormatInt(lockTimeout.Milliseconds(), 10)

@@ -24,11 +24,18 @@ func ConnectError(cfg *pgx.ConnConfig, err error) error {
 			return &FatalError{
 				Reason: "the certificate of PostgreSQL at " + hosts(cfg) + " cannot be trusted",
 				Remedy: "set sslrootcert in DATABASE_URL (or PGSSLROOTCERT) to the CA certificate, and use a host name that the server certificate lists",
-				Err:    untrusted,
+				Err:    authenticationError{untrusted},
 			}
+		}
+		if rejected := notWritableError(cfg, err); rejected != nil {
+			return rejected
 		}
 		return &unreachableError{"no connection to PostgreSQL at " + hosts(cfg) +
 			" (" + causes(err) + "): check host, port and sslmode in DATABASE_URL, and that the server is running", err}
+	}
+	// With sslmode=prefer, pgx retries a rejected server without TLS, which pg_hba.conf may forbid.
+	if rejected := notWritableError(cfg, err); rejected != nil && pg.Code == "28000" {
+		return rejected
 	}
 	// Report only the server's error, because pgconn's wrapper adds a line per address.
 	switch pg.Code {
@@ -58,6 +65,21 @@ func ConnectError(cfg *pgx.ConnConfig, err error) error {
 		}
 	}
 	return &unreachableError{"no connection to PostgreSQL at " + hosts(cfg) + ": " + pg.Error(), err}
+}
+
+// notWritableError explains err if a server was rejected because it is a standby or read-only, and
+// otherwise returns nil.
+func notWritableError(cfg *pgx.ConnConfig, err error) error {
+	var remedy string
+	switch {
+	case errors.Is(err, errReadOnly), errors.Is(err, pgconn.ErrReadOnlyConnection):
+		remedy = ReadOnlyAdvice
+	case errors.Is(err, pgconn.ErrStandbyConnection):
+		remedy = "point DATABASE_URL at the primary, or list all servers in it"
+	default:
+		return nil
+	}
+	return &unreachableError{"PostgreSQL at " + hosts(cfg) + " does not accept writes (" + causes(err) + "): " + remedy, err}
 }
 
 // unreachableError reports that the server is temporarily unreachable or refusing connections.

@@ -2,8 +2,10 @@ package postgres
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"net"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -40,13 +42,41 @@ func ReloadCredentials(db *pgx.ConnConfig, path string) {
 	}
 }
 
-// authenticationError is the cause of a FatalError that new credentials can fix.
+// reloadRootCAs rereads the sslrootcert of the URL into cfg, which must be a copy. If reading fails,
+// the certificates from startup are used. pgx itself rereads the client certificate and key.
+func reloadRootCAs(cfg *pgconn.Config, text string) {
+	stale := verifiers(cfg)
+	if len(stale) == 0 {
+		return
+	}
+	now, err := ParseURL(text)
+	if err != nil {
+		return
+	}
+	if fresh := verifiers(&now.Config); len(fresh) > 0 {
+		for _, c := range stale { // with sslmode=verify-ca, the callback refers to the certificates
+			c.RootCAs, c.VerifyPeerCertificate = fresh[0].RootCAs, fresh[0].VerifyPeerCertificate
+		}
+	}
+}
+
+// verifiers returns the TLS configurations of those hosts that have root certificates.
+func verifiers(cfg *pgconn.Config) []*tls.Config {
+	all := []*tls.Config{cfg.TLSConfig}
+	for _, f := range cfg.Fallbacks {
+		all = append(all, f.TLSConfig)
+	}
+	return slices.DeleteFunc(all, func(c *tls.Config) bool { return c == nil || c.RootCAs == nil })
+}
+
+// authenticationError is the cause of a FatalError that new credentials or certificates can fix.
 type authenticationError struct{ err error }
 
 func (e authenticationError) Error() string { return e.err.Error() }
 func (e authenticationError) Unwrap() error { return e.err }
 
-// IsAuthenticationFailure reports whether credentials were rejected or could not be obtained.
+// IsAuthenticationFailure reports whether credentials were rejected or could not be obtained, or the
+// server's certificate is not trusted.
 func IsAuthenticationFailure(err error) bool { return errors.As(err, new(authenticationError)) }
 
 func authenticationRemedy(db *pgx.ConnConfig) string {

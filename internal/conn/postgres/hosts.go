@@ -28,28 +28,29 @@ func address(host string, port uint16) string { return net.JoinHostPort(host, st
 
 func hosts(cfg *pgx.ConnConfig) string { return strings.Join(addresses(&cfg.Config), ", ") }
 
-// preferPrimary selects the primary among several hosts, unless target_session_attrs selects a
-// server. See also OrStandby.
+// preferPrimary selects the writable primary among several hosts, unless target_session_attrs selects
+// a server. See also OrStandby.
 func preferPrimary(cfg *pgconn.Config) {
 	if cfg.ValidateConnect != nil || len(addresses(cfg)) == 1 {
 		return
 	}
-	cfg.ValidateConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
-		err := pgconn.ValidateConnectTargetSessionAttrsPrimary(ctx, conn)
-		if errors.Is(err, pgconn.ErrStandbyConnection) {
-			return errNotPreferred
+	cfg.ValidateConnect = func(_ context.Context, conn *pgconn.PgConn) error {
+		if err := serverOf(conn).writeError(); err != nil {
+			return notPreferredError{err}
 		}
-		return err
+		return nil
 	}
 }
 
-var errNotPreferred = errors.New("the server is a standby")
+type notPreferredError struct{ error }
 
-// OrStandby calls connect. If that fails because preferPrimary found only standbys, it connects to
-// the first available one, because some commands only read.
+func (e notPreferredError) Unwrap() error { return e.error }
+
+// OrStandby calls connect. If that fails because preferPrimary found no writable server, it connects
+// to the first available one, because some commands only read.
 func OrStandby(cfg *pgx.ConnConfig, connect func(*pgx.ConnConfig) (*pgx.Conn, error)) (*pgx.Conn, error) {
 	conn, err := connect(cfg.Copy())
-	if err != nil && errors.Is(ConnectError(cfg, err), errNotPreferred) {
+	if err != nil && errors.As(ConnectError(cfg, err), new(notPreferredError)) {
 		anyServer := cfg.Copy()
 		anyServer.ValidateConnect = nil
 		conn, err = connect(anyServer)
@@ -58,15 +59,6 @@ func OrStandby(cfg *pgx.ConnConfig, connect func(*pgx.ConnConfig) (*pgx.Conn, er
 		return nil, ConnectError(cfg, err)
 	}
 	return conn, nil
-}
-
-// RequirePrimary rejects the standbys among several hosts, regardless of target_session_attrs. A
-// long-lived connection that was opened during a failover would otherwise stay on a standby, where
-// an advisory lock excludes no other relay.
-func RequirePrimary(db *pgx.ConnConfig) {
-	if len(addresses(&db.Config)) > 1 {
-		db.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsPrimary
-	}
 }
 
 // dialSameHost restricts second to the address that first has dialled last.

@@ -18,6 +18,7 @@ import (
 // simple query protocol.
 func ConnectReplication(ctx context.Context, db *pgx.ConnConfig, senderTimeout time.Duration, log *slog.Logger) (*pgconn.PgConn, error) {
 	cfg := db.Config.Copy()
+	reloadRootCAs(cfg, db.ConnString())
 	cfg.DialFunc = walsender.Dialer(cfg.DialFunc)
 	cfg.RuntimeParams["replication"] = "database"
 	cfg.RuntimeParams["wal_sender_timeout"] = strconv.FormatInt(senderTimeout.Milliseconds(), 10)
@@ -25,7 +26,6 @@ func ConnectReplication(ctx context.Context, db *pgx.ConnConfig, senderTimeout t
 		cfg.RuntimeParams[timeout] = "0" // a role's default could terminate the stream
 	}
 	cfg.RuntimeParams["synchronous_commit"] = "local" // this connection also writes the state table
-	cfg.RuntimeParams["default_transaction_read_only"] = "off"
 	cfg.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) {
 		log.Warn("notice from PostgreSQL", "severity", n.Severity, "message", n.Message, "detail", n.Detail)
 	}

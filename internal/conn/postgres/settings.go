@@ -83,7 +83,8 @@ func applyThroughPooler(ctx context.Context, conn *pgconn.PgConn, other *pgconn.
 }
 
 // applyIfBackend applies the settings only if the backend has the given PID, and returns its actual
-// PID. It runs before search_path is pinned, so it qualifies every name.
+// PID. It runs before search_path is pinned, so it qualifies every name. The same statement then reads
+// the serverState, on which a setting in DATABASE_URL therefore has an effect.
 //
 // A SQL_ASCII database can contain arbitrary bytes, so they are requested without conversion. With
 // client_encoding=UTF8, one invalid row would fail the query and block all later rows.
@@ -97,13 +98,18 @@ func applyIfBackend(ctx context.Context, conn *pgconn.PgConn, pid uint32, settin
 		values = append(values, "("+Literal(name)+", "+Literal(value)+")")
 	}
 	values = append(values, "('search_path', "+Literal(searchpath.Pinned)+")")
-	return queryPID(ctx, conn, fmt.Sprintf(`/* walrelay:settings */
+	pid, row, err := queryPID(ctx, conn, fmt.Sprintf(`/* walrelay:settings */
 SELECT pg_catalog.pg_backend_pid(), (
   SELECT pg_catalog.count(pg_catalog.set_config(name, CASE WHEN name OPERATOR(pg_catalog.=) 'client_encoding'
            AND pg_catalog.current_setting('server_encoding') OPERATOR(pg_catalog.=) 'SQL_ASCII' THEN 'SQL_ASCII' ELSE value END, false))
   FROM (VALUES %s) s (name, value) WHERE pg_catalog.pg_backend_pid() OPERATOR(pg_catalog.=) %d
-    AND (name OPERATOR(pg_catalog.<>) 'transaction_timeout' OR pg_catalog.current_setting('server_version_num')::int OPERATOR(pg_catalog.>=) 170000))`,
-		strings.Join(values, ", "), pid))
+    AND (name OPERATOR(pg_catalog.<>) 'transaction_timeout' OR pg_catalog.current_setting('server_version_num')::int OPERATOR(pg_catalog.>=) 170000)),
+  extract(epoch FROM pg_catalog.pg_postmaster_start_time()), pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('default_transaction_read_only')`,
+		strings.Join(values, ", "), pid), 5)
+	if err == nil {
+		conn.CustomData()[serverKey] = serverState{started: string(row[2]), standby: string(row[3]) == "t", readOnly: string(row[4]) == "on"}
+	}
+	return pid, err
 }
 
 // checkNotShared detects a transaction pooler by testing whether a second client gets the backend of
@@ -117,7 +123,7 @@ func checkNotShared(ctx context.Context, conn *pgconn.PgConn, other *pgconn.Conf
 	defer second.Close(ctx)
 	for range poolerRounds {
 		for _, c := range []*pgconn.PgConn{second, conn, conn} { // twice, in case the pooler alternates between two backends
-			got, err := queryPID(ctx, c, "/* walrelay:pid */ SELECT pg_catalog.pg_backend_pid()")
+			got, _, err := queryPID(ctx, c, "/* walrelay:pid */ SELECT pg_catalog.pg_backend_pid()", 1)
 			if err != nil {
 				return err
 			}
@@ -129,17 +135,18 @@ func checkNotShared(ctx context.Context, conn *pgconn.PgConn, other *pgconn.Conf
 	return nil
 }
 
-// queryPID runs a statement whose first column is pg_backend_pid(), and returns that value.
-func queryPID(ctx context.Context, conn *pgconn.PgConn, sql string) (uint32, error) {
+// queryPID runs a statement whose first column is pg_backend_pid(), and returns that value and the row.
+func queryPID(ctx context.Context, conn *pgconn.PgConn, sql string, columns int) (uint32, [][]byte, error) {
 	results, err := conn.Exec(ctx, sql).ReadAll()
 	if err != nil {
-		return 0, err
+		return 0, nil, err
 	}
-	if len(results) != 1 || len(results[0].Rows) != 1 {
-		return 0, fmt.Errorf("read the backend PID: expected one result with one row, got %d results", len(results))
+	if len(results) != 1 || len(results[0].Rows) != 1 || len(results[0].Rows[0]) != columns {
+		return 0, nil, fmt.Errorf("read the backend PID: expected one row of %d columns", columns)
 	}
-	pid, err := strconv.ParseUint(string(results[0].Rows[0][0]), 10, 32)
-	return uint32(pid), err
+	row := results[0].Rows[0]
+	pid, err := strconv.ParseUint(string(row[0]), 10, 32)
+	return uint32(pid), row, err
 }
 
 // PoolerError reports that the connection goes through a pooler that shares backends.

@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"net"
+	"sync/atomic"
 
 	"github.com/jackc/pgx/v5/pgconn"
 )
@@ -19,6 +20,8 @@ type socket struct {
 	wait    func(drained bool) // called before each read from the network
 	drained bool               // the last read returned all data that had arrived
 	fills   uint64
+
+	closed atomic.Bool
 }
 
 // Dialer wraps the dialer of a connection that will be passed to Start.
@@ -30,6 +33,17 @@ func Dialer(dial pgconn.DialFunc) pgconn.DialFunc {
 		}
 		return &socket{Conn: conn}, nil
 	}
+}
+
+// IsClosed reports whether Dialer has opened conn and it has been closed since.
+func IsClosed(conn net.Conn) bool {
+	s, ok := conn.(*socket)
+	return ok && s.closed.Load()
+}
+
+func (s *socket) Close() error {
+	s.closed.Store(true)
+	return s.Conn.Close()
 }
 
 // socketOf returns the socket that Dialer has created for conn.

@@ -32,7 +32,6 @@ var overridden = []struct{ name, harmful, sql, replication string }{
 	{"search_path", "public", "pg_catalog, pg_temp", "pg_catalog, pg_temp"},
 	{"row_security", "off", "on", "on"},
 	{"default_transaction_isolation", "serializable", "read committed", "read committed"},
-	{"default_transaction_read_only", "on", "off", "off"},
 	{"synchronous_commit", "remote_apply", "local", "local"},
 	{"statement_timeout", "1h", "30s", "0"},
 	{"lock_timeout", "1ms", "2s", "0"},
@@ -50,6 +49,7 @@ var overridden = []struct{ name, harmful, sql, replication string }{
 var notOverridden = map[string]string{
 	"doctor reports it": `wal_level max_replication_slots max_wal_senders max_slot_wal_keep_size output_plugin_libraries synchronous_standby_names
 		synchronized_standby_slots idle_replication_slot_timeout`,
+	"the relay waits while it is on": `default_transaction_read_only`,
 	"follows a default_ setting, or applies only to serializable transactions": `transaction_isolation transaction_read_only transaction_deferrable
 		default_transaction_deferrable`,
 	"the application's triggers, defaults and OUTBOX_PENDING may depend on it": `session_replication_role restrict_nonsystem_relation_kind

@@ -67,7 +67,8 @@ func TestIdleRelayQueryRate(t *testing.T) {
 	f.Settled(t)
 	var idle []harness.Statement
 	fixture.Await(t, "five statements in a row were status queries", func() bool {
-		all := s.Statements(t, "walrelay")
+		// Ignore the connection with which the relay checks where DATABASE_URL leads.
+		all := slices.DeleteFunc(s.Statements(t, "walrelay"), func(s harness.Statement) bool { return strings.Contains(s.Text, "walrelay:settings") })
 		idle = all[max(0, len(all)-5):]
 		return !slices.ContainsFunc(idle, func(s harness.Statement) bool { return !strings.Contains(s.Text, "walrelay:watch") })
 	})

@@ -106,7 +106,7 @@ func (d *database) runChecks(ctx context.Context) routes {
 		d.leftoverSlot(ctx)
 		d.once(ctx, "other slots", d.otherSlots)
 	}
-	if d.server.Standby {
+	if d.server.Standby || postgres.IsReadOnly(d.conn.PgConn()) {
 		d.skip("the rest", "requires a connection to the primary")
 		return routes{}
 	}
@@ -162,10 +162,13 @@ func (d *database) checkServer(ctx context.Context) {
 	} else {
 		d.ok("version", "%s", version)
 	}
-	if d.server.Standby {
+	switch {
+	case d.server.Standby:
 		d.fail("primary", "the server is a read-only standby",
 			do("point DATABASE_URL at the primary, or list all servers in it with target_session_attrs=read-write"))
-	} else {
+	case postgres.IsReadOnly(d.conn.PgConn()):
+		d.fail("primary", "default_transaction_read_only is on, so the relay waits", do("%s", postgres.ReadOnlyAdvice))
+	default:
 		d.ok("primary", "the server accepts writes")
 	}
 	d.clock("PostgreSQL", sent, clock, answered)

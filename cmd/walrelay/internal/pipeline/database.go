@@ -35,7 +35,7 @@ func (g *Group) database(cfg config.Config) (*database, error) {
 		if err != nil {
 			return nil, err
 		}
-		postgres.RequirePrimary(c) // a standby has its own advisory locks and slots
+		postgres.FollowPrimary(c, g.log)
 		g.databases[cfg.Database] = &database{config: c, queries: postgres.NewPool(c, poolSize), retention: postgres.NewPool(c, poolSize)}
 	}
 	return g.databases[cfg.Database], nil

@@ -156,6 +156,7 @@ func (g *Group) Run(ctx context.Context) error {
 	}
 	for _, db := range g.databases {
 		g.running.Go(func() { g.coordinate(ctx, db) })
+		g.running.Go(func() { db.retention.Probe(ctx) })
 	}
 	g.running.Wait()
 	return errors.Join(g.mu.errs...)
