@@ -1,10 +1,13 @@
 package checkpoint
 
 import (
+	"context"
 	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
+
+	"github.com/jackc/pgx/v5"
 
 	"walrelay/outbox"
 )
@@ -57,6 +60,9 @@ type DeadLetterColumns struct {
 	// FromRecord, if set, is the SQL expression that rebuilds a deleted outbox row from the text
 	// w.record, the result of the row encoder. The default is json_populate_record.
 	FromRecord string
+
+	// Prepare, if set, may rewrite the records of a statement before it runs. Unused records are empty.
+	Prepare func(ctx context.Context, conn *pgx.Conn, records []string) error
 }
 
 // DeadLetterBuffer queues dead letters until a Settler writes them, and tracks the keys that they
@@ -181,6 +187,15 @@ func (l *DeadLetterBuffer) Add(row Row, key []byte, at outbox.Position, letter D
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	before, again := l.mu.deadLetters[row]
+	if again && before.Position.LSN != 0 && before.Position.Before(at) { // the event was written twice
+		if before.Reason != Poison { // as in the table, only an unpublishable one is replaced
+			before.reload = before.reload || letter.Reason == Poison
+			l.mu.deadLetters[row] = before
+			return
+		}
+		letter.reload, again = true, false
+		l.mu.queue = slices.DeleteFunc(l.mu.queue, func(queued Row) bool { return queued == row })
+	}
 	if !again {
 		// A broker may reject a streamed row after later rows were dead-lettered. Those are still
 		// queued, because nothing after a row in flight is settled.
@@ -300,11 +315,15 @@ func (l *DeadLetterBuffer) Counts() (keys, waiting int) {
 	return int(l.blockedCount.Load()), int(l.waiting.Load())
 }
 
-// dequeue removes a dead letter that has been written or is no longer needed.
-func (l *DeadLetterBuffer) dequeue(row Row) {
+// dequeue removes a dead letter that has been written or is no longer needed. It keeps one from
+// another position, which has replaced that meanwhile.
+func (l *DeadLetterBuffer) dequeue(row Row, at outbox.Position) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	letter := l.mu.deadLetters[row]
+	letter, buffered := l.mu.deadLetters[row]
+	if buffered && letter.Position != at {
+		return
+	}
 	l.bytes.Add(-letter.size())
 	if letter.reload {
 		l.stale.Store(true)

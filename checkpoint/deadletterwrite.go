@@ -61,6 +61,11 @@ func (s *Settler) writeDeadLetters(ctx context.Context, rows []Pending, out []Ou
 		}
 		text[5] = append(text[5], record)
 	}
+	if prepare := s.deadLetters.columns.Prepare; prepare != nil {
+		if err := prepare(ctx, s.conn, text[5]); err != nil {
+			return err
+		}
+	}
 	ids, events := KeyStrings(s.inputRows(batch))
 	args := []any{ids, events, text[0], text[1], text[2], text[3], text[4], text[5], keys}
 	if s.deadLetters.columns.Displace {
@@ -122,12 +127,12 @@ func (s *Settler) writeDeadLetters(ctx context.Context, rows []Pending, out []Ou
 		if outcomes[k] == RowGone && rows[i].XID == 0 {
 			// The row was deleted after it was polled, so its dead letter can never be written.
 			// Drop it from the queue, and have the blocked keys reloaded to unblock its key.
-			s.deadLetters.dequeue(rows[i].Row)
+			s.deadLetters.dequeue(rows[i].Row, queued[i].Position)
 			s.deadLetters.stale.Store(true)
 		}
 		out[i] = outcomes[k]
 		if k < first || outcomes[k] == Marked {
-			s.deadLetters.dequeue(rows[i].Row)
+			s.deadLetters.dequeue(rows[i].Row, queued[i].Position)
 		}
 	}
 	return nil

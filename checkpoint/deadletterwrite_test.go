@@ -286,9 +286,31 @@ func TestDeadLetterBufferAcrossSessions(t *testing.T) {
 		t.Error("a new session must keep only the rejection")
 	}
 	l.Add(row(1), []byte("k"), outbox.Position{LSN: 9}, DeadLetter{Reason: Poison})
-	l.dequeue(row(1))
+	l.dequeue(row(1), outbox.Position{LSN: 9})
 	if l.Rejection(row(1)) != nil || l.Contains(row(1)) {
 		t.Error("a written dead letter is still in the buffer")
+	}
+}
+
+// An event that is sent again replaces its unpublishable version, also while that is being written.
+func TestResentEventReplacesItsBufferedDeadLetter(t *testing.T) {
+	l := NewDeadLetterBuffer(true)
+	l.Begin(DeadLetterColumns{}, BlockedKeys{}, nil)
+	add := func(id int64, at pglogrepl.LSN, reason DeadLetterReason) {
+		l.Add(row(id), []byte("k"), outbox.Position{LSN: at}, DeadLetter{Reason: reason})
+	}
+	add(1, 1, Poison)
+	add(2, 2, Blocked)
+	add(1, 3, Blocked)
+	add(2, 4, Blocked) // a duplicate of a publishable event
+	l.dequeue(row(1), outbox.Position{LSN: 1})
+	queued, due := l.lookup([]Pending{{Row: row(1)}, {Row: row(2)}})
+	if len(due) != 2 || queued[due[0]].Position.LSN != 2 || queued[due[1]].Position.LSN != 3 {
+		t.Fatalf("got the dead letters %+v in the order %v", queued, due)
+	}
+	l.dequeue(row(1), outbox.Position{LSN: 3})
+	if !l.Stale() {
+		t.Error("the key stays blocked by the dead letter that was replaced")
 	}
 }
 

@@ -16,7 +16,7 @@ import (
 )
 
 // MessageMarker is the field by which TextRecord identifies the row of a logical message. It is empty,
-// because no column can have that name.
+// because no column can have that name. Its value is null, or the content of an invalid message.
 const MessageMarker = ""
 
 // transactional is the flag of a logical message that is delivered only if its transaction commits.
@@ -39,6 +39,8 @@ type messageDecoder struct {
 	published bool // the last message was an event
 	ignored   bool // it had the prefix, but was not transactional
 	buffered  bool // fields has its content
+
+	original []byte // the content of the last message if it is invalid, otherwise nil
 }
 
 // ReadMessages makes the decoder return an event for each transactional logical message with the prefix.
@@ -108,7 +110,7 @@ func (m *messageDecoder) accept(ours bool, flags byte) bool {
 
 // decode builds the event. If the content is invalid, it builds the row of its dead letter instead.
 func (m *messageDecoder) decode(content []byte, lsn pglogrepl.LSN, committed time.Time) error {
-	m.buffered = true
+	m.buffered, m.original = true, nil
 	column, err := m.fields.parse(content)
 	if err == nil {
 		column, err = m.row.relation.columns[m.at[colEventID]].Name, m.checkEventID()
@@ -144,8 +146,8 @@ func (m *messageDecoder) checkEventID() error {
 	return nil
 }
 
-// keepOriginal reduces the row to its ids and its key, as far as they can be read. The content becomes the
-// payload. Without its other columns, the row stays unpublishable until an operator completes it.
+// keepOriginal reduces the row to its ids and its key, as far as they can be read. The dead letter
+// stores the content next to them, and stays unpublishable until an operator completes it.
 func (m *messageDecoder) keepOriginal(content []byte, lsn pglogrepl.LSN) {
 	_, _ = m.fields.parse(content) // again, because decodeRow changes bytea values in place
 	values := m.fields.values
@@ -158,10 +160,9 @@ func (m *messageDecoder) keepOriginal(content []byte, lsn pglogrepl.LSN) {
 		values[m.at[colEventID]] = lsnAsUUID(lsn).Append(nil)
 	}
 	m.setRowID(lsn)
-	payload := m.at[colPayload]
-	values[payload] = content
-	if m.fields.types[payload] == typeBytea || !utf8.Valid(content) || slices.Contains(content, 0) {
-		values[payload] = appendHex(nil, content)
+	m.original = append([]byte{}, content...)
+	if !utf8.Valid(content) || slices.Contains(content, 0) {
+		m.original = appendHex(nil, content)
 	}
 }
 
@@ -233,7 +234,12 @@ func (m *messageDecoder) record() []byte {
 	if !m.buffered {
 		return nil
 	}
-	dst := []byte(`{"` + MessageMarker + `":"t"`)
+	dst := []byte(`{"` + MessageMarker + `":`)
+	if m.original == nil {
+		dst = append(dst, "null"...)
+	} else {
+		dst = appendJSONString(dst, m.original)
+	}
 	for i, value := range m.fields.values {
 		name, slot := m.row.relation.columns[i].Name, m.row.relation.slots[i]
 		if slot >= 0 && m.row.row[slot].form == formBinary { // decoded in place

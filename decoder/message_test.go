@@ -68,7 +68,7 @@ func TestMessageBecomesAnEvent(t *testing.T) {
 		string(ev.Headers) != `{"k": "v"}` || ev.Topic != nil || ev.Published || !ev.CreatedAt.Equal(d.begin.CommitTime) || ev.Size != len(content) {
 		t.Errorf("unexpected event %s", describeEvent(ev))
 	}
-	if got := recordOf(t, d); got["payload"] != string(ev.Payload) || got["created_at"] != "2026-01-02 03:04:05.000006+00" || got[MessageMarker] == "" {
+	if got := recordOf(t, d); got["payload"] != string(ev.Payload) || got["created_at"] != "2026-01-02 03:04:05.000006+00" || got[MessageMarker] != "" {
 		t.Errorf("unexpected record %v", got)
 	}
 }
@@ -158,7 +158,7 @@ func checkDeadLetter(t *testing.T, d *Decoder, content string) {
 		want = string(appendHex(nil, []byte(content)))
 	}
 	id, valid := outbox.ParseEventID(got["event_id"])
-	if got["payload"] != want || !valid || id != d.Event().ID || id == (outbox.EventID{}) || got["event_type"] != "" {
+	if got[MessageMarker] != want || got["payload"] != "" || !valid || id != d.Event().ID || id == (outbox.EventID{}) || got["event_type"] != "" {
 		t.Errorf("%q: unexpected record %q", content, got)
 	}
 }

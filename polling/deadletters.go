@@ -26,7 +26,7 @@ func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.C
 	if s.Shared.DeadLetters.Buffer == nil {
 		return s.checkUnused(stopCtx, conn, "") // RELAY_ON_POISON=halt
 	}
-	s.Shared.DeadLetters.Unblocking = nil
+	s.Shared.DeadLetters.Unblocking, s.Shared.DeadLetters.Completed = nil, nil
 	store := deadletter.For(&s.Outbox)
 	table, why, err := store.ReadSchema(stopCtx, conn, v)
 	if err != nil {
@@ -51,9 +51,13 @@ func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.C
 	if err != nil {
 		return err
 	}
-	done, err := store.Completed(stopCtx, conn, table)
+	s.Shared.DeadLetters.Completed, err = store.Completed(stopCtx, conn, table)
 	if err != nil {
 		return err
+	}
+	done := make(map[checkpoint.Row]struct{}, len(s.Shared.DeadLetters.Completed))
+	for row := range s.Shared.DeadLetters.Completed {
+		done[row] = struct{}{}
 	}
 	s.Shared.DeadLetters.Unblocking, err = store.Unblocking(stopCtx, conn, table, s.Shared.DeadLetters.Buffer.BlocksKeys())
 	if err != nil {
@@ -100,6 +104,9 @@ func (s *Source) publishDeadLetters(stopCtx, abortCtx context.Context, conn *pgx
 		return err
 	}
 	if err := store.RepairAfterMove(stopCtx, conn, v, locked.Ping); err != nil {
+		return err
+	}
+	if err := store.UpgradeMessages(stopCtx, conn, table); err != nil {
 		return err
 	}
 	if err := s.routeDeadLetters(stopCtx, locked, v, table); err != nil {

@@ -34,7 +34,8 @@ type retryPass struct {
 func (s *Source) newRetryPass(ctx context.Context, conn *delivery.LockedConn, v table.Info, schema deadletter.Schema) (r *retryPass, err error) {
 	store := deadletter.For(s.configuredOutbox())
 	r = &retryPass{Settler: store.NewSettler(conn.Conn, v, schema), source: s, info: v, schema: schema}
-	q := s.selectDeadLetters(deadLettersName, v, &schema, store.PublishableSQL(schema, s.Shared.DeadLetters.Buffer.BlocksKeys()))
+	q := s.selectDeadLetters(deadLettersName, v, schema.ForPublishing(), store.PublishableSQL(schema, s.Shared.DeadLetters.Buffer.BlocksKeys()))
+	q.Check = schema.CheckComplete
 	r.publisher, err = delivery.NewBatchPublisher(ctx, conn, q, r, r, &s.record)
 	if err != nil {
 		return nil, err

@@ -111,7 +111,7 @@ func (x *session) identify(r *streamedRow) (f facts, err error) {
 	if x.txn.copied {
 		f.polled, err = x.overlap.wasPolled(r, begin)
 	}
-	f.published = x.resume.isPublished(r.id, begin.XID, r.at) || x.shared.DeadLetters.Covers(r.id, r.at)
+	f.published = x.resume.isPublished(r.id, begin.XID, r.at) || x.shared.DeadLetters.Covers(r.id, r.at, begin.CommitTime)
 	f.discarded = x.source.next.discarded[r.id]
 	f.deletes = x.source.deletes()
 	f.blocked = x.shared.DeadLetters.BlockReason(r.event, r.id, r.at)

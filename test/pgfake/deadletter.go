@@ -155,6 +155,7 @@ func (s *Server) letters() {
 		Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"letter_position", text}},
 	})
 	s.letterRoutes()
+	s.letterMessages()
 	s.Handle(Statement{Match: Tagged("letters-used"), Params: []uint32{text, text},
 		Columns: []Column{{"used", boolean}, {"readable", boolean}}, Run: func(*Call) ([][]any, error) {
 			s.mu.Lock()
@@ -179,11 +180,11 @@ func (s *Server) letters() {
 		},
 	})
 	s.Handle(Statement{
-		Match: Tagged("done"), Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}},
+		Match: Tagged("done"), Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"commit", int8}, {"held_at", pgtype.TimestamptzOID}},
 		Run: func(*Call) ([][]any, error) {
 			rows := s.lettersWhere(func(l *deadLetter) bool { return l.gone != 0 })
 			for i := range rows {
-				rows[i] = rows[i][:2]
+				rows[i] = append(rows[i][:2], int64(0), nil) // no writer sends an event twice
 			}
 			return rows, nil
 		},

@@ -29,7 +29,9 @@ func projectionOf(sql string) projection {
 	var p projection
 	list, _, _ := strings.Cut(sql, ", l.large,")
 	for _, item := range splitList(list) {
-		if m := selectedColumn.FindStringSubmatch(item); m != nil {
+		if strings.Contains(item, "then 'incomplete'") { // invalid messages are not modelled
+			p = append(p, selected{})
+		} else if m := selectedColumn.FindStringSubmatch(item); m != nil {
 			p = append(p, selected{name: m[1], heavy: strings.Contains(item, "l.large then null")})
 		} else if strings.TrimSpace(item) == "null" {
 			p = append(p, selected{})

@@ -1,6 +1,7 @@
 package delivery
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"sync/atomic"
@@ -98,6 +99,9 @@ func (b *Batch) Event(i int) (ev *outbox.Event, fault, err error) {
 	ev, fault = b.reader.decoder.Row(b.row(i), read.large)
 	if _, partial := errors.AsType[*decoder.RowError](fault); fault != nil && !partial {
 		return nil, nil, fault
+	}
+	if check := b.reader.query.Check; check != nil {
+		fault = cmp.Or(check(ev), fault)
 	}
 	switch {
 	case read.fault != nil:

@@ -35,6 +35,9 @@ type DeadLetters struct {
 	// Unblocking holds the rows whose dead letters were open when the session began, but block no key.
 	Unblocking map[checkpoint.Row]outbox.Position
 
+	// Completed holds the rows whose dead letters were published or discarded when the session began.
+	Completed map[checkpoint.Row]deadletter.Origin
+
 	log    *slog.Logger
 	rows   *prometheus.CounterVec
 	router Router
@@ -111,9 +114,12 @@ func truncateKey(key []byte) string {
 
 // Covers reports whether a streamed row was dead-lettered before, so that the stream must not publish it.
 // It may miss a row that blocks its key, which BlockReason finds.
-func (h *DeadLetters) Covers(row checkpoint.Row, at outbox.Position) bool {
+func (h *DeadLetters) Covers(row checkpoint.Row, at outbox.Position, committed time.Time) bool {
 	if len(h.Unblocking) > 0 && h.Unblocking[row.WithOrigin(0, 0)] == (outbox.Position{LSN: at.LSN, Ordinal: at.Ordinal}) {
 		return true
+	}
+	if origin, done := h.Completed[row.WithOrigin(0, 0)]; done && origin.Precedes(at.LSN, committed) {
+		return false // the writer has sent the event again, for example after correcting it
 	}
 	return h.Buffer.DoneAt(row, at)
 }

@@ -37,6 +37,8 @@ type Query struct {
 	DecoderOptions decoder.More
 	Zone           *time.Location   // for timestamps without a time zone
 	Projection     table.Projection // if empty, the columns that the decoder needs
+
+	Check func(*outbox.Event) error // optional; an error makes the row unpublishable
 }
 
 // PendingRows returns the query for the pending rows of an outbox, and their handler.

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -233,75 +232,49 @@ type Field struct {
 	Value *string
 }
 
-// Row returns the outbox columns of a dead letter in PostgreSQL's text format.
+// Row returns the columns of a dead letter in PostgreSQL's text format, as a retry would read them. The
+// content of an invalid logical message follows as letter_message.
 func (b *Admin) Row(ctx context.Context, letter int64) ([]Field, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	own, rest := b.schema.own, b.schema.hasRest
-	names := make([]string, 0, len(own)+1)
-	for _, name := range own {
-		names = append(names, postgres.Ident(name))
-	}
-	if rest {
-		names = append(names, "letter_rest")
-	}
-	// The simple query protocol returns every type as text.
-	results, err := b.conn.PgConn().Exec(ctx, fmt.Sprintf("select %s from %s where letter = %d", strings.Join(names, ", "), b.Table(), letter)).ReadAll()
+	names, values := b.schema.shownColumns("l")
+	results, err := b.conn.PgConn().Exec(ctx, fmt.Sprintf("select %s from %s l where letter = %d", strings.Join(values, ", "), b.Table(), letter)).ReadAll()
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", b.Table(), err)
 	}
 	if len(results) != 1 || len(results[0].Rows) != 1 {
 		return nil, errors.New("the dead letter no longer exists: it has just been published or discarded")
 	}
-	values := results[0].Rows[0]
-	fields := make([]Field, len(own))
-	for i, name := range own {
-		fields[i].Name = name
-		if values[i] != nil {
-			text := string(values[i])
-			fields[i].Value = &text
+	var fields []Field
+	for i, value := range results[0].Rows[0] {
+		switch {
+		case value != nil:
+			fields = append(fields, Field{names[i], new(string(value))})
+		case names[i] != shownMessage:
+			fields = append(fields, Field{Name: names[i]})
 		}
-	}
-	if !rest || values[len(own)] == nil {
-		return fields, nil
-	}
-	return b.addRest(fields, values[len(own)])
-}
-
-// addRest adds the values in the JSON column letter_rest, which holds the outbox values for which
-// the dead-letter table has no compatible column.
-func (b *Admin) addRest(fields []Field, text []byte) ([]Field, error) {
-	var rest struct {
-		Event, Columns map[string]*string
-		Fields         map[string]string
-	}
-	if err := json.Unmarshal(text, &rest); err != nil {
-		return nil, fmt.Errorf("read letter_rest of %s: %w", b.Table(), err)
-	}
-	set := func(name string, value *string) {
-		at := slices.IndexFunc(fields, func(f Field) bool { return f.Name == name })
-		if at < 0 {
-			fields = append(fields, Field{name, value})
-		} else if fields[at].Value == nil { // a value that an operator has written to the column takes precedence
-			fields[at].Value = value
-		}
-	}
-	for _, key := range slices.Sorted(maps.Keys(rest.Event)) {
-		value := rest.Event[key]
-		field, binary := strings.CutSuffix(key, "_hex")
-		if value != nil && binary {
-			value = new(`\x` + *value)
-		}
-		name := b.schema.columnFor(field)
-		for column, stored := range rest.Fields {
-			if stored == field {
-				name = column
-			}
-		}
-		set(name, value)
-	}
-	for _, name := range slices.Sorted(maps.Keys(rest.Columns)) {
-		set(name, rest.Columns[name])
 	}
 	return fields, nil
+}
+
+const shownMessage = "letter_message"
+
+// shownColumns returns the names and the expressions for Row: the dead letter's own columns, and then
+// those that the outbox has gained.
+func (t *Schema) shownColumns(alias string) (names, values []string) {
+	names = slices.Clone(t.own)
+	for _, name := range t.own {
+		values = append(values, alias+"."+postgres.Ident(name)) // the simple query protocol returns every type as text
+	}
+	for _, c := range t.readableColumns() {
+		if at := slices.Index(t.own, t.pairs[c.Name].Name); at >= 0 {
+			values[at] = t.valueSQL(alias, c.Name)
+		} else if t.hasRest {
+			names, values = append(names, c.Name), append(values, t.valueSQL(alias, c.Name))
+		}
+	}
+	if t.hasRest {
+		names, values = append(names, shownMessage), append(values, alias+".letter_rest ->> 'message'")
+	}
+	return names, values
 }

@@ -56,6 +56,7 @@ func (t *CopyQueue) prepare(ctx context.Context, conn *pgx.Conn, o *table.Outbox
 		return err
 	}
 	t.rows.In(v.Definition.Zone)
+	found.forCopies = true
 	r := found.Projection(limit)
 	const (
 		asOf   = "greatest(letter_held_at, letter_tried_at)"

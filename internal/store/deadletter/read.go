@@ -61,6 +61,8 @@ func (t *Schema) valueSQL(alias, name string) string {
 	switch {
 	case name == storedGeneration:
 		return postgres.Literal(generationPrefix) + " || " + generationSQL(alias, "0")
+	case name == storedIncomplete:
+		return t.incompleteSQL(alias)
 	case name == storedID:
 		return id
 	case name == t.names.ID && t.Writes.Displace:
@@ -70,7 +72,13 @@ func (t *Schema) valueSQL(alias, name string) string {
 	}
 	var sources []string // a value that an operator has written to the column takes precedence
 	if l, paired := t.pairs[name]; paired {
+		if t.hasRest && l.OID != pgtype.TextOID {
+			sources = append(sources, sentSQL(alias, l.Name))
+		}
 		sources = append(sources, ownSQL(alias+"."+postgres.Ident(l.Name), l.OID, t.readType(name)))
+	}
+	if t.hasRest && t.forCopies && name == t.payloadColumn() {
+		sources = append(sources, ownSQL("("+alias+".letter_rest ->> 'message')", pgtype.TextOID, t.readType(name)))
 	}
 	if t.hasRest {
 		sources = append(sources, t.restSQL(alias+".letter_rest", name)...)
@@ -130,16 +138,6 @@ func (t *Schema) displaySQL(alias, setting string) string {
 		return "rtrim(" + t.valueSQL(alias, column.Name) + ")"
 	}
 	return t.valueSQL(alias, column.Name)
-}
-
-// columnFor returns the column name under which a field of letter_rest is displayed.
-func (t *Schema) columnFor(field string) string {
-	for _, m := range mappings(t.names) {
-		if m.field == field {
-			return t.storedName(m.column)
-		}
-	}
-	return field
 }
 
 // Projection returns the SQL that reads Columns from the dead-letter table. It omits payload and

@@ -32,6 +32,7 @@ type Schema struct {
 	own        []string             // columns copied from the outbox
 	hasRest    bool                 // the table has letter_rest, for values without a column
 	routesOnly bool                 // see ForRouting
+	forCopies  bool                 // an invalid message is read as the payload, for RELAY_DEAD_LETTER_TOPIC
 }
 
 // idColumns returns the quoted columns that identify the outbox row of a dead letter.

@@ -22,8 +22,7 @@ import (
 //     is hexadecimal, and its field has the suffix "_hex".
 //   - "fields" gives the field of each column in "event", in case the mapping changes.
 //
-// Apart from its ids and its text values, a logical message is stored in "columns". PostgreSQL has not
-// validated its values, and one that its column rejects would fail the statement forever.
+// A logical message has another layout: see messageRest.
 
 // mapping pairs a configured outbox column with its field in letter_rest.
 type mapping struct{ column, field string }
@@ -106,8 +105,8 @@ func (t *Schema) writeColumns(table outbox.Table, messages bool) (w checkpoint.D
 		if paired && converted == "" && !t.hasRest {
 			converted = value
 		}
-		if messages && t.holdsAnyText(a) {
-			converted = fmt.Sprintf("case when %s then w.record::json ->> %s else %s end", isMessageSQL, postgres.Literal(a.Name), converted)
+		if _, ok := t.messageColumn(a); messages && ok {
+			converted = fmt.Sprintf("case when %s then (w.record::json ->> %s)::%s else %s end", isMessageSQL, postgres.Literal(a.Name), l.Type, converted)
 		}
 		switch field := t.fieldOf(a.Name); {
 		case converted != "":
@@ -128,35 +127,14 @@ func (t *Schema) writeColumns(table outbox.Table, messages bool) (w checkpoint.D
 		rest = fmt.Sprintf("json_build_object('event', %s, 'fields', %s, 'columns', %s)", event.sql(), fields.sql(), others.sql())
 	}
 	if messages {
-		rest = fmt.Sprintf("case when %s then %s else %s end", isMessageSQL, t.messageRestSQL(), rest)
+		rest = fmt.Sprintf("case when %s then (w.record::json ->> '%s')::json else %s end", isMessageSQL, decoder.MessageMarker, rest)
+		w.Prepare = t.prepareMessages
 	}
 	if rest != "null" {
 		w.Names, w.Values = append(w.Names, "letter_rest"), append(w.Values, rest)
 	}
 	w.Key, w.FromRecord = "w.key", t.fromRecordSQL(table)
 	return w
-}
-
-// isMessageSQL is the condition that w.record comes from a logical message.
-const isMessageSQL = "nullif(w.record, '')::json -> '" + decoder.MessageMarker + "' is not null"
-
-// holdsAnyText reports whether the dead-letter column of a can store a message's value, which
-// PostgreSQL has not validated.
-func (t *Schema) holdsAnyText(a attribute) bool {
-	l := t.pairs[a.Name]
-	return a.OID != pgtype.ByteaOID && (l.Type == "text" || l.Type == "character varying")
-}
-
-// messageRestSQL returns letter_rest for a logical message. It has the values that their columns could reject or change.
-func (t *Schema) messageRestSQL() string {
-	var stored jsonObject
-	for _, a := range t.outbox {
-		if a.Name != t.names.ID && a.Name != t.names.EventID && !t.holdsAnyText(a) {
-			stored.add(a.Name, postgres.Literal(t.storedName(a.Name)))
-		}
-	}
-	return fmt.Sprintf(`json_build_object('columns', (select json_object_agg(c.value, r.value)
-		from json_each_text(%s) c join json_each_text(w.record::json) r using (key)))`, stored.sql())
 }
 
 // fromRecordSQL returns the expression that rebuilds an outbox row from w.record, a JSON object of

@@ -117,9 +117,9 @@ func TestInvalidMessagesBecomeDeadLettersWithTheirBytes(t *testing.T) {
 		for _, content := range binary {
 			text = append(text, `\x`+hex.EncodeToString([]byte(content)))
 		}
-		const stored = "SELECT string_agg(letter_rest #>> '{columns,payload}', '|' ORDER BY letter) FROM outbox_dead_letter WHERE letter_reason = 'poison'"
+		const stored = "SELECT string_agg(letter_rest ->> 'message', '|' ORDER BY letter) FROM outbox_dead_letter WHERE letter_reason = 'poison'"
 		if got := f.DB.Text(t, stored); got != strings.Join(text, "|") {
-			t.Errorf("the dead letters have the payloads %.2000q", got)
+			t.Errorf("the dead letters have the messages %.2000q", got)
 		}
 
 		// A retry must not publish what is left of them. One that the operator completes is published in order.

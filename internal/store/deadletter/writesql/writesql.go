@@ -41,7 +41,8 @@ func (b Builder) Input() string {
 //   - Rows are copied from the outbox, which preserves values that the relay could not read.
 //   - To keep the order of a key, it waits for no row lock and stops at the first row that is missing
 //     or not visible yet.
-//   - An existing dead letter is overwritten only if it is done: its row was made pending again.
+//   - An existing dead letter is overwritten if it is done, because its row was made pending again, or if its
+//     event was sent again; see resentSQL.
 //   - A deleted row is rebuilt from its WAL record. That is the only copy of the event, so the commit
 //     waits for a synchronous standby.
 func (b Builder) Insert() string {
@@ -65,6 +66,15 @@ func (b Builder) InsertOnly() string {
 		from wanted where true` + b.Guard
 }
 
+// resentSQL is the condition that a later transaction has written the event of dead letter l again, and
+// that the new version replaces it. A waiting event that is publishable stays, and the new one is its duplicate.
+const resentSQL = `coalesce((l.letter_done_at is not null or l.letter_reason = 'poison')
+				and split_part(excluded.letter_position, '/', 2) > split_part(l.letter_position, '/', 2) collate "C",
+				l.letter_done_at is not null and l.letter_request = 'discard' and excluded.letter_position is not null)`
+
+// replacedSQL is the error of a dead letter that has replaced an unpublishable one, and has none of its own.
+const replacedSQL = "'this event has replaced an unpublishable one with the same id'"
+
 // otherEventSQL returns the condition that dead letter l does not have the given event id.
 func (b Builder) otherEventSQL(eventID string) string {
 	return b.EventIDOperators.Comparable("l."+b.EventID) + " is distinct from " + b.EventIDOperators.Comparable(eventID)
@@ -81,7 +91,7 @@ func (b Builder) insert(write, overwrite string) string {
 	return strings.NewReplacer("{position}", position, "{rebuilt}", rebuilt, "{excluded}", "excluded."+strings.Join(b.Names, ", excluded."),
 		"{table}", b.Outbox, "{letters}", b.DeadLetters, "{same}", b.SameRow,
 		"{names}", strings.Join(b.Names, ", "), "{values}", strings.Join(b.Values, ", "), "{key}", b.Key, "{write}", write, "{overwrite}", overwrite,
-		"{unique}", b.Unique).Replace(`
+		"{unique}", b.Unique, "{resent}", resentSQL, "{replaced}", replacedSQL).Replace(`
 		found as materialized (
 			select w.*, coalesce(p.o, case when w.record <> '' then {rebuilt} end) as o from wanted w left join lateral (
 				select o from {table} o where {same} offset 0
@@ -93,9 +103,10 @@ func (b Builder) insert(write, overwrite string) string {
 			select {values}, {key}, w.reason, nullif(w.topic, ''), {position}, nullif(w.code, ''), nullif(w.error, '')
 			from ready w where {write} order by w.n
 			on conflict ({unique}) do update set letter = default, letter_done_at = null, letter_request = null, letter_reason = excluded.letter_reason,
-				letter_topic = excluded.letter_topic, letter_code = excluded.letter_code, letter_error = excluded.letter_error, letter_held_at = now(),
+				letter_topic = excluded.letter_topic, letter_code = excluded.letter_code, letter_held_at = now(),
+				letter_error = coalesce(excluded.letter_error, case when l.letter_done_at is null then {replaced} end),
 				letter_key = excluded.letter_key, letter_position = excluded.letter_position, ({names}) = row({excluded})
-			where {overwrite}
+			where {overwrite} or {resent}
 		), `)
 }
 
@@ -119,11 +130,12 @@ func (b Builder) Displace() string {
 		b.DeadLetters, b.ID, b.Input(), b.Outbox, b.SameRow, different) + b.Guard
 }
 
-// Lookup returns the query for the dead letters of a set of rows, and whether each is still open.
+// Lookup returns the query for the dead letters of a set of rows, and whether each is still open. One
+// that has replaced its own blocker does not count as open, so that the blocked keys are reloaded.
 func (b Builder) Lookup(rows string) string {
-	return fmt.Sprintf(`/* walrelay:kept */ SELECT l.%[1]s::text, l.%[2]s::text, l.letter_done_at IS NULL
+	return fmt.Sprintf(`/* walrelay:kept */ SELECT l.%[1]s::text, l.%[2]s::text, l.letter_done_at IS NULL AND l.letter_error IS DISTINCT FROM %[7]s
 FROM %[4]s AS w (id, event_id) JOIN %[3]s l ON %[5]s AND %[6]s`, b.ID, b.EventID, b.DeadLetters, rows,
-		b.IDOperators.Equal("l."+b.ID, "w.id"), b.EventIDOperators.Equal("l."+b.EventID, "w.event_id")) + b.Guard
+		b.IDOperators.Equal("l."+b.ID, "w.id"), b.EventIDOperators.Equal("l."+b.EventID, "w.event_id"), replacedSQL) + b.Guard
 }
 
 // Storable returns text in a form that a database with the given server_encoding accepts. An error

@@ -1,0 +1,284 @@
+package deadletter
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/decoder"
+	"walrelay/internal/conn/postgres"
+	"walrelay/outbox"
+)
+
+// The values of a logical message are stored in the dead letter's columns, like those of a row. But
+// PostgreSQL has not validated them, and one that its column rejects would fail the statement forever.
+// Each is therefore tried first.
+
+// messageRest is letter_rest for a logical message.
+type messageRest struct {
+	Columns map[string]*string   `json:"columns"`           // the values that no column can take
+	Sent    map[string]sentValue `json:"sent"`              // never null, which tells it from the format of earlier releases
+	Message *string              `json:"message,omitempty"` // the content of an invalid message
+}
+
+// sentValue is a value that its column has normalised, as jsonb does. It is published in place of the
+// column's value until an operator edits that.
+type sentValue struct {
+	Text   string `json:"text"`
+	Digest string `json:"digest"` // of the column's value; see digestSQL
+}
+
+// isMessageSQL is the condition that w.record comes from a logical message.
+const isMessageSQL = "nullif(w.record, '')::json -> '" + decoder.MessageMarker + "' is not null"
+
+func digestSQL(text string) string { return "encode(sha256(convert_to(" + text + ", 'UTF8')), 'hex')" }
+
+// sentSQL returns the text of a column's sentValue, or NULL if it has none or has been edited.
+func sentSQL(alias, column string) string {
+	part := func(name string) string {
+		return fmt.Sprintf("%s.letter_rest #>> array['sent', %s, '%s']", alias, postgres.Literal(column), name)
+	}
+	return fmt.Sprintf("case when %[1]s is null then null when %[1]s = %[2]s then %[3]s end",
+		part("digest"), digestSQL(printSQL(alias+"."+postgres.Ident(column))), part("text"))
+}
+
+// messageColumn returns the dead-letter column that takes a message's value for outbox column a. The
+// ids have none, because they are copied like those of a row.
+func (t *Schema) messageColumn(a attribute) (l attribute, ok bool) {
+	l, ok = t.pairs[a.Name]
+	otherZone := isTimestamp(a.OID) && isTimestamp(l.OID) && a.OID != l.OID
+	return l, ok && !t.isID(a.Name) && !otherZone && convertSQL("value", a, l) != ""
+}
+
+func (t *Schema) isID(column string) bool {
+	_, paired := t.pairs[column]
+	return paired && (column == t.names.ID || column == t.names.EventID)
+}
+
+// messageRow is the record of a logical message, divided between the columns and letter_rest.
+type messageRow struct {
+	values map[string]*string // by outbox column
+	rest   messageRest
+}
+
+// trial is a value that PostgreSQL may reject or normalise.
+type trial struct {
+	Type  string `json:"type"`
+	Value string `json:"value"`
+
+	row    *messageRow
+	column string // in the outbox
+}
+
+// prepareMessages implements checkpoint.DeadLetterColumns.Prepare. It leaves in the record of a message
+// the values that their columns accept, and makes letter_rest the value of decoder.MessageMarker.
+func (t *Schema) prepareMessages(ctx context.Context, conn *pgx.Conn, records []string) error {
+	rows := make(map[int]*messageRow)
+	var trials []trial
+	for i, record := range records {
+		if record == "" {
+			continue
+		}
+		row := new(messageRow)
+		if err := json.Unmarshal([]byte(record), &row.values); err != nil {
+			return fmt.Errorf("read a streamed row: %w", err)
+		}
+		if _, isMessage := row.values[decoder.MessageMarker]; isMessage {
+			rows[i], trials = row, append(trials, t.divide(row)...)
+		}
+	}
+	digests, err := tryValues(ctx, conn, trials)
+	if err != nil {
+		return fmt.Errorf("check the values of logical messages: %w", err)
+	}
+	for i, digest := range digests {
+		tried := trials[i]
+		if digest == nil {
+			t.moveToRest(tried.row, tried.column)
+		} else {
+			tried.row.rest.Sent[t.storedName(tried.column)] = sentValue{Text: tried.Value, Digest: *digest}
+		}
+	}
+	for i, row := range rows {
+		records[i], err = row.encode()
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// divide moves the values without a column to letter_rest, and returns those that must be tried.
+func (t *Schema) divide(row *messageRow) (trials []trial) {
+	row.rest = messageRest{Columns: map[string]*string{}, Sent: map[string]sentValue{}, Message: row.values[decoder.MessageMarker]}
+	for _, a := range t.outbox {
+		value := row.values[a.Name]
+		switch l, ok := t.messageColumn(a); {
+		case t.isID(a.Name):
+		case !ok, row.rest.Message != nil && a.Name == t.payloadColumn() && value != nil: // the latter holds the key; see incompleteSQL
+			t.moveToRest(row, a.Name)
+		case value != nil && l.Type != "text":
+			trials = append(trials, trial{Type: l.Type, Value: *value, row: row, column: a.Name})
+		}
+	}
+	return trials
+}
+
+func (t *Schema) moveToRest(row *messageRow, column string) {
+	row.rest.Columns[t.storedName(column)] = row.values[column]
+	if column != t.names.EventID { // the row cannot be rebuilt without it
+		delete(row.values, column)
+	}
+}
+
+func (r *messageRow) encode() (string, error) {
+	rest, err := json.Marshal(r.rest)
+	if err != nil {
+		return "", err
+	}
+	r.values[decoder.MessageMarker] = new(string(rest))
+	record, err := json.Marshal(r.values)
+	return string(record), err
+}
+
+// tryValuesSQL casts each value in a block that catches errors, because pg_input_is_valid needs PostgreSQL 16.
+// A DO block has neither parameters nor a result, so a setting of the transaction carries both.
+var tryValuesSQL = `/* walrelay:try-values */ DO $walrelay$
+DECLARE
+  trial record;
+  printed text;
+  numbers text[] := '{}';
+  digests text[] := '{}';
+BEGIN
+  FOR trial IN SELECT n - 1 AS n, e ->> 'type' AS type, e ->> 'value' AS value
+               FROM json_array_elements(current_setting('walrelay.values')::json) WITH ORDINALITY t (e, n) LOOP
+    BEGIN
+      EXECUTE format('SELECT concat($1::%s)', trial.type) INTO printed USING trial.value;
+    EXCEPTION WHEN OTHERS THEN
+      printed := NULL;
+    END;
+    IF printed IS DISTINCT FROM trial.value THEN
+      numbers := numbers || trial.n::text;
+      digests := array_append(digests, ` + digestSQL("printed") + `);
+    END IF;
+  END LOOP;
+  PERFORM set_config('walrelay.values', json_object(numbers, digests)::text, true);
+END $walrelay$`
+
+// tryValues returns, by index, the digests of the values that their types normalise, and nil for those
+// that they reject. Without PL/pgSQL, all count as rejected.
+func tryValues(ctx context.Context, conn *pgx.Conn, trials []trial) (digests map[int]*string, err error) {
+	if len(trials) == 0 {
+		return nil, nil
+	}
+	input, err := json.Marshal(trials)
+	if err != nil {
+		return nil, err
+	}
+	var batch pgconn.Batch // one transaction
+	batch.ExecParams("/* walrelay:values-to-try */ SELECT set_config('walrelay.values', $1, true) IS NULL", [][]byte{input}, nil, nil, nil)
+	batch.ExecParams(tryValuesSQL, nil, nil, nil, nil)
+	batch.ExecParams("/* walrelay:values-tried */ SELECT current_setting('walrelay.values')", nil, nil, nil, nil)
+	results, err := conn.PgConn().ExecBatch(ctx, &batch).ReadAll()
+	if postgres.HasCode(err, "42501", "42704") { // insufficient_privilege, undefined_object
+		digests = make(map[int]*string)
+		for i := range trials {
+			digests[i] = nil
+		}
+		return digests, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	return digests, json.Unmarshal(results[len(results)-1].Rows[0][0], &digests)
+}
+
+// payloadColumn returns the outbox column that holds the payload.
+func (t *Schema) payloadColumn() string {
+	columns := t.readableColumns()
+	if at, _ := decoder.Locate(columns, t.names.Payload); at >= 0 {
+		return columns[at].Name
+	}
+	return ""
+}
+
+// storedIncomplete is the name in Columns of incompleteSQL.
+const storedIncomplete = "letter_incomplete"
+
+// incompleteSQL returns an expression that is not NULL for an invalid message whose payload column is
+// still empty. No other column can keep it from being published, because some settings require none.
+func (t *Schema) incompleteSQL(alias string) string {
+	condition := alias + ".letter_rest -> 'message' is not null"
+	if l, paired := t.pairs[t.payloadColumn()]; paired {
+		condition += " and " + alias + "." + postgres.Ident(l.Name) + " is null"
+	}
+	return "case when " + condition + " then 'incomplete' end"
+}
+
+var errIncomplete = &decoder.RowError{Err: errors.New("the logical message is invalid, and its dead letter has no payload yet: " +
+	"fill in its columns from the message, which dead-letter show prints; for a tombstone, also set letter_rest to NULL")}
+
+// ForPublishing returns the schema for reading dead letters that must pass CheckComplete.
+func (t *Schema) ForPublishing() *Schema {
+	publishing := *t
+	if t.hasRest {
+		publishing.Columns = append(slices.Clone(t.Columns), decoder.Column{Name: storedIncomplete, TypeOID: pgtype.TextOID})
+		publishing.DecoderOptions.Columns = append(slices.Clone(t.DecoderOptions.Columns), storedIncomplete)
+	}
+	return &publishing
+}
+
+// CheckComplete returns an error for an invalid message that no operator has completed. The event must
+// have been read with ForPublishing, whose additional column it removes.
+func (t *Schema) CheckComplete(ev *outbox.Event) error {
+	if !t.hasRest {
+		return nil
+	}
+	last := len(ev.Columns) - 1
+	incomplete := ev.Columns[last].Text != nil
+	ev.Columns = ev.Columns[:last]
+	if incomplete {
+		return errIncomplete
+	}
+	return nil
+}
+
+// UpgradeMessages converts the open dead letters of invalid messages that an earlier release wrote. Their
+// payload is the whole message, which a retry could publish.
+//
+// Their code is "undecodable", unless they were blocked or a failed retry has replaced it. They then have
+// neither of the two types, and their payload has the event id as a field, or that id is an LSN.
+func (d Store) UpgradeMessages(ctx context.Context, conn *pgx.Conn, t Schema) error {
+	payload, paired := t.pairs[t.payloadColumn()]
+	if !t.hasRest || !paired {
+		return nil
+	}
+	column, name := postgres.Ident(payload.Name), postgres.Literal(payload.Name)
+	eventID, _ := t.eventIDColumn()
+	content, set := "l.letter_rest #>> array['columns', "+name+"]", ""
+	if payload.OID == pgtype.TextOID || payload.OID == pgtype.VarcharOID { // such a column has taken the message itself
+		set = fmt.Sprintf(", %[1]s = CASE WHEN %[2]s IS NOT NULL THEN l.%[1]s END", column, content)
+		content = "coalesce(" + content + ", l." + column + "::text)"
+	}
+	contains := func(text string) string { // the content may be hexadecimal
+		return fmt.Sprintf("(strpos(lower(%[1]s), lower(%[2]s)) > 0 OR strpos(%[1]s, encode(convert_to(%[2]s, 'UTF8'), 'hex')) > 0)", content, text)
+	}
+	id := "l." + eventID + "::text"
+	invalid := fmt.Sprintf("l.letter_code = 'undecodable' OR num_nonnulls(%s, %s) = 0 AND (%s LIKE '00000000-0000-0000-%%' OR %s AND %s)",
+		t.displaySQL("l", t.names.AggregateType), t.displaySQL("l", t.names.EventType), id, contains(id), contains(postgres.Literal(eventID)))
+	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:upgrade-messages */ UPDATE %[1]s l
+		SET letter_rest = (l.letter_rest::jsonb #- array['columns', %[2]s] || jsonb_build_object('sent', '{}'::jsonb, 'message', %[3]s))::json%[4]s
+		WHERE l.letter_done_at IS NULL AND CASE WHEN l.letter_rest -> 'event' IS NULL AND l.letter_rest -> 'sent' IS NULL
+			AND l.letter_rest -> 'columns' IS NOT NULL THEN %[3]s IS NOT NULL AND (%[5]s) END`,
+		d.outbox.Table.DeadLetters().SQL(), name, content, set, invalid)+d.andInShard())
+	if err != nil {
+		return fmt.Errorf("convert the dead letters of invalid messages: %w", err)
+	}
+	return nil
+}

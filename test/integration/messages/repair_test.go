@@ -1,0 +1,127 @@
+package messages
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+
+	"walrelay/test/harness"
+	"walrelay/test/harness/oracle"
+	"walrelay/test/integration/fixture"
+)
+
+// newDebeziumTable returns an outbox whose row id is its event id, with settings that require no column but that.
+func newDebeziumTable(t *testing.T, payload string) *fixture.Fixture {
+	t.Helper()
+	f := newFixture(t, fixture.Bare(), fixture.Set("ROUTER_FORMAT", "debezium"), fixture.Set("OUTBOX_COLUMN_EVENT_ID", "-"))
+	f.Setenv("ROUTER_TOPIC", f.Service+".orders")
+	f.DB.Exec(t, "CREATE TABLE outbox (id uuid PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text, payload "+payload+")")
+	operator(t, f, "migrate", "up")
+	return f
+}
+
+func validWithID(id, key string, n int) string {
+	return fmt.Sprintf(`{"id": %q, "aggregate_type": "Order", "aggregate_id": %q, "event_type": "Created", "payload": {"n": %d}}`, id, key, n)
+}
+
+func invalidWithID(id, key string) string {
+	return strings.Replace(validWithID(id, key, 0), `"Created"`, "{}", 1)
+}
+
+// expectNumbers checks the payloads of validWithID, whatever the format makes of their JSON.
+func expectNumbers(t *testing.T, f *fixture.Fixture, want ...string) {
+	t.Helper()
+	var got []string
+	for _, r := range f.ReadAll(t) {
+		got = append(got, strings.Trim(string(r.Value), `{}"\n: `))
+	}
+	if fmt.Sprintf("%q", got) != fmt.Sprintf("%q", want) {
+		t.Errorf("Kafka has %q, want %q", got, want)
+	}
+}
+
+func shownColumns(t *testing.T, f *fixture.Fixture, id string) map[string]*string {
+	t.Helper()
+	var shown []struct{ Columns map[string]*string }
+	if err := json.Unmarshal([]byte(operator(t, f, "dead-letter", "show", id, "--json")), &shown); err != nil {
+		t.Fatal(err)
+	}
+	return shown[0].Columns
+}
+
+func TestEditOfAMessageTakesEffect(t *testing.T) {
+	t.Parallel()
+	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
+		f := newFixture(t, fixture.On(server))
+		f.Relay(t).Ready(t)
+		const unnormalised = `{"b":1,  "a":2}`
+		emit(t, f, event("a", `{"n":1,"pdf":"x"}`, `"topic": "bad topic"`, `"headers": {"tenant": "acme"}`), event("a", unnormalised), event("a", "3"))
+		awaitDeadLetters(t, f, 3)
+		edited := f.DB.Text(t, "UPDATE outbox_dead_letter SET payload = payload - 'pdf', headers = NULL, topic = NULL WHERE topic IS NOT NULL RETURNING event_id")
+		f.DB.Exec(t, "UPDATE outbox_dead_letter SET payload = NULL WHERE payload = '3'")
+		if c := shownColumns(t, f, edited); *c["payload"] != `{"n": 1}` || c["headers"] != nil {
+			t.Errorf("dead-letter show has the payload %s and the headers %v", *c["payload"], c["headers"])
+		}
+		operator(t, f, "dead-letter", "retry")
+		expectValues(t, f, `{"n": 1}`, unnormalised, "")
+		if _, found := harness.HeaderOf(f.Events(t, 3)[0], "tenant"); found {
+			t.Error("the record has the header that was removed")
+		}
+	})
+}
+
+func TestRetryDoesNotPublishAnInvalidMessage(t *testing.T) {
+	t.Parallel()
+	for _, payload := range []string{"jsonb", "text"} {
+		for _, writer := range []string{"current", fixture.LatestRelease} {
+			t.Run(payload+" "+writer, func(t *testing.T) {
+				t.Parallel()
+				f, path := newDebeziumTable(t, payload), fixture.Build(t)
+				if writer != "current" {
+					path = fixture.Release(t, writer)
+				}
+				first := fixture.Program(t, path, f.Environ(), "run").Ready(t)
+				invalid := invalidWithID(oracle.NewID().String(), "a")
+				emit(t, f, invalid, validWithID(oracle.NewID().String(), "a", 2), invalidWithID(oracle.NewID().String(), "a"), "not JSON")
+				awaitDeadLetters(t, f, 4)
+				first.Stop(t)
+
+				f.Relay(t).Ready(t)
+				fixture.Command(t, f.Environ(), "dead-letter", "retry").Code(t)
+				awaitDeadLetters(t, f, 4)
+				id := f.DB.Text(t, "SELECT id FROM outbox_dead_letter ORDER BY letter LIMIT 1")
+				if c := shownColumns(t, f, id); c["payload"] != nil || c["letter_message"] == nil || *c["letter_message"] != invalid {
+					t.Errorf("dead-letter show has the columns %v", c)
+				}
+				f.DB.Exec(t, `UPDATE outbox_dead_letter SET payload = '{"n": 1}' WHERE id = '`+id+"'")
+				fixture.Command(t, f.Environ(), "dead-letter", "retry").Code(t)
+				f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "poison poison",
+					"SELECT string_agg(letter_reason, ' ') FROM outbox_dead_letter WHERE letter_done_at IS NULL")
+				expectNumbers(t, f, "1", "2")
+			})
+		}
+	}
+}
+
+func TestCorrectedMessageWithTheSameIDIsPublished(t *testing.T) {
+	t.Parallel()
+	f := newDebeziumTable(t, "jsonb")
+	r := f.Relay(t).Ready(t)
+	discarded, waiting, again := oracle.NewID().String(), oracle.NewID().String(), oracle.NewID().String()
+	emit(t, f, invalidWithID(discarded, "a"), invalidWithID(again, "b"), invalidWithID(waiting, "c"))
+	awaitDeadLetters(t, f, 3)
+	operator(t, f, "dead-letter", "discard", "--event-id", discarded, "--event-id", again, "--yes")
+	emit(t, f, validWithID(discarded, "a", 1), invalidWithID(again, "b"))
+	awaitDeadLetters(t, f, 2)
+	emit(t, f, validWithID(waiting, "c", 2))
+	awaitDeadLetters(t, f, 1)
+
+	r.Stop(t) // both versions wait in the slot
+	both := oracle.NewID().String()
+	emit(t, f, invalidWithID(both, "d"), validWithID(both, "d", 3))
+	f.Relay(t).Ready(t)
+	f.Events(t, 3)
+	awaitDeadLetters(t, f, 1)
+	expectNumbers(t, f, "1", "2", "3")
+}
