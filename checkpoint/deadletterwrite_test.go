@@ -296,6 +296,7 @@ func TestDeadLetterBufferAcrossSessions(t *testing.T) {
 func TestResentEventReplacesItsBufferedDeadLetter(t *testing.T) {
 	l := NewDeadLetterBuffer(true)
 	l.Begin(DeadLetterColumns{}, BlockedKeys{}, nil)
+	row := func(id int64) Row { return Row{RowID: id} }
 	add := func(id int64, at pglogrepl.LSN, reason DeadLetterReason) {
 		l.Add(row(id), []byte("k"), outbox.Position{LSN: at}, DeadLetter{Reason: reason})
 	}

@@ -98,7 +98,8 @@ func (s *Source) newPublisher(ctx context.Context, conn *delivery.LockedConn, v 
 	settler := checkpoint.NewSettler(conn.Conn, s.Outbox.SettleTarget(v), s.Shared.DeadLetters.Buffer)
 	p, err := delivery.NewBatchPublisher(ctx, conn, q, settler, rows, &s.record)
 	if err == nil && s.carried.table == v.TableOID {
-		p.Unsettled, p.InheritedIDs = s.carried.unsettled, len(s.carried.unsettled) > 0 && v.Model.ReusableIDs()
+		p.Unsettled, err = s.Outbox.Reidentify(ctx, conn.Conn, v, s.carried.unsettled)
+		p.InheritedIDs = len(p.Unsettled) > 0 && v.Model.ReusableIDs()
 	}
 	return p, err
 }

@@ -169,6 +169,7 @@ func newOutbox(o Options) (*table.Outbox, *slot.Manager, error) {
 	if err != nil {
 		return nil, nil, err
 	}
+	t.ReadShardKey = state.ReadShardKey
 	t.MessagePrefix = o.Replication.MessagePrefix
 	t.Program = table.Program(o.Member.Program)
 	t.IgnoresPartitionKey = o.Router.Format == "debezium"

@@ -66,6 +66,7 @@ func (g *shardGate) admit(ctx context.Context, conn *pgx.Conn, v table.Info, has
 	if err != nil {
 		return delivery.Admission{}, err
 	}
+	g.sources.shared.ShardedByAggregateID = v.ShardedByAggregateID && !g.sources.outbox.IgnoresPartitionKey
 	stored, _ := state.For(&g.sources.outbox).ReadSettings(ctx, conn) // unreadable settings are replaced
 	return delivery.Admission{StopAt: l.StopAt}, g.recordSettings(ctx, conn, v, stored)
 }

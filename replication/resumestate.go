@@ -70,6 +70,10 @@ func (x *startup) loadResumeState(ctx context.Context) error {
 		return err
 	}
 	plan := planResume(in)
+	plan.skip, err = x.outbox.Reidentify(ctx, x.sql, x.info, plan.skip)
+	if err != nil {
+		return err
+	}
 	if in.record != nil && plan.rewound() && !x.copying {
 		x.log.Warn("exactly-once: PostgreSQL has no valid progress up to the checkpoint on Kafka, so events in this range may be published again",
 			"from_lsn", plan.start().LSN.String(), "to_lsn", plan.skipFrom.LSN.String(),

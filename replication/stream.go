@@ -310,7 +310,7 @@ func (x *session) handleDecoded(kind decoder.Kind, err error) error {
 			return errTableRenamed
 		}
 		if x.live() && x.decoder.HasNewColumns() {
-			x.signals.newColumns.Store(true)
+			return errColumnsChanged // a new column can change the topics and keys that dead letters block
 		}
 	case decoder.KindTruncate:
 		if x.decoder.Truncated() {

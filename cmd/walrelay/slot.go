@@ -19,6 +19,7 @@ import (
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/shard"
 	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 )
 
@@ -164,6 +165,7 @@ func withSlots(ctx context.Context, do func(context.Context, []*slot.Planner) er
 	}
 	defer func() { err = errors.Join(err, conn.Close(context.WithoutCancel(ctx))) }()
 	var own []*slot.Planner
+	table.ReadShardKey = state.ReadShardKey
 	for _, id := range shard.All(cfg.Relay.Shards) {
 		table.Shard, table.Names = id, slot.NewShardNames(cfg.Replication.Slot, cfg.Replication.Publication, id)
 		server, err := table.Describe(ctx, conn)

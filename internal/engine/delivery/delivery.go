@@ -43,6 +43,9 @@ type Shared struct {
 	Storage   state.Store
 	Tables    Tables
 
+	// ShardedByAggregateID is set for a session whose shard cannot keep the order of a partition key.
+	ShardedByAggregateID bool
+
 	// Settled is advanced by the sessions. The relay compares it between them.
 	Settled Progress
 

@@ -142,6 +142,12 @@ func (g ExactlyOnce) Resume(ctx context.Context, conn *pgx.Conn, o *table.Outbox
 	if err != nil {
 		return nil, fmt.Errorf("exactly-once: %w", err)
 	}
+	for _, rows := range []*[]checkpoint.Pending{&s.Unsettled, &s.Ahead} {
+		*rows, err = o.Reidentify(ctx, conn, v, *rows)
+		if err != nil {
+			return nil, err
+		}
+	}
 	if err := deadletter.For(o).MarkPublished(ctx, conn, v, s.Unsettled); err != nil {
 		return nil, err
 	}

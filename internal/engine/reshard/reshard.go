@@ -105,6 +105,7 @@ func open(ctx context.Context, o Options) (_ *change, err error) {
 		return nil, err
 	}
 	c.sharding, err = c.state.ReadSharding(ctx, c.conn, c.info)
+	c.info = c.outbox.WithShardKey(c.info, c.sharding.Key)
 	return c, err
 }
 

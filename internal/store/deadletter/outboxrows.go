@@ -95,14 +95,19 @@ func (d Store) UnpublishedSQL(ctx context.Context, conn *pgx.Conn, v table.Info)
 
 // sameRow returns the SQL condition that dead letter d belongs to outbox row t.
 func (d Store) sameRow(table *Schema, v table.Info) (string, error) {
+	return d.sameRowAs(table, v, "d")
+}
+
+// sameRowAs is sameRow for a dead letter with another alias.
+func (d Store) sameRowAs(table *Schema, v table.Info, alias string) (string, error) {
 	var equal []string
 	for _, key := range slices.Compact([]checkpoint.Key{v.Model.Keys.ID, v.Model.Keys.Witness}) {
 		if column, paired := table.pairs[key.Name]; paired {
-			equal = append(equal, key.Operators.Equal("d."+postgres.Ident(column.Name), "t."+postgres.Ident(key.Name)))
+			equal = append(equal, key.Operators.Equal(alias+"."+postgres.Ident(column.Name), "t."+postgres.Ident(key.Name)))
 		}
 	}
 	if len(equal) == 0 {
 		return "", fmt.Errorf("table %s has no column %q: check OUTBOX_COLUMN_ID", d.outbox.Table.DeadLetters(), v.Model.Keys.ID.Name)
 	}
-	return strings.Join(equal, " and ") + table.andCurrentGeneration("d", v), nil
+	return strings.Join(equal, " and ") + table.andCurrentGeneration(alias, v), nil
 }

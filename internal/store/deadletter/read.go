@@ -83,6 +83,11 @@ func (t *Schema) valueSQL(alias, name string) string {
 	if t.hasRest {
 		sources = append(sources, t.restSQL(alias+".letter_rest", name)...)
 	}
+	if _, paired := t.pairs[name]; t.hasRest && !paired && name != t.names.PublishedAt {
+		if a, exists := t.outboxColumn(name); exists {
+			sources = append(sources, t.addedSQL(alias, a))
+		}
+	}
 	return "coalesce(" + strings.Join(append(sources, "null::text"), ", ") + ")"
 }
 

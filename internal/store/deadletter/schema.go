@@ -16,6 +16,8 @@ import (
 	"walrelay/outbox"
 )
 
+type attribute = table.Attribute
+
 // Schema describes a dead-letter table and how its columns correspond to those of the outbox.
 type Schema struct {
 	OID            uint32
@@ -26,6 +28,8 @@ type Schema struct {
 	HasRows        bool                         // the table is not empty; published and discarded rows count
 	KeyFormat      KeyFormat
 
+	store      Store
+	info       table.Info
 	names      outbox.Columns
 	outbox     []attribute          // the columns of the outbox
 	pairs      map[string]attribute // dead-letter columns by outbox column name
@@ -90,7 +94,7 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitte
 	}
 	t.Writes.Open = v.Model.PendingSQL("(w.o)")
 	t.Writes.Unique = postgres.Ident(t.Writes.ID)
-	if v.HasColumn(d.outbox.Columns.EventID) && d.outbox.Columns.EventID != d.outbox.Columns.ID {
+	if v.Model.Keys.Witness.Name == d.outbox.Columns.EventID && d.outbox.Columns.EventID != d.outbox.Columns.ID {
 		t.Writes.Unique += ", " + postgres.Ident(t.Writes.EventID)
 	} else if v.Model.HasIntegerID() && t.hasRest {
 		t.allowReusedIDs()
@@ -135,11 +139,12 @@ func (t *Schema) allowReusedIDs() {
 
 // readColumns matches the columns of both tables. why is set if they are incompatible.
 func (d Store) readColumns(ctx context.Context, conn *pgx.Conn, v table.Info, t *Schema) (why string, err error) {
-	all, letters, err := d.readAttributes(ctx, conn)
+	all, letters, err := d.outbox.ReadAttributes(ctx, conn)
 	if err != nil {
 		return "", err
 	}
-	t.names, t.pairs, t.DecoderOptions = d.outbox.Columns, matchColumns(all, letters), v.Model.DecoderOptions
+	t.store, t.info = d, v
+	t.names, t.pairs, t.DecoderOptions = d.outbox.Columns, table.MatchColumns(all, letters), v.Model.DecoderOptions
 	t.outbox = slices.DeleteFunc(all, func(a attribute) bool { return a.Dropped })
 	for _, l := range letters {
 		switch {

@@ -10,6 +10,7 @@ import (
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/searchpath"
 	"walrelay/internal/store/shard"
+	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 )
 
@@ -17,7 +18,7 @@ import (
 func (m *Manager) ForShard(id shard.ID) *Manager {
 	part, outbox := *m, *m.Outbox
 	part.Outbox, part.Names = &outbox, NewShardNames(m.Names.configured.slot, m.Names.configured.publication, id)
-	outbox.Shard, outbox.Names = id, part.Names
+	outbox.Shard, outbox.Names, outbox.ReadShardKey = id, part.Names, state.ReadShardKey
 	return &part
 }
 

@@ -62,6 +62,12 @@ func (t Table) ReadSharding(ctx context.Context, conn *pgx.Conn, v table.Info) (
 	return l, nil
 }
 
+// ReadShardKey returns the expression by which the table was split, or "" if it has one shard.
+func ReadShardKey(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) (string, error) {
+	l, err := For(o).ReadSharding(ctx, conn, v)
+	return l.Key, err
+}
+
 // WriteSharding stores the sharding record, and allows or forbids earlier releases to publish accordingly.
 func (t Table) WriteSharding(ctx context.Context, conn *pgx.Conn, v table.Info, l Sharding) error {
 	fence := "{}"
@@ -135,6 +141,9 @@ func (t Table) SwitchSharding(ctx context.Context, conn *pgx.Conn, v table.Info,
 func (t Table) CheckKey(l Sharding, v table.Info) error {
 	if l.Count == 1 {
 		return nil
+	}
+	if t.outbox.WithShardKey(v, l.Key).ShardedByAggregateID != v.ShardedByAggregateID {
+		return fmt.Errorf("table %s was sharded by another key meanwhile: inspecting it again", t.outbox.Table)
 	}
 	key, err := t.outbox.ShardKeySQL(v)
 	if err != nil || key == l.Key {

@@ -33,12 +33,16 @@ type Info struct {
 	Layout         Layout
 	IDGeneration   IDGeneration
 
+	// ShardedByAggregateID is true if the table was split before it had its partition key column.
+	ShardedByAggregateID bool
+
 	// RowSecurity is true if policies apply to this role on the outbox or the relay's own tables.
 	// Inspect accepts only unconditional policies.
 	RowSecurity bool
 
 	problems []error // mismatches between the settings and the table
 
+	added   []string // columns that the dead-letter table lacks, and that therefore cannot identify a row
 	indexed []string // id and event id columns that lead an index
 	can     privileges
 	hidden  []string // tables in which row-level security hides rows from this role
@@ -83,13 +87,16 @@ func (o *Outbox) Describe(ctx context.Context, conn *pgx.Conn) (Info, error) {
 	if err == nil {
 		v.Columns, err = readColumns(ctx, conn, v.TableOID)
 	}
+	if err == nil && v.can.use {
+		v.added, err = o.readAddedColumns(ctx, conn)
+	}
 	if err == nil {
 		v.Layout, err = o.readLayout(ctx, conn, v.TableOID)
 	}
 	if err != nil {
 		return v, err
 	}
-	if err := o.restrictToShard(&v); err != nil {
+	if err := o.restrictToShard(ctx, conn, &v); err != nil {
 		return v, err
 	}
 	v.HasPublishedAt = v.HasColumn(o.Columns.PublishedAt)

@@ -3,6 +3,7 @@ package table
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -29,6 +30,9 @@ func (o *Outbox) CheckMessages(ctx context.Context, conn *pgx.Conn, v Info) erro
 	keys := v.Model.Keys
 	if encoding := conn.PgConn().ParameterStatus("server_encoding"); encoding != "UTF8" {
 		return refuse("the database has the encoding "+encoding, "use a UTF8 database")
+	}
+	if slices.Contains(v.added, o.Columns.EventID) && v.Model.HasIntegerID() {
+		return refuse(fmt.Sprintf("table %s has no event id column", o.Table.DeadLetters()), o.recreateDeadLettersRemedy(o.Columns.EventID))
 	}
 	if o.Columns.EventID == decoder.None && v.Model.HasIntegerID() || MessageIDLimit(keys.Witness) < uuidLength {
 		return refuse(fmt.Sprintf("table %s has no event id column that can hold a UUID", o.Table), "map a uuid or text column with OUTBOX_COLUMN_EVENT_ID")

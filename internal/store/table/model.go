@@ -164,6 +164,10 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, v *Info) (proble
 		m.marks = append(m.marks, postgres.Ident(s.Name)+" = "+value)
 	}
 	id, event, created := v.Column(o.Columns.ID), v.Column(o.Columns.EventID), v.Column(o.Columns.CreatedAt)
+	// Adding a column must not change the secondary key, by which dead letters and checkpoints identify their rows.
+	if slices.Contains(v.added, event.Name) && event.Name != id.Name {
+		event = decoder.Column{}
+	}
 	integerID := slices.Contains([]uint32{pgtype.Int2OID, pgtype.Int4OID, pgtype.Int8OID}, id.TypeOID)
 	compact := integerID && event.TypeOID == pgtype.UUIDOID
 	m.Order = []string{"l." + postgres.Ident(o.Columns.ID)}
@@ -183,7 +187,7 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, v *Info) (proble
 	switch {
 	case event.Name != "" && event.Name != id.Name:
 		m.Keys.Witness = m.key(event.Name)
-	case integerID && created.Name != "" && types[created.Name].notNull: // distinguishes ids after a sequence restart
+	case integerID && created.Name != "" && types[created.Name].notNull && !slices.Contains(v.added, created.Name): // distinguishes ids after a sequence restart
 		m.Keys.Witness = m.key(created.Name)
 	default:
 		m.Keys.Witness = m.Keys.ID
@@ -299,6 +303,14 @@ func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, v *Info, publis
 		})
 	}
 	return problems, nil
+}
+
+// EventKey returns the type and the operators of the event id column.
+func (m Model) EventKey(column string) checkpoint.Key {
+	if column == m.Keys.Witness.Name {
+		return m.Keys.Witness
+	}
+	return m.key(column)
 }
 
 // Column returns the named column, or the zero value if it does not exist.

@@ -34,6 +34,9 @@ type Outbox struct {
 	Shard               shard.ID // restricts the rows, the state and the advisory lock
 	IgnoresPartitionKey bool     // the record format takes the key from the aggregate id only
 
+	// ReadShardKey is state.ReadShardKey. Set it together with Shard.
+	ReadShardKey func(context.Context, *pgx.Conn, *Outbox, Info) (string, error)
+
 	Pending, Published string                    // OUTBOX_PENDING and OUTBOX_PUBLISHED
 	ExtraColumns       []string                  // columns that the router needs
 	MissingColumn      func(column string) error // the error for a missing extra column; nil if optional

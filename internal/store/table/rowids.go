@@ -3,8 +3,8 @@ package table
 import (
 	"fmt"
 	"regexp"
+	"slices"
 
-	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 )
 
@@ -44,6 +44,11 @@ func (o *Outbox) AdviseIdentity(v Info) (warning, remedy string) {
 	warning = fmt.Sprintf("only the integer %q identifies a row of %s: if its sequence is restarted, events can be duplicated, "+
 		"and if ids are reused in another way, such as setval, a new event can be mistaken for a published one and skipped",
 		o.Columns.ID, o.Table)
+	for _, column := range []string{o.Columns.EventID, o.Columns.CreatedAt} {
+		if slices.Contains(v.added, column) && (column == o.Columns.EventID || v.Model.types[column].notNull) {
+			return warning, o.recreateDeadLettersRemedy(column)
+		}
+	}
 	if v.HasColumn(o.Columns.CreatedAt) {
 		return warning, fmt.Sprintf("ALTER TABLE %s ALTER %s SET NOT NULL", o.Table.SQL(), postgres.Ident(o.Columns.CreatedAt))
 	}
@@ -52,9 +57,12 @@ func (o *Outbox) AdviseIdentity(v Info) (warning, remedy string) {
 		column = "row_" + column
 	}
 	add := " ADD " + column + " timestamptz NOT NULL DEFAULT now(); "
-	remedy = "BEGIN; ALTER TABLE " + o.Table.SQL() + add
-	if o.AfterPublish != checkpoint.Keep {
-		remedy += "ALTER TABLE IF EXISTS " + o.Table.DeadLetters().SQL() + add
-	}
+	remedy = "BEGIN; ALTER TABLE " + o.Table.SQL() + add + "ALTER TABLE IF EXISTS " + o.Table.DeadLetters().SQL() + add
 	return warning, remedy + "COMMIT; then restart with OUTBOX_COLUMN_CREATED_AT=" + column
+}
+
+// recreateDeadLettersRemedy explains how an added column becomes the secondary key.
+func (o *Outbox) recreateDeadLettersRemedy(column string) string {
+	return fmt.Sprintf("column %q can identify rows once the dead-letter table has it: resolve all dead letters, stop the relay, drop table %s, then run %s and %s",
+		column, o.Table.DeadLetters().SQL(), o.Command("migrate up"), o.Command("migrate role"))
 }

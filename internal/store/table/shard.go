@@ -23,7 +23,7 @@ func (o *Outbox) ShardKeyOfSQL(v Info, prefix string) (string, error) {
 	for i, name := range []string{o.Columns.PartitionKey, o.Columns.AggregateID} {
 		at, path := decoder.Locate(v.Columns, name)
 		switch {
-		case at < 0:
+		case at < 0, i == 0 && v.ShardedByAggregateID:
 			continue
 		case i == 0 && o.IgnoresPartitionKey:
 			return "", &postgres.FatalError{
@@ -48,6 +48,26 @@ func (o *Outbox) ShardKeyOfSQL(v Info, prefix string) (string, error) {
 	return "COALESCE(" + strings.Join(keys, ", ") + ")", nil
 }
 
+// WithShardKey returns v for a table that was split by the stored expression, which is empty without shards. If
+// the table has gained its partition key column since, the shards keep their rows.
+func (o *Outbox) WithShardKey(v Info, stored string) Info {
+	v.ShardedByAggregateID = true
+	key, err := o.ShardKeySQL(v)
+	at, _ := decoder.Locate(v.Columns, o.Columns.PartitionKey)
+	v.ShardedByAggregateID = at >= 0 && err == nil && key == stored
+	return v
+}
+
+// UnshardedKeyError is for a row whose partition key differs from the aggregate id by which the table is split.
+// Other shards can have rows with that key, so no shard can publish it in order.
+func (o *Outbox) UnshardedKeyError(row string) error {
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("row %s has a record key in %q, but table %s was sharded without that column", row, o.Columns.PartitionKey, o.Table),
+		Remedy: fmt.Sprintf("to shard by that key, run %s and then %s %d; to ignore the column, set OUTBOX_COLUMN_PARTITION_KEY=-",
+			o.Command("reshard 1 --from-table"), o.Command("reshard"), o.Shard.Count),
+	}
+}
+
 // outputFunctions replace casts to text that a row filter does not allow.
 var outputFunctions = map[uint32]string{
 	pgtype.UUIDOID: "uuid_out", pgtype.Int8OID: "int8out", pgtype.Int4OID: "int4out", pgtype.Int2OID: "int2out", pgtype.NumericOID: "numeric_out",
@@ -69,9 +89,16 @@ func TextSQL(column string, oid uint32, path []string) string {
 
 // restrictToShard adds the shard's condition to the row filter, which every query for pending rows
 // applies.
-func (o *Outbox) restrictToShard(v *Info) error {
+func (o *Outbox) restrictToShard(ctx context.Context, conn *pgx.Conn, v *Info) error {
 	if o.Shard.Whole() {
 		return nil
+	}
+	if at, _ := decoder.Locate(v.Columns, o.Columns.PartitionKey); at >= 0 && o.ReadShardKey != nil && v.can.use {
+		stored, err := o.ReadShardKey(ctx, conn, o, *v)
+		if err != nil {
+			return err
+		}
+		*v = o.WithShardKey(*v, stored)
 	}
 	key, err := o.ShardKeySQL(*v)
 	if err != nil {

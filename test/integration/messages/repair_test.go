@@ -43,11 +43,11 @@ func expectNumbers(t *testing.T, f *fixture.Fixture, want ...string) {
 
 func shownColumns(t *testing.T, f *fixture.Fixture, id string) map[string]*string {
 	t.Helper()
-	var shown []struct{ Columns map[string]*string }
+	var shown struct{ Columns map[string]*string }
 	if err := json.Unmarshal([]byte(operator(t, f, "dead-letter", "show", id, "--json")), &shown); err != nil {
 		t.Fatal(err)
 	}
-	return shown[0].Columns
+	return shown.Columns
 }
 
 func TestEditOfAMessageTakesEffect(t *testing.T) {

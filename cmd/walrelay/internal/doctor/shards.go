@@ -34,17 +34,21 @@ func (d *database) sharding(ctx context.Context) bool {
 	const check = "shards"
 	t, count := state.For(&d.outbox), max(1, d.cfg.Relay.Shards)
 	l, err := t.ReadSharding(ctx, d.conn, d.server)
-	key := ""
+	key, server := "", d.outbox.WithShardKey(d.server, l.Key)
 	if err == nil && count > 1 {
-		key, err = d.outbox.ShardKeySQL(d.server)
+		key, err = d.outbox.ShardKeySQL(server)
 		if err == nil {
-			err = t.CheckKey(l, d.server)
+			err = t.CheckKey(l, server)
 		}
 	}
 	if err != nil {
 		text, fix := explain(err)
 		d.fail(check, text, fix...)
 		return false
+	}
+	if server.ShardedByAggregateID && count > 1 && !d.outbox.IgnoresPartitionKey {
+		d.warn(check, fmt.Sprintf("the table was split without the column %q: a shard stops at the first row that has another record key in it",
+			d.outbox.Columns.PartitionKey), do("change the count to 1 and back before writers fill that column, or set OUTBOX_COLUMN_PARTITION_KEY=-"))
 	}
 	if l.Unused != 0 {
 		d.warn(check, "walrelay reshard has not finished: if it was interrupted, unused slots may retain WAL", shell("walrelay reshard %d", count))

@@ -90,7 +90,8 @@ func (t *Reader) IDOperators() searchpath.Operators { return t.Server.Model.Keys
 // EventKey returns the quoted name, the type and the operators of the event id column, or else of the row id.
 func (t *Reader) EventKey() (column, typ string, operators searchpath.Operators) {
 	if name := t.Outbox.Columns.EventID; t.Server.HasColumn(name) && name != t.Outbox.Columns.ID {
-		return Ident(name), withoutLength(t.Server.Model.Keys.Witness.Type), t.Server.Model.Keys.Witness.Operators
+		key := t.Server.Model.EventKey(name)
+		return Ident(name), withoutLength(key.Type), key.Operators
 	}
 	return t.ID, t.IDType(), t.IDOperators()
 }

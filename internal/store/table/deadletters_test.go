@@ -1,4 +1,4 @@
-package deadletter
+package table
 
 import (
 	"strings"
@@ -6,10 +6,10 @@ import (
 )
 
 // columns parses a list of column names. Parentheses denote a dropped column.
-func columns(text string) (all []attribute) {
+func columns(text string) (all []Attribute) {
 	for i, name := range strings.Fields(text) {
 		dropped := strings.HasPrefix(name, "(")
-		all = append(all, attribute{Number: i + 1, Name: strings.Trim(name, "()"), Dropped: dropped})
+		all = append(all, Attribute{Number: i + 1, Name: strings.Trim(name, "()"), Dropped: dropped})
 	}
 	return all
 }
@@ -30,7 +30,7 @@ func TestMatchColumns(t *testing.T) {
 		{"reserved name", "id payload headers letter", letters, "id=id payload=payload headers=headers letter="},
 	} {
 		table := columns(c.table)
-		pairs, got := matchColumns(table, columns(c.letters)), []string{}
+		pairs, got := MatchColumns(table, columns(c.letters)), []string{}
 		for _, a := range table {
 			if !a.Dropped {
 				got = append(got, a.Name+"="+pairs[a.Name].Name)

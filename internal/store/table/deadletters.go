@@ -1,4 +1,4 @@
-package deadletter
+package table
 
 import (
 	"context"
@@ -12,8 +12,8 @@ import (
 	"walrelay/internal/conn/postgres"
 )
 
-// attribute is a pg_attribute row of the outbox or its dead-letter table.
-type attribute struct {
+// Attribute is a pg_attribute row of the outbox or its dead-letter table.
+type Attribute struct {
 	Outbox  bool
 	Number  int // attnum, which survives a rename and is never reused
 	Name    string
@@ -22,8 +22,8 @@ type attribute struct {
 	Dropped bool
 }
 
-// readAttributes returns the columns of both tables in attnum order.
-func (d Store) readAttributes(ctx context.Context, conn *pgx.Conn) (table, letters []attribute, err error) {
+// ReadAttributes returns the columns of both tables in attnum order.
+func (o *Outbox) ReadAttributes(ctx context.Context, conn *pgx.Conn) (table, letters []Attribute, err error) {
 	rows := postgres.Query(ctx, conn, `/* walrelay:letter-columns */
 SELECT a.attrelid = to_regclass($1), a.attnum::int, a.attname::text,
        coalesce((WITH RECURSIVE base (type, next) AS (SELECT t.oid, t.typbasetype
@@ -31,8 +31,8 @@ SELECT a.attrelid = to_regclass($1), a.attnum::int, a.attname::text,
                  SELECT type FROM base WHERE next = 0), 0),
        coalesce(format_type(t.oid, a.atttypmod), ''), a.attisdropped
 FROM pg_attribute a LEFT JOIN pg_type t ON t.oid = a.atttypid WHERE a.attrelid IN (to_regclass($1), to_regclass($2)) AND a.attnum > 0 ORDER BY a.attnum`,
-		d.outbox.Table.SQL(), d.outbox.Table.DeadLetters().SQL())
-	var a attribute
+		o.Table.SQL(), o.Table.DeadLetters().SQL())
+	var a Attribute
 	err = rows.ForEach([]any{&a.Outbox, &a.Number, &a.Name, &a.OID, &a.Type, &a.Dropped}, func() error {
 		if a.Outbox {
 			table = append(table, a)
@@ -42,20 +42,20 @@ FROM pg_attribute a LEFT JOIN pg_type t ON t.oid = a.atttypid WHERE a.attrelid I
 		return nil
 	})
 	if err != nil {
-		err = fmt.Errorf("read the columns of %s: %w", d.outbox.Table.DeadLetters(), err)
+		err = fmt.Errorf("read the columns of %s: %w", o.Table.DeadLetters(), err)
 	}
 	return table, letters, err
 }
 
-// matchColumns maps the name of each outbox column to its dead-letter column.
+// MatchColumns maps the name of each outbox column to its dead-letter column.
 //
 // The dead-letter table starts with the columns that the outbox had at its creation, in the same
 // order. A column that was renamed since is therefore matched by position, unless a matching name
 // contradicts that. Positions are tried with and without dropped columns, because the drop may have
 // preceded the creation. If neither fits, for example in a recreated outbox, only names are
 // matched.
-func matchColumns(table, letters []attribute) map[string]attribute {
-	named, copied := map[string]attribute{}, len(letters)
+func MatchColumns(table, letters []Attribute) map[string]Attribute {
+	named, copied := map[string]Attribute{}, len(letters)
 	for i, l := range letters {
 		if l.Name == "letter" {
 			copied = i
@@ -64,19 +64,19 @@ func matchColumns(table, letters []attribute) map[string]attribute {
 			named[l.Name] = l
 		}
 	}
-	left := slices.DeleteFunc(slices.Clone(table), func(a attribute) bool { return a.Dropped })
-	pairs := map[string]attribute{}
+	left := slices.DeleteFunc(slices.Clone(table), func(a Attribute) bool { return a.Dropped })
+	pairs := map[string]Attribute{}
 	for _, a := range left {
 		if l, ok := named[a.Name]; ok && !strings.HasPrefix(a.Name, "letter_") && a.Name != "letter" {
 			pairs[a.Name] = l
 		}
 	}
 positions:
-	for _, order := range [][]attribute{table, left} {
+	for _, order := range [][]Attribute{table, left} {
 		if len(order) < copied {
 			continue
 		}
-		renamed := map[string]attribute{}
+		renamed := map[string]Attribute{}
 		for i, l := range letters[:copied] {
 			a := order[i]
 			if _, same := pairs[l.Name]; same && !l.Dropped && (a.Dropped || a.Name != l.Name) {
@@ -90,4 +90,19 @@ positions:
 		break
 	}
 	return pairs
+}
+
+// readAddedColumns returns the columns that the outbox has gained since its dead-letter table was created.
+func (o *Outbox) readAddedColumns(ctx context.Context, conn *pgx.Conn) (added []string, err error) {
+	all, letters, err := o.ReadAttributes(ctx, conn)
+	if err != nil || !slices.ContainsFunc(letters, func(l Attribute) bool { return l.Name == "letter" }) {
+		return nil, err
+	}
+	pairs := MatchColumns(all, letters)
+	for _, a := range all {
+		if _, paired := pairs[a.Name]; !paired && !a.Dropped {
+			added = append(added, a.Name)
+		}
+	}
+	return added, nil
 }
