@@ -159,7 +159,9 @@ func (s *Settler) findExisting(ctx context.Context, rows []Pending, outcomes []O
 	}
 	deadLetters := make(map[Row]bool)
 	var live bool
-	if err := s.Keys.Scan(result, func(row Row) error { deadLetters[row] = live; return nil }, &live); err != nil {
+	var since *string
+	replaceable := make(map[Row]*string)
+	if err := s.Keys.Scan(result, func(row Row) error { deadLetters[row], replaceable[row] = live, since; return nil }, &live, &since); err != nil {
 		return fmt.Errorf("look up dead letters: %w", err)
 	}
 	for k := range rows {
@@ -167,7 +169,11 @@ func (s *Settler) findExisting(ctx context.Context, rows []Pending, outcomes []O
 			continue
 		}
 		live, stored := deadLetters[rows[k].Row.WithOrigin(0, 0)]
-		switch {
+		switch letter := s.deadLetters.Get(rows[k].Row); {
+		case outcomes[k] == Removed && letter.record != nil && !letter.gone && !s.deadLetters.columns.Displace &&
+			writesql.Replaces(letter.Position.String(), replaceable[rows[k].Row.WithOrigin(0, 0)]):
+			outcomes[k] = RowGone // the stored dead letter is that of an earlier version of the event
+			continue
 		case stored:
 			outcomes[k] = Marked
 		case outcomes[k] == Removed:

@@ -168,7 +168,7 @@ func (s *Server) letters() {
 		return [][]any{{int64(len(slices.DeleteFunc(s.selectedLocked(c), func(l *deadLetter) bool { return l.request == "discard" })))}}, nil
 	}})
 	s.Handle(Statement{
-		Match: Tagged("kept"), Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"live", boolean}},
+		Match: Tagged("kept"), Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"live", boolean}, {"replaceable", text}},
 		Run: func(c *Call) ([][]any, error) {
 			var ids []int64
 			if err := c.Scan(0, &ids); err != nil {
@@ -184,7 +184,7 @@ func (s *Server) letters() {
 		Run: func(*Call) ([][]any, error) {
 			rows := s.lettersWhere(func(l *deadLetter) bool { return l.gone != 0 })
 			for i := range rows {
-				rows[i] = append(rows[i][:2], int64(0), nil) // no writer sends an event twice
+				rows[i] = append(rows[i][:2], int64(0), nil)
 			}
 			return rows, nil
 		},
@@ -279,7 +279,7 @@ func (s *Server) lockedRows(c *Call) ([][]any, error) {
 }
 
 // lettersWhere returns a result row for each outbox row whose latest dead letter matches: row id,
-// event id, and whether the dead letter still awaits publication or discard.
+// event id, whether the dead letter still awaits publication or discard, and NULL, because no event is sent twice.
 func (s *Server) lettersWhere(match func(*deadLetter) bool) [][]any {
 	return s.lettersAmong(func(*deadLetter) bool { return true }, match)
 }
@@ -297,7 +297,7 @@ func (s *Server) lettersAmong(selected, match func(*deadLetter) bool) [][]any {
 	var rows [][]any
 	for _, l := range latest {
 		if match(l) {
-			rows = append(rows, []any{l.of.id(), [16]byte(l.of.EventID), l.gone == 0})
+			rows = append(rows, []any{l.of.id(), [16]byte(l.of.EventID), l.gone == 0, nil})
 		}
 	}
 	return rows

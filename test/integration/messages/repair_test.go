@@ -121,7 +121,30 @@ func TestCorrectedMessageWithTheSameIDIsPublished(t *testing.T) {
 	both := oracle.NewID().String()
 	emit(t, f, invalidWithID(both, "d"), validWithID(both, "d", 3))
 	f.Relay(t).Ready(t)
-	f.Events(t, 3)
+	fixture.Await(t, "three records", func() bool { return len(f.Consumer(t).Records()) >= 3 })
 	awaitDeadLetters(t, f, 1)
 	expectNumbers(t, f, "1", "2", "3")
+}
+
+// A message has no row, and the partitions of a table each record the default of a new column.
+func TestAddedColumnReachesAPausedMessage(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, fixture.Partitioned())
+	r := f.Relay(t).Ready(t)
+	topic := f.Service + ".order.created"
+	operator(t, f, "pause", "--topic", topic)
+	emit(t, f, event("a", "1"))
+	awaitDeadLetters(t, f, 1)
+	r.Stop(t)
+	f.DB.Exec(t, `ALTER TABLE outbox ADD tenants text[] DEFAULT '{acme,"b c"}'`)
+	f.Setenv("ROUTER_HEADERS", "tenants")
+	f.Relay(t).Ready(t)
+	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'a', 'Created', '2')")
+	awaitDeadLetters(t, f, 2)
+	operator(t, f, "resume", "--topic", topic)
+	for _, record := range f.Events(t, 2) {
+		if got, _ := harness.HeaderOf(record, "tenants"); got != `{acme,"b c"}` {
+			t.Errorf("event %s has the header %q", record.Value, got)
+		}
+	}
 }

@@ -42,7 +42,7 @@ func (b Builder) Input() string {
 //   - To keep the order of a key, it waits for no row lock and stops at the first row that is missing
 //     or not visible yet.
 //   - An existing dead letter is overwritten if it is done, because its row was made pending again, or if its
-//     event was sent again; see resentSQL.
+//     event was sent again; see replaceableSQL.
 //   - A deleted row is rebuilt from its WAL record. That is the only copy of the event, so the commit
 //     waits for a synchronous standby.
 func (b Builder) Insert() string {
@@ -66,11 +66,18 @@ func (b Builder) InsertOnly() string {
 		from wanted where true` + b.Guard
 }
 
-// resentSQL is the condition that a later transaction has written the event of dead letter l again, and
-// that the new version replaces it. A waiting event that is publishable stays, and the new one is its duplicate.
-const resentSQL = `coalesce((l.letter_done_at is not null or l.letter_reason = 'poison')
-				and split_part(excluded.letter_position, '/', 2) > split_part(l.letter_position, '/', 2) collate "C",
-				l.letter_done_at is not null and l.letter_request = 'discard' and excluded.letter_position is not null)`
+// replaceableSQL is the commit LSN of dead letter l, in hexadecimal, if a later transaction can replace it by
+// writing its event again. That is not so for one that waits and is publishable: the new event is its duplicate.
+const replaceableSQL = `case when l.letter_done_at is not null or l.letter_reason = 'poison' then coalesce(split_part(l.letter_position, '/', 2),
+				case when l.letter_done_at is not null and l.letter_request = 'discard' then '' end) end`
+
+const resentSQL = `split_part(excluded.letter_position, '/', 2) collate "C" > ` + replaceableSQL
+
+// Replaces reports whether the event at a position replaces a dead letter with this result of Lookup.
+func Replaces(position string, replaceable *string) bool {
+	parts := strings.Split(position, "/")
+	return replaceable != nil && len(parts) > 1 && parts[1] > *replaceable
+}
 
 // replacedSQL is the error of a dead letter that has replaced an unpublishable one, and has none of its own.
 const replacedSQL = "'this event has replaced an unpublishable one with the same id'"
@@ -130,12 +137,12 @@ func (b Builder) Displace() string {
 		b.DeadLetters, b.ID, b.Input(), b.Outbox, b.SameRow, different) + b.Guard
 }
 
-// Lookup returns the query for the dead letters of a set of rows, and whether each is still open. One
-// that has replaced its own blocker does not count as open, so that the blocked keys are reloaded.
+// Lookup returns the query for the dead letters of a set of rows, whether each is still open, and the argument
+// of Replaces. One that has replaced its own blocker does not count as open, so that the blocked keys are reloaded.
 func (b Builder) Lookup(rows string) string {
-	return fmt.Sprintf(`/* walrelay:kept */ SELECT l.%[1]s::text, l.%[2]s::text, l.letter_done_at IS NULL AND l.letter_error IS DISTINCT FROM %[7]s
+	return fmt.Sprintf(`/* walrelay:kept */ SELECT l.%[1]s::text, l.%[2]s::text, l.letter_done_at IS NULL AND l.letter_error IS DISTINCT FROM %[7]s, %[8]s
 FROM %[4]s AS w (id, event_id) JOIN %[3]s l ON %[5]s AND %[6]s`, b.ID, b.EventID, b.DeadLetters, rows,
-		b.IDOperators.Equal("l."+b.ID, "w.id"), b.EventIDOperators.Equal("l."+b.EventID, "w.event_id"), replacedSQL) + b.Guard
+		b.IDOperators.Equal("l."+b.ID, "w.id"), b.EventIDOperators.Equal("l."+b.EventID, "w.event_id"), replacedSQL, replaceableSQL) + b.Guard
 }
 
 // Storable returns text in a form that a database with the given server_encoding accepts. An error
