@@ -61,6 +61,11 @@ func (s *Settler) writeDeadLetters(ctx context.Context, rows []Pending, out []Ou
 		}
 		text[5] = append(text[5], record)
 	}
+	if prepare := s.deadLetters.columns.Prepare; prepare != nil {
+		if err := prepare(ctx, s.conn, text[5]); err != nil {
+			return err
+		}
+	}
 	ids, events := KeyStrings(s.inputRows(batch))
 	args := []any{ids, events, text[0], text[1], text[2], text[3], text[4], text[5], keys}
 	if s.deadLetters.columns.Displace {
@@ -122,12 +127,12 @@ func (s *Settler) writeDeadLetters(ctx context.Context, rows []Pending, out []Ou
 		if outcomes[k] == RowGone && rows[i].XID == 0 {
 			// The row was deleted after it was polled, so its dead letter can never be written.
 			// Drop it from the queue, and have the blocked keys reloaded to unblock its key.
-			s.deadLetters.dequeue(rows[i].Row)
+			s.deadLetters.dequeue(rows[i].Row, queued[i].Position)
 			s.deadLetters.stale.Store(true)
 		}
 		out[i] = outcomes[k]
 		if k < first || outcomes[k] == Marked {
-			s.deadLetters.dequeue(rows[i].Row)
+			s.deadLetters.dequeue(rows[i].Row, queued[i].Position)
 		}
 	}
 	return nil
@@ -154,7 +159,9 @@ func (s *Settler) findExisting(ctx context.Context, rows []Pending, outcomes []O
 	}
 	deadLetters := make(map[Row]bool)
 	var live bool
-	if err := s.Keys.Scan(result, func(row Row) error { deadLetters[row] = live; return nil }, &live); err != nil {
+	var since *string
+	replaceable := make(map[Row]*string)
+	if err := s.Keys.Scan(result, func(row Row) error { deadLetters[row], replaceable[row] = live, since; return nil }, &live, &since); err != nil {
 		return fmt.Errorf("look up dead letters: %w", err)
 	}
 	for k := range rows {
@@ -162,7 +169,11 @@ func (s *Settler) findExisting(ctx context.Context, rows []Pending, outcomes []O
 			continue
 		}
 		live, stored := deadLetters[rows[k].Row.WithOrigin(0, 0)]
-		switch {
+		switch letter := s.deadLetters.Get(rows[k].Row); {
+		case outcomes[k] == Removed && letter.record != nil && !letter.gone && !s.deadLetters.columns.Displace &&
+			writesql.Replaces(letter.Position.String(), replaceable[rows[k].Row.WithOrigin(0, 0)]):
+			outcomes[k] = RowGone // the stored dead letter is that of an earlier version of the event
+			continue
 		case stored:
 			outcomes[k] = Marked
 		case outcomes[k] == Removed:
