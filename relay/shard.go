@@ -66,12 +66,15 @@ func (g *shardGate) admit(ctx context.Context, conn *pgx.Conn, v table.Info, has
 	if err != nil {
 		return delivery.Admission{}, err
 	}
-	stored, _ := state.For(&g.sources.outbox).ReadSettings(ctx, conn) // unreadable settings are replaced
+	stored, err := state.For(&g.sources.outbox).CheckSettings(ctx, conn, v)
+	if err != nil {
+		return delivery.Admission{}, err
+	}
 	return delivery.Admission{StopAt: l.StopAt}, g.recordSettings(ctx, conn, v, stored)
 }
 
-// recordSettings stores the settings that walrelay reshard must share. Publishing does not depend
-// on them, so the session continues if PostgreSQL refuses the statement.
+// recordSettings stores the settings for the next leader and walrelay reshard. If PostgreSQL refuses the
+// statement, the session continues, unless RELAY_AFTER_PUBLISH has changed from or to keep.
 func (g *shardGate) recordSettings(ctx context.Context, conn *pgx.Conn, v table.Info, stored state.Settings) error {
 	m := g.sources
 	current := storedSettings(m.guarantee.Transactional(), &m.outbox)
@@ -79,12 +82,13 @@ func (g *shardGate) recordSettings(ctx context.Context, conn *pgx.Conn, v table.
 		return nil
 	}
 	err := state.For(&m.outbox).WriteSettings(ctx, conn, v, current)
-	if !postgres.IsRefused(conn, err) {
+	switch {
+	case postgres.IsPermissionDenied(err): // the session reports missing privileges
+		return nil
+	case !postgres.IsRefused(conn, err), stored.Keeps() != current.Keeps() && stored != state.Settings{}:
 		return err
 	}
-	if !postgres.IsPermissionDenied(err) { // the session reports missing privileges
-		m.log.Warn("cannot store the settings that walrelay reshard verifies", "error", err, "remedy", "restart the relay before you change the shard count")
-	}
+	m.log.Warn("cannot store the settings that walrelay reshard verifies", "error", err, "remedy", "restart the relay before you change the shard count")
 	return nil
 }
 

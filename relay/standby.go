@@ -102,6 +102,9 @@ func (m *sources) verify(ctx context.Context, thorough bool) error {
 		if err := m.verifyState(ctx, conn); err != nil {
 			return err
 		}
+		if err := m.verifySettings(ctx, conn, v); err != nil {
+			return err
+		}
 		if err := m.verifyDeadLetters(ctx, conn, v); err != nil || !thorough {
 			return err
 		}
@@ -121,6 +124,25 @@ func (m *sources) verifyState(ctx context.Context, conn *pgx.Conn) error {
 		return err
 	}
 	return errors.New(why)
+}
+
+// verifySettings checks that the relay's settings allow it to succeed the present leader.
+func (m *sources) verifySettings(ctx context.Context, conn *pgx.Conn, v table.Info) error {
+	if !m.storage.Persistent() {
+		return nil
+	}
+	stored := state.For(&m.outbox)
+	if _, why, err := stored.CheckAccess(ctx, conn); err != nil || why != "" {
+		return err
+	}
+	if _, err := stored.CheckSettings(ctx, conn, v); err != nil || m.wal == nil {
+		return err
+	}
+	record, _, err := stored.ReadSlot(ctx, conn)
+	if err != nil {
+		return err
+	}
+	return m.slots.CheckNames(ctx, conn, v, record)
 }
 
 // verifyDeadLetters checks that no dead letters wait in a table that this relay would not use.

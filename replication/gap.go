@@ -53,6 +53,9 @@ func (s *Source) observeDeletes(deleted bool) {
 // must be the leader.
 func (s *Source) detectGap(ctx context.Context, conn *pgx.Conn, v table.Info, w slot.Status, phase state.Phase) (state.SlotRecord, state.Gap, error) {
 	record, gap, err := s.stateTable.ReadSlot(ctx, conn)
+	if err == nil {
+		err = s.slots.CheckNames(ctx, conn, v, record)
+	}
 	if err != nil {
 		return record, gap, err
 	}

@@ -46,11 +46,14 @@ func (c *change) survey(ctx context.Context) (all oldShards, err error) {
 		if err != nil {
 			return err
 		}
-		s.settings, err = state.For(m.Outbox).ReadSettings(ctx, c.conn)
+		s.settings, err = state.For(m.Outbox).ReadSettings(ctx, c.conn, c.info)
 		if err != nil {
 			return err
 		}
 		s.slot, err = m.Status(ctx, c.conn)
+		if err == nil && c.options.Streams {
+			err = m.CheckNames(ctx, c.conn, c.info, s.record)
+		}
 		all = append(all, s)
 		return err
 	})

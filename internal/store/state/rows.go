@@ -224,7 +224,7 @@ type Sharding struct {
 }
 
 // Settings determine where a leader records which events are published. They are stored so that
-// walrelay reshard can verify its own.
+// the next leader and walrelay reshard can verify their own.
 type Settings struct {
 	Delivery     string `json:"delivery"`
 	AfterPublish string `json:"after_publish"`

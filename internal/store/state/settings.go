@@ -5,9 +5,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/table"
 )
@@ -17,14 +19,60 @@ func (s Settings) String() string {
 }
 
 // ReadSettings returns the settings of the shard's last leader, or zero if none are stored.
-func (t Table) ReadSettings(ctx context.Context, conn *pgx.Conn) (s Settings, err error) {
-	err = postgres.Query(ctx, conn,
-		fmt.Sprintf("/* walrelay:settings-read */ SELECT snapshot::json FROM %s WHERE outbox = $1 AND shard = %d AND snapshot IS NOT NULL",
-			t.SQLName(), settingsRow), t.Name()).Scan(&s)
+func (t Table) ReadSettings(ctx context.Context, conn *pgx.Conn, v table.Info) (s Settings, err error) {
+	// Like ReadState, match a renamed table by its OID.
+	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:settings-read */ SELECT coalesce(s.snapshot, '{}')::json FROM %s s, pg_control_system() c
+WHERE s.shard = %d AND (s.outbox = $1 OR s.table_oid = %d AND s.system_id = c.system_identifier AND %s) ORDER BY s.outbox <> $1, s.updated_at DESC LIMIT 1`,
+		t.SQLName(), settingsRow, v.TableOID, t.sameShardSQL()), t.Name()).Scan(&s)
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
 		return s, fmt.Errorf("read the relay's settings from %s: %w", t.SQLName(), err)
 	}
 	return s, nil
+}
+
+// Keeps reports whether the settings leave published rows pending.
+func (s Settings) Keeps() bool { return s.AfterPublish == string(checkpoint.Keep) }
+
+// CheckSettings returns the settings of the last leader, and a *postgres.FatalError if this relay must
+// not succeed it: rows that RELAY_AFTER_PUBLISH=keep has published look pending, so a poll or the
+// reconciliation scan would publish them again, after newer events.
+func (t Table) CheckSettings(ctx context.Context, conn *pgx.Conn, v table.Info) (Settings, error) {
+	last, err := t.ReadSettings(ctx, conn, v)
+	if postgres.IsUnreadable(err) || postgres.HasCode(err, "22P02") { // invalid JSON, which the next leader replaces
+		return Settings{}, nil
+	}
+	if err != nil || !last.Keeps() || t.outbox.AfterPublish == checkpoint.Keep {
+		return last, err
+	}
+	if n, _, err := t.outbox.CountPending(ctx, conn, v, 1); err != nil || n == 0 {
+		return last, err
+	}
+	if s, _, err := t.ReadState(ctx, conn, v); err != nil || s.Phase == Unknown { // that relay has published nothing
+		return last, err
+	}
+	settle := fmt.Sprintf("UPDATE %s SET %s WHERE %s", t.outbox.Table.SQL(), v.MarkSQL(), v.Model.PendingSQL(""))
+	if v.MarkSQL() == "" {
+		settle = fmt.Sprintf("DELETE FROM %s WHERE %s", t.outbox.Table.SQL(), v.Model.PendingSQL(""))
+	}
+	if v.Definition.Filter != "" && t.outbox.Shard.Whole() { // one statement serves all shards
+		settle += " AND " + v.Definition.Filter
+	}
+	return last, &postgres.FatalError{
+		Reason: fmt.Sprintf("the last relay of table %s ran with RELAY_AFTER_PUBLISH=keep, which leaves published rows pending, "+
+			"so this one would publish them again", t.outbox.Table),
+		Remedy: fmt.Sprintf("set RELAY_AFTER_PUBLISH=keep; to change it (docs/modes.md#leaving-keep), stop the writers, let a relay with keep run until %s "+
+			"shows no slot lag, stop all relays, and run as the table's owner: BEGIN; %s; %s; COMMIT", t.outbox.Command("status"), settle, t.forgetSettingsSQL(v)),
+	}
+}
+
+// forgetSettingsSQL returns the statement with which an operator clears the settings of all shards.
+func (t Table) forgetSettingsSQL(v table.Info) string {
+	var names []string
+	for _, name := range t.names(max(1, t.outbox.Shard.Count)) {
+		names = append(names, postgres.Literal(name))
+	}
+	return fmt.Sprintf("UPDATE %s SET snapshot = NULL WHERE shard = %d AND (outbox IN (%s) OR table_oid = %d)",
+		t.SQLName(), settingsRow, strings.Join(names, ", "), v.TableOID)
 }
 
 // WriteSettings stores the settings.

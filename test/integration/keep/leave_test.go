@@ -14,6 +14,7 @@ func TestLeavingKeepDuringTheSnapshot(t *testing.T) {
 	o.exec(insert("a", valid, 6, 6), "GRANT ALL ON outbox TO "+o.Role())
 	o.Setenv("RELAY_AFTER_PUBLISH", "delete")
 	o.Setenv("RELAY_KEEP_DEAD_LETTERS", "false")
+	o.exec("UPDATE walrelay_state SET snapshot = NULL WHERE shard = 65793") // as after a release that stores no settings
 	contains(t, o.stream().Log(), "changed during the initial snapshot")
 	o.expect(slices.Concat(sequence(1, 2), sequence(1, 6))...)
 }

@@ -22,6 +22,9 @@ func (d *database) checkStream(ctx context.Context, canDecode bool) {
 		d.fail("publication", err.Error())
 		return
 	}
+	if !d.streamNames(ctx) {
+		return
+	}
 	if d.outbox.Shard.Whole() {
 		d.publication(ctx)
 	} else {

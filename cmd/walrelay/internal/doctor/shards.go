@@ -83,6 +83,7 @@ func (d *database) checkShards(ctx context.Context, canDecode bool) {
 			d.fail("shards", err.Error())
 			return
 		}
+		part.lastSettings(ctx)
 		if d.cfg.Relay.Mode == relay.Polling {
 			part.leftoverSlot(ctx)
 		} else {

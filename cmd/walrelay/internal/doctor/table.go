@@ -47,6 +47,9 @@ func (d *database) table(ctx context.Context) bool {
 		d.supportTables(ctx)
 		d.retention(ctx)
 		d.existingRows(ctx)
+		if len(d.shards) == 0 {
+			d.lastSettings(ctx)
+		}
 		d.pendingIndex(ctx)
 		d.pollingAdvice(ctx)
 		d.probeWrites(ctx)

@@ -1,0 +1,68 @@
+package slot
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
+)
+
+// CheckNames returns a *postgres.FatalError if the configured names would abandon the intact stream
+// that r describes, as a mistyped name does. The relay would otherwise report and store a WAL gap.
+// CheckNames writes nothing, and queries only if a name has changed.
+func (m *Manager) CheckNames(ctx context.Context, conn *pgx.Conn, v table.Info, r state.SlotRecord) error {
+	publication := r.Publication.Version.Name
+	if r.Slot == m.Names.Slot() && publication == m.Names.Publication() {
+		return nil
+	}
+	if r.Slot == "" || r.Publication.TableOID != v.TableOID { // the record of a cloned schema names another table's slot
+		return nil
+	}
+	last := Manager{Outbox: m.Outbox, Names: NewNames(r.Slot, publication)}
+	former, err := last.Status(ctx, conn)
+	if err != nil || !former.Usable(v) {
+		return err
+	}
+	w, err := m.Status(ctx, conn)
+	switch {
+	case err != nil:
+		return err
+	case r.Slot != m.Names.Slot() && (!w.Usable(v) || w.ConfirmedFlush > r.Limit): // an older slot lacks no event
+		return m.otherSlotError(w, r.Slot)
+	case publication == m.Names.Publication() || !former.Publishes():
+		return nil
+	case !w.Publishes():
+		return m.otherPublicationError(publication, "does not exist or does not publish its inserts")
+	case w.RecentlyPublished && (m.Outbox.AfterPublish == checkpoint.Keep || r.DeletedAt != 0):
+		// PostgreSQL 18 skips the WAL that predates a publication, and the table cannot supply those events.
+		return m.otherPublicationError(publication, "may be newer than the WAL that the slot still holds")
+	}
+	return nil
+}
+
+func (m *Manager) otherSlotError(w Status, recorded string) error {
+	// In one statement, the slot is dropped only if the copy has succeeded.
+	change := fmt.Sprintf("to rename the slot, stop all relays and run %s FROM pg_catalog.pg_copy_logical_replication_slot(%s, %s)",
+		DropSQL(recorded), postgres.Literal(recorded), postgres.Literal(m.Names.Slot()))
+	if w.Slot {
+		change = "to change to another slot of this table, keep a relay running with the old name until it has passed that slot's confirmed LSN"
+	}
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("the last relay of table %s used slot %q, which is intact, but this one would use %q", m.Outbox.Table, recorded, m.Names.Slot()),
+		Remedy: "restore REPLICATION_SLOT; or, " + change,
+	}
+}
+
+func (m *Manager) otherPublicationError(recorded, problem string) error {
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("the last relay of table %s used publication %q, which is intact, but this one would use %q, which %s",
+			m.Outbox.Table, recorded, m.Names.Publication(), problem),
+		Remedy: fmt.Sprintf("restore REPLICATION_PUBLICATION; to change the publication, run %s with the new name, "+
+			"and keep a relay running with the old name until %s accepts the new one", m.Outbox.Command("migrate up"), m.Outbox.Command("doctor")),
+	}
+}
