@@ -107,14 +107,14 @@ func (s *Server) letters() {
 	}})
 	s.Handle(Statement{
 		Match: Tagged("letter-table"), Params: []uint32{text},
-		Columns: []Column{{"oid", pgtype.OIDOID}, {"may", boolean}},
+		Columns: []Column{{"oid", pgtype.OIDOID}, {"may", boolean}, {"keys", pgtype.JSONOID}},
 		Run: func(*Call) ([][]any, error) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			if !s.catalog.DeadLetterTable {
-				return [][]any{{uint32(0), false}}, nil
+				return [][]any{{uint32(0), false, nil}}, nil
 			}
-			return [][]any{{uint32(lettersOID), true}}, nil
+			return [][]any{{uint32(lettersOID), true, nil}}, nil
 		},
 	})
 	s.Handle(Statement{

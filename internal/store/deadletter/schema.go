@@ -53,10 +53,11 @@ func (t *Schema) eventIDColumn() (column, typ string) {
 func (d Store) ReadSchema(ctx context.Context, conn *pgx.Conn, v table.Info) (t Schema, why string, err error) {
 	name := d.outbox.Table.DeadLetters()
 	var permitted bool
+	var keys uniqueKeys
 	err = postgres.Query(ctx, conn, `/* walrelay:letter-table */
 SELECT coalesce(t.oid, 0), coalesce(has_table_privilege(t.oid, 'SELECT') AND has_table_privilege(t.oid, 'INSERT')
-       AND has_table_privilege(t.oid, 'UPDATE') AND has_table_privilege(t.oid, 'DELETE'), false)
-FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitted)
+       AND has_table_privilege(t.oid, 'UPDATE') AND has_table_privilege(t.oid, 'DELETE'), false), `+uniqueKeysSQL+`
+FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitted, &keys)
 	if err == nil {
 		why, err = d.readColumns(ctx, conn, v, &t)
 	}
@@ -98,6 +99,10 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitte
 		}
 	} else if v.IDGeneration.Value != 0 {
 		return t, fmt.Sprintf("table %s is too old for an outbox whose row ids were restarted: run %s", name, d.outbox.Command("migrate up")), nil
+	}
+	if t.hasRest && keys.exclude(t.Writes.Unique) {
+		return t, fmt.Sprintf("table %s identifies rows by other columns than OUTBOX_COLUMN_ID and OUTBOX_COLUMN_EVENT_ID name: "+
+			"retry or discard its rows with the previous settings, then drop it and run %s", name, d.outbox.Command("migrate up")), nil
 	}
 	sql := "/* walrelay:letters */ SELECT EXISTS (SELECT FROM " + name.SQL() + ")" + d.outbox.GuardSQL("WHERE")
 	if err := postgres.Query(ctx, conn, sql).Scan(&t.HasRows); err != nil {
