@@ -118,7 +118,7 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 		err := r.session(term, stopCtx, abortCtx)
 		// ended is true if the session did not end because of a shutdown. Its error is then not
 		// reported as a failed shutdown, even if one is requested during the drain below.
-		ended := stopCtx.Err() == nil || delivery.RoutineRestart(err) != nil || errors.Is(err, errModeChanged)
+		ended := stopCtx.Err() == nil || delivery.RoutineRestart(err) != nil || errors.Is(err, errModeChanged) || isSchemaChange(err)
 		endedAt := time.Now()
 		if ferr := r.drain(term, abortCtx); ferr != nil {
 			return errors.Join(err, ferr)
