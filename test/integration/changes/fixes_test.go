@@ -1,0 +1,124 @@
+package changes
+
+import (
+	"strings"
+	"testing"
+
+	"walrelay/test/integration/fixture"
+)
+
+// The statements in the refusal complete the change, even if the writers resume before the relay.
+func TestLeavingKeep(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ from, to, sql string }{
+		"mark":          {from: exactlyOnce, to: "RELAY_AFTER_PUBLISH=mark"},
+		"polling":       {to: "RELAY_AFTER_PUBLISH=delete RELAY_MODE=polling"},
+		"no column":     {to: "RELAY_AFTER_PUBLISH=delete RELAY_MODE=auto", sql: "ALTER TABLE outbox DROP published_at"},
+		"shards":        {from: "RELAY_SHARDS=2", to: "RELAY_AFTER_PUBLISH=mark"},
+		"renamed table": {to: "RELAY_AFTER_PUBLISH=mark OUTBOX_TABLE=events", sql: "ALTER TABLE outbox RENAME TO events"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			in := install(t, "RELAY_AFTER_PUBLISH=keep RELAY_ON_POISON=halt "+c.from)
+			relay := in.start()
+			in.write()
+			in.write()
+			in.awaitEvents()
+			relay.Stop(t)
+			in.DB.Exec(t, c.sql)
+			in.set(c.to)
+			in.table = in.Config(t).Outbox.Table
+			in.applyFix(in.expectRefusal(leftKeep), "BEGIN;")
+			in.write()
+			relay = in.start()
+			in.write()
+			in.awaitEvents()
+			in.await("0", "SELECT count(*) FROM "+in.table+" o WHERE to_jsonb(o)->>'published_at' IS NULL")
+			relay.Stop(t)
+			in.expectEachOnce()
+		})
+	}
+}
+
+func TestLeavingKeepWithoutPendingRows(t *testing.T) {
+	t.Parallel()
+	in := install(t, keep)
+	in.start().Stop(t)
+	in.set("RELAY_AFTER_PUBLISH=mark")
+	in.start().Stop(t)
+	in.write()
+	relay := in.start()
+	in.awaitEvents()
+	relay.Stop(t)
+	in.expectEachOnce()
+}
+
+// A replica that would be refused is not ready, which stops a rollout before it replaces the leader. If the
+// leader stops anyway, the replica exits.
+func TestRefusedReplicaStopsTheRollout(t *testing.T) {
+	t.Parallel()
+	for change, reason := range map[string]string{
+		"RELAY_AFTER_PUBLISH=mark":                      leftKeep,
+		"RELAY_AFTER_PUBLISH=delete RELAY_MODE=polling": leftKeep,
+		"REPLICATION_SLOT={db}x":                        "which is intact",
+	} {
+		t.Run(change, func(t *testing.T) {
+			t.Parallel()
+			in := install(t, keep)
+			leader := in.start()
+			in.write()
+			in.awaitEvents()
+			restore := in.set(change)
+			replica := in.Binary(t)
+			fixture.Await(t, "the replica is unfit", func() bool { return strings.Contains(replica.Log(), "this standby cannot take over") })
+			in.write()
+			leader.Stop(t)
+			if code := replica.Code(t); code != 1 || strings.Count(replica.Log(), reason) < 2 {
+				t.Errorf("exit code %d; want 1, and %q both from the standby and at its exit", code, reason)
+			}
+			restore()
+			leader = in.start()
+			in.write()
+			in.awaitEvents()
+			leader.Stop(t)
+			in.expectEachOnce()
+		})
+	}
+}
+
+func TestRenamingTheSlot(t *testing.T) {
+	t.Parallel()
+	in := install(t, keep+" "+exactlyOnce)
+	relay := in.start()
+	in.write()
+	in.awaitEvents()
+	relay.Stop(t)
+	in.write()
+	in.set("REPLICATION_SLOT={db}_2")
+	if out := in.command(1, "reshard", "2"); !strings.Contains(out, in.expand(otherSlot)) {
+		t.Errorf("walrelay reshard does not report the slot:\n%s", out)
+	}
+	fix := in.expectRefusal(otherSlot)
+	in.await("0", "SELECT count(*) FROM pg_replication_slots WHERE active AND database = current_database()")
+	in.applyFix(fix, "SELECT pg_catalog.")
+	relay = in.start()
+	in.awaitEvents()
+	relay.Stop(t)
+	in.expectEachOnce()
+}
+
+// The state that came with a cloned schema names the slot of the original, which the relay must not advise dropping.
+func TestCloneGetsItsOwnSlot(t *testing.T) {
+	t.Parallel()
+	in := install(t, "RELAY_MODE=auto")
+	in.start().Stop(t)
+	in.set("OUTBOX_TABLE=clone.outbox REPLICATION_SLOT={db}_2 REPLICATION_PUBLICATION=clone")
+	in.DB.Exec(t, "CREATE SCHEMA clone")
+	in.command(0, "migrate", "up")
+	in.DB.Exec(t, "INSERT INTO clone.walrelay_state TABLE walrelay_state")
+	in.table = "clone.outbox"
+	relay := in.start()
+	in.write()
+	in.awaitEvents()
+	relay.Stop(t)
+}

@@ -1,0 +1,67 @@
+package settings
+
+import (
+	"os"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"walrelay/internal/store/state"
+)
+
+// unstored lists the settings that only a running process knows, besides those with a Reason.
+const unstored = `
+	RELAY_POISON_SCOPE OUTBOX_RETENTION RELAY_SWEEP_INTERVAL RELAY_MEMORY_LIMIT RELAY_SHUTDOWN_TIMEOUT
+	OUTBOX_COLUMN_PAYLOAD OUTBOX_COLUMN_HEADERS OUTBOX_COLUMN_CREATED_AT OUTBOX_COLUMN_PUBLISHED_AT OUTBOX_COLUMN_ATTEMPTS OUTBOX_COLUMN_ERROR
+	OUTBOX_PENDING OUTBOX_PUBLISHED REPLICATION_STATUS_INTERVAL REPLICATION_MAX_RETAINED_WAL REPLICATION_RETRY_INTERVAL
+	POLLING_INTERVAL POLLING_BATCH_ROWS POLLING_BATCH_BYTES POLLING_NOTIFY
+	ROUTER_TOPIC_ALLOW ROUTER_HEADERS ROUTER_PARTITION ROUTER_TIMESTAMP ROUTER_SOURCE ROUTER_KEY_CONVERTER ROUTER_VALUE_CONVERTER
+	ROUTER_HEADER_CONVERTER ROUTER_ENVELOPE ROUTER_EXPAND_JSON ROUTER_TOMBSTONE_ON_EMPTY ROUTER_ENVELOPE_NAMESPACE ROUTER_BINARY_HANDLING
+	ROUTER_DECIMAL_HANDLING ROUTER_TIME_PRECISION ROUTER_LEGACY_ENCODING
+	ROUTER_SCHEMA_REGISTRY_URL ROUTER_SCHEMA_CHECK ROUTER_SCHEMA_SUBJECT ROUTER_SCHEMA_RECORD ROUTER_SCHEMA_VERSION ROUTER_SCHEMA_REFRESH
+	KAFKA_COMPRESSION KAFKA_PARTITIONER KAFKA_LINGER KAFKA_MAX_MESSAGE_BYTES KAFKA_MAX_REQUEST_BYTES KAFKA_TOPIC_CREATE
+	KAFKA_TRANSACTION_INTERVAL KAFKA_PARTITION_WAIT KAFKA_UNKNOWN_TOPIC_WAIT RELAY_PIPELINES REPLICATION_SLOT_BUDGET RELAY_CONNECTION_BUDGET`
+
+func isStored(name string) bool {
+	return slices.ContainsFunc(AllStored(), func(s Stored) bool { return s.Name == name })
+}
+
+func TestEverySettingIsStoredOrNot(t *testing.T) {
+	for _, s := range table {
+		if isStored(s.Name) == (s.Reason != "" || slices.Contains(strings.Fields(unstored), s.Name)) {
+			t.Errorf("list %s either in AllStored, with the outcome of a change, or in unstored", s.Name)
+		}
+	}
+	for _, name := range strings.Fields(unstored) {
+		Named(name)
+	}
+}
+
+func TestSettingsInTheStateTableAreListed(t *testing.T) {
+	record := reflect.TypeFor[state.Settings]()
+	for i := range record.NumField() {
+		suffix := "_" + strings.ToUpper(record.Field(i).Tag.Get("json"))
+		if !slices.ContainsFunc(AllStored(), func(s Stored) bool { return strings.HasSuffix(s.Name, suffix) }) {
+			t.Errorf("walrelay_state stores %s, but AllStored has no setting that ends in %s", record.Field(i).Name, suffix)
+		}
+	}
+}
+
+func TestManualListsTheStoredSettings(t *testing.T) {
+	page, err := os.ReadFile("../../docs/configuration.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, section, _ := strings.Cut(string(page), "\n## Changing a setting\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	for _, s := range AllStored() {
+		for _, outcome := range s.Outcomes {
+			if !slices.ContainsFunc(strings.Split(section, "\n"), func(row string) bool {
+				return strings.Contains(row, "`"+Named(s.Name).Name+"`") && strings.Contains(strings.ToLower(row), string(outcome))
+			}) {
+				t.Errorf("docs/configuration.md does not say when a change of %s is %s", s.Name, outcome)
+			}
+		}
+	}
+}
