@@ -11,7 +11,7 @@ import (
 var disturbances = map[string]func(*installation){
 	"restart": (*installation).restart, "reshard": (*installation).reshard, "takeover": (*installation).takeOver,
 	"pause": (*installation).pauseAndResume, "release": (*installation).release, "dead-letter": (*installation).deadLetter,
-	"add-column": (*installation).addColumn, "replay": (*installation).replay,
+	"add-column": (*installation).addColumn, "replay": (*installation).replay, "change": (*installation).change,
 }
 
 func (in *installation) restart() {

@@ -188,15 +188,22 @@ func (in *installation) mustName(output string, names ...string) {
 }
 
 func (in *installation) start() {
-	in.relay = in.f.Binary(in.t).Ready(in.t)
+	in.startProgram(fixture.Build(in.t))
+}
+
+func (in *installation) startProgram(path string) {
+	in.relay = fixture.Program(in.t, path, in.f.RelayEnviron(in.t), "run").Ready(in.t)
 	if in.choice[mode] != "polling" && !in.has("REPLICATION_SLOT_BUDGET") {
 		fixture.Await(in.t, "the relay streams", func() bool { return strings.Count(in.relay.Log(), `"msg":"streaming"`) >= in.shards })
 	}
 }
 
-// write commits one transaction with an event for each key. UUIDs do not sort in insertion order. With a
-// message prefix, every second event is a message.
-func (in *installation) write(keys ...string) {
+// write commits one transaction with an event for each key.
+func (in *installation) write(keys ...string) { in.f.DB.Exec(in.t, in.transaction(keys...)) }
+
+// transaction adds an expected event for each key, and returns the SQL that commits them. UUIDs do not
+// sort in insertion order. With a message prefix, every second event is a message.
+func (in *installation) transaction(keys ...string) string {
 	var rows, statements []string
 	insert := func() {
 		if len(rows) > 0 {
@@ -208,7 +215,7 @@ func (in *installation) write(keys ...string) {
 	for _, key := range keys {
 		n := len(in.events) + 1
 		e := event{n: n, id: fmt.Sprint(n), key: key, payload: fmt.Sprintf(`{"n": %d, "note": "größe"}`, n)}
-		e.createdAt = in.epoch.Add(time.Duration(n) * 100 * time.Millisecond)
+		e.createdAt = in.epoch.Add(time.Duration(n) * 10 * time.Millisecond)
 		if in.choice[tableShape] != "row-id" {
 			hash := sha256.Sum256([]byte(e.id))
 			e.id = outbox.EventID(hash[:16]).String()
@@ -224,7 +231,7 @@ func (in *installation) write(keys ...string) {
 			e.id, e.key, e.payload, traceparent, forwardedID, e.createdAt.Format(time.RFC3339Nano)))
 	}
 	insert()
-	in.f.DB.Exec(in.t, "BEGIN; "+strings.Join(statements, "; ")+"; COMMIT")
+	return "BEGIN; " + strings.Join(statements, "; ") + "; COMMIT"
 }
 
 // emit returns the statement that writes an event as a logical message.

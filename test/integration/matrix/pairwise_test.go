@@ -34,7 +34,7 @@ var choices = [dimensions][]string{
 	registry:     {"plain", "registry", "avro", "protobuf"},
 	partitioner:  {"murmur2", "crc32", "fnv1a"},
 	sharding:     {"unsharded", "sharded"},
-	disturbance:  {"restart", "reshard", "takeover", "pause", "release", "dead-letter", "add-column", "replay"},
+	disturbance:  {"restart", "reshard", "takeover", "pause", "release", "dead-letter", "add-column", "replay", "change"},
 }
 
 // combination has one choice for each dimension. No two dimensions share the name of a choice.
