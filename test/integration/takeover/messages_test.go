@@ -1,0 +1,70 @@
+package takeover
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"walrelay/test/integration/fixture"
+)
+
+// An application calls the outbox_emit of the latest release, with the grants and prepared statements that it
+// had before the upgrade. No call fails, whether the new relay takes over before or after its migration.
+func TestMessagesAcrossAnUpgrade(t *testing.T) {
+	t.Parallel()
+	for _, s := range []setting{
+		{"at-least-once", "wal", "keep", false}, {"at-least-once", "wal", "keep", true},
+		{"exactly-once", "wal", "keep", false}, {"exactly-once", "wal", "keep", true},
+	} {
+		t.Run(s.String(), func(t *testing.T) {
+			t.Parallel()
+			f := newTable(t, latestRelease, s.mode, s.delivery, fixture.Set("RELAY_AFTER_PUBLISH", s.after),
+				fixture.Set("RELAY_KEEP_DEAD_LETTERS", "true"), fixture.Set("REPLICATION_MESSAGE_PREFIX", "outbox"))
+			r := succession{f: f}
+			stream := func(p program) {
+				relay := r.begin(t, p).Ready(t)
+				fixture.Await(t, "the relay streams", func() bool { return strings.Contains(relay.Log(), `"msg":"streaming"`) })
+			}
+			migrate := func() {
+				current.command(t, f, "migrate", "up")
+				f.More(t, 50)
+			}
+			stream(latestRelease)
+
+			role, conn := f.DB.Name+"_shop", f.DB.Connect(t)
+			overloads := f.DB.Text(t, "SELECT string_agg(oid::regprocedure::text, ', ') FROM pg_proc WHERE proname = 'outbox_emit'")
+			_, err := conn.Exec(t.Context(),
+				fmt.Sprintf("CREATE ROLE %[1]s; GRANT EXECUTE ON FUNCTION %[2]s TO %[1]s; GRANT INSERT ON outbox TO %[1]s; SET ROLE %[1]s", role, overloads))
+			if err != nil {
+				t.Fatal(err)
+			}
+			stop := startWriter(t, conn, func(n int) (sql, key string) {
+				return []string{
+					"SELECT outbox_emit('Order', $2::text, 'Created', '{}', event_id => $1)",
+					"SELECT outbox_emit('Order', $2::text::int, 'Created', '{}'::jsonb, event_id => $1)",
+					insertSQL("outbox"),
+				}[n%3], fmt.Sprint(n % 4)
+			})
+			f.More(t, 50)
+
+			if s.migrated {
+				migrate()
+			}
+			r.runs.Stop(t)
+			stream(current)
+			f.More(t, 50)
+			if !s.migrated {
+				migrate()
+			}
+			for _, next := range []program{latestRelease, current} {
+				r.kill(t)
+				stream(next)
+				f.More(t, 50)
+			}
+			r.end(t, stop())
+			if n := f.DB.Text(t, "SELECT count(*) FROM outbox_dead_letter"); n != "0" {
+				t.Errorf("%s events became dead letters", n)
+			}
+		})
+	}
+}
