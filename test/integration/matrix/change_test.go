@@ -15,6 +15,7 @@ func (in *installation) change() {
 	previous := fixture.Release(in.t, fixture.LatestRelease)
 	in.underLoad(func() {
 		in.relay.Stop(in.t)
+		in.f.DB.Exec(in.t, "UPDATE "+strings.TrimSuffix(in.table, "outbox")+"walrelay_state SET paused_topics = paused_topics - '/messages'")
 		in.startProgram(previous)
 	})
 	in.underLoad(func() {

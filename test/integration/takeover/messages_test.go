@@ -58,6 +58,7 @@ func TestMessagesAcrossAnUpgrade(t *testing.T) {
 			}
 			for _, next := range []program{latestRelease, current} {
 				r.kill(t)
+				f.DB.Exec(t, "UPDATE walrelay_state SET paused_topics = paused_topics - '/messages'") // docs/messages.md#rollback
 				stream(next)
 				f.More(t, 50)
 			}

@@ -154,7 +154,7 @@ func (t *translation) noteMessageDifferences(p *pipeline) {
 			"If the writers emit strings, make the column text and import again.", payload)
 	}
 	r.note("A message that is malformed or lacks a field that the event router reads stops Debezium. walrelay reads a missing field as NULL, " +
-		"unless the message also has an unknown field. It stores such a message, or one that it cannot convert, as a dead letter.")
+		"unless it is a required one and the message also has an unknown field. It stores such a message, or one that it cannot convert, as a dead letter.")
 	r.note("Debezium keeps the JSON type of a key or additional field, but in a text column walrelay makes a number a string and refuses a boolean: " +
 		"give the columns of numbers and booleans the type bigint or boolean.")
 	if p.settings["ROUTER_EXPAND_JSON"] != "" {
