@@ -13,21 +13,18 @@ import (
 
 // command answers a replication command; handled is false for everything else, which is SQL.
 func (c *Conn) command(sql string) (handled bool, err error) {
-	words := lex(bare(sql))
-	if len(words) == 0 {
-		return false, nil
-	}
-	switch strings.ToUpper(words[0]) {
+	sql = bare(sql)
+	switch strings.ToUpper(token.FindString(sql)) {
 	case "IDENTIFY_SYSTEM":
 		return true, c.identifySystem()
 	case "SHOW":
-		return true, c.show(words)
+		return true, c.show(lex(sql))
 	case "CREATE_REPLICATION_SLOT":
-		return true, c.createSlotCommand(words)
+		return true, c.createSlotCommand(lex(sql))
 	case "DROP_REPLICATION_SLOT":
-		return true, c.dropSlotCommand(words)
+		return true, c.dropSlotCommand(lex(sql))
 	case "START_REPLICATION":
-		return true, c.startReplication(words)
+		return true, c.startReplication(lex(sql))
 	}
 	return false, nil
 }

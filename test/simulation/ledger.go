@@ -228,6 +228,7 @@ func (h hook) OnProduceRecordBuffered(r *kgo.Record) {
 		t.attempts = append(t.attempts, a)
 	}
 	a.produced, a.streamed = time.Now(), a.fromWAL
+	h.process.produced = append(h.process.produced, a)
 	index := binary.AppendUvarint(nil, uint64(slices.Index(t.attempts, a)))
 	r.Headers = append(slices.Clip(r.Headers), kgo.RecordHeader{Key: attemptHeader, Value: index})
 }
@@ -258,11 +259,12 @@ func (h hook) OnProduceRecordUnbuffered(r *kgo.Record, err error) {
 func (h hook) OnClientClosed(*kgo.Client) {
 	h.l.mu.Lock()
 	defer h.l.mu.Unlock()
-	for _, t := range h.l.events {
-		if a := t.lastBy(h.process); a != nil && a.inFlight() {
+	for _, a := range h.process.produced {
+		if a.inFlight() && a == a.event.lastBy(h.process) {
 			a.answered, a.err = time.Now(), kgo.ErrClientClosed
 		}
 	}
+	h.process.produced = nil
 }
 
 // OnBrokerWrite treats InitProducerID as the start of an exactly-once session. That session can

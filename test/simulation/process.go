@@ -28,6 +28,7 @@ type process struct {
 	names         names
 	settings      Settings
 	routing       *routing
+	produced      []*attempt // since a Kafka client was last closed; guarded by ledger.mu
 	started       time.Time
 	ended         time.Time   // set before it joins world.exited
 	polling       atomic.Bool // it was polling when last sampled

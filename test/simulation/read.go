@@ -9,10 +9,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
+type topicPartition struct {
+	topic     string
+	partition int32
+}
+
 // read returns all records that a read_committed consumer sees, in offset order per partition.
 func (w *world) read(timeout time.Duration) ([]*kgo.Record, error) {
 	partitions := make(map[string]map[int32]kgo.Offset)
-	left := make(map[string]int64) // high watermark of each partition that is not fully read
+	left := make(map[topicPartition]int64) // high watermark of each partition that is not fully read
 	for _, topic := range w.topics {
 		for _, p := range w.kafka.PartitionInfos(topic) {
 			if p.HighWatermark == 0 {
@@ -22,7 +27,7 @@ func (w *world) read(timeout time.Duration) ([]*kgo.Record, error) {
 				partitions[topic] = make(map[int32]kgo.Offset)
 			}
 			partitions[topic][p.Partition] = kgo.NewOffset().AtStart()
-			left[fmt.Sprint(topic, p.Partition)] = p.HighWatermark
+			left[topicPartition{topic, p.Partition}] = p.HighWatermark
 		}
 	}
 	if len(left) == 0 {
@@ -52,7 +57,7 @@ func (w *world) read(timeout time.Duration) ([]*kgo.Record, error) {
 			if !r.Attrs.IsControl() {
 				records = append(records, r)
 			}
-			if at := fmt.Sprint(r.Topic, r.Partition); r.Offset+1 >= left[at] {
+			if at := (topicPartition{r.Topic, r.Partition}); r.Offset+1 >= left[at] {
 				delete(left, at)
 			}
 		})

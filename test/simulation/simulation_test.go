@@ -110,10 +110,12 @@ func failFast() bool {
 }
 
 // A scenario counts as hung if virtual time does not advance for maxStallChecks checks,
-// stallCheckInterval apart in real time.
+// stallCheckInterval apart in real time. On a busy machine, one with a runnable goroutine may
+// only be waiting for a processor, so it gets maxStarvedChecks.
 const (
 	stallCheckInterval = 3 * time.Second
 	maxStallChecks     = 40
+	maxStarvedChecks   = 1200
 )
 
 // run executes a plan. Virtual time stops if kgo's connections to two brokers contend for the mutex
@@ -160,24 +162,29 @@ func runOnce(t *testing.T, p Plan) (r Result, finished bool) {
 			before, checks = now, 0
 			continue
 		}
+		if checks%5 != 0 { // a stack dump is expensive
+			continue
+		}
 		buf := make([]byte, 16<<20)
 		stacks := buf[:runtime.Stack(buf, true)]
-		if name := bubble.Load(); name != nil && waitsForProducerID(stacks, *name) {
+		name := bubble.Load()
+		runnable := name == nil || hasGoroutine(stacks, *name, "[runnable", "")
+		if !runnable && hasGoroutine(stacks, *name, "[sync.Mutex.Lock", "kgo.(*Client).producerID(") {
 			stopped.Add(1)
 			return Result{Plan: p}, false
 		}
-		if checks >= maxStallChecks {
+		if checks >= maxStallChecks && !runnable || checks >= maxStarvedChecks {
 			fmt.Fprintf(os.Stderr, "seed %d hangs:\n%s\n%s\n", p.Seed, p, stacks)
 			os.Exit(2)
 		}
 	}
 }
 
-// waitsForProducerID looks for a goroutine of a bubble that waits for the mutex of a client's producer id.
-func waitsForProducerID(stacks []byte, bubble string) bool {
+// hasGoroutine looks for a goroutine of a bubble that is in the state and has the call on its stack.
+func hasGoroutine(stacks []byte, bubble, state, call string) bool {
 	for s := range bytes.SplitSeq(stacks, []byte("\n\n")) {
 		head, calls, _ := bytes.Cut(s, []byte("]"))
-		if bytes.Contains(head, []byte("[sync.Mutex.Lock")) && bytes.HasSuffix(head, []byte(bubble)) && bytes.Contains(calls, []byte("kgo.(*Client).producerID(")) {
+		if bytes.Contains(head, []byte(state)) && bytes.HasSuffix(head, []byte(bubble)) && bytes.Contains(calls, []byte(call)) {
 			return true
 		}
 	}
@@ -191,6 +198,9 @@ var stopped atomic.Int64
 func reportFailure(t *testing.T, r Result, full bool) {
 	t.Helper()
 	first := r
+	if !testing.Verbose() { // otherwise the failure appears only when the test ends
+		fmt.Printf("%s: seed %d violates %q\n", t.Name(), r.Plan.Seed, r.Violations[0].Guarantee)
+	}
 	if !full {
 		t.Errorf("seed %d: %v", r.Plan.Seed, r.Violations[0])
 		return
