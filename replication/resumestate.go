@@ -28,6 +28,8 @@ type resumeState struct {
 
 	unclaimed bool // the progress row of walrelay_state was locked when the session began
 
+	awaitsCommits bool // no inherited row belongs to a lost commit, so each becomes visible
+
 	// passed is the number of leading rows of record.Ahead that the stream has passed.
 	passed atomic.Int64
 
@@ -80,6 +82,7 @@ func (x *startup) loadResumeState(ctx context.Context) error {
 		clear(x.source.next.discarded)
 	}
 	m := &x.resume
+	m.awaitsCommits = x.shared.Guarantee.AwaitsInherited(in.server.started.Equal(x.source.last.serverStarted))
 	listed := m.load(in, plan)
 	x.stamp(&m.record)
 	if x.copying {
@@ -230,7 +233,6 @@ func (x *startup) settleList(ctx context.Context, rows []checkpoint.Pending) (lo
 		return nil, x.removeFromSnapshot(ctx, rows)
 	}
 	settler := checkpoint.NewSettler(x.sql, x.outbox.SettleTarget(x.info), nil)
-	awaitsCommits := x.shared.Guarantee.AwaitsInherited(x.origin.serverStarted.Equal(x.source.last.serverStarted))
 	var outcomes []checkpoint.Outcome
 	for part := range slices.Chunk(rows, settleBatch) {
 		limited, done := postgres.WithTimeout(ctx)
@@ -241,7 +243,7 @@ func (x *startup) settleList(ctx context.Context, rows []checkpoint.Pending) (lo
 		}
 		x.shared.WarnIfMatchedByID(x.resume.reusableIDs, part, outcomes)
 		for i, outcome := range outcomes {
-			if outcome == checkpoint.Locked || outcome == checkpoint.Invisible && awaitsCommits {
+			if outcome == checkpoint.Locked || outcome == checkpoint.Invisible && x.resume.awaitsCommits {
 				locked = append(locked, part[i])
 			}
 		}

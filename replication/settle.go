@@ -111,6 +111,7 @@ func (x *settling) settleLoop(ctx context.Context) error {
 				return err
 			}
 		}
+		abandoned := x.abandonInvisible(pending, outcomes)
 		n, err := x.applyOutcomes(pending, outcomes)
 		if err != nil {
 			return err
@@ -124,6 +125,10 @@ func (x *settling) settleLoop(ctx context.Context) error {
 		}
 		left = left || n < len(pending)
 		after = pending[len(pending)-1].Token
+		if abandoned { // those rows must not defer the later ones of their keys
+			settler.Reset()
+			after = 0
+		}
 		select {
 		case <-due.C:
 			if err := x.runPeriodic(ctx); err != nil {
@@ -187,6 +192,22 @@ func (x *settling) idleUntil(ctx context.Context, work *checkpoint.Waiter, due <
 		}
 		return postgres.Sleep(ctx, settlePause)
 	}
+}
+
+// abandonInvisible counts as settled the inherited rows whose commits PostgreSQL may have lost, and
+// reports whether there were any. settleList could not tell them from locked rows, if the table or
+// an earlier row of their key was locked or not visible.
+func (x *settling) abandonInvisible(pending []checkpoint.Pending, outcomes []checkpoint.Outcome) (abandoned bool) {
+	if x.resume.awaitsCommits {
+		return false
+	}
+	inherited := uint64(len(x.resume.record.Unsettled)) // they have the first tokens
+	for i := 0; i < len(pending) && pending[i].Token <= inherited; i++ {
+		if outcomes[i] == checkpoint.Invisible {
+			outcomes[i], abandoned = checkpoint.Marked, true
+		}
+	}
+	return abandoned
 }
 
 // applyOutcomes passes the outcomes to the tracker and returns the number of settled rows.

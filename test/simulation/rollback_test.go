@@ -66,3 +66,15 @@ func TestPendingRowsPrecedeASlotRecreatedAfterAnEarlyRestore(t *testing.T) { // 
 		{12 * time.Second, Write{Seed: 3, Rows: 1, Keys: 1, Only: 1}},
 	}})
 }
+
+// After a restore, a relay must not wait for the rows of lost commits to become visible. It can take them for locked at
+// first, because they follow another such row of their key.
+func TestLostCommitsDoNotBlockTheSlot(t *testing.T) { // seed 56190069
+	const s = time.Second
+	setup := plain(checkpoint.Mark)
+	setup.Slot = true
+	mustPass(t, Plan{Setup: setup, Steps: steps(
+		every(4200*time.Millisecond, 5*s, 10*time.Millisecond, Write{Rows: 60, Keys: 1}),
+		[]Step{{s, Write{Seed: 1, Rows: 1, Keys: 1}}, {5500 * time.Millisecond, Restore{2 * s, s}}},
+	), Expect: []Exception{Forgotten}})
+}
