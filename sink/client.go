@@ -2,12 +2,15 @@ package sink
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/plugin/kprom"
 )
@@ -94,13 +97,20 @@ func backoff(failures int) time.Duration {
 	return time.Duration(float64(d) * (0.8 + 0.4*rand.Float64()))
 }
 
-// onDataLoss is called if a broker lacks the batch that precedes the current one, usually after an
+// onClientLog reports if a broker lacks the batch that precedes the current one, usually after an
 // unclean leader election or a disk failure. kgo continues in order under a new epoch. The producer
 // cannot recover the lost records.
-func (p *Producer) onDataLoss(topic string, partition int32) {
+//
+// kgo.ProducerOnDataLossDetected omits the error, and also fires for INVALID_PRODUCER_EPOCH. That only
+// means that the batch was sent under an epoch which kgo has since replaced.
+func (p *Producer) onClientLog(msg string, keyvals []any) {
+	p.mode.onClientLog(msg, keyvals)
+	if !strings.HasSuffix(msg, "resetting all sequence numbers") || errors.Is(logValue[error](keyvals, "err"), kerr.InvalidProducerEpoch) {
+		return
+	}
 	p.metrics.dataLoss.Add(1)
 	p.log.Error("kafka lost acknowledged records: check for unclean leader elections and lost disks",
-		"topic", topic, "partition", partition)
+		"topic", logValue[string](keyvals, "topic"), "partition", logValue[int32](keyvals, "partition"))
 }
 
 // replaceClient drains the client and replaces it. A request on forceReplace cuts the wait short

@@ -60,14 +60,13 @@ func (t teeLog) Log(level kgo.LogLevel, msg string, keyvals ...any) {
 
 // guardOptions returns the options on which the order of records depends. They follow the caller's.
 func (p *Producer) guardOptions() []kgo.Opt {
-	var log kgo.Logger = newClientLog(p.log, p.failures, p.mode.onClientLog)
+	var log kgo.Logger = newClientLog(p.log, p.failures, p.onClientLog)
 	if p.caller.logger != nil {
 		log = teeLog{log, p.caller.logger}
 	}
 	return []kgo.Opt{
 		kgo.WithLogger(log),
 		kgo.Dialer(p.dial), kgo.DialTLSConfig(nil), // caller.dial applies any TLS configuration
-		kgo.ProducerOnDataLossDetected(p.onDataLoss),
 
 		// A record that the client fails by itself can be overtaken by the next one.
 		kgo.RecordRetries(math.MaxInt), kgo.RecordDeliveryTimeout(0), kgo.MaxBufferedRecords(maxBuffered), kgo.MaxBufferedBytes(0),

@@ -132,6 +132,9 @@ func (w *world) check(consumed []*kgo.Record) {
 	w.checkRedeliveries(byID)
 	w.checkPauses(byID)
 	w.checkLossReports(byID)
+	if w.log.reportedKafkaLoss() && !slices.ContainsFunc(w.plan.Steps, feignsKafkaLoss) {
+		w.violateAt(0, Faithful, "a relay reports that Kafka lost acknowledged records, but no broker has lost any")
+	}
 	copied, _ := w.pg.Copies()
 	for _, id := range copied {
 		if !w.ledger.copies[id] {

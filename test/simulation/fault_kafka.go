@@ -47,6 +47,12 @@ func resetsEpoch(err *kerr.Error) bool {
 	return !err.Retriable || errors.Is(err, kerr.OutOfOrderSequenceNumber) || errors.Is(err, kerr.UnknownProducerID) || errors.Is(err, kerr.InvalidProducerEpoch)
 }
 
+// feignsKafkaLoss reports whether the step makes brokers answer as if they had lost acknowledged records.
+func feignsKafkaLoss(s Step) bool {
+	a, _ := s.Do.(ProduceError)
+	return a.Err == kerr.OutOfOrderSequenceNumber || a.Err == kerr.UnknownProducerID
+}
+
 // count converts a request count for kfake, in which -1 instead of 0 means unlimited.
 func count(n int) int {
 	if n == 0 {

@@ -20,6 +20,7 @@ type journal struct {
 	left        int // number of lines dropped between first and last
 	ranges      []loggedRange
 	stateless   bool // a relay has warned that it cannot detect gaps
+	kafkaLoss   bool // a relay has reported that Kafka lost records
 	deleted     []deletedRow
 	woken       int // temporary slots that began to stream
 }
@@ -44,6 +45,7 @@ func (j *journal) add(line []byte) {
 		j.ranges = append(j.ranges, r)
 	}
 	j.stateless = j.stateless || bytes.Contains(line, []byte("gaps cannot be detected"))
+	j.kafkaLoss = j.kafkaLoss || bytes.Contains(line, []byte("kafka lost acknowledged records"))
 	if m := deletedReport.FindSubmatch(line); m != nil {
 		n, _ := strconv.Atoi(string(m[1])) // the pattern admits only digits
 		row, err := strconv.Unquote(string(m[2]))
@@ -124,6 +126,12 @@ func (j *journal) warnedOfGaps() bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.stateless
+}
+
+func (j *journal) reportedKafkaLoss() bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.kafkaLoss
 }
 
 func (j *journal) String() string {

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
+
 	"walrelay/checkpoint"
 	"walrelay/relay"
 )
@@ -180,5 +182,19 @@ func TestGapIsIncompleteOnceDeletesWereSeen(t *testing.T) {
 		if r := mustPass(t, p); r.Excepted[string(Missed)] != 3 {
 			t.Errorf("%s: exceptions: %v; want 3 missed events\n%s", after, r.Excepted, r.Log)
 		}
+	}
+}
+
+// The Kafka client replaces its producer epoch when it gives up a topic's batches, and resends other batches whose
+// outcome is unknown under the old one. A broker that rejects those has lost nothing.
+func TestOutdatedProducerEpochIsNoLoss(t *testing.T) { // seed 145179381
+	const s = time.Second
+	r := mustPass(t, Plan{Setup: plain(checkpoint.Mark), Steps: []Step{
+		{s, Write{Seed: 1, Rows: 100, Keys: 10}},
+		{2 * s, ProduceError{Err: kerr.InvalidProducerEpoch, Count: 1, For: 2 * s}},
+		{3 * s, Write{Seed: 2, Rows: 100, Keys: 10}},
+	}})
+	if r.Hits == 0 {
+		t.Errorf("no broker rejected an epoch:\n%s", r.Log)
 	}
 }
