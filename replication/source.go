@@ -148,7 +148,8 @@ func New(o Options) (*Source, error) {
 	s.stateTable = state.For(&s.Outbox)
 	s.slots = &slot.Manager{
 		Outbox: &s.Outbox, Names: names, MaxRetainedWAL: o.Config.MaxRetainedWAL, Failover: o.Config.Failover, Log: s.Shared.Log,
-		OnClock: func(before, server, after time.Time) { s.clock.observe(s.Shared.Log, before, server, after) },
+		DeletesRows: func() bool { return s.deletedAt.Load() != 0 },
+		OnClock:     func(before, server, after time.Time) { s.clock.observe(s.Shared.Log, before, server, after) },
 	}
 	s.timeout.value = minSenderTimeout
 	s.next.discarded = make(map[checkpoint.Row]bool)

@@ -111,7 +111,7 @@ func (s *Server) relay() {
 	s.Handle(Statement{
 		Match: Tagged("watch"), Params: []uint32{text, text, text, text, text, pgtype.TextArrayOID},
 		Columns: []Column{{"oid", oid}, {"current", pgLSN}, {"publication", boolean}, {"pubinsert", boolean}, {"pubviaroot", boolean},
-			{"member", boolean}, {"rowfilter", text}, {"missing", pgtype.TextArrayOID},
+			{"puballtables", boolean}, {"member", boolean}, {"rowfilter", text}, {"missing", pgtype.TextArrayOID},
 			{"slot", boolean}, {"plugin", text}, {"two_phase", boolean}, {"slot_database", text}, {"active_pid", pgtype.Int4OID},
 			{"confirmed_flush_lsn", pgLSN}, {"restart_lsn", pgLSN}, {"wal_status", text}, {"safe_wal_size", int8},
 			{"keep_size", int8}, {"invalidation_reason", text}, {"standbys", text},
@@ -220,7 +220,7 @@ func (s *Server) watchInfo(c *Call) ([][]any, error) {
 		reason = slot.InvalidationReason
 	}
 	return [][]any{{
-		table, s.wal.insert.String(), publication, publication && !cat.NoInserts, publication,
+		table, s.wal.insert.String(), publication, publication && !cat.NoInserts, publication, false,
 		publication && s.table.published, filter, missing,
 		exists, slot.Plugin, false, slot.Database, int32(slot.ActivePID),
 		slot.ConfirmedFlushLSN.String(), slot.RestartLSN.String(), slot.WALStatus, safe, keep,

@@ -24,6 +24,9 @@ type Manager struct {
 	Failover       bool         // create failover slots on PostgreSQL 17 and later
 	Log            *slog.Logger // required for creating a slot or publication
 
+	// DeletesRows, if set, reports whether the application is known to delete rows before they are published.
+	DeletesRows func() bool
+
 	// OnClock, if set, receives the server's time with the local times before and after reading it.
 	OnClock func(before, server, after time.Time)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/searchpath"
 	"walrelay/internal/store/table"
@@ -129,7 +130,30 @@ func (m *Manager) CheckPublication(ctx context.Context, conn *pgx.Conn, w Status
 			Remedy: m.wholeTableSQL(w.RowFilter) + "; streaming a GENERATED column requires PostgreSQL 18 and publish_generated_columns = stored",
 		}
 	}
-	return nil
+	return m.checkAllTables(w, v)
+}
+
+// checkAllTables refuses a publication that could lose events unnoticed. From PostgreSQL 19, an EXCEPT
+// clause that is added and removed between two checks leaves no trace in the catalog, so only the
+// reconciliation scan finds the omitted rows, and only if they are pending in the table.
+func (m *Manager) checkAllTables(w Status, v table.Info) error {
+	why := "RELAY_AFTER_PUBLISH is keep"
+	switch {
+	case !w.allTables || v.Version < 190000:
+		return nil
+	case m.Outbox.AfterPublish == checkpoint.Keep:
+	case m.DeletesRows != nil && m.DeletesRows():
+		why = "the application deletes rows before they are published"
+	default:
+		return nil
+	}
+	return &postgres.ModeError{
+		Cause: "publication",
+		Reason: fmt.Sprintf("publication %q is FOR ALL TABLES and %s: from PostgreSQL 19, a temporary EXCEPT clause would lose events without a trace",
+			m.Names.Publication(), why),
+		Remedy: fmt.Sprintf("BEGIN; DROP PUBLICATION %s; %s; COMMIT (if other consumers read this publication, give them their own first)",
+			pgx.Identifier{m.Names.Publication()}.Sanitize(), m.createPublicationSQL(v)),
+	}
 }
 
 // wholeTableSQL returns statements that remove the column list and keep the row filter. SET TABLE

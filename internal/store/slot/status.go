@@ -23,6 +23,7 @@ type Status struct {
 	Inserts        bool          // the publication includes inserts
 	Version        state.PublicationVersion
 	ViaRoot        bool
+	allTables      bool     // the publication is FOR ALL TABLES
 	Member         bool     // the publication includes the table
 	RowFilter      string   // SQL expression; the relay ignores rows that do not match
 	MissingColumns []string // required columns that are generated or omitted by a column list
@@ -79,7 +80,7 @@ func Lag(current, position pglogrepl.LSN) uint64 {
 // TRUNCATE and VACUUM FULL change only the filenode.
 var statusSQL = `/* walrelay:watch */
 SELECT coalesce(t.oid, 0), CASE WHEN s.slot_name IS NOT NULL OR ` + postgres.DecodesSQL + ` THEN ` + currentLSNSQL + ` ELSE '0/0' END,
-       p.oid IS NOT NULL, coalesce(p.pubinsert, false), coalesce(p.pubviaroot, false),
+       p.oid IS NOT NULL, coalesce(p.pubinsert, false), coalesce(p.pubviaroot, false), coalesce(p.puballtables, false),
        pt.pubname IS NOT NULL, coalesce(to_jsonb(pt)->>'rowfilter', ''),
        coalesce((SELECT array_agg(a.attname::text ORDER BY a.attnum) FROM pg_attribute a WHERE a.attrelid = t.oid AND a.attname = ANY($6)
                  AND NOT a.attisdropped AND (to_jsonb(pt) ? 'attnames' AND NOT to_jsonb(pt)->'attnames' ? a.attname::text
@@ -129,7 +130,7 @@ func (m *Manager) Status(ctx context.Context, conn *pgx.Conn) (Status, error) {
 	var clock time.Time
 	err := postgres.Query(ctx, conn, statusSQL, m.Outbox.Table.SQL(), m.Names.Publication(),
 		m.Outbox.Table.Schema, m.Outbox.Table.Name, m.Names.Slot(), m.columnNames()).
-		Scan(&w.TableOID, &w.Current, &w.Publication, &w.Inserts, &w.ViaRoot, &w.Member, &w.RowFilter, &w.MissingColumns,
+		Scan(&w.TableOID, &w.Current, &w.Publication, &w.Inserts, &w.ViaRoot, &w.allTables, &w.Member, &w.RowFilter, &w.MissingColumns,
 			&w.Slot, &w.Plugin, &w.TwoPhase, &w.SlotDatabase, &w.ActivePID, &w.ConfirmedFlush, &w.Restart, &w.WALStatus, &w.SafeWALSize, &w.KeepSize,
 			&w.Invalidation, &w.Standbys, &clock, &w.Version, &w.RecentlyPublished, &w.UnloggedPartitions, &w.child)
 	if err != nil {

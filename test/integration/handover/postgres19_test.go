@@ -64,3 +64,30 @@ func TestOutboxInExceptClause(t *testing.T) {
 	f.DB.Exec(t, insert(2))
 	expect(t, f, "1 2")
 }
+
+// An EXCEPT clause that is added and removed again leaves no trace, so events that exist only in the WAL need a
+// publication that names the outbox. The slot retains the events until the operator follows the advice.
+func TestAllTablesIsRefusedIfOnlyTheWALHasEvents(t *testing.T) {
+	t.Parallel()
+	server := harness.Postgres(t, harness.Major(19))
+	for after, why := range map[string]string{"keep": "RELAY_AFTER_PUBLISH is keep", "mark": "the application deletes rows"} {
+		t.Run(after, func(t *testing.T) {
+			t.Parallel()
+			f := auto(t, fixture.On(server), fixture.Set("RELAY_MODE", "wal"), fixture.Set("RELAY_AFTER_PUBLISH", after))
+			alterPublication(t, f, "DROP PUBLICATION {p}; CREATE PUBLICATION {p} FOR ALL TABLES WITH (publish = 'insert')")
+			f.DB.Exec(t, "SELECT pg_create_logical_replication_slot('"+f.Slot+"', 'pgoutput')")
+			f.DB.Exec(t, transient(1))
+			refused := fixture.Command(t, f.Environ(), "run")
+			if refused.Code(t) == 0 {
+				t.Error("the relay exits without an error")
+			}
+			contains(t, refused.Log(), "is FOR ALL TABLES and "+why, "BEGIN; DROP PUBLICATION")
+
+			f.DB.Exec(t, transient(2))
+			alterPublication(t, f, "BEGIN; DROP PUBLICATION {p}; CREATE PUBLICATION {p} FOR TABLE outbox WITH (publish = 'insert'); COMMIT")
+			streaming(t, f)
+			f.DB.Exec(t, insert(3))
+			expect(t, f, "1 2 3")
+		})
+	}
+}

@@ -65,7 +65,8 @@ func TestSnapshotRefusesToMissRows(t *testing.T) {
 func TestSharedSlotIsReported(t *testing.T) {
 	o := newOutbox(t, "at-least-once", uuidKey)
 	o.Setenv("REPLICATION_PUBLICATION", "shared")
-	o.exec("CREATE SCHEMA billing; CREATE TABLE billing.events (LIKE outbox); CREATE TABLE orders (id int); CREATE PUBLICATION shared FOR ALL TABLES",
+	o.exec("CREATE SCHEMA billing; CREATE TABLE billing.events (LIKE outbox); CREATE TABLE orders (id int)",
+		"CREATE PUBLICATION shared FOR TABLE outbox, billing.events, orders",
 		"SELECT pg_create_logical_replication_slot('"+o.Slot+"', 'pgoutput')")
 	contains(t, o.command(0, "doctor"), "also includes billing.events:")
 	contains(t, o.stream().Log(), "also includes billing.events:")
