@@ -67,7 +67,6 @@ func (p *Producer) guardOptions() []kgo.Opt {
 	return []kgo.Opt{
 		kgo.WithLogger(log),
 		kgo.Dialer(p.dial), kgo.DialTLSConfig(nil), // caller.dial applies any TLS configuration
-		kgo.ProducerOnDataLossDetected(p.onDataLoss),
 
 		// A record that the client fails by itself can be overtaken by the next one.
 		kgo.RecordRetries(math.MaxInt), kgo.RecordDeliveryTimeout(0), kgo.MaxBufferedRecords(maxBuffered), kgo.MaxBufferedBytes(0),

@@ -52,7 +52,7 @@ func (p *Producer) observeClientLog() func(string, []any) {
 	failures := new(refreshFailures)
 	p.refreshFailures.Store(failures)
 	return func(msg string, keyvals []any) {
-		p.mode.onClientLog(msg, keyvals)
+		p.onClientLog(msg, keyvals)
 		if failures.observe(msg, keyvals) {
 			notify(p.retire)
 		}
