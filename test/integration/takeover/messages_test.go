@@ -69,3 +69,27 @@ func TestMessagesAcrossAnUpgrade(t *testing.T) {
 		})
 	}
 }
+
+// testMessagesStopIt rolls back to a release that lacks the prefix, while a message waits in the slot.
+func testMessagesStopIt(t *testing.T, released program) {
+	t.Parallel()
+	f := newTable(t, released, "wal", "at-least-once", fixture.Set("RELAY_AFTER_PUBLISH", "keep"))
+	withoutMessages := f.Environ()
+	f.Setenv("RELAY_KEEP_DEAD_LETTERS", "true")
+	f.Setenv("REPLICATION_MESSAGE_PREFIX", "outbox")
+	current.command(t, f, "migrate", "up")
+	start := func() *fixture.Binary { return fixture.Program(t, current.path(t), f.Environ(), "run").Ready(t) }
+	start().Stop(t)
+	f.DB.Exec(t, "SELECT outbox_emit('Order', '1', 'Created', '{}')")
+
+	old := fixture.Program(t, released.path(t), withoutMessages, "run")
+	fixture.Await(t, "the release refuses to publish", func() bool {
+		return strings.Contains(old.Log(), "this table has logical messages") || strings.Contains(old.Log(), "which this one would skip")
+	})
+	if old.Running() {
+		old.Kill(t)
+	}
+	relay := start()
+	f.Events(t, 1)
+	relay.Stop(t)
+}
