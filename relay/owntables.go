@@ -49,6 +49,9 @@ func newOwnTables(m *sources, reg prometheus.Registerer) *ownTables {
 
 // Ensure implements delivery.Tables.
 func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) (delivery.Admission, error) {
+	if err := checkColumns(ctx, conn, v); err != nil {
+		return delivery.Admission{}, err
+	}
 	if err := t.createMissing(ctx, conn, v); err != nil {
 		return delivery.Admission{}, err
 	}
@@ -57,6 +60,14 @@ func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) (d
 		err = t.restoreState(ctx, conn, v) // only a relay that is admitted may write to the state
 	}
 	return admission, err
+}
+
+// checkColumns ends a session whose table was altered while it waited as a standby or was paused.
+func checkColumns(ctx context.Context, conn *pgx.Conn, v table.Info) error {
+	if same, err := v.HasSameColumns(ctx, conn); same || err != nil {
+		return err
+	}
+	return &delivery.RestartError{Reason: delivery.ReasonSchemaChanged, Text: "the columns of the table have changed: inspecting it again"}
 }
 
 // createMissing verifies the tables, reports dropped ones, and creates those that are missing.

@@ -48,6 +48,7 @@ func (m *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, v table.I
 			m.setPausedTopics(slices.Sorted(maps.Keys(p.Topics)))
 			if !loggedAt.IsZero() {
 				m.log.Info("resumed")
+				return checkColumns(ctx, conn, v)
 			}
 			return nil
 		}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
@@ -268,7 +269,11 @@ func (t *Schema) shownColumns(alias string) (names, values []string) {
 	}
 	for _, c := range t.readableColumns() {
 		if at := slices.Index(t.own, t.pairs[c.Name].Name); at >= 0 {
-			values[at] = t.valueSQL(alias, c.Name)
+			value := t.valueSQL(alias, c.Name)
+			if c.TypeOID == pgtype.ByteaOID { // text from before a change of the type stays readable
+				value = "coalesce(" + printSQL(values[at]) + ", " + value + ")"
+			}
+			values[at] = value
 		} else if t.hasRest {
 			names, values = append(names, c.Name), append(values, t.valueSQL(alias, c.Name))
 		}

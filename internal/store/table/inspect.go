@@ -179,6 +179,12 @@ func (v Info) HasColumn(column string) bool {
 	return slices.ContainsFunc(v.Columns, func(c decoder.Column) bool { return c.Name == column })
 }
 
+// HasSameColumns reports whether the table still has the columns that v describes.
+func (v Info) HasSameColumns(ctx context.Context, conn *pgx.Conn) (bool, error) {
+	columns, err := readColumns(ctx, conn, v.TableOID)
+	return slices.Equal(columns, v.Columns), err
+}
+
 // readColumns resolves a domain to the type at the end of its chain of base types, as pgoutput does.
 func readColumns(ctx context.Context, conn *pgx.Conn, table uint32) ([]decoder.Column, error) {
 	rows := postgres.Query(ctx, conn, `/* walrelay:columns */

@@ -121,7 +121,7 @@ func TestCorrectedMessageWithTheSameIDIsPublished(t *testing.T) {
 	both := oracle.NewID().String()
 	emit(t, f, invalidWithID(both, "d"), validWithID(both, "d", 3))
 	f.Relay(t).Ready(t)
-	fixture.Await(t, "three records", func() bool { return len(f.Consumer(t).Records()) >= 3 })
+	f.More(t, 3)
 	awaitDeadLetters(t, f, 1)
 	expectNumbers(t, f, "1", "2", "3")
 }

@@ -55,6 +55,27 @@ func TestKeyStaysBlockedIfAnAddedColumnChangesIt(t *testing.T) {
 	})
 }
 
+// The relay has inspected the table before it began to wait, and the row in the slot lacks the column.
+func TestColumnAddedWhileTheRelayIsPausedOrAStandby(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "wal", serialID)
+	leader := o.Relay(t).Ready(t)
+	o.run("pause")
+	o.exec(insert("a", 1), `ALTER TABLE outbox ADD headers jsonb DEFAULT '{"v": "1"}'`)
+	o.run("resume")
+	if got := header(o.expect("1")[0], "v"); got != "1" {
+		t.Errorf("after the pause, the header is %q", got)
+	}
+	o.Relay(t).Await(t, "standby")
+	o.run("pause")
+	o.exec(insert("a", 2), "ALTER TABLE outbox ADD partition_key text DEFAULT 'k'")
+	leader.Stop(t)
+	o.run("resume")
+	if got := string(o.expect("1 2")[1].Key); got != "k" {
+		t.Errorf("after the takeover, the key is %q", got)
+	}
+}
+
 func TestAddedEventIDReachesWaitingDeadLetters(t *testing.T) {
 	inBothModes(t, func(t *testing.T, mode string) {
 		o := newOutbox(t, mode, withTime, "RELAY_DELIVERY=exactly-once")
