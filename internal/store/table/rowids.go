@@ -63,6 +63,6 @@ func (o *Outbox) AdviseIdentity(v Info) (warning, remedy string) {
 
 // recreateDeadLettersRemedy explains how an added column becomes the secondary key.
 func (o *Outbox) recreateDeadLettersRemedy(column string) string {
-	return fmt.Sprintf("column %q can identify rows once the dead-letter table has it: resolve all dead letters, stop the relay, drop table %s, then run %s and %s",
+	return fmt.Sprintf("column %q can identify rows once the dead-letter table has it: resolve all dead letters, stop the relay, drop %s, then run %s and %s",
 		column, o.Table.DeadLetters().SQL(), o.Command("migrate up"), o.Command("migrate role"))
 }
