@@ -39,10 +39,22 @@ func (m *Manager) CheckNames(ctx context.Context, conn *pgx.Conn, v table.Info, 
 	case !w.Publishes():
 		return m.otherPublicationError(publication, "does not exist or does not publish its inserts")
 	case w.RecentlyPublished && (m.Outbox.AfterPublish == checkpoint.Keep || r.DeletedAt != 0):
-		// PostgreSQL 18 skips the WAL that predates a publication, and the table cannot supply those events.
-		return m.otherPublicationError(publication, "may be newer than the WAL that the slot still holds")
+		return m.checkNewPublication(ctx, conn, w, publication)
 	}
 	return nil
+}
+
+// checkNewPublication verifies a publication that may be newer than WAL in the slot. PostgreSQL 18 skips
+// such WAL, and the table cannot supply its events.
+func (m *Manager) checkNewPublication(ctx context.Context, conn *pgx.Conn, w Status, recorded string) error {
+	same, err := m.SameInserts(ctx, conn, recorded, w.Current)
+	switch {
+	case err != nil:
+		return fmt.Errorf("verify that publication %q covers the WAL that is not yet published: %w", m.Names.Publication(), err)
+	case same:
+		return nil
+	}
+	return m.otherPublicationError(recorded, "may be newer than the WAL that the slot still holds")
 }
 
 func (m *Manager) otherSlotError(w Status, recorded string) error {
@@ -63,6 +75,6 @@ func (m *Manager) otherPublicationError(recorded, problem string) error {
 		Reason: fmt.Sprintf("the last relay of table %s used publication %q, which is intact, but this one would use %q, which %s",
 			m.Outbox.Table, recorded, m.Names.Publication(), problem),
 		Remedy: fmt.Sprintf("restore REPLICATION_PUBLICATION; to change the publication, run %s with the new name, "+
-			"and keep a relay running with the old name until %s accepts the new one", m.Outbox.Command("migrate up"), m.Outbox.Command("doctor")),
+			"and keep a relay running with the old name until it has caught up", m.Outbox.Command("migrate up")),
 	}
 }

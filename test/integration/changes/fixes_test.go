@@ -107,6 +107,27 @@ func TestRenamingTheSlot(t *testing.T) {
 	in.expectEachOnce()
 }
 
+// The relay accepts a new publication once it has caught up with the old one.
+func TestChangingThePublication(t *testing.T) {
+	t.Parallel()
+	in := install(t, keep+" "+exactlyOnce)
+	in.start().Stop(t)
+	in.write()
+	restore := in.set("REPLICATION_PUBLICATION=next")
+	in.command(0, "migrate", "up")
+	in.expectRefusal("may be newer")
+	restore()
+	relay := in.start()
+	in.Confirmed(t)
+	relay.Stop(t)
+	in.write()
+	in.set("REPLICATION_PUBLICATION=next")
+	relay = in.start()
+	in.awaitEvents()
+	relay.Stop(t)
+	in.expectEachOnce()
+}
+
 // The state that came with a cloned schema names the slot of the original, which the relay must not advise dropping.
 func TestCloneGetsItsOwnSlot(t *testing.T) {
 	t.Parallel()
