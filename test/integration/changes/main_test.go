@@ -83,7 +83,8 @@ func (in *installation) start() *fixture.Binary {
 
 func (in *installation) write() {
 	in.written++
-	in.DB.Exec(in.t, fmt.Sprintf("INSERT INTO %s (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '42', 'Created', '%d')", in.table, in.written))
+	in.DB.Exec(in.t,
+		fmt.Sprintf("INSERT INTO %s (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '42', 'Created', '%d')", in.table, in.written))
 }
 
 func (in *installation) await(want, sql string) {

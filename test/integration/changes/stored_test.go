@@ -9,7 +9,7 @@ import (
 
 // change is a restart with other settings, while dead letters and unpublished rows wait.
 type change struct {
-	from, to string // NAME=value pairs; the outcome is that of the first name in to
+	from, to string // NAME=value pairs; independent settings with the same outcome share a case
 	outcome  settings.Outcome
 	reason   string // of a refusal
 
@@ -31,22 +31,21 @@ var changes = []change{
 	{to: exactlyOnce, outcome: harmless},
 	{from: exactlyOnce, to: "RELAY_DELIVERY=at-least-once", outcome: harmless},
 	{to: "RELAY_AFTER_PUBLISH=delete", outcome: harmless},
-	{from: "RELAY_AFTER_PUBLISH=delete", to: keep, outcome: harmless},
+	{from: "RELAY_AFTER_PUBLISH=delete RELAY_KEEP_DEAD_LETTERS=true", to: "RELAY_AFTER_PUBLISH=keep", outcome: harmless},
 	{from: keep, to: "RELAY_AFTER_PUBLISH=mark", outcome: refused, reason: leftKeep},
 	{to: "RELAY_ON_POISON=halt", outcome: refused, reason: "dead letters wait"},
 	{from: keep, to: "RELAY_KEEP_DEAD_LETTERS=false", outcome: refused, reason: "dead letters wait"},
 	{from: "RELAY_DEAD_LETTER_TOPIC={svc}.dead", to: "RELAY_DEAD_LETTER_TOPIC={svc}.dead2", outcome: harmless},
-	{from: "RELAY_MODE=polling", to: "RELAY_EXISTING_ROWS=skip", outcome: harmless},
+	{from: "RELAY_MODE=polling", to: "RELAY_EXISTING_ROWS=skip POLLING_NOTIFY_CHANNEL=other", outcome: harmless},
 	{from: "RELAY_MODE=polling", to: "RELAY_SHARDS=2", outcome: refused, reason: "the table's shard count is 1"},
 
 	{to: "OUTBOX_TABLE=events", outcome: handled, between: "ALTER TABLE outbox RENAME TO events; ALTER TABLE outbox_dead_letter RENAME TO events_dead_letter"},
 	{to: "OUTBOX_TABLE=invoices", outcome: refused, reason: "public.outbox", between: "CREATE TABLE invoices (LIKE outbox INCLUDING ALL)"},
 	{to: "OUTBOX_COLUMN_ID=event_id", outcome: refused, reason: "identifies rows by other columns"},
 	{to: "OUTBOX_COLUMN_EVENT_ID=-", outcome: refused, reason: "identifies rows by other columns"},
-	{to: "OUTBOX_COLUMN_AGGREGATE_TYPE=event_type", outcome: handled},
+	{to: "OUTBOX_COLUMN_AGGREGATE_TYPE=event_type OUTBOX_COLUMN_EVENT_TYPE=aggregate_type", outcome: handled},
 	{to: "OUTBOX_COLUMN_AGGREGATE_ID=event_type", outcome: handled},
 	{from: shards, to: "OUTBOX_COLUMN_AGGREGATE_ID=event_type", outcome: refused, reason: "is sharded by"},
-	{to: "OUTBOX_COLUMN_EVENT_TYPE=aggregate_type", outcome: handled},
 	{from: "ROUTER_TOPIC={service}.events", to: "OUTBOX_COLUMN_TOPIC=-", outcome: handled, before: "ALTER TABLE outbox ALTER topic SET DEFAULT '{svc}.own'"},
 	{to: "OUTBOX_COLUMN_PARTITION_KEY=event_type", outcome: handled},
 	{from: shards, to: "OUTBOX_COLUMN_PARTITION_KEY=event_type", outcome: refused, reason: "is sharded by"},
@@ -59,25 +58,20 @@ var changes = []change{
 	{from: "RELAY_MODE=auto", to: "REPLICATION_PUBLICATION=typo", outcome: refused, reason: "does not exist"},
 	{from: keep, to: "REPLICATION_PUBLICATION=typo", outcome: refused, reason: "may be newer",
 		between: "CREATE PUBLICATION typo FOR TABLE outbox WITH (publish = 'insert')"},
-	{to: "REPLICATION_FAILOVER=false", outcome: harmless},
 	{from: keep + " REPLICATION_MESSAGE_PREFIX=outbox", to: "REPLICATION_MESSAGE_PREFIX=other", outcome: refused, reason: `"outbox"`},
-	{from: "RELAY_MODE=polling", to: "POLLING_NOTIFY_CHANNEL=other", outcome: harmless},
 
-	{to: "ROUTER_SERVICE={svc}.next", outcome: handled},
-	{to: "ROUTER_TOPIC={service}.events", outcome: handled},
-	{to: "ROUTER_TOPIC_MAP=order={svc}.orders", outcome: handled},
-	{to: "ROUTER_FORMAT=cloudevents", outcome: handled},
-	{from: debezium, to: "ROUTER_TOPIC_REGEX=O(.*)", outcome: handled},
-	{from: debezium, to: "ROUTER_TOPIC_RENAME=(.*)=>${1}.next", outcome: handled},
+	{to: "ROUTER_SERVICE={svc}.next ROUTER_TOPIC={service}.events", outcome: handled},
+	{to: "ROUTER_TOPIC_MAP=order={svc}.orders ROUTER_FORMAT=cloudevents", outcome: handled},
+	{from: debezium, to: "ROUTER_TOPIC_REGEX=O(.*) ROUTER_TOPIC_RENAME=(.*)=>${1}.next", outcome: handled},
 
-	{to: "KAFKA_TOPIC_PARTITIONS=3", outcome: harmless},
-	{to: "KAFKA_TOPIC_REPLICATION_FACTOR=3", outcome: harmless},
-	{to: "KAFKA_TOPIC_CONFIG=retention.ms=-1", outcome: harmless},
+	{to: "KAFKA_TOPIC_PARTITIONS=3 KAFKA_TOPIC_REPLICATION_FACTOR=3 KAFKA_TOPIC_CONFIG=retention.ms=-1 REPLICATION_FAILOVER=false", outcome: harmless},
 	{from: exactlyOnce, to: "KAFKA_TRANSACTIONAL_ID=shop", outcome: harmless},
 
-	{from: "OUTBOX_TABLES=public.outbox REPLICATION_SLOT= REPLICATION_PUBLICATION= REPLICATION_SLOT_BUDGET=100", to: "OUTBOX_TABLES=pub*.outbox", outcome: handled},
+	{from: "OUTBOX_TABLES=public.outbox REPLICATION_SLOT= REPLICATION_PUBLICATION= REPLICATION_SLOT_BUDGET=100",
+		to: "OUTBOX_TABLES=pub*.outbox", outcome: handled},
 }
 
+// setting returns the first name that changes.
 func (c change) setting() string {
 	name, _, _ := strings.Cut(c.to, "=")
 	return name
@@ -96,11 +90,14 @@ func TestEveryOutcomeIsExercised(t *testing.T) {
 		}
 	}
 	for _, c := range changes {
-		key := c.setting() + " is " + string(c.outcome)
-		if _, listed := untested[key]; !listed {
-			t.Errorf("settings.AllStored does not say that a change of %s", key)
+		for assignment := range strings.FieldsSeq(c.to) {
+			name, _, _ := strings.Cut(assignment, "=")
+			key := name + " is " + string(c.outcome)
+			if _, listed := untested[key]; !listed {
+				t.Errorf("settings.AllStored does not say that a change of %s", key)
+			}
+			untested[key] = false
 		}
-		untested[key] = false
 	}
 	for key, missing := range untested {
 		if missing {
