@@ -158,17 +158,14 @@ func (s *Server) advance(c *Call) ([][]any, error) {
 	return nil, nil
 }
 
+// inTable also finds published and discarded dead letters, which stay in their table for a day.
 func (s *Server) inTable(c *Call) ([][]any, error) {
 	var event [16]byte
 	rows, err := s.isMarked(c)
 	if err == nil {
 		err = c.Scan(1, &event)
 	}
-	found := len(rows) == 1
-	for _, l := range s.DeadLetters() {
-		found = found || l.EventID == event
-	}
-	return [][]any{{found}}, err
+	return [][]any{{len(rows) == 1 || slices.Contains(s.DeadLettered(), event)}}, err
 }
 
 // allIDs returns the row ids in the outbox and the dead-letter table, up to the statement's limit.
@@ -179,7 +176,7 @@ func (s *Server) allIDs(c *Call) (rows [][]any, _ error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, l := range s.unresolvedLocked() {
+	for _, l := range s.deadLettered {
 		rows = append(rows, []any{l.of.id()})
 	}
 	for _, r := range s.table.rows {

@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -77,4 +78,21 @@ func TestLostCommitsDoNotBlockTheSlot(t *testing.T) { // seed 56190069
 		every(4200*time.Millisecond, 5*s, 10*time.Millisecond, Write{Rows: 60, Keys: 1}),
 		[]Step{{s, Write{Seed: 1, Rows: 1, Keys: 1}}, {5500 * time.Millisecond, Restore{2 * s, s}}},
 	), Expect: []Exception{Forgotten}})
+}
+
+// A restore makes the relay poll again. The slot then replays a row whose dead letter was discarded meanwhile. Its
+// entry shows that the application did not delete the row, so the later rows of its key are not published again.
+func TestDiscardedDeadLetterCausesNoResend(t *testing.T) { // seed 56190052
+	const s, ms = time.Second, time.Millisecond
+	setup := withStateTable(relay.Auto)
+	setup.After, setup.DeadLetters, setup.Early = checkpoint.Delete, true, false
+	r := mustPass(t, Plan{Seed: 56190052, Setup: setup, Steps: []Step{
+		{2200 * ms, Restore{Age: 1500 * ms}},
+		{2210 * ms, LongTransaction{40 * s}},
+		{10 * s, Write{Seed: 1, Rows: 1, Only: 1, Keys: 1, Poison: TooLarge}},
+		{35 * s, Write{Seed: 2, Rows: 1, Only: 1, Keys: 1}},
+	}})
+	if r.Records != 1 || !strings.Contains(r.Log, "discarded dead letters") {
+		t.Errorf("%d records, want 1 and a discarded dead letter\n%s", r.Records, r.Log)
+	}
 }
