@@ -65,7 +65,8 @@ func (m *messageDecoder) selectLayout(content []byte) {
 	description, _, _ := bytes.Cut(rest, []byte(`"`))
 	f := m.layouts[string(description)]
 	if f == nil {
-		if f = m.newLayout(content, string(description)); f == nil {
+		f = m.newLayout(content, string(description))
+		if f == nil {
 			return
 		}
 		if len(m.layouts) == maxLayouts {

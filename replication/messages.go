@@ -55,9 +55,17 @@ func (x *startup) acceptMessages(ctx context.Context) error {
 	next.Prefix, next.Slot, next.MaxBytes = x.outbox.MessagePrefix, x.outbox.Names.Slot(), max(stored.MaxBytes, x.shared.RowLimit)
 	x.messages.Former, x.messages.MaxBytes = next.Former, next.MaxBytes
 	if next.Equal(stored) {
-		return x.source.stateTable.FenceMessages(ctx, x.sql, x.info) // an operator may have removed it for a rollback
+		return nil
 	}
 	return x.source.stateTable.WriteMessages(ctx, x.sql, x.info, next)
+}
+
+// fenceMessages stops earlier releases. It follows the session's last change of the phase.
+func (x *startup) fenceMessages(ctx context.Context) error {
+	if x.outbox.MessagePrefix == "" || !x.store.Persistent() {
+		return nil
+	}
+	return x.source.stateTable.FenceMessages(ctx, x.sql, x.info)
 }
 
 // refuseMessages makes outbox_emit fail until acceptMessages, because the next slot may be dropped again.

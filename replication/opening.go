@@ -214,6 +214,9 @@ func (o *Opening) Stream(stopCtx, abortCtx context.Context) error {
 	o.startup.source.setPhase(PhaseConnecting)
 	err := o.startup.stopGuard() // checkServer takes over
 	if err == nil {
+		err = o.startup.fenceMessages(stopCtx)
+	}
+	if err == nil {
 		err = o.startup.prepare(stopCtx)
 	}
 	if err == nil {

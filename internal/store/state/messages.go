@@ -45,6 +45,9 @@ func (t Table) ReadMessages(ctx context.Context, conn *pgx.Conn, v table.Info) (
 	return m, nil
 }
 
+// removeFenceSQL holds the assignments that undo FenceMessages. docs/messages.md has them too.
+const removeFenceSQL = "paused_topics = paused_topics - '" + messagesFenceKey + "', snapshot = substring(snapshot from '^[0-9:,]+')"
+
 // CheckMessages refuses settings that would skip the recorded messages, which have no copy outside the slot.
 func (t Table) CheckMessages(m Messages, v table.Info) error {
 	if m.Prefix == "" || m.Prefix == t.outbox.MessagePrefix {
@@ -54,8 +57,8 @@ func (t Table) CheckMessages(m Messages, v table.Info) error {
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("table %s has logical messages with the prefix %q, which these settings would skip", t.outbox.Table, m.Prefix),
 		Remedy: fmt.Sprintf("set REPLICATION_MESSAGE_PREFIX=%[1]s; or, if all of them are published and no more are emitted, run as the table's owner: "+
-			"DELETE FROM %[2]s WHERE %[3]s AND shard IN (%[4]d, %[5]d); UPDATE %[2]s SET paused_topics = paused_topics - '%[6]s' WHERE %[3]s",
-			m.Prefix, t.SQLName(), rows, progressShard, messagesRow, messagesFenceKey),
+			"DELETE FROM %[2]s WHERE %[3]s AND shard IN (%[4]d, %[5]d); UPDATE %[2]s SET %[6]s WHERE %[3]s AND shard = 0",
+			m.Prefix, t.SQLName(), rows, progressShard, messagesRow, removeFenceSQL),
 	}
 }
 
@@ -67,13 +70,14 @@ func (t Table) WriteMessages(ctx context.Context, conn *pgx.Conn, v table.Info, 
 	return t.writeJSON(ctx, conn, v, messagesRow, m)
 }
 
-// FenceMessages makes earlier releases stop before they publish or confirm anything.
+// FenceMessages makes earlier releases stop before they publish or confirm anything. WriteState partly undoes it.
 func (t Table) FenceMessages(ctx context.Context, conn *pgx.Conn, v table.Info) error {
 	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:messages-fence */
 		INSERT INTO %[1]s AS s (outbox, shard, table_oid, system_id, paused_topics)
 		SELECT $1, 0, $2::oid, system_identifier, jsonb_build_object('%[2]s', '%[3]s') FROM pg_control_system()
-		WHERE NOT EXISTS (SELECT FROM %[1]s WHERE outbox = $1 AND shard = 0 AND paused_topics ? '%[2]s')
-		ON CONFLICT (outbox, shard) DO UPDATE SET paused_topics = s.paused_topics || excluded.paused_topics`,
+		WHERE NOT EXISTS (SELECT FROM %[1]s WHERE outbox = $1 AND shard = 0 AND paused_topics ? '%[2]s' AND snapshot LIKE '%%%[3]s')
+		ON CONFLICT (outbox, shard) DO UPDATE SET paused_topics = s.paused_topics || excluded.paused_topics,
+			snapshot = concat(replace(s.snapshot, '%[3]s', ''), '%[3]s')`,
 		t.SQLName(), messagesFenceKey, messagesFence), t.Name(), v.TableOID)
 	if err != nil {
 		return fmt.Errorf("write %s: %w", t.SQLName(), err)

@@ -210,7 +210,8 @@ const (
 	fenceJSON = `{"` + fenceKey + `": "this table is sharded: upgrade walrelay, or run walrelay reshard 1"}`
 )
 
-// This entry stops earlier releases in the same way. Those that predate messages would skip them.
+// This entry stops earlier releases in the same way. Those that predate messages would skip them. With keep,
+// the first two do not read the paused topics, so the text is also appended to the snapshot of row 0.
 const (
 	messagesFenceKey = "/messages"
 	messagesFence    = "this table has logical messages: upgrade walrelay, or follow docs/messages.md#rollback"

@@ -15,7 +15,9 @@ func (in *installation) change() {
 	previous := fixture.Release(in.t, fixture.LatestRelease)
 	in.underLoad(func() {
 		in.relay.Stop(in.t)
-		in.f.DB.Exec(in.t, "UPDATE "+strings.TrimSuffix(in.table, "outbox")+"walrelay_state SET paused_topics = paused_topics - '/messages'")
+		schema, _, _ := strings.Cut(in.table, ".")
+		in.f.DB.Exec(in.t, "UPDATE "+schema+".walrelay_state SET paused_topics = paused_topics - '/messages', "+
+			"snapshot = substring(snapshot from '^[0-9:,]+') WHERE shard = 0") // docs/messages.md#rollback
 		in.startProgram(previous)
 	})
 	in.underLoad(func() {
@@ -33,7 +35,7 @@ func (in *installation) alterTable() {
 		in.relay.Stop(in.t)
 	}
 	in.underLoad(func() {
-		in.f.DB.Exec(in.t, "ALTER TABLE "+in.table+" ADD urgent boolean NOT NULL DEFAULT true, ALTER event_type TYPE varchar(100)")
+		in.f.DB.Exec(in.t, "ALTER TABLE "+in.table+" ALTER event_type TYPE varchar(100); ALTER TABLE "+in.table+" ADD urgent boolean NOT NULL DEFAULT true")
 		if in.relay.Running() {
 			in.relay.Stop(in.t)
 		}

@@ -58,7 +58,7 @@ func TestMessagesAcrossAnUpgrade(t *testing.T) {
 			}
 			for _, next := range []program{latestRelease, current} {
 				r.kill(t)
-				f.DB.Exec(t, "UPDATE walrelay_state SET paused_topics = paused_topics - '/messages'") // docs/messages.md#rollback
+				f.DB.Exec(t, "UPDATE walrelay_state SET paused_topics = paused_topics - '/messages', snapshot = substring(snapshot from '^[0-9:,]+') WHERE shard = 0")
 				stream(next)
 				f.More(t, 50)
 			}
@@ -75,6 +75,9 @@ func testMessagesStopIt(t *testing.T, released program) {
 	t.Parallel()
 	f := newTable(t, released, "wal", "at-least-once", fixture.Set("RELAY_AFTER_PUBLISH", "keep"))
 	withoutMessages := f.Environ()
+	if released == firstRelease { // with keep, it reads nothing that the relay can write
+		withoutMessages = append(withoutMessages, "RELAY_AFTER_PUBLISH=mark")
+	}
 	f.Setenv("RELAY_KEEP_DEAD_LETTERS", "true")
 	f.Setenv("REPLICATION_MESSAGE_PREFIX", "outbox")
 	current.command(t, f, "migrate", "up")
