@@ -66,3 +66,13 @@ func (d *Decoder) applyRenames(columns []Column) (unmatched bool) {
 func (d *Decoder) HasNewColumns() bool {
 	return slices.ContainsFunc(d.relation.columns, func(c Column) bool { return indexOf(d.current, c.Name) < 0 })
 }
+
+// MapsNewColumn is like HasNewColumns, but considers only the columns that events are built from.
+func (d *Decoder) MapsNewColumn() bool {
+	for i, c := range d.relation.columns {
+		if d.relation.slots[i] >= 0 && indexOf(d.current, c.Name) < 0 {
+			return true
+		}
+	}
+	return false
+}

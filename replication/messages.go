@@ -116,19 +116,19 @@ func (x *session) checkFields() error {
 	if !x.live() || !x.decoder.UnfamiliarMessage() {
 		return nil
 	}
-	var changed bool
+	var same bool
 	err := x.lookup.query(func(ctx context.Context, conn *pgx.Conn) error {
 		// The message's own transaction may have altered the table. Its lock ends once that is visible.
 		_, err := conn.Exec(ctx, "/* walrelay:await-alter */ SELECT FROM "+x.outbox.Table.SQL()+" LIMIT 0")
 		if err == nil {
-			changed, err = x.outbox.ColumnsChanged(ctx, conn, x.info)
+			same, err = x.info.HasSameColumns(ctx, conn)
 		}
 		return err
 	})
 	switch {
 	case err != nil:
 		return fmt.Errorf("compare a message with the columns of %s: %w", x.outbox.Table, err)
-	case changed:
+	case !same:
 		return errColumnsChanged
 	}
 	x.decoder.AcceptMessageFields()
@@ -141,8 +141,8 @@ func (x *settling) checkColumns(ctx context.Context) error {
 	if x.outbox.MessagePrefix == "" {
 		return nil
 	}
-	changed, err := x.outbox.ColumnsChanged(ctx, x.sql, x.info)
-	if changed {
+	same, err := x.info.HasSameColumns(ctx, x.sql)
+	if err == nil && !same {
 		x.requestRestart(errColumnsChanged)
 	}
 	return err

@@ -218,6 +218,7 @@ type signals struct {
 
 	sqlFailure atomic.Pointer[error]                 // why the settle goroutine ended
 	restart    atomic.Pointer[delivery.RestartError] // why the session must end gracefully, or nil
+	newColumns atomic.Bool                           // the table has gained a column since the session inspected it
 }
 
 // interrupt wakes the stream goroutine. It sets the flag before the read deadline, and setDeadline

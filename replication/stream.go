@@ -309,8 +309,11 @@ func (x *session) handleDecoded(kind decoder.Kind, err error) error {
 		if x.decoder.Renamed() { // if it has its name back, the next session publishes these rows
 			return errTableRenamed
 		}
+		if x.live() && x.decoder.MapsNewColumn() {
+			return errColumnsChanged // it can change the topics and keys that dead letters block
+		}
 		if x.live() && x.decoder.HasNewColumns() {
-			return errColumnsChanged // a new column can change the topics and keys that dead letters block
+			x.signals.newColumns.Store(true)
 		}
 	case decoder.KindTruncate:
 		if x.decoder.Truncated() {

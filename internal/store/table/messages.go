@@ -51,12 +51,6 @@ WHERE a.attrelid = $1 AND a.attnum > 0 ORDER BY a.attnum`, v.TableOID, literal)
 	return columns, nil
 }
 
-// ColumnsChanged reports whether the names or types of the table's columns differ from those in v.
-func (o *Outbox) ColumnsChanged(ctx context.Context, conn *pgx.Conn, v Info) (bool, error) {
-	columns, err := readColumns(ctx, conn, v.TableOID)
-	return err == nil && !slices.Equal(columns, v.Columns), err
-}
-
 // CheckMessages returns a FatalError if a logical message could not give the same record as a row, or
 // could not be stored as a dead letter. It does nothing without REPLICATION_MESSAGE_PREFIX.
 func (o *Outbox) CheckMessages(ctx context.Context, conn *pgx.Conn, v Info) error {
