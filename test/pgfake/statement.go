@@ -167,7 +167,8 @@ func (s *Server) parse(sql string, given []uint32) (*plan, *Error) {
 		st.Columns = st.Describe(sql)
 	}
 	p := &plan{sql: sql, st: st}
-	for _, m := range paramCast.FindAllStringSubmatch(sql, -1) {
+	outsideBlock, _, _ := strings.Cut(sql, " DO $walrelay$") // a $1 in its body is no parameter of the statement
+	for _, m := range paramCast.FindAllStringSubmatch(outsideBlock, -1) {
 		n, err := strconv.Atoi(m[1])
 		if err != nil || n < 1 || n > 1<<16 {
 			continue
