@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"errors"
+	"strings"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
@@ -25,6 +26,8 @@ func (w *world) expectsExit(p *process, err error) bool {
 		return w.inGap()
 	case sink.Classify(err) == sink.Fatal:
 		return w.excused(exitFatal)
+	case fatal && strings.Contains(err.Error(), `used slot "`): // a relay has recreated the old slot during its replacement
+		return w.inGap()
 	case fatal:
 		return w.plan.Setup.After == checkpoint.Keep && w.inGap() || w.refusedFirstBacklog(err)
 	case delivery.RoutineRestart(err) != nil:

@@ -105,7 +105,11 @@ func (w *world) operate(ctx context.Context, p *process, err error) time.Duratio
 	case ok && strings.Contains(mode.Remedy, "migrate up"):
 		w.migrate(mode.Remedy)
 	}
-	if _, fatal := errors.AsType[*postgres.FatalError](err); fatal && w.plan.Setup.After == checkpoint.Keep {
+	if _, former, refused := strings.Cut(err.Error(), "used slot \""); refused { // the operator has meant the new name
+		former, _, _ = strings.Cut(former, `"`)
+		w.openGap(0)
+		w.pg.DropSlot(former)
+	} else if _, fatal := errors.AsType[*postgres.FatalError](err); fatal && w.plan.Setup.After == checkpoint.Keep {
 		w.markPublished()
 	}
 	if w.refusedFirstBacklog(err) {
