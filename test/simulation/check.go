@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -82,7 +83,8 @@ type record struct {
 	*expected
 	attempt *attempt
 	to      destination
-	copy    int // 0 for the first
+	copy    int       // 0 for the first
+	arrived time.Time // at the earliest: when the last of it and its partition's earlier records was produced
 }
 
 // eventsOf returns the transactions' outbox rows, except those inserted as already published.
@@ -151,16 +153,20 @@ func (w *world) check(consumed []*kgo.Record) {
 
 // checkRecords checks each record by itself, and groups those of surviving commits by destination.
 func (w *world) checkRecords(consumed []*kgo.Record, byID map[outbox.EventID]*expected) map[destination][]record {
-	records := make([]record, 0, len(consumed))
+	records, latest := make([]record, 0, len(consumed)), make(map[topicPartition]time.Time)
 	for _, r := range consumed {
 		e := byID[eventOf(r)]
 		if e == nil || e.trace.attemptOf(r) == nil {
 			w.violateAt(0, Faithful, "topic %s has event %s, which was never committed as pending, or never read", r.Topic, eventOf(r))
 			continue
 		}
-		records = append(records, record{expected: e, attempt: e.trace.attemptOf(r), to: destinationOf(r), copy: e.records})
+		a, partition := e.trace.attemptOf(r), topicPartition{r.Topic, r.Partition}
+		if a.produced.After(latest[partition]) {
+			latest[partition] = a.produced
+		}
+		records = append(records, record{expected: e, attempt: a, to: destinationOf(r), copy: e.records, arrived: latest[partition]})
 		e.records++
-		w.checkContent(r, e, records[len(records)-1].attempt)
+		w.checkContent(r, e, a)
 	}
 	numberMovedCopies(records)
 	byKey := make(map[destination][]record)
@@ -177,8 +183,8 @@ func (w *world) checkRecords(consumed []*kgo.Record, byID map[outbox.EventID]*ex
 	return byKey
 }
 
-// numberMovedCopies numbers the copies of an event by the time of their attempts, if changed
-// settings have sent them to different destinations. Offsets do not order those.
+// numberMovedCopies numbers the copies of an event by their arrival, if changed settings
+// have sent them to different destinations. Offsets do not order those.
 func numberMovedCopies(records []record) {
 	byEvent := make(map[*expected][]*record)
 	for i := range records {
@@ -190,7 +196,7 @@ func numberMovedCopies(records []record) {
 		if !slices.ContainsFunc(copies, func(r *record) bool { return r.to != copies[0].to }) {
 			continue
 		}
-		slices.SortStableFunc(copies, func(a, b *record) int { return a.attempt.produced.Compare(b.attempt.produced) })
+		slices.SortStableFunc(copies, func(a, b *record) int { return a.arrived.Compare(b.arrived) })
 		for i, r := range copies {
 			r.copy = i
 		}

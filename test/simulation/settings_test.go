@@ -128,3 +128,21 @@ func TestDeadLettersAreRoutedInLargeBatches(t *testing.T) {
 		t.Errorf("the second process does not stream within 15 s\n%s", r.Log)
 	}
 }
+
+// A request of a stopped relay reaches the former topic after its successor has published the event
+// to the new one. The late copy is a duplicate, and not a first copy that is out of order.
+func TestLateRequestToTheFormerTopic(t *testing.T) { // seed 456447853
+	const s = time.Second
+	setup := plain(checkpoint.Keep)
+	setup.Extended, setup.Slot = true, true
+	one := func(seed uint64) Write { return Write{Seed: seed, Rows: 1, Keys: 1, Only: 1} }
+	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Unfenced}, Steps: []Step{
+		{s, one(1)}, {3 * s, StallKafka{20 * s}}, {4 * s, one(2)},
+		{6 * s, Reconfigure{Set: Settings{"ROUTER_TOPIC": "by.{payload.kind}"}, For: 6 * s}},
+		{7 * s, Term{0, s / 4, s}},
+		{18 * s, one(3)},
+	}})
+	if r.Duplicates != 1 {
+		t.Errorf("%d duplicates, want the late copy\n%s", r.Duplicates, r.Log)
+	}
+}
