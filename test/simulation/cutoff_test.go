@@ -1,23 +1,45 @@
 package simulation
 
 import (
+	"fmt"
 	"testing"
 	"time"
 )
 
-// If a stalled relay's backend is terminated, it loses the advisory lock without noticing. Rows in
-// its socket buffers must not be published after the next leader's events.
-func TestFormerLeaderDiscardsBufferedRows(t *testing.T) { // seed 600182
-	const ms = time.Millisecond
-	for _, setup := range paired(streams()) {
-		t.Run(short(setup), func(t *testing.T) {
-			t.Parallel()
-			r := run(t, Plan{Setup: setup, Steps: steps([]Step{
-				{5 * time.Second, StallPostgres{0, 12 * time.Second}}, {6 * time.Second, Terminate{Replication: true}},
-			}, load(time.Second, 12*time.Second, 50*ms))})
-			if len(r.Violations) > 0 {
-				t.Fatalf("%v\n%s\n%s", r.Violations, r.Plan, r.Log)
-			}
-		})
+// suspend stops a relay while it reads its next event, as SIGSTOP or a paused virtual machine would.
+type suspend struct {
+	relay  int
+	length time.Duration
+}
+
+func (a suspend) String() string {
+	return fmt.Sprintf("relay %d is suspended for %v", a.relay, a.length)
+}
+
+func (a suspend) do(w *world) {
+	p := w.replicas[a.relay].process()
+	p.suspension.Store(int64(a.length))
+	w.pg.Checker().Excuse(p.host)
+	w.later(a.length+time.Second, func() { w.pg.Checker().Expect(p.host) })
+}
+
+// A relay can lose the advisory lock without noticing. The rows in its buffers must not be published
+// after the next leader's events.
+func TestFormerLeaderDiscardsBufferedRows(t *testing.T) {
+	const s, ms = time.Second, time.Millisecond
+	for name, plan := range map[string][]Step{
+		"terminated during a stall": steps(load(s, 12*s, 50*ms), []Step{ // seed 600182
+			{5 * s, StallPostgres{0, 12 * s}}, {6 * s, Terminate{Replication: true}},
+		}),
+		"suspended beyond its lease": steps(load(s, 3*s, s), load(6*s, 8*s, s), []Step{
+			{4 * s, suspend{0, 90 * s}}, {5 * s, Write{Seed: 1, Rows: 30, Keys: 3}}, {100 * s, flowing{}},
+		}),
+	} {
+		for _, setup := range paired(streams()) {
+			t.Run(name+"/"+short(setup), func(t *testing.T) {
+				t.Parallel()
+				mustPass(t, Plan{Setup: setup, Steps: plan})
+			})
+		}
 	}
 }

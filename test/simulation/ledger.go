@@ -196,6 +196,9 @@ func (h hook) Received(id outbox.EventID) {
 	if inFlight && !h.process.killed.Load() {
 		h.process.w.violate(BoundedDuplicates, "relay %d reads event %s again while it is in flight", h.process.n, id)
 	}
+	if d := h.process.suspension.Swap(0); d > 0 {
+		time.Sleep(time.Duration(d))
+	}
 }
 
 func (h hook) Streamed(id outbox.EventID) {

@@ -37,6 +37,7 @@ type process struct {
 	stopped       atomic.Bool  // a SIGTERM was sent
 	stopRequested atomic.Int64 // time of the first SIGTERM, since the scenario started
 	down          atomic.Int64
+	suspension    atomic.Int64 // how long the process will stand still when it next reads an event
 	w             *world
 }
 
