@@ -35,6 +35,12 @@ func (r *replica) hasLed() bool {
 	return strings.Contains(log, `"msg":"streaming"`) || strings.Contains(log, `"msg":"polling"`)
 }
 
+// reachedItsMode reports whether the process leads in its own mode. A relay that first polls for the rows that its
+// slot lacks releases the lock before it streams, and a standby may then take over.
+func (r *replica) reachedItsMode() bool {
+	return r.mode == "polling" && r.hasLed() || strings.Contains(r.process.Log(), `"msg":"streaming"`)
+}
+
 // During a rolling upgrade or rollback, each version remains a standby until the other has exited.
 // Delivery is at-least-once, so that Kafka would neither fence a second leader nor hide its duplicates.
 func TestMixedDeploymentHasOneLeader(t *testing.T) {
@@ -53,7 +59,7 @@ func TestMixedDeploymentHasOneLeader(t *testing.T) {
 			leader.start(t, f)
 			load := f.StartLoad(t, oracle.Load{Rows: 5, Mixed: true})
 			for range 2 {
-				fixture.Await(t, leader.String()+" is the leader", leader.hasLed)
+				fixture.Await(t, leader.String()+" is the leader", leader.reachedItsMode)
 				standby.start(t, f) // a relay is ready only after it has competed for the table
 				f.More(t, 500)
 				if standby.hasLed() {
