@@ -62,17 +62,24 @@ func TestPostgresFaults(t *testing.T) {
 	f := polling(t, fixture.On(s), fixture.Notify())
 	r := f.Relay(t).Ready(t)
 	load := f.StartLoad(t, oracle.Load{Rows: 3})
-	for range 3 {
+	// The consumer can lag, so new records do not prove that the relay has reconnected.
+	sessions := 0
+	nextSession := func() {
+		sessions++
+		fixture.Await(t, "the relay polls again", func() bool { return strings.Count(r.Log(), "msg=polling ") >= sessions })
 		f.More(t, 200)
+	}
+	for range 3 {
+		nextSession()
 		f.DB.Exec(t, terminate)
 	}
 	for _, mode := range []localdev.Mode{localdev.Fast, localdev.Immediate} {
-		f.More(t, 200)
+		nextSession()
 		if err := s.Control().Restart(t.Context(), mode); err != nil {
 			t.Fatal(err)
 		}
 	}
-	f.More(t, 200)
+	nextSession()
 	committed := load.Stop()
 	f.Settled(t)
 	r.Stop(t)
