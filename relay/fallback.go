@@ -32,7 +32,7 @@ func (m *sources) fallBack(ctx context.Context, why *postgres.ModeError) bool {
 		why.Reason += " (not polling, because the application deletes rows before they are published)"
 		return false
 	}
-	if why.Cause == "slot_lost" && !m.wal.Stateless() {
+	if why.Cause == postgres.CauseSlotLost && !m.wal.Stateless() {
 		why.Remedy = "none: the relay replaces the slot, and streams again after REPLICATION_RETRY_INTERVAL"
 	}
 	m.logFallback(why)
@@ -93,7 +93,7 @@ func (m *sources) pollUntilStreamable(stopCtx, abortCtx context.Context) error {
 // its slot.
 func (m *sources) prepareStream(ctx context.Context) error {
 	at := time.Now()
-	if p := m.current(); p.why != nil && (!m.wal.WALOnly() || p.why.Cause == "no_progress") {
+	if p := m.current(); p.why != nil && (!m.wal.WALOnly() || p.why.Cause == postgres.CauseNoProgress) {
 		at = p.since.Add(m.retry)
 	}
 	guard := diskGuard{sources: m}

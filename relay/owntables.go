@@ -70,7 +70,7 @@ func checkColumns(ctx context.Context, conn *pgx.Conn, v table.Info) error {
 	if same, err := v.HasSameColumns(ctx, conn); same || err != nil {
 		return err
 	}
-	return &delivery.RestartError{Reason: delivery.ReasonSchemaChanged, Text: "the columns of the table have changed: inspecting it again"}
+	return delivery.ErrColumnsChanged
 }
 
 // createMissing verifies the tables, reports dropped ones, and creates those that are missing.

@@ -187,7 +187,7 @@ func (b *backoff) stuck(err error, settled progress, now time.Time, p table.Prog
 		return nil
 	}
 	return &postgres.ModeError{
-		Cause:  "no_progress",
+		Cause:  postgres.CauseNoProgress,
 		Reason: "every session fails with the same error at " + settled.String(),
 		Remedy: "see PostgreSQL's log; if the cause cannot be fixed, drop the slot with " + p.Command("slot drop") +
 			", which first shows what is lost, and start walrelay again",

@@ -60,7 +60,7 @@ func (x *startup) ensure(ctx context.Context) error {
 		}
 	} else if x.source.last.streamed {
 		return &postgres.ModeError{
-			Cause:  "slot_gone",
+			Cause:  postgres.CauseSlotGone,
 			Reason: fmt.Sprintf("slot %q is gone: someone dropped it", x.outbox.Names.Slot()),
 			Remedy: x.source.slotGoneAdvice(x.stored),
 		}
@@ -241,7 +241,7 @@ func (x *startup) pendingRowsError(n int) error {
 		remedy = settle + ", " + migrate + " and start walrelay again with RELAY_EXISTING_ROWS=publish, which publishes the rest"
 	}
 	return &postgres.ModeError{
-		Cause: "existing_rows",
+		Cause: postgres.CauseExistingRows,
 		Reason: fmt.Sprintf("slot %q does not exist and table %s already holds %s, which a new slot would never stream",
 			x.outbox.Names.Slot(), x.outbox.Table, table.FormatPending(n, n >= countLimit)),
 		Remedy: remedy,

@@ -11,6 +11,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
+	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
@@ -50,7 +51,7 @@ func (r *reusedIDs) observe(ctx context.Context, conn *pgx.Conn) error {
 	case err != nil:
 		return err
 	case now.SQL != r.info.IDGeneration.SQL: // the id column now uses a different sequence
-		return errColumnsChanged
+		return delivery.ErrColumnsChanged
 	case last == nil || last.Value != now.Value:
 		r.generation.Store(&now)
 	}

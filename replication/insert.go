@@ -7,6 +7,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
+	"walrelay/internal/engine/delivery"
 	"walrelay/outbox"
 )
 
@@ -98,7 +99,7 @@ func (x *session) identify(r *streamedRow) (f facts, err error) {
 	x.window.KeepOrder(r.event)
 	if x.decoder.Outdated() {
 		if x.live() {
-			return f, errColumnsChanged
+			return f, delivery.ErrColumnsChanged
 		}
 		if err := x.lookup.refresh(r, x.ids.rowOf(r.event, begin), begin.XID); err != nil {
 			return f, err

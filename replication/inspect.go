@@ -20,7 +20,7 @@ func (s *Source) inspect(ctx context.Context, conn *pgx.Conn) (table.Info, error
 	}
 	if err == nil && !postgres.SupportsLogicalDecoding(v.Version, v.WALLevel) {
 		err = &postgres.ModeError{
-			Cause:  "wal_level",
+			Cause:  postgres.CauseWALLevel,
 			Reason: fmt.Sprintf("wal_level is %s", v.WALLevel),
 			Remedy: postgres.WALLevelAdvice,
 		}

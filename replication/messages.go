@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/decoder"
+	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 )
@@ -51,8 +52,7 @@ func (x *startup) acceptMessages(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	next := stored.WithColumns(x.info.TableOID, names)
-	next.Prefix, next.Slot, next.MaxBytes = x.outbox.MessagePrefix, x.outbox.Names.Slot(), max(stored.MaxBytes, x.shared.RowLimit)
+	next := stored.WithColumns(x.info.TableOID, names).WithStream(x.outbox.MessagePrefix, x.outbox.Names.Slot(), x.shared.RowLimit)
 	x.messages.Former, x.messages.MaxBytes = next.Former, next.MaxBytes
 	if next.Equal(stored) {
 		return nil
@@ -129,7 +129,7 @@ func (x *session) checkFields() error {
 	case err != nil:
 		return fmt.Errorf("compare a message with the columns of %s: %w", x.outbox.Table, err)
 	case !same:
-		return errColumnsChanged
+		return delivery.ErrColumnsChanged
 	}
 	x.decoder.AcceptMessageFields()
 	return nil
@@ -143,7 +143,7 @@ func (x *settling) checkColumns(ctx context.Context) error {
 	}
 	same, err := x.info.HasSameColumns(ctx, x.sql)
 	if err == nil && !same {
-		x.requestRestart(errColumnsChanged)
+		x.requestRestart(delivery.ErrColumnsChanged)
 	}
 	return err
 }

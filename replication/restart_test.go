@@ -10,10 +10,10 @@ import (
 
 func TestDeliberateRestartsAreNotConnectionFailures(t *testing.T) {
 	for err, want := range map[error]string{
-		errPublicationGap:         "wal_gap",
-		&undecodable{err: io.EOF}: "wal_gap",
-		errFilterChanged:          "schema_changed",
-		errColumnsChanged:         "schema_changed",
+		errPublicationGap:          "wal_gap",
+		&undecodable{err: io.EOF}:  "wal_gap",
+		errFilterChanged:           "schema_changed",
+		delivery.ErrColumnsChanged: "schema_changed",
 	} {
 		if got, ok := errors.AsType[*delivery.RestartError](err); !ok || got.Reason != want {
 			t.Errorf("%v: got %#v, want reason %s", err, got, want)

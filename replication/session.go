@@ -196,7 +196,6 @@ func endedSilently(err error) bool {
 var (
 	errConnectionClosed = errors.New("PostgreSQL closed the replication connection while the relay was not reading it")
 	errFilterChanged    = &delivery.RestartError{Reason: delivery.ReasonSchemaChanged, Text: "the publication's row filter was changed: restarting the session"}
-	errColumnsChanged   = &delivery.RestartError{Reason: delivery.ReasonSchemaChanged, Text: "the columns of the table have changed: inspecting it again"}
 	errTableRenamed     = &delivery.RestartError{Reason: delivery.ReasonSchemaChanged, Text: "the table was renamed: inspecting it again"}
 	errSilent           = errors.New("no message from PostgreSQL for longer than wal_sender_timeout: another relay may have taken over")
 	errWalsender        = errors.New("the walsender of this relay has exited, although its connection appears open")

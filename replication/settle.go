@@ -88,7 +88,7 @@ func (x *settling) settleLoop(ctx context.Context) error {
 			continue
 		}
 		if x.signals.newColumns.Load() && slices.ContainsFunc(pending, func(p checkpoint.Pending) bool { return p.Parked }) {
-			return errColumnsChanged // a dead letter copies only the columns that the session knows
+			return delivery.ErrColumnsChanged // a dead letter copies only the columns that the session knows
 		}
 		if err := x.updates.compare(ctx, x.sql, x.source, x.info); err != nil {
 			return err

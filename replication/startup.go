@@ -130,7 +130,7 @@ func (x *startup) start(ctx context.Context) (err error) {
 // slotLost explains SQLSTATE 55000 from START_REPLICATION, whose text varies between versions.
 func (x *startup) slotLost(err error) error {
 	return &postgres.ModeError{
-		Cause:  "slot_lost",
+		Cause:  postgres.CauseSlotLost,
 		Reason: fmt.Sprintf("slot %q cannot be read any more", x.outbox.Names.Slot()),
 		Remedy: x.source.slots.ReplaceAdvice(),
 		Err:    err,

@@ -310,7 +310,7 @@ func (x *session) handleDecoded(kind decoder.Kind, err error) error {
 			return errTableRenamed
 		}
 		if x.live() && x.decoder.MapsNewColumn() {
-			return errColumnsChanged // it can change the topics and keys that dead letters block
+			return delivery.ErrColumnsChanged // it can change the topics and keys that dead letters block
 		}
 		if x.live() && x.decoder.HasNewColumns() {
 			x.signals.newColumns.Store(true)

@@ -2,11 +2,11 @@ package simulation
 
 import (
 	"errors"
-	"strings"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/slot"
 	"walrelay/relay"
 	"walrelay/sink"
 )
@@ -20,13 +20,13 @@ func (w *world) expectsExit(p *process, err error) bool {
 	switch {
 	case halted:
 		return !p.deadLetters() && (sink.Classify(err) == sink.Topic || w.ledger.rejected(eventOfRow(poison.Row), p))
-	case unusable && p.mode == relay.WAL && mode.Cause == "no_progress":
+	case unusable && p.mode == relay.WAL && mode.Cause == postgres.CauseNoProgress:
 		return w.excused(exitMode)
 	case unusable && p.mode == relay.WAL:
 		return w.inGap()
 	case sink.Classify(err) == sink.Fatal:
 		return w.excused(exitFatal)
-	case fatal && strings.Contains(err.Error(), `used slot "`): // a relay has recreated the old slot during its replacement
+	case errors.As(err, new(*slot.ChangedSlotError)): // a relay has recreated the old slot during its replacement
 		return w.inGap()
 	case fatal:
 		return w.plan.Setup.After == checkpoint.Keep && w.inGap() || w.refusedFirstBacklog(err)

@@ -14,6 +14,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/slot"
 	"walrelay/outbox"
 	"walrelay/test/pgfake"
 )
@@ -99,16 +100,15 @@ func (w *world) operate(ctx context.Context, p *process, err error) time.Duratio
 		w.violate(Progress, "relay %d exited: %v", p.n, err)
 	}
 	switch mode, ok := errors.AsType[*postgres.ModeError](err); {
-	case ok && mode.Cause == "slot_lost":
+	case ok && mode.Cause == postgres.CauseSlotLost:
 		w.openGap(0)
 		w.pg.DropSlot(w.firstSlot())
 	case ok && strings.Contains(mode.Remedy, "migrate up"):
 		w.migrate(mode.Remedy)
 	}
-	if _, former, refused := strings.Cut(err.Error(), "used slot \""); refused { // the operator has meant the new name
-		former, _, _ = strings.Cut(former, `"`)
+	if changed, refused := errors.AsType[*slot.ChangedSlotError](err); refused { // the operator has meant the new name
 		w.openGap(0)
-		w.pg.DropSlot(former)
+		w.pg.DropSlot(changed.Former)
 	} else if _, fatal := errors.AsType[*postgres.FatalError](err); fatal && w.plan.Setup.After == checkpoint.Keep {
 		w.markPublished()
 	}

@@ -135,11 +135,11 @@ func certificateError(err error) error {
 // role lacks the REPLICATION attribute.
 func NoReplicationError(user string, err error) error {
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Routine == "StartupDecodingContext" {
-		return &ModeError{Cause: "no_replication", Reason: "the server does not allow the pgoutput plugin", Remedy: "add it to output_plugin_libraries", Err: err}
+		return &ModeError{Cause: CauseNoReplication, Reason: "the server does not allow the pgoutput plugin", Remedy: "add it to output_plugin_libraries", Err: err}
 	}
 	role := pgx.Identifier{user}.Sanitize()
 	return &ModeError{
-		Cause:  "no_replication",
+		Cause:  CauseNoReplication,
 		Reason: fmt.Sprintf("role %q may not use replication", user),
 		Remedy: "run as a superuser: ALTER ROLE " + role + " REPLICATION (RDS and Aurora: GRANT rds_replication TO " + role +
 			"; walrelay's migrate role command prints a complete role)",

@@ -20,6 +20,25 @@ type ModeError struct {
 	Transient bool // the cause may clear by itself, so RELAY_MODE=wal retries
 }
 
+// Values of ModeError.Cause.
+const (
+	CauseChildTable         = "child_table"         // the stream would omit the rows of a table that inherits from the outbox
+	CauseEncoding           = "encoding"            // the slot holds text that cannot be converted to UTF-8
+	CauseExistingRows       = "existing_rows"       // a new slot would not stream the pending rows
+	CauseNoProgress         = "no_progress"         // every session fails at the same position
+	CauseNoReplication      = "no_replication"      // the server refuses logical replication to this role
+	CauseNoSlot             = "no_slot"             // max_replication_slots is reached
+	CauseNoWalsender        = "no_walsender"        // max_wal_senders is reached
+	CausePublication        = "publication"         // the publication is missing or unsuitable
+	CauseRetainedWAL        = "retained_wal"        // the slot retains too much WAL and must be dropped at once
+	CauseSlotGone           = "slot_gone"           // the slot was dropped after this process had streamed from it
+	CauseSlotLost           = "slot_lost"           // the slot exists, but must be replaced
+	CauseSlotTaken          = "slot_taken"          // the slot belongs to another outbox
+	CauseSynchronousStandby = "synchronous_standby" // synchronous_standby_names matches the relay
+	CauseUnlogged           = "unlogged"            // the table's rows do not reach the WAL
+	CauseWALLevel           = "wal_level"           // the server cannot decode its WAL
+)
+
 func (e *ModeError) Error() string { return describe(e.Reason, e.Remedy, e.Err) }
 func (e *ModeError) Unwrap() error { return e.Err }
 

@@ -58,7 +58,7 @@ func replicationError(db *pgx.ConnConfig, err error) error {
 		return NoReplicationError(db.User, pg)
 	case "28000", "28P01":
 		return &ModeError{
-			Cause:  "no_replication",
+			Cause:  CauseNoReplication,
 			Reason: fmt.Sprintf("PostgreSQL accepts role %q for SQL, but not for replication", db.User),
 			Remedy: replicationAuthenticationRemedy(db),
 			Err:    pg,
@@ -66,7 +66,7 @@ func replicationError(db *pgx.ConnConfig, err error) error {
 	case "53300":
 		return &ModeError{
 			Transient: true,
-			Cause:     "no_walsender",
+			Cause:     CauseNoWalsender,
 			Reason:    "the server has reached its limit of replication connections",
 			Remedy:    "raise max_wal_senders, or stop a replication client that is no longer needed (see pg_stat_replication)",
 			Err:       pg,
@@ -75,7 +75,7 @@ func replicationError(db *pgx.ConnConfig, err error) error {
 		// PgBouncer uses 08P01 for all its errors, including a temporarily unavailable server.
 		return &ModeError{
 			Transient: pg.Code == "08P01",
-			Cause:     "no_replication",
+			Cause:     CauseNoReplication,
 			Reason:    "the server at " + db.Host + " accepts SQL but not replication connections, so it is probably a pooler or a proxy",
 			Remedy:    "point DATABASE_URL directly at PostgreSQL (PgBouncer supports replication since 1.23)",
 			Err:       pg,

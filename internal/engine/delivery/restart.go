@@ -17,6 +17,9 @@ const (
 	ReasonSubscriber    = "subscriber"
 )
 
+// ErrColumnsChanged ends a session whose description of the table is outdated.
+var ErrColumnsChanged = &RestartError{Reason: ReasonSchemaChanged, Text: "the columns of the table have changed: inspecting it again"}
+
 // The routine restarts.
 var (
 	// ErrOperatorRequest follows a pause, resume, retry or discard request. The next session applies

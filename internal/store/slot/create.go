@@ -115,7 +115,7 @@ func (m *Manager) slotError(ctx context.Context, sql *pgx.Conn, err error) error
 	switch pg.Code {
 	case "53400":
 		return &postgres.ModeError{
-			Cause:  "no_slot",
+			Cause:  postgres.CauseNoSlot,
 			Reason: "every replication slot of the server is in use",
 			Remedy: freeSlotAdvice,
 			Err:    err,

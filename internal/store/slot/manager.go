@@ -55,7 +55,7 @@ func (m *Manager) checkOwner(ctx context.Context, conn *pgx.Conn, w Status) erro
 	err := m.Owner().Verify(ctx, conn, m.Names.Slot())
 	if other, foreign := errors.AsType[*ForeignError](err); foreign {
 		return &postgres.ModeError{
-			Cause:  "slot_taken",
+			Cause:  postgres.CauseSlotTaken,
 			Reason: fmt.Sprintf("slot %q belongs to %s", other.Slot, other.Owner),
 			Remedy: NamesAdvice(m.Outbox.Table),
 		}
@@ -89,7 +89,7 @@ func (m *Manager) checkUsable(w Status, database string) error {
 			reason = "it exceeded max_slot_wal_keep_size"
 		}
 		return &postgres.ModeError{
-			Cause:  "slot_lost",
+			Cause:  postgres.CauseSlotLost,
 			Reason: fmt.Sprintf("slot %q is lost: %s", m.Names.Slot(), reason),
 			Remedy: advice,
 		}
@@ -97,7 +97,7 @@ func (m *Manager) checkUsable(w Status, database string) error {
 		// Since PostgreSQL 15 such a slot sends prepared transactions regardless of the client's
 		// options.
 		return &postgres.ModeError{
-			Cause: "slot_lost",
+			Cause: postgres.CauseSlotLost,
 			Reason: fmt.Sprintf("slot %q was created with two_phase: PostgreSQL would send the rows of prepared transactions before they are committed",
 				m.Names.Slot()),
 			Remedy: "set REPLICATION_SLOT to another name; or, if no other consumer needs the slot and it holds no event whose row is deleted, " + advice,

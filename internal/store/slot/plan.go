@@ -235,8 +235,7 @@ func (k *Planner) planMessages(ctx context.Context) (func(context.Context) error
 		if err := k.create(ctx); err != nil {
 			return err
 		}
-		m.Prefix, m.Slot, m.MaxBytes = k.Outbox.MessagePrefix, k.Slot, max(m.MaxBytes, k.RowLimit)
-		return t.WriteMessages(ctx, k.Conn, k.Info, m)
+		return t.WriteMessages(ctx, k.Conn, k.Info, m.WithStream(k.Outbox.MessagePrefix, k.Slot, k.RowLimit))
 	}, t.CheckMessages(m, k.Info)
 }
 

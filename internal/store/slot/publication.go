@@ -56,7 +56,7 @@ func (m *Manager) EnsurePublication(ctx context.Context, sql *pgx.Conn, w Status
 				command = fmt.Sprintf("RELAY_SHARDS=%d %s", id.Count, m.Outbox.Command("migrate up"))
 			}
 			return &postgres.ModeError{
-				Cause:  "publication",
+				Cause:  postgres.CausePublication,
 				Reason: fmt.Sprintf("publication %q does not exist and cannot be created", m.Names.Publication()),
 				Remedy: "run as the owner of the table: " + command,
 				Err:    err,
@@ -86,46 +86,46 @@ func (m *Manager) CheckPublication(ctx context.Context, conn *pgx.Conn, w Status
 	switch {
 	case w.TableOID != v.TableOID:
 		return &postgres.ModeError{
-			Cause:  "publication",
+			Cause:  postgres.CausePublication,
 			Reason: fmt.Sprintf("table %s was dropped or replaced by another table", m.Outbox.Table),
 			Remedy: fmt.Sprintf("ALTER PUBLICATION %s SET TABLE %s (ADD TABLE if the publication has other tables to keep) and start walrelay again%s",
 				name, m.Outbox.Table.SQL(), missed),
 		}
 	case !w.Publication:
 		return &postgres.ModeError{
-			Cause:  "publication",
+			Cause:  postgres.CausePublication,
 			Reason: fmt.Sprintf("publication %q does not exist", m.Names.Publication()),
 			Remedy: m.createPublicationSQL(v) + missed,
 		}
 	case len(w.otherOutboxes) > 0:
 		return &postgres.ModeError{
-			Cause: "publication",
+			Cause: postgres.CausePublication,
 			Reason: fmt.Sprintf("publication %q does not publish table %s: it belongs to %s",
 				m.Names.Publication(), m.Outbox.Table, table.FormatNames(w.otherOutboxes)),
 			Remedy: NamesAdvice(m.Outbox.Table),
 		}
 	case !w.Inserts:
 		return &postgres.ModeError{
-			Cause:  "publication",
+			Cause:  postgres.CausePublication,
 			Reason: fmt.Sprintf("publication %q does not publish inserts", m.Names.Publication()),
 			Remedy: fmt.Sprintf("ALTER PUBLICATION %s SET (publish = 'insert')%s", name, missed),
 		}
 	case !w.Member && !w.ViaRoot:
 		return &postgres.ModeError{
-			Cause:  "publication",
+			Cause:  postgres.CausePublication,
 			Reason: fmt.Sprintf("publication %q does not publish table %s", m.Names.Publication(), m.Outbox.Table),
 			Remedy: fmt.Sprintf("ALTER PUBLICATION %s ADD TABLE %s; for a partitioned table also ALTER PUBLICATION %s SET (publish_via_partition_root = true)%s",
 				name, m.Outbox.Table.SQL(), name, missed),
 		}
 	case !w.Member:
 		return &postgres.ModeError{
-			Cause:  "publication",
+			Cause:  postgres.CausePublication,
 			Reason: fmt.Sprintf("publication %q does not publish table %s", m.Names.Publication(), m.Outbox.Table),
 			Remedy: fmt.Sprintf("ALTER PUBLICATION %s ADD TABLE %s%s", name, m.Outbox.Table.SQL(), missed),
 		}
 	case len(w.MissingColumns) > 0:
 		return &postgres.ModeError{
-			Cause:  "publication",
+			Cause:  postgres.CausePublication,
 			Reason: fmt.Sprintf("publication %q omits columns of table %s: %s", m.Names.Publication(), m.Outbox.Table, strings.Join(w.MissingColumns, ", ")),
 			Remedy: m.wholeTableSQL(w.RowFilter) + "; streaming a GENERATED column requires PostgreSQL 18 and publish_generated_columns = stored",
 		}
@@ -148,7 +148,7 @@ func (m *Manager) checkAllTables(w Status, v table.Info) error {
 		return nil
 	}
 	return &postgres.ModeError{
-		Cause: "publication",
+		Cause: postgres.CausePublication,
 		Reason: fmt.Sprintf("publication %q is FOR ALL TABLES and %s: from PostgreSQL 19, a temporary EXCEPT clause would lose events without a trace",
 			m.Names.Publication(), why),
 		Remedy: fmt.Sprintf("BEGIN; DROP PUBLICATION %s; %s; COMMIT (if other consumers read this publication, give them their own first)",

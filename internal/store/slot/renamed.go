@@ -12,6 +12,16 @@ import (
 	"walrelay/internal/store/table"
 )
 
+// ChangedSlotError is the refusal of a REPLICATION_SLOT that would abandon an intact slot. It wraps a
+// *postgres.FatalError.
+type ChangedSlotError struct {
+	Former  string // the slot of the last relay
+	refusal *postgres.FatalError
+}
+
+func (e *ChangedSlotError) Error() string { return e.refusal.Error() }
+func (e *ChangedSlotError) Unwrap() error { return e.refusal }
+
 // CheckNames returns a *postgres.FatalError if the configured names would abandon the intact stream
 // that r describes, as a mistyped name does. The relay would otherwise report and store a WAL gap.
 // CheckNames writes nothing, and queries only if a name has changed.
@@ -64,10 +74,10 @@ func (m *Manager) otherSlotError(w Status, recorded string) error {
 	if w.Slot {
 		change = "to change to another slot of this table, keep a relay running with the old name until it has passed that slot's confirmed LSN"
 	}
-	return &postgres.FatalError{
+	return &ChangedSlotError{Former: recorded, refusal: &postgres.FatalError{
 		Reason: fmt.Sprintf("the last relay of table %s used slot %q, which is intact, but this one would use %q", m.Outbox.Table, recorded, m.Names.Slot()),
 		Remedy: "restore REPLICATION_SLOT; or, " + change,
-	}
+	}}
 }
 
 func (m *Manager) otherPublicationError(recorded, problem string) error {

@@ -34,7 +34,7 @@ func (m *Manager) checkShardPublication(ctx context.Context, conn *pgx.Conn, w S
 		}
 	}
 	return &postgres.ModeError{
-		Cause: "publication",
+		Cause: postgres.CausePublication,
 		Reason: fmt.Sprintf("publication %q is missing or does not publish exactly the rows of shard %v of table %s",
 			m.Names.Publication(), m.Outbox.Shard, m.Outbox.Table),
 		Remedy: fmt.Sprintf("run %s %d as the owner of the table, which creates or corrects the publications",

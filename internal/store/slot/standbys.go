@@ -16,7 +16,7 @@ func CheckStandbys(w Status) error {
 		return nil
 	}
 	return &postgres.ModeError{
-		Cause: "synchronous_standby",
+		Cause: postgres.CauseSynchronousStandby,
 		Reason: fmt.Sprintf("synchronous_standby_names = '%s' makes this relay a synchronous standby: "+
 			"commits would wait for Kafka and return without a replica", w.Standbys),
 		Remedy: fmt.Sprintf("name your standbys in synchronous_standby_names instead of '*', leaving out %s "+

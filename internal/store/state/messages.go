@@ -85,6 +85,12 @@ func (t Table) FenceMessages(ctx context.Context, conn *pgx.Conn, v table.Info) 
 	return nil
 }
 
+// WithStream returns m as it is stored once a relay will read the slot's messages of up to maxBytes.
+func (m Messages) WithStream(prefix, slot string, maxBytes int) Messages {
+	m.Prefix, m.Slot, m.MaxBytes = prefix, slot, max(m.MaxBytes, maxBytes)
+	return m
+}
+
 // WithColumns returns m with the table's present column names, and notes those that have changed.
 func (m Messages) WithColumns(tableOID uint32, columns []string) Messages {
 	changed := map[string]string{}

@@ -29,8 +29,20 @@ func (g Gap) Recovery() string {
 	return "table"
 }
 
-// CauseDeleted is the Gap.Cause of rows that the application deleted before a poll read them.
-const CauseDeleted = "deleted"
+// Values of Gap.Cause.
+const (
+	CauseSlotGone    = "slot_gone"
+	CauseSlotLost    = "slot_lost"
+	CauseSlotMoved   = "slot_moved"   // someone else recreated or advanced the slot
+	CausePublication = "publication"  // the publication did not include the table, or a child of it
+	CausePolled      = "polled"       // the stream skipped rows without proof that polling had published them
+	CauseRetainedWAL = "retained_wal" // the disk guard dropped the slot
+	CauseEncoding    = "encoding"     // the slot was advanced past text that cannot be converted to UTF-8
+	CauseDeleted     = "deleted"      // the application deleted rows before a poll read them
+)
+
+// LostSlot reports whether the gap arose because the slot was dropped by someone else or invalidated.
+func (g Gap) LostSlot() bool { return g.Cause == CauseSlotGone || g.Cause == CauseSlotLost }
 
 // Summary describes a gap from which the table cannot recover.
 func (g Gap) Summary() string {

@@ -141,7 +141,7 @@ func (o *Outbox) CheckRowFilters(v Info) error {
 		return nil
 	}
 	return &postgres.ModeError{
-		Cause:  "publication",
+		Cause:  postgres.CausePublication,
 		Reason: "streaming with RELAY_SHARDS needs publications with row filters, which PostgreSQL 14 lacks",
 		Remedy: "set RELAY_MODE=polling, or upgrade to PostgreSQL 15 or later",
 	}

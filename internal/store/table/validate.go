@@ -81,7 +81,7 @@ func (o *Outbox) CheckStreamable(v Info) error {
 		return o.CheckChild(v.Child)
 	}
 	return &postgres.ModeError{
-		Cause:  "unlogged",
+		Cause:  postgres.CauseUnlogged,
 		Reason: fmt.Sprintf("table %s is unlogged, so it cannot be streamed and is emptied if PostgreSQL crashes", o.Table),
 		Remedy: fmt.Sprintf("ALTER TABLE %s SET LOGGED", o.Table.SQL()),
 	}

@@ -23,10 +23,10 @@ func (d *database) slot(ctx context.Context) {
 	case err == nil && d.predatesPublication(ctx):
 		d.noWAL(check, fmt.Sprintf("%q is older than publication %q, so PostgreSQL cannot decode its earliest changes", name, d.cfg.Replication.Publication), drop)
 		return
-	case replaceable && mode.Cause == "slot_lost" && !w.Lost(): // its WAL is still readable
+	case replaceable && mode.Cause == postgres.CauseSlotLost && !w.Lost(): // its WAL is still readable
 		d.noWAL(check, mode.Reason, do("%s", mode.Remedy))
 		return
-	case replaceable && mode.Cause == "slot_lost":
+	case replaceable && mode.Cause == postgres.CauseSlotLost:
 		d.noWAL(check, mode.Reason, drop)
 		return
 	case err != nil:

@@ -50,7 +50,7 @@ func (d *database) lostSlot(ctx context.Context, stored state.State) {
 		return
 	}
 	_, gap, err := state.For(&d.outbox).ReadSlot(ctx, d.conn)
-	if err == nil && (!d.status.Slot || gap.Open && (gap.Cause == "slot_gone" || gap.Cause == "slot_lost")) {
+	if err == nil && (!d.status.Slot || gap.Open && gap.LostSlot()) {
 		err = relay.CheckLostSlot(ctx, d.conn, d.outbox, d.server, d.cfg.Relay.ExistingRows)
 	}
 	if fatal, ok := errors.AsType[*postgres.FatalError](err); ok {
