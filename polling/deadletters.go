@@ -32,12 +32,12 @@ func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.C
 	if err != nil {
 		return err
 	}
-	paused = slices.Concat(paused, s.Shared.DeadLetters.Diversion.Begin(why == ""))
+	paused = slices.Concat(paused, s.Shared.DeadLetters.Diversion.Begin(why == "" && s.Shared.HasState()))
 	if why != "" {
 		s.Shared.DeadLetters.Buffer.Disable(why)
 		return s.checkUnused(stopCtx, conn, why)
 	}
-	table.Writes.IncludeMarked = s.Shared.Guarantee.SettlesInOrder() && !s.Shared.DeadLetters.Diversion.HasState
+	table.Writes.IncludeMarked = s.Shared.Guarantee.SettlesInOrder() && !s.Shared.HasState()
 	s.Shared.DeadLetters.KeyFormat = table.KeyFormat
 	s.Shared.DeadLetters.Buffer.Begin(table.Writes, checkpoint.BlockedKeys{}, nil) // enabled early, so that a rejected retry does not halt the relay
 	if !table.HasRows {
@@ -82,7 +82,7 @@ func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.C
 
 // checkUnused refuses to run without the dead-letter table while dead letters wait there.
 func (s *Source) checkUnused(ctx context.Context, conn *pgx.Conn, why string) error {
-	if !s.Shared.Storage.Persistent() {
+	if s.Shared.Temporary {
 		return nil // a temporary table has no dead letters
 	}
 	warning, err := deadletter.For(&s.Outbox).CheckUnused(ctx, conn, why)

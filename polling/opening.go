@@ -37,7 +37,7 @@ func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 	}
 	s.phase(PhaseConnecting)
 	s.yield.Store(false)
-	if _, err := s.Shared.Tables.Ensure(ctx, conn, x.info); err != nil { // Admission.StopAt applies only to a stream
+	if _, err := s.Shared.Admit(ctx, conn, x.info); err != nil { // Admission.StopAt applies only to a stream
 		return nil, err
 	}
 	return o, s.Outbox.DryRunOne(ctx, conn, x.info)

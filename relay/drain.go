@@ -57,15 +57,15 @@ func (r *Relay) drain(term, abortCtx context.Context) error {
 
 // leadBetweenSessions keeps the lease and runs the disk guard until stop is called.
 func (m *sources) leadBetweenSessions(term, abortCtx context.Context) (stop func() error) {
-	began, guard := time.Now(), diskGuard{sources: m, betweenSessions: true}
+	began, guard := time.Now(), m.guardBetweenSessions()
 	_, stop = postgres.Every(abortCtx, lockCheckInterval, func(ctx context.Context) error {
 		if m.guarantee.Transactional() { // Kafka fences a former leader
-			return guard.run(ctx)
+			return guard(ctx)
 		}
 		if term.Err() != nil {
 			return nil
 		}
-		if err := m.retakeLock(ctx, guard.run); err == nil || time.Since(began) >= lockCheckTimeout {
+		if err := m.retakeLock(ctx, guard); err == nil || time.Since(began) >= lockCheckTimeout {
 			m.shared.Lease.Revoke()
 		}
 		return nil

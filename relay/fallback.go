@@ -14,7 +14,6 @@ import (
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/polling"
-	"walrelay/replication"
 )
 
 // fallBack switches to polling if RELAY_MODE allows it, and reports whether it did. If the
@@ -24,20 +23,20 @@ func (m *sources) fallBack(ctx context.Context, why *postgres.ModeError) bool {
 	if m.mode != Auto || m.current().mode == Polling || m.member.tableRemoved() {
 		return false
 	}
-	if m.wal.Stateless() && m.wal.Streamed() {
+	if !m.shared.HasState() && m.keeper.Streamed() {
 		return false // without walrelay_state, a later stream could not skip the polled rows
 	}
-	if wait, err := m.wal.MustWait(ctx); wait || err != nil && m.wal.WALOnly() {
+	if wait, err := m.keeper.MustWait(ctx); wait || err != nil && m.keeper.WALOnly() {
 		why.Transient = true
 		why.Reason += " (not polling, because the application deletes rows before they are published)"
 		return false
 	}
-	if why.Cause == postgres.CauseSlotLost && !m.wal.Stateless() {
+	if why.Cause == postgres.CauseSlotLost && m.shared.HasState() {
 		why.Remedy = "none: the relay replaces the slot, and streams again after REPLICATION_RETRY_INTERVAL"
 	}
 	m.logFallback(why)
-	if why.Cause == replication.CauseRetained {
-		if err := m.wal.Abandon(ctx); err != nil {
+	if why.Cause == postgres.CauseRetainedWAL {
+		if err := m.keeper.Abandon(ctx); err != nil {
 			m.log.Error("the slot could not be dropped yet", "error", err)
 		}
 	}
@@ -93,23 +92,23 @@ func (m *sources) pollUntilStreamable(stopCtx, abortCtx context.Context) error {
 // its slot.
 func (m *sources) prepareStream(ctx context.Context) error {
 	at := time.Now()
-	if p := m.current(); p.why != nil && (!m.wal.WALOnly() || p.why.Cause == postgres.CauseNoProgress) {
+	if p := m.current(); p.why != nil && (!m.keeper.WALOnly() || p.why.Cause == postgres.CauseNoProgress) {
 		at = p.since.Add(m.retry)
 	}
-	guard := diskGuard{sources: m}
-	for guard.until(ctx, func() bool {
+	guard := m.keeper.GuardWhilePolling(func() bool { return m.isLeader() || m.paused.Load() != nil })
+	for guard.Until(ctx, func() bool {
 		st := m.poll.State()
-		return st.Phase == polling.PhasePolling && (st.Idle || m.wal.WALOnly()) && !m.stateless.Load() && !time.Now().Before(at)
+		return st.Phase == polling.PhasePolling && (st.Idle || m.keeper.WALOnly()) && m.shared.HasState() && !time.Now().Before(at)
 	}) {
-		err := m.wal.Prepare(ctx)
+		err := m.keeper.Prepare(ctx)
 		if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Code == "42710" {
-			err = m.wal.Prepare(ctx) // duplicate_object: another database's relay took the default slot name
+			err = m.keeper.Prepare(ctx) // duplicate_object: another database's relay took the default slot name
 		}
-		guard.noSlot = false
+		guard.Reset()
 		if err == nil {
 			m.lastPrepareError = ""
 			m.poll.Yield()
-			guard.until(ctx, func() bool { return guard.noSlot }) // or until polling ends and cancels ctx
+			guard.Until(ctx, guard.NoSlot) // or until polling ends and cancels ctx
 			err = errors.New("the slot was dropped before the backlog was published")
 		}
 		if ctx.Err() != nil {
@@ -132,13 +131,12 @@ func (m *sources) prepareStream(ctx context.Context) error {
 // enterPolling records in walrelay_state that the table is polled, and takes over the stream's
 // unsettled rows. It returns errPrefersWAL if the previous leader left a usable slot.
 func (m *sources) enterPolling(ctx context.Context, conn *pgx.Conn, v table.Info) error {
-	stored, whyStateless, err := state.For(&m.outbox).ReadState(ctx, conn, v)
+	if !m.shared.HasState() {
+		return m.enterStateless(ctx, conn, m.shared.WhyNoState())
+	}
+	stored, err := state.For(&m.outbox).Read(ctx, conn, v)
 	if err != nil {
 		return err
-	}
-	m.stateless.Store(!stored.Persistent())
-	if !stored.Persistent() {
-		return m.enterStateless(ctx, conn, whyStateless)
 	}
 	if stored.Phase == state.Unknown {
 		if err := m.Existing(ctx, conn, v); err != nil {
@@ -147,7 +145,7 @@ func (m *sources) enterPolling(ctx context.Context, conn *pgx.Conn, v table.Info
 	}
 	why := m.current().why
 	if m.wal != nil && why == nil && (stored.Phase == state.Streaming || stored.Phase == state.Copying) {
-		usable, err := m.wal.CanResume(ctx, conn)
+		usable, err := m.keeper.CanResume(ctx, conn)
 		if err != nil {
 			return err
 		}
@@ -156,7 +154,7 @@ func (m *sources) enterPolling(ctx context.Context, conn *pgx.Conn, v table.Info
 		}
 	}
 	if m.wal != nil {
-		err = m.wal.BeginPolling(ctx, conn, v, stored.Phase)
+		err = m.keeper.BeginPolling(ctx, conn, v, stored.Phase, m.wal.Published())
 	} else {
 		err = state.For(&m.outbox).ClaimPolling(ctx, conn, v.TableOID, func(state.Poller) state.Poller { return state.Poller{} })
 	}

@@ -12,6 +12,7 @@ import (
 	"walrelay/internal/base/panics"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/handover"
 	"walrelay/internal/engine/maintenance"
 	"walrelay/internal/engine/monitor"
 	"walrelay/internal/store/slot"
@@ -143,29 +144,32 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 	}
 	m.shared, m.gate = shared, &shardGate{sources: m}
 	m.tables = newOwnTables(m, o.Registry)
-	m.storage, shared.Tables = state.For(&m.outbox), m.tables
+	shared.Guarantee, shared.Tables = m.guarantee, m.tables
 	if o.Fleeting {
-		m.storage, shared.Tables = state.None{}, delivery.NoTables{}
+		shared.Temporary, shared.Tables = true, delivery.NoTables{}
 	}
 	o.Polling.BatchBytes = o.batchBytes()
-	shared.Guarantee, shared.Storage = m.guarantee, m.storage
 	var err error
 	m.poll, err = polling.New(polling.Options{Config: o.Polling, Shared: shared, Registry: o.Registry})
 	if err == nil && m.mode != Polling {
-		m.wal, err = replication.New(replication.Options{
-			Config: o.Replication, Shared: shared, Names: slots.Names, Registry: o.Registry,
-			Table: m, Fallback: m.mode == Auto, Sweep: o.Relay.SweepInterval,
-			Owed:     o.unsettledRows(),
-			Patience: o.Relay.ShutdownTimeout / 2, SettleRows: o.SettleRows,
-		})
+		err = m.enableStreaming(o)
 	}
-	if err != nil {
-		return nil, err
-	}
-	if m.wal != nil {
-		pub.polled, pub.listed, shared.StorePolled = m.wal.TrackPolled, m.wal.Listed, m.wal.StorePolled
-	}
-	return m, nil
+	return m, err
+}
+
+// enableStreaming creates the keeper of the slot and the source that streams from it.
+func (m *sources) enableStreaming(o Options) (err error) {
+	m.keeper = handover.New(handover.Options{
+		Shared: m.shared, Names: m.slots.Names, ExistingRows: m, Registry: o.Registry,
+		MaxRetainedWAL: o.Replication.MaxRetainedWAL, Failover: o.Replication.Failover, MayPoll: m.mode == Auto,
+	})
+	polled := m.keeper.Polled()
+	m.pub.polled, m.pub.listed, m.shared.StorePolled = polled.Track, polled.Listed, polled.Store
+	m.wal, err = replication.New(replication.Options{
+		Config: o.Replication, Shared: m.shared, Keeper: m.keeper, Registry: o.Registry,
+		Sweep: o.Relay.SweepInterval, Owed: o.unsettledRows(), Patience: o.Relay.ShutdownTimeout / 2, SettleRows: o.SettleRows,
+	})
+	return err
 }
 
 // newOutbox returns the relay's description of the table, and a manager for reading its slot.

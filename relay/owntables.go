@@ -59,7 +59,12 @@ func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) (d
 		return delivery.Admission{}, err
 	}
 	admission, err := t.sources.gate.admit(ctx, conn, v, t.known.State != 0)
-	if err == nil && t.stateDropped && t.known.State != 0 {
+	if err != nil {
+		return admission, err
+	}
+	_, admission.WhyNoState, err = state.For(&t.sources.outbox).CheckAccess(ctx, conn)
+	admission.HasState = err == nil && admission.WhyNoState == ""
+	if admission.HasState && t.stateDropped && t.known.State != 0 {
 		err = t.restoreState(ctx, conn, v) // only a relay that is admitted may write to the state
 	}
 	return admission, err
@@ -259,8 +264,8 @@ func (t *ownTables) create(ctx context.Context, conn *pgx.Conn, table string, mi
 // that this is not the first start.
 func (t *ownTables) restoreState(ctx context.Context, conn *pgx.Conn, v table.Info) error {
 	m := t.sources
-	stored, _, err := state.For(&m.outbox).ReadState(ctx, conn, v)
-	if err != nil || !stored.Persistent() {
+	stored, err := state.For(&m.outbox).Read(ctx, conn, v)
+	if err != nil {
 		return err
 	}
 	if stored.Phase == state.Unknown {

@@ -78,7 +78,7 @@ func (m *sources) pollSession(stopCtx, abortCtx context.Context) error {
 		return unlessStopped(stopCtx, err)
 	}
 	defer o.Close()
-	if conn, server := o.Table(); m.storage.Persistent() {
+	if conn, server := o.Table(); !m.shared.Temporary {
 		if err := m.waitWhilePaused(stopCtx, conn, server, nil); err != nil {
 			return unlessStopped(stopCtx, err)
 		}
@@ -86,9 +86,9 @@ func (m *sources) pollSession(stopCtx, abortCtx context.Context) error {
 			return unlessStopped(stopCtx, err)
 		}
 	}
-	if m.wal != nil && m.current().why == nil && !m.stateless.Load() {
+	if m.wal != nil && m.current().why == nil && m.shared.HasState() {
 		o.Temporary()
 	}
-	m.deadLetters.Diversion.HasState, m.deadLetters.Diversion.Replays = !m.stateless.Load(), false
+	m.deadLetters.Diversion.Replays = false
 	return o.Poll(stopCtx, abortCtx, m.pub.paused)
 }

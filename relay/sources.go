@@ -13,8 +13,8 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/handover"
 	"walrelay/internal/store/slot"
-	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/polling"
 	"walrelay/replication"
@@ -32,6 +32,7 @@ type sources struct {
 	member      Member
 	retry       time.Duration
 	wal         *replication.Source // nil: RELAY_MODE=polling
+	keeper      *handover.Keeper    // owns the slot; nil like wal
 	slots       *slot.Manager       // reads the state of the slot, in every mode
 	poll        *polling.Source
 	outbox      table.Outbox
@@ -44,12 +45,10 @@ type sources struct {
 	fitness     fitness
 	existing    ExistingRows
 	guarantee   delivery.Guarantee
-	storage     state.Store
 	log         *slog.Logger
 	changes     *prometheus.CounterVec
 	active      atomic.Pointer[activeMode]
 	paused      atomic.Pointer[time.Time] // start of the current pause, or nil
-	stateless   atomic.Bool               // no walrelay_state: polling cannot switch to streaming
 
 	// These suppress repeated log messages. Only the current session uses them.
 	warnedStateless  bool
@@ -71,10 +70,8 @@ var (
 	errPrefersWAL = errors.New("the slot can be streamed from")
 )
 
-const (
-	awaitInterval = 50 * time.Millisecond
-	switchGrace   = 15 * time.Second // the relay stays ready for this long after a switch
-)
+// switchGrace is how long the relay stays ready after a switch.
+const switchGrace = 15 * time.Second
 
 func (m *sources) current() activeMode { return *m.active.Load() }
 

@@ -128,7 +128,7 @@ func (m *sources) verifyState(ctx context.Context, conn *pgx.Conn) error {
 
 // verifySettings checks that the relay's settings allow it to succeed the present leader.
 func (m *sources) verifySettings(ctx context.Context, conn *pgx.Conn, v table.Info) error {
-	if !m.storage.Persistent() {
+	if m.shared.Temporary {
 		return nil
 	}
 	if err := CheckPrefix(ctx, conn, &m.outbox, v); err != nil {
@@ -150,7 +150,7 @@ func (m *sources) verifySettings(ctx context.Context, conn *pgx.Conn, v table.In
 
 // verifyDeadLetters checks that no dead letters wait in a table that this relay would not use.
 func (m *sources) verifyDeadLetters(ctx context.Context, conn *pgx.Conn, v table.Info) (err error) {
-	if !m.storage.Persistent() {
+	if m.shared.Temporary {
 		return nil
 	}
 	store, why := deadletter.For(&m.outbox), ""

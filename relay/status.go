@@ -80,8 +80,8 @@ func (r *monitored) Snapshot() monitor.Snapshot {
 		s.Rejections, s.LastRejection = usage.Rejections, usage.LastRejection
 	}
 	if m.wal != nil {
-		s.Slot.Status, s.Slot.OverLimit = m.wal.LastSlotStatus()
-		s.SettledLSN, s.Gap, s.CommitToAck = m.wal.Stats().SettledLSN.String(), m.wal.LastGap(), m.wal.Latency()
+		s.Slot.Status, s.Slot.OverLimit = m.keeper.LastStatus()
+		s.SettledLSN, s.Gap, s.CommitToAck = m.wal.Stats().SettledLSN.String(), m.keeper.LastGap(), m.wal.Latency()
 	}
 	if active.mode == WAL {
 		st := m.wal.State()

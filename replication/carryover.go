@@ -1,43 +1,34 @@
 package replication
 
 import (
+	"context"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/store/state"
+	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
 )
 
 // lastStream is what the last session that streamed knew when it ended.
 type lastStream struct {
-	streamed bool // there was such a session, so a missing slot is an error
-
 	tracker         *checkpoint.Tracker  // nil once the table has been polled
 	serverStarted   time.Time            // identifies the server to which the positions refer
 	settled         pglogrepl.LSN        // all rows before it are settled
 	published       outbox.Position      // all rows before it are on Kafka
 	list            []checkpoint.Pending // published rows that the stream did not reach, in stream order
 	inheritedLocked bool                 // it started with published rows that were locked
-	record          state.SlotRecord     // used if walrelay_state is unavailable
 }
 
 // nextSession is the work that is left to later sessions.
 type nextSession struct {
-	missed      []string                // ids of pending rows that the stream never delivered
-	undecodable *undecodable            // WAL to skip
-	discarded   map[checkpoint.Row]bool // events to skip
-	sweep       sweepPosition
-}
-
-// slotSetup is the progress of creating the slot and the publication, which can span sessions.
-type slotSetup struct {
-	skipExisting bool          // do not publish rows that predate a new slot
-	creating     bool          // a new slot may exist that was not checked for existing rows
-	prepared     pglogrepl.LSN // the slot's confirmed LSN after Prepare, or 0
-	publishedAt  pglogrepl.LSN // an LSN from which the publication is known to include the table
+	missed    []string                // ids of pending rows that the stream never delivered
+	discarded map[checkpoint.Row]bool // events to skip
+	sweep     sweepPosition
 }
 
 // recordSession saves the resume state of a session that has ended with err.
@@ -52,15 +43,71 @@ func (s *Source) recordSession(x *session, err error) {
 	s.Shared.Settled.LSN = settled
 	published, _ := x.tracker.PublishedPosition()
 	s.last = lastStream{
-		streamed:        true,
 		tracker:         x.tracker,
 		serverStarted:   x.origin.serverStarted,
 		settled:         settled,
 		published:       later(x.resume.published, published),
 		list:            x.resume.remaining(),
 		inheritedLocked: len(x.resume.record.Unsettled) > 0,
-		record:          x.record,
 	}
+}
+
+// Forget discards what this process remembers of its last stream. That is obsolete once the table
+// has been polled.
+func (s *Source) Forget() {
+	s.last.tracker, s.last.list, s.next.missed = nil, nil, nil
+	s.keeper.ForgetStream()
+}
+
+// Published returns the rows that the last session is known to have published.
+func (s *Source) Published() []checkpoint.Pending {
+	if s.last.tracker == nil {
+		return nil
+	}
+	_, rows := s.last.tracker.PublishedRows(outbox.Position{})
+	return append(rows, s.last.list...)
+}
+
+// Unsettled returns the rows that the last session published but did not settle. Their XIDs let the
+// settler wait for a commit to become visible. After a server restart the XIDs are cleared, because
+// those commits may have been lost. It requires walrelay_state.
+//
+// In at-least-once it returns no rows if the server may have lost the updates of earlier ones.
+// Polling publishes those again, and the newer events of their keys must follow them.
+func (s *Source) Unsettled(ctx context.Context, sql *pgx.Conn) ([]checkpoint.Pending, error) {
+	if s.last.tracker == nil || !s.settles() {
+		return nil, nil
+	}
+	started, _, err := postgres.StartTimeAndLSN(ctx, sql)
+	if err != nil {
+		return nil, err
+	}
+	if !started.Equal(s.last.serverStarted) && !s.Shared.Guarantee.Transactional() {
+		if lost, err := s.progressLost(ctx, sql); err != nil || lost {
+			return nil, err
+		}
+	}
+	rows := slices.DeleteFunc(s.last.tracker.Pending(nil, s.last.tracker.Capacity()), func(p checkpoint.Pending) bool { return p.Parked })
+	for i := range rows {
+		if !started.Equal(s.last.serverStarted) {
+			rows[i].XID = 0
+		}
+	}
+	return rows, nil
+}
+
+// progressLost reports whether the settled position in walrelay_state is before the last session's.
+func (s *Source) progressLost(ctx context.Context, sql *pgx.Conn) (bool, error) {
+	v, err := s.Outbox.Describe(ctx, sql)
+	if err != nil {
+		return false, err
+	}
+	stored, err := s.stateTable.ReadProgress(ctx, sql, v, s.keeper.StreamName())
+	if err != nil {
+		return false, err
+	}
+	settled, _ := s.last.tracker.SettledPosition()
+	return stored.Settled.Before(settled), nil
 }
 
 // senderTimeout is the wal_sender_timeout of the sessions. PostgreSQL 14 and 15 send no keepalives

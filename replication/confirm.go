@@ -2,19 +2,15 @@ package replication
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"math"
 	"sync/atomic"
 	"time"
 
-	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/slot"
-	"walrelay/internal/store/state"
 )
 
 // The stream reports an LSN to PostgreSQL only after the settle goroutine has approved it, which
@@ -40,8 +36,7 @@ const (
 type approval struct {
 	approved atomic.Pointer[checkpoint.Watermark]
 	last     time.Time
-	warned   time.Time // when storeRecord last reported a lock
-	idle     int       // consecutive approvals without an event
+	idle     int // consecutive approvals without an event
 
 	// The stream increments requested to get an approval at once.
 	requested, served atomic.Int64
@@ -59,7 +54,7 @@ func (x *session) requestApproval() {
 
 // approvalDue returns the time until the next approval, or a negative value if none is needed.
 func (x *settling) approvalDue() time.Duration {
-	a := &x.approval
+	a := x.approval
 	now, approved := x.tracker.Watermark(), *a.approved.Load()
 	interval := approveInterval
 	switch {
@@ -82,9 +77,9 @@ func (x *settling) approve(ctx context.Context, conn *pgx.Conn) error {
 	if x.approvalDue() != 0 {
 		return nil
 	}
-	a := &x.approval
+	a := x.approval
 	request := a.requested.Load()
-	// storeProgress may commit asynchronously. The synchronous commit of storeRecord below then
+	// storeProgress may commit asynchronously. The synchronous commit of Record below then
 	// flushes both writes to disk.
 	flush := a.pending() && x.tracker.Unpersisted() > 0
 	if flush {
@@ -97,8 +92,8 @@ func (x *settling) approve(ctx context.Context, conn *pgx.Conn) error {
 	if !mark.SameRows(*a.approved.Load()) {
 		a.idle = 0
 	}
-	if flush || a.idle == 0 || mark.LSN > x.record.Limit {
-		if err := x.storeRecord(ctx, conn, mark.LSN); err != nil {
+	if flush || a.idle == 0 || mark.LSN > x.watcher.Limit() {
+		if err := x.watcher.Record(ctx, conn, mark.LSN); err != nil {
 			return err
 		}
 	}
@@ -113,10 +108,8 @@ func (x *settling) approve(ctx context.Context, conn *pgx.Conn) error {
 	if err := slot.CheckStandbys(w); err != nil {
 		return err
 	}
-	if !x.store.Persistent() || mark.LSN <= x.record.Limit { // otherwise walrelay_state is locked
-		if mark.LSN >= x.overlap.covered.Until {
-			x.source.polled.stop()
-		}
+	if !x.admission.HasState || mark.LSN <= x.watcher.Limit() { // otherwise walrelay_state is locked
+		x.overlap.Confirming(mark.LSN)
 		a.approved.Store(&mark)
 	}
 	a.last = time.Now()
@@ -124,28 +117,4 @@ func (x *settling) approve(ctx context.Context, conn *pgx.Conn) error {
 	a.served.Store(request)
 	x.interrupt()
 	return nil
-}
-
-// storeRecord stores in walrelay_state that the slot may advance to lsn. If the record is locked, it
-// only warns: publishing continues, but the slot does not advance.
-func (x *session) storeRecord(ctx context.Context, conn *pgx.Conn, lsn pglogrepl.LSN) error {
-	r := x.record
-	r.Slot, r.Confirmed, r.DeletedAt = x.outbox.Names.Slot(), max(lsn, r.Confirmed), x.source.deletedAt.Load()
-	limit, err := x.store.WriteSlot(ctx, conn, x.info, r)
-	if x.notesProgress() {
-		limit, err = math.MaxUint64, x.source.slots.Note(ctx, conn, lsn) // an LSN that passes no row needs no note
-	}
-	if errors.Is(err, state.ErrLocked) {
-		if time.Since(x.approval.warned) > time.Minute {
-			x.approval.warned = time.Now()
-			x.log.Warn("walrelay_state is locked: publishing continues, but the slot retains WAL until the lock is released",
-				"slot", r.Slot, "remedy", "end the transaction that has locked walrelay_state")
-		}
-		return nil
-	}
-	if err == nil {
-		r.Limit = limit
-		x.record = r
-	}
-	return err
 }

@@ -28,7 +28,7 @@ func (s *Source) connectReplication(ctx context.Context) (*pgconn.PgConn, error)
 // Verify checks, without the advisory lock, that the table can be streamed and that the role may open
 // a replication connection. It ignores a lack of walsenders, because the leader's will be released.
 func (s *Source) Verify(ctx context.Context, sql *pgx.Conn) (table.Info, error) {
-	v, err := s.inspect(ctx, sql)
+	v, err := s.keeper.Inspect(ctx, sql)
 	if err != nil {
 		return v, err
 	}
@@ -74,7 +74,7 @@ func (s *Source) acquireLeadership(ctx context.Context, sql *pgx.Conn, tableOID 
 
 // connectSameServer opens another SQL connection and verifies that it reaches the session's server.
 // After a failover the same address can reach a different one.
-func (x *session) connectSameServer(ctx context.Context) (*pgx.Conn, error) {
+func (x *scope) connectSameServer(ctx context.Context) (*pgx.Conn, error) {
 	conn, err := postgres.Connect(ctx, x.outbox.Database, 0)
 	if err != nil {
 		return nil, err

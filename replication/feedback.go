@@ -84,8 +84,9 @@ func (x *session) tick() error {
 	if x.tracker.Confirmable() > x.approval.approved.Load().LSN {
 		x.tracker.Wake() // the settle goroutine may be idle
 	}
-	if x.feedback.received >= max(x.origin.walEnd, x.overlap.covered.Until) {
+	if x.feedback.received >= max(x.origin.walEnd, x.overlap.Until()) {
 		x.lookup.close()
+		x.overlap.Free()
 	}
 	if !x.feedback.serverShutdown.until.IsZero() && now.After(x.feedback.serverShutdown.until) {
 		return errors.Join(errServerShutdown, x.sendStatus(false))

@@ -86,10 +86,6 @@ func (r *reusedIDs) warnIfReused(row checkpoint.Row, commit pglogrepl.LSN) {
 	*entry = now
 }
 
-// asPolled returns the identity that the row would have if it had been polled. Polling does not
-// know the inserting transaction, so that part is cleared.
-func asPolled(row checkpoint.Row) checkpoint.Row { return row.WithOrigin(row.Generation(), 0) }
-
 // listKey returns the map key of a published row. If ids can be reused, a streamed row is keyed by
 // id and transaction. Its id generation would not do: one session may know it and the next not.
 func listKey(row checkpoint.Row, xid uint32, reusableIDs bool) checkpoint.Row {

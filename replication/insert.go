@@ -110,7 +110,7 @@ func (x *session) identify(r *streamedRow) (f facts, err error) {
 		x.ids.warnIfReused(r.id, begin.FinalLSN)
 	}
 	if x.txn.copied {
-		f.polled, err = x.overlap.wasPolled(r, begin)
+		f.polled, err = x.overlap.WasPolled(r.event, r.id, r.at, begin)
 	}
 	f.published = x.resume.isPublished(r.id, begin.XID, r.at) || x.shared.DeadLetters.Covers(r.id, r.at, begin.CommitTime)
 	f.discarded = x.source.next.discarded[r.id]
@@ -167,7 +167,7 @@ type probe struct {
 func (x *session) Acked(token uint64, err error) {
 	if token == x.probe.token.Load() {
 		if err == nil {
-			x.source.metrics.latency.Observe(x.source.clock.since(time.Unix(0, x.probe.from.Load())).Seconds())
+			x.source.metrics.latency.Observe(x.source.keeper.Clock().Since(time.Unix(0, x.probe.from.Load())).Seconds())
 		}
 		x.probe.token.Store(0)
 	}

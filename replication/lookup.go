@@ -11,13 +11,13 @@ import (
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/handover"
 	"walrelay/internal/store/deadletter"
-	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 )
 
 // lookup reads single rows for the stream's goroutine. Its connection is opened on first use and
-// closed once the stream has caught up.
+// closed once the stream has caught up. It implements handover.Lookup.
 type lookup struct {
 	outbox *table.Outbox
 	info   *table.Info
@@ -33,7 +33,6 @@ type lookup struct {
 	large string // SQL condition: the row exceeds the size limit
 
 	present map[checkpoint.Row]struct{} // rows that prefetch has seen in the outbox
-	polled  *state.PolledSet            // nil until overlap.findPolled has read it
 
 	ids    map[string]bool // all row ids of both tables; nil unless listIDs has found few
 	listed bool            // listIDs has run
@@ -48,12 +47,12 @@ const (
 func (l *lookup) close() {
 	if l.conn != nil {
 		postgres.Close(l.conn.PgConn())
-		l.conn, l.present, l.polled, l.ids, l.listed = nil, nil, nil, nil, false
+		l.conn, l.present, l.ids, l.listed = nil, nil, nil, false
 	}
 }
 
-// query runs f on the lookup connection.
-func (l *lookup) query(f func(context.Context, *pgx.Conn) error) (err error) {
+// Query runs f on the lookup connection.
+func (l *lookup) Query(f func(context.Context, *pgx.Conn) error) (err error) {
 	ctx, done := postgres.WithTimeout(l.ctx)
 	defer done()
 	if l.conn == nil {
@@ -77,9 +76,9 @@ func (l *lookup) matchSQL(row checkpoint.Row) string {
 	return match
 }
 
-// inTable reports whether the outbox or its dead-letter table has the row.
-func (l *lookup) inTable(row checkpoint.Row) (found bool, err error) {
-	if _, ok := l.present[asPolled(row)]; ok {
+// InTable reports whether the outbox or its dead-letter table has the row.
+func (l *lookup) InTable(row checkpoint.Row) (found bool, err error) {
+	if _, ok := l.present[handover.AsPolled(row)]; ok {
 		return true, nil
 	}
 	if l.ids != nil && !l.ids[row.ID()] {
@@ -91,7 +90,7 @@ func (l *lookup) inTable(row checkpoint.Row) (found bool, err error) {
 		sql += " OR " + deadletter.For(l.outbox).ExistsSQL(is, row.Generation())
 	}
 	id, secondary := row.Keys()
-	err = l.query(func(ctx context.Context, conn *pgx.Conn) error {
+	err = l.Query(func(ctx context.Context, conn *pgx.Conn) error {
 		if err := conn.QueryRow(ctx, sql, id, secondary).Scan(&found); err != nil {
 			return err
 		}
@@ -134,7 +133,7 @@ func (l *lookup) listIDs(ctx context.Context, conn *pgx.Conn) error {
 	return err
 }
 
-// prefetch caches the keys of the rows stored next to row, for which inTable is likely to be called
+// prefetch caches the keys of the rows stored next to row, for which InTable is likely to be called
 // next. After a long period of polling, one query per replayed row would delay new events for
 // minutes. A TID range scan needs no index and works for every type of id.
 func (l *lookup) prefetch(ctx context.Context, conn *pgx.Conn, row checkpoint.Row) error {
@@ -180,7 +179,7 @@ func (l *lookup) refresh(r *streamedRow, row checkpoint.Row, xid uint32) error {
 	}
 	where += l.outbox.GuardSQL("AND")
 	var found [][][]byte
-	err := l.query(func(ctx context.Context, conn *pgx.Conn) error {
+	err := l.Query(func(ctx context.Context, conn *pgx.Conn) error {
 		result := conn.PgConn().ExecParams(ctx, l.sql+where+" LIMIT 1) o, LATERAL (SELECT "+l.large+" AS large) l", args, nil, nil, nil).Read()
 		found = result.Rows
 		return result.Err

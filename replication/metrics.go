@@ -13,7 +13,6 @@ type metrics struct {
 	latency   prometheus.Histogram
 	swept     prometheus.Counter
 	ignored   prometheus.Counter
-	gaps      *prometheus.CounterVec
 	confirmed atomic.Uint64 // LSN of the last status update
 }
 
@@ -27,13 +26,8 @@ func newMetrics(reg prometheus.Registerer, s *Source) *metrics {
 			Name: "walrelay_rows_swept_total", Help: "Rows that were not in the stream and were published from the table."}),
 		ignored: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "walrelay_messages_ignored_total", Help: "Logical messages with the configured prefix that were not published, because they are not transactional."}),
-		gaps: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "walrelay_wal_gaps_total", Help: "Ranges of WAL that the stream did not deliver, by cause."}, []string{"cause"}),
 	}
-	for _, cause := range []string{causeGone, causeLost, causeMoved, causePublication, causePolled, CauseRetained, CauseEncoding} {
-		m.gaps.WithLabelValues(cause)
-	}
-	reg.MustRegister(m.latency, m.swept, m.ignored, m.gaps,
+	reg.MustRegister(m.latency, m.swept, m.ignored,
 		gauge("walrelay_settled_lsn", "LSN before which all rows are published and marked or deleted, as a byte offset.",
 			func() float64 { return float64(s.Stats().SettledLSN) }),
 		gauge("walrelay_confirmed_lsn", "Last LSN confirmed to PostgreSQL, as a byte offset.", func() float64 { return float64(m.confirmed.Load()) }),

@@ -1,11 +1,8 @@
 package replication
 
-import (
-	"walrelay/checkpoint"
-	"walrelay/internal/store/table"
-)
+import "walrelay/checkpoint"
 
-// These properties depend on the delivery guarantee, the state store and RELAY_AFTER_PUBLISH.
+// These properties depend on the delivery guarantee, the presence of walrelay_state and RELAY_AFTER_PUBLISH.
 
 // settles reports whether the table shows which rows are published, even if the slot is lost.
 func (s *Source) settles() bool { return s.Outbox.AfterPublish != checkpoint.Keep }
@@ -16,19 +13,19 @@ func (s *Source) deletes() bool { return s.Outbox.AfterPublish == checkpoint.Del
 // persistsProgress reports whether progress is stored, in PostgreSQL or on Kafka. If not, the
 // tracker remembers as many published rows as it can hold, so that this process can skip them if
 // PostgreSQL restarts and sends them again.
-func (x *session) persistsProgress() bool {
-	return x.store.Persistent() || x.shared.Guarantee.Transactional()
+func (x *scope) persistsProgress() bool {
+	return x.admission.HasState || x.shared.Guarantee.Transactional()
 }
 
 // recoversFromTable reports whether polling can publish the rows that the stream misses.
-func (x *session) recoversFromTable() bool {
-	return x.store.Persistent() && x.source.settles()
+func (x *scope) recoversFromTable() bool {
+	return x.admission.HasState && x.source.settles()
 }
 
 // defersSettling reports whether settling may lag far behind publishing, with walrelay_state
 // recording the published position meanwhile. Exactly-once cannot defer: its checkpoint record
 // lists every unsettled row and is limited in size.
-func (x *session) defersSettling() bool {
+func (x *scope) defersSettling() bool {
 	return x.recoversFromTable() && !x.shared.Guarantee.Transactional()
 }
 
@@ -39,19 +36,6 @@ func (x *startup) resumesAfterDeadLetter() bool {
 
 // listsSettledRows reports whether checkpoint records must list a settled row until PostgreSQL has
 // a position after it.
-func (x *session) listsSettledRows() bool {
-	return x.shared.Guarantee.Transactional() && x.store.Persistent()
-}
-
-// notesProgress reports whether confirmed LSNs are noted in the WAL, for lack of walrelay_state. In
-// at-least-once that keeps a replayed row from being dead-lettered after newer events of its key.
-func (x *session) notesProgress() bool {
-	deadLetters, _ := x.shared.DeadLetters.Buffer.Enabled()
-	return !x.store.Persistent() && (x.shared.Guarantee.Transactional() || deadLetters)
-}
-
-// storesPolledRows reports whether walrelay_state lists the polled rows that the slot will replay.
-// A reusable id would not prove that a row is the one that was polled.
-func (s *Source) storesPolledRows(v table.Info) bool {
-	return (s.Shared.Guarantee.Transactional() || s.deletes()) && !v.Model.ReusableIDs()
+func (x *scope) listsSettledRows() bool {
+	return x.shared.Guarantee.Transactional() && x.admission.HasState
 }

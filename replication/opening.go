@@ -6,13 +6,13 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-	"golang.org/x/sync/errgroup"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/handover"
 	"walrelay/internal/store/leader"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
@@ -21,22 +21,26 @@ import (
 // Opening is a session that holds the advisory lock and has a slot, but does not stream yet. The
 // caller first publishes from the table any rows that the stream will not deliver.
 type Opening struct {
-	startup  *startup
-	lock     *leader.Lock // held on startup.repl
-	snapshot string       // the pg_snapshot in which Rows listed the pending rows
+	startup *startup
+	lock    *leader.Lock // held on startup.repl
+	session *session     // nil until Stream
 }
 
-// Open waits to become the leader, prepares the slot and determines where to resume. The caller
+// NeedsPolling reports whether streaming could not start because the table may have pending rows
+// that the slot lacks. A polling session must publish them first.
+func NeedsPolling(err error) bool { return errors.Is(err, handover.ErrNeedsPolling) }
+
+// Open waits to become the leader, obtains the slot and determines where to resume. The caller
 // must close the result.
 func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 	s.setPhase(PhaseConnecting)
-	o := &Opening{startup: &startup{session: &session{source: s, outbox: &s.Outbox, shared: s.Shared, log: s.Shared.Log}}}
+	x := &startup{scope: &scope{source: s, outbox: &s.Outbox, shared: s.Shared, log: s.Shared.Log}, resume: new(resumeState)}
+	o := &Opening{startup: x}
 	defer func() {
 		if err != nil {
 			o.Close()
 		}
 	}()
-	x := o.startup
 	db := s.Outbox.Database.Copy()
 	db.OnNotification = func(_ *pgconn.PgConn, n *pgconn.Notification) {
 		x.notified = x.notified || table.IsRequest(n)
@@ -45,7 +49,7 @@ func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 	if err != nil {
 		return nil, err
 	}
-	x.info, err = s.inspect(ctx, x.sql)
+	x.info, err = s.keeper.Inspect(ctx, x.sql)
 	if err != nil {
 		return nil, err
 	}
@@ -53,7 +57,6 @@ func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 	if err != nil {
 		return nil, err
 	}
-	s.polled.generation.Store(uint32(x.info.IDGeneration.Value))
 	x.guarded, x.stopGuard = postgres.Every(ctx, monitorInterval, func(guarding context.Context) error {
 		if !x.hasSlot.Load() {
 			return nil
@@ -63,57 +66,12 @@ func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 		if _, err := postgres.PingIfIdle(ctx, x.repl, leader.PingInterval); err != nil {
 			return fmt.Errorf("ping PostgreSQL: %w", err)
 		}
-		return o.checkIdleSlot(guarding)
+		return s.keeper.CheckIdle(guarding)
 	})
-	if err := s.Shared.Lease.Hold(x.guarded, o.lock, leader.PingInterval, o.prepareSlot); err != nil {
+	if err := s.Shared.Lease.Hold(x.guarded, o.lock, leader.PingInterval, x.open); err != nil {
 		return nil, cmp.Or(x.stopGuard(), err)
 	}
 	return o, nil
-}
-
-// prepareSlot runs the steps of Open that can leave the lock's connection idle for a long time.
-func (o *Opening) prepareSlot(ctx context.Context) error {
-	x, s := o.startup, o.startup.source
-	var identified errgroup.Group
-	identified.Go(func() error { return o.identifyServer(ctx) })
-	admission, err := s.Shared.Tables.Ensure(ctx, x.sql, x.info)
-	if err := cmp.Or(identified.Wait(), err); err != nil {
-		return err
-	}
-	x.admission = admission
-	if err := s.Outbox.DryRunOne(ctx, x.sql, x.info); err != nil {
-		return err
-	}
-	if err := s.Outbox.CheckMessages(ctx, x.sql, x.info); err != nil {
-		return err
-	}
-	if err := x.ensure(ctx); err != nil {
-		return err
-	}
-	x.hasSlot.Store(true)
-	if err := x.acceptMessages(ctx); err != nil {
-		return err
-	}
-	if err := x.adoptPublication(ctx); err != nil {
-		return err
-	}
-	if err := x.readSlot(ctx); err != nil {
-		return err
-	}
-	return x.loadResumeState(ctx)
-}
-
-// identifyServer reads the timeline and the end of the WAL on the replication connection.
-func (o *Opening) identifyServer(ctx context.Context) error {
-	defer postgres.Reserve(o.startup.repl)()
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	id, err := pglogrepl.IdentifySystem(ctx, o.startup.repl)
-	if err != nil {
-		return postgres.ReplicationCommandError(o.startup.outbox.Database, fmt.Errorf("identify the server: %w", err))
-	}
-	o.startup.origin.walEnd, o.startup.origin.timeline = id.XLogPos, id.Timeline
-	return nil
 }
 
 // Close ends the session. Produced events may still be in flight; the caller must wait for them
@@ -122,11 +80,13 @@ func (o *Opening) Close() {
 	if o.startup.stopGuard != nil {
 		_ = o.startup.stopGuard() // the next session checks the slot again
 	}
-	if o.startup.wire == nil && o.startup.repl != nil {
+	if o.session != nil && o.session.wire != nil {
+		o.session.wire.Close()
+	} else if o.startup.repl != nil {
 		postgres.Close(o.startup.repl)
 	}
 	if o.startup.sql != nil {
-		o.startup.close()
+		postgres.Close(o.startup.sql.PgConn())
 	}
 	o.startup.source.setPhase(PhaseStopped)
 }
@@ -148,12 +108,11 @@ func (o *Opening) CheckpointRecord() *checkpoint.Saved {
 // BeginTableReads reports whether rows may have to be published from the table. If so, the caller
 // must call VerifyLock regularly.
 func (o *Opening) BeginTableReads(context.Context) (bool, error) {
-	if !o.startup.shared.Storage.Persistent() {
+	if o.startup.shared.Temporary {
 		return false, nil
 	}
 	o.startup.source.setPhase(PhaseCopying)
-	x, diversion := o.startup, &o.startup.shared.DeadLetters.Diversion
-	diversion.HasState, diversion.Replays = x.store.Persistent(), x.copying || x.stored.Until > x.origin.confirmed
+	o.startup.shared.DeadLetters.Diversion.Replays = o.startup.slot.Replays
 	return true, nil
 }
 
@@ -166,44 +125,39 @@ func (o *Opening) VerifyLock(ctx context.Context) error {
 	return o.startup.stopGuard()
 }
 
+// NextSnapshotChunk returns the next rows of the initial snapshot, or nil if none remain. A snapshot
+// can take long, so a pending operator request interrupts it with an error.
+func (o *Opening) NextSnapshotChunk(ctx context.Context) (*state.SnapshotChunk, error) {
+	chunk, err := o.startup.handover.NextSnapshotChunk(ctx)
+	if chunk != nil && o.startup.notified {
+		return nil, delivery.ErrOperatorRequest
+	}
+	return chunk, err
+}
+
 // Rows returns, in order, the ids of the rows to publish from the table: all pending rows during a
 // switch from polling, and otherwise those that the reconciliation scan found. If needed is true,
 // the caller must call Copied, even if there are no rows.
 func (o *Opening) Rows(ctx context.Context) (rows []string, needed bool, err error) {
-	if !o.startup.copying {
-		return o.startup.source.next.missed, len(o.startup.source.next.missed) > 0, nil
+	x := o.startup
+	if !x.slot.Copying {
+		return x.source.next.missed, len(x.source.next.missed) > 0, nil
 	}
-	if err := o.startup.outbox.RaiseFloor(ctx, o.startup.sql, o.startup.info, o.VerifyLock); err != nil {
-		return nil, false, err
-	}
-	o.snapshot, rows, err = o.startup.snapshotPending(ctx)
-	if err != nil {
-		return nil, false, err
-	}
-	if len(rows) > copyLimit {
-		o.startup.source.setup.prepared = 0
-		return nil, false, errors.Join(errNeedsPolling, o.startup.writeState(ctx, state.State{Phase: state.Polling}))
-	}
-	return rows, true, nil
+	rows, err = x.handover.PendingRows(ctx, o.VerifyLock)
+	return rows, err == nil, err
 }
 
 // Copied records that the result of Rows is published and settled, which completes a switch from
 // polling to streaming.
 func (o *Opening) Copied(ctx context.Context, rows int) error {
-	if o.startup.copying {
-		at, err := insertLSN(ctx, o.startup.sql)
-		if err != nil {
+	x := o.startup
+	if x.slot.Copying {
+		if err := x.handover.Copied(ctx, rows); err != nil {
 			return err
 		}
-		if err := o.startup.writeState(ctx, state.State{Phase: state.Streaming, Snapshot: o.snapshot, Until: at}); err != nil {
-			return err
-		}
-		o.startup.source.polled.handOver(o.snapshot)
-		o.startup.source.setup.prepared, o.startup.source.last.tracker = 0, nil // the stored snapshot now determines which rows to skip
-		o.startup.log.Info("handover complete: streaming from the slot",
-			"slot", o.startup.outbox.Names.Slot(), "rows_copied", rows, "snapshot", o.snapshot, "lsn", at.String())
+		x.source.last.tracker = nil // the stored snapshot now determines which rows to skip
 	}
-	o.startup.source.next.missed, o.startup.resume.record.Unsettled = nil, nil // the caller has settled them
+	x.source.next.missed, x.resume.record.Unsettled = nil, nil // the caller has settled them
 	return nil
 }
 
@@ -211,16 +165,14 @@ func (o *Opening) Copied(ctx context.Context, rows int) error {
 // the events in flight are acknowledged and the progress is stored. Cancelling abortCtx ends it
 // immediately.
 func (o *Opening) Stream(stopCtx, abortCtx context.Context) error {
-	o.startup.source.setPhase(PhaseConnecting)
-	err := o.startup.stopGuard() // checkServer takes over
+	x := o.startup
+	x.source.setPhase(PhaseConnecting)
+	err := x.stopGuard() // checkServer takes over
 	if err == nil {
-		err = o.startup.fenceMessages(stopCtx)
+		o.session, err = x.newSession(stopCtx)
 	}
 	if err == nil {
-		err = o.startup.prepare(stopCtx)
-	}
-	if err == nil {
-		err = o.startup.startAtOrigin(stopCtx)
+		err = x.start(stopCtx, o.session)
 	}
 	if err != nil {
 		if stopCtx.Err() != nil {
@@ -228,7 +180,8 @@ func (o *Opening) Stream(stopCtx, abortCtx context.Context) error {
 		}
 		return err
 	}
-	err = o.startup.run(stopCtx, abortCtx)
-	o.startup.source.recordSession(o.startup.session, err)
+	err = o.session.run(stopCtx, abortCtx, x.newSettling(o.session))
+	x.source.recordSession(o.session, err)
+	x.watcher.End(x.source.last.settled)
 	return err
 }

@@ -63,10 +63,10 @@ func (x *settling) storeProgress(ctx context.Context, conn *pgx.Conn, force bool
 		return nil
 	}
 	at, token := x.tracker.SettledPosition()
-	if x.store.Persistent() {
+	if x.admission.HasState {
 		published, covered := x.tracker.PublishedPosition()
 		advanced, err := x.source.stateTable.AdvanceProgress(ctx, conn,
-			state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.process}, x.source.streamName(), p.durable)
+			state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.keeper.Process()}, x.source.keeper.StreamName(), p.durable)
 		if !x.distance.distant() { // otherwise the duration is network time, not load
 			p.next = time.Now().Add(progressPauseFactor * time.Since(now))
 		}
@@ -121,7 +121,7 @@ func (x *settling) recordPublished(ctx context.Context, token uint64) error {
 		return nil
 	}
 	advanced, err := x.source.stateTable.AdvanceProgress(ctx, x.sql,
-		state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.process}, x.source.streamName(), false)
+		state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.keeper.Process()}, x.source.keeper.StreamName(), false)
 	if advanced {
 		p.covered = next
 		x.tracker.MarkPersisted(next)

@@ -2,7 +2,6 @@ package replication
 
 import (
 	"errors"
-	"io"
 	"testing"
 
 	"walrelay/internal/engine/delivery"
@@ -10,8 +9,6 @@ import (
 
 func TestDeliberateRestartsAreNotConnectionFailures(t *testing.T) {
 	for err, want := range map[error]string{
-		errPublicationGap:          "wal_gap",
-		&undecodable{err: io.EOF}:  "wal_gap",
 		errFilterChanged:           "schema_changed",
 		delivery.ErrColumnsChanged: "schema_changed",
 	} {

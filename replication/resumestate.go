@@ -12,6 +12,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/handover"
 	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/state"
 	"walrelay/outbox"
@@ -76,7 +77,7 @@ func (x *startup) loadResumeState(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if in.record != nil && plan.rewound() && !x.copying {
+	if in.record != nil && plan.rewound() && !x.slot.Copying {
 		x.log.Warn("exactly-once: PostgreSQL has no valid progress up to the checkpoint on Kafka, so events in this range may be published again",
 			"from_lsn", plan.start().LSN.String(), "to_lsn", plan.skipFrom.LSN.String(),
 			"possible_cause", "a failover, a restore, or a restart without table walrelay_state, which "+x.outbox.Command("migrate up")+" creates")
@@ -85,30 +86,24 @@ func (x *startup) loadResumeState(ctx context.Context) error {
 	if !in.server.started.Equal(x.source.last.serverStarted) { // a restore may have made their rows pending again
 		clear(x.source.next.discarded)
 	}
-	m := &x.resume
+	m := x.resume
 	m.awaitsCommits = x.shared.Guarantee.AwaitsInherited(in.server.started.Equal(x.source.last.serverStarted))
 	listed := m.load(in, plan)
 	x.stamp(&m.record)
-	if x.copying {
-		if err := x.source.claimPolling(ctx, x.sql, x.info.TableOID, 0); err != nil {
-			return err
-		}
-		if err := x.source.StorePolled(ctx, x.sql, listed); err != nil {
-			return err
-		}
+	if err := x.handover.Inherit(ctx, listed); err != nil {
+		return err
 	}
 	// Settle the rows that earlier sessions published now, because the stream will not replay those
 	// that the slot has passed. At-least-once leaves them to the stream if that replays them all, so
 	// that they are settled in order, and only after the stored position has passed them.
-	replayed := m.settled.Before(m.published) || !x.copying && in.replaysUnsettled()
+	replayed := m.settled.Before(m.published) || !x.slot.Copying && in.replaysUnsettled()
 	if in.record != nil || !replayed {
 		m.record.Unsettled, err = x.settleList(ctx, listed)
 		if err != nil {
 			return x.outbox.ExplainSettleError(err)
 		}
 	}
-	stored, err := x.store.ClaimProgress(ctx, x.repl, x.info,
-		state.Progress{Settled: m.settled, Published: m.published, Process: x.source.process}, x.source.streamName())
+	stored, err := x.claimProgress(ctx, state.Progress{Settled: m.settled, Published: m.published, Process: x.source.keeper.Process()})
 	if err != nil {
 		return err
 	}
@@ -125,23 +120,24 @@ func (x *startup) loadResumeState(ctx context.Context) error {
 	return nil
 }
 
+// claimProgress records this process as the leader. It returns false if the progress row is locked.
+func (x *startup) claimProgress(ctx context.Context, p state.Progress) (stored bool, err error) {
+	if !x.admission.HasState {
+		return true, nil
+	}
+	return x.source.stateTable.ClaimProgress(ctx, x.repl, x.info, p, x.source.keeper.StreamName())
+}
+
 // readResumeInput queries PostgreSQL and, in exactly-once, Kafka, which fences the previous producer.
-// It first adopts the slot.
 func (x *startup) readResumeInput(ctx context.Context) (in resumeInput, err error) {
 	in = resumeInput{confirmed: x.origin.confirmed, server: serverIdentity{timeline: x.origin.timeline, source: x.sourceHash()}, previous: x.source.previous()}
-	in.reusableIDs = x.info.Model.ReusableIDs()
-	if x.store.Persistent() && x.record.Slot == x.outbox.Names.Slot() {
-		in.recorded = x.record.Confirmed
-	}
-	if err := x.adoptSlot(ctx); err != nil {
-		return in, err
-	}
+	in.recorded, in.reusableIDs = x.slot.Recorded, x.info.Model.ReusableIDs()
 	in.server.started, in.server.walEnd, err = postgres.StartTimeAndLSN(ctx, x.sql)
-	if err == nil {
-		in.stored, err = x.store.ReadProgress(ctx, x.sql, x.info, x.source.streamName())
+	if err == nil && x.admission.HasState {
+		in.stored, err = x.source.stateTable.ReadProgress(ctx, x.sql, x.info, x.source.keeper.StreamName())
 	}
 	if err == nil && x.resumesAfterDeadLetter() {
-		in.deadLetter, err = deadletter.For(x.outbox).LastPosition(ctx, x.sql, x.stored)
+		in.deadLetter, err = deadletter.For(x.outbox).LastPosition(ctx, x.sql, x.admission.HasState, x.slot.Moves)
 	}
 	if err == nil {
 		err = x.keepFormerProgress(ctx, &in)
@@ -150,7 +146,7 @@ func (x *startup) readResumeInput(ctx context.Context) (in resumeInput, err erro
 		in.record, err = x.shared.Guarantee.Resume(ctx, x.sql, x.outbox, x.info)
 	}
 	if err == nil && in.needsNote() {
-		in.recorded, err = x.source.slots.LastNote(ctx, x.sql)
+		in.recorded, err = x.handover.LastNote(ctx)
 	}
 	return in, err
 }
@@ -161,7 +157,7 @@ func (x *startup) keepFormerProgress(ctx context.Context, in *resumeInput) error
 	if in.stored == nil || x.outbox.MessagePrefix != "" || !strings.HasPrefix(in.stored.OtherStream, x.outbox.Names.Slot()+" ") {
 		return nil
 	}
-	former, err := x.store.ReadProgress(ctx, x.sql, x.info, in.stored.OtherStream)
+	former, err := x.source.stateTable.ReadProgress(ctx, x.sql, x.info, in.stored.OtherStream)
 	if err != nil {
 		return err
 	}
@@ -170,7 +166,7 @@ func (x *startup) keepFormerProgress(ctx context.Context, in *resumeInput) error
 		return nil
 	}
 	_, publication, _ := strings.Cut(in.stored.OtherStream, " ")
-	same, err := x.source.slots.SameInserts(ctx, x.sql, publication, last)
+	same, err := x.handover.SameInserts(ctx, publication, last)
 	if same {
 		in.stored = former
 	}
@@ -187,7 +183,7 @@ func (s *Source) previous() *previousSession {
 	tracker.KeepAcknowledged()
 	settled, _ := tracker.SettledPosition()
 	return &previousSession{
-		process: s.process, serverStarted: s.last.serverStarted, settled: settled, published: s.last.published,
+		process: s.keeper.Process(), serverStarted: s.last.serverStarted, settled: settled, published: s.last.published,
 		confirmable: s.last.settled, inheritedLocked: s.last.inheritedLocked,
 		acked: func(at outbox.Position) (outbox.Position, []checkpoint.Pending) {
 			from, rows := tracker.PublishedRows(at)
@@ -218,9 +214,9 @@ func (m *resumeState) load(in resumeInput, plan resumePlan) []checkpoint.Pending
 
 // stamp identifies the stream in a checkpoint record. Only a relay without walrelay_state relies on
 // the record's position, and needs the server's start time to validate it.
-func (x *session) stamp(record *checkpoint.Saved) {
+func (x *scope) stamp(record *checkpoint.Saved) {
 	record.Timeline, record.Source, record.Server = x.origin.timeline, x.sourceHash(), checkpoint.Row{}
-	if !x.store.Persistent() {
+	if !x.admission.HasState {
 		record.Server = serverStamp(x.origin.serverStarted)
 	}
 }
@@ -231,7 +227,7 @@ func (x *startup) settleList(ctx context.Context, rows []checkpoint.Pending) (lo
 		return nil, nil
 	}
 	if !x.source.settles() {
-		return nil, x.removeFromSnapshot(ctx, rows)
+		return nil, x.handover.RemoveFromSnapshot(ctx, rows)
 	}
 	settler := checkpoint.NewSettler(x.sql, x.outbox.SettleTarget(x.info), nil)
 	var outcomes []checkpoint.Outcome
@@ -270,7 +266,7 @@ func (m *resumeState) isPublished(row checkpoint.Row, xid uint32, at outbox.Posi
 func (m *resumeState) find(row checkpoint.Row, xid uint32) (i int, listed bool) {
 	i, listed = m.list[listKey(row, xid, m.reusableIDs)]
 	if !listed && m.reusableIDs && row.Generation() != checkpoint.UnknownGeneration {
-		i, listed = m.list[asPolled(row)]
+		i, listed = m.list[handover.AsPolled(row)]
 	}
 	return i, listed
 }
@@ -290,7 +286,7 @@ func (m *resumeState) pass(row checkpoint.Row, xid uint32) {
 // once, so a second row with that id is another event, even in the same transaction.
 func (m *resumeState) forget(row checkpoint.Row, xid uint32) {
 	delete(m.list, listKey(row, xid, true))
-	delete(m.list, asPolled(row))
+	delete(m.list, handover.AsPolled(row))
 }
 
 // remaining returns the rows to skip that the stream has not reached, for the next session. Without
@@ -330,13 +326,10 @@ func (x *session) Save(token uint64, to *checkpoint.Saved) {
 	}
 }
 
-// streamName identifies the stream that stored progress belongs to.
-func (s *Source) streamName() string { return s.slots.Names.Stream() + s.streamSuffix() }
-
 // sourceHash hashes the publication and table names. A position counts the Insert messages within a
 // transaction, so it is valid only for the same publication and table.
-func (x *session) sourceHash() uint32 {
+func (x *scope) sourceHash() uint32 {
 	h := fnv.New32a()
-	fmt.Fprintf(h, "%s %s%s", x.outbox.Names.Publication(), x.outbox.Table, x.source.streamSuffix())
+	fmt.Fprintf(h, "%s %s%s", x.outbox.Names.Publication(), x.outbox.Table, x.source.stateTable.StreamSuffix())
 	return h.Sum32()
 }

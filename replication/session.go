@@ -10,18 +10,16 @@ import (
 	"time"
 
 	"github.com/jackc/pglogrepl"
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sync/errgroup"
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/internal/base/panics"
-	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/walsender"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/handover"
 	"walrelay/internal/store/leader"
-	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
@@ -55,10 +53,8 @@ const (
 	shutdownRequests = 5
 )
 
-// session is one attempt to stream, with its own connections, decoder and tracker. It is never
-// reused after an error. Its methods run on the stream goroutine or are shared; those that precede
-// the stream belong to startup, and those of the settle goroutine to settling.
-type session struct {
+// scope is what all parts of a session know. startup fills it in, and it is read-only afterwards.
+type scope struct {
 	source *Source
 	outbox *table.Outbox    // &source.Outbox
 	shared *delivery.Shared // source.Shared
@@ -67,13 +63,13 @@ type session struct {
 	info      table.Info
 	admission delivery.Admission
 	origin    origin
-	store     state.Store // state.None if walrelay_state is unavailable
-	resume    resumeState // which rows of the stream are on Kafka
+}
 
-	// Owned by the settle goroutine once the stream runs.
-	sql      *pgx.Conn
-	notified bool // an operator request has arrived on sql
-	record   state.SlotRecord
+// session is one attempt to stream, with its own connections, decoder and tracker. It is never
+// reused after an error. Its methods run on the stream goroutine or are shared; those that precede
+// the stream belong to startup, and those of the settle goroutine to settling.
+type session struct {
+	*scope
 
 	// Owned by the stream goroutine.
 	wire         *walsender.Stream
@@ -85,10 +81,11 @@ type session struct {
 	shutdown     shutdown
 	releasing    releasing
 	lookup       lookup
-	overlap      overlap
 
 	// Shared by the goroutines.
 	tracker   *checkpoint.Tracker
+	resume    *resumeState      // which rows of the stream are on Kafka
+	overlap   *handover.Overlap // which were polled
 	approval  approval
 	signals   signals
 	ids       *reusedIDs // nil unless row ids are reusable
@@ -122,16 +119,9 @@ type shutdown struct {
 	err       error           // the session's result if the loop returns errEnded
 }
 
-func (x *session) close() {
-	if x.wire != nil {
-		x.wire.Close()
-	}
-	postgres.Close(x.sql.PgConn())
-}
-
 // run runs the stream and settle goroutines until either ends. A failure of the settle goroutine
 // interrupts the stream, which sends a last status update before it returns.
-func (x *session) run(stopCtx, abortCtx context.Context) error {
+func (x *session) run(stopCtx, abortCtx context.Context, settler *settling) error {
 	defer context.AfterFunc(abortCtx, func() {
 		x.wire.Close()
 		err := abortCtx.Err()
@@ -143,7 +133,6 @@ func (x *session) run(stopCtx, abortCtx context.Context) error {
 	x.shutdown.requested, x.lookup.ctx = stopCtx.Done(), abortCtx
 	defer x.lookup.close()
 	defer x.scheduleRelease(stopCtx, abortCtx)()
-	settler := &settling{session: x, progress: newProgress(x.shared.Guarantee)}
 	settleCtx, stop := context.WithCancel(abortCtx)
 	var group errgroup.Group
 	group.Go(func() error {
@@ -159,7 +148,7 @@ func (x *session) run(stopCtx, abortCtx context.Context) error {
 	if err == nil && x.signals.sqlFailure.Load() == nil {
 		limited, done := context.WithTimeout(abortCtx, finishTimeout)
 		defer done()
-		if err := settler.storeProgress(limited, x.sql, true); err != nil { // not fatal: the slot has the position too, unless PostgreSQL crashes
+		if err := settler.storeProgress(limited, settler.sql, true); err != nil { // not fatal: the slot has the position too, unless PostgreSQL crashes
 			x.log.Info("could not store the final progress", "error", err)
 		}
 	}
@@ -229,4 +218,12 @@ func (x *session) interrupt() {
 	default:
 	}
 	x.wire.SetReadDeadline(time.Unix(1, 0))
+}
+
+// requestRestart makes the stream goroutine end the session. The settle goroutine keeps running
+// meanwhile: rows left unsettled would be redelivered if the relay stopped before the next session.
+func (x *session) requestRestart(why *delivery.RestartError) {
+	if x.signals.restart.CompareAndSwap(nil, why) {
+		x.interrupt()
+	}
 }

@@ -9,10 +9,13 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"walrelay/checkpoint"
 	"walrelay/internal/base/panics"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/handover"
 	"walrelay/internal/store/leader"
 	"walrelay/internal/store/slot"
 )
@@ -31,13 +34,41 @@ const (
 	retryMax = 500 * time.Millisecond
 )
 
-// settling is the part of a session that runs on the settle goroutine.
+// settling is the part of a session that runs on the settle goroutine. It cannot reach the replication
+// connection, the decoder or the window.
 type settling struct {
-	*session
+	*scope
+
+	// Shared with the stream goroutine.
+	tracker        *checkpoint.Tracker
+	resume         *resumeState
+	approval       *approval
+	overlap        *handover.Overlap
+	ids            *reusedIDs
+	updates        *updateCheck
+	firstLive      *atomic.Uint64 // session.firstLive
+	trusted        *atomic.Bool   // feedback.trusted
+	newColumns     *atomic.Bool   // signals.newColumns
+	interrupt      func()
+	requestRestart func(*delivery.RestartError)
+
+	// Owned by the settle goroutine.
+	sql       *pgx.Conn
+	notified  *bool // an operator request has arrived on sql
+	watcher   *handover.Watcher
 	progress  progress
 	distance  distance
 	nextCheck time.Time                // when checkServer is due
 	swept     atomic.Pointer[[]string] // the result of the reconciliation scan
+}
+
+// newSettling hands the SQL connection and the slot's watcher over to the settle goroutine of s.
+func (x *startup) newSettling(s *session) *settling {
+	return &settling{
+		scope: x.scope, tracker: s.tracker, resume: s.resume, approval: &s.approval, overlap: s.overlap, ids: s.ids, updates: &s.updates,
+		firstLive: &s.firstLive, trusted: &s.feedback.trusted, newColumns: &s.signals.newColumns, interrupt: s.interrupt, requestRestart: s.requestRestart,
+		sql: x.sql, notified: &x.notified, watcher: x.watcher, progress: newProgress(x.shared.Guarantee),
+	}
 }
 
 // settleLoop settles acknowledged rows and monitors the server. No other goroutine uses the SQL
@@ -87,7 +118,7 @@ func (x *settling) settleLoop(ctx context.Context) error {
 			after, left = 0, false
 			continue
 		}
-		if x.signals.newColumns.Load() && slices.ContainsFunc(pending, func(p checkpoint.Pending) bool { return p.Parked }) {
+		if x.newColumns.Load() && slices.ContainsFunc(pending, func(p checkpoint.Pending) bool { return p.Parked }) {
 			return delivery.ErrColumnsChanged // a dead letter copies only the columns that the session knows
 		}
 		if err := x.updates.compare(ctx, x.sql, x.source, x.info); err != nil {
@@ -117,7 +148,7 @@ func (x *settling) settleLoop(ctx context.Context) error {
 			return err
 		}
 		if x.shared.DeadLetters.Buffer.Stale() {
-			x.source.polled.stopResending()
+			x.overlap.StopResending()
 			return delivery.ErrBlockedKeysStale // restart now, or rows would be blocked by a dead letter that no longer exists
 		}
 		if n > 0 {
@@ -158,7 +189,7 @@ func (x *settling) runPeriodic(ctx context.Context) error {
 		x.requestRestart(delivery.ErrDiversionOutdated)
 	}
 	missed := x.swept.Load()
-	if now := time.Now(); missed != nil || x.notified || !now.Before(x.nextCheck) {
+	if now := time.Now(); missed != nil || *x.notified || !now.Before(x.nextCheck) {
 		x.nextCheck = now.Add(monitorInterval)
 		if err := x.checkServer(ctx); err != nil {
 			return err
@@ -239,39 +270,30 @@ func (x *settling) applyOutcomes(pending []checkpoint.Pending, outcomes []checkp
 		}
 		settled++
 	}
-	x.source.observeDeletes(deleted)
+	x.source.keeper.ObserveDeletes(deleted)
 	x.shared.Metrics.Settled.Add(float64(settled))
 	return settled, nil
-}
-
-// requestRestart makes the stream goroutine end the session. The settle goroutine keeps running
-// meanwhile: rows left unsettled would be redelivered if the relay stopped before the next session.
-func (x *session) requestRestart(why *delivery.RestartError) {
-	if x.signals.restart.CompareAndSwap(nil, why) {
-		x.interrupt()
-	}
 }
 
 // checkServer reads the state of the slot and publication, and returns an error if streaming must
 // end. If a lock on the table prevents the check, the publication may be omitting rows unnoticed,
 // so the LSNs of keepalives are not confirmed until a later check succeeds.
 func (x *settling) checkServer(ctx context.Context) error {
-	w, err := x.source.slots.Status(ctx, x.sql)
+	w, err := x.watcher.Status(ctx, x.sql)
 	if postgres.IsLockTimeout(err) {
-		x.feedback.trusted.Store(false)
+		x.trusted.Store(false)
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	x.source.update(func(st *State) { st.Watch = Watch(w) })
 	if err := slot.CheckStandbys(w); err != nil {
 		return err
 	}
-	if err := x.checkPublication(ctx, w); err != nil {
+	if err := x.watcher.CheckPublication(ctx, x.sql, w, func() { x.trusted.Store(false) }); err != nil {
 		return err
 	}
-	if x.outbox.Shard.Whole() && w.RowFilter != x.info.Definition.Filter { // checkPublication covers shards
+	if x.outbox.Shard.Whole() && w.RowFilter != x.info.Definition.Filter { // CheckPublication covers shards
 		return errFilterChanged
 	}
 	if w.ActivePID != x.origin.pid {
@@ -281,19 +303,13 @@ func (x *settling) checkServer(ctx context.Context) error {
 			return errors.Join(errWalsender, err)
 		}
 	}
-	if err := x.checkStreamLimit(ctx, w); err != nil {
+	if err := x.watcher.CheckRetention(ctx, x.sql, w, x.tracker.Confirmable()); err != nil {
 		return err
 	}
-	x.feedback.trusted.Store(true)
-	if x.notified {
-		x.notified = false
+	x.trusted.Store(true)
+	if *x.notified {
+		*x.notified = false
 		x.requestRestart(delivery.ErrOperatorRequest)
-	}
-	if w.SafeWALSize < 0 && w.WALStatus != "" && w.WALStatus != "lost" {
-		if warned := x.source.warnedUnlimited.Swap(true); !warned {
-			x.log.Warn("the server retains WAL for this slot without a limit: while no relay runs, it can fill the disk",
-				"remedy", postgres.WALKeepSizeAdvice)
-		}
 	}
 	if x.shared.DeadLetters.Rows() > 0 { // otherwise a dropped dead-letter table loses nothing; the next write detects it
 		if err := x.shared.Tables.Check(ctx, x.sql); err != nil {

@@ -7,44 +7,38 @@
 // SQL connection, on which it settles rows and monitors the server. If either fails, both end, and
 // the next session starts with new connections, a new decoder and a new tracker.
 //
+// The slot belongs to package handover. A session gets it from there, ready to be streamed from, and
+// never creates, drops or replaces it.
+//
 // Outside programs need only Config. The other exports serve the relay itself.
 package replication
 
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pglogrepl"
-	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/walsender"
 	"walrelay/internal/engine/delivery"
-	"walrelay/internal/store/slot"
+	"walrelay/internal/engine/handover"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
-	"walrelay/outbox"
 )
 
-// Options configure a Source. Database, Outbox, AfterPublish and Dial are ignored if Shared
-// describes the table.
+// Options configure a Source.
 type Options struct {
-	Database     string // connection string
-	Config       Config
-	Outbox       outbox.Config
-	AfterPublish checkpoint.AfterPublish
-	Shared       *delivery.Shared
-	Names        *slot.Names       // nil uses the names in Config
-	Dial         postgres.DialFunc // nil uses the default dialer
-	Registry     prometheus.Registerer
+	Config   Config
+	Shared   *delivery.Shared
+	Keeper   *handover.Keeper // provides the slot
+	Registry prometheus.Registerer
 
-	Table    Table         // policy for rows that the slot lacks; unused with state.None
-	Fallback bool          // the relay can poll, so it may drop a slot that retains too much WAL
 	Sweep    time.Duration // interval of the reconciliation scan; 0 disables it
 	Owed     int           // how many published rows may wait to be marked or deleted
 	Patience time.Duration // how long a stopping relay keeps settling those rows
@@ -52,63 +46,28 @@ type Options struct {
 	SettleRows int // rows per settle batch; 0 uses the default
 }
 
-func (o Options) outbox(names *slot.Names) (table.Outbox, error) {
-	if o.Shared != nil && o.Shared.Outbox != nil {
-		return *o.Shared.Outbox, nil
-	}
-	t, err := table.NewOutbox(o.Database, o.Outbox, o.AfterPublish, o.Dial)
-	t.Names, t.Publication, t.MessagePrefix = names, o.Config.Publication, o.Config.MessagePrefix
-	return t, err
-}
-
-// Table is the policy for rows that the slot lacks. It is called under the advisory lock.
-type Table interface {
-	// Existing applies RELAY_EXISTING_ROWS at the first start.
-	Existing(context.Context, *pgx.Conn, table.Info) error
-	// Unknown decides whether to publish or skip existing rows with RELAY_AFTER_PUBLISH=keep, which
-	// does not record whether they are published. hadLeader is false at the first start.
-	Unknown(ctx context.Context, conn *pgx.Conn, v table.Info, hadLeader bool) (publish, skip bool, err error)
-}
-
 // Source streams one table and carries the resume state from one session to the next.
 type Source struct {
 	cfg        Config
 	Outbox     table.Outbox
 	Shared     *delivery.Shared
-	slots      *slot.Manager
+	keeper     *handover.Keeper
 	stateTable state.Table
 	metrics    *metrics
 	state      atomic.Pointer[State]
-	clock      clock
 
-	existingRows  Table
-	fallback      bool
 	sweep         time.Duration
 	maxUnsettled  int
 	settleTimeout time.Duration
 	batch         int // rows per settle batch
 
-	polled     polledRows
-	deletedAt  atomic.Int64  // Unix time when the application last deleted an unpublished row, or 0
-	settledLSN atomic.Uint64 // the stream has settled all rows before it; for the disk guard
-	lastGap    atomic.Pointer[state.Gap]
-
-	warnedChanged   atomic.Bool
-	warnedUnlimited atomic.Bool
-	warnedOverLimit atomic.Bool
-	warnedRetention atomic.Bool
-	warnedUnlogged  atomic.Pointer[[]string] // partitions at the last check
-	warnedStateless bool                     // used only by Open
-	warnedIgnored   time.Time                // used only by the stream
-
-	process state.Process // identifies this process in walrelay_state
+	warnedChanged atomic.Bool
+	warnedIgnored time.Time // used only by the stream
 
 	// State that outlives a session. It needs no lock, because one session runs at a time.
-	last      lastStream
-	next      nextSession
-	setup     slotSetup
-	timeout   senderTimeout
-	stateless bool // walrelay_state is unavailable
+	last    lastStream
+	next    nextSession
+	timeout senderTimeout
 }
 
 // State is a snapshot of the source for readiness checks and metrics.
@@ -118,7 +77,6 @@ type State struct {
 	Heard   time.Time // when the last message arrived from the server
 	Told    time.Time // when the last status update was sent
 	Full    bool      // the in-flight limit is reached, so the stream is not being read
-	Watch   Watch     // the last observed state of the slot and publication
 	tracker *checkpoint.Tracker
 }
 
@@ -135,32 +93,19 @@ const (
 
 // New validates the options and returns a Source. It opens no connection.
 func New(o Options) (*Source, error) {
-	names := cmp.Or(o.Names, slot.NewNames(o.Config.Slot, o.Config.Publication))
-	table, err := o.outbox(names)
-	if err != nil {
-		return nil, err
+	if o.Shared == nil || o.Keeper == nil {
+		return nil, errors.New("a replication source runs only inside a relay: use relay.New")
 	}
 	s := &Source{
-		cfg: o.Config, Outbox: table,
-		Shared: cmp.Or(o.Shared, new(delivery.Shared)), existingRows: o.Table, fallback: o.Fallback, sweep: o.Sweep,
-		maxUnsettled: o.Owed, settleTimeout: o.Patience, batch: cmp.Or(o.SettleRows, settleBatch),
-	}
-	s.stateTable = state.For(&s.Outbox)
-	s.slots = &slot.Manager{
-		Outbox: &s.Outbox, Names: names, MaxRetainedWAL: o.Config.MaxRetainedWAL, Failover: o.Config.Failover, Log: s.Shared.Log,
-		DeletesRows: func() bool { return s.deletedAt.Load() != 0 },
-		OnClock:     func(before, server, after time.Time) { s.clock.observe(s.Shared.Log, before, server, after) },
+		cfg: o.Config, Outbox: *o.Shared.Outbox, Shared: o.Shared, keeper: o.Keeper, stateTable: state.For(o.Shared.Outbox),
+		sweep: o.Sweep, maxUnsettled: o.Owed, settleTimeout: o.Patience, batch: cmp.Or(o.SettleRows, settleBatch),
 	}
 	s.timeout.value = minSenderTimeout
 	s.next.discarded = make(map[checkpoint.Row]bool)
-	s.process = state.NewProcess()
 	s.state.Store(&State{Phase: PhaseStopped, Since: time.Now()})
 	s.metrics = newMetrics(o.Registry, s)
 	return s, nil
 }
-
-// Slot returns the name of the slot.
-func (s *Source) Slot() string { return s.Outbox.Names.Slot() }
 
 // CheckDiscarded reports whether an operator has marked the row of a poison event as published. If
 // so, later sessions skip the event. It also sets p.Remedy to the statement that discards the
@@ -190,10 +135,6 @@ func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (b
 	}
 	return discarded, err
 }
-
-// Progress describes the LSN up to which the last session settled all rows. Equal results mean that
-// nothing advanced.
-func (s *Source) Progress() string { return "position " + s.last.settled.String() }
 
 // State returns the current state.
 func (s *Source) State() State { return *s.state.Load() }
@@ -246,13 +187,6 @@ func (s *Source) Ready() error {
 	return fmt.Errorf("not streaming: %s for %v", st.Phase, now.Sub(st.Since).Round(time.Second))
 }
 
-// LastSlotStatus returns the slot status that the running session read last. over is why the slot retains
-// too much WAL, or empty.
-func (s *Source) LastSlotStatus() (w slot.Status, over string) {
-	w = s.slotStatus()
-	return w, s.slots.OverLimit(w)
-}
-
 // Oldest returns the oldest unacknowledged row of the current or last session, if any.
 func (s *Source) Oldest() (row checkpoint.Row, ok bool) {
 	if t := s.state.Load().tracker; t != nil {
@@ -260,8 +194,3 @@ func (s *Source) Oldest() (row checkpoint.Row, ok bool) {
 	}
 	return checkpoint.Row{}, false
 }
-
-// Watch is the state of the slot and the publication, as one query saw it.
-type Watch slot.Status
-
-func (s *Source) slotStatus() slot.Status { return slot.Status(s.State().Watch) }

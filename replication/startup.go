@@ -1,8 +1,8 @@
 package replication
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -10,25 +10,28 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"golang.org/x/sync/errgroup"
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/walsender"
 	"walrelay/internal/engine/delivery"
-	"walrelay/internal/store/state"
+	"walrelay/internal/engine/handover"
 	"walrelay/internal/store/table"
 )
 
 // startup is a session before it streams, while its replication connection still accepts SQL.
 type startup struct {
-	*session
-	repl    *pgconn.PgConn // holds the advisory lock
-	stored  state.State    // as last read from or written to store
-	gap     state.Gap      // the last WAL gap in walrelay_state
-	copying bool           // switching from polling: pending rows are published from the table first
+	*scope
+	sql      *pgx.Conn
+	repl     *pgconn.PgConn // holds the advisory lock
+	notified bool           // an operator request has arrived on sql
+	resume   *resumeState
 
-	messages decoder.MessageOptions // zero without REPLICATION_MESSAGE_PREFIX
+	handover *handover.Start
+	slot     handover.Origin
+	watcher  *handover.Watcher
 
 	// The disk guard runs from the time that the session has a slot until it streams.
 	hasSlot   atomic.Bool
@@ -36,103 +39,109 @@ type startup struct {
 	stopGuard func() error    // nil until the relay is the leader
 }
 
-// readSlot reads the slot's confirmed LSN and the walsender's PID on the replication connection.
-func (x *startup) readSlot(ctx context.Context) (err error) {
-	x.origin.confirmed, x.origin.pid, err = x.queryConfirmed(ctx, x.repl)
-	return err
-}
-
-func (x *startup) queryConfirmed(ctx context.Context, conn *pgconn.PgConn) (confirmed pglogrepl.LSN, pid int32, err error) {
-	rows, err := postgres.QuerySimple(ctx, conn,
-		fmt.Sprintf("/* walrelay:confirmed */ SELECT confirmed_flush_lsn, pg_backend_pid() FROM pg_replication_slots WHERE slot_name = '%s'", x.outbox.Names.Slot()))
-	if err != nil {
-		return 0, 0, fmt.Errorf("read the confirmed LSN of the slot: %w", err)
+// open runs the steps of Source.Open that can leave the lock's connection idle for a long time.
+func (x *startup) open(ctx context.Context) (err error) {
+	var identified errgroup.Group
+	identified.Go(func() error { return x.identifyServer(ctx) })
+	x.admission, err = x.shared.Admit(ctx, x.sql, x.info)
+	if err := cmp.Or(identified.Wait(), err); err != nil {
+		return err
 	}
-	if len(rows) != 1 {
-		return 0, 0, fmt.Errorf("slot %q is gone", x.outbox.Names.Slot())
+	if err := x.outbox.DryRunOne(ctx, x.sql, x.info); err != nil {
+		return err
 	}
-	confirmed, err = pglogrepl.ParseLSN(rows[0][0])
-	if err != nil {
-		return 0, 0, fmt.Errorf("slot %q: confirmed_flush_lsn %q: %w", x.outbox.Names.Slot(), rows[0][0], err)
+	if err := x.outbox.CheckMessages(ctx, x.sql, x.info); err != nil {
+		return err
 	}
-	if _, err := fmt.Sscan(rows[0][1], &pid); err != nil { // PgConn.PID is wrong through a proxy
-		return 0, 0, fmt.Errorf("read the PID of the walsender: %w", err)
-	}
-	return confirmed, pid, nil
-}
-
-// prepare creates the tracker, window and decoder.
-func (x *startup) prepare(ctx context.Context) error {
-	covered, err := x.stored.Covered()
+	x.handover, err = x.source.keeper.Start(ctx, handover.Leader{SQL: x.sql, Repl: x.repl, Info: x.info, OnSnapshot: func() { x.source.setPhase(PhaseCopying) }})
 	if err != nil {
 		return err
 	}
-	x.lookup = lookup{outbox: x.outbox, info: &x.info, shared: x.shared, connect: x.connectSameServer, resume: x.resumeReading}
-	x.overlap = overlap{source: x.source, lookup: &x.lookup, covered: covered, snapshot: x.stored.Snapshot, delivered: x.record.Confirmed, gap: x.gap}
+	x.hasSlot.Store(true)
+	x.slot, x.watcher, err = x.handover.Adopt(ctx, x.origin.timeline)
+	if err != nil {
+		return err
+	}
+	x.origin.confirmed, x.origin.pid = x.slot.Confirmed, x.slot.PID
+	return x.loadResumeState(ctx)
+}
+
+// identifyServer reads the timeline and the end of the WAL on the replication connection.
+func (x *startup) identifyServer(ctx context.Context) error {
+	defer postgres.Reserve(x.repl)()
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	id, err := pglogrepl.IdentifySystem(ctx, x.repl)
+	if err != nil {
+		return postgres.ReplicationCommandError(x.outbox.Database, fmt.Errorf("identify the server: %w", err))
+	}
+	x.origin.walEnd, x.origin.timeline = id.XLogPos, id.Timeline
+	return nil
+}
+
+// newSession returns a session with its tracker, window and decoder, ready for START_REPLICATION.
+func (x *startup) newSession(ctx context.Context) (_ *session, err error) {
+	s := &session{scope: x.scope, resume: x.resume, decoder: x.newDecoder()}
+	s.lookup = lookup{outbox: x.outbox, info: &x.info, shared: x.shared, connect: x.connectSameServer, resume: s.resumeReading}
+	s.overlap, err = x.handover.Complete(ctx, &s.lookup)
+	if err != nil {
+		return nil, err
+	}
 	if x.info.Model.ReusableIDs() {
-		x.ids = &reusedIDs{outbox: x.outbox, info: &x.info, log: x.log}
+		s.ids = &reusedIDs{outbox: x.outbox, info: &x.info, log: x.log}
 	}
-	if err := x.ids.observe(ctx, x.sql); err != nil {
-		return err
+	if err := s.ids.observe(ctx, x.sql); err != nil {
+		return nil, err
 	}
-	m := &x.resume
 	rows, window := windowRows, 0
 	if x.defersSettling() {
 		rows, window = min(max(x.source.maxUnsettled, windowRows), checkpoint.MaxRows), windowRows
 	}
-	x.tracker = checkpoint.NewTracker(checkpoint.Options{
-		Rows: rows, Window: window, Start: x.origin.confirmed, Settles: x.source.settles(), Place: m.settled, Strict: x.listsSettledRows(),
+	s.tracker = checkpoint.NewTracker(checkpoint.Options{
+		Rows: rows, Window: window, Start: x.origin.confirmed, Settles: x.source.settles(), Place: x.resume.settled, Strict: x.listsSettledRows(),
 	})
-	x.window = &delivery.Window{Tracker: x.tracker, Shared: x.shared, Acker: x.session, Wait: x.wait}
-	if err := x.tracker.AddRecovered(m.record.Unsettled); err != nil {
-		return err
+	s.window = &delivery.Window{Tracker: s.tracker, Shared: x.shared, Acker: s, Wait: s.wait}
+	if err := s.tracker.AddRecovered(x.resume.record.Unsettled); err != nil {
+		return nil, err
 	}
-	x.approval.approved.Store(new(x.tracker.Watermark()))
-	x.signals.room = x.tracker.NewWaiter()
-	x.signals.wake = make(chan struct{}, 1)
-	x.feedback.trusted.Store(true) // ensure has just checked the publication
-	x.decoder = decoder.New(x.outbox.Table, x.outbox.Columns, x.shared.RowLimit)
-	x.decoder.Read(x.info.Model.DecoderOptions)
-	if p := x.record.Publication; p.TableOID == x.info.TableOID {
-		x.decoder.AcceptFormerNames(p.TableOID, p.TableSince, x.origin.walEnd)
-		x.decoder.RequireOID(x.outbox.OID != 0)
-	}
-	x.decoder.Expect(x.info.Columns)
-	x.decoder.AcceptOutdated(x.info.Columns)
-	x.decoder.In(x.info.Definition.Zone)
-	if prefix := x.outbox.MessagePrefix; prefix != "" {
-		x.decoder.ReadMessages(prefix, x.info.Columns, table.MessageIDLimit(x.info.Model.Keys.Witness))
-		x.decoder.SetMessageOptions(x.messages)
-	}
-	x.shared.DeadLetters.Buffer.SetRowEncoder(x.decoder.TextRecord)
-	x.window.EnableResend(delivery.ResendOptions{CheckLease: x.checkLease, EncodeRow: x.decoder.TextRecord})
-	x.updates.wanted.Store(true)
-	x.txn.position.Timeline = x.stored.Moves.Timeline(x.origin.timeline)
-	return nil
+	s.approval.approved.Store(new(s.tracker.Watermark()))
+	s.signals.room = s.tracker.NewWaiter()
+	s.signals.wake = make(chan struct{}, 1)
+	s.feedback.trusted.Store(true) // the keeper has just checked the publication
+	x.shared.DeadLetters.Buffer.SetRowEncoder(s.decoder.TextRecord)
+	s.window.EnableResend(delivery.ResendOptions{CheckLease: s.checkLease, EncodeRow: s.decoder.TextRecord})
+	s.updates.wanted.Store(true)
+	s.txn.position.Timeline = x.slot.Moves.Timeline(x.origin.timeline)
+	return s, nil
 }
 
-// start issues START_REPLICATION. With LSN 0/0 the server starts at the slot's confirmed LSN.
-func (x *startup) start(ctx context.Context) (err error) {
+func (x *startup) newDecoder() *decoder.Decoder {
+	d := decoder.New(x.outbox.Table, x.outbox.Columns, x.shared.RowLimit)
+	d.Read(x.info.Model.DecoderOptions)
+	if p := x.slot.Publication; p.TableOID == x.info.TableOID {
+		d.AcceptFormerNames(p.TableOID, p.TableSince, x.origin.walEnd)
+		d.RequireOID(x.outbox.OID != 0)
+	}
+	d.Expect(x.info.Columns)
+	d.AcceptOutdated(x.info.Columns)
+	d.In(x.info.Definition.Zone)
+	if prefix := x.outbox.MessagePrefix; prefix != "" {
+		d.ReadMessages(prefix, x.info.Columns, table.MessageIDLimit(x.info.Model.Keys.Witness))
+		d.SetMessageOptions(x.slot.Messages)
+	}
+	return d
+}
+
+// start issues START_REPLICATION for s. With LSN 0/0 the server starts at the slot's confirmed LSN.
+func (x *startup) start(ctx context.Context, s *session) error {
 	messages, limit := "", x.shared.RowLimit
 	if x.outbox.MessagePrefix != "" {
-		messages, limit = ", messages 'true'", x.messages.MaxBytes+messageOverhead
+		messages, limit = ", messages 'true'", x.slot.Messages.MaxBytes+messageOverhead
 	}
 	sql := fmt.Sprintf(`START_REPLICATION SLOT "%s" LOGICAL 0/0 (proto_version '1', publication_names '%s'%s)`,
 		x.outbox.Names.Slot(), strings.ReplaceAll(pgx.Identifier{x.outbox.Names.Publication()}.Sanitize(), "'", "''"), messages)
-	x.wire, err = walsender.Start(ctx, x.repl, sql, walsender.Options{Limit: limit, Notice: x.notice, BeforeRead: x.flush})
-	var pg *pgconn.PgError
-	if errors.As(err, &pg) && pg.Code == "55000" {
-		return x.slotLost(err)
-	}
-	return err
-}
-
-// slotLost explains SQLSTATE 55000 from START_REPLICATION, whose text varies between versions.
-func (x *startup) slotLost(err error) error {
-	return &postgres.ModeError{
-		Cause:  postgres.CauseSlotLost,
-		Reason: fmt.Sprintf("slot %q cannot be read any more", x.outbox.Names.Slot()),
-		Remedy: x.source.slots.ReplaceAdvice(),
-		Err:    err,
-	}
+	return x.handover.StartReplication(ctx, func(ctx context.Context) (err error) {
+		s.wire, err = walsender.Start(ctx, x.repl, sql, walsender.Options{Limit: limit, Notice: s.notice, BeforeRead: s.flush})
+		return err
+	})
 }

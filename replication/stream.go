@@ -13,6 +13,7 @@ import (
 	"walrelay/decoder"
 	"walrelay/internal/conn/walsender"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/handover"
 )
 
 // stream reads, publishes and confirms until the session ends.
@@ -30,7 +31,7 @@ func (x *session) stream(abortCtx context.Context) error {
 	}
 	defer x.awaitInFlight()
 	var poison *delivery.PoisonError
-	var skip *undecodable
+	var skip *handover.Undecodable
 	switch {
 	case x.haltsAtRejection():
 		return cmp.Or(x.window.Failure(), x.drain(drainTimeout)) // advancing the slot past it would leave earlier rows pending
@@ -296,7 +297,7 @@ func (x *session) handleDecoded(kind decoder.Kind, err error) error {
 		}
 		x.wire.Committed(x.txn.begin.CommitTime)
 		x.txn.position.LSN, x.txn.position.Ordinal = x.txn.begin.FinalLSN, 0
-		x.txn.copied = x.overlap.covered.Covers(x.txn.begin.XID, x.txn.begin.FinalLSN)
+		x.txn.copied = x.overlap.Covers(&x.txn.begin)
 		x.resume.reached(x.txn.begin.FinalLSN)
 		return x.tracker.Open(x.txn.begin.XID, x.txn.begin.FinalLSN)
 	case decoder.KindInsert:

@@ -153,11 +153,11 @@ func (x *settling) publishMissed(missed []string) error {
 
 func (x *settling) newSweep() *sweep {
 	switch {
-	case !x.shared.Storage.Persistent(), !x.source.settles():
+	case x.shared.Temporary, !x.source.settles():
 		return nil
 	case x.source.sweep > 0:
 		return &sweep{session: x, interval: x.source.sweep}
-	case x.origin.timeline > 1 && !x.store.Persistent():
+	case x.origin.timeline > 1 && !x.admission.HasState:
 		// After a failover, the slot may be past a dead-lettered row whose dead letter never
 		// reached the standby, so the row is pending again. Without walrelay_state nothing else
 		// detects that, so one pass runs even if the scan is disabled.

@@ -24,8 +24,8 @@ func TestBufferedDeadLettersFillTheWindow(t *testing.T) {
 	buffer.Begin(checkpoint.DeadLetterColumns{}, checkpoint.BlockedKeys{}, nil)
 	buffer.SetRowEncoder(func() []byte { return make([]byte, windowBytes) })
 	x := &session{
-		shared: &delivery.Shared{Publisher: idlePublisher{},
-			DeadLetters: delivery.NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), buffer, nil)},
+		scope: &scope{shared: &delivery.Shared{Publisher: idlePublisher{},
+			DeadLetters: delivery.NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), buffer, nil)}},
 		window:  new(delivery.Window),
 		tracker: checkpoint.NewTracker(checkpoint.Options{Rows: 8, Settles: true}),
 	}

@@ -4,8 +4,14 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
 	"io"
 	"os/exec"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -24,6 +30,7 @@ var layers = [][]string{
 	{"internal/store/state"},
 	{"internal/store/slot", "internal/store/deadletter"},
 	{"internal/engine/delivery", "migrations"},
+	{"internal/engine/handover"},
 	{"replication", "polling"},
 	{"internal/engine/pool", "internal/engine/monitor", "internal/engine/maintenance", "internal/engine/reshard"},
 	{"relay"},
@@ -89,6 +96,45 @@ func TestImportsPointOneWay(t *testing.T) {
 		if !listed && layer < 0 && !strings.HasPrefix(name, "cmd/") && !strings.HasPrefix(name, "test/") {
 			t.Errorf("package %s is in no layer: add it to layers and to docs/architecture.md", name)
 		}
+	}
+}
+
+// The sources know the slot's status, but not its life cycle: that belongs to package handover. Without
+// slot.Manager, slot.Planner and slot.Apply, they have no means to create, drop or advance a slot.
+func TestSourcesDoNotChangeSlots(t *testing.T) {
+	readOnly := []string{"CheckStandbys", "DefaultName", "Lag", "NewNames", "Status"}
+	command := regexp.MustCompile(`(?i)(create|drop|alter|copy)_(logical_)?replication_slot`)
+	sources := 0
+	for _, p := range listPackages(t) {
+		if p.ImportPath != "walrelay/replication" && p.ImportPath != "walrelay/polling" {
+			continue
+		}
+		sources++
+		files := token.NewFileSet()
+		for _, name := range p.GoFiles {
+			file, err := parser.ParseFile(files, filepath.Join(p.Dir, name), nil, parser.SkipObjectResolution)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for node := range ast.Preorder(file) {
+				selector, ok := node.(*ast.SelectorExpr)
+				if !ok {
+					continue
+				}
+				from, name := types.ExprString(selector.X), selector.Sel.Name
+				if name == "Create" || from == "slot" && !slices.Contains(readOnly, name) {
+					t.Errorf("%s: %s.%s may change the slot: that belongs in internal/engine/handover", files.Position(node.Pos()), from, name)
+				}
+			}
+		}
+		for position, text := range stringLiterals(t, p) {
+			if match := command.FindString(text); match != "" {
+				t.Errorf("%s: %s changes the slot: that belongs in internal/engine/handover", position, match)
+			}
+		}
+	}
+	if sources != 2 {
+		t.Fatalf("%d of the 2 source packages were found", sources)
 	}
 }
 

@@ -18,7 +18,9 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/engine/delivery"
-	"walrelay/internal/store/state"
+	"walrelay/internal/engine/handover"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 	"walrelay/replication"
 	"walrelay/test/pgfake"
@@ -101,21 +103,29 @@ func startSource(t *testing.T, after checkpoint.AfterPublish, major int, change 
 	l.group.Go(func() { _ = l.srv.Serve(listener) })
 	dial := l.net.From(relayHost)
 	o := replication.Options{
-		Database: "postgres://relay@" + address + "/app?sslmode=disable", AfterPublish: after, Registry: prometheus.NewRegistry(),
+		Registry: prometheus.NewRegistry(),
 		Shared: &delivery.Shared{Publisher: l.kafka, RowLimit: 1 << 20, Log: slog.New(slog.DiscardHandler),
-			Isolation: delivery.NewIsolation(delivery.AtLeastOnce{}), Guarantee: delivery.AtLeastOnce{}, Storage: state.None{}, Tables: delivery.NoTables{}},
-		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-			return l.keep(dial(ctx, network, addr))
-		},
+			Isolation: delivery.NewIsolation(delivery.AtLeastOnce{}), Guarantee: delivery.AtLeastOnce{}, Temporary: true, Tables: delivery.NoTables{}},
 	}
-	if err := errors.Join(env.Parse(&o.Config), env.Parse(&o.Outbox)); err != nil {
+	var cfg outbox.Config
+	if err := errors.Join(env.Parse(&o.Config), env.Parse(&cfg)); err != nil {
 		t.Fatal(err)
 	}
+	const url = "postgres://relay@" + address + "/app?sslmode=disable"
+	target, err := table.NewOutbox(url, cfg, after, func(ctx context.Context, network, addr string) (net.Conn, error) {
+		return l.keep(dial(ctx, network, addr))
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	names := slot.NewNames(o.Config.Slot, o.Config.Publication)
+	target.Names, target.Publication, o.Shared.Outbox = names, o.Config.Publication, &target
 	if change != nil {
 		change(l, &o)
 	}
 	o.Shared.Metrics = delivery.NewMetrics(o.Registry, func() delivery.View { return delivery.View{} })
 	o.Shared.DeadLetters = delivery.NewDeadLetters(o.Registry, o.Shared.Log, nil, oneTopic{})
+	o.Keeper = handover.New(handover.Options{Shared: o.Shared, Names: names, Registry: o.Registry, Failover: o.Config.Failover})
 	if l.source, err = replication.New(o); err != nil {
 		t.Fatal(err)
 	}

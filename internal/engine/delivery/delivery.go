@@ -14,7 +14,6 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/store/leader"
-	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
@@ -40,8 +39,10 @@ type Shared struct {
 
 	// The relay selects these implementations once, at startup.
 	Guarantee Guarantee
-	Storage   state.Store
 	Tables    Tables
+
+	// Temporary is set for the table of walrelay compare, which has no state and no dead letters.
+	Temporary bool
 
 	// ShardedByAggregateID is set for a session whose shard cannot keep the order of a partition key.
 	ShardedByAggregateID bool
@@ -54,6 +55,7 @@ type Shared struct {
 
 	Pooled Pooled // nil if the table has a connection and a producer of its own
 
+	admission     atomic.Pointer[Admission] // of the latest session
 	warnedRemoved atomic.Bool
 }
 
@@ -65,17 +67,45 @@ type Progress struct {
 
 // Tables maintains walrelay_state and the dead-letter table, under the advisory lock.
 type Tables interface {
-	// Ensure creates missing tables if the role may, and reports dropped ones. Each session calls
-	// it first. It fails if the sharding record forbids the session to publish.
+	// Ensure creates missing tables if the role may, and reports dropped ones. Sessions call it
+	// through Shared.Admit. It fails if the sharding record forbids the session to publish.
 	Ensure(context.Context, *pgx.Conn, table.Info) (Admission, error)
 	// Check returns an error, which ends the session, if a table was dropped since Ensure.
 	Check(context.Context, *pgx.Conn) error
 }
 
-// Admission is the extent to which the sharding record lets a session publish.
+// Admission holds the conditions under which a session publishes. They do not change during the session.
 type Admission struct {
+	// HasState is whether walrelay_state exists and this role may use it. Without it the relay must not
+	// change modes, because the next stream would republish the polled rows.
+	HasState   bool
+	WhyNoState string // the reason and the fix
+
 	// StopAt, unless 0, ends a stream before the first commit at or after it, where the shard count changes.
 	StopAt pglogrepl.LSN
+}
+
+// Admit is the first step of every session under the advisory lock. It calls Tables.Ensure and keeps the result.
+func (s *Shared) Admit(ctx context.Context, conn *pgx.Conn, v table.Info) (Admission, error) {
+	a, err := s.Tables.Ensure(ctx, conn, v)
+	if err == nil {
+		s.admission.Store(&a)
+	}
+	return a, err
+}
+
+// HasState returns Admission.HasState of the latest session, or true before the first. Any goroutine may call it.
+func (s *Shared) HasState() bool {
+	a := s.admission.Load()
+	return a == nil || a.HasState
+}
+
+// WhyNoState returns Admission.WhyNoState of the latest session.
+func (s *Shared) WhyNoState() string {
+	if a := s.admission.Load(); a != nil {
+		return a.WhyNoState
+	}
+	return ""
 }
 
 // NoTables is the Tables of a relay that has no tables of its own.

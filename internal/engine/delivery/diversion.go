@@ -17,10 +17,6 @@ import (
 // The set is fixed for a session and is not stored. That is safe because every session either
 // publishes a topic's releasable dead letters before it reads rows, or diverts the topic again.
 type Diversion struct {
-	// HasState is whether the session has walrelay_state. Without it, a stream replays published
-	// rows, which would be stored after newer events of their keys.
-	HasState bool
-
 	// Replays is whether the stream starts with rows that were polled, and may publish some of them again.
 	Replays bool
 
@@ -33,12 +29,13 @@ type Diversion struct {
 	applied atomic.Pointer[[]string] // latest at the start of the session
 }
 
-// Begin starts a session and returns the unavailable topics, which it diverts. hasTable is whether
-// rows can be dead-lettered.
-func (d *Diversion) Begin(hasTable bool) (unavailable []string) {
+// Begin starts a session and returns the unavailable topics, which it diverts. That is possible only
+// with the dead-letter table and walrelay_state. Without the latter, a stream replays published rows,
+// which would be stored after newer events of their keys.
+func (d *Diversion) Begin(possible bool) (unavailable []string) {
 	latest := d.latest.Load()
 	d.applied.Store(latest)
-	d.enabled.Store(hasTable && d.HasState)
+	d.enabled.Store(possible)
 	d.topics, d.Release = nil, nil
 	if latest != nil && d.Enabled() {
 		d.topics = *latest

@@ -96,9 +96,9 @@ SELECT coalesce(max(letter), 0) FROM drawn`), n).Scan(&reached)
 // LastPosition returns the stream position, without its timeline, of the newest dead letter. It
 // returns zero unless that dead letter was written on this cluster and after the last progress
 // update in walrelay_state, if any: an older position may belong to another cluster or publication.
-func (d Store) LastPosition(ctx context.Context, conn *pgx.Conn, stored state.State) (outbox.Position, error) {
+func (d Store) LastPosition(ctx context.Context, conn *pgx.Conn, hasState bool, moves state.Moves) (outbox.Position, error) {
 	text, since, args := "", "'-infinity'", []any{}
-	if stored.Persistent() {
+	if hasState {
 		since, args = state.For(d.outbox).ProgressTimeSQL(), append(args, state.For(d.outbox).Name())
 	}
 	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:last-letter */
@@ -113,7 +113,7 @@ WHERE l.letter_held_at BETWEEN %s AND now() AND l.letter_position IS NOT NULL`,
 	}
 	var at outbox.Position
 	var timeline int32
-	if _, err := fmt.Sscanf(text, "%x/%x/%x", &timeline, (*uint64)(&at.LSN), &at.Ordinal); err != nil || state.MovesIn(timeline) != stored.Moves {
+	if _, err := fmt.Sscanf(text, "%x/%x/%x", &timeline, (*uint64)(&at.LSN), &at.Ordinal); err != nil || state.MovesIn(timeline) != moves {
 		return outbox.Position{}, nil
 	}
 	return at, nil

@@ -45,6 +45,14 @@ func (t Table) ReadMessages(ctx context.Context, conn *pgx.Conn, v table.Info) (
 	return m, nil
 }
 
+// StreamSuffix returns what the message prefix adds to the name of the stream.
+func (t Table) StreamSuffix() string {
+	if t.outbox.MessagePrefix == "" {
+		return ""
+	}
+	return PrefixLabel + t.outbox.MessagePrefix
+}
+
 // removeFenceSQL holds the assignments that undo FenceMessages. docs/messages.md has them too.
 const removeFenceSQL = "paused_topics = paused_topics - '" + messagesFenceKey + "', snapshot = substring(snapshot from '^[0-9:,]+')"
 

@@ -37,18 +37,12 @@ type State struct {
 	Replaced bool // its OID or name differs, so the stream may lack pending rows
 
 	Moves Moves
-
-	persistent bool
 }
-
-// Persistent reports whether walrelay_state is available. Without it the relay must not change
-// modes, because the next stream would republish the polled rows.
-func (s State) Persistent() bool { return s.persistent }
 
 // Replacing returns the state that results from writing s over previous. It keeps the fields of
 // previous that WriteState does not store.
 func (s State) Replacing(previous State) State {
-	s.persistent, s.Moves = previous.persistent, previous.Moves
+	s.Moves = previous.Moves
 	return s
 }
 
@@ -78,7 +72,12 @@ func (t Table) ReadState(ctx context.Context, conn *pgx.Conn, v table.Info) (s S
 	if err != nil || why != "" {
 		return s, why, err
 	}
-	s.persistent = true
+	s, err = t.Read(ctx, conn, v)
+	return s, "", err
+}
+
+// Read is ReadState for a caller that knows walrelay_state to be available.
+func (t Table) Read(ctx context.Context, conn *pgx.Conn, v table.Info) (s State, err error) {
 	// Match by name for a restored or replaced table, and by OID for a renamed one.
 	var name string
 	var otherCluster bool
@@ -91,9 +90,9 @@ ORDER BY s.phase = '', s.outbox <> $1 LIMIT 1`, t.SQLName(), progressShard, t.sa
 		Scan(&name, &s.Phase, &s.Snapshot, &s.Until, &s.Replaced, &otherCluster, &s.Moves)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
-		return s, "", nil
+		return s, nil
 	case err != nil:
-		return s, "", fmt.Errorf("read %s: %w", t.SQLName(), err)
+		return s, fmt.Errorf("read %s: %w", t.SQLName(), err)
 	case name != t.Name():
 		// The outbox was renamed. Copy its state rows, including pauses, to the new name. Keep the
 		// originals for a table that takes over the old name.
@@ -102,7 +101,7 @@ INSERT INTO %[1]s (outbox, shard, table_oid, system_id, phase, snapshot, until_l
 SELECT $1, shard, table_oid, system_id, phase, snapshot, until_lsn, paused_at, paused_topics FROM %[1]s WHERE outbox = $2%[2]s
 ON CONFLICT DO NOTHING`, t.SQLName(), t.outbox.GuardSQL("AND")), t.Name(), name)
 		if err != nil {
-			return s, "", fmt.Errorf("write %s: %w", t.SQLName(), err)
+			return s, fmt.Errorf("write %s: %w", t.SQLName(), err)
 		}
 		s.Replaced = true
 	}
@@ -116,10 +115,10 @@ ON CONFLICT DO NOTHING`, t.SQLName(), t.outbox.GuardSQL("AND")), t.Name(), name)
 	if otherCluster {
 		s.Moves, err = t.recordPreviousServer(ctx, conn)
 		if err != nil {
-			return s, "", err
+			return s, err
 		}
 	}
-	return s, "", nil
+	return s, nil
 }
 
 // recordPreviousServer adds a row for the cluster that the table has left, unless it exists, and

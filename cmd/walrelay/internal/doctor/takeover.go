@@ -14,7 +14,7 @@ import (
 // firstStream checks how streaming would begin. At the first start, an existing slot may also
 // serve other outboxes. Without a slot, the relay may have to take an initial snapshot.
 func (d *database) firstStream(ctx context.Context) {
-	stored, _, err := state.For(&d.outbox).ReadState(ctx, d.conn, d.server)
+	stored, whyNoState, err := state.For(&d.outbox).ReadState(ctx, d.conn, d.server)
 	if err != nil { // supportTables reports the error
 		return
 	}
@@ -31,7 +31,7 @@ func (d *database) firstStream(ctx context.Context) {
 			d.warn("shared slot", warning, do("%s", slot.SharedAdvice))
 		}
 	case d.status.Slot || !snapshot:
-	case !stored.Persistent():
+	case whyNoState != "":
 		d.warn("snapshot", "the initial snapshot requires a writable walrelay_state", d.migrate(ctx)...)
 	default:
 		if err := d.outbox.CheckSnapshot(ctx, d.conn, d.server); err != nil {

@@ -1,4 +1,4 @@
-package replication
+package postgres
 
 import (
 	"log/slog"
@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// clock tracks the offset between the local clock and PostgreSQL's, so that latency can be measured
+// Clock tracks the offset between the local clock and PostgreSQL's, so that latency can be measured
 // from commit timestamps.
-type clock struct {
+type Clock struct {
 	offset atomic.Int64 // server time minus local time, in nanoseconds
 	warned atomic.Bool
 }
@@ -17,8 +17,8 @@ type clock struct {
 // future timestamps.
 const skewWarning = time.Minute
 
-// observe updates the offset from a server time that was read between before and after.
-func (c *clock) observe(log *slog.Logger, before, server, after time.Time) {
+// Observe updates the offset from a server time that was read between before and after.
+func (c *Clock) Observe(log *slog.Logger, before, server, after time.Time) {
 	off := minOffset(before, server, after)
 	c.offset.Store(int64(off))
 	switch skewed := off.Abs() >= skewWarning; {
@@ -30,8 +30,8 @@ func (c *clock) observe(log *slog.Logger, before, server, after time.Time) {
 	}
 }
 
-// since returns the time elapsed since a PostgreSQL timestamp.
-func (c *clock) since(then time.Time) time.Duration {
+// Since returns the time elapsed since a PostgreSQL timestamp.
+func (c *Clock) Since(then time.Time) time.Duration {
 	return max(0, time.Since(then)+time.Duration(c.offset.Load()))
 }
 

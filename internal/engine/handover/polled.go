@@ -1,4 +1,4 @@
-package replication
+package handover
 
 import (
 	"hash/crc32"
@@ -10,19 +10,26 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
 
 const (
-	// polledLimit bounds the memory of polledRows to a few megabytes.
+	// polledLimit bounds the memory of Polled to a few megabytes.
 	polledLimit = 1 << 16
 
-	// resentBuckets bounds the size of polledRows.resent. A collision only causes duplicates.
+	// resentBuckets bounds the size of Polled.resent. A collision only causes duplicates.
 	resentBuckets = 1 << 16
 )
 
-// polledRows holds the rows that this process has published and that the slot will replay.
-type polledRows struct {
+// Polled records the rows that were published from the table and that the slot will replay. It keeps
+// those of this process in memory, and in some modes also stores them (polledstore.go).
+type Polled struct {
+	shared     *delivery.Shared
+	stateTable state.Table
+	process    state.Process
+
 	generation atomic.Uint32                // checkpoint.Generation: identifies the last restart of the id sequence
 	target     atomic.Pointer[polledTarget] // nil unless rows are also stored in walrelay_state
 
@@ -43,9 +50,11 @@ type polledRows struct {
 	resent   map[int]outbox.Position // by hashed record key: the position from which rows are no longer skipped
 }
 
+func (p *Polled) setGeneration(v table.Info) { p.generation.Store(uint32(v.IDGeneration.Value)) }
+
 // start begins or continues to record rows. from is an LSN such that no later commit has been
 // published yet, or 0 if none is known.
-func (p *polledRows) start(from pglogrepl.LSN) {
+func (p *Polled) start(from pglogrepl.LSN) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.stored, p.snapshot = make(map[checkpoint.Row]bool), ""
@@ -63,68 +72,68 @@ func earliest(a, b pglogrepl.LSN) pglogrepl.LSN {
 	return min(a, b)
 }
 
-func (p *polledRows) stop() {
+func (p *Polled) stop() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.rows, p.stored, p.from, p.streamed, p.resent, p.noResend = nil, nil, 0, 0, nil, false
 }
 
 // markIncomplete records that another relay may have published rows from the table.
-func (p *polledRows) markIncomplete() {
+func (p *Polled) markIncomplete() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.from = 0
 }
 
-func (p *polledRows) handOver(snapshot string) {
+func (p *Polled) handOver(snapshot string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.snapshot = snapshot
 }
 
-func (p *polledRows) active() bool {
+func (p *Polled) active() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.rows != nil
 }
 
-func (p *polledRows) add(row checkpoint.Row) {
+func (p *Polled) add(row checkpoint.Row) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.rows) >= polledLimit {
 		p.from = 0
 	} else if p.rows != nil {
-		p.rows[asPolled(row)] = struct{}{}
+		p.rows[AsPolled(row)] = struct{}{}
 	}
 }
 
-func (p *polledRows) find(row checkpoint.Row, commit pglogrepl.LSN, snapshot string) (found, complete bool) {
+func (p *Polled) find(row checkpoint.Row, commit pglogrepl.LSN, snapshot string) (found, complete bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	_, found = p.rows[asPolled(row)]
+	_, found = p.rows[AsPolled(row)]
 	return found, p.coversLocked(commit, snapshot)
 }
 
-func (p *polledRows) coversLocked(commit pglogrepl.LSN, snapshot string) bool {
+func (p *Polled) coversLocked(commit pglogrepl.LSN, snapshot string) bool {
 	return p.from != 0 && commit >= p.from && snapshot == p.snapshot
 }
 
 // endStream records the end of the WAL when polling takes over from a stream.
-func (p *polledRows) endStream(at pglogrepl.LSN) {
+func (p *Polled) endStream(at pglogrepl.LSN) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.streamed = at
 }
 
 // knowsAllCopies reports whether a row of the commit that find lacks is certain not to be on Kafka.
-func (p *polledRows) knowsAllCopies(commit pglogrepl.LSN, snapshot string) bool {
+func (p *Polled) knowsAllCopies(commit pglogrepl.LSN, snapshot string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.coversLocked(commit, snapshot) && commit >= p.streamed
 }
 
 // resend stops skipping the rows of a key from a position on. A nil key has no order to keep.
-func (p *polledRows) resend(key []byte, from outbox.Position) {
+func (p *Polled) resend(key []byte, from outbox.Position) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.resent == nil {
@@ -135,17 +144,14 @@ func (p *polledRows) resend(key []byte, from outbox.Position) {
 	}
 }
 
-func (p *polledRows) isResent(key []byte, at outbox.Position) bool {
+func (p *Polled) isResent(key []byte, at outbox.Position) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	from, resent := p.resent[resentBucket(key)]
 	return key != nil && !p.noResend && resent && !at.Before(from)
 }
 
-// stopResending stops publishing polled rows a second time. It is called if such a row may have
-// needed a dead letter. None can be written for a settled row, so the session ends, and resending
-// the row would end every later session too.
-func (p *polledRows) stopResending() {
+func (p *Polled) stopResending() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.noResend = true
@@ -153,19 +159,19 @@ func (p *polledRows) stopResending() {
 
 func resentBucket(key []byte) int { return int(crc32.ChecksumIEEE(key) % resentBuckets) }
 
-// TrackPolled wraps the Acker of an event that is published from the table, so that the stream
+// Track wraps the Acker of an event that is published from the table, so that the stream
 // skips the event once Kafka has acknowledged it. Until then the application may delete its row,
 // which leaves the only copy in the slot.
-func (s *Source) TrackPolled(ev *outbox.Event, to delivery.Acker) delivery.Acker {
-	if !s.polled.active() {
+func (p *Polled) Track(ev *outbox.Event, to delivery.Acker) delivery.Acker {
+	if !p.active() {
 		return to
 	}
-	return polledAcker{to, &s.polled, checkpoint.RowOf(ev).WithOrigin(checkpoint.Generation(s.polled.generation.Load()), 0)}
+	return polledAcker{to, p, checkpoint.RowOf(ev).WithOrigin(checkpoint.Generation(p.generation.Load()), 0)}
 }
 
 type polledAcker struct {
 	delivery.Acker
-	polled *polledRows
+	polled *Polled
 	row    checkpoint.Row
 }
 
@@ -178,8 +184,12 @@ func (a polledAcker) Acked(token uint64, err error) {
 
 // Listed remembers the rows of an exactly-once checkpoint record as published. A polling session
 // overwrites that record, but a later stream must still skip them.
-func (s *Source) Listed(record checkpoint.Saved) {
-	for _, p := range slices.Concat(record.Ahead, record.Unsettled) {
-		s.polled.add(p.Row)
+func (p *Polled) Listed(record checkpoint.Saved) {
+	for _, r := range slices.Concat(record.Ahead, record.Unsettled) {
+		p.add(r.Row)
 	}
 }
+
+// AsPolled returns the identity that the row would have if it had been polled. Polling does not
+// know the inserting transaction, so that part is cleared.
+func AsPolled(row checkpoint.Row) checkpoint.Row { return row.WithOrigin(row.Generation(), 0) }

@@ -1,4 +1,4 @@
-package replication
+package handover
 
 import (
 	"testing"
@@ -9,7 +9,7 @@ import (
 // A later session replays the rows before a resent one too. Resending those would put them after the
 // newer rows that Kafka has acknowledged meanwhile.
 func TestOnlyLaterRowsOfAKeyAreResent(t *testing.T) {
-	var p polledRows
+	var p Polled
 	p.resend([]byte("k"), outbox.Position{LSN: 200, Ordinal: 1})
 	for at, want := range map[outbox.Position]bool{{LSN: 100, Ordinal: 5}: false, {LSN: 200}: false, {LSN: 200, Ordinal: 1}: true, {LSN: 300}: true} {
 		if got := p.isResent([]byte("k"), at); got != want || p.isResent([]byte("other"), at) {

@@ -1,4 +1,4 @@
-package replication
+package handover
 
 import (
 	"cmp"
@@ -24,19 +24,19 @@ var errPublicationGap = &delivery.RestartError{
 
 // publicationGap returns the range of WAL since the publication was last known to be intact.
 func publicationGap(r state.SlotRecord, w slot.Status) state.Gap {
-	return state.Gap{Cause: causePublication, From: cmp.Or(r.Verified, r.Confirmed, r.Publication.TableSince), To: w.Current}
+	return state.Gap{Cause: state.CausePublication, From: cmp.Or(r.Verified, r.Confirmed, r.Publication.TableSince), To: w.Current}
 }
 
 // comparePublication compares the publication with the version in r. If it was recreated, or
 // changed and changed back, it may have omitted inserts, so comparePublication records and returns
 // a WAL gap. Otherwise the gap is zero. It updates r to the current version.
-func (s *Source) comparePublication(ctx context.Context, conn *pgx.Conn, v table.Info, w slot.Status, r *state.SlotRecord) (opened state.Gap, err error) {
+func (k *Keeper) comparePublication(ctx context.Context, conn *pgx.Conn, v table.Info, w slot.Status, r *state.SlotRecord) (opened state.Gap, err error) {
 	g := publicationGap(*r, w)
 	switch old := r.Publication.Version; {
 	case old.Name == "":
-		s.warnIfUnverified(w)
+		k.warnIfUnverified(w)
 	case w.Version.InterruptedSince(old):
-		opened, err = s.openGap(ctx, conn, v, g)
+		opened, err = k.openGap(ctx, conn, v, g)
 		if errors.Is(err, state.ErrLocked) {
 			return state.Gap{}, nil // the gap is logged; the next check tries again to store it
 		}
@@ -44,48 +44,48 @@ func (s *Source) comparePublication(ctx context.Context, conn *pgx.Conn, v table
 			return opened, err
 		}
 	case w.Version.RedefinedSince(old):
-		s.Shared.Log.Warn("the publication was redefined: if it excluded the table in between, the stream lacks events in this range",
+		k.log.Warn("the publication was redefined: if it excluded the table in between, the stream lacks events in this range",
 			"publication", w.Version.Name, "from_lsn", g.From.String(), "to_lsn", g.To.String(),
-			"remedy", "none after a single ALTER PUBLICATION or ALTER TABLE; otherwise run "+s.Outbox.Command("audit"))
+			"remedy", "none after a single ALTER PUBLICATION or ALTER TABLE; otherwise run "+k.outbox.Command("audit"))
 	}
-	return opened, s.recordPublication(ctx, conn, v, w, r)
+	return opened, k.recordPublication(ctx, conn, v, w, r)
 }
 
 // warnIfUnverified handles a slot for which no version of the publication is recorded. It reports
 // no gap, because Status.RecentlyPublished is also true for many intact publications.
-func (s *Source) warnIfUnverified(w slot.Status) {
+func (k *Keeper) warnIfUnverified(w slot.Status) {
 	if w.RecentlyPublished {
-		s.Shared.Log.Warn("unverified WAL range: the publication may have changed after the slot's position; if it excluded the table, the stream lacks events",
+		k.log.Warn("unverified WAL range: the publication may have changed after the slot's position; if it excluded the table, the stream lacks events",
 			"publication", w.Version.Name, "from_lsn", w.ConfirmedFlush.String(), "to_lsn", w.Current.String(),
-			"remedy", "none if the publication is unchanged since the slot was created or last read; otherwise run "+s.Outbox.Command("audit"))
+			"remedy", "none if the publication is unchanged since the slot was created or last read; otherwise run "+k.outbox.Command("audit"))
 	}
 }
 
 // preparePublication creates and validates the publication. Before the first slot is created, it
 // also records the version, so that an interruption before the first stream is detected.
-func (s *Source) preparePublication(ctx context.Context, conn *pgx.Conn, v table.Info, w slot.Status, r *state.SlotRecord) error {
-	err := s.slots.EnsurePublication(ctx, conn, w, v)
+func (k *Keeper) preparePublication(ctx context.Context, conn *pgx.Conn, v table.Info, w slot.Status, r *state.SlotRecord) error {
+	err := k.slots.EnsurePublication(ctx, conn, w, v)
 	if err != nil || w.Slot || r.Slot != "" {
 		return err
 	}
 	if !w.Publication {
-		w, err = s.slots.Status(ctx, conn)
+		w, err = k.slots.Status(ctx, conn)
 		if err != nil {
 			return err
 		}
 	}
-	return s.recordPublication(ctx, conn, v, w, r)
+	return k.recordPublication(ctx, conn, v, w, r)
 }
 
 // recordPublication makes the current version of the publication the one to compare with.
-func (s *Source) recordPublication(ctx context.Context, conn *pgx.Conn, v table.Info, w slot.Status, r *state.SlotRecord) error {
+func (k *Keeper) recordPublication(ctx context.Context, conn *pgx.Conn, v table.Info, w slot.Status, r *state.SlotRecord) error {
 	p := r.Publication
 	p.Version = w.Version
 	if p.TableOID != w.TableOID {
 		p.TableOID, p.TableSince = w.TableOID, w.Current
 	}
-	if p != r.Publication && !s.Stateless() {
-		err := s.stateTable.WritePublication(ctx, conn, v, p)
+	if p != r.Publication && k.shared.HasState() {
+		err := k.stateTable.WritePublication(ctx, conn, v, p)
 		if errors.Is(err, state.ErrLocked) {
 			return nil // the next check tries again
 		}
@@ -100,38 +100,38 @@ func (s *Source) recordPublication(ctx context.Context, conn *pgx.Conn, v table.
 // adoptPublication records the version of the publication for an inherited slot, and when
 // streaming resumes after a WAL gap. If the publication has changed since the last recorded
 // version, the gap is extended to cover that period.
-func (x *startup) adoptPublication(ctx context.Context) error {
+func (x *Start) adoptPublication(ctx context.Context) error {
 	old := x.record.Publication.Version
 	if old.Name != "" && !x.gap.Open {
 		return nil
 	}
-	w, err := x.source.slots.Status(ctx, x.sql)
+	w, err := x.keeper.slots.Status(ctx, x.sql)
 	if err == nil {
-		err = x.source.slots.CheckPublication(ctx, x.sql, w, x.info)
+		err = x.keeper.slots.CheckPublication(ctx, x.sql, w, x.info)
 	}
 	if err != nil {
 		return err
 	}
 	if old.Name == "" {
-		x.source.warnIfUnverified(w)
+		x.keeper.warnIfUnverified(w)
 	}
 	changed := x.gap.Open && old.Name != "" && w.Version.RedefinedSince(old)
 	if changed {
 		x.gap.From = min(x.gap.From, x.record.Verified)
 	}
-	if changed || x.gap.Open && x.gap.Cause == causePublication {
+	if changed || x.gap.Open && x.gap.Cause == state.CausePublication {
 		if err := x.extendGapPastWriters(ctx); err != nil {
 			return err
 		}
 	}
-	return x.source.recordPublication(ctx, x.sql, x.info, w, &x.record)
+	return x.keeper.recordPublication(ctx, x.sql, x.info, w, &x.record)
 }
 
 // extendGapPastWriters waits for the running write transactions and extends the gap past their
 // commits. ALTER PUBLICATION does not wait for them, so they may hold rows that the stream omits.
-func (x *startup) extendGapPastWriters(ctx context.Context) error {
+func (x *Start) extendGapPastWriters(ctx context.Context) error {
 	x.log.Info("the publication has changed: waiting for running write transactions before streaming")
-	if err := x.source.slots.AwaitWriters(ctx, x.sql); err != nil {
+	if err := x.keeper.slots.AwaitWriters(ctx, x.sql); err != nil {
 		return err
 	}
 	end, err := insertLSN(ctx, x.sql)
@@ -139,35 +139,16 @@ func (x *startup) extendGapPastWriters(ctx context.Context) error {
 		return err
 	}
 	x.gap.To = max(x.gap.To, end)
-	return x.source.stateTable.WriteGap(ctx, x.sql, x.info, x.gap)
+	return x.keeper.stateTable.WriteGap(ctx, x.sql, x.info, x.gap)
 }
 
 // reportUnlogged logs each unlogged partition once.
-func (s *Source) reportUnlogged(partitions []string) {
-	reported := s.warnedUnlogged.Swap(&partitions)
+func (k *Keeper) reportUnlogged(partitions []string) {
+	reported := k.warnedUnlogged.Swap(&partitions)
 	for _, name := range partitions {
 		if reported == nil || !slices.Contains(*reported, name) {
-			s.Shared.Log.Error("a partition is unlogged: its rows are not streamed, and are lost if PostgreSQL crashes",
+			k.log.Error("a partition is unlogged: its rows are not streamed, and are lost if PostgreSQL crashes",
 				"relation", name, "remedy", "ALTER TABLE "+name+" SET LOGGED")
 		}
 	}
-}
-
-// checkPublication returns an error, and reports the gap, if the stream may have omitted rows since
-// the last check.
-func (x *settling) checkPublication(ctx context.Context, w slot.Status) error {
-	x.source.reportUnlogged(w.UnloggedPartitions)
-	if err := x.source.slots.CheckPublication(ctx, x.sql, w, x.info); err != nil {
-		x.feedback.trusted.Store(false)
-		if removed := x.shared.TableRemoved; w.Omits() && (removed == nil || !removed()) {
-			_, gapErr := x.source.openGap(ctx, x.sql, x.info, publicationGap(x.record, w))
-			err = errors.Join(err, gapErr)
-		}
-		return err
-	}
-	gap, err := x.source.comparePublication(ctx, x.sql, x.info, w, &x.record)
-	if err == nil && gap.Open {
-		return errPublicationGap
-	}
-	return err
 }

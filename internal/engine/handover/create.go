@@ -1,0 +1,161 @@
+package handover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
+)
+
+const (
+	// countLimit bounds the cost of counting pending rows. Only messages use the exact number.
+	countLimit = 1_000_000
+
+	// senderTimeout is the wal_sender_timeout of a connection that only creates the slot. PostgreSQL
+	// suspends that timeout during the creation.
+	senderTimeout = 15 * time.Second
+
+	reasonUnchecked = "it was just created and may lack rows that are already in the table"
+)
+
+// createSlot is the only function that creates the slot. The publication must exist, because a slot
+// cannot decode WAL that predates its publication. If check is set, repl must be in a new transaction,
+// and check runs in the slot's initial snapshot.
+func (k *Keeper) createSlot(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn, v table.Info, check func(context.Context) error) error {
+	snapshot, option := "NOEXPORT_SNAPSHOT", "nothing"
+	if check != nil {
+		snapshot, option = "USE_SNAPSHOT", "use"
+	}
+	err := k.slots.Create(ctx, sql, repl, v, snapshot, option)
+	if err == nil && check != nil {
+		err = check(ctx)
+	}
+	if err == nil {
+		k.log.Info("slot created", "slot", k.outbox.Names.Slot())
+	}
+	return err
+}
+
+// connectReplication opens a connection for createSlot, outside a streaming session.
+func (k *Keeper) connectReplication(ctx context.Context) (*pgconn.PgConn, error) {
+	return postgres.ConnectReplication(ctx, k.outbox.Database, senderTimeout, k.log)
+}
+
+// createAndStream creates the slot, and the publication if it is missing. It fails if the table has
+// pending rows, unless they are to be skipped.
+func (x *Start) createAndStream(ctx context.Context, w slot.Status) error {
+	if err := x.keeper.preparePublication(ctx, x.sql, x.info, w, &x.record); err != nil {
+		return err
+	}
+	if err := x.outbox.RaiseFloor(ctx, x.sql, x.info, func(ctx context.Context) error { return postgres.Ping(ctx, x.repl) }); err != nil {
+		return err
+	}
+	if err := x.checkNoPending(ctx, x.sql.PgConn()); err != nil { // fail early, because creating a slot can be slow
+		return err
+	}
+	if err := x.refuseMessages(ctx); err != nil {
+		return err
+	}
+	if _, err := postgres.QuerySimple(ctx, x.repl, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"); err != nil {
+		return fmt.Errorf("create slot: %w", err)
+	}
+	// creating means that the slot must be dropped unless checkNewSlot succeeds. That is unnecessary in
+	// phase Polling or with an open WAL gap, because the next session then publishes the pending rows
+	// from the table anyway.
+	x.keeper.setup.creating = x.stored.Phase != state.Polling && !x.gap.Open
+	if err := x.keeper.createSlot(ctx, x.sql, x.repl, x.info, x.checkNewSlot); err != nil || !x.shared.HasState() {
+		return err
+	}
+	return x.writeState(ctx, state.State{Phase: state.Streaming})
+}
+
+// checkNewSlot checks the slot's initial snapshot for pending rows, which it would never stream, and
+// ends the transaction.
+func (x *Start) checkNewSlot(ctx context.Context) error {
+	err := x.checkNoPending(ctx, x.repl)
+	if _, cerr := postgres.QuerySimple(ctx, x.repl, "COMMIT"); err == nil && cerr != nil {
+		err = fmt.Errorf("create slot: %w", cerr)
+	}
+	if err != nil && x.keeper.setup.creating {
+		// Drop the unused slot, or the next session would assume that it has every pending row.
+		return errors.Join(err, x.keeper.drop(ctx, x.sql, reasonUnchecked))
+	}
+	x.keeper.setup.creating = false
+	return err
+}
+
+// checkNoPending fails if conn sees pending rows that are not to be skipped.
+func (x *Start) checkNoPending(ctx context.Context, conn *pgconn.PgConn) error {
+	rows, err := x.countPending(ctx, conn)
+	if err != nil || rows == 0 || x.keeper.setup.skipExisting {
+		return err
+	}
+	return x.pendingRowsError(rows)
+}
+
+// countPending counts up to countLimit pending rows in the snapshot of conn.
+func (x *Start) countPending(ctx context.Context, conn *pgconn.PgConn) (int, error) {
+	rows, err := postgres.QuerySimple(ctx, conn, fmt.Sprintf("/* walrelay:unmarked */ SELECT count(*) FROM (SELECT 1 FROM %s WHERE %s LIMIT %d) t",
+		x.outbox.Table.SQL(), x.outbox.PendingAboveFloorSQL(x.info), countLimit))
+	if postgres.IsPermissionDenied(err) {
+		return 0, x.outbox.PrivilegeError("SELECT", err)
+	}
+	if err != nil {
+		return 0, fmt.Errorf("count the unpublished rows of %s: %w", x.outbox.Table, err)
+	}
+	var n int
+	if len(rows) != 1 {
+		return 0, fmt.Errorf("count the unpublished rows of %s: the query returned %d rows instead of 1", x.outbox.Table, len(rows))
+	}
+	if _, err := fmt.Sscan(rows[0][0], &n); err != nil {
+		return 0, fmt.Errorf("count the unpublished rows of %s: %w", x.outbox.Table, err)
+	}
+	return n, nil
+}
+
+// pendingRowsError returns the error for n pending rows that a new slot would not stream.
+func (x *Start) pendingRowsError(n int) error {
+	if x.shared.HasState() && (x.keeper.settles() || x.info.HasPublishedAt) {
+		return ErrNeedsPolling
+	}
+	settle := "delete the rows that are already on Kafka" // with RELAY_AFTER_PUBLISH=keep the table may lack published_at
+	if marks := x.info.MarkSQL(); marks != "" {
+		settle = fmt.Sprintf("mark the rows that are already on Kafka (UPDATE %s SET %s WHERE %s)", x.outbox.Table.SQL(), marks, x.outbox.PendingSQL(x.info))
+	}
+	remedy := settle + " and start walrelay again"
+	switch migrate := "run " + x.outbox.Command("migrate up"); {
+	case x.shared.Temporary:
+	case x.keeper.settles():
+		remedy = migrate + ", which lets a relay publish them first; or " + remedy
+	default: // the next relay takes this for a first start, at which it skips existing rows by default
+		remedy = settle + ", " + migrate + " and start walrelay again with RELAY_EXISTING_ROWS=publish, which publishes the rest"
+	}
+	return &postgres.ModeError{
+		Cause: postgres.CauseExistingRows,
+		Reason: fmt.Sprintf("slot %q does not exist and table %s already holds %s, which a new slot would never stream",
+			x.outbox.Names.Slot(), x.outbox.Table, table.FormatPending(n, n >= countLimit)),
+		Remedy: remedy,
+	}
+}
+
+// recreate replaces a dropped or invalidated slot. The caller must have stored an open WAL gap in
+// walrelay_state, so that no session assumes that the new slot has all pending rows.
+func (k *Keeper) recreate(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn, v table.Info, w slot.Status) error {
+	k.log.Warn("the slot is gone or invalidated, and the table cannot replace the WAL: creating a new slot at once", "slot", k.outbox.Names.Slot())
+	if err := k.drop(ctx, sql, "PostgreSQL has invalidated it"); err != nil {
+		return err
+	}
+	if err := k.slots.EnsurePublication(ctx, sql, w, v); err != nil {
+		return err
+	}
+	k.polled.start(w.Current)
+	return k.createSlot(ctx, sql, repl, v, nil)
+}

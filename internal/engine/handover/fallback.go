@@ -1,0 +1,123 @@
+package handover
+
+import (
+	"context"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/leader"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
+)
+
+// This file holds the change from streaming to polling.
+
+const (
+	lockTimeout = 10 * time.Second // for the previous session to release the advisory lock
+	lockPoll    = 100 * time.Millisecond
+)
+
+// MustWait reports whether the relay should retry streaming instead of polling. That is the case if
+// the slot is healthy and may hold events whose rows were deleted. Polling would not see them, and
+// would publish newer events first.
+func (k *Keeper) MustWait(ctx context.Context) (wait bool, err error) {
+	err = k.withSlot(ctx, func(sql *pgx.Conn, v table.Info, w slot.Status) error {
+		if !w.Usable(v) || !w.Publishes() || len(w.MissingColumns) > 0 || k.guardFacts(w).lagging() {
+			return nil
+		}
+		if err := k.slots.Owner().Verify(ctx, sql, k.outbox.Names.Slot()); err != nil {
+			return ignoreForeign(err)
+		}
+		// If walrelay_state is unreadable, rely on the deletes that this process has seen. Polling
+		// by mistake does not drop the slot, so its events can still be streamed later.
+		record, _, _ := k.stateTable.ReadSlot(ctx, sql)
+		wait = k.WALOnly() || record.DeletedAt != 0
+		return nil
+	})
+	return wait, err
+}
+
+// Abandon switches the table to polling, drops the slot and reports the gap. It does not wait for
+// Kafka, because the server's disk is at risk. It does nothing if another relay has become leader.
+func (k *Keeper) Abandon(ctx context.Context) error {
+	return k.withSlot(ctx, func(sql *pgx.Conn, v table.Info, w slot.Status) error {
+		for deadline := time.Now().Add(lockTimeout); ; {
+			won, err := leader.New(sql.PgConn(), v.TableOID, k.outbox.Shard).TryAcquire(ctx)
+			if won {
+				break
+			}
+			if err != nil || time.Now().After(deadline) {
+				return err
+			}
+			if err := postgres.Sleep(ctx, lockPoll); err != nil {
+				return err
+			}
+		}
+		if err := k.stateTable.WriteState(ctx, sql.PgConn(), v, state.State{Phase: state.Polling}); err != nil {
+			return err
+		}
+		return k.discard(ctx, sql, v, w)
+	})
+}
+
+// CanResume reports whether a stream can continue without polling first: the slot is usable, and no
+// open gap awaits recovery from the table.
+func (k *Keeper) CanResume(ctx context.Context, sql *pgx.Conn) (bool, error) {
+	w, err := k.slots.Status(ctx, sql)
+	if usable := w.Slot && !w.Lost(); !usable || err != nil || !k.settles() {
+		return usable, err
+	}
+	_, gap, err := k.stateTable.ReadSlot(ctx, sql)
+	return !gap.Open, err
+}
+
+// BeginPolling checks for a WAL gap and starts to record the published rows, so that a later stream
+// can skip them. conn holds the advisory lock, and phase is the one stored in walrelay_state.
+// streamed lists rows that the last stream of this process has published.
+func (k *Keeper) BeginPolling(ctx context.Context, conn *pgx.Conn, v table.Info, phase state.Phase, streamed []checkpoint.Pending) error {
+	w, err := k.slots.Status(ctx, conn)
+	if err != nil {
+		return err
+	}
+	k.observePublication(w)
+	k.polled.setGeneration(v)
+	if _, _, err := k.detectGap(ctx, conn, v, w, phase); err != nil {
+		return err
+	}
+	if !w.Usable(v) {
+		k.polled.target.Store(nil) // no slot will replay these rows
+		return k.polled.claim(ctx, conn, v.TableOID, 0)
+	}
+	var from pglogrepl.LSN
+	if phase == state.Streaming { // the slot may have collected rows since the last stream ended
+		from, err = k.firstUnpublished(ctx, conn, v, w)
+		if err != nil {
+			return err
+		}
+		k.polled.endStream(w.Current)
+	}
+	if err := k.polled.claim(ctx, conn, v.TableOID, from); err != nil {
+		return err
+	}
+	k.polled.start(from)
+	for _, p := range streamed {
+		k.polled.add(p.Row)
+	}
+	return nil
+}
+
+// firstUnpublished returns an LSN after every commit that a stream or an earlier handover has
+// published. Without stored progress, that is the end of the WAL.
+func (k *Keeper) firstUnpublished(ctx context.Context, sql *pgx.Conn, v table.Info, w slot.Status) (pglogrepl.LSN, error) {
+	progress, err := k.stateTable.ReadProgress(ctx, sql, v, k.StreamName())
+	if err != nil || !progress.Process.RecordsSlot() {
+		return w.Current, err
+	}
+	stored, err := k.stateTable.Read(ctx, sql, v)
+	return min(w.Current, max(w.ConfirmedFlush, stored.Until, max(progress.Settled.LSN, progress.Published.LSN)+1)), err
+}

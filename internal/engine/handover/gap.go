@@ -1,0 +1,177 @@
+package handover
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
+)
+
+// A gap opens when the relay finds that the slot will not deliver part of the WAL, and closes when
+// a session can stream again. In between, pending rows are published from the table.
+
+func newGapCounter(reg prometheus.Registerer) *prometheus.CounterVec {
+	gaps := prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "walrelay_wal_gaps_total", Help: "Ranges of WAL that the stream did not deliver, by cause."}, []string{"cause"})
+	for _, cause := range []string{
+		state.CauseSlotGone, state.CauseSlotLost, state.CauseSlotMoved, state.CausePublication, state.CausePolled, state.CauseRetainedWAL, state.CauseEncoding,
+	} {
+		gaps.WithLabelValues(cause)
+	}
+	reg.MustRegister(gaps)
+	return gaps
+}
+
+// deletesMemory is how long WALOnly stays true after the last observed delete. A single cleanup
+// must not disable the fallback to polling permanently.
+const deletesMemory = 7 * 24 * time.Hour
+
+// WALOnly reports whether events that the stream misses cannot be recovered from the table: with
+// RELAY_AFTER_PUBLISH=keep, or if the application is known to delete rows before they are
+// published.
+func (k *Keeper) WALOnly() bool { return !k.settles() || k.deletedAt.Load() != 0 }
+
+// ObserveDeletes records whether the application was seen to delete an unpublished row, which makes
+// WALOnly true.
+func (k *Keeper) ObserveDeletes(deleted bool) {
+	if deleted {
+		k.deletedAt.Store(time.Now().Unix())
+	} else if time.Since(time.Unix(k.deletedAt.Load(), 0)) > deletesMemory {
+		k.deletedAt.Store(0)
+	}
+}
+
+// checkContinuity detects a gap before the session streams, and replaces a lost slot at once if the
+// WAL is the only copy of the events. It returns the new state of the slot.
+func (x *Start) checkContinuity(ctx context.Context, w slot.Status) (_ slot.Status, err error) {
+	x.keeper.observePublication(w)
+	if !x.shared.HasState() {
+		x.record.Publication, x.record.Verified = x.keeper.last.record.Publication, x.keeper.last.record.Verified
+		switch {
+		case w.Lost():
+			x.keeper.reportGap(state.Gap{Cause: state.CauseSlotLost, From: w.ConfirmedFlush, To: w.Current})
+		case !w.Slot && x.keeper.last.streamed:
+			x.keeper.reportGap(state.Gap{Cause: state.CauseSlotGone, From: x.keeper.last.settled, To: w.Current})
+		}
+		return w, nil
+	}
+	x.record, x.gap, err = x.keeper.detectGap(ctx, x.sql, x.info, w, x.stored.Phase)
+	if err != nil {
+		return w, err
+	}
+	if w.Usable(x.info) {
+		return w, x.skipUndecodable(ctx, w)
+	}
+	if !x.gap.Open || !x.keeper.judge(w).recreate {
+		return w, nil
+	}
+	if err := x.keeper.recreate(ctx, x.sql, x.repl, x.info, w); err != nil {
+		return w, err
+	}
+	return x.keeper.slots.Status(ctx, x.sql)
+}
+
+// detectGap compares the slot with the position stored in walrelay_state, and records a gap if the
+// stream will miss part of the WAL. It returns the stored slot record and the last gap. The relay
+// must be the leader.
+func (k *Keeper) detectGap(ctx context.Context, conn *pgx.Conn, v table.Info, w slot.Status, phase state.Phase) (state.SlotRecord, state.Gap, error) {
+	record, gap, err := k.stateTable.ReadSlot(ctx, conn)
+	if err == nil {
+		err = k.slots.CheckNames(ctx, conn, v, record)
+	}
+	if err != nil {
+		return record, gap, err
+	}
+	k.deletedAt.Store(max(k.deletedAt.Load(), record.DeletedAt))
+	k.settledLSN.Store(uint64(record.Confirmed))
+	k.polled.setTarget(v, record.Confirmed)
+	streamed := record.Slot != "" || phase == state.Streaming || phase == state.Copying
+	streamed = streamed || k.last.streamed && !w.Usable(v) // a restore may have removed the record
+	awaitsFirstStream := record.Publication.Version.Name != "" && w.Usable(v)
+	if gap.Open || !streamed && !awaitsFirstStream {
+		return record, gap, nil
+	}
+	found := state.Gap{From: record.Confirmed, To: cmp.Or(w.Current, record.Confirmed)}
+	switch {
+	case !w.Slot:
+		found.Cause = state.CauseSlotGone
+	case !w.Usable(v):
+		found.Cause, found.From = state.CauseSlotLost, cmp.Or(record.Confirmed, w.ConfirmedFlush)
+	case w.Omits():
+		found = publicationGap(record, w)
+	case record.Limit != 0 && w.ConfirmedFlush > record.Limit:
+		last, err := k.stateTable.ReadProgress(ctx, conn, v, k.StreamName())
+		if err != nil || last.Process != "" && !last.Process.RecordsSlot() { // an earlier release may have advanced the slot itself
+			return record, gap, err
+		}
+		found.Cause, found.To = state.CauseSlotMoved, w.ConfirmedFlush
+	default:
+		opened, err := k.comparePublication(ctx, conn, v, w, &record)
+		return record, cmp.Or(opened, gap), err
+	}
+	gap, err = k.openGap(ctx, conn, v, found)
+	return record, gap, err
+}
+
+// openGap reports a WAL gap and stores it as open until streaming resumes. It merges it with a
+// stored gap that is still open. Without walrelay_state it only reports the gap, and Open is false.
+func (k *Keeper) openGap(ctx context.Context, conn *pgx.Conn, v table.Info, g state.Gap) (state.Gap, error) {
+	if !k.shared.HasState() {
+		return k.reportGap(g), nil
+	}
+	g.Open = true
+	g = k.reportGap(g)
+	_, last, err := k.stateTable.ReadSlot(ctx, conn)
+	if err != nil {
+		return g, err
+	}
+	if last.Open {
+		g.From = min(g.From, last.From)
+	}
+	return g, k.stateTable.WriteGap(ctx, conn, v, g)
+}
+
+// reportGap logs and counts a gap, once even if storing it has to be retried.
+func (k *Keeper) reportGap(g state.Gap) state.Gap {
+	g.At, g.WALOnly = time.Now().UTC(), k.WALOnly()
+	last := k.lastGap.Swap(&g)
+	if last == nil || last.From != g.From || last.Cause != g.Cause {
+		k.gaps.WithLabelValues(g.Cause).Inc()
+		k.logGap("WAL gap: the stream cannot deliver the events in this range", g)
+	}
+	return g
+}
+
+func (k *Keeper) logGap(message string, g state.Gap) {
+	level := slog.LevelWarn
+	if g.WALOnly {
+		level = slog.LevelError
+	}
+	k.log.Log(context.Background(), level, message, "slot", k.outbox.Names.Slot(), "cause", g.Cause,
+		"from_lsn", g.From.String(), "to_lsn", g.To.String(), "recovery", g.Recovery(), "remedy", g.Remedy(k.outbox.Program))
+}
+
+// LastGap returns the last gap that this process has reported, or nil.
+func (k *Keeper) LastGap() *state.Gap { return k.lastGap.Load() }
+
+// closeGap records that the stream resumes after the open gap, if there is one.
+func (x *Start) closeGap(ctx context.Context) error {
+	g := x.gap
+	if !g.Open {
+		return nil
+	}
+	g.Open, g.To = false, max(g.To, x.confirmed)
+	if err := x.keeper.stateTable.WriteGap(ctx, x.sql, x.info, g); err != nil {
+		return err
+	}
+	x.keeper.lastGap.Store(&g)
+	x.keeper.logGap("WAL gap closed: the stream resumes after this range", g)
+	return nil
+}

@@ -1,0 +1,172 @@
+package handover
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
+)
+
+// The slot outlives a fallback to polling, because it may hold events whose rows were deleted. A
+// readable slot is dropped only if it retains too much WAL because the relay is lagging. That check
+// is called the disk guard.
+
+// walsenderGrace is the time for our own walsender to notice that its client has gone.
+const walsenderGrace = 5 * time.Second
+
+// guardFacts is everything that the guard's decision depends on.
+type guardFacts struct {
+	exists    bool
+	lost      bool // PostgreSQL has invalidated the slot
+	twoPhase  bool
+	overLimit bool // it retains too much WAL
+	caughtUp  bool // most of that WAL is confirmed, and is retained for an open transaction
+	mayPoll   bool
+	walOnly   bool // see Keeper.WALOnly
+}
+
+// lagging reports whether the slot retains too much WAL because the relay has not caught up.
+func (f guardFacts) lagging() bool { return f.overLimit && !f.caughtUp }
+
+// verdict is the guard's decision. The zero value keeps the slot. Several parts can apply at once: a
+// lost slot can be both dropped and recreated. A session never drops its own slot, so it acts on
+// retention, and leaves drop to the fallback that follows.
+type verdict struct {
+	drop      bool // polling replaces the slot
+	recreate  bool // events are being lost for lack of a slot
+	retention retention
+}
+
+// retention is the response to the amount of WAL that the slot retains.
+type retention uint8
+
+const (
+	withinLimit  retention = iota
+	warnOfWriter           // dropping the slot would not help
+	warnOfLag              // the relay cannot do without the slot
+	fallBack               // the session must end, so that the slot can be dropped
+)
+
+func decideGuard(f guardFacts) verdict {
+	v := verdict{
+		drop:     f.mayPoll && f.exists && (f.lost || f.twoPhase || f.lagging()),
+		recreate: f.walOnly && (!f.exists || f.lost),
+	}
+	switch {
+	case f.lagging() && f.mayPoll:
+		v.retention = fallBack
+	case f.lagging():
+		v.retention = warnOfLag
+	case f.overLimit:
+		v.retention = warnOfWriter
+	}
+	return v
+}
+
+// guardFacts describes a slot. Its own position can understate the progress: an idle relay confirms only
+// every few seconds, and a restart of PostgreSQL can rewind it to the start of a long transaction.
+func (k *Keeper) guardFacts(w slot.Status) guardFacts {
+	if settled := pglogrepl.LSN(k.settledLSN.Load()); settled <= w.Current {
+		w.ConfirmedFlush = max(w.ConfirmedFlush, settled)
+	}
+	return guardFacts{
+		exists: w.Slot, lost: w.Lost(), twoPhase: w.TwoPhase, overLimit: k.slots.OverLimit(w) != "", caughtUp: k.slots.CaughtUp(w),
+		mayPoll: k.mayPoll, walOnly: k.WALOnly(),
+	}
+}
+
+func (k *Keeper) judge(w slot.Status) verdict { return decideGuard(k.guardFacts(w)) }
+
+// checkLimit is the disk guard of a session. It returns an error with postgres.CauseRetainedWAL if the
+// slot must be dropped. If the relay cannot poll instead, it warns once each time the limit is crossed.
+func (k *Keeper) checkLimit(w slot.Status) error {
+	const remedy = "check whether Kafka is unavailable or the table is locked"
+	switch k.judge(w).retention {
+	case withinLimit:
+		k.warnedOverLimit.Store(false)
+		k.warnedRetention.Store(false)
+	case fallBack:
+		return &postgres.ModeError{Cause: postgres.CauseRetainedWAL, Reason: k.slots.OverLimit(w), Remedy: remedy}
+	case warnOfLag:
+		warned := k.warnedOverLimit.Swap(true)
+		if !warned {
+			k.log.Warn("the database's disk is at risk: "+k.slots.OverLimit(w), "wal_status", w.WALStatus,
+				"remedy", remedy+"; RELAY_MODE=auto would drop the slot and poll")
+		}
+	}
+	return nil
+}
+
+var errSlotLost = &delivery.RestartError{Reason: delivery.ReasonGap, Text: "the slot was dropped or invalidated before streaming started"}
+
+// CheckIdle is the disk guard of a session that does not stream yet, and may wait for Kafka or an
+// operator. It returns an error if the session must end, so that the slot can be recreated or dropped.
+func (k *Keeper) CheckIdle(ctx context.Context) (failure error) {
+	_ = k.withSlot(ctx, func(_ *pgx.Conn, _ table.Info, w slot.Status) error { // after an error, the next call checks again
+		k.lastStatus.Store(&w)
+		failure = errSlotLost
+		if !k.judge(w).recreate {
+			failure = k.checkLimit(w)
+		}
+		return nil
+	})
+	return failure
+}
+
+// discardIfReplaceable drops the slot if polling can replace it. It returns the new state of the slot.
+func (k *Keeper) discardIfReplaceable(ctx context.Context, sql *pgx.Conn, v table.Info, w slot.Status) (slot.Status, error) {
+	if !k.judge(w).drop {
+		return w, nil
+	}
+	if err := k.discard(ctx, sql, v, w); err != nil {
+		return w, err
+	}
+	return k.slots.Status(ctx, sql)
+}
+
+// discard drops the slot and reports the WAL that it still held as a gap.
+func (k *Keeper) discard(ctx context.Context, sql *pgx.Conn, v table.Info, w slot.Status) error {
+	if !w.Usable(v) { // detectGap reports the gap of an unusable slot
+		return ignoreForeign(k.drop(ctx, sql, "it is invalidated or uses two-phase decoding"))
+	}
+	if err := k.checkNoMessages(ctx, sql, v); err != nil {
+		return err
+	}
+	if err := k.drop(ctx, sql, k.slots.OverLimit(w)); err != nil {
+		return ignoreForeign(err)
+	}
+	// Start at the recorded LSN, in case someone had moved the slot since the last session. If that
+	// is unreadable, the start is unknown.
+	record, _, err := k.stateTable.ReadSlot(ctx, sql)
+	g := state.Gap{Cause: state.CauseRetainedWAL, To: w.Current}
+	if err == nil {
+		g.From = min(w.ConfirmedFlush, cmp.Or(record.Confirmed, w.ConfirmedFlush))
+	}
+	_, err = k.openGap(ctx, sql, v, g)
+	return err
+}
+
+func (k *Keeper) drop(ctx context.Context, sql *pgx.Conn, reason string) error {
+	err := slot.Apply(ctx, sql, k.log, slot.Change{Slot: k.outbox.Names.Slot(), Owner: k.slots.Owner(), Reason: reason, Grace: walsenderGrace})
+	if err == nil {
+		k.setup.prepared, k.setup.creating = 0, false
+		k.polled.stop()
+	}
+	return err
+}
+
+func ignoreForeign(err error) error {
+	if _, foreign := errors.AsType[*slot.ForeignError](err); foreign {
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,175 @@
+package handover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
+)
+
+// This file holds the change from polling to streaming. doc.go describes its steps.
+
+// copyLimit bounds the pending rows that are published from the table just before streaming starts.
+// With more, the relay returns to polling.
+const copyLimit = 50_000
+
+// Prepare makes the slot ready for the switch from polling to streaming: it creates the slot if
+// necessary and waits for running write transactions. It runs concurrently with a polling session,
+// on its own connections, and does not take the advisory lock.
+func (k *Keeper) Prepare(ctx context.Context) (err error) {
+	sql, err := postgres.Connect(ctx, k.outbox.Database, 0)
+	if err != nil {
+		return err
+	}
+	defer sql.Close(context.WithoutCancel(ctx))
+	v, err := k.Inspect(ctx, sql)
+	if err != nil {
+		return err
+	}
+	repl, err := k.connectReplication(ctx)
+	if err != nil {
+		return err
+	}
+	defer postgres.Close(repl)
+	w, err := k.slots.Find(ctx, sql)
+	if err != nil {
+		return err
+	}
+	if err := slot.CheckStandbys(w); err != nil {
+		return err
+	}
+	record, _, err := k.detectGap(ctx, sql, v, w, state.Polling)
+	if err != nil {
+		return err
+	}
+	w, err = k.discardIfReplaceable(ctx, sql, v, w)
+	if err != nil {
+		return err
+	}
+	if w.Slot {
+		if err := k.slots.CheckSlot(ctx, sql, w, v.Database); err != nil {
+			return err
+		}
+	}
+	if err := k.preparePublication(ctx, sql, v, w, &record); err != nil {
+		return err
+	}
+	if !w.Slot {
+		k.polled.stop()
+		k.polled.start(w.Current)
+		if err := k.polled.claim(ctx, sql, v.TableOID, w.Current); err != nil {
+			return err
+		}
+		if err := k.createSlot(ctx, sql, repl, v, nil); err != nil {
+			return err
+		}
+	}
+	if record.Slot == "" {
+		if err := k.recordFirstSlot(ctx, sql, v, record); err != nil {
+			return err
+		}
+	}
+	if err := k.slots.AwaitWriters(ctx, sql); err != nil {
+		return err
+	}
+	w, err = k.slots.Status(ctx, sql)
+	if err == nil {
+		k.setup.prepared = w.ConfirmedFlush
+	}
+	return err
+}
+
+// recordFirstSlot stores the position of a slot that has never streamed. It already collects events,
+// so losing it before the first stream is a WAL gap too.
+func (k *Keeper) recordFirstSlot(ctx context.Context, sql *pgx.Conn, v table.Info, r state.SlotRecord) error {
+	w, err := k.slots.Status(ctx, sql)
+	if err != nil || !w.Slot {
+		return err
+	}
+	r.Slot, r.Confirmed = k.outbox.Names.Slot(), w.ConfirmedFlush
+	_, err = k.stateTable.WriteSlot(ctx, sql, v, r)
+	if errors.Is(err, state.ErrLocked) {
+		return nil // the first stream stores it
+	}
+	return err
+}
+
+// Inherit records the rows that earlier sessions have published, before a copying session settles them
+// outside the stream. It must precede the first row that the session publishes from the table.
+func (x *Start) Inherit(ctx context.Context, published []checkpoint.Pending) error {
+	if !x.copying {
+		return nil
+	}
+	if err := x.keeper.polled.claim(ctx, x.sql, x.info.TableOID, 0); err != nil {
+		return err
+	}
+	return x.keeper.polled.Store(ctx, x.sql, published)
+}
+
+// PendingRows returns, in order, the ids of the rows that a copying session must publish from the table.
+// It calls verifyLock during a long search.
+func (x *Start) PendingRows(ctx context.Context, verifyLock func(context.Context) error) (rows []string, err error) {
+	if err := x.outbox.RaiseFloor(ctx, x.sql, x.info, verifyLock); err != nil {
+		return nil, err
+	}
+	x.snapshot, rows, err = x.snapshotPending(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if len(rows) > copyLimit {
+		x.keeper.setup.prepared = 0
+		return nil, errors.Join(ErrNeedsPolling, x.writeState(ctx, state.State{Phase: state.Polling}))
+	}
+	return rows, nil
+}
+
+// snapshotPending takes the MVCC snapshot that divides the rows between polling and streaming. It
+// returns it with the ids of the rows that are pending in it.
+func (x *Start) snapshotPending(ctx context.Context) (snapshot string, rows []string, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	err = pgx.BeginTxFunc(ctx, x.sql, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
+		if err := tx.QueryRow(ctx, "/* walrelay:snapshot */ SELECT pg_current_snapshot()::text").Scan(&snapshot); err != nil {
+			return err
+		}
+		rows, err = x.outbox.FirstIDs(ctx, tx.Conn(), x.info, x.outbox.PendingAboveFloorSQL(x.info), copyLimit+1)
+		return err
+	})
+	if err != nil {
+		return "", nil, fmt.Errorf("take a snapshot of the table: %w", err)
+	}
+	return snapshot, rows, nil
+}
+
+// Copied records that the result of PendingRows is published and settled, which completes the handover.
+func (x *Start) Copied(ctx context.Context, rows int) error {
+	at, err := insertLSN(ctx, x.sql)
+	if err != nil {
+		return err
+	}
+	if err := x.writeState(ctx, state.State{Phase: state.Streaming, Snapshot: x.snapshot, Until: at}); err != nil {
+		return err
+	}
+	x.keeper.polled.handOver(x.snapshot)
+	x.keeper.setup.prepared = 0
+	x.log.Info("handover complete: streaming from the slot", "slot", x.outbox.Names.Slot(), "rows_copied", rows, "snapshot", x.snapshot, "lsn", at.String())
+	return nil
+}
+
+// insertLSN returns the server's current WAL insert position.
+func insertLSN(ctx context.Context, sql *pgx.Conn) (at pglogrepl.LSN, err error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	if err := sql.QueryRow(ctx, "/* walrelay:insert-lsn */ SELECT pg_current_wal_insert_lsn()").Scan(&at); err != nil {
+		return 0, fmt.Errorf("read the WAL insert position: %w", err)
+	}
+	return at, nil
+}

@@ -1,0 +1,76 @@
+package handover
+
+import (
+	"context"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/decoder"
+	"walrelay/internal/store/table"
+)
+
+// Logical messages have no copy outside the slot. walrelay_state therefore records whether a slot will
+// be kept for them: outbox_emit fails unless it is, and the disk guard does not drop such a slot.
+
+// acceptMessages records that the slot's messages will be published, which outbox_emit requires. Call it
+// only once the relay will keep the slot.
+func (x *Start) acceptMessages(ctx context.Context) (o decoder.MessageOptions, err error) {
+	if x.outbox.MessagePrefix == "" {
+		return o, nil
+	}
+	columns, err := x.outbox.ReadMessageColumns(ctx, x.sql, x.info)
+	if err != nil {
+		return o, err
+	}
+	o.Initial = map[string]decoder.InitialValue{}
+	var names []string
+	for _, c := range columns {
+		names = append(names, c.Name)
+		o.Initial[c.Name] = decoder.InitialValue{Text: c.Initial, Unknown: c.Computed}
+	}
+	o.MaxBytes = x.shared.RowLimit
+	if !x.shared.HasState() {
+		x.log.Warn("outbox_emit refuses every event without walrelay_state", "remedy", "run "+x.outbox.Command("migrate up"))
+		return o, nil
+	}
+	stored, err := x.keeper.stateTable.ReadMessages(ctx, x.sql, x.info)
+	if err != nil {
+		return o, err
+	}
+	next := stored.WithColumns(x.info.TableOID, names).WithStream(x.outbox.MessagePrefix, x.outbox.Names.Slot(), x.shared.RowLimit)
+	o.Former, o.MaxBytes = next.Former, next.MaxBytes
+	if next.Equal(stored) {
+		return o, nil
+	}
+	return o, x.keeper.stateTable.WriteMessages(ctx, x.sql, x.info, next)
+}
+
+// fenceMessages stops earlier releases. It follows the session's last change of the phase.
+func (x *Start) fenceMessages(ctx context.Context) error {
+	if x.outbox.MessagePrefix == "" || !x.shared.HasState() {
+		return nil
+	}
+	return x.keeper.stateTable.FenceMessages(ctx, x.sql, x.info)
+}
+
+// refuseMessages makes outbox_emit fail until acceptMessages, because the next slot may be dropped again.
+func (x *Start) refuseMessages(ctx context.Context) error {
+	if x.outbox.MessagePrefix == "" {
+		return nil
+	}
+	stored, err := x.keeper.stateTable.ReadMessages(ctx, x.sql, x.info)
+	if err != nil || stored.Slot == "" {
+		return err
+	}
+	stored.Slot = ""
+	return x.keeper.stateTable.WriteMessages(ctx, x.sql, x.info, stored)
+}
+
+// checkNoMessages keeps the disk guard of a relay with other settings from dropping a slot with messages.
+func (k *Keeper) checkNoMessages(ctx context.Context, conn *pgx.Conn, v table.Info) error {
+	stored, err := k.stateTable.ReadMessages(ctx, conn, v)
+	if err != nil {
+		return err
+	}
+	return k.stateTable.CheckMessages(stored, v)
+}

@@ -1,0 +1,105 @@
+package handover
+
+import (
+	"context"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
+)
+
+// If a polled row is no longer in the table, another process cannot tell it from a row that the
+// application deleted before a poll saw it. A relay that deletes rows, or delivers exactly once,
+// therefore stores polled rows in walrelay_state before it settles them, if the slot will replay them.
+
+// polledTarget holds the arguments for state.Table.AddPolled.
+type polledTarget struct {
+	tableOID  uint32
+	delivered pglogrepl.LSN
+}
+
+// deletes reports whether published rows are removed.
+func (p *Polled) deletes() bool { return p.shared.Outbox.AfterPublish == checkpoint.Delete }
+
+// stores reports whether walrelay_state lists the polled rows that the slot will replay. A reusable id
+// would not prove that a row is the one that was polled.
+func (p *Polled) stores(v table.Info) bool {
+	return (p.shared.Guarantee.Transactional() || p.deletes()) && !v.Model.ReusableIDs()
+}
+
+// setTarget enables Store for the table, if it applies.
+func (p *Polled) setTarget(v table.Info, delivered pglogrepl.LSN) {
+	var target *polledTarget
+	if p.stores(v) {
+		target = &polledTarget{v.TableOID, delivered}
+	}
+	p.target.Store(target)
+}
+
+// claim must precede the first row that a session polls. from is an LSN such that no later commit
+// has been published yet, or 0 if none is known. The record of polled rows in memory stays complete
+// unless another relay has polled in between, and the stored one unless a poller has omitted rows.
+func (p *Polled) claim(ctx context.Context, conn *pgx.Conn, tableOID uint32, from pglogrepl.LSN) error {
+	return p.stateTable.ClaimPolling(ctx, conn, tableOID, func(last state.Poller) state.Poller {
+		if last.Process != p.process {
+			p.markIncomplete() // before the write, which may commit although it reports an error
+		}
+		next := state.Poller{Process: p.process}
+		if p.target.Load() != nil {
+			next.StoredFrom = earliest(last.StoredFrom, from)
+		}
+		return next
+	})
+}
+
+// Store records published rows that are about to be settled outside the stream.
+func (p *Polled) Store(ctx context.Context, conn *pgx.Conn, published []checkpoint.Pending) error {
+	target := p.target.Load()
+	if target == nil || !p.shared.HasState() {
+		return nil
+	}
+	rows := p.unstored(published)
+	if len(rows) == 0 {
+		return nil
+	}
+	added, err := p.stateTable.AddPolled(ctx, conn, target.tableOID, rows, target.delivered)
+	if err != nil {
+		return err
+	}
+	full := p.markStored(rows)
+	if added && !full {
+		return nil
+	}
+	p.target.Store(nil)
+	if p.shared.Guarantee.Transactional() {
+		p.shared.Log.Warn("exactly-once: too many polled rows to record: further ones can be published twice if the application deletes rows", "limit", polledLimit)
+	}
+	return p.claim(ctx, conn, target.tableOID, 0)
+}
+
+// unstored omits dead letters, which are not on Kafka, and locked rows that are being retried.
+func (p *Polled) unstored(published []checkpoint.Pending) (rows []checkpoint.Row) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, r := range published {
+		if p.stored != nil && !r.Parked && !p.stored[r.Row] {
+			rows = append(rows, r.Row)
+		}
+	}
+	return rows
+}
+
+func (p *Polled) markStored(rows []checkpoint.Row) (full bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.stored == nil { // the slot was dropped meanwhile
+		return false
+	}
+	for _, row := range rows {
+		p.stored[row] = true
+	}
+	return len(p.stored) >= polledLimit
+}

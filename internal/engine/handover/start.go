@@ -1,0 +1,248 @@
+package handover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
+)
+
+// ErrNeedsPolling ends a session before it streams, because the table may have pending rows that the
+// slot lacks. A polling session must publish them first.
+var ErrNeedsPolling = errors.New("pending rows that the slot lacks must be published from the table first")
+
+// Leader is a session that holds the advisory lock and does not stream yet.
+type Leader struct {
+	SQL  *pgx.Conn
+	Repl *pgconn.PgConn // holds the lock, and still accepts SQL
+	Info table.Info
+
+	// OnSnapshot is called before the rows of the initial snapshot are listed, which can take long.
+	OnSnapshot func()
+}
+
+// Start is the slot of a session until that streams. The session calls Adopt, then PendingRows and
+// Copied if Origin.Copying is set, then Complete and StartReplication.
+type Start struct {
+	keeper *Keeper
+	outbox *table.Outbox
+	shared *delivery.Shared
+	log    *slog.Logger
+
+	sql        *pgx.Conn
+	repl       *pgconn.PgConn
+	info       table.Info
+	onSnapshot func()
+
+	// As last read from or written to walrelay_state.
+	stored state.State
+	record state.SlotRecord
+	gap    state.Gap // remains open here after Adopt has closed it
+
+	copying   bool          // steps 3 and 4 of the handover precede the stream
+	snapshot  string        // the pg_snapshot in which PendingRows listed the rows
+	confirmed pglogrepl.LSN // the slot's confirmed_flush_lsn when it was adopted
+}
+
+// Start validates or creates the publication and the slot. It must follow delivery.Shared.Admit. It
+// returns ErrNeedsPolling or a *postgres.ModeError if the session cannot stream.
+func (k *Keeper) Start(ctx context.Context, l Leader) (*Start, error) {
+	x := &Start{keeper: k, outbox: k.outbox, shared: k.shared, log: k.log, sql: l.SQL, repl: l.Repl, info: l.Info, onSnapshot: l.OnSnapshot}
+	k.polled.setGeneration(l.Info)
+	w, err := x.examine(ctx)
+	if err != nil {
+		return nil, err
+	}
+	f := x.facts(w)
+	action := Plan(f)
+	if !f.HasState && !f.Temporary && action.Step != Refuse { // walrelay compare never uses the table
+		k.warnStateless(k.shared.WhyNoState())
+	}
+	if action.Step == Ask {
+		yes, err := x.ask(ctx, action.Question, w)
+		if err != nil {
+			return nil, err
+		}
+		f.Answer = No
+		if yes {
+			f.Answer = Yes
+		}
+		action = Plan(f)
+	}
+	if err := x.execute(ctx, action, w); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// examine reads the state and the slot, and reports a gap. If a slot exists afterwards, it belongs to
+// this outbox and can be streamed from.
+func (x *Start) examine(ctx context.Context) (slot.Status, error) {
+	k := x.keeper
+	w, err := k.slots.Find(ctx, x.sql)
+	if err == nil {
+		err = slot.CheckStandbys(w)
+	}
+	if err == nil && x.shared.HasState() {
+		x.stored, err = k.stateTable.Read(ctx, x.sql, x.info)
+	}
+	if err != nil {
+		return w, err
+	}
+	if w.Slot && k.setup.creating && x.stored.Phase == state.Unknown {
+		// The session that created the slot ended before it had checked for existing rows.
+		if err := k.drop(ctx, x.sql, reasonUnchecked); err != nil {
+			return w, err
+		}
+		w.Slot = false
+	}
+	if x.stored.Phase == state.Copying {
+		k.polled.start(0)
+	}
+	w, err = x.checkContinuity(ctx, w)
+	if err != nil || !w.Slot {
+		return w, err
+	}
+	return w, x.checkSlot(ctx, w)
+}
+
+// checkSlot verifies an existing slot and its publication.
+func (x *Start) checkSlot(ctx context.Context, w slot.Status) error {
+	if err := x.keeper.slots.CheckSlot(ctx, x.sql, w, x.info.Database); err != nil {
+		return err
+	}
+	if err := x.keeper.slots.CheckPublication(ctx, x.sql, w, x.info); err != nil {
+		return err
+	}
+	if err := x.warnIfShared(ctx); err != nil {
+		return err
+	}
+	return x.keeper.checkLimit(w)
+}
+
+func (x *Start) facts(w slot.Status) Facts {
+	k := x.keeper
+	return Facts{
+		Keep: !k.settles(), MayPoll: k.mayPoll, Temporary: x.shared.Temporary,
+		Slot: w.Slot, Publication: w.Publication, HasPublishedAt: x.info.HasPublishedAt,
+		HasState: x.shared.HasState(), Phase: x.stored.Phase, Moved: x.stored.Moved, Replaced: x.stored.Replaced,
+		Gap: x.gap.Open, SlotWasLost: x.gap.Open && x.gap.LostSlot(), UnfinishedSnapshot: x.record.UnfinishedSnapshot,
+		Streamed: k.last.streamed, Prepared: w.ConfirmedFlush == k.setup.prepared,
+	}
+}
+
+// ask answers a question of Plan.
+func (x *Start) ask(ctx context.Context, q Question, w slot.Status) (yes bool, err error) {
+	k := x.keeper
+	switch q {
+	case ApplyExistingRows:
+		if err := postgres.Ping(ctx, x.repl); err != nil { // a former leader must not skip its successor's rows
+			return false, fmt.Errorf("verify the advisory lock: %w", err)
+		}
+		return false, k.existingRows.Existing(ctx, x.sql, x.info)
+	case AnyPending:
+		rows, err := x.countPending(ctx, x.sql.PgConn())
+		if rows > 0 {
+			x.log.Info("the table was replaced or renamed: publishing its pending rows first", "rows", table.FormatPending(rows, rows >= countLimit))
+		}
+		return rows > 0, err
+	case ResumeSnapshot:
+		return x.resumesSnapshot(ctx)
+	}
+	publish, skip, err := k.existingRows.Unknown(ctx, x.sql, x.info, q == PublishUnmarked)
+	if !w.Slot {
+		k.setup.skipExisting = skip
+	}
+	return publish, err
+}
+
+// execute carries out the result of Plan.
+func (x *Start) execute(ctx context.Context, a Action, w slot.Status) (err error) {
+	if a.SlotGone {
+		x.log.Warn("the slot is gone: publishing pending rows from the table, then creating a new slot", "slot", x.outbox.Names.Slot())
+	}
+	if a.Store != state.Unknown {
+		err = x.writeState(ctx, state.State{Phase: a.Store})
+	}
+	if a.Step == PollFirst {
+		return errors.Join(ErrNeedsPolling, err)
+	}
+	if err != nil {
+		return err
+	}
+	switch a.Step {
+	case Refuse:
+		return x.slotGoneError()
+	case CancelSnapshot:
+		return x.cancelSnapshot(ctx)
+	case TakeSnapshot:
+		return x.takeSnapshot(ctx, w)
+	case CreateSlot:
+		return x.createAndStream(ctx, w)
+	}
+	x.copying = a.Step == CopyThenStream
+	return nil
+}
+
+// writeState stores the state through the connection that holds the advisory lock.
+func (x *Start) writeState(ctx context.Context, s state.State) error {
+	if s.Phase == state.Streaming && x.record.Slot == "" { // without its record, a replaced slot would pass for this one
+		if err := x.keeper.recordFirstSlot(ctx, x.sql, x.info, x.record); err != nil {
+			return err
+		}
+	}
+	if err := x.keeper.stateTable.WriteState(ctx, x.repl, x.info, s); err != nil {
+		return err
+	}
+	x.stored = s.Replacing(x.stored)
+	return nil
+}
+
+// slotGoneError tells the operator how to recover from a dropped slot.
+func (x *Start) slotGoneError() error {
+	remedy := "start walrelay again: it publishes the pending rows from the table and creates a new slot"
+	if !x.shared.HasState() {
+		remedy = fmt.Sprintf("rows committed since then are not in any stream; publish or mark the pending rows (%s), then start walrelay again: "+
+			"it creates a new slot", x.outbox.CountPendingSQL())
+	}
+	return &postgres.ModeError{Cause: postgres.CauseSlotGone, Reason: fmt.Sprintf("slot %q is gone: someone dropped it", x.outbox.Names.Slot()), Remedy: remedy}
+}
+
+// warnStateless logs once what the relay cannot do without walrelay_state.
+func (k *Keeper) warnStateless(why string) {
+	if k.warnedStateless {
+		return
+	}
+	k.warnedStateless = true
+	k.log.Warn("gaps cannot be detected without walrelay_state: if the slot is replaced or advanced, or the publication changes "+
+		"while no relay runs, the stream skips events without a report", "reason", why)
+	if k.mayPoll {
+		k.log.Warn("this relay cannot change between the WAL and polling", "reason", why)
+	}
+}
+
+// warnIfShared logs, at the first start, if an existing slot may also serve other outboxes.
+func (x *Start) warnIfShared(ctx context.Context) error {
+	if x.stored.Phase != state.Unknown || x.keeper.last.streamed {
+		return nil
+	}
+	warning, err := x.keeper.slots.CheckShared(ctx, x.sql)
+	if warning != "" {
+		x.log.Warn(warning, "remedy", slot.SharedAdvice)
+	}
+	if postgres.IsRefused(x.sql, err) {
+		x.log.Warn("cannot check whether the slot serves other outboxes", "error", err)
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,72 @@
+package handover
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+)
+
+// Undecodable is a range of WAL at which PostgreSQL ends every stream with an error.
+type Undecodable struct {
+	Gap           state.Gap
+	ServerStarted time.Time // start time of the server on which the LSNs are valid
+	Err           error     // the server's error
+}
+
+func (u *Undecodable) Error() string {
+	return fmt.Sprintf("PostgreSQL cannot decode the WAL before %v; its rows are published from the table: %v", u.Gap.To, u.Err)
+}
+
+// Unwrap hides the server's error, which would count towards a lack of progress.
+func (u *Undecodable) Unwrap() error {
+	return &delivery.RestartError{Reason: delivery.ReasonGap, Text: u.Err.Error()}
+}
+
+// Skip lets the next session advance the slot past u. All earlier events must be published and settled.
+func (k *Keeper) Skip(u *Undecodable) { k.undecodable = u }
+
+// PublicationStart returns an LSN from which the publication is known to include the table, or 0. Only
+// a relay that may poll is allowed to skip the WAL before it.
+func (k *Keeper) PublicationStart() (at pglogrepl.LSN, maySkip bool) {
+	return k.setup.publishedAt, k.mayPoll
+}
+
+// observePublication tracks the first LSN at which the publication was seen to include the table.
+func (k *Keeper) observePublication(w slot.Status) {
+	if !w.Publishes() {
+		k.setup.publishedAt = 0
+	} else if k.setup.publishedAt <= w.ConfirmedFlush || k.setup.publishedAt > w.Current {
+		k.setup.publishedAt = w.Current
+	}
+}
+
+// skipUndecodable advances the slot past the range at which the previous session failed.
+func (x *Start) skipUndecodable(ctx context.Context, w slot.Status) error {
+	u := x.keeper.undecodable
+	x.keeper.undecodable = nil
+	if u == nil || w.ConfirmedFlush >= u.Gap.To {
+		return nil
+	}
+	started, _, err := postgres.StartTimeAndLSN(ctx, x.sql)
+	if err != nil || !started.Equal(u.ServerStarted) {
+		return err
+	}
+	x.gap, err = x.keeper.openGap(ctx, x.sql, x.info, u.Gap)
+	if err != nil {
+		return err
+	}
+	return slot.Apply(ctx, x.sql, x.log, slot.Change{
+		Slot:      x.outbox.Names.Slot(),
+		Owner:     x.keeper.slots.Owner(),
+		AdvanceTo: u.Gap.To,
+		Reason:    u.Err.Error(),
+		Grace:     walsenderGrace,
+	})
+}

@@ -1,0 +1,111 @@
+package handover
+
+import (
+	"context"
+	"errors"
+	"math"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
+)
+
+// Watcher checks the slot of a running stream and keeps its record. One goroutine uses it at a time.
+type Watcher struct {
+	keeper *Keeper
+	info   table.Info
+	record state.SlotRecord
+	warned time.Time // when Record last reported a lock
+}
+
+// Limit returns the highest LSN that the last Record covers. If the slot is ever found past it,
+// someone else has moved it.
+func (x *Watcher) Limit() pglogrepl.LSN { return x.record.Limit }
+
+// Record stores that the slot may advance to lsn. If the record is locked, it only warns and leaves
+// Limit unchanged: publishing continues, but the slot does not advance.
+func (x *Watcher) Record(ctx context.Context, conn *pgx.Conn, lsn pglogrepl.LSN) (err error) {
+	k, r := x.keeper, x.record
+	r.Slot, r.Confirmed, r.DeletedAt = k.outbox.Names.Slot(), max(lsn, r.Confirmed), k.deletedAt.Load()
+	switch deadLetters, _ := k.shared.DeadLetters.Buffer.Enabled(); {
+	case k.shared.HasState():
+		r.Limit, err = k.stateTable.WriteSlot(ctx, conn, x.info, r)
+	case k.shared.Guarantee.Transactional() || deadLetters:
+		// Note the LSN in the WAL instead. In at-least-once that keeps a replayed row from being
+		// dead-lettered after newer events of its key. An LSN that passes no row needs no note.
+		r.Limit, err = math.MaxUint64, k.slots.Note(ctx, conn, lsn)
+	default:
+		r.Limit = 0
+	}
+	if errors.Is(err, state.ErrLocked) {
+		if time.Since(x.warned) > time.Minute {
+			x.warned = time.Now()
+			k.log.Warn("walrelay_state is locked: publishing continues, but the slot retains WAL until the lock is released",
+				"slot", r.Slot, "remedy", "end the transaction that has locked walrelay_state")
+		}
+		return nil
+	}
+	if err == nil {
+		x.record = r
+	}
+	return err
+}
+
+// Status reads the state of the slot and the publication.
+func (x *Watcher) Status(ctx context.Context, conn *pgx.Conn) (slot.Status, error) {
+	w, err := x.keeper.slots.Status(ctx, conn)
+	if err == nil {
+		x.keeper.lastStatus.Store(&w)
+	}
+	return w, err
+}
+
+// CheckPublication returns an error, and reports the gap, if the stream may have omitted rows since the
+// last check. If it may still be omitting them, CheckPublication first calls distrust.
+func (x *Watcher) CheckPublication(ctx context.Context, conn *pgx.Conn, w slot.Status, distrust func()) error {
+	k := x.keeper
+	k.reportUnlogged(w.UnloggedPartitions)
+	if err := k.slots.CheckPublication(ctx, conn, w, x.info); err != nil {
+		distrust()
+		if removed := k.shared.TableRemoved; w.Omits() && (removed == nil || !removed()) {
+			_, gapErr := k.openGap(ctx, conn, x.info, publicationGap(x.record, w))
+			err = errors.Join(err, gapErr)
+		}
+		return err
+	}
+	gap, err := k.comparePublication(ctx, conn, x.info, w, &x.record)
+	if err == nil && gap.Open {
+		return errPublicationGap
+	}
+	return err
+}
+
+// CheckRetention is the disk guard of a stream that has settled all rows before an LSN. If the stream has
+// caught up, it reports the transaction that retains the WAL, once each time the limit is crossed.
+func (x *Watcher) CheckRetention(ctx context.Context, conn *pgx.Conn, w slot.Status, settled pglogrepl.LSN) error {
+	k := x.keeper
+	k.settledLSN.Store(uint64(min(w.Current, max(x.record.Confirmed, settled)))) // the stream may have advanced since w was read
+	if k.judge(w).retention == warnOfWriter && !k.warnedRetention.Load() {
+		k.warnedRetention.Store(true)
+		cause, remedy := slot.ExplainRetention(ctx, conn)
+		k.log.Warn("the database's disk is at risk: "+k.slots.OverLimit(w), "wal_status", w.WALStatus, "reason", cause, "remedy", remedy)
+	}
+	if err := k.checkLimit(w); err != nil {
+		return err
+	}
+	if w.SafeWALSize < 0 && w.WALStatus != "" && w.WALStatus != "lost" && !k.warnedUnlimited.Load() {
+		k.warnedUnlimited.Store(true)
+		k.log.Warn("the server retains WAL for this slot without a limit: while no relay runs, it can fill the disk", "remedy", postgres.WALKeepSizeAdvice)
+	}
+	return nil
+}
+
+// End records that the stream has ended, with all rows before an LSN settled.
+func (x *Watcher) End(settled pglogrepl.LSN) {
+	x.keeper.last = lastStream{streamed: true, settled: settled, record: x.record}
+}

@@ -1,0 +1,57 @@
+package replication
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/handover"
+	"walrelay/internal/store/state"
+)
+
+// streamError classifies an error with which the server has ended the stream.
+func (x *session) streamError(err error) error {
+	pg, ok := errors.AsType[*pgconn.PgError](err)
+	recoverable := x.recoversFromTable()
+	skip := func(cause string, to pglogrepl.LSN) error {
+		return &handover.Undecodable{Gap: state.Gap{Cause: cause, To: to}, ServerStarted: x.origin.serverStarted, Err: err}
+	}
+	switch {
+	case !ok:
+	case pg.Code == "22021" || pg.Code == "22P05":
+		to := x.origin.walEnd
+		if x.tracker.InTransaction() {
+			to = x.txn.begin.FinalLSN + 1 // inside the commit record: skips this transaction only
+		}
+		if recoverable {
+			return skip(state.CauseEncoding, to)
+		}
+		return &postgres.ModeError{
+			Cause:  postgres.CauseEncoding,
+			Reason: fmt.Sprintf("slot %q holds a row with text that cannot be converted to UTF-8", x.outbox.Names.Slot()),
+			Remedy: fmt.Sprintf("%s --to %v skips its transaction and all other unpublished events before that LSN: "+
+				"then find the skipped rows with %s, and publish them with %s",
+				x.outbox.Command("slot advance"), to, x.outbox.Command("audit"), x.outbox.Command("replay")),
+			Err: err,
+		}
+	case pg.Code == "42704" && recoverable: // the publication did not exist at that LSN
+		if to, maySkip := x.source.keeper.PublicationStart(); maySkip {
+			return skip(state.CausePublication, to)
+		}
+	}
+	return fmt.Errorf("stream: %w", err)
+}
+
+// drainBefore publishes and settles the events before the undecodable WAL. Only if that succeeds
+// may the next session advance the slot past it.
+func (x *session) drainBefore(u *handover.Undecodable) error {
+	err := x.drain(drainTimeout)
+	u.Gap.From = x.tracker.Confirmable()
+	if x.tracker.InFlight() == 0 && x.tracker.Unsettled() == 0 && u.Gap.From < u.Gap.To {
+		x.source.keeper.Skip(u)
+	}
+	return errors.Join(u, err)
+}
