@@ -8,9 +8,11 @@ import (
 	"strings"
 	"time"
 
+	"github.com/caarlos0/env/v11"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/migrations"
+	"walrelay/outbox"
 )
 
 const publication = "walrelay"
@@ -18,11 +20,15 @@ const publication = "walrelay"
 // database is a migrated scratch database for one benchmark section.
 type database struct {
 	*bench
-	name  string
-	shape shape
-	conn  *pgx.Conn
+	name string
+	conn *pgx.Conn
 
 	messages bool // fill and single-event commits emit logical messages instead of inserting rows
+}
+
+// shape selects the layout of the outbox table.
+type shape struct {
+	hot bool // walrelay migrate up --hot
 }
 
 func (b *bench) database(ctx context.Context, name string) (*database, error) {
@@ -33,18 +39,16 @@ func (b *bench) databaseOf(ctx context.Context, name string, k shape) (d *databa
 	if err := execute(ctx, b.pg.SocketURL("postgres"), "CREATE DATABASE "+name); err != nil {
 		return nil, err
 	}
-	d = &database{bench: b, name: name, shape: k}
+	d = &database{bench: b, name: name}
 	d.conn, err = pgx.Connect(ctx, b.pg.SocketURL(name))
 	if err != nil {
 		return nil, fmt.Errorf("connect to database %s: %w", name, err)
 	}
-	if _, err := d.conn.Exec(ctx, k.create()); err != nil {
-		return nil, fmt.Errorf("create the table of database %s: %w", name, err)
-	}
-	options, err := k.options()
+	options, err := defaultOptions()
 	if err != nil {
 		return nil, err
 	}
+	options.HOT = k.hot
 	if _, err := migrations.Up(ctx, d.conn, options); err != nil {
 		return nil, fmt.Errorf("migrate database %s: %w", name, err)
 	}
@@ -52,7 +56,14 @@ func (b *bench) databaseOf(ctx context.Context, name string, k shape) (d *databa
 }
 
 // defaultOptions returns the migration options of the default outbox.
-func defaultOptions() (migrations.Options, error) { return shape{}.options() }
+func defaultOptions() (migrations.Options, error) {
+	cfg, err := env.ParseAsWithOptions[outbox.Config](env.Options{Environment: map[string]string{}})
+	if err != nil {
+		return migrations.Options{}, err
+	}
+	table, err := outbox.ParseTable(cfg.Table)
+	return migrations.Options{Table: table, Columns: cfg.Columns, Publication: publication, Pending: cfg.Pending, Published: cfg.Published}, err
+}
 
 // close drops the database and its slots, which releases their WAL.
 func (d *database) close() error {
@@ -162,8 +173,8 @@ func (d *database) fill(ctx context.Context, rows, perTransaction int, by overri
 func (d *database) settled(ctx context.Context, id, after string) (time.Time, error) {
 	for {
 		var open bool
-		err := d.conn.QueryRow(ctx, fmt.Sprintf("SELECT EXISTS (SELECT FROM outbox WHERE id = $1::text::%s AND ($2 OR %s))",
-			cmp.Or(d.shape.typ, "bigint"), d.shape.pending()), id, after == "delete").Scan(&open)
+		err := d.conn.QueryRow(ctx, "SELECT EXISTS (SELECT FROM outbox WHERE id = $1::text::bigint AND ($2 OR published_at IS NULL))",
+			id, after == "delete").Scan(&open)
 		if err != nil {
 			return time.Time{}, fmt.Errorf("check whether row %s is pending: %w", id, err)
 		}
@@ -180,12 +191,38 @@ func (d *database) settled(ctx context.Context, id, after string) (time.Time, er
 
 // lastRow returns the id of the newest row.
 func (d *database) lastRow(ctx context.Context) (id string, err error) {
-	sql := "SELECT max(id)::text FROM outbox"
-	if !d.shape.numbered() {
-		sql = "SELECT id::text FROM outbox ORDER BY created_at DESC, ctid DESC LIMIT 1"
-	}
-	if err := d.conn.QueryRow(ctx, sql).Scan(&id); err != nil {
+	if err := d.conn.QueryRow(ctx, "SELECT max(id)::text FROM outbox").Scan(&id); err != nil {
 		return "", fmt.Errorf("find the last row: %w", err)
 	}
 	return id, nil
+}
+
+// backlog creates the given number of slots and then fills the table.
+func (d *database) backlog(ctx context.Context, slots int) error {
+	for n := range slots {
+		if err := d.slots(ctx, fmt.Sprint("turn_", n)); err != nil {
+			return err
+		}
+	}
+	return d.fill(ctx, d.rows, perTransaction, overrides{})
+}
+
+// untilLimit bounds database.until.
+const untilLimit = time.Minute
+
+func (d *database) until(ctx context.Context, p *process, what, sql string) error {
+	ctx, cancel := context.WithTimeout(ctx, untilLimit)
+	defer cancel()
+	for {
+		var ok bool
+		if err := d.conn.QueryRow(ctx, sql).Scan(&ok); err != nil {
+			return fmt.Errorf("wait until %s: %w\n%s", what, errors.Join(err, p.checkRunning()), p.tail())
+		}
+		if ok {
+			return nil
+		}
+		if err := sleepUntil(ctx, time.Now().Add(10*time.Millisecond)); err != nil {
+			return fmt.Errorf("wait until %s: %w\n%s", what, err, p.tail())
+		}
+	}
 }

@@ -142,7 +142,7 @@ func (d *database) drains(ctx context.Context) ([]drainResult, error) {
 func (d *database) drainWithRelay(ctx context.Context, t trial, rows int) (drainResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, drainLimit)
 	defer cancel()
-	r := launch{url: d.url(), slot: d.slot(t.slot), after: t.after, binary: t.binary, self: t.self, env: append(d.shape.environ(), t.env...)}
+	r := launch{url: d.url(), slot: d.slot(t.slot), after: t.after, binary: t.binary, self: t.self, env: t.env}
 	if d.profile != "" && t.self == nil {
 		r.self = []string{profileCommand, filepath.Join(d.profile, d.slot(t.slot)+".pprof")}
 	}
@@ -207,16 +207,6 @@ func compareBy(all []drainResult, base string, rate func(drainResult) float64) {
 			all[i].Ratio = rate(all[i]) / ((rate(all[i-1]) + rate(all[i+1])) / 2)
 		}
 	}
-}
-
-func medianOf(all []drainResult, what string, value func(drainResult) float64) float64 {
-	var values []float64
-	for _, f := range all {
-		if f.What == what {
-			values = append(values, value(f))
-		}
-	}
-	return median(values)
 }
 
 func (b *bench) logDrain(f drainResult) {

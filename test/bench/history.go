@@ -31,8 +31,7 @@ func (r *result) samples() string {
 		name string
 		all  []drainResult
 	}{
-		{"Drain", r.Drains}, {"OneTransaction", r.Big}, {"Polling", r.Polled}, {"Delivery", r.Deliveries}, {"Poison", r.Poisoned},
-		{"Table", r.Tables}, {"Format", r.Formats}, {"Watched", r.Overhead},
+		{"Drain", r.Drains}, {"Poison", r.Poisoned},
 	} {
 		for _, f := range drains.all {
 			line([]any{f.Rate, "rows/s", f.Settled, "settled/s", f.CPU, "cpu-µs/row", mib(f.Peak), "peak-MiB"}, drains.name, f.What, f.Socket)
@@ -49,7 +48,7 @@ func (r *result) samples() string {
 func (b *bench) saveHistory(ctx context.Context) error {
 	samples := b.result.samples()
 	if !strings.Contains(samples, "\nBenchmark") {
-		return nil // some sections, such as idle, have no samples
+		return nil // some sections, such as audit, have no samples
 	}
 	if err := os.MkdirAll(b.history, 0o755); err != nil {
 		return fmt.Errorf("save the results: %w", err)

@@ -4,18 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
-	"walrelay/internal/app/localdev/child"
-
 	"golang.org/x/sync/errgroup"
+
+	"walrelay/internal/app/localdev/child"
 )
 
 const (
 	baselineRate = 200 // records per second produced directly to Kafka
-
-	slowRate = 200
 
 	arriveWait = time.Minute // how long to wait for a lagging relay
 )
@@ -29,30 +26,6 @@ type latency struct {
 	Baseline percentiles `json:"floor_ms"`
 	CPU      float64     `json:"cpu_us_per_event"`   // CPU time of the relay process
 	Achieved float64     `json:"reached_per_second"` // the rate that the writers achieved
-}
-
-func (b *bench) latency(ctx context.Context) error {
-	d, err := b.database(ctx, "latency")
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.latencies(ctx), d.close())
-}
-
-func (d *database) latencies(ctx context.Context) error {
-	for i, rate := range slices.Repeat(d.rates, d.rounds) {
-		slot := fmt.Sprintf("mark_%d", i)
-		if err := d.slots(ctx, slot); err != nil {
-			return err
-		}
-		l, err := d.measure(ctx, launch{url: d.url(), slot: d.slot(slot), after: "mark"}, rate)
-		if err != nil {
-			return err
-		}
-		l.What = relayLabel
-		d.recordLatency(l)
-	}
-	return nil
 }
 
 // relayLabel is the table label of a relay in WAL mode.

@@ -45,7 +45,6 @@ type options struct {
 	rounds   int
 
 	releaseEnv   string // relay settings in sections "resume" and "retry"
-	retainedRows int    // published rows in the table of section "standing"
 	tenantCounts []int  // schemas in section "tenants"
 	auditEvents  int    // events in section "audit"
 }
@@ -60,28 +59,10 @@ type section struct {
 func sections() []section {
 	return []section{
 		{"drain", "a backlog with keep, mark and delete", (*bench).drain},
-		{"big", "one transaction of all rows", (*bench).big},
-		{"large", "rows of 900 kB", (*bench).large},
-		{"outage", "a broker outage under load", (*bench).outage},
-		{"latency", "commit-to-consumer latency, compared with producing directly", (*bench).latency},
-		{"versus-latency", "latency compared with the --versus binary", (*bench).versusLatency},
-		{"versus-drain", "catch-up compared with the --versus binary", (*bench).versusDrain},
-		{"idle", "SQL statements of an idle relay", (*bench).idle},
-		{"polling", "RELAY_MODE=polling: a backlog, latency with NOTIFY and without, idle", (*bench).polling},
-		{"moves", "mode changes after slot loss and at the WAL limit; failover from a frozen leader", (*bench).transitions},
-		{"failover", "gap and duplicates when the leader is killed at 500 events/s", (*bench).failover},
-		{"kills", "duplicates after repeated kill -9 under load", (*bench).kills},
-		{"exactly-once", "RELAY_DELIVERY=exactly-once: catch-up, latency and startup", (*bench).exactlyOnce},
-		{"tables", "catch-up for each table shape, compared with the default table", (*bench).tables},
 		{"marking", "marking a backlog, compared with a polling worker, a bare UPDATE and --versus", (*bench).marking},
 		{"postgres-distance", "catch-up and startup with PostgreSQL 70 ms away", (*bench).postgresDistance},
-		{"idle-reads", "rows that an idle relay reads from HOT tables of two sizes", (*bench).idleReads},
-		{"formats", "catch-up for each format, compared with the native format", (*bench).formats},
 		{"encodings", "catch-up as Avro and Protobuf, compared with plain JSON", (*bench).encodings},
-		{"standing", "polls of a table that keeps 10 million published rows", (*bench).pollRetained},
-		{"watched", "catch-up with and without monitoring and maintenance", (*bench).overhead},
 		{"audit", "walrelay audit, compared with only consuming the records", (*bench).audit},
-		{"poison", "backlogs with rows that cannot be published", (*bench).poison},
 		{"resume", "the delay of other topics while 50,000 rows of a paused topic are published", (*bench).resume},
 		{"retry", "the delay of other topics while 50,000 dead letters are retried", (*bench).retry},
 		{"pipelines", "12 databases in one process, compared with 12 processes", (*bench).pipelines},
@@ -143,7 +124,7 @@ func parseFlags(args []string) (options, error) {
 	}
 	f := flag.NewFlagSet("bench", flag.ContinueOnError)
 	f.IntVar(&o.rows, "rows", 500_000, "rows of a backlog")
-	f.DurationVar(&o.duration, "for", 30*time.Second, "length of an outage and of each measurement of latency")
+	f.DurationVar(&o.duration, "for", 30*time.Second, "length of each measurement of latency")
 	only := f.String("only", strings.Join(slices.DeleteFunc(slices.Clone(names), func(name string) bool {
 		return slices.Contains([]string{peersSection, sustainedSection, messagesSection, messageMemorySection}, name)
 	}), ","), "sections to run")
@@ -155,11 +136,10 @@ func parseFlags(args []string) (options, error) {
 	peers := f.String("peers", strings.Join(peerIDs, ","), "programs to compare in the peers and messages sections")
 	f.StringVar(&o.profile, "profile", "", "`directory` for CPU profiles of each drain; profiling slows the relay slightly")
 	f.StringVar(&o.prebuilt, "binary", "", "`path` of the walrelay binary to measure (default: build it)")
-	f.StringVar(&o.versus, "versus", "", "`path` of a second walrelay binary for the versus sections")
-	rates := f.String("rates", "200,2000", "commits per second for the latency, versus-latency, peers and messages sections")
+	f.StringVar(&o.versus, "versus", "", "`path` of a second walrelay binary to compare with in section marking")
+	rates := f.String("rates", "200,2000", "commits per second for the peers and messages sections")
 	tenants := f.String("tenants", "100,1000", "numbers of schemas in section tenants, whose backlog has twice --rows")
 	f.IntVar(&o.rounds, "rounds", 3, "number of alternating rounds in sections that repeat measurements")
-	f.IntVar(&o.retainedRows, "standing", 10_000_000, "published rows of sections standing and idle-reads")
 	f.IntVar(&o.auditEvents, "audited", 10_000_000, "events of section audit")
 	f.StringVar(&o.releaseEnv, "release-env", "", "relay settings for the resume and retry sections, as NAME=value separated by spaces")
 	f.Usage = func() {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
@@ -329,7 +330,7 @@ func (d *database) peerKill(ctx context.Context, p peer, r *peerResult) (err err
 		return err
 	}
 	defer func() { err = errors.Join(err, d.stopPeer(proc)) }()
-	load := d.startLoad(ctx, killRate/loadRows, 0)
+	load := d.startLoad(ctx, killRate/loadRows)
 	committed, err := load.stop(func() error {
 		if _, err := d.follow(ctx, proc, 1); err != nil {
 			return err
@@ -427,3 +428,7 @@ func (d *database) awaitEvents(ctx context.Context, p *process, events int) (f t
 		}
 	}
 }
+
+// faultDelay returns how long to apply load before a fault. It is random so that faults do not
+// always hit the same phase of a program's one-second timers.
+func faultDelay() time.Duration { return 2*time.Second + rand.N(time.Second) }

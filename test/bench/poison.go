@@ -18,9 +18,6 @@ import (
 const (
 	noTopic   = "not a topic!" // the relay rejects this name before producing
 	refuse    = "refuse-this"  // header value that makes kfake reject the batch
-	clean     = "no poison"
-	tenKeys   = "1 in 100 poison, 10 keys"
-	allKeys   = "1 in 100 poison, all keys"
 	fakeClean = "no poison, kfake"
 	rejected  = "1 in 10,000 rejected, kfake"
 )
@@ -31,25 +28,6 @@ type poisonCase struct {
 	overrides overrides
 	bad       int    // every bad-th row is unpublishable
 	scope     string // RELAY_POISON_SCOPE
-}
-
-// poison measures how rows that the relay finds unpublishable slow down the others.
-func (b *bench) poison(ctx context.Context) error {
-	known := "CASE WHEN n %% %d = 0 THEN '" + noTopic + "' END"
-	real := []poisonCase{
-		{what: clean, scope: "key"},
-		{what: tenKeys, overrides: overrides{topic: fmt.Sprintf(known, 100)}, bad: 100, scope: "key"}, // the key is n % 1000, so this hits 10 keys
-		{what: allKeys, overrides: overrides{topic: fmt.Sprintf(known, 99)}, bad: 99, scope: "row"},
-	}
-	if err := b.drainPoisoned(ctx, real); err != nil {
-		return err
-	}
-	rate := func(what string) float64 {
-		return medianOf(b.result.Poisoned, what, func(f drainResult) float64 { return f.Settled })
-	}
-	b.result.record("1 in 100 rows poison, in 10 keys ÷ none", rate(tenKeys)/rate(clean), "")
-	b.result.record("1 in 100 rows poison, in all keys, scope row ÷ none", rate(allKeys)/rate(clean), "")
-	return nil
 }
 
 // rejections measures the cost of records that only the broker finds invalid. It uses kfake, which

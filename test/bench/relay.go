@@ -225,3 +225,9 @@ func (b *bench) verifyCount(ctx context.Context, topic string, n int64) error {
 	}
 	return err
 }
+
+// Values of RELAY_MODE and RELAY_DELIVERY.
+const (
+	polling     = "polling"
+	exactlyOnce = "exactly-once"
+)

@@ -10,32 +10,20 @@ import (
 
 // result holds all measurements of a run.
 type result struct {
-	At          string        `json:"at"`
-	Commit      string        `json:"commit"`
-	Machine     string        `json:"machine"`
-	PostgreSQL  string        `json:"postgresql"`
-	Kafka       string        `json:"kafka"`
-	Rows        int           `json:"rows"`
-	Seconds     float64       `json:"seconds"`
-	Series      []series      `json:"series"`
-	Versus      []drainResult `json:"versus_drains,omitempty"`
-	Drains      []drainResult `json:"drains,omitempty"`
-	Big         []drainResult `json:"big,omitempty"`
-	Large       drainResult   `json:"large,omitzero"`
-	Outage      outage        `json:"outage,omitzero"`
-	Latencies   []latency     `json:"latencies,omitempty"`
-	Idle        idle          `json:"idle,omitzero"`
-	Polled      []drainResult `json:"polling_drains,omitempty"`
-	PollIdle    idle          `json:"polling_idle,omitzero"`
-	Transitions []transition  `json:"moves,omitempty"`
-	Deliveries  []drainResult `json:"deliveries,omitempty"`
-	Poisoned    []drainResult `json:"poisoned,omitempty"`
-	Peers       []peerResult  `json:"peers,omitempty"`
-	Tables      []drainResult `json:"tables,omitempty"`
-	Formats     []drainResult `json:"formats,omitempty"`
-	Encodings   []drainResult `json:"encodings,omitempty"`
-	Overhead    []drainResult `json:"watched,omitempty"`
-	Audited     auditResult   `json:"audited,omitzero"`
+	At         string        `json:"at"`
+	Commit     string        `json:"commit"`
+	Machine    string        `json:"machine"`
+	PostgreSQL string        `json:"postgresql"`
+	Kafka      string        `json:"kafka"`
+	Rows       int           `json:"rows"`
+	Seconds    float64       `json:"seconds"`
+	Series     []series      `json:"series"`
+	Drains     []drainResult `json:"drains,omitempty"`
+	Latencies  []latency     `json:"latencies,omitempty"`
+	Poisoned   []drainResult `json:"poisoned,omitempty"`
+	Peers      []peerResult  `json:"peers,omitempty"`
+	Encodings  []drainResult `json:"encodings,omitempty"`
+	Audited    auditResult   `json:"audited,omitzero"`
 
 	violations []error // lost or reordered events, which fail the run
 }
@@ -53,53 +41,25 @@ func (r *result) tables() []table {
 	if len(r.Series) > 0 {
 		all = append(all, seriesTable(r.Series))
 	}
-	if len(r.Versus) > 0 {
-		all = append(all, drainTable("Catch-up of two binaries", fmt.Sprintf("%d rows.", r.Rows), r.Versus))
-	}
 	if len(r.Drains) > 0 {
 		all = append(all, drainTable("Drains", fmt.Sprintf("%d rows in transactions of %d, about 300 bytes of jsonb, 1,000 keys; first to last record. Ratios "+
 			"are to the adjacent no-op readers.", r.Rows, perTransaction), r.Drains))
 	}
-	if len(r.Big) > 0 {
-		all = append(all, drainTable("One transaction", fmt.Sprintf("%d rows in one transaction.", r.Rows), r.Big))
-	}
-	if len(r.Polled) > 0 {
-		all = append(all, drainTable("Polling", fmt.Sprintf("RELAY_MODE=polling; %d rows in transactions of %d.", r.Rows, perTransaction), r.Polled))
-	}
-	if r.Outage.Committed > 0 {
-		all = append(all, r.Outage.table())
-	}
 	if len(r.Latencies) > 0 {
 		all = append(all, latencyTable(r.Latencies))
-	}
-	if len(r.Deliveries) > 0 {
-		all = append(all, drainTable("Exactly once",
-			fmt.Sprintf("%d rows in transactions of %d, RELAY_AFTER_PUBLISH=keep; first to last acknowledgement.", r.Rows, perTransaction), r.Deliveries))
 	}
 	if len(r.Poisoned) > 0 {
 		all = append(all, drainTable("Rows that cannot be published",
 			fmt.Sprintf("%d rows in transactions of %d, RELAY_AFTER_PUBLISH=mark, KAFKA_COMPRESSION=none; until the last row "+
 				"is marked. Bad rows are dead-lettered.", r.Rows, perTransaction), r.Poisoned))
 	}
-	for _, t := range []struct {
-		title, note string
-		base        string
-		all         []drainResult
-	}{
-		{"Tables", "RELAY_AFTER_PUBLISH=mark. Ratios are of marked rows/s, to the adjacent runs on the native table", "native", r.Tables},
-		{"Formats", "RELAY_AFTER_PUBLISH=keep. Ratios are to the adjacent runs in the native format", "native", r.Formats},
-		{"Encodings", "RELAY_AFTER_PUBLISH=keep. Ratios are to the adjacent runs with plain JSON", "JSON", r.Encodings},
-		{"Monitoring and maintenance overhead", "RELAY_AFTER_PUBLISH=mark, with /metrics and /status.json read every second, retention, " +
-			"reconciliation scans and debug logging. Ratios are of marked rows/s, to the adjacent runs without " +
-			"them", "monitoring off", r.Overhead},
-	} {
-		if len(t.all) > 0 {
-			of := drainTable(t.title, fmt.Sprintf("%d rows in transactions of %d; %s.", r.Rows, perTransaction, t.note), t.all)
-			of.head[3] = "÷ " + t.base
-			all = append(all, of)
-		}
+	if len(r.Encodings) > 0 {
+		t := drainTable("Encodings",
+			fmt.Sprintf("%d rows in transactions of %d; RELAY_AFTER_PUBLISH=keep. Ratios are to the adjacent runs with plain JSON.", r.Rows, perTransaction),
+			r.Encodings)
+		t.head[3] = "÷ JSON"
+		all = append(all, t)
 	}
-
 	if len(r.Peers) > 0 {
 		all = append(all, peerTable(r.Peers, r.Rows))
 	}
