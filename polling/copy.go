@@ -74,10 +74,8 @@ func (s *Source) borrow(ctx context.Context, conn *pgx.Conn, lock func(context.C
 // publishNext reads, publishes and settles one batch before a session starts, and reports whether
 // there were rows.
 func (s *Source) publishNext(stopCtx, abortCtx context.Context, p *delivery.BatchPublisher, filter []byte) (found bool, err error) {
-	if s.Shared.Pooled != nil {
-		if err := s.Shared.Pooled.Wait(stopCtx, 0); err != nil {
-			return false, err
-		}
+	if err := s.Shared.Host.Wait(stopCtx, 0); err != nil {
+		return false, err
 	}
 	if err := cmp.Or(p.Conn.PingIfDue(abortCtx), stopCtx.Err()); err != nil {
 		return false, err

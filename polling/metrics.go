@@ -26,11 +26,7 @@ func newMetrics(reg prometheus.Registerer, s *Source) *metrics {
 		batchSeconds: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name: "walrelay_poll_seconds", Help: "Duration of polling queries.", Buckets: prometheus.ExponentialBuckets(0.0005, 2, 16)}),
 	}
-	if s.Shared.Pooled != nil {
-		m.batchRows, m.batchSeconds = s.Shared.Pooled.Histogram(m.batchRows), s.Shared.Pooled.Histogram(m.batchSeconds)
-	} else {
-		reg.MustRegister(m.batchRows, m.batchSeconds)
-	}
+	m.batchRows, m.batchSeconds = s.hosting.Histogram(m.batchRows), s.hosting.Histogram(m.batchSeconds)
 	reg.MustRegister(m.polls, m.notifications,
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "walrelay_polling", Help: "1 while the table is polled."},
 			func() float64 { return delivery.Bit(s.State().Phase == PhasePolling) }),
@@ -38,7 +34,7 @@ func newMetrics(reg prometheus.Registerer, s *Source) *metrics {
 			Help: "1 while neither NOTIFY nor a slot wakes the polls, so that new rows wait for POLLING_INTERVAL."},
 			func() float64 {
 				st := s.State()
-				return delivery.Bit(st.Phase == PhasePolling && st.Deaf && !s.woken())
+				return delivery.Bit(st.Phase == PhasePolling && st.Deaf && !s.hosting.Woken())
 			}))
 	return m
 }

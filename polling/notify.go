@@ -89,8 +89,7 @@ func (o *Opening) Temporary() { o.session.temporary = true }
 // disableNotify falls back to polling at the interval. It logs the reason once per process.
 func (x *session) disableNotify(reason string) error {
 	x.notListening = true
-	usesSlot := x.shared.Pooled != nil && x.shared.Pooled.UsesSlot()
-	if reason != "" && !x.temporary && !usesSlot && !x.source.loggedNoNotify {
+	if reason != "" && !x.temporary && !x.source.hosting.UsesSlot && !x.source.loggedNoNotify {
 		x.source.loggedNoNotify = true
 		x.log.Info(reason, "interval", x.source.cfg.Interval)
 	}

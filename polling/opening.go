@@ -5,7 +5,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/table"
 )
 
@@ -43,14 +42,9 @@ func (s *Source) Open(ctx context.Context) (_ *Opening, err error) {
 	return o, s.Outbox.DryRunOne(ctx, conn, x.info)
 }
 
-// Close ends the session. Records may still be in flight; the next session must wait for them. A
-// pooled table keeps its turn and its lock until the caller closes it.
-func (o *Opening) Close() {
-	if o.session.shared.Pooled == nil {
-		postgres.Close(o.session.conn.PgConn())
-	}
-	o.session.source.phase(PhaseStopped)
-}
+// Close ends the session. Records may still be in flight, so the caller must then drain and close
+// the Host, which has the connection and the lock.
+func (o *Opening) Close() { o.session.source.phase(PhaseStopped) }
 
 // Table returns the session's connection and the description of the outbox table.
 func (o *Opening) Table() (*pgx.Conn, table.Info) { return o.session.conn.Conn, o.session.info }

@@ -9,6 +9,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/statement"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/table"
@@ -93,7 +94,7 @@ func (r *release) open(ctx context.Context, host delivery.ReleaseHost) error {
 }
 
 func (r *release) Close() {
-	if r.conn != nil && r.source.Shared.Pooled == nil {
+	if r.conn != nil && !statement.IsShared(r.conn.Conn) {
 		postgres.Close(r.conn.PgConn())
 		r.conn = nil
 	}
@@ -168,7 +169,7 @@ func (x *session) stepRelease(stopCtx, abortCtx context.Context) (delivery.Relea
 	}
 	return r.Step(stopCtx, abortCtx, delivery.ReleaseHost{
 		Connect: func(ctx context.Context) (*pgx.Conn, error) {
-			if x.shared.Pooled != nil {
+			if statement.IsShared(x.conn.Conn) {
 				return x.conn.Conn, nil
 			}
 			return postgres.Connect(ctx, x.outbox.Database, 0)

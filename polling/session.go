@@ -64,11 +64,7 @@ func (x *session) acquireLock(ctx context.Context) (err error) {
 		x.source.phase(PhaseStandby)
 		x.log.Info("standby: another relay holds the lock of this table", "table", x.outbox.Table.String())
 	}
-	if t := x.shared.Pooled; t != nil {
-		err = t.Acquire(ctx, lock, onStandby)
-	} else {
-		err = lock.Acquire(ctx, onStandby)
-	}
+	err = x.shared.Host.Acquire(ctx, lock, onStandby)
 	x.conn.PID = lock.PID()
 	return err
 }
@@ -80,9 +76,9 @@ func (x *session) prepare(ctx context.Context) (err error) {
 		q.Where += " and l." + postgres.Ident(q.Keys.ID.Name) + " between ($5::bigint[])[1] and ($5::bigint[])[2]"
 	}
 	var handler delivery.RowHandler = rows
-	if t := x.shared.Pooled; t != nil {
-		t.Inserts().Start(q.Keys.ID.Name, x.pendingConditions())
-		handler = announcedRows{rows, t.Inserts()}
+	if inserts := x.source.hosting.Inserts; inserts != nil {
+		inserts.Start(q.Keys.ID.Name, x.pendingConditions())
+		handler = announcedRows{rows, inserts}
 	}
 	x.publisher, err = x.source.newPublisher(ctx, x.conn, x.info, q, handler)
 	return err
@@ -163,8 +159,8 @@ func (x *session) run(stopCtx, abortCtx context.Context) error {
 		}
 		switch due := more || release == delivery.ReleaseAdvanced; {
 		case stopCtx.Err() != nil:
-		case x.shared.Pooled != nil:
-			err = x.endTurn(stopCtx, abortCtx, due, idle)
+		case x.source.hosting.Inserts != nil:
+			err = x.awaitInserts(stopCtx, abortCtx, due, idle)
 		case !due:
 			err = x.pause(stopCtx, abortCtx)
 		}
@@ -214,10 +210,7 @@ func (x *session) tableCheckInterval() time.Duration {
 	if x.shared.DeadLetters.Rows() > 0 {
 		return delivery.PingInterval
 	}
-	if x.shared.Pooled != nil {
-		return 5 * time.Minute
-	}
-	return 30 * time.Second
+	return x.source.hosting.TableCheckInterval
 }
 
 // cycle retries locked rows, then reads, publishes and settles one batch. more means that the next
@@ -254,8 +247,8 @@ func (x *session) cycle(stopCtx, abortCtx context.Context) (more, deferred bool,
 // poll reads one batch, or returns nil if no row matches. more reports that rows may remain.
 func (x *session) poll(ctx context.Context, filter []byte) (b *delivery.Batch, more bool, err error) {
 	x.notices.received.Store(false) // later commits send a new notification
-	if t := x.shared.Pooled; t != nil {
-		t.Inserts().BeginPoll()
+	if inserts := x.source.hosting.Inserts; inserts != nil {
+		inserts.BeginPoll()
 	}
 	b, err = x.publisher.Read(ctx, filter)
 	return b, b != nil && b.More, err

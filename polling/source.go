@@ -23,6 +23,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/statement"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/leader"
@@ -61,6 +62,7 @@ type Source struct {
 	cfg     Config
 	Outbox  table.Outbox
 	Shared  *delivery.Shared
+	hosting delivery.Hosting
 	metrics *metrics
 	batches delivery.BatchTable
 	state   atomic.Pointer[State]
@@ -131,6 +133,10 @@ func New(o Options) (*Source, error) {
 	if s.afterPublish == checkpoint.Keep {
 		s.Outbox.AfterPublish = checkpoint.Mark
 	}
+	s.hosting = s.Shared.Hosting
+	if s.Shared.Host == nil { // a Source outside a relay opens no session
+		s.hosting = delivery.DedicatedHosting(o.Registry)
+	}
 	s.state.Store(&State{Phase: PhaseStopped, Since: time.Now()})
 	s.metrics = newMetrics(o.Registry, s)
 	s.batches = delivery.BatchTable{Shared: s.Shared, Outbox: &s.Outbox, MaxRows: s.cfg.BatchRows, MaxBytes: int64(s.cfg.BatchBytes), OnRead: s.metrics.observe}
@@ -157,23 +163,21 @@ func (s *Source) Settle(table uint32, rows []checkpoint.Pending) {
 	s.carried.table, s.carried.unsettled = table, append(s.carried.unsettled, rows...)
 }
 
-// connect opens the session's connection.
+// maxUnlocked is how long a table may wait for a shared connection before it assumes that another
+// relay has had the lock meanwhile. A standby tries it every second.
+const maxUnlocked = time.Second
+
+// connect obtains the session's connection.
 func (s *Source) connect(ctx context.Context) (*pgx.Conn, *notices, error) {
 	n := new(notices)
-	if s.Shared.Pooled != nil {
-		channels := []string{table.Channel(s.Outbox.OID), table.RequestChannel(s.Outbox.OID)}
-		if s.cfg.NotifyChannel != "" {
-			channels = append(channels, s.cfg.NotifyChannel)
-		}
-		conn, err := s.Shared.Pooled.Open(ctx, delivery.PooledSession{Lease: &s.Shared.Lease, Channels: channels, OnNotification: n.record})
-		if time.Since(s.carried.endedAt) > maxUnlocked {
-			s.disconnected()
-		}
-		return conn, n, err
+	channels := []string{table.Channel(s.Outbox.OID), table.RequestChannel(s.Outbox.OID)}
+	if s.cfg.NotifyChannel != "" {
+		channels = append(channels, s.cfg.NotifyChannel)
 	}
-	db := s.Outbox.Database.Copy()
-	db.OnNotification = n.record
-	conn, err := postgres.Connect(ctx, db, leader.IdleTimeout)
+	conn, err := s.Shared.Host.Open(ctx, delivery.HostedSession{Lease: &s.Shared.Lease, Channels: channels, OnNotification: n.record})
+	if err == nil && statement.IsShared(conn) && time.Since(s.carried.endedAt) > maxUnlocked {
+		s.disconnected()
+	}
 	return conn, n, err
 }
 
@@ -201,10 +205,7 @@ func (s *Source) State() State { return *s.state.Load() }
 
 // Interval returns the time between polls of an idle table.
 func (s *Source) Interval() time.Duration {
-	if t := s.Shared.Pooled; t != nil {
-		return t.IdleInterval(s.cfg.Interval, !s.State().Deaf)
-	}
-	return s.cfg.Interval
+	return s.hosting.IdleInterval(s.cfg.Interval, !s.State().Deaf)
 }
 
 // Counts returns the numbers of in-flight and unsettled rows.
@@ -237,8 +238,8 @@ func (s *Source) update(change func(*State)) {
 func (s *Source) Ready() error {
 	st := s.State()
 	now := time.Now()
-	if s.Shared.Pooled != nil {
-		if err := s.Shared.Pooled.Err(); err != nil || st.Phase == PhasePolling {
+	if s.hosting.Err != nil {
+		if err := s.hosting.Err(); err != nil || st.Phase == PhasePolling {
 			return err
 		}
 	}

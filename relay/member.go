@@ -65,9 +65,4 @@ func (r *Relay) superviseOnceAssigned(stopCtx, abortCtx context.Context) error {
 // ReachesKafka reports whether Kafka responded when the relay last contacted it. It is also
 // false for a leader that has lost some of the brokers, and for an unassigned relay that has not
 // reached all of them yet.
-func (r *Relay) ReachesKafka() bool {
-	if r.source.member.Pooled != nil {
-		return r.sink.Reachable() == nil
-	}
-	return r.sink.Reachable() == nil && !r.yield.cutOff.Load() && (r.yield.reachesAll.Load() || !r.source.member.unassigned())
-}
+func (r *Relay) ReachesKafka() bool { return r.host.reachesKafka() }

@@ -53,16 +53,17 @@ func New(o Options) (*Relay, error) {
 		return nil, err
 	}
 	outbox.ExtraColumns, outbox.MissingColumn = pub.router.Columns(), pub.router.Missing
-	r.source, err = newSources(o, outbox, slots, pub)
+	r.host, err = r.newHost(o)
 	if err != nil {
 		return nil, err
 	}
-	r.sink, err = newProducer(o, r.source)
+	r.source, err = newSources(o, outbox, slots, pub, r.host)
 	if err != nil {
+		r.host.closeProducer(context.Background())
 		return nil, err
 	}
 	pub.sink = r.sink
-	r.partitions = newPartitionMonitor(o, r.source)
+	r.partitions = newPartitionMonitor(o, r.source, o.Member.Pooled)
 	r.source.poll.Shared.OnTakeoverRequest = r.onRequest
 	target := monitor.Target{Outbox: r.source.outbox, Slot: r.source.slots, PollingOnly: o.Relay.Mode == Polling}
 	target.Pool = o.Member.Queries
@@ -96,21 +97,17 @@ func (o Options) followPrimary(outbox *table.Outbox) {
 	}
 }
 
-// newProducer returns the producer of the relay, or that of its worker.
-func newProducer(o Options, m *sources) (*sink.Producer, error) {
+// newHost selects the host, and sets r.sink to its producer.
+func (r *Relay) newHost(o Options) (*host, error) {
 	if t := o.Member.Pooled; t != nil {
-		return t.Producer(), nil
+		return r.pooledHost(t), nil
 	}
-	producer, err := sink.New(o.Kafka, o.Registry, o.Log, o.KafkaOpts...)
-	if err == nil && !o.Kafka.Transactional { // in exactly-once, Kafka fences a former leader
-		producer.RequireLease(m.shared.Lease.Valid)
-	}
-	return producer, err
+	return r.dedicatedHost(o)
 }
 
 // newSources creates the sources that RELAY_MODE needs.
-func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publisher) (*sources, error) {
-	m := &sources{outbox: *outbox, slots: slots, pub: pub, member: o.Member,
+func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publisher, h *host) (*sources, error) {
+	m := &sources{outbox: *outbox, slots: slots, pub: pub, host: h, member: o.Member,
 		mode: o.Relay.Mode, retry: o.Replication.RetryInterval, existing: o.Relay.ExistingRows, log: o.Log,
 		changes: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "walrelay_mode_changes_total", Help: "Switches between streaming and polling, by new mode and cause."}, []string{"to", "cause"})}
@@ -137,8 +134,8 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 	shared := &delivery.Shared{Outbox: outbox, Publisher: pub, DeadLetters: m.deadLetters, Isolation: m.isolation,
 		Metrics: delivery.NewMetrics(o.Registry, m.view), RowLimit: o.Kafka.RowLimit(), Log: o.Log}
 	shared.TableRemoved = o.Member.TableRemoved
-	if t := o.Member.Pooled; t != nil {
-		shared.Pooled = t
+	shared.Host, shared.Hosting = h.Host, h.polling
+	if o.Member.Pooled != nil {
 		m.fitness.problem.Store(nil) // the pool's fitness decides which replica gets the table
 	}
 	m.shared, m.gate = shared, &shardGate{sources: m}

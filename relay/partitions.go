@@ -42,12 +42,12 @@ type partitionMonitor struct {
 	shared, own *postgres.Pool       // own is used if shared is nil
 }
 
-func newPartitionMonitor(o Options, m *sources) *partitionMonitor {
+func newPartitionMonitor(o Options, m *sources, pooled *pool.Table) *partitionMonitor {
 	gauge := prometheus.NewGauge(prometheus.GaugeOpts{Name: "walrelay_topics_unavailable",
 		Help: "Topics with a partition that delays events because it has no leader or too few in-sync replicas."})
 	o.Registry.MustRegister(gauge)
 	return &partitionMonitor{sink: m.pub.sink, outbox: &m.outbox, diversion: &m.deadLetters.Diversion,
-		pooled: o.Member.Pooled, shared: o.Member.Queries, own: postgres.NewPool(m.outbox.Database, 1),
+		pooled: pooled, shared: o.Member.Queries, own: postgres.NewPool(m.outbox.Database, 1),
 		wait: o.Kafka.PartitionWait, log: o.Log, gauge: gauge, since: make(map[string]time.Time)}
 }
 

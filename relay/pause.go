@@ -57,7 +57,7 @@ func (m *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, v table.I
 			m.log.Warn("paused: nothing is published until you run "+m.outbox.Command("resume"), "since", p.Since.UTC().Format(time.RFC3339))
 			loggedAt = time.Now()
 		}
-		if err := m.shared.Sleep(ctx, m.pauseInterval()); err != nil {
+		if err := m.host.Wait(ctx, m.host.interval(pauseCheckInterval, true)); err != nil {
 			return err
 		}
 		if _, err := m.gate.check(ctx, conn, v); err != nil {

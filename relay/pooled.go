@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/monitor"
 	"walrelay/internal/engine/pool"
 )
 
@@ -21,19 +22,24 @@ func NewPool(o Options) (*pool.Pool, error) {
 		Registry: o.Registry, Log: o.Log, Slot: o.Relay.Mode == Auto, MaxRetainedWAL: o.Replication.MaxRetainedWAL})
 }
 
-// leavePool ends the turn of a pooled table after a session, and releases its lock.
-func (m *sources) leavePool() {
-	if t := m.member.Pooled; t != nil {
-		t.Close()
+// pooledHost returns the host of a relay that uses the connection and the producer of a worker.
+func (r *Relay) pooledHost(t *pool.Table) *host {
+	r.sink = t.Producer()
+	return &host{
+		Host: t, polling: t.Hosting(), sessionContext: t.BetweenTurns, interval: t.Stretch,
+		monitors:    []func(context.Context){r.monitorPooled},
+		runProducer: func(context.Context) error { return nil }, closeProducer: func(context.Context) {}, abort: t.Abort,
+		published:    func() int64 { return t.Usage().Published },
+		drained:      func() bool { return r.source.poll.State().Idle && !t.Queued() },
+		reachesKafka: func() bool { return r.sink.Reachable() == nil },
+		describe: func(s *monitor.Snapshot) {
+			if t.HasTurn() {
+				s.OldestInFlight, s.UnavailableTopics = r.sink.Oldest(), r.sink.Waiting()
+			}
+			usage := t.Usage()
+			s.Rejections, s.LastRejection = usage.Rejections, usage.LastRejection
+		},
 	}
-}
-
-// pauseInterval returns the time between two checks of a pause. A request wakes a pooled table.
-func (m *sources) pauseInterval() time.Duration {
-	if t := m.member.Pooled; t != nil {
-		return t.Stretch(pauseCheckInterval, true)
-	}
-	return pauseCheckInterval
 }
 
 // monitorPooled runs the checks that a pooled table needs on one goroutine.

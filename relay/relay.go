@@ -33,6 +33,7 @@ type Relay struct {
 	cfg         Config
 	log         *slog.Logger
 	source      *sources
+	host        *host
 	maintenance *maintenance.Tasks
 	sink        *sink.Producer
 	partitions  *partitionMonitor
@@ -73,14 +74,9 @@ func (r *Relay) Run(ctx context.Context) error {
 	tasksCtx, stopMaintenance := context.WithCancel(stopCtx)
 	defer stopMaintenance()
 	group.Go(func() error { return stopOnError(r.maintenance.Run(tasksCtx)) })
-	tasks := []func(context.Context){r.monitorPooled}
-	ownSink := r.source.member.Pooled == nil
-	if ownSink {
-		group.Go(func() error { return stopOnError(r.sink.Run(sinkCtx)) })
-		tasks = []func(context.Context){r.partitions.run, r.monitorKafka, r.source.monitorTopics, r.source.monitorFitness}
-	} else {
-		defer context.AfterFunc(abortCtx, r.source.member.Pooled.Abort)()
-	}
+	group.Go(func() error { return stopOnError(r.host.runProducer(sinkCtx)) })
+	defer context.AfterFunc(abortCtx, r.host.abort)()
+	tasks := r.host.monitors
 	if r.source.member.Queries == nil {
 		tasks = append(tasks, postgres.NewPool(r.source.outbox.Database, 1).Probe)
 	}
@@ -100,9 +96,7 @@ func (r *Relay) Run(ctx context.Context) error {
 	if err != nil {
 		skipFlush() // the remaining events are redelivered after the next start
 	}
-	if ownSink {
-		r.sink.Close(closeCtx)
-	}
+	r.host.closeProducer(closeCtx)
 	return err
 }
 
@@ -113,7 +107,7 @@ func (r *Relay) Abort() { r.abort() }
 // starts a graceful shutdown; cancelling abortCtx cuts it short.
 func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 	b := newBackoff()
-	defer r.source.leavePool()
+	defer r.host.Close()
 	for r.awaitPartitions(stopCtx) {
 		began := time.Now()
 		before := r.source.progress()
@@ -139,7 +133,7 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 			return err
 		}
 		v, err := r.classify(abortCtx, err) // a pooled table keeps its turn, because this may open a connection
-		r.source.leavePool()
+		r.host.Close()
 		if v == exit && time.Since(endedAt) > time.Second && errors.As(err, new(*postgres.ModeError)) {
 			continue // the slot or publication may have been repaired during the wait for Kafka
 		}
@@ -175,6 +169,12 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// drain waits for the records that a session has left in flight, and then ends the lease.
+func (r *Relay) drain(term, abortCtx context.Context) error {
+	defer r.source.shared.Lease.Revoke()
+	return r.host.Drain(term, abortCtx)
 }
 
 // report counts a session error and logs it, at debug level if it repeats the previous one.

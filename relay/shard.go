@@ -212,9 +212,10 @@ func (m *sources) Session(stopCtx, abortCtx context.Context) error {
 	for {
 		err := m.runSession(stopCtx, abortCtx)
 		closed, ok := errors.AsType[*closedError](err)
-		if !ok || m.member.Pooled != nil { // waiting would take a connection, so a pooled table backs off
+		if !ok || !m.host.opensConnections { // waiting takes a connection, so a pooled table backs off instead
 			return err
 		}
+		m.host.Close()
 		if err := m.gate.wait(stopCtx, closed); err != nil {
 			return unlessStopped(stopCtx, err)
 		}

@@ -30,6 +30,7 @@ import (
 type sources struct {
 	mode        Mode
 	member      Member
+	host        *host
 	retry       time.Duration
 	wal         *replication.Source // nil: RELAY_MODE=polling
 	slots       *slot.Manager       // reads the state of the slot, in every mode

@@ -46,15 +46,11 @@ func Peek(ctx context.Context, o Options) (Status, error) {
 type monitored Relay
 
 func (r *monitored) Progress() monitor.Progress {
-	p := monitor.Progress{
+	return monitor.Progress{
 		Leader: r.source.isLeader(), Since: r.source.phaseSince(),
-		Received: counterValue(r.source.poll.Shared.Metrics.Received), Published: r.sink.Published(),
+		Received: counterValue(r.source.poll.Shared.Metrics.Received), Published: r.host.published(), Drained: r.host.drained(),
 		Counts: r.source.view().Counts, SessionError: r.failed.Load(), Paused: r.source.paused.Load() != nil,
 	}
-	if t := r.source.member.Pooled; t != nil {
-		p.Published, p.Drained = t.Usage().Published, r.source.poll.State().Idle && !t.Queued()
-	}
-	return p
 }
 
 func (r *monitored) Snapshot() monitor.Snapshot {
@@ -67,18 +63,7 @@ func (r *monitored) Snapshot() monitor.Snapshot {
 		KafkaErr: r.sink.Reachable(), ThrottledSince: r.sink.ThrottledSince(), Gap: m.poll.LastGap(),
 	}
 	s.BlockedKeys, _ = m.deadLetters.Buffer.Counts()
-	t := m.member.Pooled
-	if t == nil || t.HasTurn() {
-		s.OldestInFlight, s.UnavailableTopics = r.sink.Oldest(), r.sink.Waiting()
-	}
-	if t == nil {
-		s.Rejections, s.LastRejection = r.sink.Refusals()
-		s.Topics, s.TopicCount = r.sink.Topics(monitor.MaxTopics)
-		s.PollQuery, s.ProduceToAck = m.poll.Latency(), r.sink.Latency()
-	} else {
-		usage := t.Usage()
-		s.Rejections, s.LastRejection = usage.Rejections, usage.LastRejection
-	}
+	r.host.describe(&s)
 	if m.wal != nil {
 		s.Slot.Status, s.Slot.OverLimit = m.wal.LastSlotStatus()
 		s.SettledLSN, s.Gap, s.CommitToAck = m.wal.Stats().SettledLSN.String(), m.wal.LastGap(), m.wal.Latency()
@@ -93,7 +78,7 @@ func (r *monitored) Snapshot() monitor.Snapshot {
 	}
 	st := m.poll.State()
 	s.Phase, s.LastMessage, s.Fallback, s.Table = string(st.Phase), st.Heard, active.why, st.Table()
-	s.Poll = &monitor.Poll{Interval: m.poll.Interval().String(), Notified: s.Progress.Leader && !st.Deaf, Woken: t != nil && t.Woken()}
+	s.Poll = &monitor.Poll{Interval: m.poll.Interval().String(), Notified: s.Progress.Leader && !st.Deaf, Woken: r.host.polling.Woken()}
 	if active.why != nil {
 		s.Poll.Because = active.why.Error()
 	}

@@ -58,11 +58,7 @@ func (y *yieldState) beginTerm() context.Context {
 
 // session runs one session, and aborts it if term ends.
 func (r *Relay) session(term, stopCtx, abortCtx context.Context) error {
-	withCancel := context.WithCancel
-	if t := r.source.member.Pooled; t != nil {
-		withCancel = t.BetweenTurns
-	}
-	stopCtx, stop := withCancel(stopCtx)
+	stopCtx, stop := r.host.sessionContext(stopCtx)
 	defer stop()
 	abortCtx, abort := context.WithCancel(abortCtx)
 	defer abort()

@@ -118,7 +118,7 @@ func (p *process) takeTurns(ctx context.Context) {
 	t := p.pool.neighbour
 	rng := rand.New(rand.NewPCG(p.w.plan.Seed, uint64(p.n)))
 	for ctx.Err() == nil {
-		conn, err := t.Open(ctx, delivery.PooledSession{Lease: new(leader.Lease)})
+		conn, err := t.Open(ctx, delivery.HostedSession{Lease: new(leader.Lease)})
 		for err == nil {
 			select {
 			case <-p.pool.Stopped():

@@ -52,7 +52,8 @@ type Shared struct {
 	// StorePolled, if set, receives published rows before polling settles them.
 	StorePolled func(context.Context, *pgx.Conn, []checkpoint.Pending) error
 
-	Pooled Pooled // nil if the table has a connection and a producer of its own
+	Host    Host
+	Hosting Hosting
 
 	warnedRemoved atomic.Bool
 }

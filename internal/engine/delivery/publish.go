@@ -8,6 +8,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/statement"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
@@ -181,8 +182,8 @@ func (p *BatchPublisher) produceRow(b *Batch, i int) error {
 
 // AwaitTopic waits, after a Stuck batch, until a topic may have become available or a ping was due.
 func (p *BatchPublisher) AwaitTopic(stopCtx, abortCtx context.Context, b *Batch) error {
-	if p.table.Pooled != nil { // the producer's signals belong to the table whose turn it is
-		return p.table.Sleep(stopCtx, retryMax)
+	if statement.IsShared(p.Conn.Conn) { // the producer's signals belong to the table whose turn it is
+		return p.table.Host.Wait(stopCtx, retryMax)
 	}
 	return p.waitFor(abortCtx, b, PingInterval, func() bool { return false }, stopCtx.Done(), p.table.Publisher.Wake())
 }

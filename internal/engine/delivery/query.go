@@ -182,7 +182,7 @@ func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err er
 	}
 	r.table.OnRead(b.Len(), r.Took)
 	b.reader = r
-	if r.table.Pooled == nil { // thousands of pooled tables must not keep a buffer each
+	if !statement.IsShared(r.Conn.Conn) { // thousands of pooled tables must not keep a buffer each
 		r.buffer = b.buffer
 	}
 	b.More = unsendable || b.Len() == r.maxRows() || len(b.buffer.arena) >= int(limit)/2

@@ -118,7 +118,7 @@ func (p *BatchPublisher) RetryIn() time.Duration { return time.Until(p.retryAt) 
 // SettleWithin retries the locked rows until none is left or the limit has passed.
 func (p *BatchPublisher) SettleWithin(ctx context.Context, limit time.Duration) error {
 	for began := time.Now(); len(p.Unsettled) > 0 && time.Since(began) <= limit; {
-		if err := p.table.Sleep(ctx, p.RetryIn()); err != nil {
+		if err := p.table.Host.Wait(ctx, p.RetryIn()); err != nil {
 			return err
 		}
 		if err := p.SettleAgain(ctx); err != nil {

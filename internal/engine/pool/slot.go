@@ -41,9 +41,6 @@ var errOutdated = errors.New("the tables have changed")
 // Woken reports whether the slot announces the table's inserts.
 func (t *Table) Woken() bool { return t.worker.pool.coverage()[t.oid] != "" }
 
-// UsesSlot reports whether the pool tries to wake its tables from the WAL.
-func (t *Table) UsesSlot() bool { return t.worker.pool.options.Slot }
-
 func (p *Pool) coverage() map[uint32]string {
 	if covered := p.covered.Load(); covered != nil {
 		return *covered

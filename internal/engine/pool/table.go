@@ -31,6 +31,8 @@ const (
 	drainLimit = 5 * time.Second
 	drainPoll  = 5 * time.Millisecond
 
+	tableCheckInterval = 5 * time.Minute
+
 	// queueLimit is how long a table may wait for its turn before it is not ready.
 	queueLimit = time.Minute
 )
@@ -55,14 +57,17 @@ type Table struct {
 		deferred context.CancelFunc // called at the end of the turn
 	}
 
-	session  delivery.PooledSession
+	session  delivery.HostedSession
 	conn     *connection  // nil between sessions
 	lock     *leader.Lock // nil unless the session may hold it
 	settings string       // of the connection at the end of the last turn
 }
 
-// Inserts returns the comparison of what the slot announces with what the table polls.
-func (t *Table) Inserts() *delivery.Inserts { return &t.inserts }
+// Hosting returns the values by which the table's polling adapts to the pool.
+func (t *Table) Hosting() delivery.Hosting {
+	return delivery.Hosting{IdleInterval: t.IdleInterval, TableCheckInterval: tableCheckInterval, Histogram: t.Histogram, Err: t.Err,
+		Inserts: &t.inserts, UsesSlot: t.worker.pool.options.Slot, Woken: t.Woken}
+}
 
 // Producer returns the worker's producer. Produce to it only during a turn.
 func (t *Table) Producer() *sink.Producer { return t.worker.kafka }
@@ -88,7 +93,7 @@ func (t *Table) Err() error {
 }
 
 // Open starts a session and waits for its first turn. Call Close even if it fails.
-func (t *Table) Open(ctx context.Context, s delivery.PooledSession) (*pgx.Conn, error) {
+func (t *Table) Open(ctx context.Context, s delivery.HostedSession) (*pgx.Conn, error) {
 	t.session, t.settings = s, statement.DefaultSettings
 	t.lease.Store(s.Lease)
 	for _, channel := range s.Channels {
@@ -243,8 +248,13 @@ func (t *Table) Abort() {
 }
 
 // Drain waits for the outcome of the records that the session has left in flight, and abandons them
-// after drainLimit, or at once if the lock may be lost or ctx is cancelled.
-func (t *Table) Drain(ctx context.Context) {
+// after drainLimit, or at once if the lock may be lost or abortCtx is cancelled.
+func (t *Table) Drain(_, abortCtx context.Context) error {
+	t.drain(abortCtx)
+	return nil
+}
+
+func (t *Table) drain(ctx context.Context) {
 	if !t.HasTurn() {
 		return
 	}
@@ -266,7 +276,7 @@ func (t *Table) Drain(ctx context.Context) {
 
 // Close ends the session, if there is one, and releases its lock.
 func (t *Table) Close() {
-	t.Drain(context.Background())
+	t.drain(context.Background())
 	t.inserts.Stop()
 	var unlisten string
 	for _, channel := range t.session.Channels {
@@ -280,7 +290,7 @@ func (t *Table) Close() {
 		}
 		t.endTurn()
 	}
-	t.session, t.conn, t.lock = delivery.PooledSession{}, nil, nil
+	t.session, t.conn, t.lock = delivery.HostedSession{}, nil, nil
 }
 
 func (t *Table) release(unlisten string) error {

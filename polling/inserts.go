@@ -16,13 +16,7 @@ import (
 	"walrelay/outbox"
 )
 
-const (
-	lostReportInterval = time.Minute
-
-	// maxUnlocked is how long a table may wait for its next session before it assumes that another
-	// relay has had the lock meanwhile. A standby tries it every second.
-	maxUnlocked = time.Second
-)
+const lostReportInterval = time.Minute
 
 // announcedRows passes the rows that are read to the comparison with the pool's slot.
 type announcedRows struct {
@@ -44,11 +38,8 @@ func (x *session) pendingConditions() []decoder.Condition {
 	return []decoder.Condition{{Column: x.outbox.Columns.PublishedAt, Values: [][]byte{nil}}}
 }
 
-// woken reports whether the slot of a pool announces new rows.
-func (s *Source) woken() bool { return s.Shared.Pooled != nil && s.Shared.Pooled.Woken() }
-
-// endTurn lets the other tables of the worker run until the next poll. due means that rows remain.
-func (x *session) endTurn(stopCtx, abortCtx context.Context, due, idle bool) error {
+// awaitInserts leaves the connection to the host until the next poll. due means that rows remain.
+func (x *session) awaitInserts(stopCtx, abortCtx context.Context, due, idle bool) error {
 	s := x.source
 	d := max(s.cfg.Interval, 2*x.publisher.Took)
 	switch {
@@ -68,7 +59,7 @@ func (x *session) endTurn(stopCtx, abortCtx context.Context, due, idle bool) err
 			x.invisibleFor, d = 0, max(d, s.Interval())
 		}
 	}
-	err := s.Shared.Pooled.Wait(stopCtx, d)
+	err := s.Shared.Host.Wait(stopCtx, d)
 	if x.notices.received.Load() {
 		s.metrics.notifications.Inc()
 	}
@@ -81,9 +72,9 @@ func (x *session) endTurn(stopCtx, abortCtx context.Context, due, idle bool) err
 // resolveInserts looks for the announced rows that the last poll has not read, and reports whether
 // another poll may find them.
 func (x *session) resolveInserts(ctx context.Context) (again bool, err error) {
-	inserts := x.shared.Pooled.Inserts()
+	inserts := x.source.hosting.Inserts
 	ids, due := inserts.Unmatched()
-	if !due || !x.source.woken() {
+	if !due || !x.source.hosting.Woken() {
 		return false, nil
 	}
 	var (

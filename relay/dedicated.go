@@ -9,9 +9,12 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/monitor"
 	"walrelay/internal/store/leader"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
+	"walrelay/sink"
 )
 
 const (
@@ -19,20 +22,80 @@ const (
 	lockCheckTimeout  = leader.MissedPings * lockCheckInterval // if PostgreSQL is silent this long, assume another leader
 )
 
-// drain waits for the outcome of every record that the last session produced. Otherwise the next
+// dedicated is the Host of a table that has its own connection and producer.
+type dedicated struct {
+	*Relay
+	conn *pgx.Conn // of the polling session, or nil
+}
+
+// dedicatedHost creates the relay's producer, and returns its host.
+func (r *Relay) dedicatedHost(o Options) (_ *host, err error) {
+	r.sink, err = sink.New(o.Kafka, o.Registry, o.Log, o.KafkaOpts...)
+	if err != nil {
+		return nil, err
+	}
+	if !o.Kafka.Transactional { // in exactly-once, Kafka fences a former leader
+		r.sink.RequireLease(func() bool { return r.source.shared.Lease.Valid() })
+	}
+	d := &dedicated{Relay: r}
+	return &host{
+		Host: d, polling: delivery.DedicatedHosting(o.Registry), sessionContext: context.WithCancel,
+		interval: func(d time.Duration, _ bool) time.Duration { return d },
+		monitors: []func(context.Context){
+			func(ctx context.Context) { r.partitions.run(ctx) },
+			r.monitorKafka,
+			func(ctx context.Context) { r.source.monitorTopics(ctx) },
+			func(ctx context.Context) { r.source.monitorFitness(ctx) },
+		},
+		runProducer: r.sink.Run, closeProducer: r.sink.Close, abort: func() {},
+		published: r.sink.Published, drained: func() bool { return false }, describe: d.describe, reachesKafka: d.reachesKafka,
+		opensConnections: true,
+	}, nil
+}
+
+func (d *dedicated) describe(s *monitor.Snapshot) {
+	s.OldestInFlight, s.UnavailableTopics = d.sink.Oldest(), d.sink.Waiting()
+	s.Rejections, s.LastRejection = d.sink.Refusals()
+	s.Topics, s.TopicCount = d.sink.Topics(monitor.MaxTopics)
+	s.PollQuery, s.ProduceToAck = d.source.poll.Latency(), d.sink.Latency()
+}
+
+func (d *dedicated) reachesKafka() bool {
+	return d.sink.Reachable() == nil && !d.yield.cutOff.Load() && (d.yield.reachesAll.Load() || !d.source.member.unassigned())
+}
+
+func (d *dedicated) Open(ctx context.Context, s delivery.HostedSession) (_ *pgx.Conn, err error) {
+	db := d.source.shared.Outbox.Database.Copy()
+	db.OnNotification = s.OnNotification
+	d.conn, err = postgres.Connect(ctx, db, leader.IdleTimeout)
+	return d.conn, err
+}
+
+func (d *dedicated) Acquire(ctx context.Context, lock *leader.Lock, onStandby func()) error {
+	return lock.Acquire(ctx, onStandby)
+}
+
+func (d *dedicated) Wait(ctx context.Context, limit time.Duration) error {
+	return postgres.Sleep(ctx, limit)
+}
+
+func (d *dedicated) Close() {
+	if d.conn != nil {
+		postgres.Close(d.conn.PgConn())
+		d.conn = nil
+	}
+}
+
+// Drain waits for the outcome of every record that the last session produced. Otherwise the next
 // session would produce the same events again and double the memory in flight.
 //
-// The session's advisory lock is already released. A new leader could publish newer events of the
-// same keys, and this client's retries would land after them. drain therefore retakes the lock, and
+// The session's advisory lock ends with its connection. A new leader could publish newer events of the
+// same keys, and this client's retries would land after them. Drain therefore retakes the lock, and
 // abandons the outstanding records if another relay got it first or term has ended. It also does so
 // if the lease has expired, because another leader may have come and gone since.
-func (r *Relay) drain(term, abortCtx context.Context) error {
-	lease := &r.source.shared.Lease
-	defer lease.Revoke()
-	if t := r.source.member.Pooled; t != nil { // it still holds the lock
-		t.Drain(abortCtx)
-		return nil
-	}
+func (d *dedicated) Drain(term, abortCtx context.Context) error {
+	d.Close()
+	r, lease := d.Relay, &d.source.shared.Lease
 	r.sink.Recall() // the next session rereads records queued for unavailable topics
 	if r.sink.Outstanding() == 0 {
 		return nil
