@@ -30,6 +30,7 @@ import (
 type sources struct {
 	mode        Mode
 	member      Member
+	host        *host
 	retry       time.Duration
 	wal         *replication.Source // nil: RELAY_MODE=polling
 	keeper      *handover.Keeper    // owns the slot; nil like wal
