@@ -10,11 +10,9 @@
 package polling
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -22,35 +20,19 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/statement"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/leader"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
-	"walrelay/outbox"
 )
 
-// Options configures a Source. If Shared describes the table, only Config and Registry are needed.
+// Options configures a Source.
 type Options struct {
-	Database     string // connection string
-	Config       Config
-	Outbox       outbox.Config
-	Publication  string // its row filter applies; it need not exist
-	AfterPublish checkpoint.AfterPublish
-	Shared       *delivery.Shared
-	Names        table.StreamNames // resolves slot and publication names; nil uses Publication
-	Dial         postgres.DialFunc // nil uses the default dialer
-	Registry     prometheus.Registerer
-}
-
-func (o Options) outbox() (table.Outbox, error) {
-	if o.Shared != nil && o.Shared.Outbox != nil {
-		return *o.Shared.Outbox, nil
-	}
-	t, err := table.NewOutbox(o.Database, o.Outbox, o.AfterPublish, o.Dial)
-	t.Publication, t.Names = o.Publication, o.Names
-	return t, err
+	Config   Config
+	Shared   *delivery.Shared
+	Registry prometheus.Registerer
 }
 
 // ErrYielded ends a session after a call to Yield.
@@ -61,6 +43,7 @@ type Source struct {
 	cfg     Config
 	Outbox  table.Outbox
 	Shared  *delivery.Shared
+	hosting delivery.Hosting
 	metrics *metrics
 	batches delivery.BatchTable
 	state   atomic.Pointer[State]
@@ -123,11 +106,10 @@ const (
 // New returns a Source without connecting. Poll and Copy mark their rows even if AfterPublish is
 // keep, because they would read them again otherwise.
 func New(o Options) (*Source, error) {
-	table, err := o.outbox()
-	if err != nil {
-		return nil, err
+	if o.Shared == nil {
+		return nil, errors.New("a polling source runs only inside a relay: use relay.New")
 	}
-	s := &Source{cfg: o.Config, afterPublish: table.AfterPublish, Outbox: table, Shared: cmp.Or(o.Shared, new(delivery.Shared))}
+	s := &Source{cfg: o.Config, afterPublish: o.Shared.Outbox.AfterPublish, Outbox: *o.Shared.Outbox, Shared: o.Shared, hosting: o.Shared.Hosting}
 	if s.afterPublish == checkpoint.Keep {
 		s.Outbox.AfterPublish = checkpoint.Mark
 	}
@@ -157,23 +139,21 @@ func (s *Source) Settle(table uint32, rows []checkpoint.Pending) {
 	s.carried.table, s.carried.unsettled = table, append(s.carried.unsettled, rows...)
 }
 
-// connect opens the session's connection.
+// maxUnlocked is how long a table may wait for a shared connection before it assumes that another
+// relay has had the lock meanwhile. A standby tries it every second.
+const maxUnlocked = time.Second
+
+// connect obtains the session's connection.
 func (s *Source) connect(ctx context.Context) (*pgx.Conn, *notices, error) {
 	n := new(notices)
-	if s.Shared.Pooled != nil {
-		channels := []string{table.Channel(s.Outbox.OID), table.RequestChannel(s.Outbox.OID)}
-		if s.cfg.NotifyChannel != "" {
-			channels = append(channels, s.cfg.NotifyChannel)
-		}
-		conn, err := s.Shared.Pooled.Open(ctx, delivery.PooledSession{Lease: &s.Shared.Lease, Channels: channels, OnNotification: n.record})
-		if time.Since(s.carried.endedAt) > maxUnlocked {
-			s.disconnected()
-		}
-		return conn, n, err
+	channels := []string{table.Channel(s.Outbox.OID), table.RequestChannel(s.Outbox.OID)}
+	if s.cfg.NotifyChannel != "" {
+		channels = append(channels, s.cfg.NotifyChannel)
 	}
-	db := s.Outbox.Database.Copy()
-	db.OnNotification = n.record
-	conn, err := postgres.Connect(ctx, db, leader.IdleTimeout)
+	conn, err := s.Shared.Host.Open(ctx, delivery.HostedSession{Lease: &s.Shared.Lease, Channels: channels, OnNotification: n.record})
+	if err == nil && statement.IsShared(conn) && time.Since(s.carried.endedAt) > maxUnlocked {
+		s.disconnected()
+	}
 	return conn, n, err
 }
 
@@ -191,20 +171,12 @@ func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (g
 	return given, err
 }
 
-// Progress returns a value that changes whenever rows are settled.
-func (s *Source) Progress() string {
-	return strconv.FormatUint(s.Shared.Settled.Rows, 10) + " rows settled"
-}
-
 // State returns the current state.
 func (s *Source) State() State { return *s.state.Load() }
 
 // Interval returns the time between polls of an idle table.
 func (s *Source) Interval() time.Duration {
-	if t := s.Shared.Pooled; t != nil {
-		return t.IdleInterval(s.cfg.Interval, !s.State().Deaf)
-	}
-	return s.cfg.Interval
+	return s.hosting.IdleInterval(s.cfg.Interval, !s.State().Deaf)
 }
 
 // Counts returns the numbers of in-flight and unsettled rows.
@@ -237,8 +209,8 @@ func (s *Source) update(change func(*State)) {
 func (s *Source) Ready() error {
 	st := s.State()
 	now := time.Now()
-	if s.Shared.Pooled != nil {
-		if err := s.Shared.Pooled.Err(); err != nil || st.Phase == PhasePolling {
+	if s.hosting.Err != nil {
+		if err := s.hosting.Err(); err != nil || st.Phase == PhasePolling {
 			return err
 		}
 	}

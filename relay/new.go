@@ -12,6 +12,7 @@ import (
 	"walrelay/internal/base/panics"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/handover"
 	"walrelay/internal/engine/maintenance"
 	"walrelay/internal/engine/monitor"
 	"walrelay/internal/store/slot"
@@ -53,16 +54,17 @@ func New(o Options) (*Relay, error) {
 		return nil, err
 	}
 	outbox.ExtraColumns, outbox.MissingColumn = pub.router.Columns(), pub.router.Missing
-	r.source, err = newSources(o, outbox, slots, pub)
+	r.host, err = r.newHost(o)
 	if err != nil {
 		return nil, err
 	}
-	r.sink, err = newProducer(o, r.source)
+	r.source, err = newSources(o, outbox, slots, pub, r.host)
 	if err != nil {
+		r.host.closeProducer(context.Background())
 		return nil, err
 	}
 	pub.sink = r.sink
-	r.partitions = newPartitionMonitor(o, r.source)
+	r.partitions = newPartitionMonitor(o, r.source, o.Member.Pooled)
 	r.source.poll.Shared.OnTakeoverRequest = r.onRequest
 	target := monitor.Target{Outbox: r.source.outbox, Slot: r.source.slots, PollingOnly: o.Relay.Mode == Polling}
 	target.Pool = o.Member.Queries
@@ -96,21 +98,17 @@ func (o Options) followPrimary(outbox *table.Outbox) {
 	}
 }
 
-// newProducer returns the producer of the relay, or that of its worker.
-func newProducer(o Options, m *sources) (*sink.Producer, error) {
+// newHost selects the host, and sets r.sink to its producer.
+func (r *Relay) newHost(o Options) (*host, error) {
 	if t := o.Member.Pooled; t != nil {
-		return t.Producer(), nil
+		return r.pooledHost(t), nil
 	}
-	producer, err := sink.New(o.Kafka, o.Registry, o.Log, o.KafkaOpts...)
-	if err == nil && !o.Kafka.Transactional { // in exactly-once, Kafka fences a former leader
-		producer.RequireLease(m.shared.Lease.Valid)
-	}
-	return producer, err
+	return r.dedicatedHost(o)
 }
 
 // newSources creates the sources that RELAY_MODE needs.
-func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publisher) (*sources, error) {
-	m := &sources{outbox: *outbox, slots: slots, pub: pub, member: o.Member,
+func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publisher, h *host) (*sources, error) {
+	m := &sources{outbox: *outbox, slots: slots, pub: pub, host: h, member: o.Member,
 		mode: o.Relay.Mode, retry: o.Replication.RetryInterval, existing: o.Relay.ExistingRows, log: o.Log,
 		changes: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "walrelay_mode_changes_total", Help: "Switches between streaming and polling, by new mode and cause."}, []string{"to", "cause"})}
@@ -137,35 +135,38 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 	shared := &delivery.Shared{Outbox: outbox, Publisher: pub, DeadLetters: m.deadLetters, Isolation: m.isolation,
 		Metrics: delivery.NewMetrics(o.Registry, m.view), RowLimit: o.Kafka.RowLimit(), Log: o.Log}
 	shared.TableRemoved = o.Member.TableRemoved
-	if t := o.Member.Pooled; t != nil {
-		shared.Pooled = t
+	shared.Host, shared.Hosting = h.Host, h.polling
+	if o.Member.Pooled != nil {
 		m.fitness.problem.Store(nil) // the pool's fitness decides which replica gets the table
 	}
 	m.shared, m.gate = shared, &shardGate{sources: m}
 	m.tables = newOwnTables(m, o.Registry)
-	m.storage, shared.Tables = state.For(&m.outbox), m.tables
+	shared.Guarantee, shared.Tables = m.guarantee, m.tables
 	if o.Fleeting {
-		m.storage, shared.Tables = state.None{}, delivery.NoTables{}
+		shared.Temporary, shared.Tables = true, delivery.NoTables{}
 	}
 	o.Polling.BatchBytes = o.batchBytes()
-	shared.Guarantee, shared.Storage = m.guarantee, m.storage
 	var err error
 	m.poll, err = polling.New(polling.Options{Config: o.Polling, Shared: shared, Registry: o.Registry})
 	if err == nil && m.mode != Polling {
-		m.wal, err = replication.New(replication.Options{
-			Config: o.Replication, Shared: shared, Names: slots.Names, Registry: o.Registry,
-			Table: m, Fallback: m.mode == Auto, Sweep: o.Relay.SweepInterval,
-			Owed:     o.unsettledRows(),
-			Patience: o.Relay.ShutdownTimeout / 2, SettleRows: o.SettleRows,
-		})
+		err = m.enableStreaming(o)
 	}
-	if err != nil {
-		return nil, err
-	}
-	if m.wal != nil {
-		pub.polled, pub.listed, shared.StorePolled = m.wal.TrackPolled, m.wal.Listed, m.wal.StorePolled
-	}
-	return m, nil
+	return m, err
+}
+
+// enableStreaming creates the keeper of the slot and the source that streams from it.
+func (m *sources) enableStreaming(o Options) (err error) {
+	m.keeper = handover.New(handover.Options{
+		Shared: m.shared, Names: m.slots.Names, ExistingRows: m, Registry: o.Registry,
+		MaxRetainedWAL: o.Replication.MaxRetainedWAL, Failover: o.Replication.Failover, MayPoll: m.mode == Auto,
+	})
+	polled := m.keeper.Polled()
+	m.pub.polled, m.pub.listed, m.shared.StorePolled = polled.Track, polled.Listed, polled.Store
+	m.wal, err = replication.New(replication.Options{
+		Config: o.Replication, Shared: m.shared, Keeper: m.keeper, Registry: o.Registry,
+		Sweep: o.Relay.SweepInterval, Owed: o.unsettledRows(), Patience: o.Relay.ShutdownTimeout / 2, SettleRows: o.SettleRows,
+	})
+	return err
 }
 
 // newOutbox returns the relay's description of the table, and a manager for reading its slot.

@@ -45,6 +45,14 @@ func (t Table) ReadMessages(ctx context.Context, conn *pgx.Conn, v table.Info) (
 	return m, nil
 }
 
+// StreamSuffix returns what the message prefix adds to the name of the stream.
+func (t Table) StreamSuffix() string {
+	if t.outbox.MessagePrefix == "" {
+		return ""
+	}
+	return PrefixLabel + t.outbox.MessagePrefix
+}
+
 // removeFenceSQL holds the assignments that undo FenceMessages. docs/messages.md has them too.
 const removeFenceSQL = "paused_topics = paused_topics - '" + messagesFenceKey + "', snapshot = substring(snapshot from '^[0-9:,]+')"
 
@@ -83,6 +91,12 @@ func (t Table) FenceMessages(ctx context.Context, conn *pgx.Conn, v table.Info) 
 		return fmt.Errorf("write %s: %w", t.SQLName(), err)
 	}
 	return nil
+}
+
+// WithStream returns m as it is stored once a relay will read the slot's messages of up to maxBytes.
+func (m Messages) WithStream(prefix, slot string, maxBytes int) Messages {
+	m.Prefix, m.Slot, m.MaxBytes = prefix, slot, max(m.MaxBytes, maxBytes)
+	return m
 }
 
 // WithColumns returns m with the table's present column names, and notes those that have changed.
