@@ -59,18 +59,21 @@ EXTENDED := lint apidiff vuln test-integration test-simulation test-versions tes
 # WAITING targets leave cores idle while they wait for servers, outages and downloads. BACKGROUND
 # targets need only CPU and do not depend on timing, so they run meanwhile at a lower priority. The
 # others run alone.
-WAITING    := test-chaos test-apicurio test-examples test-debezium test-long test-versions
+WAITING    := test-versions test-apicurio test-examples test-debezium test-long test-chaos
 BACKGROUND := test-simulation lint apidiff vuln
 ALONE      := $(filter-out $(WAITING) $(BACKGROUND),$(EXTENDED))
 
 # Runs the given targets in turn, continues after a failure, and appends their results to RESULTS.
+# CI may keep only the last lines of its output, so a failure's result includes its first errors.
 RESULTS := .cache/results
 define run-each
 failed=0; for target in $(1); do \
-  echo "==== make $$target"; began=$$(date +%s); result=ok; rm -f .cache/$$target.skipped; \
-  $(2) $(MAKE) --no-print-directory $$target || { result=FAILED; failed=1; }; \
+  echo "==== make $$target"; began=$$(date +%s); result=ok; rm -f .cache/$$target.skipped .cache/$$target.passed; \
+  { $(2) $(MAKE) --no-print-directory $$target 2>&1 && touch .cache/$$target.passed; } | tee .cache/$$target.log; \
+  [ -e .cache/$$target.passed ] || { result=FAILED; failed=1; }; \
   if [ -e .cache/$$target.skipped ]; then result=NOT-RUN; fi; \
   printf '%-15s %-7s %4d s\n' $$target $$result $$(($$(date +%s) - began)) >> $(RESULTS); \
+  [ $$result != FAILED ] || grep -m 12 -e '_test\.go:[0-9]*: ' -e '--- FAIL' .cache/$$target.log | cut -c 1-400 | sed "s|^ *|  $$target: |" >> $(RESULTS); \
 done; exit $$failed
 endef
 
@@ -89,7 +92,7 @@ in-foreground:
 	+@$(call run-each,$(WAITING))
 
 in-background:
-	+@exec > .cache/background.log 2>&1; $(call run-each,$(BACKGROUND),nice -n 5)
+	+@exec > .cache/background.log 2>&1; $(call run-each,$(BACKGROUND),nice -n 19)
 
 .PHONY: test-integration
 test-integration: test-tools ## Test every feature with Kafka and one PostgreSQL version
