@@ -93,7 +93,7 @@ func requirementOf(r mapping) requirement {
 	case colTopic:
 		return requirement{"OUTBOX_COLUMN_TOPIC", false, false, key, keyWant}
 	case colPartitionKey:
-		return requirement{"OUTBOX_COLUMN_PARTITION_KEY", false, false, key, keyWant}
+		return requirement{"OUTBOX_COLUMN_PARTITION_KEY", false, false, key | setOf(typeBytea), "bytea, " + keyWant}
 	case colCreatedAt:
 		return requirement{"OUTBOX_COLUMN_CREATED_AT", false, true, time, "timestamptz (or timestamp, taken in the database's time zone)"}
 	default:

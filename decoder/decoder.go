@@ -71,6 +71,7 @@ type Decoder struct {
 	tuple     []byte      // raw TupleData; nil after DecodeLarge
 	rowErr    error       // the row's first decoding error
 	errColumn string      // the column that caused rowErr
+	keyBytes  []byte      // buffer for a partition key of type bytea
 	texts     [3][36]byte // buffers for the text format of binary keys
 	jsonBuf   []byte      // buffer for strings extracted from JSON columns
 	values    []outbox.Value

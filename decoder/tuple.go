@@ -144,7 +144,7 @@ func (d *Decoder) decodeRow(size int, large bool) error {
 	ev.AggregateID = d.key(colAggregateID, &d.texts[0])
 	ev.EventType = d.text(colEventType)
 	ev.Topic = d.text(colTopic)
-	ev.PartitionKey = d.key(colPartitionKey, &d.texts[1])
+	ev.PartitionKey = d.partitionKey()
 	ev.CreatedAt = d.timestamp(colCreatedAt)
 	ev.Published = d.published()
 	ev.PayloadType = d.relation.mapped[colPayload].oid

@@ -89,6 +89,24 @@ func (d *Decoder) key(r mapping, buf *[36]byte) []byte {
 	return text
 }
 
+// partitionKey is like key, but returns a bytea byte for byte. It decodes a copy, because other
+// fields may refer to the text of the same column.
+func (d *Decoder) partitionKey() []byte {
+	if at := &d.relation.mapped[colPartitionKey]; at.typ != typeBytea || at.path != nil {
+		return d.key(colPartitionKey, &d.texts[1])
+	}
+	f, _, _ := d.value(colPartitionKey)
+	if f.form != formText {
+		return f.data
+	}
+	d.keyBytes = append(d.keyBytes[:0], f.data...)
+	key, err := unhex(d.keyBytes)
+	if err != nil {
+		d.failed(d.columns[colPartitionKey], err)
+	}
+	return key
+}
+
 // print converts a binary uuid or integer to text, appending to dst, and returns nil if its length
 // is wrong. Other types are returned unchanged.
 func (d *Decoder) print(t pgType, data, dst []byte) []byte {

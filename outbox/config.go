@@ -27,7 +27,7 @@ type Columns struct {
 	Payload       string `env:"PAYLOAD" envDefault:"payload" doc:"Payload: jsonb, json, text or bytea; NULL is a tombstone. column.field selects a field of a JSON column, here and for the types, aggregate id, key, topic and headers."`
 	Headers       string `env:"HEADERS" envDefault:"headers" doc:"Headers: a JSON object, in any type (optional)."`
 	Topic         string `env:"TOPIC" envDefault:"topic" doc:"Topic chosen by the writer: text, may be NULL (optional)."`
-	PartitionKey  string `env:"PARTITION_KEY" envDefault:"partition_key" doc:"Record key: text; if NULL, the aggregate id is used (optional)."`
+	PartitionKey  string `env:"PARTITION_KEY" envDefault:"partition_key" doc:"Record key: text, or bytea, which is published byte for byte; if NULL, the aggregate id is used (optional)."`
 	CreatedAt     string `env:"CREATED_AT" envDefault:"created_at" doc:"When the event happened: timestamptz (optional)."`
 	PublishedAt   string `env:"PUBLISHED_AT" envDefault:"published_at" doc:"When the event was published: timestamptz; set by RELAY_AFTER_PUBLISH=mark."`
 	Attempts      string `env:"ATTEMPTS" envDefault:"attempts" doc:"Number of times that the relay halted at the row: integer (optional; needs UPDATE)."`

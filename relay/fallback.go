@@ -32,7 +32,7 @@ func (m *sources) fallBack(ctx context.Context, why *postgres.ModeError) bool {
 		why.Reason += " (not polling, because the application deletes rows before they are published)"
 		return false
 	}
-	if why.Cause == "slot_lost" && !m.wal.Stateless() {
+	if (why.Cause == "slot_lost" || why.Cause == "slot_gone") && !m.wal.Stateless() {
 		why.Remedy = "none: the relay replaces the slot, and streams again after REPLICATION_RETRY_INTERVAL"
 	}
 	m.logFallback(why)

@@ -64,7 +64,7 @@ func New(o Options) (*Relay, error) {
 	pub.sink = r.sink
 	r.partitions = newPartitionMonitor(o, r.source)
 	r.source.poll.Shared.OnTakeoverRequest = r.onRequest
-	target := monitor.Target{Outbox: r.source.outbox, Slot: r.source.slots, PollingOnly: o.Relay.Mode == Polling}
+	target := monitor.Target{Outbox: r.source.outbox, Slot: r.source.slots, PollingOnly: o.Relay.Mode == Polling, DropsSlot: o.Relay.Mode == Auto}
 	target.Pool = o.Member.Queries
 	if t := o.Member.Pooled; t != nil {
 		target.Pooled = t.Pool().Len
@@ -72,7 +72,7 @@ func New(o Options) (*Relay, error) {
 	r.monitor = monitor.New(target, (*monitored)(r), o.Log)
 	o.Registry.MustRegister(r.monitor)
 	tasks := maintenance.Options{Outbox: r.source.outbox, Retention: o.Relay.Retention, DeadLetterTopic: o.Relay.DeadLetterTopic,
-		Kafka: o.Kafka, KafkaOpts: o.KafkaOpts, IsLeader: r.source.isLeader, Registry: o.Registry, Log: o.Log}
+		Kafka: o.Kafka, KafkaOpts: o.KafkaOpts, IsLeader: r.source.isLeader, IsStandby: r.source.isStandby, Registry: o.Registry, Log: o.Log}
 	tasks.CopyPool, tasks.RetentionPool = o.Member.Queries, o.Member.Retention
 	if t := o.Member.Pooled; t != nil {
 		tasks.Pooled = &maintenance.Pooled{Copying: t.Pool().Copying, HasNewDeadLetters: r.source.watchDeadLetters()}

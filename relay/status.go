@@ -18,7 +18,8 @@ func (r *Relay) Status() Status {
 }
 
 // Ready returns nil if the source is healthy, Kafka is reachable, and rows have not been pending
-// for a minute without any acknowledgement. A standby is ready once it has verified its table and
+// for a minute without any acknowledgement. If the table does not show every event that waits, a
+// lagging slot counts as a pending row. A standby is ready once it has verified its table and
 // privileges.
 func (r *Relay) Ready() error { return r.monitor.Ready() }
 
@@ -36,7 +37,7 @@ func Peek(ctx context.Context, o Options) (Status, error) {
 	if err != nil {
 		return Status{}, err
 	}
-	s, err := monitor.Peek(ctx, monitor.Target{Outbox: *outbox, Slot: slots, PollingOnly: o.Relay.Mode == Polling})
+	s, err := monitor.Peek(ctx, monitor.Target{Outbox: *outbox, Slot: slots, PollingOnly: o.Relay.Mode == Polling, DropsSlot: o.Relay.Mode == Auto})
 	status := publicStatus(s)
 	status.Shard = outbox.Shard.String()
 	return status, err
@@ -49,7 +50,8 @@ func (r *monitored) Progress() monitor.Progress {
 	p := monitor.Progress{
 		Leader: r.source.isLeader(), Since: r.source.phaseSince(),
 		Received: counterValue(r.source.poll.Shared.Metrics.Received), Published: r.sink.Published(),
-		Counts: r.source.view().Counts, SessionError: r.failed.Load(), Paused: r.source.paused.Load() != nil,
+		Settled: counterValue(r.source.poll.Shared.Metrics.Settled),
+		Counts:  r.source.view().Counts, SessionError: r.failed.Load(), Paused: r.source.paused.Load() != nil,
 	}
 	if t := r.source.member.Pooled; t != nil {
 		p.Published, p.Drained = t.Usage().Published, r.source.poll.State().Idle && !t.Queued()
@@ -62,11 +64,11 @@ func (r *monitored) Snapshot() monitor.Snapshot {
 	s := monitor.Snapshot{
 		Progress: r.Progress(), Mode: string(active.mode), ModeReason: m.modeReason(),
 		Standby: m.view().Standby, PausedSince: m.paused.Load(), SourceErr: m.Ready(),
-		SettledLSN:  "0/0",
-		DeadLetters: m.deadLetters.Rows(), Unpublishable: m.deadLetters.PoisonTotal() + counterValue(r.metrics.poison),
+		RetentionErr: r.maintenance.RetentionError(),
+		DeadLetters:  m.deadLetters.Rows(), Unpublishable: m.deadLetters.PoisonTotal() + counterValue(r.metrics.poison),
 		KafkaErr: r.sink.Reachable(), ThrottledSince: r.sink.ThrottledSince(), Gap: m.poll.LastGap(),
 	}
-	s.BlockedKeys, _ = m.deadLetters.Buffer.Counts()
+	s.BlockedKeys, s.Unwritten = m.deadLetters.Buffer.Counts()
 	t := m.member.Pooled
 	if t == nil || t.HasTurn() {
 		s.OldestInFlight, s.UnavailableTopics = r.sink.Oldest(), r.sink.Waiting()
@@ -81,7 +83,8 @@ func (r *monitored) Snapshot() monitor.Snapshot {
 	}
 	if m.wal != nil {
 		s.Slot.Status, s.Slot.OverLimit = m.wal.LastSlotStatus()
-		s.SettledLSN, s.Gap, s.CommitToAck = m.wal.Stats().SettledLSN.String(), m.wal.LastGap(), m.wal.Latency()
+		s.SettledLSN, s.Gap, s.CommitToAck = m.wal.Stats().SettledLSN, m.wal.LastGap(), m.wal.Latency()
+		s.WALOnly = m.wal.WALOnly()
 	}
 	if active.mode == WAL {
 		st := m.wal.State()
@@ -99,6 +102,8 @@ func (r *monitored) Snapshot() monitor.Snapshot {
 	}
 	return s
 }
+
+func (m *sources) isStandby() bool { return m.view().Standby }
 
 // modeReason explains the active mode to an operator.
 func (m *sources) modeReason() string {

@@ -2,7 +2,6 @@ package replication
 
 import (
 	"errors"
-	"sync/atomic"
 	"time"
 
 	"walrelay/checkpoint"
@@ -137,7 +136,6 @@ func (x *session) publish(r *streamedRow) (err error) {
 		if err != nil || rejection == nil {
 			return err
 		}
-		x.probe.token.CompareAndSwap(token, 0)
 	}
 	return x.window.DeadLetter(r.event, r.id, token, r.at, rejection)
 }
@@ -150,25 +148,15 @@ func (x *session) observe(ev *outbox.Event, token uint64) {
 	if x.firstLive.Load() == 0 && x.live() {
 		x.firstLive.Store(token)
 	}
-	if x.probe.token.Load() == 0 {
-		x.probe.from.Store(x.txn.begin.CommitTime.UnixNano())
-		x.probe.token.Store(token)
-	}
-}
-
-// probe times one event at a time, from the commit to Kafka's acknowledgement.
-type probe struct {
-	token atomic.Uint64 // 0 if no event is being timed
-	from  atomic.Int64  // commit time of its transaction, nanoseconds since 1970
+	x.probe.start(token, x.txn.begin.CommitTime)
 }
 
 // Acked records the result of a produce. It runs on the Kafka client's callback goroutine.
 func (x *session) Acked(token uint64, err error) {
-	if token == x.probe.token.Load() {
-		if err == nil {
-			x.source.metrics.latency.Observe(x.source.clock.since(time.Unix(0, x.probe.from.Load())).Seconds())
+	if err == nil {
+		if committed, weight := x.probe.stop(token, x.tracker.InFlight() == 1); weight > 0 {
+			x.source.metrics.latency.observe(x.source.clock.since(time.Unix(0, committed)).Seconds(), weight)
 		}
-		x.probe.token.Store(0)
 	}
 	if x.window.Complete(token, err) != nil {
 		x.interrupt()

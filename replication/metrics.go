@@ -10,7 +10,7 @@ import (
 )
 
 type metrics struct {
-	latency   prometheus.Histogram
+	latency   *weightedHistogram
 	swept     prometheus.Counter
 	ignored   prometheus.Counter
 	gaps      *prometheus.CounterVec
@@ -19,10 +19,9 @@ type metrics struct {
 
 func newMetrics(reg prometheus.Registerer, s *Source) *metrics {
 	m := &metrics{
-		latency: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name:    "walrelay_commit_to_ack_seconds",
-			Help:    "Time from the commit of a transaction, by PostgreSQL's clock, to Kafka's acknowledgement of its event. Sampled: one event is timed at a time.",
-			Buckets: prometheus.ExponentialBuckets(0.0005, 2, 18)}),
+		latency: newWeightedHistogram("walrelay_commit_to_ack_seconds",
+			"Time from the commit of an event, by PostgreSQL's clock, to Kafka's acknowledgement. Up to 32 consecutive events share one measurement.",
+			prometheus.ExponentialBuckets(0.0005, 2, 22)), // 0.5 ms to 17 min
 		swept: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "walrelay_rows_swept_total", Help: "Rows that were not in the stream and were published from the table."}),
 		ignored: prometheus.NewCounter(prometheus.CounterOpts{

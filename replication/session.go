@@ -93,7 +93,7 @@ type session struct {
 	signals   signals
 	ids       *reusedIDs // nil unless row ids are reusable
 	updates   updateCheck
-	probe     probe
+	probe     latencyProbe
 	firstLive atomic.Uint64 // token of the first row that committed after the session began, or 0
 }
 

@@ -5,6 +5,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/jackc/pgx/v5/pgtype"
 
@@ -78,7 +79,9 @@ func (c *cloudEvents) write(rec *Record, ev *outbox.Event, fields []field) error
 		var buf [maxTimeLength]byte
 		a.addPlain("time", appendInstant(buf[:0], ev.CreatedAt))
 	}
-	a.addUnlessEmpty("partitionkey", rec.Key)
+	if utf8.Valid(rec.Key) { // an attribute is text, whereas a bytea key can be any bytes
+		a.addUnlessEmpty("partitionkey", rec.Key)
+	}
 	for _, h := range rec.Headers[:written] {
 		if h.Key == "traceparent" || h.Key == "tracestate" {
 			a.addUnlessEmpty(h.Key, h.Value)

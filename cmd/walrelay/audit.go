@@ -27,6 +27,8 @@ const auditHeapLimit = 38 << 20
 // auditOutput holds the flags that affect only how the result is reported.
 type auditOutput struct{ json, strict bool }
 
+var errAuditInterrupted = errors.New("audit interrupted: there is no result")
+
 func (o auditOutput) passes(r *audit.Report) bool {
 	return !r.Failed() && (!o.strict || r.Unverified == 0)
 }
@@ -35,17 +37,22 @@ func auditCommand() *cobra.Command {
 	var since, until timeFlag
 	var examples int
 	var ignoreValues bool
+	var eventID string
 	var output auditOutput
 	cmd := &cobra.Command{
 		Use:   "audit",
-		Short: "Verify that every published row is on Kafka, unchanged and in order",
+		Short: "Verify that every published row is on Kafka, or find out where one event is",
 		Long: `Compares the published rows of the outbox table with the committed records on Kafka, by event id,
 topic, key, value and partition. Reports missing, mismatched, duplicated and out-of-order events.
 Run it with the relay's environment. It changes nothing, and the relay can keep running.
 
-Rows are selected by created_at. The Kafka user needs Read, Describe and DescribeConfigs on the
-topics. A large audit uses about 250 bytes per event in TMPDIR, or several passes if TMPDIR is not
-writable.
+--event-id reports where one event is: it has no row, or is pending, blocked by a dead letter,
+dead-lettered, discarded, on Kafka at a partition and offset, or missing. The exit code is then 0 only
+if the event is on Kafka as expected.
+
+Otherwise rows are selected by created_at. The Kafka user needs Read, Describe and DescribeConfigs
+on the topics. A large audit uses about 250 bytes per event in TMPDIR, or several passes if TMPDIR is
+not writable.
 
 Events written as logical messages (REPLICATION_MESSAGE_PREFIX) have no row and cannot be audited.
 Their records are ignored, even with --strict, and the rows are audited as usual.
@@ -58,6 +65,7 @@ With OUTBOX_TABLES it audits all tables unless --pipeline names one, four at a t
 for each table with a finding. --json then prints one line per table, with the field pipeline. A table
 that cannot be audited is named, and the exit code is 1. Tables that share a topic each read it.`,
 		Example: `  walrelay audit
+  walrelay audit --event-id 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11
   walrelay audit --since 2h --strict
   walrelay audit --since 2026-01-31T08:00:00Z --until 2026-01-31T09:30:00Z
   walrelay audit --json | jq '.missing, .examples.missing'`,
@@ -67,7 +75,11 @@ that cannot be audited is named, and the exit code is 1. Tables that share a top
 			if until.IsZero() {
 				until.Time = now
 			}
-			switch {
+			switch flags := cmd.Flags(); {
+			case flags.Changed("event-id") && eventID == "":
+				return &usageError{errors.New("--event-id is empty")}
+			case eventID != "" && (flags.Changed("since") || flags.Changed("until")):
+				return &usageError{errors.New("--event-id cannot be combined with --since or --until")}
 			case !since.Before(until.Time):
 				return &usageError{errors.New("--since must be before --until")}
 			case examples < 0 || examples > 10_000:
@@ -77,11 +89,12 @@ that cannot be audited is named, and the exit code is 1. Tables that share a top
 			if actsOnFleet(cmd.Context()) {
 				return auditFleet(cmd, o, output)
 			}
-			return runAudit(cmd, o, output)
+			return runAudit(cmd, o, eventID, output)
 		},
 	}
 	since.Time = time.Now().Add(-24 * time.Hour)
 	flags := cmd.Flags()
+	flags.StringVar(&eventID, "event-id", "", "report only where the event with this `id` is")
 	flags.Var(&since, "since", "rows created at this `time` or later: 2026-01-31T08:00:00Z, 2026-01-31 (UTC), or 2h for two hours ago")
 	flags.Lookup("since").DefValue = "24h"
 	flags.Var(&until, "until", "rows created before this `time` (default now)")
@@ -93,7 +106,7 @@ that cannot be audited is named, and the exit code is 1. Tables that share a top
 	return cmd
 }
 
-func runAudit(cmd *cobra.Command, o audit.Options, output auditOutput) error {
+func runAudit(cmd *cobra.Command, o audit.Options, eventID string, output auditOutput) error {
 	cfg, warnings, err := config.Load(os.Environ())
 	if err != nil {
 		return err
@@ -106,18 +119,18 @@ func runAudit(cmd *cobra.Command, o audit.Options, output auditOutput) error {
 	limitAuditMemory(1)
 	ctx, stop := stopOnSignals(cmd.Context(), o.Log, func() {})
 	defer stop()
+	if eventID != "" {
+		return auditEvent(ctx, cmd.OutOrStdout(), audit.EventOptions{Options: withSettings(o, cfg), EventID: eventID}, cfg, output.json)
+	}
 	report, err := audit.Run(ctx, withSettings(o, cfg))
 	if ctx.Err() != nil {
-		return errors.New("audit interrupted: there is no result")
+		return errAuditInterrupted
 	}
 	if err != nil {
 		return err
 	}
 	if output.json {
-		enc := json.NewEncoder(cmd.OutOrStdout())
-		enc.SetEscapeHTML(false)
-		enc.SetIndent("", "  ")
-		err = enc.Encode(report)
+		err = printIndentedJSON(cmd.OutOrStdout(), report)
 	} else {
 		republish := program(cmd.Context()) + " replay --event-id ID,…"
 		if cfg.Relay.AfterPublish == checkpoint.Keep { // replay refuses keep
@@ -126,6 +139,13 @@ func runAudit(cmd *cobra.Command, o audit.Options, output auditOutput) error {
 		printAudit(cmd.OutOrStdout(), report, republish)
 	}
 	return errors.Join(err, exitStatus(output.passes(report)))
+}
+
+func printIndentedJSON[T any](w io.Writer, value T) error {
+	enc := json.NewEncoder(w)
+	enc.SetEscapeHTML(false)
+	enc.SetIndent("", "  ")
+	return enc.Encode(value)
 }
 
 // limitAuditMemory tunes the garbage collector for a number of concurrent audits.

@@ -20,7 +20,9 @@ import (
 // publish events, or drop a slot, so they require the table to be named.
 func supportsFleet(cmd *cobra.Command) bool {
 	switch cmd.CommandPath() {
-	case "walrelay audit", "walrelay pause", "walrelay resume", "walrelay dead-letter list", "walrelay slot list":
+	case "walrelay audit":
+		return !cmd.Flags().Changed("event-id")
+	case "walrelay pause", "walrelay resume", "walrelay dead-letter list", "walrelay slot list":
 		return true
 	case "walrelay replay":
 		dryRun, _ := cmd.Flags().GetBool("dry-run")

@@ -30,7 +30,8 @@ mapping, row counts by state, problems, warnings, a preview of the Kafka records
 settings. It changes nothing and publishes nothing.
 
 Only DATABASE_URL is required. Other settings in the environment, such as ROUTER_TOPIC, override the
-guesses in the preview.
+guesses in the preview. It shows the records that the settings of --env yield, without your answers
+to the open questions.
 
 --env prints only the settings, as a file for a shell (set -a; . ./relay.env), Docker's --env-file or
 systemd's EnvironmentFile. Open questions and warnings go to standard error: read them.`,

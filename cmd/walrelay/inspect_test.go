@@ -81,3 +81,23 @@ func TestInspect(t *testing.T) {
 		t.Errorf("inspect changed the number of relations from %s to %s", before, after)
 	}
 }
+
+// The preview must not answer a question that --env leaves open, unless it says so.
+func TestPreviewShowsTheRecordsOfEnv(t *testing.T) {
+	db := harness.Postgres(t).Database(t)
+	db.Exec(t, `CREATE TABLE like_debezium (id uuid PRIMARY KEY, aggregatetype text, aggregateid text, type text, payload jsonb, trace_parent text);
+		INSERT INTO like_debezium VALUES (gen_random_uuid(), 'Order', '1', 'Paid', '{}', 'x');
+		CREATE TABLE untyped (id bigserial PRIMARY KEY, payload jsonb, published_at timestamptz); INSERT INTO untyped (payload) VALUES ('{}')`)
+	t.Setenv("ROUTER_SERVICE", "shop")
+	for table, want := range map[string][]string{
+		"like_debezium": {"topic    shop.order.paid\n", "headers  event_id="},
+		"untyped":       {"This assumes ROUTER_TOPIC={service}.events.", "topic    shop.events\n"},
+	} {
+		_, stdout, stderr := runInspect(t, db, table)
+		for _, text := range want {
+			if !strings.Contains(stdout, text) || strings.Contains(stdout, "traceparent=x") {
+				t.Errorf("%s: want %q, and no header that is only suggested:\n%s%s", table, text, stdout, stderr)
+			}
+		}
+	}
+}

@@ -15,8 +15,20 @@ groups:
           description: 'Delivery has stalled or cannot keep up. For the cause, run: walrelay status'
           runbook: docs/runbook.md#outboxeventswait
 
+      - alert: OutboxSlotLagging
+        # outbox_lag_seconds is absent if the table cannot show whether events wait, as with RELAY_AFTER_PUBLISH=keep.
+        expr: |
+          max by (job, pipeline, shard) (walrelay_slot_lag_seconds) > 300
+          unless max by (job, pipeline, shard) (outbox_lag_seconds)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} may be waiting in the WAL: the slot has been lagging for {{ $value | humanizeDuration }}'
+          description: 'For the cause, run: walrelay status'
+          runbook: docs/runbook.md#outboxslotlagging
+
       - alert: OutboxTopicUnavailable
-        expr: max by (job, pipeline) (walrelay_topics_unavailable) > 0
+        expr: max by (job, pipeline) (walrelay_topics_unavailable unless walrelay_standby == 1) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -62,6 +74,15 @@ groups:
           description: 'For the causes, run: walrelay dead-letter list. After fixing them: walrelay dead-letter retry'
           runbook: docs/runbook.md#outboxeventssetaside
 
+      - alert: OutboxEventsPaused
+        expr: max by (job, pipeline, shard) (outbox_set_aside{reason="paused"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} wait in the dead-letter table for a paused or unavailable topic'
+          description: 'For the topic, run: walrelay status'
+          runbook: docs/runbook.md#outboxeventspaused
+
       - alert: OutboxNobodyLeads
         # The second line matches outboxes whose metrics disappeared within the last day. Tables of
         # OUTBOX_TABLES, whose names contain a dot, may be dropped, so the next two lines match them
@@ -79,6 +100,20 @@ groups:
           description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
           runbook: docs/runbook.md#outboxnobodyleads
 
+      - alert: OutboxReplicaLost
+        # Service discovery may remove a target instead of reporting it as down. The second condition
+        # therefore matches a single relay in a job that had several for most of the last day.
+        expr: |
+          count by (job) (up == 0) and count by (job) (walrelay_build_info)
+          or count by (job) (walrelay_build_info) == 1
+             and quantile_over_time(0.5, count by (job) (walrelay_build_info)[1d:5m]) >= 2
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A replica of {{ $labels.job }} is not running'
+          description: 'Read the last log line of that replica. To check the others, run: walrelay status'
+          runbook: docs/runbook.md#outboxreplicalost
+
       - alert: OutboxTableDropped
         expr: sum by (job, pipeline, shard, table) (increase(walrelay_tables_dropped_total[1h])) > 0
         labels: {severity: critical}
@@ -89,7 +124,7 @@ groups:
 
       - alert: OutboxPipelineFailed
         # The average also catches a pipeline that runs briefly between failures.
-        expr: max by (job, pipeline, shard) (avg_over_time(walrelay_pipeline_failed[2m])) > 0.1
+        expr: max by (job, pipeline, shard) (avg_over_time(walrelay_pipeline_failed[1m])) > 0.1
         for: 3m
         labels: {severity: critical}
         annotations:
@@ -106,7 +141,10 @@ groups:
           runbook: docs/runbook.md#outboxkafkalostrecords
 
       - alert: OutboxRecordsWaitForTopic
-        expr: max by (job, pipeline) (walrelay_sink_records_waiting) > 0
+        # Records wait in memory for KAFKA_UNKNOWN_TOPIC_WAIT, and then as dead letters.
+        expr: |
+          max by (job, pipeline) (walrelay_sink_records_waiting) > 0
+          or max by (job, pipeline) (walrelay_dead_letters_awaiting_topic) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -133,13 +171,22 @@ groups:
           runbook: docs/runbook.md#outboxpauseforgotten
 
       - alert: OutboxTopicAtRisk
-        expr: max by (job, pipeline) (walrelay_sink_topics_at_risk) > 0
+        expr: max by (job, pipeline) (walrelay_sink_topics_at_risk unless ignoring (reason) walrelay_standby == 1) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: 'A topic of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} has a risky configuration'
           description: 'The log names the topic. For the fix, run: walrelay doctor'
           runbook: docs/runbook.md#outboxtopicatrisk
+
+      - alert: OutboxRetentionFails
+        expr: max by (job, pipeline) (walrelay_retention_failing) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Old rows of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} are not being deleted'
+          description: 'For the error and the fix, run on the leader: walrelay status'
+          runbook: docs/runbook.md#outboxretentionfails
 
       - alert: OutboxPartitionsRunOut
         expr: max by (job, pipeline) (walrelay_retention_partitions_ahead) < 7
@@ -169,8 +216,23 @@ groups:
           description: 'For the cause, run: walrelay status'
           runbook: docs/runbook.md#outboxlaghigh
 
+      - alert: OutboxSlotLagging
+        # If the table shows the delay too, OutboxLagHigh fires instead.
+        expr: |
+          max by (job, pipeline, shard) (walrelay_slot_lag_seconds) > 60
+          unless max by (job, pipeline, shard) (outbox_lag_seconds) > 60
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The replication slot of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} has been lagging for {{ $value | humanizeDuration }}'
+          description: 'For the cause, run: walrelay status'
+          runbook: docs/runbook.md#outboxslotlagging
+
       - alert: OutboxPublishErrors
-        expr: sum by (job, pipeline, shard, reason) (rate(outbox_publish_errors_total[5m])) > 0.01
+        # The rate stays high for five minutes after an outage, so the errors must also be recent.
+        expr: |
+          sum by (job, pipeline, shard, reason) (rate(outbox_publish_errors_total[5m])) > 0.01
+          and sum by (job, pipeline, shard, reason) (outbox_publish_errors_total > outbox_publish_errors_total offset 1m)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -179,7 +241,11 @@ groups:
           runbook: docs/runbook.md#outboxpublisherrors
 
       - alert: OutboxTickSlow
-        expr: histogram_quantile(0.95, sum by (job, pipeline, shard, le) (rate(outbox_worker_tick_duration_seconds_bucket[5m]))) > 1
+        # The second condition requires that the cycles of the last minute are slow too, for the same reason.
+        expr: |
+          histogram_quantile(0.95, sum by (job, pipeline, shard, le) (rate(outbox_worker_tick_duration_seconds_bucket[5m]))) > 1
+          and histogram_quantile(0.95, sum by (job, pipeline, shard, le) (
+            outbox_worker_tick_duration_seconds_bucket - outbox_worker_tick_duration_seconds_bucket offset 1m >= 0)) > 1
         for: 5m
         labels: {severity: warning}
         annotations:

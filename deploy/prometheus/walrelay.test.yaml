@@ -366,3 +366,54 @@ tests:
               description: 'For the cause, read the log and run: walrelay doctor'
               runbook: docs/runbook.md#outboxpartitionsrunout
       - {eval_time: 80m, alertname: OutboxPartitionsRunOut}
+
+  - name: no alert outlasts or follows a short Kafka outage
+    interval: 15s
+    input_series:
+      - {series: 'outbox_led{job="shop"}', values: '1x60'}
+      - {series: 'outbox_publish_errors_total{job="shop",reason="unreachable"}', values: '0x20 90 180x38'}
+      - {series: 'outbox_worker_tick_duration_seconds_bucket{job="shop",le="1"}', values: '0x60'}
+      - {series: 'outbox_worker_tick_duration_seconds_bucket{job="shop",le="60"}', values: '0x20 1 3x38'}
+      - {series: 'outbox_worker_tick_duration_seconds_bucket{job="shop",le="+Inf"}', values: '0x20 1 3x38'}
+      - {series: 'walrelay_pipeline_failed{job="shop"}', values: '0x20 1x6 0x32'}
+    promql_expr_test:
+      - {eval_time: 15m, expr: 'count_over_time(ALERTS{alertstate="firing"}[15m])', exp_samples: []}
+
+  - name: a lagging slot is critical only if the table cannot show the backlog, and silent if it shows the delay
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_slot_lag_seconds{job="keep"}', values: '0+60x10'}
+      - {series: 'walrelay_slot_lag_seconds{job="empty"}', values: '0+60x10'}
+      - {series: 'outbox_lag_seconds{job="empty"}', values: '0x10'}
+      - {series: 'walrelay_slot_lag_seconds{job="pending"}', values: '0+60x10'}
+      - {series: 'outbox_lag_seconds{job="pending"}', values: '0+60x10'}
+    promql_expr_test:
+      - eval_time: 10m
+        expr: count by (job, severity) (ALERTS{alertname="OutboxSlotLagging",alertstate="firing"})
+        exp_samples:
+          - {labels: '{job="keep",severity="critical"}', value: 1}
+          - {labels: '{job="keep",severity="warning"}', value: 1}
+          - {labels: '{job="empty",severity="warning"}', value: 1}
+
+  - name: a replica that disappears from service discovery is lost, but that of a rolling update is not
+    interval: 1m
+    input_series:
+      - {series: 'walrelay_build_info{job="shop",instance="a"}', values: '1x90'}
+      - {series: 'walrelay_build_info{job="shop",instance="b"}', values: '1x60 stale'}
+      - {series: 'walrelay_build_info{job="rolled",instance="old"}', values: '1x60 stale'}
+      - {series: 'walrelay_build_info{job="rolled",instance="new"}', values: '_x55 1x35'}
+      - {series: 'up{job="unrelated"}', values: '0x90'}
+    promql_expr_test:
+      - eval_time: 80m
+        expr: count by (job) (ALERTS{alertname="OutboxReplicaLost"})
+        exp_samples: [{labels: '{job="shop"}', value: 1}]
+
+  - name: what a standby saw of the topics as the leader raises no alert
+    interval: 1m
+    input_series:
+      - {series: 'outbox_led{job="shop",instance="a"}', values: '1x20'}
+      - {series: 'walrelay_standby{job="shop",instance="a"}', values: '1x20'}
+      - {series: 'walrelay_topics_unavailable{job="shop",instance="a"}', values: '1x20'}
+      - {series: 'walrelay_sink_topics_at_risk{job="shop",instance="a",reason="partitions_changed"}', values: '1x20'}
+    promql_expr_test:
+      - {eval_time: 20m, expr: ALERTS, exp_samples: []}

@@ -64,7 +64,7 @@ func (n names) MustRegister(all ...prometheus.Collector) {
 // metrics returns the names of all of the relay's metrics.
 func metrics(t *testing.T) map[string]bool {
 	t.Helper()
-	cfg, _, err := config.Load([]string{"DATABASE_URL=postgres://localhost/shop", "KAFKA_BROKERS=localhost:9092"})
+	cfg, _, err := config.Load([]string{"DATABASE_URL=postgres://localhost/shop", "KAFKA_BROKERS=localhost:9092", "OUTBOX_RETENTION=1h"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -136,7 +136,7 @@ func TestEveryMetricExists(t *testing.T) {
 func TestEveryAlertHasItsCommandAndItsSection(t *testing.T) {
 	text, runbook := read(t, rules), read(t, "../../docs/runbook.md")
 	alerts := strings.Split(text, "- alert: ")[1:]
-	if len(alerts) != 19 {
+	if len(alerts) != 24 {
 		t.Errorf("%d alerts", len(alerts))
 	}
 	for _, alert := range alerts {

@@ -28,6 +28,28 @@ func address(host string, port uint16) string { return net.JoinHostPort(host, st
 
 func hosts(cfg *pgx.ConnConfig) string { return strings.Join(addresses(&cfg.Config), ", ") }
 
+// Server is one of the hosts in DATABASE_URL.
+type Server struct {
+	Address string
+	Config  *pgx.ConnConfig // connects only to this host, whether or not it is the primary
+}
+
+// Servers returns the hosts of a configuration, in order.
+func Servers(cfg *pgx.ConnConfig) (all []Server) {
+	for _, addr := range addresses(&cfg.Config) {
+		one := cfg.Copy()
+		attempts := append([]*pgconn.FallbackConfig{{Host: one.Host, Port: one.Port, TLSConfig: one.TLSConfig}}, one.Fallbacks...)
+		attempts = slices.DeleteFunc(attempts, func(f *pgconn.FallbackConfig) bool { return address(f.Host, f.Port) != addr })
+		one.Host, one.Port, one.TLSConfig, one.Fallbacks = attempts[0].Host, attempts[0].Port, attempts[0].TLSConfig, attempts[1:]
+		one.ValidateConnect = nil
+		all = append(all, Server{addr, one})
+	}
+	return all
+}
+
+// SameServer reports whether two connections of Connect lead to the same running server.
+func SameServer(a, b *pgconn.PgConn) bool { return serverOf(a).started == serverOf(b).started }
+
 // preferPrimary selects the writable primary among several hosts, unless target_session_attrs selects
 // a server. See also OrStandby.
 func preferPrimary(cfg *pgconn.Config) {

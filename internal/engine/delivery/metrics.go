@@ -34,7 +34,13 @@ func NewMetrics(reg prometheus.Registerer, view func() View) Metrics {
 			Name: "walrelay_rows_removed_total", Help: "Published rows that the application deleted before the relay could mark or delete them."}),
 	}
 	gauge := func(name, help string, value func(View) float64) prometheus.Collector {
-		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return value(view()) })
+		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 {
+			v := view()
+			if v.Standby { // the counts are those of its last session as the leader
+				v.Counts = Counts{}
+			}
+			return value(v)
+		})
 	}
 	reg.MustRegister(m.Received, m.Settled, m.Removed,
 		gauge("walrelay_rows_in_flight", "Rows produced to Kafka and not yet acknowledged.", func(v View) float64 { return float64(v.InFlight) }),

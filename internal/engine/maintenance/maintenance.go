@@ -6,6 +6,7 @@ package maintenance
 import (
 	"context"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -26,6 +27,7 @@ type Options struct {
 	Kafka           sink.Config   // for the dead-letter topic
 	KafkaOpts       []kgo.Opt
 	IsLeader        func() bool // tasks run only while it returns true
+	IsStandby       func() bool // another relay is the leader; may be nil
 	Registry        prometheus.Registerer
 	Log             *slog.Logger
 
@@ -68,13 +70,35 @@ func (c *Tasks) Run(ctx context.Context) error {
 	return group.Wait()
 }
 
+// RetentionError returns why the last retention round failed, or nil. Any goroutine may call it.
+func (c *Tasks) RetentionError() error { return c.retention.failures.current() }
+
+// leaderGauge hides a gauge on a standby, whose value dates from its time as the leader.
+type leaderGauge struct {
+	prometheus.Collector
+	isStandby func() bool
+}
+
+func (g leaderGauge) Collect(to chan<- prometheus.Metric) {
+	if g.isStandby == nil || !g.isStandby() {
+		g.Collector.Collect(to)
+	}
+}
+
 // failures counts the failed rounds of a task. It logs each new error, and the recovery.
 type failures struct {
 	log       *slog.Logger
 	count     prometheus.Counter
-	failing   string // log message for an error
-	recovered string // log message for the recovery
-	last      string // error of the last round; empty after a success
+	failing   string                // log message for an error
+	recovered string                // log message for the recovery
+	last      atomic.Pointer[error] // of the last round; nil after a success
+}
+
+func (f *failures) current() error {
+	if err := f.last.Load(); err != nil {
+		return *err
+	}
+	return nil
 }
 
 // record records the result of a round, unless ctx is cancelled.
@@ -82,14 +106,12 @@ func (f *failures) record(ctx context.Context, err error) {
 	switch {
 	case ctx.Err() != nil:
 	case err == nil:
-		if f.last != "" {
+		if f.last.Swap(nil) != nil {
 			f.log.Info(f.recovered)
 		}
-		f.last = ""
 	default:
 		f.count.Inc()
-		if text := err.Error(); text != f.last {
-			f.last = text
+		if last := f.last.Swap(&err); last == nil || (*last).Error() != err.Error() {
 			f.log.Warn(f.failing, "error", err)
 		}
 	}

@@ -45,7 +45,7 @@ func newPartitions(o Options) *partitions {
 		dropped: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "walrelay_retention_partitions_dropped_total", Help: "Daily partitions dropped after OUTBOX_RETENTION."}),
 	}
-	o.Registry.MustRegister(p.ahead)
+	o.Registry.MustRegister(leaderGauge{p.ahead, o.IsStandby})
 	if p.keep > 0 {
 		o.Registry.MustRegister(p.dropped)
 	}

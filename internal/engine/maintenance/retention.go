@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/table"
 )
 
@@ -63,7 +64,10 @@ func newRetention(o Options) *retention {
 	r.partitions.isLeader = r.isLeader
 	r.pool = cmp.Or(o.RetentionPool, postgres.NewPool(o.Outbox.Database, 1))
 	if r.keep > 0 {
-		o.Registry.MustRegister(r.deleted, r.failures.count, r.last)
+		failing := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "walrelay_retention_failing", Help: "1 if the last retention round failed. Absent on a standby, and without OUTBOX_RETENTION.",
+		}, func() float64 { return delivery.Bit(r.failures.current() != nil) })
+		o.Registry.MustRegister(r.deleted, r.failures.count, r.last, leaderGauge{failing, o.IsStandby})
 	}
 	return r
 }

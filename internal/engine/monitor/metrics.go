@@ -20,15 +20,18 @@ var (
 	errorsDesc    = desc("outbox_publish_errors_total",
 		"Failed publish attempts, by reason: the Kafka error name, unreachable, unpublishable or other.", "reason")
 	deadLettersDesc  = desc("walrelay_dead_letters", "Rows in the dead-letter table; 0 on a standby.")
-	blockedKeysDesc  = desc("walrelay_keys_parked", "Keys that are blocked by a dead letter.")
+	blockedKeysDesc  = desc("walrelay_keys_parked", "Keys that are blocked by a dead letter; 0 on a standby.")
 	fallbackDesc     = desc("walrelay_fallback", "1 while this relay polls because it cannot stream; 0 on a standby.")
 	pausedDesc       = desc("walrelay_paused", "1 while an operator has paused the whole relay. Absent if unknown.")
 	pausedTopicsDesc = desc("walrelay_topics_paused", "Topics that an operator has paused. Absent if unknown.")
 	slotLagDesc      = desc("walrelay_slot_lag_bytes", "WAL between the slot's confirmed_flush_lsn and the server's write position.")
-	slotRetainedDesc = desc("walrelay_slot_retained_bytes", "WAL that the slot retains on the server's disk.")
-	slotSafeDesc     = desc("walrelay_slot_safe_wal_size_bytes", "WAL that can be written before the slot is lost; -1 if max_slot_wal_keep_size is unlimited.")
-	slotOverDesc     = desc("walrelay_slot_over_limit", "1 if the slot retains more than REPLICATION_MAX_RETAINED_WAL or is about to be lost.")
-	slotStatusDesc   = desc("walrelay_slot_wal_status", "1 for the slot's wal_status.", "status")
+	slotLagTimeDesc  = desc("walrelay_slot_lag_seconds", "Time for which the oldest WAL that the slot has not confirmed has existed, or 0. "+
+		"Absent if no relay streams from the slot and the table shows every event that waits.")
+	awaitingTopicDesc = desc("walrelay_dead_letters_awaiting_topic", "Dead letters whose topic is missing or not authorized. Absent if unknown.")
+	slotRetainedDesc  = desc("walrelay_slot_retained_bytes", "WAL that the slot retains on the server's disk.")
+	slotSafeDesc      = desc("walrelay_slot_safe_wal_size_bytes", "WAL that can be written before the slot is lost; -1 if max_slot_wal_keep_size is unlimited.")
+	slotOverDesc      = desc("walrelay_slot_over_limit", "1 if the slot retains more than REPLICATION_MAX_RETAINED_WAL or is about to be lost.")
+	slotStatusDesc    = desc("walrelay_slot_wal_status", "1 for the slot's wal_status.", "status")
 )
 
 func desc(name, help string, labels ...string) *prometheus.Desc {
@@ -41,6 +44,7 @@ func (m *Monitor) Describe(to chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		pendingDesc, lagDesc, leaderDesc, deadLetterReasonDesc, gapDesc, publishedDesc, errorsDesc, fallbackDesc, pausedDesc, pausedTopicsDesc,
 		deadLettersDesc, blockedKeysDesc, slotLagDesc, slotRetainedDesc, slotSafeDesc, slotOverDesc, slotStatusDesc,
+		slotLagTimeDesc, awaitingTopicDesc,
 	} {
 		to <- d
 	}
@@ -51,11 +55,8 @@ func (m *Monitor) Collect(to chan<- prometheus.Metric) {
 	if m.target.Pooled == nil {
 		m.cycles.seconds.Collect(to)
 	}
-	out, snap, s := emitter(to), m.relay.Snapshot(), m.current()
+	out, snap, s := emitter(to), m.snapshot(), m.current()
 	if s != nil || snap.Progress.Leader {
-		if snap.Standby {
-			snap.DeadLetters = 0
-		}
 		out.gauge(deadLettersDesc, float64(snap.DeadLetters))
 		out.gauge(blockedKeysDesc, float64(snap.BlockedKeys))
 	}
@@ -65,7 +66,7 @@ func (m *Monitor) Collect(to chan<- prometheus.Metric) {
 	case snap.streaming():
 		out.slot(&snap.Slot)
 	}
-	out.gauge(fallbackDesc, delivery.Bit(snap.Fallback != nil && !snap.Standby))
+	out.gauge(fallbackDesc, delivery.Bit(snap.Fallback != nil))
 	if !m.running.Load() {
 		return
 	}
@@ -114,6 +115,10 @@ func (e emitter) sample(s *sample, lag time.Duration) {
 	if s.Slot != nil {
 		e.slot(s.Slot)
 	}
+	if s.SlotLag != nil {
+		e.gauge(slotLagTimeDesc, s.slotLagNow().Unconfirmed.Seconds())
+	}
+	e.gauge(awaitingTopicDesc, float64(s.awaitingTopic()))
 }
 
 func (e emitter) slot(s *SlotState) {

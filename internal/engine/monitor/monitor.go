@@ -34,6 +34,7 @@ type Target struct {
 	Outbox      table.Outbox
 	Slot        *slot.Manager
 	PollingOnly bool           // RELAY_MODE=polling
+	DropsSlot   bool           // RELAY_MODE=auto, which drops a slot that retains too much WAL
 	Pool        *postgres.Pool // lends a connection for each sample; nil keeps one open
 	Pooled      func() int     // the number of tables in its pool; nil if it is in none
 }
@@ -64,6 +65,12 @@ func New(target Target, r Relay, log *slog.Logger) *Monitor {
 	return &Monitor{target: target, relay: r, log: log, cycles: newCycleTimer()}
 }
 
+func (m *Monitor) snapshot() Snapshot { return m.relay.Snapshot().present() }
+
+func (t *Target) newSampler(snapshot func() Snapshot) *sampler {
+	return &sampler{outbox: t.Outbox, slots: t.Slot, snapshot: snapshot, pooled: t.Pooled != nil, pollingOnly: t.PollingOnly}
+}
+
 // Run samples the relay and PostgreSQL until ctx is cancelled.
 func (m *Monitor) Run(ctx context.Context) {
 	m.running.Store(true)
@@ -76,7 +83,7 @@ func (m *Monitor) Run(ctx context.Context) {
 	group.Go(func() { panics.Run(ctx, m.sampleDatabase) })
 	group.Go(func() { panics.Run(ctx, m.trackProgress) })
 	for ; ctx.Err() == nil; _ = postgres.Sleep(ctx, historyStep) {
-		m.history.record(m.relay.Snapshot(), m.current())
+		m.history.record(m.snapshot(), m.current())
 	}
 	group.Wait()
 }
@@ -97,7 +104,7 @@ func (m *Monitor) observeProgress() Progress {
 }
 
 func (m *Monitor) sampleDatabase(ctx context.Context) {
-	db := &sampler{outbox: m.target.Outbox, slots: m.target.Slot, snapshot: m.relay.Snapshot}
+	db := m.target.newSampler(m.snapshot)
 	pool := m.target.Pool
 	if pool == nil {
 		pool = postgres.NewPool(db.outbox.Database, 1)
@@ -115,7 +122,7 @@ func (m *Monitor) sampleDatabase(ctx context.Context) {
 			m.latest.Store(&s)
 			p := m.relay.Progress()
 			m.stall.observePending(began, s.Pending > 0 || p.Counts.InFlight > 0)
-			if p.Received == received && s.Counted && s.Pending == 0 && p.Leader {
+			if p.Received == received && s.Counted && s.Pending == 0 && p.Leader && !s.WALOnly && s.slotLagNow().Unconfirmed == 0 {
 				interval = idleSampleInterval
 			}
 			received = p.Received

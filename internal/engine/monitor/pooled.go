@@ -17,17 +17,17 @@ const (
 // runPooled samples a pooled table when its state changes or it has a backlog. Otherwise its own
 // polls show that no row is pending. It keeps no history and no histogram.
 func (m *Monitor) runPooled(ctx context.Context) {
-	db := &sampler{outbox: m.target.Outbox, slots: m.target.Slot, snapshot: m.relay.Snapshot, pooled: true}
+	db := m.target.newSampler(m.snapshot)
 	var sampled time.Time
 	published, observed := m.relay.Progress().Published, time.Now()
 	for wait := rand.N(sampleInterval); postgres.Sleep(ctx, wait) == nil; wait = sampleInterval {
-		p, snap, last := m.observeProgress(), m.relay.Snapshot(), m.latest.Load()
+		p, snap, last := m.observeProgress(), m.snapshot(), m.latest.Load()
 		m.rate.Store(new(float64(p.Published-published) / max(time.Since(observed), time.Second).Seconds()))
 		published, observed = p.Published, time.Now()
 		unchanged := last != nil && stateKeyOf(snap) == db.stateKey
 		interval := idleSampleInterval
 		switch {
-		case p.Leader && p.Drained && unchanged && time.Since(sampled) < refreshInterval:
+		case p.Leader && p.Drained && p.Counts.InFlight == 0 && unchanged && time.Since(sampled) < refreshInterval:
 			s := *last
 			s.At, s.Counted, s.Pending, s.Oldest = time.Now(), true, 0, 0
 			m.latest.Store(&s)

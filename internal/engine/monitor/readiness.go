@@ -74,7 +74,7 @@ func (d *stallDetector) lastAcked() time.Time {
 }
 
 // Ready returns nil if the source is healthy, Kafka is reachable and delivery has not stalled.
-func (m *Monitor) Ready() error { return m.ready(m.relay.Snapshot()) }
+func (m *Monitor) Ready() error { return m.ready(m.snapshot()) }
 
 func (m *Monitor) ready(snap Snapshot) error {
 	switch {
@@ -91,22 +91,35 @@ func (m *Monitor) ready(snap Snapshot) error {
 		return nil // the leader reports stalls
 	}
 	stalled, rows := snap.OldestInFlight, int64(snap.Progress.Counts.InFlight)
-	if s := m.current(); s != nil {
+	s := m.current()
+	if s != nil {
 		stalled = max(stalled, m.stall.duration(time.Now(), m.lag(s)))
 		rows = max(rows, s.Pending)
 	}
 	if stalled < stalledAfter || rows == 0 {
-		return nil
+		return m.streamStall(snap, s)
 	}
 	pending := "1 row is pending"
 	if rows > 1 {
 		pending = fmt.Sprintf("%d rows are pending", rows)
 	}
-	return fmt.Errorf("nothing was acknowledged for %v while %s: %s", stalled.Round(time.Second), pending, stallCause(snap))
+	return fmt.Errorf("nothing was acknowledged for %v while %s: %s", stalled.Round(time.Second), pending, stallCause(snap, s))
 }
 
-// stallCause returns the most likely cause of a stall.
-func stallCause(snap Snapshot) string {
+// streamStall returns an error if events may have been waiting in the WAL, where no count finds them.
+func (m *Monitor) streamStall(snap Snapshot, s *sample) error {
+	if s == nil || !s.WALOnly {
+		return nil
+	}
+	stalled := min(s.slotLagNow().Unpublished, time.Since(m.stall.lastAcked()))
+	if stalled < stalledAfter {
+		return nil
+	}
+	return fmt.Errorf("nothing was acknowledged for %v while the slot is lagging, so events may be waiting: %s", stalled.Round(time.Second), stallCause(snap, s))
+}
+
+// stallCause returns the most likely cause of a stall. s may be nil.
+func stallCause(snap Snapshot, s *sample) string {
 	switch last := snap.LastRejection; {
 	case snap.PausedSince != nil:
 		return fmt.Sprintf("paused by an operator since %s: walrelay resume", snap.PausedSince.UTC().Format(time.RFC3339))
@@ -120,6 +133,8 @@ func stallCause(snap Snapshot) string {
 		return "topic is missing or not writable: " + strings.Join(slices.Sorted(maps.Keys(snap.UnavailableTopics)), ", ")
 	case snap.Progress.Counts.InFlight > 0:
 		return "kafka does not respond to produce requests"
+	case s != nil && s.SlotLag != nil && s.SlotLag.Cause.Text != "":
+		return s.SlotLag.Cause.Text
 	case snap.Progress.SessionError != nil:
 		return "last session: " + snap.Progress.SessionError.Text
 	}

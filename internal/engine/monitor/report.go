@@ -2,10 +2,13 @@ package monitor
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"time"
+
+	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
@@ -17,9 +20,12 @@ import (
 // gapNotice is how long Status.ToDo warns that events in a range of undelivered WAL may be missing.
 const gapNotice = 24 * time.Hour
 
+// NoLeader begins the ToDo for an outbox without a leader.
+const NoLeader = "No relay is active: nothing is published"
+
 // Status returns the current state of the relay.
 func (m *Monitor) Status() Status {
-	snap := m.relay.Snapshot()
+	snap := m.snapshot()
 	s := Status{
 		Mode: snap.Mode, Why: snap.ModeReason, Phase: snap.Phase, Since: snap.Progress.Since, Ready: true,
 		InFlight: snap.Progress.Counts.InFlight, InFlightBytes: snap.Progress.Counts.Bytes, Unsettled: snap.Progress.Counts.Unsettled,
@@ -49,15 +55,25 @@ func (m *Monitor) Status() Status {
 		s.ToDo = append(s.ToDo, ToDo{"Kafka has been throttling the relay since " + since.UTC().Format(time.RFC3339) + ": a quota is exceeded",
 			"kafka-configs.sh --bootstrap-server \"$KAFKA_BROKERS\" --describe --entity-type clients  # or users; raise the relay's quota"})
 	}
+	if err := snap.RetentionErr; err != nil {
+		s.ToDo = append(s.ToDo, retentionToDo(err))
+	}
 	if current := m.current(); current != nil {
 		latest := *current
 		latest.HasLeader = latest.HasLeader || snap.Progress.Leader // this relay may have become leader since the sample
 		s.addSample(&m.target, &latest, m.lag(current))
-	} else if snap.Poll == nil {
+		s.ToDo = append(s.ToDo, latest.slotToDo(snap)...)
+		if latest.SlotLag != nil {
+			s.LagSeconds = new(latest.slotLagNow().Unconfirmed.Seconds())
+		}
+		if latest.lacksLeader() {
+			s.ToDo = append(s.ToDo, ToDo{NoLeader + ". This relay is running, but has not become the leader", "walrelay doctor"})
+		}
+	} else if snap.Poll == nil && !snap.Standby {
 		s.Slot = snap.Slot.status(m.target.Slot.Names.Slot())
 	}
 	if s.Slot != nil {
-		s.Settled = snap.SettledLSN
+		s.Settled = snap.SettledLSN.String()
 	}
 	s.addGap(m.lastGap(snap.Gap), m.target.Outbox.Program)
 	return s
@@ -65,15 +81,29 @@ func (m *Monitor) Status() Status {
 
 // Peek returns the status of an outbox from one sample of PostgreSQL, without a running relay.
 func Peek(ctx context.Context, t Target) (Status, error) {
-	db := &sampler{outbox: t.Outbox, slots: t.Slot, snapshot: func() Snapshot { return Snapshot{} }}
+	db := t.newSampler(func() Snapshot { return Snapshot{} })
 	pool := postgres.NewPool(t.Outbox.Database, 1)
 	defer pool.CloseIdle()
 	latest, _, err := db.take(ctx, pool)
 	if err != nil {
 		return Status{}, err
 	}
-	s := Status{Reason: "no relay answers", Flow: Flow{Table: t.Outbox.Table.String()}}
+	var stall []ToDo
+	err = pool.With(ctx, func(conn *pgx.Conn) (err error) {
+		db.conn = conn
+		stall, err = db.peekSlot(ctx, &latest)
+		return err
+	})
+	if err != nil {
+		return Status{}, err
+	}
+	latest.Counted = latest.Counted && (stall == nil || !latest.WALOnly || latest.Pending > 0)
+	t.DropsSlot = t.DropsSlot && latest.HasLeader
+	s := Status{Reason: "no relay answers", Flow: Flow{Table: t.Outbox.Table.String()}, ToDo: stall}
 	s.addSample(&t, &latest, latest.Oldest)
+	if latest.lacksLeader() {
+		s.ToDo = append(s.ToDo, ToDo{NoLeader, "walrelay run"})
+	}
 	s.addGap(latest.Gap, t.Outbox.Program)
 	return s, nil
 }
@@ -85,6 +115,9 @@ func (s *Status) addSample(t *Target, latest *sample, lag time.Duration) {
 		return
 	}
 	s.Slot = latest.Slot.status(t.Slot.Names.Slot())
+	if room := t.Slot.Headroom(latest.Slot.Status); t.DropsSlot && room >= 0 && !latest.Slot.Lost() {
+		s.BytesUntilDrop = &room
+	}
 	if t.PollingOnly && latest.Slot.ActivePID == 0 {
 		s.ToDo = append(s.ToDo, ToDo{fmt.Sprintf("Slot %s retains WAL, but RELAY_MODE=polling does not read it", s.Slot.Slot), "walrelay slot drop"})
 	}
@@ -105,9 +138,6 @@ func (s *sample) toDo() []ToDo {
 	if !s.Paused.Since.IsZero() {
 		all = append(all, ToDo{"Paused since " + s.Paused.Since.UTC().Format(time.RFC3339) + ": nothing is published", "walrelay resume"})
 	}
-	for _, topic := range slices.Sorted(maps.Keys(s.Paused.Topics)) {
-		all = append(all, ToDo{"Topic " + topic + " is paused: its rows go to the dead-letter table", "walrelay resume --topic " + topic})
-	}
 	rows := map[string]int64{}
 	for _, a := range s.DeadLetters {
 		rows[a.Reason] += a.Rows
@@ -122,14 +152,39 @@ func (s *sample) toDo() []ToDo {
 		}
 		all = append(all, ToDo{text, "walrelay dead-letter list"})
 	}
+	if rows[string(checkpoint.Paused)] > 0 && len(s.Paused.Topics) == 0 {
+		all = append(all, ToDo{"Rows wait in the dead-letter table until their topic is available and its earlier rows are published",
+			"walrelay dead-letter list"})
+	}
+	for _, topic := range slices.Sorted(maps.Keys(s.Paused.Topics)) {
+		all = append(all, ToDo{"Topic " + topic + " is paused: its rows go to the dead-letter table", "walrelay resume --topic " + topic})
+	}
 	if s.Slot != nil && s.Slot.OverLimit != "" {
 		all = append(all, ToDo{"The database's disk is at risk: " + s.Slot.OverLimit,
 			"walrelay doctor  # shows whether the relay or an open transaction retains the WAL"})
 	}
-	if !s.HasLeader && s.Sharding.mismatch == nil { // relays with the stored count hold other locks
-		all = append(all, ToDo{"No relay is active: nothing is published", "walrelay run"})
-	}
 	return all
+}
+
+// lacksLeader is false if the shard count differs, because relays with the stored count hold other locks.
+func (s *sample) lacksLeader() bool { return !s.HasLeader && s.Sharding.mismatch == nil }
+
+// awaitingTopic returns the number of dead letters whose topic is missing or not authorized.
+func (s *sample) awaitingTopic() (rows int64) {
+	for _, group := range s.DeadLetters {
+		if group.Reason == string(checkpoint.Poison) && group.Code == "topic" {
+			rows += group.Rows
+		}
+	}
+	return rows
+}
+
+func retentionToDo(err error) ToDo {
+	const text = "Retention fails, so the table keeps growing: "
+	if fatal, ok := errors.AsType[*postgres.FatalError](err); ok && fatal.Remedy != "" {
+		return ToDo{text + fatal.Reason, fatal.Remedy}
+	}
+	return ToDo{text + err.Error(), "walrelay doctor"}
 }
 
 // backlog converts the sample. oldest is the current age of the oldest pending row.

@@ -20,10 +20,11 @@ import (
 // the relay's sessions, because the backlog matters most while the relay cannot publish. It is not
 // safe for concurrent use.
 type sampler struct {
-	outbox   table.Outbox
-	slots    *slot.Manager
-	snapshot func() Snapshot
-	pooled   bool
+	outbox      table.Outbox
+	slots       *slot.Manager
+	snapshot    func() Snapshot
+	pooled      bool
+	pollingOnly bool
 
 	conn        *pgx.Conn // borrowed for the current sample
 	server      table.Info
@@ -34,8 +35,13 @@ type sampler struct {
 	stateAt     time.Time // when readState last queried PostgreSQL
 	stateKey    stateKey  // the relay's state at that time
 	countedAt   time.Time
+	deletesRows bool // walrelay_state records that the application deletes rows before they are published
 
-	// Without a created_at column, lag is the time for which the lowest pending id has not changed.
+	wal    queueClock // the end of the WAL and the slot's position
+	stalls slot.StallFinder
+
+	// If rows have no creation time, firstFor measures a backlog that stands still, and queuedFor one that moves.
+	rows  queueClock
 	first struct {
 		id    string
 		since time.Time
@@ -47,10 +53,11 @@ type stateKey struct {
 	leader, paused bool
 	session        time.Time
 	deadLetters    int
+	unwritten      bool // a count would miss some of them
 }
 
 func stateKeyOf(snap Snapshot) stateKey {
-	return stateKey{snap.Progress.Leader, snap.PausedSince != nil, snap.Progress.Since, snap.DeadLetters}
+	return stateKey{snap.Progress.Leader, snap.PausedSince != nil, snap.Progress.Since, snap.DeadLetters, snap.Unwritten > 0}
 }
 
 // sample is the state of the outbox in PostgreSQL at one time.
@@ -67,6 +74,8 @@ type sample struct {
 	Sharding    shardingSample
 	DeadLetters []Aside
 	Slot        *SlotState // nil if the outbox has no slot
+	SlotLag     *slotLag   // nil if no event can be waiting in the slot
+	WALOnly     bool       // events can wait without a pending row
 	Gap         state.Gap  // the last range of undelivered WAL in walrelay_state; zero if none
 }
 
@@ -97,7 +106,7 @@ func (db *sampler) take(ctx context.Context, pool *postgres.Pool) (s sample, beg
 
 func (db *sampler) read(ctx context.Context) (s sample, err error) {
 	s.At = time.Now()
-	if s.At.Sub(db.inspectedAt) > refreshInterval {
+	if s.At.Sub(db.inspectedAt) > refreshInterval || !db.readable.deadLetters && db.snapshot().DeadLetters > 0 { // the relay has created that table
 		db.server, err = db.describe(ctx)
 		if err != nil {
 			return s, err
@@ -122,6 +131,10 @@ func (db *sampler) read(ctx context.Context) (s sample, err error) {
 			return s, err
 		}
 	}
+	err = db.measureSlot(ctx, &s, snap)
+	if err != nil {
+		return s, err
+	}
 	s.Counted = db.caughtUp(&s, snap)
 	if !s.Counted {
 		err = db.count(ctx, &s, snap)
@@ -130,6 +143,7 @@ func (db *sampler) read(ctx context.Context) (s sample, err error) {
 		}
 		db.countedAt = s.At
 	}
+	s.addWALBacklog(snap)
 	db.last, db.lastSession = s, snap.Progress.Since
 	return s, nil
 }
@@ -143,10 +157,10 @@ func (db *sampler) describe(ctx context.Context) (table.Info, error) {
 }
 
 // readSlot sets s.Slot, unless the slot is missing or belongs to another outbox. While the relay
-// streams, it uses the slot status that the stream has already queried.
+// streams, it uses the slot status that the stream has already queried, unless that is outdated.
 func (db *sampler) readSlot(ctx context.Context, s *sample, snap Snapshot) (err error) {
 	reading := snap.Slot
-	if !snap.streaming() || !reading.Slot {
+	if !snap.streaming() || !reading.Slot || time.Since(reading.At) > maxReadingAge {
 		reading.Status, err = db.slots.Status(ctx, db.conn)
 		if err != nil || !reading.Slot {
 			return err
@@ -190,10 +204,11 @@ func (db *sampler) readState(ctx context.Context, s *sample, snap Snapshot) (err
 		if err := db.readSharding(ctx, s); err != nil {
 			return err
 		}
-		_, s.Gap, err = state.For(&db.outbox).ReadSlot(ctx, db.conn)
+		record, gap, err := state.For(&db.outbox).ReadSlot(ctx, db.conn)
 		if err != nil {
 			return err
 		}
+		s.Gap, db.deletesRows = gap, record.DeletedAt != 0
 		s.Paused, err = state.For(&db.outbox).ReadPause(ctx, db.conn)
 		if err != nil {
 			return err
@@ -215,7 +230,8 @@ func (db *sampler) count(ctx context.Context, s *sample, snap Snapshot) error {
 	switch large := db.server.Layout.Large; {
 	case large && snap.Standby:
 		return nil // without an index, only the leader counts
-	case large && !db.server.Model.HasIntegerID() && snap.streaming() && s.Slot != nil && s.Slot.lag() < smallLag:
+	case large && !db.server.Model.HasIntegerID() && snap.streaming() && s.Slot != nil && s.Slot.lag() < smallLag &&
+		s.slotLagNow().Unpublished < behindAfter:
 		// Counting would read the whole table, and the stream has read nearly all pending rows.
 		s.Counted, s.Pending, s.Oldest = true, int64(snap.Progress.Counts.InFlight), snap.OldestInFlight
 		return nil
@@ -248,10 +264,11 @@ FROM (SELECT %s AS at, %s AS id FROM %s WHERE %s ORDER BY %s OFFSET %d LIMIT %d)
 		return fmt.Errorf("count pending rows in %s: %w", db.outbox.Table, err)
 	}
 	s.Counted, s.Oldest = true, max(0, time.Duration(age*float64(time.Second)))
-	if db.createdAt() == unknownTime {
-		s.Oldest = db.firstFor(lowest, s)
+	if waited := max(db.firstFor(lowest, s), db.queuedFor(s, snap)); age <= 0 { // created_at is missing, NULL or in the future
+		s.Oldest = waited
 	}
-	if db.server.Layout.Unindexed { // BacklogSQL can miss old rows that wait for their topic
+	// BacklogSQL can miss old rows that wait for their topic, and the application may have deleted them.
+	if db.server.Layout.Unindexed || snap.OldestInFlight >= sampleInterval {
 		s.Pending, s.Oldest = max(s.Pending, int64(snap.Progress.Counts.InFlight)), max(s.Oldest, snap.OldestInFlight)
 	}
 	return nil
@@ -265,8 +282,16 @@ func (db *sampler) firstFor(id string, s *sample) time.Duration {
 	return s.At.Sub(db.first.since)
 }
 
-// unknownTime stands in for a missing created_at column.
-const unknownTime = "NULL::timestamptz"
+// queuedFor returns how long the first pending row has been pending, if rows are settled in order.
+func (db *sampler) queuedFor(s *sample, snap Snapshot) time.Duration {
+	if !snap.Progress.Leader || db.outbox.AfterPublish == checkpoint.Keep {
+		db.rows = queueClock{}
+		return 0
+	}
+	done := uint64(snap.Progress.Settled) + uint64(snap.Progress.Counts.Unsettled)
+	db.rows.observe(s.At, done+uint64(s.Pending), done)
+	return db.rows.age(s.At, done)
+}
 
 // createdAt returns the SQL expression for a row's creation time. A timestamp without time zone is
 // interpreted in the server's zone.
@@ -277,7 +302,7 @@ func (db *sampler) createdAt() string {
 	case c.TypeOID == pgtype.TimestampOID && db.server.Definition.Zone != nil:
 		return postgres.Ident(c.Name) + " AT TIME ZONE " + postgres.Literal(db.server.Definition.Zone.String())
 	}
-	return unknownTime
+	return "NULL::timestamptz"
 }
 
 // checkReadable checks which of the relay's own tables this role can read. Querying them blindly

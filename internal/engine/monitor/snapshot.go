@@ -3,6 +3,7 @@ package monitor
 import (
 	"time"
 
+	"github.com/jackc/pglogrepl"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
@@ -19,6 +20,7 @@ type Progress struct {
 	Leader    bool      // this relay is streaming or polling
 	Since     time.Time // start of the current Snapshot.Phase; changes with each database session
 	Received  float64   // rows read and produced by this process
+	Settled   float64   // rows marked or deleted by this process
 	Published int64     // events acknowledged to this process
 	Counts    delivery.Counts
 	Paused    bool // an operator has paused the whole relay
@@ -44,13 +46,17 @@ type Snapshot struct {
 
 	Table      *table.Info // as the polling session found it; nil without one
 	Slot       SlotState   // as last seen by a streaming session
-	SettledLSN string
+	SettledLSN pglogrepl.LSN
+	WALOnly    bool           // the table does not show every event that waits; see replication.Source.WALOnly
 	Gap        *state.Gap     // the last range of undelivered WAL that this process detected
 	OldestRow  checkpoint.Row // first unacknowledged row of the stream; zero if none
 
 	DeadLetters   int
 	BlockedKeys   int
+	Unwritten     int     // dead letters that are not in their table yet
 	Unpublishable float64 // rows rejected since the start
+
+	RetentionErr error // why the last retention round failed, or nil
 
 	KafkaErr          error     // why Kafka is unreachable
 	ThrottledSince    time.Time // zero unless Kafka is enforcing a quota
@@ -69,6 +75,20 @@ type Snapshot struct {
 const MaxTopics = 50
 
 func (s *Snapshot) streaming() bool { return s.Progress.Leader && s.Poll == nil }
+
+// present removes what a standby remembers from its time as the leader.
+func (s Snapshot) present() Snapshot {
+	if !s.Standby {
+		return s
+	}
+	if s.Fallback != nil { // the leader may be streaming by now
+		s.Fallback, s.ModeReason, s.Poll = nil, "another relay is the leader", &Poll{Interval: s.Poll.Interval}
+	}
+	s.Progress.Counts, s.Slot, s.SettledLSN, s.WALOnly = delivery.Counts{}, SlotState{}, 0, false
+	s.DeadLetters, s.BlockedKeys, s.Unwritten, s.RetentionErr = 0, 0, 0, nil
+	s.ThrottledSince, s.OldestInFlight, s.UnavailableTopics = time.Time{}, 0, nil
+	return s
+}
 
 // SlotState is one reading of the replication slot.
 type SlotState struct {

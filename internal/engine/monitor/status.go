@@ -39,6 +39,14 @@ type Slot struct {
 	RetainedBytes uint64 `json:"slot_retained_bytes"`
 	WALStatus     string `json:"wal_status"`
 	SafeWALSize   int64  `json:"safe_wal_size"` // bytes until the slot is lost; -1: no limit
+
+	// LagSeconds is the age of the oldest WAL that the slot has not confirmed. It is nil if it is
+	// unknown, or if no relay streams from the slot and the table shows every event that waits.
+	LagSeconds *float64 `json:"slot_lag_seconds,omitempty"`
+
+	// BytesUntilDrop is how much more WAL the slot may retain before a lagging relay drops it. It is
+	// nil unless RELAY_MODE is auto, a relay is running and there is a limit.
+	BytesUntilDrop *int64 `json:"slot_bytes_until_drop,omitempty"`
 }
 
 // Poll describes polling mode.

@@ -43,7 +43,7 @@ type KeyFormat struct {
 }
 
 // Stored returns the key as it is stored. A key that PostgreSQL cannot store as text, which a JSON
-// escape can produce, is quoted.
+// escape or a bytea can produce, is quoted.
 func (f KeyFormat) Stored(key []byte) []byte {
 	for f.padded && len(key) > 0 && key[len(key)-1] == ' ' {
 		key = key[:len(key)-1]
@@ -58,7 +58,7 @@ func (t *Schema) keyFormat(encoding string) (f KeyFormat) {
 	for _, setting := range []string{t.names.PartitionKey, t.names.AggregateID} {
 		if at, path := decoder.Locate(t.Columns, setting); at >= 0 {
 			f.padded = f.padded || t.Columns[at].TypeOID == pgtype.BPCharOID
-			f.ascii = f.ascii || path != nil && !writesql.AcceptsUnicode(encoding)
+			f.ascii = f.ascii || (path != nil || t.Columns[at].TypeOID == pgtype.ByteaOID) && !writesql.AcceptsUnicode(encoding)
 		}
 	}
 	return f

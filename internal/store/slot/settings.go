@@ -14,6 +14,7 @@ import (
 // override. It is zero on older servers.
 type Settings struct {
 	Failover    bool     // the slot exists and is a failover slot
+	Synced      bool     // PostgreSQL maintains the slot as a copy of the primary's
 	Standbys    []string // synchronized_standby_slots
 	Unavailable []string // those of Standbys that are not active physical slots
 	IdleTimeout string   // idle_replication_slot_timeout; empty if it is disabled
@@ -24,11 +25,12 @@ func ReadSettings(ctx context.Context, conn *pgx.Conn, name string) (s Settings,
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	err = conn.QueryRow(ctx, `/* walrelay:slot-settings */
-SELECT EXISTS (SELECT FROM pg_replication_slots s WHERE slot_name = $1 AND to_jsonb(s)->>'failover' = 'true'), standbys,
+SELECT EXISTS (SELECT FROM pg_replication_slots s WHERE slot_name = $1 AND to_jsonb(s)->>'failover' = 'true'),
+       EXISTS (SELECT FROM pg_replication_slots s WHERE slot_name = $1 AND to_jsonb(s)->>'synced' = 'true'), standbys,
        ARRAY(SELECT unnest(standbys) EXCEPT SELECT slot_name::text FROM pg_replication_slots WHERE active AND slot_type = 'physical' ORDER BY 1),
        coalesce(nullif(current_setting('idle_replication_slot_timeout', true), '0'), '')
 FROM string_to_array(lower(regexp_replace(coalesce(current_setting('synchronized_standby_slots', true), ''), '[\s"]', '', 'g')), ',') standbys`,
-		name).Scan(&s.Failover, &s.Standbys, &s.Unavailable, &s.IdleTimeout)
+		name).Scan(&s.Failover, &s.Synced, &s.Standbys, &s.Unavailable, &s.IdleTimeout)
 	if err != nil {
 		return s, fmt.Errorf("read the server's slot settings: %w", err)
 	}

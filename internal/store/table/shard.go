@@ -30,6 +30,11 @@ func (o *Outbox) ShardKeyOfSQL(v Info, prefix string) (string, error) {
 				Reason: fmt.Sprintf("RELAY_SHARDS would split table %s by %q, which ROUTER_FORMAT=debezium does not use as the record key", o.Table, name),
 				Remedy: "set OUTBOX_COLUMN_PARTITION_KEY=-",
 			}
+		case i == 0 && path == nil && v.Columns[at].TypeOID == pgtype.ByteaOID:
+			return "", &postgres.FatalError{
+				Reason: fmt.Sprintf("RELAY_SHARDS cannot split table %s by %q, because the column is bytea", o.Table, name),
+				Remedy: "store the record key as text, or do not use shards",
+			}
 		case path != nil && v.Columns[at].TypeOID != pgtype.JSONBOID:
 			return "", &postgres.FatalError{
 				Reason: fmt.Sprintf("RELAY_SHARDS cannot split table %s by %q: the column is not jsonb, so one value that PostgreSQL cannot parse would stop every shard",

@@ -50,12 +50,11 @@ type audit struct {
 	source []byte // this outbox's identity.SourceHeader; nil if its records have none
 	report Report
 
-	reencoder *reencoder // nil unless values from a schema registry are compared
+	reencoder *reencoder     // nil unless values from a schema registry are compared
+	only      *selectedEvent // nil audits the time range
 }
 
-// Run performs an audit. It writes to neither PostgreSQL nor Kafka.
-func Run(ctx context.Context, o Options) (*Report, error) {
-	defer o.Line.Clear()
+func newAudit(o Options) (*audit, error) {
 	a := &audit{o: o, format: identity.Format(o.Router.Format)}
 	var err error
 	// Passing checkpoint.Keep (rows are never modified) omits the check for UPDATE or DELETE privilege.
@@ -70,9 +69,16 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	a.outbox.Publication, a.outbox.ExtraColumns, a.outbox.MissingColumn = o.Publication, a.router.Columns(), a.router.Missing
 	if a.usesRegistry() && !o.IgnoreValues {
 		a.reencoder, err = newReencoder(o)
-		if err != nil {
-			return nil, err
-		}
+	}
+	return a, err
+}
+
+// Run performs an audit. It writes to neither PostgreSQL nor Kafka.
+func Run(ctx context.Context, o Options) (*Report, error) {
+	defer o.Line.Clear()
+	a, err := newAudit(o)
+	if err != nil {
+		return nil, err
 	}
 	a.report = Report{Table: a.outbox.Table.String(), Since: o.Since, Until: o.Until, Topics: []Topic{}, Limits: []string{}}
 	if err := a.auditShard(ctx, shard{count: 1}); err != nil {
@@ -86,6 +92,7 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 		a.report.limit("logical messages with prefix %q have no row and are not audited: a lost one would not be detected", prefix)
 	}
 	a.report.finish()
+	a.report.limit("rows that were deleted from the table are not audited")
 	return &a.report, nil
 }
 

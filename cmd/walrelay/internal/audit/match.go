@@ -173,6 +173,9 @@ func (p *pass) countMatched(g *group, m pair) error {
 	}
 	topic := &p.audit.report.Topics[row.entry.topic]
 	topic.Found++
+	if only := p.audit.only; only != nil {
+		only.found = p.location(first.partition, first.offset)
+	}
 	if first.placement == repartitioned && row.entry.partition == anyPartition {
 		topic.Repartitioned++
 	}

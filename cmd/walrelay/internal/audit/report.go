@@ -118,7 +118,6 @@ func (r *Report) finish() {
 	if r.Unroutable > 0 {
 		r.limit("%d published rows cannot be routed: use the ROUTER_* settings that they were published with", r.Unroutable)
 	}
-	r.limit("rows that were deleted from the table are not audited")
 }
 
 func (r *Report) addTopicLimits(t *Topic) {

@@ -47,14 +47,18 @@ func (p *pass) readTable(ctx context.Context) error {
 }
 
 func (a *audit) selectRows(ctx context.Context, t *reader.Reader) (sel reader.Selection, err error) {
+	sel.AsPublished = true
+	// Only this format has created_at in the record value, which the audit compares.
+	sel.WithCreatedAt = a.format == identity.CloudEventsJSON
+	if a.only != nil {
+		sel.Indexed, sel.Published = a.only.where, "true"
+		return sel, nil
+	}
 	if t.Time == "" {
 		return sel, t.NoTimeColumnError()
 	}
 	at := "t." + reader.Ident(t.Time)
 	sel.Where = fmt.Sprintf("%s >= %s and %s < %s", at, t.TimeLiteral(a.o.Since), at, t.TimeLiteral(a.o.Until))
-	sel.AsPublished = true
-	// Only this format has created_at in the record value, which the audit compares.
-	sel.WithCreatedAt = a.format == identity.CloudEventsJSON
 	ctx, cancel := postgres.WithTimeout(ctx)
 	defer cancel()
 	switch a.o.AfterPublish {
@@ -121,6 +125,9 @@ func (s *tableScan) add(ctx context.Context, row *reader.Row, rec *router.Record
 	}
 	entry := rowEntry{key: hashKey(rec.Key), rank: row.At, topic: topic, partition: anyPartition}
 	fingerprint := s.pass.audit.fingerprint(s.identify(rec).ID, entry.key, rec.Value, s.pass.audit.usesRegistry())
+	if only := s.pass.audit.only; only != nil {
+		only.id, only.key = fingerprint.hash, entry.key
+	}
 	if !s.pass.shard.contains(entry.key, fingerprint.hash) {
 		return nil
 	}
@@ -162,7 +169,7 @@ func (s *tableScan) label(row *reader.Row, rec *router.Record) label {
 		s.eventID = row.Event.ID.Append(s.eventID[:0])
 		l.eventID = s.eventID
 	}
-	if s.pass.audit.rangeIsCreatedAt() {
+	if s.pass.audit.rangeIsCreatedAt() && row.At != reader.NoTime {
 		l.timestamp = l.created
 	}
 	switch {

@@ -131,6 +131,7 @@ func (d *database) runChecks(ctx context.Context) routes {
 	if streams {
 		d.once(ctx, "other slots", d.otherSlots)
 	}
+	d.otherServers(ctx)
 	d.functions(ctx)
 	d.messages(ctx)
 	return d.route(ctx)

@@ -9,7 +9,9 @@ import (
 	"walrelay/internal/base/size"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
 	"walrelay/outbox"
+	"walrelay/relay"
 )
 
 // slot checks the relay's existing slot.
@@ -25,6 +27,9 @@ func (d *database) slot(ctx context.Context) {
 		return
 	case replaceable && mode.Cause == "slot_lost" && !w.Lost(): // its WAL is still readable
 		d.noWAL(check, mode.Reason, do("%s", mode.Remedy))
+		return
+	case replaceable && mode.Cause == "slot_lost" && d.replacesSlot(ctx):
+		d.warn(check, mode.Reason+"; with RELAY_MODE=auto, the relay publishes the pending rows from the table and replaces the slot by itself")
 		return
 	case replaceable && mode.Cause == "slot_lost":
 		d.noWAL(check, mode.Reason, drop)
@@ -55,6 +60,12 @@ func (d *database) slot(ctx context.Context) {
 			do("as a last resort, walrelay slot drop releases the WAL; that loses events with RELAY_AFTER_PUBLISH=keep, or if the application deletes its rows"))
 	}
 	d.slotSettings(ctx)
+}
+
+// replacesSlot reports whether the relay replaces a lost slot without an operator.
+func (d *database) replacesSlot(ctx context.Context) bool {
+	stored, _, err := state.For(&d.outbox).ReadState(ctx, d.conn, d.server)
+	return d.cfg.Relay.Mode == relay.Auto && err == nil && stored.Persistent()
 }
 
 // diskGuard warns if the role can stream but not drop its slot.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -17,13 +19,42 @@ import (
 )
 
 // Preview runs the relay's table checks and renders the first pending rows as records. Variables in
-// environ override the guesses. A setting that the user must decide takes its first suggestion.
+// environ override the guesses.
+//
+// The records are those that the output of --env yields, so open questions about their content stay
+// unanswered. Only if no row could then be routed does ROUTER_TOPIC take its first suggestion, which
+// Assumed records. The other questions, on which the checks depend, always take theirs.
 func (r *Report) Preview(ctx context.Context, conn *pgx.Conn, environ []string) {
 	var vars []string
+	topic := ""
 	for _, s := range r.Settings {
-		vars = append(vars, s.Name+"="+s.Value)
+		switch shapesRecords := strings.HasPrefix(s.Name, "ROUTER_") || s.Name == "OUTBOX_COLUMN_PARTITION_KEY"; {
+		case s.Question == "" || !shapesRecords:
+			vars = append(vars, s.Name+"="+s.Value)
+		case s.Name == "ROUTER_TOPIC":
+			topic = s.Name + "=" + s.Value
+		}
 	}
 	vars = append(append(vars, environ...), "OUTBOX_TABLE="+r.Name)
+	assuming := *r
+	assuming.Settings, assuming.Problems, assuming.Warnings = slices.Clone(r.Settings), slices.Clone(r.Problems), slices.Clone(r.Warnings)
+	r.preview(ctx, conn, vars)
+	if topic == "" || r.hasRecord() {
+		return
+	}
+	assuming.preview(ctx, conn, append([]string{topic}, vars...))
+	if assuming.hasRecord() || len(assuming.Problems) < len(r.Problems) {
+		assuming.Assumed = topic
+		*r = assuming
+	}
+}
+
+// hasRecord reports whether any previewed row can be published.
+func (r *Report) hasRecord() bool {
+	return slices.ContainsFunc(r.Records, func(rec Record) bool { return rec.Refused == "" })
+}
+
+func (r *Report) preview(ctx context.Context, conn *pgx.Conn, vars []string) {
 	cfg, _, err := config.Load(vars, "KAFKA_BROKERS")
 	if r.addProblem(err) {
 		return

@@ -13,6 +13,7 @@ type Report struct {
 	Uncounted string   `json:"uncounted,omitempty"` // the counting query, if it timed out
 	Index     string   `json:"index,omitempty"`     // CREATE INDEX statement, if polling lacks an index
 	Records   []Record `json:"records,omitempty"`
+	Assumed   string   `json:"assumed,omitempty"` // an open question's NAME=value on which Records depend
 
 	Ordering *advice.Ordering `json:"ordering,omitempty"` // nil if polling keeps insertion order
 }

@@ -6,11 +6,13 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"walrelay/internal/app/config"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/monitor"
 	"walrelay/internal/engine/pool"
 	"walrelay/internal/store/leader"
 	"walrelay/outbox"
@@ -173,7 +175,7 @@ func (p *Pipeline) Status() (s relay.Status) {
 	}
 	if f := p.failure.Load(); f != nil {
 		s.Phase, s.Since, s.Last = "failed", f.At, f
-		s.ToDo = slices.DeleteFunc(s.ToDo, func(t relay.ToDo) bool { return t.Command == "walrelay run" })
+		s.ToDo = slices.DeleteFunc(s.ToDo, func(t relay.ToDo) bool { return strings.HasPrefix(t.Text, monitor.NoLeader) })
 	}
 	return Annotate(p.Settings, s)
 }

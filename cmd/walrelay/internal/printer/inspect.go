@@ -145,6 +145,9 @@ func Advice(w io.Writer, r *inspect.Report) {
 func printRecords(w io.Writer, r *inspect.Report) {
 	if len(r.Records) > 0 {
 		fmt.Fprint(w, "\nRECORD PREVIEW\n")
+		if r.Assumed != "" {
+			paragraph(w, "", "This assumes "+r.Assumed+". The rows cannot be routed until you choose a topic below.")
+		}
 	}
 	for i, rec := range r.Records {
 		if i > 0 {

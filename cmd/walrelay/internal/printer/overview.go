@@ -31,6 +31,10 @@ func Overview(w io.Writer, s StatusReport, note string, width int, now time.Time
 		states = append(states, numbers.Sprint(c.Count)+" "+c.State)
 	}
 	paragraph(w, "", strings.TrimSuffix(countGrouped(int64(s.Summary.Total), "pipeline")+": "+strings.Join(states, ", "), ": "))
+	for _, topic := range slices.Sorted(maps.Keys(s.Summary.Paused)) {
+		paragraph(w, "", fmt.Sprintf("Topic %s is paused in %s: walrelay resume --topic %s",
+			topic, countGrouped(int64(s.Summary.Paused[topic]), "pipeline"), ShellWord(topic)))
+	}
 	fmt.Fprintln(w)
 	switch omitted := s.Summary.Matching - len(s.Pipelines); {
 	case s.Summary.Total == 0:
@@ -60,6 +64,9 @@ func printPipelines(w io.Writer, all []StatusReport, width int, now time.Time) {
 			backlog = countGrouped(*s.Pending, "row")
 		}
 		detail := cmp.Or(s.Problem, s.Database+" "+s.Table)
+		if s.State == stateTopicPaused { // the summary has the topic
+			detail = s.Database + " " + s.Table
+		}
 		if s.Phase == "standby" && s.Counted != nil && now.Sub(*s.Counted) >= staleCount {
 			detail += " (checked " + durationText(now.Sub(*s.Counted)) + " ago)"
 		}

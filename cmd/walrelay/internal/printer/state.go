@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"walrelay/checkpoint"
 )
 
 const (
@@ -15,11 +17,12 @@ const (
 	stateLagging     = "lagging"
 	stateNeedsAction = "needs action"
 	stateRecentError = "recent error"
+	stateTopicPaused = "topic paused"
 	stateElsewhere   = "leader elsewhere"
 )
 
 // problemStates are the states that come with a problem, most urgent first.
-var problemStates = []string{stateFailed, stateNotReady, stateNoLeader, stateLagging, stateNeedsAction, stateRecentError, statePaused}
+var problemStates = []string{stateFailed, stateNotReady, stateNoLeader, stateLagging, stateNeedsAction, stateRecentError, statePaused, stateTopicPaused}
 
 const (
 	lagLimit    = time.Minute     // a pipeline with an older pending row is lagging
@@ -62,10 +65,15 @@ func (s *StatusReport) Classify(now time.Time) {
 			text += "; another relay is the leader"
 		}
 		problems = slices.Insert(problems, 0, text)
-	case len(s.ToDo) > 0:
+	case s.slotLag() > lagLimit:
+		s.State = stateLagging
+		problems = orElse(problems, "The slot has been lagging for "+durationText(s.slotLag()))
+	case len(s.ToDo) > len(s.PausedTopics): // each paused topic has one entry
 		s.State = stateNeedsAction
 	case recentError:
 		s.State = stateRecentError
+	case len(s.PausedTopics) > 0:
+		s.State = stateTopicPaused
 	case elsewhere:
 		s.State = stateElsewhere
 	default:
@@ -90,6 +98,24 @@ func (s *StatusReport) lag() time.Duration {
 		return 0
 	}
 	return time.Duration(*s.Oldest * float64(time.Second))
+}
+
+// slotLag returns the lag of the slot in time, or 0 if none is known.
+func (s *StatusReport) slotLag() time.Duration {
+	if s.Slot == nil || s.LagSeconds == nil {
+		return 0
+	}
+	return time.Duration(*s.LagSeconds * float64(time.Second))
+}
+
+// deadLetters returns the number of dead letters that need an operator, unlike those of a paused topic.
+func (s *StatusReport) deadLetters() (rows int64) {
+	for _, group := range s.Aside {
+		if group.Reason != string(checkpoint.Paused) {
+			rows += group.Rows
+		}
+	}
+	return rows
 }
 
 // measuredLag returns the lag at the time of the count. A relay adds the time since then, although

@@ -55,8 +55,13 @@ func Status(w io.Writer, s StatusReport, note string, now time.Time) {
 		paragraph(w, "", note)
 	} else {
 		state := "ready"
-		if !s.Ready {
+		switch {
+		case !s.Ready:
 			state = "NOT READY: " + s.Reason
+		case s.State == stateLagging && s.Phase == "standby":
+			state = "ready as a standby, but the leader is LAGGING"
+		case s.State == stateLagging:
+			state = "ready, but LAGGING"
 		}
 		out.line("relay", "%s", state)
 		activity := s.Phase
@@ -94,12 +99,7 @@ func Status(w io.Writer, s StatusReport, note string, now time.Time) {
 		out.line("backlog", "%s, the oldest for %s", countGrouped(*s.Pending, "row"), durationText(time.Duration(*s.Oldest*float64(time.Second))))
 	}
 	if s.Slot != nil {
-		headroom := ""
-		if s.SafeWALSize >= 0 {
-			headroom = ", " + bytesText(float64(s.SafeWALSize)) + " until invalidation"
-		}
-		out.line("slot", "%s: lag %s, retains %s of WAL (%s%s)",
-			s.Slot.Slot, bytesText(float64(s.LagBytes)), bytesText(float64(s.RetainedBytes)), s.WALStatus, headroom)
+		out.line("slot", "%s", slotText(s))
 	}
 	if g := s.Gap; g != nil {
 		out.line("WAL gap", "%s ago: %s to %s (%s, recovery: %s)", durationText(now.Sub(g.At)), g.From, g.To, g.Cause, g.Recovery)
@@ -111,6 +111,21 @@ func Status(w io.Writer, s StatusReport, note string, now time.Time) {
 		out.line("action", "%s", t.Text)
 		out.line("", "→ %s", t.Command)
 	}
+}
+
+// slotText describes the slot's lag, and the limit that its WAL would reach first.
+func slotText(s StatusReport) string {
+	lag, headroom := bytesText(float64(s.LagBytes)), ""
+	if s.slotLag() >= time.Second {
+		lag += " and " + durationText(s.slotLag())
+	}
+	switch {
+	case s.BytesUntilDrop != nil:
+		headroom = ", " + bytesText(float64(*s.BytesUntilDrop)) + " until the relay drops it"
+	case s.SafeWALSize >= 0:
+		headroom = ", " + bytesText(float64(s.SafeWALSize)) + " until invalidation"
+	}
+	return fmt.Sprintf("%s: lag %s, retains %s of WAL (%s%s)", s.Slot.Slot, lag, bytesText(float64(s.RetainedBytes)), s.WALStatus, headroom)
 }
 
 func countGrouped(n int64, what string) string {

@@ -35,3 +35,17 @@ func TestStatusFitsATerminal(t *testing.T) {
 		t.Error("a topic's escape sequence reached the terminal")
 	}
 }
+
+func TestStatusShowsALaggingSlotAndItsNearerLimit(t *testing.T) {
+	s := report("", standby)
+	s.Slot = &relay.Slot{Slot: "walrelay", WALStatus: "reserved", SafeWALSize: 12 << 30, BytesUntilDrop: new(int64(10 << 30)), LagSeconds: new(90.0)}
+	s.Classify(noon)
+	var b strings.Builder
+	Status(&b, s, "", noon)
+	text := strings.Join(strings.Fields(b.String()), " ")
+	for _, want := range []string{"the leader is LAGGING", "lag 0 B and 1m30s", "10 GiB until the relay drops it"} {
+		if !strings.Contains(text, want) || strings.Contains(text, "invalidation") {
+			t.Errorf("want %q, and no invalidation:\n%s", want, &b)
+		}
+	}
+}

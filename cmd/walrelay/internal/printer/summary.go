@@ -21,9 +21,10 @@ type Summary struct {
 	Total    int            `json:"total"`
 	Matching int            `json:"matching"` // pipelines that match the filter, before the limit
 	Problems int            `json:"problems"`
-	States   []StateCount   `json:"states"`           // most urgent first
-	Polled   map[string]int `json:"polled,omitempty"` // pipelines that cannot stream, by reason
-	Names    []string       `json:"names,omitempty"`  // the names in RELAY_PIPELINES
+	States   []StateCount   `json:"states"`                  // most urgent first
+	Polled   map[string]int `json:"polled,omitempty"`        // pipelines that cannot stream, by reason
+	Paused   map[string]int `json:"paused_topics,omitempty"` // pipelines in which a topic is paused, by topic
+	Names    []string       `json:"names,omitempty"`         // the names in RELAY_PIPELINES
 }
 
 // StateCount is the number of pipelines in one state.
@@ -55,7 +56,9 @@ func NewOverview(info ProcessInfo, reports []StatusReport, v View, now time.Time
 		return cmp.Or(cmp.Compare(stateRank(a.State), stateRank(b.State)), cmp.Compare(a.State, b.State))
 	})
 	if v != (View{}) {
-		slices.SortStableFunc(listed, func(a, b *StatusReport) int { return cmp.Compare(a.rank(now), b.rank(now)) })
+		slices.SortStableFunc(listed, func(a, b *StatusReport) int {
+			return cmp.Or(cmp.Compare(a.rank(now), b.rank(now)), cmp.Compare(b.deadLetters(), a.deadLetters()))
+		})
 	}
 	if v.Limit > 0 {
 		listed = listed[:min(len(listed), v.Limit)]
@@ -82,6 +85,12 @@ func (sum *Summary) add(s *StatusReport) {
 			sum.Polled = make(map[string]int)
 		}
 		sum.Polled[reason]++
+	}
+	for _, topic := range s.PausedTopics {
+		if sum.Paused == nil {
+			sum.Paused = make(map[string]int)
+		}
+		sum.Paused[topic]++
 	}
 	name, _, _ := strings.Cut(s.Pipeline, "/")
 	if name != "" && name != "OUTBOX_TABLES" && !strings.Contains(name, ".") && !slices.Contains(sum.Names, name) {

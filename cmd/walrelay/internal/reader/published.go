@@ -12,6 +12,15 @@ import (
 // PublishedRows returns the SQL condition that row t was published. It excludes dead-lettered and
 // discarded rows, which the outbox shows as published although they never reached Kafka.
 func (t *Reader) PublishedRows(ctx context.Context) (string, error) {
+	marked, err := t.MarkedRows(ctx)
+	if err != nil {
+		return "", err
+	}
+	return t.ExceptDeadLetters(ctx, marked)
+}
+
+// MarkedRows returns the SQL condition that the outbox shows row t as published.
+func (t *Reader) MarkedRows(ctx context.Context) (string, error) {
 	var all []string
 	if t.Server.HasPublishedAt {
 		all = append(all, fmt.Sprintf("t.%s <> %s", Ident(t.Outbox.Columns.PublishedAt), deadletter.DiscardedAt))
@@ -28,7 +37,7 @@ func (t *Reader) PublishedRows(ctx context.Context) (string, error) {
 			Remedy: "map the column with OUTBOX_COLUMN_PUBLISHED_AT or OUTBOX_PUBLISHED",
 		}
 	}
-	return t.ExceptDeadLetters(ctx, all...)
+	return strings.Join(all, " and "), nil
 }
 
 // ExceptDeadLetters returns the SQL condition that row t satisfies all given conditions and is

@@ -57,7 +57,8 @@ func rules() []rule {
 			"headers header messageheaders eventheaders kafkaheaders recordheaders headerbag headersjson metadata meta eventmetadata messagemetadata kafkametadata",
 			Column.fitsHeaders},
 		{Topic, "topic topicname kafkatopic kafkatopicname destinationtopic targettopic eventtopic messagetopic destination destinationname", Column.fitsTopic},
-		{PartitionKey, "partitionkey kafkakey kafkapartitionkey messagekey recordkey eventkey orderingkey shardingkey shardkey key", Column.fitsKey},
+		{PartitionKey, "partitionkey kafkakey kafkapartitionkey messagekey recordkey eventkey orderingkey shardingkey shardkey key",
+			Column.fitsRecordKey},
 		{Payload, "payload eventpayload messagepayload payloadjson jsonpayload body messagebody eventbody bodyjson content eventcontent " +
 			"messagecontent eventdata messagedata data serializedevent serializedpayload serializeddata serializedmessage " +
 			"eventjson jsondata datajson json value messagevalue recordvalue kafkavalue kafkapayload contents message event envelope document", Column.fitsPayload},
@@ -89,6 +90,9 @@ func (c Column) fitsCreatedAt() bool {
 func (c Column) fitsTypeName() bool { return c.is(text) }
 
 func (c Column) fitsKey() bool { return c.is(text, uuid, integer) && !c.isSequence() }
+
+// fitsRecordKey also accepts bytea, which only the partition key publishes byte for byte.
+func (c Column) fitsRecordKey() bool { return c.fitsKey() || c.is(binary) }
 
 // fitsPayload accepts JSON, bytea, and text that allows at least 1,000 characters.
 func (c Column) fitsPayload() bool {

@@ -42,20 +42,6 @@ func (w *guesser) settings() {
 	w.askForHeaders()
 }
 
-// askForHeaders suggests unmapped tracing and metadata columns as headers.
-func (w *guesser) askForHeaders() {
-	var names []string
-	for _, c := range w.table.Columns {
-		if !w.isMapped(c.Name) && c.is(text, uuid, integer) && oneOf(normalise(c.Name),
-			"traceparent tracestate traceid spanid correlationid causationid conversationid tenantid contenttype schemaversion eventversion payloadrevision") {
-			names = append(names, c.Name)
-		}
-	}
-	if len(names) > 0 {
-		w.ask("Should these columns be published as additional headers?", "ROUTER_HEADERS", strings.Join(names, ","))
-	}
-}
-
 // askForTopic suggests a library's format or a topic template, unless every row has a topic.
 func (w *guesser) askForTopic() {
 	if w.library.format != "" {
@@ -93,7 +79,7 @@ func (w *guesser) askForKey() {
 	var values []string
 	for _, c := range w.table.Columns {
 		name := normalise(c.Name)
-		if c.is(uuid, text, integer) && !w.isMapped(c.Name) && !w.table.unique(c.Name) && !c.isSequence() &&
+		if (c.is(uuid, text, integer) || c.is(binary) && strings.HasSuffix(name, "key")) && !w.isMapped(c.Name) && !w.table.unique(c.Name) && !c.isSequence() &&
 			c.Values == nil && (strings.HasSuffix(name, "id") || strings.HasSuffix(name, "key")) &&
 			!oneOf(name, "lockid conversationid requestid initiatorid inboxmessageid inboxconsumerid outboxid traceid "+
 				"spanid publisherid ownerid version routingkey dedupekey deduplicationkey idempotencykey") {

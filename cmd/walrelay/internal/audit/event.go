@@ -1,0 +1,284 @@
+package audit
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/checkpoint"
+	"walrelay/cmd/walrelay/internal/reader"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/slot"
+)
+
+// EventState is the answer to the question where an event is.
+type EventState string
+
+const (
+	NoRow        EventState = "no_row"
+	Excluded     EventState = "excluded" // its row is neither pending nor published, as with the status DRAFT
+	Pending      EventState = "pending"
+	Blocked      EventState = "blocked" // by an earlier dead letter of its key
+	DeadLettered EventState = "dead_lettered"
+	Paused       EventState = "paused" // it waits in the dead-letter table for its topic
+	Discarded    EventState = "discarded"
+	OnKafka      EventState = "on_kafka"
+	Mismatched   EventState = "mismatched"
+	Missing      EventState = "missing"
+	Unverified   EventState = "unverified"
+)
+
+// Event describes one event. Fields that do not apply to its state are empty.
+type Event struct {
+	Table     string     `json:"table"`
+	EventID   string     `json:"event_id"`
+	State     EventState `json:"state"`
+	RowID     string     `json:"row_id,omitempty"`
+	At        time.Time  `json:"at,omitzero"` // created_at, or else published_at
+	Topic     string     `json:"topic,omitempty"`
+	Locations []Location `json:"places,omitempty"`     // its first records
+	Differs   string     `json:"differs,omitempty"`    // mismatched: topic, key, value or partition
+	BlockedBy string     `json:"blocked_by,omitempty"` // the event id of the dead letter
+	Error     string     `json:"error,omitempty"`      // why it was dead-lettered
+	Request   string     `json:"request,omitempty"`    // retry or discard, until a relay applies it
+	Notes     []string   `json:"notes,omitempty"`
+}
+
+// EventOptions select one event. The time range of Options is ignored.
+type EventOptions struct {
+	Options
+	EventID   string
+	BlockKeys bool          // RELAY_POISON_SCOPE=key
+	Slots     []*slot.Names // one for each shard
+}
+
+// ErrInvalidID means that a value is invalid for the type of the event id column.
+var ErrInvalidID = errors.New("--event-id")
+
+// confirmWait is how long a healthy slot may take to confirm the end of the WAL.
+const confirmWait = 20 * time.Second
+
+// Find reports where an event is. It contacts Kafka only if PostgreSQL does not show that the event is
+// unpublished, so it also works while Kafka is unavailable.
+func Find(ctx context.Context, o EventOptions) (*Event, error) {
+	defer o.Line.Clear()
+	a, err := newAudit(o.Options)
+	if err != nil {
+		return nil, err
+	}
+	t, err := reader.Open(ctx, &a.outbox)
+	if err != nil {
+		return nil, err
+	}
+	defer t.Close()
+	f := &finder{audit: a, options: o, table: t, event: Event{Table: a.outbox.Table.String(), EventID: o.EventID}}
+	return &f.event, f.run(ctx)
+}
+
+type finder struct {
+	audit   *audit
+	options EventOptions
+	table   *reader.Reader
+	event   Event
+}
+
+// eventRow is the state of the event's row.
+type eventRow struct {
+	count                         int64 // rows with the event id
+	pending, published, discarded bool
+}
+
+func (f *finder) run(ctx context.Context) error {
+	column, typ, operators := f.table.EventKey()
+	id := postgres.Literal(f.options.EventID) + "::" + typ
+	_, err := postgres.QuerySimple(ctx, f.table.Conn.PgConn(), "/* walrelay:value */ select "+id)
+	if pg, _ := errors.AsType[*pgconn.PgError](err); postgres.IsInvalidValue(err) {
+		return fmt.Errorf("%w: %s", ErrInvalidID, pg.Message)
+	}
+	where := operators.Equal("t."+column, id)
+	// The row is read first. A dead letter is written before its row is marked or deleted, so none is missed.
+	row, err := f.readRow(ctx, where)
+	if err != nil {
+		return err
+	}
+	unpublished, err := f.readDeadLetter(ctx)
+	switch keeps := f.options.AfterPublish == checkpoint.Keep; {
+	case err != nil || unpublished:
+		return err
+	case row.count == 0:
+		f.event.State = NoRow
+		if prefix := f.table.MessagePrefix; prefix != "" {
+			f.note("events that are written as logical messages with the prefix %q have no row", prefix)
+		}
+	case row.discarded:
+		f.event.State = Discarded
+	case keeps && row.pending:
+		return f.searchKept(ctx, where)
+	case row.pending:
+		f.event.State = Pending
+	case row.published && !keeps:
+		return f.search(ctx, where)
+	default:
+		f.event.State = Excluded
+	}
+	return nil
+}
+
+func (f *finder) note(format string, args ...any) {
+	f.event.Notes = append(f.event.Notes, fmt.Sprintf(format, args...))
+}
+
+func (f *finder) readRow(ctx context.Context, where string) (row eventRow, err error) {
+	t, published, discarded := f.table, "false", "false"
+	if f.options.AfterPublish == checkpoint.Mark {
+		published, err = t.MarkedRows(ctx)
+		if err != nil {
+			return row, err
+		}
+	}
+	if t.Server.HasPublishedAt {
+		discarded = "t." + reader.Ident(t.Outbox.Columns.PublishedAt) + " = " + deadletter.DiscardedAt
+	}
+	var micros int64
+	err = postgres.Query(ctx, t.Conn, fmt.Sprintf(`/* walrelay:event-row */
+select count(*) over (), t.%[1]s::text, %[2]s, (%[3]s) is true, (%[4]s) is true, (%[5]s) is true from %[6]s t where %[7]s order by t.%[1]s limit 1`,
+		t.ID, t.Micros("t"), t.Outbox.PendingSQL(t.Server), published, discarded, t.Outbox.Table.SQL(), where)).
+		Scan(&row.count, &f.event.RowID, &micros, &row.pending, &row.published, &row.discarded)
+	if errors.Is(err, pgx.ErrNoRows) {
+		return row, nil
+	}
+	if micros != 0 && micros != reader.NoTime {
+		f.event.At = time.UnixMicro(micros).UTC()
+	}
+	if row.count > 1 {
+		f.note("%d rows have this event id, and only the first is described", row.count)
+	}
+	return row, t.ReadError(err)
+}
+
+// readDeadLetter reports whether the event has an open or discarded dead letter.
+func (f *finder) readDeadLetter(ctx context.Context) (unpublished bool, err error) {
+	found, err := deadletter.For(f.table.Outbox).Find(ctx, f.table.Conn, f.table.Server, f.options.EventID, f.options.BlockKeys)
+	e, open := &f.event, found.Open
+	switch {
+	case found.Discarded:
+		e.State = Discarded
+		return true, err
+	case open == nil:
+		return false, err
+	case open.Reason == checkpoint.Poison:
+		e.State, e.Error = DeadLettered, open.Error
+	case open.Reason == checkpoint.Blocked, open.BlockedBy != "":
+		e.State, e.BlockedBy = Blocked, open.BlockedBy
+	default:
+		e.State = Paused
+	}
+	e.Topic, e.Request = open.Topic, open.Request
+	return true, nil
+}
+
+// search audits the event's row.
+func (f *finder) search(ctx context.Context, where string) error {
+	a, e, t := f.audit, &f.event, f.table
+	a.only = &selectedEvent{where: reader.And(where, t.IDOperators().Equal("t."+t.ID, t.RowID(e.RowID)))}
+	a.o.Since, a.o.Until, a.o.Examples, a.report = time.Unix(0, 0), time.Now(), 1, Report{}
+	if !e.At.IsZero() {
+		a.o.Since, a.o.Until = e.At, e.At
+	}
+	if err := a.auditShard(ctx, shard{count: 1}); err != nil {
+		return err
+	}
+	r := &a.report
+	r.finish()
+	if len(r.Topics) > 0 {
+		e.Topic = r.Topics[0].Topic
+	}
+	switch {
+	case r.Mismatched > 0:
+		e.State, e.Differs, e.Locations = Mismatched, r.Examples.Mismatched[0].Differs, r.Examples.Mismatched[0].Locations
+	case r.Repeated > 0:
+		e.State, e.Locations = OnKafka, r.Examples.Repeated[0].Locations
+	case r.Found > 0:
+		e.State, e.Locations = OnKafka, []Location{a.only.found}
+	case r.Missing > 0:
+		e.State = Missing
+	case r.Rows == 0:
+		return errors.New("the event's row has changed in the meantime: run the command again")
+	default:
+		e.State = Unverified
+	}
+	if e.State != OnKafka {
+		e.Notes = append(e.Notes, r.Limits...)
+	}
+	return nil
+}
+
+// searchKept is search for RELAY_AFTER_PUBLISH=keep, with which a row looks the same before and after
+// it is published. An event that is not on Kafka is pending until the slot has passed its commit.
+func (f *finder) searchKept(ctx context.Context, where string) error {
+	before := f.event
+	if err := f.search(ctx, where); err != nil || f.event.State != Missing && f.event.State != Unverified {
+		return err
+	}
+	before.Topic = f.event.Topic
+	f.event = before
+	f.options.Line.Set("waiting for the slot", true)
+	passed, err := f.awaitSlots(ctx)
+	if err != nil {
+		return err
+	}
+	if unpublished, err := f.readDeadLetter(ctx); err != nil || unpublished {
+		return err
+	}
+	err = f.search(ctx, where)
+	if !passed && (f.event.State == Missing || f.event.State == Unverified) {
+		f.event.State, f.event.Notes = Pending, before.Notes
+		f.note("it is not on Kafka, and the slot is lagging: if it is still absent once the slot has caught up, it is missing")
+	}
+	return err
+}
+
+// awaitSlots reports whether the slots reach the present end of the WAL within confirmWait. A slot that does
+// not exist will never deliver the event, so it counts as having passed it.
+func (f *finder) awaitSlots(ctx context.Context) (passed bool, err error) {
+	if f.table.Server.Standby {
+		return false, errors.New("the event is not on Kafka, and only the primary shows whether it is pending: point DATABASE_URL at the primary")
+	}
+	deadline := time.Now().Add(confirmWait)
+	for _, names := range f.options.Slots {
+		if err := names.Resolve(ctx, f.table.Conn, f.table.Outbox.Table); err != nil {
+			return false, err
+		}
+		s, exists, err := slot.Find(ctx, f.table.Conn, names.Slot())
+		for end := uint64(s.Confirmed) + s.LagBytes; err == nil && exists && uint64(s.Confirmed) < end; {
+			if s.PID == 0 || time.Now().After(deadline) {
+				return false, nil
+			}
+			err = postgres.Sleep(ctx, 200*time.Millisecond)
+			if err == nil {
+				s, exists, err = slot.Find(ctx, f.table.Conn, names.Slot())
+			}
+		}
+		if err != nil {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+// selectedEvent restricts an audit to one published row.
+type selectedEvent struct {
+	where   string // SQL condition on the alias t
+	id, key uint64 // hashes of its event id and record key
+	found   Location
+}
+
+// concerns reports whether a record can be the event's, or can have superseded it. e may be nil.
+func (e *selectedEvent) concerns(id, key uint64) bool {
+	return e == nil || id == e.id || key != noKey && key == e.key
+}

@@ -1,0 +1,105 @@
+package doctor
+
+import (
+	"context"
+	"fmt"
+
+	"walrelay/internal/base/size"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/slot"
+)
+
+// otherServers looks for the relay's slot on the other hosts of DATABASE_URL. A former primary keeps
+// it after a switchover, and no relay advances it there.
+func (d *database) otherServers(ctx context.Context) {
+	const check = "other hosts"
+	servers, managers := postgres.Servers(d.outbox.Database), d.shards
+	if len(servers) < 2 {
+		return
+	}
+	if len(managers) == 0 {
+		managers = []*slot.Manager{d.slots}
+	}
+	clean := true
+	for _, server := range servers {
+		copies := onceValue(d.checker, "slots on "+server.Address+" in "+d.server.Database, func() map[string]slotCopy {
+			copies, err := d.readSlotCopies(ctx, server)
+			if err != nil {
+				text, _ := explain(err)
+				d.skip(check, fmt.Sprintf("cannot look for the relay's slot on %s: %s", server.Address, text))
+				return nil
+			}
+			return copies
+		})
+		clean = clean && copies != nil
+		for _, m := range managers {
+			c, exists := copies[m.Names.Slot()]
+			if harm := c.harm(uint64(m.MaxRetainedWAL)); exists && harm != "" {
+				clean = false
+				d.warn(check, fmt.Sprintf("%s, probably a former primary, has its own slot %q, which retains %s of WAL: %s",
+					server.Address, c.Name, size.About(c.RetainedBytes), harm),
+					do("connect to %s, not to the primary, and run there: %s", server.Address, slot.DropSQL(c.Name)))
+			}
+		}
+	}
+	if clean {
+		d.ok(check, "no other host of DATABASE_URL has an abandoned slot of this relay")
+	}
+}
+
+// slotCopy is a slot on another server than the primary.
+type slotCopy struct {
+	slot.Slot
+	settings   slot.Settings
+	primaryLag uint64 // of the slot with the same name
+}
+
+// readSlotCopies returns a server's slots in the outbox's database, by name. The result for the primary is empty.
+func (d *database) readSlotCopies(ctx context.Context, server postgres.Server) (map[string]slotCopy, error) {
+	conn, err := postgres.Connect(ctx, server.Config, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer postgres.Close(conn.PgConn())
+	copies := map[string]slotCopy{}
+	if postgres.SameServer(conn.PgConn(), d.conn.PgConn()) {
+		return copies, nil
+	}
+	all, err := slot.List(ctx, conn)
+	if err != nil {
+		return nil, err
+	}
+	for _, s := range all {
+		if s.Database != d.server.Database {
+			continue
+		}
+		settings, err := slot.ReadSettings(ctx, conn, s.Name)
+		if err != nil {
+			return nil, err
+		}
+		original, _, err := slot.Find(ctx, d.conn, s.Name)
+		if err != nil {
+			return nil, err
+		}
+		copies[s.Name] = slotCopy{s, settings, original.LagBytes}
+	}
+	return copies, nil
+}
+
+// harm returns what an abandoned slot does to its server, or "". PostgreSQL and Patroni keep legitimate
+// copies on standbys, which follow the slot of the primary.
+func (c slotCopy) harm(maxRetained uint64) string {
+	limit := uint64(inactiveSlotLimit)
+	if maxRetained > 0 {
+		limit = min(limit, maxRetained)
+	}
+	switch {
+	case c.settings.Synced, c.PID != 0:
+		return ""
+	case c.settings.Failover:
+		return "it blocks slot synchronization, and can fill that server's disk"
+	case c.LagBytes >= c.primaryLag+limit:
+		return "nothing advances it, so it can fill that server's disk"
+	}
+	return ""
+}

@@ -1,0 +1,25 @@
+package doctor
+
+import (
+	"testing"
+
+	"walrelay/internal/store/slot"
+)
+
+func TestOnlyAnAbandonedCopyOfTheSlotIsReported(t *testing.T) {
+	lagging := slot.Slot{LagBytes: 1 << 30}
+	for name, c := range map[string]struct {
+		copy     slotCopy
+		reported bool
+	}{
+		"failover slot of a former primary":  {slotCopy{settings: slot.Settings{Failover: true}}, true},
+		"ordinary slot of a former primary":  {slotCopy{Slot: lagging}, true},
+		"synchronized by PostgreSQL":         {slotCopy{Slot: lagging, settings: slot.Settings{Failover: true, Synced: true}}, false},
+		"advanced by Patroni":                {slotCopy{Slot: slot.Slot{LagBytes: 20 << 20}}, false},
+		"Patroni's copy of a lagging stream": {slotCopy{Slot: lagging, primaryLag: 1 << 30}, false},
+	} {
+		if got := c.copy.harm(10 << 30); (got != "") != c.reported {
+			t.Errorf("%s: got %q", name, got)
+		}
+	}
+}

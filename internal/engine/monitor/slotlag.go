@@ -1,0 +1,151 @@
+package monitor
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+)
+
+// An event can wait without a pending row: with RELAY_AFTER_PUBLISH=keep, as a logical message, or
+// after its writer has deleted the row. Only the slot shows that, by not reaching the end of the WAL.
+
+const (
+	// behindAfter is a lag that no healthy slot has. An idle relay confirms unrelated WAL only every
+	// few seconds, and PostgreSQL can take 15 s to flush the end of a record.
+	behindAfter = 30 * time.Second
+
+	// maxReadingAge is how long a reading of the slot is taken to describe the present.
+	maxReadingAge = 15 * time.Second
+
+	// peekRecheckDelay gives a relay that was idle the time to confirm new WAL.
+	peekRecheckDelay = 3 * time.Second
+)
+
+// slotLag is the lag of a slot in time, as of SlotState.At.
+type slotLag struct {
+	Unconfirmed time.Duration // age of the oldest WAL that the slot has not confirmed
+	Unpublished time.Duration // the same for WAL that can hold an event; at most Unconfirmed
+	Cause       slot.Stall    // zero unless Unconfirmed is at least behindAfter
+}
+
+// measureSlot sets s.SlotLag, unless the table shows all that waits and no relay reads the slot. A
+// slot that is left over while the relay polls therefore has no lag in time.
+func (db *sampler) measureSlot(ctx context.Context, s *sample, snap Snapshot) error {
+	s.WALOnly = db.outbox.AfterPublish == checkpoint.Keep || snap.WALOnly || !snap.streaming() && db.deletesRows
+	if s.Slot == nil || s.Slot.Current == 0 {
+		db.wal = queueClock{}
+		return nil
+	}
+	w := s.Slot.Status
+	db.wal.observe(w.At, uint64(w.Current), uint64(w.ConfirmedFlush))
+	if w.ActivePID == 0 && (!s.WALOnly || db.pollingOnly) {
+		return nil
+	}
+	published := w.ConfirmedFlush
+	if snap.streaming() { // the slot does not advance while walrelay_state is locked
+		published = max(published, snap.SettledLSN)
+	}
+	s.SlotLag = &slotLag{Unconfirmed: db.wal.age(w.At, uint64(w.ConfirmedFlush)), Unpublished: db.wal.age(w.At, uint64(published))}
+	if s.SlotLag.Unconfirmed < behindAfter {
+		db.stalls = slot.StallFinder{}
+		return nil
+	}
+	return db.findCause(ctx, s.SlotLag)
+}
+
+// findCause tolerates a role that may not read the statistics, because the lag matters more.
+func (db *sampler) findCause(ctx context.Context, lag *slotLag) (err error) {
+	lag.Cause, err = db.stalls.Find(ctx, db.conn, db.slots.Names.Slot())
+	if postgres.IsRefused(db.conn, err) {
+		return nil
+	}
+	return err
+}
+
+// addWALBacklog corrects the count of a table that does not show every event that waits.
+func (s *sample) addWALBacklog(snap Snapshot) {
+	if !s.WALOnly || !s.Counted {
+		return
+	}
+	if snap.streaming() && snap.Progress.Counts.InFlight > int(s.Pending) {
+		s.Pending, s.Oldest = int64(snap.Progress.Counts.InFlight), max(s.Oldest, snap.OldestInFlight)
+	}
+	switch {
+	case s.SlotLag == nil || s.SlotLag.Unpublished < behindAfter:
+	case s.Pending == 0:
+		s.Counted = false // the WAL that has not arrived may or may not hold events
+	default:
+		s.Oldest = max(s.Oldest, s.SlotLag.Unpublished)
+	}
+}
+
+// slotLagNow returns s.SlotLag with the time that has passed since the reading.
+func (s *sample) slotLagNow() (lag slotLag) {
+	if s.SlotLag == nil {
+		return lag
+	}
+	lag, passed := *s.SlotLag, min(time.Since(s.Slot.At), maxReadingAge)
+	for _, d := range []*time.Duration{&lag.Unconfirmed, &lag.Unpublished} {
+		if *d > 0 {
+			*d += passed
+		}
+	}
+	return lag
+}
+
+// slotToDo explains a slot that has lagged for a minute, or that cannot catch up without an operator.
+func (s *sample) slotToDo(snap Snapshot) []ToDo {
+	lag := s.slotLagNow()
+	if lag.Unconfirmed < stalledAfter && !lag.Cause.Lasting || !s.Paused.Since.IsZero() || !s.HasLeader { // those have their own entries
+		return nil
+	}
+	why := s.lagCause(snap)
+	return []ToDo{{fmt.Sprintf("The slot has been lagging for %v: %s", lag.Unconfirmed.Round(time.Second), why.Text), why.Command}}
+}
+
+// lagCause returns the most likely reason why the slot does not advance.
+func (s *sample) lagCause(snap Snapshot) ToDo {
+	switch cause := s.SlotLag.Cause; {
+	case snap.OldestInFlight >= sampleInterval, len(snap.UnavailableTopics) > 0:
+		return ToDo{stallCause(snap, s), "walrelay doctor"}
+	case cause.Text != "":
+		return ToDo{cause.Text, cause.Remedy}
+	case !snap.Progress.Leader && snap.Progress.SessionError != nil && !snap.Standby:
+		return ToDo{"last session: " + snap.Progress.SessionError.Text, "walrelay doctor"}
+	case s.Slot.ActivePID == 0:
+		return ToDo{"no relay is streaming from it", "read the leader's log"}
+	case !snap.Progress.Leader:
+		return ToDo{"the leader has not confirmed it", "run walrelay status on the leader"}
+	case snap.Progress.Counts.InFlight > 0:
+		return ToDo{"the relay is working through a backlog", "walrelay status --watch  # shows whether the lag shrinks"}
+	case snap.Progress.Counts.Unsettled > 0:
+		return ToDo{"published rows have yet to be marked or deleted", "if the lag does not shrink, look for a transaction that has locked outbox rows"}
+	}
+	return ToDo{"the cause is unknown", "read the relay's log, and run walrelay doctor"}
+}
+
+// peekSlot reports a stalled slot without a series of samples. The leader stores its position before it
+// advances the slot, so the time of that write shows since when it has not.
+func (db *sampler) peekSlot(ctx context.Context, s *sample) ([]ToDo, error) {
+	if s.SlotLag == nil || s.Slot.lag() == 0 || !s.HasLeader || !s.Paused.Since.IsZero() || !db.readable.state {
+		return nil, nil
+	}
+	age, err := state.For(&db.outbox).SlotRecordAge(ctx, db.conn)
+	if err != nil || age < stalledAfter {
+		return nil, err
+	}
+	if err := postgres.Sleep(ctx, peekRecheckDelay); err != nil {
+		return nil, err
+	}
+	if later, err := db.slots.Status(ctx, db.conn); err != nil || later.ConfirmedFlush != s.Slot.ConfirmedFlush {
+		return nil, err
+	}
+	err = db.findCause(ctx, s.SlotLag)
+	why := s.lagCause(Snapshot{})
+	return []ToDo{{fmt.Sprintf("The slot is lagging, and last advanced %v ago: %s", age.Round(time.Second), why.Text), why.Command}}, err
+}

@@ -1,0 +1,48 @@
+package deadletter
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+)
+
+// Record is what the dead-letter table knows about one event.
+type Record struct {
+	Open      *Entry // nil unless the event waits in the table
+	Discarded bool   // its last dead letter was discarded; completed dead letters are kept for a day
+}
+
+// Find looks up an event id that is valid for its column. blockKeys is true if RELAY_POISON_SCOPE is
+// key. It requires only SELECT on the dead-letter table, which need not exist.
+func (d Store) Find(ctx context.Context, conn *pgx.Conn, v table.Info, eventID string, blockKeys bool) (r Record, err error) {
+	if condition, err := d.UnpublishedSQL(ctx, conn, v); err != nil || condition == "false" { // it explains a missing privilege
+		return r, err
+	}
+	b := Admin{outbox: *d.outbox, blockKeys: blockKeys, conn: conn, info: v}
+	why, err := d.readColumns(ctx, conn, v, &b.schema)
+	if err != nil {
+		return r, err
+	}
+	if b.schema.Columns == nil {
+		return r, &postgres.FatalError{Reason: why}
+	}
+	b.schema.Keys = v.Model.Keys
+	open, err := b.List(ctx, Filter{EventIDs: []string{eventID}, Limit: 1})
+	if err != nil {
+		return r, err
+	}
+	if len(open) > 0 {
+		return Record{Open: &open[0]}, nil
+	}
+	column, typ := b.schema.eventIDColumn()
+	sql := fmt.Sprintf("/* walrelay:last-request */ SELECT coalesce((SELECT l.letter_request = 'discard' FROM %s l WHERE %s ORDER BY l.letter DESC LIMIT 1), false)",
+		b.Table(), b.schema.Keys.Witness.Operators.In("l."+column, "$1::text[]::"+typ+"[]"))
+	if err := postgres.Query(ctx, conn, sql, []string{eventID}).Scan(&r.Discarded); err != nil {
+		return r, fmt.Errorf("read %s: %w", b.Table(), err)
+	}
+	return r, nil
+}
