@@ -39,7 +39,8 @@ func (d Store) Find(ctx context.Context, conn *pgx.Conn, v table.Info, eventID s
 		return Record{Open: &open[0]}, nil
 	}
 	column, typ := b.schema.eventIDColumn()
-	sql := fmt.Sprintf("/* walrelay:last-request */ SELECT coalesce((SELECT l.letter_request = 'discard' FROM %s l WHERE %s ORDER BY l.letter DESC LIMIT 1), false)",
+	sql := fmt.Sprintf("/* walrelay:last-request */ "+
+		"SELECT coalesce((SELECT l.letter_request = 'discard' FROM %s l WHERE %s ORDER BY l.letter DESC LIMIT 1), false)",
 		b.Table(), b.schema.Keys.Witness.Operators.In("l."+column, "$1::text[]::"+typ+"[]"))
 	if err := postgres.Query(ctx, conn, sql, []string{eventID}).Scan(&r.Discarded); err != nil {
 		return r, fmt.Errorf("read %s: %w", b.Table(), err)

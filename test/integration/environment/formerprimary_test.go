@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"walrelay/internal/app/localdev"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )
@@ -32,6 +33,11 @@ func TestDoctorFindsTheSlotOnAFormerPrimary(t *testing.T) {
 	if err := former.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+	defer func() { // the cleanup cannot drop a database on a standby
+		if err := former.Stop(t.Context(), localdev.Fast); err != nil {
+			t.Error(err)
+		}
+	}()
 	there := &harness.Database{Server: p.primary, Name: "postgres"}
 	there.Eventually(fixture.Within(t, fixture.Limit), t, "t",
 		"SELECT pg_last_wal_replay_lsn() - confirmed_flush_lsn >= 64 * 2 ^ 20 FROM pg_replication_slots WHERE slot_type = 'logical'")

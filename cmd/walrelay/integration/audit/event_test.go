@@ -7,11 +7,12 @@ import (
 	"testing"
 
 	"walrelay/cmd/walrelay/internal/audit"
+	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )
 
-// command runs the program with the fixture's settings, and returns its exit code and output.
-func command(t *testing.T, f *fixture.Fixture, args ...string) (int, string) {
+// execute runs the program with the fixture's settings, and returns its exit code and output.
+func execute(t *testing.T, f *fixture.Fixture, args ...string) (int, string) {
 	t.Helper()
 	b := fixture.Command(t, append(f.Environ(), "LOG_LEVEL=error"), args...)
 	return b.Code(t), b.Log()
@@ -20,7 +21,7 @@ func command(t *testing.T, f *fixture.Fixture, args ...string) (int, string) {
 // find runs audit --event-id, and checks the event's state and the exit code.
 func find(t *testing.T, f *fixture.Fixture, id string, want audit.EventState) (e audit.Event) {
 	t.Helper()
-	code, text := command(t, f, "audit", "--json", "--event-id", id)
+	code, text := execute(t, f, "audit", "--json", "--event-id", id)
 	if err := json.Unmarshal([]byte(text[max(0, strings.Index(text, "{")):]), &e); err != nil {
 		t.Fatalf("%v:\n%s", err, text)
 	}
@@ -30,8 +31,8 @@ func find(t *testing.T, f *fixture.Fixture, id string, want audit.EventState) (e
 	return e
 }
 
-// insert writes an event, with one further column, and returns its id.
-func insert(t *testing.T, f *fixture.Fixture, key, column, value string) string {
+// insertEvent writes an event, with one further column, and returns its id.
+func insertEvent(t *testing.T, f *fixture.Fixture, key, column, value string) string {
 	t.Helper()
 	return f.DB.Text(t, fmt.Sprintf("INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, %s) "+
 		"VALUES ('Order', '%s', 'Placed', '{}', %s) RETURNING event_id", column, key, value))
@@ -42,20 +43,20 @@ func TestWhereIsMyEvent(t *testing.T) {
 	f := fixture.New(t)
 	admin := f.Config(t).Database.URL
 	r := f.Relay(t).Ready(t)
-	insert(t, f, "a", "topic", "NULL")
-	published, changed := insert(t, f, "a", "topic", "NULL"), insert(t, f, "b", "topic", "NULL")
-	poison, blocked := insert(t, f, "c", "topic", "'not a topic'"), insert(t, f, "c", "topic", "NULL")
-	discarded := insert(t, f, "d", "topic", "'not a topic'")
+	insertEvent(t, f, "a", "topic", "NULL")
+	published, changed := insertEvent(t, f, "a", "topic", "NULL"), insertEvent(t, f, "b", "topic", "NULL")
+	poison, blocked := insertEvent(t, f, "c", "topic", "'not a topic'"), insertEvent(t, f, "c", "topic", "NULL")
+	discarded := insertEvent(t, f, "d", "topic", "'not a topic'")
 	f.Settled(t)
 	for _, args := range [][]string{{"dead-letter", "discard", "--yes", "--event-id", discarded}, {"pause", "--topic", f.Service + ".paused"}} {
-		if code, text := command(t, f, args...); code != 0 {
+		if code, text := execute(t, f, args...); code != 0 {
 			t.Fatal(text)
 		}
 	}
-	paused := insert(t, f, "e", "topic", "'"+f.Service+".paused'")
+	paused := insertEvent(t, f, "e", "topic", "'"+f.Service+".paused'")
 	f.Settled(t)
 	r.Stop(t)
-	pending, missing := insert(t, f, "f", "topic", "NULL"), insert(t, f, "g", "published_at", "now()")
+	pending, missing := insertEvent(t, f, "f", "topic", "NULL"), insertEvent(t, f, "g", "published_at", "now()")
 	f.DB.Exec(t, `UPDATE outbox SET payload = '{"a": 1}' WHERE aggregate_id = 'b'`)
 
 	f.UseRelayRole(t)
@@ -72,7 +73,9 @@ func TestWhereIsMyEvent(t *testing.T) {
 	}
 
 	f.Setenv("DATABASE_URL", admin)
-	f.Setenv("KAFKA_BROKERS", "kafka.invalid:9092") // the other states need only PostgreSQL
+	down := harness.NewProxy(t)
+	down.Refuse()
+	f.Setenv("KAFKA_BROKERS", down.Addr()) // the other states need only PostgreSQL
 	find(t, f, "00000000-0000-0000-0000-000000000001", audit.NoRow)
 	find(t, f, pending, audit.Pending)
 	find(t, f, paused, audit.Paused)
@@ -81,10 +84,10 @@ func TestWhereIsMyEvent(t *testing.T) {
 		t.Errorf("got %+v", got)
 	}
 	find(t, f, blocked, audit.Blocked)
-	if _, text := command(t, f, "audit", "--event-id", blocked); !strings.Contains(text, "walrelay dead-letter show "+poison) {
+	if _, text := execute(t, f, "audit", "--event-id", blocked); !strings.Contains(text, "walrelay dead-letter show "+poison) {
 		t.Errorf("the text does not name the dead letter:\n%s", text)
 	}
-	if code, text := command(t, f, "audit", "--event-id", "it's no uuid"); code != 2 {
+	if code, text := execute(t, f, "audit", "--event-id", "it's no uuid"); code != 2 {
 		t.Errorf("an invalid id: exit code %d: %s", code, text)
 	}
 }
@@ -93,15 +96,15 @@ func TestWhereIsMyEvent(t *testing.T) {
 func TestEventOfAKeptRowIsPendingUntilTheSlotPassesIt(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.Set("RELAY_AFTER_PUBLISH", "keep"), fixture.Set("RELAY_EXISTING_ROWS", "skip"))
-	skipped := insert(t, f, "a", "topic", "NULL")
+	skipped := insertEvent(t, f, "a", "topic", "NULL")
 	f.Relay(t).Ready(t).Stop(t)
-	old := insert(t, f, "a", "created_at", "now() - interval '1 hour'")
+	old := insertEvent(t, f, "a", "created_at", "now() - interval '1 hour'")
 	find(t, f, old, audit.Pending)
 	f.Relay(t).Ready(t)
 	f.Events(t, 1)
 	find(t, f, old, audit.OnKafka)
 	fixture.Await(t, "the skipped row is missing", func() bool { // it is pending for as long as the slot lags
-		_, text := command(t, f, "audit", "--event-id", skipped)
+		_, text := execute(t, f, "audit", "--event-id", skipped)
 		return strings.Contains(text, "MISSING")
 	})
 }
@@ -120,7 +123,7 @@ func TestBinaryKeyIsPublishedByteForByte(t *testing.T) {
 			f.Settled(t)
 			find(t, f, f.DB.Text(t, "SELECT event_id FROM outbox WHERE payload = '2'"), audit.Blocked)
 			f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL; UPDATE outbox SET topic = NULL")
-			if code, text := command(t, f, "dead-letter", "retry"); code != 0 {
+			if code, text := execute(t, f, "dead-letter", "retry"); code != 0 {
 				t.Fatal(text)
 			}
 			want := map[string]string{"1": "\x00\xff\\", "2": "\x00\xff\\", "3": "", "4": "4", "5": "order-42"}
@@ -132,7 +135,7 @@ func TestBinaryKeyIsPublishedByteForByte(t *testing.T) {
 			auditLastHour(t, f)
 
 			f.Setenv("RELAY_SHARDS", "2")
-			if code, text := command(t, f, "reshard", "2"); code == 0 || !strings.Contains(text, "the column is bytea") {
+			if code, text := execute(t, f, "reshard", "2"); code == 0 || !strings.Contains(text, "the column is bytea") {
 				t.Errorf("reshard: exit code %d: %s", code, text)
 			}
 		})

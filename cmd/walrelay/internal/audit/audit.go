@@ -159,7 +159,7 @@ func (p *pass) run(ctx context.Context) error {
 	if err := p.readKafka(ctx); err != nil {
 		return err
 	}
-	p.audit.o.Line.Set("comparing", true)
+	p.audit.o.Line.Set("comparing", p.audit.only == nil)
 	if err := p.match(ctx); err != nil {
 		return err
 	}

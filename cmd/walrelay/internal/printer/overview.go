@@ -31,9 +31,13 @@ func Overview(w io.Writer, s StatusReport, note string, width int, now time.Time
 		states = append(states, numbers.Sprint(c.Count)+" "+c.State)
 	}
 	paragraph(w, "", strings.TrimSuffix(countGrouped(int64(s.Summary.Total), "pipeline")+": "+strings.Join(states, ", "), ": "))
+	resume := "walrelay resume" // it acts on all tables of OUTBOX_TABLES, but on one of RELAY_PIPELINES
+	if len(s.Summary.Names) > 0 {
+		resume += " --pipeline NAME"
+	}
 	for _, topic := range slices.Sorted(maps.Keys(s.Summary.Paused)) {
-		paragraph(w, "", fmt.Sprintf("Topic %s is paused in %s: walrelay resume --topic %s",
-			topic, countGrouped(int64(s.Summary.Paused[topic]), "pipeline"), ShellWord(topic)))
+		paragraph(w, "", fmt.Sprintf("Topic %s is paused in %s: %s --topic %s",
+			topic, countGrouped(int64(s.Summary.Paused[topic]), "pipeline"), resume, ShellWord(topic)))
 	}
 	fmt.Fprintln(w)
 	switch omitted := s.Summary.Matching - len(s.Pipelines); {

@@ -170,18 +170,18 @@ func TestPausedTopicDoesNotHideDeadLetters(t *testing.T) {
 	}
 	var all []StatusReport
 	for i := range 24 {
-		all = append(all, report(fmt.Sprintf("t_%02d", i), paused))
+		all = append(all, report(fmt.Sprintf("t.%02d", i), paused))
 	}
-	all = append(all, report("few", paused, deadLetters(1)), report("many", deadLetters(20_000)))
+	all = append(all, report("a.few", paused, deadLetters(1)), report("b.many", deadLetters(20_000)))
 	var b strings.Builder
 	Overview(&b, NewOverview(ProcessInfo{}, all, View{Limit: 3}, noon), "", 76, noon)
 	const want = `26 pipelines: 2 needs action, 24 topic paused
 Topic orders is paused in 25 pipelines: walrelay resume --topic orders
 
 PIPELINE  STATE         BACKLOG  PROBLEM OR TABLE
-many      needs action  0 rows   20000 rows are dead-lettered → walrelay de…
-few       needs action  0 rows   Topic orders is paused → walrelay resume -…
-t_00      topic paused  0 rows   shop t_00
+b.many    needs action  0 rows   20000 rows are dead-lettered → walrelay de…
+a.few     needs action  0 rows   Topic orders is paused → walrelay resume -…
+t.00      topic paused  0 rows   shop t.00
 `
 	if !strings.HasPrefix(b.String(), want) {
 		t.Errorf("got\n%s\nwant\n%s", &b, want)
