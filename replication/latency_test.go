@@ -10,13 +10,14 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/handover"
 )
 
 // timedSession acknowledges events as a streaming session does.
 type timedSession struct{ *session }
 
 func newTimedSession(tb testing.TB) timedSession {
-	x := &session{source: new(Source), tracker: checkpoint.NewTracker(checkpoint.Options{Rows: windowRows})}
+	x := &session{source: &Source{keeper: new(handover.Keeper)}, tracker: checkpoint.NewTracker(checkpoint.Options{Rows: windowRows})}
 	x.source.metrics, x.window = newMetrics(prometheus.NewRegistry(), x.source), &delivery.Window{Tracker: x.tracker}
 	if err := x.tracker.Open(1, 1); err != nil {
 		tb.Fatal(err)
@@ -61,7 +62,7 @@ func BenchmarkLatencyProbe(b *testing.B) {
 		token++
 		x.probe.start(token, committed)
 		if from, weight := x.probe.stop(token, x.tracker.InFlight() == 1); weight > 0 {
-			x.source.metrics.latency.observe(x.source.clock.since(time.Unix(0, from)).Seconds(), weight)
+			x.source.metrics.latency.observe(x.source.keeper.Clock().Since(time.Unix(0, from)).Seconds(), weight)
 		}
 	}
 }

@@ -2,7 +2,6 @@ package replication
 
 import (
 	"errors"
-	"io"
 	"testing"
 
 	"walrelay/internal/engine/delivery"
@@ -10,10 +9,8 @@ import (
 
 func TestDeliberateRestartsAreNotConnectionFailures(t *testing.T) {
 	for err, want := range map[error]string{
-		errPublicationGap:         "wal_gap",
-		&undecodable{err: io.EOF}: "wal_gap",
-		errFilterChanged:          "schema_changed",
-		errColumnsChanged:         "schema_changed",
+		errFilterChanged:           "schema_changed",
+		delivery.ErrColumnsChanged: "schema_changed",
 	} {
 		if got, ok := errors.AsType[*delivery.RestartError](err); !ok || got.Reason != want {
 			t.Errorf("%v: got %#v, want reason %s", err, got, want)

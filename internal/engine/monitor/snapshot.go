@@ -47,7 +47,7 @@ type Snapshot struct {
 	Table      *table.Info // as the polling session found it; nil without one
 	Slot       SlotState   // as last seen by a streaming session
 	SettledLSN pglogrepl.LSN
-	WALOnly    bool           // the table does not show every event that waits; see replication.Source.WALOnly
+	WALOnly    bool           // the table does not show every event that waits; see handover.Keeper.WALOnly
 	Gap        *state.Gap     // the last range of undelivered WAL that this process detected
 	OldestRow  checkpoint.Row // first unacknowledged row of the stream; zero if none
 
