@@ -17,7 +17,7 @@ import (
 type timedSession struct{ *session }
 
 func newTimedSession(tb testing.TB) timedSession {
-	x := &session{source: &Source{keeper: new(handover.Keeper)}, tracker: checkpoint.NewTracker(checkpoint.Options{Rows: windowRows})}
+	x := &session{scope: &scope{source: &Source{keeper: new(handover.Keeper)}}, tracker: checkpoint.NewTracker(checkpoint.Options{Rows: windowRows})}
 	x.source.metrics, x.window = newMetrics(prometheus.NewRegistry(), x.source), &delivery.Window{Tracker: x.tracker}
 	if err := x.tracker.Open(1, 1); err != nil {
 		tb.Fatal(err)

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -43,5 +44,23 @@ func TestFailuresAreLoggedOnce(t *testing.T) {
 	}
 	if n := metrics[0].Metric[0].Counter.GetValue(); n != 4 {
 		t.Errorf("%v failures are counted, want 4", n)
+	}
+}
+
+func TestStandbyExportsNoGaugeFromItsTimeAsLeader(t *testing.T) {
+	reg, standby := prometheus.NewRegistry(), false
+	r := newRetention(Options{Retention: time.Hour, Registry: reg, Log: slog.New(slog.DiscardHandler), IsStandby: func() bool { return standby }})
+	r.failures.record(t.Context(), errors.New("denied"))
+	r.partitions.ahead.WithLabelValues().Set(1)
+	for _, want := range []float64{2, 0} {
+		families, err := reg.Gather()
+		sum := 0.0
+		for _, f := range families {
+			sum += f.Metric[0].GetGauge().GetValue()
+		}
+		if err != nil || sum != want {
+			t.Errorf("standby %v: the gauges add up to %v, want %v (%v)", standby, sum, want, err)
+		}
+		standby = true
 	}
 }

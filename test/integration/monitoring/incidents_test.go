@@ -140,6 +140,11 @@ func (m mode) walsenderStalls(in *incident) {
 	in.reports(func(s relay.Status) bool {
 		return s.Pending == nil && s.Slot != nil && s.LagSeconds != nil && *s.LagSeconds > 300/speed
 	})
+	in.DB.Exec(in.t, "UPDATE walrelay_state SET updated_at = now() - interval '2 minutes'")
+	peek := fixture.Command(in.t, append(in.RelayEnviron(in.t), "HTTP_ADDR=off"), "status")
+	if peek.Code(in.t); !strings.Contains(peek.Log(), "The slot is lagging") || !strings.Contains(peek.Log(), "backlog   unknown") {
+		in.t.Errorf("the status from PostgreSQL:\n%s", peek.Log())
+	}
 	resume()
 	other := &harness.Database{Server: in.server, Name: "postgres"}
 	other.Exec(in.t, "CREATE TABLE unrelated AS SELECT generate_series(1, 1000)")
