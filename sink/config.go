@@ -6,6 +6,7 @@ import (
 	"net"
 	"regexp"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -19,8 +20,8 @@ type Config struct {
 	Compression            string        `env:"KAFKA_COMPRESSION" case:"lower" envDefault:"auto" doc:"Compression of record batches: none, gzip, snappy, lz4 or zstd. auto selects snappy, or none for Azure Event Hubs."`
 	Partitioner            Partitioner   `env:"KAFKA_PARTITIONER" case:"lower" envDefault:"murmur2" doc:"Hash that maps keys to partitions: murmur2 (Java, Debezium), crc32 (librdkafka) or fnv1a (Sarama). Match the previous producer of a topic to keep each key on its partition."`
 	Linger                 time.Duration `env:"KAFKA_LINGER" envDefault:"5ms" doc:"How long a batch waits for more records during catch-up, 0s to 1s. Newly committed events are sent immediately."`
-	MaxMessageBytes        int32         `env:"KAFKA_MAX_MESSAGE_BYTES" envDefault:"1000012" doc:"Maximum uncompressed batch size in bytes, 1024 to 67108864; a row that exceeds it cannot be published. A topic's lower max.message.bytes takes precedence."`
-	MaxRequestBytes        int32         `env:"KAFKA_MAX_REQUEST_BYTES" envDefault:"0" doc:"Maximum uncompressed size of a produce request in bytes, up to 67108864; one batch always fits. 0 selects 1 to 4 MB depending on RELAY_MEMORY_LIMIT, and 1 MB for Azure Event Hubs."`
+	MaxMessageBytes        int32         `env:"KAFKA_MAX_MESSAGE_BYTES" size:"true" envDefault:"1000012" doc:"Maximum uncompressed batch size, 1KiB to 64MiB; a row that exceeds it cannot be published. A topic's lower max.message.bytes takes precedence."`
+	MaxRequestBytes        int32         `env:"KAFKA_MAX_REQUEST_BYTES" size:"true" envDefault:"0" doc:"Maximum uncompressed size of a produce request, up to 64MiB; one batch always fits. 0 selects 1 to 4 MB depending on RELAY_MEMORY_LIMIT, and 1 MB for Azure Event Hubs."`
 	TopicCreate            bool          `env:"KAFKA_TOPIC_CREATE" envDefault:"true" doc:"Create topics that do not exist."`
 	TopicPartitions        int32         `env:"KAFKA_TOPIC_PARTITIONS" envDefault:"-1" doc:"Partitions of a topic that is created; -1 is the broker's default."`
 	TopicReplicationFactor int16         `env:"KAFKA_TOPIC_REPLICATION_FACTOR" envDefault:"-1" doc:"Replication factor of a topic that is created; -1 is the broker's default."`
@@ -44,6 +45,11 @@ const (
 // RowLimit returns the size in bytes above which a row is rejected while it is read. Smaller rows
 // are checked after routing, so that the error can cite the topic's limit.
 func (c Config) RowLimit() int { return 4 * int(c.MaxMessageBytes) }
+
+// toolCommand returns the start of a command line for one of Kafka's scripts, such as kafka-topics.sh.
+func (c *Config) toolCommand(script string) string {
+	return script + " --bootstrap-server " + strings.Join(c.Brokers, ",")
+}
 
 // Validate returns an error for each invalid setting, naming its environment variable.
 func (c Config) Validate() []error {

@@ -146,7 +146,7 @@ func retriableHint(reason string) string {
 	case kerr.ThrottlingQuotaExceeded.Message:
 		return "raise the quota of the relay's user"
 	}
-	return "check the topic's leader: kafka-topics.sh --describe"
+	return `check the topic's leader: kafka-topics.sh --bootstrap-server "$KAFKA_BROKERS" --describe`
 }
 
 // Refusals returns the failed publish attempts by reason, and the latest one. last.At is zero if

@@ -74,8 +74,8 @@ func (ts *topics) lookup(ctx context.Context, due map[string]*topic) error {
 				continue
 			}
 			if !ts.p.cfg.TopicCreate {
-				ts.markUnavailable(t, err, fmt.Sprintf("create the topic (kafka-topics.sh --bootstrap-server %s --create --topic %s), or set KAFKA_TOPIC_CREATE=true",
-					strings.Join(ts.p.cfg.Brokers, ","), t.name))
+				ts.markUnavailable(t, err, fmt.Sprintf("create the topic (%s --create --topic %s), or set KAFKA_TOPIC_CREATE=true",
+					ts.p.cfg.toolCommand("kafka-topics.sh"), t.name))
 				continue
 			}
 			if wanted || t.state() == topicPending { // only an event creates a topic

@@ -27,7 +27,7 @@ func (p *Producer) prepare(e *Entry, f *topicInfo) error {
 		}
 	}
 	e.size = batchSize(&e.Record)
-	err := f.check(&e.Record, e.size, p.cfg.MaxMessageBytes)
+	err := f.check(&e.Record, e.size, &p.cfg)
 	if err != nil {
 		e.unprepare()
 	}

@@ -266,7 +266,8 @@ func TestTooLargeIsFoundBeforeItIsSent(t *testing.T) {
 	over.Value = append(over.Value, 0)
 	err := p.try(0, over)
 	row, ok := errors.AsType[*RowError](err)
-	if !ok || row.Reason != TooLarge || !strings.Contains(err.Error(), "max.message.bytes=10001") {
+	if !ok || row.Reason != TooLarge || !strings.Contains(err.Error(), "max.message.bytes=10001") ||
+		!strings.Contains(err.Error(), "kafka-configs.sh --bootstrap-server 127.0.0.1:") {
 		t.Fatalf("got %v", err)
 	}
 	// A record of exactly the limit is accepted.

@@ -119,7 +119,7 @@ func (p *Producer) awaitTopic(ctx context.Context, name string) error {
 			if f.err == nil && f.minInSync > 0 && !f.compacted { // minInSync is 0 if the config is unreadable
 				t.info.CompareAndSwap(f, nil) // so that the next attempt sees a corrected policy
 				return fmt.Errorf("topic %s is not compacted, so Kafka would delete the checkpoint: "+
-					"kafka-configs.sh --alter --entity-type topics --entity-name %s --add-config cleanup.policy=compact", name, name)
+					"%s --alter --entity-type topics --entity-name %s --add-config cleanup.policy=compact", name, p.cfg.toolCommand("kafka-configs.sh"), name)
 			}
 			t.wanted.Store(f.err != nil) // the next lookup tries to create it again
 			return f.err

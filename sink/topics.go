@@ -126,18 +126,19 @@ func (f *topicInfo) isStale(now time.Time) bool {
 }
 
 // check returns the reason for which Kafka would reject the record, if any.
-func (f *topicInfo) check(r *router.Record, size int, configured int32) error {
+func (f *topicInfo) check(r *router.Record, size int, cfg *Config) error {
 	switch {
 	case f.err != nil:
 		return f.err
-	case size > int(configured):
+	case size > int(cfg.MaxMessageBytes):
 		return &RowError{r.Topic, TooLarge, fmt.Errorf(
-			"the record is a batch of %d bytes and KAFKA_MAX_MESSAGE_BYTES is %d: raise it, and the topic's max.message.bytes if that is lower", size, configured)}
+			"the record is a batch of %d bytes and KAFKA_MAX_MESSAGE_BYTES is %d: raise it, and the topic's max.message.bytes if that is lower",
+			size, cfg.MaxMessageBytes)}
 	case size > int(f.limit):
 		return &RowError{r.Topic, TooLarge, fmt.Errorf(
 			"the record is a batch of %d bytes and the topic's max.message.bytes is %d: "+
-				"raise it with kafka-configs.sh --alter --entity-type topics --entity-name %s --add-config max.message.bytes=%d",
-			size, f.limit, r.Topic, size)}
+				"raise it with %s --alter --entity-type topics --entity-name %s --add-config max.message.bytes=%d",
+			size, f.limit, cfg.toolCommand("kafka-configs.sh"), r.Topic, size)}
 	case f.compacted && r.Key == nil:
 		return &RowError{r.Topic, NoKey, fmt.Errorf(
 			"the record has no key and the topic is compacted: give the row a partition key or an aggregate id, or set the topic's cleanup.policy to delete")}

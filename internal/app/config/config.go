@@ -13,6 +13,7 @@ import (
 	"github.com/caarlos0/env/v11"
 
 	"walrelay/internal/base/plain"
+	"walrelay/internal/base/size"
 	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
 	"walrelay/polling"
@@ -149,6 +150,12 @@ func (s Setting) explain(value string, err error) error {
 	shown := fmt.Sprintf("%q", value)
 	if s.Secret {
 		shown = "the value"
+	}
+	if s.isSize {
+		if err := new(size.Bytes).UnmarshalText([]byte(value)); err != nil {
+			return fmt.Errorf("%s: %w", s.Name, err)
+		}
+		return fmt.Errorf("%s: %s is too large", s.Name, shown)
 	}
 	switch s.kind {
 	case boolType:

@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"math"
 	"reflect"
 	"strconv"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"github.com/caarlos0/env/v11"
 
 	"walrelay/internal/base/plain"
+	"walrelay/internal/base/size"
 	"walrelay/sink"
 )
 
@@ -30,12 +32,16 @@ func normaliseEnv(environ []string) map[string]string {
 }
 
 // normalise strips surrounding whitespace and quotes, except from passwords, and applies the case
-// tag.
+// and size tags.
 func (s Setting) normalise(value string) string {
 	if s.kind == reflect.TypeFor[sink.Secret]() {
 		return plain.Password(value)
 	}
 	value = plain.Value(value)
+	var n size.Bytes
+	if s.isSize && n.UnmarshalText([]byte(value)) == nil && n <= math.MaxInt32 {
+		return strconv.FormatInt(int64(n), 10)
+	}
 	switch s.letterCase {
 	case "lower":
 		return strings.ToLower(value)

@@ -38,6 +38,12 @@ func TestValuesAreNormalised(t *testing.T) {
 		{"OUTBOX_RETENTION=1d 12h", "36h0m0s"},
 		{"RELAY_MEMORY_LIMIT=1 gib", "1GiB"},
 		{"RELAY_MEMORY_LIMIT='64Mi'", "64MiB"},
+		{"RELAY_MEMORY_LIMIT=67108864", "64MiB"},
+		{"POLLING_BATCH_BYTES=65536", "64KiB"},
+		{"REPLICATION_MAX_RETAINED_WAL=0", "0B"},
+		{"KAFKA_MAX_MESSAGE_BYTES=2MiB", "2097152"},
+		{"KAFKA_MAX_MESSAGE_BYTES=2000000", "2000000"},
+		{"KAFKA_MAX_REQUEST_BYTES='512 ki'", "524288"},
 		{"KAFKA_TOPIC_CONFIG=retention.ms=1000, cleanup.policy=compact, delete", "[{retention.ms 1000} {cleanup.policy compact,delete}]"},
 	} {
 		cfg, _, err := Load(minimalEnv(c.raw))
@@ -54,6 +60,7 @@ func TestInvalidValuesAreQuoted(t *testing.T) {
 		"RELAY_MEMORY_LIMIT=10gb", "RELAY_SWEEP_INTERVAL=60", "POLLING_INTERVAL=5 fortnights", "OUTBOX_RETENTION=d", "KAFKA_TOPIC_CREATE=maybe",
 		"KAFKA_MAX_MESSAGE_BYTES=1,000,000", "RELAY_MODE=wal # the fast one", "KAFKA_BROKERS=k1:9092 k2:9092", "KAFKA_BROKERS=[k1:9092]:1:2",
 		"OUTBOX_TABLE=\"public\".\"outbox\"", "REPLICATION_SLOT=Walrelay", "KAFKA_BROKERS=,", "KAFKA_COMPRESSION=rar",
+		"KAFKA_MAX_MESSAGE_BYTES=2MB", "KAFKA_MAX_REQUEST_BYTES=4GiB",
 	} {
 		name, value, _ := strings.Cut(raw, "=")
 		_, _, err := Load(minimalEnv(raw))

@@ -41,7 +41,7 @@ func (b *Bytes) UnmarshalText(text []byte) error {
 }
 
 func notSize(text []byte) error {
-	return fmt.Errorf("%q is not a size: write a whole number and a binary unit, such as 64MiB or 1GiB", text)
+	return fmt.Errorf("%q is not a size: write a whole number of bytes, or one with a binary unit, such as 64MiB or 1GiB", text)
 }
 
 func (b Bytes) String() string {

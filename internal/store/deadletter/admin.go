@@ -154,6 +154,9 @@ func (b *Admin) EventIDColumn() string {
 	return column
 }
 
+// TopicColumn returns the unquoted name of the column that overrides the topic. The table may lack it.
+func (b *Admin) TopicColumn() string { return b.outbox.Columns.Topic }
+
 // ErrInvalidID means that a value is invalid for the type of the event id column.
 var ErrInvalidID = errors.New("is not an event id")
 

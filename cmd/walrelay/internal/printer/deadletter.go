@@ -13,12 +13,20 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/deadletter"
+	"walrelay/sink"
 )
 
 const (
 	MinuteLayout = "2006-01-02 15:04"
 	secondLayout = "2006-01-02 15:04:05"
+)
+
+// Printing a payload that is too large for Kafka would scroll the error off the screen.
+const (
+	oversizedValue   = 1000 // bytes from which a value of such a row is shortened
+	oversizedPreview = 72   // characters that remain
 )
 
 // JSON prints one object per line.
@@ -141,31 +149,65 @@ func ShowDeadLetter(ctx context.Context, w io.Writer, program string, b *deadlet
 		return err
 	}
 	for _, f := range long {
+		value := *f.Value
+		if l.Code == string(sink.TooLarge) && len(value) > oversizedValue {
+			value = fmt.Sprintf("%.*s…\n(--json prints the whole value)", oversizedPreview, value)
+		}
 		// Indent the value, so that none of its lines can be mistaken for the command's own output.
-		fmt.Fprintf(w, "  %s (%d bytes):\n    %s\n", f.Name, len(*f.Value), strings.ReplaceAll(*f.Value, "\n", "\n    "))
+		fmt.Fprintf(w, "  %s (%d bytes):\n    %s\n", f.Name, len(*f.Value), strings.ReplaceAll(value, "\n", "\n    "))
 	}
-	_, err = fmt.Fprintf(w, "\n%s\n", deadLetterAdvice(program, b, l))
+	_, err = fmt.Fprintf(w, "\n%s\n", deadLetterAdvice(program, b, l, fields))
 	return err
 }
 
+// editedTable names the dead-letter table and its columns in suggested statements.
+type editedTable interface {
+	Table() string
+	EventIDColumn() string
+	TopicColumn() string
+}
+
 // deadLetterAdvice suggests the commands that resolve the row.
-func deadLetterAdvice(program string, b *deadletter.Admin, l deadletter.Entry) string {
+func deadLetterAdvice(program string, table editedTable, l deadletter.Entry, fields []deadletter.Field) string {
 	switch {
 	case l.BlockedBy != "":
 		return "It is blocked by an earlier row that has the same key and topic, or may have them. See: " + program + " dead-letter show " + ShellWord(l.BlockedBy)
 	case l.Reason == checkpoint.Paused:
 		return "To publish it: " + program + " resume --topic " + ShellWord(l.Topic)
 	}
-	fix := "topic = null"
-	if l.KeyUnknown {
-		fix = "<the column that holds the key> = '<a valid value of acceptable size>'"
+	steps := "fix the cause of the error; if the row itself is wrong, edit it in the dead-letter table, for example"
+	if l.Code == string(sink.TooLarge) {
+		topic := "<topic>"
+		if l.Topic != "" {
+			topic = ShellWord(l.Topic)
+		}
+		steps = `raise KAFKA_MAX_MESSAGE_BYTES and restart the relay, and raise the topic's limit to match
+    kafka-configs.sh --bootstrap-server "$KAFKA_BROKERS" --alter --entity-type topics --entity-name ` + topic + ` --add-config max.message.bytes=<bytes>
+  or make the event smaller in the dead-letter table`
 	}
 	return fmt.Sprintf(`Next steps:
-  fix the cause of the error; if the row itself is wrong, edit it in the dead-letter table, for example
+  %s
     update %s set %s where %s = %s;
   publish it and the rows that it blocks: %s dead-letter retry --event-id %s
   or discard it: %s dead-letter discard --event-id %s`,
-		b.Table(), fix, b.EventIDColumn(), sqlLiteral(l.EventID), program, ShellWord(l.EventID), program, ShellWord(l.EventID))
+		steps, table.Table(), suggestedAssignment(table, l, fields), table.EventIDColumn(), sqlLiteral(l.EventID),
+		program, ShellWord(l.EventID), program, ShellWord(l.EventID))
+}
+
+// suggestedAssignment returns the SET clause of the edit that is most likely to fix the row.
+func suggestedAssignment(table editedTable, l deadletter.Entry, fields []deadletter.Field) string {
+	fields = slices.DeleteFunc(slices.Clone(fields), func(f deadletter.Field) bool { return f.Value == nil })
+	hasTopic := slices.ContainsFunc(fields, func(f deadletter.Field) bool { return f.Name == table.TopicColumn() })
+	switch {
+	case l.KeyUnknown:
+		return "<the column that holds the key> = '<a valid value of acceptable size>'"
+	case l.Code == string(sink.TooLarge) && len(fields) > 0:
+		largest := slices.MaxFunc(fields, func(a, b deadletter.Field) int { return cmp.Compare(len(*a.Value), len(*b.Value)) })
+		return postgres.Ident(largest.Name) + " = '<a smaller value>'"
+	case hasTopic && slices.Contains([]string{"unroutable", "invalid_topic", "topic"}, l.Code):
+		return postgres.Ident(table.TopicColumn()) + " = null"
+	}
+	return "<column> = '<the correct value>'"
 }
 
 // deadLetterGroup counts the selected rows with one reason and topic.

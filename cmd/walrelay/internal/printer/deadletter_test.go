@@ -122,3 +122,29 @@ held       0190b5f0-3c1e-7a52-8f7e-000000000003  key b  blocked by it
 		t.Errorf("as JSON: %s", got)
 	}
 }
+
+type defaultTable struct{}
+
+func (defaultTable) Table() string         { return "outbox_dead_letter" }
+func (defaultTable) EventIDColumn() string { return "event_id" }
+func (defaultTable) TopicColumn() string   { return "topic" }
+
+func TestAdviceFitsTheCode(t *testing.T) {
+	withTopic := []deadletter.Field{{Name: "topic", Value: new("a b")}, {Name: "payload", Value: new("a long payload")}, {Name: "headers"}}
+	for _, c := range []struct {
+		code   string
+		fields []deadletter.Field
+		want   string
+	}{
+		{"too_large", withTopic, `set "payload" = '<a smaller value>' where event_id = '7';`},
+		{"too_large", withTopic, `--bootstrap-server "$KAFKA_BROKERS" --alter --entity-type topics --entity-name shop.order `},
+		{"unroutable", withTopic, `set "topic" = null where`},
+		{"unroutable", withTopic[1:], `set <column> = `},
+		{"schema", withTopic, `set <column> = `},
+	} {
+		entry := deadletter.Entry{EventID: "7", Code: c.code, Topic: "shop.order"}
+		if got := deadLetterAdvice("walrelay", defaultTable{}, entry, c.fields); !strings.Contains(got, c.want) {
+			t.Errorf("the advice for %s lacks %q:\n%s", c.code, c.want, got)
+		}
+	}
+}
