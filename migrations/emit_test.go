@@ -68,7 +68,7 @@ func TestEmitMatchesAppend(t *testing.T) {
 		document = `'{"b":  null, "a": [null, {"c": null}], "b": "ü\\ \"\n", "n": 1.50}'`
 	)
 	common := []string{document, document + `::json`, document + `::jsonb`, `convert_to(` + document + `, 'UTF8')`, `null`, `'"null"'`,
-		`'1', '{"h": null, "i": "x"}', 'key', 'topic'`}
+		`'1', '{"h": null, "i": "x"}', 'key', 'topic'`, `'1', '[]'`}
 	for name, c := range map[string]struct {
 		columns   string
 		configure func(*Options)

@@ -82,13 +82,17 @@ func TestAppendFunction(t *testing.T) {
 			text(t, service, `outbox_append('Order', '42', 'Deleted', null)`)); got != "true" {
 			t.Error("a NULL payload was not stored as a tombstone")
 		}
+		if got := text(t, owner, `select headers is null from outbox where event_id = $1::text::uuid`,
+			text(t, service, `outbox_append('Order', 42, 'Created', '{}', headers => '[]')`)); got != "true" {
+			t.Error("an empty array was not stored as NULL headers")
+		}
 
 		before := text(t, owner, `select count(*) from outbox`)
 		for call, words := range map[string]string{
 			`null, '1', 'e', '{}'`:                                         "outbox_append: aggregate_type is empty",
 			`'a', '', 'e', '{}'`:                                           "outbox_append: aggregate_id is empty",
 			`'a', repeat('x', 1000000), 'e', '{}'`:                         "aggregate_id is 1000000 bytes long, 4096 at most",
-			`'a', '1', 'e', '{}', headers => '[]'`:                         "headers must be a JSON object",
+			`'a', '1', 'e', '{}', headers => '[1]'`:                        "headers must be a JSON object",
 			`'a', '1', 'e', '{}', null, E'\\' || 'x' || repeat('x', 5000)`: "partition_key is 5002 bytes long",
 		} {
 			refuses(t, service, `select outbox_append(`+call+`)`, "22023", words)
@@ -105,7 +109,8 @@ func TestAppendManyFunction(t *testing.T) {
 	owner, service := withFunctions(t, database(t), defaults(t))
 	ids := text(t, service, `select string_agg(id::text, ' ' order by n) from outbox_append_many('[
 		{"aggregate_type": "Order", "aggregate_id": 7, "event_type": "Created", "payload": {"it''s": "\"quoted\""}, "headers": {"h": "x"}},
-		{"aggregate_type": "Order", "aggregate_id": "7", "event_type": "Deleted", "payload": null, "topic": "t", "partition_key": "k"}]') with ordinality e (id, n)`)
+		{"aggregate_type": "Order", "aggregate_id": "7", "event_type": "Deleted", "payload": null, "headers": [], "topic": "t", "partition_key": "k"}]')
+		with ordinality e (id, n)`)
 	want := text(t, owner, `select string_agg(event_id::text, ' ' order by id) from outbox`)
 	if ids != want || len(ids) != 2*36+1 {
 		t.Errorf("the ids are %s; in the table, in its order: %s", ids, want)

@@ -1,4 +1,5 @@
-  value := format('(select *, %s as new_payload from rows from (pg_catalog.json_to_recordset(events::json) as (aggregate_type text, aggregate_id text,
+  value := format('(select aggregate_type, aggregate_id, event_type, payload, nullif(headers, ''[]''::pg_catalog.jsonb) as headers, partition_key, topic,
+      event_id, n, %s as new_payload from rows from (pg_catalog.json_to_recordset(events::json) as (aggregate_type text, aggregate_id text,
       event_type text, payload json, headers jsonb, partition_key text, topic text, event_id %s))
     with ordinality e (aggregate_type, aggregate_id, event_type, payload, headers, partition_key, topic, event_id, n)) e',
     case payload_type when 'bytea' then 'pg_catalog.convert_to(payload::text, ''UTF8'')' else 'payload::' || payload_type end, id_type);
