@@ -17,11 +17,8 @@ spec:
       ports:
         - {protocol: TCP, port: http}
   egress:
-    # DNS
-    - to:
-        - namespaceSelector:
-            matchLabels: {kubernetes.io/metadata.name: kube-system}
-      ports:
+    # DNS, to any address: with NodeLocal DNSCache or EKS Auto Mode the resolver is on the node, not in a pod.
+    - ports:
         - {protocol: UDP, port: 53}
         - {protocol: TCP, port: 53}
     # PostgreSQL and every Kafka broker

@@ -18,7 +18,8 @@ secrets: {}
 caBundle: ""
 
 # Containers, such as a database proxy, that start before the relay and the migration and stop after
-# them. They need Kubernetes 1.29. Their default securityContext is the relay's.
+# them. They need Kubernetes 1.29. Their default securityContext is the relay's. Give a proxy a
+# startupProbe, or the migration can start before the proxy listens.
 sidecars: []
 
 # RELAY_SHARDS. To change it later, follow docs/shards.md.
@@ -60,8 +61,8 @@ podDisruptionBudget:
 networkPolicy:
   enabled: false
   monitoringNamespace: monitoring
-  # PostgreSQL, every Kafka broker, and any schema registry or token endpoint. DNS is always allowed.
-  # An IAM role for a service account needs 443, to obtain credentials from AWS STS.
+  # PostgreSQL, every Kafka broker, and any schema registry or token endpoint. Port 53 is always allowed, for DNS.
+  # To obtain AWS credentials, an IAM role for a service account needs 443, and EKS Pod Identity needs 80.
   egressPorts: [5432, 9092, 9093]
 
 # The next two need the Prometheus Operator.
