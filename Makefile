@@ -172,6 +172,10 @@ fuzz: ## Run each fuzz target: make fuzz FOR=1m
 settings: ## Regenerate the tables in docs/configuration.md
 	$(GO) test ./internal/app/config -run TestSettingsDocIsCurrent -update
 
+.PHONY: manual
+manual: test-tools ## Regenerate docs/commands.md and the program output in the guide and the README
+	@$(UP) -- $(GO) test ./test/docs -vet=off -count=1 -run 'TestCommandReference|TestGuide' -update
+
 .PHONY: manifests
 manifests: ## Regenerate deploy/kubernetes from the Helm chart
 	HARNESS_SUITES=packaging HARNESS_STRICT=1 $(GO) test ./test/deploy -run TestManifestsAreCurrent -update

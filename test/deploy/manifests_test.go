@@ -181,6 +181,10 @@ func TestKubernetes(t *testing.T) {
 	if grace := at(pod, "terminationGracePeriodSeconds").(int); float64(grace) <= cfg.Relay.ShutdownTimeout.Seconds() {
 		t.Errorf("a relay that waits %v for Kafka is killed after %d s", cfg.Relay.ShutdownTimeout, grace)
 	}
+	dns := at(kinds["NetworkPolicy"], "spec", "egress", 0)
+	if at(dns, "to") != nil || fmt.Sprint(at(dns, "ports")) != "[map[port:53 protocol:UDP] map[port:53 protocol:TCP]]" {
+		t.Errorf("the rule %v does not allow a DNS resolver on the node", dns)
+	}
 	label := fmt.Sprint(at(pods, "metadata", "labels"))
 	for what, selector := range map[string]any{
 		"Deployment":          at(kinds["Deployment"], "spec", "selector", "matchLabels"),

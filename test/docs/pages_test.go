@@ -1,4 +1,5 @@
-// Package docs checks the README and docs/ for length, dead links and working commands.
+// Package docs checks the README and docs/ for dead links, and their commands, output and quoted messages
+// against the program.
 package docs
 
 import (
@@ -22,7 +23,7 @@ const (
 )
 
 // long lists the generated reference pages, which have no length limit.
-var long = []string{"docs/configuration.md", "docs/benchmarks.md"}
+var long = []string{"docs/configuration.md", "docs/commands.md", "docs/benchmarks.md"}
 
 // pages are the README and everything in docs/, as paths from the root.
 func pages(t *testing.T) []string {
@@ -31,9 +32,13 @@ func pages(t *testing.T) []string {
 	if err != nil || len(found) == 0 {
 		t.Fatalf("no pages are found: %v", err)
 	}
+	guide, err := filepath.Glob(filepath.Join(root, "docs", "guide", "*.md"))
+	if err != nil {
+		t.Fatal(err)
+	}
 	all := []string{"README.md"}
-	for _, path := range found {
-		all = append(all, "docs/"+filepath.Base(path))
+	for _, path := range append(found, guide...) {
+		all = append(all, strings.TrimPrefix(filepath.ToSlash(path), root+"/"))
 	}
 	return all
 }
@@ -120,11 +125,12 @@ func TestNoLinkIsDead(t *testing.T) {
 	}
 }
 
-func TestTheReadmeLinksEveryPage(t *testing.T) {
-	linked := links(read(t, "README.md"))
+func TestTheIndexLinksEveryPage(t *testing.T) {
+	const index = "docs/README.md"
+	linked := links(read(t, index))
 	for _, page := range pages(t)[1:] {
-		if !slices.Contains(linked, page) {
-			t.Errorf("README.md has no link to %s", page)
+		if page != index && !slices.Contains(linked, strings.TrimPrefix(page, "docs/")) {
+			t.Errorf("%s has no link to %s", index, page)
 		}
 	}
 }

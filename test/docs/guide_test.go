@@ -1,0 +1,261 @@
+//go:build unix
+
+package docs
+
+import (
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"walrelay/test/harness"
+	"walrelay/test/integration/fixture"
+)
+
+// guidePages lists the pages in the order in which the test follows them.
+var guidePages = []string{
+	"docs/guide/first-event.md", "docs/guide/writing-events.md", "docs/guide/consuming-events.md", "docs/guide/monitoring.md",
+	"docs/guide/stalled-stream.md", "docs/guide/dead-letter.md", "docs/guide/missing-event.md", "docs/guide/production.md",
+	"README.md", "docs/guide/removal.md",
+}
+
+// element matches the parts of a page that the test acts on:
+//   - An sh block is run, and must succeed. Exported variables carry over. If the block ends in
+//     "walrelay run", it runs until the test stops it. Commands that must not run are tagged shell.
+//   - A text block is the output of the preceding sh block.
+//   - An ini block is the environment file for production.
+//   - A comment such as <!-- test: stop --> stands for what the reader does besides; see direct.
+var element = regexp.MustCompile("(?ms)^```(sh|text|ini)\n(.*?)^```$|^<!-- test: (\\S+) -->$")
+
+// TestGuide runs the commands of the guide and the README, and compares their output with the pages.
+// With -update, it replaces the output that differs.
+func TestGuide(t *testing.T) {
+	if testing.Short() {
+		t.Skip("needs servers: not with -short")
+	}
+	if _, err := exec.LookPath("psql"); err != nil {
+		harness.Skip(t, "the commands of the guide", "psql is not on the PATH")
+	}
+	r := newReader(t)
+	for _, page := range guidePages {
+		r.follow(page)
+	}
+}
+
+// reader is a user who follows the guide.
+type reader struct {
+	t       *testing.T
+	shop    *harness.Database
+	seed    *harness.Proxy // KAFKA_BROKERS
+	folder  string
+	environ []string
+
+	toTest, toPage *strings.Replacer // translate addresses and topics
+
+	relay     *fixture.Binary // nil while stopped
+	httpAddr  string
+	kafkaDown bool
+
+	directive string // applies to the next block
+	output    string // of the last sh block
+}
+
+func newReader(t *testing.T) *reader {
+	server := harness.Postgres(t, harness.Setting("max_slot_wal_keep_size", "20GB"))
+	admin := &harness.Database{Server: server, Name: "postgres"}
+	admin.Exec(t, "CREATE DATABASE shop")
+	t.Cleanup(func() {
+		admin.Exec(t, "DROP DATABASE shop WITH (FORCE)")
+		admin.Exec(t, "DROP ROLE IF EXISTS walrelay, shop_service")
+	})
+	r := &reader{t: t, shop: &harness.Database{Server: server, Name: "shop"}, seed: harness.NewProxy(t), folder: t.TempDir(), httpAddr: "127.0.0.1:8080"}
+	r.seed.To(strings.Split(harness.Kafka(t).Brokers(), ",")[0])
+
+	// Other tests share the broker. The service's name is as long as "shop", so that lines wrap as they would for a user.
+	service := fmt.Sprintf("z%c%c%c", 'g'+rand.IntN(20), 'g'+rand.IntN(20), 'g'+rand.IntN(20))
+	r.toTest = strings.NewReplacer("localhost:5432", hostPort(t, server), "localhost:9092", r.seed.Addr(), "shop.order", service+".order")
+	r.toPage = strings.NewReplacer(hostPort(t, server), "localhost:5432", r.seed.Addr(), "localhost:9092", service+".", "shop.", "="+service, "=shop")
+	r.environ = []string{"PATH=" + programs(t) + ":" + os.Getenv("PATH"), "ROUTER_SERVICE=" + service}
+	r.write("variables", "")
+	return r
+}
+
+func (r *reader) write(name, content string) string {
+	path := filepath.Join(r.folder, name)
+	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+		r.t.Fatal(err)
+	}
+	return path
+}
+
+func (r *reader) follow(page string) {
+	text := read(r.t, page)
+	var updated strings.Builder
+	copied := 0
+	for _, at := range element.FindAllStringSubmatchIndex(text, -1) {
+		where := fmt.Sprintf("%s:%d", page, 1+strings.Count(text[:at[0]], "\n"))
+		if at[6] >= 0 {
+			r.direct(where, text[at[6]:at[7]])
+			continue
+		}
+		switch kind, block := text[at[2]:at[3]], text[at[4]:at[5]]; {
+		case kind == "sh":
+			r.execute(where, block)
+		case kind == "ini":
+			r.checkProductionSettings(where, block)
+		case showsOutput(block, r.output, r.directive == "excerpt"):
+		case *update:
+			updated.WriteString(text[copied:at[4]] + strings.Trim(r.output, "\n") + "\n")
+			copied = at[5]
+		default:
+			r.t.Errorf("%s shows other output than the program prints. If that is intended, run make manual.\npage:\n%s\nprogram:\n%s", where, block, r.output)
+		}
+		r.directive = ""
+	}
+	if copied > 0 {
+		rewrite(r.t, page, updated.String()+text[copied:])
+	}
+}
+
+func (r *reader) direct(where, directive string) {
+	switch directive {
+	case "excerpt", "fails":
+		r.directive = directive
+	case "stop":
+		r.stop()
+	case "kafka-down":
+		// The broker is shared, so it cannot be stopped. A relay that cannot reach its seed broker knows no other.
+		r.stop()
+		r.seed.Refuse()
+		r.kafkaDown = true
+		r.start("")
+	case "kafka-up":
+		r.seed.Resume()
+		r.kafkaDown = false
+	case "removed":
+		left := r.shop.Text(r.t, `SELECT string_agg(name, ' ') FROM (SELECT slot_name::text FROM pg_replication_slots WHERE database = 'shop'
+			UNION ALL SELECT pubname FROM pg_publication UNION ALL SELECT rolname FROM pg_roles WHERE rolname = 'walrelay'
+			UNION ALL SELECT relname FROM pg_class WHERE relname ~ '^(outbox|walrelay)') objects (name)`)
+		if left != "" {
+			r.t.Errorf("%s: these objects remain: %s", where, left)
+		}
+	default:
+		r.t.Fatalf("%s: unknown directive %q", where, directive)
+	}
+}
+
+// execute runs an sh block once the relay has done all that it can.
+func (r *reader) execute(where, block string) {
+	block = r.toTest.Replace(block)
+	if commands, runs := strings.CutSuffix(block, running); runs {
+		r.start(commands)
+		r.awaitStatus()
+		r.output = r.asOnPage(r.relay.Log())
+		return
+	}
+	if r.relay != nil && !r.kafkaDown {
+		r.shop.Eventually(fixture.Within(r.t, fixture.Limit), r.t, "0", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
+	}
+	if strings.Contains(block, "walrelay status") {
+		r.awaitStatus()
+	}
+	if strings.Contains(block, "walrelay demo") {
+		// The demo runs in a new shell, and finds PostgreSQL as the harness does.
+		block = fmt.Sprintf("env -i PATH=\"$PATH\" HTTP_ADDR=127.0.0.1:0 HOME='%s' PG_BIN='%s' WALRELAY_CACHE='%s' %s",
+			os.Getenv("HOME"), os.Getenv("PG_BIN"), os.Getenv("WALRELAY_CACHE"), block)
+	}
+	output, err := r.shell(block + "export -p > variables\n")
+	if (err != nil) != (r.directive == "fails") {
+		r.t.Fatalf("%s: the result is %v:\n%s%s", where, err, block, output)
+	}
+	r.output = r.asOnPage(output)
+}
+
+func (r *reader) shell(commands string) (string, error) {
+	prologue := "set -e\n. ./variables\nunset HTTP_ADDR\n"
+	if r.relay != nil {
+		prologue += "export HTTP_ADDR=" + r.httpAddr + "\n"
+	}
+	return runScript(r.t, r.folder, prologue+commands, r.environ...)
+}
+
+func (r *reader) asOnPage(output string) string {
+	return strings.ReplaceAll(r.toPage.Replace(output), r.httpAddr, "127.0.0.1:8080")
+}
+
+var listenAddr = regexp.MustCompile(` http=(127\.0\.0\.1:\d+)`)
+
+// start runs the commands and then the relay.
+func (r *reader) start(commands string) {
+	script := "set -e\ncd \"$0\"\n. ./variables\nexport HTTP_ADDR=127.0.0.1:0\n" + commands + "exec " + running
+	r.relay = fixture.Program(r.t, "/bin/sh", r.environ, "-c", script, r.folder)
+	fixture.Await(r.t, "the relay to log its address", func() bool {
+		found := listenAddr.FindStringSubmatch(r.relay.Log())
+		if found != nil {
+			r.httpAddr = found[1]
+		}
+		return found != nil || !r.relay.Running()
+	})
+}
+
+func (r *reader) stop() {
+	r.relay.Stop(r.t)
+	r.relay = nil
+	r.shop.Eventually(fixture.Within(r.t, fixture.Limit), r.t, "0", "SELECT count(*) FROM pg_replication_slots WHERE database = 'shop' AND active")
+}
+
+// awaitStatus waits until the relay's status is stable, and based on a new sample of the database.
+func (r *reader) awaitStatus() {
+	since := time.Now()
+	fixture.Await(r.t, "the relay's status to settle", func() bool {
+		if !r.relay.Running() {
+			r.t.Fatalf("the relay has exited:\n%s", r.relay.Log())
+		}
+		var status struct {
+			Ready   bool
+			Phase   string
+			Pending int
+			Counted time.Time `json:"counted_at"`
+		}
+		response, err := http.Get("http://" + r.httpAddr + "/status.json")
+		if err != nil {
+			return false
+		}
+		defer response.Body.Close()
+		if json.NewDecoder(response.Body).Decode(&status) != nil || status.Counted.Before(since) {
+			return false
+		}
+		if r.kafkaDown {
+			return !status.Ready && status.Pending > 0
+		}
+		return status.Ready && status.Phase == "streaming" && status.Pending == 0
+	})
+}
+
+// checkProductionSettings validates the production environment file, and runs doctor with it. The
+// shared broker has no TLS and no replicas, so doctor gets the test's settings for Kafka.
+func (r *reader) checkProductionSettings(where, settings string) {
+	ca := r.write("ca.pem", r.shop.Text(r.t, "SELECT pg_read_file('server.crt')"))
+	r.write("production.env", strings.NewReplacer("db.example.com:5432", hostPort(r.t, r.shop.Server), "DATABASE_PASSWORD", "secret",
+		"/etc/walrelay/postgres-ca.pem", ca, "/etc/walrelay/kafka-ca.pem", ca).Replace(settings))
+	output, err := r.shell(`set -a; . ./production.env
+walrelay config --check
+walrelay migrate role | psql "$ADMIN" -q -v ON_ERROR_STOP=1
+unset KAFKA_TLS KAFKA_TLS_CA_FILE KAFKA_SASL_MECHANISM KAFKA_SASL_USERNAME KAFKA_SASL_PASSWORD KAFKA_TOPIC_REPLICATION_FACTOR KAFKA_TOPIC_CONFIG
+KAFKA_BROKERS=`+r.seed.Addr()+" walrelay doctor\n")
+	for _, item := range regexp.MustCompile(`(?m)^todo +(.{11})`).FindAllStringSubmatch(output, -1) {
+		if check := strings.TrimSpace(item[1]); check != "kafka tls" && check != "replication" {
+			r.t.Errorf("%s leaves the checklist item %q open:\n%s", where, check, output)
+		}
+	}
+	if err != nil {
+		r.t.Errorf("%s: %v\n%s", where, err, output)
+	}
+}

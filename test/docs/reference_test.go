@@ -1,0 +1,157 @@
+package docs
+
+import (
+	"flag"
+	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+
+	"walrelay/test/integration/fixture"
+)
+
+var update = flag.Bool("update", false, "rewrite docs/commands.md, and the output in the guide and the README")
+
+func rewrite(t *testing.T, page, text string) {
+	t.Helper()
+	if err := os.WriteFile(filepath.Join(root, page), []byte(text), 0o644); err != nil {
+		t.Fatal(err)
+	}
+}
+
+const commandsIntro = `<!-- Generated from the program's help by "make manual". -->
+# Commands
+
+This page has the text of ` + "`walrelay --help`" + ` and of each command's help. Commands take their settings from the same
+[environment variables](configuration.md) as the relay. If a process has several [pipelines](pipelines.md), the flag ` + "`--pipeline`" + ` selects one
+for any command.
+
+| Command | Purpose |
+|---|---|
+`
+
+// helpBoilerplate matches the parts of the help that are the same for every command.
+var helpBoilerplate = regexp.MustCompile(`(?m)^ +-h, --help .*\n|^Global Flags:\n( .*\n)+|^Use "walrelay .* for more information.*\n`)
+
+func TestCommandReference(t *testing.T) {
+	if testing.Short() {
+		t.Skip("builds the program: not with -short")
+	}
+	program := func(args ...string) string {
+		cmd := exec.CommandContext(t.Context(), fixture.Build(t), args...)
+		cmd.Env = []string{}
+		output, err := cmd.Output()
+		if err != nil {
+			t.Fatalf("walrelay %q: %v", args, err)
+		}
+		return string(output)
+	}
+	var index, sections strings.Builder
+	var describe func(command string)
+	describe = func(command string) {
+		args := strings.Fields(command)[1:]
+		help := strings.TrimSpace(helpBoilerplate.ReplaceAllString(program(append(args, "--help")...), ""))
+		fmt.Fprintf(&sections, "\n%s %s\n\n```\n%s\n```\n", strings.Repeat("#", max(2, 1+len(args))), command, strings.TrimSuffix(help, "\n\nFlags:"))
+		// Shell completion lists the subcommands as lines of a name, a tab and a summary.
+		for line := range strings.Lines(program(append(append([]string{"__complete"}, args...), "")...)) {
+			name, summary, found := strings.Cut(strings.TrimSpace(line), "\t")
+			if !found || name == "help" || strings.HasPrefix(name, "-") {
+				continue
+			}
+			fmt.Fprintf(&index, "| [`%s`](#%s) | %s |\n", strings.Join(append(args, name), " "), strings.ReplaceAll(command+" "+name, " ", "-"), summary)
+			describe(command + " " + name)
+		}
+	}
+	describe("walrelay")
+	const page = "docs/commands.md"
+	if want := commandsIntro + index.String() + sections.String(); *update {
+		rewrite(t, page, want)
+	} else if read(t, page) != want {
+		t.Errorf("%s is out of date: run make manual", page)
+	}
+}
+
+// programTexts returns the string literals of the program, one per line. Concatenated literals are joined.
+func programTexts(t *testing.T) string {
+	var texts strings.Builder
+	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+		if err == nil && d.IsDir() && path != root && (strings.HasPrefix(d.Name(), ".") || d.Name() == "test" || d.Name() == "examples") {
+			return filepath.SkipDir
+		}
+		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
+			return err
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
+		if err != nil {
+			return err
+		}
+		ast.Inspect(file, func(n ast.Node) bool {
+			if e, ok := n.(ast.Expr); ok {
+				if text := literalText(e); text != unknownText {
+					texts.WriteString(text + "\n")
+				}
+			}
+			return true
+		})
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return texts.String()
+}
+
+// unknownText stands for an operand that is not a literal.
+const unknownText = "%v"
+
+func literalText(e ast.Expr) string {
+	switch e := e.(type) {
+	case *ast.BasicLit:
+		if text, err := strconv.Unquote(e.Value); err == nil {
+			return text
+		}
+	case *ast.BinaryExpr:
+		if e.Op == token.ADD {
+			return literalText(e.X) + literalText(e.Y)
+		}
+	}
+	return unknownText
+}
+
+// The first column of these tables quotes the program's messages, with "…" for their variable parts.
+func TestQuotedMessagesExist(t *testing.T) {
+	texts := programTexts(t)
+	for _, page := range []string{"docs/troubleshooting.md", "docs/guide/stalled-stream.md"} {
+		cells := regexp.MustCompile("(?m)^\\| (`.*?) \\|").FindAllStringSubmatch(read(t, page), -1)
+		if len(cells) == 0 {
+			t.Errorf("%s quotes no messages", page)
+		}
+		for _, cell := range cells {
+			for _, quoted := range code.FindAllString(cell[1], -1) {
+				pattern := strings.ReplaceAll(regexp.QuoteMeta(strings.Trim(quoted, "`")), "…", ".+")
+				if !regexp.MustCompile(pattern).MatchString(texts) {
+					t.Errorf("%s quotes %s, which is not a message of the program", page, quoted)
+				}
+			}
+		}
+	}
+}
+
+var pageReference = regexp.MustCompile(`docs/[a-z/-]+\.md(#[a-z-]+)?`)
+
+func TestTheProgramRefersToExistingPages(t *testing.T) {
+	for _, reference := range pageReference.FindAllString(programTexts(t), -1) {
+		page, anchor, _ := strings.Cut(reference, "#")
+		if text := read(t, page); anchor != "" && !anchors(text)[anchor] {
+			t.Errorf("a message refers to %s, but the page has no such heading", reference)
+		}
+	}
+}
