@@ -249,7 +249,7 @@ func (r *reader) checkProductionSettings(where, settings string) {
 walrelay config --check
 walrelay migrate role | psql "$ADMIN" -q -v ON_ERROR_STOP=1
 unset KAFKA_TLS KAFKA_TLS_CA_FILE KAFKA_SASL_MECHANISM KAFKA_SASL_USERNAME KAFKA_SASL_PASSWORD KAFKA_TOPIC_REPLICATION_FACTOR KAFKA_TOPIC_CONFIG
-KAFKA_BROKERS=`+r.seed.Addr()+" walrelay doctor\n")
+KAFKA_BROKERS=` + r.seed.Addr() + " walrelay doctor\n")
 	for _, item := range regexp.MustCompile(`(?m)^todo +(.{11})`).FindAllStringSubmatch(output, -1) {
 		if check := strings.TrimSpace(item[1]); check != "kafka tls" && check != "replication" {
 			r.t.Errorf("%s leaves the checklist item %q open:\n%s", where, check, output)
