@@ -3,6 +3,7 @@
 package docs
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
@@ -49,6 +50,8 @@ func TestGuide(t *testing.T) {
 	}
 }
 
+const anyPort = "127.0.0.1:0"
+
 // reader is a user who follows the guide.
 type reader struct {
 	t       *testing.T
@@ -71,17 +74,23 @@ func newReader(t *testing.T) *reader {
 	server := harness.Postgres(t, harness.Setting("max_slot_wal_keep_size", "20GB"))
 	admin := &harness.Database{Server: server, Name: "postgres"}
 	admin.Exec(t, "CREATE DATABASE shop")
+	conn := admin.Connect(t)
 	t.Cleanup(func() {
-		admin.Exec(t, "DROP DATABASE shop WITH (FORCE)")
-		admin.Exec(t, "DROP ROLE IF EXISTS walrelay, shop_service")
+		for _, sql := range []string{"DROP DATABASE shop WITH (FORCE)", "DROP ROLE IF EXISTS walrelay, shop_service"} {
+			if _, err := conn.Exec(context.WithoutCancel(t.Context()), sql); err != nil {
+				t.Errorf("%s: %v", sql, err)
+			}
+		}
 	})
-	r := &reader{t: t, shop: &harness.Database{Server: server, Name: "shop"}, seed: harness.NewProxy(t), folder: t.TempDir(), httpAddr: "127.0.0.1:8080"}
-	r.seed.To(strings.Split(harness.Kafka(t).Brokers(), ",")[0])
+	r := &reader{t: t, shop: &harness.Database{Server: server, Name: "shop"}, seed: harness.NewProxy(t), folder: t.TempDir(), httpAddr: anyPort}
+	broker, _, _ := strings.Cut(harness.Kafka(t).Brokers(), ",")
+	r.seed.To(broker)
 
 	// Other tests share the broker. The service's name is as long as "shop", so that lines wrap as they would for a user.
 	service := fmt.Sprintf("z%c%c%c", 'g'+rand.IntN(20), 'g'+rand.IntN(20), 'g'+rand.IntN(20))
 	r.toTest = strings.NewReplacer("localhost:5432", hostPort(t, server), "localhost:9092", r.seed.Addr(), "shop.order", service+".order")
-	r.toPage = strings.NewReplacer(hostPort(t, server), "localhost:5432", r.seed.Addr(), "localhost:9092", service+".", "shop.", "="+service, "=shop")
+	r.toPage = strings.NewReplacer(hostPort(t, server), "localhost:5432", r.seed.Addr(), "localhost:9092", broker, "localhost:9092",
+		service+".", "shop.")
 	r.environ = []string{"PATH=" + programs(t) + ":" + os.Getenv("PATH"), "ROUTER_SERVICE=" + service}
 	r.write("variables", "")
 	return r
@@ -126,7 +135,7 @@ func (r *reader) follow(page string) {
 
 func (r *reader) direct(where, directive string) {
 	switch directive {
-	case "excerpt", "fails":
+	case "excerpt", "fails": // the next text block is compared as an excerpt; the next sh block must fail
 		r.directive = directive
 	case "stop":
 		r.stop()
@@ -179,14 +188,13 @@ func (r *reader) execute(where, block string) {
 }
 
 func (r *reader) shell(commands string) (string, error) {
-	prologue := "set -e\n. ./variables\nunset HTTP_ADDR\n"
-	if r.relay != nil {
-		prologue += "export HTTP_ADDR=" + r.httpAddr + "\n"
-	}
+	prologue := "set -e\n. ./variables\nexport HTTP_ADDR=" + r.httpAddr + "\n"
 	return runScript(r.t, r.folder, prologue+commands, r.environ...)
 }
 
+// asOnPage translates output to the guide's addresses. It removes the progress line of the audit, as a terminal would.
 func (r *reader) asOnPage(output string) string {
+	output = strings.TrimPrefix(output, "comparing\n")
 	return strings.ReplaceAll(r.toPage.Replace(output), r.httpAddr, "127.0.0.1:8080")
 }
 
@@ -207,7 +215,7 @@ func (r *reader) start(commands string) {
 
 func (r *reader) stop() {
 	r.relay.Stop(r.t)
-	r.relay = nil
+	r.relay, r.httpAddr = nil, anyPort
 	r.shop.Eventually(fixture.Within(r.t, fixture.Limit), r.t, "0", "SELECT count(*) FROM pg_replication_slots WHERE database = 'shop' AND active")
 }
 
@@ -219,10 +227,12 @@ func (r *reader) awaitStatus() {
 			r.t.Fatalf("the relay has exited:\n%s", r.relay.Log())
 		}
 		var status struct {
-			Ready   bool
-			Phase   string
-			Pending int
-			Counted time.Time `json:"counted_at"`
+			Ready    bool
+			Phase    string
+			Pending  int
+			InFlight int       `json:"in_flight"`
+			SlotLag  float64   `json:"slot_lag_seconds"`
+			Counted  time.Time `json:"counted_at"`
 		}
 		response, err := http.Get("http://" + r.httpAddr + "/status.json")
 		if err != nil {
@@ -233,9 +243,10 @@ func (r *reader) awaitStatus() {
 			return false
 		}
 		if r.kafkaDown {
-			return !status.Ready && status.Pending > 0
+			return !status.Ready && status.Phase == "streaming" && status.Pending > 0 && status.InFlight > 0
 		}
-		return status.Ready && status.Phase == "streaming" && status.Pending == 0
+		// The comparison ignores the slot's lag, but a page should not show the remains of an outage.
+		return status.Ready && status.Phase == "streaming" && status.Pending == 0 && (!*update || status.SlotLag < 1)
 	})
 }
 
@@ -244,7 +255,7 @@ func (r *reader) awaitStatus() {
 func (r *reader) checkProductionSettings(where, settings string) {
 	ca := r.write("ca.pem", r.shop.Text(r.t, "SELECT pg_read_file('server.crt')"))
 	r.write("production.env", strings.NewReplacer("db.example.com:5432", hostPort(r.t, r.shop.Server), "DATABASE_PASSWORD", "secret",
-		"/etc/walrelay/postgres-ca.pem", ca, "/etc/walrelay/kafka-ca.pem", ca).Replace(settings))
+		"/etc/walrelay/postgres-ca.pem", ca, "/etc/walrelay/kafka-ca.pem", ca, ":8080", ":0").Replace(settings))
 	output, err := r.shell(`set -a; . ./production.env
 walrelay config --check
 walrelay migrate role | psql "$ADMIN" -q -v ON_ERROR_STOP=1

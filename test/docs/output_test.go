@@ -8,18 +8,19 @@ import (
 )
 
 // variableLines matches lines, with their continuations, that depend on timing or on the test's servers.
-var variableLines = regexp.MustCompile(`(?m)^(latency|error) .*\n( +.*\n)*`)
+var variableLines = regexp.MustCompile(`(?m)^(latency|error|\w+ +clock) .*\n( +.*\n)*|^time=.*"kafka reachable"\n`)
 
 // variableValues matches the values that differ between runs.
 var variableValues = regexp.MustCompile(strings.Join([]string{
 	`\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d(\.\d+)?)?(Z|[+-]\d\d(:\d\d)?)?`, // time
 	`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`,                         // UUID
-	`(\d+/)?\b[0-9A-F]+/[0-9A-F]+\b(/\d+)?`,                             // LSN or position
-	`\b[\d.]+ ?(B|[KMG]iB)\b`,                                           // size
-	`\b(\d+m)?[\d.]+ ?(ms|µs|s)\b|just now|\d+ min ago`,                 // duration
+	`\b[0-9A-Fa-f]+(/[0-9A-Fa-f]+){1,2}\b`,                              // LSN or position
+	`\b[\d.]+ ?(B|[KMG]iB|bytes)\b( and \w+s\b)?`,                       // size, or slot lag
+	`\b(\d+m)?[\d.]+ ?(ms|µs|s)\b|just now|at once|\d+ min ago`,         // duration
 	`(–|[\d.,]+) events/s`,
 	`(partition|offset|pid)[ =]\d+`,
 	`version=\S+`,
+	`cannot be reached: .*?: check `, // the network error
 }, "|"))
 
 func normalise(output string) string {
@@ -31,8 +32,9 @@ var digits = regexp.MustCompile(`\d+`)
 // showsOutput reports whether a page's block is the program's output, apart from variable parts and
 // line breaks. In an excerpt, each line must occur in the output, with any numbers, and "…" marks an omission.
 func showsOutput(block, output string, excerpt bool) bool {
+	block, output = variableLines.ReplaceAllString(block, ""), variableLines.ReplaceAllString(output, "")
 	if !excerpt {
-		return normalise(variableLines.ReplaceAllString(block, "")) == normalise(variableLines.ReplaceAllString(output, ""))
+		return normalise(block) == normalise(output)
 	}
 	output = digits.ReplaceAllString(normalise(output), "#")
 	return block != "" && !slices.ContainsFunc(strings.Split(block, "\n"), func(line string) bool {
