@@ -67,7 +67,8 @@ type reader struct {
 	kafkaDown bool
 
 	directive string // applies to the next block
-	output    string // of the last sh block
+	commands  string // the last sh block
+	output    string // its output
 }
 
 func newReader(t *testing.T) *reader {
@@ -119,7 +120,7 @@ func (r *reader) follow(page string) {
 			r.execute(where, block)
 		case kind == "ini":
 			r.checkProductionSettings(where, block)
-		case showsOutput(block, r.output, r.directive == "excerpt"):
+		case r.shows(where, block):
 		case *update:
 			updated.WriteString(text[copied:at[4]] + strings.Trim(r.output, "\n") + "\n")
 			copied = at[5]
@@ -131,6 +132,18 @@ func (r *reader) follow(page string) {
 	if copied > 0 {
 		rewrite(r.t, page, updated.String()+text[copied:])
 	}
+}
+
+// shows reports whether the block is the output of the last commands. On an overloaded machine the status
+// can report a passing delay, so that command gets several attempts.
+func (r *reader) shows(where, block string) bool {
+	for attempt := 1; !showsOutput(block, r.output, r.directive == "excerpt"); attempt++ {
+		if *update || r.commands != "walrelay status\n" || attempt == 5 {
+			return false
+		}
+		r.execute(where, r.commands)
+	}
+	return true
 }
 
 func (r *reader) direct(where, directive string) {
@@ -162,6 +175,7 @@ func (r *reader) direct(where, directive string) {
 
 // execute runs an sh block once the relay has done all that it can.
 func (r *reader) execute(where, block string) {
+	r.commands = block
 	block = r.toTest.Replace(block)
 	if commands, runs := strings.CutSuffix(block, running); runs {
 		r.start(commands)

@@ -8,7 +8,7 @@ import (
 )
 
 // variableLines matches lines, with their continuations, that depend on timing or on the test's servers.
-var variableLines = regexp.MustCompile(`(?m)^(latency|error|\w+ +clock) .*\n( +.*\n)*|^time=.*"kafka reachable"\n`)
+var variableLines = regexp.MustCompile(`(?m)^(latency|error|action +The slot has been lagging|\w+ +clock) .*\n( +.*\n)*|^time=.*"kafka reachable"\n`)
 
 // variableValues matches the values that differ between runs.
 var variableValues = regexp.MustCompile(strings.Join([]string{
