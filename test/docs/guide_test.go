@@ -206,9 +206,11 @@ func (r *reader) shell(commands string) (string, error) {
 	return runScript(r.t, r.folder, prologue+commands, r.environ...)
 }
 
-// asOnPage translates output to the guide's addresses. It removes the progress line of the audit, as a terminal would.
+var auditProgress = regexp.MustCompile(`(?m)^(comparing|\d+ rows read)\n`)
+
+// asOnPage translates output to the guide's addresses. It removes the progress lines of the audit, as a terminal would.
 func (r *reader) asOnPage(output string) string {
-	output = strings.TrimPrefix(output, "comparing\n")
+	output = auditProgress.ReplaceAllString(output, "")
 	return strings.ReplaceAll(r.toPage.Replace(output), r.httpAddr, "127.0.0.1:8080")
 }
 
