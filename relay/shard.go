@@ -192,7 +192,8 @@ func (g *shardGate) wait(ctx context.Context, closed *closedError) error {
 // other relays may publish older events of the same keys meanwhile.
 func (g *shardGate) close(why *closedError) {
 	m := g.sources
-	if last := g.closed.Swap(why); last != nil && last.Error() == why.Error() {
+	last := g.closed.Swap(why)
+	if last != nil && last.Error() == why.Error() {
 		return
 	}
 	m.poll.Settle(0, nil)
@@ -212,9 +213,10 @@ func (m *sources) Session(stopCtx, abortCtx context.Context) error {
 	for {
 		err := m.runSession(stopCtx, abortCtx)
 		closed, ok := errors.AsType[*closedError](err)
-		if !ok || m.member.Pooled != nil { // waiting would take a connection, so a pooled table backs off
+		if !ok || !m.host.opensConnections { // waiting takes a connection, so a pooled table backs off instead
 			return err
 		}
+		m.host.Close()
 		if err := m.gate.wait(stopCtx, closed); err != nil {
 			return unlessStopped(stopCtx, err)
 		}

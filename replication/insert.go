@@ -6,6 +6,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
+	"walrelay/internal/engine/delivery"
 	"walrelay/outbox"
 )
 
@@ -97,7 +98,7 @@ func (x *session) identify(r *streamedRow) (f facts, err error) {
 	x.window.KeepOrder(r.event)
 	if x.decoder.Outdated() {
 		if x.live() {
-			return f, errColumnsChanged
+			return f, delivery.ErrColumnsChanged
 		}
 		if err := x.lookup.refresh(r, x.ids.rowOf(r.event, begin), begin.XID); err != nil {
 			return f, err
@@ -108,7 +109,7 @@ func (x *session) identify(r *streamedRow) (f facts, err error) {
 		x.ids.warnIfReused(r.id, begin.FinalLSN)
 	}
 	if x.txn.copied {
-		f.polled, err = x.overlap.wasPolled(r, begin)
+		f.polled, err = x.overlap.WasPolled(r.event, r.id, r.at, begin)
 	}
 	f.published = x.resume.isPublished(r.id, begin.XID, r.at) || x.shared.DeadLetters.Covers(r.id, r.at, begin.CommitTime)
 	f.discarded = x.source.next.discarded[r.id]
@@ -155,7 +156,7 @@ func (x *session) observe(ev *outbox.Event, token uint64) {
 func (x *session) Acked(token uint64, err error) {
 	if err == nil {
 		if committed, weight := x.probe.stop(token, x.tracker.InFlight() == 1); weight > 0 {
-			x.source.metrics.latency.observe(x.source.clock.since(time.Unix(0, committed)).Seconds(), weight)
+			x.source.metrics.latency.observe(x.source.keeper.Clock().Since(time.Unix(0, committed)).Seconds(), weight)
 		}
 	}
 	if x.window.Complete(token, err) != nil {
