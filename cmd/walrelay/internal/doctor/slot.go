@@ -64,8 +64,8 @@ func (d *database) slot(ctx context.Context) {
 
 // replacesSlot reports whether the relay replaces a lost slot without an operator.
 func (d *database) replacesSlot(ctx context.Context) bool {
-	stored, _, err := state.For(&d.outbox).ReadState(ctx, d.conn, d.server)
-	return d.cfg.Relay.Mode == relay.Auto && err == nil && stored.Persistent()
+	_, unusable, err := state.For(&d.outbox).ReadState(ctx, d.conn, d.server)
+	return d.cfg.Relay.Mode == relay.Auto && err == nil && unusable == ""
 }
 
 // diskGuard warns if the role can stream but not drop its slot.
