@@ -45,11 +45,15 @@ func (x *session) awaitInserts(stopCtx, abortCtx context.Context, due, idle bool
 	switch {
 	case due:
 		d = 0
+	case !x.lockedSince.IsZero():
+		d = min(d, time.Since(x.lockedSince)) // an exponential backoff
 	case len(x.publisher.Unsettled) > 0:
 		d = min(d, x.publisher.RetryIn())
 	case idle && x.shared.DeadLetters.Diversion.Release == nil:
 		again, err := x.resolveInserts(abortCtx)
-		if err != nil {
+		if postgres.IsLockTimeout(err) {
+			again = true // the next poll handles the lock
+		} else if err != nil {
 			return err
 		}
 		if again { // a commit is decoded just before it becomes visible, or long before with a synchronous standby

@@ -1,6 +1,7 @@
 package polling
 
 import (
+	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -44,6 +45,36 @@ func (m *metrics) observe(rows int, took time.Duration) {
 	m.batchSeconds.Observe(took.Seconds())
 	if rows > 0 {
 		m.batchRows.Observe(float64(rows))
+	}
+}
+
+// unfinishedCycle is how often a batch that is still in flight is recorded, so that an outage shows while it lasts.
+const unfinishedCycle = 10 * time.Second
+
+// timeCycle measures a batch for the host, until end is called.
+func (s *Source) timeCycle(began time.Time) (end func()) {
+	cycles := s.hosting.Cycles
+	if cycles == nil {
+		return func() {}
+	}
+	var mu sync.Mutex
+	var timer *time.Timer
+	mu.Lock()
+	defer mu.Unlock()
+	timer = time.AfterFunc(unfinishedCycle, func() {
+		mu.Lock()
+		defer mu.Unlock()
+		if timer != nil {
+			cycles.Observe(time.Since(began).Seconds())
+			timer.Reset(unfinishedCycle)
+		}
+	})
+	return func() {
+		mu.Lock()
+		defer mu.Unlock()
+		timer.Stop()
+		timer = nil
+		cycles.Observe(time.Since(began).Seconds())
 	}
 }
 

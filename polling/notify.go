@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/internal/conn/postgres"
@@ -54,13 +53,17 @@ func (x *session) listen(ctx context.Context) error {
 	defer done()
 	// Send the probe on the relay's own channel. Other listeners on POLLING_NOTIFY_CHANNEL might
 	// fail to parse its payload.
-	sql := fmt.Sprintf(`/* walrelay:listen */ LISTEN %s; SELECT pg_notify(%s, 'probe')`, pgx.Identifier{name}.Sanitize(), postgres.Literal(name))
+	sql := "/* walrelay:listen */ LISTEN " + postgres.Ident(name)
 	if x.source.cfg.NotifyChannel != "" {
-		sql += "; LISTEN " + pgx.Identifier{x.source.cfg.NotifyChannel}.Sanitize()
+		sql += "; LISTEN " + postgres.Ident(x.source.cfg.NotifyChannel)
 	}
-	_, err = x.conn.Exec(limited, sql)
-	if err == nil && !x.notices.received.Load() {
-		err = x.conn.PgConn().WaitForNotification(limited)
+	_, err = x.conn.Exec(limited, sql+"; SELECT pg_notify("+postgres.Literal(name)+", 'probe')")
+	if postgres.IsLockTimeout(err) {
+		// Only one notifying transaction can commit at a time, so a slow commit of the application
+		// blocks the probe. That says nothing about the connection, and LISTEN needs no such lock.
+		_, err = x.conn.Exec(limited, sql)
+	} else if err == nil {
+		err = x.awaitProbe(limited)
 	}
 	if err == nil {
 		return nil
@@ -80,6 +83,18 @@ func (x *session) listen(ctx context.Context) error {
 		}
 	}
 	return x.disableNotify("notifications do not reach this relay (" + why + "): new rows wait for POLLING_INTERVAL")
+}
+
+// awaitProbe returns nil once a notification has arrived.
+func (x *session) awaitProbe(ctx context.Context) (err error) {
+	for err == nil && !x.notices.received.Load() {
+		if x.source.hosting.Inserts != nil {
+			err = x.shared.Host.Wait(ctx, probeLimit)
+		} else {
+			err = x.conn.PgConn().WaitForNotification(ctx)
+		}
+	}
+	return err
 }
 
 // Temporary declares that the session only publishes a backlog before streaming starts, so that

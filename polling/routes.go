@@ -52,6 +52,9 @@ func (s *Source) routeDeadLetters(ctx context.Context, conn *delivery.LockedConn
 		if err := store.UpdateRoutes(ctx, conn.Conn, schema, routes); err != nil {
 			return err
 		}
+		if err := s.Shared.Host.Wait(ctx, 0); err != nil {
+			return err
+		}
 	}
 }
 

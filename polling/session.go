@@ -49,6 +49,7 @@ type session struct {
 	ids          idRange // used if the table has the HOT layout
 	backPressure delivery.BackPressure
 	invisibleFor time.Duration // the wait for an announced transaction, which doubles each time
+	lockedSince  time.Time     // since when polls have timed out waiting for a lock, or zero
 	checked      time.Time     // time of the last check that the relay's own tables exist
 }
 
@@ -231,10 +232,15 @@ func (x *session) cycle(stopCtx, abortCtx context.Context) (more, deferred bool,
 		x.publisher.WarnLocked()
 		return false, false, nil
 	}
+	began := time.Now()
 	b, more, err := x.pollRange(stopCtx, abortCtx)
+	if x.mayRetry(began, err) {
+		return false, true, nil
+	}
 	if err != nil || b == nil {
 		return more, false, err
 	}
+	defer x.source.timeCycle(began)()
 	x.source.update(func(st *State) { st.batch, st.Full = b, more })
 	defer x.source.update(func(st *State) { st.batch, st.Full = nil, false })
 	err = x.publisher.Publish(stopCtx, abortCtx, b)
@@ -242,6 +248,22 @@ func (x *session) cycle(stopCtx, abortCtx context.Context) (more, deferred bool,
 		x.backPressure.WarnIfBlocked(x.log, b.Waiting, b.Len())
 	}
 	return more && !b.Stuck, b.Deferred(), err
+}
+
+// lockPatience is how long a table may be locked before its session fails. A dedicated connection
+// spends that time in one statement, and a shared one in several brief attempts.
+const lockPatience = 2 * time.Second
+
+// mayRetry records the result of a query, and reports whether it met a lock and may be repeated.
+func (x *session) mayRetry(began time.Time, err error) bool {
+	if !postgres.IsLockTimeout(err) {
+		x.lockedSince = time.Time{}
+		return false
+	}
+	if x.lockedSince.IsZero() {
+		x.lockedSince = began
+	}
+	return time.Since(x.lockedSince) < lockPatience
 }
 
 // poll reads one batch, or returns nil if no row matches. more reports that rows may remain.

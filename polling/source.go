@@ -174,7 +174,7 @@ func (s *Source) connect(ctx context.Context) (*pgx.Conn, *notices, error) {
 	if s.cfg.NotifyChannel != "" {
 		channels = append(channels, s.cfg.NotifyChannel)
 	}
-	conn, err := s.Shared.Host.Open(ctx, delivery.HostedSession{Lease: &s.Shared.Lease, Channels: channels, OnNotification: n.record})
+	conn, err := s.Shared.Host.Open(ctx, delivery.HostedSession{Channels: channels, OnNotification: n.record})
 	if err == nil && statement.IsShared(conn) && time.Since(s.carried.endedAt) > maxUnlocked {
 		s.disconnected()
 	}
@@ -190,7 +190,15 @@ func (s *Source) lockedConn(conn *pgx.Conn, lock func(context.Context) error) *d
 // CheckDiscarded reports whether an operator has discarded the poison row in the outbox. If not, it
 // sets p.Remedy to the statement that does so.
 func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (given bool, err error) {
-	given, discard, err := s.Outbox.CheckDiscarded(ctx, p.Row, p.Err)
+	var discard table.Discard
+	if queries := s.hosting.Queries; queries != nil {
+		err = queries.With(ctx, func(conn *pgx.Conn) (err error) {
+			given, discard, err = s.Outbox.CheckDiscardedOn(ctx, conn, p.Row, p.Err)
+			return err
+		})
+	} else {
+		given, discard, err = s.Outbox.CheckDiscarded(ctx, p.Row, p.Err)
+	}
 	p.Remedy = discard.SQL
 	return given, err
 }

@@ -47,15 +47,14 @@ func (r *Relay) dedicatedHost(o Options) (_ *host, err error) {
 			func(ctx context.Context) { r.source.monitorTopics(ctx) },
 			func(ctx context.Context) { r.source.monitorFitness(ctx) },
 		},
-		runProducer: r.sink.Run, closeProducer: r.sink.Close, abort: func() {},
-		published: r.sink.Published, drained: func() bool { return false }, describe: d.describe, reachesKafka: d.reachesKafka,
-		opensConnections: true,
+		records: r.sink, queries: o.Member.Queries,
+		run: func(ctx, _ context.Context) error { return r.sink.Run(ctx) }, close: r.sink.Close,
+		drained: func() bool { return false }, describe: d.describe, reachesKafka: d.reachesKafka,
+		opensConnections: true, reverifies: true,
 	}, nil
 }
 
 func (d *dedicated) describe(s *monitor.Snapshot) {
-	s.OldestInFlight, s.UnavailableTopics = d.sink.Oldest(), d.sink.Waiting()
-	s.Rejections, s.LastRejection = d.sink.Refusals()
 	s.Topics, s.TopicCount = d.sink.Topics(monitor.MaxTopics)
 	s.PollQuery, s.ProduceToAck = d.source.poll.Latency(), d.sink.Latency()
 }
@@ -77,6 +76,21 @@ func (d *dedicated) Acquire(ctx context.Context, lock *leader.Lock, onStandby fu
 
 func (d *dedicated) Wait(ctx context.Context, limit time.Duration) error {
 	return postgres.Sleep(ctx, limit)
+}
+
+func (d *dedicated) Await(abortCtx context.Context, events delivery.Awaited) (verify bool, err error) {
+	timer := time.NewTimer(events.VerifyIn)
+	defer timer.Stop()
+	select {
+	case <-abortCtx.Done():
+		return false, abortCtx.Err()
+	case <-events.Acked:
+	case <-events.Stop:
+	case <-events.Also:
+	case <-timer.C:
+		return true, nil
+	}
+	return false, nil
 }
 
 func (d *dedicated) Close() {

@@ -4,8 +4,10 @@ import (
 	"context"
 	"time"
 
+	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/engine/monitor"
+	"walrelay/sink"
 )
 
 // host is the Host of a relay, and all else that differs between a dedicated and a pooled table. New
@@ -21,15 +23,34 @@ type host struct {
 	// notification ends the wait.
 	interval func(d time.Duration, notified bool) time.Duration
 
-	monitors      []func(context.Context) // run until the relay has stopped
-	runProducer   func(context.Context) error
-	closeProducer func(context.Context)
-	abort         func()
+	records  records
+	queries  *postgres.Pool          // for periodic queries; nil if the relay opens its own connections
+	monitors []func(context.Context) // run until the relay begins to stop
 
-	published    func() int64
+	run   func(ctx, abortCtx context.Context) error // runs until the last session has drained
+	close func(context.Context)                     // flushes and closes the relay's own producer
+
 	drained      func() bool             // see monitor.Progress.Drained
-	describe     func(*monitor.Snapshot) // adds the state of the producer
+	describe     func(*monitor.Snapshot) // adds what only this kind of host reports
 	reachesKafka func() bool
 
 	opensConnections bool // the relay may keep a connection besides that of its session
+	reverifies       bool // a standby repeats a verification that has succeeded
+}
+
+// records is the relay's part of a producer: all of it, or its lane in that of a worker. sink.Producer
+// documents the methods.
+type records interface {
+	Acquire() *sink.Entry
+	Wake() <-chan struct{}
+	FreeBytes() int64
+	Waiting() map[string]int
+	Recall() int
+
+	OverdueTopics() []string
+	Abandon()
+
+	Oldest() time.Duration
+	Published() int64
+	Refusals() (map[string]uint64, sink.Refusal)
 }

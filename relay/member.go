@@ -36,6 +36,12 @@ type Member struct {
 	// Pooled, if set, is the table's place in the result of NewPool, whose connection and producer
 	// the relay uses. It requires TableOID, Assigned, Queries and Retention.
 	Pooled *pool.Table
+
+	// Workers is the number of workers of NewPool. 0 selects the default.
+	Workers int
+
+	// Verified means that the relay replaces one whose Verification had succeeded.
+	Verified bool
 }
 
 func (m Member) tableRemoved() bool { return m.TableRemoved != nil && m.TableRemoved() }

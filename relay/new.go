@@ -59,14 +59,14 @@ func New(o Options) (*Relay, error) {
 	}
 	r.source, err = newSources(o, outbox, slots, pub, r.host)
 	if err != nil {
-		r.host.closeProducer(context.Background())
+		r.host.close(context.Background())
 		return nil, err
 	}
-	pub.sink = r.sink
-	r.partitions = newPartitionMonitor(o, r.source, o.Member.Pooled)
+	pub.sink, pub.records = r.sink, r.host.records
+	r.partitions = newPartitionMonitor(o, r.source)
 	r.source.poll.Shared.OnTakeoverRequest = r.onRequest
 	target := monitor.Target{Outbox: r.source.outbox, Slot: r.source.slots, PollingOnly: o.Relay.Mode == Polling}
-	target.Pool = o.Member.Queries
+	target.Pool = r.host.queries
 	if t := o.Member.Pooled; t != nil {
 		target.Pooled = t.Pool().Len
 	}
@@ -100,7 +100,7 @@ func (o Options) followPrimary(outbox *table.Outbox) {
 // newHost selects the host, and sets r.sink to its producer.
 func (r *Relay) newHost(o Options) (*host, error) {
 	if t := o.Member.Pooled; t != nil {
-		return r.pooledHost(t), nil
+		return r.pooledHost(t, o.Member.Queries), nil
 	}
 	return r.dedicatedHost(o)
 }
@@ -135,8 +135,8 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 		Metrics: delivery.NewMetrics(o.Registry, m.view), RowLimit: o.Kafka.RowLimit(), Log: o.Log}
 	shared.TableRemoved = o.Member.TableRemoved
 	shared.Host, shared.Hosting = h.Host, h.polling
-	if o.Member.Pooled != nil {
-		m.fitness.problem.Store(nil) // the pool's fitness decides which replica gets the table
+	if o.Member.Verified {
+		m.fitness.problem.Store(nil)
 	}
 	m.shared, m.gate = shared, &shardGate{sources: m}
 	m.tables = newOwnTables(m, o.Registry)

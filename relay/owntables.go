@@ -105,11 +105,11 @@ func (t *ownTables) createMissing(ctx context.Context, conn *pgx.Conn, v table.I
 // checkIdentity keeps a discovered table from using the slot or the state of another table.
 func (t *ownTables) checkIdentity(ctx context.Context, conn *pgx.Conn, v table.Info, found state.OwnTables) error {
 	m := t.sources
-	if m.member.tableRemoved() {
-		return fmt.Errorf("%s is now the name of another table", m.outbox.Table)
-	}
-	if m.member.TableRemoved == nil || found.State == 0 {
+	if m.member.TableRemoved == nil {
 		return nil
+	}
+	if err := m.outbox.CheckName(ctx, conn, v); err != nil || found.State == 0 {
+		return err
 	}
 	if err := state.For(&m.outbox).CheckNotSwapped(ctx, conn, v); err != nil || found.Slot {
 		return err

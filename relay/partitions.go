@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -14,7 +13,6 @@ import (
 
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
-	"walrelay/internal/engine/pool"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/sink"
@@ -29,25 +27,24 @@ const partitionCheckInterval = time.Second
 // It does no I/O while Kafka is healthy, and changes nothing while no broker responds.
 type partitionMonitor struct {
 	sink      *sink.Producer
+	records   records
 	outbox    *table.Outbox
 	diversion *delivery.Diversion
 	wait      time.Duration
 	log       *slog.Logger
 	gauge     prometheus.Gauge
-	pooled    *pool.Table // nil if the relay has its own producer
-	blocked   atomic.Bool // see protectPool
 
 	since       map[string]time.Time // start of each unavailable topic's outage
 	diverted    []string             // sorted
 	shared, own *postgres.Pool       // own is used if shared is nil
 }
 
-func newPartitionMonitor(o Options, m *sources, pooled *pool.Table) *partitionMonitor {
+func newPartitionMonitor(o Options, m *sources) *partitionMonitor {
 	gauge := prometheus.NewGauge(prometheus.GaugeOpts{Name: "walrelay_topics_unavailable",
 		Help: "Topics with a partition that delays events because it has no leader or too few in-sync replicas."})
 	o.Registry.MustRegister(gauge)
 	return &partitionMonitor{sink: m.pub.sink, outbox: &m.outbox, diversion: &m.deadLetters.Diversion,
-		pooled: pooled, shared: o.Member.Queries, own: postgres.NewPool(m.outbox.Database, 1),
+		records: m.host.records, shared: m.host.queries, own: postgres.NewPool(m.outbox.Database, 1),
 		wait: o.Kafka.PartitionWait, log: o.Log, gauge: gauge, since: make(map[string]time.Time)}
 }
 
@@ -66,7 +63,7 @@ func (p *partitionMonitor) tick(ctx context.Context) {
 }
 
 func (p *partitionMonitor) check(ctx context.Context) error {
-	topics := p.overdueTopics()
+	topics := p.records.OverdueTopics()
 	if len(topics) == 0 {
 		p.disconnect()
 	}
@@ -80,18 +77,13 @@ func (p *partitionMonitor) check(ctx context.Context) error {
 		return err
 	}
 	p.observe(unavailable)
-	if p.diversion.Enabled() {
-		p.divert()
-	}
-	if p.pooled != nil {
-		return p.protectPool(ctx)
-	}
 	if !p.diversion.Enabled() {
 		return nil
 	}
+	p.divert()
 	abandon, err := p.waitsForPausedTopic(ctx)
 	if abandon {
-		p.sink.Abandon()
+		p.records.Abandon()
 	}
 	return err
 }
@@ -135,7 +127,7 @@ func (p *partitionMonitor) divert() {
 
 // waitsForPausedTopic reports whether the next session would dead-letter an overdue record.
 func (p *partitionMonitor) waitsForPausedTopic(ctx context.Context) (bool, error) {
-	overdue := p.sink.OverdueTopics()
+	overdue := p.records.OverdueTopics()
 	if len(overdue) == 0 {
 		return false, nil
 	}
@@ -152,30 +144,6 @@ func (p *partitionMonitor) readPause(ctx context.Context) (pause state.Pause, er
 		return err
 	})
 	return pause, err
-}
-
-// overdueTopics ignores the records of other tables in a shared producer.
-func (p *partitionMonitor) overdueTopics() []string {
-	if p.pooled != nil && !p.pooled.HasTurn() {
-		return nil
-	}
-	return p.sink.OverdueTopics()
-}
-
-// protectPool ends the turn of a table that waits for an unavailable partition, and keeps it from
-// taking another until it would not produce to that partition.
-func (p *partitionMonitor) protectPool(ctx context.Context) error {
-	if slices.ContainsFunc(p.overdueTopics(), func(topic string) bool { return !p.since[topic].IsZero() }) {
-		defer p.sink.Abandon() // after blocked is set
-	}
-	pause, err := p.readPause(ctx)
-	blocked := false
-	for topic := range p.since {
-		_, paused := pause.Topics[topic]
-		blocked = blocked || !paused && !slices.Contains(p.diverted, topic)
-	}
-	p.blocked.Store(blocked && pause.Since.IsZero())
-	return err
 }
 
 // disconnect closes the monitor's own connection, but leaves a shared pool open.

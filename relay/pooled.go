@@ -18,48 +18,34 @@ func NewPool(o Options) (*pool.Pool, error) {
 	}
 	o.followPrimary(outbox)
 	o.Kafka.BufferBytes = o.windowBytes()
-	return pool.New(pool.Options{Database: outbox.Database, Queries: o.Member.Queries, Kafka: o.Kafka, KafkaOpts: o.KafkaOpts,
-		Registry: o.Registry, Log: o.Log, Slot: o.Relay.Mode == Auto, MaxRetainedWAL: o.Replication.MaxRetainedWAL})
+	return pool.New(pool.Options{Workers: o.Member.Workers, Database: outbox.Database, Queries: o.Member.Queries, Kafka: o.Kafka, KafkaOpts: o.KafkaOpts,
+		Cycles: monitor.NewCycleHistogram(), Registry: o.Registry, Log: o.Log, Slot: o.Relay.Mode == Auto, MaxRetainedWAL: o.Replication.MaxRetainedWAL})
 }
 
 // pooledHost returns the host of a relay that uses the connection and the producer of a worker.
-func (r *Relay) pooledHost(t *pool.Table) *host {
+func (r *Relay) pooledHost(t *pool.Table, queries *postgres.Pool) *host {
 	r.sink = t.Producer()
+	polling := t.Hosting()
+	polling.Queries = queries.Impatient()
 	return &host{
-		Host: t, polling: t.Hosting(), sessionContext: t.BetweenTurns, interval: t.Stretch,
-		monitors:    []func(context.Context){r.monitorPooled},
-		runProducer: func(context.Context) error { return nil }, closeProducer: func(context.Context) {}, abort: t.Abort,
-		published:    func() int64 { return t.Usage().Published },
+		Host: t, polling: polling, sessionContext: t.BetweenTurns, interval: t.Stretch,
+		records: t.Records(), queries: polling.Queries, monitors: []func(context.Context){r.monitorPooled},
+		run:          func(ctx, abortCtx context.Context) error { t.EnforceAbort(ctx, abortCtx); return nil },
+		close:        func(context.Context) {},
 		drained:      func() bool { return r.source.poll.State().Idle && !t.Queued() },
-		reachesKafka: func() bool { return r.sink.Reachable() == nil },
-		describe: func(s *monitor.Snapshot) {
-			if t.HasTurn() {
-				s.OldestInFlight, s.UnavailableTopics = r.sink.Oldest(), r.sink.Waiting()
-			}
-			usage := t.Usage()
-			s.Rejections, s.LastRejection = usage.Rejections, usage.LastRejection
-		},
+		describe:     func(*monitor.Snapshot) {},
+		reachesKafka: func() bool { return r.sink.Reachable() == nil && t.Pool().CanPublish() },
 	}
 }
 
 // monitorPooled runs the checks that a pooled table needs on one goroutine.
 func (r *Relay) monitorPooled(ctx context.Context) {
-	topics := r.source.newTopicMonitor()
-	for postgres.Sleep(ctx, topicCheckInterval) == nil {
+	topics, due := r.source.newTopicMonitor(), time.Now()
+	for postgres.Sleep(ctx, r.host.interval(topicCheckInterval, false)) == nil {
 		r.partitions.tick(ctx)
 		topics.tick(ctx)
+		due = r.source.checkFitness(ctx, due)
 	}
-}
-
-// awaitPartitions delays the next session of a pooled table while it would occupy its worker. It
-// returns false if ctx is cancelled first.
-func (r *Relay) awaitPartitions(ctx context.Context) bool {
-	for r.partitions.blocked.Load() {
-		if postgres.Sleep(ctx, partitionCheckInterval) != nil {
-			return false
-		}
-	}
-	return true
 }
 
 // watchDeadLetters returns a function that reports whether dead letters may have been written since

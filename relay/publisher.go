@@ -19,6 +19,7 @@ import (
 type publisher struct {
 	router  *router.Router
 	sink    *sink.Producer
+	records records
 	program table.Program
 	trace   Trace                                              // may be nil
 	polled  func(*outbox.Event, delivery.Acker) delivery.Acker // wraps the Acker of an event from the table; may be nil
@@ -61,7 +62,7 @@ func (p *publisher) Publish(ev *outbox.Event, token uint64, to delivery.Acker) e
 	if ev.Position.LSN == 0 && p.polled != nil {
 		to = p.polled(ev, to)
 	}
-	e := p.sink.Acquire()
+	e := p.records.Acquire()
 	err := p.router.Route(ev, &e.Record)
 	if err == nil && len(p.paused) > 0 && slices.Contains(p.paused, e.Record.Topic) {
 		err = &delivery.PausedError{Topic: strings.Clone(e.Record.Topic), Program: p.program}
@@ -97,13 +98,13 @@ func (e resumeError) Unwrap() error { return e.error }
 
 func (p *publisher) Flush() { p.sink.Hurry() }
 
-func (p *publisher) Wake() <-chan struct{} { return p.sink.Wake() }
+func (p *publisher) Wake() <-chan struct{} { return p.records.Wake() }
 
-func (p *publisher) FreeBytes() int64 { return p.sink.FreeBytes() }
+func (p *publisher) FreeBytes() int64 { return p.records.FreeBytes() }
 
-func (p *publisher) Waiting() map[string]int { return p.sink.Waiting() }
+func (p *publisher) Waiting() map[string]int { return p.records.Waiting() }
 
-func (p *publisher) Recall() int { return p.sink.Recall() }
+func (p *publisher) Recall() int { return p.records.Recall() }
 
 func (p *publisher) Revalidate() { p.sink.Revalidate() }
 

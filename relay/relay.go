@@ -7,7 +7,7 @@
 // published or to delete it.
 //
 // The exports are meant for outside programs, except Member, NewPool, CheckExisting, CheckLostSlot
-// and Relay.CanPublish.
+// and the methods Relay.CanPublish and Relay.Verification.
 package relay
 
 import (
@@ -74,8 +74,7 @@ func (r *Relay) Run(ctx context.Context) error {
 	tasksCtx, stopMaintenance := context.WithCancel(stopCtx)
 	defer stopMaintenance()
 	group.Go(func() error { return stopOnError(r.maintenance.Run(tasksCtx)) })
-	group.Go(func() error { return stopOnError(r.host.runProducer(sinkCtx)) })
-	defer context.AfterFunc(abortCtx, r.host.abort)()
+	group.Go(func() error { return stopOnError(r.host.run(sinkCtx, abortCtx)) })
 	tasks := r.host.monitors
 	if r.source.member.Queries == nil {
 		tasks = append(tasks, postgres.NewPool(r.source.outbox.Database, 1).Probe)
@@ -96,7 +95,7 @@ func (r *Relay) Run(ctx context.Context) error {
 	if err != nil {
 		skipFlush() // the remaining events are redelivered after the next start
 	}
-	r.host.closeProducer(closeCtx)
+	r.host.close(closeCtx)
 	return err
 }
 
@@ -108,7 +107,7 @@ func (r *Relay) Abort() { r.abort() }
 func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 	b := newBackoff()
 	defer r.host.Close()
-	for r.awaitPartitions(stopCtx) {
+	for {
 		began := time.Now()
 		before := r.source.progress()
 		term := r.yield.beginTerm()
@@ -132,8 +131,8 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 		if err == nil || stopCtx.Err() != nil {
 			return err
 		}
-		v, err := r.classify(abortCtx, err) // a pooled table keeps its turn, because this may open a connection
 		r.host.Close()
+		v, err := r.classify(abortCtx, err)
 		if v == exit && time.Since(endedAt) > time.Second && errors.As(err, new(*postgres.ModeError)) {
 			continue // the slot or publication may have been repaired during the wait for Kafka
 		}
@@ -168,7 +167,6 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 			return nil
 		}
 	}
-	return nil
 }
 
 // drain waits for the records that a session has left in flight, and then ends the lease.

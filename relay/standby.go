@@ -47,19 +47,24 @@ func (f *fitness) sessionEnded(err error) {
 // monitorFitness verifies the relay while it is a standby, until ctx is cancelled.
 func (m *sources) monitorFitness(ctx context.Context) {
 	for due := time.Now(); ctx.Err() == nil; _ = postgres.Sleep(ctx, fitnessInterval) {
-		standby := m.view().Standby
-		switch {
-		case standby:
-			m.fitness.disconnected.Store(false)
-		case m.Ready() == nil: // a session that publishes has passed the same checks
-			m.fitness.disconnected.Store(false)
-			m.fitness.problem.Store(nil)
-			due = time.Now().Add(verifyInterval)
-		}
-		if standby && !time.Now().Before(due) {
-			due = time.Now().Add(m.updateFitness(ctx))
-		}
+		due = m.checkFitness(ctx, due)
 	}
+}
+
+// checkFitness verifies a standby if that is due, and returns when it is due next.
+func (m *sources) checkFitness(ctx context.Context, due time.Time) time.Time {
+	switch {
+	case m.view().Standby:
+		m.fitness.disconnected.Store(false)
+		if !time.Now().Before(due) && (m.host.reverifies || m.fitness.err() != nil) {
+			return time.Now().Add(m.host.interval(m.updateFitness(ctx), true))
+		}
+	case m.Ready() == nil: // a session that publishes has passed the same checks
+		m.fitness.disconnected.Store(false)
+		m.fitness.problem.Store(nil)
+		return time.Now().Add(verifyInterval)
+	}
+	return due
 }
 
 // updateFitness verifies the standby and returns the delay before the next verification.
@@ -73,7 +78,8 @@ func (m *sources) updateFitness(ctx context.Context) time.Duration {
 			m.log.Info("this standby can take over again")
 		}
 		return verifyInterval
-	case ctx.Err() != nil, previous == nil && postgres.IsTimeout(err): // a locked table delays the leader too
+	case ctx.Err() != nil, previous == nil && postgres.IsTimeout(err), previous == errUnverified && postgres.IsLockTimeout(err):
+		// a locked table delays the leader too
 		return reverifyDelay
 	}
 	problem := fmt.Errorf("this standby cannot take over: %w", err)
@@ -87,7 +93,7 @@ func (m *sources) updateFitness(ctx context.Context) time.Duration {
 // verify runs the checks of a session that need no advisory lock. Until they have passed, it
 // includes those that are too costly to repeat: new connections and a dry run.
 func (m *sources) verify(ctx context.Context, thorough bool) error {
-	if thorough && m.member.Queries != nil {
+	if thorough && m.host.opensConnections && m.member.Queries != nil {
 		m.member.Queries.CloseIdle() // an open connection does not show that another can be opened
 	}
 	return m.withConn(ctx, func(conn *pgx.Conn) error {
@@ -166,12 +172,25 @@ func (m *sources) verifyDeadLetters(ctx context.Context, conn *pgx.Conn, v table
 
 // withConn calls f with a connection of the supervisor's pool, or else with a temporary one.
 func (m *sources) withConn(ctx context.Context, f func(*pgx.Conn) error) error {
-	pool := m.member.Queries
+	return m.borrow(ctx, m.host.queries, f)
+}
+
+// borrow calls f with a connection of pool, or with a temporary one if pool is nil.
+func (m *sources) borrow(ctx context.Context, pool *postgres.Pool, f func(*pgx.Conn) error) error {
 	if pool == nil {
 		pool = postgres.NewPool(m.outbox.Database, 1)
 		defer pool.CloseIdle()
 	}
 	return pool.With(ctx, f)
+}
+
+// Verification reports whether the relay has checked its table and privileges, by publishing or as a
+// standby, and returns the problem that it found.
+func (r *Relay) Verification() (done bool, problem error) {
+	if err := r.source.fitness.err(); err != errUnverified {
+		return true, err
+	}
+	return false, nil
 }
 
 // CanPublish reports whether the relay should be given work, or keep it: it reaches Kafka, it can

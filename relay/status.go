@@ -48,7 +48,7 @@ type monitored Relay
 func (r *monitored) Progress() monitor.Progress {
 	return monitor.Progress{
 		Leader: r.source.isLeader(), Since: r.source.phaseSince(),
-		Received: counterValue(r.source.poll.Shared.Metrics.Received), Published: r.host.published(), Drained: r.host.drained(),
+		Received: counterValue(r.source.poll.Shared.Metrics.Received), Published: r.host.records.Published(), Drained: r.host.drained(),
 		Counts: r.source.view().Counts, SessionError: r.failed.Load(), Paused: r.source.paused.Load() != nil,
 	}
 }
@@ -63,6 +63,8 @@ func (r *monitored) Snapshot() monitor.Snapshot {
 		KafkaErr: r.sink.Reachable(), ThrottledSince: r.sink.ThrottledSince(), Gap: m.poll.LastGap(),
 	}
 	s.BlockedKeys, _ = m.deadLetters.Buffer.Counts()
+	s.OldestInFlight, s.UnavailableTopics = r.host.records.Oldest(), r.host.records.Waiting()
+	s.Rejections, s.LastRejection = r.host.records.Refusals()
 	r.host.describe(&s)
 	if m.wal != nil {
 		s.Slot.Status, s.Slot.OverLimit = m.wal.LastSlotStatus()

@@ -77,7 +77,8 @@ func (t *topicMonitor) check(ctx context.Context) error {
 	if len(writable) == 0 {
 		return nil
 	}
-	return m.withConn(ctx, func(conn *pgx.Conn) error { return t.retry(ctx, conn, writable) })
+	// The request notifies, so its commit may have to wait for those of the application.
+	return m.borrow(ctx, m.member.Queries, func(conn *pgx.Conn) error { return t.retry(ctx, conn, writable) })
 }
 
 // readAwaited updates awaited if it may be outdated.

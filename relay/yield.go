@@ -60,7 +60,7 @@ func (y *yieldState) beginTerm() context.Context {
 func (r *Relay) session(term, stopCtx, abortCtx context.Context) error {
 	stopCtx, stop := r.host.sessionContext(stopCtx)
 	defer stop()
-	abortCtx, abort := context.WithCancel(abortCtx)
+	abortCtx, abort := r.host.sessionContext(abortCtx)
 	defer abort()
 	defer context.AfterFunc(term, func() { abort(); stop() })()
 	err := r.source.Session(stopCtx, abortCtx)

@@ -23,6 +23,7 @@ type Entry struct {
 	kafka   kgo.Record
 	promise func(*kgo.Record, error)
 
+	lane       *Lane // nil unless the producer is shared
 	acker      Acker
 	token      uint64
 	topic      *topic // cached across reuse: the next record usually has the same topic
@@ -98,10 +99,11 @@ func (p *Producer) report(r receipt, err error) {
 	if errors.Is(err, kerr.InvalidTimestamp) && Classify(err) == Session {
 		err = fmt.Errorf("%w: synchronize the system clock (NTP), or widen the topic's message.timestamp limits", err)
 	}
-	r.acker.Acked(r.token, err)
+	r.acker.Acked(r.token, r.lane.explain(r.topic, err))
 	if err != nil {
 		p.failureReported(r.topic)
 	}
+	r.lane.remove(r.topic, 1)
 	p.ages.remove(r.slot)
 	r.topic.inFlight.Add(-1)
 	p.removeOutstanding()

@@ -33,8 +33,9 @@ const Unreachable = "unreachable"
 // kgo reports retriable broker errors only in its debug log. That log is expensive, so it is
 // enabled only while a record has been outstanding for delayThreshold.
 type failureStats struct {
-	log     *slog.Logger
-	delayed atomic.Bool // records are delayed, so kgo's debug log is parsed
+	log      *slog.Logger
+	onRecord func(Refusal) // may be nil
+	delayed  atomic.Bool   // records are delayed, so kgo's debug log is parsed
 
 	mu struct {
 		sync.Mutex
@@ -72,6 +73,9 @@ func (r *failureStats) observeAge(oldest time.Duration) {
 // once, until records are no longer delayed.
 func (r *failureStats) record(f Refusal) bool {
 	f.At = time.Now()
+	if r.onRecord != nil {
+		r.onRecord(f)
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.mu.counts[f.Reason]++

@@ -74,7 +74,7 @@ func (pl *pool) put(e *Entry) {
 	needed := int64(max(e.size, len(e.payload), len(e.Record.Value)))
 	e.Record.Reset() // drops oversized buffers
 	e.resetKafkaRecord()
-	e.acker, e.payload, e.charged = nil, nil, 0
+	e.lane, e.acker, e.payload, e.charged = nil, nil, nil, 0
 	e.schema, e.contentType = nil, nil
 	if cap(e.encoded)+cap(e.recordName) > retainedBytes {
 		e.encoded, e.recordName = nil, nil

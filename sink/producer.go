@@ -224,6 +224,11 @@ func (p *Producer) admit(e *Entry, to Acker, token uint64) error {
 		e.unprepare()
 		return ErrPending
 	}
+	if !e.lane.add(e) {
+		p.removeOutstanding()
+		e.unprepare()
+		return ErrPending
+	}
 	e.acker, e.token = to, token
 	p.markProduced(e, now)
 	return nil

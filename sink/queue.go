@@ -49,6 +49,9 @@ func (p *Producer) Queue(e *Entry, to Acker, token uint64) bool {
 	if !q.open || e.topic.info.Load() != nil || q.firstLookup && (e.Record.Key == nil || batchSize(&e.Record) > firstLookupLimit) {
 		return false
 	}
+	if !e.lane.add(e) {
+		return false
+	}
 	e.acker, e.token, e.queuedAt = to, token, time.Now()
 	p.pool.charge(e)
 	q.entries = append(q.entries, e)

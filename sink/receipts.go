@@ -5,6 +5,7 @@ import "time"
 // A receipt is what a transaction keeps of a record, to report its result after the commit. The
 // entry is reused as soon as the broker has the record, so a transaction can exceed the buffer.
 type receipt struct {
+	lane       *Lane
 	acker      Acker
 	token      uint64
 	topic      *topic
@@ -12,7 +13,9 @@ type receipt struct {
 	slot       uint8
 }
 
-func (e *Entry) receipt() receipt { return receipt{e.acker, e.token, e.topic, e.producedAt, e.slot} }
+func (e *Entry) receipt() receipt {
+	return receipt{e.lane, e.acker, e.token, e.topic, e.producedAt, e.slot}
+}
 
 // A failedRecord has an error of its own, as opposed to that of its transaction.
 type failedRecord struct {

@@ -32,7 +32,8 @@ type topic struct {
 
 	generation atomic.Pointer[generation] // groups the records since the topic's last failure
 	schemas    schemaCache
-	recount    recount // belongs to the caller of Produce
+	recount    recount  // belongs to the caller of Produce
+	use        topicUse // by the lanes of a shared producer
 
 	found            *topicInfo // result of the last lookup, not yet visible to Produce
 	due              time.Time  // time of the next lookup
@@ -393,7 +394,10 @@ func (ts *topics) applyResults(ctx context.Context, due map[string]*topic, waiti
 		if t.found == nil || t.found.err != nil || !ts.clientIsStale(t) {
 			continue
 		}
-		if err := ts.p.mode.replaceClient(ctx, "topic "+t.name+" was recreated, or its partitions or limits changed"); err != nil {
+		err := ts.p.mode.replaceClient(ctx, "topic "+t.name+" was recreated, or its partitions or limits changed")
+		if errors.Is(err, errPostponed) {
+			t.found, t.replacedFor = nil, nil // the next lookup asks again
+		} else if err != nil {
 			return err
 		}
 	}

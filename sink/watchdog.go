@@ -75,9 +75,12 @@ func (p *stallDetector) stalled(oldest, quiet time.Duration, connected bool) boo
 // is for at-least-once delivery only.
 func (p *Producer) GiveBack() {
 	p.discardQueued(true)
-	if p.outstanding.Load() == 0 {
-		return
+	if p.outstanding.Load() > 0 {
+		p.replaceAtOnce()
 	}
+}
+
+func (p *Producer) replaceAtOnce() {
 	p.requestReplace("records of the previous session were still unacknowledged")
 	if end := p.cancelLookup.Load(); end != nil {
 		(*end)()

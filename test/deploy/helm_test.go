@@ -105,6 +105,7 @@ func TestChartServesTenants(t *testing.T) {
 		{"shards=2", "80MiB", 0},
 		{tables, "189MiB", 1},
 		{tables + ",env.REPLICATION_SLOT_BUDGET=0,tenants=1000", "237MiB", 1},
+		{tables + ",env.RELAY_POOL_WORKERS=8", "253MiB", 1},
 		{tables + ",env.RELAY_DELIVERY=exactly-once", "848MiB", 1},
 		{tables + ",memoryMiB=100", "100MiB", 1},
 		{tables + ",pipelines.all.env.RELAY_MODE=polling,pipelines.big.env.OUTBOX_TABLE=t_1.outbox", "141MiB", 1},

@@ -10,9 +10,11 @@ func (s *Server) handlePool() {
 	const text, boolean = pgtype.TextOID, pgtype.BoolOID
 	s.Handle(Statement{Match: verbIs("unlisten"), Run: s.unlisten})
 	s.Handle(Statement{
-		Match:   Tagged("wake-server"),
-		Columns: []Column{{"logical", boolean}, {"standbys", text}, {"free", pgtype.Int8OID}, {"exists", boolean}, {"retained", pgtype.Int8OID}},
-		Run:     s.wakeServer,
+		Match: Tagged("wake-server"),
+		Columns: []Column{
+			{"logical", boolean}, {"standbys", text}, {"free", pgtype.Int8OID}, {"exists", boolean}, {"retained", pgtype.Int8OID}, {"flushed", pgLSN},
+		},
+		Run: s.wakeServer,
 	})
 	s.Handle(Statement{
 		Match: Tagged("wake-publications"), Params: []uint32{pgtype.OIDArrayOID, pgtype.TextArrayOID},
@@ -45,7 +47,7 @@ func (s *Server) wakeServer(c *Call) ([][]any, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	logical := s.catalog.WALLevel == "" || s.catalog.WALLevel == "logical"
-	return [][]any{{logical, s.catalog.Standbys, int64(maxSlots - len(s.slots)), exists, slot.RetainedWAL}}, nil
+	return [][]any{{logical, s.catalog.Standbys, int64(maxSlots - len(s.slots)), exists, slot.RetainedWAL, s.wal.flush.String()}}, nil
 }
 
 // wakePublications returns the outbox and the publication that is given for it, if that publishes its inserts.

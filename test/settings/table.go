@@ -129,6 +129,7 @@ var table = []Setting{
 	{Name: "RELAY_PIPELINES", Matrix: values{"orders"}},
 	{Name: "OUTBOX_TABLES", Matrix: values{"public.outbox"}},
 	{Name: "REPLICATION_SLOT_BUDGET", Matrix: values{"0"}},
+	{Name: "RELAY_POOL_WORKERS", Matrix: values{"1"}},
 	{Name: "RELAY_CONNECTION_BUDGET", Matrix: values{"100"}},
 
 	{Name: "HTTP_ADDR", Reason: observability},

@@ -67,10 +67,10 @@ func (p *process) joinPool(o relay.Options, how Pooling) (relay.Member, error) {
 	}
 	own := t.Add(tableOID, o.Replication.Publication)
 	var placeholders []*pool.Table // they fill the other workers
-	for i := range uint32(pool.Workers - 1) {
+	for i := range uint32(pool.DefaultWorkers - 1) {
 		placeholders = append(placeholders, t.Add(1+i, ""))
 	}
-	t.neighbour = t.Add(pool.Workers, "")
+	t.neighbour = t.Add(pool.DefaultWorkers, "")
 	for _, other := range placeholders {
 		t.Remove(other)
 	}

@@ -34,6 +34,8 @@ type Pipelines struct {
 	Tables     []string `env:"OUTBOX_TABLES" doc:"Comma-separated tables or patterns, such as tenant_*.outbox, instead of OUTBOX_TABLE. Each matching table gets a pipeline, including tables created later. Topics and headers can use {schema} and {table}."`
 	SlotBudget int      `env:"REPLICATION_SLOT_BUDGET" envDefault:"4" doc:"With OUTBOX_TABLES and RELAY_MODE=auto, further tables are polled once the server has this many slots whose names start with walrelay."`
 
+	PoolWorkers int `env:"RELAY_POOL_WORKERS" envDefault:"4" doc:"With OUTBOX_TABLES, the number of workers that poll the tables without a slot, 1 to 64. Each has one PostgreSQL connection and one Kafka producer. Raise it if PostgreSQL is distant."`
+
 	ConnectionBudget int `env:"RELAY_CONNECTION_BUDGET" envDefault:"0" doc:"With OUTBOX_TABLES, tables that would need more PostgreSQL connections than this are not published, and fail readiness. 0 is three quarters of the server's or database's limit."`
 }
 
@@ -51,6 +53,9 @@ func (p Pipelines) Validate() (errs []error) {
 	}
 	if p.SlotBudget < 0 {
 		errs = append(errs, fmt.Errorf("REPLICATION_SLOT_BUDGET: %d is negative: use 0 or more", p.SlotBudget))
+	}
+	if p.PoolWorkers < 1 || p.PoolWorkers > maxPoolWorkers {
+		errs = append(errs, fmt.Errorf("RELAY_POOL_WORKERS: %d is out of range: 1 to %d", p.PoolWorkers, maxPoolWorkers))
 	}
 	if p.ConnectionBudget < 0 {
 		errs = append(errs, fmt.Errorf("RELAY_CONNECTION_BUDGET: %d is negative: use 0 or more", p.ConnectionBudget))

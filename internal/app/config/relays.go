@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"sync"
@@ -13,6 +14,8 @@ import (
 
 // MaxPooledTables is the largest number of pooled tables in one process.
 const MaxPooledTables = 5000
+
+const maxPoolWorkers = 64
 
 // Each relay after the first, and each pooled table, raises the default and the minimum of RELAY_MEMORY_LIMIT.
 const (
@@ -63,12 +66,14 @@ func (p Pipeline) Wrap(err error) error {
 type Usage struct {
 	Relays int // pipelines and shards with connections and a producer of their own
 	Pooled int // tables that share workers
+
+	workers int // the highest RELAY_POOL_WORKERS of those tables
 }
 
 // Add returns u with one more entry of Relays, or one less if n is -1.
 func (u Usage) Add(p Pipeline, n int) Usage {
 	if p.Pooled() {
-		u.Pooled += n
+		u.Pooled, u.workers = u.Pooled+n, max(u.workers, p.Config.Pipelines.PoolWorkers)
 	} else {
 		u.Relays += n
 	}
@@ -86,7 +91,7 @@ func UsageOf(all []Pipeline) (u Usage) {
 // memory returns what the relays after the first and the pooled tables add to a limit. A worker
 // counts as a relay, and includes its first table.
 func (u Usage) memory(perRelay, perTable size.Bytes) size.Bytes {
-	workers := min(u.Pooled, pool.Workers)
+	workers := min(u.Pooled, cmp.Or(u.workers, pool.DefaultWorkers))
 	return size.Bytes(max(0, u.Relays+workers-1))*perRelay + size.Bytes(u.Pooled-workers)*perTable
 }
 

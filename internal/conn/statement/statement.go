@@ -13,8 +13,9 @@ import (
 // sharedKey is the key in PgConn.CustomData of a connection's *sharedState.
 const sharedKey = "walrelay:shared"
 
-// sharedLockTimeout is how long a locked table can delay the other tables of a shared connection.
-const sharedLockTimeout = "; set lock_timeout = '50ms'"
+// ShortLockTimeout limits how long a locked table can delay the other tables of a shared connection.
+// Hundreds of tables may be locked at once, and their delays add up.
+const ShortLockTimeout = "set lock_timeout = '5ms'"
 
 // DefaultSettings undoes the settings of Configure that the queries of another table must not inherit.
 const DefaultSettings = "set row_security = on; reset plan_cache_mode; reset enable_seqscan"
@@ -45,7 +46,7 @@ func Configure(ctx context.Context, conn *pgx.Conn, settings string) error {
 	if state.settings == settings {
 		return nil
 	}
-	err := conn.PgConn().Exec(ctx, settings+sharedLockTimeout).Close()
+	err := conn.PgConn().Exec(ctx, settings+"; "+ShortLockTimeout).Close()
 	if err == nil {
 		state.settings = settings
 	}

@@ -60,6 +60,12 @@ func (b *Batch) open(shared *Shared) error {
 // Len returns the number of rows.
 func (b *Batch) Len() int { return len(b.rows) }
 
+// rowOverhead is roughly the memory of a row in flight besides its values.
+const rowOverhead = 1 << 10
+
+// footprint estimates the memory of the batch in flight, which holds each value as a row and as a record.
+func (b *Batch) footprint() int64 { return int64(2*len(b.buffer.arena) + rowOverhead*len(b.rows)) }
+
 // Deferred reports whether Publish has left rows to the next batch.
 func (b *Batch) Deferred() bool { return b.recalled || b.blocked != nil }
 

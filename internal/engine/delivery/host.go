@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/leader"
 )
 
@@ -24,6 +25,10 @@ type Host interface {
 	// meanwhile. If ctx ends it returns ctx.Err(). After any other error the session must end.
 	Wait(ctx context.Context, d time.Duration) error
 
+	// Await waits while records are in flight, until one of the events. Other tables may use the
+	// connection meanwhile. It reports whether the caller must verify the advisory lock.
+	Await(abortCtx context.Context, events Awaited) (verify bool, err error)
+
 	// Drain waits for the outcome of the records that a session of either source has left in flight.
 	// It abandons them if another relay may have become the leader, or if term has ended.
 	Drain(term, abortCtx context.Context) error
@@ -32,9 +37,16 @@ type Host interface {
 	Close()
 }
 
+// Awaited lists what ends Host.Await. A channel may be nil.
+type Awaited struct {
+	Acked, Stop, Also <-chan struct{}
+
+	VerifyIn time.Duration // when the lock must be verified, unless the host does that itself
+	Bytes    int64         // the memory that the batch holds meanwhile
+}
+
 // HostedSession is what a Host needs to know about a session.
 type HostedSession struct {
-	Lease          *leader.Lease
 	Channels       []string // those on which the session may listen
 	OnNotification pgconn.NotificationHandler
 }
@@ -50,6 +62,12 @@ type Hosting struct {
 
 	// Histogram registers a histogram, and returns the one that polling must use in its place.
 	Histogram func(prometheus.Histogram) prometheus.Histogram
+
+	// Cycles, if set, receives the duration of each batch in seconds, from reading to settling.
+	Cycles prometheus.Observer
+
+	// Queries, if set, lends connections between sessions. Otherwise polling opens one.
+	Queries *postgres.Pool
 
 	// Err, if set, means that the host monitors the connection. It returns why the table is not served.
 	Err func() error

@@ -18,13 +18,14 @@ const unknownID = ""
 // Inserts compares the inserts that a pool's slot announces with the rows that polls read. Either can come
 // first. An insert that no poll has read is not visible yet, or its row has been deleted.
 //
-// The comparison is for reporting only. If it lacks information, it reports nothing.
+// The comparison only affects reports and the time of the next poll. If it lacks information, it reports nothing.
 type Inserts struct {
 	mu        sync.Mutex
 	column    string // the row id; empty unless a session polls
 	pending   []decoder.Condition
 	announced map[string]announcement // by row id: not polled yet
 	polled    map[string]bool         // not announced yet
+	overflow  bool                    // polled was discarded for its size, and no pending row was announced since
 	polls     uint64
 
 	// Rows of the transactions that are visible in since may have been polled without a record. It
@@ -81,6 +82,7 @@ func (in *Inserts) Announce(xid uint32, inserted InsertedRow) (wake bool) {
 	if value, _ := inserted(in.column); !slices.ContainsFunc(in.pending, inserted.fails) { // otherwise it is no event
 		id = string(value)
 	}
+	in.overflow = in.overflow && id == unknownID
 	if in.polled[id] {
 		delete(in.polled, id)
 		return false
@@ -112,12 +114,20 @@ func (in *Inserts) Polled(id string) {
 		delete(in.announced, id)
 	case in.since == nil || id == unknownID:
 	case len(in.polled) >= insertLimit:
-		in.polled, in.since = nil, nil
+		in.polled, in.since, in.overflow = nil, nil, true
 	case in.polled == nil:
 		in.polled = map[string]bool{id: true}
 	default:
 		in.polled[id] = true
 	}
+}
+
+// Unannounced reports whether polls have read rows that the slot has not announced, because it is
+// late or because they did not become pending by an insert.
+func (in *Inserts) Unannounced() bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return len(in.polled) > 0 || in.overflow
 }
 
 // Unmatched returns the ids that were announced before the last poll and not read by it, and whether

@@ -113,9 +113,15 @@ var errDeferred = errors.New("deferred to the next poll")
 
 // produce sends a batch to Kafka and waits for the acknowledgements.
 func (p *BatchPublisher) produce(stopCtx, abortCtx context.Context, b *Batch) (err error) {
-	w, kafka := b.Window, p.table.Publisher
+	w, kafka, began := b.Window, p.table.Publisher, time.Now()
 	w.Wait = func(cond func() bool, also <-chan struct{}) error {
 		if stopCtx.Err() != nil || w.Broken() || also == nil && kafka.Waiting() != nil {
+			return errDeferred
+		}
+		// A pooled table does not keep its batch for a producer that accepts nothing. That frees the
+		// memory for the other tables, and lets it apply operator requests.
+		if also != nil && time.Since(began) >= PingInterval && statement.IsShared(p.Conn.Conn) {
+			b.recalled = true
 			return errDeferred
 		}
 		return p.waitFor(abortCtx, b, inFlightPing, cond, stopCtx.Done(), also)
@@ -182,9 +188,6 @@ func (p *BatchPublisher) produceRow(b *Batch, i int) error {
 
 // AwaitTopic waits, after a Stuck batch, until a topic may have become available or a ping was due.
 func (p *BatchPublisher) AwaitTopic(stopCtx, abortCtx context.Context, b *Batch) error {
-	if statement.IsShared(p.Conn.Conn) { // the producer's signals belong to the table whose turn it is
-		return p.table.Host.Wait(stopCtx, retryMax)
-	}
 	return p.waitFor(abortCtx, b, PingInterval, func() bool { return false }, stopCtx.Done(), p.table.Publisher.Wake())
 }
 
@@ -195,17 +198,13 @@ func (p *BatchPublisher) waitFor(abortCtx context.Context, b *Batch, ping time.D
 	if cond() {
 		return nil
 	}
-	timer := time.NewTimer(ping - min(ping/2, time.Since(p.Conn.VerifiedAt)))
-	defer timer.Stop()
-	select {
-	case <-abortCtx.Done():
-		return abortCtx.Err()
-	case <-b.waiter.C:
-		return p.Conn.PingIfDue(abortCtx) // a series of prompt responses never lets the timer expire
-	case <-stop:
-	case <-also:
-	case <-timer.C:
+	verify, err := p.table.Host.Await(abortCtx, Awaited{Acked: b.waiter.C, Stop: stop, Also: also,
+		VerifyIn: ping - min(ping/2, time.Since(p.Conn.VerifiedAt)), Bytes: b.footprint()})
+	switch {
+	case err != nil:
+		return err
+	case verify:
 		return p.Conn.Ping(abortCtx)
 	}
-	return nil
+	return p.Conn.PingIfDue(abortCtx) // a series of prompt responses never lets VerifyIn expire
 }

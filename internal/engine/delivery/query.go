@@ -135,9 +135,10 @@ func querySQL(from Query) string {
 func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	began, limit, columns := time.Now(), r.table.byteLimit(), len(r.decoder.Columns())
+	maxRows, limit := r.limits()
+	began, columns := time.Now(), len(r.decoder.Columns())
 	ids, secondaries := checkpoint.KeyStrings(r.Unsettled)
-	args := [][]byte{ArrayLiteral(ids), strconv.AppendInt(nil, int64(r.maxRows()), 10), strconv.AppendInt(nil, limit, 10), ArrayLiteral(secondaries)}
+	args := [][]byte{ArrayLiteral(ids), strconv.AppendInt(nil, int64(maxRows), 10), strconv.AppendInt(nil, limit, 10), ArrayLiteral(secondaries)}
 	if filter != nil {
 		args = append(args, filter)
 	}
@@ -185,7 +186,7 @@ func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err er
 	if !statement.IsShared(r.Conn.Conn) { // thousands of pooled tables must not keep a buffer each
 		r.buffer = b.buffer
 	}
-	b.More = unsendable || b.Len() == r.maxRows() || len(b.buffer.arena) >= int(limit)/2
+	b.More = unsendable || b.Len() == maxRows || len(b.buffer.arena) >= int(limit)/2
 	return b, b.open(r.table.Shared)
 }
 
@@ -238,7 +239,26 @@ func (r *BatchReader) readNext(ctx context.Context, filter []byte, list []string
 	return result.Rows[0], nil
 }
 
-func (r *BatchReader) maxRows() int { return max(r.table.MaxRows, r.query.MinRows) }
+// limits returns the size of the next batch. The tables of a shared connection also share the memory
+// for records in flight, and a table that waits for Kafka keeps its part.
+func (r *BatchReader) limits() (rows int, bytes int64) {
+	rows, bytes = r.table.MaxRows, r.table.byteLimit()
+	if statement.IsShared(r.Conn.Conn) {
+		rows, bytes = shareOf(r.table.Publisher.FreeBytes(), rows, bytes)
+	}
+	return max(rows, r.query.MinRows), bytes
+}
+
+// A table may read a batch of this size even if no memory is free. The memory limit allows for that.
+const (
+	minSharedRows  = 32
+	minSharedBytes = 16 << 10
+)
+
+// shareOf reduces the size of a batch according to the free memory.
+func shareOf(free int64, rows int, bytes int64) (int, int64) {
+	return min(rows, max(minSharedRows, int(free/2/rowOverhead))), min(bytes, max(minSharedBytes, free/2))
+}
 
 func (t *BatchTable) byteLimit() int64 { return t.MaxBytes - t.slowBy }
 

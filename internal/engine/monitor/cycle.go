@@ -27,12 +27,15 @@ const (
 	rereadTimeout  = 5 * time.Second // time for a new session to reread unfinished rows
 )
 
-func newCycleTimer() *cycleTimer {
-	return &cycleTimer{seconds: prometheus.NewHistogram(prometheus.HistogramOpts{
+func newCycleTimer() *cycleTimer { return &cycleTimer{seconds: NewCycleHistogram()} }
+
+// NewCycleHistogram returns an unregistered histogram of batch cycles. A pool has one for all its tables.
+func NewCycleHistogram() prometheus.Histogram {
+	return prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name:    "outbox_worker_tick_duration_seconds",
 		Help:    "Batch cycle: from reading rows until they are acknowledged and marked or deleted, accurate to 0.2 s. An unfinished cycle is recorded every 10 s.",
 		Buckets: []float64{0.25, 0.5, 0.75, 1, 2, 5, 10, 30, 60, 300},
-	})}
+	})
 }
 
 func (t *cycleTimer) observe(now time.Time, p Progress) {

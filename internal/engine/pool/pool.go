@@ -1,15 +1,20 @@
 // Package pool lets the polling relays of many tables share a few PostgreSQL connections and Kafka
 // producers.
 //
-// Each table belongs to a worker, which has one connection and one producer and lends both to its
-// tables in turn. A table runs an ordinary polling session, whose advisory lock stays on the worker's
-// connection. The session ends its turn after each batch and before any wait, with no record in flight.
+// Each table belongs to a worker, which has one connection and one producer. A table runs an ordinary
+// polling session, whose advisory lock stays on the worker's connection. It may use the connection, and
+// pass records to the producer, only during its turn.
+//
+// A turn never waits: it ends before the session sleeps or waits for Kafka, and a statement that meets
+// a lock fails at once. The table's records stay in the producer, in a lane of their own, and the table
+// reads no more until they are answered. It therefore keeps its order without delaying the others.
 //
 // One temporary replication slot tells the tables when they have new rows. The tables remain the
 // queue, so losing that slot costs only latency.
 package pool
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -28,11 +33,12 @@ import (
 	"walrelay/internal/base/panics"
 	"walrelay/internal/base/size"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
 	"walrelay/sink"
 )
 
-// Workers is the number of workers of a pool.
-const Workers = 4
+// DefaultWorkers is the default of RELAY_POOL_WORKERS.
+const DefaultWorkers = 4
 
 const (
 	probeInterval = 2 * time.Second
@@ -45,11 +51,13 @@ const (
 
 // Options configure a pool.
 type Options struct {
+	Workers   int // 0 selects DefaultWorkers
 	Database  *pgx.ConnConfig
 	Queries   *postgres.Pool // lends connections for monitoring the slot
 	Kafka     sink.Config
 	KafkaOpts []kgo.Opt
 	Registry  prometheus.Registerer
+	Cycles    prometheus.Histogram // for delivery.Hosting.Cycles; New registers it
 	Log       *slog.Logger
 
 	Slot           bool // tables are woken from the WAL
@@ -62,6 +70,8 @@ type Pool struct {
 	workers []*worker
 	stopped chan struct{}
 	able    atomic.Bool
+	failure atomic.Pointer[error]             // why the pool has become unable to publish, or nil
+	late    atomic.Bool                       // the slot lags, or its position is unknown
 	covered atomic.Pointer[map[uint32]string] // the publications that the slot reads, by table; nil without a slot
 
 	// Copying serialises the copies to the dead-letter topic, each of which needs a Kafka client.
@@ -79,11 +89,11 @@ type Pool struct {
 func New(o Options) (*Pool, error) {
 	p := &Pool{options: o, stopped: make(chan struct{}), Copying: make(chan struct{}, 1)}
 	p.mu.tables = make(map[uint32]*Table)
-	for i := 1; i <= Workers; i++ {
+	for i := 1; i <= cmp.Or(o.Workers, DefaultWorkers); i++ {
 		w := newWorker(p, o.Log.With("worker", i))
 		labelled := prometheus.WrapRegistererWith(prometheus.Labels{"worker": strconv.Itoa(i)}, o.Registry)
 		var err error
-		w.kafka, err = sink.New(o.Kafka, labelled, w.log, o.KafkaOpts...)
+		w.kafka, err = sink.NewShared(o.Kafka, labelled, w.log, o.KafkaOpts...)
 		if err != nil {
 			p.closeProducers()
 			return nil, err
@@ -91,9 +101,9 @@ func New(o Options) (*Pool, error) {
 		w.kafka.RequireLease(w.leaseValid)
 		p.workers = append(p.workers, w)
 	}
-	o.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+	o.Registry.MustRegister(o.Cycles, prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "walrelay_pool_tables_woken", Help: "Pooled tables that the temporary slot wakes. The others wait for NOTIFY or for their next poll."},
-		func() float64 { return float64(len(p.coverage())) }))
+		func() float64 { return float64(len(p.coverage())) * delivery.Bit(!p.late.Load()) }))
 	return p, nil
 }
 
@@ -131,10 +141,9 @@ func (p *Pool) Add(oid uint32, publication string) *Table {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	w := slices.MinFunc(p.workers, func(a, b *worker) int { return int(a.tables.Load() - b.tables.Load()) })
-	t := &Table{worker: w, oid: oid, publication: publication, granted: make(chan *connection, 1), signal: make(chan struct{}, 1)}
+	t := &Table{worker: w, lane: w.kafka.NewLane(), oid: oid, publication: publication, granted: make(chan *connection, 1), signal: make(chan struct{}, 1)}
 	p.mu.tables[oid], p.mu.added = t, time.Now()
-	w.tables.Add(1)
-	w.interrupt()
+	w.add(t)
 	return t
 }
 
@@ -143,7 +152,8 @@ func (p *Pool) Remove(t *Table) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.mu.tables, t.oid)
-	t.worker.tables.Add(-1)
+	t.worker.remove(t)
+	t.lane.Close()
 }
 
 // Len returns the number of tables.
@@ -175,11 +185,17 @@ func (p *Pool) CanPublish() bool { return p.able.Load() }
 func (p *Pool) monitor(ctx context.Context) error {
 	for healthyAt := time.Now(); ctx.Err() == nil; _ = postgres.Sleep(ctx, probeInterval) {
 		suspect := !p.able.Load() || slices.ContainsFunc(p.workers, (*worker).suspect)
-		if !suspect || p.probe(ctx) == nil {
+		var err error
+		if suspect {
+			err = p.probe(ctx)
+		}
+		if err == nil {
 			healthyAt = time.Now()
 			p.able.Store(true)
+			p.failure.Store(nil)
 		} else if time.Since(healthyAt) >= unableAfter {
 			p.able.Store(false)
+			p.failure.Store(&err)
 		}
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pglogrepl"
@@ -29,7 +30,7 @@ type reader struct {
 
 	columns  map[uint32][]string // by table
 	xid      uint32
-	received pglogrepl.LSN
+	received atomic.Uint64 // an LSN; Pool.watch reads it
 	fills    uint64
 	heard    time.Time
 }
@@ -58,11 +59,18 @@ func (r *reader) confirm() error {
 	if now.Sub(r.heard) > 2*senderTimeout {
 		return errors.New("PostgreSQL does not respond")
 	}
-	if err := r.wire.SendStatus(r.received, r.received, now, true); err != nil {
+	if err := r.sendStatus(true); err != nil {
 		return err
 	}
 	return r.wire.SetReadDeadline(now.Add(statusInterval))
 }
+
+func (r *reader) sendStatus(wantsReply bool) error {
+	received := pglogrepl.LSN(r.received.Load())
+	return r.wire.SendStatus(received, received, time.Now(), wantsReply)
+}
+
+func (r *reader) advance(to pglogrepl.LSN) { r.received.Store(max(r.received.Load(), uint64(to))) }
 
 func (r *reader) next() error {
 	typ, body, large, err := r.wire.Next()
@@ -79,9 +87,9 @@ func (r *reader) next() error {
 		return nil
 	case body[0] == pglogrepl.PrimaryKeepaliveMessageByteID:
 		end, reply, err := walsender.ParseKeepalive(body)
-		r.received = max(r.received, end)
+		r.advance(end)
 		if err == nil && reply {
-			err = r.wire.SendStatus(r.received, r.received, time.Now(), false)
+			err = r.sendStatus(false)
 		}
 		return err
 	case len(body) <= walsender.HeaderLen:
@@ -96,7 +104,7 @@ func (r *reader) handle(data []byte) error {
 	case *pglogrepl.BeginMessage:
 		r.xid = m.Xid
 	case *pglogrepl.CommitMessage:
-		r.received = max(r.received, m.TransactionEndLSN)
+		r.advance(m.TransactionEndLSN)
 	case *pglogrepl.RelationMessage:
 		r.columns[m.RelationID] = nil
 		for _, c := range m.Columns {

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
@@ -18,6 +19,7 @@ import (
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/walsender"
 	"walrelay/internal/store/slot"
+	"walrelay/internal/store/table"
 )
 
 const (
@@ -31,6 +33,9 @@ const (
 	// longest delay after a failure. Every table is polled once when a slot starts and when it ends.
 	replaceInterval = 30 * time.Second
 
+	// maxSlotLag is how long the slot may take to pass an LSN. If it takes longer, the tables poll as without it.
+	maxSlotLag = time.Second
+
 	senderTimeout = 30 * time.Second
 )
 
@@ -38,8 +43,11 @@ const (
 // a temporary slot with its connection.
 var errOutdated = errors.New("the tables have changed")
 
-// Woken reports whether the slot announces the table's inserts.
-func (t *Table) Woken() bool { return t.worker.pool.coverage()[t.oid] != "" }
+// Woken reports whether the slot announces the table's inserts promptly.
+func (t *Table) Woken() bool {
+	p := t.worker.pool
+	return p.coverage()[t.oid] != "" && !p.late.Load()
+}
 
 func (p *Pool) coverage() map[uint32]string {
 	if covered := p.covered.Load(); covered != nil {
@@ -51,6 +59,7 @@ func (p *Pool) coverage() map[uint32]string {
 // setCoverage wakes all tables: they may have missed inserts, and their interval has changed.
 func (p *Pool) setCoverage(covered *map[uint32]string) {
 	p.covered.Store(covered)
+	p.late.Store(false)
 	tables, _ := p.tables()
 	for _, t := range tables {
 		t.inserts.Forget()
@@ -87,7 +96,7 @@ func (p *Pool) runSlot(ctx context.Context) error {
 // stream creates a slot and reads it. It always returns an error.
 func (p *Pool) stream(ctx context.Context) error {
 	name := fmt.Sprintf("%s%016x", slot.WakePrefix, rand.Uint64())
-	covered, err := p.inspect(ctx, name)
+	covered, _, err := p.inspect(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -115,35 +124,72 @@ func (p *Pool) stream(ctx context.Context) error {
 	p.setCoverage(&covered)
 	defer p.setCoverage(nil)
 	group, ctx := errgroup.WithContext(ctx)
-	group.Go(func() error { return panics.Guard(ctx, (&reader{pool: p, wire: wire}).run) })
-	group.Go(func() error { return p.watch(ctx, name, covered) })
+	r := &reader{pool: p, wire: wire}
+	group.Go(func() error { return panics.Guard(ctx, r.run) })
+	group.Go(func() error { return p.watch(ctx, name, r) })
 	<-ctx.Done() // the group has its first error now, so the one that closing causes cannot replace it
 	wire.Close()
 	return group.Wait()
 }
 
-// watch returns why the slot must be dropped.
-func (p *Pool) watch(ctx context.Context, name string, covered map[uint32]string) error {
-	for began := time.Now(); postgres.Sleep(ctx, slotCheckInterval) == nil; {
-		wanted, err := p.inspect(ctx, name)
+// watch keeps track of which tables the slot wakes in time. It returns why the slot must be dropped.
+func (p *Pool) watch(ctx context.Context, name string, r *reader) error {
+	outdated := false
+	for began, wait := time.Now(), slotCheckInterval; postgres.Sleep(ctx, wait) == nil; wait = slotCheckInterval - maxSlotLag {
+		wanted, flushed, err := p.inspect(ctx, name)
 		if errors.As(err, new(*postgres.ModeError)) {
 			return err
 		}
-		if err != nil { // the reader notices a server that is unavailable
-			continue
+		if err == nil { // the reader notices a server that is unavailable
+			outdated = p.restrictCoverage(wanted) || outdated
 		}
-		tables, _ := p.tables()
-		changed := func(t *Table) bool { return wanted[t.oid] != covered[t.oid] }
-		if time.Since(began) >= replaceInterval && slices.ContainsFunc(tables, changed) {
+		if outdated && time.Since(began) >= replaceInterval {
 			return errOutdated
+		}
+		if postgres.Sleep(ctx, maxSlotLag) == nil {
+			p.setLate(err != nil || pglogrepl.LSN(r.received.Load()) < flushed)
 		}
 	}
 	return ctx.Err()
 }
 
-// inspect returns the publications, by table, that can announce inserts. It returns a ModeError if
-// the slot of this name must not exist.
-func (p *Pool) inspect(ctx context.Context, name string) (map[uint32]string, error) {
+// restrictCoverage stops relying on the slot for the tables whose publication has changed. It reports
+// whether a new slot would cover other tables.
+func (p *Pool) restrictCoverage(wanted map[uint32]string) (changed bool) {
+	covered := maps.Clone(p.coverage())
+	tables, _ := p.tables()
+	var lost []*Table
+	for _, t := range tables {
+		if wanted[t.oid] == covered[t.oid] {
+			continue
+		}
+		changed = true
+		if covered[t.oid] != "" {
+			delete(covered, t.oid)
+			lost = append(lost, t)
+		}
+	}
+	p.covered.Store(&covered)
+	for _, t := range lost {
+		t.wake()
+	}
+	return changed
+}
+
+// setLate wakes all tables when the slot begins to lag, because their interval has become shorter.
+func (p *Pool) setLate(late bool) {
+	wasLate := p.late.Swap(late)
+	if late && !wasLate {
+		tables, _ := p.tables()
+		for _, t := range tables {
+			t.wake()
+		}
+	}
+}
+
+// inspect returns the publications, by table, that can announce inserts, and the end of the flushed
+// WAL. It returns a ModeError if the slot of this name must not exist.
+func (p *Pool) inspect(ctx context.Context, name string) (map[uint32]string, pglogrepl.LSN, error) {
 	tables, _ := p.tables()
 	oids, names := make([]uint32, len(tables)), make([]string, len(tables))
 	for i, t := range tables {
@@ -156,7 +202,8 @@ func (p *Pool) inspect(ctx context.Context, name string) (map[uint32]string, err
 		publication string
 	)
 	err := p.options.Queries.With(ctx, func(conn *pgx.Conn) error {
-		err := postgres.Prepared(ctx, conn, serverSQL, name).Scan(&server.logical, &server.standbys, &server.free, &server.exists, &server.retained)
+		err := postgres.Prepared(ctx, conn, serverSQL, name).
+			Scan(&server.logical, &server.standbys, &server.free, &server.exists, &server.retained, &server.flushed)
 		if err != nil {
 			return err
 		}
@@ -166,21 +213,24 @@ func (p *Pool) inspect(ctx context.Context, name string) (map[uint32]string, err
 		})
 	})
 	if err != nil {
-		return nil, fmt.Errorf("inspect the slots and publications: %w", err)
+		return nil, 0, fmt.Errorf("inspect the slots and publications: %w", err)
 	}
-	return covered, server.check(p.options.MaxRetainedWAL)
+	return covered, server.flushed, server.check(p.options.MaxRetainedWAL)
 }
 
-const publicationsSQL = `/* walrelay:wake-publications */
+// publicationsSQL omits a table if rows can reach it through a child whose inserts the slot does not
+// attribute to it.
+var publicationsSQL = `/* walrelay:wake-publications */
 SELECT c.oid, p.pubname::text FROM unnest($1::oid[], $2::text[]) t (oid, publication)
 JOIN pg_class c USING (oid) JOIN pg_publication_rel r ON r.prrelid = c.oid JOIN pg_publication p ON p.oid = r.prpubid AND p.pubname = t.publication
-WHERE p.pubinsert AND NOT p.puballtables AND (c.relkind <> 'p' OR p.pubviaroot)`
+WHERE p.pubinsert AND NOT p.puballtables AND (c.relkind <> 'p' OR p.pubviaroot)
+  AND CASE WHEN c.relhassubclass THEN ` + table.ChildSQL("c.oid") + ` = '' ELSE true END`
 
 const serverSQL = `/* walrelay:wake-server */
 SELECT ` + postgres.DecodesSQL + `, current_setting('synchronous_standby_names'),
        least(current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots),
              current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication)),
-       count(*) > 0, coalesce(max(pg_wal_lsn_diff(pg_current_wal_lsn(), restart_lsn)), 0)::bigint
+       count(*) > 0, coalesce(max(pg_wal_lsn_diff(pg_current_wal_lsn(), restart_lsn)), 0)::bigint, pg_current_wal_flush_lsn()
 FROM pg_replication_slots WHERE slot_name = $1`
 
 // serverState is the result of serverSQL.
@@ -189,6 +239,7 @@ type serverState struct {
 	standbys        string
 	free            int   // slots and walsenders
 	retained        int64 // bytes of WAL
+	flushed         pglogrepl.LSN
 }
 
 func (s serverState) check(maxRetained size.Bytes) error {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/statement"
@@ -25,11 +26,6 @@ const (
 	// a notification ends their wait.
 	pollSpacing  = 10 * time.Millisecond
 	wokenSpacing = 100 * time.Millisecond
-
-	// drainLimit is how long a session that has ended keeps its turn for records in flight. It is
-	// shorter than the lease.
-	drainLimit = 5 * time.Second
-	drainPoll  = 5 * time.Millisecond
 
 	tableCheckInterval = 5 * time.Minute
 
@@ -49,12 +45,14 @@ type Table struct {
 	publication string
 	granted     chan *connection
 	signal      chan struct{} // ends Wait early
-	lease       atomic.Pointer[leader.Lease]
-	queuedAt    atomic.Pointer[time.Time] // nil unless the table waits for a turn
-	usage       usage
+	lane        *sink.Lane
+	lockedOn    atomic.Pointer[connection] // where the table holds its advisory lock, or nil
+	requested   atomic.Bool                // the session has been notified of an operator request
+	aborted     atomic.Bool                // the relay was aborted, and the table drains its records
+	queuedAt    atomic.Pointer[time.Time]  // nil unless the table waits for a turn
 	stop        struct {
 		sync.Mutex
-		deferred context.CancelFunc // called at the end of the turn
+		deferred []context.CancelFunc // called at the end of the turn
 	}
 
 	session  delivery.HostedSession
@@ -66,16 +64,16 @@ type Table struct {
 // Hosting returns the values by which the table's polling adapts to the pool.
 func (t *Table) Hosting() delivery.Hosting {
 	return delivery.Hosting{IdleInterval: t.IdleInterval, TableCheckInterval: tableCheckInterval, Histogram: t.Histogram, Err: t.Err,
-		Inserts: &t.inserts, UsesSlot: t.worker.pool.options.Slot, Woken: t.Woken}
+		Cycles: t.worker.pool.options.Cycles, Inserts: &t.inserts, UsesSlot: t.worker.pool.options.Slot, Woken: t.Woken}
 }
 
 // Producer returns the worker's producer. Produce to it only during a turn.
-func (t *Table) Producer() *sink.Producer { return t.worker.kafka }
+func (t *Table) Producer() *sink.Producer { return t.worker.kafka.Producer }
 
 // Pool returns the table's pool.
 func (t *Table) Pool() *Pool { return t.worker.pool }
 
-// HasTurn reports whether the producer's records in flight are those of this table.
+// HasTurn reports whether the table may use the worker's connection and producer.
 func (t *Table) HasTurn() bool { return t.worker.holder.Load() == t }
 
 // Queued reports whether the table waits for a turn.
@@ -86,7 +84,10 @@ func (t *Table) Err() error {
 	if err := t.worker.err(); err != nil {
 		return err
 	}
-	if at := t.queuedAt.Load(); at != nil && time.Since(*at) > queueLimit && t.worker.kafka.Reachable() == nil {
+	if failure := t.worker.pool.failure.Load(); failure != nil && t.lane.Overdue() {
+		return fmt.Errorf("records are waiting, and this replica does not reach all servers: %w", *failure)
+	}
+	if at := t.queuedAt.Load(); at != nil && time.Since(*at) > queueLimit {
 		return fmt.Errorf("waiting for %v because another table occupies the worker: see the log", time.Since(*at).Round(time.Second))
 	}
 	return nil
@@ -95,53 +96,25 @@ func (t *Table) Err() error {
 // Open starts a session and waits for its first turn. Call Close even if it fails.
 func (t *Table) Open(ctx context.Context, s delivery.HostedSession) (*pgx.Conn, error) {
 	t.session, t.settings = s, statement.DefaultSettings
-	t.lease.Store(s.Lease)
+	t.requested.Store(false)
 	for _, channel := range s.Channels {
 		t.worker.listen(t, channel)
 	}
-	if err := t.take(ctx.Done()); err != nil {
+	if err := t.take(ctx.Done(), starting); err != nil {
 		return nil, errors.Join(ctx.Err(), err)
 	}
 	return t.conn.Conn, ctx.Err()
 }
 
-// BetweenTurns returns a context that ends with ctx, or with the turn that the table then has, or at
-// most cancelGrace later. pgx closes the connection if a context ends inside a transaction.
-func (t *Table) BetweenTurns(ctx context.Context) (context.Context, context.CancelFunc) {
-	later, end := postgres.WithGracePeriod(ctx, cancelGrace)
-	later, cancel := context.WithCancel(later)
-	stop := context.AfterFunc(ctx, func() {
-		t.stop.Lock()
-		defer t.stop.Unlock()
-		if t.HasTurn() {
-			t.stop.deferred = cancel
-		} else {
-			cancel()
-		}
-	})
-	return later, func() { stop(); cancel(); end() }
-}
-
-// setHolder starts or ends the table's turn.
-func (t *Table) setHolder(holder *Table) {
-	t.stop.Lock()
-	defer t.stop.Unlock()
-	t.worker.holder.Store(holder)
-	if t.stop.deferred != nil {
-		t.stop.deferred()
-		t.stop.deferred = nil
-	}
-}
-
 // take waits for a turn, and restores the session's settings.
-func (t *Table) take(cancel <-chan struct{}) error {
-	var lost chan struct{}
+func (t *Table) take(cancel <-chan struct{}, p priority) error {
+	lost := t.worker.pool.stopped
 	if t.conn != nil {
-		lost = t.conn.lost
+		lost = t.conn.lost // a session without a turn must find its connection closed
 	}
 	t.queuedAt.Store(new(time.Now()))
 	defer t.queuedAt.Store(nil)
-	t.worker.enqueue(t)
+	t.worker.enqueue(t, p)
 	select {
 	case conn := <-t.granted:
 		if t.conn != nil && conn != t.conn {
@@ -150,21 +123,18 @@ func (t *Table) take(cancel <-chan struct{}) error {
 		}
 		t.conn = conn
 		t.setHolder(t)
-		t.usage.begin(t.worker.kafka)
-		ctx, done := t.worker.limit(context.Background())
+		ctx, done := ownStatement()
 		defer done()
 		return statement.Configure(ctx, conn.Conn, t.settings)
 	case <-lost:
 	case <-cancel:
-	case <-t.worker.pool.stopped:
 	}
-	t.worker.withdraw(t)
+	t.worker.withdraw(t, p)
 	return ErrDisconnected
 }
 
 func (t *Table) endTurn() {
 	t.settings = statement.Settings(t.conn.Conn)
-	t.usage.end(t.worker.kafka)
 	t.setHolder(nil)
 	t.worker.returned <- struct{}{}
 }
@@ -184,7 +154,7 @@ func (t *Table) Wait(ctx context.Context, d time.Duration) error {
 		}
 		timer.Stop()
 	}
-	if err := t.take(nil); err != nil {
+	if err := t.take(nil, starting); err != nil {
 		return err
 	}
 	select {
@@ -204,7 +174,7 @@ func (t *Table) wake() {
 // IdleInterval returns the time between the polls of a table without pending rows. interval is the
 // configured one, and notified is whether the session listens for inserts.
 func (t *Table) IdleInterval(interval time.Duration, notified bool) time.Duration {
-	if t.Woken() {
+	if t.Woken() && !t.inserts.Unannounced() {
 		return max(interval, maxInterval)
 	}
 	return t.Stretch(interval, notified)
@@ -224,7 +194,11 @@ func (t *Table) Stretch(interval time.Duration, notified bool) time.Duration {
 func (t *Table) Acquire(ctx context.Context, lock *leader.Lock, onStandby func()) error {
 	for first := true; ; first = false {
 		t.lock = lock // a failed attempt may have taken it
-		if acquired, err := lock.TryAcquire(ctx); acquired || err != nil {
+		acquired, err := lock.TryAcquire(ctx)
+		if acquired {
+			t.lockedOn.Store(t.conn)
+		}
+		if acquired || err != nil {
 			return err
 		}
 		t.lock = nil
@@ -237,47 +211,18 @@ func (t *Table) Acquire(ctx context.Context, lock *leader.Lock, onStandby func()
 	}
 }
 
-// Abort keeps a connection that does not respond from delaying the end of the session by more than
-// cancelGrace. The session still needs a turn to release its lock. Any goroutine may call it.
-func (t *Table) Abort() {
-	w := t.worker
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.mu.abortedAt = time.Now()
-	w.mu.cancelOwn()
-}
-
-// Drain waits for the outcome of the records that the session has left in flight, and abandons them
-// after drainLimit, or at once if the lock may be lost or abortCtx is cancelled.
-func (t *Table) Drain(_, abortCtx context.Context) error {
-	t.drain(abortCtx)
-	return nil
-}
-
-func (t *Table) drain(ctx context.Context) {
-	if !t.HasTurn() {
-		return
-	}
-	kafka, lease := t.worker.kafka, t.session.Lease
-	kafka.Recall()
-	for began := time.Now(); kafka.Outstanding() > 0; kafka.Recall() {
-		if time.Since(began) > drainLimit || t.conn.IsClosed() || !lease.Valid() || ctx.Err() != nil {
-			lease.Revoke()
-			kafka.GiveBack()
-		}
-		kafka.Hurry()
-		select {
-		case <-time.After(drainPoll):
-		case <-t.worker.pool.stopped:
-			return
-		}
-	}
-}
-
 // Close ends the session, if there is one, and releases its lock.
 func (t *Table) Close() {
-	t.drain(context.Background())
+	if t.lane.Outstanding() > 0 { // Drain was skipped by a panic
+		aborted, abort := context.WithCancel(context.Background())
+		abort()
+		_ = t.Drain(aborted, aborted)
+	}
 	t.inserts.Stop()
+	t.lockedOn.Store(nil)
+	if t.lock != nil && !t.HasTurn() {
+		_ = t.take(nil, resuming) // without a turn, the lock has ended with the connection
+	}
 	var unlisten string
 	for _, channel := range t.session.Channels {
 		if t.worker.unlisten(t, channel) {
@@ -297,11 +242,25 @@ func (t *Table) release(unlisten string) error {
 	if t.lock == nil {
 		return nil // a session listens only after it has taken the lock
 	}
-	ctx, done := t.worker.limit(context.Background())
+	ctx, done := ownStatement()
 	defer done()
 	if err := t.lock.Release(ctx); err != nil {
 		return err
 	}
 	_, err := postgres.QuerySimple(ctx, t.conn.PgConn(), "/* walrelay:unlisten */ "+unlisten)
 	return err
+}
+
+// ownStatement returns the context for a statement of the pool itself, as opposed to one of a session.
+func ownStatement() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.Background(), leader.PingInterval)
+}
+
+// Histogram registers h for the whole pool, or returns the one of that name which another table has
+// registered. A histogram per table would multiply the number of series.
+func (t *Table) Histogram(h prometheus.Histogram) prometheus.Histogram {
+	if registered, ok := errors.AsType[prometheus.AlreadyRegisteredError](t.worker.pool.options.Registry.Register(h)); ok {
+		return registered.ExistingCollector.(prometheus.Histogram)
+	}
+	return h
 }

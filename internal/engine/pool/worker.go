@@ -11,11 +11,11 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgconn/ctxwatch"
 
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/statement"
 	"walrelay/internal/store/leader"
+	"walrelay/internal/store/table"
 	"walrelay/sink"
 )
 
@@ -23,44 +23,75 @@ const (
 	minReconnectDelay = 50 * time.Millisecond
 	maxReconnectDelay = 5 * time.Second
 
-	// cancelGrace lets the statement of a table that is being stopped finish. Interrupting it would
-	// close the connection, and end the sessions of all other tables.
-	cancelGrace = time.Second
+	// inFlightPing is how long the connection may be silent while records wait for Kafka. If it has been
+	// closed, a standby can take over within a second, and they must not be sent after that.
+	inFlightPing = 200 * time.Millisecond
 )
 
 // worker grants turns on its connection and producer, first come, first served. Between turns it
 // keeps the connection alive and receives its notifications.
 type worker struct {
 	pool     *Pool
-	kafka    *sink.Producer
+	kafka    *sink.Shared
 	log      *slog.Logger
 	tables   atomic.Int64
 	holder   atomic.Pointer[Table] // nil between turns
 	failure  atomic.Pointer[error] // why the last attempt to connect failed; nil if it succeeded
 	returned chan struct{}         // receives the end of a turn
+	awaiting atomic.Int64          // bytes of the batches that wait for Kafka
 
 	mu struct {
 		sync.Mutex
-		queue     []*Table
+		members   []*Table
+		queues    [numPriorities][]*Table
 		interrupt context.CancelFunc  // ends the current or last idle wait
 		listeners map[string][]*Table // by channel
 
-		cancelOwn context.CancelFunc // cancels the current or last statement that has called limit
-		abortedAt time.Time          // of the last table that was aborted
+		busy      *connection // nil unless a turn or a ping uses it
+		busySince time.Time
 	}
 }
+
+// priority orders the requests for a turn.
+type priority uint8
+
+const (
+	resuming priority = iota // the table completes a batch or a session, which frees memory or a lock
+	starting
+
+	numPriorities
+)
 
 // connection is a worker's connection. Its loss releases the advisory locks of all sessions on it.
 type connection struct {
 	*pgx.Conn
-	lost chan struct{} // closed after the connection
-	idle atomic.Bool   // the worker waits for a notification
+	lease leader.Lease  // of all those locks
+	lost  chan struct{} // closed after the connection
+
+	// heldUntil is the last time at which the locks were known to be held, or zero if the lease had
+	// expired by then. It is set before lost is closed.
+	heldUntil time.Time
 }
 
 func newWorker(p *Pool, log *slog.Logger) *worker {
 	w := &worker{pool: p, log: log, returned: make(chan struct{}, 1)}
-	w.mu.interrupt, w.mu.cancelOwn, w.mu.listeners = func() {}, func() {}, make(map[string][]*Table)
+	w.mu.interrupt, w.mu.listeners = func() {}, make(map[string][]*Table)
 	return w
+}
+
+func (w *worker) add(t *Table) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.mu.members = append(w.mu.members, t)
+	w.tables.Add(1)
+	w.mu.interrupt()
+}
+
+func (w *worker) remove(t *Table) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.mu.members = slices.DeleteFunc(w.mu.members, func(other *Table) bool { return other == t })
+	w.tables.Add(-1)
 }
 
 // run connects once the worker has a table, and reconnects until ctx is cancelled.
@@ -77,8 +108,7 @@ func (w *worker) run(ctx context.Context) error {
 			delay = minReconnectDelay
 			w.failure.Store(nil)
 			err = w.serve(ctx, conn)
-			postgres.Close(conn.PgConn())
-			close(conn.lost)
+			conn.close()
 		}
 		if last := w.failure.Swap(&err); ctx.Err() == nil && (last == nil || (*last).Error() != err.Error()) {
 			w.log.Warn("the worker has no connection to PostgreSQL; retrying", "tables", w.tables.Load(), "error", err)
@@ -92,7 +122,6 @@ func (w *worker) run(ctx context.Context) error {
 func (w *worker) connect(ctx context.Context) (_ *connection, err error) {
 	conn, db := &connection{lost: make(chan struct{})}, w.pool.options.Database.Copy()
 	db.OnNotification = w.dispatch
-	db.BuildContextWatcherHandler = func(c *pgconn.PgConn) ctxwatch.Handler { return &cancellation{c, &conn.idle} }
 	conn.Conn, err = postgres.Connect(ctx, db, leader.IdleTimeout)
 	if err == nil {
 		statement.Share(conn.Conn)
@@ -100,37 +129,48 @@ func (w *worker) connect(ctx context.Context) (_ *connection, err error) {
 	return conn, err
 }
 
-// cancellation applies cancelGrace to the statements of the tables.
-type cancellation struct {
-	conn *pgconn.PgConn
-	idle *atomic.Bool
-}
-
-func (c *cancellation) HandleCancel(ctx context.Context) {
-	deadline := time.Now()
-	if ctx.Err() == context.Canceled && !c.idle.Load() {
-		deadline = deadline.Add(cancelGrace)
+func (c *connection) close() {
+	if c.lease.Valid() {
+		c.heldUntil = time.Now()
 	}
-	_ = c.conn.Conn().SetDeadline(deadline) // it fails only if the connection is closed
+	c.lease.Revoke()
+	postgres.Close(c.PgConn())
+	close(c.lost)
 }
 
-func (c *cancellation) HandleUnwatchAfterCancel() { _ = c.conn.Conn().SetDeadline(time.Time{}) }
+func (c *connection) isLost() bool {
+	select {
+	case <-c.lost:
+		return true
+	default:
+		return false
+	}
+}
 
 // serve returns why the connection is no longer usable.
 func (w *worker) serve(ctx context.Context, conn *connection) error {
-	for pinged := time.Now(); ctx.Err() == nil; {
-		if time.Since(pinged) >= leader.PingInterval { // a turn need not run any statement
-			pinged = time.Now()
-			limited, done := w.limit(ctx)
-			err := postgres.Ping(limited, conn.PgConn())
-			done()
-			if err != nil {
-				return fmt.Errorf("ping PostgreSQL: %w", err)
-			}
+	var pinged, used time.Time
+	for recovered := false; ctx.Err() == nil; {
+		due := pinged.Add(leader.PingInterval) // a turn need not run any statement
+		if sooner := used.Add(inFlightPing); w.kafka.Outstanding() > 0 && sooner.Before(due) {
+			due = sooner
 		}
+		if !time.Now().Before(due) {
+			pinged = time.Now()
+			if err := w.ping(ctx, conn); err != nil {
+				return err
+			}
+			used = time.Now()
+			continue
+		}
+		// Nothing is sent until the tables with records in flight have their locks back, so they go first.
+		recovered = recovered || w.leaseValid()
 		idle, done := w.beginIdle(ctx)
-		if !w.grant(conn) {
-			err := conn.awaitNotification(idle, pinged.Add(leader.PingInterval))
+		if !w.grant(conn, recovered) {
+			if !recovered {
+				due = time.Now().Add(drainPoll)
+			}
+			err := conn.awaitNotification(idle, due)
 			done()
 			if err != nil {
 				return err
@@ -139,26 +179,45 @@ func (w *worker) serve(ctx context.Context, conn *connection) error {
 		}
 		done()
 		<-w.returned
+		w.setBusy(nil)
 		if conn.IsClosed() || conn.PgConn().IsBusy() || conn.PgConn().TxStatus() != 'I' {
 			return ErrDisconnected
 		}
+		used = time.Now()
 	}
 	return ctx.Err()
 }
 
-// limit returns the context for a statement of the pool itself, as opposed to one of a session.
-func (w *worker) limit(ctx context.Context) (context.Context, context.CancelFunc) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	timeout := leader.PingInterval
-	if time.Since(w.mu.abortedAt) < leader.PingInterval {
-		timeout = cancelGrace
+// ping verifies the connection, and with it the advisory locks.
+func (w *worker) ping(ctx context.Context, conn *connection) error {
+	w.setBusy(conn)
+	defer w.setBusy(nil)
+	ctx, done := context.WithTimeout(ctx, leader.PingInterval)
+	defer done()
+	requested := time.Now()
+	if err := postgres.Ping(ctx, conn.PgConn()); err != nil {
+		return fmt.Errorf("ping PostgreSQL: %w", err)
 	}
-	ctx, w.mu.cancelOwn = context.WithTimeout(ctx, timeout)
-	return ctx, w.mu.cancelOwn
+	conn.lease.Renew(requested, leader.PingInterval, leader.IdleTimeout)
+	return nil
 }
 
-// beginIdle returns a context that the next call of interrupt cancels.
+func (w *worker) setBusy(conn *connection) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.mu.busy, w.mu.busySince = conn, time.Now()
+}
+
+// breakIfBusy fails the connection if one turn of t, or one ping, has used it for longer than limit.
+func (w *worker) breakIfBusy(t *Table, limit time.Duration) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if holder := w.holder.Load(); w.mu.busy != nil && time.Since(w.mu.busySince) >= limit && (holder == t || holder == nil) {
+		_ = w.mu.busy.PgConn().Conn().SetDeadline(time.Now()) // it fails only if the connection is closed
+	}
+}
+
+// beginIdle returns a context that a new table or a request for a turn cancels.
 func (w *worker) beginIdle(ctx context.Context) (context.Context, context.CancelFunc) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -167,47 +226,43 @@ func (w *worker) beginIdle(ctx context.Context) (context.Context, context.Cancel
 	return ctx, w.mu.interrupt
 }
 
-func (w *worker) interrupt() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.mu.interrupt()
-}
-
 func (c *connection) awaitNotification(ctx context.Context, deadline time.Time) error {
 	ctx, done := context.WithDeadline(ctx, deadline)
 	defer done()
-	c.idle.Store(true)
-	defer c.idle.Store(false)
 	if err := c.PgConn().WaitForNotification(ctx); err != nil && (ctx.Err() == nil || c.IsClosed()) {
 		return fmt.Errorf("wait for a notification: %w", err)
 	}
 	return nil
 }
 
-// grant starts the turn of the first table in the queue, and reports whether there was one.
-func (w *worker) grant(conn *connection) bool {
+// grant starts the turn of the first table in the queues, and reports whether there was one. Unless
+// all is set, it considers only the tables that are resuming.
+func (w *worker) grant(conn *connection, all bool) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if len(w.mu.queue) == 0 {
-		return false
+	for p, queue := range w.mu.queues {
+		if len(queue) > 0 && (all || priority(p) == resuming) {
+			queue[0].granted <- conn
+			queue[0], w.mu.queues[p] = nil, queue[1:]
+			w.mu.busy, w.mu.busySince = conn, time.Now()
+			return true
+		}
 	}
-	w.mu.queue[0].granted <- conn
-	w.mu.queue[0], w.mu.queue = nil, w.mu.queue[1:]
-	return true
+	return false
 }
 
-func (w *worker) enqueue(t *Table) {
+func (w *worker) enqueue(t *Table, p priority) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.mu.queue = append(w.mu.queue, t)
+	w.mu.queues[p] = append(w.mu.queues[p], t)
 	w.mu.interrupt()
 }
 
 // withdraw undoes enqueue, even if the turn has been granted meanwhile.
-func (w *worker) withdraw(t *Table) {
+func (w *worker) withdraw(t *Table, p priority) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.mu.queue = slices.DeleteFunc(w.mu.queue, func(other *Table) bool { return other == t })
+	w.mu.queues[p] = slices.DeleteFunc(w.mu.queues[p], func(other *Table) bool { return other == t })
 	select {
 	case <-t.granted:
 		w.returned <- struct{}{}
@@ -240,14 +295,27 @@ func (w *worker) dispatch(conn *pgconn.PgConn, n *pgconn.Notification) {
 	defer w.mu.Unlock()
 	for _, t := range w.mu.listeners[n.Channel] {
 		t.session.OnNotification(conn, n)
+		if table.IsRequest(n) {
+			t.requested.Store(true)
+		}
 		t.wake()
 	}
 }
 
-// leaseValid is the producer's lease: only the table whose turn it is has records in flight.
+// leaseValid is the producer's lease. A request can hold the records of any table, so each table that
+// has records in flight must hold its advisory lock.
 func (w *worker) leaseValid() bool {
-	t := w.holder.Load()
-	return t != nil && t.lease.Load().Valid()
+	return !w.anyInFlight(func(t *Table) bool {
+		conn := t.lockedOn.Load()
+		return conn == nil || !conn.lease.Valid()
+	})
+}
+
+// anyInFlight reports whether a table that has records in flight meets the condition.
+func (w *worker) anyInFlight(condition func(*Table) bool) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.ContainsFunc(w.mu.members, func(t *Table) bool { return t.lane.Outstanding() > 0 && condition(t) })
 }
 
 // err returns why the worker has no connection, or nil.

@@ -139,6 +139,21 @@ func IsHeld(ctx context.Context, conn *pgx.Conn, tableOID uint32) (bool, error) 
 	return len(holders.Shards) > 0, err
 }
 
+// LedTables returns the OIDs of the database's unsharded tables that have a leader.
+func LedTables(ctx context.Context, conn *pgx.Conn) (map[uint32]bool, error) {
+	var oid uint32
+	led := make(map[uint32]bool)
+	err := postgres.Prepared(ctx, conn, `/* walrelay:led-tables */
+SELECT ((classid::bigint << 32 | objid::bigint) >> 16 & 4294967295)::oid FROM pg_locks
+WHERE locktype = 'advisory' AND objsubid = 1 AND granted AND mode = 'ExclusiveLock' AND classid::bigint >> 16 = $1 AND objid::bigint & 65535 = 0
+  AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`, int64(namespace)).
+		ForEach([]any{&oid}, func() error { led[oid] = true; return nil })
+	if err != nil {
+		return nil, fmt.Errorf("list the tables that have a leader: %w", err)
+	}
+	return led, nil
+}
+
 // LockedTable returns the table, other than except, whose lock the backend holds, or "".
 func LockedTable(ctx context.Context, conn *pgx.Conn, pid int32, except uint32) (table string, err error) {
 	ctx, done := postgres.WithTimeout(ctx)

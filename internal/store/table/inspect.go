@@ -107,6 +107,18 @@ func (o *Outbox) Describe(ctx context.Context, conn *pgx.Conn) (Info, error) {
 	return v, err
 }
 
+// CheckName returns an error if the table that v describes has been dropped or renamed.
+func (o *Outbox) CheckName(ctx context.Context, conn *pgx.Conn, v Info) error {
+	var oid uint32
+	if err := postgres.Query(ctx, conn, "/* walrelay:name */ SELECT coalesce(to_regclass($1)::oid, 0)", o.Table.SQL()).Scan(&oid); err != nil {
+		return fmt.Errorf("look up table %s: %w", o.Table, err)
+	}
+	if oid != v.TableOID {
+		return fmt.Errorf("%s is now the name of another table", o.Table)
+	}
+	return nil
+}
+
 // WithConn calls f with a temporary connection and the result of Describe.
 func (o *Outbox) WithConn(ctx context.Context, f func(*pgx.Conn, Info) error) error {
 	conn, err := postgres.Connect(ctx, o.Database, 0)

@@ -31,6 +31,14 @@ func (o *Outbox) CheckDiscarded(ctx context.Context, row checkpoint.Row, why err
 		return false, Discard{}, err
 	}
 	defer conn.Close(ctx)
+	return o.CheckDiscardedOn(ctx, conn, row, why)
+}
+
+// CheckDiscardedOn is CheckDiscarded on the given connection.
+func (o *Outbox) CheckDiscardedOn(ctx context.Context, conn *pgx.Conn, row checkpoint.Row, why error) (discarded bool, remedy Discard, err error) {
+	if !row.IsComplete() {
+		return false, Discard{}, nil
+	}
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	v, err := o.Describe(ctx, conn)

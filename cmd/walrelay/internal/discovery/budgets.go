@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 
-	"walrelay/internal/engine/pool"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
 	"walrelay/relay"
@@ -89,12 +88,12 @@ func (c *Catalog) pools(e Entry) bool { return c.polls(e) && c.template.PoolsPol
 
 // cost returns what a table adds to a template that has this many pooled tables already.
 func (c *Catalog) cost(e Entry, pooled int) resources {
-	switch {
+	switch workers := c.template.Config.Pipelines.PoolWorkers; {
 	case !c.polls(e):
 		return resources{streamConnections, pipelineLocks}
 	case !c.pools(e):
 		return resources{pollConnections, pipelineLocks}
-	case pooled < pool.Workers, pooled == pool.Workers && e.PollingReason != "": // a worker, or the slot that wakes the tables
+	case pooled < workers, pooled == workers && e.PollingReason != "": // a worker, or the slot that wakes the tables
 		return resources{pollConnections, pooledLocks}
 	}
 	return resources{0, pooledLocks}

@@ -14,7 +14,6 @@ import (
 	"walrelay/cmd/walrelay/internal/pipeline"
 	"walrelay/internal/app/config"
 	"walrelay/internal/conn/postgres"
-	"walrelay/internal/engine/pool"
 	"walrelay/internal/store/leader"
 	"walrelay/internal/store/shard"
 	"walrelay/internal/store/slot"
@@ -156,7 +155,7 @@ func (e *checker) checkCapacity(ctx context.Context, all []config.Pipeline) {
 			template := strings.TrimSuffix(p.Name, p.Config.Outbox.Table)
 			pooled[template]++
 			extra.wakeSlot = pooled[template] == 1 && p.PollingReason != ""
-			if pooled[template] > pool.Workers {
+			if pooled[template] > p.Config.Pipelines.PoolWorkers {
 				continue
 			}
 		}

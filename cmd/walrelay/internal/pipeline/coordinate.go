@@ -33,6 +33,8 @@ type assignment struct {
 	since      time.Time // when the assignee changed, or this replica was last the target too
 	offered    bool      // this replica has released it, but publishes until another takes it
 	avoidUntil time.Time
+
+	ledElsewhere bool // another replica publishes this pooled table, as far as the last round knew
 }
 
 // coordinate maintains the assignments in one database until ctx is cancelled. While it has no
@@ -66,7 +68,14 @@ func (g *Group) coordinateSession(ctx context.Context, db *database, grace time.
 		if err != nil {
 			return err
 		}
-		bids, vacant := g.decide(db, placements, takeFrom)
+		var led map[uint32]bool
+		if g.needsLeaders(db) {
+			led, err = leader.LedTables(ctx, conn)
+			if err != nil {
+				return err
+			}
+		}
+		bids, vacant := g.decide(db, round{placements, led, takeFrom})
 		changed, err := leader.Submit(ctx, conn, placements, bids)
 		if err != nil {
 			return err
@@ -82,8 +91,15 @@ func (g *Group) coordinateSession(ctx context.Context, db *database, grace time.
 	}
 }
 
+// round is what a replica knows about a database when it decides on its bids.
+type round struct {
+	placements map[leader.Unit]leader.Placement
+	led        map[uint32]bool // the tables that have a leader; nil unless needsLeaders
+	takeFrom   time.Time       // before this time, the replica takes no new work
+}
+
 // decide balances the work of all databases, and returns this replica's bids in db.
-func (g *Group) decide(db *database, placements map[leader.Unit]leader.Placement, takeFrom time.Time) (bids map[leader.Unit]leader.Bid, vacant bool) {
+func (g *Group) decide(db *database, r round) (bids map[leader.Unit]leader.Bid, vacant bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	now := time.Now()
@@ -98,7 +114,7 @@ func (g *Group) decide(db *database, placements map[leader.Unit]leader.Placement
 		if p.db != db {
 			continue
 		}
-		current := placements[p.unit]
+		current := r.placements[p.unit]
 		if a.since.IsZero() || current.Assignee != a.work.placement.Assignee {
 			a.since = now
 		}
@@ -107,12 +123,12 @@ func (g *Group) decide(db *database, placements map[leader.Unit]leader.Placement
 	balance(all)
 	bids = make(map[leader.Unit]leader.Bid, len(own))
 	for _, p := range own {
-		bids[p.unit] = p.bid(now, takeFrom)
+		bids[p.unit] = p.bid(now, r.takeFrom)
 	}
 	for _, w := range g.watchers {
 		if p := w.pool.Load(); p != nil && w.health.db == db {
-			bids[p.unit] = p.bid(g, placements[p.unit].Candidates, now, takeFrom)
-			vacant = vacant || !p.placed
+			w.bid(p, r, bids)
+			vacant = vacant || !p.division.placed
 		}
 	}
 	return bids, vacant

@@ -54,7 +54,8 @@ func (p *Pipeline) newInstance() (err error) {
 	in := &instance{assigned: make(chan struct{}), panicked: panicked}
 	in.assign = sync.OnceFunc(func() { close(in.assigned) })
 	in.revoked, in.revoke = context.WithCancel(context.Background())
-	if previous := p.current.Load(); previous != nil && previous.active() {
+	previous := p.current.Load()
+	if previous != nil && previous.active() {
 		in.assign()
 	}
 	o := p.Settings.RelayOptions()
@@ -66,6 +67,10 @@ func (p *Pipeline) newInstance() (err error) {
 		p.log.Error("relay panicked", "error", err, "stack", string(stack))
 	}}
 	o.Member.Program, o.Member.Pooled = Program(p.Settings.Name), p.pooled
+	if previous != nil && p.pool != nil && p.failure.Load() == nil { // a handover of many tables needs no new verification
+		done, problem := previous.relay.Verification()
+		o.Member.Verified = done && problem == nil
+	}
 	if p.Settings.TableOID != 0 {
 		o.Member.TableOID, o.Member.TableRemoved = p.Settings.TableOID, p.tableRemoved
 	}

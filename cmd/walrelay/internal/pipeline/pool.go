@@ -2,8 +2,6 @@ package pipeline
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/binary"
 	"fmt"
 	"sync"
 	"time"
@@ -23,11 +21,7 @@ type tablePool struct {
 	users    sync.WaitGroup // the pipelines that run in it
 	cancel   context.CancelFunc
 	result   chan error
-
-	// The replicas that are candidates for unit divide the tables. Group.mu guards these fields.
-	unit        leader.Unit
-	candidateAt time.Time // when the unit last had a candidate
-	placed      bool      // its tables have been divided
+	division division
 }
 
 // ensurePool returns the watcher's pool, and starts it if necessary.
@@ -39,11 +33,12 @@ func (w *watcher) ensurePool() (*tablePool, error) {
 		return nil, w.poolErr
 	}
 	g := w.health.group
-	p := &tablePool{registry: prometheus.NewRegistry(), result: make(chan error, 1), candidateAt: time.Now()}
-	p.unit = leader.NewUnit(fmt.Sprintf("pool %q %q", w.template.Config.Pipelines.Tables, g.selection), 0, 0)
+	p := &tablePool{registry: prometheus.NewRegistry(), result: make(chan error, 1)}
+	p.division = division{unit: leader.NewUnit(fmt.Sprintf("pool %q %q", w.template.Config.Pipelines.Tables, g.selection), 0, 0), candidateAt: time.Now()}
 	o := w.template.RelayOptions()
 	o.Log, o.Relay.MemoryLimit, o.MemoryShares = w.health.log, g.memory, g.shares
 	o.Registry, o.Member.Queries = prometheus.WrapRegistererWith(w.health.labels(), p.registry), w.health.db.queries
+	o.Member.Workers = w.template.Config.Pipelines.PoolWorkers
 	var err error
 	p.Pool, err = relay.NewPool(o)
 	if err != nil {
@@ -89,45 +84,4 @@ func (w *watcher) removeFailedPool() {
 	}
 	stopping.Wait()
 	w.stopPool()
-}
-
-// bid starts the relays of this replica's tables and stops the others. If no replica has been able
-// to publish for a while, each tries all tables, and their advisory locks decide.
-func (p *tablePool) bid(g *Group, candidates []leader.Replica, now, takeFrom time.Time) leader.Bid {
-	bid := leader.Bid{Candidate: p.CanPublish()}
-	if len(candidates) > 0 {
-		p.candidateAt = now
-	} else if now.Sub(p.candidateAt) >= settleTime {
-		candidates = []leader.Replica{g.replica}
-	}
-	if len(candidates) == 0 || now.Before(takeFrom) {
-		return bid
-	}
-	p.placed = true
-	for _, t := range g.mu.pipelines {
-		if t.pool != p || !t.claimed.Load() {
-			continue
-		}
-		current := t.current.Load()
-		if owner(t.Settings.TableOID, candidates) == g.replica {
-			current.assign()
-		} else if current.active() {
-			t.log.Info("handing over to another replica")
-			current.handOver()
-		}
-		t.placed.Store(true)
-	}
-	return bid
-}
-
-// owner picks a replica by rendezvous hashing, so that one that joins or leaves moves only its share.
-func owner(table uint32, candidates []leader.Replica) (best leader.Replica) {
-	var highest uint64
-	for _, replica := range candidates {
-		sum := sha256.Sum256(fmt.Appendf(nil, "%d %d", table, replica))
-		if score := binary.BigEndian.Uint64(sum[:]); score >= highest {
-			best, highest = replica, score
-		}
-	}
-	return best
 }

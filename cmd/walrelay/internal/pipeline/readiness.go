@@ -43,5 +43,6 @@ func (p *Pipeline) blocksReplica() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	at := p.assignment.work.placement
-	return p.db.unavailable.Load() == nil && at.Assignee != g.replica && slices.Contains(at.Candidates, at.Assignee)
+	elsewhere := p.assignment.ledElsewhere || at.Assignee != g.replica && slices.Contains(at.Candidates, at.Assignee)
+	return p.db.unavailable.Load() == nil && elsewhere
 }

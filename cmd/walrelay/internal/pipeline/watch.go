@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -36,6 +35,7 @@ type watcher struct {
 
 	// Only run uses these.
 	running  map[string]tablePipeline // by name
+	stopping []tablePipeline          // their tables and names are not free yet
 	warned   []string
 	scanTook time.Duration
 	poolErr  error     // why the last pool stopped
@@ -47,6 +47,7 @@ type tablePipeline struct {
 	entry    discovery.Entry
 	pipeline *Pipeline
 	stop     func()
+	stopped  chan struct{} // set when it joins watcher.stopping
 }
 
 func (g *Group) newWatcher(template config.Pipeline, db *database) *watcher {
@@ -118,9 +119,12 @@ func (w *watcher) reconcile(ctx context.Context) error {
 	return errors.Join(append(plan.Problems, err, w.startNew(ctx, plan.Entries))...)
 }
 
-// stopOutdated stops the pipelines whose table is gone or needs different settings.
+// stopOutdated stops the pipelines whose table is gone or needs different settings. A pipeline
+// that waits for Kafka finishes in the background, so that it does not delay the next scans.
 func (w *watcher) stopOutdated(entries []discovery.Entry) {
-	var stopping sync.WaitGroup
+	patience, done := context.WithTimeout(context.Background(), scanInterval)
+	defer done()
+	earlier := len(w.stopping)
 	byOID := make(map[uint32]discovery.Entry, len(entries))
 	for _, e := range entries {
 		byOID[e.Table.OID] = e
@@ -131,11 +135,30 @@ func (w *watcher) stopOutdated(entries []discovery.Entry) {
 			if !exists {
 				p.pipeline.reportRemoval()
 			}
-			stopping.Go(p.stop)
+			p.stopped = make(chan struct{})
+			w.health.group.running.Go(func() { p.stop(); close(p.stopped) })
+			w.stopping = append(w.stopping, p)
 			delete(w.running, name)
 		}
 	}
-	stopping.Wait()
+	for _, p := range w.stopping[earlier:] {
+		select {
+		case <-p.stopped:
+		case <-patience.Done():
+			_, exists := byOID[p.entry.Table.OID]
+			if r := p.pipeline.current.Load().relay; p.pipeline.pool != nil && (!exists || !r.ReachesKafka()) {
+				r.Abort()
+			}
+		}
+	}
+	w.stopping = slices.DeleteFunc(w.stopping, func(p tablePipeline) bool { return closed(p.stopped) })
+}
+
+// isStopping reports whether a pipeline that has not stopped yet has the table or the name of e.
+func (w *watcher) isStopping(e discovery.Entry) bool {
+	return slices.ContainsFunc(w.stopping, func(p tablePipeline) bool {
+		return p.entry.Table.OID == e.Table.OID || p.entry.Table.Name == e.Table.Name
+	})
 }
 
 // serves reports whether p can continue for e. A pipeline that started before its privileges or
@@ -151,7 +174,7 @@ func (w *watcher) startNew(ctx context.Context, entries []discovery.Entry) error
 	var errs []error
 	for _, e := range entries {
 		name := w.template.TablePipeline(e.Table.Name.String())
-		if _, running := w.running[name]; running || e.Waits() || e.OverBudget || !config.Selects(g.selection, name) || ctx.Err() != nil {
+		if _, running := w.running[name]; running || w.isStopping(e) || e.Waits() || e.OverBudget || !config.Selects(g.selection, name) || ctx.Err() != nil {
 			continue
 		}
 		settings, err := e.Pipeline(w.template)
@@ -168,7 +191,7 @@ func (w *watcher) startNew(ctx context.Context, entries []discovery.Entry) error
 			if err != nil {
 				return errors.Join(append(errs, err)...)
 			}
-			p.pooled = p.pool.Add(e.Table.OID, e.Table.Publication)
+			p.pooled, p.unit = p.pool.Add(e.Table.OID, e.Table.Publication), p.pool.division.objection(e.Table.OID)
 		}
 		if err := g.add(p); err != nil {
 			errs = append(errs, err)
@@ -178,7 +201,7 @@ func (w *watcher) startNew(ctx context.Context, entries []discovery.Entry) error
 			continue
 		}
 		p.log.Info("table discovered", "table", e.Table.Name.String(), "mode", settings.Config.Relay.Mode)
-		w.running[name] = tablePipeline{e, p, g.start(ctx, p)}
+		w.running[name] = tablePipeline{entry: e, pipeline: p, stop: g.start(ctx, p)}
 	}
 	return errors.Join(errs...)
 }

@@ -25,7 +25,7 @@ pipeline with a single table. Takes values and name, which is empty if there are
 {{- $env := include "walrelay.flatten" (dict "values" .values "field" "env") | fromJson -}}
 {{- $prefix := and .name (include "walrelay.prefix" .name) -}}
 {{- $own := dict -}}
-{{- range list "OUTBOX_TABLES" "REPLICATION_SLOT_BUDGET" "RELAY_MODE" "RELAY_DELIVERY" "RELAY_AFTER_PUBLISH" -}}
+{{- range list "OUTBOX_TABLES" "REPLICATION_SLOT_BUDGET" "RELAY_POOL_WORKERS" "RELAY_MODE" "RELAY_DELIVERY" "RELAY_AFTER_PUBLISH" -}}
   {{- $variable := hasKey $env (print $prefix .) | ternary (print $prefix .) . -}}
   {{- $_ := set $own . (get $env $variable | toString | trim | lower) -}}
 {{- end -}}
@@ -54,7 +54,7 @@ pipeline with a single table. Takes values and name, which is empty if there are
     {{- $total = add $total (mul 8 $tenants) -}}
   {{- else -}}
     {{- $streamed := eq $s.RELAY_MODE "polling" | ternary 0 ($s.REPLICATION_SLOT_BUDGET | default "4" | atoi) -}}
-    {{- $workers := 4 -}}
+    {{- $workers := $s.RELAY_POOL_WORKERS | default "4" | atoi -}}
     {{- $total = add $total (mul 16 (min $tenants (add $streamed $workers))) (div (add $tenants 7) 8) -}}
   {{- end -}}
 {{- end -}}
