@@ -10,11 +10,9 @@
 package polling
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -22,36 +20,21 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/statement"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/leader"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
-	"walrelay/outbox"
 )
 
-// Options configures a Source. If Shared describes the table, only Config and Registry are needed.
-type Options struct {
-	Database     string // connection string
-	Config       Config
-	Outbox       outbox.Config
-	Publication  string // its row filter applies; it need not exist
-	AfterPublish checkpoint.AfterPublish
-	Shared       *delivery.Shared
-	Names        table.StreamNames // resolves slot and publication names; nil uses Publication
-	Dial         postgres.DialFunc // nil uses the default dialer
-	Registry     prometheus.Registerer
-}
 
-func (o Options) outbox() (table.Outbox, error) {
-	if o.Shared != nil && o.Shared.Outbox != nil {
-		return *o.Shared.Outbox, nil
-	}
-	t, err := table.NewOutbox(o.Database, o.Outbox, o.AfterPublish, o.Dial)
-	t.Publication, t.Names = o.Publication, o.Names
-	return t, err
+
+// Options configures a Source.
+type Options struct {
+	Config   Config
+	Shared   *delivery.Shared
+	Registry prometheus.Registerer
 }
 
 // ErrYielded ends a session after a call to Yield.
@@ -125,17 +108,12 @@ const (
 // New returns a Source without connecting. Poll and Copy mark their rows even if AfterPublish is
 // keep, because they would read them again otherwise.
 func New(o Options) (*Source, error) {
-	table, err := o.outbox()
-	if err != nil {
-		return nil, err
+	if o.Shared == nil {
+		return nil, errors.New("a polling source runs only inside a relay: use relay.New")
 	}
-	s := &Source{cfg: o.Config, afterPublish: table.AfterPublish, Outbox: table, Shared: cmp.Or(o.Shared, new(delivery.Shared))}
+	s := &Source{cfg: o.Config, afterPublish: o.Shared.Outbox.AfterPublish, Outbox: *o.Shared.Outbox, Shared: o.Shared, hosting: o.Shared.Hosting}
 	if s.afterPublish == checkpoint.Keep {
 		s.Outbox.AfterPublish = checkpoint.Mark
-	}
-	s.hosting = s.Shared.Hosting
-	if s.Shared.Host == nil { // a Source outside a relay opens no session
-		s.hosting = delivery.DedicatedHosting(o.Registry)
 	}
 	s.state.Store(&State{Phase: PhaseStopped, Since: time.Now()})
 	s.metrics = newMetrics(o.Registry, s)
@@ -195,10 +173,6 @@ func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (g
 	return given, err
 }
 
-// Progress returns a value that changes whenever rows are settled.
-func (s *Source) Progress() string {
-	return strconv.FormatUint(s.Shared.Settled.Rows, 10) + " rows settled"
-}
 
 // State returns the current state.
 func (s *Source) State() State { return *s.state.Load() }

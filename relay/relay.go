@@ -190,7 +190,8 @@ func (r *Relay) report(err error) {
 		return // classifyPoison has logged it
 	}
 	r.yield.kafkaFailed.Store(errors.As(err, new(*delivery.PublishError)) || errors.As(err, new(resumeError)))
-	if last := r.failed.Swap(e); last != nil && last.Text == e.Text || errors.Is(err, pool.ErrDisconnected) { // the worker logs that once
+	last := r.failed.Swap(e)
+	if last != nil && last.Text == e.Text || errors.Is(err, pool.ErrDisconnected) { // the worker logs that once
 		r.log.Debug("session ended again", "reason", e.Reason, "error", err)
 		return
 	}

@@ -192,7 +192,8 @@ func (g *shardGate) wait(ctx context.Context, closed *closedError) error {
 // other relays may publish older events of the same keys meanwhile.
 func (g *shardGate) close(why *closedError) {
 	m := g.sources
-	if last := g.closed.Swap(why); last != nil && last.Error() == why.Error() {
+	last := g.closed.Swap(why)
+	if last != nil && last.Error() == why.Error() {
 		return
 	}
 	m.poll.Settle(0, nil)

@@ -63,7 +63,8 @@ func (p *Producer) join(e *Entry) bool {
 // accept the topic's records again.
 func (p *Producer) failureReported(t *topic) {
 	if g := t.generation.Load(); g.closed.Load() {
-		if reported := g.reported.Swap(true); !reported {
+		reported := g.reported.Swap(true)
+		if !reported {
 			notify(p.wake)
 		}
 	}

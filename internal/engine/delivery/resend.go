@@ -134,7 +134,8 @@ func (w *Window) awaitGroup() (rejection, err error) {
 		return nil, w.Failure()
 	}
 	w.unsent += int(w.failedRows.Swap(0))
-	if failure := w.failure.Swap(nil); failure != nil {
+	failure := w.failure.Swap(nil)
+	if failure != nil {
 		rejection = *failure
 	}
 	return rejection, nil

@@ -80,7 +80,8 @@ func (w *worker) run(ctx context.Context) error {
 			postgres.Close(conn.PgConn())
 			close(conn.lost)
 		}
-		if last := w.failure.Swap(&err); ctx.Err() == nil && (last == nil || (*last).Error() != err.Error()) {
+		last := w.failure.Swap(&err)
+		if ctx.Err() == nil && (last == nil || (*last).Error() != err.Error()) {
 			w.log.Warn("the worker has no connection to PostgreSQL; retrying", "tables", w.tables.Load(), "error", err)
 		}
 		_ = postgres.Sleep(ctx, delay)
