@@ -11,6 +11,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
+	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
@@ -50,7 +51,7 @@ func (r *reusedIDs) observe(ctx context.Context, conn *pgx.Conn) error {
 	case err != nil:
 		return err
 	case now.SQL != r.info.IDGeneration.SQL: // the id column now uses a different sequence
-		return errColumnsChanged
+		return delivery.ErrColumnsChanged
 	case last == nil || last.Value != now.Value:
 		r.generation.Store(&now)
 	}
@@ -84,10 +85,6 @@ func (r *reusedIDs) warnIfReused(row checkpoint.Row, commit pglogrepl.LSN) {
 	}
 	*entry = now
 }
-
-// asPolled returns the identity that the row would have if it had been polled. Polling does not
-// know the inserting transaction, so that part is cleared.
-func asPolled(row checkpoint.Row) checkpoint.Row { return row.WithOrigin(row.Generation(), 0) }
 
 // listKey returns the map key of a published row. If ids can be reused, a streamed row is keyed by
 // id and transaction. Its id generation would not do: one session may know it and the next not.

@@ -7,6 +7,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
+	"walrelay/internal/engine/delivery"
 	"walrelay/outbox"
 )
 
@@ -98,7 +99,7 @@ func (x *session) identify(r *streamedRow) (f facts, err error) {
 	x.window.KeepOrder(r.event)
 	if x.decoder.Outdated() {
 		if x.live() {
-			return f, errColumnsChanged
+			return f, delivery.ErrColumnsChanged
 		}
 		if err := x.lookup.refresh(r, x.ids.rowOf(r.event, begin), begin.XID); err != nil {
 			return f, err
@@ -109,7 +110,7 @@ func (x *session) identify(r *streamedRow) (f facts, err error) {
 		x.ids.warnIfReused(r.id, begin.FinalLSN)
 	}
 	if x.txn.copied {
-		f.polled, err = x.overlap.wasPolled(r, begin)
+		f.polled, err = x.overlap.WasPolled(r.event, r.id, r.at, begin)
 	}
 	f.published = x.resume.isPublished(r.id, begin.XID, r.at) || x.shared.DeadLetters.Covers(r.id, r.at, begin.CommitTime)
 	f.discarded = x.source.next.discarded[r.id]
@@ -166,7 +167,7 @@ type probe struct {
 func (x *session) Acked(token uint64, err error) {
 	if token == x.probe.token.Load() {
 		if err == nil {
-			x.source.metrics.latency.Observe(x.source.clock.since(time.Unix(0, x.probe.from.Load())).Seconds())
+			x.source.metrics.latency.Observe(x.source.keeper.Clock().Since(time.Unix(0, x.probe.from.Load())).Seconds())
 		}
 		x.probe.token.Store(0)
 	}
