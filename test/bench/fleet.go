@@ -29,6 +29,7 @@ type fleet struct {
 	size        int
 	streamedP50 float64 // ms
 
+	env        []string // further settings of the relay
 	relay      *process
 	addr       string   // the relay's HTTP_ADDR
 	events     *timings // of all steps

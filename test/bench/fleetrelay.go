@@ -38,9 +38,9 @@ func (f *fleet) startRelay(ctx context.Context) error {
 		return err
 	}
 	f.addr = net.JoinHostPort("127.0.0.1", strconv.Itoa(free[0]))
-	f.relay, err = f.start(ctx, launch{url: f.urlOf(idleRole), slot: f.name, after: "mark", env: []string{
+	f.relay, err = f.start(ctx, launch{url: f.urlOf(idleRole), slot: f.name, after: "mark", env: append([]string{
 		tenantTables, "REPLICATION_SLOT_BUDGET=0", "REPLICATION_SLOT=", "REPLICATION_PUBLICATION=", "HTTP_ADDR=" + f.addr,
-	}})
+	}, f.env...)})
 	return err
 }
 

@@ -46,7 +46,9 @@ type options struct {
 
 	releaseEnv   string // relay settings in sections "resume" and "retry"
 	tenantCounts []int  // schemas in section "tenants"
-	auditEvents  int    // events in section "audit"
+	tenantCases  []string
+	poolWorkers  []int // in the distant case of section "tenants"
+	auditEvents  int   // events in section "audit"
 }
 
 // section is one part of the run.
@@ -139,6 +141,10 @@ func parseFlags(args []string) (options, error) {
 	f.StringVar(&o.versus, "versus", "", "`path` of a second walrelay binary to compare with in section marking")
 	rates := f.String("rates", "200,2000", "commits per second for the peers and messages sections")
 	tenants := f.String("tenants", "100,1000", "numbers of schemas in section tenants, whose backlog has twice --rows")
+	allCases := []string{costCase, distantCase, troubleCase}
+	cases := f.String("tenant-cases", strings.Join(allCases, ","), "cases of section tenants: cost (of each of --tenants), "+
+		"distant (80 tenants, with PostgreSQL 70 ms away) and trouble (200 tenants, half locked or without a reachable partition)")
+	workers := f.String("workers", "4,16", "values of RELAY_POOL_WORKERS in the distant case of section tenants")
 	f.IntVar(&o.rounds, "rounds", 3, "number of alternating rounds in sections that repeat measurements")
 	f.IntVar(&o.auditEvents, "audited", 10_000_000, "events of section audit")
 	f.StringVar(&o.releaseEnv, "release-env", "", "relay settings for the resume and retry sections, as NAME=value separated by spaces")
@@ -159,11 +165,18 @@ func parseFlags(args []string) (options, error) {
 		return o, fmt.Errorf("--socket: unknown value %q: use TLS, TCP or unix", o.socket)
 	}
 	o.only = strings.Split(*only, ",")
-	var ratesErr, tenantsErr error
+	var ratesErr, tenantsErr, workersErr error
 	o.rates, ratesErr = parseNumbers("--rates", *rates, 1)
 	o.tenantCounts, tenantsErr = parseNumbers("--tenants", *tenants, minTenants)
-	if err := errors.Join(ratesErr, tenantsErr); err != nil {
+	o.poolWorkers, workersErr = parseNumbers("--workers", *workers, 1)
+	if err := errors.Join(ratesErr, tenantsErr, workersErr); err != nil {
 		return o, err
+	}
+	o.tenantCases = strings.Split(*cases, ",")
+	for _, name := range o.tenantCases {
+		if !slices.Contains(allCases, name) {
+			return o, fmt.Errorf("--tenant-cases: unknown case %q: use %s", name, strings.Join(allCases, ", "))
+		}
 	}
 	for _, name := range o.only {
 		if !slices.Contains(names, name) {

@@ -22,9 +22,19 @@ const (
 	minTenants    = 3
 )
 
-// tenants measures one relay that polls a schema per tenant. The baseline is one streamed table at the
-// same rate. It runs alone, because sharing the machine with the tenants would slow it down.
+// tenants measures one relay that polls a schema per tenant, in the cases of --tenant-cases.
 func (b *bench) tenants(ctx context.Context) error {
+	cases := map[string]func(context.Context) error{costCase: b.tenantCosts, troubleCase: b.troubledTenants, distantCase: b.distantTenants}
+	var errs []error
+	for _, name := range b.tenantCases {
+		errs = append(errs, cases[name](ctx))
+	}
+	return errors.Join(errs...)
+}
+
+// tenantCosts measures each of --tenants. The baseline is one streamed table at the same rate. It runs
+// alone, because sharing the machine with the tenants would slow it down.
+func (b *bench) tenantCosts(ctx context.Context) error {
 	d, err := b.database(ctx, "streamed")
 	if err != nil {
 		return err

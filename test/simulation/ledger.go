@@ -213,7 +213,7 @@ func (h hook) Acked(id outbox.EventID) {
 }
 
 func (h hook) OnProduceRecordBuffered(r *kgo.Record) {
-	if r.Topic == checkpointTopic || r.Topic == copiesTopic {
+	if r.Topic == checkpointTopic || r.Topic == copiesTopic || strings.HasPrefix(r.Topic, tenantTopicPrefix) {
 		return
 	}
 	h.l.mu.Lock()
@@ -234,7 +234,7 @@ func (h hook) OnProduceRecordBuffered(r *kgo.Record) {
 }
 
 func (h hook) OnProduceRecordUnbuffered(r *kgo.Record, err error) {
-	if r.Topic == checkpointTopic {
+	if r.Topic == checkpointTopic || strings.HasPrefix(r.Topic, tenantTopicPrefix) {
 		return
 	}
 	if errors.Is(err, kerr.InvalidRecord) { // later batches of the partition are now out of sequence

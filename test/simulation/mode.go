@@ -23,6 +23,7 @@ type Table struct {
 	Retry      time.Duration // REPLICATION_RETRY_INTERVAL
 	Shards     int           // RELAY_SHARDS; each shard has Setup.Relays processes
 	Pool       Pooling
+	Tenants    int // publishing tables that share the worker of a pooled outbox
 	BatchRows  int
 	BatchBytes size.Bytes
 }
@@ -67,6 +68,9 @@ func (t Table) String() string {
 	}
 	if t.Pool != NoPool {
 		s += ", " + string(t.Pool)
+	}
+	if t.Tenants > 0 {
+		s += fmt.Sprintf(", %d other tenants", t.Tenants)
 	}
 	if t.Early {
 		s += ", writers do not wait for a relay"

@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"time"
 
@@ -113,7 +114,7 @@ func (w *world) lead(broker int) error {
 		return nil
 	}
 	w.leader = broker % w.plan.Setup.Brokers
-	for i, topic := range w.topics {
+	for i, topic := range slices.Concat(w.topics, w.plan.Setup.tenantTopics()) {
 		for p := range w.plan.Setup.Partitions {
 			leader := w.leader
 			if durableMutexes {

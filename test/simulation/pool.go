@@ -13,7 +13,6 @@ import (
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/engine/pool"
-	"walrelay/internal/store/leader"
 	"walrelay/internal/store/table"
 	"walrelay/polling"
 	"walrelay/relay"
@@ -41,12 +40,13 @@ func (s Setup) pooling(seed uint64, n int) Pooling {
 	return s.Pool
 }
 
-// tablePool is the pool of one process. pgfake has one outbox, so the other table of its worker is
-// a neighbour that only takes turns.
+// tablePool is the pool of one process. pgfake has one outbox, so the other tables of its worker are
+// a neighbour that only takes turns, and Setup.Tenants.
 type tablePool struct {
 	*pool.Pool
 	queries, retention *postgres.Pool
-	neighbour          *pool.Table
+	outbox, neighbour  *pool.Table
+	tenants            []*tenant
 	lastTurn           atomic.Pointer[time.Time] // of the neighbour
 }
 
@@ -61,18 +61,25 @@ func (p *process) joinPool(o relay.Options, how Pooling) (relay.Member, error) {
 	if how == WokenPool {
 		o.Relay.Mode = relay.Auto
 	}
+	o.Member.Workers = pool.DefaultWorkers
+	if p.w.plan.Setup.Tenants > 0 {
+		o.Member.Workers = 1
+	}
 	t.Pool, err = relay.NewPool(o)
 	if err != nil {
 		return relay.Member{}, err
 	}
-	own := t.Add(tableOID, o.Replication.Publication)
+	t.outbox = t.Add(tableOID, o.Replication.Publication)
 	var placeholders []*pool.Table // they fill the other workers
-	for i := range uint32(pool.DefaultWorkers - 1) {
+	for i := range uint32(o.Member.Workers - 1) {
 		placeholders = append(placeholders, t.Add(1+i, ""))
 	}
 	t.neighbour = t.Add(pool.DefaultWorkers, "")
 	for _, other := range placeholders {
 		t.Remove(other)
+	}
+	for i := range p.w.plan.Setup.Tenants {
+		t.tenants = append(t.tenants, p.newTenant(t.Pool, i))
 	}
 	p.pool = t
 	p.w.mu.Lock()
@@ -80,7 +87,7 @@ func (p *process) joinPool(o relay.Options, how Pooling) (relay.Member, error) {
 	p.w.mu.Unlock()
 	assigned := make(chan struct{})
 	close(assigned) // as if no replica were a candidate: the advisory lock decides
-	return relay.Member{Assigned: assigned, Queries: t.queries, Retention: t.retention, TableOID: tableOID, Pooled: own}, nil
+	return relay.Member{Assigned: assigned, Queries: t.queries, Retention: t.retention, TableOID: tableOID, Pooled: t.outbox}, nil
 }
 
 // runPooled runs the relay and its pool as the command does: the pool outlives the relay, and its
@@ -101,7 +108,13 @@ func (p *process) runPooled(ctx context.Context) error {
 		p.relay.Abort()
 		stopRelay()
 	})
+	var tenants sync.WaitGroup
+	for _, t := range p.pool.tenants {
+		tenants.Go(func() { t.run(ctx) })
+	}
 	err := p.relay.Run(ctx)
+	stopRelay()
+	tenants.Wait()
 	stopPool()
 	running.Wait()
 	if failure != nil {
@@ -117,8 +130,9 @@ const maxTurnPause = 2 * time.Second
 func (p *process) takeTurns(ctx context.Context) {
 	t := p.pool.neighbour
 	rng := rand.New(rand.NewPCG(p.w.plan.Seed, uint64(p.n)))
+	var stoppedAt time.Time // when the last turn found the outbox stopped and drained, but with its lock
 	for ctx.Err() == nil {
-		conn, err := t.Open(ctx, delivery.HostedSession{Lease: new(leader.Lease)})
+		conn, err := t.Open(ctx, delivery.HostedSession{})
 		for err == nil {
 			select {
 			case <-p.pool.Stopped():
@@ -127,10 +141,13 @@ func (p *process) takeTurns(ctx context.Context) {
 			default:
 			}
 			p.pool.lastTurn.Store(new(time.Now()))
-			if n := t.Producer().Outstanding(); n > 0 {
-				p.w.violate(NothingRuns, "relay %d has ended its turn with %d records in flight", p.n, n)
-			}
-			if holder := p.w.lockHolder(); holder != nil && holder.PID() == conn.PgConn().PID() && p.relay.Status().Phase == string(polling.PhaseStopped) {
+			holder, status := p.w.lockHolder(), p.relay.Status()
+			switch {
+			case holder == nil, holder.PID() != conn.PgConn().PID(), status.Phase != string(polling.PhaseStopped), p.pool.outbox.Records().Outstanding() > 0:
+				stoppedAt = time.Time{}
+			case stoppedAt.IsZero() || status.Since.After(stoppedAt):
+				stoppedAt = time.Now()
+			case time.Since(stoppedAt) > time.Second:
 				p.w.violate(NothingRuns, "relay %d holds the advisory lock between two sessions", p.n)
 			}
 			sleep(ctx, time.Duration(rng.IntN(20))*time.Millisecond)

@@ -46,7 +46,7 @@ func (turnsResume) do(w *world) {
 func TestPooledTableYieldsWhileItsPartitionIsOffline(t *testing.T) {
 	const s = time.Second
 	eachPool(t, func(t *testing.T, setup Setup) {
-		mustPass(t, Plan{Setup: setup, Steps: steps(load(s, 70*s, 2*s), every(25*s, 60*s, 5*s, turnsResume{}), []Step{
+		mustPass(t, Plan{Setup: setup, Steps: steps(load(s, 70*s, 2*s), every(5*s, 60*s, 5*s, turnsResume{}), []Step{
 			{s, Write{Seed: 1, Rows: 50, Keys: 3}},
 			{3 * s, OfflinePartition{busyTopic, 60 * s}},
 			{4 * s, Write{Seed: 2, Rows: 50, Keys: 20, Only: 1}},

@@ -211,6 +211,7 @@ func (w *world) runScenario(r *Result) {
 	w.cancelCuts()
 	w.pg.Publish(true) // in a restored backup, the table may be outside the publication
 	w.awaitRecovery()
+	w.awaitTenants()
 	w.endedPolling = w.onlyPolls()
 	stop()
 	if !within(finalStopLimit, relays.Wait) {
@@ -261,6 +262,9 @@ func (w *world) open(servers *errgroup.Group) error {
 		opts = append(opts, kfake.SeedTopics(int32(w.plan.Setup.Partitions), append([]string{copiesTopic}, w.topics...)...))
 	} else if len(ports) > 1 {
 		opts = append(opts, kfake.SeedTopics(int32(w.plan.Setup.Partitions), w.topics...))
+	}
+	if w.plan.Setup.Tenants > 0 {
+		opts = append(opts, kfake.SeedTopics(int32(w.plan.Setup.Partitions), w.plan.Setup.tenantTopics()...))
 	}
 	w.kafka, err = kfake.NewCluster(opts...)
 	if err != nil {

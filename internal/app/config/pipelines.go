@@ -167,7 +167,7 @@ func PipelineEnv(environ []string, name string) (effective []string, problems Pr
 // empty name, which is returned even with an error.
 func LoadAll(environ []string, optional ...string) (all []Pipeline, warnings []string, err error) {
 	names := PipelineNames(environ)
-	problems := Problems(Pipelines{Names: names}.Validate())
+	problems := Problems(Pipelines{Names: names, PoolWorkers: 1}.Validate())
 	if len(problems) > 0 {
 		return nil, nil, problems
 	}

@@ -24,3 +24,19 @@ func TestBatchSizeAdaptsToBandwidth(t *testing.T) {
 		t.Error("limit is below one byte")
 	}
 }
+
+// Tables that wait for Kafka keep their batches. The memory must stay bounded, and the others must still read.
+func TestSharedBatchesFitTheirMemory(t *testing.T) {
+	const window, tables = 4 << 20, 1000
+	free := int64(window)
+	for i := range tables {
+		rows, bytes := shareOf(free, 2000, 2<<20)
+		if rows == 0 || bytes == 0 || i == 0 && (rows != 2000 || bytes != 2<<20) {
+			t.Fatalf("table %d may read %d rows and %d bytes", i, rows, bytes)
+		}
+		free -= 2*bytes + int64(rows)*rowOverhead
+	}
+	if perTable := (-free - window) / tables; perTable > 64<<10 {
+		t.Errorf("each table holds %d bytes beyond twice the window", perTable)
+	}
+}

@@ -1,0 +1,193 @@
+package sink
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"walrelay/router"
+)
+
+func startShared(t *testing.T, k *kafka, opts ...kgo.Opt) *Shared {
+	t.Helper()
+	cfg := Config{Brokers: k.brokers, ClientID: "test", Compression: "none", MaxMessageBytes: 1000012,
+		TopicPartitions: -1, TopicReplicationFactor: -1, UnknownTopicWait: time.Minute}
+	s, err := NewShared(cfg, prometheus.NewRegistry(), slog.New(slog.DiscardHandler), opts...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() {
+		if err := s.Run(ctx); err != nil {
+			t.Errorf("run: %v", err)
+		}
+	})
+	t.Cleanup(func() { cancel(); running.Wait(); s.Close(ctx) })
+	return s
+}
+
+// source is a lane with its results.
+type source struct {
+	*Lane
+	t    *testing.T
+	acks *acks
+	sent uint64
+}
+
+func newSource(t *testing.T, s *Shared) *source {
+	return &source{Lane: s.NewLane(), t: t, acks: newAcks()}
+}
+
+// offer makes one attempt, as the relay's publisher does, and reports whether the record was accepted.
+func (s *source) offer(topic string) bool {
+	s.t.Helper()
+	p, e := s.s.p, s.Acquire()
+	e.Record = router.Record{Topic: topic, Key: []byte("key"), Value: []byte("value")}
+	err := p.Produce(e, s.acks, s.sent)
+	if err == nil || errors.Is(err, ErrPending) && p.Queue(e, s.acks, s.sent) {
+		s.sent++
+		return true
+	}
+	p.Release(e)
+	if !errors.Is(err, ErrPending) {
+		s.t.Fatal(err)
+	}
+	return false
+}
+
+func (s *source) send(topic string) {
+	s.t.Helper()
+	for !s.offer(topic) {
+		select {
+		case <-s.Wake():
+		case <-time.After(waitTimeout):
+			s.t.Fatalf("topic %s is pending forever", topic)
+		}
+	}
+}
+
+// result waits until the lane has no records, and returns the outcome of the last one.
+func (s *source) result() error {
+	s.t.Helper()
+	eventually(s.t, "the lane is empty", func() bool { return s.Outstanding() == 0 })
+	return s.acks.wait(s.t, int(s.sent))[s.sent-1]
+}
+
+func (s *source) publish(topic string) {
+	s.t.Helper()
+	s.send(topic)
+	if err := s.result(); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func TestLaneRecallsOnlyItsOwnRecords(t *testing.T) {
+	t.Parallel()
+	k := startFake(t)
+	s := startShared(t, k)
+	a, b := newSource(t, s), newSource(t, s)
+	a.send("missing")
+	b.send("missing")
+	eventually(t, "the topic is reported", func() bool { return a.Waiting()["missing"] == 1 })
+	if n := a.Recall(); n != 1 || a.Outstanding() != 0 || a.Waiting() != nil || b.Outstanding() != 1 {
+		t.Fatalf("%d records were recalled, and the lanes have %d and %d", n, a.Outstanding(), b.Outstanding())
+	}
+	k.create(t, "missing", 1, nil)
+	if err := b.result(); err != nil || a.Published() != 0 || b.Published() != 1 {
+		t.Errorf("error %v; the lanes have published %d and %d", err, a.Published(), b.Published())
+	}
+}
+
+// Otherwise the valid record of one table would be dead-lettered for the invalid one of another.
+func TestRejectionOfASharedBatchBlamesNoLane(t *testing.T) {
+	t.Parallel()
+	k := startFake(t, kfake.SeedTopics(1, "shared"))
+	s := startShared(t, k, kgo.ManualFlushing())
+	a, b := newSource(t, s), newSource(t, s)
+	flushed := func(lane *source) error {
+		eventually(t, "the batch is answered", func() bool { return s.Flush(t.Context()) == nil && lane.Outstanding() == 0 })
+		return lane.result()
+	}
+	a.send("shared")
+	if err := flushed(a); err != nil {
+		t.Fatal(err)
+	}
+	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.InvalidRecord, Count: 2})
+	a.send("shared")
+	b.send("shared")
+	for _, lane := range []*source{a, b} {
+		if err := flushed(lane); err == nil || Classify(err) != Session {
+			t.Fatalf("got %v, want an error of class Session", err)
+		}
+	}
+	// Each lane is refused once, although the other has started the new generation, so that it sees its failure.
+	a.send("shared")
+	for range 3 {
+		if b.offer("shared") {
+			t.Fatal("the second lane may send while the first looks for its invalid record")
+		}
+	}
+	if err := flushed(a); Classify(err) != Row {
+		t.Errorf("a lane that sent alone got %v, want an error of class Row", err)
+	}
+	b.send("shared")
+	if err := flushed(b); err != nil {
+		t.Error(err)
+	}
+}
+
+// A changed topic needs a new client, and the old one never drains.
+func TestOfflinePartitionDoesNotBlockTheReplacementOfASharedClient(t *testing.T) {
+	t.Parallel()
+	k := startFake(t, kfake.SeedTopics(1, "offline", "changed"))
+	s := startShared(t, k)
+	stuck, other := newSource(t, s), newSource(t, s)
+	stuck.publish("offline")
+	other.publish("changed")
+	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "offline", Err: kerr.NotEnoughReplicas, Count: -1})
+	stuck.send("offline")
+	k.setLimit(t, "changed", 5000)
+	s.topics.requestLookup(s.topics.get("changed"))
+	if err := stuck.result(); !errors.As(err, new(abandonedError)) {
+		t.Fatalf("got %v, want an abandoned record", err)
+	}
+	other.publish("changed")
+}
+
+func TestRequestIsOverdueUntilTheBrokerAnswersOrCloses(t *testing.T) {
+	broker, produce := kgo.BrokerMetadata{NodeID: 1}, int16(kmsg.Produce)
+	for _, test := range []struct {
+		name    string
+		reads   []error // after two requests
+		overdue bool
+	}{
+		{"no response", nil, true},
+		{"one response", []error{nil}, true},
+		{"both responses", []error{nil, nil}, false},
+		{"closed by the broker", []error{errors.New("EOF")}, false},
+		{"timed out", []error{context.DeadlineExceeded}, true},
+		{"timed out, and the retry is answered", []error{context.DeadlineExceeded, nil}, false},
+	} {
+		r := newRequestTracker()
+		for range 2 {
+			r.OnBrokerWrite(broker, produce, 0, 0, 0, nil)
+		}
+		for _, err := range test.reads {
+			r.OnBrokerRead(broker, produce, 0, 0, 0, err)
+		}
+		r.update(broker, produce, func(b *brokerRequests) { b.since = b.since.Add(-lateResponse) })
+		if got := r.overdue(); got != test.overdue {
+			t.Errorf("%s: overdue is %t", test.name, got)
+		}
+	}
+}
