@@ -11,12 +11,23 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/statement"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/state"
 	"walrelay/outbox"
 )
 
-const lostReportInterval = time.Minute
+const (
+	lostReportInterval = time.Minute
+
+	// Bounds of the time between the polls of a locked table.
+	minLockedDelay = 100 * time.Millisecond
+	maxLockedDelay = 5 * time.Second
+
+	// lockPatience is how long a table may be locked before that is reported. A poll on a dedicated
+	// connection waits as long.
+	lockPatience = 2 * time.Second
+)
 
 // announcedRows passes the rows that are read to the comparison with the pool's slot.
 type announcedRows struct {
@@ -46,7 +57,7 @@ func (x *session) awaitInserts(stopCtx, abortCtx context.Context, due, idle bool
 	case due:
 		d = 0
 	case !x.lockedSince.IsZero():
-		d = min(d, time.Since(x.lockedSince)) // an exponential backoff
+		d = min(max(time.Since(x.lockedSince), minLockedDelay), maxLockedDelay) // an exponential backoff
 	case len(x.publisher.Unsettled) > 0:
 		d = min(d, x.publisher.RetryIn())
 	case idle && x.shared.DeadLetters.Diversion.Release == nil:
@@ -71,6 +82,26 @@ func (x *session) awaitInserts(stopCtx, abortCtx context.Context, due, idle bool
 		return nil // the caller checks stopCtx
 	}
 	return err
+}
+
+// postponeIfLocked records the result of a poll, and reports whether it must be repeated because the
+// table is locked. A shared connection does not wait for locks. The session continues, because the
+// restarts of many locked tables would occupy that connection.
+func (x *session) postponeIfLocked(began time.Time, err error) bool {
+	locked := postgres.IsLockTimeout(err) && statement.IsShared(x.conn.Conn)
+	if !locked {
+		x.lockedSince = time.Time{}
+	} else if x.lockedSince.IsZero() {
+		x.lockedSince = began
+	}
+	if lasting := locked && time.Since(x.lockedSince) >= lockPatience; lasting != x.source.State().locked {
+		x.source.update(func(st *State) { st.locked = lasting })
+		if lasting {
+			x.log.Warn("publishing is blocked: another transaction has locked the table", "table", x.outbox.Table.String(),
+				"remedy", "end that transaction; see pg_stat_activity")
+		}
+	}
+	return locked
 }
 
 // resolveInserts looks for the announced rows that the last poll has not read, and reports whether

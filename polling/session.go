@@ -191,7 +191,7 @@ func (x *session) restartReason(stopCtx context.Context, release delivery.Releas
 
 // finish clears the reported state and passes the unsettled rows to the next publisher.
 func (s *Source) finish(p *delivery.BatchPublisher, v table.Info) {
-	s.update(func(st *State) { st.Idle = false })
+	s.update(func(st *State) { st.Idle, st.locked = false, false })
 	s.batches.Locked.Store(0)
 	s.carried.table, s.carried.endedAt = v.TableOID, time.Now()
 	s.carried.unsettled = slices.DeleteFunc(p.Unsettled, func(row checkpoint.Pending) bool { return s.Shared.DeadLetters.Buffer.Contains(row.Row) })
@@ -234,7 +234,7 @@ func (x *session) cycle(stopCtx, abortCtx context.Context) (more, deferred bool,
 	}
 	began := time.Now()
 	b, more, err := x.pollRange(stopCtx, abortCtx)
-	if x.mayRetry(began, err) {
+	if x.postponeIfLocked(began, err) {
 		return false, true, nil
 	}
 	if err != nil || b == nil {
@@ -248,22 +248,6 @@ func (x *session) cycle(stopCtx, abortCtx context.Context) (more, deferred bool,
 		x.backPressure.WarnIfBlocked(x.log, b.Waiting, b.Len())
 	}
 	return more && !b.Stuck, b.Deferred(), err
-}
-
-// lockPatience is how long a table may be locked before its session fails. A dedicated connection
-// spends that time in one statement, and a shared one in several brief attempts.
-const lockPatience = 2 * time.Second
-
-// mayRetry records the result of a query, and reports whether it met a lock and may be repeated.
-func (x *session) mayRetry(began time.Time, err error) bool {
-	if !postgres.IsLockTimeout(err) {
-		x.lockedSince = time.Time{}
-		return false
-	}
-	if x.lockedSince.IsZero() {
-		x.lockedSince = began
-	}
-	return time.Since(x.lockedSince) < lockPatience
 }
 
 // poll reads one batch, or returns nil if no row matches. more reports that rows may remain.

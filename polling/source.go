@@ -28,8 +28,6 @@ import (
 	"walrelay/internal/store/table"
 )
 
-
-
 // Options configures a Source.
 type Options struct {
 	Config   Config
@@ -83,8 +81,9 @@ type State struct {
 	Full  bool      // a full batch is in flight
 	Idle  bool      // the last batch was not full and is settled
 
-	batch *delivery.Batch // the batch in flight, or nil
-	info  *table.Info     // as the last polling session found it
+	locked bool            // the polls have met a lock for lockPatience
+	batch  *delivery.Batch // the batch in flight, or nil
+	info   *table.Info     // as the last polling session found it
 }
 
 // Table returns the description of the table while it is polled, and otherwise nil.
@@ -181,7 +180,6 @@ func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (g
 	return given, err
 }
 
-
 // State returns the current state.
 func (s *Source) State() State { return *s.state.Load() }
 
@@ -220,6 +218,9 @@ func (s *Source) update(change func(*State)) {
 func (s *Source) Ready() error {
 	st := s.State()
 	now := time.Now()
+	if st.locked {
+		return errors.New("another transaction has locked the table: see pg_stat_activity")
+	}
 	if s.hosting.Err != nil {
 		if err := s.hosting.Err(); err != nil || st.Phase == PhasePolling {
 			return err

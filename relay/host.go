@@ -23,6 +23,8 @@ type host struct {
 	// notification ends the wait.
 	interval func(d time.Duration, notified bool) time.Duration
 
+	lockedDelay time.Duration // the least backoff after a session has met a lock
+
 	records  records
 	queries  *postgres.Pool          // for periodic queries; nil if the relay opens its own connections
 	monitors []func(context.Context) // run until the relay begins to stop

@@ -29,7 +29,8 @@ func (r *Relay) pooledHost(t *pool.Table, queries *postgres.Pool) *host {
 	polling.Queries = queries.Impatient()
 	return &host{
 		Host: t, polling: polling, sessionContext: t.BetweenTurns, interval: t.Stretch,
-		records: t.Records(), queries: polling.Queries, monitors: []func(context.Context){r.monitorPooled},
+		lockedDelay: 2 * time.Second, // a dedicated connection has waited that long for the lock
+		records:     t.Records(), queries: polling.Queries, monitors: []func(context.Context){r.monitorPooled},
 		run:          func(ctx, abortCtx context.Context) error { t.EnforceAbort(ctx, abortCtx); return nil },
 		close:        func(context.Context) {},
 		drained:      func() bool { return r.source.poll.State().Idle && !t.Queued() },

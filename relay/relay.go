@@ -160,6 +160,9 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 			err = stuck
 		}
 		r.report(err)
+		if postgres.IsLockTimeout(err) {
+			b.next = max(b.next, r.host.lockedDelay)
+		}
 		if v == retryNow || v == retryNowIfAdvanced && advanced {
 			continue
 		}

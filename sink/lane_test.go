@@ -20,7 +20,7 @@ import (
 func startShared(t *testing.T, k *kafka, opts ...kgo.Opt) *Shared {
 	t.Helper()
 	cfg := Config{Brokers: k.brokers, ClientID: "test", Compression: "none", MaxMessageBytes: 1000012,
-		TopicPartitions: -1, TopicReplicationFactor: -1, UnknownTopicWait: time.Minute}
+		TopicPartitions: -1, TopicReplicationFactor: -1, UnknownTopicWait: time.Minute, TransactionalID: "test", TransactionInterval: time.Second}
 	s, err := NewShared(cfg, prometheus.NewRegistry(), slog.New(slog.DiscardHandler), opts...)
 	if err != nil {
 		t.Fatal(err)

@@ -11,19 +11,22 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
-// The locked tables restart their sessions, and their monitors compete for the shared query pool.
+// The monitors of the locked tables also compete for the shared query pool.
 func TestManyLockedTablesDelayNeitherOthersNorNewOnes(t *testing.T) {
 	t.Parallel()
 	ts := newTenantsOn(t, ownServer(t), 12, "RELAY_POOL_WORKERS=1", "RELAY_MODE=polling", "POLLING_INTERVAL=50ms")
 	p := ts.start(t)
-	ts.busiestWorker(t)
+	ts.publish(t, ts.schemas...)
 	ts.expect(t, "1", "SELECT count(DISTINCT l.pid) FROM "+outboxLocks)
 	locked, others := ts.schemas[:10], ts.schemas[10:]
 	locker := ts.newWriter(t)
 	locker.exec(t, "BEGIN; LOCK TABLE "+strings.Join(locked, ".outbox, ")+".outbox")
 	fixture.Await(t, "the locked tables are reported", func() bool {
-		return len(logged(p, func(l logLine) bool { return strings.Contains(l.text, "postgres_55P03") })) >= len(locked)
+		return len(logged(p, func(l logLine) bool { return strings.Contains(l.Msg, "has locked the table") })) >= len(locked)
 	})
+	if s := statuses(t, p)[locked[0]]; s.Ready {
+		t.Error("a locked table is ready")
+	}
 	ts.publishRounds(t, isolationRounds, others...)
 	ts.DB.Exec(t, "CREATE SCHEMA t_new")
 	ts.run(t, "migrate up --pipeline t_new.outbox")
@@ -41,7 +44,7 @@ func TestManyLockedTablesDelayNeitherOthersNorNewOnes(t *testing.T) {
 // The dropped table and its neighbour both have records in flight.
 func TestTenantIsDroppedAndPausedDuringKafkaOutage(t *testing.T) {
 	t.Parallel()
-	ts := newTenants(t, 2, "RELAY_POOL_WORKERS=1", "RELAY_SHUTDOWN_TIMEOUT=10m")
+	ts := newTenants(t, 2, "RELAY_POOL_WORKERS=1", "RELAY_SHUTDOWN_TIMEOUT=5m")
 	kafka := harness.FakeKafka(t, localdev.BrokerOptions{})
 	ts.env = append(ts.env, "KAFKA_BROKERS="+kafka.Addr())
 	p := ts.startAwake(t)
