@@ -31,7 +31,7 @@ func (m *sources) fallBack(ctx context.Context, why *postgres.ModeError) bool {
 		why.Reason += " (not polling, because the application deletes rows before they are published)"
 		return false
 	}
-	if why.Cause == postgres.CauseSlotLost && m.shared.HasState() {
+	if (why.Cause == postgres.CauseSlotLost || why.Cause == postgres.CauseSlotGone) && m.shared.HasState() {
 		why.Remedy = "none: the relay replaces the slot, and streams again after REPLICATION_RETRY_INTERVAL"
 	}
 	m.logFallback(why)
