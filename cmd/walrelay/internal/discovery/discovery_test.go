@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"walrelay/internal/app/config"
 	"walrelay/internal/store/slot"
 	"walrelay/outbox"
 	"walrelay/relay"
@@ -24,7 +25,7 @@ func tenant(schema string, oid uint32) Table {
 func newCatalog(tables ...Table) *Catalog {
 	c := &Catalog{patterns: []pattern{newPattern("t_*.outbox")}, database: "shop", location: location{1, 5}, maxSlots: 10, budget: resources{72, 3200},
 		tables: tables, owners: map[string]owner{}, exists: map[uint32]bool{}}
-	c.template.Config.Relay.Mode, c.template.Config.Pipelines.SlotBudget = relay.Auto, 1
+	c.template.Config.Relay.Mode, c.template.Config.Pipelines = relay.Auto, config.Pipelines{SlotBudget: 1, PoolWorkers: 4}
 	return c
 }
 
