@@ -50,7 +50,7 @@ func selectPipeline(cmd *cobra.Command, name string) error {
 	if name != "" {
 		var problems config.Problems
 		chosen.Environ, problems = config.PipelineEnv(os.Environ(), name)
-		problems = append(problems, (config.Pipelines{Names: names}).Validate()...)
+		problems = append(problems, config.ValidateNames(names)...)
 		if len(problems) > 0 && !viaHTTP {
 			return problems
 		}

@@ -39,6 +39,9 @@ type Pipelines struct {
 	ConnectionBudget int `env:"RELAY_CONNECTION_BUDGET" envDefault:"0" doc:"With OUTBOX_TABLES, tables that would need more PostgreSQL connections than this are not published, and fail readiness. 0 is three quarters of the server's or database's limit."`
 }
 
+// ValidateNames validates only the value of RELAY_PIPELINES.
+func ValidateNames(names []string) []error { return Pipelines{Names: names, PoolWorkers: 1}.Validate() }
+
 // Validate rejects invalid patterns, and names that do not map to distinct variable prefixes.
 func (p Pipelines) Validate() (errs []error) {
 	if len(p.Names) > MaxPipelines {
@@ -167,7 +170,7 @@ func PipelineEnv(environ []string, name string) (effective []string, problems Pr
 // empty name, which is returned even with an error.
 func LoadAll(environ []string, optional ...string) (all []Pipeline, warnings []string, err error) {
 	names := PipelineNames(environ)
-	problems := Problems(Pipelines{Names: names, PoolWorkers: 1}.Validate())
+	problems := Problems(ValidateNames(names))
 	if len(problems) > 0 {
 		return nil, nil, problems
 	}
