@@ -49,6 +49,7 @@ type session struct {
 	ids          idRange // used if the table has the HOT layout
 	backPressure delivery.BackPressure
 	invisibleFor time.Duration // the wait for an announced transaction, which doubles each time
+	lockedSince  time.Time     // since when polls have timed out waiting for a lock, or zero
 	checked      time.Time     // time of the last check that the relay's own tables exist
 }
 
@@ -190,7 +191,7 @@ func (x *session) restartReason(stopCtx context.Context, release delivery.Releas
 
 // finish clears the reported state and passes the unsettled rows to the next publisher.
 func (s *Source) finish(p *delivery.BatchPublisher, v table.Info) {
-	s.update(func(st *State) { st.Idle = false })
+	s.update(func(st *State) { st.Idle, st.locked = false, false })
 	s.batches.Locked.Store(0)
 	s.carried.table, s.carried.endedAt = v.TableOID, time.Now()
 	s.carried.unsettled = slices.DeleteFunc(p.Unsettled, func(row checkpoint.Pending) bool { return s.Shared.DeadLetters.Buffer.Contains(row.Row) })
@@ -231,10 +232,15 @@ func (x *session) cycle(stopCtx, abortCtx context.Context) (more, deferred bool,
 		x.publisher.WarnLocked()
 		return false, false, nil
 	}
+	began := time.Now()
 	b, more, err := x.pollRange(stopCtx, abortCtx)
+	if x.postponeIfLocked(began, err) {
+		return false, true, nil
+	}
 	if err != nil || b == nil {
 		return more, false, err
 	}
+	defer x.source.timeCycle(began)()
 	x.source.update(func(st *State) { st.batch, st.Full = b, more })
 	defer x.source.update(func(st *State) { st.batch, st.Full = nil, false })
 	err = x.publisher.Publish(stopCtx, abortCtx, b)

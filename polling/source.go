@@ -81,8 +81,9 @@ type State struct {
 	Full  bool      // a full batch is in flight
 	Idle  bool      // the last batch was not full and is settled
 
-	batch *delivery.Batch // the batch in flight, or nil
-	info  *table.Info     // as the last polling session found it
+	locked bool            // the polls have met a lock for lockPatience
+	batch  *delivery.Batch // the batch in flight, or nil
+	info   *table.Info     // as the last polling session found it
 }
 
 // Table returns the description of the table while it is polled, and otherwise nil.
@@ -150,7 +151,7 @@ func (s *Source) connect(ctx context.Context) (*pgx.Conn, *notices, error) {
 	if s.cfg.NotifyChannel != "" {
 		channels = append(channels, s.cfg.NotifyChannel)
 	}
-	conn, err := s.Shared.Host.Open(ctx, delivery.HostedSession{Lease: &s.Shared.Lease, Channels: channels, OnNotification: n.record})
+	conn, err := s.Shared.Host.Open(ctx, delivery.HostedSession{Channels: channels, OnNotification: n.record})
 	if err == nil && statement.IsShared(conn) && time.Since(s.carried.endedAt) > maxUnlocked {
 		s.disconnected()
 	}
@@ -166,7 +167,15 @@ func (s *Source) lockedConn(conn *pgx.Conn, lock func(context.Context) error) *d
 // CheckDiscarded reports whether an operator has discarded the poison row in the outbox. If not, it
 // sets p.Remedy to the statement that does so.
 func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (given bool, err error) {
-	given, discard, err := s.Outbox.CheckDiscarded(ctx, p.Row, p.Err)
+	var discard table.Discard
+	if queries := s.hosting.Queries; queries != nil {
+		err = queries.With(ctx, func(conn *pgx.Conn) (err error) {
+			given, discard, err = s.Outbox.CheckDiscardedOn(ctx, conn, p.Row, p.Err)
+			return err
+		})
+	} else {
+		given, discard, err = s.Outbox.CheckDiscarded(ctx, p.Row, p.Err)
+	}
 	p.Remedy = discard.SQL
 	return given, err
 }
@@ -209,6 +218,9 @@ func (s *Source) update(change func(*State)) {
 func (s *Source) Ready() error {
 	st := s.State()
 	now := time.Now()
+	if st.locked {
+		return errors.New("another transaction has locked the table: see pg_stat_activity")
+	}
 	if s.hosting.Err != nil {
 		if err := s.hosting.Err(); err != nil || st.Phase == PhasePolling {
 			return err
