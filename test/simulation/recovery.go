@@ -42,9 +42,13 @@ func (w *world) awaitRecovery() {
 	}
 }
 
-// remainingWork describes what the relays have yet to do. The optional rows may stay pending.
+// remainingWork describes what the relays have yet to do. The optional rows may stay pending, unless the leader
+// only polls.
 func (w *world) remainingWork(optional []*expected) string {
 	pending := w.pg.Unmarked()
+	if w.onlyPolls() {
+		optional = nil
+	}
 	for _, e := range optional {
 		if st, ok := w.pg.Row(e.row.ID); ok && st.Row.EventID == e.row.EventID && st.Marked.IsZero() {
 			pending--

@@ -198,3 +198,16 @@ func TestOutdatedProducerEpochIsNoLoss(t *testing.T) { // seed 145179381
 		t.Errorf("no broker rejected an epoch:\n%s", r.Log)
 	}
 }
+
+// Polling does not depend on the publication, so a scenario must not end while such rows are on their way.
+func TestRowsOutsideThePublicationArePolled(t *testing.T) { // seed 721502350
+	setup := withStateTable(relay.Polling)
+	setup.Sweep, setup.Delay, setup.Buffer = 0, 30*time.Millisecond, 4<<10
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{time.Second, Unpublish{3 * time.Second}},
+		{2 * time.Second, Write{Seed: 1, Rows: 500, Size: 8000, Keys: 5}},
+	}})
+	if r.Records != 500 {
+		t.Errorf("%d of 500 events are on Kafka", r.Records)
+	}
+}
