@@ -25,7 +25,7 @@ type Draft struct {
 	// rejects and a text column stores.
 	Payload      any
 	Headers      map[string]string
-	PartitionKey string // the record key; the default is AggregateID
+	PartitionKey string // the record key, which can be any bytes if its column is bytea; the default is AggregateID
 	Topic        string // if empty, the relay chooses the topic
 }
 
@@ -40,7 +40,7 @@ type appenderConfig struct {
 	columns             Columns
 	statusColumns       []string                                             // the columns named in OUTBOX_PENDING
 	statusValues        []any                                                // the values that make a new row pending
-	inserts             [8]string                                            // INSERT statements, indexed by a bit set of the optional columns used
+	inserts             [16]string                                           // INSERT statements, indexed by a bit set of the optional columns used, and hexKeyBit
 	emitText, emitBytes string                                               // calls of outbox_emit, by the type of the payload
 	marshal             func(any) ([]byte, error)                            // nil: json.Marshal
 	inject              func(ctx context.Context, headers map[string]string) // nil: nothing is added to the headers
@@ -121,11 +121,17 @@ func (a *Appender) append(ctx context.Context, d Draft, exec func(query string, 
 	return id, nil
 }
 
+// hexKeyBit selects the INSERT statements that take the key in hexadecimal.
+const hexKeyBit = 1 << 3
+
 // insert returns the statement and arguments for a row. It omits unused optional columns, which the
 // table may lack.
 func (a *Appender) insert(row fields) (query string, args []any) {
 	args = append(make([]any, 0, len(row)), row[:payloadField+1]...)
 	set := 0
+	if needsHex(row[keyField]) {
+		set, row[keyField] = hexKeyBit, hexKey(row[keyField])
+	}
 	for i, value := range row[payloadField+1:] {
 		if value != nil {
 			set |= 1 << i
@@ -142,7 +148,11 @@ func (a *Appender) statement(set int) string {
 	for i, name := range append(names[:], a.statusColumns...) {
 		if i <= payloadField || i >= len(names) || set&(1<<(i-payloadField-1)) != 0 {
 			columns = append(columns, pgx.Identifier{name}.Sanitize())
-			params = append(params, "$"+strconv.Itoa(len(columns)))
+			param := "$" + strconv.Itoa(len(columns))
+			if i == keyField && set&hexKeyBit != 0 {
+				param = a.hexKeySQL(param)
+			}
+			params = append(params, param)
 		}
 	}
 	return fmt.Sprintf("INSERT INTO %s (%s) VALUES (%s)", a.table.SQL(), strings.Join(columns, ", "), strings.Join(params, ", "))

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"math/bits"
+	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -35,6 +37,8 @@ func (a *Appender) AppendAll(ctx context.Context, tx PgxCopyTx, drafts []Draft) 
 			// In binary COPY, pgx can encode []byte for every supported payload type.
 			if text, ok := row[i].(string); ok && field == payloadField {
 				row[i] = []byte(text)
+			} else if ok && field == keyField {
+				row[i] = payloadText(text)
 			}
 		}
 		row[0] = ids[next]
@@ -65,6 +69,8 @@ func (a *Appender) AppendAllSQL(ctx context.Context, tx SQLTx, drafts []Draft) (
 	for i, name := range names {
 		names[i] = pgx.Identifier{name}.Sanitize()
 	}
+	// All keys are sent alike, to limit the number of different statements.
+	inHex := slices.ContainsFunc(rows, func(row fields) bool { return needsHex(row[keyField]) })
 	for len(rows) > 0 {
 		// Batch sizes are powers of two because drivers cache a prepared statement per query text.
 		n := min(statementRows, 1<<(bits.Len(uint(len(rows)))-1))
@@ -73,7 +79,11 @@ func (a *Appender) AppendAllSQL(ctx context.Context, tx SQLTx, drafts []Draft) (
 		args := make([]any, 0, n*len(filled))
 		for i, row := range rows[:n] {
 			for j, field := range filled {
-				args = append(args, row[field])
+				value, param := row[field], "$"+strconv.Itoa(len(args)+1)
+				if field == keyField && inHex {
+					value, param = hexKey(value), a.hexKeySQL(param)
+				}
+				args = append(args, value)
 				switch {
 				case j > 0:
 					query.WriteString(", ")
@@ -82,7 +92,7 @@ func (a *Appender) AppendAllSQL(ctx context.Context, tx SQLTx, drafts []Draft) (
 				default:
 					query.WriteString("(")
 				}
-				fmt.Fprintf(&query, "$%d", len(args))
+				query.WriteString(param)
 			}
 			for _, value := range a.statusValues {
 				args = append(args, value)

@@ -18,6 +18,7 @@ type fields [8]any
 const (
 	payloadField = 4
 	headersField = 5
+	keyField     = 6
 )
 
 func (a *Appender) names() [len(fields{})]string {
@@ -48,7 +49,7 @@ func (a *Appender) row(d Draft, trace map[string]string) (row fields, id EventID
 		row[headersField] = string(text)
 	}
 	if d.PartitionKey != "" {
-		row[6] = d.PartitionKey
+		row[keyField] = d.PartitionKey
 	}
 	if d.Topic != "" {
 		row[7] = d.Topic

@@ -35,6 +35,9 @@ func (a *Appender) emit(ctx context.Context, d Draft, exec func(query string, ar
 			query = a.emitBytes
 		}
 		err = exec(query, row[:])
+		if err != nil && !isText(d.PartitionKey) {
+			err = fmt.Errorf("outbox_emit takes the partition key as text, so use Append for a binary key: %w", err)
+		}
 	}
 	if err != nil {
 		return EventID{}, fmt.Errorf("emit event %q: %w", d.EventType, err)
