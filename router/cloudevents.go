@@ -79,7 +79,7 @@ func (c *cloudEvents) write(rec *Record, ev *outbox.Event, fields []field) error
 		var buf [maxTimeLength]byte
 		a.addPlain("time", appendInstant(buf[:0], ev.CreatedAt))
 	}
-	if utf8.Valid(rec.Key) { // an attribute is text, whereas a bytea key can be any bytes
+	if utf8.Valid(rec.Key) && !slices.Contains(rec.Key, 0) { // an attribute is text, whereas a bytea key can be any bytes
 		a.addUnlessEmpty("partitionkey", rec.Key)
 	}
 	for _, h := range rec.Headers[:written] {

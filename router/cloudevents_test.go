@@ -235,3 +235,20 @@ func TestStructuredDataFollowsDeclaredContentType(t *testing.T) {
 		}
 	}
 }
+
+func TestCloudEventsOmitABinaryKeyFromTheAttributes(t *testing.T) {
+	for _, format := range []string{formatBinary, formatStructured} {
+		r := newRouter(t, Config{Service: "shop", Topic: "events", Format: format})
+		for key, isText := range map[string]bool{`\x41\`: true, "\x00\x00\x00*": false, "\xff": false, "": false} {
+			ev := outbox.Event{IDText: []byte("7"), EventType: []byte("e"), AggregateID: []byte("1"), PartitionKey: []byte(key), Payload: []byte("{}")}
+			var rec Record
+			if err := r.Route(&ev, &rec); err != nil {
+				t.Fatal(err)
+			}
+			attribute, has := read(t, &rec).Extensions()["partitionkey"]
+			if rec.Key == nil || string(rec.Key) != key || has != isText || has && attribute != key {
+				t.Errorf("%s, key %q: record key %q, attribute %q", format, key, rec.Key, attribute)
+			}
+		}
+	}
+}

@@ -3,6 +3,7 @@ package audit
 import (
 	"fmt"
 	"time"
+	"unicode/utf8"
 )
 
 // Report is the result of an audit. Rows is the sum of Found, Missing, Mismatched, Unknown and
@@ -87,6 +88,9 @@ func (r *Report) Failed() bool { return r.Missing+r.Mismatched+r.Unroutable > 0 
 
 func (l *label) example(e Example) Example {
 	e.EventID, e.RowID, e.Key = string(l.eventID), string(l.rowID), string(l.key)
+	if !utf8.Valid(l.key) {
+		e.Key = fmt.Sprintf(`\x%x`, l.key)
+	}
 	return e
 }
 
