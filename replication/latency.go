@@ -19,8 +19,9 @@ const maxLatencyWeight = 32
 // acknowledged just before it. The last one in flight is always timed, so every event is counted, and
 // a stall weighs as much as the events that it has delayed.
 type latencyProbe struct {
-	// Commit times by token, in nanoseconds since 1970. A row stays in the window until it and all
-	// earlier ones are acknowledged, so no entry is reused before stop has read it.
+	// Commit times by token, in nanoseconds since 1970. The tracker issues no token that is
+	// windowRows past a row in flight: its capacity prevents that, or Options.Window if marks are
+	// deferred. Acked calls stop before it completes the row, so no entry is reused before it is read.
 	committed [windowRows]int64
 
 	_       [64]byte // the stream goroutine writes above, and the Kafka client's below
