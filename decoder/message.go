@@ -241,6 +241,20 @@ func (m *messageDecoder) decodeRow(size int) error {
 	return m.row.decodeRow(size, false)
 }
 
+// keyInPresentType converts the text of the key's column, if that has changed to or from bytea since the
+// message was written. A key that is not valid text stays hexadecimal, as after a cast.
+func (m *messageDecoder) keyInPresentType(text []byte) []byte {
+	at, key := m.at[colPartitionKey], m.row.event.PartitionKey
+	switch was, is := m.fields.types[at] == typeBytea, m.plain.types[at] == typeBytea; {
+	case was == is, m.row.relation.mapped[colPartitionKey].path != nil:
+	case is:
+		return appendHex(nil, text)
+	case utf8.Valid(key) && !slices.Contains(key, 0):
+		return key
+	}
+	return text
+}
+
 // record implements TextRecord.
 func (m *messageDecoder) record() []byte {
 	if !m.buffered {
@@ -256,6 +270,9 @@ func (m *messageDecoder) record() []byte {
 		name, slot := m.row.relation.columns[i].Name, m.row.relation.slots[i]
 		if slot >= 0 && m.row.row[slot].form == formBinary { // decoded in place
 			value = appendHex(nil, m.row.row[slot].data)
+		}
+		if value != nil && i == m.at[colPartitionKey] {
+			value = m.keyInPresentType(value)
 		}
 		if value != nil {
 			dst = appendJSONString(append(appendJSONString(append(dst, ','), []byte(name)), ':'), value)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -25,6 +26,10 @@ type messageRest struct {
 	Columns map[string]*string   `json:"columns"`           // the values that no column can take
 	Sent    map[string]sentValue `json:"sent"`              // never null, which tells it from the format of earlier releases
 	Message *string              `json:"message,omitempty"` // the content of an invalid message
+
+	// The partition key is stored as for a row, which records whether it is bytea.
+	Event  map[string]string `json:"event,omitempty"`
+	Fields map[string]string `json:"fields,omitempty"`
 }
 
 // sentValue is a value that its column has normalised, as jsonb does. It is published in place of the
@@ -131,7 +136,14 @@ func (t *Schema) divide(row *messageRow) (trials []trial) {
 }
 
 func (t *Schema) moveToRest(row *messageRow, column string) {
-	row.rest.Columns[t.storedName(column)] = row.values[column]
+	if field, value := t.fieldOf(column), row.values[column]; field == "partition_key" && value != nil {
+		row.rest.Fields, row.rest.Event = map[string]string{t.storedName(column): field}, map[string]string{field: *value}
+		if a, _ := t.outboxColumn(column); a.OID == pgtype.ByteaOID {
+			row.rest.Event = map[string]string{field + "_hex": strings.TrimPrefix(*value, `\x`)}
+		}
+	} else {
+		row.rest.Columns[t.storedName(column)] = value
+	}
 	if column != t.names.EventID { // the row cannot be rebuilt without it
 		delete(row.values, column)
 	}

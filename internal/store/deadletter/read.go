@@ -46,7 +46,7 @@ func (t *Schema) readType(name string) uint32 {
 		return a.OID
 	case !exists, field == "id", field == "event_id":
 		return l.OID
-	case l.OID == pgtype.ByteaOID && (field == "payload" || field == "headers"):
+	case l.OID == pgtype.ByteaOID && (field == "payload" || field == "headers" || field == "partition_key"):
 		return l.OID
 	case l.OID == pgtype.TextOID && field == "payload" && (a.OID == pgtype.JSONOID || a.OID == pgtype.JSONBOID):
 		return l.OID

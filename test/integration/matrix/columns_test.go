@@ -132,6 +132,7 @@ func mappings(service string, now time.Time) [][]mapping {
 		set(),
 		typed("partition_key", "char(4)", "k", "", null),
 		typed("partition_key", "integer", "1", null),
+		typed("partition_key", "bytea", `\x610062`, `\x5c5c`, `\x5c783431`, `\xfffe`, `\x`, null),
 		set("OUTBOX_COLUMN_PARTITION_KEY=ordering.key").with("ordering", "text", oddJSON...),
 	}, {
 		typed("payload", "jsonb", append([]string{null}, plainJSON...)...),
