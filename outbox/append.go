@@ -21,8 +21,8 @@ type Draft struct {
 	AggregateType, AggregateID, EventType string  // required
 	// Payload is the record value; nil is a tombstone. A string, json.RawMessage or []byte is written
 	// unchanged, and any other value is marshalled to JSON (see Appender.Encoding). With pgx's simple
-	// protocol, use []byte only for a bytea column: it is sent hex-encoded, which a jsonb column
-	// rejects and a text column stores.
+	// protocol, use []byte for a bytea column and for no other: it is sent hex-encoded, which a jsonb
+	// column rejects and a text column stores, whereas bytea reads a string's backslashes as escapes.
 	Payload      any
 	Headers      map[string]string
 	PartitionKey string // the record key, which can be any bytes if its column is bytea; the default is AggregateID
@@ -94,9 +94,6 @@ func NewAppender(cfg Config) (*Appender, error) {
 // events in order in polling mode, which publishes by row id instead of commit order.
 func (a *Appender) Append(ctx context.Context, tx PgxTx, d Draft) (EventID, error) {
 	return a.append(ctx, d, func(query string, args []any) error {
-		if text, ok := args[payloadField].(string); ok {
-			args[payloadField] = payloadText(text)
-		}
 		_, err := tx.Exec(ctx, query, args...)
 		return err
 	})
@@ -113,6 +110,7 @@ func (a *Appender) AppendSQL(ctx context.Context, tx SQLTx, d Draft) (EventID, e
 func (a *Appender) append(ctx context.Context, d Draft, exec func(query string, args []any) error) (EventID, error) {
 	row, id, err := a.row(d, a.trace(ctx))
 	if err == nil {
+		row[payloadField] = payloadArgument(row[payloadField])
 		err = exec(a.insert(row))
 	}
 	if err != nil {

@@ -80,7 +80,9 @@ func (a *Appender) AppendAllSQL(ctx context.Context, tx SQLTx, drafts []Draft) (
 		for i, row := range rows[:n] {
 			for j, field := range filled {
 				value, param := row[field], "$"+strconv.Itoa(len(args)+1)
-				if field == keyField && inHex {
+				if field == payloadField {
+					value = payloadArgument(value)
+				} else if field == keyField && inHex {
 					value, param = hexKey(value), a.hexKeySQL(param)
 				}
 				args = append(args, value)

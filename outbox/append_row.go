@@ -80,6 +80,14 @@ func (a *Appender) payload(v any) (any, error) {
 	return string(text), err
 }
 
+// payloadArgument returns the parameter of an INSERT for an encoded payload.
+func payloadArgument(payload any) any {
+	if text, ok := payload.(string); ok {
+		return payloadText(text)
+	}
+	return payload
+}
+
 // payloadText is a string that pgx also writes unchanged to a bytea column. PostgreSQL would parse
 // backslashes in a plain string as bytea escapes.
 type payloadText string

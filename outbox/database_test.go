@@ -32,7 +32,7 @@ func appender(t testing.TB) *outbox.Appender {
 	return events
 }
 
-// Append and AppendAll preserve every kind of payload in every column type.
+// Every method preserves every kind of payload in every column type.
 func TestPayloadsAreStoredUnchanged(t *testing.T) {
 	const quoted = `{"path": "C:\\x\ny", "it's": "ü"}` // JSON text that contains backslashes
 	value := map[string]string{"path": `C:\x`}
@@ -42,16 +42,21 @@ func TestPayloadsAreStoredUnchanged(t *testing.T) {
 			db := harness.Postgres(t).Database(t)
 			db.Exec(t, strings.Replace(table, "jsonb", column, 1))
 			conn := db.Connect(t)
+			pool, err := sql.Open("pgx", db.URL())
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer pool.Close()
 			events := appender(t)
 			for _, c := range []struct {
 				events  *outbox.Appender
 				payload any
 				want    string
 			}{
+				{events, value, marshalled},
 				{events, quoted, quoted},
 				{events, json.RawMessage(quoted), quoted},
 				{events, []byte(quoted), quoted},
-				{events, value, marshalled},
 				{events.Encoding(json.Marshal), value, marshalled},
 			} {
 				draft := outbox.Draft{AggregateType: "a", AggregateID: "1", EventType: "e", Payload: c.payload}
@@ -63,11 +68,19 @@ func TestPayloadsAreStoredUnchanged(t *testing.T) {
 				if err != nil {
 					t.Fatalf("AppendAll of %T: %v", c.payload, err)
 				}
+				oneSQL, err := c.events.AppendSQL(t.Context(), pool, draft)
+				if err != nil {
+					t.Fatalf("AppendSQL of %T: %v", c.payload, err)
+				}
+				allSQL, err := c.events.AppendAllSQL(t.Context(), pool, []outbox.Draft{draft})
+				if err != nil {
+					t.Fatalf("AppendAllSQL of %T: %v", c.payload, err)
+				}
 				want := c.want
 				if column == "jsonb" {
 					want = db.Text(t, `SELECT ('`+strings.ReplaceAll(want, `'`, `''`)+`')::jsonb::text`)
 				}
-				for _, id := range []outbox.EventID{one, all[0]} {
+				for _, id := range []outbox.EventID{one, all[0], oneSQL, allSQL[0]} {
 					if got := db.Text(t, `SELECT `+read+` FROM outbox WHERE event_id = '`+id.String()+`'`); got != want {
 						t.Errorf("%T is written as %s, want %s", c.payload, got, want)
 					}
