@@ -56,17 +56,20 @@ func TestByteaKeyOfAMessage(t *testing.T) {
 	}
 }
 
-// The dead letter of a message is written with the table's present types.
+// The dead letter of a message needs the type with which each value was written.
 func TestMessageKeyAfterItsTypeHasChanged(t *testing.T) {
 	for _, c := range []struct {
 		now                 uint32
 		then, value, record string
 	}{
-		{pgtype.ByteaOID, "25", `"\\x41"`, `\x5c783431`},
-		{pgtype.TextOID, "17", `"\\x5c783431"`, `\x41`},
+		{pgtype.ByteaOID, "25", `"\\x41"`, `\x41`},
+		{pgtype.TextOID, "17", `"\\x5c783431"`, `\x5c783431`},
 	} {
 		d := newMessageDecoder(map[string]uint32{"partition_key": c.now}, More{})
 		_, err := d.Decode(encodeMessage(1, "outbox", emittedMessage("3802 "+c.then, `"payload":null,"partition_key":`+c.value)))
+		if _, marked := recordOf(t, d)[ByteaMarker+"partition_key"]; marked != (c.then == "17") {
+			t.Errorf("type %s read as %d: record %s", c.then, c.now, d.TextRecord())
+		}
 		if record := recordOf(t, d)["partition_key"]; err != nil || record != c.record || string(d.Event().Key()) != `\x41` {
 			t.Errorf("type %s read as %d: key %q, record %q, error %v", c.then, c.now, d.Event().Key(), record, err)
 		}

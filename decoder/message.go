@@ -20,6 +20,10 @@ import (
 // because no column can have that name. Its value is null, or the content of an invalid message.
 const MessageMarker = ""
 
+// ByteaMarker and a column's name form an additional field in the TextRecord of a logical message if that
+// value was written as bytea. The column may have another type by now.
+const ByteaMarker = "\x00"
+
 // transactional is the flag of a logical message that is delivered only if its transaction commits.
 const transactional = 1
 
@@ -241,20 +245,6 @@ func (m *messageDecoder) decodeRow(size int) error {
 	return m.row.decodeRow(size, false)
 }
 
-// keyInPresentType converts the text of the key's column, if that has changed to or from bytea since the
-// message was written. A key that is not valid text stays hexadecimal, as after a cast.
-func (m *messageDecoder) keyInPresentType(text []byte) []byte {
-	at, key := m.at[colPartitionKey], m.row.event.PartitionKey
-	switch was, is := m.fields.types[at] == typeBytea, m.plain.types[at] == typeBytea; {
-	case was == is, m.row.relation.mapped[colPartitionKey].path != nil:
-	case is:
-		return appendHex(nil, text)
-	case utf8.Valid(key) && !slices.Contains(key, 0):
-		return key
-	}
-	return text
-}
-
 // record implements TextRecord.
 func (m *messageDecoder) record() []byte {
 	if !m.buffered {
@@ -271,8 +261,8 @@ func (m *messageDecoder) record() []byte {
 		if slot >= 0 && m.row.row[slot].form == formBinary { // decoded in place
 			value = appendHex(nil, m.row.row[slot].data)
 		}
-		if value != nil && i == m.at[colPartitionKey] {
-			value = m.keyInPresentType(value)
+		if value != nil && m.fields.types[i] == typeBytea {
+			dst = append(appendJSONString(append(dst, ','), []byte(ByteaMarker+name)), ":null"...)
 		}
 		if value != nil {
 			dst = appendJSONString(append(appendJSONString(append(dst, ','), []byte(name)), ':'), value)

@@ -195,6 +195,9 @@ type More struct {
 
 	// Definitions holds the table's columns if the router requested outbox.WithDefinitions.
 	Definitions []outbox.ColumnDefinition
+
+	// ByteaPrefix, unless it is empty, precedes each value for Rows that is bytea although its column is not.
+	ByteaPrefix string
 }
 
 // Condition holds if the column has one of the values, in text format. A nil value is NULL.

@@ -1,8 +1,11 @@
 package decoder
 
 import (
+	"bytes"
 	"fmt"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/outbox"
 )
@@ -12,6 +15,7 @@ import (
 type Rows struct {
 	d       *Decoder
 	columns []Column
+	bytea   []byte // More.ByteaPrefix
 }
 
 // NewRows returns a decoder for a table with these columns, or a *ShapeError if they do not match
@@ -33,7 +37,7 @@ func NewRows(table outbox.Table, cols outbox.Columns, columns []Column, more Mor
 	if d.relation.shapeErr != nil {
 		return nil, d.relation.shapeErr
 	}
-	return &Rows{d: d, columns: needed}, nil
+	return &Rows{d: d, columns: needed, bytea: []byte(more.ByteaPrefix)}, nil
 }
 
 // In sets the time zone of timestamp without time zone values. The default is UTC.
@@ -51,7 +55,7 @@ func (r *Rows) Row(values [][]byte, large bool) (*outbox.Event, error) {
 	if len(values) != len(r.columns) {
 		return nil, fmt.Errorf("the row has %d columns, expected %d", len(values), len(r.columns))
 	}
-	size := 0
+	size, byteaPayload := 0, false
 	for i, slot := range r.d.relation.slots {
 		size += len(values[i])
 		if slot < 0 {
@@ -64,8 +68,18 @@ func (r *Rows) Row(values [][]byte, large bool) (*outbox.Event, error) {
 				f.form = formDropped
 			}
 		}
+		if len(r.bytea) > 0 && bytes.HasPrefix(f.data, r.bytea) {
+			data, err := unhex(f.data[len(r.bytea):])
+			if err != nil {
+				return nil, fmt.Errorf("column %q %w", r.columns[i].Name, err)
+			}
+			f.data, byteaPayload = data, byteaPayload || slot == r.d.relation.mapped[colPayload].slot
+		}
 		r.d.row[slot] = f
 	}
 	err := r.d.decodeRow(size, large)
+	if byteaPayload {
+		r.d.event.PayloadType = pgtype.ByteaOID
+	}
 	return &r.d.event, err
 }

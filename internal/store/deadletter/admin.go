@@ -266,7 +266,9 @@ const shownMessage = "letter_message"
 // shownColumns returns the names and the expressions for Row: the dead letter's own columns, and then
 // those that the outbox has gained.
 func (t *Schema) shownColumns(alias string) (names, values []string) {
-	names = slices.Clone(t.own)
+	shown := *t
+	shown.DecoderOptions.ByteaPrefix = "" // a former bytea is shown in hexadecimal
+	t, names = &shown, slices.Clone(t.own)
 	for _, name := range t.own {
 		values = append(values, alias+"."+postgres.Ident(name)) // the simple query protocol returns every type as text
 	}

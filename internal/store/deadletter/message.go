@@ -2,11 +2,14 @@ package deadletter
 
 import (
 	"context"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -14,6 +17,7 @@ import (
 
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/deadletter/writesql"
 	"walrelay/outbox"
 )
 
@@ -27,7 +31,7 @@ type messageRest struct {
 	Sent    map[string]sentValue `json:"sent"`              // never null, which tells it from the format of earlier releases
 	Message *string              `json:"message,omitempty"` // the content of an invalid message
 
-	// The partition key is stored as for a row, which records whether it is bytea.
+	// A payload, headers or key that no column can take is stored as for a row, which records whether it is bytea.
 	Event  map[string]string `json:"event,omitempty"`
 	Fields map[string]string `json:"fields,omitempty"`
 }
@@ -44,13 +48,26 @@ const isMessageSQL = "nullif(w.record, '')::json -> '" + decoder.MessageMarker +
 
 func digestSQL(text string) string { return "encode(sha256(convert_to(" + text + ", 'UTF8')), 'hex')" }
 
-// sentSQL returns the text of a column's sentValue, or NULL if it has none or has been edited.
-func sentSQL(alias, column string) string {
+// sentSQL returns the text of a column's sentValue, or NULL if it has none or has been edited. digest is
+// that of the column's present value.
+func sentSQL(alias, column, digest string) string {
 	part := func(name string) string {
 		return fmt.Sprintf("%s.letter_rest #>> array['sent', %s, '%s']", alias, postgres.Literal(column), name)
 	}
-	return fmt.Sprintf("case when %[1]s is null then null when %[1]s = %[2]s then %[3]s end",
-		part("digest"), digestSQL(printSQL(alias+"."+postgres.Ident(column))), part("text"))
+	return fmt.Sprintf("case when %[1]s is null then null when %[1]s = %[2]s then %[3]s end", part("digest"), digest, part("text"))
+}
+
+// sentValueSQL returns the sentValue of an outbox column with dead-letter column l, in its readType.
+func (t *Schema) sentValueSQL(alias, name string, l attribute) string {
+	column := alias + "." + postgres.Ident(l.Name)
+	digest := digestSQL(printSQL(column))
+	if !t.isVerbatim(name) || t.readType(name) != pgtype.ByteaOID {
+		return sentSQL(alias, l.Name, digest)
+	}
+	if l.OID == pgtype.ByteaOID { // the value was normalised before the column became bytea
+		digest = "encode(sha256(" + column + "), 'hex')"
+	}
+	return "convert_to(" + sentSQL(alias, l.Name, digest) + ", 'UTF8')::text"
 }
 
 // messageColumn returns the dead-letter column that takes a message's value for outbox column a. The
@@ -70,6 +87,44 @@ func (t *Schema) isID(column string) bool {
 type messageRow struct {
 	values map[string]*string // by outbox column
 	rest   messageRest
+
+	verbatim map[string]verbatimValue // by outbox column; see isVerbatim
+}
+
+// verbatimValue is a payload, headers or key as the writer sent it, whatever type its column has now.
+type verbatimValue struct {
+	data  string
+	bytea bool
+}
+
+// textFor returns the value in the text format of a type. ok is false if only bytea can hold it.
+func (v verbatimValue) textFor(oid uint32, encoding string) (text string, ok bool) {
+	if oid == pgtype.ByteaOID {
+		return `\x` + hex.EncodeToString([]byte(v.data)), true
+	}
+	return v.data, !v.bytea || utf8.ValidString(v.data) && writesql.Storable(v.data, encoding) == v.data
+}
+
+// readVerbatim fills row.verbatim, and removes the fields of decoder.ByteaMarker.
+func (t *Schema) readVerbatim(row *messageRow) error {
+	row.verbatim = map[string]verbatimValue{}
+	for name, value := range row.values {
+		if value == nil || !t.isVerbatim(name) {
+			continue
+		}
+		v := verbatimValue{data: *value}
+		_, v.bytea = row.values[decoder.ByteaMarker+name]
+		if v.bytea {
+			data, err := hex.DecodeString(strings.TrimPrefix(*value, `\x`))
+			if err != nil {
+				return fmt.Errorf("read column %q of a logical message: %w", name, err)
+			}
+			v.data = string(data)
+		}
+		row.verbatim[name] = v
+	}
+	maps.DeleteFunc(row.values, func(name string, _ *string) bool { return strings.HasPrefix(name, decoder.ByteaMarker) })
+	return nil
 }
 
 // trial is a value that PostgreSQL may reject or normalise.
@@ -95,7 +150,10 @@ func (t *Schema) prepareMessages(ctx context.Context, conn *pgx.Conn, records []
 			return fmt.Errorf("read a streamed row: %w", err)
 		}
 		if _, isMessage := row.values[decoder.MessageMarker]; isMessage {
-			rows[i], trials = row, append(trials, t.divide(row)...)
+			if err := t.readVerbatim(row); err != nil {
+				return err
+			}
+			rows[i], trials = row, append(trials, t.divide(row, conn.PgConn().ParameterStatus("server_encoding"))...)
 		}
 	}
 	digests, err := tryValues(ctx, conn, trials)
@@ -120,11 +178,16 @@ func (t *Schema) prepareMessages(ctx context.Context, conn *pgx.Conn, records []
 }
 
 // divide moves the values without a column to letter_rest, and returns those that must be tried.
-func (t *Schema) divide(row *messageRow) (trials []trial) {
-	row.rest = messageRest{Columns: map[string]*string{}, Sent: map[string]sentValue{}, Message: row.values[decoder.MessageMarker]}
+func (t *Schema) divide(row *messageRow, encoding string) (trials []trial) {
+	row.rest = messageRest{Columns: map[string]*string{}, Sent: map[string]sentValue{}, Message: row.values[decoder.MessageMarker],
+		Event: map[string]string{}, Fields: map[string]string{}}
 	for _, a := range t.outbox {
 		value := row.values[a.Name]
-		switch l, ok := t.messageColumn(a); {
+		l, ok := t.messageColumn(a)
+		if v, verbatim := row.verbatim[a.Name]; verbatim && ok {
+			*value, ok = v.textFor(a.OID, encoding)
+		}
+		switch {
 		case t.isID(a.Name):
 		case !ok, row.rest.Message != nil && a.Name == t.payloadColumn() && value != nil: // the latter holds the key; see incompleteSQL
 			t.moveToRest(row, a.Name)
@@ -136,13 +199,14 @@ func (t *Schema) divide(row *messageRow) (trials []trial) {
 }
 
 func (t *Schema) moveToRest(row *messageRow, column string) {
-	if field, value := t.fieldOf(column), row.values[column]; field == "partition_key" && value != nil {
-		row.rest.Fields, row.rest.Event = map[string]string{t.storedName(column): field}, map[string]string{field: *value}
-		if a, _ := t.outboxColumn(column); a.OID == pgtype.ByteaOID {
-			row.rest.Event = map[string]string{field + "_hex": strings.TrimPrefix(*value, `\x`)}
-		}
-	} else {
-		row.rest.Columns[t.storedName(column)] = value
+	name, field := t.storedName(column), t.fieldOf(column)
+	switch v, verbatim := row.verbatim[column]; {
+	case !verbatim:
+		row.rest.Columns[name] = row.values[column]
+	case v.bytea:
+		row.rest.Fields[name], row.rest.Event[field+"_hex"] = field, hex.EncodeToString([]byte(v.data))
+	default:
+		row.rest.Fields[name], row.rest.Event[field] = field, v.data
 	}
 	if column != t.names.EventID { // the row cannot be rebuilt without it
 		delete(row.values, column)

@@ -45,7 +45,7 @@ func (d Store) RetriedRows(ctx context.Context, conn *pgx.Conn, v table.Info) (r
 	if t.Columns == nil {
 		return r, &postgres.FatalError{Reason: why}
 	}
-	r.Decoder, err = decoder.NewRows(name, d.outbox.Columns, t.Columns, v.Model.DecoderOptions)
+	r.Decoder, err = decoder.NewRows(name, d.outbox.Columns, t.Columns, t.DecoderOptions)
 	if err != nil {
 		return r, err
 	}

@@ -1,6 +1,7 @@
 package deadletter
 
 import (
+	"crypto/rand"
 	"fmt"
 	"slices"
 	"strings"
@@ -14,6 +15,10 @@ import (
 
 // A dead letter is read as an outbox row: under the outbox's column names, and with the text that
 // PostgreSQL would send for that row. The decoder and the router then treat both alike.
+
+// byteaPrefix marks a value that was bytea before the type of its column changed, and may not be valid text.
+// It is random, like a MIME boundary, so that other values need no escaping.
+var byteaPrefix = rand.Text()
 
 // readableColumns returns every column that a dead letter can provide.
 func (t *Schema) readableColumns() (columns []decoder.Column) {
@@ -72,8 +77,8 @@ func (t *Schema) valueSQL(alias, name string) string {
 	}
 	var sources []string // a value that an operator has written to the column takes precedence
 	if l, paired := t.pairs[name]; paired {
-		if t.hasRest && l.OID != pgtype.TextOID {
-			sources = append(sources, sentSQL(alias, l.Name))
+		if t.hasRest && (l.OID != pgtype.TextOID || t.isVerbatim(name)) {
+			sources = append(sources, t.sentValueSQL(alias, name, l))
 		}
 		sources = append(sources, ownSQL(alias+"."+postgres.Ident(l.Name), l.OID, t.readType(name)))
 	}
@@ -118,12 +123,39 @@ func (t *Schema) restSQL(rest, name string) []string {
 	}
 	text := fmt.Sprintf("%s -> 'event' ->> (%s)", rest, field)
 	binary := fmt.Sprintf("decode(%s -> 'event' ->> ((%s) || '_hex'), 'hex')", rest, field)
-	if t.readType(name) == pgtype.ByteaOID {
+	switch {
+	case t.readType(name) == pgtype.ByteaOID:
 		text, binary = "convert_to("+text+", 'UTF8')::text", binary+"::text"
-	} else {
+	case t.isVerbatim(name):
+		binary = t.markByteaSQL(binary + "::text")
+	default:
 		binary = "convert_from(" + binary + ", 'UTF8')"
 	}
-	return []string{fmt.Sprintf("%s #>> array['columns', %s]", rest, stored), text, binary}
+	return []string{t.untypedSQL(rest, name), text, binary}
+}
+
+// markByteaSQL prepares the text of a bytea for a decoder that expects another type.
+func (t *Schema) markByteaSQL(text string) string {
+	return "(" + postgres.Literal(t.DecoderOptions.ByteaPrefix) + " || " + text + ")"
+}
+
+// untypedSQL reads a value from the object "columns", which does not record types. An earlier release stored
+// the payload, headers and key of a message there, unless they were text and the dead-letter column could
+// take any text. Its keys were never bytea.
+func (t *Schema) untypedSQL(rest, name string) string {
+	value := fmt.Sprintf("(%s #>> array['columns', %s])", rest, postgres.Literal(t.storedName(name)))
+	isHex := value + " ~ " + postgres.Literal(`^\\x(?:[0-9a-fA-F]{2})*$`)
+	if name == t.names.PartitionKey && name != t.names.Payload { // "sent" and "event" are absent only in that release
+		isHex += " and " + fmt.Sprintf("coalesce(%[1]s -> 'sent', %[1]s -> 'event') is not null", rest)
+	}
+	switch {
+	case !t.isVerbatim(name):
+	case t.readType(name) == pgtype.ByteaOID:
+		return fmt.Sprintf("case when %s then %s else convert_to(%[2]s, 'UTF8')::text end", isHex, value)
+	case t.pairs[name].OID == pgtype.TextOID:
+		return fmt.Sprintf("case when %s then %s else %s end", isHex, t.markByteaSQL(value), value)
+	}
+	return value
 }
 
 // displaySQL returns the expression for the value of an OUTBOX_COLUMN_* setting in lists and filters.

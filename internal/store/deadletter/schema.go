@@ -150,6 +150,7 @@ func (d Store) readColumns(ctx context.Context, conn *pgx.Conn, v table.Info, t 
 	}
 	t.store, t.info = d, v
 	t.names, t.pairs, t.DecoderOptions = d.outbox.Columns, table.MatchColumns(all, letters), v.Model.DecoderOptions
+	t.DecoderOptions.ByteaPrefix = byteaPrefix
 	t.outbox = slices.DeleteFunc(all, func(a attribute) bool { return a.Dropped })
 	for _, l := range letters {
 		switch {

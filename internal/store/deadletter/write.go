@@ -44,6 +44,11 @@ func (t *Schema) fieldOf(column string) string {
 	return ""
 }
 
+// isVerbatim reports whether a column's bytes are published as they are, even if it is bytea.
+func (t *Schema) isVerbatim(column string) bool {
+	return column != decoder.MessageMarker && (column == t.names.Payload || column == t.names.Headers || column == t.names.PartitionKey)
+}
+
 // storedName returns the name of an outbox column in letter_rest. The name of its dead-letter column
 // is preferred, because it survives a rename.
 func (t *Schema) storedName(column string) string { return cmp.Or(t.pairs[column].Name, column) }
