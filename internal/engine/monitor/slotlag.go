@@ -120,11 +120,16 @@ func (s *sample) lagCause(snap Snapshot) ToDo {
 	case s.Slot.ActivePID == 0:
 		return ToDo{"no relay is streaming from it", "read the leader's log"}
 	case !snap.Progress.Leader:
-		return ToDo{"the leader has not confirmed it", "run walrelay status on the leader"}
+		return ToDo{"the leader has not confirmed it",
+			fmt.Sprintf("run walrelay status on the leader; if there is none, PostgreSQL's walsender (pid %d) hangs and holds the lock", s.Slot.ActivePID)}
 	case snap.Progress.Counts.InFlight > 0:
 		return ToDo{"the relay is working through a backlog", "walrelay status --watch  # shows whether the lag shrinks"}
 	case snap.Progress.Counts.Unsettled > 0:
 		return ToDo{"published rows have yet to be marked or deleted", "if the lag does not shrink, look for a transaction that has locked outbox rows"}
+	}
+	if silent := time.Since(snap.LastMessage); !snap.LastMessage.IsZero() && silent >= behindAfter {
+		return ToDo{fmt.Sprintf("PostgreSQL's walsender has sent nothing for %v, and shows no reason", silent.Round(time.Second)),
+			fmt.Sprintf("ps -p %d -o stat,cmd  # on the database's host; if that process is running, check the network", s.Slot.ActivePID)}
 	}
 	return ToDo{"the cause is unknown", "read the relay's log, and run walrelay doctor"}
 }

@@ -155,3 +155,14 @@ func TestRunningRelayDoesNotAdviseStartingOne(t *testing.T) {
 		t.Errorf("got %v", s.ToDo)
 	}
 }
+
+func TestHungWalsenderIsNamed(t *testing.T) {
+	const lag = 2 * time.Minute
+	for _, snap := range []Snapshot{{Progress: Progress{Leader: true}, LastMessage: time.Now().Add(-lag)}, {Standby: true}} {
+		reading := &SlotState{Status: slot.Status{At: time.Now(), Slot: true, ActivePID: 4711}}
+		s := statusOf(snap, &sample{Counted: true, HasLeader: true, Slot: reading, SlotLag: &slotLag{Unconfirmed: lag, Unpublished: lag}})
+		if len(s.ToDo) != 1 || !strings.Contains(s.ToDo[0].Command, "4711") {
+			t.Errorf("standby=%v: got %v, want the walsender's pid", snap.Standby, s.ToDo)
+		}
+	}
+}
