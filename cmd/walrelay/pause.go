@@ -273,11 +273,15 @@ func readPause(ctx context.Context, b *deadletter.Admin) (s pauseStatus, err err
 		s.rows = append(s.rows, fmt.Sprintf("%s\t%s\t%s\t%s", what, since.UTC().Format(printer.MinuteLayout), printer.Ago(since, time.Now()), pending))
 	}
 	if !p.Since.IsZero() {
-		rows, err := b.Unpublished(ctx)
+		rows, known, err := b.Unpublished(ctx)
 		if err != nil {
 			return s, err
 		}
-		add("the relay", p.Since, fmt.Sprintf("%d, in the outbox", rows))
+		pending := "unknown, because published rows are kept"
+		if known {
+			pending = fmt.Sprintf("%d, in the outbox", rows)
+		}
+		add("the relay", p.Since, pending)
 	}
 	for _, topic := range slices.Sorted(maps.Keys(p.Topics)) {
 		sum, err := b.Summarize(ctx, pausedRows(topic))

@@ -221,13 +221,17 @@ func (b *Admin) Summarize(ctx context.Context, f Filter) (s Summary, err error) 
 	return s, nil
 }
 
-// Unpublished returns the number of pending outbox rows.
-func (b *Admin) Unpublished(ctx context.Context) (n int, err error) {
+// Unpublished returns the number of pending outbox rows. It is unknown with RELAY_AFTER_PUBLISH=keep,
+// with which published rows look the same.
+func (b *Admin) Unpublished(ctx context.Context) (n int, known bool, err error) {
+	if b.outbox.AfterPublish == checkpoint.Keep {
+		return 0, false, nil
+	}
 	err = postgres.Prepared(ctx, b.conn, fmt.Sprintf("select count(*) from %s where %s", b.outbox.Table.SQL(), b.outbox.PendingSQL(b.info))).Scan(&n)
 	if err != nil {
-		return 0, fmt.Errorf("count the rows of %s: %w", b.outbox.Table, err)
+		return 0, false, fmt.Errorf("count the rows of %s: %w", b.outbox.Table, err)
 	}
-	return n, nil
+	return n, true, nil
 }
 
 // Field is a column of a dead-lettered row. A nil Value is NULL.

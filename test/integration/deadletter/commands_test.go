@@ -87,6 +87,16 @@ func TestCommands(t *testing.T) {
 	})
 }
 
+func TestPauseDoesNotCountKeptRows(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("RELAY_AFTER_PUBLISH", "keep"))
+	f.Relay(t).Ready(t)
+	commit(t, f.Writer(t), event("a"))
+	f.Events(t, 1)
+	operator(t, f, 0, "pause")
+	contains(t, operator(t, f, 0, "pause", "--status"), "unknown")
+}
+
 // Once pause returns, the paused topic receives nothing while others continue. After resume, all
 // events arrive in order.
 func TestPauseAndResume(t *testing.T) {
