@@ -24,10 +24,14 @@ func (s *Server) letterRoutes() {
 	})
 }
 
+// readRoutes returns the next batch of open dead letters, within the same row and byte limits as a poll.
 func (s *Server) readRoutes(c *Call) ([][]any, error) {
-	var limit int64
+	var limit, bytes int64
 	var after []int64
 	if err := c.Scan(1, &limit); err != nil {
+		return nil, err
+	}
+	if err := c.Scan(2, &bytes); err != nil {
 		return nil, err
 	}
 	if err := c.Conn.types.Scan(pgtype.Int8ArrayOID, c.formats[4], c.args[4], &after); err != nil {
@@ -40,10 +44,13 @@ func (s *Server) readRoutes(c *Call) ([][]any, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var rows [][]any
+	stored := int64(0)
 	owns, columns := c.shard(), projectionOf(c.SQL)
-	for i := int(after[0]); i < len(s.deadLettered) && int64(len(rows)) < limit; i++ {
+	for i := int(after[0]); i < len(s.deadLettered) && int64(len(rows)) < limit && stored < bytes; i++ {
 		if l := s.deadLettered[i]; l.gone == 0 && owns(l.of.key()) {
-			omitted := columns.size(l.of) > large
+			size := columns.size(l.of)
+			stored += int64(size)
+			omitted := size > large
 			rows = append(rows, append(columns.values(l.of, omitted), strconv.Itoa(i+1), l.topic, l.storedKey(), strconv.FormatBool(l.unknown),
 				omitted, int32(c.Conn.pid), markOf(lettersOID)))
 		}
