@@ -97,10 +97,13 @@ func (o *Overlap) check(key []byte, row checkpoint.Row, at outbox.Position, txn 
 	retained := !k.polled.deletes() && k.clock.Since(txn.CommitTime) < cleanupAge
 	if row.IsComplete() && (complete || retained || k.WALOnly()) {
 		present, err := o.lookup.InTable(row)
+		if err != nil { // the row may be present, and resend would keep later sessions from looking again
+			return false, err
+		}
 		if !present && !k.polled.knowsAllCopies(txn.FinalLSN, o.snapshot) {
 			k.polled.resend(key, at)
 		}
-		return present, err
+		return present, nil
 	}
 	// It is unknown whether the row was polled. Skip it, because the application is not known to
 	// delete rows, and publishing all such rows would duplicate everything that was polled.

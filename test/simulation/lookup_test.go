@@ -1,0 +1,53 @@
+package simulation
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"walrelay/relay"
+)
+
+// A process that did not poll a replayed row looks it up in the table. If that fails, the next session
+// must look again: it skips a row that was polled, and publishes one that the application has deleted.
+func TestFailedLookupOfAReplayedRowIsRepeated(t *testing.T) { // seed 721505217
+	const s = time.Second
+	for rows, write := range map[string]Write{
+		"polled rows":  {Seed: 1, Rows: 3, Keys: 1},
+		"deleted rows": {Seed: 1, Rows: 3, Keys: 1, Delete: true},
+	} {
+		for connection, fault := range map[string]Terminate{"SQL": {}, "replication": {Replication: true}} {
+			t.Run(rows+"/"+connection, func(t *testing.T) {
+				t.Parallel()
+				setup := withStateTable(relay.Auto)
+				setup.Retry, setup.Delay = 15*s, 5*time.Millisecond
+				r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+					{2 * s, FailStream{3 * s}},
+					{3 * s, write},
+					{8 * s, Kill{0, s}},
+					{8 * s, terminateDuringLookup{fault}},
+				}})
+				if r.Records != 3 || !strings.Contains(r.Log, "look up row") {
+					t.Errorf("%d records; want 3, after a failed lookup\n%s", r.Records, r.Log)
+				}
+			})
+		}
+	}
+}
+
+// terminateDuringLookup locks the table once the handover is complete, and ends connections while the
+// stream's first lookup waits for that lock.
+type terminateDuringLookup struct{ Terminate }
+
+func (a terminateDuringLookup) String() string {
+	return "during the first lookup after the handover, " + a.Terminate.String()
+}
+
+func (a terminateDuringLookup) do(w *world) {
+	if w.storedPhase() != "streaming" {
+		w.later(time.Millisecond, func() { a.do(w) })
+		return
+	}
+	LockTable{time.Second}.do(w)
+	w.later(500*time.Millisecond, func() { a.Terminate.do(w) })
+}
