@@ -117,15 +117,15 @@ func (t *tenant) publish(ctx context.Context) error {
 	}
 }
 
-// StuckTenant leaves the topic of a tenant without a leader for the rest of the scenario. The outbox
+// stuckTenant leaves the topic of a tenant without a leader for the rest of the scenario. The outbox
 // and the other tenants must recover from all other faults nevertheless.
-type StuckTenant struct{ Tenant int }
+type stuckTenant struct{ Tenant int }
 
-func (a StuckTenant) String() string {
+func (a stuckTenant) String() string {
 	return fmt.Sprintf("the topic of tenant %d has no leader from now on", a.Tenant)
 }
 
-func (a StuckTenant) do(w *world) {
+func (a stuckTenant) do(w *world) {
 	w.kafka.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Metadata, kmsg.Produce}, Topic: tenantTopic(a.Tenant), Partitions: w.allPartitions(),
 		Err: kerr.LeaderNotAvailable, Count: -1})
 }
@@ -144,7 +144,7 @@ func (w *world) lateTenants(p *process) (late []int) {
 	}
 	for i, t := range p.pool.tenants {
 		stuck := slices.ContainsFunc(w.plan.Steps, func(s Step) bool {
-			a, ok := s.Do.(StuckTenant)
+			a, ok := s.Do.(stuckTenant)
 			return ok && a.Tenant == i
 		})
 		if !stuck && time.Since(*t.acked.Load()) > tenantPatience {

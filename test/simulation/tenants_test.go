@@ -14,7 +14,7 @@ func TestPooledScenariosWithTenants(t *testing.T) {
 	forEachSeed(t, func(t *testing.T, seed uint64) {
 		p := generatePooled(seed)
 		p.Setup.Tenants = 3
-		p.Steps = steps(p.Steps, []Step{{time.Duration(seed%10) * time.Second, StuckTenant{0}}})
+		p.Steps = steps(p.Steps, []Step{{time.Duration(seed%10) * time.Second, stuckTenant{0}}})
 		if r := run(t, p); len(r.Violations) > 0 {
 			reportFailure(t, r, *details > 0)
 		}
@@ -75,7 +75,7 @@ func TestStuckTenantsDoNotDelayOthers(t *testing.T) {
 	const s, stuck = time.Second, 10
 	plan := steps(load(4*s, 20*s, s), every(4*s+s/2, 20*s, s, noBacklog{}), every(3*s, 20*s, s, tenantsFlow{}))
 	for i := range stuck {
-		plan = steps(plan, []Step{{3 * s, StuckTenant{i}}})
+		plan = steps(plan, []Step{{3 * s, stuckTenant{i}}})
 	}
 	if r := mustPass(t, Plan{Setup: withTenants(stuck + 2), Steps: plan}); r.Duplicates > 0 {
 		t.Errorf("%d duplicates", r.Duplicates)
