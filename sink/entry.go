@@ -105,7 +105,9 @@ func (p *Producer) report(r receipt, err error) {
 	}
 	r.lane.remove(r.topic, 1)
 	p.ages.remove(r.slot)
-	r.topic.inFlight.Add(-1)
+	if r.topic.inFlight.Add(-1) == 0 && r.lane != nil && r.topic.generation.Load().closed.Load() {
+		notify(p.wake) // join can start a new generation now
+	}
 	p.removeOutstanding()
 }
 

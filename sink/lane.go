@@ -18,6 +18,7 @@ type Lane struct {
 	// s.mu guards these fields.
 	topics      map[string]*laneTopic
 	busySince   time.Time // when records last rose from 0
+	abandoned   bool      // Abandon has been called since then
 	refusals    map[string]uint64
 	lastRefusal Refusal
 }
@@ -107,7 +108,7 @@ func (l *Lane) add(e *Entry) bool {
 	}
 	own.records++
 	if l.records.Add(1) == 1 {
-		l.busySince = time.Now()
+		l.busySince, l.abandoned = time.Now(), false
 	}
 	return true
 }
@@ -275,6 +276,17 @@ func (l *Lane) discardQueued(all bool) (records int) {
 		records += n
 	}
 	return records
+}
+
+// Abandon fails the records in flight of all lanes if this one is Overdue, without blocking. It has no
+// effect while that could reorder the events of a lane that has not called it, so repeat the call.
+func (l *Lane) Abandon() {
+	l.s.mu.Lock()
+	l.abandoned = true
+	l.s.mu.Unlock()
+	if l.Overdue() {
+		l.s.p.Abandon()
+	}
 }
 
 // GiveBack discards the lane's queued records. If it has others, it replaces the client, which fails

@@ -3,8 +3,11 @@ package sink
 import (
 	"context"
 	"errors"
+	"io"
 	"log/slog"
+	"net"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -164,26 +167,101 @@ func TestOfflinePartitionDoesNotBlockTheReplacementOfASharedClient(t *testing.T)
 	other.publish("changed")
 }
 
+// kgo would fail the new record together with the canceled one, and then send its successor.
+func TestLaneWaitsForTheCanceledRecordsOfAnother(t *testing.T) {
+	t.Parallel()
+	k := startFake(t, kfake.SeedTopics(1, "shared"))
+	s := startShared(t, k, kgo.ManualFlushing())
+	a, b := newSource(t, s), newSource(t, s)
+	flush := func(lane *source) {
+		eventually(t, "the batch is answered", func() bool { return s.Flush(t.Context()) == nil && lane.Outstanding() == 0 })
+	}
+	a.send("shared")
+	flush(a)
+	a.send("shared")
+	topic := s.topics.get("shared") // a record of another partition fails
+	topic.generation.Load().cancel(kerr.UnknownServerError)
+	s.failureReported(topic)
+	for range 3 {
+		if b.offer("shared") {
+			t.Fatal("a record was accepted while the client holds a canceled one")
+		}
+	}
+	var flushing sync.WaitGroup
+	defer flushing.Wait()
+	flushing.Go(func() { _ = s.Flush(t.Context()) }) // the results show a failure
+	b.send("shared")
+	flush(b)
+	if first, second := a.result(), b.result(); first == nil || second != nil {
+		t.Errorf("the canceled record got %v, and the later one %v", first, second)
+	}
+}
+
+func TestOverdueRequestPostponesAbandoning(t *testing.T) {
+	t.Parallel()
+	k := startFake(t, kfake.SeedTopics(1, "offline", "healthy"))
+	s := startShared(t, k)
+	stuck, delayed, healthy := newSource(t, s), newSource(t, s), newSource(t, s)
+	stuck.publish("offline")
+	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "offline", Err: kerr.NotEnoughReplicas, Count: -1})
+	stuck.send("offline")
+	delayed.send("offline")
+	if err := s.state.replaceClient(s.canceled, "test"); err == nil || s.draining.Load() {
+		t.Fatalf("a canceled replacement returned %v, and draining is %t", err, s.draining.Load())
+	}
+	eventually(t, "the records are overdue", func() bool { return delayed.Overdue() && s.ages.oldest() >= overdueAge })
+
+	// This request becomes overdue only while the producer drains.
+	s.state.requests.OnBrokerWrite(kgo.BrokerMetadata{NodeID: 99}, int16(kmsg.Produce), 1, 0, 0, nil)
+	if err := s.abandonOverdue(t.Context()); err != nil || delayed.Outstanding() != 1 {
+		t.Fatalf("error %v; %d records are left, want 1", err, delayed.Outstanding())
+	}
+	healthy.publish("healthy")
+	stuck.Abandon()
+	if !s.state.risksOrder() {
+		t.Fatal("one lane may abandon the delayed request of another")
+	}
+	delayed.Abandon()
+	if err := delayed.result(); !errors.As(err, new(abandonedError)) {
+		t.Fatalf("got %v, want an abandoned record", err)
+	}
+}
+
 func TestRequestIsOverdueUntilTheBrokerAnswersOrCloses(t *testing.T) {
 	broker, produce := kgo.BrokerMetadata{NodeID: 1}, int16(kmsg.Produce)
+	type event func(*requestTracker)
+	ended := func(e kgo.BrokerE2E) event { return func(r *requestTracker) { r.OnBrokerE2E(broker, produce, e) } }
+	read := func(err error) event { return ended(kgo.BrokerE2E{BytesWritten: 9, ReadErr: err}) }
+	failedWrite := func(written int, err error) event {
+		return func(r *requestTracker) {
+			r.OnBrokerWrite(broker, produce, written, 0, 0, err)
+			ended(kgo.BrokerE2E{BytesWritten: written, WriteErr: err})(r)
+		}
+	}
+	sent := func(r *requestTracker) { r.OnBrokerWrite(broker, produce, 9, 0, 0, nil) }
+	unread := ended(kgo.BrokerE2E{BytesWritten: 9, WriteErr: errors.New("the connection has died")})
 	for _, test := range []struct {
 		name    string
-		reads   []error // after two requests
+		events  []event // after two requests
 		overdue bool
 	}{
 		{"no response", nil, true},
-		{"one response", []error{nil}, true},
-		{"both responses", []error{nil, nil}, false},
-		{"closed by the broker", []error{errors.New("EOF")}, false},
-		{"timed out", []error{context.DeadlineExceeded}, true},
-		{"timed out, and the retry is answered", []error{context.DeadlineExceeded, nil}, false},
+		{"one response", []event{read(nil)}, true},
+		{"both responses", []event{read(nil), read(nil)}, false},
+		{"closed by the broker", []event{read(io.EOF), unread}, false},
+		{"closed during a write that succeeds", []event{read(io.EOF), unread, sent, unread}, false},
+		{"closed before a write", []event{read(io.EOF), failedWrite(0, net.ErrClosed), unread}, false},
+		{"broken pipe", []event{failedWrite(0, syscall.EPIPE), read(net.ErrClosed), unread}, false},
+		{"reset during a write", []event{failedWrite(4, syscall.ECONNRESET), read(net.ErrClosed), unread}, false},
+		{"closed, and the retry is not answered", []event{read(io.EOF), unread, sent}, true},
+		{"closed by the broker, and later by the client", []event{read(io.EOF), unread, sent, read(net.ErrClosed)}, true},
+		{"the lease has expired", []event{failedWrite(0, errLeaseExpired), read(net.ErrClosed), unread}, true},
+		{"timed out", []event{read(context.DeadlineExceeded), unread}, true},
+		{"timed out, and the retry is answered", []event{read(context.DeadlineExceeded), unread, sent, read(nil)}, false},
 	} {
 		r := newRequestTracker()
-		for range 2 {
-			r.OnBrokerWrite(broker, produce, 0, 0, 0, nil)
-		}
-		for _, err := range test.reads {
-			r.OnBrokerRead(broker, produce, 0, 0, 0, err)
+		for _, happen := range append([]event{sent, sent}, test.events...) {
+			happen(r)
 		}
 		r.update(broker, produce, func(b *brokerRequests) { b.since = b.since.Add(-lateResponse) })
 		if got := r.overdue(); got != test.overdue {

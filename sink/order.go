@@ -47,16 +47,28 @@ func (g *generation) cause(err error) error {
 // reports whether it may be sent. Once an Acker has received a failure, join starts a new
 // generation but returns false once more, so that the caller sees the failure before it sends later
 // records.
+//
+// A lane also waits for the topic's records in flight, which may be those of other lanes. kgo fails a
+// canceled record together with all that follow it in its partition, without a log entry. If some of
+// those belonged to a new generation, it would stay open, and its later records could overtake them.
 func (p *Producer) join(e *Entry) bool {
 	e.generation = e.topic.generation.Load()
 	if !e.generation.closed.Load() {
 		return true
 	}
-	if e.generation.reported.Load() {
+	if e.generation.reported.Load() && (e.lane == nil || e.topic.drained()) {
 		e.topic.generation.Store(newGeneration())
 		notify(p.wake)
 	}
 	return false
+}
+
+// drained reports whether the topic has no record in flight. It takes the lock so that it cannot miss
+// a record that is leaving the queue.
+func (t *topic) drained() bool {
+	t.queue.mu.Lock()
+	defer t.queue.mu.Unlock()
+	return t.inFlight.Load() == 0
 }
 
 // failureReported records that an Acker has received a failure of the topic, which lets Produce

@@ -102,6 +102,9 @@ func (p *Producer) abandonOverdue(ctx context.Context) error {
 		return nil // the request concerned the previous client
 	}
 	const reason = "records for a paused or unavailable topic were abandoned"
+	if s, ok := p.mode.(*shared); ok {
+		return s.tryReplaceClient(ctx, reason)
+	}
 	p.draining.Store(true)
 	for before := int64(-1); before != p.outstanding.Load() && len(p.forceReplace) == 0; {
 		before = p.outstanding.Load()

@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -30,6 +31,7 @@ type requestTracker struct {
 
 type brokerRequests struct {
 	pending int
+	closed  bool      // the broker has closed the connection of the pending requests, so it reads no more from it
 	since   time.Time // when the broker last responded, or else when the first pending request was sent
 	lostAt  time.Time // when the client stopped waiting for a response; zero if the broker has responded since
 }
@@ -38,31 +40,41 @@ func newRequestTracker() *requestTracker {
 	return &requestTracker{brokers: make(map[int32]brokerRequests)}
 }
 
-// OnBrokerWrite is called by kgo after each attempt to send a request.
-func (r *requestTracker) OnBrokerWrite(meta kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, err error) {
+// OnBrokerWrite is called by kgo after each attempt to send a request. After an error, kgo closes the
+// connection.
+func (r *requestTracker) OnBrokerWrite(meta kgo.BrokerMetadata, key int16, written int, _, _ time.Duration, err error) {
 	r.update(meta, key, func(b *brokerRequests) {
 		switch {
-		case err != nil && b.pending > 0: // kgo closes the connection
-			*b = brokerRequests{lostAt: time.Now()}
-		case err != nil:
-		case b.pending == 0:
-			b.pending, b.since = 1, time.Now()
-		default:
+		case errors.Is(err, syscall.EPIPE), errors.Is(err, syscall.ECONNRESET):
+			b.closed = true
+		case err != nil && b.pending > 0 && !b.closed:
+			b.lostAt = time.Now()
+		}
+		if written > 0 {
+			if b.pending == 0 {
+				b.since = time.Now()
+			}
 			b.pending++
 		}
 	})
 }
 
-// OnBrokerRead is called by kgo after each attempt to read a response.
-func (r *requestTracker) OnBrokerRead(meta kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, err error) {
+// OnBrokerE2E is called by kgo once for each request. Unlike OnBrokerRead, that includes the requests
+// whose response it does not try to read because the connection has failed. They have a WriteErr.
+func (r *requestTracker) OnBrokerE2E(meta kgo.BrokerMetadata, key int16, e kgo.BrokerE2E) {
+	if e.BytesWritten == 0 {
+		return
+	}
 	r.update(meta, key, func(b *brokerRequests) {
-		switch {
+		b.pending--
+		switch err := e.ReadErr; {
+		case e.WriteErr != nil: // the first error of the connection has shown whether requests are lost
 		case err == nil:
-			*b = brokerRequests{pending: max(0, b.pending-1), since: time.Now()}
-		case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, context.DeadlineExceeded), errors.Is(err, net.ErrClosed):
-			*b = brokerRequests{lostAt: time.Now()}
-		default: // the broker has closed the connection, so it reads no more from it
-			b.pending = 0
+			b.since, b.lostAt = time.Now(), time.Time{}
+		case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, context.DeadlineExceeded), errors.Is(err, net.ErrClosed) && !b.closed:
+			b.lostAt = time.Now()
+		default:
+			b.closed = true
 		}
 	})
 }
@@ -75,6 +87,7 @@ func (r *requestTracker) update(meta kgo.BrokerMetadata, key int16, change func(
 	defer r.mu.Unlock()
 	b := r.brokers[meta.NodeID]
 	change(&b)
+	b.closed = b.closed && b.pending > 0
 	r.brokers[meta.NodeID] = b
 }
 

@@ -59,9 +59,22 @@ func (s *Shared) Run(ctx context.Context) error {
 	}
 }
 
-// RequestOverdue reports whether a produce request may be delayed in the network or in a broker. If
-// its records were abandoned now, they could be written after the newer events of their keys.
-func (s *Shared) RequestOverdue() bool { return s.state.requests.overdue() }
+// risksOrder reports whether a produce request may be delayed in the network or in a broker, with the
+// records of a lane that has not abandoned them. If the client were replaced now, they could be written
+// after the newer events of their keys.
+func (s *shared) risksOrder() bool {
+	if !s.requests.overdue() {
+		return false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for l := range s.mu.lanes {
+		if l.records.Load() > 0 && !l.abandoned {
+			return true
+		}
+	}
+	return false
+}
 
 func (s *shared) wakeLanes() {
 	s.mu.Lock()
@@ -98,10 +111,12 @@ func (s *shared) replaceClient(ctx context.Context, reason string) error {
 	if len(p.forceReplace) > 0 {
 		return p.replaceClient(ctx, reason)
 	}
-	if s.requests.overdue() {
+	if s.risksOrder() {
 		return errPostponed
 	}
 	p.draining.Store(true)
+	defer notify(p.wake)
+	defer p.draining.Store(false)
 	for left, changed := p.outstanding.Load(), time.Now(); left > 0 && time.Since(changed) < abandonGrace && len(p.forceReplace) == 0; {
 		if !sleep(ctx, drainInterval) {
 			return ctx.Err()
@@ -110,9 +125,7 @@ func (s *shared) replaceClient(ctx context.Context, reason string) error {
 			left, changed = now, time.Now()
 		}
 	}
-	if s.requests.overdue() && len(p.forceReplace) == 0 {
-		p.draining.Store(false)
-		notify(p.wake)
+	if s.risksOrder() && len(p.forceReplace) == 0 {
 		return errPostponed
 	}
 	s.restartStalled()
@@ -123,7 +136,12 @@ func (s *shared) replaceClient(ctx context.Context, reason string) error {
 const drainInterval = 5 * time.Millisecond
 
 func (s *shared) retireClient(ctx context.Context) error {
-	if err := s.replaceClient(ctx, retireReason); !errors.Is(err, errPostponed) {
+	return s.tryReplaceClient(ctx, retireReason)
+}
+
+// tryReplaceClient is replaceClient for a request that is repeated until it has had an effect.
+func (s *shared) tryReplaceClient(ctx context.Context, reason string) error {
+	if err := s.replaceClient(ctx, reason); !errors.Is(err, errPostponed) {
 		return err
 	}
 	return nil

@@ -41,21 +41,15 @@ func (r Records) FreeBytes() int64 {
 	return min(w.kafka.FreeBytes(), w.pool.options.Kafka.BufferBytes-w.awaiting.Load())
 }
 
-// Abandon fails the table's overdue records, unless that could reorder the events of another table.
-func (r Records) Abandon() {
-	if t := r.table; t.lane.Overdue() && (!t.worker.kafka.RequestOverdue() || !t.othersInFlight()) {
-		t.worker.kafka.Abandon()
-	}
-}
-
 // othersInFlight reports whether another table, which has not been aborted, has records in flight.
 func (t *Table) othersInFlight() bool {
 	return t.worker.anyInFlight(func(other *Table) bool { return other != t && !other.aborted.Load() })
 }
 
 // abandonForRequest lets the next session apply an operator request while Kafka is unavailable.
+// Unlike Lane.Abandon, it does not risk the order of the table's own events either.
 func (t *Table) abandonForRequest() {
-	if t.requested.Load() && t.lane.Overdue() && !t.worker.kafka.RequestOverdue() {
+	if t.requested.Load() && t.lane.Overdue() {
 		t.worker.kafka.Abandon()
 	}
 }
@@ -63,6 +57,9 @@ func (t *Table) abandonForRequest() {
 // Await ends the turn, and takes the next one after one of the events, a signal of the producer or
 // a few seconds. The worker verifies the lock meanwhile.
 func (t *Table) Await(abortCtx context.Context, events delivery.Awaited) (verify bool, err error) {
+	if !t.HasTurn() { // an earlier wait has lost the connection
+		return false, ErrDisconnected
+	}
 	t.worker.awaiting.Add(events.Bytes)
 	defer t.worker.awaiting.Add(-events.Bytes)
 	t.abandonForRequest()
@@ -102,7 +99,7 @@ func (t *Table) Drain(_, abortCtx context.Context) error {
 		case !locked, t.aborted.Load() && !t.othersInFlight():
 			t.lane.GiveBack()
 		case t.aborted.Load():
-			t.Records().Abandon()
+			t.lane.Abandon()
 		default:
 			t.abandonForRequest()
 		}

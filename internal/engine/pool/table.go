@@ -134,6 +134,9 @@ func (t *Table) take(cancel <-chan struct{}, p priority) error {
 }
 
 func (t *Table) endTurn() {
+	if !t.HasTurn() { // the worker would grant the next turn while another table uses the connection
+		panic("pool: a table ended a turn that it does not have")
+	}
 	t.settings = statement.Settings(t.conn.Conn)
 	t.setHolder(nil)
 	t.worker.returned <- struct{}{}
@@ -143,6 +146,9 @@ func (t *Table) endTurn() {
 // returns ctx.Err() with the turn, like postgres.Sleep. After any other error the session must end.
 // No record may be in flight.
 func (t *Table) Wait(ctx context.Context, d time.Duration) error {
+	if !t.HasTurn() { // an earlier wait has lost the connection
+		return ErrDisconnected
+	}
 	t.endTurn()
 	if d > 0 {
 		timer := time.NewTimer(d)
