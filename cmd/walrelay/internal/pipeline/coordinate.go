@@ -34,7 +34,9 @@ type assignment struct {
 	offered    bool      // this replica has released it, but publishes until another takes it
 	avoidUntil time.Time
 
-	ledElsewhere bool // another replica publishes this pooled table, as far as the last round knew
+	// Another replica publishes this pooled table, as far as the last round knew. For the health entry
+	// of a watcher, it publishes a table that the watcher has skipped.
+	ledElsewhere bool
 }
 
 // coordinate maintains the assignments in one database until ctx is cancelled. While it has no
@@ -126,7 +128,11 @@ func (g *Group) decide(db *database, r round) (bids map[leader.Unit]leader.Bid, 
 		bids[p.unit] = p.bid(now, r.takeFrom)
 	}
 	for _, w := range g.watchers {
-		if p := w.pool.Load(); p != nil && w.health.db == db {
+		if w.health.db != db {
+			continue
+		}
+		w.health.assignment.ledElsewhere = slices.ContainsFunc(w.lastScan.skipped, func(table uint32) bool { return r.led[table] })
+		if p := w.pool.Load(); p != nil {
 			w.bid(p, r, bids)
 			vacant = vacant || !p.division.placed
 		}

@@ -31,13 +31,13 @@ func (d *division) objection(table uint32) leader.Unit {
 	return leader.NewUnit(fmt.Sprintf("objection %d %d", d.unit, table), 0, 0)
 }
 
-// needsLeaders reports whether a pool of db must know which tables have a leader.
+// needsLeaders reports whether a watcher of db must know which tables have a leader.
 func (g *Group) needsLeaders(db *database) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return slices.ContainsFunc(g.watchers, func(w *watcher) bool {
 		p := w.pool.Load()
-		return p != nil && w.health.db == db && !p.division.allFit
+		return w.health.db == db && (len(w.lastScan.skipped) > 0 || p != nil && !p.division.allFit)
 	})
 }
 
@@ -74,7 +74,7 @@ func (w *watcher) bid(p *tablePool, r round, bids map[leader.Unit]leader.Bid) {
 	tables := slices.DeleteFunc(slices.Clone(g.mu.pipelines), func(t *Pipeline) bool { return t.pool != p })
 	candidates := r.placements[d.unit].Candidates
 	alone := !slices.ContainsFunc(candidates, func(c leader.Replica) bool { return c != g.replica })
-	failures, worseHere := 0, false
+	failures, worseHere := 0, w.health.assignment.ledElsewhere
 	objects := make(map[*Pipeline]bool)
 	d.allFit = d.joined
 	for _, t := range tables {
@@ -90,14 +90,23 @@ func (w *watcher) bid(p *tablePool, r round, bids map[leader.Unit]leader.Bid) {
 	}
 	// A new replica waits until it has verified every table that the others publish. It is not ready
 	// before that either, so a rollout stops without moving a table. Older releases ignore objections.
-	d.joined = d.joined || alone || r.led != nil && closed(w.scanned) && !worseHere
-	candidate := d.joined && failures <= maxObjections && p.CanPublish()
+	knowsTables := now.Sub(w.lastScan.at) < scanLifetime
+	d.joined = d.joined || alone || r.led != nil && knowsTables && !worseHere
+	candidate := d.joined && knowsTables && failures <= maxObjections && p.CanPublish()
 	bids[d.unit] = leader.Bid{Candidate: candidate}
 	locks := 0
-	for _, t := range tables {
-		if objects[t] && candidate && !alone && locks < maxObjections {
-			bids[t.unit], locks = leader.Bid{Candidate: true}, locks+1
+	object := func(u leader.Unit) {
+		if candidate && !alone && locks < maxObjections {
+			bids[u], locks = leader.Bid{Candidate: true}, locks+1
 		}
+	}
+	for _, t := range tables {
+		if objects[t] {
+			object(t.unit)
+		}
+	}
+	for _, table := range w.lastScan.skipped {
+		object(d.objection(table))
 	}
 
 	if len(candidates) > 0 {

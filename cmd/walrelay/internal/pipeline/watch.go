@@ -23,6 +23,16 @@ const (
 	scanCostFactor  = 50
 )
 
+// scanLifetime is how long a replica remains a candidate while its scans fail. It does not know the
+// new tables, so nobody would publish those that the hash assigns to it.
+const scanLifetime = 5 * maxScanInterval
+
+// scan is the outcome of a watcher's last successful scan.
+type scan struct {
+	at      time.Time // zero if there was none
+	skipped []uint32  // the tables for which it could not start a pipeline
+}
+
 // watcher keeps a pipeline running for each table of one OUTBOX_TABLES setting.
 type watcher struct {
 	template config.Pipeline
@@ -32,6 +42,7 @@ type watcher struct {
 	catalog  atomic.Pointer[discovery.Catalog]
 	pool     atomic.Pointer[tablePool] // nil until a table needs it
 	scanned  chan struct{}             // closed after the first attempt
+	lastScan scan                      // Group.mu guards it
 
 	// Only run uses these.
 	running  map[string]tablePipeline // by name
@@ -116,7 +127,28 @@ func (w *watcher) reconcile(ctx context.Context) error {
 	w.warned = plan.Warnings
 	w.stopOutdated(plan.Entries)
 	w.removeFailedPool()
-	return errors.Join(append(plan.Problems, err, w.startNew(ctx, plan.Entries))...)
+	startErr := w.startNew(ctx, plan.Entries)
+	w.recordScan(plan.Entries)
+	return errors.Join(append(plan.Problems, err, startErr)...)
+}
+
+func (w *watcher) recordScan(entries []discovery.Entry) {
+	g, s := w.health.group, scan{at: time.Now()}
+	for _, e := range entries {
+		if w.lacksPipeline(e) {
+			s.skipped = append(s.skipped, e.Table.OID)
+		}
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	w.lastScan = s
+}
+
+// lacksPipeline reports whether the table of e should have a pipeline now, and has none.
+func (w *watcher) lacksPipeline(e discovery.Entry) bool {
+	name := w.template.TablePipeline(e.Table.Name.String())
+	_, running := w.running[name]
+	return !running && !w.isStopping(e) && !e.Waits() && config.Selects(w.health.group.selection, name)
 }
 
 // stopOutdated stops the pipelines whose table is gone or needs different settings. A pipeline
@@ -173,8 +205,7 @@ func (w *watcher) startNew(ctx context.Context, entries []discovery.Entry) error
 	g := w.health.group
 	var errs []error
 	for _, e := range entries {
-		name := w.template.TablePipeline(e.Table.Name.String())
-		if _, running := w.running[name]; running || w.isStopping(e) || e.Waits() || e.OverBudget || !config.Selects(g.selection, name) || ctx.Err() != nil {
+		if !w.lacksPipeline(e) || e.OverBudget || ctx.Err() != nil {
 			continue
 		}
 		settings, err := e.Pipeline(w.template)
@@ -201,7 +232,7 @@ func (w *watcher) startNew(ctx context.Context, entries []discovery.Entry) error
 			continue
 		}
 		p.log.Info("table discovered", "table", e.Table.Name.String(), "mode", settings.Config.Relay.Mode)
-		w.running[name] = tablePipeline{entry: e, pipeline: p, stop: g.start(ctx, p)}
+		w.running[w.template.TablePipeline(e.Table.Name.String())] = tablePipeline{entry: e, pipeline: p, stop: g.start(ctx, p)}
 	}
 	return errors.Join(errs...)
 }
