@@ -209,9 +209,9 @@ func show(ctx context.Context, o Options, cfg config.Config, conn *pgx.Conn, v *
 			return err
 		}
 		v.ready(relay.Address(), o.Rate, o.For, len(topics))
-		writing, cancel := until(ctx, running, o.For)
+		writing, cancel := until(ctx, running, 0)
 		defer cancel()
-		if err := shop.run(writing); err != nil {
+		if err := shop.run(writing, o.For); err != nil {
 			return err
 		}
 		events.await(running, drainWait)

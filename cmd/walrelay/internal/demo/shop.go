@@ -73,14 +73,16 @@ func (s *shop) topics(cfg router.Config) ([]string, error) {
 	return topics, nil
 }
 
-// run writes orders at the configured event rate until ctx is done. The first order is not timed:
-// it has every kind of event, so that the relay loads the metadata of each topic.
-func (s *shop) run(ctx context.Context) error {
+// run writes orders at the configured event rate until ctx is done, or for d if d is positive. The first
+// order is not timed: it has every kind of event, so that the relay loads the metadata of each topic.
+func (s *shop) run(ctx context.Context, d time.Duration) error {
 	if err := s.order(context.WithoutCancel(ctx), len(kinds)); err != nil {
 		return fmt.Errorf("place the first order: %w", err)
 	}
 	s.events.await(ctx, drainWait)
 	s.events.startTiming()
+	ctx, cancel := until(ctx, context.Background(), d)
+	defer cancel()
 	next := time.Now()
 	for ctx.Err() == nil {
 		n := 1 + rand.IntN(len(kinds))
