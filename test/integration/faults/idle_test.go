@@ -65,15 +65,25 @@ func TestIdleRelayQueryRate(t *testing.T) {
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('Order', '1', 'created')")
 	f.Events(t, 1)
 	f.Settled(t)
-	var idle []harness.Statement
+	// The server writes some WAL of its own at irregular times, and the relay confirms it.
+	confirms := func(s harness.Statement) bool {
+		return strings.Contains(s.Text, "walrelay:standbys") || strings.Contains(s.Text, "walrelay:slot-write")
+	}
+	var all, idle []harness.Statement
 	fixture.Await(t, "five statements in a row were status queries", func() bool {
 		// Ignore the connection with which the relay checks where DATABASE_URL leads.
-		all := slices.DeleteFunc(s.Statements(t, "walrelay"), func(s harness.Statement) bool { return strings.Contains(s.Text, "walrelay:settings") })
-		idle = all[max(0, len(all)-5):]
+		all = slices.DeleteFunc(s.Statements(t, "walrelay"), func(s harness.Statement) bool { return strings.Contains(s.Text, "walrelay:settings") })
+		idle = slices.DeleteFunc(slices.Clone(all), confirms)
+		idle = idle[max(0, len(idle)-5):]
 		return !slices.ContainsFunc(idle, func(s harness.Statement) bool { return !strings.Contains(s.Text, "walrelay:watch") })
 	})
 	if span := idle[4].At - idle[0].At; span < 4*4.9 {
 		t.Errorf("five statements in %.1f s: %v", span, idle)
+	}
+	// A relay whose own writes caused further confirmations would make one or two a second.
+	confirmations := slices.DeleteFunc(all, func(s harness.Statement) bool { return !confirms(s) || s.At < idle[0].At })
+	if len(confirmations) > 10 {
+		t.Errorf("%d statements to confirm WAL while idle: %v", len(confirmations), confirmations)
 	}
 	r.Stop(t)
 }
