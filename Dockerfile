@@ -2,7 +2,7 @@
 # The image contains only the binary and CA certificates, and runs as a non-root user. Build it with:
 # docker build --build-arg VERSION=$(git describe --tags --always) -t walrelay .
 
-FROM --platform=$BUILDPLATFORM golang:1.26-bookworm AS build
+FROM --platform=$BUILDPLATFORM golang:1.26.12-bookworm AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN --mount=type=cache,target=/go/pkg/mod go mod download
