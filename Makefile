@@ -7,7 +7,7 @@ LDFLAGS  := -s -w -X main.version=$(VERSION)
 ARGS     ?=
 
 # The latest release, whose Go API must be preserved.
-RELEASE  := c500494d
+RELEASE  := 5fc72c60
 
 # Build everything as it is released. A mix of settings would compile each package twice.
 export CGO_ENABLED := 0

@@ -15,9 +15,6 @@ func (in *installation) change() {
 	previous := fixture.Release(in.t, fixture.LatestRelease)
 	in.underLoad(func() {
 		in.relay.Stop(in.t)
-		schema, _, _ := strings.Cut(in.table, ".")
-		in.f.DB.Exec(in.t, "UPDATE "+schema+".walrelay_state SET paused_topics = paused_topics - '/messages', "+
-			"snapshot = substring(snapshot from '^[0-9:,]+') WHERE shard = 0") // docs/messages.md#rollback
 		in.startProgram(previous)
 	})
 	in.underLoad(func() {

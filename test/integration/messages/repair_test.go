@@ -74,7 +74,7 @@ func TestEditOfAMessageTakesEffect(t *testing.T) {
 func TestRetryDoesNotPublishAnInvalidMessage(t *testing.T) {
 	t.Parallel()
 	for _, payload := range []string{"jsonb", "text"} {
-		for _, writer := range []string{"current", fixture.LatestRelease} {
+		for _, writer := range []string{"current", fixture.LatestRelease, fixture.FirstMessageRelease} {
 			t.Run(payload+" "+writer, func(t *testing.T) {
 				t.Parallel()
 				f, path := newDebeziumTable(t, payload), fixture.Build(t)

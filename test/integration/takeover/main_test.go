@@ -26,6 +26,7 @@ const (
 	firstRelease  program = "a064659"
 	secondRelease program = "f59fa9e"
 	thirdRelease  program = "1162333"
+	fourthRelease program = fixture.FirstMessageRelease
 	latestRelease program = fixture.LatestRelease
 	current       program = "current"
 )
@@ -44,6 +45,14 @@ func TestOlderReleases(t *testing.T) {
 		testRelease(t, thirdRelease)
 		t.Run("waiting rows", func(t *testing.T) { testWaitingRows(t, thirdRelease) })
 	})
+	t.Run(string(fourthRelease), func(t *testing.T) {
+		testRelease(t, fourthRelease)
+		t.Run("waiting rows", func(t *testing.T) { testWaitingRows(t, fourthRelease) })
+		t.Run("emitted messages", func(t *testing.T) { testMessagesAcrossAnUpgrade(t, fourthRelease) })
+		t.Run("mixed deployment", func(t *testing.T) { testMixedDeployment(t, fourthRelease) })
+		t.Run("pooled tenants", func(t *testing.T) { testPooledTenants(t, fourthRelease) })
+		t.Run("slots of tenants", func(t *testing.T) { testTenantsKeepTheirSlots(t, fourthRelease) })
+	})
 }
 
 func testRelease(t *testing.T, released program) {
@@ -56,7 +65,7 @@ func testRelease(t *testing.T, released program) {
 
 func TestKilledDuringModeChange(t *testing.T) {
 	harness.Only(t, harness.Long)
-	for _, released := range []program{firstRelease, secondRelease, latestRelease} {
+	for _, released := range []program{firstRelease, secondRelease, fourthRelease, latestRelease} {
 		t.Run(string(released), func(t *testing.T) { testKilledDuringModeChange(t, released) })
 	}
 }

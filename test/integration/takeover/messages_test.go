@@ -8,9 +8,11 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
-// An application calls the outbox_emit of the latest release, with the grants and prepared statements that it
+// An application calls the outbox_emit of a release, with the grants and prepared statements that it
 // had before the upgrade. No call fails, whether the new relay takes over before or after its migration.
-func TestMessagesAcrossAnUpgrade(t *testing.T) {
+func TestMessagesAcrossAnUpgrade(t *testing.T) { testMessagesAcrossAnUpgrade(t, latestRelease) }
+
+func testMessagesAcrossAnUpgrade(t *testing.T, released program) {
 	t.Parallel()
 	for _, s := range []setting{
 		{"at-least-once", "wal", "keep", false}, {"at-least-once", "wal", "keep", true},
@@ -18,7 +20,7 @@ func TestMessagesAcrossAnUpgrade(t *testing.T) {
 	} {
 		t.Run(s.String(), func(t *testing.T) {
 			t.Parallel()
-			f := newTable(t, latestRelease, s.mode, s.delivery, fixture.Set("RELAY_AFTER_PUBLISH", s.after),
+			f := newTable(t, released, s.mode, s.delivery, fixture.Set("RELAY_AFTER_PUBLISH", s.after),
 				fixture.Set("RELAY_KEEP_DEAD_LETTERS", "true"), fixture.Set("REPLICATION_MESSAGE_PREFIX", "outbox"))
 			r := succession{f: f}
 			stream := func(p program) {
@@ -29,7 +31,7 @@ func TestMessagesAcrossAnUpgrade(t *testing.T) {
 				current.command(t, f, "migrate", "up")
 				f.More(t, 50)
 			}
-			stream(latestRelease)
+			stream(released)
 
 			role, conn := f.DB.Name+"_shop", f.DB.Connect(t)
 			overloads := f.DB.Text(t, "SELECT string_agg(oid::regprocedure::text, ', ') FROM pg_proc WHERE proname = 'outbox_emit'")
@@ -56,9 +58,11 @@ func TestMessagesAcrossAnUpgrade(t *testing.T) {
 			if !s.migrated {
 				migrate()
 			}
-			for _, next := range []program{latestRelease, current} {
+			for _, next := range []program{released, current} {
 				r.kill(t)
-				f.DB.Exec(t, "UPDATE walrelay_state SET paused_topics = paused_topics - '/messages', snapshot = substring(snapshot from '^[0-9:,]+') WHERE shard = 0")
+				if next == fourthRelease { // docs/messages.md#rollback
+					f.DB.Exec(t, "UPDATE walrelay_state SET paused_topics = paused_topics - '/messages', snapshot = substring(snapshot from '^[0-9:,]+') WHERE shard = 0")
+				}
 				stream(next)
 				f.More(t, 50)
 			}
@@ -67,6 +71,33 @@ func TestMessagesAcrossAnUpgrade(t *testing.T) {
 				t.Errorf("%s events became dead letters", n)
 			}
 		})
+	}
+}
+
+// The release has recorded its prefix in walrelay_state, and a message waits in the slot.
+func TestMessageRecordOfTheLatestRelease(t *testing.T) {
+	t.Parallel()
+	f := newTable(t, latestRelease, "wal", "at-least-once", fixture.Set("RELAY_AFTER_PUBLISH", "keep"),
+		fixture.Set("RELAY_KEEP_DEAD_LETTERS", "true"), fixture.Set("REPLICATION_MESSAGE_PREFIX", "outbox"))
+	emit := func(payload string) { f.DB.Exec(t, "SELECT outbox_emit('Order', '1', 'Created', '"+payload+"')") }
+	old := fixture.Program(t, latestRelease.path(t), f.Environ(), "run").Ready(t)
+	emit("1")
+	f.Events(t, 1)
+	old.Stop(t)
+	if got := f.DB.Text(t, "SELECT paused_topics ? '/messages' FROM walrelay_state WHERE shard = 0"); got != "t" {
+		t.Fatal("the release has not stored its notice")
+	}
+	emit("2")
+
+	refused := fixture.Program(t, current.path(t), append(f.Environ(), "REPLICATION_MESSAGE_PREFIX="), "run")
+	if code := refused.Code(t); code == 0 || !strings.Contains(refused.Log(), "has logical messages with the prefix") {
+		t.Fatalf("without the prefix, the relay exits with %d:\n%s", code, refused.Log())
+	}
+	relay := fixture.Program(t, current.path(t), f.Environ(), "run").Ready(t)
+	f.Events(t, 2)
+	relay.Stop(t)
+	if got := f.ReadAll(t); len(got) != 2 || string(got[0].Value) != "1" || string(got[1].Value) != "2" {
+		t.Errorf("Kafka has %d records, want the messages 1 and 2", len(got))
 	}
 }
 
@@ -87,7 +118,7 @@ func testMessagesStopIt(t *testing.T, released program) {
 
 	old := fixture.Program(t, released.path(t), withoutMessages, "run")
 	fixture.Await(t, "the release refuses to publish", func() bool {
-		return strings.Contains(old.Log(), "this table has logical messages") || strings.Contains(old.Log(), "which this one would skip")
+		return strings.Contains(old.Log(), "this table has logical messages") || strings.Contains(old.Log(), "would skip")
 	})
 	if old.Running() {
 		old.Kill(t)

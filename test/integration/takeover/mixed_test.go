@@ -43,19 +43,21 @@ func (r *replica) reachedItsMode() bool {
 
 // During a rolling upgrade or rollback, each version remains a standby until the other has exited.
 // Delivery is at-least-once, so that Kafka would neither fence a second leader nor hide its duplicates.
-func TestMixedDeploymentHasOneLeader(t *testing.T) {
+func TestMixedDeploymentHasOneLeader(t *testing.T) { testMixedDeployment(t, latestRelease) }
+
+func testMixedDeployment(t *testing.T, released program) {
 	t.Parallel()
 	for _, pair := range [][2]*replica{
-		{{program: latestRelease, mode: "wal"}, {program: current, mode: "wal"}},
-		{{program: latestRelease, mode: "polling"}, {program: current, mode: "polling"}},
-		{{program: latestRelease, mode: "wal"}, {program: current, mode: "polling"}},
-		{{program: latestRelease, mode: "polling", pipeline: "orders"}, {program: current, mode: "polling", pipeline: "orders"}},
-		{{program: latestRelease, mode: "polling"}, {program: current, mode: "wal", pipeline: "orders"}},
+		{{program: released, mode: "wal"}, {program: current, mode: "wal"}},
+		{{program: released, mode: "polling"}, {program: current, mode: "polling"}},
+		{{program: released, mode: "wal"}, {program: current, mode: "polling"}},
+		{{program: released, mode: "polling", pipeline: "orders"}, {program: current, mode: "polling", pipeline: "orders"}},
+		{{program: released, mode: "polling"}, {program: current, mode: "wal", pipeline: "orders"}},
 	} {
 		leader, standby := pair[0], pair[1]
 		t.Run(fmt.Sprintf("%v and %v", leader, standby), func(t *testing.T) {
 			t.Parallel()
-			f := newTable(t, latestRelease, "wal", "at-least-once")
+			f := newTable(t, released, "wal", "at-least-once")
 			leader.start(t, f)
 			load := f.StartLoad(t, oracle.Load{Rows: 5, Mixed: true})
 			for range 2 {
@@ -83,7 +85,7 @@ func TestMixedDeploymentHasOneLeader(t *testing.T) {
 func TestLeaderWithoutKafkaYieldsToAnotherRelease(t *testing.T) {
 	harness.Only(t, harness.Long)
 	t.Parallel()
-	for _, pair := range [][2]program{{latestRelease, current}, {current, latestRelease}} {
+	for _, pair := range [][2]program{{latestRelease, current}, {current, latestRelease}, {fourthRelease, current}, {current, fourthRelease}} {
 		t.Run(fmt.Sprintf("%v to %v", pair[0], pair[1]), func(t *testing.T) {
 			t.Parallel()
 			f, unreachable := newTable(t, latestRelease, "wal", "at-least-once"), harness.NewProxy(t)

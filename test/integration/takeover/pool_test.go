@@ -8,7 +8,9 @@ import (
 )
 
 // Replicas of both releases replace each other while more tenants than the pool has workers are written to.
-func TestPooledTenantsUnderLoad(t *testing.T) {
+func TestPooledTenantsUnderLoad(t *testing.T) { testPooledTenants(t, latestRelease) }
+
+func testPooledTenants(t *testing.T, released program) {
 	t.Parallel()
 	const tenants = 6
 	f := fixture.New(t, fixture.Bare())
@@ -22,8 +24,8 @@ func TestPooledTenantsUnderLoad(t *testing.T) {
 		f.DB.Exec(t, fmt.Sprint("CREATE SCHEMA t_", i))
 	}
 	current.path(t) // build before the load starts
-	latestRelease.command(t, f, "migrate", "up")
-	leader := fixture.Program(t, latestRelease.path(t), f.Environ(), "run").Ready(t)
+	released.command(t, f, "migrate", "up")
+	leader := fixture.Program(t, released.path(t), f.Environ(), "run").Ready(t)
 	stop := startWriter(t, f.DB.Connect(t), func(n int) (sql, key string) {
 		return insertSQL(fmt.Sprintf("t_%d.outbox", n%tenants)), fmt.Sprint(n % (2 * tenants))
 	})
@@ -35,7 +37,7 @@ func TestPooledTenantsUnderLoad(t *testing.T) {
 		}
 	}
 	caughtUp()
-	for i, next := range []program{current, latestRelease, current} {
+	for i, next := range []program{current, released, current} {
 		replica := fixture.Program(t, next.path(t), f.Environ(), "run").Ready(t)
 		leader.Stop(t)
 		leader = replica

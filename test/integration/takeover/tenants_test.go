@@ -13,7 +13,9 @@ import (
 
 // Tenants keep their slots and publications through an upgrade and a rollback, and each event is
 // published once and in order. With keep, only the slot shows which events are still to be published.
-func TestTenantsKeepTheirSlots(t *testing.T) {
+func TestTenantsKeepTheirSlots(t *testing.T) { testTenantsKeepTheirSlots(t, latestRelease) }
+
+func testTenantsKeepTheirSlots(t *testing.T, released program) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		slots    string
@@ -36,7 +38,7 @@ func TestTenantsKeepTheirSlots(t *testing.T) {
 			for _, schema := range schemas {
 				f.DB.Exec(t, fmt.Sprintf("CREATE SCHEMA %q", schema))
 			}
-			migrate(latestRelease)
+			migrate(released)
 			written := 0 // for each tenant
 			write := func() {
 				sql := ""
@@ -49,7 +51,7 @@ func TestTenantsKeepTheirSlots(t *testing.T) {
 			const namesSQL = `SELECT concat_ws('; ', (SELECT string_agg(slot_name, ' ' ORDER BY slot_name) FROM pg_replication_slots WHERE NOT temporary),
 				(SELECT string_agg(pubname || '=' || schemaname, ' ' ORDER BY pubname) FROM pg_publication_tables))`
 			var names string
-			for i, p := range []program{latestRelease, current, current, latestRelease} {
+			for i, p := range []program{released, current, current, released} {
 				if i == 2 { // the first run of the new version has no migration
 					migrate(current)
 				}
