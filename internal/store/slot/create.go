@@ -23,6 +23,12 @@ const (
 	// cleanupTimeout bounds the cancellation of a slot creation.
 	cleanupTimeout = 5 * time.Second
 
+	// Once the caller's context has ended, an unresponsive server must not delay a shutdown, so the
+	// cancellation gets less time. A temporary slot gets the least: its pool stops only after the
+	// relays have, and PostgreSQL drops the slot anyway once it notices the closed connection.
+	stopGrace          = 1500 * time.Millisecond
+	temporaryStopGrace = 500 * time.Millisecond
+
 	cancelInterval = 100 * time.Millisecond // between two requests to cancel one statement
 
 	writerPoll = 100 * time.Millisecond // between two checks for running transactions
@@ -31,9 +37,8 @@ const (
 // Create issues CREATE_REPLICATION_SLOT. snapshot and option give the same snapshot action in the
 // old keyword syntax and in the option syntax, which failover slots require.
 func (m *Manager) Create(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn, v table.Info, snapshot, option string) error {
-	defer cancelOnTimeout(ctx, repl, m.Log)()
-	cleanupCtx, done := postgres.WithGracePeriod(ctx, cleanupTimeout)
-	defer done()
+	cleanupCtx, stop := cancelOnTimeout(ctx, repl, stopGrace, m.Log)
+	defer stop()
 	createCtx, done := context.WithTimeout(cleanupCtx, 2*createTimeout)
 	defer done()
 	if m.Failover && v.Version >= 170000 {
@@ -60,9 +65,8 @@ func IsWake(name string) bool {
 
 // CreateTemporary creates a slot that PostgreSQL drops when the connection closes.
 func CreateTemporary(ctx context.Context, repl *pgconn.PgConn, name string, log *slog.Logger) error {
-	defer cancelOnTimeout(ctx, repl, log)()
-	cleanupCtx, done := postgres.WithGracePeriod(ctx, cleanupTimeout)
-	defer done()
+	cleanupCtx, stop := cancelOnTimeout(ctx, repl, temporaryStopGrace, log)
+	defer stop()
 	sql := fmt.Sprintf(`CREATE_REPLICATION_SLOT "%s" TEMPORARY LOGICAL pgoutput NOEXPORT_SNAPSHOT`, name)
 	if _, err := postgres.QuerySimple(cleanupCtx, repl, sql); err != nil {
 		return fmt.Errorf("create a temporary slot, which waits for running write transactions: %w", err)
@@ -72,11 +76,12 @@ func CreateTemporary(ctx context.Context, repl *pgconn.PgConn, name string, log 
 
 // cancelOnTimeout cancels the connection's statement after createTimeout or when ctx ends. Closing
 // the connection is not enough: the walsender would keep waiting and leave a slot behind, and it
-// ignores statement_timeout.
+// ignores statement_timeout. Run the statement with cleanupCtx, which ends grace after ctx.
 //
 // A cancel request that arrives before the statement has no effect, so it is repeated until stop is
 // called. Once stop returns, no request can hit the next statement.
-func cancelOnTimeout(ctx context.Context, repl *pgconn.PgConn, log *slog.Logger) (stop func()) {
+func cancelOnTimeout(ctx context.Context, repl *pgconn.PgConn, grace time.Duration, log *slog.Logger) (cleanupCtx context.Context, stop func()) {
+	cleanupCtx, release := postgres.WithGracePeriod(ctx, grace)
 	running, end := context.WithCancel(context.WithoutCancel(ctx))
 	ended := make(chan struct{})
 	go func() {
@@ -88,7 +93,7 @@ func cancelOnTimeout(ctx context.Context, repl *pgconn.PgConn, log *slog.Logger)
 		case <-ctx.Done():
 		case <-late.C:
 		}
-		limit, done := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+		limit, done := context.WithTimeout(cleanupCtx, cleanupTimeout)
 		defer done()
 		for running.Err() == nil && limit.Err() == nil {
 			if err := repl.CancelRequest(limit); err != nil && running.Err() == nil {
@@ -97,9 +102,10 @@ func cancelOnTimeout(ctx context.Context, repl *pgconn.PgConn, log *slog.Logger)
 			_ = postgres.Sleep(running, cancelInterval)
 		}
 	}()
-	return func() {
+	return cleanupCtx, func() {
 		end()
 		<-ended
+		release()
 	}
 }
 
