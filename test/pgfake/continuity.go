@@ -1,6 +1,7 @@
 package pgfake
 
 import (
+	"encoding/json"
 	"errors"
 	"slices"
 	"strconv"
@@ -93,6 +94,17 @@ func (s *Server) HasSlotRecord() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return !slices.ContainsFunc(shard.All(s.cfg.Shards), func(id shard.ID) bool { return s.slotRowLocked(id, 1<<16).end == 0 })
+}
+
+// HasOpenGap reports whether walrelay_state shows a gap after which no relay has streamed.
+func (s *Server) HasOpenGap() bool {
+	const gapShard = 1<<16 + 1
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.ContainsFunc(shard.All(s.cfg.Shards), func(id shard.ID) bool {
+		var gap struct{ Open bool }
+		return json.Unmarshal([]byte(s.slotRowLocked(id, gapShard).text), &gap) == nil && gap.Open
+	})
 }
 
 // slotShardsLocked returns the distinct shards of slotRows, in order.

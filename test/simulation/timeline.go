@@ -185,7 +185,8 @@ func (w *world) rollBack(replace func()) {
 	_, before := w.pg.LSN()
 	replace()
 	_, after := w.pg.LSN()
-	disrupted, unrecorded := !w.slotHealthy() || w.inGap(), w.hasState() && !w.pg.HasSlotRecord()
+	// A return to a moment within an earlier gap undoes the recovery from it, even if the slot was valid again by then.
+	disrupted, unrecorded := !w.slotHealthy() || w.inGap() || w.pg.HasOpenGap(), w.hasState() && !w.pg.HasSlotRecord()
 	if disrupted {
 		w.openGap(0)
 	}
