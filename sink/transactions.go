@@ -80,6 +80,10 @@ const (
 	// pause, 5% with 2 ms, and under 1% with 4 ms.
 	markerDelay = 4 * time.Millisecond
 
+	// commitTimeout limits a commit, which kgo would resend forever. It exceeds transactionTimeout,
+	// so that the relay does not give up on a transaction that Kafka may still commit.
+	commitTimeout = 2 * transactionTimeout
+
 	abortTimeout = time.Second // if an abort takes longer, Kafka times the transaction out
 
 	promiseTimeout = 5 * time.Second // for a closed client to call its remaining promises
@@ -345,7 +349,12 @@ func (ts *transactions) commitCheckpoint(ctx context.Context) error {
 		return err
 	}
 	sent := time.Now()
-	if err := client.EndTransaction(ctx, kgo.TryCommit); err != nil {
+	limited, done := context.WithTimeout(ctx, commitTimeout)
+	defer done()
+	if err := client.EndTransaction(limited, kgo.TryCommit); err != nil {
+		if limited.Err() != nil && ctx.Err() == nil {
+			err = fmt.Errorf("kafka did not confirm it within %v: check that the transaction coordinator is running: %w", commitTimeout, err)
+		}
 		return fmt.Errorf("commit: %w", err) // it may have succeeded; Resume reads the outcome
 	}
 	ts.committedAt = time.Now()
@@ -396,7 +405,8 @@ func (ts *transactions) abort(ctx context.Context, err error) error {
 	if ts.awaitPromises(timeoutCtx) != nil {
 		ts.discardClient(ctx, client)
 	} else if ts.id() != "" {
-		_ = client.EndTransaction(timeoutCtx, kgo.TryAbort) // if this fails, Kafka aborts on timeout
+		// kgo refuses this after a commit with an unknown outcome. Resume or Kafka's timeout then ends the transaction.
+		_ = client.EndTransaction(timeoutCtx, kgo.TryAbort)
 	}
 	ts.metrics.aborted.Add(1)
 	if isFenced(err) {
