@@ -63,9 +63,9 @@ func TestDockerfile(t *testing.T) {
 	})
 }
 
-// The Dockerfile's base image, which TestDockerfile replaces, has the Go version that go.mod requires.
+// The Dockerfile's base image, which TestDockerfile replaces, has the Go version of go.mod's toolchain line.
 func TestDockerfileGoVersion(t *testing.T) {
-	version := regexp.MustCompile(`(?m)^go (\d+\.\d+)`).FindStringSubmatch(read(t, "../../go.mod"))[1]
+	version := regexp.MustCompile(`(?m)^toolchain go(\S+)`).FindStringSubmatch(read(t, "../../go.mod"))[1]
 	if !strings.Contains(read(t, "../../Dockerfile"), " golang:"+version+"-") {
 		t.Errorf("the Dockerfile does not build with golang:%s", version)
 	}
@@ -90,7 +90,8 @@ func (b buildah) baseImage(t *testing.T) string {
 	if err := os.Mkdir(filepath.Join(root, "tmp"), 0o777); err != nil {
 		t.Fatal(err)
 	}
-	b.do(t, "config", "--env", "PATH=/usr/local/go/bin:/bin", "--env", "GOPATH=/go", "--env", "GOPROXY=file:///modules", "--env", "GOSUMDB=off", container)
+	b.do(t, "config", "--env", "PATH=/usr/local/go/bin:/bin", "--env", "GOPATH=/go", "--env", "GOPROXY=file:///modules", "--env", "GOSUMDB=off",
+		"--env", "GOTOOLCHAIN=local", container)
 	return b.do(t, "commit", "--quiet", "--rm", container, "base")
 }
 
