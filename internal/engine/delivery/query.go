@@ -284,9 +284,9 @@ func (r *BatchReader) checkIdentity(pid, mark []byte) error {
 
 // ArrayLiteral formats strings as a PostgreSQL array.
 func ArrayLiteral(all []string) []byte {
-	quoted := make([]string, len(all))
+	quoted, escape := make([]string, len(all)), strings.NewReplacer(`\`, `\\`, `"`, `\"`)
 	for i, s := range all {
-		quoted[i] = `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(s) + `"`
+		quoted[i] = `"` + escape.Replace(s) + `"`
 	}
 	return []byte("{" + strings.Join(quoted, ",") + "}")
 }
