@@ -127,6 +127,11 @@ test-simulation: test-tools ## Run the simulation's main scenarios with the race
 	$(RACE) ./test/simulation -run 'TestScenarios|TestRegressions|TestPlanned$$' -timeout 60m $(ARGS)
 	@$(SUITE) -simulation -- -timeout 60m $(ARGS)
 
+.PHONY: scenarios
+scenarios: ## Spread simulation scenarios over all generators: make scenarios RUNS=10000 SEED=1
+	$(GO) test -tags synctests -vet=off -count=1 -v -timeout 0 ./test/simulation -run TestAllGenerators \
+	  -sim.runs=$(or $(RUNS),10000) -sim.seed=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom))) $(ARGS)
+
 CHAOS := $(UP) -kafka=false -postgres=false -- $(GO) test ./test/chaos -run TestChaos -v -vet=off -timeout 24h
 
 .PHONY: test-chaos

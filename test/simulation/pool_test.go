@@ -8,17 +8,7 @@ import (
 )
 
 // Generated scenarios violate no guarantee if pooled tables and single relays succeed each other.
-func TestPooledScenarios(t *testing.T) {
-	forEachSeed(t, func(t *testing.T, seed uint64) {
-		p := generatePooled(seed)
-		if *withoutPool {
-			p.Setup.Pool = NoPool
-		}
-		if r := run(t, p); len(r.Violations) > 0 {
-			reportFailure(t, r, *details > 0)
-		}
-	})
-}
+func TestPooledScenarios(t *testing.T) { runGenerated(t, themedRuns(), t.Name()) }
 
 // eachPool runs a test with and without the temporary slot.
 func eachPool(t *testing.T, test func(*testing.T, Setup)) {

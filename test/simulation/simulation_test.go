@@ -7,9 +7,6 @@ import (
 	"os"
 	"runtime"
 	"runtime/debug"
-	"strconv"
-	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -18,7 +15,7 @@ import (
 )
 
 var (
-	runs        = flag.Int("sim.runs", 0, "scenarios to run; 0: SIM_RUNS, else 500, or 100 with -short, or 40 with -race, or 1 with -sim.seed")
+	runs        = flag.Int("sim.runs", 0, "generated scenarios per test; 0: 1 with -sim.seed, else the default of the test")
 	seed        = flag.Uint64("sim.seed", 0, "seed of the first scenario; 0: 1")
 	shrinkTime  = flag.Duration("sim.shrink", time.Minute, "how long a failing plan is shrunk")
 	details     = flag.Int("sim.details", 2, "failing scenarios to shrink and print in full")
@@ -39,74 +36,6 @@ func TestMain(m *testing.M) {
 		}
 	}
 	os.Exit(code)
-}
-
-// Generated scenarios, with consecutive seeds from -sim.seed, violate no guarantee.
-func TestScenarios(t *testing.T) {
-	n, first := uint64(*runs), *seed
-	switch {
-	case n > 0:
-	case first > 0:
-		n = 1
-	case raced:
-		n = 40
-	case testing.Short():
-		n = 100
-	case os.Getenv("SIM_RUNS") != "":
-		var err error
-		if n, err = strconv.ParseUint(os.Getenv("SIM_RUNS"), 10, 32); err != nil {
-			t.Fatalf("SIM_RUNS: %v", err)
-		}
-	default:
-		n = 500
-	}
-	if first == 0 {
-		first = 1
-	}
-	var next atomic.Uint64
-	var total struct {
-		sync.Mutex
-		Counts
-	}
-	var broken atomic.Int32
-	began := time.Now()
-	progress := time.NewTicker(30 * time.Second) // progress is logged with -v
-	t.Cleanup(func() {
-		progress.Stop()
-		fmt.Printf("%v%d failed, %d rerun on one broker, %v\n", total.Counts, broken.Load(), stopped.Load(), time.Since(began).Round(time.Millisecond))
-	})
-	for i := range runtime.GOMAXPROCS(0) {
-		t.Run(fmt.Sprint("worker", i), func(t *testing.T) {
-			t.Parallel()
-			for i := next.Add(1) - 1; i < n && (broken.Load() == 0 || !failFast()); i = next.Add(1) - 1 {
-				p := Generate(first + i)
-				if *withoutPool {
-					p.Setup.Pool = NoPool
-				}
-				select {
-				case <-progress.C:
-					t.Logf("%d of %d scenarios run, %d failed", i, n, broken.Load())
-				default:
-				}
-				if *printPlans {
-					t.Log(p)
-				}
-				r := run(t, p)
-				total.Lock()
-				total.add(r.Counts)
-				total.Unlock()
-				if len(r.Violations) > 0 {
-					reportFailure(t, r, int(broken.Add(1)) <= *details)
-				}
-			}
-		})
-	}
-}
-
-// failFast reports whether go test's -failfast is set.
-func failFast() bool {
-	f := flag.Lookup("test.failfast")
-	return f != nil && f.Value.String() == "true"
 }
 
 // A scenario counts as hung if virtual time does not advance for maxStallChecks checks,
@@ -193,29 +122,3 @@ func hasGoroutine(stacks []byte, bubble, state, call string) bool {
 
 // stopped counts abandoned scenarios, whose goroutines leak.
 var stopped atomic.Int64
-
-// reportFailure fails the test. If full is set, it shrinks the plan and prints it with the logs.
-func reportFailure(t *testing.T, r Result, full bool) {
-	t.Helper()
-	first := r
-	if !testing.Verbose() { // otherwise the failure appears only when the test ends
-		fmt.Printf("%s: seed %d violates %q\n", t.Name(), r.Plan.Seed, r.Violations[0].Guarantee)
-	}
-	if !full {
-		t.Errorf("seed %d: %v", r.Plan.Seed, r.Violations[0])
-		return
-	}
-	r = Shrink(r, *shrinkTime, func(p Plan) (Result, bool) { return runOnce(t, p) })
-	var b strings.Builder
-	for _, v := range r.Violations {
-		fmt.Fprintln(&b, v)
-	}
-	fmt.Fprintf(&b, "\nplan, shrunk from %d steps to %d:\n%s", len(first.Plan.Steps), len(r.Plan.Steps), r.Plan)
-	fmt.Fprintf(&b, "\nrelay logs:\n%s", r.Log)
-	fmt.Fprintf(&b, "\nviolations of seed %d before shrinking:\n", first.Plan.Seed)
-	for _, v := range first.Violations {
-		fmt.Fprintln(&b, v)
-	}
-	fmt.Fprintf(&b, "\nto repeat it: go test -tags synctests ./test/simulation -run TestScenarios -sim.seed=%d\n", first.Plan.Seed)
-	t.Error(b.String())
-}

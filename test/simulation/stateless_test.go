@@ -9,13 +9,7 @@ import (
 )
 
 // Generated scenarios violate no guarantee if they all have the theme of generateRecovery.
-func TestRecoveryScenarios(t *testing.T) {
-	forEachSeed(t, func(t *testing.T, seed uint64) {
-		if r := run(t, generateRecovery(seed)); len(r.Violations) > 0 {
-			reportFailure(t, r, *details > 0)
-		}
-	})
-}
+func TestRecoveryScenarios(t *testing.T) { runGenerated(t, themedRuns(), t.Name()) }
 
 // Without walrelay_state, a relay cannot notice that the slot was replaced while it was down. It must warn of that.
 func TestUndetectableGapIsAnnounced(t *testing.T) {

@@ -10,16 +10,7 @@ import (
 
 // Generated scenarios violate no guarantee if the outbox shares its worker with publishing tenants, one
 // of which is stuck, and the other tenants recover too.
-func TestPooledScenariosWithTenants(t *testing.T) {
-	forEachSeed(t, func(t *testing.T, seed uint64) {
-		p := generatePooled(seed)
-		p.Setup.Tenants = 3
-		p.Steps = steps(p.Steps, []Step{{time.Duration(seed%10) * time.Second, stuckTenant{0}}})
-		if r := run(t, p); len(r.Violations) > 0 {
-			reportFailure(t, r, *details > 0)
-		}
-	})
-}
+func TestPooledScenariosWithTenants(t *testing.T) { runGenerated(t, themedRuns(), t.Name()) }
 
 func withTenants(n int) Setup {
 	setup := withStateTable(relay.Polling)
