@@ -34,3 +34,13 @@ func (d *Decoder) isOutbox(id uint32, named bool) bool {
 	}
 	return named || id == r.oid && (r.required || r.from <= commit) && commit < r.to && (d.relation.id == 0 || d.relation.id == id)
 }
+
+// MayBeOutbox reports whether a Relation message could describe the outbox, whenever its transaction
+// commits. It does not change the decoder. A malformed message could, so that Decode gets to reject it.
+func (d *Decoder) MayBeOutbox(relation []byte) bool {
+	r := reader{msg: relation}
+	r.byte("type")
+	id := r.uint32("relation id")
+	schema, name := r.string("schema"), r.string("name")
+	return !r.ok() || id == d.renamed.oid || string(schema) == d.table.Schema && string(name) == d.table.Name
+}

@@ -69,7 +69,19 @@ func (x *session) next() (typ byte, msg []byte, large int, err error) {
 	if x.assembler.Replaying() && time.Now().After(x.statusDue()) {
 		return 0, nil, 0, walsender.ErrDeadline
 	}
-	return x.assembler.Next()
+	typ, msg, large, err = x.assembler.Next()
+	if n := x.assembler.Omitted(); n > 0 { // the position of an event counts the inserts into all tables
+		x.txn.position.Ordinal += uint32(n)
+		x.tracker.Skip(n)
+	}
+	return typ, msg, large, err
+}
+
+// newAssembler returns an Assembler for the session's stream that holds only the outbox's rows.
+func (x *session) newAssembler() *walsender.Assembler {
+	return walsender.NewAssembler(x.wire, walsender.AssemblerOptions{
+		Limit: x.source.heldBytes, Wanted: x.decoder.MayBeOutbox, VerifySubtransactions: x.verifySubtransactions, VerifyNoRollback: x.verifyNoRollback,
+	})
 }
 
 // readFailed handles an error of next.
@@ -89,7 +101,8 @@ func (x *session) failedInBlock(pg *pgconn.PgError) bool {
 // fallBack ends the session gracefully, without reading another message, and selects protocol 1.
 func (x *session) fallBack(cause error) error {
 	x.source.protocol.fallback = true
-	x.log.Info("a large transaction cannot be read while it is in progress: PostgreSQL will spill it to disk, and later events wait for it", "cause", cause)
+	x.log.Info("a transaction cannot be read while it is in progress: PostgreSQL will spill large transactions to disk, and later events wait for them",
+		"cause", cause)
 	x.requestRestart(errToProtocol1)
 	if err := x.handleInterrupt(); err != nil {
 		return err
@@ -104,7 +117,7 @@ SELECT count(*) FROM unnest($1::bigint[]) t (xid), (SELECT pg_snapshot_xmax(pg_c
 WHERE coalesce(pg_xact_status((near + ((xid - near + 2147483648) & 4294967295) - 2147483648)::text::xid8), 'aborted') = 'aborted'`
 
 // verifySubtransactions returns an error unless the subtransactions of a committed transaction have
-// committed with it; see walsender.NewAssembler.
+// committed with it; see walsender.AssemblerOptions.
 func (x *session) verifySubtransactions(xids []uint32) error {
 	var aborted int64
 	err := x.lookup.Query(func(ctx context.Context, conn *pgx.Conn) error {
@@ -115,6 +128,34 @@ func (x *session) verifySubtransactions(xids []uint32) error {
 		return fmt.Errorf("has subtransactions whose status is unknown: %w", err)
 	case aborted > 0:
 		return errors.New("has a subtransaction whose rollback PostgreSQL has not announced")
+	}
+	return nil
+}
+
+// maxLaterXIDs limits the work of rollbackSQL.
+const maxLaterXIDs = 100_000
+
+// rollbackSQL returns whether one of the XIDs after $1 is not known to have survived, or there are more than $2
+// of them. An XID that has been rolled back is always below the xmax of a later snapshot.
+const rollbackSQL = `/* walrelay:rollback */
+SELECT CASE WHEN later > $2::bigint THEN true ELSE EXISTS (
+  SELECT FROM generate_series(xmax - later, xmax - 1) t (xid) WHERE coalesce(pg_xact_status(xid::text::xid8), 'aborted') = 'aborted') END
+FROM (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint) s (xmax),
+  LATERAL (SELECT ((xmax - $1::bigint + 2147483648) & 4294967295) - 2147483648 - 1) l (later)`
+
+// verifyNoRollback returns an error if a subtransaction of xid may have been rolled back. PostgreSQL does not
+// list the subtransactions, but their XIDs follow that of their parent. The rollback of an unrelated, later
+// transaction therefore causes the error too.
+func (x *session) verifyNoRollback(xid uint32) error {
+	var possible bool
+	err := x.lookup.Query(func(ctx context.Context, conn *pgx.Conn) error {
+		return conn.QueryRow(ctx, rollbackSQL, int64(xid), maxLaterXIDs).Scan(&possible)
+	})
+	switch {
+	case err != nil:
+		return fmt.Errorf("has a logical message whose status is unknown: %w", err)
+	case possible:
+		return errors.New("has a logical message, and a rollback to a savepoint cannot be ruled out")
 	}
 	return nil
 }

@@ -123,7 +123,8 @@ type shutdown struct {
 	since     time.Time       // when the shutdown or restart request was noticed, or zero
 	err       error           // the session's result if the loop returns errEnded
 
-	unanswered bool // the walsender has not responded to the end of the stream
+	copyDone   bool // the relay has ended the stream
+	unanswered bool // the walsender has not responded to that
 }
 
 // run runs the stream and settle goroutines until either ends. A failure of the settle goroutine
@@ -161,9 +162,7 @@ func (x *session) run(stopCtx, abortCtx context.Context, settler *settling) erro
 			x.log.Info("could not store the final progress", "error", err)
 		}
 	}
-	if x.shutdown.unanswered {
-		x.terminateWalsender(abortCtx, settler.sql)
-	}
+	x.releaseWalsender(abortCtx, settler.sql)
 	return err
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/decoder"
+	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/walsender"
 	"walrelay/internal/store/slot"
 )
@@ -91,10 +92,16 @@ func (x *session) closeStream() error {
 	if x.signals.restart.Load() == errToProtocol1 && !x.stopping() {
 		return nil // the server would first send the rest of its block, and the next session knows the position anyway
 	}
+	return x.endCopy(2 * time.Second)
+}
+
+// endCopy asks the server to end the COPY, and records whether it has responded in time.
+func (x *session) endCopy(patience time.Duration) error {
+	x.shutdown.copyDone = true
 	if err := x.wire.SendCopyDone(); err != nil {
 		return fmt.Errorf("end the stream: %w", err)
 	}
-	for deadline := time.Now().Add(2 * time.Second); time.Now().Before(deadline); {
+	for deadline := time.Now().Add(patience); time.Now().Before(deadline); {
 		if err := x.wire.SetReadDeadline(deadline); err != nil { // set each time, because session.interrupt overwrites it
 			return err
 		}
@@ -108,17 +115,35 @@ func (x *session) closeStream() error {
 	return nil // whatever is not confirmed will be sent again
 }
 
-// terminateWalsender ends the session's own walsender. While that works through a large transaction it
-// does not notice a disconnect, and keeps the advisory lock and the slot from the next leader. The
-// replication connection is still open, so the PID cannot have been reused.
-func (x *session) terminateWalsender(ctx context.Context, conn *pgx.Conn) {
-	ctx, done := context.WithTimeout(ctx, finishTimeout)
-	defer done()
-	_, err := conn.Exec(ctx, `/* walrelay:terminate-walsender */
-SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = $1::text AND active_pid = $2`, x.outbox.Names.Slot(), x.origin.pid)
-	if err != nil {
+// releaseWalsender terminates the session's own walsender unless that responds, however the session has
+// ended. While it works through a large transaction it does not notice a disconnect, and keeps the
+// advisory lock and the slot from the next leader.
+func (x *session) releaseWalsender(ctx context.Context, conn *pgx.Conn) {
+	if !x.shutdown.copyDone && ctx.Err() == nil && !x.wire.Ended() {
+		_ = x.endCopy(busyPatience) // the session already has its result
+	}
+	if !x.shutdown.unanswered {
+		return
+	}
+	if err := x.terminateWalsender(ctx, conn); err != nil {
 		x.log.Info("could not terminate the busy walsender: the next session waits until it exits", "pid", x.origin.pid, "error", err)
 	}
+}
+
+// terminateWalsender uses conn, or a new connection if that has ended with the session.
+func (x *session) terminateWalsender(ctx context.Context, conn *pgx.Conn) (err error) {
+	if conn.IsClosed() {
+		connecting, done := context.WithTimeout(ctx, finishTimeout)
+		defer done()
+		conn, err = x.connectSameServer(connecting)
+		if err != nil {
+			return err
+		}
+		defer postgres.Close(conn.PgConn())
+	}
+	ctx, done := context.WithTimeout(ctx, finishTimeout)
+	defer done()
+	return slot.Terminate(ctx, conn, x.outbox.Names.Slot(), x.origin.pid)
 }
 
 // pg_upgrade migrates a slot only if it has confirmed every transaction of its database. A stopping

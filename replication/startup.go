@@ -147,7 +147,7 @@ func (x *startup) start(ctx context.Context, s *session) error {
 		x.outbox.Names.Slot(), version, strings.ReplaceAll(pgx.Identifier{x.outbox.Names.Publication()}.Sanitize(), "'", "''"), messages)
 	return x.handover.StartReplication(ctx, func(ctx context.Context) (err error) {
 		s.wire, err = walsender.Start(ctx, x.repl, sql, walsender.Options{Limit: limit, Notice: s.notice, BeforeRead: s.flush})
-		s.assembler = walsender.NewAssembler(s.wire, x.source.heldBytes, s.verifySubtransactions)
+		s.assembler = s.newAssembler()
 		return err
 	})
 }

@@ -55,6 +55,14 @@ func (t *Tx) RollbackToSavepoint() {
 	t.txn.rows, t.sub = slices.Clip(t.txn.rows[:t.sub.rows]), nil
 }
 
+// AbortWithStreamAbort rolls back, and has a Stream Abort sent even with protocol 1, as PostgreSQL 18.6 can.
+func (t *Tx) AbortWithStreamAbort() {
+	t.s.mu.Lock()
+	t.txn.stray = true
+	t.s.mu.Unlock()
+	t.Abort()
+}
+
 // buffered is what a walsender knows about a transaction in progress.
 type buffered struct {
 	txn        *Txn
@@ -236,6 +244,18 @@ func (w *walsender) dequeueLocked() error {
 	return nil
 }
 
+// abortsAfter reports whether e is the abort record of a transaction or subtransaction with a later XID.
+func (e *entry) abortsAfter(xid uint32) bool {
+	if e.kind != entryAbort {
+		return false
+	}
+	aborted := e.txn.XID
+	if e.sub != nil {
+		aborted = e.sub.xid
+	}
+	return int32(uint32(aborted)-xid) > 0
+}
+
 // handleInProgress handles the statements of a relay that reads with protocol 2.
 func (s *Server) handleInProgress() {
 	s.Handle(Statement{
@@ -247,6 +267,16 @@ func (s *Server) handleInProgress() {
 			defer s.mu.Unlock()
 			xids = slices.DeleteFunc(xids, func(xid uint32) bool { return s.subtxns[xid] != nil && s.subtxns[xid].aborted == 0 })
 			return [][]any{{int64(len(xids))}}, err
+		},
+	})
+	s.Handle(Statement{
+		Match: Tagged("rollback"), Params: []uint32{pgtype.Int8OID, pgtype.Int8OID}, Columns: []Column{{"case", pgtype.BoolOID}},
+		Run: func(c *Call) ([][]any, error) {
+			var xid uint32
+			err := c.Scan(0, &xid)
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			return [][]any{{slices.ContainsFunc(s.wal.entries, func(e entry) bool { return e.abortsAfter(xid) })}}, err
 		},
 	})
 	s.Handle(Statement{

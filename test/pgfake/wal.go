@@ -112,6 +112,7 @@ type Txn struct {
 	rows  []*row
 	raw   [][]byte // pgoutput messages sent before Commit as they are
 	shown bool     // other snapshots see it
+	stray bool     // see Tx.AbortWithStreamAbort
 }
 
 // LSN returns the WAL insert and flush positions.

@@ -53,6 +53,9 @@ func (w *walsender) hasWALLocked() bool {
 // decodeLocked processes the next WAL entry. For a commit, it starts sending the transaction.
 func (w *walsender) decodeLocked(e *entry) error {
 	streamed := w.streaming && w.streamLocked(e)
+	if !w.streaming && e.kind == entryAbort && e.txn.stray {
+		w.queueAbort(&buffered{txn: e.txn}, e, e.txn.XID)
+	}
 	if !streamed && e.kind == entryCommit && w.sendsLocked(e.txn) {
 		if err := w.s.streamError; err != nil {
 			return w.failLocked(err)

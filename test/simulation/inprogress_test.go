@@ -20,6 +20,8 @@ func TestTransactionsInProgress(t *testing.T) {
 	}
 	deleted := held
 	deleted.Delete = true
+	released := held
+	released.RolledBack = 0
 	for _, c := range []struct {
 		name     string
 		messages bool
@@ -39,6 +41,7 @@ func TestTransactionsInProgress(t *testing.T) {
 			{s, Write{Seed: 1, Rows: 1700, Size: 12 << 10, Keys: 5, How: Slow, Late: 30 * s}}, {2 * s, small(2)}, {9 * s, Housekeeping{}}}},
 		{name: "oversized row", cause: "has a row", steps: []Step{{s, Write{Seed: 1, Rows: 9, Keys: 3, Bulk: 1 << 20, Poison: Huge}}}},
 		{name: "message in a savepoint", messages: true, cause: "logical message", steps: during(Housekeeping{})},
+		{name: "message without a rollback", messages: true, steps: []Step{{s, released}, {2 * s, small(2)}}},
 		{name: "unannounced rollback", cause: "has not announced", steps: []Step{{s, spilledSavepoint{}}, {2 * s, small(2)}, {4 * s, Kill{0, s}}}},
 		{name: "server error", cause: "SQLSTATE", steps: []Step{{s, FailStream{s / 100}}, {s, held}, {s, small(2)}}},
 	} {
@@ -84,4 +87,25 @@ func (spilledSavepoint) do(w *world) {
 		tx.RollbackToSavepoint()
 		w.committed(tx.Commit())
 	})
+}
+
+// A Stream Abort is not part of protocol 1, but PostgreSQL 18.6 can send one. It must not end the session.
+func TestStreamAbortWithProtocol1(t *testing.T) {
+	const s = time.Second
+	setup := withStateTable(relay.WAL)
+	setup.WorkMem, setup.Slot, setup.Delay = 64<<10, true, time.Millisecond
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{{s, overflowing(1, Plain)}, {3 * s, strayAbort{}}, {4 * s, Write{Seed: 2, Rows: 2, Keys: 3}}}})
+	if !strings.Contains(r.Log, "with pgoutput protocol 1") || strings.Contains(r.Log, "session ended") || r.Duplicates > 0 {
+		t.Errorf("want one fallback to protocol 1, no failure and no duplicates; got %d duplicates\n%s", r.Duplicates, r.Log)
+	}
+}
+
+type strayAbort struct{}
+
+func (strayAbort) String() string { return "a rollback causes a Stream Abort in either protocol" }
+
+func (strayAbort) do(w *world) {
+	tx := w.pg.Begin()
+	tx.Write(100)
+	tx.AbortWithStreamAbort()
 }

@@ -16,6 +16,9 @@ const (
 	kindCommit       = 'C'
 	kindOrigin       = 'O'
 	kindRelation     = 'R'
+	kindInsert       = 'I'
+	kindUpdate       = 'U'
+	kindDelete       = 'D'
 	kindMessage      = 'M'
 	kindStreamStart  = 'S'
 	kindStreamStop   = 'E'
@@ -23,11 +26,13 @@ const (
 	kindStreamAbort  = 'A'
 
 	xidLen          = 4
+	oidLen          = 4
+	rowStartLen     = 1 + xidLen + oidLen        // of an Insert, Update or Delete inside a block
 	streamStartLen  = 1 + xidLen + 1             // whether it is the transaction's first block
 	streamCommitLen = 1 + xidLen + 1 + 8 + 8 + 8 // flags, start and end of the commit record, time
 	streamAbortLen  = 1 + xidLen + xidLen        // the transaction, and it or a subtransaction
 
-	heldOverhead = 64 // bytes per held message, for its slice and the rounding of its allocation
+	heldOverhead = 64 // bytes per held message, for its heldMessage and the rounding of its allocation
 )
 
 // ErrNeedsProtocol1 reports a transaction that an Assembler cannot deliver. The stream must end
@@ -37,7 +42,25 @@ var ErrNeedsProtocol1 = errors.New("a transaction must be read with protocol 1")
 // Source is the part of a Stream that an Assembler reads.
 type Source interface {
 	Next() (typ byte, body []byte, large int, err error)
+	Head() []byte
 	Discard(n int)
+}
+
+// AssemblerOptions configure an Assembler.
+type AssemblerOptions struct {
+	Limit int // bytes that all transactions in progress may occupy
+
+	// Wanted reports whether the caller may need the inserts that follow a Relation message.
+	Wanted func(relation []byte) bool
+
+	// VerifySubtransactions returns an error unless none of these subtransactions was rolled back.
+	// PostgreSQL sends no Stream Abort for a subtransaction whose changes it has streamed only from a
+	// spill file with more than 4,096 changes.
+	VerifySubtransactions func(xids []uint32) error
+
+	// VerifyNoRollback returns an error unless no subtransaction of xid has been rolled back. A logical
+	// message has the top-level XID even inside a savepoint, so any rollback may include it.
+	VerifyNoRollback func(xid uint32) error
 }
 
 // Assembler turns a stream of pgoutput protocol 2 into one of protocol 1.
@@ -46,52 +69,64 @@ type Source interface {
 // spilling it to disk. The Assembler holds those messages, and returns them at the commit, between a
 // Begin and a Commit. Everything else passes through without a copy.
 //
-// The result has the same changes in the same order. It can repeat a Relation or Type message, and
-// omits the Origin of a held transaction, and held transactions without published changes.
+// The result has the same changes in the same order, but can repeat a Relation or Type message. Of a held
+// transaction it omits the Origin, all updates and deletes, and the inserts that are not wanted; see
+// Omitted. A held transaction without published changes is omitted entirely.
 type Assembler struct {
 	source Source
-	limit  int
-	verify func(subtransactions []uint32) error
+	opts   AssemblerOptions
 
 	open   map[uint32]*heldTxn // by top-level XID
 	block  *heldTxn            // the transaction whose block is being received, or nil
 	bytes  int                 // held by open
-	replay [][]byte            // the rest of a committed transaction
+	replay []heldMessage       // the rest of a committed transaction
 	err    error
+
+	omitted int // see Omitted
 }
 
 // heldTxn is a transaction in progress.
 type heldTxn struct {
 	xid      uint32
-	messages [][]byte       // XLogData, as in protocol 1
-	first    map[uint32]int // by subtransaction: the index of its first message
-	outdated bool           // the server has since described one of its tables differently
+	messages []heldMessage
+	first    map[uint32]int  // by subtransaction: the index of its first message
+	unwanted map[uint32]bool // by table, according to its latest Relation message in this transaction
+	outdated bool            // the server has since described one of its tables differently
+	emitted  bool            // it has sent a logical message
 }
 
-// NewAssembler returns an Assembler that holds at most limit bytes.
-//
-// PostgreSQL sends no Stream Abort for a subtransaction whose changes it has streamed only from a
-// spill file with more than 4,096 changes. Before a transaction with changes of subtransactions is
-// returned, verify must therefore establish that none of them was rolled back, or return an error.
-func NewAssembler(source Source, limit int, verify func(subtransactions []uint32) error) *Assembler {
-	return &Assembler{source: source, limit: limit, verify: verify, open: make(map[uint32]*heldTxn)}
+// heldMessage is a message, or a run of inserts that are only counted.
+type heldMessage struct {
+	data    []byte // XLogData, as in protocol 1; nil for a run
+	inserts int    // the length of the run
+}
+
+// NewAssembler returns an Assembler that reads from source.
+func NewAssembler(source Source, o AssemblerOptions) *Assembler {
+	return &Assembler{source: source, opts: o, open: make(map[uint32]*heldTxn)}
 }
 
 // Next is like Stream.Next. It does not read from the stream until a committed transaction has been
 // returned completely, so no keepalive overtakes it. After ErrNeedsProtocol1 it returns nothing else.
 func (a *Assembler) Next() (typ byte, body []byte, large int, err error) {
-	for a.err == nil {
-		if len(a.replay) > 0 {
-			body, a.replay[0], a.replay = a.replay[0], nil, a.replay[1:]
-			return 'd', body, 0, nil
+	for a.omitted = 0; a.err == nil; {
+		for len(a.replay) > 0 {
+			held := a.replay[0]
+			a.replay[0], a.replay = heldMessage{}, a.replay[1:]
+			if held.data != nil {
+				return 'd', held.data, 0, nil
+			}
+			a.omitted += held.inserts
 		}
 		typ, body, large, err = a.source.Next()
 		switch {
 		case typ != 'd' || err != nil:
 			return typ, body, large, err
 		case large > 0 && a.block != nil:
+			if head := a.source.Head(); len(head) <= HeaderLen || head[0] != 'w' || !a.omit(head[HeaderLen:]) {
+				a.fail(a.block.xid, "has a row or message of %d bytes", large)
+			}
 			a.source.Discard(large)
-			a.fail(a.block.xid, "has a row or message of %d bytes", large)
 		case len(body) <= HeaderLen || body[0] != 'w':
 			return typ, body, large, nil
 		case a.block != nil:
@@ -102,6 +137,9 @@ func (a *Assembler) Next() (typ byte, body []byte, large int, err error) {
 	}
 	return 0, nil, 0, a.err
 }
+
+// Omitted returns how many inserts protocol 1 would have sent directly before the last result of Next.
+func (a *Assembler) Omitted() int { return a.omitted }
 
 // Replaying reports whether Next will return a held message, without reading.
 func (a *Assembler) Replaying() bool { return len(a.replay) > 0 }
@@ -139,7 +177,12 @@ func (a *Assembler) startBlock(xid uint32, first bool) {
 		return
 	}
 	if first {
-		a.open[xid] = &heldTxn{xid: xid, first: make(map[uint32]int)}
+		a.open[xid] = &heldTxn{xid: xid, first: make(map[uint32]int), unwanted: make(map[uint32]bool)}
+	}
+	// The commit checks this again, but by then the server would have to decode the whole transaction twice.
+	if err := a.checkMessages(a.open[xid]); err != nil {
+		a.fail(xid, "%v", err)
+		return
 	}
 	a.block = a.open[xid]
 }
@@ -150,39 +193,75 @@ func (a *Assembler) addToBlock(body []byte) {
 	case m[0] == kindStreamStop:
 		a.block = nil
 	case m[0] == kindOrigin: // its LSN is not known before the commit
-	case m[0] == kindMessage:
-		// It has the top-level XID even inside a savepoint, so nothing shows whether it was rolled back.
-		a.fail(t.xid, "has a logical message")
-	case len(m) <= 1+xidLen || !bytes.Contains([]byte("RYIUDT"), m[:1]):
+	case a.omit(m):
+	case len(m) <= 1+xidLen || !bytes.Contains([]byte("RYITM"), m[:1]), m[0] == kindRelation && len(m) < rowStartLen:
 		a.fail(t.xid, "has an unexpected message %q", m[0])
-	case a.bytes+len(body)-xidLen+heldOverhead > a.limit:
-		a.fail(t.xid, "exceeds the %d bytes for transactions in progress", a.limit)
 	default:
-		xid := binary.BigEndian.Uint32(m[1:])
-		if _, known := t.first[xid]; !known && xid != t.xid {
-			t.first[xid] = len(t.messages)
-		}
-		held := slices.Concat(body[:HeaderLen+1], m[1+xidLen:])
+		data := slices.Concat(body[:HeaderLen+1], m[1+xidLen:])
 		if m[0] == kindRelation {
-			a.compareRelation(held[HeaderLen:])
+			a.compareRelation(data[HeaderLen:])
+			t.unwanted[binary.BigEndian.Uint32(m[1+xidLen:])] = !a.opts.Wanted(data[HeaderLen:])
 		}
-		t.messages = append(t.messages, held)
-		a.bytes += len(held) + heldOverhead
+		t.emitted = t.emitted || m[0] == kindMessage
+		a.hold(binary.BigEndian.Uint32(m[1:]), heldMessage{data: data})
 	}
+}
+
+// omit reports whether a message of the current block need not be held, and counts it if it is an insert.
+// It reads only the first rowStartLen bytes.
+func (a *Assembler) omit(m []byte) bool {
+	t := a.block
+	switch {
+	case len(m) < rowStartLen:
+		return false
+	case m[0] == kindUpdate, m[0] == kindDelete:
+		return true
+	case m[0] != kindInsert, !t.unwanted[binary.BigEndian.Uint32(m[1+xidLen:])]:
+		return false
+	}
+	// A subtransaction begins a run of its own, so that its rollback removes exactly its inserts.
+	xid := binary.BigEndian.Uint32(m[1:])
+	if last := &t.messages[len(t.messages)-1]; last.data == nil && t.knows(xid) {
+		last.inserts++
+	} else {
+		a.hold(xid, heldMessage{inserts: 1})
+	}
+	return true
+}
+
+// knows reports whether xid is the transaction itself, or a subtransaction with a held message.
+func (t *heldTxn) knows(xid uint32) bool {
+	_, known := t.first[xid]
+	return known || xid == t.xid
+}
+
+// hold adds a message of transaction or subtransaction xid to the current block.
+func (a *Assembler) hold(xid uint32, held heldMessage) {
+	t := a.block
+	if a.bytes+len(held.data)+heldOverhead > a.opts.Limit {
+		a.fail(t.xid, "exceeds the %d bytes for transactions in progress", a.opts.Limit)
+		return
+	}
+	if !t.knows(xid) {
+		t.first[xid] = len(t.messages)
+	}
+	t.messages = append(t.messages, held)
+	a.bytes += len(held.data) + heldOverhead
 }
 
 // compareRelation marks the other transactions that hold a different description of the table, as
 // after ALTER PUBLICATION. Theirs would replace this one at their commit, and the server would not
-// know that it has to send this one again.
+// know that it has to send this one again. That is harmless if neither description is wanted.
 func (a *Assembler) compareRelation(relation []byte) {
-	id := relation[:min(len(relation), 1+4)]
+	id := relation[:min(len(relation), 1+oidLen)]
 	for _, t := range a.open {
 		if t == a.block {
 			continue
 		}
 		for _, held := range slices.Backward(t.messages) {
-			if bytes.HasPrefix(held[HeaderLen:], id) {
-				t.outdated = t.outdated || !bytes.Equal(held[HeaderLen:], relation)
+			if held.data != nil && bytes.HasPrefix(held.data[HeaderLen:], id) {
+				old := held.data[HeaderLen:]
+				t.outdated = t.outdated || !bytes.Equal(old, relation) && (a.opts.Wanted(old) || a.opts.Wanted(relation))
 				break
 			}
 		}
@@ -203,6 +282,7 @@ func (a *Assembler) abort(xid, aborted uint32) {
 		return
 	}
 	a.release(t.messages[from:])
+	clear(t.unwanted)
 	for sub, first := range t.first {
 		if first >= from {
 			delete(t.first, sub)
@@ -211,9 +291,9 @@ func (a *Assembler) abort(xid, aborted uint32) {
 	t.messages = slices.Delete(t.messages, from, len(t.messages))
 }
 
-func (a *Assembler) release(messages [][]byte) {
+func (a *Assembler) release(messages []heldMessage) {
 	for _, m := range messages {
-		a.bytes -= len(m) + heldOverhead
+		a.bytes -= len(m.data) + heldOverhead
 	}
 }
 
@@ -231,14 +311,16 @@ func (a *Assembler) commit(header, m []byte) {
 		return
 	}
 	for _, held := range t.messages {
-		copy(held[sendTimeAt:HeaderLen], header[sendTimeAt:]) // for Stream.Behind
+		if held.data != nil {
+			copy(held.data[sendTimeAt:HeaderLen], header[sendTimeAt:]) // for Stream.Behind
+		}
 	}
 	commit := m[1+xidLen:]
 	lsn, at := commit[1:1+8], commit[1+8+8:]
 	a.replay = slices.Concat(
-		[][]byte{slices.Concat(header, []byte{kindBegin}, lsn, at, m[1:1+xidLen])},
+		[]heldMessage{{data: slices.Concat(header, []byte{kindBegin}, lsn, at, m[1:1+xidLen])}},
 		t.messages,
-		[][]byte{slices.Concat(header, []byte{kindCommit}, commit)})
+		[]heldMessage{{data: slices.Concat(header, []byte{kindCommit}, commit)}})
 }
 
 // check returns an error unless t has exactly the changes that were committed.
@@ -248,8 +330,18 @@ func (a *Assembler) check(t *heldTxn) error {
 		return errors.New("has no blocks")
 	case t.outdated:
 		return errors.New("has an outdated description of a table")
+	case t.emitted: // which covers all subtransactions
+		return a.checkMessages(t)
 	case len(t.first) == 0:
 		return nil
 	}
-	return a.verify(slices.Sorted(maps.Keys(t.first)))
+	return a.opts.VerifySubtransactions(slices.Sorted(maps.Keys(t.first)))
+}
+
+// checkMessages returns an error if a logical message of t may have been rolled back.
+func (a *Assembler) checkMessages(t *heldTxn) error {
+	if !t.emitted {
+		return nil
+	}
+	return a.opts.VerifyNoRollback(t.xid)
 }

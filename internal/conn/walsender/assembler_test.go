@@ -15,7 +15,8 @@ import (
 
 // script is a Source of messages in a short notation. "S7" and "s7" start the first and a later block of
 // transaction 7, "E" ends it, "c7" commits it, and "A7.8" aborts its subtransaction 8. "I8:x" is an Insert
-// of x by 8, and "I:x" one outside a block; other types are alike. "k" is a keepalive and "L" a large message.
+// of x by 8, and "I:x" one outside a block; other types are alike. "k" is a keepalive, and "L" a large message,
+// which begins like the rest of its word. The first four bytes of a row or Relation are the table's OID.
 type script struct {
 	words     []string
 	buffer    []byte
@@ -63,23 +64,38 @@ func (s *script) Next() (byte, []byte, int, error) {
 	}
 	word := s.words[0]
 	s.words = s.words[1:]
-	switch word {
-	case "k":
+	switch {
+	case word == "k":
 		return 'd', []byte("k"), 0, nil
-	case "L":
+	case word == "L":
+		return 'd', nil, 5000, nil
+	case word[0] == 'L':
+		s.buffer = slices.Concat([]byte("w"), make([]byte, HeaderLen-1), encode(word[1:]))
 		return 'd', nil, 5000, nil
 	}
 	s.buffer = slices.Concat([]byte("w"), make([]byte, 16), be64(len(s.words)), encode(word))
 	return 'd', s.buffer, 0, nil
 }
 
+func (s *script) Head() []byte { return s.buffer }
+
 func (s *script) Discard(n int) { s.discarded += n }
 
+// wanted selects the tables whose description contains "tab".
+func wanted(relation []byte) bool { return bytes.Contains(relation, []byte("tab")) }
+
 // expect requires the messages of want, in the notation of script, and returns the error that follows them.
+// "3+I:x" is a message that follows three omitted inserts.
 func expect(t *testing.T, a *Assembler, want []string) error {
 	t.Helper()
 	for i, word := range want {
 		_, body, large, err := a.Next()
+		if n := a.Omitted(); n > 0 {
+			var counted bool
+			if word, counted = strings.CutPrefix(word, fmt.Sprint(n, "+")); !counted {
+				t.Fatalf("message %d of %q follows %d omitted inserts", i, want, n)
+			}
+		}
 		if err != nil || !(word == "L" && large > 0 || word == string(body) || len(body) > HeaderLen && bytes.Equal(body[HeaderLen:], encode(word))) {
 			t.Fatalf("message %d of %q is %q: %v", i, want, body, err)
 		}
@@ -96,7 +112,7 @@ func TestAssembler(t *testing.T) {
 	for _, c := range []struct{ name, in, want, fails string }{
 		{"protocol 1", "k B1 O:o R:tab1 I:a M:m L C1", "k B1 O:o R:tab1 I:a M:m L C1", ""},
 		{"blocks", "S1 O:origin Y1:y R1:tab1 E k s1 I1:a k T1:t E c1 k", "k k B1 Y:y R:tab1 I:a T:t C1 k", ""},
-		{"commit order", "S1 I1:a E S2 I2:b E B3 I:c C3 c2 s1 U1:d E c1", "B3 I:c C3 B2 I:b C2 B1 I:a U:d C1", ""},
+		{"commit order", "S1 I1:a E S2 I2:b E B3 I:c C3 c2 s1 I1:d E c1", "B3 I:c C3 B2 I:b C2 B1 I:a I:d C1", ""},
 		{"no published changes", "S1 O:origin E s1 E c1 k", "k", ""},
 		{"rollback", "S1 I1:a I2:b E A1.1 k", "k", ""},
 		{"released savepoint", "S1 I1:a I2:b E c1", "B1 I:a I:b C1", ""},
@@ -109,10 +125,23 @@ func TestAssembler(t *testing.T) {
 		{"memory is reused", "S1 I1:a I8:b I8:c E A1.8 S2 I2:d I2:e E A2.2 c1 S3 I3:f I3:g I3:h I3:i E c3", "B1 I:a C1 B3 I:f I:g I:h I:i C3", ""},
 		{"same description elsewhere", "S1 R1:tab1 I1:a E B2 R:tab1 R:tab2v2 C2 c1", "B2 R:tab1 R:tab2v2 C2 B1 R:tab1 I:a C1", ""},
 		{"own ALTER TABLE", "S1 R1:tab1 I1:a R1:tab1v2 I1:b E c1", "B1 R:tab1 I:a R:tab1v2 I:b C1", ""},
+		{"logical message", "S1 M1:m E s1 I1:a E c1", "B1 M:m I:a C1", ""},
+		{"updates and deletes", "S1 R1:tab1 U1:tab1 D1:tab1 U8:tab1 LU1:tab1 LD1:tab1 I1:tab1 E c1", "B1 R:tab1 I:tab1 C1", ""},
+		{"other table", "S1 R1:else" + strings.Repeat(" I1:else", 99) + " E s1 LI1:else I1:tab1 I1:else E c1 k", "B1 R:else 100+I:tab1 1+C1 k", ""},
+		{"other table in savepoints", "S1 R1:else I1:else I2:else I1:else I8:else E A1.8 s1 I1:a E c1", "B1 R:else 3+I:a C1", ""},
+		{"other table renamed", "S1 R1:else I1:else R1:elsetab I1:else E c1", "B1 R:else 1+R:elsetab I:else C1", ""},
+		{"rename rolled back", "S1 R1:elsetab R8:else I8:else E A1.8 s1 I1:else E c1", "B1 R:elsetab I:else C1", ""},
+		{"other table in another transaction", "S1 R1:else E S2 I2:else E c2", "B2 I:else C2", ""},
+		{"other table described differently", "S1 R1:else I1:else E B2 R:elsev2 C2 c1", "B2 R:elsev2 C2 B1 R:else 1+C1", ""},
 
 		{"overflow", "S1 I1:a I1:b I1:c E S2 I2:d I2:e E c2 k", "", "2 exceeds"},
 		{"large row", "S1 L E c1 k", "", "5000 bytes"},
-		{"logical message", "S1 M1:m E c1 k", "", "logical message"},
+		{"large row of a wanted table", "S1 R1:tab1 LI1:tab1 E c1 k", "", "5000 bytes"},
+		{"overflow with subtransactions", "S1 R1:else I2:else I3:else I4:else I5:else I6:else E c1 k", "", "1 exceeds"},
+		{"logical message and a rollback", "S7 M7:m E c7 k", "", "savepoint"},
+		{"logical message and a rollback before a block", "S7 M7:m E k s7 E k", "k", "savepoint"},
+		{"unannounced rollback of omitted rows", "S1 R1:else I1:else I8:else I1:a E c1 k", "", "rolled back"},
+		{"other table becomes wanted", "S1 R1:else I1:else E B2 R:elsetab C2 c1 k", "B2 R:elsetab C2", "outdated"},
 		{"unannounced rollback", "S1 I1:a I8:b E c1 k", "", "rolled back"},
 		{"newer description outside", "S1 R1:tab1 I1:a E B2 R:tab1v2 C2 c1 k", "B2 R:tab1v2 C2", "outdated"},
 		{"newer description in a block", "S1 R1:tab1 I1:a E S2 R2:tab1v2 E c2 c1 k", "B2 R:tab1v2 C2", "outdated"},
@@ -124,11 +153,20 @@ func TestAssembler(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			source := &script{words: strings.Fields(c.in)}
-			a := NewAssembler(source, limit, func(xids []uint32) error {
-				if slices.Max(xids) >= 8 {
-					return errors.New("was rolled back in part")
-				}
-				return nil
+			a := NewAssembler(source, AssemblerOptions{
+				Limit: limit, Wanted: wanted,
+				VerifySubtransactions: func(xids []uint32) error {
+					if slices.Max(xids) >= 8 {
+						return errors.New("was rolled back in part")
+					}
+					return nil
+				},
+				VerifyNoRollback: func(xid uint32) error {
+					if xid == 7 {
+						return errors.New("has rolled back a savepoint")
+					}
+					return nil
+				},
 			})
 			err := expect(t, a, strings.Fields(c.want))
 			if c.fails == "" && err != io.EOF || c.fails != "" && !(errors.Is(err, ErrNeedsProtocol1) && strings.Contains(err.Error(), c.fails)) {
@@ -137,7 +175,7 @@ func TestAssembler(t *testing.T) {
 			if again := expect(t, a, nil); again != err { // a later keepalive would confirm the missing transaction
 				t.Errorf("%v follows %v", again, err)
 			}
-			if discards := c.name == "large row"; (source.discarded == 5000) != discards {
+			if _, blocks, _ := strings.Cut(c.in, "S1"); source.discarded != 5000*strings.Count(blocks, " L") {
 				t.Errorf("discarded %d bytes", source.discarded)
 			}
 		})
@@ -146,7 +184,7 @@ func TestAssembler(t *testing.T) {
 
 // Stream.Behind must compare a transaction's commit with the time when that was sent, not when its rows were.
 func TestHeldMessagesHaveTheSendTimeOfTheCommit(t *testing.T) {
-	a := NewAssembler(&script{words: strings.Fields("S1 I1:a E c1 k k")}, 1000, nil)
+	a := NewAssembler(&script{words: strings.Fields("S1 I1:a E c1 k k")}, AssemblerOptions{Limit: 1000})
 	for i := range 3 {
 		if _, body, _, err := a.Next(); err != nil || !bytes.Equal(body[sendTimeAt:HeaderLen], be64(2)) || a.Replaying() != (i < 2) {
 			t.Errorf("message %d is %q, Replaying is %v: %v", i, body, a.Replaying(), err)
@@ -169,11 +207,16 @@ type modelTxn struct {
 	owners   []int    // their XIDs
 	sent     int
 	streamed bool
+
+	described bool // the Relation message of the other table has been sent since the last Stream Abort
 }
 
 func (h *history) block(t *modelTxn) {
 	h.in = append(h.in, fmt.Sprint(map[bool]string{false: "S", true: "s"}[t.streamed], t.stack[0]))
 	for ; t.sent < len(t.rows); t.sent++ {
+		if !t.described {
+			h.in, t.described = append(h.in, fmt.Sprintf("R%d:else", t.owners[t.sent])), true
+		}
 		h.in = append(h.in, fmt.Sprintf("I%d:%s", t.owners[t.sent], t.rows[t.sent]))
 	}
 	h.in, t.streamed = append(h.in, "E"), true
@@ -198,7 +241,7 @@ func (h *history) rollBack(t *modelTxn, announce bool) {
 		if xid := t.owners[i]; i < t.sent && !h.aborted[uint32(xid)] {
 			h.aborted[uint32(xid)], h.unannounced = true, h.unannounced || !announce
 			if announce {
-				h.in = append(h.in, fmt.Sprintf("A%d.%d", t.stack[0], xid))
+				h.in, t.described = append(h.in, fmt.Sprintf("A%d.%d", t.stack[0], xid)), false
 			}
 		}
 	}
@@ -209,7 +252,7 @@ func (h *history) rollBack(t *modelTxn, announce bool) {
 func (h *history) step(r *rand.Rand, t *modelTxn) (ended bool) {
 	switch action := r.IntN(20); {
 	case action < 8:
-		t.rows, t.owners = append(t.rows, fmt.Sprint(r.Uint32())), append(t.owners, t.stack[len(t.stack)-1])
+		t.rows, t.owners = append(t.rows, []string{"else", fmt.Sprint(r.Uint32())}[r.IntN(2)]), append(t.owners, t.stack[len(t.stack)-1])
 	case action < 11:
 		h.block(t)
 	case action < 14:
@@ -232,6 +275,24 @@ func (h *history) step(r *rand.Rand, t *modelTxn) (ended bool) {
 	return false
 }
 
+// withOmittedRows returns a function that reads a history from a, with the omitted rows and without Relation messages.
+func withOmittedRows(a *Assembler) func() ([]byte, error) {
+	var queue [][]byte
+	return func() (body []byte, err error) {
+		for len(queue) == 0 {
+			if _, body, _, err = a.Next(); err != nil {
+				return nil, err
+			}
+			queue = slices.Repeat([][]byte{append(make([]byte, HeaderLen), encode("I:else")...)}, a.Omitted())
+			if len(body) <= HeaderLen || body[HeaderLen] != kindRelation {
+				queue = append(queue, body)
+			}
+		}
+		body, queue = queue[0], queue[1:]
+		return body, nil
+	}
+}
+
 // The Assembler returns what protocol 1 sends. Only after an unannounced rollback may it stop early.
 func TestAssemblerMatchesProtocol1(t *testing.T) {
 	stopped := 0
@@ -248,14 +309,15 @@ func TestAssemblerMatchesProtocol1(t *testing.T) {
 				open[i] = nil
 			}
 		}
-		a := NewAssembler(&script{words: h.in}, 1<<20, func(xids []uint32) error {
+		a := NewAssembler(&script{words: h.in}, AssemblerOptions{Limit: 1 << 20, Wanted: wanted, VerifySubtransactions: func(xids []uint32) error {
 			if slices.ContainsFunc(xids, func(xid uint32) bool { return h.aborted[xid] }) {
 				return errors.New("was rolled back in part")
 			}
 			return nil
-		})
+		}})
+		next := withOmittedRows(a)
 		for i, word := range h.want {
-			_, body, _, err := a.Next()
+			body, err := next()
 			if errors.Is(err, ErrNeedsProtocol1) && h.unannounced {
 				stopped++
 				break
@@ -273,7 +335,7 @@ func TestAssemblerMatchesProtocol1(t *testing.T) {
 func TestAssemblerPassesOrdinaryRowsWithoutAllocating(t *testing.T) {
 	insert := message('d', slices.Concat([]byte("w"), make([]byte, HeaderLen-1), encode("I:row")))
 	s := plainStream(t, repeat{messages: bytes.Repeat(insert, 100)}, 1000)
-	a := NewAssembler(s, 0, nil)
+	a := NewAssembler(s, AssemblerOptions{})
 	allocs := testing.AllocsPerRun(1000, func() {
 		if _, body, _, err := a.Next(); err != nil || &body[len(body)-1] != &s.buf[s.r-1] {
 			t.Fatalf("the row was copied: %v", err)
@@ -287,6 +349,9 @@ func TestAssemblerPassesOrdinaryRowsWithoutAllocating(t *testing.T) {
 func TestDiscard(t *testing.T) {
 	s := plainStream(t, repeat{messages: slices.Concat(message('d', make([]byte, 2000)), message('d', []byte("next")))}, 1000)
 	_, _, large, _ := s.Next()
+	if head := s.Head(); len(head) != headLen {
+		t.Errorf("the head has %d bytes", len(head))
+	}
 	s.Discard(large)
 	if _, body, _, err := s.Next(); large != 2000 || string(body) != "next" {
 		t.Errorf("%q follows %d discarded bytes: %v", body, large, err)

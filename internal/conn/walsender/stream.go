@@ -52,6 +52,7 @@ type Stream struct {
 	r, w   int // unread bytes are buf[r:w]
 	limit  int // longer messages must be read through Large
 	skip   int // bytes that Next discards first
+	head   int // length of the result of Head
 	status [frameLen + statusLen]byte
 
 	pace   pace
@@ -174,7 +175,12 @@ func (s *Stream) Next() (typ byte, body []byte, large int, err error) {
 		return 0, nil, 0, fmt.Errorf("protocol error: message %q has invalid length %d", typ, n+4)
 	}
 	if n > s.limit && (typ == 'd' || n > readBuffer) {
-		s.r += frameLen
+		if typ == 'd' {
+			if err := s.need(frameLen + min(n, headLen)); err != nil {
+				return 0, nil, 0, err
+			}
+		}
+		s.r, s.head = s.r+frameLen, min(n, headLen, s.w-s.r-frameLen)
 		return typ, nil, n, nil
 	}
 	if err := s.need(frameLen + n); err != nil {
@@ -184,6 +190,10 @@ func (s *Stream) Next() (typ byte, body []byte, large int, err error) {
 	s.r += frameLen + n
 	return typ, body, 0, nil
 }
+
+// Head returns the start of the CopyData message that Next has just reported as large, without consuming
+// it. That suffices to identify the table of a row.
+func (s *Stream) Head() []byte { return s.buf[s.r : s.r+s.head] }
 
 // Discard makes Next skip n bytes, the body of a message that it has reported as large.
 func (s *Stream) Discard(n int) { s.skip += n }
@@ -308,6 +318,7 @@ const (
 	// HeaderLen is the length of the XLogData header: 'w', start LSN, end LSN and send time.
 	HeaderLen  = 1 + 8 + 8 + 8
 	sendTimeAt = 1 + 8 + 8
+	headLen    = HeaderLen + rowStartLen
 
 	keepaliveLen = 1 + 8 + 8 + 1         // 'k', end of the WAL, send time, whether a reply is requested
 	statusLen    = 1 + 8 + 8 + 8 + 8 + 1 // 'r', positions written, flushed and applied, time, whether a reply is requested

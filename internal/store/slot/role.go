@@ -32,6 +32,12 @@ func exec(ctx context.Context, conn *pgx.Conn, sql string, args ...any) error {
 	})
 }
 
+// Terminate ends the process that reads the slot, if that has the given PID. A walsender belongs to the login role.
+func Terminate(ctx context.Context, conn *pgx.Conn, name string, pid int32) error {
+	return exec(ctx, conn, `/* walrelay:terminate-walsender */
+SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = $1::text AND active_pid = $2`, name, pid)
+}
+
 // CheckDrop returns an error if the role may not drop slots. It changes nothing: no slot can have
 // the name that it tries, and PostgreSQL checks privileges before it looks for the slot.
 func CheckDrop(ctx context.Context, conn *pgx.Conn) error {

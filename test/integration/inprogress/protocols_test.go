@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -26,9 +27,14 @@ ALTER TABLE a ALTER v SET STORAGE EXTERNAL;
 CREATE TABLE parts (v text) PARTITION BY LIST (v);
 CREATE TABLE part PARTITION OF parts DEFAULT;
 CREATE TABLE marker (v text);
-CREATE PUBLICATION p FOR TABLE a, parts, marker WITH (publish_via_partition_root);`
+CREATE TABLE unwanted (v text);
+ALTER TABLE unwanted REPLICA IDENTITY FULL;
+CREATE PUBLICATION p FOR TABLE a, parts, marker, unwanted WITH (publish_via_partition_root);`
 
 func row(v string) string { return "INSERT INTO a (v) VALUES ('" + v + "');" }
+
+// unwantedRows are published, but the Assembler only counts them.
+const unwantedRows = "INSERT INTO unwanted SELECT generate_series(1, 1000);"
 
 // Each step starts with the number of its connection, and is decoded before the next one runs.
 var histories = []struct {
@@ -63,6 +69,14 @@ var histories = []struct {
 	{name: "messages outside", steps: []string{
 		"0 BEGIN;" + row("held") + bulk + "SELECT pg_logical_emit_message(false, 'p', 'at once')",
 		"2 SELECT pg_logical_emit_message(true, 'p', 'small')", "0 COMMIT"}},
+	{name: "messages inside", steps: []string{
+		"0 BEGIN; SELECT pg_logical_emit_message(true, 'p', 'first');" + row("held") + bulk, "2 " + row("small"),
+		"0 SAVEPOINT s; SELECT pg_logical_emit_message(true, 'p', 'released');" + bulk, "0 RELEASE s; COMMIT"}},
+	{name: "unwanted table", steps: []string{
+		"0 BEGIN;" + unwantedRows + row("first") + "SAVEPOINT s;" + unwantedRows, "0 ROLLBACK TO s;" + unwantedRows + "RELEASE s;" + unwantedRows,
+		"0 UPDATE unwanted SET v = 'x'; TRUNCATE unwanted; INSERT INTO unwanted VALUES (repeat('x', 100000));" + row("second") + bulk,
+		"0 ALTER TABLE unwanted RENAME TO renamed; INSERT INTO renamed VALUES ('wanted');" + bulk, "0 COMMIT",
+		"2 ALTER TABLE renamed RENAME TO unwanted; INSERT INTO unwanted VALUES ('small')"}},
 	{name: "message in a savepoint", ends: "logical message", steps: []string{
 		"0 BEGIN; SAVEPOINT s; SELECT pg_logical_emit_message(true, 'p', 'rolled back');" + bulk, "0 ROLLBACK TO s;" + row("kept") + "COMMIT"}},
 	{name: "spilled savepoint", ends: "rolled back", steps: []string{
@@ -113,7 +127,7 @@ func TestProtocolsAgree(t *testing.T) {
 
 // reader records a stream. A Relation message is recorded with each change that it describes, because
 // the protocols repeat it at different times. Transactions without changes, which only PostgreSQL 14
-// sends, are left out.
+// sends, are left out. So are updates and deletes, and the values of unwanted rows.
 type reader struct {
 	*walsender.Stream
 	assembler *walsender.Assembler
@@ -137,13 +151,21 @@ func newReader(t *testing.T, db *harness.Database, version string) *reader {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { r.Close() })
-	r.assembler = walsender.NewAssembler(r, 8<<20, func(xids []uint32) error {
+	verify := func(problem, xids string, arg any) error {
 		var aborted bool
-		err := sql.QueryRow(context.Background(), "SELECT bool_or(pg_xact_status(x::text::xid8) = 'aborted') FROM unnest($1::bigint[]) x", xids).Scan(&aborted)
+		err := sql.QueryRow(context.Background(), "SELECT EXISTS (SELECT FROM "+xids+" x WHERE pg_xact_status(x::text::xid8) = 'aborted')", arg).Scan(&aborted)
 		if aborted {
-			return errors.New("was rolled back in part")
+			return errors.New(problem)
 		}
 		return err
+	}
+	r.assembler = walsender.NewAssembler(r, walsender.AssemblerOptions{
+		Limit:                 8 << 20,
+		Wanted:                func(relation []byte) bool { return !strings.Contains(string(relation), "unwanted") },
+		VerifySubtransactions: func(xids []uint32) error { return verify("was rolled back in part", "unnest($1::bigint[])", xids) },
+		VerifyNoRollback: func(xid uint32) error {
+			return verify("has a logical message", "generate_series($1::bigint, pg_snapshot_xmax(pg_current_snapshot())::text::bigint - 1)", xid)
+		},
 	})
 	return r
 }
@@ -170,6 +192,7 @@ func (r *reader) readToMarker() {
 			continue
 		}
 		m := string(body[walsender.HeaderLen:])
+		r.messages = append(r.messages, slices.Repeat([]string{"unwanted"}, r.assembler.Omitted())...)
 		r.record(m)
 		if marked = marked || m[0] == 'I' && strings.HasSuffix(m, "marker"); marked && m[0] == 'C' {
 			return
@@ -179,14 +202,16 @@ func (r *reader) readToMarker() {
 
 func (r *reader) record(m string) {
 	switch last := len(r.messages) - 1; {
-	case m[0] == 'O':
+	case m[0] == 'O', m[0] == 'U', m[0] == 'D':
 	case m[0] == 'Y':
 		r.types[m] = true
 	case m[0] == 'R':
 		r.relations[m[1:5]] = fmt.Sprint(m, r.types)
 	case m[0] == 'C' && r.messages[last][0] == 'B':
 		r.messages = r.messages[:last]
-	case strings.Contains("IUD", m[:1]):
+	case m[0] == 'I' && strings.Contains(r.relations[m[1:5]], "unwanted"):
+		r.messages = append(r.messages, "unwanted")
+	case m[0] == 'I':
 		r.messages = append(r.messages, m+r.relations[m[1:5]])
 	default:
 		r.messages = append(r.messages, m)

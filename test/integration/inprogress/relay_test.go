@@ -196,27 +196,3 @@ func TestRollbackThatProtocol2Hides(t *testing.T) {
 		}
 	})
 }
-
-// A walsender that waits for a lock, like one that works through a large transaction, does not notice a
-// disconnect. It must not keep the slot and the advisory lock after the relay has stopped.
-func TestStopReleasesABusyWalsender(t *testing.T) {
-	eachVersion(t, func(t *testing.T, server *harness.Server) {
-		s := newService(t, server)
-		r := s.Relay(t).Ready(t)
-		s.overtake(1)
-		s.Settled(t)
-		s.DB.Exec(t, "CREATE TYPE mood AS ENUM ('calm'); CREATE TABLE moods (m mood); ALTER PUBLICATION "+s.DB.Name+" ADD TABLE moods")
-		writer := s.DB.Connect(t)
-		if _, err := writer.Exec(t.Context(), "BEGIN; INSERT INTO moods VALUES ('calm')"); err != nil {
-			t.Fatal(err)
-		}
-		s.exec("BEGIN; LOCK pg_enum")
-		if _, err := writer.Exec(t.Context(), "COMMIT"); err != nil {
-			t.Fatal(err)
-		}
-		walsender := "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND backend_type = 'walsender'"
-		s.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", walsender+" AND wait_event_type = 'Lock'")
-		r.Stop(t)
-		s.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0", walsender)
-	})
-}
