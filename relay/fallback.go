@@ -16,9 +16,9 @@ import (
 	"walrelay/polling"
 )
 
-// fallBack switches to polling if RELAY_MODE allows it, and reports whether it did. If the
-// application deletes its rows, polling would miss events that the slot still receives. fallBack
-// then marks the error as transient instead, so that the stream is retried.
+// fallBack switches to polling if RELAY_MODE allows it, and reports whether it did. If polling cannot
+// replace a slot that is intact, or an outage prevents that check, fallBack marks the error as
+// transient instead, so that the stream is retried.
 func (m *sources) fallBack(ctx context.Context, why *postgres.ModeError) bool {
 	if m.mode != Auto || m.current().mode == Polling || m.member.tableRemoved() {
 		return false
@@ -26,9 +26,13 @@ func (m *sources) fallBack(ctx context.Context, why *postgres.ModeError) bool {
 	if !m.shared.HasState() && m.keeper.Streamed() {
 		return false // without walrelay_state, a later stream could not skip the polled rows
 	}
-	if wait, err := m.keeper.MustWait(ctx); wait || err != nil && m.keeper.WALOnly() {
+	wait, err := m.keeper.MustWait(ctx)
+	if wait == "" && isOutage(err) {
+		wait = "the slot could not be checked"
+	}
+	if wait != "" {
 		why.Transient = true
-		why.Reason += " (not polling, because the application deletes rows before they are published)"
+		why.Reason += " (not polling, because " + wait + ")"
 		return false
 	}
 	if (why.Cause == postgres.CauseSlotLost || why.Cause == postgres.CauseSlotGone) && m.shared.HasState() {
@@ -42,6 +46,14 @@ func (m *sources) fallBack(ctx context.Context, why *postgres.ModeError) bool {
 	}
 	m.switchTo(Polling, why.Cause, why)
 	return true
+}
+
+// isOutage reports whether a query has failed for a reason that clears without an operator.
+func isOutage(err error) bool {
+	if pg, answered := errors.AsType[*pgconn.PgError](err); answered {
+		return isTransient(pg.Code)
+	}
+	return err != nil && !errors.As(err, new(*postgres.ModeError)) && !errors.As(err, new(*postgres.FatalError))
 }
 
 // keepPolling records why streaming is still impossible, and logs it if it has changed.

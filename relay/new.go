@@ -162,6 +162,7 @@ func (m *sources) enableStreaming(o Options) (err error) {
 	})
 	polled := m.keeper.Polled()
 	m.pub.polled, m.pub.listed, m.shared.StorePolled = polled.Track, polled.Listed, polled.Store
+	m.shared.OnPolledRowDeleted = func() { m.keeper.ObserveDeletes(true) }
 	var newCopier delivery.NewCopier
 	if m.mode == Auto { // RELAY_MODE=wal keeps commit order, however late the stream is
 		newCopier = m.poll.NewCopier
@@ -186,7 +187,7 @@ func newOutbox(o Options) (*table.Outbox, *slot.Manager, error) {
 		return nil, nil, err
 	}
 	t.ReadShardKey = state.ReadShardKey
-	t.MessagePrefix = o.Replication.MessagePrefix
+	t.MessagePrefix, t.KeepsDeadLetters = o.Replication.MessagePrefix, o.Relay.KeepDeadLetters
 	t.Program = table.Program(o.Member.Program)
 	t.IgnoresPartitionKey = o.Router.Format == "debezium"
 	names := slot.NewShardNames(o.Replication.Slot, o.Replication.Publication, t.Shard)

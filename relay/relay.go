@@ -150,7 +150,7 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 			b.reset()
 			r.failed.Store(nil)
 		}
-		if stuck := b.stuck(err, r.source.progress(), time.Now(), r.source.outbox.Program); stuck != nil {
+		if stuck := b.stuck(err, r.source.progress(), time.Now(), r.source.stuckRemedy); stuck != nil {
 			if r.source.fallBack(abortCtx, stuck) {
 				continue
 			}

@@ -169,7 +169,7 @@ func (b *backoff) wait(ctx context.Context) bool {
 }
 
 // stuck records a failure and returns an error if the relay is stuck.
-func (b *backoff) stuck(err error, settled progress, now time.Time, p table.Program) *postgres.ModeError {
+func (b *backoff) stuck(err error, settled progress, now time.Time, remedy func(error) string) *postgres.ModeError {
 	pg, answered := errors.AsType[*pgconn.PgError](err)
 	_, malformed := errors.AsType[*decoder.MalformedError](err)
 	if !malformed && (!answered || isTransient(pg.Code) || postgres.IsAuthenticationFailure(err)) {
@@ -189,10 +189,30 @@ func (b *backoff) stuck(err error, settled progress, now time.Time, p table.Prog
 	return &postgres.ModeError{
 		Cause:  postgres.CauseNoProgress,
 		Reason: "every session fails with the same error at " + settled.String(),
-		Remedy: "see PostgreSQL's log; if the cause cannot be fixed, drop the slot with " + p.Command("slot drop") +
-			", which first shows what is lost, and start walrelay again",
-		Err: err,
+		Remedy: remedy(err),
+		Err:    err,
 	}
+}
+
+func (m *sources) stuckRemedy(err error) string {
+	skipCost := ""
+	if m.keeper != nil {
+		skipCost = m.keeper.SkipCost()
+	}
+	return adviseOnStuck(err, m.outbox.Program, skipCost)
+}
+
+// adviseOnStuck returns the fix for an error that ends every session. Dropping the slot helps only if the
+// error lies in its WAL. After any other error, a new slot would fail in the same way.
+func adviseOnStuck(err error, p table.Program, skipCost string) string {
+	switch {
+	case postgres.IsPermissionDenied(err):
+		return "grant the missing privilege (" + p.Command("migrate role") + " prints the grants), or exempt the role from the table's row-level security"
+	case errors.As(err, new(*delivery.StreamError)), errors.As(err, new(*decoder.MalformedError)):
+		return "see PostgreSQL's log; if the slot's WAL cannot be decoded, drop the slot with " + p.Command("slot drop") +
+			" and start walrelay again (" + skipCost + ")"
+	}
+	return "fix the cause of this error: see PostgreSQL's log, and run " + p.Command("doctor")
 }
 
 // isTransient reports whether a SQLSTATE is expected to clear without an operator.

@@ -41,7 +41,7 @@ func TestRepeatedErrorAtOnePositionIsStuck(t *testing.T) {
 		b := newBackoff()
 		var got error
 		for i, err := range c.ends {
-			if stuck := b.stuck(err, progress{Progress: delivery.Progress{Rows: c.at[i]}}, now.Add(time.Duration(i)*c.gap), ""); stuck != nil {
+			if stuck := b.stuck(err, progress{Progress: delivery.Progress{Rows: c.at[i]}}, now.Add(time.Duration(i)*c.gap), error.Error); stuck != nil {
 				got = stuck
 			}
 		}

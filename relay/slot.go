@@ -28,8 +28,11 @@ func (m *sources) warnOfSlot(ctx context.Context, conn *pgx.Conn) error {
 		return err
 	}
 	m.warnedSlot = true
-	m.log.Warn("a replication slot retains WAL while the relay polls", "slot", name,
-		"remedy", "if no relay will stream from it again: "+slot.DropSQL(name))
+	remedy := "if no relay will stream from it again: " + slot.DropSQL(name)
+	if m.shared.HasState() && m.slots.WithStoredDeletes(ctx, conn).DeletesRows() {
+		remedy = slot.UnreadAdvice
+	}
+	m.log.Warn("a replication slot retains WAL while the relay polls", "slot", name, "remedy", remedy)
 	return nil
 }
 

@@ -22,7 +22,7 @@ type Config struct {
 	Failover       bool          `env:"REPLICATION_FAILOVER" envDefault:"true" doc:"Create the slot as a failover slot on PostgreSQL 17 and later."`
 	MessagePrefix  string        `env:"REPLICATION_MESSAGE_PREFIX" doc:"Also publish the transactional logical messages with this prefix as events. Letters, digits, _, - and ., at most 63. Requires RELAY_MODE=wal, RELAY_AFTER_PUBLISH=keep and RELAY_KEEP_DEAD_LETTERS=true."`
 
-	MaxRetainedWAL size.Bytes    `env:"REPLICATION_MAX_RETAINED_WAL" envDefault:"10GiB" doc:"Maximum WAL that the slot may retain, at least 64MiB; 0B is unlimited. Above it, or if less than a tenth of max_slot_wal_keep_size remains, RELAY_MODE=auto drops the slot and polls, unless the relay has caught up; otherwise it warns."`
+	MaxRetainedWAL size.Bytes    `env:"REPLICATION_MAX_RETAINED_WAL" envDefault:"10GiB" doc:"Maximum WAL that the slot may retain, at least 64MiB; 0B is unlimited. Above it, or if less than a tenth of max_slot_wal_keep_size remains, RELAY_MODE=auto drops the slot and polls, unless the relay has caught up, the application deletes its rows or the stream waits for standbys; otherwise it warns."`
 	RetryInterval  time.Duration `env:"REPLICATION_RETRY_INTERVAL" envDefault:"30s" doc:"How often RELAY_MODE=auto tries to return from polling to streaming, 1s to 1h."`
 }
 

@@ -158,6 +158,9 @@ func (x *settling) settleLoop(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		if err := x.watcher.StoreDeletes(ctx, x.sql); err != nil {
+			return err
+		}
 		if x.shared.DeadLetters.Buffer.Stale() {
 			x.overlap.StopResending()
 			return delivery.ErrBlockedKeysStale // restart now, or rows would be blocked by a dead letter that no longer exists

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
 	"walrelay/internal/engine/handover"
 	"walrelay/internal/store/state"
 )
@@ -15,7 +16,7 @@ import (
 // streamError classifies an error with which the server has ended the stream.
 func (x *session) streamError(err error) error {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
-	recoverable := x.recoversFromTable()
+	recoverable := x.recoversFromTable() && !x.source.keeper.WALOnly()
 	skip := func(cause string, to pglogrepl.LSN) error {
 		return &handover.Undecodable{Gap: state.Gap{Cause: cause, To: to}, ServerStarted: x.origin.serverStarted, Err: err}
 	}
@@ -34,9 +35,9 @@ func (x *session) streamError(err error) error {
 		return &postgres.ModeError{
 			Cause:  postgres.CauseEncoding,
 			Reason: fmt.Sprintf("slot %q holds a row with text that cannot be converted to UTF-8", x.outbox.Names.Slot()),
-			Remedy: fmt.Sprintf("%s --to %v skips its transaction and all other unpublished events before that LSN: "+
+			Remedy: fmt.Sprintf("%s --to %v skips its transaction and all other unpublished events before that LSN (%s): "+
 				"then find the skipped rows with %s, and publish them with %s",
-				x.outbox.Command("slot advance"), to, x.outbox.Command("audit"), x.outbox.Command("replay")),
+				x.outbox.Command("slot advance"), to, x.source.keeper.SkipCost(), x.outbox.Command("audit"), x.outbox.Command("replay")),
 			Err: err,
 		}
 	case pg.Code == "42704" && recoverable: // the publication did not exist at that LSN
@@ -44,7 +45,7 @@ func (x *session) streamError(err error) error {
 			return skip(state.CausePublication, to)
 		}
 	}
-	return fmt.Errorf("stream: %w", err)
+	return &delivery.StreamError{Err: err}
 }
 
 // drainBefore publishes and settles the events before the undecodable WAL. Only if that succeeds

@@ -72,7 +72,8 @@ func (c *updateCheck) compare(ctx context.Context, conn *pgx.Conn, s *Source, v 
 	case is != *was:
 		s.warnedChanged.Store(true)
 		s.Shared.Log.Warn("the application changes rows after inserting them, but the stream contains only the inserted values", "row", was.id,
-			"remedy", "insert each event with its final values; or set RELAY_MODE=polling, which publishes rows as they were committed")
+			"remedy", "insert each event with its final values; or set RELAY_MODE=polling, which publishes rows as they were committed "+
+				"and misses those that the application deletes")
 	}
 	return nil
 }

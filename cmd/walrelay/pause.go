@@ -33,7 +33,7 @@ table and survives restarts.
 
 While the relay is paused, rows stay pending in the outbox and the replication slot retains WAL. At
 REPLICATION_MAX_RETAINED_WAL, RELAY_MODE=auto drops the slot and later publishes from the table;
-RELAY_MODE=wal only warns.
+RELAY_MODE=wal only warns, and so does auto if polling cannot replace the slot.
 
 While a topic is paused, its rows are stored in order in the dead-letter table and other topics
 continue. That costs an extra write per row, so resume before millions accumulate.
@@ -160,7 +160,9 @@ func pauseCost(cfg config.Config) string {
 		return "Meanwhile the replication slot retains WAL on the database's disk, and the relay sets no limit: monitor walrelay_slot_retained_bytes."
 	}
 	return fmt.Sprintf(
-		"Meanwhile the replication slot retains WAL, up to REPLICATION_MAX_RETAINED_WAL=%v. Beyond that it is dropped, and the rows are published from the table.",
+		"Meanwhile the replication slot retains WAL, up to REPLICATION_MAX_RETAINED_WAL=%v. "+
+			"Beyond that it is dropped, and the rows are published from the table.\n"+
+			"The relay keeps the slot, without a limit, if it has seen the application delete rows or the stream waits for standbys.",
 		cfg.Replication.MaxRetainedWAL)
 }
 

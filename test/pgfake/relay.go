@@ -116,7 +116,7 @@ func (s *Server) relay() {
 			{"confirmed_flush_lsn", pgLSN}, {"restart_lsn", pgLSN}, {"wal_status", text}, {"safe_wal_size", int8},
 			{"keep_size", int8}, {"invalidation_reason", text}, {"standbys", text},
 			{"clock_timestamp", pgtype.TimestamptzOID}, {"version", pgtype.JSONOID}, {"recent", boolean},
-			{"unlogged", pgtype.TextArrayOID}, {"child", text}},
+			{"unlogged", pgtype.TextArrayOID}, {"child", text}, {"awaits_standbys", boolean}},
 		Run: s.watchInfo,
 	})
 	s.Handle(Statement{ // the table is not partitioned
@@ -225,7 +225,7 @@ func (s *Server) watchInfo(c *Call) ([][]any, error) {
 		exists, slot.Plugin, false, slot.Database, int32(slot.ActivePID),
 		slot.ConfirmedFlushLSN.String(), slot.RestartLSN.String(), slot.WALStatus, safe, keep,
 		reason, cat.Standbys, time.Now(),
-		map[string]string{"name": "walrelay", "members": strconv.Itoa(s.table.membership)}, s.table.membership > 0, []string{}, "",
+		map[string]string{"name": "walrelay", "members": strconv.Itoa(s.table.membership)}, s.table.membership > 0, []string{}, "", false,
 	}}, nil
 }
 

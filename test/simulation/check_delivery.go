@@ -11,6 +11,7 @@ import (
 // checkDelivery verifies that every committed event is on Kafka, unless the operator has discarded it.
 func (w *world) checkDelivery(committed []*expected) {
 	deletesSeen := w.deletesSeen(committed)
+	w.checkSkips(deletesSeen)
 	for _, e := range committed {
 		switch {
 		case e.records > 0:

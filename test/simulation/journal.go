@@ -22,6 +22,7 @@ type journal struct {
 	stateless   bool // a relay has warned that it cannot detect gaps
 	kafkaLoss   bool // a relay has reported that Kafka lost records
 	deleted     []deletedRow
+	skips       []skip
 	woken       int // temporary slots that began to stream
 }
 
@@ -53,6 +54,9 @@ func (j *journal) add(line []byte) {
 			row = string(m[2])
 		}
 		j.deleted = append(j.deleted, deletedRow{n, row, time.Now()})
+	}
+	if m := skipReport.FindSubmatch(line); m != nil {
+		j.skips = append(j.skips, skip{string(m[1]) + string(m[2]), time.Now()})
 	}
 	if bytes.Contains(line, []byte("waking pooled tables from the WAL")) {
 		j.woken++

@@ -53,6 +53,9 @@ type Shared struct {
 	// StorePolled, if set, receives published rows before polling settles them.
 	StorePolled func(context.Context, *pgx.Conn, []checkpoint.Pending) error
 
+	// OnPolledRowDeleted, if set, is called if the application has deleted a polled row before it was marked.
+	OnPolledRowDeleted func()
+
 	Host    Host
 	Hosting Hosting
 

@@ -59,3 +59,9 @@ func RoutineRestart(err error) *RestartError {
 	}
 	return restart
 }
+
+// A StreamError has ended a running stream. Unlike the error of a statement, it can lie in the WAL itself.
+type StreamError struct{ Err error }
+
+func (e *StreamError) Error() string { return "stream: " + e.Err.Error() }
+func (e *StreamError) Unwrap() error { return e.Err }

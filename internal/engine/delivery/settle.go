@@ -50,6 +50,11 @@ func (p *BatchPublisher) settle(ctx context.Context, rows []checkpoint.Pending, 
 			if outcomes[i] == checkpoint.Invisible && p.table.Guarantee.AbandonsInvisible(time.Since(p.began)) {
 				outcomes[i] = checkpoint.Removed
 			}
+			// With RELAY_AFTER_PUBLISH=delete, a late statement of a former leader can remove a row too.
+			deleted := outcomes[i] == checkpoint.Removed && row.XID == 0 && b != nil && p.table.Outbox.AfterPublish == checkpoint.Mark
+			if deleted && p.table.OnPolledRowDeleted != nil {
+				p.table.OnPolledRowDeleted()
+			}
 			done, err := p.table.HandleOutcome(row, outcomes[i], row.XID == 0)
 			if err == nil && b != nil {
 				err = b.Window.Tracker.Settled(row.Token)

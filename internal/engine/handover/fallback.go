@@ -22,12 +22,12 @@ const (
 	lockPoll    = 100 * time.Millisecond
 )
 
-// MustWait reports whether the relay should retry streaming instead of polling. That is the case if
-// the slot is healthy and may hold events whose rows were deleted. Polling would not see them, and
-// would publish newer events first.
-func (k *Keeper) MustWait(ctx context.Context) (wait bool, err error) {
+// MustWait returns why the relay should retry streaming instead of polling, or "". It waits only for
+// an intact slot. Polling would publish newer events before those whose rows were deleted, and would not
+// wait for standbys. With an error, the reason is the one that was known before.
+func (k *Keeper) MustWait(ctx context.Context) (why string, err error) {
 	err = k.withSlot(ctx, func(sql *pgx.Conn, v table.Info, w slot.Status) error {
-		if !w.Usable(v) || !w.Publishes() || len(w.MissingColumns) > 0 || k.guardFacts(w).lagging() {
+		if !w.Usable(v) || !w.Publishes() || len(w.MissingColumns) > 0 {
 			return nil
 		}
 		if err := k.slots.Owner().Verify(ctx, sql, k.outbox.Names.Slot()); err != nil {
@@ -35,15 +35,19 @@ func (k *Keeper) MustWait(ctx context.Context) (wait bool, err error) {
 		}
 		// If walrelay_state is unreadable, rely on the deletes that this process has seen. Polling
 		// by mistake does not drop the slot, so its events can still be streamed later.
-		record, _, _ := k.stateTable.ReadSlot(ctx, sql)
-		wait = k.WALOnly() || record.DeletedAt != 0
+		_ = k.recallDeletes(ctx, sql)
+		why = k.guardFacts(w).whyNotPoll()
 		return nil
 	})
-	return wait, err
+	if err != nil {
+		why = k.guardFacts(*k.lastStatus.Load()).whyNotPoll()
+	}
+	return why, err
 }
 
-// Abandon switches the table to polling, drops the slot and reports the gap. It does not wait for
-// Kafka, because the server's disk is at risk. It does nothing if another relay has become leader.
+// Abandon switches the table to polling and, if the disk guard still demands it, drops the slot and reports
+// the gap. It does not wait for Kafka, because the server's disk is at risk. It does nothing if another relay
+// has become leader.
 func (k *Keeper) Abandon(ctx context.Context) error {
 	return k.withSlot(ctx, func(sql *pgx.Conn, v table.Info, w slot.Status) error {
 		for deadline := time.Now().Add(lockTimeout); ; {
@@ -61,7 +65,8 @@ func (k *Keeper) Abandon(ctx context.Context) error {
 		if err := k.stateTable.WriteState(ctx, sql.PgConn(), v, state.State{Phase: state.Polling}); err != nil {
 			return err
 		}
-		return k.discard(ctx, sql, v, w)
+		_, err := k.discardIfReplaceable(ctx, sql, v, w)
+		return err
 	})
 }
 

@@ -29,25 +29,6 @@ func newGapCounter(reg prometheus.Registerer) *prometheus.CounterVec {
 	return gaps
 }
 
-// deletesMemory is how long WALOnly stays true after the last observed delete. A single cleanup
-// must not disable the fallback to polling permanently.
-const deletesMemory = 7 * 24 * time.Hour
-
-// WALOnly reports whether events that the stream misses cannot be recovered from the table: with
-// RELAY_AFTER_PUBLISH=keep, or if the application is known to delete rows before they are
-// published.
-func (k *Keeper) WALOnly() bool { return !k.settles() || k.deletedAt.Load() != 0 }
-
-// ObserveDeletes records whether the application was seen to delete an unpublished row, which makes
-// WALOnly true.
-func (k *Keeper) ObserveDeletes(deleted bool) {
-	if deleted {
-		k.deletedAt.Store(time.Now().Unix())
-	} else if time.Since(time.Unix(k.deletedAt.Load(), 0)) > deletesMemory {
-		k.deletedAt.Store(0)
-	}
-}
-
 // checkContinuity detects a gap before the session streams, and replaces a lost slot at once if the
 // WAL is the only copy of the events. It returns the new state of the slot.
 func (x *Start) checkContinuity(ctx context.Context, w slot.Status) (_ slot.Status, err error) {

@@ -17,8 +17,8 @@ import (
 )
 
 // The slot outlives a fallback to polling, because it may hold events whose rows were deleted. A
-// readable slot is dropped only if it retains too much WAL because the relay is lagging. That check
-// is called the disk guard.
+// readable slot is dropped only if it retains too much WAL because the relay is lagging, and only if
+// polling can replace it. That check is called the disk guard.
 
 // walsenderGrace is the time for our own walsender to notice that its client has gone.
 const walsenderGrace = 5 * time.Second
@@ -32,6 +32,18 @@ type guardFacts struct {
 	caughtUp  bool // most of that WAL is confirmed, and is retained for an open transaction
 	mayPoll   bool
 	walOnly   bool // see Keeper.WALOnly
+	standbys  bool // the stream waits for standbys, and the publication allows streaming
+}
+
+// whyNotPoll returns why polling cannot replace an intact slot, or "".
+func (f guardFacts) whyNotPoll() string {
+	switch {
+	case f.walOnly:
+		return "the application deletes rows before they are published"
+	case f.standbys:
+		return "events must wait for the standbys of synchronized_standby_slots"
+	}
+	return ""
 }
 
 // lagging reports whether the slot retains too much WAL because the relay has not caught up.
@@ -57,12 +69,13 @@ const (
 )
 
 func decideGuard(f guardFacts) verdict {
+	expendable := f.whyNotPoll() == ""
 	v := verdict{
-		drop:     f.mayPoll && f.exists && (f.lost || f.twoPhase || f.lagging()),
+		drop:     f.exists && f.mayPoll && (f.lost || f.twoPhase && !f.walOnly || f.lagging() && expendable),
 		recreate: f.walOnly && (!f.exists || f.lost),
 	}
 	switch {
-	case f.lagging() && f.mayPoll:
+	case f.lagging() && f.mayPoll && expendable:
 		v.retention = fallBack
 	case f.lagging():
 		v.retention = warnOfLag
@@ -80,7 +93,7 @@ func (k *Keeper) guardFacts(w slot.Status) guardFacts {
 	}
 	return guardFacts{
 		exists: w.Slot, lost: w.Lost(), twoPhase: w.TwoPhase, overLimit: k.slots.OverLimit(w) != "", caughtUp: k.slots.CaughtUp(w),
-		mayPoll: k.mayPoll, walOnly: k.WALOnly(),
+		mayPoll: k.mayPoll, walOnly: k.WALOnly(), standbys: w.AwaitsStandbys && w.Publishes() && len(w.MissingColumns) == 0,
 	}
 }
 
@@ -99,11 +112,21 @@ func (k *Keeper) checkLimit(w slot.Status) error {
 	case warnOfLag:
 		warned := k.warnedOverLimit.Swap(true)
 		if !warned {
-			k.log.Warn("the database's disk is at risk: "+k.slots.OverLimit(w), "wal_status", w.WALStatus,
-				"remedy", remedy+"; RELAY_MODE=auto would drop the slot and poll")
+			k.log.Warn("the database's disk is at risk: "+k.slots.OverLimit(w), "wal_status", w.WALStatus, "remedy", remedy+"; "+k.whyKept(w))
 		}
 	}
 	return nil
+}
+
+// whyKept explains why the guard does not drop a lagging slot.
+func (k *Keeper) whyKept(w slot.Status) string {
+	if !k.settles() {
+		return "the relay keeps the slot, because with RELAY_AFTER_PUBLISH=keep the table cannot replace it"
+	}
+	if why := k.guardFacts(w).whyNotPoll(); why != "" {
+		return "the relay keeps the slot, because " + why
+	}
+	return "RELAY_MODE=auto would drop the slot and poll, which loses events only if the application deletes its rows"
 }
 
 var errSlotLost = &delivery.RestartError{Reason: delivery.ReasonGap, Text: "the slot was dropped or invalidated before streaming started"}
@@ -124,8 +147,8 @@ func (k *Keeper) CheckIdle(ctx context.Context) (failure error) {
 
 // discardIfReplaceable drops the slot if polling can replace it. It returns the new state of the slot.
 func (k *Keeper) discardIfReplaceable(ctx context.Context, sql *pgx.Conn, v table.Info, w slot.Status) (slot.Status, error) {
-	if !k.judge(w).drop {
-		return w, nil
+	if drop, err := k.confirmDrop(ctx, sql, w); !drop {
+		return w, err
 	}
 	if err := k.discard(ctx, sql, v, w); err != nil {
 		return w, err
@@ -133,7 +156,16 @@ func (k *Keeper) discardIfReplaceable(ctx context.Context, sql *pgx.Conn, v tabl
 	return k.slots.Status(ctx, sql)
 }
 
-// discard drops the slot and reports the WAL that it still held as a gap.
+// confirmDrop reports whether the slot is to be dropped, in view of the deletes that other relays have seen too.
+func (k *Keeper) confirmDrop(ctx context.Context, sql *pgx.Conn, w slot.Status) (bool, error) {
+	if drop := k.judge(w).drop; !drop || w.Lost() {
+		return drop, nil
+	}
+	err := k.recallDeletes(ctx, sql)
+	return err == nil && k.judge(w).drop, err
+}
+
+// discard drops the slot, which requires confirmDrop, and reports the WAL that it still held as a gap.
 func (k *Keeper) discard(ctx context.Context, sql *pgx.Conn, v table.Info, w slot.Status) error {
 	if !w.Usable(v) { // detectGap reports the gap of an unusable slot
 		return ignoreForeign(k.drop(ctx, sql, "it is invalidated or uses two-phase decoding"))

@@ -15,25 +15,26 @@ func TestDecideGuard(t *testing.T) {
 	var f guardFacts
 	flags := map[string]*bool{
 		"exists": &f.exists, "lost": &f.lost, "twoPhase": &f.twoPhase, "overLimit": &f.overLimit, "caughtUp": &f.caughtUp,
-		"mayPoll": &f.mayPoll, "walOnly": &f.walOnly,
+		"mayPoll": &f.mayPoll, "walOnly": &f.walOnly, "standbys": &f.standbys,
 	}
 	changes := map[string]verdict{
-		"!exists !walOnly":                                   {},
-		"!exists walOnly":                                    {recreate: true},
-		"exists lost !mayPoll !walOnly":                      {},
-		"exists lost !mayPoll walOnly":                       {recreate: true},
-		"exists lost mayPoll !walOnly":                       {drop: true},
-		"exists lost mayPoll walOnly":                        {drop: true, recreate: true},
-		"exists !lost !mayPoll":                              {},
-		"exists !lost mayPoll twoPhase":                      {drop: true},
-		"exists !lost mayPoll !twoPhase overLimit !caughtUp": {drop: true},
-		"exists !lost mayPoll !twoPhase !overLimit|caughtUp": {},
+		"!exists !walOnly":                       {},
+		"!exists walOnly":                        {recreate: true},
+		"exists lost !mayPoll !walOnly":          {},
+		"exists lost !mayPoll walOnly":           {recreate: true},
+		"exists lost mayPoll !walOnly":           {drop: true},
+		"exists lost mayPoll walOnly":            {drop: true, recreate: true},
+		"exists !lost !mayPoll":                  {},
+		"exists !lost mayPoll walOnly":           {},
+		"exists !lost mayPoll !walOnly twoPhase": {drop: true},
+		"exists !lost mayPoll !walOnly !twoPhase !standbys overLimit !caughtUp": {drop: true},
+		"exists !lost mayPoll !walOnly !twoPhase standbys|!overLimit|caughtUp":  {},
 	}
 	retentions := map[string]retention{
-		"!overLimit":                   withinLimit,
-		"overLimit caughtUp":           warnOfWriter,
-		"overLimit !caughtUp !mayPoll": warnOfLag,
-		"overLimit !caughtUp mayPoll":  fallBack,
+		"!overLimit":         withinLimit,
+		"overLimit caughtUp": warnOfWriter,
+		"overLimit !caughtUp !mayPoll|walOnly|standbys":  warnOfLag,
+		"overLimit !caughtUp mayPoll !walOnly !standbys": fallBack,
 	}
 	combinations(flags, func() {
 		want := onlyMatch(t, flags, changes)

@@ -1,6 +1,7 @@
 package handover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -103,11 +104,12 @@ func (k *Keeper) guard(ctx context.Context) (remains bool, err error) {
 		if err != nil {
 			return err
 		}
+		_ = k.checkLimit(w) // only for its warning: there is no session to end
 		remains = w.Usable(v)
 		if k.judge(w).recreate {
 			remains, err = k.recreateOutsideSession(ctx, sql, w)
 		}
-		return ignoreForeign(err)
+		return cmp.Or(ignoreForeign(err), k.storeDeletes(ctx, sql, v))
 	})
 	if _, cannotStream := errors.AsType[*postgres.ModeError](err); cannotStream {
 		return false, nil // Prepare or the next session reports the reason
@@ -120,7 +122,7 @@ func (k *Keeper) guard(ctx context.Context) (remains bool, err error) {
 func (k *Keeper) guardIfNoLeader(ctx context.Context) error {
 	return k.withSlot(ctx, func(sql *pgx.Conn, v table.Info, w slot.Status) error {
 		if verdict := k.judge(w); !verdict.drop && !verdict.recreate {
-			return nil
+			return k.checkLimit(w)
 		}
 		lock := leader.New(sql.PgConn(), v.TableOID, k.outbox.Shard)
 		if acquired, err := lock.TryAcquire(ctx); !acquired {

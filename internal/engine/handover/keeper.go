@@ -133,6 +133,9 @@ func (k *Keeper) ForgetStream() { k.last.streamed = false }
 // settles reports whether the table shows which rows are published, even if the slot is lost.
 func (k *Keeper) settles() bool { return k.outbox.AfterPublish != checkpoint.Keep }
 
+// SkipCost describes what skipping the slot's WAL does to the unpublished events.
+func (k *Keeper) SkipCost() string { return k.slots.SkipCost() }
+
 // Inspect describes the table and verifies that the server can stream it.
 func (k *Keeper) Inspect(ctx context.Context, conn *pgx.Conn) (table.Info, error) {
 	v, err := k.outbox.Inspect(ctx, conn)

@@ -47,12 +47,16 @@ func (k *Keeper) observePublication(w slot.Status) {
 	}
 }
 
-// skipUndecodable advances the slot past the range at which the previous session failed.
+// skipUndecodable advances the slot past the range at which the previous session failed, if the
+// table can supply its events.
 func (x *Start) skipUndecodable(ctx context.Context, w slot.Status) error {
 	u := x.keeper.undecodable
 	x.keeper.undecodable = nil
 	if u == nil || w.ConfirmedFlush >= u.Gap.To {
 		return nil
+	}
+	if err := x.keeper.recallDeletes(ctx, x.sql); err != nil || x.keeper.WALOnly() {
+		return err // this session fails at the same WAL, and leaves the decision to an operator
 	}
 	started, _, err := postgres.StartTimeAndLSN(ctx, x.sql)
 	if err != nil || !started.Equal(u.ServerStarted) {

@@ -12,6 +12,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/slot"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/sink"
@@ -115,11 +116,16 @@ func (s *Status) addSample(t *Target, latest *sample, lag time.Duration) {
 		return
 	}
 	s.Slot = latest.Slot.status(t.Slot.Names.Slot())
-	if room := t.Slot.Headroom(latest.Slot.Status); t.DropsSlot && room >= 0 && !latest.Slot.Lost() {
+	kept := latest.WALOnly || latest.Slot.AwaitsStandbys // by the disk guard
+	if room := t.Slot.Headroom(latest.Slot.Status); t.DropsSlot && room >= 0 && !kept && !latest.Slot.Lost() {
 		s.BytesUntilDrop = &room
 	}
 	if t.PollingOnly && latest.Slot.ActivePID == 0 {
-		s.ToDo = append(s.ToDo, ToDo{fmt.Sprintf("Slot %s retains WAL, but RELAY_MODE=polling does not read it", s.Slot.Slot), "walrelay slot drop"})
+		fix := "walrelay slot drop"
+		if latest.WALOnly {
+			fix = slot.UnreadAdvice
+		}
+		s.ToDo = append(s.ToDo, ToDo{fmt.Sprintf("Slot %s retains WAL, but RELAY_MODE=polling does not read it", s.Slot.Slot), fix})
 	}
 }
 

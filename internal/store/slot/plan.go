@@ -81,6 +81,9 @@ func (k *Planner) skipConsequence(ctx context.Context) (string, error) {
 	case !known && k.Outbox.AfterPublish == checkpoint.Keep:
 		return "RELAY_AFTER_PUBLISH=keep does not mark rows, so unpublished rows cannot be identified: " +
 			"they are LOST to the stream and are not published automatically.", nil
+	case (&Manager{Outbox: &k.Outbox}).WithStoredDeletes(ctx, k.Conn).DeletesRows():
+		return "The application deletes rows before they are published. " +
+			"The slot has the only copy of those that are unpublished: they are LOST permanently.", nil
 	case !known:
 		return fmt.Sprintf("The pending rows of %s could not be counted. They would no longer be streamed.", k.Outbox.Table), nil
 	case rows == "":

@@ -45,6 +45,9 @@ type Status struct {
 	// catalog_xmin. That can be much older than the slot's position, or even its creation.
 	RecentlyPublished bool
 
+	// AwaitsStandbys is set if PostgreSQL sends a transaction from the slot only once certain standbys have it.
+	AwaitsStandbys bool
+
 	// UnloggedPartitions holds the quoted names of the partitions whose rows never reach the WAL.
 	UnloggedPartitions []string
 
@@ -100,7 +103,9 @@ SELECT coalesce(t.oid, 0), CASE WHEN s.slot_name IS NOT NULL OR ` + postgres.Dec
                          'types', (SELECT hashtextextended(string_agg(concat(a.atttypid, ':', a.atttypmod), ' ' ORDER BY a.attnum), 0)::text
                                    FROM pg_attribute a WHERE a.attrelid = t.oid AND indirect.storage IS NOT NULL)),
        EXISTS (SELECT FROM unnest(m.xmins || p.xmin) x WHERE age(x) BETWEEN 0 AND age(s.catalog_xmin) AND s.catalog_xmin IS NOT NULL),
-       indirect.unlogged, ` + table.ChildSQL("t.oid") + `
+       indirect.unlogged, ` + table.ChildSQL("t.oid") + `,
+       concat(CASE WHEN to_jsonb(s)->>'failover' = 'true' THEN current_setting('synchronized_standby_slots', true) END,
+              current_setting('pg_failover_slots.standby_slot_names', true)) <> ''
 FROM (SELECT to_regclass($1)::oid AS oid) t
 LEFT JOIN pg_publication p ON p.pubname = $2
 LEFT JOIN pg_publication_tables pt ON pt.pubname = p.pubname AND pt.schemaname = $3 AND pt.tablename = $4
@@ -132,7 +137,7 @@ func (m *Manager) Status(ctx context.Context, conn *pgx.Conn) (Status, error) {
 		m.Outbox.Table.Schema, m.Outbox.Table.Name, m.Names.Slot(), m.columnNames()).
 		Scan(&w.TableOID, &w.Current, &w.Publication, &w.Inserts, &w.ViaRoot, &w.allTables, &w.Member, &w.RowFilter, &w.MissingColumns,
 			&w.Slot, &w.Plugin, &w.TwoPhase, &w.SlotDatabase, &w.ActivePID, &w.ConfirmedFlush, &w.Restart, &w.WALStatus, &w.SafeWALSize, &w.KeepSize,
-			&w.Invalidation, &w.Standbys, &clock, &w.Version, &w.RecentlyPublished, &w.UnloggedPartitions, &w.child)
+			&w.Invalidation, &w.Standbys, &clock, &w.Version, &w.RecentlyPublished, &w.UnloggedPartitions, &w.child, &w.AwaitsStandbys)
 	if err != nil {
 		return w, fmt.Errorf("read the status of the slot and publication: %w", err)
 	}

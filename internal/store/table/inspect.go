@@ -179,7 +179,10 @@ FROM (SELECT 1) one LEFT JOIN (SELECT c.* FROM pg_class c JOIN pg_namespace n ON
 func (o *Outbox) commands() []string {
 	switch o.AfterPublish {
 	case checkpoint.Keep:
-		return []string{"", "", ""}
+		if o.KeepsDeadLetters {
+			return []string{"", "rawd", "raw"}
+		}
+		return []string{"", "", "raw"}
 	case checkpoint.Delete:
 		return []string{"rwd", "rawd", "raw"}
 	}

@@ -29,7 +29,8 @@ type Outbox struct {
 	Publication string      // its row filter applies in every mode
 	Names       StreamNames // if set, overrides Publication; Describe resolves it
 
-	MessagePrefix string // REPLICATION_MESSAGE_PREFIX
+	MessagePrefix    string // REPLICATION_MESSAGE_PREFIX
+	KeepsDeadLetters bool   // RELAY_KEEP_DEAD_LETTERS
 
 	Shard               shard.ID // restricts the rows, the state and the advisory lock
 	IgnoresPartitionKey bool     // the record format takes the key from the aggregate id only

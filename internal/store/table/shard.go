@@ -148,6 +148,6 @@ func (o *Outbox) CheckRowFilters(v Info) error {
 	return &postgres.ModeError{
 		Cause:  postgres.CausePublication,
 		Reason: "streaming with RELAY_SHARDS needs publications with row filters, which PostgreSQL 14 lacks",
-		Remedy: "set RELAY_MODE=polling, or upgrade to PostgreSQL 15 or later",
+		Remedy: "set RELAY_MODE=polling, or upgrade to PostgreSQL 15 or later (polling misses rows that the application deletes)",
 	}
 }

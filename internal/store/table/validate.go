@@ -140,7 +140,7 @@ func (o *Outbox) checkPrivileges(v Info) (all []error) {
 		all = append(all, err)
 	}
 	if o.AfterPublish == checkpoint.Keep {
-		return all
+		return append(all, o.checkRowSecurity(v)...)
 	}
 	update := "UPDATE"
 	if v.HasPublishedAt {
@@ -159,6 +159,10 @@ func (o *Outbox) checkPrivileges(v Info) (all []error) {
 	if len(lacks) > 0 {
 		all = append(all, o.PrivilegeError(strings.Join(lacks, ", "), nil))
 	}
+	return append(all, o.checkRowSecurity(v)...)
+}
+
+func (o *Outbox) checkRowSecurity(v Info) (all []error) {
 	user := o.Database.User
 	for _, name := range v.hidden {
 		table := pgx.Identifier{o.Table.Schema, name}.Sanitize()

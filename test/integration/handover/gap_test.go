@@ -2,6 +2,7 @@ package handover
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -203,15 +204,37 @@ func TestSlotSkipsOnlyTheUndecodableTransaction(t *testing.T) {
 	f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'b', 'placed', E'\x81');`+insert(2))
 	f.DB.Exec(t, transient(3))
 	r := f.Relay(t)
+	r.Await(t, "permanently loses the unpublished events") // rows are deleted, so the operator decides
+	r.Stop(t)
+	if strings.Contains(r.Log(), `msg="slot advanced"`) {
+		t.Fatal("the relay advanced the slot by itself")
+	}
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "false", "SELECT active::text FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
+	advice := strings.Fields(regexp.MustCompile(`slot advance --to \S+`).FindString(r.Log()))
+	if code := fixture.Command(t, f.Environ(), append(advice, "--yes")...).Code(t); code != 0 {
+		t.Fatalf("%v exited with %d", advice, code)
+	}
+	f.Relay(t)
 	expect(t, f, "1 2 3")
-	expectGap(t, r, "encoding", "incomplete")
+}
+
+func TestUndecodableTransactionIsSkippedIfTheTableHasItsRows(t *testing.T) {
+	t.Parallel()
+	f := auto(t, fixture.Encoded("WIN1252"), fixture.Payload("text"))
+	stop(t, f, streaming(t, f))
+	f.DB.Exec(t, insert(1))
+	f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'b', 'placed', E'\x81');`+insert(2))
+	f.DB.Exec(t, insert(3))
+	r := f.Relay(t)
+	expect(t, f, "1 2 3")
+	expectGap(t, r, "encoding", "table")
 }
 
 func TestSlotIsDrainedAroundMissingPublication(t *testing.T) {
 	t.Parallel()
 	f := auto(t, fixture.Superuser()) // the relay creates the publication again
 	stop(t, f, streaming(t, f))
-	f.DB.Exec(t, transient(1))
+	f.DB.Exec(t, insert(1))
 	f.DB.Exec(t, `DROP PUBLICATION "`+f.Slot+`"`)
 	f.DB.Exec(t, strings.Replace(insert(2), "'placed'", "'moved'", 1))
 	r := f.Relay(t)

@@ -80,7 +80,7 @@ func (c *Catalog) findLeftovers() (found []leftover) {
 
 // report adds the slot to the plan's findings, unless CleanUp drops it.
 func (l leftover) report(p *Plan) {
-	const problem = "slot %q retains WAL, but %s: if it is no longer needed, run %s"
+	const problem = "slot %q retains WAL, but %s: if it is no longer needed, run %s, which discards any events that it holds"
 	switch name := l.slot.Name; l.verdict {
 	case unknown:
 		p.Warnings = append(p.Warnings, fmt.Sprintf("slot %q is inactive and retains WAL: it serves no table of OUTBOX_TABLES, so check that its relay runs", name))

@@ -13,6 +13,7 @@ var (
 	november2024 = map[int]int{14: 15, 15: 10, 16: 6, 17: 2}
 	may2025      = map[int]int{14: 18, 15: 13, 16: 9, 17: 5}
 	august2025   = map[int]int{14: 19, 15: 14, 16: 10, 17: 6}
+	november2026 = map[int]int{14: 25, 15: 20, 16: 16, 17: 12, 18: 7}
 )
 
 // Source: the PostgreSQL release notes of the versions that fixed each bug.
@@ -23,6 +24,8 @@ var bugs = []bug{
 	{what: "logical decoding can fail with a memory allocation error after DDL", introduced: may2025, fixed: august2025},
 	{what: "a checkpoint can remove WAL that a slot needs after a crash", fixed: august2025},
 	{what: "a concurrent checkpoint can invalidate a new slot", fixed: map[int]int{15: 16, 16: 12, 17: 8, 18: 2}},
+	{what: "logical decoding can be wrong after a catalog update was rolled back", fixed: november2026},
+	{what: "the walsender can use memory that it has freed", fixed: november2026},
 }
 
 // bugsOf returns the known bugs of a server_version_num, and the first minor version without any.

@@ -22,6 +22,8 @@ func (d *database) leftoverSlot(ctx context.Context) {
 	case err != nil:
 		d.warn(check, "cannot check for a leftover slot: "+err.Error())
 	case !found:
+	case d.slots.WithStoredDeletes(ctx, d.conn).DeletesRows():
+		d.warn(check, fmt.Sprintf("%q retains %s of WAL, and RELAY_MODE=polling never reads it", s.Name, size.About(s.RetainedBytes)), do(slot.UnreadAdvice))
 	case s.PID != 0:
 		d.warn(check, fmt.Sprintf("%q is in use by pid %d, and will retain WAL once every relay polls", s.Name, s.PID),
 			do("run walrelay slot drop after the last streaming relay has stopped"))

@@ -45,7 +45,7 @@ func (e *checker) postgresql(ctx context.Context) routes {
 		return routes{}
 	}
 	outbox.ExtraColumns, outbox.MissingColumn = r.Columns(), r.Missing
-	outbox.MessagePrefix = e.cfg.Replication.MessagePrefix
+	outbox.MessagePrefix, outbox.KeepsDeadLetters = e.cfg.Replication.MessagePrefix, e.cfg.Relay.KeepDeadLetters
 	d := &database{checker: e, outbox: outbox}
 	d.conn, err = postgres.Connect(ctx, outbox.Database, 0)
 	if err != nil {

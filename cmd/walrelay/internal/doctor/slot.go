@@ -18,12 +18,13 @@ import (
 func (d *database) slot(ctx context.Context) {
 	const check = "slot"
 	w, name := d.status, d.cfg.Replication.Slot
-	drop := sql("%s", slot.DropSQL(name))
+	drop, cost := sql("%s", slot.DropSQL(name)), d.slots.WithStoredDeletes(ctx, d.conn).SkipCost()
 	err := d.slots.CheckSlot(ctx, d.conn, w, d.server.Database)
 	mode, replaceable := errors.AsType[*postgres.ModeError](err)
 	switch {
 	case err == nil && d.predatesPublication(ctx):
-		d.noWAL(check, fmt.Sprintf("%q is older than publication %q, so PostgreSQL cannot decode its earliest changes", name, d.cfg.Replication.Publication), drop)
+		d.noWAL(check, fmt.Sprintf("%q is older than publication %q, so PostgreSQL cannot decode its earliest changes", name, d.cfg.Replication.Publication),
+			do("drop the slot (%s):", cost), drop)
 		return
 	case replaceable && mode.Cause == postgres.CauseSlotLost && !w.Lost(): // its WAL is still readable
 		d.noWAL(check, mode.Reason, do("%s", mode.Remedy))
@@ -32,7 +33,10 @@ func (d *database) slot(ctx context.Context) {
 		d.warn(check, mode.Reason+"; with RELAY_MODE=auto, the relay publishes the pending rows from the table and replaces the slot by itself")
 		return
 	case replaceable && mode.Cause == postgres.CauseSlotLost:
-		d.noWAL(check, mode.Reason, drop)
+		d.noWAL(check, mode.Reason, drop) // its WAL is gone already
+		return
+	case sqlState(err) != "":
+		d.fail(check, err.Error()) // another name would fail in the same way
 		return
 	case err != nil:
 		text, _ := explain(err)
@@ -55,9 +59,11 @@ func (d *database) slot(ctx context.Context) {
 	case d.slots.CaughtUp(w):
 		cause, remedy := slot.ExplainRetention(ctx, d.conn)
 		d.warn(check, over+"; "+reads+"; "+cause, do("%s", remedy))
+	case d.blockedByStandby(ctx): // whose own slot retains the same WAL
+		d.warn(check, over+"; "+reads, do(slot.UnavailableAdvice))
 	default:
 		d.warn(check, over+"; "+reads, do("start the relay or find out why it is lagging"),
-			do("as a last resort, walrelay slot drop releases the WAL; that loses events with RELAY_AFTER_PUBLISH=keep, or if the application deletes its rows"))
+			do("as a last resort, walrelay slot drop releases the WAL; %s", cost))
 	}
 	d.slotSettings(ctx)
 }
@@ -134,7 +140,8 @@ func (d *database) otherSlots(ctx context.Context) {
 		}
 		count++
 		d.warn(check, fmt.Sprintf("%q (%s) is inactive and retains %s of WAL", s.Name, s.Plugin, size.About(s.RetainedBytes)),
-			do("start its consumer, or drop the slot if it is no longer needed:"), Step{Shell, "walrelay slot drop " + s.Name})
+			do("start its consumer, or drop the slot if it is no longer needed, which discards the changes that it has not read:"),
+			Step{Shell, "walrelay slot drop " + s.Name})
 	}
 	if count == 0 {
 		d.ok(check, "no other inactive slot retains significant WAL")

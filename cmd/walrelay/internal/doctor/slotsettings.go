@@ -24,6 +24,12 @@ func (d *database) slotSettings(ctx context.Context) {
 	}
 }
 
+// blockedByStandby reports whether the stream waits for a standby that is not connected.
+func (d *database) blockedByStandby(ctx context.Context) bool {
+	s, err := slot.ReadSettings(ctx, d.conn, d.cfg.Replication.Slot)
+	return err == nil && s.Failover && s.Blocked() != ""
+}
+
 // failover checks the slot's failover flag and the standbys that it waits for. The relay never changes
 // the flag of an existing slot, because Patroni stops managing a slot that has it.
 func (d *database) failover(s slot.Settings) {

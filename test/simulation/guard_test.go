@@ -1,0 +1,51 @@
+package simulation
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/relay"
+)
+
+// The slot passes its limit during a Kafka outage, and holds events whose rows are deleted.
+func TestDiskGuardKeepsTheOnlyCopy(t *testing.T) {
+	const s = time.Second
+	outage := []Step{
+		{12 * s, Outage{Broker: -1, For: 30 * s}},
+		{13 * s, Write{Seed: 2, Rows: 20, Keys: 10, Delete: true}},
+		{14 * s, WALBurst{s}},
+	}
+	for name, c := range map[string]struct {
+		change func(*Setup)
+		then   []Step
+	}{
+		"mark":         {change: func(*Setup) {}},
+		"delete":       {change: func(s *Setup) { s.After = checkpoint.Delete }},
+		"exactly-once": {change: func(s *Setup) { s.Exact = true }},
+		"restart":      {change: func(*Setup) {}, then: []Step{{14 * s, Kill{0, 2 * s}}}},
+		"takeover":     {change: func(s *Setup) { s.Relays = 2 }, then: []Step{{14 * s, Kill{0, 20 * s}}}},
+		"other shard":  {change: func(s *Setup) { s.Shards = 2 }}, // only one of them sees the first event
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := Plan{Setup: withStateTable(relay.Auto), Steps: []Step{{3 * s, Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}}}}
+			p.Steps = append(append(p.Steps, outage...), c.then...)
+			c.change(&p.Setup)
+			if r := mustPass(t, p); !strings.Contains(r.Log, "the relay keeps the slot, because the application deletes rows") {
+				t.Errorf("no relay has warned of the disk:\n%s", r.Log)
+			}
+		})
+	}
+}
+
+// Dropping the slot is a violation by itself, which the exception for a gap must not excuse.
+func TestOwnGapIsNotExcused(t *testing.T) {
+	const s = time.Second
+	mustPass(t, Plan{Setup: withStateTable(relay.Auto), Expect: exceptions, Steps: []Step{
+		{3 * s, Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
+		{12 * s, Outage{Broker: -1, For: 30 * s}},
+		{13 * s, Write{Seed: 2, Rows: 3, Keys: 1, Delete: true}},
+		{14 * s, WALBurst{s}},
+	}})
+}
