@@ -94,7 +94,7 @@ func TestTriggersResolveUnqualifiedNames(t *testing.T) {
 	exec(t, conn, both)
 
 	exec(t, conn, `grant create on schema public to public`)
-	const fix = `ALTER FUNCTION public.note() SET search_path = public`
+	const fix = `ALTER FUNCTION public.note() SET search_path = public, pg_temp`
 	if _, err := Up(t.Context(), conn, o); !strings.Contains(fmt.Sprint(err), fix) {
 		t.Fatalf("with a world-writable schema: %v", err)
 	}

@@ -39,8 +39,15 @@ const (
 	messageFile    = "functions/message.sql"     // included by appendFile as {{.Message}}
 )
 
+// includes lists the placeholders that stand for a file. A file may include those that follow it.
+var includes = [][2]string{
+	{"{{.SearchPath}}", searchPathFile}, {"{{.Batch}}", batchFile}, {"{{.Message}}", messageFile}, {"{{.NotifyRepair}}", "functions/notify.sql"},
+	{"{{.CheckTriggers}}", "functions/check_triggers.sql"}, // completes a block that declares the inputs of unsafeTriggersSQL
+	{"{{.UnsafeTriggers}}", "functions/unsafe_triggers.sql"},
+}
+
 // The NOTIFY trigger runs as the owner of outbox_append. Its released migration joins text and an OID
-// with an operator that another role could overload, so All and appendFile substitute the expression.
+// with an operator that another role could overload, so All and notifyRepairSQL substitute the expression.
 const (
 	releasedChannel = "'walrelay_' || tg_relid"
 	safeChannel     = "pg_catalog.concat('walrelay_', tg_relid)"

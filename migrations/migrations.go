@@ -2,7 +2,7 @@
 // relay's own tables, the SQL functions and a least-privilege role. Object names follow
 // OUTBOX_TABLE, OUTBOX_COLUMN_* and REPLICATION_PUBLICATION.
 //
-// All exports except UnsafeFunctions and those with Emitter in their name are meant for outside programs.
+// All exports except those with Unsafe or Emitter in their name are meant for outside programs.
 package migrations
 
 import (
@@ -246,12 +246,12 @@ func load(name string, fill *strings.Replacer, conditions ...string) (Migration,
 		enabled[condition] = true
 	}
 	source = []byte(filterLines(string(source), enabled))
-	for placeholder, file := range map[string]string{"{{.SearchPath}}\n": searchPathFile, "{{.Batch}}\n": batchFile, "{{.Message}}\n": messageFile} {
-		included, err := files.ReadFile(file)
+	for _, include := range includes {
+		included, err := files.ReadFile(include[1])
 		if err != nil {
 			return Migration{}, err
 		}
-		source = bytes.Replace(source, []byte(placeholder), included, 1)
+		source = bytes.Replace(source, []byte(include[0]+"\n"), included, 1)
 	}
 	text := fill.Replace(string(source))
 	version := functionsVersion

@@ -11,11 +11,13 @@ import (
 	"walrelay/internal/store/state"
 )
 
-// planRepair makes the migration of one of the relay's own tables pending again if the table is
-// damaged. The step's SQL then repairs the table instead of creating it.
+// planRepair makes the migration of one of the relay's own objects pending again if the object is
+// damaged. The step's SQL then repairs the object instead of creating it.
 func planRepair(ctx context.Context, conn *pgx.Conn, o Options, step Step) (Step, error) {
 	var shape catalog.Shape
 	switch step.Version {
+	case notifyVersion:
+		return planNotifyRepair(ctx, conn, o, step)
 	case stateVersion:
 		shape = state.For(o.relay(conn)).Shape()
 	case deadLetterVersion:

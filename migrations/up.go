@@ -30,7 +30,7 @@ type Step struct {
 	Changed bool      // this call of Up applied the migration
 	Notes   []string  // warnings and advice for the operator
 
-	repairs bool // SQL repairs an existing table
+	repairs bool // SQL repairs an existing object
 }
 
 const (
@@ -86,7 +86,7 @@ func Up(ctx context.Context, conn *pgx.Conn, o Options) (steps []Step, err error
 		if err != nil {
 			return steps, err
 		}
-		if step.State == Pending && !o.wants(m) {
+		if step.State == Pending && !o.wants(step.Migration) {
 			continue // optional and not selected
 		}
 		if step.State == Pending {
@@ -125,7 +125,7 @@ func Status(ctx context.Context, conn *pgx.Conn, o Options) (steps []Step, err e
 			return steps, fmt.Errorf("inspect %s: another session has locked one of its tables: %w", m.Name, err)
 		case err != nil:
 			problems = append(problems, err)
-		case step.State == Pending && !o.wants(m): // optional and not selected
+		case step.State == Pending && !o.wants(step.Migration): // optional and not selected
 		default:
 			steps = append(steps, step)
 		}

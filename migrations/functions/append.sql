@@ -60,6 +60,11 @@ begin
   perform set_config(s, v, true) from unnest(text_settings, '{ISO, postgres, 1}'::text[]) p (s, v);
   select relowner into owner from pg_class where oid = target;
 {{.SearchPath}}
+[rows]
+[rows]   declare
+[rows]     written_tables constant pg_catalog.regclass[] := array[target];
+[rows]     written_events constant integer := 4; -- INSERT
+[rows] {{.CheckTriggers}}
 
   select jsonb_object_agg(a.attname, jsonb_build_object(
       'type', format_type(a.atttypid, a.atttypmod),
@@ -278,13 +283,7 @@ $body$, append));
 [rows]
 [rows] {{.Batch}}
 [rows]
-[rows]   -- The NOTIFY trigger of earlier releases uses an operator that another role could overload.
-[rows]   for value in
-[rows]     select pg_get_functiondef(p.oid) from pg_trigger t join pg_proc p on p.oid = t.tgfoid
-[rows]     where t.tgrelid = target and t.tgname = 'walrelay_notify' and strpos(p.prosrc, {{.ReleasedChannel}}) > 0 and pg_has_role(p.proowner, 'usage')
-[rows]   loop
-[rows]     execute replace(value, {{.ReleasedChannel}}, {{.SafeChannel}});
-[rows]   end loop;
+[rows] {{.NotifyRepair}}
 
   foreach value in array functions loop
     if array_position(granted, value::regprocedure::oid) is null then

@@ -90,6 +90,11 @@ begin
 
 {{.SearchPath}}
 
+  declare
+    written_tables constant pg_catalog.regclass[] := array[target, to_regclass(dead_letters), to_regclass(origins)];
+    written_events constant integer := -1; -- all
+{{.CheckTriggers}}
+
   -- The triggers of a table that another role has created under one of these names would run as the inbox's owner.
   select oid::regclass::text into item from pg_class
   where oid in (to_regclass(dead_letters), to_regclass(origins)) and not pg_has_role(relowner, owner, 'member');

@@ -41,7 +41,7 @@
       and lower(o.name) = any (regexp_split_to_array(lower(regexp_replace(p.prosrc, '''[^'']*''|--[^\n]*|"', '', 'g')), '[^\w.]+'))
     limit 1;
     if found then
-      raise exception 'trigger % on % refers to % without a schema, and schema % cannot be on the functions'' search_path because other roles can create objects in it: run ALTER FUNCTION % SET search_path = %',
+      raise exception 'trigger % on % refers to % without a schema, and schema % cannot be on the functions'' search_path because other roles can create objects in it: run ALTER FUNCTION % SET search_path = %, pg_temp',
         dependent.tgname, target, dependent.name, dependent.schema, dependent.function, dependent.schema;
     end if;
   end;
