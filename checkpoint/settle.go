@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
-	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -90,7 +89,7 @@ const settleName = "walrelay settle"
 //
 // SKIP LOCKED skips only row locks, so lock_timeout bounds the wait for a LOCK TABLE. Read
 // committed avoids serialization failures on concurrently updated rows. With row_security off, a
-// policy raises an error instead of making a row look deleted.
+// policy raises an error instead of making a row look deleted; searchpath.SetUserSQL exempts triggers.
 //
 // The planner settings force index scans. The statistics of a queue table are unreliable, and a
 // plan made for the empty table stays in use as it grows.
@@ -130,48 +129,16 @@ func (s Subject) inputSQL() string {
 // holds the CTEs that write their dead letters, if any. If the boolean SQL parameter allOrNone is true, no
 // row is changed unless all can be. The last result column shows which rows could have been.
 func (s Subject) settleSQL(wanted, ready, letters, allOrNone string) string {
-	ident := func(name string) string { return pgx.Identifier{name}.Sanitize() }
-	change, unsettled, marked := "", "", "false"
-	switch s.After {
-	case Mark:
-		change = "update {table} o set " + s.Mark
-	case Delete:
-		change = "delete from {table} o"
-	default:
-		panic("checkpoint: " + string(s.After) + " settles nothing")
-	}
-	// A published row is deleted even if it is marked. A marked row that was to be dead-lettered gets
-	// no dead letter, so the statement must report it, or its key would stay blocked.
-	if s.After == Mark || letters != "" {
-		// CASE hides the condition from the planner. It could otherwise choose the partial polling
-		// index and scan the whole backlog for each row.
-		unsettled = "and case when " + s.Open("o") + " then true end"
+	marked := "false"
+	if s.skipsMarked(letters) {
 		marked = "(" + s.Open("o") + ") is not true"
 	}
 	untouched := "(" + s.Keys.ComparableSQL("w.id", "w.event_id") + ") not in (select " + s.Keys.ComparableSQL("id", "event_id") + " from touched)"
 	if s.Generation != "" { // after a sequence restart, two input rows can have the same id
 		untouched = "(w.id not in (select id from touched) or w.n not in (select n from locked))"
 	}
-	statement := `/* walrelay:settle */
-		with wanted as (
-			` + wanted + `
-		), ` + letters + `locked as materialized (
-			select w.n, l.* from ` + ready + ` w cross join lateral (
-				select o.tableoid as part, o.ctid as tuple, o.xmin as writer from {table} o
-				where {same} ` + unsettled + `
-				for update skip locked
-			) l
-		), available as materialized (
-			select l.n from locked l
-			where age(l.writer) > (select age(pg_snapshot_xmin(pg_current_snapshot())::xid))
-			   or exists (select from {table} o where o.ctid = l.tuple and o.tableoid = l.part offset 0)
-		), touched as (
-			` + change + `
-			where o.ctid = any (array(select tuple from locked)){guard}
-			  and ((o.tableoid, o.ctid) in (select part, tuple from locked)) is true
-			  and (not ` + allOrNone + `::boolean or (select count(distinct n) from available) = cardinality($1))
-			returning o.{id} as id, o.{event_id} as event_id
-		)
+	allowed := "(not " + allOrNone + "::boolean or (select count(distinct n) from available) = cardinality($1))"
+	statement := `/* walrelay:settle */` + s.changeSQL(wanted, ready, letters, allowed) + `
 		select w.n, present.marked, case when present.marked is null then pg_current_snapshot()::text end,
 			w.n in (select n from available)
 		from wanted w left join lateral (
@@ -181,8 +148,7 @@ func (s Subject) settleSQL(wanted, ready, letters, allOrNone string) string {
 		) present on true
 		where (select count(*) from touched) < cardinality($1){guard}
 		  and ` + untouched
-	return strings.NewReplacer("{table}", s.Table.SQL(), "{id}", ident(s.Keys.ID.Name),
-		"{event_id}", ident(s.Keys.Witness.Name), "{same}", s.sameRowSQL(), "{guard}", s.Guard).Replace(searchpath.WithUserPath(statement))
+	return s.expand(searchpath.WithUserPath(statement))
 }
 
 // sameRowSQL returns the condition that table row o is input row w. If the id is indexed, IS TRUE

@@ -31,9 +31,9 @@ func WithShortTimeout(ctx context.Context, conn *pgx.Conn, f func(pgx.Tx) error)
 }
 
 // Probe runs statements as WithShortTimeout does and rolls them back, in one round trip. It returns
-// the result of the first.
-func Probe(ctx context.Context, conn *pgconn.PgConn, sql string) (*pgconn.Result, error) {
-	const begin = "BEGIN; " + shortSettings + "; "
+// the result of the first. setup is a SET LOCAL statement that precedes them.
+func Probe(ctx context.Context, conn *pgconn.PgConn, setup, sql string) (*pgconn.Result, error) {
+	begin := "BEGIN; " + shortSettings + "; " + setup + "; "
 	results, err := conn.Exec(ctx, begin+sql+"; ROLLBACK").ReadAll()
 	if err == nil {
 		return results[strings.Count(begin, ";")], nil

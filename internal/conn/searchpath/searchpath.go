@@ -30,7 +30,11 @@ const (
 		"THEN pg_catalog.current_setting('" + UserSetting + "') ELSE pg_catalog.current_setting('search_path') END"
 
 	// SetUserSQL is an expression that switches to the application's path until the transaction ends.
-	SetUserSQL = "pg_catalog.set_config('search_path', " + UserSQL + ", true)"
+	//
+	// It also turns on row_security. A session may have turned that off so that a policy on the relay's tables raises an
+	// error, which would also affect any table that a trigger uses. The statement itself was planned before the switch,
+	// and its locks keep the policies of its tables from changing for the rest of the transaction.
+	SetUserSQL = "pg_catalog.concat(pg_catalog.set_config('search_path', " + UserSQL + ", true), pg_catalog.set_config('row_security', 'on', true))"
 
 	// RepinSQL runs the deferred triggers and switches back to the pinned path, for a transaction that continues.
 	RepinSQL = "SET CONSTRAINTS ALL IMMEDIATE; SET LOCAL search_path = " + Pinned

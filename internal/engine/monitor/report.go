@@ -135,6 +135,9 @@ func (s *SlotState) status(name string) *Slot {
 // toDo lists the sampled conditions that need an operator.
 func (s *sample) toDo() []ToDo {
 	all := slices.Clone(s.Sharding.toDo)
+	for _, hidden := range s.Hidden {
+		all = append(all, ToDo{"This status is incomplete: " + hidden.Reason, hidden.Remedy})
+	}
 	if !s.Paused.Since.IsZero() {
 		all = append(all, ToDo{"Paused since " + s.Paused.Since.UTC().Format(time.RFC3339) + ": nothing is published", "walrelay resume"})
 	}

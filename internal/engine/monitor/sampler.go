@@ -3,6 +3,7 @@ package monitor
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -64,12 +65,13 @@ func stateKeyOf(snap Snapshot) stateKey {
 type sample struct {
 	At          time.Time
 	Took        time.Duration
-	Elsewhere   bool          // another replica publishes this pooled table, and has newer figures
-	Extended    time.Duration // by how much a pooled table delays its next sample
-	Counted     bool          // Pending and Oldest are known
-	Pending     int64         // unacknowledged rows, up to pendingLimit
-	Oldest      time.Duration // age of the oldest pending row
-	HasLeader   bool          // some relay holds the advisory lock
+	Elsewhere   bool                   // another replica publishes this pooled table, and has newer figures
+	Extended    time.Duration          // by how much a pooled table delays its next sample
+	Counted     bool                   // Pending and Oldest are known
+	Pending     int64                  // unacknowledged rows, up to pendingLimit
+	Oldest      time.Duration          // age of the oldest pending row
+	HasLeader   bool                   // some relay holds the advisory lock
+	Hidden      []*postgres.FatalError // one for each table in which row-level security hides rows
 	Paused      state.Pause
 	Sharding    shardingSample
 	DeadLetters []Aside
@@ -106,7 +108,8 @@ func (db *sampler) take(ctx context.Context, pool *postgres.Pool) (s sample, beg
 
 func (db *sampler) read(ctx context.Context) (s sample, err error) {
 	s.At = time.Now()
-	if s.At.Sub(db.inspectedAt) > refreshInterval || !db.readable.deadLetters && db.snapshot().DeadLetters > 0 { // the relay has created that table
+	outdated := s.At.Sub(db.inspectedAt) > refreshInterval || len(db.server.RestrictedTables()) > 0
+	if outdated || !db.readable.deadLetters && db.snapshot().DeadLetters > 0 { // the relay has created that table
 		db.server, err = db.describe(ctx)
 		if err != nil {
 			return s, err
@@ -119,6 +122,9 @@ func (db *sampler) read(ctx context.Context) (s sample, err error) {
 	}
 	if db.server.TableOID == 0 {
 		return s, fmt.Errorf("table %s does not exist: run %s", db.outbox.Table, db.outbox.Command("migrate up"))
+	}
+	for _, name := range db.server.RestrictedTables() {
+		s.Hidden = append(s.Hidden, db.outbox.HiddenRowsError(name))
 	}
 	snap := db.snapshot()
 	err = db.readState(ctx, &s, snap)
@@ -228,6 +234,8 @@ func (db *sampler) readState(ctx context.Context, s *sample, snap Snapshot) (err
 // marked or deleted still look pending, so the query skips that many (snap.Unsettled) in id order.
 func (db *sampler) count(ctx context.Context, s *sample, snap Snapshot) error {
 	switch large := db.server.Layout.Large; {
+	case slices.Contains(db.server.RestrictedTables(), db.outbox.Table.Name):
+		return nil
 	case large && snap.Standby:
 		return nil // without an index, only the leader counts
 	case large && !db.server.Model.HasIntegerID() && snap.streaming() && s.Slot != nil && s.Slot.lag() < smallLag &&
@@ -248,7 +256,8 @@ func (db *sampler) count(ctx context.Context, s *sample, snap Snapshot) error {
 		if snap.OldestRow == (checkpoint.Row{}) {
 			return nil
 		}
-		if !db.server.Model.HasIntegerID() { // UUIDs and text ids do not sort in insertion order
+		// UUIDs and text ids do not sort in insertion order, and the stream also has the rows that a policy hides.
+		if !db.server.Model.HasIntegerID() || db.server.RowSecurity {
 			s.Pending = int64(snap.Progress.Counts.InFlight)
 			s.Oldest = max(snap.OldestInFlight, db.firstFor(snap.OldestRow.ID(), s))
 			return nil

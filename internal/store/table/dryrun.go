@@ -11,7 +11,6 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
-	"walrelay/internal/conn/searchpath"
 )
 
 // dryRunRows is the number of pending rows in a dry run. Rows that an earlier relay published but
@@ -77,22 +76,18 @@ func (o *Outbox) lastRow() string {
 	return " ORDER BY " + pgx.Identifier{o.Columns.ID}.Sanitize() + " DESC LIMIT 1"
 }
 
-// dryRun tries the conditions in order until one selects rows, marks or deletes those rows, and
-// rolls back.
+// dryRun tries the conditions in order until one selects rows, marks or deletes those rows as a
+// checkpoint.Settler does, and rolls back.
 func (o *Outbox) dryRun(ctx context.Context, conn *pgx.Conn, v Info, conditions ...string) (tested bool, err error) {
 	if o.AfterPublish == checkpoint.Keep {
 		return false, nil
 	}
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	id, change := pgx.Identifier{o.Columns.ID}.Sanitize(), "DELETE FROM "+o.Table.SQL()
-	if o.AfterPublish == checkpoint.Mark {
-		change = fmt.Sprintf("UPDATE %s SET %s", o.Table.SQL(), v.MarkSQL())
-	}
 	for _, condition := range conditions {
+		setup, change := o.SettleTarget(v).ProbeSQL(condition)
 		// SET CONSTRAINTS checks the deferred ones.
-		locked := v.Model.IDInSQL(id, fmt.Sprintf("ARRAY(SELECT %s FROM %s WHERE %s FOR UPDATE SKIP LOCKED)", id, o.Table.SQL(), condition))
-		result, err := postgres.Probe(ctx, conn.PgConn(), searchpath.WriteSQL("/* walrelay:trial */ "+change+" WHERE "+locked)+"; SET CONSTRAINTS ALL IMMEDIATE")
+		result, err := postgres.Probe(ctx, conn.PgConn(), setup, change+"; SET CONSTRAINTS ALL IMMEDIATE")
 		switch {
 		case postgres.IsTimeout(err):
 			return false, nil
@@ -118,6 +113,8 @@ func (o *Outbox) ExplainSettleError(err error) error {
 		remedy = fmt.Sprintf("a publication sends the table's updates or deletes: ALTER TABLE %s REPLICA IDENTITY FULL, or give it a primary key", o.Table.SQL())
 	case pg.Code == "23503":
 		remedy = "other tables refer to its rows: drop the foreign key, or set RELAY_AFTER_PUBLISH=mark"
+	case pg.Code == "42501" && (pg.Routine == "check_enable_rls" || pg.Routine == "ExecWithCheckOptions"):
+		remedy = fmt.Sprintf("row-level security rejects the statement or one of its triggers: create a policy that allows it for role %q", o.Database.User)
 	case pg.Code == "42501":
 		remedy = "grant the missing privilege (" + o.Command("migrate role") + " prints the grants), including on tables that triggers write to"
 	case postgres.IsUnresolvedInFunction(err):

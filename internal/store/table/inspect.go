@@ -74,7 +74,7 @@ func (o *Outbox) Describe(ctx context.Context, conn *pgx.Conn) (Info, error) {
 			return v, err
 		}
 	}
-	err := o.readServer(ctx, conn, &v)
+	err := o.readServer(ctx, conn, &v, o.commands())
 	if err != nil || v.TableOID == 0 {
 		return v, err
 	}
@@ -107,6 +107,16 @@ func (o *Outbox) Describe(ctx context.Context, conn *pgx.Conn) (Info, error) {
 	return v, err
 }
 
+// CheckVisible returns a *postgres.FatalError if row-level security can hide rows of the outbox from a query. It is
+// for commands that only read, and that would otherwise take those rows for absent.
+func (o *Outbox) CheckVisible(ctx context.Context, conn *pgx.Conn) error {
+	var v Info
+	if err := o.readServer(ctx, conn, &v, []string{"r", "", ""}); err != nil || len(v.hidden) == 0 {
+		return err
+	}
+	return o.HiddenRowsError(o.Table.Name)
+}
+
 // CheckName returns an error if the table that v describes has been dropped or renamed.
 func (o *Outbox) CheckName(ctx context.Context, conn *pgx.Conn, v Info) error {
 	var oid uint32
@@ -133,8 +143,8 @@ func (o *Outbox) WithConn(ctx context.Context, f func(*pgx.Conn, Info) error) er
 	return f(conn, v)
 }
 
-// readServer reads the server's settings, and the table's identity and privileges.
-func (o *Outbox) readServer(ctx context.Context, conn *pgx.Conn, v *Info) error {
+// readServer reads the server's settings, and the table's identity and privileges. For commands, see that method.
+func (o *Outbox) readServer(ctx context.Context, conn *pgx.Conn, v *Info, commands []string) error {
 	// Look the table up by name, because to_regclass requires USAGE on the schema.
 	err := postgres.Query(ctx, conn, `/* walrelay:server */
 SELECT current_setting('server_version_num')::int, current_database()::text, pg_is_in_recovery(), current_setting('wal_level'),
@@ -159,7 +169,7 @@ SELECT current_setting('server_version_num')::int, current_database()::text, pg_
 FROM (SELECT 1) one LEFT JOIN (SELECT c.* FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
                                WHERE n.nspname = $1 AND c.relname = $2 AND c.relkind IN ('r', 'p', 'v', 'm', 'f')) t ON true`,
 		o.Table.Schema, o.Table.Name, o.Columns.ID, o.Columns.EventID, o.Columns.PublishedAt,
-		[]string{o.Table.Name, o.Table.DeadLetters().Name, StateTableName}, o.commands()).
+		[]string{o.Table.Name, o.Table.DeadLetters().Name, StateTableName}, commands).
 		Scan(&v.Version, &v.Database, &v.Standby, &v.WALLevel, &v.TableOID, &v.Kind, &v.Logged,
 			&v.can.use, &v.can.read, &v.can.mark, &v.can.lock, &v.can.delete, &v.indexed, &v.hidden, &v.RowSecurity, &v.Child)
 	switch {

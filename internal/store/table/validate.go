@@ -159,16 +159,20 @@ func (o *Outbox) checkPrivileges(v Info) (all []error) {
 	if len(lacks) > 0 {
 		all = append(all, o.PrivilegeError(strings.Join(lacks, ", "), nil))
 	}
-	user := o.Database.User
 	for _, name := range v.hidden {
-		table := pgx.Identifier{o.Table.Schema, name}.Sanitize()
-		all = append(all, &postgres.FatalError{
-			Reason: fmt.Sprintf("row level security hides rows of table %s.%s from role %q", o.Table.Schema, name, user),
-			Remedy: fmt.Sprintf("ALTER ROLE %s BYPASSRLS, or CREATE POLICY walrelay ON %s TO %s USING (true) and exempt the role from restrictive policies",
-				postgres.Ident(user), table, postgres.Ident(user)),
-		})
+		all = append(all, o.HiddenRowsError(name))
 	}
 	return all
+}
+
+// HiddenRowsError reports that row-level security hides rows of a table in the schema of the outbox.
+func (o *Outbox) HiddenRowsError(name string) *postgres.FatalError {
+	user, table := o.Database.User, pgx.Identifier{o.Table.Schema, name}.Sanitize()
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("row level security hides rows of table %s.%s from role %q", o.Table.Schema, name, user),
+		Remedy: fmt.Sprintf("ALTER ROLE %s BYPASSRLS, or CREATE POLICY walrelay ON %s TO %s USING (true) and exempt the role from restrictive policies",
+			postgres.Ident(user), table, postgres.Ident(user)),
+	}
 }
 
 // PrivilegeError reports a missing privilege on the table, with the GRANT that fixes it.

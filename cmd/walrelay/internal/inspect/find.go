@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -129,6 +130,14 @@ func Table(ctx context.Context, conn *pgx.Conn, input string) (*Report, error) {
 	r := &Report{Name: name.String(), Guess: guess.Of(t)}
 	if r.Refused != "" {
 		return r, nil
+	}
+	err = (&table.Outbox{Database: conn.Config(), Table: name}).CheckVisible(ctx, conn)
+	if _, hidden := errors.AsType[*postgres.FatalError](err); hidden {
+		r.Hidden = r.addProblem(err)
+		return r, nil
+	}
+	if err != nil {
+		return nil, err
 	}
 	return r, r.count(ctx, conn, &t)
 }

@@ -83,6 +83,9 @@ func Inspection(w io.Writer, r *inspect.Report, listed bool) {
 func printRows(w io.Writer, r *inspect.Report) {
 	fmt.Fprintln(w)
 	switch {
+	case r.Hidden:
+		fmt.Fprintln(w, "The rows are not counted, because row-level security can hide them from this role.")
+		return
 	case r.Uncounted != "":
 		paragraph(w, "", "Counting the rows timed out after 10 seconds. To count them yourself: "+r.Uncounted)
 		return

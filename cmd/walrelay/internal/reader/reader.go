@@ -68,6 +68,9 @@ func (t *Reader) prepare(ctx context.Context) (err error) {
 		return err
 	}
 	err = t.Outbox.CheckTable(ctx, t.Conn, t.Server)
+	if err == nil && t.Server.RowSecurity {
+		err = t.Outbox.CheckVisible(ctx, t.Conn)
+	}
 	if err != nil {
 		return err
 	}
