@@ -54,6 +54,7 @@ func New(o Options) (*Relay, error) {
 		return nil, err
 	}
 	outbox.ExtraColumns, outbox.MissingColumn = pub.router.Columns(), pub.router.Missing
+	outbox.Service, outbox.ServiceSet = pub.router.Service(), o.Router.Service != ""
 	r.host, err = r.newHost(o)
 	if err != nil {
 		return nil, err

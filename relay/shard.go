@@ -79,10 +79,16 @@ func (g *shardGate) admit(ctx context.Context, conn *pgx.Conn, v table.Info, has
 func (g *shardGate) recordSettings(ctx context.Context, conn *pgx.Conn, v table.Info, stored state.Settings) error {
 	m := g.sources
 	current := storedSettings(m.guarantee.Transactional(), &m.outbox)
-	if current == stored {
+	current.Naming = state.NamingOf(&m.outbox)
+	var err error
+	switch {
+	case current == stored:
 		return nil
+	case current.Matches(stored):
+		err = state.For(&m.outbox).WriteNaming(ctx, conn, current.Naming)
+	default:
+		err = state.For(&m.outbox).WriteSettings(ctx, conn, v, current)
 	}
-	err := state.For(&m.outbox).WriteSettings(ctx, conn, v, current)
 	switch {
 	case postgres.IsPermissionDenied(err): // the session reports missing privileges
 		return nil

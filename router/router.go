@@ -87,6 +87,16 @@ func New(cfg Config, database string) (*Router, error) {
 	return r, nil
 }
 
+// Service returns the value of {service}, or "" if the topic template does not contain it.
+func (r *Router) Service() string {
+	for _, p := range r.template {
+		if p.name == servicePlaceholder {
+			return p.text
+		}
+	}
+	return ""
+}
+
 // Route resets rec and fills it with the record of ev. Any error is an *Unroutable and leaves rec
 // empty. In the native format:
 //

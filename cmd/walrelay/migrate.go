@@ -16,9 +16,11 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/internal/app/config"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
 	"walrelay/migrations"
 	"walrelay/outbox"
 	"walrelay/relay"
+	"walrelay/router"
 )
 
 // connectTimeout bounds the wait for a database that does not answer.
@@ -81,6 +83,9 @@ does not stop the others. The exit code is then 1, unless --allow-partial is set
 			return withDatabase(cmd.Context(), f, func(ctx context.Context, conn *pgx.Conn, o migrations.Options) error {
 				steps, err := migrations.Up(ctx, conn, o)
 				printSteps(cmd.OutOrStdout(), steps)
+				if len(steps) > 0 && steps[0].Changed && !o.OneOfMany {
+					adviseService(cmd.OutOrStdout(), conn)
+				}
 				if err == nil {
 					err = createShardPublications(cmd, conn)
 				}
@@ -302,6 +307,18 @@ func printSteps(w io.Writer, steps []migrations.Step) {
 		for _, note := range s.Notes {
 			fmt.Fprintf(w, "%-24s   note: %s\n", "", note)
 		}
+	}
+}
+
+// adviseService suggests ROUTER_SERVICE for a new outbox whose topics would be named after the database.
+func adviseService(w io.Writer, conn *pgx.Conn) {
+	cfg, _, err := config.Load(os.Environ(), "KAFKA_BROKERS")
+	if err != nil || cfg.Router.Service != "" {
+		return
+	}
+	r, err := router.New(cfg.Router, (&table.Outbox{Database: conn.Config()}).DatabaseName())
+	if err == nil && r.Service() != "" { // doctor and the relay report an unusable name
+		fmt.Fprintf(w, "\nset ROUTER_SERVICE=%s for the relay, so that topic names do not depend on the name of the database\n", r.Service())
 	}
 }
 

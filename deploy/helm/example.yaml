@@ -5,6 +5,7 @@ env:
   KAFKA_TLS: true
   KAFKA_SASL_MECHANISM: SCRAM-SHA-512
   KAFKA_SASL_USERNAME: walrelay
+  ROUTER_SERVICE: shop # the first part of each topic name
 secrets:
   DATABASE_URL: {name: walrelay, key: database-url}
   KAFKA_SASL_PASSWORD: {name: walrelay, key: kafka-password}

@@ -50,6 +50,7 @@ data:
   KAFKA_TLS: "true"
   LOG_FORMAT: "json"
   RELAY_MEMORY_LIMIT: "64MiB"
+  ROUTER_SERVICE: "shop"
 ---
 # For Prometheus, which must also scrape relays that are not ready.
 apiVersion: v1
@@ -80,7 +81,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: "walrelay"}
       annotations:
-        checksum/env: 52fc276eb064b9769167d6a7b55ba0e5f778a02c1c0c3c44f100c2d619adec45
+        checksum/env: d011b5cb6fe9722728c1776dcf17975e578a1f32277c9b4a957e7312c23cf5ae
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false

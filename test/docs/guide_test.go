@@ -89,10 +89,11 @@ func newReader(t *testing.T) *reader {
 
 	// Other tests share the broker. The service's name is as long as "shop", so that lines wrap as they would for a user.
 	service := fmt.Sprintf("z%c%c%c", 'g'+rand.IntN(20), 'g'+rand.IntN(20), 'g'+rand.IntN(20))
-	r.toTest = strings.NewReplacer("localhost:5432", hostPort(t, server), "localhost:9092", r.seed.Addr(), "shop.order", service+".order")
+	r.toTest = strings.NewReplacer("localhost:5432", hostPort(t, server), "localhost:9092", r.seed.Addr(), "shop.order", service+".order",
+		"ROUTER_SERVICE=shop", "ROUTER_SERVICE="+service)
 	r.toPage = strings.NewReplacer(hostPort(t, server), "localhost:5432", r.seed.Addr(), "localhost:9092", broker, "localhost:9092",
 		service+".", "shop.")
-	r.environ = []string{"PATH=" + programs(t) + ":" + os.Getenv("PATH"), "ROUTER_SERVICE=" + service}
+	r.environ = []string{"PATH=" + programs(t) + ":" + os.Getenv("PATH")}
 	r.write("variables", "")
 	return r
 }

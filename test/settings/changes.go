@@ -48,7 +48,7 @@ func AllStored() []Stored {
 		{"REPLICATION_MESSAGE_PREFIX", "walrelay_state and outbox_emit", is{Refused}},
 		{"POLLING_NOTIFY_CHANNEL", "the NOTIFY trigger", is{Harmless}},
 
-		{"ROUTER_SERVICE", routes, is{Handled}},
+		{"ROUTER_SERVICE", routes + ", and the settings in walrelay_state", is{Handled}},
 		{"ROUTER_TOPIC", routes, is{Handled}},
 		{"ROUTER_TOPIC_MAP", routes, is{Handled}},
 		{"ROUTER_FORMAT", routes, is{Handled}},

@@ -112,7 +112,7 @@ func (c *change) checkSettings(old oldShards) error {
 		case s.settings == state.Settings{}:
 			return refuse("no relay has stored its RELAY_DELIVERY and RELAY_AFTER_PUBLISH",
 				fmt.Sprintf("run a relay of this release with RELAY_SHARDS=%d first", c.sharding.Count))
-		case s.settings != c.options.Settings:
+		case !s.settings.Matches(c.options.Settings):
 			return refuse(fmt.Sprintf("the relay of %s last ran with %s, but this command has %s", state.For(s.slots.Outbox).Name(), s.settings, c.options.Settings),
 				"use the same values for this command and all relays, or events could be duplicated")
 		}

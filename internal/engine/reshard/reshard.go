@@ -10,6 +10,7 @@
 package reshard
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -206,12 +207,16 @@ func (c *change) switchTo(ctx context.Context, next state.Sharding, at pglogrepl
 			return err
 		}
 	}
+	settings := c.options.Settings
+	for _, s := range old {
+		settings.Naming = cmp.Or(settings.Naming, s.settings.Naming)
+	}
 	err = pgx.BeginFunc(ctx, c.conn, func(pgx.Tx) error {
 		if err := c.state.SwitchSharding(ctx, c.conn, c.info, c.sharding.Count, next, phase); err != nil {
 			return err
 		}
 		err := c.eachShard(ctx, next.Count, func(m *slot.Manager) error { // the count may change again before a relay starts
-			return state.For(m.Outbox).WriteSettings(ctx, c.conn, c.info, c.options.Settings)
+			return state.For(m.Outbox).WriteSettings(ctx, c.conn, c.info, settings)
 		})
 		if err != nil || at == 0 {
 			return err

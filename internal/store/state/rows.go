@@ -260,6 +260,13 @@ type Sharding struct {
 type Settings struct {
 	Delivery     string `json:"delivery"`
 	AfterPublish string `json:"after_publish"`
+	Naming
+}
+
+// Naming records what the last leader's topics were named after. Releases up to 5fc72c60 ignore it, and store none.
+type Naming struct {
+	Database string `json:"database,omitempty"`
+	Service  string `json:"service,omitempty"` // empty if the topic names did not contain it
 }
 
 // Poller describes the last process that published rows from the table. Its fields are stored with the

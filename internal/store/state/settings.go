@@ -30,16 +30,25 @@ WHERE s.shard = %d AND (s.outbox = $1 OR s.table_oid = %d AND s.system_id = c.sy
 	return s, nil
 }
 
+// Matches reports whether the settings are equal, apart from their Naming.
+func (s Settings) Matches(other Settings) bool {
+	other.Naming = s.Naming
+	return s == other
+}
+
 // Keeps reports whether the settings leave published rows pending.
 func (s Settings) Keeps() bool { return s.AfterPublish == string(checkpoint.Keep) }
 
 // CheckSettings returns the settings of the last leader, and a *postgres.FatalError if this relay must
-// not succeed it: rows that RELAY_AFTER_PUBLISH=keep has published look pending, so a poll or the
-// reconciliation scan would publish them again, after newer events.
+// not succeed it. Either it would rename the topics, or it leaves RELAY_AFTER_PUBLISH=keep: published rows then
+// look pending, so a poll or the reconciliation scan would publish them again, after newer events.
 func (t Table) CheckSettings(ctx context.Context, conn *pgx.Conn, v table.Info) (Settings, error) {
 	last, err := t.ReadSettings(ctx, conn, v)
 	if postgres.IsUnreadable(err) || postgres.HasCode(err, "22P02") { // invalid JSON, which the next leader replaces
 		return Settings{}, nil
+	}
+	if err == nil {
+		err = last.checkNaming(t.outbox)
 	}
 	if err != nil || !last.Keeps() || t.outbox.AfterPublish == checkpoint.Keep {
 		return last, err

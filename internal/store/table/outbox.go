@@ -31,6 +31,9 @@ type Outbox struct {
 
 	MessagePrefix string // REPLICATION_MESSAGE_PREFIX
 
+	Service    string // {service} in topic names; empty if they do not contain it
+	ServiceSet bool   // Service is ROUTER_SERVICE, and not derived from DatabaseName
+
 	Shard               shard.ID // restricts the rows, the state and the advisory lock
 	IgnoresPartitionKey bool     // the record format takes the key from the aggregate id only
 

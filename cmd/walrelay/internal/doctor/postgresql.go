@@ -45,6 +45,7 @@ func (e *checker) postgresql(ctx context.Context) routes {
 		return routes{}
 	}
 	outbox.ExtraColumns, outbox.MissingColumn = r.Columns(), r.Missing
+	outbox.Service, outbox.ServiceSet = r.Service(), e.cfg.Router.Service != ""
 	outbox.MessagePrefix = e.cfg.Replication.MessagePrefix
 	d := &database{checker: e, outbox: outbox}
 	d.conn, err = postgres.Connect(ctx, outbox.Database, 0)
