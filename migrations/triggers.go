@@ -64,7 +64,8 @@ func UnsafeTriggers(ctx context.Context, conn *pgx.Conn, table outbox.Table) (al
 	}
 	released, err := hasReleasedNotify(ctx, conn, table)
 	if released {
-		all = append(all, UnsafeTrigger{Problem: fmt.Sprintf("trigger walrelay_notify on %s uses an operator that another role could overload", table), Applies: true})
+		problem := fmt.Sprintf("trigger walrelay_notify on %s uses an operator that another role could overload", table)
+		all = append(all, UnsafeTrigger{Problem: problem, Applies: true})
 	}
 	return all, err
 }
