@@ -40,11 +40,17 @@ func TestEverySettingIsStoredOrNot(t *testing.T) {
 }
 
 func TestSettingsInTheStateTableAreListed(t *testing.T) {
-	record := reflect.TypeFor[state.Settings]()
-	for i := range record.NumField() {
-		suffix := "_" + strings.ToUpper(record.Field(i).Tag.Get("json"))
+	for _, field := range reflect.VisibleFields(reflect.TypeFor[state.Settings]()) {
+		if field.Anonymous { // its fields follow
+			continue
+		}
+		key, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+		if key == "database" { // stored as the default of ROUTER_SERVICE
+			key = "service"
+		}
+		suffix := "_" + strings.ToUpper(key)
 		if !slices.ContainsFunc(AllStored(), func(s Stored) bool { return strings.HasSuffix(s.Name, suffix) }) {
-			t.Errorf("walrelay_state stores %s, but AllStored has no setting that ends in %s", record.Field(i).Name, suffix)
+			t.Errorf("walrelay_state stores %s, but AllStored has no setting that ends in %s", field.Name, suffix)
 		}
 	}
 }
