@@ -46,6 +46,7 @@ func (e *checker) postgresql(ctx context.Context) routes {
 	}
 	outbox.ExtraColumns, outbox.MissingColumn = r.Columns(), r.Missing
 	outbox.MessagePrefix, outbox.KeepsDeadLetters = e.cfg.Replication.MessagePrefix, e.cfg.Relay.KeepDeadLetters
+	outbox.Service, outbox.ServiceSet = r.Service(), e.cfg.Router.Service != ""
 	d := &database{checker: e, outbox: outbox}
 	d.conn, err = postgres.Connect(ctx, outbox.Database, 0)
 	if err != nil {
