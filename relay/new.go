@@ -162,12 +162,8 @@ func (m *sources) enableStreaming(o Options) (err error) {
 	})
 	polled := m.keeper.Polled()
 	m.pub.polled, m.pub.listed, m.shared.StorePolled = polled.Track, polled.Listed, polled.Store
-	var newCopier delivery.NewCopier
-	if m.mode == Auto { // RELAY_MODE=wal keeps commit order, however late the stream is
-		newCopier = m.poll.NewCopier
-	}
 	m.wal, err = replication.New(replication.Options{
-		Config: o.Replication, Shared: m.shared, Keeper: m.keeper, Registry: o.Registry, NewCopier: newCopier,
+		Config: o.Replication, Shared: m.shared, Keeper: m.keeper, Registry: o.Registry,
 		Sweep: o.Relay.SweepInterval, Owed: o.unsettledRows(), Patience: o.Relay.ShutdownTimeout / 2, SettleRows: o.SettleRows,
 		HeldBytes: o.heldBytes(),
 	})

@@ -78,6 +78,7 @@ func (r *monitored) Snapshot() monitor.Snapshot {
 		s.Phase, s.LastMessage = string(st.Phase), st.Heard
 		if s.Progress.Leader {
 			s.OldestRow, _ = m.wal.Oldest()
+			s.Received.LSN, s.Received.At = m.wal.Received()
 		}
 		return s
 	}

@@ -22,7 +22,6 @@ type feedback struct {
 	fills        uint64    // number of socket reads at lastReceived
 	lastSent     time.Time // when the last status update was sent
 	replyPending bool      // the server has requested a reply
-	pinged       bool      // the relay has requested a keepalive, and none has arrived since
 	unsent       bool      // an LSN is ready to be confirmed in the next status update
 
 	serverShutdown struct {
@@ -85,8 +84,7 @@ func (x *session) tick() error {
 	if x.tracker.Confirmable() > x.approval.approved.Load().LSN {
 		x.tracker.Wake() // the settle goroutine may be idle
 	}
-	if x.feedback.received >= max(x.origin.walEnd, x.overlap.Until()) && !x.bypass.running {
-		x.bypass.close()
+	if x.feedback.received >= max(x.origin.walEnd, x.overlap.Until()) {
 		x.lookup.close()
 		x.overlap.Free()
 	}
@@ -94,10 +92,12 @@ func (x *session) tick() error {
 		return errors.Join(errServerShutdown, x.sendStatus(false))
 	}
 	full := !x.hasRoom() // if so, the stream is not being read, so request no reply
-	if err := x.sendStatus((x.wantsSign() || now.Sub(x.feedback.lastReceived) > pingAfter) && !full); err != nil {
+	if err := x.sendStatus(now.Sub(x.feedback.lastReceived) > pingAfter && !full); err != nil {
 		return fmt.Errorf("send status: %w", err)
 	}
-	x.source.update(func(st *State) { st.Told, st.Heard, st.Full = now, x.feedback.lastReceived, full })
+	x.source.update(func(st *State) {
+		st.Told, st.Heard, st.Full, st.received = now, x.feedback.lastReceived, full, x.feedback.received
+	})
 	return x.setDeadline()
 }
 
@@ -117,9 +117,6 @@ func (x *session) resumeReading() error {
 // statusDue returns the time of the next status update.
 func (x *session) statusDue() time.Time {
 	wait := x.source.cfg.StatusInterval
-	if x.lateness != nil {
-		wait = min(wait, signInterval)
-	}
 	if x.feedback.replyPending || !x.shutdown.since.IsZero() {
 		wait = min(wait, minReplyInterval)
 	}
@@ -144,7 +141,6 @@ func (x *session) setDeadline() error {
 func (x *session) sendStatus(reply bool) error {
 	now := time.Now()
 	x.feedback.lastSent, x.feedback.replyPending, x.feedback.unsent = now, false, false
-	x.feedback.pinged = x.feedback.pinged || reply
 	mark := *x.approval.approved.Load()
 	x.tracker.Confirm(mark)
 	x.source.metrics.confirmed.Store(uint64(mark.LSN))
@@ -167,10 +163,6 @@ func (x *session) keepalive(msg []byte) error {
 	if !x.tracker.InTransaction() {
 		x.resume.reached(end)
 	}
-	if end == x.feedback.received && x.feedback.pinged {
-		x.onTime()
-	}
-	x.feedback.pinged = false
 	x.feedback.received, x.feedback.keepaliveLSN = max(x.feedback.received, end), end
 	if x.feedback.trusted.Load() {
 		x.tracker.Idle(end)

@@ -3,6 +3,7 @@ package replication
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -28,7 +29,8 @@ func (x *session) message(fault *decoder.RowError) error {
 		return nil
 	}
 	x.source.metrics.ignored.Inc()
-	if isLogDue(&x.source.warnedIgnored) {
+	if time.Since(x.source.warnedIgnored) >= time.Minute {
+		x.source.warnedIgnored = time.Now()
 		x.log.Warn("a logical message is not published, because it is not transactional and would survive a rollback",
 			"prefix", x.outbox.MessagePrefix, "remedy", "pass true as the first argument of pg_logical_emit_message")
 	}

@@ -12,7 +12,6 @@ import (
 type metrics struct {
 	latency   *weightedHistogram
 	swept     prometheus.Counter
-	bypassed  prometheus.Counter
 	ignored   prometheus.Counter
 	confirmed atomic.Uint64 // LSN of the last status update
 }
@@ -24,12 +23,12 @@ func newMetrics(reg prometheus.Registerer, s *Source) *metrics {
 			prometheus.ExponentialBuckets(0.0005, 2, 22)), // 0.5 ms to 17 min
 		swept: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "walrelay_rows_swept_total", Help: "Rows that were not in the stream and were published from the table."}),
-		bypassed: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "walrelay_rows_bypassed_total", Help: "Rows that were published from the table because the stream was late."}),
 		ignored: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "walrelay_messages_ignored_total", Help: "Logical messages with the configured prefix that were not published, because they are not transactional."}),
 	}
-	reg.MustRegister(m.latency, m.swept, m.bypassed, m.ignored,
+	reg.MustRegister(m.latency, m.swept, m.ignored,
+		prometheus.NewCounter(prometheus.CounterOpts{ // released, so queries may refer to it
+			Name: "walrelay_rows_bypassed_total", Help: "Always 0, because events wait for a late stream."}),
 		gauge("walrelay_settled_lsn", "LSN before which all rows are published and marked or deleted, as a byte offset.",
 			func() float64 { return float64(s.Stats().SettledLSN) }),
 		gauge("walrelay_confirmed_lsn", "Last LSN confirmed to PostgreSQL, as a byte offset.", func() float64 { return float64(m.confirmed.Load()) }),

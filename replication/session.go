@@ -81,7 +81,6 @@ type session struct {
 	feedback     feedback
 	shutdown     shutdown
 	releasing    releasing
-	bypass       bypass
 	lookup       lookup
 
 	// Shared by the goroutines.
@@ -91,7 +90,6 @@ type session struct {
 	approval  approval
 	signals   signals
 	ids       *reusedIDs // nil unless row ids are reusable
-	lateness  *lateness  // nil unless the session may bypass the stream
 	updates   updateCheck
 	probe     latencyProbe
 	firstLive atomic.Uint64 // token of the first row that committed after the session began, or 0
@@ -138,8 +136,6 @@ func (x *session) run(stopCtx, abortCtx context.Context, settler *settling) erro
 	defer context.AfterFunc(stopCtx, x.interrupt)()
 
 	x.shutdown.requested, x.lookup.ctx = stopCtx.Done(), abortCtx
-	x.bypass.stopCtx, x.bypass.abortCtx = stopCtx, abortCtx
-	defer x.bypass.close()
 	defer x.lookup.close()
 	defer x.scheduleRelease(stopCtx, abortCtx)()
 	settleCtx, stop := context.WithCancel(abortCtx)

@@ -22,7 +22,7 @@ import (
 
 const (
 	monitorInterval  = 5 * time.Second
-	periodicInterval = time.Second // between two calls of runPeriodic, unless lateTick applies
+	periodicInterval = time.Second // between two calls of runPeriodic
 	settleBatch      = 4000        // rows per statement
 
 	// settlePause lets acknowledged rows accumulate. Settling does not affect latency, and one
@@ -46,7 +46,6 @@ type settling struct {
 	overlap        *handover.Overlap
 	ids            *reusedIDs
 	updates        *updateCheck
-	lateness       *lateness
 	firstLive      *atomic.Uint64 // session.firstLive
 	trusted        *atomic.Bool   // feedback.trusted
 	newColumns     *atomic.Bool   // signals.newColumns
@@ -60,7 +59,6 @@ type settling struct {
 	progress  progress
 	pace      settlePace
 	distance  distance
-	probe     lateProbe
 	nextCheck time.Time                // when checkServer is due
 	swept     atomic.Pointer[[]string] // the result of the reconciliation scan
 }
@@ -70,7 +68,7 @@ func (x *startup) newSettling(s *session) *settling {
 	return &settling{
 		scope: x.scope, tracker: s.tracker, resume: s.resume, approval: &s.approval, overlap: s.overlap, ids: s.ids, updates: &s.updates,
 		firstLive: &s.firstLive, trusted: &s.feedback.trusted, newColumns: &s.signals.newColumns, interrupt: s.interrupt, requestRestart: s.requestRestart,
-		lateness: s.lateness, sql: x.sql, notified: &x.notified, watcher: x.watcher, progress: newProgress(x.shared.Guarantee),
+		sql: x.sql, notified: &x.notified, watcher: x.watcher, progress: newProgress(x.shared.Guarantee),
 	}
 }
 
@@ -85,10 +83,6 @@ func (x *settling) settleLoop(ctx context.Context) error {
 	}
 	due := time.NewTicker(periodicInterval)
 	defer due.Stop()
-	if x.lateness != nil {
-		due.Reset(lateTick)
-		x.probe.next = time.Now().Add(lateTick / 2)
-	}
 	if err := x.runPeriodic(ctx); err != nil {
 		return err
 	}
@@ -193,8 +187,8 @@ func inBackground(ctx context.Context, f func(context.Context)) (stop func()) {
 	}
 }
 
-// runPeriodic checks the server if that is due, acts on the result of the reconciliation scan, and watches
-// for a late stream. The server comes first, because a WAL gap may be why rows were missed.
+// runPeriodic checks the server if that is due, and acts on the result of the reconciliation scan.
+// The check comes first, because a WAL gap may be why rows were missed.
 func (x *settling) runPeriodic(ctx context.Context) error {
 	if x.shared.DeadLetters.Diversion.Outdated() {
 		x.requestRestart(delivery.ErrDiversionOutdated)
@@ -209,7 +203,7 @@ func (x *settling) runPeriodic(ctx context.Context) error {
 	if missed != nil {
 		return x.publishMissed(*missed)
 	}
-	return x.checkLateness(ctx)
+	return nil
 }
 
 // idleUntil waits for acknowledged rows, for pause unless it is negative, or for the next periodic

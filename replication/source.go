@@ -45,8 +45,6 @@ type Options struct {
 
 	SettleRows int // rows per settle batch; 0 uses the default
 	HeldBytes  int // memory for transactions that PostgreSQL sends while they are in progress
-
-	NewCopier delivery.NewCopier // publishes from the table while the stream is late; nil disables that
 }
 
 // Source streams one table and carries the resume state from one session to the next.
@@ -55,7 +53,6 @@ type Source struct {
 	Outbox     table.Outbox
 	Shared     *delivery.Shared
 	keeper     *handover.Keeper
-	newCopier  delivery.NewCopier
 	stateTable state.Table
 	metrics    *metrics
 	state      atomic.Pointer[State]
@@ -67,9 +64,7 @@ type Source struct {
 	heldBytes     int
 
 	warnedChanged atomic.Bool
-	warnedIgnored time.Time // these three are used only by the stream
-	warnedLate    time.Time
-	loggedLate    time.Time
+	warnedIgnored time.Time // used only by the stream
 
 	// State that outlives a session. It needs no lock, because one session runs at a time.
 	last     lastStream
@@ -80,12 +75,14 @@ type Source struct {
 
 // State is a snapshot of the source for readiness checks and metrics.
 type State struct {
-	Phase   Phase
-	Since   time.Time
-	Heard   time.Time // when the last message arrived from the server
-	Told    time.Time // when the last status update was sent
-	Full    bool      // the in-flight limit is reached, so the stream is not being read
-	tracker *checkpoint.Tracker
+	Phase Phase
+	Since time.Time
+	Heard time.Time // when the last message arrived from the server
+	Told  time.Time // when the last status update was sent
+	Full  bool      // the in-flight limit is reached, so the stream is not being read
+
+	received pglogrepl.LSN // as of Told
+	tracker  *checkpoint.Tracker
 }
 
 // Phase is a stage in the life cycle of a session.
@@ -107,7 +104,6 @@ func New(o Options) (*Source, error) {
 	s := &Source{
 		cfg: o.Config, Outbox: *o.Shared.Outbox, Shared: o.Shared, keeper: o.Keeper, stateTable: state.For(o.Shared.Outbox),
 		sweep: o.Sweep, maxUnsettled: o.Owed, settleTimeout: o.Patience, batch: cmp.Or(o.SettleRows, settleBatch), heldBytes: o.HeldBytes,
-		newCopier: o.NewCopier,
 	}
 	s.timeout.value = minSenderTimeout
 	s.next.discarded = make(map[checkpoint.Row]bool)
@@ -143,6 +139,12 @@ func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (b
 		s.next.discarded[p.Row] = true
 	}
 	return discarded, err
+}
+
+// Received returns the LSN up to which the stream had been read at a recent time.
+func (s *Source) Received() (pglogrepl.LSN, time.Time) {
+	st := s.state.Load()
+	return st.received, st.Told
 }
 
 // State returns the current state.

@@ -93,9 +93,6 @@ func (x *startup) newSession(ctx context.Context) (_ *session, err error) {
 	if err := s.ids.observe(ctx, x.sql); err != nil {
 		return nil, err
 	}
-	if x.mayBypass() {
-		s.lateness = new(lateness)
-	}
 	rows, window := windowRows, 0
 	if x.defersSettling() {
 		rows, window = min(max(x.source.maxUnsettled, windowRows), checkpoint.MaxRows), windowRows

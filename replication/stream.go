@@ -102,9 +102,6 @@ func (x *session) step() error {
 	if x.releasing.due.Load() && x.shutdown.since.IsZero() {
 		return x.stepRelease()
 	}
-	if x.lateness != nil && x.lateness.late.Load() != 0 && x.shutdown.since.IsZero() {
-		return x.stepBypass()
-	}
 	if !x.hasRoom() {
 		x.backPressure.WarnIfBlocked(x.log, x.shared.Publisher.Waiting(), x.tracker.InFlight())
 		return x.waitConnected(x.hasRoom, x.shared.Publisher.Wake())
@@ -320,8 +317,5 @@ func (x *session) handleDecoded(kind decoder.Kind, err error) error {
 
 func (x *session) commit(end pglogrepl.LSN) error {
 	x.feedback.received = max(x.feedback.received, end)
-	if !x.wire.Behind() {
-		x.onTime()
-	}
 	return x.tracker.Close(end)
 }

@@ -171,12 +171,11 @@ func (t *busyTrial) runWorkload(ctx context.Context) error {
 		return err
 	}
 	t.record("caught up after a further", time.Since(ended).Seconds(), "s")
-	// A relay that published from the table meanwhile must also get back to the stream.
-	return sleepUntil(ctx, time.Now().Add(caughtUpWithin))
+	return nil
 }
 
 // awaitWalsender waits until the slot, if there is one, has been decoded up to the current end of the
-// WAL. Prompt events do not prove that, because they may have been read from the table.
+// WAL.
 func (t *busyTrial) awaitWalsender(ctx context.Context) error {
 	end, err := t.position(ctx)
 	if err != nil {

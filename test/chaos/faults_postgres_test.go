@@ -62,19 +62,12 @@ func (w *world) terminateBackends(which string) {
 	w.f.DB.Exec(w.t, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = current_database() AND "+which)
 }
 
-// stallWalsender makes the stream late. A relay that may bypass the stream must keep publishing.
+// stallWalsender makes the stream late.
 func stallWalsender(w *world, r *rand.Rand) {
 	d := w.between(r, 5*time.Second, 20*time.Second)
 	w.inject("walsender stalled", "for %v", d.Round(time.Millisecond))
 	resume := w.f.DB.StallWalsenders(w.t)
 	defer resume()
-	if w.mode == auto && w.delivery != exactlyOnce {
-		ctx, before := fixture.Within(w.t, recoverLimit), w.ledger.committed()
-		fixture.Await(w.t, "events are committed", func() bool { return w.ledger.committed() > before+10*writers })
-		if n := w.ledger.committed(); w.published(ctx, n) {
-			w.log("%-28s %d events bypassed the stream", "", n-before)
-		}
-	}
 	w.sustain(r, d)
 }
 

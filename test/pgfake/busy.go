@@ -1,11 +1,6 @@
 package pgfake
 
-import (
-	"errors"
-	"time"
-
-	"github.com/jackc/pgx/v5/pgtype"
-)
+import "time"
 
 // Busy describes a period in which other work in the database delays every walsender, including those that
 // start meanwhile. SQL is not affected.
@@ -55,46 +50,4 @@ func (w *walsender) delayLocked(now time.Time) time.Duration {
 	}
 	w.lastStep = now
 	return 0
-}
-
-// handleBypass registers the statements of a relay whose stream is late.
-func (s *Server) handleBypass() {
-	const text, int4 = pgtype.TextOID, pgtype.Int4OID
-	s.Handle(Statement{
-		Match: Tagged("late"), Params: []uint32{int4}, Columns: []Column{{"busy", pgtype.BoolOID}, {"lsn", pgLSN}},
-		Run: func(*Call) ([][]any, error) {
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			return [][]any{{s.busyLocked(), s.wal.flush.String()}}, nil
-		},
-	})
-	s.Handle(Statement{Match: Tagged("phase"), Params: []uint32{text, text, text, pgLSN, text, int4}, Run: s.updatePhase})
-}
-
-// updatePhase handles the update with which a streaming leader stores its phase. It skips a locked row, requires
-// that the given walsender has the slot, and commits asynchronously.
-func (s *Server) updatePhase(c *Call) ([][]any, error) {
-	var v version
-	var slot string
-	var pid int32
-	err := errors.Join(c.Scan(0, &v.table), c.Scan(1, &v.Phase), c.Scan(2, &v.Snapshot), c.Scan(3, &v.Until), c.Scan(4, &slot), c.Scan(5, &pid))
-	if err != nil {
-		return nil, err
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	c.Tag = "UPDATE 0"
-	previous, exists := s.lastStateLocked(v.table)
-	if sl := s.slots[slot]; !exists || s.stateLocked || sl == nil || sl.pid() != uint32(pid) {
-		return nil, nil
-	}
-	c.Tag, v.oid = "UPDATE 1", previous.oid
-	c.Conn.atEnd(func(commit bool) {
-		if commit {
-			s.checker.leaders = append(s.checker.leaders, activity{c.Conn.process, time.Now()})
-			v.end = s.writeOtherLocked(false)
-			s.states = append(s.states, v)
-		}
-	})
-	return nil, nil
 }

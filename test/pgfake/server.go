@@ -138,7 +138,6 @@ func New(cfg Config) *Server {
 	s.handleModeSwitch()
 	s.handlePool()
 	s.handleInProgress()
-	s.handleBypass()
 	return s
 }
 

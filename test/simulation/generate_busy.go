@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// busy delays the walsenders in most plans whose relays can bypass their stream, and in a few others. Half of
-// the delays surround another step, so that faults and unusual writes meet a bypass or a new session.
+// busy delays the walsenders in a third of the plans. Half of the delays surround another step, so that faults
+// and unusual writes meet a late stream.
 func busy(p Plan) Plan {
 	g := &generator{Rand: rand.New(rand.NewPCG(p.Seed, 0x62757379)), length: p.Steps[len(p.Steps)-1].At}
-	if p.Setup.mayBypass() == g.one(6) {
+	if !g.one(3) {
 		return p
 	}
 	var anchors []time.Duration

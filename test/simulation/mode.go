@@ -42,11 +42,6 @@ func (t Table) Tables() bool { return t.State || t.Mode == relay.Polling }
 // mayBeExact reports whether exactly-once is supported. With polling, it requires walrelay_state.
 func (t Table) mayBeExact() bool { return t.State || !t.Tables() }
 
-// mayBypass reports whether a relay may publish from the table while its stream is late.
-func (s Setup) mayBypass() bool {
-	return (s.Mode == relay.Auto || s.Mixed) && s.State && s.After == checkpoint.Mark && !s.Exact
-}
-
 // name returns the mode's display name.
 func (t Table) name() string {
 	switch {

@@ -56,7 +56,6 @@ type Counts struct {
 	Poison, Exits                          int // exits for a poison row, and for other reasons
 	Unsettled                              int // rows that are published and still pending
 	Read, Moves                            int // events produced from a table; switches between table and WAL
-	Bypassed                               int // scenarios in which a relay has bypassed its stream
 	Full                                   int // scenarios in which the in-flight window filled
 
 	Modes, Shapes tally // scenarios by configuration
@@ -102,7 +101,6 @@ func (c *Counts) add(d Counts) {
 	c.Poison += d.Poison
 	c.Exits += d.Exits
 	c.Full += d.Full
-	c.Bypassed += d.Bypassed
 	c.Read += d.Read
 	c.Moves += d.Moves
 	c.Modes.merge(d.Modes)
@@ -118,7 +116,7 @@ func (c Counts) String() string {
 		c.Scenarios, c.Events, c.Records, c.Duplicates, c.Read, c.Moves)
 	fmt.Fprintf(&b, "%d processes, %d status updates checked, %d injected Kafka errors, %d exits for a poison row, %d other exits, window full in %d scenarios\n",
 		c.Processes, c.Statuses, c.Hits, c.Poison, c.Exits, c.Full)
-	fmt.Fprintf(&b, "%d processes with a pool, %d temporary slots, a late stream bypassed in %d scenarios\n", c.Pooled, c.Woken, c.Bypassed)
+	fmt.Fprintf(&b, "%d processes with a pool, %d temporary slots\n", c.Pooled, c.Woken)
 	fmt.Fprintf(&b, "configurations: %v\ntables: %v\nsteps: %v\n", c.Modes, c.Shapes, c.Kinds)
 	for _, x := range exceptions {
 		fmt.Fprintf(&b, "exception %s: %d events in %d scenarios\n", x, c.Excepted[string(x)], c.Affected[string(x)])
@@ -169,9 +167,6 @@ func (w *world) report(r *Result) {
 	r.Log = w.log.String()
 	r.Counts = w.counts
 	r.Scenarios, r.Processes, r.Statuses = 1, w.processes, w.pg.Checker().Statuses()
-	if strings.Contains(r.Log, "the stream is late: publishing") {
-		r.Bypassed = 1
-	}
 	r.Woken = w.log.wakeSlots()
 	r.Modes.add(w.plan.Setup.name(), 1)
 	r.Shapes.add(w.plan.Setup.Shape.String(), 1)

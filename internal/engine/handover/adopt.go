@@ -115,9 +115,7 @@ func (x *Start) Complete(ctx context.Context, lookup Lookup) (*Overlap, error) {
 	if err != nil {
 		return nil, err
 	}
-	o := &Overlap{keeper: x.keeper, info: x.info, lookup: lookup, covered: covered, snapshot: x.stored.Snapshot, delivered: x.record.Confirmed, gap: x.gap}
-	o.replayedUntil.Store(uint64(covered.Until))
-	return o, nil
+	return &Overlap{keeper: x.keeper, info: x.info, lookup: lookup, covered: covered, snapshot: x.stored.Snapshot, delivered: x.record.Confirmed, gap: x.gap}, nil
 }
 
 var errSlotMoved = &delivery.RestartError{Reason: delivery.ReasonGap, Text: "the slot was moved before streaming started"}

@@ -20,8 +20,6 @@
 //  4. [Start.Copied] stores the phase "streaming", S, and an LSN after every commit visible in S. The
 //     stream skips those commits, except rows that were deleted before they were polled ([Overlap]).
 //
-// A session whose stream is late repeats steps 3 and 4 between two messages: see [Overlap.BeginBypass].
-//
 // # Phases
 //
 // The phase is stored in walrelay_state, and only the holder of the advisory lock changes it. The
@@ -45,8 +43,7 @@
 //
 //	streaming  The slot has every       polling, after a gap, in a     The stream resumes at the
 //	           pending row that is not  fallback, or if a replacement  slot's confirmed LSN, and skips
-//	           visible in S.            table has pending rows;        the commits visible in S.
-//	                                    copying, if the stream is late.
+//	           visible in S.            table has pending rows.        the commits visible in S.
 //
 // A gap is stored as open before a lost slot is recreated or advanced, and is closed only when a
 // session adopts the slot. A crash in between therefore cannot make the new slot pass for a complete

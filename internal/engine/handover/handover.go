@@ -120,7 +120,7 @@ func (x *Start) PendingRows(ctx context.Context, verifyLock func(context.Context
 	if err := x.outbox.RaiseFloor(ctx, x.sql, x.info, verifyLock); err != nil {
 		return nil, err
 	}
-	x.snapshot, rows, err = x.keeper.snapshotPending(ctx, x.sql, x.info)
+	x.snapshot, rows, err = x.snapshotPending(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -133,14 +133,14 @@ func (x *Start) PendingRows(ctx context.Context, verifyLock func(context.Context
 
 // snapshotPending takes the MVCC snapshot that divides the rows between polling and streaming. It
 // returns it with the ids of the rows that are pending in it.
-func (k *Keeper) snapshotPending(ctx context.Context, conn *pgx.Conn, v table.Info) (snapshot string, rows []string, err error) {
+func (x *Start) snapshotPending(ctx context.Context) (snapshot string, rows []string, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	err = pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
+	err = pgx.BeginTxFunc(ctx, x.sql, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
 		if err := tx.QueryRow(ctx, "/* walrelay:snapshot */ SELECT pg_current_snapshot()::text").Scan(&snapshot); err != nil {
 			return err
 		}
-		rows, err = k.outbox.FirstIDs(ctx, tx.Conn(), v, k.outbox.PendingAboveFloorSQL(v), copyLimit+1)
+		rows, err = x.outbox.FirstIDs(ctx, tx.Conn(), x.info, x.outbox.PendingAboveFloorSQL(x.info), copyLimit+1)
 		return err
 	})
 	if err != nil {

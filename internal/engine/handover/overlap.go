@@ -3,7 +3,6 @@ package handover
 import (
 	"context"
 	"errors"
-	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pglogrepl"
@@ -41,9 +40,6 @@ type Overlap struct {
 	gap       state.Gap          // the last WAL gap when the session started
 	stored    *state.PolledSet   // nil until findPolled has read it
 	reported  bool
-	claimed   bool // a bypass has recorded this process as the last poller
-
-	replayedUntil atomic.Uint64 // covered.Until for Confirming; unbounded during a bypass
 }
 
 // Covers reports whether the transaction committed while the relay polled.
@@ -58,7 +54,7 @@ func (o *Overlap) Free() { o.stored = nil }
 // Confirming discards the record of polled rows if a slot at lsn will not replay them. Any goroutine may
 // call it.
 func (o *Overlap) Confirming(lsn pglogrepl.LSN) {
-	if uint64(lsn) >= o.replayedUntil.Load() {
+	if lsn >= o.covered.Until {
 		o.keeper.polled.stop()
 	}
 }

@@ -27,6 +27,8 @@ var (
 	slotLagDesc      = desc("walrelay_slot_lag_bytes", "WAL between the slot's confirmed_flush_lsn and the server's write position.")
 	slotLagTimeDesc  = desc("walrelay_slot_lag_seconds", "Time for which the oldest WAL that the slot has not confirmed has existed, or 0. "+
 		"Absent if no relay streams from the slot and the table shows every event that waits.")
+	streamLateDesc = desc("walrelay_stream_late_seconds", "Time by which PostgreSQL delays the stream, for example while it decodes a bulk job, or 0. "+
+		"Absent if walrelay_slot_lag_seconds is, and 0 on a standby.")
 	awaitingTopicDesc = desc("walrelay_dead_letters_awaiting_topic", "Dead letters whose topic is missing or not authorized. Absent if unknown.")
 	slotRetainedDesc  = desc("walrelay_slot_retained_bytes", "WAL that the slot retains on the server's disk.")
 	slotSafeDesc      = desc("walrelay_slot_safe_wal_size_bytes", "WAL that can be written before the slot is lost; -1 if max_slot_wal_keep_size is unlimited.")
@@ -44,7 +46,7 @@ func (m *Monitor) Describe(to chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		pendingDesc, lagDesc, leaderDesc, deadLetterReasonDesc, gapDesc, publishedDesc, errorsDesc, fallbackDesc, pausedDesc, pausedTopicsDesc,
 		deadLettersDesc, blockedKeysDesc, slotLagDesc, slotRetainedDesc, slotSafeDesc, slotOverDesc, slotStatusDesc,
-		slotLagTimeDesc, awaitingTopicDesc,
+		slotLagTimeDesc, streamLateDesc, awaitingTopicDesc,
 	} {
 		to <- d
 	}
@@ -117,6 +119,7 @@ func (e emitter) sample(s *sample, lag time.Duration) {
 	}
 	if s.SlotLag != nil {
 		e.gauge(slotLagTimeDesc, s.slotLagNow().Unconfirmed.Seconds())
+		e.gauge(streamLateDesc, s.SlotLag.late().Seconds())
 	}
 	e.gauge(awaitingTopicDesc, float64(s.awaitingTopic()))
 }

@@ -19,6 +19,9 @@ const (
 	// few seconds, and PostgreSQL can take 15 s to flush the end of a record.
 	behindAfter = 30 * time.Second
 
+	// lateAfter is a delay of the stream that makes the sampler ask PostgreSQL for the reason.
+	lateAfter = 2 * time.Second
+
 	// maxReadingAge is how long a reading of the slot is taken to describe the present.
 	maxReadingAge = 15 * time.Second
 
@@ -30,7 +33,19 @@ const (
 type slotLag struct {
 	Unconfirmed time.Duration // age of the oldest WAL that the slot has not confirmed
 	Unpublished time.Duration // the same for WAL that can hold an event; at most Unconfirmed
-	Cause       slot.Stall    // zero unless Unconfirmed is at least behindAfter
+	Unreceived  time.Duration // the same for WAL that the stream has not delivered; 0 unless this relay streams
+	Cause       slot.Stall    // zero unless needsCause
+}
+
+func (l slotLag) needsCause() bool { return l.Unconfirmed >= behindAfter || l.Unreceived >= lateAfter }
+
+// late returns by how much PostgreSQL delays the stream, or 0. Old WAL that has not arrived is no proof of that:
+// the relay may have stopped reading, or PostgreSQL may not have flushed it. In both cases the walsender is idle.
+func (l slotLag) late() time.Duration {
+	if l.Unreceived < lateAfter || l.Cause.Text == "" {
+		return 0
+	}
+	return l.Unreceived
 }
 
 // measureSlot sets s.SlotLag, unless the table shows all that waits and no relay reads the slot. A
@@ -51,7 +66,10 @@ func (db *sampler) measureSlot(ctx context.Context, s *sample, snap Snapshot) er
 		published = max(published, snap.SettledLSN)
 	}
 	s.SlotLag = &slotLag{Unconfirmed: db.wal.age(w.At, uint64(w.ConfirmedFlush)), Unpublished: db.wal.age(w.At, uint64(published))}
-	if s.SlotLag.Unconfirmed < behindAfter {
+	if snap.streaming() {
+		s.SlotLag.Unreceived = db.wal.age(snap.Received.At, uint64(snap.Received.LSN))
+	}
+	if !s.SlotLag.needsCause() {
 		db.stalls = slot.StallFinder{}
 		return nil
 	}
@@ -98,14 +116,30 @@ func (s *sample) slotLagNow() (lag slotLag) {
 	return lag
 }
 
-// slotToDo explains a slot that has lagged for a minute, or that cannot catch up without an operator.
+// slotToDo explains a late stream, and a slot that has lagged for a minute or cannot catch up without an operator.
 func (s *sample) slotToDo(snap Snapshot) []ToDo {
-	lag := s.slotLagNow()
-	if lag.Unconfirmed < stalledAfter && !lag.Cause.Lasting || !s.Paused.Since.IsZero() || !s.HasLeader { // those have their own entries
-		return nil
+	switch lag := s.slotLagNow(); {
+	case !s.Paused.Since.IsZero(), !s.HasLeader: // those have their own entries
+	case lag.Unconfirmed >= stalledAfter, lag.Cause.Lasting:
+		why := s.lagCause(snap)
+		return []ToDo{{fmt.Sprintf("The slot has been lagging for %v: %s", lag.Unconfirmed.Round(time.Second), why.Text), why.Command}}
+	case lag.late() > 0:
+		return []ToDo{{fmt.Sprintf("The stream is late by %v%s: %s", lag.late().Round(time.Second), s.waitingText(), lag.Cause.Text), lag.Cause.Remedy}}
 	}
-	why := s.lagCause(snap)
-	return []ToDo{{fmt.Sprintf("The slot has been lagging for %v: %s", lag.Unconfirmed.Round(time.Second), why.Text), why.Command}}
+	return nil
+}
+
+// waitingText returns a clause on the events that wait for a late stream, if the table shows them.
+func (s *sample) waitingText() string {
+	switch {
+	case !s.Counted || s.WALOnly:
+		return ""
+	case s.Pending == 0:
+		return ", but no event is waiting"
+	case s.Pending == 1:
+		return ", and 1 event is waiting"
+	}
+	return fmt.Sprintf(", and %d events are waiting", s.Pending)
 }
 
 // lagCause returns the most likely reason why the slot does not advance.

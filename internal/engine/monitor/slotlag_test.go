@@ -115,11 +115,11 @@ func TestStalledStream(t *testing.T) {
 		backlog     string
 		explanation bool
 	}{
-		"keep":                          {true, slotLag{lag, lag, cause}, 0, false, "unknown", true},
-		"keep, with events in flight":   {true, slotLag{lag, lag, cause}, 3, false, "3 for 120 s", true},
-		"keep, walrelay_state locked":   {true, slotLag{lag, 0, cause}, 0, true, "0 for 0 s", true},
+		"keep":                          {true, slotLag{lag, lag, 0, cause}, 0, false, "unknown", true},
+		"keep, with events in flight":   {true, slotLag{lag, lag, 0, cause}, 3, false, "3 for 120 s", true},
+		"keep, walrelay_state locked":   {true, slotLag{lag, 0, 0, cause}, 0, true, "0 for 0 s", true},
 		"keep, ordinary lag":            {true, slotLag{Unconfirmed: 5 * time.Second, Unpublished: 5 * time.Second}, 0, true, "0 for 0 s", false},
-		"mark, WAL of another database": {false, slotLag{lag, lag, cause}, 0, true, "0 for 0 s", true},
+		"mark, WAL of another database": {false, slotLag{lag, lag, 0, cause}, 0, true, "0 for 0 s", true},
 	} {
 		snap := Snapshot{Progress: Progress{Leader: true, Counts: delivery.Counts{InFlight: c.inFlight}}}
 		reading := &SlotState{Status: slot.Status{At: time.Now(), Slot: true, ActivePID: 7}}

@@ -47,6 +47,7 @@ type Snapshot struct {
 	Table      *table.Info // as the polling session found it; nil without one
 	Slot       SlotState   // as last seen by a streaming session
 	SettledLSN pglogrepl.LSN
+	Received   Received
 	WALOnly    bool           // the table does not show every event that waits; see handover.Keeper.WALOnly
 	Gap        *state.Gap     // the last range of undelivered WAL that this process detected
 	OldestRow  checkpoint.Row // first unacknowledged row of the stream; zero if none
@@ -69,6 +70,12 @@ type Snapshot struct {
 
 	// Latency histograms. CommitToAck is nil with RELAY_MODE=polling.
 	PollQuery, ProduceToAck, CommitToAck prometheus.Metric
+}
+
+// Received is how far a streaming leader had read the WAL at some time.
+type Received struct {
+	LSN pglogrepl.LSN
+	At  time.Time
 }
 
 // MaxTopics limits the topics that a Status lists.

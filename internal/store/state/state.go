@@ -173,27 +173,6 @@ func (t Table) WriteState(ctx context.Context, lockHolder *pgconn.PgConn, v tabl
 	return nil
 }
 
-// WriteWhileStreaming is WriteState for a leader whose walsender holds the advisory lock. It returns false if
-// the row is locked, or if that walsender no longer has the slot. It checks the latter while it has locked the
-// row, so a former leader cannot overwrite the state.
-//
-// The commit is asynchronous. Whatever depends on it follows it in the WAL, and is lost with it.
-func (t Table) WriteWhileStreaming(ctx context.Context, conn *pgx.Conn, walsender int32, s State) (stored bool, err error) {
-	tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:phase */
-WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = $1 AND shard = 0 FOR UPDATE SKIP LOCKED)
-UPDATE %[1]s SET phase = $2, snapshot = nullif($3::text, ''), until_lsn = nullif($4::pg_lsn, '0/0'), updated_at = now()
-WHERE outbox = $1 AND shard = 0 AND set_config('synchronous_commit', 'off', true) IS NOT NULL
-  AND CASE WHEN EXISTS (SELECT FROM locked) THEN EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $5::text AND active_pid = $6::int) END`,
-		t.SQLName())+t.outbox.GuardSQL("AND"), t.Name(), string(s.Phase), s.Snapshot, s.Until, t.outbox.Names.Slot(), walsender)
-	if postgres.IsLockTimeout(err) {
-		return false, nil
-	}
-	if err != nil {
-		return false, fmt.Errorf("write %s: %w", t.SQLName(), err)
-	}
-	return tag.RowsAffected() > 0, nil
-}
-
 // Covered returns the transactions in the slot that were already published from the table.
 func (s State) Covered() (checkpoint.Covered, error) {
 	if s.Phase != Streaming || s.Snapshot == "" {

@@ -69,23 +69,16 @@ func TestIdleRelayQueryRate(t *testing.T) {
 	confirms := func(s harness.Statement) bool {
 		return strings.Contains(s.Text, "walrelay:standbys") || strings.Contains(s.Text, "walrelay:slot-write")
 	}
-	// On an overloaded machine, a delayed keepalive makes the relay check whether the stream is late.
-	probes := func(s harness.Statement) bool { return strings.Contains(s.Text, "walrelay:late") }
 	var all, idle []harness.Statement
 	fixture.Await(t, "five statements in a row were status queries", func() bool {
 		// Ignore the connection with which the relay checks where DATABASE_URL leads.
 		all = slices.DeleteFunc(s.Statements(t, "walrelay"), func(s harness.Statement) bool { return strings.Contains(s.Text, "walrelay:settings") })
-		idle = slices.DeleteFunc(slices.DeleteFunc(slices.Clone(all), confirms), probes)
+		idle = slices.DeleteFunc(slices.Clone(all), confirms)
 		idle = idle[max(0, len(idle)-5):]
 		return !slices.ContainsFunc(idle, func(s harness.Statement) bool { return !strings.Contains(s.Text, "walrelay:watch") })
 	})
 	if span := idle[4].At - idle[0].At; span < 4*4.9 {
 		t.Errorf("five statements in %.1f s: %v", span, idle)
-	}
-	// A relay that ignored its keepalives would probe twice a second.
-	probed := slices.DeleteFunc(slices.Clone(all), func(s harness.Statement) bool { return !probes(s) || s.At < idle[0].At })
-	if span := idle[4].At - idle[0].At; float64(len(probed)) > span {
-		t.Errorf("%d probes for a late stream in %.1f s", len(probed), span)
 	}
 	// A relay whose own writes caused further confirmations would make one or two a second.
 	confirmations := slices.DeleteFunc(all, func(s harness.Statement) bool { return !confirms(s) || s.At < idle[0].At })

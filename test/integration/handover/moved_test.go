@@ -78,9 +78,7 @@ func TestPendingRowsSurviveTableMove(t *testing.T) {
 						last = position
 					}
 				}
-				// On an overloaded machine the stream can be late, and the rows then have no position.
-				streamed := mode != "polling" && r.Metric(t, "walrelay_rows_bypassed_total") == 0
-				if moved := name != "another name" && name != "copy takes the name"; moved && streamed && !strings.HasPrefix(last, "00010001/") {
+				if moved := name != "another name" && name != "copy takes the name"; moved && mode != "polling" && !strings.HasPrefix(last, "00010001/") {
 					t.Errorf("position %s on another server", last)
 				}
 				got := f.DB.Text(t, fmt.Sprintf("SELECT count(*) FROM walrelay_state, pg_control_system() c "+

@@ -14,8 +14,7 @@ var disturbances = map[string]func(*installation){
 	"add-column": (*installation).addColumn, "replay": (*installation).replay, "change": (*installation).change,
 }
 
-// stall follows the disturbance of every installation that streams. A relay that may bypass a late stream
-// must publish during the stall.
+// stall follows the disturbance of every installation that streams.
 func (in *installation) stall() {
 	if slices.Contains(in.f.Environ(), "RELAY_MODE=polling") || in.has("REPLICATION_SLOT_BUDGET") { // a disturbance can change the mode
 		return
@@ -24,16 +23,6 @@ func (in *installation) stall() {
 	resume := in.f.DB.StallWalsenders(in.t)
 	defer resume()
 	in.write("a", "b", "a", "c")
-	if in.bypasses() {
-		in.awaitDelivery()
-	}
-}
-
-// bypasses reports whether the relay publishes from the table during the stall.
-func (p plan) bypasses() bool {
-	c := p.choice
-	return c[mode] == "auto" && c[delivery] == "at-least-once" && c[afterPublish] == "mark" && c[tableShape] != "uuid" &&
-		c[disturbance] != "change" && !p.has("REPLICATION_SLOT_BUDGET")
 }
 
 func (in *installation) restart() {

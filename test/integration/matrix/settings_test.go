@@ -134,14 +134,6 @@ func undrawn(all []plan) (missing []string) {
 	return missing
 }
 
-// A bypass needs more than a pair of choices, so the draw does not guarantee one.
-func TestDefaultSeedDrawsABypass(t *testing.T) {
-	t.Parallel()
-	if *seed == 1 && !slices.ContainsFunc(plans(), plan.bypasses) {
-		t.Error("no installation publishes from the table during its stall")
-	}
-}
-
 func TestEveryValueIsDrawn(t *testing.T) {
 	t.Parallel()
 	if missing := undrawn(plans()); len(missing) > 0 {

@@ -47,6 +47,7 @@ func incidents() map[string]func(*incident) {
 		"stalled-keep":     keeping.walsenderStalls,
 		"stalled-messages": messages.walsenderStalls,
 		"stalled-deleting": deleting.walsenderStalls,
+		"late-stream":      lateStream,
 
 		"slow-table": slowTable, "missing-topic": missingTopic, "paused-topic": pausedTopic, "no-partition-leader": noPartitionLeader,
 		"relays-die": relaysDie, "slot-dropped": slotDropped, "events-lost": eventsLost, "unsafe-kafka": unsafeKafka,
@@ -151,6 +152,20 @@ func (m mode) walsenderStalls(in *incident) {
 	in.Confirmed(in.t)
 	in.clears()
 	in.shows("tile Slot lag", is(0))
+}
+
+// lateStream keeps the walsender from decoding, as a bulk job on another table does.
+func lateStream(in *incident) {
+	in.server = harness.Fresh(in.t, harness.NoSync()) // the stall delays new slots
+	marking.deploy(in)
+	in.reports(func(s relay.Status) bool { return s.Phase == "streaming" })
+	resume := in.DB.StallWalsenders(in.t)
+	in.DB.Exec(in.t, insertSQL)
+	in.advises("and 1 event is waiting: PostgreSQL's walsender waits for a lock")
+	in.shows("graph Waiting time C", above(1))
+	resume()
+	in.clears()
+	in.shows("graph Waiting time C", is(0))
 }
 
 func slowTable(in *incident) {

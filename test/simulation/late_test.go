@@ -1,0 +1,37 @@
+package simulation
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+)
+
+// Events wait for a late stream. The table could not give them in commit order, because it shows neither the
+// order of the commits nor the rows that are already deleted.
+func TestLateStreamKeepsCommitOrder(t *testing.T) {
+	const s = time.Second
+	stall := Step{3 * s, BusyWalsender{For: 20 * s}}
+	for name, disturbance := range map[string][]Step{
+		"silent walsender":       {stall},
+		"slow walsender":         {{3 * s, BusyWalsender{For: 20 * s, Pace: s / 2}}},
+		"inside a transaction":   {{3*s + 1, BusyWalsender{For: 20 * s, Rows: 10}}, {3*s + 2, Write{Seed: 1, Rows: 50, Keys: 3}}},
+		"insert before the lock": {stall, {6 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Slow, Late: s / 3}}},
+		"commit visible late":    {stall, {6 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Hidden}}},
+		"first deleted row":      {stall, {6 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Delete: true}}},
+		"cleanup and rollout":    {stall, {8 * s, Erase{Rows: 20}}, {9*s + s/8, Term{0, 10 * s, 0}}},
+		"crash":                  {stall, {9*s + s/8, Kill{0, s}}},
+	} {
+		for _, relays := range []int{1, 2} {
+			t.Run(fmt.Sprint(name, " ", relays), func(t *testing.T) {
+				t.Parallel()
+				setup := defaults()
+				setup.Slot, setup.Delay, setup.Relays = true, 2*time.Millisecond, relays
+				r := mustPass(t, Plan{Setup: setup, Steps: steps(slices.Clone(disturbance), every(s+s/8, 30*s, s/4, Write{Rows: 3, Keys: 1, Only: 1}))})
+				if r.Read > 0 || r.Duplicates > 0 {
+					t.Errorf("%d events were read from the table, and %d duplicated\n%s", r.Read, r.Duplicates, r.Log)
+				}
+			})
+		}
+	}
+}
