@@ -13,6 +13,7 @@ import (
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/deadletter/writesql"
 	"walrelay/internal/store/table"
 )
 
@@ -38,6 +39,9 @@ func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.C
 		return s.checkUnused(stopCtx, conn, why)
 	}
 	table.Writes.IncludeMarked = s.Shared.Guarantee.SettlesInOrder() && !s.Shared.HasState()
+	if s.Shared.LeavingKeep() { // as with keep: if a failover lost the dead letter, its pending row would pass for a published one
+		table.Writes.Open += " and " + writesql.Synchronous
+	}
 	s.Shared.DeadLetters.KeyFormat = table.KeyFormat
 	s.Shared.DeadLetters.Buffer.Begin(table.Writes, checkpoint.BlockedKeys{}, nil) // enabled early, so that a rejected retry does not halt the relay
 	if !table.HasRows {

@@ -20,7 +20,7 @@ import (
 // application deletes its rows, polling would miss events that the slot still receives. fallBack
 // then marks the error as transient instead, so that the stream is retried.
 func (m *sources) fallBack(ctx context.Context, why *postgres.ModeError) bool {
-	if m.mode != Auto || m.current().mode == Polling || m.member.tableRemoved() {
+	if m.mode != Auto || m.current().mode == Polling || m.member.tableRemoved() || m.shared.LeavingKeep() {
 		return false
 	}
 	if !m.shared.HasState() && m.keeper.Streamed() {

@@ -78,6 +78,9 @@ func (m *sources) pollSession(stopCtx, abortCtx context.Context) error {
 		return unlessStopped(stopCtx, err)
 	}
 	defer o.Close()
+	if m.shared.LeavingKeep() { // polling would publish the rows of keep again
+		return errPrefersWAL
+	}
 	if conn, server := o.Table(); !m.shared.Temporary {
 		if err := m.waitWhilePaused(stopCtx, conn, server, nil); err != nil {
 			return unlessStopped(stopCtx, err)

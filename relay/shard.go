@@ -67,18 +67,30 @@ func (g *shardGate) admit(ctx context.Context, conn *pgx.Conn, v table.Info, has
 		return delivery.Admission{}, err
 	}
 	g.sources.shared.ShardedByAggregateID = v.ShardedByAggregateID && !g.sources.outbox.IgnoresPartitionKey
-	stored, err := state.For(&g.sources.outbox).CheckSettings(ctx, conn, v)
+	stored, leavesKeep, err := state.For(&g.sources.outbox).CheckSettings(ctx, conn, v, g.sources.wal != nil)
+	var marked bool
+	if leavesKeep {
+		marked, err = g.sources.wal.KeptRowsMarked(ctx, conn, v)
+	}
 	if err != nil {
 		return delivery.Admission{}, err
 	}
-	return delivery.Admission{StopAt: l.StopAt}, g.recordSettings(ctx, conn, v, stored)
+	a := delivery.Admission{StopAt: l.StopAt, LeavingKeep: leavesKeep && !marked}
+	err = g.recordSettings(ctx, conn, v, stored, a)
+	if marked && err == nil {
+		g.sources.log.Info("the change from RELAY_AFTER_PUBLISH=keep is complete")
+	}
+	return a, err
 }
 
 // recordSettings stores the settings for the next leader and walrelay reshard. If PostgreSQL refuses the
 // statement, the session continues, unless RELAY_AFTER_PUBLISH has changed from or to keep.
-func (g *shardGate) recordSettings(ctx context.Context, conn *pgx.Conn, v table.Info, stored state.Settings) error {
+func (g *shardGate) recordSettings(ctx context.Context, conn *pgx.Conn, v table.Info, stored state.Settings, a delivery.Admission) error {
 	m := g.sources
 	current := storedSettings(m.guarantee.Transactional(), &m.outbox)
+	if a.LeavingKeep {
+		current.AfterPublish = stored.AfterPublish
+	}
 	if current == stored {
 		return nil
 	}

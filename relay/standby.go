@@ -144,7 +144,7 @@ func (m *sources) verifySettings(ctx context.Context, conn *pgx.Conn, v table.In
 	if _, why, err := stored.CheckAccess(ctx, conn); err != nil || why != "" {
 		return err
 	}
-	if _, err := stored.CheckSettings(ctx, conn, v); err != nil || m.wal == nil {
+	if _, _, err := stored.CheckSettings(ctx, conn, v, m.wal != nil); err != nil || m.wal == nil {
 		return err
 	}
 	record, _, err := stored.ReadSlot(ctx, conn)

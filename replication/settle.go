@@ -61,6 +61,8 @@ type settling struct {
 	distance  distance
 	nextCheck time.Time                // when checkServer is due
 	swept     atomic.Pointer[[]string] // the result of the reconciliation scan
+
+	checkRequest atomic.Pointer[chan bool] // see awaitServerCheck
 }
 
 // newSettling hands the SQL connection and the slot's watcher over to the settle goroutine of s.
@@ -78,7 +80,9 @@ func (x *settling) settleLoop(ctx context.Context) error {
 	settler := checkpoint.NewSettler(x.sql, x.outbox.SettleTarget(x.info), x.shared.DeadLetters.Buffer)
 	defer x.distance.close()
 	work := x.tracker.NewWaiter()
-	if w := x.newSweep(); w != nil {
+	if x.admission.LeavingKeep {
+		defer inBackground(ctx, x.markKeptRows)()
+	} else if w := x.newSweep(); w != nil {
 		defer inBackground(ctx, w.run)()
 	}
 	due := time.NewTicker(periodicInterval)
@@ -193,12 +197,15 @@ func (x *settling) runPeriodic(ctx context.Context) error {
 	if x.shared.DeadLetters.Diversion.Outdated() {
 		x.requestRestart(delivery.ErrDiversionOutdated)
 	}
-	missed := x.swept.Load()
-	if now := time.Now(); missed != nil || *x.notified || !now.Before(x.nextCheck) {
+	missed, request := x.swept.Load(), x.checkRequest.Swap(nil)
+	if now := time.Now(); missed != nil || request != nil || *x.notified || !now.Before(x.nextCheck) {
 		x.nextCheck = now.Add(monitorInterval)
 		if err := x.checkServer(ctx); err != nil {
 			return err
 		}
+	}
+	if request != nil {
+		*request <- x.trusted.Load()
 	}
 	if missed != nil {
 		return x.publishMissed(*missed)

@@ -38,6 +38,7 @@ func operatorFaults() []fault {
 				}
 			}
 		})},
+		{"keep and back to mark", always, autoOnly, keepAndMark},
 		{"WAL limit exceeded", long, marksAndSlot, withoutStandby(func(w *world, r *rand.Rand) {
 			streaming := r.IntN(2) == 0
 			w.inject("WAL limit exceeded", "under the stream: %v", streaming)
@@ -179,4 +180,27 @@ func markRefused(w *world, r *rand.Rand) {
 	}
 	w.f.DB.Exec(w.t, "DROP TRIGGER guard ON outbox")
 	w.start()
+}
+
+// keepAndMark rolls out RELAY_AFTER_PUBLISH=keep and then mark, and kills the leader while it completes that change.
+func keepAndMark(w *world, r *rand.Rand) {
+	const stored = "SELECT snapshot::json ->> 'after_publish' FROM walrelay_state WHERE outbox = 'outbox' AND shard = 65793"
+	w.f.Setenv("RELAY_KEEP_DEAD_LETTERS", "true")
+	for _, setting := range []string{"keep", "mark"} {
+		w.inject("keep and back to mark", "%s is rolled out", setting)
+		w.f.Setenv("RELAY_AFTER_PUBLISH", setting)
+		w.f.Setenv("RELAY_MODE", map[string]string{"keep": "wal", "mark": auto}[setting])
+		for range 2 {
+			w.terminate(true)
+			w.relay, w.peer = w.peer, w.relay
+			w.published(fixture.Within(w.t, recoverLimit), w.ledger.committed())
+		}
+		if setting == "mark" {
+			w.targetLeader()
+			w.wait(time.Duration(r.Int64N(int64(time.Second))))
+			w.inject("kill -9", "meanwhile")
+			w.kill()
+		}
+		w.f.DB.Eventually(fixture.Within(w.t, recoverLimit), w.t, setting, stored)
+	}
 }

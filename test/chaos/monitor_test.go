@@ -23,6 +23,7 @@ type sample struct {
 // monitorSlot continuously checks that every row committed before the slot's confirmed LSN is
 // marked as published. That holds only while walrelay_state shows the phase "streaming" and no
 // open WAL gap: a recreated slot starts after pending rows, which the open gap makes the relay poll.
+// It does not hold while the stored setting is keep.
 func (w *world) monitorSlot(ctx context.Context) error {
 	for ctx.Err() == nil {
 		w.monitorSession(ctx)
@@ -66,7 +67,8 @@ func (w *world) sample(ctx context.Context, conn *pgx.Conn, open []sample) ([]sa
 	var slot pglogrepl.LSN // 0 unless streaming
 	if err := conn.QueryRow(ctx, `SELECT coalesce(max(confirmed_flush_lsn), '0/0')::text FROM pg_replication_slots, walrelay_state
 		WHERE outbox = 'outbox' AND shard = 0 AND slot_name = $1 AND phase = 'streaming'
-		  AND (SELECT snapshot::json ->> 'open' FROM walrelay_state WHERE outbox = 'outbox' AND shard = 65537) IS DISTINCT FROM 'true'`,
+		  AND (SELECT snapshot::json ->> 'open' FROM walrelay_state WHERE outbox = 'outbox' AND shard = 65537) IS DISTINCT FROM 'true'
+		  AND (SELECT snapshot::json ->> 'after_publish' FROM walrelay_state WHERE outbox = 'outbox' AND shard = 65793) = 'mark'`,
 		w.f.Slot).Scan(&slot); err != nil {
 		return nil, err
 	}

@@ -39,7 +39,9 @@ type Config struct {
 	Shards     int           // the stored shard count; 0 for none
 	Status     bool          // the outbox has a status column instead of published_at
 	Extended   bool          // the outbox also has the columns tenant and lane
-	ShardKey   ShardKey      // default: partition_key, else aggregate_id
+
+	StoresSettings bool     // walrelay_state keeps the settings of the last leader, which matters only if they change
+	ShardKey       ShardKey // default: partition_key, else aggregate_id
 
 	Checker CheckerConfig
 }

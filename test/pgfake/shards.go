@@ -29,9 +29,6 @@ func (r *row) key() string { return r.shardKey }
 
 // handleShards registers the statement that reads Config.Shards. The count never changes.
 func (s *Server) handleShards() {
-	noRows := func(*Call) ([][]any, error) { return nil, nil } // only walrelay reshard depends on the settings
-	s.Handle(Statement{Match: Tagged("settings-write"), Run: noRows})
-	s.Handle(Statement{Match: Tagged("settings-read"), Params: []uint32{pgtype.TextOID}, Columns: []Column{{"settings", pgtype.JSONOID}}, Run: noRows})
 	s.Handle(Statement{
 		Match: Tagged("shards"), Params: []uint32{pgtype.TextOID, pgtype.OIDOID}, Columns: []Column{{"sharding", pgtype.JSONOID}},
 		Run: func(*Call) ([][]any, error) {

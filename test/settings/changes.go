@@ -26,7 +26,7 @@ func AllStored() []Stored {
 	return []Stored{
 		{"RELAY_MODE", "the phase in walrelay_state", is{Handled}},
 		{"RELAY_DELIVERY", "the settings in walrelay_state, and the checkpoint record", is{Harmless}},
-		{"RELAY_AFTER_PUBLISH", "the settings in walrelay_state, and the outbox's rows", is{Harmless, Refused}},
+		{"RELAY_AFTER_PUBLISH", "the settings in walrelay_state, and the outbox's rows", is{Harmless, Handled, Refused}},
 		{"RELAY_ON_POISON", "waiting dead letters", is{Refused}},
 		{"RELAY_KEEP_DEAD_LETTERS", "waiting dead letters", is{Refused}},
 		{"RELAY_DEAD_LETTER_TOPIC", "which dead letters have been copied", is{Harmless}},

@@ -38,7 +38,7 @@ func (w *world) checkReported(e *expected, deletesSeen time.Time) {
 	switch {
 	case e.marks.undone:
 		needed = reportedUnverified
-	case w.plan.Setup.After == checkpoint.Keep, !deletesSeen.IsZero() && deletesSeen.Before(e.txn.CommitTime):
+	case w.plan.Setup.After == checkpoint.Keep && !(w.plan.Setup.LeavesKeep && e.fate.Removed), !deletesSeen.IsZero() && deletesSeen.Before(e.txn.CommitTime):
 		needed = reportedIncomplete
 	}
 	switch got := w.log.report(e.txn.Final); {

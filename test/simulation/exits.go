@@ -17,12 +17,13 @@ func (w *world) expectsExit(p *process, err error) bool {
 	poison, halted := errors.AsType[*delivery.PoisonError](err)
 	mode, unusable := errors.AsType[*postgres.ModeError](err)
 	_, fatal := errors.AsType[*postgres.FatalError](err)
+	cannotPoll := p.mode == relay.WAL || w.storesKeep()
 	switch {
 	case halted:
 		return !p.deadLetters() && (sink.Classify(err) == sink.Topic || w.ledger.rejected(eventOfRow(poison.Row), p))
-	case unusable && p.mode == relay.WAL && mode.Cause == postgres.CauseNoProgress:
+	case unusable && cannotPoll && mode.Cause == postgres.CauseNoProgress:
 		return w.excused(exitMode)
-	case unusable && p.mode == relay.WAL:
+	case unusable && cannotPoll:
 		return w.inGap()
 	case sink.Classify(err) == sink.Fatal:
 		return w.excused(exitFatal)

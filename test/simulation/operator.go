@@ -80,6 +80,13 @@ func (w *world) operate(ctx context.Context, p *process, err error) time.Duratio
 		w.haltWithdrawn.Store(true)
 		return 2 * time.Second
 	}
+	if refusedToLeaveKeep(err) {
+		if !w.hadGap() {
+			w.violate(Progress, "relay %d exited: %v", p.n, err)
+		}
+		w.marking.Store(false)
+		return 2 * time.Second
+	}
 	if _, paused := errors.AsType[*delivery.PausedError](err); paused && p.settings.halts() {
 		return 2 * time.Second // it can neither publish nor store the row, until the Pause ends
 	}

@@ -47,6 +47,7 @@ type Setup struct {
 	Extended    bool          // rows have further columns and JSON fields for settings to refer to
 	Messages    bool          // REPLICATION_MESSAGE_PREFIX is set, and half of the events are logical messages
 	WorkMem     int           // logical_decoding_work_mem in bytes; 0 for the default
+	LeavesKeep  bool          // After is keep until a ChangeAfter
 	Shape       Shape
 	Table
 }

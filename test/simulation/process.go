@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/relay"
 )
@@ -24,6 +25,7 @@ type process struct {
 	relay         *relay.Relay
 	pool          *tablePool // nil unless the table is pooled
 	mode          relay.Mode
+	after         checkpoint.AfterPublish
 	stop          context.CancelFunc // SIGTERM
 	names         names
 	settings      Settings
@@ -131,8 +133,8 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 	p := &process{n: w.processes, w: w, started: time.Now(), names: *w.names.Load(), host: fmt.Sprintf("10.1.%d.%d", w.processes/250, 1+w.processes%250)}
 	w.mu.Unlock()
 
-	setup := w.plan.Setup
-	p.mode = setup.mode(w.plan.Seed, p.n)
+	setup := w.currentSetup()
+	p.mode, p.after = setup.mode(w.plan.Seed, p.n), setup.After
 	if p.mode == relay.Polling {
 		p.polling.Store(true)
 		w.addGap(gap{interval: lasting(sampleInterval)})

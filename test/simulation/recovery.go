@@ -54,7 +54,10 @@ func (w *world) remainingWork(optional []*expected) string {
 			pending--
 		}
 	}
-	if pending > 0 && w.plan.Setup.After != checkpoint.Keep {
+	if w.allMark() && w.storesKeep() {
+		return "the change from keep is not complete"
+	}
+	if pending > 0 && (w.plan.Setup.After != checkpoint.Keep || w.allMark()) {
 		return fmt.Sprintf("%d rows are pending", pending)
 	}
 	letters := w.pg.DeadLetters()

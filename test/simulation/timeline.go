@@ -190,7 +190,7 @@ func (w *world) rollBack(replace func()) {
 		w.openGap(0)
 	}
 	if after < before {
-		w.markRolledBack(w.plan.Setup.After != checkpoint.Keep || disrupted, unrecorded)
+		w.markRolledBack(w.plan.Setup.After != checkpoint.Keep || w.plan.Setup.LeavesKeep || disrupted, unrecorded)
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()

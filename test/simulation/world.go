@@ -60,6 +60,7 @@ type world struct {
 	markedAfter atomic.Int64             // the server's StateWrites at that time
 
 	backlogConfirmed atomic.Bool // the operator has set RELAY_EXISTING_ROWS=publish
+	marking          atomic.Bool // new relays get RELAY_AFTER_PUBLISH=mark, although Setup.After is keep
 	haltWithdrawn    atomic.Bool // the operator has removed RELAY_ON_POISON=halt
 	migrated         atomic.Bool // the operator has created walrelay_state
 	faulted          atomic.Bool // a fault other than SIGTERM has been injected
@@ -158,7 +159,7 @@ func newWorld(p Plan, ticks *atomic.Int64) *world {
 	after := map[checkpoint.AfterPublish]pgfake.After{checkpoint.Mark: pgfake.Mark, checkpoint.Delete: pgfake.Delete, checkpoint.Keep: pgfake.Keep}
 	w.pg = pgfake.New(pgfake.Config{
 		Major: p.Setup.Major, SlotLinger: p.Setup.Linger, FloodPause: time.Millisecond, Keys: p.Setup.Shape.Keys, Status: p.Setup.Shape.Status,
-		Shards: p.Setup.Shards, ShardKey: w.shardKey, Extended: p.Setup.Extended, WorkMem: p.Setup.WorkMem,
+		Shards: p.Setup.Shards, ShardKey: w.shardKey, Extended: p.Setup.Extended, WorkMem: p.Setup.WorkMem, StoresSettings: p.Setup.LeavesKeep,
 		Checker: pgfake.CheckerConfig{Resolved: w.ledger.resolved, After: after[p.Setup.After], NeedLock: true, Slack: 2 * p.Setup.Delay},
 	})
 	w.pg.Handle(w.markedSince())

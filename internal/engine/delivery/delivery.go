@@ -82,6 +82,10 @@ type Admission struct {
 	HasState   bool
 	WhyNoState string // the reason and the fix
 
+	// LeavingKeep is set while rows that RELAY_AFTER_PUBLISH=keep has published may still be pending. The session marks
+	// what it publishes, but as with keep, only the slot shows which rows remain.
+	LeavingKeep bool
+
 	// StopAt, unless 0, ends a stream before the first commit at or after it, where the shard count changes.
 	StopAt pglogrepl.LSN
 }
@@ -99,6 +103,12 @@ func (s *Shared) Admit(ctx context.Context, conn *pgx.Conn, v table.Info) (Admis
 func (s *Shared) HasState() bool {
 	a := s.admission.Load()
 	return a == nil || a.HasState
+}
+
+// LeavingKeep returns Admission.LeavingKeep of the latest session. Any goroutine may call it.
+func (s *Shared) LeavingKeep() bool {
+	a := s.admission.Load()
+	return a != nil && a.LeavingKeep
 }
 
 // WhyNoState returns Admission.WhyNoState of the latest session.

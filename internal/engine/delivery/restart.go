@@ -40,6 +40,9 @@ var (
 	// therefore never store its progress.
 	ErrStateUnlocked = routine("state_unlocked", "restarting the session because walrelay_state is no longer locked")
 
+	// ErrKeptRowsMarked ends a session that has marked the rows that RELAY_AFTER_PUBLISH=keep has published.
+	ErrKeptRowsMarked = routine("left_keep", "restarting the session to complete the change from RELAY_AFTER_PUBLISH=keep")
+
 	// ErrCutover ends a stream at the LSN from which walrelay reshard assigns transactions to other
 	// shards. It recurs until all earlier events are published.
 	ErrCutover = routine("reshard", "the stream has reached the LSN at which the shard count changes")

@@ -80,7 +80,7 @@ func (k *Keeper) guardFacts(w slot.Status) guardFacts {
 	}
 	return guardFacts{
 		exists: w.Slot, lost: w.Lost(), twoPhase: w.TwoPhase, overLimit: k.slots.OverLimit(w) != "", caughtUp: k.slots.CaughtUp(w),
-		mayPoll: k.mayPoll, walOnly: k.WALOnly(),
+		mayPoll: k.mayPoll && k.settles(), walOnly: k.WALOnly(),
 	}
 }
 

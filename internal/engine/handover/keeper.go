@@ -131,7 +131,14 @@ func (k *Keeper) Streamed() bool { return k.last.streamed }
 func (k *Keeper) ForgetStream() { k.last.streamed = false }
 
 // settles reports whether the table shows which rows are published, even if the slot is lost.
-func (k *Keeper) settles() bool { return k.outbox.AfterPublish != checkpoint.Keep }
+func (k *Keeper) settles() bool {
+	return k.outbox.AfterPublish != checkpoint.Keep && !k.shared.LeavingKeep()
+}
+
+// AwaitWriters waits until the write transactions that are running have ended, and fails if that takes long.
+func (k *Keeper) AwaitWriters(ctx context.Context, conn *pgx.Conn) error {
+	return k.slots.AwaitWriters(ctx, conn)
+}
 
 // Inspect describes the table and verifies that the server can stream it.
 func (k *Keeper) Inspect(ctx context.Context, conn *pgx.Conn) (table.Info, error) {

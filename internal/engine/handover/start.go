@@ -65,6 +65,12 @@ func (k *Keeper) Start(ctx context.Context, l Leader) (*Start, error) {
 	}
 	f := x.facts(w)
 	action := Plan(f)
+	switch leaving := k.shared.LeavingKeep(); {
+	case leaving && x.gap.Unrecovered(): // examine may have found it just now
+		return nil, k.stateTable.UnrecoveredError()
+	case leaving && action.Step != Stream:
+		return nil, k.stateTable.UnfinishedError()
+	}
 	if !f.HasState && !f.Temporary && action.Step != Refuse { // walrelay compare never uses the table
 		k.warnStateless(k.shared.WhyNoState())
 	}

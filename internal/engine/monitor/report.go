@@ -138,6 +138,10 @@ func (s *sample) toDo() []ToDo {
 	if !s.Paused.Since.IsZero() {
 		all = append(all, ToDo{"Paused since " + s.Paused.Since.UTC().Format(time.RFC3339) + ": nothing is published", "walrelay resume"})
 	}
+	if s.LeavingKeep {
+		all = append(all, ToDo{"The change from RELAY_AFTER_PUBLISH=keep is in progress: a lost slot cannot be recovered automatically yet",
+			"none: a leader with mark completes it, once it has marked the rows that keep has published"})
+	}
 	rows := map[string]int64{}
 	for _, a := range s.DeadLetters {
 		rows[a.Reason] += a.Rows

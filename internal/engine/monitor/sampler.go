@@ -76,6 +76,7 @@ type sample struct {
 	Slot        *SlotState // nil if the outbox has no slot
 	SlotLag     *slotLag   // nil if no event can be waiting in the slot
 	WALOnly     bool       // events can wait without a pending row
+	LeavingKeep bool       // the stored setting is still keep, so published rows can look pending
 	Gap         state.Gap  // the last range of undelivered WAL in walrelay_state; zero if none
 }
 
@@ -189,7 +190,7 @@ func (db *sampler) caughtUp(s *sample, snap Snapshot) bool {
 // number of dead letters has changed.
 func (db *sampler) readState(ctx context.Context, s *sample, snap Snapshot) (err error) {
 	key := stateKeyOf(snap)
-	s.Gap = db.last.Gap
+	s.Gap, s.LeavingKeep = db.last.Gap, db.last.LeavingKeep
 	s.HasLeader, s.Paused, s.DeadLetters = snap.Progress.Leader, db.last.Paused, db.last.DeadLetters
 	if snap.Progress.Leader && key == db.stateKey && db.last.Sharding.toDo == nil && s.At.Sub(db.stateAt) < refreshInterval {
 		return nil
@@ -209,6 +210,13 @@ func (db *sampler) readState(ctx context.Context, s *sample, snap Snapshot) (err
 			return err
 		}
 		s.Gap, db.deletesRows = gap, record.DeletedAt != 0
+		if db.outbox.AfterPublish != checkpoint.Keep && !db.pooled {
+			stored, err := state.For(&db.outbox).ReadSettings(ctx, db.conn, db.server)
+			if err != nil && !postgres.IsRefused(db.conn, err) {
+				return err
+			}
+			s.LeavingKeep = stored.Keeps()
+		}
 		s.Paused, err = state.For(&db.outbox).ReadPause(ctx, db.conn)
 		if err != nil {
 			return err
@@ -222,6 +230,11 @@ func (db *sampler) readState(ctx context.Context, s *sample, snap Snapshot) (err
 	}
 	db.stateKey, db.stateAt = key, s.At
 	return nil
+}
+
+// keeps reports whether published rows can look pending.
+func (db *sampler) keeps(s *sample) bool {
+	return db.outbox.AfterPublish == checkpoint.Keep || s.LeavingKeep
 }
 
 // count counts the rows that Kafka has not acknowledged. Rows that are acknowledged but not yet
@@ -240,7 +253,7 @@ func (db *sampler) count(ctx context.Context, s *sample, snap Snapshot) error {
 	id := pgx.Identifier{db.outbox.Columns.ID}.Sanitize()
 	// With RELAY_AFTER_PUBLISH=keep, published rows look pending too. Count from the oldest
 	// unacknowledged row, which is known only while streaming.
-	if db.outbox.AfterPublish == checkpoint.Keep {
+	if db.keeps(s) {
 		if !snap.streaming() {
 			return nil
 		}
@@ -284,7 +297,7 @@ func (db *sampler) firstFor(id string, s *sample) time.Duration {
 
 // queuedFor returns how long the first pending row has been pending, if rows are settled in order.
 func (db *sampler) queuedFor(s *sample, snap Snapshot) time.Duration {
-	if !snap.Progress.Leader || db.outbox.AfterPublish == checkpoint.Keep {
+	if !snap.Progress.Leader || db.keeps(s) {
 		db.rows = queueClock{}
 		return 0
 	}

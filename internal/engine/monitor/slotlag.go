@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/state"
@@ -51,7 +50,7 @@ func (l slotLag) late() time.Duration {
 // measureSlot sets s.SlotLag, unless the table shows all that waits and no relay reads the slot. A
 // slot that is left over while the relay polls therefore has no lag in time.
 func (db *sampler) measureSlot(ctx context.Context, s *sample, snap Snapshot) error {
-	s.WALOnly = db.outbox.AfterPublish == checkpoint.Keep || snap.WALOnly || !snap.streaming() && db.deletesRows
+	s.WALOnly = db.keeps(s) || snap.WALOnly || !snap.streaming() && db.deletesRows
 	if s.Slot == nil || s.Slot.Current == 0 {
 		db.wal = queueClock{}
 		return nil

@@ -39,12 +39,15 @@ func (d Store) CleanUp(ctx context.Context, conn *pgx.Conn, v table.Info, schema
 // dead letter, whose position a stream uses when it resumes; see LastPosition.
 func (d Store) purge(ctx context.Context, conn *pgx.Conn, v table.Info, schema Schema) error {
 	except := ""
-	if d.outbox.AfterPublish == checkpoint.Keep {
-		// Keep a discarded dead letter as long as its outbox row exists. Without it, walrelay audit
-		// would report that row as missing from Kafka.
+	if d.outbox.AfterPublish != checkpoint.Delete {
+		// Keep a discarded dead letter as long as its outbox row exists and does not show the discard, as is the case with
+		// keep and after leaving it. Otherwise walrelay audit would report that row as missing from Kafka.
 		same, err := d.sameRow(&schema, v)
 		if err != nil {
 			return err
+		}
+		if v.HasPublishedAt {
+			same += " AND t." + postgres.Ident(d.outbox.Columns.PublishedAt) + " IS DISTINCT FROM " + DiscardedAt
 		}
 		except = fmt.Sprintf(" AND NOT EXISTS (SELECT FROM %s t WHERE d.letter_request = 'discard' AND %s)", d.outbox.Table.SQL(), same)
 	}

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -32,48 +31,6 @@ WHERE s.shard = %d AND (s.outbox = $1 OR s.table_oid = %d AND s.system_id = c.sy
 
 // Keeps reports whether the settings leave published rows pending.
 func (s Settings) Keeps() bool { return s.AfterPublish == string(checkpoint.Keep) }
-
-// CheckSettings returns the settings of the last leader, and a *postgres.FatalError if this relay must
-// not succeed it: rows that RELAY_AFTER_PUBLISH=keep has published look pending, so a poll or the
-// reconciliation scan would publish them again, after newer events.
-func (t Table) CheckSettings(ctx context.Context, conn *pgx.Conn, v table.Info) (Settings, error) {
-	last, err := t.ReadSettings(ctx, conn, v)
-	if postgres.IsUnreadable(err) || postgres.HasCode(err, "22P02") { // invalid JSON, which the next leader replaces
-		return Settings{}, nil
-	}
-	if err != nil || !last.Keeps() || t.outbox.AfterPublish == checkpoint.Keep {
-		return last, err
-	}
-	if n, _, err := t.outbox.CountPending(ctx, conn, v, 1); err != nil || n == 0 {
-		return last, err
-	}
-	if s, _, err := t.ReadState(ctx, conn, v); err != nil || s.Phase == Unknown { // that relay has published nothing
-		return last, err
-	}
-	settle := fmt.Sprintf("UPDATE %s SET %s WHERE %s", t.outbox.Table.SQL(), v.MarkSQL(), v.Model.PendingSQL(""))
-	if v.MarkSQL() == "" {
-		settle = fmt.Sprintf("DELETE FROM %s WHERE %s", t.outbox.Table.SQL(), v.Model.PendingSQL(""))
-	}
-	if v.Definition.Filter != "" && t.outbox.Shard.Whole() { // one statement serves all shards
-		settle += " AND " + v.Definition.Filter
-	}
-	return last, &postgres.FatalError{
-		Reason: fmt.Sprintf("the last relay of table %s ran with RELAY_AFTER_PUBLISH=keep, which leaves published rows pending, "+
-			"so this one would publish them again", t.outbox.Table),
-		Remedy: fmt.Sprintf("set RELAY_AFTER_PUBLISH=keep; to change it (docs/modes.md#leaving-keep), stop the writers, let a relay with keep run until %s "+
-			"shows no slot lag, stop all relays, and run as the table's owner: BEGIN; %s; %s; COMMIT", t.outbox.Command("status"), settle, t.forgetSettingsSQL(v)),
-	}
-}
-
-// forgetSettingsSQL returns the statement with which an operator clears the settings of all shards.
-func (t Table) forgetSettingsSQL(v table.Info) string {
-	var names []string
-	for _, name := range t.names(max(1, t.outbox.Shard.Count)) {
-		names = append(names, postgres.Literal(name))
-	}
-	return fmt.Sprintf("UPDATE %s SET snapshot = NULL WHERE shard = %d AND (outbox IN (%s) OR table_oid = %d)",
-		t.SQLName(), settingsRow, strings.Join(names, ", "), v.TableOID)
-}
 
 // WriteSettings stores the settings.
 func (t Table) WriteSettings(ctx context.Context, conn *pgx.Conn, v table.Info, s Settings) error {

@@ -7,58 +7,12 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
-// The statements in the refusal complete the change, even if the writers resume before the relay.
-func TestLeavingKeep(t *testing.T) {
-	t.Parallel()
-	for name, c := range map[string]struct{ from, to, sql string }{
-		"mark":          {from: exactlyOnce, to: "RELAY_AFTER_PUBLISH=mark"},
-		"polling":       {to: "RELAY_AFTER_PUBLISH=delete RELAY_MODE=polling"},
-		"no column":     {to: "RELAY_AFTER_PUBLISH=delete RELAY_MODE=auto", sql: "ALTER TABLE outbox DROP published_at"},
-		"shards":        {from: "RELAY_SHARDS=2", to: "RELAY_AFTER_PUBLISH=mark"},
-		"renamed table": {to: "RELAY_AFTER_PUBLISH=mark OUTBOX_TABLE=events", sql: "ALTER TABLE outbox RENAME TO events"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			in := install(t, "RELAY_AFTER_PUBLISH=keep RELAY_ON_POISON=halt "+c.from)
-			relay := in.start()
-			in.write()
-			in.write()
-			in.awaitEvents()
-			relay.Stop(t)
-			in.DB.Exec(t, c.sql)
-			in.set(c.to)
-			in.table = in.Config(t).Outbox.Table
-			in.applyFix(in.expectRefusal(leftKeep), "BEGIN;")
-			in.write()
-			relay = in.start()
-			in.write()
-			in.awaitEvents()
-			in.await("0", "SELECT count(*) FROM "+in.table+" o WHERE to_jsonb(o)->>'published_at' IS NULL")
-			relay.Stop(t)
-			in.expectEachOnce()
-		})
-	}
-}
-
-func TestLeavingKeepWithoutPendingRows(t *testing.T) {
-	t.Parallel()
-	in := install(t, keep)
-	in.start().Stop(t)
-	in.set("RELAY_AFTER_PUBLISH=mark")
-	in.start().Stop(t)
-	in.write()
-	relay := in.start()
-	in.awaitEvents()
-	relay.Stop(t)
-	in.expectEachOnce()
-}
-
 // A replica that would be refused is not ready, which stops a rollout before it replaces the leader. If the
 // leader stops anyway, the replica exits.
 func TestRefusedReplicaStopsTheRollout(t *testing.T) {
 	t.Parallel()
 	for change, reason := range map[string]string{
-		"RELAY_AFTER_PUBLISH=mark":                      leftKeep,
+		"RELAY_AFTER_PUBLISH=mark RELAY_MODE=polling":   leftKeep,
 		"RELAY_AFTER_PUBLISH=delete RELAY_MODE=polling": leftKeep,
 		"REPLICATION_SLOT={db}x":                        "which is intact",
 	} {

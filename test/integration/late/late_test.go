@@ -128,8 +128,8 @@ func TestRolloutDuringAStall(t *testing.T) {
 		resume()
 		s.Settled(t)
 		s.Confirmed(t)
-		if removed, bypassed := b.Metric(t, "walrelay_rows_removed_total"), b.Metric(t, "walrelay_rows_bypassed_total"); removed != 0 || bypassed != 0 {
-			t.Errorf("%v rows count as deleted before they were published, and %v as bypassed", removed, bypassed)
+		if strings.Contains(b.Log(), "the application removes rows") {
+			t.Errorf("the cleanup job passes for a writer that deletes unpublished rows:\n%s", b.Log())
 		}
 		b.Stop(t)
 		s.verify("a0", "a1", "b1", "a2")

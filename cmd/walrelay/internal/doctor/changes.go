@@ -6,12 +6,15 @@ import (
 
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/state"
+	"walrelay/relay"
 )
 
 // lastSettings fails if the relay would refuse to succeed the last leader.
 func (d *database) lastSettings(ctx context.Context) {
-	_, err := state.For(&d.outbox).CheckSettings(ctx, d.conn, d.server)
-	d.acceptsChange(err)
+	_, leavesKeep, err := state.For(&d.outbox).CheckSettings(ctx, d.conn, d.server, d.cfg.Relay.Mode != relay.Polling)
+	if d.acceptsChange(err) && leavesKeep {
+		d.ok("changed settings", "the last relay ran with RELAY_AFTER_PUBLISH=keep; a leader with mark completes that change by itself")
+	}
 }
 
 // streamNames reports whether the relay would accept the names of its slot and publication. If not, the

@@ -1,0 +1,96 @@
+package pgfake
+
+import (
+	"encoding/json"
+	"math"
+	"regexp"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/internal/store/shard"
+)
+
+// settingsShard marks the slotRows that hold the last leader's settings.
+const settingsShard = -4
+
+// settingsLiterals finds the outbox's name and the settings in the statement that stores them.
+var settingsLiterals = regexp.MustCompile(`SELECT E?'([^']*)', \d+, \d+, system_identifier, E?'([^']*)'`)
+
+// handleSettings registers the statements with which a relay changes from keep to mark.
+func (s *Server) handleSettings() {
+	s.Handle(Statement{Match: Tagged("settings-write"), Run: s.writeSettings})
+	s.Handle(Statement{
+		Match: Tagged("settings-read"), Params: []uint32{pgtype.TextOID}, Columns: []Column{{"settings", pgtype.JSONOID}},
+		Run: func(c *Call) ([][]any, error) {
+			owner, err := c.stateOwner()
+			if stored := s.Settings(owner); stored != nil {
+				return [][]any{{stored}}, err
+			}
+			return nil, err
+		},
+	})
+	s.Handle(Statement{Match: Tagged("mark-kept"), Params: []uint32{pgtype.TextArrayOID}, Run: s.markKept})
+}
+
+// Settings returns the settings that a shard's leader has stored, or nil.
+func (s *Server) Settings(owner shard.ID) (stored map[string]any) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_ = json.Unmarshal([]byte(s.slotRowLocked(owner, settingsShard).text), &stored) // it is empty if there are none
+	return stored
+}
+
+func (s *Server) writeSettings(c *Call) ([][]any, error) {
+	if !s.cfg.StoresSettings {
+		return nil, nil
+	}
+	m := settingsLiterals.FindStringSubmatch(c.SQL)
+	if m == nil {
+		return nil, &Error{Code: "42601", Message: "pgfake finds no settings in: " + c.SQL}
+	}
+	if err := s.awaitState(c); err != nil {
+		return nil, err
+	}
+	c.Conn.atEnd(func(commit bool) {
+		if commit {
+			s.slotRows = append(s.slotRows, slotRow{end: s.writeOtherLocked(true), owner: shardNamed(m[1]), shard: settingsShard, text: m[2]})
+		}
+	})
+	return nil, nil
+}
+
+// markKept marks the pending rows with the given ids, except locked ones.
+func (s *Server) markKept(c *Call) ([][]any, error) {
+	var ids []int64
+	if err := c.Scan(0, &ids); err != nil {
+		return nil, err
+	}
+	if err := s.await(c); err != nil {
+		return nil, err
+	}
+	slices.Sort(ids)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	rows := slices.DeleteFunc(c.inShard(s.table.lowest(math.MaxInt)), func(r *row) bool {
+		_, requested := slices.BinarySearch(ids, r.ID)
+		return !requested || r.lockedBy != nil
+	})
+	for _, r := range rows {
+		r.lockedBy = c.Conn
+		s.checker.checkSettleLocked(c.Conn, r)
+	}
+	c.Conn.atEnd(func(commit bool) {
+		for _, r := range rows {
+			r.lockedBy = nil
+		}
+		if commit && len(rows) > 0 {
+			s.settleLocked(rows, Mark, time.Now(), true)
+		}
+		s.cond.Broadcast()
+	})
+	c.Tag = "UPDATE " + strconv.Itoa(len(rows))
+	return nil, nil
+}

@@ -1,0 +1,93 @@
+package simulation
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/relay"
+)
+
+// ChangeAfter changes RELAY_AFTER_PUBLISH between keep and mark, and replaces the relays one after the other. It
+// needs Setup.LeavesKeep.
+type ChangeAfter struct {
+	To    checkpoint.AfterPublish
+	Pause time.Duration // between two relays
+}
+
+func (a ChangeAfter) String() string {
+	return fmt.Sprintf("RELAY_AFTER_PUBLISH=%s is rolled out, with %v between two relays", a.To, a.Pause)
+}
+
+func (a ChangeAfter) do(w *world) {
+	w.marking.Store(a.To == checkpoint.Mark)
+	for i := range w.replicas {
+		w.later(time.Duration(i)*a.Pause, func() { Term{Relay: i, Timeout: time.Minute}.do(w) })
+	}
+}
+
+// currentSetup returns the setup for a new process.
+func (w *world) currentSetup() Setup {
+	s := w.plan.Setup
+	if w.marking.Load() {
+		s.After, s.Mode = checkpoint.Mark, relay.Auto
+	}
+	return s
+}
+
+// refusedToLeaveKeep reports whether a relay with mark has asked the operator to return to keep.
+func refusedToLeaveKeep(err error) bool {
+	fatal, ok := errors.AsType[*postgres.FatalError](err)
+	return ok && strings.HasPrefix(fatal.Remedy, "set RELAY_AFTER_PUBLISH=keep again")
+}
+
+// hadGap reports whether the slot has missed WAL at any time, other than before its creation.
+func (w *world) hadGap() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return len(w.gaps) > 1 || len(w.gaps) == 1 && (w.plan.Setup.Slot || w.gaps[0].open)
+}
+
+// allMark reports whether every relay of a plan with Setup.LeavesKeep has been replaced by one with mark.
+func (w *world) allMark() bool {
+	return w.marking.Load() && !w.anyProcess(func(p *process) bool { return p.after != checkpoint.Mark })
+}
+
+// storesKeep reports whether the stored settings of any shard say keep.
+func (w *world) storesKeep() bool {
+	for _, id := range w.shards() {
+		if w.pg.Settings(id)["after_publish"] == string(checkpoint.Keep) {
+			return true
+		}
+	}
+	return false
+}
+
+// generateLeavingKeep returns a plan whose relays change from keep to mark, sometimes with a rollback. Some of its
+// faults follow a change closely, so that they meet the marking of the old rows.
+func generateLeavingKeep(seed uint64) Plan {
+	return vary(generateThemed(seed, func(g *generator) Setup {
+		s := g.configuration()
+		for s.After != checkpoint.Keep || !s.State {
+			s = g.configuration()
+		}
+		s.LeavesKeep, s.Sweep = true, pick(g, []time.Duration{time.Second, 10 * time.Second})
+		return s
+	}, func(g *generator, s Setup) (steps []Step) {
+		times := []time.Duration{g.moment(), g.moment(), g.moment()}
+		slices.Sort(times)
+		values := []checkpoint.AfterPublish{checkpoint.Mark, checkpoint.Keep, checkpoint.Mark}
+		for i, to := range values[:pick(g, []int{1, 1, 3})] {
+			steps = append(steps, Step{times[i], ChangeAfter{to, g.between(0, 5*time.Second)}})
+			if g.one(2) {
+				faults := pick(g, [][]fault{relayFaults, postgresFaults, rollbackFaults, setupFaults(s)})
+				steps = append(steps, Step{times[i] + g.between(time.Second, 3*time.Second), pick(g, faults)(g)})
+			}
+		}
+		return slices.Concat(steps, g.inject(g.theme(), g.skewed(6)))
+	}))
+}

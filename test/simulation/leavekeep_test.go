@@ -1,0 +1,81 @@
+package simulation
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/relay"
+)
+
+func TestLeavingKeepScenarios(t *testing.T) {
+	forEachSeed(t, func(t *testing.T, seed uint64) {
+		if r := run(t, generateLeavingKeep(seed)); len(r.Violations) > 0 {
+			t.Errorf("%v\n%s\n%s", r.Violations, r.Plan, r.Log)
+		}
+	})
+}
+
+func leavingKeep(exact bool) Setup {
+	s := withStateTable(relay.WAL)
+	s.After, s.LeavesKeep, s.Slot, s.DeadLetters, s.Sweep = checkpoint.Keep, true, true, true, time.Second
+	s.Exact, s.Delay = exact, time.Millisecond
+	return s
+}
+
+const changeComplete = "the change from RELAY_AFTER_PUBLISH=keep is complete"
+
+// No row that keep has published is published again, and afterwards the relay recovers from a lost slot by itself.
+func TestLeavingKeep(t *testing.T) {
+	const s = time.Second
+	toMark, toKeep := ChangeAfter{checkpoint.Mark, s}, ChangeAfter{checkpoint.Keep, s}
+	for name, c := range map[string]struct {
+		relays, shards int
+		steps          []Step
+	}{
+		"one relay":          {relays: 1},
+		"rollout":            {relays: 2},
+		"shards":             {relays: 1, shards: 3},
+		"dead letters":       {relays: 1, steps: []Step{{2 * s, Write{Seed: 1, Rows: 9, Keys: 2, Poison: Unroutable}}}},
+		"many rows":          {relays: 1, steps: []Step{{2 * s, Write{Seed: 1, Rows: 10_500, Keys: 50}}}},
+		"invisible commit":   {relays: 1, steps: []Step{{4 * s, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1, How: Hidden, Late: 12 * s}}}},
+		"late stream":        {relays: 1, steps: []Step{{4 * s, BusyWalsender{For: 10 * s}}}},
+		"rollback meanwhile": {relays: 1, steps: []Step{{6*s + s/2, toKeep}, {12 * s, toMark}}},
+		"rollback later":     {relays: 2, steps: []Step{{12 * s, toKeep}, {18 * s, toMark}}},
+	} {
+		for _, exact := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, " ", exact), func(t *testing.T) {
+				t.Parallel()
+				setup := leavingKeep(exact)
+				setup.Relays, setup.Shards = c.relays, c.shards
+				r := mustPass(t, Plan{Setup: setup, Steps: steps(c.steps, load(s, 28*s, s/2), load(31*s, 33*s, s/2), []Step{{5 * s, toMark}, {30 * s, DropSlot{}}})})
+				if r.Duplicates > 0 || !strings.Contains(r.Log, changeComplete) || strings.Contains(r.Log, "recovery=incomplete") {
+					t.Errorf("%d duplicates\n%s", r.Duplicates, r.Log)
+				}
+			})
+		}
+	}
+}
+
+// Rows that a gap has missed look like those that keep has published, so the relay must mark none of them.
+func TestLeavingKeepAfterAGap(t *testing.T) {
+	const s = time.Second
+	for name, gap := range map[string]Step{
+		"slot dropped before":         {4 * s, DropSlot{}},
+		"slot replaced between":       {5*s + s/2, ReplaceSlot{}},
+		"slot lost halfway":           {6*s + s/2, LoseSlot{}},
+		"table unpublished meanwhile": {6*s + s/20, Unpublish{5 * s}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := mustPass(t, Plan{Setup: leavingKeep(false), Expect: []Exception{Missed}, Steps: steps(load(s, 10*s, s/20), []Step{
+				{2 * s, Write{Seed: 1, Rows: 3, Keys: 1, How: Slow, Late: 4*s + s/4}}, {5 * s, ChangeAfter{To: checkpoint.Mark}}, gap,
+			})})
+			if !strings.Contains(r.Log, "set RELAY_AFTER_PUBLISH=keep again") {
+				t.Errorf("the relay has not refused the change\n%s", r.Log)
+			}
+		})
+	}
+}
