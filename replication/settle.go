@@ -22,7 +22,7 @@ import (
 
 const (
 	monitorInterval  = 5 * time.Second
-	periodicInterval = time.Second // between two calls of runPeriodic, unless lateTick applies
+	periodicInterval = time.Second // between two calls of runPeriodic
 	settleBatch      = 4000        // rows per statement
 
 	// settlePause lets acknowledged rows accumulate. Settling does not affect latency, and one
@@ -46,7 +46,6 @@ type settling struct {
 	overlap        *handover.Overlap
 	ids            *reusedIDs
 	updates        *updateCheck
-	lateness       *lateness
 	firstLive      *atomic.Uint64 // session.firstLive
 	trusted        *atomic.Bool   // feedback.trusted
 	newColumns     *atomic.Bool   // signals.newColumns
@@ -60,9 +59,10 @@ type settling struct {
 	progress  progress
 	pace      settlePace
 	distance  distance
-	probe     lateProbe
 	nextCheck time.Time                // when checkServer is due
 	swept     atomic.Pointer[[]string] // the result of the reconciliation scan
+
+	checkRequest atomic.Pointer[chan bool] // see awaitServerCheck
 }
 
 // newSettling hands the SQL connection and the slot's watcher over to the settle goroutine of s.
@@ -70,7 +70,7 @@ func (x *startup) newSettling(s *session) *settling {
 	return &settling{
 		scope: x.scope, tracker: s.tracker, resume: s.resume, approval: &s.approval, overlap: s.overlap, ids: s.ids, updates: &s.updates,
 		firstLive: &s.firstLive, trusted: &s.feedback.trusted, newColumns: &s.signals.newColumns, interrupt: s.interrupt, requestRestart: s.requestRestart,
-		lateness: s.lateness, sql: x.sql, notified: &x.notified, watcher: x.watcher, progress: newProgress(x.shared.Guarantee),
+		sql: x.sql, notified: &x.notified, watcher: x.watcher, progress: newProgress(x.shared.Guarantee),
 	}
 }
 
@@ -80,15 +80,13 @@ func (x *settling) settleLoop(ctx context.Context) error {
 	settler := checkpoint.NewSettler(x.sql, x.outbox.SettleTarget(x.info), x.shared.DeadLetters.Buffer)
 	defer x.distance.close()
 	work := x.tracker.NewWaiter()
-	if w := x.newSweep(); w != nil {
+	if x.admission.LeavingKeep {
+		defer inBackground(ctx, x.markKeptRows)()
+	} else if w := x.newSweep(); w != nil {
 		defer inBackground(ctx, w.run)()
 	}
 	due := time.NewTicker(periodicInterval)
 	defer due.Stop()
-	if x.lateness != nil {
-		due.Reset(lateTick)
-		x.probe.next = time.Now().Add(lateTick / 2)
-	}
 	if err := x.runPeriodic(ctx); err != nil {
 		return err
 	}
@@ -196,23 +194,26 @@ func inBackground(ctx context.Context, f func(context.Context)) (stop func()) {
 	}
 }
 
-// runPeriodic checks the server if that is due, acts on the result of the reconciliation scan, and watches
-// for a late stream. The server comes first, because a WAL gap may be why rows were missed.
+// runPeriodic checks the server if that is due, and acts on the result of the reconciliation scan.
+// The check comes first, because a WAL gap may be why rows were missed.
 func (x *settling) runPeriodic(ctx context.Context) error {
 	if x.shared.DeadLetters.Diversion.Outdated() {
 		x.requestRestart(delivery.ErrDiversionOutdated)
 	}
-	missed := x.swept.Load()
-	if now := time.Now(); missed != nil || *x.notified || !now.Before(x.nextCheck) {
+	missed, request := x.swept.Load(), x.checkRequest.Swap(nil)
+	if now := time.Now(); missed != nil || request != nil || *x.notified || !now.Before(x.nextCheck) {
 		x.nextCheck = now.Add(monitorInterval)
 		if err := x.checkServer(ctx); err != nil {
 			return err
 		}
 	}
+	if request != nil {
+		*request <- x.trusted.Load()
+	}
 	if missed != nil {
 		return x.publishMissed(*missed)
 	}
-	return x.checkLateness(ctx)
+	return nil
 }
 
 // idleUntil waits for acknowledged rows, for pause unless it is negative, or for the next periodic
