@@ -12,8 +12,10 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/setup"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/table"
+	"walrelay/outbox"
 )
 
 // inspectServer describes the server and the outbox table, and rejects a standby.
@@ -39,8 +41,11 @@ func (o Options) resolvePublication(ctx context.Context, conn *pgx.Conn) (Option
 
 // relay returns the table.Outbox that a relay would use, so that migrate runs the same checks.
 func (o Options) relay(conn *pgx.Conn) *table.Outbox {
-	return &table.Outbox{Database: conn.Config(), Table: o.Table, Columns: o.Columns, Publication: o.Publication, AfterPublish: cmp.Or(o.After, checkpoint.Mark),
-		Pending: o.Pending, Published: o.Published, MessagePrefix: o.MessagePrefix}
+	return setup.Connected(conn, o.Table, setup.Settings{
+		Outbox:       outbox.Config{Columns: o.Columns, Pending: o.Pending, Published: o.Published},
+		AfterPublish: cmp.Or(o.After, checkpoint.Mark), MessagePrefix: o.MessagePrefix,
+		Publication: o.Publication, // without a slot, it is not resolved a second time
+	})
 }
 
 // ServerNotes lists server settings that prevent streaming or risk a full disk, each with its fix.

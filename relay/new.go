@@ -15,12 +15,11 @@ import (
 	"walrelay/internal/engine/handover"
 	"walrelay/internal/engine/maintenance"
 	"walrelay/internal/engine/monitor"
+	"walrelay/internal/engine/setup"
 	"walrelay/internal/store/slot"
-	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/polling"
 	"walrelay/replication"
-	"walrelay/router"
 	"walrelay/sink"
 )
 
@@ -42,23 +41,22 @@ func New(o Options) (*Relay, error) {
 	r.aborted, r.abort = context.WithCancel(panics.WithHandler(context.Background(), o.Member.OnPanic))
 	o.Kafka.Transactional = o.Relay.Delivery == ExactlyOnce
 	o.Kafka.BufferBytes = o.windowBytes()
-	pub := &publisher{trace: o.Trace}
-	outbox, slots, err := newOutbox(o)
+	settings, err := o.setup()
 	if err != nil {
 		return nil, err
 	}
+	outbox, routes, err := setup.Routed(settings)
+	if err != nil {
+		return nil, err
+	}
+	pub := &publisher{router: routes, trace: o.Trace}
 	o.followPrimary(outbox)
 	outbox.Database.AfterConnect = r.auth.connected
-	pub.router, err = router.NewForTable(o.Router, outbox.DatabaseName(), outbox.Table)
-	if err != nil {
-		return nil, err
-	}
-	outbox.ExtraColumns, outbox.MissingColumn = pub.router.Columns(), pub.router.Missing
 	r.host, err = r.newHost(o)
 	if err != nil {
 		return nil, err
 	}
-	r.source, err = newSources(o, outbox, slots, pub, r.host)
+	r.source, err = newSources(o, outbox, o.slots(outbox), pub, r.host)
 	if err != nil {
 		r.host.close(context.Background())
 		return nil, err
@@ -174,22 +172,31 @@ func (m *sources) enableStreaming(o Options) (err error) {
 	return err
 }
 
-// newOutbox returns the relay's description of the table, and a manager for reading its slot.
+// setup returns the settings from which package setup builds the outbox.
+func (o Options) setup() (setup.Settings, error) {
+	id, err := o.shardID()
+	return setup.Settings{
+		Database: o.Database, URLFile: o.URLFile, Outbox: o.Outbox, AfterPublish: o.Relay.AfterPublish, Router: o.Router,
+		Slot: o.Replication.Slot, Publication: o.Replication.Publication, MessagePrefix: o.Replication.MessagePrefix,
+		Shard: id, OID: o.Member.TableOID, Program: table.Program(o.Member.Program), Dial: o.Dial,
+	}, err
+}
+
+// newOutbox returns the table without the router's columns, and a manager for reading its slot.
 func newOutbox(o Options) (*table.Outbox, *slot.Manager, error) {
-	t, err := table.NewOutbox(o.Database, o.Outbox, o.Relay.AfterPublish, o.Dial)
+	settings, err := o.setup()
 	if err != nil {
 		return nil, nil, err
 	}
-	t.ReloadCredentialsFrom(o.URLFile)
-	t.Shard, err = o.shardID()
+	t, err := setup.Outbox(settings)
 	if err != nil {
 		return nil, nil, err
 	}
-	t.ReadShardKey = state.ReadShardKey
-	t.MessagePrefix = o.Replication.MessagePrefix
-	t.Program = table.Program(o.Member.Program)
-	t.IgnoresPartitionKey = o.Router.Format == "debezium"
-	names := slot.NewShardNames(o.Replication.Slot, o.Replication.Publication, t.Shard)
-	t.Publication, t.Names, t.OID = o.Replication.Publication, names, o.Member.TableOID
-	return &t, &slot.Manager{Outbox: &t, Names: names, MaxRetainedWAL: o.Replication.MaxRetainedWAL}, nil
+	return t, o.slots(t), nil
+}
+
+func (o Options) slots(t *table.Outbox) *slot.Manager {
+	m := setup.Slots(t)
+	m.MaxRetainedWAL = o.Replication.MaxRetainedWAL
+	return m
 }

@@ -160,9 +160,7 @@ func limitAuditMemory(audits int64) {
 
 // withSettings adds the relay's settings to the options from the flags.
 func withSettings(o audit.Options, cfg config.Config) audit.Options {
-	o.Database, o.Outbox, o.Publication, o.AfterPublish, o.Router, o.Kafka =
-		cfg.Database.URL, cfg.Outbox, cfg.Replication.Publication, cfg.Relay.AfterPublish, cfg.Router, cfg.Kafka
-	o.MessagePrefix = cfg.Replication.MessagePrefix
+	o.Settings, o.Kafka = cfg.Setup(), cfg.Kafka
 	return o
 }
 

@@ -15,8 +15,8 @@ import (
 
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/app/config"
+	"walrelay/internal/engine/setup"
 	"walrelay/internal/store/deadletter"
-	"walrelay/internal/store/table"
 	"walrelay/relay"
 )
 
@@ -239,11 +239,11 @@ func (f *deadLetterFlags) withTable(cmd *cobra.Command, do func(context.Context,
 
 // withAdmin opens the dead-letter table of one outbox and calls do. It is safe for concurrent use.
 func (f *deadLetterFlags) withAdmin(ctx context.Context, cfg config.Config, do func(*deadletter.Admin) error) (err error) {
-	o, err := table.NewOutbox(cfg.Database.URL, cfg.Outbox, cfg.Relay.AfterPublish, nil)
+	o, err := setup.Outbox(cfg.Setup())
 	if err != nil {
 		return err
 	}
-	b, err := deadletter.Open(ctx, o, cfg.Relay.PoisonScope == relay.KeyScope)
+	b, err := deadletter.Open(ctx, *o, cfg.Relay.PoisonScope == relay.KeyScope)
 	if err != nil {
 		return err
 	}

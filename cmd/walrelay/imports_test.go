@@ -29,6 +29,7 @@ var layers = [][]string{
 	{"internal/store/leader", "internal/store/table"},
 	{"internal/store/state"},
 	{"internal/store/slot", "internal/store/deadletter"},
+	{"internal/engine/setup"},
 	{"internal/engine/delivery", "migrations"},
 	{"internal/engine/handover"},
 	{"replication", "polling"},

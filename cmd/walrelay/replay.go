@@ -184,9 +184,9 @@ func (f *replayFlags) run(cmd *cobra.Command) error {
 
 func (f *replayFlags) options(cfg config.Config, log *slog.Logger, line *replay.Line) replay.Options {
 	return replay.Options{
-		Database: cfg.Database.URL, Outbox: cfg.Outbox, AfterPublish: cfg.Relay.AfterPublish, Router: cfg.Router, Kafka: cfg.Kafka,
+		Settings: cfg.Setup(), Kafka: cfg.Kafka,
 		PageRows: cfg.Polling.BatchRows, PageBytes: int(cfg.Polling.BatchBytes), ShutdownTimeout: cfg.Relay.ShutdownTimeout,
-		Filter: f.filter, Topic: f.topic, Rate: f.rate, Log: log, Line: line, MessagePrefix: cfg.Replication.MessagePrefix,
+		Filter: f.filter, Topic: f.topic, Rate: f.rate, Log: log, Line: line,
 	}
 }
 

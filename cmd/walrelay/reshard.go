@@ -16,8 +16,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/app/config"
-	"walrelay/internal/store/slot"
-	"walrelay/internal/store/table"
+	"walrelay/internal/engine/setup"
 	"walrelay/relay"
 )
 
@@ -86,12 +85,11 @@ func createShardPublications(cmd *cobra.Command, conn *pgx.Conn) error {
 	if err != nil || cfg.Relay.Shards < 2 || cfg.Relay.Mode == relay.Polling {
 		return err
 	}
-	outbox, err := table.NewOutbox(cfg.Database.URL, cfg.Outbox, cfg.Relay.AfterPublish, nil)
+	outbox, err := setup.Outbox(cfg.Setup())
 	if err != nil {
 		return err
 	}
-	outbox.IgnoresPartitionKey = cfg.Router.Format == "debezium"
-	whole := slot.Manager{Outbox: &outbox, Names: slot.NewNames(cfg.Replication.Slot, cfg.Replication.Publication),
-		Log: slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), nil))}
+	whole := setup.Slots(outbox)
+	whole.Log = slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), nil))
 	return whole.EnsureShardPublications(cmd.Context(), conn, cfg.Relay.Shards)
 }

@@ -17,10 +17,9 @@ import (
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/app/config"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/setup"
 	"walrelay/internal/store/shard"
 	"walrelay/internal/store/slot"
-	"walrelay/internal/store/state"
-	"walrelay/internal/store/table"
 )
 
 func slotCommand() *cobra.Command {
@@ -153,31 +152,27 @@ func withSlots(ctx context.Context, do func(context.Context, []*slot.Planner) er
 	if err != nil {
 		return err
 	}
-	table, err := table.NewOutbox(cfg.Database.URL, cfg.Outbox, cfg.Relay.AfterPublish, nil)
+	whole, err := setup.Outbox(cfg.Setup())
 	if err != nil {
 		return err
 	}
-	table.MessagePrefix = cfg.Replication.MessagePrefix
-	table.ReloadCredentialsFrom(cfg.Database.File)
-	conn, err := postgres.Connect(ctx, table.Database, 0)
+	conn, err := postgres.Connect(ctx, whole.Database, 0)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, conn.Close(context.WithoutCancel(ctx))) }()
 	var own []*slot.Planner
-	table.ReadShardKey = state.ReadShardKey
 	for _, id := range shard.All(cfg.Relay.Shards) {
-		table.Shard, table.Names = id, slot.NewShardNames(cfg.Replication.Slot, cfg.Replication.Publication, id)
-		server, err := table.Describe(ctx, conn)
+		part := setup.Slots(whole).ForShard(id).Outbox
+		server, err := part.Describe(ctx, conn)
 		if err != nil {
 			return err
 		}
-		table.Publication = table.Names.Publication()
 		own = append(own, &slot.Planner{
 			Conn:     conn,
-			Outbox:   table,
+			Outbox:   *part,
 			Info:     server,
-			Slot:     table.Names.Slot(),
+			Slot:     part.Names.Slot(),
 			Failover: cfg.Replication.Failover,
 			Sweep:    cfg.Relay.SweepInterval,
 			RowLimit: cfg.Kafka.RowLimit(),

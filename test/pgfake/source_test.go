@@ -119,7 +119,7 @@ func startSource(t *testing.T, after checkpoint.AfterPublish, major int, change 
 		t.Fatal(err)
 	}
 	names := slot.NewNames(o.Config.Slot, o.Config.Publication)
-	target.Names, target.Publication, o.Shared.Outbox = names, o.Config.Publication, &target
+	target.Names, o.Shared.Outbox = names, &target
 	if change != nil {
 		change(l, &o)
 	}

@@ -13,7 +13,7 @@ import (
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/engine/pool"
-	"walrelay/internal/store/table"
+	"walrelay/internal/engine/setup"
 	"walrelay/polling"
 	"walrelay/relay"
 )
@@ -52,7 +52,7 @@ type tablePool struct {
 
 // joinPool creates the process's pool, and returns the outbox's place in it.
 func (p *process) joinPool(o relay.Options, how Pooling) (relay.Member, error) {
-	outbox, err := table.NewOutbox(o.Database, o.Outbox, o.Relay.AfterPublish, o.Dial)
+	outbox, err := setup.Outbox(setup.Settings{Database: o.Database, Outbox: o.Outbox, AfterPublish: o.Relay.AfterPublish, Dial: o.Dial})
 	if err != nil {
 		return relay.Member{}, err
 	}

@@ -15,6 +15,7 @@ import (
 	"walrelay/internal/base/plain"
 	"walrelay/internal/base/size"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/setup"
 	"walrelay/outbox"
 	"walrelay/polling"
 	"walrelay/relay"
@@ -234,6 +235,14 @@ func setSecretFiles(cfg *Config, files map[string]string) {
 				secret.FromFile(path)
 			}
 		}
+	}
+}
+
+// Setup returns the settings from which package setup builds the outbox.
+func (c Config) Setup() setup.Settings {
+	return setup.Settings{
+		Database: c.Database.URL, URLFile: c.Database.File, Outbox: c.Outbox, AfterPublish: c.Relay.AfterPublish, Router: c.Router,
+		Slot: c.Replication.Slot, Publication: c.Replication.Publication, MessagePrefix: c.Replication.MessagePrefix,
 	}
 }
 

@@ -72,7 +72,7 @@ func newRig(t *testing.T, prefix string) *rig {
 	target, err := table.NewOutbox("postgres://relay@"+address+"/app?sslmode=disable", cfg, after, network.From("10.0.0.9"))
 	must(t, err)
 	names, registry, log := slot.NewNames(slotName, slotName), prometheus.NewRegistry(), slog.New(slog.DiscardHandler)
-	target.Names, target.Publication, target.MessagePrefix = names, slotName, prefix
+	target.Names, target.MessagePrefix = names, prefix
 	shared := &delivery.Shared{Outbox: &target, Log: log, Guarantee: delivery.AtLeastOnce{}, DeadLetters: delivery.NewDeadLetters(registry, log, nil, nil)}
 	r.Keeper = New(Options{Shared: shared, Names: names, ExistingRows: noRows{}, Registry: registry, MaxRetainedWAL: 1 << 20, MayPoll: prefix == ""})
 

@@ -130,6 +130,8 @@ type Admin struct {
 
 // Open connects and checks the dead-letter table. blockKeys is true if RELAY_POISON_SCOPE is key.
 func Open(ctx context.Context, o table.Outbox, blockKeys bool) (_ *Admin, err error) {
+	o = *o.WithoutPublication()
+	o.MessagePrefix = "" // an operator can manage a table that is too old to store logical messages
 	b := &Admin{outbox: o, blockKeys: blockKeys}
 	b.conn, err = postgres.Connect(ctx, o.Database, 0)
 	if err != nil {

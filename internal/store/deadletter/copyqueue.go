@@ -43,7 +43,7 @@ type CopyQueue struct {
 // OpenCopyQueue inspects the table. Payload and headers are omitted if they exceed limit bytes.
 func OpenCopyQueue(ctx context.Context, pool *postgres.Pool, o *table.Outbox, limit int) (*CopyQueue, error) {
 	t := &CopyQueue{pool: pool, name: o.Table.DeadLetters()}
-	return t, pool.With(ctx, func(conn *pgx.Conn) error { return t.prepare(ctx, conn, o, limit) })
+	return t, pool.With(ctx, func(conn *pgx.Conn) error { return t.prepare(ctx, conn, o.WithoutPublication(), limit) })
 }
 
 func (t *CopyQueue) prepare(ctx context.Context, conn *pgx.Conn, o *table.Outbox, limit int) error {

@@ -90,7 +90,7 @@ func (k *Planner) skipConsequence(ctx context.Context) (string, error) {
 }
 
 func (k *Planner) owner() Owner {
-	return Owner{Table: k.Outbox.Table, Publication: k.Outbox.Publication}
+	return Owner{Table: k.Outbox.Table, Publication: k.Outbox.Names.Publication()}
 }
 
 // DropOwn plans to drop the relay's slot. It refuses a slot of that name with another owner.
@@ -183,11 +183,12 @@ func (k *Planner) Create(ctx context.Context) (p Plan, err error) {
 		return p, fmt.Errorf("slot %q already exists", k.Slot)
 	}
 	var published bool
-	if err := k.Conn.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_publication WHERE pubname = $1)", k.Outbox.Publication).Scan(&published); err != nil {
+	if err := k.Conn.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_publication WHERE pubname = $1)", k.Outbox.Names.Publication()).Scan(&published); err != nil {
 		return p, fmt.Errorf("look up the publication: %w", err)
 	}
 	if !published {
-		return p, fmt.Errorf("publication %q does not exist, and a slot cannot decode WAL that predates it: run walrelay migrate up first", k.Outbox.Publication)
+		return p, fmt.Errorf("publication %q does not exist, and a slot cannot decode WAL that predates it: run walrelay migrate up first",
+			k.Outbox.Names.Publication())
 	}
 	p = Plan{Title: fmt.Sprintf("Create slot %q in database %q.", k.Slot, k.Info.Database), Done: fmt.Sprintf("slot %q is created", k.Slot)}
 	p.Consequences = append(p.Consequences, "From now on the server retains all WAL until a relay has read it: start one soon.")

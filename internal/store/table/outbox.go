@@ -26,8 +26,7 @@ type Outbox struct {
 	Columns      outbox.Columns
 	AfterPublish checkpoint.AfterPublish
 
-	Publication string      // its row filter applies in every mode
-	Names       StreamNames // if set, overrides Publication; Describe resolves it
+	Names StreamNames // resolved by Describe; the publication's row filter applies in every mode
 
 	MessagePrefix string // REPLICATION_MESSAGE_PREFIX
 
@@ -50,7 +49,7 @@ type Program string
 // Command returns the command line that an operator should run.
 func (p Program) Command(args string) string { return cmp.Or(string(p), "walrelay") + " " + args }
 
-// NewOutbox parses the database URL and the table name. It does not connect.
+// NewOutbox parses the database URL and the table name. The result is incomplete: use package setup.
 func NewOutbox(database string, cfg outbox.Config, after checkpoint.AfterPublish, dial postgres.DialFunc) (Outbox, error) {
 	db, err := postgres.ParseDatabase(database, dial)
 	if err != nil {
@@ -97,8 +96,15 @@ type StreamNames interface {
 }
 
 func (o *Outbox) publication() string {
-	if o.Names != nil {
-		return o.Names.TablePublication()
+	if o.Names == nil {
+		return ""
 	}
-	return o.Publication
+	return o.Names.TablePublication()
+}
+
+// WithoutPublication returns a copy that ignores the publication and its row filter. Reading the filter
+// waits for a lock on the outbox, which work on the dead-letter table alone must not do.
+func (o Outbox) WithoutPublication() *Outbox {
+	o.Names = nil
+	return &o
 }

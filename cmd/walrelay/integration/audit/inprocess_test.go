@@ -17,8 +17,7 @@ func auditLastHour(t testing.TB, f *fixture.Fixture) *audit.Report {
 	t.Helper()
 	cfg := f.Config(t)
 	r, err := audit.Run(fixture.Within(t, 2*fixture.Limit), audit.Options{
-		Database: cfg.Database.URL, Outbox: cfg.Outbox, Publication: cfg.Replication.Publication,
-		AfterPublish: cfg.Relay.AfterPublish, Router: cfg.Router, Kafka: cfg.Kafka,
+		Settings: cfg.Setup(), Kafka: cfg.Kafka,
 		Since: time.Now().Add(-time.Hour), Until: time.Now(), Examples: 5, Log: slog.New(slog.DiscardHandler), Line: replay.NewLine(io.Discard, false),
 	})
 	if err != nil {

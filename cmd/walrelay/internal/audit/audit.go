@@ -14,25 +14,18 @@ import (
 	"slices"
 	"time"
 
-	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/replay"
+	"walrelay/internal/engine/setup"
 	"walrelay/internal/format/identity"
 	"walrelay/internal/store/table"
-	"walrelay/outbox"
 	"walrelay/router"
 	"walrelay/sink"
 )
 
 // Options hold the relay's settings and the time range to audit.
 type Options struct {
-	Database     string // DATABASE_URL
-	Outbox       outbox.Config
-	Publication  string // its row filter defines which rows are events
-	AfterPublish checkpoint.AfterPublish
-	Router       router.Config
-	Kafka        sink.Config
-
-	MessagePrefix string // REPLICATION_MESSAGE_PREFIX; only reported, because messages cannot be audited
+	setup.Settings
+	Kafka sink.Config
 
 	Since, Until time.Time // bounds on created_at, or else published_at; Until is exclusive
 	IgnoreValues bool      // do not compare record values
@@ -56,17 +49,11 @@ type audit struct {
 
 func newAudit(o Options) (*audit, error) {
 	a := &audit{o: o, format: identity.Format(o.Router.Format)}
-	var err error
-	// Passing checkpoint.Keep (rows are never modified) omits the check for UPDATE or DELETE privilege.
-	a.outbox, err = table.NewOutbox(o.Database, o.Outbox, checkpoint.Keep, nil)
+	source, routes, err := setup.Routed(o.ForReading())
 	if err != nil {
 		return nil, err
 	}
-	a.router, err = router.NewForTable(o.Router, a.outbox.DatabaseName(), a.outbox.Table)
-	if err != nil {
-		return nil, err
-	}
-	a.outbox.Publication, a.outbox.ExtraColumns, a.outbox.MissingColumn = o.Publication, a.router.Columns(), a.router.Missing
+	a.outbox, a.router = *source, routes
 	if a.usesRegistry() && !o.IgnoreValues {
 		a.reencoder, err = newReencoder(o)
 	}

@@ -12,10 +12,10 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/setup"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/table"
 	"walrelay/relay"
-	"walrelay/router"
 )
 
 // database holds the state of the PostgreSQL checks.
@@ -33,20 +33,16 @@ type database struct {
 
 // postgresql checks the server, the outbox and logical replication, and returns the rows' topics.
 func (e *checker) postgresql(ctx context.Context) routes {
-	outbox, err := table.NewOutbox(e.cfg.Database.URL, e.cfg.Outbox, e.cfg.Relay.AfterPublish, nil)
-	if err != nil {
+	if _, err := setup.Outbox(e.cfg.Setup()); err != nil {
 		e.fail("connection", err.Error())
 		return routes{}
 	}
-	outbox.ReloadCredentialsFrom(e.cfg.Database.File)
-	r, err := router.New(e.cfg.Router, outbox.DatabaseName())
+	outbox, _, err := setup.Routed(e.cfg.Setup())
 	if err != nil {
 		e.fail("topics", err.Error())
 		return routes{}
 	}
-	outbox.ExtraColumns, outbox.MissingColumn = r.Columns(), r.Missing
-	outbox.MessagePrefix = e.cfg.Replication.MessagePrefix
-	d := &database{checker: e, outbox: outbox}
+	d := &database{checker: e, outbox: *outbox}
 	d.conn, err = postgres.Connect(ctx, outbox.Database, 0)
 	if err != nil {
 		text, fix := explain(err)
@@ -71,6 +67,8 @@ func (d *database) load(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	d.slots = setup.Slots(&d.outbox)
+	d.slots.MaxRetainedWAL = d.cfg.Replication.MaxRetainedWAL
 	err = d.loadShards(ctx)
 	if err != nil {
 		return err
@@ -78,10 +76,6 @@ func (d *database) load(ctx context.Context) (err error) {
 	err = d.cfg.Replication.Name(ctx, d.conn, d.outbox.Table)
 	if err != nil {
 		return err
-	}
-	d.outbox.Publication = d.cfg.Replication.Publication
-	d.slots = &slot.Manager{
-		Outbox: &d.outbox, Names: slot.NewNames(d.cfg.Replication.Slot, d.cfg.Replication.Publication), MaxRetainedWAL: d.cfg.Replication.MaxRetainedWAL,
 	}
 	d.server, err = d.outbox.Describe(ctx, d.conn)
 	if err != nil {

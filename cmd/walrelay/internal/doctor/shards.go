@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"walrelay/internal/store/shard"
-	"walrelay/internal/store/slot"
 	"walrelay/internal/store/state"
 	"walrelay/relay"
 )
@@ -15,11 +14,8 @@ func (d *database) loadShards(ctx context.Context) error {
 	if d.cfg.Relay.Shards < 2 {
 		return nil
 	}
-	d.outbox.IgnoresPartitionKey = d.cfg.Router.Format == "debezium"
-	r := d.cfg.Replication
-	whole := slot.Manager{Outbox: &d.outbox, Names: slot.NewNames(r.Slot, r.Publication), MaxRetainedWAL: r.MaxRetainedWAL}
 	for _, id := range shard.All(d.cfg.Relay.Shards) {
-		m := whole.ForShard(id)
+		m := d.slots.ForShard(id)
 		if err := m.Names.Resolve(ctx, d.conn, d.outbox.Table); err != nil {
 			return err
 		}

@@ -8,6 +8,7 @@ import (
 
 	"walrelay/internal/app/config"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/setup"
 	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/leader"
 	"walrelay/internal/store/state"
@@ -87,7 +88,7 @@ func readAnswer(ctx context.Context, conn *pgx.Conn, p config.Pipeline) (answer,
 	if err != nil {
 		return unanswered, err
 	}
-	pause, err := state.For(&o).ReadTablePause(ctx, conn, table.Info{TableOID: p.TableOID})
+	pause, err := state.For(o).ReadTablePause(ctx, conn, table.Info{TableOID: p.TableOID})
 	if err != nil || !pause.Unacknowledged {
 		return acknowledged, err
 	}
@@ -99,8 +100,8 @@ func readAnswer(ctx context.Context, conn *pgx.Conn, p config.Pipeline) (answer,
 }
 
 // outboxOf returns an outbox whose statements fail if its name now belongs to another table.
-func outboxOf(p config.Pipeline) (table.Outbox, error) {
-	o, err := table.NewOutbox(p.Config.Database.URL, p.Config.Outbox, p.Config.Relay.AfterPublish, nil)
-	o.OID = p.TableOID
-	return o, err
+func outboxOf(p config.Pipeline) (*table.Outbox, error) {
+	s := p.Config.Setup()
+	s.OID = p.TableOID
+	return setup.Outbox(s)
 }

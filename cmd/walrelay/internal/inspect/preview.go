@@ -12,10 +12,10 @@ import (
 	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/cmd/walrelay/internal/inspect/guess"
 	"walrelay/internal/app/config"
+	"walrelay/internal/engine/setup"
 	"walrelay/internal/store/table"
 	"walrelay/migrations"
 	"walrelay/relay"
-	"walrelay/router"
 )
 
 // Preview runs the relay's table checks and renders the first pending rows as records. Variables in
@@ -59,15 +59,10 @@ func (r *Report) preview(ctx context.Context, conn *pgx.Conn, vars []string) {
 	if r.addProblem(err) {
 		return
 	}
-	o, err := table.NewOutbox(cfg.Database.URL, cfg.Outbox, cfg.Relay.AfterPublish, nil)
+	o, route, err := setup.Routed(cfg.Setup())
 	if r.addProblem(err) {
 		return
 	}
-	route, err := router.NewForTable(cfg.Router, o.DatabaseName(), o.Table)
-	if r.addProblem(err) {
-		return
-	}
-	o.ExtraColumns, o.MissingColumn = route.Columns(), route.Missing
 	v, err := o.Describe(ctx, conn)
 	if r.addProblem(err) || r.addProblem(o.CheckTable(ctx, conn, v)) {
 		return
@@ -80,10 +75,10 @@ func (r *Report) preview(ctx context.Context, conn *pgx.Conn, vars []string) {
 	for _, note := range notes {
 		r.Problems = append(r.Problems, guess.Problem{Text: note})
 	}
-	r.addProblem(r.render(ctx, conn, &o, v, route))
+	r.addProblem(r.render(ctx, conn, o, v, route))
 	r.Index, err = o.MissingPollIndex(ctx, conn, v)
 	r.addProblem(err)
-	r.advise(ctx, conn, &o, v, cfg)
+	r.advise(ctx, conn, o, v, cfg)
 	if r.Index != "" && v.Kind == "p" {
 		r.Warnings = append(r.Warnings, "The table is partitioned, so building the polling index blocks writers.")
 	}

@@ -12,7 +12,7 @@ import (
 
 	"walrelay/internal/app/config"
 	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/table"
+	"walrelay/internal/engine/setup"
 )
 
 // poolSize lets the other tables continue while one query is slow.
@@ -42,11 +42,11 @@ func (g *Group) database(cfg config.Config) (*database, error) {
 }
 
 func connConfig(cfg config.Config) (*pgx.ConnConfig, error) {
-	t, err := table.NewOutbox(cfg.Database.URL, cfg.Outbox, cfg.Relay.AfterPublish, nil)
-	if err == nil {
-		t.ReloadCredentialsFrom(cfg.Database.File)
+	t, err := setup.Outbox(cfg.Setup())
+	if err != nil {
+		return nil, err
 	}
-	return t.Database, err
+	return t.Database, nil
 }
 
 // Identity identifies a database independently of the address by which it is reached.

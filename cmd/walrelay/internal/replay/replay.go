@@ -14,23 +14,18 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 
-	"walrelay/checkpoint"
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/setup"
 	"walrelay/internal/format/identity"
 	"walrelay/internal/store/table"
-	"walrelay/outbox"
 	"walrelay/router"
 	"walrelay/sink"
 )
 
 // Options hold the relay's settings and the events to replay.
 type Options struct {
-	Database        string // DATABASE_URL
-	Outbox          outbox.Config
-	AfterPublish    checkpoint.AfterPublish
-	MessagePrefix   string // REPLICATION_MESSAGE_PREFIX
-	Router          router.Config
+	setup.Settings
 	Kafka           sink.Config
 	PageRows        int           // maximum rows per page
 	PageBytes       int           // maximum bytes per page; a single row may exceed it
@@ -81,22 +76,16 @@ const resetOffsetsHint = "to reread events that Kafka retains, reset the consume
 // New validates the options. It opens no connection.
 func New(o Options) (*Replay, error) {
 	r := &Replay{o: o, limiter: newLimiter(o.Rate), retry: retryMin}
-	var err error
-	// Passing checkpoint.Keep (rows are never modified) omits the check for UPDATE or DELETE privilege.
-	r.outbox, err = table.NewOutbox(o.Database, o.Outbox, checkpoint.Keep, nil)
-	if err != nil {
-		return nil, err
-	}
 	if o.Topic != "" && identity.Format(o.Router.Format) == identity.Debezium {
 		// Replay.route applies --topic by setting Event.Topic. This format ignores that field, so
 		// override the router's settings instead.
 		o.Router.Topic, o.Router.TopicMap, o.Router.TopicRegex, o.Router.TopicRename = o.Topic, "", "", ""
 	}
-	r.router, err = router.NewForTable(o.Router, r.outbox.DatabaseName(), r.outbox.Table)
+	source, routes, err := setup.Routed(o.ForReading())
 	if err != nil {
 		return nil, err
 	}
-	r.outbox.ExtraColumns, r.outbox.MissingColumn = r.router.Columns(), r.router.Missing
+	r.outbox, r.router = *source, routes
 	r.sink, err = sink.New(o.Kafka, prometheus.NewRegistry(), o.Log)
 	if err != nil {
 		return nil, err

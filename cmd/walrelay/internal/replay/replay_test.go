@@ -174,7 +174,7 @@ func TestInterruptBeforeTheCursorOpensIsAnError(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := New(Options{Database: cfg.Database.URL, Outbox: cfg.Outbox, Router: cfg.Router, Kafka: cfg.Kafka,
+	r, err := New(Options{Settings: cfg.Setup(), Kafka: cfg.Kafka,
 		Log: slog.New(slog.DiscardHandler), Line: NewLine(io.Discard, false), Filter: Filter{Rows: Rows{From: "a"}}})
 	if err != nil {
 		t.Fatal(err)

@@ -1,0 +1,83 @@
+// Package setup builds the table.Outbox that the settings describe. The relay and every command get
+// theirs here, so that they agree on the table's rows, its slot and its publication.
+package setup
+
+import (
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/shard"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
+	"walrelay/outbox"
+	"walrelay/router"
+)
+
+// Settings are the settings that concern the outbox table. A command gets them from config.Config.Setup.
+type Settings struct {
+	Database, URLFile string // DATABASE_URL, and the file that it was read from
+	Outbox            outbox.Config
+	AfterPublish      checkpoint.AfterPublish
+	Router            router.Config
+
+	Slot, Publication string // as configured; Outbox.Describe resolves default names
+	MessagePrefix     string
+
+	Shard   shard.ID // the zero value is the whole table
+	OID     uint32   // if not 0, statements fail once the name belongs to another table
+	Program table.Program
+	Dial    postgres.DialFunc // nil uses the network
+}
+
+// ForReading returns the settings for a command that only reads rows. Its role needs no privilege to change them.
+func (s Settings) ForReading() Settings {
+	s.AfterPublish = checkpoint.Keep
+	return s
+}
+
+// Outbox returns the table without the columns that only the router needs. It suits the commands
+// that build no record, which must work during an incident even if such a column is missing. It does
+// not connect.
+func Outbox(s Settings) (*table.Outbox, error) {
+	o, err := table.NewOutbox(s.Database, s.Outbox, s.AfterPublish, s.Dial)
+	if err != nil {
+		return nil, err
+	}
+	o.ReloadCredentialsFrom(s.URLFile)
+	return s.complete(o), nil
+}
+
+// Routed is like Outbox, but also returns the router, and includes the columns that it needs.
+func Routed(s Settings) (*table.Outbox, *router.Router, error) {
+	o, err := Outbox(s)
+	if err != nil {
+		return nil, nil, err
+	}
+	r, err := router.NewForTable(s.Router, o.DatabaseName(), o.Table)
+	if err != nil {
+		return nil, nil, err
+	}
+	o.ExtraColumns, o.MissingColumn = r.Columns(), r.Missing
+	return o, r, nil
+}
+
+// Connected is like Outbox for a caller that has a connection and a parsed name instead of
+// s.Database and s.Outbox.Table.
+func Connected(conn *pgx.Conn, name outbox.Table, s Settings) *table.Outbox {
+	return s.complete(table.Outbox{Database: conn.Config(), Table: name, Columns: s.Outbox.Columns, AfterPublish: s.AfterPublish,
+		Pending: s.Outbox.Pending, Published: s.Outbox.Published})
+}
+
+// Slots returns the manager of the slot and the publication of an outbox from this package.
+func Slots(o *table.Outbox) *slot.Manager {
+	return &slot.Manager{Outbox: o, Names: o.Names.(*slot.Names)}
+}
+
+func (s Settings) complete(o table.Outbox) *table.Outbox {
+	o.Names, o.MessagePrefix = slot.NewShardNames(s.Slot, s.Publication, s.Shard), s.MessagePrefix
+	o.Shard, o.ReadShardKey, o.IgnoresPartitionKey = s.Shard, state.ReadShardKey, s.Router.Format == "debezium"
+	o.OID, o.Program = s.OID, s.Program
+	return &o
+}
