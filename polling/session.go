@@ -125,10 +125,10 @@ func (x *session) run(stopCtx, abortCtx context.Context) error {
 		st.Phase, st.Since, st.Heard, st.Deaf = PhasePolling, time.Now(), x.conn.VerifiedAt, x.notListening
 	})
 	x.log.Info("polling", "table", x.outbox.Table.String(), "interval", x.source.cfg.Interval, "notify", !x.notListening)
-	if len(x.info.Model.Order) > 1 && !x.source.warnedOrder {
+	if !x.info.Model.HasIntegerID() && !x.info.Model.HasOrderColumn() && !x.source.warnedOrder {
 		x.source.warnedOrder = true
 		x.log.Warn("row ids are not sequential: polling can reorder events that were inserted by one statement or updated later",
-			"table", x.outbox.Table.String(), "remedy", "add an identity column; walrelay doctor prints the steps")
+			"table", x.outbox.Table.String(), "remedy", "add an order column with "+x.outbox.Command("migrate mark"))
 	}
 	defer x.source.finish(x.publisher, x.info)
 	diversion := &x.shared.DeadLetters.Diversion

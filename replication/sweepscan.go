@@ -65,7 +65,7 @@ func (w *sweep) scanAll(ctx context.Context, conn *pgx.Conn) (first []string, er
 			return nil, err
 		}
 		first = append(first, ids...)
-		if len(ids) > 0 && !v.Model.HasIntegerID() {
+		if len(ids) > 0 && !v.Model.OrderedByID() {
 			first, err = o.StillPending(ctx, conn, v, first) // sorts them
 			if err != nil {
 				return nil, err
@@ -76,7 +76,7 @@ func (w *sweep) scanAll(ctx context.Context, conn *pgx.Conn) (first []string, er
 			p.passed = r.Through
 		}
 		after = r.Through
-		if after == "" || len(first) == sweepRows && v.Model.HasIntegerID() {
+		if after == "" || len(first) == sweepRows && v.Model.OrderedByID() {
 			return first, nil
 		}
 		if err := postgres.Sleep(ctx, time.Since(began)); err != nil {

@@ -22,7 +22,7 @@ import (
 const tenantLockTimeout = "2s"
 
 // migrateTables repeats a migrate command for the selected tables of OUTBOX_TABLES, even if some fail.
-// Except for role, these include the tables that matching schemas still lack.
+// Except for role and mark, these include the tables that matching schemas still lack.
 //
 // It handles one table at a time, because the slot budget goes to the tables that were created first,
 // and because the tables of one schema share the migration lock.
@@ -34,7 +34,7 @@ func migrateTables(selection string, run func(*cobra.Command, []string) error) f
 			return err
 		}
 		resolved := pipeline.Resolve(ctx, all, selection)
-		if cmd.Name() != "role" {
+		if cmd.Name() != "role" && cmd.Name() != "mark" {
 			resolved.Pipelines = append(resolved.Pipelines, resolved.Missing...)
 		}
 		f, err := fleet.New(templateOf(all, selection), resolved.Pipelines, resolved.Errors)

@@ -27,9 +27,9 @@ const connectTimeout = 10 * time.Second
 func migrateCommand() *cobra.Command {
 	return commandGroup(&cobra.Command{
 		Use:   "migrate",
-		Short: "Create the outbox table and its publication: up, status, print, role, inbox",
+		Short: "Create the outbox table and its publication: up, status, print, role, mark, inbox",
 		Long: `Creates the outbox table, its publication, and the relay's state and dead-letter tables. Names follow
-OUTBOX_TABLE, OUTBOX_COLUMN_* and REPLICATION_PUBLICATION. An existing outbox table is never altered.
+OUTBOX_TABLE, OUTBOX_COLUMN_* and REPLICATION_PUBLICATION. Only "migrate mark" alters an existing outbox.
 
 Run it as a role with CREATE on the schema and the database. The relay needs fewer privileges: see
 "walrelay migrate role".`,
@@ -40,7 +40,7 @@ Run it as a role with CREATE on the schema and the database. The relay needs few
   walrelay migrate up --functions            # outbox_append, inbox_claim: for services in any language
   walrelay migrate print > outbox.sql        # for your own migration tool
   walrelay migrate role | psql "$DATABASE_URL"`,
-	}, migrateUpCommand(), migrateStatusCommand(), migratePrintCommand(), migrateRoleCommand(), migrateInboxCommand())
+	}, migrateUpCommand(), migrateStatusCommand(), migratePrintCommand(), migrateRoleCommand(), migrateMarkCommand(), migrateInboxCommand())
 }
 
 func migrateUpCommand() *cobra.Command {

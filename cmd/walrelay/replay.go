@@ -48,7 +48,8 @@ A row must match all filters. Use --dry-run to count the rows first.
 
 Run it with the relay's environment. Records get the same topic, key and value as before, the header
 replayed: true, and no position header. Each key is replayed in row id order, or in created_at order
-if row ids are not integers. Consumers that deduplicate by event id ignore replayed events.
+if row ids are not integers. The order column of "walrelay migrate mark" takes precedence over both.
+Consumers that deduplicate by event id ignore replayed events.
 
 On a compacted topic, a replayed event supersedes newer records of its key, including tombstones.
 The command warns about such topics. Use --topic to publish elsewhere.

@@ -93,6 +93,8 @@ SELECT coalesce(t.oid, 0), CASE WHEN s.slot_name IS NOT NULL OR ` + postgres.Dec
                          'options', hashtextextended(p::text, 0)::text,
                          'scope', hashtextextended(concat(m.targets, to_jsonb(pt)->>'rowfilter'), 0)::text,
                          'storage', indirect.storage,
+                         'replaces', (SELECT substring(c.description FROM '^` + replacesComment + `(.*)') FROM pg_description c
+                                      WHERE c.objoid = p.oid AND c.classoid = 'pg_publication'::regclass AND c.xmin = p.xmin AND p.xmin = ALL (m.xmins)),
                          'sequences', (SELECT t.oid || ':' || string_agg(q.relfilenode::text, ',' ORDER BY q.oid)
                                        FROM pg_depend d JOIN pg_class q ON q.oid = d.objid AND q.relkind = 'S'
                                        WHERE d.classid = 'pg_class'::regclass AND d.refclassid = d.classid AND d.refobjid = t.oid

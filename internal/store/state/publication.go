@@ -42,7 +42,7 @@ func schemaVersion(entry string) string {
 // so that it may have omitted inserts meanwhile. The sign of a reverted change is a catalog row
 // that was replaced but has the same contents.
 func (p PublicationVersion) InterruptedSince(old PublicationVersion) bool {
-	return p.Name == old.Name && (p.OID != old.OID ||
+	return p.Name == old.Name && !p.succeeds(old) && (p.OID != old.OID ||
 		p.Xmin != old.Xmin && p.Options == old.Options ||
 		p.Members != old.Members && p.Scope == old.Scope ||
 		p.rewrittenSince(old) && p.Types == old.Types)
@@ -50,7 +50,12 @@ func (p PublicationVersion) InterruptedSince(old PublicationVersion) bool {
 
 // RedefinedSince reports whether any catalog row was replaced.
 func (p PublicationVersion) RedefinedSince(old PublicationVersion) bool {
-	return p.OID != old.OID || p.Xmin != old.Xmin || p.Members != old.Members || p.rewrittenSince(old)
+	return !p.succeeds(old) && (p.OID != old.OID || p.Xmin != old.Xmin || p.Members != old.Members || p.rewrittenSince(old))
+}
+
+// succeeds reports whether one transaction has replaced old with p, so that the table was published throughout.
+func (p PublicationVersion) succeeds(old PublicationVersion) bool {
+	return p.Replaces == old.OID+"/"+old.Xmin
 }
 
 // WritePublication replaces the publication record, which ReadSlot returns.

@@ -194,6 +194,10 @@ type PublicationVersion struct {
 	// Sequences is "OID:filenodes" for the sequences that the table owns, from PostgreSQL 19. SET UNLOGGED
 	// rewrites them. REPACK (CONCURRENTLY), which changes the table's version too, does not.
 	Sequences string `json:"sequences,omitempty"`
+
+	// Replaces is "OID/Xmin" of a publication that the transaction which created this one has dropped.
+	// It is empty once this one has been changed. See slot.Manager.NarrowSQL.
+	Replaces string `json:"replaces,omitempty"`
 }
 
 // PublicationRecord is the publication as a leader last saw it. It is zero before the first slot

@@ -24,6 +24,8 @@ type Model struct {
 	Order          []string // polling sort keys, as SQL expressions over the alias l
 	DecoderOptions decoder.More
 
+	integerID   bool
+	numbered    bool   // the table has the OrderColumn
 	publishedAt string // name of the published_at column; empty if there is none
 	pending     []rowstatus.Column
 	marks       []string              // SQL assignments that mark a row
@@ -72,8 +74,8 @@ func (o *Outbox) SettleTarget(v Info) checkpoint.Subject {
 		Policies: v.RowSecurity, Generation: v.IDGeneration.SQL, Open: v.Model.PendingSQL, ByID: slices.Contains(v.indexed, v.Model.Keys.ID.Name)}
 }
 
-// HasIntegerID reports whether row ids are integers, which are assumed to follow insertion order.
-func (m Model) HasIntegerID() bool { return len(m.Order) == 1 }
+// HasIntegerID reports whether row ids are integers.
+func (m Model) HasIntegerID() bool { return m.integerID }
 
 // IDArrayType returns the SQL type of an array of row ids.
 func (m Model) IDArrayType() string { return m.Keys.ID.Type + "[]" }
@@ -170,7 +172,9 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, v *Info) (proble
 	}
 	integerID := slices.Contains([]uint32{pgtype.Int2OID, pgtype.Int4OID, pgtype.Int8OID}, id.TypeOID)
 	compact := integerID && event.TypeOID == pgtype.UUIDOID
-	m.Order = []string{"l." + postgres.Ident(o.Columns.ID)}
+	m.integerID = integerID || id.Name == ""
+	m.numbered = v.Column(OrderColumn).TypeOID == pgtype.Int8OID && id.Name != OrderColumn
+	m.Order = m.orderBy("l." + postgres.Ident(o.Columns.ID))
 	if compact && len(m.pending)+len(published) == 0 {
 		m.Keys = checkpoint.Identity{ID: checkpoint.Key{Name: o.Columns.ID, Type: "bigint"}, Witness: checkpoint.Key{Name: o.Columns.EventID, Type: "uuid"}}
 		return nil, nil
@@ -196,7 +200,7 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, v *Info) (proble
 		m.DecoderOptions.ID, m.DecoderOptions.Witness = m.Keys.ID.Name, m.Keys.Witness.Name
 	}
 	if !integerID { // neither a uuid nor now() orders the rows within a transaction
-		m.Order = insertionOrder(created.Name, types[created.Name].name)
+		m.Order = m.orderBy(insertionOrder(created.Name, types[created.Name].name)...)
 	}
 	return o.readStates(ctx, conn, v, published, types)
 }

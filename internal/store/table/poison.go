@@ -83,6 +83,9 @@ func (o *Outbox) noteFailure(ctx context.Context, conn *pgx.Conn, v Info, row ch
 		if v.HasColumn(o.Columns.CreatedAt) {
 			tied = fmt.Sprintf(" AND l.%[1]s = t.%[1]s", postgres.Ident(o.Columns.CreatedAt))
 		}
+		if v.Model.HasOrderColumn() {
+			tied += fmt.Sprintf(" AND l.%[1]s = t.%[1]s", OrderColumn)
+		}
 		column := postgres.Ident(o.Columns.ID)
 		where += fmt.Sprintf(" AND NOT EXISTS (SELECT FROM %s l WHERE %s AND %s%s)",
 			o.Table.SQL(), v.Model.PendingSQL("l"), v.Model.Keys.ID.Operators.Compare("l."+column, "<>", "t."+column), tied)

@@ -16,7 +16,10 @@ import (
 // never polled.
 func (o *Outbox) PollColumn(v Info) string {
 	by := o.Columns.ID
-	if !v.Model.HasIntegerID() {
+	switch {
+	case v.Model.HasOrderColumn():
+		by = OrderColumn
+	case !v.Model.HasIntegerID():
 		by = o.Columns.CreatedAt
 	}
 	if o.AfterPublish == checkpoint.Keep || !v.HasColumn(by) {

@@ -186,3 +186,6 @@ func (o *Outbox) CheckPrivileges(v Info) error { return postgres.Join(o.checkPri
 // RestrictedTables returns the unqualified names of the tables in which row-level security hides
 // rows from the role. CheckPrivileges reports one error for each, after all others.
 func (v Info) RestrictedTables() []string { return v.hidden }
+
+// HasKeyIndex reports whether an index starts with the row id or the event id, as marking requires.
+func (v Info) HasKeyIndex() bool { return len(v.indexed) > 0 }

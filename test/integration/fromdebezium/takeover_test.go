@@ -6,6 +6,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -101,21 +102,44 @@ func (w *world) relayAgain(t *testing.T) *fixture.Binary {
 	return relay
 }
 
-// switchToMark replaces the relay with one that marks rows.
+// switchToMark replaces the relay with one that marks rows, while the writers continue. It then drops
+// the slot, from which that relay must recover by itself.
 func (w *world) switchToMark(t *testing.T, relay *fixture.Binary) *fixture.Binary {
 	t.Helper()
 	const step = "Switch to mark"
-	w.has(t, w.topic(), w.committed())
-	relay.Stop(t)
-	w.changes(t, "walrelay with mark", 0)
+	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT puballtables FROM pg_publication") // Debezium's default
 	w.do(t, step)
-	w.write(t)
+	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "outbox", "SELECT string_agg(tablename, ' ') FROM pg_publication_tables")
+	w.more(t, w.topic())
+	relay.Stop(t)
+	if strings.Contains(relay.Log(), "WAL gap") {
+		t.Errorf("the relay reports a gap:\n%s", relay.Log())
+	}
+	w.changes(t, "walrelay with mark", 0)
 	relay = w.run(t, step)
+	w.more(t, w.topic())
+	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "mark",
+		"SELECT snapshot::json->>'after_publish' FROM walrelay_state WHERE outbox = 'outbox' AND shard = 65793")
+	if left := gains.FindAllString(relay.Log(), -1); len(left) > 0 || !strings.Contains(relay.Log(), "Before production") {
+		t.Errorf("doctor still lists %q", left)
+	}
+
+	relay.Stop(t)
+	w.reads(t, "f")
+	w.db.Exec(t, "SELECT pg_drop_replication_slot('"+slot+"')")
+	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT count(*) > 100 FROM outbox WHERE published_at IS NULL")
+	w.changes(t, "walrelay without its slot", 0)
+	w.again(step, 1)
+	relay = w.run(t, step)
+	w.reads(t, "t")
 	w.more(t, w.topic())
 	w.committed()
 	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
 	return relay
 }
+
+// gains matches the items of doctor's checklist that the switch to mark must resolve.
+var gains = regexp.MustCompile(`(?m)^(todo|warn) +(keep|deleted rows|row order|publication|retention|index).*`)
 
 // importSettings imports the running connector, which inherits its converters from the worker.
 func (w *world) importSettings(t *testing.T) {

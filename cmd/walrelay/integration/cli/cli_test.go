@@ -77,19 +77,13 @@ func TestOrderAdviceGivesInsertionOrder(t *testing.T) {
 			if report.Ordering == nil {
 				t.Fatal("inspect gives no advice on ordering")
 			}
-			contains(t, run(t, f, "doctor"), "cannot always keep insertion order", report.Ordering.SQL)
-			contains(t, run(t, f, "inspect", "outbox", "--env"), report.Ordering.SQL, "walrelay migrate up # as the")
+			contains(t, run(t, f, "doctor"), "cannot always keep insertion order", "walrelay migrate mark")
+			contains(t, run(t, f, "inspect", "outbox", "--env"), "walrelay migrate mark", "walrelay migrate up # as the")
 			relay := f.Relay(t).Ready(t)
 			f.DB.Exec(t, "INSERT INTO outbox (payload) VALUES ('1')")
-			f.DB.Exec(t, report.Ordering.SQL)
+			run(t, f, "migrate", "mark")
 			await(t, f, "2", "SELECT count(published_at) FROM outbox")
 			relay.Stop(t)
-			f.DB.Exec(t, "DROP TABLE outbox_dead_letter")
-			for _, setting := range report.Ordering.Settings {
-				name, value, _ := strings.Cut(setting, "=")
-				f.Setenv(name, value)
-			}
-			run(t, f, "migrate", "up")
 			if out := run(t, f, "doctor"); strings.Contains(out, "insertion order") {
 				t.Errorf("doctor still warns:\n%s", out)
 			}

@@ -16,9 +16,7 @@ func (d *database) pollingAdvice(ctx context.Context) {
 	if warning, fix := d.outbox.AdviseIdentity(d.server); warning != "" {
 		d.warn("row ids", warning, do("%s", fix))
 	}
-	// WAL mode depends on this order too: it reads the table at the first start and after losing its
-	// slot.
-	d.insertionOrder(ctx)
+	d.tableChecklist(ctx)
 	if d.cfg.Relay.Mode == relay.WAL {
 		return
 	}
@@ -30,25 +28,6 @@ func (d *database) pollingAdvice(ctx context.Context) {
 	if d.cfg.Relay.Mode == relay.Polling && d.cfg.Polling.Notify != polling.Off {
 		d.notifyTrigger(ctx)
 	}
-}
-
-func (d *database) insertionOrder(ctx context.Context) {
-	order, err := advice.Order(ctx, d.conn, &d.outbox, d.server)
-	if err != nil {
-		d.warn("order", err.Error())
-	}
-	if order == nil {
-		return
-	}
-	var steps []Step
-	if order.SQL != "" {
-		steps = append(steps, sql("%s", order.SQL))
-	}
-	steps = append(steps, do("%s", order.Then))
-	for _, setting := range order.Settings {
-		steps = append(steps, set("%s", setting))
-	}
-	d.warn("order", order.Warning, steps...)
 }
 
 func (d *database) notifyTrigger(ctx context.Context) {

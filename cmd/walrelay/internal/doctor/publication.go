@@ -111,6 +111,7 @@ func (d *database) publication(ctx context.Context) {
 			do("if no other consumer reads this publication:"), sql("ALTER PUBLICATION %s SET (publish = 'insert')", name))
 		problems++
 	}
+	d.publicationChecklist(ctx)
 	if problems == 0 {
 		d.ok(check, "%q publishes every insert into %s", d.cfg.Replication.Publication, d.outbox.Table)
 	}

@@ -129,10 +129,7 @@ func Advice(w io.Writer, r *inspect.Report) {
 	if a := r.Ordering; a != nil {
 		fmt.Fprint(w, "\nORDERING\n")
 		paragraph(w, "- ", a.Warning+".")
-		if a.SQL != "" {
-			fmt.Fprintf(w, "  %s;\n", Escape(a.SQL))
-		}
-		paragraph(w, "- ", a.Then+": "+strings.Join(a.Settings, " "))
+		paragraph(w, "- ", "To fix that, "+a.Then+".")
 	}
 	if len(r.Warnings) > 0 {
 		fmt.Fprint(w, "\nWARNINGS\n")

@@ -8,9 +8,10 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/cmd/walrelay/internal/reader"
+	"walrelay/internal/store/table"
 )
 
-// idCursor lists the ids of the matching rows in replay order, for tables without integer row ids.
+// idCursor lists the ids of the matching rows in replay order, unless that is the order of integer row ids.
 // It uses a cursor WITH HOLD, so PostgreSQL sorts once and holds no snapshot during the replay.
 type idCursor struct {
 	t    *rowSource
@@ -36,9 +37,9 @@ func (l *idCursor) open(ctx context.Context, newest int64) error {
 	t := l.t
 	conn := t.reader.Conn.PgConn()
 	sql := fmt.Sprintf("/* walrelay:replay-list */ declare walrelay_list scroll cursor with hold for select t.%[1]s::text, %[2]s::text "+
-		"from %[3]s t where %[4]s order by %[2]s, t.%[1]s",
+		"from %[3]s t where %[4]s order by %[5]s",
 		t.reader.ID, t.reader.Micros("t"), t.reader.Outbox.Table.SQL(), reader.And(t.selection.Published, t.selection.Indexed, t.selection.Where,
-			fmt.Sprintf("%s <= %d", t.reader.Micros("t"), newest)))
+			fmt.Sprintf("%s <= %d", t.reader.Micros("t"), newest)), orderSQL(t.reader, "t"))
 	// The commit materializes the cursor with a full table scan, so the timeout is disabled.
 	for _, sql := range []string{"begin read only", "set local statement_timeout = 0", sql, "commit"} {
 		if _, err := conn.Exec(ctx, sql).ReadAll(); err != nil {
@@ -104,11 +105,26 @@ func (l *idCursor) id(position int64) string {
 	return ""
 }
 
+// orderSQL returns the sort keys of a replay that uses an idCursor, for a row alias. Rows that predate
+// the order column tie in it, and keep the order that they had without it.
+func orderSQL(t *reader.Reader, row string) string {
+	keys := t.IDOperators().Comparable(row + "." + t.ID)
+	if !t.Server.Model.HasIntegerID() {
+		keys = t.Micros(row) + ", " + keys
+	}
+	if t.Server.Model.HasOrderColumn() {
+		keys = row + "." + table.OrderColumn + ", " + keys
+	}
+	return keys
+}
+
 // describeOrder names the column that orders a replay, and warns if that order is unreliable.
 func describeOrder(t *reader.Reader) string {
 	switch {
-	case t.Server.Model.HasIntegerID():
+	case t.Server.Model.OrderedByID():
 		return "row id"
+	case t.Server.Model.HasOrderColumn():
+		return table.OrderColumn + "; rows that are older than that column may be reordered"
 	case t.Time == "":
 		return "row id, because the table has no time column: the events of a key may be reordered"
 	case t.Time != t.Outbox.Columns.CreatedAt:

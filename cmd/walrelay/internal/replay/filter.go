@@ -59,7 +59,7 @@ func (f *Filter) conditions(ctx context.Context, t *reader.Reader) (selective, o
 	if err != nil {
 		return "", "", err
 	}
-	if t.Server.Model.HasIntegerID() {
+	if t.Server.Model.OrderedByID() {
 		indexed = append(indexed, bounds...)
 	} else {
 		all = append(all, bounds...)
@@ -103,15 +103,15 @@ func checkValue(ctx context.Context, t *reader.Reader, flag, value string) error
 	return t.ReadError(err)
 }
 
-// conditions translates the range into SQL. Integer ids are compared directly; other ids are
-// compared in replay order, by time and then id.
+// conditions translates the range into SQL. It compares ids directly if they give the order, and
+// otherwise compares their rows in replay order.
 func (r Rows) conditions(ctx context.Context, t *reader.Reader) (all []string, err error) {
 	var numbers [2]int64
 	for i, bound := range []struct{ flag, operator, id string }{{"from-id", ">=", r.From}, {"to-id", "<=", r.To}} {
 		if bound.id == "" {
 			continue
 		}
-		if t.Server.Model.HasIntegerID() {
+		if t.Server.Model.OrderedByID() {
 			numbers[i], err = strconv.ParseInt(bound.id, 10, 64)
 			if err != nil {
 				return nil, filterError("--%s: %q is not an integer, but table %s has integer row ids", bound.flag, bound.id, t.Outbox.Table)
@@ -131,9 +131,8 @@ func (r Rows) conditions(ctx context.Context, t *reader.Reader) (all []string, e
 		if !exists {
 			return nil, filterError("--%s: table %s has no row with the id %q", bound.flag, t.Outbox.Table, bound.id)
 		}
-		all = append(all, fmt.Sprintf("(%s, %s) %s (select %s, %s from %s b where %s order by 1 limit 1)",
-			t.Micros("t"), operators.Comparable("t."+t.ID), bound.operator,
-			t.Micros("b"), operators.Comparable("b."+t.ID), t.Outbox.Table.SQL(), operators.Equal("b."+t.ID, id)))
+		all = append(all, fmt.Sprintf("(%s) %s (select %s from %s b where %s order by 1 limit 1)",
+			orderSQL(t, "t"), bound.operator, orderSQL(t, "b"), t.Outbox.Table.SQL(), operators.Equal("b."+t.ID, id)))
 	}
 	if r.From != "" && r.To != "" && numbers[0] > numbers[1] {
 		return nil, filterError("--from-id is greater than --to-id")

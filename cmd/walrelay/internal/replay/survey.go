@@ -59,7 +59,7 @@ func (r *Replay) Survey(ctx context.Context) (*Survey, error) {
 		return nil, errMessages
 	}
 	s := &Survey{Topics: map[string]int64{}, Order: describeOrder(t.reader), span: span{math.MaxInt64, math.MinInt64}}
-	c := counter{s: s, numbered: t.reader.Server.Model.HasIntegerID(), dated: t.reader.Time == t.reader.Outbox.Columns.CreatedAt}
+	c := counter{s: s, numbered: t.reader.Server.Model.OrderedByID(), dated: t.reader.Time == t.reader.Outbox.Columns.CreatedAt}
 	if err := t.reader.Scan(ctx, t.selection, func(row *reader.Row) error { return r.count(&c, row) }); err != nil {
 		return nil, err
 	}

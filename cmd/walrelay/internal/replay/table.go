@@ -10,7 +10,7 @@ import (
 	"walrelay/internal/store/table"
 )
 
-// span is the range of positions (after, to]. A row's position is its id if that is an integer, and
+// span is the range of positions (after, to]. A row's position is its id if ids give the order, and
 // otherwise its ordinal in the idCursor.
 type span struct{ after, to int64 }
 
@@ -20,7 +20,7 @@ type rowSource struct {
 	reader    *reader.Reader
 	selection reader.Selection
 
-	idCursor *idCursor // nil if row ids are integers
+	idCursor *idCursor // nil if row ids give the order
 	pageSQL  string
 
 	windowRows int // rows that the next statement examines
@@ -55,7 +55,7 @@ func (t *rowSource) prepare(ctx context.Context, o *Options) (err error) {
 	}
 	source, bounds := fmt.Sprintf("%s t", t.reader.Outbox.Table.SQL()), fmt.Sprintf("t.%[1]s > $1::bigint and t.%[1]s <= $2::bigint", t.reader.ID)
 	position := fmt.Sprintf("t.%s::bigint", t.reader.ID)
-	if !t.reader.Server.Model.HasIntegerID() {
+	if !t.reader.Server.Model.OrderedByID() {
 		t.idCursor = &idCursor{t: t}
 		source, bounds, position = t.idCursor.source(), "true", "u.walrelay_position"
 	}

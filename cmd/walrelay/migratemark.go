@@ -1,0 +1,147 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"walrelay/checkpoint"
+	"walrelay/cmd/walrelay/internal/marking"
+	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/internal/app/config"
+	"walrelay/internal/base/plain"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/setup"
+	"walrelay/internal/format/identity"
+	"walrelay/internal/store/table"
+	"walrelay/relay"
+)
+
+func migrateMarkCommand() *cobra.Command {
+	var printOnly bool
+	var retention time.Duration
+	cmd := &cobra.Command{
+		Use:   "mark",
+		Short: "Prepare an existing outbox for RELAY_AFTER_PUBLISH=mark while writers continue",
+		Long: `Adds what the table lacks for RELAY_AFTER_PUBLISH=mark: published_at, an order column if the row ids do
+not follow the inserts, created_at if that changes no record, the index on pending rows, and the privileges
+of the relay's role. It restricts the publication to inserts into the outbox, unless another slot may use it.
+
+Run it as the table's owner, with the relay's present settings, while the relay runs. It does not rewrite
+the table, and holds each lock that blocks writers only to change the catalog. If it is interrupted, run it
+again.
+
+It reports its steps on standard error, and prints the settings to change on standard output. The relay
+continues as before until you roll those out.`,
+		Example: `  walrelay migrate mark --retention 168h >> relay.env
+  walrelay migrate mark --print > mark.sql   # for your own migration tool`,
+		Args: noArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if retention != 0 && retention < time.Hour {
+				return &usageError{errors.New("--retention must be at least 1h, such as 168h")}
+			}
+			cfg, _, err := config.Load(os.Environ(), "KAFKA_BROKERS")
+			if err != nil {
+				return err
+			}
+			// Comments keep the environment file valid if 2>&1 adds them to it.
+			report := func(text string) { fmt.Fprintln(cmd.ErrOrStderr(), "# "+printer.Escape(withHints(cmd, text))) }
+			plan, err := prepareForMark(cmd.Context(), cfg, retention, printOnly, report)
+			if err != nil {
+				return err
+			}
+			if printOnly {
+				if _, err := io.WriteString(cmd.OutOrStdout(), plan.Script()); err != nil {
+					return err
+				}
+			}
+			for _, note := range plan.Notes {
+				report("Note: " + note)
+			}
+			return printMarkSettings(cmd, markSettings(cfg, plan, retention), printOnly, report)
+		},
+	}
+	cmd.Flags().BoolVar(&printOnly, "print", false, "print the SQL instead of executing it")
+	cmd.Flags().DurationVar(&retention, "retention", 0, "also prepare OUTBOX_RETENTION with this value")
+	return cmd
+}
+
+func prepareForMark(ctx context.Context, cfg config.Config, retention time.Duration, printOnly bool, report func(string)) (marking.Plan, error) {
+	settings := cfg.Setup()
+	settings.Program = table.Program(program(ctx))
+	outbox, err := setup.Outbox(settings)
+	if err != nil {
+		return marking.Plan{}, err
+	}
+	o := marking.Options{
+		Slots: setup.Slots(outbox), Polling: cfg.Relay.Mode == relay.Polling,
+		Timeless: cfg.Router.Format == string(identity.Debezium), Retention: retention+cfg.Relay.Retention > 0,
+	}
+	catalog, err := postgres.Connect(ctx, outbox.Database, 0)
+	if err != nil {
+		return marking.Plan{}, err
+	}
+	defer postgres.Close(catalog.PgConn())
+	if printOnly {
+		return marking.NewPlan(ctx, catalog, o)
+	}
+	ddl, err := connect(ctx, cfg.Database)
+	if err != nil {
+		return marking.Plan{}, err
+	}
+	defer postgres.Close(ddl.PgConn())
+	return marking.Apply(ctx, catalog, ddl, o, report)
+}
+
+// markSettings returns the settings that must change, as NAME=value.
+func markSettings(cfg config.Config, plan marking.Plan, retention time.Duration) (all []string) {
+	if cfg.Relay.AfterPublish != checkpoint.Mark {
+		all = append(all, "RELAY_AFTER_PUBLISH=mark")
+	}
+	if cfg.Relay.AfterPublish == checkpoint.Keep { // keep required RELAY_MODE=wal, so that was no choice
+		mode := relay.Auto
+		if plan.DeletesRows {
+			mode = relay.WAL
+		}
+		all = append(all, "RELAY_MODE="+string(mode))
+	}
+	if plan.PublishedAt != cfg.Outbox.Columns.PublishedAt {
+		all = append(all, "OUTBOX_COLUMN_PUBLISHED_AT="+plain.Quote(plan.PublishedAt))
+	}
+	if retention != 0 && retention != cfg.Relay.Retention {
+		all = append(all, "OUTBOX_RETENTION="+retention.String())
+	}
+	return all
+}
+
+// printMarkSettings writes the settings to standard output only if they can be applied at once.
+func printMarkSettings(cmd *cobra.Command, settings []string, printOnly bool, report func(string)) error {
+	pipeline, prefix := selectedPipeline(cmd.Context()), ""
+	if name, _ := splitSelection(pipeline); name != "" {
+		prefix = config.Prefix(name)
+	}
+	deferred := printOnly || isTable(pipeline)
+	switch {
+	case len(settings) == 0:
+		report("No setting has to change.")
+	case isTable(pipeline):
+		report("Once all tables of OUTBOX_TABLES are prepared, roll out these settings:")
+	case printOnly:
+		report("Once the SQL is applied, roll out these settings:")
+	default:
+		report("The table is prepared. Roll out the new settings; the relay then completes the change by itself.")
+	}
+	for _, setting := range settings {
+		if deferred {
+			report("  " + prefix + setting)
+		} else if _, err := fmt.Fprintln(cmd.OutOrStdout(), prefix+setting); err != nil {
+			return err
+		}
+	}
+	return nil
+}
