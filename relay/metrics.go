@@ -1,6 +1,8 @@
 package relay
 
 import (
+	"strings"
+
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 )
@@ -15,8 +17,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		sessions: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "walrelay_reconnects_total",
-			Help: "Session restarts, by reason: postgres_<SQLSTATE>, postgres_connection, kafka_<class>, malformed_stream, " +
-				"wal_gap, schema_changed, protocol, subscriber, lease, yielded, swept, asked, server_stopping or given_up.",
+			Help: "Session restarts, by reason: " + strings.Join(reasons(), ", ") + ".",
 		}, []string{"reason"}),
 		poison: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "walrelay_poison_events_total", Help: "Unpublishable events at which the relay halted."}),

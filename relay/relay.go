@@ -6,8 +6,8 @@
 // publishes until an error, after which the relay starts another. To settle a row is to mark it as
 // published or to delete it.
 //
-// The exports are meant for outside programs, except Member, NewPool, CheckExisting, CheckLostSlot
-// and the methods Relay.CanPublish and Relay.Verification.
+// The exports are meant for outside programs, except Member, NewPool, CheckExisting, CheckLostSlot,
+// CheckPrefix and the methods Relay.CanPublish and Relay.Verification.
 package relay
 
 import (

@@ -105,6 +105,21 @@ func (r *Relay) classifyPoison(ctx context.Context, p *delivery.PoisonError, err
 	return exit, err
 }
 
+// The labels of walrelay_reconnects_total for errors other than a delivery.RestartError.
+const (
+	reasonConnection     = "postgres_connection"
+	reasonMalformed      = "malformed_stream"
+	reasonLease          = "lease"
+	reasonServerStopping = "server_stopping"
+	reasonGivenUp        = "given_up"
+)
+
+// reasons lists the labels that reason returns.
+func reasons() []string {
+	failures := []string{"postgres_<SQLSTATE>", reasonConnection, "kafka_<class>", reasonMalformed, reasonLease, reasonServerStopping, reasonGivenUp}
+	return append(append(failures, monitor.ReasonSwept), delivery.RestartReasons()...)
+}
+
 // reason returns the reason label of walrelay_reconnects_total.
 func reason(err error) string {
 	var (
@@ -121,21 +136,21 @@ func reason(err error) string {
 	case errors.As(err, new(resumeError)):
 		return "kafka_" + sink.Classify(err).String()
 	case errors.As(err, &poison):
-		return "given_up"
+		return reasonGivenUp
 	case errors.As(err, &pg):
 		return "postgres_" + pg.Code
 	case errors.As(err, &malformed):
-		return "malformed_stream"
+		return reasonMalformed
 	case errors.As(err, &restart):
 		return restart.Reason
 	case replication.Swept(err):
 		return monitor.ReasonSwept
 	case replication.IsServerShutdown(err):
-		return "server_stopping"
+		return reasonServerStopping
 	case replication.Expired(err), polling.Expired(err):
-		return "lease"
+		return reasonLease
 	}
-	return "postgres_connection"
+	return reasonConnection
 }
 
 const (

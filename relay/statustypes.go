@@ -6,7 +6,8 @@ import (
 	"walrelay/internal/engine/monitor"
 )
 
-// These types are not aliases of the internal ones, so that apidiff checks their fields.
+// These types repeat the fields of the internal ones, so that go doc shows them and apidiff checks
+// them. The conversions in publicStatus do not compile if the two differ.
 
 // Status is the state of a relay, as served by the status page and walrelay status --json.
 type Status struct {
@@ -55,28 +56,85 @@ type Waits struct {
 }
 
 // Slot is the state of the replication slot.
-type Slot monitor.Slot
+type Slot struct {
+	Slot          string `json:"slot"`
+	Current       string `json:"current_lsn"` // the server's WAL write position
+	Confirmed     string `json:"confirmed_flush_lsn"`
+	Settled       string `json:"settled_lsn"` // all earlier events are published and marked
+	LagBytes      uint64 `json:"slot_lag_bytes"`
+	RetainedBytes uint64 `json:"slot_retained_bytes"`
+	WALStatus     string `json:"wal_status"`
+	SafeWALSize   int64  `json:"safe_wal_size"` // bytes until the slot is lost; -1: no limit
+
+	// LagSeconds is the age of the oldest WAL that the slot has not confirmed. It is nil if it is
+	// unknown, or if no relay streams from the slot and the table shows every event that waits.
+	LagSeconds *float64 `json:"slot_lag_seconds,omitempty"`
+
+	// BytesUntilDrop is how much more WAL the slot may retain before a lagging relay drops it. It is
+	// nil unless RELAY_MODE is auto, a relay is running and there is a limit.
+	BytesUntilDrop *int64 `json:"slot_bytes_until_drop,omitempty"`
+}
 
 // Poll describes polling mode.
-type Poll monitor.Poll
+type Poll struct {
+	Because  string `json:"polling_because,omitempty"` // why the relay is not streaming
+	Interval string `json:"polling_interval"`
+	Notified bool   `json:"woken_by_notify"`
+	Woken    bool   `json:"woken_by_wal,omitempty"` // the slot of a pool announces new rows
+}
 
 // Aside counts the dead letters that share a reason and a code.
-type Aside monitor.Aside
+type Aside struct {
+	Reason string    `json:"reason"` // poison (unpublishable), behind (blocked by its key) or paused
+	Code   string    `json:"code"`   // why a poison row cannot be published
+	Rows   int64     `json:"rows"`
+	Oldest time.Time `json:"since"`
+}
 
 // ToDo is a condition that needs an operator, with the command that resolves it.
-type ToDo monitor.ToDo
+type ToDo struct {
+	Text    string `json:"text"`
+	Command string `json:"command"`
+}
 
 // Failure is an error from which the relay may since have recovered.
-type Failure monitor.Failure
+type Failure struct {
+	Reason string    `json:"reason"`
+	Text   string    `json:"text"`
+	At     time.Time `json:"at"`
+}
 
 // Gap is a range of WAL that the stream did not deliver.
-type Gap monitor.Gap
+type Gap struct {
+	Cause string    `json:"cause"`
+	From  string    `json:"from_lsn"` // 0/0 if unknown
+	To    string    `json:"to_lsn"`   // may still change while Open is true
+	At    time.Time `json:"detected_at"`
+	Open  bool      `json:"open"` // streaming has not resumed
+
+	// Recovery is "table" if pending rows are published from the table, and "incomplete" if events
+	// are likely to be missing nevertheless.
+	Recovery string `json:"recovery"`
+}
 
 // History holds the time series of the status page, oldest value first. Unknown values are nil.
-type History monitor.History
+type History struct {
+	StepSeconds float64    `json:"step_seconds"`
+	Until       time.Time  `json:"until"`
+	Rate        []*float64 `json:"events_per_second"`
+	Pending     []*float64 `json:"pending"`
+	Oldest      []*float64 `json:"oldest_seconds"`
+	SlotLag     []*float64 `json:"slot_lag_bytes"`
+	Retained    []*float64 `json:"slot_retained_bytes"`
+}
 
 // Latency holds the quantiles of one stage over the last minute, in milliseconds.
-type Latency monitor.Latency
+type Latency struct {
+	Stage  string  `json:"stage"`
+	Median float64 `json:"p50_ms"`
+	P95    float64 `json:"p95_ms"`
+	P99    float64 `json:"p99_ms"`
+}
 
 func publicStatus(s monitor.Status) Status {
 	return Status{

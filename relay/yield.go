@@ -32,7 +32,7 @@ const (
 	unassignedInterval = 5 * time.Second // between the probes of a relay that waits for Member.Assigned
 )
 
-var errYielded = &delivery.RestartError{Reason: "yielded", Text: "Kafka is unreachable from this relay: yielded to a standby that can reach it"}
+var errYielded = &delivery.RestartError{Reason: delivery.ReasonYielded, Text: "Kafka is unreachable from this relay: yielded to a standby that can reach it"}
 
 // yieldState connects the supervisor with monitorKafka.
 type yieldState struct {

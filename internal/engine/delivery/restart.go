@@ -12,11 +12,26 @@ type RestartError struct {
 
 // Values of RestartError.Reason.
 const (
-	ReasonGap           = "wal_gap"
-	ReasonProtocol      = "protocol"
-	ReasonSchemaChanged = "schema_changed"
-	ReasonSubscriber    = "subscriber"
+	ReasonGap               = "wal_gap"
+	ReasonProtocol          = "protocol"
+	ReasonSchemaChanged     = "schema_changed"
+	ReasonSubscriber        = "subscriber"
+	ReasonYielded           = "yielded"
+	ReasonAsked             = "asked"
+	ReasonReleased          = "released"
+	ReasonTopicAvailability = "topic_availability"
+	ReasonBlockedKeys       = "blocked_keys"
+	ReasonStateUnlocked     = "state_unlocked"
+	ReasonReshard           = "reshard"
 )
+
+// RestartReasons returns every value of RestartError.Reason.
+func RestartReasons() []string {
+	return []string{
+		ReasonGap, ReasonProtocol, ReasonSchemaChanged, ReasonSubscriber, ReasonYielded, ReasonAsked,
+		ReasonReleased, ReasonTopicAvailability, ReasonBlockedKeys, ReasonStateUnlocked, ReasonReshard,
+	}
+}
 
 // ErrColumnsChanged ends a session whose description of the table is outdated.
 var ErrColumnsChanged = &RestartError{Reason: ReasonSchemaChanged, Text: "the columns of the table have changed: inspecting it again"}
@@ -25,24 +40,24 @@ var ErrColumnsChanged = &RestartError{Reason: ReasonSchemaChanged, Text: "the co
 var (
 	// ErrOperatorRequest follows a pause, resume, retry or discard request. The next session applies
 	// the request before it reads rows.
-	ErrOperatorRequest = routine("asked", "applying an operator request")
+	ErrOperatorRequest = routine(ReasonAsked, "applying an operator request")
 
 	// ErrReleaseFinished ends the diversion of the topics whose dead letters have been released.
-	ErrReleaseFinished = routine("released", "restarting the session to complete the release of dead letters")
+	ErrReleaseFinished = routine(ReasonReleased, "restarting the session to complete the release of dead letters")
 
 	// ErrDiversionOutdated follows a change of the unavailable topics.
-	ErrDiversionOutdated = routine("topic_availability", "restarting the session because the availability of a topic has changed")
+	ErrDiversionOutdated = routine(ReasonTopicAvailability, "restarting the session because the availability of a topic has changed")
 
 	// ErrBlockedKeysStale means that a key is blocked by a dead letter that was never written.
-	ErrBlockedKeysStale = routine("blocked_keys", "restarting the session to reload the blocked keys")
+	ErrBlockedKeysStale = routine(ReasonBlockedKeys, "restarting the session to reload the blocked keys")
 
 	// ErrStateUnlocked ends a session that began while walrelay_state was locked, and could
 	// therefore never store its progress.
-	ErrStateUnlocked = routine("state_unlocked", "restarting the session because walrelay_state is no longer locked")
+	ErrStateUnlocked = routine(ReasonStateUnlocked, "restarting the session because walrelay_state is no longer locked")
 
 	// ErrCutover ends a stream at the LSN from which walrelay reshard assigns transactions to other
 	// shards. It recurs until all earlier events are published.
-	ErrCutover = routine("reshard", "the stream has reached the LSN at which the shard count changes")
+	ErrCutover = routine(ReasonReshard, "the stream has reached the LSN at which the shard count changes")
 )
 
 func routine(reason, text string) *RestartError {
