@@ -26,7 +26,7 @@ const (
 	colPublishedAt
 	colCount
 
-	lastNotNull = colEventType // this and the preceding fields must not be NULL
+	lastNotNull = colEventType // this and the preceding fields must not be NULL; see nullable
 )
 
 // pgType groups the PostgreSQL types that are decoded in the same way.

@@ -39,8 +39,8 @@ func (d *Decoder) definitionOf(at columnRef) *outbox.ColumnDefinition {
 	return c
 }
 
-// nullable reports whether the decoder accepts NULL in a mapped column. If More.Definitions is set,
-// only the row id and event id are required here, and the router handles NULL in the others.
+// nullable reports whether the decoder accepts NULL in a mapped column. If the row names its topic or
+// More.Definitions is set, only the row id and event id are required here, and the router handles NULL in the others.
 func (d *Decoder) nullable(r mapping) bool {
-	return r > lastNotNull || r > colEventID && d.more.Definitions != nil
+	return r > lastNotNull || r > colEventID && (d.event.Topic != nil || d.more.Definitions != nil)
 }

@@ -12,6 +12,7 @@ func TestRecord(t *testing.T) {
 	columns[5].oid = 17 // the payload, which is decoded in place
 	fields := append(nativeText(), text(`{"a,b",NULL}`), text(`\x00ff`))
 	fields[5], fields[4], fields[3] = text(`\x226869225c`), text("tab\t\"quote\" \\ ü"), null()
+	fields[colTopic] = null()
 	d := newDecoder(0)
 	if _, err := d.Decode(encodeRelation(7, "public", "outbox", columns)); err != nil {
 		t.Fatal(err)
@@ -28,7 +29,7 @@ func TestRecord(t *testing.T) {
 	}
 	want := map[string]any{
 		"id": "42", "event_id": exampleUUID, "aggregate_type": "order", "aggregate_id": nil, "event_type": "tab\t\"quote\" \\ ü", "payload": `\x226869225c`,
-		"headers": map[string]any{"traceparent": "00-1-2-01"}, "topic": "t", "partition_key": "k", "created_at": "2026-11-30 10:00:00.123456+00", "published_at": nil,
+		"headers": map[string]any{"traceparent": "00-1-2-01"}, "topic": nil, "partition_key": "k", "created_at": "2026-11-30 10:00:00.123456+00", "published_at": nil,
 		`odd "name"`: `{"a,b",NULL}`, "blob": `\x00ff`,
 	}
 	if !reflect.DeepEqual(got, want) {

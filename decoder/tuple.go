@@ -140,10 +140,10 @@ func (d *Decoder) decodeRow(size int, large bool) error {
 	if d.relation.keys != nil {
 		ev.Ref = d.rowRef()
 	}
+	ev.Topic = d.text(colTopic) // first, because it decides whether the next three may be NULL
 	ev.AggregateType = d.text(colAggregateType)
 	ev.AggregateID = d.key(colAggregateID, &d.texts[0])
 	ev.EventType = d.text(colEventType)
-	ev.Topic = d.text(colTopic)
 	ev.PartitionKey = d.partitionKey()
 	ev.CreatedAt = d.timestamp(colCreatedAt)
 	ev.Published = d.published()
