@@ -62,6 +62,11 @@ func (x *session) insert(ev *outbox.Event, fault *decoder.RowError) error {
 	if !x.tracker.InTransaction() {
 		return errors.New("replication protocol error: insert outside a transaction")
 	}
+	// A row that is not pending is no event, even if it is undecodable. The relay's own mark inserts such
+	// a row if it moves a dead-lettered one to another partition.
+	if fault != nil && ev != nil && ev.Published && !x.decoder.Outdated() {
+		fault = nil
+	}
 	r := streamedRow{event: ev, fault: fault, at: x.txn.position}
 	x.txn.position.Ordinal++
 	known, err := x.identify(&r)

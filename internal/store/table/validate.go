@@ -22,7 +22,6 @@ func (o *Outbox) checkTable(ctx context.Context, conn *pgx.Conn, v Info) (all []
 	report := func(remedy, reason string, args ...any) {
 		all = append(all, &postgres.FatalError{Reason: fmt.Sprintf(reason, args...), Remedy: remedy})
 	}
-	table, id := o.Table.SQL(), postgres.Ident(o.Columns.ID)
 	if kind := map[string]string{"v": "a view", "m": "a materialized view", "f": "a foreign table"}[v.Kind]; kind != "" {
 		report("set OUTBOX_TABLE and DATABASE_URL to the table that the application inserts into", "%s is %s, which logical replication cannot stream", o.Table, kind)
 		return all
@@ -43,7 +42,7 @@ func (o *Outbox) checkTable(ctx context.Context, conn *pgx.Conn, v Info) (all []
 		return all
 	}
 	if !invalid[o.Columns.ID] && len(v.indexed) == 0 {
-		report(fmt.Sprintf("CREATE UNIQUE INDEX CONCURRENTLY ON %s (%s)", table, id),
+		report(IndexIDSQL(o.Table, v.Kind, postgres.Ident(o.Columns.ID)),
 			"table %s has no index that starts with %s: marking or deleting a row would scan the whole table", o.Table, o.keyNames())
 	}
 	if o.AfterPublish == checkpoint.Mark && v.MarkSQL() == "" && len(v.problems) == 0 {
@@ -71,8 +70,8 @@ func (o *Outbox) addIDRemedy(v Info) string {
 	for v.HasColumn(id) {
 		id = "row_" + id
 	}
-	return fmt.Sprintf("or ALTER TABLE %s ADD COLUMN %s bigint GENERATED ALWAYS AS IDENTITY UNIQUE and set OUTBOX_COLUMN_ID=%s: "+
-		"existing rows are numbered in physical order, which may differ from insertion order", o.Table.SQL(), postgres.Ident(id), id)
+	return fmt.Sprintf("or %s and set OUTBOX_COLUMN_ID=%s: existing rows are numbered in physical order, which may differ from insertion order",
+		AddIDSQL(o.Table, v.Kind, postgres.Ident(id)), id)
 }
 
 // CheckStreamable returns a ModeError if the table is unlogged or has a child that cannot be streamed.

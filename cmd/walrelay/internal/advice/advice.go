@@ -77,6 +77,9 @@ SELECT coalesce(s.attname::text, ''), coalesce(s.indexed, false) FROM (SELECT) o
 func Deletes(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) (string, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
+	if moves, err := markMovesRows(ctx, conn, o, v); moves || err != nil {
+		return "", err
+	}
 	var inserted, updated, deleted int64
 	err := conn.QueryRow(ctx, `/* walrelay:write-statistics */
 SELECT coalesce(sum(n_tup_ins), 0)::bigint, coalesce(sum(n_tup_upd), 0)::bigint, coalesce(sum(n_tup_del), 0)::bigint
