@@ -18,6 +18,9 @@ import (
 	"walrelay/relay"
 )
 
+// recordColumns are the mappings that only change the content of a record.
+var recordColumns = []string{"OUTBOX_COLUMN_PARTITION_KEY", "OUTBOX_COLUMN_EVENT_TYPE", "OUTBOX_COLUMN_HEADERS"}
+
 // Preview runs the relay's table checks and renders the first pending rows as records. Variables in
 // environ override the guesses.
 //
@@ -28,7 +31,7 @@ func (r *Report) Preview(ctx context.Context, conn *pgx.Conn, environ []string) 
 	var vars []string
 	topic := ""
 	for _, s := range r.Settings {
-		switch shapesRecords := strings.HasPrefix(s.Name, "ROUTER_") || s.Name == "OUTBOX_COLUMN_PARTITION_KEY"; {
+		switch shapesRecords := strings.HasPrefix(s.Name, "ROUTER_") || slices.Contains(recordColumns, s.Name); {
 		case s.Question == "" || !shapesRecords:
 			vars = append(vars, s.Name+"="+s.Value)
 		case s.Name == "ROUTER_TOPIC":

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
 
@@ -60,7 +61,8 @@ type guesser struct {
 	library           *library
 	roles             map[Role]columnPath // exact column names; an empty path leaves the role unmapped
 	findings          map[string]*Finding
-	payloadCandidates []string // set if the payload is ambiguous
+	fields            []jsonField // of all columns
+	payloadCandidates []string    // set if the payload is ambiguous
 }
 
 // Of analyses a table.
@@ -75,6 +77,7 @@ func Of(t Table) Guess {
 	for i, c := range t.Columns {
 		w.result.Columns[i] = Finding{Column: c.Name, Type: c.Type}
 		w.findings[c.Name] = &w.result.Columns[i]
+		w.fields = append(w.fields, c.jsonFields()...)
 	}
 	w.mapLibraryColumns()
 	w.mapRowID()
@@ -101,6 +104,7 @@ func Of(t Table) Guess {
 	}
 	w.mapEventID()
 	w.applyDebeziumDefaults()
+	w.mapKeyField()
 	w.settings()
 	w.addWarnings()
 	w.result.Time = w.roles[CreatedAt].column
@@ -250,15 +254,32 @@ func (w *guesser) mapRowID() {
 		w.assign(ID, best.Name, "", "primary key, "+best.Type)
 	case bestRank >= 3:
 		w.assign(ID, best.Name, "", "unique, "+best.Type)
+	case bestRank > 0 && w.table.Kind == "p":
+		w.mapPartitionedRowID(best)
+	case w.table.Kind == "p":
+		w.problem("no column identifies a row uniquely", table.AddIDSQL(w.table.Name, w.table.Kind, "row_id"),
+			"rewrites the table and blocks readers and writers meanwhile. Writers need USAGE on the new sequence. Then set OUTBOX_COLUMN_ID=row_id")
 	case bestRank > 0:
 		w.assign(ID, best.Name, "", "its name, but it has no unique index")
 		w.problem(fmt.Sprintf("%s is not unique, and rows are marked or deleted by it", best.Name),
-			fmt.Sprintf("CREATE UNIQUE INDEX CONCURRENTLY ON %s (%s)", w.table.Name.SQL(), ident(best.Name)),
+			table.IndexIDSQL(w.table.Name, w.table.Kind, ident(best.Name)),
 			"scans the table twice without blocking writers. RELAY_AFTER_PUBLISH=keep needs no index")
 	default:
 		w.problem("no column identifies a row uniquely",
-			fmt.Sprintf("ALTER TABLE %s ADD COLUMN row_id bigint GENERATED ALWAYS AS IDENTITY UNIQUE", w.table.Name.SQL()),
+			table.AddIDSQL(w.table.Name, w.table.Kind, "row_id"),
 			"rewrites the table and blocks readers and writers meanwhile. Then set OUTBOX_COLUMN_ID=row_id")
+	}
+}
+
+// mapPartitionedRowID accepts an ordinary index, because a unique one must include the partition key.
+func (w *guesser) mapPartitionedRowID(c Column) {
+	w.assign(ID, c.Name, "", "its name or its sequence")
+	if !c.isSequence() {
+		w.warn("%s is assumed to be unique, although no index enforces that across partitions. Rows are marked or deleted by it.", c.Name)
+	}
+	if !slices.ContainsFunc(w.table.Indexes, func(i Index) bool { return i.Where == "" && i.Columns[0] == c.Name }) {
+		w.problem(fmt.Sprintf("%s has no index on all partitions, and rows are marked or deleted by it", c.Name),
+			table.IndexIDSQL(w.table.Name, w.table.Kind, ident(c.Name)), "blocks writers while it is built. RELAY_AFTER_PUBLISH=keep needs no index")
 	}
 }
 

@@ -37,6 +37,7 @@ func (w *guesser) settings() {
 		}
 	}
 	w.askForKey()
+	w.askForFields()
 	w.result.Settings = append(w.result.Settings, states...)
 	w.askForTopic()
 	w.askForHeaders()
@@ -71,9 +72,13 @@ func (w *guesser) askForTopic() {
 	w.ask(question, "ROUTER_TOPIC", values...)
 }
 
-// askForKey suggests key columns if none was mapped.
+// askForKey suggests columns and JSON fields as the key if none was mapped. A field that is named as a
+// record key is suggested even if there is an aggregate id.
 func (w *guesser) askForKey() {
-	if w.has(AggregateID) || w.has(PartitionKey) {
+	if w.hasKey() {
+		if found := w.findFields(PartitionKey, recordKeyFields); !w.has(PartitionKey) && len(found) > 0 {
+			w.ask("Is one of these JSON fields the record key, instead of the aggregate id?", "OUTBOX_COLUMN_PARTITION_KEY", paths(found)...)
+		}
 		return
 	}
 	var values []string
@@ -86,6 +91,7 @@ func (w *guesser) askForKey() {
 			values = append(values, c.Name)
 		}
 	}
+	values = append(values, paths(w.findFields(PartitionKey, keyFields))...)
 	if len(values) > 0 {
 		w.ask("Is one of these the record key? Order is guaranteed only per key.", "OUTBOX_COLUMN_PARTITION_KEY", values...)
 	}

@@ -18,6 +18,8 @@ func (w *guesser) addWarnings() {
 	w.warnAlternatives()
 	w.warnUnmapped()
 	w.warnUnusedKeysAndHeaders()
+	w.warnNoKey()
+	w.warnNullTypes()
 	if c := w.columnFor(EventID); w.has(EventID) && !w.table.unique(c.Name) && c.Default == "" {
 		w.warn("%s is assumed to be the event id, but has no unique index. Consumers that deduplicate drop events with equal ids.", c.Name)
 	} else if !w.has(EventID) && w.columnFor(ID).is(integer) {
