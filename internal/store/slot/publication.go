@@ -127,7 +127,7 @@ func (m *Manager) CheckPublication(ctx context.Context, conn *pgx.Conn, w Status
 		return &postgres.ModeError{
 			Cause:  postgres.CausePublication,
 			Reason: fmt.Sprintf("publication %q omits columns of table %s: %s", m.Names.Publication(), m.Outbox.Table, strings.Join(w.MissingColumns, ", ")),
-			Remedy: m.wholeTableSQL(w.RowFilter) + "; streaming a GENERATED column requires PostgreSQL 18 and publish_generated_columns = stored",
+			Remedy: m.WholeTableSQL(w.RowFilter) + "; streaming a GENERATED column requires PostgreSQL 18 and publish_generated_columns = stored",
 		}
 	}
 	return m.checkAllTables(w, v)
@@ -156,12 +156,12 @@ func (m *Manager) checkAllTables(w Status, v table.Info) error {
 	}
 }
 
-// wholeTableSQL returns statements that remove the column list and keep the row filter. SET TABLE
+// WholeTableSQL returns statements that remove the column list and keep the row filter. SET TABLE
 // would also remove the publication's other tables.
-func (m *Manager) wholeTableSQL(filter string) string {
+func (m *Manager) WholeTableSQL(filter string) string {
 	name, table := pgx.Identifier{m.Names.Publication()}.Sanitize(), m.Outbox.Table.SQL()
 	if filter != "" {
-		filter = " WHERE " + filter
+		filter = " WHERE (" + filter + ")" // PostgreSQL prints a column or a function call without the parentheses
 	}
 	return fmt.Sprintf("BEGIN; ALTER PUBLICATION %s DROP TABLE %s; ALTER PUBLICATION %s ADD TABLE %s%s; COMMIT", name, table, name, table, filter)
 }

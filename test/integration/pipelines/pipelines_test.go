@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -197,4 +198,14 @@ func TestDoctorAddsUpCapacity(t *testing.T) {
 	b.Setenv("RELAY_MODE", "polling")
 	b.DB.Exec(t, "ALTER ROLE "+b.UseRelayRole(t)+" CONNECTION LIMIT 3")
 	run(t, environ(a, b), "doctor", 1, "need 6 more, and the limit of role", "CONNECTION LIMIT")
+	b.DB.Exec(t, "ALTER DATABASE "+b.DB.Name+" CONNECTION LIMIT 3")
+	doctor := func() string { c := fixture.Command(t, environ(a, b), "doctor"); c.Code(t); return c.Log() }
+	report := doctor()
+	contains(t, report, "ALTER ROLE", "ALTER DATABASE")
+	for _, statement := range regexp.MustCompile(`ALTER .* CONNECTION LIMIT \d+`).FindAllString(report, -1) {
+		b.DB.Exec(t, statement)
+	}
+	if report = doctor(); strings.Contains(report, "CONNECTION LIMIT") {
+		t.Errorf("the printed limits are too low:\n%s", report)
+	}
 }

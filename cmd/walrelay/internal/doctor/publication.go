@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -83,17 +82,12 @@ func (d *database) publication(ctx context.Context) {
 		report(fmt.Sprintf("belongs to %s and does not include %s", table.FormatNames(neighbours), d.outbox.Table), do("%s", slot.NamesAdvice(d.outbox.Table)))
 	case !w.ViaRoot && d.server.Kind == "p":
 		report(fmt.Sprintf("does not publish the partitions of %s under the root table's name", d.outbox.Table),
-			sql("ALTER PUBLICATION %s SET (publish_via_partition_root = true)", name))
+			d.viaRootFix(ctx)...)
 	default:
 		report(fmt.Sprintf("does not include %s", d.outbox.Table), sql("ALTER PUBLICATION %s ADD TABLE %s", name, tbl))
 	}
 	if len(w.MissingColumns) > 0 {
-		filter := ""
-		if w.RowFilter != "" {
-			filter = " WHERE " + w.RowFilter
-		}
-		report("omits columns: "+strings.Join(w.MissingColumns, ", "),
-			sql("BEGIN; ALTER PUBLICATION %[1]s DROP TABLE %[2]s; ALTER PUBLICATION %[1]s ADD TABLE %[2]s%[3]s; COMMIT", name, tbl, filter))
+		d.missingColumns(ctx, report)
 	}
 	// Also run the relay's own check, so that doctor never passes what the relay rejects.
 	if err := d.slots.CheckPublication(ctx, d.conn, w, d.server); err != nil && problems == 0 {

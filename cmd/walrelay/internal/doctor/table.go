@@ -39,7 +39,7 @@ func (d *database) table(ctx context.Context) bool {
 	if count == 0 {
 		d.ok("table", "%s has the required columns", d.outbox.Table)
 	}
-	allowed := d.privileges()
+	allowed := d.privileges(ctx)
 	if d.outbox.CheckSchema(d.server) != nil {
 		return false
 	}
@@ -99,10 +99,9 @@ func (d *database) migrate(ctx context.Context) []Step {
 
 // privileges checks the role's grants and row-level security. The row-level security errors come
 // last in the list of problems.
-func (d *database) privileges() bool {
+func (d *database) privileges(ctx context.Context) bool {
 	problems, hidden := splitProblems(d.outbox.CheckPrivileges(d.server)), d.server.RestrictedTables()
 	grants := problems[:len(problems)-len(hidden)]
-	user := ident(d.outbox.Database.User)
 	for _, err := range grants {
 		text, fix := explain(err)
 		d.fail("rights", text, fix...)
@@ -114,7 +113,7 @@ func (d *database) privileges() bool {
 		table := pgx.Identifier{d.outbox.Table.Schema, name}.Sanitize()
 		d.fail("row security",
 			fmt.Sprintf("hides rows of table %s.%s from role %q: they would never be published", d.outbox.Table.Schema, name, d.outbox.Database.User),
-			sql("CREATE POLICY walrelay ON %s TO %s USING (true)", table, user))
+			d.rowSecurityFix(ctx, table))
 	}
 	if len(hidden) == 0 {
 		d.ok("row security", "no policy hides rows from the role")
@@ -291,7 +290,7 @@ func (d *database) probeFix(ctx context.Context, err error, other []Step) []Step
 	}
 	table := d.outbox.Table.SQL()
 	if pg.Code == "55000" {
-		return []Step{sql("ALTER TABLE %s REPLICA IDENTITY FULL", table)}
+		return d.replicaIdentityFix(ctx)
 	}
 	if !strings.HasPrefix(pg.Code, "P0") { // class P0 is raised by PL/pgSQL
 		return other
