@@ -47,6 +47,8 @@ async Task Process(ConsumeResult<byte[], byte[]> record)
 {
     var headers = new Dictionary<string, string?>();
     foreach (var header in record.Message.Headers) headers.TryAdd(header.Key, Text(header.GetValueBytes())); // the first value wins
+    var type = headers.GetValueOrDefault("event_type") ?? headers.GetValueOrDefault("ce_type");
+    if (type is not (null or "OrderCreated")) return; // skip other types; without a type header, the topic implies the type
     var id = new[] { "event_id", "ce_id", "id" }.Select(name => headers.GetValueOrDefault(name)).FirstOrDefault(value => !string.IsNullOrEmpty(value));
     var key = Text(record.Message.Key);
     var reason = "";

@@ -34,6 +34,8 @@ class Consumer {
     static void process(Connection db, ConsumerRecord<byte[], byte[]> event) throws Exception {
         var headers = new HashMap<String, String>();
         event.headers().forEach(h -> headers.putIfAbsent(h.key(), text(h.value()))); // the first value wins
+        var type = headers.getOrDefault("event_type", headers.get("ce_type"));
+        if (type != null && !type.equals("OrderCreated")) return; // skip other types; without a type header, the topic implies the type
         var id = Stream.of("event_id", "ce_id", "id").map(headers::get).filter(v -> v != null && !v.isEmpty()).findFirst().orElse(null);
         var key = text(event.key());
         var reason = "";

@@ -20,6 +20,9 @@ function process(PDO $db, RdKafka\Message $event): void
 {
     // The extension exposes only the last value of a repeated header. walrelay never repeats the id.
     $headers = array_map('text', $event->headers ?? []);
+    if (($headers['event_type'] ?? $headers['ce_type'] ?? 'OrderCreated') !== 'OrderCreated') {
+        return; // skip other types; without a type header, the topic implies the type
+    }
     $id = $headers['event_id'] ?? $headers['ce_id'] ?? $headers['id'] ?? '';
     $key = text($event->key);
     for ($attempt = 1; $attempt <= TRIES; $attempt++) {

@@ -22,6 +22,8 @@ def invoice(db, key, payload):
 
 def process(db, event):
     headers = {name: text(value) for name, value in reversed(event.headers() or [])}  # the first value wins
+    if (headers.get("event_type") or headers.get("ce_type")) not in ("OrderCreated", None):
+        return  # skip other types; without a type header, the topic implies the type
     event_id = headers.get("event_id") or headers.get("ce_id") or headers.get("id")
     topic, key = event.topic(), text(event.key())
     for attempt in range(1, TRIES + 1):

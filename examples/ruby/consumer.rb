@@ -21,6 +21,9 @@ end
 def process(db, event)
   # A repeated header is an array. The first value wins.
   headers = event.headers.to_h { |name, value| [text(name.to_s), text(Array(value).first)] }
+  type = headers["event_type"] || headers["ce_type"]
+  return if type && type != "OrderCreated" # skip other types; without a type header, the topic implies the type
+
   id = headers.values_at("event_id", "ce_id", "id").find { |value| value && !value.empty? }
   key = text(event.key)
   attempt = 0

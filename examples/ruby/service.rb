@@ -4,6 +4,7 @@ require "pg"
 
 order, total = ARGV
 PG.connect(ENV.fetch("DATABASE_URL")).transaction do |db|
-  db.exec_params("insert into orders values ($1, $2)", [order, total])
-  db.exec_params("select outbox_append('Order', $1, 'OrderCreated', $2)", [order, JSON.generate(id: order, total: total)])
+  db.exec_params("insert into orders values ($1, 'created')", [order])
+  db.exec_params("insert into outbox (aggregate_type, aggregate_id, event_type, payload) values ('Order', $1, 'OrderCreated', $2)",
+                 [order, JSON.generate(id: order, total: total)])
 end

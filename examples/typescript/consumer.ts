@@ -24,6 +24,8 @@ async function invoice(key: string | null, payload: Buffer | null) {
 async function eachMessage({ topic, partition, message }: EachMessagePayload) {
   // A repeated header is an array. The first value wins.
   const headers = Object.fromEntries(Object.entries(message.headers ?? {}).map(([header, value]) => [header, text([value].flat()[0])]));
+  const type = headers.event_type || headers.ce_type;
+  if (type && type !== "OrderCreated") return; // skip other types; without a type header, the topic implies the type
   const id = headers.event_id || headers.ce_id || headers.id;
   const key = text(message.key);
   let reason = "";

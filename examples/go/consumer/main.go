@@ -41,6 +41,9 @@ func run(ctx context.Context) error {
 }
 
 func invoice(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
+	if e.Type != "OrderCreated" && e.Type != "" {
+		return nil // skip other types; without a type header, the topic implies the type
+	}
 	if e.Payload == nil {
 		return nil // a tombstone needs no invoice
 	}

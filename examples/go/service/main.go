@@ -28,7 +28,7 @@ func place(ctx context.Context, order, total string) error {
 	}
 	defer db.Close(ctx)
 	return pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, "insert into orders values ($1, $2)", order, total); err != nil {
+		if _, err := tx.Exec(ctx, "insert into orders values ($1, 'created')", order); err != nil {
 			return err
 		}
 		_, err := events.Append(ctx, tx, outbox.Draft{AggregateType: "Order", AggregateID: order, EventType: "OrderCreated",

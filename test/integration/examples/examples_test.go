@@ -88,6 +88,7 @@ func environ(t *testing.T, cfg config.Config, topic string) []string {
 }
 
 func run(t *testing.T, l language, folder string) {
+	t.Run("in the guide's database", func(t *testing.T) { testServiceWithGuide(t, l, folder) })
 	env := newEnv(t)
 	env.Relay(t).Ready(t)
 	start := func(args []string) *fixture.Binary {

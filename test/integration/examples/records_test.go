@@ -54,6 +54,8 @@ func testUnusualRecords(t *testing.T, l language, folder string) {
 	nullKey.Key, tombstone.Value, readme.Value = nil, nil, []byte(`{"total": 9.90}`)
 	binary, empty := record("\x00\xff", "event_id=4", "binary=\x00\xff", "null"), &kgo.Record{Topic: topic}
 	binary.Value = []byte{0, 0xff}
+	shipped := record("created", "event_id=12", "event_type=OrderShipped")
+	shipped.Value = []byte(`{"parcels": 2}`)
 	otherTopic := record("other-topic", "event_id=1")
 	otherTopic.Topic = env.topic
 	// Earlier releases forwarded a writer's event_id header unrenamed, so a record could have two.
@@ -64,9 +66,11 @@ func testUnusualRecords(t *testing.T, l language, folder string) {
 	check(client.ProduceSync(t.Context(), nullKey, tombstone, readme, binary, empty, otherTopic,
 		record("null-header", "event_id=5", "traceparent"), record("repeated", "event_id=6", repeated, "h=1", "h=2"),
 		record("eu", "event_id=7", "outbox_source=eu"), record("us", "event_id=7", "outbox_source=us"), record("us", "event_id=7", "outbox_source=us"),
-		record("cloudevents", "id=1", "ce_id=8"), record("debezium", "id=9")).FirstErr())
+		record("created", "event_id=10", "event_type=OrderCreated"), record("created", "event_id=11", "event_type=OrderPaid"), shipped,
+		record("paid", "ce_id=13", "ce_type=OrderPaid"),
+		record("cloudevents", "id=1", "ce_id=8", "ce_type=OrderCreated"), record("debezium", "id=9")).FirstErr())
 
-	env.DB.Eventually(fixture.Within(t, fixture.Limit), t, "cloudevents debezium eu null-header null-key other-topic readme repeated us",
+	env.DB.Eventually(fixture.Within(t, fixture.Limit), t, "cloudevents created debezium eu null-header null-key other-topic readme repeated us",
 		`SELECT string_agg(order_id, ' ' ORDER BY order_id) FROM invoices`)
 	if got := env.DB.Text(t, `SELECT array_agg(encode(payload, 'hex') ORDER BY id) FROM inbox_dead_letter`); got != "{00ff,NULL}" {
 		t.Errorf("dead-lettered payloads: %s, want those of the binary and the empty record", got)
