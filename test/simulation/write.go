@@ -256,7 +256,7 @@ func (p Poison) apply(r *pgfake.Row, maxMessage int) {
 	case Huge:
 		r.Payload = fmt.Appendf(nil, `{"pad": "%s"}`, strings.Repeat("x", 5*maxMessage))
 	case Unreadable:
-		r.Text = map[string][]byte{"event_type": nil}
+		r.Topic, r.Text = nil, map[string][]byte{"event_type": nil} // a row with a topic needs no event type
 	}
 }
 
