@@ -241,6 +241,9 @@ func (a Write) extend(rows []pgfake.Row, rng *rand.Rand, partitions int) {
 		if r.Topic != nil && *r.Topic == invalidTopic {
 			f.to = invalidTopic
 		}
+		if value, replaced := r.Text["event_type"]; replaced && value == nil { // see Unreadable
+			f.to = ""
+		}
 		f.apply(r)
 	}
 }
