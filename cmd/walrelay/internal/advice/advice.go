@@ -41,6 +41,9 @@ func Order(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) (
 func Deletes(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) (string, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
+	if moves, err := markMovesRows(ctx, conn, o, v); moves || err != nil {
+		return "", err
+	}
 	var inserted, updated, deleted int64
 	var premarked bool // published_at was added with a time for the existing rows
 	err := conn.QueryRow(ctx, `/* walrelay:write-statistics */
