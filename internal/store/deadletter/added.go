@@ -1,8 +1,11 @@
 package deadletter
 
 import (
+	"context"
 	"fmt"
+	"slices"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/internal/conn/postgres"
@@ -49,4 +52,16 @@ func (t *Schema) substituteEventIDSQL(alias string, a attribute) string {
 		return id
 	}
 	return fmt.Sprintf("left(%s, 32)::uuid::text", digestSQL("concat_ws('/', current_database(), "+postgres.Literal(t.store.outbox.Table.SQL())+", "+id+")"))
+}
+
+// CheckNewColumns returns an error if the dead-letter table exists, but could not store a column that is added to the outbox.
+func (d Store) CheckNewColumns(ctx context.Context, conn *pgx.Conn) error {
+	_, letters, err := d.outbox.ReadAttributes(ctx, conn)
+	if err != nil || len(letters) == 0 || slices.ContainsFunc(letters, func(a attribute) bool { return a.Name == "letter_rest" }) {
+		return err
+	}
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("table %s is too old to store new columns of the outbox", d.outbox.Table.DeadLetters()),
+		Remedy: "run " + d.outbox.Command("migrate up") + " first",
+	}
 }

@@ -10,17 +10,14 @@ import (
 	"walrelay/test/harness"
 )
 
-// nextStatement returns the first statement that the report prints, and the settings that go with it.
-func nextStatement(r *Report) (sql string, settings []string) {
+// nextStatement returns the first statement that the report prints.
+func nextStatement(r *Report) string {
 	for _, p := range r.Problems {
 		if p.Fix != "" {
-			return p.Fix, nil
+			return p.Fix
 		}
 	}
-	if r.Ordering != nil && r.Ordering.SQL != "" {
-		return r.Ordering.SQL, r.Ordering.Settings
-	}
-	return r.Index, nil
+	return r.Index
 }
 
 // Each table lacks something. Executing what inspect prints must leave nothing to print.
@@ -62,10 +59,11 @@ func fixAll(t *testing.T, db *harness.Database) (executed []string) {
 			t.Fatal(err)
 		}
 		r.Preview(t.Context(), conn, environ)
-		sql, settings := nextStatement(r)
+		sql := nextStatement(r)
 		if sql == "" {
-			if len(r.Problems) > 0 || r.Ordering != nil {
-				t.Errorf("after %q: problems %v, order %v", executed, r.Problems, r.Ordering)
+			// The fix for r.Ordering is a command, which TestOrderAdviceGivesInsertionOrder runs.
+			if len(r.Problems) > 0 {
+				t.Errorf("after %q: problems %v", executed, r.Problems)
 			}
 			return executed
 		}
@@ -73,7 +71,7 @@ func fixAll(t *testing.T, db *harness.Database) (executed []string) {
 			t.Fatalf("printed again after it was executed: %s", sql)
 		}
 		db.Exec(t, sql)
-		executed, environ = append(executed, sql), append(environ, settings...)
+		executed = append(executed, sql)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/leader"
 )
 
 const (
@@ -49,10 +50,8 @@ func Apply(ctx context.Context, catalog, ddl *pgx.Conn, o Options, report func(s
 // exclude waits for another run on the table. The server continues the index build of one that was killed.
 // It polls, because that build would in turn wait for a statement that blocks on the lock.
 func exclude(ctx context.Context, ddl *pgx.Conn, o Options, report func(string)) error {
-	key := "walrelay migrate mark " + o.Slots.Outbox.Table.SQL()
 	for attempt := 0; ; attempt++ {
-		var locked bool
-		if err := ddl.QueryRow(ctx, "SELECT pg_catalog.pg_try_advisory_lock(pg_catalog.hashtextextended($1, 0))", key).Scan(&locked); locked || err != nil {
+		if locked, err := leader.TryLockMigration(ctx, ddl, o.Slots.Outbox.Table.SQL()); locked || err != nil {
 			return err
 		}
 		if attempt == 0 {

@@ -44,7 +44,8 @@ func (s *survey) readIndexes(ctx context.Context) error {
 	suffix, columns := "_walrelay_pending", postgres.Ident(o.Columns.ID)
 	if f.addOrder || v.Model.HasOrderColumn() {
 		// The second column orders the pending rows that predate the first.
-		switch suffix = "_walrelay_ordered"; {
+		suffix = "_walrelay_ordered"
+		switch {
 		case v.Model.HasIntegerID():
 			columns = table.OrderColumn + ", " + columns
 		case f.addCreatedAt != "" || v.HasColumn(o.Columns.CreatedAt):

@@ -12,6 +12,7 @@ import (
 	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/shard"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/state"
@@ -85,12 +86,8 @@ func (s *survey) readTable(ctx context.Context) (err error) {
 	if err := readOnly.CheckTable(ctx, s.conn, s.info); err != nil {
 		return err
 	}
-	_, letters, err := o.ReadAttributes(ctx, s.conn)
-	if err != nil {
+	if err := deadletter.For(o).CheckNewColumns(ctx, s.conn); err != nil {
 		return err
-	}
-	if len(letters) > 0 && !slices.ContainsFunc(letters, func(a table.Attribute) bool { return a.Name == "letter_rest" }) {
-		return refuse("run "+o.Command("migrate up")+" first", "table %s is too old to store new columns of the outbox", o.Table.DeadLetters())
 	}
 	s.facts.table, s.facts.partitioned = o.Table, s.info.Kind == "p"
 	return postgres.Query(ctx, s.conn, "SELECT relowner::regrole::text FROM pg_class WHERE oid = $1", s.info.TableOID).Scan(&s.facts.owner)
