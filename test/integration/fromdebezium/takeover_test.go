@@ -59,8 +59,29 @@ func TestDocumentedCutoverAndRollback(t *testing.T) {
 	relay = w.relayAgain(t)
 	w.do(t, "Clean up")
 	w.more(t, w.topic())
-	relay = w.switchToMark(t, relay)
+	w.finish(t, relay)
+}
 
+// The page leads from a running Debezium with its default publication to mark, while the writers continue.
+func TestDocumentedSwitchToMark(t *testing.T) {
+	const step = "Cutover"
+	w := newWorld(t)
+	w.startConnector(t)
+	w.write(t)
+	w.changes(t, "Debezium", 0)
+	w.more(t, w.topic())
+	w.importSettings(t)
+	w.do(t, step)
+	w.changes(t, "walrelay", w.stopDebezium(t))
+	relay := w.run(t, step)
+	w.more(t, w.topic())
+	w.do(t, "Clean up")
+	w.finish(t, w.switchToMark(t, relay))
+}
+
+// finish ends the load, and checks the topic and each publisher's duplicates.
+func (w *world) finish(t *testing.T, relay *fixture.Binary) {
+	t.Helper()
 	committed := w.committed()
 	w.has(t, w.topic(), committed)
 	relay.Stop(t)

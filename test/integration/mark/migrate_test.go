@@ -78,7 +78,7 @@ func TestSwitchToMarkAndLoseTheSlot(t *testing.T) {
 			relay = o.stream()
 			o.await("mark", "SELECT snapshot::json->>'after_publish' FROM walrelay_state WHERE shard = 65793")
 			doctor := o.finish(0, fixture.Command(t, append(o.Environ(), "DATABASE_URL="+o.role), "doctor"))
-			lacks(t, doctor, "todo keep", "todo row order", "todo retention", "warn index", "warn retention", "warn dead letters")
+			lacks(t, doctor, "todo keep", "todo row order", "todo retention", "warn index", "lacks the DELETE privilege", "warn dead letters")
 			relay.Stop(t)
 
 			o.await("0", "SELECT count(*) FROM pg_replication_slots WHERE database = current_database() AND active")
