@@ -48,7 +48,8 @@ A row must match all filters. Use --dry-run to count the rows first.
 
 Run it with the relay's environment. Records get the same topic, key and value as before, the header
 replayed: true, and no position header. Each key is replayed in row id order, or in created_at order
-if row ids are not integers. Consumers that deduplicate by event id ignore replayed events.
+if row ids are not integers. The order column of "walrelay migrate mark" takes precedence over both.
+Consumers that deduplicate by event id ignore replayed events.
 
 On a compacted topic, a replayed event supersedes newer records of its key, including tombstones.
 The command warns about such topics. Use --topic to publish elsewhere.
@@ -184,9 +185,9 @@ func (f *replayFlags) run(cmd *cobra.Command) error {
 
 func (f *replayFlags) options(cfg config.Config, log *slog.Logger, line *replay.Line) replay.Options {
 	return replay.Options{
-		Database: cfg.Database.URL, Outbox: cfg.Outbox, AfterPublish: cfg.Relay.AfterPublish, Router: cfg.Router, Kafka: cfg.Kafka,
+		Settings: cfg.Setup(), Kafka: cfg.Kafka,
 		PageRows: cfg.Polling.BatchRows, PageBytes: int(cfg.Polling.BatchBytes), ShutdownTimeout: cfg.Relay.ShutdownTimeout,
-		Filter: f.filter, Topic: f.topic, Rate: f.rate, Log: log, Line: line, MessagePrefix: cfg.Replication.MessagePrefix,
+		Filter: f.filter, Topic: f.topic, Rate: f.rate, Log: log, Line: line,
 	}
 }
 

@@ -241,6 +241,9 @@ func (a Write) extend(rows []pgfake.Row, rng *rand.Rand, partitions int) {
 		if r.Topic != nil && *r.Topic == invalidTopic {
 			f.to = invalidTopic
 		}
+		if value, replaced := r.Text["event_type"]; replaced && value == nil { // see Unreadable
+			f.to = ""
+		}
 		f.apply(r)
 	}
 }
@@ -256,7 +259,7 @@ func (p Poison) apply(r *pgfake.Row, maxMessage int) {
 	case Huge:
 		r.Payload = fmt.Appendf(nil, `{"pad": "%s"}`, strings.Repeat("x", 5*maxMessage))
 	case Unreadable:
-		r.Text = map[string][]byte{"event_type": nil}
+		r.Topic, r.Text = nil, map[string][]byte{"event_type": nil} // a row with a topic needs no event type
 	}
 }
 

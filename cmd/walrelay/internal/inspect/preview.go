@@ -12,11 +12,14 @@ import (
 	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/cmd/walrelay/internal/inspect/guess"
 	"walrelay/internal/app/config"
+	"walrelay/internal/engine/setup"
 	"walrelay/internal/store/table"
 	"walrelay/migrations"
 	"walrelay/relay"
-	"walrelay/router"
 )
+
+// recordColumns are the mappings that only change the content of a record.
+var recordColumns = []string{"OUTBOX_COLUMN_PARTITION_KEY", "OUTBOX_COLUMN_EVENT_TYPE", "OUTBOX_COLUMN_HEADERS"}
 
 // Preview runs the relay's table checks and renders the first pending rows as records. Variables in
 // environ override the guesses.
@@ -28,7 +31,7 @@ func (r *Report) Preview(ctx context.Context, conn *pgx.Conn, environ []string) 
 	var vars []string
 	topic := ""
 	for _, s := range r.Settings {
-		switch shapesRecords := strings.HasPrefix(s.Name, "ROUTER_") || s.Name == "OUTBOX_COLUMN_PARTITION_KEY"; {
+		switch shapesRecords := strings.HasPrefix(s.Name, "ROUTER_") || slices.Contains(recordColumns, s.Name); {
 		case s.Question == "" || !shapesRecords:
 			vars = append(vars, s.Name+"="+s.Value)
 		case s.Name == "ROUTER_TOPIC":
@@ -59,15 +62,10 @@ func (r *Report) preview(ctx context.Context, conn *pgx.Conn, vars []string) {
 	if r.addProblem(err) {
 		return
 	}
-	o, err := table.NewOutbox(cfg.Database.URL, cfg.Outbox, cfg.Relay.AfterPublish, nil)
+	o, route, err := setup.Routed(cfg.Setup())
 	if r.addProblem(err) {
 		return
 	}
-	route, err := router.NewForTable(cfg.Router, o.DatabaseName(), o.Table)
-	if r.addProblem(err) {
-		return
-	}
-	o.ExtraColumns, o.MissingColumn = route.Columns(), route.Missing
 	v, err := o.Describe(ctx, conn)
 	if r.addProblem(err) || r.addProblem(o.CheckTable(ctx, conn, v)) {
 		return
@@ -80,10 +78,10 @@ func (r *Report) preview(ctx context.Context, conn *pgx.Conn, vars []string) {
 	for _, note := range notes {
 		r.Problems = append(r.Problems, guess.Problem{Text: note})
 	}
-	r.addProblem(r.render(ctx, conn, &o, v, route))
+	r.addProblem(r.render(ctx, conn, o, v, route))
 	r.Index, err = o.MissingPollIndex(ctx, conn, v)
 	r.addProblem(err)
-	r.advise(ctx, conn, &o, v, cfg)
+	r.advise(ctx, conn, o, v, cfg)
 	if r.Index != "" && v.Kind == "p" {
 		r.Warnings = append(r.Warnings, "The table is partitioned, so building the polling index blocks writers.")
 	}
