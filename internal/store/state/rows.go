@@ -169,6 +169,10 @@ type Gap struct {
 	// WALOnly is set if the missed events cannot be recovered from the table: with
 	// RELAY_AFTER_PUBLISH=keep, or if the application is known to delete its rows.
 	WALOnly bool `json:"wal_only"`
+
+	// Recovered is set once walrelay slot recover has listed the missed rows for publishing. Earlier
+	// releases ignore it, and store every gap without it.
+	Recovered bool `json:"recovered,omitempty"`
 }
 
 // PublicationVersion identifies the catalog rows that publish the table, and their contents.

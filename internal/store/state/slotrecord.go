@@ -29,6 +29,10 @@ func (g Gap) Recovery() string {
 	return "table"
 }
 
+// Unrecovered reports whether the gap may have missed events that only the WAL had, and walrelay slot
+// recover has not dealt with it.
+func (g Gap) Unrecovered() bool { return g.WALOnly && !g.Recovered }
+
 // Values of Gap.Cause.
 const (
 	CauseSlotGone    = "slot_gone"
