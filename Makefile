@@ -131,7 +131,7 @@ CHAOS := $(UP) -kafka=false -postgres=false -- $(GO) test ./test/chaos -run Test
 
 .PHONY: test-chaos
 test-chaos: test-tools ## Run 75 seconds of chaos for each relay mode and delivery mode, and a shorter run for the pool
-	@$(CHAOS) -chaos.mode=wal,polling,auto,messages,pool -chaos.for=75s $(ARGS)
+	@$(CHAOS) -chaos.mode=wal,polling,auto,keep,messages,pool -chaos.for=75s $(ARGS)
 
 .PHONY: chaos
 chaos: test-tools ## Run ten minutes of chaos per delivery mode: make chaos ARGS='-chaos.mode=wal'

@@ -64,7 +64,7 @@ func (m *sources) Existing(ctx context.Context, conn *pgx.Conn, v table.Info) er
 // Unknown decides what happens to rows that predate the slot with RELAY_AFTER_PUBLISH=keep, which
 // does not record what was published. At the first start, RELAY_EXISTING_ROWS decides. If the slot
 // was lost later, publishing all rows would duplicate events and skipping them would lose some, so
-// an operator must first mark the published ones.
+// an operator must first run walrelay slot recover, or mark the published ones.
 func (m *sources) Unknown(ctx context.Context, conn *pgx.Conn, v table.Info, ranBefore bool) (publish, skip bool, err error) {
 	if !ranBefore && m.existing == PublishRows && !v.HasPublishedAt {
 		// Take the initial snapshot even if the table is empty now: rows can arrive while the slot
@@ -100,30 +100,8 @@ func (m *sources) Unknown(ctx context.Context, conn *pgx.Conn, v table.Info, ran
 	return false, false, &postgres.FatalError{
 		Reason: fmt.Sprintf("the slot of table %s is gone, and it holds %s (%s) that are not marked: "+
 			"RELAY_AFTER_PUBLISH=keep does not record which are on Kafka", m.outbox.Table, rows, age),
-		Remedy: m.lostSlotRemedy(v),
+		Remedy: "run " + m.outbox.Command("slot recover") + ", which finds the rows that Kafka lacks, and start walrelay again",
 	}
-}
-
-// lostSlotRemedy lists the steps that recover from a lost slot with RELAY_AFTER_PUBLISH=keep.
-func (m *sources) lostSlotRemedy(v table.Info) string {
-	name, settings := m.outbox.Columns.PublishedAt, "RELAY_EXISTING_ROWS=publish"
-	if name == "-" {
-		name = "published_at"
-		settings += " and OUTBOX_COLUMN_PUBLISHED_AT=" + name
-	}
-	target, column := m.outbox.Table.SQL(), pgx.Identifier{name}.Sanitize()
-	var add string
-	if !v.HasPublishedAt {
-		add = fmt.Sprintf("ALTER TABLE %s ADD %s timestamptz; ", target, column)
-	}
-	if m.outbox.MessagePrefix != "" {
-		add = "stop the writers until the relay streams, because their new rows would overtake their messages, and a reset would lose those messages; " + add
-	}
-	// A reset must drop the recreated slot too, because a first start that finds one skips all rows.
-	return add + fmt.Sprintf("GRANT UPDATE (%[2]s) ON %[1]s TO %[3]s; mark the rows that are already on Kafka or dead-lettered "+
-		"(UPDATE %[1]s SET %[2]s = now() WHERE …), and start walrelay with %[4]s, which publishes the rest; "+
-		"to reset to a first start: stop the relay, run %[5]s and %[6]s",
-		target, column, pgx.Identifier{m.outbox.Database.User}.Sanitize(), settings, m.outbox.Command("slot drop"), state.For(&m.outbox).ResetSQL())
 }
 
 // CheckLostSlot returns the error, if any, with which a relay with RELAY_AFTER_PUBLISH=keep would

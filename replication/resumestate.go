@@ -227,7 +227,7 @@ func (x *startup) settleList(ctx context.Context, rows []checkpoint.Pending) (lo
 		return nil, nil
 	}
 	if !x.source.settles() {
-		return nil, x.handover.RemoveFromSnapshot(ctx, rows)
+		return nil, x.handover.RemoveFromSnapshot(ctx, rows[len(x.resume.record.Ahead):]) // the streamed rows were never on its list
 	}
 	settler := checkpoint.NewSettler(x.sql, x.outbox.SettleTarget(x.info), nil)
 	var outcomes []checkpoint.Outcome

@@ -25,16 +25,17 @@ import (
 func slotCommand() *cobra.Command {
 	return commandGroup(&cobra.Command{
 		Use:   "slot",
-		Short: "Replication slots: list, create, drop, advance",
+		Short: "Replication slots: list, create, drop, advance, recover",
 		Long: `Lists the server's replication slots, and creates, drops or advances the relay's slot
 (REPLICATION_SLOT). The relay normally creates its slot itself.
 
 Each change prints its consequences and asks for confirmation. Use --yes to skip the prompt; it is
 required if standard input is not a terminal.`,
 		Example: `  walrelay slot list
+  walrelay slot recover             # repair a gap with RELAY_AFTER_PUBLISH=keep
   walrelay slot drop                # release the WAL retained for a decommissioned relay
   walrelay slot drop old_debezium   # drop another program's slot`,
-	}, slotListCommand(), slotCreateCommand(), slotDropCommand(), slotAdvanceCommand())
+	}, slotListCommand(), slotCreateCommand(), slotDropCommand(), slotAdvanceCommand(), slotRecoverCommand())
 }
 
 func slotCreateCommand() *cobra.Command {

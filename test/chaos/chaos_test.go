@@ -20,7 +20,7 @@ import (
 var (
 	duration   = flag.Duration("chaos.for", 0, "minimum duration of each run; 0 injects each mandatory fault once")
 	seed       = flag.Uint64("chaos.seed", 1, "seed of the schedule; 0 chooses one at random")
-	modes      = flag.String("chaos.mode", auto, "comma-separated values of RELAY_MODE, messages or pool")
+	modes      = flag.String("chaos.mode", auto, "comma-separated values of RELAY_MODE, keep, messages or pool")
 	deliveries = flag.String("chaos.delivery", "at-least-once,exactly-once", "comma-separated values of RELAY_DELIVERY")
 	only       = flag.String("chaos.only", "", "regular expression that selects the kinds of fault")
 )

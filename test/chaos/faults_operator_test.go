@@ -60,6 +60,7 @@ func operatorFaults() []fault {
 			w.dropSlot()
 			w.start()
 		})},
+		{"slot recovered", always, keepOnly, withoutStandby(recoverSlot)},
 		{"poison row", always, anyMode, poisonRow},
 		{"mark refused", short, marks, withoutStandby(markRefused)},
 		{"password replaced", short, anyMode, func(w *world, _ *rand.Rand) {

@@ -66,7 +66,7 @@ func (w *world) drained() bool {
 	err := until(ctx, "every row is marked", func() (bool, string) {
 		w.checkRunning()
 		n := w.f.DB.Text(w.t, unmarked)
-		return n == "0" || w.mode == messages, n + " are not"
+		return n == "0" || keeps(w.mode), n + " are not"
 	})
 	if err != nil {
 		w.violated(progress, "%v\n%s", err, tail(w.relay.Log()))
@@ -237,7 +237,7 @@ func (w *world) report(v checkResult, servers string) {
 	if w.mode == polling {
 		notes[noEarlyAck] = "there is no slot"
 	}
-	if w.mode == messages {
+	if keeps(w.mode) {
 		notes[noEarlyAck] = "no row is marked, so only a loss would show it"
 	}
 	for _, guarantee := range []string{

@@ -15,7 +15,7 @@ func (w *world) checkStatusPage() {
 	err := until(fixture.Within(w.t, 2*fixture.Limit),
 		"the status page shows: "+want, func() (bool, string) {
 			s := w.relay.Status(w.t)
-			if w.mode == messages { // with keep, no row counts as pending
+			if keeps(w.mode) { // with keep, no row counts as pending
 				s.Pending = new(int64(0))
 			}
 			if s.Pending == nil {

@@ -23,8 +23,9 @@ const (
 	anyMode      scope = iota
 	slot               // needs a slot: not in polling mode
 	autoOnly           // switches modes: only in auto mode
-	marks              // needs marked rows: not with messages
+	marks              // needs marked rows: not with keep or messages
 	marksAndSlot       // needs both
+	keepOnly           // needs rows that are not marked
 )
 
 // tier selects the runs that include a fault.
@@ -42,7 +43,13 @@ const (
 
 	// messages is RELAY_MODE=wal with keep, where half of the events are logical messages.
 	messages = "messages"
+
+	// keep is RELAY_MODE=wal with keep, where every event is a row.
+	keep = "keep"
 )
+
+// keeps reports whether the relay leaves published rows unchanged in this mode.
+func keeps(mode string) bool { return mode == messages || mode == keep }
 
 func kinds(mode string) []fault {
 	all := relayFaults()
@@ -50,12 +57,12 @@ func kinds(mode string) []fault {
 	all = append(all, kafkaFaults()...)
 	all = append(all, operatorFaults()...)
 	all = append(all, schemaFaults()...)
-	if mode != messages {
+	if !keeps(mode) {
 		all = append(all, shardFaults()...)
 	}
 	return slices.DeleteFunc(all, func(f fault) bool {
 		needsSlot, needsMarks := f.scope == slot || f.scope == marksAndSlot, f.scope == marks || f.scope == marksAndSlot
-		return needsSlot && mode == polling || needsMarks && mode == messages || f.scope == autoOnly && mode != auto
+		return needsSlot && mode == polling || needsMarks && keeps(mode) || f.scope == autoOnly && mode != auto || f.scope == keepOnly && mode != keep
 	})
 }
 

@@ -92,9 +92,12 @@ func newWorld(t *testing.T, mode, delivery string, seed uint64, server *harness.
 	w := &world{t: t, mode: mode, delivery: delivery, out: t.Output(), seed: seed, began: time.Now(), faults: map[string]int{}}
 	w.episodes = []*episode{{kind: "startup", began: w.began}}
 	settings := []fixture.Option{fixture.Set("RELAY_MODE", mode)}
-	if mode == messages {
+	if keeps(mode) {
 		settings = []fixture.Option{fixture.Set("RELAY_MODE", "wal"), fixture.Set("RELAY_AFTER_PUBLISH", "keep"),
-			fixture.Set("RELAY_KEEP_DEAD_LETTERS", "true"), fixture.Set("REPLICATION_MESSAGE_PREFIX", messagePrefix)}
+			fixture.Set("RELAY_KEEP_DEAD_LETTERS", "true")}
+	}
+	if mode == messages {
+		settings = append(settings, fixture.Set("REPLICATION_MESSAGE_PREFIX", messagePrefix))
 	}
 	w.f = fixture.New(t, append(settings, fixture.On(server), fixture.To(kafka), fixture.Notify(),
 		fixture.Set("REPLICATION_RETRY_INTERVAL", "2s"), fixture.Set("RELAY_SWEEP_INTERVAL", "5s"))...)
@@ -182,7 +185,7 @@ func (w *world) begin() {
 	w.peer = w.spawn()
 	w.readOrders()
 	w.readAudit()
-	if w.mode != polling && w.mode != messages { // it compares the slot with the marked rows
+	if w.mode != polling && !keeps(w.mode) { // it compares the slot with the marked rows
 		w.group.Go(func() error { return w.monitorSlot(w.ctx) })
 	}
 	w.slow = w.writer()

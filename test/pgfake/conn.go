@@ -31,6 +31,7 @@ type Conn struct {
 	status      byte             // transaction status in ReadyForQuery: I, T or E
 	ends        []func(bool)     // effects that wait for COMMIT (true) or ROLLBACK
 	repeatable  bool             // the open transaction is REPEATABLE READ
+	listed      map[int64]bool   // the rows that it has added to the list of a snapshot
 	frozen      *frozen          // the transaction's snapshot; nil under READ COMMITTED
 	prepared    map[string]*plan // by name
 	portals     map[string]*portal

@@ -57,6 +57,7 @@ func (s *Server) continuity() {
 	})
 	s.polledRows()
 	s.notes()
+	s.relisting()
 	s.messageChecks()
 	s.Handle(Statement{Match: Tagged("advance"), Params: []uint32{text, pgLSN}, Run: s.advance})
 	s.Handle(Statement{Match: Tagged("in-table"), Params: []uint32{text, text}, Columns: []Column{{"exists", boolean}}, Run: s.inTable})
@@ -78,7 +79,7 @@ func (s *Server) continuity() {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			for _, shard := range s.slotShardsLocked() {
-				if r := s.slotRowLocked(owner, shard); shard > 0 && shard != messagesRow && r.end != 0 {
+				if r := s.slotRowLocked(owner, shard); shard > 0 && shard != messagesRow && r.end != 0 && (shard < listShard || r.text != "") {
 					rows = append(rows, []any{r.shard, r.text, r.limit.String(), true})
 				}
 			}

@@ -102,9 +102,8 @@ func (s *Server) relay() {
 		Columns: []Column{{"nspname", text}, {"relname", text}},
 		Run:     nothing,
 	})
-	// The relay stores an initial snapshot in walrelay_state only if the outbox cannot record which
-	// rows are published. The fake's outbox can, so these statements find none.
-	s.Handle(Statement{Match: Tagged("snapshot-chunk"), Params: []uint32{text}, Columns: []Column{{"shard", pgtype.Int4OID}, {"snapshot", text}}, Run: nothing})
+	// The relay takes an initial snapshot only if the outbox cannot record which rows are published.
+	// The fake's outbox can.
 	s.Handle(Statement{Match: Tagged("snapshot-requested"), Params: []uint32{text, text}, Columns: []Column{{"exists", boolean}},
 		Run: func(*Call) ([][]any, error) { return [][]any{{false}}, nil }})
 	s.Handle(Statement{Match: Tagged("published"), Columns: []Column{{"schemaname", text}, {"tablename", text}}, Run: nothing})

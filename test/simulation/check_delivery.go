@@ -18,6 +18,8 @@ func (w *world) checkDelivery(committed []*expected) {
 				w.counts.Unsettled++
 			}
 		case e.trace.discarded:
+		case w.mustBeRecovered(e):
+			w.violateAt(0, Delivered, "walrelay slot recover has not recovered %v", e)
 		case w.mayStayPending(e) && w.excepted(e, w.missed(e)):
 		case w.walOnly(e) && w.excepted(e, w.missed(e)):
 			w.checkReported(e, deletesSeen[w.slotOf(e.row)])

@@ -110,7 +110,11 @@ func (w *world) operate(ctx context.Context, p *process, err error) time.Duratio
 		w.openGap(0)
 		w.pg.DropSlot(changed.Former)
 	} else if _, fatal := errors.AsType[*postgres.FatalError](err); fatal && w.plan.Setup.After == checkpoint.Keep {
-		w.markPublished()
+		if w.recoversByCommand() {
+			w.recoverSlot(ctx, p)
+		} else {
+			w.markPublished()
+		}
 	}
 	if w.refusedFirstBacklog(err) {
 		w.backlogConfirmed.Store(true)

@@ -22,6 +22,7 @@ type process struct {
 	n             int // sequence number within the scenario
 	host          string
 	relay         *relay.Relay
+	options       relay.Options
 	pool          *tablePool // nil unless the table is pooled
 	mode          relay.Mode
 	stop          context.CancelFunc // SIGTERM
@@ -174,6 +175,7 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 			return nil, nil, err
 		}
 	}
+	p.options = o
 	p.relay, err = relay.New(o)
 	if err != nil {
 		return nil, nil, err

@@ -45,6 +45,8 @@ type marks struct {
 	unrecorded bool // the same fault lost the record of the slot
 	reset      bool // someone reset its published_at
 	forgotten  int  // how often the record that it was sent has been lost
+
+	recovered time.Time // when the last walrelay slot recover began that saw its row pending
 }
 
 // commit is the state of the slot when a transaction committed.

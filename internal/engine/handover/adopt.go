@@ -48,7 +48,7 @@ func (x *Start) Adopt(ctx context.Context, timeline int32) (o Origin, watcher *W
 	}
 	x.warnAfterFailover(timeline)
 	x.record.Timeline = timeline
-	watcher = &Watcher{keeper: x.keeper, info: x.info, record: x.record}
+	watcher = &Watcher{keeper: x.keeper, info: x.info, record: x.record, gap: x.gap}
 	if err := watcher.Record(ctx, x.sql, x.confirmed); err != nil {
 		return o, nil, err
 	}

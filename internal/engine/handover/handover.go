@@ -131,13 +131,15 @@ func (x *Start) PendingRows(ctx context.Context, verifyLock func(context.Context
 	return rows, nil
 }
 
+const snapshotSQL = "/* walrelay:snapshot */ SELECT pg_current_snapshot()::text"
+
 // snapshotPending takes the MVCC snapshot that divides the rows between polling and streaming. It
 // returns it with the ids of the rows that are pending in it.
 func (k *Keeper) snapshotPending(ctx context.Context, conn *pgx.Conn, v table.Info) (snapshot string, rows []string, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	err = pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
-		if err := tx.QueryRow(ctx, "/* walrelay:snapshot */ SELECT pg_current_snapshot()::text").Scan(&snapshot); err != nil {
+		if err := tx.QueryRow(ctx, snapshotSQL).Scan(&snapshot); err != nil {
 			return err
 		}
 		rows, err = k.outbox.FirstIDs(ctx, tx.Conn(), v, k.outbox.PendingAboveFloorSQL(v), copyLimit+1)

@@ -81,5 +81,5 @@ func (x *Start) RemoveFromSnapshot(ctx context.Context, published []checkpoint.P
 	if chunk == nil {
 		return err
 	}
-	return chunk.Remove(ctx, x.sql, published)
+	return chunk.RemoveInherited(ctx, x.sql, x.info, published)
 }

@@ -21,6 +21,11 @@ type Watcher struct {
 	info   table.Info
 	record state.SlotRecord
 	warned time.Time // when Record last reported a lock
+
+	// With RELAY_AFTER_PUBLISH=keep, these advance record.Horizon.
+	gap    state.Gap          // the last one when the session started
+	sample state.Transactions // taken before the last Status
+	next   nextHorizon
 }
 
 // Limit returns the highest LSN that the last Record covers. If the slot is ever found past it,
@@ -32,6 +37,9 @@ func (x *Watcher) Limit() pglogrepl.LSN { return x.record.Limit }
 func (x *Watcher) Record(ctx context.Context, conn *pgx.Conn, lsn pglogrepl.LSN) (err error) {
 	k, r := x.keeper, x.record
 	r.Slot, r.Confirmed, r.DeletedAt = k.outbox.Names.Slot(), max(lsn, r.Confirmed), k.deletedAt.Load()
+	if !x.awaitsRecovery() {
+		r.Horizon = x.next.advance(r.Horizon, lsn)
+	}
 	switch deadLetters, _ := k.shared.DeadLetters.Buffer.Enabled(); {
 	case k.shared.HasState():
 		r.Limit, err = k.stateTable.WriteSlot(ctx, conn, x.info, r)
@@ -57,8 +65,14 @@ func (x *Watcher) Record(ctx context.Context, conn *pgx.Conn, lsn pglogrepl.LSN)
 }
 
 // Status reads the state of the slot and the publication.
-func (x *Watcher) Status(ctx context.Context, conn *pgx.Conn) (slot.Status, error) {
-	w, err := x.keeper.slots.Status(ctx, conn)
+func (x *Watcher) Status(ctx context.Context, conn *pgx.Conn) (w slot.Status, err error) {
+	if !x.keeper.settles() && x.keeper.shared.HasState() {
+		x.sample, err = state.ReadTransactions(ctx, conn)
+		if err != nil {
+			return w, err
+		}
+	}
+	w, err = x.keeper.slots.Status(ctx, conn)
 	if err == nil {
 		x.keeper.lastStatus.Store(&w)
 	}
@@ -81,6 +95,9 @@ func (x *Watcher) CheckPublication(ctx context.Context, conn *pgx.Conn, w slot.S
 	gap, err := k.comparePublication(ctx, conn, x.info, w, &x.record)
 	if err == nil && gap.Open {
 		return errPublicationGap
+	}
+	if err == nil {
+		x.next.observe(x.sample)
 	}
 	return err
 }

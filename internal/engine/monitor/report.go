@@ -204,7 +204,7 @@ func (s *Status) addGap(g state.Gap, p table.Program) {
 		return
 	}
 	s.Gap = &Gap{Cause: g.Cause, From: g.From.String(), To: g.To.String(), At: g.At, Open: g.Open, Recovery: g.Recovery()}
-	if g.WALOnly && (g.Open || time.Since(g.At) < gapNotice) {
+	if g.Unrecovered() && (g.Open || time.Since(g.At) < gapNotice) {
 		s.ToDo = append(s.ToDo, ToDo{g.Summary(), g.Remedy(p)})
 	}
 }

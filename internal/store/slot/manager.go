@@ -109,7 +109,7 @@ func (m *Manager) checkUsable(w Status, database string) error {
 // ReplaceAdvice tells the operator how to replace an unusable slot.
 func (m *Manager) ReplaceAdvice() string {
 	if m.Outbox.AfterPublish == checkpoint.Keep {
-		return DropSQL(m.Names.Slot()) + " and publish the events that it held as in docs/recovery.md#recovery-with-keep"
+		return DropSQL(m.Names.Slot()) + " and publish the events that it held with " + m.Outbox.Command("slot recover")
 	}
 	return fmt.Sprintf("SELECT pg_catalog.pg_drop_replication_slot('%s') and start walrelay again: "+
 		"it publishes the pending rows from the table and creates a new slot "+

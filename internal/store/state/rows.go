@@ -129,6 +129,8 @@ type SlotRecord struct {
 
 	Timeline int32 // of the server on which the record was written, or 0
 
+	Horizon Horizon // advanced only by a stream with RELAY_AFTER_PUBLISH=keep
+
 	// UnfinishedSnapshot is set by ReadSlot if rows of the initial snapshot remain.
 	UnfinishedSnapshot bool
 }
@@ -139,14 +141,17 @@ const recordFormat = "%s %016X %010d %016X %07X"
 
 // merge adopts a stored copy of the record unless r is at least as recent.
 func (r *SlotRecord) merge(text string, limit pglogrepl.LSN, sameCluster bool) error {
-	const required = 4 // Timeline may be absent
+	const required = 4 // Timeline and Horizon may be absent
 	next := *r
-	if n, err := fmt.Sscanf(text, recordFormat, &next.Slot, (*uint64)(&next.Confirmed), &next.DeletedAt, (*uint64)(&next.Verified), &next.Timeline); n < required {
+	next.Horizon = Horizon{}
+	n, err := fmt.Sscanf(text, recordFormat+horizonFormat,
+		&next.Slot, (*uint64)(&next.Confirmed), &next.DeletedAt, (*uint64)(&next.Verified), &next.Timeline, &next.Horizon.XID, &next.Horizon.At)
+	if n < required {
 		return err
 	}
 	next.Limit = limit
 	if !sameCluster {
-		next.Confirmed, next.Limit, next.Verified, next.Timeline = 0, 0, 0, 0
+		next.Confirmed, next.Limit, next.Verified, next.Timeline, next.Horizon = 0, 0, 0, 0, Horizon{}
 	}
 	if r.Slot == "" || next.Limit > r.Limit {
 		*r = next
@@ -155,7 +160,11 @@ func (r *SlotRecord) merge(text string, limit pglogrepl.LSN, sameCluster bool) e
 }
 
 func (r SlotRecord) text() string {
-	return fmt.Sprintf(recordFormat, r.Slot, uint64(r.Confirmed), r.DeletedAt, uint64(r.Verified), r.Timeline)
+	text := fmt.Sprintf(recordFormat, r.Slot, uint64(r.Confirmed), r.DeletedAt, uint64(r.Verified), r.Timeline)
+	if r.Horizon.XID != 0 {
+		text += fmt.Sprintf(horizonFormat, r.Horizon.XID, r.Horizon.At)
+	}
+	return text
 }
 
 // Gap is a range of WAL that the stream did not deliver.

@@ -23,7 +23,7 @@ const recordWALBytes = 304
 // Recovery returns "table" if the missed events can be published from the table, and otherwise
 // "incomplete". Logs, metrics and the status report this value as "recovery".
 func (g Gap) Recovery() string {
-	if g.WALOnly {
+	if g.Unrecovered() {
 		return "incomplete"
 	}
 	return "table"
@@ -62,8 +62,8 @@ func (g Gap) Remedy(p table.Program) string {
 		return "set RELAY_MODE=wal, which gives every table a slot, and resend the events"
 	}
 	if g.WALOnly {
-		return "find unpublished rows with " + p.Command("audit") + " and publish them with " + p.Command("replay") + ", " +
-			"or with RELAY_AFTER_PUBLISH=keep as in docs/recovery.md#recovery-with-keep; " +
+		return "with RELAY_AFTER_PUBLISH=keep, stop the relays and run " + p.Command("slot recover") + " (docs/recovery.md#recovery-with-keep); " +
+			"otherwise find unpublished rows with " + p.Command("audit") + " and publish them with " + p.Command("replay") + "; " +
 			"the application must resend logical messages, and events whose rows it deleted"
 	}
 	return "none, unless the application deletes rows before they are published: pending rows are published from the table"

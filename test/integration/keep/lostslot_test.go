@@ -1,31 +1,160 @@
 package keep
 
 import (
-	"regexp"
+	"strings"
 	"testing"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"walrelay/test/integration/fixture"
 )
 
-// Doctor reports a lost slot, and the SQL that it prints recovers the events in the gap.
-func TestLostSlotAdviceWorks(t *testing.T) {
-	o := newOutbox(t, "at-least-once", uuidKey)
+// recordedSQL counts the slot records that show which rows are newer than the first start.
+const recordedSQL = "SELECT count(*) FROM walrelay_state WHERE shard = 65536 AND split_part(snapshot, ' ', 6) <> ''"
+
+// loseSlot runs a relay that skips the rows up to 0 and publishes row 1, stops it, and drops its slot.
+func (o *outbox) loseSlot() {
+	o.t.Helper()
+	o.Setenv("RELAY_EXISTING_ROWS", "skip")
+	o.exec(insert("old", valid, -4, 0))
 	relay := o.stream()
 	o.exec(insert("a", valid, 1, 1))
 	o.expect(1)
-	relay.Kill(t)
+	fixture.Await(o.t, "the relay records its horizon", func() bool {
+		o.exec("SELECT pg_logical_emit_message(true, 'fill', repeat('x', 1000))")
+		return o.DB.Text(o.t, recordedSQL) == "1"
+	})
+	relay.Stop(o.t)
 	o.command(0, "slot", "drop", "--yes")
-	o.exec(insert("a", valid, 2, 2))
+}
 
-	contains(t, o.command(1, "doctor"), "lost slot")
-	contains(t, o.command(1, "audit"), "recovery-with-keep")
-	o.command(1, "run") // recreates the slot
-	advice := o.command(1, "doctor")
-	contains(t, advice, "OUTBOX_COLUMN_PUBLISHED_AT=published_at")
-	sql := regexp.MustCompile(`(ALTER TABLE .*); mark .*\((UPDATE .* WHERE) …`).FindStringSubmatch(advice)
-	if sql == nil {
-		t.Fatalf("no SQL in:\n%s", advice)
+func TestSlotRecover(t *testing.T) {
+	each(t, func(t *testing.T, o *outbox) {
+		o.loseSlot()
+		o.exec(insert("a", valid, 2, 2500)) // more than a chunk
+		contains(t, o.command(1, "doctor"), "walrelay slot recover")
+		contains(t, o.command(1, "run"), "walrelay slot recover") // recreates the slot
+		o.exec(insert("a", valid, 2501, 2502))
+		contains(t, o.command(2, "slot", "recover"), "2501  missing")
+		contains(t, o.command(0, "slot", "recover", "--yes"), "publishes 2,501 rows")
+
+		o.command(0, "slot", "drop", "--yes") // before the list is published
+		o.exec(insert("a", valid, 2503, 2503))
+		contains(t, o.command(0, "slot", "recover", "--yes"), "publishes 2,502 rows")
+		o.exec(insert("a", valid, 2504, 2504))
+		relay := o.stream()
+		o.expect(sequence(1, 2504)...)
+		contains(t, o.command(0, "slot", "recover", "--yes"), "no gap")
+		if s := relay.Status(t); s.Gap != nil && s.Gap.Recovery != "table" || strings.Contains(o.command(0, "doctor"), "may be missing") {
+			t.Errorf("the gap is still reported: %+v", s.Gap)
+		}
+	})
+}
+
+func TestAuditRightAfterTheLoss(t *testing.T) {
+	o := newOutbox(t, "at-least-once", uuidKey)
+	o.exec("ALTER TABLE outbox ALTER created_at SET DEFAULT now()")
+	o.loseSlot()
+	o.exec("DELETE FROM outbox WHERE aggregate_id = 'old'", insert("a", valid, 2, 4))
+	report := o.command(1, "audit")
+	contains(t, report, "3  MISSING")
+	contains(t, report, "walrelay slot recover")
+}
+
+// A row that Kafka may have deleted is published only on request, unless the new slot holds it.
+func TestUndecidedRows(t *testing.T) {
+	for action, want := range map[string][]int{"publish": {1, 2, 3, 4}, "skip": {1, 3, 4}} {
+		t.Run(action, func(t *testing.T) {
+			o := newOutbox(t, "at-least-once", uuidKey)
+			o.loseSlot()
+			admin, retention := kadm.NewClient(o.Kafka.Client(t)), "1000000000"
+			var offsets kadm.Offsets
+			offsets.AddOffset(o.topic, 0, 1, -1)
+			if _, err := admin.DeleteRecords(t.Context(), offsets); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := admin.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "retention.bytes", Value: &retention}}, o.topic); err != nil {
+				t.Fatal(err)
+			}
+			o.exec("DELETE FROM outbox WHERE payload = '1'", insert("a", valid, 2, 2))
+			o.command(1, "run")
+			o.exec("BEGIN; SAVEPOINT s; " + insert("a", valid, 3, 3) + " COMMIT")
+			fixture.Await(t, "the retention applies", func() bool {
+				command := fixture.Command(t, o.Environ(), "slot", "recover")
+				return command.Code(t) == 1 && strings.Contains(command.Log(), "2: the retention of topic")
+			})
+			contains(t, o.command(1, "slot", "recover", "--yes"), "--undecided publish")
+			o.command(0, "slot", "recover", "--yes", "--undecided", action)
+			o.stream()
+			o.exec(insert("a", valid, 4, 4))
+			o.expect(want...)
+		})
 	}
-	o.exec(sql[1], sql[2]+" payload = '1'")
+}
+
+// An earlier release has stored no horizon, so an absent row may be one that it has skipped.
+func TestSlotRecoverWithoutHorizon(t *testing.T) {
+	o := newOutbox(t, "at-least-once", serialKey)
+	o.loseSlot()
+	o.exec("UPDATE walrelay_state SET snapshot = left(snapshot, -28) WHERE shard = 65536", insert("a", valid, 2, 2))
+	contains(t, o.command(1, "slot", "recover", "--yes"), "6: the relay may have skipped them at its first start")
+}
+
+// The stored settings decide, so the command also works with those that are to follow keep.
+func TestSlotRecoverWithSettingsForMark(t *testing.T) {
+	o := newOutbox(t, "at-least-once", serialKey)
+	o.loseSlot()
+	o.exec("ALTER TABLE outbox ADD published_at timestamptz", insert("a", valid, 2, 2))
+	for name, value := range map[string]string{"RELAY_AFTER_PUBLISH": "mark", "RELAY_KEEP_DEAD_LETTERS": "false", "OUTBOX_COLUMN_PUBLISHED_AT": "published_at"} {
+		o.Setenv(name, value)
+	}
+	contains(t, o.command(0, "slot", "recover", "--yes"), "publishes 1 row")
+}
+
+func TestSlotRecoverKeepsDeadLetters(t *testing.T) {
+	o := newOutbox(t, "exactly-once", uuidKey)
+	relay := o.stream()
+	o.exec(insert("a", poison, 8, 8), insert("b", valid, 1, 1))
+	o.awaitDeadLetters("8 poison")
+	o.expect(1)
+	relay.Stop(t)
+	o.command(0, "slot", "drop", "--yes")
+	o.exec(insert("c", poison, 9, 9), insert("b", valid, 2, 2))
+	contains(t, o.command(0, "slot", "recover", "--yes", "--undecided", "publish"), "publishes 2 rows")
+	o.stream()
+	o.expect(1, 2)
+	o.awaitDeadLetters("8 poison, 9 poison")
+}
+
+func TestSlotRecoverWithShards(t *testing.T) {
+	o := newOutbox(t, "at-least-once", serialKey)
+	o.Setenv("RELAY_SHARDS", "2")
+	o.Setenv("DATABASE_URL", o.DB.URL()) // the owner creates the publications of the shards
+	o.command(0, "migrate", "up")
+	relay := o.stream()
+	o.await("2", "SELECT count(*) FROM pg_replication_slots WHERE database = current_database() AND active")
+	o.await("2", "SELECT count(*) FROM walrelay_state WHERE shard = 0 AND phase = 'streaming'")
+	o.exec(insert("a", valid, 1, 1))
+	o.expect(1)
+	relay.Stop(t)
+	o.command(0, "slot", "drop", "--yes", "--shard", "1")
+	o.exec("INSERT INTO outbox (aggregate_id, payload) SELECT n, to_jsonb(n) FROM generate_series(2, 40) n")
+	report := o.command(0, "slot", "recover", "--yes", "--undecided", "publish")
+	contains(t, report, "shard 1of2 is recovered")
+	contains(t, report, "shard 2of2: there is no gap")
+	o.stream()
+	fixture.Await(t, "every row is on Kafka", func() bool { return fixture.Command(t, o.Environ(), "audit").Code(t) == 0 })
+	contains(t, o.command(0, "audit"), " 0  duplicated")
+}
+
+// Marking the published rows, as earlier releases advised, still recovers a lost slot.
+func TestLostSlotRecoveredByMarking(t *testing.T) {
+	o := newOutbox(t, "at-least-once", uuidKey)
+	o.loseSlot()
+	o.exec(insert("a", valid, 2, 2), "ALTER TABLE outbox ADD published_at timestamptz", "GRANT UPDATE (published_at) ON outbox TO "+o.Role(),
+		"UPDATE outbox SET published_at = now() WHERE payload < '2'")
 	o.Setenv("OUTBOX_COLUMN_PUBLISHED_AT", "published_at")
+	o.Setenv("RELAY_EXISTING_ROWS", "publish")
 	o.command(0, "doctor")
 	o.stream()
 	o.exec(insert("a", valid, 3, 3))

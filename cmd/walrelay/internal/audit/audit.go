@@ -45,6 +45,7 @@ type audit struct {
 
 	reencoder *reencoder     // nil unless values from a schema registry are compared
 	only      *selectedEvent // nil audits the time range
+	absent    *Absent        // nil unless the candidates of a recovery are audited
 }
 
 func newAudit(o Options) (*audit, error) {
@@ -104,8 +105,9 @@ func (s shard) contains(key, id uint64) bool {
 func (a *audit) auditShard(ctx context.Context, s shard) error {
 	before := a.report
 	before.Topics = slices.Clone(before.Topics)
+	rewind := a.absent.mark()
 	err := (&pass{audit: a, shard: s}).run(ctx)
-	if !errors.Is(err, errNoTempFile) || s.count == maxShards {
+	if !errors.Is(err, errNoTempFile) || s.count == maxShards || !rewind() {
 		return err
 	}
 	if s.count == 1 {
@@ -144,6 +146,9 @@ func (p *pass) run(ctx context.Context) error {
 		return err
 	}
 	if err := p.readKafka(ctx); err != nil {
+		return err
+	}
+	if err := p.checkUnblocked(); err != nil && p.audit.absent != nil {
 		return err
 	}
 	p.audit.o.Line.Set("comparing", p.audit.only == nil)

@@ -145,7 +145,10 @@ func (p *pass) countAbsent(e *keyEntry, history *keyHistory) error {
 	if cause := log.explainAbsence(&row, *history, p.audit.o.Until.UnixMilli(), now); cause != noCause {
 		topic.Unknown++
 		topic.unknownBy[cause]++
-		return nil
+		return p.audit.absent.add(l.rowID, false)
+	}
+	if err := p.audit.absent.add(l.rowID, true); err != nil {
+		return err
 	}
 	topic.Missing++
 	p.audit.report.noteMissing(l.time())

@@ -136,6 +136,15 @@ func (p *pass) countUnmatched(g *group, row *rowItem) error {
 	if differing == nil {
 		return p.addAbsent(&row.entry)
 	}
+	if p.audit.absent != nil && p.difference(row, differing) != "partition" { // the row was updated, or a failover has reused its id
+		l, err := p.labels.get(row.entry.label)
+		if err == nil {
+			err = p.audit.absent.add(l.rowID, false)
+		}
+		if err != nil {
+			return err
+		}
+	}
 	return p.countMismatch(row, differing)
 }
 

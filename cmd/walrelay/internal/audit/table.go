@@ -16,17 +16,12 @@ import (
 	"walrelay/router"
 )
 
-const (
-	// gracePeriod is the age at which a row counts as published with RELAY_AFTER_PUBLISH=keep.
-	gracePeriod = time.Minute
-
-	// progressInterval separates progress lines if the output is not a terminal.
-	progressInterval = 10 * time.Second
-)
+// progressInterval separates progress lines if the output is not a terminal.
+const progressInterval = 10 * time.Second
 
 // readTable adds an entry for every published row in the time range.
 func (p *pass) readTable(ctx context.Context) error {
-	t, err := reader.Open(ctx, &p.audit.outbox)
+	t, err := p.audit.openTable(ctx)
 	if err != nil {
 		return err
 	}
@@ -40,10 +35,21 @@ func (p *pass) readTable(ctx context.Context) error {
 	for i, topic := range p.audit.report.Topics {
 		s.topicIndex[topic.Topic] = int32(i)
 	}
+	selection.OnWindow = s.showProgress
 	if err := t.Scan(ctx, selection, func(row *reader.Row) error { return s.visit(ctx, row) }); err != nil {
 		return err
 	}
+	if absent := p.audit.absent; absent != nil {
+		p.audit.o.Since = absent.since(p.audit.rangeIsCreatedAt())
+	}
 	return errors.Join(p.rows.finish(), p.labels.release())
+}
+
+func (a *audit) openTable(ctx context.Context) (*reader.Reader, error) {
+	if a.absent != nil {
+		return reader.Borrow(ctx, &a.outbox, a.absent.candidates.Conn)
+	}
+	return reader.Open(ctx, &a.outbox)
 }
 
 func (a *audit) selectRows(ctx context.Context, t *reader.Reader) (sel reader.Selection, err error) {
@@ -53,6 +59,10 @@ func (a *audit) selectRows(ctx context.Context, t *reader.Reader) (sel reader.Se
 	if a.only != nil {
 		sel.Indexed, sel.Published = a.only.where, "true"
 		return sel, nil
+	}
+	if a.absent != nil {
+		err = a.absent.selectCandidates(ctx, t, &sel)
+		return sel, err
 	}
 	if t.Time == "" {
 		return sel, t.NoTimeColumnError()
@@ -68,7 +78,11 @@ func (a *audit) selectRows(ctx context.Context, t *reader.Reader) (sel reader.Se
 			Remedy: "set RELAY_AFTER_PUBLISH=mark to audit future events within OUTBOX_RETENTION",
 		}
 	case checkpoint.Keep:
-		sel.Published, err = t.ExceptDeadLetters(ctx, "("+t.Outbox.PendingSQL(t.Server)+")", at+" < "+t.TimeLiteral(time.Now().Add(-gracePeriod)))
+		var before time.Time
+		before, err = publishedBefore(ctx, t)
+		if err == nil {
+			sel.Published, err = t.ExceptDeadLetters(ctx, "("+t.Outbox.PendingSQL(t.Server)+")", at+" < "+t.TimeLiteral(before))
+		}
 	default:
 		sel.Published, err = t.PublishedRows(ctx)
 	}
@@ -88,14 +102,18 @@ type tableScan struct {
 	eventID  []byte
 }
 
+func (s *tableScan) showProgress(rows int) {
+	s.scanned += int64(rows)
+	due := time.Since(s.printed) > progressInterval
+	if due {
+		s.printed = time.Now()
+	}
+	s.pass.audit.o.Line.Set(fmt.Sprintf("%d rows read", s.scanned), due)
+}
+
 func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
-	s.scanned++
-	if s.scanned%reader.WindowRows == 0 {
-		due := time.Since(s.printed) > progressInterval
-		if due {
-			s.printed = time.Now()
-		}
-		s.pass.audit.o.Line.Set(fmt.Sprintf("%d rows read", s.scanned), due)
+	if absent := s.pass.audit.absent; absent != nil {
+		absent.oldest = min(absent.oldest, row.At)
 	}
 	if row.Published && !row.Undecodable && s.pass.audit.router.Route(row.Event, &s.routed) == nil {
 		return s.add(ctx, row, &s.routed)
@@ -110,6 +128,7 @@ func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
 			l := s.label(row, &router.Record{Key: s.pass.audit.router.Key(row.Event)})
 			*list = append(*list, l.example(Example{At: l.time()}))
 		}
+		return s.pass.audit.absent.add(row.ID, true)
 	default:
 		s.pass.audit.report.Unpublished++
 	}
@@ -177,6 +196,8 @@ func (s *tableScan) label(row *reader.Row, rec *router.Record) label {
 		l.timestamp = rec.Timestamp.UnixMilli()
 	case row.PublishedAt != reader.NoTime:
 		l.timestamp = max(l.timestamp, row.PublishedAt/1000-markDelay)
+	case l.timestamp == 0 && s.pass.audit.absent != nil:
+		l.timestamp = s.pass.audit.absent.candidates.Horizon.At * 1000
 	}
 	return l
 }

@@ -50,12 +50,14 @@ func (d *database) lostSlot(ctx context.Context, stored state.State) {
 		return
 	}
 	_, gap, err := state.For(&d.outbox).ReadSlot(ctx, d.conn)
-	if err == nil && (!d.status.Slot || gap.Open && gap.LostSlot()) {
+	if err == nil && (!d.status.Slot || d.status.Lost() || gap.Open && gap.LostSlot()) {
 		err = relay.CheckLostSlot(ctx, d.conn, d.outbox, d.server, d.cfg.Relay.ExistingRows)
 	}
 	if fatal, ok := errors.AsType[*postgres.FatalError](err); ok {
 		d.fail("lost slot", fatal.Reason, do("%s", fatal.Remedy))
 	} else if err != nil {
 		d.warn("lost slot", err.Error())
+	} else if gap.Unrecovered() {
+		d.warn("gap", gap.Summary(), do("stop the relays, and run:"), Step{Shell, "walrelay slot recover"})
 	}
 }

@@ -31,6 +31,8 @@ type Reader struct {
 
 	ID   string // the row id column, quoted
 	Time string // the created_at column, or else published_at; empty if the table has neither
+
+	borrowed bool // Conn belongs to the caller
 }
 
 // Open connects to a primary or a standby, and checks that the settings fit the table.
@@ -45,6 +47,12 @@ func Open(ctx context.Context, source *table.Outbox) (*Reader, error) {
 		return nil, err
 	}
 	return t, nil
+}
+
+// Borrow is like Open, but reads in the caller's transaction, which must be rolled back afterwards.
+func Borrow(ctx context.Context, source *table.Outbox, conn *pgx.Conn) (*Reader, error) {
+	t := &Reader{Outbox: source, Conn: conn, borrowed: true}
+	return t, t.prepare(ctx)
 }
 
 func (t *Reader) prepare(ctx context.Context) (err error) {
@@ -195,8 +203,11 @@ func (t *Reader) ReadError(err error) error {
 	return fmt.Errorf("read table %s: %w", t.Outbox.Table, err)
 }
 
-// Close closes the connection.
+// Close closes the connection that Open has made.
 func (t *Reader) Close() {
+	if t.borrowed {
+		return
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
 	t.Conn.Close(ctx)

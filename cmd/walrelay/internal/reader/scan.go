@@ -51,6 +51,9 @@ type Selection struct {
 
 	// WithCreatedAt also fills Event.CreatedAt, which costs more than Row.At.
 	WithCreatedAt bool
+
+	// OnWindow, if set, receives the size of each window but the last, whether or not its rows were selected.
+	OnWindow func(rows int)
 }
 
 // The first columns of a scan's statement. The event's columns follow.
@@ -97,6 +100,9 @@ func (t *Reader) Scan(ctx context.Context, sel Selection, f func(*Row) error) er
 		bytes, err := s.read(ctx, And(after, upTo, sel.Indexed, sel.Where), f)
 		if !more || err != nil {
 			return err
+		}
+		if sel.OnWindow != nil {
+			sel.OnWindow(size)
 		}
 		after = t.IDOperators().Compare("t."+t.ID, ">", t.RowID(last))
 		size = int(min(max(int64(size)*windowBytes/(bytes+1), minWindowRows), WindowRows))

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 	"sync"
 	"time"
 )
@@ -77,9 +78,19 @@ func (l *Line) Follow(ctx context.Context, total int64, done func() int64) {
 			return
 		case now := <-tick.C:
 			m.sample(now, done())
-			l.Set(m.describe(total), n%int(samplesPerLine) == 0)
+			l.Set(l.bar(done(), total)+m.describe(total), n%int(samplesPerLine) == 0)
 		}
 	}
+}
+
+// bar returns the progress bar, which only a terminal shows.
+func (l *Line) bar(done, total int64) string {
+	const width = 10
+	if !l.terminal {
+		return ""
+	}
+	filled := int(min(max(width*done/max(total, 1), 0), width))
+	return "[" + strings.Repeat("#", filled) + strings.Repeat(".", width-filled) + "] "
 }
 
 // meter computes a rate over a sliding window of samples.

@@ -1,0 +1,53 @@
+package audit
+
+import (
+	"context"
+	"time"
+
+	"walrelay/cmd/walrelay/internal/reader"
+	"walrelay/internal/conn/postgres"
+	tableshard "walrelay/internal/store/shard"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+)
+
+// gracePeriod is the age at which a row counts as published with RELAY_AFTER_PUBLISH=keep.
+const gracePeriod = time.Minute
+
+// publishedBefore returns the time before which a row counts as published with RELAY_AFTER_PUBLISH=keep.
+// The rows that a gap has missed get no grace period, because no relay is about to publish them.
+func publishedBefore(ctx context.Context, t *reader.Reader) (time.Time, error) {
+	now := time.Now()
+	before, states := now.Add(-gracePeriod), state.For(t.Outbox)
+	sharding, err := states.ReadSharding(ctx, t.Conn, t.Server)
+	if err != nil {
+		return before, err
+	}
+	for _, id := range tableshard.All(sharding.Count) {
+		record, gap, err := states.Shard(id).ReadSlot(ctx, t.Conn)
+		if postgres.IsUnreadable(err) {
+			return before, nil
+		}
+		lost := false
+		if err == nil {
+			lost, err = slotLost(ctx, t, record)
+		}
+		switch {
+		case err != nil, lost, gap.Unrecovered() && gap.Open:
+			return now, err
+		case gap.Unrecovered() && gap.At.After(before):
+			before = gap.At
+		}
+	}
+	return before, nil
+}
+
+// slotLost reports whether the recorded slot is gone, invalidated or replaced, which no relay may have noticed yet.
+func slotLost(ctx context.Context, t *reader.Reader, record state.SlotRecord) (bool, error) {
+	var standby bool // it need not have the slot
+	if err := t.Conn.QueryRow(ctx, "SELECT pg_is_in_recovery()").Scan(&standby); err != nil || standby || record.Slot == "" {
+		return false, err
+	}
+	s, found, err := slot.Find(ctx, t.Conn, record.Slot)
+	return !found || s.Status == "lost" || s.PID == 0 && record.Limit != 0 && s.Confirmed > record.Limit, err
+}

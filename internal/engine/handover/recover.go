@@ -1,0 +1,306 @@
+package handover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/leader"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+)
+
+// A recovery repairs a gap with RELAY_AFTER_PUBLISH=keep. It is an initial snapshot of only the rows that
+// Kafka lacks. It holds the advisory lock throughout, so that no relay publishes meanwhile.
+//
+//  1. Like a session, it detects the gap, replaces a lost slot, and records the slot's position.
+//  2. It waits for the running write transactions, takes a snapshot S, and compares the rows of S with Kafka.
+//  3. One transaction stores the list of missing rows, S, and the gap as closed and recovered.
+//
+// Until that commit the gap is unrecovered, and the recovery can be repeated. After it, the loss of the
+// slot is a new gap. The horizon advances only while a relay streams, so the next recovery compares the
+// rows that remain on the list again.
+
+// lockWait outlasts the lock of a relay that was killed, or that is about to exit.
+const lockWait = leader.IdleTimeout + 5*time.Second
+
+// Recovery describes the recovery of a table, or of one of its shards.
+type Recovery struct {
+	Slots *slot.Manager // its Outbox, Names, Failover and Log are used
+
+	// Compare searches Kafka for the candidates.
+	Compare func(context.Context, Candidates) (Absent, error)
+	// Decide is called before the list is stored. An error cancels the recovery.
+	Decide func(state.Gap, Absent) (publishUndecided bool, err error)
+}
+
+// Candidates are the rows that a gap may have missed: those that are pending, have no waiting or discarded
+// dead letter, and are not older than Horizon.
+type Candidates struct {
+	Conn    *pgx.Conn     // in the read-only transaction of snapshot S
+	Horizon state.Horizon // if it is unknown, an absent row may have been skipped at the first start
+}
+
+// Absent holds the candidates that were not found on Kafka.
+type Absent struct {
+	Missing   IDs // they were never published
+	Undecided IDs // they may have been published, or skipped on purpose
+}
+
+// IDs is a list of row ids, which can be larger than memory.
+type IDs interface {
+	Len() int64
+	Each(yield func(id string) error) error
+}
+
+// ErrNoGap means that there is nothing to recover.
+var ErrNoGap = errors.New("there is no gap to recover")
+
+// recovery is one run of a Recovery.
+type recovery struct {
+	Recovery
+	start *Start
+	lock  *pgx.Conn // holds the advisory lock
+}
+
+// Run returns the number of rows that the next relay will publish before it streams.
+func (r Recovery) Run(ctx context.Context) (listed int64, err error) {
+	o := *r.Slots.Outbox
+	o.AfterPublish = checkpoint.Keep // the settings may already be those that follow keep
+	// A recovery publishes nothing, so the guarantee does not matter.
+	shared := &delivery.Shared{Outbox: &o, Log: r.Slots.Log, Guarantee: delivery.AtLeastOnce{}}
+	k := New(Options{Shared: shared, Names: r.Slots.Names, Registry: prometheus.NewRegistry(), Failover: r.Slots.Failover})
+	x := &recovery{Recovery: r, start: &Start{keeper: k, outbox: k.outbox, shared: k.shared, log: k.log}}
+	x.start.sql, err = postgres.Connect(ctx, o.Database, 0)
+	if err != nil {
+		return 0, err
+	}
+	defer postgres.Close(x.start.sql.PgConn())
+	x.start.info, err = k.Inspect(ctx, x.start.sql)
+	if err != nil {
+		return 0, err
+	}
+	x.lock, err = postgres.Connect(ctx, o.Database, 0)
+	if err != nil {
+		return 0, err
+	}
+	defer postgres.Close(x.lock.PgConn())
+	return x.run(ctx)
+}
+
+func (x *recovery) run(ctx context.Context) (listed int64, err error) {
+	if err := x.checkApplies(ctx); err != nil {
+		return 0, err
+	}
+	lock, err := x.acquire(ctx)
+	if err != nil {
+		return 0, err
+	}
+	var result recovered
+	err = x.start.shared.Lease.Hold(ctx, lock, leader.PingInterval, func(ctx context.Context) (err error) {
+		if err := x.checkApplies(ctx); err != nil { // a relay may have led in between
+			return err
+		}
+		if err := x.secureSlot(ctx); err != nil {
+			return err
+		}
+		result, err = x.examine(ctx)
+		return err
+	})
+	if err != nil {
+		return 0, err
+	}
+	err = pgx.BeginFunc(ctx, x.lock, func(pgx.Tx) (err error) {
+		listed, err = x.store(ctx, result)
+		return err
+	})
+	return listed, err
+}
+
+// checkApplies refuses a table that needs no recovery, or on which none is possible.
+func (x *recovery) checkApplies(ctx context.Context) error {
+	s, t := x.start, x.start.keeper.stateTable
+	stored, why, err := t.ReadState(ctx, s.sql, s.info)
+	if err != nil {
+		return err
+	}
+	if why != "" {
+		return &postgres.FatalError{Reason: "a gap cannot be recovered without walrelay_state", Remedy: why}
+	}
+	sharding, err := t.ReadSharding(ctx, s.sql, s.info)
+	if err != nil {
+		return err
+	}
+	last, err := t.ReadSettings(ctx, s.sql, s.info)
+	if err != nil {
+		return err
+	}
+	if last.AfterPublish == "" {
+		last.AfterPublish = string(x.Slots.Outbox.AfterPublish)
+	}
+	if stored.Phase != state.Unknown || sharding.Count > 1 {
+		err = sharding.Check(s.outbox)
+	}
+	switch {
+	case err != nil:
+		return err
+	case stored.Phase == state.Unknown:
+		return &postgres.FatalError{Reason: fmt.Sprintf("no relay has published table %s", s.outbox.Table), Remedy: "check DATABASE_URL and OUTBOX_TABLE"}
+	case !last.Keeps():
+		return &postgres.FatalError{
+			Reason: fmt.Sprintf("table %s is published with RELAY_AFTER_PUBLISH=%s, so a relay recovers from a gap by itself", s.outbox.Table, last.AfterPublish),
+			Remedy: "start the relay",
+		}
+	case stored.Phase != state.Streaming:
+		return &postgres.FatalError{
+			Reason: fmt.Sprintf("a relay has begun to publish the unmarked rows of table %s", s.outbox.Table),
+			Remedy: "let a relay run until it streams, and then repeat this command",
+		}
+	}
+	return s.outbox.CheckSnapshot(ctx, s.sql, s.info)
+}
+
+// acquire takes the advisory lock. It returns ErrNoGap if a relay streams and has reported none.
+func (x *recovery) acquire(ctx context.Context) (*leader.Lock, error) {
+	s := x.start
+	lock := leader.New(x.lock.PgConn(), s.info.TableOID, s.outbox.Shard)
+	for deadline := time.Now().Add(lockWait); time.Now().Before(deadline); {
+		if acquired, err := lock.TryAcquire(ctx); acquired || err != nil {
+			return lock, err
+		}
+		w, err := s.keeper.slots.Find(ctx, s.sql)
+		if err != nil {
+			return nil, err
+		}
+		record, gap, err := s.keeper.stateTable.ReadSlot(ctx, s.sql)
+		if err != nil {
+			return nil, err
+		}
+		if w.ActivePID != 0 && w.Usable(s.info) && w.ConfirmedFlush <= record.Limit && !gap.Unrecovered() {
+			return nil, ErrNoGap
+		}
+		if err := postgres.Sleep(ctx, 200*time.Millisecond); err != nil {
+			return nil, err
+		}
+	}
+	return nil, &postgres.FatalError{
+		Reason: fmt.Sprintf("a relay or another recovery holds the lock of table %s", s.outbox.Table),
+		Remedy: "stop the relays, and repeat this command",
+	}
+}
+
+// secureSlot is step 1.
+func (x *recovery) secureSlot(ctx context.Context) (err error) {
+	s := x.start
+	s.repl, err = s.keeper.connectReplication(ctx)
+	if err != nil {
+		return err
+	}
+	defer postgres.Close(s.repl)
+	if _, err := s.examine(ctx); err != nil {
+		return err
+	}
+	if !s.gap.Unrecovered() {
+		return ErrNoGap
+	}
+	if err := s.adoptPublication(ctx); err != nil {
+		return err
+	}
+	s.confirmed, _, err = s.queryConfirmed(ctx, s.sql.PgConn())
+	if err != nil {
+		return err
+	}
+	s.record.Slot, s.record.Confirmed = s.outbox.Names.Slot(), max(s.confirmed, s.record.Confirmed)
+	if s.stored.Moved { // the rows have other transaction ids
+		s.record.Horizon = state.Horizon{}
+	}
+	_, err = s.keeper.stateTable.WriteSlot(ctx, s.sql, s.info, s.record)
+	return err
+}
+
+// recovered is what step 3 stores.
+type recovered struct {
+	state  state.State
+	absent Absent
+
+	// The undecided rows to publish are those from this horizon on, unless there are none.
+	undecidedFrom state.Horizon
+	noUndecided   bool
+}
+
+// examine is step 2.
+func (x *recovery) examine(ctx context.Context) (r recovered, err error) {
+	s := x.start
+	if err := s.keeper.slots.AwaitWriters(ctx, s.sql); err != nil {
+		return r, err
+	}
+	if err := x.compare(ctx, &r); err != nil {
+		return r, err
+	}
+	publish, err := x.Decide(s.gap, r.absent)
+	if err != nil || publish || r.absent.Undecided.Len() == 0 {
+		return r, err
+	}
+	// The stream skips every row of S, so the rows that the slot still holds must be listed in any case.
+	r.undecidedFrom.XID, err = s.keeper.slots.OldestInsert(ctx, s.sql, r.state.Until)
+	r.noUndecided = r.undecidedFrom.XID == 0
+	return r, err
+}
+
+func (x *recovery) compare(ctx context.Context, r *recovered) error {
+	s := x.start
+	tx, err := s.sql.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly})
+	if err != nil {
+		return fmt.Errorf("take a snapshot of the table: %w", err)
+	}
+	r.state.Phase = state.Streaming
+	_, err = postgres.Exec(ctx, s.sql, "SET LOCAL idle_in_transaction_session_timeout = 0") // while Kafka is read
+	if err == nil {
+		err = postgres.Query(ctx, s.sql, snapshotSQL).Scan(&r.state.Snapshot)
+	}
+	if err == nil {
+		r.state.Until, err = insertLSN(ctx, s.sql)
+	}
+	if err != nil {
+		return fmt.Errorf("take a snapshot of the table: %w", err)
+	}
+	r.absent, err = x.Compare(ctx, Candidates{Conn: s.sql, Horizon: s.record.Horizon})
+	if err != nil {
+		return err
+	}
+	return tx.Rollback(ctx) // also discards the settings that Compare has made
+}
+
+// store is step 3. The caller has begun a transaction on the connection of the lock.
+func (x *recovery) store(ctx context.Context, r recovered) (listed int64, err error) {
+	s, t := x.start, x.start.keeper.stateTable
+	list, err := t.NewSnapshotList(ctx, x.lock, s.info)
+	if err == nil {
+		err = list.Add(ctx, r.absent.Missing.Each, state.Horizon{})
+	}
+	if err == nil && !r.noUndecided {
+		err = list.Add(ctx, r.absent.Undecided.Each, r.undecidedFrom)
+	}
+	if err == nil {
+		listed, err = list.Sort(ctx)
+	}
+	if err == nil {
+		err = t.WriteState(ctx, x.lock.PgConn(), s.info, r.state)
+	}
+	if err != nil {
+		return 0, err
+	}
+	g := s.gap
+	if g.Open {
+		g.Open, g.To = false, max(g.To, s.confirmed)
+	}
+	g.Recovered = true
+	return listed, t.WriteGap(ctx, x.lock, s.info, g)
+}

@@ -1,0 +1,95 @@
+package state
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
+	"walrelay/internal/store/table"
+)
+
+// SnapshotList replaces the list of an initial snapshot with chosen rows. It holds one chunk in
+// memory. All calls belong in one transaction, on the connection that holds the advisory lock.
+type SnapshotList struct {
+	table  Table
+	conn   *pgx.Conn
+	info   table.Info
+	chunks int32
+}
+
+// NewSnapshotList empties the stored list.
+func (t Table) NewSnapshotList(ctx context.Context, conn *pgx.Conn, v table.Info) (*SnapshotList, error) {
+	return &SnapshotList{table: t, conn: conn, info: v}, t.CancelSnapshot(ctx, conn)
+}
+
+// Add appends the rows whose ids each yields, in any order. Unless from is zero, it omits the rows that are older.
+func (l *SnapshotList) Add(ctx context.Context, each func(yield func(id string) error) error, from Horizon) error {
+	ids := make([]string, 0, chunkRows)
+	err := each(func(id string) (err error) {
+		ids = append(ids, id)
+		if len(ids) == chunkRows {
+			ids, err = ids[:0], l.addChunk(ctx, ids, from)
+		}
+		return err
+	})
+	if err != nil || len(ids) == 0 {
+		return err
+	}
+	return l.addChunk(ctx, ids, from)
+}
+
+func (l *SnapshotList) addChunk(ctx context.Context, ids []string, from Horizon) error {
+	t, list := l.table, "$4::text[]::text"
+	if from != (Horizon{}) {
+		id := "l." + postgres.Ident(t.outbox.Columns.ID)
+		list = fmt.Sprintf("(SELECT array_agg(%s)::text FROM %s l WHERE %s AND %s)",
+			id, t.outbox.Table.SQL(), l.info.Model.IDInSQL(id, "$4::text[]::"+l.info.Model.IDArrayType()), from.NewerSQL("l"))
+	}
+	l.chunks++
+	_, err := postgres.Write(ctx, l.conn, fmt.Sprintf(`/* walrelay:snapshot-add */
+INSERT INTO %s (outbox, shard, table_oid, system_id, snapshot) SELECT $1, $2, $3::oid, system_identifier, %s FROM pg_control_system()
+ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, snapshot = excluded.snapshot, updated_at = now()`,
+		t.SQLName(), list), t.Name(), int32(snapshotShard)+l.chunks, l.info.TableOID, ids)
+	if err != nil {
+		return fmt.Errorf("write the list of rows to %s: %w", t.SQLName(), err)
+	}
+	return nil
+}
+
+// Sort brings the list into polling order, and returns its length. Rows that were deleted meanwhile drop out.
+// It can sort the whole table, so it has no timeout.
+func (l *SnapshotList) Sort(ctx context.Context) (rows int64, err error) {
+	t, model := l.table, l.info.Model
+	id, listed := "l."+postgres.Ident(t.outbox.Columns.ID), fmt.Sprintf("outbox = $1 AND shard BETWEEN %d AND %d", snapshotShard+1, math.MaxInt32)
+	sql := fmt.Sprintf(`/* walrelay:snapshot-sort */
+WITH found AS MATERIALIZED (
+  SELECT %[3]s AS id, (row_number() OVER (ORDER BY %[4]s) - 1) / %[5]d AS chunk
+  FROM %[6]s l JOIN (SELECT unnest(snapshot::%[7]s) FROM %[1]s WHERE %[2]s) w (id) ON %[8]s),
+chunks AS (
+  SELECT s.shard, c.ids FROM (SELECT shard FROM %[1]s WHERE %[2]s AND shard <= %[9]d + $2::int) s
+  LEFT JOIN (SELECT chunk, array_agg(id)::text AS ids FROM found GROUP BY chunk) c ON s.shard = %[9]d + 1 + c.chunk),
+written AS (UPDATE %[1]s s SET snapshot = c.ids FROM chunks c WHERE s.outbox = $1 AND s.shard = c.shard)
+SELECT count(*), count(DISTINCT id) FROM found`,
+		t.SQLName(), listed, id, strings.Join(model.Order, ", "), chunkRows, t.outbox.Table.SQL(), model.IDArrayType(),
+		model.Keys.ID.Operators.Equal(id, "w.id"), snapshotShard)
+	var distinct int64
+	_, err = l.conn.Exec(ctx, "SET LOCAL statement_timeout = 0")
+	if err == nil {
+		err = l.conn.QueryRow(ctx, searchpath.WithUserPath(sql), t.Name(), l.chunks).Scan(&rows, &distinct)
+	}
+	if err != nil {
+		return 0, fmt.Errorf("sort the list of rows in %s: %w", t.SQLName(), err)
+	}
+	if distinct != rows {
+		return 0, &postgres.FatalError{
+			Reason: fmt.Sprintf("cannot list the rows to publish: column %q of %s has duplicate values", t.outbox.Columns.ID, t.outbox.Table),
+			Remedy: "set OUTBOX_COLUMN_ID to a unique column",
+		}
+	}
+	return rows, searchpath.Repin(ctx, l.conn.PgConn())
+}

@@ -1,0 +1,162 @@
+package simulation
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/internal/engine/handover"
+	"walrelay/internal/engine/setup"
+	"walrelay/internal/store/shard"
+	"walrelay/internal/store/state"
+	"walrelay/outbox"
+	"walrelay/test/pgfake"
+)
+
+// DisturbRecovery interferes with the next run of walrelay slot recover.
+type DisturbRecovery struct {
+	KillAt   int  // if not 0, the command is killed at this write to PostgreSQL
+	DropSlot bool // the slot is dropped after the comparison with Kafka
+}
+
+func (a DisturbRecovery) String() string {
+	return fmt.Sprintf("the next walrelay slot recover is killed at write %d, or loses its slot: %v", a.KillAt, a.DropSlot)
+}
+
+func (a DisturbRecovery) do(w *world) { w.disturbance.Store(&a) }
+
+// recoveryWrites exceeds the number of writes to PostgreSQL in a recovery.
+const recoveryWrites = 90
+
+// recoversByCommand reports whether the operator repairs a lost slot with walrelay slot recover. The others
+// mark the published rows, as earlier releases advised.
+func (w *world) recoversByCommand() bool { return w.hasState() && w.plan.Seed%4 != 3 }
+
+// nextDisturbance returns the planned one. Otherwise the seed decides on one for the first recovery.
+func (w *world) nextDisturbance(first bool) DisturbRecovery {
+	if a := w.disturbance.Swap(nil); a != nil {
+		return *a
+	}
+	if !first || w.plan.Seed == 0 {
+		return DisturbRecovery{}
+	}
+	r := rand.New(rand.NewPCG(w.plan.Seed, 0))
+	return DisturbRecovery{KillAt: r.IntN(2 * recoveryWrites), DropSlot: r.IntN(4) == 0}
+}
+
+// recoverSlot runs walrelay slot recover with the settings of a relay that has exited. If it fails, the next
+// relay exits too, and the operator tries again.
+func (w *world) recoverSlot(ctx context.Context, p *process) {
+	n := w.recoveries.Add(1)
+	disturb, host := w.nextDisturbance(n == 1), fmt.Sprintf("10.2.%d.%d", n/250, 1+n%250)
+	o, writes := p.options, new(atomic.Int64)
+	source, _, err := setup.Routed(setup.Settings{
+		Database: o.Database, Outbox: o.Outbox, AfterPublish: o.Relay.AfterPublish, Router: o.Router, Shard: shard.All(o.Relay.Shards)[max(o.Shard, 1)-1],
+		Slot: o.Replication.Slot, Publication: o.Replication.Publication, MessagePrefix: o.Replication.MessagePrefix,
+		Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
+			conn, err := w.postgresNet.From(host)(ctx, network, address)
+			if err != nil {
+				return nil, err
+			}
+			return watchedConn{conn, func() {
+				if writes.Add(1) == int64(disturb.KillAt) {
+					w.ban(host)
+				}
+			}}, nil
+		},
+	})
+	if err != nil {
+		w.violate(NothingRuns, "walrelay slot recover: %v", err)
+		return
+	}
+	slots := setup.Slots(source)
+	slots.Failover, slots.Log = o.Replication.Failover, o.Log
+	var pending []outbox.EventID
+	began := time.Now()
+	listed, err := handover.Recovery{
+		Slots: slots,
+		Compare: func(ctx context.Context, c handover.Candidates) (absent handover.Absent, err error) {
+			absent, pending, err = w.findAbsent(ctx, c, state.For(source).Name())
+			return absent, err
+		},
+		Decide: func(state.Gap, handover.Absent) (bool, error) {
+			if disturb.DropSlot {
+				w.openGap(0)
+				w.pg.DropSlot(slots.Names.Slot())
+			}
+			return true, nil
+		},
+	}.Run(ctx)
+	w.log.add(fmt.Appendf(nil, "t=%.3fs walrelay slot recover ended after %d writes: %d rows, %v\n", time.Since(bubbleStart).Seconds(), writes.Load(), listed, err))
+	if err == nil {
+		for _, id := range pending {
+			w.mark(id, func(m *marks) { m.recovered = began })
+		}
+	}
+}
+
+// findAbsent stands in for the audit. It also returns the events of all pending rows, however old.
+func (w *world) findAbsent(ctx context.Context, c handover.Candidates, name string) (_ handover.Absent, pending []outbox.EventID, err error) {
+	onKafka := make(map[outbox.EventID]bool)
+	if w.ledger.inDoubt() {
+		records, err := w.read(30 * time.Second)
+		if err != nil {
+			return handover.Absent{}, nil, err
+		}
+		for _, r := range records {
+			onKafka[eventOf(r)] = true
+		}
+	}
+	var absent rowIDs
+	var id string
+	var event [16]byte
+	var xid uint64
+	rows, _ := c.Conn.Query(ctx, pgfake.CandidatesSQL, name)
+	_, err = pgx.ForEachRow(rows, []any{&id, &event, &xid}, func() error {
+		pending = append(pending, event)
+		if xid >= c.Horizon.XID && !onKafka[event] && !w.ledger.acked(event) {
+			absent = append(absent, id)
+		}
+		return nil
+	})
+	if c.Horizon.XID == 0 {
+		return handover.Absent{Missing: rowIDs{}, Undecided: absent}, pending, err
+	}
+	return handover.Absent{Missing: absent, Undecided: rowIDs{}}, pending, err
+}
+
+// mustBeRecovered reports whether the event's row was pending during a recovery that no failover has undone.
+// No gap excuses the loss of such an event, unless the relay could not know of that gap.
+func (w *world) mustBeRecovered(e *expected) bool {
+	m := e.marks
+	return !m.recovered.IsZero() && !w.rolledBackSince(m.recovered) && !e.fate.Removed && !m.undone && !m.unrecorded && !w.inUnrecordedGap(e)
+}
+
+type rowIDs []string
+
+func (ids rowIDs) Len() int64 { return int64(len(ids)) }
+
+func (ids rowIDs) Each(yield func(string) error) error {
+	for _, id := range ids {
+		if err := yield(id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// watchedConn calls a function before each write.
+type watchedConn struct {
+	net.Conn
+	beforeWrite func()
+}
+
+func (c watchedConn) Write(b []byte) (int, error) {
+	c.beforeWrite()
+	return c.Conn.Write(b)
+}

@@ -1,0 +1,88 @@
+package simulation
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/relay"
+)
+
+// lostWithKeep returns a plan in which a relay with keep is down while the fault takes its slot and rows are written.
+func lostWithKeep(exact bool, fault Action, more ...Step) Plan {
+	p := Plan{Setup: withStateTable(relay.WAL), Expect: []Exception{Missed}, Steps: append([]Step{
+		{2 * time.Second, Write{Seed: 1, Rows: 20, Keys: 4}},
+		{12 * time.Second, Write{Seed: 2, Rows: 20, Keys: 4}},
+		{13 * time.Second, Kill{Down: 5 * time.Second}},
+		{14 * time.Second, fault},
+		{16 * time.Second, Write{Seed: 3, Rows: 250, Keys: 4}},
+		{19 * time.Second, Write{Seed: 4, Rows: 20, Keys: 4}},
+		{40 * time.Second, Write{Seed: 5, Rows: 20, Keys: 4}},
+	}, more...)}
+	p.Setup.After, p.Setup.Exact, p.Setup.DeadLetters = checkpoint.Keep, exact, true
+	return inTimeOrder(p)
+}
+
+func inTimeOrder(p Plan) Plan {
+	slices.SortStableFunc(p.Steps, func(a, b Step) int { return cmp.Compare(a.At, b.At) })
+	return p
+}
+
+// mustRecover requires that the command has run, and that no event is lost, late or duplicated.
+func mustRecover(t *testing.T, p Plan) Result {
+	t.Helper()
+	p.Expect = nil
+	r := mustPass(t, p)
+	if !strings.Contains(r.Log, "walrelay slot recover ended") || r.Duplicates > 0 || len(r.Excepted) > 0 {
+		t.Fatalf("%d duplicates and exceptions %v; want a recovery without either\n%s\n%s", r.Duplicates, r.Excepted, r.Plan, r.Log)
+	}
+	return r
+}
+
+func TestSlotRecover(t *testing.T) {
+	for _, exact := range []bool{false, true} {
+		sharded := lostWithKeep(exact, DropSlot{}, Step{13 * time.Second, Kill{Relay: 1, Down: 5 * time.Second}})
+		sharded.Setup.Shards = 2
+		for name, p := range map[string]Plan{
+			"dropped":      lostWithKeep(exact, DropSlot{}),
+			"invalidated":  lostWithKeep(exact, LoseSlot{}),
+			"failover":     lostWithKeep(exact, Promote{Bare: true, Down: time.Second}, Step{15500 * time.Millisecond, DropSlot{}}),
+			"lost halfway": lostWithKeep(exact, DropSlot{}, Step{time.Second, DisturbRecovery{DropSlot: true}}),
+			"dead letters": lostWithKeep(exact, DropSlot{},
+				Step{12500 * time.Millisecond, Write{Seed: 6, Rows: 4, Keys: 4, Poison: Refused}}, Step{15 * time.Second, Write{Seed: 7, Rows: 4, Keys: 4, Poison: Refused}}),
+			"shards": sharded,
+		} {
+			t.Run(fmt.Sprintf("%s, exactly-once %v", name, exact), func(t *testing.T) { mustRecover(t, p) })
+		}
+	}
+}
+
+func TestSlotRecoverSurvivesACrashAtAnyStep(t *testing.T) {
+	log := mustRecover(t, lostWithKeep(false, DropSlot{})).Log
+	writes, err := strconv.Atoi(regexp.MustCompile(`ended after (\d+) writes`).FindStringSubmatch(log)[1])
+	if err != nil || writes > recoveryWrites {
+		t.Fatalf("a recovery takes %d writes, want at most %d: %v", writes, recoveryWrites, err)
+	}
+	for n := 1; n <= writes; n++ {
+		mustRecover(t, lostWithKeep(n%2 == 0, DropSlot{}, Step{time.Second, DisturbRecovery{KillAt: n}}))
+	}
+}
+
+// The relay streams past the rows that the publication has omitted. A later recovery must still find them.
+func TestSlotRecoverIncludesAnEarlierGap(t *testing.T) {
+	p := lostWithKeep(false, DropSlot{})
+	for i := 1; i < len(p.Steps); i++ {
+		p.Steps[i].At += 30 * time.Second
+	}
+	p.Steps = append(p.Steps, Step{7 * time.Second, Unpublish{time.Second}}, Step{7500 * time.Millisecond, Write{Seed: 8, Rows: 3, Keys: 1}},
+		Step{20 * time.Second, Write{Seed: 9, Rows: 3, Keys: 1}}, Step{30 * time.Second, Write{Seed: 10, Rows: 3, Keys: 1}})
+	if r := mustPass(t, inTimeOrder(p)); r.Records != r.Events {
+		t.Errorf("%d records for %d events\n%s", r.Records, r.Events, r.Log)
+	}
+}
