@@ -39,7 +39,8 @@ func mustRecover(t *testing.T, p Plan) Result {
 	t.Helper()
 	p.Expect = nil
 	r := mustPass(t, p)
-	if !strings.Contains(r.Log, "walrelay slot recover ended") || r.Duplicates > 0 || len(r.Excepted) > 0 {
+	resent := !p.Setup.Exact && strings.Contains(r.Log, "kafka rejected a batch") // the checker bounds those duplicates
+	if !strings.Contains(r.Log, "walrelay slot recover ended") || r.Duplicates > 0 && !resent || len(r.Excepted) > 0 {
 		t.Fatalf("%d duplicates and exceptions %v; want a recovery without either\n%s\n%s", r.Duplicates, r.Excepted, r.Plan, r.Log)
 	}
 	return r

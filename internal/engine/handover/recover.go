@@ -217,6 +217,11 @@ func (x *recovery) secureSlot(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	if s.gap.Open { // only now is its end known
+		s.gap.To = max(s.gap.To, s.confirmed)
+		s.log.Warn("WAL gap: recovering the rows of this range", "slot", s.outbox.Names.Slot(), "cause", s.gap.Cause,
+			"from_lsn", s.gap.From.String(), "to_lsn", s.gap.To.String(), "recovery", s.gap.Recovery())
+	}
 	s.record.Slot, s.record.Confirmed = s.outbox.Names.Slot(), max(s.confirmed, s.record.Confirmed)
 	if s.stored.Moved { // the rows have other transaction ids
 		s.record.Horizon = state.Horizon{}
@@ -298,9 +303,6 @@ func (x *recovery) store(ctx context.Context, r recovered) (listed int64, err er
 		return 0, err
 	}
 	g := s.gap
-	if g.Open {
-		g.Open, g.To = false, max(g.To, s.confirmed)
-	}
-	g.Recovered = true
+	g.Open, g.Recovered = false, true
 	return listed, t.WriteGap(ctx, x.lock, s.info, g)
 }

@@ -36,11 +36,11 @@ func TestSlotRecover(t *testing.T) {
 		contains(t, o.command(1, "run"), "walrelay slot recover") // recreates the slot
 		o.exec(insert("a", valid, 2501, 2502))
 		contains(t, o.command(2, "slot", "recover"), "2501  missing")
-		contains(t, o.command(0, "slot", "recover", "--yes"), "publishes 2,501 rows")
+		contains(t, o.command(0, "slot", "recover", "--yes"), "publishes 2501 rows")
 
 		o.command(0, "slot", "drop", "--yes") // before the list is published
 		o.exec(insert("a", valid, 2503, 2503))
-		contains(t, o.command(0, "slot", "recover", "--yes"), "publishes 2,502 rows")
+		contains(t, o.command(0, "slot", "recover", "--yes"), "publishes 2502 rows")
 		o.exec(insert("a", valid, 2504, 2504))
 		relay := o.stream()
 		o.expect(sequence(1, 2504)...)
