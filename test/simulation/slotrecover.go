@@ -92,7 +92,8 @@ func (w *world) recoverSlot(ctx context.Context, p *process) {
 			return true, nil
 		},
 	}.Run(ctx)
-	w.log.add(fmt.Appendf(nil, "t=%.3fs walrelay slot recover ended after %d writes: %d rows, %v\n", time.Since(bubbleStart).Seconds(), writes.Load(), listed, err))
+	w.log.add(fmt.Appendf(nil, "t=%.3fs walrelay slot recover ended after %d writes: %d rows, %v\n",
+		time.Since(bubbleStart).Seconds(), writes.Load(), listed, err))
 	if err == nil {
 		for _, id := range pending {
 			w.mark(id, func(m *marks) { m.recovered = began })

@@ -56,7 +56,8 @@ func TestSlotRecover(t *testing.T) {
 			"failover":     lostWithKeep(exact, Promote{Bare: true, Down: time.Second}, Step{15500 * time.Millisecond, DropSlot{}}),
 			"lost halfway": lostWithKeep(exact, DropSlot{}, Step{time.Second, DisturbRecovery{DropSlot: true}}),
 			"dead letters": lostWithKeep(exact, DropSlot{},
-				Step{12500 * time.Millisecond, Write{Seed: 6, Rows: 4, Keys: 4, Poison: Refused}}, Step{15 * time.Second, Write{Seed: 7, Rows: 4, Keys: 4, Poison: Refused}}),
+				Step{12500 * time.Millisecond, Write{Seed: 6, Rows: 4, Keys: 4, Poison: Refused}},
+				Step{15 * time.Second, Write{Seed: 7, Rows: 4, Keys: 4, Poison: Refused}}),
 			"shards": sharded,
 		} {
 			t.Run(fmt.Sprintf("%s, exactly-once %v", name, exact), func(t *testing.T) { mustRecover(t, p) })

@@ -29,7 +29,8 @@ func TestSlotRecordWithHorizon(t *testing.T) {
 	if err := moved.merge(want.text(), 11, false); err != nil || moved.Horizon != (Horizon{}) {
 		t.Errorf("in another cluster: got %+v and error %v; want no horizon", moved, err)
 	}
-	_, err := fmt.Sscanf(want.text(), recordFormat, &earlier.Slot, (*uint64)(&earlier.Confirmed), &earlier.DeletedAt, (*uint64)(&earlier.Verified), &earlier.Timeline)
+	_, err := fmt.Sscanf(want.text(), recordFormat,
+		&earlier.Slot, (*uint64)(&earlier.Confirmed), &earlier.DeletedAt, (*uint64)(&earlier.Verified), &earlier.Timeline)
 	if err != nil || earlier.Timeline != 2 {
 		t.Errorf("an earlier release reads %+v and error %v", earlier, err)
 	}

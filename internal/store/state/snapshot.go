@@ -119,7 +119,8 @@ func (c *SnapshotChunk) Remove(ctx context.Context, conn *pgx.Conn, rows []check
 // keys, because a failover may have given their ids to other rows since.
 func (c *SnapshotChunk) RemoveInherited(ctx context.Context, conn *pgx.Conn, v table.Info, rows []checkpoint.Pending) error {
 	ids, secondaries := checkpoint.KeyStrings(rows)
-	same := fmt.Sprintf("SELECT w.id FROM %s w (id, event_id) JOIN %s l ON %s", v.Model.Keys.Unnest("$3", "$4"), c.table.outbox.Table.SQL(), v.Model.Keys.JoinSQL("l"))
+	same := fmt.Sprintf("SELECT w.id FROM %s w (id, event_id) JOIN %s l ON %s",
+		v.Model.Keys.Unnest("$3", "$4"), c.table.outbox.Table.SQL(), v.Model.Keys.JoinSQL("l"))
 	return c.update(ctx, conn, fmt.Sprintf("(SELECT array_agg(id)::text FROM (SELECT unnest(snapshot::%s) EXCEPT %s) r (id))", c.idType, same), ids, secondaries)
 }
 
