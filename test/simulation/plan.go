@@ -25,6 +25,8 @@ type Plan struct {
 	Settings Settings // of the relays, until a Reconfigure; most need Setup.Extended
 
 	Expect []Exception // any other is a violation; generated plans expect all
+
+	Recovery Disturbance // only without a Seed
 }
 
 // Setup is a scenario's fixed configuration.

@@ -18,17 +18,11 @@ import (
 	"walrelay/test/pgfake"
 )
 
-// DisturbRecovery interferes with the next run of walrelay slot recover.
-type DisturbRecovery struct {
+// Disturbance interferes with the first run of walrelay slot recover.
+type Disturbance struct {
 	KillAt   int  // if not 0, the command is killed at this write to PostgreSQL
 	DropSlot bool // the slot is dropped after the comparison with Kafka
 }
-
-func (a DisturbRecovery) String() string {
-	return fmt.Sprintf("the next walrelay slot recover is killed at write %d, or loses its slot: %v", a.KillAt, a.DropSlot)
-}
-
-func (a DisturbRecovery) do(w *world) { w.disturbance.Store(&a) }
 
 // recoveryWrites exceeds the number of writes to PostgreSQL in a recovery.
 const recoveryWrites = 90
@@ -37,16 +31,16 @@ const recoveryWrites = 90
 // mark the published rows, as earlier releases advised.
 func (w *world) recoversByCommand() bool { return w.hasState() && w.plan.Seed%4 != 3 }
 
-// nextDisturbance returns the planned one. Otherwise the seed decides on one for the first recovery.
-func (w *world) nextDisturbance(first bool) DisturbRecovery {
-	if a := w.disturbance.Swap(nil); a != nil {
-		return *a
+// nextDisturbance returns that of a recovery. In a generated plan, the seed decides it.
+func (w *world) nextDisturbance(first bool) Disturbance {
+	if !first {
+		return Disturbance{}
 	}
-	if !first || w.plan.Seed == 0 {
-		return DisturbRecovery{}
+	if w.plan.Seed == 0 {
+		return w.plan.Recovery
 	}
 	r := rand.New(rand.NewPCG(w.plan.Seed, 0))
-	return DisturbRecovery{KillAt: r.IntN(2 * recoveryWrites), DropSlot: r.IntN(4) == 0}
+	return Disturbance{KillAt: r.IntN(2 * recoveryWrites), DropSlot: r.IntN(4) == 0}
 }
 
 // recoverSlot runs walrelay slot recover with the settings of a relay that has exited. If it fails, the next

@@ -29,6 +29,12 @@ func lostWithKeep(exact bool, fault Action, more ...Step) Plan {
 	return inTimeOrder(p)
 }
 
+func disturbed(exact bool, d Disturbance) Plan {
+	p := lostWithKeep(exact, DropSlot{})
+	p.Recovery = d
+	return p
+}
+
 func inTimeOrder(p Plan) Plan {
 	slices.SortStableFunc(p.Steps, func(a, b Step) int { return cmp.Compare(a.At, b.At) })
 	return p
@@ -54,7 +60,7 @@ func TestSlotRecover(t *testing.T) {
 			"dropped":      lostWithKeep(exact, DropSlot{}),
 			"invalidated":  lostWithKeep(exact, LoseSlot{}),
 			"failover":     lostWithKeep(exact, Promote{Bare: true, Down: time.Second}, Step{15500 * time.Millisecond, DropSlot{}}),
-			"lost halfway": lostWithKeep(exact, DropSlot{}, Step{time.Second, DisturbRecovery{DropSlot: true}}),
+			"lost halfway": disturbed(exact, Disturbance{DropSlot: true}),
 			"dead letters": lostWithKeep(exact, DropSlot{},
 				Step{12500 * time.Millisecond, Write{Seed: 6, Rows: 4, Keys: 4, Poison: Refused}},
 				Step{15 * time.Second, Write{Seed: 7, Rows: 4, Keys: 4, Poison: Refused}}),
@@ -72,7 +78,7 @@ func TestSlotRecoverSurvivesACrashAtAnyStep(t *testing.T) {
 		t.Fatalf("a recovery takes %d writes, want at most %d: %v", writes, recoveryWrites, err)
 	}
 	for n := 1; n <= writes; n++ {
-		mustRecover(t, lostWithKeep(n%2 == 0, DropSlot{}, Step{time.Second, DisturbRecovery{KillAt: n}}))
+		mustRecover(t, disturbed(n%2 == 0, Disturbance{KillAt: n}))
 	}
 }
 

@@ -59,8 +59,7 @@ type world struct {
 	marked      atomic.Bool              // set by markPublished, the operator's recovery from a lost slot
 	markedAfter atomic.Int64             // the server's StateWrites at that time
 
-	recoveries  atomic.Int64                    // runs of walrelay slot recover
-	disturbance atomic.Pointer[DisturbRecovery] // of the next one
+	recoveries atomic.Int64 // runs of walrelay slot recover
 
 	backlogConfirmed atomic.Bool // the operator has set RELAY_EXISTING_ROWS=publish
 	haltWithdrawn    atomic.Bool // the operator has removed RELAY_ON_POISON=halt
