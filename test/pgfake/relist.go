@@ -39,7 +39,7 @@ func (s *Server) relisting() {
 	s.Handle(Statement{Match: Tagged("candidates"), Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"xid", int8}}, Run: s.onList(s.candidates)})
 	s.Handle(Statement{Match: Tagged("snapshot-cancel"), Params: []uint32{text}, Run: s.onList(s.cancelList)})
 	s.Handle(Statement{Match: Tagged("snapshot-add"), Params: []uint32{text, int4, oid, pgtype.TextArrayOID}, Run: s.onList(s.addToList)})
-	s.Handle(Statement{Match: Tagged("snapshot-sort"), Params: []uint32{text, int4}, Columns: []Column{{"rows", int8}, {"ids", int8}}, Run: s.onList(s.sortList)})
+	s.Handle(Statement{Match: Tagged("snapshot-sort"), Params: []uint32{text, oid}, Columns: []Column{{"rows", int8}, {"ids", int8}}, Run: s.onList(s.sortList)})
 	s.Handle(Statement{Match: Tagged("snapshot-chunk"), Params: []uint32{text}, Columns: []Column{{"shard", int4}, {"snapshot", text}},
 		Run: s.onList(s.nextChunk)})
 	s.Handle(Statement{Match: Tagged("snapshot-progress"), Params: []uint32{text, int4, pgtype.TextArrayOID, pgtype.TextArrayOID},

@@ -3,7 +3,6 @@ package state
 import (
 	"context"
 	"fmt"
-	"math"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -65,22 +64,23 @@ ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system
 // It can sort the whole table, so it has no timeout.
 func (l *SnapshotList) Sort(ctx context.Context) (rows int64, err error) {
 	t, model := l.table, l.info.Model
-	id, listed := "l."+postgres.Ident(t.outbox.Columns.ID), fmt.Sprintf("outbox = $1 AND shard BETWEEN %d AND %d", snapshotShard+1, math.MaxInt32)
+	id, listed := "l."+postgres.Ident(t.outbox.Columns.ID), fmt.Sprintf("outbox = $1 AND shard > %d AND snapshot IS NOT NULL", snapshotShard)
 	sql := fmt.Sprintf(`/* walrelay:snapshot-sort */
 WITH found AS MATERIALIZED (
   SELECT %[3]s AS id, (row_number() OVER (ORDER BY %[4]s) - 1) / %[5]d AS chunk
   FROM %[6]s l JOIN (SELECT unnest(snapshot::%[7]s) FROM %[1]s WHERE %[2]s) w (id) ON %[8]s),
-chunks AS (
-  SELECT s.shard, c.ids FROM (SELECT shard FROM %[1]s WHERE %[2]s AND shard <= %[9]d + $2::int) s
-  LEFT JOIN (SELECT chunk, array_agg(id)::text AS ids FROM found GROUP BY chunk) c ON s.shard = %[9]d + 1 + c.chunk),
-written AS (UPDATE %[1]s s SET snapshot = c.ids FROM chunks c WHERE s.outbox = $1 AND s.shard = c.shard)
+written AS (
+  INSERT INTO %[1]s (outbox, shard, table_oid, system_id, snapshot)
+  SELECT $1, %[9]d + 1 + chunk, $2::oid, (SELECT system_identifier FROM pg_control_system()), array_agg(id)::text FROM found GROUP BY chunk
+  ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = excluded.snapshot),
+cleared AS (UPDATE %[1]s SET snapshot = NULL WHERE %[2]s AND shard > %[9]d + 1 + (SELECT coalesce(max(chunk), -1) FROM found))
 SELECT count(*), count(DISTINCT id) FROM found`,
 		t.SQLName(), listed, id, strings.Join(model.Order, ", "), chunkRows, t.outbox.Table.SQL(), model.IDArrayType(),
 		model.Keys.ID.Operators.Equal(id, "w.id"), snapshotShard)
 	var distinct int64
 	_, err = l.conn.Exec(ctx, "SET LOCAL statement_timeout = 0")
 	if err == nil {
-		err = l.conn.QueryRow(ctx, searchpath.WithUserPath(sql), t.Name(), l.chunks).Scan(&rows, &distinct)
+		err = l.conn.QueryRow(ctx, searchpath.WithUserPath(sql), t.Name(), l.info.TableOID).Scan(&rows, &distinct)
 	}
 	if err != nil {
 		return 0, fmt.Errorf("sort the list of rows in %s: %w", t.SQLName(), err)
