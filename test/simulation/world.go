@@ -59,6 +59,8 @@ type world struct {
 	marked      atomic.Bool              // set by markPublished, the operator's recovery from a lost slot
 	markedAfter atomic.Int64             // the server's StateWrites at that time
 
+	recoveries atomic.Int64 // runs of walrelay slot recover
+
 	backlogConfirmed atomic.Bool // the operator has set RELAY_EXISTING_ROWS=publish
 	marking          atomic.Bool // new relays get RELAY_AFTER_PUBLISH=mark, although Setup.After is keep
 	haltWithdrawn    atomic.Bool // the operator has removed RELAY_ON_POISON=halt

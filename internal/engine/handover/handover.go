@@ -131,13 +131,15 @@ func (x *Start) PendingRows(ctx context.Context, verifyLock func(context.Context
 	return rows, nil
 }
 
+const snapshotSQL = "/* walrelay:snapshot */ SELECT pg_current_snapshot()::text"
+
 // snapshotPending takes the MVCC snapshot that divides the rows between polling and streaming. It
 // returns it with the ids of the rows that are pending in it.
 func (x *Start) snapshotPending(ctx context.Context) (snapshot string, rows []string, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	err = pgx.BeginTxFunc(ctx, x.sql, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
-		if err := tx.QueryRow(ctx, "/* walrelay:snapshot */ SELECT pg_current_snapshot()::text").Scan(&snapshot); err != nil {
+		if err := tx.QueryRow(ctx, snapshotSQL).Scan(&snapshot); err != nil {
 			return err
 		}
 		rows, err = x.outbox.FirstIDs(ctx, tx.Conn(), x.info, x.outbox.PendingAboveFloorSQL(x.info), copyLimit+1)
