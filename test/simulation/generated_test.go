@@ -24,6 +24,7 @@ var generators = map[string]func(seed uint64) Plan{
 	"TestMessageScenarios":           generateWithMessages,
 	"TestPooledScenarios":            generatePooled,
 	"TestPooledScenariosWithTenants": generateWithTenants,
+	"TestLeavingKeepScenarios":       generateLeavingKeep,
 }
 
 func generateWithTenants(seed uint64) Plan {

@@ -10,13 +10,7 @@ import (
 	"walrelay/relay"
 )
 
-func TestLeavingKeepScenarios(t *testing.T) {
-	forEachSeed(t, func(t *testing.T, seed uint64) {
-		if r := run(t, generateLeavingKeep(seed)); len(r.Violations) > 0 {
-			t.Errorf("%v\n%s\n%s", r.Violations, r.Plan, r.Log)
-		}
-	})
-}
+func TestLeavingKeepScenarios(t *testing.T) { runGenerated(t, themedRuns(), t.Name()) }
 
 func leavingKeep(exact bool) Setup {
 	s := withStateTable(relay.WAL)

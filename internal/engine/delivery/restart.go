@@ -23,13 +23,14 @@ const (
 	ReasonBlockedKeys       = "blocked_keys"
 	ReasonStateUnlocked     = "state_unlocked"
 	ReasonReshard           = "reshard"
+	ReasonLeftKeep          = "left_keep"
 )
 
 // RestartReasons returns every value of RestartError.Reason.
 func RestartReasons() []string {
 	return []string{
 		ReasonGap, ReasonProtocol, ReasonSchemaChanged, ReasonSubscriber, ReasonYielded, ReasonAsked,
-		ReasonReleased, ReasonTopicAvailability, ReasonBlockedKeys, ReasonStateUnlocked, ReasonReshard,
+		ReasonReleased, ReasonTopicAvailability, ReasonBlockedKeys, ReasonStateUnlocked, ReasonReshard, ReasonLeftKeep,
 	}
 }
 
@@ -56,7 +57,7 @@ var (
 	ErrStateUnlocked = routine(ReasonStateUnlocked, "restarting the session because walrelay_state is no longer locked")
 
 	// ErrKeptRowsMarked ends a session that has marked the rows that RELAY_AFTER_PUBLISH=keep has published.
-	ErrKeptRowsMarked = routine("left_keep", "restarting the session to complete the change from RELAY_AFTER_PUBLISH=keep")
+	ErrKeptRowsMarked = routine(ReasonLeftKeep, "restarting the session to complete the change from RELAY_AFTER_PUBLISH=keep")
 
 	// ErrCutover ends a stream at the LSN from which walrelay reshard assigns transactions to other
 	// shards. It recurs until all earlier events are published.

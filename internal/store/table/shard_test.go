@@ -1,9 +1,12 @@
 package table
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/store/shard"
@@ -25,7 +28,7 @@ func TestShardFilterIsComparedExactly(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		o.Publication, o.Shard = "whole", shard.ID{Index: 2, Count: 4}
+		o.Names, o.Shard = wholePublication{}, shard.ID{Index: 2, Count: 4}
 		conn := db.Connect(t)
 		if _, err := conn.Exec(t.Context(), "SET ROLE pg_monitor"); err != nil { // it has no privilege on the table
 			t.Fatal(err)
@@ -56,3 +59,10 @@ func TestShardFilterIsComparedExactly(t *testing.T) {
 		}
 	})
 }
+
+// wholePublication names the publication of the table without shards.
+type wholePublication struct{ StreamNames }
+
+func (wholePublication) Resolve(context.Context, *pgx.Conn, outbox.Table) error { return nil }
+
+func (wholePublication) TablePublication() string { return "whole" }
