@@ -98,10 +98,14 @@ func (m *sources) Unknown(ctx context.Context, conn *pgx.Conn, v table.Info, ran
 			return publish, false, err
 		}
 	}
+	remedy := "run " + m.outbox.Command("slot recover") + ", which finds the rows that Kafka lacks, and start walrelay again"
+	if m.outbox.MessagePrefix != "" {
+		remedy += "; the logical messages that the slot held cannot be recovered, so the application must resend them"
+	}
 	return false, false, &postgres.FatalError{
 		Reason: fmt.Sprintf("the slot of table %s is gone, and it holds %s (%s) that are not marked: "+
 			"RELAY_AFTER_PUBLISH=keep does not record which are on Kafka", m.outbox.Table, rows, age),
-		Remedy: "run " + m.outbox.Command("slot recover") + ", which finds the rows that Kafka lacks, and start walrelay again",
+		Remedy: remedy,
 	}
 }
 

@@ -103,7 +103,7 @@ func TestImportsPointOneWay(t *testing.T) {
 // The sources know the slot's status, but not its life cycle: that belongs to package handover. Without
 // slot.Manager, slot.Planner and slot.Apply, they have no means to create, drop or advance a slot.
 func TestSourcesDoNotChangeSlots(t *testing.T) {
-	readOnly := []string{"CheckStandbys", "DefaultName", "Lag", "NewNames", "Status"}
+	readOnly := []string{"CheckStandbys", "DefaultName", "Lag", "NewNames", "Status", "Terminate"} // Terminate ends a walsender
 	command := regexp.MustCompile(`(?i)(create|drop|alter|copy)_(logical_)?replication_slot`)
 	sources := 0
 	for _, p := range listPackages(t) {

@@ -119,6 +119,7 @@ func (r *reader) follow(page string) {
 		switch kind, block := text[at[2]:at[3]], text[at[4]:at[5]]; {
 		case kind == "sh":
 			r.execute(where, block)
+			r.output = onCurrentVersion(r.output)
 		case kind == "ini":
 			r.checkProductionSettings(where, block)
 		case r.shows(where, block):

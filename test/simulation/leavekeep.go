@@ -45,8 +45,12 @@ func refusedToLeaveKeep(err error) bool {
 	return ok && strings.HasPrefix(fatal.Remedy, "set RELAY_AFTER_PUBLISH=keep again")
 }
 
-// hadGap reports whether the slot has missed WAL at any time, other than before its creation.
+// hadGap reports whether the slot has missed WAL at any time, other than before its creation. After a
+// failover, a relay cannot tell that from a slot that is ahead of the stored progress.
 func (w *world) hadGap() bool {
+	if slices.ContainsFunc(w.plan.Steps, func(s Step) bool { _, ok := s.Action.(Promote); return ok }) {
+		return true
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return len(w.gaps) > 1 || len(w.gaps) == 1 && (w.plan.Setup.Slot || w.gaps[0].open)

@@ -55,7 +55,8 @@ func (o *Outbox) MarkUnlocked(ctx context.Context, conn *pgx.Conn, v Info, ids [
 	tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:mark-kept */ WITH locked AS MATERIALIZED (
   SELECT l.tableoid AS part, l.ctid AS tuple FROM %[1]s l WHERE %[2]s AND %[3]s%[4]s FOR UPDATE SKIP LOCKED)
 UPDATE %[1]s o SET %[5]s WHERE o.ctid = ANY (ARRAY(SELECT tuple FROM locked)) AND ((o.tableoid, o.ctid) IN (SELECT part, tuple FROM locked)) IS TRUE`,
-		o.Table.SQL(), v.Model.IDInSQL("l."+postgres.Ident(o.Columns.ID), "$1::text[]::"+v.Model.IDArrayType()), o.PendingSQL(v), o.GuardSQL("AND"), v.MarkSQL()), ids)
+		o.Table.SQL(), v.Model.IDInSQL("l."+postgres.Ident(o.Columns.ID), "$1::text[]::"+v.Model.IDArrayType()),
+		o.PendingSQL(v), o.GuardSQL("AND"), v.MarkSQL()), ids)
 	if err != nil {
 		return 0, fmt.Errorf("mark %d rows of %s: %w", len(ids), o.Table, err)
 	}

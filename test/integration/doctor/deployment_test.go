@@ -97,7 +97,8 @@ func (c *deployment) runDoctor(t *testing.T, more map[string]string) (bad []find
 	if code := cmd.ProcessState.ExitCode(); code != 0 != failed || code > 1 {
 		t.Errorf("exit code %d, %v, after:\n%s", code, err, out)
 	}
-	return bad, out
+	// The minor version of the test server is not part of a deployment, and no test can upgrade it.
+	return slices.DeleteFunc(bad, func(f finding) bool { return strings.HasPrefix(f.line, "warn  version") }), out
 }
 
 var step = regexp.MustCompile(`^(psql>|\$|set|do|then) +(.*)$`)

@@ -117,7 +117,7 @@ func TestKeepRequiresDecisionAfterSlotLoss(t *testing.T) {
 	dropSlot(t, f)
 	for _, stale := range []string{"skip", "publish", ""} {
 		f.Setenv("RELAY_EXISTING_ROWS", stale)
-		contains(t, fmt.Sprint(f.Relay(t).Wait(t)), "is gone", "holds 5 rows", "UPDATE", "RELAY_EXISTING_ROWS=publish")
+		contains(t, fmt.Sprint(f.Relay(t).Wait(t)), "is gone", "holds 5 rows", "walrelay slot recover")
 	}
 
 	f.DB.Exec(t, "UPDATE outbox SET published_at = now() WHERE id <= 3")

@@ -284,7 +284,7 @@ func TestAdviceThatDropsTheSlotNamesTheMessages(t *testing.T) {
 	if output := operator(t, f, "slot", "drop", "--yes"); !strings.Contains(output, "logical messages: they are LOST") {
 		t.Errorf("slot drop does not warn:\n%s", output)
 	}
-	if err := f.Relay(t).Wait(t); err == nil || !strings.Contains(err.Error(), "a reset would lose those messages") {
+	if err := f.Relay(t).Wait(t); err == nil || !strings.Contains(err.Error(), "logical messages that the slot held cannot be recovered") {
 		t.Errorf("the recovery advice does not warn: %v", err)
 	}
 }
