@@ -22,7 +22,7 @@ func recoverSlot(w *world, r *rand.Rand) {
 	args := []string{"slot", "recover", "--yes", "--undecided", "publish"}
 	interrupted := fixture.Command(w.t, w.f.Environ(), args...)
 	w.wait(time.Duration(r.Int64N(int64(500 * time.Millisecond))))
-	interrupted.Kill(w.t)
+	interrupted.KillIfRunning(w.t)
 	complete := func() {
 		err := until(fixture.Within(w.t, recoverLimit), "walrelay slot recover succeeds", func() (bool, string) {
 			command := fixture.Command(w.t, w.f.Environ(), args...) // it fails while the Kafka transaction of the killed relay is open

@@ -48,7 +48,7 @@ func refusedToLeaveKeep(err error) bool {
 // hadGap reports whether the slot has missed WAL at any time, other than before its creation. After a
 // failover, a relay cannot tell that from a slot that is ahead of the stored progress.
 func (w *world) hadGap() bool {
-	if slices.ContainsFunc(w.plan.Steps, func(s Step) bool { _, ok := s.Action.(Promote); return ok }) {
+	if slices.ContainsFunc(w.plan.Steps, func(s Step) bool { _, ok := s.Do.(Promote); return ok }) {
 		return true
 	}
 	w.mu.Lock()

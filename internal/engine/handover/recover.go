@@ -142,6 +142,10 @@ func (x *recovery) checkApplies(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	_, gap, err := t.ReadSlot(ctx, s.sql)
+	if err != nil {
+		return err
+	}
 	if last.AfterPublish == "" {
 		last.AfterPublish = string(x.Slots.Outbox.AfterPublish)
 	}
@@ -151,14 +155,14 @@ func (x *recovery) checkApplies(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return err
-	case stored.Phase == state.Unknown:
+	case stored.Phase == state.Unknown && !gap.Unrecovered(): // a restore can have removed the phase
 		return &postgres.FatalError{Reason: fmt.Sprintf("no relay has published table %s", s.outbox.Table), Remedy: "check DATABASE_URL and OUTBOX_TABLE"}
 	case !last.Keeps():
 		return &postgres.FatalError{
 			Reason: fmt.Sprintf("table %s is published with RELAY_AFTER_PUBLISH=%s, so a relay recovers from a gap by itself", s.outbox.Table, last.AfterPublish),
 			Remedy: "start the relay",
 		}
-	case stored.Phase != state.Streaming:
+	case stored.Phase != state.Streaming && stored.Phase != state.Unknown:
 		return &postgres.FatalError{
 			Reason: fmt.Sprintf("a relay has begun to publish the unmarked rows of table %s", s.outbox.Table),
 			Remedy: "let a relay run until it streams, and then repeat this command",
