@@ -31,6 +31,9 @@ var mistakes = []mistake{
 		want: "warn  wal limit", contains: "disk is full", todo: "wal limit"},
 	{name: "no free slot", sql: []string{"SELECT pg_create_physical_replication_slot('standby')", "ALTER SYSTEM SET max_replication_slots = 1"}, restart: true,
 		want: "fail  slots", contains: "all 1 replication slots", cleanup: "SELECT pg_drop_replication_slot('standby')"},
+	{name: "no walsenders", sql: []string{"ALTER SYSTEM SET max_wal_senders = 0"}, restart: true, want: "fail  replication", contains: "max_wal_senders is 0"},
+	{name: "idle slots expire", from: 18, sql: []string{"ALTER SYSTEM SET idle_replication_slot_timeout = '1h'"}, restart: true,
+		want: "warn  idle slot", contains: "idle_replication_slot_timeout"},
 	{name: "role lacks REPLICATION", sql: []string{"ALTER ROLE walrelay NOREPLICATION"},
 		want: "fail  replication", contains: `role "walrelay" lacks the REPLICATION attribute`},
 	{name: "role lacks UPDATE", sql: []string{"REVOKE UPDATE (published_at) ON outbox FROM walrelay"},
@@ -123,7 +126,8 @@ func TestDoctorFindsEachMistake(t *testing.T) {
 // atProvider imitates Amazon RDS, which allows neither ALTER SYSTEM nor the REPLICATION attribute.
 func (c *deployment) atProvider(t *testing.T) {
 	for _, statement := range []string{
-		"CREATE ROLE rds_superuser", "ALTER ROLE walrelay NOREPLICATION", "ALTER SYSTEM SET wal_level = 'replica'", "ALTER SYSTEM SET max_slot_wal_keep_size = -1",
+		"CREATE ROLE rds_superuser", "CREATE ROLE rds_replication", "ALTER ROLE walrelay NOREPLICATION",
+		"ALTER SYSTEM SET wal_level = 'replica'", "ALTER SYSTEM SET max_slot_wal_keep_size = -1",
 	} {
 		c.db.Exec(t, statement)
 	}
@@ -140,6 +144,15 @@ func (c *deployment) atProvider(t *testing.T) {
 		if !strings.Contains(out, want) {
 			t.Errorf("%q is missing:\n%s", want, out)
 		}
+	}
+	// Only Amazon's build of PostgreSQL lets the members of that role replicate, so the finding remains here.
+	for _, f := range bad {
+		if strings.HasPrefix(f.line, "fail  replication") {
+			c.applyFix(t, f, nil)
+		}
+	}
+	if c.db.Text(t, "SELECT pg_has_role('walrelay', 'rds_replication', 'USAGE')::text") != "true" {
+		t.Error("the GRANT has not made the relay's role a member of rds_replication")
 	}
 }
 

@@ -1,11 +1,14 @@
 package doctor
 
 import (
+	"encoding/json"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/test/integration/fixture"
 )
@@ -15,6 +18,7 @@ import (
 type cure struct {
 	name        string
 	partitioned bool     // the outbox has daily partitions
+	setup       []string // NAME=value, or a walrelay command for an administrator; applied in order before the role is created
 	env         []string // NAME=value, set after the role is created
 	sql         string   // {role}, {pub} and {db} are replaced
 	check, text string   // of the finding
@@ -31,7 +35,17 @@ const (
 		FOR name IN SELECT conname FROM pg_constraint WHERE conrelid = 'outbox'::regclass AND contype IN ('p', 'u') LOOP
 			EXECUTE format('ALTER TABLE outbox DROP CONSTRAINT %I', name); END LOOP;
 		FOR name IN SELECT indexrelid::regclass FROM pg_index WHERE indrelid = 'outbox'::regclass LOOP EXECUTE 'DROP INDEX ' || name; END LOOP; END $$; `
-	addID = `ALTER TABLE .*?(UNIQUE|\)) and set`
+	addID     = `ALTER TABLE .*?(UNIQUE|\)) and set`
+	alterSlot = `ALTER_REPLICATION_SLOT .*\)`
+	// Only the integer id identifies a row.
+	noEventID  = "DROP TABLE outbox_dead_letter; ALTER TABLE outbox DROP event_id; "
+	allTables  = "DROP PUBLICATION {pub}; CREATE PUBLICATION {pub} FOR ALL TABLES WITH (publish = 'insert')"
+	otherTable = "CREATE TABLE other (id int PRIMARY KEY); ALTER PUBLICATION {pub} ADD TABLE other; "
+)
+
+var (
+	messages     = []string{"RELAY_AFTER_PUBLISH=keep", "RELAY_KEEP_DEAD_LETTERS=true", "REPLICATION_MESSAGE_PREFIX=outbox"}
+	emitFunction = append(slices.Clone(messages), "migrate up")
 )
 
 var cures = []cure{
@@ -71,6 +85,28 @@ var cures = []cure{
 	{name: "a generated column", from: 18, env: []string{"OUTBOX_COLUMN_PARTITION_KEY=shop"}, sql: generated, check: "publication"},
 	{name: "a generated column and a column list", from: 18, env: []string{"OUTBOX_COLUMN_PARTITION_KEY=shop"}, sql: generated + readd + "(id)",
 		check: "publication"},
+	{name: "a nullable creation time", sql: noEventID + "ALTER TABLE outbox ALTER created_at DROP NOT NULL", env: []string{"OUTBOX_COLUMN_EVENT_ID=-"},
+		check: "row ids", prose: "ALTER TABLE .*"},
+	{name: "no creation time", sql: noEventID + "ALTER TABLE outbox DROP created_at", env: []string{"OUTBOX_COLUMN_EVENT_ID=-"},
+		check: "row ids", prose: "BEGIN; .* COMMIT"},
+	{name: "row security and a snapshot", env: []string{"RELAY_AFTER_PUBLISH=keep", "RELAY_EXISTING_ROWS=publish"}, check: "snapshot", text: "could hide rows",
+		sql: "ALTER TABLE outbox DROP published_at, ENABLE ROW LEVEL SECURITY"},
+	{name: "all tables and keep", from: 19, env: []string{"RELAY_AFTER_PUBLISH=keep"}, sql: allTables, check: "publication", text: "EXCEPT",
+		prose: "BEGIN; .* COMMIT"},
+	{name: "an emit function without a prefix", setup: emitFunction, env: []string{"REPLICATION_MESSAGE_PREFIX="}, check: "messages", prose: "DROP FUNCTION .*"},
+	{name: "an emit function with another prefix", setup: emitFunction, env: []string{"REPLICATION_MESSAGE_PREFIX=other"}, check: "emit function",
+		text: "instead of", prose: "DROP FUNCTION .*"},
+	{name: "recorded messages", setup: append(slices.Clone(messages), "slot create --yes"), env: []string{"REPLICATION_MESSAGE_PREFIX="}, check: "messages",
+		text: "would skip", prose: "DELETE FROM .*"},
+	{name: "messages and another table", setup: messages, sql: otherTable + "ALTER PUBLICATION {pub} SET (publish = 'insert, update')", check: "publication",
+		text: "includes other tables", prose: "BEGIN; .* COMMIT"},
+	{name: "messages and all tables", setup: messages, sql: allTables, check: "publication", text: "includes other tables", prose: "BEGIN; .* COMMIT"},
+	{name: "no failover slot", from: 17, setup: []string{"REPLICATION_FAILOVER=false", "slot create --yes"}, env: []string{"REPLICATION_FAILOVER=true"},
+		check: "failover", prose: alterSlot},
+	{name: "an unwanted failover slot", from: 17, setup: []string{"REPLICATION_FAILOVER=true", "slot create --yes"}, env: []string{"REPLICATION_FAILOVER=false"},
+		check: "failover", prose: alterSlot},
+	{name: "messages without a failover slot", from: 17, setup: append(slices.Clone(messages), "REPLICATION_FAILOVER=false", "slot create --yes"),
+		check: "message failover", prose: alterSlot},
 }
 
 func TestPrintedStatementsEndTheirFinding(t *testing.T) {
@@ -94,6 +130,13 @@ func (c cure) prepare(t *testing.T) *fixture.Fixture {
 	if major < c.from || c.until != 0 && major > c.until {
 		t.Skipf("not on PostgreSQL %d", major)
 	}
+	for _, step := range c.setup {
+		if name, value, ok := strings.Cut(step, "="); ok {
+			f.Setenv(name, value)
+		} else if b := fixture.Command(t, f.Environ(), strings.Fields(step)...); b.Code(t) != 0 {
+			t.Fatal(b.Log())
+		}
+	}
 	names := strings.NewReplacer("{role}", f.UseRelayRole(t), "{pub}", f.DB.Name, "{db}", f.DB.Name)
 	f.DB.Exec(t, names.Replace("INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '1', 'OrderCreated', '{}'); "+c.sql))
 	for _, setting := range c.env {
@@ -103,11 +146,23 @@ func (c cure) prepare(t *testing.T) *fixture.Fixture {
 	return f
 }
 
-// findings returns the warnings and failures that match.
+// findings returns the warnings, failures and open checklist items that match.
 func (c cure) findings(t *testing.T, f *fixture.Fixture) []fixture.Finding {
-	return slices.DeleteFunc(f.Doctor(t), func(found fixture.Finding) bool {
-		return found.Check != c.check || found.Status != "warn" && found.Status != "fail" || !strings.Contains(found.Text, c.text)
+	return slices.DeleteFunc(withChecklist(t, f), func(found fixture.Finding) bool {
+		return found.Check != c.check || !slices.Contains([]string{"warn", "fail", "todo"}, found.Status) || !strings.Contains(found.Text, c.text)
 	})
+}
+
+// withChecklist returns doctor's findings, followed by the open items of its checklist.
+func withChecklist(t *testing.T, f *fixture.Fixture) []fixture.Finding {
+	b := fixture.Command(t, f.Environ(), "doctor", "--json")
+	b.Code(t)
+	out := b.Log()
+	var report struct{ Findings, Checklist []fixture.Finding }
+	if err := json.NewDecoder(strings.NewReader(out[max(0, strings.Index(out, "{\n")):])).Decode(&report); err != nil {
+		t.Fatalf("%v:\n%s", err, out)
+	}
+	return append(report.Findings, report.Checklist...)
 }
 
 func (c cure) test(t *testing.T) {
@@ -120,11 +175,27 @@ func (c cure) test(t *testing.T) {
 		if step.How == "sql" {
 			f.DB.Exec(t, step.Text)
 		} else if statement := regexp.MustCompile(c.prose).FindString(step.Text); statement != "" {
-			f.DB.Exec(t, strings.TrimSuffix(statement, " and set"))
+			execute(t, f, strings.TrimSuffix(statement, " and set"), strings.Contains(step.Text, "replication=database"))
 		}
 	}
 	if left := c.findings(t, f); len(left) > 0 {
 		t.Errorf("after %+v: %+v", found[0].Fix, left)
+	}
+}
+
+// execute runs a statement as a superuser, on a replication connection if the instruction asks for one.
+func execute(t *testing.T, f *fixture.Fixture, statement string, replication bool) {
+	if !replication {
+		f.DB.Exec(t, statement)
+		return
+	}
+	conn, err := pgconn.Connect(t.Context(), f.DB.URL()+"&replication=database")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close(t.Context())
+	if _, err := conn.Exec(t.Context(), statement).ReadAll(); err != nil {
+		t.Fatalf("%s: %v", statement, err)
 	}
 }
 
