@@ -73,6 +73,11 @@ func TestGeneratorDrawsEveryAction(t *testing.T) {
 			}
 		}
 	}
+	for _, step := range generateLeavingKeep(1).Steps { // Generate never changes a setting
+		if change, ok := step.Do.(ChangeAfter); ok {
+			drawn.add(kind(change), 1)
+		}
+	}
 	files, err := filepath.Glob("*.go")
 	if err != nil {
 		t.Fatal(err)
