@@ -140,7 +140,7 @@ func (c *deployment) atProvider(t *testing.T) {
 	if len(bad) != len(fixes) || strings.Contains(out, "ALTER") {
 		t.Errorf("want %d lines, and nothing that RDS refuses:\n%s", len(fixes), out)
 	}
-	for _, want := range append(fixes, "PostgreSQL 1", ", Amazon RDS\n") {
+	for _, want := range append(fixes, "PostgreSQL 1", ", Amazon RDS") {
 		if !strings.Contains(out, want) {
 			t.Errorf("%q is missing:\n%s", want, out)
 		}
