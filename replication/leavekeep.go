@@ -8,6 +8,7 @@ import (
 
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/leader"
 	"walrelay/internal/store/table"
 )
 
@@ -85,6 +86,16 @@ func (x *settling) awaitServerCheck(ctx context.Context) error {
 			if ok {
 				return nil
 			}
+		}
+	}
+}
+
+// awaitOwnRelease gives the walsender of the session that marked the rows up to a second to release the lock. If this
+// relay became a standby instead, another would take over and repeat the work, and the two could alternate forever.
+func (s *Source) awaitOwnRelease(ctx context.Context, probe *leader.Lock) {
+	for attempt := 0; attempt < 100 && !s.next.keptMarked.IsZero(); attempt++ {
+		if free, err := probe.IsFree(ctx); free || err != nil || postgres.Sleep(ctx, 10*time.Millisecond) != nil {
+			return // the caller meets the same error
 		}
 	}
 }
