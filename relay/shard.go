@@ -68,19 +68,11 @@ func (g *shardGate) admit(ctx context.Context, conn *pgx.Conn, v table.Info, has
 	}
 	g.sources.shared.ShardedByAggregateID = v.ShardedByAggregateID && !g.sources.outbox.IgnoresPartitionKey
 	stored, leavesKeep, err := state.For(&g.sources.outbox).CheckSettings(ctx, conn, v, g.sources.wal != nil)
-	var marked bool
-	if leavesKeep {
-		marked, err = g.sources.wal.KeptRowsMarked(ctx, conn, v)
-	}
 	if err != nil {
 		return delivery.Admission{}, err
 	}
-	a := delivery.Admission{StopAt: l.StopAt, LeavingKeep: leavesKeep && !marked}
-	err = g.recordSettings(ctx, conn, v, stored, a)
-	if marked && err == nil {
-		g.sources.log.Info("the change from RELAY_AFTER_PUBLISH=keep is complete")
-	}
-	return a, err
+	a := delivery.Admission{StopAt: l.StopAt, LeavingKeep: leavesKeep}
+	return a, g.recordSettings(ctx, conn, v, stored, a)
 }
 
 // recordSettings stores the settings for the next leader and walrelay reshard. If PostgreSQL refuses the

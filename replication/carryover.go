@@ -29,8 +29,6 @@ type nextSession struct {
 	missed    []string                // ids of pending rows that the stream never delivered
 	discarded map[checkpoint.Row]bool // events to skip
 	sweep     sweepPosition
-
-	keptMarked time.Time // start time of the server on which the rows of keep were all marked, or zero
 }
 
 // recordSession saves the resume state of a session that has ended with err.

@@ -46,7 +46,6 @@ func (s *Source) Verify(ctx context.Context, sql *pgx.Conn) (table.Info, error) 
 // that lock and stream end together. A standby waits on its SQL connection and uses no walsender.
 func (s *Source) acquireLeadership(ctx context.Context, sql *pgx.Conn, tableOID uint32) (*pgconn.PgConn, *leader.Lock, error) {
 	for probe := leader.New(sql.PgConn(), tableOID, s.Outbox.Shard); ; {
-		s.awaitOwnRelease(ctx, probe)
 		probe.OnRequest = s.Shared.OnTakeoverRequest
 		err := probe.AwaitFree(ctx, func() {
 			s.setPhase(PhaseStandby)

@@ -2,13 +2,11 @@ package replication
 
 import (
 	"context"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
-	"walrelay/internal/store/leader"
 	"walrelay/internal/store/table"
 )
 
@@ -16,8 +14,8 @@ import (
 // finds those as the reconciliation scan finds missed rows: they are still pending although the stream is settled
 // past a later fence. Without a gap, the slot has delivered them, so they are on Kafka or dead-lettered.
 //
-// Once none is left, the session restarts, and the next one stores the new setting while it holds the advisory lock.
-// A crash or another leader in between only repeats the work.
+// Once none is left, the session stores the new setting and restarts. That write follows the marks in the WAL, so no
+// failover can preserve it without them. A crash or another leader before it only repeats the work.
 
 // markKeptRows replaces the reconciliation scan in a session that leaves keep. It returns when ctx is cancelled, or
 // when it has requested the restart.
@@ -28,7 +26,7 @@ func (x *settling) markKeptRows(ctx context.Context) {
 		err := w.markAll(ctx)
 		switch {
 		case err == nil:
-			x.source.next.keptMarked = x.origin.serverStarted
+			x.log.Info("the change from RELAY_AFTER_PUBLISH=keep is complete")
 			x.requestRestart(delivery.ErrKeptRowsMarked)
 			return
 		case ctx.Err() == nil && err.Error() != lastError:
@@ -41,7 +39,7 @@ func (x *settling) markKeptRows(ctx context.Context) {
 	}
 }
 
-// markAll returns nil once every row that keep has published is marked.
+// markAll returns nil once every row that keep has published is marked, and the new setting is stored.
 func (w *sweep) markAll(ctx context.Context) error {
 	x := w.session
 	conn, err := x.connectSameServer(ctx)
@@ -68,10 +66,20 @@ func (w *sweep) markAll(ctx context.Context) error {
 			return err
 		}
 		marked, err := x.outbox.MarkUnlocked(ctx, conn, x.info, kept)
-		if err != nil || len(seen) < sweepRows && marked >= len(kept) {
+		if err != nil {
 			return err
 		}
+		if len(seen) < sweepRows && marked >= len(kept) {
+			return x.storeMark(ctx, conn)
+		}
 	}
+}
+
+// storeMark is not interrupted by the end of the session, so that a change that is stored is also logged.
+func (x *settling) storeMark(ctx context.Context, conn *pgx.Conn) error {
+	ctx, done := context.WithTimeout(context.WithoutCancel(ctx), finalTimeout)
+	defer done()
+	return x.source.stateTable.LeaveKeep(ctx, conn, x.info, x.origin.pid)
 }
 
 // awaitServerCheck waits until a check of the slot and the publication that began after the call has found no gap.
@@ -88,33 +96,4 @@ func (x *settling) awaitServerCheck(ctx context.Context) error {
 			}
 		}
 	}
-}
-
-// awaitOwnRelease gives the walsender of the session that marked the rows up to a second to release the lock. If this
-// relay became a standby instead, another would take over and repeat the work, and the two could alternate forever.
-func (s *Source) awaitOwnRelease(ctx context.Context, probe *leader.Lock) {
-	for attempt := 0; attempt < 100 && !s.next.keptMarked.IsZero(); attempt++ {
-		if free, err := probe.IsFree(ctx); free || err != nil || postgres.Sleep(ctx, 10*time.Millisecond) != nil {
-			return // the caller meets the same error
-		}
-	}
-}
-
-// KeptRowsMarked reports whether an earlier session of this process has marked all rows that keep has published. That is
-// void if another relay has been the leader since, or if PostgreSQL has restarted and may have lost those updates.
-func (s *Source) KeptRowsMarked(ctx context.Context, conn *pgx.Conn, v table.Info) (bool, error) {
-	if s.next.keptMarked.IsZero() {
-		return false, nil
-	}
-	started, _, err := postgres.StartTimeAndLSN(ctx, conn)
-	if err != nil {
-		return false, err
-	}
-	progress, err := s.stateTable.ReadProgress(ctx, conn, v, s.keeper.StreamName())
-	if err != nil {
-		return false, err
-	}
-	marked := started.Equal(s.next.keptMarked) && progress.Process == s.keeper.Process()
-	s.next.keptMarked = time.Time{}
-	return marked, nil
 }

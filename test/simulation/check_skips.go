@@ -12,6 +12,8 @@ import (
 type skip struct {
 	slot string
 	at   time.Time
+
+	leavingKeep bool // the latest stream began a change from keep, and has not completed it
 }
 
 // skipReport matches the log line of slot.Apply for an advance, and for a drop by the disk guard.
@@ -27,7 +29,8 @@ func (j *journal) ownSkips() []skip {
 // No exception covers that, even if the skipped WAL happened to hold no event.
 func (w *world) checkSkips(deletesSeen map[string]time.Time) {
 	for _, s := range w.log.ownSkips() {
-		if seen := deletesSeen[s.slot]; w.plan.Setup.After == checkpoint.Keep || !seen.IsZero() && seen.Before(s.at) {
+		keeps := w.plan.Setup.After == checkpoint.Keep && !w.plan.Setup.LeavesKeep || s.leavingKeep
+		if seen := deletesSeen[s.slot]; keeps || !seen.IsZero() && seen.Before(s.at) {
 			w.violateAt(s.at.Sub(w.began), Delivered, "a relay dropped or advanced slot %s although events exist only in the WAL", s.slot)
 		}
 	}

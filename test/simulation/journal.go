@@ -23,6 +23,7 @@ type journal struct {
 	kafkaLoss   bool // a relay has reported that Kafka lost records
 	deleted     []deletedRow
 	skips       []skip
+	leavingKeep bool
 	woken       int // temporary slots that began to stream
 }
 
@@ -56,7 +57,12 @@ func (j *journal) add(line []byte) {
 		j.deleted = append(j.deleted, deletedRow{n, row, time.Now()})
 	}
 	if m := skipReport.FindSubmatch(line); m != nil {
-		j.skips = append(j.skips, skip{string(m[1]) + string(m[2]), time.Now()})
+		j.skips = append(j.skips, skip{string(m[1]) + string(m[2]), time.Now(), j.leavingKeep})
+	}
+	if bytes.Contains(line, []byte("changing from RELAY_AFTER_PUBLISH=keep")) {
+		j.leavingKeep = true
+	} else if bytes.Contains(line, []byte(changeComplete)) || bytes.Contains(line, []byte("msg=streaming ")) {
+		j.leavingKeep = false
 	}
 	if bytes.Contains(line, []byte("waking pooled tables from the WAL")) {
 		j.woken++

@@ -12,6 +12,8 @@ import (
 	"walrelay/relay"
 )
 
+const changeComplete = "the change from RELAY_AFTER_PUBLISH=keep is complete"
+
 // ChangeAfter changes RELAY_AFTER_PUBLISH between keep and mark, and replaces the relays one after the other. It
 // needs Setup.LeavesKeep.
 type ChangeAfter struct {

@@ -19,7 +19,18 @@ func leavingKeep(exact bool) Setup {
 	return s
 }
 
-const changeComplete = "the change from RELAY_AFTER_PUBLISH=keep is complete"
+// A relay on a distant database needs longer to reconnect than a standby needs to take over.
+func TestLeavingKeepWithAStandby(t *testing.T) {
+	s := leavingKeep(false)
+	s.Relays, s.Delay = 2, 100*time.Millisecond
+	r := mustPass(t, Plan{Setup: s, Steps: []Step{
+		{10 * time.Second, Write{Seed: 1, Rows: 5, Keys: 2}},
+		{15 * time.Second, ChangeAfter{To: checkpoint.Mark}},
+	}})
+	if n := strings.Count(r.Log, changeComplete); n != 1 {
+		t.Errorf("the change was completed %d times, want once:\n%s", n, r.Log)
+	}
+}
 
 // No row that keep has published is published again, and afterwards the relay recovers from a lost slot by itself.
 func TestLeavingKeep(t *testing.T) {

@@ -57,7 +57,7 @@ var (
 	ErrStateUnlocked = routine(ReasonStateUnlocked, "restarting the session because walrelay_state is no longer locked")
 
 	// ErrKeptRowsMarked ends a session that has marked the rows that RELAY_AFTER_PUBLISH=keep has published.
-	ErrKeptRowsMarked = routine(ReasonLeftKeep, "restarting the session to complete the change from RELAY_AFTER_PUBLISH=keep")
+	ErrKeptRowsMarked = routine(ReasonLeftKeep, "restarting the session after the change from RELAY_AFTER_PUBLISH=keep")
 
 	// ErrCutover ends a stream at the LSN from which walrelay reshard assigns transactions to other
 	// shards. It recurs until all earlier events are published.

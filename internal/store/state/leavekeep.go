@@ -2,6 +2,7 @@ package state
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
@@ -95,6 +96,24 @@ func (t Table) readKeepFacts(ctx context.Context, conn *pgx.Conn, v table.Info) 
 	}
 	n, _, err := t.outbox.CountPending(ctx, conn, v, 1)
 	return keepFacts{phase: s.Phase, unrecovered: gap.Unrecovered(), snapshot: record.UnfinishedSnapshot, pending: n > 0}, err
+}
+
+// LeaveKeep stores mark as the setting. It requires that the backend with this PID still holds an advisory lock, because
+// the successor of a former leader may run with keep.
+func (t Table) LeaveKeep(ctx context.Context, conn *pgx.Conn, v table.Info, lockPID int32) error {
+	s, err := t.ReadSettings(ctx, conn, v)
+	if err != nil {
+		return err
+	}
+	s.AfterPublish = string(checkpoint.Mark)
+	leads := fmt.Sprintf(" WHERE EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND granted AND pid = %d)", lockPID)
+	if err := t.writeSettings(ctx, conn, v, s, leads+t.outbox.GuardSQL("AND")); err != nil {
+		return err
+	}
+	if s, err = t.ReadSettings(ctx, conn, v); err == nil && s.Keeps() {
+		return errors.New("the relay is no longer the leader")
+	}
+	return err
 }
 
 // UnrecoveredError refuses to leave keep after a gap.
