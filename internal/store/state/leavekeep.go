@@ -110,7 +110,8 @@ func (t Table) LeaveKeep(ctx context.Context, conn *pgx.Conn, v table.Info, lock
 	if err := t.writeSettings(ctx, conn, v, s, leads+t.outbox.GuardSQL("AND")); err != nil {
 		return err
 	}
-	if s, err = t.ReadSettings(ctx, conn, v); err == nil && s.Keeps() {
+	s, err = t.ReadSettings(ctx, conn, v)
+	if err == nil && s.Keeps() {
 		return errors.New("the relay is no longer the leader")
 	}
 	return err
