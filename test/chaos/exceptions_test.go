@@ -27,7 +27,8 @@ const rewindLimit = 2 * time.Second
 // back, and a new leader does not know the progress that the former one had yet to store.
 func (l *ledger) confirmedException(d duplicate) exception {
 	rewound := slices.ContainsFunc(l.mu.restarts, func(restart time.Time) bool {
-		return restart.Before(d.again.at) && restart.Sub(d.previous.at).Abs() < rewindLimit
+		// After an outage of Kafka, an event is acknowledged long after it was produced.
+		return restart.Before(d.again.at) && min(restart.Sub(d.previous.at).Abs(), restart.Sub(d.confirmed).Abs()) < rewindLimit
 	})
 	if rewound && d.again.producer != d.previous.producer {
 		return forgotten

@@ -59,6 +59,7 @@ type confirmation struct {
 type duplicate struct {
 	*event
 	previous, again record
+	confirmed       time.Time // when it was first seen to be confirmed; set by confirmedBefore
 }
 
 // ledger tracks all committed events and consumed records. For debugging, it also logs the event
@@ -178,7 +179,7 @@ func (l *ledger) read(r *kgo.Record, generation int) {
 	_, streamed := harness.HeaderOf(r, "position")
 	e.copies = append(e.copies, record{at: r.Timestamp, offset: r.Offset, producer: r.ProducerID, fromTable: !streamed})
 	if n := len(e.copies); n > 1 {
-		l.mu.duplicates = append(l.mu.duplicates, duplicate{e, e.copies[n-2], e.last()})
+		l.mu.duplicates = append(l.mu.duplicates, duplicate{event: e, previous: e.copies[n-2], again: e.last()})
 		return
 	}
 	close(l.mu.moved)
@@ -262,6 +263,7 @@ func (l *ledger) confirmedBefore() (all []duplicate) {
 		}
 		m := l.mu.confirmations[i-1]
 		if at, known := index[r.event]; known && at < m.n {
+			r.confirmed = l.mu.confirmations[slices.IndexFunc(l.mu.confirmations, func(c confirmation) bool { return at < c.n })].at
 			all = append(all, r)
 		}
 	}
