@@ -139,6 +139,11 @@ func IsHeld(ctx context.Context, conn *pgx.Conn, tableOID uint32) (bool, error) 
 	return len(holders.Shards) > 0, err
 }
 
+// HoldsSQL returns the SQL condition that a backend holds an advisory lock.
+func HoldsSQL(pid int32) string {
+	return fmt.Sprintf("EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND granted AND pid = %d)", pid)
+}
+
 // LedTables returns the OIDs of the database's unsharded tables that have a leader.
 func LedTables(ctx context.Context, conn *pgx.Conn) (map[uint32]bool, error) {
 	var oid uint32

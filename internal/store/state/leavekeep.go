@@ -9,6 +9,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/leader"
 	"walrelay/internal/store/table"
 )
 
@@ -106,7 +107,7 @@ func (t Table) LeaveKeep(ctx context.Context, conn *pgx.Conn, v table.Info, lock
 		return err
 	}
 	s.AfterPublish = string(checkpoint.Mark)
-	leads := fmt.Sprintf(" WHERE EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND granted AND pid = %d)", lockPID)
+	leads := " WHERE " + leader.HoldsSQL(lockPID)
 	if err := t.writeSettings(ctx, conn, v, s, leads+t.outbox.GuardSQL("AND")); err != nil {
 		return err
 	}
