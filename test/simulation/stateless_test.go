@@ -35,3 +35,17 @@ func TestAdviceRecoversFromALostSlotWithoutState(t *testing.T) { // seed 8833403
 		}
 	}
 }
+
+// The SQL connection is idle while the creation of a slot waits, and may be gone by the end. If the
+// slot remained, a standby would stream from it and leave out the row that committed meanwhile.
+func TestSlotThatLacksRowsIsDroppedWithoutTheSQLConnection(t *testing.T) { // seed 14227040
+	const ms = time.Millisecond
+	setup := plain(checkpoint.Delete)
+	setup.Relays = 2
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{800 * ms, DropSlot{}}, {820 * ms, Write{Seed: 1, Rows: 1, Keys: 1, How: Slow, Late: 3000 * ms}}, {2700 * ms, Terminate{}},
+	}})
+	if r.Records != 1 || !strings.Contains(r.Log, "it was just created") {
+		t.Errorf("%d records, want 1 and a dropped slot\n%s", r.Records, r.Log)
+	}
+}

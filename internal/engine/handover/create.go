@@ -85,11 +85,20 @@ func (x *Start) checkNewSlot(ctx context.Context) error {
 		err = fmt.Errorf("create slot: %w", cerr)
 	}
 	if err != nil && x.keeper.setup.creating {
-		// Drop the unused slot, or the next session would assume that it has every pending row.
-		return errors.Join(err, x.keeper.drop(ctx, x.sql, reasonUnchecked))
+		return errors.Join(err, x.dropNewSlot(ctx))
 	}
 	x.keeper.setup.creating = false
 	return err
+}
+
+// dropNewSlot drops a slot that the next leader would assume to have every pending row. Either connection
+// may have been lost during the creation, and this process may not be the next leader.
+func (x *Start) dropNewSlot(ctx context.Context) error {
+	if x.keeper.slots.UndoCreate(ctx, x.repl, reasonUnchecked) != nil {
+		return x.keeper.drop(ctx, x.sql, reasonUnchecked)
+	}
+	x.keeper.forgetSlot()
+	return nil
 }
 
 // checkNoPending fails if conn sees pending rows that are not to be skipped.

@@ -190,10 +190,14 @@ func (k *Keeper) discard(ctx context.Context, sql *pgx.Conn, v table.Info, w slo
 func (k *Keeper) drop(ctx context.Context, sql *pgx.Conn, reason string) error {
 	err := slot.Apply(ctx, sql, k.log, slot.Change{Slot: k.outbox.Names.Slot(), Owner: k.slots.Owner(), Reason: reason, Grace: walsenderGrace})
 	if err == nil {
-		k.setup.prepared, k.setup.creating = 0, false
-		k.polled.stop()
+		k.forgetSlot()
 	}
 	return err
+}
+
+func (k *Keeper) forgetSlot() {
+	k.setup.prepared, k.setup.creating = 0, false
+	k.polled.stop()
 }
 
 func ignoreForeign(err error) error {

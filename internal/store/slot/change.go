@@ -52,8 +52,8 @@ const (
 	releasePoll    = 20 * time.Millisecond // short, so that Apply retries before a relay reconnects
 )
 
-// Apply is the only function that drops or advances a slot or terminates a walsender. It verifies
-// the owner before every attempt and returns a *ForeignError if the slot has another one.
+// Apply is the only function that drops or advances a slot that may have been read, or terminates a walsender.
+// It verifies the owner before every attempt and returns a *ForeignError if the slot has another one.
 // Dropping a slot that does not exist succeeds.
 func Apply(ctx context.Context, conn *pgx.Conn, log *slog.Logger, c Change) error {
 	ctx, done := postgres.WithTimeout(ctx)

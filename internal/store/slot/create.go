@@ -54,6 +54,16 @@ func (m *Manager) Create(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn
 	return nil
 }
 
+// UndoCreate drops the slot that Create has just made, through the same connection. Nobody has read
+// that slot, so it needs none of the checks of Apply.
+func (m *Manager) UndoCreate(ctx context.Context, repl *pgconn.PgConn, reason string) error {
+	if _, err := postgres.QuerySimple(ctx, repl, fmt.Sprintf(`DROP_REPLICATION_SLOT "%s"`, m.Names.Slot())); err != nil {
+		return fmt.Errorf("drop slot %q: %w", m.Names.Slot(), err)
+	}
+	m.Log.Info("slot dropped", "slot", m.Names.Slot(), "reason", reason)
+	return nil
+}
+
 // WakePrefix begins the name of a temporary slot that only wakes pooled tables.
 const WakePrefix = DefaultName + "_wake_"
 

@@ -167,3 +167,27 @@ func TestKeepStartsFromNowWithoutAState(t *testing.T) {
 	dropSlot(t, f)
 	contains(t, fmt.Sprint(f.Relay(t).Wait(t)), "already holds 2 unpublished rows")
 }
+
+// Without walrelay_state, the next relay would assume that a remaining slot has every pending row.
+func TestSlotThatLacksARowIsDropped(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Bare(), fixture.Set("RELAY_AFTER_PUBLISH", "keep"))
+	f.DB.Exec(t, "CREATE TABLE outbox (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, event_id uuid NOT NULL DEFAULT gen_random_uuid(), "+
+		"aggregate_type text, aggregate_id text, event_type text, payload jsonb)")
+	f.DB.Exec(t, `CREATE PUBLICATION "`+f.Slot+`" FOR TABLE outbox WITH (publish = 'insert')`)
+	writer := f.DB.Connect(t)
+	if _, err := writer.Exec(t.Context(), "BEGIN; INSERT INTO outbox (aggregate_type, aggregate_id, event_type) VALUES ('Order', 'a', 'created')"); err != nil {
+		t.Fatal(err)
+	}
+	r := f.Relay(t)
+	const slots = "SELECT count(*) FROM pg_replication_slots WHERE database = current_database()"
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", slots)
+	f.DB.Exec(t, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = current_database() AND application_name LIKE 'walrelay%' AND backend_type = 'client backend'")
+	if _, err := writer.Exec(t.Context(), "COMMIT"); err != nil {
+		t.Fatal(err)
+	}
+	contains(t, fmt.Sprint(r.Wait(t)), "already holds 1 unpublished row")
+	if n := f.DB.Text(t, slots); n != "0" {
+		t.Errorf("%s slots remain, want 0", n)
+	}
+}
