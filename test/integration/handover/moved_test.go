@@ -182,7 +182,8 @@ func TestSlotThatLacksARowIsDropped(t *testing.T) {
 	r := f.Relay(t)
 	const slots = "SELECT count(*) FROM pg_replication_slots WHERE database = current_database()"
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", slots)
-	f.DB.Exec(t, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = current_database() AND application_name LIKE 'walrelay%' AND backend_type = 'client backend'")
+	f.DB.Exec(t, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = current_database() "+
+		"AND application_name LIKE 'walrelay%' AND backend_type = 'client backend'")
 	if _, err := writer.Exec(t.Context(), "COMMIT"); err != nil {
 		t.Fatal(err)
 	}
