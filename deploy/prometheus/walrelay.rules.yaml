@@ -1,13 +1,14 @@
 # Alerts for walrelay. Each has a section with its name in docs/runbook.md.
 #
 # An outbox is identified by the labels job, pipeline and shard. Scrape the replicas of one
-# deployment as one job, and different deployments as different jobs.
+# deployment as one job, and different deployments as different jobs. The alerts also keep the label
+# namespace, by which the Prometheus Operator routes them to a team's receivers.
 groups:
   - name: walrelay
     rules:
       # Events are not being delivered, or data is at risk.
       - alert: OutboxEventsWait
-        expr: max by (job, pipeline, shard) (outbox_lag_seconds) > 300
+        expr: max by (namespace, job, pipeline, shard) (outbox_lag_seconds) > 300
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -18,8 +19,8 @@ groups:
       - alert: OutboxSlotLagging
         # outbox_lag_seconds is absent if the table cannot show whether events wait, as with RELAY_AFTER_PUBLISH=keep.
         expr: |
-          max by (job, pipeline, shard) (walrelay_slot_lag_seconds) > 300
-          unless max by (job, pipeline, shard) (outbox_lag_seconds)
+          max by (namespace, job, pipeline, shard) (walrelay_slot_lag_seconds) > 300
+          unless max by (namespace, job, pipeline, shard) (outbox_lag_seconds)
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -28,7 +29,7 @@ groups:
           runbook: docs/runbook.md#outboxslotlagging
 
       - alert: OutboxTopicUnavailable
-        expr: max by (job, pipeline) (walrelay_topics_unavailable unless walrelay_standby == 1) > 0
+        expr: max by (namespace, job, pipeline) (walrelay_topics_unavailable unless walrelay_standby == 1) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -38,10 +39,10 @@ groups:
 
       - alert: OutboxSlotFillsDisk
         expr: |
-          max by (job, pipeline, shard) (walrelay_slot_over_limit) == 1
-          or max by (job, pipeline, shard) (walrelay_slot_wal_status{status=~"unreserved|lost"}) == 1
-          or max by (job, pipeline, shard) (predict_linear(walrelay_slot_retained_bytes[30m], 4 * 3600)) > 50e9
-             and max by (job, pipeline, shard) (walrelay_slot_retained_bytes) > 5e9
+          max by (namespace, job, pipeline, shard) (walrelay_slot_over_limit) == 1
+          or max by (namespace, job, pipeline, shard) (walrelay_slot_wal_status{status=~"unreserved|lost"}) == 1
+          or max by (namespace, job, pipeline, shard) (predict_linear(walrelay_slot_retained_bytes[30m], 4 * 3600)) > 50e9
+             and max by (namespace, job, pipeline, shard) (walrelay_slot_retained_bytes) > 5e9
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -50,7 +51,7 @@ groups:
           runbook: docs/runbook.md#outboxslotfillsdisk
 
       - alert: OutboxWALGap
-        expr: time() - max by (job, pipeline, shard) (walrelay_wal_gap_timestamp_seconds{recovery="incomplete"}) < 86400
+        expr: time() - max by (namespace, job, pipeline, shard) (walrelay_wal_gap_timestamp_seconds{recovery="incomplete"}) < 86400
         labels: {severity: critical}
         annotations:
           summary: 'Events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} may be missing: part of the WAL was not delivered'
@@ -58,7 +59,7 @@ groups:
           runbook: docs/runbook.md#outboxwalgap
 
       - alert: OutboxWALGap
-        expr: time() - max by (job, pipeline, shard) (walrelay_wal_gap_timestamp_seconds{recovery="table"}) < 3600
+        expr: time() - max by (namespace, job, pipeline, shard) (walrelay_wal_gap_timestamp_seconds{recovery="table"}) < 3600
         labels: {severity: warning}
         annotations:
           summary: 'Part of the WAL of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} was not delivered; pending rows are published from the table'
@@ -66,7 +67,7 @@ groups:
           runbook: docs/runbook.md#outboxwalgap
 
       - alert: OutboxEventsSetAside
-        expr: sum by (job, pipeline, shard) (max by (job, pipeline, shard, reason) (outbox_set_aside{reason=~"poison|behind"})) > 0
+        expr: sum by (namespace, job, pipeline, shard) (max by (namespace, job, pipeline, shard, reason) (outbox_set_aside{reason=~"poison|behind"})) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -75,7 +76,7 @@ groups:
           runbook: docs/runbook.md#outboxeventssetaside
 
       - alert: OutboxEventsPaused
-        expr: max by (job, pipeline, shard) (outbox_set_aside{reason="paused"}) > 0
+        expr: max by (namespace, job, pipeline, shard) (outbox_set_aside{reason="paused"}) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -88,10 +89,10 @@ groups:
         # OUTBOX_TABLES, whose names contain a dot, may be dropped, so the next two lines match them
         # only if a relay still lists them or the whole job is gone.
         expr: |
-          max by (job, pipeline, shard) (outbox_led) == 0
-          or max by (job, pipeline) (max_over_time(outbox_led{pipeline!~".*[.].*"}[1d])) unless max by (job, pipeline) (outbox_led)
-          or max by (job, pipeline) (walrelay_pipeline_failed{pipeline=~".*[.].*"}) unless max by (job, pipeline) (outbox_led)
-          or max by (job) (max_over_time(outbox_led{pipeline=~".*[.].*"}[1d])) unless max by (job) (walrelay_pipeline_failed)
+          max by (namespace, job, pipeline, shard) (outbox_led) == 0
+          or max by (namespace, job, pipeline) (max_over_time(outbox_led{pipeline!~".*[.].*"}[1d])) unless max by (namespace, job, pipeline) (outbox_led)
+          or max by (namespace, job, pipeline) (walrelay_pipeline_failed{pipeline=~".*[.].*"}) unless max by (namespace, job, pipeline) (outbox_led)
+          or max by (namespace, job) (max_over_time(outbox_led{pipeline=~".*[.].*"}[1d])) unless max by (namespace, job) (walrelay_pipeline_failed)
           or absent(max_over_time(outbox_led[1d]))
         for: 2m
         labels: {severity: critical}
@@ -104,9 +105,9 @@ groups:
         # Service discovery may remove a target instead of reporting it as down. The second condition
         # therefore matches a single relay in a job that had several for most of the last day.
         expr: |
-          count by (job) (up == 0) and count by (job) (walrelay_build_info)
-          or count by (job) (walrelay_build_info) == 1
-             and quantile_over_time(0.5, count by (job) (walrelay_build_info)[1d:5m]) >= 2
+          count by (namespace, job) (up == 0) and count by (namespace, job) (walrelay_build_info)
+          or count by (namespace, job) (walrelay_build_info) == 1
+             and quantile_over_time(0.5, count by (namespace, job) (walrelay_build_info)[1d:5m]) >= 2
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -115,7 +116,7 @@ groups:
           runbook: docs/runbook.md#outboxreplicalost
 
       - alert: OutboxTableDropped
-        expr: sum by (job, pipeline, shard, table) (increase(walrelay_tables_dropped_total[1h])) > 0
+        expr: sum by (namespace, job, pipeline, shard, table) (increase(walrelay_tables_dropped_total[1h])) > 0
         labels: {severity: critical}
         annotations:
           summary: 'The {{ $labels.table }} table of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} was dropped'
@@ -124,7 +125,7 @@ groups:
 
       - alert: OutboxPipelineFailed
         # The average also catches a pipeline that runs briefly between failures.
-        expr: max by (job, pipeline, shard) (avg_over_time(walrelay_pipeline_failed[1m])) > 0.1
+        expr: max by (namespace, job, pipeline, shard) (avg_over_time(walrelay_pipeline_failed[1m])) > 0.1
         for: 3m
         labels: {severity: critical}
         annotations:
@@ -133,7 +134,7 @@ groups:
           runbook: docs/runbook.md#outboxpipelinefailed
 
       - alert: OutboxKafkaLostRecords
-        expr: sum by (job, pipeline) (increase(walrelay_sink_data_loss_total[1h])) > 0
+        expr: sum by (namespace, job, pipeline) (increase(walrelay_sink_data_loss_total[1h])) > 0
         labels: {severity: critical}
         annotations:
           summary: 'Kafka lost acknowledged events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}'
@@ -143,8 +144,8 @@ groups:
       - alert: OutboxRecordsWaitForTopic
         # Records wait in memory for KAFKA_UNKNOWN_TOPIC_WAIT, and then as dead letters.
         expr: |
-          max by (job, pipeline) (walrelay_sink_records_waiting) > 0
-          or max by (job, pipeline) (walrelay_dead_letters_awaiting_topic) > 0
+          max by (namespace, job, pipeline) (walrelay_sink_records_waiting) > 0
+          or max by (namespace, job, pipeline) (walrelay_dead_letters_awaiting_topic) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -153,7 +154,7 @@ groups:
           runbook: docs/runbook.md#outboxrecordswaitfortopic
 
       - alert: OutboxFallbackToPolling
-        expr: max by (job, pipeline) (walrelay_fallback) == 1
+        expr: max by (namespace, job, pipeline) (walrelay_fallback) == 1
         for: 30m
         labels: {severity: warning}
         annotations:
@@ -162,7 +163,7 @@ groups:
           runbook: docs/runbook.md#outboxfallbacktopolling
 
       - alert: OutboxPauseForgotten
-        expr: max by (job, pipeline) (walrelay_paused + walrelay_topics_paused) > 0
+        expr: max by (namespace, job, pipeline) (walrelay_paused + walrelay_topics_paused) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -171,7 +172,7 @@ groups:
           runbook: docs/runbook.md#outboxpauseforgotten
 
       - alert: OutboxTopicAtRisk
-        expr: max by (job, pipeline) (walrelay_sink_topics_at_risk unless ignoring (reason) walrelay_standby == 1) > 0
+        expr: max by (namespace, job, pipeline) (walrelay_sink_topics_at_risk unless ignoring (reason) walrelay_standby == 1) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -180,7 +181,7 @@ groups:
           runbook: docs/runbook.md#outboxtopicatrisk
 
       - alert: OutboxRetentionFails
-        expr: max by (job, pipeline) (walrelay_retention_failing) == 1
+        expr: max by (namespace, job, pipeline) (walrelay_retention_failing) == 1
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -189,7 +190,7 @@ groups:
           runbook: docs/runbook.md#outboxretentionfails
 
       - alert: OutboxPartitionsRunOut
-        expr: max by (job, pipeline) (walrelay_retention_partitions_ahead) < 7
+        expr: max by (namespace, job, pipeline) (walrelay_retention_partitions_ahead) < 7
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -199,7 +200,7 @@ groups:
 
       # Service-level thresholds.
       - alert: OutboxPendingHigh
-        expr: max by (job, pipeline, shard) (outbox_pending) > 1000
+        expr: max by (namespace, job, pipeline, shard) (outbox_pending) > 1000
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -208,7 +209,7 @@ groups:
           runbook: docs/runbook.md#outboxpendinghigh
 
       - alert: OutboxLagHigh
-        expr: max by (job, pipeline, shard) (outbox_lag_seconds) > 60
+        expr: max by (namespace, job, pipeline, shard) (outbox_lag_seconds) > 60
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -219,8 +220,8 @@ groups:
       - alert: OutboxSlotLagging
         # If the table shows the delay too, OutboxLagHigh fires instead.
         expr: |
-          max by (job, pipeline, shard) (walrelay_slot_lag_seconds) > 60
-          unless max by (job, pipeline, shard) (outbox_lag_seconds) > 60
+          max by (namespace, job, pipeline, shard) (walrelay_slot_lag_seconds) > 60
+          unless max by (namespace, job, pipeline, shard) (outbox_lag_seconds) > 60
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -231,8 +232,8 @@ groups:
       - alert: OutboxPublishErrors
         # The rate stays high for five minutes after an outage, so the errors must also be recent.
         expr: |
-          sum by (job, pipeline, shard, reason) (rate(outbox_publish_errors_total[5m])) > 0.01
-          and sum by (job, pipeline, shard, reason) (outbox_publish_errors_total > outbox_publish_errors_total offset 1m)
+          sum by (namespace, job, pipeline, shard, reason) (rate(outbox_publish_errors_total[5m])) > 0.01
+          and sum by (namespace, job, pipeline, shard, reason) (outbox_publish_errors_total > outbox_publish_errors_total offset 1m)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -243,8 +244,8 @@ groups:
       - alert: OutboxTickSlow
         # The second condition requires that the cycles of the last minute are slow too, for the same reason.
         expr: |
-          histogram_quantile(0.95, sum by (job, pipeline, shard, le) (rate(outbox_worker_tick_duration_seconds_bucket[5m]))) > 1
-          and histogram_quantile(0.95, sum by (job, pipeline, shard, le) (
+          histogram_quantile(0.95, sum by (namespace, job, pipeline, shard, le) (rate(outbox_worker_tick_duration_seconds_bucket[5m]))) > 1
+          and histogram_quantile(0.95, sum by (namespace, job, pipeline, shard, le) (
             outbox_worker_tick_duration_seconds_bucket - outbox_worker_tick_duration_seconds_bucket offset 1m >= 0)) > 1
         for: 5m
         labels: {severity: warning}

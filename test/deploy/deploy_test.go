@@ -150,6 +150,14 @@ func TestEveryAlertHasItsCommandAndItsSection(t *testing.T) {
 	}
 }
 
+func TestEveryAlertKeepsTheNamespace(t *testing.T) {
+	for _, grouping := range regexp.MustCompile(`\b(?:by|on) \(.*?\)`).FindAllString(read(t, rules), -1) {
+		if !strings.Contains(grouping, "namespace") {
+			t.Errorf("%q drops the label namespace", grouping)
+		}
+	}
+}
+
 func TestRules(t *testing.T) {
 	promtool, err := exec.LookPath("promtool")
 	if err != nil {

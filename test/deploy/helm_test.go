@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"go.yaml.in/yaml/v3"
+
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )
@@ -43,16 +45,18 @@ func TestChartValidatesValues(t *testing.T) {
 		mustRun(t, "", "helm", "lint", "--strict", chart, "-f", values)
 	}
 	for set, want := range map[string]string{
-		"image=":                            "image is required",
-		"replicaCount=3":                    "replicaCount",
-		"sidecars[0].name=proxy":            "image",
-		"prometheusRule.runbookURL=wiki":    "runbookURL",
-		"shards=0":                          "shards",
-		"memoryMiB=8":                       "memoryMiB",
-		"pipelines.Orders.shards=2":         "Orders",
-		"secrets.KAFKA_TLS_CA.name=ca":      "key",
-		"env.RELAY_MEMORY_LIMIT=1GiB":       "set memoryMiB",
-		"pipelines.shop.env.RELAY_SHARDS=2": "set shards",
+		"image=":                                   "image is required",
+		"replicaCount=3":                           "replicaCount",
+		"sidecars[0].name=proxy":                   "image",
+		"prometheusRule.runbookURL=wiki":           "runbookURL",
+		"prometheusRule.alertLabels.a-b=c":         "a-b",
+		"prometheusRule.alertLabels.severity=page": "severity",
+		"shards=0":                                 "shards",
+		"memoryMiB=8":                              "memoryMiB",
+		"pipelines.Orders.shards=2":                "Orders",
+		"secrets.KAFKA_TLS_CA.name=ca":             "key",
+		"env.RELAY_MEMORY_LIMIT=1GiB":              "set memoryMiB",
+		"pipelines.shop.env.RELAY_SHARDS=2":        "set shards",
 	} {
 		_, err := run(t, "", "helm", "template", "walrelay", chart, "-f", exampleValues, "--set", set)
 		if _, message, _ := strings.Cut(fmt.Sprint(err), "\n"); !strings.Contains(message, want) {
@@ -158,6 +162,19 @@ func TestChartLinksAlertsToTheRunbook(t *testing.T) {
 	if got, want := strings.Count(rendered, "runbook: https://wiki.example.com/runbook#outbox"), strings.Count(read(t, rules), "- alert:"); got != want {
 		t.Errorf("%d alerts have the runbook's URL, want %d", got, want)
 	}
+}
+
+// An alert has the namespace of its relay or, if no relay exists, that of the release.
+func TestChartLabelsAlerts(t *testing.T) {
+	harness.Only(t, harness.Packaging)
+	dir := t.TempDir()
+	rendered := mustRun(t, "", "helm", "template", "shop", chart, "--namespace=platform", "-f", allFeatures)
+	spec, err := yaml.Marshal(byKind(t, write(t, dir+"/all.yaml", rendered))["PrometheusRule"]["spec"])
+	if err != nil {
+		t.Fatal(err)
+	}
+	write(t, dir+"/rules.yaml", string(spec))
+	mustRun(t, "", "promtool", "test", "rules", write(t, dir+"/test.yaml", read(t, "testdata/alert-labels.yaml")))
 }
 
 // environment returns a container's env entries, with the pod's secrets in a temporary directory.

@@ -74,7 +74,10 @@ serviceMonitor:
 # The alerts cover every relay that Prometheus scrapes, so enable them in only one release.
 prometheusRule:
   enabled: false
+  # Labels of the PrometheusRule object, by which a Prometheus selects it.
   labels: {}
+  # Labels to add to every alert, for routing in Alertmanager, such as team: shop. They cannot replace severity.
+  alertLabels: {}
   # Where your copy of docs/runbook.md is served, for the alerts' runbook annotation.
   runbookURL: ""
 

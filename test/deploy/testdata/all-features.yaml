@@ -23,7 +23,7 @@ migration:
     PIPELINE_BILLING_EU_DATABASE_URL: {name: billing-owner, key: url}
 networkPolicy: {enabled: true}
 serviceMonitor: {enabled: true, labels: {release: prometheus}}
-prometheusRule: {enabled: true, runbookURL: "https://wiki.example.com/runbook", labels: {release: prometheus}}
+prometheusRule: {enabled: true, runbookURL: "https://wiki.example.com/runbook", alertLabels: {team: checkout}, labels: {release: prometheus}}
 serviceAccountName: relay
 podAnnotations: {team: shop}
 nodeSelector: {kubernetes.io/os: linux}
