@@ -38,20 +38,6 @@ spec:
   selector:
     matchLabels: {app.kubernetes.io/name: "walrelay"}
 ---
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: "walrelay"
-  labels: {app.kubernetes.io/name: "walrelay"}
-data:
-  KAFKA_BROKERS: "kafka.kafka.svc:9093"
-  KAFKA_SASL_MECHANISM: "SCRAM-SHA-512"
-  KAFKA_SASL_USERNAME: "walrelay"
-  KAFKA_TLS: "true"
-  LOG_FORMAT: "json"
-  RELAY_MEMORY_LIMIT: "64MiB"
-  ROUTER_SERVICE: "shop"
----
 # For Prometheus, which must also scrape relays that are not ready.
 apiVersion: v1
 kind: Service
@@ -80,8 +66,6 @@ spec:
   template:
     metadata:
       labels: {app.kubernetes.io/name: "walrelay"}
-      annotations:
-        checksum/env: d011b5cb6fe9722728c1776dcf17975e578a1f32277c9b4a957e7312c23cf5ae
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -123,11 +107,16 @@ spec:
           volumeMounts:
             - {name: secrets, mountPath: /run/secrets/walrelay, readOnly: true}
             - {name: tmp, mountPath: /tmp} # lets "walrelay audit" sort in one pass
-          envFrom:
-            - configMapRef: {name: "walrelay"}
           env:
-            - {name: DATABASE_URL_FILE, value: /run/secrets/walrelay/DATABASE_URL}
-            - {name: KAFKA_SASL_PASSWORD_FILE, value: /run/secrets/walrelay/KAFKA_SASL_PASSWORD}
+            - {name: DATABASE_URL_FILE, value: "/run/secrets/walrelay/DATABASE_URL"}
+            - {name: KAFKA_BROKERS, value: "kafka.kafka.svc:9093"}
+            - {name: KAFKA_SASL_MECHANISM, value: "SCRAM-SHA-512"}
+            - {name: KAFKA_SASL_PASSWORD_FILE, value: "/run/secrets/walrelay/KAFKA_SASL_PASSWORD"}
+            - {name: KAFKA_SASL_USERNAME, value: "walrelay"}
+            - {name: KAFKA_TLS, value: "true"}
+            - {name: LOG_FORMAT, value: "json"}
+            - {name: RELAY_MEMORY_LIMIT, value: "64MiB"}
+            - {name: ROUTER_SERVICE, value: "shop"}
           ports:
             - {name: http, containerPort: 8080}
           # During a PostgreSQL or Kafka outage the relay is healthy but not ready, and recovers

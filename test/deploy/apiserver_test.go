@@ -37,8 +37,8 @@ func write(t *testing.T, path, text string) string {
 	return path
 }
 
-// startAPIServer starts etcd and kube-apiserver on loopback, and returns the path of a kubeconfig.
-// The server validates and stores objects; no pods run.
+// startAPIServer starts etcd, kube-apiserver and the workload controllers on loopback, and returns the
+// path of a kubeconfig. Pods are created and admitted, but there is no kubelet to run them.
 func startAPIServer(t *testing.T) string {
 	dir := t.TempDir()
 	ports, err := localdev.FreePorts(3)
@@ -73,6 +73,8 @@ current-context: test
 		_, err := run(t, kubeconfig, "kubectl", "get", "--raw=/readyz")
 		return err
 	})
+	fixture.Program(t, program(t, "kube-controller-manager"), nil, "--kubeconfig="+kubeconfig, "--secure-port=0", "--leader-elect=false",
+		"--controllers=deployment,replicaset,job,serviceaccount")
 	return kubeconfig
 }
 
@@ -83,7 +85,7 @@ func eventually(t *testing.T, attempt func() error) {
 		if time.Now().After(deadline) {
 			t.Fatal(err)
 		}
-		time.Sleep(time.Second)
+		time.Sleep(250 * time.Millisecond)
 	}
 }
 

@@ -87,9 +87,6 @@ func TestChartConfiguresTheRelay(t *testing.T) {
 
 	pod := at(kinds["Deployment"], "spec", "template", "spec")
 	environ := environment(t, pod, at(pod, "containers", 0), map[string]string{"shop": shop.URL(), "billing": billing.URL()})
-	for name, value := range texts(kinds["ConfigMap"]["data"]) {
-		environ = append(environ, name+"="+value)
-	}
 	relay := fixture.Command(t, append(environ, "HTTP_ADDR=127.0.0.1:0", "ROUTER_TOPIC="+harness.Name(t)), "run").Ready(t)
 	for table, db := range map[string]*harness.Database{"outbox": shop, `"$(HOME) {{ x }}: #"`: billing} {
 		db.Exec(t, "INSERT INTO "+table+" (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', n, 'Created', '{}' FROM generate_series(1, 20) n")
@@ -117,7 +114,7 @@ func TestChartServesTenants(t *testing.T) {
 	} {
 		rendered := mustRun(t, "", "helm", "template", "shop", chart, "-f", exampleValues, "--set", "migration.enabled=true,"+c.set)
 		kinds := byKind(t, write(t, t.TempDir()+"/all.yaml", rendered))
-		if got := texts(kinds["ConfigMap"]["data"])["RELAY_MEMORY_LIMIT"]; got != c.memory {
+		if got := variables(at(kinds["Deployment"], "spec", "template", "spec", "containers", 0))["RELAY_MEMORY_LIMIT"]; got != c.memory {
 			t.Errorf("%s: RELAY_MEMORY_LIMIT is %s, want %s", c.set, got, c.memory)
 		}
 		if got := strings.Count(rendered, `"--allow-partial"`); got != c.partial || strings.Contains(rendered, "hook-succeeded") != (got == 0) {
@@ -195,7 +192,8 @@ func TestAPIServerAcceptsChart(t *testing.T) {
 	crds := module(t, "the Prometheus Operator's CRDs", operatorModule) + "/example/prometheus-operator-crd/monitoring.coreos.com_"
 	cluster := startAPIServer(t)
 	mustRun(t, cluster, "kubectl", "create", "-f", crds+"servicemonitors.yaml", "-f", crds+"prometheusrules.yaml", "-f", write(t, t.TempDir()+"/namespace.yaml",
-		"apiVersion: v1\nkind: Namespace\nmetadata: {name: shop, labels: {pod-security.kubernetes.io/warn: restricted}}"))
+		"apiVersion: v1\nkind: Namespace\nmetadata:\n  name: shop\n"+
+			"  labels: {pod-security.kubernetes.io/warn: restricted, pod-security.kubernetes.io/enforce: restricted}"))
 	validate := func(manifests string) error {
 		_, err := run(t, cluster, "kubectl", "create", "--dry-run=server", "--validate=strict",
 			"--warnings-as-errors", "-f", write(t, t.TempDir()+"/all.yaml", manifests))
@@ -207,11 +205,13 @@ func TestAPIServerAcceptsChart(t *testing.T) {
 		t.Error("the server accepts an unknown field, or a pod that violates the restricted profile")
 	}
 
-	// Without a kubelet the migration would never finish, so hooks are disabled.
-	mustRun(t, cluster, "helm", "install", "shop", chart, "--no-hooks", "-f", exampleValues)
+	testRollouts(t, cluster)
+
+	// testRollouts has run the migration.
 	mustRun(t, cluster, "helm", "upgrade", "shop", chart, "--no-hooks", "-f", allFeatures)
 	alerts := mustRun(t, cluster, "kubectl", "get", "prometheusrule/shop", "-o", "jsonpath={..alert}")
 	if got, want := len(strings.Fields(alerts)), strings.Count(read(t, rules), "- alert:"); got != want {
 		t.Errorf("%d alerts are installed, want %d", got, want)
 	}
+	mustRun(t, cluster, "helm", "uninstall", "shop")
 }

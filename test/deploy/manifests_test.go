@@ -158,16 +158,21 @@ func byKind(t *testing.T, path string) map[string]object {
 	return kinds
 }
 
+// variables returns the env entries of a container by name.
+func variables(container any) map[string]string {
+	all := map[string]string{}
+	for _, e := range at(container, "env").([]any) {
+		all[at(e, "name").(string)] = at(e, "value").(string)
+	}
+	return all
+}
+
 func TestKubernetes(t *testing.T) {
 	harness.Only(t, harness.Packaging)
 	kinds := byKind(t, kubernetes)
 	pods := at(kinds["Deployment"], "spec", "template")
 	pod, container := at(pods, "spec"), at(pods, "spec", "containers", 0)
-	given := texts(at(kinds["ConfigMap"], "data"))
-	env, _ := at(container, "env").([]any)
-	for _, e := range env {
-		given[at(e, "name").(string)] = at(e, "value").(string)
-	}
+	given := variables(container)
 	mount := at(container, "volumeMounts", 0, "mountPath").(string)
 	for name, value := range given {
 		if strings.HasSuffix(name, "_FILE") && !strings.HasPrefix(value, mount+"/") {

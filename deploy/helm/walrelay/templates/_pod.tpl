@@ -66,6 +66,18 @@ volumeMounts:
 {{- end }}
 {{- end -}}
 
-{{- define "walrelay.secretEnv" -}}
-- {name: {{ trimSuffix "_FILE" . }}_FILE, value: /run/secrets/walrelay/{{ . }}}
+{{/*
+Entries of a container's env. Takes root and secrets. The values are part of the pod, because a
+ConfigMap would pass the settings of a bad rollout to the old pods when they restart.
+*/}}
+{{- define "walrelay.containerEnv" -}}
+{{- $env := include "walrelay.env" .root | fromJson -}}
+{{- range $variable, $_ := .secrets -}}
+  {{- $_ := unset $env $variable -}}
+  {{- $_ := set $env (print (trimSuffix "_FILE" $variable) "_FILE") (print "/run/secrets/walrelay/" $variable) -}}
+{{- end -}}
+{{- /* "$$" keeps Kubernetes from expanding $(NAME). */ -}}
+{{- range $variable, $value := $env }}
+- {name: {{ $variable }}, value: {{ $value | replace "$" "$$" | toJson }}}
+{{- end }}
 {{- end -}}

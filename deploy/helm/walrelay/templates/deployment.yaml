@@ -13,8 +13,10 @@ spec:
   template:
     metadata:
       labels: {{ include "walrelay.labels" . }}
+      {{- with .Values.podAnnotations }}
       annotations:
-        {{- merge (dict "checksum/env" (include "walrelay.env" . | sha256sum)) .Values.podAnnotations | toYaml | nindent 8 }}
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
       {{- include "walrelay.pod" (dict "values" .Values "secrets" $secrets) | nindent 6 }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
@@ -31,12 +33,8 @@ spec:
       containers:
         - name: walrelay
           {{- include "walrelay.container" . | nindent 10 }}
-          envFrom:
-            - configMapRef: {name: {{ quote .Release.Name }}}
           env:
-            {{- range $variable, $_ := $secrets }}
-            {{ include "walrelay.secretEnv" $variable }}
-            {{- end }}
+            {{- include "walrelay.containerEnv" (dict "root" . "secrets" $secrets) | trim | nindent 12 }}
           ports:
             - {name: http, containerPort: 8080}
           # During a PostgreSQL or Kafka outage the relay is healthy but not ready, and recovers

@@ -35,15 +35,7 @@ spec:
           {{- include "walrelay.container" $ | nindent 10 }}
           {{- $partial := and (include "walrelay.tenantSettings" (dict "values" $.Values "name" $pipeline) | fromJson) "--allow-partial" }}
           args: {{ concat (list "migrate" "up" (and $pipeline (print "--pipeline=" $pipeline)) $partial) $.Values.migration.args | compact | toJson }}
-          # A hook runs before the ConfigMap exists. "$$" keeps Kubernetes from expanding $(NAME).
           env:
-            {{- range $variable, $value := include "walrelay.env" $ | fromJson }}
-            {{- if not (hasKey $secrets $variable) }}
-            - {name: {{ $variable }}, value: {{ $value | replace "$" "$$" | toJson }}}
-            {{- end }}
-            {{- end }}
-            {{- range $variable, $_ := $secrets }}
-            {{ include "walrelay.secretEnv" $variable }}
-            {{- end }}
+            {{- include "walrelay.containerEnv" (dict "root" $ "secrets" $secrets) | trim | nindent 12 }}
       {{- end }}
 {{- end }}
