@@ -54,6 +54,16 @@ func TestLogLevelChangesALocalRelay(t *testing.T) {
 	relay.Stop(t)
 }
 
+// Ubuntu 22.04 has systemd 249, and the specifier for the credentials directory was added in 251.
+func TestSystemdPasswordRecipeNeedsNoSpecifier(t *testing.T) {
+	recipe := regexp.MustCompile(`LoadCredential=(\w+):.*\n.*Environment=\w+_FILE=(.*)`)
+	for _, path := range []string{"../../packaging/walrelay.service", "../../docs/installing.md"} {
+		if m := recipe.FindStringSubmatch(read(t, path)); m == nil || m[2] != "/run/credentials/walrelay.service/"+m[1] {
+			t.Errorf("%s: the recipe %q does not use the credential's absolute path", path, m)
+		}
+	}
+}
+
 // SIGQUIT stands in for a crash, because the Go runtime exits the same way as after a panic.
 func TestSystemdRestartsAfterCrashButNotInvalidConfiguration(t *testing.T) {
 	t.Parallel()
