@@ -231,7 +231,8 @@ func relaysDie(in *incident) {
 	in.fires("OutboxNobodyLeads critical")
 	in.shows("tile Leader", is(0))
 	in.shows("tile Relays", is(0))
-	for _, tile := range []string{"Pending rows", "Oldest pending row", "Slot lag", "Dead letters", "Retained WAL", "Mode"} {
+	in.shows("tile Mode", is(0)) // it displays the name of a series, so it would be blank without one
+	for _, tile := range []string{"Pending rows", "Oldest pending row", "Slot lag", "Dead letters", "Retained WAL"} {
 		in.shows("tile "+tile, empty)
 	}
 	in.start("a")
