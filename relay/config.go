@@ -63,7 +63,7 @@ type Config struct {
 	ExistingRows    ExistingRows            `env:"RELAY_EXISTING_ROWS" case:"lower" envDefault:"auto" doc:"What happens to rows that are pending at the first start: auto (publish up to 10000, refuse to start with more), publish, or skip (mark them as published). With RELAY_AFTER_PUBLISH=keep, they are published only with publish, and only if the slot does not exist yet."`
 	Shards          int                     `env:"RELAY_SHARDS" envDefault:"1" doc:"Number of shards into which the table is split by a hash of the record key, 1 to 64. Each is published independently. After the first start, change it with walrelay reshard."`
 	SweepInterval   time.Duration           `env:"RELAY_SWEEP_INTERVAL" envDefault:"1m" doc:"Interval of the reconciliation scan, which publishes pending rows that the stream did not deliver, 1s to 1h; 0s disables it."`
-	MemoryLimit     size.Bytes              `env:"RELAY_MEMORY_LIMIT" envDefault:"64MiB" doc:"Soft memory limit of the process, at least 32MiB. Each additional pipeline or shard adds 16MiB to the default and 8MiB to the minimum. Up to 1/8 tracks acknowledged rows that are not yet marked or deleted (about 95,000 at 64MiB)."`
+	MemoryLimit     size.Bytes              `env:"RELAY_MEMORY_LIMIT" envDefault:"64MiB" doc:"Soft memory limit of the process, at least 32MiB. Each additional pipeline or shard adds 16MiB to the default and 8MiB to the minimum. Thousands of Kafka partitions also raise the default. Up to 1/8 tracks acknowledged rows that are not yet marked or deleted (about 95,000 at 64MiB)."`
 	ShutdownTimeout time.Duration           `env:"RELAY_SHUTDOWN_TIMEOUT" envDefault:"10s" doc:"How long shutdown waits for Kafka to acknowledge in-flight records, 0s to 5m."`
 }
 

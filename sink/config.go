@@ -33,6 +33,8 @@ type Config struct {
 
 	Transactional bool  // RELAY_DELIVERY=exactly-once
 	BufferBytes   int64 // memory for records in flight (see Producer.FreeBytes); 0 selects 8 MiB
+
+	TopicCounter TopicCounter // optional
 }
 
 // Bounds of KAFKA_MAX_MESSAGE_BYTES. A batch is in memory up to three times: as records, in the

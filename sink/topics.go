@@ -53,6 +53,8 @@ type topic struct {
 	clientPartitions int
 	replacedFor      *topicFailure // the failure that already caused a client replacement
 
+	countedPartitions int // as reported to Config.TopicCounter
+
 	risks  riskFlags
 	layout topicLayout
 }
@@ -253,6 +255,7 @@ func (ts *topics) stop() {
 		t.queue.mu.Lock()
 		t.queue.firstLookup = false
 		t.queue.mu.Unlock()
+		ts.countPartitions(t, 0)
 	}
 }
 
@@ -422,6 +425,7 @@ func (ts *topics) applyResults(ctx context.Context, due map[string]*topic, waiti
 		if f.err == nil {
 			t.client, t.clientID, t.clientLimit, t.clientPartitions = client, f.id, f.limit, f.partitions
 			t.limit.Store(f.limit)
+			ts.countPartitions(t, f.partitions)
 			if ts.startTrial(t, f) {
 				t.due = time.Now().Add(maxLookupDelay)
 				continue
@@ -445,6 +449,7 @@ func (ts *topics) applyResults(ctx context.Context, due map[string]*topic, waiti
 
 // forget ends the lookups of a deleted topic until its next record.
 func (ts *topics) forget(t *topic) {
+	ts.countPartitions(t, 0)
 	t.requested.Store(false)
 	if t.info.Swap(nil) == nil { // a record arrived during the lookup, and its request was ignored
 		ts.requestLookup(t)

@@ -17,6 +17,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/compare"
 	"walrelay/cmd/walrelay/internal/demo"
+	"walrelay/cmd/walrelay/internal/memory"
 	"walrelay/internal/app/config"
 	"walrelay/internal/app/localdev"
 )
@@ -227,7 +228,7 @@ func tracedCommand() *cobra.Command {
 				err = errors.Join(err, <-written, pipe.Close())
 			}()
 			log := newLogger(cfg.Log, cmd.ErrOrStderr())
-			limitMemory(cfg.Relay.MemoryLimit)
+			memory.SetLimit(cfg.Relay.MemoryLimit)
 			p, err := newProcess(cfg, log, trace)
 			if err != nil {
 				return err

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/demo"
+	"walrelay/cmd/walrelay/internal/memory"
 	"walrelay/internal/app/config"
 )
 
@@ -53,7 +54,7 @@ relay, router and log settings apply.`,
 
 // startDemo creates the relay. If the default HTTP port is in use, it picks a free one.
 func startDemo(cfg config.Config, log *slog.Logger) (demo.Relay, error) {
-	limitMemory(cfg.Relay.MemoryLimit)
+	memory.SetLimit(cfg.Relay.MemoryLimit)
 	p, err := newProcess(cfg, log, nil)
 	if errors.Is(err, syscall.EADDRINUSE) && os.Getenv("HTTP_ADDR") == "" {
 		cfg.HTTP.Addr = "127.0.0.1:0"

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"walrelay/cmd/walrelay/internal/http"
+	"walrelay/cmd/walrelay/internal/memory"
 	"walrelay/cmd/walrelay/internal/pipeline"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/app/config"
@@ -22,10 +23,14 @@ import (
 
 // newProcessFor is newProcess for the result of config.LoadAll.
 func newProcessFor(ctx context.Context, all []config.Pipeline, log *slog.Logger) (*process, error) {
+	limiter := memory.NewLimiter(all[0], log)
+	limiter.Resize(config.UsageOf(all))
 	if config.Single(all) {
-		return newProcess(all[0].Config, log, nil)
+		cfg := all[0].Config
+		cfg.Kafka.TopicCounter = limiter
+		return newProcess(cfg, log, nil)
 	}
-	g, err := pipeline.NewGroup(all, selectedPipeline(ctx), log, limitMemory)
+	g, err := pipeline.NewGroup(all, selectedPipeline(ctx), log, limiter)
 	if err != nil {
 		return nil, config.Problems{err}
 	}

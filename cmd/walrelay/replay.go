@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/demo"
+	"walrelay/cmd/walrelay/internal/memory"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/replay"
 	"walrelay/internal/app/config"
@@ -168,7 +169,7 @@ func (f *replayFlags) run(cmd *cobra.Command) error {
 	for _, w := range warnings {
 		log.Warn(w)
 	}
-	limitMemory(cfg.Relay.MemoryLimit)
+	memory.SetLimit(cfg.Relay.MemoryLimit)
 	r, err := replay.New(f.options(cfg, log, line))
 	if err != nil {
 		return config.Problems{err}

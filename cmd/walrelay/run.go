@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"os"
 	"runtime"
-	"runtime/debug"
 	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -16,16 +15,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/http"
 	"walrelay/internal/app/config"
-	"walrelay/internal/base/size"
 	"walrelay/relay"
-)
-
-const (
-	// outsideHeap is the memory that Go's limit does not count, mainly the executable's pages.
-	outsideHeap = 29 << 20
-
-	// minHeap keeps the garbage collector from running continuously at the smallest RELAY_MEMORY_LIMIT.
-	minHeap = 9 << 20
 )
 
 func runCommand() *cobra.Command {
@@ -58,7 +48,6 @@ SIGUSR1 raises log verbosity and SIGUSR2 lowers it (error, warn, info, debug), s
 			for _, w := range warnings {
 				log.Warn(w)
 			}
-			limitMemory(cfg.Relay.MemoryLimit)
 			if config.Single(all) {
 				limitProcessors()
 			}
@@ -98,13 +87,6 @@ func formatDuration(_ []string, a slog.Attr) slog.Attr {
 		a.Value = slog.StringValue(a.Value.Duration().String())
 	}
 	return a
-}
-
-// limitMemory sets Go's soft memory limit, unless GOMEMLIMIT is set.
-func limitMemory(limit size.Bytes) {
-	if os.Getenv("GOMEMLIMIT") == "" {
-		debug.SetMemoryLimit(max(int64(limit)-outsideHeap, minHeap))
-	}
 }
 
 // limitProcessors uses half of the CPUs unless GOMAXPROCS is set. This leaves room for servers on

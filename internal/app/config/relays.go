@@ -106,11 +106,19 @@ func (p Pipeline) PoolsPolledTables() bool {
 	return p.Config.Relay.Delivery != relay.ExactlyOnce && p.Config.Relay.AfterPublish != checkpoint.Keep
 }
 
-// MemoryLimit returns the memory limit of a process.
+// MemoryLimit returns the memory limit of a process, before any allowance for Kafka topics.
 func (p Pipeline) MemoryLimit(u Usage) size.Bytes {
-	if normaliseEnv(p.Environ)["RELAY_MEMORY_LIMIT"] != "" {
+	if p.SetsMemoryLimit() {
 		return p.Config.Relay.MemoryLimit
 	}
+	return u.DefaultMemoryLimit()
+}
+
+// SetsMemoryLimit reports whether RELAY_MEMORY_LIMIT is set.
+func (p Pipeline) SetsMemoryLimit() bool { return normaliseEnv(p.Environ)["RELAY_MEMORY_LIMIT"] != "" }
+
+// DefaultMemoryLimit is the result of MemoryLimit if RELAY_MEMORY_LIMIT is not set.
+func (u Usage) DefaultMemoryLimit() size.Bytes {
 	return defaultMemoryLimit() + u.memory(defaultMemoryPerRelay, defaultMemoryPerTable)
 }
 

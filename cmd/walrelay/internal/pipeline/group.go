@@ -17,6 +17,7 @@ import (
 	"walrelay/internal/app/config"
 	"walrelay/internal/base/size"
 	"walrelay/internal/store/leader"
+	"walrelay/sink"
 )
 
 // claimTimeout bounds how long an unresponsive database delays the start of the other pipelines.
@@ -30,7 +31,7 @@ type Group struct {
 	replica   leader.Replica
 	databases map[config.Database]*database
 	watchers  []*watcher
-	resize    func(config.Usage)
+	limiter   MemoryLimiter
 
 	// Each relay sizes its buffers for memory/shares.
 	memory size.Bytes
@@ -48,14 +49,18 @@ type Group struct {
 	}
 }
 
-// NewGroup creates the relays of the selected pipelines. It opens no connection. limitMemory
-// receives the memory limit of the process whenever the number of relays changes.
-func NewGroup(all []config.Pipeline, selection string, log *slog.Logger, limitMemory func(size.Bytes)) (*Group, error) {
-	g := &Group{log: log, selection: selection, created: time.Now(), replica: leader.NewReplica(), databases: map[config.Database]*database{}}
+// A MemoryLimiter adjusts the memory limit of the process to its relays and their topics.
+type MemoryLimiter interface {
+	Resize(config.Usage)
+	sink.TopicCounter
+}
+
+// NewGroup creates the relays of the selected pipelines. It opens no connection.
+func NewGroup(all []config.Pipeline, selection string, log *slog.Logger, limiter MemoryLimiter) (*Group, error) {
+	g := &Group{log: log, limiter: limiter, selection: selection, created: time.Now(), replica: leader.NewReplica(), databases: map[config.Database]*database{}}
 	g.mu.claims = config.Claims{}
 	g.aborted, g.abort = context.WithCancel(context.Background())
 	all = config.Relays(selected(all, selection))
-	g.resize = func(u config.Usage) { limitMemory(all[0].MemoryLimit(u)) }
 	g.memory, g.shares = config.MemoryShares(all)
 	for _, settings := range all {
 		db, err := g.database(settings.Config)
@@ -82,7 +87,7 @@ func (g *Group) add(p *Pipeline) error {
 	at, _ := slices.BinarySearchFunc(g.mu.pipelines, p, compare)
 	g.mu.pipelines = slices.Insert(g.mu.pipelines, at, p)
 	g.mu.usage = g.mu.usage.Add(p.Settings, 1)
-	g.resize(g.mu.usage)
+	g.limiter.Resize(g.mu.usage)
 	return nil
 }
 
@@ -119,7 +124,7 @@ func (g *Group) start(ctx context.Context, p *Pipeline) (remove func()) {
 		g.mu.pipelines = slices.DeleteFunc(g.mu.pipelines, func(other *Pipeline) bool { return other == p })
 		g.mu.claims.Remove(p.Settings)
 		g.mu.usage = g.mu.usage.Add(p.Settings, -1)
-		g.resize(g.mu.usage)
+		g.limiter.Resize(g.mu.usage)
 	}
 }
 

@@ -10,7 +10,6 @@ import (
 	"testing"
 
 	"walrelay/internal/app/config"
-	"walrelay/internal/base/size"
 	"walrelay/test/integration/fixture"
 )
 
@@ -26,7 +25,7 @@ func TestPanicRestartsOnlyItsPipeline(t *testing.T) {
 		}
 		return attr
 	}}))
-	g, err := NewGroup([]config.Pipeline{{Name: "a", Config: a.Config(t)}, {Name: "b", Config: b.Config(t)}}, "", log, func(size.Bytes) {})
+	g, err := NewGroup([]config.Pipeline{{Name: "a", Config: a.Config(t)}, {Name: "b", Config: b.Config(t)}}, "", log, noLimit{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -57,7 +56,7 @@ func TestLoggedCommandsNameThePipeline(t *testing.T) {
 	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"))
 	f.Setenv("OUTBOX_TABLE", "missing")
 	var output fixture.Log
-	g, err := NewGroup([]config.Pipeline{{Name: "a;b", Config: f.Config(t)}}, "", slog.New(slog.NewTextHandler(&output, nil)), func(size.Bytes) {})
+	g, err := NewGroup([]config.Pipeline{{Name: "a;b", Config: f.Config(t)}}, "", slog.New(slog.NewTextHandler(&output, nil)), noLimit{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -66,3 +65,9 @@ func TestLoggedCommandsNameThePipeline(t *testing.T) {
 	running.Go(func() { _ = g.Run(t.Context()) }) // it reports the missing table
 	fixture.Await(t, "the advice", func() bool { return strings.Contains(output.String(), "run walrelay --pipeline 'a;b' migrate up") })
 }
+
+// noLimit leaves the memory limit of the test alone.
+type noLimit struct{}
+
+func (noLimit) Resize(config.Usage) {}
+func (noLimit) AddTopics(_, _ int)  {}

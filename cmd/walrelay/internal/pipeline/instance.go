@@ -60,6 +60,7 @@ func (p *Pipeline) newInstance() (err error) {
 	}
 	o := p.Settings.RelayOptions()
 	o.Log, o.Relay.MemoryLimit, o.MemoryShares = p.log, p.group.memory, p.group.shares
+	o.Kafka.TopicCounter = p.group.limiter
 	in.registry, o.Registry = p.newRegistry()
 	o.Member = relay.Member{Assigned: in.assigned, Queries: p.db.queries, Retention: p.db.retention, OnPanic: func(err error, stack []byte) {
 		onPanic(err)

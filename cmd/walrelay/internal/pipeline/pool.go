@@ -37,6 +37,7 @@ func (w *watcher) ensurePool() (*tablePool, error) {
 	p.division = division{unit: leader.NewUnit(fmt.Sprintf("pool %q %q", w.template.Config.Pipelines.Tables, g.selection), 0, 0), candidateAt: time.Now()}
 	o := w.template.RelayOptions()
 	o.Log, o.Relay.MemoryLimit, o.MemoryShares = w.health.log, g.memory, g.shares
+	o.Kafka.TopicCounter = g.limiter
 	o.Registry, o.Member.Queries = prometheus.WrapRegistererWith(w.health.labels(), p.registry), w.health.db.queries
 	o.Member.Workers = w.template.Config.Pipelines.PoolWorkers
 	var err error

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"walrelay/internal/app/config"
-	"walrelay/internal/base/size"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )
@@ -18,7 +17,7 @@ import (
 func startReplica(t *testing.T, a, b *fixture.Fixture) (g *Group, stop func()) {
 	t.Helper()
 	pipelines := []config.Pipeline{{Name: "a", Config: a.Config(t)}, {Name: "b", Config: b.Config(t)}}
-	g, err := NewGroup(pipelines, "", slog.New(slog.DiscardHandler), func(size.Bytes) {})
+	g, err := NewGroup(pipelines, "", slog.New(slog.DiscardHandler), noLimit{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"walrelay/internal/app/config"
-	"walrelay/internal/base/size"
 	"walrelay/test/integration/fixture"
 )
 
@@ -22,7 +21,7 @@ func TestStreamOfARemovedTableRaisesNoAlarm(t *testing.T) {
 	if err := conn.QueryRow(t.Context(), "SELECT 'outbox'::regclass::oid").Scan(&oid); err != nil {
 		t.Fatal(err)
 	}
-	g, err := NewGroup([]config.Pipeline{{Name: "a", Config: f.Config(t), TableOID: oid}}, "", slog.New(slog.NewTextHandler(&output, nil)), func(size.Bytes) {})
+	g, err := NewGroup([]config.Pipeline{{Name: "a", Config: f.Config(t), TableOID: oid}}, "", slog.New(slog.NewTextHandler(&output, nil)), noLimit{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,0 +1,79 @@
+// Package memory sets Go's soft memory limit from RELAY_MEMORY_LIMIT and from what the process runs.
+package memory
+
+import (
+	"log/slog"
+	"os"
+	"runtime/debug"
+	"sync"
+
+	"walrelay/internal/app/config"
+	"walrelay/internal/base/size"
+)
+
+const (
+	// outsideHeap is the memory that Go's limit does not count, mainly the executable's pages.
+	outsideHeap = 29 << 20
+
+	// minHeap keeps the garbage collector from running continuously at the smallest RELAY_MEMORY_LIMIT.
+	minHeap = 9 << 20
+)
+
+// SetLimit sets Go's soft memory limit for a process that may use limit, unless GOMEMLIMIT is set.
+func SetLimit(limit size.Bytes) {
+	if os.Getenv("GOMEMLIMIT") == "" {
+		debug.SetMemoryLimit(max(int64(limit)-outsideHeap, minHeap))
+	}
+}
+
+// A Limiter adjusts the limit as relays and Kafka topics come and go. It is safe for concurrent use.
+type Limiter struct {
+	settings config.Pipeline
+	log      *slog.Logger
+
+	mu struct {
+		sync.Mutex
+		budget budget
+		warned size.Bytes // the highest need that was logged
+	}
+}
+
+// NewLimiter returns a limiter for the process-wide settings of a pipeline. Call Resize first.
+func NewLimiter(settings config.Pipeline, log *slog.Logger) *Limiter {
+	l := &Limiter{settings: settings, log: log}
+	l.mu.budget = budget{explicit: settings.SetsMemoryLimit(), container: containerLimit(os.DirFS("/"))}
+	if os.Getenv("GOMEMLIMIT") != "" {
+		l.mu.budget.goLimit = size.Bytes(debug.SetMemoryLimit(-1)) // a negative value only reads the limit
+	}
+	return l
+}
+
+// Resize sets the limit for what the process now runs.
+func (l *Limiter) Resize(u config.Usage) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.mu.budget.configured, l.mu.budget.standard = l.settings.MemoryLimit(u), u.DefaultMemoryLimit()
+	l.applyLocked()
+}
+
+// AddTopics implements sink.TopicCounter.
+func (l *Limiter) AddTopics(topics, partitions int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	before := l.mu.budget.needed()
+	l.mu.budget.topics += topics
+	l.mu.budget.partitions += partitions
+	if l.mu.budget.needed() != before {
+		l.applyLocked()
+	}
+}
+
+func (l *Limiter) applyLocked() {
+	b := l.mu.budget
+	SetLimit(b.limit())
+	if remedy := b.remedy(); remedy != "" && b.needed() > l.mu.warned {
+		l.mu.warned = b.needed()
+		l.log.Warn("too little memory for this many kafka partitions: garbage collection may use much more CPU",
+			"topics", b.topics, "partitions", b.partitions, "remedy", remedy)
+	}
+}
