@@ -24,6 +24,7 @@ type database struct {
 	conn *pgx.Conn
 
 	messages bool // fill and single-event commits emit logical messages instead of inserting rows
+	large    bool // their rows have 10 kB instead of 300 bytes
 }
 
 // shape selects the layout of the outbox table and what else the database contains.
@@ -137,20 +138,24 @@ const payloadSQL = `jsonb_build_object(
   'currency', 'EUR', 'total', (n % 90000) / 100.0, 'placed_at', '2026-11-30T10:00:00Z', 'note', 'please ring twice')`
 
 const insertSQL = `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, topic, headers, payload)
-SELECT 'order', ` + keySQL + `, 'OrderCreated', {topic}, {headers}, ` + payloadSQL + `
+SELECT 'order', ` + keySQL + `, 'OrderCreated', {topic}, {headers}, ` + payloadSQL + `{padding}
 FROM generate_series({first}, {last}) n`
 
-// overrides holds SQL expressions over the row number n for columns that default to NULL.
-type overrides struct{ topic, headers string }
+// overrides holds SQL expressions over the row number n for columns that default to NULL, and one
+// to append to the payload's.
+type overrides struct{ topic, headers, padding string }
 
 func insert(first, last string, by overrides) string {
 	return strings.NewReplacer("{first}", first, "{last}", last, "{topic}", cmp.Or(by.topic, "NULL"),
-		"{headers}", cmp.Or(by.headers, "NULL::jsonb")).Replace(insertSQL)
+		"{headers}", cmp.Or(by.headers, "NULL::jsonb"), "{padding}", by.padding).Replace(insertSQL)
 }
 
 // fill generates a backlog on the server, perTransaction rows per commit, and logs its size.
 func (d *database) fill(ctx context.Context, rows, perTransaction int, by overrides) error {
 	began := time.Now()
+	if d.large {
+		by.padding = paddingSQL()
+	}
 	last := fmt.Sprintf("least(i + %d, %d)", perTransaction-1, rows)
 	write, what, sample := insert("i", last, by), "rows", "SELECT payload FROM outbox LIMIT 1000"
 	if d.messages {

@@ -24,7 +24,7 @@ const (
 var peerIDs = []string{"walrelay", "keep", "exactly-once", "polling", "debezium", "debezium-tuned", "worker", messagesPeer, debeziumMessagesPeer}
 
 // phaseNames are the values of --phases.
-var phaseNames = []string{"catch-up", "latency", "idle-slot", "kill"}
+var phaseNames = []string{"catch-up", "latency", largeEventsPhase, oldSnapshotPhase, "idle-slot", "kill"}
 
 // These figures are evaluated as well as printed.
 const (
@@ -53,12 +53,14 @@ type peerPhase struct {
 	measure peerTrial
 	rounds  int
 	warmUp  bool
+	drains  bool   // it measures catch-up
+	prefix  string // of the names of its figures
 	shape   shape
 }
 
 func (b *bench) speedPhases() []peerPhase {
 	return []peerPhase{
-		{name: "catch-up", measure: (*database).peerDrain, rounds: b.rounds, warmUp: true},
+		{name: "catch-up", measure: (*database).peerDrain, rounds: b.rounds, warmUp: true, drains: true},
 		{name: "latency", measure: (*database).peerLatency, rounds: b.rounds, warmUp: true},
 	}
 }
@@ -110,7 +112,8 @@ func (b *bench) peers(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	results, err := b.race(ctx, slices.DeleteFunc(all, func(p peer) bool { return p.messages }), b.selectedPhases(append(b.speedPhases(),
+	phases := slices.Concat(b.speedPhases(), b.conditionPhases())
+	results, err := b.race(ctx, slices.DeleteFunc(all, func(p peer) bool { return p.messages }), b.selectedPhases(append(phases,
 		peerPhase{name: "idle-slot", measure: (*database).peerIdle, rounds: 1},
 		peerPhase{name: "kill", measure: (*database).peerKill, rounds: b.rounds}, // last, because it discards the warm JVM
 	)))
@@ -135,7 +138,7 @@ func (b *bench) race(ctx context.Context, all []peer, phases []peerPhase) ([]pee
 		b.trials++
 		d, err := b.databaseOf(ctx, fmt.Sprint("peer_", b.trials), phase.shape)
 		if err == nil {
-			d.messages = all[i].messages
+			d.messages, r.prefix = all[i].messages, phase.prefix
 			err = errors.Join(phase.measure(d, ctx, all[i], r), d.close())
 		}
 		if err != nil {
@@ -161,7 +164,7 @@ func (b *bench) race(ctx context.Context, all []peer, phases []peerPhase) ([]pee
 				if round%2 == 1 {
 					i = len(all) - 1 - i
 				}
-				if !all[i].drainOnly || phase.name == "catch-up" {
+				if !all[i].drainOnly || phase.drains {
 					run(i, phase, &results[i])
 				}
 			}
@@ -296,7 +299,11 @@ func (d *database) peerLatency(ctx context.Context, p peer, r *peerResult) (err 
 		return err
 	}
 	defer func() { err = errors.Join(err, d.stopPeer(proc)) }()
-	for _, rate := range d.rates {
+	return d.latencyAtRates(ctx, p, proc, d.rates, r)
+}
+
+func (d *database) latencyAtRates(ctx context.Context, p peer, proc *process, rates []int, r *peerResult) error {
+	for _, rate := range rates {
 		before, err := d.cost(ctx)
 		if err != nil {
 			return err

@@ -12,10 +12,12 @@ type peerResult struct {
 	Version  string   `json:"version"`
 	Settings string   `json:"settings"`
 	Series   []series `json:"series"`
+
+	prefix string // of the names that record receives in the current phase
 }
 
 func (r *peerResult) record(name string, value float64, unit string) {
-	r.Series = appendSample(r.Series, name, value, unit)
+	r.Series = appendSample(r.Series, r.prefix+name, value, unit)
 }
 
 // values returns a figure's value in each round.
@@ -30,7 +32,8 @@ func (r *result) peersNote() string {
 	return fmt.Sprintf("Catch-up: %d rows in transactions of %d, about 300 bytes of jsonb, timed from the first record.\n"+
 		"Latency: commit to consumer, single-row commits. CPU and RSS: the publishing process only.\n"+
 		"PostgreSQL CPU: all server processes, with the writers' backends at a steady rate and without a later vacuum.\n"+
-		"Debezium keeps one JVM for all catch-up and latency rounds, after a warm-up round of each.", r.Rows, r.TransactionRows)
+		"10 kB events: a backlog of %d rows. Old snapshot: taken before the backlog, which is also published before the latency is measured.\n"+
+		"Debezium keeps one JVM for all catch-up and latency rounds, after a warm-up round of each.", r.Rows, r.TransactionRows, r.Rows/largeBacklogDivisor)
 }
 
 // peerTable has a column per peer and a row per figure, with "-" for what was not measured.

@@ -45,7 +45,7 @@ func (d *database) commitWith(ctx context.Context, writers int, f *timings, rate
 				}
 				keys, bodies := make([]string, rowsPerCommit), make([]string, rowsPerCommit)
 				for n := range rowsPerCommit {
-					keys[n], bodies[n] = strconv.Itoa((i+n)%1000), string(body(i+n))
+					keys[n], bodies[n] = strconv.Itoa((i+n)%1000), string(d.body(i+n))
 				}
 				insert := `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) `
 				switch {
@@ -108,6 +108,14 @@ func baselineHeaders() []kgo.RecordHeader {
 		header("event_id", "00000000-0000-4000-8000-000000000000"), header("event_type", "OrderCreated"), header("aggregate_type", "order"),
 		header("aggregate_id", "customer-0"), header("created_at", "2026-11-30T10:00:00.123456Z"), header("position", "00000001/0000000001928750/00000000"),
 	}
+}
+
+// body returns the payload of event i.
+func (d *database) body(i int) []byte {
+	if d.large {
+		return padded(body(i))
+	}
+	return body(i)
 }
 
 // body returns about 300 bytes of JSON that contain i.
