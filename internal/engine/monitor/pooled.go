@@ -27,10 +27,9 @@ func (m *Monitor) runPooled(ctx context.Context) {
 		unchanged := last != nil && stateKeyOf(snap) == db.stateKey
 		interval := idleSampleInterval
 		switch {
-		case p.Leader && p.Drained && p.Counts.InFlight == 0 && unchanged && last.complete() && time.Since(sampled) < refreshInterval:
+		case p.Leader && p.Drained && p.Counts.InFlight == 0 && unchanged && time.Since(sampled) < refreshInterval:
 			s := *last
-			s.At = time.Now()
-			db.setDrained(&s)
+			s.At, s.Counted, s.Pending, s.Oldest = time.Now(), true, 0, 0
 			m.latest.Store(&s)
 			m.stall.observePending(s.At, false)
 			continue
@@ -44,12 +43,15 @@ func (m *Monitor) runPooled(ctx context.Context) {
 		if unchanged && time.Since(sampled) < interval {
 			continue
 		}
-		s, began, err := m.take(ctx, db, m.target.Pool, interval)
+		s, began, err := db.take(ctx, m.target.Pool)
 		delay := sampleDelay(time.Since(began), err)
 		if err == nil {
-			sampled = began
+			s.Elsewhere = snap.Standby && s.HasLeader
+			s.Took, s.Extended, sampled = time.Since(began), interval, began
+			m.latest.Store(&s)
 			m.stall.observePending(began, s.Pending > 0 || p.Counts.InFlight > 0)
-		} else {
+		} else if ctx.Err() == nil {
+			m.log.Debug("cannot count pending rows", "error", err)
 			delay = max(delay, idleSampleInterval)
 		}
 		_ = postgres.Sleep(ctx, delay-sampleInterval)

@@ -12,7 +12,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/cmd/walrelay/internal/inspect/guess"
-	"walrelay/internal/store/table"
 )
 
 // countTimeout bounds the row count, which scans the whole table.
@@ -58,7 +57,7 @@ func (r *Report) count(ctx context.Context, conn *pgx.Conn, t *guess.Table) erro
 	}
 	at := "NULL"
 	if r.Time != "" {
-		at = table.EventTimeSQL(pgx.Identifier{r.Time}.Sanitize())
+		at = pgx.Identifier{r.Time}.Sanitize()
 	}
 	tx, err := conn.BeginTx(ctx, pgx.TxOptions{AccessMode: pgx.ReadOnly})
 	if err != nil {
