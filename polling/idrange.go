@@ -22,31 +22,11 @@ type idRange struct {
 	rechecked time.Time
 }
 
-// pollRange is like poll, but skips the ids that are known not to be pending.
+// pollRange is like poll, but restricts the query to x.ids if the table has the HOT layout.
 func (x *session) pollRange(stopCtx, abortCtx context.Context) (b *delivery.Batch, more bool, err error) {
-	switch {
-	case x.info.Layout.HOT:
-		return x.pollHOT(stopCtx, abortCtx)
-	case x.floor != nil:
-		return x.pollAboveFloor(abortCtx)
+	if !x.info.Layout.HOT {
+		return x.poll(abortCtx, nil)
 	}
-	return x.poll(abortCtx, nil)
-}
-
-// pollAboveFloor restricts the query to the ids from x.floor on.
-func (x *session) pollAboveFloor(ctx context.Context) (b *delivery.Batch, more bool, err error) {
-	if err := x.outbox.MovePollFloor(ctx, x.conn.Conn, x.info, x.floor); err != nil {
-		return nil, false, err
-	}
-	b, more, err = x.poll(ctx, x.floor.Filter())
-	if b != nil {
-		x.floor.Count(b.Len())
-	}
-	return b, more, err
-}
-
-// pollHOT restricts the query to x.ids.
-func (x *session) pollHOT(stopCtx, abortCtx context.Context) (b *delivery.Batch, more bool, err error) {
 	r := &x.ids
 	due := time.Since(r.rechecked) >= recheckInterval
 	if due {

@@ -1,7 +1,6 @@
 package pgfake
 
 import (
-	"math"
 	"regexp"
 	"slices"
 	"strconv"
@@ -54,14 +53,14 @@ func (s *Server) polled() {
 	})
 	s.Handle(Statement{
 		Match: Tagged("poll"), Params: []uint32{s.cfg.Keys.array(), int8, int8, pgtype.UUIDArrayOID, s.cfg.Keys.array()},
-		Describe: projecting(Column{"large", boolean}, pid[0], Column{"mark", text}, Column{"filled", boolean}, Column{"number", int8}), Run: s.poll,
+		Describe: projecting(Column{"large", boolean}, pid[0], Column{"mark", text}, Column{"filled", boolean}), Run: s.poll,
 	})
 }
 
 // printed is a value as the server prints it.
 type printed []byte
 
-var largeLimit = regexp.MustCompile(`> (\d+) as walrelay_large`)
+var largeLimit = regexp.MustCompile(`> (\d+) as large`)
 
 // poll returns the next batch of pending rows, without the excluded ones and within the row and byte
 // limits.
@@ -74,17 +73,6 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 	if targetsDeadLetters(c.SQL) { // $5 lists the paused topics, whatever the type of the row ids
 		if err := c.Conn.types.Scan(pgtype.TextArrayOID, c.formats[4], c.args[4], &paused); err != nil {
 			return nil, err
-		}
-		args = args[:4]
-	}
-	floor := []int64{math.MinInt64}
-	floored := strings.Contains(c.SQL, "relfilenode::bigint = ($5")
-	if floored { // $5 holds the lowest id and the filenode of its sequence
-		if err := c.Conn.types.Scan(pgtype.Int8ArrayOID, c.formats[4], c.args[4], &floor); err != nil {
-			return nil, err
-		}
-		if floor[1] != int64(sequenceOID) {
-			floor[0] = math.MinInt64
 		}
 		args = args[:4]
 	}
@@ -121,10 +109,10 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 	}
 	owns, columns := c.shard(), projectionOf(c.SQL)
 	for r := range from {
-		if without[r.EventID] == r.ID || r.ID < floor[0] || !owns(r.key()) {
+		if without[r.EventID] == r.ID || !owns(r.key()) {
 			continue
 		}
-		if _, requested := slices.BinarySearch(only, r.ID); len(args) == 5 && !requested {
+		if _, requested := slices.BinarySearch(only, r.ID); c.NArgs() == 5 && table != lettersOID && !requested {
 			continue
 		}
 		if int64(len(rows)) == limit || total >= bytes {
@@ -132,7 +120,7 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 		}
 		size := columns.size(r)
 		total += int64(size + columns.otherSize(r))
-		rows = append(rows, append(columns.values(r, size > large), size > large, int32(c.Conn.pid), markOf(table), total >= bytes, int64(len(rows)+1)))
+		rows = append(rows, append(columns.values(r, size > large), size > large, int32(c.Conn.pid), markOf(table), total >= bytes))
 	}
 	return rows, nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 
@@ -12,13 +13,19 @@ import (
 
 // Floor is an id below which a table with the HOT layout has no pending row, so that searches can
 // skip the published ones. Only the goroutine that runs sessions uses it.
+//
+// A lower id can commit after a higher one. However, an INSERT locks the table before it draws an
+// id, and holds that lock until its commit is visible. All ids up to a visible one are therefore
+// final once the transactions that held the lock at that time have ended.
 type Floor struct {
 	valid string // the epoch and condition for which the other fields hold
 	id    int64
 
-	final   finalIDs
-	highest int64 // the highest visible id, up to the sequence's last value
-	checked int64 // where RecheckFloor continues
+	final     int64    // no more rows can appear up to this id
+	candidate int64    // becomes final when writers have ended
+	writers   []string // virtual transaction ids
+	highest   int64    // the highest visible id, up to the sequence's last value
+	checked   int64    // where RecheckFloor continues
 }
 
 // recheckIDs is the number of ids that one call of RecheckFloor reads.
@@ -27,7 +34,7 @@ const recheckIDs = 10_000
 // Floor returns the floor of the table, which starts at the lowest possible id.
 func (o *Outbox) Floor(v Info) *Floor {
 	if valid := v.Layout.epoch + o.PendingSQL(v); o.floor.valid != valid {
-		*o.floor = Floor{valid: valid, id: math.MinInt64, final: noFinalIDs(), checked: math.MinInt64}
+		*o.floor = Floor{valid: valid, id: math.MinInt64, final: math.MinInt64, checked: math.MinInt64}
 	}
 	return o.floor
 }
@@ -61,13 +68,13 @@ func (o *Outbox) RaiseFloor(ctx context.Context, conn *pgx.Conn, v Info, keepAli
 	if err := o.observeWriters(ctx, conn, v, f); err != nil {
 		return err
 	}
-	for f.id < f.final.through {
+	for f.id < f.final {
 		next, pending, err := o.skipPublished(ctx, conn, v, f.id, RangeRows)
 		if err != nil {
 			return err
 		}
-		f.id = min(next, f.final.through)
-		if pending || f.id == f.final.through {
+		f.id = min(next, f.final)
+		if pending || f.id == f.final {
 			break
 		}
 		if err := keepAlive(ctx); err != nil {
@@ -96,18 +103,32 @@ func (o *Outbox) RecheckFloor(ctx context.Context, conn *pgx.Conn, v Info) error
 
 // observeWriters advances f.final. It must read the highest id before the locks.
 func (o *Outbox) observeWriters(ctx context.Context, conn *pgx.Conn, v Info, f *Floor) error {
-	var w writers
+	var writers []string
+	var prepared bool
 	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:highest-id */
 SELECT least(coalesce(max(%s), $3::bigint), coalesce(pg_sequence_last_value(pg_get_serial_sequence($1, $2)::regclass), $3::bigint)) FROM %s`,
 		postgres.Ident(o.Columns.ID), o.Table.SQL())+o.GuardSQL("WHERE"), o.Table.SQL(), o.Columns.ID, int64(math.MinInt64)).Scan(&f.highest)
 	if err == nil {
-		w, err = readWriters(ctx, conn, v)
+		err = postgres.Query(ctx, conn, `/* walrelay:table-writers */
+SELECT array_agg(virtualtransaction), coalesce(bool_or(pid IS NULL), false) FROM pg_locks
+WHERE relation = $1 AND mode = 'RowExclusiveLock' AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`,
+			v.TableOID).Scan(&writers, &prepared)
 	}
 	if err != nil {
 		return fmt.Errorf("list the transactions that write to %s: %w", o.Table, err)
 	}
-	if f.final.observe(f.highest, w) {
-		f.id = math.MinInt64
+	if f.highest < f.final || f.writers != nil && f.highest < f.candidate { // the sequence may have been restarted
+		f.id, f.final, f.writers = math.MinInt64, math.MinInt64, nil
+	}
+	switch {
+	case prepared: // PREPARE TRANSACTION can change the virtual id of an awaited writer
+	case len(writers) == 0:
+		f.final, f.writers = f.highest, nil
+	case !slices.ContainsFunc(f.writers, func(w string) bool { return slices.Contains(writers, w) }):
+		if f.writers != nil {
+			f.final = f.candidate
+		}
+		f.candidate, f.writers = f.highest, writers
 	}
 	return nil
 }
