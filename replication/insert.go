@@ -113,12 +113,14 @@ func (x *session) identify(r *streamedRow) (f facts, err error) {
 	if x.ids != nil {
 		x.ids.warnIfReused(r.id, begin.FinalLSN)
 	}
-	if x.txn.copied {
-		f.polled, err = x.overlap.WasPolled(r.event, r.id, r.at, begin)
-	}
 	f.published = x.resume.isPublished(r.id, begin.XID, r.at) || x.shared.DeadLetters.Covers(r.id, r.at, begin.CommitTime)
 	f.discarded = x.source.next.discarded[r.id]
 	f.deletes = x.source.deletes()
+	// If an earlier stream has published and deleted the row, the overlap would blame its absence on the application.
+	ownDelete := f.published && f.deletes && !x.source.keeper.WALOnly()
+	if x.txn.copied && !ownDelete {
+		f.polled, err = x.overlap.WasPolled(r.event, r.id, r.at, begin)
+	}
 	f.blocked = x.shared.DeadLetters.BlockReason(r.event, r.id, r.at)
 	return f, err
 }
