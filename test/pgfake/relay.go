@@ -1,6 +1,7 @@
 package pgfake
 
 import (
+	"errors"
 	"math"
 	"regexp"
 	"slices"
@@ -191,8 +192,8 @@ func (s *Server) columnsInfo(*Call) ([][]any, error) {
 }
 
 func (s *Server) watchInfo(c *Call) ([][]any, error) {
-	var name string
-	if err := c.Scan(4, &name); err != nil {
+	var name, publicationName string
+	if err := errors.Join(c.Scan(1, &publicationName), c.Scan(4, &name)); err != nil {
 		return nil, err
 	}
 	slot, exists := s.Slot(name)
@@ -224,7 +225,7 @@ func (s *Server) watchInfo(c *Call) ([][]any, error) {
 		exists, slot.Plugin, false, slot.Database, int32(slot.ActivePID),
 		slot.ConfirmedFlushLSN.String(), slot.RestartLSN.String(), slot.WALStatus, safe, keep,
 		reason, cat.Standbys, time.Now(),
-		map[string]string{"name": "walrelay", "members": strconv.Itoa(s.table.membership)}, s.table.membership > 0, []string{}, "", false,
+		map[string]string{"name": publicationName, "members": strconv.Itoa(s.table.membership)}, s.table.membership > 0, []string{}, "", false,
 	}}, nil
 }
 

@@ -123,8 +123,9 @@ func (c *Conn) createSlot(name, plugin string, o slotOptions) (*slot, error) {
 	s := c.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if _, exists := s.slots[name]; exists {
-		return nil, &Error{Code: "42710", Message: fmt.Sprintf("replication slot %q already exists", name)}
+	exists := &Error{Code: "42710", Message: fmt.Sprintf("replication slot %q already exists", name)}
+	if s.slots[name] != nil {
+		return nil, exists
 	}
 	before := s.nextXID
 	err := c.waitLocked(func() bool {
@@ -137,6 +138,9 @@ func (c *Conn) createSlot(name, plugin string, o slotOptions) (*slot, error) {
 	})
 	if err != nil {
 		return nil, err
+	}
+	if s.slots[name] != nil { // PostgreSQL reserves the name before it waits, so one creation never replaces another
+		return nil, exists
 	}
 	sl := s.createSlotLocked(name, plugin, o.failover)
 	if o.temporary {

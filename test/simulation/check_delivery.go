@@ -54,11 +54,14 @@ func (w *world) checkReported(e *expected, deletesSeen time.Time) {
 }
 
 // deletesSeen returns, by slot, when walrelay_state must have shown for good that the application deletes rows: one
-// stream has published such a row, and confirmed it durably.
+// stream has published such a row, and confirmed it durably. A relay with keep never looks for the row, so it cannot know.
 func (w *world) deletesSeen(committed []*expected) map[string]time.Time {
 	seen := make(map[string]time.Time)
 	for _, e := range committed {
 		if !e.row.Deleted || e.records == 0 || e.fate.DeadLettered || !seen[w.slotOf(e.row)].IsZero() || w.rolledBackSince(e.txn.CommitTime) {
+			continue
+		}
+		if !slices.ContainsFunc(e.trace.attempts, func(a *attempt) bool { return a.process.after != checkpoint.Keep }) {
 			continue
 		}
 		i := slices.IndexFunc(w.checkpoints, func(c checkpointSample) bool { return c.walsender == e.commit.walsender && c.lsn >= e.txn.End })

@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"errors"
+	"time"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
@@ -22,11 +23,11 @@ func (w *world) expectsExit(p *process, err error) bool {
 	case halted:
 		return !p.deadLetters() && (sink.Classify(err) == sink.Topic || w.ledger.rejected(eventOfRow(poison.Row), p))
 	case unusable && cannotPoll && mode.Cause == postgres.CauseNoProgress:
-		return w.excused(exitMode)
+		return w.excused(exitMode, time.Now())
 	case unusable && cannotPoll:
 		return w.inGap()
-	case sink.Classify(err) == sink.Fatal:
-		return w.excused(exitFatal)
+	case sink.Classify(err) == sink.Fatal: // the relay first waits for its other records, which an outage can prolong
+		return w.excused(exitFatal, w.ledger.firstFatal(p))
 	case errors.As(err, new(*slot.ChangedSlotError)): // a relay has recreated the old slot during its replacement
 		return w.inGap()
 	case fatal:

@@ -180,6 +180,19 @@ func (l *ledger) rejected(id outbox.EventID, p *process) bool {
 	})
 }
 
+// firstFatal returns when a record of the process first failed with a fatal error, or the present time.
+func (l *ledger) firstFatal(p *process) time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	first := time.Now()
+	for _, a := range l.attempts {
+		if a.process == p && a.failedWith(sink.Fatal) && !a.answered.IsZero() && a.answered.Before(first) {
+			first = a.answered
+		}
+	}
+	return first
+}
+
 // hook connects one relay to the ledger. It implements relay.Trace and several kgo hooks.
 type hook struct {
 	l       *ledger

@@ -111,7 +111,7 @@ func (w *world) operate(ctx context.Context, p *process, err error) time.Duratio
 		w.openGap(0)
 		w.pg.DropSlot(w.firstSlot())
 	case ok && strings.Contains(mode.Remedy, "migrate up"):
-		w.migrate(mode.Remedy)
+		w.migrate(ctx, mode.Remedy)
 	}
 	if changed, refused := errors.AsType[*slot.ChangedSlotError](err); refused { // the operator has meant the new name
 		w.openGap(0)
@@ -133,9 +133,12 @@ func (w *world) operate(ctx context.Context, p *process, err error) time.Duratio
 }
 
 // migrate creates walrelay_state, and takes the other steps of the advice to do so.
-func (w *world) migrate(advice string) {
+func (w *world) migrate(ctx context.Context, advice string) {
 	if strings.Contains(advice, "RELAY_EXISTING_ROWS=publish") {
 		w.markPublished()
+		for !w.marked.Load() && sleep(ctx, time.Second) { // a row that is on Kafka is locked, or not visible yet
+			w.markPublished()
+		}
 		w.backlogConfirmed.Store(true)
 	}
 	w.migrated.Store(true)

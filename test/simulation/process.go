@@ -82,15 +82,14 @@ type replica struct {
 // run restarts the relay until ctx ends, applying the fix that each exit error requests.
 func (r *replica) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		p, runCtx, err := r.w.launch(r.n)
+		p, runCtx, err := r.launch()
 		if err != nil {
 			r.w.violate(NothingRuns, "a relay could not be created: %v", err)
 			return
 		}
 		stop := context.AfterFunc(ctx, p.stop)
-		r.set(p)
 		err = p.run(runCtx)
-		r.set(nil)
+		r.clear()
 		r.w.mu.Lock()
 		p.ended, r.w.exited = time.Now(), append(r.w.exited, p)
 		r.w.mu.Unlock()
@@ -115,10 +114,19 @@ func (r *replica) run(ctx context.Context) {
 	}
 }
 
-func (r *replica) set(p *process) {
+// launch holds the lock while the new process reads its settings. A step that changes them at the same instant would
+// otherwise find no process to restart.
+func (r *replica) launch() (_ *process, ctx context.Context, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.now = p
+	r.now, ctx, err = r.w.launch(r.n)
+	return r.now, ctx, err
+}
+
+func (r *replica) clear() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.now = nil
 }
 
 func (r *replica) process() *process {

@@ -447,8 +447,8 @@ func (w *world) excuse(e exit, d time.Duration) {
 	}
 }
 
-func (w *world) excused(e exit) bool {
+func (w *world) excused(e exit, at time.Time) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return time.Now().Before(w.excuses[e])
+	return at.Before(w.excuses[e])
 }
