@@ -87,7 +87,7 @@ func (s *Server) continuity() {
 			return rows, nil
 		},
 	})
-	s.Handle(Statement{Match: Tagged("slot-write"), Params: []uint32{text, int4, oid, text, pgLSN}, Columns: []Column{{"until_lsn", pgLSN}}, Run: s.writeSlotRow})
+	s.handleRowWrite("slot-write", []uint32{text, int4, oid, text, pgLSN}, s.writeSlotRow)
 }
 
 // HasSlotRecord reports whether walrelay_state shows that a relay has used each shard's slot.
@@ -156,7 +156,7 @@ func (s *Server) writeSlotRow(c *Call) ([][]any, error) {
 			s.slotRows = append(s.slotRows, r)
 		}
 	})
-	return [][]any{{r.limit.String()}}, nil
+	return [][]any{{r.limit.String(), rowAddress}}, nil
 }
 
 func (s *Server) advance(c *Call) ([][]any, error) {

@@ -53,7 +53,18 @@ func (s *Server) handleProgress() {
 		}
 		return nil, nil
 	}})
-	s.Handle(Statement{Match: Tagged("move"), Params: []uint32{text, text, text, pgLSN}, Run: s.moveProgress})
+	s.handleRowWrite("move", []uint32{text, text, text, pgLSN}, s.moveProgress)
+}
+
+// rowAddress is the ctid of every row of walrelay_state. The model finds the rows by their keys.
+const rowAddress = "(0,1)"
+
+// handleRowWrite registers both forms of a write to walrelay_state: by the row's key, and by its ctid.
+func (s *Server) handleRowWrite(tag string, params []uint32, run func(*Call) ([][]any, error)) {
+	tagged, byAddress := Tagged(tag), Containing("::tid")
+	columns := []Column{{"until_lsn", pgLSN}, {"address", pgtype.TextOID}}
+	s.Handle(Statement{Match: func(sql string) bool { return tagged(sql) && !byAddress(sql) }, Params: params, Columns: columns, Run: run})
+	s.Handle(Statement{Match: func(sql string) bool { return tagged(sql) && byAddress(sql) }, Params: append(params, pgtype.TIDOID), Columns: columns, Run: run})
 }
 
 func (s *Server) progressInfo(c *Call) ([][]any, error) {
@@ -148,10 +159,8 @@ func (s *Server) moveProgress(c *Call) ([][]any, error) {
 	defer s.mu.Unlock()
 	last := s.progressOfLocked(shardNamed(table))
 	if last == nil || s.stateLocked || last.table != table || !strings.HasPrefix(last.snapshot, process) {
-		c.Tag = "UPDATE 0"
 		return nil, nil
 	}
-	c.Tag = "UPDATE 1"
 	p := progress{table: table, oid: last.oid, snapshot: snapshot, until: at}
 	flush := !strings.Contains(c.SQL, "'synchronous_commit', 'off'")
 	c.Conn.atEnd(func(commit bool) {
@@ -159,7 +168,7 @@ func (s *Server) moveProgress(c *Call) ([][]any, error) {
 			s.progressesLocked(c.Conn, p, flush)
 		}
 	})
-	return nil, nil
+	return [][]any{{until, rowAddress}}, nil
 }
 
 func (s *Server) progressesLocked(c *Conn, p progress, flush bool) {

@@ -70,18 +70,26 @@ func (t Table) AdvanceProgress(ctx context.Context, conn *pgx.Conn, p Progress, 
 	if durable {
 		commit = "local"
 	}
-	tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:move */
-WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = $1 AND shard = %[2]d AND starts_with(snapshot, $2) FOR UPDATE SKIP LOCKED)
-UPDATE %[1]s SET snapshot = $3, until_lsn = $4, updated_at = now()
-WHERE outbox = $1 AND shard = %[2]d AND EXISTS (SELECT FROM locked) AND set_config('synchronous_commit', '%[3]s', true) IS NOT NULL`,
-		t.SQLName(), progressShard, commit)+t.outbox.GuardSQL("AND"), t.Name(), string(p.Process)+" ", p.text(stream), p.Settled.LSN)
-	if postgres.IsLockTimeout(err) {
+	row := fmt.Sprintf("outbox = $1 AND shard = %d", progressShard)
+	claimed := row + " AND starts_with(snapshot, $2)"
+	update := func(where string) string {
+		return fmt.Sprintf(`
+UPDATE %s SET snapshot = $3, until_lsn = $4, updated_at = now()
+WHERE %s AND set_config('synchronous_commit', '%s', true) IS NOT NULL%s`, t.SQLName(), where, commit, t.outbox.GuardSQL("AND"))
+	}
+	_, err = t.write(ctx, conn, rowWrite{
+		tag: "move", kind: progressShard,
+		byKey: fmt.Sprintf("WITH locked AS MATERIALIZED (SELECT FROM %s WHERE %s FOR UPDATE SKIP LOCKED)", t.SQLName(), claimed) +
+			update(row+" AND EXISTS (SELECT FROM locked)"),
+		byAddress: update(t.atAddressSQL("$5", claimed)),
+	}, t.Name(), string(p.Process)+" ", p.text(stream), p.Settled.LSN)
+	if errors.Is(err, ErrLocked) {
 		return false, nil
 	}
 	if err != nil {
 		return false, fmt.Errorf("write the progress to %s: %w", t.SQLName(), err)
 	}
-	return tag.RowsAffected() > 0, nil
+	return true, nil
 }
 
 // ProgressTimeSQL returns an SQL expression for the time of the last progress write. Its parameter

@@ -10,7 +10,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
-	"walrelay/internal/conn/searchpath"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
@@ -144,21 +143,22 @@ func (t Table) writeJSON(ctx context.Context, conn *pgx.Conn, v table.Info, kind
 // write. It never lowers until_lsn within a cluster, because a former leader's statement may arrive
 // late.
 func (t Table) writeRow(ctx context.Context, conn *pgx.Conn, v table.Info, shard rowKind, text string, lsn pglogrepl.LSN) (limit pglogrepl.LSN, err error) {
-	err = postgres.Query(ctx, conn, searchpath.WithUserPath(fmt.Sprintf(`/* walrelay:slot-write */
-WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = $1 AND shard = $2%[3]s FOR UPDATE SKIP LOCKED), written AS (
+	until := fmt.Sprintf("$5::pg_lsn + (%d + octet_length($1::text || $4::text))", recordWALBytes)
+	w := rowWrite{tag: "slot-write", kind: shard, byKey: fmt.Sprintf(`
+WITH locked AS MATERIALIZED (SELECT FROM %[1]s WHERE outbox = $1 AND shard = $2%[3]s FOR UPDATE SKIP LOCKED)
 INSERT INTO %[1]s AS s (outbox, shard, table_oid, system_id, snapshot, until_lsn)
-SELECT $1, $2, $3::oid, system_identifier, $4::text, $5::pg_lsn + (%[2]d + octet_length($1 || $4)) FROM pg_control_system()
+SELECT $1, $2, $3::oid, system_identifier, $4::text, %[2]s FROM pg_control_system()
 WHERE EXISTS (SELECT FROM locked) OR NOT EXISTS (SELECT FROM %[1]s WHERE outbox = $1 AND shard = $2)
 ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, snapshot = excluded.snapshot,
-  until_lsn = greatest(excluded.until_lsn, CASE WHEN s.system_id = excluded.system_id THEN s.until_lsn END), updated_at = now()
-RETURNING until_lsn)
-SELECT until_lsn FROM written`, t.SQLName(), recordWALBytes, t.outbox.GuardSQL("AND"))), t.Name(), int32(shard), v.TableOID, text, lsn).Scan(&limit)
-	if err == nil {
-		err = searchpath.Repin(ctx, conn.PgConn())
+  until_lsn = greatest(excluded.until_lsn, CASE WHEN s.system_id = excluded.system_id THEN s.until_lsn END), updated_at = now()`,
+		t.SQLName(), until, t.outbox.GuardSQL("AND"))}
+	if shard == recordShard { // the other rows seldom change
+		const same = "outbox = $1 AND shard = $2 AND system_id = (SELECT system_identifier FROM pg_control_system())"
+		w.byAddress = fmt.Sprintf(`
+UPDATE %s SET table_oid = $3::oid, snapshot = $4::text, until_lsn = greatest(%s, until_lsn), updated_at = now()
+WHERE %s%s`, t.SQLName(), until, t.atAddressSQL("$6", same), t.outbox.GuardSQL("AND"))
 	}
-	if errors.Is(err, pgx.ErrNoRows) || postgres.IsLockTimeout(err) {
-		err = ErrLocked
-	}
+	limit, err = t.write(ctx, conn, w, t.Name(), int32(shard), v.TableOID, text, lsn)
 	if err != nil {
 		return 0, fmt.Errorf("write the slot record to %s: %w", t.SQLName(), err)
 	}
