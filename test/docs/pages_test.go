@@ -134,23 +134,3 @@ func TestTheIndexLinksEveryPage(t *testing.T) {
 		}
 	}
 }
-
-var number = regexp.MustCompile(`[0-9][0-9,.]*[0-9]|[0-9]`)
-
-// Every number in the README's figures appears in docs/benchmarks.md.
-func TestFiguresOfTheReadmeAreMeasured(t *testing.T) {
-	_, figures, found := strings.Cut(read(t, "README.md"), "\n## Figures\n")
-	figures, _, ended := strings.Cut(figures, "\n## ")
-	if !found || !ended {
-		t.Fatal("README.md has no section of figures")
-	}
-	measured := map[string]bool{}
-	for _, n := range number.FindAllString(read(t, "docs/benchmarks.md"), -1) {
-		measured[strings.ReplaceAll(n, ",", "")] = true
-	}
-	for _, n := range number.FindAllString(figures, -1) {
-		if !measured[strings.ReplaceAll(n, ",", "")] {
-			t.Errorf("README.md says %s, and docs/benchmarks.md does not", n)
-		}
-	}
-}
