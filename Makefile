@@ -197,6 +197,10 @@ bench: ## Measure catch-up, memory and latency with real servers: make bench ARG
 	@mkdir -p .cache
 	$(GO) run ./test/bench --json .cache/bench.json --history .cache/bench $(ARGS)
 
+.PHONY: figures
+figures: ## Measure the figures of the README and the benchmarks page, and rewrite both: make figures ARGS=--help
+	$(GO) run ./test/bench figures $(ARGS)
+
 .PHONY: race-peers
 race-peers: ## Benchmark walrelay, Debezium and a polling worker: make race-peers ARGS='--for 1m'
 	@mkdir -p .cache

@@ -27,25 +27,19 @@ const (
 // busy measures the latency of each peer during each workload. Every trial has a new database with only
 // the peer's own slot.
 func (b *bench) busy(ctx context.Context) (err error) {
-	all, err := b.selectedPeers(ctx, []string{"walrelay", "keep", polling, "debezium-tuned"})
+	all, err := b.selectedPeers(ctx, []string{"walrelay", "keep", polling, "debezium-tuned", "worker"})
 	if err != nil {
 		return err
 	}
 	if len(all) == 0 {
-		return errors.New("--peers must include walrelay, keep, polling or debezium-tuned")
+		return errors.New("--peers must include walrelay, keep, polling, debezium-tuned or worker")
 	}
 	for i := range all {
 		all[i].drainOnly = false
 	}
-	// Autovacuum would run in some trials only, and a trial that inherits recycled WAL segments would be faster.
-	admin := b.pg.SocketURL("postgres")
 	defer func() {
-		err = errors.Join(err, execute(context.WithoutCancel(ctx), admin,
-			"ALTER SYSTEM RESET autovacuum", "ALTER SYSTEM RESET wal_recycle", "SELECT pg_reload_conf()", "DROP DATABASE IF EXISTS "+busyTemplate))
+		err = errors.Join(err, closePeers(all), execute(context.WithoutCancel(ctx), b.pg.SocketURL("postgres"), "DROP DATABASE IF EXISTS "+busyTemplate))
 	}()
-	if err := execute(ctx, admin, "ALTER SYSTEM SET autovacuum = off", "ALTER SYSTEM SET wal_recycle = off", "SELECT pg_reload_conf()"); err != nil {
-		return err
-	}
 	workloads := slices.DeleteFunc(busyWorkloads(), func(w busyWorkload) bool { return !slices.Contains(b.workloads, w.name) })
 	if slices.ContainsFunc(workloads, func(w busyWorkload) bool { return w.filled }) {
 		if err := b.createBusyTemplate(ctx); err != nil {
@@ -56,17 +50,33 @@ func (b *bench) busy(ctx context.Context) (err error) {
 		return d.drainBacklog(ctx, p, busyWarmUpRows, perTransaction, r)
 	}}}
 	for _, w := range workloads {
-		phase := peerPhase{name: w.name, rounds: b.rounds, measure: func(d *database, ctx context.Context, p peer, r *peerResult) error {
-			return (&busyTrial{database: d, workload: w, figures: r}).run(ctx, p)
-		}}
+		phase := peerPhase{name: w.name, rounds: b.rounds, measure: w.trial}
 		if w.filled {
 			phase.shape.template = busyTemplate
 		}
 		phases = append(phases, phase)
 	}
 	b.result.BusyRows = b.busyRows
-	b.result.Busy, err = b.race(ctx, all, phases)
+	b.result.Busy, err = b.alternateBusy(ctx, all, phases)
 	return err
+}
+
+// alternateBusy is alternate for workloads. Autovacuum would run in some trials only, and a trial that
+// inherits recycled WAL segments would be faster, so both are disabled.
+func (b *bench) alternateBusy(ctx context.Context, all []peer, phases []peerPhase) (_ []peerResult, err error) {
+	admin := b.pg.SocketURL("postgres")
+	defer func() {
+		err = errors.Join(err, execute(context.WithoutCancel(ctx), admin,
+			"ALTER SYSTEM RESET autovacuum", "ALTER SYSTEM RESET wal_recycle", "SELECT pg_reload_conf()"))
+	}()
+	if err := execute(ctx, admin, "ALTER SYSTEM SET autovacuum = off", "ALTER SYSTEM SET wal_recycle = off", "SELECT pg_reload_conf()"); err != nil {
+		return nil, err
+	}
+	return b.alternate(ctx, all, phases)
+}
+
+func (w busyWorkload) trial(d *database, ctx context.Context, p peer, r *peerResult) error {
+	return (&busyTrial{database: d, workload: w, figures: r}).run(ctx, p)
 }
 
 func (r *result) busyNote() string {
@@ -78,9 +88,10 @@ func (r *result) busyNote() string {
 // busyTrial is one peer during one workload.
 type busyTrial struct {
 	*database
-	workload busyWorkload
-	launch   launch
-	events   *timings
+	workload     busyWorkload
+	launch       launch
+	events       *timings
+	workloadTime time.Duration
 
 	// While a restart runs, only its goroutine uses the fields after this one.
 	restarting errgroup.Group
@@ -166,8 +177,9 @@ func (t *busyTrial) runWorkload(ctx context.Context) error {
 	if err := errors.Join(err, t.restarting.Wait()); err != nil {
 		return err
 	}
-	t.record("duration", ended.Sub(began).Seconds(), "s")
-	if err := errors.Join(t.awaitWalsender(ctx), t.awaitCatchUp(ctx)); err != nil {
+	t.workloadTime = ended.Sub(began)
+	t.record("duration", t.workloadTime.Seconds(), "s")
+	if err := errors.Join(t.awaitWalsender(ctx, t.proc, t.launch.slot), t.awaitCatchUp(ctx)); err != nil {
 		return err
 	}
 	t.record("caught up after a further", time.Since(ended).Seconds(), "s")
@@ -176,14 +188,14 @@ func (t *busyTrial) runWorkload(ctx context.Context) error {
 
 // awaitWalsender waits until the slot, if there is one, has been decoded up to the current end of the
 // WAL.
-func (t *busyTrial) awaitWalsender(ctx context.Context) error {
-	end, err := t.position(ctx)
+func (d *database) awaitWalsender(ctx context.Context, p *process, slot string) error {
+	end, err := d.position(ctx)
 	if err != nil {
 		return err
 	}
-	return t.proc.await(ctx, "the walsender", busyLimit, func() (done bool, err error) {
-		err = t.conn.QueryRow(ctx, `SELECT NOT EXISTS (SELECT FROM pg_replication_slots s LEFT JOIN pg_stat_replication r ON r.pid = s.active_pid
-			WHERE s.slot_name = $1 AND greatest(r.sent_lsn, s.confirmed_flush_lsn) < $2::text::pg_lsn)`, t.launch.slot, end).Scan(&done)
+	return p.await(ctx, "the walsender", busyLimit, func() (done bool, err error) {
+		err = d.conn.QueryRow(ctx, `SELECT NOT EXISTS (SELECT FROM pg_replication_slots s LEFT JOIN pg_stat_replication r ON r.pid = s.active_pid
+			WHERE s.slot_name = $1 AND greatest(r.sent_lsn, s.confirmed_flush_lsn) < $2::text::pg_lsn)`, slot, end).Scan(&done)
 		return done, err
 	})
 }
@@ -218,10 +230,14 @@ func (t *busyTrial) recordWaits(first, end int) {
 	}
 	t.record("writer's longest wait", writer.Seconds()*1000, "ms")
 	t.record("events", float64(waits.N), "")
+	t.figures.Timelines = append(t.figures.Timelines, timeline{
+		Workload: t.workload.name, Seconds: t.workloadTime.Seconds(), Waits: longestWaits(t.events.part(first, max(0, end-first)), due(first, busyRate)),
+	})
 }
 
 func (t *busyTrial) recordSpill(ctx context.Context) error {
 	if t.launch.mode == polling {
+		t.record("spilled", 0, "MiB") // without a slot, PostgreSQL decodes nothing
 		return nil
 	}
 	var spilled, streamed int64

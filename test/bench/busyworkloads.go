@@ -39,16 +39,19 @@ func busyWorkloads() []busyWorkload {
 	statement := func(sql string) func(*busyTrial, context.Context) error {
 		return func(t *busyTrial, ctx context.Context) error { return execute(ctx, t.adminURL(), sql) }
 	}
-	create := statement("CREATE TABLE bulk " + bulkColumns)
 	return []busyWorkload{
-		{name: "insert", prepare: create, run: (*busyTrial).insertRows},
+		bulkInsert(),
 		{name: "update", filled: true, run: statement("UPDATE bulk SET amount = amount + 1")},
 		{name: "delete", filled: true, run: statement("DELETE FROM bulk")},
 		{name: "copy", prepare: (*busyTrial).prepareCopy, run: (*busyTrial).copyRows},
 		{name: "rewrite", filled: true, run: statement("ALTER TABLE bulk ALTER COLUMN amount TYPE bigint")},
 		{name: "pgbench", prepare: (*busyTrial).preparePgbench, run: (*busyTrial).runPgbench},
-		{name: "restart", prepare: create, run: (*busyTrial).insertAndRestart}, // last, because it discards the warm JVM
+		{name: "restart", prepare: (*busyTrial).createTable, run: (*busyTrial).insertAndRestart}, // last, because it discards the warm JVM
 	}
+}
+
+func bulkInsert() busyWorkload {
+	return busyWorkload{name: "insert", prepare: (*busyTrial).createTable, run: (*busyTrial).insertRows}
 }
 
 func busyWorkloadNames() (names []string) {
@@ -71,6 +74,10 @@ func (b *bench) createBusyTemplate(ctx context.Context) error {
 	}
 	return execute(ctx, b.pg.SocketURL(busyTemplate),
 		"CREATE TABLE bulk "+bulkColumns, "INSERT INTO bulk "+bulkRows(1, b.busyRows), "VACUUM (FREEZE, ANALYZE) bulk")
+}
+
+func (t *busyTrial) createTable(ctx context.Context) error {
+	return execute(ctx, t.adminURL(), "CREATE TABLE bulk "+bulkColumns)
 }
 
 func (t *busyTrial) insertRows(ctx context.Context) error {

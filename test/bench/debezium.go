@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"os/exec"
 	"slices"
 	"strings"
 
@@ -56,16 +57,22 @@ func (b *bench) debeziums(ctx context.Context) ([]peer, error) {
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		named = append(named, name+"="+settings[name])
 	}
+	java, err := exec.CommandContext(ctx, install.Java, "--version").Output()
+	if err != nil {
+		return nil, fmt.Errorf("query the version of Java: %w", err)
+	}
+	words := strings.Fields(string(java))
+	version := debezium.What + " and " + strings.Join(words[:min(2, len(words))], " ")
 	plain := &connect{bench: b, install: install}
 	better := &connect{bench: b, install: install, worker: flush, connector: tuned()}
 	decoder := &connect{bench: b, install: install, worker: flush, connector: tuned()}
 	maps.Copy(decoder.connector, decoding())
 	return []peer{
-		{id: "debezium", name: "Debezium", version: debezium.What, settings: "snapshot.mode=no_data",
+		{id: "debezium", name: "Debezium", version: version, settings: "snapshot.mode=no_data",
 			after: "keep", launch: launch{other: plain.start}, close: plain.close},
-		{id: "debezium-tuned", name: "Debezium, tuned", version: debezium.What, settings: "snapshot.mode=no_data " + strings.Join(named, " "),
+		{id: "debezium-tuned", name: "Debezium, tuned", version: version, settings: "snapshot.mode=no_data " + strings.Join(named, " "),
 			after: "keep", launch: launch{other: better.start}, close: better.close},
-		{id: debeziumMessagesPeer, name: "Debezium, tuned, messages", version: debezium.What,
+		{id: debeziumMessagesPeer, name: "Debezium, tuned, messages", version: version,
 			settings: "as tuned, with DecodeLogicalDecodingMessageContent and JsonConverter without schemas",
 			after:    "keep", messages: true, launch: launch{other: decoder.start}, close: decoder.close},
 	}, nil

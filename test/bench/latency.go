@@ -26,6 +26,9 @@ type latency struct {
 	Baseline percentiles `json:"floor_ms"`
 	CPU      float64     `json:"cpu_us_per_event"`   // CPU time of the relay process
 	Achieved float64     `json:"reached_per_second"` // the rate that the writers achieved
+
+	ServerCPU float64 `json:"postgresql_cpu_us_per_event"`
+	WAL       float64 `json:"wal_bytes_per_event"`
 }
 
 // relayLabel is the table label of a relay in WAL mode.
@@ -85,8 +88,22 @@ func (d *database) measureLatency(ctx context.Context, p *process, rate, rowsPer
 		defer cancel() // without a consumer there is nothing to wait for
 		return consume(arrived, d.broker.Addr(), ends, map[string]*timings{p.topic: events, baselineTopic: baseline})
 	})
-	cpu, _ := child.CPU(p.Pid())
 	writing, wctx := errgroup.WithContext(ctx)
+	// Costs count from the end of the warm-up, so that they exclude opening connections and preparing statements.
+	var (
+		cpu          time.Duration
+		serverBefore postgresCost
+		counted      int
+	)
+	writing.Go(func() (err error) {
+		if err := sleepUntil(wctx, began.Add(d.warmUp)); err != nil {
+			return err
+		}
+		serverBefore, err = d.cost(wctx)
+		cpu, _ = child.CPU(p.Pid())
+		counted = max(1, len(events.sent)-events.committed())
+		return err
+	})
 	writing.Go(func() error { return d.commitAll(wctx, events, rate, rowsPerCommit) })
 	writing.Go(func() error { return d.produceAll(wctx, baseline, baselineTopic) })
 	err = writing.Wait()
@@ -103,12 +120,14 @@ func (d *database) measureLatency(ctx context.Context, p *process, rate, rowsPer
 		}
 	}
 	after, cerr := child.CPU(p.Pid())
+	serverAfter, serr := d.cost(ctx)
 	stopConsumer()
-	if err := errors.Join(err, cerr, consuming.Wait()); err != nil {
+	if err := errors.Join(err, cerr, serr, consuming.Wait()); err != nil {
 		return l, fmt.Errorf("%w\n%s", err, p.tail())
 	}
 	l.Rate, l.Seconds = rate, d.duration.Seconds()
-	l.CPU = float64((after - cpu).Microseconds()) / float64(len(events.sent))
+	l.CPU = float64((after - cpu).Microseconds()) / float64(counted)
+	l.ServerCPU, l.WAL = serverAfter.perEvent(serverBefore, counted)
 	l.Relay = events.summary(int(d.warmUp.Seconds() * float64(rate)))
 	l.Baseline = baseline.summary(int(d.warmUp.Seconds() * baselineRate))
 	return l, nil

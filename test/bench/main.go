@@ -7,6 +7,7 @@
 //	go run ./test/bench --only tenants --tenants 100
 //	go run ./test/bench --only messages --rounds 5 --rates 1000
 //	go run ./test/bench --only busy --rounds 1 --workloads insert,restart --peers walrelay,polling
+//	go run ./test/bench figures --help
 //
 // It starts a temporary PostgreSQL (fsync on) and Kafka. Each measured program is a separate
 // process, which connects with TLS and the minimal role.
@@ -106,6 +107,8 @@ func main() {
 			exit(profiledRelay(os.Args[2:]))
 		case workerCommand:
 			exit(pollingWorker())
+		case figuresCommand:
+			exit(makeFigures(os.Args[2:]))
 		}
 	}
 	o, err := parseFlags(os.Args[1:])
@@ -116,7 +119,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "bench:", err)
 		os.Exit(2)
 	}
-	exit(run(o, os.Stdout))
+	exit(run(o, os.Stdout, (*bench).runSections))
 }
 
 func exit(err error) {
@@ -217,7 +220,8 @@ func parseNumbers(name, list string, minimum int) (all []int, err error) {
 	return all, nil
 }
 
-func run(o options, out io.Writer) (err error) {
+// run starts the servers, calls measure and stops them.
+func run(o options, out io.Writer, measure func(*bench, context.Context) error) (err error) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	b := &bench{options: o, out: out, began: time.Now()}
@@ -228,9 +232,13 @@ func run(o options, out io.Writer) (err error) {
 	if err := b.warm(ctx); err != nil {
 		return err
 	}
+	return measure(b, ctx)
+}
+
+func (b *bench) runSections(ctx context.Context) error {
 	var failed []error
 	for _, s := range sections() {
-		if !slices.Contains(o.only, s.name) {
+		if !slices.Contains(b.only, s.name) {
 			continue
 		}
 		b.logf("== %s: %s", s.name, s.what)
@@ -252,7 +260,7 @@ func (b *bench) report(ctx context.Context) error {
 	fmt.Fprint(b.out, "\n", b.result.text())
 	errs := slices.Clone(b.result.violations)
 	if b.json != "" {
-		errs = append(errs, b.result.writeJSON(b.json))
+		errs = append(errs, writeJSON(b.json, b.result))
 	}
 	if b.history != "" {
 		errs = append(errs, b.saveHistory(ctx))

@@ -35,7 +35,8 @@ func (b *bench) conditionPhases() []peerPhase {
 
 // paddingSQL adds a field of paddingBytes to the payload of event number n.
 func paddingSQL() string {
-	return fmt.Sprintf(" || (SELECT jsonb_build_object('padding', string_agg(md5(n || '-' || part), '')) FROM generate_series(1, %d) part)", paddingBytes/32)
+	return fmt.Sprintf(" || (SELECT jsonb_build_object('padding', left(string_agg(encode(sha512((n || '-' || part)::bytea), 'hex'), ''), %d))"+
+		" FROM generate_series(0, %d) part)", paddingBytes, paddingBytes/128)
 }
 
 // padded adds a field of paddingBytes to a JSON object.

@@ -28,8 +28,9 @@ var phaseNames = []string{"catch-up", "latency", largeEventsPhase, oldSnapshotPh
 
 // These figures are evaluated as well as printed.
 const (
-	catchUpFigure = "catch-up until Kafka has the last record"
-	peakFigure    = "catch-up peak RSS"
+	catchUpFigure   = "catch-up until Kafka has the last record"
+	completedFigure = "catch-up, including any published_at updates"
+	peakFigure      = "catch-up peak RSS"
 )
 
 // peer is a program, with its settings, that publishes the outbox.
@@ -56,6 +57,14 @@ type peerPhase struct {
 	drains  bool   // it measures catch-up
 	prefix  string // of the names of its figures
 	shape   shape
+
+	deadline   time.Time     // if set, a further round is omitted if it would end later
+	trialLimit time.Duration // if set, replaces the default timeout of a trial
+}
+
+// hasTimeFor reports whether to run a round, counted from 0, if it takes as long as the earlier ones did on average.
+func (p peerPhase) hasTimeFor(round int, began, now time.Time) bool {
+	return round == 0 || p.deadline.IsZero() || now.Sub(began)/time.Duration(round) <= p.deadline.Sub(now)
 }
 
 func (b *bench) speedPhases() []peerPhase {
@@ -125,15 +134,30 @@ func (b *bench) selectedPhases(all []peerPhase) []peerPhase {
 	return slices.DeleteFunc(all, func(p peerPhase) bool { return !slices.Contains(b.phases, p.name) })
 }
 
-// race measures each peer on the same servers and data, reversing their order in every round. A peer
-// that fails is skipped from then on. It returns a result per peer.
+// race is alternate for peers that are not needed afterwards.
 func (b *bench) race(ctx context.Context, all []peer, phases []peerPhase) ([]peerResult, error) {
+	results, err := b.alternate(ctx, all, phases)
+	return results, errors.Join(err, closePeers(all))
+}
+
+func closePeers(all []peer) (err error) {
+	for _, p := range all {
+		if p.close != nil {
+			err = errors.Join(err, p.close())
+		}
+	}
+	return err
+}
+
+// alternate measures each peer on the same servers and data, reversing their order in every round. A peer
+// that fails is skipped from then on. It returns a result per peer.
+func (b *bench) alternate(ctx context.Context, all []peer, phases []peerPhase) ([]peerResult, error) {
 	errs := make([]error, len(all))
 	run := func(i int, phase peerPhase, r *peerResult) {
 		if errs[i] != nil {
 			return
 		}
-		ctx, cancel := context.WithTimeout(ctx, drainLimit+5*b.duration)
+		ctx, cancel := context.WithTimeout(ctx, cmp.Or(phase.trialLimit, drainLimit+5*b.duration))
 		defer cancel()
 		b.trials++
 		d, err := b.databaseOf(ctx, fmt.Sprint("peer_", b.trials), phase.shape)
@@ -148,7 +172,7 @@ func (b *bench) race(ctx context.Context, all []peer, phases []peerPhase) ([]pee
 	}
 	var results []peerResult
 	for _, p := range all {
-		results = append(results, peerResult{Name: p.name, Version: p.version, Settings: p.settings})
+		results = append(results, peerResult{ID: p.id, Name: p.name, Version: p.version, Settings: p.settings})
 	}
 	for _, phase := range phases {
 		for i, p := range all {
@@ -158,7 +182,12 @@ func (b *bench) race(ctx context.Context, all []peer, phases []peerPhase) ([]pee
 				run(i, phase, &peerResult{})
 			}
 		}
+		began := time.Now()
 		for round := range phase.rounds {
+			if !phase.hasTimeFor(round, began, time.Now()) {
+				b.logf("%s: no time is left for round %d", phase.name, round+1)
+				break
+			}
 			b.logf("%s, round %d", phase.name, round+1)
 			for i := range all {
 				if round%2 == 1 {
@@ -168,11 +197,6 @@ func (b *bench) race(ctx context.Context, all []peer, phases []peerPhase) ([]pee
 					run(i, phase, &results[i])
 				}
 			}
-		}
-	}
-	for _, p := range all {
-		if p.close != nil {
-			errs = append(errs, p.close())
 		}
 	}
 	return results, errors.Join(errs...)
@@ -258,14 +282,18 @@ func (d *database) drainBacklog(ctx context.Context, p peer, events, perTransact
 			return err
 		}
 		f.Settled = s.rate(s.last)
-		r.record("catch-up until the last published_at update", f.Settled, "rows/s")
 	}
+	r.record(completedFigure, s.rate(s.last), "rows/s")
 	s.last.cpu, err = child.CPU(proc.Pid())
 	if err != nil {
 		return err
 	}
 	f.Peak, err = child.Peak(proc.Pid())
 	if err != nil {
+		return err
+	}
+	// Decoding the peer's own updates is part of its cost.
+	if err := d.awaitWalsender(ctx, proc, l.slot); err != nil {
 		return err
 	}
 	after, err := d.cost(ctx)
@@ -304,26 +332,17 @@ func (d *database) peerLatency(ctx context.Context, p peer, r *peerResult) (err 
 
 func (d *database) latencyAtRates(ctx context.Context, p peer, proc *process, rates []int, r *peerResult) error {
 	for _, rate := range rates {
-		before, err := d.cost(ctx)
-		if err != nil {
-			return err
-		}
 		l, err := d.measureLatency(ctx, proc, rate, 1)
 		if err != nil {
 			return err
 		}
-		after, err := d.cost(ctx)
-		if err != nil {
-			return err
-		}
-		serverCPU, wal := after.perEvent(before, d.latencyEvents(rate))
-		d.logf("%s, %d commits/s: p50 %.2f p99 %.2f ms", p.name, rate, l.Relay.P50, l.Relay.P99)
+		d.logf("%s, %d commits/s: p50 %.2f p99 %.2f ms, PostgreSQL %.0f µs CPU/event", p.name, rate, l.Relay.P50, l.Relay.P99, l.ServerCPU)
 		at := fmt.Sprintf(" at %d commits/s", rate)
 		r.record("p50"+at, l.Relay.P50, "ms")
 		r.record("p99"+at, l.Relay.P99, "ms")
 		r.record("CPU"+at, l.CPU, "µs/event")
-		r.record("PostgreSQL CPU"+at, serverCPU, "µs/event")
-		r.record("WAL"+at, wal, "bytes/event")
+		r.record("PostgreSQL CPU"+at, l.ServerCPU, "µs/event")
+		r.record("WAL"+at, l.WAL, "bytes/event")
 		r.record("achieved rate"+at, l.Achieved, "")
 	}
 	return nil

@@ -8,10 +8,13 @@ import (
 
 // peerResult holds the measurements of one peer.
 type peerResult struct {
+	ID       string   `json:"id"`
 	Name     string   `json:"name"`
 	Version  string   `json:"version"`
 	Settings string   `json:"settings"`
 	Series   []series `json:"series"`
+
+	Timelines []timeline `json:"timelines,omitempty"` // one per trial of section "busy"
 
 	prefix string // of the names that record receives in the current phase
 }

@@ -109,7 +109,7 @@ func (r *result) text() string {
 	return out.String()
 }
 
-func (r *result) writeJSON(path string) error {
+func writeJSON[T result | figures](path string, r T) error {
 	text, err := json.MarshalIndent(r, "", "  ")
 	if err == nil {
 		err = os.WriteFile(path, append(text, '\n'), 0o644)

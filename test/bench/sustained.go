@@ -81,6 +81,43 @@ func (d *database) sustain(ctx context.Context) error {
 	return d.writersAlone(ctx)
 }
 
+// holdRate returns a trial that measures the resources that a relay needs for a rate. The achieved rate
+// counts until the last row is marked, because a relay can postpone its updates only for a while.
+func holdRate(rate int) peerTrial {
+	return func(d *database, ctx context.Context, p peer, r *peerResult) (err error) {
+		proc, _, err := d.startPeer(ctx, p)
+		if err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, d.stopPeer(proc)) }()
+		l, err := d.measureLatency(ctx, proc, rate, rowsPerCommit)
+		if err != nil {
+			return err
+		}
+		d.recordSustained(l)
+		if _, err := d.awaitAllMarked(ctx, d.latencyEvents(rate)); err != nil {
+			return err
+		}
+		var marked, size float64
+		err = d.conn.QueryRow(ctx, `SELECT count(*) / extract(epoch FROM max(published_at) - min(created_at))::float8,
+			pg_total_relation_size('outbox')::float8 / count(*) FROM outbox`).Scan(&marked, &size)
+		if err != nil {
+			return fmt.Errorf("query the rate and the size of the table: %w", err)
+		}
+		peak, err := child.Peak(proc.Pid())
+		r.record("written", l.Achieved, "events/s")
+		r.record("marked", marked, "events/s")
+		r.record("p50", l.Relay.P50, "ms")
+		r.record("p99", l.Relay.P99, "ms")
+		r.record("CPU", l.CPU*l.Achieved/1e6, "cores")
+		r.record("PostgreSQL CPU", l.ServerCPU*l.Achieved/1e6, "cores")
+		r.record("peak RSS", mib(peak), "MiB")
+		r.record("WAL", l.WAL, "bytes/event")
+		r.record("table", size, "bytes/event")
+		return err
+	}
+}
+
 // writersAlone measures the writers without a relay, the upper bound for this machine.
 func (d *database) writersAlone(ctx context.Context) error {
 	began := time.Now()

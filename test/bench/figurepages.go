@@ -1,0 +1,156 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+const chartFile = "docs/images/bulk-job.svg"
+
+// generated matches a part of a page that render replaces, with its markers.
+var generated = regexp.MustCompile(`(?s)(<!-- figures: (\S+) -->\n).*?(<!-- end of figures -->)`)
+
+// render returns the contents of the pages and the chart, by their paths below root.
+func (f figures) render(root string) (map[string]string, error) {
+	chart, err := f.chart()
+	if err != nil {
+		return nil, err
+	}
+	blocks := map[string]string{"run": f.describeRun()}
+	for name, t := range figureTables() {
+		blocks[name], err = f.markdown(t)
+		if err != nil {
+			return nil, err
+		}
+	}
+	blocks["summary"] += "\nMeasured on " + f.Machine + ".\n"
+	files := map[string]string{filepath.Join(root, chartFile): chart}
+	for _, page := range []string{"README.md", "docs/reference/benchmarks.md"} {
+		path := filepath.Join(root, page)
+		text, err := os.ReadFile(path)
+		files[path] = generated.ReplaceAllStringFunc(string(text), func(old string) string {
+			m := generated.FindStringSubmatch(old)
+			block, known := blocks[m[2]]
+			if !known {
+				err = errors.Join(err, fmt.Errorf("%s: the marker %q is unknown or repeated", page, m[2]))
+			}
+			delete(blocks, m[2])
+			return m[1] + "\n" + block + "\n" + m[3]
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	if len(blocks) > 0 {
+		return nil, fmt.Errorf("no page has the markers %q", slices.Sorted(maps.Keys(blocks)))
+	}
+	return files, nil
+}
+
+// of returns a peer's results in a part, which are empty if it was not measured.
+func (f figures) of(part, peer string) *peerResult {
+	for _, r := range f.Parts[part] {
+		if r.ID == peer {
+			return &r
+		}
+	}
+	return &peerResult{}
+}
+
+func (f figures) describeRun() string {
+	s, debezium := f.Sizes, f.of(latencyPart, "debezium-tuned")
+	date, _, _ := strings.Cut(f.At, "T")
+	if f.Resumed {
+		date += "; the run was interrupted and resumed"
+	}
+	var out strings.Builder
+	for _, line := range [][2]string{
+		{"Date", date},
+		{"Machine", f.Machine},
+		{"Servers", f.PostgreSQL + " and " + f.Kafka},
+		{"walrelay", fmt.Sprintf("commit `%s`, built with %s", f.Commit, f.Go)},
+		{"Debezium", strings.TrimPrefix(debezium.Version, "Debezium ") + ", with `" + strings.ReplaceAll(debezium.Settings, " ", "`, `") + "`"},
+		{"Debezium's warm-up", grouped(warmUpBacklogs*warmUpFactor*s.Rows) + " events in backlogs, followed by steady load at both rates"},
+		{"Polling worker", f.of(latencyPart, "worker").Settings},
+		{"Backlog", fmt.Sprintf("%s events, or %s large ones, in transactions of %d", grouped(s.Rows), grouped(s.Rows/largeBacklogDivisor), perTransaction)},
+		{"Steady load", fmt.Sprintf("%g s per round for the main comparison at %d events/s, %g s for sizing, and otherwise %g s",
+			s.window().Seconds(), lowRate, s.sizingWindow().Seconds(), s.shortWindow().Seconds())},
+		{"Old snapshot", grouped(s.snapshotRows()) + " events are published under it before the measurement"},
+		{"Bulk job", fmt.Sprintf("%s rows, while the writers commit %d events/s", grouped(s.BusyRows), busyRate)},
+	} {
+		fmt.Fprintf(&out, "- **%s:** %s.\n", line[0], line[1])
+	}
+	return out.String()
+}
+
+func (f figures) markdown(t figureTable) (string, error) {
+	line := func(cells []string) string { return "| " + strings.Join(cells, " | ") + " |\n" }
+	head := []string{"Measurement"}
+	for _, c := range t.columns {
+		head = append(head, c.title)
+	}
+	if !t.brief {
+		head = append(head, "Rounds")
+	}
+	text := line(head) + "|---|" + strings.Repeat("--:|", len(head)-1) + "\n"
+	for _, row := range t.rows {
+		var samples [][]float64
+		for _, c := range t.columns {
+			values := f.of(row.part, c.peer).values(c.prefix + row.series)
+			if len(values) == 0 {
+				return "", fmt.Errorf("part %s of the results lacks %q for %s", row.part, c.prefix+row.series, c.peer)
+			}
+			samples = append(samples, values)
+		}
+		text += line(t.cells(row, samples))
+	}
+	return text, nil
+}
+
+// cells formats a row, given each column's values in all rounds.
+func (t figureTable) cells(row figureRow, samples [][]float64) []string {
+	var medians []float64
+	for _, values := range samples {
+		medians = append(medians, median(values))
+	}
+	cells := []string{row.title}
+	for i, values := range samples {
+		cell := rounded(medians[i])
+		if t.ranked && row.best != nil && cell == rounded(row.best(medians)) {
+			cell = "**" + cell + "**"
+		}
+		if low, high := rounded(slices.Min(values)), rounded(slices.Max(values)); !t.brief && low != high {
+			cell += " (" + low + "–" + high + ")"
+		}
+		cells = append(cells, cell)
+	}
+	if !t.brief {
+		cells = append(cells, strconv.Itoa(len(samples[0])))
+	}
+	return cells
+}
+
+// rounded formats v with at most three significant digits, since further ones are noise.
+func rounded(v float64) string {
+	if v < 100 {
+		return number(v)
+	}
+	unit := math.Pow10(len(strconv.Itoa(int(v))) - 3)
+	return grouped(int(math.Round(v/unit) * unit))
+}
+
+// grouped formats n with thousands separators.
+func grouped(n int) string {
+	if n < 1000 {
+		return strconv.Itoa(n)
+	}
+	return fmt.Sprintf("%s,%03d", grouped(n/1000), n%1000)
+}

@@ -1,0 +1,114 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// The keys of figures.Parts.
+const (
+	latencyPart  = "latency"
+	catchUpPart  = "catch-up"
+	sizingPart   = "sizing"
+	busyPart     = "busy"
+	largePart    = "large-events"
+	snapshotPart = "old-snapshot"
+)
+
+const (
+	lowRate, highRate = 200, 2000 // events per second
+
+	// Debezium first publishes warmUpBacklogs of warmUpFactor times the usual size.
+	warmUpBacklogs, warmUpFactor = 2, 2
+)
+
+var (
+	comparedPeers = []string{"walrelay", "debezium-tuned", "worker"}
+	figurePeers   = slices.Concat(comparedPeers, []string{"keep", messagesPeer, exactlyOnce, polling})
+	sizingRates   = []int{1000, 5000, 10_000}
+)
+
+// figureSizes determines the amount of work in each trial.
+type figureSizes struct {
+	Rows     int `json:"rows"`
+	BusyRows int `json:"busy_rows"`
+	Seconds  int `json:"seconds"`
+}
+
+func (s figureSizes) window() time.Duration       { return time.Duration(s.Seconds) * time.Second }
+func (s figureSizes) shortWindow() time.Duration  { return s.window() / 2 }
+func (s figureSizes) sizingWindow() time.Duration { return s.window() * 3 / 2 }
+func (s figureSizes) snapshotRows() int           { return s.Rows / 2 }
+
+// figurePart is a group of phases whose results are saved together.
+type figurePart struct {
+	name   string
+	peers  []string
+	phases []peerPhase
+}
+
+// warmUp lets the JVMs of Debezium and the broker compile their code for both a backlog and single events.
+func (s figureSizes) warmUp() figurePart {
+	return figurePart{"warm-up", []string{"debezium-tuned"}, []peerPhase{
+		{name: "backlog", rounds: warmUpBacklogs, measure: sized((*database).peerDrain, warmUpFactor*s.Rows, 0)},
+		{name: "latency", rounds: 1, measure: sized((*database).peerLatency, 0, s.window(), highRate, highRate, lowRate)},
+	}}
+}
+
+// parts lists what is published. after returns the time at which a share of the whole run has passed.
+// The first two parts have the most slack, so a slow machine loses rounds of the others first.
+func (s figureSizes) parts(rounds int, after func(share float64) time.Time) []figurePart {
+	phase := func(name string, share float64, trial peerTrial) peerPhase {
+		return peerPhase{name: name, rounds: rounds, deadline: after(share), measure: trial}
+	}
+	var sizing []peerPhase
+	for _, rate := range sizingRates {
+		sizing = append(sizing, peerPhase{name: "steady load", prefix: ratePrefix(rate), rounds: 1, measure: sized(holdRate(rate), 0, s.sizingWindow())})
+	}
+	largeDrain := phase("catch-up", 0.92, (*database).largeDrain)
+	largeDrain.warmUp = true
+	return []figurePart{
+		{latencyPart, figurePeers, []peerPhase{phase("latency", 0.50, s.latencyTrial)}},
+		{catchUpPart, figurePeers, []peerPhase{phase("catch-up", 0.70, (*database).peerDrain)}},
+		{sizingPart, []string{"walrelay"}, sizing},
+		{busyPart, slices.Concat(comparedPeers, []string{polling}), []peerPhase{phase("insert", 0.87, bulkInsert().trial)}},
+		// Debezium's heap grows with large events, so they follow the parts that report its memory for small ones.
+		{largePart, comparedPeers, []peerPhase{largeDrain, phase("latency", 0.95, sized((*database).largeLatency, 0, s.shortWindow(), lowRate))}},
+		{snapshotPart, comparedPeers, []peerPhase{
+			phase("latency", 1, sized(underSnapshot((*database).agedLatency), s.snapshotRows(), s.shortWindow(), lowRate)),
+		}},
+	}
+}
+
+func ratePrefix(rate int) string { return fmt.Sprintf("%d events/s: ", rate) }
+
+// sized runs a trial with other values for --rows, --for and --rates.
+func sized(trial peerTrial, rows int, window time.Duration, rates ...int) peerTrial {
+	return func(d *database, ctx context.Context, p peer, r *peerResult) error {
+		defer func(o options) { d.options = o }(d.options)
+		d.rows, d.duration, d.rates = rows, window, rates
+		return trial(d, ctx, p, r)
+	}
+}
+
+// latencyTrial measures the compared programs at both rates, and walrelay's other modes at the low one.
+// The low rate needs the longer window to accumulate enough CPU time.
+func (s figureSizes) latencyTrial(d *database, ctx context.Context, p peer, r *peerResult) (err error) {
+	if !slices.Contains(comparedPeers, p.id) {
+		return sized((*database).peerLatency, 0, s.shortWindow(), lowRate)(d, ctx, p, r)
+	}
+	proc, _, err := d.startPeer(ctx, p)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, d.stopPeer(proc)) }()
+	d.duration = s.window()
+	if err := d.latencyAtRates(ctx, p, proc, []int{lowRate}, r); err != nil {
+		return err
+	}
+	d.duration = s.shortWindow()
+	return d.latencyAtRates(ctx, p, proc, []int{highRate}, r)
+}

@@ -1,0 +1,84 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestPagesShowTheSavedFigures(t *testing.T) {
+	const root = "../.."
+	f, err := loadFigures(filepath.Join(root, figuresFile))
+	if err != nil {
+		t.Fatal(err)
+	}
+	files, err := f.render(root)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for path, want := range files {
+		if got, err := os.ReadFile(path); err != nil {
+			t.Error(err)
+		} else if string(got) != want {
+			t.Errorf("%s differs from the saved results: run make figures ARGS=--render", path)
+		}
+	}
+	for name, results := range f.Parts {
+		f.Parts[name] = nil
+		if _, err := f.render(root); err == nil {
+			t.Errorf("the pages were rendered without the part %s", name)
+		}
+		f.Parts[name] = results
+	}
+}
+
+func TestCells(t *testing.T) {
+	samples := [][]float64{{0.7, 9, 0.66}, {50_549, 999.6, 1_234_567}, {0.701, 0.701, 0.701}}
+	for _, c := range []struct {
+		table figureTable
+		best  func([]float64) float64
+		want  string
+	}{
+		{figureTable{}, slices.Min[[]float64], "|0.70 (0.66–9.00)|50,500 (1,000–1,230,000)|0.70|3"},
+		{figureTable{brief: true, ranked: true}, slices.Min[[]float64], "|**0.70**|50,500|**0.70**"},
+		{figureTable{brief: true, ranked: true}, slices.Max[[]float64], "|0.70|**50,500**|0.70"},
+		{figureTable{brief: true, ranked: true}, nil, "|0.70|50,500|0.70"},
+	} {
+		if got := strings.Join(c.table.cells(figureRow{best: c.best}, samples), "|"); got != c.want {
+			t.Errorf("got %s, want %s", got, c.want)
+		}
+	}
+}
+
+func TestLongestWaits(t *testing.T) {
+	events := newTimings(time.Now(), 4)
+	for i, ms := range [][2]int64{{1000, 1900}, {1100, 1900}, {1450, 1903}, {1601, 1600}} {
+		events.sent[i].Store(ms[0] * 1e6)
+		events.seen[i].Store(ms[1] * 1e6)
+	}
+	if got, want := longestWaits(events, time.Second), []float64{900, 0, 453, 0.001}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+func TestHasTimeFor(t *testing.T) {
+	began := time.Now()
+	at := func(seconds time.Duration) time.Time { return began.Add(seconds * time.Second) }
+	for name, c := range map[string]struct {
+		round    int
+		deadline time.Time
+		want     bool
+	}{
+		"no deadline":             {2, time.Time{}, true},
+		"the first round is late": {0, at(1), true},
+		"the round just fits":     {2, at(90), true},
+		"the round would be late": {2, at(89), false},
+	} {
+		if got := (peerPhase{deadline: c.deadline}).hasTimeFor(c.round, began, at(60)); got != c.want {
+			t.Errorf("%s: got %t", name, got)
+		}
+	}
+}

@@ -1,0 +1,90 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+)
+
+// figureTable describes a published table. Every cell must have been measured.
+type figureTable struct {
+	columns []figureColumn
+	rows    []figureRow
+	brief   bool // only the medians
+	ranked  bool // the best median of a row is bold
+}
+
+// figureColumn selects a peer, and the prefix of the names of its series.
+type figureColumn struct{ title, peer, prefix string }
+
+type figureRow struct {
+	title, part, series string
+	best                func([]float64) float64 // nil if no value is better than another
+}
+
+// figureTables returns the tables by the names of their markers.
+func figureTables() map[string]figureTable {
+	column := func(title, peer string) figureColumn { return figureColumn{title: title, peer: peer} }
+	relay, debezium, worker := column("walrelay", "walrelay"), column("Debezium, tuned", "debezium-tuned"), column("Polling worker", "worker")
+	compared := []figureColumn{relay, debezium, worker}
+	var rates []figureColumn
+	for _, rate := range sizingRates {
+		rates = append(rates, figureColumn{grouped(rate) + " events/s", "walrelay", ratePrefix(rate)})
+	}
+
+	lowest, highest := slices.Min[[]float64], slices.Max[[]float64]
+	atRate := func(title, unit, series string, best func([]float64) float64) func(string, int) figureRow {
+		return func(part string, rate int) figureRow {
+			return figureRow{fmt.Sprintf("%s at %s events/s, %s", title, grouped(rate), unit), part, fmt.Sprintf("%s at %d commits/s", series, rate), best}
+		}
+	}
+	p50, p99 := atRate("Median latency", "ms", "p50", lowest), atRate("p99 latency", "ms", "p99", lowest)
+	cpu, serverCPU := atRate("Process CPU", "µs/event", "CPU", lowest), atRate("PostgreSQL's CPU", "µs/event", "PostgreSQL CPU", lowest)
+	wal, written := atRate("WAL", "bytes/event", "WAL", lowest), atRate("Writers' actual rate", "events/s", "achieved rate", nil)
+	catchUp := func(part string) figureRow { return figureRow{"Catch-up, events/s", part, completedFigure, highest} }
+	memory := func(part string) figureRow { return figureRow{"Peak memory, MiB", part, peakFigure, lowest} }
+	catchUpCost := func(part string) figureRow {
+		return figureRow{"PostgreSQL's CPU in catch-up, µs/event", part, "catch-up PostgreSQL CPU", lowest}
+	}
+	steady := func(part string, more ...figureRow) []figureRow {
+		return append([]figureRow{p50(part, lowRate), p99(part, lowRate), serverCPU(part, lowRate)}, more...)
+	}
+	longestWait := figureRow{"Longest wait during a bulk job, ms", busyPart, "insert: longest wait", lowest}
+
+	return map[string]figureTable{
+		"summary": {columns: compared, brief: true, ranked: true, rows: []figureRow{
+			p50(latencyPart, lowRate), p50(latencyPart, highRate), catchUp(catchUpPart), memory(catchUpPart),
+			cpu(latencyPart, lowRate), serverCPU(latencyPart, lowRate), catchUpCost(catchUpPart), longestWait,
+		}},
+		"latency": {columns: compared, ranked: true, rows: steady(latencyPart, cpu(latencyPart, lowRate), wal(latencyPart, lowRate),
+			p50(latencyPart, highRate), p99(latencyPart, highRate), serverCPU(latencyPart, highRate), cpu(latencyPart, highRate), written(latencyPart, highRate))},
+		"catch-up": {columns: []figureColumn{relay, column("walrelay with `keep`", "keep"), debezium, worker}, ranked: true, rows: []figureRow{
+			catchUp(catchUpPart), catchUpCost(catchUpPart), {"Process CPU in catch-up, µs/event", catchUpPart, "catch-up CPU", lowest}, memory(catchUpPart),
+		}},
+		"large-events": {columns: compared, ranked: true, rows: steady(largePart, catchUp(largePart), catchUpCost(largePart), memory(largePart))},
+		"old-snapshot": {columns: compared, ranked: true, rows: steady(snapshotPart)},
+		"busy": {columns: []figureColumn{relay, column("walrelay, polling", polling), debezium, worker}, ranked: true, rows: []figureRow{
+			longestWait,
+			{"Duration of the bulk job, s", busyPart, "insert: duration", lowest},
+			{"Spilled to disk by logical decoding, MiB", busyPart, "insert: spilled", nil},
+		}},
+		"modes": {
+			columns: []figureColumn{column("Default", "walrelay"), column("Exactly-once", exactlyOnce), column("Polling", polling)},
+			rows:    steady(latencyPart, catchUp(catchUpPart), catchUpCost(catchUpPart)),
+		},
+		"messages": {
+			columns: []figureColumn{column("Rows, marked (default)", "walrelay"), column("Rows with `keep`", "keep"), column("Messages", messagesPeer)},
+			rows:    steady(latencyPart, wal(latencyPart, lowRate), catchUp(catchUpPart), catchUpCost(catchUpPart)),
+		},
+		"sizing": {columns: rates, brief: true, rows: []figureRow{
+			{"Committed by the writers, events/s", sizingPart, "written", nil},
+			{"Published and marked, events/s", sizingPart, "marked", nil},
+			{"Median latency, ms", sizingPart, "p50", nil},
+			{"p99 latency, ms", sizingPart, "p99", nil},
+			{"The relay's CPU, cores", sizingPart, "CPU", nil},
+			{"The relay's peak memory, MiB", sizingPart, "peak RSS", nil},
+			{"PostgreSQL's CPU, cores", sizingPart, "PostgreSQL CPU", nil},
+			{"WAL, bytes/event", sizingPart, "WAL", nil},
+			{"Table and indexes, bytes/event", sizingPart, "table", nil},
+		}},
+	}
+}
