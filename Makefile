@@ -1,4 +1,4 @@
-# "make help" lists the targets. docs/testing.md describes the tests.
+# "make help" lists the targets. docs/development/testing.md describes the tests.
 
 SHELL    := /bin/sh
 GO       ?= go
@@ -177,11 +177,11 @@ fuzz: ## Run each fuzz target: make fuzz FOR=1m
 	done
 
 .PHONY: settings
-settings: ## Regenerate the tables in docs/configuration.md
+settings: ## Regenerate the tables in docs/reference/configuration.md
 	$(GO) test ./internal/app/config -run TestSettingsDocIsCurrent -update
 
 .PHONY: manual
-manual: test-tools ## Regenerate docs/commands.md and the program output in the guide and the README
+manual: test-tools ## Regenerate docs/reference/commands.md and the program output in the guide and the README
 	@$(UP) -- $(GO) test ./test/docs -vet=off -count=1 -run 'TestCommandReference|TestGuide' -update
 
 .PHONY: manifests

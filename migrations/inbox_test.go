@@ -272,7 +272,7 @@ func TestDocumentedGrantsAreSufficientAndMinimal(t *testing.T) {
 		"consumers": "inbox_claim 3, inbox_next 1, inbox_prune_consumer 1, inbox_set_aside 1",
 		"producers": "outbox_append 8, outbox_append_many 3",
 	} {
-		doc, err := os.ReadFile("../docs/" + page + ".md")
+		doc, err := os.ReadFile("../docs/events/" + page + ".md")
 		if err != nil {
 			t.Fatal(err)
 		}

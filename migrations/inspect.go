@@ -96,7 +96,8 @@ func selectMigrations(ctx context.Context, conn *pgx.Conn, o Options, v table.In
 			o.Table)
 	case v.TableOID != 0 && o.HOT && !v.Layout.HOT:
 		return o, nil, fmt.Errorf(
-			"%s exists without the HOT layout, and migrate never alters an existing table: omit --hot, or convert it as in docs/outbox-table.md#hot-updates", o.Table)
+			"%s exists without the HOT layout, and migrate never alters an existing table: "+
+				"omit --hot, or convert it as in docs/advanced/high-volume-tables.md#hot-updates", o.Table)
 	case v.Kind == "p":
 		requested := o.Partitioned
 		o.Partitioned = true

@@ -21,7 +21,7 @@ import (
 )
 
 // sources switches between streaming and polling. If walrelay_state is available, neither
-// republishes a row that the other has published (docs/modes.md).
+// republishes a row that the other has published (docs/concepts/how-it-works.md#streaming-and-polling).
 //
 // RELAY_MODE=polling never streams. RELAY_MODE=wal polls only to publish rows that predate a new
 // slot. RELAY_MODE=auto also polls while streaming is impossible.

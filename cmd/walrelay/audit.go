@@ -134,7 +134,7 @@ func runAudit(cmd *cobra.Command, o audit.Options, eventID string, output auditO
 	} else {
 		republish := program(cmd.Context()) + " replay --event-id ID,…"
 		if cfg.Relay.AfterPublish == checkpoint.Keep { // replay refuses keep
-			republish = "after a gap, " + program(cmd.Context()) + " slot recover; see docs/recovery.md#recovery-with-keep"
+			republish = "after a gap, " + program(cmd.Context()) + " slot recover; see docs/advanced/without-marks.md#recovery-with-keep"
 		}
 		printAudit(cmd.OutOrStdout(), report, republish)
 	}

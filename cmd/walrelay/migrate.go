@@ -73,8 +73,9 @@ use "walrelay migrate inbox". Functions of an earlier release that let a caller 
 replaced even without --functions.
 
 With REPLICATION_MESSAGE_PREFIX, it also installs outbox_emit, which takes the arguments of outbox_append
-and writes a logical message instead of a row. Give the relay the same prefix before the first call: a
-relay without it skips the messages. After a change to the table, --functions regenerates outbox_emit.
+and writes a logical message instead of a row. The function fails until a relay has started with the same
+prefix, and from then on a relay without that prefix refuses to start. After a change to the table,
+--functions regenerates outbox_emit.
 
 With OUTBOX_TABLES it migrates every matching schema. A table that fails or stays locked is named and
 does not stop the others. The exit code is then 1, unless --allow-partial is set and some table succeeded.`,

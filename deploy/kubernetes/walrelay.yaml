@@ -1,4 +1,4 @@
-# Generated from deploy/helm/example.yaml by "make manifests". See docs/kubernetes.md.
+# Generated from deploy/helm/example.yaml by "make manifests". See docs/deploy/install.md#kubernetes.
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

@@ -1,4 +1,4 @@
-# Alerts for walrelay. Each has a section with its name in docs/runbook.md.
+# Alerts for walrelay. Each has a section with its name in docs/operate/runbook.md.
 #
 # An outbox is identified by the labels job, pipeline and shard. Scrape the replicas of one
 # deployment as one job, and different deployments as different jobs. The alerts also keep the label
@@ -14,7 +14,7 @@ groups:
         annotations:
           summary: 'Events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} have been pending for {{ $value | humanizeDuration }}'
           description: 'Delivery has stalled or cannot keep up. For the cause, run: walrelay status'
-          runbook: docs/runbook.md#outboxeventswait
+          runbook: docs/operate/runbook.md#outboxeventswait
 
       - alert: OutboxSlotLagging
         # outbox_lag_seconds is absent if the table cannot show whether events wait, as with RELAY_AFTER_PUBLISH=keep.
@@ -26,7 +26,7 @@ groups:
         annotations:
           summary: 'Events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} may be waiting in the WAL: the slot has been lagging for {{ $value | humanizeDuration }}'
           description: 'For the cause, run: walrelay status'
-          runbook: docs/runbook.md#outboxslotlagging
+          runbook: docs/operate/runbook.md#outboxslotlagging
 
       - alert: OutboxTopicUnavailable
         expr: max by (namespace, job, pipeline) (walrelay_topics_unavailable unless walrelay_standby == 1) > 0
@@ -35,7 +35,7 @@ groups:
         annotations:
           summary: 'Events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} wait for an unavailable Kafka partition'
           description: 'For the waiting events, run: walrelay dead-letter list'
-          runbook: docs/runbook.md#outboxtopicunavailable
+          runbook: docs/operate/runbook.md#outboxtopicunavailable
 
       - alert: OutboxSlotFillsDisk
         expr: |
@@ -48,7 +48,7 @@ groups:
         annotations:
           summary: 'The replication slot of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} retains too much WAL'
           description: 'For the cause and the remaining headroom, run: walrelay status'
-          runbook: docs/runbook.md#outboxslotfillsdisk
+          runbook: docs/operate/runbook.md#outboxslotfillsdisk
 
       - alert: OutboxWALGap
         expr: time() - max by (namespace, job, pipeline, shard) (walrelay_wal_gap_timestamp_seconds{recovery="incomplete"}) < 86400
@@ -56,7 +56,7 @@ groups:
         annotations:
           summary: 'Events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} may be missing: part of the WAL was not delivered'
           description: 'Cause and LSN range: walrelay status'
-          runbook: docs/runbook.md#outboxwalgap
+          runbook: docs/operate/runbook.md#outboxwalgap
 
       - alert: OutboxWALGap
         expr: time() - max by (namespace, job, pipeline, shard) (walrelay_wal_gap_timestamp_seconds{recovery="table"}) < 3600
@@ -64,7 +64,7 @@ groups:
         annotations:
           summary: 'Part of the WAL of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} was not delivered; pending rows are published from the table'
           description: 'Cause and LSN range: walrelay status'
-          runbook: docs/runbook.md#outboxwalgap
+          runbook: docs/operate/runbook.md#outboxwalgap
 
       - alert: OutboxEventsSetAside
         expr: sum by (namespace, job, pipeline, shard) (max by (namespace, job, pipeline, shard, reason) (outbox_set_aside{reason=~"poison|behind"})) > 0
@@ -73,7 +73,7 @@ groups:
         annotations:
           summary: '{{ $value }} events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} are dead-lettered or blocked'
           description: 'For the causes, run: walrelay dead-letter list. After fixing them: walrelay dead-letter retry'
-          runbook: docs/runbook.md#outboxeventssetaside
+          runbook: docs/operate/runbook.md#outboxeventssetaside
 
       - alert: OutboxEventsPaused
         expr: max by (namespace, job, pipeline, shard) (outbox_set_aside{reason="paused"}) > 0
@@ -82,7 +82,7 @@ groups:
         annotations:
           summary: '{{ $value }} events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} wait in the dead-letter table for a paused or unavailable topic'
           description: 'For the topic, run: walrelay status'
-          runbook: docs/runbook.md#outboxeventspaused
+          runbook: docs/operate/runbook.md#outboxeventspaused
 
       - alert: OutboxNobodyLeads
         # The second line matches outboxes whose metrics disappeared within the last day. Tables of
@@ -99,7 +99,7 @@ groups:
         annotations:
           summary: 'No relay publishes the outbox{{ with $labels.job }} of {{ . }}{{ end }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }}'
           description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
-          runbook: docs/runbook.md#outboxnobodyleads
+          runbook: docs/operate/runbook.md#outboxnobodyleads
 
       - alert: OutboxReplicaLost
         # Service discovery may remove a target instead of reporting it as down. The second condition
@@ -113,7 +113,7 @@ groups:
         annotations:
           summary: 'A replica of {{ $labels.job }} is not running'
           description: 'Read the last log line of that replica. To check the others, run: walrelay status'
-          runbook: docs/runbook.md#outboxreplicalost
+          runbook: docs/operate/runbook.md#outboxreplicalost
 
       - alert: OutboxTableDropped
         expr: sum by (namespace, job, pipeline, shard, table) (increase(walrelay_tables_dropped_total[1h])) > 0
@@ -121,7 +121,7 @@ groups:
         annotations:
           summary: 'The {{ $labels.table }} table of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} was dropped'
           description: 'Dead letters or pauses may be lost. Read the log, then run: walrelay status'
-          runbook: docs/runbook.md#outboxtabledropped
+          runbook: docs/operate/runbook.md#outboxtabledropped
 
       - alert: OutboxPipelineFailed
         # The average also catches a pipeline that runs briefly between failures.
@@ -131,7 +131,7 @@ groups:
         annotations:
           summary: 'Pipeline {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} keeps failing'
           description: 'For the error, run: walrelay status'
-          runbook: docs/runbook.md#outboxpipelinefailed
+          runbook: docs/operate/runbook.md#outboxpipelinefailed
 
       - alert: OutboxKafkaLostRecords
         expr: sum by (namespace, job, pipeline) (increase(walrelay_sink_data_loss_total[1h])) > 0
@@ -139,7 +139,7 @@ groups:
         annotations:
           summary: 'Kafka lost acknowledged events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}'
           description: 'The log names the partition. To find the events, run: walrelay audit'
-          runbook: docs/runbook.md#outboxkafkalostrecords
+          runbook: docs/operate/runbook.md#outboxkafkalostrecords
 
       - alert: OutboxRecordsWaitForTopic
         # Records wait in memory for KAFKA_UNKNOWN_TOPIC_WAIT, and then as dead letters.
@@ -151,7 +151,7 @@ groups:
         annotations:
           summary: 'Events of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} wait for a missing or unauthorized topic'
           description: 'For the topic and the cause, read the log and run: walrelay status'
-          runbook: docs/runbook.md#outboxrecordswaitfortopic
+          runbook: docs/operate/runbook.md#outboxrecordswaitfortopic
 
       - alert: OutboxFallbackToPolling
         expr: max by (namespace, job, pipeline) (walrelay_fallback) == 1
@@ -160,7 +160,7 @@ groups:
         annotations:
           summary: 'The relay of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} cannot stream and has been polling for 30 minutes'
           description: 'For the cause and the fix, run: walrelay status'
-          runbook: docs/runbook.md#outboxfallbacktopolling
+          runbook: docs/operate/runbook.md#outboxfallbacktopolling
 
       - alert: OutboxPauseForgotten
         expr: max by (namespace, job, pipeline) (walrelay_paused + walrelay_topics_paused) > 0
@@ -169,7 +169,7 @@ groups:
         annotations:
           summary: 'The relay of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}, or one of its topics, has been paused for an hour'
           description: 'For what is paused, run: walrelay status'
-          runbook: docs/runbook.md#outboxpauseforgotten
+          runbook: docs/operate/runbook.md#outboxpauseforgotten
 
       - alert: OutboxTopicAtRisk
         expr: max by (namespace, job, pipeline) (walrelay_sink_topics_at_risk unless ignoring (reason) walrelay_standby == 1) > 0
@@ -178,7 +178,7 @@ groups:
         annotations:
           summary: 'A topic of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} has a risky configuration'
           description: 'The log names the topic. For the fix, run: walrelay doctor'
-          runbook: docs/runbook.md#outboxtopicatrisk
+          runbook: docs/operate/runbook.md#outboxtopicatrisk
 
       - alert: OutboxRetentionFails
         expr: max by (namespace, job, pipeline) (walrelay_retention_failing) == 1
@@ -187,7 +187,7 @@ groups:
         annotations:
           summary: 'Old rows of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} are not being deleted'
           description: 'For the error and the fix, run on the leader: walrelay status'
-          runbook: docs/runbook.md#outboxretentionfails
+          runbook: docs/operate/runbook.md#outboxretentionfails
 
       - alert: OutboxPartitionsRunOut
         expr: max by (namespace, job, pipeline) (walrelay_retention_partitions_ahead) < 7
@@ -196,7 +196,7 @@ groups:
         annotations:
           summary: 'The outbox of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }} has daily partitions for less than a week'
           description: 'For the cause, read the log and run: walrelay doctor'
-          runbook: docs/runbook.md#outboxpartitionsrunout
+          runbook: docs/operate/runbook.md#outboxpartitionsrunout
 
       # Service-level thresholds.
       - alert: OutboxPendingHigh
@@ -206,7 +206,7 @@ groups:
         annotations:
           summary: '{{ $value }} rows of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} are pending'
           description: 'To see whether the backlog is shrinking, run: walrelay status --watch'
-          runbook: docs/runbook.md#outboxpendinghigh
+          runbook: docs/operate/runbook.md#outboxpendinghigh
 
       - alert: OutboxLagHigh
         expr: max by (namespace, job, pipeline, shard) (outbox_lag_seconds) > 60
@@ -215,7 +215,7 @@ groups:
         annotations:
           summary: 'The oldest event of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} has been pending for {{ $value | humanizeDuration }}'
           description: 'For the cause, run: walrelay status'
-          runbook: docs/runbook.md#outboxlaghigh
+          runbook: docs/operate/runbook.md#outboxlaghigh
 
       - alert: OutboxSlotLagging
         # If the table shows the delay too, OutboxLagHigh fires instead.
@@ -227,7 +227,7 @@ groups:
         annotations:
           summary: 'The replication slot of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} has been lagging for {{ $value | humanizeDuration }}'
           description: 'For the cause, run: walrelay status'
-          runbook: docs/runbook.md#outboxslotlagging
+          runbook: docs/operate/runbook.md#outboxslotlagging
 
       - alert: OutboxPublishErrors
         # The rate stays high for five minutes after an outage, so the errors must also be recent.
@@ -239,7 +239,7 @@ groups:
         annotations:
           summary: 'Publishing for {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} fails: {{ $labels.reason }}'
           description: 'For the full error, run: walrelay status'
-          runbook: docs/runbook.md#outboxpublisherrors
+          runbook: docs/operate/runbook.md#outboxpublisherrors
 
       - alert: OutboxTickSlow
         # The second condition requires that the cycles of the last minute are slow too, for the same reason.
@@ -252,4 +252,4 @@ groups:
         annotations:
           summary: 'The p95 batch cycle of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} takes {{ $value | humanizeDuration }}'
           description: 'For the latency of each stage, run: walrelay status'
-          runbook: docs/runbook.md#outboxtickslow
+          runbook: docs/operate/runbook.md#outboxtickslow

@@ -46,7 +46,7 @@ tests:
             exp_annotations:
               summary: Events of shop have been pending for 10m 0s
               description: 'Delivery has stalled or cannot keep up. For the cause, run: walrelay status'
-              runbook: docs/runbook.md#outboxeventswait
+              runbook: docs/operate/runbook.md#outboxeventswait
       - eval_time: 12m
         alertname: OutboxPendingHigh
         exp_alerts:
@@ -54,7 +54,7 @@ tests:
             exp_annotations:
               summary: 5000 rows of shop are pending
               description: 'To see whether the backlog is shrinking, run: walrelay status --watch'
-              runbook: docs/runbook.md#outboxpendinghigh
+              runbook: docs/operate/runbook.md#outboxpendinghigh
       - eval_time: 6m
         alertname: OutboxLagHigh
         exp_alerts:
@@ -62,7 +62,7 @@ tests:
             exp_annotations:
               summary: The oldest event of shop has been pending for 4m 0s
               description: 'For the cause, run: walrelay status'
-              runbook: docs/runbook.md#outboxlaghigh
+              runbook: docs/operate/runbook.md#outboxlaghigh
       - eval_time: 12m
         alertname: OutboxPublishErrors
         exp_alerts:
@@ -70,7 +70,7 @@ tests:
             exp_annotations:
               summary: 'Publishing for shop fails: NOT_ENOUGH_REPLICAS'
               description: 'For the full error, run: walrelay status'
-              runbook: docs/runbook.md#outboxpublisherrors
+              runbook: docs/operate/runbook.md#outboxpublisherrors
       - eval_time: 12m
         alertname: OutboxTickSlow
         exp_alerts:
@@ -78,7 +78,7 @@ tests:
             exp_annotations:
               summary: The p95 batch cycle of shop takes 1m 0s
               description: 'For the latency of each stage, run: walrelay status'
-              runbook: docs/runbook.md#outboxtickslow
+              runbook: docs/operate/runbook.md#outboxtickslow
 
   - name: the slot is over its limit, lost, or growing quickly
     interval: 1m
@@ -95,17 +95,17 @@ tests:
             exp_annotations:
               summary: The replication slot of limited retains too much WAL
               description: 'For the cause and the remaining headroom, run: walrelay status'
-              runbook: docs/runbook.md#outboxslotfillsdisk
+              runbook: docs/operate/runbook.md#outboxslotfillsdisk
           - exp_labels: {job: growing, severity: critical}
             exp_annotations:
               summary: The replication slot of growing retains too much WAL
               description: 'For the cause and the remaining headroom, run: walrelay status'
-              runbook: docs/runbook.md#outboxslotfillsdisk
+              runbook: docs/operate/runbook.md#outboxslotfillsdisk
           - exp_labels: {job: gone, severity: critical}
             exp_annotations:
               summary: The replication slot of gone retains too much WAL
               description: 'For the cause and the remaining headroom, run: walrelay status'
-              runbook: docs/runbook.md#outboxslotfillsdisk
+              runbook: docs/operate/runbook.md#outboxslotfillsdisk
 
   - name: two replicas report the same dead letters
     interval: 1m
@@ -121,7 +121,7 @@ tests:
             exp_annotations:
               summary: '7 events of shop are dead-lettered or blocked'
               description: 'For the causes, run: walrelay dead-letter list. After fixing them: walrelay dead-letter retry'
-              runbook: docs/runbook.md#outboxeventssetaside
+              runbook: docs/operate/runbook.md#outboxeventssetaside
 
   - name: there is a standby but no leader
     interval: 1m
@@ -136,7 +136,7 @@ tests:
             exp_annotations:
               summary: No relay publishes the outbox of shop
               description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
-              runbook: docs/runbook.md#outboxnobodyleads
+              runbook: docs/operate/runbook.md#outboxnobodyleads
 
   - name: no relay runs at all
     interval: 1m
@@ -150,7 +150,7 @@ tests:
             exp_annotations:
               summary: No relay publishes the outbox
               description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
-              runbook: docs/runbook.md#outboxnobodyleads
+              runbook: docs/operate/runbook.md#outboxnobodyleads
 
   - name: the relays of one of two tables have disappeared
     interval: 1m
@@ -165,7 +165,7 @@ tests:
             exp_annotations:
               summary: No relay publishes the outbox of shop
               description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
-              runbook: docs/runbook.md#outboxnobodyleads
+              runbook: docs/operate/runbook.md#outboxnobodyleads
 
   - name: a WAL gap alerts from the first scrape and expires
     interval: 1m
@@ -181,12 +181,12 @@ tests:
             exp_annotations:
               summary: 'Events of incomplete may be missing: part of the WAL was not delivered'
               description: 'Cause and LSN range: walrelay status'
-              runbook: docs/runbook.md#outboxwalgap
+              runbook: docs/operate/runbook.md#outboxwalgap
           - exp_labels: {job: table, severity: warning}
             exp_annotations:
               summary: 'Part of the WAL of table was not delivered; pending rows are published from the table'
               description: 'Cause and LSN range: walrelay status'
-              runbook: docs/runbook.md#outboxwalgap
+              runbook: docs/operate/runbook.md#outboxwalgap
 
   - name: a dropped table alerts for an hour
     interval: 1m
@@ -202,7 +202,7 @@ tests:
             exp_annotations:
               summary: The dead_letter table of shop was dropped
               description: 'Dead letters or pauses may be lost. Read the log, then run: walrelay status'
-              runbook: docs/runbook.md#outboxtabledropped
+              runbook: docs/operate/runbook.md#outboxtabledropped
 
   - name: a healthy pipeline does not hide a failed one
     interval: 1m
@@ -219,7 +219,7 @@ tests:
             exp_annotations:
               summary: Pipeline shop/billing keeps failing
               description: 'For the error, run: walrelay status'
-              runbook: docs/runbook.md#outboxpipelinefailed
+              runbook: docs/operate/runbook.md#outboxpipelinefailed
       - eval_time: 8m
         alertname: OutboxNobodyLeads
         exp_alerts:
@@ -227,7 +227,7 @@ tests:
             exp_annotations:
               summary: No relay publishes the outbox of shop/billing
               description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
-              runbook: docs/runbook.md#outboxnobodyleads
+              runbook: docs/operate/runbook.md#outboxnobodyleads
 
   - name: a shard without a leader alerts, but a dropped tenant or a removed shard does not
     interval: 1m
@@ -246,12 +246,12 @@ tests:
             exp_annotations:
               summary: No relay publishes the outbox of shop shard 2
               description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
-              runbook: docs/runbook.md#outboxnobodyleads
+              runbook: docs/operate/runbook.md#outboxnobodyleads
           - exp_labels: {job: down, severity: critical}
             exp_annotations:
               summary: No relay publishes the outbox of down
               description: 'No relay is running, or none can reach PostgreSQL. To check the database, run: walrelay status'
-              runbook: docs/runbook.md#outboxnobodyleads
+              runbook: docs/operate/runbook.md#outboxnobodyleads
 
   - name: a lasting partition outage alerts, but a broker restart does not
     interval: 1m
@@ -266,7 +266,7 @@ tests:
             exp_annotations:
               summary: Events of shop wait for an unavailable Kafka partition
               description: 'For the waiting events, run: walrelay dead-letter list'
-              runbook: docs/runbook.md#outboxtopicunavailable
+              runbook: docs/operate/runbook.md#outboxtopicunavailable
 
   - name: OutboxKafkaLostRecords fires for the affected job only, and resolves
     interval: 1m
@@ -281,7 +281,7 @@ tests:
             exp_annotations:
               summary: Kafka lost acknowledged events of shop
               description: 'The log names the partition. To find the events, run: walrelay audit'
-              runbook: docs/runbook.md#outboxkafkalostrecords
+              runbook: docs/operate/runbook.md#outboxkafkalostrecords
       - {eval_time: 90m, alertname: OutboxKafkaLostRecords}
 
   - name: OutboxRecordsWaitForTopic fires for the affected job only, and resolves
@@ -297,7 +297,7 @@ tests:
             exp_annotations:
               summary: Events of shop wait for a missing or unauthorized topic
               description: 'For the topic and the cause, read the log and run: walrelay status'
-              runbook: docs/runbook.md#outboxrecordswaitfortopic
+              runbook: docs/operate/runbook.md#outboxrecordswaitfortopic
       - {eval_time: 15m, alertname: OutboxRecordsWaitForTopic}
 
   - name: OutboxFallbackToPolling fires for the affected job only, and resolves
@@ -314,7 +314,7 @@ tests:
             exp_annotations:
               summary: The relay of shop cannot stream and has been polling for 30 minutes
               description: 'For the cause and the fix, run: walrelay status'
-              runbook: docs/runbook.md#outboxfallbacktopolling
+              runbook: docs/operate/runbook.md#outboxfallbacktopolling
       - {eval_time: 45m, alertname: OutboxFallbackToPolling}
 
   - name: OutboxPauseForgotten fires for the affected job only, and resolves
@@ -332,7 +332,7 @@ tests:
             exp_annotations:
               summary: The relay of shop, or one of its topics, has been paused for an hour
               description: 'For what is paused, run: walrelay status'
-              runbook: docs/runbook.md#outboxpauseforgotten
+              runbook: docs/operate/runbook.md#outboxpauseforgotten
       - {eval_time: 80m, alertname: OutboxPauseForgotten}
 
   - name: OutboxTopicAtRisk fires for the affected job only, and resolves
@@ -348,7 +348,7 @@ tests:
             exp_annotations:
               summary: A topic of shop has a risky configuration
               description: 'The log names the topic. For the fix, run: walrelay doctor'
-              runbook: docs/runbook.md#outboxtopicatrisk
+              runbook: docs/operate/runbook.md#outboxtopicatrisk
       - {eval_time: 25m, alertname: OutboxTopicAtRisk}
 
   - name: OutboxPartitionsRunOut fires for the affected job only, and resolves
@@ -364,7 +364,7 @@ tests:
             exp_annotations:
               summary: The outbox of shop has daily partitions for less than a week
               description: 'For the cause, read the log and run: walrelay doctor'
-              runbook: docs/runbook.md#outboxpartitionsrunout
+              runbook: docs/operate/runbook.md#outboxpartitionsrunout
       - {eval_time: 80m, alertname: OutboxPartitionsRunOut}
 
   - name: no alert outlasts or follows a short Kafka outage

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// exception is one of the three exceptions of docs/guarantees.md. This file holds all conditions, and every run
+// exception is one of the three exceptions of docs/development/simulation.md. This file holds all conditions, and every run
 // prints how often each applied.
 type exception string
 

@@ -12,7 +12,7 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
-// The guarantees of docs/guarantees.md.
+// The guarantees of docs/concepts/guarantees.md.
 const (
 	delivered         = "delivered"
 	noEarlyAck        = "no early ack"

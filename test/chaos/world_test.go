@@ -84,7 +84,7 @@ type world struct {
 	}
 }
 
-// violation is an observed breach of a guarantee in docs/guarantees.md.
+// violation is an observed breach of a guarantee in docs/concepts/guarantees.md.
 type violation struct{ guarantee, detail string }
 
 func newWorld(t *testing.T, mode, delivery string, seed uint64, server *harness.Server, kafka *harness.Cluster) *world {

@@ -1,6 +1,6 @@
 // Package compat checks ROUTER_FORMAT=debezium against recordings of Debezium's outbox event
 // router. The same rows must produce the same records, except for the differences listed in
-// docs/formats.md.
+// docs/migrate/from-debezium.md.
 package compat
 
 import (
@@ -41,7 +41,7 @@ func TestRecordings(t *testing.T) {
 		}
 	}
 	partitions := partitionCount(lines)
-	page, err := os.ReadFile("../../docs/formats.md")
+	page, err := os.ReadFile("../../docs/migrate/from-debezium.md")
 	if err != nil {
 		t.Fatal(err)
 	}

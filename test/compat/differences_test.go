@@ -16,7 +16,7 @@ var address = regexp.MustCompile(`java\.nio\.HeapByteBuffer\[pos=|\[B@[0-9a-f]+`
 
 var envelopeName = regexp.MustCompile(`"name":"[^"]*\.Value"(,"version":\d+)?`)
 
-// The intended differences, as worded in docs/formats.md.
+// The intended differences, as worded in docs/migrate/from-debezium.md.
 const (
 	noAddresses  = "values replace Java object identities"
 	fieldOrder   = "fields of objects in an array keep their first-seen order"

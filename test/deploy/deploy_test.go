@@ -134,15 +134,15 @@ func TestEveryMetricExists(t *testing.T) {
 
 // Every alert suggests a command and links to a runbook section.
 func TestEveryAlertHasItsCommandAndItsSection(t *testing.T) {
-	text, runbook := read(t, rules), read(t, "../../docs/runbook.md")
+	text, runbook := read(t, rules), read(t, "../../docs/operate/runbook.md")
 	alerts := strings.Split(text, "- alert: ")[1:]
 	if len(alerts) != 24 {
 		t.Errorf("%d alerts", len(alerts))
 	}
 	for _, alert := range alerts {
 		name, rest, _ := strings.Cut(alert, "\n")
-		if !strings.Contains(rest, "runbook: docs/runbook.md#"+strings.ToLower(name)+"\n") || !strings.Contains(runbook, "\n## "+name+"\n") {
-			t.Errorf("%s has no section in docs/runbook.md", name)
+		if !strings.Contains(rest, "runbook: docs/operate/runbook.md#"+strings.ToLower(name)+"\n") || !strings.Contains(runbook, "\n## "+name+"\n") {
+			t.Errorf("%s has no section in docs/operate/runbook.md", name)
 		}
 		if !regexp.MustCompile(`description: .*walrelay (status|dead-letter|audit|doctor)`).MatchString(rest) {
 			t.Errorf("%s names no command", name)

@@ -22,7 +22,7 @@ const (
 	// Supplies the CRDs. It is only read, so go.mod does not list it.
 	operatorModule = "github.com/prometheus-operator/prometheus-operator@v0.86.1"
 
-	manifestHeader = "# Generated from deploy/helm/example.yaml by \"make manifests\". See docs/kubernetes.md.\n"
+	manifestHeader = "# Generated from deploy/helm/example.yaml by \"make manifests\". See docs/deploy/install.md#kubernetes.\n"
 )
 
 var update = flag.Bool("update", false, "regenerate the plain manifests")

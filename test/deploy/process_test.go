@@ -57,7 +57,7 @@ func TestLogLevelChangesALocalRelay(t *testing.T) {
 // Ubuntu 22.04 has systemd 249, and the specifier for the credentials directory was added in 251.
 func TestSystemdPasswordRecipeNeedsNoSpecifier(t *testing.T) {
 	recipe := regexp.MustCompile(`LoadCredential=(\w+):.*\n.*Environment=\w+_FILE=(.*)`)
-	for _, path := range []string{"../../packaging/walrelay.service", "../../docs/installing.md"} {
+	for _, path := range []string{"../../packaging/walrelay.service", "../../docs/deploy/install.md"} {
 		if m := recipe.FindStringSubmatch(read(t, path)); m == nil || m[2] != "/run/credentials/walrelay.service/"+m[1] {
 			t.Errorf("%s: the recipe %q does not use the credential's absolute path", path, m)
 		}

@@ -3,6 +3,7 @@
 package docs
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -23,22 +24,24 @@ const (
 )
 
 // long lists the generated reference pages, which have no length limit.
-var long = []string{"docs/configuration.md", "docs/commands.md", "docs/benchmarks.md"}
+var long = []string{"docs/reference/configuration.md", "docs/reference/commands.md", "docs/reference/benchmarks.md"}
 
-// pages are the README and everything in docs/, as paths from the root.
+// pages are the Markdown files in the root, examples/ and docs/, as paths from the root.
 func pages(t *testing.T) []string {
 	t.Helper()
-	found, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
-	if err != nil || len(found) == 0 {
-		t.Fatalf("no pages are found: %v", err)
-	}
-	guide, err := filepath.Glob(filepath.Join(root, "docs", "guide", "*.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	all := []string{"README.md"}
-	for _, path := range append(found, guide...) {
-		all = append(all, strings.TrimPrefix(filepath.ToSlash(path), root+"/"))
+	return files(t, "*.md", "examples/*.md", "docs/*.md", "docs/*/*.md")
+}
+
+// files returns the paths from the root that match the patterns, each of which must match some file.
+func files(t *testing.T, patterns ...string) []string {
+	t.Helper()
+	var all []string
+	for _, pattern := range patterns {
+		found, err := fs.Glob(os.DirFS(root), pattern)
+		if err != nil || len(found) == 0 {
+			t.Fatalf("no file matches %s: %v", pattern, err)
+		}
+		all = append(all, found...)
 	}
 	return all
 }
@@ -120,6 +123,8 @@ func TestNoLinkIsDead(t *testing.T) {
 				t.Errorf("%s: the link to %s is dead: %v", page, to, err)
 			} else if anchor != "" && !anchors(read(t, path))[anchor] {
 				t.Errorf("%s: the link to %s is dead: %s has no such heading", page, to, path)
+			} else if isPointer(filepath.ToSlash(path)) {
+				t.Errorf("%s links to %s, which has moved", page, to)
 			}
 		}
 	}
@@ -128,8 +133,8 @@ func TestNoLinkIsDead(t *testing.T) {
 func TestTheIndexLinksEveryPage(t *testing.T) {
 	const index = "docs/README.md"
 	linked := links(read(t, index))
-	for _, page := range pages(t)[1:] {
-		if page != index && !slices.Contains(linked, strings.TrimPrefix(page, "docs/")) {
+	for _, page := range files(t, "docs/*/*.md") {
+		if !slices.Contains(linked, strings.TrimPrefix(page, "docs/")) {
 			t.Errorf("%s has no link to %s", index, page)
 		}
 	}

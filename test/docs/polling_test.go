@@ -19,7 +19,7 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
-const pollingPage = "docs/from-polling.md"
+const pollingPage = "docs/migrate/from-polling.md"
 
 // services defines two shell functions. systemctl emulates systemd for the page's services. flow
 // waits until more events are published and, in auto mode, until the slot is active.

@@ -7,7 +7,7 @@ import (
 )
 
 // outboxWorker is the program name that makes this binary act as the polling worker of
-// docs/from-polling.md.
+// docs/migrate/from-polling.md.
 const outboxWorker = "outbox-worker"
 
 func work() error {

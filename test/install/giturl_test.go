@@ -44,7 +44,7 @@ func main() {
 `
 
 // The module path is not a URL, so importing it needs a replace directive. The steps follow
-// docs/installing.md.
+// docs/deploy/install.md.
 func TestFromGitURL(t *testing.T) {
 	harness.Only(t, harness.Packaging)
 	f := fixture.New(t)

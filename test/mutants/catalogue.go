@@ -11,7 +11,7 @@ import (
 // mutant is one deliberate bug: a unified diff preceded by a header.
 //
 //	Bug: a one-sentence description.
-//	Breaks: a guarantee from docs/guarantees.md.
+//	Breaks: a guarantee from docs/concepts/guarantees.md.
 //	Catch: ./package TestName/subtest -flag=value
 //
 //	--- a/file

@@ -22,7 +22,7 @@ func TestCatalogue(t *testing.T) {
 		t.Run(m.name, func(t *testing.T) {
 			t.Parallel()
 			if !slices.Contains(guarantees, m.breaks) {
-				t.Errorf("%q is not a guarantee in docs/guarantees.md", m.breaks)
+				t.Errorf("%q is not a guarantee in docs/concepts/guarantees.md", m.breaks)
 			}
 			for _, c := range m.catches {
 				if !hasTest(t, filepath.Join(root, c.dir), c.name) {

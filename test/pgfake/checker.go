@@ -11,7 +11,7 @@ import (
 	"walrelay/outbox"
 )
 
-// The guarantees of docs/guarantees.md that can be checked on the server side.
+// The guarantees of docs/concepts/guarantees.md that can be checked on the server side.
 const (
 	Delivered  = "delivered"
 	NoEarlyAck = "no early ack"

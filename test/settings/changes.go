@@ -20,7 +20,7 @@ type Stored struct {
 
 const routes = "the topic and key of each dead letter"
 
-// AllStored returns the stored settings. docs/configuration.md lists them for users.
+// AllStored returns the stored settings. docs/reference/configuration.md lists them for users.
 func AllStored() []Stored {
 	type is = []Outcome
 	return []Stored{

@@ -56,7 +56,7 @@ func TestSettingsInTheStateTableAreListed(t *testing.T) {
 }
 
 func TestManualListsTheStoredSettings(t *testing.T) {
-	page, err := os.ReadFile("../../docs/configuration.md")
+	page, err := os.ReadFile("../../docs/reference/configuration.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,7 +67,7 @@ func TestManualListsTheStoredSettings(t *testing.T) {
 			if !slices.ContainsFunc(strings.Split(section, "\n"), func(row string) bool {
 				return strings.Contains(row, "`"+Named(s.Name).Name+"`") && strings.Contains(strings.ToLower(row), string(outcome))
 			}) {
-				t.Errorf("docs/configuration.md does not say when a change of %s is %s", s.Name, outcome)
+				t.Errorf("docs/reference/configuration.md does not say when a change of %s is %s", s.Name, outcome)
 			}
 		}
 	}

@@ -10,7 +10,7 @@ const (
 	observability  = "It changes only what operators see."
 )
 
-// table follows the order of docs/configuration.md.
+// table follows the order of docs/reference/configuration.md.
 var table = []Setting{
 	{Name: "DATABASE_URL", Reason: address},
 

@@ -78,7 +78,7 @@ func (p property) matches(value []byte) bool {
 	return string(value) == p.text
 }
 
-// recordHeaders returns the headers that docs/formats.md specifies.
+// recordHeaders returns the headers that docs/events/formats.md specifies.
 func (r *routing) recordHeaders(row *pgfake.Row, streamed bool) []property {
 	id := row.EventID.String()
 	var writer []property

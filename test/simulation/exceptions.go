@@ -8,7 +8,7 @@ import (
 	"walrelay/sink"
 )
 
-// Exception is one of the three exceptions of docs/guarantees.md. It belongs to an event, and applies whether
+// Exception is one of the three exceptions of docs/development/simulation.md. It belongs to an event, and applies whether
 // that is published from the WAL, the outbox or the dead-letter table. This file holds all conditions.
 type Exception string
 

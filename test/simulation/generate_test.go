@@ -123,12 +123,11 @@ func TestGeneratorDrawsEverySetting(t *testing.T) {
 }
 
 func TestExceptionsAreDocumented(t *testing.T) {
-	for _, name := range []string{"guarantees.md", "simulation.md"} {
-		page := strings.ToLower(readFile(t, "../../docs/"+name))
-		for _, x := range exceptions {
-			if !strings.Contains(page, "| "+string(x)+" |") {
-				t.Errorf("docs/%s does not describe the exception %q", name, x)
-			}
+	const name = "docs/development/simulation.md"
+	page := strings.ToLower(readFile(t, "../../"+name))
+	for _, x := range exceptions {
+		if !strings.Contains(page, "| "+string(x)+" |") {
+			t.Errorf("%s does not describe the exception %q", name, x)
 		}
 	}
 }

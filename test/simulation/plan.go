@@ -2,7 +2,7 @@
 // kfake and memnet inside a testing/synctest bubble.
 //
 // A seed generates a Plan of writes and faults. After running it and waiting for recovery, the
-// simulation checks the guarantees of docs/guarantees.md. A failing plan is shrunk and printed.
+// simulation checks the guarantees of docs/concepts/guarantees.md. A failing plan is shrunk and printed.
 //
 // Plans are deterministic. Goroutine scheduling and the relay's backoff jitter are not.
 package simulation

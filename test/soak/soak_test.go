@@ -108,7 +108,7 @@ func newSoak(t *testing.T) *soak {
 	for _, program := range []string{"patroni", "etcd"} {
 		out, err := exec.Command(program, "--version").Output()
 		if err != nil {
-			t.Fatalf("run %s: %v; install it as docs/testing.md describes", program, err)
+			t.Fatalf("run %s: %v; install it as docs/development/testing.md describes", program, err)
 		}
 		s.log("%s", regexp.MustCompile(".*").Find(out))
 	}

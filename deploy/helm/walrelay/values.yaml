@@ -5,7 +5,7 @@ imagePullSecrets: []
 # Replicas share the pipelines and shards. Those with nothing to publish are standbys.
 replicas: 2
 
-# Variables from docs/configuration.md, for example KAFKA_BROKERS: kafka:9092
+# Variables from docs/reference/configuration.md, for example KAFKA_BROKERS: kafka:9092
 env: {}
 
 # Variables to read from existing Secrets. Each key is mounted as a file, which <VARIABLE>_FILE names.
@@ -22,7 +22,7 @@ caBundle: ""
 # startupProbe, or the migration can start before the proxy listens.
 sidecars: []
 
-# RELAY_SHARDS. To change it later, follow docs/shards.md.
+# RELAY_SHARDS. To change it later, follow docs/advanced/shards.md.
 shards: 1
 
 # Several outboxes. Each inherits env, secrets and shards, and can override them.
@@ -78,7 +78,7 @@ prometheusRule:
   labels: {}
   # Labels to add to every alert, for routing in Alertmanager, such as team: shop. They cannot replace severity.
   alertLabels: {}
-  # Where your copy of docs/runbook.md is served, for the alerts' runbook annotation.
+  # Where your copy of docs/operate/runbook.md is served, for the alerts' runbook annotation.
   runbookURL: ""
 
 # An existing account, for example with an IAM role for RDS or MSK.

@@ -1,5 +1,5 @@
 // Package config loads every package's Config from the environment. Struct tags define each setting
-// once; "walrelay config", docs/configuration.md and the check for misspelt names derive from them.
+// once; "walrelay config", docs/reference/configuration.md and the check for misspelt names derive from them.
 package config
 
 import (

@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "write the tables of settings into docs/configuration.md")
+var update = flag.Bool("update", false, "write the tables of settings into docs/reference/configuration.md")
 
 // minimalEnv returns the required variables, followed by more.
 func minimalEnv(more ...string) []string {
@@ -211,7 +211,8 @@ func TestSettingsAreComplete(t *testing.T) {
 }
 
 func TestSettingsDocIsCurrent(t *testing.T) {
-	const path, begin, end = "../../../docs/configuration.md", "<!-- settings: go test ./internal/app/config -update -->\n", "<!-- end of settings -->"
+	const path = "../../../docs/reference/configuration.md"
+	const begin, end = "<!-- settings: go test ./internal/app/config -update -->\n", "<!-- end of settings -->"
 	content, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -228,6 +229,6 @@ func TestSettingsDocIsCurrent(t *testing.T) {
 			t.Fatal(err)
 		}
 	default:
-		t.Error("the tables of settings in docs/configuration.md are out of date: run make settings")
+		t.Error("the tables of settings in docs/reference/configuration.md are out of date: run make settings")
 	}
 }

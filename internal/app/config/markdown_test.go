@@ -19,7 +19,7 @@ func (s Setting) section() (heading, doc string) {
 	return s.Group, s.Doc
 }
 
-// markdown renders the settings tables of docs/configuration.md.
+// markdown renders the settings tables of docs/reference/configuration.md.
 func markdown() string {
 	var headings []string
 	rows := make(map[string]string)

@@ -92,7 +92,7 @@ func (x *Start) warnAfterFailover(timeline int32) {
 	x.log.Warn("unverified WAL range: the slot is past the progress in walrelay_state after a failover, so dead letters of this range may be missing",
 		"slot", x.outbox.Names.Slot(), "from_lsn", x.record.Confirmed.String(), "to_lsn", x.confirmed.String(),
 		"remedy", "none, unless the application deletes rows or RELAY_AFTER_PUBLISH is keep: then compare "+x.outbox.Command("dead-letter list")+
-			" with the log before the failover; with keep, a key can also end on an older event: see docs/recovery.md#recovery-with-keep")
+			" with the log before the failover; with keep, a key can also end on an older event: see docs/advanced/without-marks.md#recovery-with-keep")
 }
 
 // LastNote returns the last confirmed LSN that a relay without walrelay_state has noted in the WAL, or 0.

@@ -16,7 +16,8 @@ func (m *Manager) SkipCost() string {
 	case m.Outbox.MessagePrefix != "":
 		return "that loses the unpublished logical messages permanently"
 	case m.Outbox.AfterPublish == checkpoint.Keep:
-		return "with RELAY_AFTER_PUBLISH=keep, that loses the unpublished events, unless you recover them as in docs/recovery.md#recovery-with-keep"
+		return "with RELAY_AFTER_PUBLISH=keep, that loses the unpublished events, " +
+			"unless you recover them as in docs/advanced/without-marks.md#recovery-with-keep"
 	case m.DeletesRows != nil && m.DeletesRows():
 		return "that permanently loses the unpublished events whose rows the application has deleted"
 	}

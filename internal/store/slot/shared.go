@@ -12,7 +12,7 @@ import (
 )
 
 // SharedAdvice is the fix for the warning of CheckShared.
-const SharedAdvice = "give each outbox its own slot and publication (docs/from-debezium.md)"
+const SharedAdvice = "give each outbox its own slot and publication (docs/migrate/from-debezium.md)"
 
 // CheckShared returns a warning if the publication includes other tables that resemble an outbox.
 // The slot's previous reader, such as Debezium, may have published them too, but this relay skips

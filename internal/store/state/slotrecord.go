@@ -61,7 +61,8 @@ func (g Gap) Remedy(p table.Program) string {
 		return "set RELAY_MODE=wal, which gives every table a slot, and resend the events"
 	}
 	if g.WALOnly {
-		return "with RELAY_AFTER_PUBLISH=keep, stop the relays and run " + p.Command("slot recover") + " (docs/recovery.md#recovery-with-keep); " +
+		return "with RELAY_AFTER_PUBLISH=keep, stop the relays and run " + p.Command("slot recover") +
+			" (docs/advanced/without-marks.md#recovery-with-keep); " +
 			"otherwise find unpublished rows with " + p.Command("audit") + " and publish them with " + p.Command("replay") + "; " +
 			"the application must resend logical messages, and events whose rows it deleted"
 	}

@@ -31,6 +31,6 @@ func (o *Outbox) CheckChild(child string) error {
 		Reason: fmt.Sprintf("table %s has the child table %s, whose rows cannot be streamed: it is an inheritance child or a foreign partition", o.Table, child),
 		Remedy: "set RELAY_MODE=polling, which requires RELAY_AFTER_PUBLISH=mark or delete, and misses rows that the application deletes; " +
 			"or store the events in a plain table " +
-			"or in local declarative partitions, as in docs/outbox-table.md#child-tables",
+			"or in local declarative partitions, as in docs/events/outbox-table.md#child-tables",
 	}
 }

@@ -48,7 +48,7 @@ func FromRecords(records []*kgo.Record) []Consumed {
 	return consumed
 }
 
-// Result is the violations of each guarantee (docs/guarantees.md).
+// Result is the violations of each guarantee (docs/concepts/guarantees.md).
 type Result struct {
 	Lost       []Committed // committed but not on Kafka
 	Unexpected []Consumed  // on Kafka and never committed

@@ -40,7 +40,7 @@ func dropSubscription(t *testing.T, green *fixture.Fixture) {
 	}
 }
 
-// The steps of docs/blue-green.md publish each event once, with increasing positions.
+// The steps of docs/operate/failover-and-restore.md publish each event once, with increasing positions.
 func TestBlueGreenCutover(t *testing.T) {
 	t.Parallel()
 	for value, setting := range map[string]string{"auto": "RELAY_MODE", "polling": "RELAY_MODE", "exactly-once": "RELAY_DELIVERY", "keep": "RELAY_AFTER_PUBLISH"} {

@@ -1,5 +1,5 @@
 // Package fromdebezium tests the migration against a real Debezium. It compares the records of
-// imported configurations, and runs the commands of docs/from-debezium.md under load.
+// imported configurations, and runs the commands of docs/migrate/from-debezium.md under load.
 package fromdebezium
 
 import (
@@ -22,7 +22,7 @@ var (
 	commands = regexp.MustCompile("(?ms)^```sh\n(.*?)^```$")
 )
 
-// page holds the shell blocks of docs/from-debezium.md by heading, rewritten for the test's
+// page holds the shell blocks of docs/migrate/from-debezium.md by heading, rewritten for the test's
 // servers. Each block runs in a new shell in the same directory, after the page's exports.
 type page struct {
 	folder  string
@@ -34,7 +34,7 @@ type page struct {
 
 func readPage(t *testing.T, addresses *strings.Replacer) *page {
 	t.Helper()
-	text, err := os.ReadFile("../../../docs/from-debezium.md")
+	text, err := os.ReadFile("../../../docs/migrate/from-debezium.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +58,7 @@ func (p *page) next(t *testing.T, heading string) string {
 	t.Helper()
 	i := p.typed[heading]
 	if i >= len(p.blocks[heading]) {
-		t.Fatalf("docs/from-debezium.md has %d blocks of commands under %q", i, heading)
+		t.Fatalf("docs/migrate/from-debezium.md has %d blocks of commands under %q", i, heading)
 	}
 	p.typed[heading]++
 	return p.blocks[heading][i]

@@ -15,7 +15,7 @@ import (
 
 var kill = flag.Bool("kill", false, "have walrelay take over from a Debezium that is killed, too")
 
-// Every step of docs/from-debezium.md works under write load.
+// Every step of docs/migrate/from-debezium.md works under write load.
 func TestDocumentedCutoverAndRollback(t *testing.T) {
 	const step = "Cutover"
 	w := newWorld(t)

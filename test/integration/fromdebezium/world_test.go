@@ -53,7 +53,7 @@ type change struct {
 }
 
 const (
-	slot        = "debezium" // names used in docs/from-debezium.md
+	slot        = "debezium" // names used in docs/migrate/from-debezium.md
 	publication = "dbz_publication"
 	connector   = "outbox"
 )

@@ -61,7 +61,7 @@ func TestReleaseWaitsForASynchronousStandby(t *testing.T) {
 }
 
 // An asynchronous failover has made a published dead letter pending again. The statements of
-// docs/recovery.md must make the key end on its newest event.
+// docs/advanced/without-marks.md must make the key end on its newest event.
 func TestRecoveryFromALostRelease(t *testing.T) {
 	t.Parallel()
 	for _, delivery := range []string{"at-least-once", "exactly-once"} {

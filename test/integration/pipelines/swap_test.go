@@ -100,7 +100,7 @@ func TestEventsWrittenAfterASwapHaveTheNewName(t *testing.T) {
 			}
 		}
 		swap := swapSchemas
-		if ts.DB.Text(t, "SHOW server_version_num") < "16" { // as docs/tenants.md requires
+		if ts.DB.Text(t, "SHOW server_version_num") < "16" { // as docs/advanced/tenants.md requires
 			swap += "; ALTER TABLE t_a.outbox ALTER id SET STATISTICS -1; ALTER TABLE t_b.outbox ALTER id SET STATISTICS -1"
 		}
 		for range 10 {

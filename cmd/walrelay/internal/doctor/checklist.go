@@ -10,7 +10,7 @@ import (
 	"walrelay/internal/format/identity"
 )
 
-// todo reports an open item of the checklist in docs/production.md. The relay works without it, so
+// todo reports an open item of the checklist in docs/guide/production.md. The relay works without it, so
 // it is neither a warning nor a failure. Its fix needs a decision, so it is prose, not a step to paste.
 func (e *checker) todo(check, text string, fix ...Step) {
 	e.found(Finding{Part: Production, Check: check, Status: ToDo, Text: text, Fix: fix})

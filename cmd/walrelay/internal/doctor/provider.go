@@ -8,7 +8,7 @@ import (
 )
 
 // provider is the managed service or operator that runs the server. It determines how settings are
-// changed and privileges are granted; see docs/postgresql.md.
+// changed and privileges are granted; see docs/deploy/managed-services.md.
 type provider string
 
 const (

@@ -49,7 +49,7 @@ or, for MSK Connect,
   aws kafkaconnect describe-connector --connector-arn ARN | walrelay import debezium -`)
 
 // Parse reads the configuration of connectors, a worker or Debezium Server, in any form that
-// docs/from-debezium.md lists. It executes nothing and opens no other file. Its errors never quote
+// docs/migrate/from-debezium.md lists. It executes nothing and opens no other file. Its errors never quote
 // the input, which may contain secrets.
 func Parse(name string, r io.Reader) (*File, error) {
 	text, err := readText(r)

@@ -41,7 +41,7 @@ func (t *translation) translateReplication(ctx context.Context, pipelines []*pip
 		s["REPLICATION_SLOT"], s["REPLICATION_PUBLICATION"], s["REPLICATION_FAILOVER"] = slot, publication, failover
 		if obstacle != "" {
 			s["REPLICATION_SLOT"], s["REPLICATION_PUBLICATION"] = "walrelay_"+p.name, "walrelay_"+p.name
-			t.result.note("Slot %s %s, so walrelay cannot reuse it. Copy it to the new slots at the cutover (docs/from-debezium.md).", slot, obstacle)
+			t.result.note("Slot %s %s, so walrelay cannot reuse it. Copy it to the new slots at the cutover (docs/migrate/from-debezium.md).", slot, obstacle)
 		} else if err := t.checkPublication(ctx, p, existing); err != nil {
 			return err
 		}

@@ -118,7 +118,7 @@ func (r *Result) Report() string {
 	}
 	if r.Identical() {
 		line("After the cutover, walrelay migrate mark adds recovery from a lost slot, the disk guard, retention and replay.")
-		line("The records will be identical to Debezium's, without its context headers. Next: docs/from-debezium.md.")
+		line("The records will be identical to Debezium's, without its context headers. Next: docs/migrate/from-debezium.md.")
 	} else {
 		line("The records would differ from Debezium's: resolve the unsupported properties and problems above.")
 	}

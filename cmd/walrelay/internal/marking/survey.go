@@ -78,7 +78,7 @@ func (s *survey) readTable(ctx context.Context) (err error) {
 		return err
 	}
 	if o.MessagePrefix != "" || messages.Prefix != "" {
-		return refuse("first make the application insert rows instead, and stop using REPLICATION_MESSAGE_PREFIX (docs/messages.md)",
+		return refuse("first make the application insert rows instead, and stop using REPLICATION_MESSAGE_PREFIX (docs/advanced/logical-messages.md)",
 			"table %s is used with logical messages, which have no row to mark", o.Table)
 	}
 	readOnly := *o

@@ -28,7 +28,7 @@ const (
 
 var partTitles = map[doctor.Part]string{
 	doctor.Settings: "Settings", doctor.PostgreSQL: "PostgreSQL", doctor.Kafka: "Kafka", doctor.Pipelines: "All pipelines",
-	doctor.Production: "Before production (docs/production.md)",
+	doctor.Production: "Before production (docs/guide/production.md)",
 }
 
 // Print writes a finding and the steps of its fix. Steps are not wrapped, so they can be pasted.
