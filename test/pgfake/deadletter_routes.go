@@ -17,7 +17,8 @@ func (s *Server) letterRoutes() {
 	s.Handle(Statement{
 		Match: Tagged("letter-routes"), Params: []uint32{s.cfg.Keys.array(), int8, int8, pgtype.UUIDArrayOID, pgtype.Int8ArrayOID}, Run: s.readRoutes,
 		Describe: projecting(Column{"letter", text}, Column{"topic", text}, Column{"key", text}, Column{"unknown", text},
-			Column{"large", pgtype.BoolOID}, Column{"pid", pgtype.Int4OID}, Column{"mark", text}, Column{"filled", pgtype.BoolOID}),
+			Column{"large", pgtype.BoolOID}, Column{"pid", pgtype.Int4OID}, Column{"mark", text}, Column{"filled", pgtype.BoolOID},
+			Column{"number", pgtype.Int8OID}),
 	})
 	s.Handle(Statement{
 		Match: Tagged("route"), Params: []uint32{pgtype.Int8ArrayOID, pgtype.TextArrayOID, pgtype.TextArrayOID, pgtype.BoolArrayOID}, Run: s.updateRoutes,
@@ -52,7 +53,7 @@ func (s *Server) readRoutes(c *Call) ([][]any, error) {
 			total += int64(size + columns.otherSize(l.of))
 			omitted := size > large
 			rows = append(rows, append(columns.values(l.of, omitted), strconv.Itoa(i+1), l.topic, l.storedKey(), strconv.FormatBool(l.unknown),
-				omitted, int32(c.Conn.pid), markOf(lettersOID), total >= bytes))
+				omitted, int32(c.Conn.pid), markOf(lettersOID), total >= bytes, int64(len(rows)+1)))
 		}
 	}
 	return rows, nil

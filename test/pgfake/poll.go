@@ -53,14 +53,14 @@ func (s *Server) polled() {
 	})
 	s.Handle(Statement{
 		Match: Tagged("poll"), Params: []uint32{s.cfg.Keys.array(), int8, int8, pgtype.UUIDArrayOID, s.cfg.Keys.array()},
-		Describe: projecting(Column{"large", boolean}, pid[0], Column{"mark", text}, Column{"filled", boolean}), Run: s.poll,
+		Describe: projecting(Column{"large", boolean}, pid[0], Column{"mark", text}, Column{"filled", boolean}, Column{"number", int8}), Run: s.poll,
 	})
 }
 
 // printed is a value as the server prints it.
 type printed []byte
 
-var largeLimit = regexp.MustCompile(`> (\d+) as large`)
+var largeLimit = regexp.MustCompile(`> (\d+) as walrelay_large`)
 
 // poll returns the next batch of pending rows, without the excluded ones and within the row and byte
 // limits.
@@ -120,7 +120,7 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 		}
 		size := columns.size(r)
 		total += int64(size + columns.otherSize(r))
-		rows = append(rows, append(columns.values(r, size > large), size > large, int32(c.Conn.pid), markOf(table), total >= bytes))
+		rows = append(rows, append(columns.values(r, size > large), size > large, int32(c.Conn.pid), markOf(table), total >= bytes, int64(len(rows)+1)))
 	}
 	return rows, nil
 }

@@ -106,8 +106,11 @@ func (q Query) excludingSQL(ids, secondaries string) string {
 // It takes no row locks and does not use SKIP LOCKED, which would let a later row of a key overtake
 // a locked one. It keeps no highest id, because a lower id may commit later.
 //
-// The last three columns hold the backend pid, the table's fingerprint, and whether the row has reached
-// the byte limit. If no row matches, the first two are returned in a row of NULLs.
+// The last four columns hold the backend pid, the table's fingerprint, whether the row has reached the byte
+// limit, and its number. If no row matches, the first two are returned in a row of NULLs.
+//
+// An outer ORDER BY would copy every payload into a sort. The join with one row keeps the order without it.
+// SQL does not promise that, so Read verifies the numbers.
 func querySQL(from Query) string {
 	r := from.Projection
 	var orderKeys, places []string
@@ -120,9 +123,8 @@ func querySQL(from Query) string {
 		order by %s limit $2`,
 		r.Names, strings.Join(orderKeys, ", "), r.Stored, from.Table.SQL(), from.excludingSQL("$1", "$4"), strings.Join(from.Order, ", "))
 	return fmt.Sprintf(`/* walrelay:%s */
-		select %s, l.large, s.pid, s.mark, l.filled
-		from (select pg_backend_pid() as pid, %s as mark) s left join (%s) on true
-		order by o.walrelay_number`,
+		select %s, l.large, s.pid, s.mark, l.filled, o.walrelay_number
+		from (select pg_backend_pid() as pid, %s as mark) s left join (%s) on true`,
 		cmp.Or(from.Tag, "poll"), r.List, from.FingerprintSQL, r.BatchSQL(rows, strings.Join(places, ", "), "$3"))
 }
 
@@ -142,7 +144,8 @@ func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err er
 	var mismatch error
 	var first time.Time
 	var filled bool
-	for result.NextRow() {
+	var number []byte
+	for n := int64(1); result.NextRow(); n++ {
 		values := result.Values()
 		if b == nil {
 			mismatch = r.checkIdentity(values[columns+1], values[columns+2])
@@ -151,7 +154,11 @@ func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err er
 			}
 			first, b = time.Now(), newBatch(columns, r.buffer)
 		}
-		// The query only estimates the size of small uncompressed values. Leave any excess to the next poll.
+		number = strconv.AppendInt(number[:0], n, 10)
+		if mismatch == nil && !bytes.Equal(values[columns+4], number) {
+			mismatch = fmt.Errorf("poll: PostgreSQL returned row %s of a batch at position %d", values[columns+4], n)
+		}
+		// The query only estimates the sizes. Leave any excess to the next poll.
 		filled = string(values[columns+3]) == "t"
 		if len(b.buffer.arena) < int(limit) && mismatch == nil {
 			b.add(values[:columns], string(values[columns]) == "t")

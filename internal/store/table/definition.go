@@ -23,9 +23,10 @@ type Definition struct {
 
 // FingerprintSQL returns an SQL expression whose value changes if the table is replaced, truncated
 // or rewritten, gains a column, or has its policies or publication entry changed. It does not lock
-// the table.
+// the table. A partitioned table has no filenode that would reveal a new column type, so its types are included.
 func (o *Outbox) FingerprintSQL() string {
 	return fmt.Sprintf(`(select concat_ws('.', c.oid, c.relnatts, c.relfilenode, `+
+		`case when c.relkind = 'p' then array(select atttypid from pg_attribute where attrelid = c.oid and attnum > 0 order by attnum) end, `+
 		`case when row_security_active(c.oid) then array(select xmin from pg_policy where polrelid = c.oid order by oid) end,
 	(select r.xmin from pg_publication_rel r join pg_publication p on p.oid = r.prpubid where p.pubname = %s and r.prrelid = c.oid)) `+
 		`from pg_class c where c.oid = to_regclass(%s))`,

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/decoder"
 	"walrelay/outbox"
@@ -30,15 +31,14 @@ type Projection struct {
 	Small  []string // the elements of List for a large row
 
 	// For BatchSQL.
-	size        string // of payload and headers, as they are sent
-	otherSize   string // of the other columns
-	largeBySize string // Large, for a row whose size is known
+	size      string // estimate of the bytes that are sent for a row
+	converted string // select list that converts payload and headers to text once, for both Large and List
 }
 
 // NewProjection returns the projection of the columns. limit is the maximum combined size of
 // payload and headers, in bytes.
 func NewProjection(outbox outbox.Columns, columns []decoder.Column, limit int) Projection {
-	var names, list, small []string
+	var names, list, small, converted []string
 	var size RowSize
 	payload, _ := decoder.Locate(columns, outbox.Payload)
 	headers, _ := decoder.Locate(columns, outbox.Headers)
@@ -47,8 +47,16 @@ func NewProjection(outbox outbox.Columns, columns []decoder.Column, limit int) P
 		names = append(names, name)
 		if i != payload && i != headers {
 			list, small = append(list, "o."+name), append(small, "o."+name)
+			converted = append(converted, name)
 			size.AddOther(name, c.TypeOID)
 			continue
+		}
+		switch c.TypeOID {
+		case pgtype.JSONBOID, pgtype.JSONOID, pgtype.ByteaOID:
+			// concat calls the type's output function, as the stream does. A cast could call a function of the application.
+			converted = append(converted, fmt.Sprintf("case when %[1]s is not null then concat(%[1]s) end as %[1]s", name))
+		default:
+			converted = append(converted, name)
 		}
 		size.AddStored(name, c.TypeOID)
 		size.AddText("o." + name + "::text")
@@ -57,5 +65,6 @@ func NewProjection(outbox outbox.Columns, columns []decoder.Column, limit int) P
 	}
 	p := size.Projection(limit)
 	p.Names, p.List, p.Small = strings.Join(names, ", "), strings.Join(list, ", "), small
+	p.converted = strings.Join(converted, ", ") + ", stored, walrelay_number, walrelay_filled"
 	return p
 }

@@ -74,6 +74,40 @@ func TestBacklogIsFetchedOnce(t *testing.T) {
 	}
 }
 
+// PostgreSQL fetches a payload from the TOAST table each time that it converts or decompresses it. It must
+// convert each once, and leave those of later batches alone. A compressed one is also fetched for its size.
+func TestPayloadsAreConvertedOnce(t *testing.T) {
+	t.Parallel()
+	const rows = 100
+	for _, c := range []struct {
+		payload, storage string
+		fetches          int
+	}{{"jsonb", "EXTERNAL", 1}, {"bytea", "EXTERNAL", 1}, {"jsonb", "EXTENDED", 2}} {
+		t.Run(fmt.Sprint(c), func(t *testing.T) {
+			t.Parallel()
+			f := polling(t, fixture.Payload(c.payload), fixture.Set("POLLING_BATCH_BYTES", "512KiB"))
+			f.DB.Exec(t, fmt.Sprintf(`ALTER TABLE outbox ALTER payload SET STORAGE %s, SET (autovacuum_enabled = off, toast.autovacuum_enabled = off);
+				INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
+				SELECT 'Order', i, 'created', (SELECT json_agg(repeat(md5(n::text), 3))::text::%s FROM generate_series(1, 600) n)
+				FROM generate_series(1, %d) i`, c.storage, c.payload, rows))
+			r := f.Relay(t)
+			f.Settled(t)
+			r.Stop(t)
+			// Storing a value takes one scan, to choose its OID. A backend reports its counts when it exits.
+			var fetches int
+			fixture.Await(t, "the fetches are reported", func() bool {
+				scans, _ := strconv.Atoi(f.DB.Text(t, `SELECT idx_scan FROM pg_stat_all_tables
+					WHERE relid = (SELECT reltoastrelid FROM pg_class WHERE oid = 'outbox'::regclass)`))
+				fetches = scans - rows
+				return fetches >= c.fetches*rows
+			})
+			if limit := c.fetches*rows + rows/2; fetches > limit {
+				t.Errorf("%d payloads were fetched %d times, want at most %d", rows, fetches, limit)
+			}
+		})
+	}
+}
+
 // A row above the size limit ends its batch although its payload is not sent. The next poll must
 // follow at once.
 func TestPollingContinuesAfterOversizedRow(t *testing.T) {

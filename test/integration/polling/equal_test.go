@@ -2,6 +2,7 @@ package polling
 
 import (
 	"bytes"
+	"fmt"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -27,6 +28,11 @@ func TestSameRecordsAsFromTheStream(t *testing.T) {
 			f.DB.Exec(t, `DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET bytea_output = ''escape''', current_database());
 				EXECUTE format('ALTER DATABASE %I SET datestyle = ''German, DMY''', current_database());
 				EXECUTE format('ALTER DATABASE %I SET timezone = ''Asia/Kolkata''', current_database()); END $$`)
+			// Some applications define such casts for their ORM. They apply whatever the search_path.
+			if payload != "text" {
+				f.DB.Exec(t, fmt.Sprintf(`CREATE FUNCTION as_text(%[1]s) RETURNS text RETURN 'cast';
+					CREATE CAST (%[1]s AS text) WITH FUNCTION as_text(%[1]s)`, payload))
+			}
 			streaming := f.Relay(t).Ready(t)
 			f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, headers, topic, partition_key, created_at, payload)
 				SELECT 'Order', 'k' || n, e, h, CASE WHEN n % 3 = 0 THEN '`+f.Service+`.chosen' END, CASE WHEN n % 2 = 0 THEN 'p' || n END,
@@ -62,6 +68,31 @@ func TestSameRecordsAsFromTheStream(t *testing.T) {
 			if len(first) != n || len(records) != 2*n {
 				t.Errorf("%d records of %d events; want each of %d twice", len(records), len(first), n)
 			}
+		})
+	}
+}
+
+// A poll returns the payload as text whatever its type, so it must notice a new type by other means.
+func TestPayloadTypeChangesWhilePolling(t *testing.T) {
+	t.Parallel()
+	for name, options := range map[string][]fixture.Option{
+		"jsonb":            {fixture.Payload("jsonb")},
+		"partitioned json": {fixture.Payload("json"), fixture.Partitioned()},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			const insert = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', 'key', 'created', '[1]')"
+			f := polling(t, options...)
+			r := f.Relay(t).Ready(t)
+			f.DB.Exec(t, insert)
+			f.Settled(t)
+			f.DB.Exec(t, "ALTER TABLE outbox ALTER payload TYPE bytea USING payload::text::bytea;"+insert)
+			for _, record := range f.Events(t, 2) {
+				if string(record.Value) != "[1]" {
+					t.Errorf("published %q, want [1]", record.Value)
+				}
+			}
+			r.Stop(t)
 		})
 	}
 }
