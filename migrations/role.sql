@@ -63,13 +63,20 @@ grant usage on schema {{.Schema}} to {{.Role}};
 [writes] grant select, insert, update on {{.StateSQL}} to {{.Role}};
 [writes] -- The dead-letter table.
 [writes] grant select, insert, update, delete on {{.LettersSQL}} to {{.Role}};
-[writes] -- The dead-letter sequence, which the relay advances after the database is moved, and the
-[writes] -- optional outbox columns that it updates, if they exist.
+[writes] -- The dead-letter sequence, which the relay advances after the database is moved; the outbox's identity
+[writes] -- sequence, which tells polls what ids can still appear; and the optional columns that it updates.
 [writes] do $walrelay$
 [writes] declare
 [writes]   optional pg_catalog.name;
 [writes] begin
 [writes]   execute pg_catalog.format('grant update on sequence %s to %I', pg_catalog.pg_get_serial_sequence({{.LettersLiteral}}, 'letter'), {{.RoleLiteral}});
+[writes]   for optional in
+[writes]     select attname from pg_catalog.pg_attribute
+[writes]     where attrelid operator(pg_catalog.=) {{.TableLiteral}}::pg_catalog.regclass
+[writes]       and attidentity operator(pg_catalog.=) 'a' and not attisdropped
+[writes]   loop
+[writes]     execute pg_catalog.format('grant select on sequence %s to %I', pg_catalog.pg_get_serial_sequence({{.TableLiteral}}, optional), {{.RoleLiteral}});
+[writes]   end loop;
 [writes]   for optional in
 [writes]     select attname from pg_catalog.pg_attribute
 [writes]     where attrelid operator(pg_catalog.=) {{.TableLiteral}}::pg_catalog.regclass

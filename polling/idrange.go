@@ -22,11 +22,40 @@ type idRange struct {
 	rechecked time.Time
 }
 
-// pollRange is like poll, but restricts the query to x.ids if the table has the HOT layout.
+// pollRange is like poll, but skips the ids that are known not to be pending.
 func (x *session) pollRange(stopCtx, abortCtx context.Context) (b *delivery.Batch, more bool, err error) {
-	if !x.info.Layout.HOT {
-		return x.poll(abortCtx, nil)
+	switch {
+	case x.info.Layout.HOT:
+		return x.pollHOT(stopCtx, abortCtx)
+	case x.floor != nil:
+		return x.pollAboveFloor(abortCtx)
 	}
+	return x.poll(abortCtx, nil)
+}
+
+// pollAboveFloor restricts the query to the ids from x.floor on.
+func (x *session) pollAboveFloor(ctx context.Context) (b *delivery.Batch, more bool, err error) {
+	if err := x.outbox.MovePollFloor(ctx, x.conn.Conn, x.info, x.floor); err != nil {
+		return nil, false, err
+	}
+	if x.floor.Missed() {
+		// Whatever wrote that row may do so regularly, and only the ordinary query keeps such rows in order.
+		x.floor = nil
+		x.log.Warn("a pending row has appeared among the ids that polls skip under an old snapshot, and newer rows may have overtaken it: "+
+			"polls no longer skip ids", "table", x.outbox.Table.String(),
+			"possible_cause", "the row was made pending again, or inserted with an old id",
+			"remedy", "if polls become slow, end the old snapshot or restart the relay")
+		return x.poll(ctx, nil)
+	}
+	b, more, err = x.poll(ctx, x.floor.Filter())
+	if b != nil {
+		x.floor.Count(b.Len())
+	}
+	return b, more, err
+}
+
+// pollHOT restricts the query to x.ids.
+func (x *session) pollHOT(stopCtx, abortCtx context.Context) (b *delivery.Batch, more bool, err error) {
 	r := &x.ids
 	due := time.Since(r.rechecked) >= recheckInterval
 	if due {

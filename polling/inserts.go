@@ -74,7 +74,7 @@ func (x *session) awaitInserts(stopCtx, abortCtx context.Context, due, idle bool
 			x.invisibleFor, d = 0, max(d, s.Interval())
 		}
 	}
-	err := s.Shared.Host.Wait(stopCtx, d)
+	err := s.Shared.Host.Wait(stopCtx, x.floor.LimitWait(d, time.Now()))
 	if x.notices.received.Load() {
 		s.metrics.notifications.Inc()
 	}

@@ -46,7 +46,8 @@ type session struct {
 	notices      *notices
 	notListening bool
 	publisher    *delivery.BatchPublisher
-	ids          idRange // used if the table has the HOT layout
+	ids          idRange          // used if the table has the HOT layout
+	floor        *table.PollFloor // nil if polls must not skip ids, and with the HOT layout
 	backPressure delivery.BackPressure
 	invisibleFor time.Duration // the wait for an announced transaction, which doubles each time
 	lockedSince  time.Time     // since when polls have timed out waiting for a lock, or zero
@@ -75,6 +76,10 @@ func (x *session) prepare(ctx context.Context) (err error) {
 	q, rows := delivery.PendingRows(pollName, x.outbox, x.info)
 	if x.info.Layout.HOT {
 		q.Where += " and l." + postgres.Ident(q.Keys.ID.Name) + " between ($5::bigint[])[1] and ($5::bigint[])[2]"
+	}
+	x.floor = table.NewPollFloor(x.info)
+	if x.floor != nil {
+		q.Narrowing = x.info.AboveFloorSQL("l."+postgres.Ident(q.Keys.ID.Name), "$5")
 	}
 	var handler delivery.RowHandler = rows
 	if inserts := x.source.hosting.Inserts; inserts != nil {
@@ -261,9 +266,9 @@ func (x *session) poll(ctx context.Context, filter []byte) (b *delivery.Batch, m
 }
 
 // pause waits until the next poll is due. It waits at least twice the duration of the last poll,
-// which limits the load if a long transaction keeps many dead index entries.
+// which limits the load if a long transaction keeps many dead index entries that no floor skips.
 func (x *session) pause(stopCtx, abortCtx context.Context) error {
-	until := time.Now().Add(max(x.source.cfg.Interval, 2*x.publisher.Took))
+	until := time.Now().Add(max(x.floor.LimitWait(x.source.cfg.Interval, time.Now()), 2*x.publisher.Took))
 	for {
 		d := time.Until(until)
 		if len(x.publisher.Unsettled) > 0 {

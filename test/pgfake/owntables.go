@@ -38,6 +38,7 @@ func (s *Server) ownTables() {
 		return nil, &Error{Code: "42501", Message: "permission denied for schema public"}
 	}})
 	s.handleShards()
+	s.handleFloor()
 	s.handleSettings()
 	s.Handle(Statement{Match: Tagged("foreign-positions"), Run: command("UPDATE 0")})
 	s.Handle(Statement{

@@ -1,6 +1,7 @@
 package pgfake
 
 import (
+	"math"
 	"regexp"
 	"slices"
 	"strconv"
@@ -76,6 +77,17 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 		}
 		args = args[:4]
 	}
+	floor := []int64{math.MinInt64}
+	floored := strings.Contains(c.SQL, "relfilenode::bigint = ($5")
+	if floored { // $5 holds the lowest id and the filenode of its sequence
+		if err := c.Conn.types.Scan(pgtype.Int8ArrayOID, c.formats[4], c.args[4], &floor); err != nil {
+			return nil, err
+		}
+		if floor[1] != int64(sequenceOID) {
+			floor[0] = math.MinInt64
+		}
+		args = args[:4]
+	}
 	for i, dst := range args {
 		if err := c.Scan(i, dst); err != nil {
 			return nil, err
@@ -109,10 +121,10 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 	}
 	owns, columns := c.shard(), projectionOf(c.SQL)
 	for r := range from {
-		if without[r.EventID] == r.ID || !owns(r.key()) {
+		if without[r.EventID] == r.ID || r.ID < floor[0] || !owns(r.key()) {
 			continue
 		}
-		if _, requested := slices.BinarySearch(only, r.ID); c.NArgs() == 5 && table != lettersOID && !requested {
+		if _, requested := slices.BinarySearch(only, r.ID); len(args) == 5 && !requested {
 			continue
 		}
 		if int64(len(rows)) == limit || total >= bytes {

@@ -58,8 +58,9 @@ func (s *Server) relay() {
 		Run: func(*Call) ([][]any, error) { return nil, nil },
 	})
 	s.Handle(Statement{ // the outbox has an index on pending rows
-		Match: Tagged("access"), Columns: []Column{{"ordered", boolean}, {"indexed", boolean}, {"large", boolean}, {"hot", boolean}, {"epoch", text}},
-		Run: func(*Call) ([][]any, error) { return [][]any{{true, true, false, false, ""}}, nil },
+		Match:   Tagged("access"),
+		Columns: []Column{{"ordered", boolean}, {"indexed", boolean}, {"large", boolean}, {"hot", boolean}, {"sequence", oid}, {"epoch", text}},
+		Run:     func(*Call) ([][]any, error) { return [][]any{{true, true, false, false, s.orderedSequence(), ""}}, nil },
 	})
 	// The relay tests whether it can update the outbox. Here it always can.
 	s.Handle(Statement{Match: Tagged("trial"), Run: command("UPDATE 0")})

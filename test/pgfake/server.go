@@ -40,6 +40,7 @@ type Config struct {
 	Status     bool          // the outbox has a status column instead of published_at
 	Extended   bool          // the outbox also has the columns tenant and lane
 
+	OldSnapshot    bool     // searches for pending rows read many pages, as under a snapshot that is never released
 	StoresSettings bool     // walrelay_state keeps the settings of the last leader, which matters only if they change
 	ShardKey       ShardKey // default: partition_key, else aggregate_id
 

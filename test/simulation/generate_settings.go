@@ -76,6 +76,7 @@ func (g *generator) reconfigure(p Plan) Reconfigure {
 // vary draws a plan's settings, and adds the steps that put them to the test: restarts with other
 // settings, and a backlog of dead letters.
 func vary(p Plan) Plan {
+	p.Setup.OldSnapshot = p.Seed%5 < 3
 	g := &generator{Rand: rand.New(rand.NewPCG(p.Seed, 0x73657474696e6773)), length: p.Steps[len(p.Steps)-1].At}
 	if !p.Setup.Default {
 		p.Setup.Extended = true

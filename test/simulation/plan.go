@@ -50,6 +50,7 @@ type Setup struct {
 	Messages    bool          // REPLICATION_MESSAGE_PREFIX is set, and half of the events are logical messages
 	WorkMem     int           // logical_decoding_work_mem in bytes; 0 for the default
 	LeavesKeep  bool          // After is keep until a ChangeAfter
+	OldSnapshot bool          // a snapshot is never released, so polls skip the ids that are published
 	Shape       Shape
 	Table
 }
@@ -70,6 +71,9 @@ func (s Setup) String() string {
 	}
 	if s.Settle > 0 {
 		deadLettering += fmt.Sprintf("; rows are settled %d at a time", s.Settle)
+	}
+	if s.OldSnapshot {
+		deadLettering += "; an old snapshot is open"
 	}
 	if s.WorkMem > 0 {
 		delivery += fmt.Sprintf(", logical_decoding_work_mem of %d bytes", s.WorkMem)

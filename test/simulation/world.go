@@ -162,7 +162,8 @@ func newWorld(p Plan, ticks *atomic.Int64) *world {
 	w.pg = pgfake.New(pgfake.Config{
 		Major: p.Setup.Major, SlotLinger: p.Setup.Linger, FloodPause: time.Millisecond, Keys: p.Setup.Shape.Keys, Status: p.Setup.Shape.Status,
 		Shards: p.Setup.Shards, ShardKey: w.shardKey, Extended: p.Setup.Extended, WorkMem: p.Setup.WorkMem, StoresSettings: p.Setup.LeavesKeep,
-		Checker: pgfake.CheckerConfig{Resolved: w.ledger.resolved, After: after[p.Setup.After], NeedLock: true, Slack: 2 * p.Setup.Delay},
+		OldSnapshot: p.Setup.OldSnapshot,
+		Checker:     pgfake.CheckerConfig{Resolved: w.ledger.resolved, After: after[p.Setup.After], NeedLock: true, Slack: 2 * p.Setup.Delay},
 	})
 	w.pg.Handle(w.markedSince())
 	w.pg.Change(func(c *pgfake.Catalog) { c.StateTable, c.DeadLetterTable = p.Setup.State, p.Setup.DeadLetters })

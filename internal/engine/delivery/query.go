@@ -28,6 +28,10 @@ type Query struct {
 	Order []string // ORDER BY expressions
 	Where string   // condition; may use $5, the filter of Read
 
+	// Narrowing is a further condition on $5, which applies only if Read gets a filter. It has a statement
+	// of its own, so that it cannot affect the plan or the cost of the other reads.
+	Narrowing string
+
 	MinRows int // raises the row limit of a batch, for a query whose rows are not published
 
 	FingerprintSQL string // expression whose value changes with the table definition
@@ -64,6 +68,7 @@ type BatchReader struct {
 	table     *BatchTable
 	query     Query
 	statement statement.Prepared
+	narrowed  *statement.Prepared // with Query.Narrowing; nil until it is needed
 	decoder   *decoder.Rows
 	buffer    valueBuffer // reused between batches
 }
@@ -92,6 +97,29 @@ func NewBatchReader(ctx context.Context, conn *LockedConn, q Query) (*BatchReade
 	return &BatchReader{Conn: conn, table: t, query: q, statement: prepared, decoder: rows}, nil
 }
 
+// forFilter returns the query that Read runs for a filter.
+func (q Query) forFilter(filter []byte) Query {
+	if filter != nil && q.Narrowing != "" {
+		q.Where += " and " + q.Narrowing
+	}
+	return q
+}
+
+// statementFor returns the statement of forFilter, which it prepares if necessary.
+func (r *BatchReader) statementFor(ctx context.Context, filter []byte) (*statement.Prepared, error) {
+	if filter == nil || r.query.Narrowing == "" {
+		return &r.statement, nil
+	}
+	if r.narrowed == nil {
+		prepared, err := statement.Prepare(ctx, r.Conn.Conn, r.query.Name+" narrowed", querySQL(r.query.forFilter(filter)))
+		if err != nil {
+			return nil, fmt.Errorf("prepare the poll: %w", err)
+		}
+		r.narrowed = &prepared
+	}
+	return r.narrowed, nil
+}
+
 // excludingSQL returns the condition of the query without the rows whose keys are in two array
 // parameters. The id alone would not do: after a restore, it can belong to another event.
 func (q Query) excludingSQL(ids, secondaries string) string {
@@ -104,7 +132,7 @@ func (q Query) excludingSQL(ids, secondaries string) string {
 // $1 and $4 list the published, unsettled rows to exclude; $2 and $3 limit rows and bytes.
 //
 // It takes no row locks and does not use SKIP LOCKED, which would let a later row of a key overtake
-// a locked one. It keeps no highest id, because a lower id may commit later.
+// a locked one. It keeps no highest id, because a lower id may commit later; see table.PollFloor.
 //
 // The last four columns hold the backend pid, the table's fingerprint, whether the row has reached the byte
 // limit, and its number. If no row matches, the first two are returned in a row of NULLs.
@@ -133,6 +161,10 @@ func querySQL(from Query) string {
 func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
+	prepared, err := r.statementFor(ctx, filter)
+	if err != nil {
+		return nil, err
+	}
 	maxRows, limit := r.limits()
 	began, columns := time.Now(), len(r.decoder.Columns())
 	ids, secondaries := checkpoint.KeyStrings(r.Unsettled)
@@ -140,7 +172,7 @@ func (r *BatchReader) Read(ctx context.Context, filter []byte) (b *Batch, err er
 	if filter != nil {
 		args = append(args, filter)
 	}
-	result := r.statement.Exec(ctx, args, nil)
+	result := prepared.Exec(ctx, args, nil)
 	var mismatch error
 	var first time.Time
 	var filled bool
@@ -228,7 +260,7 @@ func (r *BatchReader) readUnsendable(ctx context.Context, filter []byte, err err
 
 // readNext returns the listed expressions for the row that the next poll would read first, or nil.
 func (r *BatchReader) readNext(ctx context.Context, filter []byte, list []string) ([][]byte, error) {
-	from := r.query
+	from := r.query.forFilter(filter)
 	ids, secondaries := checkpoint.KeyStrings(r.Unsettled)
 	args := [][]byte{ArrayLiteral(ids), ArrayLiteral(secondaries)}
 	where := strings.ReplaceAll(from.excludingSQL("$1", "$2"), "$5", "$3") + r.table.Outbox.GuardSQL("AND")

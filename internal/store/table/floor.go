@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"slices"
 
 	"github.com/jackc/pgx/v5"
 
@@ -13,19 +12,13 @@ import (
 
 // Floor is an id below which a table with the HOT layout has no pending row, so that searches can
 // skip the published ones. Only the goroutine that runs sessions uses it.
-//
-// A lower id can commit after a higher one. However, an INSERT locks the table before it draws an
-// id, and holds that lock until its commit is visible. All ids up to a visible one are therefore
-// final once the transactions that held the lock at that time have ended.
 type Floor struct {
 	valid string // the epoch and condition for which the other fields hold
 	id    int64
 
-	final     int64    // no more rows can appear up to this id
-	candidate int64    // becomes final when writers have ended
-	writers   []string // virtual transaction ids
-	highest   int64    // the highest visible id, up to the sequence's last value
-	checked   int64    // where RecheckFloor continues
+	final   finalIDs
+	highest int64 // the highest visible id, up to the sequence's last value
+	checked int64 // where RecheckFloor continues
 }
 
 // recheckIDs is the number of ids that one call of RecheckFloor reads.
@@ -34,7 +27,7 @@ const recheckIDs = 10_000
 // Floor returns the floor of the table, which starts at the lowest possible id.
 func (o *Outbox) Floor(v Info) *Floor {
 	if valid := v.Layout.epoch + o.PendingSQL(v); o.floor.valid != valid {
-		*o.floor = Floor{valid: valid, id: math.MinInt64, final: math.MinInt64, checked: math.MinInt64}
+		*o.floor = Floor{valid: valid, id: math.MinInt64, final: noFinalIDs(), checked: math.MinInt64}
 	}
 	return o.floor
 }
@@ -68,13 +61,13 @@ func (o *Outbox) RaiseFloor(ctx context.Context, conn *pgx.Conn, v Info, keepAli
 	if err := o.observeWriters(ctx, conn, v, f); err != nil {
 		return err
 	}
-	for f.id < f.final {
+	for f.id < f.final.through {
 		next, pending, err := o.skipPublished(ctx, conn, v, f.id, RangeRows)
 		if err != nil {
 			return err
 		}
-		f.id = min(next, f.final)
-		if pending || f.id == f.final {
+		f.id = min(next, f.final.through)
+		if pending || f.id == f.final.through {
 			break
 		}
 		if err := keepAlive(ctx); err != nil {
@@ -103,32 +96,18 @@ func (o *Outbox) RecheckFloor(ctx context.Context, conn *pgx.Conn, v Info) error
 
 // observeWriters advances f.final. It must read the highest id before the locks.
 func (o *Outbox) observeWriters(ctx context.Context, conn *pgx.Conn, v Info, f *Floor) error {
-	var writers []string
-	var prepared bool
+	var w writers
 	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:highest-id */
 SELECT least(coalesce(max(%s), $3::bigint), coalesce(pg_sequence_last_value(pg_get_serial_sequence($1, $2)::regclass), $3::bigint)) FROM %s`,
 		postgres.Ident(o.Columns.ID), o.Table.SQL())+o.GuardSQL("WHERE"), o.Table.SQL(), o.Columns.ID, int64(math.MinInt64)).Scan(&f.highest)
 	if err == nil {
-		err = postgres.Query(ctx, conn, `/* walrelay:table-writers */
-SELECT array_agg(virtualtransaction), coalesce(bool_or(pid IS NULL), false) FROM pg_locks
-WHERE relation = $1 AND mode = 'RowExclusiveLock' AND database = (SELECT oid FROM pg_database WHERE datname = current_database())`,
-			v.TableOID).Scan(&writers, &prepared)
+		w, err = readWriters(ctx, conn, v)
 	}
 	if err != nil {
 		return fmt.Errorf("list the transactions that write to %s: %w", o.Table, err)
 	}
-	if f.highest < f.final || f.writers != nil && f.highest < f.candidate { // the sequence may have been restarted
-		f.id, f.final, f.writers = math.MinInt64, math.MinInt64, nil
-	}
-	switch {
-	case prepared: // PREPARE TRANSACTION can change the virtual id of an awaited writer
-	case len(writers) == 0:
-		f.final, f.writers = f.highest, nil
-	case !slices.ContainsFunc(f.writers, func(w string) bool { return slices.Contains(writers, w) }):
-		if f.writers != nil {
-			f.final = f.candidate
-		}
-		f.candidate, f.writers = f.highest, writers
+	if f.final.observe(f.highest, w) {
+		f.id = math.MinInt64
 	}
 	return nil
 }

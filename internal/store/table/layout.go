@@ -17,11 +17,19 @@ type Layout struct {
 	Large      bool // Unindexed, with more than RangeRows rows according to the statistics
 
 	// HOT is the layout of walrelay migrate up --hot: Unindexed, with free space in each page and
-	// ids that only an uncached, ascending identity sequence assigns, which this role may read.
+	// ids from an ordered sequence.
 	HOT bool
 
-	epoch string // changes if the server restarts or the table is truncated or replaced
+	sequence uint32 // see orderedSequenceSQL; 0 if there is none
+	epoch    string // changes if the server restarts or the table is truncated or replaced
 }
+
+// orderedSequenceSQL selects the OID of the sequence of the column id in the table t, if that alone assigns
+// the ids, does so in ascending order across all sessions, and may be read by this role.
+const orderedSequenceSQL = `(SELECT s.seqrelid FROM pg_depend d JOIN pg_sequence s ON s.seqrelid = d.objid
+  WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = t.oid AND d.refobjsubid = id.attnum AND d.deptype = 'i'
+    AND id.attidentity = 'a' AND s.seqcache = 1 AND s.seqincrement > 0 AND NOT s.seqcycle AND NOT t.relhassubclass
+    AND has_sequence_privilege(s.seqrelid, 'SELECT, USAGE'))`
 
 // readLayout reads the layout from the catalog, without locking the table.
 func (o *Outbox) readLayout(ctx context.Context, conn *pgx.Conn, table uint32) (l Layout, err error) {
@@ -37,19 +45,16 @@ SELECT EXISTS (SELECT FROM pg_index i JOIN pg_class k ON k.oid = i.indexrelid JO
                JOIN pg_attribute a ON a.attrelid = t.oid AND a.attnum = d.refobjsubid
                WHERE i.indrelid = t.oid AND i.indisvalid AND a.attname = ANY ($3::text[])),
        greatest(0, t.reltuples, (SELECT sum(p.reltuples) FROM pg_inherits h JOIN pg_class p ON p.oid = h.inhrelid WHERE h.inhparent = t.oid)) > $4::int,
-       EXISTS (SELECT FROM pg_options_to_table(t.reloptions) WHERE option_name = 'fillfactor' AND option_value <> '100')
-       AND EXISTS (SELECT FROM pg_depend d JOIN pg_sequence s ON s.seqrelid = d.objid
-                   WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = t.oid AND d.refobjsubid = id.attnum AND d.deptype = 'i'
-                     AND id.attidentity = 'a' AND s.seqcache = 1 AND s.seqincrement > 0 AND NOT s.seqcycle AND NOT t.relhassubclass
-                     AND has_sequence_privilege(s.seqrelid, 'SELECT, USAGE')),
+       EXISTS (SELECT FROM pg_options_to_table(t.reloptions) WHERE option_name = 'fillfactor' AND option_value <> '100'),
+       coalesce(`+orderedSequenceSQL+`, 0),
        concat_ws(' ', pg_postmaster_start_time(), t.oid, t.relfilenode)
 FROM (SELECT) one LEFT JOIN pg_class t ON t.oid = $1::oid LEFT JOIN pg_attribute id ON id.attrelid = t.oid AND id.attname = $2`,
-		table, o.Columns.ID, columns, RangeRows).Scan(&l.OrderedIDs, &indexed, &l.Large, &l.HOT, &l.epoch)
+		table, o.Columns.ID, columns, RangeRows).Scan(&l.OrderedIDs, &indexed, &l.Large, &l.HOT, &l.sequence, &l.epoch)
 	if err != nil {
 		return l, fmt.Errorf("read the indexes and storage parameters of %s: %w", o.Table, err)
 	}
 	l.Unindexed = l.OrderedIDs && !indexed && o.AfterPublish == checkpoint.Mark
-	l.Large, l.HOT = l.Large && l.Unindexed, l.HOT && l.Unindexed
+	l.Large, l.HOT = l.Large && l.Unindexed, l.HOT && l.Unindexed && l.sequence != 0
 	return l, nil
 }
 
