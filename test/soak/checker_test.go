@@ -58,3 +58,30 @@ func TestTrendDistinguishesLeaksFromSpikes(t *testing.T) {
 		t.Error("a cold start and one spike count as a leak")
 	}
 }
+
+func TestPageTrendDetectsOnlyLastingGrowth(t *testing.T) {
+	for name, c := range map[string]struct {
+		costs []float64
+		want  bool
+	}{
+		"constant":            {[]float64{20, 21, 19, 20, 22, 20}, false},
+		"linear":              {[]float64{20, 30, 40, 50, 60, 70}, true},
+		"slow but steady":     {[]float64{20, 22, 24, 26, 28, 30, 32, 34, 36}, true},
+		"starts late":         {[]float64{20, 20, 20, 20, 20, 20, 30, 40, 50}, true},
+		"levels off":          {[]float64{5, 10, 15, 20, 20, 21, 21, 20, 21}, false},
+		"another index level": {[]float64{20, 20, 20, 20, 23, 23, 26, 26, 26}, false},
+		"spike after a fault": {[]float64{20, 20, 20, 20, 20, 20, 20, 900, 20}, false},
+		"falling":             {[]float64{70, 60, 50, 40, 30, 20}, false},
+	} {
+		if thirds, got := pageTrend(c.costs); got != c.want {
+			t.Errorf("%s: growing is %v for %v, want %v", name, got, thirds, c.want)
+		}
+	}
+}
+
+func TestPagesPerEventSkipsIdleIntervals(t *testing.T) {
+	got := pagesPerEvent([]pageSample{{100, 10}, {300, 20}, {350, 20}, {600, 30}})
+	if want := []float64{20, 30}; !slices.Equal(got, want) {
+		t.Errorf("%v, want %v", got, want)
+	}
+}

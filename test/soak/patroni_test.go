@@ -33,7 +33,6 @@ type node struct {
 
 // startPatroni starts etcd and two nodes, and waits for a primary with a synchronous standby.
 func (s *soak) startPatroni() {
-	bin := s.postgresBinaries()
 	account, err := child.Unprivileged()
 	s.must(err)
 	dir, err := localdev.NewFolder("", "patroni")
@@ -54,7 +53,7 @@ func (s *soak) startPatroni() {
 		"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", "default=" + peer}})
 	for i := range s.nodes {
 		name := fmt.Sprint("patroni", i+1)
-		n := &node{Name: name, API: addrs[2+i], Addr: addrs[4+i], Etcd: addrs[0], Bin: bin, Home: filepath.Join(dir.Path, name)}
+		n := &node{Name: name, API: addrs[2+i], Addr: addrs[4+i], Etcd: addrs[0], Bin: s.postgres.Dir, Home: filepath.Join(dir.Path, name)}
 		s.nodes[i] = n
 		var config strings.Builder
 		s.must(template.Must(template.New("").Parse(patroniConfig)).Execute(&config, n))
@@ -71,15 +70,15 @@ func (s *soak) startPatroni() {
 }
 
 // postgresBinaries finds a complete installation. The harness's downloads lack pg_rewind.
-func (s *soak) postgresBinaries() string {
+func (s *soak) postgresBinaries() localdev.Binaries {
 	for _, b := range localdev.Available(s.t.Context(), localConfig()) {
 		if _, err := exec.LookPath(filepath.Join(b.Dir, "pg_rewind")); err == nil {
 			s.log("%s", b)
-			return b.Dir
+			return b
 		}
 	}
 	s.t.Fatal("no PostgreSQL with pg_rewind was found: install the server package or set PG_BIN")
-	return ""
+	return localdev.Binaries{}
 }
 
 // halt kills the agent and signals its postmaster, which runs in a session of its own.

@@ -30,6 +30,7 @@ const relayRole = "relay"
 // pipeline is one outbox. Its database, slot and topic have its name.
 type pipeline struct {
 	name    string
+	db      *harness.Database
 	ledger  *ledger
 	writer  *oracle.Writer
 	awaited int // events that awaitDelivery has already waited for
@@ -38,37 +39,45 @@ type pipeline struct {
 // createPipelines sets up each delivery mode with a permanent slot, which Patroni copies to the
 // standby, and with an unmanaged one, which is lost whenever the primary changes.
 func (s *soak) createPipelines() {
-	server := harness.External(s.databaseURL("postgres"))
-	var names []string
+	s.env = append(s.env, "KAFKA_BROKERS="+strings.Join(s.seeds, ","))
 	for _, delivery := range deliveries {
 		for _, slot := range []string{"permanent", "unmanaged"} {
-			name := strings.ReplaceAll(delivery, "-", "_") + "_" + slot
-			// A connection attempt ends at a standby that does not have the database yet.
-			_, err := query[int](s.t.Context(), s.databaseURL("postgres")+"&synchronous_commit=remote_apply", "CREATE DATABASE "+name)
-			s.must(err)
-			db := &harness.Database{Server: server, Name: name}
-			p := &pipeline{name: name, writer: oracle.NewWriter(s.t, db, outbox.Table{Schema: "public", Name: "outbox"})}
-			p.ledger = newLedger(delivery == "exactly-once", s.create(name+".journal"), func(detail string) { s.violated(name, detail) })
-			p.writer.SetJournal(p.ledger)
-			s.pipelines, names = append(s.pipelines, p), append(names, name)
-			prefix := "PIPELINE_" + strings.ToUpper(name) + "_"
-			s.env = append(s.env, prefix+"DATABASE_URL="+db.URL(), prefix+"RELAY_DELIVERY="+delivery, prefix+"REPLICATION_SLOT="+name, prefix+"ROUTER_TOPIC="+name)
+			p := s.createPipeline(s.databaseURL("postgres"), strings.ReplaceAll(delivery, "-", "_")+"_"+slot, delivery)
+			if slot == "permanent" {
+				s.declareSlot(p.name)
+			}
 		}
 	}
-	s.env = append(s.env, "RELAY_PIPELINES="+strings.Join(names, ","), "KAFKA_BROKERS="+strings.Join(s.seeds, ","))
-	for _, name := range names {
-		_, err := s.walrelay("migrate", "up", "--pipeline", name)
-		s.must(err)
-		script, err := s.walrelay("migrate", "role", "--pipeline", name, "--name", relayRole)
-		s.must(err)
-		db := &harness.Database{Server: server, Name: name}
-		db.Exec(s.t, string(script)+"\nALTER ROLE "+relayRole+" PASSWORD '"+harness.Password+"'")
-		// The later of two assignments takes effect.
-		s.env = append(s.env, "PIPELINE_"+strings.ToUpper(name)+"_DATABASE_URL="+harness.SecureURL(db.URL(), relayRole))
-		if strings.HasSuffix(name, "permanent") {
-			s.declareSlot(name)
-		}
+}
+
+// createPipeline creates and migrates a database on a server, and adds it to the relays' settings.
+func (s *soak) createPipeline(serverURL, name, delivery string, settings ...string) *pipeline {
+	// A connection attempt ends at a standby that does not have the database yet.
+	_, err := query[int](s.t.Context(), serverURL+"&synchronous_commit=remote_apply", "CREATE DATABASE "+name)
+	s.must(err)
+	db := &harness.Database{Server: harness.External(serverURL), Name: name}
+	p := &pipeline{name: name, db: db, writer: oracle.NewWriter(s.t, db, outbox.Table{Schema: "public", Name: "outbox"})}
+	p.ledger = newLedger(delivery == "exactly-once", s.create(name+".journal"), func(detail string) { s.violated(name, detail) })
+	p.writer.SetJournal(p.ledger)
+	s.pipelines = append(s.pipelines, p)
+
+	// The later of two assignments takes effect.
+	var names []string
+	for _, p := range s.pipelines {
+		names = append(names, p.name)
 	}
+	s.env = append(s.env, "RELAY_PIPELINES="+strings.Join(names, ","))
+	prefix := "PIPELINE_" + strings.ToUpper(name) + "_"
+	for _, setting := range append(settings, "DATABASE_URL="+db.URL(), "RELAY_DELIVERY="+delivery, "REPLICATION_SLOT="+name, "ROUTER_TOPIC="+name) {
+		s.env = append(s.env, prefix+setting)
+	}
+	_, err = s.walrelay("migrate", "up", "--pipeline", name)
+	s.must(err)
+	script, err := s.walrelay("migrate", "role", "--pipeline", name, "--name", relayRole)
+	s.must(err)
+	db.Exec(s.t, string(script)+"\nALTER ROLE "+relayRole+" PASSWORD '"+harness.Password+"'")
+	s.env = append(s.env, prefix+"DATABASE_URL="+harness.SecureURL(db.URL(), relayRole))
+	return p
 }
 
 // write commits transactions until ctx ends. It does not retry those that fail.
@@ -123,7 +132,7 @@ func (s *soak) awaitDelivery() error {
 
 // drained fails unless all rows are marked as published and the topic is consumed to its end.
 func (s *soak) drained(ctx context.Context, p *pipeline) error {
-	pending, err := query[int64](ctx, s.databaseURL(p.name), "SELECT id FROM outbox WHERE published_at IS NULL")
+	pending, err := query[int64](ctx, p.db.URL(), "SELECT id FROM outbox WHERE published_at IS NULL")
 	if err != nil {
 		return err
 	}
@@ -148,7 +157,7 @@ type auditCounts struct {
 // verify runs the final checks of a pipeline whose writer has stopped.
 func (s *soak) verify(p *pipeline) error {
 	s.report(p.name, s.await(p.name+" has drained", func(ctx context.Context) error { return s.drained(ctx, p) }))
-	table, err := query[outbox.EventID](s.t.Context(), s.databaseURL(p.name), "SELECT event_id FROM outbox")
+	table, err := query[outbox.EventID](s.t.Context(), p.db.URL(), "SELECT event_id FROM outbox")
 	if err != nil {
 		return err
 	}

@@ -34,7 +34,7 @@ func (s *soak) walrelay(args ...string) ([]byte, error) {
 	return out, err
 }
 
-// streams counts the pipelines that a relay streams. It fails unless it stands by for the others.
+// streams counts the pipelines that a relay streams or, if they are set to, polls. It fails unless it stands by for the others.
 func (s *soak) streams(ctx context.Context, r *replica) (n int, err error) {
 	for _, p := range s.pipelines {
 		text, err := request(ctx, http.MethodGet, r.addr+"/status.json?pipeline="+p.name, "")
@@ -48,10 +48,14 @@ func (s *soak) streams(ctx context.Context, r *replica) (n int, err error) {
 		if err := json.Unmarshal(text, &status); err != nil {
 			return 0, err
 		}
-		if !status.Ready || status.Phase != "streaming" && status.Phase != "standby" {
+		active := "streaming"
+		if strings.HasSuffix(p.name, "_polling") {
+			active = "polling"
+		}
+		if !status.Ready || status.Phase != active && status.Phase != "standby" {
 			return 0, fmt.Errorf("%s on %s: %+v", p.name, r.name, status)
 		}
-		if status.Phase == "streaming" {
+		if status.Phase == active {
 			n++
 		}
 	}

@@ -20,6 +20,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"walrelay/internal/app/localdev"
 	"walrelay/internal/conn/postgres"
 	"walrelay/test/harness/kraft"
 	"walrelay/test/integration/fixture"
@@ -46,18 +47,20 @@ type soak struct {
 	began time.Time
 	out   io.Writer
 
+	postgres       localdev.Binaries
 	nodes          [2]*node
 	brokers        []*kraft.Broker
 	seeds          []string
 	admin          *kadm.Client
 	brokerRestarts int
 
-	binary    string
-	env       []string
-	pipelines []*pipeline
-	longLived *replica // never restarted, so that leaks accumulate
-	restarted *replica
-	samples   map[resource][]float64
+	binary        string
+	env           []string
+	pipelines     []*pipeline
+	underSnapshot []*pipeline // those whose database has an old snapshot
+	longLived     *replica    // never restarted, so that leaks accumulate
+	restarted     *replica
+	samples       map[resource][]float64
 
 	violations struct {
 		sync.Mutex
@@ -79,14 +82,23 @@ func TestSoak(t *testing.T) {
 	if len(selected) == 0 {
 		t.Fatalf("no fault matches %q", *only)
 	}
+	s.postgres = s.postgresBinaries()
 	s.startPatroni()
 	s.startKafka()
 	s.createPipelines()
+	s.createSnapshotPipelines()
+	var verifySnapshots []func()
+	for _, p := range s.underSnapshot {
+		verifySnapshots = append(verifySnapshots, s.holdSnapshot(p))
+	}
 	s.longLived, s.restarted = s.startRelay("relay1"), s.startRelay("relay2")
 	stopWriters := s.startLoad()
 	s.must(s.awaitRecovery())
 	s.injectFaults(selected)
 	stopWriters()
+	for _, verify := range verifySnapshots {
+		verify()
+	}
 	for _, p := range s.pipelines {
 		s.report(p.name, s.verify(p))
 	}
