@@ -45,10 +45,10 @@ type Flow struct {
 
 // Waits describes the backlog. It comes from PostgreSQL and does not require a running relay.
 type Waits struct {
-	Counted *time.Time `json:"counted_at"` // nil if the other fields are unknown
-	Pending *int64     `json:"pending"`    // unacknowledged rows; nil if unknown
-	Oldest  *float64   `json:"oldest_seconds"`
-	Led     *bool      `json:"led"` // some relay holds the advisory lock
+	Counted *time.Time `json:"counted_at"`     // nil if the other fields are unknown
+	Pending *int64     `json:"pending"`        // unacknowledged rows; nil if unknown
+	Oldest  *float64   `json:"oldest_seconds"` // since the commit of the oldest one; can be known without Pending
+	Led     *bool      `json:"led"`            // some relay holds the advisory lock
 	Aside   []Aside    `json:"set_aside"`
 
 	Paused       *time.Time `json:"paused_since"` // nil unless the whole relay is paused

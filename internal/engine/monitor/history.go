@@ -56,7 +56,10 @@ type point struct {
 func (h *history) record(snap Snapshot, s *sample) {
 	p := point{at: time.Now(), published: float64(snap.Progress.Published)}
 	if s != nil && s.Counted {
-		p.pending, p.oldest = new(float64(s.Pending)), new(s.Oldest.Seconds())
+		p.oldest = new(s.Oldest.Seconds())
+	}
+	if s != nil && s.sized() {
+		p.pending = new(float64(s.Pending))
 	}
 	if s != nil && s.Slot != nil {
 		p.lag, p.retained = new(float64(s.Slot.lag())), new(float64(s.Slot.retained()))

@@ -10,7 +10,7 @@ import (
 
 var (
 	pendingDesc          = desc("outbox_pending", "Outbox rows that Kafka has not acknowledged, excluding dead letters. Absent if unknown.")
-	lagDesc              = desc("outbox_lag_seconds", "Age of the oldest pending row, or 0. Absent if unknown.")
+	lagDesc              = desc("outbox_lag_seconds", "Time for which the oldest pending row has waited since its commit, or 0. Absent if unknown.")
 	leaderDesc           = desc("outbox_led", "1 if any relay is the leader of the outbox. Absent if unknown.")
 	deadLetterReasonDesc = desc("outbox_set_aside",
 		"Rows in the dead-letter table, by reason: poison, behind (blocked by a poison row) or paused. Absent if unknown.", "reason")
@@ -62,10 +62,10 @@ func (m *Monitor) Collect(to chan<- prometheus.Metric) {
 		out.gauge(deadLettersDesc, float64(snap.DeadLetters))
 		out.gauge(blockedKeysDesc, float64(snap.BlockedKeys))
 	}
-	switch {
-	case s != nil:
+	if s != nil {
 		out.sample(s, m.lag(s))
-	case snap.streaming():
+	}
+	if snap.streaming() && (s == nil || s.Failed[slotStatus] != nil) {
 		out.slot(&snap.Slot)
 	}
 	out.gauge(fallbackDesc, delivery.Bit(snap.Fallback != nil))
@@ -102,17 +102,17 @@ func (e emitter) sample(s *sample, lag time.Duration) {
 		return
 	}
 	if s.Counted {
-		e.gauge(pendingDesc, float64(s.Pending))
 		e.gauge(lagDesc, lag.Seconds())
 	}
-	e.gauge(pausedDesc, delivery.Bit(!s.Paused.Since.IsZero()))
-	e.gauge(pausedTopicsDesc, float64(len(s.Paused.Topics)))
-	rows := map[string]float64{"poison": 0, "behind": 0, "paused": 0}
-	for _, group := range s.DeadLetters {
-		rows[group.Reason] += float64(group.Rows)
+	if s.sized() {
+		e.gauge(pendingDesc, float64(s.Pending))
 	}
-	for reason, n := range rows {
-		e.gauge(deadLetterReasonDesc, n, reason)
+	if s.Failed[storedState] == nil {
+		e.gauge(pausedDesc, delivery.Bit(!s.Paused.Since.IsZero()))
+		e.gauge(pausedTopicsDesc, float64(len(s.Paused.Topics)))
+	}
+	if s.Failed[deadLetterCounts] == nil {
+		e.deadLetters(s)
 	}
 	if s.Slot != nil {
 		e.slot(s.Slot)
@@ -120,6 +120,16 @@ func (e emitter) sample(s *sample, lag time.Duration) {
 	if s.SlotLag != nil {
 		e.gauge(slotLagTimeDesc, s.slotLagNow().Unconfirmed.Seconds())
 		e.gauge(streamLateDesc, s.SlotLag.late().Seconds())
+	}
+}
+
+func (e emitter) deadLetters(s *sample) {
+	rows := map[string]float64{"poison": 0, "behind": 0, "paused": 0}
+	for _, group := range s.DeadLetters {
+		rows[group.Reason] += float64(group.Rows)
+	}
+	for reason, n := range rows {
+		e.gauge(deadLetterReasonDesc, n, reason)
 	}
 	e.gauge(awaitingTopicDesc, float64(s.awaitingTopic()))
 }

@@ -1,6 +1,8 @@
 package monitor
 
 import (
+	"errors"
+	"maps"
 	"testing"
 	"time"
 
@@ -40,5 +42,45 @@ func TestOldFiguresOfAnotherReplicasTableAreNotExported(t *testing.T) {
 	emitter(metrics).sample(s, lag)
 	if lag != s.Oldest || len(metrics) != 1 || (<-metrics).Desc() != leaderDesc {
 		t.Errorf("got a lag of %v and other metrics than outbox_led", lag)
+	}
+}
+
+func TestFailedQueryAffectsOnlyItsOwnMetrics(t *testing.T) {
+	exported := func(s sample) map[*prometheus.Desc]bool {
+		metrics, all := make(chan prometheus.Metric, 100), map[*prometheus.Desc]bool{}
+		emitter(metrics).sample(&s, 0)
+		close(metrics)
+		for metric := range metrics {
+			all[metric.Desc()] = true
+		}
+		return all
+	}
+	whole := sample{Counted: true, Pending: 1000, Slot: new(SlotState)}
+	for f, absent := range map[figure][]*prometheus.Desc{
+		tableDescription: nil,
+		backlogSize:      {pendingDesc},
+		storedState:      {pausedDesc, pausedTopicsDesc},
+		deadLetterCounts: {deadLetterReasonDesc, awaitingTopicDesc},
+	} {
+		s, want := whole, exported(whole)
+		s.Failed[f] = errors.New("timeout")
+		for _, d := range absent {
+			delete(want, d)
+		}
+		if got := exported(s); !maps.Equal(got, want) {
+			t.Errorf("%s: got %v, want %v", figureNames[f], got, want)
+		}
+	}
+}
+
+func TestSampleOutlivesASlowSuccessor(t *testing.T) {
+	var m Monitor
+	m.running.Store(true)
+	m.latest.Store(&sample{At: time.Now().Add(-idleSampleInterval - 30*time.Second)})
+	for _, sampling := range []bool{true, false} {
+		m.sampling.Store(sampling)
+		if current := m.current() != nil; current != sampling {
+			t.Errorf("sampling: %v, current: %v", sampling, current)
+		}
 	}
 }

@@ -22,6 +22,7 @@ const (
 	sampleCostFactor   = 20               // the delay after a sample is this multiple of its duration
 	maxSampleDelay     = time.Minute
 	staleAfter         = 30 * time.Second // lifetime of a sample; extended if sampling is slow
+	slowSample         = 40 * time.Second // further lifetime while the next sample is taken; exceeds the timeout of a query
 	progressInterval   = 100 * time.Millisecond
 )
 
@@ -52,6 +53,7 @@ type Monitor struct {
 	log    *slog.Logger
 
 	running      atomic.Bool
+	sampling     atomic.Bool             // a sample is being taken, and the previous attempt succeeded
 	latest       atomic.Pointer[sample]  // nil before the first sample
 	sessionError atomic.Pointer[Failure] // kept after the relay has recovered
 	rate         atomic.Pointer[float64] // events per second of a pooled table
@@ -110,28 +112,44 @@ func (m *Monitor) sampleDatabase(ctx context.Context) {
 		pool = postgres.NewPool(db.outbox.Database, 1)
 		defer pool.CloseIdle()
 	}
-	received, lastError := 0.0, ""
+	received := 0.0
 	for ctx.Err() == nil {
 		interval := sampleInterval
-		s, began, err := db.take(ctx, pool)
+		s, began, err := m.take(ctx, db, pool, 0)
 		switch {
 		case ctx.Err() != nil:
 			return
 		case err == nil:
-			s.Took, lastError = time.Since(began), ""
-			m.latest.Store(&s)
 			p := m.relay.Progress()
 			m.stall.observePending(began, s.Pending > 0 || p.Counts.InFlight > 0)
 			if p.Received == received && s.Counted && s.Pending == 0 && p.Leader && !s.WALOnly && s.slotLagNow().Unconfirmed == 0 {
 				interval = idleSampleInterval
 			}
 			received = p.Received
-		case err.Error() != lastError:
-			lastError = err.Error()
-			m.log.Debug("cannot count pending rows", "error", err)
 		}
 		_ = postgres.Sleep(ctx, max(interval, sampleDelay(time.Since(began), err)))
 	}
+}
+
+// take takes a sample and makes it the latest, or logs why it cannot.
+func (m *Monitor) take(ctx context.Context, db *sampler, pool *postgres.Pool, extended time.Duration) (s sample, began time.Time, err error) {
+	m.sampling.Store(db.lastError == "")
+	defer m.sampling.Store(false)
+	s, began, err = db.take(ctx, pool)
+	switch {
+	case ctx.Err() != nil:
+	case err == nil:
+		s.Took, s.Extended, db.lastError = time.Since(began), extended, ""
+		s.logFailures(m.log, m.latest.Swap(&s))
+	case err.Error() != db.lastError:
+		db.lastError = err.Error()
+		level := slog.LevelDebug // the relay's own session reports an unreachable server or a missing table
+		if postgres.IsTimeout(err) {
+			level = slog.LevelWarn
+		}
+		m.log.Log(ctx, level, "cannot count pending rows", "error", err)
+	}
+	return s, began, err
 }
 
 // sampleDelay returns the minimum delay after a sample, which bounds the load on PostgreSQL. A
@@ -146,13 +164,20 @@ func sampleDelay(took time.Duration, err error) time.Duration {
 // current returns the latest sample, or nil if it is stale.
 func (m *Monitor) current() *sample {
 	s := m.latest.Load()
-	if s == nil || !m.running.Load() || time.Since(s.At) > staleAfter+(sampleCostFactor+2)*s.Took+s.Extended {
+	if s == nil || !m.running.Load() {
+		return nil
+	}
+	lifetime := staleAfter + sampleDelay(s.Took, nil) + 2*s.Took + s.Extended
+	if m.sampling.Load() {
+		lifetime += slowSample
+	}
+	if time.Since(s.At) > lifetime {
 		return nil
 	}
 	return s
 }
 
-// lag returns the age of the oldest pending row. If Kafka has acknowledged nothing since the
+// lag returns how long the oldest pending row has waited. If Kafka has acknowledged nothing since the
 // sample, that row is still pending and has aged.
 func (m *Monitor) lag(s *sample) time.Duration {
 	switch {

@@ -27,9 +27,10 @@ func (m *Monitor) runPooled(ctx context.Context) {
 		unchanged := last != nil && stateKeyOf(snap) == db.stateKey
 		interval := idleSampleInterval
 		switch {
-		case p.Leader && p.Drained && p.Counts.InFlight == 0 && unchanged && time.Since(sampled) < refreshInterval:
+		case p.Leader && p.Drained && p.Counts.InFlight == 0 && unchanged && last.complete() && time.Since(sampled) < refreshInterval:
 			s := *last
-			s.At, s.Counted, s.Pending, s.Oldest = time.Now(), true, 0, 0
+			s.At = time.Now()
+			db.setDrained(&s)
 			m.latest.Store(&s)
 			m.stall.observePending(s.At, false)
 			continue
@@ -43,15 +44,12 @@ func (m *Monitor) runPooled(ctx context.Context) {
 		if unchanged && time.Since(sampled) < interval {
 			continue
 		}
-		s, began, err := db.take(ctx, m.target.Pool)
+		s, began, err := m.take(ctx, db, m.target.Pool, interval)
 		delay := sampleDelay(time.Since(began), err)
 		if err == nil {
-			s.Elsewhere = snap.Standby && s.HasLeader
-			s.Took, s.Extended, sampled = time.Since(began), interval, began
-			m.latest.Store(&s)
+			sampled = began
 			m.stall.observePending(began, s.Pending > 0 || p.Counts.InFlight > 0)
-		} else if ctx.Err() == nil {
-			m.log.Debug("cannot count pending rows", "error", err)
+		} else {
 			delay = max(delay, idleSampleInterval)
 		}
 		_ = postgres.Sleep(ctx, delay-sampleInterval)

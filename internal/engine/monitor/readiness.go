@@ -23,8 +23,7 @@ const (
 	// stalledAfter is how long a stall may last before the relay becomes unready.
 	stalledAfter = time.Minute
 
-	// A row from a long transaction is already old when it becomes visible, so its age counts only
-	// after it has been pending for stallGrace.
+	// stallGrace is how long a row must be known to have waited before an estimate of its age counts.
 	stallGrace = 2 * sampleInterval
 )
 
@@ -102,6 +101,9 @@ func (m *Monitor) ready(snap Snapshot) error {
 	pending := "1 row is pending"
 	if rows > 1 {
 		pending = fmt.Sprintf("%d rows are pending", rows)
+	}
+	if s != nil && s.Counted && !s.sized() {
+		pending = "at least " + pending
 	}
 	return fmt.Errorf("nothing was acknowledged for %v while %s: %s", stalled.Round(time.Second), pending, stallCause(snap, s))
 }

@@ -80,12 +80,19 @@ func (m *Monitor) Status() Status {
 	return s
 }
 
-// Peek returns the status of an outbox from one sample of PostgreSQL, without a running relay.
+// Peek returns the status of an outbox from PostgreSQL, without a running relay.
 func Peek(ctx context.Context, t Target) (Status, error) {
 	db := t.newSampler(func() Snapshot { return Snapshot{} })
 	pool := postgres.NewPool(t.Outbox.Database, 1)
 	defer pool.CloseIdle()
 	latest, _, err := db.take(ctx, pool)
+	if err == nil {
+		err = db.peekLag(ctx, pool, &latest)
+	}
+	if err != nil {
+		return Status{}, err
+	}
+	timeouts, err := latest.timeouts()
 	if err != nil {
 		return Status{}, err
 	}
@@ -100,7 +107,7 @@ func Peek(ctx context.Context, t Target) (Status, error) {
 	}
 	latest.Counted = latest.Counted && (stall == nil || !latest.WALOnly || latest.Pending > 0)
 	t.DropsSlot = t.DropsSlot && latest.HasLeader
-	s := Status{Reason: "no relay answers", Flow: Flow{Table: t.Outbox.Table.String()}, ToDo: stall}
+	s := Status{Reason: "no relay answers", Flow: Flow{Table: t.Outbox.Table.String()}, ToDo: append(stall, timeouts...)}
 	s.addSample(&t, &latest, latest.Oldest)
 	if latest.lacksLeader() {
 		s.ToDo = append(s.ToDo, ToDo{NoLeader, "walrelay run"})
@@ -204,7 +211,10 @@ func retentionToDo(err error) ToDo {
 func (s *sample) backlog(oldest time.Duration) Waits {
 	w := Waits{Counted: &s.At, Led: &s.HasLeader, Aside: s.DeadLetters, PausedTopics: slices.Sorted(maps.Keys(s.Paused.Topics))}
 	if s.Counted {
-		w.Pending, w.Oldest = &s.Pending, new(oldest.Seconds())
+		w.Oldest = new(oldest.Seconds())
+	}
+	if s.sized() {
+		w.Pending = &s.Pending
 	}
 	if !s.Paused.Since.IsZero() {
 		w.Paused = &s.Paused.Since

@@ -3,11 +3,9 @@ package monitor
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
@@ -27,23 +25,23 @@ type sampler struct {
 	pooled      bool
 	pollingOnly bool
 
-	conn        *pgx.Conn // borrowed for the current sample
-	server      table.Info
-	inspectedAt time.Time // when the fields server and readable were last loaded
-	readable    struct{ state, deadLetters bool }
-	last        sample
-	lastSession time.Time // Progress.Since at the last sample
-	stateAt     time.Time // when readState last queried PostgreSQL
-	stateKey    stateKey  // the relay's state at that time
-	countedAt   time.Time
-	deletesRows bool // walrelay_state records that the application deletes rows before they are published
+	conn         *pgx.Conn // borrowed for the current sample
+	server       table.Info
+	inspectedAt  time.Time // when the fields server and readable were last loaded
+	readable     struct{ state, deadLetters bool }
+	last         sample
+	lastProgress Progress  // at the last sample
+	lastError    string    // why the last sample failed; empty if it did not
+	stateAt      time.Time // when readState last queried PostgreSQL
+	stateKey     stateKey  // the relay's state at that time
+	countedAt    time.Time
+	deletesRows  bool // walrelay_state records that the application deletes rows before they are published
 
 	wal    queueClock // the end of the WAL and the slot's position
 	stalls slot.StallFinder
 
-	// If rows have no creation time, firstFor measures a backlog that stands still, and queuedFor one that moves.
-	rows  queueClock
-	first struct {
+	backlog backlogClock
+	first   struct {
 		id    string
 		since time.Time
 	}
@@ -67,9 +65,9 @@ type sample struct {
 	Took        time.Duration
 	Elsewhere   bool                   // another replica publishes this pooled table, and has newer figures
 	Extended    time.Duration          // by how much a pooled table delays its next sample
-	Counted     bool                   // Pending and Oldest are known
-	Pending     int64                  // unacknowledged rows, up to pendingLimit
-	Oldest      time.Duration          // age of the oldest pending row
+	Counted     bool                   // Oldest is known, and Pending at least as a lower bound; see sized
+	Pending     int64                  // unacknowledged rows
+	Oldest      time.Duration          // how long the oldest pending row has waited since its commit
 	HasLeader   bool                   // some relay holds the advisory lock
 	Hidden      []*postgres.FatalError // one for each table in which row-level security hides rows
 	Paused      state.Pause
@@ -80,6 +78,8 @@ type sample struct {
 	WALOnly     bool       // events can wait without a pending row
 	LeavingKeep bool       // the stored setting is still keep, so published rows can look pending
 	Gap         state.Gap  // the last range of undelivered WAL in walrelay_state; zero if none
+
+	Failed [figures]error // why a figure is unknown
 }
 
 const (
@@ -87,9 +87,6 @@ const (
 	// cached. It bounds how long a manual change to them goes unnoticed.
 	refreshInterval = 10 * time.Minute
 
-	recountInterval     = 5 * time.Minute // pending rows are counted this often if the stream is caught up
-	pendingLimit        = 10_000_000      // bounds a count to a few seconds of one core
-	smallLag            = 16 << 20        // bytes of unconfirmed WAL up to which a stream counts as current
 	maxDeadLetterGroups = 20
 )
 
@@ -101,7 +98,7 @@ func (db *sampler) take(ctx context.Context, pool *postgres.Pool) (s sample, beg
 		s, err = db.read(ctx)
 		return err
 	})
-	if err != nil {
+	if err != nil || s.Failed[backlogAge] != nil || s.Failed[storedState] != nil || s.Failed[deadLetterCounts] != nil { // a table may have changed
 		db.inspectedAt = time.Time{}
 	}
 	return s, began, err
@@ -111,15 +108,13 @@ func (db *sampler) read(ctx context.Context) (s sample, err error) {
 	s.At = time.Now()
 	outdated := s.At.Sub(db.inspectedAt) > refreshInterval || len(db.server.RestrictedTables()) > 0
 	if outdated || !db.readable.deadLetters && db.snapshot().DeadLetters > 0 { // the relay has created that table
-		db.server, err = db.describe(ctx)
+		err = db.inspect(ctx, s.At)
+		if db.server.TableOID != 0 {
+			err = db.tolerate(&s, tableDescription, err)
+		}
 		if err != nil {
 			return s, err
 		}
-		err = db.checkReadable(ctx)
-		if err != nil {
-			return s, err
-		}
-		db.inspectedAt = s.At
 	}
 	if db.server.TableOID == 0 {
 		return s, fmt.Errorf("table %s does not exist: run %s", db.outbox.Table, db.outbox.Command("migrate up"))
@@ -132,8 +127,8 @@ func (db *sampler) read(ctx context.Context) (s sample, err error) {
 	if err != nil {
 		return s, err
 	}
-	if !db.pooled || db.last.Slot != nil || db.inspectedAt.Equal(s.At) { // a pooled table rarely has a slot
-		err = db.readSlot(ctx, &s, snap)
+	if !db.pooled || db.last.Slot != nil || db.last.Failed[slotStatus] != nil || db.inspectedAt.Equal(s.At) { // a pooled table rarely has a slot
+		err = db.tolerate(&s, slotStatus, db.readSlot(ctx, &s, snap))
 		if err != nil {
 			return s, err
 		}
@@ -142,17 +137,31 @@ func (db *sampler) read(ctx context.Context) (s sample, err error) {
 	if err != nil {
 		return s, err
 	}
-	s.Counted = db.caughtUp(&s, snap)
-	if !s.Counted {
-		err = db.count(ctx, &s, snap)
+	if db.caughtUp(&s, snap) {
+		db.setDrained(&s)
+	} else {
+		err = db.measureBacklog(ctx, &s, snap)
 		if err != nil {
 			return s, err
 		}
 		db.countedAt = s.At
 	}
 	s.addWALBacklog(snap)
-	db.last, db.lastSession = s, snap.Progress.Since
+	s.Elsewhere = db.pooled && snap.Standby && s.HasLeader
+	db.last, db.lastProgress = s, snap.Progress
 	return s, nil
+}
+
+// inspect describes the table. If that fails, the previous description remains.
+func (db *sampler) inspect(ctx context.Context, at time.Time) error {
+	server, err := db.describe(ctx)
+	if err == nil {
+		err = db.checkReadable(ctx)
+	}
+	if err == nil {
+		db.server, db.inspectedAt = server, at
+	}
+	return err
 }
 
 // describe spares a pooled table the catalog queries, which cost more than the rest of a sample.
@@ -181,16 +190,6 @@ func (db *sampler) readSlot(ctx context.Context, s *sample, snap Snapshot) (err 
 	return nil
 }
 
-// caughtUp reports whether the count can be skipped: the previous sample found no pending row,
-// nothing is in flight, and the slot has confirmed all WAL that existed at that sample.
-func (db *sampler) caughtUp(s *sample, snap Snapshot) bool {
-	before := &db.last
-	return snap.streaming() && snap.Progress.Since == db.lastSession && snap.Progress.Counts.Unsettled == 0 && snap.OldestRow == (checkpoint.Row{}) &&
-		before.Counted && before.Pending == 0 && before.Slot != nil && s.Slot != nil &&
-		s.Slot.At.After(before.At) && s.Slot.ConfirmedFlush >= before.Slot.Current &&
-		s.At.Sub(db.countedAt) < recountInterval
-}
-
 // readState reads leadership, the last WAL gap, pauses and dead-letter counts. To save queries, the
 // leader reuses the previous values for up to refreshInterval, unless its session, pause state or
 // number of dead letters has changed.
@@ -208,123 +207,48 @@ func (db *sampler) readState(ctx context.Context, s *sample, snap Snapshot) (err
 		}
 	}
 	if db.readable.state {
-		if err := db.readSharding(ctx, s); err != nil {
-			return err
-		}
-		record, gap, err := state.For(&db.outbox).ReadSlot(ctx, db.conn)
-		if err != nil {
-			return err
-		}
-		s.Gap, db.deletesRows = gap, record.DeletedAt != 0
-		if db.outbox.AfterPublish != checkpoint.Keep && !db.pooled {
-			stored, err := state.For(&db.outbox).ReadSettings(ctx, db.conn, db.server)
-			if err != nil && !postgres.IsRefused(db.conn, err) {
-				return err
-			}
-			s.LeavingKeep = stored.Keeps()
-		}
-		s.Paused, err = state.For(&db.outbox).ReadPause(ctx, db.conn)
-		if err != nil {
+		if err := db.tolerate(s, storedState, db.readStateTable(ctx, s)); err != nil {
 			return err
 		}
 	}
 	if db.readable.deadLetters {
-		s.DeadLetters, err = deadletter.For(&db.outbox).CountByReason(ctx, db.conn, maxDeadLetterGroups)
-		if err != nil {
+		groups, err := deadletter.For(&db.outbox).CountByReason(ctx, db.conn, maxDeadLetterGroups)
+		if err == nil {
+			s.DeadLetters = groups
+		}
+		if err := db.tolerate(s, deadLetterCounts, err); err != nil {
 			return err
 		}
 	}
 	db.stateKey, db.stateAt = key, s.At
-	return nil
-}
-
-// keeps reports whether published rows can look pending.
-func (db *sampler) keeps(s *sample) bool {
-	return db.outbox.AfterPublish == checkpoint.Keep || s.LeavingKeep
-}
-
-// count counts the rows that Kafka has not acknowledged. Rows that are acknowledged but not yet
-// marked or deleted still look pending, so the query skips that many (snap.Unsettled) in id order.
-func (db *sampler) count(ctx context.Context, s *sample, snap Snapshot) error {
-	switch large := db.server.Layout.Large; {
-	case slices.Contains(db.server.RestrictedTables(), db.outbox.Table.Name):
-		return nil
-	case large && snap.Standby:
-		return nil // without an index, only the leader counts
-	case large && !db.server.Model.HasIntegerID() && snap.streaming() && s.Slot != nil && s.Slot.lag() < smallLag &&
-		s.slotLagNow().Unpublished < behindAfter:
-		// Counting would read the whole table, and the stream has read nearly all pending rows.
-		s.Counted, s.Pending, s.Oldest = true, int64(snap.Progress.Counts.InFlight), snap.OldestInFlight
-		return nil
-	}
-	where := db.outbox.BacklogSQL(db.server)
-	id := pgx.Identifier{db.outbox.Columns.ID}.Sanitize()
-	// With RELAY_AFTER_PUBLISH=keep, published rows look pending too. Count from the oldest
-	// unacknowledged row, which is known only while streaming.
-	if db.keeps(s) {
-		if !snap.streaming() {
-			return nil
-		}
-		s.Counted = true
-		if snap.OldestRow == (checkpoint.Row{}) {
-			return nil
-		}
-		// UUIDs and text ids do not sort in insertion order, and the stream also has the rows that a policy hides.
-		if !db.server.Model.HasIntegerID() || db.server.RowSecurity {
-			s.Pending = int64(snap.Progress.Counts.InFlight)
-			s.Oldest = max(snap.OldestInFlight, db.firstFor(snap.OldestRow.ID(), s))
-			return nil
-		}
-		where, snap.Progress.Counts.Unsettled = fmt.Sprintf("%s AND %s >= %s", where, id, postgres.Literal(snap.OldestRow.ID())), 0
-	}
-	sql := fmt.Sprintf(`/* walrelay:pending */ SELECT count(*), coalesce(extract(epoch FROM clock_timestamp() - min(at)), 0)::float8, coalesce(min(id::text), '')
-FROM (SELECT %s AS at, %s AS id FROM %s WHERE %s ORDER BY %s OFFSET %d LIMIT %d) t`,
-		db.createdAt(), id, db.outbox.Table.SQL(), where, id, snap.Progress.Counts.Unsettled, pendingLimit)
-	var age float64
-	var lowest string
-	if err := postgres.Prepared(ctx, db.conn, sql).Scan(&s.Pending, &age, &lowest); err != nil {
-		return fmt.Errorf("count pending rows in %s: %w", db.outbox.Table, err)
-	}
-	s.Counted, s.Oldest = true, max(0, time.Duration(age*float64(time.Second)))
-	if waited := max(db.firstFor(lowest, s), db.queuedFor(s, snap)); age <= 0 { // created_at is missing, NULL or in the future
-		s.Oldest = waited
-	}
-	// BacklogSQL can miss old rows that wait for their topic, and the application may have deleted them.
-	if db.server.Layout.Unindexed || snap.OldestInFlight >= sampleInterval {
-		s.Pending, s.Oldest = max(s.Pending, int64(snap.Progress.Counts.InFlight)), max(s.Oldest, snap.OldestInFlight)
+	if s.Failed[storedState] != nil || s.Failed[deadLetterCounts] != nil {
+		db.stateAt = time.Time{}
 	}
 	return nil
 }
 
-// firstFor returns how long the samples have seen this id as the first pending row.
-func (db *sampler) firstFor(id string, s *sample) time.Duration {
-	if id != db.first.id || s.Pending == 0 {
-		db.first.id, db.first.since = id, s.At
+// readStateTable reads walrelay_state. If it fails, the remaining fields of s keep their values.
+func (db *sampler) readStateTable(ctx context.Context, s *sample) error {
+	if err := db.readSharding(ctx, s); err != nil {
+		return err
 	}
-	return s.At.Sub(db.first.since)
-}
-
-// queuedFor returns how long the first pending row has been pending, if rows are settled in order.
-func (db *sampler) queuedFor(s *sample, snap Snapshot) time.Duration {
-	if !snap.Progress.Leader || db.keeps(s) {
-		db.rows = queueClock{}
-		return 0
+	record, gap, err := state.For(&db.outbox).ReadSlot(ctx, db.conn)
+	if err != nil {
+		return err
 	}
-	done := uint64(snap.Progress.Settled) + uint64(snap.Progress.Counts.Unsettled)
-	db.rows.observe(s.At, done+uint64(s.Pending), done)
-	return db.rows.age(s.At, done)
-}
-
-// createdAt returns the SQL expression for a row's creation time. A timestamp without time zone is
-// interpreted in the server's zone.
-func (db *sampler) createdAt() string {
-	switch c := db.server.Column(db.outbox.Columns.CreatedAt); {
-	case c.TypeOID == pgtype.TimestamptzOID:
-		return postgres.Ident(c.Name)
-	case c.TypeOID == pgtype.TimestampOID && db.server.Definition.Zone != nil:
-		return postgres.Ident(c.Name) + " AT TIME ZONE " + postgres.Literal(db.server.Definition.Zone.String())
+	s.Gap, db.deletesRows = gap, record.DeletedAt != 0
+	if db.outbox.AfterPublish != checkpoint.Keep && !db.pooled {
+		stored, err := state.For(&db.outbox).ReadSettings(ctx, db.conn, db.server)
+		if err != nil && !postgres.IsRefused(db.conn, err) {
+			return err
+		}
+		s.LeavingKeep = stored.Keeps()
 	}
-	return "NULL::timestamptz"
+	paused, err := state.For(&db.outbox).ReadPause(ctx, db.conn)
+	if err == nil {
+		s.Paused = paused
+	}
+	return err
 }
 
 // checkReadable checks which of the relay's own tables this role can read. Querying them blindly

@@ -52,7 +52,9 @@ func (l slotLag) late() time.Duration {
 func (db *sampler) measureSlot(ctx context.Context, s *sample, snap Snapshot) error {
 	s.WALOnly = db.keeps(s) || snap.WALOnly || !snap.streaming() && db.deletesRows
 	if s.Slot == nil || s.Slot.Current == 0 {
-		db.wal = queueClock{}
+		if s.Failed[slotStatus] == nil {
+			db.wal = queueClock{}
+		}
 		return nil
 	}
 	w := s.Slot.Status
@@ -93,6 +95,8 @@ func (s *sample) addWALBacklog(snap Snapshot) {
 		s.Pending, s.Oldest = int64(snap.Progress.Counts.InFlight), max(s.Oldest, snap.OldestInFlight)
 	}
 	switch {
+	case s.Failed[slotStatus] != nil:
+		s.Counted = s.Pending > 0
 	case s.SlotLag == nil || s.SlotLag.Unpublished < behindAfter:
 	case s.Pending == 0:
 		s.Counted = false // the WAL that has not arrived may or may not hold events
@@ -131,7 +135,7 @@ func (s *sample) slotToDo(snap Snapshot) []ToDo {
 // waitingText returns a clause on the events that wait for a late stream, if the table shows them.
 func (s *sample) waitingText() string {
 	switch {
-	case !s.Counted || s.WALOnly:
+	case !s.sized() || s.WALOnly:
 		return ""
 	case s.Pending == 0:
 		return ", but no event is waiting"

@@ -74,19 +74,6 @@ func TestSlotLagIsMeasuredOnlyIfEventsCanWaitInTheSlot(t *testing.T) {
 	}
 }
 
-func TestBacklogWithoutCreationTimesAgesWhileItMoves(t *testing.T) {
-	var db sampler
-	var got time.Duration
-	start := time.Now()
-	for i := range 100 { // ten rows arrive and ten are settled each second, and 900 are pending
-		s := sample{At: start.Add(time.Duration(i) * time.Second), Pending: 900}
-		got = db.queuedFor(&s, Snapshot{Progress: Progress{Leader: true, Settled: float64(10 * i)}})
-	}
-	if got != 89*time.Second {
-		t.Errorf("got %v", got)
-	}
-}
-
 // statusOf returns the status of a relay whose last sample is s, which may be nil.
 func statusOf(snap Snapshot, s *sample) Status {
 	m := New(Target{Slot: &slot.Manager{Names: slot.NewNames("walrelay", "walrelay")}}, constantRelay{snap}, slog.New(slog.DiscardHandler))

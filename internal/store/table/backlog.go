@@ -19,7 +19,7 @@ const skipBatch = 5000 // rows per UPDATE in SkipPending
 func (o *Outbox) CountPending(ctx context.Context, conn *pgx.Conn, v Info, limit int) (n int, age string, err error) {
 	created := "NULL::timestamptz"
 	if v.HasColumn(o.Columns.CreatedAt) {
-		created = postgres.Ident(o.Columns.CreatedAt)
+		created = EventTimeSQL(postgres.Ident(o.Columns.CreatedAt))
 	}
 	var oldest *time.Time
 	err = postgres.Prepared(ctx, conn,

@@ -2,7 +2,6 @@ package faults
 
 import (
 	"context"
-	"fmt"
 	"net/http/httptest"
 	"strings"
 	"testing"
@@ -44,8 +43,8 @@ func TestBacklogMetricsDuringOutage(t *testing.T) {
 			t.Parallel()
 			server := harness.Fresh(t, harness.NoSync())
 			f := fixture.New(t, fixture.On(server), fixture.Set("RELAY_MODE", mode), fixture.Set("KAFKA_BROKERS", "127.0.0.1:1"))
-			f.DB.Exec(t, fmt.Sprintf("INSERT INTO %s (aggregate_type, aggregate_id, event_type, payload, created_at) "+
-				"SELECT 'Order', g::text, 'created', '{}', now() - interval '1 hour' FROM generate_series(1, 1234) g", f.Table.SQL()))
+			insertCreatedAt(t, f, 1234, "now() - interval '1 hour'")
+			f.DB.Exec(t, "CHECKPOINT") // a row that is newer than the latest one cannot have waited for an hour
 			r := f.Relay(t)
 			metrics := observe(t, r)
 			fixture.Await(t, "the rows are counted", func() bool {

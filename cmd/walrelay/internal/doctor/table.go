@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/checkpoint"
+	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/leader"
@@ -52,6 +53,7 @@ func (d *database) table(ctx context.Context) bool {
 		}
 		d.pendingIndex(ctx)
 		d.pollingAdvice(ctx)
+		d.timeZone()
 		d.probeWrites(ctx)
 	} else {
 		d.skip("rows", "fix the table and privileges first")
@@ -246,6 +248,13 @@ func (d *database) pendingIndex(ctx context.Context) {
 		d.warn(check, fmt.Sprintf("no index covers the pending rows of %s in order, so each poll also scans published rows", d.outbox.Table), sql("%s", missing))
 	default:
 		d.ok(check, "an index covers the pending rows")
+	}
+}
+
+// timeZone warns if the relay may misread created_at.
+func (d *database) timeZone() {
+	if zone := advice.TimeZone(&d.outbox, d.server); zone != nil {
+		d.warn("time zone", zone.Text, do("if writers store UTC, run: %s", advice.UseUTCSQL(ident(d.outbox.Database.User))), do("%s", zone.Otherwise))
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"walrelay/cmd/walrelay/internal/inspect/guess"
+	"walrelay/internal/store/table"
 )
 
 // countTimeout bounds the row count, which scans the whole table.
@@ -57,7 +58,7 @@ func (r *Report) count(ctx context.Context, conn *pgx.Conn, t *guess.Table) erro
 	}
 	at := "NULL"
 	if r.Time != "" {
-		at = pgx.Identifier{r.Time}.Sanitize()
+		at = table.EventTimeSQL(pgx.Identifier{r.Time}.Sanitize())
 	}
 	tx, err := conn.BeginTx(ctx, pgx.TxOptions{AccessMode: pgx.ReadOnly})
 	if err != nil {

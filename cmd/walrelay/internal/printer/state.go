@@ -94,7 +94,7 @@ func orElse(problems []string, text string) []string {
 
 // lag returns the age of the oldest pending row, or 0 if none is known.
 func (s *StatusReport) lag() time.Duration {
-	if s.Pending == nil || *s.Pending == 0 || s.Oldest == nil {
+	if s.Oldest == nil || s.Pending != nil && *s.Pending == 0 {
 		return 0
 	}
 	return time.Duration(*s.Oldest * float64(time.Second))

@@ -91,6 +91,8 @@ func Status(w io.Writer, s StatusReport, note string, now time.Time) {
 	out.line("database", "%s on %s", s.Database, s.Server)
 	out.line("table", "%s%s", s.Table, topics)
 	switch {
+	case s.Pending == nil && s.Oldest != nil:
+		out.line("backlog", "an unknown number of rows, the oldest for %s", durationText(s.lag()))
 	case s.Pending == nil:
 		out.line("backlog", "unknown")
 	case *s.Pending == 0:

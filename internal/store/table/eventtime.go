@@ -1,0 +1,47 @@
+package table
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgtype"
+)
+
+// EventTimeSQL returns an expression for a column of timestamps that is NULL instead of the values
+// that drivers store for an unset time, such as -infinity, the year 1, the Unix epoch or the year 9999.
+func EventTimeSQL(column string) string {
+	return fmt.Sprintf("CASE WHEN %[1]s BETWEEN '1971-01-01' AND '9000-01-01' THEN %[1]s END", column)
+}
+
+// AmbiguousTimeColumn returns the name of the created_at column if it has no time zone and the relay
+// reads it in another zone than UTC. Otherwise it returns "".
+func (o *Outbox) AmbiguousTimeColumn(v Info) string {
+	if c := v.Column(o.Columns.CreatedAt); c.TypeOID == pgtype.TimestampOID && differsFromUTC(v.Definition.Zone, time.Now()) {
+		return c.Name
+	}
+	return ""
+}
+
+// differsFromUTC also looks half a year ahead, for daylight saving time.
+func differsFromUTC(zone *time.Location, now time.Time) bool {
+	if zone == nil {
+		return false
+	}
+	_, offset := now.In(zone).Zone()
+	_, later := now.AddDate(0, 6, 0).In(zone).Zone()
+	return offset != 0 || later != 0
+}
+
+// eventAge returns how long before now an event's time lies, or 0 if it is in the future. If zone is
+// not nil, at is a timestamp without time zone. Writers store either UTC or local time in those, so
+// eventAge takes the more recent reading that is not in the future.
+func eventAge(at, now time.Time, zone *time.Location) time.Duration {
+	age := now.Sub(at)
+	if zone != nil {
+		local := now.Sub(time.Date(at.Year(), at.Month(), at.Day(), at.Hour(), at.Minute(), at.Second(), at.Nanosecond(), zone))
+		if age < 0 || local >= 0 && local < age {
+			age = local
+		}
+	}
+	return max(0, age)
+}
