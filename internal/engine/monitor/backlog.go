@@ -30,6 +30,11 @@ func (db *sampler) keeps(s *sample) bool {
 	return db.outbox.AfterPublish == checkpoint.Keep || s.LeavingKeep
 }
 
+// slotWithin reports whether there is a slot that lags by little WAL, and for less than limit.
+func (s *sample) slotWithin(limit time.Duration) bool {
+	return s.Slot != nil && s.Slot.lag() < smallLag && s.slotLagNow().Unpublished < limit
+}
+
 // setDrained records that no row is pending.
 func (db *sampler) setDrained(s *sample) {
 	s.Counted, s.Pending, s.Oldest = true, 0, 0
@@ -40,19 +45,23 @@ func (db *sampler) setDrained(s *sample) {
 // measureBacklog finds the number and the age of the rows that Kafka has not acknowledged.
 func (db *sampler) measureBacklog(ctx context.Context, s *sample, snap Snapshot) error {
 	inFlight := int64(snap.Progress.Counts.InFlight)
+	spare := db.budget.exhausted(s.At) && !db.keeps(s) && s.flowing(&db.last, snap)
 	switch large := db.server.Layout.Large; {
 	case slices.Contains(db.server.RestrictedTables(), db.outbox.Table.Name):
 		return nil
 	case large && snap.Standby:
 		return nil // without an index, only the leader counts
-	case large && !db.server.Model.HasIntegerID() && snap.streaming() && s.Slot != nil && s.Slot.lag() < smallLag &&
-		s.slotLagNow().Unpublished < behindAfter:
-		// Counting would read the whole table, and the stream has read nearly all pending rows.
+	case large && !db.server.Model.HasIntegerID() && snap.streaming() && s.slotWithin(behindAfter),
+		spare && s.slotWithin(sampleInterval) && s.Slot.ActivePID != 0:
+		// Counting would read many published rows, and the stream has read nearly all pending rows.
 		db.setDrained(s)
 		s.Pending, s.Oldest = inFlight, snap.OldestInFlight
 		return nil
 	}
 	rows := table.Backlog{Skip: snap.Progress.Counts.Unsettled}
+	if spare {
+		rows.FromID = db.tailID
+	}
 	// With RELAY_AFTER_PUBLISH=keep, published rows look pending too. Count from the oldest
 	// unacknowledged row, which is known only while streaming.
 	if db.keeps(s) {
@@ -76,7 +85,7 @@ func (db *sampler) measureBacklog(ctx context.Context, s *sample, snap Snapshot)
 	switch {
 	case s.Failed[backlogAge] != nil:
 		s.inferBacklog(&db.last, db.lastProgress, snap)
-	case db.server.Layout.Unindexed || snap.OldestInFlight >= sampleInterval:
+	case db.server.Layout.Unindexed || spare || snap.OldestInFlight >= sampleInterval:
 		// The queries can miss old rows that wait for their topic, and the application may have deleted them.
 		s.Pending, s.Oldest = max(s.Pending, inFlight), max(s.Oldest, snap.OldestInFlight)
 	}
@@ -98,6 +107,10 @@ func (db *sampler) queryBacklog(ctx context.Context, s *sample, rows table.Backl
 		}
 	}
 	db.backlog.observe(readAt, head, checkpoint)
+	db.tailID = head.TailID
+	if rows.FromID == "" && !db.server.Layout.Unindexed {
+		db.budget.spend(s.At, db.last.At, head)
+	}
 	s.Counted, s.Pending = true, head.Rows
 	s.Oldest = max(db.backlog.age(s.At, stallGrace), db.firstFor(head.FirstID, s))
 	if !head.More {

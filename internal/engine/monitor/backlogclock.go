@@ -13,7 +13,8 @@ const maxUnwatched = 3 * time.Minute
 
 // backlogClock measures how long the oldest pending row has waited since its commit. PostgreSQL does
 // not store that time, but the row has the id of its transaction, and each sample shows how far those
-// ids had come. The result is a lower bound that depends on nothing that a writer controls.
+// ids had come. The result is a lower bound, except that a long transaction which commits into a
+// backlog can look as old as that backlog.
 //
 // If a row was committed while nobody took samples, as before a restart, its created_at is the only
 // record of its age. The clock believes it only of a row that is known to be waiting, so that the

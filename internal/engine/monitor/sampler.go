@@ -40,6 +40,8 @@ type sampler struct {
 	wal    queueClock // the end of the WAL and the slot's position
 	stalls slot.StallFinder
 
+	budget  searchBudget
+	tailID  string // where searches start while the budget is exhausted
 	backlog backlogClock
 	first   struct {
 		id    string

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 )
 
@@ -20,11 +21,11 @@ const (
 
 // Backlog selects the rows that Kafka has not acknowledged.
 type Backlog struct {
-	FromID string // the lowest row id, if earlier rows only look pending; otherwise ""
+	FromID string // the lowest row id, or "" for all rows
 	Skip   int    // how many of the first pending rows are acknowledged, but not yet marked or deleted
 }
 
-// Head describes the first rows of a backlog. It is zero if there are none. Transaction ids include their epoch.
+// Head describes the first rows of a backlog. Transaction ids include their epoch.
 type Head struct {
 	Rows    int64
 	More    bool          // other rows may follow
@@ -32,6 +33,11 @@ type Head struct {
 	XIDs    []uint64      // the transactions that wrote the rows, in ascending order
 	NextXID uint64        // no transaction from this one on had ended
 	Claimed time.Duration // the age of the rows of XIDs[0] according to created_at; 0 if unknown
+	Pages   int64         // of the table, which the search has read; 0 if track_counts is off
+
+	// TailID is a Backlog.FromID for a later search that skips the rows published so far, and misses
+	// rows that commit late. It is "" unless ids are indexed integers and published rows are marked.
+	TailID string
 }
 
 func (o *Outbox) backlogWhere(v Info, b Backlog) string {
@@ -52,40 +58,55 @@ func (o *Outbox) ReadHead(ctx context.Context, conn *pgx.Conn, v Info, b Backlog
 	case pgtype.TimestamptzOID:
 		created = EventTimeSQL(postgres.Ident(c.Name))
 	}
-	rows := postgres.Prepared(ctx, conn, fmt.Sprintf(`/* walrelay:pending */
-SELECT xmin, (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint), %s::text, %s, clock_timestamp()
-FROM %s l WHERE %s ORDER BY l.%s OFFSET %d LIMIT %d`,
-		postgres.Ident(o.Columns.ID), created, o.Table.SQL(), o.backlogWhere(v, b), postgres.Ident(cmp.Or(o.PollColumn(v), o.Columns.ID)), b.Skip, headRows))
+	order := cmp.Or(o.PollColumn(v), o.Columns.ID)
+	if b.FromID != "" {
+		order = o.Columns.ID
+	}
+	highest := "NULL"
+	// If published rows are deleted, the search for the highest id can visit all of them.
+	if v.Layout.OrderedIDs && v.Model.HasIntegerID() && o.AfterPublish == checkpoint.Mark {
+		highest = fmt.Sprintf("(SELECT max(%s) FROM %s)", postgres.Ident(o.Columns.ID), o.Table.SQL())
+	}
 	var (
-		xmin   uint32
-		id     pgtype.Text
-		at     *time.Time
-		now    time.Time
-		oldest uint64
+		xmins []uint32
+		times []*time.Time
+		now   time.Time
 	)
-	err = rows.ForEach([]any{&xmin, &h.NextXID, &id, &at, &now}, func() error {
-		xid := withEpoch(xmin, h.NextXID)
-		if h.Rows == 0 {
-			h.FirstID = id.String
-		}
-		if h.Rows == 0 || xid < oldest {
-			oldest, h.Claimed = xid, 0
-		}
-		if xid == oldest && h.Claimed == 0 && at != nil {
-			h.Claimed = eventAge(*at, now, zone)
-		}
-		h.Rows, h.XIDs = h.Rows+1, append(h.XIDs, xid)
-		return nil
-	})
+	// The statement is not prepared, because its text changes with b. LATERAL puts the search between the two readings of pagesSQL.
+	err = postgres.Once(ctx, conn, fmt.Sprintf(`/* walrelay:pending */
+SELECT head.*, coalesce(%[9]s::text, ''), pg_snapshot_xmax(pg_current_snapshot())::text::bigint, clock_timestamp()
+FROM (%[1]s) earlier (pages), LATERAL (
+  SELECT array_agg(xid), array_agg(at), coalesce((array_agg(id))[1], ''), (%[1]s) - earlier.pages
+  FROM (SELECT xmin, %[2]s, %[3]s::text FROM %[4]s l WHERE %[5]s ORDER BY l.%[6]s OFFSET %[7]d LIMIT %[8]d) t (xid, at, id)) head`,
+		pagesSQL(v), created, postgres.Ident(o.Columns.ID), o.Table.SQL(), o.backlogWhere(v, b), postgres.Ident(order), b.Skip, headRows, highest)).
+		Scan(&xmins, &times, &h.FirstID, &h.Pages, &h.TailID, &h.NextXID, &now)
 	if err != nil {
 		return Head{}, fmt.Errorf("read the first pending rows of %s: %w", o.Table, err)
 	}
+	if h.TailID != "" {
+		h.TailID = cmp.Or(h.FirstID, h.TailID)
+	}
+	for _, xmin := range xmins {
+		h.XIDs = append(h.XIDs, withEpoch(xmin, h.NextXID))
+	}
 	slices.Sort(h.XIDs)
-	h.XIDs, h.More = slices.Compact(h.XIDs), h.Rows == headRows
+	h.XIDs, h.Rows, h.More = slices.Compact(h.XIDs), int64(len(xmins)), len(xmins) == headRows
+	for i, at := range times {
+		if h.Claimed == 0 && at != nil && withEpoch(xmins[i], h.NextXID) == h.XIDs[0] {
+			h.Claimed = eventAge(*at, now, zone)
+		}
+	}
 	return h, nil
 }
 
-// withEpoch returns the last transaction id up to next whose low 32 bits are xid.
+// pagesSQL returns a query for a counter of the pages that this connection has read from the table and its partitions.
+func pagesSQL(v Info) string {
+	return fmt.Sprintf("SELECT sum(pg_stat_get_xact_blocks_fetched(oid))::bigint "+
+		"FROM (SELECT %[1]d::oid UNION ALL SELECT inhrelid FROM pg_inherits WHERE inhparent = %[1]d::oid) tables (oid)", v.TableOID)
+}
+
+// withEpoch returns the last transaction id up to next whose low 32 bits are xid. A frozen row keeps
+// its xmin, so it looks too recent only after 2^32 transactions.
 func withEpoch(xid uint32, next uint64) uint64 { return next - min(next, uint64(uint32(next)-xid)) }
 
 // CountBacklog counts the rows of a backlog, up to countLimit. It has a short timeout; see postgres.IsTimeout.
