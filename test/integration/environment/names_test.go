@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"walrelay/internal/app/localdev"
+	"walrelay/relay"
 	"walrelay/test/harness"
 	"walrelay/test/harness/oracle"
 	"walrelay/test/integration/fixture"
@@ -71,5 +72,15 @@ func TestTransactionsBeyond32Bits(t *testing.T) {
 	r.Stop(t)
 	if n := r.Metric(t, "walrelay_rows_removed_total"); n != 1 {
 		t.Errorf("%v rows were removed by the application, want 1", n)
+	}
+
+	// A row's xmin has 32 bits too. The lag depends on whether it precedes the latest checkpoint.
+	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, created_at) VALUES ('Order', '1', 'created', now() - interval '1 day')")
+	for _, old := range []bool{false, true} {
+		s, err := relay.Peek(t.Context(), f.Config(t).RelayOptions())
+		if err != nil || s.Oldest == nil || (*s.Oldest > 3600) != old {
+			t.Errorf("the row precedes the checkpoint: %v; got %+v, %v", old, s.Waits, err)
+		}
+		f.DB.Exec(t, "CHECKPOINT")
 	}
 }

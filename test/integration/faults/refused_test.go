@@ -1,7 +1,6 @@
 package faults
 
 import (
-	"fmt"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -27,9 +26,9 @@ func TestReadinessReportsProduceErrors(t *testing.T) {
 		}
 		return refuseAll(req.(*kmsg.ProduceRequest), kerr.NotEnoughReplicas.Code), nil, true
 	})
-	f := fixture.New(t, fixture.Set("KAFKA_BROKERS", k.Addr()))
-	f.DB.Exec(t, fmt.Sprintf("INSERT INTO %s (aggregate_type, aggregate_id, event_type, payload, created_at) "+
-		"SELECT 'Order', g::text, 'created', '{}', now() - interval '1 hour' FROM generate_series(1, 12) g", f.Table.SQL()))
+	f := fixture.New(t, fixture.On(harness.Fresh(t, harness.NoSync())), fixture.Set("KAFKA_BROKERS", k.Addr()))
+	insertCreatedAt(t, f, 12, "now() - interval '1 hour'")
+	f.DB.Exec(t, "CHECKPOINT") // a row that is newer than the latest one cannot have waited for an hour
 	r := f.Relay(t)
 	observe(t, r)
 	message := ""
