@@ -15,16 +15,16 @@ const shortValueBytes = 36
 // Converting a value to text costs far more than reading it, so a batch is sized by estimates. The stored
 // size of a compressed value says nothing about its text, so such a value is decompressed first.
 type RowSize struct {
-	stored, exact []string // of payload and headers
+	stored, estimated, exact []string // of payload and headers
 
-	estimated   []string // of all columns but the short ones
+	others      []string // estimates for the other columns, except the short ones
 	shortValues int
 }
 
 // AddStored adds a column from which payload or headers are read. column is a quoted name.
 func (s *RowSize) AddStored(column string, oid uint32) {
 	s.stored = append(s.stored, "coalesce(pg_column_size("+column+"), 0)")
-	s.AddOther(column, oid)
+	s.estimated = s.appendEstimate(s.estimated, column, oid)
 }
 
 // AddText adds the expression for the text of payload or headers.
@@ -34,12 +34,17 @@ func (s *RowSize) AddText(value string) {
 
 // AddOther adds any other column that is sent. column is a quoted name.
 func (s *RowSize) AddOther(column string, oid uint32) {
+	s.others = s.appendEstimate(s.others, column, oid)
+}
+
+// appendEstimate appends the expression for a column's size. A short value is only counted.
+func (s *RowSize) appendEstimate(terms []string, column string, oid uint32) []string {
 	const ifCompressed = "case when pg_column_compression(o.%[1]s) is null then pg_column_size(o.%[1]s) else "
 	var size string
 	switch oid {
 	case pgtype.Int2OID, pgtype.Int4OID, pgtype.Int8OID, pgtype.UUIDOID, pgtype.TimestampOID, pgtype.TimestamptzOID:
 		s.shortValues++
-		return
+		return terms
 	case pgtype.TextOID, pgtype.VarcharOID, pgtype.BPCharOID:
 		size = "octet_length(o.%s)" // does not decompress
 	case pgtype.ByteaOID:
@@ -49,16 +54,19 @@ func (s *RowSize) AddOther(column string, oid uint32) {
 	default:
 		size = ifCompressed + "octet_length(concat(o.%[1]s)) end"
 	}
-	s.estimated = append(s.estimated, "coalesce("+fmt.Sprintf(size, column)+", 0)")
+	return append(terms, "coalesce("+fmt.Sprintf(size, column)+", 0)")
 }
 
 // Projection returns a Projection with only the fragments that concern sizes. limit is the maximum
 // combined size of payload and headers, in bytes.
 func (s *RowSize) Projection(limit int) Projection {
+	large := fmt.Sprintf("o.stored > %d and %s > %d", limit/MaxCompression, sumSQL(s.exact), limit)
+	// Unlike CASE, NULLIF computes an estimate below the limit only once.
+	size := fmt.Sprintf("coalesce(nullif(least(%[1]s, %[2]d), %[2]d), case when %[3]s then o.stored else %[2]d end)", sumSQL(s.estimated), limit, large)
 	return Projection{
 		Stored:    sumSQL(s.stored),
-		Large:     fmt.Sprintf("o.stored > %d and %s > %d", limit/MaxCompression, sumSQL(s.exact), limit),
-		size:      sumSQL(append([]string{fmt.Sprintf("%d::bigint", s.shortValues*shortValueBytes)}, s.estimated...)),
+		Large:     large,
+		size:      sumSQL(append([]string{fmt.Sprintf("%d::bigint", s.shortValues*shortValueBytes), size}, s.others...)),
 		converted: "*",
 	}
 }
@@ -75,7 +83,8 @@ func sumSQL(terms []string) string {
 // sorted by order, which refers to its result as o. o.walrelay_number counts the rows from 1, and l.filled
 // is true for a last row that reaches the limit.
 //
-// A large row is sent without its payload. It counts with its full size, which bounds the work of measuring it.
+// A large row is sent without its payload. It counts with its stored size, which bounds the work of measuring it.
+// With its full size it would fill every batch while it waits for its topic, and so stop the other topics.
 //
 // PostgreSQL evaluates a WITH query only as far as it is read, and the subquery in LIMIT stops reading at
 // that last row. A condition on the running total would instead decompress every row of the query. So would
