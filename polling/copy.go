@@ -18,6 +18,10 @@ import (
 // lockedLimit is how long Copy waits for locks on published rows. New events are delayed meanwhile.
 const lockedLimit = time.Second
 
+// stuckInterval is the pause after a batch whose rows all wait for their topics. The producer's Wake
+// cannot end it, because in a pool the recall of that batch signals Wake too.
+const stuckInterval = 500 * time.Millisecond
+
 // ErrLocked means that Copy could not settle all the rows that it published. This process remembers
 // them and does not publish them again.
 var ErrLocked = errors.New("cannot mark or delete published rows: another transaction has locked them")
@@ -89,5 +93,5 @@ func (s *Source) publishNext(stopCtx, abortCtx context.Context, p *delivery.Batc
 	if err := p.Publish(stopCtx, abortCtx, b); err != nil || !b.Stuck {
 		return true, err
 	}
-	return true, p.AwaitTopic(stopCtx, abortCtx, b)
+	return true, s.Shared.Host.Wait(stopCtx, stuckInterval)
 }

@@ -59,3 +59,22 @@ func TestReplacedSlotIsNotReportedAsBroken(t *testing.T) {
 		t.Errorf("%d slots, want 2 without a read error:\n%s", r.Woken, r.Log)
 	}
 }
+
+// After a rejection, recalling a record wakes every table of the producer. If that ended the wait for
+// the topic, the table would read its dead letters without a pause, and virtual time would stop.
+func TestPooledRetryWaitsForItsTopic(t *testing.T) {
+	const s = time.Second
+	eachPool(t, func(t *testing.T, setup Setup) {
+		setup.DeadLetters, setup.Delay = true, 0
+		write := Write{Seed: 1, Rows: 8, Keys: 1, Only: 1, Poison: Refused}
+		rows, _ := write.rows(setup)
+		topic, _ := routed(rows[0])
+		r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+			{s, write},
+			{2 * s, CloseTopic{Topic: topic, Exists: true, For: 20 * s}},
+		}})
+		if _, after, _ := strings.Cut(r.Log, "topic can be written to again"); !strings.Contains(after, "published dead letters") {
+			t.Errorf("no dead letter has waited for the topic:\n%s", r.Log)
+		}
+	})
+}

@@ -124,7 +124,7 @@ func (p *BatchPublisher) produce(stopCtx, abortCtx context.Context, b *Batch) (e
 			b.recalled = true
 			return errDeferred
 		}
-		return p.waitFor(abortCtx, b, inFlightPing, cond, stopCtx.Done(), also)
+		return p.waitFor(abortCtx, b, cond, stopCtx.Done(), also)
 	}
 	p.Rows.Begin(b)
 	for i := 0; i < b.Len() && err == nil && !w.Broken() && stopCtx.Err() == nil; i++ {
@@ -143,7 +143,7 @@ func (p *BatchPublisher) produce(stopCtx, abortCtx context.Context, b *Batch) (e
 		return w.Drained()
 	}
 	for !answered() {
-		if werr := p.waitFor(abortCtx, b, inFlightPing, answered, nil, kafka.Wake()); werr != nil {
+		if werr := p.waitFor(abortCtx, b, answered, nil, kafka.Wake()); werr != nil {
 			return errors.Join(werr, err)
 		}
 	}
@@ -186,20 +186,15 @@ func (p *BatchPublisher) produceRow(b *Batch, i int) error {
 	return p.Rows.Reject(b, ev, row, token, rejection)
 }
 
-// AwaitTopic waits, after a Stuck batch, until a topic may have become available or a ping was due.
-func (p *BatchPublisher) AwaitTopic(stopCtx, abortCtx context.Context, b *Batch) error {
-	return p.waitFor(abortCtx, b, PingInterval, func() bool { return false }, stopCtx.Done(), p.table.Publisher.Wake())
-}
-
 // waitFor returns if cond is true, Kafka responds, a channel is ready or a ping was due. Callers
 // recheck their condition, and must stop producing after an error.
-func (p *BatchPublisher) waitFor(abortCtx context.Context, b *Batch, ping time.Duration, cond func() bool, stop, also <-chan struct{}) error {
+func (p *BatchPublisher) waitFor(abortCtx context.Context, b *Batch, cond func() bool, stop, also <-chan struct{}) error {
 	b.waiter.Arm()
 	if cond() {
 		return nil
 	}
 	verify, err := p.table.Host.Await(abortCtx, Awaited{Acked: b.waiter.C, Stop: stop, Also: also,
-		VerifyIn: ping - min(ping/2, time.Since(p.Conn.VerifiedAt)), Bytes: b.footprint()})
+		VerifyIn: inFlightPing - min(inFlightPing/2, time.Since(p.Conn.VerifiedAt)), Bytes: b.footprint()})
 	switch {
 	case err != nil:
 		return err
