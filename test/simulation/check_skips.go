@@ -25,6 +25,13 @@ func (j *journal) ownSkips() []skip {
 	return slices.Clone(j.skips)
 }
 
+// forgetKeep ends a change from keep, because the database has returned to a time before keep was stored.
+func (j *journal) forgetKeep() {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.leavingKeep = false
+}
+
 // checkSkips verifies that no relay has given up WAL once it had to know that events exist only there.
 // No exception covers that, even if the skipped WAL happened to hold no event.
 func (w *world) checkSkips(deletesSeen map[string]time.Time) {

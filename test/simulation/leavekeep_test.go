@@ -84,3 +84,17 @@ func TestLeavingKeepAfterAGap(t *testing.T) {
 		})
 	}
 }
+
+// The backup predates the first relay, so all its rows are pending, and the relay may drop the slot and poll them.
+func TestRestoreEndsLeavingKeep(t *testing.T) {
+	const s = time.Second
+	r := mustPass(t, Plan{Setup: leavingKeep(false), Steps: steps(load(10*s, 15*s, s/2), []Step{
+		{2 * s, Write{Seed: 1, Rows: 1, Keys: 1}},
+		{3 * s, ChangeAfter{To: checkpoint.Mark}},
+		{4*s + s/2, Restore{Age: 3 * s, Down: 3 * s}},
+		{7 * s, LowDisk{10 * s}},
+	})})
+	if !strings.Contains(r.Log, "changing from RELAY_AFTER_PUBLISH=keep") || !strings.Contains(r.Log, "slot dropped") {
+		t.Errorf("no relay has begun the change and then dropped the slot\n%s", r.Log)
+	}
+}

@@ -185,7 +185,11 @@ func (w *world) restart(stop func()) {
 // rollBack runs a failover or restore and records what it lost.
 func (w *world) rollBack(replace func()) {
 	_, before := w.pg.LSN()
+	kept := w.storesKeep()
 	replace()
+	if kept && !w.storesKeep() {
+		w.log.forgetKeep()
+	}
 	_, after := w.pg.LSN()
 	// A return to a moment within an earlier gap undoes the recovery from it, even if the slot was valid again by then.
 	disrupted, unrecorded := !w.slotHealthy() || w.inGap() || w.pg.HasOpenGap(), w.hasState() && !w.pg.HasSlotRecord()
