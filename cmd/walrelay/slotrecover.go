@@ -31,8 +31,9 @@ func slotRecoverCommand() *cobra.Command {
 their environment. The application can keep writing.
 
 It creates the slot if there is none, searches Kafka for the rows that the gap may have missed, and
-stores the ids of those that it does not find. The next relay publishes them before any newer event.
-It changes neither the outbox table nor Kafka. If it is interrupted, run it again.
+stores the ids of those that it does not find. The next relay publishes them before it streams again,
+but after any newer events that are already on Kafka. The command changes neither the outbox table
+nor Kafka. If it is interrupted, run it again.
 
 A row is undecided if it is not on Kafka but may have been published, for example because the topic's
 retention has passed. The command then reports why, and requires --undecided.
