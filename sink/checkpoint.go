@@ -21,6 +21,10 @@ const (
 	// Maximum checkpoint size in bytes. A checkpoint lists the rows that are published but not yet
 	// marked or deleted; this size holds about 26,000 of them if their ids are random.
 	checkpointLimit = 1 << 20
+
+	// checkpointFetchBytes lets a fetch finish within resumeTimeout on a slow link. Kafka returns the
+	// first batch even if it is larger.
+	checkpointFetchBytes = 512 << 10
 )
 
 // checkpointConfig returns the configuration of a new checkpoint topic. Segments are small because
@@ -56,11 +60,13 @@ func (p checkpointPartitioner) ForTopic(name string) kgo.TopicPartitioner {
 // is committed: compaction never leaves an aborted record without its marker.
 func readCheckpoint(ctx context.Context, client *kgo.Client, key string) ([]byte, error) {
 	admin := kadm.NewClient(client)
-	start, end, err := checkpointOffsets(ctx, admin)
+	limited, done := context.WithTimeout(ctx, resumeTimeout)
+	defer done()
+	start, end, err := checkpointOffsets(limited, admin)
 	if err != nil {
 		return nil, err
 	}
-	leader, id, err := checkpointLeader(ctx, admin)
+	leader, id, err := checkpointLeader(limited, admin)
 	if err != nil {
 		return nil, err
 	}
@@ -125,7 +131,7 @@ func scanCheckpoints(ctx context.Context, leader *kgo.Broker, id [16]byte, key s
 		for _, r := range records.Records {
 			switch {
 			case !r.Attrs.IsControl():
-				if string(r.Key) == key {
+				if string(r.Key) == key && r.Offset < end { // a later one is a successor's, and may yet be aborted
 					if open.value != nil {
 						value = open.value
 					}
@@ -155,13 +161,15 @@ func isCommitMarker(marker *kgo.Record) bool {
 }
 
 func fetchCheckpoints(ctx context.Context, leader *kgo.Broker, id [16]byte, offset int64) (*kmsg.FetchResponseTopicPartition, error) {
+	ctx, done := context.WithTimeout(ctx, resumeTimeout)
+	defer done()
 	partition := kmsg.NewFetchRequestTopicPartition()
-	partition.Partition, partition.FetchOffset, partition.PartitionMaxBytes = checkpointPartition, offset, 4*checkpointLimit
+	partition.Partition, partition.FetchOffset, partition.PartitionMaxBytes = checkpointPartition, offset, checkpointFetchBytes
 	topic := kmsg.NewFetchRequestTopic()
 	topic.Topic, topic.TopicID = checkpointTopic, id
 	topic.Partitions = append(topic.Partitions, partition)
 	req := kmsg.NewPtrFetchRequest()
-	req.MinBytes, req.MaxBytes, req.SessionEpoch = 1, 4*checkpointLimit, -1
+	req.MinBytes, req.MaxBytes, req.SessionEpoch = 1, checkpointFetchBytes, -1
 	req.Topics = append(req.Topics, topic)
 	resp, err := leader.RetriableRequest(ctx, req)
 	if err != nil {

@@ -12,8 +12,8 @@ import (
 	"walrelay/checkpoint"
 )
 
-// resumeTimeout limits the duration of Resume. The connection that holds the advisory lock is idle
-// meanwhile, and in polling mode PostgreSQL terminates it after 15 s of inactivity.
+// resumeTimeout limits each step of Resume. The search for the checkpoint has no limit as a whole,
+// because its duration depends on what other relays have written, and a retry would take as long.
 const resumeTimeout = 10 * time.Second
 
 // concurrentBackoff is the retry delay after CONCURRENT_TRANSACTIONS. kgo's default of 20 ms is
@@ -39,9 +39,10 @@ func (ts *transactions) clientOptions() []kgo.Opt {
 // relays would fence each other forever. No record may be outstanding.
 //
 // Resume first obtains a new producer epoch, which fences the previous leader and aborts its open
-// transaction. It reads the checkpoint afterwards, when no other producer can change it.
+// transaction. It reads the checkpoint afterwards, when no other producer can change it. That can
+// take long, so the caller must keep the lock's connection alive meanwhile.
 func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, error) {
-	ctx, done := context.WithTimeout(ctx, resumeTimeout)
+	limited, done := context.WithTimeout(ctx, resumeTimeout)
 	defer done()
 	ts, ok := p.mode.(*transactions)
 	if !ok {
@@ -50,8 +51,8 @@ func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, 
 	select {
 	case ts.busy <- struct{}{}:
 		defer func() { <-ts.busy }()
-	case <-ctx.Done():
-		return checkpoint.Saved{}, fmt.Errorf("wait for the previous kafka transaction: %w", ctx.Err())
+	case <-limited.Done():
+		return checkpoint.Saved{}, fmt.Errorf("wait for the previous kafka transaction: %w", limited.Err())
 	}
 	ts.startSession(p.cfg.TransactionalID + "-" + shard)
 	p.client.Load().Close()
@@ -60,10 +61,10 @@ func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, 
 		return checkpoint.Saved{}, err
 	}
 	p.client.Store(client)
-	if _, _, err := client.ProducerID(ctx); err != nil {
+	if _, _, err := client.ProducerID(limited); err != nil {
 		return checkpoint.Saved{}, p.producerIDError(ts.id(), err)
 	}
-	if err := p.awaitTopic(ctx, checkpointTopic); err != nil {
+	if err := p.awaitTopic(limited, checkpointTopic); err != nil {
 		return checkpoint.Saved{}, fmt.Errorf("open the exactly-once checkpoint topic: %w", err)
 	}
 	value, err := readCheckpoint(ctx, client, ts.id())

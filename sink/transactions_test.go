@@ -1,8 +1,10 @@
 package sink
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -273,6 +275,33 @@ func TestLastCheckpointIsFound(t *testing.T) {
 	}
 	if err := open.EndTransaction(t.Context(), kgo.TryAbort); err != nil {
 		t.Error(err)
+	}
+}
+
+// A search finds a record that exceeds a fetch, and ignores those written after it began.
+func TestCheckpointSearchBounds(t *testing.T) {
+	k := anyKafka(t)
+	key := name(t, "key")
+	startExactlyOnce(t, k, nil).resume(t, key) // creates the topic
+	large := make([]byte, checkpointFetchBytes+100_000)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(large)
+	leader, id, err := checkpointLeader(t.Context(), k.admin)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var records []*kgo.Record
+	for _, value := range [][]byte{large, []byte("own"), []byte("successor")} {
+		r := &kgo.Record{Topic: checkpointTopic, Key: []byte(key), Value: value}
+		if err := k.client.ProduceSync(t.Context(), r).FirstErr(); err != nil {
+			t.Fatal(err)
+		}
+		records = append(records, r)
+	}
+	for _, last := range records {
+		got, err := scanCheckpoints(t.Context(), k.client.Broker(int(leader)), id, key, records[0].Offset, last.Offset+1)
+		if err != nil || !bytes.Equal(got, last.Value) {
+			t.Errorf("up to offset %d: got %.20q and error %v, want %.20q", last.Offset, got, err, last.Value)
+		}
 	}
 }
 

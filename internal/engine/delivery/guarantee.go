@@ -138,7 +138,12 @@ func (g ExactlyOnce) Resume(ctx context.Context, conn *pgx.Conn, o *table.Outbox
 	if err != nil {
 		return nil, fmt.Errorf("read a transaction id: %w", err)
 	}
-	s, err := g.Kafka.Resume(ctx, fmt.Sprintf("%s-%s-%d-%s", system, v.Database, v.TableOID, cmp.Or(o.Shard.Suffix(""), "0")))
+	// conn may hold the advisory lock, which it loses if it is idle. A cancelled ping would close it.
+	connected, stop := postgres.Every(ctx, PingInterval, func(context.Context) error { return postgres.Ping(ctx, conn.PgConn()) })
+	s, err := g.Kafka.Resume(connected, fmt.Sprintf("%s-%s-%d-%s", system, v.Database, v.TableOID, cmp.Or(o.Shard.Suffix(""), "0")))
+	if lost := stop(); lost != nil {
+		return nil, fmt.Errorf("ping PostgreSQL: %w", lost)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("exactly-once: %w", err)
 	}

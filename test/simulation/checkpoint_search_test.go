@@ -1,0 +1,58 @@
+package simulation
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"walrelay/relay"
+)
+
+// otherCheckpoints stands for the relay of a busy outbox that shares the checkpoint topic.
+type otherCheckpoints struct{ Bytes int }
+
+func (a otherCheckpoints) String() string {
+	return fmt.Sprintf("another outbox writes %d bytes of checkpoint records", a.Bytes)
+}
+
+func (a otherCheckpoints) do(w *world) {
+	client, err := kgo.NewClient(kgo.SeedBrokers(brokerAddress(0)), kgo.Dialer(w.kafkaNet.From("10.9.9.9")), kgo.DisableClientMetrics(),
+		kgo.ProducerBatchCompression(kgo.NoCompression()))
+	if err != nil {
+		panic(err)
+	}
+	defer client.Close()
+	value := make([]byte, 15_000)
+	for range a.Bytes / len(value) {
+		if err := client.ProduceSync(context.Background(), &kgo.Record{Topic: checkpointTopic, Key: []byte("other"), Value: value}).FirstErr(); err != nil {
+			w.violate(NothingRuns, "write a checkpoint record: %v", err)
+			return
+		}
+	}
+}
+
+// The search for the checkpoint of an idle outbox takes longer than PostgreSQL keeps an idle leader's lock.
+func TestLongSearchForTheCheckpoint(t *testing.T) {
+	const s = time.Second
+	for _, mode := range []relay.Mode{relay.WAL, relay.Polling} {
+		t.Run(string(mode), func(t *testing.T) {
+			t.Parallel()
+			setup := withStateTable(mode)
+			setup.Exact, setup.Relays, setup.Buffer, setup.Delay = true, 2, 4<<10, 30*time.Millisecond
+			r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+				{20 * s, Write{Seed: 1, Rows: 3, Keys: 1}},
+				{25 * s, otherCheckpoints{3 << 20}},
+				{90 * s, Kill{0, s}},
+				{90 * s, Kill{1, s}},
+				{91 * s, Write{Seed: 2, Rows: 3, Keys: 1}},
+			}})
+			if strings.Contains(r.Log, "session ended") {
+				t.Errorf("the search has ended a session\n%s", r.Log)
+			}
+		})
+	}
+}
