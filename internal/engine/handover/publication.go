@@ -31,11 +31,15 @@ func publicationGap(r state.SlotRecord, w slot.Status) state.Gap {
 // changed and changed back, it may have omitted inserts, so comparePublication records and returns
 // a WAL gap. Otherwise the gap is zero. It updates r to the current version.
 func (k *Keeper) comparePublication(ctx context.Context, conn *pgx.Conn, v table.Info, w slot.Status, r *state.SlotRecord) (opened state.Gap, err error) {
+	interrupted, err := k.slots.Interrupted(ctx, conn, w, r.Publication)
+	if err != nil {
+		return opened, err
+	}
 	g := publicationGap(*r, w)
 	switch old := r.Publication.Version; {
 	case old.Name == "":
 		k.warnIfUnverified(w)
-	case w.Version.InterruptedSince(old):
+	case interrupted:
 		opened, err = k.openGap(ctx, conn, v, g)
 		if errors.Is(err, state.ErrLocked) {
 			return state.Gap{}, nil // the gap is logged; the next check tries again to store it

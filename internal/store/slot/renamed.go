@@ -67,6 +67,21 @@ func (m *Manager) checkNewPublication(ctx context.Context, conn *pgx.Conn, w Sta
 	return m.otherPublicationError(recorded, "may be newer than the WAL that the slot still holds")
 }
 
+// Interrupted reports whether the recorded publication may have omitted inserts since it was recorded.
+// If REPLICATION_PUBLICATION has changed, w describes another one, so it queries the recorded one.
+func (m *Manager) Interrupted(ctx context.Context, conn *pgx.Conn, w Status, r state.PublicationRecord) (bool, error) {
+	name := r.Version.Name
+	if name == "" || name == m.Names.Publication() || r.TableOID != w.TableOID {
+		return w.Version.InterruptedSince(r.Version), nil
+	}
+	last := Manager{Outbox: m.Outbox, Names: NewNames(m.Names.Slot(), name)}
+	former, err := last.Status(ctx, conn)
+	if err != nil {
+		return false, err
+	}
+	return !former.Publishes() || former.Version.InterruptedSince(r.Version), nil
+}
+
 func (m *Manager) otherSlotError(w Status, recorded string) error {
 	// In one statement, the slot is dropped only if the copy has succeeded.
 	change := fmt.Sprintf("to rename the slot, stop all relays and run %s FROM pg_catalog.pg_copy_logical_replication_slot(%s, %s)",

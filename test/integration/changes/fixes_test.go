@@ -82,6 +82,37 @@ func TestChangingThePublication(t *testing.T) {
 	in.expectEachOnce()
 }
 
+// A new name must not hide that the former publication has omitted rows.
+func TestChangingAnInterruptedPublication(t *testing.T) {
+	t.Parallel()
+	const remove = "ALTER PUBLICATION {db} DROP TABLE outbox"
+	for name, c := range map[string]struct {
+		before, after string // the rows are written in between
+		gap           bool
+	}{
+		"intact":            {"ALTER PUBLICATION next ADD TABLE outbox", "SELECT", false},
+		"table removed":     {remove, "ALTER PUBLICATION next ADD TABLE outbox", true},
+		"table added again": {remove, "ALTER PUBLICATION next ADD TABLE outbox; ALTER PUBLICATION {db} ADD TABLE outbox", true},
+		"dropped":           {"DROP PUBLICATION {db}", "ALTER PUBLICATION next ADD TABLE outbox", true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			in := install(t, keep)
+			in.DB.Exec(t, "CREATE PUBLICATION next")
+			in.start().Stop(t)
+			in.DB.Exec(t, in.expand(c.before))
+			in.write()
+			in.DB.Exec(t, in.expand(c.after))
+			in.set("REPLICATION_PUBLICATION=next")
+			relay := in.start()
+			relay.Stop(t)
+			if gap := strings.Contains(relay.Log(), "WAL gap"); gap != c.gap {
+				t.Errorf("a gap is reported: %v, want %v\n%s", gap, c.gap, relay.Log())
+			}
+		})
+	}
+}
+
 // The state that came with a cloned schema names the slot of the original, which the relay must not advise dropping.
 func TestCloneGetsItsOwnSlot(t *testing.T) {
 	t.Parallel()
