@@ -47,6 +47,7 @@ func TestLeavingKeep(t *testing.T) {
 		"many rows":          {relays: 1, steps: []Step{{2 * s, Write{Seed: 1, Rows: 10_500, Keys: 50}}}},
 		"invisible commit":   {relays: 1, steps: []Step{{4 * s, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1, How: Hidden, Late: 12 * s}}}},
 		"late stream":        {relays: 1, steps: []Step{{4 * s, BusyWalsender{For: 10 * s}}}},
+		"crash meanwhile":    {relays: 1, steps: []Step{{6*s + s/2, Kill{0, s}}}},
 		"rollback meanwhile": {relays: 1, steps: []Step{{6*s + s/2, toKeep}, {12 * s, toMark}}},
 		"rollback later":     {relays: 2, steps: []Step{{12 * s, toKeep}, {18 * s, toMark}}},
 	} {
