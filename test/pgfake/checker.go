@@ -37,6 +37,7 @@ type Violation struct {
 	Process   string // host of the client
 	At        time.Time
 	Detail    string
+	Settled   outbox.EventID // set if the violation is that the row of this event was settled early
 }
 
 func (v Violation) String() string {
@@ -316,6 +317,7 @@ func (j *Checker) checkSettleLocked(c *Conn, r *row) {
 		return
 	}
 	j.addLocked(Delivered, c.process, "row %d is settled, but Kafka has not acknowledged its event %s: a crash now would lose it", r.ID, r.EventID)
+	j.violations[len(j.violations)-1].Settled = r.EventID
 }
 
 // checkStateWriteLocked checks that the writer of walrelay_state holds the advisory lock.
@@ -355,5 +357,5 @@ func (j *Checker) reportOnceLocked(w *walsender, guarantee, kind, format string,
 }
 
 func (j *Checker) addLocked(guarantee, process, format string, args ...any) {
-	j.violations = append(j.violations, Violation{guarantee, process, time.Now(), fmt.Sprintf(format, args...)})
+	j.violations = append(j.violations, Violation{Guarantee: guarantee, Process: process, At: time.Now(), Detail: fmt.Sprintf(format, args...)})
 }

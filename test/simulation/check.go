@@ -144,7 +144,9 @@ func (w *world) check(consumed []*kgo.Record) {
 		}
 	}
 	for _, v := range w.pg.Checker().Violations() {
-		w.violateAt(v.At.Sub(w.began), v.Guarantee, "%s", v.Detail)
+		if e := byID[v.Settled]; e == nil || !w.passesForKept(e) || !w.excepted(e, w.missed(e)) {
+			w.violateAt(v.At.Sub(w.began), v.Guarantee, "%s", v.Detail)
+		}
 	}
 	for _, sql := range w.pg.Unhandled() {
 		w.violateAt(0, NothingRuns, "pgfake has no handler for %s", sql)

@@ -36,7 +36,6 @@ func (w *world) checkDelivery(committed []*expected) {
 // the slot. Once it must know that the table cannot replace the WAL, the report must say so.
 func (w *world) checkReported(e *expected, deletesSeen time.Time) {
 	onlyPolls := w.endedPolling && slices.ContainsFunc(w.gaps, func(g gap) bool { return g.open && e.within(g) })
-	unrecorded := !w.held(e) && !e.commit.recorded || e.marks.unrecorded || w.inUnrecordedGap(e)
 	needed := reportedGap
 	switch {
 	case e.marks.undone:
@@ -46,11 +45,21 @@ func (w *world) checkReported(e *expected, deletesSeen time.Time) {
 	}
 	switch got := w.log.report(e.txn.Final); {
 	case got >= needed, onlyPolls:
-	case !unrecorded:
+	case !w.unrecorded(e):
 		w.violateAt(0, Delivered, "the log has %v instead of %v for the lost %v", got, needed, e)
 	case !w.plan.Setup.State && !w.log.warnedOfGaps():
 		w.violateAt(0, Delivered, "no relay has warned that it cannot detect gaps, and Kafka does not have %v", e)
 	}
+}
+
+// unrecorded reports whether walrelay_state had no record of the slot that has missed the event.
+func (w *world) unrecorded(e *expected) bool {
+	return !w.held(e) && !e.commit.recorded || e.marks.unrecorded || w.inUnrecordedGap(e)
+}
+
+// passesForKept reports whether a relay that leaves keep cannot tell a missed event from one that predates its first start.
+func (w *world) passesForKept(e *expected) bool {
+	return w.plan.Setup.LeavesKeep && len(e.trace.attempts) == 0 && w.unrecorded(e)
 }
 
 // deletesSeen returns, by slot, when walrelay_state must have shown for good that the application deletes rows: one

@@ -99,3 +99,18 @@ func TestRestoreEndsLeavingKeep(t *testing.T) {
 		t.Errorf("no relay has begun the change and then dropped the slot\n%s", r.Log)
 	}
 }
+
+// After the restore there is no record of the slot, so a relay with keep takes the replacement for its first slot.
+func TestLeavingKeepMarksRowsBeforeAnUnrecordedSlot(t *testing.T) {
+	const s = time.Second
+	r := mustPass(t, Plan{Setup: leavingKeep(false), Expect: []Exception{Missed}, Steps: []Step{
+		{2 * s, Kill{0, 6 * s}},
+		{2*s + s/2, Restore{Age: 2*s + s/4, Down: s}},
+		{5 * s, Write{Seed: 1, Rows: 1, Keys: 1}},
+		{6 * s, ReplaceSlot{}},
+		{12 * s, ChangeAfter{To: checkpoint.Mark}},
+	}})
+	if r.Excepted[string(Missed)] != 1 || !strings.Contains(r.Log, changeComplete) {
+		t.Errorf("exceptions: %v; want one missed event, and a complete change\n%s", r.Excepted, r.Log)
+	}
+}
