@@ -15,6 +15,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/polling"
 	"walrelay/relay"
 )
 
@@ -63,6 +64,21 @@ func (p *process) run(ctx context.Context) error {
 	return p.relay.Run(ctx)
 }
 
+// finalStop sends the SIGTERM that ends the scenario.
+func (p *process) finalStop() {
+	if p.pool != nil && p.relay.Status().Phase != string(polling.PhasePolling) {
+		p.stopRequested.CompareAndSwap(0, int64(time.Since(bubbleStart)))
+	}
+	p.stop()
+}
+
+// outlastedFinalStop reports whether RELAY_SHUTDOWN_TIMEOUT was too short even for a relay with nothing in flight. A pooled
+// table cannot interrupt the start of a session, because that would close the connection of the other tables.
+func (p *process) outlastedFinalStop() bool {
+	timeout := p.settings.shutdownTimeout()
+	return timeout == 0 || p.stopRequested.Load() != 0 && p.stopTime() >= timeout
+}
+
 // kill simulates SIGKILL by cutting the process off from the network before aborting it.
 func (p *process) kill() {
 	p.killed.Store(true)
@@ -87,7 +103,7 @@ func (r *replica) run(ctx context.Context) {
 			r.w.violate(NothingRuns, "a relay could not be created: %v", err)
 			return
 		}
-		stop := context.AfterFunc(ctx, p.stop)
+		stop := context.AfterFunc(ctx, p.finalStop)
 		err = p.run(runCtx)
 		r.clear()
 		r.w.mu.Lock()
@@ -101,7 +117,7 @@ func (r *replica) run(ctx context.Context) {
 		}
 		r.w.checkMemory(p, p.relay.Status())
 		if ctx.Err() != nil {
-			if err != nil && !p.stopped.Load() && !p.killed.Load() && p.settings.shutdownTimeout() > 0 {
+			if err != nil && !p.stopped.Load() && !p.killed.Load() && !p.outlastedFinalStop() {
 				r.w.operate(ctx, p, err) // the relay failed by itself before the scenario ended
 			}
 			return
