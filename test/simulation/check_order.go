@@ -43,7 +43,9 @@ func (w *world) checkNewest(records []record) {
 // the order of row ids, which is commit order if the second writer starts after the first is visible.
 func (w *world) ordered(older, newer record, p *process) bool {
 	concurrent := older.txn != newer.txn && !newer.txn.Began.After(older.txn.Visible)
-	if concurrent && !newer.attempt.streamed || !p.settings.blocksKeys() && w.setAside[older.row.EventID] {
+	// A poison row counts even if the process ended before it could write the dead letter.
+	setAside := w.setAside[older.row.EventID] || w.poison[older.row.EventID] && p.deadLetters()
+	if concurrent && !newer.attempt.streamed || !p.settings.blocksKeys() && setAside {
 		return false
 	}
 	return p.sameDestination(older, newer) && !w.deadLetteredApart(older, newer)
