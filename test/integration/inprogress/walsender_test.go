@@ -8,25 +8,6 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
-// blockWalsender makes the walsender wait for a lock until the test ends, and returns its PID. Like one
-// that works through a large transaction, it then does not notice a disconnect.
-func (s *service) blockWalsender() string {
-	t := s.t
-	t.Helper()
-	s.DB.Exec(t, "CREATE TYPE mood AS ENUM ('calm'); CREATE TABLE moods (m mood); ALTER PUBLICATION "+s.DB.Name+" ADD TABLE moods")
-	writer := s.DB.Connect(t)
-	if _, err := writer.Exec(t.Context(), "BEGIN; INSERT INTO moods VALUES ('calm')"); err != nil {
-		t.Fatal(err)
-	}
-	s.exec("BEGIN; LOCK pg_enum")
-	if _, err := writer.Exec(t.Context(), "COMMIT"); err != nil {
-		t.Fatal(err)
-	}
-	const blocked = " FROM pg_stat_activity WHERE datname = current_database() AND backend_type = 'walsender' AND wait_event_type = 'Lock'"
-	s.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", "SELECT count(*)"+blocked)
-	return s.DB.Text(t, "SELECT pid"+blocked)
-}
-
 // However a session ends, its walsender must not keep the slot and the advisory lock. The walsender
 // belongs to the login role, which the current role may not signal after SET role.
 func TestEndedSessionReleasesABusyWalsender(t *testing.T) {
@@ -51,7 +32,8 @@ func TestEndedSessionReleasesABusyWalsender(t *testing.T) {
 				r := s.Relay(t).Ready(t)
 				s.overtake(1)
 				s.Settled(t)
-				pid := s.blockWalsender()
+				resume := s.DB.StallWalsenders(t) // like a large transaction, it keeps the walsender from noticing a disconnect
+				pid := s.DB.Text(t, "SELECT active_pid FROM pg_replication_slots WHERE database = current_database()")
 				if c.fails {
 					s.DB.Exec(t, `SELECT pg_terminate_backend(pid) FROM pg_stat_activity
 						WHERE backend_type = 'client backend' AND usename = (SELECT usename FROM pg_stat_activity WHERE pid = `+pid+")")
@@ -60,7 +42,7 @@ func TestEndedSessionReleasesABusyWalsender(t *testing.T) {
 				}
 				s.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM pg_stat_activity WHERE pid = "+pid)
 				if c.fails {
-					s.exec("ROLLBACK")
+					resume()
 					s.overtake(2)
 					r.Stop(t)
 				}
