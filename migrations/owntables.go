@@ -55,14 +55,17 @@ func lockKey(schema string) string {
 	return "hashtextextended('walrelay migrations ' || " + schema + "::text, 0)"
 }
 
-// droppedNotes warns if Up creates the dead-letter table although the publication already existed:
-// the table may have been dropped with unpublished events in it. before is the status at the start
-// of Up.
+// droppedNotes warns if Up creates one of the relay's own tables although the publication already
+// existed: the table may have been dropped. before is the status at the start of Up.
 func droppedNotes(m Step, before []Step) []string {
 	published := slices.ContainsFunc(before, func(s Step) bool { return s.Version == publicationVersion && s.State != Pending })
-	if m.Version != deadLetterVersion || m.repairs || !published {
-		return nil
+	switch {
+	case m.repairs || !published:
+	case m.Version == stateVersion:
+		return []string{"if this table was dropped, start no relay with RELAY_EXISTING_ROWS=skip, which would apply again and discard the pending events"}
+	case m.Version == deadLetterVersion:
+		return []string{"if this table was dropped, the events that it held never reached Kafka: " +
+			"walrelay audit lists those still in the outbox, and walrelay replay --event-id publishes them"}
 	}
-	return []string{"if this table was dropped, the events that it held never reached Kafka: " +
-		"walrelay audit lists those still in the outbox, and walrelay replay --event-id publishes them"}
+	return nil
 }

@@ -62,7 +62,11 @@ func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) (d
 	if err != nil {
 		return admission, err
 	}
-	_, admission.WhyNoState, err = state.For(&t.sources.outbox).CheckAccess(ctx, conn)
+	exists, why, err := state.For(&t.sources.outbox).CheckAccess(ctx, conn)
+	if err == nil && !exists && t.sources.existing == SkipRows && t.sources.outbox.AfterPublish != checkpoint.Keep {
+		why += "; " + state.SkipAdvice
+	}
+	admission.WhyNoState = why
 	admission.HasState = err == nil && admission.WhyNoState == ""
 	if admission.HasState && t.stateDropped && t.known.State != 0 {
 		err = t.restoreState(ctx, conn, v) // only a relay that is admitted may write to the state

@@ -82,6 +82,9 @@ does not stop the others. The exit code is then 1, unless --allow-partial is set
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return withDatabase(cmd.Context(), f, func(ctx context.Context, conn *pgx.Conn, o migrations.Options) error {
+				if err := checkDroppedState(ctx, conn); err != nil {
+					return err
+				}
 				steps, err := migrations.Up(ctx, conn, o)
 				printSteps(cmd.OutOrStdout(), steps)
 				if len(steps) > 0 && steps[0].Changed && !o.OneOfMany {

@@ -143,7 +143,7 @@ func (x *Start) pendingRowsError(n int) error {
 	switch migrate := "run " + x.outbox.Command("migrate up"); {
 	case x.shared.Temporary:
 	case x.keeper.settles():
-		remedy = migrate + ", which lets a relay publish them first; or " + remedy
+		remedy = migrate + ", which lets a relay publish them first unless it has RELAY_EXISTING_ROWS=skip; or " + remedy
 	default: // the next relay takes this for a first start, at which it skips existing rows by default
 		remedy = settle + ", " + migrate + " and start walrelay again with RELAY_EXISTING_ROWS=publish, which publishes the rest"
 	}

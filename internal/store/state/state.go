@@ -46,6 +46,9 @@ func (s State) Replacing(previous State) State {
 	return s
 }
 
+// SkipAdvice accompanies the advice to create walrelay_state if RELAY_EXISTING_ROWS is skip.
+const SkipAdvice = "if the table was dropped, first set RELAY_EXISTING_ROWS=publish, because skip would apply again and discard the pending events"
+
 // CheckAccess reports whether walrelay_state exists. If this role cannot use it, why gives the reason
 // and the fix.
 func (t Table) CheckAccess(ctx context.Context, conn *pgx.Conn) (exists bool, why string, err error) {

@@ -38,6 +38,15 @@ func (o *Outbox) CountPending(ctx context.Context, conn *pgx.Conn, v Info, limit
 	return n, age, nil
 }
 
+// HasPublishedRows reports whether any row is marked as published. If none is, it reads the whole table.
+func (o *Outbox) HasPublishedRows(ctx context.Context, conn *pgx.Conn, v Info) (found bool, err error) {
+	err = conn.QueryRow(ctx, fmt.Sprintf("SELECT EXISTS (SELECT FROM %s WHERE (%s) IS NOT TRUE)", o.Table.SQL(), v.Model.PendingSQL(""))).Scan(&found)
+	if err != nil {
+		return false, fmt.Errorf("look for published rows: %w", err)
+	}
+	return found, nil
+}
+
 // SkipPending marks all pending rows as published without publishing them. It reads their ids from
 // one snapshot on a second connection and updates them in batches, so rows that commit meanwhile
 // are not skipped, whatever their ids.

@@ -97,9 +97,45 @@ func TestTablesDroppedWhileNoRelayRuns(t *testing.T) {
 	o.exec(dropTables, insert("a", 1))
 	r := o.Relay(t)
 	// With its state table dropped, the relay must not assume a first start and skip pending rows.
-	contains(t, fmt.Sprint(r.Wait(t)), "RELAY_EXISTING_ROWS=skip")
+	contains(t, fmt.Sprint(r.Wait(t)), "RELAY_EXISTING_ROWS=skip", "first set RELAY_EXISTING_ROWS=publish")
 	contains(t, r.Log(), "if it was dropped", "walrelay audit")
 	o.await("0", "SELECT count(published_at) FROM outbox")
 	o.exec("DROP TABLE outbox_dead_letter")
-	contains(t, o.run("migrate", "up"), "if this table was dropped")
+	contains(t, o.run("migrate", "up"), "if this table was dropped, the events")
+}
+
+// RELAY_EXISTING_ROWS=skip is left over from the installation. Neither the relay's advice nor a
+// deployment that runs migrate up may lead to a second first start, which would skip the pending rows.
+func TestRecreatingTheStateDoesNotSkipRowsAgain(t *testing.T) {
+	inBothModes(t, func(t *testing.T, mode string) {
+		o := newOutbox(t, mode, "", "RELAY_EXISTING_ROWS=skip")
+		o.Setenv("DATABASE_URL", o.DB.URL()) // the superuser needs no grant on the new tables
+		o.exec(insert("a", 1), "UPDATE outbox SET published_at = now()", dropTables, insert("a", 2))
+		contains(t, fmt.Sprint(o.Relay(t).Wait(t)), "migrate up", "RELAY_EXISTING_ROWS=skip")
+		for _, args := range [][]string{{"doctor"}, {"migrate", "up"}} {
+			c := fixture.Command(t, o.Environ(), args...)
+			if code := c.Code(t); args[0] == "migrate" && code != 1 {
+				t.Fatalf("migrate up: exit code %d, want 1", code)
+			}
+			contains(t, c.Log(), "RELAY_EXISTING_ROWS=publish")
+		}
+		o.await("0", "SELECT count(to_regclass('walrelay_state'))")
+
+		o.Setenv("RELAY_EXISTING_ROWS", "publish")
+		contains(t, o.run("migrate", "up"), "RELAY_EXISTING_ROWS=skip") // the relays may have other settings than the command
+		o.Relay(t)
+		o.expect("2")
+	})
+}
+
+// Neither an administrator's publication nor a former worker's marks alone suggest that a relay has run.
+func TestFirstInstallationMaySkipRows(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "polling", "", "RELAY_EXISTING_ROWS=skip")
+	o.exec(dropTables, insert("a", 1))
+	o.run("migrate", "up")
+	o.await("1", "SELECT count(to_regclass('walrelay_state'))")
+	o.exec(dropTables, "DROP PUBLICATION "+o.DB.Name, "UPDATE outbox SET published_at = now()")
+	o.run("migrate", "up")
+	o.await("1", "SELECT count(to_regclass('walrelay_state'))")
 }

@@ -34,7 +34,11 @@ func (d *database) damaged(ctx context.Context, check string, shape catalog.Shap
 func (d *database) withoutState(ctx context.Context, why string) {
 	const check = "state"
 	text, fix := d.explainUnusable(ctx, why)
-	switch cfg := d.cfg.Relay; {
+	cfg := d.cfg.Relay
+	if cfg.ExistingRows == relay.SkipRows && cfg.AfterPublish != checkpoint.Keep {
+		fix = append([]Step{do(state.SkipAdvice)}, fix...)
+	}
+	switch {
 	case cfg.ExistingRows == relay.SkipRows && cfg.Mode == relay.Polling:
 		d.fail(check, text+": RELAY_EXISTING_ROWS=skip requires the state table", fix...)
 	case cfg.ExistingRows != relay.SkipRows && d.creatable(ctx, state.For(&d.outbox).SQLName()):

@@ -1,0 +1,51 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/app/config"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/setup"
+	"walrelay/internal/store/state"
+	"walrelay/relay"
+)
+
+// checkDroppedState refuses to recreate walrelay_state with RELAY_EXISTING_ROWS=skip. A relay would
+// take the empty table for its first start, and skip the events that are pending by then. ORMs drop
+// walrelay_migrations too, so only the publication and the published rows show that a relay has run.
+func checkDroppedState(ctx context.Context, conn *pgx.Conn) error {
+	cfg, _, err := config.Load(os.Environ(), "KAFKA_BROKERS")
+	if err != nil || cfg.Relay.ExistingRows != relay.SkipRows || cfg.Relay.AfterPublish == checkpoint.Keep {
+		return err
+	}
+	outbox, err := setup.Outbox(cfg.Setup())
+	if err != nil {
+		return err
+	}
+	if err := outbox.Names.Resolve(ctx, conn, outbox.Table); err != nil {
+		return err
+	}
+	found, err := state.For(outbox).ReadOwnTables(ctx, conn)
+	if err != nil || found.State != 0 || !found.Publication {
+		return err
+	}
+	v, err := outbox.Describe(ctx, conn)
+	if err != nil || v.TableOID == 0 {
+		return err
+	}
+	published, err := outbox.HasPublishedRows(ctx, conn, v)
+	if postgres.IsPermissionDenied(err) { // migrating does not require SELECT
+		return nil
+	}
+	if err != nil || !published {
+		return err
+	}
+	return fmt.Errorf("walrelay_state seems to have been dropped: it is missing, although table %s has a publication and published rows. "+
+		"If it were recreated now, RELAY_EXISTING_ROWS=skip would apply again and discard the pending events.\n"+
+		"Set RELAY_EXISTING_ROWS=publish for all relays and for this command. If no relay has ever run on the table, set it only for this command", outbox.Table)
+}
