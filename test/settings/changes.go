@@ -13,7 +13,7 @@ const (
 type Stored struct {
 	Name string
 	In   string
-	// Outcomes has several entries if the outcome depends on the values. test/integration/changes
+	// Outcomes has several entries if the outcome depends on the values. test/integration/upgrades
 	// fails unless it exercises each of them.
 	Outcomes []Outcome
 }

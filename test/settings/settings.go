@@ -10,7 +10,7 @@ type Setting struct {
 	Name string
 	// Simulation holds the values that test/simulation draws. Its tests fail if one is never drawn.
 	Simulation []string
-	// Matrix holds the values that test/integration/matrix draws on real servers.
+	// Matrix holds the values that test/integration/events draws on real servers.
 	Matrix []string
 	// Format is the only ROUTER_FORMAT that accepts the setting, or empty.
 	Format string

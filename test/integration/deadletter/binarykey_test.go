@@ -47,7 +47,7 @@ func TestByteaKey(t *testing.T) {
 			}
 			release := func(key string) {
 				f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL WHERE letter_key = '"+key+"'")
-				operator(t, f, 0, "dead-letter", "retry", "--key", key, "--wait", "50s")
+				f.Walrelay(t, 0, "dead-letter", "retry", "--key", key, "--wait", "50s")
 			}
 			const binary = `"\x00\xff\\"`
 
@@ -65,7 +65,7 @@ func TestByteaKey(t *testing.T) {
 			write(`\x`, topic)
 			write(`\x00fe5c`, topic)
 			awaitDeadLetters(t, f, binary+" poison", " poison", `\x41 poison`, binary+" behind", " behind")
-			contains(t, operator(t, f, 0, "dead-letter", "list"), binary)
+			fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "list"), binary)
 			copies(t, f, topic, 1)
 			release(binary)
 			awaitDeadLetters(t, f, " poison", `\x41 poison`, " behind")
@@ -94,7 +94,7 @@ func TestByteaKeyFromFunctions(t *testing.T) {
 	f := fixture.New(t, fixture.Set("REPLICATION_MESSAGE_PREFIX", "outbox"), fixture.Set("RELAY_AFTER_PUBLISH", "keep"),
 		fixture.Set("RELAY_KEEP_DEAD_LETTERS", "true"), fixture.Set("KAFKA_TOPIC_PARTITIONS", "1"))
 	f.DB.Exec(t, "ALTER TABLE outbox ALTER partition_key TYPE bytea USING NULL")
-	operator(t, f, 0, "migrate", "up", "--functions")
+	f.Walrelay(t, 0, "migrate", "up", "--functions")
 	r := f.Relay(t).Ready(t)
 	var want []string
 	for _, key := range []string{`\x41`, `ü\\`, ""} {
@@ -110,6 +110,6 @@ func TestByteaKeyFromFunctions(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = events.Emit(t.Context(), f.DB.Connect(t), outbox.Draft{AggregateType: "Order", AggregateID: "1", EventType: "Created", PartitionKey: "\x00\xff"})
-	contains(t, fmt.Sprint(err), "use Append for a binary key")
+	fixture.Contains(t, fmt.Sprint(err), "use Append for a binary key")
 	r.Stop(t)
 }

@@ -34,7 +34,7 @@ func TestSchemaChangeWithDeadLetters(t *testing.T) {
 		same(t, copies(t, f, dead, 2), `k={"a": 1} poison unroutable `+f.Service+".order.created old", "k=hi behind "+f.Service+".order.created new")
 		for i, want := range []string{"Created, 7, {\"a\": 1}", "12345678, t1, \\x6869"} {
 			id := f.DB.Text(t, "SELECT event_id FROM outbox_dead_letter WHERE letter_reason = '"+[]string{"poison", "behind"}[i]+"'")
-			contains(t, operator(t, f, 0, "dead-letter", "show", id), strings.Split(want, ", ")...)
+			fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "show", id), strings.Split(want, ", ")...)
 		}
 		f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL")
 		sendRequest(t, f, "retry", "letter_reason = 'poison'")
@@ -79,7 +79,7 @@ func TestOnlyTheSameTopicAndKeyWait(t *testing.T) {
 			SELECT 'Order', k, 'Created', '11', t FROM (SELECT string_agg(md5(g::text), '') AS k `+
 			`FROM generate_series(1, 30000) g) k, (VALUES ('no topic'), (NULL)) t (t)`)
 		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "2", "SELECT count(*) FROM outbox_dead_letter WHERE length(letter_key) = 960000")
-		if list := operator(t, f, 0, "dead-letter", "list"); len(list)+len(r.Log()) > 20_000 {
+		if list := f.Walrelay(t, 0, "dead-letter", "list"); len(list)+len(r.Log()) > 20_000 {
 			t.Errorf("a long key is printed whole: %.300s", list)
 		}
 		f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL, aggregate_type = coalesce(nullif(aggregate_type, ''), 'Order')")

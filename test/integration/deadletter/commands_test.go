@@ -11,25 +11,6 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
-// operator runs a walrelay command, checks its exit code and returns its output.
-func operator(t *testing.T, f *fixture.Fixture, want int, args ...string) string {
-	t.Helper()
-	c := fixture.Command(t, f.Environ(), args...)
-	if code := c.Code(t); code != want {
-		t.Errorf("walrelay %s: exit code %d, want %d\n%s", strings.Join(args, " "), code, want, c.Log())
-	}
-	return c.Log()
-}
-
-func contains(t *testing.T, text string, wants ...string) {
-	t.Helper()
-	for _, want := range wants {
-		if !strings.Contains(text, want) {
-			t.Errorf("%q is not in\n%s", want, text)
-		}
-	}
-}
-
 // written returns the sum of the topic's end offsets.
 func written(t *testing.T, f *fixture.Fixture, topic string) (n int64) {
 	t.Helper()
@@ -54,30 +35,30 @@ func TestCommands(t *testing.T) {
 		f.Setenv("DATABASE_URL", strings.Replace(f.DB.URL(), "postgres://postgres", "postgres://"+role, 1))
 		w := f.Writer(t)
 		r := f.Relay(t).Ready(t)
-		contains(t, operator(t, f, 0, "dead-letter", "list"), "dead-letter table is empty")
+		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "list"), "dead-letter table is empty")
 		commit(t, w, poison("a"), event("a"), poison("b"), event("a"), event("c"))
 		awaitDeadLetters(t, f, "a poison", "a behind", "b poison", "a behind")
 		events := w.Committed()
 		a, blocked, b := events[0].EventID.String(), events[1].EventID.String(), events[2].EventID.String()
 
-		contains(t, operator(t, f, 0, "dead-letter", "list"), a, blocked, b, "unroutable", "4 rows of 2 keys")
-		contains(t, operator(t, f, 0, "dead-letter", "show", a), "blocks         2 rows", "payload", "dead-letter retry --event-id "+a)
-		contains(t, operator(t, f, 1, "dead-letter", "retry", "--event-id", blocked), "blocked by "+a)
-		contains(t, operator(t, f, 1, "dead-letter", "retry", "--key", "a"), "still cannot be published", "blocked by "+a, "still dead-lettered: 3 of 3 rows")
+		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "list"), a, blocked, b, "unroutable", "4 rows of 2 keys")
+		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "show", a), "blocks         2 rows", "payload", "dead-letter retry --event-id "+a)
+		fixture.Contains(t, f.Walrelay(t, 1, "dead-letter", "retry", "--event-id", blocked), "blocked by "+a)
+		fixture.Contains(t, f.Walrelay(t, 1, "dead-letter", "retry", "--key", "a"), "still cannot be published", "blocked by "+a, "still dead-lettered: 3 of 3 rows")
 		awaitDeadLetters(t, f, "a poison", "a behind", "b poison", "a behind")
 
 		f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL WHERE event_id = '"+a+"'")
-		contains(t, operator(t, f, 0, "dead-letter", "retry", "--event-id", a), "published  "+a, "2 rows unblocked and published")
+		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "retry", "--event-id", a), "published  "+a, "2 rows unblocked and published")
 		awaitDeadLetters(t, f, "b poison")
-		contains(t, operator(t, f, 2, "dead-letter", "discard", "--key", "b"), "--yes")
-		contains(t, operator(t, f, 0, "dead-letter", "discard", "--key", "b", "--yes"), "discarded  "+b)
+		fixture.Contains(t, f.Walrelay(t, 2, "dead-letter", "discard", "--key", "b"), "--yes")
+		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "discard", "--key", "b", "--yes"), "discarded  "+b)
 		awaitDeadLetters(t, f)
 		// Delete the retried and discarded dead letters, as the relay's cleanup does after a day.
 		f.DB.Exec(t, "DELETE FROM outbox_dead_letter WHERE letter_done_at IS NOT NULL")
 		if got := f.DB.Text(t, "SELECT string_agg(aggregate_id, ' ') FROM outbox WHERE published_at < created_at"); got != "b" {
 			t.Errorf("%q are marked as events that Kafka never had, want b", got)
 		}
-		if replay := strings.Fields(operator(t, f, 0, "replay", "--all", "--dry-run")); !strings.Contains(strings.Join(replay, " "), "4 in all") {
+		if replay := strings.Fields(f.Walrelay(t, 0, "replay", "--all", "--dry-run")); !strings.Contains(strings.Join(replay, " "), "4 in all") {
 			t.Errorf("replay counts the discarded row: %q", replay)
 		}
 		r.Stop(t)
@@ -93,8 +74,8 @@ func TestPauseDoesNotCountKeptRows(t *testing.T) {
 	f.Relay(t).Ready(t)
 	commit(t, f.Writer(t), event("a"))
 	f.Events(t, 1)
-	operator(t, f, 0, "pause")
-	contains(t, operator(t, f, 0, "pause", "--status"), "unknown")
+	f.Walrelay(t, 0, "pause")
+	fixture.Contains(t, f.Walrelay(t, 0, "pause", "--status"), "unknown")
 }
 
 // Once pause returns, the paused topic receives nothing while others continue. After resume, all
@@ -107,7 +88,7 @@ func TestPauseAndResume(t *testing.T) {
 		f.Events(t, 100)
 		topic := f.Events(t, 1)[0].Topic
 
-		operator(t, f, 0, "pause", "--topic", topic)
+		f.Walrelay(t, 0, "pause", "--topic", topic)
 		before := written(t, f, topic)
 		commit(t, w, event("other"))
 		f.DB.Eventually(fixture.Within(t, fixture.Limit), t,
@@ -117,10 +98,10 @@ func TestPauseAndResume(t *testing.T) {
 		if n := written(t, f, topic) - before; n > 0 {
 			t.Errorf("%d records went to the paused topic", n)
 		}
-		contains(t, operator(t, f, 0, "pause", "--status"), topic)
-		contains(t, operator(t, f, 0, "resume", "--topic", topic), "0 left")
+		fixture.Contains(t, f.Walrelay(t, 0, "pause", "--status"), topic)
+		fixture.Contains(t, f.Walrelay(t, 0, "resume", "--topic", topic), "0 left")
 
-		operator(t, f, 0, "pause")
+		f.Walrelay(t, 0, "pause")
 		before = written(t, f, topic)
 		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT count(*) > 200 FROM outbox WHERE published_at IS NULL")
 		if n := written(t, f, topic) - before; n > 0 {
@@ -129,7 +110,7 @@ func TestPauseAndResume(t *testing.T) {
 		if err := r.Relay.Ready(); err != nil || r.Status().Phase != "paused" {
 			t.Errorf("the relay is %s, %v", r.Status().Phase, err)
 		}
-		contains(t, operator(t, f, 0, "resume"), "resumed")
+		fixture.Contains(t, f.Walrelay(t, 0, "resume"), "resumed")
 
 		committed := append(load.Stop(), w.Committed()...)
 		f.Settled(t)
@@ -144,18 +125,18 @@ func TestPauseAndResume(t *testing.T) {
 // Requests made while no relay runs are executed by the next one, even on its first start.
 func TestRequestsWithoutLeader(t *testing.T) {
 	atLeastOnce(t, func(t *testing.T, f *fixture.Fixture) {
-		contains(t, operator(t, f, 0, "pause"), "No relay publishes this table now")
+		fixture.Contains(t, f.Walrelay(t, 0, "pause"), "No relay publishes this table now")
 		w := f.Writer(t)
 		commit(t, w, event("a"), poison("a"), event("a"))
 		r := f.Relay(t)
 		r.Await(t, "paused: nothing is published")
 		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "3", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
-		operator(t, f, 0, "resume")
+		f.Walrelay(t, 0, "resume")
 		awaitDeadLetters(t, f, "a poison", "a behind")
 		r.Stop(t)
 
 		f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL")
-		contains(t, operator(t, f, 1, "dead-letter", "retry"), "the next walrelay run applies the request")
+		fixture.Contains(t, f.Walrelay(t, 1, "dead-letter", "retry"), "the next walrelay run applies the request")
 		r = f.Relay(t)
 		awaitDeadLetters(t, f)
 		r.Ready(t).Stop(t)
@@ -170,14 +151,14 @@ func TestRequestsWithoutLeader(t *testing.T) {
 func TestPauseWithHaltPolicy(t *testing.T) {
 	each(t, func(t *testing.T, f *fixture.Fixture) {
 		topic := f.Service + ".order.created"
-		contains(t, operator(t, f, 0, "pause", "--topic", topic, "--wait", "0s"), "within seconds")
+		fixture.Contains(t, f.Walrelay(t, 0, "pause", "--topic", topic, "--wait", "0s"), "within seconds")
 		f.Setenv("RELAY_ON_POISON", "halt")
-		contains(t, operator(t, f, 2, "pause", "--topic", topic), "RELAY_ON_POISON=halt")
+		fixture.Contains(t, f.Walrelay(t, 2, "pause", "--topic", topic), "RELAY_ON_POISON=halt")
 		commit(t, f.Writer(t), event("a"))
 		if err := f.Relay(t).Wait(t); err == nil || !strings.Contains(err.Error(), "walrelay resume --topic "+topic) {
 			t.Errorf("the relay exited with %v", err)
 		}
-		operator(t, f, 0, "resume", "--topic", topic, "--wait", "0s")
+		f.Walrelay(t, 0, "resume", "--topic", topic, "--wait", "0s")
 		r := f.Relay(t).Ready(t)
 		f.Settled(t)
 		r.Stop(t)

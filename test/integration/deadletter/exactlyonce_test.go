@@ -65,13 +65,13 @@ func TestRetriedWhileLocked(t *testing.T) {
 	exactlyOnce(t, func(t *testing.T, f *fixture.Fixture) {
 		w := f.Writer(t)
 		b := f.Binary(t).Ready(t)
-		operator(t, f, 0, "pause")
+		f.Walrelay(t, 0, "pause")
 		commit(t, w, poison("a"), event("a"), event("b"))
 		app := f.DB.Connect(t)
 		if _, err := app.Exec(t.Context(), "BEGIN; SELECT FROM outbox FOR UPDATE"); err != nil {
 			t.Fatal(err)
 		}
-		operator(t, f, 0, "resume")
+		f.Walrelay(t, 0, "resume")
 		awaitDeadLetters(t, f, "a poison", "a behind")
 		f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL")
 		sendRequest(t, f, "retry", "letter_reason = 'poison'")

@@ -54,9 +54,9 @@ func TestMessageKeepsItsBytesAcrossAChangeOfType(t *testing.T) {
 			topic := f.Service + ".order.created"
 			setTypes(t, f, "outbox", "jsonb", c.before.outbox)
 			setTypes(t, f, "outbox_dead_letter", "jsonb", c.before.letters)
-			operator(t, f, 0, "migrate", "up", "--functions")
+			f.Walrelay(t, 0, "migrate", "up", "--functions")
 			r := f.Relay(t).Ready(t)
-			operator(t, f, 0, "pause", "--topic", topic)
+			f.Walrelay(t, 0, "pause", "--topic", topic)
 			if c.inSlot {
 				r.Stop(t)
 			}
@@ -95,9 +95,9 @@ func TestMessageKeepsItsBytesAcrossAChangeOfType(t *testing.T) {
 			setTypes(t, f, "outbox_dead_letter", c.before.letters, c.after.letters)
 			r = f.Relay(t).Ready(t)
 			await()
-			operator(t, f, 0, "dead-letter", "show", f.DB.Text(t, "SELECT event_id FROM outbox_dead_letter ORDER BY letter DESC OFFSET 1 LIMIT 1"))
+			f.Walrelay(t, 0, "dead-letter", "show", f.DB.Text(t, "SELECT event_id FROM outbox_dead_letter ORDER BY letter DESC OFFSET 1 LIMIT 1"))
 			f.DB.Exec(t, "UPDATE outbox_dead_letter SET payload = '2' WHERE aggregate_id = 'edited'")
-			operator(t, f, 0, "resume", "--topic", topic)
+			f.Walrelay(t, 0, "resume", "--topic", topic)
 			same(t, copies(t, f, topic, len(want)), want...)
 			r.Stop(t)
 		})
@@ -116,7 +116,7 @@ func TestReleasedMessageAcrossAChangeOfType(t *testing.T) {
 			f := fixture.New(t, fixture.Set("KAFKA_TOPIC_PARTITIONS", "1"))
 			topic := f.Service + ".order.created"
 			r := f.Relay(t).Ready(t)
-			operator(t, f, 0, "pause", "--topic", topic)
+			f.Walrelay(t, 0, "pause", "--topic", topic)
 			f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '1', 'Created', '1')")
 			awaitDeadLetters(t, f, "1 paused")
 			r.Stop(t)
@@ -128,7 +128,7 @@ func TestReleasedMessageAcrossAChangeOfType(t *testing.T) {
 			setTypes(t, f, "outbox", "jsonb", c.to)
 			setTypes(t, f, "outbox_dead_letter", "jsonb", c.to)
 			r = f.Relay(t).Ready(t)
-			operator(t, f, 0, "resume", "--topic", topic)
+			f.Walrelay(t, 0, "resume", "--topic", topic)
 			same(t, copies(t, f, topic, 1), "1="+c.want)
 			r.Stop(t)
 		})

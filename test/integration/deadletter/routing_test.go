@@ -42,11 +42,11 @@ func TestReleaseKeepsOrderWithHeaderSetting(t *testing.T) {
 		const backlog, later = 2000, 50
 		topic := f.Service + ".order.created"
 		r := f.Relay(t).Ready(t)
-		operator(t, f, 0, "pause", "--topic", topic)
+		f.Walrelay(t, 0, "pause", "--topic", topic)
 		f.DB.Exec(t, fmt.Sprintf(`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
 			SELECT 'Order', '42', 'Created', to_jsonb(n) FROM generate_series(1, %d) n`, backlog))
 		f.DB.Eventually(fixture.Within(t, fixture.Limit), t, fmt.Sprint(backlog), "SELECT count(*) FROM outbox_dead_letter")
-		operator(t, f, 0, "resume", "--topic", topic, "--wait", "0s")
+		f.Walrelay(t, 0, "resume", "--topic", topic, "--wait", "0s")
 		r.Await(t, "publishing dead letters in the background")
 		for n := backlog + 1; n <= backlog+later; n++ {
 			insert(t, f, fmt.Sprintf("'%d'", n))
@@ -72,12 +72,12 @@ func TestPausedRowKeepsItsRecord(t *testing.T) {
 		r := f.Relay(t).Ready(t)
 		insert(t, f, "'null'")
 		f.Events(t, 1)
-		operator(t, f, 0, "pause", "--topic", f.Service+".eu")
+		f.Walrelay(t, 0, "pause", "--topic", f.Service+".eu")
 		insert(t, f, "'null'")
 		awaitDeadLetters(t, f, "42 paused")
-		contains(t, operator(t, f, 0, "dead-letter", "list", "--key", "42    "), "1 row of 1 key")
-		contains(t, operator(t, f, 0, "dead-letter", "discard", "--key", "43", "--dry-run"), "no dead-lettered row matches")
-		operator(t, f, 0, "resume", "--topic", f.Service+".eu")
+		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "list", "--key", "42    "), "1 row of 1 key")
+		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "discard", "--key", "43", "--dry-run"), "no dead-lettered row matches")
+		f.Walrelay(t, 0, "resume", "--topic", f.Service+".eu")
 		for _, record := range f.Events(t, 2) {
 			got := fmt.Sprintf("%s [%s] %s", record.Topic, record.Key, record.Value)
 			for _, h := range record.Headers {
@@ -95,7 +95,7 @@ func TestPausedRowKeepsItsRecord(t *testing.T) {
 func TestColumnAddedWhileRunningIsPreserved(t *testing.T) {
 	atLeastOnce(t, func(t *testing.T, f *fixture.Fixture) {
 		r := f.Relay(t).Ready(t)
-		operator(t, f, 0, "pause", "--topic", f.Service+".order.created")
+		f.Walrelay(t, 0, "pause", "--topic", f.Service+".order.created")
 		f.DB.Exec(t, "ALTER TABLE outbox ADD region text DEFAULT 'eu'")
 		insert(t, f, "'1'")
 		awaitReasons(t, f, "paused")
@@ -121,7 +121,7 @@ func TestEscapedNULDoesNotStopDeadLetters(t *testing.T) {
 		insert(t, f, `'{"order":"a\u0000","n":2}'`)
 		awaitReasons(t, f, "poison poison behind")
 		f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL")
-		operator(t, f, 0, "dead-letter", "retry")
+		f.Walrelay(t, 0, "dead-letter", "retry")
 		same(t, values(t, f, 3), `{"order":"a\u0000"}`, `{"order":"b","note":"\u0000"}`, `{"order":"a\u0000","n":2}`)
 		r.Stop(t)
 	}, onePartition, fixture.Payload("json"))
@@ -133,13 +133,13 @@ func TestDeletedRowIsRebuiltExactly(t *testing.T) {
 	f := fixture.New(t, onePartition, fixture.Payload("json"), fixture.Set("RELAY_MODE", "wal"), fixture.Set("ROUTER_HEADERS", "tags"))
 	f.DB.Exec(t, `ALTER TABLE outbox ADD tags text[] DEFAULT array['a"b', 'c\d', ''], ALTER partition_key SET DEFAULT ''`)
 	r := f.Relay(t).Ready(t)
-	operator(t, f, 0, "pause", "--topic", f.Service+".order.created")
+	f.Walrelay(t, 0, "pause", "--topic", f.Service+".order.created")
 	payloads := []string{"null", ` {"a":  "\u0000", "a": "\\\""} `, `"text"`}
 	for _, payload := range payloads {
 		f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '42', 'Created', '"+payload+"'); DELETE FROM outbox")
 	}
 	awaitReasons(t, f, "paused paused paused")
-	operator(t, f, 0, "resume", "--topic", f.Service+".order.created")
+	f.Walrelay(t, 0, "resume", "--topic", f.Service+".order.created")
 	same(t, values(t, f, 3), payloads...)
 	record := f.Events(t, 3)[0]
 	if record.Key == nil || len(record.Key) > 0 || !strings.Contains(fmt.Sprintf("%s", record.Headers), `{tags {"a\"b","c\\d",""}}`) {
@@ -161,16 +161,16 @@ func TestUnknownKeyBlocksItsTopic(t *testing.T) {
 				insert(t, f, `'{"order":"a","n":2}'`)
 				awaitReasons(t, f, "poison behind")
 				r.Await(t, "blocks all keys of its topic")
-				contains(t, operator(t, f, 0, "dead-letter", "list"), "(unknown)")
+				fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "list"), "(unknown)")
 				r.Stop(t)
 				r = f.Relay(t).Ready(t)
 				insert(t, f, `'{"order":"b"}'`)
 				f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('User', '1', 'Created', '{"order":"a","user":1}')`)
 				same(t, values(t, f, 1), `{"order":"a","user":1}`)
-				operator(t, f, 1, "dead-letter", "retry")
+				f.Walrelay(t, 1, "dead-letter", "retry")
 				awaitReasons(t, f, "poison behind behind")
 				f.DB.Exec(t, `UPDATE outbox_dead_letter SET payload = '{"order":"a"}' WHERE letter_reason = 'poison'`)
-				operator(t, f, 0, "dead-letter", "retry")
+				f.Walrelay(t, 0, "dead-letter", "retry")
 				same(t, values(t, f, 4)[1:], `{"order":"a"}`, `{"order":"a","n":2}`, `{"order":"b"}`)
 				r.Stop(t)
 			}, onePartition, fixture.Payload("text"))
@@ -209,8 +209,8 @@ func TestWaitingDeadLettersAreNotIgnored(t *testing.T) {
 		r.Stop(t)
 		refused := func(want string) {
 			t.Helper()
-			contains(t, fmt.Sprint(f.Relay(t).Wait(t)), "dead letters wait in", want)
-			contains(t, operator(t, f, 1, "doctor"), "dead letters wait in")
+			fixture.Contains(t, fmt.Sprint(f.Relay(t).Wait(t)), "dead letters wait in", want)
+			fixture.Contains(t, f.Walrelay(t, 1, "doctor"), "dead letters wait in")
 		}
 		f.DB.Exec(t, "ALTER TABLE outbox_dead_letter RENAME letter_rest TO letter_other; ALTER TABLE outbox ADD region text")
 		f.Setenv("ROUTER_HEADERS", "region")
@@ -231,7 +231,7 @@ func TestDeadLetterOutsideDatabaseEncoding(t *testing.T) {
 		r := f.Relay(t).Ready(t)
 		insert(t, f, `'{"order":"\u4e2d","to":"\u4e2d"}'`)
 		awaitDeadLetters(t, f, `"\u4e2d" poison`)
-		operator(t, f, 1, "dead-letter", "retry")
+		f.Walrelay(t, 1, "dead-letter", "retry")
 		insert(t, f, `'{"order":"\u4e2d"}'`)
 		awaitReasons(t, f, "poison behind")
 		r.Stop(t)
@@ -249,9 +249,9 @@ func TestUnsendableRowBlocksItsExactKey(t *testing.T) {
 	insert(t, f, "'2'")
 	awaitReasons(t, f, "poison behind")
 	same(t, []string{f.DB.Text(t, "SELECT bool_and(letter_key = partition_key)::text FROM outbox_dead_letter")}, "true")
-	operator(t, f, 1, "dead-letter", "retry")
+	f.Walrelay(t, 1, "dead-letter", "retry")
 	f.DB.Exec(t, "UPDATE outbox_dead_letter SET payload = '1' WHERE letter_reason = 'poison'")
-	operator(t, f, 0, "dead-letter", "retry")
+	f.Walrelay(t, 0, "dead-letter", "retry")
 	same(t, values(t, f, 2), "1", "2")
 	r.Stop(t)
 }

@@ -25,7 +25,7 @@ func TestCommandsOnOtherTables(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			atLeastOnce(t, func(t *testing.T, f *fixture.Fixture) {
 				f.DB.Exec(t, "CREATE TABLE messages ("+c.columns+", aggregate_id text, payload text, topic text, created_at timestamptz NOT NULL DEFAULT now())")
-				operator(t, f, 0, "migrate", "up")
+				f.Walrelay(t, 0, "migrate", "up")
 				r := f.Relay(t).Ready(t)
 				quote := strings.NewReplacer("'", "''")
 				first, second := c.ids[0], c.ids[1]
@@ -33,22 +33,22 @@ func TestCommandsOnOtherTables(t *testing.T) {
 					f.DB.Exec(t, "INSERT INTO messages (id, aggregate_id, payload, topic) VALUES ('"+quote.Replace(id)+"', 'key "+quote.Replace(id)+"', '{}', 'not a topic')")
 				}
 				awaitDeadLetters(t, f, "key "+first+" poison", "key "+second+" poison")
-				contains(t, operator(t, f, 0, "dead-letter", "list"), first, second, "unroutable", "2 rows of 2 keys")
+				fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "list"), first, second, "unroutable", "2 rows of 2 keys")
 				var one struct {
 					Event string `json:"event_id"`
 					Row   any    `json:"row"`
 				}
-				text := operator(t, f, 0, "dead-letter", "list", "--json", "--event-id", first)
+				text := f.Walrelay(t, 0, "dead-letter", "list", "--json", "--event-id", first)
 				if json.Unmarshal([]byte(text), &one) != nil || one.Event != first || one.Row == nil {
 					t.Errorf("%q is not the row %q", text, first)
 				}
 				if c.wrong != "" {
-					contains(t, operator(t, f, 2, "dead-letter", "list", "--event-id", c.wrong), "is not an event id")
+					fixture.Contains(t, f.Walrelay(t, 2, "dead-letter", "list", "--event-id", c.wrong), "is not an event id")
 				}
-				contains(t, operator(t, f, 0, "dead-letter", "show", "--", first), "unroutable", " = '"+quote.Replace(first)+"'")
+				fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "show", "--", first), "unroutable", " = '"+quote.Replace(first)+"'")
 				f.DB.Exec(t, "UPDATE messages_dead_letter SET topic = NULL WHERE id = '"+quote.Replace(first)+"'")
-				contains(t, operator(t, f, 0, "dead-letter", "retry", "--event-id", first), "published  "+first)
-				contains(t, operator(t, f, 0, "dead-letter", "discard", "--yes", "--event-id", second), "discarded  "+second)
+				fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "retry", "--event-id", first), "published  "+first)
+				fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "discard", "--yes", "--event-id", second), "discarded  "+second)
 				f.More(t, 1)
 				if records := f.Consumer(t).Records(); len(records) != 1 || string(records[0].Key) != "key "+first {
 					t.Errorf("%d records are on Kafka, and one row was published", len(records))

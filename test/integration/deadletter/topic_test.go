@@ -71,7 +71,7 @@ func TestDeadLetterTopic(t *testing.T) {
 		want = append(want, want[0])
 		same(t, copies(t, f, topic, 4), want...)
 
-		operator(t, f, 0, "pause", "--topic", f.Service+".order.created")
+		f.Walrelay(t, 0, "pause", "--topic", f.Service+".order.created")
 		commit(t, w, event("c"), poison("d"))
 		want = append(want, "d={} poison unroutable"+to)
 		same(t, copies(t, f, topic, 5), want...)

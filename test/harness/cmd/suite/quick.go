@@ -8,7 +8,7 @@ import (
 
 const (
 	simulation = "walrelay/test/simulation"
-	smoke      = "walrelay/test/integration/smoke"
+	smoke      = "walrelay/test/integration/delivery"
 )
 
 // quickScenarios are the simulation's tests in make test.
@@ -28,7 +28,7 @@ func runQuick(all []selection) error {
 	units := slices.DeleteFunc(slices.Clone(all), func(s selection) bool { return !hasUnitTests(s) })
 	return errors.Join(
 		goTest(units, []string{"-short"}),
-		goTest([]selection{{path: smoke}}, nil),
+		goTest([]selection{{path: smoke, tests: []string{"TestFirstEvent", "TestKillNineWithDefaults", "TestSlotLoss", "TestDeadLetter"}}}, nil),
 		goTest([]selection{{path: simulation, tests: quickScenarios}}, nil),
 	)
 }
@@ -36,7 +36,7 @@ func runQuick(all []selection) error {
 // runIntegration runs all tests that belong to no suite, except for those that other targets run in
 // full: make test has the smoke tests, make test-simulation the simulation, and make test-chaos TestChaos.
 func runIntegration(all []selection) error {
-	others := slices.DeleteFunc(slices.Clone(all), func(s selection) bool { return s.path == smoke || s.path == simulation })
+	others := slices.DeleteFunc(slices.Clone(all), func(s selection) bool { return s.path == simulation })
 	return goTest(others, []string{"-skip", "^TestChaos$"})
 }
 

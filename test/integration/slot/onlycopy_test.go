@@ -1,0 +1,77 @@
+package slot
+
+import (
+	"strings"
+	"sync"
+	"testing"
+
+	"walrelay/test/harness"
+	"walrelay/test/integration/fixture"
+)
+
+// The slot passes its limit during a pause, and again under a relay that has never seen a deleted row itself.
+func TestDiskGuardKeepsEventsWhoseRowsAreDeleted(t *testing.T) {
+	t.Parallel()
+	f := auto(t, fixture.On(harness.Fresh(t, harness.NoSync())), fixture.Set("REPLICATION_MAX_RETAINED_WAL", "64MiB"))
+	f.UseRelayRole(t)
+	command := func(args ...string) string {
+		b := fixture.Command(t, f.Environ(), args...)
+		b.Code(t)
+		return b.Log()
+	}
+	const event, kept = "BEGIN;" + insertOrder + "DELETE FROM outbox; COMMIT", "the relay keeps the slot, because the application deletes rows"
+	r := f.Relay(t).Ready(t)
+	var monitoring sync.WaitGroup
+	monitoring.Go(func() { r.Monitor(t.Context()) })
+	t.Cleanup(monitoring.Wait)
+	awaitMode(t, r, "wal")
+	f.DB.Exec(t, event)
+	r.Await(t, "the application removes rows itself")
+	command("pause")
+	f.DB.Exec(t, event)
+	fill(t, f, 70)
+	r.Await(t, kept)
+	fixture.Await(t, "the alert's metric is set", func() bool {
+		s := r.Status()
+		return s.Slot != nil && s.LagSeconds != nil && r.Metric(t, "walrelay_slot_over_limit") == 1 // absent until the slot is sampled
+	})
+	if room := r.Status().BytesUntilDrop; room != nil {
+		t.Errorf("the status announces a drop after %d bytes", *room)
+	}
+	r.Stop(t)
+
+	fixture.Contains(t, findings(t, f, "slot"), "permanently loses the unpublished events")
+	fixture.Contains(t, command("slot", "drop"), "they are LOST permanently")
+	f.Setenv("RELAY_MODE", "polling")
+	for _, advice := range []string{findings(t, f, "slot"), command("status")} {
+		if strings.Contains(advice, "slot drop") || !strings.Contains(advice, "set RELAY_MODE=wal") {
+			t.Errorf("with RELAY_MODE=polling, the advice is:\n%s", advice)
+		}
+	}
+	f.Setenv("RELAY_MODE", "auto")
+
+	next := f.Relay(t)
+	next.Await(t, kept)
+	command("resume")
+	f.Events(t, 2)
+}
+
+// With keep, the slot is the only record of what is unpublished, so the fix must not be to drop it.
+func TestKeepRefusesHiddenTablesOfItsOwn(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("RELAY_MODE", "wal"), fixture.Set("RELAY_AFTER_PUBLISH", "keep"), fixture.Set("RELAY_KEEP_DEAD_LETTERS", "true"))
+	role := f.UseRelayRole(t)
+	f.Relay(t).Ready(t).Stop(t)
+	f.DB.Exec(t, insertOrder+"ALTER TABLE outbox ENABLE ROW LEVEL SECURITY") // which does not affect the stream
+	for _, table := range []string{"walrelay_state", "outbox_dead_letter"} {
+		f.DB.Exec(t, "ALTER TABLE "+table+" ENABLE ROW LEVEL SECURITY")
+		fixture.Contains(t, findings(t, f, "row security"), "fail hides rows of table public."+table)
+		err := f.Relay(t).Wait(t)
+		if err == nil || !strings.Contains(err.Error(), "CREATE POLICY") || strings.Contains(err.Error(), "slot drop") {
+			t.Fatalf("the relay exited with %v", err)
+		}
+		f.DB.Exec(t, "CREATE POLICY walrelay ON "+table+" TO "+role+" USING (true)")
+	}
+	f.Relay(t)
+	f.Events(t, 1)
+}

@@ -1,0 +1,141 @@
+package tables
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"walrelay/test/integration/fixture"
+)
+
+const dropTables = "DROP TABLE walrelay_state, outbox_dead_letter, walrelay_migrations"
+
+func TestNewOutboxWithoutEventIDIsRefused(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Bare(), fixture.Set("OUTBOX_COLUMN_EVENT_ID", "-"))
+	c := fixture.Command(t, f.Environ(), "migrate", "up")
+	if code := c.Code(t); code != 1 {
+		t.Errorf("exit code %d, want 1", code)
+	}
+	fixture.Contains(t, c.Log(), "unset OUTBOX_COLUMN_EVENT_ID")
+}
+
+func TestRelayCreatesItsTables(t *testing.T) {
+	inBothModes(t, func(t *testing.T, mode string) {
+		o := newOutbox(t, mode, "")
+		o.exec(dropTables, "DROP PUBLICATION "+o.DB.Name, insert("a", 1), poison("a", 2))
+		r := o.Relay(t)
+		o.expect("1")
+		o.awaitDeadLetters("2")
+		if strings.Contains(r.Log(), "was dropped") {
+			t.Error("a first start reports dropped tables")
+		}
+		o.run("migrate", "up")
+		o.awaitDeadLetters("2")
+	})
+}
+
+func TestTablesDroppedWhileTheRelayRuns(t *testing.T) {
+	inBothModes(t, func(t *testing.T, mode string) {
+		o := newOutbox(t, mode, "", "RELAY_EXISTING_ROWS=skip")
+		o.Setenv("DATABASE_URL", o.DB.URL()) // the superuser can create the tables again
+		o.run("pause", "--topic", o.topic(), "--wait", "0")
+		r := o.Relay(t).Ready(t)
+		o.exec(insert("a", 1))
+		o.awaitDeadLetters("1")
+		o.exec(dropTables)
+		r.Await(t, "the dead-letter table was dropped")
+		o.exec(insert("a", 2))
+		o.Settled(t)
+		o.awaitDeadLetters("2") // the topic is still paused
+		fixture.Contains(t, r.Log(), "rows=1", "walrelay audit", "walrelay replay --event-id")
+		if n := r.Metric(t, "walrelay_tables_dropped_total"); n != 2 {
+			t.Errorf("%v tables are counted as dropped, want 2", n)
+		}
+		o.run("resume", "--topic", o.topic())
+		o.expect("2")
+		o.run("replay", "--from-id", "1")
+		o.expect("2 1 2")
+	})
+}
+
+func TestDroppedStateDoesNotResumeTheRelay(t *testing.T) {
+	inBothModes(t, func(t *testing.T, mode string) {
+		o := newOutbox(t, mode, "")
+		o.Setenv("DATABASE_URL", o.DB.URL()) // the superuser can create the table again
+		o.run("pause", "--wait", "0")
+		r := o.Relay(t)
+		r.Await(t, "paused")
+		o.exec(insert("a", 1), "DROP TABLE walrelay_state")
+		r.Await(t, "table created")
+		o.await("1", "SELECT count(paused_at) FROM walrelay_state WHERE NOT pause_asked")
+		o.await("0", "SELECT count(published_at) FROM outbox")
+		o.run("resume")
+		o.expect("1")
+	})
+}
+
+func TestRelayRunsWithoutTablesThatItCannotRecreate(t *testing.T) {
+	inBothModes(t, func(t *testing.T, mode string) {
+		o := newOutbox(t, mode, "")
+		o.UseRelayRole(t)
+		r := o.Relay(t).Ready(t)
+		o.exec(poison("a", 1))
+		o.awaitDeadLetters("1")
+		if mode == "wal" {
+			o.Confirmed(t)
+		}
+		o.exec(dropTables, insert("a", 2))
+		o.expect("2")
+		fixture.Contains(t, r.Log(), "the dead-letter table was dropped", "rows=1 ", "cannot create")
+	})
+}
+
+func TestTablesDroppedWhileNoRelayRuns(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "polling", "", "RELAY_EXISTING_ROWS=skip")
+	o.exec(dropTables, insert("a", 1))
+	r := o.Relay(t)
+	// With its state table dropped, the relay must not assume a first start and skip pending rows.
+	fixture.Contains(t, fmt.Sprint(r.Wait(t)), "RELAY_EXISTING_ROWS=skip", "first set RELAY_EXISTING_ROWS=publish")
+	fixture.Contains(t, r.Log(), "if it was dropped", "walrelay audit")
+	o.await("0", "SELECT count(published_at) FROM outbox")
+	o.exec("DROP TABLE outbox_dead_letter")
+	fixture.Contains(t, o.run("migrate", "up"), "if this table was dropped, the events")
+}
+
+// RELAY_EXISTING_ROWS=skip is left over from the installation. Neither the relay's advice nor a
+// deployment that runs migrate up may lead to a second first start, which would skip the pending rows.
+func TestRecreatingTheStateDoesNotSkipRowsAgain(t *testing.T) {
+	inBothModes(t, func(t *testing.T, mode string) {
+		o := newOutbox(t, mode, "", "RELAY_EXISTING_ROWS=skip")
+		o.Setenv("DATABASE_URL", o.DB.URL()) // the superuser needs no grant on the new tables
+		o.exec(insert("a", 1), "UPDATE outbox SET published_at = now()", dropTables, insert("a", 2))
+		fixture.Contains(t, fmt.Sprint(o.Relay(t).Wait(t)), "migrate up", "RELAY_EXISTING_ROWS=skip")
+		for _, args := range [][]string{{"doctor"}, {"migrate", "up"}} {
+			c := fixture.Command(t, o.Environ(), args...)
+			if code := c.Code(t); args[0] == "migrate" && code != 1 {
+				t.Fatalf("migrate up: exit code %d, want 1", code)
+			}
+			fixture.Contains(t, c.Log(), "RELAY_EXISTING_ROWS=publish")
+		}
+		o.await("0", "SELECT count(to_regclass('walrelay_state'))")
+
+		o.Setenv("RELAY_EXISTING_ROWS", "publish")
+		fixture.Contains(t, o.run("migrate", "up"), "RELAY_EXISTING_ROWS=skip") // the relays may have other settings than the command
+		o.Relay(t)
+		o.expect("2")
+	})
+}
+
+// Neither an administrator's publication nor a former worker's marks alone suggest that a relay has run.
+func TestFirstInstallationMaySkipRows(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "polling", "", "RELAY_EXISTING_ROWS=skip")
+	o.exec(dropTables, insert("a", 1))
+	o.run("migrate", "up")
+	o.await("1", "SELECT count(to_regclass('walrelay_state'))")
+	o.exec(dropTables, "DROP PUBLICATION "+o.DB.Name, "UPDATE outbox SET published_at = now()")
+	o.run("migrate", "up")
+	o.await("1", "SELECT count(to_regclass('walrelay_state'))")
+}

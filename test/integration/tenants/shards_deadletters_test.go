@@ -1,0 +1,47 @@
+package tenants
+
+import (
+	"fmt"
+	"testing"
+
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/shard"
+	"walrelay/internal/store/table"
+)
+
+// Without its key, the dead letter of an undecodable row would belong to shard 1, whichever shard
+// streamed it.
+func TestDeadLettersWithAJSONKeyStayInTheirShard(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, "OUTBOX_COLUMN_AGGREGATE_ID=payload.id")
+	f.DB.Exec(t, "ALTER TABLE outbox ALTER event_type DROP NOT NULL")
+	g := start(t, f, 2).await(t, "streaming")
+	f.DB.Exec(t, fmt.Sprintf(`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
+		SELECT 'Order', '', NULL, jsonb_build_object('id', i) FROM generate_series(1, %d) i`, keys))
+	awaitSQL(t, f, fmt.Sprint(keys, " undecodable"),
+		"SELECT concat(count(letter_position), ' ', min(letter_code)) FROM outbox_dead_letter WHERE letter_key = payload ->> 'id'")
+	g.stop(t)
+
+	// The completed dead letters of one shard must not count towards the limit of another.
+	f.DB.Exec(t, "UPDATE outbox_dead_letter SET letter_done_at = now()")
+	cfg, conn := f.Config(t), f.DB.Connect(t)
+	o, err := table.NewOutbox(cfg.Database.URL, cfg.Outbox, cfg.Relay.AfterPublish, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	v, err := o.Describe(t.Context(), conn)
+	if err != nil {
+		t.Fatal(err)
+	}
+	schema, why, err := deadletter.For(&o).ReadSchema(t.Context(), conn, v)
+	if err != nil || why != "" {
+		t.Fatal(why, err)
+	}
+	for _, o.Shard = range shard.All(2) {
+		rows, err := deadletter.For(&o).Completed(t.Context(), conn, schema)
+		want := f.DB.Text(t, "SELECT count(*) FROM outbox WHERE "+o.Shard.OwnsSQL("(payload ->> 'id')"))
+		if err != nil || len(rows) == 0 || fmt.Sprint(len(rows)) != want {
+			t.Errorf("shard %s: got %d completed dead letters and %v, want %s", o.Shard, len(rows), err, want)
+		}
+	}
+}

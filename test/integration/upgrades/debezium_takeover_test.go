@@ -1,0 +1,190 @@
+package upgrades
+
+import (
+	"flag"
+	"fmt"
+	"math"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"walrelay/test/integration/fixture"
+)
+
+var kill = flag.Bool("kill", false, "have walrelay take over from a Debezium that is killed, too")
+
+// Every step of docs/migrate/from-debezium.md works under write load.
+func TestDocumentedCutoverAndRollback(t *testing.T) {
+	const step = "Cutover"
+	w := newWorld(t)
+	w.startConnector(t, "snapshot.mode", "initial") // the cutover must not repeat the snapshot
+	w.write(t)
+	w.changes(t, "Debezium", 0)
+	w.more(t, w.topic())
+	w.importSettings(t)
+	w.auditDebezium(t)
+
+	w.do(t, step)
+	w.changes(t, "walrelay", w.stopDebezium(t))
+	relay := w.run(t, step)
+	w.more(t, w.topic())
+	relay.Stop(t)
+
+	w.changes(t, "Debezium again", 0)
+	w.do(t, "Rollback")
+	w.more(t, w.topic())
+
+	if *kill {
+		if err := w.connect.Kill(); err != nil {
+			t.Fatal(err)
+		}
+		w.changes(t, "walrelay, after a Debezium that was killed", math.MaxInt)
+		w.relayAgain(t).Stop(t)
+		if err := w.connect.Start(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		w.changes(t, "Debezium once more", 0)
+		w.startConnector(t, "offset.mismatch.strategy", "trust_slot")
+		w.more(t, w.topic())
+	}
+
+	// Stop without waiting for Debezium to catch up, which may duplicate its last transaction.
+	if err := w.connect.StopConnector(t.Context(), connector); err != nil {
+		t.Fatal(err)
+	}
+	w.reads(t, "f")
+	w.changes(t, "walrelay, after a Debezium that was only stopped", perTransaction)
+	relay = w.relayAgain(t)
+	w.do(t, "Clean up")
+	w.more(t, w.topic())
+	w.finish(t, relay)
+}
+
+// The page leads from a running Debezium with its default publication to mark, while the writers continue.
+func TestDocumentedSwitchToMark(t *testing.T) {
+	const step = "Cutover"
+	w := newWorld(t)
+	w.startConnector(t)
+	w.write(t)
+	w.changes(t, "Debezium", 0)
+	w.more(t, w.topic())
+	w.importSettings(t)
+	w.do(t, step)
+	w.changes(t, "walrelay", w.stopDebezium(t))
+	relay := w.run(t, step)
+	w.more(t, w.topic())
+	w.do(t, "Clean up")
+	w.finish(t, w.switchToMark(t, relay))
+}
+
+// finish ends the load, and checks the topic and each publisher's duplicates.
+func (w *world) finish(t *testing.T, relay *fixture.Binary) {
+	t.Helper()
+	committed := w.committed()
+	w.has(t, w.topic(), committed)
+	relay.Stop(t)
+	for i, n := range w.verify(t, committed) {
+		t.Logf("%s published %d duplicates", w.publishers[i].by, n)
+		if n > w.publishers[i].allowed {
+			t.Errorf("%s published %d duplicates, want at most %d", w.publishers[i].by, n, w.publishers[i].allowed)
+		}
+	}
+	t.Logf("%d events are on Kafka", len(committed))
+}
+
+// stopDebezium stops Debezium as documented, retrying while it lags. It returns the number of
+// duplicates to allow, which is 0 unless Debezium did not catch up in time.
+func (w *world) stopDebezium(t *testing.T) (duplicates int) {
+	t.Helper()
+	block := w.next(t, "Cutover")
+	for range 10 { // the connector's task may still be changing state
+		out, err := w.enter(t, block)
+		if err == nil && strings.Contains(out, "no_duplicates \n---------------\n t\n") {
+			return 0
+		}
+		t.Logf("stopped by the page: %v\n%s", err, out)
+		if err == nil {
+			return perTransaction
+		}
+	}
+	t.Fatal("Debezium was never stopped")
+	return 0
+}
+
+// relayAgain restarts walrelay with the documented commands.
+func (w *world) relayAgain(t *testing.T) *fixture.Binary {
+	t.Helper()
+	const step = "Cutover"
+	w.again(step, 2)
+	relay := w.run(t, step)
+	w.more(t, w.topic())
+	return relay
+}
+
+// switchToMark replaces the relay with one that marks rows, while the writers continue. It then drops
+// the slot, from which that relay must recover by itself.
+func (w *world) switchToMark(t *testing.T, relay *fixture.Binary) *fixture.Binary {
+	t.Helper()
+	const step = "Switch to mark"
+	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT puballtables FROM pg_publication") // Debezium's default
+	w.do(t, step)
+	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "outbox", "SELECT string_agg(tablename, ' ') FROM pg_publication_tables")
+	w.more(t, w.topic())
+	relay.Stop(t)
+	if strings.Contains(relay.Log(), "WAL gap") {
+		t.Errorf("the relay reports a gap:\n%s", relay.Log())
+	}
+	w.changes(t, "walrelay with mark", 0)
+	relay = w.run(t, step)
+	w.more(t, w.topic())
+	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "mark",
+		"SELECT snapshot::json->>'after_publish' FROM walrelay_state WHERE outbox = 'outbox' AND shard = 65793")
+	if left := gains.FindAllString(relay.Log(), -1); len(left) > 0 || !strings.Contains(relay.Log(), "Before production") {
+		t.Errorf("doctor still lists %q", left)
+	}
+
+	relay.Stop(t)
+	w.reads(t, "f")
+	w.db.Exec(t, "SELECT pg_drop_replication_slot('"+slot+"')")
+	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT count(*) > 100 FROM outbox WHERE published_at IS NULL")
+	w.changes(t, "walrelay without its slot", 0)
+	w.again(step, 1)
+	relay = w.run(t, step)
+	w.reads(t, "t")
+	w.more(t, w.topic())
+	w.committed()
+	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
+	return relay
+}
+
+// gains matches the items of doctor's checklist that the switch to mark must resolve.
+var gains = regexp.MustCompile(`(?m)^(todo|warn) +(keep|deleted rows|row order|publication|retention|index).*`)
+
+// importSettings imports the running connector, which inherits its converters from the worker.
+func (w *world) importSettings(t *testing.T) {
+	t.Helper()
+	const converter = ".converter=org.apache.kafka.connect.storage.StringConverter\n"
+	if err := os.WriteFile(filepath.Join(w.folder, "worker.properties"), []byte("key"+converter+"value"+converter), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	w.do(t, "Import")
+}
+
+// auditDebezium audits Debezium's topic with the imported settings.
+func (w *world) auditDebezium(t *testing.T) {
+	t.Helper()
+	before := len(w.committed())
+	w.do(t, "Audit")
+	// The audit skips rows that are less than a minute old.
+	w.db.Exec(t, "ALTER TABLE outbox ALTER created_at SET DEFAULT clock_timestamp() - interval '5 minutes'")
+	w.write(t)
+	w.more(t, w.topic())
+	audited := w.committed()[before:]
+	w.has(t, w.topic(), audited)
+	if report, want := w.do(t, "Audit"), fmt.Sprintf(" %d  on Kafka\n", len(audited)); !strings.Contains(report, want) {
+		t.Errorf("the audit does not report %q:\n%s", want, report)
+	}
+	w.write(t)
+}

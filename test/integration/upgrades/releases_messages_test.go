@@ -1,0 +1,129 @@
+package upgrades
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"walrelay/test/integration/fixture"
+)
+
+// An application calls the outbox_emit of a release, with the grants and prepared statements that it
+// had before the upgrade. No call fails, whether the new relay takes over before or after its migration.
+func TestMessagesAcrossAnUpgrade(t *testing.T) { testMessagesAcrossAnUpgrade(t, latestRelease) }
+
+func testMessagesAcrossAnUpgrade(t *testing.T, released program) {
+	t.Parallel()
+	for _, s := range []setting{
+		{"at-least-once", "wal", "keep", false}, {"at-least-once", "wal", "keep", true},
+		{"exactly-once", "wal", "keep", false}, {"exactly-once", "wal", "keep", true},
+	} {
+		t.Run(s.String(), func(t *testing.T) {
+			t.Parallel()
+			f := newTable(t, released, s.mode, s.delivery, fixture.Set("RELAY_AFTER_PUBLISH", s.after),
+				fixture.Set("RELAY_KEEP_DEAD_LETTERS", "true"), fixture.Set("REPLICATION_MESSAGE_PREFIX", "outbox"))
+			r := succession{f: f}
+			stream := func(p program) {
+				relay := r.begin(t, p).Ready(t)
+				fixture.Await(t, "the relay streams", func() bool { return strings.Contains(relay.Log(), `"msg":"streaming"`) })
+			}
+			migrate := func() {
+				current.command(t, f, "migrate", "up")
+				f.More(t, 50)
+			}
+			stream(released)
+
+			role, conn := f.DB.Name+"_shop", f.DB.Connect(t)
+			overloads := f.DB.Text(t, "SELECT string_agg(oid::regprocedure::text, ', ') FROM pg_proc WHERE proname = 'outbox_emit'")
+			_, err := conn.Exec(t.Context(),
+				fmt.Sprintf("CREATE ROLE %[1]s; GRANT EXECUTE ON FUNCTION %[2]s TO %[1]s; GRANT INSERT ON outbox TO %[1]s; SET ROLE %[1]s", role, overloads))
+			if err != nil {
+				t.Fatal(err)
+			}
+			stop := startWriter(t, conn, func(n int) (sql, key string) {
+				return []string{
+					"SELECT outbox_emit('Order', $2::text, 'Created', '{}', event_id => $1)",
+					"SELECT outbox_emit('Order', $2::text::int, 'Created', '{}'::jsonb, event_id => $1)",
+					insertSQL("outbox"),
+				}[n%3], fmt.Sprint(n % 4)
+			})
+			f.More(t, 50)
+
+			if s.migrated {
+				migrate()
+			}
+			r.runs.Stop(t)
+			stream(current)
+			f.More(t, 50)
+			if !s.migrated {
+				migrate()
+			}
+			for _, next := range []program{released, current} {
+				r.kill(t)
+				if next == fourthRelease { // UPGRADING.md#rollback-with-logical-messages
+					f.DB.Exec(t, "UPDATE walrelay_state SET paused_topics = paused_topics - '/messages', snapshot = substring(snapshot from '^[0-9:,]+') WHERE shard = 0")
+				}
+				stream(next)
+				f.More(t, 50)
+			}
+			r.end(t, stop())
+			if n := f.DB.Text(t, "SELECT count(*) FROM outbox_dead_letter"); n != "0" {
+				t.Errorf("%s events became dead letters", n)
+			}
+		})
+	}
+}
+
+// The release has recorded its prefix in walrelay_state, and a message waits in the slot.
+func TestMessageRecordOfTheLatestRelease(t *testing.T) {
+	t.Parallel()
+	f := newTable(t, latestRelease, "wal", "at-least-once", fixture.Set("RELAY_AFTER_PUBLISH", "keep"),
+		fixture.Set("RELAY_KEEP_DEAD_LETTERS", "true"), fixture.Set("REPLICATION_MESSAGE_PREFIX", "outbox"))
+	emit := func(payload string) { f.DB.Exec(t, "SELECT outbox_emit('Order', '1', 'Created', '"+payload+"')") }
+	old := fixture.Program(t, latestRelease.path(t), f.Environ(), "run").Ready(t)
+	emit("1")
+	f.Events(t, 1)
+	old.Stop(t)
+	if got := f.DB.Text(t, "SELECT paused_topics ? '/messages' FROM walrelay_state WHERE shard = 0"); got != "t" {
+		t.Fatal("the release has not stored its notice")
+	}
+	emit("2")
+
+	refused := fixture.Program(t, current.path(t), append(f.Environ(), "REPLICATION_MESSAGE_PREFIX="), "run")
+	if code := refused.Code(t); code == 0 || !strings.Contains(refused.Log(), "has logical messages with the prefix") {
+		t.Fatalf("without the prefix, the relay exits with %d:\n%s", code, refused.Log())
+	}
+	relay := fixture.Program(t, current.path(t), f.Environ(), "run").Ready(t)
+	f.Events(t, 2)
+	relay.Stop(t)
+	if got := f.ReadAll(t); len(got) != 2 || string(got[0].Value) != "1" || string(got[1].Value) != "2" {
+		t.Errorf("Kafka has %d records, want the messages 1 and 2", len(got))
+	}
+}
+
+// testMessagesStopIt rolls back to a release that lacks the prefix, while a message waits in the slot.
+func testMessagesStopIt(t *testing.T, released program) {
+	t.Parallel()
+	f := newTable(t, released, "wal", "at-least-once", fixture.Set("RELAY_AFTER_PUBLISH", "keep"))
+	withoutMessages := f.Environ()
+	if released == firstRelease { // with keep, it reads nothing that the relay can write
+		withoutMessages = append(withoutMessages, "RELAY_AFTER_PUBLISH=mark")
+	}
+	f.Setenv("RELAY_KEEP_DEAD_LETTERS", "true")
+	f.Setenv("REPLICATION_MESSAGE_PREFIX", "outbox")
+	current.command(t, f, "migrate", "up")
+	start := func() *fixture.Binary { return fixture.Program(t, current.path(t), f.Environ(), "run").Ready(t) }
+	start().Stop(t)
+	f.DB.Exec(t, "SELECT outbox_emit('Order', '1', 'Created', '{}')")
+
+	old := fixture.Program(t, released.path(t), withoutMessages, "run")
+	fixture.Await(t, "the release refuses to publish", func() bool {
+		return strings.Contains(old.Log(), "this table has logical messages") || strings.Contains(old.Log(), "would skip")
+	})
+	if old.Running() {
+		old.Kill(t)
+	}
+	relay := start()
+	f.Events(t, 1)
+	relay.Stop(t)
+}

@@ -1,0 +1,155 @@
+// The files releases_*_test.go test upgrades from and rollbacks to each release, on real servers and under
+// load: no event is lost or reordered, and duplicates appear only if the guarantees allow them.
+
+package upgrades
+
+import (
+	"flag"
+	"testing"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/relay"
+	"walrelay/test/harness"
+	"walrelay/test/harness/oracle"
+	"walrelay/test/integration/fixture"
+)
+
+var all = flag.Bool("all", false, "test every combination of settings, with five times as many upgrades")
+
+// program is the commit of a release, or current for the working tree.
+type program string
+
+const (
+	firstRelease  program = "a064659"
+	secondRelease program = "f59fa9e"
+	thirdRelease  program = "1162333"
+	fourthRelease program = fixture.FirstMessageRelease
+	latestRelease program = fixture.LatestRelease
+	current       program = "current"
+)
+
+func TestLatestRelease(t *testing.T) {
+	testRelease(t, latestRelease)
+	t.Run("waiting rows", func(t *testing.T) { testWaitingRows(t, latestRelease) })
+}
+
+func TestOlderReleases(t *testing.T) {
+	harness.Only(t, harness.Long)
+	for _, released := range []program{firstRelease, secondRelease} {
+		t.Run(string(released), func(t *testing.T) { testRelease(t, released) })
+	}
+	t.Run(string(thirdRelease), func(t *testing.T) {
+		testRelease(t, thirdRelease)
+		t.Run("waiting rows", func(t *testing.T) { testWaitingRows(t, thirdRelease) })
+	})
+	t.Run(string(fourthRelease), func(t *testing.T) {
+		testRelease(t, fourthRelease)
+		t.Run("waiting rows", func(t *testing.T) { testWaitingRows(t, fourthRelease) })
+		t.Run("emitted messages", func(t *testing.T) { testMessagesAcrossAnUpgrade(t, fourthRelease) })
+		t.Run("mixed deployment", func(t *testing.T) { testMixedDeployment(t, fourthRelease) })
+		t.Run("pooled tenants", func(t *testing.T) { testPooledTenants(t, fourthRelease) })
+		t.Run("slots of tenants", func(t *testing.T) { testTenantsKeepTheirSlots(t, fourthRelease) })
+	})
+}
+
+func testRelease(t *testing.T, released program) {
+	t.Run("under load", func(t *testing.T) { testUnderLoad(t, released) })
+	t.Run("dead letters", func(t *testing.T) { testDeadLetters(t, released) })
+	t.Run("unwritten dead letter", func(t *testing.T) { testUnwrittenLetter(t, released) })
+	t.Run("locked rows", func(t *testing.T) { testLockedRows(t, released) })
+	t.Run("messages", func(t *testing.T) { testMessagesStopIt(t, released) })
+}
+
+func TestKilledDuringModeChange(t *testing.T) {
+	harness.Only(t, harness.Long)
+	for _, released := range []program{firstRelease, secondRelease, fourthRelease, latestRelease} {
+		t.Run(string(released), func(t *testing.T) { testKilledDuringModeChange(t, released) })
+	}
+}
+
+func (p program) path(t *testing.T) string {
+	t.Helper()
+	if p == current {
+		return fixture.Build(t)
+	}
+	return fixture.Release(t, string(p))
+}
+
+// command runs a subcommand with the relay's settings.
+func (p program) command(t *testing.T, f *fixture.Fixture, args ...string) {
+	t.Helper()
+	if c := fixture.Program(t, p.path(t), f.Environ(), args...); c.Code(t) != 0 {
+		t.Fatalf("%s: walrelay %v: %s", p, args, c.Log())
+	}
+}
+
+// newTable creates an outbox with the released binary's migrations.
+func newTable(t *testing.T, released program, mode, delivery string, opts ...fixture.Option) *fixture.Fixture {
+	t.Helper()
+	f := fixture.New(t, append([]fixture.Option{fixture.Bare(), fixture.Set("RELAY_MODE", mode), fixture.Set("RELAY_DELIVERY", delivery),
+		fixture.Set("POLLING_INTERVAL", "50ms"), fixture.Set("REPLICATION_RETRY_INTERVAL", "1s")}, opts...)...)
+	current.path(t) // build before the load starts
+	released.command(t, f, "migrate", "up")
+	return f
+}
+
+// succession is the sequence of relays that have run on a table.
+type succession struct {
+	f    *fixture.Fixture
+	all  []term
+	runs *fixture.Binary // the most recently started relay
+}
+
+type term struct {
+	program program
+	since   time.Time
+	killed  bool
+}
+
+// begin starts a relay. The previous one must have exited.
+func (r *succession) begin(t *testing.T, p program) *fixture.Binary {
+	t.Helper()
+	path := p.path(t)
+	r.all = append(r.all, term{program: p, since: time.Now().Truncate(time.Millisecond)}) // as precise as Kafka's timestamps
+	r.runs = fixture.Program(t, path, r.f.Environ(), "run")
+	return r.runs
+}
+
+func (r *succession) kill(t *testing.T) {
+	t.Helper()
+	r.runs.Kill(t)
+	r.all[len(r.all)-1].killed = true
+}
+
+// end waits for the backlog, stops the last relay and checks the records. Duplicates are allowed
+// after a kill in at-least-once, and in exactly-once only from the first release.
+func (r *succession) end(t *testing.T, committed []oracle.Committed) {
+	t.Helper()
+	cfg := r.f.Config(t).Relay
+	if cfg.AfterPublish == checkpoint.Keep {
+		r.f.Confirmed(t)
+	} else {
+		r.f.Settled(t)
+	}
+	r.runs.Stop(t)
+	v := r.f.Verify(t, committed)
+	repeated := make([]int, len(r.all))
+	for _, c := range v.Repeated {
+		by := len(r.all) - 1
+		for by > 0 && c.At.Before(r.all[by].since) {
+			by--
+		}
+		repeated[by]++
+	}
+	for i, by := range r.all {
+		may := i > 0 && r.all[i-1].killed
+		if cfg.Delivery == relay.ExactlyOnce {
+			may = by.program == firstRelease
+		}
+		if repeated[i] > 0 && !may {
+			t.Errorf("relay %d, %s, has repeated %d events", i+1, by.program, repeated[i])
+		}
+	}
+	t.Logf("written %d, lost %d, repeated by each relay: %v", len(committed), len(v.Lost), repeated)
+}
