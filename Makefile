@@ -7,10 +7,12 @@ LDFLAGS  := -s -w -X main.version=$(VERSION)
 ARGS     ?=
 
 # The latest release, whose Go API must be preserved.
-RELEASE  := 5fc72c60
+RELEASE  := d74ce694
 
-# Build everything as it is released. A mix of settings would compile each package twice.
+# Build everything as it is released. A mix of settings would compile each package twice. With -trimpath, other
+# clones and the builds of earlier releases also share Go's build cache.
 export CGO_ENABLED := 0
+export GOFLAGS     := $(strip $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath)
 
 .DEFAULT_GOAL := help
 
@@ -26,18 +28,23 @@ demo: ## Run a local demo with live latencies: make demo ARGS='--for 15s'
 
 .PHONY: build
 build: ## Build a static bin/walrelay
-	$(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/walrelay ./cmd/walrelay
+	$(GO) build -ldflags '$(LDFLAGS)' -o bin/walrelay ./cmd/walrelay
 
 .PHONY: dist
 dist: ## Build archives, .deb, .rpm and checksums in dist/
 	$(GO) run ./packaging
 
-# Trade memory for less garbage collection in the compiler, the linters and the tests.
-test test-integration test-simulation test-extended lint dist: export GOGC := 400
+TARGETS := test-integration test-versions test-long test-chaos test-simulation test-race test-packaging test-examples \
+           test-debezium test-apicurio
 
-# UP starts the shared servers around a command. SUITE selects tests and prints progress.
+# Trade memory for less garbage collection in the compiler, the linters and the tests.
+test test-extended $(TARGETS) lint dist: export GOGC := 400
+
+# UP starts the shared servers around a command. SUITE builds and runs the tests of the named targets, and starts
+# PostgreSQL for them. Its file targets.go defines each target, and what CI leaves to make test-all.
 UP    := WALRELAY_BINARY='$(CURDIR)/.cache/walrelay' .cache/up
-SUITE := .cache/suite
+SUITE  = $(UP) -postgres=false $(WITHOUT) -- .cache/suite $(ARGS)
+test-chaos test-simulation test-race: WITHOUT := -kafka=false
 
 .PHONY: test-tools
 test-tools:
@@ -49,98 +56,36 @@ test-fast: ## Run the tests that need no server
 
 .PHONY: test
 test: test-tools ## Run the unit tests, a simulation and the main paths on PostgreSQL and Kafka
-	@SIM_RUNS=30 $(UP) -- $(SUITE) -quick -- $(ARGS) || { echo "make test: FAILED"; exit 1; }
+	@$(SUITE) quick || { echo "make test: FAILED"; exit 1; }
 	@echo "make test: ok"
-	@echo "make test-all adds: $(EXTENDED)"
 
-EXTENDED := lint apidiff vuln test-integration test-simulation test-versions test-race test-long test-chaos \
-            test-packaging test-examples test-debezium test-apicurio
-
-# WAITING targets leave cores idle while they wait for servers, outages and downloads. BACKGROUND
-# targets need only CPU and do not depend on timing, so they run meanwhile at a lower priority. The
-# others run alone.
-WAITING    := test-versions test-apicurio test-examples test-debezium test-long test-chaos
-BACKGROUND := test-simulation lint apidiff vuln
-ALONE      := $(filter-out $(WAITING) $(BACKGROUND),$(EXTENDED))
-
-# Runs the given targets in turn, continues after a failure, and appends their results to RESULTS.
-# CI may keep only the last lines of its output, so a failure's result includes its first errors.
-RESULTS := .cache/results
-define run-each
-failed=0; for target in $(1); do \
-  echo "==== make $$target"; began=$$(date +%s); result=ok; rm -f .cache/$$target.skipped .cache/$$target.passed; \
-  { $(2) $(MAKE) --no-print-directory $$target 2>&1 && touch .cache/$$target.passed; } | tee .cache/$$target.log; \
-  [ -e .cache/$$target.passed ] || { result=FAILED; failed=1; }; \
-  if [ -e .cache/$$target.skipped ]; then result=NOT-RUN; fi; \
-  printf '%-15s %-7s %4d s\n' $$target $$result $$(($$(date +%s) - began)) >> $(RESULTS); \
-  [ $$result != FAILED ] || grep -m 12 -e '_test\.go:[0-9]*: ' -e '--- FAIL' .cache/$$target.log | cut -c 1-400 | sed "s|^ *|  $$target: |" >> $(RESULTS); \
-done; exit $$failed
-endef
-
-.PHONY: test-all test-extended in-foreground in-background
-test-all: ## Run test and test-extended, as CI does
+.PHONY: test-all
+test-all: ## Run test and test-extended
 	+@failed=0; for target in test test-extended; do $(MAKE) --no-print-directory $$target || failed=1; done; exit $$failed
 
-test-extended: test-tools ## Run lint, apidiff, vuln and the test-* targets below
-	+@rm -f $(RESULTS); status=0; \
-	$(MAKE) --no-print-directory -j2 -k in-foreground in-background || status=1; \
-	cat .cache/background.log; \
-	($(call run-each,$(ALONE))) || status=1; \
-	cat $(RESULTS); exit $$status
-
-in-foreground:
-	+@$(call run-each,$(WAITING))
-
-in-background:
-	+@exec > .cache/background.log 2>&1; $(call run-each,$(BACKGROUND),nice -n 19)
-
-.PHONY: test-integration
-test-integration: test-tools ## Test every feature with Kafka and one PostgreSQL version
-	@$(UP) -- $(SUITE) -- $(ARGS)
-
-.PHONY: test-versions
-test-versions: test-tools ## Run the version-sensitive tests on the rest of PostgreSQL 14 to 19
-	@$(UP) -postgres=false -- $(SUITE) -name versions -- $(ARGS)
-
-SUITES := test-long test-packaging test-examples test-debezium test-apicurio
-.PHONY: $(SUITES)
+.PHONY: test-extended $(TARGETS)
+test-extended: ## Run lint, apidiff, vuln and the test-* targets below, all from one queue
+test-integration: ## Test every feature with Kafka and one PostgreSQL version
+test-versions: ## Run the version-sensitive tests on the rest of PostgreSQL 14 to 19
 test-long: ## Run the large and exhaustive tests, including upgrades from older releases
+test-chaos: ## Run 75 seconds of chaos for each relay mode and delivery mode, and a shorter run for the pool
+test-simulation: ## Run the simulation's main scenarios with the race detector, and all those that make test omits
+test-race: ## Run the engine's unit tests with the race detector
 test-packaging: ## Test the archive, the .deb, the image, the Helm chart and go install
 test-examples: ## Run the programs in examples/
 test-debezium: ## Test against a real Debezium
 test-apicurio: ## Test against a real schema registry
-$(SUITES): test-%: test-tools
-	@$(UP) -- $(SUITE) -name $* -- $(ARGS)
-
-# Packages whose goroutines share state.
-CONCURRENT := ./checkpoint ./polling ./relay ./replication ./router ./sink ./internal/engine/maintenance \
-              ./internal/engine/delivery ./internal/engine/pool ./internal/conn/statement ./internal/conn/walsender \
-              ./cmd/walrelay/internal/pipeline ./cmd/walrelay/internal/discovery ./test/pgfake
-RACE := CGO_ENABLED=1 $(GO) test -race -short -count=1 -vet=off -tags synctests -timeout 30m
-
-.PHONY: test-race
-test-race: ## Run the engine's unit tests with the race detector
-	$(RACE) $(CONCURRENT) $(ARGS)
-
-.PHONY: test-simulation
-test-simulation: test-tools ## Run the simulation's main scenarios with the race detector, and all those that make test omits
-	$(RACE) ./test/simulation -run 'TestScenarios|TestRegressions|TestPlanned$$' -timeout 60m $(ARGS)
-	@$(SUITE) -simulation -- -timeout 60m $(ARGS)
+test-extended $(TARGETS): test-%: test-tools
+	@$(SUITE) $*
 
 .PHONY: scenarios
 scenarios: ## Spread simulation scenarios over all generators: make scenarios RUNS=10000 SEED=1
 	$(GO) test -tags synctests -vet=off -count=1 -v -timeout 0 ./test/simulation -run TestAllGenerators \
 	  -sim.runs=$(or $(RUNS),10000) -sim.seed=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom))) $(ARGS)
 
-CHAOS := $(UP) -kafka=false -postgres=false -- $(GO) test ./test/chaos -run TestChaos -v -vet=off -timeout 24h
-
-.PHONY: test-chaos
-test-chaos: test-tools ## Run 75 seconds of chaos for each relay mode and delivery mode, and a shorter run for the pool
-	@$(CHAOS) -chaos.mode=wal,polling,auto,keep,messages,pool -chaos.for=75s $(ARGS)
-
 .PHONY: chaos
 chaos: test-tools ## Run ten minutes of chaos per delivery mode: make chaos ARGS='-chaos.mode=wal'
-	@$(CHAOS) -chaos.for=10m -chaos.seed=0 $(ARGS)
+	@$(UP) -kafka=false -postgres=false -- $(GO) test ./test/chaos -run TestChaos -v -vet=off -timeout 24h -chaos.for=10m -chaos.seed=0 $(ARGS)
 
 .PHONY: soak
 soak: ## Run an hour of faults with Patroni and three brokers: make soak ARGS='-soak.for=8h'
@@ -149,7 +94,7 @@ soak: ## Run an hour of faults with Patroni and three brokers: make soak ARGS='-
 
 .PHONY: race
 race: test-tools ## Run make test-integration with the race detector
-	@CGO_ENABLED=1 $(UP) -- $(SUITE) -- -race -timeout 60m $(ARGS)
+	@$(SUITE) -race integration
 
 .PHONY: lint
 lint: ## Run gofmt, go vet and staticcheck

@@ -6,12 +6,19 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"walrelay/internal/app/localdev"
 )
 
 // Endpoint is the address of a running PostgreSQL server, passed to tests in EnvPostgres.
 type Endpoint struct {
 	Major       int
 	TCP, Socket string // URLs of database postgres
+}
+
+// EndpointOf returns the address of a running server.
+func EndpointOf(s *localdev.Server) Endpoint {
+	return Endpoint{Major: s.Binaries().Major, TCP: s.URL("postgres"), Socket: s.SocketURL("postgres")}
 }
 
 // Endpoints is encoded in EnvPostgres as one "major TCP-URL socket-URL" line per server.

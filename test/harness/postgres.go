@@ -56,6 +56,17 @@ func Settings() map[string]string {
 	return map[string]string{"max_connections": "300", "max_replication_slots": "100", "max_wal_senders": "100"}
 }
 
+// StartShared starts a server for the tests of other processes, which find it in EnvPostgres. If that
+// version is unavailable, it adds an entry to the NOT RUN list and returns nil. progress may be nil.
+func StartShared(ctx context.Context, major int, progress func(localdev.Progress)) (*localdev.Server, error) {
+	binaries, err := findBinaries(ctx, major, progress)
+	if err != nil {
+		Note(fmt.Sprintf("tests on PostgreSQL %d", major), err.Error())
+		return nil, ctx.Err()
+	}
+	return StartPostgres(ctx, localdev.Options{Binaries: binaries, Settings: Settings(), NoSync: true})
+}
+
 // Postgres returns a shared server that runs with fsync=off. Use Fresh to restart the server or to
 // keep a transaction open, which blocks slot creation in all databases.
 func Postgres(t testing.TB, opts ...Option) *Server {
@@ -212,10 +223,7 @@ func binariesFor(t testing.TB, ctx context.Context, major int) localdev.Binaries
 	case major != 0 && !slices.Contains(majors, major):
 		Only(t, Versions)
 	}
-	binaries, err := localdev.Find(ctx, localConfig(), major)
-	if errors.Is(err, localdev.ErrNotFound) && mayFetch() {
-		binaries, err = localdev.Ensure(ctx, localConfig(), major, nil)
-	}
+	binaries, err := findBinaries(ctx, major, nil)
 	if err != nil {
 		what := "PostgreSQL"
 		if major != 0 {
@@ -224,4 +232,13 @@ func binariesFor(t testing.TB, ctx context.Context, major int) localdev.Binaries
 		Skip(t, t.Name()+" on "+what, err.Error())
 	}
 	return binaries
+}
+
+// findBinaries locates the PostgreSQL binaries, and downloads them if that is allowed.
+func findBinaries(ctx context.Context, major int, progress func(localdev.Progress)) (localdev.Binaries, error) {
+	binaries, err := localdev.Find(ctx, localConfig(), major)
+	if errors.Is(err, localdev.ErrNotFound) && mayFetch() {
+		return localdev.Ensure(ctx, localConfig(), major, progress)
+	}
+	return binaries, err
 }

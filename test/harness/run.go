@@ -34,6 +34,8 @@ const (
 	EnvVersions = "PG_VERSIONS"      // majors for EachVersion: "15,17" or "all"
 	EnvSuites   = "HARNESS_SUITES"   // suites to enable (see Only): "long,examples" or "all"
 	EnvStrict   = "HARNESS_STRICT"   // not empty: a missing tool or server fails the run
+
+	EnvLatestOnly = "HARNESS_LATEST_ONLY" // not empty: tests with a release before the latest are skipped
 )
 
 // shared holds the servers that all tests of this binary share.

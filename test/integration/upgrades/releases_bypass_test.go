@@ -7,20 +7,20 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
-// The latest release is killed during or after a bypass of its stalled walsender. The slot still holds the
+// The release 5fc72c60 is killed during or after a bypass of its stalled walsender. The slot still holds the
 // rows that it has published from the table, and only walrelay_state tells its successor to skip them.
-func TestBypassOfTheLatestRelease(t *testing.T) {
+func TestBypassOfTheFifthRelease(t *testing.T) {
 	t.Parallel()
 	const sleeping = "FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'"
 	server := harness.Fresh(t, harness.NoSync()) // a stall delays new slots, so the cases also run one at a time
 	for _, phase := range []string{"copying", "streaming"} {
 		t.Run(phase, func(t *testing.T) {
-			f := newTable(t, latestRelease, "auto", "at-least-once", fixture.On(server))
+			f := newTable(t, fifthRelease, "auto", "at-least-once", fixture.On(server))
 			await := func(sql string) { t.Helper(); f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", sql) }
 			w := f.Writer(t)
 			write := func() { fixture.Commit(t, w, fixture.Order("a"), fixture.Order("b"), fixture.Order("a")) }
 			r := succession{f: f}
-			r.begin(t, latestRelease).Ready(t)
+			r.begin(t, fifthRelease).Ready(t)
 			const walsender = "FROM pg_stat_replication r JOIN pg_replication_slots s ON s.active_pid = r.pid WHERE s.database = current_database()"
 			await("SELECT EXISTS (SELECT " + walsender + " AND r.state <> 'startup') AND EXISTS (SELECT FROM walrelay_state WHERE phase = 'streaming')")
 			write()
@@ -49,7 +49,7 @@ func TestBypassOfTheLatestRelease(t *testing.T) {
 				t.Fatalf("phase is %q, want %q", got, phase)
 			}
 
-			for i, next := range []program{current, latestRelease} {
+			for i, next := range []program{current, fifthRelease} {
 				if i > 0 {
 					r.runs.Stop(t)
 				}

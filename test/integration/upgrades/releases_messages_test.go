@@ -75,12 +75,19 @@ func testMessagesAcrossAnUpgrade(t *testing.T, released program) {
 }
 
 // The release has recorded its prefix in walrelay_state, and a message waits in the slot.
-func TestMessageRecordOfTheLatestRelease(t *testing.T) {
+func TestMessageRecordOfARelease(t *testing.T) {
 	t.Parallel()
-	f := newTable(t, latestRelease, "wal", "at-least-once", fixture.Set("RELAY_AFTER_PUBLISH", "keep"),
+	for _, released := range []program{fifthRelease, latestRelease} {
+		t.Run(string(released), func(t *testing.T) { testMessageRecord(t, released) })
+	}
+}
+
+func testMessageRecord(t *testing.T, released program) {
+	t.Parallel()
+	f := newTable(t, released, "wal", "at-least-once", fixture.Set("RELAY_AFTER_PUBLISH", "keep"),
 		fixture.Set("RELAY_KEEP_DEAD_LETTERS", "true"), fixture.Set("REPLICATION_MESSAGE_PREFIX", "outbox"))
 	emit := func(payload string) { f.DB.Exec(t, "SELECT outbox_emit('Order', '1', 'Created', '"+payload+"')") }
-	old := fixture.Program(t, latestRelease.path(t), f.Environ(), "run").Ready(t)
+	old := fixture.Program(t, released.path(t), f.Environ(), "run").Ready(t)
 	emit("1")
 	f.Events(t, 1)
 	old.Stop(t)

@@ -25,6 +25,7 @@ const (
 	secondRelease program = "f59fa9e"
 	thirdRelease  program = "1162333"
 	fourthRelease program = fixture.FirstMessageRelease
+	fifthRelease  program = "5fc72c60"
 	latestRelease program = fixture.LatestRelease
 	current       program = "current"
 )
@@ -34,23 +35,33 @@ func TestLatestRelease(t *testing.T) {
 	t.Run("waiting rows", func(t *testing.T) { testWaitingRows(t, latestRelease) })
 }
 
-func TestOlderReleases(t *testing.T) {
-	harness.Only(t, harness.Long)
-	for _, released := range []program{firstRelease, secondRelease} {
-		t.Run(string(released), func(t *testing.T) { testRelease(t, released) })
-	}
-	t.Run(string(thirdRelease), func(t *testing.T) {
-		testRelease(t, thirdRelease)
-		t.Run("waiting rows", func(t *testing.T) { testWaitingRows(t, thirdRelease) })
-	})
-	t.Run(string(fourthRelease), func(t *testing.T) {
-		testRelease(t, fourthRelease)
-		t.Run("waiting rows", func(t *testing.T) { testWaitingRows(t, fourthRelease) })
-		t.Run("emitted messages", func(t *testing.T) { testMessagesAcrossAnUpgrade(t, fourthRelease) })
-		t.Run("mixed deployment", func(t *testing.T) { testMixedDeployment(t, fourthRelease) })
-		t.Run("pooled tenants", func(t *testing.T) { testPooledTenants(t, fourthRelease) })
-		t.Run("slots of tenants", func(t *testing.T) { testTenantsKeepTheirSlots(t, fourthRelease) })
-	})
+func TestFirstRelease(t *testing.T) {
+	firstRelease.requireOlder(t)
+	testRelease(t, firstRelease)
+}
+
+func TestSecondRelease(t *testing.T) {
+	secondRelease.requireOlder(t)
+	testRelease(t, secondRelease)
+}
+
+func TestThirdRelease(t *testing.T) {
+	thirdRelease.requireOlder(t)
+	testRelease(t, thirdRelease)
+	t.Run("waiting rows", func(t *testing.T) { testWaitingRows(t, thirdRelease) })
+}
+
+func TestFourthRelease(t *testing.T) { testReleaseWithMessages(t, fourthRelease) }
+func TestFifthRelease(t *testing.T)  { testReleaseWithMessages(t, fifthRelease) }
+
+func testReleaseWithMessages(t *testing.T, released program) {
+	released.requireOlder(t)
+	testRelease(t, released)
+	t.Run("waiting rows", func(t *testing.T) { testWaitingRows(t, released) })
+	t.Run("emitted messages", func(t *testing.T) { testMessagesAcrossAnUpgrade(t, released) })
+	t.Run("mixed deployment", func(t *testing.T) { testMixedDeployment(t, released) })
+	t.Run("pooled tenants", func(t *testing.T) { testPooledTenants(t, released) })
+	t.Run("slots of tenants", func(t *testing.T) { testTenantsKeepTheirSlots(t, released) })
 }
 
 func testRelease(t *testing.T, released program) {
@@ -63,9 +74,16 @@ func testRelease(t *testing.T, released program) {
 
 func TestKilledDuringModeChange(t *testing.T) {
 	harness.Only(t, harness.Long)
-	for _, released := range []program{firstRelease, secondRelease, fourthRelease, latestRelease} {
+	for _, released := range []program{firstRelease, secondRelease, fourthRelease, fifthRelease, latestRelease} {
 		t.Run(string(released), func(t *testing.T) { testKilledDuringModeChange(t, released) })
 	}
+}
+
+// requireOlder assigns the test of an older release to make test-long, and builds the release.
+func (p program) requireOlder(t *testing.T) {
+	t.Helper()
+	harness.Only(t, harness.Long)
+	p.path(t)
 }
 
 func (p program) path(t *testing.T) string {
@@ -87,9 +105,10 @@ func (p program) command(t *testing.T, f *fixture.Fixture, args ...string) {
 // newTable creates an outbox with the released binary's migrations.
 func newTable(t *testing.T, released program, mode, delivery string, opts ...fixture.Option) *fixture.Fixture {
 	t.Helper()
+	released.path(t) // build both before the load starts
+	current.path(t)
 	f := fixture.New(t, append([]fixture.Option{fixture.Bare(), fixture.Set("RELAY_MODE", mode), fixture.Set("RELAY_DELIVERY", delivery),
 		fixture.Set("POLLING_INTERVAL", "50ms"), fixture.Set("REPLICATION_RETRY_INTERVAL", "1s")}, opts...)...)
-	current.path(t) // build before the load starts
 	released.command(t, f, "migrate", "up")
 	return f
 }

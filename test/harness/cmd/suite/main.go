@@ -1,9 +1,12 @@
-// Suite runs one of the test suites (see harness.Suite) and prints progress. Run it from the root
-// of the repository; arguments after "--" are passed to go test.
+// Suite runs the tests of one or more targets from a single queue, and reports the time of each target.
+// Run it from the root of the repository, under harness/cmd/up, which provides Kafka.
 //
-//	go run ./test/harness/cmd/suite -quick                # the tests of make test
-//	go run ./test/harness/cmd/suite                       # the tests of make test-integration
-//	go run ./test/harness/cmd/suite -name versions -list  # what make test-versions selects
+//	suite quick                           # the tests of make test
+//	suite -run TestSavepoint integration  # one test of make test-integration
+//	suite -list versions                  # what make test-versions selects
+//
+// It builds each test binary once. Most tests wait for servers and for the relay's timers, so each test that
+// needs a server runs in a process of its own, and as many run at once as the processors allow.
 package main
 
 import (
@@ -12,108 +15,67 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"os/exec"
-	"runtime"
-	"slices"
-	"strconv"
+	"os/signal"
 	"strings"
-
-	"walrelay/internal/app/localdev"
-	"walrelay/test/harness"
+	"syscall"
 )
 
+// workDir holds the test binaries, and the logs and times of the last run.
+const workDir = ".cache/tests"
+
+// options are the flags.
+type options struct {
+	run                     string
+	ci, race, list, verbose bool
+}
+
 func main() {
-	name := flag.String("name", "", "suite to run; empty for all tests that belong to no suite")
-	quick := flag.Bool("quick", false, "run the fixed selection of make test")
-	simulated := flag.Bool("simulation", false, "run the simulation's tests that make test omits")
-	list := flag.Bool("list", false, "print the selected tests instead of running them")
+	var o options
+	flag.StringVar(&o.run, "run", "", "run only the tests that match this `pattern`, as in go test")
+	flag.BoolVar(&o.ci, "ci", false, "omit the checks that CI leaves to make test-all")
+	flag.BoolVar(&o.race, "race", false, "build all tests with the race detector")
+	flag.BoolVar(&o.list, "list", false, "print the selected tests instead of running them")
+	flag.BoolVar(&o.verbose, "v", false, "also print the output of tests that pass")
 	flag.Parse()
-	suite := harness.Suite(*name)
-	selected, err := selectTests(suite)
-	switch {
-	case err != nil:
-	case *list:
-		for _, s := range selected {
-			fmt.Println(s.path, strings.Join(s.tests, " "))
-		}
-	case *quick:
-		err = runQuick(selected)
-	case *simulated:
-		err = runSimulation()
-	case suite == "":
-		err = runIntegration(selected)
-	case suite == harness.Versions:
-		err = runVersions(selected)
-	default:
-		err = goTest(selected, nil, harness.EnvSuites+"="+*name)
-	}
-	if err != nil {
+	if err := run(o, flag.Args()); err != nil {
 		fmt.Fprintln(os.Stderr, "suite:", err)
 		os.Exit(1)
 	}
 }
 
-// runVersions runs the tests once for each major in PG_VERSIONS, or by default for each supported
-// major that make test-integration does not use. Tests that pin a major run in the first pass.
-func runVersions(selected []selection) error {
-	majors, err := harness.Majors(context.Background())
+func run(o options, names []string) (err error) {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	plan, err := newPlan(ctx, o)
 	if err != nil {
 		return err
 	}
-	if os.Getenv(harness.EnvVersions) == "" {
-		var others []int
-		for _, r := range localdev.Releases() {
-			if !slices.Contains(majors, r.Major) {
-				others = append(others, r.Major)
-			}
+	selections, err := plan.selections(names)
+	if err != nil {
+		return err
+	}
+	r := newReport(os.Stdout, o.verbose)
+	built, err := build(ctx, selections)
+	if err != nil {
+		return err
+	}
+	r.add(built)
+	jobs, err := expand(ctx, selections, o.run)
+	if err != nil {
+		return err
+	}
+	if o.list {
+		for _, j := range jobs {
+			fmt.Println(j, strings.Join(j.tests, " "))
 		}
-		majors = others
-	}
-	var errs []error
-	suites := string(harness.Versions)
-	for _, major := range majors {
-		fmt.Printf("PostgreSQL %d\n", major)
-		if err := goTest(selected, nil, harness.EnvSuites+"="+suites, harness.EnvVersions+"="+strconv.Itoa(major)); err != nil {
-			errs = append(errs, fmt.Errorf("PostgreSQL %d: %w", major, err))
-		}
-		suites = ""
-	}
-	return errors.Join(errs...)
-}
-
-// goTest runs the simulation separately, because it needs the build tag that makes franz-go's
-// mutexes work in virtual time. All other tests use franz-go as it is released.
-func goTest(selected []selection, flags []string, environ ...string) error {
-	i := slices.IndexFunc(selected, func(s selection) bool { return s.path == simulation })
-	if i < 0 {
-		return goTestWithFlags(selected, flags, environ)
-	}
-	others := slices.Concat(selected[:i], selected[i+1:])
-	return errors.Join(goTestWithFlags(others, flags, environ), goTestWithFlags(selected[i:i+1], append(flags, "-tags=synctests"), environ))
-}
-
-func goTestWithFlags(selected []selection, flags, environ []string) error {
-	if len(selected) == 0 {
 		return nil
 	}
-	fmt.Printf("testing %d packages, starting with %s\n", len(selected), selected[0].path)
-	// Integration tests mostly wait for servers, so run two packages per core.
-	args := []string{"test", "-json", "-count=1", "-vet=off", "-timeout=30m", "-p", strconv.Itoa(2 * runtime.NumCPU())}
-	var tests []string
-	for _, s := range selected {
-		args, tests = append(args, s.path), append(tests, s.tests...)
-	}
-	if len(tests) > 0 {
-		args = append(args, "-run", "^("+strings.Join(tests, "|")+")$")
-	}
-	cmd := exec.Command("go", slices.Concat(args, flags, flag.Args())...)
-	cmd.Env, cmd.Stderr = append(os.Environ(), environ...), os.Stderr
-	events, err := cmd.StdoutPipe()
-	if err != nil {
+	var servers serverPool
+	defer func() { err = errors.Join(err, servers.close()) }()
+	if err := resetLogs(); err != nil {
 		return err
 	}
-	if err := cmd.Start(); err != nil {
-		return err
-	}
-	return errors.Join(report(os.Stdout, events, len(selected)), cmd.Wait())
+	r.expect(jobs)
+	runQueue(ctx, jobs, busyProcessors(), func(j job) { r.add(j.run(ctx, &servers)) })
+	return errors.Join(ctx.Err(), r.finish(plan.omitted))
 }

@@ -1,126 +1,143 @@
 package main
 
 import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
-	"go/ast"
-	"go/parser"
-	"go/token"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
-
-	"walrelay/test/harness"
 )
 
-// selection is a package and the tests to run in it; none means all.
-type selection struct {
-	path  string
-	tests []string
+// testPackage is a package that has tests. The exported fields come from go list.
+type testPackage struct {
+	ImportPath, Dir           string
+	TestGoFiles, XTestGoFiles []string
+
+	usesHarness bool // its tests import the harness, directly or not
+	shortened   bool // -short may omit some of its tests
 }
 
-// slowest lists the slow packages in ascending order of duration. They start first, so that none is
-// left running alone at the end.
-var slowest = []string{"polling", "replay", "exactlyonce", "scenarios", "keep", "doctor", "pool", "shards", "rows",
-	"faults", "takeover", "pipelines", "environment", "matrix", "deadletter", "handover"}
+func (t *testPackage) name() string { return strings.TrimPrefix(t.ImportPath, "walrelay/") }
 
-func rank(s selection) int {
-	return slices.Index(slowest, strings.TrimPrefix(s.path, "walrelay/test/integration/"))
-}
-
-func selectTests(suite harness.Suite) ([]selection, error) {
-	cmd := exec.Command("go", "list", "-f", "{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}} {{.Dir}}{{end}}", "./...")
+func listPackages(ctx context.Context) ([]*testPackage, error) {
+	cmd := exec.CommandContext(ctx, "go", "list", "-test", "-json=ImportPath,Dir,TestGoFiles,XTestGoFiles,Deps", "./...")
 	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
 		return nil, fmt.Errorf("list packages: %w", err)
 	}
-	var selected []selection
-	for line := range strings.Lines(string(out)) {
-		importPath, dir, _ := strings.Cut(strings.TrimSpace(line), " ")
-		s := selection{path: importPath}
-		if suite != "" {
-			s.tests, err = members(dir, suite)
+	listed := map[string]*testPackage{}
+	var packages []*testPackage
+	for decoder := json.NewDecoder(bytes.NewReader(out)); decoder.More(); {
+		var entry struct {
+			testPackage
+			Deps []string
+		}
+		if err := decoder.Decode(&entry); err != nil {
+			return nil, fmt.Errorf("read the output of go list: %w", err)
+		}
+		listed[entry.ImportPath] = &entry.testPackage
+		path, isBinary := strings.CutSuffix(entry.ImportPath, ".test") // listed after its package
+		if !isBinary {
+			continue
+		}
+		t := listed[path]
+		t.usesHarness = slices.ContainsFunc(entry.Deps, func(dep string) bool { return strings.Fields(dep)[0] == "walrelay/test/harness" })
+		t.shortened = t.usesHarness
+		for _, name := range slices.Concat(t.TestGoFiles, t.XTestGoFiles) {
+			source, err := os.ReadFile(filepath.Join(t.Dir, name))
 			if err != nil {
 				return nil, err
 			}
-			if len(s.tests) == 0 {
-				continue
-			}
+			t.shortened = t.shortened || bytes.Contains(source, []byte("testing.Short"))
 		}
-		selected = append(selected, s)
+		packages = append(packages, t)
 	}
-	if len(selected) == 0 {
-		return nil, fmt.Errorf("no test belongs to suite %q: see harness.Only", suite)
-	}
-	slices.SortStableFunc(selected, func(a, b selection) int {
-		return rank(b) - rank(a)
-	})
-	return selected, nil
+	return packages, nil
 }
 
-// members returns the tests in dir that refer to the suite, directly or through other declarations
-// in the package's test files. Deriving this from the source means that no list can go stale.
-// References are resolved by name, which may select a test too many.
-func members(dir string, suite harness.Suite) ([]string, error) {
-	files, err := filepath.Glob(filepath.Join(dir, "*_test.go"))
+// selection is some tests of one package and the way to run them, or else a command.
+type selection struct {
+	target  string
+	variant string // distinguishes several runs of the same tests
+	command []string
+
+	pkg             *testPackage
+	race, synctests bool     // how to build it; synctests makes franz-go's mutexes work in virtual time
+	tests           []string // none means all
+	except          []string
+	flags, environ  []string
+
+	separately bool // each test runs in its own process
+	major      int  // the version of the PostgreSQL server that each process gets; 0 for none
+	background bool // it only computes, and no result depends on timing
+}
+
+// expand turns the selections into jobs. pattern selects tests as the flag -run of go test does.
+func expand(ctx context.Context, selections []selection, pattern string) ([]job, error) {
+	top, subtests, _ := strings.Cut(pattern, "/")
+	wanted, err := regexp.Compile(top)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("-run: %w", err)
 	}
-	users := map[string][]string{} // name to the declarations that refer to it
-	var reached []string
-	usesHarness := false
-	scan := func(name string, declaration ast.Node) {
-		ast.Inspect(declaration, func(n ast.Node) bool {
-			switch n := n.(type) {
-			case *ast.Ident:
-				users[n.Name] = append(users[n.Name], name)
-				usesHarness = usesHarness || n.Name == "harness" || n.Name == "fixture"
-			case *ast.SelectorExpr:
-				if refersTo(n, suite) && !slices.Contains(reached, name) {
-					reached = append(reached, name)
-				}
+	var jobs []job
+	listed := map[string][]string{} // by binary
+	for _, s := range selections {
+		if s.pkg == nil {
+			if pattern == "" {
+				jobs = append(jobs, job{selection: s})
 			}
-			return true
-		})
-	}
-	for _, name := range files {
-		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
+			continue
+		}
+		if listed[s.binary()] == nil {
+			listed[s.binary()], err = listTests(ctx, s)
+			if err != nil {
+				return nil, err
+			}
+		}
+		tests, err := s.choose(listed[s.binary()], wanted)
 		if err != nil {
 			return nil, err
 		}
-		ast.Inspect(file, func(n ast.Node) bool {
-			switch n := n.(type) {
-			case *ast.FuncDecl:
-				scan(n.Name.Name, n)
-			case *ast.ValueSpec:
-				for _, variable := range n.Names {
-					scan(variable.Name, n)
-				}
-			default:
-				return true
-			}
-			return false
-		})
-	}
-	for i := 0; i < len(reached); i++ {
-		for _, user := range users[reached[i]] {
-			if !slices.Contains(reached, user) {
-				reached = append(reached, user)
-			}
+		size := max(1, len(tests))
+		if s.separately {
+			size = 1
+		}
+		for s.tests = range slices.Chunk(tests, size) {
+			jobs = append(jobs, job{selection: s, subtests: subtests})
 		}
 	}
-	slices.Sort(reached)
-	return slices.DeleteFunc(reached, func(name string) bool { return !usesHarness || !strings.HasPrefix(name, "Test") }), nil
+	if len(jobs) == 0 {
+		return nil, errors.New("no test is selected")
+	}
+	return jobs, nil
 }
 
-// refersTo reports whether e names the suite. A test that chooses or inspects the server's major
-// version is version-sensitive without naming the suite.
-func refersTo(e *ast.SelectorExpr, suite harness.Suite) bool {
-	if suite == harness.Versions && slices.Contains([]string{"EachVersion", "Major", "Majors"}, e.Sel.Name) {
-		return true
+func listTests(ctx context.Context, s selection) ([]string, error) {
+	cmd := exec.CommandContext(ctx, s.binary(), "-test.list=^(Test|Example|Fuzz)")
+	cmd.Dir, cmd.Stderr = s.pkg.Dir, os.Stderr
+	out, err := cmd.Output()
+	if err != nil {
+		return nil, fmt.Errorf("list the tests of %s: %w", s.pkg.name(), err)
 	}
-	pkg, ok := e.X.(*ast.Ident)
-	return ok && pkg.Name == "harness" && strings.ToLower(e.Sel.Name) == string(suite)
+	return regexp.MustCompile(`(?m)^(Test|Example|Fuzz)\w*$`).FindAllString(string(out), -1), nil
+}
+
+// choose returns the selected tests among those that the package has. A name that the package lacks is an
+// error, because a renamed test would otherwise silently leave its target.
+func (s selection) choose(all []string, wanted *regexp.Regexp) ([]string, error) {
+	for _, name := range slices.Concat(s.tests, s.except) {
+		if !slices.Contains(all, name) {
+			return nil, fmt.Errorf("the target %s names %s, which %s does not have", s.target, name, s.pkg.name())
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(all), func(name string) bool {
+		return len(s.tests) > 0 && !slices.Contains(s.tests, name) || slices.Contains(s.except, name) || !wanted.MatchString(name)
+	}), nil
 }

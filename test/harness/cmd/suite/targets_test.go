@@ -27,40 +27,102 @@ func matches(pattern, text string) (all []string) {
 	return all
 }
 
-// CI runs make test and the targets in EXTENDED, so a suite or target that is missing there never runs.
+func testPlan(t *testing.T, o options) *plan {
+	t.Helper()
+	t.Chdir(root)
+	packages, err := listPackages(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &plan{options: o, packages: packages, major: 15, others: []int{14, 16, 17, 18, 19}}
+}
+
+func selectAll(t *testing.T, p *plan) []selection {
+	t.Helper()
+	selections, err := p.selections(append([]string{"quick"}, extended...))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return selections
+}
+
+// CI runs make test and the targets in extended, so a suite or target that is missing there never runs.
 func TestCIRunsEveryTarget(t *testing.T) {
 	for _, target := range []string{"test", "test-extended"} {
 		if !strings.Contains(read(t, ".ci/run"), "\nmake "+target+" ") {
 			t.Errorf(".ci/run does not run make %s", target)
 		}
 	}
-	makefile := read(t, "Makefile")
-	extended := strings.Fields(strings.Join(matches(`(?m)^EXTENDED :=(.*)`, makefile), " "))
 	suites := matches(`(?m)^\t\w+ +Suite = "(\w+)"`, read(t, "test/harness/suite.go"))
 	if len(suites) == 0 {
 		t.Fatal("no suite was found in test/harness/suite.go")
 	}
-	for _, name := range slices.Concat(suites, []string{"integration", "simulation", "chaos"}, matches(`(?m)^test-(\w+):.*## `, makefile)) {
-		if !slices.Contains(extended, "test-"+name) && !slices.Contains([]string{"fast", "all", "extended"}, name) {
-			t.Errorf("make test-%s is not in EXTENDED, so CI does not run it", name)
+	for _, name := range slices.Concat(suites, matches(`(?m)^test-(\w+):.*## `, read(t, "Makefile"))) {
+		if !slices.Contains(extended, name) && !slices.Contains([]string{"fast", "all", "extended"}, name) {
+			t.Errorf("%s is not in extended, so CI does not run it", name)
 		}
 	}
 }
 
 // The targets select from "go list ./...", which omits other modules and files with build tags.
 func TestCIRunsEveryPackage(t *testing.T) {
-	t.Chdir(root)
-	selected, err := selectTests("")
-	if err != nil {
-		t.Fatal(err)
-	}
+	selections := selectAll(t, testPlan(t, options{ci: true}))
 	files, err := exec.Command("git", "ls-files", "*_test.go").Output()
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, dir := range slices.Compact(matches(`(?m)^(.*)/[^/\n]*$`, string(files))) {
-		if !slices.ContainsFunc(selected, func(s selection) bool { return s.path == "walrelay/"+dir }) {
-			t.Errorf("no target runs the tests in %s", dir)
+		inFull := func(s selection) bool {
+			return s.pkg != nil && s.pkg.name() == dir && len(s.tests) == 0 && !(s.pkg.shortened && slices.Contains(s.flags, "-test.short"))
 		}
+		if !slices.ContainsFunc(selections, inFull) {
+			t.Errorf("no target runs all tests in %s", dir)
+		}
+	}
+}
+
+func TestCILeavesAFixedList(t *testing.T) {
+	p := testPlan(t, options{})
+	all := selectAll(t, p)
+	if len(p.omitted) > 0 {
+		t.Errorf("make test-all omits %q", p.omitted)
+	}
+	p.ci = true
+	inCI := selectAll(t, p)
+	var left []string
+	for _, s := range all {
+		if !slices.ContainsFunc(inCI, func(c selection) bool { return c.target == s.target && c.variant == s.variant && c.pkg == s.pkg }) {
+			left = append(left, strings.TrimSpace(s.target+" "+s.variant))
+		}
+	}
+	want := []string{"chaos wal,exactly-once", "chaos polling,exactly-once", "chaos auto,exactly-once", "chaos keep,exactly-once",
+		"chaos messages,exactly-once", "apicurio", "versions postgres-16", "versions postgres-17", "versions postgres-18"}
+	if left = slices.Compact(left); !slices.Equal(left, want) {
+		t.Errorf("CI leaves %q, want %q", left, want)
+	}
+	for _, what := range []string{"exactly-once", "Apicurio", "PostgreSQL 17", "releases before the latest"} {
+		if !strings.Contains(strings.Join(p.omitted, "\n"), what) {
+			t.Errorf("CI does not report that it leaves %s: %q", what, p.omitted)
+		}
+	}
+}
+
+func TestChoose(t *testing.T) {
+	all, everything := []string{"TestA", "TestB", "TestC"}, regexp.MustCompile("")
+	for _, c := range []struct {
+		s       selection
+		pattern string
+		want    string
+	}{
+		{selection{}, "", "TestA TestB TestC"},
+		{selection{except: []string{"TestB"}}, "", "TestA TestC"},
+		{selection{tests: []string{"TestA", "TestB"}}, "B|C", "TestB"},
+	} {
+		if got, err := c.s.choose(all, regexp.MustCompile(c.pattern)); err != nil || strings.Join(got, " ") != c.want {
+			t.Errorf("got %v, %v; want %s", got, err, c.want)
+		}
+	}
+	if _, err := (selection{pkg: &testPackage{}, tests: []string{"TestRenamed"}}).choose(all, everything); err == nil {
+		t.Error("a test that does not exist was accepted")
 	}
 }

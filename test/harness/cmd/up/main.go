@@ -100,7 +100,7 @@ func (s *servers) start(ctx context.Context, postgres, kafka, fetch bool) error 
 			harness.Note("tests with PostgreSQL", "none is installed and nothing may be fetched")
 		}
 		for _, major := range majors {
-			group.Go(func() error { return s.startPostgres(ctx, major, fetch) })
+			group.Go(func() error { return s.startPostgres(ctx, major) })
 		}
 	}
 	if err := group.Wait(); err != nil {
@@ -108,9 +108,7 @@ func (s *servers) start(ctx context.Context, postgres, kafka, fetch bool) error 
 	}
 	var endpoints harness.Endpoints
 	for _, server := range s.postgres {
-		endpoints = append(endpoints, harness.Endpoint{
-			Major: server.Binaries().Major, TCP: server.URL("postgres"), Socket: server.SocketURL("postgres"),
-		})
+		endpoints = append(endpoints, harness.EndpointOf(server))
 		logf("%s on port %d", server.Binaries(), server.Port())
 	}
 	os.Setenv(harness.EnvPostgres, endpoints.String())
@@ -136,22 +134,14 @@ func (s *servers) startKafka(ctx context.Context, fetch bool) error {
 	return nil
 }
 
-func (s *servers) startPostgres(ctx context.Context, major int, fetch bool) error {
+func (s *servers) startPostgres(ctx context.Context, major int) error {
 	cfg := localdev.Config{Bin: os.Getenv("PG_BIN"), Repository: os.Getenv("PG_REPOSITORY"), Cache: os.Getenv("WALRELAY_CACHE")}
-	binaries, err := localdev.Find(ctx, cfg, major)
-	if errors.Is(err, localdev.ErrNotFound) && fetch {
-		binaries, err = localdev.Ensure(ctx, cfg, major, func(p localdev.Progress) {
-			if p.Elapsed == 0 || p.Done {
-				logf("%s", p)
-			}
-		})
-	}
-	if err != nil {
-		harness.Note(fmt.Sprintf("tests on PostgreSQL %d", major), err.Error())
-		return ctx.Err()
-	}
-	server, err := harness.StartPostgres(ctx, localdev.Options{Binaries: binaries, Settings: harness.Settings(), NoSync: true})
-	if err != nil {
+	server, err := harness.StartShared(ctx, major, func(p localdev.Progress) {
+		if p.Elapsed == 0 || p.Done {
+			logf("%s", p)
+		}
+	})
+	if server == nil {
 		return err
 	}
 	s.Lock()

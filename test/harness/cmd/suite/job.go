@@ -1,0 +1,117 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"walrelay/test/harness"
+)
+
+const logDir = workDir + "/logs"
+
+// job is one process. Its selection names the tests that it runs.
+type job struct {
+	selection
+	subtests string // a pattern; empty for all
+}
+
+// String is unique within a run.
+func (j job) String() string {
+	words := []string{j.target, j.variant}
+	if j.pkg != nil {
+		words = append(words, j.pkg.name())
+	}
+	if j.separately {
+		words = append(words, j.tests[0])
+	}
+	return strings.Join(slices.DeleteFunc(words, func(word string) bool { return word == "" }), " ")
+}
+
+// result describes a job that has ended.
+type result struct {
+	job
+	began, ended time.Time
+	cpu          time.Duration // includes the relays and private servers, but not the shared servers
+	output       string
+	err          error
+}
+
+func resetLogs() error { return errors.Join(os.RemoveAll(logDir), os.MkdirAll(logDir, 0o755)) }
+
+func (j job) logPath() string {
+	return filepath.Join(logDir, strings.NewReplacer(" ", "_", "/", "-").Replace(j.String())+".log")
+}
+
+// arguments returns the job's command line.
+func (j job) arguments() []string {
+	args, limit := j.command, 20*time.Minute
+	if j.background || j.race {
+		limit = time.Hour
+	}
+	if j.pkg != nil {
+		pattern := "^(" + strings.Join(j.tests, "|") + ")$"
+		if j.subtests != "" {
+			pattern += "/" + j.subtests
+		}
+		args = append([]string{j.binary(), "-test.v", "-test.paniconexit0", "-test.timeout=" + limit.String(), "-test.run=" + pattern}, j.flags...)
+		if j.separately {
+			args = append(args, "-test.parallel=4")
+		}
+	}
+	if j.background {
+		return append([]string{"nice", "-n", "19"}, args...)
+	}
+	return args
+}
+
+func (j job) run(ctx context.Context, servers *serverPool) result {
+	r := result{job: j, began: time.Now()}
+	r.err = r.execute(ctx, servers)
+	r.ended = time.Now()
+	return r
+}
+
+func (r *result) execute(ctx context.Context, servers *serverPool) error {
+	// A file rather than a pipe, which a server that outlives a crashed test would hold open.
+	log, err := os.Create(r.logPath())
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	args := r.arguments()
+	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
+	cmd.Stdout, cmd.Stderr, cmd.Env = log, log, append(os.Environ(), r.environ...)
+	if r.pkg != nil {
+		cmd.Dir = r.pkg.Dir
+		cmd.Env = append(cmd.Env, "PWD="+cmd.Dir)
+	}
+	server, err := servers.acquire(ctx, r.major)
+	if err != nil {
+		return err
+	}
+	if server != nil {
+		cmd.Env = append(cmd.Env, harness.EnvPostgres+"="+harness.Endpoints{harness.EndpointOf(server)}.String())
+	}
+	failure := cmd.Run()
+	if cmd.ProcessState != nil {
+		r.cpu = cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+	}
+	switch {
+	case server == nil:
+	case failure == nil:
+		servers.release(server)
+	default: // the test may have left a lock or a slot behind
+		fmt.Fprintln(log, "log of PostgreSQL kept:", harness.KeepLog(server.LogPath(), r.String()))
+		failure = errors.Join(failure, server.Close())
+	}
+	output, err := os.ReadFile(r.logPath())
+	r.output = string(output)
+	return errors.Join(failure, err)
+}

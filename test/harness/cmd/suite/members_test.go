@@ -1,0 +1,30 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"walrelay/test/harness"
+)
+
+func TestMembers(t *testing.T) {
+	const source = `package p
+func TestDirect(t *T)   { harness.Only(t, harness.Long) }
+func TestIndirect(t *T) { cases[0](t) }
+func TestVersion(t *T)  { if harness.Postgres(t).Major > 15 {} }
+func TestPlain(t *T)    { other.Long() }
+func helper(t *T)       { harness.Only(t, harness.Long) }
+var cases = []func(*T){helper}`
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "p_test.go"), []byte(source), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	for suite, want := range map[harness.Suite]string{"long": "TestDirect TestIndirect", "versions": "TestVersion", "examples": ""} {
+		if got, err := members(dir, suite); err != nil || strings.Join(got, " ") != want {
+			t.Errorf("%s: got %v, %v; want %s", suite, got, err, want)
+		}
+	}
+}
+

@@ -1,0 +1,42 @@
+package main
+
+import (
+	"runtime"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestQueueFollowsTheLoad(t *testing.T) {
+	cpus := runtime.NumCPU()
+	for load, want := range map[float64]int{0.1: maxJobsPerCPU * cpus, 1: 2 * cpus} {
+		synctest.Test(t, func(t *testing.T) {
+			jobs := make([]job, 20*cpus)
+			jobs[0].background, jobs[1].background = true, true
+			var mu sync.Mutex
+			running, peak, ended := map[bool]int{}, map[bool]int{}, 0
+			runQueue(t.Context(), jobs, func() float64 { return load }, func(j job) {
+				mu.Lock()
+				running[j.background]++
+				peak[j.background] = max(peak[j.background], running[j.background])
+				mu.Unlock()
+				time.Sleep(time.Hour) // virtual time
+				mu.Lock()
+				defer mu.Unlock()
+				running[j.background]--
+				ended++
+			})
+			if ended != len(jobs) || peak[false] != want || peak[true] != 1 {
+				t.Errorf("load %v: %d of %d jobs ran, at most %d at once and %d in the background; want %d and 1",
+					load, ended, len(jobs), peak[false], peak[true], want)
+			}
+		})
+	}
+}
+
+func TestQueueShrinksUnderLoad(t *testing.T) {
+	if got := nextLimit(10, 10, 2, 1); got != 9 {
+		t.Errorf("at full load, the limit for 10 running jobs is %d, want 9", got)
+	}
+}

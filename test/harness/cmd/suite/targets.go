@@ -1,0 +1,257 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"walrelay/internal/app/localdev"
+	"walrelay/test/harness"
+)
+
+// extended lists what make test-all runs after make test. The queue keeps this order, so the targets with
+// the longest tests come first, and none of those is left running alone at the end.
+var extended = []string{"chaos", "debezium", "packaging", "examples", "long", "apicurio", "integration", "versions", "race",
+	"lint", "apidiff", "vuln", "simulation"}
+
+const (
+	simulation = "walrelay/test/simulation"
+	chaos      = "walrelay/test/chaos"
+	delivery   = "walrelay/test/integration/delivery"
+)
+
+var (
+	// The tests of delivery and of the simulation that make test runs.
+	smokeTests     = []string{"TestFirstEvent", "TestKillNineWithDefaults", "TestSlotLoss", "TestDeadLetter"}
+	quickScenarios = []string{"TestScenarios", "TestRegressions"}
+
+	// sourceChecks are the packages below test that make test runs.
+	sourceChecks = []string{"test/apidiff", "test/settings", "test/style"}
+
+	// concurrent are the packages whose goroutines share state.
+	concurrent = []string{"checkpoint", "polling", "relay", "replication", "router", "sink", "internal/engine/maintenance",
+		"internal/engine/delivery", "internal/engine/pool", "internal/conn/statement", "internal/conn/walsender",
+		"cmd/walrelay/internal/pipeline", "cmd/walrelay/internal/discovery", "test/pgfake"}
+)
+
+// plan decides what each target runs.
+type plan struct {
+	options
+	packages []*testPackage
+	major    int      // the PostgreSQL version of all tests; 0 if there is none
+	others   []int    // the further versions of the version-sensitive tests
+	omitted  []string // what -ci has left out
+}
+
+func newPlan(ctx context.Context, o options) (*plan, error) {
+	packages, err := listPackages(ctx)
+	if err != nil {
+		return nil, err
+	}
+	majors, err := harness.Majors(ctx)
+	if err != nil {
+		return nil, err
+	}
+	p := &plan{options: o, packages: packages}
+	if len(majors) > 0 {
+		p.major = majors[0]
+	}
+	if os.Getenv(harness.EnvVersions) != "" {
+		p.others = majors
+		return p, nil
+	}
+	for _, r := range localdev.Releases() {
+		if r.Major != p.major {
+			p.others = append(p.others, r.Major)
+		}
+	}
+	slices.Sort(p.others)
+	return p, nil
+}
+
+// omit reports whether this run leaves a check to make test-all, and records that for the summary.
+// Its callers are the whole difference between CI and make test-all.
+func (p *plan) omit(what string) bool {
+	if p.ci && !slices.Contains(p.omitted, what) {
+		p.omitted = append(p.omitted, what)
+	}
+	return p.ci
+}
+
+// selections returns the tests of the named targets. The name "extended" stands for all of extended.
+func (p *plan) selections(names []string) ([]selection, error) {
+	if slices.Equal(names, []string{"extended"}) {
+		names = extended
+	}
+	if len(names) == 0 {
+		return nil, fmt.Errorf("name a target: quick, extended, %s", strings.Join(extended, ", "))
+	}
+	var all []selection
+	for _, name := range names {
+		selected, err := p.target(name)
+		if err != nil {
+			return nil, err
+		}
+		for _, s := range selected {
+			s.target, s.race = name, s.race || p.race
+			if p.omit("upgrades from the releases before the latest") {
+				s.environ = append(slices.Clip(s.environ), harness.EnvLatestOnly+"=1")
+			}
+			all = append(all, s)
+		}
+	}
+	return all, nil
+}
+
+func (p *plan) target(name string) ([]selection, error) {
+	switch name {
+	case "quick":
+		return p.quick(), nil
+	case "integration":
+		return p.integration(), nil
+	case "versions":
+		return p.versions()
+	case "chaos":
+		return p.chaos(), nil
+	case "race":
+		return p.raceDetector(), nil
+	case "simulation":
+		return p.simulation(), nil
+	case "lint", "apidiff", "vuln":
+		return []selection{{command: []string{"make", "--no-print-directory", "--silent", name}, background: true}}, nil
+	}
+	if name == string(harness.Apicurio) && p.omit("the tests with Apicurio") {
+		return nil, nil
+	}
+	return p.suite(harness.Suite(name), p.major, harness.EnvSuites+"="+name)
+}
+
+func (p *plan) named(path string) *testPackage {
+	i := slices.IndexFunc(p.packages, func(t *testPackage) bool { return t.ImportPath == path })
+	if i < 0 {
+		panic("suite: no package " + path + " has tests") // a bug: the paths are constants of this file
+	}
+	return p.packages[i]
+}
+
+// hasUnitTests reports whether make test runs the package with -short.
+func hasUnitTests(t *testPackage) bool {
+	return slices.Contains(sourceChecks, t.name()) || !strings.HasPrefix(t.name(), "test/") && !strings.Contains(t.name(), "/integration/")
+}
+
+func (p *plan) quick() []selection {
+	selected := []selection{
+		{pkg: p.named(simulation), synctests: true, tests: quickScenarios, environ: []string{"SIM_RUNS=30"}},
+		{pkg: p.named(delivery), tests: smokeTests, separately: true, major: p.major},
+	}
+	for _, t := range p.packages {
+		if hasUnitTests(t) {
+			selected = append(selected, selection{pkg: t, flags: unitFlags})
+		}
+	}
+	return selected
+}
+
+// unitFlags overlap the unit tests that wait for the relay's timers.
+var unitFlags = []string{"-test.short", "-test.parallel=16"}
+
+// integration selects every test that make test has not run in full. Those of a suite skip themselves.
+func (p *plan) integration() (selected []selection) {
+	for _, t := range p.packages {
+		if t.ImportPath == simulation || hasUnitTests(t) && !t.shortened {
+			continue
+		}
+		s := selection{pkg: t}
+		if t.usesHarness {
+			s.separately, s.major = true, p.major
+		}
+		switch t.ImportPath {
+		case chaos:
+			s.except = []string{"TestChaos"}
+		case delivery:
+			s.except = smokeTests
+		}
+		selected = append(selected, s)
+	}
+	// The packages below test/integration have the longest tests.
+	slices.SortStableFunc(selected, func(a, b selection) int {
+		return strings.Index(b.pkg.name(), "test/integration/") - strings.Index(a.pkg.name(), "test/integration/")
+	})
+	return selected
+}
+
+func (p *plan) suite(suite harness.Suite, major int, environ ...string) (selected []selection, err error) {
+	for _, t := range p.packages {
+		if !t.usesHarness {
+			continue
+		}
+		tests, err := members(t.Dir, suite)
+		if err != nil {
+			return nil, err
+		}
+		if len(tests) > 0 {
+			selected = append(selected, selection{pkg: t, tests: tests, separately: true, major: major, environ: environ})
+		}
+	}
+	if len(selected) == 0 {
+		return nil, fmt.Errorf("no test belongs to the suite %q: see harness.Only", suite)
+	}
+	return selected, nil
+}
+
+// versions runs the version-sensitive tests once for each further major. Tests that pin a major run in the first pass.
+func (p *plan) versions() (selected []selection, err error) {
+	releases := localdev.Releases()
+	enabled := string(harness.Versions)
+	for _, major := range p.others {
+		older := slices.ContainsFunc(releases, func(r localdev.Release) bool { return r.Major < major })
+		newer := slices.ContainsFunc(releases, func(r localdev.Release) bool { return r.Major > major })
+		if older && newer && p.omit(fmt.Sprintf("the version-sensitive tests on PostgreSQL %d", major)) {
+			continue
+		}
+		pass, err := p.suite(harness.Versions, major, harness.EnvSuites+"="+enabled, fmt.Sprint(harness.EnvVersions, "=", major))
+		if err != nil {
+			return nil, err
+		}
+		for _, s := range pass {
+			s.variant = fmt.Sprint("postgres-", major)
+			selected = append(selected, s)
+		}
+		enabled = ""
+	}
+	return selected, nil
+}
+
+func (p *plan) chaos() (selected []selection) {
+	add := func(mode, delivery string) {
+		selected = append(selected, selection{pkg: p.named(chaos), tests: []string{"TestChaos"}, variant: mode + "," + delivery,
+			flags: []string{"-chaos.for=75s", "-chaos.mode=" + mode, "-chaos.delivery=" + delivery}})
+	}
+	for _, mode := range []string{"wal", "polling", "auto", "keep", "messages"} {
+		add(mode, "at-least-once")
+		if !p.omit("chaos with RELAY_DELIVERY=exactly-once") {
+			add(mode, "exactly-once")
+		}
+	}
+	add("pool", "at-least-once")
+	return selected
+}
+
+func (p *plan) raceDetector() (selected []selection) {
+	for _, name := range concurrent {
+		selected = append(selected, selection{pkg: p.named("walrelay/" + name), race: true, synctests: true, flags: unitFlags})
+	}
+	return selected
+}
+
+// simulation runs in virtual time, so it can wait for a processor.
+func (p *plan) simulation() []selection {
+	t := p.named(simulation)
+	return []selection{
+		{pkg: t, synctests: true, background: true, except: quickScenarios},
+		{pkg: t, synctests: true, background: true, race: true, variant: "race", flags: []string{"-test.short"},
+			tests: slices.Concat(quickScenarios, []string{"TestPlanned"})},
+	}
+}
