@@ -18,12 +18,15 @@ func (s selection) binary() string {
 	return filepath.Join(s.binaryDir(), path.Base(s.pkg.ImportPath)+".test")
 }
 
-// binaryDir separates the build configurations. go test names a binary after the last element of the import
-// path, which the tests below an integration folder share with the packages that they test.
+// binaryDir separates the build configurations. It also separates the trees whose packages share names, because
+// go test names a binary after the last element of the import path.
 func (s selection) binaryDir() string {
 	dir := "unit"
-	if strings.HasPrefix(s.pkg.name(), "test/") || strings.Contains(s.pkg.name(), "/integration/") {
+	switch {
+	case strings.Contains(s.pkg.name(), "/integration/"):
 		dir = "integration"
+	case strings.HasPrefix(s.pkg.name(), "test/"):
+		dir = "test"
 	}
 	root := strings.TrimSuffix(s.pkg.Dir, filepath.FromSlash(s.pkg.name()))
 	return filepath.Join(root, workDir, dir+strings.Join(s.buildFlags(), ""))
