@@ -27,4 +27,3 @@ var cases = []func(*T){helper}`
 		}
 	}
 }
-

@@ -14,7 +14,7 @@ import (
 // extended lists what make test-all runs after make test. The queue keeps this order, so the targets with
 // the longest tests come first, and none of those is left running alone at the end.
 var extended = []string{"chaos", "debezium", "packaging", "examples", "long", "apicurio", "integration", "versions", "race",
-	"lint", "apidiff", "vuln", "simulation"}
+	"apidiff", "vuln", "lint", "simulation"}
 
 const (
 	simulation = "walrelay/test/simulation"
@@ -120,7 +120,8 @@ func (p *plan) target(name string) ([]selection, error) {
 	case "simulation":
 		return p.simulation(), nil
 	case "lint", "apidiff", "vuln":
-		return []selection{{command: []string{"make", "--no-print-directory", "--silent", name}, background: true}}, nil
+		// apidiff and vuln use the network, where a process that waits for a processor would time out.
+		return []selection{{command: []string{"make", "--no-print-directory", "--silent", name}, background: name == "lint"}}, nil
 	}
 	if name == string(harness.Apicurio) && p.omit("the tests with Apicurio") {
 		return nil, nil
