@@ -37,6 +37,9 @@ func main() {
 	flag.BoolVar(&o.list, "list", false, "print the selected tests instead of running them")
 	flag.BoolVar(&o.verbose, "v", false, "also print the output of tests that pass")
 	flag.Parse()
+	// Some tests run make, which must not inherit the flags that this program was given.
+	os.Unsetenv("ARGS")
+	os.Unsetenv("MAKEFLAGS")
 	if err := run(o, flag.Args()); err != nil {
 		fmt.Fprintln(os.Stderr, "suite:", err)
 		os.Exit(1)
