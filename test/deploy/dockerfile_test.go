@@ -28,6 +28,7 @@ func TestDockerfile(t *testing.T) {
 	modules := filepath.Join(output(t, "go", "env", "GOMODCACHE"), "cache", "download")
 	b.do(t, "build", "--isolation", "chroot", "--pull-never", "--format", "docker", "--from", b.baseImage(t),
 		"--volume", output(t, "go", "env", "GOROOT")+":/usr/local/go:ro", "--volume", modules+":/modules:ro",
+		"--volume", output(t, "go", "env", "GOCACHE")+":/go-build", // replaces the Dockerfile's cache, which is empty on a new machine
 		"--build-arg", "VERSION=from-dockerfile", "--tag", "walrelay", "../..")
 	container := b.do(t, "from", "--pull-never", "walrelay")
 

@@ -116,5 +116,6 @@ func gitServer(t *testing.T) (environ []string, version string) {
 			}
 		}
 	})
-	return []string{"GIT_CONFIG_GLOBAL=" + config, "GOPRIVATE=git.example.com", "GOFLAGS=-modcacherw"}, version
+	// With -trimpath, the build finds the dependencies in the cache that make has filled.
+	return []string{"GIT_CONFIG_GLOBAL=" + config, "GOPRIVATE=git.example.com", "GOFLAGS=-modcacherw -trimpath"}, version
 }

@@ -38,7 +38,7 @@ func (j job) String() string {
 type result struct {
 	job
 	began, ended time.Time
-	cpu          time.Duration // includes the relays and private servers, but not the shared servers
+	cpu          time.Duration // includes the relays and servers, except for the shared Kafka broker
 	output       string
 	err          error
 }
@@ -99,9 +99,10 @@ func (r *result) execute(ctx context.Context, servers *serverPool) error {
 	if server != nil {
 		cmd.Env = append(cmd.Env, harness.EnvPostgres+"="+harness.Endpoints{harness.EndpointOf(server)}.String())
 	}
+	before := sessionCPU(server)
 	failure := cmd.Run()
 	if cmd.ProcessState != nil {
-		r.cpu = cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+		r.cpu = cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime() + sessionCPU(server) - before
 	}
 	switch {
 	case server == nil:

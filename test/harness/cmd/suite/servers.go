@@ -3,8 +3,13 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
+	"os"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
+	"time"
 
 	"walrelay/internal/app/localdev"
 	"walrelay/test/harness"
@@ -56,4 +61,21 @@ func (p *serverPool) close() (err error) {
 		err = errors.Join(err, server.Close())
 	}
 	return err
+}
+
+// sessionCPU returns the CPU time of the server's postmaster and of the sessions that have ended. It is 0 without a
+// server, and on systems other than Linux.
+func sessionCPU(server *localdev.Server) (total time.Duration) {
+	if server == nil {
+		return 0
+	}
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", server.Pid()))
+	if err != nil {
+		return 0
+	}
+	for _, field := range strings.Fields(string(stat))[13:17] { // utime, stime, cutime and cstime in proc(5)
+		ticks, _ := strconv.Atoi(field)
+		total += time.Duration(ticks) * 10 * time.Millisecond
+	}
+	return total
 }
