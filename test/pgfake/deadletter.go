@@ -174,9 +174,9 @@ func (s *Server) letters() {
 			if err := c.Scan(0, &ids); err != nil {
 				return nil, err
 			}
-			first, last := slices.Min(ids), slices.Max(ids)
+			first, last, listed := slices.Min(ids), slices.Max(ids), setOf(ids)
 			return s.lettersAmong(func(l *deadLetter) bool { return l.of.ID >= first && l.of.ID <= last },
-				func(l *deadLetter) bool { return slices.Contains(ids, l.of.ID) }), nil
+				func(l *deadLetter) bool { return listed[l.of.ID] }), nil
 		},
 	})
 	s.Handle(Statement{
@@ -211,7 +211,7 @@ func (s *Server) letters() {
 		if err != nil {
 			return nil, err
 		}
-		return s.change(c, "UPDATE", func(l *deadLetter) bool { return slices.Contains(events, l.of.EventID) }, nil)
+		return s.resolve(c, events)
 	}})
 	s.Handle(Statement{Match: Tagged("locked"), Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}}, Run: s.lockedRows})
 	columns := projecting(Column{"large", boolean}, Column{"letter", int8}, Column{"as_of", text}, Column{"letter_reason", text},
@@ -270,8 +270,9 @@ func (s *Server) lockedRows(c *Call) ([][]any, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var rows [][]any
+	listed := setOf(events)
 	for _, r := range s.table.rows {
-		if r.txn.shown && r.marked.IsZero() && slices.Contains(events, r.EventID) {
+		if r.txn.shown && r.marked.IsZero() && listed[r.EventID] {
 			rows = append(rows, []any{r.id(), [16]byte(r.EventID)})
 		}
 	}
@@ -301,6 +302,20 @@ func (s *Server) lettersAmong(selected, match func(*deadLetter) bool) [][]any {
 		}
 	}
 	return rows
+}
+
+// resolve records the dead letters of these events as published.
+func (s *Server) resolve(c *Call, events []outbox.EventID) ([][]any, error) {
+	listed := setOf(events)
+	return s.change(c, "UPDATE", func(l *deadLetter) bool { return listed[l.of.EventID] }, nil)
+}
+
+func setOf[T comparable](values []T) map[T]bool {
+	set := make(map[T]bool, len(values))
+	for _, v := range values {
+		set[v] = true
+	}
+	return set
 }
 
 // change calls the function to on each matching dead letter when the transaction commits. If to is
@@ -340,9 +355,16 @@ func (s *Server) refuseAgain(c *Call) ([][]any, error) {
 			return nil, err
 		}
 	}
-	place := func(l *deadLetter) int { return slices.Index(events, l.of.EventID.String()) }
-	return s.change(c, "UPDATE", func(l *deadLetter) bool { return place(l) >= 0 }, func(l *deadLetter) {
-		l.reason, l.topic, l.code = reasons[place(l)], topics[place(l)], codes[place(l)]
+	index := map[outbox.EventID]int{}
+	for i, text := range slices.Backward(events) { // the first entry of an event counts
+		if id, ok := outbox.ParseEventID(text); ok {
+			index[id] = i
+		}
+	}
+	listed := func(l *deadLetter) bool { _, ok := index[l.of.EventID]; return ok }
+	return s.change(c, "UPDATE", listed, func(l *deadLetter) {
+		i := index[l.of.EventID]
+		l.reason, l.topic, l.code = reasons[i], topics[i], codes[i]
 		l.state++
 		if l.request == "retry" {
 			l.request = ""

@@ -1,6 +1,7 @@
 package pgfake
 
 import (
+	"iter"
 	"slices"
 	"strings"
 )
@@ -104,22 +105,23 @@ func (s *Server) unblocking(c *Call) ([][]any, error) {
 	return rows, nil
 }
 
-// unblockedLocked returns the dead-lettered rows that may be published now.
-func (s *Server) unblockedLocked(c *Call, paused []string) []*row {
-	earlier, blocksKeys := newBlockers(), strings.Contains(c.SQL, "jsonb_object_agg")
-	var free []*row
-	for _, l := range s.selectedLocked(c) {
-		switch {
-		case l.reason == "poison" && l.request != "retry":
-			if blocksKeys && l.blocks() {
-				earlier.add(l)
+// unblockedLocked yields the dead-lettered rows that may be published now. It is lazy, because a poll needs only one batch of them.
+func (s *Server) unblockedLocked(c *Call, paused []string) iter.Seq[*row] {
+	return func(yield func(*row) bool) {
+		earlier, blocksKeys, owns := newBlockers(), strings.Contains(c.SQL, "jsonb_object_agg"), c.shard()
+		for _, l := range s.deadLettered {
+			switch {
+			case l.gone != 0, !owns(l.of.key()):
+			case l.reason == "poison" && l.request != "retry":
+				if blocksKeys && l.blocks() {
+					earlier.add(l)
+				}
+			case slices.Contains(paused, l.topic), l.request == "discard", earlier.block(l):
+			case !yield(l.of):
+				return
 			}
-		case slices.Contains(paused, l.topic), l.request == "discard":
-		case !earlier.block(l):
-			free = append(free, l.of)
 		}
 	}
-	return free
 }
 
 // publishable returns the topics and the number of the dead letters that may be published now.
@@ -131,7 +133,7 @@ func (s *Server) publishable(c *Call) ([][]any, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	free, topics := map[*row]bool{}, []string{}
-	for _, r := range s.unblockedLocked(c, paused) {
+	for r := range s.unblockedLocked(c, paused) {
 		free[r] = true
 	}
 	for _, l := range s.selectedLocked(c) {

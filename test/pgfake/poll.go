@@ -115,7 +115,7 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 	total := int64(0)
 	table, from := s.tableOIDLocked(), s.table.open(true)
 	if targetsDeadLetters(c.SQL) {
-		table, from, only = lettersOID, slices.Values(s.unblockedLocked(c, paused)), nil
+		table, from, only = lettersOID, s.unblockedLocked(c, paused), nil
 	} else {
 		s.checker.polls = append(s.checker.polls, activity{c.Conn.process, time.Now()})
 	}

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"math"
 	"regexp"
-	"slices"
 	"strconv"
 	"time"
 
@@ -317,7 +316,7 @@ func (s *Server) settleUntouched(c *Call) ([][]any, error) {
 		events[i] = u
 	}
 	if targetsDeadLetters(c.SQL) {
-		return s.change(c, "UPDATE", func(l *deadLetter) bool { return slices.Contains(events, l.of.EventID) }, nil)
+		return s.resolve(c, events)
 	}
 	after := Mark
 	if containsSQL(c.SQL, "delete from") {
