@@ -12,6 +12,7 @@ import (
 
 // New topics are looked up and created in batches.
 func TestManyNewTopics(t *testing.T) {
+	t.Parallel()
 	k := startFake(t)
 	var lookups atomic.Int64
 	k.fake.ControlKey(int16(kmsg.DescribeConfigs), func(kmsg.Request) (kmsg.Response, error, bool) {

@@ -13,6 +13,7 @@ import (
 
 // kgo retries NOT_ENOUGH_REPLICAS silently, so the producer must report it.
 func TestRetriableErrorIsLoggedOnceAndCounted(t *testing.T) {
+	t.Parallel()
 	k := startFake(t, kfake.DefaultNumPartitions(1))
 	p := start(t, k, nil)
 	p.send(0, "orders", "k", "v")

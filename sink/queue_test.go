@@ -50,6 +50,7 @@ func (r *running) mustQueue(token uint64, topic, key, value string) {
 // A missing topic does not block other topics. Once it exists, its queued and new records arrive in
 // key order.
 func TestMissingTopicDoesNotBlockOthers(t *testing.T) {
+	t.Parallel()
 	k := anyKafka(t)
 	p := start(t, k, func(c *Config) { c.TopicCreate = false })
 	present, missing := name(t, "there"), name(t, "missing")
@@ -109,6 +110,7 @@ func (r *running) metric(t *testing.T, name string) (sum float64) {
 // Queued records must fail, in order, before Produce rejects a later one. Otherwise the later one
 // would be dead-lettered first.
 func TestQueueFailsInOrderAfterTimeout(t *testing.T) {
+	t.Parallel()
 	k := anyKafka(t)
 	p := start(t, k, func(c *Config) { c.TopicCreate, c.UnknownTopicWait = false, 300*time.Millisecond })
 	topic := name(t, "missing")
@@ -134,6 +136,7 @@ func TestQueueFailsInOrderAfterTimeout(t *testing.T) {
 
 // Recalled records are neither reported nor published.
 func TestRecall(t *testing.T) {
+	t.Parallel()
 	k := anyKafka(t)
 	p := start(t, k, func(c *Config) { c.TopicCreate = false })
 	topic := name(t, "missing")
@@ -160,6 +163,7 @@ func TestRecall(t *testing.T) {
 
 // If a queued record exceeds the new topic's limit, its successors fail too, to preserve order.
 func TestQueuedRecordExceedsTopicLimit(t *testing.T) {
+	t.Parallel()
 	k := anyKafka(t)
 	p := start(t, k, func(c *Config) { c.TopicCreate = false })
 	topic, large := name(t, "small"), strings.Repeat("v", 20_000)
@@ -180,6 +184,7 @@ func TestQueuedRecordExceedsTopicLimit(t *testing.T) {
 
 // Queued records are not in the client, so they must not delay its replacement.
 func TestClientIsReplacedWhileRecordsWait(t *testing.T) {
+	t.Parallel()
 	k := startFake(t)
 	p := start(t, k, func(c *Config) { c.TopicCreate = false })
 	k.create(t, "there", 1, nil)
@@ -197,6 +202,7 @@ func TestClientIsReplacedWhileRecordsWait(t *testing.T) {
 
 // A topic that denies writes is retried with one record at a time, while other topics proceed.
 func TestDeniedTopicIsRetriedWithOneRecord(t *testing.T) {
+	t.Parallel()
 	k := startFake(t, kfake.SeedTopics(1, "t", "other"))
 	p := start(t, k, nil)
 	var largest atomic.Uint32
@@ -242,6 +248,7 @@ func TestDeniedTopicIsRetriedWithOneRecord(t *testing.T) {
 
 // After KAFKA_UNKNOWN_TOPIC_WAIT, a denied topic fails like a missing one.
 func TestDeniedTopicTimesOut(t *testing.T) {
+	t.Parallel()
 	k := startFake(t, kfake.SeedTopics(1, "t"))
 	p := start(t, k, func(c *Config) { c.UnknownTopicWait = 500 * time.Millisecond })
 	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "t", Err: kerr.TopicAuthorizationFailed, Count: -1})

@@ -12,6 +12,7 @@ import (
 // A recreated topic has a new id, for which kgo would fail records forever. The producer must
 // replace the client without losing a record.
 func TestRecreatedTopic(t *testing.T) {
+	t.Parallel()
 	k := anyKafka(t)
 	p := start(t, k, nil)
 	topic := name(t, "again")
@@ -48,6 +49,7 @@ func TestRecreatedTopic(t *testing.T) {
 // The test imitates the relay: after a failure it restarts at the first unacknowledged record. On
 // the recreated topic each key's sequence must be complete from its first record on.
 func TestTopicDeletedUnderLoad(t *testing.T) {
+	t.Parallel()
 	k := anyKafka(t)
 	p := start(t, k, func(c *Config) { c.TopicPartitions = 3 })
 	topic := name(t, "load")

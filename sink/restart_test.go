@@ -13,6 +13,7 @@ import (
 
 // The broker restarts, with the same port and data, while records are outstanding.
 func TestBrokerIsStoppedAndStarted(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	k := startFake(t, kfake.DataDir(dir), kfake.SeedTopics(3, "t"))
 	port := k.port(t)

@@ -58,6 +58,7 @@ func TestTopicIsCreatedOnceWithItsConfig(t *testing.T) {
 }
 
 func TestBrokerRejectsTopicConfig(t *testing.T) {
+	t.Parallel()
 	k := anyKafka(t)
 	if k.fake != nil { // kfake accepts any configuration
 		k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.CreateTopics}, Err: kerr.InvalidConfig, Count: -1})

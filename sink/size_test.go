@@ -15,6 +15,7 @@ import (
 // Each case uses a new client, which assumes the largest overhead until it knows the broker
 // version.
 func TestBatchSizeMatchesKgo(t *testing.T) {
+	t.Parallel()
 	k := startFake(t)
 	topic := name(t, "sizes")
 	k.create(t, topic, 1, map[string]string{"max.message.bytes": "10000000"})

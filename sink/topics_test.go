@@ -50,6 +50,7 @@ func TestTopicIsCreatedAsConfigured(t *testing.T) {
 }
 
 func TestTopicThatCannotBeCreated(t *testing.T) {
+	t.Parallel()
 	k := anyKafka(t)
 	p := start(t, k, func(c *Config) { c.TopicReplicationFactor, c.UnknownTopicWait = 3, 1500*time.Millisecond })
 	topic := name(t, "three-replicas")
@@ -64,6 +65,7 @@ func TestTopicThatCannotBeCreated(t *testing.T) {
 }
 
 func TestMissingTopicTimesOutAndRecovers(t *testing.T) {
+	t.Parallel()
 	k := anyKafka(t)
 	p := start(t, k, func(c *Config) { c.TopicCreate, c.UnknownTopicWait = false, 300*time.Millisecond })
 	topic := name(t, "missing")
@@ -90,6 +92,7 @@ func TestMissingTopicTimesOutAndRecovers(t *testing.T) {
 
 // A missing leader is an outage, to which KAFKA_UNKNOWN_TOPIC_WAIT does not apply.
 func TestTopicWithoutLeaderIsWaitedFor(t *testing.T) {
+	t.Parallel()
 	k := startFake(t, kfake.SeedTopics(1, "t"))
 	away := k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Metadata}, Topic: "t", Err: kerr.LeaderNotAvailable, Count: 5})
 	p := start(t, k, func(c *Config) { c.UnknownTopicWait = 0 })
@@ -120,6 +123,7 @@ func TestInvalidTopicNameIsARowError(t *testing.T) {
 // With Describe but without Write, only producing reveals the error. Retries back off until
 // KAFKA_UNKNOWN_TOPIC_WAIT has passed.
 func TestWriteToTopicNotAllowed(t *testing.T) {
+	t.Parallel()
 	k := startFake(t, kfake.SeedTopics(1, "t"))
 	p := start(t, k, func(c *Config) { c.UnknownTopicWait = 500 * time.Millisecond })
 	denied := k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "t", Err: kerr.TopicAuthorizationFailed, Count: -1})

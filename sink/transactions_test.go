@@ -212,6 +212,7 @@ func TestResumeResolvesUnknownCommit(t *testing.T) {
 
 // An idle producer writes a final checkpoint once all published rows are marked or deleted.
 func TestIdleCheckpoint(t *testing.T) {
+	t.Parallel()
 	k := startFake(t)
 	topic, shard := name(t, "events"), name(t, "shard")
 	r := startExactlyOnce(t, k, nil)
@@ -241,6 +242,7 @@ func TestIdleCheckpoint(t *testing.T) {
 // The checkpoint is found despite other relays' records, aborted records, and an open transaction
 // that holds back the last stable offset.
 func TestLastCheckpointIsFound(t *testing.T) {
+	t.Parallel()
 	k := anyKafka(t)
 	topic := name(t, "events")
 	mine, other := name(t, "mine"), name(t, "other")

@@ -160,6 +160,7 @@ func TestMetrics(t *testing.T) {
 
 // A stalled client is replaced once. Stall detection ignores outages and backs off exponentially.
 func TestStalledClientIsReplaced(t *testing.T) {
+	t.Parallel()
 	k := startFake(t, kfake.SeedTopics(1, "t"))
 	p := start(t, k, func(c *Config) { c.Linger = time.Second })
 	p.send(0, "t", "k", "stuck")
