@@ -77,5 +77,9 @@ func (x *session) begin(stopCtx, abortCtx context.Context, paused []string) erro
 	if err := x.listen(stopCtx); err != nil {
 		return err
 	}
-	return x.prepare(stopCtx)
+	if err := x.prepare(stopCtx); err != nil {
+		return err
+	}
+	x.noteUnsettled()
+	return x.shared.Host.Wait(stopCtx, 0) // a pooled table notices a shutdown only between its turns
 }

@@ -154,6 +154,7 @@ func (x *session) run(stopCtx, abortCtx context.Context) error {
 		if err != nil {
 			return err
 		}
+		x.noteUnsettled()
 		if restart := x.restartReason(stopCtx, release); restart != nil {
 			if err := x.publisher.SettleAgain(abortCtx); err != nil {
 				return err // a request is stored, so the next session finds it
@@ -176,6 +177,9 @@ func (x *session) run(stopCtx, abortCtx context.Context) error {
 	}
 	return x.settleRemaining(abortCtx)
 }
+
+// noteUnsettled updates Shared.Unconfirmed between two batches.
+func (x *session) noteUnsettled() { x.shared.Unconfirmed = len(x.publisher.Unsettled) > 0 }
 
 // restartReason returns why the session must be replaced before the next poll, or nil.
 func (x *session) restartReason(stopCtx context.Context, release delivery.ReleaseStatus) error {
@@ -299,6 +303,7 @@ func (x *session) settleRemaining(abortCtx context.Context) error {
 		return err
 	}
 	err := p.SettleWithin(abortCtx, math.MaxInt64)
+	x.shared.Unconfirmed = err != nil
 	if err != nil && abortCtx.Err() != nil {
 		return fmt.Errorf("cannot mark or delete %d published rows because they are locked: they are redelivered after the next start", len(p.Unsettled))
 	}

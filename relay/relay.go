@@ -88,7 +88,7 @@ func (r *Relay) Run(ctx context.Context) error {
 	if serr := group.Wait(); serr != nil {
 		err = serr // the root cause: it cancelled the session
 	} else if abortCtx.Err() != nil {
-		err = errors.New("stopped before everything in flight was confirmed: those events are redelivered after the next start")
+		err = r.resultOfAbort(stopCtx, err)
 	}
 	closeCtx, skipFlush := context.WithCancel(abortCtx)
 	defer skipFlush()
@@ -96,6 +96,18 @@ func (r *Relay) Run(ctx context.Context) error {
 		skipFlush() // the remaining events are redelivered after the next start
 	}
 	r.host.close(closeCtx)
+	return err
+}
+
+// resultOfAbort replaces the error of a session that was cut short. A shutdown that leaves no event unconfirmed is clean,
+// however long it took.
+func (r *Relay) resultOfAbort(stopCtx context.Context, err error) error {
+	switch {
+	case r.source.shared.Unconfirmed:
+		return errors.New("stopped before everything in flight was confirmed: those events are redelivered after the next start")
+	case stopCtx.Err() != nil:
+		return nil
+	}
 	return err
 }
 

@@ -146,7 +146,11 @@ func (x *session) sendStatus(reply bool) error {
 	x.source.metrics.confirmed.Store(uint64(mark.LSN))
 	// Report the same LSN as written and as flushed. If the relay were a synchronous standby, a
 	// higher write position would release commits under synchronous_commit=remote_write.
-	return x.wire.SendStatus(mark.LSN, mark.LSN, now, reply)
+	err := x.wire.SendStatus(mark.LSN, mark.LSN, now, reply)
+	if err == nil && mark.LSN > x.txn.begin.FinalLSN && !x.releasing.unsettled {
+		x.shared.Unconfirmed = false
+	}
+	return err
 }
 
 // keepalive handles the server's report that it has sent everything up to an LSN. Outside a

@@ -98,6 +98,7 @@ func (w *Window) publish(ev *outbox.Event, row checkpoint.Row, token uint64) (re
 		}
 		err := w.Shared.Publisher.Publish(ev, token, w.Acker)
 		if err == nil {
+			w.Shared.Unconfirmed = true
 			break
 		}
 		// An earlier failure may be the cause of this error, and must be reported first.

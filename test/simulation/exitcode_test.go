@@ -1,0 +1,84 @@
+package simulation
+
+import (
+	"fmt"
+	"regexp"
+	"testing"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/relay"
+)
+
+// firstExit matches the simulator's own record of what Relay.Run returned in the first process.
+var firstExit = regexp.MustCompile(`(?m)^\[1\] t=\S+ ended: (.*)$`)
+
+// mustExit runs a plan, and fails unless the first process exits with an error exactly if fails is set.
+func mustExit(t *testing.T, p Plan, fails bool) Result {
+	t.Helper()
+	r := mustPass(t, p)
+	if exit := firstExit.FindStringSubmatch(r.Log); exit == nil || (exit[1] != "<nil>") != fails {
+		t.Fatalf("exit %q, want an error: %v\n%s\n%s", exit, fails, r.Plan, r.Log)
+	}
+	return r
+}
+
+// eachHost runs a test for each way of reading the table, with a connection of its own and in a pool.
+func eachHost(t *testing.T, test func(*testing.T, Setup)) {
+	eachPool(t, test)
+	keep := withStateTable(relay.WAL)
+	keep.After = checkpoint.Keep
+	for name, setup := range map[string]Setup{"polling": withStateTable(relay.Polling), "wal": withStateTable(relay.WAL), "keep": keep} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, setup)
+		})
+	}
+}
+
+// On a distant database, the start of a pooled table outlasts the timeout. It must not begin to publish afterwards.
+func TestStopWhileStartingIsClean(t *testing.T) {
+	const ms = time.Millisecond
+	eachHost(t, func(t *testing.T, setup Setup) {
+		setup.Delay = 20 * ms
+		for _, timeout := range []string{"0s", "100ms"} {
+			for _, at := range []time.Duration{50 * ms, 300 * ms, 500 * ms} {
+				t.Run(fmt.Sprintf("%s at %v", timeout, at), func(t *testing.T) {
+					r := mustExit(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": timeout}, Steps: []Step{
+						{10 * ms, Write{Seed: 1, Rows: 20, Keys: 3}},
+						{at, Term{0, time.Minute, time.Second}},
+					}}, false)
+					if r.Duplicates > 0 {
+						t.Errorf("%d duplicates\n%s", r.Duplicates, r.Log)
+					}
+				})
+			}
+		}
+	})
+}
+
+func TestStopWithoutTimeoutIsCleanOnceAllIsConfirmed(t *testing.T) {
+	const s = time.Second
+	eachHost(t, func(t *testing.T, setup Setup) {
+		r := mustExit(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": "0s"}, Steps: []Step{
+			{2 * s, Write{Seed: 1, Rows: 20, Keys: 3}},
+			{10 * s, Term{0, time.Minute, s}},
+		}}, false)
+		if r.Duplicates > 0 {
+			t.Errorf("%d duplicates\n%s", r.Duplicates, r.Log)
+		}
+	})
+}
+
+func TestStopWithEventsInFlightFails(t *testing.T) {
+	const s = time.Second
+	eachHost(t, func(t *testing.T, setup Setup) {
+		mustExit(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": "1s"}, Steps: []Step{
+			{s, Write{Seed: 1, Rows: 50, Keys: 3}},
+			{5 * s, IsolateLeader{-1, 15 * s}},
+			{6 * s, Write{Seed: 2, Rows: 50, Keys: 3}},
+			{8 * s, inFlight{}},
+			{8 * s, Term{0, time.Minute, s}},
+		}}, true)
+	})
+}
