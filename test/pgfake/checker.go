@@ -55,7 +55,7 @@ func (v Violation) String() string {
 //   - A row is settled only after its event is resolved.
 //   - The position stored in walrelay_state does not pass an unresolved or unsettled row.
 //
-// No relay can resume from a temporary slot, so its stream needs no lock and may confirm any event.
+// Allowances lists the cases in which they do not apply.
 type Checker struct {
 	s   *Server
 	cfg CheckerConfig
@@ -63,8 +63,7 @@ type Checker struct {
 	// Guarded by s.mu.
 	violations []Violation
 	statuses   int
-	polls      []activity
-	leaders    []activity
+	allowed    map[Allowance]int
 	prefixes   map[prefixKey]*prefix
 	confirmed  map[confirmKey]lsn
 	known      map[int]map[lsn]struct{} // LSNs sent to clients, by WAL generation
@@ -98,6 +97,7 @@ func newChecker(s *Server, cfg CheckerConfig) *Checker {
 		prefixes:  make(map[prefixKey]*prefix),
 		confirmed: make(map[confirmKey]lsn),
 		known:     make(map[int]map[lsn]struct{}),
+		allowed:   make(map[Allowance]int),
 		excused:   make(map[string]int),
 	}
 }
@@ -127,18 +127,19 @@ func (j *Checker) Excuse(process string) {
 func (j *Checker) Expect(process string) {
 	j.s.mu.Lock()
 	defer j.s.mu.Unlock()
-	j.excused[process]--
 	for c := range j.s.conns {
 		if c.stream != nil && c.process == process {
+			j.silenceLocked(c.stream)
 			c.stream.streamCheck.last = time.Now()
 		}
 	}
+	j.excused[process]--
 }
 
 func (j *Checker) startedLocked(w *walsender) {
 	w.streamCheck = streamCheck{started: w.slot.confirmed, last: time.Now(), reported: make(map[string]bool)}
 	j.knowLocked(w, w.slot.confirmed)
-	if !j.cfg.NeedLock || w.slot.owner != nil || j.locksLocked(w.c) {
+	if j.allowLocked(TemporarySlot, w.slot.owner != nil) || !j.cfg.NeedLock || j.locksLocked(w.c) {
 		return
 	}
 	j.reportOnceLocked(w, Harmless, "lock", "slot %q is streamed on a connection that holds no advisory lock: two leaders are possible", w.slot.name)
@@ -172,11 +173,12 @@ func (j *Checker) statusLocked(w *walsender, write, flush, apply lsn) {
 	}
 	if v.flush == 0 {
 		before := j.confirmed[w.confirmKey()]
-		if floor := min(before, v.started); flush < floor {
+		if flush < before && !j.allowLocked(RewoundSlot, flush >= v.started) {
 			j.reportOnceLocked(w, NoEarlyAck, "carried", "status flush=%s goes back: this process confirmed %s before, and the server remembers %s",
 				flush, before, v.started)
 		}
 	}
+	from := max(v.flush, v.started)
 	v.flush = flush
 	if flush > w.highestSent {
 		j.reportOnceLocked(w, NoEarlyAck, "unsent", "status flush=%s is beyond %s, the last position that this stream was sent", flush, w.highestSent)
@@ -185,6 +187,7 @@ func (j *Checker) statusLocked(w *walsender, write, flush, apply lsn) {
 	}
 	if w.slot.owner == nil {
 		j.prefixLocked(w, flush)
+		j.recordConfirmedLocked(w.slot, from, flush)
 	}
 	key := w.confirmKey()
 	j.confirmed[key] = max(j.confirmed[key], flush)
@@ -211,6 +214,21 @@ func (j *Checker) prefixLocked(w *walsender, flush lsn) {
 	}
 	j.reportOnceLocked(w, NoEarlyAck, "early", "status flush=%s covers transaction %d (commit %s, end %s), but event %s (row %d) of it is %s",
 		flush, r.txn.XID, r.txn.Final, r.txn.End, r.EventID, r.ID, missing)
+}
+
+// recordConfirmedLocked sets Fate.Confirmed for the commits between two LSNs.
+func (j *Checker) recordConfirmedLocked(sl *slot, from, to lsn) {
+	for _, e := range j.s.wal.entries[j.s.wal.at(from):] {
+		if e.end > to {
+			return
+		}
+		if e.kind != entryCommit || e.txn.Final < from {
+			continue
+		}
+		for _, r := range e.txn.rows {
+			r.confirmed = r.confirmed || sl.streams(r) && !j.deletedBeforeHandoverLocked(sl, r)
+		}
+	}
 }
 
 // checkProgressLocked checks a stream position that is being stored in walrelay_state: like a
@@ -247,8 +265,9 @@ func (j *Checker) advanceLocked(p *prefix, sl *slot) (blocked *row, missing stri
 			continue
 		}
 		for ; p.row < len(e.txn.rows); p.row++ {
-			if missing := j.missingLocked(sl, e.txn.rows[p.row]); missing != "" {
-				return e.txn.rows[p.row], missing
+			r := e.txn.rows[p.row]
+			if missing := j.missingLocked(sl, r); missing != "" && !j.allowLocked(DeletedBeforeHandover, j.deletedBeforeHandoverLocked(sl, r)) {
+				return r, missing
 			}
 		}
 	}
@@ -258,7 +277,7 @@ func (j *Checker) advanceLocked(p *prefix, sl *slot) (blocked *row, missing stri
 // missingLocked returns why a row's LSN may not be confirmed yet, or "".
 func (j *Checker) missingLocked(sl *slot, r *row) string {
 	switch {
-	case r.Relation != "", !sl.streams(r), !r.PublishedAt.IsZero(), r.gone == removedByApp && j.precedesHandoverLocked(sl, r):
+	case r.Relation != "", !sl.streams(r), !r.PublishedAt.IsZero():
 		return ""
 	case j.cfg.Resolved != nil && !r.deadLettered && !j.cfg.Resolved(r.EventID):
 		return "not resolved"
@@ -275,9 +294,12 @@ func (j *Checker) missingLocked(sl *slot, r *row) string {
 	return ""
 }
 
-// precedesHandoverLocked reports whether the row was committed before the last switch from polling
-// to streaming. Such rows are published from the table, which no longer has a deleted one.
-func (j *Checker) precedesHandoverLocked(sl *slot, r *row) bool {
+// deletedBeforeHandoverLocked reports whether the application has deleted a row that was committed before the last
+// switch from polling to streaming.
+func (j *Checker) deletedBeforeHandoverLocked(sl *slot, r *row) bool {
+	if r.gone != removedByApp {
+		return false
+	}
 	for _, v := range slices.Backward(j.s.states) {
 		if v.Snapshot != "" && shardNamed(v.table) == sl.shard {
 			until, err := pglogrepl.ParseLSN(v.Until)
@@ -285,30 +307,6 @@ func (j *Checker) precedesHandoverLocked(sl *slot, r *row) bool {
 		}
 	}
 	return false
-}
-
-// activity records when a process acted as the leader.
-type activity struct {
-	process string
-	at      time.Time
-}
-
-// OtherLeader reports whether another process wrote walrelay_state as the leader in the interval.
-func (j *Checker) OtherLeader(process string, from, to time.Time) bool {
-	return j.otherActive(&j.leaders, process, from, to)
-}
-
-// OtherPoller reports whether another process polled the outbox in the interval.
-func (j *Checker) OtherPoller(process string, from, to time.Time) bool {
-	return j.otherActive(&j.polls, process, from, to)
-}
-
-func (j *Checker) otherActive(log *[]activity, process string, from, to time.Time) bool {
-	j.s.mu.Lock()
-	defer j.s.mu.Unlock()
-	return slices.ContainsFunc(*log, func(w activity) bool {
-		return w.process != process && !w.at.Before(from) && !w.at.After(to)
-	})
 }
 
 // checkSettleLocked checks that a row being marked or deleted is on Kafka or dead-lettered.
@@ -322,7 +320,7 @@ func (j *Checker) checkSettleLocked(c *Conn, r *row) {
 
 // checkStateWriteLocked checks that the writer of walrelay_state holds the advisory lock.
 func (j *Checker) checkStateWriteLocked(c *Conn, phase string) {
-	j.leaders = append(j.leaders, activity{c.process, time.Now()})
+	j.s.history.Leaders = append(j.s.history.Leaders, c.activity())
 	if j.cfg.NeedLock && !j.locksLocked(c) {
 		j.addLocked(Harmless, c.process, "state %q is written on a connection that holds no advisory lock: two leaders are possible", phase)
 	}
@@ -340,10 +338,8 @@ func (j *Checker) locksLocked(c *Conn) bool {
 func (j *Checker) endedLocked(w *walsender) { j.silenceLocked(w) }
 
 func (j *Checker) silenceLocked(w *walsender) {
-	if w.timeout == 0 || j.excused[w.c.process] > 0 {
-		return
-	}
-	if silent := time.Since(w.streamCheck.last); silent > w.timeout/2+j.cfg.Slack {
+	silent := time.Since(w.streamCheck.last)
+	if w.timeout > 0 && silent > w.timeout/2+j.cfg.Slack && !j.allowLocked(StalledProcess, j.excused[w.c.process] > 0) {
 		j.reportOnceLocked(w, Harmless, "silence", "no status for %s; wal_sender_timeout is %s and half of it is the limit", silent, w.timeout)
 	}
 }

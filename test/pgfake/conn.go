@@ -161,6 +161,9 @@ func (c *Conn) handle(msg pgproto3.FrontendMessage) error {
 
 // send queues a message; flush writes what is queued.
 func (c *Conn) send(msg pgproto3.BackendMessage) {
+	if _, failed := msg.(*pgproto3.ErrorResponse); failed {
+		c.recordFailure()
+	}
 	out, err := msg.Encode(c.out)
 	if err != nil {
 		panic(fmt.Sprintf("pgfake: encode %T: %v", msg, err))

@@ -165,9 +165,12 @@ func (s *Server) advance(c *Call) ([][]any, error) {
 	if err := errors.Join(c.Scan(0, &name), c.scanLSN(1, &to)); err != nil {
 		return nil, err
 	}
-	if !s.AdvanceSlot(name, to) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.advanceSlotLocked(name, to) {
 		return nil, &Error{Code: "55006", Message: "replication slot is active"}
 	}
+	c.Conn.recordSkipLocked(s.slots[name])
 	return nil, nil
 }
 

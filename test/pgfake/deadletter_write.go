@@ -2,6 +2,7 @@ package pgfake
 
 import (
 	"slices"
+	"time"
 
 	"walrelay/outbox"
 )
@@ -114,4 +115,14 @@ func (s *Server) removedLocked(first, last int64) map[outbox.EventID]*row {
 		}
 	}
 	return rows
+}
+
+// DeadLetterRow dead-letters a pending row as poison and marks it, as a relay would.
+func (s *Server) DeadLetterRow(id int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r := s.table.rows[id]
+	r.deadLettered, r.everDeadLettered = true, true
+	s.deadLettered = append(s.deadLettered, &deadLetter{of: r, key: r.key(), reason: "poison", state: 1, made: s.writeOtherLocked(true)})
+	s.settleLocked([]*row{r}, Mark, time.Now(), true)
 }

@@ -54,7 +54,7 @@ func (s *Server) Crash() {
 		}
 	}
 	s.boots++
-	s.ended = append(s.ended, time.Now())
+	s.history.Restarts = append(s.history.Restarts, Activity{At: time.Now()})
 	clear(s.running)
 	s.lastXID = s.nextXID - 1
 	clear(s.locks)
@@ -66,13 +66,6 @@ func (s *Server) Crash() {
 	for _, r := range s.table.rows {
 		r.lockedBy = nil
 	}
-}
-
-// RestartedSince reports whether the server stopped or crashed in the interval.
-func (s *Server) RestartedSince(from, to time.Time) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.ContainsFunc(s.ended, func(at time.Time) bool { return !at.Before(from) && !at.After(to) })
 }
 
 // drop closes all connections and waits for their cleanup.
@@ -139,6 +132,10 @@ func (s *Server) FailStream(err *Error) {
 func (s *Server) AdvanceSlot(name string, to lsn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	return s.advanceSlotLocked(name, to)
+}
+
+func (s *Server) advanceSlotLocked(name string, to lsn) bool {
 	sl, ok := s.slots[name]
 	if !ok || sl.pid() != 0 || to <= sl.confirmed {
 		return false

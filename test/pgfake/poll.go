@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/jackc/pgx/v5/pgtype"
 
@@ -117,7 +116,7 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 	if targetsDeadLetters(c.SQL) {
 		table, from, only = lettersOID, s.unblockedLocked(c, paused), nil
 	} else {
-		s.checker.polls = append(s.checker.polls, activity{c.Conn.process, time.Now()})
+		s.history.Polls = append(s.history.Polls, c.Conn.activity())
 	}
 	owns, columns := c.shard(), projectionOf(c.SQL)
 	for r := range from {

@@ -75,9 +75,10 @@ type Server struct {
 
 	nextPID    uint32
 	timeline   int32
-	boots      int         // counts crashes and restarts
-	ended      []time.Time // time of each crash or restart
-	generation int         // WAL generation, incremented by each restore or failover
+	boots      int // counts crashes and restarts
+	history    History
+	failures   failures
+	generation int // WAL generation, incremented by each restore or failover
 
 	wal     wal
 	table   table
@@ -287,6 +288,7 @@ func (s *Server) endConns(why *Error, match func(*Conn) bool) {
 	for c := range s.conns {
 		if match(c) {
 			c.dead = true
+			c.recordFailure()
 			ending = append(ending, c)
 		}
 	}

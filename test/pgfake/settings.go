@@ -38,9 +38,13 @@ func (s *Server) handleSettings() {
 }
 
 // Settings returns the settings that a shard's leader has stored, or nil.
-func (s *Server) Settings(owner shard.ID) (stored map[string]any) {
+func (s *Server) Settings(owner shard.ID) map[string]any {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	return s.settingsLocked(owner)
+}
+
+func (s *Server) settingsLocked(owner shard.ID) (stored map[string]any) {
 	_ = json.Unmarshal([]byte(s.slotRowLocked(owner, settingsShard).text), &stored) // it is empty if there are none
 	return stored
 }

@@ -22,6 +22,9 @@ type slot struct {
 	candidate struct{ valid, restart lsn } // restart becomes restart_lsn once the client confirms valid
 	lost      string                       // invalidation reason, such as wal_removed; empty if valid
 
+	creator string // host of the client that has created it, if any
+	used    bool   // a stream has begun
+
 	owner     *Conn // a temporary slot is dropped with this connection; nil for other slots
 	active    *Conn
 	busyUntil time.Time // the slot appears active until this time, without a connection
@@ -33,6 +36,7 @@ type SlotState struct {
 	Name, Plugin, Database  string
 	Failover                bool
 	ActivePID               uint32 // 0: not active
+	Streaming               bool   // a walsender is running, whereas ActivePID can outlast its connection; not in the view
 	RestartLSN              lsn    // 0 if the slot is lost
 	ConfirmedFlushLSN       lsn
 	WALStatus               string // reserved or lost
@@ -51,7 +55,7 @@ func (s *Server) Slot(name string) (SlotState, bool) {
 	}
 	st := SlotState{
 		Name: sl.name, Plugin: sl.plugin, Database: sl.database, Failover: sl.failover,
-		ActivePID: sl.pid(), RestartLSN: sl.restart, ConfirmedFlushLSN: sl.confirmed,
+		ActivePID: sl.pid(), Streaming: sl.active != nil && sl.active.stream != nil, RestartLSN: sl.restart, ConfirmedFlushLSN: sl.confirmed,
 		WALStatus: "reserved", InvalidationReason: sl.lost, SavedConfirmedFlushLSN: sl.saved.confirmed,
 		RetainedWAL: int64(s.wal.insert - sl.restart), UnreadByUs: int64(s.wal.insert) - int64(sl.confirmed),
 	}
@@ -143,6 +147,7 @@ func (c *Conn) createSlot(name, plugin string, o slotOptions) (*slot, error) {
 		return nil, exists
 	}
 	sl := s.createSlotLocked(name, plugin, o.failover)
+	sl.creator = c.process
 	if o.temporary {
 		sl.owner = c
 	}
@@ -171,6 +176,7 @@ func (c *Conn) dropSlot(name string, wait bool) error {
 	if pid := sl.pid(); pid != 0 {
 		return slotActive(name, pid)
 	}
+	c.recordSkipLocked(sl)
 	delete(s.slots, name)
 	return nil
 }

@@ -50,6 +50,8 @@ type row struct {
 	deadLettered     bool      // it has a dead letter
 	everDeadLettered bool      // like deadLettered, but stays set if a failover loses the dead letter
 	returned         bool      // deleted by the application, then restored from a backup
+	queried          bool      // see Fate.Queried
+	confirmed        bool      // see Fate.Confirmed
 	lockedBy         any       // row lock holder: app, a relay's *Conn, or nil
 }
 

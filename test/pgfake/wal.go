@@ -179,6 +179,8 @@ type Fate struct {
 	Streamed     bool      // the table was in the publication at the insert
 	Removed      bool      // deleted by the application, or lost with its commit
 	Returned     bool      // deleted by the application, then restored from a backup
+	Queried      bool      // a client has read it from the outbox or the dead-letter table
+	Confirmed    bool      // a client has confirmed it on a stream that had to deliver it
 	DeadLettered bool      // it was in the dead-letter table
 	Released     time.Time // when its dead letter was last published or discarded
 	Settled      time.Time // when a relay marked or deleted it; zero if never or undone
@@ -194,6 +196,8 @@ func (s *Server) Fates(t *Txn) []Fate {
 			Streamed:     r.streamed,
 			Removed:      r.gone == removedByApp,
 			Returned:     r.returned && r.gone != removedByApp,
+			Queried:      r.queried,
+			Confirmed:    r.confirmed,
 			DeadLettered: r.everDeadLettered,
 			Released:     r.releasedAt,
 		}

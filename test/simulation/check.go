@@ -32,7 +32,7 @@ func (w *world) checkMemory(p *process, st relay.Status) {
 	if w.plan.Setup.Exact {
 		maxBytes += transactionBytes
 	}
-	if st.Mode == string(relay.Polling) { // one batch, plus published rows that are locked
+	if st.Mode == string(relay.Polling) && w.pg.History().Polls.Include(p.host) { // one batch, plus published rows that are locked
 		s, d := w.plan.Setup, defaults()
 		maxRows, maxBytes = maxRows+cmp.Or(s.BatchRows, d.BatchRows), int64(cmp.Or(s.BatchBytes, d.BatchBytes))
 	}
@@ -67,15 +67,16 @@ type expected struct {
 	commit  commit
 	marks   marks
 
-	excepted   []Exception // those that have permitted something
-	unexpected []Exception // those that would have permitted the last violation, had the plan expected one
+	allowed    allowances  // those that have permitted something
+	excepted   []Exception // their exceptions
+	unexpected allowances  // those that would have permitted the last violation, had the plan expected their exception
 
 	destinations map[*routing]destination
 }
 
 func (e *expected) String() string {
-	return fmt.Sprintf("event %s (row %d, committed at %.3fs, deleted=%v dead-lettered=%v, unexpected exceptions %v)%v",
-		e.row.EventID, e.row.ID, e.txn.CommitTime.Sub(bubbleStart).Seconds(), e.fate.Removed, e.fate.DeadLettered, e.unexpected, e.trace)
+	return fmt.Sprintf("event %s (row %d, committed at %.3fs, deleted=%v dead-lettered=%v, unexpected allowances %q)%v",
+		e.row.EventID, e.row.ID, e.txn.CommitTime.Sub(bubbleStart).Seconds(), e.fate.Removed, e.fate.DeadLettered, e.unexpected.names(), e.trace)
 }
 
 // record is one copy of an event on Kafka.
@@ -105,6 +106,7 @@ func (w *world) eventsOf(txns []*pgfake.Txn) []*expected {
 
 // check compares Kafka's records with PostgreSQL's commits after all relays have stopped.
 func (w *world) check(consumed []*kgo.Record) {
+	w.history, w.gaps = w.pg.History(), w.actualGaps()
 	txns := w.pg.Txns()
 	committed := w.eventsOf(txns)
 	byID := make(map[outbox.EventID]*expected, len(committed))
@@ -134,22 +136,35 @@ func (w *world) check(consumed []*kgo.Record) {
 	w.checkRedeliveries(byID)
 	w.checkPauses(byID)
 	w.checkLossReports(byID)
-	if w.log.reportedKafkaLoss() && !slices.ContainsFunc(w.plan.Steps, feignsKafkaLoss) {
+	w.checkKafkaLossReport()
+	copied, _ := w.pg.Copies()
+	w.checkCopies(copied)
+	w.checkServerViolations(w.pg.Checker().Violations(), byID)
+	for _, sql := range w.pg.Unhandled() {
+		w.violateAt(0, NothingRuns, "pgfake has no handler for %s", sql)
+	}
+}
+
+func (w *world) checkKafkaLossReport() {
+	if w.log.reportedKafkaLoss() && !w.allow(feignedLoss.when(slices.ContainsFunc(w.plan.Steps, feignsKafkaLoss))) {
 		w.violateAt(0, Faithful, "a relay reports that Kafka lost acknowledged records, but no broker has lost any")
 	}
-	copied, _ := w.pg.Copies()
+}
+
+// checkCopies verifies the dead letters that PostgreSQL records as copied to the dead-letter topic.
+func (w *world) checkCopies(copied []outbox.EventID) {
 	for _, id := range copied {
-		if !w.ledger.copies[id] {
+		if c := w.ledger.copies[id]; !c.written && !w.allow(rejectedCopy.when(c.rejected)) {
 			w.violateAt(0, NothingDropped, "dead letter %s is recorded as copied, but the dead-letter topic does not have it", id)
 		}
 	}
-	for _, v := range w.pg.Checker().Violations() {
-		if e := byID[v.Settled]; e == nil || !w.passesForKept(e) || !w.excepted(e, w.missed(e)) {
+}
+
+func (w *world) checkServerViolations(found []pgfake.Violation, byID map[outbox.EventID]*expected) {
+	for _, v := range found {
+		if e := byID[v.Settled]; e == nil || !w.allowFor(e, markedAsKept.when(w.passesForKept(e))) {
 			w.violateAt(v.At.Sub(w.began), v.Guarantee, "%s", v.Detail)
 		}
-	}
-	for _, sql := range w.pg.Unhandled() {
-		w.violateAt(0, NothingRuns, "pgfake has no handler for %s", sql)
 	}
 }
 
@@ -169,6 +184,9 @@ func (w *world) checkRecords(consumed []*kgo.Record, byID map[outbox.EventID]*ex
 		records = append(records, record{expected: e, attempt: a, to: destinationOf(r), copy: e.records, arrived: latest[partition]})
 		e.records++
 		w.checkContent(r, e, a)
+		if !a.streamed && !e.fate.Queried { // some allowances apply only to rows from a table
+			w.violateAt(0, Faithful, "relay %d has not streamed an event that no query has returned: %v", a.process.n, e)
+		}
 	}
 	numberMovedCopies(records)
 	byKey := make(map[destination][]record)
@@ -178,11 +196,17 @@ func (w *world) checkRecords(consumed []*kgo.Record, byID map[outbox.EventID]*ex
 		}
 		if !rec.lost {
 			byKey[rec.to] = append(byKey[rec.to], rec)
-		} else if !w.commitMayBeLost(rec) {
-			w.violateAt(0, Faithful, "Kafka has an event that PostgreSQL does not: %v", rec.expected)
+		} else {
+			w.checkLostCommit(rec)
 		}
 	}
 	return byKey
+}
+
+func (w *world) checkLostCommit(r record) {
+	if !w.allowFor(r.expected, w.lostCommit(r)) {
+		w.violateAt(0, Faithful, "Kafka has an event that PostgreSQL does not: %v", r.expected)
+	}
 }
 
 // numberMovedCopies numbers the copies of an event by their arrival, if changed settings
@@ -215,7 +239,7 @@ func (w *world) checkPauses(byID map[outbox.EventID]*expected) {
 			}
 			e := byID[a.event.id]
 			paused := pause.topic == "" || pause.topic == a.process.routing.topic(&e.row)
-			if paused && !w.fenced(e) && !w.excepted(e, Unfenced.when(w.buffered(e))) {
+			if paused && !w.allowFor(e, w.fenced(e)|bufferedEvent.when(w.buffered(e))) {
 				w.violateAt(0, Paused, "produced during a pause: %v", e)
 			}
 		}

@@ -13,18 +13,20 @@ func (w *world) checkDelivery(committed []*expected) {
 	deletesSeen := w.deletesSeen(committed)
 	w.checkSkips(deletesSeen)
 	for _, e := range committed {
+		w.countLoss(*e)
 		switch {
 		case e.records > 0:
 			if e.fate.Settled.IsZero() && !e.fate.Removed && !e.fate.DeadLettered {
 				w.counts.Unsettled++
 			}
-		case e.trace.discarded:
+			w.allowFor(e, unacknowledged.when(e.trace.presumed && !e.trace.resolved))
+		case w.allowFor(e, discardedEvent.when(e.trace.discarded)):
 		case w.mustBeRecovered(e):
 			w.violateAt(0, Delivered, "walrelay slot recover has not recovered %v", e)
-		case w.mayStayPending(e) && w.excepted(e, w.missed(e)):
-		case w.walOnly(e) && w.excepted(e, w.missed(e)):
+		case w.allowFor(e, w.awaitsScan(e)):
+		case w.allowFor(e, w.irrecoverable(e)):
 			w.checkReported(e, deletesSeen[w.slotOf(e.row)])
-		case w.poison[e.row.EventID]:
+		case w.isPoison(e.row.EventID):
 			w.violateAt(0, NothingDropped, "a poison row was skipped silently: %v", e)
 		default:
 			w.violateAt(0, Delivered, "Kafka does not have %v", e)
@@ -32,24 +34,35 @@ func (w *world) checkDelivery(committed []*expected) {
 	}
 }
 
-// checkReported verifies that a relay has reported the loss of a missed event, unless it only polls or has no record of
-// the slot. Once it must know that the table cannot replace the WAL, the report must say so.
+// countLoss counts the event if an exception allows its loss, whether or not Kafka has it.
+func (w *world) countLoss(e expected) {
+	count := &w.counts.Lost
+	if e.records > 0 || e.trace.discarded {
+		count, e.records = &w.counts.Losable, 0
+	}
+	if !w.mustBeRecovered(&e) && w.awaitsScan(&e)|w.irrecoverable(&e) != 0 {
+		*count++
+	}
+}
+
+// checkReported verifies that a relay has reported the loss of a missed event, and that the table cannot replace the WAL.
 func (w *world) checkReported(e *expected, deletesSeen time.Time) {
-	onlyPolls := w.endedPolling && slices.ContainsFunc(w.gaps, func(g gap) bool { return g.open && e.within(g) })
-	needed := reportedGap
-	switch {
-	case e.marks.undone:
-		needed = reportedUnverified
-	case w.plan.Setup.After == checkpoint.Keep && !(w.plan.Setup.LeavesKeep && e.fate.Removed), !deletesSeen.IsZero() && deletesSeen.Before(e.txn.CommitTime):
-		needed = reportedIncomplete
+	got, s := w.log.report(e.txn.Final), w.plan.Setup
+	if got == reportedIncomplete {
+		return
 	}
-	switch got := w.log.report(e.txn.Final); {
-	case got >= needed, onlyPolls:
-	case !w.unrecorded(e):
-		w.violateAt(0, Delivered, "the log has %v instead of %v for the lost %v", got, needed, e)
-	case !w.plan.Setup.State && !w.log.warnedOfGaps():
-		w.violateAt(0, Delivered, "no relay has warned that it cannot detect gaps, and Kafka does not have %v", e)
+	knows := s.After == checkpoint.Keep && !(s.LeavesKeep && e.fate.Removed) || precedes(deletesSeen, e.txn.CommitTime)
+	applying := deletesUnknown.when(got == reportedGap && !knows) | unverifiedRange.when(got != unreported && e.marks.undone) |
+		unreportedPolls.when(w.endedPolling && w.awaitsStream(e)) | unrecordedSlot.when(w.unrecorded(e) && (s.State || w.log.warnedOfGaps()))
+	if !w.allowFor(e, applying) {
+		w.violateAt(0, Delivered, "the log has %v for the lost %v", got, e)
 	}
+}
+
+// awaitsStream reports whether no relay has streamed past the event, and thus had the chance to report its loss.
+func (w *world) awaitsStream(e *expected) bool {
+	slot, exists := w.pg.Slot(w.slotOf(e.row))
+	return exists && slot.ConfirmedFlushLSN < e.txn.End || slices.ContainsFunc(w.gaps, func(g gap) bool { return g.open && e.within(g) })
 }
 
 // unrecorded reports whether walrelay_state had no record of the slot that has missed the event.
@@ -59,7 +72,7 @@ func (w *world) unrecorded(e *expected) bool {
 
 // passesForKept reports whether a relay that leaves keep cannot tell a missed event from one that predates its first start.
 func (w *world) passesForKept(e *expected) bool {
-	return w.plan.Setup.LeavesKeep && len(e.trace.attempts) == 0 && w.unrecorded(e)
+	return w.plan.Setup.LeavesKeep && len(e.trace.attempts) == 0 && w.unrecorded(e) && w.missed(e) != 0
 }
 
 // deletesSeen returns, by slot, when walrelay_state must have shown for good that the application deletes rows: one
@@ -87,14 +100,20 @@ func (w *world) mayStayPending(e *expected) bool {
 	return w.plan.Setup.Sweep == 0 && (e.marks.beforeSlot || !e.fate.Streamed && w.inUnrecordedGap(e))
 }
 
+// awaitsScan returns the allowance under which Kafka may lack an event whose row is still pending.
+func (w *world) awaitsScan(e *expected) allowances {
+	return lateWithoutScan.when(w.mayStayPending(e) && !w.walOnly(e) && e.fate.Settled.IsZero())
+}
+
 func (w *world) inUnrecordedGap(e *expected) bool {
 	return slices.ContainsFunc(w.gaps, func(g gap) bool { return g.unrecorded && e.within(g) })
 }
 
-// commitMayBeLost reports whether Kafka may have a record of a transaction that PostgreSQL no longer has. A crash
-// loses only unflushed commits, which can be polled but are never streamed.
-func (w *world) commitMayBeLost(r record) bool {
-	return w.rolledBackSince(r.txn.CommitTime) || !r.attempt.streamed && w.pg.RestartedSince(r.txn.CommitTime, r.txn.CommitTime.Add(asyncFlush))
+// lostCommit returns the allowances under which Kafka may have a record of a transaction that PostgreSQL no longer has.
+// A crash loses only unflushed commits, which can be polled but are never streamed.
+func (w *world) lostCommit(r record) allowances {
+	crashed := len(w.history.Restarts.Between(r.txn.CommitTime, r.txn.CommitTime.Add(asyncFlush))) > 0
+	return commitRolledBack.when(w.rolledBackSince(r.txn.CommitTime)) | commitUnflushed.when(crashed && !r.attempt.streamed)
 }
 
 // checkLossReports verifies that each row which a pooled table reports as lost was an event that the

@@ -13,19 +13,21 @@ import (
 func (w *world) checkDuplicate(r record) {
 	w.counts.Duplicates++
 	switch {
-	case w.plan.Setup.Exact && !w.excepted(r.expected, w.forgotten(r.expected, r.copy)):
+	case w.plan.Setup.Exact && !w.allowFor(r.expected, w.forgotten(r.expected, r.copy)):
 		w.violateAt(0, ExactlyOnce, "Kafka has %d copies of %v", r.copy+1, r.expected)
-	case r.copy >= r.trace.produced() && !w.excepted(r.expected, Unfenced.when(!w.plan.Setup.Exact && w.lostProducerState(r.expected))):
+	case r.copy >= r.trace.produced() && !w.allowFor(r.expected, lostProducerState.when(!w.plan.Setup.Exact && w.repeatedByClient(r.expected))):
 		w.violateAt(0, BoundedDuplicates, "Kafka has %d copies, more than were produced, of %v", r.copy+1, r.expected)
 	}
 }
 
-// fenced reports whether a former leader may have produced the event in a transaction that Kafka aborts.
-func (w *world) fenced(e *expected) bool { return w.plan.Setup.Exact && w.buffered(e) }
+// fenced applies if a former leader may have produced the event in a transaction that Kafka aborts.
+func (w *world) fenced(e *expected) allowances {
+	return abortedTransaction.when(w.plan.Setup.Exact && w.buffered(e))
+}
 
-// mayResend reports whether a relay may produce an event although it was known to be published.
-func (w *world) mayResend(e *expected) bool {
-	return w.fenced(e) || w.excepted(e, w.forgotten(e, 1), w.unfenced(e))
+// resendable returns the allowances under which a relay may produce an event that was known to be published.
+func (w *world) resendable(e *expected) allowances {
+	return w.fenced(e) | w.forgotten(e, 1) | w.unfenced(e)
 }
 
 // reader is what one process has read so far.
@@ -62,18 +64,19 @@ func (w *world) checkRedeliveries(byID map[outbox.EventID]*expected) {
 			w.counts.Read++
 		}
 		since, key := w.durableSince(e, a), e.destination(a.process.routing).key
-		if a.streamed && r.resent[key] { // the key's polled events must follow that event again
-			since = w.confirmedSince(e)
-		}
+		follows := afterReplayedRow.when(a.streamed && r.resent[key] && !precedes(w.confirmedSince(e), a.read))
 		if a.streamed && w.plan.Setup.After == checkpoint.Delete && !e.fate.Settled.IsZero() && e.fate.Settled.Before(a.read) {
 			r.resent[key] = true
 		}
-		if !since.IsZero() && a.read.After(since) && !w.mayResend(e) {
+		if precedes(since, a.read) && !w.allowFor(e, follows|w.resendable(e)) {
 			w.violateAt(a.read.Sub(w.began), BoundedDuplicates, "relay %d produces an event that PostgreSQL recorded as published at %.3fs: %v",
 				a.process.n, since.Sub(bubbleStart).Seconds(), e)
 		}
 	}
 }
+
+// precedes reports whether the first time is set, and before the second.
+func precedes(first, second time.Time) bool { return !first.IsZero() && first.Before(second) }
 
 // checkReconnect verifies that a process which goes back in the stream starts at an unacknowledged
 // event, unless another relay has led meanwhile. It must resend the events after that one, to keep each key's order.
@@ -87,9 +90,11 @@ func (w *world) checkReconnect(r *reader, a *attempt, e *expected) {
 		// If the relay resumes after an unacknowledged event, it has dead-lettered or discarded
 		// that event, and may resend the ones that follow.
 		followsFailure := len(r.unacked) < before
-		previous := r.acked[e.at]
-		if previous != nil && a.streamed && !followsFailure && !w.pg.Checker().OtherLeader(a.process.host, previous.read, a.read) && !w.mayResend(e) {
-			w.violateAt(a.read.Sub(w.began), BoundedDuplicates, "relay %d resends an event although it and all before it were acknowledged: %v", a.process.n, e)
+		if previous := r.acked[e.at]; previous != nil && a.streamed {
+			takeover := w.history.Leaders.Between(previous.read, a.read).IncludeOtherThan(a.process.host)
+			if !w.allowFor(e, afterOtherLeader.when(takeover)|afterFailedEvent.when(followsFailure)|w.resendable(e)) {
+				w.violateAt(a.read.Sub(w.began), BoundedDuplicates, "relay %d resends an event although it and all before it were acknowledged: %v", a.process.n, e)
+			}
 		}
 	}
 	r.last = e.at

@@ -1,6 +1,9 @@
 package simulation
 
-import "slices"
+import (
+	"maps"
+	"slices"
+)
 
 // checkOrder verifies that the first copies of one key's events are in commit order.
 func (w *world) checkOrder(records []record) {
@@ -10,8 +13,8 @@ func (w *world) checkOrder(records []record) {
 			continue
 		}
 		i, _ := slices.BinarySearchFunc(seen, r, byCommit)
-		overtook := slices.IndexFunc(seen[i:], func(newer record) bool { return w.ordered(r, newer, newer.attempt.process) })
-		if overtook >= 0 && !w.excepted(r.expected, w.missed(r.expected)) {
+		overtook := slices.IndexFunc(seen[i:], func(newer record) bool { return !w.allowFor(r.expected, w.unordered(r, newer, newer.attempt.process)) })
+		if overtook >= 0 && !w.allowFor(r.expected, w.missed(r.expected)) {
 			w.violateAt(0, Ordered, "%v\n  was overtaken by %v", r.expected, seen[i+overtook].expected)
 		}
 		seen = slices.Insert(seen, i, r)
@@ -25,30 +28,33 @@ func (w *world) checkNewest(records []record) {
 	if last.copy == 0 {
 		return
 	}
-	own := slices.Concat(w.missed(last.expected), w.forgotten(last.expected, 1))
+	own := w.missed(last.expected) | w.forgotten(last.expected, 1)
 	for _, r := range records {
-		if r.at <= last.at || r.copy < r.records-1 || !w.ordered(last, r, r.attempt.process) || !w.ordered(last, r, last.attempt.process) {
+		if r.at <= last.at || r.copy < r.records-1 {
 			continue
 		}
-		irrecoverable := Missed.when(w.walOnly(r.expected) && w.missed(r.expected) != nil)
-		if !w.excepted(last.expected, own, irrecoverable, w.unfencedLast(last, r)) {
+		unordered := w.unordered(last, r, r.attempt.process) | w.unordered(last, r, last.attempt.process)
+		if !w.allowFor(last.expected, unordered|own|w.missed(r.expected).when(w.walOnly(r.expected))|w.unfencedLast(last, r)) {
 			w.violateAt(0, Newest, "a key ends on %v\n  which is older than %v", last.expected, r.expected)
 			return
 		}
 	}
 }
 
-// ordered reports whether the settings of a process ask it to keep two events in order: they have
-// the same destination, and RELAY_POISON_SCOPE=row does not apply to the older one. A table gives only
-// the order of row ids, which is commit order if the second writer starts after the first is visible.
-func (w *world) ordered(older, newer record, p *process) bool {
+// unordered returns the allowances under which a process need not keep two events in order. The order of row ids is
+// commit order if the second writer starts after the first is visible.
+func (w *world) unordered(older, newer record, p *process) allowances {
 	concurrent := older.txn != newer.txn && !newer.txn.Began.After(older.txn.Visible)
-	// A poison row counts even if the process ended before it could write the dead letter.
-	setAside := w.setAside[older.row.EventID] || w.poison[older.row.EventID] && p.deadLetters()
-	if concurrent && !newer.attempt.streamed || !p.settings.blocksKeys() && setAside {
-		return false
+	applying := concurrentRows.when(concurrent && !newer.attempt.streamed)
+	if id := older.row.EventID; !p.settings.blocksKeys() {
+		// Its record shows that the row is valid under the settings that have published it.
+		invalid := w.poison[id].invalidWith(p.routing) && !maps.Equal(p.settings, older.attempt.process.settings)
+		applying |= rowScopeLetter.when(w.setAside[id]) | rowScopePoison.when(invalid && p.deadLetters())
 	}
-	return p.sameDestination(older, newer) && !w.deadLetteredApart(older, newer)
+	if applying != 0 { // the others are expensive
+		return applying
+	}
+	return otherDestination.when(!p.sameDestination(older, newer)) | deadLetteredApart.when(w.leftApart(older, newer))
 }
 
 func (p *process) sameDestination(a, b record) bool {
@@ -68,9 +74,9 @@ func (e *expected) destination(r *routing) destination {
 	return d
 }
 
-// deadLetteredApart reports whether newer can have left the outbox as a dead letter under earlier
+// leftApart reports whether newer can have left the outbox as a dead letter under earlier
 // settings, which gave older another destination. Later settings that merge the two cannot order them.
-func (w *world) deadLetteredApart(older, newer record) bool {
+func (w *world) leftApart(older, newer record) bool {
 	waited := interval{newer.txn.CommitTime, newer.attempt.read}
 	return newer.fate.DeadLettered && slices.ContainsFunc(w.exited, func(p *process) bool {
 		return waited.overlaps(interval{p.started, p.ended}) && !p.sameDestination(older, newer)

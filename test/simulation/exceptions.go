@@ -9,7 +9,7 @@ import (
 )
 
 // Exception is one of the three exceptions of docs/development/simulation.md. It belongs to an event, and applies whether
-// that is published from the WAL, the outbox or the dead-letter table. This file holds all conditions.
+// that is published from the WAL, the outbox or the dead-letter table. This file decides which of its allowances apply.
 type Exception string
 
 const (
@@ -20,45 +20,36 @@ const (
 
 var exceptions = []Exception{Missed, Forgotten, Unfenced}
 
-// when returns x if it applies.
-func (x Exception) when(applies bool) []Exception {
-	if applies {
-		return []Exception{x}
-	}
-	return nil
-}
-
-// excepted reports whether one of the exceptions that apply to e is among those that the plan expects, and counts it.
-func (w *world) excepted(e *expected, applying ...[]Exception) bool {
-	all := slices.Concat(applying...)
-	i := slices.IndexFunc(all, func(x Exception) bool { return slices.Contains(w.plan.Expect, x) })
-	if i < 0 {
-		e.unexpected = all
-		return false
-	}
-	if !slices.Contains(e.excepted, all[i]) {
-		e.excepted = append(e.excepted, all[i])
-		w.counts.Excepted.add(string(all[i]), 1)
-	}
-	return true
-}
-
 // walOnly reports whether the table cannot supply the event.
-func (w *world) walOnly(e *expected) bool {
-	return e.fate.Removed || w.plan.Setup.After == checkpoint.Keep
+func (w *world) walOnly(e *expected) bool { return e.fate.Removed || w.keptSince(e.txn.CommitTime) }
+
+// missed returns the allowances under which the event may be late.
+func (w *world) missed(e *expected) allowances {
+	walOnly := w.walOnly(e)
+	return outsidePublication.when(!e.fate.Streamed) | olderThanSlot.when(e.marks.beforeSlot) | undoneByRollback.when(e.marks.undone) |
+		restoredRow.when(e.fate.Returned) | metGap.when(walOnly && slices.ContainsFunc(w.gaps, e.within)) | metPolling.when(walOnly && w.polledDuring(e))
 }
 
-// missed applies if the event was outside the publication or older than the slot, if a failover or restore left
-// the slot past it and made it pending again, or if it exists only in the WAL and met a gap or polling.
-func (w *world) missed(e *expected) []Exception {
-	return Missed.when(!e.fate.Streamed || e.marks.beforeSlot || e.marks.undone || e.fate.Returned ||
-		w.walOnly(e) && (slices.ContainsFunc(w.gaps, e.within) || w.metPolling(e)))
+// irrecoverable returns the allowances under which the event may be lost. None applies once a stream has delivered and
+// confirmed it, unless it was a dead letter, which a failover or restore can lose.
+func (w *world) irrecoverable(e *expected) allowances {
+	if !w.walOnly(e) || e.fate.Confirmed && !(e.fate.DeadLettered && w.rolledBackSince(e.txn.CommitTime)) {
+		return 0
+	}
+	return w.missed(e)
 }
 
-// forgotten applies if the event may have that many duplicates. Each fault that loses the record of it permits one.
-func (w *world) forgotten(e *expected, duplicates int) []Exception {
-	renamed := slices.ContainsFunc(e.trace.attempts, func(a *attempt) bool { return a.process.names != e.trace.attempts[0].process.names })
-	return Forgotten.when(duplicates <= e.marks.forgotten || renamed || w.replayedAfterPolling(e))
+// forgotten returns the allowances under which the event may have that many duplicates. Each fault that loses the
+// record of it permits one, and so does each change of names between two attempts.
+func (w *world) forgotten(e *expected, duplicates int) allowances {
+	renames := 0
+	for i, a := range e.trace.attempts {
+		if i > 0 && a.process.names != e.trace.attempts[i-1].process.names {
+			renames++
+		}
+	}
+	causes := e.marks.forgottenBy | forgottenByRename.when(renames > 0)
+	return causes.when(duplicates <= e.marks.forgotten+renames) | replayedAfterPolls.when(w.replayedAfterPolling(e))
 }
 
 // replayedAfterPolling reports whether a slot can replay the event after a period of polling, in which a missing row
@@ -66,22 +57,23 @@ func (w *world) forgotten(e *expected, duplicates int) []Exception {
 func (w *world) replayedAfterPolling(e *expected) bool {
 	s := w.plan.Setup
 	unknown := !s.Exact || w.polledOnly && (e.fate.Removed || s.After == checkpoint.Delete)
-	return unknown && w.held(e) && w.plan.deletesRows() && w.metPolling(e)
+	return unknown && w.held(e) && w.plan.deletesRows() && w.polledDuring(e)
 }
 
-// unfenced applies if a former leader could still read the event, if walrelay_state was locked, or if the Kafka
-// client repeated the event after it had lost its producer state.
-func (w *world) unfenced(e *expected) []Exception {
-	return Unfenced.when(!w.plan.Setup.Exact && (w.buffered(e) || w.stateWasLocked(e) || w.lostProducerState(e)))
+// unfenced returns the allowances under which at-least-once may produce an event that is known to be published.
+func (w *world) unfenced(e *expected) allowances {
+	applying := bufferedEvent.when(w.buffered(e)) | lockedState.when(w.stateWasLocked(e)) | lostProducerState.when(w.repeatedByClient(e))
+	return applying.when(!w.plan.Setup.Exact)
 }
 
-// unfencedLast extends unfenced to the cases that cause no further copy, but can make last follow newer: a late request
-// of a former leader, a rejected redelivery of newer, and a takeover without walrelay_state.
-func (w *world) unfencedLast(last, newer record) []Exception {
+// unfencedLast extends unfenced to the cases that cause no further copy, but can make last follow newer.
+func (w *world) unfencedLast(last, newer record) allowances {
 	sent := last.attempt
-	late := !sent.produced.After(newer.attempt.produced) && (!sent.acked || sent.process != newer.attempt.process)
+	takeover := sent.process != newer.attempt.process
+	late := !sent.produced.After(newer.attempt.produced) && (!sent.acked || takeover)
 	rejected := slices.ContainsFunc(newer.trace.attempts, func(a *attempt) bool { return a.failedWith(sink.Row) && a.answered.After(newer.attempt.produced) })
-	return append(w.unfenced(last.expected), Unfenced.when(!w.plan.Setup.Exact && (late || rejected || !w.plan.Setup.State))...)
+	applying := lateRequest.when(late) | rejectedRedelivery.when(rejected) | missingState.when(takeover && !w.plan.Setup.State)
+	return w.unfenced(last.expected) | applying.when(!w.plan.Setup.Exact)
 }
 
 // silenceLimit is how long, after a status interval, a relay trusts a silent replication connection. After a longer
@@ -93,7 +85,7 @@ const silenceLimit = 6 * time.Second
 func (w *world) buffered(e *expected) bool {
 	s := w.plan.Setup
 	return slices.ContainsFunc(w.stalls, func(st stall) bool {
-		replaced := w.pg.Checker().OtherLeader(st.host, st.from, st.to.Add(time.Second)) || !s.State && s.Relays > 1
+		replaced := w.history.Leaders.Between(st.from, st.to.Add(time.Second)).IncludeOtherThan(st.host) || !s.State && s.Relays > 1
 		return replaced && st.to.Sub(st.from) <= silenceLimit+s.Status && e.txn.End > st.after && !e.txn.CommitTime.After(st.to)
 	})
 }
@@ -106,15 +98,16 @@ func (w *world) stateWasLocked(e *expected) bool {
 	return slices.ContainsFunc(w.stateLocks, life.overlaps)
 }
 
-func (w *world) lostProducerState(e *expected) bool {
+// repeatedByClient reports whether Kafka has more copies than the relays produced, after a reset of the producer epoch.
+func (w *world) repeatedByClient(e *expected) bool {
 	return e.records > e.trace.produced() && slices.ContainsFunc(e.trace.attempts, func(a *attempt) bool {
 		return !a.produced.IsZero() && slices.ContainsFunc(w.epochResets, interval{a.produced, a.answered}.overlaps)
 	})
 }
 
-func (w *world) metPolling(e *expected) bool {
+func (w *world) polledDuring(e *expected) bool {
 	life := e.life()
-	return w.pg.Checker().OtherPoller("", life.from, life.to)
+	return len(w.history.Polls.Between(life.from, life.to)) > 0
 }
 
 // life lasts from the commit until a relay last read the event, or until now if Kafka does not have it.

@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"errors"
+	"slices"
 	"time"
 
 	"walrelay/checkpoint"
@@ -12,28 +13,108 @@ import (
 	"walrelay/sink"
 )
 
-// expectsExit reports whether the scenario gives a relay a reason to exit with err, other than a planned poison row:
-// the error needs an operator, or the shutdown was interrupted.
-func (w *world) expectsExit(p *process, err error) bool {
+// checkExit verifies that the scenario has given a process a reason to exit.
+func (w *world) checkExit(p *process, err error) {
+	switch {
+	case err == nil && !p.stopped.Load() && !p.last.Load():
+		w.violate(Progress, "relay %d exited without an error or a signal", p.n)
+	case err != nil && !w.allow(w.exitAllowances(p, err)):
+		w.violate(Progress, "relay %d exited: %v", p.n, err)
+	}
+}
+
+// exitAllowances returns the allowances for an error. The error only selects the facts that must justify it.
+func (w *world) exitAllowances(p *process, err error) allowances {
 	poison, halted := errors.AsType[*delivery.PoisonError](err)
 	mode, unusable := errors.AsType[*postgres.ModeError](err)
-	_, fatal := errors.AsType[*postgres.FatalError](err)
 	cannotPoll := p.mode == relay.WAL || w.storesKeep()
 	switch {
+	case refusedToHalt(err):
+		return exitAtDeadLetters.when(p.settings.halts() && w.hadDeadLettersSince(p.started))
+	case refusedToLeaveKeep(err):
+		return exitLeavingKeep.when(p.after != checkpoint.Keep && w.keptSince(p.started) && w.hadGap())
+	case refusedFirstBacklog(err):
+		return exitAtBacklog.when(w.storedPhase() == "" && w.pg.Unmarked() > maxFirstBacklog)
+	case errors.As(err, new(*delivery.PausedError)) && p.settings.halts():
+		return exitAtPause.when(w.excused(exitPause, p.started))
 	case halted:
-		return !p.deadLetters() && (sink.Classify(err) == sink.Topic || w.ledger.rejected(eventOfRow(poison.Row), p))
+		return w.haltAllowances(p, poison)
 	case unusable && cannotPoll && mode.Cause == postgres.CauseNoProgress:
-		return w.excused(exitMode, time.Now())
-	case unusable && cannotPoll:
-		return w.inGap()
+		return exitAtStreamError.when(w.excused(exitMode, time.Now()))
+	case unusable && cannotPoll, errors.As(err, new(*slot.ChangedSlotError)): // a relay can recreate the old slot during its replacement
+		return exitInGap.when(w.inGap())
 	case sink.Classify(err) == sink.Fatal: // the relay first waits for its other records, which an outage can prolong
-		return w.excused(exitFatal, w.ledger.firstFatal(p))
-	case errors.As(err, new(*slot.ChangedSlotError)): // a relay has recreated the old slot during its replacement
-		return w.inGap()
-	case fatal:
-		return w.plan.Setup.After == checkpoint.Keep && w.inGap() || w.refusedFirstBacklog(err)
+		return exitAtKafkaError.when(w.excused(exitFatal, w.ledger.firstFatal(p)))
+	case errors.As(err, new(*postgres.FatalError)):
+		return exitInGap.when(p.after == checkpoint.Keep && w.inGap())
 	case delivery.RoutineRestart(err) != nil:
-		return false
+		return 0
 	}
-	return p.stopped.Load() && (p.aborted.Load() || p.stopTime() >= p.settings.shutdownTimeout() || w.faulted.Load())
+	return w.shutdownAllowances(p)
+}
+
+// maxFirstBacklog is the documented number of pending rows that a first start publishes without RELAY_EXISTING_ROWS.
+const maxFirstBacklog = 10_000
+
+func (w *world) haltAllowances(p *process, halt *delivery.PoisonError) allowances {
+	event := w.haltedAt(halt)
+	planned := w.poisonOf(event)
+	if p.deadLetters() {
+		_, inTable := w.pg.RowOf(event)
+		return exitAtOversized.when(planned.kind == Huge && !inTable)
+	}
+	return exitAtPoison.when(planned.invalidWith(p.routing)) | exitAtRejection.when(w.ledger.rejected(event, p)) |
+		exitAtTopic.when(sink.Classify(halt) == sink.Topic && w.excused(exitTopic, p.started))
+}
+
+// shutdownAllowances returns those for an error that needs no operator. None applies to the SIGTERM that ends the
+// scenario, because nothing is in flight then.
+func (w *world) shutdownAllowances(p *process) allowances {
+	if !p.stopped.Load() {
+		return 0
+	}
+	since := time.Now().Add(-p.stopTime() - serverCheckInterval) // it may notice a failure only at its next check
+	return secondSignal.when(p.aborted.Load()) | shutdownExpired.when(p.stopTime() >= p.settings.shutdownTimeout()) |
+		shutdownFailed.when(w.failedSince(p, since))
+}
+
+// failedSince reports whether a server, the network or the slot has failed the process since then.
+func (w *world) failedSince(p *process, since time.Time) bool {
+	failures := []time.Time{w.pg.LastFailure(p.host), w.postgresNet.LastFailure(p.host), w.kafkaNet.LastFailure(p.host), w.ledger.lastRefusal(p)}
+	inGap := slices.ContainsFunc(w.actualGaps(), func(g gap) bool { return g.open || g.to.After(since) })
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	stalled := slices.ContainsFunc(w.stalls, func(s stall) bool { return s.host == p.host && s.to.After(since) })
+	return inGap || stalled || slices.ContainsFunc(failures, since.Before)
+}
+
+// hadDeadLettersSince reports whether a dead letter has waited at any time since then.
+func (w *world) hadDeadLettersSince(since time.Time) bool {
+	return len(w.pg.DeadLetters()) > 0 || slices.ContainsFunc(w.eventsOf(w.pg.Txns()), func(e *expected) bool { return e.fate.Released.After(since) })
+}
+
+// exit is a class of relay error that needs an operator.
+type exit uint8
+
+const (
+	exitMode exit = iota
+	exitFatal
+	exitTopic
+	exitPause
+)
+
+// excuse records that a fault can cause the exit during the next d.
+func (w *world) excuse(e exit, d time.Duration) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if until := time.Now().Add(d); until.After(w.excuses[e]) {
+		w.excuses[e] = until
+	}
+}
+
+// excused reports whether a fault that can cause the exit has lasted beyond the given time.
+func (w *world) excused(e exit, at time.Time) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return at.Before(w.excuses[e])
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -78,6 +79,9 @@ func (a RequestError) do(w *world) {
 }
 
 func (w *world) fault(f kfake.Fault, last time.Duration) {
+	if sink.Classify(f.Err) == sink.Topic || slices.Contains(f.Keys, kmsg.CreateTopics) {
+		w.excuse(exitTopic, last)
+	}
 	h := w.kafka.Fault(f)
 	w.later(last, func() {
 		w.mu.Lock()

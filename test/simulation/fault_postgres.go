@@ -146,6 +146,9 @@ func (a Promote) do(w *world) {
 				break
 			}
 		}
+		w.mu.Lock()
+		w.promoted = true
+		w.mu.Unlock()
 		w.rollBack(func() { w.pg.Promote(at) })
 	}, a.Down, 0)
 }

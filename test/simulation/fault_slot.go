@@ -38,7 +38,7 @@ func (a ReplaceSlot) do(w *world) {
 		if !w.pg.HasSlotRecord() {
 			for _, e := range skipped {
 				w.mark(e.row.EventID, func(m *marks) { m.beforeSlot = true })
-				w.forget(e)
+				w.forget(e.row.EventID, forgottenWithSlot)
 			}
 		}
 		if a.Name != "" {
@@ -67,7 +67,7 @@ func (a LowDisk) String() string {
 }
 
 func (a LowDisk) do(w *world) {
-	w.openGap(a.For)
+	w.threatenGap(a.For)
 	left := int64(1 << 20)
 	w.pg.Change(func(c *pgfake.Catalog) { c.SafeWALSize, c.KeepSize = &left, 1<<30 })
 	w.later(a.For, func() { w.pg.Change(func(c *pgfake.Catalog) { c.SafeWALSize, c.KeepSize = nil, 0 }) })
@@ -82,7 +82,7 @@ func (a WALBurst) String() string {
 }
 
 func (a WALBurst) do(w *world) {
-	w.openGap(a.For)
+	w.threatenGap(a.For)
 	w.pg.Noise(int(w.plan.Setup.maxRetained()) * 5 / 4)
 	w.later(a.For, w.pg.RunningXacts)
 }
@@ -114,7 +114,7 @@ func (a Unmark) do(w *world) {
 			continue
 		}
 		if !st.Marked.IsZero() {
-			w.mark(st.Row.EventID, func(m *marks) { m.reset, m.forgotten = true, m.forgotten+1 })
+			w.forget(st.Row.EventID, forgottenByReset)
 		}
 		w.pg.MarkRow(id, time.Time{})
 	}

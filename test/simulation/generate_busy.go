@@ -44,3 +44,15 @@ func busy(p Plan) Plan {
 	p.Steps = sorted(p.Steps)
 	return p
 }
+
+func isFault(a Action) bool {
+	switch a := a.(type) {
+	case Write:
+		return a.Poison != NoPoison
+	case Reconfigure:
+		return a.Kill || a.Set[allowList] != ""
+	case Term, Housekeeping, AddColumn, LongTransaction, Erase:
+		return false
+	}
+	return true
+}

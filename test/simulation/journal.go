@@ -13,7 +13,8 @@ import (
 	"github.com/jackc/pglogrepl"
 )
 
-// journal keeps the first and last log lines of all relays in a scenario.
+// journal keeps the first and last log lines of all relays in a scenario, and their reports of lost events. The checker
+// compares those reports with the facts, and takes no fact from them.
 type journal struct {
 	mu          sync.Mutex
 	first, last [][]byte
@@ -22,9 +23,6 @@ type journal struct {
 	stateless   bool // a relay has warned that it cannot detect gaps
 	kafkaLoss   bool // a relay has reported that Kafka lost records
 	deleted     []deletedRow
-	skips       []skip
-	leavingKeep bool
-	woken       int // temporary slots that began to stream
 }
 
 const (
@@ -55,17 +53,6 @@ func (j *journal) add(line []byte) {
 			row = string(m[2])
 		}
 		j.deleted = append(j.deleted, deletedRow{n, row, time.Now()})
-	}
-	if m := skipReport.FindSubmatch(line); m != nil {
-		j.skips = append(j.skips, skip{string(m[1]) + string(m[2]), time.Now(), j.leavingKeep})
-	}
-	if bytes.Contains(line, []byte("changing from RELAY_AFTER_PUBLISH=keep")) {
-		j.leavingKeep = true
-	} else if bytes.Contains(line, []byte(changeComplete)) || bytes.Contains(line, []byte("msg=streaming ")) {
-		j.leavingKeep = false
-	}
-	if bytes.Contains(line, []byte("waking pooled tables from the WAL")) {
-		j.woken++
 	}
 	if len(j.first) < firstLines {
 		j.first = append(j.first, line)
@@ -112,12 +99,6 @@ func (j *journal) deletedRows() []deletedRow {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return slices.Clone(j.deleted)
-}
-
-func (j *journal) wakeSlots() int {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	return j.woken
 }
 
 // report returns the clearest report of a range that includes the commit LSN.

@@ -12,8 +12,6 @@ import (
 	"walrelay/relay"
 )
 
-const changeComplete = "the change from RELAY_AFTER_PUBLISH=keep is complete"
-
 // ChangeAfter changes RELAY_AFTER_PUBLISH between keep and mark, and replaces the relays one after the other. It
 // needs Setup.LeavesKeep.
 type ChangeAfter struct {
@@ -50,12 +48,23 @@ func refusedToLeaveKeep(err error) bool {
 // hadGap reports whether the slot has missed WAL at any time, other than before its creation. After a
 // failover, a relay cannot tell that from a slot that is ahead of the stored progress.
 func (w *world) hadGap() bool {
-	if slices.ContainsFunc(w.plan.Steps, func(s Step) bool { _, ok := s.Do.(Promote); return ok }) {
-		return true
-	}
+	gaps := w.actualGaps()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return len(w.gaps) > 1 || len(w.gaps) == 1 && (w.plan.Setup.Slot || w.gaps[0].open)
+	return w.promoted || len(gaps) > 1 || len(gaps) == 1 && (w.plan.Setup.Slot || gaps[0].open)
+}
+
+// sampleKeep records that keep is in force: in the settings of new or running relays, or in the stored ones.
+func (w *world) sampleKeep() {
+	if w.plan.Setup.LeavesKeep && (!w.allMark() || w.storesKeep()) {
+		w.lastKept.Store(int64(time.Since(bubbleStart)))
+	}
+}
+
+// keptSince reports whether keep has been in force at any time since then.
+func (w *world) keptSince(since time.Time) bool {
+	s := w.plan.Setup
+	return s.After == checkpoint.Keep && (!s.LeavesKeep || since.Sub(bubbleStart) <= time.Duration(w.lastKept.Load())+sampleInterval)
 }
 
 // allMark reports whether every relay of a plan with Setup.LeavesKeep has been replaced by one with mark.

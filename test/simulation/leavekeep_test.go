@@ -10,6 +10,8 @@ import (
 	"walrelay/relay"
 )
 
+const changeComplete = "the change from RELAY_AFTER_PUBLISH=keep is complete"
+
 func TestLeavingKeepScenarios(t *testing.T) { runGenerated(t, themedRuns(), t.Name()) }
 
 func leavingKeep(exact bool) Setup {

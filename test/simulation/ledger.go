@@ -28,9 +28,12 @@ const (
 type ledger struct {
 	mu       sync.Mutex
 	events   map[outbox.EventID]*trace
-	attempts []*attempt              // in the order in which relays read the events
-	copies   map[outbox.EventID]bool // written to the dead-letter topic, or rejected by a broker
+	attempts []*attempt // in the order in which relays read the events
+	copies   map[outbox.EventID]copyOutcome
 }
+
+// copyOutcome is how brokers have answered the copies of a dead letter.
+type copyOutcome struct{ written, rejected bool }
 
 // trace is what has happened to one event.
 type trace struct {
@@ -38,6 +41,7 @@ type trace struct {
 	attempts  []*attempt
 	written   bool // a broker accepted it; in exactly-once the transaction may still abort
 	resolved  bool // a relay may consider it published
+	presumed  bool // the same, although no relay has seen its transaction commit; see OnBrokerWrite
 	discarded bool // the operator discarded it
 }
 
@@ -60,6 +64,8 @@ func (a *attempt) inFlight() bool { return !a.produced.IsZero() && a.answered.Is
 func (a *attempt) failedWith(classes ...sink.Class) bool {
 	return a.err != nil && slices.Contains(classes, sink.Classify(a.err))
 }
+
+func (t *trace) done() bool { return t.resolved || t.presumed || t.discarded }
 
 // produced counts the attempts that reached the Kafka client.
 func (t *trace) produced() (n int) {
@@ -110,7 +116,7 @@ func (t *trace) String() string {
 }
 
 func newLedger() *ledger {
-	return &ledger{events: make(map[outbox.EventID]*trace), copies: make(map[outbox.EventID]bool)}
+	return &ledger{events: make(map[outbox.EventID]*trace), copies: make(map[outbox.EventID]copyOutcome)}
 }
 
 func (l *ledger) traceLocked(id outbox.EventID) *trace {
@@ -133,7 +139,7 @@ func (l *ledger) resolved(id outbox.EventID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	t := l.events[id]
-	return t != nil && (t.resolved || t.discarded)
+	return t != nil && t.done()
 }
 
 func (l *ledger) acked(id outbox.EventID) bool {
@@ -158,7 +164,7 @@ func (l *ledger) countResolved() (n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, t := range l.events {
-		if t.resolved || t.discarded {
+		if t.done() {
 			n++
 		}
 	}
@@ -191,6 +197,20 @@ func (l *ledger) firstFatal(p *process) time.Time {
 		}
 	}
 	return first
+}
+
+// lastRefusal returns when a broker last answered a record of the process with an error, or zero.
+func (l *ledger) lastRefusal(p *process) (last time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, t := range l.events {
+		for _, a := range t.attempts {
+			if a.process == p && a.answered.After(last) && errors.As(a.err, new(*kerr.Error)) {
+				last = a.answered
+			}
+		}
+	}
+	return last
 }
 
 // hook connects one relay to the ledger. It implements relay.Trace and several kgo hooks.
@@ -260,7 +280,8 @@ func (h hook) OnProduceRecordUnbuffered(r *kgo.Record, err error) {
 	h.l.mu.Lock()
 	defer h.l.mu.Unlock()
 	if r.Topic == copiesTopic {
-		h.l.copies[id] = h.l.copies[id] || err == nil || sink.Classify(err) == sink.Row
+		c := h.l.copies[id]
+		h.l.copies[id] = copyOutcome{c.written || err == nil, c.rejected || err != nil && sink.Classify(err) == sink.Row}
 		return
 	}
 	t := h.l.traceLocked(id)
@@ -293,7 +314,7 @@ func (h hook) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Du
 	h.l.mu.Lock()
 	defer h.l.mu.Unlock()
 	for _, t := range h.l.events {
-		t.resolved = t.resolved || t.written
+		t.presumed = t.written
 	}
 }
 

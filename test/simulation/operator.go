@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"slices"
 	"strings"
 	"time"
 
@@ -62,28 +61,25 @@ func (w *world) sampleDeadLetters() {
 	}
 }
 
-func (w *world) isPoison(event outbox.EventID) bool {
+func (w *world) isPoison(event outbox.EventID) bool { return w.poisonOf(event).kind != NoPoison }
+
+func (w *world) poisonOf(event outbox.EventID) poisonRow {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.poison[event]
 }
 
-// operate does what the error of an exited relay asks for, and returns the delay before a restart.
+// operate does what the error of an exited relay asks for, and returns the delay before a restart. Like a real
+// operator it believes the error, which checkExit does not.
 func (w *world) operate(ctx context.Context, p *process, err error) time.Duration {
 	if err == nil {
-		if !p.stopped.Load() {
-			w.violate(Progress, "relay %d exited without an error or a signal", p.n)
-		}
 		return 0
 	}
-	if w.refusedToHalt(p, err) {
+	if refusedToHalt(err) {
 		w.haltWithdrawn.Store(true)
 		return 2 * time.Second
 	}
 	if refusedToLeaveKeep(err) {
-		if !w.hadGap() {
-			w.violate(Progress, "relay %d exited: %v", p.n, err)
-		}
 		w.marking.Store(false)
 		return 2 * time.Second
 	}
@@ -98,13 +94,9 @@ func (w *world) operate(ctx context.Context, p *process, err error) time.Duratio
 		w.counts.Exits++
 	}
 	w.mu.Unlock()
-	if halted && w.isPoison(w.haltedAt(poison)) {
-		// During a shutdown the relay gives no advice, because earlier rows may be unpublished.
-		if poison.Remedy != "" || !p.stopped.Load() {
-			w.skipPoison(ctx, w.haltedAt(poison))
-		}
-	} else if !w.expectsExit(p, err) {
-		w.violate(Progress, "relay %d exited: %v", p.n, err)
+	// During a shutdown the relay gives no advice, because earlier rows may be unpublished.
+	if halted && w.isPoison(w.haltedAt(poison)) && (poison.Remedy != "" || !p.stopped.Load()) {
+		w.skipPoison(ctx, w.haltedAt(poison))
 	}
 	switch mode, ok := errors.AsType[*postgres.ModeError](err); {
 	case ok && mode.Cause == postgres.CauseSlotLost:
@@ -123,7 +115,7 @@ func (w *world) operate(ctx context.Context, p *process, err error) time.Duratio
 			w.markPublished()
 		}
 	}
-	if w.refusedFirstBacklog(err) {
+	if refusedFirstBacklog(err) {
 		w.backlogConfirmed.Store(true)
 	}
 	if p.stopped.Load() {
@@ -168,17 +160,16 @@ func (w *world) allCommits() map[*pgfake.Txn]commit {
 
 // refusedToHalt reports whether a relay with RELAY_ON_POISON=halt has refused to start because
 // another has left dead letters. It must not ignore them.
-func (w *world) refusedToHalt(p *process, err error) bool {
+func refusedToHalt(err error) bool {
 	fatal, ok := errors.AsType[*postgres.FatalError](err)
-	others := slices.ContainsFunc(w.plan.allSettings(), func(s Settings) bool { return !s.halts() })
-	return ok && p.settings.halts() && others && strings.HasPrefix(fatal.Reason, "dead letters wait in")
+	return ok && strings.HasPrefix(fatal.Reason, "dead letters wait in")
 }
 
 // refusedFirstBacklog reports whether a relay has asked for RELAY_EXISTING_ROWS on a database that
 // has no record of an earlier start.
-func (w *world) refusedFirstBacklog(err error) bool {
+func refusedFirstBacklog(err error) bool {
 	fatal, ok := errors.AsType[*postgres.FatalError](err)
-	return ok && strings.Contains(fatal.Reason, "more than 10000 unpublished rows") && w.storedPhase() == ""
+	return ok && strings.Contains(fatal.Reason, "more than 10000 unpublished rows")
 }
 
 // markPublished performs the manual recovery from a lost slot with RELAY_AFTER_PUBLISH=keep: the
@@ -267,6 +258,9 @@ func (a Pause) do(w *world) {
 	w.later(0, func() {
 		w.pausing <- struct{}{}
 		defer func() { <-w.pausing }()
+		if a.Topic != "" {
+			w.excuse(exitPause, a.For)
+		}
 		w.pg.SetPaused(a.Topic, true)
 		end := time.Now().Add(a.For)
 		for !w.pg.PauseAcknowledged(a.Topic) && time.Now().Before(end) {

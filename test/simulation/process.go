@@ -15,7 +15,6 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
-	"walrelay/polling"
 	"walrelay/relay"
 )
 
@@ -34,11 +33,11 @@ type process struct {
 	routing       *routing
 	produced      []*attempt // since a Kafka client was last closed; guarded by ledger.mu
 	started       time.Time
-	ended         time.Time   // set before it joins world.exited
-	polling       atomic.Bool // it was polling when last sampled
+	ended         time.Time // set before it joins world.exited
 	killed        atomic.Bool
 	aborted       atomic.Bool  // a second SIGTERM was sent
 	stopped       atomic.Bool  // a SIGTERM was sent
+	last          atomic.Bool  // the SIGTERM that ends the scenario was sent, which does not set stopped
 	stopRequested atomic.Int64 // time of the first SIGTERM, since the scenario started
 	down          atomic.Int64
 	suspension    atomic.Int64 // how long the process will stand still when it next reads an event
@@ -66,17 +65,8 @@ func (p *process) run(ctx context.Context) error {
 
 // finalStop sends the SIGTERM that ends the scenario.
 func (p *process) finalStop() {
-	if p.pool != nil && p.relay.Status().Phase != string(polling.PhasePolling) {
-		p.stopRequested.CompareAndSwap(0, int64(time.Since(bubbleStart)))
-	}
+	p.last.Store(true)
 	p.stop()
-}
-
-// outlastedFinalStop reports whether RELAY_SHUTDOWN_TIMEOUT was too short even for a relay with nothing in flight. A pooled
-// table cannot interrupt the start of a session, because that would close the connection of the other tables.
-func (p *process) outlastedFinalStop() bool {
-	timeout := p.settings.shutdownTimeout()
-	return timeout == 0 || p.stopRequested.Load() != 0 && p.stopTime() >= timeout
 }
 
 // kill simulates SIGKILL by cutting the process off from the network before aborting it.
@@ -116,15 +106,12 @@ func (r *replica) run(ctx context.Context) {
 			r.w.violate(Progress, "relay %d took %v to stop", p.n, p.stopTime())
 		}
 		r.w.checkMemory(p, p.relay.Status())
-		if ctx.Err() != nil {
-			if err != nil && !p.stopped.Load() && !p.killed.Load() && !p.outlastedFinalStop() {
-				r.w.operate(ctx, p, err) // the relay failed by itself before the scenario ended
-			}
-			return
-		}
 		down := time.Duration(p.down.Load())
 		if !p.killed.Load() {
-			down = max(down, r.w.operate(ctx, p, err))
+			r.w.checkExit(p, err)
+			if ctx.Err() == nil || !p.stopped.Load() { // it may have failed by itself just before the scenario ended
+				down = max(down, r.w.operate(ctx, p, err))
+			}
 		}
 		sleep(ctx, max(down, time.Second))
 	}
@@ -161,8 +148,6 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 	setup := w.currentSetup()
 	p.mode, p.after = setup.mode(w.plan.Seed, p.n), setup.After
 	if p.mode == relay.Polling {
-		p.polling.Store(true)
-		w.addGap(gap{interval: lasting(sampleInterval)})
 		w.mu.Lock()
 		w.polledOnly = true
 		w.mu.Unlock()

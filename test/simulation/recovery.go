@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
-	"walrelay/polling"
+	"walrelay/internal/store/shard"
 	"walrelay/relay"
 	"walrelay/test/pgfake"
 )
@@ -17,17 +17,17 @@ const maxStall = 3 * time.Minute
 
 // awaitRecovery waits until the relays have no work left. It reports a violation if they stall.
 func (w *world) awaitRecovery() {
-	var optional []*expected
-	if w.plan.Setup.Sweep == 0 {
-		events := w.eventsOf(w.pg.Txns())
-		w.mu.Lock()
-		optional = slices.DeleteFunc(events, func(e *expected) bool { return !w.mayStayPending(e) && !e.marks.reset })
-		w.mu.Unlock()
-	}
+	optional := w.optionalRows()
 	var deadline time.Time
 	for done, pause := -1, sampleInterval; ; pause = min(2*pause, 2*time.Second) {
-		remaining := w.remainingWork(optional)
+		remaining, needed := w.remainingTableWork(optional)
 		if remaining == "" {
+			remaining = w.remainingSlotWork()
+		}
+		if remaining == "" {
+			for ; needed != 0; needed = needed.rest() {
+				w.allow(needed)
+			}
 			return
 		}
 		if time.Now().After(deadline) {
@@ -42,34 +42,52 @@ func (w *world) awaitRecovery() {
 	}
 }
 
-// remainingWork describes what the relays have yet to do. The optional rows may stay pending, unless the leader
-// only polls.
-func (w *world) remainingWork(optional []*expected) string {
-	pending := w.pg.Unmarked()
-	if w.onlyPolls() {
-		optional = nil
+// optionalRows returns the events whose rows only the reconciliation scan would find, if that scan is disabled.
+func (w *world) optionalRows() []*expected {
+	if w.plan.Setup.Sweep != 0 {
+		return nil
 	}
-	for _, e := range optional {
-		if st, ok := w.pg.Row(e.row.ID); ok && st.Row.EventID == e.row.EventID && st.Marked.IsZero() {
-			pending--
-		}
-	}
+	events := w.eventsOf(w.pg.Txns())
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.DeleteFunc(events, func(e *expected) bool { return !w.mayStayPending(e) && e.marks.forgottenBy&forgottenByReset == 0 })
+}
+
+// remainingTableWork describes what the relays have yet to do in the outbox and the dead-letter table, except under the
+// returned allowances. The optional rows may stay pending, unless the leader only polls.
+func (w *world) remainingTableWork(optional []*expected) (remaining string, needed allowances) {
 	if w.allMark() && w.storesKeep() {
-		return "the change from keep is not complete"
+		return "the change from keep is not complete", 0
 	}
-	if pending > 0 && (w.plan.Setup.After != checkpoint.Keep || w.allMark()) {
-		return fmt.Sprintf("%d rows are pending", pending)
+	if pending := w.pg.Unmarked(); pending > 0 && (w.plan.Setup.After != checkpoint.Keep || w.allMark()) {
+		if w.onlyPolls() {
+			optional = nil
+		}
+		for _, e := range optional {
+			if st, ok := w.pg.Row(e.row.ID); ok && st.Row.EventID == e.row.EventID && st.Marked.IsZero() {
+				pending--
+			}
+		}
+		if pending > 0 {
+			return fmt.Sprintf("%d rows are pending", pending), 0
+		}
+		needed |= pendingWithoutScan
 	}
-	letters := w.pg.DeadLetters()
-	if w.anyProcess(func(p *process) bool { return p.settings.halts() }) { // it never writes to that table, so the request stays
-		letters = slices.DeleteFunc(letters, func(l pgfake.DeadLetter) bool { return l.Request == "discard" })
-	}
-	if n := len(letters); n > 0 {
-		return fmt.Sprintf("%d rows are dead-lettered", n)
+	if letters := w.pg.DeadLetters(); len(letters) > 0 {
+		halts := w.anyProcess(func(p *process) bool { return p.settings.halts() })
+		if !halts || slices.ContainsFunc(letters, func(l pgfake.DeadLetter) bool { return l.Request != "discard" }) {
+			return fmt.Sprintf("%d rows are dead-lettered", len(letters)), 0
+		}
+		needed |= discardWhileHalted
 	}
 	if _, n := w.pg.Copies(); n > 0 && w.plan.Setup.Copies {
-		return fmt.Sprintf("%d dead letters are not on the dead-letter topic", n)
+		return fmt.Sprintf("%d dead letters are not on the dead-letter topic", n), 0
 	}
+	return "", needed
+}
+
+// remainingSlotWork describes what the relays have yet to do with their slots.
+func (w *world) remainingSlotWork() string {
 	if w.onlyPolls() {
 		return ""
 	}
@@ -77,7 +95,7 @@ func (w *world) remainingWork(optional []*expected) string {
 	if !ok {
 		return "there is no slot"
 	}
-	if w.hasState() && w.storedPhase() != "streaming" || slot.ActivePID == 0 {
+	if w.hasState() && w.storedPhase() != "streaming" || !slot.Streaming {
 		return "no relay streams"
 	}
 	// A shard stores each LSN before it confirms it, which gives the other shards new WAL to confirm.
@@ -91,16 +109,13 @@ func (w *world) remainingWork(optional []*expected) string {
 	return ""
 }
 
-// onlyPolls reports whether the leader uses no slot.
+// onlyPolls reports whether a leader has RELAY_MODE=polling, and has begun to poll.
 func (w *world) onlyPolls() bool {
-	return w.anyProcess(func(p *process) bool {
-		return p.mode == relay.Polling && p.relay.Status().Phase == string(polling.PhasePolling)
+	return slices.ContainsFunc(w.shards(), func(id shard.ID) bool {
+		leader := w.lockHolderOf(id)
+		return leader != nil && w.pg.History().Polls.Include(leader.Process()) &&
+			w.anyProcess(func(p *process) bool { return p.host == leader.Process() && p.mode == relay.Polling })
 	})
-}
-
-// mayPoll reports whether a running relay, leader or standby, would poll as the leader.
-func (w *world) mayPoll() bool {
-	return w.anyProcess(func(p *process) bool { return p.polling.Load() })
 }
 
 func (w *world) anyProcess(match func(*process) bool) bool {

@@ -55,6 +55,7 @@ type Counts struct {
 	Hits                                   int // Kafka requests answered with an injected error
 	Poison, Exits                          int // exits for a poison row, and for other reasons
 	Unsettled                              int // rows that are published and still pending
+	Lost, Losable                          int // events whose loss an exception has allowed, and others whose loss it would have
 	Read, Moves                            int // events produced from a table; switches between table and WAL
 	Full                                   int // scenarios in which the in-flight window filled
 
@@ -62,6 +63,8 @@ type Counts struct {
 	Kinds         tally // steps by kind
 	Excepted      tally // events by exception
 	Affected      tally // scenarios by exception
+	Allowed       tally // events, exits or other cases by the allowance that they needed
+	Needing       tally // scenarios by allowance
 }
 
 // tally counts by name. The zero value is ready to use.
@@ -101,6 +104,8 @@ func (c *Counts) add(d Counts) {
 	c.Poison += d.Poison
 	c.Exits += d.Exits
 	c.Full += d.Full
+	c.Lost += d.Lost
+	c.Losable += d.Losable
 	c.Read += d.Read
 	c.Moves += d.Moves
 	c.Modes.merge(d.Modes)
@@ -108,6 +113,8 @@ func (c *Counts) add(d Counts) {
 	c.Kinds.merge(d.Kinds)
 	c.Excepted.merge(d.Excepted)
 	c.Affected.merge(d.Affected)
+	c.Allowed.merge(d.Allowed)
+	c.Needing.merge(d.Needing)
 }
 
 func (c Counts) String() string {
@@ -121,7 +128,27 @@ func (c Counts) String() string {
 	for _, x := range exceptions {
 		fmt.Fprintf(&b, "exception %s: %d events in %d scenarios\n", x, c.Excepted[string(x)], c.Affected[string(x)])
 	}
+	fmt.Fprintf(&b, "an exception has allowed the loss of %d events, and would have allowed that of %d more\n", c.Lost, c.Losable)
+	var unneeded []string
+	for _, name := range allowanceNames() {
+		if c.Allowed[name] == 0 {
+			unneeded = append(unneeded, name)
+			continue
+		}
+		fmt.Fprintf(&b, "allowance %q: %d times in %d scenarios\n", name, c.Allowed[name], c.Needing[name])
+	}
+	fmt.Fprintf(&b, "allowances not needed: %q\n", unneeded)
 	return b.String()
+}
+
+func allowanceNames() (names []string) {
+	for _, a := range declared {
+		names = append(names, a.name)
+	}
+	for _, a := range pgfake.Allowances {
+		names = append(names, string(a))
+	}
+	return names
 }
 
 // violate records a violation at the current time.
@@ -167,7 +194,10 @@ func (w *world) report(r *Result) {
 	r.Log = w.log.String()
 	r.Counts = w.counts
 	r.Scenarios, r.Processes, r.Statuses = 1, w.processes, w.pg.Checker().Statuses()
-	r.Woken = w.log.wakeSlots()
+	for a, n := range w.pg.Checker().Allowed() {
+		r.Allowed.add(string(a), n)
+	}
+	r.Woken = r.Allowed[string(pgfake.TemporarySlot)]
 	r.Modes.add(w.plan.Setup.name(), 1)
 	r.Shapes.add(w.plan.Setup.Shape.String(), 1)
 	for _, step := range w.plan.Steps {
@@ -175,5 +205,8 @@ func (w *world) report(r *Result) {
 	}
 	for name := range r.Excepted {
 		r.Affected.add(name, 1)
+	}
+	for name := range r.Allowed {
+		r.Needing.add(name, 1)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/internal/store/shard"
 	"walrelay/outbox"
+	"walrelay/test/pgfake"
 )
 
 // timeline records the simulator's state at each fault, so that an exception applies only to the events
@@ -16,14 +17,16 @@ import (
 type timeline struct {
 	marks        map[outbox.EventID]marks
 	lastRollback time.Time // of the last failover or restore that lost WAL
+	promoted     bool      // there has been a failover
 	gaps         []gap
 	pauses       []pause
 	stalls       []stall
 	stateLocks   []interval // walrelay_state was locked
 	epochResets  []interval // brokers returned errors after which the client resets its producer epoch
 
-	finalLSN     pglogrepl.LSN // the slots must confirm it; only remainingWork uses it
-	endedPolling bool          // the last leader had RELAY_MODE=polling
+	history      pgfake.History // as of the final check
+	finalLSN     pglogrepl.LSN  // the slots must confirm it; only remainingSlotWork uses it
+	endedPolling bool           // the last leader had RELAY_MODE=polling
 
 	checkpoints []checkpointSample // confirmed LSNs that must survive a crash
 	candidate   checkpointSample   // joins checkpoints once it is checkpointAge old
@@ -43,8 +46,9 @@ type marks struct {
 	beforeSlot bool // its slot was replaced with a later one, and walrelay_state had no record of the first
 	undone     bool // a failover or restore lost its published_at update or dead letter, and left the slot past it
 	unrecorded bool // the same fault lost the record of the slot
-	reset      bool // someone reset its published_at
-	forgotten  int  // how often the record that it was sent has been lost
+
+	forgotten   int        // how often the record that it was sent has been lost
+	forgottenBy allowances // the causes
 
 	recovered time.Time // when the last walrelay slot recover began that saw its row pending
 }
@@ -59,6 +63,7 @@ type commit struct {
 // gap is a period in which the scenario denies the relay a usable slot.
 type gap struct {
 	interval                 // while open is set, interval.to is the end of the fault
+	threat     bool          // the fault only invites a relay to drop the slot; see actualGaps
 	open       bool          // no relay has streamed from a healthy slot since the fault
 	after      pglogrepl.LSN // confirmed_flush_lsn when the gap opened
 	unrecorded bool          // a fault caused it while walrelay_state had no record of the slot, so no later relay can detect it
@@ -95,6 +100,11 @@ func (w *world) openGap(d time.Duration) {
 	w.addGap(gap{interval: lasting(d + sampleInterval), unrecorded: !w.pg.HasSlotRecord()})
 }
 
+// threatenGap is like openGap, for a fault that leaves the slot usable unless the disk guard drops it.
+func (w *world) threatenGap(d time.Duration) {
+	w.addGap(gap{interval: lasting(d + sampleInterval), unrecorded: !w.pg.HasSlotRecord(), threat: true})
+}
+
 func (w *world) addGap(g gap) {
 	slot, _ := w.slotState()
 	g.open, g.after = true, slot.ConfirmedFlushLSN
@@ -103,10 +113,18 @@ func (w *world) addGap(g gap) {
 	w.gaps = append(w.gaps, g)
 }
 
-func (w *world) inGap() bool {
+// actualGaps returns the gaps, without the threats to which no relay has given up a slot.
+func (w *world) actualGaps() []gap {
+	skips := w.pg.History().Skips
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return slices.ContainsFunc(w.gaps, func(g gap) bool { return g.open })
+	return slices.DeleteFunc(slices.Clone(w.gaps), func(g gap) bool {
+		return g.threat && !slices.ContainsFunc(skips, func(s pgfake.Skip) bool { return !s.At.Before(g.from) && (g.open || !s.At.After(g.to)) })
+	})
+}
+
+func (w *world) inGap() bool {
+	return slices.ContainsFunc(w.actualGaps(), func(g gap) bool { return g.open })
 }
 
 // slotHealthy reports whether a relay can stream without reading the table first.
@@ -118,10 +136,9 @@ func (w *world) slotHealthy() bool {
 
 // sampleSlot ends the open gaps if a relay streams from a healthy slot. It also records confirmed
 // LSNs that are old enough for the relay to have stored them durably.
-func (w *world) sampleSlot(streaming bool) {
+func (w *world) sampleSlot() {
 	slot, _ := w.slotState()
-	streaming = streaming && slot.ActivePID != 0
-	healthy, now := streaming && w.slotHealthy() && !w.mayPoll(), time.Now()
+	healthy, now := slot.Streaming && w.slotHealthy(), time.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for i := range w.gaps {
@@ -129,7 +146,7 @@ func (w *world) sampleSlot(streaming bool) {
 			g.open, g.to = false, now
 		}
 	}
-	if c := w.candidate; streaming && c.walsender == slot.ActivePID && c.at.After(w.blocked) {
+	if c := w.candidate; slot.Streaming && c.walsender == slot.ActivePID && c.at.After(w.blocked) {
 		if now.Sub(c.at) < checkpointAge {
 			return
 		}
@@ -157,7 +174,9 @@ func (w *world) mark(id outbox.EventID, change func(*marks)) {
 }
 
 // forget marks an event as forgotten, even if no relay has read it yet: it may be on its way to one.
-func (w *world) forget(e *expected) { w.mark(e.row.EventID, func(m *marks) { m.forgotten++ }) }
+func (w *world) forget(id outbox.EventID, cause allowances) {
+	w.mark(id, func(m *marks) { m.forgotten, m.forgottenBy = m.forgotten+1, m.forgottenBy|cause })
+}
 
 // unconfirmed returns the events that their slots would stream.
 func (w *world) unconfirmed() []*expected {
@@ -177,7 +196,7 @@ func (w *world) restart(stop func()) {
 	w.mu.Unlock()
 	if locked || !w.hasState() {
 		for _, e := range w.unconfirmed() {
-			w.forget(e)
+			w.forget(e.row.EventID, forgottenInRestart)
 		}
 	}
 }
@@ -185,11 +204,8 @@ func (w *world) restart(stop func()) {
 // rollBack runs a failover or restore and records what it lost.
 func (w *world) rollBack(replace func()) {
 	_, before := w.pg.LSN()
-	kept := w.storesKeep()
 	replace()
-	if kept && !w.storesKeep() {
-		w.log.forgetKeep()
-	}
+	w.sampleKeep()
 	_, after := w.pg.LSN()
 	// A return to a moment within an earlier gap undoes the recovery from it, even if the slot was valid again by then.
 	disrupted, unrecorded := !w.slotHealthy() || w.inGap() || w.pg.HasOpenGap(), w.hasState() && !w.pg.HasSlotRecord()
@@ -220,7 +236,7 @@ func (w *world) markRolledBack(readsTable, unrecorded bool) {
 		st, ok := w.pg.Row(e.row.ID)
 		pending := readsTable && ok && st.Row.EventID == e.row.EventID && st.Marked.IsZero()
 		if pending || waiting[e.row.EventID] || exists && !passed {
-			w.forget(e)
+			w.forget(e.row.EventID, forgottenInRollback)
 		}
 		if passed && !waiting[e.row.EventID] && (pending || w.walOnly(e) && e.fate.DeadLettered) {
 			w.mark(e.row.EventID, func(m *marks) { m.undone, m.unrecorded = true, m.unrecorded || unrecorded })

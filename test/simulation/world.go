@@ -19,7 +19,6 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/outbox"
 	"walrelay/polling"
-	"walrelay/relay"
 	"walrelay/replication"
 	"walrelay/test/pgfake"
 	"walrelay/test/pgfake/memnet"
@@ -65,7 +64,8 @@ type world struct {
 	marking          atomic.Bool // new relays get RELAY_AFTER_PUBLISH=mark, although Setup.After is keep
 	haltWithdrawn    atomic.Bool // the operator has removed RELAY_ON_POISON=halt
 	migrated         atomic.Bool // the operator has created walrelay_state
-	faulted          atomic.Bool // a fault other than SIGTERM has been injected
+
+	lastKept atomic.Int64 // see keptSince
 
 	// Semaphores. Waiting for a mutex would stop virtual time.
 	serverBusy chan struct{} // held while PostgreSQL is down
@@ -78,7 +78,7 @@ type world struct {
 	ports      []*memnet.Listener
 	leader     int     // broker from which lead last assigned partition leaders
 	recent     []int64 // ids of rows that faults may touch
-	poison     map[outbox.EventID]bool
+	poison     map[outbox.EventID]poisonRow
 	setAside   map[outbox.EventID]bool // events that were seen as dead letters with the reason poison
 	backups    []backup
 	commits    map[*pgfake.Txn]commit // all application commits, even those that PostgreSQL later lost
@@ -105,14 +105,6 @@ type backup struct {
 	at  time.Time
 	img *pgfake.Backup
 }
-
-// exit is a class of relay error that needs an operator.
-type exit uint8
-
-const (
-	exitMode exit = iota
-	exitFatal
-)
 
 func brokerAddress(n int) string { return fmt.Sprintf("127.0.0.1:%d", firstPort+n) }
 
@@ -152,7 +144,7 @@ func newWorld(p Plan, ticks *atomic.Int64) *world {
 		plan: p, ticks: ticks, postgresNet: memnet.New(), kafkaNet: memnet.New(), ledger: newLedger(), log: &journal{}, began: time.Now(),
 		isolated: make(map[route]int), setAside: make(map[outbox.EventID]bool),
 		topics: p.topics(), shardKey: newRouting(p.Setup, p.Settings).shardKey(),
-		banned: make(map[string]bool), unplugged: make(map[string]bool), poison: make(map[outbox.EventID]bool),
+		banned: make(map[string]bool), unplugged: make(map[string]bool), poison: make(map[outbox.EventID]poisonRow),
 		excuses: make(map[exit]time.Time), commits: make(map[*pgfake.Txn]commit), timeline: timeline{marks: make(map[outbox.EventID]marks)},
 		serverBusy: make(chan struct{}, 1), pausing: make(chan struct{}, 1),
 	}
@@ -205,9 +197,6 @@ func (w *world) runScenario(r *Result) {
 	w.began = time.Now()
 	for _, step := range w.plan.Steps {
 		w.watchUntil(w.began.Add(step.At))
-		if isFault(step.Do) {
-			w.faulted.Store(true)
-		}
 		step.Do.do(w)
 	}
 	w.awaitFaults()
@@ -300,18 +289,6 @@ func (w *world) awaitFaults() {
 	}
 }
 
-func isFault(a Action) bool {
-	switch a := a.(type) {
-	case Write:
-		return a.Poison != NoPoison
-	case Reconfigure:
-		return a.Kill || a.Set[allowList] != ""
-	case Term, Housekeeping, AddColumn, LongTransaction, Erase:
-		return false
-	}
-	return true
-}
-
 // watchUntil samples the relays until the given time.
 func (w *world) watchUntil(at time.Time) {
 	for {
@@ -327,16 +304,13 @@ func (w *world) watchUntil(at time.Time) {
 // sample checks the continuous invariants and takes backups for Restore.
 func (w *world) sample() {
 	w.ticks.Add(1)
-	streaming := false
 	for _, r := range w.replicas {
 		if p := r.process(); p != nil {
-			st := p.relay.Status()
-			w.checkMemory(p, st)
-			p.polling.Store(st.Mode == string(relay.Polling))
-			streaming = streaming || st.Phase == string(replication.PhaseStreaming)
+			w.checkMemory(p, p.relay.Status())
 		}
 	}
-	w.sampleSlot(streaming)
+	w.sampleSlot()
+	w.sampleKeep()
 	w.sampleDeadLetters()
 	w.reviewDeadLetters()
 	if w.restoreAhead() {
@@ -408,13 +382,13 @@ func (w *world) backupOf(age time.Duration) *pgfake.Backup {
 
 // registerRows records poison events and row sizes. It must precede the commit, because the relay
 // may see the rows before the commit returns.
-func (w *world) registerRows(rows []pgfake.Row, poison outbox.EventID) {
+func (w *world) registerRows(rows []pgfake.Row, poison outbox.EventID, kind Poison) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if poison != (outbox.EventID{}) {
-		w.poison[poison] = true
-	}
-	for _, r := range rows {
+	for i, r := range rows {
+		if r.EventID == poison {
+			w.poison[poison] = poisonRow{kind, &rows[i]}
+		}
 		w.row = max(w.row, int64(len(r.Payload)))
 	}
 }
@@ -431,25 +405,11 @@ func (w *world) committed(txn *pgfake.Txn) {
 	w.commits[txn] = c
 	rows := txn.Rows()
 	for i, r := range rows {
-		if r.Relation == "" && (w.poison[r.EventID] || i < 3 || i > len(rows)-3) {
+		if r.Relation == "" && (w.poison[r.EventID].kind != NoPoison || i < 3 || i > len(rows)-3) {
 			w.recent = append(w.recent, r.ID)
 		}
 	}
 	if n := len(w.recent); n > 40 {
 		w.recent = append(w.recent[:0], w.recent[n-20:]...)
 	}
-}
-
-func (w *world) excuse(e exit, d time.Duration) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if until := time.Now().Add(d); until.After(w.excuses[e]) {
-		w.excuses[e] = until
-	}
-}
-
-func (w *world) excused(e exit, at time.Time) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return at.Before(w.excuses[e])
 }

@@ -119,7 +119,7 @@ func (a Write) do(w *world) {
 	if a.Poison == Refused {
 		w.refuse(rows[slices.IndexFunc(rows, func(r pgfake.Row) bool { return r.EventID == poison })])
 	}
-	w.registerRows(rows, poison)
+	w.registerRows(rows, poison, a.Poison)
 	tx := w.pg.Begin()
 	half := (len(rows) + 1) / 2 // round up, so that a one-row Slow transaction inserts before it waits
 	late := cmp.Or(a.Late, holdFor)
@@ -261,6 +261,26 @@ func (p Poison) apply(r *pgfake.Row, maxMessage int) {
 	case Unreadable:
 		r.Topic, r.Text = nil, map[string][]byte{"event_type": nil} // a row with a topic needs no event type
 	}
+}
+
+// poisonRow is a row that the plan has made unpublishable. The zero value stands for any other row.
+type poisonRow struct {
+	kind Poison
+	row  *pgfake.Row
+}
+
+// invalidWith reports whether the row is unpublishable under some settings. They may not read the faulty column.
+func (p poisonRow) invalidWith(r *routing) bool {
+	switch p.kind {
+	case NoPoison:
+		return false
+	case Unroutable:
+		return r.topic(p.row) == invalidTopic
+	case Unreadable:
+		_, typed := r.value(p.row, r.eventType)
+		return !typed
+	}
+	return true
 }
 
 // Erase deletes recent rows as the application, whether or not they are published.

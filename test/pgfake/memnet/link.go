@@ -16,6 +16,7 @@ const (
 // Link injects faults into one connection. It is safe for concurrent use.
 type Link struct {
 	network  *Network
+	host     string // of the side that dialled
 	From, To string // addresses of the side that dialled and of the side that listens
 
 	toServer, toClient *pipe
@@ -24,6 +25,7 @@ type Link struct {
 
 // Reset breaks the connection: both sides get ECONNRESET and bytes in flight are lost.
 func (l *Link) Reset() {
+	l.network.recordFailure(l.host)
 	l.toServer.reset(true)
 	l.toClient.reset(true)
 }
@@ -41,6 +43,7 @@ func (l *Link) CutAfter(d Direction, n int64) {
 }
 
 func (l *Link) cut(after *pipe) {
+	l.network.recordFailure(l.host)
 	after.reset(false)
 	if after == l.toServer {
 		l.toClient.reset(true)

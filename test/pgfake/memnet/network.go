@@ -27,6 +27,7 @@ type Network struct {
 	buffer    int
 	latency   time.Duration
 	onDial    func(*Link) error
+	failures  map[string]time.Time // by host; see LastFailure
 }
 
 // New returns a network without listeners.
@@ -34,6 +35,7 @@ func New() *Network {
 	return &Network{
 		listeners: make(map[string]*Listener),
 		links:     make(map[*Link]struct{}),
+		failures:  make(map[string]time.Time),
 		nextPort:  20000,
 		buffer:    defaultBuffer,
 	}
@@ -104,8 +106,25 @@ func (n *Network) DialContext(ctx context.Context, network, address string) (net
 // simulated process its own address lets a server distinguish them.
 func (n *Network) From(host string) func(ctx context.Context, network, address string) (net.Conn, error) {
 	return func(ctx context.Context, _, address string) (net.Conn, error) {
-		return n.dial(ctx, host, address)
+		conn, err := n.dial(ctx, host, address)
+		if err != nil && ctx.Err() == nil {
+			n.recordFailure(host)
+		}
+		return conn, err
 	}
+}
+
+// LastFailure returns when a connection from the host was last refused, reset or cut, or zero.
+func (n *Network) LastFailure(host string) time.Time {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.failures[host]
+}
+
+func (n *Network) recordFailure(host string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.failures[host] = time.Now()
 }
 
 func (n *Network) dial(ctx context.Context, host, address string) (net.Conn, error) {
@@ -124,7 +143,7 @@ func (n *Network) dial(ctx context.Context, host, address string) (net.Conn, err
 
 	n.mu.Lock()
 	l, onDial := n.listeners[to.String()], n.onDial
-	link := &Link{network: n, From: local.String(), To: remote.String(),
+	link := &Link{network: n, host: host, From: local.String(), To: remote.String(),
 		toServer: newPipe(n.buffer), toClient: newPipe(n.buffer), open: 2}
 	link.toServer.latency, link.toClient.latency = n.latency, n.latency
 	n.mu.Unlock()

@@ -1,0 +1,101 @@
+package pgfake
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"walrelay/checkpoint"
+)
+
+// History is what the server has seen its clients do, oldest first. No crash or restore undoes it.
+type History struct {
+	Polls    Activities // of the outbox
+	Leaders  Activities // writes of a phase or of progress to walrelay_state
+	Restarts Activities // crashes and shutdowns, which have no process
+	Skips    []Skip
+}
+
+// Activity is a moment at which a process has acted.
+type Activity struct {
+	Process string // host of the client
+	At      time.Time
+}
+
+// Activities are ordered by time.
+type Activities []Activity
+
+// Between returns those in an interval, including its ends.
+func (all Activities) Between(from, to time.Time) Activities {
+	first, _ := slices.BinarySearchFunc(all, from, func(a Activity, t time.Time) int { return a.At.Compare(t) })
+	n, _ := slices.BinarySearchFunc(all[first:], to.Add(1), func(a Activity, t time.Time) int { return a.At.Compare(t) })
+	return all[first : first+n]
+}
+
+// Include reports whether the process has acted.
+func (all Activities) Include(process string) bool {
+	for _, a := range slices.Backward(all) {
+		if a.Process == process {
+			return true
+		}
+	}
+	return false
+}
+
+// IncludeOtherThan reports whether any other process has acted.
+func (all Activities) IncludeOtherThan(process string) bool {
+	return slices.ContainsFunc(all, func(a Activity) bool { return a.Process != process })
+}
+
+// Skip is a client's drop or advance of a valid slot, which gives up the WAL that the slot still held.
+type Skip struct {
+	Activity
+	Slot       string
+	StoredKeep bool // the stored settings of the slot's shard had RELAY_AFTER_PUBLISH=keep
+	Unused     bool // the same process had created the slot, nobody had streamed it, and its shard had no stored phase
+}
+
+// History returns the history so far. Its slices must not be changed.
+func (s *Server) History() History {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.history
+}
+
+func (c *Conn) activity() Activity { return Activity{c.process, time.Now()} }
+
+// recordSkipLocked records that the client drops or advances a slot.
+func (c *Conn) recordSkipLocked(sl *slot) {
+	if sl.lost != "" || sl.owner != nil {
+		return
+	}
+	s := c.s
+	s.history.Skips = append(s.history.Skips, Skip{
+		Activity: c.activity(), Slot: sl.name,
+		StoredKeep: s.settingsLocked(sl.shard)["after_publish"] == string(checkpoint.Keep),
+		Unused:     sl.creator == c.process && !sl.used && s.stateOfLocked(sl.shard).Phase == "",
+	})
+}
+
+// LastFailure returns when the server last sent the process an error or ended one of its connections, or zero.
+func (s *Server) LastFailure(process string) time.Time {
+	s.failures.Lock()
+	defer s.failures.Unlock()
+	return s.failures.last[process]
+}
+
+// failures has its own lock, because errors are sent both with and without the server's.
+type failures struct {
+	sync.Mutex
+	last map[string]time.Time // by process
+}
+
+func (c *Conn) recordFailure() {
+	f := &c.s.failures
+	f.Lock()
+	defer f.Unlock()
+	if f.last == nil {
+		f.last = make(map[string]time.Time)
+	}
+	f.last[c.process] = time.Now()
+}
