@@ -1,0 +1,128 @@
+package simulation
+
+import (
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"walrelay/checkpoint"
+)
+
+// checkCopy checks the nth duplicate of an event in exactly-once.
+func (s *scene) checkCopy(e *expected, n int) {
+	s.setup.Exact = true
+	for range n {
+		s.send(s.first, e)
+	}
+	s.checkDuplicate(s.send(s.second, e))
+}
+
+// forgottenOnce is the boundary of a fault that permits one duplicate.
+func forgottenOnce(cause allowances) boundary {
+	return boundary{cause, ExactlyOnce, "two duplicates", func(s *scene, within bool) {
+		e := s.event()
+		s.forget(e.row.EventID, cause)
+		e.marks = s.marks[e.row.EventID]
+		s.checkCopy(e, either(within, 1, 2))
+	}}
+}
+
+// endOnOlder lets the first process publish two events, and p the older one again.
+func (s *scene) endOnOlder(p *process) []record {
+	older, newer := s.event(), s.event()
+	return []record{s.send(s.first, older), s.send(s.first, newer), s.send(p, older)}
+}
+
+// stallAndReplace stalls the first process for d, in which the second takes over and the event is committed.
+func (s *scene) stallAndReplace(d time.Duration) *expected {
+	s.stalls = []stall{{interval: lasting(d), host: s.first.host}}
+	s.history.Leaders = acting(s.second)
+	return s.event()
+}
+
+// checkConfirmedResent checks an event that the first process produces after the second has confirmed it.
+func (s *scene) checkConfirmedResent(e *expected) {
+	s.send(s.second, e)
+	s.checkpoints = []checkpointSample{{at: tick(), lsn: e.txn.End}}
+	s.send(s.first, e)
+	s.checkRedeliveries(s.byID())
+}
+
+var duplicateBoundaries = []boundary{
+	{afterOtherLeader, BoundedDuplicates, "the relay itself was the leader", func(s *scene, within bool) {
+		e := s.event()
+		s.send(s.first, e)
+		s.history.Leaders = acting(either(within, s.second, s.first))
+		s.send(s.first, e)
+		s.checkRedeliveries(s.byID())
+	}},
+	{afterFailedEvent, BoundedDuplicates, "the older event was acknowledged", func(s *scene, within bool) {
+		older, newer := s.event(), s.event()
+		s.send(s.first, older).attempt.acked = !within
+		s.send(s.first, newer)
+		s.send(s.first, newer)
+		s.checkRedeliveries(s.byID())
+	}},
+	{afterReplayedRow, BoundedDuplicates, "the older row was not deleted", func(s *scene, within bool) {
+		s.setup.After = checkpoint.Delete
+		older, newer := s.event(), s.event()
+		s.send(s.first, newer).attempt.streamed = false
+		newer.fate.Settled, older.fate.Settled = tick(), either(within, tick(), time.Time{})
+		s.send(s.second, older)
+		s.send(s.second, newer)
+		s.checkRedeliveries(s.byID())
+	}},
+	{abortedTransaction, BoundedDuplicates, "the stall was long enough to notice", func(s *scene, within bool) {
+		s.setup.Exact = true
+		s.checkConfirmedResent(s.stallAndReplace(silenceLimit + s.setup.Status + either(within, 0, time.Millisecond)))
+	}},
+
+	forgottenOnce(forgottenInRollback),
+	forgottenOnce(forgottenInRestart),
+	forgottenOnce(forgottenWithSlot),
+	forgottenOnce(forgottenByReset),
+	{forgottenByRename, ExactlyOnce, "two duplicates", func(s *scene, within bool) {
+		s.second.names.slot = "other"
+		s.checkCopy(s.event(), either(within, 1, 2))
+	}},
+	{replayedAfterPolls, ExactlyOnce, "no relay had RELAY_MODE=polling", func(s *scene, within bool) {
+		s.plan.Steps, s.polledOnly = []Step{{0, Erase{1}}}, within
+		e := s.deleted()
+		s.history.Polls = acting(s.first)
+		s.checkCopy(e, 1)
+	}},
+
+	{bufferedEvent, BoundedDuplicates, "the stall was long enough to notice", func(s *scene, within bool) {
+		s.checkConfirmedResent(s.stallAndReplace(silenceLimit + s.setup.Status + either(within, 0, time.Millisecond)))
+	}},
+	{lockedState, BoundedDuplicates, "the lock ended long before the commit", func(s *scene, within bool) {
+		s.stateLocks = []interval{lasting(0)}
+		time.Sleep(either(within, 0, serverCheckInterval))
+		s.checkConfirmedResent(s.event())
+	}},
+	{lostProducerState, BoundedDuplicates, "the epoch was reset before the record was produced", func(s *scene, within bool) {
+		s.resetEpochs(either(within, time.Minute, 0))
+		r := s.send(s.first, s.event())
+		r.copy, r.records = 1, 2
+		s.checkDuplicate(r)
+	}},
+	{lateRequest, Newest, "the older event was produced last", func(s *scene, within bool) {
+		records := s.endOnOlder(s.second)
+		records[2].attempt.produced = records[1].attempt.produced.Add(either(within, 0, time.Millisecond))
+		s.checkNewest(records)
+	}},
+	{rejectedRedelivery, Newest, "the error was temporary", func(s *scene, within bool) {
+		records := s.endOnOlder(s.first)
+		failed := s.ledger.beginLocked(records[1].trace, s.first, tick())
+		failed.answered, failed.err = tick(), either(within, kerr.InvalidRecord, kerr.NotEnoughReplicas)
+		s.checkNewest(records)
+	}},
+	{missingState, Newest, "there was no takeover", func(s *scene, within bool) {
+		s.setup.State = false
+		s.checkNewest(s.endOnOlder(either(within, s.second, s.first)))
+	}},
+	{missingState, Newest, "exactly-once", func(s *scene, within bool) {
+		s.setup.State, s.setup.Exact = false, !within
+		s.checkNewest(s.endOnOlder(s.second))
+	}},
+}
