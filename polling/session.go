@@ -62,7 +62,7 @@ func (x *session) acquireLock(ctx context.Context) (err error) {
 		// Forget the rows that this relay published but did not settle. The other leader publishes
 		// them again and may fail halfway. If this relay then settled the rest without publishing
 		// them, the last record of a key in Kafka could be an older event.
-		x.source.carried.unsettled = nil
+		x.source.carried.unsettled, x.shared.Unconfirmed = nil, false
 		x.source.phase(PhaseStandby)
 		x.log.Info("standby: another relay holds the lock of this table", "table", x.outbox.Table.String())
 	}

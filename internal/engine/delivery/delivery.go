@@ -50,8 +50,8 @@ type Shared struct {
 	// Settled is advanced by the sessions. The relay compares it between them.
 	Settled Progress
 
-	// Unconfirmed is set when an event is produced, and cleared when the session has settled or confirmed all such events.
-	// It decides whether an aborted shutdown has failed. Only the goroutine that runs the sessions uses it.
+	// Unconfirmed is set when an event is produced, and cleared when the session has settled or confirmed all such events,
+	// or another relay has become the leader. It decides whether an aborted shutdown has failed. Only the goroutine that runs the sessions uses it.
 	Unconfirmed bool
 
 	// StorePolled, if set, receives published rows before polling settles them.
