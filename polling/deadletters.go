@@ -48,9 +48,11 @@ func (s *Source) RetryDeadLetters(stopCtx, abortCtx context.Context, conn *pgx.C
 		s.Shared.DeadLetters.SetRows(0)
 		return nil
 	}
+	unconfirmed := s.Shared.Unconfirmed
 	if err := s.publishDeadLetters(stopCtx, abortCtx, conn, v, table, paused, lock); err != nil {
 		return fmt.Errorf("retry dead letters: %w", err)
 	}
+	s.Shared.Unconfirmed = unconfirmed // the published dead letters are settled
 	rows, err := store.Count(stopCtx, conn)
 	if err != nil {
 		return err

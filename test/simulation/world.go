@@ -205,6 +205,7 @@ func (w *world) runScenario(r *Result) {
 	w.pg.Publish(true) // in a restored backup, the table may be outside the publication
 	w.awaitRecovery()
 	w.awaitTenants()
+	time.Sleep(10 * w.plan.Setup.Delay) // until it has the last replies, a relay counts its events as in flight
 	w.endedPolling = w.onlyPolls()
 	stop()
 	if !within(finalStopLimit, relays.Wait) {
