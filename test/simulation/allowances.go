@@ -17,7 +17,6 @@ var (
 	unacknowledged   = declare("unacknowledged transaction", "an exactly-once session learns from Kafka what its predecessor has committed")
 	rejectedCopy     = declare("rejected copy", "the dead letter still waits in its table if a broker rejects its copy")
 	feignedLoss      = declare("feigned Kafka loss", "a broker has answered as if it had lost records")
-	unusedSlot       = declare("unused slot", "publishing has not begun, so a relay may drop the slot that it has just created")
 )
 
 // Delivery: a lost event must be reported as a gap with recovery=incomplete.
@@ -61,7 +60,6 @@ var (
 // Duplicates: at-least-once duplicates only unconfirmed events, and each key ends on its newest event.
 var (
 	afterOtherLeader   = declare("resent after another leader", "the event is unconfirmed, and the other leader may have resent older ones")
-	afterFailedEvent   = declare("resent after a failed event", "the event is unconfirmed, and must follow an older one that has failed")
 	afterReplayedRow   = declare("resent after a replayed row", "the event is unconfirmed, and must follow an older one that the slot has replayed")
 	abortedTransaction = declare("aborted transaction", "Kafka fences a former exactly-once leader, so no consumer sees its records")
 )

@@ -1,7 +1,6 @@
 package simulation
 
 import (
-	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -62,15 +61,6 @@ var deliveryBoundaries = []boundary{
 		s.plan.Steps = []Step{{0, ProduceError{Err: either(within, kerr.UnknownProducerID, kerr.NotEnoughReplicas)}}}
 		s.log.add([]byte("kafka lost acknowledged records"))
 		s.checkKafkaLossReport()
-	}},
-	{unusedSlot, Delivered, "the slot is in use", func(s *scene, within bool) {
-		s.first.after = checkpoint.Keep
-		s.history.Skips = []pgfake.Skip{{Activity: acting(s.first)[0], Unused: within}}
-		s.checkSkips(nil)
-	}},
-	{unusedSlot, Delivered, "the slot is in use while leaving keep", func(s *scene, within bool) {
-		s.history.Skips = []pgfake.Skip{{Activity: acting(s.first)[0], StoredKeep: true, Unused: within}}
-		s.checkSkips(nil)
 	}},
 
 	{deletesUnknown, Delivered, "keep", func(s *scene, within bool) {
@@ -164,7 +154,7 @@ var deliveryBoundaries = []boundary{
 		s.setup.After, s.setup.LeavesKeep = checkpoint.Keep, true
 		e := s.inRecordedGap()
 		s.gaps[0].unrecorded = within
-		s.checkServerViolations([]pgfake.Violation{{Guarantee: Delivered, Detail: fmt.Sprint(e), Settled: e.row.EventID}}, s.byID())
+		s.checkServerViolations([]pgfake.Violation{{Guarantee: Delivered, Settled: e.row.EventID}}, s.byID())
 	}},
 }
 

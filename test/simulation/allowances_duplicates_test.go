@@ -56,13 +56,6 @@ var duplicateBoundaries = []boundary{
 		s.send(s.first, e)
 		s.checkRedeliveries(s.byID())
 	}},
-	{afterFailedEvent, BoundedDuplicates, "the older event was acknowledged", func(s *scene, within bool) {
-		older, newer := s.event(), s.event()
-		s.send(s.first, older).attempt.acked = !within
-		s.send(s.first, newer)
-		s.send(s.first, newer)
-		s.checkRedeliveries(s.byID())
-	}},
 	{afterReplayedRow, BoundedDuplicates, "the older row was not deleted", func(s *scene, within bool) {
 		s.setup.After = checkpoint.Delete
 		older, newer := s.event(), s.event()

@@ -22,6 +22,9 @@ type boundary struct {
 	check     func(s *scene, within bool)
 }
 
+func (b boundary) within(s *scene)  { b.check(s, true) }
+func (b boundary) outside(s *scene) { b.check(s, false) }
+
 var boundaries = slices.Concat(deliveryBoundaries, exitBoundaries, orderBoundaries, duplicateBoundaries)
 
 func TestEveryAllowanceHasANeighbour(t *testing.T) {
@@ -43,14 +46,14 @@ func TestAllowanceBoundaries(t *testing.T) {
 			violated := func(w *world) bool {
 				return slices.ContainsFunc(w.broken, func(v Violation) bool { return v.Guarantee == b.guarantee })
 			}
-			if w := stage(t, b, exceptions, true); len(w.broken) > 0 || w.counts.Allowed[a.name] == 0 {
+			if w := stage(t, exceptions, b.within); len(w.broken) > 0 || w.counts.Allowed[a.name] == 0 {
 				t.Errorf("the case within has violations %v, and has needed %v", w.broken, w.counts.Allowed)
 			}
-			if w := stage(t, b, exceptions, false); !violated(w) {
+			if w := stage(t, exceptions, b.outside); !violated(w) {
 				t.Errorf("the neighbour has violations %v, want %q; it has needed %v", w.broken, b.guarantee, w.counts.Allowed)
 			}
 			others := slices.DeleteFunc(slices.Clone(exceptions), func(x Exception) bool { return x == a.exception })
-			if a.exception != "" && !violated(stage(t, b, others, true)) {
+			if a.exception != "" && !violated(stage(t, others, b.within)) {
 				t.Errorf("the allowance applies although the plan does not expect the exception %s", a.exception)
 			}
 		})
@@ -65,7 +68,7 @@ type scene struct {
 	events        []*expected
 }
 
-func stage(t *testing.T, b boundary, expect []Exception, within bool) (w *world) {
+func stage(t *testing.T, expect []Exception, check func(*scene)) (w *world) {
 	synctest.Test(t, func(*testing.T) {
 		w = newWorld(Plan{Setup: withStateTable(relay.WAL), Expect: expect}, new(atomic.Int64))
 		defer w.pg.Close()
@@ -73,7 +76,7 @@ func stage(t *testing.T, b boundary, expect []Exception, within bool) (w *world)
 		w.createSlots(w.slot())
 		s := &scene{world: w, setup: &w.plan.Setup}
 		s.first, s.second = s.addProcess(), s.addProcess()
-		b.check(s, within)
+		check(s)
 	})
 	return w
 }

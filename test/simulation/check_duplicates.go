@@ -1,7 +1,6 @@
 package simulation
 
 import (
-	"maps"
 	"sort"
 	"time"
 
@@ -32,10 +31,9 @@ func (w *world) resendable(e *expected) allowances {
 
 // reader is what one process has read so far.
 type reader struct {
-	last    int              // commit index of the last event
-	acked   map[int]*attempt // by commit index: the latest attempt, if Kafka acknowledged it
-	unacked map[int]bool
-	resent  map[string]bool // record keys of which it has streamed an event that was already published and deleted
+	last   int              // commit index of the last event
+	acked  map[int]*attempt // by commit index: the latest attempt, if Kafka acknowledged it
+	resent map[string]bool  // record keys of which it has streamed an event that was already published and deleted
 }
 
 // checkRedeliveries verifies that relays do not produce events that they must know to be published.
@@ -49,7 +47,7 @@ func (w *world) checkRedeliveries(byID map[outbox.EventID]*expected) {
 		}
 		r := readers[a.process]
 		if r == nil {
-			r = &reader{acked: make(map[int]*attempt), unacked: make(map[int]bool), resent: make(map[string]bool)}
+			r = &reader{acked: make(map[int]*attempt), resent: make(map[string]bool)}
 			readers[a.process] = r
 		}
 		w.checkReconnect(r, a, e)
@@ -84,25 +82,16 @@ func (w *world) checkReconnect(r *reader, a *attempt, e *expected) {
 	if !a.streamed && !a.produced.IsZero() {
 		return
 	}
-	if e.at <= r.last {
-		before := len(r.unacked)
-		maps.DeleteFunc(r.unacked, func(at int, _ bool) bool { return at < e.at })
-		// If the relay resumes after an unacknowledged event, it has dead-lettered or discarded
-		// that event, and may resend the ones that follow.
-		followsFailure := len(r.unacked) < before
-		if previous := r.acked[e.at]; previous != nil && a.streamed {
-			takeover := w.history.Leaders.Between(previous.read, a.read).IncludeOtherThan(a.process.host)
-			if !w.allowFor(e, afterOtherLeader.when(takeover)|afterFailedEvent.when(followsFailure)|w.resendable(e)) {
-				w.violateAt(a.read.Sub(w.began), BoundedDuplicates, "relay %d resends an event although it and all before it were acknowledged: %v", a.process.n, e)
-			}
+	if previous := r.acked[e.at]; e.at <= r.last && previous != nil && a.streamed {
+		takeover := w.history.Leaders.Between(previous.read, a.read).IncludeOtherThan(a.process.host)
+		if !w.allowFor(e, afterOtherLeader.when(takeover)|w.resendable(e)) {
+			w.violateAt(a.read.Sub(w.began), BoundedDuplicates, "relay %d goes back to an event that was acknowledged: %v", a.process.n, e)
 		}
 	}
 	r.last = e.at
 	if a.acked {
 		r.acked[e.at] = a
-		delete(r.unacked, e.at)
 	} else {
-		r.unacked[e.at] = true
 		delete(r.acked, e.at)
 	}
 }
