@@ -36,23 +36,53 @@ func TestCatalogue(t *testing.T) {
 	}
 }
 
+// hasTest reports whether the package in dir declares the test, and spells out the name of its subtest. Only a run
+// can verify the deeper levels, and the part of a name that follows a regular expression operator.
 func hasTest(t *testing.T, dir, name string) bool {
 	t.Helper()
-	name, _, _ = strings.Cut(name, "/")
+	name, subtest, _ := strings.Cut(name, "/")
+	if i := strings.IndexAny(subtest, `/.*([$`); i >= 0 {
+		subtest = subtest[:i]
+	}
 	files, err := filepath.Glob(filepath.Join(dir, "*_test.go"))
 	if err != nil {
 		t.Fatal(err)
 	}
+	var source strings.Builder
 	for _, file := range files {
 		b, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if strings.Contains(string(b), "func "+name+"(") {
+		source.Write(b)
+	}
+	return strings.Contains(source.String(), "\nfunc "+name+"(t *testing.T)") && spells(strings.ReplaceAll(source.String(), " ", "_"), subtest)
+}
+
+// spells reports whether name is the beginning of a string literal in source, or of several that are joined by spaces.
+func spells(source, name string) bool {
+	for i, c := range name {
+		if c == '_' && strings.Contains(source, `"`+name[:i]+`"`) && spells(source, name[i+1:]) {
 			return true
 		}
 	}
-	return false
+	return strings.Contains(source, `"`+name)
+}
+
+func TestHasTest(t *testing.T) {
+	dir := t.TempDir()
+	const source = "package x\n\n// func TestOld(t *testing.T) {}\n\nfunc TestNew(t *testing.T) { run(\"a lost slot\", \"wal\", \"exactly-once\") }\n"
+	if err := os.WriteFile(filepath.Join(dir, "x_test.go"), []byte(source), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range map[string]bool{
+		"TestNew": true, "TestNew/a_lost": true, "TestNew/wal_exactly-once/17": true, "TestNew/a_(lost|moved)": true,
+		"TestOld": false, "TestNe": false, "TestNew/a_moved": false, "TestNew/wal_at-least-once": false,
+	} {
+		if got := hasTest(t, dir, name); got != want {
+			t.Errorf("hasTest(%q) = %v, want %v", name, got, want)
+		}
+	}
 }
 
 func TestHeader(t *testing.T) {
