@@ -10,6 +10,7 @@ import (
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/state"
+	"walrelay/test/pgfake"
 )
 
 func (r *rig) recordSlot(t *testing.T, deletedAt int64) {
@@ -89,6 +90,85 @@ func TestDeletesDoNotExpireWhileTheSlotIsOverItsLimit(t *testing.T) {
 		r.lastStatus.Store(&slot.Status{Slot: true, Restart: 1, Current: 2})
 		if r.ObserveDeletes(false); r.WALOnly() {
 			t.Error("the deletes did not expire after the relay had caught up")
+		}
+	})
+}
+
+func TestRecentDeletesDoNotExpire(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "")
+		r.deletedAt.Store(time.Now().Add(-deletesMemory + time.Hour).Unix())
+		if r.ObserveDeletes(false); !r.WALOnly() {
+			t.Error("the deletes expired early")
+		}
+	})
+}
+
+func TestDiskGuardKeepsTheSlotIfItsRecordIsUnreadable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "")
+		r.recordSlot(t, time.Now().Unix())
+		r.server.Noise(2 << 20)
+		r.server.Flush()
+		w, err := r.slots.Status(t.Context(), r.sql)
+		must(t, err)
+		r.server.Handle(pgfake.Statement{Match: pgfake.Tagged("slot-read"), Run: func(*pgfake.Call) ([][]any, error) {
+			return nil, &pgfake.Error{Code: "55P03", Message: "canceling statement due to lock timeout"}
+		}})
+		if drop, err := r.confirmDrop(t.Context(), r.sql, w); drop || err == nil {
+			t.Errorf("confirmDrop = %v, %v; want false and an error", drop, err)
+		}
+	})
+}
+
+// Polling would publish newer events before those whose rows were deleted.
+func TestRelayWaitsForTheSlotIfRowsAreDeleted(t *testing.T) {
+	for _, deleted := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRig(t, "")
+			r.recordSlot(t, map[bool]int64{true: time.Now().Unix()}[deleted])
+			if why, err := r.MustWait(t.Context()); err != nil || (why != "") != deleted {
+				t.Errorf("with deletes=%v, MustWait = %q, %v", deleted, why, err)
+			}
+			r.server.Crash()
+			if why, err := r.MustWait(t.Context()); err == nil || (why != "") != deleted {
+				t.Errorf("with deletes=%v and no server, MustWait = %q, %v", deleted, why, err)
+			}
+		})
+	}
+}
+
+func TestGapIsUnrecoveredIfAnotherRelayHasSeenDeletes(t *testing.T) {
+	for _, deleted := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			r, ctx := newRig(t, ""), t.Context()
+			r.recordSlot(t, map[bool]int64{true: time.Now().Unix()}[deleted])
+			r.server.DropSlot(slotName)
+			w, err := r.slots.Status(ctx, r.sql)
+			must(t, err)
+			_, _, err = r.detectGap(ctx, r.sql, r.info, w, state.Streaming)
+			must(t, err)
+			if _, gap, err := r.stateTable.ReadSlot(ctx, r.sql); err != nil || !gap.Open || gap.Unrecovered() != deleted {
+				t.Errorf("with deletes=%v, the stored gap is %+v (%v)", deleted, gap, err)
+			}
+		})
+	}
+}
+
+// A relay that never polls has no slot to drop, but each moment without a slot loses events.
+func TestGuardRecreatesTheSlotPromptlyIfRowsAreDeleted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, "")
+		r.mayPoll = false
+		r.recordSlot(t, 0)
+		r.ObserveDeletes(true)
+		guard := r.GuardBetweenSessions()
+		guard.Until(t.Context(), func() bool { return true }) // the first check finds the slot intact
+		r.server.DropSlot(slotName)
+		ctx, done := context.WithTimeout(t.Context(), 2*time.Second)
+		defer done()
+		if !guard.Until(ctx, func() bool { _, exists := r.server.Slot(slotName); return exists }) {
+			t.Error("there is no slot after 2 s")
 		}
 	})
 }

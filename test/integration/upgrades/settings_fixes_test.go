@@ -105,8 +105,9 @@ func TestChangingAnInterruptedPublication(t *testing.T) {
 			in.DB.Exec(t, in.expand(c.after))
 			in.set("REPLICATION_PUBLICATION=next")
 			relay := in.start()
+			gap := relay.Status(t).Gap != nil
 			relay.Stop(t)
-			if gap := strings.Contains(relay.Log(), "WAL gap"); gap != c.gap {
+			if gap != c.gap {
 				t.Errorf("a gap is reported: %v, want %v\n%s", gap, c.gap, relay.Log())
 			}
 		})

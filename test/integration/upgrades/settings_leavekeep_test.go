@@ -120,3 +120,23 @@ func TestLeavingKeepRetainsDiscards(t *testing.T) {
 	in.start().Stop(t)
 	in.await("2", "SELECT count(*) FROM outbox_dead_letter")
 }
+
+// If a failover lost the dead letter, its pending row would pass for one that keep has published.
+func TestLeavingKeepWritesDeadLettersSynchronously(t *testing.T) {
+	t.Parallel()
+	in := publishWithKeep(t, "")
+	in.DB.Exec(t, `CREATE TABLE commits (level text);
+		CREATE FUNCTION record_commit() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS
+		$$BEGIN INSERT INTO public.commits VALUES (current_setting('synchronous_commit')); RETURN NULL; END$$;
+		CREATE CONSTRAINT TRIGGER record_commit AFTER INSERT ON outbox_dead_letter INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION record_commit()`)
+	if _, err := in.DB.Connect(t).Exec(t.Context(), "BEGIN; SELECT FROM outbox FOR UPDATE"); err != nil { // delays the change
+		t.Fatal(err)
+	}
+	in.set(toMark + " ROUTER_TOPIC_ALLOW=none")
+	in.start()
+	in.write()
+	in.awaitDeadLetters("1")
+	if level := in.DB.Text(t, "SELECT level FROM commits"); level != "on" {
+		t.Errorf("the dead letter committed with synchronous_commit=%s, want on", level)
+	}
+}

@@ -1,0 +1,51 @@
+package replication
+
+import (
+	"errors"
+	"log/slog"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/walsender"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/handover"
+	"walrelay/internal/store/slot"
+	"walrelay/internal/store/table"
+)
+
+// markingScope returns the scope of a session with the default settings, whose relay may have seen the application delete a row.
+func markingScope(deletes bool) (*scope, *checkpoint.Tracker) {
+	names := slot.NewNames("walrelay", "walrelay")
+	s := &Source{Outbox: table.Outbox{AfterPublish: checkpoint.Mark, Names: names}}
+	shared := &delivery.Shared{Outbox: &s.Outbox, Guarantee: delivery.AtLeastOnce{}, Log: slog.New(slog.DiscardHandler)}
+	s.keeper = handover.New(handover.Options{Shared: shared, Names: names, Registry: prometheus.NewRegistry()})
+	s.keeper.ObserveDeletes(deletes)
+	x := &scope{source: s, outbox: &s.Outbox, shared: shared, admission: delivery.Admission{HasState: true}}
+	return x, checkpoint.NewTracker(checkpoint.Options{Rows: 8, Settles: true})
+}
+
+func TestUndecodableRowNeedsAnOperatorIfRowsAreDeleted(t *testing.T) {
+	for _, deletes := range []bool{false, true} {
+		scope, tracker := markingScope(deletes)
+		err := (&session{scope: scope, tracker: tracker, assembler: new(walsender.Assembler)}).streamError(&pgconn.PgError{Code: "22021"})
+		if errors.As(err, new(*postgres.ModeError)) != deletes || errors.As(err, new(*handover.Undecodable)) == deletes {
+			t.Errorf("with deletes=%v: %T: %v", deletes, err, err)
+		}
+	}
+}
+
+// After a fallback to polling, a deleted row is published again unless it was confirmed.
+func TestConfirmationIsPromptIfRowsAreDeleted(t *testing.T) {
+	for _, deletes := range []bool{false, true} {
+		scope, tracker := markingScope(deletes)
+		x := &settling{scope: scope, tracker: tracker}
+		_, x.progress.covered = tracker.SettledPosition()
+		if lazily := x.confirmsLazily(); lazily == deletes {
+			t.Errorf("with deletes=%v, confirmsLazily = %v", deletes, lazily)
+		}
+	}
+}

@@ -1,0 +1,132 @@
+package simulation
+
+import (
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/relay"
+	"walrelay/test/pgfake"
+)
+
+// These scenarios test the guards of the change from keep to mark. They catch mutants, so they must not depend on the wording of the log.
+
+// assertion is a step that checks the state of the world.
+type assertion struct {
+	claim string
+	holds func(*world) bool
+}
+
+func (a assertion) String() string { return "check that " + a.claim }
+
+func (a assertion) do(w *world) {
+	if !a.holds(w) {
+		w.violate(Progress, "it is not true that %s", a.claim)
+	}
+}
+
+var (
+	changeIsComplete = assertion{"the stored setting is mark, and no row is pending", func(w *world) bool { return !w.storesKeep() && w.pg.Unmarked() == 0 }}
+	keepIsStored     = assertion{"the stored setting is keep", (*world).storesKeep}
+)
+
+// timeOut makes the statement with this tag fail as if it had waited for a lock, unless it is already prepared.
+type timeOut struct {
+	tag string
+	For time.Duration
+}
+
+func (a timeOut) String() string { return "statement " + a.tag + " times out for " + a.For.String() }
+
+func (a timeOut) do(w *world) {
+	var over atomic.Bool
+	failing := pgfake.Statement{
+		Match: func(sql string) bool { return !over.Load() && pgfake.Tagged(a.tag)(sql) },
+		Run: func(*pgfake.Call) ([][]any, error) {
+			return nil, &pgfake.Error{Code: "55P03", Message: "canceling statement due to lock timeout"}
+		},
+	}
+	w.pg.Handle(failing)
+	w.later(a.For, func() {
+		over.Store(true)
+		w.pg.Handle(failing) // the server forgets which handler has matched
+	})
+}
+
+// untilPolling changes the catalog so that streaming is impossible, until the first relay has fallen back to polling.
+type untilPolling func(*pgfake.Catalog)
+
+func (untilPolling) String() string { return "streaming is impossible until relay 0 polls" }
+
+func (change untilPolling) do(w *world) {
+	var before pgfake.Catalog
+	w.pg.Change(func(c *pgfake.Catalog) { before = *c; change(c) })
+	w.later(0, func() {
+		defer w.pg.Change(func(c *pgfake.Catalog) { *c = before })
+		for range 1000 {
+			if p := w.replicas[0].process(); p != nil && p.relay.Status().Mode == string(relay.Polling) {
+				return
+			}
+			time.Sleep(10 * time.Millisecond)
+		}
+		w.violate(Progress, "relay 0 has not fallen back to polling")
+	})
+}
+
+// The relay with mark starts at 6 s.
+func TestKeptRowsAreMarkedAndNotResent(t *testing.T) {
+	const s = time.Second
+	toMark, toKeep := ChangeAfter{To: checkpoint.Mark}, ChangeAfter{To: checkpoint.Keep}
+	for name, faults := range map[string][]Step{
+		"plain":            nil,
+		"crash":            {{4 * s, LockRows{Rows: 3, For: 4 * s}}, {7 * s, Kill{0, s}}},
+		"many rows":        {{2 * s, Write{Seed: 1, Rows: 10_500, Keys: 50}}},
+		"locked row":       {{4 * s, LockRows{Rows: 3, For: 15 * s}}},
+		"invisible commit": {{4 * s, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1, How: Hidden, Late: 12 * s}}},
+		"late stream":      {{4 * s, BusyWalsender{For: 10 * s}}, {5*s + s/2, Write{Seed: 1, Rows: 3, Keys: 1}}},
+		"polling":          {{5*s + s/2, untilPolling(func(c *pgfake.Catalog) { c.WALLevel = "replica" })}},
+		"rollback":         {{11 * s, timeOut{"settings-write", 8 * s}}, {12 * s, toKeep}, few(15 * s), {17 * s, toMark}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := mustPass(t, Plan{Setup: leavingKeep(false), Steps: steps(faults, load(s, 4*s, s/2), []Step{{5 * s, toMark}, {40 * s, changeIsComplete}})})
+			if r.Duplicates > 0 {
+				t.Errorf("%d duplicates\n%s", r.Duplicates, r.Log)
+			}
+		})
+	}
+}
+
+// A transaction delays the marking from 6 s to 8 s, which is between two periodic checks of the publication.
+func TestGapPreventsMarking(t *testing.T) {
+	const s = time.Second
+	for name, gap := range map[string][]Step{
+		"slot dropped":      {few(5*s + s/4), {5*s + s/2, DropSlot{}}},
+		"slot replaced":     {few(5*s + s/4), {5*s + s/2, ReplaceSlot{}}},
+		"slot lost":         {{7 * s, LoseSlot{}}, few(7*s + s/2)},
+		"unpublished":       {{7 * s, Unpublish{5 * s}}, few(7*s + s/2)},
+		"idle, unpublished": {few(3 * s), {7 * s, Unpublish{5 * s}}}, // the relay cannot know that the gap has missed nothing
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			pending := assertion{"three rows are still pending", func(w *world) bool { return w.pg.Unmarked() >= 3 }}
+			mustPass(t, Plan{Setup: leavingKeep(false), Expect: []Exception{Missed}, Steps: steps(gap, []Step{
+				{2 * s, Write{Seed: 1, Rows: 1, Keys: 1, How: Slow, Late: 6 * s}},
+				{5 * s, ChangeAfter{To: checkpoint.Mark}},
+				{15 * s, keepIsStored}, {15 * s, pending},
+			})})
+		})
+	}
+}
+
+// Polling cannot replace the stream yet, so the operator must learn that the stream is stuck.
+func TestStuckRelayExitsWhileItLeavesKeep(t *testing.T) {
+	const s = time.Second
+	r := mustPass(t, Plan{Setup: leavingKeep(false), Steps: []Step{
+		few(2 * s), {5 * s, ChangeAfter{To: checkpoint.Mark}}, {5*s + s/2, FailStream{10 * s}}, few(6 * s), {40 * s, changeIsComplete},
+	}})
+	if r.Exits == 0 || r.Duplicates > 0 {
+		t.Errorf("%d exits and %d duplicates, want an exit and no duplicate\n%s", r.Exits, r.Duplicates, r.Log)
+	}
+}
