@@ -51,7 +51,8 @@ type Shared struct {
 	Settled Progress
 
 	// Unconfirmed is set when an event is produced, and cleared when the session has settled or confirmed all such events,
-	// or another relay has become the leader. It decides whether an aborted shutdown has failed. Only the goroutine that runs the sessions uses it.
+	// or another relay has become the leader. It decides whether an aborted shutdown has failed.
+	// Only the goroutine that runs the sessions uses it.
 	Unconfirmed bool
 
 	// StorePolled, if set, receives published rows before polling settles them.

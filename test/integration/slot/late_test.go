@@ -22,7 +22,8 @@ type stalledService struct {
 }
 
 func newStalledService(t *testing.T, server *harness.Server) *stalledService {
-	return &stalledService{fixture.New(t, fixture.On(server), fixture.Payload("text"), fixture.Set("RELAY_MODE", "auto"), fixture.Set("KAFKA_TOPIC_PARTITIONS", "1")), t}
+	f := fixture.New(t, fixture.On(server), fixture.Payload("text"), fixture.Set("RELAY_MODE", "auto"), fixture.Set("KAFKA_TOPIC_PARTITIONS", "1"))
+	return &stalledService{f, t}
 }
 
 func insertNamed(names ...string) (sql string) {

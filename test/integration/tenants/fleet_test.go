@@ -157,7 +157,8 @@ func TestDoctorGroupsTenants(t *testing.T) {
 	ts.DB.Exec(t, "ALTER TABLE t_1.outbox DROP payload; ALTER TABLE t_10.outbox DROP payload; ALTER TABLE t_2.outbox DROP aggregate_id")
 	out := commandOutput(t, ts.env, "doctor", 1)
 	fixture.Contains(t, out, "need 9 more, and max_connections") // four workers, and five for the process
-	fixture.Contains(t, out, "5 tables of OUTBOX_TABLES: PostgreSQL", "in    t_1.outbox, t_10.outbox\n", "in    t_2.outbox\n", "the server accepts writes [all tables]")
+	fixture.Contains(t, out, "5 tables of OUTBOX_TABLES: PostgreSQL", "in    t_1.outbox, t_10.outbox\n", "in    t_2.outbox\n",
+		"the server accepts writes [all tables]")
 	for _, text := range []string{"the server accepts writes", "idempotent writes are allowed", "the replication factor is 1", "the relay can create topics"} {
 		if n := strings.Count(out, text); n != 1 {
 			t.Errorf("%q is printed %d times:\n%s", text, n, out)
