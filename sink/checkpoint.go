@@ -54,7 +54,7 @@ func (p checkpointPartitioner) ForTopic(name string) kgo.TopicPartitioner {
 
 // readCheckpoint returns the last committed value of key, or nil if there is none.
 //
-// It scans a growing suffix of the partition. It cannot use read_committed, because another relay's
+// It scans growing ranges, backwards from the end. It cannot use read_committed, because another relay's
 // open transaction may hold the last stable offset before our checkpoint. Instead it interprets the
 // transaction markers itself. Resume has ended all our transactions, so a record without a marker
 // is committed: compaction never leaves an aborted record without its marker.
@@ -70,12 +70,13 @@ func readCheckpoint(ctx context.Context, client *kgo.Client, key string) ([]byte
 	if err != nil {
 		return nil, err
 	}
-	for back := int64(4); ; back *= 8 {
+	for back, scanned := int64(4), end; ; back *= 8 {
 		from := max(start, end-back)
-		value, err := scanCheckpoints(ctx, client.Broker(int(leader)), id, key, from, end)
+		value, err := scanCheckpoints(ctx, client.Broker(int(leader)), id, key, from, scanned, end)
 		if value != nil || err != nil || from == start {
 			return value, err
 		}
+		scanned = from
 	}
 }
 
@@ -111,14 +112,15 @@ func checkpointLeader(ctx context.Context, admin *kadm.Client) (leader int32, id
 	return t.Partitions[checkpointPartition].Leader, t.ID, t.Partitions[checkpointPartition].Err
 }
 
-// scanCheckpoints returns the last committed value of key in the offsets [from, end).
-func scanCheckpoints(ctx context.Context, leader *kgo.Broker, id [16]byte, key string, from, end int64) (value []byte, err error) {
+// scanCheckpoints returns the last committed value of key in the offsets [from, end). The
+// offsets from scanned on have none, so it fetches them only to find a transaction marker.
+func scanCheckpoints(ctx context.Context, leader *kgo.Broker, id [16]byte, key string, from, scanned, end int64) (value []byte, err error) {
 	var open struct { // the key's last record, until its transaction marker is read
 		value    []byte
 		producer int64
 	}
 	opts := kgo.ProcessFetchPartitionOpts{KeepControlRecords: true, Offset: from, Topic: checkpointTopic, Partition: checkpointPartition}
-	for opts.Offset < end {
+	for opts.Offset < scanned || open.value != nil && opts.Offset < end {
 		partition, err := fetchCheckpoints(ctx, leader, id, opts.Offset)
 		if err != nil {
 			return nil, err

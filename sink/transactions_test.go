@@ -3,6 +3,7 @@ package sink
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strings"
@@ -300,10 +301,36 @@ func TestCheckpointSearchBounds(t *testing.T) {
 		records = append(records, r)
 	}
 	for _, last := range records {
-		got, err := scanCheckpoints(t.Context(), k.client.Broker(int(leader)), id, key, records[0].Offset, last.Offset+1)
+		got, err := scanCheckpoints(t.Context(), k.client.Broker(int(leader)), id, key, records[0].Offset, last.Offset+1, last.Offset+1)
 		if err != nil || !bytes.Equal(got, last.Value) {
 			t.Errorf("up to offset %d: got %.20q and error %v, want %.20q", last.Offset, got, err, last.Value)
 		}
+	}
+}
+
+// A search rejects an aborted record even if its marker is in the range that was already scanned.
+func TestCheckpointSearchFollowsMarker(t *testing.T) {
+	t.Parallel()
+	k := startFake(t)
+	key := name(t, "key")
+	startExactlyOnce(t, k, nil).resume(t, key)                                                                          // creates the topic
+	aborted := &kgo.Record{Topic: checkpointTopic, Key: []byte(key), Value: make([]byte, checkpointFetchBytes+100_000)} // fills a fetch
+	client, err := kgo.NewClient(kgo.SeedBrokers(k.brokers...), kgo.TransactionalID(key), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	err = errors.Join(client.BeginTransaction(), client.ProduceSync(t.Context(), aborted).FirstErr(), client.EndTransaction(t.Context(), kgo.TryAbort))
+	if err != nil {
+		t.Fatal(err)
+	}
+	leader, id, err := checkpointLeader(t.Context(), k.admin)
+	if err != nil {
+		t.Fatal(err)
+	}
+	marker := aborted.Offset + 1
+	if got, err := scanCheckpoints(t.Context(), k.client.Broker(int(leader)), id, key, aborted.Offset, marker, marker+1); err != nil || got != nil {
+		t.Errorf("got %d bytes and error %v, want no checkpoint", len(got), err)
 	}
 }
 
