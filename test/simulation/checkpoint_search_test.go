@@ -13,10 +13,10 @@ import (
 )
 
 // otherCheckpoints stands for the relay of a busy outbox that shares the checkpoint topic.
-type otherCheckpoints struct{ Bytes int }
+type otherCheckpoints struct{ Records, Size int }
 
 func (a otherCheckpoints) String() string {
-	return fmt.Sprintf("another outbox writes %d bytes of checkpoint records", a.Bytes)
+	return fmt.Sprintf("another outbox writes %d checkpoint records of %d bytes", a.Records, a.Size)
 }
 
 func (a otherCheckpoints) do(w *world) {
@@ -26,8 +26,8 @@ func (a otherCheckpoints) do(w *world) {
 		panic(err)
 	}
 	defer client.Close()
-	value := make([]byte, 15_000)
-	for range a.Bytes / len(value) {
+	value := make([]byte, a.Size)
+	for range a.Records {
 		if err := client.ProduceSync(context.Background(), &kgo.Record{Topic: checkpointTopic, Key: []byte("other"), Value: value}).FirstErr(); err != nil {
 			w.violate(NothingRuns, "write a checkpoint record: %v", err)
 			return
@@ -45,7 +45,7 @@ func TestLongSearchForTheCheckpoint(t *testing.T) {
 			setup.Exact, setup.Relays, setup.Buffer, setup.Delay = true, 2, 4<<10, 30*time.Millisecond
 			r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 				{20 * s, Write{Seed: 1, Rows: 3, Keys: 1}},
-				{25 * s, otherCheckpoints{3 << 20}},
+				{25 * s, otherCheckpoints{209, 15_000}},
 				{90 * s, Kill{0, s}},
 				{90 * s, Kill{1, s}},
 				{91 * s, Write{Seed: 2, Rows: 3, Keys: 1}},
@@ -55,4 +55,27 @@ func TestLongSearchForTheCheckpoint(t *testing.T) {
 			}
 		})
 	}
+}
+
+// searchPast returns a plan in which a restarted relay must find its checkpoint before the others, over a slow link.
+func searchPast(others otherCheckpoints) Plan {
+	const s = time.Second
+	setup := withStateTable(relay.WAL)
+	setup.Exact, setup.Buffer, setup.Delay = true, 4<<10, 60*time.Millisecond
+	return Plan{Setup: setup, Steps: []Step{
+		{20 * s, Write{Seed: 1, Rows: 3, Keys: 1}},
+		{30 * s, others},
+		{500 * s, Kill{0, s}},
+		{501 * s, Write{Seed: 2, Rows: 3, Keys: 1}},
+	}}
+}
+
+// The link can carry the records once within maxStall, but not twice. The search widens to 2,048 offsets, and then to all.
+func TestCheckpointSearchReadsRecordsOnce(t *testing.T) {
+	mustPass(t, searchPast(otherCheckpoints{2100, 3500}))
+}
+
+// The link cannot carry the records within maxStall, but the log cleaner removes them.
+func TestCheckpointSearchAfterCompaction(t *testing.T) {
+	mustPass(t, searchPast(otherCheckpoints{40, 500_000}))
 }

@@ -302,7 +302,7 @@ func (w *world) watchUntil(at time.Time) {
 	}
 }
 
-// sample checks the continuous invariants and takes backups for Restore.
+// sample checks the continuous invariants, runs Kafka's log cleaner and takes backups for Restore.
 func (w *world) sample() {
 	w.ticks.Add(1)
 	for _, r := range w.replicas {
@@ -310,6 +310,7 @@ func (w *world) sample() {
 			w.checkMemory(p, p.relay.Status())
 		}
 	}
+	w.compactCheckpoints()
 	w.sampleSlot()
 	w.sampleKeep()
 	w.sampleDeadLetters()
