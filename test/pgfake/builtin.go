@@ -184,6 +184,16 @@ func (s *Server) LockHolder(key int64) *Conn {
 	return nil
 }
 
+// LockCount returns how many times the holder of an advisory lock has taken it without releasing it.
+func (s *Server) LockCount(key int64) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if l, ok := s.locks[key]; ok {
+		return l.count
+	}
+	return 0
+}
+
 // HoldLock takes an advisory lock without a connection, until ReleaseLock. It returns false if a
 // connection holds the lock.
 func (s *Server) HoldLock(key int64) bool { return s.tryLock(nil, key) }

@@ -11,9 +11,9 @@ import (
 // lockHolder returns the connection that holds the advisory lock of pgfake's table, or nil.
 func (w *world) lockHolder() *pgfake.Conn { return w.lockHolderOf(shard.ID{}) }
 
-func (w *world) lockHolderOf(id shard.ID) *pgfake.Conn {
-	return w.pg.LockHolder(0x7772<<48 | tableOID<<16 | int64(id.Count<<8|id.Index))
-}
+func (w *world) lockHolderOf(id shard.ID) *pgfake.Conn { return w.pg.LockHolder(lockKey(id)) }
+
+func lockKey(id shard.ID) int64 { return 0x7772<<48 | tableOID<<16 | int64(id.Count<<8|id.Index) }
 
 // route is the network path from a relay's host to a broker's address.
 type route struct{ from, to string }

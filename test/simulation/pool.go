@@ -14,6 +14,7 @@ import (
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/engine/pool"
 	"walrelay/internal/engine/setup"
+	"walrelay/internal/store/shard"
 	"walrelay/polling"
 	"walrelay/relay"
 )
@@ -130,7 +131,7 @@ const maxTurnPause = 2 * time.Second
 func (p *process) takeTurns(ctx context.Context) {
 	t := p.pool.neighbour
 	rng := rand.New(rand.NewPCG(p.w.plan.Seed, uint64(p.n)))
-	var stoppedAt time.Time // when the last turn found the outbox stopped and drained, but with its lock
+	var stoppedAt time.Time // when the last turn found the outbox reported as stopped and drained, but with its lock
 	for ctx.Err() == nil {
 		conn, err := t.Open(ctx, delivery.HostedSession{})
 		for err == nil {
@@ -142,8 +143,11 @@ func (p *process) takeTurns(ctx context.Context) {
 			}
 			p.pool.lastTurn.Store(new(time.Now()))
 			holder, status := p.w.lockHolder(), p.relay.Status()
+			holds := holder != nil && holder.PID() == conn.PgConn().PID()
 			switch {
-			case holder == nil, holder.PID() != conn.PgConn().PID(), status.Phase != string(polling.PhaseStopped), p.pool.outbox.Records().Outstanding() > 0:
+			case holds && p.w.pg.LockCount(lockKey(shard.ID{})) > 1:
+				p.w.violate(NothingRuns, "relay %d has taken the advisory lock that its previous session did not release", p.n)
+			case !holds, status.Phase != string(polling.PhaseStopped), p.pool.outbox.Records().Outstanding() > 0:
 				stoppedAt = time.Time{}
 			case stoppedAt.IsZero() || status.Since.After(stoppedAt):
 				stoppedAt = time.Now()

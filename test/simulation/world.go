@@ -18,8 +18,6 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/outbox"
-	"walrelay/polling"
-	"walrelay/replication"
 	"walrelay/test/pgfake"
 	"walrelay/test/pgfake/memnet"
 )
@@ -267,14 +265,14 @@ func (w *world) open(servers *errgroup.Group) error {
 	return w.lead(0)
 }
 
-// awaitLeader waits until the first relay of the last shard streams or polls. Without
+// awaitLeader waits until the leader of the last shard streams or polls. Without
 // walrelay_state, it would refuse to create a slot if rows already existed.
 func (w *world) awaitLeader() {
+	last := w.shards()[len(w.shards())-1]
 	for range 400 {
-		if p := w.replicas[len(w.shards())-1].process(); p != nil {
-			if at := p.relay.Status().Phase; at == string(replication.PhaseStreaming) || at == string(polling.PhasePolling) {
-				return
-			}
+		slot, _ := w.pg.Slot(last.Name(w.slot()))
+		if leader := w.lockHolderOf(last); leader != nil && (slot.Streaming || w.pg.History().Polls.Include(leader.Process())) {
+			return
 		}
 		time.Sleep(sampleInterval)
 	}
