@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	gapLine        = `msg="WAL gap" from_lsn=0/0 to_lsn=F/0`
-	incompleteLine = gapLine + " recovery=incomplete"
-	unverifiedLine = `msg="unverified WAL range" from_lsn=0/0 to_lsn=F/0`
+	unverifiedLine = "slot=walrelay from_lsn=0/0 to_lsn=F/0"
+	gapLine        = unverifiedLine + " recovery=table"
+	incompleteLine = unverifiedLine + " recovery=incomplete"
 )
 
 // checkLogged checks the delivery of all events, given one log line.

@@ -33,15 +33,7 @@ const (
 func (j *journal) add(line []byte) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if m := gapReport.FindSubmatch(line); m != nil {
-		from, _ := pglogrepl.ParseLSN(string(m[2]))
-		to, _ := pglogrepl.ParseLSN(string(m[3]))
-		r := loggedRange{from, to, reportedGap}
-		if string(m[1]) != "WAL gap" {
-			r.report = reportedUnverified
-		} else if bytes.Contains(line, []byte("recovery=incomplete")) {
-			r.report = reportedIncomplete
-		}
+	if r := parseRange(line); r.report != unreported {
 		j.ranges = append(j.ranges, r)
 	}
 	j.stateless = j.stateless || bytes.Contains(line, []byte("gaps cannot be detected"))
@@ -84,7 +76,31 @@ type loggedRange struct {
 	report   report
 }
 
-var gapReport = regexp.MustCompile(`msg="(WAL gap|unverified WAL range).* from_lsn=(\w+/\w+) to_lsn=(\w+/\w+)`)
+// logAttribute matches a key and its value. It consumes a quoted value whole, so that no text in a message passes for a key.
+var logAttribute = regexp.MustCompile(`(\w+)=("(?:[^"\\]|\\.)*"|\S*)`)
+
+// parseRange recognizes a report by its keys, whatever its message. A range of a slot is a gap if it has a recovery, and
+// otherwise unverified. The ranges without a slot warn of a changed publication or of duplicates.
+func parseRange(line []byte) loggedRange {
+	if !bytes.Contains(line, []byte("from_lsn=")) {
+		return loggedRange{}
+	}
+	values := make(map[string]string)
+	for _, m := range logAttribute.FindAllStringSubmatch(string(line), -1) {
+		values[m[1]] = m[2]
+	}
+	from, fromErr := pglogrepl.ParseLSN(values["from_lsn"])
+	to, toErr := pglogrepl.ParseLSN(values["to_lsn"])
+	switch {
+	case fromErr != nil, toErr != nil, values["slot"] == "":
+		return loggedRange{}
+	case values["recovery"] == "":
+		return loggedRange{from, to, reportedUnverified}
+	case values["recovery"] == "incomplete":
+		return loggedRange{from, to, reportedIncomplete}
+	}
+	return loggedRange{from, to, reportedGap}
+}
 
 // deletedRow is the report of a pooled table that a row was deleted before a poll read it.
 type deletedRow struct {
