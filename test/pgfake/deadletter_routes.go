@@ -52,7 +52,7 @@ func (s *Server) readRoutes(c *Call) ([][]any, error) {
 			size := columns.size(l.of)
 			total += int64(size + columns.otherSize(l.of))
 			omitted := size > large
-			rows = append(rows, append(columns.values(l.of, omitted), strconv.Itoa(i+1), l.topic, l.storedKey(), strconv.FormatBool(l.unknown),
+			rows = append(rows, append(columns.values(c.Conn, l.of, omitted), strconv.Itoa(i+1), l.topic, l.storedKey(), strconv.FormatBool(l.unknown),
 				omitted, int32(c.Conn.pid), markOf(lettersOID), total >= bytes, int64(len(rows)+1)))
 		}
 	}

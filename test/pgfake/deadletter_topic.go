@@ -30,7 +30,8 @@ func (s *Server) uncopied(c *Call) ([][]any, error) {
 	var rows [][]any
 	for i, l := range s.deadLettered {
 		if l.uncopied() && len(rows) < 10 {
-			rows = append(rows, append(projectionOf(c.SQL).values(l.of, false), false, int64(i), strconv.Itoa(l.state), l.reason, l.topic, nil, nil, l.position))
+			values := projectionOf(c.SQL).values(c.Conn, l.of, false)
+			rows = append(rows, append(values, false, int64(i), strconv.Itoa(l.state), l.reason, l.topic, nil, nil, l.position))
 		}
 	}
 	return rows, nil

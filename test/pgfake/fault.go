@@ -214,9 +214,9 @@ func (s *Server) Restore(img *Backup) {
 	}
 	s.table.rows, s.table.waiting, s.table.locked = maps.Clone(img.table.rows), nil, false
 	for _, im := range img.rows {
-		txn, returned := im.r.txn, im.r.returned || im.r.gone == removedByApp
+		txn, reads, returned := im.r.txn, im.r.reads, im.r.returned || im.r.gone == removedByApp
 		*im.r = im.s
-		im.r.lockedBy, im.r.returned, txn.shown = nil, returned, true
+		im.r.lockedBy, im.r.reads, im.r.returned, txn.shown = nil, reads, returned, true
 	}
 	s.slots = make(map[string]*slot, len(img.slots))
 	for name, sl := range img.slots {

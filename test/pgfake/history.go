@@ -54,6 +54,18 @@ type Skip struct {
 	StoredKeep bool // the stored settings of the slot's shard had RELAY_AFTER_PUBLISH=keep
 }
 
+// Read is a moment at which the server has sent a row to a process.
+type Read struct {
+	Activity
+	FromWAL bool // on a stream, not from the outbox or the dead-letter table
+}
+
+func (c *Conn) recordReadLocked(r *row, fromWAL bool) {
+	if !slices.ContainsFunc(r.reads, func(read Read) bool { return read.Process == c.process && read.FromWAL == fromWAL }) {
+		r.reads = append(r.reads, Read{c.activity(), fromWAL})
+	}
+}
+
 // History returns the history so far. Its slices must not be changed.
 func (s *Server) History() History {
 	s.mu.Lock()

@@ -174,18 +174,20 @@ func (w *walsender) queueBlock(b *buffered, e *entry, raw [][]byte) {
 }
 
 func (w *walsender) queueRow(b *buffered, r *row, xid uint64) {
-	switch {
-	case r == nil, !w.slot.streams(r), r.Message && !w.messages:
-	case r.Message:
-		w.queue = append(w.queue, withXID(r.appendMessage(nil), b.txn.XID)) // even inside a savepoint
-	default:
-		rel := w.s.relationOf(r)
-		if b.relations[rel.oid] != rel.shape {
-			b.relations[rel.oid] = rel.shape
-			w.queue = append(w.queue, withXID(rel.append(nil), xid))
-		}
-		w.queue = append(w.queue, withXID(r.append(nil, rel), xid))
+	if r == nil || !w.slot.streams(r) || r.Message && !w.messages {
+		return
 	}
+	w.c.recordReadLocked(r, true)
+	if r.Message {
+		w.queue = append(w.queue, withXID(r.appendMessage(nil), b.txn.XID)) // even inside a savepoint
+		return
+	}
+	rel := w.s.relationOf(r)
+	if b.relations[rel.oid] != rel.shape {
+		b.relations[rel.oid] = rel.shape
+		w.queue = append(w.queue, withXID(rel.append(nil), xid))
+	}
+	w.queue = append(w.queue, withXID(r.append(nil, rel), xid))
 }
 
 func (w *walsender) commitLocked(b *buffered, e *entry) {

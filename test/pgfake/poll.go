@@ -131,7 +131,7 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 		}
 		size := columns.size(r)
 		total += int64(size + columns.otherSize(r))
-		rows = append(rows, append(columns.values(r, size > large), size > large, int32(c.Conn.pid), markOf(table), total >= bytes, int64(len(rows)+1)))
+		rows = append(rows, append(columns.values(c.Conn, r, size > large), size > large, int32(c.Conn.pid), markOf(table), total >= bytes, int64(len(rows)+1)))
 	}
 	return rows, nil
 }

@@ -93,9 +93,9 @@ func (p projection) otherSize(r *row) int {
 	return len(text)
 }
 
-// values returns the selected columns of a row, and records that a client has read it.
-func (p projection) values(r *row, large bool) []any {
-	r.queried = true
+// values returns the selected columns of a row, and records that the client has read it.
+func (p projection) values(by *Conn, r *row, large bool) []any {
+	by.recordReadLocked(r, false)
 	values := make([]any, 0, len(p)+4)
 	text := make([]byte, 0, 160+len(r.Payload))
 	for _, c := range p {

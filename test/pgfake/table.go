@@ -50,7 +50,7 @@ type row struct {
 	deadLettered     bool      // it has a dead letter
 	everDeadLettered bool      // like deadLettered, but stays set if a failover loses the dead letter
 	returned         bool      // deleted by the application, then restored from a backup
-	queried          bool      // see Fate.Queried
+	reads            []Read    // see Fate.Reads
 	confirmed        bool      // see Fate.Confirmed
 	lockedBy         any       // row lock holder: app, a relay's *Conn, or nil
 }

@@ -179,7 +179,7 @@ type Fate struct {
 	Streamed     bool      // the table was in the publication at the insert
 	Removed      bool      // deleted by the application, or lost with its commit
 	Returned     bool      // deleted by the application, then restored from a backup
-	Queried      bool      // a client has read it from the outbox or the dead-letter table
+	Reads        []Read    // the first one by each process, from the WAL and from a table; no restore undoes them
 	Confirmed    bool      // a client has confirmed it on a stream that had to deliver it
 	DeadLettered bool      // it was in the dead-letter table
 	Released     time.Time // when its dead letter was last published or discarded
@@ -196,7 +196,7 @@ func (s *Server) Fates(t *Txn) []Fate {
 			Streamed:     r.streamed,
 			Removed:      r.gone == removedByApp,
 			Returned:     r.returned && r.gone != removedByApp,
-			Queried:      r.queried,
+			Reads:        r.reads,
 			Confirmed:    r.confirmed,
 			DeadLettered: r.everDeadLettered,
 			Released:     r.releasedAt,

@@ -110,6 +110,7 @@ func (w *walsender) rowsLocked() {
 			return
 		}
 		sent, w.s.delay.Rows = true, max(0, w.s.delay.Rows-1)
+		w.c.recordReadLocked(r, true)
 		if r.Message {
 			w.c.out = r.appendMessage(w.c.out)
 			continue

@@ -132,6 +132,7 @@ func (w *world) check(consumed []*kgo.Record) {
 		w.checkOrder(records)
 		w.checkNewest(records)
 	}
+	w.checkClaims(byID)
 	w.checkDelivery(committed)
 	w.checkRedeliveries(byID)
 	w.checkPauses(byID)
@@ -183,10 +184,8 @@ func (w *world) checkRecords(consumed []*kgo.Record, byID map[outbox.EventID]*ex
 		}
 		records = append(records, record{expected: e, attempt: a, to: destinationOf(r), copy: e.records, arrived: latest[partition]})
 		e.records++
+		a.consumed = true
 		w.checkContent(r, e, a)
-		if !a.streamed && !e.fate.Queried { // some allowances apply only to rows from a table
-			w.violateAt(0, Faithful, "relay %d has not streamed an event that no query has returned: %v", a.process.n, e)
-		}
 	}
 	numberMovedCopies(records)
 	byKey := make(map[destination][]record)

@@ -16,6 +16,7 @@ import (
 
 	"walrelay/outbox"
 	"walrelay/sink"
+	"walrelay/test/pgfake"
 )
 
 const (
@@ -24,7 +25,8 @@ const (
 )
 
 // ledger records every attempt to publish an event. Hooks of the Kafka client update it before the
-// relay sees the result, so it never knows less than the relay.
+// relay sees the result, so it never knows less than the relay. What the relay itself reports is
+// verified by hook.Acked and checkClaims.
 type ledger struct {
 	mu       sync.Mutex
 	events   map[outbox.EventID]*trace
@@ -54,7 +56,9 @@ type attempt struct {
 	answered time.Time // zero while the record is in flight
 	fromWAL  bool      // read from the WAL
 	streamed bool      // produced from the WAL, not from the outbox or dead-letter table
-	acked    bool
+	acked    bool      // a broker has accepted the record; in exactly-once, the relay has also reported the commit
+	consumed bool      // a read_committed consumer has seen the record; set by checkRecords
+	endTxns  int       // process.endTxns when the record was answered
 	err      error
 }
 
@@ -240,12 +244,20 @@ func (h hook) Streamed(id outbox.EventID) {
 	h.l.traceLocked(id).lastBy(h.process).fromWAL = true
 }
 
+// Acked accepts the relay's report only if its Kafka client has had the answers. The client's hooks do not show whether
+// a transaction was committed or aborted, so checkClaims verifies that afterwards.
 func (h hook) Acked(id outbox.EventID) {
 	h.l.mu.Lock()
-	defer h.l.mu.Unlock()
 	t := h.l.traceLocked(id)
-	t.lastBy(h.process).acked = true
-	t.resolved = t.resolved || t.written
+	a := t.lastBy(h.process)
+	answered := a != nil && !a.answered.IsZero() && a.err == nil && (!h.process.w.plan.Setup.Exact || h.process.endTxns > a.endTxns)
+	if answered {
+		a.acked, t.resolved = true, true
+	}
+	h.l.mu.Unlock()
+	if !answered {
+		h.process.w.violate(pgfake.NoEarlyAck, "relay %d takes event %s for published before Kafka has acknowledged it", h.process.n, id)
+	}
 }
 
 func (h hook) OnProduceRecordBuffered(r *kgo.Record) {
@@ -259,7 +271,11 @@ func (h hook) OnProduceRecordBuffered(r *kgo.Record) {
 	if a == nil {
 		return // the record has a wrong event id, which checkRecords reports
 	}
-	if !a.produced.IsZero() { // the sink retries a record whose topic was unavailable
+	if a.acked { // a redelivery, although the relay has not reported another read
+		fromWAL := a.fromWAL
+		a = h.l.beginLocked(t, h.process, time.Now())
+		a.fromWAL = fromWAL
+	} else if !a.produced.IsZero() { // the sink retries a record whose topic was unavailable
 		a = &attempt{event: t, process: h.process, read: a.read, fromWAL: a.fromWAL}
 		t.attempts = append(t.attempts, a)
 	}
@@ -286,10 +302,21 @@ func (h hook) OnProduceRecordUnbuffered(r *kgo.Record, err error) {
 	}
 	t := h.l.traceLocked(id)
 	t.written = t.written || err == nil
-	t.resolved = t.resolved || err == nil && !h.process.w.plan.Setup.Exact
+	acked := err == nil && !h.process.w.plan.Setup.Exact
+	t.resolved = t.resolved || acked
 	if a := t.lastBy(h.process); a != nil && !a.produced.IsZero() {
-		a.answered, a.err = time.Now(), err
+		a.answered, a.err, a.acked, a.endTxns = time.Now(), err, acked, h.process.endTxns
 	}
+}
+
+// OnBrokerRead counts the responses to EndTxn.
+func (h hook) OnBrokerRead(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, err error) {
+	if key != int16(kmsg.EndTxn) || err != nil {
+		return
+	}
+	h.l.mu.Lock()
+	defer h.l.mu.Unlock()
+	h.process.endTxns++
 }
 
 // OnClientClosed fails the records that the client has not reported on.
