@@ -22,8 +22,8 @@ var (
 	outcomeLine = regexp.MustCompile(`(?m)--- (PASS|FAIL|SKIP): (\S+) \(`)
 	// routineLine matches what go test prints about a test that passes.
 	routineLine = regexp.MustCompile(`(?m)^(=== (RUN|PAUSE|CONT) |\s*--- (PASS|SKIP): ).*\n`)
-	// summaryLine matches the lines in which the invariant checkers count what they have excused.
-	summaryLine = regexp.MustCompile(`(?m)^.*\b(exception|allowance) .*\n`)
+	// summaryLine matches the lines in which the invariant checkers count their exceptions.
+	summaryLine = regexp.MustCompile(`(?m)^\s*exception .*\n`)
 	// ownerLine names the test to which the following lines belong.
 	ownerLine = regexp.MustCompile(`^=== (?:RUN|CONT|NAME) +(\S+)`)
 )
