@@ -2,21 +2,11 @@ package operations
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"testing"
 
 	"walrelay/test/integration/fixture"
 )
-
-// slotCommand runs walrelay slot without a terminal and returns its exit code and output.
-func slotCommand(t *testing.T, f *fixture.Fixture, args ...string) (code int, out string) {
-	t.Helper()
-	cmd := exec.CommandContext(t.Context(), fixture.Build(t), append([]string{"slot"}, args...)...)
-	cmd.Env = append(f.Environ(), "PATH="+os.Getenv("PATH"))
-	text, _ := cmd.CombinedOutput() // callers check the exit code
-	return cmd.ProcessState.ExitCode(), string(text)
-}
 
 // slotPrints runs walrelay slot and checks its exit code and that its output contains all pieces.
 func slotPrints(t *testing.T, f *fixture.Fixture, code int, pieces []string, args ...string) {
