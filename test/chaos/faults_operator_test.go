@@ -203,5 +203,8 @@ func keepAndMark(w *world, r *rand.Rand) {
 			w.kill()
 		}
 		w.f.DB.Eventually(fixture.Within(w.t, recoverLimit), w.t, setting, stored)
+		// A standby that fell back during an earlier fault polls when it takes over. The relay with keep then finishes
+		// that polling, and refuses a change to mark until it streams.
+		w.f.DB.Eventually(fixture.Within(w.t, recoverLimit), w.t, "streaming", "SELECT phase FROM walrelay_state WHERE outbox = 'outbox' AND shard = 0")
 	}
 }
