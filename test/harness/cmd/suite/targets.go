@@ -58,7 +58,7 @@ func newPlan(ctx context.Context, o options) (*plan, error) {
 	if len(majors) > 0 {
 		p.major = majors[0]
 	}
-	if os.Getenv(harness.EnvVersions) != "" {
+	if os.Getenv(harness.EnvVersions) != "" && !o.ci { // CI always tests the oldest and the newest
 		p.others = majors
 		return p, nil
 	}
@@ -78,6 +78,13 @@ func (p *plan) omit(what string) bool {
 		p.omitted = append(p.omitted, what)
 	}
 	return p.ci
+}
+
+// omitVersion is omit for the version-sensitive tests on a major between the oldest and the newest.
+func (p *plan) omitVersion(major int) bool {
+	older := slices.ContainsFunc(localdev.Releases(), func(r localdev.Release) bool { return r.Major < major })
+	newer := slices.ContainsFunc(localdev.Releases(), func(r localdev.Release) bool { return r.Major > major })
+	return older && newer && p.omit(fmt.Sprintf("the version-sensitive tests on PostgreSQL %d", major))
 }
 
 // selections returns the tests of the named targets. The name "extended" stands for all of extended.
@@ -110,7 +117,7 @@ func (p *plan) target(name string) ([]selection, error) {
 	case "quick":
 		return p.quick(), nil
 	case "integration":
-		return p.integration(), nil
+		return p.integration()
 	case "versions":
 		return p.versions()
 	case "chaos":
@@ -159,7 +166,7 @@ func (p *plan) quick() []selection {
 var unitFlags = []string{"-test.short", "-test.parallel=16"}
 
 // integration selects every test that make test has not run in full. Those of a suite skip themselves.
-func (p *plan) integration() (selected []selection) {
+func (p *plan) integration() (selected []selection, err error) {
 	for _, t := range p.packages {
 		if t.ImportPath == simulation || hasUnitTests(t) && !t.shortened {
 			continue
@@ -168,11 +175,17 @@ func (p *plan) integration() (selected []selection) {
 		if t.usesHarness {
 			s.separately, s.major = true, p.major
 		}
+		if t.usesHarness && p.omitVersion(p.major) {
+			s.except, err = members(t.Dir, harness.Versions)
+			if err != nil {
+				return nil, err
+			}
+		}
 		switch t.ImportPath {
 		case chaos:
-			s.except = []string{"TestChaos"}
+			s.except = append(s.except, "TestChaos")
 		case delivery:
-			s.except = smokeTests
+			s.except = append(s.except, smokeTests...)
 		}
 		selected = append(selected, s)
 	}
@@ -180,7 +193,7 @@ func (p *plan) integration() (selected []selection) {
 	slices.SortStableFunc(selected, func(a, b selection) int {
 		return strings.Index(b.pkg.name(), "test/integration/") - strings.Index(a.pkg.name(), "test/integration/")
 	})
-	return selected
+	return selected, nil
 }
 
 func (p *plan) suite(suite harness.Suite, major int, environ ...string) (selected []selection, err error) {
@@ -204,12 +217,9 @@ func (p *plan) suite(suite harness.Suite, major int, environ ...string) (selecte
 
 // versions runs the version-sensitive tests once for each further major. Tests that pin a major run in the first pass.
 func (p *plan) versions() (selected []selection, err error) {
-	releases := localdev.Releases()
 	enabled := string(harness.Versions)
 	for _, major := range p.others {
-		older := slices.ContainsFunc(releases, func(r localdev.Release) bool { return r.Major < major })
-		newer := slices.ContainsFunc(releases, func(r localdev.Release) bool { return r.Major > major })
-		if older && newer && p.omit(fmt.Sprintf("the version-sensitive tests on PostgreSQL %d", major)) {
+		if p.omitVersion(major) {
 			continue
 		}
 		pass, err := p.suite(harness.Versions, major, harness.EnvSuites+"="+enabled, fmt.Sprint(harness.EnvVersions, "=", major))

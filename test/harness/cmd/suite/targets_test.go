@@ -100,7 +100,15 @@ func TestCILeavesAFixedList(t *testing.T) {
 	if left = slices.Compact(left); !slices.Equal(left, want) {
 		t.Errorf("CI leaves %q, want %q", left, want)
 	}
-	for _, what := range []string{"exactly-once", "Apicurio", "PostgreSQL 17", "releases before the latest"} {
+	for _, s := range inCI {
+		for _, test := range s.except {
+			elsewhere := func(other selection) bool { return other.pkg == s.pkg && slices.Contains(other.tests, test) }
+			if !slices.ContainsFunc(inCI, elsewhere) {
+				t.Errorf("CI never runs %s of %s", test, s.pkg.name())
+			}
+		}
+	}
+	for _, what := range []string{"PostgreSQL 15", "exactly-once", "Apicurio", "PostgreSQL 17", "releases before the latest"} {
 		if !strings.Contains(strings.Join(p.omitted, "\n"), what) {
 			t.Errorf("CI does not report that it leaves %s: %q", what, p.omitted)
 		}
