@@ -46,6 +46,7 @@ var (
 	secondSignal      = declare("second SIGTERM", "the operator has cut the shutdown short")
 	shutdownExpired   = declare("expired shutdown", "RELAY_SHUTDOWN_TIMEOUT has passed")
 	shutdownFailed    = declare("failure during a shutdown", "a stopping relay does not retry what a server or the network has failed")
+	shutdownAtPoison  = declare("poison row during a shutdown", "a stopping relay does not begin the session that would dead-letter the row")
 )
 
 // Order: a key's events first appear in commit order.

@@ -114,6 +114,15 @@ var exitBoundaries = []boundary{
 		s.signal()
 		s.checkExit(s.first, err)
 	}},
+	{shutdownAtPoison, Progress, "the row is already a dead letter", func(s *scene, within bool) {
+		e := s.commit(Huge)
+		hook{s.ledger, s.first}.Received(e.row.EventID)
+		if !within {
+			s.pg.DeadLetterRow(e.row.ID)
+		}
+		s.signal()
+		s.checkExit(s.first, errAny)
+	}},
 	{shutdownFailed, Progress, "the failure was another relay's", func(s *scene, within bool) {
 		s.signal()
 		s.send(either(within, s.first, s.second), s.event()).attempt.err = kerr.NotEnoughReplicas

@@ -75,7 +75,22 @@ func (w *world) shutdownAllowances(p *process) allowances {
 	}
 	since := time.Now().Add(-p.stopTime() - serverCheckInterval) // it may notice a failure only at its next check
 	return secondSignal.when(p.aborted.Load()) | shutdownExpired.when(p.stopTime() >= p.settings.shutdownTimeout()) |
-		shutdownFailed.when(w.failedSince(p, since))
+		shutdownFailed.when(w.failedSince(p, since)) | shutdownAtPoison.when(w.holdsPoison(p))
+}
+
+// holdsPoison reports whether the process has read a poison row that it has yet to get past. If such a row was queued
+// for its topic, it ends the session.
+func (w *world) holdsPoison(p *process) bool {
+	return slices.ContainsFunc(w.eventsOf(w.pg.Txns()), func(e *expected) bool {
+		if !w.poisonOf(e.row.EventID).invalidWith(p.routing) {
+			return false
+		}
+		read, fromWAL := w.ledger.lastRead(e.row.EventID, p)
+		if fromWAL {
+			return !e.fate.Confirmed
+		}
+		return read && e.fate.Settled.IsZero() && !e.fate.DeadLettered
+	})
 }
 
 // failedSince reports whether a server, the network or the slot has failed the process since then.

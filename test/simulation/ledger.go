@@ -190,6 +190,14 @@ func (l *ledger) rejected(id outbox.EventID, p *process) bool {
 	})
 }
 
+// lastRead reports whether the process has read the event, and whether it last did so from the WAL.
+func (l *ledger) lastRead(id outbox.EventID, p *process) (read, fromWAL bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	a := l.traceLocked(id).lastBy(p)
+	return a != nil, a != nil && a.fromWAL
+}
+
 // firstFatal returns when a record of the process first failed with a fatal error, or the present time.
 func (l *ledger) firstFatal(p *process) time.Time {
 	l.mu.Lock()
