@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
@@ -121,6 +122,12 @@ var exitBoundaries = []boundary{
 			s.pg.DeadLetterRow(e.row.ID)
 		}
 		s.signal()
+		s.checkExit(s.first, errAny)
+	}},
+	{shutdownFailed, Progress, "the abandoned record was not overdue", func(s *scene, within bool) {
+		s.signal()
+		a := s.send(s.first, s.event()).attempt
+		a.produced, a.err = a.answered.Add(-overdueAge+either(within, 0, time.Millisecond)), kgo.ErrClientClosed
 		s.checkExit(s.first, errAny)
 	}},
 	{shutdownFailed, Progress, "the failure was another relay's", func(s *scene, within bool) {

@@ -211,13 +211,22 @@ func (l *ledger) firstFatal(p *process) time.Time {
 	return first
 }
 
-// lastRefusal returns when a broker last answered a record of the process with an error, or zero.
+// overdueAge is how long a record must have waited for its acknowledgement before the relay may abandon it.
+const overdueAge = 5 * time.Second
+
+// refused reports whether a broker has failed the attempt. The Kafka client does not report the errors that it retries,
+// so a record that was still unacknowledged after overdueAge counts too.
+func (a *attempt) refused() bool {
+	return errors.As(a.err, new(*kerr.Error)) || errors.Is(a.err, kgo.ErrClientClosed) && a.answered.Sub(a.produced) >= overdueAge
+}
+
+// lastRefusal returns when a broker last refused a record of the process, or zero.
 func (l *ledger) lastRefusal(p *process) (last time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, t := range l.events {
 		for _, a := range t.attempts {
-			if a.process == p && a.answered.After(last) && errors.As(a.err, new(*kerr.Error)) {
+			if a.process == p && a.answered.After(last) && a.refused() {
 				last = a.answered
 			}
 		}
