@@ -128,3 +128,17 @@ func TestStopsWhileItConnects(t *testing.T) {
 		})
 	}
 }
+
+// The handover waits for the transactions that the slot may lack. If the slot is replaced during that wait, the
+// new one can lack a later transaction, which is still invisible when the wait ends.
+func TestSlotReplacedWhileWaitingForWriters(t *testing.T) {
+	const s = time.Second
+	setup := withStateTable(relay.Auto)
+	setup.Sweep, setup.Retry = 0, s
+	mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{5 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Hidden, Late: 10 * s}},
+		{6 * s, ReplaceSlot{Name: "other"}}, // restarts the relay, which polls
+		{12 * s, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1, How: Hidden, Late: 10 * s}},
+		{13 * s, ReplaceSlot{}},
+	}})
+}

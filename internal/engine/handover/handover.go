@@ -77,14 +77,17 @@ func (k *Keeper) Prepare(ctx context.Context) (err error) {
 			return err
 		}
 	}
+	// The wait covers only the slot as it is now. If someone replaces or advances it meanwhile, the
+	// session finds another position, and the handover begins again.
+	w, err = k.slots.Status(ctx, sql)
+	if err != nil {
+		return err
+	}
 	if err := k.slots.AwaitWriters(ctx, sql); err != nil {
 		return err
 	}
-	w, err = k.slots.Status(ctx, sql)
-	if err == nil {
-		k.setup.prepared = w.ConfirmedFlush
-	}
-	return err
+	k.setup.prepared = w.ConfirmedFlush
+	return nil
 }
 
 // recordFirstSlot stores the position of a slot that has never streamed. It already collects events,
