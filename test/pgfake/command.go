@@ -192,7 +192,7 @@ func (c *Conn) acquire(name string, at lsn) (*walsender, *Error) {
 		return nil, lostError(s.cfg.Major, name, sl.lost)
 	}
 	w := newWalsender(c, sl, max(at, sl.confirmed))
-	sl.active = c
+	sl.active, sl.used = c, true
 	c.stream = w
 	s.checker.startedLocked(w)
 	return w, nil

@@ -52,6 +52,7 @@ type Skip struct {
 	Activity
 	Slot       string
 	StoredKeep bool // the stored settings of the slot's shard had RELAY_AFTER_PUBLISH=keep
+	Unused     bool // the same process had created the slot, nobody had streamed it, and its shard had no stored phase
 }
 
 // Read is a moment at which the server has sent a row to a process.
@@ -80,8 +81,12 @@ func (c *Conn) recordSkipLocked(sl *slot) {
 	if sl.lost != "" || sl.owner != nil {
 		return
 	}
-	keeps := c.s.settingsLocked(sl.shard)["after_publish"] == string(checkpoint.Keep)
-	c.s.history.Skips = append(c.s.history.Skips, Skip{c.activity(), sl.name, keeps})
+	s := c.s
+	s.history.Skips = append(s.history.Skips, Skip{
+		Activity: c.activity(), Slot: sl.name,
+		StoredKeep: s.settingsLocked(sl.shard)["after_publish"] == string(checkpoint.Keep),
+		Unused:     sl.creator == c.process && !sl.used && s.stateOfLocked(sl.shard).Phase == "",
+	})
 }
 
 // LastFailure returns when the server last sent the process an error or ended one of its connections, or zero.

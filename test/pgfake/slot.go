@@ -22,6 +22,9 @@ type slot struct {
 	candidate struct{ valid, restart lsn } // restart becomes restart_lsn once the client confirms valid
 	lost      string                       // invalidation reason, such as wal_removed; empty if valid
 
+	creator string // host of the client that has created it, if any
+	used    bool   // a stream has begun
+
 	owner     *Conn // a temporary slot is dropped with this connection; nil for other slots
 	active    *Conn
 	busyUntil time.Time // the slot appears active until this time, without a connection
@@ -144,6 +147,7 @@ func (c *Conn) createSlot(name, plugin string, o slotOptions) (*slot, error) {
 		return nil, exists
 	}
 	sl := s.createSlotLocked(name, plugin, o.failover)
+	sl.creator = c.process
 	if o.temporary {
 		sl.owner = c
 	}

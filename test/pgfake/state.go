@@ -29,6 +29,10 @@ type version struct {
 func (s *Server) State(id shard.ID) State {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	return s.stateOfLocked(id)
+}
+
+func (s *Server) stateOfLocked(id shard.ID) State {
 	for _, v := range slices.Backward(s.states) {
 		if shardNamed(v.table) == id {
 			return v.State

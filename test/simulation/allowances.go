@@ -17,6 +17,7 @@ var (
 	unacknowledged   = declare("unacknowledged transaction", "an exactly-once session learns from Kafka what its predecessor has committed")
 	rejectedCopy     = declare("rejected copy", "the dead letter still waits in its table if a broker rejects its copy")
 	feignedLoss      = declare("feigned Kafka loss", "a broker has answered as if it had lost records")
+	unusedSlot       = declare("unused slot", "publishing has not begun, so a relay may drop the slot that it has just created")
 )
 
 // Delivery: a lost event must be reported as a gap with recovery=incomplete.

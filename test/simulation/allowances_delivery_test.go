@@ -62,6 +62,11 @@ var deliveryBoundaries = []boundary{
 		s.log.add([]byte("kafka lost acknowledged records"))
 		s.checkKafkaLossReport()
 	}},
+	{unusedSlot, Delivered, "the slot is in use", func(s *scene, within bool) {
+		s.first.after = checkpoint.Keep
+		s.history.Skips = []pgfake.Skip{{Activity: acting(s.first)[0], Unused: within}}
+		s.checkSkips(nil)
+	}},
 
 	{deletesUnknown, Delivered, "keep", func(s *scene, within bool) {
 		s.setup.After = either(within, checkpoint.Mark, checkpoint.Keep)

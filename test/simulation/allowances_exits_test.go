@@ -122,7 +122,12 @@ var exitBoundaries = []boundary{
 			s.pg.DeadLetterRow(e.row.ID)
 		}
 		s.signal()
-		s.checkExit(s.first, errAny)
+		s.checkExit(s.first, &delivery.PublishError{Err: errAny})
+	}},
+	{shutdownAtPoison, Progress, "the session has ended for another reason", func(s *scene, within bool) {
+		hook{s.ledger, s.first}.Received(s.commit(Huge).row.EventID)
+		s.signal()
+		s.checkExit(s.first, either[error](within, &delivery.PublishError{Err: errAny}, errAny))
 	}},
 	{shutdownFailed, Progress, "the abandoned record was not overdue", func(s *scene, within bool) {
 		s.signal()

@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"walrelay/checkpoint"
 	"walrelay/relay"
 )
 
@@ -17,6 +18,8 @@ func TestRareAllowancesAreNeeded(t *testing.T) {
 	early.Early, early.Delay = true, ms
 	letters, standby := wal, wal
 	letters.DeadLetters, letters.Extended, standby.Relays = true, true, 2
+	keeping := withStateTable(relay.WAL)
+	keeping.After, keeping.Early, keeping.Delay = checkpoint.Keep, true, 30*ms
 	exactStandby := standby
 	exactStandby.Exact = true
 	takeover := []Step{{s, one(1)}, {3*s - ms, StallPostgres{0, 3 * s}}, {3 * s, one(2)}, {3*s + ms, Terminate{true}}, {3*s + 5*ms, Pause{For: 10 * s}}}
@@ -25,6 +28,7 @@ func TestRareAllowancesAreNeeded(t *testing.T) {
 		commitUnflushed: {Setup: polling, Steps: []Step{
 			{s, one(1)}, {2 * s, SlowKafka{100 * ms, 5 * s}}, {2950 * ms, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1, How: Async}}, {3100 * ms, Crash{s, 0}},
 		}},
+		unusedSlot:    {Setup: keeping, Steps: []Step{{0, Write{Seed: 1, Rows: 1, Keys: 1, How: Slow, Late: 5 * s}}}},
 		exitAtBacklog: {Setup: early, Steps: []Step{{0, Write{Seed: 1, Rows: maxFirstBacklog + 1, Keys: 50}}}},
 		discardWhileHalted: {Setup: letters, Steps: []Step{
 			{s, Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable}}, {3 * s, Kill{0, 6 * s}}, {4 * s, Reconfigure{Set: Settings{"RELAY_ON_POISON": "halt"}}},

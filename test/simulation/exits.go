@@ -50,7 +50,7 @@ func (w *world) exitAllowances(p *process, err error) allowances {
 	case delivery.RoutineRestart(err) != nil:
 		return 0
 	}
-	return w.shutdownAllowances(p)
+	return w.shutdownAllowances(p, err)
 }
 
 // maxFirstBacklog is the documented number of pending rows that a first start publishes without RELAY_EXISTING_ROWS.
@@ -69,17 +69,18 @@ func (w *world) haltAllowances(p *process, halt *delivery.PoisonError) allowance
 
 // shutdownAllowances returns those for an error that needs no operator. None applies to the SIGTERM that ends the
 // scenario, because nothing is in flight then.
-func (w *world) shutdownAllowances(p *process) allowances {
+func (w *world) shutdownAllowances(p *process, err error) allowances {
 	if !p.stopped.Load() {
 		return 0
 	}
 	since := time.Now().Add(-p.stopTime() - serverCheckInterval) // it may notice a failure only at its next check
 	return secondSignal.when(p.aborted.Load()) | shutdownExpired.when(p.stopTime() >= p.settings.shutdownTimeout()) |
-		shutdownFailed.when(w.failedSince(p, since)) | shutdownAtPoison.when(w.holdsPoison(p))
+		shutdownFailed.when(w.failedSince(p, since)) |
+		shutdownAtPoison.when(errors.As(err, new(*delivery.PublishError)) && w.holdsPoison(p))
 }
 
 // holdsPoison reports whether the process has read a poison row that it has yet to get past. If such a row was queued
-// for its topic, it ends the session.
+// for its topic, it ends the session with a PublishError.
 func (w *world) holdsPoison(p *process) bool {
 	return slices.ContainsFunc(w.eventsOf(w.pg.Txns()), func(e *expected) bool {
 		if !w.poisonOf(e.row.EventID).invalidWith(p.routing) {
