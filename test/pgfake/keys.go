@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgtype"
@@ -70,20 +71,19 @@ func (k Keys) ID(r *Row) string {
 
 // number returns the internal number for a row id, or -1.
 func (s *Server) number(id string) int64 {
-	var n int64 = -1
 	switch s.cfg.Keys {
 	case UUID:
 		event, ok := outbox.ParseEventID(id)
 		if known, had := s.numbers.Load(event); ok && had {
-			n = known.(int64)
+			return known.(int64)
 		}
-		return n
+		return -1
 	case Text:
-		if _, err := fmt.Sscanf(id, strings.TrimSuffix(rowText, ", it's"), &n); err == nil {
-			return n
-		}
+		prefix, suffix, _ := strings.Cut(rowText, "%d")
+		id = strings.TrimSuffix(strings.TrimPrefix(id, prefix), suffix)
 	}
-	if _, err := fmt.Sscan(id, &n); err != nil {
+	n, err := strconv.ParseInt(id, 10, 64)
+	if err != nil {
 		return -1
 	}
 	return n
