@@ -278,6 +278,14 @@ type Settings struct {
 	Delivery     string `json:"delivery"`
 	AfterPublish string `json:"after_publish"`
 	Naming
+	Marking
+}
+
+// Marking records the last change from or to keep. Releases up to d74ce694 ignore it, and store none.
+type Marking struct {
+	// Since is the server's time of that change, or zero. After a change from keep, an earlier published_at says
+	// only that the row is not pending, and not when or whether it was sent.
+	Since time.Time `json:"since,omitzero"`
 }
 
 // Naming records what the last leader's topics were named after. Releases up to 5fc72c60 ignore it, and store none.

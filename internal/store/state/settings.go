@@ -29,10 +29,9 @@ WHERE s.shard = %d AND (s.outbox = $1 OR s.table_oid = %d AND s.system_id = c.sy
 	return s, nil
 }
 
-// Matches reports whether the settings are equal, apart from their Naming.
+// Matches reports whether the settings are equal, apart from their Naming and Marking.
 func (s Settings) Matches(other Settings) bool {
-	other.Naming = s.Naming
-	return s == other
+	return s.Delivery == other.Delivery && s.AfterPublish == other.AfterPublish
 }
 
 // Keeps reports whether the settings leave published rows pending.
