@@ -16,9 +16,11 @@ func (m *sources) streamSession(stopCtx, abortCtx context.Context) error {
 		return unlessStopped(stopCtx, err)
 	}
 	defer o.Close()
+	unconfirmed := m.shared.Unconfirmed
 	if err := m.publishFromTable(stopCtx, abortCtx, o); err != nil {
 		return unlessStopped(stopCtx, err)
 	}
+	m.shared.Unconfirmed = unconfirmed // the rows from the table are settled
 	return o.Stream(stopCtx, abortCtx)
 }
 

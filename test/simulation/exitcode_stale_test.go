@@ -43,6 +43,39 @@ func TestStopAfterRetriedDeadLettersIsClean(t *testing.T) { // seed 88120829
 	}
 }
 
+var copiedRows = regexp.MustCompile(`(?m)^\[1\] .* rows_copied=3 `)
+
+// The handover has settled the rows that it has published, although the stream has not begun.
+func TestStopAfterTheHandoverIsClean(t *testing.T) { // seed 10565553
+	const s = time.Second
+	setup := withStateTable(relay.Auto)
+	setup.Early, setup.Delay = true, 30*time.Millisecond
+	r := mustExit(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": "0s"}, Steps: []Step{{s, termAfterHandover{}}}}, false)
+	if !copiedRows.MatchString(r.Log) {
+		t.Errorf("the first relay has not published the rows in its handover\n%s", r.Log)
+	}
+}
+
+// termAfterHandover writes rows once the handover begins, and sends SIGTERM just after its end.
+type termAfterHandover struct{}
+
+func (termAfterHandover) String() string { return "rows for the handover, and then SIGTERM to relay 0" }
+
+func (termAfterHandover) do(w *world) {
+	await := func(phase string) {
+		for end := time.Now().Add(time.Minute); w.storedPhase() != phase && time.Now().Before(end); {
+			time.Sleep(time.Millisecond)
+		}
+	}
+	w.later(0, func() {
+		await("copying")
+		Write{Seed: 1, Rows: 3, Keys: 1}.do(w)
+		await("streaming")
+		time.Sleep(3 * w.plan.Setup.Delay / 2) // the relay has the response, and awaits that of START_REPLICATION
+		Term{0, time.Minute, time.Second}.do(w)
+	})
+}
+
 // termAfterRelease sends SIGTERM five round trips after the last dead letter is published.
 type termAfterRelease struct{}
 
