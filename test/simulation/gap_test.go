@@ -62,3 +62,15 @@ func TestRowDeletedByAnEarlierStreamIsNotItsKeysLastRecord(t *testing.T) { // se
 		{9053 * ms, Unpublish{3350 * ms}},
 	}})
 }
+
+// A first start on an existing slot must record the publication no later than the slot. Otherwise the next relay has a
+// record of the slot, but nothing with which to compare the publication.
+func TestPublicationInterruptedDuringTheFirstStart(t *testing.T) {
+	const ms = time.Millisecond
+	setup := withStateTable(relay.WAL)
+	setup.After, setup.Messages, setup.DeadLetters = checkpoint.Keep, true, true
+	setup.Slot, setup.Early, setup.Delay = true, true, 30*ms
+	for at := 1500 * ms; at < 3500*ms; at += 100 * ms {
+		mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{{at, Unpublish{4 * time.Second}}, {at + ms, Write{Seed: 1, Rows: 3, Keys: 1}}}})
+	}
+}

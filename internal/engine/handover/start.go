@@ -203,6 +203,11 @@ func (x *Start) execute(ctx context.Context, a Action, w slot.Status) (err error
 // writeState stores the state through the connection that holds the advisory lock.
 func (x *Start) writeState(ctx context.Context, s state.State) error {
 	if s.Phase == state.Streaming && x.record.Slot == "" { // without its record, a replaced slot would pass for this one
+		if x.record.Publication.Version.Name == "" { // first, or an interruption in between would be no gap
+			if err := x.adoptPublication(ctx); err != nil {
+				return err
+			}
+		}
 		if err := x.keeper.recordFirstSlot(ctx, x.sql, x.info, x.record); err != nil {
 			return err
 		}
