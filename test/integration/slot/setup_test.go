@@ -29,12 +29,17 @@ func state(t *testing.T, f *fixture.Fixture) string {
 	return f.DB.Text(t, "SELECT coalesce((SELECT phase FROM walrelay_state WHERE outbox = '"+f.Table.Name+"' AND shard = 0), 'none')")
 }
 
-// dropSlot terminates the slot's walsender and drops the slot.
+// dropSlot terminates the slot's walsender and drops the slot. It loops in the server, so that the relay has no time to
+// begin a further session in between.
 func dropSlot(t *testing.T, f *fixture.Fixture) {
 	t.Helper()
-	fixture.Await(t, "the slot is dropped", func() bool {
-		f.DB.Exec(t, "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"' AND active_pid IS NOT NULL")
-		return f.DB.Text(t, `SELECT coalesce((SELECT 'dropped' FROM (SELECT pg_drop_replication_slot(slot_name)
-			FROM pg_replication_slots WHERE slot_name = '`+f.Slot+`' AND active_pid IS NULL) d), 'in use')`) == "dropped"
-	})
+	f.DB.Exec(t, `DO $$ BEGIN LOOP
+		PERFORM pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = '`+f.Slot+`' AND active_pid IS NOT NULL;
+		BEGIN
+			PERFORM pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = '`+f.Slot+`';
+			EXIT WHEN FOUND;
+		EXCEPTION WHEN object_in_use THEN NULL;
+		END;
+		PERFORM pg_sleep(0.001);
+	END LOOP; END $$`)
 }
