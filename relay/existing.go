@@ -93,7 +93,7 @@ func (m *sources) Unknown(ctx context.Context, conn *pgx.Conn, v table.Info, ran
 		return false, true, nil
 	}
 	if m.existing == PublishRows && v.HasPublishedAt {
-		publish, err = state.For(&m.outbox).MarkedSince(ctx, conn)
+		publish, err = state.For(&m.outbox).MarkedByHand(ctx, conn, v)
 		if publish || err != nil {
 			return publish, false, err
 		}

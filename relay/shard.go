@@ -81,14 +81,12 @@ func (g *shardGate) recordSettings(ctx context.Context, conn *pgx.Conn, v table.
 	m := g.sources
 	current := storedSettings(m.guarantee.Transactional(), &m.outbox)
 	current.Naming = state.NamingOf(&m.outbox)
-	if a.LeavingKeep {
-		current.AfterPublish = stored.AfterPublish
-	}
+	current = current.Succeeding(stored, a.LeavingKeep)
 	var err error
 	switch {
 	case current == stored:
 		return nil
-	case current.Matches(stored):
+	case current.Matches(stored) && current.Marking == stored.Marking:
 		err = state.For(&m.outbox).WriteNaming(ctx, conn, current.Naming)
 	default:
 		err = state.For(&m.outbox).WriteSettings(ctx, conn, v, current)
@@ -96,7 +94,7 @@ func (g *shardGate) recordSettings(ctx context.Context, conn *pgx.Conn, v table.
 	switch {
 	case postgres.IsPermissionDenied(err): // the session reports missing privileges
 		return nil
-	case !postgres.IsRefused(conn, err), stored.Keeps() != current.Keeps() && stored != state.Settings{}:
+	case !postgres.IsRefused(conn, err), stored.Keeps() != current.Keeps() && stored != state.Settings{}, current.Marking != stored.Marking:
 		return err
 	}
 	m.log.Warn("cannot store the settings that walrelay reshard verifies", "error", err, "remedy", "restart the relay before you change the shard count")

@@ -60,8 +60,8 @@ func (r *monitored) Snapshot() monitor.Snapshot {
 	s := monitor.Snapshot{
 		Progress: r.Progress(), Mode: string(active.mode), ModeReason: m.modeReason(),
 		Standby: m.view().Standby, PausedSince: m.paused.Load(), SourceErr: m.Ready(),
-		RetentionErr: r.maintenance.RetentionError(),
-		DeadLetters:  m.deadLetters.Rows(), Unpublishable: m.deadLetters.PoisonTotal() + counterValue(r.metrics.poison),
+		RetentionErr: r.maintenance.RetentionError(), KeptRows: m.shared.KeptRows.Load(),
+		DeadLetters: m.deadLetters.Rows(), Unpublishable: m.deadLetters.PoisonTotal() + counterValue(r.metrics.poison),
 		KafkaErr: r.sink.Reachable(), ThrottledSince: r.sink.ThrottledSince(), Gap: m.poll.LastGap(),
 	}
 	s.BlockedKeys, s.Unwritten = m.deadLetters.Buffer.Counts()

@@ -2,6 +2,7 @@ package replication
 
 import (
 	"context"
+	"math"
 
 	"github.com/jackc/pgx/v5"
 
@@ -17,37 +18,64 @@ import (
 // Once none is left, the session stores the new setting and restarts. That write follows the marks in the WAL, so no
 // failover can preserve it without them. A crash or another leader before it only repeats the work.
 
+const (
+	// This many updates share one check for a gap, which takes up to periodicInterval.
+	keptUpdates = 10
+
+	// keptPages is the number of pages that one statement reads, from all partitions together.
+	keptPages = 128
+)
+
+// keptRows marks the rows that keep has published. It has its own goroutine.
+type keptRows struct {
+	*sweep
+	page     int64 // markPages has passed the pages before it
+	progress delivery.KeptRows
+}
+
 // markKeptRows replaces the reconciliation scan in a session that leaves keep. It returns when ctx is cancelled, or
 // when it has requested the restart.
 func (x *settling) markKeptRows(ctx context.Context) {
 	x.log.Info("changing from RELAY_AFTER_PUBLISH=keep: marking the rows that are already published")
-	w := &sweep{session: x, position: &sweepPosition{rows: table.RangeRows, fullPass: true}}
+	defer x.shared.KeptRows.Store(nil)
+	w := &keptRows{sweep: &sweep{session: x, position: &sweepPosition{rows: table.RangeRows, fullPass: true}}}
 	for lastError := ""; ; {
 		err := w.markAll(ctx)
 		switch {
 		case err == nil:
-			x.log.Info("the change from RELAY_AFTER_PUBLISH=keep is complete")
+			x.log.Info("the change from RELAY_AFTER_PUBLISH=keep is complete", "rows_marked", w.progress.Marked)
 			x.requestRestart(delivery.ErrKeptRowsMarked)
 			return
 		case ctx.Err() == nil && err.Error() != lastError:
 			lastError = err.Error()
 			x.log.Warn("the rows that keep has published cannot be marked yet: streaming continues", "error", err)
 		}
+		w.report("a retry after this error: " + err.Error())
 		if postgres.Sleep(ctx, monitorInterval) != nil {
 			return
 		}
 	}
 }
 
+// report passes the progress to the monitor.
+func (w *keptRows) report(waitsFor string) {
+	w.progress.WaitsFor = waitsFor
+	w.session.shared.KeptRows.Store(new(w.progress))
+}
+
 // markAll returns nil once every row that keep has published is marked, and the new setting is stored.
-func (w *sweep) markAll(ctx context.Context) error {
+func (w *keptRows) markAll(ctx context.Context) error {
 	x := w.session
 	conn, err := x.connectSameServer(ctx)
 	if err != nil {
 		return err
 	}
 	defer postgres.Close(conn.PgConn())
+	w.report("running write transactions to end")
 	if err := x.source.keeper.AwaitWriters(ctx, conn); err != nil { // keep may have streamed a commit that is not visible yet
+		return err
+	}
+	if err := w.markPages(ctx, conn); err != nil {
 		return err
 	}
 	for {
@@ -55,24 +83,81 @@ func (w *sweep) markAll(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := w.awaitFence(ctx, conn); err != nil {
+		if err := w.mark(ctx, conn, table.Located{IDs: seen}); err != nil {
 			return err
 		}
-		kept, err := x.outbox.StillPending(ctx, conn, x.info, seen)
+		locked, err := x.outbox.StillPending(ctx, conn, x.info, seen)
 		if err != nil {
 			return err
 		}
-		if err := x.awaitServerCheck(ctx); err != nil { // a gap may be why these rows are pending
-			return err
-		}
-		marked, err := x.outbox.MarkUnlocked(ctx, conn, x.info, kept)
-		if err != nil {
-			return err
-		}
-		if len(seen) < sweepRows && marked >= len(kept) {
+		w.progress.Locked = len(locked)
+		if len(seen) < sweepRows && len(locked) == 0 {
 			return x.storeMark(ctx, conn)
 		}
 	}
+}
+
+// markPages reads a large table once, in physical order, whereas each scan sorts all rows that remain. It only saves
+// time: it misses rows that are locked or moved meanwhile, and the scans find those.
+func (w *keptRows) markPages(ctx context.Context, conn *pgx.Conn) error {
+	x := w.session
+	extent, err := x.outbox.ReadExtent(ctx, conn, x.info)
+	if err != nil {
+		return err
+	}
+	step := max(1, keptPages/max(1, extent.Relations))
+	for extent.Pages > step && w.page < extent.Pages {
+		var all []table.Located
+		next := w.page
+		for next < extent.Pages && len(all) < keptUpdates {
+			rows := table.Located{FirstPage: next}
+			for ; next < extent.Pages && len(rows.IDs) < sweepRows; next += step {
+				ids, err := x.outbox.PendingInPages(ctx, conn, x.info, next, next+step)
+				if err != nil {
+					return err
+				}
+				rows.IDs, rows.EndPage = append(rows.IDs, ids...), next+step
+			}
+			all = append(all, rows)
+		}
+		if err := w.mark(ctx, conn, all...); err != nil {
+			return err
+		}
+		w.page, w.progress.Percent = next, min(100, 100*next/extent.Pages)
+	}
+	w.page, w.progress.Percent = math.MaxInt64, 100 // a retry does not read the row versions that the marks have appended
+	return nil
+}
+
+// mark marks those of the rows that the stream leaves pending, except locked ones. The rows were visible before the call.
+func (w *keptRows) mark(ctx context.Context, conn *pgx.Conn, all ...table.Located) error {
+	x := w.session
+	if err := w.awaitStream(ctx, conn); err != nil {
+		return err
+	}
+	if err := x.awaitServerCheck(ctx); err != nil { // a gap may be why these rows are pending
+		return err
+	}
+	for i, rows := range all {
+		if i > 0 { // new events follow the last update in the WAL, so let the stream pass it first
+			if err := w.awaitStream(ctx, conn); err != nil {
+				return err
+			}
+		}
+		marked, err := x.outbox.MarkUnlocked(ctx, conn, x.info, rows)
+		if err != nil {
+			return err
+		}
+		w.progress.Marked += int64(marked)
+	}
+	return nil
+}
+
+// awaitStream waits until the stream is settled up to the present end of the WAL.
+func (w *keptRows) awaitStream(ctx context.Context, conn *pgx.Conn) error {
+	w.report("the stream to catch up")
+	defer w.report("")
+	return w.awaitFence(ctx, conn)
 }
 
 // storeMark is not interrupted by the end of the session, so that a change that is stored is also logged.

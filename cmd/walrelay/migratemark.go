@@ -30,14 +30,13 @@ func migrateMarkCommand() *cobra.Command {
 		Short: "Prepare an existing outbox for RELAY_AFTER_PUBLISH=mark while writers continue",
 		Long: `Adds what the table lacks for RELAY_AFTER_PUBLISH=mark: published_at, an order column if the row ids do
 not follow the inserts, created_at if that changes no record, the index on pending rows, and the privileges
-of the relay's role. It restricts the publication to inserts into the outbox, unless another slot may use it.
+of the relay's role. It changes no row and no publication.
 
-Run it as the table's owner, with the relay's present settings, while the relay runs. It does not rewrite
-the table, and holds each lock that blocks writers only to change the catalog. If it is interrupted, run it
-again.
+Run it as the table's owner, with the relay's present settings. It does not rewrite the table, and holds
+each lock that blocks writers only to change the catalog. If it is interrupted, run it again.
 
 It reports its steps on standard error, and prints the settings to change on standard output. The relay
-continues as before until you roll those out.`,
+continues as before until you roll those out, and then marks the rows that it has already published.`,
 		Example: `  walrelay migrate mark --retention 168h >> relay.env
   walrelay migrate mark --print > mark.sql   # for your own migration tool`,
 		Args: noArgs,
@@ -56,6 +55,9 @@ continues as before until you roll those out.`,
 				return err
 			}
 			if printOnly {
+				if plan.Warning != "" {
+					report(plan.Warning)
+				}
 				if _, err := io.WriteString(cmd.OutOrStdout(), plan.Script()); err != nil {
 					return err
 				}

@@ -35,6 +35,40 @@ func (s *Server) handleSettings() {
 		},
 	})
 	s.Handle(Statement{Match: Tagged("mark-kept"), Params: []uint32{pgtype.TextArrayOID}, Run: s.markKept})
+	s.Handle(Statement{ // no simulated table was prepared by walrelay migrate mark
+		Match: Tagged("prepared"), Params: []uint32{pgtype.TextOID, pgtype.TextOID}, Columns: []Column{{"prepared", pgtype.BoolOID}},
+		Run: func(*Call) ([][]any, error) { return [][]any{{false}}, nil },
+	})
+	s.Handle(Statement{Match: Tagged("extent"), Columns: []Column{{"pages", pgtype.Int8OID}, {"relations", pgtype.Int8OID}}, Run: s.extent})
+	s.Handle(Statement{Match: Tagged("pages"), Columns: []Column{{"id", pgtype.TextOID}}, Run: s.pendingInPages})
+}
+
+// extent gives each row a page of its own, so that small scenarios are read in several ranges.
+func (s *Server) extent(*Call) ([][]any, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var pages int64
+	for _, r := range s.table.lowest(math.MaxInt) {
+		pages = max(pages, r.ID+1)
+	}
+	return [][]any{{pages, int64(1)}}, nil
+}
+
+var pageRange = regexp.MustCompile(`ctid >= '\((\d+),0\)' AND ctid < '\((\d+),0\)'`)
+
+func (s *Server) pendingInPages(c *Call) ([][]any, error) {
+	m := pageRange.FindStringSubmatch(c.SQL)
+	if m == nil {
+		return nil, &Error{Code: "42601", Message: "pgfake finds no range of pages in: " + c.SQL}
+	}
+	first, _ := strconv.ParseInt(m[1], 10, 64)
+	end, _ := strconv.ParseInt(m[2], 10, 64)
+	if err := s.await(c); err != nil {
+		return nil, err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return rowIDs(slices.DeleteFunc(c.inShard(s.table.lowest(math.MaxInt)), func(r *row) bool { return r.ID < first || r.ID >= end })), nil
 }
 
 // Settings returns the settings that a shard's leader has stored, or nil.

@@ -55,6 +55,9 @@ type Shared struct {
 	// Only the goroutine that runs the sessions uses it.
 	Unconfirmed bool
 
+	// KeptRows is set while a session marks the rows that RELAY_AFTER_PUBLISH=keep has published.
+	KeptRows atomic.Pointer[KeptRows]
+
 	// StorePolled, if set, receives published rows before polling settles them.
 	StorePolled func(context.Context, *pgx.Conn, []checkpoint.Pending) error
 
@@ -72,6 +75,14 @@ type Shared struct {
 type Progress struct {
 	LSN  pglogrepl.LSN // the last stream settled all rows before it
 	Rows uint64        // rows read from a table and settled
+}
+
+// KeptRows is the progress of one session through the rows that RELAY_AFTER_PUBLISH=keep has published.
+type KeptRows struct {
+	Marked   int64
+	Percent  int64  // of the table's pages that it has read
+	Locked   int    // rows of the last batch that other transactions had locked
+	WaitsFor string // completes "it waits for …"; empty while it works
 }
 
 // Tables maintains walrelay_state and the dead-letter table, under the advisory lock.

@@ -7,6 +7,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 )
 
@@ -25,9 +26,13 @@ func (db *sampler) caughtUp(s *sample, snap Snapshot) bool {
 		s.At.Sub(db.countedAt) < recountInterval
 }
 
+func (db *sampler) shows(s *sample) state.Shows {
+	return state.TableShows(db.outbox.AfterPublish, s.LeavingKeep, db.deletesRows)
+}
+
 // keeps reports whether published rows can look pending.
 func (db *sampler) keeps(s *sample) bool {
-	return db.outbox.AfterPublish == checkpoint.Keep || s.LeavingKeep
+	return db.shows(s) == state.ShowsNothing
 }
 
 // slotWithin reports whether there is a slot that lags by little WAL, and for less than limit.

@@ -12,6 +12,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
@@ -62,7 +63,7 @@ func (m *Monitor) Status() Status {
 	if current := m.current(); current != nil {
 		latest := *current
 		latest.HasLeader = latest.HasLeader || snap.Progress.Leader // this relay may have become leader since the sample
-		s.addSample(&m.target, &latest, m.lag(current))
+		s.addSample(&m.target, &latest, m.lag(current), snap.KeptRows)
 		s.ToDo = append(s.ToDo, latest.slotToDo(snap)...)
 		if latest.SlotLag != nil {
 			s.LagSeconds = new(latest.slotLagNow().Unconfirmed.Seconds())
@@ -108,7 +109,7 @@ func Peek(ctx context.Context, t Target) (Status, error) {
 	latest.Counted = latest.Counted && (stall == nil || !latest.WALOnly || latest.Pending > 0)
 	t.DropsSlot = t.DropsSlot && latest.HasLeader
 	s := Status{Reason: "no relay answers", Flow: Flow{Table: t.Outbox.Table.String()}, ToDo: append(stall, timeouts...)}
-	s.addSample(&t, &latest, latest.Oldest)
+	s.addSample(&t, &latest, latest.Oldest, nil)
 	if latest.lacksLeader() {
 		s.ToDo = append(s.ToDo, ToDo{NoLeader, "walrelay run"})
 	}
@@ -116,9 +117,12 @@ func Peek(ctx context.Context, t Target) (Status, error) {
 	return s, nil
 }
 
-func (s *Status) addSample(t *Target, latest *sample, lag time.Duration) {
+func (s *Status) addSample(t *Target, latest *sample, lag time.Duration, marking *delivery.KeptRows) {
 	s.Waits = latest.backlog(lag)
 	s.ToDo = append(s.ToDo, latest.toDo()...)
+	if latest.LeavingKeep {
+		s.ToDo = append(s.ToDo, leavingKeepToDo(marking))
+	}
 	if latest.Slot == nil {
 		return
 	}
@@ -153,10 +157,6 @@ func (s *sample) toDo() []ToDo {
 	}
 	if !s.Paused.Since.IsZero() {
 		all = append(all, ToDo{"Paused since " + s.Paused.Since.UTC().Format(time.RFC3339) + ": nothing is published", "walrelay resume"})
-	}
-	if s.LeavingKeep {
-		all = append(all, ToDo{"The change from RELAY_AFTER_PUBLISH=keep is in progress: a lost slot cannot be recovered automatically yet",
-			"none: a leader with mark completes it, once it has marked the rows that keep has published"})
 	}
 	rows := map[string]int64{}
 	for _, a := range s.DeadLetters {
@@ -197,6 +197,23 @@ func (s *sample) awaitingTopic() (rows int64) {
 		}
 	}
 	return rows
+}
+
+// leavingKeepToDo describes the change from keep. Only the leader knows its progress, so kept is nil in other relays.
+func leavingKeepToDo(kept *delivery.KeptRows) ToDo {
+	todo := ToDo{"The change from RELAY_AFTER_PUBLISH=keep is in progress: a lost slot cannot be recovered automatically yet",
+		"none: a leader with mark completes it, once it has marked the rows that keep has published"}
+	if kept == nil {
+		return todo
+	}
+	todo.Text += fmt.Sprintf(". This session has read %d%% of the table and marked %d rows", kept.Percent, kept.Marked)
+	if kept.Locked > 0 {
+		todo.Text += fmt.Sprintf(". Other transactions have locked %d of the remaining rows", kept.Locked)
+	}
+	if kept.WaitsFor != "" {
+		todo.Text += ". It waits for " + kept.WaitsFor
+	}
+	return todo
 }
 
 func retentionToDo(err error) ToDo {

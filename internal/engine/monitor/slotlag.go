@@ -50,7 +50,7 @@ func (l slotLag) late() time.Duration {
 // measureSlot sets s.SlotLag, unless the table shows all that waits and no relay reads the slot. A
 // slot that is left over while the relay polls therefore has no lag in time.
 func (db *sampler) measureSlot(ctx context.Context, s *sample, snap Snapshot) error {
-	s.WALOnly = db.keeps(s) || snap.WALOnly || !snap.streaming() && db.deletesRows
+	s.WALOnly = db.keeps(s) || snap.WALOnly || !snap.streaming() && db.shows(s) == state.ShowsSome
 	if s.Slot == nil || s.Slot.Current == 0 {
 		if s.Failed[slotStatus] == nil {
 			db.wal = queueClock{}

@@ -57,7 +57,8 @@ type Snapshot struct {
 	Unwritten     int     // dead letters that are not in their table yet
 	Unpublishable float64 // rows rejected since the start
 
-	RetentionErr error // why the last retention round failed, or nil
+	RetentionErr error              // why the last retention round failed, or nil
+	KeptRows     *delivery.KeptRows // nil unless this relay is marking the rows that keep has published
 
 	KafkaErr          error     // why Kafka is unreachable
 	ThrottledSince    time.Time // zero unless Kafka is enforcing a quota

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -20,7 +21,6 @@ type Scope struct {
 	ColumnList   bool     // it would omit a new column of the outbox
 	OtherSlots   []string // PostgreSQL does not record which publications these are read with
 	Owner        string   // quoted
-	Alterable    bool     // this role may run NarrowSQL
 
 	allTables bool
 }
@@ -32,25 +32,38 @@ SELECT p.puballtables OR EXISTS (SELECT FROM pg_depend d WHERE d.refclassid = 'p
                                  AND d.objid IS DISTINCT FROM r.oid),
        p.pubupdate OR p.pubdelete OR p.pubtruncate, to_jsonb(r)->>'prattrs' IS NOT NULL,
        ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE database = current_database() AND plugin = 'pgoutput' AND slot_name <> $3 ORDER BY 1),
-       p.pubowner::regrole::text,
-       pg_has_role(p.pubowner, 'USAGE') AND (NOT p.puballtables OR has_database_privilege(current_database(), 'CREATE')), p.puballtables
+       p.pubowner::regrole::text, p.puballtables
 FROM pg_publication p LEFT JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.prrelid = $2 WHERE p.pubname = $1`,
-		m.Names.Publication(), table, m.Names.Slot()).Scan(&s.OtherTables, &s.OtherChanges, &s.ColumnList, &s.OtherSlots, &s.Owner, &s.Alterable, &s.allTables)
+		m.Names.Publication(), table, m.Names.Slot()).Scan(&s.OtherTables, &s.OtherChanges, &s.ColumnList, &s.OtherSlots, &s.Owner, &s.allTables)
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
 		return s, fmt.Errorf("read the tables of publication %q: %w", m.Names.Publication(), err)
 	}
 	return s, nil
 }
 
-// NarrowSQL returns the statements of one transaction that restricts the publication to inserts into the
-// outbox. They work with any search_path.
+// NarrowAdvice must precede NarrowSQL. Only the operator can know who else reads the publication.
+func (s Scope) NarrowAdvice() string {
+	others := ""
+	if len(s.OtherSlots) > 0 {
+		others = ", such as that of slot " + strings.Join(s.OtherSlots, " or ")
+	}
+	return fmt.Sprintf("first make sure that it has no other reader%s, which would silently lose its changes "+
+		"(this server cannot see the slots on its standbys); then run as role %s:", others, s.Owner)
+}
+
+// NarrowSQL returns a transaction that restricts the publication to inserts into the outbox.
+func (m *Manager) NarrowSQL(s Scope, rowFilter string) string {
+	return "BEGIN; " + strings.Join(m.narrowStatements(s, rowFilter), "; ") + "; COMMIT"
+}
+
+// narrowStatements work with any search_path.
 //
 // They lock the table, because pgoutput caches publications across transactions: it could judge the
 // rows of a writer that spans the change by a mixture of both definitions, and omit them.
 //
 // FOR ALL TABLES cannot be altered. The publication that replaces it names its predecessor in a
 // comment, so that the relay does not report a gap.
-func (m *Manager) NarrowSQL(s Scope, rowFilter string) []string {
+func (m *Manager) narrowStatements(s Scope, rowFilter string) []string {
 	name, table := postgres.Ident(m.Names.Publication()), m.Outbox.Table.SQL()
 	all := postgres.LockBrieflySQL(table)
 	if s.allTables {

@@ -44,7 +44,7 @@ func decideKeepExit(f keepFacts) keepExit {
 		return needsRecovery
 	case f.snapshot:
 		return needsKeep
-	case f.canMark && f.phase == Streaming: // even without pending rows: the slot may hold rows that migrate mark has marked
+	case f.canMark && f.phase == Streaming: // even without pending rows: the slot may hold rows that were marked by hand or by a migration
 		return markKeptRows
 	case !f.pending:
 		return leaveAtOnce
@@ -64,7 +64,14 @@ func (t Table) CheckSettings(ctx context.Context, conn *pgx.Conn, v table.Info, 
 	if err == nil {
 		err = last.checkNaming(t.outbox)
 	}
-	if err != nil || !last.Keeps() || t.outbox.AfterPublish == checkpoint.Keep {
+	switch {
+	case err != nil:
+	case t.outbox.AfterPublish == checkpoint.Keep:
+		return last, false, t.checkCanPoll(ctx, conn, v, last)
+	case last.Keeps() || last.AfterPublish == "":
+		err = t.checkCutover(ctx, conn, v)
+	}
+	if err != nil || !last.Keeps() {
 		return last, false, err
 	}
 	f, err := t.readKeepFacts(ctx, conn, v)
@@ -95,12 +102,12 @@ func (t Table) readKeepFacts(ctx context.Context, conn *pgx.Conn, v table.Info) 
 	if err != nil {
 		return f, err
 	}
-	n, _, err := t.outbox.CountPending(ctx, conn, v, 1)
-	return keepFacts{phase: s.Phase, unrecovered: gap.Unrecovered(), snapshot: record.UnfinishedSnapshot, pending: n > 0}, err
+	pending, err := t.outbox.HasPending(ctx, conn, v)
+	return keepFacts{phase: s.Phase, unrecovered: gap.Unrecovered(), snapshot: record.UnfinishedSnapshot, pending: pending}, err
 }
 
-// LeaveKeep stores mark as the setting. It requires that the backend with this PID still holds an advisory lock, because
-// the successor of a former leader may run with keep.
+// LeaveKeep stores mark as the setting, with the time. It requires that the backend with this PID still holds an advisory
+// lock, because the successor of a former leader may run with keep.
 func (t Table) LeaveKeep(ctx context.Context, conn *pgx.Conn, v table.Info, lockPID int32) error {
 	s, err := t.ReadSettings(ctx, conn, v)
 	if err != nil {
@@ -108,7 +115,7 @@ func (t Table) LeaveKeep(ctx context.Context, conn *pgx.Conn, v table.Info, lock
 	}
 	s.AfterPublish = string(checkpoint.Mark)
 	leads := " WHERE " + leader.HoldsSQL(lockPID)
-	if err := t.writeSettings(ctx, conn, v, s, leads+t.outbox.GuardSQL("AND")); err != nil {
+	if err := t.writeSettings(ctx, conn, v, s, "::jsonb || jsonb_build_object('since', now())", leads+t.outbox.GuardSQL("AND")); err != nil {
 		return err
 	}
 	s, err = t.ReadSettings(ctx, conn, v)

@@ -281,11 +281,14 @@ type Settings struct {
 	Marking
 }
 
-// Marking records the last change from or to keep. Releases up to d74ce694 ignore it, and store none.
+// Marking records the changes from and to keep. Releases up to d74ce694 ignore it, and store none.
 type Marking struct {
-	// Since is the server's time of that change, or zero. After a change from keep, an earlier published_at says
-	// only that the row is not pending, and not when or whether it was sent.
+	// Since is the server's time when the last change from keep was completed, or zero. An earlier published_at
+	// says only that the row is not pending, and not when or whether it was sent.
 	Since time.Time `json:"since,omitzero"`
+
+	// OwnMarks is set once a relay has marked rows while or before keep is stored. Marks are then no sign of an operator's decision.
+	OwnMarks bool `json:"own_marks,omitempty"`
 }
 
 // Naming records what the last leader's topics were named after. Releases up to 5fc72c60 ignore it, and store none.

@@ -39,10 +39,11 @@ func (s Settings) Keeps() bool { return s.AfterPublish == string(checkpoint.Keep
 
 // WriteSettings stores the settings.
 func (t Table) WriteSettings(ctx context.Context, conn *pgx.Conn, v table.Info, s Settings) error {
-	return t.writeSettings(ctx, conn, v, s, t.outbox.GuardSQL("WHERE"))
+	return t.writeSettings(ctx, conn, v, s, "", t.outbox.GuardSQL("WHERE"))
 }
 
-func (t Table) writeSettings(ctx context.Context, conn *pgx.Conn, v table.Info, s Settings, where string) error {
+// writeSettings appends suffix to the literal with the settings, and where to the query that selects it.
+func (t Table) writeSettings(ctx context.Context, conn *pgx.Conn, v table.Info, s Settings, suffix, where string) error {
 	text, err := json.Marshal(s)
 	if err != nil {
 		return err
@@ -52,7 +53,7 @@ func (t Table) writeSettings(ctx context.Context, conn *pgx.Conn, v table.Info, 
 INSERT INTO %[1]s (outbox, shard, table_oid, system_id, snapshot)
 SELECT %[2]s, %[3]d, %[4]d, system_identifier, %[5]s FROM pg_control_system()%[6]s
 ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, snapshot = excluded.snapshot, updated_at = now()`,
-		t.SQLName(), postgres.Literal(t.Name()), settingsRow, v.TableOID, postgres.Literal(string(text)), where))
+		t.SQLName(), postgres.Literal(t.Name()), settingsRow, v.TableOID, postgres.Literal(string(text))+suffix, where))
 	if err != nil {
 		return fmt.Errorf("write the relay's settings to %s: %w", t.SQLName(), err)
 	}

@@ -143,11 +143,15 @@ ON CONFLICT DO NOTHING`, t.SQLName(), progressShard, t.outbox.GuardSQL("AND")), 
 	return n, nil
 }
 
-// MarkedSince reports whether any row was marked as published after the state was written.
-func (t Table) MarkedSince(ctx context.Context, conn *pgx.Conn) (marked bool, err error) {
-	// may scan the whole table
-	err = conn.QueryRow(ctx, fmt.Sprintf("SELECT EXISTS (SELECT FROM %s WHERE %s > (SELECT updated_at FROM %s WHERE outbox = $1 AND shard = 0))",
-		t.outbox.Table.SQL(), pgx.Identifier{t.outbox.Columns.PublishedAt}.Sanitize(), t.SQLName()), t.Name()).Scan(&marked)
+// MarkedByHand reports whether an operator has marked any row as published since a relay with keep last streamed.
+func (t Table) MarkedByHand(ctx context.Context, conn *pgx.Conn, v table.Info) (marked bool, err error) {
+	stored, err := t.ReadSettings(ctx, conn, v)
+	if err != nil || stored.OwnMarks {
+		return false, err
+	}
+	// This may scan the whole table.
+	err = conn.QueryRow(ctx, fmt.Sprintf("SELECT EXISTS (SELECT FROM %s WHERE %s > (SELECT max(updated_at) FROM %s WHERE outbox = $1 AND shard IN (0, %d)))",
+		t.outbox.Table.SQL(), pgx.Identifier{t.outbox.Columns.PublishedAt}.Sanitize(), t.SQLName(), recordShard), t.Name()).Scan(&marked)
 	if err != nil {
 		return false, fmt.Errorf("check for rows marked as published: %w", err)
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // OrderColumn is the column that "walrelay migrate mark" adds if row ids do not follow the inserts. It
-// numbers new rows, and is 0 in all older ones, so it orders rows but does not identify them.
+// increases in new rows, and is 0 in all older ones, so it orders rows but does not identify them. NULL sorts last.
 const OrderColumn = "walrelay_order"
 
 // HasOrderColumn reports whether rows are sorted by the OrderColumn first.
@@ -67,4 +67,20 @@ WHERE a.attrelid = $1 AND a.attname = $2 AND $3`, v.TableOID, o.Columns.ID, v.Mo
 		return fmt.Sprintf("row id %q %s", o.Columns.ID, why), nil
 	}
 	return "", nil
+}
+
+// HasNullOrder reports whether a writer is known to leave the OrderColumn NULL. It reads only the first rows
+// of a large table, and relies on the planner's statistics for the others.
+func (o *Outbox) HasNullOrder(ctx context.Context, conn *pgx.Conn, v Info) (found bool, err error) {
+	if !v.Model.HasOrderColumn() {
+		return false, nil
+	}
+	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:null-order */
+SELECT EXISTS (SELECT FROM pg_stats WHERE schemaname = $1 AND tablename = $2 AND attname = '%[1]s' AND null_frac > 0)
+    OR EXISTS (SELECT FROM (SELECT %[1]s FROM %[2]s LIMIT %[3]d) t WHERE %[1]s IS NULL)`, OrderColumn, o.Table.SQL(), RangeRows),
+		o.Table.Schema, o.Table.Name).Scan(&found)
+	if err != nil && !postgres.IsPermissionDenied(err) {
+		return false, fmt.Errorf("look for rows without %s: %w", OrderColumn, err)
+	}
+	return found, nil
 }

@@ -47,22 +47,6 @@ func (o *Outbox) FirstIDs(ctx context.Context, conn *pgx.Conn, v Info, where str
 	return postgres.Collect(rows, pgx.RowTo[string])
 }
 
-// MarkUnlocked marks the pending rows with these ids as published, except locked ones, and returns their number.
-func (o *Outbox) MarkUnlocked(ctx context.Context, conn *pgx.Conn, v Info, ids []string) (int, error) {
-	if len(ids) == 0 {
-		return 0, nil
-	}
-	tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:mark-kept */ WITH locked AS MATERIALIZED (
-  SELECT l.tableoid AS part, l.ctid AS tuple FROM %[1]s l WHERE %[2]s AND %[3]s%[4]s FOR UPDATE SKIP LOCKED)
-UPDATE %[1]s o SET %[5]s WHERE o.ctid = ANY (ARRAY(SELECT tuple FROM locked)) AND ((o.tableoid, o.ctid) IN (SELECT part, tuple FROM locked)) IS TRUE`,
-		o.Table.SQL(), v.Model.IDInSQL("l."+postgres.Ident(o.Columns.ID), "$1::text[]::"+v.Model.IDArrayType()),
-		o.PendingSQL(v), o.GuardSQL("AND"), v.MarkSQL()), ids)
-	if err != nil {
-		return 0, fmt.Errorf("mark %d rows of %s: %w", len(ids), o.Table, err)
-	}
-	return int(tag.RowsAffected()), nil
-}
-
 // StillPending returns those of the ids whose rows are pending, in polling order.
 func (o *Outbox) StillPending(ctx context.Context, conn *pgx.Conn, v Info, ids []string) ([]string, error) {
 	if len(ids) == 0 {

@@ -2,6 +2,7 @@ package tables
 
 import (
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -10,9 +11,14 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
-const filenodesSQL = "SELECT string_agg(relfilenode::text, ' ' ORDER BY oid) FROM pg_class WHERE relname IN ('outbox', 'part0', 'part1')"
+const (
+	filenodesSQL   = "SELECT string_agg(relfilenode::text, ' ' ORDER BY oid) FROM pg_class WHERE relname IN ('outbox', 'part0', 'part1')"
+	publicationSQL = "SELECT concat(p, (SELECT count(*) FROM pg_publication_rel)) FROM pg_publication p"
+)
 
-// The publication is narrowed without a gap, and the relay continues with keep and the same records.
+var narrowing = regexp.MustCompile(`BEGIN; .*; COMMIT`)
+
+// The relay continues with keep and the same records. The command changes no publication, but its statements do so without a gap.
 func TestRelayContinuesThroughTheMigration(t *testing.T) {
 	t.Parallel()
 	const options = " WITH (publish_via_partition_root = true)"
@@ -29,14 +35,21 @@ func TestRelayContinuesThroughTheMigration(t *testing.T) {
 			o.expect(1, 2, 3)
 			containsWords(t, o.command(0, "doctor"), "todo keep", "todo row order", "todo publication")
 			files := o.DB.Text(t, filenodesSQL)
-			containsWords(t, o.command(0, "migrate", "mark"), "RELAY_AFTER_PUBLISH=mark RELAY_MODE=auto", `"created_at" is not added`)
+			publication := o.DB.Text(t, publicationSQL)
+			output := o.command(0, "migrate", "mark")
+			containsWords(t, output, "RELAY_AFTER_PUBLISH=mark RELAY_MODE=auto", `"created_at" is not added`, "about 3 rows", "slots on its standbys")
+			if strings.Index(output, "logical subscriber") > strings.Index(output, "# add ") {
+				t.Errorf("the warning does not precede the change:\n%s", output)
+			}
+			o.await(publication, publicationSQL)
+			o.exec(narrowing.FindString(output))
 			o.insert(4, 6)
 			records := o.expect(sequence(1, 6)...)
 			if before, after := records[0].Headers, records[5].Headers; len(before) != len(after) {
 				t.Errorf("the headers have changed from %q to %q", before, after)
 			}
 			o.await(files, filenodesSQL)
-			o.await("3 3", "SELECT concat(count(published_at), ' ', max(walrelay_order)) FROM outbox")
+			o.await("0 3", "SELECT concat(count(published_at), ' ', count(nullif(walrelay_order, 0))) FROM outbox")
 			o.await("outbox false", "SELECT string_agg(tablename || ' ' || pubupdate, ', ') FROM pg_publication_tables JOIN pg_publication USING (pubname)")
 			containsWords(t, o.command(0, "migrate", "mark", "--print"), "Nothing is missing")
 			lacks(t, o.command(0, "doctor"), "todo row order", "todo publication")
@@ -75,14 +88,12 @@ func TestSwitchToMarkAndLoseTheSlot(t *testing.T) {
 			o.expect(sequence(1, 6)...)
 			relay.Stop(t)
 			o.adopt(output)
-			relay = o.stream()
-			o.await("mark", "SELECT snapshot::json->>'after_publish' FROM walrelay_state WHERE shard = 65793")
+			relay = o.leaveKeep()
 			doctor := o.finish(0, fixture.Command(t, append(o.Environ(), "DATABASE_URL="+o.role), "doctor"))
 			lacks(t, doctor, "todo keep", "todo row order", "todo retention", "warn index", "lacks the DELETE privilege", "warn dead letters")
 			relay.Stop(t)
 
-			o.await("0", "SELECT count(*) FROM pg_replication_slots WHERE database = current_database() AND active")
-			o.exec("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE database = current_database()")
+			o.dropSlot()
 			o.insert(7, 20)
 			o.exec("UPDATE outbox SET topic = NULL WHERE payload IN ('8', '11')") // moves them to the end of the table
 			o.relay()
@@ -92,36 +103,41 @@ func TestSwitchToMarkAndLoseTheSlot(t *testing.T) {
 }
 
 // Rows that still wait in the slot must not look published, or one that cannot be published would get no dead letter.
-func TestWaitsForTheBacklogAndSurvivesAKill(t *testing.T) {
+func TestBacklogStaysPending(t *testing.T) {
 	o := newMarkOutbox(t, uuidColumn, "")
 	o.stream().Stop(t)
 	o.insert(1, 2)
 	o.exec("INSERT INTO outbox (aggregate_id, topic, payload) VALUES ('b', 'not a topic', '3')")
-	first := o.start("migrate", "mark")
-	o.logs(first, "wait until the existing rows are published")
-	first.Kill(t)
-	o.await("0", "SELECT count(*) FROM pg_attribute WHERE attrelid = 'outbox'::regclass AND attname = 'published_at'")
-
-	second := o.start("migrate", "mark")
-	o.logs(second, "waiting for another")
-	o.stream()
-	o.finish(0, second)
-	o.await("3", "SELECT count(published_at) FROM outbox")
+	o.adopt(o.command(0, "migrate", "mark"))
+	o.await("0", "SELECT count(published_at) FROM outbox")
+	o.leaveKeep()
 	o.exec("UPDATE outbox_dead_letter SET topic = NULL")
 	o.command(0, "dead-letter", "retry")
 	o.expect(1, 2, 3)
 }
 
-func TestRefusesToHideALostSlot(t *testing.T) {
+func TestCompletesAnInterruptedMigrationOfTheLastRelease(t *testing.T) {
 	o := newMarkOutbox(t, uuidColumn, "")
-	relay := o.stream()
+	o.stream().Stop(t)
+	o.insert(1, 2)
+	o.exec(`ALTER TABLE outbox ADD walrelay_staged timestamptz DEFAULT now(), ADD walrelay_order bigint NOT NULL DEFAULT 0;
+		ALTER TABLE outbox ALTER walrelay_staged DROP DEFAULT, ALTER walrelay_order DROP DEFAULT, ALTER walrelay_order ADD GENERATED ALWAYS AS IDENTITY`)
+	o.adopt(o.command(0, "migrate", "mark"))
+	o.await("0", "SELECT count(*) FROM pg_attribute WHERE attrelid = 'outbox'::regclass AND attname = 'walrelay_staged'")
+	o.insert(3, 4)
+	o.leaveKeep()
+	o.expect(1, 2, 3, 4)
+	o.await("4 2", "SELECT concat(count(published_at), ' ', max(walrelay_order)) FROM outbox")
+}
+
+func TestDoesNotHideALostSlot(t *testing.T) {
+	o := newMarkOutbox(t, uuidColumn, "")
+	o.stream().Stop(t)
+	o.dropSlot()
 	o.insert(1, 1)
-	o.expect(1)
-	relay.Stop(t)
-	o.await("0", "SELECT count(*) FROM pg_replication_slots WHERE database = current_database() AND active")
-	o.exec("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE database = current_database()")
-	containsWords(t, o.command(1, "migrate", "mark"), "walrelay slot recover")
-	o.await("0", "SELECT count(*) FROM pg_attribute WHERE attrelid = 'outbox'::regclass AND attname LIKE 'walrelay%'")
+	o.adopt(o.command(0, "migrate", "mark"))
+	containsWords(t, o.finish(1, o.startRelay()), "walrelay slot recover")
+	o.await("0", "SELECT count(published_at) FROM outbox")
 }
 
 func TestRowsOfDeleteStayPending(t *testing.T) {
@@ -135,36 +151,15 @@ func TestRowsOfDeleteStayPending(t *testing.T) {
 	o.await("3", "SELECT count(published_at) FROM outbox")
 }
 
-func TestWaitsForEveryShard(t *testing.T) {
-	if harness.Postgres(t).Major < 15 {
-		t.Skip("shards need row filters")
-	}
-	o := newMarkOutbox(t, uuidColumn, "", "RELAY_SHARDS=2")
-	o.relay()
-	o.await("2", "SELECT count(*) FROM pg_replication_slots WHERE database = current_database() AND active AND confirmed_flush_lsn IS NOT NULL")
-	o.insert(1, 2)
-	o.expect(1, 2)
-	containsWords(t, o.command(0, "migrate", "mark", "--print"), "_1of2", "_2of2")
+// The column walrelay_order must not change what ordinary writers see.
+func TestWritersDoNotNoticeTheOrderColumn(t *testing.T) {
+	o := newMarkOutbox(t, uuidColumn, "; CREATE SEQUENCE orders START 5000")
 	o.command(0, "migrate", "mark")
-	o.insert(3, 4)
-	o.expect(1, 2, 3, 4)
-}
-
-func TestLeavesAPublicationThatAnotherSlotMayUse(t *testing.T) {
-	o := newMarkOutbox(t, uuidColumn, "; CREATE PUBLICATION events FOR ALL TABLES")
-	relay := o.stream()
-	o.exec("SELECT pg_create_logical_replication_slot(current_database() || '_other', 'pgoutput')")
-	output := o.command(0, "migrate", "mark")
-	o.await("t", "SELECT puballtables FROM pg_publication")
-	_, statements, _ := strings.Cut(output, "Once their readers use other publications, run: ")
-	statements, _, _ = strings.Cut(statements, "\n")
-	o.exec(statements)
-	o.await("f", "SELECT puballtables FROM pg_publication")
-	relay.Stop(t)
-	again := o.stream()
-	o.insert(1, 1)
-	o.expect(1)
-	lacks(t, relay.Log()+again.Log(), "WAL gap")
+	o.await("5000", "SELECT setval('orders', 4999); SELECT nextval('orders'); INSERT INTO outbox DEFAULT VALUES; SELECT lastval()")
+	o.await("t", "SELECT atthasdef FROM pg_attribute WHERE attrelid = 'outbox'::regclass AND attname = 'walrelay_order'") // or Rails inserts NULL
+	lacks(t, o.command(0, "doctor"), "todo row order")
+	o.exec("INSERT INTO outbox SELECT * FROM jsonb_populate_record(NULL::outbox, jsonb_build_object('id', gen_random_uuid()))")
+	containsWords(t, o.command(0, "doctor"), "todo row order", "have NULL in walrelay_order")
 }
 
 // An open transaction delays the command, but not the other writers, who need no new privilege either.
@@ -185,7 +180,7 @@ func TestWritersPassAWaitingMigration(t *testing.T) {
 	id := o.DB.Text(t, "SELECT id FROM outbox")
 	partition := o.DB.Text(t, "DELETE FROM outbox RETURNING tableoid::regclass")
 	o.exec("BEGIN; SET LOCAL ROLE pg_monitor; INSERT INTO " + partition + " (id) VALUES ('" + id + "'); INSERT INTO outbox DEFAULT VALUES; COMMIT")
-	o.await("{1,2}", "SELECT array_agg(walrelay_order ORDER BY walrelay_order) FROM outbox")
+	o.await("2", "SELECT count(DISTINCT walrelay_order) FROM outbox WHERE walrelay_order > 0")
 }
 
 func TestRebuildsAnInterruptedIndex(t *testing.T) {
@@ -198,24 +193,34 @@ func TestRebuildsAnInterruptedIndex(t *testing.T) {
 	o.await("t", "SELECT bool_or(pg_terminate_backend(pid)) IS TRUE FROM pg_stat_progress_create_index "+
 		"WHERE datname = current_database() AND phase = 'waiting for old snapshots'")
 	o.finish(1, command)
+	first := o.start("migrate", "mark")
+	o.logs(first, "index the pending rows")
+	second := o.start("migrate", "mark")
+	o.logs(second, "waiting for another")
 	if _, err := snapshot.Exec(t.Context(), "COMMIT"); err != nil {
 		t.Fatal(err)
 	}
-	o.command(0, "migrate", "mark")
+	o.finish(0, first)
+	o.finish(0, second)
 	o.await("3 true", "SELECT count(*) || ' ' || bool_and(indisvalid) FROM pg_index WHERE indexrelid::regclass::text LIKE '%walrelay_ordered'")
 }
 
-func TestPrintedSQLPreparesTheTable(t *testing.T) {
+// As a versioned migration, the SQL also runs on databases that have no slot, no relay and no role for one.
+func TestPrintedSQLPreparesAnyDatabase(t *testing.T) {
 	if _, err := exec.LookPath("psql"); err != nil {
 		harness.Skip(t, t.Name(), "psql is not on the PATH")
 	}
 	o := newMarkOutbox(t, uuidColumn, "; CREATE PUBLICATION events FOR ALL TABLES", "OUTBOX_COLUMN_PUBLISHED_AT=-")
 	o.stream()
 	lines := slices.DeleteFunc(strings.Split(o.command(0, "migrate", "mark", "--print"), "\n"), func(line string) bool { return strings.HasPrefix(line, "#") })
-	psql := exec.CommandContext(fixture.Within(t, fixture.Limit), "psql", "-X", "-v", "ON_ERROR_STOP=1", o.DB.URL())
-	psql.Stdin = strings.NewReader(strings.Join(lines, "\n"))
-	if out, err := psql.CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+	script, empty := strings.Join(lines, "\n"), o.DB.Server.Database(t)
+	empty.Exec(t, "CREATE TABLE outbox ("+uuidColumn+")")
+	for url, script := range map[string]string{o.DB.URL(): script, empty.URL(): strings.ReplaceAll(script, o.Role(), "no_such_role")} {
+		psql := exec.CommandContext(fixture.Within(t, fixture.Limit), "psql", "-X", "-v", "ON_ERROR_STOP=1", url)
+		psql.Stdin = strings.NewReader(script)
+		if out, err := psql.CombinedOutput(); err != nil {
+			t.Fatalf("%v\n%s", err, out)
+		}
 	}
 	containsWords(t, o.command(0, "migrate", "mark", "--print"), "Nothing is missing", "OUTBOX_COLUMN_PUBLISHED_AT=published_at")
 }

@@ -35,7 +35,7 @@ func TestPollingAndReplayUseTheOrderColumn(t *testing.T) {
 			o.insert(1, 1)
 			o.command(0, "migrate", "mark")
 			o.insert(2, 20)
-			o.exec("UPDATE outbox SET topic = NULL WHERE payload IN ('3', '7')")
+			o.exec("UPDATE outbox SET topic = NULL WHERE payload IN ('3', '7'); UPDATE outbox SET walrelay_order = NULL WHERE payload = '20'")
 			relay := o.relay()
 			o.await("20", "SELECT count(published_at) FROM outbox")
 			lacks(t, relay.Log(), "not sequential", "no index covers")
@@ -45,16 +45,18 @@ func TestPollingAndReplayUseTheOrderColumn(t *testing.T) {
 	}
 }
 
-// Retention deletes the rows that the migration has marked without an update. That is no sign of an application that deletes.
+// Once the relay marks rows, deletes from the time of keep are no sign of an application that still deletes.
 func TestDoctorReportsDeletedRows(t *testing.T) {
 	o := newMarkOutbox(t, uuidColumn, "")
 	o.insert(1, 100)
 	o.exec("DELETE FROM outbox")
 	o.await("100", "SELECT n_tup_del FROM pg_stat_user_tables WHERE relname = 'outbox'")
-	o.stream()
+	relay := o.stream()
 	containsWords(t, o.command(0, "doctor"), "todo deleted rows", "stop deleting")
 	output := o.command(0, "migrate", "mark")
 	containsWords(t, output, "RELAY_MODE=wal")
+	relay.Stop(t)
 	o.adopt(output)
+	o.leaveKeep()
 	lacks(t, o.command(0, "doctor"), "todo deleted rows")
 }

@@ -20,6 +20,8 @@ const (
 	uuidColumn = "id uuid PRIMARY KEY DEFAULT gen_random_uuid()"
 	byHash     = "PARTITION BY HASH (id); CREATE TABLE part0 PARTITION OF outbox FOR VALUES WITH (MODULUS 2, REMAINDER 0); " +
 		"CREATE TABLE part1 PARTITION OF outbox FOR VALUES WITH (MODULUS 2, REMAINDER 1)"
+
+	storedSettingSQL = "SELECT snapshot::json->>'after_publish' FROM walrelay_state WHERE shard = 65793"
 )
 
 // markOutbox is a table without published_at that a relay publishes with keep. Commands run as its owner, and
@@ -96,10 +98,29 @@ func (o *markOutbox) adopt(output string) {
 	}
 }
 
-// relay starts a relay without granting it anything, and waits until it is ready.
+// startRelay starts a relay without granting it anything.
+func (o *markOutbox) startRelay() *fixture.Binary {
+	return fixture.Command(o.t, append(o.Environ(), "DATABASE_URL="+o.role), "run")
+}
+
+// relay is like startRelay, but waits until the relay is ready.
 func (o *markOutbox) relay() *fixture.Binary {
 	o.t.Helper()
-	return fixture.Command(o.t, append(o.Environ(), "DATABASE_URL="+o.role), "run").Ready(o.t)
+	return o.startRelay().Ready(o.t)
+}
+
+// leaveKeep is like relay, but waits until the relay has completed the change to mark.
+func (o *markOutbox) leaveKeep() *fixture.Binary {
+	o.t.Helper()
+	b := o.relay()
+	o.await("mark", storedSettingSQL)
+	return b
+}
+
+func (o *markOutbox) dropSlot() {
+	o.t.Helper()
+	o.await("0", "SELECT count(*) FROM pg_replication_slots WHERE database = current_database() AND active")
+	o.exec("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE database = current_database()")
 }
 
 // stream is like relay, but waits until the relay has recorded its slot.

@@ -26,12 +26,27 @@ type Ordering struct {
 // Order returns nil if the row id or the order column gives the insertion order.
 func Order(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) (*Ordering, error) {
 	why, err := o.WhyUnordered(ctx, conn, v)
-	if why == "" {
+	if err != nil {
 		return nil, err
+	}
+	if why == "" {
+		return nullOrder(ctx, conn, o, v)
 	}
 	return &Ordering{
 		Warning:  fmt.Sprintf("polling cannot always keep insertion order in %s, because %s. Streaming keeps commit order", o.Table, why),
 		Then:     "run walrelay migrate mark as the table's owner, which adds an order column without rewriting the table",
+		Settings: []string{},
+	}, nil
+}
+
+func nullOrder(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) (*Ordering, error) {
+	if found, err := o.HasNullOrder(ctx, conn, v); !found {
+		return nil, err
+	}
+	return &Ordering{
+		Warning: fmt.Sprintf("some rows of %s have NULL in %s, so polling publishes them after all others. Streaming keeps commit order",
+			o.Table, table.OrderColumn),
+		Then:     "make every writer omit that column from its INSERT, so that the default applies",
 		Settings: []string{},
 	}, nil
 }
@@ -45,7 +60,7 @@ func Deletes(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info)
 		return "", err
 	}
 	var inserted, updated, deleted int64
-	var premarked bool // published_at was added with a time for the existing rows
+	var premarked bool // release d74ce694 added published_at with a time for the existing rows
 	err := conn.QueryRow(ctx, `/* walrelay:write-statistics */
 SELECT coalesce(sum(n_tup_ins), 0)::bigint, coalesce(sum(n_tup_upd), 0)::bigint, coalesce(sum(n_tup_del), 0)::bigint,
        coalesce(bool_or(EXISTS (SELECT FROM pg_attribute WHERE attrelid = relid AND attname = $2 AND atthasmissing)), false)
@@ -60,13 +75,19 @@ FROM pg_stat_user_tables WHERE relid = $1 OR relid IN (SELECT relid FROM pg_part
 	if o.AfterPublish == checkpoint.Delete && state.For(o).HadLeader(ctx, conn, v) {
 		return "", nil
 	}
-	if premarked && o.AfterPublish == checkpoint.Mark { // retention deletes those rows without an update, so only the relay's own observation counts
+	if o.AfterPublish == checkpoint.Mark && (premarked || leftKeep(ctx, conn, o, v)) {
+		// The rows that keep has published may have been deleted without an update, so only the relay's own observation counts.
 		if record, _, err := state.For(o).ReadSlot(ctx, conn); err == nil && record.Slot != "" && record.DeletedAt == 0 {
 			return "", nil
 		}
 	}
 	return fmt.Sprintf("PostgreSQL counts %d inserts and %d deletes in %s. If the application deletes its rows before they are published, "+
 		"as is common with Debezium, polling never sees them and the events are lost: use RELAY_MODE=wal", inserted, deleted, o.Table), nil
+}
+
+func leftKeep(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) bool {
+	stored, err := state.For(o).ReadSettings(ctx, conn, v)
+	return err == nil && !stored.Since.IsZero()
 }
 
 // NotifyTrigger is an application's own insert trigger that sends NOTIFY.

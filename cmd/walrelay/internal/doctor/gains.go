@@ -3,10 +3,10 @@ package doctor
 import (
 	"context"
 	"fmt"
-	"strings"
 
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/advice"
+	"walrelay/internal/store/state"
 )
 
 // tableChecklist reports what the relay cannot do yet, because of the table or the way it is used.
@@ -15,8 +15,12 @@ func (d *database) tableChecklist(ctx context.Context) {
 		return
 	}
 	if d.outbox.AfterPublish == checkpoint.Keep {
+		when := ""
+		if !state.For(&d.outbox).HadLeader(ctx, d.conn, d.server) {
+			when = "once a relay streams with the present settings, "
+		}
 		d.todo("keep", "with RELAY_AFTER_PUBLISH=keep there is no automatic recovery from a lost slot, no disk guard, no retention and no replay",
-			do("run walrelay migrate mark as the table's owner, and roll out the settings that it prints"))
+			do("%srun walrelay migrate mark as the table's owner, and roll out the settings that it prints", when))
 	}
 	// pollingAdvice reports an error of Deletes, unless the relay never polls.
 	if deletes, _ := advice.Deletes(ctx, d.conn, &d.outbox, d.server); deletes != "" {
@@ -42,10 +46,6 @@ func (d *database) publicationChecklist(ctx context.Context) {
 	if !scope.OtherTables || !d.status.Member {
 		return
 	}
-	fix := do("run walrelay migrate mark as the publication's owner, which restricts it to the outbox")
-	if d.outbox.MessagePrefix != "" {
-		fix = do("if no other consumer reads it: BEGIN; %s; COMMIT", strings.Join(d.slots.NarrowSQL(scope, d.status.RowFilter), "; "))
-	}
 	d.todo("publication", fmt.Sprintf("%q includes other tables: PostgreSQL sends their changes to the relay too, and events wait meanwhile",
-		d.cfg.Replication.Publication), fix)
+		d.cfg.Replication.Publication), do("%s", scope.NarrowAdvice()), sql("%s", d.slots.NarrowSQL(scope, d.status.RowFilter)))
 }

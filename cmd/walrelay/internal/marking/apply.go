@@ -31,12 +31,12 @@ func Apply(ctx context.Context, catalog, ddl *pgx.Conn, o Options, report func(s
 	if err != nil {
 		return plan, err
 	}
+	if plan.Warning != "" {
+		report(plan.Warning)
+	}
 	for _, step := range plan.Steps {
 		report(step.Title)
 		err := step.run(ctx, ddl, report)
-		if err == nil && step.awaitsSlots { // a slot that was lost and recreated meanwhile has passed the rows too
-			_, err = NewPlan(ctx, catalog, o)
-		}
 		if postgres.IsPermissionDenied(err) {
 			return plan, &postgres.FatalError{Reason: "cannot " + step.Title, Remedy: "set DATABASE_URL to a role that owns the table", Err: err}
 		}

@@ -38,7 +38,7 @@ func (s *survey) readGrants(ctx context.Context) error {
 	var columns []string
 	var noDelete, noLetters bool
 	grant := func(privileges, on string) {
-		f.grants = append(f.grants, fmt.Sprintf("GRANT %s ON %s TO %s", privileges, on, role))
+		f.grants = append(f.grants, ifPresent(fmt.Sprintf("GRANT %s ON %s TO %s", privileges, on, role)))
 	}
 	letters := o.Table.DeadLetters().SQL()
 	rows := postgres.Query(ctx, s.conn, relayRolesSQL, s.info.TableOID, state.For(o).SQLName(), letters, updated)
@@ -64,4 +64,10 @@ func (s *survey) readGrants(ctx context.Context) error {
 		return fmt.Errorf("read the privileges of the relay's role: %w", err)
 	}
 	return nil
+}
+
+// ifPresent skips a GRANT in a database that lacks the role or the relay's tables, as a developer's does if the
+// printed SQL has become a migration. It avoids dollar quotes, inside which Liquibase would split the statement.
+func ifPresent(grant string) string {
+	return "DO " + postgres.Literal("BEGIN "+grant+"; EXCEPTION WHEN undefined_object OR undefined_table THEN RAISE NOTICE USING MESSAGE = SQLERRM; END")
 }

@@ -7,37 +7,16 @@ import (
 	"walrelay/outbox"
 )
 
-func TestExistingRowsCountAsPublishedOnlyAfterAnIntactKeep(t *testing.T) {
-	for name, c := range map[string]struct {
-		history
-		want    bool
-		refusal string
-	}{
-		"keep":            {history{keeps: true, ran: true, slot: true, intact: true}, true, ""},
-		"Debezium's slot": {history{keeps: true, slot: true, intact: true}, true, ""},
-		"delete":          {history{ran: true, slot: true, intact: true}, false, ""},
-		"first start":     {history{keeps: true}, false, ""},
-		"dropped slot":    {history{keeps: true, ran: true}, false, "slot recover"},
-		"gap":             {history{keeps: true, ran: true, slot: true}, false, "slot recover"},
-		"snapshot":        {history{keeps: true, ran: true, slot: true, intact: true, snapshot: true}, false, "snapshot"},
-	} {
-		got, err := c.published("", "slot")
-		if got != c.want || (err == nil) != (c.refusal == "") || err != nil && !strings.Contains(err.Error(), c.refusal) {
-			t.Errorf("%s: got %v and %v, want %v and %q", name, got, err, c.want, c.refusal)
-		}
-	}
-}
-
-func TestStepsForPublishedAt(t *testing.T) {
-	slots := []string{"slot"}
+func TestScript(t *testing.T) {
 	for name, c := range map[string]struct {
 		facts
 		want, unwanted string
 	}{
-		"keep":              {facts{slots: slots}, "ADD walrelay_staged pg_catalog.timestamptz DEFAULT", `ADD "published_at"`},
-		"interrupted":       {facts{slots: slots, staged: true}, `RENAME walrelay_staged TO "published_at"`, " ADD "},
-		"pending rows":      {facts{}, `ADD "published_at" pg_catalog.timestamptz;`, "now()"},
-		"no longer in keep": {facts{staged: true}, "DROP walrelay_staged", "RENAME"},
+		"old rows stay pending":   {facts{}, `ADD "published_at" pg_catalog.timestamptz;`, "now()"},
+		"writers may insert NULL": {facts{addOrder: true}, "ADD walrelay_order bigint DEFAULT 0;", "NOT NULL"},
+		"interrupted by d74ce694": {facts{staged: true}, "DROP IF EXISTS walrelay_staged", "RENAME"},
+		"Liquibase splits it":     {facts{}, "START TRANSACTION;", "BEGIN;"},
+		"the role may be missing": {facts{grants: []string{ifPresent("GRANT DELETE ON outbox TO relay")}}, "WHEN undefined_object", "$"},
 	} {
 		c.table, c.addPublishedAt = outbox.Table{Schema: "public", Name: "outbox"}, "published_at"
 		if script := (Plan{Steps: c.steps()}).Script(); !strings.Contains(script, c.want) || strings.Contains(script, c.unwanted) {

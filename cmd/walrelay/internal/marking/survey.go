@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -13,7 +12,6 @@ import (
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/deadletter"
-	"walrelay/internal/store/shard"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
@@ -50,7 +48,7 @@ func refuse(remedy, reason string, args ...any) error {
 // NewPlan returns the steps that the table still needs. conn must come from postgres.Connect.
 func NewPlan(ctx context.Context, conn *pgx.Conn, o Options) (Plan, error) {
 	s := &survey{Options: o, conn: conn, outbox: o.Slots.Outbox}
-	for _, read := range []func(context.Context) error{s.readTable, s.readColumns, s.readPublished, s.readPublication, s.readIndexes, s.readGrants} {
+	for _, read := range []func(context.Context) error{s.readTable, s.readColumns, s.readExistingRows, s.readPublication, s.readIndexes, s.readGrants} {
 		if err := read(ctx); err != nil {
 			return Plan{}, err
 		}
@@ -60,7 +58,9 @@ func NewPlan(ctx context.Context, conn *pgx.Conn, o Options) (Plan, error) {
 		s.note("Most rows of %s are deleted without being marked. If the application deletes them before they are published, "+
 			"the relay cannot recover their events: stop deleting them, and then set RELAY_MODE=auto.", s.outbox.Table)
 	}
-	return Plan{Steps: s.facts.steps(), Notes: s.notes, PublishedAt: s.marks.Columns.PublishedAt, DeletesRows: deletes != ""}, err
+	return Plan{
+		Steps: s.facts.steps(), Warning: s.facts.warning(), Notes: s.notes, PublishedAt: s.marks.Columns.PublishedAt, DeletesRows: deletes != "",
+	}, err
 }
 
 func (s *survey) readTable(ctx context.Context) (err error) {
@@ -90,7 +90,7 @@ func (s *survey) readTable(ctx context.Context) (err error) {
 		return err
 	}
 	s.facts.table, s.facts.partitioned = o.Table, s.info.Kind == "p"
-	return postgres.Query(ctx, s.conn, "SELECT relowner::regrole::text FROM pg_class WHERE oid = $1", s.info.TableOID).Scan(&s.facts.owner)
+	return nil
 }
 
 // readColumns decides which columns to add.
@@ -103,7 +103,7 @@ func (s *survey) readColumns(ctx context.Context) error {
 	if needsTime && *name == decoder.None {
 		var foreign bool
 		err := postgres.Query(ctx, s.conn, `SELECT EXISTS (SELECT FROM pg_attribute
-WHERE attrelid = $1 AND attname = 'published_at' AND col_description(attrelid, attnum) IS DISTINCT FROM $2)`, v.TableOID, markComment).Scan(&foreign)
+WHERE attrelid = $1 AND attname = 'published_at' AND col_description(attrelid, attnum) IS DISTINCT FROM $2)`, v.TableOID, table.MarkComment).Scan(&foreign)
 		if err != nil {
 			return fmt.Errorf("look for a column to mark: %w", err)
 		}
@@ -135,105 +135,34 @@ WHERE attrelid = $1 AND attname = 'published_at' AND col_description(attrelid, a
 	return err
 }
 
-// streams returns the managers of the table's slots: one for each shard.
-func (s *survey) streams(ctx context.Context) ([]*slot.Manager, error) {
-	sharding, err := state.For(s.outbox).ReadSharding(ctx, s.conn, s.info)
-	if err != nil || sharding.Count <= 1 {
-		return []*slot.Manager{s.Slots}, err
-	}
-	var all []*slot.Manager
-	for _, id := range shard.All(sharding.Count) {
-		m := s.Slots.ForShard(id)
-		if err := m.Names.Resolve(ctx, s.conn, s.outbox.Table); err != nil {
-			return nil, err
-		}
-		all = append(all, m)
-	}
-	return all, nil
-}
-
-// readPublished decides whether the existing rows may count as published. That requires keep, with
-// slots that have missed nothing. With delete, every row in the table is pending.
-func (s *survey) readPublished(ctx context.Context) error {
-	if s.facts.addPublishedAt == "" {
+// readExistingRows notes what the relay will do with the rows that the table already has.
+func (s *survey) readExistingRows(ctx context.Context) error {
+	if s.outbox.AfterPublish != checkpoint.Keep {
 		return nil
 	}
-	streams, err := s.streams(ctx)
-	if err != nil {
-		return err
+	if !state.For(s.outbox).HadLeader(ctx, s.conn, s.info) {
+		s.note("No relay has run yet. If another reader such as Debezium publishes this table, cut over with the present settings, " +
+			"and roll out the new ones only after that.")
 	}
-	for _, m := range streams {
-		h, err := s.readHistory(ctx, m)
-		if err != nil {
-			return err
-		}
-		published, err := h.published(s.outbox.Program, m.Names.Slot())
-		if err != nil {
-			return err
-		}
-		if !published {
-			s.facts.slots = nil
-			s.note("The existing rows stay pending. If no relay has run yet, RELAY_EXISTING_ROWS decides whether they are published.")
-			return nil
-		}
-		s.facts.slots = append(s.facts.slots, m.Names.Slot())
-		if !h.ran && m.Outbox.Shard.First() {
-			s.note("No relay has run yet. Cut over with keep before you change the settings, or newer rows would be published again.")
-		}
+	// The planner's estimate is missing until the table is analyzed, and then the table is normally small.
+	var rows int64
+	err := postgres.Query(ctx, s.conn, fmt.Sprintf(`SELECT greatest(sum(reltuples), (SELECT count(*) FROM (SELECT FROM %s LIMIT 100000) t))::bigint
+FROM pg_class WHERE relkind = 'r' AND (oid = $1 OR oid IN (SELECT relid FROM pg_partition_tree($1::oid::regclass)))`, s.outbox.Table.SQL()),
+		s.info.TableOID).Scan(&rows)
+	if err != nil && !postgres.IsPermissionDenied(err) {
+		return fmt.Errorf("count the rows of %s: %w", s.outbox.Table, err)
+	}
+	if rows > 0 {
+		s.note("The table has about %d rows. With the new settings, the relay updates each of them once to mark it as published. "+
+			"To save that work, delete the old rows that you do not need before you roll the settings out.", rows)
 	}
 	return nil
 }
 
-// history is what is known about the publishing of one slot.
-type history struct {
-	keeps    bool // the last relay ran with keep, or else the settings have it
-	ran      bool // a relay has streamed
-	slot     bool // the slot exists
-	intact   bool // the slot is usable, and no events are known to be missing
-	snapshot bool // the initial snapshot is unfinished
-}
-
-func (h history) published(p table.Program, slot string) (bool, error) {
-	switch {
-	case !h.keeps, !h.slot && !h.ran:
-		return false, nil
-	case !h.intact:
-		return false, refuse("run "+p.Command("slot recover")+" first, and let the relay catch up",
-			"slot %q is lost or has missed events, so the existing rows cannot be marked as published", slot)
-	case h.snapshot:
-		return false, refuse("let the relay finish it, and try again", "the snapshot of the existing rows is not published yet")
-	}
-	return true, nil
-}
-
-func (s *survey) readHistory(ctx context.Context, m *slot.Manager) (h history, err error) {
-	stored := state.For(m.Outbox)
-	w, err := m.Status(ctx, s.conn)
-	if err != nil {
-		return h, err
-	}
-	last, err := stored.ReadSettings(ctx, s.conn, s.info)
-	var record state.SlotRecord
-	var gap state.Gap
-	if err == nil {
-		record, gap, err = stored.ReadSlot(ctx, s.conn)
-	}
-	if err != nil && !postgres.HasCode(err, "42P01") { // the relay can run without walrelay_state
-		return h, err
-	}
-	h = history{keeps: last.Keeps(), ran: record.Slot != "", slot: w.Slot, snapshot: record.UnfinishedSnapshot}
-	if last.AfterPublish == "" {
-		h.keeps = s.outbox.AfterPublish == checkpoint.Keep
-	}
-	moved := record.Limit != 0 && w.ConfirmedFlush > record.Limit && w.ActivePID == 0
-	h.intact = w.Usable(s.info) && !w.Omits() && !moved && !gap.Open && !gap.Unrecovered() && !w.Version.InterruptedSince(record.Publication.Version)
-	return h, nil
-}
-
-// readPublication decides whether to narrow the publication.
+// readPublication refuses a publication that would omit the new columns, and notes one that sends more than the relay needs.
 func (s *survey) readPublication(ctx context.Context) error {
-	streams, err := s.streams(ctx)
-	if err != nil || s.Polling || len(streams) > 1 { // each shard has a publication of its own
+	sharding, err := state.For(s.outbox).ReadSharding(ctx, s.conn, s.info)
+	if err != nil || s.Polling || sharding.Count > 1 { // each shard has a publication of its own
 		return err
 	}
 	m, name := s.Slots, s.Slots.Names.Publication()
@@ -242,30 +171,14 @@ func (s *survey) readPublication(ctx context.Context) error {
 		return err
 	}
 	scope, err := m.ReadScope(ctx, s.conn, s.info.TableOID)
-	if err != nil {
-		return err
-	}
-	if scope.ColumnList && (s.facts.addPublishedAt != "" || s.facts.addCreatedAt != "") {
-		return refuse("remove the list with ALTER PUBLICATION … SET TABLE", "publication %q has a column list, which would omit the new columns", name)
-	}
-	if !scope.OtherTables && !scope.OtherChanges {
-		return nil
-	}
-	shared, err := m.CheckShared(ctx, s.conn)
-	sql := m.NarrowSQL(scope, w.RowFilter)
-	unchanged := func(why, advice string) {
-		s.note("Publication %q sends more than the inserts into the outbox, but is not changed, because %s. %s: BEGIN; %s; COMMIT;",
-			name, why, advice, strings.Join(sql, "; "))
-	}
 	switch {
-	case len(scope.OtherSlots) > 0:
-		unchanged("another slot may use it ("+strings.Join(scope.OtherSlots, ", ")+")", "Once their readers use other publications, run")
-	case shared != "":
-		unchanged("it includes another outbox", "Once that has its own slot and publication, run")
-	case !scope.Alterable:
-		unchanged("this role may not", "As its owner "+scope.Owner+", run")
-	default:
-		s.facts.narrow = sql
+	case err != nil:
+		return err
+	case scope.ColumnList && (s.facts.addPublishedAt != "" || s.facts.addCreatedAt != ""):
+		return refuse("remove the list with ALTER PUBLICATION … SET TABLE", "publication %q has a column list, which would omit the new columns", name)
+	case scope.OtherTables || scope.OtherChanges:
+		s.note("Publication %q sends more than the inserts into the outbox, and is not changed. To restrict it, %s %s",
+			name, scope.NarrowAdvice(), m.NarrowSQL(scope, w.RowFilter))
 	}
-	return err
+	return nil
 }

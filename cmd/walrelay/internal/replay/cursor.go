@@ -3,6 +3,7 @@ package replay
 import (
 	"context"
 	"fmt"
+	"math"
 	"strconv"
 
 	"github.com/jackc/pgx/v5/pgtype"
@@ -113,7 +114,8 @@ func orderSQL(t *reader.Reader, row string) string {
 		keys = t.Micros(row) + ", " + keys
 	}
 	if t.Server.Model.HasOrderColumn() {
-		keys = row + "." + table.OrderColumn + ", " + keys
+		// A comparison with a bound would omit the rows that have NULL.
+		keys = fmt.Sprintf("coalesce(%s.%s, %d), %s", row, table.OrderColumn, int64(math.MaxInt64), keys)
 	}
 	return keys
 }

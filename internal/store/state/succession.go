@@ -1,0 +1,82 @@
+package state
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+)
+
+// These checks refuse settings that an operator has rolled out too early. They precede the storing of those settings,
+// so that the previous ones still work.
+
+// checkCutover refuses a first start without keep on a slot that exists, if walrelay migrate mark has prepared the table.
+// The slot's previous reader marked nothing, so the reconciliation scan would publish all its rows again.
+func (t Table) checkCutover(ctx context.Context, conn *pgx.Conn, v table.Info) error {
+	var prepared bool
+	name := t.outbox.Names.Slot()
+	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:prepared */
+SELECT EXISTS (SELECT FROM pg_attribute WHERE attrelid = %d AND attname = $1 AND col_description(attrelid, attnum) = '%s')
+   AND EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $2 AND database = current_database())`, v.TableOID, table.MarkComment),
+		t.outbox.Columns.PublishedAt, name).Scan(&prepared)
+	if err != nil {
+		return fmt.Errorf("check whether table %s awaits a cutover: %w", t.outbox.Table, err)
+	}
+	if !prepared {
+		return nil
+	}
+	s, err := t.Read(ctx, conn, v)
+	if err != nil || s.Phase != Unknown {
+		return err
+	}
+	if pending, err := t.outbox.HasPending(ctx, conn, v); !pending {
+		return err
+	}
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("no relay has published table %s yet, but slot %q exists: the rows that its previous reader has published "+
+			"look pending, and would be published again", t.outbox.Table, name),
+		Remedy: fmt.Sprintf("cut over with RELAY_AFTER_PUBLISH=keep and RELAY_MODE=wal, and change these settings once %s shows that the relay streams; "+
+			"or, if the pending rows have never been published, run %s", t.outbox.Command("status"), t.outbox.Command("slot drop")),
+	}
+}
+
+// checkCanPoll refuses keep while rows remain to be polled, unless this relay can mark them.
+func (t Table) checkCanPoll(ctx context.Context, conn *pgx.Conn, v table.Info, last Settings) error {
+	if v.HasPublishedAt {
+		return nil
+	}
+	s, err := t.Read(ctx, conn, v)
+	if err != nil || s.Phase != Polling && s.Phase != Copying {
+		return err
+	}
+	if pending, err := t.outbox.HasPending(ctx, conn, v); !pending {
+		return err
+	}
+	remedy := "set OUTBOX_COLUMN_PUBLISHED_AT to the column in which the previous relay has marked rows"
+	if last.AfterPublish != "" && !last.Keeps() {
+		remedy = fmt.Sprintf("start with the previous settings (RELAY_AFTER_PUBLISH=%s, and RELAY_MODE=auto or wal), and change to keep once %s shows "+
+			"that the relay streams", last.AfterPublish, t.outbox.Command("status"))
+	}
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("the last relay was polling table %s, and RELAY_AFTER_PUBLISH=keep without a published_at column cannot tell which rows remain",
+			t.outbox.Table),
+		Remedy: remedy + " (docs/advanced/without-marks.md#returning-to-keep)",
+	}
+}
+
+// Succeeding returns the settings that a leader stores in place of the last ones. If leavesKeep is set, keep remains
+// stored until LeaveKeep.
+func (s Settings) Succeeding(last Settings, leavesKeep bool) Settings {
+	s.Marking = last.Marking
+	if leavesKeep {
+		s.AfterPublish = last.AfterPublish
+	}
+	if leavesKeep || s.Keeps() && last.AfterPublish == string(checkpoint.Mark) {
+		s.OwnMarks = true
+	}
+	return s
+}
