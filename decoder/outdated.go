@@ -76,3 +76,7 @@ func (d *Decoder) MapsNewColumn() bool {
 	}
 	return false
 }
+
+// RelationID returns the OID of the table into which the current row was inserted. It differs from the outbox's
+// present OID if the table has been replaced since.
+func (d *Decoder) RelationID() uint32 { return d.relation.id }

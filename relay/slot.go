@@ -7,6 +7,8 @@ import (
 
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 )
 
 // warnOfSlot logs once that the slot of this outbox retains WAL which the relay will not read.
@@ -29,7 +31,7 @@ func (m *sources) warnOfSlot(ctx context.Context, conn *pgx.Conn) error {
 	}
 	m.warnedSlot = true
 	remedy := "if no relay will stream from it again: " + slot.DropSQL(name)
-	if m.shared.HasState() && m.slots.WithStoredDeletes(ctx, conn).DeletesRows() {
+	if m.shared.HasState() && state.For(&m.outbox).ReadShows(ctx, conn, table.Info{}) == state.ShowsSome {
 		remedy = slot.UnreadAdvice
 	}
 	m.log.Warn("a replication slot retains WAL while the relay polls", "slot", name, "remedy", remedy)

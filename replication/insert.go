@@ -101,6 +101,10 @@ func (x *session) identify(r *streamedRow) (f facts, err error) {
 		return f, nil
 	}
 	x.window.KeepOrder(r.event)
+	table := x.decoder.RelationID()
+	if table != x.info.TableOID {
+		x.replaced.Store(true)
+	}
 	if x.decoder.Outdated() {
 		if x.live() {
 			return f, delivery.ErrColumnsChanged
@@ -119,7 +123,7 @@ func (x *session) identify(r *streamedRow) (f facts, err error) {
 	// If an earlier stream has published and deleted the row, the overlap would blame its absence on the application.
 	ownDelete := f.published && f.deletes && !x.source.keeper.WALOnly()
 	if x.txn.copied && !ownDelete {
-		f.polled, err = x.overlap.WasPolled(r.event, r.id, r.at, begin)
+		f.polled, err = x.overlap.WasPolled(r.event, r.id, r.at, begin, table)
 	}
 	f.blocked = x.shared.DeadLetters.BlockReason(r.event, r.id, r.at)
 	return f, err

@@ -4,7 +4,7 @@ import "walrelay/checkpoint"
 
 // These properties depend on the delivery guarantee, the presence of walrelay_state and RELAY_AFTER_PUBLISH.
 
-// settles reports whether the table shows which rows are published, even if the slot is lost.
+// settles reports whether published rows are marked or deleted. Keeper.WALOnly tells whether the table can replace the slot.
 func (s *Source) settles() bool { return s.Outbox.AfterPublish != checkpoint.Keep }
 
 // deletes reports whether published rows are removed.
@@ -17,16 +17,11 @@ func (x *scope) persistsProgress() bool {
 	return x.admission.HasState || x.shared.Guarantee.Transactional()
 }
 
-// recoversFromTable reports whether polling can publish the rows that the stream misses.
-func (x *scope) recoversFromTable() bool {
-	return x.admission.HasState && x.source.settles()
-}
-
 // defersSettling reports whether settling may lag far behind publishing, with walrelay_state
 // recording the published position meanwhile. Exactly-once cannot defer: its checkpoint record
 // lists every unsettled row and is limited in size.
 func (x *scope) defersSettling() bool {
-	return x.recoversFromTable() && !x.shared.Guarantee.Transactional()
+	return x.admission.HasState && x.source.settles() && !x.shared.Guarantee.Transactional()
 }
 
 // resumesAfterDeadLetter reports whether the last dead letter can show more progress than is stored.

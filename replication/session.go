@@ -93,6 +93,7 @@ type session struct {
 	updates   updateCheck
 	probe     latencyProbe
 	firstLive atomic.Uint64 // token of the first row that committed after the session began, or 0
+	replaced  atomic.Bool   // a row came from a table that has been dropped or replaced
 }
 
 // origin describes the server and the slot at the start of the session.

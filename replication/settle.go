@@ -47,8 +47,9 @@ type settling struct {
 	ids            *reusedIDs
 	updates        *updateCheck
 	firstLive      *atomic.Uint64 // session.firstLive
-	trusted        *atomic.Bool   // feedback.trusted
-	newColumns     *atomic.Bool   // signals.newColumns
+	replaced       *atomic.Bool
+	trusted        *atomic.Bool // feedback.trusted
+	newColumns     *atomic.Bool // signals.newColumns
 	interrupt      func()
 	requestRestart func(*delivery.RestartError)
 
@@ -70,7 +71,7 @@ func (x *startup) newSettling(s *session) *settling {
 	return &settling{
 		scope: x.scope, tracker: s.tracker, resume: s.resume, approval: &s.approval, overlap: s.overlap, ids: s.ids, updates: &s.updates,
 		firstLive: &s.firstLive, trusted: &s.feedback.trusted, newColumns: &s.signals.newColumns, interrupt: s.interrupt, requestRestart: s.requestRestart,
-		sql: x.sql, notified: &x.notified, watcher: x.watcher, progress: newProgress(x.shared.Guarantee),
+		sql: x.sql, notified: &x.notified, replaced: &s.replaced, watcher: x.watcher, progress: newProgress(x.shared.Guarantee),
 	}
 }
 
@@ -269,10 +270,9 @@ func (x *settling) applyOutcomes(pending []checkpoint.Pending, outcomes []checkp
 			}
 		}
 		isFresh := fresh != 0 && p.Token >= fresh
-		// A missing row shows that the application deletes rows, except with
-		// RELAY_AFTER_PUBLISH=delete if the row predates this session: an earlier session may have
-		// deleted it.
-		deleted = deleted || outcomes[i] == checkpoint.Removed && (isFresh || !x.source.deletes())
+		// A missing row shows that the application deletes rows. One that predates this session may instead have
+		// been deleted by an earlier session with RELAY_AFTER_PUBLISH=delete, or have vanished with its table.
+		deleted = deleted || outcomes[i] == checkpoint.Removed && (isFresh || !x.source.deletes() && !x.replaced.Load())
 		done, err := x.shared.HandleOutcome(p, outcomes[i], isFresh)
 		if err != nil {
 			return settled, err

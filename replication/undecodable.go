@@ -16,7 +16,7 @@ import (
 // streamError classifies an error with which the server has ended the stream.
 func (x *session) streamError(err error) error {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
-	recoverable := x.recoversFromTable() && !x.source.keeper.WALOnly()
+	recoverable := x.admission.HasState && !x.source.keeper.WALOnly()
 	skip := func(cause string, to pglogrepl.LSN) error {
 		return &handover.Undecodable{Gap: state.Gap{Cause: cause, To: to}, ServerStarted: x.origin.serverStarted, Err: err}
 	}

@@ -22,7 +22,7 @@ const deletesMemory = 7 * 24 * time.Hour
 // WALOnly reports whether events that the stream misses cannot be recovered from the table: with
 // RELAY_AFTER_PUBLISH=keep, or if the application is known to delete rows before they are
 // published.
-func (k *Keeper) WALOnly() bool { return !k.settles() || k.deletedAt.Load() != 0 }
+func (k *Keeper) WALOnly() bool { return k.shows() != state.ShowsAll }
 
 // ObserveDeletes records whether the application was seen to delete an unpublished row, which makes
 // WALOnly true. That does not expire while the slot is over its limit, because the rest of the

@@ -12,7 +12,6 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"walrelay/checkpoint"
 	"walrelay/internal/base/size"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
@@ -97,8 +96,7 @@ func New(o Options) *Keeper {
 	}
 	k.slots = &slot.Manager{
 		Outbox: k.outbox, Names: o.Names, MaxRetainedWAL: o.MaxRetainedWAL, Failover: o.Failover, Log: k.log,
-		DeletesRows: func() bool { return k.deletedAt.Load() != 0 },
-		OnClock:     func(before, server, after time.Time) { k.clock.Observe(k.log, before, server, after) },
+		Shows: k.shows, OnClock: func(before, server, after time.Time) { k.clock.Observe(k.log, before, server, after) },
 	}
 	k.polled.shared, k.polled.stateTable, k.polled.process = k.shared, k.stateTable, k.process
 	k.lastStatus.Store(new(slot.Status))
@@ -130,10 +128,12 @@ func (k *Keeper) Streamed() bool { return k.last.streamed }
 // ForgetStream makes the next session accept a missing slot, as that of a new process would.
 func (k *Keeper) ForgetStream() { k.last.streamed = false }
 
-// settles reports whether the table shows which rows are published, even if the slot is lost.
-func (k *Keeper) settles() bool {
-	return k.outbox.AfterPublish != checkpoint.Keep && !k.shared.LeavingKeep()
+func (k *Keeper) shows() state.Shows {
+	return state.TableShows(k.outbox.AfterPublish, k.shared.LeavingKeep(), k.deletedAt.Load() != 0)
 }
+
+// settles reports whether the table shows which of its rows are published, even if the slot is lost.
+func (k *Keeper) settles() bool { return k.shows() != state.ShowsNothing }
 
 // AwaitWriters waits until the write transactions that are running have ended, and fails if that takes long.
 func (k *Keeper) AwaitWriters(ctx context.Context, conn *pgx.Conn) error {

@@ -65,10 +65,10 @@ func (o *Overlap) Confirming(lsn pglogrepl.LSN) {
 func (o *Overlap) StopResending() { o.keeper.polled.stopResending() }
 
 // WasPolled reports whether to skip a row of a covered transaction. If not, the application counts
-// as one that deletes rows.
-func (o *Overlap) WasPolled(ev *outbox.Event, row checkpoint.Row, at outbox.Position, txn *decoder.Begin) (bool, error) {
+// as one that deletes rows, unless the row was inserted into a table that has been replaced.
+func (o *Overlap) WasPolled(ev *outbox.Event, row checkpoint.Row, at outbox.Position, txn *decoder.Begin, tableOID uint32) (bool, error) {
 	polled, err := o.check(o.keeper.shared.OrderKey(ev), row, at, txn)
-	if !polled && err == nil {
+	if !polled && err == nil && tableOID == o.info.TableOID {
 		o.keeper.ObserveDeletes(true)
 	}
 	return polled, err

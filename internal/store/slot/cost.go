@@ -5,8 +5,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/checkpoint"
 	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
 )
 
 // SkipCost describes what dropping or advancing the slot does to the unpublished events of this outbox.
@@ -15,21 +15,27 @@ func (m *Manager) SkipCost() string {
 	switch {
 	case m.Outbox.MessagePrefix != "":
 		return "that loses the unpublished logical messages permanently"
-	case m.Outbox.AfterPublish == checkpoint.Keep:
-		return "with RELAY_AFTER_PUBLISH=keep, that loses the unpublished events, " +
+	case m.shows() == state.ShowsNothing:
+		return "with RELAY_AFTER_PUBLISH=keep, and until a change from it is complete, that loses the unpublished events, " +
 			"unless you recover them as in docs/advanced/without-marks.md#recovery-with-keep"
-	case m.DeletesRows != nil && m.DeletesRows():
+	case m.shows() == state.ShowsSome:
 		return "that permanently loses the unpublished events whose rows the application has deleted"
 	}
 	return "pending rows remain in the table, so that loses events only if the application deletes its rows"
 }
 
-// WithStoredDeletes returns a copy of m that takes DeletesRows from walrelay_state, if that is readable.
-// It is for a caller that does not stream.
-func (m *Manager) WithStoredDeletes(ctx context.Context, conn *pgx.Conn) *Manager {
-	record, _, _ := state.For(m.Outbox).ReadSlot(ctx, conn)
+func (m *Manager) shows() state.Shows {
+	if m.Shows == nil {
+		return state.TableShows(m.Outbox.AfterPublish, false, false)
+	}
+	return m.Shows()
+}
+
+// WithStoredState returns a copy of m that takes Shows from walrelay_state. It is for a caller that does not stream.
+func (m *Manager) WithStoredState(ctx context.Context, conn *pgx.Conn, v table.Info) *Manager {
+	shows := state.For(m.Outbox).ReadShows(ctx, conn, v)
 	informed := *m
-	informed.DeletesRows = func() bool { return record.DeletedAt != 0 }
+	informed.Shows = func() state.Shows { return shows }
 	return &informed
 }
 

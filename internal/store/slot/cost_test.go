@@ -5,14 +5,16 @@ import (
 	"testing"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 )
 
 func TestSkipCostFollowsTheSettings(t *testing.T) {
 	for want, m := range map[string]Manager{
 		"pending rows remain":         {Outbox: &table.Outbox{AfterPublish: checkpoint.Mark}},
-		"the application has deleted": {Outbox: &table.Outbox{AfterPublish: checkpoint.Delete}, DeletesRows: func() bool { return true }},
+		"the application has deleted": {Outbox: &table.Outbox{AfterPublish: checkpoint.Delete}, Shows: func() state.Shows { return state.ShowsSome }},
 		"RELAY_AFTER_PUBLISH=keep":    {Outbox: &table.Outbox{AfterPublish: checkpoint.Keep}},
+		"until a change from it":      {Outbox: &table.Outbox{AfterPublish: checkpoint.Mark}, Shows: func() state.Shows { return state.ShowsNothing }},
 		"logical messages":            {Outbox: &table.Outbox{AfterPublish: checkpoint.Keep, MessagePrefix: "outbox"}},
 	} {
 		if got := m.SkipCost(); !strings.Contains(got, want) {

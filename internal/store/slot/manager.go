@@ -10,9 +10,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/checkpoint"
 	"walrelay/internal/base/size"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 )
 
@@ -24,8 +24,8 @@ type Manager struct {
 	Failover       bool         // create failover slots on PostgreSQL 17 and later
 	Log            *slog.Logger // required for creating a slot or publication
 
-	// DeletesRows, if set, reports whether the application is known to delete rows before they are published.
-	DeletesRows func() bool
+	// Shows returns what the table shows. If it is nil, only the settings count.
+	Shows func() state.Shows
 
 	// OnClock, if set, receives the server's time with the local times before and after reading it.
 	OnClock func(before, server, after time.Time)
@@ -108,7 +108,7 @@ func (m *Manager) checkUsable(w Status, database string) error {
 
 // ReplaceAdvice tells the operator how to replace an unusable slot.
 func (m *Manager) ReplaceAdvice() string {
-	if m.Outbox.AfterPublish == checkpoint.Keep {
+	if m.shows() == state.ShowsNothing {
 		return DropSQL(m.Names.Slot()) + " and publish the events that it held with " + m.Outbox.Command("slot recover")
 	}
 	return fmt.Sprintf("SELECT pg_catalog.pg_drop_replication_slot('%s') and start walrelay again: "+

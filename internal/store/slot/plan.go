@@ -46,7 +46,7 @@ const countLimit = 100_000
 // pendingRows describes the number of pending rows, or returns "" if there are none. known is false
 // if they cannot be counted.
 func (k *Planner) pendingRows(ctx context.Context) (text string, known bool, err error) {
-	if k.Info.TableOID == 0 || k.Outbox.AfterPublish == checkpoint.Keep || k.Outbox.AfterPublish == checkpoint.Mark && !k.Info.HasPublishedAt {
+	if k.Info.TableOID == 0 || k.shows(ctx) == state.ShowsNothing || k.Outbox.AfterPublish == checkpoint.Mark && !k.Info.HasPublishedAt {
 		return "", false, nil
 	}
 	var n int
@@ -73,15 +73,15 @@ func (k *Planner) skipConsequence(ctx context.Context) (string, error) {
 		return "", err
 	}
 	rows, known, err := k.pendingRows(ctx)
-	switch {
+	switch shows := k.shows(ctx); {
 	case err != nil:
 		return "", err
 	case messages.Prefix != "", k.Outbox.MessagePrefix != "":
 		return "The slot has the only copy of the unpublished logical messages: they are LOST permanently. Unpublished rows are not published automatically.", nil
-	case !known && k.Outbox.AfterPublish == checkpoint.Keep:
+	case shows == state.ShowsNothing:
 		return "RELAY_AFTER_PUBLISH=keep does not mark rows, so unpublished rows cannot be identified: " +
 			"they are LOST to the stream and are not published automatically.", nil
-	case (&Manager{Outbox: &k.Outbox}).WithStoredDeletes(ctx, k.Conn).DeletesRows():
+	case shows == state.ShowsSome:
 		return "The application deletes rows before they are published. " +
 			"The slot has the only copy of those that are unpublished: they are LOST permanently.", nil
 	case !known:
@@ -90,6 +90,10 @@ func (k *Planner) skipConsequence(ctx context.Context) (string, error) {
 		return fmt.Sprintf("Every row of %s is published: no event is lost, unless the application deletes rows before they are published.", k.Outbox.Table), nil
 	}
 	return fmt.Sprintf("%s has %s, which would no longer be streamed.", k.Outbox.Table, rows), nil
+}
+
+func (k *Planner) shows(ctx context.Context) state.Shows {
+	return state.For(&k.Outbox).ReadShows(ctx, k.Conn, k.Info)
 }
 
 func (k *Planner) owner() Owner {
@@ -147,9 +151,7 @@ func (k *Planner) Drop(ctx context.Context, name string) (p Plan, err error) {
 			return p, err
 		}
 		p.Consequences = append(p.Consequences, text)
-		if k.Outbox.AfterPublish != checkpoint.Keep {
-			p.Consequences = append(p.Consequences, k.recoveryAdvice(ctx))
-		}
+		p.Consequences = append(p.Consequences, k.recoveryAdvice(ctx))
 	}
 	p.Do = func(ctx context.Context) error {
 		// The operator has confirmed the consequences, including another owner or a connected
@@ -163,6 +165,9 @@ func (k *Planner) Drop(ctx context.Context, name string) (p Plan, err error) {
 func (k *Planner) recoveryAdvice(ctx context.Context) string {
 	if exists, err := state.For(&k.Outbox).Exists(ctx, k.Conn); err != nil || !exists {
 		return "Table walrelay_state is missing: run walrelay migrate up first, or the relay cannot start while the table has pending rows."
+	}
+	if k.shows(ctx) == state.ShowsNothing {
+		return "To publish the rows that Kafka lacks, run " + k.Outbox.Command("slot recover") + " before you start a relay."
 	}
 	return "The next relay publishes the pending rows from the table and creates a new slot. A relay running with RELAY_MODE=wal exits and must be restarted."
 }

@@ -11,9 +11,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/searchpath"
+	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
 )
@@ -139,13 +139,10 @@ func (m *Manager) CheckPublication(ctx context.Context, conn *pgx.Conn, w Status
 func (m *Manager) checkAllTables(w Status, v table.Info) error {
 	why := "RELAY_AFTER_PUBLISH is keep"
 	switch {
-	case !w.allTables || v.Version < 190000:
+	case !w.allTables || v.Version < 190000 || m.shows() == state.ShowsAll:
 		return nil
-	case m.Outbox.AfterPublish == checkpoint.Keep:
-	case m.DeletesRows != nil && m.DeletesRows():
+	case m.shows() == state.ShowsSome:
 		why = "the application deletes rows before they are published"
-	default:
-		return nil
 	}
 	return &postgres.ModeError{
 		Cause: postgres.CausePublication,

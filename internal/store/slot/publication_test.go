@@ -6,6 +6,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 )
 
@@ -18,7 +19,8 @@ func TestAllTablesIsRefusedIfOnlyTheWALHasEvents(t *testing.T) {
 		"keep":    {after: checkpoint.Keep, refused: true},
 		"deletes": {after: checkpoint.Mark, deletes: true, refused: true},
 	} {
-		m := Manager{Outbox: &table.Outbox{AfterPublish: c.after}, Names: NewNames("walrelay", "walrelay"), DeletesRows: func() bool { return c.deletes }}
+		m := Manager{Outbox: &table.Outbox{AfterPublish: c.after}, Names: NewNames("walrelay", "walrelay")}
+		m.Shows = func() state.Shows { return state.TableShows(c.after, false, c.deletes) }
 		err := m.checkAllTables(Status{allTables: true}, table.Info{Version: 190000})
 		if errors.As(err, new(*postgres.ModeError)) != c.refused {
 			t.Errorf("%s: %v; want a refusal: %v", name, err, c.refused)

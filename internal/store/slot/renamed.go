@@ -6,7 +6,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
@@ -48,7 +47,7 @@ func (m *Manager) CheckNames(ctx context.Context, conn *pgx.Conn, v table.Info, 
 		return nil
 	case !w.Publishes():
 		return m.otherPublicationError(publication, "does not exist or does not publish its inserts")
-	case w.RecentlyPublished && (m.Outbox.AfterPublish == checkpoint.Keep || r.DeletedAt != 0):
+	case w.RecentlyPublished && (m.shows() != state.ShowsAll || r.DeletedAt != 0):
 		return m.checkNewPublication(ctx, conn, w, publication)
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 
 	"walrelay/internal/base/size"
 	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
 )
 
 // leftoverSlot warns about the relay's slot in polling mode, in which nothing advances it.
@@ -22,7 +23,7 @@ func (d *database) leftoverSlot(ctx context.Context) {
 	case err != nil:
 		d.warn(check, "cannot check for a leftover slot: "+err.Error())
 	case !found:
-	case d.slots.WithStoredDeletes(ctx, d.conn).DeletesRows():
+	case state.For(&d.outbox).ReadShows(ctx, d.conn, d.server) == state.ShowsSome:
 		d.warn(check, fmt.Sprintf("%q retains %s of WAL, and RELAY_MODE=polling never reads it", s.Name, size.About(s.RetainedBytes)), do(slot.UnreadAdvice))
 	case s.PID != 0:
 		d.warn(check, fmt.Sprintf("%q is in use by pid %d, and will retain WAL once every relay polls", s.Name, s.PID),

@@ -10,6 +10,7 @@ import (
 
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 )
 
@@ -126,8 +127,8 @@ func (d *database) publishesMore(ctx context.Context) (more bool) {
 
 // predatesPublication reports whether the slot starts before its publication existed, which breaks
 // decoding before PostgreSQL 18. ALTER PUBLICATION also makes the catalog row newer than the slot,
-// so it confirms by peeking at the first change, which does not advance the slot.
-func (d *database) predatesPublication(ctx context.Context) bool {
+// so it confirms by peeking at the changes, which does not advance the slot.
+func (d *database) predatesPublication(ctx context.Context, shows state.Shows) bool {
 	var newer bool
 	err := d.conn.QueryRow(ctx,
 		`SELECT coalesce(age(p.xmin) < age(s.catalog_xmin), false) FROM pg_publication p, pg_replication_slots s WHERE p.pubname = $1 AND s.slot_name = $2`,
@@ -135,9 +136,15 @@ func (d *database) predatesPublication(ctx context.Context) bool {
 	if err != nil || !newer || d.status.ActivePID != 0 || d.server.Version >= 180000 {
 		return false
 	}
+	// A publication that was dropped and recreated fails at a later change. The relay skips that WAL by itself
+	// only if the table shows all events.
+	changes := 1
+	if shows != state.ShowsAll {
+		changes = 100_000
+	}
 	err = postgres.WithShortTimeout(ctx, d.conn, func(tx pgx.Tx) error {
-		_, err := tx.Exec(ctx, "SELECT count(*) FROM pg_logical_slot_peek_binary_changes($1, NULL, 1, 'proto_version', '1', 'publication_names', $2)",
-			d.cfg.Replication.Slot, ident(d.cfg.Replication.Publication))
+		_, err := tx.Exec(ctx, "SELECT count(*) FROM pg_logical_slot_peek_binary_changes($1, NULL, $3, 'proto_version', '1', 'publication_names', $2)",
+			d.cfg.Replication.Slot, ident(d.cfg.Replication.Publication), changes)
 		return err
 	})
 	if err != nil && sqlState(err) != "42704" {

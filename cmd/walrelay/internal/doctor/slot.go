@@ -18,12 +18,17 @@ import (
 func (d *database) slot(ctx context.Context) {
 	const check = "slot"
 	w, name := d.status, d.cfg.Replication.Slot
-	drop, cost := sql("%s", slot.DropSQL(name)), d.slots.WithStoredDeletes(ctx, d.conn).SkipCost()
-	err := d.slots.CheckSlot(ctx, d.conn, w, d.server.Database)
+	informed := d.slots.WithStoredState(ctx, d.conn, d.server)
+	drop, cost, shows := sql("%s", slot.DropSQL(name)), informed.SkipCost(), informed.Shows()
+	err := informed.CheckSlot(ctx, d.conn, w, d.server.Database)
 	mode, replaceable := errors.AsType[*postgres.ModeError](err)
 	switch {
-	case err == nil && d.predatesPublication(ctx):
-		d.noWAL(check, fmt.Sprintf("%q is older than publication %q, so PostgreSQL cannot decode its earliest changes", name, d.cfg.Replication.Publication),
+	case err == nil && d.predatesPublication(ctx, shows):
+		report := d.noWAL
+		if shows != state.ShowsAll { // the relay waits for the stream instead of polling
+			report = d.fail
+		}
+		report(check, fmt.Sprintf("%q is older than publication %q, so PostgreSQL cannot decode its earliest changes", name, d.cfg.Replication.Publication),
 			do("drop the slot (%s):", cost), drop)
 		return
 	case replaceable && mode.Cause == postgres.CauseSlotLost && !w.Lost(): // its WAL is still readable
