@@ -80,7 +80,7 @@ func (g *shardGate) admit(ctx context.Context, conn *pgx.Conn, v table.Info, has
 func (g *shardGate) recordSettings(ctx context.Context, conn *pgx.Conn, v table.Info, stored state.Settings, a delivery.Admission) error {
 	m := g.sources
 	current := storedSettings(m.guarantee.Transactional(), &m.outbox)
-	current.Naming = state.NamingOf(&m.outbox)
+	current.Naming = stored.NextNaming(&m.outbox)
 	current = current.Succeeding(stored, a.LeavingKeep)
 	var err error
 	switch {

@@ -134,6 +134,9 @@ func (x *recovery) checkApplies(ctx context.Context) error {
 	if why != "" {
 		return &postgres.FatalError{Reason: "a gap cannot be recovered without walrelay_state", Remedy: why}
 	}
+	if err := t.CheckNaming(ctx, s.sql, s.info); err != nil {
+		return err
+	}
 	sharding, err := t.ReadSharding(ctx, s.sql, s.info)
 	if err != nil {
 		return err

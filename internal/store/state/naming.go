@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -8,21 +9,54 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/shard"
 	"walrelay/internal/store/table"
 )
 
-// NamingOf returns the Naming of a relay of the outbox.
-func NamingOf(o *table.Outbox) Naming { return Naming{Database: o.DatabaseName(), Service: o.Service} }
+// namingOf returns the Naming of an outbox that has none stored.
+func namingOf(o *table.Outbox) Naming { return Naming{Database: o.DatabaseName(), Service: o.Service} }
+
+// NextNaming returns the Naming that a new leader stores. One with ROUTER_SERVICE preserves the name of the database,
+// because its setting says nothing about the other relays and the commands, which may still lack it.
+func (last Naming) NextNaming(o *table.Outbox) Naming {
+	next := namingOf(o)
+	if o.ServiceSet && last.Database != "" {
+		next.Database = last.Database
+	}
+	return next
+}
+
+// CheckNaming is for a command that reads or writes the topics of the outbox. It returns the *postgres.FatalError with
+// which a relay of any shard would refuse another name of the database, or nil if the role cannot read the state.
+func (t Table) CheckNaming(ctx context.Context, conn *pgx.Conn, v table.Info) error {
+	if t.outbox.ServiceSet || t.outbox.Service == "" {
+		return nil
+	}
+	l, err := t.ReadSharding(ctx, conn, v)
+	if err != nil {
+		return err
+	}
+	for _, id := range shard.All(l.Count) {
+		last, err := t.Shard(id).ReadSettings(ctx, conn, v)
+		if postgres.IsUnreadable(err) || postgres.HasCode(err, "22P02") { // invalid JSON, which a relay ignores too
+			continue
+		}
+		if err := cmp.Or(err, last.checkNaming(t.outbox)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
 // checkNaming returns a *postgres.FatalError if another name of the database would rename the topics. Consumers would
 // then wait on the old topics, and nothing would report an error.
 func (last Naming) checkNaming(o *table.Outbox) error {
-	now := NamingOf(o)
+	now := namingOf(o)
 	if o.ServiceSet || now.Database == last.Database || now.Service == "" || last.Service == "" || now.Service == last.Service {
 		return nil
 	}
 	return &postgres.FatalError{
-		Reason: fmt.Sprintf("table %s was last published from database %q, and is now in %q: without ROUTER_SERVICE, that would rename its topics",
+		Reason: fmt.Sprintf("table %s was published from database %q, and is now in %q: without ROUTER_SERVICE, that would rename its topics",
 			o.Table, last.Database, now.Database),
 		Remedy: fmt.Sprintf("set ROUTER_SERVICE=%s to continue the existing topics, or ROUTER_SERVICE=%s if this is a copy that needs its own",
 			last.Service, now.Service),

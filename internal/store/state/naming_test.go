@@ -42,6 +42,30 @@ func TestCheckNaming(t *testing.T) {
 	}
 }
 
+func TestNextNaming(t *testing.T) {
+	shop, restored := Naming{"shop", "shop"}, Naming{"shop_restored", "shop-restored"}
+	for name, c := range map[string]struct {
+		last, now, want Naming
+		set             bool
+		refusesOthers   bool // those without ROUTER_SERVICE
+	}{
+		"first start":                 {now: restored, want: restored},
+		"first start with a setting":  {now: Naming{"shop_restored", "shop"}, set: true, want: Naming{"shop_restored", "shop"}},
+		"old name chosen":             {last: shop, now: Naming{"shop_restored", "shop"}, set: true, want: shop, refusesOthers: true},
+		"third name chosen":           {last: shop, now: Naming{"shop_restored", "staging"}, set: true, want: Naming{"shop", "staging"}, refusesOthers: true},
+		"new name chosen":             {last: shop, now: restored, set: true, want: Naming{"shop", "shop-restored"}},
+		"new name, and setting unset": {last: Naming{"shop", "shop-restored"}, now: restored, want: restored},
+	} {
+		o := &table.Outbox{Database: new(pgx.ConnConfig), Service: c.now.Service, ServiceSet: c.set}
+		o.Database.Database = c.now.Database
+		got := c.last.NextNaming(o)
+		o.Service, o.ServiceSet = restored.Service, false
+		if err := got.checkNaming(o); got != c.want || (err != nil) != c.refusesOthers {
+			t.Errorf("%s: got %v, want %v; another relay gets %v", name, got, c.want, err)
+		}
+	}
+}
+
 func TestNamingIsStoredWithTheSettings(t *testing.T) {
 	roundTrip[Settings](t, `{"delivery":"exactly-once","after_publish":"mark","database":"shop_eu","service":"shop-eu"}`)
 }

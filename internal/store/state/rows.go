@@ -293,8 +293,8 @@ type Marking struct {
 
 // Naming records what the last leader's topics were named after. Releases up to 5fc72c60 ignore it, and store none.
 type Naming struct {
-	Database string `json:"database,omitempty"`
-	Service  string `json:"service,omitempty"` // empty if the topic names did not contain it
+	Database string `json:"database,omitempty"` // as the last leader without ROUTER_SERVICE found it, or else the first leader
+	Service  string `json:"service,omitempty"`  // empty if the topic names did not contain it
 }
 
 // Poller describes the last process that published rows from the table. Its fields are stored with the

@@ -63,9 +63,17 @@ func TestRestoreUnderAnotherName(t *testing.T) {
 			if len(choices) != 2 || choices[0][1] != in.Service || choices[1][1] != strings.ReplaceAll(in.DB.Name, "_", "-") {
 				t.Fatalf("the fix is %q", fix)
 			}
-			in.set(choices[0][0])
+			unset := in.set(choices[0][0])
 			in.publishOne()
 			in.awaitEvents() // on the topics of the first database
+			in.command(0, "replay", "--all", "--dry-run")
+
+			unset() // as on another host
+			in.expectRefusal(reason)
+			for _, command := range []string{"audit", "audit --event-id 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11", "replay --all", "slot recover --yes"} {
+				fixture.Contains(t, in.command(1, strings.Fields(command)...), reason, choices[0][0])
+			}
+			in.command(0, "dead-letter", "list") // it uses no topic
 		})
 	}
 }
@@ -80,6 +88,7 @@ func TestRestoreOfTenantsUnderAnotherName(t *testing.T) {
 	b := in.Binary(t)
 	fixture.Await(t, "the relay refuses the table", func() bool { return strings.Contains(b.Log(), "ROUTER_SERVICE="+in.Service+" ") })
 	in.await("1", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
+	fixture.Contains(t, in.command(1, "audit"), "ROUTER_SERVICE="+in.Service+" ")
 }
 
 func TestMigrateSuggestsTheService(t *testing.T) {

@@ -35,7 +35,7 @@ type Reader struct {
 	borrowed bool // Conn belongs to the caller
 }
 
-// Open connects to a primary or a standby, and checks that the settings fit the table.
+// Open connects to a primary or a standby, and checks that the settings fit the table and its topics.
 func Open(ctx context.Context, source *table.Outbox) (*Reader, error) {
 	conn, err := postgres.Connect(ctx, source.Database, 0)
 	if err != nil {
@@ -78,6 +78,9 @@ func (t *Reader) prepare(ctx context.Context) (err error) {
 	err = t.Outbox.CheckTable(ctx, t.Conn, t.Server)
 	if err == nil && t.Server.RowSecurity {
 		err = t.Outbox.CheckVisible(ctx, t.Conn)
+	}
+	if err == nil && !t.borrowed { // slot recover has checked it before changing the slot
+		err = state.For(t.Outbox).CheckNaming(ctx, t.Conn, t.Server)
 	}
 	if err != nil {
 		return err
