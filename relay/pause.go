@@ -48,7 +48,7 @@ func (m *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, v table.I
 			m.setPausedTopics(slices.Sorted(maps.Keys(p.Topics)))
 			if !loggedAt.IsZero() {
 				m.log.Info("resumed")
-				return checkColumns(ctx, conn, v)
+				return m.recheckAfterPause(ctx, conn, v)
 			}
 			return nil
 		}
@@ -69,6 +69,15 @@ func (m *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, v table.I
 			}
 		}
 	}
+}
+
+// recheckAfterPause repeats the checks of the session's start whose results can change during a pause.
+func (m *sources) recheckAfterPause(ctx context.Context, conn *pgx.Conn, v table.Info) error {
+	if err := checkColumns(ctx, conn, v); err != nil {
+		return err
+	}
+	_, _, err := state.For(&m.outbox).CheckSettings(ctx, conn, v, m.wal != nil)
+	return err
 }
 
 // setPausedTopics replaces the paused topics. Publish reads them without a lock, so both must run

@@ -46,6 +46,7 @@ func (r *Relay) monitorPooled(ctx context.Context) {
 		r.partitions.tick(ctx)
 		topics.tick(ctx)
 		due = r.source.checkFitness(ctx, due)
+		r.source.checkResume(ctx)
 	}
 }
 

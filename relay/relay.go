@@ -7,7 +7,7 @@
 // published or to delete it.
 //
 // The exports are meant for outside programs, except Member, NewPool, CheckExisting, CheckLostSlot,
-// CheckPrefix and the methods Relay.CanPublish and Relay.Verification.
+// CheckPrefix, CheckResume and the methods Relay.CanPublish and Relay.Verification.
 package relay
 
 import (

@@ -44,6 +44,7 @@ type sources struct {
 	tables      *ownTables
 	gate        *shardGate
 	fitness     fitness
+	resume      resumeCheck
 	existing    ExistingRows
 	guarantee   delivery.Guarantee
 	log         *slog.Logger

@@ -44,10 +44,11 @@ func (f *fitness) sessionEnded(err error) {
 	f.disconnected.Store(errors.As(err, new(*pgconn.ConnectError)) || postgres.IsAuthenticationFailure(err))
 }
 
-// monitorFitness verifies the relay while it is a standby, until ctx is cancelled.
+// monitorFitness verifies the relay while it is a standby or paused, until ctx is cancelled.
 func (m *sources) monitorFitness(ctx context.Context) {
 	for due := time.Now(); ctx.Err() == nil; _ = postgres.Sleep(ctx, fitnessInterval) {
 		due = m.checkFitness(ctx, due)
+		m.checkResume(ctx)
 	}
 }
 
@@ -97,25 +98,31 @@ func (m *sources) verify(ctx context.Context, thorough bool) error {
 		m.member.Queries.CloseIdle() // an open connection does not show that another can be opened
 	}
 	return m.withConn(ctx, func(conn *pgx.Conn) error {
-		inspect := m.outbox.Inspect
-		if thorough && m.mode == WAL { // the other modes can poll
-			inspect = m.wal.Verify
-		}
-		v, err := inspect(ctx, conn)
-		if err != nil {
-			return err
-		}
-		if err := m.verifyState(ctx, conn); err != nil {
-			return err
-		}
-		if err := m.verifySettings(ctx, conn, v); err != nil {
-			return err
-		}
-		if err := m.verifyDeadLetters(ctx, conn, v); err != nil || !thorough {
-			return err
-		}
-		return m.outbox.DryRunOne(ctx, conn, v)
+		_, err := m.verifyOn(ctx, conn, thorough)
+		return err
 	})
+}
+
+// verifyOn is verify on the given connection. It also returns the description of the table.
+func (m *sources) verifyOn(ctx context.Context, conn *pgx.Conn, thorough bool) (table.Info, error) {
+	inspect := m.outbox.Inspect
+	if thorough && m.mode == WAL { // the other modes can poll
+		inspect = m.wal.Verify
+	}
+	v, err := inspect(ctx, conn)
+	if err != nil {
+		return v, err
+	}
+	if err := m.verifyState(ctx, conn); err != nil {
+		return v, err
+	}
+	if err := m.verifySettings(ctx, conn, v); err != nil {
+		return v, err
+	}
+	if err := m.verifyDeadLetters(ctx, conn, v); err != nil || !thorough {
+		return v, err
+	}
+	return v, m.outbox.DryRunOne(ctx, conn, v)
 }
 
 // verifyState checks the privileges on walrelay_state, if the settings cannot do without it. A

@@ -2,6 +2,7 @@ package relay
 
 import (
 	"context"
+	"slices"
 
 	"walrelay/internal/base/panics"
 	"walrelay/internal/engine/monitor"
@@ -11,6 +12,7 @@ import (
 func (r *Relay) Status() Status {
 	s := publicStatus(r.monitor.Status())
 	s.Shard = r.source.outbox.Shard.String()
+	s.ToDo = slices.Insert(s.ToDo, 0, r.source.resumeToDo()...) // before the advice to resume
 	if r.source.gate.closed.Load() != nil {
 		s.Phase = "waiting"
 	}

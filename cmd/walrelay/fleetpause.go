@@ -73,19 +73,33 @@ func (f *deadLetterFlags) pauseFleet(cmd *cobra.Command, topics []string) error 
 func (f *deadLetterFlags) resumeFleet(cmd *cobra.Command, topics []string) error {
 	ctx, out := cmd.Context(), cmd.OutOrStdout()
 	return f.withFleet(cmd, func(all *fleet.Fleet, line *replay.Line) error {
-		var stored []config.Pipeline
+		type found struct {
+			state.Pause
+			firstStart bool // the relay is resumed before it has published the table
+		}
+		var stored, firstStarts []config.Pipeline
 		pausedTopics := make(map[string]time.Time)
-		eachAdmin(ctx, f, all, all.Tables, func(b *deadletter.Admin) (state.Pause, error) {
-			before, err := b.Pause(ctx)
-			if err != nil || !isPaused(before, topics) {
+		eachAdmin(ctx, f, all, all.Tables, func(b *deadletter.Admin) (before found, err error) {
+			before.Pause, err = b.Pause(ctx)
+			if err != nil || !isPaused(before.Pause, topics) {
 				return before, err
 			}
+			before.firstStart = len(topics) == 0 && !b.HadLeader(ctx)
 			return before, b.SetPause(ctx, false, topics, 0)
-		}, func(p config.Pipeline, before state.Pause) {
+		}, func(p config.Pipeline, before found) {
 			maps.Copy(pausedTopics, before.Topics)
-			if isPaused(before, topics) {
+			if isPaused(before.Pause, topics) {
 				stored = append(stored, p)
 			}
+			if before.firstStart {
+				firstStarts = append(firstStarts, p)
+			}
+		})
+		// A relay that has refused a table meanwhile has left it as it was, so the check still applies.
+		check := func(p config.Pipeline) (string, error) { return resumeWarning(ctx, p.Config), nil }
+		fleet.Run(ctx, all, firstStarts, check, func(_ config.Pipeline, warning string) {
+			line.Clear()
+			fmt.Fprint(out, warning)
 		})
 		notPaused := all.Succeeded() - len(stored)
 		applied, note, err := f.awaitFleet(ctx, all, stored)

@@ -81,7 +81,8 @@ func resumeCommand() *cobra.Command {
 		Long: `Resumes the relay or individual topics. Rows committed during the pause are published in order. A
 topic's rows in the dead-letter table are published before new ones, and the command waits for them.
 
-Without --topic, paused topics stay paused.
+Without --topic, paused topics stay paused. If no relay has published the table yet, the command warns
+if RELAY_EXISTING_ROWS in its own environment would refuse the pending rows.
 
 With OUTBOX_TABLES it resumes all tables unless --pipeline names one, including those that were paused
 individually. A table that fails or does not answer is named, and the exit code is 1.`,
@@ -92,8 +93,8 @@ individually. A table that fails or does not answer is named, and the exit code 
 			if actsOnFleet(cmd.Context()) {
 				return f.resumeFleet(cmd, topics)
 			}
-			return f.withTable(cmd, func(ctx context.Context, b *deadletter.Admin, _ config.Config) error {
-				return f.resume(ctx, cmd.OutOrStdout(), b, topics)
+			return f.withTable(cmd, func(ctx context.Context, b *deadletter.Admin, cfg config.Config) error {
+				return f.resume(ctx, cmd.OutOrStdout(), b, cfg, topics)
 			})
 		},
 	}
@@ -178,7 +179,22 @@ func (f *deadLetterFlags) reportStored(w io.Writer, err error) error {
 	return err
 }
 
-func (f *deadLetterFlags) resume(ctx context.Context, w io.Writer, b *deadletter.Admin, topics []string) error {
+// resumeCheckTimeout keeps a locked outbox from delaying the command for long.
+const resumeCheckTimeout = 5 * time.Second
+
+// resumeWarning returns a line if a relay would refuse its first start, or else "". That does not prevent the
+// request, because the relay's settings may differ from the command's. Neither does a failed check.
+func resumeWarning(ctx context.Context, cfg config.Config) string {
+	ctx, done := context.WithTimeout(ctx, resumeCheckTimeout)
+	defer done()
+	refusal, refused := errors.AsType[*relay.FatalError](relay.CheckResume(ctx, cfg.RelayOptions()))
+	if !refused {
+		return ""
+	}
+	return "warning: a relay with these settings exits instead of publishing: " + printer.Escape(refusal.Error()) + "\n"
+}
+
+func (f *deadLetterFlags) resume(ctx context.Context, w io.Writer, b *deadletter.Admin, cfg config.Config, topics []string) error {
 	p, err := b.Pause(ctx)
 	if err != nil {
 		return err
@@ -187,6 +203,9 @@ func (f *deadLetterFlags) resume(ctx context.Context, w io.Writer, b *deadletter
 		if p.Since.IsZero() {
 			fmt.Fprintln(w, "the relay is not paused")
 		} else {
+			if !b.HadLeader(ctx) {
+				fmt.Fprint(w, resumeWarning(ctx, cfg))
+			}
 			err = b.SetPause(ctx, false, nil, f.wait)
 			if err != nil && !deadletter.IsUnanswered(err) {
 				return err

@@ -13,6 +13,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/leader"
+	"walrelay/internal/store/shard"
 	"walrelay/internal/store/state"
 )
 
@@ -149,6 +150,14 @@ func (b *Admin) await(ctx context.Context, limit time.Duration, cond func(state.
 // Pause returns the pause state.
 func (b *Admin) Pause(ctx context.Context) (state.Pause, error) {
 	return state.For(&b.outbox).ReadTablePause(ctx, b.conn, b.info)
+}
+
+// HadLeader reports whether a relay has published each shard of the table. It is false if the state is
+// unreadable, and does not wait for a lock on the outbox.
+func (b *Admin) HadLeader(ctx context.Context) bool {
+	stored := state.For(&b.outbox)
+	l, err := stored.ReadSharding(ctx, b.conn, b.info)
+	return err == nil && !slices.ContainsFunc(shard.All(l.Count), func(id shard.ID) bool { return !stored.Shard(id).HadLeader(ctx, b.conn, b.info) })
 }
 
 // SetPause pauses or resumes the topics, or the whole relay if topics is empty. It waits up to

@@ -47,15 +47,23 @@ func (o *Outbox) HasPublishedRows(ctx context.Context, conn *pgx.Conn, v Info) (
 	return found, nil
 }
 
+// CheckSkippable returns a *postgres.FatalError if the table has no column that SkipPending could set.
+func (o *Outbox) CheckSkippable(v Info) error {
+	if v.MarkSQL() != "" {
+		return nil
+	}
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("RELAY_EXISTING_ROWS=skip marks rows, and table %s has no column %q", o.Table, o.Columns.PublishedAt),
+		Remedy: "delete the rows to skip and unset RELAY_EXISTING_ROWS, or add the column",
+	}
+}
+
 // SkipPending marks all pending rows as published without publishing them. It reads their ids from
 // one snapshot on a second connection and updates them in batches, so rows that commit meanwhile
 // are not skipped, whatever their ids.
 func (o *Outbox) SkipPending(ctx context.Context, conn *pgx.Conn, v Info, log *slog.Logger) error {
-	if v.MarkSQL() == "" {
-		return &postgres.FatalError{
-			Reason: fmt.Sprintf("RELAY_EXISTING_ROWS=skip marks rows, and table %s has no column %q", o.Table, o.Columns.PublishedAt),
-			Remedy: "delete the rows to skip, or add the column",
-		}
+	if err := o.CheckSkippable(v); err != nil {
+		return err
 	}
 	reader, err := postgres.Connect(ctx, o.Database, 0)
 	if err != nil {

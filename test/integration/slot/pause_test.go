@@ -1,6 +1,8 @@
 package slot
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"walrelay/test/harness"
@@ -71,9 +73,43 @@ func TestAnotherWorkerIsNotDisturbed(t *testing.T) {
 			if touched := f.DB.Text(t, "SELECT count(*) FROM touched WHERE is_called"); touched != "0" {
 				t.Error("rows that wait were locked")
 			}
-			command("resume")
+			resumed := f.Walrelay(t, 0, "resume")
 			f.Settled(t)
 			r.Stop(t)
+			if strings.Contains(resumed, "warning") || strings.Contains(r.Log(), "would exit") {
+				t.Errorf("an exit was predicted:\n%s%s", resumed, r.Log())
+			}
+		})
+	}
+}
+
+func TestPausedRelayReportsWhyItWouldExit(t *testing.T) {
+	t.Parallel()
+	const backlog = `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
+		SELECT 'Order', 'a', 'created', '{}' FROM generate_series(1, 10001)`
+	for name, c := range map[string]struct{ settings, sql, remedy string }{
+		"backlog": {"RELAY_MODE=auto", backlog, "RELAY_EXISTING_ROWS=publish"},
+		"tenants": {"RELAY_MODE=polling OUTBOX_TABLES=public.outbox REPLICATION_SLOT= REPLICATION_PUBLICATION=", backlog, "RELAY_EXISTING_ROWS=publish"},
+		"shards": {"RELAY_SHARDS=2 RELAY_MODE=polling RELAY_AFTER_PUBLISH=delete RELAY_EXISTING_ROWS=skip",
+			"ALTER TABLE outbox DROP published_at", "add the column"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := fixture.New(t, fixture.Superuser())
+			for setting := range strings.FieldsSeq(c.settings) {
+				name, value, _ := strings.Cut(setting, "=")
+				f.Setenv(name, value)
+			}
+			f.DB.Exec(t, c.sql)
+			f.Walrelay(t, 0, "pause", "--wait", "0s")
+			b := f.Binary(t)
+			fixture.Await(t, "the relay warns", func() bool { return strings.Contains(b.Log(), "would exit after resume") })
+			fixture.Contains(t, b.Log(), c.remedy)
+			if name == "backlog" { // the others report a status for each pipeline
+				fixture.Contains(t, fmt.Sprint(b.Status(t).ToDo), "would exit after resume", c.remedy)
+			}
+			fixture.Contains(t, f.Walrelay(t, 0, "resume", "--wait", "0s"), "exits instead of publishing", c.remedy)
+			fixture.Await(t, "it fails as predicted", func() bool { return !b.Running() || strings.Contains(b.Log(), "pipeline failed") })
 		})
 	}
 }

@@ -1,0 +1,124 @@
+package relay
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/shard"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
+)
+
+// resumeCheckInterval applies while the result depends on the backlog, or is a refusal.
+const resumeCheckInterval = 10 * time.Second
+
+// resumeCheck is whether a paused relay would exit if it were resumed. It does not affect readiness,
+// because another publisher may yet shrink the backlog.
+type resumeCheck struct {
+	refusal atomic.Pointer[postgres.FatalError] // nil if none is known
+
+	// Only the goroutine that calls checkResume uses these.
+	due    time.Time
+	passed bool // nothing is refused, and the first start is over
+}
+
+// checkResume verifies a paused relay if that is due. It does not use the session's connection: waiting
+// there for a locked table would delay the answer to a request, and could cost the advisory lock.
+func (m *sources) checkResume(ctx context.Context) {
+	c := &m.resume
+	switch {
+	case m.isLeader(): // a session that publishes has passed the same checks
+		c.refusal.Store(nil)
+		c.due, c.passed = time.Now().Add(verifyInterval), true
+	case m.paused.Load() == nil, time.Now().Before(c.due), c.passed && !m.host.reverifies:
+	default:
+		c.passed = m.updateResume(ctx)
+		delay := resumeCheckInterval
+		if c.passed {
+			delay = verifyInterval
+		}
+		c.due = time.Now().Add(m.host.interval(delay, true))
+	}
+}
+
+// updateResume runs the checks of a standby, and those of the first start. It omits the dry run, which
+// could lock a row that another publisher is about to send.
+func (m *sources) updateResume(ctx context.Context) (passed bool) {
+	firstStart := false
+	err := m.withConn(ctx, func(conn *pgx.Conn) error {
+		v, err := m.verifyOn(ctx, conn, false)
+		if err == nil && m.current().mode == Polling { // a streaming session applies RELAY_EXISTING_ROWS before it pauses
+			firstStart, err = checkFirstStart(ctx, conn, &m.outbox, v, m.existing)
+		}
+		return err
+	})
+	refusal, refused := errors.AsType[*postgres.FatalError](err)
+	if err != nil && !refused { // the session reports connection failures
+		m.log.Debug("cannot check whether the relay could resume", "error", err)
+		return false
+	}
+	switch last := m.resume.refusal.Swap(refusal); {
+	case refused && (last == nil || last.Remedy != refusal.Remedy): // the reason can change with the backlog
+		m.log.Warn("this paused relay would exit after resume", "error", refusal)
+	case !refused && last != nil:
+		m.log.Info("this paused relay can be resumed again")
+	}
+	return !refused && !firstStart
+}
+
+// resumeToDo returns the refusal that awaits a paused relay, if any.
+func (m *sources) resumeToDo() []ToDo {
+	refusal := m.resume.refusal.Load()
+	if refusal == nil || m.paused.Load() == nil {
+		return nil
+	}
+	return []ToDo{{Text: "The relay would exit after resume: " + refusal.Reason, Command: cmp.Or(refusal.Remedy, m.outbox.Command("doctor"))}}
+}
+
+// checkFirstStart reports whether RELAY_EXISTING_ROWS has yet to be applied, and returns the error with
+// which that would fail now. It changes no row of the outbox.
+func checkFirstStart(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info, existing ExistingRows) (firstStart bool, err error) {
+	stored, why, err := state.For(o).ReadState(ctx, conn, v)
+	if err != nil || why != "" || stored.Phase != state.Unknown || o.AfterPublish == checkpoint.Keep {
+		return false, err
+	}
+	switch existing {
+	case AutoRows:
+		err = CheckExisting(ctx, conn, *o, v)
+	case SkipRows:
+		err = o.CheckSkippable(v)
+	}
+	return true, err
+}
+
+// CheckResume returns the *FatalError with which a relay with these options would refuse the rows that are
+// pending at its first start, in any shard. It needs no running relay, and changes no row of the outbox.
+func CheckResume(ctx context.Context, o Options) error {
+	for _, id := range shard.All(o.Relay.Shards) {
+		o.Shard = id.Index
+		outbox, slots, err := newOutbox(o)
+		if err != nil {
+			return err
+		}
+		err = outbox.WithConn(ctx, func(conn *pgx.Conn, v table.Info) error {
+			if o.Relay.Mode != Polling { // a first start that finds a slot streams from it
+				if w, err := slots.Status(ctx, conn); err != nil || w.Slot {
+					return err
+				}
+			}
+			_, err := checkFirstStart(ctx, conn, outbox, v, o.Relay.ExistingRows)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
