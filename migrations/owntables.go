@@ -65,7 +65,7 @@ func droppedNotes(m Step, before []Step) []string {
 		return []string{"if this table was dropped, start no relay with RELAY_EXISTING_ROWS=skip, which would apply again and discard the pending events"}
 	case m.Version == deadLetterVersion:
 		return []string{"if this table was dropped, the events that it held never reached Kafka: " +
-			"walrelay audit lists those still in the outbox, and walrelay replay --event-id publishes them"}
+			"walrelay audit lists those still in the outbox, and with RELAY_AFTER_PUBLISH=mark, walrelay replay --event-id publishes them"}
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package replication
 import (
 	"errors"
 	"log/slog"
+	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -34,6 +35,26 @@ func TestUndecodableRowNeedsAnOperatorIfRowsAreDeleted(t *testing.T) {
 		err := (&session{scope: scope, tracker: tracker, assembler: new(walsender.Assembler)}).streamError(&pgconn.PgError{Code: "22021"})
 		if errors.As(err, new(*postgres.ModeError)) != deletes || errors.As(err, new(*handover.Undecodable)) == deletes {
 			t.Errorf("with deletes=%v: %T: %v", deletes, err, err)
+		}
+	}
+}
+
+func TestEncodingRemedyFollowsTheSettings(t *testing.T) {
+	for name, c := range map[string]struct {
+		after    checkpoint.AfterPublish
+		hasState bool
+		want     string
+	}{
+		"mark":     {checkpoint.Mark, true, "the next relay publishes the pending rows"},
+		"delete":   {checkpoint.Delete, true, "the next relay publishes the pending rows"},
+		"keep":     {checkpoint.Keep, true, "walrelay slot recover"},
+		"no state": {checkpoint.Keep, false, "walrelay migrate up"},
+	} {
+		scope, tracker := markingScope(true)
+		scope.outbox.AfterPublish, scope.admission = c.after, delivery.Admission{HasState: c.hasState, WhyNoState: "run walrelay migrate up"}
+		err := (&session{scope: scope, tracker: tracker, assembler: new(walsender.Assembler)}).streamError(&pgconn.PgError{Code: "22P05"})
+		if text := err.Error(); !strings.Contains(text, c.want) || strings.Contains(text, "replay") || strings.Contains(text, "slot advance") != c.hasState {
+			t.Errorf("%s: %v", name, err)
 		}
 	}
 }

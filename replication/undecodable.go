@@ -35,10 +35,8 @@ func (x *session) streamError(err error) error {
 		return &postgres.ModeError{
 			Cause:  postgres.CauseEncoding,
 			Reason: fmt.Sprintf("slot %q holds a row with text that cannot be converted to UTF-8", x.outbox.Names.Slot()),
-			Remedy: fmt.Sprintf("%s --to %v skips its transaction and all other unpublished events before that LSN (%s): "+
-				"then find the skipped rows with %s, and publish them with %s",
-				x.outbox.Command("slot advance"), to, x.source.keeper.SkipCost(), x.outbox.Command("audit"), x.outbox.Command("replay")),
-			Err: err,
+			Remedy: x.encodingRemedy(to),
+			Err:    err,
 		}
 	case pg.Code == "42704" && recoverable: // the publication did not exist at that LSN
 		if to, maySkip := x.source.keeper.PublicationStart(); maySkip {
@@ -46,6 +44,22 @@ func (x *session) streamError(err error) error {
 		}
 	}
 	return &delivery.StreamError{Err: err}
+}
+
+// encodingRemedy tells the operator how to get past text that cannot be converted, and how the rows
+// before to are then published.
+func (x *session) encodingRemedy(to pglogrepl.LSN) string {
+	if !x.admission.HasState {
+		return "the rows of a skipped transaction cannot be recovered without walrelay_state, so fix this and start the relay again: " + x.admission.WhyNoState
+	}
+	skip := fmt.Sprintf("stop the relays and run %s --to %v to skip its transaction and all other unpublished events before that LSN (%s)",
+		x.outbox.Command("slot advance"), to, x.source.keeper.SkipCost())
+	if x.source.settles() && !x.shared.LeavingKeep() {
+		return skip + "; the next relay publishes the pending rows from the table"
+	}
+	// The command reads the rows, and would fail at the same text.
+	return skip + "; then correct or delete the row in the table, and run " + x.outbox.Command("slot recover") +
+		" (docs/operate/slot.md#wal-that-cannot-be-decoded)"
 }
 
 // drainBefore publishes and settles the events before the undecodable WAL. Only if that succeeds

@@ -295,7 +295,8 @@ func (k *Planner) Advance(ctx context.Context, to pglogrepl.LSN) (p Plan, err er
 	case s.Database != k.Info.Database:
 		return p, fmt.Errorf("slot %q belongs to database %q: use that database in DATABASE_URL", k.Slot, s.Database)
 	case to < s.Confirmed:
-		return p, fmt.Errorf("slot %q is already at %v and cannot move backwards: to publish events again, use walrelay replay", k.Slot, s.Confirmed)
+		return p, fmt.Errorf("slot %q is already at %v and cannot move backwards: "+
+			"with RELAY_AFTER_PUBLISH=mark, walrelay replay publishes events again", k.Slot, s.Confirmed)
 	case to > end:
 		return p, fmt.Errorf("the WAL ends at %v, before %v", end, to)
 	}

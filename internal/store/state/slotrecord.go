@@ -63,7 +63,7 @@ func (g Gap) Remedy(p table.Program) string {
 	if g.WALOnly {
 		return "with RELAY_AFTER_PUBLISH=keep, stop the relays and run " + p.Command("slot recover") +
 			" (docs/advanced/without-marks.md#recovery-with-keep); " +
-			"otherwise find unpublished rows with " + p.Command("audit") + " and publish them with " + p.Command("replay") + "; " +
+			"with mark, find missing events with " + p.Command("audit") + " and publish them with " + p.Command("replay") + "; " +
 			"the application must resend logical messages, and events whose rows it deleted"
 	}
 	return "none, unless the application deletes rows before they are published: pending rows are published from the table"
