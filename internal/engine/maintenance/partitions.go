@@ -112,13 +112,32 @@ WHERE i.inhparent = $1 AND NOT i.inhdetachpending AND c.relkind = 'r'`, l.oid)
 // check before a drop must see every row, so it also turns off row security and selects READ
 // COMMITTED, which sees commits made while waiting for the lock.
 func (p *partitions) assumeOwner(ctx context.Context, conn *pgx.Conn, l *layout) error {
-	owner, user := postgres.Ident(l.owner), p.outbox.Database.User
 	_, err := postgres.QuerySimple(ctx, conn.PgConn(), "/* walrelay:owner */ SET default_transaction_isolation = 'read committed'; SET row_security = off; SET "+
-		"enable_seqscan = off; SET jit = off; SET ROLE "+owner)
+		"enable_seqscan = off; SET jit = off; SET ROLE "+postgres.Ident(l.owner))
+	return p.explainOwnerError(err, l)
+}
+
+// CheckOwner returns a *postgres.FatalError if the outbox has daily partitions, and the role of conn cannot
+// act as their owner. Retention needs no ownership for any other table. It leaves the session unchanged.
+func CheckOwner(ctx context.Context, conn *pgx.Conn, o table.Outbox) error {
+	p := &partitions{outbox: o}
+	l, err := p.read(ctx, conn)
+	if l == nil {
+		return err
+	}
+	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
+		_, err := tx.Exec(ctx, "SET LOCAL ROLE "+postgres.Ident(l.owner))
+		return p.explainOwnerError(err, l)
+	})
+}
+
+// explainOwnerError adds the fix if SET ROLE was denied. It returns other errors, and nil, unchanged.
+func (p *partitions) explainOwnerError(err error, l *layout) error {
 	if !postgres.IsPermissionDenied(err) {
 		return err
 	}
-	remedy := fmt.Sprintf("GRANT %s TO %s", owner, postgres.Ident(user))
+	user := p.outbox.Database.User
+	remedy := fmt.Sprintf("GRANT %s TO %s", postgres.Ident(l.owner), postgres.Ident(user))
 	if l.superuser {
 		remedy = fmt.Sprintf("its owner is a superuser, so give the table and each partition to another role (ALTER TABLE %s OWNER TO …) "+
 			"that may CREATE in schema %s, and grant that one to %s",

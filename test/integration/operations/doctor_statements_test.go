@@ -120,6 +120,21 @@ func TestPrintedStatementsEndTheirFinding(t *testing.T) {
 	}
 }
 
+func TestDoctorDoesNotAdviseMembershipInASuperuser(t *testing.T) {
+	t.Parallel()
+	c := cure{partitioned: true, env: []string{"OUTBOX_RETENTION=24h"}, sql: "GRANT DELETE ON outbox TO {role}", check: "retention"}
+	f := c.prepare(t)
+	if found := c.findings(t, f); len(found) != 1 || len(found[0].Fix) != 1 || !strings.Contains(found[0].Fix[0].Text, "its owner is a superuser") {
+		t.Errorf("with daily partitions: %+v", found)
+	}
+	// The relay leaves partitions with other names alone, and deletes their rows individually.
+	f.DB.Exec(t, `DO $$ DECLARE name text; BEGIN FOR name IN SELECT inhrelid::regclass FROM pg_inherits WHERE inhparent = 'outbox'::regclass LOOP
+		EXECUTE format('ALTER TABLE %s RENAME TO own_%1$s', name); END LOOP; END $$`)
+	if found := c.findings(t, f); len(found) != 0 {
+		t.Errorf("with other partitions: %+v", found)
+	}
+}
+
 // prepare returns a deployment that has the problem, and in which doctor uses the relay's role.
 func (c cure) prepare(t *testing.T) *fixture.Fixture {
 	var opts []fixture.Option

@@ -12,6 +12,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/maintenance"
 	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/leader"
 	"walrelay/internal/store/state"
@@ -193,12 +194,17 @@ func (d *database) retention(ctx context.Context) {
 	if d.cfg.Relay.Retention == 0 {
 		return
 	}
-	var deletes, owns bool
-	var owner string
-	err := d.conn.QueryRow(ctx, "SELECT has_table_privilege(oid, 'DELETE'), pg_has_role(relowner, 'MEMBER'), relowner::regrole::text FROM pg_class WHERE oid = $1",
-		d.server.TableOID).Scan(&deletes, &owns, &owner)
+	var deletes bool
+	err := d.conn.QueryRow(ctx, "SELECT has_table_privilege($1::oid, 'DELETE')", d.server.TableOID).Scan(&deletes)
+	if err == nil && deletes && d.server.HasPublishedAt && d.server.Kind == "p" {
+		err = maintenance.CheckOwner(ctx, d.conn, d.outbox)
+	}
 	user := ident(d.outbox.Database.User)
 	switch {
+	case postgres.IsPermissionDenied(err):
+		_, fix := explain(err)
+		d.warn(check, fmt.Sprintf("creating and dropping partitions of %s requires ownership, but role %q is not a member of the owning role",
+			d.outbox.Table, d.outbox.Database.User), fix...)
 	case err != nil:
 		d.warn(check, err.Error())
 	case !deletes:
@@ -207,9 +213,6 @@ func (d *database) retention(ctx context.Context) {
 	case !d.server.HasPublishedAt:
 		d.warn(check, fmt.Sprintf("table %s has no publication time column %q, so retention deletes nothing", d.outbox.Table, d.outbox.Columns.PublishedAt),
 			set("OUTBOX_COLUMN_PUBLISHED_AT=…"))
-	case d.server.Kind == "p" && !owns:
-		d.warn(check, fmt.Sprintf("creating and dropping partitions of %s requires ownership, but role %q is not a member of the owning role",
-			d.outbox.Table, d.outbox.Database.User), sql("GRANT %s TO %s", owner, user))
 	default:
 		d.ok(check, "the role can delete rows older than %v", d.cfg.Relay.Retention)
 	}
