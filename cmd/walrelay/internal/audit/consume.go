@@ -5,15 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/internal/format/identity"
 )
-
-// idleTimeout is how long the audit waits for more records, or for an open transaction to end.
-const idleTimeout = 30 * time.Second
 
 type topicPartition struct {
 	topic  string
@@ -112,29 +108,4 @@ func (p *pass) addRecord(part *partition, r *kgo.Record) error {
 	entry.replayed = string(identity.Header(r, identity.ReplayedHeader)) == "true"
 	entry.ambiguous = id.Source == nil && !identity.Global(id.ID)
 	return p.records.add(fingerprint, entry)
-}
-
-// explainIdle accounts for partitions that delivered nothing before their end offset. Either an open
-// transaction hides the remaining records, or compaction has removed them.
-func (c *consumer) explainIdle(ctx context.Context, unread map[topicPartition]*partition) error {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	stableOffsets, err := c.admin.ListCommittedOffsets(ctx, c.names...)
-	if err != nil {
-		return fmt.Errorf("list last stable offsets: %w", err)
-	}
-	for at, part := range unread {
-		switch stable := stableOffsets[at.topic][at.number]; {
-		case stable.Err != nil:
-			return fmt.Errorf("topic %s, partition %d: %w", at.topic, at.number, stable.Err)
-		case stable.Offset < part.end:
-			part.blocked = true
-		case c.pass.topics[part.topic].policy.compacts:
-			part.gaps = true
-		default:
-			return fmt.Errorf("read topic %s, partition %d: no records for %v at offset %d of %d: check the brokers and retry",
-				at.topic, at.number, idleTimeout, part.next, part.end)
-		}
-	}
-	return nil
 }

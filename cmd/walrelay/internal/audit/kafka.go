@@ -66,7 +66,7 @@ func (p *pass) readKafka(ctx context.Context) error {
 		err = c.readLogStarts(ctx) // retention may have deleted records in the meantime
 	}
 	if err != nil {
-		return c.explain(err)
+		return explainDenial(err) // the brokers have answered, so the connection settings are right
 	}
 	return p.records.finish()
 }
@@ -120,11 +120,15 @@ func (p *pass) connect() (*consumer, error) {
 
 // explain appends the fix to a Kafka error, if one is known.
 func (c *consumer) explain(err error) error {
+	if fix, _ := c.pass.audit.o.Kafka.Explain(err); fix != "" && !errors.Is(err, kerr.TopicAuthorizationFailed) {
+		return fmt.Errorf("%w: %s", err, fix)
+	}
+	return explainDenial(err)
+}
+
+func explainDenial(err error) error {
 	if errors.Is(err, kerr.TopicAuthorizationFailed) {
 		return fmt.Errorf("%w: grant the Kafka user Read, Describe and DescribeConfigs on the topics", err)
-	}
-	if fix, _ := c.pass.audit.o.Kafka.Explain(err); fix != "" {
-		return fmt.Errorf("%w: %s", err, fix)
 	}
 	return err
 }
