@@ -14,7 +14,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/audit"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/cmd/walrelay/internal/replay"
@@ -133,7 +132,7 @@ func runAudit(cmd *cobra.Command, o audit.Options, eventID string, output auditO
 		err = printIndentedJSON(cmd.OutOrStdout(), report)
 	} else {
 		republish := program(cmd.Context()) + " replay --event-id ID,…"
-		if cfg.Relay.AfterPublish == checkpoint.Keep { // replay refuses keep
+		if report.Keeps { // replay sends only marked rows
 			republish = "after a gap, " + program(cmd.Context()) + " slot recover; see docs/advanced/without-marks.md#recovery-with-keep"
 		}
 		printAudit(cmd.OutOrStdout(), report, republish)

@@ -42,6 +42,7 @@ type audit struct {
 	format identity.Format
 	source []byte // this outbox's identity.SourceHeader; nil if its records have none
 	report Report
+	marks  marks // read with the table
 
 	reencoder *reencoder     // nil unless values from a schema registry are compared
 	only      *selectedEvent // nil audits the time range
@@ -79,6 +80,11 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 		a.report.UnauditedPrefix = prefix
 		a.report.limit("logical messages with prefix %q have no row and are not audited: a lost one would not be detected", prefix)
 	}
+	if !a.rangeIsCreatedAt() && !a.marks.since.Before(o.Since) {
+		a.report.limit("rows that were marked until %s are not audited: their %s does not tell when they were sent",
+			a.marks.since.UTC().Format(time.RFC3339), a.report.RangeColumn)
+	}
+	a.report.Keeps = a.marks.keeps
 	a.report.finish()
 	a.report.limit("rows that were deleted from the table are not audited")
 	return &a.report, nil

@@ -47,6 +47,7 @@ type Event struct {
 	Error     string     `json:"error,omitempty"`      // why it was dead-lettered
 	Request   string     `json:"request,omitempty"`    // retry or discard, until a relay applies it
 	Notes     []string   `json:"notes,omitempty"`
+	Keeps     bool       `json:"-"` // the table is published with RELAY_AFTER_PUBLISH=keep
 }
 
 // EventOptions select one event. The time range of Options is ignored.
@@ -76,7 +77,11 @@ func Find(ctx context.Context, o EventOptions) (*Event, error) {
 		return nil, err
 	}
 	defer t.Close()
-	f := &finder{audit: a, options: o, table: t, event: Event{Table: a.outbox.Table.String(), EventID: o.EventID}}
+	a.marks, err = a.readMarks(ctx, t)
+	if err != nil {
+		return nil, err
+	}
+	f := &finder{audit: a, options: o, table: t, event: Event{Table: a.outbox.Table.String(), EventID: o.EventID, Keeps: a.marks.keeps}}
 	return &f.event, f.run(ctx)
 }
 
@@ -107,7 +112,7 @@ func (f *finder) run(ctx context.Context) error {
 		return err
 	}
 	unpublished, err := f.readDeadLetter(ctx)
-	switch keeps := f.options.AfterPublish == checkpoint.Keep; {
+	switch {
 	case err != nil || unpublished:
 		return err
 	case row.count == 0:
@@ -117,11 +122,11 @@ func (f *finder) run(ctx context.Context) error {
 		}
 	case row.discarded:
 		f.event.State = Discarded
-	case keeps && row.pending:
+	case f.audit.marks.keeps && (row.pending || row.published):
 		return f.searchKept(ctx, where)
 	case row.pending:
 		f.event.State = Pending
-	case row.published && !keeps:
+	case row.published:
 		return f.search(ctx, where)
 	default:
 		f.event.State = Excluded
@@ -134,12 +139,10 @@ func (f *finder) note(format string, args ...any) {
 }
 
 func (f *finder) readRow(ctx context.Context, where string) (row eventRow, err error) {
-	t, published, discarded := f.table, "false", "false"
-	if f.options.AfterPublish == checkpoint.Mark {
-		published, err = t.MarkedRows(ctx)
-		if err != nil {
-			return row, err
-		}
+	t, discarded := f.table, "false"
+	published, err := f.audit.markedRows(ctx, t)
+	if err != nil {
+		return row, err
 	}
 	if t.Server.HasPublishedAt {
 		discarded = "t." + reader.Ident(t.Outbox.Columns.PublishedAt) + " = " + deadletter.DiscardedAt
@@ -152,7 +155,7 @@ select count(*) over (), t.%[1]s::text, %[2]s, (%[3]s) is true, (%[4]s) is true,
 	if errors.Is(err, pgx.ErrNoRows) {
 		return row, nil
 	}
-	if micros != 0 && micros != reader.NoTime {
+	if micros != 0 && micros != reader.NoTime && (t.Time == t.Outbox.Columns.CreatedAt || f.audit.marks.dates(micros)) {
 		f.event.At = time.UnixMicro(micros).UTC()
 	}
 	if row.count > 1 {

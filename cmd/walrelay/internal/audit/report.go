@@ -13,6 +13,7 @@ type Report struct {
 	Since       time.Time `json:"since"`
 	Until       time.Time `json:"until"`
 	RangeColumn string    `json:"range_column"`
+	Keeps       bool      `json:"-"` // the table is published with RELAY_AFTER_PUBLISH=keep
 
 	Unverified int64 `json:"unverified"` // Unknown + Unroutable + Repartitioned
 	Counts

@@ -26,6 +26,10 @@ func (p *pass) readTable(ctx context.Context) error {
 		return err
 	}
 	defer t.Close()
+	p.audit.marks, err = p.audit.readMarks(ctx, t)
+	if err != nil {
+		return err
+	}
 	selection, err := p.audit.selectRows(ctx, t)
 	if err != nil {
 		return err
@@ -64,29 +68,42 @@ func (a *audit) selectRows(ctx context.Context, t *reader.Reader) (sel reader.Se
 		err = a.absent.selectCandidates(ctx, t, &sel)
 		return sel, err
 	}
-	if t.Time == "" {
+	since, hasCreatedAt := a.o.Since, t.Time == t.Outbox.Columns.CreatedAt
+	if t.Time == "" || !hasCreatedAt && a.marks.keeps {
 		return sel, t.NoTimeColumnError()
 	}
+	if !hasCreatedAt && !a.marks.since.Before(since) {
+		since = a.marks.since.Add(time.Microsecond)
+	}
 	at := "t." + reader.Ident(t.Time)
-	sel.Where = fmt.Sprintf("%s >= %s and %s < %s", at, t.TimeLiteral(a.o.Since), at, t.TimeLiteral(a.o.Until))
+	sel.Where = fmt.Sprintf("%s >= %s and %s < %s", at, t.TimeLiteral(since), at, t.TimeLiteral(a.o.Until))
 	ctx, cancel := postgres.WithTimeout(ctx)
 	defer cancel()
-	switch a.o.AfterPublish {
-	case checkpoint.Delete:
+	switch {
+	case a.marks.keeps:
+		sel.Published, err = a.keptRows(ctx, t)
+	case a.o.AfterPublish == checkpoint.Delete:
 		err = &postgres.FatalError{
 			Reason: "RELAY_AFTER_PUBLISH=delete removes published rows, so there is nothing to compare with Kafka",
 			Remedy: "set RELAY_AFTER_PUBLISH=mark to audit future events within OUTBOX_RETENTION",
-		}
-	case checkpoint.Keep:
-		var before time.Time
-		before, err = publishedBefore(ctx, t)
-		if err == nil {
-			sel.Published, err = t.ExceptDeadLetters(ctx, "("+t.Outbox.PendingSQL(t.Server)+")", at+" < "+t.TimeLiteral(before))
 		}
 	default:
 		sel.Published, err = t.PublishedRows(ctx)
 	}
 	return sel, err
+}
+
+// keptRows returns the SQL condition that row t counts as published with RELAY_AFTER_PUBLISH=keep.
+func (a *audit) keptRows(ctx context.Context, t *reader.Reader) (string, error) {
+	before, err := publishedBefore(ctx, t)
+	if err != nil {
+		return "", err
+	}
+	marked, err := a.markedRows(ctx, t)
+	if err != nil {
+		return "", err
+	}
+	return t.ExceptDeadLetters(ctx, fmt.Sprintf("((%s) or (%s))", t.Outbox.PendingSQL(t.Server), marked), "t."+reader.Ident(t.Time)+" < "+t.TimeLiteral(before))
 }
 
 // tableScan routes rows as the relay does, reusing its buffers.
@@ -112,6 +129,12 @@ func (s *tableScan) showProgress(rows int) {
 }
 
 func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
+	if !s.pass.audit.marks.dates(row.PublishedAt) {
+		row.PublishedAt = reader.NoTime
+		if !s.pass.audit.rangeIsCreatedAt() {
+			row.At = reader.NoTime
+		}
+	}
 	if absent := s.pass.audit.absent; absent != nil {
 		absent.oldest = min(absent.oldest, row.At)
 	}

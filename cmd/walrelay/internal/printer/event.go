@@ -45,7 +45,7 @@ func Event(w io.Writer, e *audit.Event, program string, after checkpoint.AfterPu
 
 func eventState(e *audit.Event, program string, after checkpoint.AfterPublish) (state, action string) {
 	republish := program + " replay --event-id " + ShellWord(e.EventID)
-	if after == checkpoint.Keep { // replay refuses keep
+	if e.Keeps { // replay sends only marked rows
 		republish = "after a gap, " + program + " slot recover; see docs/advanced/without-marks.md#recovery-with-keep"
 	}
 	switch e.State {

@@ -1,0 +1,78 @@
+package audit
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/cmd/walrelay/internal/reader"
+	"walrelay/internal/conn/postgres"
+	tableshard "walrelay/internal/store/shard"
+	"walrelay/internal/store/state"
+)
+
+// marks describes what the table shows about the publication of its rows.
+type marks struct {
+	keeps bool      // published rows can look pending
+	since time.Time // only a later published_at tells when its row was sent
+}
+
+// decideMarks takes the audit's own setting, and those of the last leader of each shard, which are zero if unknown.
+func decideMarks(own checkpoint.AfterPublish, stored []state.Settings, hasPublishedAt bool) (m marks) {
+	for _, s := range stored {
+		showsMarks := s.AfterPublish == string(checkpoint.Mark) && hasPublishedAt
+		m.keeps = m.keeps || s.Keeps() || own == checkpoint.Keep && !showsMarks
+		if s.Since.After(m.since) {
+			m.since = s.Since
+		}
+	}
+	return m
+}
+
+// dates reports whether a published_at, in Unix microseconds, tells when its row was sent.
+func (m marks) dates(publishedAt int64) bool { return !m.keeps && publishedAt > m.since.UnixMicro() }
+
+func (a *audit) readMarks(ctx context.Context, t *reader.Reader) (marks, error) {
+	states := state.For(t.Outbox)
+	sharding, err := states.ReadSharding(ctx, t.Conn, t.Server)
+	if err != nil {
+		return marks{}, err
+	}
+	var stored []state.Settings
+	for _, id := range tableshard.All(sharding.Count) {
+		s, err := states.Shard(id).ReadSettings(ctx, t.Conn, t.Server)
+		if err != nil && !postgres.IsUnreadable(err) && !postgres.HasCode(err, "22P02") { // the relay ignores invalid JSON too
+			return marks{}, err
+		}
+		stored = append(stored, s)
+	}
+	m := decideMarks(a.o.AfterPublish, stored, t.Server.HasPublishedAt)
+	if m.keeps || !t.Server.HasPublishedAt {
+		return m, nil
+	}
+	// A column that was added with a default, as by migrate mark of release d74ce694, has that value in all older rows.
+	var added *time.Time
+	err = postgres.Query(ctx, t.Conn, `/* walrelay:marks-default */
+SELECT max((attmissingval::text::timestamptz[])[1]) FROM pg_attribute
+WHERE (attrelid = $1::oid OR attrelid IN (SELECT relid FROM pg_partition_tree($1::oid::regclass)))
+  AND attname = $2 AND atthasmissing AND atttypid = 'timestamptz'::regtype AND attmissingval::text NOT LIKE '%infinity%'`,
+		t.Server.TableOID, t.Outbox.Columns.PublishedAt).Scan(&added)
+	if err != nil {
+		return m, fmt.Errorf("read the default of column %q: %w", t.Outbox.Columns.PublishedAt, err)
+	}
+	if added != nil && added.After(m.since) && added.Before(time.Now()) {
+		m.since = *added
+	}
+	return m, nil
+}
+
+// markedRows returns the SQL condition that row t counts as published although it is not pending. With keep as
+// the audit's own setting, a mark excludes a row, unless the relay is known to mark.
+func (a *audit) markedRows(ctx context.Context, t *reader.Reader) (string, error) {
+	canShow := t.Server.HasPublishedAt || t.Outbox.Published != ""
+	if a.o.AfterPublish == checkpoint.Delete || a.marks.keeps && (a.o.AfterPublish == checkpoint.Keep || !canShow) {
+		return "false", nil
+	}
+	return t.MarkedRows(ctx)
+}
