@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
+	"strings"
 	"sync/atomic"
 
 	"github.com/spf13/cobra"
@@ -24,6 +24,7 @@ import (
 
 func slotRecoverCommand() *cobra.Command {
 	r := &slotRecovery{}
+	var undecided []string
 	r.cmd = &cobra.Command{
 		Use:   "recover",
 		Short: "Find the rows that a gap has missed with RELAY_AFTER_PUBLISH=keep",
@@ -36,29 +37,33 @@ but after any newer events that are already on Kafka. The command changes neithe
 nor Kafka. If it is interrupted, run it again.
 
 A row is undecided if it is not on Kafka but may have been published, for example because the topic's
-retention has passed. The command then reports why, and requires --undecided.
+retention has passed. The command then reports such rows in groups, and requires --undecided. An
+action applies to one group, as in expired=skip, or to all groups that are not named. The groups are
+old, expired, compacted, changed and unsent.
 
 The Kafka user needs Read, Describe and DescribeConfigs on the topics. A large recovery uses about
 300 bytes per event in TMPDIR. With RELAY_SHARDS, it recovers every shard that has a gap.`,
 		Example: `  walrelay slot recover
-  walrelay slot recover --yes --undecided publish`,
+  walrelay slot recover --yes --undecided publish
+  walrelay slot recover --undecided expired=skip,unsent=publish`,
 		Args: noArgs,
-		RunE: func(*cobra.Command, []string) error {
-			if r.undecided != "" && r.undecided != "publish" && r.undecided != "skip" {
-				return &usageError{errors.New("--undecided must be publish or skip")}
+		RunE: func(*cobra.Command, []string) (err error) {
+			r.actions, err = parseUndecided(undecided)
+			if err != nil {
+				return &usageError{err}
 			}
 			return r.run()
 		},
 	}
 	r.cmd.Flags().BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
-	r.cmd.Flags().StringVar(&r.undecided, "undecided", "", "the `action` for undecided rows: publish risks duplicates, and skip risks losing events")
+	r.cmd.Flags().StringSliceVar(&undecided, "undecided", nil, "the `[group=]action` for undecided rows: publish risks duplicates, and skip risks losing events")
 	return r.cmd
 }
 
 type slotRecovery struct {
-	cmd       *cobra.Command
-	yes       bool
-	undecided string
+	cmd     *cobra.Command
+	yes     bool
+	actions undecidedActions
 }
 
 func (r *slotRecovery) run() error {
@@ -100,39 +105,43 @@ func (r *slotRecovery) recover(ctx context.Context, name string, o audit.Options
 	defer func() { absent.Close() }()
 	return handover.Recovery{
 		Slots: slots,
-		Compare: func(ctx context.Context, c handover.Candidates) (handover.Absent, error) {
+		Compare: func(ctx context.Context, c handover.Candidates) error {
 			found, err := audit.FindAbsent(ctx, o, c)
-			if err != nil {
-				return handover.Absent{}, err
+			if err == nil {
+				absent = found
 			}
-			absent = found
-			return handover.Absent{Missing: followedIDs{&found.Missing, o.Line}, Undecided: followedIDs{&found.Undecided, o.Line}}, nil
+			return err
 		},
-		Decide: func(g state.Gap, _ handover.Absent) (bool, error) {
-			printAbsent(r.cmd.ErrOrStderr(), name, g, absent)
-			return r.undecided == "publish", r.confirm(absent)
+		Decide: func(g state.Gap) (handover.Decision, error) {
+			printAbsent(r.cmd.ErrOrStderr(), name, g, absent, r.actions)
+			return r.decide(absent, o.Line)
 		},
 	}.Run(ctx)
 }
 
-func (r *slotRecovery) confirm(absent *audit.Absent) error {
+func (r *slotRecovery) decide(absent *audit.Absent, line *replay.Line) (d handover.Decision, err error) {
+	d.Publish = []handover.IDs{followedIDs{&absent.Missing, line}}
+	var open []string
+	for _, group := range audit.Groups() {
+		switch ids := (followedIDs{&absent.Undecided[group].IDList, line}); {
+		case ids.Len() == 0:
+		case r.actions[group] == publishUndecided:
+			d.Publish = append(d.Publish, ids)
+		case r.actions[group] == skipUndecided:
+			d.Skip = append(d.Skip, ids)
+		default:
+			open = append(open, group.String()+"=ACTION")
+		}
+	}
 	switch {
-	case absent.Undecided.Len() > 0 && r.undecided == "":
-		return errors.New("some rows are undecided, so the gap is not recovered: repeat this command with --undecided publish, " +
-			"which may publish events again, or with --undecided skip, which gives up those that the slot does not hold")
+	case len(open) > 0:
+		return d, fmt.Errorf("some rows are undecided, so the gap is not recovered: repeat this command, and add --undecided %s, "+
+			"where ACTION is publish, which may publish events again, or skip, which gives up those that the slot does not hold; "+
+			"--undecided publish and --undecided skip decide for all groups", strings.Join(open, ","))
 	case r.yes:
-		return nil
+		return d, nil
 	}
-	return confirmSlotChange(r.cmd)
-}
-
-func printAbsent(w io.Writer, name string, g state.Gap, a *audit.Absent) {
-	fmt.Fprintf(w, "%s has a gap (%s). Of the rows that it may have missed:\n\n", name, g.Cause)
-	fmt.Fprintf(w, "%12d  on Kafka\n%12d  missing, and to be published\n%12d  undecided\n", a.Found, a.Missing.Len(), a.Undecided.Len())
-	for _, reason := range a.Reasons {
-		fmt.Fprintf(w, "%14s%s\n", "", printer.Escape(reason))
-	}
-	fmt.Fprintln(w, "\nThe application must resend the logical messages of the gap, and the events whose rows it has deleted.")
+	return d, confirmSlotChange(r.cmd)
 }
 
 // followedIDs shows the progress of storing a list.

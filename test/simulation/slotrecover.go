@@ -71,19 +71,20 @@ func (w *world) recoverSlot(ctx context.Context, p *process) {
 	slots := setup.Slots(source)
 	slots.Failover, slots.Log = o.Replication.Failover, o.Log
 	var pending []outbox.EventID
+	var absent rowIDs
 	began := time.Now()
 	listed, err := handover.Recovery{
 		Slots: slots,
-		Compare: func(ctx context.Context, c handover.Candidates) (absent handover.Absent, err error) {
+		Compare: func(ctx context.Context, c handover.Candidates) (err error) {
 			absent, pending, err = w.findAbsent(ctx, c, state.For(source).Name())
-			return absent, err
+			return err
 		},
-		Decide: func(state.Gap, handover.Absent) (bool, error) {
+		Decide: func(state.Gap) (handover.Decision, error) {
 			if disturb.DropSlot {
 				w.openGap(0)
 				w.pg.DropSlot(slots.Names.Slot())
 			}
-			return true, nil
+			return handover.Decision{Publish: []handover.IDs{absent}}, nil
 		},
 	}.Run(ctx)
 	w.log.add(fmt.Appendf(nil, "t=%.3fs walrelay slot recover ended after %d writes: %d rows, %v\n",
@@ -96,18 +97,17 @@ func (w *world) recoverSlot(ctx context.Context, p *process) {
 }
 
 // findAbsent stands in for the audit. It also returns the events of all pending rows, however old.
-func (w *world) findAbsent(ctx context.Context, c handover.Candidates, name string) (_ handover.Absent, pending []outbox.EventID, err error) {
+func (w *world) findAbsent(ctx context.Context, c handover.Candidates, name string) (absent rowIDs, pending []outbox.EventID, err error) {
 	onKafka := make(map[outbox.EventID]bool)
 	if w.ledger.inDoubt() {
 		records, err := w.read(30 * time.Second)
 		if err != nil {
-			return handover.Absent{}, nil, err
+			return nil, nil, err
 		}
 		for _, r := range records {
 			onKafka[eventOf(r)] = true
 		}
 	}
-	var absent rowIDs
 	var id string
 	var event [16]byte
 	var xid uint64
@@ -119,10 +119,7 @@ func (w *world) findAbsent(ctx context.Context, c handover.Candidates, name stri
 		}
 		return nil
 	})
-	if c.Horizon.XID == 0 {
-		return handover.Absent{Missing: rowIDs{}, Undecided: absent}, pending, err
-	}
-	return handover.Absent{Missing: absent, Undecided: rowIDs{}}, pending, err
+	return absent, pending, err
 }
 
 // mustBeRecovered reports whether the event's row was pending during a recovery that no failover has undone.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -36,22 +37,22 @@ type Recovery struct {
 	Slots *slot.Manager // its Outbox, Names, Failover and Log are used
 
 	// Compare searches Kafka for the candidates.
-	Compare func(context.Context, Candidates) (Absent, error)
-	// Decide is called before the list is stored. An error cancels the recovery.
-	Decide func(state.Gap, Absent) (publishUndecided bool, err error)
+	Compare func(context.Context, Candidates) error
+	// Decide is called after Compare, once the snapshot is released. An error cancels the recovery.
+	Decide func(state.Gap) (Decision, error)
 }
 
 // Candidates are the rows that a gap may have missed: those that are pending, have no waiting or discarded
 // dead letter, and are not older than Horizon.
 type Candidates struct {
 	Conn    *pgx.Conn     // in the read-only transaction of snapshot S
-	Horizon state.Horizon // if it is unknown, an absent row may have been skipped at the first start
+	Horizon state.Horizon // without an XID, rows of any age are candidates
 }
 
-// Absent holds the candidates that were not found on Kafka.
-type Absent struct {
-	Missing   IDs // they were never published
-	Undecided IDs // they may have been published, or skipped on purpose
+// Decision divides the candidates that were not found on Kafka.
+type Decision struct {
+	Publish []IDs
+	Skip    []IDs // those that the slot holds are published nevertheless
 }
 
 // IDs is a list of row ids, which can be larger than memory.
@@ -231,7 +232,7 @@ func (x *recovery) secureSlot(ctx context.Context) (err error) {
 	}
 	s.record.Slot, s.record.Confirmed = s.outbox.Names.Slot(), max(s.confirmed, s.record.Confirmed)
 	if s.stored.Moved { // the rows have other transaction ids
-		s.record.Horizon = state.Horizon{}
+		s.record.Horizon.XID = 0
 	}
 	_, err = s.keeper.stateTable.WriteSlot(ctx, s.sql, s.info, s.record)
 	return err
@@ -239,12 +240,30 @@ func (x *recovery) secureSlot(ctx context.Context) (err error) {
 
 // recovered is what step 3 stores.
 type recovered struct {
-	state  state.State
-	absent Absent
+	state state.State
+	Decision
+	held slot.HeldRows // read only if rows are skipped
+}
 
-	// The undecided rows to publish are those from this horizon on, unless there are none.
-	undecidedFrom state.Horizon
-	noUndecided   bool
+// each yields the ids of the rows to publish.
+func (r recovered) each(yield func(id string) error) error {
+	for _, ids := range r.Publish {
+		if err := ids.Each(yield); err != nil {
+			return err
+		}
+	}
+	for _, ids := range r.Skip {
+		err := ids.Each(func(id string) error {
+			if r.held.Contains(id) {
+				return yield(id)
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // examine is step 2.
@@ -256,13 +275,12 @@ func (x *recovery) examine(ctx context.Context) (r recovered, err error) {
 	if err := x.compare(ctx, &r); err != nil {
 		return r, err
 	}
-	publish, err := x.Decide(s.gap, r.absent)
-	if err != nil || publish || r.absent.Undecided.Len() == 0 {
+	r.Decision, err = x.Decide(s.gap)
+	if err != nil || !slices.ContainsFunc(r.Skip, func(ids IDs) bool { return ids.Len() > 0 }) {
 		return r, err
 	}
 	// The stream skips every row of S, so the rows that the slot still holds must be listed in any case.
-	r.undecidedFrom.XID, err = s.keeper.slots.OldestInsert(ctx, s.sql, r.state.Until)
-	r.noUndecided = r.undecidedFrom.XID == 0
+	r.held, err = s.keeper.slots.HeldRows(ctx, s.sql, s.info, r.state.Until)
 	return r, err
 }
 
@@ -283,8 +301,7 @@ func (x *recovery) compare(ctx context.Context, r *recovered) error {
 	if err != nil {
 		return fmt.Errorf("take a snapshot of the table: %w", err)
 	}
-	r.absent, err = x.Compare(ctx, Candidates{Conn: s.sql, Horizon: s.record.Horizon})
-	if err != nil {
+	if err := x.Compare(ctx, Candidates{Conn: s.sql, Horizon: s.record.Horizon}); err != nil {
 		return err
 	}
 	return tx.Rollback(ctx) // also discards the settings that Compare has made
@@ -295,10 +312,7 @@ func (x *recovery) store(ctx context.Context, r recovered) (listed int64, err er
 	s, t := x.start, x.start.keeper.stateTable
 	list, err := t.NewSnapshotList(ctx, x.lock, s.info)
 	if err == nil {
-		err = list.Add(ctx, r.absent.Missing.Each, state.Horizon{})
-	}
-	if err == nil && !r.noUndecided {
-		err = list.Add(ctx, r.absent.Undecided.Each, r.undecidedFrom)
+		err = list.Add(ctx, r.each)
 	}
 	if err == nil {
 		listed, err = list.Sort(ctx)

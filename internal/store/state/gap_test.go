@@ -22,12 +22,15 @@ func TestGapUnrecovered(t *testing.T) {
 
 func TestSlotRecordWithHorizon(t *testing.T) {
 	want := SlotRecord{Slot: "s", Confirmed: 10, Limit: 11, Timeline: 2, Horizon: Horizon{XID: 1<<32 + 7, At: 1700000000}}
-	var got, moved, earlier SlotRecord
+	var got, moved, again, earlier SlotRecord
 	if err := got.merge(want.text(), 11, true); err != nil || got != want {
 		t.Errorf("got %+v and error %v; want %+v", got, err, want)
 	}
-	if err := moved.merge(want.text(), 11, false); err != nil || moved.Horizon != (Horizon{}) {
-		t.Errorf("in another cluster: got %+v and error %v; want no horizon", moved, err)
+	if err := moved.merge(want.text(), 11, false); err != nil || moved.Horizon != (Horizon{At: want.Horizon.At}) {
+		t.Errorf("in another cluster: got %+v and error %v; want only the time of the horizon", moved, err)
+	}
+	if err := again.merge(moved.text(), 11, true); err != nil || again.Horizon != moved.Horizon {
+		t.Errorf("stored in that cluster: got %+v and error %v; want %+v", again, err, moved)
 	}
 	_, err := fmt.Sscanf(want.text(), recordFormat,
 		&earlier.Slot, (*uint64)(&earlier.Confirmed), &earlier.DeletedAt, (*uint64)(&earlier.Verified), &earlier.Timeline)

@@ -26,34 +26,29 @@ func (t Table) NewSnapshotList(ctx context.Context, conn *pgx.Conn, v table.Info
 	return &SnapshotList{table: t, conn: conn, info: v}, t.CancelSnapshot(ctx, conn)
 }
 
-// Add appends the rows whose ids each yields, in any order. Unless from is zero, it omits the rows that are older.
-func (l *SnapshotList) Add(ctx context.Context, each func(yield func(id string) error) error, from Horizon) error {
+// Add appends the rows whose ids each yields, in any order.
+func (l *SnapshotList) Add(ctx context.Context, each func(yield func(id string) error) error) error {
 	ids := make([]string, 0, chunkRows)
 	err := each(func(id string) (err error) {
 		ids = append(ids, id)
 		if len(ids) == chunkRows {
-			ids, err = ids[:0], l.addChunk(ctx, ids, from)
+			ids, err = ids[:0], l.addChunk(ctx, ids)
 		}
 		return err
 	})
 	if err != nil || len(ids) == 0 {
 		return err
 	}
-	return l.addChunk(ctx, ids, from)
+	return l.addChunk(ctx, ids)
 }
 
-func (l *SnapshotList) addChunk(ctx context.Context, ids []string, from Horizon) error {
-	t, list := l.table, "$4::text[]::text"
-	if from != (Horizon{}) {
-		id := "l." + postgres.Ident(t.outbox.Columns.ID)
-		list = fmt.Sprintf("(SELECT array_agg(%s)::text FROM %s l WHERE %s AND %s)",
-			id, t.outbox.Table.SQL(), l.info.Model.IDInSQL(id, "$4::text[]::"+l.info.Model.IDArrayType()), from.NewerSQL("l"))
-	}
+func (l *SnapshotList) addChunk(ctx context.Context, ids []string) error {
+	t := l.table
 	l.chunks++
 	_, err := postgres.Write(ctx, l.conn, fmt.Sprintf(`/* walrelay:snapshot-add */
-INSERT INTO %s (outbox, shard, table_oid, system_id, snapshot) SELECT $1, $2, $3::oid, system_identifier, %s FROM pg_control_system()
+INSERT INTO %s (outbox, shard, table_oid, system_id, snapshot) SELECT $1, $2, $3::oid, system_identifier, $4::text[]::text FROM pg_control_system()
 ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, snapshot = excluded.snapshot, updated_at = now()`,
-		t.SQLName(), list), t.Name(), int32(snapshotShard)+l.chunks, l.info.TableOID, ids)
+		t.SQLName()), t.Name(), int32(snapshotShard)+l.chunks, l.info.TableOID, ids)
 	if err != nil {
 		return fmt.Errorf("write the list of rows to %s: %w", t.SQLName(), err)
 	}

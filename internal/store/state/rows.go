@@ -151,7 +151,7 @@ func (r *SlotRecord) merge(text string, limit pglogrepl.LSN, sameCluster bool) e
 	}
 	next.Limit = limit
 	if !sameCluster {
-		next.Confirmed, next.Limit, next.Verified, next.Timeline, next.Horizon = 0, 0, 0, 0, Horizon{}
+		next.Confirmed, next.Limit, next.Verified, next.Timeline, next.Horizon.XID = 0, 0, 0, 0, 0
 	}
 	if r.Slot == "" || next.Limit > r.Limit {
 		*r = next
@@ -161,7 +161,7 @@ func (r *SlotRecord) merge(text string, limit pglogrepl.LSN, sameCluster bool) e
 
 func (r SlotRecord) text() string {
 	text := fmt.Sprintf(recordFormat, r.Slot, uint64(r.Confirmed), r.DeletedAt, uint64(r.Verified), r.Timeline)
-	if r.Horizon.XID != 0 {
+	if r.Horizon != (Horizon{}) {
 		text += fmt.Sprintf(horizonFormat, r.Horizon.XID, r.Horizon.At)
 	}
 	return text

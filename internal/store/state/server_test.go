@@ -80,7 +80,7 @@ func TestCheckSettingsAfterKeep(t *testing.T) {
 			if c.listed {
 				list, err := r.NewSnapshotList(ctx, r.conn, r.info)
 				must(t, err)
-				must(t, list.Add(ctx, func(yield func(string) error) error { return yield("1") }, state.Horizon{}))
+				must(t, list.Add(ctx, func(yield func(string) error) error { return yield("1") }))
 			}
 			_, leavesKeep, err := r.CheckSettings(ctx, r.conn, r.info, !c.polls)
 			if errors.As(err, new(*postgres.FatalError)) != c.refused || leavesKeep == c.refused {

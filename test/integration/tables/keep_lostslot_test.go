@@ -81,7 +81,7 @@ func TestUndecidedRows(t *testing.T) {
 			o.exec("BEGIN; SAVEPOINT s; " + insertRange("a", valid, 3, 3) + " COMMIT")
 			fixture.Await(t, "the retention applies", func() bool {
 				command := fixture.Command(t, o.Environ(), "slot", "recover")
-				return command.Code(t) == 1 && strings.Contains(command.Log(), "2: the retention of topic")
+				return command.Code(t) == 1 && strings.Contains(command.Log(), "2 expired: the retention")
 			})
 			fixture.Contains(t, o.command(1, "slot", "recover", "--yes"), "--undecided publish")
 			o.command(0, "slot", "recover", "--yes", "--undecided", action)
@@ -97,7 +97,7 @@ func TestSlotRecoverWithoutHorizon(t *testing.T) {
 	o := newKeptOutbox(t, "at-least-once", serialKey)
 	o.loseSlot()
 	o.exec("UPDATE walrelay_state SET snapshot = left(snapshot, -28) WHERE shard = 65536", insertRange("a", valid, 2, 2))
-	fixture.Contains(t, o.command(1, "slot", "recover", "--yes"), "6: the relay may have skipped them at its first start")
+	fixture.Contains(t, o.command(1, "slot", "recover", "--yes"), "6 unsent: they never reached their topic")
 }
 
 // The stored settings decide, so the command also works with those that are to follow keep.

@@ -1,12 +1,8 @@
 package audit
 
 import (
-	"bufio"
-	"bytes"
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"time"
 
@@ -17,85 +13,132 @@ import (
 // Absent lists the rows that a gap may have missed and that were not found on Kafka. Close it after use.
 type Absent struct {
 	Missing   IDList
-	Undecided IDList
+	Undecided [groups]Undecided // indexed by Group
 	Found     int64
-	Reasons   []string // why rows are undecided
+
+	// MayPredateWraparound counts the missing rows that only their xmin dates, if the server has reused transaction ids.
+	MayPredateWraparound int64
 
 	candidates handover.Candidates
-	oldest     int64 // the lowest Row.At among them
+	evidence   evidence
+	oldest     int64 // the lowest Row.At among the candidates; 0 if one has no time
+	byXmin     bool  // the rows have no time, but their xmin orders them
+
+	// Unless this is zero, the rows from this time on that precede the horizon are read too, with the rank beforeHorizon.
+	earlierSince time.Time
 }
+
+// beforeHorizon is the Row.Rank of a row that is no candidate.
+const beforeHorizon = -1
 
 // FindAbsent audits the candidates of a recovery, whatever their age. It ignores Options.Since and Options.Until.
 func FindAbsent(ctx context.Context, o Options, c handover.Candidates) (*Absent, error) {
 	defer o.Line.Clear()
+	a, err := findAbsent(ctx, o, &Absent{candidates: c}, nil)
+	if err == nil && a.absent.evidence.trustsXmin && a.absent.Undecided[Compacted].Len() > 0 {
+		// A record that belongs to no candidate may have superseded one, unless its row precedes the horizon.
+		// Those rows can be most of the table, so they are read only now that they matter.
+		a.absent.Close()
+		a, err = findAbsent(ctx, o, &Absent{candidates: c, earlierSince: a.o.Since.Add(-markDelay * time.Millisecond)}, a.report.Topics)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return a.absent, nil
+}
+
+// findAbsent fills absent. topics are those of the candidates, if they are known.
+func findAbsent(ctx context.Context, o Options, absent *Absent, topics []Topic) (*audit, error) {
 	o.Until, o.Examples = time.Now(), 0
 	a, err := newAudit(o)
 	if err != nil {
 		return nil, err
 	}
-	a.absent = &Absent{candidates: c, oldest: reader.NoTime}
+	a.absent, absent.oldest = absent, reader.NoTime
+	for _, t := range topics {
+		a.report.Topics = append(a.report.Topics, Topic{Topic: t.Topic})
+	}
 	if err := a.auditShard(ctx, shard{count: 1}); err != nil {
-		a.absent.Close()
+		absent.Close()
 		return nil, err
 	}
-	a.absent.explain(&a.report)
-	return a.absent, nil
+	absent.Found = a.report.Rows
+	for _, list := range absent.lists() {
+		absent.Found -= list.n
+	}
+	return a, nil
+}
+
+func (a *Absent) lists() []*IDList {
+	all := []*IDList{&a.Missing}
+	for i := range a.Undecided {
+		all = append(all, &a.Undecided[i].IDList)
+	}
+	return all
 }
 
 // Close removes the temporary files.
 func (a *Absent) Close() {
-	a.Missing.file.close()
-	a.Undecided.file.close()
+	for _, list := range a.lists() {
+		list.file.close()
+	}
 }
 
-func (a *Absent) explain(r *Report) {
-	reason := func(n int64, format string, args ...any) {
-		if n > 0 {
-			a.Reasons = append(a.Reasons, fmt.Sprintf("%d: ", n)+fmt.Sprintf(format, args...))
-		}
-	}
-	absent, unknown := r.Unroutable, int64(0)
-	for _, t := range r.Topics {
-		absent, unknown = absent+t.Missing, unknown+t.Unknown
-		reason(t.unknownBy[retention], "the retention of topic %s may have deleted their records", t.Topic)
-		reason(t.unknownBy[compaction], "the compaction of topic %s may have removed their records", t.Topic)
-	}
-	reason(absent-a.Missing.n, "the relay may have skipped them at its first start, because it has not recorded which rows are newer")
-	reason(a.Missing.n+a.Undecided.n-absent-unknown, "Kafka has a record with their event id, but with another topic, key or value")
-	a.Found = r.Rows - a.Missing.n - a.Undecided.n
-}
-
-// selectCandidates selects the rows that handover.Candidates describes.
-func (a *Absent) selectCandidates(ctx context.Context, t *reader.Reader, sel *reader.Selection) (err error) {
+// selectCandidates selects the rows that handover.Candidates describes. A rewrite of the table never makes
+// an xmin older, so the horizon excludes rows even if it cannot date the others.
+func (a *Absent) selectCandidates(ctx context.Context, t *reader.Reader, m marks, sel *reader.Selection) (err error) {
+	h := a.candidates.Horizon
+	a.evidence, sel.Published = evidence{horizon: h.At * 1000}, "true"
 	sel.Where, err = t.ExceptDeadLetters(ctx, "("+t.Outbox.PendingSQL(t.Server)+")")
-	if h := a.candidates.Horizon; h.XID != 0 {
-		sel.Where = reader.And(h.NewerSQL("t"), sel.Where)
+	if err != nil || h.XID == 0 {
+		return err
 	}
-	sel.Published = "true"
-	return err
+	doubts, err := h.ReadDoubts(ctx, t.Conn, t.Server.TableOID)
+	if err != nil {
+		return err
+	}
+	hiddenMarks := !t.Server.HasPublishedAt && m.since.Unix() > h.At // marking a row has renewed its xmin
+	a.evidence.trustsXmin, a.evidence.wrapped = !doubts.Rewritten && !hiddenMarks, doubts.Wrapped
+	hasCreatedAt, newer := t.Time == t.Outbox.Columns.CreatedAt, h.NewerSQL("t")
+	a.byXmin = a.evidence.trustsXmin && !hasCreatedAt
+	sel.Rank = fmt.Sprintf("case when %s then %s else %d end", newer, h.DistanceSQL("t"), beforeHorizon)
+	switch {
+	case a.earlierSince.IsZero():
+		sel.Where = reader.And(newer, sel.Where)
+	case hasCreatedAt:
+		sel.Where = reader.And(fmt.Sprintf("(%s or t.%s >= %s)", newer, reader.Ident(t.Time), t.TimeLiteral(a.earlierSince)), sel.Where)
+	}
+	return nil
 }
 
-// since returns the time from which the topics must be read. Without created_at that is their start,
-// because an update or a rewrite of the table makes an old row a candidate.
-func (a *Absent) since(hasCreatedAt bool) time.Time {
-	if !hasCreatedAt {
-		return time.UnixMilli(0)
+// observe takes the Row.At of each candidate.
+func (a *Absent) observe(at int64) {
+	if at == reader.NoTime { // the row can be of any age, because an update renews its xmin
+		at = 0
 	}
+	a.oldest = min(a.oldest, at)
+}
+
+// since returns the time from which the topics must be read.
+func (a *Absent) since() time.Time {
 	if h := a.candidates.Horizon; h.XID != 0 {
 		return time.UnixMicro(min(a.oldest, h.At*1e6))
 	}
 	return time.UnixMicro(min(a.oldest, time.Now().UnixMicro()))
 }
 
-// add lists a row without a record. certain means that Kafka would still have one. A nil Absent does nothing.
-func (a *Absent) add(id []byte, certain bool) error {
-	switch {
-	case a == nil:
+// add lists a row without a matching record. A nil Absent does nothing.
+func (a *Absent) add(l *label, topic string, why cause) error {
+	if a == nil {
 		return nil
-	case certain && a.candidates.Horizon.XID != 0:
-		return a.Missing.add(id)
 	}
-	return a.Undecided.add(id)
+	if group, undecided := a.evidence.classify(l.created, why); undecided {
+		return a.Undecided[group].addRow(l, topic)
+	}
+	if a.evidence.wrapped && !a.evidence.createdAfterHorizon(l.created) {
+		a.MayPredateWraparound++
+	}
+	return a.Missing.add(l.rowID)
 }
 
 // mark returns a function that removes the rows added since, and reports whether it could.
@@ -105,7 +148,7 @@ func (a *Absent) mark() (rewind func() bool) {
 	}
 	before := *a
 	return func() bool {
-		if a.Missing.file.size+a.Undecided.file.size > 0 {
+		if slices.ContainsFunc(a.lists(), func(l *IDList) bool { return l.file.size > 0 }) {
 			return false
 		}
 		*a = before
@@ -118,44 +161,6 @@ func (p *pass) checkUnblocked() error {
 	if i := slices.IndexFunc(p.partitions, func(part *partition) bool { return part.blocked }); i >= 0 {
 		return fmt.Errorf("an open transaction hides records of topic %s: repeat this command once Kafka has ended it",
 			p.audit.report.Topics[p.partitions[i].topic].Topic)
-	}
-	return nil
-}
-
-const idBuffer = 4 << 20
-
-// IDList is a list of row ids that spills to a temporary file. It implements handover.IDs.
-type IDList struct {
-	file   tempFile
-	buffer []byte // the newest ids; each ends in a zero byte, which PostgreSQL's text cannot contain
-	n      int64
-}
-
-func (l *IDList) add(id []byte) error {
-	if len(l.buffer)+len(id) >= idBuffer {
-		if err := l.file.append(l.buffer); err != nil {
-			return errors.New(err.Error()) // more passes would not help
-		}
-		l.buffer = l.buffer[:0]
-	}
-	l.buffer, l.n = append(append(l.buffer, id...), 0), l.n+1
-	return nil
-}
-
-// Len returns the number of ids.
-func (l *IDList) Len() int64 { return l.n }
-
-// Each calls yield for every id.
-func (l *IDList) Each(yield func(id string) error) error {
-	all := bufio.NewReader(io.MultiReader(io.NewSectionReader(l.file.file, 0, l.file.size), bytes.NewReader(l.buffer)))
-	for range l.n {
-		id, err := all.ReadString(0)
-		if err != nil {
-			return fmt.Errorf("read temporary file: %w", err)
-		}
-		if err := yield(id[:len(id)-1]); err != nil {
-			return err
-		}
 	}
 	return nil
 }

@@ -51,7 +51,7 @@ func (p *pass) addSuperseding(r *recordEntry) error {
 	if r.key == noKey || !p.topics[topic].policy.compacts {
 		return nil
 	}
-	return p.byKey.add(keyOrder(r.key, topic, supersedingRecord), keyEntry{timestamp: r.timestamp})
+	return p.byKey.add(keyOrder(r.key, topic, supersedingRecord), keyEntry{rank: math.MinInt64, timestamp: r.timestamp + clockSkew})
 }
 
 func (p *pass) addAbsent(row *rowEntry) error {
@@ -89,12 +89,15 @@ func (p *pass) checkKeys(ctx context.Context) error {
 		case absentEvent, absentTombstone:
 			err = p.countAbsent(e, &history)
 		case supersedingRecord:
-			history.lastTimestamp = max(history.lastTimestamp, e.timestamp+clockSkew)
+			history.lastRank, history.lastTimestamp = max(history.lastRank, e.rank), max(history.lastTimestamp, e.timestamp)
 		default:
 			if e.rank < history.firstRank {
 				history.firstRank, history.firstTimestamp = e.rank, e.timestamp
 			}
-			history.lastRank, history.lastTimestamp = max(history.lastRank, e.rank), max(history.lastTimestamp, e.timestamp)
+			history.lastRank = max(history.lastRank, e.rank)
+			if !p.audit.ranksByXmin() { // otherwise all rows have the time of the horizon, which every record follows
+				history.lastTimestamp = max(history.lastTimestamp, e.timestamp)
+			}
 			err = p.checkOrder(next, &newest[e.partition])
 		}
 		if err != nil {
@@ -145,9 +148,9 @@ func (p *pass) countAbsent(e *keyEntry, history *keyHistory) error {
 	if cause := log.explainAbsence(&row, *history, p.audit.o.Until.UnixMilli(), now); cause != noCause {
 		topic.Unknown++
 		topic.unknownBy[cause]++
-		return p.audit.absent.add(l.rowID, false)
+		return p.audit.absent.add(&l, topic.Topic, cause)
 	}
-	if err := p.audit.absent.add(l.rowID, true); err != nil {
+	if err := p.audit.absent.add(&l, topic.Topic, noCause); err != nil {
 		return err
 	}
 	topic.Missing++

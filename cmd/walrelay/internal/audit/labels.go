@@ -17,6 +17,9 @@ type label struct {
 // labelRef is the byte offset of a label.
 type labelRef int64
 
+// noLabel identifies a row that a recovery reads only to recognize its records.
+const noLabel labelRef = -1
+
 const (
 	labelBuffer = 8 << 20 // bytes; enough for the rows of one sorter run
 	labelHeader = 5*4 + 2*8 + 1

@@ -48,6 +48,7 @@ func (a *audit) readMarks(ctx context.Context, t *reader.Reader) (marks, error) 
 		stored = append(stored, s)
 	}
 	m := decideMarks(a.o.AfterPublish, stored, t.Server.HasPublishedAt)
+	m.keeps = m.keeps || a.absent != nil
 	if m.keeps || !t.Server.HasPublishedAt {
 		return m, nil
 	}

@@ -49,7 +49,26 @@ type pair struct {
 	record *recordItem // nil if none agrees
 }
 
+// matchEarlier removes the rows that precede the horizon of a recovery. Unless a candidate shares the event id, it
+// removes their records too, which can have superseded only the candidates of a lower rank.
+func (p *pass) matchEarlier(g *group) error {
+	row := g.rows[0].entry
+	g.rows = slices.DeleteFunc(g.rows, func(row rowItem) bool { return row.entry.label == noLabel })
+	if len(g.rows) > 0 {
+		return nil
+	}
+	records := len(g.records)
+	g.records = slices.DeleteFunc(g.records, func(r recordItem) bool { return r.entry.key == row.key })
+	if len(g.records) == records || row.key == noKey {
+		return nil
+	}
+	return p.byKey.add(keyOrder(row.key, row.topic, supersedingRecord), keyEntry{rank: row.rank, timestamp: -never})
+}
+
 func (p *pass) matchGroup(ctx context.Context, g *group) error {
+	if err := p.matchEarlier(g); err != nil {
+		return err
+	}
 	if p.audit.reencoder != nil {
 		if err := p.audit.reencoder.normalize(ctx, g, &p.labels); err != nil {
 			return err
@@ -136,10 +155,10 @@ func (p *pass) countUnmatched(g *group, row *rowItem) error {
 	if differing == nil {
 		return p.addAbsent(&row.entry)
 	}
-	if p.audit.absent != nil && p.difference(row, differing) != "partition" { // the row was updated, or a failover has reused its id
+	if p.audit.absent != nil && p.difference(row, differing) != "partition" {
 		l, err := p.labels.get(row.entry.label)
 		if err == nil {
-			err = p.audit.absent.add(l.rowID, false)
+			err = p.audit.absent.add(&l, p.audit.report.Topics[row.entry.topic].Topic, otherContent)
 		}
 		if err != nil {
 			return err

@@ -54,6 +54,7 @@ const (
 	retention
 	compaction
 	openTransaction
+	otherContent // only in a recovery: the row was updated, or a failover has reused its id
 	causes
 )
 

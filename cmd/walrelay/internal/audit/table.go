@@ -44,7 +44,7 @@ func (p *pass) readTable(ctx context.Context) error {
 		return err
 	}
 	if absent := p.audit.absent; absent != nil {
-		p.audit.o.Since = absent.since(p.audit.rangeIsCreatedAt())
+		p.audit.o.Since = absent.since()
 	}
 	return errors.Join(p.rows.finish(), p.labels.release())
 }
@@ -65,7 +65,7 @@ func (a *audit) selectRows(ctx context.Context, t *reader.Reader) (sel reader.Se
 		return sel, nil
 	}
 	if a.absent != nil {
-		err = a.absent.selectCandidates(ctx, t, &sel)
+		err = a.absent.selectCandidates(ctx, t, a.marks, &sel)
 		return sel, err
 	}
 	since, hasCreatedAt := a.o.Since, t.Time == t.Outbox.Columns.CreatedAt
@@ -135,8 +135,11 @@ func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
 			row.At = reader.NoTime
 		}
 	}
+	if row.Rank == beforeHorizon {
+		return s.addEarlier(row)
+	}
 	if absent := s.pass.audit.absent; absent != nil {
-		absent.oldest = min(absent.oldest, row.At)
+		absent.observe(row.At)
 	}
 	if row.Published && !row.Undecodable && s.pass.audit.router.Route(row.Event, &s.routed) == nil {
 		return s.add(ctx, row, &s.routed)
@@ -147,11 +150,11 @@ func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
 	case row.Published:
 		s.pass.audit.report.Rows++
 		s.pass.audit.report.Unroutable++
+		l := s.label(row, &router.Record{Key: s.pass.audit.router.Key(row.Event)})
 		if list := &s.pass.audit.report.Examples.Unroutable; s.pass.audit.wantsExample(*list) {
-			l := s.label(row, &router.Record{Key: s.pass.audit.router.Key(row.Event)})
 			*list = append(*list, l.example(Example{At: l.time()}))
 		}
-		return s.pass.audit.absent.add(row.ID, true)
+		return s.pass.audit.absent.add(&l, "", noCause)
 	default:
 		s.pass.audit.report.Unpublished++
 	}
@@ -165,7 +168,7 @@ func (s *tableScan) add(ctx context.Context, row *reader.Row, rec *router.Record
 		s.topicIndex[rec.Topic] = topic
 		s.pass.audit.report.Topics = append(s.pass.audit.report.Topics, Topic{Topic: rec.Topic})
 	}
-	entry := rowEntry{key: hashKey(rec.Key), rank: row.At, topic: topic, partition: anyPartition}
+	entry := rowEntry{key: hashKey(rec.Key), rank: s.rank(row), topic: topic, partition: anyPartition}
 	fingerprint := s.pass.audit.fingerprint(s.identify(rec).ID, entry.key, rec.Value, s.pass.audit.usesRegistry())
 	if only := s.pass.audit.only; only != nil {
 		only.id, only.key = fingerprint.hash, entry.key
@@ -175,9 +178,6 @@ func (s *tableScan) add(ctx context.Context, row *reader.Row, rec *router.Record
 	}
 	s.pass.audit.report.Rows++
 	s.pass.audit.report.Topics[topic].Rows++
-	if s.integerIDs {
-		entry.rank = row.Event.RowID
-	}
 	if rec.Placed {
 		entry.partition = rec.Partition
 	}
@@ -190,6 +190,30 @@ func (s *tableScan) add(ctx context.Context, row *reader.Row, rec *router.Record
 		return err
 	}
 	return s.pass.rows.add(fingerprint, entry)
+}
+
+// addEarlier adds a row that precedes the horizon of a recovery, if its topic is that of a candidate.
+func (s *tableScan) addEarlier(row *reader.Row) error {
+	if row.Undecodable || s.pass.audit.router.Route(row.Event, &s.routed) != nil {
+		return nil
+	}
+	topic, known := s.topicIndex[s.routed.Topic]
+	entry := rowEntry{key: hashKey(s.routed.Key), label: noLabel, rank: s.rank(row), topic: topic}
+	fingerprint := s.pass.audit.fingerprint(s.identify(&s.routed).ID, entry.key, nil, false)
+	if !known || !s.pass.shard.contains(entry.key, fingerprint.hash) {
+		return nil
+	}
+	return s.pass.rows.add(fingerprint, entry)
+}
+
+func (s *tableScan) rank(row *reader.Row) int64 {
+	switch {
+	case s.integerIDs:
+		return row.Event.RowID
+	case s.pass.audit.ranksByXmin():
+		return row.Rank
+	}
+	return row.At
 }
 
 // identify reads the identity of a routed record the way a consumer would.
@@ -219,10 +243,12 @@ func (s *tableScan) label(row *reader.Row, rec *router.Record) label {
 		l.timestamp = rec.Timestamp.UnixMilli()
 	case row.PublishedAt != reader.NoTime:
 		l.timestamp = max(l.timestamp, row.PublishedAt/1000-markDelay)
-	case l.timestamp == 0 && s.pass.audit.absent != nil:
-		l.timestamp = s.pass.audit.absent.candidates.Horizon.At * 1000
+	case l.timestamp == 0 && s.pass.audit.absent != nil && s.pass.audit.absent.evidence.trustsXmin:
+		l.timestamp = s.pass.audit.absent.evidence.horizon
 	}
 	return l
 }
+
+func (a *audit) ranksByXmin() bool { return a.absent != nil && a.absent.byXmin }
 
 func (a *audit) rangeIsCreatedAt() bool { return a.report.RangeColumn == a.outbox.Columns.CreatedAt }

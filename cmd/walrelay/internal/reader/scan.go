@@ -1,6 +1,7 @@
 package reader
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -34,6 +35,7 @@ type Row struct {
 	At          int64 // the column Reader.Time, in Unix microseconds, or NoTime
 	PublishedAt int64 // published_at, in Unix microseconds, or NoTime
 	Published   bool
+	Rank        int64 // the value of Selection.Rank, or 0
 }
 
 // Finite reports whether At is an actual time.
@@ -44,6 +46,7 @@ type Selection struct {
 	Indexed   string // a selective condition that an index supports
 	Where     string // any other condition
 	Published string // sets Row.Published
+	Rank      string // a bigint that sets Row.Rank; may be empty
 
 	// AsPublished reads complete events as the relay published them, which for a retried dead
 	// letter is the copy in the dead-letter table. Otherwise payload and headers are not read.
@@ -62,6 +65,7 @@ const (
 	columnAt
 	columnPublishedAt
 	columnPublished
+	columnRank
 	leadingColumns
 )
 
@@ -121,7 +125,7 @@ func And(conditions ...string) string {
 }
 
 func (s *scan) prepare(ctx context.Context, sel Selection) (err error) {
-	list := []string{columnID: "null", columnAt: "null", columnPublishedAt: "null", columnPublished: sel.Published}
+	list := []string{columnID: "null", columnAt: "null", columnPublishedAt: "null", columnPublished: sel.Published, columnRank: cmp.Or(sel.Rank, "null")}
 	// An integer row id needs no extra column, because it is decoded into Event.RowID.
 	if !s.reader.Server.Model.HasIntegerID() {
 		list[columnID] = "t." + s.reader.ID + "::text"
@@ -162,6 +166,7 @@ func (s *scan) prepare(ctx context.Context, sel Selection) (err error) {
 	}
 	s.formats = make([]int16, width)
 	s.formats[columnAt], s.formats[columnPublishedAt] = pgtype.BinaryFormatCode, pgtype.BinaryFormatCode
+	s.formats[columnRank] = pgtype.BinaryFormatCode
 	s.sql = fmt.Sprintf("/* walrelay:rows */ select %s from %s t %s", strings.Join(list, ", "), s.reader.Outbox.Table.SQL(), s.retried.Join)
 	return nil
 }
@@ -213,6 +218,9 @@ func (s *scan) decode(values [][]byte) {
 		Event: event, Undecodable: err != nil, ID: id,
 		At: unixMicros(values[columnAt]), PublishedAt: unixMicros(values[columnPublishedAt]),
 		Published: string(values[columnPublished]) == "t",
+	}
+	if rank := values[columnRank]; rank != nil {
+		s.row.Rank = int64(binary.BigEndian.Uint64(rank))
 	}
 }
 

@@ -1,0 +1,43 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"walrelay/cmd/walrelay/internal/audit"
+	"walrelay/internal/store/state"
+)
+
+func TestParseUndecided(t *testing.T) {
+	for values, want := range map[string]string{ // the actions for expired and unsent rows
+		"":                            "/",
+		"skip":                        "skip/skip",
+		"skip publish":                "publish/publish",
+		"expired=skip":                "skip/",
+		"expired=skip publish":        "skip/publish",
+		"skip unsent=publish":         "skip/publish",
+		"expired=skip unsent=publish": "skip/publish",
+		"expired":                     "error",
+		"expired=":                    "error",
+		"=skip":                       "error",
+		"missing=skip":                "error",
+	} {
+		got := "error"
+		if actions, err := parseUndecided(strings.Fields(values)); err == nil {
+			got = actions[audit.Expired] + "/" + actions[audit.Unsent]
+		}
+		if got != want {
+			t.Errorf("%q: got %q, want %q", values, got, want)
+		}
+	}
+}
+
+func TestRecoveryWarnsOfWraparound(t *testing.T) {
+	for rows, want := range map[int64]bool{0: false, 7: true} {
+		var out strings.Builder
+		printAbsent(&out, "table outbox", state.Gap{}, &audit.Absent{MayPredateWraparound: rows}, nil)
+		if strings.Contains(out.String(), "wrapped around") != want {
+			t.Errorf("with %d such rows:\n%s", rows, &out)
+		}
+	}
+}
