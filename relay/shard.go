@@ -81,7 +81,7 @@ func (g *shardGate) recordSettings(ctx context.Context, conn *pgx.Conn, v table.
 	m := g.sources
 	current := storedSettings(m.guarantee.Transactional(), &m.outbox)
 	current.Naming = stored.NextNaming(&m.outbox)
-	current = current.Succeeding(stored, a.LeavingKeep)
+	current = current.Succeeding(stored, a.LeavingKeep, time.Now().UTC())
 	var err error
 	switch {
 	case current == stored:

@@ -47,9 +47,9 @@ type settling struct {
 	ids            *reusedIDs
 	updates        *updateCheck
 	firstLive      *atomic.Uint64 // session.firstLive
-	replaced       *atomic.Bool
-	trusted        *atomic.Bool // feedback.trusted
-	newColumns     *atomic.Bool // signals.newColumns
+	replaced       *atomic.Bool   // session.replaced
+	trusted        *atomic.Bool   // feedback.trusted
+	newColumns     *atomic.Bool   // signals.newColumns
 	interrupt      func()
 	requestRestart func(*delivery.RestartError)
 

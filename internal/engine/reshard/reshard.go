@@ -210,10 +210,7 @@ func (c *change) switchTo(ctx context.Context, next state.Sharding, at pglogrepl
 	settings := c.options.Settings
 	for _, s := range old {
 		settings.Naming = cmp.Or(settings.Naming, s.settings.Naming)
-		settings.OwnMarks = settings.OwnMarks || s.settings.OwnMarks
-		if s.settings.Since.After(settings.Since) {
-			settings.Since = s.settings.Since
-		}
+		settings.Marking = settings.Latest(s.settings.Marking)
 	}
 	err = pgx.BeginFunc(ctx, c.conn, func(pgx.Tx) error {
 		if err := c.state.SwitchSharding(ctx, c.conn, c.info, c.sharding.Count, next, phase); err != nil {

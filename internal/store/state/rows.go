@@ -287,8 +287,9 @@ type Marking struct {
 	// says only that the row is not pending, and not when or whether it was sent.
 	Since time.Time `json:"since,omitzero"`
 
-	// OwnMarks is set once a relay has marked rows while or before keep is stored. Marks are then no sign of an operator's decision.
-	OwnMarks bool `json:"own_marks,omitempty"`
+	// Changed is when a relay last began to leave keep or returned to it from mark, or zero. Unless it is zero, the
+	// table can have the relay's own marks although keep is stored.
+	Changed time.Time `json:"changed,omitzero"`
 }
 
 // Naming records what the last leader's topics were named after. Releases up to 5fc72c60 ignore it, and store none.

@@ -146,7 +146,7 @@ ON CONFLICT DO NOTHING`, t.SQLName(), progressShard, t.outbox.GuardSQL("AND")), 
 // MarkedByHand reports whether an operator has marked any row as published since a relay with keep last streamed.
 func (t Table) MarkedByHand(ctx context.Context, conn *pgx.Conn, v table.Info) (marked bool, err error) {
 	stored, err := t.ReadSettings(ctx, conn, v)
-	if err != nil || stored.OwnMarks {
+	if err != nil || !stored.Changed.IsZero() {
 		return false, err
 	}
 	// This may scan the whole table.

@@ -3,6 +3,7 @@ package state
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -70,13 +71,24 @@ func (t Table) checkCanPoll(ctx context.Context, conn *pgx.Conn, v table.Info, l
 
 // Succeeding returns the settings that a leader stores in place of the last ones. If leavesKeep is set, keep remains
 // stored until LeaveKeep.
-func (s Settings) Succeeding(last Settings, leavesKeep bool) Settings {
+func (s Settings) Succeeding(last Settings, leavesKeep bool, now time.Time) Settings {
 	s.Marking = last.Marking
 	if leavesKeep {
 		s.AfterPublish = last.AfterPublish
 	}
 	if leavesKeep || s.Keeps() && last.AfterPublish == string(checkpoint.Mark) {
-		s.OwnMarks = true
+		s.Changed = now
 	}
 	return s
+}
+
+// Latest combines the records of two shards.
+func (m Marking) Latest(other Marking) Marking {
+	if other.Since.After(m.Since) {
+		m.Since = other.Since
+	}
+	if other.Changed.After(m.Changed) {
+		m.Changed = other.Changed
+	}
+	return m
 }

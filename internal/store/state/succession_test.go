@@ -9,8 +9,8 @@ import (
 
 func TestSucceeding(t *testing.T) {
 	keep, mark := Settings{AfterPublish: "keep"}, Settings{AfterPublish: "mark"}
-	own := Marking{OwnMarks: true}
-	left := Marking{Since: time.Unix(100, 0), OwnMarks: true}
+	now := time.Unix(300, 0)
+	own, left := Marking{Changed: now}, Marking{Since: time.Unix(200, 0), Changed: time.Unix(100, 0)}
 	for name, c := range map[string]struct {
 		last, next Settings
 		leavesKeep bool
@@ -24,7 +24,7 @@ func TestSucceeding(t *testing.T) {
 		"keep after delete":      {last: Settings{AfterPublish: "delete"}, next: keep, want: keep},
 		"the time is retained":   {last: Settings{AfterPublish: "mark", Marking: left}, next: mark, want: Settings{AfterPublish: "mark", Marking: left}},
 	} {
-		if got := c.next.Succeeding(c.last, c.leavesKeep); got != c.want {
+		if got := c.next.Succeeding(c.last, c.leavesKeep, now); got != c.want {
 			t.Errorf("%s: got %#v, want %#v", name, got, c.want)
 		}
 	}

@@ -65,7 +65,7 @@ func TestOwnMarksAreNoConsentToRepublish(t *testing.T) {
 	t.Parallel()
 	for name, sql := range map[string]string{
 		"this release":     "UPDATE outbox SET published_at = now() WHERE published_at IS NOT NULL", // as if it had crashed while marking
-		"release d74ce694": "UPDATE walrelay_state SET snapshot = (snapshot::jsonb - 'since' - 'own_marks')::text WHERE shard = 65793",
+		"release d74ce694": "UPDATE walrelay_state SET snapshot = (snapshot::jsonb - 'since' - 'changed')::text WHERE shard = 65793",
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := newMarkOutbox(t, uuidColumn, "", append(slices.Clone(hiddenMarks), "RELAY_EXISTING_ROWS=publish")...)

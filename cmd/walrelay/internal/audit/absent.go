@@ -97,7 +97,7 @@ func (a *Absent) selectCandidates(ctx context.Context, t *reader.Reader, m marks
 	if err != nil {
 		return err
 	}
-	hiddenMarks := !t.Server.HasPublishedAt && m.since.Unix() > h.At // marking a row has renewed its xmin
+	hiddenMarks := !t.Server.HasPublishedAt && max(m.since.Unix(), m.changed.Unix()) >= h.At // marking a row has renewed its xmin
 	a.evidence.trustsXmin, a.evidence.wrapped = !doubts.Rewritten && !hiddenMarks, doubts.Wrapped
 	hasCreatedAt, newer := t.Time == t.Outbox.Columns.CreatedAt, h.NewerSQL("t")
 	a.byXmin = a.evidence.trustsXmin && !hasCreatedAt

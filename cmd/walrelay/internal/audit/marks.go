@@ -16,17 +16,19 @@ import (
 type marks struct {
 	keeps bool      // published rows can look pending
 	since time.Time // only a later published_at tells when its row was sent
+
+	changed time.Time // see state.Marking
 }
 
 // decideMarks takes the audit's own setting, and those of the last leader of each shard, which are zero if unknown.
 func decideMarks(own checkpoint.AfterPublish, stored []state.Settings, hasPublishedAt bool) (m marks) {
+	var latest state.Marking
 	for _, s := range stored {
 		showsMarks := s.AfterPublish == string(checkpoint.Mark) && hasPublishedAt
 		m.keeps = m.keeps || s.Keeps() || own == checkpoint.Keep && !showsMarks
-		if s.Since.After(m.since) {
-			m.since = s.Since
-		}
+		latest = latest.Latest(s.Marking)
 	}
+	m.since, m.changed = latest.Since, latest.Changed
 	return m
 }
 
