@@ -198,7 +198,7 @@ func (w *world) markPublished() {
 // since the state was last written.
 func (w *world) markedSince() pgfake.Statement {
 	return pgfake.Statement{
-		Match: pgfake.Containing(`"published_at" > (SELECT updated_at`), Params: []uint32{pgtype.TextOID},
+		Match: pgfake.Tagged("marked-by-hand"), Params: []uint32{pgtype.TextOID},
 		Columns: []pgfake.Column{{Name: "exists", OID: pgtype.BoolOID}},
 		Run: func(*pgfake.Call) ([][]any, error) {
 			return [][]any{{w.marked.Swap(false) && w.markedAfter.Load() == w.pg.StateWrites()}}, nil

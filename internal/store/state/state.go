@@ -146,12 +146,17 @@ ON CONFLICT DO NOTHING`, t.SQLName(), progressShard, t.outbox.GuardSQL("AND")), 
 // MarkedByHand reports whether an operator has marked any row as published since a relay with keep last streamed.
 func (t Table) MarkedByHand(ctx context.Context, conn *pgx.Conn, v table.Info) (marked bool, err error) {
 	stored, err := t.ReadSettings(ctx, conn, v)
-	if err != nil || !stored.Changed.IsZero() {
+	if err != nil {
 		return false, err
 	}
+	rows := fmt.Sprintf("0, %d", recordShard)
+	if !stored.Changed.IsZero() { // a relay that was leaving keep may have marked rows until the gap
+		rows += fmt.Sprintf(", %d", gapShard)
+	}
 	// This may scan the whole table.
-	err = conn.QueryRow(ctx, fmt.Sprintf("SELECT EXISTS (SELECT FROM %s WHERE %s > (SELECT max(updated_at) FROM %s WHERE outbox = $1 AND shard IN (0, %d)))",
-		t.outbox.Table.SQL(), pgx.Identifier{t.outbox.Columns.PublishedAt}.Sanitize(), t.SQLName(), recordShard), t.Name()).Scan(&marked)
+	err = conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:marked-by-hand */
+SELECT EXISTS (SELECT FROM %s WHERE %s > (SELECT max(updated_at) FROM %s WHERE outbox = $1 AND shard IN (%s)))`,
+		t.outbox.Table.SQL(), pgx.Identifier{t.outbox.Columns.PublishedAt}.Sanitize(), t.SQLName(), rows), t.Name()).Scan(&marked)
 	if err != nil {
 		return false, fmt.Errorf("check for rows marked as published: %w", err)
 	}
