@@ -76,6 +76,11 @@ func (k *Keeper) detectGap(ctx context.Context, conn *pgx.Conn, v table.Info, w 
 	streamed := record.Slot != "" || phase == state.Streaming || phase == state.Copying
 	streamed = streamed || k.last.streamed && !w.Usable(v) // a restore may have removed the record
 	awaitsFirstStream := record.Publication.Version.Name != "" && w.Usable(v)
+	if gap.Open && !gap.WALOnly && phase == state.Streaming && !k.settles() {
+		// A relay that marks has found the gap, but was replaced before it polled. This one cannot poll in its place.
+		gap, err = k.openGap(ctx, conn, v, gap)
+		return record, gap, err
+	}
 	if gap.Open || !streamed && !awaitsFirstStream {
 		return record, gap, nil
 	}
