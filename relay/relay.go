@@ -22,6 +22,7 @@ import (
 	"walrelay/internal/base/panics"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/engine/handover"
 	"walrelay/internal/engine/maintenance"
 	"walrelay/internal/engine/monitor"
 	"walrelay/internal/engine/pool"
@@ -126,7 +127,8 @@ func (r *Relay) supervise(stopCtx, abortCtx context.Context) error {
 		err := r.session(term, stopCtx, abortCtx)
 		// ended is true if the session did not end because of a shutdown. Its error is then not
 		// reported as a failed shutdown, even if one is requested during the drain below.
-		ended := stopCtx.Err() == nil || delivery.RoutineRestart(err) != nil || errors.Is(err, errModeChanged) || isSchemaChange(err)
+		ended := stopCtx.Err() == nil || delivery.RoutineRestart(err) != nil || errors.Is(err, errModeChanged) || isSchemaChange(err) ||
+			errors.As(err, new(*handover.Undecodable))
 		endedAt := time.Now()
 		if ferr := r.drain(term, abortCtx); ferr != nil {
 			return errors.Join(err, ferr)
