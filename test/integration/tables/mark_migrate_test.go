@@ -37,7 +37,7 @@ func TestRelayContinuesThroughTheMigration(t *testing.T) {
 			files := o.DB.Text(t, filenodesSQL)
 			publication := o.DB.Text(t, publicationSQL)
 			output := o.command(0, "migrate", "mark")
-			containsWords(t, output, "RELAY_AFTER_PUBLISH=mark RELAY_MODE=auto", `"created_at" is not added`, "about 3 rows", "slots on its standbys")
+			containsWords(t, output, "RELAY_AFTER_PUBLISH=mark RELAY_MODE=auto", `"created_at" is not added`, "in the table: about 3)", "slots on its standbys")
 			if strings.Index(output, "logical subscriber") > strings.Index(output, "# add ") {
 				t.Errorf("the warning does not precede the change:\n%s", output)
 			}
@@ -136,6 +136,7 @@ func TestDoesNotHideALostSlot(t *testing.T) {
 	o.dropSlot()
 	o.insert(1, 1)
 	o.adopt(o.command(0, "migrate", "mark"))
+	containsWords(t, o.command(1, "doctor"), "walrelay slot recover")
 	containsWords(t, o.finish(1, o.startRelay()), "walrelay slot recover")
 	o.await("0", "SELECT count(published_at) FROM outbox")
 }

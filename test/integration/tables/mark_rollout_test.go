@@ -60,11 +60,36 @@ func TestReturnToKeepWhilePollingChangesNothing(t *testing.T) {
 	o.expect(1, 2, 3)
 }
 
+// A relay with mark has found a gap that polling would fill, but is replaced with one that cannot poll.
+func TestReturnToKeepDuringAGap(t *testing.T) {
+	o := newMarkOutbox(t, uuidColumn, "", hiddenMarks...)
+	o.stream().Stop(t)
+	o.adopt(o.command(0, "migrate", "mark"))
+	o.leaveKeep().Stop(t)
+	o.command(0, "pause", "--wait", "0s")
+	containsWords(t, o.command(0, "doctor"), "warn paused", "would start, and wait for walrelay resume")
+	o.insert(1, 2)
+	o.await("0", "SELECT count(*) FROM pg_replication_slots WHERE database = current_database() AND active")
+	o.exec("SELECT pg_replication_slot_advance(current_database(), pg_current_wal_insert_lsn())")
+	relay := o.relay()
+	o.logs(relay, "nothing is published until")
+	relay.Stop(t)
+	o.command(0, "resume", "--wait", "0s")
+
+	o.set(hiddenMarks...)
+	relay = o.stream()
+	relay.Stop(t)
+	containsWords(t, relay.Log(), "walrelay slot recover")
+	o.command(0, "slot", "recover", "--yes", "--undecided", "publish")
+	o.stream()
+	o.expect(1, 2)
+}
+
 // With RELAY_EXISTING_ROWS=publish, marks by hand allow a relay to publish all unmarked rows after it has lost its slot.
 func TestOwnMarksAreNoConsentToRepublish(t *testing.T) {
 	t.Parallel()
 	for name, sql := range map[string]string{
-		"this release":     "UPDATE outbox SET published_at = now() WHERE published_at IS NOT NULL", // as if it had crashed while marking
+		"this release":     "UPDATE outbox SET published_at = now() WHERE published_at IS NOT NULL", // as if it had marked until the slot was lost
 		"release d74ce694": "UPDATE walrelay_state SET snapshot = (snapshot::jsonb - 'since' - 'changed')::text WHERE shard = 65793",
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -3,17 +3,32 @@ package doctor
 import (
 	"context"
 	"errors"
+	"time"
 
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/state"
 	"walrelay/relay"
 )
 
+// PausedCheck names the warning of a relay that would start, but publish nothing.
+const PausedCheck = "paused"
+
 // lastSettings fails if the relay would refuse to succeed the last leader.
 func (d *database) lastSettings(ctx context.Context) {
 	_, leavesKeep, err := state.For(&d.outbox).CheckSettings(ctx, d.conn, d.server, d.cfg.Relay.Mode != relay.Polling)
+	if sqlState(err) == "25006" { // reading the state of a renamed table writes, which only doctor's session cannot
+		err = nil
+	}
 	if d.acceptsChange(err) && leavesKeep {
 		d.ok("changed settings", "the last relay ran with RELAY_AFTER_PUBLISH=keep; a leader with mark completes that change by itself")
+	}
+}
+
+// pause warns if the relay would wait for walrelay resume.
+func (d *database) pause(ctx context.Context) {
+	p, err := state.For(&d.outbox).ReadPause(ctx, d.conn)
+	if err == nil && !p.Since.IsZero() { // supportTables reports an unusable walrelay_state
+		d.warn(PausedCheck, "publishing has been paused since "+p.Since.UTC().Format(time.RFC3339), shell("walrelay resume"))
 	}
 }
 

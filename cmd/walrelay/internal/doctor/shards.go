@@ -84,6 +84,7 @@ func (d *database) checkShards(ctx context.Context, canDecode bool) {
 			return
 		}
 		part.lastSettings(ctx)
+		part.pause(ctx)
 		if d.cfg.Relay.Mode == relay.Polling {
 			part.leftoverSlot(ctx)
 		} else {

@@ -51,6 +51,7 @@ func (d *database) table(ctx context.Context) bool {
 		d.existingRows(ctx)
 		if len(d.shards) == 0 {
 			d.lastSettings(ctx)
+			d.pause(ctx)
 		}
 		d.pendingIndex(ctx)
 		d.pollingAdvice(ctx)

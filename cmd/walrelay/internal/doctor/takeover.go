@@ -43,21 +43,29 @@ func (d *database) firstStream(ctx context.Context) {
 	}
 }
 
-// lostSlot fails if a relay with RELAY_AFTER_PUBLISH=keep has lost its slot and needs an operator
+// lostSlot fails if the table shows nothing, and the relay has lost its slot and needs an operator
 // to decide which rows to publish. The relay may already have recreated the slot.
 func (d *database) lostSlot(ctx context.Context, stored state.State) {
-	if d.outbox.AfterPublish != checkpoint.Keep || stored.Phase == state.Polling || stored.Phase == state.Copying {
+	t := state.For(&d.outbox)
+	if stored.Phase == state.Polling || stored.Phase == state.Copying || t.ReadShows(ctx, d.conn, d.server) != state.ShowsNothing {
 		return
 	}
-	_, gap, err := state.For(&d.outbox).ReadSlot(ctx, d.conn)
-	if err == nil && (!d.status.Slot || d.status.Lost() || gap.Open && gap.LostSlot()) {
+	_, gap, err := t.ReadSlot(ctx, d.conn)
+	lost := !d.status.Slot || d.status.Lost()
+	switch leaving := d.outbox.AfterPublish != checkpoint.Keep; {
+	case err != nil:
+	case leaving && gap.Unrecovered(): // lastSettings reports that
+		return
+	case leaving && (lost || gap.Open):
+		err = t.UnrecoveredError()
+	case gap.Open && gap.LostSlot(), !gap.Open && lost:
 		err = relay.CheckLostSlot(ctx, d.conn, d.outbox, d.server, d.cfg.Relay.ExistingRows)
 	}
 	if fatal, ok := errors.AsType[*postgres.FatalError](err); ok {
 		d.fail("lost slot", fatal.Reason, do("%s", fatal.Remedy))
 	} else if err != nil {
 		d.warn("lost slot", err.Error())
-	} else if gap.Unrecovered() {
+	} else if gap.Unrecovered() || gap.Open {
 		d.warn("gap", gap.Summary(), do("stop the relays, and run:"), Step{Shell, "walrelay slot recover"})
 	}
 }

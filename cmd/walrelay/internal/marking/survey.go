@@ -153,7 +153,7 @@ FROM pg_class WHERE relkind = 'r' AND (oid = $1 OR oid IN (SELECT relid FROM pg_
 		return fmt.Errorf("count the rows of %s: %w", s.outbox.Table, err)
 	}
 	if rows > 0 {
-		s.note("The table has about %d rows. With the new settings, the relay updates each of them once to mark it as published. "+
+		s.note("With the new settings, the relay updates each unmarked row once to mark it as published (rows in the table: about %d). "+
 			"To save that work, delete the old rows that you do not need before you roll the settings out.", rows)
 	}
 	return nil

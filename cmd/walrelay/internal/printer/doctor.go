@@ -18,6 +18,7 @@ type Findings struct {
 	counts map[doctor.Status]int
 
 	grouped bool // a printed finding stands for several tables
+	paused  bool
 }
 
 // The columns at which the text of a finding and that of a step start.
@@ -74,6 +75,7 @@ func (p *Findings) print(title string, f doctor.Finding) {
 		p.counts = make(map[doctor.Status]int)
 	}
 	p.counts[f.Status]++
+	p.paused = p.paused || f.Check == doctor.PausedCheck
 	if title != p.title {
 		if p.title != "" {
 			fmt.Fprintln(p.Out)
@@ -120,6 +122,8 @@ func (p *Findings) Summary() (err error) {
 		_, err = fmt.Fprintf(p.Out, "%s. Start with the first failure, which may cause the others.\n", tally(failed, warned))
 	case p.counts[doctor.Skip] > 0:
 		_, err = fmt.Fprintf(p.Out, "No failures, %s, %s skipped.\n", Count(warned, "warning"), Count(p.counts[doctor.Skip], "check"))
+	case p.paused:
+		_, err = fmt.Fprintf(p.Out, "%s. walrelay run would start, and wait for walrelay resume.\n", tally(failed, warned))
 	case warned > 0:
 		_, err = fmt.Fprintf(p.Out, "%s. walrelay run would publish events.\n", tally(failed, warned))
 	default:
