@@ -45,6 +45,7 @@ const (
 	stallCheckInterval = 3 * time.Second
 	maxStallChecks     = 40
 	maxStarvedChecks   = 1200
+	checksPerDump      = 5
 )
 
 // run executes a plan. Virtual time stops if kgo's connections to two brokers contend for the mutex
@@ -81,17 +82,17 @@ func runOnce(t *testing.T, p Plan) (r Result, finished bool) {
 		defer func() { done <- r }() // also runs if the race detector aborts the test
 		r = play(t, p, &ticks, &bubble)
 	}()
-	for before, checks := int64(-1), 0; ; checks++ {
+	for before, checks, blockedFor := int64(-1), 0, 0; ; checks++ {
 		select {
 		case r := <-done:
 			return r, true
 		case <-time.After(stallCheckInterval):
 		}
 		if now := ticks.Load(); now != before {
-			before, checks = now, 0
+			before, checks, blockedFor = now, 0, 0
 			continue
 		}
-		if checks%5 != 0 { // a stack dump is expensive
+		if checks%checksPerDump != 0 { // a stack dump is expensive
 			continue
 		}
 		buf := make([]byte, 16<<20)
@@ -102,7 +103,11 @@ func runOnce(t *testing.T, p Plan) (r Result, finished bool) {
 			stopped.Add(1)
 			return Result{Plan: p}, false
 		}
-		if checks >= maxStallChecks && !runnable || checks >= maxStarvedChecks {
+		blockedFor += checksPerDump
+		if runnable { // one dump proves nothing, because it omits the bubble of a goroutine that assists the garbage collector
+			blockedFor = 0
+		}
+		if blockedFor >= maxStallChecks || checks >= maxStarvedChecks {
 			fmt.Fprintf(os.Stderr, "seed %d hangs:\n%s\n%s\n", p.Seed, p, stacks)
 			os.Exit(2)
 		}
