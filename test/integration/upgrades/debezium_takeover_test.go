@@ -62,21 +62,27 @@ func TestDocumentedCutoverAndRollback(t *testing.T) {
 	w.finish(t, relay)
 }
 
-// The page leads from a running Debezium with its default publication to mark, while the writers continue.
+// The page leads from a running Debezium with its default publication to mark, back to Debezium, and to mark
+// again, while the writers continue.
 func TestDocumentedSwitchToMark(t *testing.T) {
-	const step = "Cutover"
 	w := newWorld(t)
 	w.startConnector(t)
 	w.write(t)
 	w.changes(t, "Debezium", 0)
 	w.more(t, w.topic())
 	w.importSettings(t)
-	w.do(t, step)
-	w.changes(t, "walrelay", w.stopDebezium(t))
-	relay := w.run(t, step)
-	w.more(t, w.topic())
+	relay := w.cutOver(t, "walrelay")
+	relay = w.switchToMark(t, relay, "walrelay with mark")
+	relay = w.loseSlot(t, relay)
+	w.rollBackFromMark(t, relay)
+
+	relay = w.cutOver(t, "walrelay after the rollback")
+	relay = w.recoverMovedSlot(t, relay)
+	relay = w.switchToMark(t, relay, "walrelay with mark again")
 	w.do(t, "Clean up")
-	w.finish(t, w.switchToMark(t, relay))
+	w.committed()
+	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
+	w.finish(t, relay)
 }
 
 // finish ends the load, and checks the topic and each publisher's duplicates.
@@ -123,44 +129,123 @@ func (w *world) relayAgain(t *testing.T) *fixture.Binary {
 	return relay
 }
 
-// switchToMark replaces the relay with one that marks rows, while the writers continue. It then drops
-// the slot, from which that relay must recover by itself.
-func (w *world) switchToMark(t *testing.T, relay *fixture.Binary) *fixture.Binary {
+// cutOver replaces the running Debezium with a relay.
+func (w *world) cutOver(t *testing.T, by string) *fixture.Binary {
+	t.Helper()
+	const step = "Cutover"
+	w.again(step, 0)
+	w.do(t, step)
+	w.changes(t, by, w.stopDebezium(t))
+	relay := w.run(t, step)
+	w.more(t, w.topic())
+	return relay
+}
+
+// switchToMark replaces the relay with one that marks rows, and waits until it has marked the old ones.
+func (w *world) switchToMark(t *testing.T, relay *fixture.Binary, by string) *fixture.Binary {
 	t.Helper()
 	const step = "Switch to mark"
-	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT puballtables FROM pg_publication") // Debezium's default
+	w.again(step, 0)
 	w.do(t, step)
-	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "outbox", "SELECT string_agg(tablename, ' ') FROM pg_publication_tables")
+	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT puballtables FROM pg_publication") // still Debezium's default
 	w.more(t, w.topic())
-	relay.Stop(t)
+	w.stop(t, relay)
 	if strings.Contains(relay.Log(), "WAL gap") {
 		t.Errorf("the relay reports a gap:\n%s", relay.Log())
 	}
-	w.changes(t, "walrelay with mark", 0)
+	w.changes(t, by, 0)
 	relay = w.run(t, step)
+	awaitLog(t, relay, "the change from RELAY_AFTER_PUBLISH=keep is complete")
 	w.more(t, w.topic())
-	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "mark",
-		"SELECT snapshot::json->>'after_publish' FROM walrelay_state WHERE outbox = 'outbox' AND shard = 65793")
-	if left := gains.FindAllString(relay.Log(), -1); len(left) > 0 || !strings.Contains(relay.Log(), "Before production") {
+	if left := gains.FindAllString(relay.Log(), -1); len(left) > 0 {
 		t.Errorf("doctor still lists %q", left)
 	}
+	if !widePublication.MatchString(relay.Log()) {
+		t.Error("doctor does not list the publication of all tables")
+	}
+	return relay
+}
 
-	relay.Stop(t)
-	w.reads(t, "f")
+var (
+	// gains matches the items of doctor's checklist that the switch to mark must resolve.
+	gains           = regexp.MustCompile(`(?m)^(todo|warn) +(keep|deleted rows|row order|retention|index).*`)
+	widePublication = regexp.MustCompile(`(?m)^todo +publication`)
+)
+
+// loseSlot drops the slot of a relay that marks rows, which must recover by itself.
+func (w *world) loseSlot(t *testing.T, relay *fixture.Binary) *fixture.Binary {
+	t.Helper()
+	const step = "Switch to mark"
+	w.stop(t, relay)
 	w.db.Exec(t, "SELECT pg_drop_replication_slot('"+slot+"')")
 	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT count(*) > 100 FROM outbox WHERE published_at IS NULL")
 	w.changes(t, "walrelay without its slot", 0)
 	w.again(step, 1)
 	relay = w.run(t, step)
-	w.reads(t, "t")
-	w.more(t, w.topic())
-	w.committed()
-	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
+	w.streams(t, relay)
 	return relay
 }
 
-// gains matches the items of doctor's checklist that the switch to mark must resolve.
-var gains = regexp.MustCompile(`(?m)^(todo|warn) +(keep|deleted rows|row order|publication|retention|index).*`)
+// rollBackFromMark returns to keep, and then to Debezium.
+func (w *world) rollBackFromMark(t *testing.T, relay *fixture.Binary) {
+	t.Helper()
+	const step = "Switch to mark"
+	w.stop(t, relay)
+	w.changes(t, "walrelay with keep again", 0)
+	w.again(step, 2)
+	relay = w.run(t, step)
+	w.streams(t, relay)
+	w.stop(t, relay)
+	w.changes(t, "Debezium again", 0)
+	w.do(t, "Rollback")
+	w.more(t, w.topic())
+}
+
+// recoverMovedSlot clears the gap that the relay reports after Debezium has advanced its slot.
+func (w *world) recoverMovedSlot(t *testing.T, relay *fixture.Binary) *fixture.Binary {
+	t.Helper()
+	const settings = "set -a; . ./relay.env\n"
+	awaitLog(t, relay, `"cause":"slot_moved"`)
+	w.stop(t, relay)
+	if out, err := w.enter(t, settings+"RELAY_AFTER_PUBLISH=mark walrelay doctor"); err == nil || !strings.Contains(out, "walrelay slot recover") {
+		t.Errorf("doctor does not refuse mark before the recovery: %v\n%s", err, out)
+	}
+	if out, err := w.enter(t, settings+"walrelay slot recover --yes"); err != nil || !strings.Contains(out, "is recovered") {
+		t.Fatalf("slot recover: %v\n%s", err, out)
+	}
+	w.changes(t, "walrelay after the recovery", 0)
+	relay = w.relayAgain(t)
+	w.streams(t, relay) // mark is refused until the recovered rows are published
+	return relay
+}
+
+// stop stops the relay, and waits until PostgreSQL has released the slot.
+func (w *world) stop(t *testing.T, relay *fixture.Binary) {
+	t.Helper()
+	relay.Stop(t)
+	w.reads(t, "f")
+}
+
+// streams waits until walrelay status shows that the relay streams, and new events arrive.
+func (w *world) streams(t *testing.T, relay *fixture.Binary) {
+	t.Helper()
+	status := "HTTP_ADDR=" + statusAddress.FindStringSubmatch(relay.Log())[1] + " walrelay status"
+	fixture.Await(t, "the relay streams", func() bool {
+		out, err := w.enter(t, status)
+		return err == nil && streaming.MatchString(out)
+	})
+	w.more(t, w.topic())
+}
+
+var (
+	statusAddress = regexp.MustCompile(`"http":"([^"]+)"`)
+	streaming     = regexp.MustCompile(`(?m)^mode +wal, streaming`)
+)
+
+func awaitLog(t *testing.T, relay *fixture.Binary, text string) {
+	t.Helper()
+	fixture.Await(t, "the relay logs "+text, func() bool { return strings.Contains(relay.Log(), text) })
+}
 
 // importSettings imports the running connector, which inherits its converters from the worker.
 func (w *world) importSettings(t *testing.T) {
