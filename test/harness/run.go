@@ -36,6 +36,7 @@ const (
 	EnvStrict   = "HARNESS_STRICT"   // not empty: a missing tool or server fails the run
 
 	EnvLatestOnly = "HARNESS_LATEST_ONLY" // not empty: tests with a release before the latest are skipped
+	EnvShortest   = "HARNESS_SHORTEST"    // not empty: only the shortest sequences of an operator's actions are explored
 )
 
 // shared holds the servers that all tests of this binary share.

@@ -106,6 +106,9 @@ func (p *plan) selections(names []string) ([]selection, error) {
 			if p.omit("upgrades from the releases before the latest") {
 				s.environ = append(slices.Clip(s.environ), harness.EnvLatestOnly+"=1")
 			}
+			if name == string(harness.Long) && p.omit("the longer sequences of an operator's actions") {
+				s.environ = append(slices.Clip(s.environ), harness.EnvShortest+"=1")
+			}
 			all = append(all, s)
 		}
 	}

@@ -108,7 +108,7 @@ func TestCILeavesAFixedList(t *testing.T) {
 			}
 		}
 	}
-	for _, what := range []string{"PostgreSQL 15", "exactly-once", "Apicurio", "PostgreSQL 17", "releases before the latest"} {
+	for _, what := range []string{"PostgreSQL 15", "exactly-once", "Apicurio", "PostgreSQL 17", "releases before the latest", "longer sequences"} {
 		if !strings.Contains(strings.Join(p.omitted, "\n"), what) {
 			t.Errorf("CI does not report that it leaves %s: %q", what, p.omitted)
 		}
