@@ -3,11 +3,13 @@ package replication
 import (
 	"context"
 	"math"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/slot"
 	"walrelay/internal/store/table"
 )
 
@@ -24,6 +26,10 @@ const (
 
 	// keptPages is the number of pages that one statement reads, from all partitions together.
 	keptPages = 128
+
+	// The session restarts once a new walsender would have to reread at most rereadBytes, or after rereadPatience.
+	rereadBytes    = 16 << 20
+	rereadPatience = time.Minute
 )
 
 // keptRows marks the rows that keep has published. It has its own goroutine.
@@ -78,6 +84,9 @@ func (w *keptRows) markAll(ctx context.Context) error {
 	if err := w.markPages(ctx, conn); err != nil {
 		return err
 	}
+	if err := w.awaitRestartLSN(ctx); err != nil {
+		return err
+	}
 	for {
 		seen, _, err := w.scan(ctx, conn)
 		if err != nil {
@@ -126,6 +135,22 @@ func (w *keptRows) markPages(ctx context.Context, conn *pgx.Conn) error {
 		w.page, w.progress.Percent = next, min(100, 100*next/extent.Pages)
 	}
 	w.page, w.progress.Percent = math.MaxInt64, 100 // a retry does not read the row versions that the marks have appended
+	return nil
+}
+
+// awaitRestartLSN waits for the slot to release the WAL of many marks, which takes about 30 s. The next session's
+// walsender would otherwise read it all again before it sends a new event.
+func (w *keptRows) awaitRestartLSN(ctx context.Context) error {
+	w.report("the slot to release the WAL of these updates")
+	defer w.report("")
+	for deadline := time.Now().Add(rereadPatience); w.progress.Marked > keptUpdates*sweepRows && time.Now().Before(deadline); {
+		if err := w.session.awaitServerCheck(ctx); err != nil {
+			return err
+		}
+		if status, _ := w.session.source.keeper.LastStatus(); slot.Lag(status.Current, status.Restart) <= rereadBytes {
+			break
+		}
+	}
 	return nil
 }
 

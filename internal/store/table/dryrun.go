@@ -53,10 +53,15 @@ func (o *Outbox) ProbeSettle(ctx context.Context, conn *pgx.Conn, v Info) (teste
 // oldestRow returns the SQL condition for the first pending row. Without integer ids, polling sorts
 // by cmin, which an UPDATE or DELETE resets even if it is rolled back. A dry run on any other
 // pending row could therefore reorder events.
+//
+// It selects none if many pending rows predate the order column, because sorting those would delay the session.
 func (o *Outbox) oldestRow(v Info) string {
-	id := postgres.Ident(o.Columns.ID)
+	id, where := postgres.Ident(o.Columns.ID), o.PendingSQL(v)
+	if v.Model.HasOrderColumn() {
+		where += fmt.Sprintf(" AND NOT EXISTS (SELECT FROM %s WHERE %s AND %s = 0 OFFSET %d)", o.Table.SQL(), where, OrderColumn, RangeRows)
+	}
 	return v.Model.Keys.ID.Operators.Equal(id, fmt.Sprintf("(SELECT l.%s FROM %s l WHERE %s ORDER BY %s LIMIT 1)",
-		id, o.Table.SQL(), o.PendingSQL(v), strings.Join(v.Model.Order, ", ")))
+		id, o.Table.SQL(), where, strings.Join(v.Model.Order, ", ")))
 }
 
 // settledRow returns an SQL condition that selects one row that is not pending.
