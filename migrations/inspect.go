@@ -328,7 +328,7 @@ func checkPublication(ctx context.Context, conn *pgx.Conn, o Options, m Migratio
 	var notes []string
 	if more {
 		notes = append(notes, fmt.Sprintf("publishes more than inserts, which slows down decoding; "+
-			"if no other consumer reads it: alter publication %s set (publish = 'insert')", name))
+			"if no other consumer reads it, not even from a standby: alter publication %s set (publish = 'insert')", name))
 	}
 	if !viaRoot {
 		notes = append(notes,

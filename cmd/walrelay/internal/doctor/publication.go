@@ -103,7 +103,7 @@ func (d *database) publication(ctx context.Context) {
 	}
 	if d.publishesMore(ctx) {
 		d.warn(check, fmt.Sprintf("%q publishes more than inserts, which adds decoding overhead", d.cfg.Replication.Publication),
-			do("if no other consumer reads this publication:"), sql("ALTER PUBLICATION %s SET (publish = 'insert')", name))
+			do("if no other consumer reads this publication, not even from a standby:"), sql("ALTER PUBLICATION %s SET (publish = 'insert')", name))
 		problems++
 	}
 	d.publicationChecklist(ctx)
