@@ -81,7 +81,7 @@ func TestKeptRowsAreMarkedAndNotResent(t *testing.T) {
 	for name, faults := range map[string][]Step{
 		"plain":            nil,
 		"crash":            {{4 * s, LockRows{Rows: 3, For: 4 * s}}, {7 * s, Kill{0, s}}},
-		"many rows":        {{2 * s, Write{Seed: 1, Rows: 10_500, Keys: 50}}, {4 * s, LockRows{Rows: 10_500, For: 4 * s}}}, // the pass over the pages skips them
+		"many rows":        {{2 * s, Write{Seed: 1, Rows: 10_500, Keys: 50}}, {4 * s, LockRows{Rows: 10_500, For: 12 * s}}}, // the pass over the pages skips them
 		"many pages":       {{2 * s, Write{Seed: 1, Rows: 10_500, Keys: 50}}},
 		"locked row":       {{4 * s, LockRows{Rows: 3, For: 15 * s}}},
 		"invisible commit": {{4 * s, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1, How: Hidden, Late: 12 * s}}},

@@ -285,6 +285,8 @@ func TestTheSnapshotIsStored(t *testing.T) {
 	b := f.Binary(t).Ready(t)
 	fixture.Await(t, "it streams", func() bool { return b.Status(t).Phase == "streaming" })
 	b.Kill(t)
+	// The killed relay may have confirmed the rows already, and then no duplicate would reveal a missing snapshot.
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT snapshot IS NOT NULL FROM walrelay_state WHERE shard = 0")
 	r := f.Relay(t).Ready(t)
 	awaitMode(t, r, "wal")
 	fixture.Commit(t, w, fixture.Order("a"))
