@@ -45,8 +45,11 @@ func TestSettingsInTheStateTableAreListed(t *testing.T) {
 			continue
 		}
 		key, _, _ := strings.Cut(field.Tag.Get("json"), ",")
-		if key == "database" { // stored as the default of ROUTER_SERVICE
+		switch key {
+		case "database": // stored as the default of ROUTER_SERVICE
 			key = "service"
+		case "since", "changed": // the times at which RELAY_AFTER_PUBLISH changed
+			key = "after_publish"
 		}
 		suffix := "_" + strings.ToUpper(key)
 		if !slices.ContainsFunc(AllStored(), func(s Stored) bool { return strings.HasSuffix(s.Name, suffix) }) {
