@@ -224,6 +224,7 @@ func (a *attempt) refused() bool {
 func (l *ledger) lastRefusal(p *process) (last time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	last = p.refused
 	for _, t := range l.events {
 		for _, a := range t.attempts {
 			if a.process == p && a.answered.After(last) && a.refused() {
@@ -303,6 +304,11 @@ func (h hook) OnProduceRecordBuffered(r *kgo.Record) {
 }
 
 func (h hook) OnProduceRecordUnbuffered(r *kgo.Record, err error) {
+	if r.Topic == checkpointTopic && errors.As(err, new(*kerr.Error)) {
+		h.l.mu.Lock()
+		h.process.refused = time.Now()
+		h.l.mu.Unlock()
+	}
 	if r.Topic == checkpointTopic || strings.HasPrefix(r.Topic, tenantTopicPrefix) {
 		return
 	}

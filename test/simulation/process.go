@@ -33,6 +33,7 @@ type process struct {
 	routing       *routing
 	produced      []*attempt // since a Kafka client was last closed; guarded by ledger.mu
 	endTxns       int        // responses to EndTxn that its Kafka clients have read; guarded by ledger.mu
+	refused       time.Time  // when a broker last refused its checkpoint record; guarded by ledger.mu
 	started       time.Time
 	ended         time.Time // set before it joins world.exited
 	killed        atomic.Bool
