@@ -74,6 +74,29 @@ func (change untilPolling) do(w *world) {
 	})
 }
 
+// lockEveryRow locks all existing rows for that long. LockRows only picks among a few recent ones.
+type lockEveryRow time.Duration
+
+func (d lockEveryRow) String() string {
+	return "the application locks every row for " + time.Duration(d).String()
+}
+
+func (d lockEveryRow) do(w *world) {
+	for _, txn := range w.pg.Txns() {
+		var ids []int64
+		for _, r := range txn.Rows() {
+			if w.pg.LockRow(r.ID) {
+				ids = append(ids, r.ID)
+			}
+		}
+		w.later(time.Duration(d), func() {
+			for _, id := range ids {
+				w.pg.UnlockRow(id)
+			}
+		})
+	}
+}
+
 // The relay with mark starts at 6 s.
 func TestKeptRowsAreMarkedAndNotResent(t *testing.T) {
 	const s = time.Second
@@ -81,7 +104,7 @@ func TestKeptRowsAreMarkedAndNotResent(t *testing.T) {
 	for name, faults := range map[string][]Step{
 		"plain":            nil,
 		"crash":            {{4 * s, LockRows{Rows: 3, For: 4 * s}}, {7 * s, Kill{0, s}}},
-		"many rows":        {{2 * s, Write{Seed: 1, Rows: 10_500, Keys: 50}}, {4 * s, LockRows{Rows: 10_500, For: 12 * s}}}, // the pass over the pages skips them
+		"many rows":        {{2 * s, Write{Seed: 1, Rows: 10_500, Keys: 50}}, {4 * s, lockEveryRow(8 * s)}}, // the pass over the pages skips them
 		"many pages":       {{2 * s, Write{Seed: 1, Rows: 10_500, Keys: 50}}},
 		"locked row":       {{4 * s, LockRows{Rows: 3, For: 15 * s}}},
 		"invisible commit": {{4 * s, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1, How: Hidden, Late: 12 * s}}},
