@@ -1,9 +1,11 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
+	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -27,6 +29,30 @@ func addresses(cfg *pgconn.Config) []string {
 func address(host string, port uint16) string { return net.JoinHostPort(host, strconv.Itoa(int(port))) }
 
 func hosts(cfg *pgx.ConnConfig) string { return strings.Join(addresses(&cfg.Config), ", ") }
+
+// pinAddresses implements libpq's hostaddr: each host is reached at the given IP address, unless that
+// is empty. Its name is still used to verify the certificate and to search the password file.
+func pinAddresses(cfg *pgconn.Config, ips []string) error {
+	invalid := errors.New("DATABASE_URL cannot be read: hostaddr needs one IP address for each name in host; without names, put the addresses in host")
+	all, pinned := addresses(cfg), make(map[string]string)
+	if len(all) != len(ips) {
+		return invalid
+	}
+	for i, ip := range ips {
+		host, _, _ := net.SplitHostPort(all[i])
+		network, _ := pgconn.NetworkAddress(host, cfg.Port)
+		_, err := netip.ParseAddr(ip)
+		if other, repeated := pinned[host]; repeated && other != ip || ip != "" && (err != nil || network == "unix") {
+			return invalid
+		}
+		pinned[host] = ip
+	}
+	lookup := cfg.LookupFunc
+	cfg.LookupFunc = func(ctx context.Context, host string) ([]string, error) {
+		return lookup(ctx, cmp.Or(pinned[host], host))
+	}
+	return nil
+}
 
 // Server is one of the hosts in DATABASE_URL.
 type Server struct {

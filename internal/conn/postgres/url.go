@@ -24,6 +24,10 @@ var (
 	// allows @ only in parameter values, so it does not match the tail of an unescaped password.
 	server = regexp.MustCompile(`^` + host + `(?:,` + host + `)*(/[^\s/@?#]*)?(?:\?([\w.]+=[^\s&]*(?:&[\w.]+=[^\s&]*)*&?)?)?$`)
 
+	// dotNet matches the pairs of a .NET connection string, which libpq's rules would take for one long value.
+	dotNet = regexp.MustCompile(`(?i)^(?:host|server)\s*=\s*[^\s;]*\s*;|;\s*(?:host|server|port|database|user ?name|user ?id|uid|password|pwd)\s*=`)
+	quoted = regexp.MustCompile(`'(?:[^'\\]|\\.)*'`)
+
 	keyword = regexp.MustCompile(`^\w+\s*=`)
 	escape  = regexp.MustCompile(`%[0-9A-Fa-f]{2}`)
 )
@@ -36,6 +40,8 @@ var (
 	errNoURL    = errors.New("DATABASE_URL cannot be read: write postgres://user:password@host:5432/database, or host=… dbname=…")
 	errNoServer = errors.New("DATABASE_URL cannot be read: write postgres://user:password@host:5432/database, " +
 		"with the special characters of user, password and database as %XX (@ is %40, / is %2F, % is %25)")
+	errDotNet = errors.New("DATABASE_URL cannot be read: it has the semicolons of a .NET connection string; " +
+		"write postgres://user:password@host:5432/database, with its SSL Mode as in ?sslmode=verify-full")
 	errNoKeyword = errors.New("DATABASE_URL cannot be read: a keyword has an invalid value, or a value with a space is not in 'single quotes'")
 )
 
@@ -44,7 +50,7 @@ var (
 func ParseURL(text string) (*pgx.ConnConfig, error) {
 	cfg, err := parseConnString(plain.Value(text))
 	if err == nil {
-		err = configureIAM(&cfg.Config)
+		err = cmp.Or(applyClientParameters(&cfg.Config), configureIAM(&cfg.Config))
 	}
 	if err != nil {
 		return nil, err
@@ -73,7 +79,7 @@ func parseConnString(text string) (*pgx.ConnConfig, error) {
 		return nil, err
 	}
 	where, parameters, _ := strings.Cut(at, "?")
-	pairs, err := libpqParameters(parameters)
+	pairs, err := libpqParameters(parameters, strings.HasPrefix(strings.ToLower(prefix), "jdbc:"))
 	if err != nil {
 		return nil, err
 	}
@@ -89,6 +95,9 @@ func parseConnString(text string) (*pgx.ConnConfig, error) {
 }
 
 func readKeywords(text string) (*pgx.ConnConfig, error) {
+	if dotNet.MatchString(quoted.ReplaceAllString(text, "")) {
+		return nil, errDotNet
+	}
 	if text != "" && !keyword.MatchString(text) {
 		return nil, errNoURL
 	}

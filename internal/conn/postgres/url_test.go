@@ -32,6 +32,11 @@ func TestURLs(t *testing.T) {
 		{"postgres://u:pw@h:1/shop?schema=public&pgbouncer=true&connection_limit=1", "u pw h:1 shop"},
 		{"postgis://u:pw@h:1/shop?pool=5&sslmode=Disable", "u pw h:1 shop"},
 		{"postgres://u:pw@h:1/shop?ssl=false&statement_timeout=5", "u pw h:1 shop statement_timeout=5"},
+		{"postgresql://u:pw@h:1/shop?serverVersion=15&charset=utf8", "u pw h:1 shop"},
+		{"postgres://u:pw@h:1/shop?pool_max_conns=10&pool_max_conn_lifetime=1h&gssencmode=disable", "u pw h:1 shop"},
+		{"jdbc:postgresql://h:1/shop?user=u&password=pw==&options=-c+search_path=a%20-c%20b=1", "u pw== h:1 shop options=-c search_path=a -c b=1"},
+		{"host=h port=1 user=u password=a;b dbname=shop keepalives=1 pool_max_conns=10 gssencmode=prefer", "u a;b h:1 shop"},
+		{"host=h port=1 user=u password='a;port=\\';host=b' dbname=shop", "u a;port=';host=b h:1 shop"},
 
 		{"postgres://u:THIS@THAT@h:1/shop", "u THIS@THAT h:1 shop"},
 		{"postgres://u:1/THAT@h:1/shop", "u 1/THAT h:1 shop"},
