@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/test/harness/kraft"
@@ -282,7 +283,20 @@ func (c *Cluster) Topic(t testing.TB, partitions int) string {
 			t.Logf("topic %s is left over: %v", topic, err) // the broker may be stopped
 		}
 	})
-	return topic
+	// The controller has answered, but a busy broker learns of the topic later than a producer gives up.
+	for {
+		topics, err := admin.ListTopics(ctx, topic)
+		if err != nil {
+			t.Fatalf("describe topic %s: %v", topic, err)
+		}
+		if !errors.Is(topics[topic].Err, kerr.UnknownTopicOrPartition) {
+			return topic
+		}
+		if ctx.Err() != nil {
+			t.Fatalf("the broker does not know topic %s", topic)
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
 }
 
 const whatFake = "kfake"
