@@ -177,6 +177,7 @@ func TestWarnsIfApplicationDeletesRows(t *testing.T) {
 		return r.Metric(t, "walrelay_rows_removed_total") == 5 && strings.Contains(r.Log(), "the application removes rows itself")
 	})
 	dropSlot(t, f)
+	fixture.Await(t, "a second slot is created", func() bool { return strings.Count(r.Log(), "slot created") >= 2 })
 	awaitMode(t, r, "wal")
 	r.Stop(t)
 	if n := strings.Count(r.Log(), "the application removes rows itself"); n != 1 {

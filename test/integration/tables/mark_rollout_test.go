@@ -67,8 +67,8 @@ func TestReturnToKeepDuringAGap(t *testing.T) {
 	o.adopt(o.command(0, "migrate", "mark"))
 	o.leaveKeep().Stop(t)
 	o.command(0, "pause", "--wait", "0s")
-	containsWords(t, o.command(0, "doctor"), "warn paused", "would start, and wait for walrelay resume")
 	o.insert(1, 2)
+	containsWords(t, o.command(0, "doctor"), "warn paused", "would start, and wait for walrelay resume")
 	o.await("0", "SELECT count(*) FROM pg_replication_slots WHERE database = current_database() AND active")
 	o.exec("SELECT pg_replication_slot_advance(current_database(), pg_current_wal_insert_lsn())")
 	relay := o.relay()
@@ -122,8 +122,16 @@ func TestOldRowsAreMarkedInOnePass(t *testing.T) {
 			o.insert(-rows, -1)
 			o.stream().Stop(t)
 			o.adopt(o.command(0, "migrate", "mark"))
-			o.await("0", sessionsSQL)
-			o.exec("SELECT pg_stat_reset()")
+			takeReads := func() int {
+				o.await("0", sessionsSQL) // a session reports its statistics when it ends
+				reads, err := strconv.Atoi(o.DB.Text(t, "SELECT sum(seq_tup_read + idx_tup_fetch) FROM pg_stat_user_tables WHERE relname ~ '^(outbox|part.)$'"))
+				if err != nil {
+					t.Fatal(err)
+				}
+				o.exec("SELECT pg_stat_reset()")
+				return reads
+			}
+			takeReads()
 			locker := o.DB.Connect(t)
 			if _, err := locker.Exec(t.Context(), "BEGIN; SELECT pg_current_xact_id()"); err != nil {
 				t.Fatal(err)
@@ -136,17 +144,18 @@ func TestOldRowsAreMarkedInOnePass(t *testing.T) {
 			drop := o.start("slot", "drop")
 			drop.Code(t) // it has no terminal on which to ask for confirmation
 			containsWords(t, drop.Log(), "cannot be identified", "walrelay slot recover")
+			relay.Stop(t)
+			atStart := takeReads() // the checks of any start read up to 100,000 pending rows
 			if _, err := locker.Exec(t.Context(), "ROLLBACK"); err != nil {
 				t.Fatal(err)
 			}
+			relay = o.relay()
 			o.await("mark", storedSettingSQL)
 			o.insert(1, 1)
 			o.expect(1)
 			relay.Stop(t)
-			o.await("0", sessionsSQL) // a session reports its statistics when it ends
-			reads, err := strconv.Atoi(o.DB.Text(t, "SELECT sum(seq_tup_read + idx_tup_fetch) FROM pg_stat_user_tables WHERE relname ~ '^(outbox|part.)$'"))
-			if err != nil || reads > 5*rows {
-				t.Errorf("got %d reads and error %v for %d rows", reads, err, rows)
+			if reads := takeReads() - atStart; reads > 5*rows {
+				t.Errorf("marking %d rows took %d reads, after %d for the start", rows, reads, atStart)
 			}
 			o.await("t", "SELECT max(published_at) < (SELECT (snapshot::json->>'since')::timestamptz FROM walrelay_state WHERE shard = 65793) "+
 				"AND count(published_at) = count(*) FROM outbox WHERE payload <> '1'")
