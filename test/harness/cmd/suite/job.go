@@ -53,7 +53,7 @@ func (j job) logPath() string {
 func (j job) arguments() []string {
 	args, limit := j.command, 20*time.Minute
 	if j.background || j.race {
-		limit = time.Hour
+		limit = 90 * time.Minute // a background job can last as long as all the others together
 	}
 	if j.pkg != nil {
 		pattern := "^(" + strings.Join(j.tests, "|") + ")$"
