@@ -50,6 +50,7 @@ type settling struct {
 	replaced       *atomic.Bool   // session.replaced
 	trusted        *atomic.Bool   // feedback.trusted
 	newColumns     *atomic.Bool   // signals.newColumns
+	stopping       func() bool
 	interrupt      func()
 	requestRestart func(*delivery.RestartError)
 
@@ -71,7 +72,7 @@ func (x *startup) newSettling(s *session) *settling {
 	return &settling{
 		scope: x.scope, tracker: s.tracker, resume: s.resume, approval: &s.approval, overlap: s.overlap, ids: s.ids, updates: &s.updates,
 		firstLive: &s.firstLive, trusted: &s.feedback.trusted, newColumns: &s.signals.newColumns, interrupt: s.interrupt, requestRestart: s.requestRestart,
-		sql: x.sql, notified: &x.notified, replaced: &s.replaced, watcher: x.watcher, progress: newProgress(x.shared.Guarantee),
+		sql: x.sql, notified: &x.notified, replaced: &s.replaced, stopping: s.stopping, watcher: x.watcher, progress: newProgress(x.shared.Guarantee),
 	}
 }
 
@@ -318,8 +319,10 @@ func (x *settling) checkServer(ctx context.Context) error {
 			return errors.Join(errWalsender, err)
 		}
 	}
-	if err := x.watcher.CheckRetention(ctx, x.sql, w, x.tracker.Confirmable()); err != nil {
-		return err
+	if !x.stopping() { // the disk guard would only cut the drain short: a stopping relay drops no slot
+		if err := x.watcher.CheckRetention(ctx, x.sql, w, x.tracker.Confirmable()); err != nil {
+			return err
+		}
 	}
 	x.trusted.Store(true)
 	if mayReturn(x.origin.protocol1Until, w) {

@@ -82,3 +82,18 @@ func TestStopWithEventsInFlightFails(t *testing.T) {
 		}}, true)
 	})
 }
+
+// The relay checks the slot every 5 seconds, so the disk guard is due while the shutdown waits for the commit to become visible.
+func TestDiskGuardDoesNotInterruptAStop(t *testing.T) {
+	const s = time.Second
+	setup := withStateTable(relay.Auto)
+	setup.After = checkpoint.Delete
+	r := mustExit(t, Plan{Setup: setup, Steps: []Step{
+		{3 * s, Write{Seed: 1, Rows: 1, Keys: 1, How: Hidden, Late: 4 * s}},
+		{4 * s, Term{0, time.Minute, s}},
+		{4*s + s/10, WALBurst{5 * s}},
+	}}, false)
+	if r.Duplicates > 0 {
+		t.Errorf("%d duplicates\n%s", r.Duplicates, r.Log)
+	}
+}
