@@ -22,6 +22,8 @@ func TestRareAllowancesAreNeeded(t *testing.T) {
 	keeping.After, keeping.Early, keeping.Delay = checkpoint.Keep, true, 30*ms
 	exactStandby := standby
 	exactStandby.Exact = true
+	stateless := plain(checkpoint.Mark)
+	stateless.Exact, stateless.Sweep = true, s
 	takeover := []Step{{s, one(1)}, {3*s - ms, StallPostgres{0, 3 * s}}, {3 * s, one(2)}, {3*s + ms, Terminate{true}}, {3*s + 5*ms, Pause{For: 10 * s}}}
 
 	for needed, p := range map[allowances]Plan{
@@ -40,6 +42,9 @@ func TestRareAllowancesAreNeeded(t *testing.T) {
 		}},
 		restoredRow: {Setup: polling, Expect: []Exception{Missed}, Steps: []Step{
 			{s, Kill{0, 5 * s}}, {1500 * ms, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}}, {5 * s, Erase{1}}, {9 * s, Restore{5 * s, s}},
+		}},
+		forgottenWithSlot: {Setup: stateless, Expect: []Exception{Forgotten}, Steps: []Step{
+			{s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Hidden, Late: 5 * s}}, {2 * s, ReplaceSlot{}}, {2500 * ms, one(2)}, {3500 * ms, Kill{0, 10 * s}},
 		}},
 		bufferedEvent:      {Setup: standby, Expect: []Exception{Unfenced}, Steps: takeover},
 		abortedTransaction: {Setup: exactStandby, Steps: takeover},
