@@ -84,6 +84,21 @@ func (s *Server) chunksLocked(owner shard.ID) (chunks []slotRow) {
 	return chunks
 }
 
+// Listed returns the numbers of the rows that an initial snapshot or a recovery has yet to publish.
+func (s *Server) Listed() map[int64]bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	listed := make(map[int64]bool)
+	for _, owner := range shard.All(s.cfg.Shards) {
+		for _, chunk := range s.chunksLocked(owner) {
+			for _, n := range chunk.numbers() {
+				listed[n] = true
+			}
+		}
+	}
+	return listed
+}
+
 func (r slotRow) numbers() (all []int64) {
 	for field := range strings.FieldsSeq(r.text) {
 		n, _ := strconv.ParseInt(field, 10, 64) // writeChunk has formatted it

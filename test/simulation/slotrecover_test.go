@@ -94,3 +94,21 @@ func TestSlotRecoverIncludesAnEarlierGap(t *testing.T) {
 		t.Errorf("%d records for %d events\n%s", r.Records, r.Events, r.Log)
 	}
 }
+
+// A standby that has the list of a recovery, but not the relay's progress on it, makes the relay publish those rows again.
+func TestFailoverUndoesTheProgressOfARecovery(t *testing.T) { // seed 7846002
+	duplicates := 0
+	for lost := 1; lost <= 10; lost++ {
+		p := lostWithKeep(true, DropSlot{}, Step{25 * time.Second, Promote{Txns: lost, Down: time.Second}})
+		p.Steps = slices.DeleteFunc(p.Steps, func(s Step) bool { return s.At == 19*time.Second }) // only the relay writes after the recovery
+		p.Expect = []Exception{Forgotten}
+		r := mustPass(t, p)
+		if r.Records != r.Events+r.Duplicates || r.Duplicates > 250 {
+			t.Errorf("without %d transactions: %d records and %d duplicates of %d events, of which 250 were listed", lost, r.Records, r.Duplicates, r.Events)
+		}
+		duplicates += r.Duplicates
+	}
+	if duplicates == 0 {
+		t.Error("no failover has undone any progress")
+	}
+}

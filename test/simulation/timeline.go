@@ -226,7 +226,7 @@ func (w *world) rollBack(replace func()) {
 // markRolledBack marks the events that PostgreSQL does not show as published after a failover or restore.
 // readsTable is false if relays ignore pending rows, as they normally do with RELAY_AFTER_PUBLISH=keep.
 func (w *world) markRolledBack(readsTable, unrecorded bool) {
-	waiting := make(map[outbox.EventID]bool)
+	waiting, listed := make(map[outbox.EventID]bool), w.pg.Listed()
 	for _, l := range w.pg.DeadLetters() {
 		waiting[l.EventID] = true
 	}
@@ -235,7 +235,7 @@ func (w *world) markRolledBack(readsTable, unrecorded bool) {
 		passed := e.txn.End <= slot.ConfirmedFlushLSN
 		st, ok := w.pg.Row(e.row.ID)
 		pending := readsTable && ok && st.Row.EventID == e.row.EventID && st.Marked.IsZero()
-		if pending || waiting[e.row.EventID] || exists && !passed {
+		if pending || listed[e.row.ID] || waiting[e.row.EventID] || exists && !passed {
 			w.forget(e.row.EventID, forgottenInRollback)
 		}
 		if passed && !waiting[e.row.EventID] && (pending || w.walOnly(e) && e.fate.DeadLettered) {
