@@ -138,8 +138,9 @@ func runExample(t *testing.T, l language, folder string) {
 	copies := copyAll(t, env, orders+4)
 	env.DB.Exec(t, `SELECT outbox_append('Order', 'last', 'OrderCreated', '{"id": "last", "total": "1"}')`)
 	consumer := start(l.consumer)
-	// The consumer handles each event twice, each time in a separate transaction.
-	timeout := fixture.Limit + time.Duration(orders)*20*time.Millisecond
+	// One limit is for the consumer's start, at which Java compiles it, and for the expiry of the killed one. It then
+	// handles each event twice, each time in a separate transaction.
+	timeout := 2*fixture.Limit + time.Duration(orders)*20*time.Millisecond
 	env.DB.Eventually(fixture.Within(t, timeout), t, "1", `SELECT count(*) FROM invoices WHERE order_id = 'last'`)
 	if got, want := env.DB.Text(t, `SELECT count(*) || ' ' || count(DISTINCT order_id) FROM invoices`), fmt.Sprintf("%d %[1]d", orders+3); got != want {
 		t.Errorf("invoices and their orders: %s, want %s", got, want)
