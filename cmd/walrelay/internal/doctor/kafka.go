@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
+	"walrelay/internal/conn/postgres"
 	"walrelay/relay"
 	"walrelay/router"
 )
@@ -23,6 +24,7 @@ import (
 const (
 	dialTimeout    = 5 * time.Second
 	requestTimeout = 10 * time.Second
+	retryPause     = 250 * time.Millisecond
 )
 
 // cluster holds the state of the Kafka checks.
@@ -240,13 +242,10 @@ func (c *cluster) checkClock(ctx context.Context) {
 // checkProducer requests a producer id, as an idempotent producer does at startup.
 func (c *cluster) checkProducer(ctx context.Context) {
 	const check = "producer"
-	ctx, done := context.WithTimeout(ctx, requestTimeout)
-	defer done()
-	req := kmsg.NewPtrInitProducerIDRequest()
-	req.TransactionTimeoutMillis = int32(requestTimeout.Milliseconds())
-	resp, err := req.RequestWith(ctx, c.client)
-	if err == nil {
-		err = kerr.ErrorForCode(resp.ErrorCode)
+	err := c.requestProducerID(ctx)
+	// A broker that has just started refuses until the controller has given it a block of ids.
+	for began := time.Now(); kerr.IsRetriable(err) && time.Since(began) < requestTimeout && postgres.Sleep(ctx, retryPause) == nil; {
+		err = c.requestProducerID(ctx)
 	}
 	if err != nil {
 		fix := do("see the broker's log")
@@ -258,4 +257,16 @@ func (c *cluster) checkProducer(ctx context.Context) {
 		return
 	}
 	c.ok(check, "idempotent writes are allowed")
+}
+
+func (c *cluster) requestProducerID(ctx context.Context) error {
+	ctx, done := context.WithTimeout(ctx, requestTimeout)
+	defer done()
+	req := kmsg.NewPtrInitProducerIDRequest()
+	req.TransactionTimeoutMillis = int32(requestTimeout.Milliseconds())
+	resp, err := req.RequestWith(ctx, c.client)
+	if err != nil {
+		return err
+	}
+	return kerr.ErrorForCode(resp.ErrorCode)
 }
