@@ -12,8 +12,9 @@ import (
 )
 
 // extended lists what make test-all runs after make test. The queue keeps this order, so the targets with
-// the longest tests come first, and none of those is left running alone at the end.
-var extended = []string{"chaos", "debezium", "packaging", "examples", "long", "apicurio", "integration", "versions", "race",
+// the longest tests come first, and none of those is left running alone at the end. The examples do not run beside
+// long, whose jobs overload the processors: Java compiles an example at each start, and would then need over a minute.
+var extended = []string{"chaos", "debezium", "packaging", "long", "apicurio", "integration", "examples", "versions", "race",
 	"apidiff", "vuln", "lint", "simulation"}
 
 const (
