@@ -5,6 +5,8 @@ import (
 	"math"
 	"testing"
 	"time"
+
+	"walrelay/outbox"
 )
 
 func TestParseTimestamp(t *testing.T) {
@@ -61,6 +63,36 @@ func TestBinaryTimestamp(t *testing.T) {
 	} {
 		if got, err := binaryTimestamp(wire(us)); err != nil || !got.Equal(want) {
 			t.Errorf("%d: %s, %v, want %s", us, got, err, want)
+		}
+	}
+}
+
+func TestHasZeroPublishedAt(t *testing.T) {
+	micros := func(n int64) field { return wire(string(binary.BigEndian.AppendUint64(nil, uint64(n)))) }
+	for _, c := range []struct {
+		value field
+		want  bool
+	}{
+		{null(), false},
+		{text("0001-01-01 00:00:00+00"), true},
+		{text("0001-12-31 19:03:58-04:56:02 BC"), true},
+		{text("-infinity"), true},
+		{text("infinity"), false},
+		{text("1970-01-01 00:00:00+00"), false}, // a discarded row
+		{micros(time.Time{}.UnixMicro() - postgresEpoch*1e6), true},
+		{micros(math.MinInt64), true},
+		{micros(math.MaxInt64), false},
+		{micros(-postgresEpoch * 1e6), false},
+	} {
+		d, row := New(outbox.Table{Schema: "public", Name: "outbox"}, defaultColumns(), 0), nativeText()
+		row[len(row)-1] = c.value
+		for _, message := range [][]byte{encodeRelation(1, "public", "outbox", nativeColumns()), encodeInsert(1, row)} {
+			if _, err := d.Decode(message); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := d.HasZeroPublishedAt(); got != c.want {
+			t.Errorf("%q: %v", c.value.data, got)
 		}
 	}
 }

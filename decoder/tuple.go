@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgtype"
 
@@ -202,6 +203,23 @@ func (d *Decoder) published() bool {
 		if !holds {
 			return true
 		}
+	}
+	return false
+}
+
+// HasZeroPublishedAt reports whether the published_at of the last insert precedes the year 2, as the zero time of Go
+// and .NET does in any time zone. That includes -infinity.
+func (d *Decoder) HasZeroPublishedAt() bool {
+	at := &d.relation.mapped[colPublishedAt]
+	if !d.insert || at.slot < 0 {
+		return false
+	}
+	limit := time.Date(2, 1, 1, 0, 0, 0, 0, time.UTC)
+	switch f := d.row[at.slot]; f.form {
+	case formText:
+		return string(f.data) == "-infinity" || bytes.HasPrefix(f.data, []byte("0001-")) || bytes.HasSuffix(f.data, []byte(" BC"))
+	case formBinary:
+		return len(f.data) == 8 && int64(binary.BigEndian.Uint64(f.data)) < (limit.Unix()-postgresEpoch)*1e6
 	}
 	return false
 }

@@ -67,6 +67,9 @@ func (x *session) insert(ev *outbox.Event, fault *decoder.RowError) error {
 	if fault != nil && ev != nil && ev.Published && !x.decoder.Outdated() {
 		fault = nil
 	}
+	if ev != nil && ev.Published {
+		x.warnOfZeroTime()
+	}
 	r := streamedRow{event: ev, fault: fault, at: x.txn.position}
 	x.txn.position.Ordinal++
 	known, err := x.identify(&r)
@@ -86,6 +89,14 @@ func (x *session) insert(ev *outbox.Event, fault *decoder.RowError) error {
 		return x.publish(&r)
 	}
 	return nil
+}
+
+// warnOfZeroTime warns, once per process, if the row that was just decoded is skipped because of a zero time.
+func (x *session) warnOfZeroTime() {
+	if s := x.source; !s.warnedZero && x.decoder.HasZeroPublishedAt() && x.info.Model.SkipsZeroTime() {
+		s.warnedZero = true
+		s.Outbox.WarnOfZeroTime(s.Shared.Log, x.info)
+	}
 }
 
 // identify sets r.id and returns what is known about the row. It stops early for a row that needs

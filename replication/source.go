@@ -65,7 +65,8 @@ type Source struct {
 
 	verified      atomic.Bool // Verify has opened a replication connection
 	warnedChanged atomic.Bool
-	warnedIgnored time.Time // used only by the stream
+	warnedIgnored time.Time // used only by the stream, as is warnedZero
+	warnedZero    bool
 
 	// State that outlives a session. It needs no lock, because one session runs at a time.
 	last     lastStream

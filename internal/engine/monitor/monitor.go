@@ -146,6 +146,7 @@ func (m *Monitor) take(ctx context.Context, db *sampler, pool *postgres.Pool, ex
 	case err == nil:
 		db.lastError = ""
 		s.logFailures(m.log, m.latest.Swap(&s))
+		db.warnOfZeroTime(m.log)
 	case err.Error() != db.lastError:
 		db.lastError = err.Error()
 		level := slog.LevelDebug // the relay's own session reports an unreachable server or a missing table

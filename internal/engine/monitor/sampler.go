@@ -41,6 +41,8 @@ type sampler struct {
 	wal    queueClock // the end of the WAL and the slot's position
 	stalls slot.StallFinder
 
+	zeroTime zeroTimeCheck
+
 	pace  pacer    // of the samples, without their counts
 	count struct { // the latest count of a backlog that is larger than its head
 		rows int64
@@ -153,6 +155,12 @@ func (db *sampler) read(ctx context.Context) (s sample, err error) {
 	err = db.measureBacklog(ctx, &s, snap)
 	if err != nil {
 		return s, err
+	}
+	if s.Failed[backlogAge] == nil { // otherwise the table may be locked
+		err = db.checkZeroTime(ctx, s.At, snap)
+		if err != nil {
+			return s, err
+		}
 	}
 	s.Elsewhere = db.pooled && snap.Standby && s.HasLeader
 	db.last, db.lastProgress = s, snap.Progress

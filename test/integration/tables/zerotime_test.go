@@ -1,0 +1,82 @@
+package tables
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/store/table"
+	"walrelay/test/integration/fixture"
+)
+
+// An ORM inserts the zero value of a time that cannot be NULL. Npgsql writes that of .NET as -infinity.
+func TestZeroTimeAsPublishedAt(t *testing.T) {
+	const warning = "inserts rows with a zero time in published_at"
+	insert := func(t *testing.T, f *fixture.Fixture, publishedAt string) {
+		f.DB.Exec(t, fmt.Sprintf("INSERT INTO outbox (aggregate_type, aggregate_id, event_type, published_at) VALUES ('Order', '1', 'Created', %s)", publishedAt))
+	}
+	for name, zero := range map[string]string{"Go": "'0001-01-01 00:00:00+00'", ".NET": "'-infinity'"} {
+		t.Run("streaming "+name, func(t *testing.T) {
+			t.Parallel()
+			f := fixture.New(t, fixture.Set("RELAY_MODE", "wal"))
+			r := f.Relay(t).Ready(t)
+			for _, deliberate := range []string{"now()", "'epoch'", "'infinity'", "NULL"} {
+				insert(t, f, deliberate)
+			}
+			f.Events(t, 1)
+			if strings.Contains(r.Log(), warning) {
+				t.Error("the relay has warned of rows that have no zero time")
+			}
+			for _, at := range []string{zero, zero, "NULL"} {
+				insert(t, f, at)
+			}
+			f.Events(t, 2)
+			if n := strings.Count(r.Log(), warning); n != 1 {
+				t.Errorf("%d warnings, want 1", n)
+			}
+		})
+		t.Run("polling "+name, func(t *testing.T) {
+			t.Parallel()
+			f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"))
+			insert(t, f, zero)
+			r := f.Binary(t).Ready(t)
+			fixture.Await(t, "the relay has warned", func() bool { return strings.Contains(r.Log(), warning) })
+			_, advice, _ := strings.Cut(r.Log(), "UPDATE ")
+			advice, _, _ = strings.Cut(advice, ";")
+			f.DB.Exec(t, "UPDATE "+strings.ReplaceAll(advice, `\"`, `"`))
+			f.Events(t, 1)
+		})
+	}
+}
+
+// Random ids do not show which rows are new, and the search must not read the table instead.
+func TestZeroTimeSearchReadsFewPages(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t)
+	f.Setenv("OUTBOX_COLUMN_ID", "event_id")
+	conn := f.DB.Connect(t)
+	o, err := table.NewOutbox(f.DB.URL(), f.Config(t).Outbox, checkpoint.Mark, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	v, err := o.Describe(t.Context(), conn)
+	if err != nil {
+		t.Fatal(err)
+	}
+	const insert = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, published_at) " +
+		"SELECT 'Order', n, repeat('x', 800), %s FROM generate_series(1, %d) n"
+	f.DB.Exec(t, fmt.Sprintf(insert, "now()", 5000)+"; ANALYZE outbox")
+	f.DB.Exec(t, fmt.Sprintf(insert, "'0001-01-01'", 1))
+	tx, err := conn.Begin(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	found, err := o.HasZeroTime(t.Context(), conn, v)
+	var pages int
+	err = errors.Join(err, tx.QueryRow(t.Context(), "SELECT pg_stat_get_xact_blocks_fetched($1)", v.TableOID).Scan(&pages))
+	if err != nil || !found || pages > 40 {
+		t.Errorf("found: %v, after reading %d of more than 500 pages: %v", found, pages, err)
+	}
+}
