@@ -39,7 +39,7 @@ release: ## Build dist/ and push the image and the Helm chart: make release TAG=
 	$(GO) run ./packaging -tag "$${TAG:?}" -image "$${IMAGE:?}" $(ARGS)
 
 TARGETS := test-integration test-versions test-long test-chaos test-simulation test-race test-packaging test-examples \
-           test-debezium test-apicurio
+           test-debezium test-apicurio test-frameworks
 
 # Trade memory for less garbage collection in the compiler, the linters and the tests.
 test test-extended $(TARGETS) lint dist release: export GOGC := 400
@@ -79,6 +79,7 @@ test-packaging: ## Test the archive, the .deb, the image, the Helm chart, a rele
 test-examples: ## Run the programs in examples/
 test-debezium: ## Test against a real Debezium
 test-apicurio: ## Test against a real schema registry
+test-frameworks: ## Test the recipes for Spring Boot, Django, SQLAlchemy, Rails and GORM
 test-extended $(TARGETS): test-%: test-tools
 	@$(SUITE) $*
 

@@ -13,12 +13,13 @@ type Suite string
 
 // The suites. The test runner (cmd/suite) finds their tests by the names of these constants.
 const (
-	Versions  Suite = "versions"  // needs a specific PostgreSQL major version
-	Long      Suite = "long"      // large or exhaustive variants of other tests
-	Packaging Suite = "packaging" // release archives, packages, the image and installation
-	Examples  Suite = "examples"  // the programs in examples/
-	Debezium  Suite = "debezium"  // a real Debezium
-	Apicurio  Suite = "apicurio"  // a real schema registry
+	Versions   Suite = "versions"   // needs a specific PostgreSQL major version
+	Long       Suite = "long"       // large or exhaustive variants of other tests
+	Packaging  Suite = "packaging"  // release archives, packages, the image and installation
+	Examples   Suite = "examples"   // the programs in examples/
+	Debezium   Suite = "debezium"   // a real Debezium
+	Apicurio   Suite = "apicurio"   // a real schema registry
+	Frameworks Suite = "frameworks" // the recipes of docs/events/frameworks.md
 )
 
 // Enabled reports whether EnvSuites selects the suite.

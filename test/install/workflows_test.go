@@ -95,7 +95,7 @@ func TestWorkflowsRunEveryTarget(t *testing.T) {
 		t.Fatal("the Makefile has no variable TARGETS")
 	}
 	for target := range strings.FieldsSeq(suites) {
-		if target != "test-apicurio" && !slices.Contains(push, target) { // CI leaves that one to make test-all
+		if target != "test-apicurio" && target != "test-frameworks" && !slices.Contains(push, target) { // CI leaves those to make test-all
 			t.Errorf("push.yml does not run make %s", target)
 		}
 	}

@@ -14,8 +14,8 @@ import (
 // extended lists what make test-all runs after make test. The queue keeps this order, so the targets with
 // the longest tests come first, and none of those is left running alone at the end. The examples do not run beside
 // long, whose jobs overload the processors: Java compiles an example at each start, and would then need over a minute.
-var extended = []string{"chaos", "debezium", "packaging", "long", "apicurio", "integration", "examples", "versions", "race",
-	"apidiff", "vuln", "lint", "simulation"}
+var extended = []string{"chaos", "debezium", "packaging", "long", "apicurio", "integration", "examples", "frameworks", "versions",
+	"race", "apidiff", "vuln", "lint", "simulation"}
 
 const (
 	simulation = "walrelay/test/simulation"
@@ -135,6 +135,9 @@ func (p *plan) target(name string) ([]selection, error) {
 		return []selection{{command: []string{"make", "--no-print-directory", "--silent", name}, background: name == "lint"}}, nil
 	}
 	if name == string(harness.Apicurio) && p.omit("the tests with Apicurio") {
+		return nil, nil
+	}
+	if name == string(harness.Frameworks) && p.omit("the recipes for frameworks") {
 		return nil, nil
 	}
 	return p.suite(harness.Suite(name), p.major, harness.EnvSuites+"="+name)

@@ -96,7 +96,7 @@ func TestCILeavesAFixedList(t *testing.T) {
 		}
 	}
 	want := []string{"chaos wal,exactly-once", "chaos polling,exactly-once", "chaos auto,exactly-once", "chaos keep,exactly-once",
-		"chaos messages,exactly-once", "apicurio", "versions postgres-16", "versions postgres-17", "versions postgres-18"}
+		"chaos messages,exactly-once", "apicurio", "frameworks", "versions postgres-16", "versions postgres-17", "versions postgres-18"}
 	if left = slices.Compact(left); !slices.Equal(left, want) {
 		t.Errorf("CI leaves %q, want %q", left, want)
 	}
@@ -108,7 +108,7 @@ func TestCILeavesAFixedList(t *testing.T) {
 			}
 		}
 	}
-	for _, what := range []string{"PostgreSQL 15", "exactly-once", "Apicurio", "PostgreSQL 17", "releases before the latest", "longer sequences"} {
+	for _, what := range []string{"PostgreSQL 15", "exactly-once", "Apicurio", "frameworks", "PostgreSQL 17", "releases before the latest", "longer sequences"} {
 		if !strings.Contains(strings.Join(p.omitted, "\n"), what) {
 			t.Errorf("CI does not report that it leaves %s: %q", what, p.omitted)
 		}

@@ -1,0 +1,77 @@
+package frameworks
+
+import (
+	"testing"
+
+	"walrelay/test/integration/fixture"
+)
+
+const (
+	python     = `"$LIBRARIES/bin/python" `
+	hasVenv    = `python3 -c "import ensurepip"`
+	pipInstall = `python3 -m venv "$LIBRARIES"; ` + python + `-m pip install -q -r "$MANIFEST"`
+	manage     = python + "manage.py "
+	alembic    = python + "-m alembic "
+)
+
+var django = stack{
+	heading: "Django", project: "django", probe: hasVenv, manifest: "requirements.txt", install: pipInstall,
+	migrate: manage + "makemigrations; " + manage + "migrate", serve: manage + "serve",
+}
+
+var sqlAlchemy = stack{
+	heading: "SQLAlchemy", project: "sqlalchemy", probe: hasVenv, manifest: "requirements.txt", install: pipInstall,
+	migrate: alembic + "upgrade head", serve: python + "serve.py",
+}
+
+func TestDjango(t *testing.T) {
+	t.Run("recipe", func(t *testing.T) {
+		s := newProject(t, django).startService(t)
+		s.failConsumer(t, 1)
+		consumer := s.start(t, s.service, "exec "+manage+"consume")
+		consumer.await(t, "UNKNOWN_TOPIC_OR_PART")
+		s.checkOrder(t)
+		output, err := consumer.wait(t)
+		if err == nil {
+			t.Error("the consumer has reported success after a failure")
+		}
+		fixture.Contains(t, output, `violates check constraint "outage"`)
+		s.start(t, s.service, "exec "+manage+"consume")
+		s.checkConsumer(t)
+		s.checkSelectIsNeeded(t)
+
+		fixture.Contains(t, s.run(t, s.owner, manage+"makemigrations --check"), "No changes detected")
+		fixture.Contains(t, s.run(t, s.owner, manage+"test"), "Ran 2 tests")
+	})
+	t.Run("after migrate up", func(t *testing.T) { checkMigrationAfterWalrelay(t, django) })
+}
+
+func TestSQLAlchemy(t *testing.T) {
+	t.Run("recipe", func(t *testing.T) {
+		s := newProject(t, sqlAlchemy).startService(t)
+		s.checkOrder(t)
+		s.checkClaims(t, python+"claim.py")
+		s.run(t, s.service, python+"tombstone.py")
+		if value := s.Events(t, 4)[3].Value; value != nil {
+			t.Errorf("a payload of None is published as %q", value)
+		}
+		s.checkSelectIsNeeded(t)
+		fixture.Contains(t, s.run(t, s.owner, alembic+"check"), "No new upgrade operations detected")
+	})
+	t.Run("without the flush", func(t *testing.T) { checkFlushIsNeeded(t, sqlAlchemy, "session.flush()") })
+	t.Run("with FOR UPDATE instead of the flush", func(t *testing.T) {
+		locking := sqlAlchemy.with(edit{"session.flush()", ""}, edit{"get(Order, order_id)", "get(Order, order_id, with_for_update=True)"})
+		newProject(t, locking).startService(t).checkOrder(t)
+	})
+	t.Run("without the filter", func(t *testing.T) {
+		p := newProject(t, sqlAlchemy.with(edit{"include_object=include_object", ""}))
+		p.run(t, p.owner, p.migrate)
+		p.fails(t, p.owner, alembic+"check", "('remove_table', Table('outbox_dead_letter'", "('remove_column', None, 'outbox', Column('published_at'")
+	})
+	t.Run("create_all", func(t *testing.T) {
+		p := newProject(t, sqlAlchemy)
+		p.run(t, p.owner, python+`-c 'import events, orders; orders.Base.metadata.create_all(orders.engine)'`)
+		p.Walrelay(t, 1, "doctor")
+	})
+	t.Run("after migrate up", func(t *testing.T) { checkMigrationAfterWalrelay(t, sqlAlchemy) })
+}

@@ -1,0 +1,5 @@
+class ApplicationRecord < ActiveRecord::Base
+  self.abstract_class = true
+end
+
+{{code 3}}
