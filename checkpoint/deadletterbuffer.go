@@ -77,6 +77,10 @@ type DeadLetterColumns struct {
 // The buffer outlives sessions, which run one at a time. Only the source's goroutine calls Begin,
 // Disable, BlockedKeys, Done, Add and Rejection. A nil buffer is disabled and empty.
 type DeadLetterBuffer struct {
+	// OnResult, if set, is called on the Settler's goroutine once the fate of a dead letter is known. The result is
+	// Touched if the dead letter is stored. Otherwise it is Marked or RowGone, for a row that was marked or deleted first.
+	OnResult func(row Row, key []byte, letter DeadLetter, result Outcome)
+
 	blocksKeys     bool // a dead letter blocks later rows of its key
 	enabled        bool
 	disabledReason string // why dead-lettering is disabled
@@ -313,6 +317,18 @@ func (l *DeadLetterBuffer) Counts() (keys, waiting int) {
 		return 0, 0
 	}
 	return int(l.blockedCount.Load()), int(l.waiting.Load())
+}
+
+// finish reports the fate of a dead letter, and dequeues it.
+func (l *DeadLetterBuffer) finish(row Row, letter DeadLetter, result Outcome) {
+	if l.OnResult != nil {
+		var key []byte
+		if letter.key != nil {
+			key = []byte(*letter.key)
+		}
+		l.OnResult(row, key, letter, result)
+	}
+	l.dequeue(row, letter.Position)
 }
 
 // dequeue removes a dead letter that has been written or is no longer needed. It keeps one from

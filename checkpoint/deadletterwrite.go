@@ -112,7 +112,8 @@ func (s *Settler) writeDeadLetters(ctx context.Context, rows []Pending, out []Ou
 	if err != nil {
 		return fmt.Errorf("write %d dead letters: %w", len(due), err)
 	}
-	if err := s.findExisting(ctx, batch, outcomes, first); err != nil {
+	unstored, err := s.findExisting(ctx, batch, outcomes, first)
+	if err != nil {
 		return err
 	}
 	for k, i := range due {
@@ -124,15 +125,17 @@ func (s *Settler) writeDeadLetters(ctx context.Context, rows []Pending, out []Ou
 		if outcomes[k] == RowGone && s.deadLetters.markRemoved(rows[i].Row) {
 			outcomes[k], s.rebuilt = Locked, true // retry, this time from the streamed copy
 		}
-		if outcomes[k] == RowGone && rows[i].XID == 0 {
+		out[i] = outcomes[k]
+		switch {
+		case outcomes[k] == RowGone && rows[i].XID == 0:
 			// The row was deleted after it was polled, so its dead letter can never be written.
 			// Drop it from the queue, and have the blocked keys reloaded to unblock its key.
-			s.deadLetters.dequeue(rows[i].Row, queued[i].Position)
+			s.deadLetters.finish(rows[i].Row, queued[i], RowGone)
 			s.deadLetters.stale.Store(true)
-		}
-		out[i] = outcomes[k]
-		if k < first || outcomes[k] == Marked {
-			s.deadLetters.dequeue(rows[i].Row, queued[i].Position)
+		case unstored[k]:
+			s.deadLetters.finish(rows[i].Row, queued[i], Marked)
+		case k < first || outcomes[k] == Marked:
+			s.deadLetters.finish(rows[i].Row, queued[i], Touched)
 		}
 	}
 	return nil
@@ -142,7 +145,9 @@ func (s *Settler) writeDeadLetters(ctx context.Context, rows []Pending, out []Ou
 // their dead letters, which an earlier process may have written. A deleted row without a dead
 // letter becomes RowGone. Any other such row without an open dead letter must not block its key, so
 // findExisting requests a reload of the blocked keys. The statement has reached only the first written rows.
-func (s *Settler) findExisting(ctx context.Context, rows []Pending, outcomes []Outcome, written int) error {
+// unstored shows which rows remain Marked without a dead letter.
+func (s *Settler) findExisting(ctx context.Context, rows []Pending, outcomes []Outcome, written int) (unstored []bool, err error) {
+	unstored = make([]bool, len(rows))
 	var known []Pending
 	for k := range rows {
 		if outcomes[k] == Marked || outcomes[k] == Removed {
@@ -150,19 +155,19 @@ func (s *Settler) findExisting(ctx context.Context, rows []Pending, outcomes []O
 		}
 	}
 	if len(known) == 0 {
-		return nil
+		return unstored, nil
 	}
 	ids, events := KeyStrings(known)
 	result, err := s.conn.Query(ctx, s.deadLetterSQL().Lookup(s.Keys.Unnest("$1", "$2")), ids, events)
 	if err != nil {
-		return fmt.Errorf("look up dead letters: %w", err)
+		return nil, fmt.Errorf("look up dead letters: %w", err)
 	}
 	deadLetters := make(map[Row]bool)
 	var live bool
 	var since *string
 	replaceable := make(map[Row]*string)
 	if err := s.Keys.Scan(result, func(row Row) error { deadLetters[row], replaceable[row] = live, since; return nil }, &live, &since); err != nil {
-		return fmt.Errorf("look up dead letters: %w", err)
+		return nil, fmt.Errorf("look up dead letters: %w", err)
 	}
 	for k := range rows {
 		if outcomes[k] != Marked && outcomes[k] != Removed {
@@ -183,9 +188,10 @@ func (s *Settler) findExisting(ctx context.Context, rows []Pending, outcomes []O
 			outcomes[k] = Locked
 			continue
 		}
+		unstored[k] = !stored
 		if !live {
 			s.deadLetters.markNeedless(rows[k].Row)
 		}
 	}
-	return nil
+	return unstored, nil
 }

@@ -118,6 +118,24 @@ func TestMarkedRowUnblocksItsKey(t *testing.T) {
 	}
 }
 
+func TestEachDeadLetterIsReportedOnceWithItsFate(t *testing.T) {
+	x := newTable(t, harness.Postgres(t), plainTable+deadLetterTable, Mark)
+	x.insert(x.app, "stored", "marked", "deleted")
+	x.exec(x.app, `update "Outbox events" set "sent at" = now() where aggregate_id = 'marked'; delete from "Outbox events" where aggregate_id = 'deleted'`)
+	polled := x.rows["deleted"]
+	polled.XID = 0
+	x.rows["deleted"] = polled
+	x.deadLetter("stored", "marked", "deleted")
+	var got []string
+	x.deadLetters.OnResult = func(_ Row, key []byte, _ DeadLetter, result Outcome) { got = append(got, string(key)+" "+result.String()) }
+	x.expect([]string{"stored", "marked", "deleted"}, Touched, Marked, RowGone)
+	x.settle("stored", "marked", "deleted")
+	if want := []string{"stored touched", "marked marked", "deleted unkept"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	x.expectDeadLetters("stored")
+}
+
 // A completed dead letter stays in the table for a while. It suppresses a redelivered row that was
 // deleted from the outbox, and it is queued again if an operator resets the row to pending.
 func TestCompletedDeadLetterIsRequeued(t *testing.T) {

@@ -66,6 +66,7 @@ func New(o Options) (*Relay, error) {
 		return nil, err
 	}
 	pub.sink, pub.records = r.sink, r.host.records
+	r.source.deadLetters.Discarded = r.metrics.discarded
 	r.partitions = newPartitionMonitor(o, r.source)
 	r.source.poll.Shared.OnTakeoverRequest = r.onRequest
 	target := monitor.Target{Outbox: r.source.outbox, Slot: r.source.slots, PollingOnly: o.Relay.Mode == Polling, DropsSlot: o.Relay.Mode == Auto}

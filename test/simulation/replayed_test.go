@@ -57,8 +57,8 @@ func TestRejectedRowIsDeadLetteredByTheNextSession(t *testing.T) {
 		{2 * time.Second, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1, How: Hidden, Late: 12 * time.Second}},
 		{8 * time.Second, Terminate{Replication: true}},
 	}})
-	if n := strings.Count(r.Log, "row dead-lettered"); n != 2 {
-		t.Errorf("%d sessions dead-letter the row, want 2\n%s", n, r.Log)
+	if first, next, _ := strings.Cut(r.Log, "session ended"); strings.Contains(first, "row dead-lettered") || strings.Count(next, "row dead-lettered") != 1 {
+		t.Errorf("the next session, and only that, must store the dead letter\n%s", r.Log)
 	}
 }
 

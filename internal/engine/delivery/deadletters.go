@@ -2,15 +2,12 @@ package delivery
 
 import (
 	"errors"
-	"fmt"
 	"log/slog"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	dto "github.com/prometheus/client_model/go"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/store/deadletter"
@@ -38,22 +35,22 @@ type DeadLetters struct {
 	// Completed holds the rows whose dead letters were published or discarded when the session began.
 	Completed map[checkpoint.Row]deadletter.Origin
 
+	// Discarded, if set, counts the unpublishable rows that got no dead letter because they were marked.
+	Discarded prometheus.Counter
+
 	log    *slog.Logger
 	rows   *prometheus.CounterVec
 	router Router
 
-	loggedAt  time.Time
-	unlogged  int // poison rows since loggedAt
-	threshold int // the highest of warnThresholds currently reached
+	threshold int                  // the highest of warnThresholds currently reached
+	lines     map[string]*rowsLine // by message; only the Settler's goroutine uses it
 
-	count atomic.Int64 // dead letters not yet published or discarded, including buffered ones
+	count    atomic.Int64 // dead letters not yet published or discarded, including buffered ones
+	rejected atomic.Int64 // poison rows since the process started
 }
 
 // warnThresholds are the numbers of dead letters at which a warning is logged.
 var warnThresholds = [...]int{1_000, 10_000, 100_000}
-
-// poisonLogInterval rate-limits the log. A deleted topic can cause thousands of poison rows.
-const poisonLogInterval = time.Second
 
 // NewDeadLetters registers the dead-letter metrics.
 func NewDeadLetters(reg prometheus.Registerer, log *slog.Logger, letters *checkpoint.DeadLetterBuffer, router Router) *DeadLetters {
@@ -64,6 +61,9 @@ func NewDeadLetters(reg prometheus.Registerer, log *slog.Logger, letters *checkp
 		h.rows.WithLabelValues(string(reason))
 	}
 	reg.MustRegister(h.rows)
+	if letters != nil {
+		h.lines, letters.OnResult = make(map[string]*rowsLine), h.report
+	}
 	return h
 }
 
@@ -91,25 +91,8 @@ func (h *DeadLetters) Reject(ev *outbox.Event, row checkpoint.Row, at outbox.Pos
 	if !h.Buffer.BlocksKeys() { // later rows overtake this one, so it needs its dead letter even if the session ends first
 		h.Buffer.MarkRejected(row, err)
 	}
-	h.unlogged++
-	if time.Since(h.loggedAt) >= poisonLogInterval {
-		h.log.Warn("row dead-lettered: it cannot be published", "row", row.ID(), "event_id", row.Event(), "key", truncateKey(h.Key(ev)),
-			"reason", letter.Code, "error", err, "rows_since_last_line", h.unlogged,
-			"remedy", "fix the cause, then run: "+h.Program.Command("dead-letter retry --event-id "+row.Event()))
-		h.loggedAt, h.unlogged = time.Now(), 0
-	}
+	h.rejected.Add(1)
 	return nil
-}
-
-// maxLoggedKey is how many bytes of a key are logged.
-const maxLoggedKey = 100
-
-// truncateKey shortens a key for the log.
-func truncateKey(key []byte) string {
-	if len(key) <= maxLoggedKey {
-		return string(key)
-	}
-	return fmt.Sprintf("%s… (%d bytes)", strings.ToValidUTF8(string(key[:maxLoggedKey]), ""), len(key))
 }
 
 // Covers reports whether a streamed row was dead-lettered before, so that the stream must not publish it.
@@ -161,7 +144,6 @@ func (h *DeadLetters) add(ev *outbox.Event, row checkpoint.Row, at outbox.Positi
 		letter.Topic = h.Topic(ev)
 	}
 	h.Buffer.Add(row, h.Key(ev), at, letter)
-	h.rows.WithLabelValues(string(letter.Reason)).Inc()
 	h.count.Add(1)
 	h.warnIfGrowing()
 }
@@ -223,11 +205,5 @@ func (h *DeadLetters) RowGoneError(row checkpoint.Row) error {
 		HaltReason: "the application has deleted the row, and it is too large to rebuild from the WAL"}
 }
 
-// PoisonTotal returns the number of poison rows dead-lettered since the process started.
-func (h *DeadLetters) PoisonTotal() float64 {
-	var m dto.Metric
-	if h.rows.WithLabelValues(string(checkpoint.Poison)).Write(&m) != nil {
-		return 0
-	}
-	return m.GetCounter().GetValue()
-}
+// PoisonTotal returns the number of poison rows since the process started, whether or not their dead letters were stored.
+func (h *DeadLetters) PoisonTotal() float64 { return float64(h.rejected.Load()) }

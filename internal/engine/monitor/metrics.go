@@ -59,7 +59,7 @@ func (m *Monitor) Collect(to chan<- prometheus.Metric) {
 	}
 	out, snap, s := emitter(to), m.snapshot(), m.current()
 	if s != nil || snap.Progress.Leader {
-		out.gauge(deadLettersDesc, float64(snap.DeadLetters))
+		out.gauge(deadLettersDesc, float64(max(0, snap.DeadLetters-snap.Unwritten)))
 		out.gauge(blockedKeysDesc, float64(snap.BlockedKeys))
 	}
 	if s != nil {

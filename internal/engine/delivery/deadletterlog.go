@@ -1,0 +1,83 @@
+package delivery
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"walrelay/checkpoint"
+)
+
+// report logs and counts a row once the Settler knows its fate. Until then it may still get no dead
+// letter, because the table's row can be marked or deleted already.
+func (h *DeadLetters) report(row checkpoint.Row, key []byte, letter checkpoint.DeadLetter, result checkpoint.Outcome) {
+	poison := letter.Reason == checkpoint.Poison
+	warn := func(message string, more ...any) {
+		rows, due := h.countLine(message)
+		if !due {
+			return
+		}
+		attrs := []any{"row", row.ID(), "event_id", row.Event(), "key", truncateKey(key)}
+		if poison {
+			attrs = append(attrs, "reason", letter.Code, "error", letter.Err)
+		} else {
+			attrs = append(attrs, "reason", string(letter.Reason))
+		}
+		h.log.Warn(message, append(append(attrs, "rows_since_last_line", rows), more...)...)
+	}
+	if result == checkpoint.Touched {
+		h.rows.WithLabelValues(string(letter.Reason)).Inc()
+		if poison {
+			warn("row dead-lettered: it cannot be published",
+				"remedy", "fix the cause, then run: "+h.Program.Command("dead-letter retry --event-id "+row.Event()))
+		}
+		return
+	}
+	h.count.Add(-1)
+	switch {
+	case result == checkpoint.RowGone:
+		warn("event discarded: its row was deleted before it could be dead-lettered")
+	case poison:
+		if h.Discarded != nil {
+			h.Discarded.Inc()
+		}
+		warn("event discarded: it cannot be published, and its row is marked")
+	default:
+		warn("row skipped instead of dead-lettered: it is already marked as published")
+	}
+}
+
+// rowsLine is the rate limit of a log message. A deleted topic can cause thousands of poison rows.
+type rowsLine struct {
+	loggedAt time.Time
+	rows     int // since loggedAt
+}
+
+const rowsLineInterval = time.Second
+
+// countLine counts a row for the message. If a line is due, it returns the number of rows since the last one.
+func (h *DeadLetters) countLine(message string) (rows int, due bool) {
+	line := h.lines[message]
+	if line == nil {
+		line = new(rowsLine)
+		h.lines[message] = line
+	}
+	line.rows++
+	if time.Since(line.loggedAt) < rowsLineInterval {
+		return 0, false
+	}
+	rows = line.rows
+	*line = rowsLine{loggedAt: time.Now()}
+	return rows, true
+}
+
+// maxLoggedKey is how many bytes of a key are logged.
+const maxLoggedKey = 100
+
+// truncateKey shortens a key for the log.
+func truncateKey(key []byte) string {
+	if len(key) <= maxLoggedKey {
+		return string(key)
+	}
+	return fmt.Sprintf("%s… (%d bytes)", strings.ToValidUTF8(string(key[:maxLoggedKey]), ""), len(key))
+}
