@@ -132,3 +132,17 @@ func TestMovedStateStaysIfOnlyTheWALHadEvents(t *testing.T) {
 		})
 	}
 }
+
+// The relay of another shard may have left keep, and mark its own rows.
+func TestMarksInAnotherShardAreNoConsent(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, checkpoint.Keep, checkpoint.Keep)
+	r.info.Definition.Filter = "aggregate_id::int % 2 = 1"
+	r.db.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '2', 'created', '{}')")
+	for _, key := range []string{"2", "1"} {
+		r.db.Exec(t, "UPDATE outbox SET published_at = now() WHERE aggregate_id = '"+key+"'")
+		if marked, err := r.MarkedByHand(t.Context(), r.conn, r.info); err != nil || marked != (key == "1") {
+			t.Errorf("after marking key %s, MarkedByHand = %v, %v", key, marked, err)
+		}
+	}
+}

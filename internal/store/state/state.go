@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -144,6 +145,7 @@ ON CONFLICT DO NOTHING`, t.SQLName(), progressShard, t.outbox.GuardSQL("AND")), 
 }
 
 // MarkedByHand reports whether an operator has marked any row as published since a relay with keep last streamed.
+// It ignores the rows of other shards, whose relays may have left keep.
 func (t Table) MarkedByHand(ctx context.Context, conn *pgx.Conn, v table.Info) (marked bool, err error) {
 	stored, err := t.ReadSettings(ctx, conn, v)
 	if err != nil {
@@ -155,8 +157,9 @@ func (t Table) MarkedByHand(ctx context.Context, conn *pgx.Conn, v table.Info) (
 	}
 	// This may scan the whole table.
 	err = conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:marked-by-hand */
-SELECT EXISTS (SELECT FROM %s WHERE %s > (SELECT max(updated_at) FROM %s WHERE outbox = $1 AND shard IN (%s)))`,
-		t.outbox.Table.SQL(), pgx.Identifier{t.outbox.Columns.PublishedAt}.Sanitize(), t.SQLName(), rows), t.Name()).Scan(&marked)
+SELECT EXISTS (SELECT FROM %s WHERE %s > (SELECT max(updated_at) FROM %s WHERE outbox = $1 AND shard IN (%s)) AND %s)`,
+		t.outbox.Table.SQL(), pgx.Identifier{t.outbox.Columns.PublishedAt}.Sanitize(), t.SQLName(), rows, cmp.Or(v.Definition.Filter, "true")),
+		t.Name()).Scan(&marked)
 	if err != nil {
 		return false, fmt.Errorf("check for rows marked as published: %w", err)
 	}
