@@ -200,7 +200,7 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, v *Info) (proble
 		m.DecoderOptions.ID, m.DecoderOptions.Witness = m.Keys.ID.Name, m.Keys.Witness.Name
 	}
 	if !integerID { // neither a uuid nor now() orders the rows within a transaction
-		m.Order = m.orderBy(insertionOrder(created.Name, types[created.Name].name)...)
+		m.Order = m.orderBy(insertionOrder(created.Name, types[created.Name])...)
 	}
 	return o.readStates(ctx, conn, v, published, types)
 }

@@ -17,15 +17,18 @@ var coarseTime = regexp.MustCompile(`^timestamp\([012]\)`)
 // Rows inserted under a savepoint have their own xmin, but share now(), the commit timestamp and
 // the command counter (cmin) with their transaction. Sorting by xmin could reorder them, so it is
 // used only if nothing else separates transactions. Within one statement, only ctid gives an order.
-func insertionOrder(created, createdType string) []string {
+func insertionOrder(created string, createdType columnType) []string {
 	const committed = "case when (select current_setting('track_commit_timestamp')::boolean) then pg_xact_commit_timestamp(l.xmin) end"
 	var order []string
 	if created != "" {
 		order = append(order, "l."+postgres.Ident(created))
 	}
 	order = append(order, "coalesce("+committed+", '-infinity')")
-	if created == "" || coarseTime.MatchString(createdType) {
+	switch {
+	case created == "" || coarseTime.MatchString(createdType.name):
 		order = append(order, "case when "+committed+" is null then -age(l.xmin) end")
+	case !createdType.notNull: // the rows that predate the column have no time
+		order = append(order, "case when "+order[0]+" is null and "+committed+" is null then -age(l.xmin) end")
 	}
 	return append(order, "l.cmin::text::bigint", "l.ctid")
 }
