@@ -31,7 +31,10 @@ func (m *sources) warnOfSlot(ctx context.Context, conn *pgx.Conn) error {
 	}
 	m.warnedSlot = true
 	remedy := "if no relay will stream from it again: " + slot.DropSQL(name)
-	if m.shared.HasState() && state.For(&m.outbox).ReadShows(ctx, conn, table.Info{}) == state.ShowsSome {
+	switch shows, err := state.For(&m.outbox).ReadShows(ctx, conn, table.Info{}); {
+	case err != nil:
+		remedy = slot.UnknownAdvice(err)
+	case shows == state.ShowsSome:
 		remedy = slot.UnreadAdvice
 	}
 	m.log.Warn("a replication slot retains WAL while the relay polls", "slot", name, "remedy", remedy)

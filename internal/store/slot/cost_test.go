@@ -15,6 +15,7 @@ func TestSkipCostFollowsTheSettings(t *testing.T) {
 		"the application has deleted": {Outbox: &table.Outbox{AfterPublish: checkpoint.Delete}, Shows: func() state.Shows { return state.ShowsSome }},
 		"RELAY_AFTER_PUBLISH=keep":    {Outbox: &table.Outbox{AfterPublish: checkpoint.Keep}},
 		"until a change from it":      {Outbox: &table.Outbox{AfterPublish: checkpoint.Mark}, Shows: func() state.Shows { return state.ShowsNothing }},
+		"may lose":                    {Outbox: &table.Outbox{AfterPublish: checkpoint.Mark}, Shows: func() state.Shows { return state.ShowsUnknown }},
 		"logical messages":            {Outbox: &table.Outbox{AfterPublish: checkpoint.Keep, MessagePrefix: "outbox"}},
 	} {
 		if got := m.SkipCost(); !strings.Contains(got, want) {

@@ -111,6 +111,9 @@ func (m *Manager) ReplaceAdvice() string {
 	if m.shows() == state.ShowsNothing {
 		return DropSQL(m.Names.Slot()) + " and publish the events that it held with " + m.Outbox.Command("slot recover")
 	}
+	if m.shows() == state.ShowsUnknown {
+		return DropSQL(m.Names.Slot()) + " and start walrelay again (" + m.SkipCost() + ")"
+	}
 	return fmt.Sprintf("SELECT pg_catalog.pg_drop_replication_slot('%s') and start walrelay again: "+
 		"it publishes the pending rows from the table and creates a new slot "+
 		"(without table walrelay_state: publish or mark them first, %s)",

@@ -46,7 +46,8 @@ const countLimit = 100_000
 // pendingRows describes the number of pending rows, or returns "" if there are none. known is false
 // if they cannot be counted.
 func (k *Planner) pendingRows(ctx context.Context) (text string, known bool, err error) {
-	if k.Info.TableOID == 0 || k.shows(ctx) == state.ShowsNothing || k.Outbox.AfterPublish == checkpoint.Mark && !k.Info.HasPublishedAt {
+	shows, unreadable := k.shows(ctx)
+	if k.Info.TableOID == 0 || unreadable != nil || shows == state.ShowsNothing || k.Outbox.AfterPublish == checkpoint.Mark && !k.Info.HasPublishedAt {
 		return "", false, nil
 	}
 	var n int
@@ -73,11 +74,13 @@ func (k *Planner) skipConsequence(ctx context.Context) (string, error) {
 		return "", err
 	}
 	rows, known, err := k.pendingRows(ctx)
-	switch shows := k.shows(ctx); {
+	switch shows, unreadable := k.shows(ctx); {
 	case err != nil:
 		return "", err
 	case messages.Prefix != "", k.Outbox.MessagePrefix != "":
 		return "The slot has the only copy of the unpublished logical messages: they are LOST permanently. Unpublished rows are not published automatically.", nil
+	case unreadable != nil:
+		return fmt.Sprintf("It is unknown whether the table has the unpublished events, so they may be LOST: %v.", unreadable), nil
 	case shows == state.ShowsNothing:
 		return "RELAY_AFTER_PUBLISH=keep does not mark rows, so unpublished rows cannot be identified: " +
 			"they are LOST to the stream and are not published automatically.", nil
@@ -92,7 +95,7 @@ func (k *Planner) skipConsequence(ctx context.Context) (string, error) {
 	return fmt.Sprintf("%s has %s, which would no longer be streamed.", k.Outbox.Table, rows), nil
 }
 
-func (k *Planner) shows(ctx context.Context) state.Shows {
+func (k *Planner) shows(ctx context.Context) (state.Shows, error) {
 	return state.For(&k.Outbox).ReadShows(ctx, k.Conn, k.Info)
 }
 
@@ -166,7 +169,10 @@ func (k *Planner) recoveryAdvice(ctx context.Context) string {
 	if exists, err := state.For(&k.Outbox).Exists(ctx, k.Conn); err != nil || !exists {
 		return "Table walrelay_state is missing: run walrelay migrate up first, or the relay cannot start while the table has pending rows."
 	}
-	if k.shows(ctx) == state.ShowsNothing {
+	switch shows, err := k.shows(ctx); {
+	case err != nil:
+		return "Once walrelay_state is readable, " + k.Outbox.Command("doctor") + " shows what the next relay needs."
+	case shows == state.ShowsNothing:
 		return "To publish the rows that Kafka lacks, run " + k.Outbox.Command("slot recover") + " before you start a relay."
 	}
 	return "The next relay publishes the pending rows from the table and creates a new slot. A relay running with RELAY_MODE=wal exits and must be restarted."

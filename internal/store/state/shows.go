@@ -6,6 +6,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/table"
 )
 
@@ -20,6 +21,8 @@ const (
 	ShowsSome
 	// ShowsNothing means that published rows can look pending. After a gap, only walrelay slot recover helps.
 	ShowsNothing
+	// ShowsUnknown means that walrelay_state could not be read. Advice must assume that the slot has the only copy.
+	ShowsUnknown
 )
 
 // TableShows derives the value for a relay with this setting. storedKeep is whether the stored setting is keep, which it
@@ -34,9 +37,19 @@ func TableShows(after checkpoint.AfterPublish, storedKeep, deletes bool) Shows {
 	return ShowsAll
 }
 
-// ReadShows is TableShows for a caller that does not stream. If walrelay_state is unreadable, only the setting counts.
-func (t Table) ReadShows(ctx context.Context, conn *pgx.Conn, v table.Info) Shows {
-	stored, _ := t.ReadSettings(ctx, conn, v)
-	record, _, _ := t.ReadSlot(ctx, conn)
-	return TableShows(t.outbox.AfterPublish, stored.Keeps(), record.DeletedAt != 0)
+// ReadShows is TableShows for a caller that does not stream. If walrelay_state does not exist, only the setting
+// counts. With an error, it returns ShowsUnknown.
+func (t Table) ReadShows(ctx context.Context, conn *pgx.Conn, v table.Info) (Shows, error) {
+	if t.outbox.AfterPublish == checkpoint.Keep {
+		return ShowsNothing, nil
+	}
+	stored, err := t.ReadSettings(ctx, conn, v)
+	var record SlotRecord
+	if err == nil {
+		record, _, err = t.ReadSlot(ctx, conn)
+	}
+	if err != nil && !postgres.HasCode(err, "42P01") { // undefined_table
+		return ShowsUnknown, err
+	}
+	return TableShows(t.outbox.AfterPublish, stored.Keeps(), record.DeletedAt != 0), nil
 }

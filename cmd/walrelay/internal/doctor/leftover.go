@@ -17,14 +17,19 @@ func (d *database) leftoverSlot(ctx context.Context) {
 	if found {
 		err = d.slots.Owner().Verify(ctx, d.conn, s.Name)
 	}
-	_, foreign := errors.AsType[*slot.ForeignError](err)
-	switch {
-	case foreign:
-	case err != nil:
+	if _, foreign := errors.AsType[*slot.ForeignError](err); foreign || err == nil && !found {
+		return
+	}
+	if err != nil {
 		d.warn(check, "cannot check for a leftover slot: "+err.Error())
-	case !found:
-	case state.For(&d.outbox).ReadShows(ctx, d.conn, d.server) == state.ShowsSome:
-		d.warn(check, fmt.Sprintf("%q retains %s of WAL, and RELAY_MODE=polling never reads it", s.Name, size.About(s.RetainedBytes)), do(slot.UnreadAdvice))
+		return
+	}
+	unread := fmt.Sprintf("%q retains %s of WAL, and RELAY_MODE=polling never reads it", s.Name, size.About(s.RetainedBytes))
+	switch shows, err := state.For(&d.outbox).ReadShows(ctx, d.conn, d.server); {
+	case err != nil:
+		d.warn(check, unread, do("%s", slot.UnknownAdvice(err)))
+	case shows == state.ShowsSome:
+		d.warn(check, unread, do(slot.UnreadAdvice))
 	case s.PID != 0:
 		d.warn(check, fmt.Sprintf("%q is in use by pid %d, and will retain WAL once every relay polls", s.Name, s.PID),
 			do("run walrelay slot drop after the last streaming relay has stopped"))

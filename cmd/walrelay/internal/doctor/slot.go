@@ -18,7 +18,7 @@ import (
 func (d *database) slot(ctx context.Context) {
 	const check = "slot"
 	w, name := d.status, d.cfg.Replication.Slot
-	informed := d.slots.WithStoredState(ctx, d.conn, d.server)
+	informed, _ := d.slots.WithStoredState(ctx, d.conn, d.server) // supportTables and lostSlot report the error
 	drop, cost, shows := sql("%s", slot.DropSQL(name)), informed.SkipCost(), informed.Shows()
 	err := informed.CheckSlot(ctx, d.conn, w, d.server.Database)
 	mode, replaceable := errors.AsType[*postgres.ModeError](err)

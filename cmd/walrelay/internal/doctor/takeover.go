@@ -47,10 +47,14 @@ func (d *database) firstStream(ctx context.Context) {
 // to decide which rows to publish. The relay may already have recreated the slot.
 func (d *database) lostSlot(ctx context.Context, stored state.State) {
 	t := state.For(&d.outbox)
-	if stored.Phase == state.Polling || stored.Phase == state.Copying || t.ReadShows(ctx, d.conn, d.server) != state.ShowsNothing {
+	shows, err := t.ReadShows(ctx, d.conn, d.server)
+	if stored.Phase == state.Polling || stored.Phase == state.Copying || err == nil && shows != state.ShowsNothing {
 		return
 	}
-	_, gap, err := t.ReadSlot(ctx, d.conn)
+	var gap state.Gap
+	if err == nil {
+		_, gap, err = t.ReadSlot(ctx, d.conn)
+	}
 	lost := !d.status.Slot || d.status.Lost()
 	switch leaving := d.outbox.AfterPublish != checkpoint.Keep; {
 	case err != nil:
