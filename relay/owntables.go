@@ -58,6 +58,9 @@ func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) (d
 	if err := CheckPrefix(ctx, conn, &t.sources.outbox, v); err != nil {
 		return delivery.Admission{}, err
 	}
+	if err := t.sources.checkOwnMarks(ctx, conn, v); err != nil {
+		return delivery.Admission{}, err
+	}
 	admission, err := t.sources.gate.admit(ctx, conn, v, t.known.State != 0)
 	if err != nil {
 		return admission, err

@@ -49,7 +49,8 @@ func (s *Server) relay() {
 		Match: Tagged("server"),
 		Columns: []Column{{"version", pgtype.Int4OID}, {"database", text}, {"recovery", boolean}, {"wal_level", text},
 			{"oid", oid}, {"relkind", text}, {"logged", boolean}, {"may_use", boolean}, {"may_select", boolean}, {"may_mark", boolean}, {"may_lock", boolean},
-			{"may_delete", boolean}, {"indexed", pgtype.TextArrayOID}, {"hidden", pgtype.TextArrayOID}, {"row_security", boolean}, {"child", text}},
+			{"may_delete", boolean}, {"indexed", pgtype.TextArrayOID}, {"hidden", pgtype.TextArrayOID}, {"row_security", boolean}, {"child", text},
+			{"own_marks", pgtype.TextArrayOID}},
 		Run: s.serverInfo,
 	})
 	s.Handle(Statement{ // the fake's application never updates rows
@@ -166,7 +167,7 @@ func (s *Server) serverInfo(*Call) ([][]any, error) {
 	minor := map[int]int32{14: 24, 15: 19, 16: 15, 17: 11, 18: 6}[s.cfg.Major]
 	row := []any{
 		int32(s.cfg.Major)*10000 + minor, s.cfg.Database, s.catalog.Recovery, level, s.tableOIDLocked(),
-		"r", true, true, true, true, true, true, []string{"id"}, []string{}, false, "",
+		"r", true, true, true, true, true, true, []string{"id"}, []string{}, false, "", []string{},
 	}
 	if s.catalog.TableGone {
 		row[4] = uint32(0)

@@ -35,10 +35,6 @@ func (s *Server) handleSettings() {
 		},
 	})
 	s.Handle(Statement{Match: Tagged("mark-kept"), Params: []uint32{pgtype.TextArrayOID}, Run: s.markKept})
-	s.Handle(Statement{ // no simulated table was prepared by walrelay migrate mark
-		Match: Tagged("prepared"), Params: []uint32{pgtype.TextOID, pgtype.TextOID}, Columns: []Column{{"prepared", pgtype.BoolOID}},
-		Run: func(*Call) ([][]any, error) { return [][]any{{false}}, nil },
-	})
 	s.Handle(Statement{Match: Tagged("extent"), Columns: []Column{{"pages", pgtype.Int8OID}, {"relations", pgtype.Int8OID}}, Run: s.extent})
 	s.Handle(Statement{Match: Tagged("pages"), Columns: []Column{{"id", pgtype.TextOID}}, Run: s.pendingInPages})
 }

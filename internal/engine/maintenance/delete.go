@@ -33,8 +33,8 @@ func readRowConditions(ctx context.Context, conn *pgx.Conn, o *table.Outbox, kee
 	case !server.HasPublishedAt:
 		return r, &postgres.FatalError{
 			Reason: fmt.Sprintf("OUTBOX_RETENTION: table %s has no column %q that records when a row was published", o.Table, o.Columns.PublishedAt),
-			Remedy: fmt.Sprintf("map the column with OUTBOX_COLUMN_PUBLISHED_AT, or ALTER TABLE %s ADD COLUMN published_at timestamptz: rows "+
-				"that are published from then on are deleted", o.Table.SQL()),
+			Remedy: "map the column with OUTBOX_COLUMN_PUBLISHED_AT, or run " + o.Command("migrate mark") + " as the table's owner, which adds it: " +
+				"rows that are published from then on are deleted",
 		}
 	}
 	at := "o." + postgres.Ident(o.Columns.PublishedAt)

@@ -80,6 +80,6 @@ func Slots(o *table.Outbox) *slot.Manager {
 func (s Settings) complete(o table.Outbox) *table.Outbox {
 	o.Names, o.MessagePrefix = slot.NewShardNames(s.Slot, s.Publication, s.Shard), s.MessagePrefix
 	o.Shard, o.ReadShardKey, o.IgnoresPartitionKey = s.Shard, state.ReadShardKey, s.Router.Format == "debezium"
-	o.OID, o.Program, o.KeepsDeadLetters = s.OID, s.Program, s.KeepDeadLetters
+	o.OID, o.Program, o.KeepsDeadLetters, o.HadRelay = s.OID, s.Program, s.KeepDeadLetters, state.HadRelay
 	return &o
 }

@@ -88,7 +88,8 @@ func (t Table) CheckSettings(ctx context.Context, conn *pgx.Conn, v table.Info, 
 		err = t.UnfinishedError()
 	case needsMark:
 		err = t.keepError("which leaves published rows pending, so this one would publish them again", "to change it, run "+t.outbox.Command("migrate mark")+
-			" and start with RELAY_AFTER_PUBLISH=mark and RELAY_MODE=auto; any other value is accepted once that relay has marked those rows")
+			" and start with RELAY_AFTER_PUBLISH=mark, RELAY_MODE=auto and the other settings that it prints; "+
+			"any other value of those two is accepted once that relay has marked those rows")
 	}
 	return last, false, err
 }

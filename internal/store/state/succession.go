@@ -18,16 +18,17 @@ import (
 // checkCutover refuses a first start without keep on a slot that exists, if walrelay migrate mark has prepared the table.
 // The slot's previous reader marked nothing, so the reconciliation scan would publish all its rows again.
 func (t Table) checkCutover(ctx context.Context, conn *pgx.Conn, v table.Info) error {
-	var prepared bool
+	if !v.HasOwnMarks(t.outbox.Columns.PublishedAt) {
+		return nil
+	}
+	var hasSlot bool
 	name := t.outbox.Names.Slot()
-	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:prepared */
-SELECT EXISTS (SELECT FROM pg_attribute WHERE attrelid = %d AND attname = $1 AND col_description(attrelid, attnum) = '%s')
-   AND EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $2 AND database = current_database())`, v.TableOID, table.MarkComment),
-		t.outbox.Columns.PublishedAt, name).Scan(&prepared)
+	err := postgres.Query(ctx, conn,
+		"/* walrelay:prepared */ SELECT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $1 AND database = current_database())", name).Scan(&hasSlot)
 	if err != nil {
 		return fmt.Errorf("check whether table %s awaits a cutover: %w", t.outbox.Table, err)
 	}
-	if !prepared {
+	if !hasSlot {
 		return nil
 	}
 	s, err := t.Read(ctx, conn, v)

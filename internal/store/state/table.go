@@ -38,6 +38,16 @@ func (t Table) HadLeader(ctx context.Context, conn *pgx.Conn, v table.Info) bool
 	return err == nil && s.Phase != Unknown
 }
 
+// HadRelay is HadLeader for all shards of the table. Only a relay or walrelay reshard splits a table.
+func HadRelay(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) bool {
+	s, why, err := For(o).ReadState(ctx, conn, v)
+	if err != nil || why != "" || s.Phase != Unknown {
+		return s.Phase != Unknown
+	}
+	l, err := For(o).ReadSharding(ctx, conn, v)
+	return err == nil && l.Count > 1
+}
+
 // ResetSQL returns the statement with which an operator makes the next start a first start.
 func (t Table) ResetSQL() string {
 	return fmt.Sprintf("DELETE FROM %s WHERE outbox = %s", t.SQLName(), postgres.Literal(t.Name()))

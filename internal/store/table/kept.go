@@ -12,9 +12,6 @@ import (
 // This file serves the change from RELAY_AFTER_PUBLISH=keep, during which every old row is pending. Those rows
 // tie in the polling order, so any statement that sorts them reads them all.
 
-// MarkComment is the comment of a published_at column that "walrelay migrate mark" has added.
-const MarkComment = "When walrelay published the row"
-
 // HasPending reports whether any row is pending.
 func (o *Outbox) HasPending(ctx context.Context, conn *pgx.Conn, v Info) (bool, error) {
 	rows, err := postgres.QuerySimple(ctx, conn.PgConn(),

@@ -40,6 +40,9 @@ type Outbox struct {
 	// ReadShardKey is state.ReadShardKey. Set it together with Shard.
 	ReadShardKey func(context.Context, *pgx.Conn, *Outbox, Info) (string, error)
 
+	// HadRelay is state.HadRelay, or nil.
+	HadRelay func(context.Context, *pgx.Conn, *Outbox, Info) bool
+
 	Pending, Published string                    // OUTBOX_PENDING and OUTBOX_PUBLISHED
 	ExtraColumns       []string                  // columns that the router needs
 	MissingColumn      func(column string) error // the error for a missing extra column; nil if optional

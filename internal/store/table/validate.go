@@ -47,7 +47,7 @@ func (o *Outbox) checkTable(ctx context.Context, conn *pgx.Conn, v Info) (all []
 	}
 	if o.AfterPublish == checkpoint.Mark && v.MarkSQL() == "" && len(v.problems) == 0 {
 		if o.Columns.PublishedAt == decoder.None {
-			report("set it to a timestamp column, or choose RELAY_AFTER_PUBLISH=delete or keep",
+			report(o.markRemedy(ctx, conn, v),
 				"RELAY_AFTER_PUBLISH=mark cannot mark the rows of %s, because OUTBOX_COLUMN_PUBLISHED_AT is %q", o.Table, decoder.None)
 		} else {
 			report(o.markRemedy(ctx, conn, v), "table %s has no column %q to mark rows with", o.Table, o.Columns.PublishedAt)
@@ -84,19 +84,6 @@ func (o *Outbox) CheckStreamable(v Info) error {
 		Reason: fmt.Sprintf("table %s is unlogged, so it cannot be streamed and is emptied if PostgreSQL crashes", o.Table),
 		Remedy: fmt.Sprintf("ALTER TABLE %s SET LOGGED", o.Table.SQL()),
 	}
-}
-
-// markRemedy explains how to provide a published_at column. The suggested DDL marks existing rows
-// as published, so that events sent by a previous publisher are not duplicated.
-func (o *Outbox) markRemedy(ctx context.Context, conn *pgx.Conn, v Info) string {
-	table, mark := o.Table.SQL(), postgres.Ident(o.Columns.PublishedAt)
-	useExisting := "set OUTBOX_COLUMN_PUBLISHED_AT to an existing column"
-	if times, err := o.TimestampColumns(ctx, conn, v); err == nil && len(times) > 0 {
-		useExisting = fmt.Sprintf("set OUTBOX_COLUMN_PUBLISHED_AT=%s if that column records when a row was published", strings.Join(times, " or ="))
-	}
-	return fmt.Sprintf("%[1]s; or add the column, marking existing rows as published: "+
-		"BEGIN; ALTER TABLE %[2]s ADD COLUMN %[3]s timestamptz DEFAULT now(); ALTER TABLE %[2]s ALTER COLUMN %[3]s DROP DEFAULT; COMMIT; "+
-		"or set RELAY_AFTER_PUBLISH=delete, which publishes all existing rows", useExisting, table, mark)
 }
 
 // TimestampColumns returns the unmapped, nullable timestamp columns without a default. Another

@@ -142,7 +142,7 @@ func refusedTables() []refusal {
 		},
 		{
 			name: "marking without a column", env: map[string]string{"OUTBOX_COLUMN_PUBLISHED_AT": "-"},
-			want: []string{`because OUTBOX_COLUMN_PUBLISHED_AT is "-": set it to a timestamp column`},
+			want: []string{`because OUTBOX_COLUMN_PUBLISHED_AT is "-": set OUTBOX_COLUMN_PUBLISHED_AT=published_at`},
 		},
 		{
 			name: "view", sql: []string{"ALTER TABLE outbox RENAME TO events", "CREATE VIEW outbox AS SELECT * FROM events"},

@@ -56,7 +56,6 @@ var cures = []cure{
 	{name: "no polling index", partitioned: true, sql: noIndexes + "CREATE INDEX ON outbox (id)", check: "index", text: "no index covers"},
 	{name: "no row id", env: []string{"OUTBOX_COLUMN_ID=row_id"}, check: "table", text: "row_id", prose: addID},
 	{name: "no row id", partitioned: true, env: []string{"OUTBOX_COLUMN_ID=row_id"}, check: "table", text: "row_id", prose: addID},
-	{name: "no published_at", env: []string{"OUTBOX_COLUMN_PUBLISHED_AT=sent_at"}, check: "table", text: "to mark rows with", prose: "BEGIN; .* COMMIT"},
 	{name: "no SELECT", sql: "REVOKE SELECT ON outbox FROM {role}", check: "rights", text: "lacks SELECT"},
 	{name: "no DELETE", env: []string{"RELAY_AFTER_PUBLISH=delete"}, check: "rights", text: "lacks DELETE"},
 	{name: "no access to dead letters", sql: "REVOKE ALL ON outbox_dead_letter FROM {role}", check: "dead letters", text: "lacks"},

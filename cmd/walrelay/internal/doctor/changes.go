@@ -15,6 +15,9 @@ const PausedCheck = "paused"
 
 // lastSettings fails if the relay would refuse to succeed the last leader.
 func (d *database) lastSettings(ctx context.Context) {
+	if !d.acceptsChange(d.outbox.CheckOwnMarks(ctx, d.conn, d.server)) {
+		return
+	}
 	_, leavesKeep, err := state.For(&d.outbox).CheckSettings(ctx, d.conn, d.server, d.cfg.Relay.Mode != relay.Polling)
 	if sqlState(err) == "25006" { // reading the state of a renamed table writes, which only doctor's session cannot
 		err = nil

@@ -27,7 +27,6 @@ func TestPrintedStatementsFixTheTable(t *testing.T) {
 		"no row id":        {marked, "ADD COLUMN row_id"},
 		"no index":         {serial + marked, `ON "public"."outbox" ("id")`},
 		"uuid, no index":   {"id uuid NOT NULL DEFAULT gen_random_uuid(), " + marked, `ON "public"."outbox" ("id")`},
-		"no published_at":  {"id bigint GENERATED ALWAYS AS IDENTITY, UNIQUE (id, created_at), ", ""},
 		"status, no index": {serial + "status text NOT NULL DEFAULT 'NEW' CHECK (status IN ('NEW', 'SENT')), ", `ON "public"."outbox" ("id")`},
 	} {
 		for _, key := range []string{"", "created_at", "published_at"} {

@@ -137,10 +137,14 @@ WHERE attrelid = $1 AND attname = 'published_at' AND col_description(attrelid, a
 
 // readExistingRows notes what the relay will do with the rows that the table already has.
 func (s *survey) readExistingRows(ctx context.Context) error {
+	first := !state.HadRelay(ctx, s.conn, s.outbox, s.info)
 	if s.outbox.AfterPublish != checkpoint.Keep {
+		if first && s.facts.addPublishedAt != "" && s.outbox.Pending == "" {
+			s.note("No relay has run yet, and all existing rows are pending. If another publisher has sent them, set RELAY_EXISTING_ROWS=skip.")
+		}
 		return nil
 	}
-	if !state.For(s.outbox).HadLeader(ctx, s.conn, s.info) {
+	if first {
 		s.note("No relay has run yet. If another reader such as Debezium publishes this table, cut over with the present settings, " +
 			"and roll out the new ones only after that.")
 	}

@@ -198,12 +198,13 @@ func TestEventStreamAndNullFlag(t *testing.T) {
 	}
 }
 
-// Each problem comes with the SQL that fixes it.
+// Each problem comes with the SQL or the command that fixes it.
 func TestProblems(t *testing.T) {
 	g := Of(describe(t, "my outbox", "topic text | notnull", "payload jsonb | notnull"))
 	if len(g.Problems) != 2 ||
 		!strings.Contains(g.Problems[0].Fix, `ALTER TABLE "public"."my outbox" ADD COLUMN row_id bigint GENERATED ALWAYS AS IDENTITY UNIQUE`) ||
-		!strings.Contains(g.Problems[1].Fix, "ADD COLUMN published_at timestamptz DEFAULT now()") {
+		g.Problems[1].Fix != "" || !strings.Contains(g.Problems[1].Text, "walrelay migrate mark") ||
+		!strings.Contains(g.Problems[1].Text, "RELAY_EXISTING_ROWS=skip") {
 		t.Errorf("problems %+v", g.Problems)
 	}
 	g = Of(describe(t, "outbox", "id bigint | notnull", "topic text | notnull", "payload jsonb | notnull", "sent boolean | notnull"))

@@ -203,10 +203,8 @@ func (w *guesser) askAfterPublish(add func(question, name string, values ...stri
 	}
 	add(question+" keep leaves them, and needs RELAY_MODE=wal.", "RELAY_AFTER_PUBLISH", "delete", "keep")
 	if w.library.afterPublish == "" && len(times) == 0 {
-		w.problem("no column tracks publishing: add one, or set RELAY_AFTER_PUBLISH",
-			fmt.Sprintf("BEGIN; ALTER TABLE %[1]s ADD COLUMN published_at timestamptz DEFAULT now(); ALTER TABLE %[1]s ALTER COLUMN published_at DROP DEFAULT; COMMIT",
-				w.table.Name.SQL()),
-			"needs only a brief lock and no rewrite. Existing rows then count as published")
+		w.problem("no column tracks publishing: set RELAY_AFTER_PUBLISH, or add one by running walrelay migrate mark with these settings. "+
+			"If no relay has run yet, and another publisher has sent the existing rows, also set RELAY_EXISTING_ROWS=skip", "", "")
 	}
 }
 

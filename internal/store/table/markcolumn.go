@@ -1,0 +1,81 @@
+package table
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/base/plain"
+	"walrelay/internal/conn/postgres"
+)
+
+// MarkComment is the comment of a published_at column that "walrelay migrate mark" has added.
+const MarkComment = "When walrelay published the row"
+
+// HasOwnMarks reports whether the column has the MarkComment.
+func (v Info) HasOwnMarks(column string) bool { return slices.Contains(v.ownMarks, column) }
+
+// markRemedy explains how to provide a published_at column. It prints no DDL: a default that marks the existing
+// rows would also mark those that wait in the slot, which could then be neither dead-lettered nor polled.
+func (o *Outbox) markRemedy(ctx context.Context, conn *pgx.Conn, v Info) string {
+	if len(v.ownMarks) > 0 {
+		return fmt.Sprintf("set OUTBOX_COLUMN_PUBLISHED_AT=%s, the column that %s has added", plain.Quote(v.ownMarks[0]), o.Command("migrate mark"))
+	}
+	remedy := "set OUTBOX_COLUMN_PUBLISHED_AT to an existing column"
+	if times, err := o.TimestampColumns(ctx, conn, v); err == nil && len(times) > 0 {
+		remedy = fmt.Sprintf("set OUTBOX_COLUMN_PUBLISHED_AT=%s if that column records when a row was published", strings.Join(times, " or ="))
+	}
+	remedy += "; or run " + o.Command("migrate mark") + " as the table's owner, which adds the column"
+	if o.HadRelay != nil && o.HadRelay(ctx, conn, o, v) {
+		return remedy
+	}
+	return remedy + ", and set RELAY_EXISTING_ROWS=skip if another publisher has sent the existing rows; " +
+		"or set RELAY_AFTER_PUBLISH=delete, which publishes all existing rows"
+}
+
+// CheckOwnMarks returns a *postgres.FatalError if a relay with these settings would take a row for pending that
+// another has marked in a column with the MarkComment. It queries the table only if the settings ignore such a column.
+func (o *Outbox) CheckOwnMarks(ctx context.Context, conn *pgx.Conn, v Info) error {
+	if o.AfterPublish == checkpoint.Keep {
+		return nil
+	}
+	for _, column := range v.ownMarks {
+		if o.Pending == "" && column == o.Columns.PublishedAt || slices.Contains(StatusColumns(o.Pending), column) {
+			continue
+		}
+		var ignored bool
+		err := postgres.Query(ctx, conn, fmt.Sprintf("/* walrelay:own-marks */ SELECT EXISTS (SELECT FROM %s WHERE %s AND %s IS NOT NULL)",
+			o.Table.SQL(), o.PendingSQL(v), postgres.Ident(column))).Scan(&ignored)
+		if err != nil {
+			return fmt.Errorf("look for pending rows in which %s is set: %w", column, err)
+		}
+		if ignored {
+			return o.ignoredMarksError(v, column)
+		}
+	}
+	return nil
+}
+
+func (o *Outbox) ignoredMarksError(v Info, column string) error {
+	setting, remedy := "OUTBOX_COLUMN_PUBLISHED_AT="+plain.Quote(o.Columns.PublishedAt), "set OUTBOX_COLUMN_PUBLISHED_AT="+plain.Quote(column)
+	if o.Pending != "" {
+		setting = "OUTBOX_PENDING=" + plain.Quote(o.Pending)
+		remedy = fmt.Sprintf("set OUTBOX_PENDING=%s; or, if you have reset their status to send them again, run UPDATE %s SET %s = NULL WHERE %s;",
+			plain.Quote(o.Pending+","+column), o.Table.SQL(), postgres.Ident(column), v.Model.PendingSQL(""))
+	}
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("a relay has marked rows of table %s as published in column %q, but with %s they are pending, and would be published again",
+			o.Table, column, setting),
+		Remedy: remedy,
+	}
+}
+
+// MarksWithStatus reports whether the relay sets a status together with each column that has the MarkComment.
+// A pending row with a value in that column is then normally one whose status an operator has reset.
+func (o *Outbox) MarksWithStatus(v Info) bool {
+	return o.AfterPublish == checkpoint.Mark && o.Published != "" && slices.Equal(v.ownMarks, []string{o.Columns.PublishedAt})
+}

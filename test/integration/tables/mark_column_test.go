@@ -1,0 +1,120 @@
+package tables
+
+import (
+	"slices"
+	"testing"
+
+	"walrelay/test/integration/fixture"
+)
+
+// A column with a default would mark the rows that wait in the slot, which then could not be dead-lettered.
+func TestRemedyForTheMarkColumnLeavesWaitingRowsPending(t *testing.T) {
+	o := newMarkOutbox(t, uuidColumn, "")
+	o.stream().Stop(t)
+	o.exec("INSERT INTO outbox (payload, topic) VALUES ('1', 'not a topic'), ('2', NULL)")
+	o.set("RELAY_AFTER_PUBLISH=mark", "RELAY_MODE=auto")
+	for _, output := range []string{o.command(1, "doctor"), o.finish(1, o.startRelay())} {
+		containsWords(t, output, "run walrelay migrate mark")
+		lacks(t, output, "ADD COLUMN", "RELAY_EXISTING_ROWS")
+	}
+	o.adopt(o.command(0, "migrate", "mark"))
+	o.relay()
+	o.await("poison behind", "SELECT coalesce(string_agg(letter_reason, ' ' ORDER BY letter), '') FROM outbox_dead_letter")
+}
+
+func TestRemedyForTheMarkColumnBeforeTheFirstRelay(t *testing.T) {
+	o := newMarkOutbox(t, uuidColumn, "")
+	o.insert(-3, -1) // another publisher has sent these
+	o.set("RELAY_AFTER_PUBLISH=mark", "RELAY_MODE=auto")
+	const skip = "RELAY_EXISTING_ROWS=skip"
+	containsWords(t, o.command(1, "migrate", "up"), "run walrelay migrate mark", skip)
+	containsWords(t, o.command(0, "migrate", "mark"), skip)
+	o.set(skip)
+	o.stream()
+	o.insert(1, 1)
+	o.expect(1)
+}
+
+func TestSettingsThatIgnoreOwnMarksAreRefused(t *testing.T) {
+	o := newMarkOutbox(t, uuidColumn+", sent_at timestamptz, status text DEFAULT 'NEW'", "", hiddenMarks...)
+	relay := o.stream()
+	o.insert(1, 2)
+	o.expect(1, 2)
+	o.adopt(o.command(0, "migrate", "mark"))
+	relay.Stop(t)
+	o.leaveKeep().Stop(t)
+	o.exec("GRANT UPDATE, DELETE ON outbox TO " + o.Role())
+
+	const ours = "OUTBOX_COLUMN_PUBLISHED_AT=published_at"
+	for _, c := range []struct {
+		settings []string
+		advice   string
+	}{
+		{[]string{"OUTBOX_PENDING=status=NEW", "OUTBOX_PUBLISHED=status=SENT"}, "set OUTBOX_PENDING=status=NEW,published_at"},
+		{[]string{"OUTBOX_PENDING=", "OUTBOX_PUBLISHED=", "OUTBOX_COLUMN_PUBLISHED_AT=sent_at"}, "set " + ours},
+		{[]string{"OUTBOX_COLUMN_PUBLISHED_AT=-"}, "set " + ours},
+		{[]string{"RELAY_AFTER_PUBLISH=delete"}, "set " + ours},
+	} {
+		o.set(c.settings...)
+		containsWords(t, o.command(1, "doctor"), c.advice)
+		containsWords(t, o.finish(1, o.startRelay()), c.advice)
+	}
+	for i, settings := range [][]string{
+		{"OUTBOX_PENDING=status=NEW,published_at", ours},
+		{"OUTBOX_PENDING="},
+		hiddenMarks,
+	} {
+		o.set(settings...)
+		relay = o.stream()
+		o.insert(3+i, 3+i)
+		o.expect(sequence(1, 3+i)...)
+		relay.Stop(t)
+	}
+}
+
+// An operator can send a row again by resetting its status, which leaves the time of its mark.
+func TestResetStatusDoesNotStopARunningRelay(t *testing.T) {
+	o := newMarkOutbox(t, uuidColumn+", status text DEFAULT 'NEW'", "",
+		"OUTBOX_PENDING=status=NEW", "OUTBOX_PUBLISHED=status=SENT", "RELAY_SWEEP_INTERVAL=1s")
+	o.adopt(o.command(0, "migrate", "mark", "--retention", "24h"))
+	o.stream()
+	o.insert(1, 1)
+	o.await("1", "SELECT count(published_at) FROM outbox")
+	o.exec("UPDATE outbox SET status = 'NEW'")
+	o.expect(1, 1)
+}
+
+// The added created_at is NULL in the waiting rows, so only their transaction ids order them.
+func TestNewColumnsKeepTheOrderOfWaitingRows(t *testing.T) {
+	o := newMarkOutbox(t, uuidColumn, "", "RELAY_AFTER_PUBLISH=delete", "RELAY_MODE=polling", "ROUTER_FORMAT=debezium")
+	o.set("ROUTER_TOPIC=" + o.Service + ".order.created")
+	o.insert(-3, -1)
+	o.insert(1, 1)
+	o.exec("DELETE FROM outbox WHERE payload < '0'")
+	fixture.Await(t, "a later row precedes the first in the table", func() bool {
+		o.exec("DELETE FROM outbox WHERE payload = '2'")
+		o.exec("VACUUM (INDEX_CLEANUP ON) outbox")
+		o.insert(2, 2)
+		return o.DB.Text(t, "SELECT payload FROM outbox ORDER BY ctid LIMIT 1") == "2"
+	})
+	output := o.command(0, "migrate", "mark")
+	containsWords(t, output, "created_at")
+	o.adopt(output)
+	o.insert(3, 3)
+	o.relay()
+	o.expect(1, 2, 3)
+}
+
+// Only walrelay_state records that the application deletes its rows, or that keep has left rows pending.
+func TestUnreadableStateGetsTheCautiousAdvice(t *testing.T) {
+	o := newMarkOutbox(t, uuidColumn+", published_at timestamptz", "", "RELAY_AFTER_PUBLISH=mark")
+	o.stream().Stop(t)
+	o.exec("REVOKE ALL ON walrelay_state FROM " + o.Role())
+	asRelay := append(o.Environ(), "DATABASE_URL="+o.role)
+	doctor := fixture.Command(t, append(slices.Clone(asRelay), "RELAY_MODE=polling"), "doctor")
+	doctor.Code(t)
+	containsWords(t, doctor.Log(), "may have the only copy")
+	output := o.finish(0, fixture.Command(t, asRelay, "slot", "drop", "--yes"))
+	containsWords(t, output, "may be LOST")
+	lacks(t, output, "no event is lost")
+}
