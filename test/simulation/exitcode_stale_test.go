@@ -62,15 +62,15 @@ type termAfterHandover struct{}
 func (termAfterHandover) String() string { return "rows for the handover, and then SIGTERM to relay 0" }
 
 func (termAfterHandover) do(w *world) {
-	await := func(phase string) {
+	until := func(phase string) {
 		for end := time.Now().Add(time.Minute); w.storedPhase() != phase && time.Now().Before(end); {
 			time.Sleep(time.Millisecond)
 		}
 	}
 	w.later(0, func() {
-		await("copying")
+		until("copying")
 		Write{Seed: 1, Rows: 3, Keys: 1}.do(w)
-		await("streaming")
+		until("streaming")
 		time.Sleep(3 * w.plan.Setup.Delay / 2) // the relay has the response, and awaits that of START_REPLICATION
 		Term{0, time.Minute, time.Second}.do(w)
 	})

@@ -57,6 +57,10 @@ func TestGeneratorDrawsEveryAction(t *testing.T) {
 		var kinds tally
 		for _, step := range p.Steps {
 			kinds.add(kind(step.Do), 1)
+			chain, _ := step.Do.(Chain)
+			for _, link := range chain {
+				kinds.add(kind(link.Do), 1)
+			}
 		}
 		drawn.merge(kinds)
 		s := p.Setup

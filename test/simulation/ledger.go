@@ -152,6 +152,28 @@ func (l *ledger) acked(id outbox.EventID) bool {
 	return slices.ContainsFunc(l.traceLocked(id).attempts, func(a *attempt) bool { return a.acked })
 }
 
+// acknowledgements counts the copies of the event that Kafka has acknowledged.
+func (l *ledger) acknowledgements(id outbox.EventID) (n int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, a := range l.traceLocked(id).attempts {
+		if a.acked {
+			n++
+		}
+	}
+	return n
+}
+
+// lastReader returns the process that has last read an event, or nil.
+func (l *ledger) lastReader() *process {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.attempts) == 0 {
+		return nil
+	}
+	return l.attempts[len(l.attempts)-1].process
+}
+
 // inDoubt reports whether a broker has accepted an event that no relay knows to be published.
 func (l *ledger) inDoubt() bool {
 	l.mu.Lock()

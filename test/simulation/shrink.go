@@ -92,6 +92,9 @@ func smaller(a Action) []Action {
 		}
 		return all
 	}
+	if chain, ok := a.(Chain); ok && len(chain) > 1 {
+		return []Action{chain[:len(chain)-1]}
+	}
 	w, ok := a.(Write)
 	if !ok || w.Rows <= 1 {
 		return nil
