@@ -42,6 +42,10 @@ func (s *Source) Copy(stopCtx, abortCtx context.Context, conn *pgx.Conn, v table
 		return err
 	}
 	defer s.finish(p, v)
+	return p.Finish(stopCtx, abortCtx, s.copyRows(stopCtx, abortCtx, p, rows))
+}
+
+func (s *Source) copyRows(stopCtx, abortCtx context.Context, p *delivery.BatchPublisher, rows []string) (err error) {
 	if err := p.SettleAgain(abortCtx); err != nil {
 		return err
 	}
@@ -57,7 +61,7 @@ func (s *Source) Copy(stopCtx, abortCtx context.Context, conn *pgx.Conn, v table
 	if err := p.SettleWithin(abortCtx, lockedLimit); err != nil || len(p.Unsettled) > 0 {
 		return fmt.Errorf("copy: %w", cmp.Or(err, ErrLocked))
 	}
-	return locked.Ping(abortCtx) // report success only if the lock is still held
+	return p.Conn.Ping(abortCtx) // report success only if the lock is still held
 }
 
 // rowsByID selects the pending rows whose ids are in the filter.

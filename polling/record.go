@@ -21,9 +21,9 @@ func (x *session) resume(ctx context.Context) error {
 
 // RestoreCheckpoint adopts the checkpoint record of a table. In exactly-once, call it before Copy.
 func (s *Source) RestoreCheckpoint(table uint32, from checkpoint.Saved) {
-	s.carried.table, s.carried.unsettled = table, from.Unsettled
+	s.Shared.Carried.Table, s.Shared.Carried.Unsettled = table, from.Unsettled
 	s.record.Restore(from)
 }
 
 // Unsettled returns the published outbox rows that could not be settled. Call it between sessions.
-func (s *Source) Unsettled() []checkpoint.Pending { return s.carried.unsettled }
+func (s *Source) Unsettled() []checkpoint.Pending { return s.Shared.Carried.Unsettled }

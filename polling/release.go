@@ -15,13 +15,8 @@ import (
 	"walrelay/internal/store/table"
 )
 
-const (
-	// pendingLimit is how long a release waits for the outbox rows of a batch to be settled.
-	pendingLimit = 30 * time.Second
-
-	// remainderTime is how long after a release a new session counts as its continuation.
-	remainderTime = 10 * time.Second
-)
+// pendingLimit is how long a release waits for the outbox rows of a batch to be settled.
+const pendingLimit = 30 * time.Second
 
 // release implements delivery.Release on a connection of its own, or that of its pooled table.
 type release struct {
@@ -41,8 +36,8 @@ type release struct {
 // batch, and reports whether it did. The remainder of a release never starts another, or a busy
 // topic could stay diverted forever.
 func (s *Source) startRelease(ctx context.Context, conn *pgx.Conn, v table.Info, schema deadletter.Schema, paused []string) (bool, error) {
-	diversion, remainder := &s.Shared.DeadLetters.Diversion, s.carried.postponed || time.Since(s.carried.releasedAt) < remainderTime
-	s.carried.releasedAt, s.carried.postponed = time.Time{}, false
+	diversion, remainder := &s.Shared.DeadLetters.Diversion, s.Shared.Carried.Remainder
+	s.Shared.Carried.Remainder = false
 	if remainder || !diversion.Enabled() || diversion.Replays {
 		return false, nil
 	}
@@ -71,7 +66,7 @@ func (r *release) Step(stopCtx, abortCtx context.Context, host delivery.ReleaseH
 	s.Shared.DeadLetters.SetRows(s.Shared.DeadLetters.Rows() - int(published))
 	r.published += published
 	if status == delivery.ReleaseFinished {
-		s.carried.releasedAt = time.Now()
+		s.Shared.Carried.Remainder = true
 		s.logPublished(r.published, r.began)
 	}
 	return status, nil
@@ -117,7 +112,7 @@ func (r *release) publishBatch(stopCtx, abortCtx context.Context) (delivery.Rele
 		return 0, err
 	}
 	// The host's next checkpoint record does not list this batch, so it must be settled first.
-	err = p.AwaitSettled(stopCtx, abortCtx)
+	err = p.AwaitSettled(abortCtx)
 	switch {
 	case b.Stuck:
 		return delivery.ReleaseWaiting, err
@@ -139,7 +134,6 @@ func (r *release) postpone() delivery.ReleaseStatus {
 	}
 	r.source.Shared.Log.Warn("the outbox rows of dead letters are still pending: other topics wait until the remaining dead letters are published",
 		"possible_cause", "another transaction has locked the rows; see pg_stat_activity")
-	r.source.carried.postponed = true // however late that session starts, or it would wait for the same rows again
 	return delivery.ReleaseFinished
 }
 

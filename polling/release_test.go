@@ -10,17 +10,23 @@ import (
 	"walrelay/internal/store/table"
 )
 
-// A session can take longer than remainderTime to start, or follow another relay's. Without a connection, starting
-// another background release would panic.
-func TestPostponedReleaseIsNotRepeatedInTheBackground(t *testing.T) {
-	s := &Source{Shared: &delivery.Shared{Log: slog.New(slog.DiscardHandler), DeadLetters: new(delivery.DeadLetters)}}
+// However late the next session starts, it publishes the remainder itself. Without a connection, starting another
+// background release would panic.
+func TestRemainderIsNotReleasedInTheBackground(t *testing.T) {
+	s := &Source{Shared: &delivery.Shared{DeadLetters: new(delivery.DeadLetters)}}
 	s.Shared.DeadLetters.Diversion.Begin(true)
-	r := release{source: s, waitingSince: time.Now().Add(-pendingLimit)}
-	if status := r.postpone(); status != delivery.ReleaseFinished {
-		t.Fatalf("after the limit, the status is %v", status)
+	s.Shared.Carried.Remainder = true
+	if started, err := s.startRelease(t.Context(), nil, table.Info{}, deadletter.Schema{}, nil); started || err != nil || s.Shared.Carried.Remainder {
+		t.Errorf("started: %v, %v; the next release is affected: %v", started, err, s.Shared.Carried.Remainder)
 	}
-	s.carried.releasedAt = time.Now().Add(-time.Hour)
-	if started, err := s.startRelease(t.Context(), nil, table.Info{}, deadletter.Schema{}, nil); started || err != nil || s.carried.postponed {
-		t.Errorf("started: %v, %v; the next release is affected: %v", started, err, s.carried.postponed)
+}
+
+func TestPostponedReleaseEndsAtItsLimit(t *testing.T) {
+	s := &Source{Shared: &delivery.Shared{Log: slog.New(slog.DiscardHandler)}}
+	for waited, want := range map[time.Duration]delivery.ReleaseStatus{0: delivery.ReleaseWaiting, pendingLimit: delivery.ReleaseFinished} {
+		r := release{source: s, waitingSince: time.Now().Add(-waited)}
+		if status := r.postpone(); status != want {
+			t.Errorf("after %v, the status is %v, want %v", waited, status, want)
+		}
 	}
 }

@@ -79,8 +79,9 @@ func (r *retryPass) Settle(ctx context.Context, letters []checkpoint.Pending, ou
 		return outcomes, err
 	}
 	pending, err := r.pendingOutboxRows(ctx, letters)
-	r.source.carried.unsettled = append(r.source.carried.unsettled, pending...)
-	r.publisher.AlsoListed = r.source.carried.unsettled
+	carried := &r.source.Shared.Carried
+	carried.Unsettled = append(carried.Unsettled, pending...)
+	r.publisher.AlsoListed = carried.Unsettled
 	return outcomes, err
 }
 

@@ -19,7 +19,7 @@ const minRoutedRows = 1000
 // where these differ. It skips those that this relay has routed before, unless they have changed.
 func (s *Source) routeDeadLetters(ctx context.Context, conn *delivery.LockedConn, v table.Info, schema deadletter.Schema) error {
 	store, routing := deadletter.For(&s.Outbox), schema.ForRouting()
-	horizon, since, err := store.NextHorizon(ctx, conn.Conn, v, schema, s.carried.routed)
+	horizon, since, err := store.NextHorizon(ctx, conn.Conn, v, schema, s.Shared.Carried.Routed)
 	if err != nil {
 		return err
 	}
@@ -36,7 +36,7 @@ func (s *Source) routeDeadLetters(ctx context.Context, conn *delivery.LockedConn
 			return err
 		}
 		if b == nil {
-			s.carried.routed = horizon
+			s.Shared.Carried.Routed = horizon
 			return nil
 		}
 		var routes []deadletter.Route

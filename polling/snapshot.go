@@ -60,7 +60,7 @@ func (s *Source) snapshotBatch(stopCtx, abortCtx context.Context, p *delivery.Ba
 		s.Shared.Log.Warn("skipping rows of the initial snapshot that were deleted or are no longer pending", "row_ids", fmt.Sprintf("%.200s", chunk.IDs))
 		return chunk.Clear(abortCtx, p.Conn.Conn)
 	}
-	err = p.AwaitSettled(stopCtx, abortCtx)
+	err = p.AwaitSettled(abortCtx)
 	if err == nil && s.Shared.DeadLetters.Buffer.Stale() {
 		return delivery.ErrBlockedKeysStale
 	}

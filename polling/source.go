@@ -20,9 +20,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
-	"walrelay/internal/conn/statement"
 	"walrelay/internal/engine/delivery"
-	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/leader"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
@@ -56,19 +54,6 @@ type Source struct {
 	warnedUnindexed  bool // these three are owned by the session's goroutine
 	warnedOrder      bool
 	loggedNoNotify   bool
-
-	// State that outlives a session. Only the goroutine that runs the sessions accesses it.
-	carried struct {
-		routed deadletter.Horizon // older dead letters have this relay's topics and keys
-
-		releasedAt time.Time // when a background release left its remainder to the next session
-		postponed  bool      // that release could not publish its next batch
-
-		// Published rows that could not be settled, and the OID of their table.
-		unsettled []checkpoint.Pending
-		table     uint32
-		endedAt   time.Time // of the session that left them
-	}
 
 	record delivery.BatchRecord // used only in exactly-once
 }
@@ -135,14 +120,15 @@ func (s *Source) Yield() { s.yield.Store(true) }
 // Settle adopts rows that another source has published. The next session settles them before it
 // reads.
 func (s *Source) Settle(table uint32, rows []checkpoint.Pending) {
-	if s.carried.table != table {
-		s.carried.unsettled = nil
+	c := &s.Shared.Carried
+	if c.Table != table {
+		c.Unsettled = nil
 	}
-	s.carried.table, s.carried.unsettled = table, append(s.carried.unsettled, rows...)
+	c.Table, c.Unsettled, c.LeftAt = table, append(c.Unsettled, rows...), time.Now()
 }
 
-// maxUnlocked is how long a table may wait for a shared connection before it assumes that another
-// relay has had the lock meanwhile. A standby tries it every second.
+// maxUnlocked is how long unsettled rows may wait for the next session's connection before the relay assumes that another
+// has had the lock meanwhile. A standby tries it every second, and one that only polls stores no trace of that.
 const maxUnlocked = time.Second
 
 // connect obtains the session's connection.
@@ -153,8 +139,8 @@ func (s *Source) connect(ctx context.Context) (*pgx.Conn, *notices, error) {
 		channels = append(channels, s.cfg.NotifyChannel)
 	}
 	conn, err := s.Shared.Host.Open(ctx, delivery.HostedSession{Channels: channels, OnNotification: n.record})
-	if err == nil && statement.IsShared(conn) && time.Since(s.carried.endedAt) > maxUnlocked {
-		s.disconnected()
+	if c := &s.Shared.Carried; err != nil || len(c.Unsettled) > 0 && time.Since(c.LeftAt) > maxUnlocked {
+		c.Forget()
 	}
 	return conn, n, err
 }

@@ -125,7 +125,7 @@ func (d *dedicated) Drain(term, abortCtx context.Context) error {
 		_ = r.sink.Flush(limited) // the loop checks Outstanding
 		done()
 		if abortCtx.Err() != nil {
-			return fmt.Errorf("%d events were produced but not acknowledged: they are redelivered after the next start", r.sink.Outstanding())
+			return fmt.Errorf("%d events were produced but not acknowledged", r.sink.Outstanding())
 		}
 		time.Sleep(drainPoll) // Flush may return before the last callback has finished
 	}

@@ -98,7 +98,7 @@ func (m *sources) pollUntilStreamable(stopCtx, abortCtx context.Context) error {
 		m.log.Info("following the WAL")
 		m.switchTo(WAL, "recovered", nil)
 		return errModeChanged
-	case err == nil && stopCtx.Err() == nil:
+	case stopCtx.Err() == nil && (err == nil || failed != nil && errors.Is(err, context.Canceled)):
 		return failed
 	}
 	return err

@@ -11,6 +11,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
 	"walrelay/outbox"
 )
 
@@ -24,9 +25,8 @@ type lastStream struct {
 	inheritedLocked bool                 // it started with published rows that were locked
 }
 
-// nextSession is the work that is left to later sessions.
+// nextSession is what later sessions need, and what stays true if another relay leads meanwhile. See also delivery.Carried.
 type nextSession struct {
-	missed    []string                // ids of pending rows that the stream never delivered
 	discarded map[checkpoint.Row]bool // events to skip
 	sweep     sweepPosition
 }
@@ -41,7 +41,7 @@ func (s *Source) recordSession(x *session, err error) {
 		s.timeout.expired(s.Shared.Log)
 	}
 	s.protocol.end(err, x.assembler.InBlock())
-	s.Shared.Settled.LSN = settled
+	s.Shared.Settled.LSN, s.Shared.Carried.Stream.Superseded = settled, false
 	published, _ := x.tracker.PublishedPosition()
 	s.last = lastStream{
 		tracker:         x.tracker,
@@ -56,7 +56,8 @@ func (s *Source) recordSession(x *session, err error) {
 // Forget discards what this process remembers of its last stream. That is obsolete once the table
 // has been polled.
 func (s *Source) Forget() {
-	s.last.tracker, s.last.list, s.next.missed = nil, nil, nil
+	s.last.tracker, s.last.list = nil, nil
+	s.Shared.Carried.Missed, s.Shared.Carried.Stream = nil, delivery.StreamClaim{}
 	s.keeper.ForgetStream()
 }
 
@@ -73,10 +74,10 @@ func (s *Source) Published() []checkpoint.Pending {
 // settler wait for a commit to become visible. After a server restart the XIDs are cleared, because
 // those commits may have been lost. It requires walrelay_state.
 //
-// In at-least-once it returns no rows if the server may have lost the updates of earlier ones.
-// Polling publishes those again, and the newer events of their keys must follow them.
+// In at-least-once it returns no rows if the server may have lost the updates of earlier ones, which
+// polling publishes again, or if another relay has led. The newer events of a key must follow the duplicates.
 func (s *Source) Unsettled(ctx context.Context, sql *pgx.Conn) ([]checkpoint.Pending, error) {
-	if s.last.tracker == nil || !s.settles() {
+	if s.last.tracker == nil || !s.settles() || s.Shared.Carried.Stream.Superseded && !s.Shared.Guarantee.Transactional() {
 		return nil, nil
 	}
 	started, _, err := postgres.StartTimeAndLSN(ctx, sql)

@@ -46,6 +46,7 @@ type previousSession struct {
 	serverStarted      time.Time
 	settled, published outbox.Position
 	confirmable        pglogrepl.LSN // the session cannot have confirmed a later LSN
+	superseded         bool          // see delivery.StreamClaim
 	inheritedLocked    bool          // it took over locked rows, which the slot may have passed
 
 	// acked lists the acknowledged rows at or after a position, in stream order, and returns the
@@ -102,7 +103,7 @@ func planResume(in resumeInput) resumePlan {
 			plan.settled = later(plan.settled, outbox.Position{LSN: min(in.recorded, plan.skipFrom.LSN+1)})
 		}
 	case previous == nil:
-	case hasState && in.stored.Process != previous.process:
+	case previous.superseded, hasState && in.stored.Process != previous.process:
 		// Another relay has been the leader since, and may have resent older events. Skip nothing
 		// that this process published, so that the newer events follow them again.
 	default:

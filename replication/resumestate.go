@@ -125,7 +125,9 @@ func (x *startup) claimProgress(ctx context.Context, p state.Progress) (stored b
 	if !x.admission.HasState {
 		return true, nil
 	}
-	return x.source.stateTable.ClaimProgress(ctx, x.repl, x.info, p, x.source.keeper.StreamName())
+	claim, name := &x.shared.Carried.Stream, x.source.keeper.StreamName()
+	claim.Process, claim.Name, x.shared.Carried.ToPolling = p.Process, name, false
+	return x.source.stateTable.ClaimProgress(ctx, x.repl, x.info, p, name)
 }
 
 // readResumeInput queries PostgreSQL and, in exactly-once, Kafka, which fences the previous producer.
@@ -184,6 +186,7 @@ func (s *Source) previous() *previousSession {
 	settled, _ := tracker.SettledPosition()
 	return &previousSession{
 		process: s.keeper.Process(), serverStarted: s.last.serverStarted, settled: settled, published: s.last.published,
+		superseded:  s.Shared.Carried.Stream.Superseded,
 		confirmable: s.last.settled, inheritedLocked: s.last.inheritedLocked,
 		acked: func(at outbox.Position) (outbox.Position, []checkpoint.Pending) {
 			from, rows := tracker.PublishedRows(at)

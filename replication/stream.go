@@ -38,7 +38,7 @@ func (x *session) stream(abortCtx context.Context) error {
 	case errors.Is(err, errEnded):
 		return x.shutdown.err
 	case abortCtx.Err() != nil:
-		return abortCtx.Err()
+		return delivery.Leaving(delivery.IsUnconfirmed(err), abortCtx.Err()) // err can be that of a release
 	case errors.Is(err, delivery.ErrCutover):
 		return x.stopAt()
 	case errors.As(err, &skip):

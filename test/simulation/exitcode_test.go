@@ -97,3 +97,42 @@ func TestDiskGuardDoesNotInterruptAStop(t *testing.T) {
 		t.Errorf("%d duplicates\n%s", r.Duplicates, r.Log)
 	}
 }
+
+// stopAtLockedRows sends SIGTERM while the relay waits to mark published rows, which stay locked for 5 s, and a second signal later.
+func stopAtLockedRows(setup Setup, phase InPhase, second time.Duration) Plan {
+	setup.Delay = 5 * time.Millisecond
+	return Plan{Setup: setup, Steps: []Step{{0, Write{Seed: 1, Rows: 3, Keys: 1, Only: 2}}, {0, Chain{
+		{phase, 0, LockedWrite{lockedKey, 5 * time.Second}},
+		{Acked{lockedKey.Seed, 29}, 100 * time.Millisecond, Term{0, second, time.Second}},
+	}}}}
+}
+
+func TestStopWaitsForLockedRowsUntilASecondSignal(t *testing.T) {
+	test := func(t *testing.T, setup Setup, phase InPhase) {
+		if r := mustExit(t, stopAtLockedRows(setup, phase, time.Minute), false); r.Duplicates > 0 {
+			t.Errorf("%d duplicates\n%s", r.Duplicates, r.Log)
+		}
+		for _, second := range []time.Duration{200 * time.Millisecond, 2 * time.Second} { // within and after a handover's own wait
+			mustExit(t, stopAtLockedRows(setup, phase, second), true)
+		}
+	}
+	for phase, mode := range map[InPhase]relay.Mode{"polling": relay.Polling, "copying": relay.Auto, "streaming": relay.WAL} {
+		t.Run(string(phase), func(t *testing.T) { test(t, withStateTable(mode), phase) })
+	}
+	eachPool(t, func(t *testing.T, setup Setup) { test(t, setup, "polling") })
+}
+
+// The session has failed before the first signal, so only the wait for its records is cut short.
+func TestSecondSignalBetweenSessionsFails(t *testing.T) {
+	const s = time.Second
+	eachHost(t, func(t *testing.T, setup Setup) {
+		mustExit(t, Plan{Setup: setup, Steps: []Step{
+			{s, Write{Seed: 1, Rows: 50, Keys: 3}},
+			{5 * s, IsolateLeader{-1, 15 * s}},
+			{6 * s, Write{Seed: 2, Rows: 50, Keys: 3}},
+			{8 * s, inFlight{}},
+			{8 * s, Terminate{Replication: setup.Mode != relay.Polling}},
+			{10 * s, Term{0, s, s}},
+		}}, true)
+	})
+}

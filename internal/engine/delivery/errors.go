@@ -52,6 +52,23 @@ type PublishError struct {
 func (e *PublishError) Error() string { return fmt.Sprintf("publish: %v", e.Err) }
 func (e *PublishError) Unwrap() error { return e.Err }
 
+// unconfirmedError has ended a session before all events that it had sent to Kafka were settled and confirmed.
+type unconfirmedError struct{ error }
+
+func (e unconfirmedError) Unwrap() error { return e.error }
+
+// Leaving returns the result of a session or of one of its steps. If that has failed and leaves events to be redelivered,
+// IsUnconfirmed recognises the error.
+func Leaving(events bool, err error) error {
+	if err != nil && events {
+		return unconfirmedError{err}
+	}
+	return err
+}
+
+// IsUnconfirmed reports whether an error has left events to be redelivered. Only such an error can fail a shutdown.
+func IsUnconfirmed(err error) bool { return errors.As(err, new(unconfirmedError)) }
+
 // PausedError rejects an event because its topic is paused.
 type PausedError struct {
 	Topic   string

@@ -3,6 +3,7 @@ package delivery
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -133,15 +134,32 @@ func (p *BatchPublisher) SettleWithin(ctx context.Context, limit time.Duration) 
 	return nil
 }
 
-// AwaitSettled waits until no published row is locked, and keeps the advisory lock meanwhile.
-func (p *BatchPublisher) AwaitSettled(stopCtx, abortCtx context.Context) error {
+// AwaitSettled waits until no published row is locked, and keeps the advisory lock meanwhile. A graceful shutdown does not
+// end the wait, because the rows would be redelivered.
+func (p *BatchPublisher) AwaitSettled(abortCtx context.Context) error {
 	for {
-		if err := p.SettleWithin(abortCtx, time.Second); err != nil || len(p.Unsettled) == 0 {
+		err := p.SettleWithin(abortCtx, time.Second)
+		if len(p.Unsettled) == 0 {
 			return err
 		}
-		p.WarnLocked()
-		if err := errors.Join(stopCtx.Err(), p.Conn.Ping(abortCtx)); err != nil {
-			return err
+		if err == nil {
+			p.WarnLocked()
+			err = p.Conn.Ping(abortCtx)
+		}
+		if err != nil {
+			return Leaving(true, fmt.Errorf("wait for %d published rows that are locked: %w", len(p.Unsettled), err))
 		}
 	}
+}
+
+// Finish returns the result of the publisher's work, which has ended with err. During a shutdown it first waits for
+// the locked rows, which no later session would settle.
+func (p *BatchPublisher) Finish(stopCtx, abortCtx context.Context, err error) error {
+	failed := IsUnconfirmed(err) || errors.Is(err, errUnverified)
+	if len(p.Unsettled) > 0 && stopCtx.Err() != nil && !failed {
+		p.table.Log.Info("stopping: waiting for rows that are locked", "unsettled", len(p.Unsettled))
+		p.retryAt = time.Now()
+		err = errors.Join(err, p.AwaitSettled(abortCtx))
+	}
+	return Leaving(len(p.Unsettled) > 0, err)
 }

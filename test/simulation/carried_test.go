@@ -1,0 +1,74 @@
+package simulation
+
+import (
+	"regexp"
+	"testing"
+	"time"
+
+	"walrelay/relay"
+)
+
+// In these plans a relay has published 30 locked rows of one key when it loses the lead. Its successor publishes seven of them
+// again, and is killed. If the first relay then marked the rows without sending them, the key would end on the seventh.
+
+var lockedKey = Write{Seed: 7, Rows: 30, Keys: 1, Only: 1}
+
+func twoRelays(mode relay.Mode) Setup {
+	s := withStateTable(mode)
+	s.Relays, s.BatchRows, s.Delay = 2, 7, 5*time.Millisecond
+	return s
+}
+
+// mustResend fails unless the successor has sent the seven rows, and the first relay all of them once more.
+func mustResend(t *testing.T, p Plan) {
+	t.Helper()
+	if r := mustPass(t, p); r.Duplicates < 7+lockedKey.Rows {
+		t.Errorf("%d duplicates, want at least %d\n%s\n%s", r.Duplicates, 7+lockedKey.Rows, r.Plan, r.Log)
+	}
+}
+
+func TestFormerLeaderResendsTheLockedRowsOfAHandover(t *testing.T) {
+	const s = time.Second
+	for _, mode := range []relay.Mode{relay.Auto, relay.WAL} {
+		t.Run(string(mode), func(t *testing.T) {
+			mustResend(t, Plan{Setup: twoRelays(mode), Steps: []Step{
+				{0, Write{Seed: 1, Rows: 3, Keys: 1, Only: 2}},
+				{0, Chain{
+					{InPhase("copying"), 0, LockedWrite{lockedKey, 10 * s}},
+					{SessionEnd{}, 0, ToLeader{Unplug{0, 15 * s}}},
+					{Acked{lockedKey.Seed, 6}, 0, ToLeader{Kill{0, time.Minute}}},
+				}},
+				{40 * s, Write{Seed: 2, Rows: 1, Keys: 1, Only: 2}},
+			}})
+		})
+	}
+}
+
+// Here the first relay has streamed the rows, and its successor polls them because the slot is gone.
+func TestFormerLeaderResendsTheLockedRowsOfAStream(t *testing.T) {
+	const s = time.Second
+	mustResend(t, Plan{Setup: twoRelays(relay.Auto), Expect: []Exception{Missed}, Steps: []Step{
+		{5 * s, Chain{
+			{InPhase("streaming"), 0, LockedWrite{lockedKey, 15 * s}},
+			{AtOnce{}, 2 * s, ToLeader{Unplug{0, 20 * s}}},
+			{AtOnce{}, 0, DropSlot{}},
+			{Acked{lockedKey.Seed, 6}, 0, ToLeader{Kill{0, time.Minute}}},
+		}},
+		{50 * s, Write{Seed: 2, Rows: 1, Keys: 1, Only: 2}},
+	}})
+}
+
+var lockedCopies = regexp.MustCompile(`another transaction has locked them`)
+
+// Forgetting causes duplicates, so a relay that stays the leader must remember the rows, however often it starts a session.
+func TestLeaderRemembersTheLockedRowsOfAHandover(t *testing.T) {
+	setup := twoRelays(relay.Auto)
+	setup.Relays = 1
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{0, Write{Seed: 1, Rows: 3, Keys: 1, Only: 2}},
+		{0, Chain{{InPhase("copying"), 0, LockedWrite{lockedKey, 30 * time.Second}}}},
+	}})
+	if r.Duplicates > 0 || !lockedCopies.MatchString(r.Log) {
+		t.Errorf("%d duplicates, or the handover has not met the locks\n%s", r.Duplicates, r.Log)
+	}
+}
