@@ -37,6 +37,9 @@ func (s Subject) changeSQL(wanted, ready, letters, allowed string) string {
 		// index and scan the whole backlog for each row.
 		unsettled = "and case when " + s.Open("o") + " then true end"
 	}
+	if s.RequireUnique { // a scalar subquery fails if it returns more than one row
+		unsettled += " and (select true from {table} o where {same} and case when " + s.Open("o") + " then true end) is not false"
+	}
 	return `
 		with wanted as (
 			` + wanted + `

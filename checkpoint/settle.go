@@ -70,6 +70,9 @@ type Subject struct {
 	Generation string // SQL expression for the current Generation; empty if ids are not reusable
 	Guard      string // optional SQL conjunct, starting with AND, that fails if Table has become the name of another table
 	Policies   bool   // row-level security applies, and the caller has verified that it hides no row
+
+	// RequireUnique makes the statement fail with SQLSTATE 21000 if Keys match several pending rows, whether or not they are locked.
+	RequireUnique bool
 }
 
 // TimestampTarget describes a table with a bigint id and a uuid event id, whose rows are pending

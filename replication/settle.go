@@ -135,6 +135,9 @@ func (x *settling) settleLoop(ctx context.Context) error {
 		if err := x.updates.compare(ctx, x.sql, x.source, x.info); err != nil {
 			return err
 		}
+		if err := x.reportSharedIDs(ctx, pending); err != nil {
+			return err
+		}
 		err := x.recordPublished(ctx, pending[len(pending)-1].Token)
 		if err != nil {
 			return err

@@ -68,6 +68,8 @@ type Source struct {
 	warnedIgnored time.Time // used only by the stream, as is warnedZero
 	warnedZero    bool
 
+	reportedSharedID time.Time // used only by the settle goroutine
+
 	// State that outlives a session. It needs no lock, because one session runs at a time.
 	last     lastStream
 	next     nextSession

@@ -91,7 +91,7 @@ does not stop the others. The exit code is then 1, unless --allow-partial is set
 					adviseService(cmd.OutOrStdout(), conn)
 				}
 				if err == nil {
-					err = createShardPublications(cmd, conn)
+					err = errors.Join(createShardPublications(cmd, conn), adviseUniqueIDs(ctx, cmd.OutOrStdout(), conn))
 				}
 				return errors.Join(err, printServerNotes(ctx, cmd.OutOrStdout(), conn, o))
 			})

@@ -50,7 +50,7 @@ func (s *Server) relay() {
 		Columns: []Column{{"version", pgtype.Int4OID}, {"database", text}, {"recovery", boolean}, {"wal_level", text},
 			{"oid", oid}, {"relkind", text}, {"logged", boolean}, {"may_use", boolean}, {"may_select", boolean}, {"may_mark", boolean}, {"may_lock", boolean},
 			{"may_delete", boolean}, {"indexed", pgtype.TextArrayOID}, {"hidden", pgtype.TextArrayOID}, {"row_security", boolean}, {"child", text},
-			{"own_marks", pgtype.TextArrayOID}},
+			{"own_marks", pgtype.TextArrayOID}, {"others", pgtype.TextArrayOID}, {"indexes", pgtype.OIDArrayOID}},
 		Run: s.serverInfo,
 	})
 	s.Handle(Statement{ // the fake's application never updates rows
@@ -168,6 +168,7 @@ func (s *Server) serverInfo(*Call) ([][]any, error) {
 	row := []any{
 		int32(s.cfg.Major)*10000 + minor, s.cfg.Database, s.catalog.Recovery, level, s.tableOIDLocked(),
 		"r", true, true, true, true, true, true, []string{"id"}, []string{}, false, "", []string{},
+		[]string{""}, []uint32{0}, // the row id comes from a sequence
 	}
 	if s.catalog.TableGone {
 		row[4] = uint32(0)

@@ -56,6 +56,9 @@ func PendingRows(name string, o *table.Outbox, v table.Info) (Query, *OutboxRows
 		rows.Generation = v.IDGeneration.Value
 		q.FingerprintSQL = "case when " + v.IDGeneration.IsCurrentSQL(rows.Generation) + " then " + q.FingerprintSQL + " end"
 	}
+	if unique := v.StillUniqueSQL(); unique != "" { // the next session checks each batch instead
+		q.FingerprintSQL = "case when " + unique + " then " + q.FingerprintSQL + " end"
+	}
 	return q, rows
 }
 

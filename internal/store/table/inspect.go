@@ -45,6 +45,7 @@ type Info struct {
 	added    []string // columns that the dead-letter table lacks, and that therefore cannot identify a row
 	ownMarks []string // columns with the MarkComment
 	indexed  []string // id and event id columns that lead an index
+	unique   uniqueKeys
 	can      privileges
 	hidden   []string // tables in which row-level security hides rows from this role
 }
@@ -168,13 +169,16 @@ SELECT current_setting('server_version_num')::int, current_database()::text, pg_
        EXISTS (SELECT 1 FROM pg_class c WHERE c.relname = ANY ($6::text[]::name[]) AND c.relnamespace = t.relnamespace AND row_security_active(c.oid)),
        `+ChildSQL("t.oid")+`,
        ARRAY(SELECT a.attname::text FROM pg_description d JOIN pg_attribute a ON a.attrelid = d.objoid AND a.attnum = d.objsubid
-             WHERE d.objoid = t.oid AND d.classoid = 'pg_class'::regclass AND d.description = '`+MarkComment+`' ORDER BY a.attnum)
+             WHERE d.objoid = t.oid AND d.classoid = 'pg_class'::regclass AND d.description = '`+MarkComment+`' ORDER BY a.attnum),
+       u.others, u.indexes
 FROM (SELECT 1) one LEFT JOIN (SELECT c.* FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-                               WHERE n.nspname = $1 AND c.relname = $2 AND c.relkind IN ('r', 'p', 'v', 'm', 'f')) t ON true`,
+                               WHERE n.nspname = $1 AND c.relname = $2 AND c.relkind IN ('r', 'p', 'v', 'm', 'f')) t ON true,
+     LATERAL (`+uniqueKeysSQL+`) u (others, indexes)`,
 		o.Table.Schema, o.Table.Name, o.Columns.ID, o.Columns.EventID, o.Columns.PublishedAt,
-		[]string{o.Table.Name, o.Table.DeadLetters().Name, StateTableName}, commands).
+		[]string{o.Table.Name, o.Table.DeadLetters().Name, StateTableName}, commands, o.Columns.CreatedAt).
 		Scan(&v.Version, &v.Database, &v.Standby, &v.WALLevel, &v.TableOID, &v.Kind, &v.Logged,
-			&v.can.use, &v.can.read, &v.can.mark, &v.can.lock, &v.can.delete, &v.indexed, &v.hidden, &v.RowSecurity, &v.Child, &v.ownMarks)
+			&v.can.use, &v.can.read, &v.can.mark, &v.can.lock, &v.can.delete, &v.indexed, &v.hidden, &v.RowSecurity, &v.Child, &v.ownMarks,
+			&v.unique.others, &v.unique.indexes)
 	switch {
 	case err != nil:
 		return fmt.Errorf("inspect the server and the table: %w", err)

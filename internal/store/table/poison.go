@@ -61,6 +61,9 @@ func (o *Outbox) CheckDiscardedOn(ctx context.Context, conn *pgx.Conn, row check
 			note = "; -- the failure was not recorded in the row: " + err.Error()
 		}
 		where := postgres.Ident(o.Columns.ID) + " = " + literalID(id)
+		if keys := v.Model.Keys; !v.hasUniqueID() && keys.Witness != keys.ID { // the id alone could also select an unpublished event
+			where += " AND " + postgres.Ident(keys.Witness.Name) + " = " + postgres.Literal(secondary)
+		}
 		if v.MarkSQL() == "" && o.AfterPublish == checkpoint.Delete {
 			return false, Discard{SQL: fmt.Sprintf("DELETE FROM %s WHERE %s", o.Table.SQL(), where), Deletes: true}, nil
 		}

@@ -54,6 +54,7 @@ func (d *database) table(ctx context.Context) bool {
 			d.pause(ctx)
 		}
 		d.pendingIndex(ctx)
+		d.uniqueIDs(ctx)
 		d.pollingAdvice(ctx)
 		d.timeZone()
 		d.largeObjects(ctx)

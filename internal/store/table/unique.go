@@ -1,0 +1,158 @@
+package table
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+)
+
+// The relay marks or deletes every pending row that has the keys of a published one. If two rows shared them, the second
+// could be settled without being published. The checks in this file apply unless the catalog rules that out.
+
+// uniqueKeysSQL selects, for the table t, the reasons why the row id $3 is unique, alone or with the event id $4 or the
+// creation time $8. Its arrays have that second column or an empty name, and the index or 0 for a sequence.
+const uniqueKeysSQL = `SELECT coalesce(array_agg(coalesce(nullif(other, $3), '')), '{}'), coalesce(array_agg(index), '{}') FROM (
+  SELECT a.attname::text, 0::oid FROM pg_attribute a LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
+  WHERE a.attrelid = t.oid AND a.attname IN ($3, $4) AND (a.attidentity <> '' OR pg_get_expr(d.adbin, d.adrelid) LIKE 'nextval(%')
+  UNION ALL
+  SELECT max(a.attname::text) FILTER (WHERE a.attname <> $3), i.indexrelid
+  FROM pg_index i, unnest((i.indkey::int2[])[0:i.indnkeyatts - 1]) k (attnum) LEFT JOIN pg_attribute a ON a.attrelid = t.oid AND a.attnum = k.attnum
+  WHERE i.indrelid = t.oid AND i.indisunique AND i.indisvalid AND i.indpred IS NULL AND (t.relkind = 'p' OR NOT t.relhassubclass)
+  GROUP BY i.indexrelid HAVING bool_and(a.attname IN ($3, $4, $8) IS TRUE) AND count(*) FILTER (WHERE a.attname <> $3) < 2
+  ORDER BY 2) k (other, index)`
+
+// uniqueKeys is the result of uniqueKeysSQL.
+type uniqueKeys struct {
+	others  []string
+	indexes []uint32
+}
+
+// uniqueBy returns the index that makes the keys of a row unique, or 0 if a sequence does.
+func (v Info) uniqueBy() (index uint32, unique bool) {
+	at := slices.IndexFunc(v.unique.others, func(other string) bool { return other == "" || other == v.Model.Keys.Witness.Name })
+	if at < 0 {
+		return 0, false
+	}
+	return v.unique.indexes[at], true
+}
+
+// HasUniqueKeys reports whether an index or a sequence keeps two rows from having the same Model.Keys.
+func (v Info) HasUniqueKeys() bool {
+	_, unique := v.uniqueBy()
+	return unique
+}
+
+// hasUniqueID is HasUniqueKeys for the row id alone.
+func (v Info) hasUniqueID() bool { return slices.Contains(v.unique.others, "") }
+
+// StillUniqueSQL returns the SQL condition that the index on which HasUniqueKeys relies still exists, or "" if there is none.
+func (v Info) StillUniqueSQL() string {
+	if index, _ := v.uniqueBy(); index != 0 {
+		return fmt.Sprintf("exists (select from pg_index where indexrelid = %d)", index)
+	}
+	return ""
+}
+
+// AdviseUniqueKeys returns a warning unless the table HasUniqueKeys, and the statement that makes them unique if they already are.
+func (o *Outbox) AdviseUniqueKeys(v Info) (warning, statement string) {
+	if v.HasUniqueKeys() || v.Model.Keys.ID.Name == "" {
+		return "", ""
+	}
+	warning = fmt.Sprintf("nothing ensures that the row id %q is unique in %s. If two pending rows have the same id, a polling relay halts",
+		o.Columns.ID, o.Table)
+	if v.Kind == "p" { // a unique index would have to include the partition key
+		return warning, ""
+	}
+	return warning, IndexIDSQL(o.Table, v.Kind, postgres.Ident(o.Columns.ID))
+}
+
+// SharedIDError reports pending rows that the relay cannot tell apart, and how to give each row an id of its own.
+type SharedIDError struct {
+	Problem string
+	SQL     string // adds the column
+	Then    string // the steps after SQL
+}
+
+func (e *SharedIDError) Error() string { return e.Unwrap().Error() }
+
+// Unwrap returns the error as a *postgres.FatalError, which halts a relay.
+func (e *SharedIDError) Unwrap() error {
+	return &postgres.FatalError{Reason: e.Problem, Remedy: e.Remedy()}
+}
+
+// Remedy returns all steps as one text.
+func (e *SharedIDError) Remedy() string {
+	return "give each row its own id, which rewrites the table: " + e.SQL + "; then, " + e.Then
+}
+
+func (o *Outbox) sharedIDError(v Info, id string) *SharedIDError {
+	column := "row_id"
+	for v.HasColumn(column) {
+		column = "row_" + column
+	}
+	sql := AddIDSQL(o.Table, v.Kind, column) + "; "
+	if v.HasColumn(o.Columns.CreatedAt) { // the new column numbers the rows in physical order, which polling would then follow
+		sql += fmt.Sprintf("DO $walrelay$ DECLARE walrelay_row bigint; BEGIN FOR walrelay_row IN SELECT %[1]s FROM %[2]s WHERE %[3]s ORDER BY %[4]s, %[1]s "+
+			"LOOP UPDATE %[2]s SET %[1]s = DEFAULT WHERE %[1]s = walrelay_row; END LOOP; END $walrelay$; ",
+			column, o.Table.SQL(), v.Model.PendingSQL(""), postgres.Ident(o.Columns.CreatedAt))
+	}
+	return &SharedIDError{
+		Problem: fmt.Sprintf("several pending rows of %s have the row id %q, so the relay cannot tell which of them it has published", o.Table, id),
+		SQL:     "BEGIN; " + sql + "COMMIT",
+		Then: fmt.Sprintf("if the relay streams, let it catch up with its present settings; "+ // the rows in its slot lack the column
+			"resolve all dead letters, stop the relays, drop %s, set OUTBOX_COLUMN_ID=%s, and run %s and %s",
+			o.Table.DeadLetters().SQL(), column, o.Command("migrate up"), o.Command("migrate role")),
+	}
+}
+
+// CheckRowsUnique returns a *SharedIDError if the keys of one of the rows match several pending rows, whether or not those are locked.
+func (o *Outbox) CheckRowsUnique(ctx context.Context, conn *pgx.Conn, v Info, rows []checkpoint.Pending) error {
+	ids, secondaries := checkpoint.KeyStrings(slices.DeleteFunc(slices.Clone(rows), func(p checkpoint.Pending) bool { return !p.Row.IsComplete() }))
+	return o.checkUnique(ctx, conn, v, "SELECT * FROM "+v.Model.Keys.Unnest("$1", "$2"), ids, secondaries)
+}
+
+// sampledRows is the size of the sample of CheckSampleUnique.
+const sampledRows = 10_000
+
+// CheckSampleUnique is CheckRowsUnique for some of the pending rows.
+func (o *Outbox) CheckSampleUnique(ctx context.Context, conn *pgx.Conn, v Info) error {
+	keys := v.Model.Keys
+	return o.checkUnique(ctx, conn, v, fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s LIMIT %d",
+		postgres.Ident(keys.ID.Name), postgres.Ident(keys.Witness.Name), o.Table.SQL(), o.BacklogSQL(v), sampledRows))
+}
+
+// checkUnique looks up the keys that a query returns. CASE keeps the planner off the partial polling index, which
+// would scan the backlog for each row.
+func (o *Outbox) checkUnique(ctx context.Context, conn *pgx.Conn, v Info, keys string, args ...any) error {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	return o.findShared(v, conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:shared-id */
+SELECT w.id::text FROM (%s) w (id, event_id) WHERE EXISTS (SELECT FROM %s o WHERE %s AND CASE WHEN %s THEN true END OFFSET 1)%s LIMIT 1`,
+		keys, o.Table.SQL(), v.Model.Keys.JoinSQL("o"), v.Model.PendingSQL("o"), o.GuardSQL("AND")), args...))
+}
+
+// CheckAllUnique is for the initial snapshot, which lists its rows by their ids. Unless those are unique, it reads the whole table, as that does.
+func (o *Outbox) CheckAllUnique(ctx context.Context, conn *pgx.Conn, v Info) error {
+	if v.hasUniqueID() {
+		return nil
+	}
+	return o.findShared(v, conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:shared-ids */
+SELECT l.%[1]s::text FROM %[2]s l WHERE %[3]s GROUP BY l.%[1]s HAVING count(l.%[1]s) > 1 LIMIT 1`, postgres.Ident(o.Columns.ID), o.Table.SQL(), o.PendingSQL(v))))
+}
+
+func (o *Outbox) findShared(v Info, result pgx.Row) error {
+	var id string
+	switch err := result.Scan(&id); {
+	case errors.Is(err, pgx.ErrNoRows):
+		return nil
+	case err != nil:
+		return fmt.Errorf("look for rows of %s with the same id: %w", o.Table, err)
+	}
+	return o.sharedIDError(v, id)
+}

@@ -1,0 +1,55 @@
+package polling
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/table"
+)
+
+// uniqueGuard halts the relay at pending rows that have the same keys, in a table that does not prevent that. It checks a batch
+// before it is published. A row that commits after that check fails the statement that would settle it unpublished.
+type uniqueGuard struct {
+	*checkpoint.Settler
+	outbox *table.Outbox
+	conn   *pgx.Conn
+	info   table.Info
+}
+
+// cardinalityViolation is the SQLSTATE of that failure.
+const cardinalityViolation = "21000"
+
+// newSettler returns the settler of outbox rows, and the check that must precede each batch, or nil.
+func (s *Source) newSettler(conn *pgx.Conn, v table.Info) (delivery.Settler, func(context.Context, *delivery.Batch) error) {
+	target := s.Outbox.SettleTarget(v)
+	target.RequireUnique = !v.HasUniqueKeys()
+	settler := checkpoint.NewSettler(conn, target, s.Shared.DeadLetters.Buffer)
+	if !target.RequireUnique {
+		return settler, nil
+	}
+	g := uniqueGuard{settler, &s.Outbox, conn, v}
+	return g, g.check
+}
+
+func (g uniqueGuard) check(ctx context.Context, b *delivery.Batch) error {
+	rows := make([]checkpoint.Pending, 0, b.Len())
+	for i := range b.Len() {
+		if ev := b.Peek(i); ev != nil { // Publish reports errors
+			rows = append(rows, checkpoint.Pending{Row: checkpoint.RowOf(ev)})
+		}
+	}
+	return g.outbox.CheckRowsUnique(ctx, g.conn, g.info, rows)
+}
+
+func (g uniqueGuard) Settle(ctx context.Context, rows []checkpoint.Pending, outcomes []checkpoint.Outcome) ([]checkpoint.Outcome, error) {
+	outcomes, err := g.Settler.Settle(ctx, rows, outcomes)
+	if postgres.HasCode(err, cardinalityViolation) {
+		err = cmp.Or(g.outbox.CheckRowsUnique(ctx, g.conn, g.info, rows), err)
+	}
+	return outcomes, err
+}

@@ -1,0 +1,32 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
+)
+
+const sharedIDLogInterval = time.Minute
+
+// reportSharedIDs logs an error if settling these rows would also settle others with the same keys. The stream delivers those
+// too, so it continues. Polling would take them for published if it took over before that.
+func (x *settling) reportSharedIDs(ctx context.Context, rows []checkpoint.Pending) error {
+	if x.info.HasUniqueKeys() || !x.source.settles() || time.Since(x.source.reportedSharedID) < sharedIDLogInterval {
+		return nil
+	}
+	err := x.outbox.CheckRowsUnique(ctx, x.sql, x.info, rows)
+	if shared, ok := errors.AsType[*table.SharedIDError](err); ok {
+		x.source.reportedSharedID = time.Now()
+		x.log.Error("several pending rows have the same row id: the stream publishes them all, but a lost slot or a change to polling could lose them",
+			"reason", shared.Problem, "remedy", shared.Remedy())
+		return nil
+	}
+	if postgres.IsRefused(x.sql, err) {
+		return nil
+	}
+	return err
+}
