@@ -143,7 +143,8 @@ func (o *Outbox) CheckAllUnique(ctx context.Context, conn *pgx.Conn, v Info) err
 		return nil
 	}
 	return o.findShared(v, conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:shared-ids */
-SELECT l.%[1]s::text FROM %[2]s l WHERE %[3]s GROUP BY l.%[1]s HAVING count(l.%[1]s) > 1 LIMIT 1`, postgres.Ident(o.Columns.ID), o.Table.SQL(), o.PendingSQL(v))))
+SELECT l.%[1]s::text FROM %[2]s l WHERE %[3]s GROUP BY l.%[1]s HAVING count(l.%[1]s) > 1 LIMIT 1`,
+		postgres.Ident(o.Columns.ID), o.Table.SQL(), o.PendingSQL(v))))
 }
 
 func (o *Outbox) findShared(v Info, result pgx.Row) error {
