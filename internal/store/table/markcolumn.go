@@ -29,11 +29,11 @@ func (o *Outbox) markRemedy(ctx context.Context, conn *pgx.Conn, v Info) string 
 	if times, err := o.TimestampColumns(ctx, conn, v); err == nil && len(times) > 0 {
 		remedy = fmt.Sprintf("set OUTBOX_COLUMN_PUBLISHED_AT=%s if that column records when a row was published", strings.Join(times, " or ="))
 	}
-	remedy += "; or run " + o.Command("migrate mark") + " as the table's owner, which adds the column"
+	remedy += "; or run " + o.Command("migrate mark") + " as the table's owner to add the column, and apply any settings that it prints"
 	if o.HadRelay != nil && o.HadRelay(ctx, conn, o, v) {
 		return remedy
 	}
-	return remedy + ", and set RELAY_EXISTING_ROWS=skip if another publisher has sent the existing rows; " +
+	return remedy + ", with RELAY_EXISTING_ROWS=skip if another publisher has sent the existing rows; " +
 		"or set RELAY_AFTER_PUBLISH=delete, which publishes all existing rows"
 }
 

@@ -203,7 +203,7 @@ func (w *guesser) askAfterPublish(add func(question, name string, values ...stri
 	}
 	add(question+" keep leaves them, and needs RELAY_MODE=wal.", "RELAY_AFTER_PUBLISH", "delete", "keep")
 	if w.library.afterPublish == "" && len(times) == 0 {
-		w.problem("no column tracks publishing: set RELAY_AFTER_PUBLISH, or add one by running walrelay migrate mark with these settings. "+
+		w.problem("no column tracks publishing: set RELAY_AFTER_PUBLISH, or add one with walrelay migrate mark, and apply the settings that it prints. "+
 			"If no relay has run yet, and another publisher has sent the existing rows, also set RELAY_EXISTING_ROWS=skip", "", "")
 	}
 }
