@@ -88,8 +88,19 @@ func (r recipe) render(t *testing.T, project string) map[string]string {
 	return files
 }
 
-// CI does not run the recipes, but it notices if the page no longer fits their projects.
-func TestProjectsUseEveryBlock(t *testing.T) {
+// consumerGrant returns the manual's grant for a consumer, up to the name of the role.
+func consumerGrant(t *testing.T) string {
+	t.Helper()
+	grant := regexp.MustCompile(`(grant execute on function\s+inbox_claim[^;]*\sto) billing;`).FindStringSubmatch(read(t, "../../docs/events/consumers.md"))
+	if grant == nil {
+		t.Fatal("consumers.md has no grant for a consumer")
+	}
+	return grant[1]
+}
+
+// CI does not run the recipes, but it notices if the manual no longer fits their projects.
+func TestProjectsFitTheManual(t *testing.T) {
+	consumerGrant(t)
 	for _, s := range []stack{springBoot, django, sqlAlchemy, rails, gorm} {
 		readRecipe(t, s.heading).render(t, s.project)
 	}

@@ -3,7 +3,6 @@ package frameworks
 import (
 	"encoding/json"
 	"fmt"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -20,20 +19,14 @@ type service struct {
 	relay *fixture.Binary
 }
 
-var consumerGrant = regexp.MustCompile(`(?m)^(grant execute on function inbox_claim.* to) billing;$`)
-
 // startService migrates the database, starts the application, and gives it only the documented privileges.
 func (p *project) startService(t *testing.T) *service {
 	t.Helper()
 	p.run(t, p.owner, p.migrate)
 	s := &service{project: p, app: p.start(t, p.service, "exec "+p.serve)}
 	s.app.await(t, "service ready")
-	grant := consumerGrant.FindStringSubmatch(read(t, "../../docs/events/consumers.md"))
-	if grant == nil {
-		t.Fatal("consumers.md has no grant for a consumer")
-	}
 	p.DB.Exec(t, fmt.Sprintf(`GRANT INSERT, SELECT ON outbox TO %s; %s %[1]s;
-		GRANT SELECT, UPDATE ON orders TO %[1]s; INSERT INTO orders VALUES ('10000042', 'new')`, p.service, grant[1]))
+		GRANT SELECT, UPDATE ON orders TO %[1]s; INSERT INTO orders VALUES ('10000042', 'new')`, p.service, consumerGrant(t)))
 	p.checkTables(t)
 	s.relay = p.Binary(t).Ready(t)
 	return s
