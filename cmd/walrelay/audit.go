@@ -57,8 +57,9 @@ Events written as logical messages (REPLICATION_MESSAGE_PREFIX) have no row and 
 Their records are ignored, even with --strict, and the rows are audited as usual.
 
 Exit code 1 means that an event is missing, mismatched or unroutable, or that the audit did not
-finish. Events that retention or compaction may have removed are unverified, and fail the audit only
-with --strict. Duplicates and ordering do not affect the exit code.
+finish. Events that retention or compaction may have removed, or that an earlier publisher has sent
+without their id, are unverified, and fail the audit only with --strict. Duplicates and ordering do
+not affect the exit code.
 
 With OUTBOX_TABLES it audits all tables unless --pipeline names one, four at a time, and prints a line
 for each table with a finding. --json then prints one line per table, with the field pipeline. A table
@@ -197,6 +198,9 @@ func printAudit(w io.Writer, r *audit.Report, republish string) {
 	printExamples(w, "unroutable", r.Examples.Unroutable, r.Unroutable)
 	printExamples(w, "duplicated", r.Examples.Repeated, r.Repeated)
 	printExamples(w, "out of order", r.Examples.OutOfOrder, r.OutOfOrder)
+	if len(r.Cautions) > 0 {
+		fmt.Fprintln(w, "\nbefore you republish\n  "+strings.Join(r.Cautions, "\n  "))
+	}
 	if r.Missing > 0 {
 		fmt.Fprintln(w, "\nTo republish missing events:", republish)
 	}

@@ -47,6 +47,7 @@ type audit struct {
 	reencoder *reencoder     // nil unless values from a schema registry are compared
 	only      *selectedEvent // nil audits the time range
 	absent    *Absent        // nil unless the candidates of a recovery are audited
+	byValue   bool           // records without an event id are assigned to rows; see auditAll
 }
 
 func newAudit(o Options) (*audit, error) {
@@ -70,7 +71,7 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 		return nil, err
 	}
 	a.report = Report{Table: a.outbox.Table.String(), Since: o.Since, Until: o.Until, Topics: []Topic{}, Limits: []string{}}
-	if err := a.auditShard(ctx, shard{count: 1}); err != nil {
+	if err := a.auditAll(ctx); err != nil {
 		return nil, err
 	}
 	if o.IgnoreValues {
@@ -139,6 +140,7 @@ type pass struct {
 	rows       sorter[rowEntry]
 	records    sorter[recordEntry]
 	byKey      sorter[keyEntry]
+	values     valueMatch // empty unless audit.byValue is set
 }
 
 func (p *pass) run(ctx context.Context) error {
@@ -146,6 +148,8 @@ func (p *pass) run(ctx context.Context) error {
 	defer p.rows.close()
 	defer p.records.close()
 	defer p.byKey.close()
+	p.values.pass = p
+	defer p.values.close()
 	// Read the table before Kafka: the record of every row seen as published is then already below the
 	// end offsets that the audit reads up to.
 	if err := p.readTable(ctx); err != nil {
@@ -158,6 +162,11 @@ func (p *pass) run(ctx context.Context) error {
 		return err
 	}
 	p.audit.o.Line.Set("comparing", p.audit.only == nil)
+	if p.audit.byValue {
+		if err := p.values.run(ctx); err != nil {
+			return err
+		}
+	}
 	if err := p.match(ctx); err != nil {
 		return err
 	}

@@ -96,7 +96,18 @@ func (p *pass) addRecord(part *partition, r *kgo.Record) error {
 	id := p.audit.format.Read(r)
 	entry := recordEntry{key: hashKey(r.Key), offset: r.Offset, timestamp: r.Timestamp.UnixMilli(), partition: part.index}
 	fingerprint := p.audit.fingerprint(id.ID, entry.key, r.Value, p.audit.usesRegistry() && len(r.Value) > 0 && r.Value[0] == 0)
-	if !p.shard.contains(entry.key, fingerprint.hash) || !p.audit.only.concerns(fingerprint.hash, entry.key) {
+	if !p.shard.contains(entry.key, fingerprint.hash) {
+		return nil
+	}
+	if id.ID == nil {
+		p.audit.report.Topics[part.topic].withoutID++
+	}
+	if id.ID == nil && p.audit.byValue {
+		if err := p.values.addRecord(r.Topic, &entry, r.Value); err != nil {
+			return err
+		}
+	}
+	if !p.audit.only.concerns(fingerprint.hash, entry.key) {
 		return nil
 	}
 	p.audit.report.Records++

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -193,7 +194,7 @@ func (f *finder) search(ctx context.Context, where string) error {
 	if !e.At.IsZero() {
 		a.o.Since, a.o.Until = e.At, e.At
 	}
-	if err := a.auditShard(ctx, shard{count: 1}); err != nil {
+	if err := a.auditAll(ctx); err != nil {
 		return err
 	}
 	r := &a.report
@@ -216,7 +217,7 @@ func (f *finder) search(ctx context.Context, where string) error {
 		e.State = Unverified
 	}
 	if e.State != OnKafka {
-		e.Notes = append(e.Notes, r.Limits...)
+		e.Notes = slices.Concat(e.Notes, r.Limits, r.Cautions)
 	}
 	return nil
 }

@@ -14,19 +14,20 @@ type (
 
 // match merge-joins rows and records by event id.
 func (p *pass) match(ctx context.Context) error {
-	rows, records := p.rows.merge(ctx), p.records.merge(ctx)
+	rows, records, assigned := p.rows.merge(ctx), p.records.merge(ctx), p.values.assigned.merge(ctx)
 	var g group
 	for {
 		var err error
 		switch row, record := rows.peek(), records.peek(); {
-		case rows.err != nil || records.err != nil || row == nil && record == nil:
-			return errors.Join(rows.err, records.err)
+		case rows.err != nil || records.err != nil || assigned.err != nil || row == nil && record == nil:
+			return errors.Join(rows.err, records.err, assigned.err)
 		case row == nil || record != nil && record.hash < row.hash:
 			err = p.addForeign(&record.entry)
 			records.advance()
 		default:
 			id := row.hash
 			g.rows, g.records = rows.appendGroup(g.rows[:0], id), records.appendGroup(g.records[:0], id)
+			g.byValue = assigned.appendGroup(g.byValue[:0], id)
 			err = p.matchGroup(ctx, &g)
 		}
 		if err != nil {
@@ -41,6 +42,7 @@ type group struct {
 	rows    []rowItem
 	records []recordItem // those not yet assigned to a row
 	pairs   []pair
+	byValue []item[labelRef] // the rows that have a record without an event id
 }
 
 // pair is a row and the first record that agrees with it.
@@ -152,6 +154,12 @@ func (p *pass) countUnmatched(g *group, row *rowItem) error {
 	differing := g.take(func(r *recordItem) bool {
 		return !r.entry.ambiguous || r.entry.key == row.entry.key && p.partitions[r.entry.partition].topic == row.entry.topic
 	})
+	if differing == nil && slices.ContainsFunc(g.byValue, func(l item[labelRef]) bool { return l.entry == row.entry.label }) {
+		topic := &p.audit.report.Topics[row.entry.topic]
+		topic.Unknown++
+		topic.unknownBy[otherPublisher]++
+		return nil
+	}
 	if differing == nil {
 		return p.addAbsent(&row.entry)
 	}

@@ -31,7 +31,8 @@ type Report struct {
 	NewestMissing *time.Time `json:"newest_missing,omitempty"`
 
 	Topics   []Topic  `json:"topics"`
-	Limits   []string `json:"limits"` // what this audit could not verify
+	Limits   []string `json:"limits"`             // what this audit could not verify
+	Cautions []string `json:"cautions,omitempty"` // what to rule out before replaying missing events
 	Examples struct {
 		Missing    []Example `json:"missing,omitempty"`
 		Mismatched []Example `json:"mismatched,omitempty"`
@@ -47,7 +48,7 @@ type Counts struct {
 	Found         int64 `json:"found"`         // on Kafka as expected
 	Missing       int64 `json:"missing"`       // absent, and Kafka cannot have deleted them
 	Mismatched    int64 `json:"mismatched"`    // on Kafka with another topic, key, value or partition
-	Unknown       int64 `json:"unknown"`       // absent, but Kafka may have deleted or hidden them
+	Unknown       int64 `json:"unknown"`       // absent, but Kafka may have deleted or hidden them, or has them without their id
 	Repartitioned int64 `json:"repartitioned"` // found on a partition that is correct only for a lower partition count
 	Repeated      int64 `json:"repeated"`      // with more than one record
 	OutOfOrder    int64 `json:"out_of_order"`  // first seen after a later event of the same key
@@ -61,7 +62,10 @@ type Topic struct {
 	absent           bool
 	configUnreadable bool
 	unknownBy        [causes]int64
+	withoutID        int64 // records
 }
+
+func (t *Topic) mayHaveOtherPublisher() bool { return t.Missing > 0 && t.withoutID > 0 }
 
 // Example identifies one event of a finding.
 type Example struct {
@@ -140,6 +144,13 @@ func (r *Report) addTopicLimits(t *Topic) {
 	}
 	if n := t.unknownBy[openTransaction]; n > 0 {
 		r.limit("topic %s: an open transaction may hide %d events from read_committed consumers: retry later", t.Topic, n)
+	}
+	if n := t.unknownBy[otherPublisher]; n > 0 {
+		r.limit("topic %s: %d events have a record with their value but without their event id, as an earlier publisher writes it: do not replay them", t.Topic, n)
+	}
+	if t.mayHaveOtherPublisher() {
+		r.Cautions = append(r.Cautions, fmt.Sprintf("topic %s has %d records without the relay's event id: "+
+			"if an earlier publisher has sent missing events in another form, a replay duplicates them", t.Topic, t.withoutID))
 	}
 	if t.Repartitioned > 0 {
 		r.limit("topic %s: %d events are on the right partition only if partitions were added since: otherwise check KAFKA_PARTITIONER", t.Topic, t.Repartitioned)

@@ -54,7 +54,8 @@ const (
 	retention
 	compaction
 	openTransaction
-	otherContent // only in a recovery: the row was updated, or a failover has reused its id
+	otherContent   // only in a recovery: the row was updated, or a failover has reused its id
+	otherPublisher // never in a recovery: a record without an event id has the row's value
 	causes
 )
 

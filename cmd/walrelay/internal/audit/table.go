@@ -34,6 +34,9 @@ func (p *pass) readTable(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if p.audit.byValue {
+		p.audit.addOtherRows(t, &selection)
+	}
 	p.audit.report.RangeColumn, p.audit.report.UnauditedPrefix = t.Time, t.MessagePrefix
 	s := tableScan{pass: p, integerIDs: t.Server.Model.HasIntegerID(), topicIndex: map[string]int32{}, printed: time.Now()}
 	for i, topic := range p.audit.report.Topics {
@@ -93,6 +96,23 @@ func (a *audit) selectRows(ctx context.Context, t *reader.Reader) (sel reader.Se
 	return sel, err
 }
 
+// addOtherRows widens a selection by the rows whose records can be among those that the audit reads.
+func (a *audit) addOtherRows(t *reader.Reader, sel *reader.Selection) {
+	audited, others := reader.And(sel.Indexed, sel.Where), "true"
+	if t.Time != "" {
+		since := a.o.Since.Add(-clockSkew * time.Millisecond)
+		others = fmt.Sprintf("t.%s >= %s", reader.Ident(t.Time), t.TimeLiteral(since.Add(-markDelay*time.Millisecond)))
+		if t.Server.HasPublishedAt {
+			others += fmt.Sprintf(" or t.%s >= %s::timestamptz", reader.Ident(t.Outbox.Columns.PublishedAt), postgres.Literal(since.UTC().Format(time.RFC3339)))
+		}
+		if !a.marks.keeps { // a publisher sends a row before it marks it
+			others += " or (" + t.Outbox.PendingSQL(t.Server) + ")"
+		}
+	}
+	sel.Indexed, sel.Where = "", fmt.Sprintf("(%s or %s)", audited, others)
+	sel.Rank = fmt.Sprintf("(case when %s then 0 else %d end)::bigint", audited, notAudited)
+}
+
 // keptRows returns the SQL condition that row t counts as published with RELAY_AFTER_PUBLISH=keep.
 func (a *audit) keptRows(ctx context.Context, t *reader.Reader) (string, error) {
 	before, err := publishedBefore(ctx, t)
@@ -137,6 +157,11 @@ func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
 	}
 	if row.Rank == beforeHorizon {
 		return s.addEarlier(row)
+	}
+	if s.pass.audit.byValue && (row.Rank == notAudited || !row.Published) {
+		if err := s.addOther(row); err != nil || row.Rank == notAudited {
+			return err
+		}
 	}
 	if absent := s.pass.audit.absent; absent != nil {
 		absent.observe(row.At)
@@ -186,6 +211,9 @@ func (s *tableScan) add(ctx context.Context, row *reader.Row, rec *router.Record
 		s.pass.audit.reencoder.keepPayload(ctx, &l, rec)
 	}
 	entry.label, err = s.pass.labels.add(&l)
+	if err == nil && s.pass.audit.byValue {
+		err = s.pass.values.addAuditedRow(rec.Topic, &entry, rec.Value, fingerprint.hash, &l)
+	}
 	if err != nil {
 		return err
 	}
@@ -204,6 +232,18 @@ func (s *tableScan) addEarlier(row *reader.Row) error {
 		return nil
 	}
 	return s.pass.rows.add(fingerprint, entry)
+}
+
+// addOther adds a row that is not audited, so that its record is not taken for that of another row.
+func (s *tableScan) addOther(row *reader.Row) error {
+	if row.Undecodable || s.pass.audit.router.Route(row.Event, &s.routed) != nil {
+		return nil
+	}
+	key := hashKey(s.routed.Key)
+	if !s.pass.shard.contains(key, 0) {
+		return nil
+	}
+	return s.pass.values.add(s.routed.Topic, key, s.routed.Value, valueOfOtherRow, valueEntry{})
 }
 
 func (s *tableScan) rank(row *reader.Row) int64 {

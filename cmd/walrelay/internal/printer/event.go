@@ -74,7 +74,7 @@ func eventState(e *audit.Event, program string, after checkpoint.AfterPublish) (
 	case audit.Missing:
 		return "MISSING: the row counts as published, but Kafka has no record of it", republish
 	case audit.Unverified:
-		return "unverified: the row counts as published, but its record cannot be looked for", ""
+		return "unverified: the row counts as published, but its record cannot be identified", ""
 	}
 	return "on Kafka", ""
 }

@@ -1,0 +1,88 @@
+package audit
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"walrelay/cmd/walrelay/internal/audit"
+	"walrelay/test/integration/fixture"
+)
+
+// A polling worker has published rows without the relay's event id. Each case has its own value.
+func TestEventsOfAnEarlierPublisher(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t)
+	topic, client := f.Kafka.Topic(t, 3), f.Kafka.Client(t)
+	f.Setenv("ROUTER_TOPIC", topic)
+	row := func(key string, value int, created, published string) string {
+		return f.DB.Text(t, fmt.Sprintf(`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, created_at, published_at) `+
+			`VALUES ('Order', '%s', 'Placed', '{"a": 1.50, "case": %d}', %s, %s) RETURNING event_id`, key, value, created, published))
+	}
+	marked := func(key string, value int) string { return row(key, value, "now()", "now()") }
+	sendAt := func(at time.Time, key string, value int) {
+		r := &kgo.Record{Topic: topic, Key: []byte(key), Value: fmt.Appendf(nil, `{"case":%d,"a":1.5}`, value), Timestamp: at}
+		if err := client.ProduceSync(t.Context(), r).FirstErr(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	send := func(key string, value int) { sendAt(time.Now(), key, value) }
+
+	sent := marked("sent", 1)
+	send("sent", 1)
+	send(marked("keyed by its event id", 2), 2)
+	marked("before the cutover", 3)
+	send("before the cutover", 3)
+	row("before the cutover", 3, "now()", "NULL") // the relay publishes the same key and value
+	r := f.Relay(t).Ready(t)
+	f.Settled(t)
+	r.Stop(t)
+	if got := run(t, f, 0); got.Rows != 4 || got.Found != 1 || got.Unknown != 3 || got.Unverified != 3 || got.Missing != 0 {
+		t.Errorf("the worker has sent three events: %+v", got)
+	}
+	run(t, f, 1, "--strict")
+	find(t, f, sent, audit.Unverified)
+
+	var lost []string
+	lose := func(key string, value int) { marked(key, value); lost = append(lost, key) }
+	lose("no record", 4)
+	marked("sent twice", 5)
+	send("sent twice", 5)
+	send("sent twice", 5)
+	lose("twin of a duplicate", 5)
+	marked("same key", 6)
+	send("same key", 6)
+	lose("same key", 6)
+	row("outside the range", 7, "now() - interval '2 days'", "now()")
+	send("outside the range", 7)
+	lose("twin of an older row", 7)
+	lose("twin of a pending row", 8)
+	row("twin of a pending row", 8, "now()", "NULL")
+	send("twin of a pending row", 8)
+	lose("one of two with other keys", 9)
+	lose("two of two with other keys", 9)
+	send("unknown", 9)
+	sendAt(time.Now().Add(-time.Hour), "newer than the record", 10)
+	lose("newer than the record", 10)
+	got := run(t, f, 1)
+	var missing []string
+	for _, e := range got.Examples.Missing {
+		missing = append(missing, e.Key)
+	}
+	slices.Sort(lost)
+	slices.Sort(missing)
+	if !slices.Equal(missing, lost) || got.Unknown != 5 || got.Rows != got.Found+got.Missing+got.Unknown {
+		t.Errorf("missing are %q, want %q: %+v", missing, lost, got)
+	}
+	for _, args := range [][]string{{"audit"}, {"audit", "--event-id", f.DB.Text(t, "SELECT event_id FROM outbox WHERE aggregate_id = 'twin of a duplicate'")}} {
+		_, text := execute(t, f, args...)
+		before, _, advises := strings.Cut(strings.Join(strings.Fields(text), " "), "walrelay replay")
+		if !advises || !strings.Contains(before, "without the relay's event id") {
+			t.Errorf("%s must mention the other records before it advises a replay:\n%s", args, text)
+		}
+	}
+}

@@ -1,0 +1,190 @@
+package audit
+
+import (
+	"context"
+	"errors"
+	"hash/maphash"
+	"math"
+	"slices"
+
+	"walrelay/cmd/walrelay/internal/valuehash"
+	"walrelay/internal/format/identity"
+)
+
+// An earlier publisher, such as a polling worker, writes records without the relay's event id. If events are missing
+// from a topic that has such records, the audit is repeated, and also assigns those records to rows by value.
+//
+// Equal values are common, and the record of one row must not hide the loss of another. So each record counts for
+// one row at most, and the rows that are not audited but may have a record among those read take part too:
+//
+//  1. A record goes to a row with its topic, value and key: first to those that are not audited, then to the oldest.
+//  2. If no row of a value has a record with its key, the publisher uses other keys. The records then cannot be told
+//     apart, so they count only if there is one for every row. Those that share a key may be duplicates, and count once.
+
+// notAudited is the Row.Rank of a row that is read only because a record may belong to it.
+const notAudited = -2
+
+// auditAll audits every key, and repeats that by value if an earlier publisher may have sent the missing events.
+func (a *audit) auditAll(ctx context.Context) error {
+	before := a.report
+	a.byValue = false
+	err := a.auditShard(ctx, shard{count: 1})
+	if err != nil || !slices.ContainsFunc(a.report.Topics, func(t Topic) bool { return t.mayHaveOtherPublisher() }) {
+		return err
+	}
+	a.report, a.byValue = before, true
+	return a.auditShard(ctx, shard{count: 1})
+}
+
+// valueEntry is a row, a record, or in step 2 the summary of a key.
+type valueEntry struct {
+	value uint64   // hash of topic and value
+	id    uint64   // of an audited row: the hash of its event id
+	label labelRef // of an audited row
+	time  int64    // of a record: its timestamp; of a row: the earliest timestamp of its record
+	count int64    // of a record: 1 if it has no key; of a summary: its records minus its rows
+}
+
+// The order of the entries of one value and key. Audited rows follow, by rank.
+const (
+	valueOfRecord uint64 = iota
+	valueOfOtherRow
+	valueOfAuditedRow
+)
+
+// The order of the entries of one value in step 2.
+const (
+	keysAgree uint64 = iota
+	keySummary
+	unassignedRow
+)
+
+// valueMatch finds the audited rows of a pass that have a record without an event id.
+type valueMatch struct {
+	pass     *pass
+	sameKey  sorter[valueEntry]
+	otherKey sorter[valueEntry]
+	assigned sorter[labelRef] // by the hash of the event id
+}
+
+func (m *valueMatch) close() {
+	m.sameKey.close()
+	m.otherKey.close()
+	m.assigned.close()
+}
+
+// seesAllKeys is false if the audit is split into shards. The row of a record with another key may then be in another shard.
+func (m *valueMatch) seesAllKeys() bool { return m.pass.shard.count == 1 }
+
+func (m *valueMatch) addForStep2(key sortKey, e valueEntry) error {
+	if !m.seesAllKeys() {
+		return nil
+	}
+	return m.otherKey.add(key, e)
+}
+
+func (m *valueMatch) add(topic string, key uint64, value []byte, within uint64, e valueEntry) error {
+	if key == noKey && !m.seesAllKeys() { // shards divide such rows and records by their event id
+		return nil
+	}
+	if m.pass.audit.usesRegistry() {
+		value = identity.WithoutSchemaID(value)
+	}
+	e.value = maphash.Comparable(valueSeed, [2]uint64{maphash.String(valueSeed, topic), valuehash.Of(value)})
+	return m.sameKey.add(sortKey{maphash.Comparable(valueSeed, [2]uint64{e.value, key}), within}, e)
+}
+
+func (m *valueMatch) addRecord(topic string, r *recordEntry, value []byte) error {
+	e := valueEntry{time: r.timestamp}
+	if r.key == noKey {
+		e.count = 1
+	}
+	return m.add(topic, r.key, value, valueOfRecord, e)
+}
+
+func (m *valueMatch) addAuditedRow(topic string, row *rowEntry, value []byte, id uint64, l *label) error {
+	e := valueEntry{id: id, label: row.label, time: -never}
+	if m.pass.audit.rangeIsCreatedAt() && l.created != undated {
+		e.time = min(l.created, l.timestamp) - clockSkew
+	}
+	return m.add(topic, row.key, value, max(valueOfAuditedRow, uint64(row.rank)^1<<63), e)
+}
+
+// run fills m.assigned. It frees the other sorters.
+func (m *valueMatch) run(ctx context.Context) error {
+	err := m.assignSameKeys(ctx)
+	m.sameKey.close()
+	if err == nil {
+		err = m.assignOtherKeys(ctx)
+	}
+	m.otherKey.close()
+	return errors.Join(err, m.assigned.finish())
+}
+
+// keyCount summarizes the entries of one value and key.
+type keyCount struct{ rows, records, keyless, newest int64 }
+
+func (m *valueMatch) assignSameKeys(ctx context.Context) error {
+	if err := m.sameKey.finish(); err != nil {
+		return err
+	}
+	entries := m.sameKey.merge(ctx)
+	for first := entries.peek(); first != nil; first = entries.peek() {
+		hash, value, c := first.hash, first.entry.value, keyCount{newest: math.MinInt64}
+		for next := first; next != nil && next.hash == hash; next = entries.peek() {
+			if err := m.count(&c, next); err != nil {
+				return err
+			}
+			entries.advance()
+		}
+		within, summary := keySummary, valueEntry{count: -c.rows, time: c.newest}
+		if c.rows == 0 {
+			summary.count = max(1, c.keyless)
+		} else if c.records > 0 {
+			within = keysAgree
+		}
+		if err := m.addForStep2(sortKey{value, within}, summary); err != nil {
+			return err
+		}
+	}
+	return entries.err
+}
+
+func (m *valueMatch) count(c *keyCount, next *item[valueEntry]) error {
+	e := next.entry
+	if next.within == valueOfRecord {
+		c.records, c.keyless, c.newest = c.records+1, c.keyless+e.count, max(c.newest, e.time)
+		return nil
+	}
+	c.rows++
+	switch {
+	case next.within == valueOfOtherRow:
+	case c.records == 0:
+		return m.addForStep2(sortKey{e.value, unassignedRow}, e)
+	case c.rows <= c.records && e.time <= c.newest:
+		return m.assigned.add(sortKey{hash: e.id}, e.label)
+	}
+	return nil
+}
+
+func (m *valueMatch) assignOtherKeys(ctx context.Context) error {
+	if err := m.otherKey.finish(); err != nil {
+		return err
+	}
+	entries := m.otherKey.merge(ctx)
+	for first := entries.peek(); first != nil; first = entries.peek() {
+		hash, otherKeys, spare, newest := first.hash, first.within != keysAgree, int64(0), int64(math.MinInt64)
+		for next := first; next != nil && next.hash == hash; next = entries.peek() {
+			switch e := &next.entry; {
+			case next.within != unassignedRow:
+				spare, newest = spare+e.count, max(newest, e.time)
+			case otherKeys && spare >= 0 && e.time <= newest:
+				if err := m.assigned.add(sortKey{hash: e.id}, e.label); err != nil {
+					return err
+				}
+			}
+			entries.advance()
+		}
+	}
+	return entries.err
+}
