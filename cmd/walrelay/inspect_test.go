@@ -36,7 +36,7 @@ func TestInspect(t *testing.T) {
 		t.Fatalf("exit code %d, stderr %s", code, stderr)
 	}
 	for _, want := range []string{
-		"public.mail_outbox", "not an outbox: no payload column", "sent_at         published at",
+		"public.mail_outbox", "cannot be published: no payload column", "sent_at         published at",
 		"5     sent_at=NULL", "OUTBOX_COLUMN_EVENT_TYPE=kind\n", "#RELAY_EXISTING_ROWS=skip\n",
 	} {
 		if !strings.Contains(stdout, want) {

@@ -23,10 +23,6 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(fixture.Run(m)) }
 
-// valueExceptions lists the tables whose record values are not compared. Their original publisher
-// builds the value from several columns, whereas walrelay publishes only the payload column.
-var valueExceptions = map[string]string{"eventuate_tram": "the value is the payload column"}
-
 // TestTables runs inspect, migrate and run on each table, in wal and polling modes, with rows
 // inserted before and after the relay starts.
 func TestTables(t *testing.T) {
@@ -141,7 +137,7 @@ func (table *Table) run(t *testing.T, server *harness.Server, environ []string, 
 			t.Errorf("record %d is not on its topic %s; on Kafka is %s", i+1, w.Topic, list(got))
 			continue
 		}
-		if fault := w.differs(got[at], valueExceptions[table.Name] != ""); fault != "" {
+		if fault := w.differs(got[at]); fault != "" {
 			t.Errorf("record %d of topic %s: %s", i+1, w.Topic, fault)
 		}
 		got = slices.Delete(got, at, at+1)
@@ -161,11 +157,11 @@ func withLeastPrivilege(t *testing.T, db *harness.Database, environ []string) []
 }
 
 // differs describes a mismatch, or returns "".
-func (w *Record) differs(r *kgo.Record, otherValue bool) string {
+func (w *Record) differs(r *kgo.Record) string {
 	if fault := differ("key", w.Key, r.Key); fault != "" {
 		return fault
 	}
-	if fault := differ("value", w.Value, r.Value); fault != "" && !otherValue {
+	if fault := differ("value", w.Value, r.Value); fault != "" {
 		return fault
 	}
 	for _, header := range w.Headers {
@@ -253,7 +249,7 @@ func (r *results) String() string {
 	}
 	slices.Sort(names)
 	for _, name := range names {
-		fmt.Fprintf(w, "%s\t%s\t%s\n", name, strings.Join(r.by[name], "\t"), valueExceptions[name])
+		fmt.Fprintf(w, "%s\t%s\t\n", name, strings.Join(r.by[name], "\t"))
 	}
 	w.Flush()
 	return out.String()

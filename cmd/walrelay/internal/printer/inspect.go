@@ -31,7 +31,7 @@ func Candidates(w io.Writer, all []inspect.Candidate) {
 		why := "looks like an outbox: " + c.Evidence
 		switch {
 		case c.Refused != "":
-			why = "not an outbox: " + c.Refused
+			why = "cannot be published: " + c.Refused
 		case c.SetUp:
 			why += "; walrelay is set up for it"
 		}

@@ -36,30 +36,6 @@ func (w *guesser) applyDebeziumDefaults() {
 	}
 }
 
-// defaultExternalizer is the listener id under which Spring Modulith externalises events.
-const defaultExternalizer = "org.springframework.modulith.events.support.DelegatingEventExternalizer.externalize(java.lang.Object)"
-
-// listenerFilter selects the externaliser's rows in a Spring Modulith table. It is required even if
-// the table is empty: marking another listener's row would cancel that listener's work.
-func (w *guesser) listenerFilter() (all []Condition) {
-	if !w.library.listeners {
-		return nil
-	}
-	c, _ := w.table.lookup("listenerid")
-	w.findings[c.Name].Roles, w.findings[c.Name].Evidence = "state", "selects the externaliser's rows"
-	w.result.StateColumns = append(w.result.StateColumns, c.Name)
-	for _, v := range c.samples() {
-		if one := (Condition{c.Name, v}); strings.Contains(v, "EventExternalizer") && !slices.Contains(all, one) {
-			all = append(all, one)
-		}
-	}
-	if all == nil {
-		w.warn("No row of the externaliser was found, so its default %s is assumed. Run inspect again once such a row exists.", c.Name)
-		all = []Condition{{c.Name, defaultExternalizer}}
-	}
-	return all
-}
-
 func (w *guesser) isWatermillForwarder() bool {
 	c := w.columnFor(Payload)
 	return w.library.name == "Watermill" && (strings.Contains(normalise(w.table.Name.Name), "forwarder") ||

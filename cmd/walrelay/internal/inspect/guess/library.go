@@ -10,7 +10,6 @@ type library struct {
 	roles        map[Role]columnPath // overrides; an empty path leaves the role unmapped
 	pending      []Condition         // uses normalised column names
 	published    *Condition
-	listeners    bool   // rows belong to Spring Modulith listeners; see listenerFilter
 	afterPublish string // RELAY_AFTER_PUBLISH that matches the library's behaviour
 	format       string // ROUTER_FORMAT that matches the library's records
 	warnings     []string
@@ -26,12 +25,6 @@ func (p columnPath) path() string { return p.column + p.fields }
 func libraries() []library {
 	const deletes, keeps = "delete", "keep"
 	return []library{
-		{name: "Spring Modulith", columns: "listenerid eventtype serializedevent publicationdate completiondate", listeners: true,
-			pending: []Condition{{"status", "PUBLISHED"}}, published: &Condition{"status", "COMPLETED"},
-			warnings: []string{
-				"Each row belongs to one listener, and only the externaliser's rows are meant for Kafka. " +
-					"Topic and key are in the event class's @Externalized annotation, not in the table.",
-			}},
 		{name: "DotNetCore.CAP", columns: "version name content retries added expiresat statusname",
 			roles: map[Role]columnPath{
 				Payload: {"content", ".Value"}, Headers: {"content", ".Headers"}, PartitionKey: {"content", ".Headers.cap-kafka-key"},
@@ -41,11 +34,6 @@ func libraries() []library {
 			warnings: []string{"Rows in state Delayed or Queued are not published, even when they are due: that is the job of CAP's scheduler."}},
 		{name: "django-outbox-pattern", columns: "version destination body added expiresat retry status headers",
 			pending: []Condition{{"status", "1"}}, published: &Condition{"status", "2"}},
-		{name: "Eventuate Tram", columns: "destination headers payload published creationtime",
-			roles: map[Role]columnPath{PartitionKey: {"headers", ".PARTITION_ID"}, Headers: {"headers", ""}, AggregateID: {"id", ""}},
-			warnings: []string{
-				"Eventuate's relay combines payload and headers in the record value. walrelay sends the payload as the value and the headers as record headers.",
-			}},
 		{name: "sbmt-outbox", columns: "uuid eventname eventkey bucket status options payload errorscount",
 			roles:   map[Role]columnPath{PartitionKey: {"options", ".key"}, AggregateID: {"eventkey", ""}, Headers: {"options", ".headers"}, AggregateType: {}},
 			pending: []Condition{{"status", "0"}}, published: &Condition{"status", "2"}},
@@ -71,6 +59,15 @@ func libraries() []library {
 			refused: "a row is a JSON array of all outgoing operations of one handled message, for NServiceBus' own transports: there is no event"},
 		{name: "outboxer", columns: "status messageableid messageabletype queuedat publisherid",
 			refused: "no payload column: a row points to a row of another table (messageable_type, messageable_id)"},
+		{name: "Spring Modulith", columns: "listenerid eventtype serializedevent publicationdate completiondate",
+			refused: "Spring Modulith sends each event itself while externalization is on, and writes no row for it otherwise, so the relay cannot replace it: " +
+				"turn externalization off, and insert the events into a table from walrelay migrate up, in an @EventListener"},
+		{name: "Namastack Outbox", columns: "recordkey recordtype payload failurecount nextretryat partitionno",
+			refused: "a row is a call of one handler (handler_id), which Namastack carries out itself, so the relay cannot replace it: " +
+				"remove the Kafka handler, and insert the events into a table from walrelay migrate up"},
+		{name: "Eventuate Tram", columns: "destination headers payload published creationtime",
+			refused: "Eventuate's consumers need an envelope with the payload and the headers as the record's value, which the relay cannot build: " +
+				"keep Eventuate's CDC service, or change the consumers to read the plain payload and map the columns manually"},
 		{name: "Wolverine", columns: "ownerid destination deliverby body messagetype",
 			refused: "body is Wolverine's own binary envelope: the value that consumers expect is inside it"},
 	}

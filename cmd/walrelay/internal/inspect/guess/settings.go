@@ -113,7 +113,7 @@ func (w *guesser) stateSettings() []Setting {
 	}
 	var filters []Condition
 	if !w.isDebezium() {
-		filters = append(w.listenerFilter(), w.abandonedFilter()...)
+		filters = w.abandonedFilter()
 	} else if found {
 		found, w.findings[s.column].Evidence = false, ignoredByDebezium
 		w.warn("%s is ignored: like Debezium, the relay publishes every row. If a polling worker tracks delivery in it, "+

@@ -10,7 +10,6 @@ func TestRiskyGuessesAreReported(t *testing.T) {
 	const timestamp = " timestamp with time zone"
 	plain := []string{"id bigint | pk serial", "payload jsonb", "sent_at" + timestamp}
 	debezium := []string{"id uuid | pk", "aggregatetype text", "aggregateid text", "type text", "payload jsonb"}
-	modulith := []string{"id uuid | pk", "event_type text", "serialized_event text", "publication_date" + timestamp, "completion_date" + timestamp}
 	for _, c := range []struct {
 		base                             []string
 		column, warning, setting, absent string
@@ -46,9 +45,6 @@ func TestRiskyGuessesAreReported(t *testing.T) {
 		{base: debezium, column: "event_id uuid | notnull", warning: "event_id is not mapped", setting: "OUTBOX_COLUMN_EVENT_ID=-\n"},
 		{base: debezium, column: "topic text", warning: "topic is not mapped", setting: "OUTBOX_COLUMN_TOPIC=-\n"},
 		{base: debezium, column: "row_id bigint | identity unique", setting: "OUTBOX_COLUMN_ID=row_id\nOUTBOX_COLUMN_EVENT_ID=id\n"},
-		{base: modulith, column: "listener_id text | seen=Mailer,a.EventExternalizer,b.EventExternalizer",
-			setting: "OUTBOX_PENDING=completion_date,listener_id=a.EventExternalizer,listener_id=b.EventExternalizer\n"},
-		{base: modulith, column: "listener_id text | seen=Mailer", warning: "No row of the externaliser", setting: "listener_id=" + defaultExternalizer},
 	} {
 		g := Of(describe(t, "outbox", append(slices.Clone(c.base), c.column)...))
 		settings, warnings := formatSettings(g), strings.Join(g.Warnings, "\n")
@@ -80,6 +76,23 @@ func TestWatermillForwarderIsRefused(t *testing.T) {
 		table.Columns[0].Seen = []Count{{Value: c.payload, Rows: 1}}
 		if got := Of(table).Refused; strings.Contains(got, "envelope") != c.refused {
 			t.Errorf("%s: refusal %q", c.name, got)
+		}
+	}
+}
+
+// The relay could read these tables, but their libraries would keep publishing, or their consumers would fail.
+func TestPublishersThatCannotBeReplacedAreRefused(t *testing.T) {
+	for reason, columns := range map[string]string{
+		"sends each event itself": "listener_id event_type serialized_event publication_date completion_date",
+		"handler_id":              "status record_key record_type payload created_at completed_at failure_count next_retry_at partition_no handler_id",
+		"envelope":                "destination headers payload published creation_time",
+	} {
+		definitions := []string{"id text | pk"}
+		for name := range strings.FieldsSeq(columns) {
+			definitions = append(definitions, name+" text")
+		}
+		if g := Of(describe(t, "outbox", definitions...)); g.Library == "" || !strings.Contains(g.Refused, reason) {
+			t.Errorf("%s: library %q, refusal %q", reason, g.Library, g.Refused)
 		}
 	}
 }
