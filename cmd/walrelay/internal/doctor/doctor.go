@@ -115,6 +115,7 @@ type checker struct {
 	failed bool
 	alone  bool // see Options
 	shared *shared
+	rows   []sampledRow // for compareRecords
 }
 
 func (e *checker) ok(check, format string, args ...any) {

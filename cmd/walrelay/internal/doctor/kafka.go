@@ -47,7 +47,7 @@ func (e *checker) kafka(ctx context.Context, routes routes) {
 		c := *connected
 		c.checker = e
 		key := fmt.Sprintf("topics %q %t %q", routes.topics, routes.guess, e.cfg.Relay.DeadLetterTopic)
-		e.once(ctx, key, func(ctx context.Context) { c.checkTopics(ctx, routes) })
+		e.compareRecords(onceValue(e, key, func() *recordSample { return c.checkTopics(ctx, routes) }))
 	}
 	// The schema registry is checked even if the brokers are unreachable.
 	e.once(ctx, fmt.Sprintf("registry %#v", routes), func(ctx context.Context) { e.registry(ctx, routes) })
@@ -78,10 +78,10 @@ func (e *checker) connectKafka(ctx context.Context) *cluster {
 	return c
 }
 
-// checkTopics checks every topic that the relay writes to.
-func (c *cluster) checkTopics(ctx context.Context, routes routes) {
+// checkTopics checks every topic that the relay writes to, and returns the latest records of the rows' topics.
+func (c *cluster) checkTopics(ctx context.Context, routes routes) *recordSample {
 	defer c.topicChecklist()
-	c.topics(ctx, routes)
+	sample := c.topics(ctx, routes)
 	if deadLetterTopic := c.cfg.Relay.DeadLetterTopic; deadLetterTopic != "" && !slices.Contains(routes.topics, deadLetterTopic) {
 		routes.topics, routes.guess = []string{deadLetterTopic}, false
 		c.topics(ctx, routes)
@@ -89,6 +89,7 @@ func (c *cluster) checkTopics(ctx context.Context, routes routes) {
 	if c.cfg.Relay.Delivery == relay.ExactlyOnce {
 		c.exactlyOnce(ctx)
 	}
+	return sample
 }
 
 // exampleRoutes returns an example topic for use if the outbox could not be read.

@@ -16,12 +16,14 @@ import (
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/table"
 	"walrelay/relay"
+	"walrelay/router"
 )
 
 // database holds the state of the PostgreSQL checks.
 type database struct {
 	*checker
 	outbox    table.Outbox
+	router    *router.Router
 	conn      *pgx.Conn
 	server    table.Info
 	provider  provider
@@ -37,12 +39,12 @@ func (e *checker) postgresql(ctx context.Context) routes {
 		e.fail("connection", err.Error())
 		return routes{}
 	}
-	outbox, _, err := setup.Routed(e.cfg.Setup())
+	outbox, router, err := setup.Routed(e.cfg.Setup())
 	if err != nil {
 		e.fail("topics", err.Error())
 		return routes{}
 	}
-	d := &database{checker: e, outbox: *outbox}
+	d := &database{checker: e, outbox: *outbox, router: router}
 	d.conn, err = postgres.Connect(ctx, outbox.Database, 0)
 	if err != nil {
 		text, fix := explain(err)

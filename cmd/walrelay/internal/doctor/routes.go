@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
@@ -25,10 +25,7 @@ type routes struct {
 	schemas []schemaUse
 }
 
-// sampledRows is how many of the oldest pending rows, and of the newest rows, are routed.
-const sampledRows = 1000
-
-// route determines the topics of a sample of rows and warns about rows that cannot be routed.
+// route reads the sample of rows. It determines their topics, and warns of mistakes in them.
 func (d *database) route(ctx context.Context) routes {
 	const check = "topics"
 	cfg := d.cfg.Router
@@ -43,8 +40,12 @@ func (d *database) route(ctx context.Context) routes {
 	found := routes{binary: payload >= 0 && d.server.Columns[payload].TypeOID == pgtype.ByteaOID}
 	var refusals []string
 	var rec router.Record
-	err = d.sampleEvents(ctx, r.Columns(), func(ev *outbox.Event) {
-		if err := r.Route(ev, &rec); err != nil {
+	sample := advice.Sample{Outbox: &d.outbox, Server: d.server, Router: d.router, TopicColumns: r.Columns()}
+	warnings, err := sample.Check(ctx, d.conn, func(row *advice.Row) {
+		if row.Record != nil {
+			d.rows = append(d.rows, d.describeRow(row))
+		}
+		if err := r.Route(d.withoutContent(row.Event, sample.TopicColumns), &rec); err != nil {
 			unroutable, ok := errors.AsType[*router.Unroutable](err)
 			if ok && len(refusals) < 5 && !slices.Contains(refusals, unroutable.Reason) {
 				refusals = append(refusals, unroutable.Reason)
@@ -59,6 +60,13 @@ func (d *database) route(ctx context.Context) routes {
 			found.topics = append(found.topics, rec.Topic)
 		}
 	})
+	for _, w := range warnings {
+		fix := []Step{do("%s", w.Fix)}
+		if w.SQL != "" {
+			fix = append(fix, sql("%s", w.SQL))
+		}
+		d.warn(w.Check, w.Text, fix...)
+	}
 	switch {
 	case postgres.IsPermissionDenied(err):
 		d.skip(check, "not checked: the role lacks SELECT on the table")
@@ -87,40 +95,16 @@ func guess(r *router.Router) routes {
 	return routes{topics: []string{topic}, guess: true}
 }
 
-// sampleEvents decodes the sample as the relay does, and passes each event to visit. It reads only
-// the columns that can form a topic; extra lists those that the router requests.
-func (d *database) sampleEvents(ctx context.Context, extra []string, visit func(*outbox.Event)) error {
-	names := d.outbox.Columns
-	more := decoder.More{Definitions: d.server.Model.DecoderOptions.Definitions}
-	for _, name := range extra {
-		if at, _ := decoder.Locate(d.server.Columns, name); at < 0 {
-			name = decoder.None
-		}
-		more.Columns = append(more.Columns, name)
-	}
-	names.Headers = decoder.None // invalid headers would hide the row's topic
-	rows, err := decoder.NewRows(d.outbox.Table, names, d.server.Columns, more)
-	if err != nil {
-		return nil // the check of the table reports it
-	}
-	list := slices.Repeat([]string{"NULL::text"}, len(rows.Columns()))
-	for _, name := range append([]string{names.Topic, names.AggregateType, names.EventType}, extra...) {
-		if at, _ := decoder.Locate(rows.Columns(), name); at >= 0 {
-			list[at] = ident(rows.Columns()[at].Name)
+// withoutContent returns ev for a router that requests these columns. Invalid headers would hide the row's topic.
+func (d *database) withoutContent(ev *outbox.Event, columns []string) *outbox.Event {
+	bare := *ev
+	bare.Payload, bare.Headers, bare.Columns = nil, nil, make([]outbox.Value, len(columns))
+	for i, name := range columns {
+		if at := slices.Index(d.outbox.ExtraColumns, name); at >= 0 && at < len(ev.Columns) {
+			bare.Columns[i] = ev.Columns[at]
 		}
 	}
-	query := fmt.Sprintf(`/* walrelay:kinds */ (SELECT %[1]s FROM %[2]s WHERE %[4]s ORDER BY %[3]s LIMIT %[5]d)
-  UNION ALL (SELECT %[1]s FROM %[2]s ORDER BY %[3]s DESC LIMIT %[5]d)`,
-		strings.Join(list, ", "), d.outbox.Table.SQL(), ident(names.ID), d.outbox.BacklogSQL(d.server), sampledRows)
-	return postgres.WithShortTimeout(ctx, d.conn, func(tx pgx.Tx) error {
-		result := tx.Conn().PgConn().ExecParams(ctx, query, nil, nil, nil, nil)
-		for result.NextRow() {
-			ev, _ := rows.Row(result.Values(), false) // fails for the omitted ids, and decodes the rest
-			visit(ev)
-		}
-		_, err := result.Close()
-		return err
-	})
+	return &bare
 }
 
 // shortList joins the first few names and counts the rest.

@@ -57,7 +57,7 @@ func (d *database) table(ctx context.Context) bool {
 		d.uniqueIDs(ctx)
 		d.pollingAdvice(ctx)
 		d.timeZone()
-		d.largeObjects(ctx)
+		d.lostIdentity(ctx)
 		d.probeWrites(ctx)
 	} else {
 		d.skip("rows", "fix the table and privileges first")
@@ -261,16 +261,6 @@ func (d *database) pendingIndex(ctx context.Context) {
 func (d *database) timeZone() {
 	if zone := advice.TimeZone(&d.outbox, d.server); zone != nil {
 		d.warn("time zone", zone.Text, do("if writers store UTC, run: %s", advice.UseUTCSQL(ident(d.outbox.Database.User))), do("%s", zone.Otherwise))
-	}
-}
-
-// largeObjects warns if the relay would publish the number of a large object instead of its content.
-func (d *database) largeObjects(ctx context.Context) {
-	warning, err := advice.LargeObjects(ctx, d.conn, &d.outbox, d.server)
-	if err != nil {
-		d.warn("payload", err.Error())
-	} else if warning != "" {
-		d.warn("payload", warning, do(advice.LargeObjectsFix))
 	}
 }
 

@@ -29,12 +29,12 @@ type topic struct {
 // maxTopics limits the number of topics that are checked.
 const maxTopics = 200
 
-// topics checks that each topic is writable or could be created.
-func (c *cluster) topics(ctx context.Context, r routes) {
+// topics checks that each topic is writable or could be created, and returns the latest records of those that exist.
+func (c *cluster) topics(ctx context.Context, r routes) *recordSample {
 	const check = "topics"
 	if len(r.topics) == 0 {
 		c.skip(check, "not checked: no rows from which to determine the topics")
-		return
+		return new(recordSample)
 	}
 	names := r.topics[:min(len(r.topics), maxTopics)]
 	if rest := r.topics[len(names):]; len(rest) > 0 {
@@ -46,7 +46,7 @@ func (c *cluster) topics(ctx context.Context, r routes) {
 	metadata, err := c.describe(ctx, names)
 	if err != nil {
 		c.fail(check, err.Error())
-		return
+		return new(recordSample)
 	}
 	var existing, missing []topic
 	refused := 0
@@ -80,7 +80,9 @@ func (c *cluster) topics(ctx context.Context, r routes) {
 			c.ok(check, "the relay can create %s", shortList(namesOf(missing)))
 		}
 	}
-	c.partitioner(ctx, existing)
+	sample := c.sampleRecords(ctx, existing)
+	c.partitioner(existing, sample)
+	return sample
 }
 
 func namesOf(all []topic) (names []string) {

@@ -12,6 +12,7 @@ import (
 	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/cmd/walrelay/internal/inspect/guess"
 	"walrelay/internal/app/config"
+	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/setup"
 	"walrelay/internal/store/table"
 	"walrelay/migrations"
@@ -49,6 +50,8 @@ func (r *Report) Preview(ctx context.Context, conn *pgx.Conn, environ []string) 
 	if assuming.hasRecord() || len(assuming.Problems) < len(r.Problems) {
 		assuming.Assumed = topic
 		*r = assuming
+	} else if len(assuming.Warnings) > len(r.Warnings) { // some concern records, which need a topic
+		r.Warnings = assuming.Warnings
 	}
 }
 
@@ -81,13 +84,30 @@ func (r *Report) preview(ctx context.Context, conn *pgx.Conn, vars []string) {
 	r.addProblem(r.render(ctx, conn, o, v, route))
 	r.Index, err = o.MissingPollIndex(ctx, conn, v)
 	r.addProblem(err)
+	r.checkRows(ctx, conn, advice.Sample{Outbox: o, Server: v, Router: route})
 	r.advise(ctx, conn, o, v, cfg)
 	if r.Index != "" && v.Kind == "p" {
 		r.Warnings = append(r.Warnings, "The table is partitioned, so building the polling index blocks writers.")
 	}
 }
 
-// advise adds the warnings about row ids, the time zone, large objects and polling that doctor also gives.
+// checkRows adds the warnings about the content of rows that doctor also gives.
+func (r *Report) checkRows(ctx context.Context, conn *pgx.Conn, sample advice.Sample) {
+	warnings, err := sample.Check(ctx, conn, nil)
+	if !postgres.IsTimeout(err) { // a large table may have no index on its ids
+		r.addProblem(err)
+	}
+	for _, w := range warnings {
+		text := strings.ToUpper(w.Text[:1]) + w.Text[1:] + ". To fix it: " + w.Fix
+		if w.SQL == "" {
+			r.Warnings = append(r.Warnings, text+".")
+		} else {
+			r.Warnings = append(r.Warnings, text+": "+w.SQL+";")
+		}
+	}
+}
+
+// advise adds the warnings about row ids, the time zone and polling that doctor also gives.
 func (r *Report) advise(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info, cfg config.Config) {
 	if warning, fix := o.AdviseIdentity(v); warning != "" {
 		r.Warnings = append(r.Warnings, warning+". To fix it: "+fix)
@@ -95,9 +115,6 @@ func (r *Report) advise(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v 
 	if zone := advice.TimeZone(o, v); zone != nil {
 		r.Warnings = append(r.Warnings, fmt.Sprintf("%s. If writers store UTC, set the time zone of the relay's role: %s, %s.",
 			zone.Text, advice.UseUTCSQL("relay_role"), zone.Otherwise))
-	}
-	if warning, err := advice.LargeObjects(ctx, conn, o, v); !r.addProblem(err) && warning != "" {
-		r.Warnings = append(r.Warnings, "The "+warning+". To fix it: "+advice.LargeObjectsFix+".")
 	}
 	var err error
 	r.Ordering, err = advice.Order(ctx, conn, o, v)

@@ -1,0 +1,161 @@
+package doctor
+
+import (
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"walrelay/internal/base/plain"
+	"walrelay/internal/format/identity"
+)
+
+const recordsCheck = "records"
+
+// compareRecords compares the recent records of an earlier publisher, such as a polling worker, with those that
+// the relay would send for the same rows.
+func (e *checker) compareRecords(s *recordSample) {
+	if len(s.denied) > 0 && len(e.rows) > 0 {
+		e.skip(recordsCheck, "not compared with those of an earlier publisher without the Read ACL on "+shortList(s.denied))
+	}
+	if s.err != nil {
+		e.skip(recordsCheck, "not compared with those of an earlier publisher: cannot read existing records: "+s.err.Error())
+		return
+	}
+	pairs := pairByValue(s.foreign, e.rows)
+	unpaired := make(map[string]bool)
+	for _, r := range s.foreign {
+		unpaired[r.topic] = true
+	}
+	for _, p := range pairs {
+		delete(unpaired, p.record.topic)
+	}
+	switch text := "nothing was compared on " + shortList(slices.Sorted(maps.Keys(unpaired))); {
+	case len(unpaired) == 0:
+	case len(e.rows) == 0:
+		e.skip(recordsCheck, text+": there are records without the relay's event id, but no complete row was read")
+	default:
+		e.skip(recordsCheck, text+": the recent records without the relay's event id match no recent row. "+
+			"If your worker wrote them, their values differ from those that the relay would send")
+	}
+	if len(pairs) == 0 {
+		return
+	}
+	sameKeys, sameHeaders := e.compareKeys(pairs), e.compareHeaders(pairs)
+	if sameKeys && sameHeaders {
+		e.ok(recordsCheck, "the relay would keep the keys, values and header names of %d recent records of another producer on %s", len(pairs), topicsOf(pairs))
+	}
+}
+
+func topicsOf(pairs []pair) string {
+	var all []string
+	for _, p := range pairs {
+		all = append(all, p.record.topic)
+	}
+	slices.Sort(all)
+	return shortList(slices.Compact(all))
+}
+
+// compareKeys warns and returns false if the relay would send other keys.
+func (e *checker) compareKeys(pairs []pair) bool {
+	differing := slices.DeleteFunc(slices.Clone(pairs), func(p pair) bool { return p.record.key == p.row.key })
+	if len(differing) == 0 {
+		return true
+	}
+	e.warn(recordsCheck, fmt.Sprintf("the relay would send another key than %d of %d recent records of another producer have, on %s: "+
+		"consumers that use the key can fail, and events can move to other partitions", len(differing), len(pairs), topicsOf(differing)), e.keyFix(pairs)...)
+	return false
+}
+
+func (e *checker) keyFix(pairs []pair) []Step {
+	setting := "OUTBOX_COLUMN_PARTITION_KEY"
+	if e.cfg.Router.Format == string(identity.Debezium) {
+		setting = "OUTBOX_COLUMN_AGGREGATE_ID"
+	}
+	if !slices.ContainsFunc(pairs, func(p pair) bool { return p.record.key != null }) {
+		return []Step{do("those records have no key, and so no order: keep the relay's keys unless consumers fail, " +
+			"or set OUTBOX_COLUMN_AGGREGATE_ID=- and OUTBOX_COLUMN_PARTITION_KEY=-")}
+	}
+	for _, s := range pairs[0].row.sources {
+		if s.canBeKey && !slices.ContainsFunc(pairs, func(p pair) bool { return !p.row.has(s.name, p.record.key) }) {
+			return []Step{set("%s=%s", setting, s.name)}
+		}
+	}
+	return []Step{do("no column has that key: make the application store it in one, and set %s to that column", setting)}
+}
+
+// headerUse is a header of a pair's record.
+type headerUse struct {
+	foreignHeader
+	row *sampledRow
+}
+
+// compareHeaders warns and returns false if the relay would omit headers.
+func (e *checker) compareHeaders(pairs []pair) bool {
+	uses, lacking := make(map[string][]headerUse), make(map[string]bool)
+	var differing []pair
+	for _, p := range pairs {
+		for _, h := range p.record.headers {
+			uses[h.name] = append(uses[h.name], headerUse{h, p.row})
+			if !slices.Contains(p.row.headers, h.name) {
+				lacking[h.name], differing = true, append(differing, p)
+			}
+		}
+	}
+	if len(lacking) == 0 {
+		return true
+	}
+	var names, entries, unexplained []string
+	if configured := e.cfg.Router.Headers; configured != "" {
+		entries = append(entries, configured)
+	}
+	for _, name := range slices.Sorted(maps.Keys(lacking)) {
+		names = append(names, strconv.Quote(name))
+		if template := headerTemplate(uses[name]); template != "" && !e.configuresHeader(name) {
+			entries = append(entries, name+"="+template)
+		} else {
+			unexplained = append(unexplained, strconv.Quote(name))
+		}
+	}
+	var fix []Step
+	if len(unexplained) < len(names) {
+		fix = append(fix, set("ROUTER_HEADERS=%s", plain.Quote(strings.Join(entries, ","))))
+	}
+	if len(unexplained) > 0 {
+		fix = append(fix, do("no column was found for %s: if consumers need such a header, add name=text or name={column} to ROUTER_HEADERS, "+
+			"or make the application write it to a headers column", shortList(unexplained)))
+	}
+	e.warn(recordsCheck, fmt.Sprintf("the relay would omit headers that recent records of another producer have, on %s: %s",
+		topicsOf(differing), shortList(names)), fix...)
+	return false
+}
+
+// configuresHeader reports whether ROUTER_HEADERS has an entry with this name. It may have only one.
+func (e *checker) configuresHeader(name string) bool {
+	return slices.ContainsFunc(strings.Split(e.cfg.Router.Headers, ","), func(entry string) bool {
+		configured, _, _ := strings.Cut(entry, "=")
+		return strings.TrimSpace(configured) == name
+	})
+}
+
+// headerText matches the names and constants that ROUTER_HEADERS can express.
+var headerText = regexp.MustCompile(`^[\w.$/+;:-]{1,200}$`)
+
+// headerTemplate returns the template for ROUTER_HEADERS that yields all these values of one header, or "".
+func headerTemplate(uses []headerUse) string {
+	first := uses[0]
+	if !headerText.MatchString(first.name) || identity.Reserved(first.name) {
+		return ""
+	}
+	for _, s := range first.row.sources {
+		if !slices.ContainsFunc(uses, func(u headerUse) bool { return !u.row.has(s.name, u.value) }) {
+			return "{" + s.name + "}"
+		}
+	}
+	if headerText.MatchString(first.text) && !slices.ContainsFunc(uses, func(u headerUse) bool { return u.value != first.value }) {
+		return first.text
+	}
+	return ""
+}
