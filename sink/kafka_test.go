@@ -47,9 +47,10 @@ func startFake(t testing.TB, opts ...kfake.Opt) *kafka {
 	return connect(t, cluster, cluster.ListenAddrs())
 }
 
-// anyKafka is the broker of KAFKA_BROKERS if that is set, else kfake.
+// anyKafka is the real broker of KAFKA_BROKERS if there is one, else a private kfake. Without Java, the
+// harness sets that variable to a kfake of its own, into which a test could not inject faults.
 func anyKafka(t testing.TB) *kafka {
-	if brokers := os.Getenv("KAFKA_BROKERS"); brokers != "" {
+	if brokers := os.Getenv("KAFKA_BROKERS"); brokers != "" && os.Getenv("HARNESS_KAFKA") != "kfake" {
 		return connect(t, nil, strings.Split(brokers, ","))
 	}
 	return startFake(t)
@@ -236,13 +237,17 @@ type running struct {
 	done chan error
 }
 
-func start(t testing.TB, k *kafka, change func(*Config), opts ...kgo.Opt) *running {
-	t.Helper()
-	cfg := Config{
-		Brokers: k.brokers, ClientID: "test", Compression: "snappy", MaxMessageBytes: 1000012,
+func testConfig(brokers []string) Config {
+	return Config{
+		Brokers: brokers, ClientID: "test", Compression: "snappy", MaxMessageBytes: 1000012,
 		TopicCreate: true, TopicPartitions: -1, TopicReplicationFactor: -1, UnknownTopicWait: time.Minute,
 		TransactionalID: "test", TransactionInterval: 20 * time.Millisecond,
 	}
+}
+
+func start(t testing.TB, k *kafka, change func(*Config), opts ...kgo.Opt) *running {
+	t.Helper()
+	cfg := testConfig(k.brokers)
 	if change != nil {
 		change(&cfg)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"net"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -20,6 +21,9 @@ func (p *Producer) dial(ctx context.Context, network, address string) (net.Conn,
 	conn, err := p.caller.dial(ctx, network, address)
 	if err != nil {
 		return nil, err
+	}
+	if err := resetOnClose(conn); err != nil {
+		return nil, errors.Join(fmt.Errorf("set SO_LINGER: %w", err), conn.Close())
 	}
 	return &leasedConn{conn, p}, nil
 }
