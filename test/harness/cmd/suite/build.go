@@ -28,8 +28,7 @@ func (s selection) binaryDir() string {
 	case strings.HasPrefix(s.pkg.name(), "test/"):
 		dir = "test"
 	}
-	root := strings.TrimSuffix(s.pkg.Dir, filepath.FromSlash(s.pkg.name()))
-	return filepath.Join(root, workDir, dir+strings.Join(s.buildFlags(), ""))
+	return filepath.Join(s.pkg.root(), workDir, dir+strings.Join(s.buildFlags(), ""))
 }
 
 func (s selection) buildFlags() (flags []string) {

@@ -14,7 +14,10 @@ import (
 	"walrelay/test/harness"
 )
 
-const logDir = workDir + "/logs"
+const (
+	logDir = workDir + "/logs"
+	upPath = ".cache/up" // built by the Makefile
+)
 
 // job is one process. Its selection names the tests that it runs.
 type job struct {
@@ -64,6 +67,11 @@ func (j job) arguments() []string {
 		if j.separately {
 			args = append(args, "-test.parallel=4")
 		}
+	}
+	if j.withoutJava {
+		// A second up finds no programs, and falls back to the embedded broker, which strict mode would forbid.
+		up := filepath.Join(j.pkg.root(), upPath)
+		args = append([]string{"env", "PATH=", "JAVA_HOME=", harness.EnvBrokers + "=", harness.EnvStrict + "=", up, "-postgres=false", "--"}, args...)
 	}
 	if j.background {
 		return append([]string{"nice", "-n", "19"}, args...)

@@ -25,6 +25,9 @@ type testPackage struct {
 
 func (t *testPackage) name() string { return strings.TrimPrefix(t.ImportPath, "walrelay/") }
 
+// root returns the directory of the module.
+func (t *testPackage) root() string { return strings.TrimSuffix(t.Dir, filepath.FromSlash(t.name())) }
+
 func listPackages(ctx context.Context) ([]*testPackage, error) {
 	cmd := exec.CommandContext(ctx, "go", "list", "-test", "-json=ImportPath,Dir,TestGoFiles,XTestGoFiles,Deps", "./...")
 	cmd.Stderr = os.Stderr
@@ -74,9 +77,10 @@ type selection struct {
 	except          []string
 	flags, environ  []string
 
-	separately bool // each test runs in its own process
-	major      int  // the version of the PostgreSQL server that each process gets; 0 for none
-	background bool // it only computes, and no result depends on timing
+	separately  bool // each test runs in its own process
+	major       int  // the version of the PostgreSQL server that each process gets; 0 for none
+	background  bool // it only computes, and no result depends on timing
+	withoutJava bool // each process gets the broker of a machine that has neither Java nor a container engine
 }
 
 // expand turns the selections into jobs. pattern selects tests as the flag -run of go test does.

@@ -200,7 +200,15 @@ func (p *plan) integration() (selected []selection, err error) {
 	slices.SortStableFunc(selected, func(a, b selection) int {
 		return strings.Index(b.pkg.name(), "test/integration/") - strings.Index(a.pkg.name(), "test/integration/")
 	})
-	return selected, nil
+	return append(selected, p.withoutJava()...), nil
+}
+
+// withoutJava repeats the parts of make test that use the shared broker, because make test must pass with only Go and make.
+func (p *plan) withoutJava() []selection {
+	return []selection{
+		{pkg: p.named(delivery), variant: "without-java", withoutJava: true, tests: smokeTests, major: p.major},
+		{pkg: p.named("walrelay/sink"), variant: "without-java", withoutJava: true, flags: unitFlags},
+	}
 }
 
 func (p *plan) suite(suite harness.Suite, major int, environ ...string) (selected []selection, err error) {

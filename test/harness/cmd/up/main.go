@@ -111,7 +111,9 @@ func (s *servers) start(ctx context.Context, postgres, kafka, fetch bool) error 
 		endpoints = append(endpoints, harness.EndpointOf(server))
 		logf("%s on port %d", server.Binaries(), server.Port())
 	}
-	os.Setenv(harness.EnvPostgres, endpoints.String())
+	if postgres { // otherwise the command keeps the server that the caller has named
+		os.Setenv(harness.EnvPostgres, endpoints.String())
+	}
 	if s.kafka != nil {
 		os.Setenv(harness.EnvBrokers, s.kafka.Brokers())
 		os.Setenv(harness.EnvKafka, s.kafka.What)
