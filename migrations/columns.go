@@ -86,6 +86,8 @@ func loadOutbox(name string, o Options) (Migration, error) {
 	}
 	m, err := load(name, strings.NewReplacer(pairs...))
 	m.SQL = strings.Replace(omittedSQL.ReplaceAllString(m.SQL, ""), ",\n)", "\n)", 1)
+	headers := quote(o.Columns.Headers)
+	m.SQL = strings.Replace(m.SQL, fmt.Sprintf(strictHeadersCheck, headers), fmt.Sprintf(relaxedHeadersCheck, headers), 1)
 	for _, column := range t.documents {
 		m.SQL += fmt.Sprintf("\nalter table %s add %s jsonb;\n", o.Table.SQL(), quote(column))
 	}

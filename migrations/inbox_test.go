@@ -82,6 +82,19 @@ func TestUUIDsIgnoreTopicAndSource(t *testing.T) {
 	}
 }
 
+// JDBC sends a java.util.UUID as uuid, and a String as varchar.
+func TestEveryClaimAcceptsAUUID(t *testing.T) {
+	conn := database(t).Connect(t)
+	installInbox(t, conn)
+	for i, more := range []string{``, `, 't'`, `, 't', 'k'`, `, 't'::varchar, 'k'::varchar, 's'::varchar`, `, null, null, null`} {
+		call := func(idType string) string {
+			return fmt.Sprintf(`'c%d'::varchar, '%s'%s%s`, i, sampleUUID, idType, more)
+		}
+		claims(t, conn, true, call("::uuid"))
+		claims(t, conn, false, call("::uuid"), call("::varchar"), call(""))
+	}
+}
+
 func TestDeadLettersWithEqualRowIDs(t *testing.T) {
 	t.Parallel()
 	conn := database(t).Connect(t)
@@ -249,6 +262,7 @@ func TestFunctionsUpgradeAndRollBack(t *testing.T) {
 		claims(t, service, true, added...)
 		claims(t, service, false, stored...)
 		claims(t, service, false, `'c', '7', 'orders', 'k', 'shop'`, `'c', '8', 'orders', 'k', 'shop'`)
+		claims(t, service, false, `'c', '`+sampleUUID+`'::uuid, 'orders', 'k', 'shop'`)
 		refuses(t, service, `begin; select inbox_claim('c', '11', 'orders', 'k', 'shop')`, "WR001", "is blocked")
 		claims(t, service, true, `'c', '9', 'orders', 'k', 'shop'`)
 		expect(t, owner, deadLetterIDs, "NULL")
@@ -269,7 +283,7 @@ func TestDocumentedGrantsAreSufficientAndMinimal(t *testing.T) {
 	db := database(t)
 	owner, _ := withFunctions(t, db, defaults(t))
 	for page, want := range map[string]string{
-		"consumers": "inbox_claim 3, inbox_next 1, inbox_prune_consumer 1, inbox_set_aside 1",
+		"consumers": "inbox_claim 4, inbox_next 1, inbox_prune_consumer 1, inbox_set_aside 1",
 		"producers": "outbox_append 8, outbox_append_many 3",
 	} {
 		doc, err := os.ReadFile("../docs/events/" + page + ".md")

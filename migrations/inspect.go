@@ -178,7 +178,7 @@ func find(ctx context.Context, conn *pgx.Conn, o Options, m Migration) (exists b
 	case functionsVersion:
 		exists, err = functionsExist(ctx, conn, o, m)
 		return exists, nil, err
-	case 1:
+	case tableVersion:
 		return checkTable(ctx, conn, o)
 	case publicationVersion:
 		return checkPublication(ctx, conn, o, m)
@@ -321,6 +321,9 @@ func checkPublication(ctx context.Context, conn *pgx.Conn, o Options, m Migratio
 			// the history remains, the table was replaced or removed from the publication.
 			if recorded, _, _, err := readHistory(ctx, conn, o.Table.Schema, m); err != nil || !recorded {
 				return false, nil, err
+			}
+			if emptied, err := emptiedByRecreation(ctx, conn, o, m); emptied || err != nil {
+				return true, nil, err // see planPublicationRepair
 			}
 		}
 		return false, nil, fmt.Errorf("publication %s exists and does not include %s: alter publication %s add table %s; or choose another REPLICATION_PUBLICATION",

@@ -278,6 +278,9 @@ func load(name string, fill *strings.Replacer, conditions ...string) (Migration,
 // stateTable stores the mode and progress of all relays in a schema.
 const stateTable = "walrelay_state"
 
+// tableVersion is the migration that creates the outbox.
+const tableVersion = 1
+
 // notifyVersion is the migration that Options.Notify selects.
 const notifyVersion = 3
 

@@ -58,7 +58,7 @@ func lockKey(schema string) string {
 // droppedNotes warns if Up creates one of the relay's own tables although the publication already
 // existed: the table may have been dropped. before is the status at the start of Up.
 func droppedNotes(m Step, before []Step) []string {
-	published := slices.ContainsFunc(before, func(s Step) bool { return s.Version == publicationVersion && s.State != Pending })
+	published := slices.ContainsFunc(before, func(s Step) bool { return s.Version == publicationVersion && (s.State != Pending || s.repairs) })
 	switch {
 	case m.repairs || !published:
 	case m.Version == stateVersion:

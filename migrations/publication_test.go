@@ -18,3 +18,25 @@ func TestUpReusesThePublicationOfADroppedSchema(t *testing.T) {
 		t.Errorf("after removing the table from the publication: got %v", err)
 	}
 }
+
+func TestUpAddsARecreatedTableToItsPublication(t *testing.T) {
+	conn, o := database(t).Connect(t), defaults(t)
+	mustUp(t, conn, o)
+	for recreate, want := range map[string]string{
+		`drop table outbox`: "applied! applied! applied applied applied",
+		`create table fresh (like outbox including all); drop table outbox; alter table fresh rename to outbox`: "applied applied! applied applied applied",
+	} {
+		exec(t, conn, recreate)
+		if notes := fmt.Sprint(up(t, conn, o, want)[1].Notes); !strings.Contains(notes, "recreated") {
+			t.Errorf("%s: notes: %s", recreate, notes)
+		}
+		expect(t, conn, `select tablename from pg_publication_tables`, "outbox")
+		up(t, conn, o, allApplied)
+	}
+
+	// A publication that still has a table may serve another purpose.
+	exec(t, conn, `create table orders (id int); alter publication walrelay add table orders; drop table outbox`)
+	if _, err := Up(t.Context(), conn, o); !strings.Contains(fmt.Sprint(err), "does not include public.outbox") {
+		t.Errorf("with another table in the publication: got %v", err)
+	}
+}

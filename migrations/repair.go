@@ -16,6 +16,8 @@ import (
 func planRepair(ctx context.Context, conn *pgx.Conn, o Options, step Step) (Step, error) {
 	var shape catalog.Shape
 	switch step.Version {
+	case publicationVersion:
+		return planPublicationRepair(ctx, conn, o, step)
 	case notifyVersion:
 		return planNotifyRepair(ctx, conn, o, step)
 	case stateVersion:

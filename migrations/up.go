@@ -44,9 +44,9 @@ const (
 )
 
 // Up applies the pending migrations, each in its own transaction, and repairs the relay's own tables.
-// It never alters an existing outbox table, but describes it in the notes. It waits up to 30 seconds
-// for a concurrent Up. Like Status, it changes the session's search_path until it returns, and
-// therefore refuses a pooler in transaction mode.
+// It describes an existing outbox table in the notes, and alters it only to relax the check on headers
+// that an earlier release has created. It waits up to 30 seconds for a concurrent Up. Like Status,
+// it changes the session's search_path until it returns, and therefore refuses a pooler in transaction mode.
 func Up(ctx context.Context, conn *pgx.Conn, o Options) (steps []Step, err error) {
 	if err := o.validate(); err != nil {
 		return nil, err
@@ -96,6 +96,11 @@ func Up(ctx context.Context, conn *pgx.Conn, o Options) (steps []Step, err error
 			step.State, step.Changed, step.At = Applied, true, time.Now()
 			step.Notes = append(step.Notes, droppedNotes(step, before)...)
 		}
+		notes, err := relaxHeadersCheck(ctx, conn, o, step)
+		if err != nil {
+			return steps, err
+		}
+		step.Notes = append(step.Notes, notes...)
 		steps = append(steps, step)
 	}
 	return steps, nil
@@ -120,6 +125,11 @@ func Status(ctx context.Context, conn *pgx.Conn, o Options) (steps []Step, err e
 	var problems []error
 	for _, m := range all {
 		step, err := inspect(ctx, conn, o, m)
+		if err == nil {
+			var notes []string
+			notes, err = describeHeadersCheck(ctx, conn, o, step)
+			step.Notes = append(step.Notes, notes...)
+		}
 		switch {
 		case postgres.IsLockTimeout(err): // each further migration would wait as long
 			return steps, fmt.Errorf("inspect %s: another session has locked one of its tables: %w", m.Name, err)

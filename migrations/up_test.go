@@ -76,7 +76,7 @@ func testUp(t *testing.T, conn *pgx.Conn) {
 	exec(t, conn, `insert into outbox (aggregate_type, aggregate_id, event_type, payload, headers)
 		values ('order', '1', 'created', '{}', '{"a":"b"}')`)
 	if _, err := conn.Exec(t.Context(), `insert into outbox (aggregate_type, aggregate_id, event_type, headers)
-		values ('order', '1', 'created', '[]')`); err == nil {
+		values ('order', '1', 'created', '[1]')`); err == nil {
 		t.Error("headers that are not an object were accepted")
 	}
 

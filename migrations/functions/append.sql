@@ -248,7 +248,7 @@ begin
     execute format('create or replace function %s(aggregate_type text, aggregate_id text, %s) returns %s language plpgsql %s as %L',
       append, arguments, id_type, definer, format($body$
 declare
-  headers pg_catalog.jsonb := nullif($5, '[]'::pg_catalog.jsonb); -- PHP encodes an empty map as []
+  headers pg_catalog.jsonb := nullif(nullif($5, '[]'::pg_catalog.jsonb), 'null'::pg_catalog.jsonb); -- as PHP and ORMs write no headers
   new_id %s := %s;
   new_payload %s := %s;
   problem pg_catalog.text := %s;

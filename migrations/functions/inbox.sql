@@ -3,7 +3,7 @@
 -- Deduplication for consumers. Run this in the database that the consumer writes to. It installs or
 -- upgrades the inbox and preserves claims, dead letters and grants. A consumer needs only:
 --
---   grant execute on function {{.ClaimSQL}}(text, text, text, text, text),
+--   grant execute on function {{.ClaimSQL}}(text, text, text, text, text), {{.ClaimSQL}}(text, uuid, text, text, text),
 --     {{.ClaimSQL}}(text, text, text, text), {{.ClaimSQL}}(text, uuid, text, text),
 --     {{.SetAsideSQL}}, {{.NextSQL}}, {{.PruneConsumerSQL}} to <role>;
 --
@@ -193,7 +193,7 @@ $body$, {{.ClaimText}} || ' was called outside of a transaction: the event would
 
   functions := array[same_origin || '(text, text, text, text)', original_id || '(text, text, jsonb)', is_claimed || '(text, text, text, text)',
     claim || '(text, text, text, text)', claim || '(text, uuid, text, text)', claim || '(text, text, text, text, text)',
-    set_aside || '(text, text, text, text, bytea, jsonb, text)', next || '(text, bigint)'];
+    claim || '(text, uuid, text, text, text)', set_aside || '(text, text, text, text, bytea, jsonb, text)', next || '(text, bigint)'];
   if 'processed_at' = any (columns) then
     functions := functions || array[prune || '(interval, integer)', prune_consumer || '(text, interval, integer)'];
   end if;
@@ -226,7 +226,8 @@ $body$, inbox, origins, origin_consumer, claim_topic, claim_matches, is_uuid, sa
   for f in
     select * from (values ('event_id text, topic text default null, key text default null', 'null'),
       ('event_id uuid, topic text default null, key text default null', 'null'),
-      ('event_id text, topic text, key text, source text', 'nullif($5, '''')')) v (arguments, source)
+      ('event_id text, topic text, key text, source text', 'nullif($5, '''')'),
+      ('event_id uuid, topic text, key text, source text', 'nullif($5, '''')')) v (arguments, source)
   loop
     execute format('create or replace function %s(consumer text, %s) returns boolean language plpgsql %s as %L', claim, f.arguments, definer, format($body$
 #variable_conflict use_column
@@ -378,15 +379,22 @@ $body$, inbox, f.condition, replace(origin_consumer, '$1', 'i.consumer'), origin
     end if;
     execute format('alter function %s owner to %s', item, owner);
   end loop;
-  -- On upgrade, a new function inherits the grants of the one that it supplements.
+  -- On upgrade, a new function gets the grants of the one that it supplements, instead of the default privileges.
   for f in
-    select v.signature, case acl.grantee when 0 then 'public' else acl.grantee::regrole::text end as grantee
-    from (values (claim || '(text, text, text, text, text)', claim || '(text, text, text, text)'),
+    select * from (values (claim || '(text, text, text, text, text)', claim || '(text, text, text, text)'),
+      (claim || '(text, uuid, text, text, text)', claim || '(text, uuid, text, text)'),
       (prune_consumer || '(text, interval, integer)', prune || '(interval, integer)')) v (signature, model)
-    join pg_proc p on p.oid = to_regprocedure(v.model), aclexplode(p.proacl) acl
-    where v.signature = any (added)
+    where signature = any (added) and model <> all (added)
   loop
-    execute format('grant execute on function %s to %s', f.signature, f.grantee);
+    for item in
+      select format(case p.oid when to_regprocedure(f.model) then 'grant execute on function %s to %s' else 'revoke all on function %s from %s' end,
+        f.signature, case acl.grantee when 0 then 'public' else acl.grantee::regrole::text end)
+      from pg_proc p, aclexplode(p.proacl) acl
+      where p.oid in (to_regprocedure(f.signature), to_regprocedure(f.model)) and acl.grantee <> p.proowner
+      order by p.oid = to_regprocedure(f.model)
+    loop
+      execute item;
+    end loop;
   end loop;
   perform set_config('search_path', installer_path, true);
 end

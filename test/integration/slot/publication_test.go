@@ -144,6 +144,33 @@ func TestBacklogSurvivesTableRename(t *testing.T) {
 	}
 }
 
+// A service recreates its tables while the relay is stopped, and writes an event before migrate up has added the new
+// table to the publication.
+func TestRecreatedTableIsReported(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ after, want string }{{"mark", "1 2 3"}, {"keep", "1 3"}} {
+		t.Run(c.after, func(t *testing.T) {
+			t.Parallel()
+			f := auto(t, fixture.Superuser(), fixture.Set("RELAY_MODE", "wal"), fixture.Set("RELAY_AFTER_PUBLISH", c.after), fixture.Set("RELAY_SWEEP_INTERVAL", "0s"))
+			r := streaming(t, f)
+			f.DB.Exec(t, insert(1))
+			expect(t, f, "1")
+			f.Confirmed(t)
+			stop(t, f, r)
+			f.DB.Exec(t, "CREATE TABLE fresh (LIKE outbox INCLUDING ALL); DROP TABLE outbox; ALTER TABLE fresh RENAME TO outbox;"+insert(2))
+			if up := fixture.Program(t, fixture.Build(t), f.Environ(), "migrate", "up"); up.Code(t) != 0 {
+				t.Fatal(up.Log())
+			}
+			f.DB.Exec(t, insert(3))
+			r = streaming(t, f)
+			expect(t, f, c.want)
+			if !strings.Contains(r.Log(), "the publication was redefined") {
+				t.Error("the relay does not report that the stream may lack events")
+			}
+		})
+	}
+}
+
 // The rows that were copied into a replacement table under its former name are not new events.
 func TestReplacementTableIsNotRepublished(t *testing.T) {
 	t.Parallel()

@@ -1,0 +1,81 @@
+package migrations
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"walrelay/internal/conn/searchpath"
+)
+
+// The check constraint on the column of headers, as format strings. The released files reject null and [], which ORMs
+// and PHP write for no headers. The files cannot be edited, so loadOutbox substitutes the check in new tables, and Up
+// replaces it in existing ones.
+const (
+	strictHeadersCheck  = "check (jsonb_typeof(%s) = 'object')"
+	relaxedHeadersCheck = "check (jsonb_typeof(%[1]s) = 'object' or %[1]s in ('null', '[]'))"
+)
+
+// relaxLockTimeout is short because the service's inserts queue behind the ALTER TABLE, and the change is optional.
+const relaxLockTimeout = "500ms"
+
+const strictHeadersNote = "rejects null and [] as headers"
+
+// relaxHeadersSQL returns the statement that replaces the strict check, or "" if the table does not have it. NOT VALID
+// avoids a scan, which could find nothing: the existing rows have passed the stricter check.
+func relaxHeadersSQL(ctx context.Context, conn *pgx.Conn, o Options) (string, error) {
+	var name string
+	err := conn.QueryRow(ctx, `select conname from pg_constraint where conrelid = to_regclass($1) and contype = 'c' and coninhcount = 0
+		and pg_get_constraintdef(oid) = format('CHECK ((jsonb_typeof(%I) = ''object''::text))', $2::text)`, o.Table.SQL(), o.Columns.Headers).Scan(&name)
+	if errors.Is(err, pgx.ErrNoRows) {
+		return "", nil
+	}
+	if err != nil {
+		return "", fmt.Errorf("look up the check constraint on the headers: %w", err)
+	}
+	check := fmt.Sprintf(relaxedHeadersCheck, quote(o.Columns.Headers))
+	return fmt.Sprintf("alter table %s drop constraint %s, add constraint %[2]s %s not valid;", o.Table.SQL(), quote(name), check), nil
+}
+
+// describeHeadersCheck returns a note if the step is that of the table, and the table has the strict check.
+func describeHeadersCheck(ctx context.Context, conn *pgx.Conn, o Options, step Step) ([]string, error) {
+	if step.Version != tableVersion {
+		return nil, nil
+	}
+	sql, err := relaxHeadersSQL(ctx, conn, o)
+	switch {
+	case sql == "":
+		return nil, err
+	case step.State == Applied:
+		return []string{strictHeadersNote + ": walrelay migrate up makes it accept them"}, nil
+	}
+	return []string{strictHeadersNote + "; to accept them, run: " + sql}, nil
+}
+
+// relaxHeadersCheck replaces the strict check of a table that Up has created, and returns a note on the result. The relay
+// works with either check, so a busy table or a role that does not own it is no error.
+func relaxHeadersCheck(ctx context.Context, conn *pgx.Conn, o Options, step Step) ([]string, error) {
+	if step.Version != tableVersion || step.State != Applied {
+		return describeHeadersCheck(ctx, conn, o, step)
+	}
+	sql, err := relaxHeadersSQL(ctx, conn, o)
+	if sql == "" {
+		return nil, err
+	}
+	err = pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(ctx, "set local lock_timeout = '"+relaxLockTimeout+"'"); err != nil {
+			return err
+		}
+		return conn.PgConn().Exec(ctx, "select "+searchpath.SetUserSQL+";\n"+searchpath.PinnedBlock(sql)+"\n;"+searchpath.RepinSQL).Close()
+	})
+	if err == nil {
+		return []string{"now accepts null and [] as headers"}, nil
+	}
+	if refusal, ok := errors.AsType[*pgconn.PgError](err); ok && !conn.IsClosed() {
+		return []string{fmt.Sprintf("still %s (%s): try again later, or run as its owner: %s", strictHeadersNote, refusal.Message, sql)}, nil
+	}
+	return nil, fmt.Errorf("replace the check constraint on the headers of %s: %w", o.Table, err)
+}

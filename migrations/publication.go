@@ -1,0 +1,38 @@
+package migrations
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// emptiedByRecreation reports whether the publication has no tables, and the outbox was created after Up had applied m,
+// the publication's migration. An older outbox was removed on purpose. The transaction that created a table is the one
+// that wrote the catalog rows of its system columns, which ALTER TABLE does not update.
+func emptiedByRecreation(ctx context.Context, conn *pgx.Conn, o Options, m Migration) (emptied bool, err error) {
+	err = conn.QueryRow(ctx, `select exists (select from pg_publication p, pg_attribute a, `+history(o.Table.Schema)+` h
+		where p.pubname = $1 and not p.puballtables and not exists (select from pg_publication_rel r where r.prpubid = p.oid)
+			and not exists (select from pg_publication_tables t where t.pubname = p.pubname)
+			and a.attrelid = to_regclass($2) and a.attname = 'ctid' and h.version = $3 and h.makes = $4 and age(a.xmin) < age(h.xmin))`,
+		o.Publication, o.Table.SQL(), m.Version, m.Makes).Scan(&emptied)
+	if err != nil {
+		err = fmt.Errorf("look up the publication: %w", err)
+	}
+	return emptied, err
+}
+
+// planPublicationRepair makes the migration of the publication pending again if Up has applied it and the outbox was then
+// recreated. The migration reuses the empty publication. The relay then warns that the publication was redefined.
+func planPublicationRepair(ctx context.Context, conn *pgx.Conn, o Options, step Step) (Step, error) {
+	if step.State != Applied {
+		return step, nil
+	}
+	if emptied, err := emptiedByRecreation(ctx, conn, o, step.Migration); !emptied {
+		return step, err
+	}
+	step.State, step.repairs = Pending, true
+	step.Notes = append(step.Notes, "adds the table again, because it was recreated; this does not restore a row filter",
+		"rows that the new table already has are not in the stream: with RELAY_AFTER_PUBLISH=keep, find them with walrelay audit")
+	return step, nil
+}
