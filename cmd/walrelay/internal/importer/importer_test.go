@@ -95,6 +95,24 @@ func TestMalformedFiles(t *testing.T) {
 	}
 }
 
+func TestOnlyDebeziumsTracingInterceptorIsNotNeeded(t *testing.T) {
+	const tracing = "io.debezium.tracing.DebeziumTracingProducerInterceptor"
+	for classes, identical := range map[string]bool{
+		tracing: true, "io.debezium.transforms.tracing.DebeziumTracingProducerInterceptor": true,
+		tracing + ", my.Own": false, "my.DebeziumTracingProducerInterceptor": false,
+	} {
+		for _, r := range []*Result{
+			imported(t, connector, "bootstrap.servers=localhost:1\nproducer.interceptor.classes="+classes),
+			imported(t, connector+"producer.override.interceptor.classes="+classes, ""),
+			imported(t, server+"debezium.sink.kafka.producer.interceptor.classes="+classes, ""),
+		} {
+			if r.Identical() != identical {
+				t.Errorf("%s: identical is %v, want %v:\n%s", classes, r.Identical(), identical, r.Report())
+			}
+		}
+	}
+}
+
 func TestTranslated(t *testing.T) {
 	for _, c := range []struct{ text, worker, want string }{
 		{connector, "", "OUTBOX_COLUMN_EVENT_ID=id OUTBOX_COLUMN_PUBLISHED_AT=- RELAY_EXISTING_ROWS=publish RELAY_KEEP_DEAD_LETTERS=true " +

@@ -10,6 +10,8 @@ var (
 	connectionOption = regexp.MustCompile(`^(bootstrap\.servers$|security\.protocol$|sasl\.|ssl\.)`)
 	listenerPrefix   = regexp.MustCompile(`\w+://`)
 	plainSerializer  = regexp.MustCompile(`^org\.apache\.kafka\.common\.serialization\.(String|ByteArray)Serializer$`)
+
+	tracingInterceptor = regexp.MustCompile(`^io\.debezium\.(transforms\.)?tracing\.DebeziumTracingProducerInterceptor$`)
 )
 
 // producerOptions returns the options that apply to the connector's producer, by their names without
@@ -45,6 +47,8 @@ func (t *translation) translateKafka() {
 			options.refuse(option, "walrelay partitions by the key's hash")
 		case strings.HasSuffix(option, "serializer.encoding") && !isUTF8(value):
 			options.refuse(option, "only UTF-8 is supported")
+		case option == "interceptor.classes" && tracingInterceptor.MatchString(value):
+			options.classify(option, notNeeded, tracingDetail)
 		case option == "interceptor.classes", strings.HasSuffix(option, ".serializer") && !plainSerializer.MatchString(value):
 			options.refuse(option, "runs Java code that can change the records: remove the property if it does not")
 		}

@@ -34,7 +34,7 @@ var unusedRules = []rule{
 	{"max.batch.size max.queue.* queue.provider.type poll.*interval.ms snapshot.* *.snapshot.max.threads status.update.interval.ms streaming.delay.ms " +
 		"slot.max.retries slot.retry.* slot.drop?on?stop xmin.* lsn.flush.* flush.lsn.source schema.refresh.mode query.fetch.size topic.cache.size " +
 		"database.tcp?eep?live database.*imeout* connection.validation.timeout.ms executor.shutdown.timeout.ms guardrail.* memory.management.* " +
-		"internal.create.slot.* internal.log.position.* internal.offset.* internal.slot.* internal.snapshot.*",
+		"internal.create.slot.* internal.log.position.* internal.offset.* internal.slot.* internal.snapshot.* table.filter.excluded.cache.size",
 		notNeeded, "tunes Debezium"},
 	{"database.sslfactory", manual, "runs Java code that can verify the server: set sslmode and sslrootcert in DATABASE_URL"},
 	{"publication.autocreate.mode publish.via.partition.root", notNeeded, "walrelay creates a missing publication for its table"},
@@ -55,13 +55,15 @@ var unusedRules = []rule{
 	{"*.converter *.converter.*", notNeeded, "there is no outbox to apply it to"},
 }
 
+const tracingDetail = "walrelay forwards the trace context and creates no spans"
+
 // unusedRouterRules apply to the event router's properties, without their prefix.
 var unusedRouterRules = []rule{
 	{"table.op.invalid.behavior debezium.op.invalid.behavior", notNeeded, "walrelay ignores updates"},
 	{"table.field.event.schema.version", notNeeded, "affects only the schema of an envelope"},
 	{"table.json.payload.empty.array.behavior", notNeeded, "affects only an expanded payload"},
 	{"plugin.version", notNeeded, "configures Kafka Connect"},
-	{"tracing.*", notNeeded, "walrelay forwards the trace context and creates no spans"},
+	{"tracing.*", notNeeded, tracingDetail},
 	{"table.field.* route.* negate", notNeeded, "the event router ignores this property"},
 	{"field.name.adjustment.mode=none replace.null.with.default=true", notNeeded, "is the default"},
 }

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// These are the properties that the source of Debezium 0.10 to 3.7 declares for the PostgreSQL connector,
+// These are the properties that the source of Debezium 0.10 to 3.8 declares for the PostgreSQL connector,
 // the engine and the event router (r), by their status without a database. The value is 1 unless it is given.
 var declared = map[status]string{
 	translated: `binary.handling.mode=hex connector.class=PostgresConnector database.dbname database.hostname database.port
@@ -48,6 +48,7 @@ var declared = map[status]string{
 		table.blacklist table.ignore.builtin table.whitelist tasks.max toasted.value.placeholder tombstones.on.delete topic.cache.size
 		topic.delimiter=. topic.heartbeat.name topic.heartbeat.prefix topic.naming.strategy=io.debezium.schema.SchemaTopicNamingStrategy topic.prefix
 		topic.transaction transaction.metadata.factory transaction.topic truncate.handling.mode unavailable.value.placeholder xmin.fetch.interval.ms
+		database.shutdown.drain.timeout.ms notification.http.authorization signal.data.collection.validation.enabled table.filter.excluded.cache.size
 		r.debezium.op.invalid.behavior r.table.field.event.payload.id r.table.field.event.schema.version r.table.field.event.type
 		r.table.json.payload.empty.array.behavior r.table.op.invalid.behavior r.tracing.operation.name r.tracing.with.context.field.only`,
 	manual: `database.password database.sslfactory database.sslkey=client.p12 database.sslpassword snapshot.mode=when_needed`,
