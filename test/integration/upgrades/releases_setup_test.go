@@ -26,6 +26,7 @@ const (
 	thirdRelease  program = "1162333"
 	fourthRelease program = fixture.FirstMessageRelease
 	fifthRelease  program = "5fc72c60"
+	sixthRelease  program = "d74ce694"
 	latestRelease program = fixture.LatestRelease
 	current       program = "current"
 )
@@ -53,6 +54,7 @@ func TestThirdRelease(t *testing.T) {
 
 func TestFourthRelease(t *testing.T) { testReleaseWithMessages(t, fourthRelease) }
 func TestFifthRelease(t *testing.T)  { testReleaseWithMessages(t, fifthRelease) }
+func TestSixthRelease(t *testing.T)  { testReleaseWithMessages(t, sixthRelease) }
 
 func testReleaseWithMessages(t *testing.T, released program) {
 	released.requireOlder(t)
@@ -74,7 +76,7 @@ func testRelease(t *testing.T, released program) {
 
 func TestKilledDuringModeChange(t *testing.T) {
 	harness.Only(t, harness.Long)
-	for _, released := range []program{firstRelease, secondRelease, fourthRelease, fifthRelease, latestRelease} {
+	for _, released := range []program{firstRelease, secondRelease, fourthRelease, fifthRelease, sixthRelease, latestRelease} {
 		t.Run(string(released), func(t *testing.T) { testKilledDuringModeChange(t, released) })
 	}
 }
