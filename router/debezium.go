@@ -175,8 +175,8 @@ func (d *debezium) fieldValue(rec *Record, f *field, ev *outbox.Event) value {
 }
 
 // expanded encodes a JSON payload as structured data. As in Debezium, a payload without an
-// inferable schema stays a string. A payload that contradicts its inferred schema, which would stop
-// Debezium's connector, is written as plain JSON.
+// inferable schema stays a string. A payload that contradicts its inferred schema is written as plain
+// JSON, whereas Debezium leaves it a string too.
 func (d *debezium) expanded(rec *Record, payload value) []byte {
 	root, schema, outcome := d.expander.analyze(payload.text)
 	start := len(rec.buf)

@@ -2,6 +2,7 @@ package router
 
 import (
 	"encoding/json"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -67,18 +68,22 @@ func TestExpansion(t *testing.T) {
 		{`{"a": [1, null, 2]}`, `{"a":[1,null,2]}`, ""},
 		{`{"a": [{"x": 1}, {"y": "2", "x": 3}, null]}`, `{"a":[{"x":1,"y":null},{"x":3,"y":"2"},null]}`, ""},
 		{`{"a": [{"x": [{"p": 1}]}, {"x": [{"q": 2}]}]}`, `{"a":[{"x":[{"p":1,"q":null}]},{"x":[{"p":null,"q":2}]}]}`, ""},
+		{`{"a": [[{"x": 1}], [{"x": 2, "y": "z"}]]}`, `{"a":[[{"x":1,"y":null}],[{"x":2,"y":"z"}]]}`, ""},
+		{`{"a": [[], [1], [null]]}`, `{"a":[[],[1],[null]]}`, ""},
 		{`{"a": 1, "b": 2, "a": "last"}`, `{"a":"last","b":2}`, ""},
 		// A payload without an inferable schema stays a string.
 		{`{"a": [1, "b"]}`, `"{\"a\": [1, \"b\"]}"`, ""},
 		{`{"a": [null]}`, `"{\"a\": [null]}"`, `{"a":[null]}`},
 		{`{"a": [1, 1.5]}`, `"{\"a\": [1, 1.5]}"`, ""},
-		{`{"a": [[], [1]]}`, `"{\"a\": [[], [1]]}"`, ""},
+		{`{"a": [[], []]}`, `"{\"a\": [[], []]}"`, ""},
 		{`[]`, `"[]"`, ""},
 		{`{"a": 1`, `"{\"a\": 1"`, ""},
 		{` {}`, `" {}"`, ""},
 		{`7`, `"7"`, ""},
-		// A payload on which Debezium's connector would fail is published with all its content.
 		{`[1, {"a": null}]`, `"[1, {\"a\": null}]"`, ""},
+		// A payload that contradicts its schema is published with all its content. Debezium publishes a string.
+		{`{"a": [{"price": 10}, {"price": 10.5}]}`, `{"a":[{"price":10},{"price":10.5}]}`, ""},
+		{`{"a": [[{"x": 1}], [{"y": [1, "b"]}]]}`, `{"a":[[{"x":1}],[{"y":[1,"b"]}]]}`, ""},
 		{`[{"a": null}]`, `[{"a":null}]`, ""},
 		{`{"big": 12345678901234567890, "n": 1.50}`, `{"big":12345678901234567890,"n":1.50}`, ""},
 		{`{"a": [[1], ["b"]]}`, `{"a":[[1],["b"]]}`, ""},
@@ -111,11 +116,17 @@ func TestExpansionIsBounded(t *testing.T) {
 		b.WriteString(`{"` + strings.Repeat("k", i%50) + string(rune('A'+i%26)) + strings.Repeat("x", i%31) + `":1}`)
 	}
 	b.WriteString("]}")
-	ev := event()
-	ev.Payload, ev.PayloadType = []byte(b.String()), pgtype.JSONBOID
-	var rec Record
-	if err := r.Route(&ev, &rec); err != nil || len(rec.Value) > 2*len(ev.Payload) || !json.Valid(rec.Value) {
-		t.Errorf("a payload of %d bytes became one of %d, error %v", len(ev.Payload), len(rec.Value), err)
+	var wide strings.Builder
+	for i := range 1000 {
+		fmt.Fprintf(&wide, `"k%d":1,`, i)
+	}
+	for _, payload := range []string{b.String(), `{"a":[{` + wide.String() + `"z":1}` + strings.Repeat(",{}", 1000) + "]}"} {
+		ev := event()
+		ev.Payload, ev.PayloadType = []byte(payload), pgtype.JSONBOID
+		var rec Record
+		if err := r.Route(&ev, &rec); err != nil || len(rec.Value) > 2*len(ev.Payload) || !json.Valid(rec.Value) {
+			t.Errorf("a payload of %d bytes became one of %d, error %v", len(ev.Payload), len(rec.Value), err)
+		}
 	}
 }
 

@@ -3,8 +3,8 @@ package router
 import "strconv"
 
 // expander reproduces Debezium's JSON expansion: it infers a schema and encodes the payload by it.
-// Null fields and empty arrays have no schema and are omitted. Each object in an array gets the
-// union of the fields of all of them.
+// Null fields and empty arrays have no schema and are omitted. Each object in an array, or in an
+// array of arrays, gets the union of the fields of all of them.
 type expander struct {
 	document
 	shapes  []shape // index 0 is unused and means no schema
@@ -28,7 +28,7 @@ type expansion uint8
 const (
 	expanded       expansion = iota
 	noSchema                 // the payload stays a string
-	schemaConflict           // the payload contradicts its inferred schema; Debezium would fail
+	schemaConflict           // the payload contradicts its inferred schema, and is written as plain JSON
 )
 
 // analyze parses a payload and infers its schema.
@@ -133,7 +133,7 @@ func (x *expander) inferElement(first int32) (int32, expansion) {
 		}
 	}
 	if x.nodes[sample].kind == nodeArray {
-		x.plain = false // the schema comes from the first nested array only
+		return x.inferNested(first)
 	}
 	if x.nodes[sample].kind != nodeObject {
 		element, outcome := x.infer(sample)
@@ -163,15 +163,49 @@ func (x *expander) inferElement(first int32) (int32, expansion) {
 	return all, expanded
 }
 
-// merge adds the fields of other to into. Both schemas are of the same kind.
+// inferNested returns the common schema of the arrays in an array. Once one of them has a schema,
+// those without one are left to fits.
+func (x *expander) inferNested(first int32) (int32, expansion) {
+	x.plain = false
+	all := int32(0)
+	for at := first; at != 0; at = x.nodes[at].next {
+		if x.isBlank(at) {
+			continue
+		}
+		switch element, outcome := x.infer(at); {
+		case outcome == expanded:
+			all = x.merge(all, element)
+		case outcome == schemaConflict, all == 0:
+			return 0, outcome
+		}
+		if x.budget < 0 {
+			return 0, schemaConflict
+		}
+	}
+	if all == 0 {
+		return 0, noSchema
+	}
+	return all, expanded
+}
+
+// isBlank reports whether a node is null or an empty array.
+func (x *expander) isBlank(at int32) bool {
+	n := &x.nodes[at]
+	return n.kind == nodeNull || n.kind == nodeArray && n.child == 0
+}
+
+// merge adds the fields of other to into. If their kinds conflict, into remains, and fits fails later.
 func (x *expander) merge(into, other int32) int32 {
 	if into == 0 {
 		return other
 	}
-	switch x.shapes[into].kind {
-	case nodeArray:
-		x.shapes[into].child = x.merge(x.shapes[into].child, x.shapes[other].child)
-	case nodeObject:
+	switch s := &x.shapes[into]; {
+	case s.kind == nodeNull:
+		s.kind, s.child = x.shapes[other].kind, x.shapes[other].child
+	case s.kind != x.shapes[other].kind:
+	case s.kind == nodeArray:
+		x.merge(s.child, x.shapes[other].child)
+	case s.kind == nodeObject:
 		for field := x.shapes[other].child; field != 0 && x.budget >= 0; {
 			next := x.shapes[field].next
 			x.mergeField(into, field)
@@ -185,23 +219,16 @@ func (x *expander) mergeField(into, field int32) {
 	last := int32(0)
 	for at := x.shapes[into].child; at != 0; last, at = at, x.shapes[at].next {
 		x.budget--
-		if !x.same(x.shapes[at].name, x.shapes[field].name) {
-			continue
-		}
-		if x.shapes[at].kind == nodeNull {
-			name, next := x.shapes[at].name, x.shapes[at].next
-			x.shapes[at] = x.shapes[field]
-			x.shapes[at].name, x.shapes[at].next = name, next
-		} else if x.shapes[at].kind == x.shapes[field].kind {
+		if x.same(x.shapes[at].name, x.shapes[field].name) {
 			x.merge(at, field)
+			return
 		}
-		return
 	}
 	x.shapes[field].next = 0
 	x.append(into, last, field)
 }
 
-// fits reports whether a value conforms to a schema.
+// fits reports whether a value conforms to a schema, and the schema has a field for each value.
 func (x *expander) fits(at, schema int32) bool {
 	n, s := &x.nodes[at], &x.shapes[schema]
 	if n.kind == nodeNull {
@@ -218,15 +245,32 @@ func (x *expander) fits(at, schema int32) bool {
 			}
 		}
 	case nodeObject:
-		child := n.child
-		for field := s.child; field != 0; field = x.shapes[field].next {
-			found := x.find(at, &child, field)
-			if x.budget < 0 || found != 0 && !x.fits(found, field) {
-				return false
-			}
-		}
+		return x.fitsObject(at, schema)
 	}
 	return true
+}
+
+func (x *expander) fitsObject(at, schema int32) bool {
+	values := 0 // those that no field of the schema has matched yet
+	for child := x.nodes[at].child; child != 0; child = x.nodes[child].next {
+		if !x.isBlank(child) {
+			values++
+		}
+	}
+	from := x.nodes[at].child
+	for field := x.shapes[schema].child; field != 0; field = x.shapes[field].next {
+		if x.nodes[at].child == 0 {
+			x.budget-- // find compares no names, but the field is written
+		}
+		found := x.find(at, &from, field)
+		if x.budget < 0 || found != 0 && !x.fits(found, field) {
+			return false
+		}
+		if found != 0 && !x.isBlank(found) {
+			values--
+		}
+	}
+	return values == 0
 }
 
 // find returns the node of the object's field that matches a schema field, or 0. Object and schema

@@ -21,6 +21,7 @@ const (
 	noAddresses  = "values replace Java object identities"
 	fieldOrder   = "fields of objects in an array keep their first-seen order"
 	schemaDetail = "name and version of the envelope's schema"
+	staysJSON    = "a payload with conflicting types stays JSON"
 )
 
 // intendedDifference returns the documented difference that fully explains a mismatch, or "".
@@ -46,6 +47,11 @@ func intendedDifference(l *line, got *router.Record, want *record, partitions in
 	}
 	if propertyOf(l, "expand.json.payload") == "true" && equalJSON(got.Value, value) && without(func(got *router.Record, _ *record) { got.Value = value }) {
 		return fieldOrder
+	}
+	var quoted string
+	if propertyOf(l, "expand.json.payload") == "true" && json.Unmarshal(value, &quoted) == nil && equalJSON(got.Value, []byte(quoted)) &&
+		without(func(got *router.Record, _ *record) { got.Value = value }) {
+		return staysJSON
 	}
 	if bytes.Equal(envelopeName.ReplaceAll(got.Value, nil), envelopeName.ReplaceAll(value, nil)) &&
 		without(func(got *router.Record, _ *record) { got.Value = value }) {

@@ -40,6 +40,7 @@ type scenario struct {
 
 func scenarios() []scenario {
 	documents := []string{`'{"title":"Größe \"M\"",  "fee": 1.50}'`, `'{"shelf": {"rows": [1, 2]}, "note": null}'`, `'{}'`, `NULL`}
+	nested := []string{`'{"shelves": [[{"book": 1}], [{"book": 2, "note": "torn"}]]}'`, `'{"shelves": [[], [1]]}'`, `'{"fees": [{"sum": 10}, {"sum": 10.5}]}'`}
 	asJSON := func(more ...string) []string {
 		return append(more, "value.converter="+jsonConverter, "value.converter.schemas.enable=false")
 	}
@@ -48,6 +49,7 @@ func scenarios() []scenario {
 		{"quoted", "text", documents, asJSON("key.converter="+jsonConverter, "key.converter.schemas.enable=false")},
 		{"schemas", "text", documents, []string{"key.converter=" + jsonConverter, "value.converter=" + jsonConverter}},
 		{"expanded", "jsonb", documents, asJSON(transform+"table.expand.json.payload=true", transform+"route.tombstone.on.empty.payload=true")},
+		{"nested", "jsonb", nested, asJSON(transform + "table.expand.json.payload=true")},
 		{"envelope", "jsonb", documents, asJSON(transform + "table.fields.additional.placement=type:envelope:kind,copies:envelope")},
 		{"headers", "json", documents, []string{
 			transform + "table.fields.additional.placement=type:header:kind,copies:header,renewed:header,due:header,lent:header,remark:header",

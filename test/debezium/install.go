@@ -11,7 +11,7 @@ import (
 )
 
 // Version is that of the connector; Kafka Connect has the version of the broker, kraft.Version.
-const Version = "3.7.1.Final"
+const Version = "3.8.0.Final"
 
 // What describes both versions for display.
 const What = "Debezium " + Version + " on Kafka Connect " + kraft.Version
