@@ -48,9 +48,12 @@ func (k *Keeper) comparePublication(ctx context.Context, conn *pgx.Conn, v table
 			return opened, err
 		}
 	case w.Version.RedefinedSince(old):
+		remedy := "none after a single ALTER PUBLICATION or ALTER TABLE; otherwise run "
+		if r.Publication.TableOID != w.TableOID {
+			remedy = "the table is a new one: unless it joined the publication before its first event, run "
+		}
 		k.log.Warn("the publication was redefined: if it excluded the table in between, the stream lacks events in this range",
-			"publication", w.Version.Name, "from_lsn", g.From.String(), "to_lsn", g.To.String(),
-			"remedy", "none after a single ALTER PUBLICATION or ALTER TABLE; otherwise run "+k.outbox.Command("audit"))
+			"publication", w.Version.Name, "from_lsn", g.From.String(), "to_lsn", g.To.String(), "remedy", remedy+k.outbox.Command("audit"))
 	}
 	return opened, k.recordPublication(ctx, conn, v, w, r)
 }

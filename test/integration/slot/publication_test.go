@@ -164,9 +164,7 @@ func TestRecreatedTableIsReported(t *testing.T) {
 			f.DB.Exec(t, insert(3))
 			r = streaming(t, f)
 			expect(t, f, c.want)
-			if !strings.Contains(r.Log(), "the publication was redefined") {
-				t.Error("the relay does not report that the stream may lack events")
-			}
+			fixture.Contains(t, r.Log(), "the publication was redefined", "the table is a new one", "walrelay audit")
 		})
 	}
 }
