@@ -43,9 +43,9 @@ type StreamClaim struct {
 
 // Forget is the response to any sign that another relay may have led. Exactly-once restores the rows from its checkpoint.
 //
-// It keeps the StreamClaim, which Admit compares with stored facts instead. The signs also follow an ordinary reconnect,
-// after which a stream must not publish duplicates.
-func (c *Carried) Forget() { *c = Carried{Stream: c.Stream} }
+// Such a sign can also follow every restart, because the lock of a closed connection lasts a moment longer. Forget therefore
+// keeps the work that a session has restarted for, which is harmless if it is outdated, and the claim, which Admit verifies.
+func (c *Carried) Forget() { *c = Carried{Missed: c.Missed, Remainder: c.Remainder, Stream: c.Stream} }
 
 // verifyClaim forgets everything if walrelay_state shows that another relay has streamed or polled since this one streamed.
 func (c *Carried) verifyClaim(ctx context.Context, conn *pgx.Conn, t state.Table, v table.Info) error {
@@ -61,8 +61,7 @@ func (c *Carried) verifyClaim(ctx context.Context, conn *pgx.Conn, t state.Table
 		return err
 	}
 	if progress.Process != c.Stream.Process || stored.Phase == state.Polling && !c.ToPolling {
-		c.Forget()
-		c.Stream = StreamClaim{Superseded: true}
+		*c = Carried{Stream: StreamClaim{Superseded: true}}
 	}
 	return nil
 }
