@@ -230,7 +230,11 @@ func (x *startup) settleList(ctx context.Context, rows []checkpoint.Pending) (lo
 		return nil, nil
 	}
 	if !x.source.settles() {
-		return nil, x.handover.RemoveFromSnapshot(ctx, rows[len(x.resume.record.Ahead):]) // the streamed rows were never on its list
+		polled := rows[len(x.resume.record.Ahead):]
+		if x.slot.Copying { // a handover marks its rows even with keep
+			locked = polled
+		}
+		return locked, x.handover.RemoveFromSnapshot(ctx, polled)
 	}
 	settler := checkpoint.NewSettler(x.sql, x.outbox.SettleTarget(x.info), nil)
 	var outcomes []checkpoint.Outcome

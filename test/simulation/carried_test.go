@@ -72,3 +72,19 @@ func TestLeaderRemembersTheLockedRowsOfAHandover(t *testing.T) {
 		t.Errorf("%d duplicates, or the handover has not met the locks\n%s", r.Duplicates, r.Log)
 	}
 }
+
+// With keep only a handover marks rows, so the next session must leave those that were locked to it.
+func TestExactlyOnceWithKeepRemembersTheLockedRowsOfAHandover(t *testing.T) { // seed 31000119
+	const s = time.Second
+	setup := leavingKeep(true)
+	setup.Delay = 2 * time.Millisecond
+	const marksByHand = 3 // the operator then does not run slot recover
+	r := mustPass(t, Plan{Seed: marksByHand, Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
+		{5 * s, Kill{0, 2 * s}},
+		{5*s + s/2, Chain{{AtOnce{}, 0, LoseSlot{}}, {InPhase("copying"), 0, LockedWrite{lockedKey, 5 * s}}}},
+		{6 * s, Write{Seed: 1, Rows: 1, Keys: 1}},
+	}})
+	if !lockedCopies.MatchString(r.Log) {
+		t.Errorf("the handover has not met the locks\n%s", r.Log)
+	}
+}
