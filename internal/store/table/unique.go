@@ -64,7 +64,7 @@ func (o *Outbox) AdviseUniqueKeys(v Info) (warning, statement string) {
 	if v.HasUniqueKeys() || v.Model.Keys.ID.Name == "" {
 		return "", ""
 	}
-	warning = fmt.Sprintf("nothing ensures that the row id %q is unique in %s. If two pending rows have the same id, a polling relay halts",
+	warning = fmt.Sprintf("no unique index or sequence keeps the row id %q of %s from repeating. If two pending rows have the same id, a polling relay halts",
 		o.Columns.ID, o.Table)
 	if v.Kind == "p" { // a unique index would have to include the partition key
 		return warning, ""

@@ -14,7 +14,7 @@ import (
 // In these tables the id names the aggregate, and only the version tells its rows apart.
 const (
 	versionedID = "id uuid, version int, created_at timestamptz NOT NULL DEFAULT clock_timestamp(), PRIMARY KEY (id, version)"
-	notUnique   = "nothing ensures that"
+	notUnique   = "no unique index or sequence"
 	sharedID    = "several pending rows"
 )
 
