@@ -58,10 +58,10 @@ func TestSQLAlchemy(t *testing.T) {
 		s.checkSelectIsNeeded(t)
 		fixture.Contains(t, s.run(t, s.owner, alembic+"check"), "No new upgrade operations detected")
 	})
-	t.Run("without the flush", func(t *testing.T) { checkFlushIsNeeded(t, sqlAlchemy, "session.flush()") })
-	t.Run("with FOR UPDATE instead of the flush", func(t *testing.T) {
-		locking := sqlAlchemy.with(edit{"session.flush()", ""}, edit{"get(Order, order_id)", "get(Order, order_id, with_for_update=True)"})
-		newProject(t, locking).startService(t).checkOrder(t)
+	t.Run("without the lock", func(t *testing.T) { checkLockIsNeeded(t, sqlAlchemy, ", with_for_update=True") })
+	t.Run("with a flush instead of FOR UPDATE", func(t *testing.T) {
+		flushing := sqlAlchemy.with(edit{", with_for_update=True).status = status", ").status = status; session.flush()"})
+		newProject(t, flushing).startService(t).checkOrder(t)
 	})
 	t.Run("without the filter", func(t *testing.T) {
 		p := newProject(t, sqlAlchemy.with(edit{"include_object=include_object", ""}))

@@ -97,10 +97,10 @@ func (s *service) checkOrder(t *testing.T) {
 	}
 }
 
-// checkFlushIsNeeded removes the call from the recipe, and expects the race to end on the wrong record.
-func checkFlushIsNeeded(t *testing.T, s stack, call string) {
+// checkLockIsNeeded removes the argument that takes the lock from the recipe, and expects the race to end on the wrong record.
+func checkLockIsNeeded(t *testing.T, s stack, lock string) {
 	t.Helper()
-	if final, published := newProject(t, s.with(edit{call, ""})).startService(t).race(t); final != "cancelled" || published != "shipped" {
+	if final, published := newProject(t, s.with(edit{lock, ""})).startService(t).race(t); final != "cancelled" || published != "shipped" {
 		t.Errorf("the order is %s and its last record says %s, want cancelled and shipped", final, published)
 	}
 }

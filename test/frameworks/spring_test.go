@@ -28,9 +28,10 @@ func testSpringBoot(t *testing.T, boot stack) {
 		s.failConsumer(t, 11)
 		s.checkOrder(t)
 		s.checkConsumer(t)
+		fixture.Contains(t, s.app.log.String(), "Attempt 11 failed", `violates check constraint "outage"`)
 		s.checkSelectIsNeeded(t)
 	})
-	t.Run("without the flush", func(t *testing.T) { checkFlushIsNeeded(t, boot, "entities.flush();") })
+	t.Run("without the lock", func(t *testing.T) { checkLockIsNeeded(t, boot, ", LockModeType.PESSIMISTIC_WRITE") })
 	t.Run("after migrate up", func(t *testing.T) {
 		p := newProject(t, boot)
 		p.migrateUp(t)

@@ -6,6 +6,7 @@ import jakarta.persistence.*;
 import java.util.Map;
 import java.util.Scanner;
 import org.hibernate.annotations.ColumnTransformer;
+import org.slf4j.LoggerFactory;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
