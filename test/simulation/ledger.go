@@ -197,6 +197,18 @@ func (l *ledger) countResolved() (n int) {
 	return n
 }
 
+// countCopied counts the dead letters whose copies a broker has accepted.
+func (l *ledger) countCopied() (n int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, c := range l.copies {
+		if c.written {
+			n++
+		}
+	}
+	return n
+}
+
 func (l *ledger) discard(id outbox.EventID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -31,7 +31,7 @@ func (w *world) awaitRecovery() {
 			return
 		}
 		if time.Now().After(deadline) {
-			n := w.ledger.countResolved() - w.pg.Unmarked()
+			n := w.ledger.countResolved() + w.ledger.countCopied() - w.pg.Unmarked()
 			if !deadline.IsZero() && n <= done {
 				w.violate(Progress, "no progress for %v after the last fault: %s", maxStall, remaining)
 				return
