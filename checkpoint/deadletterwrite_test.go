@@ -127,7 +127,9 @@ func TestEachDeadLetterIsReportedOnceWithItsFate(t *testing.T) {
 	x.rows["deleted"] = polled
 	x.deadLetter("stored", "marked", "deleted")
 	var got []string
-	x.deadLetters.OnResult = func(_ Row, key []byte, _ DeadLetter, result Outcome) { got = append(got, string(key)+" "+result.String()) }
+	x.deadLetters.OnResult = func(_ Row, key []byte, _ DeadLetter, result Outcome) {
+		got = append(got, string(key)+" "+result.String())
+	}
 	x.expect([]string{"stored", "marked", "deleted"}, Touched, Marked, RowGone)
 	x.settle("stored", "marked", "deleted")
 	if want := []string{"stored touched", "marked marked", "deleted unkept"}; !slices.Equal(got, want) {
