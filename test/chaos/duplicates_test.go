@@ -45,7 +45,7 @@ func excessDuplicates(episodes []*episode, duplicates []duplicate) (excess []str
 		next := sort.Search(len(episodes), func(i int) bool { return episodes[i].began.After(at) })
 		e := episodes[max(next-1, 0)]
 		causes := e.interruptions
-		if d.again.producer != d.previous.producer {
+		if d.changedLeader() {
 			causes += e.restarts
 		}
 		total[e]++

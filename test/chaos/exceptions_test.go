@@ -30,7 +30,7 @@ func (l *ledger) confirmedException(d duplicate) exception {
 		// After an outage of Kafka, an event is acknowledged long after it was produced.
 		return restart.Before(d.again.at) && min(restart.Sub(d.previous.at).Abs(), restart.Sub(d.confirmed).Abs()) < rewindLimit
 	})
-	if rewound && d.again.producer != d.previous.producer {
+	if rewound && d.changedLeader() {
 		return forgotten
 	}
 	return ""

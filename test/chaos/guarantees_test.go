@@ -137,7 +137,12 @@ func inIDOrder(older, newer *event, r record) bool {
 
 // checkGuarantees records every violation in the finished run.
 func (w *world) checkGuarantees() checkResult {
-	l := w.ledger
+	l, sessions := w.ledger, w.sessions()
+	l.mu.Lock()
+	for i, d := range l.mu.duplicates {
+		l.mu.duplicates[i].tookTurns = tookTurns(sessions, d)
+	}
+	l.mu.Unlock()
 	v := l.check()
 	expectNone := func(guarantee, what string, violations []string) {
 		if len(violations) > 0 {
@@ -215,7 +220,7 @@ func (w *world) report(v checkResult, servers string) {
 	records := len(l.mu.consumed)
 	fmt.Fprintf(w.out, "\nRELAY_MODE=%s, RELAY_DELIVERY=%s, seed %d: %s, %v\n", w.mode, w.delivery, w.seed, servers, time.Since(w.began).Round(time.Second))
 	fmt.Fprintf(w.out, "  %d faults: %s\n", total, strings.Join(faults, ", "))
-	fmt.Fprintf(w.out, "  %d events written, %d records on Kafka, %d relays started\n", len(l.mu.order), records, w.starts)
+	fmt.Fprintf(w.out, "  %d events written, %d records on Kafka, %d relays started\n", len(l.mu.order), records, len(w.spawned))
 	fmt.Fprintf(w.out, "  unknown outcomes: %d rows whose COMMIT was not answered were committed, %d were not\n", l.mu.unknown.committed, l.mu.unknown.not)
 	fmt.Fprintf(w.out, "  %d unread records were deleted with their topic, %d poison rows were discarded\n", v.destroyed, len(w.poison))
 	for _, why := range exceptions {

@@ -60,6 +60,7 @@ type duplicate struct {
 	*event
 	previous, again record
 	confirmed       time.Time // when it was first seen to be confirmed; set by confirmedBefore
+	tookTurns       bool      // set by checkGuarantees
 }
 
 // ledger tracks all committed events and consumed records. For debugging, it also logs the event

@@ -11,8 +11,9 @@ func (w *world) start() { w.relay = w.spawn() }
 
 // spawn alternates between the schedulers that a relay gets on a small and on a large machine.
 func (w *world) spawn() *fixture.Binary {
-	w.starts++
-	return fixture.Command(w.t, append(w.f.Environ(), "GOMAXPROCS="+[]string{"1", "4"}[w.starts%2]), "run")
+	relay := fixture.Command(w.t, append(w.f.Environ(), "GOMAXPROCS="+[]string{"4", "1"}[len(w.spawned)%2]), "run")
+	w.spawned = append(w.spawned, relay)
+	return relay
 }
 
 // checkRunning samples the relays' memory. An unexpected exit is a violation; the relay is replaced.

@@ -69,10 +69,10 @@ type world struct {
 
 	relay  *fixture.Binary // the target of faults; the leader when a fault begins
 	peer   *fixture.Binary // the other relay; nil during withoutStandby
-	starts int
-	peak   int // highest resident memory of any relay, in bytes
+	peak   int             // highest resident memory of any relay, in bytes
 	poison []string
 
+	spawned  []*fixture.Binary // including those that have exited
 	episodes []*episode
 	faults   map[string]int
 	lag      time.Duration // duration of the final catch-up
