@@ -17,14 +17,15 @@ import (
 
 // uniqueKeysSQL selects, for the table t, the reasons why the row id $3 is unique, alone or with the event id $4 or the
 // creation time $8. Its arrays have that second column or an empty name, and the index or 0 for a sequence.
+// It searches the stored form of a default, because pg_get_expr would wait for a lock on the table.
 const uniqueKeysSQL = `SELECT coalesce(array_agg(coalesce(nullif(other, $3), '')), '{}'), coalesce(array_agg(index), '{}') FROM (
   SELECT a.attname::text, 0::oid FROM pg_attribute a LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
-  WHERE a.attrelid = t.oid AND a.attname IN ($3, $4) AND (a.attidentity <> '' OR pg_get_expr(d.adbin, d.adrelid) LIKE 'nextval(%')
+  WHERE a.attrelid = t.oid AND a.attname IN ($3, $4) AND (a.attidentity <> '' OR strpos(d.adbin::text, ':funcid ' || 'pg_catalog.nextval'::regproc::oid || ' ') > 0)
   UNION ALL
   SELECT max(a.attname::text) FILTER (WHERE a.attname <> $3), i.indexrelid
   FROM pg_index i, unnest((i.indkey::int2[])[0:i.indnkeyatts - 1]) k (attnum) LEFT JOIN pg_attribute a ON a.attrelid = t.oid AND a.attnum = k.attnum
   WHERE i.indrelid = t.oid AND i.indisunique AND i.indisvalid AND i.indpred IS NULL AND (t.relkind = 'p' OR NOT t.relhassubclass)
-  GROUP BY i.indexrelid HAVING bool_and(a.attname IN ($3, $4, $8) IS TRUE) AND count(*) FILTER (WHERE a.attname <> $3) < 2
+  GROUP BY i.indexrelid HAVING bool_and(a.attname IN ($3, $4) IS TRUE) OR bool_and(a.attname IN ($3, $8) IS TRUE)
   ORDER BY 2) k (other, index)`
 
 // uniqueKeys is the result of uniqueKeysSQL.
