@@ -69,10 +69,7 @@ func (m *sources) Unknown(ctx context.Context, conn *pgx.Conn, v table.Info, ran
 	if !ranBefore && m.existing == PublishRows && !v.HasPublishedAt {
 		// Take the initial snapshot even if the table is empty now: rows can arrive while the slot
 		// is being created.
-		if err := m.outbox.CheckSnapshot(ctx, conn, v); err != nil {
-			return true, false, err
-		}
-		return true, false, m.outbox.CheckAllUnique(ctx, conn, v)
+		return true, false, m.outbox.CheckSnapshot(ctx, conn, v)
 	}
 	n, age, err := m.outbox.CountPending(ctx, conn, v, maxAutoRows+1)
 	if n == 0 || err != nil {

@@ -133,24 +133,11 @@ func (o *Outbox) CheckSampleUnique(ctx context.Context, conn *pgx.Conn, v Info) 
 func (o *Outbox) checkUnique(ctx context.Context, conn *pgx.Conn, v Info, keys string, args ...any) error {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
-	return o.findShared(v, conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:shared-id */
-SELECT w.id::text FROM (%s) w (id, event_id) WHERE EXISTS (SELECT FROM %s o WHERE %s AND CASE WHEN %s THEN true END OFFSET 1)%s LIMIT 1`,
-		keys, o.Table.SQL(), v.Model.Keys.JoinSQL("o"), v.Model.PendingSQL("o"), o.GuardSQL("AND")), args...))
-}
-
-// CheckAllUnique is for the initial snapshot, which lists its rows by their ids. Unless those are unique, it reads the whole table, as that does.
-func (o *Outbox) CheckAllUnique(ctx context.Context, conn *pgx.Conn, v Info) error {
-	if v.hasUniqueID() {
-		return nil
-	}
-	return o.findShared(v, conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:shared-ids */
-SELECT l.%[1]s::text FROM %[2]s l WHERE %[3]s GROUP BY l.%[1]s HAVING count(l.%[1]s) > 1 LIMIT 1`,
-		postgres.Ident(o.Columns.ID), o.Table.SQL(), o.PendingSQL(v))))
-}
-
-func (o *Outbox) findShared(v Info, result pgx.Row) error {
 	var id string
-	switch err := result.Scan(&id); {
+	err := conn.QueryRow(ctx, fmt.Sprintf(`/* walrelay:shared-id */
+SELECT w.id::text FROM (%s) w (id, event_id) WHERE EXISTS (SELECT FROM %s o WHERE %s AND CASE WHEN %s THEN true END OFFSET 1)%s LIMIT 1`,
+		keys, o.Table.SQL(), v.Model.Keys.JoinSQL("o"), v.Model.PendingSQL("o"), o.GuardSQL("AND")), args...).Scan(&id)
+	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		return nil
 	case err != nil:

@@ -203,11 +203,6 @@ func TestSharedRowIDWithKeep(t *testing.T) {
 	if f := o.uniqueFinding(); f.Status != "warn" {
 		t.Errorf("doctor reports %+v", f)
 	}
-	o.Setenv("RELAY_EXISTING_ROWS", "publish") // the initial snapshot lists its rows by their ids
-	o.exec("ALTER TABLE outbox DROP published_at")
-	o.followFix(o.halts(o.Binary(t)))
-	o.Relay(t)
-	o.expect("1 2")
 }
 
 // The row id alone would also select the row of another event.
