@@ -20,7 +20,8 @@ import (
 // It searches the stored form of a default, because pg_get_expr would wait for a lock on the table.
 const uniqueKeysSQL = `SELECT coalesce(array_agg(coalesce(nullif(other, $3), '')), '{}'), coalesce(array_agg(index), '{}') FROM (
   SELECT a.attname::text, 0::oid FROM pg_attribute a LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
-  WHERE a.attrelid = t.oid AND a.attname IN ($3, $4) AND (a.attidentity <> '' OR strpos(d.adbin::text, ':funcid ' || 'pg_catalog.nextval'::regproc::oid || ' ') > 0)
+  WHERE a.attrelid = t.oid AND a.attname IN ($3, $4)
+    AND (a.attidentity <> '' OR strpos(d.adbin::text, ':funcid ' || 'pg_catalog.nextval'::regproc::oid || ' ') > 0)
   UNION ALL
   SELECT max(a.attname::text) FILTER (WHERE a.attname <> $3), i.indexrelid
   FROM pg_index i, unnest((i.indkey::int2[])[0:i.indnkeyatts - 1]) k (attnum) LEFT JOIN pg_attribute a ON a.attrelid = t.oid AND a.attnum = k.attnum
