@@ -28,7 +28,7 @@ var releasedPaths = map[string][]string{
 // storedPath is part of a value in walrelay_state that all releases must write alike, so it cannot follow its page.
 const storedPath = "docs/messages.md#rollback"
 
-var pageReference = regexp.MustCompile(`(docs/[\w/-]+|UPGRADING)\.md(#[\w-]+)?`)
+var pageReference = regexp.MustCompile(`(docs/[\w/-]+|UPGRADING[\w-]*)\.md(#[\w-]+)?`)
 
 // isPointer reports whether a file only leads to the new place of a page. The manual itself is in the folders of docs/.
 func isPointer(file string) bool {
