@@ -9,11 +9,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/jcmturner/gokrb5/v8/client"
 	"github.com/jcmturner/gokrb5/v8/iana/errorcode"
 	"github.com/jcmturner/gokrb5/v8/krberror"
 	"github.com/twmb/franz-go/pkg/sasl"
-	"github.com/twmb/franz-go/pkg/sasl/kerberos"
 )
 
 // KerberosConfig configures GSSAPI.
@@ -39,24 +37,6 @@ func (c KerberosConfig) validate(principal string) []error {
 	return errs
 }
 
-// newClient reads the files, and does not contact the KDC.
-func (c KerberosConfig) newClient(principal string) (*client.Client, error) {
-	id, err := readKeytab(c.KeytabFile, principal)
-	if err != nil {
-		return nil, err
-	}
-	cfg, err := readKrb5Config(c.ConfigFile, id.realm)
-	if err != nil {
-		return nil, err
-	}
-	// The KDC encrypts its reply with the first type that the principal has, and may need another for the session key.
-	others := slices.DeleteFunc(slices.Clone(aesTypes), func(keyType int32) bool { return slices.Contains(id.keyTypes, keyType) })
-	cfg.LibDefaults.DefaultTktEnctypeIDs = slices.Concat(id.keyTypes, others)
-	cfg.LibDefaults.DefaultTGSEnctypeIDs = aesTypes
-	// Active Directory does not answer the library's negotiation of FAST as it expects.
-	return client.NewWithKeytab(id.name, id.realm, id.keys, cfg, client.DisablePAFXFAST(true)), nil
-}
-
 // kerberosAuth obtains new tickets for each authentication. Connections are rare, and without a cache
 // there is no ticket that could expire or outlive a change of the relay's or a broker's key.
 type kerberosAuth struct {
@@ -74,46 +54,61 @@ func (k kerberosAuth) Authenticate(ctx context.Context, addr string) (sasl.Sessi
 		return nil, nil, fmt.Errorf("read the broker's address: %w", err)
 	}
 	host = strings.ToLower(strings.TrimSuffix(host, ".")) // as in a service principal (RFC 4120, section 6.2.1)
-	login, err := k.cfg.newClient(k.principal)
+	krb, err := k.cfg.newClient(k.principal)
 	if err != nil {
 		return nil, nil, &tokenError{err: err, denied: true, hint: "restore the file"}
 	}
-	defer login.Destroy() // stops its renewal of tickets; the session needs only the key
+	defer krb.client.Destroy() // stops its renewal of tickets; the session needs only the key
 	service := cmp.Or(k.cfg.ServiceName, "kafka")
-	session, message, err := kerberos.Auth{Client: login, Service: service}.AsMechanism().Authenticate(ctx, host)
+	var session sasl.Session
+	var message []byte
+	err = kerberosLogins.guard(fmt.Sprintf("%s %x %s", krb.principal(), krb.id.checksum, k.cfg.ConfigFile), krb.login)
+	if err == nil {
+		session, message, err = krb.authenticate(ctx, service, host)
+	}
 	if err != nil {
-		return nil, nil, explainKerberos(err, login.Credentials.UserName()+"@"+login.Credentials.Domain(), service+"/"+host)
+		return nil, nil, explainKerberos(err, krb.principal(), service+"/"+host)
 	}
 	return session, message, nil
 }
 
-// explainKerberos classifies a failure to obtain a ticket. It has to read the text, because the
-// library formats the causes of its errors instead of wrapping them.
+// mentions reports whether the text of err has one of the parts. The library formats the causes of
+// its errors instead of wrapping them.
+func mentions(err error, parts ...string) bool {
+	return err != nil && slices.ContainsFunc(parts, func(part string) bool { return strings.Contains(err.Error(), part) })
+}
+
+func isKDCUnavailable(err error) bool {
+	return mentions(err, krberror.NetworkingError, errorcode.Lookup(errorcode.KDC_ERR_SVC_UNAVAILABLE))
+}
+
+func isWrongKey(err error) bool {
+	return mentions(err, errorcode.Lookup(errorcode.KDC_ERR_PREAUTH_FAILED), krberror.DecryptingError, krberror.EncryptingError)
+}
+
+// explainKerberos classifies a failure to obtain a ticket.
 func explainKerberos(err error, principal, service string) *tokenError {
-	mentions := func(parts ...string) bool {
-		return slices.ContainsFunc(parts, func(part string) bool { return strings.Contains(err.Error(), part) })
-	}
 	code := errorcode.Lookup
 	e := &tokenError{err: fmt.Errorf("obtain a Kerberos ticket of %s for %s: %w", principal, service, err), denied: true}
 	switch {
-	case mentions(krberror.NetworkingError, code(errorcode.KDC_ERR_SVC_UNAVAILABLE)):
+	case isKDCUnavailable(err):
 		e.denied, e.hint = false, reachKDC
 		e.err = fmt.Errorf("the broker answers, but no KDC does: %w", e.err)
-	case mentions(code(errorcode.KRB_AP_ERR_SKEW), code(errorcode.KDC_ERR_NEVER_VALID), "clock skew"):
+	case mentions(err, code(errorcode.KRB_AP_ERR_SKEW), code(errorcode.KDC_ERR_NEVER_VALID), "clock skew"):
 		e.hint = "the clocks of this machine and the KDC differ too much: synchronize them"
-	case mentions(code(errorcode.KDC_ERR_C_PRINCIPAL_UNKNOWN)):
+	case mentions(err, code(errorcode.KDC_ERR_C_PRINCIPAL_UNKNOWN)):
 		e.hint = "the KDC does not know the principal " + principal + ": check KAFKA_SASL_USERNAME and " + keytabSetting
-	case mentions(code(errorcode.KDC_ERR_S_PRINCIPAL_UNKNOWN)):
+	case mentions(err, code(errorcode.KDC_ERR_S_PRINCIPAL_UNKNOWN)):
 		e.hint = "the KDC does not know the service " + service + ": set KAFKA_SASL_KERBEROS_SERVICE_NAME to the brokers' sasl.kerberos.service.name, " +
 			"and use the host names of their principals in KAFKA_BROKERS and advertised.listeners"
-	case mentions(code(errorcode.KDC_ERR_CLIENT_REVOKED), code(errorcode.KDC_ERR_NAME_EXP), code(errorcode.KDC_ERR_KEY_EXPIRED)):
+	case mentions(err, code(errorcode.KDC_ERR_CLIENT_REVOKED), code(errorcode.KDC_ERR_NAME_EXP), code(errorcode.KDC_ERR_KEY_EXPIRED)):
 		e.hint = "the principal " + principal + " is locked, disabled or expired: have the KDC's administrator restore it"
-	case mentions(code(errorcode.KDC_ERR_ETYPE_NOSUPP)):
+	case mentions(err, code(errorcode.KDC_ERR_ETYPE_NOSUPP)):
 		e.hint = "give the principals " + principal + " and " + service + " AES keys, and export the keytabs again"
-	case mentions(code(errorcode.KDC_ERR_PREAUTH_FAILED), krberror.DecryptingError, krberror.EncryptingError):
-		e.hint = "the keytab does not have the current key and key version of " + principal + ": replace " + keytabSetting + " with a new export"
+	case isWrongKey(err):
+		e.hint = "the keytab does not have the current key of " + principal + ": replace " + keytabSetting + " with a new export"
 	default:
-		e.denied, e.hint = mentions(krberror.KDCError), "check KRB5_CONFIG, and see the KDC's log"
+		e.denied, e.hint = mentions(err, krberror.KDCError), "check KRB5_CONFIG, and see the KDC's log"
 	}
 	return e
 }

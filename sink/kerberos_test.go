@@ -2,16 +2,21 @@ package sink
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/jcmturner/gokrb5/v8/iana/errorcode"
 	"github.com/jcmturner/gokrb5/v8/iana/etypeID"
 	"github.com/jcmturner/gokrb5/v8/keytab"
+	"github.com/jcmturner/gokrb5/v8/krberror"
 )
 
 func writeIn(t *testing.T, dir, name, content string) string {
@@ -93,7 +98,7 @@ include `+dir+`/krb5.conf
 	if want := []string{"[::1]:88", "kdc-1:88", "kdc-2:750"}; len(cfg.Realms) != 1 || !slices.Equal(cfg.Realms[0].KDC, want) {
 		t.Errorf("realms: %v, want the KDCs %v", cfg.Realms, want)
 	}
-	if realm := cfg.ResolveRealm("a.kafka.test"); realm != "KAFKA.TEST" {
+	if realm := hostRealm(cfg, "a.kafka.test"); realm != "KAFKA.TEST" {
 		t.Errorf("the broker is in the realm %q", realm)
 	}
 	for paths, want := range map[string]string{path: "lists no KDC for the realm OTHER.TEST", dir + "/missing": "KRB5_CONFIG: the file cannot be read"} {
@@ -101,6 +106,58 @@ include `+dir+`/krb5.conf
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
+}
+
+func TestLoginsAfterAFailure(t *testing.T) {
+	for cause, want := range map[string]string{
+		errorcode.Lookup(errorcode.KDC_ERR_PREAUTH_FAILED): "[0s 1m5s]",
+		krberror.NetworkingError:                           "[0s 1s 1m2s 1m5s 1m6s]",
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var history loginHistory
+			var attempts []time.Duration
+			began, failure := time.Now(), errors.New(cause)
+			for _, second := range []time.Duration{0, 1, 62, 65, 66} {
+				time.Sleep(time.Until(began.Add(second * time.Second)))
+				err := history.guard("keytab", func() error {
+					attempts = append(attempts, time.Since(began))
+					return failure
+				})
+				if !errors.Is(err, failure) {
+					t.Errorf("%s: got %v", cause, err)
+				}
+			}
+			if got := fmt.Sprint(attempts); got != want {
+				t.Errorf("%s: logins after %s, want %s", cause, got, want)
+			}
+		})
+	}
+}
+
+// Many connections to a distant KDC wait for the first login, but not for each other.
+func TestLoginsDoNotQueue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var history loginHistory
+		var connections sync.WaitGroup
+		began := time.Now()
+		for range 10 {
+			connections.Go(func() {
+				loggedIn := false
+				err := history.guard("keytab", func() error {
+					time.Sleep(time.Second)
+					loggedIn = true
+					return nil
+				})
+				if err != nil || !loggedIn {
+					t.Errorf("logged in: %t, %v", loggedIn, err)
+				}
+			})
+		}
+		connections.Wait()
+		if took := time.Since(began); took != 2*time.Second {
+			t.Errorf("the logins took %s, want 2s", took)
+		}
+	})
 }
 
 // KDCs that drop packets can take longer than the request that waits for the connection.

@@ -1,6 +1,7 @@
 package sink
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"maps"
 	"slices"
@@ -23,6 +24,7 @@ type kerberosIdentity struct {
 	name, realm string
 	keys        *keytab.Keytab
 	keyTypes    []int32
+	checksum    [sha256.Size]byte // of the whole keytab
 }
 
 // readKeytab selects a principal of a keytab. wanted may omit the realm, or be empty if there is only one.
@@ -45,7 +47,7 @@ func readKeytab(path, wanted string) (id kerberosIdentity, err error) {
 		return id, fmt.Errorf("KAFKA_SASL_USERNAME must select one of the principals in the keytab %s: %s", path, strings.Join(principals, ", "))
 	}
 	// The library would choose among key versions by their timestamps, which can be equal.
-	id.keys = keytab.New()
+	id.keys, id.checksum = keytab.New(), sha256.Sum256(content)
 	for _, keyType := range aesTypes {
 		for _, e := range all.Entries {
 			if e.Principal.String() == matches[0] && e.KVNO == newest[matches[0]] && e.Key.KeyType == keyType {

@@ -31,7 +31,7 @@ func readKrb5Config(paths, realm string) (*config.Config, error) {
 		}
 	}
 	cfg := config.New()
-	cfg.DomainRealm = p.domains
+	cfg.DomainRealm, cfg.LibDefaults.DefaultRealm = p.domains, p.defaultRealm
 	cfg.LibDefaults.UDPPreferenceLimit = 1 // only TCP, which every KDC must offer; blocked UDP would delay each request by 5 s
 	cfg.LibDefaults.DNSLookupKDC = !slices.Contains([]string{"false", "no", "n", "off", "0"}, strings.ToLower(p.dnsLookup))
 	for name, kdcs := range p.kdcs {
@@ -43,12 +43,24 @@ func readKrb5Config(paths, realm string) (*config.Config, error) {
 	return cfg, nil
 }
 
+// hostRealm finds a host's realm as Java does: by its name, by each enclosing domain with or without
+// the leading dot, and then by default_realm. It returns "" if none of them is configured.
+func hostRealm(cfg *config.Config, host string) string {
+	realm := cfg.DomainRealm[host]
+	for realm == "" && strings.Contains(host, ".") {
+		_, host, _ = strings.Cut(host, ".")
+		realm = cmp.Or(cfg.DomainRealm["."+host], cfg.DomainRealm[host])
+	}
+	return cmp.Or(realm, cfg.LibDefaults.DefaultRealm)
+}
+
 // krb5Profile collects the relations that the relay uses. The first value of a relation counts.
 type krb5Profile struct {
-	kdcs      map[string][]string // host:port by realm
-	domains   config.DomainRealm
-	dnsLookup string
-	files     []string // those that were read, in case they include each other
+	kdcs         map[string][]string // host:port by realm
+	domains      config.DomainRealm
+	defaultRealm string
+	dnsLookup    string
+	files        []string // those that were read, in case they include each other
 }
 
 var (
@@ -120,5 +132,7 @@ func (p *krb5Profile) add(scope []string, name, value string) {
 		p.domains[strings.ToLower(name)] = cmp.Or(p.domains[strings.ToLower(name)], value)
 	case len(scope) == 1 && scope[0] == "libdefaults" && name == "dns_lookup_kdc":
 		p.dnsLookup = cmp.Or(p.dnsLookup, value)
+	case len(scope) == 1 && scope[0] == "libdefaults" && name == "default_realm":
+		p.defaultRealm = cmp.Or(p.defaultRealm, value)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"walrelay/internal/app/localdev/child"
 )
 
-// Realm is the Kerberos realm of a KDC.
+// Realm is the Kerberos realm of NewKDC.
 const Realm = "WALRELAY.TEST"
 
 // KDC is an MIT Kerberos server on 127.0.0.1, which is stopped when the test ends.
@@ -28,9 +28,15 @@ type KDC struct {
 	environ       []string
 }
 
-// NewKDC creates a realm and starts its KDC. If MIT Kerberos is not installed, it returns nil and adds
+// NewKDC creates Realm and starts its KDC. If MIT Kerberos is not installed, it returns nil and adds
 // an entry to the NOT RUN list.
 func NewKDC(t testing.TB) *KDC {
+	t.Helper()
+	return NewKDCFor(t, Realm)
+}
+
+// NewKDCFor is like NewKDC for another realm.
+func NewKDCFor(t testing.TB, realm string) *KDC {
 	t.Helper()
 	path, err := program.LookPath("krb5kdc")
 	if err == nil {
@@ -45,7 +51,7 @@ func NewKDC(t testing.TB) *KDC {
 		t.Fatal(err)
 	}
 	k := &KDC{Addr: net.JoinHostPort("127.0.0.1", strconv.Itoa(ports[0])), dir: t.TempDir(), programs: filepath.Dir(path)}
-	k.Config = Krb5Config(t, k.Addr)
+	k.Config = krb5Config(t, realm, k.Addr)
 	// .ci/install unpacks the packages, so their libraries are found relative to the programs.
 	libraries, _ := filepath.Glob(filepath.Join(k.programs, "../lib/*-linux-gnu")) // the patterns are valid
 	more, _ := filepath.Glob(filepath.Join(k.programs, "../../lib/*-linux-gnu"))
@@ -64,7 +70,7 @@ kdc_tcp_listen = %[1]s
   database_name = %[4]s/principals
   key_stash_file = %[4]s/stash
 }
-`, k.Addr, modules, Realm, k.dir))
+`, k.Addr, modules, realm, k.dir))
 	k.environ = append(os.Environ(), "KRB5_CONFIG="+k.Config, "KRB5_KDC_PROFILE="+profile, "LD_LIBRARY_PATH="+strings.Join(append(libraries, more...), ":"))
 	k.run(t, "kdb5_util", "create", "-s", "-P", "master")
 	k.start(t)
@@ -74,8 +80,13 @@ kdc_tcp_listen = %[1]s
 // Krb5Config writes a krb5.conf for Realm with the KDC at addr, and returns its path.
 func Krb5Config(t testing.TB, addr string) string {
 	t.Helper()
+	return krb5Config(t, Realm, addr)
+}
+
+func krb5Config(t testing.TB, realm, addr string) string {
+	t.Helper()
 	path := filepath.Join(t.TempDir(), "krb5.conf")
-	write(t, path, fmt.Appendf(nil, "[libdefaults]\ndefault_realm = %s\ndns_lookup_kdc = false\n[realms]\n%[1]s = {\n  kdc = %s\n}\n", Realm, addr))
+	write(t, path, fmt.Appendf(nil, "[libdefaults]\ndefault_realm = %s\ndns_lookup_kdc = false\n[realms]\n%[1]s = {\n  kdc = %s\n}\n", realm, addr))
 	return path
 }
 
