@@ -17,12 +17,18 @@ import (
 // Most reject or silently drop any others.
 var startupParameters = []string{"application_name", "client_encoding", "options", "replication"}
 
+// keepalivesSQL lists the settings with which the server detects within a minute that an idle client has vanished. The
+// system's default, which a reset_val of 0 selects, takes over two hours. Any other value is the user's and is kept.
+const keepalivesSQL = `SELECT name, value
+    FROM (VALUES ('tcp_keepalives_idle', '30'), ('tcp_keepalives_interval', '10'), ('tcp_keepalives_count', '3')) k (name, value)
+    WHERE name OPERATOR(pg_catalog.=) ANY (SELECT p.name FROM pg_catalog.pg_settings p WHERE p.reset_val OPERATOR(pg_catalog.=) '0')`
+
 // poolerRounds is how often checkNotShared compares the backends. If it missed a transaction pooler,
 // the application's statements would run with the relay's search_path.
 const poolerRounds = 5
 
 // ApplySettingsAfterConnect moves all settings except startupParameters into a statement that runs
-// after connecting, at the cost of one round trip. That statement also pins search_path; see searchpath.Pinned.
+// after connecting, at the cost of one round trip. That statement also enables TCP keepalive and pins search_path; see searchpath.Pinned.
 //
 // Through a transaction pooler the settings would leak to other clients, so they are applied only
 // after checking that the backend is not shared. A replication backend is never shared.
@@ -102,11 +108,11 @@ func applyIfBackend(ctx context.Context, conn *pgconn.PgConn, pid uint32, settin
 SELECT pg_catalog.pg_backend_pid(), (
   SELECT pg_catalog.count(pg_catalog.set_config(name, CASE WHEN name OPERATOR(pg_catalog.=) 'client_encoding'
            AND pg_catalog.current_setting('server_encoding') OPERATOR(pg_catalog.=) 'SQL_ASCII' THEN 'SQL_ASCII' ELSE value END, false))
-  FROM (VALUES %s) s (name, value) WHERE pg_catalog.pg_backend_pid() OPERATOR(pg_catalog.=) %d
+  FROM (%s UNION ALL VALUES %s) s (name, value) WHERE pg_catalog.pg_backend_pid() OPERATOR(pg_catalog.=) %d
     AND (name OPERATOR(pg_catalog.<>) 'transaction_timeout' OR pg_catalog.current_setting('server_version_num')::int OPERATOR(pg_catalog.>=) 170000)),
   extract(epoch FROM pg_catalog.pg_postmaster_start_time()), pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('default_transaction_read_only'),
   pg_catalog.inet_client_port()`,
-		strings.Join(values, ", "), pid), 6)
+		keepalivesSQL, strings.Join(values, ", "), pid), 6)
 	if err == nil {
 		conn.CustomData()[serverKey] = serverState{
 			started: string(row[2]), standby: string(row[3]) == "t", readOnly: string(row[4]) == "on", clientPort: string(row[5]),

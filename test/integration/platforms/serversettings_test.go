@@ -1,6 +1,7 @@
 package platforms
 
 import (
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -55,8 +56,9 @@ var notOverridden = map[string]string{
 	"the application's triggers, defaults and OUTBOX_PENDING may depend on it": `session_replication_role restrict_nonsystem_relation_kind
 		default_text_search_config timezone_abbreviations lc_monetary lc_numeric lc_time`,
 	"changes only text that the server generates and parses, or messages": `quote_all_identifiers lc_messages escape_string_warning`,
-	"used if it is enabled":       `track_commit_timestamp`,
-	"concerns only a dead client": `client_connection_check_interval tcp_keepalives_count tcp_keepalives_idle tcp_keepalives_interval`,
+	"used if it is enabled":          `track_commit_timestamp`,
+	"concerns only a dead client":    `client_connection_check_interval`,
+	"set unless the user has set it": `tcp_keepalives_count tcp_keepalives_idle tcp_keepalives_interval`,
 	"concerns only speed and storage": `default_table_access_method default_tablespace default_toast_compression temp_tablespaces wal_keep_size
 		synchronize_seqscans logical_decoding_work_mem vacuum_defer_cleanup_age vacuum_failsafe_age vacuum_freeze_min_age vacuum_freeze_table_age
 		vacuum_multixact_failsafe_age vacuum_multixact_freeze_min_age vacuum_multixact_freeze_table_age`,
@@ -133,6 +135,37 @@ func TestHarmfulDefaultsAreOverridden(t *testing.T) {
 			}
 		}
 	})
+}
+
+// With the system's TCP keepalive, a backend would outlive a network cut by more than two hours.
+func TestServerProbesEveryConnection(t *testing.T) {
+	t.Parallel()
+	f, ctx := fixture.New(t), fixture.Within(t, fixture.Limit)
+	check := func(url, want string) {
+		t.Helper()
+		cfg, err := postgres.ParseDatabase(url, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		sql, sqlErr := postgres.Connect(ctx, cfg, 0)
+		command, commandErr := postgres.ConnectURL(ctx, url)
+		replication, replicationErr := postgres.ConnectReplication(ctx, cfg, 15*time.Second, slog.New(slog.DiscardHandler))
+		if err := errors.Join(sqlErr, commandErr, replicationErr); err != nil {
+			t.Fatal(err)
+		}
+		for kind, conn := range map[string]*pgconn.PgConn{"SQL": sql.PgConn(), "command": command.PgConn(), "replication": replication} {
+			rows, err := postgres.QuerySimple(ctx, conn,
+				"SELECT current_setting('tcp_keepalives_idle'), current_setting('tcp_keepalives_interval'), current_setting('tcp_keepalives_count')")
+			if got := strings.Join(slices.Concat(rows...), " "); err != nil || got != want {
+				t.Errorf("the %s connection has %q (%v), want %q", kind, got, err, want)
+			}
+			postgres.Close(conn)
+		}
+	}
+	check(f.DB.URL(), "30 10 3")
+	f.DB.Exec(t, "ALTER DATABASE "+f.DB.Name+" SET tcp_keepalives_idle = 600")
+	check(f.DB.URL(), "600 10 3")
+	check(f.DB.URL()+"&TCP_keepalives_interval=20&options=-c%20tcp_keepalives_count%3D5", "600 20 5")
 }
 
 // A walsender may decode a transaction for longer than the database's transaction_timeout. A lock on a
