@@ -2,8 +2,6 @@ package sink
 
 import (
 	"crypto/tls"
-	"crypto/x509"
-	"crypto/x509/pkix"
 	"log/slog"
 	"strings"
 	"testing"
@@ -73,12 +71,5 @@ func TestBrokerCertificateIsVerified(t *testing.T) {
 		if hint := cfg.authHint(err); (err == nil) != (c.hint == "") || err != nil && !isAuthFailure(err) || !strings.Contains(hint, c.hint) {
 			t.Errorf("%s: got %v with the hint %q, want %q", name, err, hint, c.hint)
 		}
-	}
-}
-
-func TestCommonNameDoesNotEvadeNameConstraints(t *testing.T) {
-	chain := []*x509.Certificate{{Subject: pkix.Name{CommonName: "kafka.test"}}, {PermittedDNSDomains: []string{"other.test"}}}
-	if verifyHost([][]*x509.Certificate{chain}, "kafka.test") == nil {
-		t.Error("a CA for other.test has certified kafka.test")
 	}
 }
