@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"slices"
@@ -20,7 +19,7 @@ func ConnectError(cfg *pgx.ConnConfig, err error) error {
 	}
 	var pg *pgconn.PgError
 	if !errors.As(err, &pg) {
-		if untrusted := certificateError(err); untrusted != nil {
+		if untrusted, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 			return &FatalError{
 				Reason: "the certificate of PostgreSQL at " + hosts(cfg) + " cannot be trusted",
 				Remedy: "set sslrootcert in DATABASE_URL (or PGSSLROOTCERT) to the CA certificate, and use a host name that the server certificate lists",
@@ -114,21 +113,6 @@ func causes(err error) string {
 	}
 	collect(err)
 	return strings.Join(all, "; ")
-}
-
-// certificateError returns the certificate verification failure in err, or nil. With
-// sslmode=verify-ca, pgx does the verification itself and returns a bare x509 error.
-func certificateError(err error) error {
-	if e, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return e
-	}
-	if e, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
-		return e
-	}
-	if e, ok := errors.AsType[x509.CertificateInvalidError](err); ok {
-		return e
-	}
-	return nil
 }
 
 // NoReplicationError explains an insufficient_privilege error from logical replication. Usually the

@@ -2,10 +2,8 @@ package postgres
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"net"
-	"slices"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -40,29 +38,6 @@ func ReloadCredentials(db *pgx.ConnConfig, path string) {
 	if path != "" {
 		db.AfterNetConnect = refreshCredentials(db, func() (string, error) { return plain.ReadSecret(path) })
 	}
-}
-
-// reloadRootCAs rereads the sslrootcert of the URL into cfg, which must be a copy. If reading fails,
-// the certificates from startup are used. The client certificate is read during each handshake.
-func reloadRootCAs(cfg *pgconn.Config, text string) {
-	stale := verifiers(cfg)
-	if len(stale) == 0 {
-		return
-	}
-	now, err := ParseURL(text)
-	if err != nil {
-		return
-	}
-	if fresh := verifiers(&now.Config); len(fresh) > 0 {
-		for _, c := range stale { // with sslmode=verify-ca, the callback refers to the certificates
-			c.RootCAs, c.VerifyPeerCertificate = fresh[0].RootCAs, fresh[0].VerifyPeerCertificate
-		}
-	}
-}
-
-// verifiers returns the TLS configurations of those hosts that have root certificates.
-func verifiers(cfg *pgconn.Config) []*tls.Config {
-	return slices.DeleteFunc(tlsConfigs(cfg), func(c *tls.Config) bool { return c.RootCAs == nil })
 }
 
 // authenticationError is the cause of a FatalError that new credentials or certificates can fix.

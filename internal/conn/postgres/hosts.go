@@ -26,6 +26,16 @@ func addresses(cfg *pgconn.Config) []string {
 	return all
 }
 
+// attempts returns the hosts in the order in which pgx tries them. With sslmode=prefer or allow, each is listed with and without TLS.
+func attempts(cfg *pgconn.Config) []*pgconn.FallbackConfig {
+	return append([]*pgconn.FallbackConfig{{Host: cfg.Host, Port: cfg.Port, TLSConfig: cfg.TLSConfig}}, cfg.Fallbacks...)
+}
+
+func isSocket(a *pgconn.FallbackConfig) bool {
+	network, _ := pgconn.NetworkAddress(a.Host, a.Port)
+	return network == "unix"
+}
+
 func address(host string, port uint16) string { return net.JoinHostPort(host, strconv.Itoa(int(port))) }
 
 func hosts(cfg *pgx.ConnConfig) string { return strings.Join(addresses(&cfg.Config), ", ") }
@@ -64,9 +74,8 @@ type Server struct {
 func Servers(cfg *pgx.ConnConfig) (all []Server) {
 	for _, addr := range addresses(&cfg.Config) {
 		one := cfg.Copy()
-		attempts := append([]*pgconn.FallbackConfig{{Host: one.Host, Port: one.Port, TLSConfig: one.TLSConfig}}, one.Fallbacks...)
-		attempts = slices.DeleteFunc(attempts, func(f *pgconn.FallbackConfig) bool { return address(f.Host, f.Port) != addr })
-		one.Host, one.Port, one.TLSConfig, one.Fallbacks = attempts[0].Host, attempts[0].Port, attempts[0].TLSConfig, attempts[1:]
+		own := slices.DeleteFunc(attempts(&one.Config), func(f *pgconn.FallbackConfig) bool { return address(f.Host, f.Port) != addr })
+		one.Host, one.Port, one.TLSConfig, one.Fallbacks = own[0].Host, own[0].Port, own[0].TLSConfig, own[1:]
 		one.ValidateConnect = nil
 		all = append(all, Server{addr, one})
 	}

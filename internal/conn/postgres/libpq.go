@@ -17,7 +17,13 @@ var variables = []struct{ name, override string }{
 
 // CheckVariables reports an invalid libpq environment variable. pgx uses them for parameters that
 // DATABASE_URL omits. The error never includes the value, which could be a secret.
-func CheckVariables() error { return checkVariables("") }
+func CheckVariables() error {
+	if err := checkVariables(""); err != nil {
+		return err
+	}
+	_, err := ParseURL("") // for the variables that pgx does not know
+	return err
+}
 
 // checkVariables checks the variables for a connection to host. The host matters because TLS
 // variables are ignored for Unix sockets.

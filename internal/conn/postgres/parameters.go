@@ -2,18 +2,22 @@ package postgres
 
 import (
 	"cmp"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
+// Each parameter of libpq and JDBC is honoured, ignored or refused; see also unsupported. Any other is a setting for the server.
+
 // ignoredParameters configure other drivers and their pools. PostgreSQL would reject them as
-// unknown settings. The relay takes the schema from OUTBOX_TABLE.
+// unknown settings. None of them may ask for security. The relay takes the schema from OUTBOX_TABLE.
 var ignoredParameters = []string{
 	"schema", "connection_limit", "pool_timeout", "socket_timeout", "pgbouncer", "statement_cache_size", // Prisma
 	"pool", "checkout_timeout", "idle_timeout", "reaping_frequency", "prepared_statements", "advisory_locks", "encoding", // Rails
@@ -21,11 +25,36 @@ var ignoredParameters = []string{
 	"serverVersion", "charset", // Symfony
 	"pool_max_conns", "pool_min_conns", "pool_min_idle_conns", "pool_max_conn_lifetime", "pool_max_conn_lifetime_jitter", // pgx
 	"pool_max_conn_idle_time", "pool_health_check_period", "pool_ping_timeout",
-	"currentSchema", "ApplicationName", "prepareThreshold", "preparedStatementCacheQueries", "reWriteBatchedInserts", "stringtype", // JDBC
-	"socketTimeout", "loginTimeout", "tcpKeepAlive", "loadBalanceHosts", "hostRecheckSeconds",
-	"keepalives", "keepalives_idle", "keepalives_interval", "keepalives_count", "fallback_application_name", // libpq; the relay sets these itself
-	"gsslib", "gssdelegation", "sslcompression", "load_balance_hosts", // libpq; the relay needs none of them
+
+	// libpq: the relay sets these itself, or needs none of them.
+	"keepalives", "keepalives_idle", "keepalives_interval", "keepalives_count", "fallback_application_name", "replication",
+	"gsslib", "gssdelegation", "sslcompression", "sslkeylogfile", "load_balance_hosts",
+
+	// JDBC: statements, results and metadata.
+	"adaptiveFetch", "adaptiveFetchMaximum", "adaptiveFetchMinimum", "allowEncodingChanges", "autosave", "binaryTransfer", "binaryTransferDisable",
+	"binaryTransferEnable", "cleanupSavepoints", "convertBooleanToNumeric", "currentSchema", "databaseMetadataCacheFields", "databaseMetadataCacheFieldsMiB",
+	"defaultRowFetchSize", "disableColumnSanitiser", "escapeSyntaxCallMode", "flushCacheOnDdl", "hideUnprivilegedObjects", "maxResultBuffer", "preferQueryMode",
+	"preparedStatementCacheQueries", "preparedStatementCacheSizeMiB", "prepareThreshold", "quoteReturningIdentifiers", "readOnlyMode", "reWriteBatchedInserts",
+	"reWriteBatchedInsertsSize", "stringtype", "unknownLength", "xmlFactoryFactory",
+	// JDBC: sockets, timeouts and startup.
+	"ApplicationName", "assumeMinServerVersion", "cancelSignalTimeout", "groupStartupParameters", "gssResponseTimeout", "hostRecheckSeconds", "loadBalanceHosts",
+	"loginTimeout", "maxSendBufferSize", "protocolVersion", "queryTimeout", "receiveBufferSize", "sendBufferSize", "socketTimeout", "sslResponseTimeout",
+	"tcpKeepAlive", "tcpNoDelay",
+	// JDBC: logging and the Java runtime.
+	"classLoaderStrategy", "connectExecutor", "connectExecutorArg", "loggerFile", "loggerLevel", "logServerErrorDetail", "logUnclosedConnections",
+	"pemKeyAlgorithm", "socketFactoryArg", "sslfactoryarg",
+	// JDBC: how to authenticate if the server asks for GSSAPI or SSPI, in which case the relay cannot connect.
+	"gssUseDefaultCreds", "jaasApplicationName", "jaasLogin", "kerberosServerName", "sspiServiceClass", "useSpnego",
 }
+
+// libpqSpellings maps JDBC's parameters to those of libpq that take the same values.
+var libpqSpellings = map[string]string{
+	"channelBinding": "channel_binding", "connectTimeout": "connect_timeout", "gssEncMode": "gssencmode", "requireAuth": "require_auth",
+	"sslNegotiation": "sslnegotiation", "PGHOST": "host", "PGPORT": "port", "PGDBNAME": "dbname",
+}
+
+// tlsVersions maps the values of libpq's ssl_min_protocol_version, in lower case, to those of crypto/tls.
+var tlsVersions = map[string]uint16{"": 0, "tlsv1": tls.VersionTLS10, "tlsv1.1": tls.VersionTLS11, "tlsv1.2": tls.VersionTLS12, "tlsv1.3": tls.VersionTLS13}
 
 // sslModes maps other drivers' ssl values to libpq's sslmode.
 var sslModes = map[string]string{"true": "require", "1": "require", "no-verify": "require", "false": "disable", "0": "disable"}
@@ -42,7 +71,7 @@ var serverTypes = map[string]string{
 // libpqParameters converts a URL query to libpq name=value pairs, dropping ignoredParameters.
 func libpqParameters(text string, jdbc bool) ([]string, error) {
 	var pairs []string
-	var ssl, sslmode string
+	var ssl, sslmode, factory string
 	for pair := range strings.SplitSeq(text, "&") {
 		name, value, _ := strings.Cut(pair, "=")
 		if pair == "" || slices.Contains(ignoredParameters, name) {
@@ -55,21 +84,36 @@ func libpqParameters(text string, jdbc bool) ([]string, error) {
 		case "sslmode":
 			sslmode = strings.ToLower(value)
 			continue
+		case "sslfactory": // JDBC
+			factory = value
+			continue
 		case "options":
 			if jdbc { // its driver decodes a plus sign as a space
 				value = strings.ReplaceAll(value, "+", "%20")
 			}
-		case "connectTimeout": // JDBC
-			name = "connect_timeout"
 		case "targetServerType":
 			name, value = "target_session_attrs", serverTypes[value]
 			if value == "" {
 				return nil, errors.New("DATABASE_URL cannot be read: targetServerType has an invalid value: use primary")
 			}
 		}
-		pairs = append(pairs, name+"="+strings.ReplaceAll(value, "=", "%3D"))
+		pairs = append(pairs, cmp.Or(libpqSpellings[name], name)+"="+strings.ReplaceAll(value, "=", "%3D"))
 	}
-	if mode := libpqSSLMode(ssl, sslmode, jdbc); mode != "" {
+	mode := libpqSSLMode(ssl, sslmode, jdbc)
+	switch factory {
+	case "", "org.postgresql.ssl.LibPQFactory", "org.postgresql.ssl.jdbc4.LibPQFactory":
+	case "org.postgresql.ssl.DefaultJavaSSLFactory": // verifies the certificate in every mode
+		if slices.Contains([]string{"", "allow", "prefer", "require"}, mode) {
+			mode = "verify-full"
+		}
+	case "org.postgresql.ssl.NonValidatingFactory": // reduces ssl=true to encryption
+		if sslmode == "" && ssl == "true" {
+			mode = "require"
+		}
+	default:
+		return nil, errors.New("DATABASE_URL sets sslfactory, but " + noJava + "use sslmode=verify-full and sslrootcert")
+	}
+	if mode != "" {
 		pairs = append(pairs, "sslmode="+mode)
 	}
 	return pairs, nil
@@ -95,17 +139,49 @@ func libpqSSLMode(ssl, sslmode string, jdbc bool) string {
 // applyClientParameters takes the client's parameters out of the settings that pgx would send to
 // the server. They can come from a URL, from keywords or from a service file.
 func applyClientParameters(cfg *pgconn.Config) error {
-	if mode := cfg.RuntimeParams["gssencmode"]; mode != "" && mode != "disable" && mode != "prefer" {
-		return errors.New("DATABASE_URL sets gssencmode, but GSSAPI encryption is not supported: remove it, and use sslmode=verify-full")
+	maps.DeleteFunc(cfg.RuntimeParams, func(name, _ string) bool { return slices.Contains(ignoredParameters, name) })
+	if err := cmp.Or(refuseUnsupported(cfg), limitTLSVersions(cfg)); err != nil {
+		return err
 	}
-	hostaddr := cfg.RuntimeParams["hostaddr"]
-	maps.DeleteFunc(cfg.RuntimeParams, func(name, _ string) bool {
-		return name == "gssencmode" || name == "hostaddr" || slices.Contains(ignoredParameters, name)
-	})
-	if hostaddr == "" {
-		return nil
+	if hostaddr, _ := takeParameter(cfg, "hostaddr", ""); hostaddr != "" {
+		return pinAddresses(cfg, strings.Split(hostaddr, ","))
 	}
-	return pinAddresses(cfg, strings.Split(hostaddr, ","))
+	return nil
+}
+
+// takeParameter removes a parameter that pgx does not know from the server's settings. If it is absent, the
+// libpq variable applies, which may be "". source is DATABASE_URL or the variable's name, for an error message.
+func takeParameter(cfg *pgconn.Config, name, variable string) (value, source string) {
+	value, given := cfg.RuntimeParams[name]
+	if !given {
+		return os.Getenv(variable), variable
+	}
+	delete(cfg.RuntimeParams, name)
+	return value, "DATABASE_URL"
+}
+
+// limitTLSVersions implements libpq's ssl_min_protocol_version and ssl_max_protocol_version.
+func limitTLSVersions(cfg *pgconn.Config) error {
+	take := func(name, variable string) (uint16, error) {
+		value, source := takeParameter(cfg, name, variable)
+		version, ok := tlsVersions[strings.ToLower(value)]
+		if !ok {
+			return 0, fmt.Errorf("%s has an invalid value for %s: use TLSv1.2 or TLSv1.3", source, name)
+		}
+		return version, nil
+	}
+	lowest, minErr := take("ssl_min_protocol_version", "PGSSLMINPROTOCOLVERSION")
+	highest, maxErr := take("ssl_max_protocol_version", "PGSSLMAXPROTOCOLVERSION")
+	if err := cmp.Or(minErr, maxErr); err != nil {
+		return err
+	}
+	if highest != 0 && highest < cmp.Or(lowest, tls.VersionTLS12) {
+		return errors.New("ssl_max_protocol_version (or PGSSLMAXPROTOCOLVERSION) is below ssl_min_protocol_version, whose default is TLSv1.2: raise it")
+	}
+	for _, c := range tlsConfigs(cfg) {
+		c.MinVersion, c.MaxVersion = lowest, highest
+	}
+	return nil
 }
 
 // parameterError identifies the parameter that pgx rejects in a well-formed URL. The error omits

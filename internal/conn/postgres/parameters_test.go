@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -8,8 +9,12 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// sslModeOf returns the sslmode whose effect the configuration has, without a root certificate.
+// sslModeOf returns the sslmode in effect. It parses again, because verifyServers hides the mode in a callback.
 func sslModeOf(cfg *pgx.ConnConfig) string {
+	cfg, err := parseConfig(cfg.ConnString())
+	if err != nil {
+		return err.Error()
+	}
 	switch tls := cfg.TLSConfig; {
 	case tls == nil:
 		return "disable"
@@ -42,6 +47,14 @@ func TestReusedURLNeverWeakensTLS(t *testing.T) {
 		"postgres://h/shop?sslmode=require&ssl=false":           "require",
 		"postgres://h/shop?sslmode=disable&ssl=true":            "require",
 		"postgresql+asyncpg://h/shop?ssl=verify-ca":             "verify-ca",
+
+		"jdbc:postgresql://h/shop?sslfactory=org.postgresql.ssl.LibPQFactory&ssl=true":                    "verify-full",
+		"jdbc:postgresql://h/shop?sslfactory=org.postgresql.ssl.DefaultJavaSSLFactory":                    "verify-full",
+		"jdbc:postgresql://h/shop?sslfactory=org.postgresql.ssl.DefaultJavaSSLFactory&sslmode=require":    "verify-full",
+		"jdbc:postgresql://h/shop?sslfactory=org.postgresql.ssl.DefaultJavaSSLFactory&sslmode=verify-ca":  "verify-ca",
+		"jdbc:postgresql://h/shop?sslfactory=org.postgresql.ssl.DefaultJavaSSLFactory&sslmode=disable":    "disable",
+		"jdbc:postgresql://h/shop?sslfactory=org.postgresql.ssl.NonValidatingFactory&ssl=true":            "require",
+		"jdbc:postgresql://h/shop?sslfactory=org.postgresql.ssl.NonValidatingFactory&sslmode=verify-full": "verify-full",
 	} {
 		for range 2 { // the relay parses the normalised form again
 			cfg, err := ParseURL(url)
@@ -91,9 +104,94 @@ func TestRefusedParameters(t *testing.T) {
 		"host=a,b hostaddr=127.0.0.1":                            "hostaddr",
 		"host=a,a port=1,2 hostaddr=127.0.0.1,127.0.0.2":         "hostaddr",
 		"host=/run/pg hostaddr=127.0.0.1":                        "hostaddr",
+		"jdbc:postgresql://h/shop?gssEncMode=require":            "gssencmode",
+		"jdbc:postgresql://h/shop?sslfactory=SECRET":             "sslfactory",
+		"jdbc:postgresql://h/shop?socketFactory=SECRET":          "socketFactory",
+		"jdbc:postgresql://h/shop?readOnly=true":                 "readOnly",
+		"host=h sslmode=verify-full sslcrl=SECRET":               "sslcrl",
+		"host=h oauth_client_secret=SECRET":                      "oauth_client_secret",
+		"host=h ssl_max_protocol_version=TLSv1.1":                "ssl_max_protocol_version",
 	} {
 		if _, err := ParseURL(url); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "SECRET") {
 			t.Errorf("%s: %v, want an error about %s", url, err, want)
 		}
+	}
+}
+
+// The parameters of libpq 19 (PQconndefaults) and of pgjdbc in July 2026 (PGProperty).
+const (
+	libpqNames = `service user password passfile channel_binding connect_timeout dbname host hostaddr port client_encoding options application_name
+		fallback_application_name keepalives keepalives_idle keepalives_interval keepalives_count tcp_user_timeout sslmode sslnegotiation
+		sslcompression sslcert sslkey sslcertmode sslpassword sslrootcert sslcrl sslcrldir sslsni requirepeer require_auth min_protocol_version
+		max_protocol_version ssl_min_protocol_version ssl_max_protocol_version gssencmode krbsrvname gsslib gssdelegation replication
+		target_session_attrs load_balance_hosts scram_client_key scram_server_key oauth_issuer oauth_client_id oauth_client_secret oauth_scope
+		oauth_ca_file sslkeylogfile`
+	jdbcNames = `adaptiveFetch adaptiveFetchMaximum adaptiveFetchMinimum allowEncodingChanges ApplicationName assumeMinServerVersion
+		authenticationPluginClassName autosave binaryTransfer binaryTransferDisable binaryTransferEnable cancelSignalTimeout channelBinding
+		classLoaderStrategy cleanupSavepoints connectExecutor connectExecutorArg connectTimeout convertBooleanToNumeric currentSchema
+		databaseMetadataCacheFields databaseMetadataCacheFieldsMiB defaultRowFetchSize disableColumnSanitiser escapeSyntaxCallMode
+		flushCacheOnDdl groupStartupParameters gssEncMode gsslib gssResponseTimeout gssUseDefaultCreds hideUnprivilegedObjects
+		hostRecheckSeconds jaasApplicationName jaasLogin kerberosServerName loadBalanceHosts localSocketAddress loggerFile loggerLevel
+		loginTimeout logServerErrorDetail logUnclosedConnections maxResultBuffer maxSendBufferSize options password pemKeyAlgorithm PGDBNAME
+		PGHOST PGPORT preferQueryMode preparedStatementCacheQueries preparedStatementCacheSizeMiB prepareThreshold protocolVersion queryTimeout
+		quoteReturningIdentifiers readOnly readOnlyMode receiveBufferSize replication requireAuth reWriteBatchedInserts
+		reWriteBatchedInsertsSize scramMaxIterations sendBufferSize service socketFactory socketFactoryArg socketTimeout ssl sslcert sslfactory
+		sslfactoryarg sslhostnameverifier sslkey sslmode sslNegotiation sslpassword sslpasswordcallback sslResponseTimeout sslrootcert
+		sspiServiceClass stringtype targetServerType tcpKeepAlive tcpNoDelay unknownLength user useSpnego xmlFactoryFactory`
+)
+
+// No parameter of libpq or pgjdbc reaches a server that would reject it, and none that asks for security is dropped.
+func TestEveryParameterIsClassified(t *testing.T) {
+	settings := strings.Fields("application_name client_encoding options tcp_user_timeout")
+	security := strings.Fields(`channel_binding channelBinding require_auth requireAuth requirepeer sslcrl sslcrldir ssl_min_protocol_version gssencmode
+		gssEncMode scram_server_key scramMaxIterations sslfactory sslhostnameverifier socketFactory sslcertmode sslrootcert sslmode`)
+	for _, name := range strings.Fields(libpqNames + " " + jdbcNames) {
+		cfg, err := ParseURL("jdbc:postgresql://h,%2Frun/shop?sslmode=verify-full&" + name + "=SECRET")
+		switch {
+		case err != nil && strings.Contains(err.Error(), "SECRET"):
+			t.Errorf("%s: the error shows the value: %v", name, err)
+		case err == nil && slices.Contains(security, name):
+			t.Errorf("%s accepts any value", name)
+		case err == nil && len(cfg.RuntimeParams) > 0 != slices.Contains(settings, name):
+			t.Errorf("%s: the server gets %v", name, cfg.RuntimeParams)
+		}
+	}
+}
+
+func TestJDBCSpellingsAreHonoured(t *testing.T) {
+	cfg, err := ParseURL("jdbc:postgresql://h/shop?sslmode=require&channelBinding=require&sslNegotiation=direct&requireAuth=scram-sha-256" +
+		"&gssEncMode=allow&PGHOST=db&PGPORT=1&PGDBNAME=orders&readOnly=false&sslhostnameverifier=org.postgresql.ssl.PGjdbcHostnameVerifier&work_mem=1MB")
+	if err != nil {
+		t.Fatal(err)
+	}
+	got := fmt.Sprint([]string{cfg.ChannelBinding, cfg.SSLNegotiation, cfg.RequireAuth, hosts(cfg), cfg.Database}, cfg.RuntimeParams)
+	if want := "[require direct scram-sha-256 db:1 orders] map[work_mem:1MB]"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+// A variable that asks for an unsupported check is refused, unless libpq would not make that check either.
+func TestSecurityVariablesAreNotIgnored(t *testing.T) {
+	for _, c := range []struct{ name, value, refused, accepted string }{
+		{"PGSSLCRL", "/root.crl", "host=h sslmode=verify-full", "host=h sslmode=disable"},
+		{"PGSSLCRLDIR", "/crls", "host=h sslmode=verify-ca", "host=h sslmode=verify-ca sslcrldir=''"},
+		{"PGREQUIREPEER", "postgres", "host=h,/run/pg", "host=h"},
+		{"PGGSSENCMODE", "require", "host=h", "host=h gssencmode=disable"},
+		{"PGREQUIRESSL", "1", "host=h sslmode=prefer", "host=h,/run/pg sslmode=require"},
+		{"PGSSLMINPROTOCOLVERSION", "1.3", "host=h", "host=h ssl_min_protocol_version=TLSv1.3"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Setenv(c.name, c.value)
+			if _, err := ParseURL(c.refused); err == nil || !strings.HasPrefix(err.Error(), c.name+" ") {
+				t.Errorf("%s: %v", c.refused, err)
+			}
+			if _, err := ParseURL(c.accepted); err != nil {
+				t.Errorf("%s: %v", c.accepted, err)
+			}
+		})
+	}
+	t.Setenv("PGGSSENCMODE", "require")
+	if CheckVariables() == nil {
+		t.Error("PGGSSENCMODE is accepted without DATABASE_URL")
 	}
 }

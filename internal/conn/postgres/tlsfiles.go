@@ -100,10 +100,10 @@ func (f tlsFiles) parseHidden(text string) (*pgx.ConnConfig, error) {
 // because sslmode has several sources.
 func isModeRequire(cfg *pgconn.Config) bool {
 	unverified := false
-	for _, h := range append([]*pgconn.FallbackConfig{{Host: cfg.Host, TLSConfig: cfg.TLSConfig}}, cfg.Fallbacks...) {
+	for _, h := range attempts(cfg) {
 		if h.TLSConfig != nil {
 			unverified = h.TLSConfig.InsecureSkipVerify && h.TLSConfig.VerifyPeerCertificate == nil
-		} else if network, _ := pgconn.NetworkAddress(h.Host, h.Port); network != "unix" {
+		} else if !isSocket(h) {
 			return false
 		}
 	}
@@ -122,7 +122,7 @@ func (f tlsFiles) install(cfg *pgconn.Config) error {
 			return err
 		}
 		for _, c := range configs {
-			c.RootCAs = roots // pgx's callback for verify-ca reads this field too
+			c.RootCAs = roots
 		}
 	}
 	if f.cert.path == "" && f.key.path == "" || cfg.SSLCertMode == "disable" {

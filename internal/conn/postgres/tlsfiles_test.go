@@ -2,7 +2,7 @@ package postgres
 
 import (
 	"crypto/tls"
-	"encoding/pem"
+	"crypto/x509"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -32,13 +32,12 @@ func TestTLSFilesAsPeopleSaveThem(t *testing.T) {
 	authority, valid := harness.NewAuthority(t, "tests"), time.Now().Add(time.Hour)
 	client, stranger := authority.Issue(t, "relay", valid), harness.NewAuthority(t, "other").Issue(t, "h", valid)
 	root, cert, key := withMark(t, authority.File), withMark(t, client.CertFile), withMark(t, client.KeyFile)
-	chainOf := func(c harness.Certificate) [][]byte {
-		content, err := os.ReadFile(c.CertFile)
+	presenting := func(c harness.Certificate) tls.ConnectionState {
+		pair, err := tls.LoadX509KeyPair(c.CertFile, c.KeyFile)
 		if err != nil {
 			t.Fatal(err)
 		}
-		leaf, _ := pem.Decode(content)
-		return [][]byte{leaf.Bytes}
+		return tls.ConnectionState{PeerCertificates: []*x509.Certificate{pair.Leaf}}
 	}
 	request := &tls.CertificateRequestInfo{Version: tls.VersionTLS13, SignatureSchemes: []tls.SignatureScheme{tls.ECDSAWithP256AndSHA256}}
 	check := func(text, want string) {
@@ -52,7 +51,7 @@ func TestTLSFilesAsPeopleSaveThem(t *testing.T) {
 			if got := sslModeOf(cfg); got != want || len(cfg.RuntimeParams) > 0 || c.RootCAs == nil || cfg.Password != "a?b" {
 				t.Fatalf("%s: sslmode is %s, want %s; settings: %v", text, got, want, cfg.RuntimeParams)
 			}
-			if verify := c.VerifyPeerCertificate; want == "verify-ca" && (verify(chainOf(client), nil) != nil || verify(chainOf(stranger), nil) == nil) {
+			if verify := c.VerifyConnection; want == "verify-ca" && (verify(presenting(client)) != nil || verify(presenting(stranger)) == nil) {
 				t.Errorf("%s: the CA is not the one in sslrootcert", text)
 			}
 			if pair, err := c.GetClientCertificate(request); err != nil || pair.Leaf.Subject.CommonName != "relay" {

@@ -49,17 +49,18 @@ var (
 // the libpq environment variables apply. The result's ConnString is normalised.
 func ParseURL(text string) (*pgx.ConnConfig, error) {
 	cfg, err := parseConnString(plain.Value(text))
-	if err == nil {
-		err = cmp.Or(applyClientParameters(&cfg.Config), configureIAM(&cfg.Config))
-	}
 	if err != nil {
+		return nil, err
+	}
+	verifyServers(&cfg.Config)
+	if err := cmp.Or(applyClientParameters(&cfg.Config), refuseMisplacedPassword(&cfg.Config), configureIAM(&cfg.Config)); err != nil {
 		return nil, err
 	}
 	preferPrimary(&cfg.Config)
 	return cfg, nil
 }
 
-// ConnectURL opens a connection with none of the relay's session settings but search_path.
+// ConnectURL opens a connection with none of the relay's session settings but search_path and TCP keepalive.
 func ConnectURL(ctx context.Context, text string) (*pgx.Conn, error) {
 	cfg, err := ParseURL(text)
 	if err != nil {

@@ -37,6 +37,8 @@ func TestURLs(t *testing.T) {
 		{"jdbc:postgresql://h:1/shop?user=u&password=pw==&options=-c+search_path=a%20-c%20b=1", "u pw== h:1 shop options=-c search_path=a -c b=1"},
 		{"host=h port=1 user=u password=a;b dbname=shop keepalives=1 pool_max_conns=10 gssencmode=prefer", "u a;b h:1 shop"},
 		{"host=h port=1 user=u password='a;port=\\';host=b' dbname=shop", "u a;port=';host=b h:1 shop"},
+		{"postgres://u:a%3Bpassword=b@h:1/passwords?options=-c%20app.password%3Dx", "u a;password=b h:1 passwords options=-c app.password=x"},
+		{"postgres://h:1/shop?user=IAM:u@cloud&password=a;pwd=b&app.dsn=a;password=b", "IAM:u@cloud a;pwd=b h:1 shop app.dsn=a;password=b"},
 
 		{"postgres://u:THIS@THAT@h:1/shop", "u THIS@THAT h:1 shop"},
 		{"postgres://u:1/THAT@h:1/shop", "u 1/THAT h:1 shop"},
@@ -85,6 +87,38 @@ func TestInvalidURLs(t *testing.T) {
 		_, err := ParseURL(url)
 		if err == nil || !strings.HasPrefix(err.Error(), "DATABASE_URL cannot be read: ") || !strings.Contains(err.Error(), want) ||
 			strings.Contains(err.Error(), "THIS") || strings.Contains(err.Error(), "THAT") {
+			t.Errorf("%s: %v", url, err)
+		}
+	}
+}
+
+// A value that has swallowed the password would be printed, by the relay or in the server's error.
+func TestMisplacedPasswordIsNotShown(t *testing.T) {
+	for _, url := range []string{
+		"jdbc:postgresql://h:1/shop?user=u;password=SECRET",
+		"jdbc:postgresql://h:1/shop;user=u;password=SECRET",
+		"jdbc:postgresql://h;user=u;Password=SECRET",
+		"jdbc:postgresql://h/shop&user=u&password=SECRET",
+		"jdbc:postgresql://h/shop?user=u?password=SECRET",
+		"jdbc:postgresql://h/shop?user=u,pwd=SECRET",
+		"jdbc:postgresql://h/shop?user=upassword=SECRET",
+		"jdbc:postgresql://h/shop?user=u%26password%3DSECRET",
+		"jdbc:postgresql://h/shop?user=u&amp;password=SECRET",
+		"jdbc:postgresql://h/shop?user=u password=SECRET",
+		"jdbc:postgresql://h:1?user=u&password=a@SECRET",
+		"jdbc:postgresql://h:1/shop;password=a@SECRET/b",
+		"postgres://u;password=SECRET@h/shop",
+		"postgres://h/shop?work_mem=1MB;password=SECRET",
+		"postgres://h/shop?options=-cwork_mem=1MB;sslpassword=SECRET",
+		"postgres://h/shop?sslrootcert=/ca;password=SECRET",
+		"host=h,password=SECRET",
+		"host=h user=u&password=SECRET",
+		"host=h user= password=SECRET",
+		"host=h work_mem= password=SECRET",
+		"host=h dbname=postgres://u:SECRET@h/shop",
+		"host=u:SECRET@h",
+	} {
+		if _, err := ParseURL(url); err == nil || !strings.HasPrefix(err.Error(), "DATABASE_URL cannot be read: ") || strings.Contains(err.Error(), "SECRET") {
 			t.Errorf("%s: %v", url, err)
 		}
 	}

@@ -48,6 +48,8 @@ func TestConnectsAsLibpqDoes(t *testing.T) {
 		"several hosts": {map[string]string{
 			"DATABASE_URL": "postgres://relay:" + url.PathEscape(password) + "@127.0.0.1:1," + base.Host + "/{db}?" + verify + "&target_session_attrs=read-write",
 		}, true},
+		"JDBC": {map[string]string{"SSL_CERT_FILE": authority.File, "DATABASE_URL": "jdbc:postgresql://" + base.Host + "/{db}?user=relay&password=" +
+			url.PathEscape(password) + "&sslmode=verify-ca&channelBinding=require&assumeMinServerVersion=9.4"}, true},
 		"unix socket": {map[string]string{"DATABASE_URL": strings.Replace(server.SocketURL("postgres"), "/postgres?", "/{db}?", 1)}, false},
 		"variables": {map[string]string{"PGHOST": host, "PGPORT": port, "PGUSER": "relay", "PGPASSWORD": password, "PGDATABASE": "{db}",
 			"PGSSLMODE": "verify-full", "PGSSLROOTCERT": authority.File, "PGTZ": "Asia/Tokyo", "PGAPPNAME": "other"}, true},
@@ -92,10 +94,12 @@ func TestConnectsAsLibpqDoes(t *testing.T) {
 		"wrong authority":    {"sslmode=verify-full&sslrootcert=" + harness.NewAuthority(t, "a stranger").File, "unknown authority"},
 		"verified by itself": {"sslmode=verify-ca&sslrootcert=" + harness.NewAuthority(t, "a stranger").File, "unknown authority"},
 		"wrong name":         {verify + "&host=localhost", "localhost"},
+		"no CA file":         {"sslmode=verify-ca&host=localhost", "localhost"},
 	} {
 		t.Run(strings.ReplaceAll(name, " ", "-"), func(t *testing.T) {
 			f := fixture.New(t, fixture.On(server))
 			f.Setenv("DATABASE_URL", "postgres://relay:secret@"+base.Host+"/"+f.DB.Name+"?"+c.parameters)
+			f.Setenv("SSL_CERT_FILE", authority.File) // the system's CAs
 			r := f.Binary(t)
 			if code := r.Code(t); code != 1 {
 				t.Errorf("exit code %d, want 1", code)
