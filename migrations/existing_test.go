@@ -42,7 +42,7 @@ func TestAllProblemsAreReportedTogether(t *testing.T) {
 		"numeric ids": {
 			sql: existingTable + `alter table outbox alter id drop identity; alter table outbox alter id type numeric`,
 			want: []string{
-				`ADD COLUMN "row_id" bigint GENERATED ALWAYS AS IDENTITY UNIQUE and set OUTBOX_COLUMN_ID=row_id: existing rows are numbered in physical order`,
+				`ADD COLUMN "row_id" bigint GENERATED ALWAYS AS IDENTITY UNIQUE;`, "set OUTBOX_COLUMN_ID=row_id", "in physical order",
 			},
 		},
 		"renamed published_at": {
@@ -260,7 +260,7 @@ func TestRowLevelSecurity(t *testing.T) {
 		exec(t, owner, c.sql)
 		box := table.Outbox{Database: relay.Config(), Table: o.Table, Columns: o.Columns, AfterPublish: checkpoint.Mark}
 		_, err := box.Inspect(t.Context(), relay)
-		if n := strings.Count(fmt.Sprint(err), "BYPASSRLS, or CREATE POLICY walrelay ON"); n != c.hidden {
+		if n := strings.Count(fmt.Sprint(err), "CREATE POLICY walrelay ON"); n != c.hidden {
 			t.Errorf("after %s: %d tables are reported, want %d: %v", c.sql, n, c.hidden, err)
 		}
 	}

@@ -326,19 +326,21 @@ func checkPublication(ctx context.Context, conn *pgx.Conn, o Options, m Migratio
 				return true, nil, err // see planPublicationRepair
 			}
 		}
-		return false, nil, fmt.Errorf("publication %s exists and does not include %s: alter publication %s add table %s; or choose another REPLICATION_PUBLICATION",
-			name, o.Table, name, o.Table.SQL())
+		return false, nil, fmt.Errorf("publication %s exists and does not include %s:%sor choose another REPLICATION_PUBLICATION",
+			name, o.Table, postgres.ShowSQL("alter publication %s add table %s", name, o.Table.SQL()))
 	case !inserts:
-		return false, nil, fmt.Errorf("publication %s does not publish inserts: alter publication %s set (publish = 'insert')", name, name)
+		return false, nil, fmt.Errorf("publication %s does not publish inserts:%s",
+			name, postgres.ShowSQL("alter publication %s set (publish = 'insert')", name))
 	}
 	var notes []string
 	if more {
-		notes = append(notes, fmt.Sprintf("publishes more than inserts, which slows down decoding; "+
-			"if no other consumer reads it, not even from a standby: alter publication %s set (publish = 'insert')", name))
+		notes = append(notes, "publishes more than inserts, which slows down decoding; "+
+			"if no other consumer reads it, not even from a standby:"+postgres.ShowSQL("alter publication %s set (publish = 'insert')", name))
 	}
 	if !viaRoot {
 		notes = append(notes,
-			fmt.Sprintf("does not publish through the root, so the table must not be partitioned: alter publication %s set (publish_via_partition_root = true)", name))
+			"does not publish through the root, so the table must not be partitioned:"+
+				postgres.ShowSQL("alter publication %s set (publish_via_partition_root = true)", name))
 	}
 	return true, notes, nil
 }
@@ -354,7 +356,7 @@ func checkTrigger(ctx context.Context, conn *pgx.Conn, o Options) (exists bool, 
 	case err != nil:
 		return false, nil, fmt.Errorf("look up the NOTIFY trigger: %w", err)
 	case state == "D" || state == "R":
-		notes = append(notes, fmt.Sprintf("is disabled and does not wake the relay: alter table %s enable trigger walrelay_notify", o.Table.SQL()))
+		notes = append(notes, "is disabled and does not wake the relay:"+postgres.ShowSQL("alter table %s enable trigger walrelay_notify", o.Table.SQL()))
 	}
 	return true, notes, nil
 }

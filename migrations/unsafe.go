@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
 )
 
@@ -84,8 +85,8 @@ func checkReplacement(ctx context.Context, conn *pgx.Conn, o Options, m Migratio
 		for _, r := range remaining {
 			signatures = append(signatures, r.Signature)
 		}
-		return fmt.Errorf("unsafe functions do not match the table and cannot be replaced: check the OUTBOX_COLUMN_* settings, or run: DROP FUNCTION %s",
-			strings.Join(signatures, ", "))
+		return fmt.Errorf("unsafe functions do not match the table and cannot be replaced: check the OUTBOX_COLUMN_* settings, or run:%s",
+			postgres.ShowSQL("DROP FUNCTION %s", strings.Join(signatures, ", ")))
 	}
 	if m.Name != appendName || o.Functions {
 		return nil

@@ -205,7 +205,7 @@ func lock(ctx context.Context, conn *pgx.Conn, schema string, wait time.Duration
 			return nil, fmt.Errorf("find who holds the migrations lock: %w", err)
 		}
 		if time.Now().After(until) {
-			return nil, fmt.Errorf("another migration is running: its lock is held by %s; wait for it, or terminate it with: select pg_terminate_backend(<pid>)", holder)
+			return nil, fmt.Errorf("another migration is running: its lock is held by %s; wait for it, or end it with pg_terminate_backend", holder)
 		}
 		select {
 		case <-ctx.Done():
@@ -250,7 +250,7 @@ func createHistory(ctx context.Context, conn *pgx.Conn, o Options) error {
 	case err != nil:
 		return fmt.Errorf("look up the migrations table: %w", err)
 	case !hasSchema:
-		return fmt.Errorf("schema %s does not exist: create schema %s", schema, quote(schema))
+		return fmt.Errorf("schema %s does not exist:%s", schema, postgres.ShowSQL("create schema %s", quote(schema)))
 	case hasTable:
 		return repairHistory(ctx, conn, schema) // CREATE TABLE IF NOT EXISTS would require the CREATE privilege
 	}

@@ -41,8 +41,8 @@ func (x *session) listen(ctx context.Context) error {
 	}
 	if !on && x.source.cfg.NotifyChannel == "" {
 		reason := fmt.Sprintf("table %s has no enabled walrelay_notify trigger", x.outbox.Table)
-		remedy := "run " + x.outbox.Command("migrate up --notify") + " (if the trigger is disabled: ALTER TABLE … ENABLE TRIGGER walrelay_notify), " +
-			"or set POLLING_NOTIFY_CHANNEL to use a trigger of your own"
+		remedy := "run " + x.outbox.Command("migrate up --notify") + ", or set POLLING_NOTIFY_CHANNEL to use a trigger of your own; " +
+			"if the trigger is disabled, run" + postgres.ShowSQL("ALTER TABLE %s ENABLE TRIGGER walrelay_notify", x.outbox.Table.SQL())
 		if x.source.cfg.Notify == On {
 			return &postgres.FatalError{Reason: "POLLING_NOTIFY=on: " + reason, Remedy: remedy}
 		}

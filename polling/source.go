@@ -163,7 +163,7 @@ func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (g
 	} else {
 		given, discard, err = s.Outbox.CheckDiscarded(ctx, p.Row, p.Err)
 	}
-	p.Remedy = discard.SQL
+	p.Remedy = discard.Remedy()
 	return given, err
 }
 

@@ -87,8 +87,8 @@ func (m *sources) Unknown(ctx context.Context, conn *pgx.Conn, v table.Info, ran
 			return true, false, nil
 		}
 		m.log.Warn("publishing starts from now: existing rows are skipped", "rows", rows, "age", age,
-			"remedy", "to publish them too: stop the relay, run "+m.outbox.Command("slot drop")+" and "+state.For(&m.outbox).ResetSQL()+
-				", then start walrelay with RELAY_EXISTING_ROWS=publish (that duplicates the events published meanwhile, "+
+			"remedy", "to publish them too: stop the relay, run "+m.outbox.Command("slot drop")+" and"+postgres.ShowSQL("%s", state.For(&m.outbox).ResetSQL())+
+				"then start walrelay with RELAY_EXISTING_ROWS=publish (that duplicates the events published meanwhile, "+
 				"and loses unpublished logical messages and events whose rows are deleted)")
 		return false, true, nil
 	}

@@ -30,7 +30,7 @@ func (m *sources) warnOfSlot(ctx context.Context, conn *pgx.Conn) error {
 		return err
 	}
 	m.warnedSlot = true
-	remedy := "if no relay will stream from it again: " + slot.DropSQL(name)
+	remedy := "if no relay will stream from it again:" + postgres.ShowSQL("%s", slot.DropSQL(name))
 	switch shows, err := state.For(&m.outbox).ReadShows(ctx, conn, table.Info{}); {
 	case err != nil:
 		remedy = slot.UnknownAdvice(err)

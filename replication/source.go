@@ -25,6 +25,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/walsender"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/engine/handover"
@@ -122,7 +123,7 @@ func New(o Options) (*Source, error) {
 func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (bool, error) {
 	discarded, discard, err := s.Outbox.CheckDiscarded(ctx, p.Row, p.Err)
 	streamed, hasStatement := p.Position.LSN != 0, discard != table.Discard{}
-	remedy := discard.SQL
+	remedy := discard.Remedy()
 	switch {
 	case !hasStatement && !streamed && !s.settles(): // a row of the initial snapshot
 		remedy = "delete its row, or set RELAY_KEEP_DEAD_LETTERS=true to dead-letter it"
@@ -133,10 +134,10 @@ func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (b
 		// Without a row to mark, the only way to skip the event is to advance the slot past its
 		// transaction. A row that remains must be deleted too, or gap recovery would publish it.
 		if discard.Deletes {
-			remedy += "; "
+			discard.SQL += "; "
 		}
-		remedy += fmt.Sprintf("SELECT pg_catalog.pg_replication_slot_advance('%s', pg_lsn '%s' + 1), which discards the rest of its transaction too",
-			s.Outbox.Names.Slot(), pglogrepl.LSN(p.Position.LSN))
+		remedy = postgres.ShowSQL("%sSELECT pg_catalog.pg_replication_slot_advance('%s', pg_lsn '%s' + 1)",
+			discard.SQL, s.Outbox.Names.Slot(), pglogrepl.LSN(p.Position.LSN)) + "which discards the rest of its transaction too"
 	}
 	p.Remedy = remedy
 	if discarded {

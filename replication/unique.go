@@ -22,7 +22,7 @@ func (x *settling) reportSharedIDs(ctx context.Context, rows []checkpoint.Pendin
 	if shared, ok := errors.AsType[*table.SharedIDError](err); ok {
 		x.source.reportedSharedID = time.Now()
 		x.log.Error("several pending rows have the same row id: the stream publishes them all, but a lost slot or a change to polling could lose them",
-			"reason", shared.Problem, "remedy", shared.Remedy())
+			"reason", shared.Problem, "remedy", shared.Remedy)
 		return nil
 	}
 	if postgres.IsRefused(x.sql, err) {

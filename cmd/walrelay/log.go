@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"io"
 	"log/slog"
@@ -14,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/internal/app/config"
+	"walrelay/internal/conn/postgres"
 )
 
 // levels are the values of LOG_LEVEL, least verbose first.
@@ -23,11 +23,22 @@ var levels = []slog.Level{slog.LevelError, slog.LevelWarn, slog.LevelInfo, slog.
 func newAdjustableLogger(cfg config.Log, w io.Writer) (*slog.Logger, *slog.LevelVar) {
 	level := new(slog.LevelVar)
 	level.Set(cfg.Level)
-	o := &slog.HandlerOptions{Level: level, ReplaceAttr: formatDuration}
+	o := &slog.HandlerOptions{Level: level, ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr { return inlineSQL(formatDuration(groups, a)) }}
 	if cfg.Format == "json" {
 		return slog.New(slog.NewJSONHandler(w, o)), level
 	}
 	return slog.New(slog.NewTextHandler(w, o)), level
+}
+
+// inlineSQL removes the line breaks around SQL, which a log would show as \n.
+func inlineSQL(a slog.Attr) slog.Attr {
+	if a.Value.Kind() == slog.KindString {
+		return slog.String(a.Key, postgres.InlineSQL(a.Value.String()))
+	}
+	if err, ok := a.Value.Any().(error); ok {
+		return slog.String(a.Key, postgres.InlineSQL(err.Error()))
+	}
+	return a
 }
 
 // adjustOnSignals raises verbosity on SIGUSR1 and lowers it on SIGUSR2 until stop is called.
@@ -78,12 +89,23 @@ func errorOutput(cmd *cobra.Command, environ []string, stderr io.Writer) io.Writ
 	return logWriter{log}
 }
 
-// logWriter logs each line written to it as an error.
+// logWriter logs each line written to it as an error. SQL stays in the entry that introduces it.
 type logWriter struct{ log *slog.Logger }
 
 func (l logWriter) Write(text []byte) (int, error) {
-	for line := range bytes.Lines(text) {
-		l.log.Error(strings.TrimSpace(string(line)))
+	var entries []string
+	afterSQL := false
+	for line := range strings.Lines(string(text)) {
+		isSQL := postgres.IsShownSQL(line)
+		if len(entries) > 0 && (isSQL || afterSQL && !strings.HasPrefix(line, " ")) { // an indented line is the next problem of a list
+			entries[len(entries)-1] += " " + strings.TrimSpace(line)
+		} else {
+			entries = append(entries, strings.TrimSpace(line))
+		}
+		afterSQL = isSQL
+	}
+	for _, entry := range entries {
+		l.log.Error(entry)
 	}
 	return len(text), nil
 }

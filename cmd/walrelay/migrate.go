@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"walrelay/checkpoint"
+	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/app/config"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/table"
@@ -316,7 +317,7 @@ func printSteps(w io.Writer, steps []migrations.Step, of outbox.Table) {
 		}
 		fmt.Fprintf(w, row, s.Name, state, s.Makes)
 		for _, note := range s.Notes {
-			fmt.Fprintf(w, "%-24s   note: %s\n", "", note)
+			fmt.Fprintf(w, "%-24s   note: %s\n", "", printer.Fold(w, note, 33, 33))
 		}
 	}
 }
@@ -339,7 +340,7 @@ func printServerNotes(ctx context.Context, w io.Writer, conn *pgx.Conn, o migrat
 	}
 	notes, err := migrations.ServerNotes(ctx, conn, o)
 	if len(notes) > 0 {
-		fmt.Fprintf(w, "\nthe server needs attention:\n  %s\n", strings.Join(notes, "\n  "))
+		fmt.Fprintln(w, printer.FoldList(w, "\nthe server needs attention:\n  "+strings.Join(notes, "\n  ")))
 	}
 	return err
 }

@@ -49,7 +49,11 @@ continues as before until you roll those out, and then marks the rows that it ha
 				return err
 			}
 			// Comments keep the environment file valid if 2>&1 adds them to it.
-			report := func(text string) { fmt.Fprintln(cmd.ErrOrStderr(), "# "+printer.Escape(withHints(cmd, text))) }
+			report := func(text string) {
+				for part := range postgres.SplitSQL(withHints(cmd, text)) {
+					fmt.Fprintln(cmd.ErrOrStderr(), "# "+printer.Escape(part))
+				}
+			}
 			plan, err := prepareForMark(cmd.Context(), cfg, retention, printOnly, report)
 			if err != nil {
 				return err

@@ -45,6 +45,19 @@ func TestSQLHasOneOwner(t *testing.T) {
 	}
 }
 
+// SQL that follows prose in one string has bypassed postgres.ShowSQL, so it has no line of its own and may lack its semicolon.
+func TestMessagesUseShowSQL(t *testing.T) {
+	inProse := regexp.MustCompile(`^".*([a-z]:|\brun|\bor) \(?((?i:alter (table|publication|role|system)|grant \w+ on) [^…]|` +
+		`(CREATE|DROP) [A-Z]+ [^a-z]|BEGIN; |UPDATE %|DELETE FROM |SELECT pg_)`)
+	for _, p := range listPackages(t) {
+		for position, text := range stringLiterals(t, p) {
+			if !strings.HasPrefix(p.ImportPath, "walrelay/test/") && inProse.MatchString(text) {
+				t.Errorf("%s: use postgres.ShowSQL in %s", position, text)
+			}
+		}
+	}
+}
+
 func stringLiterals(t *testing.T, p goPackage) map[token.Position]string {
 	t.Helper()
 	files, literals := token.NewFileSet(), make(map[token.Position]string)

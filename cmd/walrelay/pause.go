@@ -16,6 +16,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/app/config"
+	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/slot"
 	"walrelay/relay"
@@ -191,7 +192,7 @@ func resumeWarning(ctx context.Context, cfg config.Config) string {
 	if !refused {
 		return ""
 	}
-	return "warning: a relay with these settings exits instead of publishing: " + printer.Escape(refusal.Error()) + "\n"
+	return "warning: a relay with these settings exits instead of publishing: " + printer.Escape(postgres.InlineSQL(refusal.Error())) + "\n"
 }
 
 func (f *deadLetterFlags) resume(ctx context.Context, w io.Writer, b *deadletter.Admin, cfg config.Config, topics []string) error {

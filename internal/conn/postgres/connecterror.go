@@ -53,7 +53,7 @@ func ConnectError(cfg *pgx.ConnConfig, err error) error {
 	case "42501":
 		return &FatalError{
 			Reason: fmt.Sprintf("role %q may not connect to database %q", cfg.User, cfg.Database),
-			Remedy: fmt.Sprintf("GRANT CONNECT ON DATABASE %s TO %s", pgx.Identifier{cfg.Database}.Sanitize(), pgx.Identifier{cfg.User}.Sanitize()),
+			Remedy: ShowSQL("GRANT CONNECT ON DATABASE %s TO %s", pgx.Identifier{cfg.Database}.Sanitize(), pgx.Identifier{cfg.User}.Sanitize()),
 			Err:    pg,
 		}
 	case "42704": // unknown setting: the server predates PostgreSQL 14, or DATABASE_URL has a bad parameter
@@ -72,7 +72,7 @@ func notWritableError(cfg *pgx.ConnConfig, err error) error {
 	var remedy string
 	switch {
 	case errors.Is(err, errReadOnly), errors.Is(err, pgconn.ErrReadOnlyConnection):
-		remedy = ReadOnlyAdvice
+		remedy = ReadOnlyAdvice(cfg.User)
 	case errors.Is(err, pgconn.ErrStandbyConnection):
 		remedy = "point DATABASE_URL at the primary, or list all servers in it"
 	default:
@@ -125,19 +125,19 @@ func NoReplicationError(user string, err error) error {
 	return &ModeError{
 		Cause:  CauseNoReplication,
 		Reason: fmt.Sprintf("role %q may not use replication", user),
-		Remedy: "run as a superuser: ALTER ROLE " + role + " REPLICATION (RDS and Aurora: GRANT rds_replication TO " + role +
-			"; walrelay's migrate role command prints a complete role)",
+		Remedy: "run as a superuser:" + ShowSQL("ALTER ROLE %s REPLICATION", role) +
+			"(on RDS and Aurora, grant it rds_replication instead; walrelay's migrate role command prints a complete role)",
 		Err: err,
 	}
 }
 
 // Instructions for changing server settings. Most managed services do not allow ALTER SYSTEM, and
 // some use their own parameter names.
-const (
-	WALLevelAdvice = "run ALTER SYSTEM SET wal_level = logical and restart PostgreSQL " +
+var (
+	WALLevelAdvice = "run" + ShowSQL("ALTER SYSTEM SET wal_level = logical") + "and restart PostgreSQL " +
 		"(RDS and Aurora: rds.logical_replication = 1 in the parameter group; " +
 		"Cloud SQL: the flag cloudsql.logical_decoding = on; Azure: the server parameter wal_level)"
-	WALKeepSizeAdvice = "ALTER SYSTEM SET max_slot_wal_keep_size = '12GB'; SELECT pg_reload_conf() " +
+	WALKeepSizeAdvice = ShowSQL("ALTER SYSTEM SET max_slot_wal_keep_size = '12GB'; SELECT pg_reload_conf()") +
 		"(RDS and Aurora: in the parameter group; Cloud SQL: as a flag; CloudNativePG: in postgresql.parameters)"
 )
 

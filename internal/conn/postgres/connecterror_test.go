@@ -74,7 +74,7 @@ func TestConnectErrors(t *testing.T) {
 					t.Errorf("%q is missing in %q", want, err)
 				}
 			}
-			if strings.Contains(err.Error(), "\n") || strings.Contains(err.Error(), "secret") {
+			if strings.Contains(InlineSQL(err.Error()), "\n") || strings.Contains(err.Error(), "secret") {
 				t.Errorf("the error has several lines or contains the password: %q", err)
 			}
 			if _, fatal := errors.AsType[*FatalError](err); fatal != c.fatal {

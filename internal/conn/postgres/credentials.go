@@ -52,14 +52,14 @@ func IsAuthenticationFailure(err error) bool { return errors.As(err, new(authent
 
 func authenticationRemedy(db *pgx.ConnConfig) string {
 	if iamHook(db) != nil {
-		return "run GRANT rds_iam TO " + pgx.Identifier{db.User}.Sanitize() + ", allow rds-db:connect in the IAM policy, and use the RDS endpoint as the host"
+		return "allow rds-db:connect in the IAM policy, use the RDS endpoint as the host, and run" + ShowSQL("GRANT rds_iam TO %s", Ident(db.User))
 	}
 	return `check user and password in DATABASE_URL, and that pg_hba.conf has a line for this host (a "host replication" line is not needed)`
 }
 
 func replicationAuthenticationRemedy(db *pgx.ConnConfig) string {
 	if iamHook(db) != nil {
-		return "set rds.iam_auth_for_replication = 1 in the parameter group, and run GRANT rds_replication TO " + Ident(db.User)
+		return "set rds.iam_auth_for_replication = 1 in the parameter group, and run" + ShowSQL("GRANT rds_replication TO %s", Ident(db.User))
 	}
 	return "allow replication connections to this database in pg_hba.conf and in any pooler"
 }

@@ -53,8 +53,10 @@ func (s serverState) writeError() error {
 func IsReadOnly(conn *pgconn.PgConn) bool { return serverOf(conn).readOnly }
 
 // ReadOnlyAdvice is the fix for a primary whose sessions are read-only.
-const ReadOnlyAdvice = "point DATABASE_URL at the server that the application writes to; if it is this one, " +
-	"run ALTER ROLE … SET default_transaction_read_only = off for the relay's role"
+func ReadOnlyAdvice(user string) string {
+	return "point DATABASE_URL at the server that the application writes to; if it is this one, run" +
+		ShowSQL("ALTER ROLE %s SET default_transaction_read_only = off", Ident(user))
+}
 
 // follower keeps all open connections on one writable server. A former primary can stay up and keep
 // its connections, and a relay on it would be ready and idle while rows arrive elsewhere.

@@ -135,17 +135,18 @@ func (x *Start) pendingRowsError(n int) error {
 	if x.shared.HasState() && (x.keeper.settles() || x.info.HasPublishedAt) {
 		return ErrNeedsPolling
 	}
-	settle := "delete the rows that are already on Kafka" // with RELAY_AFTER_PUBLISH=keep the table may lack published_at
+	settle := "delete the rows that are already on Kafka, " // with RELAY_AFTER_PUBLISH=keep the table may lack published_at
 	if marks := x.info.MarkSQL(); marks != "" {
-		settle = fmt.Sprintf("mark the rows that are already on Kafka (UPDATE %s SET %s WHERE %s)", x.outbox.Table.SQL(), marks, x.outbox.PendingSQL(x.info))
+		settle = "mark the rows that are already on Kafka; if all of them are, run" +
+			postgres.ShowSQL("UPDATE %s SET %s WHERE %s", x.outbox.Table.SQL(), marks, x.outbox.PendingSQL(x.info))
 	}
-	remedy := settle + " and start walrelay again"
+	remedy := settle + "then start walrelay again"
 	switch migrate := "run " + x.outbox.Command("migrate up"); {
 	case x.shared.Temporary:
 	case x.keeper.settles():
 		remedy = migrate + ", which lets a relay publish them first unless it has RELAY_EXISTING_ROWS=skip; or " + remedy
 	default: // the next relay takes this for a first start, at which it skips existing rows by default
-		remedy = settle + ", " + migrate + " and start walrelay again with RELAY_EXISTING_ROWS=publish, which publishes the rest"
+		remedy = settle + "then " + migrate + " and start walrelay again with RELAY_EXISTING_ROWS=publish, which publishes the rest"
 	}
 	return &postgres.ModeError{
 		Cause: postgres.CauseExistingRows,

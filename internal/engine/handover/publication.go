@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/state"
@@ -155,7 +156,7 @@ func (k *Keeper) reportUnlogged(partitions []string) {
 	for _, name := range partitions {
 		if reported == nil || !slices.Contains(*reported, name) {
 			k.log.Error("a partition is unlogged: its rows are not streamed, and are lost if PostgreSQL crashes",
-				"relation", name, "remedy", "ALTER TABLE "+name+" SET LOGGED")
+				"relation", name, "remedy", postgres.ShowSQL("ALTER TABLE %s SET LOGGED", name))
 		}
 	}
 }

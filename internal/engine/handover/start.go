@@ -223,8 +223,8 @@ func (x *Start) writeState(ctx context.Context, s state.State) error {
 func (x *Start) slotGoneError() error {
 	remedy := "start walrelay again: it publishes the pending rows from the table and creates a new slot"
 	if !x.shared.HasState() {
-		remedy = fmt.Sprintf("rows committed since then are not in any stream; publish or mark the pending rows (%s), then start walrelay again: "+
-			"it creates a new slot", x.outbox.CountPendingSQL())
+		remedy = "rows committed since then are not in any stream; publish or mark the pending rows, which this counts:" +
+			postgres.ShowSQL("%s", x.outbox.CountPendingSQL()) + "then start walrelay again: it creates a new slot"
 	}
 	return &postgres.ModeError{Cause: postgres.CauseSlotGone, Reason: fmt.Sprintf("slot %q is gone: someone dropped it", x.outbox.Names.Slot()), Remedy: remedy}
 }

@@ -41,7 +41,7 @@ func (p *partitions) create(ctx context.Context, conn *pgx.Conn, l *layout) erro
 			return err
 		case postgres.IsPermissionDenied(err):
 			return &postgres.FatalError{Reason: fmt.Sprintf("role %q may not create partition %s", l.owner, day.Table),
-				Remedy: fmt.Sprintf("GRANT CREATE ON SCHEMA %s TO %s", postgres.Ident(p.outbox.Table.Schema), postgres.Ident(l.owner)), Err: err}
+				Remedy: postgres.ShowSQL("GRANT CREATE ON SCHEMA %s TO %s", postgres.Ident(p.outbox.Table.Schema), postgres.Ident(l.owner)), Err: err}
 		default:
 			return fmt.Errorf("create partition %s: %w", day.Table, err)
 		}

@@ -156,7 +156,7 @@ func (r *retention) expand(sql string, table outbox.Table) string {
 func (r *retention) deleteError(table outbox.Table, err error) error {
 	if postgres.IsPermissionDenied(err) {
 		return &postgres.FatalError{Reason: fmt.Sprintf("role %q lacks DELETE on table %s", r.outbox.Database.User, table),
-			Remedy: fmt.Sprintf("GRANT DELETE ON %s TO %s", table.SQL(), postgres.Ident(r.outbox.Database.User)), Err: err}
+			Remedy: postgres.ShowSQL("GRANT DELETE ON %s TO %s", table.SQL(), postgres.Ident(r.outbox.Database.User)), Err: err}
 	}
 	return fmt.Errorf("delete old rows of %s: %w", table, err)
 }

@@ -52,7 +52,7 @@ func (p *partitions) drop(ctx context.Context, conn *pgx.Conn, l *layout) error 
 			return nil // dropping any other partition needs the same lock on the parent table
 		case postgres.IsPermissionDenied(err):
 			return &postgres.FatalError{Reason: fmt.Sprintf("role %q may not drop partition %s", l.owner, day.table),
-				Remedy: fmt.Sprintf("ALTER TABLE %s OWNER TO %s", day.table.SQL(), postgres.Ident(l.owner)), Err: err}
+				Remedy: postgres.ShowSQL("ALTER TABLE %s OWNER TO %s", day.table.SQL(), postgres.Ident(l.owner)), Err: err}
 		case err != nil:
 			return fmt.Errorf("drop partition %s: %w", day.table, err)
 		case removed:

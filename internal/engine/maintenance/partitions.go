@@ -137,7 +137,7 @@ func (p *partitions) explainOwnerError(err error, l *layout) error {
 		return err
 	}
 	user := p.outbox.Database.User
-	remedy := fmt.Sprintf("GRANT %s TO %s", postgres.Ident(l.owner), postgres.Ident(user))
+	remedy := postgres.ShowSQL("GRANT %s TO %s", postgres.Ident(l.owner), postgres.Ident(user))
 	if l.superuser {
 		remedy = fmt.Sprintf("its owner is a superuser, so give the table and each partition to another role (ALTER TABLE %s OWNER TO …) "+
 			"that may CREATE in schema %s, and grant that one to %s",

@@ -79,7 +79,7 @@ func (d Store) UnpublishedSQL(ctx context.Context, conn *pgx.Conn, v table.Info)
 	case !permitted:
 		return "", &postgres.FatalError{
 			Reason: fmt.Sprintf("role %q lacks SELECT on the dead-letter table %s", d.outbox.Database.User, letters),
-			Remedy: fmt.Sprintf("GRANT SELECT ON %s TO %s", letters.SQL(), postgres.Ident(d.outbox.Database.User)),
+			Remedy: postgres.ShowSQL("GRANT SELECT ON %s TO %s", letters.SQL(), postgres.Ident(d.outbox.Database.User)),
 		}
 	}
 	var table Schema

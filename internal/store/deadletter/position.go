@@ -69,7 +69,7 @@ FROM (SELECT pg_get_serial_sequence($1, 'letter'), coalesce(max(letter), 0) FROM
 	case postgres.IsInvalidValue(err): // a constraint rejects the placeholder rows of consumeLetterNumbers
 		return &postgres.FatalError{
 			Reason: fmt.Sprintf("role %q cannot verify the sequence of %s", d.outbox.Database.User, d.outbox.Table.DeadLetters()),
-			Remedy: fmt.Sprintf("GRANT UPDATE ON SEQUENCE %s TO %s", sequence, postgres.Ident(d.outbox.Database.User)), Err: err,
+			Remedy: postgres.ShowSQL("GRANT UPDATE ON SEQUENCE %s TO %s", sequence, postgres.Ident(d.outbox.Database.User)), Err: err,
 		}
 	case err != nil:
 		return fmt.Errorf("advance the sequence of %s: %w", d.outbox.Table.DeadLetters(), err)

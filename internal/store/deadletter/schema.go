@@ -72,8 +72,8 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitte
 	case t.OID == 0:
 		return t, fmt.Sprintf("table %s does not exist: run %s", name, d.outbox.Command("migrate up")), nil
 	case !permitted:
-		return t, fmt.Sprintf("role %q lacks privileges on the dead-letter table: GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO %s",
-			d.outbox.Database.User, name.SQL(), pgx.Identifier{d.outbox.Database.User}.Sanitize()), nil
+		return t, fmt.Sprintf("role %q lacks privileges on the dead-letter table: ", d.outbox.Database.User) +
+			postgres.ShowSQL("GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO %s", name.SQL(), pgx.Identifier{d.outbox.Database.User}.Sanitize()), nil
 	case why != "":
 		return t, why, nil
 	}

@@ -141,7 +141,7 @@ func (m *Manager) slotError(ctx context.Context, sql *pgx.Conn, err error) error
 	case "42501":
 		return postgres.NoReplicationError(m.Outbox.Database.User, err)
 	case "57014":
-		return fmt.Errorf("slot %q could not be created within %v: it waits for %s: %w", m.Names.Slot(), createTimeout, blocker(ctx, sql), err)
+		return fmt.Errorf("slot %q could not be created within %v (%w): it waits for %s", m.Names.Slot(), createTimeout, err, blocker(ctx, sql))
 	}
 	return fmt.Errorf("create slot %q: %w", m.Names.Slot(), err)
 }

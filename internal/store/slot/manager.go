@@ -108,16 +108,15 @@ func (m *Manager) checkUsable(w Status, database string) error {
 
 // ReplaceAdvice tells the operator how to replace an unusable slot.
 func (m *Manager) ReplaceAdvice() string {
+	drop := "drop the slot:" + postgres.ShowSQL("%s", DropSQL(m.Names.Slot()))
 	if m.shows() == state.ShowsNothing {
-		return DropSQL(m.Names.Slot()) + " and publish the events that it held with " + m.Outbox.Command("slot recover")
+		return drop + "and publish the events that it held with " + m.Outbox.Command("slot recover")
 	}
 	if m.shows() == state.ShowsUnknown {
-		return DropSQL(m.Names.Slot()) + " and start walrelay again (" + m.SkipCost() + ")"
+		return drop + "and start walrelay again (" + m.SkipCost() + ")"
 	}
-	return fmt.Sprintf("SELECT pg_catalog.pg_drop_replication_slot('%s') and start walrelay again: "+
-		"it publishes the pending rows from the table and creates a new slot "+
-		"(without table walrelay_state: publish or mark them first, %s)",
-		m.Names.Slot(), m.Outbox.CountPendingSQL())
+	return drop + "and start walrelay again: it publishes the pending rows from the table and creates a new slot; " +
+		"without table walrelay_state, first publish or mark the rows that this counts:" + postgres.ShowSQL("%s", m.Outbox.CountPendingSQL())
 }
 
 // A slot is over its limit if less than 1/keepShare of max_slot_wal_keep_size remains, so that the

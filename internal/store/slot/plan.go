@@ -227,7 +227,7 @@ func (k *Planner) Create(ctx context.Context) (p Plan, err error) {
 		return p, err
 	}
 	if len(open) > 0 {
-		p.Consequences = append(p.Consequences, "Creation must wait for "+open[0].withAdvice()+".")
+		p.Consequences = append(p.Consequences, "Creation must wait for "+open[0].withAdvice())
 	}
 	p.Do = k.create
 	if k.Outbox.MessagePrefix != "" {

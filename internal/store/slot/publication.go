@@ -81,15 +81,15 @@ func (m *Manager) CheckPublication(ctx context.Context, conn *pgx.Conn, w Status
 	name := pgx.Identifier{m.Names.Publication()}.Sanitize()
 	missed := ""
 	if w.Slot {
-		missed = "; rows committed meanwhile are in the table but not in the stream"
+		missed = "rows committed meanwhile are in the table but not in the stream"
 	}
 	switch {
 	case w.TableOID != v.TableOID:
-		const restart = "; if walrelay has exited, start it again" // a relay that polls meanwhile streams again by itself
-		remedy := fmt.Sprintf("ALTER PUBLICATION %s SET TABLE %s (ADD TABLE if the publication has other tables to keep)%s%s",
-			name, m.Outbox.Table.SQL(), restart, missed)
+		const restart = "if walrelay has exited, start it again" // a relay that polls meanwhile streams again by itself
+		remedy := postgres.ShowSQL("ALTER PUBLICATION %s SET TABLE %s", name, m.Outbox.Table.SQL()) +
+			strings.TrimSuffix("(use ADD TABLE if the publication has other tables to keep); "+restart+"; "+missed, "; ")
 		if w.Member {
-			remedy = "none: the publication includes the new table" + restart
+			remedy = "none: the publication includes the new table; " + restart
 		}
 		return &postgres.ModeError{
 			Cause:  postgres.CausePublication,
@@ -97,10 +97,13 @@ func (m *Manager) CheckPublication(ctx context.Context, conn *pgx.Conn, w Status
 			Remedy: remedy,
 		}
 	case !w.Publication:
+		if w.Slot { // before PostgreSQL 18, decoding fails at any change from the time without a publication
+			missed += "; then run " + m.Outbox.Command("doctor") + ", which checks whether the slot can still be decoded"
+		}
 		return &postgres.ModeError{
 			Cause:  postgres.CausePublication,
 			Reason: fmt.Sprintf("publication %q does not exist", m.Names.Publication()),
-			Remedy: m.createPublicationSQL(v) + missed,
+			Remedy: postgres.ShowSQL("%s", m.createPublicationSQL(v)) + missed,
 		}
 	case len(w.otherOutboxes) > 0:
 		return &postgres.ModeError{
@@ -113,26 +116,27 @@ func (m *Manager) CheckPublication(ctx context.Context, conn *pgx.Conn, w Status
 		return &postgres.ModeError{
 			Cause:  postgres.CausePublication,
 			Reason: fmt.Sprintf("publication %q does not publish inserts", m.Names.Publication()),
-			Remedy: fmt.Sprintf("ALTER PUBLICATION %s SET (publish = 'insert')%s", name, missed),
+			Remedy: postgres.ShowSQL("ALTER PUBLICATION %s SET (publish = 'insert')", name) + missed,
 		}
-	case !w.Member && !w.ViaRoot:
+	case !w.Member && !w.ViaRoot && v.Kind == "p":
 		return &postgres.ModeError{
 			Cause:  postgres.CausePublication,
 			Reason: fmt.Sprintf("publication %q does not publish table %s", m.Names.Publication(), m.Outbox.Table),
-			Remedy: fmt.Sprintf("ALTER PUBLICATION %s ADD TABLE %s; for a partitioned table also ALTER PUBLICATION %s SET (publish_via_partition_root = true)%s",
-				name, m.Outbox.Table.SQL(), name, missed),
+			Remedy: postgres.ShowSQL("ALTER PUBLICATION %s SET (publish_via_partition_root = true)", name) + "and, unless it already lists the table, run" +
+				postgres.ShowSQL("ALTER PUBLICATION %s ADD TABLE %s", name, m.Outbox.Table.SQL()) + missed,
 		}
 	case !w.Member:
 		return &postgres.ModeError{
 			Cause:  postgres.CausePublication,
 			Reason: fmt.Sprintf("publication %q does not publish table %s", m.Names.Publication(), m.Outbox.Table),
-			Remedy: fmt.Sprintf("ALTER PUBLICATION %s ADD TABLE %s%s", name, m.Outbox.Table.SQL(), missed),
+			Remedy: postgres.ShowSQL("ALTER PUBLICATION %s ADD TABLE %s", name, m.Outbox.Table.SQL()) + missed,
 		}
 	case len(w.MissingColumns) > 0:
 		return &postgres.ModeError{
 			Cause:  postgres.CausePublication,
 			Reason: fmt.Sprintf("publication %q omits columns of table %s: %s", m.Names.Publication(), m.Outbox.Table, strings.Join(w.MissingColumns, ", ")),
-			Remedy: m.WholeTableSQL(w.RowFilter) + "; streaming a GENERATED column requires PostgreSQL 18 and publish_generated_columns = stored",
+			Remedy: postgres.ShowSQL("%s", m.WholeTableSQL(w.RowFilter)) +
+				"streaming a GENERATED column requires PostgreSQL 18 and publish_generated_columns = stored",
 		}
 	}
 	return m.checkAllTables(w, v)
@@ -153,8 +157,8 @@ func (m *Manager) checkAllTables(w Status, v table.Info) error {
 		Cause: postgres.CausePublication,
 		Reason: fmt.Sprintf("publication %q is FOR ALL TABLES and %s: from PostgreSQL 19, a temporary EXCEPT clause would lose events without a trace",
 			m.Names.Publication(), why),
-		Remedy: fmt.Sprintf("BEGIN; DROP PUBLICATION %s; %s; COMMIT (if other consumers read this publication, give them their own first)",
-			pgx.Identifier{m.Names.Publication()}.Sanitize(), m.createPublicationSQL(v)),
+		Remedy: "if other consumers read this publication, give them their own first; then run" +
+			postgres.ShowSQL("BEGIN; DROP PUBLICATION %s; %s; COMMIT", pgx.Identifier{m.Names.Publication()}.Sanitize(), m.createPublicationSQL(v)),
 	}
 }
 

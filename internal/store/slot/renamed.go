@@ -83,7 +83,7 @@ func (m *Manager) Interrupted(ctx context.Context, conn *pgx.Conn, w Status, r s
 
 func (m *Manager) otherSlotError(w Status, recorded string) error {
 	// In one statement, the slot is dropped only if the copy has succeeded.
-	change := fmt.Sprintf("to rename the slot, stop all relays and run %s FROM pg_catalog.pg_copy_logical_replication_slot(%s, %s)",
+	change := "to rename the slot, stop all relays and run" + postgres.ShowSQL("%s FROM pg_catalog.pg_copy_logical_replication_slot(%s, %s)",
 		DropSQL(recorded), postgres.Literal(recorded), postgres.Literal(m.Names.Slot()))
 	if w.Slot {
 		change = "to change to another slot of this table, keep a relay running with the old name until it has passed that slot's confirmed LSN"

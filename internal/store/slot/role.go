@@ -61,7 +61,7 @@ func CheckDrop(ctx context.Context, conn *pgx.Conn) error {
 	user := conn.Config().User
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("role %q may not drop slots", user),
-		Remedy: "GRANT EXECUTE ON FUNCTION pg_drop_replication_slot(name) TO " + postgres.Ident(user),
+		Remedy: postgres.ShowSQL("GRANT EXECUTE ON FUNCTION pg_drop_replication_slot(name) TO %s", postgres.Ident(user)),
 		Err:    err,
 	}
 }

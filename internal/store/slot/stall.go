@@ -64,7 +64,7 @@ func (f *StallFinder) explain(settings Settings, a walsenderActivity) Stall {
 	case a.waitType == "Lock":
 		return Stall{
 			Text:   fmt.Sprintf("PostgreSQL's walsender waits for a lock that pid %d holds", a.blocker),
-			Remedy: fmt.Sprintf("SELECT * FROM pg_stat_activity WHERE pid = %d  -- then end that transaction", a.blocker),
+			Remedy: "find that session, and end its transaction:" + postgres.ShowSQL("SELECT * FROM pg_stat_activity WHERE pid = %d", a.blocker),
 		}
 	case idle:
 	case f.spilled:

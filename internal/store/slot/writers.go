@@ -3,7 +3,6 @@ package slot
 import (
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -52,7 +51,10 @@ func (w Writer) Advice() (text, sql string) {
 // withAdvice describes the transaction and how to end it.
 func (w Writer) withAdvice() string {
 	text, sql := w.Advice()
-	return fmt.Sprintf("%s (%s)", w, strings.TrimSpace(text+" "+sql))
+	if sql != "" {
+		text += postgres.ShowSQL("%s", sql)
+	}
+	return fmt.Sprintf("%s; %s", w, text)
 }
 
 const (

@@ -28,7 +28,8 @@ SELECT coalesce((SELECT own.outbox FROM %[1]s s JOIN %[1]s own USING (shard, sys
 	}
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("table %s was %s.%s, and its new name has another table's state and dead letters", t.outbox.Table, t.outbox.Table.Schema, former),
-		Remedy: "rename it back; if the other table is no longer published, instead rename the dead-letter table too and run " + t.ResetSQL(),
+		Remedy: "rename it back; if the other table is no longer published, instead rename the dead-letter table too and run" +
+			postgres.ShowSQL("%s", t.ResetSQL()),
 	}
 }
 

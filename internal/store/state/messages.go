@@ -64,9 +64,9 @@ func (t Table) CheckMessages(m Messages, v table.Info) error {
 	rows := fmt.Sprintf("(outbox = %s OR table_oid = %d)", postgres.Literal(t.outbox.Table.Name), v.TableOID)
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("table %s has logical messages with the prefix %q, which these settings would skip", t.outbox.Table, m.Prefix),
-		Remedy: fmt.Sprintf("set REPLICATION_MESSAGE_PREFIX=%[1]s; or, if all of them are published and no more are emitted, run as the table's owner: "+
-			"DELETE FROM %[2]s WHERE %[3]s AND shard IN (%[4]d, %[5]d); UPDATE %[2]s SET %[6]s WHERE %[3]s AND shard = 0",
-			m.Prefix, t.SQLName(), rows, progressShard, messagesRow, removeFenceSQL),
+		Remedy: "set REPLICATION_MESSAGE_PREFIX=" + m.Prefix + "; or, if all of them are published and no more are emitted, run as the table's owner:" +
+			postgres.ShowSQL("DELETE FROM %[1]s WHERE %[2]s AND shard IN (%[3]d, %[4]d); UPDATE %[1]s SET %[5]s WHERE %[2]s AND shard = 0",
+				t.SQLName(), rows, progressShard, messagesRow, removeFenceSQL),
 	}
 }
 

@@ -115,8 +115,8 @@ ORDER BY 1`, t.SQLName(), recordShard, publicationShard, firstSpareShard, lastSp
 func (t Table) malformedRow(shard rowKind, err error) error {
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("a row of %s is malformed, so WAL gaps cannot be detected", t.SQLName()),
-		Remedy: fmt.Sprintf("run DELETE FROM %s WHERE outbox = %s AND shard = %d, start the relay, and check for missing events with %s",
-			t.SQLName(), postgres.Literal(t.Name()), shard, t.outbox.Command("audit")),
+		Remedy: postgres.ShowSQL("DELETE FROM %s WHERE outbox = %s AND shard = %d", t.SQLName(), postgres.Literal(t.Name()), shard) +
+			"start the relay, and check for missing events with " + t.outbox.Command("audit"),
 		Err: err,
 	}
 }

@@ -64,8 +64,8 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, t.SQLName()).Scan(&exists, &allowe
 	case !exists:
 		return false, fmt.Sprintf("table %s.%s does not exist: run %s", t.outbox.Table.Schema, table.StateTableName, t.outbox.Command("migrate up")), nil
 	case !allowed:
-		return true, fmt.Sprintf("role %q lacks privileges on the state table: GRANT SELECT, INSERT, UPDATE ON %s TO %s",
-			t.outbox.Database.User, t.SQLName(), pgx.Identifier{t.outbox.Database.User}.Sanitize()), nil
+		return true, fmt.Sprintf("role %q lacks privileges on the state table: ", t.outbox.Database.User) +
+			postgres.ShowSQL("GRANT SELECT, INSERT, UPDATE ON %s TO %s", t.SQLName(), pgx.Identifier{t.outbox.Database.User}.Sanitize()), nil
 	}
 	return true, "", nil
 }

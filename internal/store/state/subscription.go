@@ -48,8 +48,8 @@ SELECT EXISTS (SELECT FROM %s s, pg_control_system() c WHERE s.outbox = $1 AND s
 
 // Advice returns what the subscription means for a relay in this database, and the fix.
 func (s Subscription) Advice() (problem, remedy string) {
-	remedy = "to switch to this server, stop the publisher's writers and relay, wait until replication has caught up, and run DROP SUBSCRIPTION " +
-		pgx.Identifier{s.Name}.Sanitize()
+	remedy = "to switch to this server, stop the publisher's writers and relay, wait until replication has caught up, and run" +
+		postgres.ShowSQL("DROP SUBSCRIPTION %s", postgres.Ident(s.Name))
 	if len(s.Omitted) > 0 {
 		remedy = "if the database is being moved, replicate " + strings.Join(s.Omitted, " and ") +
 			" too, or dead letters, pauses and the order of positions can be lost; " + remedy

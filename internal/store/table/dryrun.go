@@ -115,7 +115,8 @@ func (o *Outbox) ExplainSettleError(err error) error {
 	remedy := ""
 	switch class := pg.Code[:2]; {
 	case pg.Code == "55000":
-		remedy = fmt.Sprintf("a publication sends the table's updates or deletes: ALTER TABLE %s REPLICA IDENTITY FULL, or give it a primary key", o.Table.SQL())
+		remedy = "a publication sends the table's updates or deletes: give the table a primary key, or run" +
+			postgres.ShowSQL("ALTER TABLE %s REPLICA IDENTITY FULL", o.Table.SQL())
 	case pg.Code == "23503":
 		remedy = "other tables refer to its rows: drop the foreign key, or set RELAY_AFTER_PUBLISH=mark"
 	case pg.Code == "42501" && (pg.Routine == "check_enable_rls" || pg.Routine == "ExecWithCheckOptions"):

@@ -64,8 +64,8 @@ func (o *Outbox) ignoredMarksError(v Info, column string) error {
 	setting, remedy := "OUTBOX_COLUMN_PUBLISHED_AT="+plain.Quote(o.Columns.PublishedAt), "set OUTBOX_COLUMN_PUBLISHED_AT="+plain.Quote(column)
 	if o.Pending != "" {
 		setting = "OUTBOX_PENDING=" + plain.Quote(o.Pending)
-		remedy = fmt.Sprintf("set OUTBOX_PENDING=%s; or, if you have reset their status to send them again, run UPDATE %s SET %s = NULL WHERE %s;",
-			plain.Quote(o.Pending+","+column), o.Table.SQL(), postgres.Ident(column), v.Model.PendingSQL(""))
+		remedy = "set OUTBOX_PENDING=" + plain.Quote(o.Pending+","+column) + "; or, if you have reset their status to send them again, run" +
+			postgres.ShowSQL("UPDATE %s SET %s = NULL WHERE %s", o.Table.SQL(), postgres.Ident(column), v.Model.PendingSQL(""))
 	}
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("a relay has marked rows of table %s as published in column %q, but with %s they are pending, and would be published again",

@@ -16,7 +16,16 @@ import (
 // Discard is how an operator discards an unpublishable event. It is zero if the row offers no way.
 type Discard struct {
 	SQL     string
-	Deletes bool // SQL deletes the row, which does not remove its event from the WAL
+	Deletes bool   // SQL deletes the row, which does not remove its event from the WAL
+	Note    string // why the failure was not recorded in the row, if it was not
+}
+
+// Remedy returns the statement and the note for a message, or "" if there is no statement.
+func (d Discard) Remedy() string {
+	if d.SQL == "" {
+		return ""
+	}
+	return postgres.ShowSQL("%s", d.SQL) + d.Note
 }
 
 // CheckDiscarded reports whether an operator has discarded an unpublishable event by marking its
@@ -58,11 +67,11 @@ func (o *Outbox) CheckDiscardedOn(ctx context.Context, conn *pgx.Conn, row check
 	case !marked:
 		note := ""
 		if err := o.noteFailure(ctx, conn, v, row, why); err != nil {
-			note = "; -- the failure was not recorded in the row: " + err.Error()
+			note = "the failure was not recorded in the row: " + postgres.InlineSQL(err.Error())
 		}
 		where := postgres.Ident(o.Columns.ID) + " = " + literalID(id)
 		if keys := v.Model.Keys; !v.hasUniqueID() && keys.Witness != keys.ID { // the id alone could also select an unpublished event
-			where += " AND " + postgres.Ident(keys.Witness.Name) + " = " + postgres.Literal(secondary)
+			where += " AND " + postgres.Ident(keys.Witness.Name) + " = " + postgres.ShowLiteral(secondary)
 		}
 		if v.MarkSQL() == "" && o.AfterPublish == checkpoint.Delete {
 			return false, Discard{SQL: fmt.Sprintf("DELETE FROM %s WHERE %s", o.Table.SQL(), where), Deletes: true}, nil
@@ -70,7 +79,7 @@ func (o *Outbox) CheckDiscardedOn(ctx context.Context, conn *pgx.Conn, row check
 		if v.MarkSQL() == "" {
 			return false, Discard{}, nil
 		}
-		return false, Discard{SQL: fmt.Sprintf("UPDATE %s SET %s WHERE %s%s", o.Table.SQL(), v.MarkSQL(), where, note)}, nil
+		return false, Discard{SQL: fmt.Sprintf("UPDATE %s SET %s WHERE %s", o.Table.SQL(), v.MarkSQL(), where), Note: note}, nil
 	}
 	return true, Discard{}, nil
 }
@@ -123,5 +132,5 @@ func literalID(id string) string {
 	if _, err := strconv.ParseInt(id, 10, 64); err == nil {
 		return id
 	}
-	return postgres.Literal(id)
+	return postgres.ShowLiteral(id)
 }

@@ -5,7 +5,9 @@ import (
 	"regexp"
 	"slices"
 
+	"walrelay/internal/base/plain"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/deadletter/writesql"
 )
 
 // coarseTime matches types in which consecutive transactions commonly have the same time.
@@ -53,19 +55,29 @@ func (o *Outbox) AdviseIdentity(v Info) (warning, remedy string) {
 		}
 	}
 	if v.HasColumn(o.Columns.CreatedAt) {
-		return warning, fmt.Sprintf("ALTER TABLE %s ALTER %s SET NOT NULL", o.Table.SQL(), postgres.Ident(o.Columns.CreatedAt))
+		return warning, postgres.ShowSQL("ALTER TABLE %s ALTER %s SET NOT NULL", o.Table.SQL(), postgres.Ident(o.Columns.CreatedAt))
 	}
 	column := "created_at"
 	for v.HasColumn(column) {
 		column = "row_" + column
 	}
-	add := " ADD " + column + " timestamptz NOT NULL DEFAULT now(); "
-	remedy = "BEGIN; ALTER TABLE " + o.Table.SQL() + add + "ALTER TABLE IF EXISTS " + o.Table.DeadLetters().SQL() + add
-	return warning, remedy + "COMMIT; then restart with OUTBOX_COLUMN_CREATED_AT=" + column
+	remedy = postgres.ShowSQL("BEGIN; ALTER TABLE %[1]s %[3]s; ALTER TABLE IF EXISTS %[2]s %[3]s; COMMIT",
+		o.Table.SQL(), o.Table.DeadLetters().SQL(), "ADD "+column+" timestamptz NOT NULL DEFAULT now()")
+	return warning, remedy + "restart with OUTBOX_COLUMN_CREATED_AT=" + column
 }
 
 // recreateDeadLettersRemedy explains how an added column becomes the secondary key.
 func (o *Outbox) recreateDeadLettersRemedy(column string) string {
-	return fmt.Sprintf("column %q can identify rows once the dead-letter table has it: resolve all dead letters, stop the relay, drop %s, then run %s and %s",
-		column, o.Table.DeadLetters().SQL(), o.Command("migrate up"), o.Command("migrate role"))
+	return fmt.Sprintf("column %q can identify rows once the dead-letter table has it: %s", column, o.recreateDeadLettersSteps(""))
+}
+
+// recreateDeadLettersSteps gives the dead-letter table the current columns of the outbox. setting, if any, must change meanwhile.
+func (o *Outbox) recreateDeadLettersSteps(setting string) string {
+	steps := "resolve all dead letters, stop the relays, and drop the dead-letter table:" +
+		postgres.ShowSQL("%s", postgres.DoBlock(writesql.DropResolved(o.Table.DeadLetters().SQL())))
+	if setting != "" {
+		steps += "set " + setting + ", and "
+	}
+	return steps + "with an administrator's DATABASE_URL and the name of the relay's role, run: " +
+		o.Command("migrate up") + " && " + o.Command("migrate role --name "+plain.Quote(o.Database.User)) + ` | psql "$DATABASE_URL"`
 }

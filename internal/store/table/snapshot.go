@@ -22,7 +22,7 @@ func (o *Outbox) CheckSnapshot(ctx context.Context, conn *pgx.Conn, v Info) erro
 	case filtered:
 		return &postgres.FatalError{
 			Reason: fmt.Sprintf("row-level security on %s could hide rows from the initial snapshot (RELAY_EXISTING_ROWS=publish)", o.Table),
-			Remedy: fmt.Sprintf("ALTER ROLE %s BYPASSRLS", postgres.Ident(o.Database.User)),
+			Remedy: postgres.ShowSQL("ALTER ROLE %s BYPASSRLS", postgres.Ident(o.Database.User)),
 		}
 	}
 	return nil

@@ -77,20 +77,14 @@ func (o *Outbox) AdviseUniqueKeys(v Info) (warning, statement string) {
 // SharedIDError reports pending rows that the relay cannot tell apart, and how to give each row an id of its own.
 type SharedIDError struct {
 	Problem string
-	SQL     string // adds the column
-	Then    string // the steps after SQL
+	Remedy  string
 }
 
 func (e *SharedIDError) Error() string { return e.Unwrap().Error() }
 
 // Unwrap returns the error as a *postgres.FatalError, which halts a relay.
 func (e *SharedIDError) Unwrap() error {
-	return &postgres.FatalError{Reason: e.Problem, Remedy: e.Remedy()}
-}
-
-// Remedy returns all steps as one text.
-func (e *SharedIDError) Remedy() string {
-	return "give each row its own id, which rewrites the table: " + e.SQL + "; then, " + e.Then
+	return &postgres.FatalError{Reason: e.Problem, Remedy: e.Remedy}
 }
 
 func (o *Outbox) sharedIDError(v Info, id string) *SharedIDError {
@@ -106,10 +100,9 @@ func (o *Outbox) sharedIDError(v Info, id string) *SharedIDError {
 	}
 	return &SharedIDError{
 		Problem: fmt.Sprintf("several pending rows of %s have the row id %q, so the relay cannot tell which of them it has published", o.Table, id),
-		SQL:     "BEGIN; " + sql + "COMMIT",
-		Then: fmt.Sprintf("if the relay streams, let it catch up with its present settings; "+ // the rows in its slot lack the column
-			"resolve all dead letters, stop the relays, drop %s, set OUTBOX_COLUMN_ID=%s, and run %s and %s",
-			o.Table.DeadLetters().SQL(), column, o.Command("migrate up"), o.Command("migrate role")),
+		Remedy: "give each row its own id, which rewrites the table:" + postgres.ShowSQL("BEGIN; %sCOMMIT", sql) +
+			"if the relay streams, let it catch up with its present settings; " + // the rows in its slot lack the column
+			o.recreateDeadLettersSteps("OUTBOX_COLUMN_ID="+column),
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/decoder"
+	"walrelay/internal/base/plain"
 	"walrelay/internal/conn/postgres"
 )
 
@@ -42,7 +43,7 @@ func (o *Outbox) checkTable(ctx context.Context, conn *pgx.Conn, v Info) (all []
 		return all
 	}
 	if !invalid[o.Columns.ID] && len(v.indexed) == 0 {
-		report(IndexIDSQL(o.Table, v.Kind, postgres.Ident(o.Columns.ID)),
+		report(postgres.ShowSQL("%s", IndexIDSQL(o.Table, v.Kind, postgres.Ident(o.Columns.ID))),
 			"table %s has no index that starts with %s: marking or deleting a row would scan the whole table", o.Table, o.keyNames())
 	}
 	if o.AfterPublish == checkpoint.Mark && v.MarkSQL() == "" && len(v.problems) == 0 {
@@ -70,8 +71,8 @@ func (o *Outbox) addIDRemedy(v Info) string {
 	for v.HasColumn(id) {
 		id = "row_" + id
 	}
-	return fmt.Sprintf("or %s and set OUTBOX_COLUMN_ID=%s: existing rows are numbered in physical order, which may differ from insertion order",
-		AddIDSQL(o.Table, v.Kind, postgres.Ident(id)), id)
+	return "or add one, which numbers the existing rows in physical order rather than insertion order:" +
+		postgres.ShowSQL("%s", AddIDSQL(o.Table, v.Kind, postgres.Ident(id))) + "and set OUTBOX_COLUMN_ID=" + plain.Quote(id)
 }
 
 // CheckStreamable returns a ModeError if the table is unlogged or has a child that cannot be streamed.
@@ -82,7 +83,7 @@ func (o *Outbox) CheckStreamable(v Info) error {
 	return &postgres.ModeError{
 		Cause:  postgres.CauseUnlogged,
 		Reason: fmt.Sprintf("table %s is unlogged, so it cannot be streamed and is emptied if PostgreSQL crashes", o.Table),
-		Remedy: fmt.Sprintf("ALTER TABLE %s SET LOGGED", o.Table.SQL()),
+		Remedy: postgres.ShowSQL("ALTER TABLE %s SET LOGGED", o.Table.SQL()),
 	}
 }
 
@@ -116,7 +117,7 @@ func (o *Outbox) CheckSchema(v Info) error {
 	}
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("role %q lacks USAGE on schema %q", o.Database.User, o.Table.Schema),
-		Remedy: fmt.Sprintf("GRANT USAGE ON SCHEMA %s TO %s", postgres.Ident(o.Table.Schema), postgres.Ident(o.Database.User)),
+		Remedy: postgres.ShowSQL("GRANT USAGE ON SCHEMA %s TO %s", postgres.Ident(o.Table.Schema), postgres.Ident(o.Database.User)),
 	}
 }
 
@@ -160,8 +161,8 @@ func (o *Outbox) HiddenRowsError(name string) *postgres.FatalError {
 	user, table := o.Database.User, pgx.Identifier{o.Table.Schema, name}.Sanitize()
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("row level security hides rows of table %s.%s from role %q", o.Table.Schema, name, user),
-		Remedy: fmt.Sprintf("ALTER ROLE %s BYPASSRLS, or CREATE POLICY walrelay ON %s TO %s USING (true) and exempt the role from restrictive policies",
-			postgres.Ident(user), table, postgres.Ident(user)),
+		Remedy: postgres.ShowSQL("ALTER ROLE %s BYPASSRLS", postgres.Ident(user)) + "or exempt the role from restrictive policies, and run" +
+			postgres.ShowSQL("CREATE POLICY walrelay ON %s TO %s USING (true)", table, postgres.Ident(user)),
 	}
 }
 
@@ -169,7 +170,7 @@ func (o *Outbox) HiddenRowsError(name string) *postgres.FatalError {
 func (o *Outbox) PrivilegeError(privilege string, err error) error {
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("role %q lacks %s on table %s", o.Database.User, privilege, o.Table),
-		Remedy: fmt.Sprintf("GRANT %s ON %s TO %s", privilege, o.Table.SQL(), postgres.Ident(o.Database.User)),
+		Remedy: postgres.ShowSQL("GRANT %s ON %s TO %s", privilege, o.Table.SQL(), postgres.Ident(o.Database.User)),
 		Err:    err,
 	}
 }

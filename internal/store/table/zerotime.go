@@ -63,5 +63,5 @@ func (o *Outbox) AdviseZeroTime(v Info) (warning, prevent, statement string) {
 // WarnOfZeroTime logs the advice of AdviseZeroTime.
 func (o *Outbox) WarnOfZeroTime(log *slog.Logger, v Info) {
 	warning, prevent, statement := o.AdviseZeroTime(v)
-	log.Warn(warning, "table", o.Table.String(), "remedy", prevent+"; then publish the rows: "+statement+";")
+	log.Warn(warning, "table", o.Table.String(), "remedy", prevent+"; then publish the rows:"+postgres.ShowSQL("%s", statement))
 }

@@ -63,7 +63,7 @@ func TestTimestampColumnInAnotherTimeZone(t *testing.T) {
 	if at < 0 {
 		t.Fatalf("doctor does not warn: %+v", findings)
 	}
-	_, fix, _ := strings.Cut(findings[at].Fix[0].Text, "run: ")
+	fix := findings[at].Fix[1].Text
 	f.DB.Exec(t, fix)
 	if slices.ContainsFunc(f.Doctor(t), isWarning) {
 		t.Errorf("doctor still warns after %s", fix)

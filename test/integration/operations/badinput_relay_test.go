@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"walrelay/internal/conn/postgres"
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
 )
@@ -73,7 +74,7 @@ func (r process) message(t *testing.T, code int) string {
 		t.Errorf("exit code %d, want %d", got, code)
 	}
 	var found []string
-	for line := range strings.Lines(r.Log()) {
+	for line := range strings.Lines(postgres.InlineSQL(r.Log())) {
 		if !strings.HasPrefix(line, "time=") {
 			found = append(found, strings.TrimSuffix(line, "\n"))
 		}

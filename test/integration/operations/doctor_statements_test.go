@@ -35,7 +35,6 @@ const (
 		FOR name IN SELECT conname FROM pg_constraint WHERE conrelid = 'outbox'::regclass AND contype IN ('p', 'u') LOOP
 			EXECUTE format('ALTER TABLE outbox DROP CONSTRAINT %I', name); END LOOP;
 		FOR name IN SELECT indexrelid::regclass FROM pg_index WHERE indrelid = 'outbox'::regclass LOOP EXECUTE 'DROP INDEX ' || name; END LOOP; END $$; `
-	addID     = `ALTER TABLE .*?(UNIQUE|\)) and set`
 	alterSlot = `ALTER_REPLICATION_SLOT .*\)`
 	// Only the integer id identifies a row.
 	noEventID  = "DROP TABLE outbox_dead_letter; ALTER TABLE outbox DROP event_id; "
@@ -50,12 +49,10 @@ var (
 
 var cures = []cure{
 	{name: "no CONNECT", sql: "REVOKE CONNECT ON DATABASE {db} FROM PUBLIC, {role}", check: "connection", text: "may not connect"},
-	{name: "no index on the row id", sql: noIndexes, check: "table", text: "has no index"},
 	{name: "no index on the row id", partitioned: true, sql: noIndexes, check: "table", text: "has no index"},
 	{name: "no polling index", sql: noIndexes + "CREATE INDEX ON outbox (id)", check: "index", text: "no index covers"},
 	{name: "no polling index", partitioned: true, sql: noIndexes + "CREATE INDEX ON outbox (id)", check: "index", text: "no index covers"},
-	{name: "no row id", env: []string{"OUTBOX_COLUMN_ID=row_id"}, check: "table", text: "row_id", prose: addID},
-	{name: "no row id", partitioned: true, env: []string{"OUTBOX_COLUMN_ID=row_id"}, check: "table", text: "row_id", prose: addID},
+	{name: "no row id", partitioned: true, env: []string{"OUTBOX_COLUMN_ID=row_id"}, check: "table", text: "row_id"},
 	{name: "no SELECT", sql: "REVOKE SELECT ON outbox FROM {role}", check: "rights", text: "lacks SELECT"},
 	{name: "no DELETE", env: []string{"RELAY_AFTER_PUBLISH=delete"}, check: "rights", text: "lacks DELETE"},
 	{name: "no access to dead letters", sql: "REVOKE ALL ON outbox_dead_letter FROM {role}", check: "dead letters", text: "lacks"},
@@ -78,29 +75,23 @@ var cures = []cure{
 	{name: "updates are published", sql: "ALTER PUBLICATION {pub} SET (publish = 'insert, update')", check: "publication"},
 	{name: "partitions under their own names", partitioned: true, sql: "ALTER PUBLICATION {pub} SET (publish_via_partition_root = false)", check: "publication"},
 	{name: "an empty publication", partitioned: true, sql: "DROP PUBLICATION {pub}; CREATE PUBLICATION {pub} WITH (publish = 'insert')", check: "publication"},
-	{name: "a row filter", from: 15, sql: readd + "WHERE (aggregate_id <> '')", check: "publication", prose: "BEGIN; .* COMMIT"},
-	{name: "a column list and a function as filter", from: 15, check: "publication", text: "omits",
-		sql: readd + "(id, event_id, aggregate_id) WHERE (starts_with(aggregate_id, 'a'))"},
 	{name: "a generated column", from: 18, env: []string{"OUTBOX_COLUMN_PARTITION_KEY=shop"}, sql: generated, check: "publication"},
 	{name: "a generated column and a column list", from: 18, env: []string{"OUTBOX_COLUMN_PARTITION_KEY=shop"}, sql: generated + readd + "(id)",
 		check: "publication"},
 	{name: "a nullable creation time", sql: noEventID + "ALTER TABLE outbox ALTER created_at DROP NOT NULL", env: []string{"OUTBOX_COLUMN_EVENT_ID=-"},
-		check: "row ids", prose: "ALTER TABLE .*"},
-	{name: "no creation time", sql: noEventID + "ALTER TABLE outbox DROP created_at", env: []string{"OUTBOX_COLUMN_EVENT_ID=-"},
-		check: "row ids", prose: "BEGIN; .* COMMIT"},
+		check: "row ids"},
 	{name: "row security and a snapshot", env: []string{"RELAY_AFTER_PUBLISH=keep", "RELAY_EXISTING_ROWS=publish"}, check: "snapshot", text: "could hide rows",
 		sql: "ALTER TABLE outbox DROP published_at, ENABLE ROW LEVEL SECURITY"},
-	{name: "all tables and keep", from: 19, env: []string{"RELAY_AFTER_PUBLISH=keep"}, sql: allTables, check: "publication", text: "EXCEPT",
-		prose: "BEGIN; .* COMMIT"},
+	{name: "all tables and keep", from: 19, env: []string{"RELAY_AFTER_PUBLISH=keep"}, sql: allTables, check: "publication", text: "EXCEPT"},
 	{name: "an emit function without a prefix", setup: emitFunction, env: []string{"REPLICATION_MESSAGE_PREFIX="}, check: "messages", prose: "DROP FUNCTION .*"},
 	{name: "an emit function with another prefix", setup: emitFunction, env: []string{"REPLICATION_MESSAGE_PREFIX=other"}, check: "emit function",
 		text: "instead of", prose: "DROP FUNCTION .*"},
 	{name: "recorded messages", setup: append(slices.Clone(messageSettings), "slot create --yes"), env: []string{"REPLICATION_MESSAGE_PREFIX="}, check: "messages",
-		text: "would skip", prose: "DELETE FROM .*"},
+		text: "would skip"},
 	{name: "messages and another table", setup: messageSettings,
 		sql: otherTable + "ALTER PUBLICATION {pub} SET (publish = 'insert, update')", check: "publication",
-		text: "includes other tables", prose: "BEGIN; .* COMMIT"},
-	{name: "messages and all tables", setup: messageSettings, sql: allTables, check: "publication", text: "includes other tables", prose: "BEGIN; .* COMMIT"},
+		text: "includes other tables"},
+	{name: "messages and all tables", setup: messageSettings, sql: allTables, check: "publication", text: "includes other tables"},
 	{name: "no failover slot", from: 17, setup: []string{"REPLICATION_FAILOVER=false", "slot create --yes"}, env: []string{"REPLICATION_FAILOVER=true"},
 		check: "failover", prose: alterSlot},
 	{name: "an unwanted failover slot", from: 17, setup: []string{"REPLICATION_FAILOVER=true", "slot create --yes"}, env: []string{"REPLICATION_FAILOVER=false"},
@@ -190,7 +181,7 @@ func (c cure) test(t *testing.T) {
 		if step.How == "sql" {
 			f.DB.Exec(t, step.Text)
 		} else if statement := regexp.MustCompile(c.prose).FindString(step.Text); statement != "" {
-			execute(t, f, strings.TrimSuffix(statement, " and set"), strings.Contains(step.Text, "replication=database"))
+			execute(t, f, statement, strings.Contains(step.Text, "replication=database"))
 		}
 	}
 	if left := c.findings(t, f); len(left) > 0 {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"walrelay/internal/conn/postgres"
 	"walrelay/test/harness"
 	"walrelay/test/harness/kraft"
 	"walrelay/test/integration/fixture"
@@ -194,7 +195,7 @@ func expectExit(t *testing.T, f *fixture.Fixture, substrings ...string) {
 	if code := r.Code(t); code != 1 {
 		t.Errorf("exit code %d, want 1", code)
 	}
-	lines := strings.Split(strings.TrimSpace(r.Log()), "\n")
+	lines := strings.Split(strings.TrimSpace(postgres.InlineSQL(r.Log())), "\n")
 	message := lines[len(lines)-1]
 	t.Log(message)
 	fixture.Contains(t, message, append(substrings, "walrelay: ")...)

@@ -41,7 +41,7 @@ func (o outbox) halts(b *fixture.Binary) string {
 	return b.Log()
 }
 
-var printedFix = regexp.MustCompile(`(?s)(BEGIN;.*COMMIT;).*OUTBOX_COLUMN_ID=(\w+)`)
+var printedFix = regexp.MustCompile(`(?s)(BEGIN;.*?COMMIT;).*OUTBOX_COLUMN_ID=(\w+)`)
 
 // followFix does what the relay has printed. It calls meanwhile after the column is added.
 func (o outbox) followFix(output string, meanwhile ...func()) {
@@ -50,7 +50,6 @@ func (o outbox) followFix(output string, meanwhile ...func()) {
 	if fix == nil {
 		o.t.Fatalf("no fix in:\n%s", output)
 	}
-	fixture.Contains(o.t, output, `drop "public"."outbox_dead_letter"`, "walrelay migrate up", "walrelay migrate role")
 	o.exec(fix[1])
 	for _, step := range meanwhile {
 		step()

@@ -144,9 +144,8 @@ func targetSchema(ctx context.Context, conn *pgx.Conn) (schema, server string, e
 	case found == nil:
 		return "", "", fmt.Errorf("no schema in search_path exists: add one to DATABASE_URL, for example ?search_path=public")
 	case !*allowed:
-		return "", "", fmt.Errorf("role %q lacks the CREATE privilege on schema %q, which compare needs for its tables: GRANT CREATE ON"+
-			" SCHEMA %s TO %s, or use another role in DATABASE_URL",
-			user, *found, pgx.Identifier{*found}.Sanitize(), pgx.Identifier{user}.Sanitize())
+		return "", "", fmt.Errorf("role %q lacks the CREATE privilege on schema %q, which compare needs for its tables:%sor use another role in DATABASE_URL",
+			user, *found, postgres.ShowSQL("GRANT CREATE ON SCHEMA %s TO %s", postgres.Ident(*found), postgres.Ident(user)))
 	}
 	return *found, server, nil
 }

@@ -80,14 +80,15 @@ func (c *Catalog) findLeftovers() (found []leftover) {
 
 // report adds the slot to the plan's findings, unless CleanUp drops it.
 func (l leftover) report(p *Plan) {
-	const problem = "slot %q retains WAL, but %s: if it is no longer needed, run %s, which discards any events that it holds"
+	const problem = "slot %q retains WAL, but %s: if it is no longer needed, drop it, which discards any events that it holds:%s"
+	drop := postgres.ShowSQL("%s", slot.DropSQL(l.slot.Name))
 	switch name := l.slot.Name; l.verdict {
 	case unknown:
 		p.Warnings = append(p.Warnings, fmt.Sprintf("slot %q is inactive and retains WAL: it serves no table of OUTBOX_TABLES, so check that its relay runs", name))
 	case orphaned:
-		p.Problems = append(p.Problems, fmt.Errorf(problem, name, "its publication is missing or has no table", slot.DropSQL(name)))
+		p.Problems = append(p.Problems, fmt.Errorf(problem, name, "its publication is missing or has no table", drop))
 	case unmatched:
-		p.Problems = append(p.Problems, fmt.Errorf(problem, name, "no table of its publication matches OUTBOX_TABLES since a rename", slot.DropSQL(name)))
+		p.Problems = append(p.Problems, fmt.Errorf(problem, name, "no table of its publication matches OUTBOX_TABLES since a rename", drop))
 	case dropped:
 	}
 }
@@ -126,7 +127,7 @@ func (l leftover) drop(ctx context.Context, conn *pgx.Conn, log *slog.Logger) er
 		return fmt.Errorf("the slot of a dropped table is kept: %w", err)
 	}
 	if err != nil {
-		return fmt.Errorf("the slot of a dropped table retains WAL: %w: run %s", err, slot.DropSQL(l.slot.Name))
+		return fmt.Errorf("the slot of a dropped table retains WAL: %w: run%s", err, postgres.ShowSQL("%s", slot.DropSQL(l.slot.Name)))
 	}
 	if !drained {
 		log.Warn("a table was dropped: any events that were still in its slot are discarded", "slot", l.slot.Name, "confirmed_lsn", l.slot.Confirmed.String())

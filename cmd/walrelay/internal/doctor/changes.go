@@ -50,7 +50,7 @@ func (d *database) acceptsChange(err error) bool {
 	const check = "changed settings"
 	fatal, refused := errors.AsType[*postgres.FatalError](err)
 	if refused {
-		d.fail(check, fatal.Reason, do("%s", fatal.Remedy))
+		d.fail(check, fatal.Reason, fixSteps(fatal.Remedy)...)
 	} else if err != nil {
 		d.warn(check, err.Error())
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"walrelay/internal/app/config"
+	"walrelay/internal/conn/postgres"
 	"walrelay/relay"
 )
 
@@ -63,7 +64,10 @@ const (
 	Do    How = "do"    // an instruction in prose
 )
 
-func sql(format string, args ...any) Step   { return Step{SQL, fmt.Sprintf(format, args...)} }
+func sql(format string, args ...any) Step {
+	return Step{SQL, postgres.InlineSQL(postgres.ShowSQL(format, args...))}
+}
+
 func shell(format string, args ...any) Step { return Step{Shell, fmt.Sprintf(format, args...)} }
 func set(format string, args ...any) Step   { return Step{Set, fmt.Sprintf(format, args...)} }
 func do(format string, args ...any) Step    { return Step{Do, fmt.Sprintf(format, args...)} }

@@ -3,9 +3,11 @@ package doctor
 import (
 	"crypto/tls"
 	"net"
-	"strings"
+	"slices"
 	"testing"
 	"time"
+
+	"walrelay/internal/conn/postgres"
 )
 
 func TestKnownBugsByVersion(t *testing.T) {
@@ -21,19 +23,10 @@ func TestKnownBugsByVersion(t *testing.T) {
 
 // A step shown after "psql>" must be valid SQL as printed.
 func TestOnlyStatementsAreSQL(t *testing.T) {
-	for advice, want := range map[string]How{
-		`GRANT SELECT, UPDATE ("published_at") ON "public"."outbox" TO "walrelay"`:                                                 SQL,
-		`ALTER TABLE "public"."outbox" ALTER COLUMN "event_id" TYPE uuid USING "event_id"::uuid`:                                   SQL,
-		`CREATE UNIQUE INDEX CONCURRENTLY ON "public"."outbox" ("id")`:                                                             SQL,
-		`GRANT USAGE ON SCHEMA "my ""odd"" schema" TO "or"`:                                                                        SQL,
-		`ALTER ROLE "r" BYPASSRLS, or CREATE POLICY walrelay ON "t" TO "r" USING (true)`:                                           Do,
-		`or ALTER TABLE "t" ADD COLUMN "id" bigint GENERATED ALWAYS AS IDENTITY UNIQUE and set OUTBOX_COLUMN_ID=id: existing rows`: Do,
-		"run walrelay migrate up, or set OUTBOX_TABLE to your table":                                                               Do,
-	} {
-		steps := fixSteps(advice)
-		if len(steps) != 1 || steps[0].How != want || strings.HasPrefix(steps[0].Text, "or ") {
-			t.Errorf("%s: %+v, want %s", advice, steps, want)
-		}
+	got := fixSteps("or ALTER TABLE is prose here:" + postgres.ShowSQL(`GRANT USAGE ON SCHEMA "a, or (b)" TO r`) + "and restart")
+	want := []Step{{Do, "ALTER TABLE is prose here:"}, {SQL, `GRANT USAGE ON SCHEMA "a, or (b)" TO r;`}, {Do, "and restart"}}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %+v, want %+v", got, want)
 	}
 }
 

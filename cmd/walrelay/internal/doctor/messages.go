@@ -50,7 +50,7 @@ func dropAdvice(emitters []migrations.Emitter) Step {
 	for _, e := range emitters {
 		signatures = append(signatures, e.Signature)
 	}
-	return do("or, if nothing calls it: DROP FUNCTION %s", strings.Join(signatures, ", "))
+	return do("or, if nothing calls it: %s", sql("DROP FUNCTION %s", strings.Join(signatures, ", ")).Text)
 }
 
 // emitFunction checks that outbox_emit was generated for the relay's prefix and the table's columns.

@@ -38,7 +38,7 @@ func (d *database) otherServers(ctx context.Context) {
 				clean = false
 				d.warn(check, fmt.Sprintf("%s, probably a former primary, has its own slot %q, which retains %s of WAL: %s",
 					server.Address, c.Name, size.About(c.RetainedBytes), harm),
-					do("connect to %s, not to the primary, and run there: %s", server.Address, slot.DropSQL(c.Name)))
+					do("connect to %s, not to the primary, and run there: %s", server.Address, sql("%s", slot.DropSQL(c.Name)).Text))
 			}
 		}
 	}

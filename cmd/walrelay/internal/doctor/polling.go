@@ -14,7 +14,7 @@ import (
 // pollingAdvice warns about weak row ids and other properties of the table that limit polling.
 func (d *database) pollingAdvice(ctx context.Context) {
 	if warning, fix := d.outbox.AdviseIdentity(d.server); warning != "" {
-		d.warn("row ids", warning, do("%s", fix))
+		d.warn("row ids", warning, fixSteps(fix)...)
 	}
 	d.tableChecklist(ctx)
 	if d.cfg.Relay.Mode == relay.WAL {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"strings"
 	"time"
 
@@ -164,7 +163,7 @@ func (d *database) checkServer(ctx context.Context) {
 		d.fail("primary", "the server is a read-only standby",
 			do("point DATABASE_URL at the primary, or list all servers in it with target_session_attrs=read-write"))
 	case postgres.IsReadOnly(d.conn.PgConn()):
-		d.fail("primary", "default_transaction_read_only is on, so the relay waits", do("%s", postgres.ReadOnlyAdvice))
+		d.fail("primary", "default_transaction_read_only is on, so the relay waits", fixSteps(postgres.ReadOnlyAdvice(d.outbox.Database.User))...)
 	default:
 		d.ok("primary", "the server accepts writes")
 	}
@@ -190,27 +189,17 @@ func explain(err error) (text string, fix []Step) {
 	return reason, fixSteps(advice)
 }
 
-var (
-	statement = regexp.MustCompile(`^(ALTER|BEGIN|CREATE|GRANT|UPDATE) `)
-	choice    = regexp.MustCompile(`[,;] (or|and) | and set | \(`) // matches prose around SQL
-)
-
-// fixSteps classifies the fix text of an error as either plain SQL or an instruction.
-func fixSteps(advice string) []Step {
-	advice = strings.TrimPrefix(advice, "or ")
-	switch {
-	case advice == "":
-		return nil
-	case statement.MatchString(advice) && !choice.MatchString(withoutColumns(advice)):
-		return []Step{{SQL, advice}}
+// fixSteps splits a remedy into instructions and statements.
+func fixSteps(remedy string) (steps []Step) {
+	for part, isSQL := range postgres.SplitSQL(strings.TrimPrefix(remedy, "or ")) {
+		if isSQL {
+			steps = append(steps, Step{SQL, part})
+		} else if part != "" {
+			steps = append(steps, Step{Do, part})
+		}
 	}
-	return []Step{{Do, advice}}
+	return steps
 }
-
-// withoutColumns removes column lists, as in GRANT UPDATE ("a"), which would be mistaken for prose.
-func withoutColumns(text string) string { return columns.ReplaceAllString(text, "") }
-
-var columns = regexp.MustCompile(` \(("[^"]*"(, )?)+\)`)
 
 // databaseName returns the database of a connection URL, or "" if the URL is invalid.
 func databaseName(url string) string {

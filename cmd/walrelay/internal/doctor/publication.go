@@ -12,6 +12,7 @@ import (
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
+	"walrelay/relay"
 )
 
 // checkStream checks the publication and the slot. canDecode is the result of checkDecoding.
@@ -98,7 +99,7 @@ func (d *database) publication(ctx context.Context) {
 	}
 	if w.RowFilter != "" {
 		d.warn(check, fmt.Sprintf("%q has a row filter, and excluded rows are never published: %s", d.cfg.Replication.Publication, w.RowFilter),
-			do("to remove the filter: BEGIN; ALTER PUBLICATION %[1]s DROP TABLE %[2]s; ALTER PUBLICATION %[1]s ADD TABLE %[2]s; COMMIT", name, tbl))
+			do("to remove the filter:"), sql("BEGIN; ALTER PUBLICATION %[1]s DROP TABLE %[2]s; ALTER PUBLICATION %[1]s ADD TABLE %[2]s; COMMIT", name, tbl))
 		problems++
 	}
 	if d.publishesMore(ctx) {
@@ -137,9 +138,9 @@ func (d *database) predatesPublication(ctx context.Context, shows state.Shows) b
 		return false
 	}
 	// A publication that was dropped and recreated fails at a later change. The relay skips that WAL by itself
-	// only if the table shows all events.
+	// only if it may poll and the table shows all events.
 	changes := 1
-	if shows != state.ShowsAll {
+	if shows != state.ShowsAll || d.cfg.Relay.Mode != relay.Auto {
 		changes = 100_000
 	}
 	err = postgres.WithShortTimeout(ctx, d.conn, func(tx pgx.Tx) error {

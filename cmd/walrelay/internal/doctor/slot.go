@@ -32,7 +32,7 @@ func (d *database) slot(ctx context.Context) {
 			do("drop the slot (%s):", cost), drop)
 		return
 	case replaceable && mode.Cause == postgres.CauseSlotLost && !w.Lost(): // its WAL is still readable
-		d.noWAL(check, mode.Reason, do("%s", mode.Remedy))
+		d.noWAL(check, mode.Reason, fixSteps(mode.Remedy)...)
 		return
 	case replaceable && mode.Cause == postgres.CauseSlotLost && d.replacesSlot(ctx):
 		d.warn(check, mode.Reason+"; with RELAY_MODE=auto, the relay publishes the pending rows from the table and replaces the slot by itself")

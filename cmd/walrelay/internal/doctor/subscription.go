@@ -18,7 +18,7 @@ func (d *database) checkSubscription(ctx context.Context) (mirrored bool) {
 		d.warn(check, err.Error())
 	case s.Name != "":
 		problem, remedy := s.Advice()
-		d.warn(check, problem, do("%s", remedy))
+		d.warn(check, problem, fixSteps(remedy)...)
 	}
 	return s.Mirrored
 }

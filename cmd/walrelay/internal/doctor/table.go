@@ -185,8 +185,8 @@ func (d *database) ignoresDeadLetters(ctx context.Context, why string) bool {
 // explainUnusable splits the reason that a support table is unusable into a description and a fix.
 func (d *database) explainUnusable(ctx context.Context, why string) (text string, fix []Step) {
 	text, advice, _ := strings.Cut(why, ": ")
-	if statement.MatchString(advice) {
-		return text, fixSteps(advice)
+	if fix := fixSteps(advice); len(fix) > 0 && fix[0].How == SQL {
+		return text, fix
 	}
 	return text, d.migrate(ctx)
 }
@@ -260,7 +260,7 @@ func (d *database) pendingIndex(ctx context.Context) {
 // timeZone warns if the relay may misread created_at.
 func (d *database) timeZone() {
 	if zone := advice.TimeZone(&d.outbox, d.server); zone != nil {
-		d.warn("time zone", zone.Text, do("if writers store UTC, run: %s", advice.UseUTCSQL(ident(d.outbox.Database.User))), do("%s", zone.Otherwise))
+		d.warn("time zone", zone.Text, do("if writers store UTC, run:"), sql("%s", advice.UseUTCSQL(ident(d.outbox.Database.User))), do("%s", zone.Otherwise))
 	}
 }
 

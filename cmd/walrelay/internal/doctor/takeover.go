@@ -66,7 +66,7 @@ func (d *database) lostSlot(ctx context.Context, stored state.State) {
 		err = relay.CheckLostSlot(ctx, d.conn, d.outbox, d.server, d.cfg.Relay.ExistingRows)
 	}
 	if fatal, ok := errors.AsType[*postgres.FatalError](err); ok {
-		d.fail("lost slot", fatal.Reason, do("%s", fatal.Remedy))
+		d.fail("lost slot", fatal.Reason, fixSteps(fatal.Remedy)...)
 	} else if err != nil {
 		d.warn("lost slot", err.Error())
 	} else if gap.Unrecovered() || gap.Open {

@@ -18,7 +18,7 @@ func (d *database) uniqueIDs(ctx context.Context) {
 	if d.outbox.AfterPublish != checkpoint.Keep { // with keep, published rows look pending
 		err := d.outbox.CheckSampleUnique(ctx, d.conn, d.server)
 		if shared, ok := errors.AsType[*table.SharedIDError](err); ok {
-			d.fail(check, shared.Problem, do("give each row its own id, which rewrites the table:"), sql("%s", shared.SQL), do("%s", shared.Then))
+			d.fail(check, shared.Problem, fixSteps(shared.Remedy)...)
 			return
 		}
 		if err != nil {

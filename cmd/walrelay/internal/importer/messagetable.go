@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
 )
 
@@ -51,7 +52,7 @@ func (p *pipeline) createSQL() string {
 		}
 		names, columns = append(names, name), append(columns, pgx.Identifier{name}.Sanitize()+" "+definition)
 	}
-	return "CREATE TABLE " + pgx.Identifier{p.table.Schema, p.table.Name}.Sanitize() + " (" + strings.Join(columns, ", ") + ");"
+	return postgres.InlineSQL(postgres.ShowSQL("CREATE TABLE %s (%s)", pgx.Identifier{p.table.Schema, p.table.Name}.Sanitize(), strings.Join(columns, ", ")))
 }
 
 // checkMessageColumn verifies that walrelay, which encodes a field by its column, agrees with

@@ -102,7 +102,7 @@ func (r *Report) checkRows(ctx context.Context, conn *pgx.Conn, sample advice.Sa
 		if w.SQL == "" {
 			r.Warnings = append(r.Warnings, text+".")
 		} else {
-			r.Warnings = append(r.Warnings, text+": "+w.SQL+";")
+			r.Warnings = append(r.Warnings, text+":"+postgres.ShowSQL("%s", w.SQL))
 		}
 	}
 }
@@ -113,8 +113,8 @@ func (r *Report) advise(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v 
 		r.Warnings = append(r.Warnings, warning+". To fix it: "+fix)
 	}
 	if zone := advice.TimeZone(o, v); zone != nil {
-		r.Warnings = append(r.Warnings, fmt.Sprintf("%s. If writers store UTC, set the time zone of the relay's role: %s, %s.",
-			zone.Text, advice.UseUTCSQL("relay_role"), zone.Otherwise))
+		r.Warnings = append(r.Warnings, fmt.Sprintf("%s. If writers store UTC, set the time zone of the relay's role:%s%s.",
+			zone.Text, postgres.ShowSQL("%s", advice.UseUTCSQL("relay_role")), zone.Otherwise))
 	}
 	var err error
 	r.Ordering, err = advice.Order(ctx, conn, o, v)

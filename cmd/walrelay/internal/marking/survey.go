@@ -181,8 +181,8 @@ func (s *survey) readPublication(ctx context.Context) error {
 	case scope.ColumnList && (s.facts.addPublishedAt != "" || s.facts.addCreatedAt != ""):
 		return refuse("remove the list with ALTER PUBLICATION … SET TABLE", "publication %q has a column list, which would omit the new columns", name)
 	case scope.OtherTables || scope.OtherChanges:
-		s.note("Publication %q sends more than the inserts into the outbox, and is not changed. To restrict it, %s %s",
-			name, scope.NarrowAdvice(), m.NarrowSQL(scope, w.RowFilter))
+		s.note("Publication %q sends more than the inserts into the outbox, and is not changed. To restrict it, %s%s",
+			name, scope.NarrowAdvice(), postgres.ShowSQL("%s", m.NarrowSQL(scope, w.RowFilter)))
 	}
 	return nil
 }

@@ -6,6 +6,8 @@ import (
 	"io"
 	"strings"
 	"unicode/utf8"
+
+	"walrelay/internal/conn/postgres"
 )
 
 // printColumns prints an aligned table and wraps long cells. widths has the maximum width of each
@@ -51,7 +53,15 @@ func printColumns(w io.Writer, lines [][]string, widths ...int) {
 
 // paragraph prints wrapped text with a hanging indent. A "# " prefix is repeated on every line.
 func paragraph(w io.Writer, prefix, text string) {
-	for i, line := range wrapLines(Escape(text), Screen-len(prefix)) {
+	var lines []string
+	for part, isSQL := range postgres.SplitSQL(text) {
+		if isSQL {
+			lines = append(lines, Escape(part))
+		} else {
+			lines = append(lines, wrapLines(Escape(part), Screen-len(prefix))...)
+		}
+	}
+	for i, line := range lines {
 		if i > 0 && prefix != "# " {
 			prefix = strings.Repeat(" ", len(prefix))
 		}

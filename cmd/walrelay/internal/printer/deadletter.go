@@ -190,7 +190,7 @@ func deadLetterAdvice(program string, table editedTable, l deadletter.Entry, fie
     update %s set %s where %s = %s;
   publish it and the rows that it blocks: %s dead-letter retry --event-id %s
   or discard it: %s dead-letter discard --event-id %s`,
-		steps, table.Table(), suggestedAssignment(table, l, fields), table.EventIDColumn(), sqlLiteral(l.EventID),
+		steps, table.Table(), suggestedAssignment(table, l, fields), table.EventIDColumn(), postgres.ShowLiteral(l.EventID),
 		program, ShellWord(l.EventID), program, ShellWord(l.EventID))
 }
 

@@ -86,11 +86,7 @@ func (p *Findings) print(title string, f doctor.Finding) {
 	head := fmt.Sprintf("%-4s  %-13s", f.Status, f.Check)
 	fmt.Fprintln(p.Out, head+" "+Fold(p.Out, f.Text, utf8.RuneCountInString(head)+1, findingIndent))
 	for i, step := range f.Fix {
-		text := step.Text
-		if step.How == doctor.SQL {
-			text += ";"
-		}
-		fmt.Fprintf(p.Out, "      %-5s %s\n", prompt(step.How, i), Escape(text))
+		fmt.Fprintf(p.Out, "      %-5s %s\n", prompt(step.How, i), Escape(step.Text))
 	}
 }
 

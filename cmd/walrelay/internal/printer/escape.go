@@ -7,8 +7,6 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
-
-	"walrelay/internal/conn/postgres"
 )
 
 // Escape renders database text for one line of a terminal, with unprintable characters as escapes.
@@ -54,22 +52,6 @@ func ShellWord(text string) string {
 		}
 	}
 	return "$'" + out.String() + "'"
-}
-
-// sqlLiteral is the equivalent of ShellWord for SQL.
-func sqlLiteral(text string) string {
-	if Escape(text) == text {
-		return postgres.Literal(text)
-	}
-	var out strings.Builder
-	for _, r := range text {
-		if !unicode.IsPrint(r) || r == '\'' || r == '\\' {
-			fmt.Fprintf(&out, `\U%08x`, r)
-		} else {
-			out.WriteRune(r)
-		}
-	}
-	return "E'" + out.String() + "'"
 }
 
 // quoted quotes a word for a POSIX shell, if necessary.

@@ -7,6 +7,8 @@ import (
 	"unicode/utf8"
 
 	"golang.org/x/sys/unix"
+
+	"walrelay/internal/conn/postgres"
 )
 
 // terminalWidth is the assumed width of a terminal.
@@ -46,8 +48,19 @@ func Columns(stream any) int {
 }
 
 // Fold wraps text that starts in column at, and indents continuation lines. Output to a pipe or
-// file stays on one line for grep.
+// file stays on one line for grep, except that SQL always has a line of its own.
 func Fold(to io.Writer, text string, at, indent int) string {
+	var lines []string
+	for part, isSQL := range postgres.SplitSQL(text) {
+		if !isSQL {
+			part = foldProse(to, part, at, indent)
+		}
+		lines, at = append(lines, part), indent
+	}
+	return strings.Join(lines, "\n"+strings.Repeat(" ", indent))
+}
+
+func foldProse(to io.Writer, text string, at, indent int) string {
 	if !IsTerminal(to) {
 		return text
 	}
@@ -72,11 +85,18 @@ func Fold(to io.Writer, text string, at, indent int) string {
 // FoldList wraps the indented lines of a message with a hanging indent. A terminal would wrap them at
 // its left edge, which makes a list of long problems look like one paragraph.
 func FoldList(to io.Writer, message string) string {
-	lines := strings.Split(message, "\n")
-	for i, line := range lines {
-		if item, indented := strings.CutPrefix(line, "  "); indented {
-			lines[i] = "  " + Fold(to, item, 2, 6)
+	var lines []string
+	afterSQL := false
+	for line := range strings.SplitSeq(message, "\n") {
+		item, indented := strings.CutPrefix(line, "  ")
+		isSQL := postgres.IsShownSQL(line)
+		if indented && !isSQL {
+			line = "  " + Fold(to, item, 2, 6)
 		}
+		if line != "" || !afterSQL {
+			lines = append(lines, strings.TrimRight(line, " "))
+		}
+		afterSQL = isSQL
 	}
 	return strings.Join(lines, "\n")
 }

@@ -10,6 +10,7 @@ import (
 	"walrelay/cmd/walrelay/internal/inspect"
 	"walrelay/cmd/walrelay/internal/inspect/guess"
 	"walrelay/internal/base/plain"
+	"walrelay/internal/conn/postgres"
 )
 
 const NextSteps = `
@@ -122,12 +123,13 @@ func Advice(w io.Writer, r *inspect.Report) {
 	for _, p := range r.Problems {
 		paragraph(w, "- ", p.Text)
 		if p.Fix != "" {
-			fmt.Fprintf(w, "  %s;\n", Escape(p.Fix))
+			paragraph(w, "  ", postgres.ShowSQL("%s", p.Fix))
 			paragraph(w, "  ", "On a large table it "+p.Cost+".")
 		}
 	}
 	if r.Index != "" {
-		fmt.Fprintf(w, "\nINDEX FOR POLLING\n%s;\n", Escape(r.Index))
+		fmt.Fprint(w, "\nINDEX FOR POLLING\n")
+		paragraph(w, "", postgres.ShowSQL("%s", r.Index))
 	}
 	if a := r.Ordering; a != nil {
 		fmt.Fprint(w, "\nORDERING\n")

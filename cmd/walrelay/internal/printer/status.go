@@ -9,6 +9,8 @@ import (
 
 	"golang.org/x/text/language"
 	"golang.org/x/text/message"
+
+	"walrelay/internal/conn/postgres"
 )
 
 // Screen is the maximum line width.
@@ -20,11 +22,15 @@ type fieldWriter struct{ w io.Writer }
 const nameWidth = 10
 
 func (s fieldWriter) line(name, format string, args ...any) {
-	rest := Escape(strings.ReplaceAll(fmt.Sprintf(format, args...), "\n", " "))
-	for first := true; first || rest != ""; first = false {
-		part := cutLine(&rest, Screen-nameWidth)
-		fmt.Fprintf(s.w, "%-*s%s\n", nameWidth, name, part)
-		name = ""
+	for part, isSQL := range postgres.SplitSQL(fmt.Sprintf(format, args...)) {
+		rest, width := Escape(strings.ReplaceAll(part, "\n", " ")), Screen-nameWidth
+		if isSQL {
+			width = len(rest)
+		}
+		for first := true; first || rest != ""; first = false {
+			fmt.Fprintf(s.w, "%-*s%s\n", nameWidth, name, cutLine(&rest, width))
+			name = ""
+		}
 	}
 }
 

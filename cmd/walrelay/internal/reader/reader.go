@@ -136,7 +136,7 @@ func withoutLength(typ string) string {
 func (t *Reader) NoTimeColumnError() error {
 	remedy := "map the column with OUTBOX_COLUMN_CREATED_AT"
 	if t.Outbox.Columns.CreatedAt != decoder.None {
-		remedy += fmt.Sprintf(", or add one for future rows: ALTER TABLE %s ADD %s timestamptz, ALTER %[2]s SET DEFAULT clock_timestamp()",
+		remedy += ", or add one for future rows:" + postgres.ShowSQL("ALTER TABLE %s ADD %s timestamptz, ALTER %[2]s SET DEFAULT clock_timestamp()",
 			t.Outbox.Table.SQL(), Ident(t.Outbox.Columns.CreatedAt))
 	}
 	return &postgres.FatalError{

@@ -161,3 +161,9 @@ func Storable(text, encoding string) string {
 
 // AcceptsUnicode reports whether a database with this server_encoding can store every character.
 func AcceptsUnicode(encoding string) bool { return encoding == "UTF8" || encoding == "SQL_ASCII" }
+
+// DropResolved returns the body of a DO block that drops a dead-letter table, unless it holds an unpublished event.
+func DropResolved(table string) string {
+	return fmt.Sprintf("BEGIN LOCK %[1]s; IF EXISTS (SELECT FROM %[1]s WHERE letter_done_at IS NULL) "+
+		"THEN RAISE 'dead letters are waiting: retry or discard them first'; END IF; DROP TABLE %[1]s; END", table)
+}
