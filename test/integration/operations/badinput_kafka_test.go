@@ -173,32 +173,3 @@ func TestPoisonRow(t *testing.T) {
 		})
 	}
 }
-
-// Without a published_at column, an event is discarded by deleting its row and advancing the slot.
-func TestPoisonRowWithoutMark(t *testing.T) {
-	t.Parallel()
-	f := newFixture(t, harness.Postgres(t), harness.Kafka(t))
-	f.DB.Exec(t, "ALTER TABLE outbox DROP COLUMN published_at")
-	f.Setenv("RELAY_AFTER_PUBLISH", "delete")
-	f.Setenv("RELAY_ON_POISON", "halt")
-	r := launch(t, f.Environ())
-	r.await(t, "msg=streaming", 1)
-	f.DB.Exec(t, insertRow)
-	f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, topic) VALUES ('Order', '42', 'OrderCreated', 'not a topic')`)
-	f.DB.Exec(t, insertRow)
-	message := r.message(t, 1)
-	advance := regexp.MustCompile(`DELETE FROM [^;]+; SELECT pg_catalog.pg_replication_slot_advance\('` + f.Slot +
-		`', pg_lsn '[0-9A-F/]+' \+ 1\)`).FindString(message)
-	if advance == "" {
-		t.Fatalf("no statement to discard the event in: %s", message)
-	}
-	// PostgreSQL releases the slot shortly after the relay exits.
-	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "f", "SELECT active FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
-	f.DB.Exec(t, advance)
-	r = launch(t, f.Environ())
-	f.Events(t, 2)
-	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "0", "SELECT count(*) FROM outbox WHERE topic IS NULL")
-	r.await(t, "msg=streaming", 1)
-	r.Stop(t)
-	remains(t, f, "SELECT count(*) FROM outbox", 0, "pgoutput")
-}

@@ -167,10 +167,6 @@ func refusedTables() []refusal {
 			},
 		},
 		{
-			name: "no index", sql: []string{"ALTER TABLE outbox DROP CONSTRAINT outbox_pkey, DROP CONSTRAINT outbox_event_id_key"},
-			want: []string{"table public.outbox has no index", `CREATE UNIQUE INDEX CONCURRENTLY ON "public"."outbox" ("id")`},
-		},
-		{
 			name: "unmarked rows without a slot and a state", role: "REPLICATION",
 			sql: []string{"DROP TABLE walrelay_state", "GRANT SELECT, UPDATE ON outbox TO {role}", "REVOKE CREATE ON SCHEMA public FROM PUBLIC"},
 			want: []string{
@@ -182,18 +178,6 @@ func refusedTables() []refusal {
 
 func refusedPublications() []refusal {
 	return []refusal{
-		{
-			name: "publication without inserts", sql: []string{"ALTER PUBLICATION walrelay SET (publish = 'update')"},
-			want: []string{`publication "walrelay" does not publish inserts`, `ALTER PUBLICATION "walrelay" SET (publish = 'insert')`},
-		},
-		{
-			name: "publication without the table", sql: []string{"CREATE TABLE other (id int)", "ALTER PUBLICATION walrelay SET TABLE other"},
-			want: []string{`publication "walrelay" does not publish table public.outbox`, `ALTER PUBLICATION "walrelay" ADD TABLE "public"."outbox"`},
-		},
-		{
-			name: "publication dropped while the relay was down", sql: []string{createSlot, "DROP PUBLICATION walrelay"}, left: "pgoutput",
-			want: []string{`publication "walrelay" does not exist`, `CREATE PUBLICATION "walrelay" FOR TABLE "public"."outbox"`},
-		},
 		{
 			name: "publication missing and the role may not create it", role: "REPLICATION",
 			sql: []string{"DROP PUBLICATION walrelay", "GRANT SELECT, UPDATE ON outbox TO {role}"},

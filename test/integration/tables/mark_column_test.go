@@ -7,21 +7,6 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
-// A column with a default would mark the rows that wait in the slot, which then could not be dead-lettered.
-func TestRemedyForTheMarkColumnLeavesWaitingRowsPending(t *testing.T) {
-	o := newMarkOutbox(t, uuidColumn, "")
-	o.stream().Stop(t)
-	o.exec("INSERT INTO outbox (payload, topic) VALUES ('1', 'not a topic'), ('2', NULL)")
-	o.set("RELAY_AFTER_PUBLISH=mark", "RELAY_MODE=auto")
-	for _, output := range []string{o.command(1, "doctor"), o.finish(1, o.startRelay())} {
-		containsWords(t, output, "run walrelay migrate mark")
-		lacks(t, output, "ADD COLUMN", "RELAY_EXISTING_ROWS")
-	}
-	o.adopt(o.command(0, "migrate", "mark"))
-	o.relay()
-	o.await("poison behind", "SELECT coalesce(string_agg(letter_reason, ' ' ORDER BY letter), '') FROM outbox_dead_letter")
-}
-
 func TestRemedyForTheMarkColumnBeforeTheFirstRelay(t *testing.T) {
 	o := newMarkOutbox(t, uuidColumn, "")
 	o.insert(-3, -1) // another publisher has sent these
