@@ -29,15 +29,15 @@ You can write your own events to the DATABASE_URL that it prints. It shows each 
 its key, value and headers, and each dead letter with the reason. With --rate 0, the order service
 does not run, and the demo executes the SQL statements that you paste or pipe into it.
 
-By default each event type has its own topic. Kafka orders a key only within a topic, so a payment
-may appear before its order. The last example uses a single topic.
+By default each event type has its own topic. Kafka keeps no order between topics, so OrderConfirmed
+can overtake OrderCreated. The last example keeps the events of an aggregate in order.
 
 PostgreSQL is taken from PATH or the usual directories, or else downloaded once into a cache. The
 relay, router and log settings apply.`,
 		Example: `  walrelay demo
   walrelay demo --rate 0
   walrelay demo --rate 200 --for 30s
-  ROUTER_TOPIC='{service}.events' walrelay demo`,
+  ROUTER_TOPIC='{service}.{aggregate}' walrelay demo`,
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !(rate >= 0 && rate <= 10_000) { // NaN too

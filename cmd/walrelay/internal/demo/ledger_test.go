@@ -88,12 +88,12 @@ func TestColumnsAreAligned(t *testing.T) {
 	}
 }
 
-// Without an explanation, a payment printed before its order looks like a bug.
+// Without an explanation, an order that is confirmed before it is created looks like a bug.
 func TestCrossTopicOrderingIsExplained(t *testing.T) {
-	for topics, explained := range map[int]bool{3: true, 1: false} {
+	for topics, explained := range map[int]bool{3: true, 2: false, 1: false} {
 		var out bytes.Buffer
 		newView(&out, false).tableHeader(5, 0, topics)
-		if strings.Contains(out.String(), "may be printed before its order") != explained {
+		if strings.Contains(out.String(), "ROUTER_TOPIC='{service}.{aggregate}'") != explained {
 			t.Errorf("%d topics:\n%s", topics, out.String())
 		}
 	}

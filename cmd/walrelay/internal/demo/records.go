@@ -62,7 +62,7 @@ func (v *view) block(style string, fields []field) {
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	fmt.Fprintf(v.out, "\n%s\n", out.String())
+	fmt.Fprintf(v.out, "\n%s\n%s", out.String(), v.mu.prompt)
 }
 
 // result shows the rows and the command tag of a statement.

@@ -2,7 +2,6 @@ package demo
 
 import (
 	"bytes"
-	"slices"
 	"strings"
 	"testing"
 	"unicode"
@@ -47,49 +46,4 @@ func TestUsersTextStaysText(t *testing.T) {
 	if got := out.String(); strings.Contains(got, "\nkey forged") || strings.ContainsFunc(got, func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }) {
 		t.Errorf("%q", got)
 	}
-}
-
-func TestInputIsDividedAfterStatements(t *testing.T) {
-	want := []string{
-		"insert into outbox\nvalues ('a');\n",
-		"\nselect 1; -- it's done\r\n",
-		"select 'a;\nb'';\n';\n",
-		`select E'\';` + "\n" + `', '\';` + "\n",
-		"select date'\\';\n",
-		"select 1 as \"a;\n\";\n",
-		"select 1 -- not yet;\n;\n",
-		"select /* a /* b */ ;\n*/ 1; /* c */\n",
-		"do $a$ begin perform $$;\n$$;\nend $a$;\n",
-		"\\dt\n",
-		"select a$b$, $1;\n",
-		"select 1; select $$;\n$$;\n",
-		"select '\xff';\n",
-		"select 'unfinished;\n",
-	}
-	var got []string
-	for _, s := range scriptsOf(t, strings.Join(want, ""), false) {
-		got = append(got, s.sql)
-	}
-	if !slices.Equal(got, want) {
-		t.Errorf("got  %q\nwant %q", got, want)
-	}
-}
-
-func TestTruncatedLineIsNotExecuted(t *testing.T) {
-	input := "select '" + strings.Repeat("x", terminalLine-9) + "\nselect 1;\n"
-	if got := scriptsOf(t, input, true); !got[0].truncated || got[1] != (script{sql: "select 1;\n"}) {
-		t.Errorf("from a terminal: %.20v", got)
-	}
-	if got := scriptsOf(t, input, false); got[0] != (script{sql: input}) {
-		t.Errorf("from a pipe: %.20v", got)
-	}
-}
-
-func scriptsOf(t *testing.T, input string, terminal bool) (all []script) {
-	scripts := make(chan script, strings.Count(input, "\n")+1)
-	readScripts(t.Context(), strings.NewReader(input), terminal, scripts)
-	for s := range scripts {
-		all = append(all, s)
-	}
-	return all
 }

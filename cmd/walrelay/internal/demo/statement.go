@@ -13,7 +13,13 @@ var commentMark = regexp.MustCompile(`/\*|\*/`)
 
 // complete reports whether sql ends with a semicolon that is outside quotes and comments.
 func complete(sql string) bool {
-	last := ""
+	last, open := scan(sql)
+	return last == ";" && open == ""
+}
+
+// scan returns the last token of sql that is not a comment. If the last line ends inside a quote or a block
+// comment, open is the character that marks it: ', ", $ or *.
+func scan(sql string) (last, open string) {
 	for sql != "" {
 		next := token.FindString(sql)
 		sql = sql[len(next):]
@@ -22,7 +28,7 @@ func complete(sql string) bool {
 			for depth := 1; depth > 0; { // block comments nest
 				at := commentMark.FindStringIndex(sql)
 				if at == nil {
-					return false
+					return last, "*"
 				}
 				if sql[at[0]] == '/' {
 					depth++
@@ -32,11 +38,16 @@ func complete(sql string) bool {
 				sql = sql[at[1]:]
 			}
 		case len(next) > 1 && next[0] == '$':
-			_, sql, _ = strings.Cut(sql, next)
-			last = next
+			_, rest, closed := strings.Cut(sql, next)
+			if !closed {
+				return next, "$"
+			}
+			last, sql = next, rest
+		case len(next) > 1 && strings.HasSuffix(next, "\n"): // only an unclosed quote includes the final newline
+			return next, strings.TrimLeft(next, "eE")[:1]
 		case !strings.HasPrefix(next, "--") && strings.TrimSpace(next) != "":
 			last = next
 		}
 	}
-	return last == ";"
+	return last, ""
 }

@@ -20,7 +20,8 @@ type view struct {
 
 	mu struct {
 		sync.Mutex
-		last time.Time // when the previous step finished
+		last   time.Time // when the previous step finished
+		prompt string    // of the console, while it waits for a line
 	}
 }
 
@@ -93,17 +94,18 @@ func (v *view) invite(table string, d time.Duration) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	fmt.Fprintf(v.out, "\nInsert events into %s from there, or paste SQL here, with a final\nsemicolon, and press Enter. "+
-		"Each record is shown below; %s.\n\n", table, ending(d))
+		"An empty line discards an unfinished statement.\nEach record is shown below; %s.\n\n", table, ending(d))
 }
 
-// tableHeader introduces the order service's events, with a note on ordering if there are several topics.
+// tableHeader introduces the order service's events, with a note on ordering if each event type has its own topic.
 func (v *view) tableHeader(rate float64, d time.Duration, topics int) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	fmt.Fprintf(v.out, "\nAn order service writes about %g events a second; %s.\nWith --rate 0, only you write events.\n\n", rate, ending(d))
-	if topics > 1 {
-		fmt.Fprintf(v.out, "Kafka orders the records of a key only within a topic. An order's events use %d topics here, so\na "+
-			"payment may be printed before its order. Set ROUTER_TOPIC='{service}.events' to use one topic.\n\n", topics)
+	if topics == len(kinds) {
+		fmt.Fprint(v.out, "Each event type has its own topic here, and Kafka keeps no order between topics,\n"+
+			"so OrderConfirmed can overtake OrderCreated. To keep an aggregate's events in\n"+
+			"order, set ROUTER_TOPIC='{service}.{aggregate}'.\n\n")
 	}
 	fmt.Fprint(v.out, v.paint(bold, fmt.Sprintf(row, "TOPIC", "KEY", "EVENT TYPE", "LATENCY")))
 }
