@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"strings"
 	"time"
 
 	embeddedpostgres "github.com/fergusstrange/embedded-postgres"
@@ -17,6 +18,12 @@ import (
 
 // fetchLimit is the timeout for downloading and unpacking about 15 MB.
 const fetchLimit = 10 * time.Minute
+
+// A refused download is retried after 2, 4, 8, 16 and 32 s, because public repositories limit the rate of requests.
+const (
+	fetchAttempts = 6
+	firstPause    = 2 * time.Second
+)
 
 // Progress describes a download. It is reported at the start, every second, and with Done set.
 type Progress struct {
@@ -72,7 +79,7 @@ func fetchInto(ctx context.Context, repository, cache, final string, release Rel
 	progress(Progress{Release: release})
 	// The library cannot be canceled, so the download continues in the background if ctx is done.
 	done := make(chan error, 1)
-	go func() { done <- unpack(repository, work, release) }()
+	go func() { done <- download(ctx, repository, work, release, firstPause) }()
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for waiting := true; waiting; {
@@ -102,6 +109,26 @@ func fetchInto(ctx context.Context, repository, cache, final string, release Rel
 	return nil
 }
 
+// download calls unpack, and retries with exponential backoff while the repository answers with an error such as
+// 429 Too Many Requests. embedded-postgres reports every such status with the same untyped error, which names none.
+func download(ctx context.Context, repository, work string, release Release, pause time.Duration) error {
+	for attempt := 1; ; attempt++ {
+		err := unpack(repository, work, release)
+		if err == nil || !strings.HasPrefix(err.Error(), "no version found") {
+			return err
+		}
+		if attempt == fetchAttempts {
+			return fmt.Errorf("the repository has refused %d requests: it limits their rate, or lacks version %s", attempt, release.Artifact)
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(pause):
+			pause *= 2
+		}
+	}
+}
+
 // unpack downloads the release and extracts bin, lib and share into work/tree.
 //
 // embedded-postgres can only download, initialize and start in one call, and cannot start as root.
@@ -109,7 +136,7 @@ func fetchInto(ctx context.Context, repository, cache, final string, release Rel
 // nothing before running pg_ctl, so log output proves that unpacking succeeded.
 func unpack(repository, work string, release Release) error {
 	data := filepath.Join(work, "data")
-	if err := os.Mkdir(data, 0o755); err != nil {
+	if err := os.MkdirAll(data, 0o755); err != nil {
 		return fmt.Errorf("create a directory: %w", err)
 	}
 	if err := os.WriteFile(filepath.Join(data, "PG_VERSION"), fmt.Appendf(nil, "%d\n", release.Major), 0o644); err != nil {

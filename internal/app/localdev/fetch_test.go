@@ -1,11 +1,20 @@
 package localdev
 
 import (
+	"archive/zip"
+	"bytes"
+	"encoding/base64"
+	"errors"
 	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 )
 
 // publicTempDir returns a directory that, unlike t.TempDir, an unprivileged user can access.
@@ -73,6 +82,48 @@ func TestFetchErrorSuggestsAFix(t *testing.T) {
 	}
 	if found := Available(t.Context(), cfg); len(found) != 0 {
 		t.Errorf("a failed fetch left %v", found)
+	}
+}
+
+// fakeRelease is an xz-compressed tar archive, in base64. Its only file, bin/pg_ctl, prints a line and fails.
+const fakeRelease = "/Td6WFoAAATm1rRGAgAhAQwAAACPmEGc4Cf/AHtdADEaShsJm5rsOLhmgD4g+GJazo20QhVtAXBG3HC1zvV1Zp9k8ZXU71ie5C/6JcxNAqB2LmFieiFXKnQQkFNkM76I7c" +
+	"0+/M0tF6JSq+yWoU9FTzlCQnKgKuasN6WHWlPaSIOipRGz23uqC/GK0OWxtnkuvyM2z0VjHzcHoAAAOXzuQfAwsBkAAZcBgFAAAB1Ds3+xxGf7AgAAAAAEWVo="
+
+func TestRefusedDownloadIsRetried(t *testing.T) {
+	var jar bytes.Buffer
+	archive := zip.NewWriter(&jar)
+	file, err := archive.Create("postgres.txz")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = io.Copy(file, base64.NewDecoder(base64.StdEncoding, strings.NewReader(fakeRelease)))
+	if err := errors.Join(err, archive.Close()); err != nil {
+		t.Fatal(err)
+	}
+	for _, refusals := range []int64{fetchAttempts - 1, fetchAttempts} {
+		var requests atomic.Int64
+		repository := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			switch {
+			case !strings.HasSuffix(r.URL.Path, ".jar"):
+				http.NotFound(w, r)
+			case requests.Add(1) <= refusals:
+				w.WriteHeader(http.StatusTooManyRequests)
+			default:
+				_, _ = w.Write(jar.Bytes())
+			}
+		}))
+		work := t.TempDir()
+		err := download(t.Context(), repository.URL, work, Releases()[0], time.Millisecond)
+		repository.Close()
+		_, missing := os.Stat(filepath.Join(work, "tree/bin/pg_ctl"))
+		switch {
+		case requests.Load() != fetchAttempts:
+			t.Errorf("%d refusals: %d requests, and the error %v", refusals, requests.Load(), err)
+		case refusals < fetchAttempts && (err != nil || missing != nil):
+			t.Errorf("the last attempt has failed: %v, %v", err, missing)
+		case refusals == fetchAttempts && (err == nil || !strings.Contains(err.Error(), "limits their rate")):
+			t.Errorf("every attempt was refused, and the error is %v", err)
+		}
 	}
 }
 
