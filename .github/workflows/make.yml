@@ -8,6 +8,10 @@ on:
         description: The targets with their arguments, as a JSON array
         type: string
         required: true
+      minutes:
+        description: The time limit of each job
+        type: number
+        required: true
 
 permissions: {}
 
@@ -21,6 +25,7 @@ jobs:
     permissions:
       contents: read
     runs-on: ubuntu-24.04
+    timeout-minutes: ${{ inputs.minutes }}
     # .ci/install and the tests need Debian and root. Buildah mounts file systems, orphaned server processes must
     # be reaped, and the PostgreSQL servers share /dev/shm.
     container:
@@ -35,6 +40,20 @@ jobs:
           persist-credentials: false
       - name: Own the checkout, or git refuses to read it
         run: chown -R root:root .
+      - name: Cache the Go modules
+        uses: actions/cache@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
+        with:
+          path: /go/pkg/mod/cache/download
+          key: modules-${{ hashFiles('go.sum') }}
+      # Each target downloads other servers. The hashed files name their versions.
+      - name: Cache PostgreSQL, Kafka and Maven's other downloads
+        uses: actions/cache@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
+        with:
+          path: |
+            /var/cache/walrelay
+            /root/.m2/repository
+          key: servers-${{ matrix.target }}-${{ hashFiles('internal/app/localdev/releases.go', 'test/harness/**', 'test/debezium/**', '**/pom.xml') }}
+          restore-keys: servers-${{ matrix.target }}-
       - name: Install micromamba with the runner's conda
         run: |
           /usr/share/miniconda/bin/conda create --quiet --yes --prefix /opt/micromamba --override-channels --channel conda-forge micromamba
@@ -44,4 +63,14 @@ jobs:
         env:
           TARGET: ${{ matrix.target }}
           HARNESS_STRICT: "1"
-        run: PATH="$PATH:$PWD/.cache/bin" make $TARGET
+        run: PATH="$PATH:$PWD/.cache/bin" HARNESS_LOGS="$PWD/.cache/server-logs" make $TARGET
+      - name: Keep the logs of the tests and their servers
+        if: failure() || cancelled() # the time limit cancels a job
+        uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+        with:
+          name: logs of ${{ matrix.target }}, attempt ${{ github.run_attempt }}
+          path: |
+            .cache/tests/logs
+            .cache/server-logs
+          include-hidden-files: true
+          retention-days: 14

@@ -15,4 +15,5 @@ jobs:
       contents: read
     uses: ./.github/workflows/make.yml
     with:
+      minutes: 240
       targets: '["test-all", "vuln", "scenarios", "dist"]'

@@ -13,6 +13,7 @@ jobs:
       contents: read
     uses: ./.github/workflows/make.yml
     with:
+      minutes: 60
       targets: >-
         ["test", "lint", "apidiff",
         "test-integration ARGS=-ci", "test-versions ARGS=-ci", "test-long ARGS=-ci", "test-chaos ARGS=-ci", "test-simulation ARGS=-ci",
@@ -25,6 +26,7 @@ jobs:
       contents: write # the release and its files
       packages: write # the image and the chart
     runs-on: ubuntu-24.04 # has Buildah, Helm and gh
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:

@@ -21,6 +21,8 @@ type workflow struct {
 	Permissions map[string]string
 	Jobs        map[string]struct {
 		Permissions map[string]string
+		Uses        string
+		Timeout     string `yaml:"timeout-minutes"`
 		Container   struct{ Image string }
 		With        struct{ Targets string }
 		Steps       []struct{ ID, Uses, Run string }
@@ -44,7 +46,7 @@ func TestWorkflowsAreValid(t *testing.T) {
 	command(t, "../..", nil, "actionlint", "-shellcheck=")
 }
 
-func TestWorkflowsPinActionsAndLimitPermissions(t *testing.T) {
+func TestWorkflowsPinActionsAndLimitPermissionsAndTime(t *testing.T) {
 	paths, err := filepath.Glob(workflows + "/*")
 	if err != nil || len(paths) == 0 {
 		t.Fatalf("no workflows: %v", err)
@@ -63,6 +65,9 @@ func TestWorkflowsPinActionsAndLimitPermissions(t *testing.T) {
 			}
 			if !maps.Equal(job.Permissions, want) {
 				t.Errorf("%s: job %s has the permissions %v, want %v", name, id, job.Permissions, want)
+			}
+			if job.Uses == "" && job.Timeout == "" {
+				t.Errorf("%s: job %s has no time limit", name, id)
 			}
 			for _, s := range job.Steps {
 				if s.Uses != "" && !pinned.MatchString(s.Uses) {
