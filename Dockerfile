@@ -1,5 +1,5 @@
 # syntax=docker/dockerfile:1
-# The image contains only the binary and CA certificates, and runs as a non-root user. Build it with:
+# The image contains only the binary, CA certificates and licences, and runs as a non-root user. Build it with:
 # docker build --build-arg VERSION=$(git describe --tags --always) -t walrelay .
 
 FROM --platform=$BUILDPLATFORM golang:1.26.12-bookworm AS build
@@ -10,10 +10,12 @@ COPY . .
 ARG VERSION=unknown TARGETOS TARGETARCH
 RUN --mount=type=cache,target=/go/pkg/mod --mount=type=cache,target=/go-build \
     GOCACHE=/go-build CGO_ENABLED=0 GOOS=$TARGETOS GOARCH=$TARGETARCH \
-    go build -trimpath -ldflags "-s -w -X main.version=$VERSION" -o /walrelay ./cmd/walrelay
+    go build -trimpath -ldflags "-s -w -X main.version=$VERSION" -o /walrelay ./cmd/walrelay && \
+    GOCACHE=/go-build CGO_ENABLED=0 GOFLAGS=-trimpath go run ./packaging -notices -targets $TARGETOS/$TARGETARCH -out /notices
 
 FROM scratch
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY --from=build /notices /usr/share/doc/walrelay
 COPY --from=build /walrelay /walrelay
 # Metrics and health checks must be reachable from outside the container.
 ENV HTTP_ADDR=:8080

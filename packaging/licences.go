@@ -11,6 +11,17 @@ import (
 // publicDomain is a module whose public-domain dedication go-licenses does not recognise.
 const publicDomain = "github.com/xi2/xz"
 
+// notices writes walrelay's own licence to dir/LICENSE, and those of the linked modules to dir/licences.
+func notices(target, dir string) error {
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	if err := copyFile("LICENSE", filepath.Join(dir, "LICENSE")); err != nil {
+		return err
+	}
+	return licences(target, filepath.Join(dir, "licences"))
+}
+
 // licences collects the licences of the modules linked into the binary for a target. An unknown
 // licence, or one that forbids redistribution, is an error.
 func licences(target, to string) error {

@@ -24,6 +24,7 @@ import (
 type options struct {
 	out, targets string
 	tag, image   string // both or neither
+	notices      bool
 }
 
 func main() {
@@ -32,6 +33,7 @@ func main() {
 	flag.StringVar(&o.targets, "targets", "linux/amd64,linux/arm64,darwin/amd64,darwin/arm64", "comma-separated targets, as os/architecture")
 	flag.StringVar(&o.tag, "tag", "", "with -image, the git tag to release")
 	flag.StringVar(&o.image, "image", "", "with -tag, push the image to this `repository`, and the chart below it")
+	flag.BoolVar(&o.notices, "notices", false, "only add the licences for one target to the output directory, as the Dockerfile does")
 	flag.Parse()
 	if err := run(o); err != nil {
 		fmt.Fprintln(os.Stderr, "packaging:", err)
@@ -40,6 +42,9 @@ func main() {
 }
 
 func run(o options) (err error) {
+	if o.notices {
+		return notices(o.targets, o.out)
+	}
 	stage, err := os.MkdirTemp("", "walrelay-packaging")
 	if err != nil {
 		return err
@@ -80,7 +85,7 @@ func publish(tag, repository string, targets []string, stage, out string) error 
 		if !strings.HasPrefix(target, "linux/") {
 			continue
 		}
-		if err := p.addImage(target, filepath.Join(staged(stage, target), "walrelay")); err != nil {
+		if err := p.addImage(target, staged(stage, target)); err != nil {
 			return fmt.Errorf("%s: %w", target, err)
 		}
 	}
@@ -135,13 +140,10 @@ func (r release) gather(target, native, program, dir string) error {
 	} else if err := r.build(target, binary); err != nil {
 		return err
 	}
-	if err := copyFile("LICENSE", filepath.Join(dir, "LICENSE")); err != nil {
-		return err
-	}
 	if err := r.writeTexts(program, dir); err != nil {
 		return err
 	}
-	if err := licences(target, filepath.Join(dir, "licences")); err != nil {
+	if err := notices(target, dir); err != nil {
 		return err
 	}
 	if system, _, _ := strings.Cut(target, "/"); system == "linux" {

@@ -38,9 +38,9 @@ func (p publication) charts() string { return "oci://" + p.repository + "/charts
 // of an earlier run.
 func (p publication) manifest() string { return "localhost/" + filepath.Base(p.stage) }
 
-// addImage builds the image of one target. A directory with the packaged binary replaces the Dockerfile's build
-// stage, so the image has the same binary as the archive, and no base image or emulator is needed.
-func (p publication) addImage(target, binary string) error {
+// addImage builds the image of one target. A directory with the files staged in from replaces the Dockerfile's build
+// stage, so the image has the same binary and licences as the archive, and no base image or emulator is needed.
+func (p publication) addImage(target, from string) error {
 	build, err := os.MkdirTemp(p.stage, "image")
 	if err != nil {
 		return err
@@ -51,7 +51,13 @@ func (p publication) addImage(target, binary string) error {
 	if err := copyFile("/"+certificates, filepath.Join(build, certificates)); err != nil {
 		return fmt.Errorf("copy the CA certificates for the image: %w", err)
 	}
-	if err := errors.Join(copyFile(binary, filepath.Join(build, "walrelay")), p.normalise(build)); err != nil {
+	if err := os.CopyFS(filepath.Join(build, "notices/licences"), os.DirFS(filepath.Join(from, "licences"))); err != nil {
+		return err
+	}
+	if err := copyFile(filepath.Join(from, "LICENSE"), filepath.Join(build, "notices/LICENSE")); err != nil {
+		return err
+	}
+	if err := errors.Join(copyFile(filepath.Join(from, "walrelay"), filepath.Join(build, "walrelay")), p.normalise(build)); err != nil {
 		return err
 	}
 	dockerfile, err := filepath.Abs("Dockerfile")

@@ -25,12 +25,19 @@ func TestDockerfile(t *testing.T) {
 	b := buildah{"--root", filepath.Join(storage, "root"), "--runroot", filepath.Join(storage, "run"), "--storage-driver", "vfs"}
 
 	output(t, "go", "mod", "download")
+	output(t, "go", "-C", "../../packaging/tools", "tool", "-n", "go-licenses") // downloads its modules
 	modules := filepath.Join(output(t, "go", "env", "GOMODCACHE"), "cache", "download")
 	b.do(t, "build", "--isolation", "chroot", "--pull-never", "--format", "docker", "--from", b.baseImage(t),
 		"--volume", output(t, "go", "env", "GOROOT")+":/usr/local/go:ro", "--volume", modules+":/modules:ro",
 		"--volume", output(t, "go", "env", "GOCACHE")+":/go-build", // replaces the Dockerfile's cache, which is empty on a new machine
 		"--build-arg", "VERSION=from-dockerfile", "--tag", "walrelay", "../..")
 	container := b.do(t, "from", "--pull-never", "walrelay")
+	notices := filepath.Join(b.do(t, "mount", container), "usr/share/doc/walrelay")
+	for _, name := range []string{"LICENSE", "licences/go/LICENSE", "licences/github.com/twmb/franz-go/pkg/LICENSE"} {
+		if info, err := os.Stat(filepath.Join(notices, name)); err != nil || info.Size() == 0 {
+			t.Errorf("the image lacks %s: %v", name, err)
+		}
+	}
 
 	// Buildah applies the image's user and environment, but not its entry point.
 	config := func(field string) []string {

@@ -83,7 +83,10 @@ func (i image) root(t *testing.T) string {
 		if strings.HasSuffix(c[1], "/") {
 			to = filepath.Join(to, filepath.Base(from))
 		}
-		if from == "/walrelay" {
+		switch from {
+		case "/notices": // the program does not read them, and TestDockerfile checks them
+			continue
+		case "/walrelay":
 			from = fixture.Build(t)
 		}
 		content, err := os.ReadFile(from)

@@ -172,11 +172,15 @@ func testImage(t *testing.T, r registry, dist string) {
 		if !bytes.Contains(read(t, filepath.Join(root, "etc/ssl/certs/ca-certificates.crt")), []byte("BEGIN CERTIFICATE")) {
 			t.Errorf("the image for %s has no CA certificates", arch)
 		}
+		archive := unpack(t, dist, "linux", arch)
+		for _, name := range []string{"LICENSE", "licences"} {
+			command(t, ".", nil, "diff", "-r", filepath.Join(archive, name), filepath.Join(root, "usr/share/doc/walrelay", name))
+		}
 		binary := read(t, filepath.Join(root, "walrelay"))
 		if file, err := elf.NewFile(bytes.NewReader(binary)); err != nil || file.Machine != machine {
 			t.Errorf("the image for %s has a binary for another machine: %v", arch, err)
 		}
-		if !bytes.Equal(binary, read(t, filepath.Join(unpack(t, dist, "linux", arch), "walrelay"))) {
+		if !bytes.Equal(binary, read(t, filepath.Join(archive, "walrelay"))) {
 			t.Errorf("the image and the archive for %s have different binaries", arch)
 		}
 		if arch == runtime.GOARCH {
