@@ -236,6 +236,9 @@ func fetchView(ctx context.Context, cfg config.HTTP, view printer.View) (s print
 	if s.Table == "" && s.PID == 0 {
 		return s, fmt.Errorf("the server on %s is not a relay: check HTTP_ADDR", cfg.Addr)
 	}
+	if s.PID == 0 { // an embedded relay serves only relay.Status
+		s.Classify(time.Now())
+	}
 	if s.Pipelines != nil && s.Summary == nil { // older releases ignore the view
 		s = printer.NewOverview(s.ProcessInfo, s.Pipelines, view, time.Now())
 	}

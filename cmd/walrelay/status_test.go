@@ -7,8 +7,10 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"time"
 
 	"walrelay/internal/app/config"
+	"walrelay/relay"
 )
 
 func TestStepLevel(t *testing.T) {
@@ -51,6 +53,26 @@ func TestStatusWithoutSettings(t *testing.T) {
 		if code != exitFailure || !strings.Contains(stderr, "no relay answers") || !strings.Contains(stderr, want) ||
 			strings.Contains(stderr, "status.json") || strings.Contains(stderr, "IAM") {
 			t.Errorf("DATABASE_URL=%s: exit code %d, want %q\n%s", url, code, want, stderr)
+		}
+	}
+}
+
+// An embedded relay serves a relay.Status, without the fields that the command adds.
+func TestStatusOfAnEmbeddedRelay(t *testing.T) {
+	now, pending, oldest := time.Now(), int64(25), 600.0
+	for _, c := range []struct {
+		ready       bool
+		text, state string
+	}{{true, "ready, but LAGGING", `"state": "lagging"`}, {false, "NOT READY: kafka unreachable", `"state": "not ready"`}} {
+		status := relay.Status{Mode: "wal", Phase: "streaming", Ready: c.ready, Reason: "kafka unreachable", Flow: relay.Flow{Table: "public.outbox"},
+			Waits: relay.Waits{Counted: &now, Pending: &pending, Oldest: &oldest}}
+		server := httptest.NewServer(nethttp.HandlerFunc(func(w nethttp.ResponseWriter, _ *nethttp.Request) { _ = json.NewEncoder(w).Encode(status) }))
+		env := map[string]string{"HTTP_ADDR": server.Listener.Addr().String()}
+		_, text, _ := call(t, env, "status")
+		_, asJSON, _ := call(t, env, "status", "--json")
+		server.Close()
+		if !strings.Contains(text, c.text) || strings.Contains(text, "database") || !strings.Contains(asJSON, c.state) {
+			t.Errorf("want %q and %s, and no database:\n%s%s", c.text, c.state, text, asJSON)
 		}
 	}
 }

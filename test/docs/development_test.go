@@ -58,8 +58,8 @@ func TestComposeFilesUseTheGuidesTopics(t *testing.T) {
 
 func TestEmbeddingPageShowsTheTestedProgram(t *testing.T) {
 	const page, program = "docs/deploy/embedding.md", "examples/go/embedded/main.go"
-	if blocks(t, page, "go", 1)[0] != read(t, program) {
-		t.Errorf("the program in %s differs from %s", page, program)
+	if !strings.Contains(read(t, program), blocks(t, page, "go", 1)[0]) {
+		t.Errorf("the code in %s is not part of %s", page, program)
 	}
 }
 

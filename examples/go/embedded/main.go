@@ -3,7 +3,9 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"log"
 	"net"
 	"net/http"
@@ -48,11 +50,31 @@ func run(ctx context.Context) error {
 		return err
 	}
 	defer listener.Close()
-	log.Printf("metrics on http://%s/metrics", listener.Addr())
-	http.Handle("/metrics", promhttp.Handler())
-	go http.Serve(listener, nil)
+	log.Printf("metrics, probes and status on %s", listener.Addr())
+	go http.Serve(listener, endpoints(r))
 
 	return r.Run(ctx)
+}
+
+// endpoints serves the paths that Prometheus, walrelay healthcheck and walrelay status request.
+func endpoints(r *relay.Relay) http.Handler {
+	mux := http.NewServeMux()
+	mux.Handle("GET /metrics", promhttp.Handler())
+	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
+	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
+		if err := r.Ready(); err != nil {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+			return
+		}
+		fmt.Fprintln(w, "ok")
+	})
+	mux.HandleFunc("GET /status.json", func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		if err := json.NewEncoder(w).Encode(r.Status()); err != nil {
+			log.Printf("write the status: %v", err)
+		}
+	})
+	return mux
 }
 
 // migrate creates the tables and the publication, under the names that the relay will use.

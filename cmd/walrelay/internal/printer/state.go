@@ -34,8 +34,8 @@ const (
 // ready even if nothing publishes its table.
 func (s *StatusReport) Classify(now time.Time) {
 	var problems []string
-	// A report from PostgreSQL has no process, so it is never ready.
-	unready := !s.Ready && (s.PID != 0 || s.Counted == nil)
+	// A report from PostgreSQL has no process and no phase, so it is never ready.
+	unready := !s.Ready && (s.PID != 0 || s.Phase != "" || s.Counted == nil)
 	if unready {
 		problems = append(problems, s.Reason)
 	}

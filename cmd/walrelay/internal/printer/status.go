@@ -97,7 +97,9 @@ func Status(w io.Writer, s StatusReport, note string, now time.Time) {
 	if s.Pipeline != "" {
 		out.line("pipeline", "%s", s.Pipeline)
 	}
-	out.line("database", "%s on %s", s.Database, s.Server)
+	if s.Database != "" || s.Server != "" { // an embedded relay reports neither
+		out.line("database", "%s on %s", s.Database, s.Server)
+	}
 	out.line("table", "%s%s", s.Table, topics)
 	switch {
 	case s.Pending == nil && s.Oldest != nil:
