@@ -53,17 +53,10 @@ Otherwise rows are selected by created_at. The Kafka user needs Read, Describe a
 on the topics. A large audit uses about 250 bytes per event in TMPDIR, or several passes if TMPDIR is
 not writable.
 
-Events written as logical messages (REPLICATION_MESSAGE_PREFIX) have no row and cannot be audited.
-Their records are ignored, even with --strict, and the rows are audited as usual.
-
 Exit code 1 means that an event is missing, mismatched or unroutable, or that the audit did not
 finish. Events that retention or compaction may have removed, or that an earlier publisher has sent
 without their id, are unverified, and fail the audit only with --strict. Duplicates and ordering do
-not affect the exit code.
-
-With OUTBOX_TABLES it audits all tables unless --pipeline names one, four at a time, and prints a line
-for each table with a finding. --json then prints one line per table, with the field pipeline. A table
-that cannot be audited is named, and the exit code is 1. Tables that share a topic each read it.`,
+not affect the exit code.`,
 		Example: `  walrelay audit
   walrelay audit --event-id 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11
   walrelay audit --since 2h --strict
@@ -95,7 +88,7 @@ that cannot be audited is named, and the exit code is 1. Tables that share a top
 	since.Time = time.Now().Add(-24 * time.Hour)
 	flags := cmd.Flags()
 	flags.StringVar(&eventID, "event-id", "", "report only where the event with this `id` is")
-	flags.Var(&since, "since", "rows created at this `time` or later: 2026-01-31T08:00:00Z, 2026-01-31 (UTC), or 2h for two hours ago")
+	flags.Var(&since, "since", "created since `time`: 2026-01-31T08:00:00Z, 2026-01-31 (UTC) or 2h (ago)")
 	flags.Lookup("since").DefValue = "24h"
 	flags.Var(&until, "until", "rows created before this `time` (default now)")
 	flags.IntVar(&examples, "examples", 10, "number of `events` to list for each kind of finding")

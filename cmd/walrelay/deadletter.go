@@ -56,11 +56,8 @@ func deadLetterListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "list",
 		Short: "List dead-lettered rows, oldest first",
-		Long: `Lists the dead-lettered rows, oldest first.
-
-With OUTBOX_TABLES it covers all tables unless --pipeline names one. --limit then applies to each table,
-and each JSON object has the field pipeline. A table that cannot be read is named, and the exit code is 1.`,
-		Args: noArgs,
+		Long:  `Lists the dead-lettered rows, oldest first.`,
+		Args:  noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if f.json && !cmd.Flags().Changed("limit") {
 				f.filter.Limit = 0
@@ -198,7 +195,7 @@ func (f *deadLetterFlags) add(cmd *cobra.Command, limit int, limitUsage string) 
 	flags.StringArrayVar(&f.filter.Topics, "topic", nil, "rows routed to this `topic`")
 	flags.StringArrayVar(&f.filter.Reasons, "reason", nil, "rows with this `reason`: poison, behind or paused")
 	flags.StringArrayVar(&f.filter.Codes, "code", nil, "rows with this `code`, such as too_large, unroutable or topic")
-	flags.Var(&f.since, "since", "rows dead-lettered at or after this `time`: 2026-01-31T08:00:00Z, 2026-01-31 (UTC), or 2h for two hours ago")
+	flags.Var(&f.since, "since", "earliest dead-letter `time`: 2026-01-31T08:00:00Z, 2026-01-31 (UTC) or 2h (ago)")
 	flags.Var(&f.until, "until", "rows dead-lettered before this `time`")
 	flags.IntVar(&f.filter.Limit, "limit", limit, limitUsage)
 	flags.BoolVar(&f.json, "json", false, "print one JSON object per line")

@@ -18,11 +18,7 @@ func doctorCommand() *cobra.Command {
 		Long: `Checks what "walrelay run" needs with the current environment: the settings, PostgreSQL (table,
 publication and slot), Kafka and the schema registry. Each check reports ok, warn, fail, or skip if
 it is not needed or could not be performed. Fixes are printed below the check.
-With REPLICATION_MESSAGE_PREFIX it also checks outbox_emit, who may emit messages, and what protects
-the WAL, which holds their only copy.
 The output ends with the open items of the production checklist, which do not affect the exit code.
-
-With OUTBOX_TABLES it prints equal findings of several tables once. --json lists those of every table.
 
 It commits no changes. It tests writes in a transaction that it rolls back, so triggers on the
 outbox fire. The exit code is 1 if any check fails.`,

@@ -40,6 +40,6 @@ An existing table is used unchanged. It needs a unique key on (consumer, event_i
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&name, "table", "public.inbox", "inbox table, as schema.table; also the prefix of the function names")
+	cmd.Flags().StringVar(&name, "table", "public.inbox", "inbox table, as schema.table; also prefixes the function names")
 	return cmd
 }

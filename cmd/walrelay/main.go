@@ -100,6 +100,9 @@ Most deployments need only these variables; "walrelay config" describes all of t
   REPLICATION_MAX_RETAINED_WAL                how much WAL the slot may retain
   HTTP_ADDR                                   metrics, probes and the status page
 
+With OUTBOX_TABLES, commands such as pause and migrate cover all tables unless --pipeline names one,
+and their JSON has the field pipeline. See docs/advanced/tenants.md#commands.
+
 Exit codes:
   0  success, or a clean shutdown after SIGTERM or SIGINT
   1  runtime failure
@@ -112,7 +115,7 @@ Exit codes:
 	addSection(root, "Maintenance and recovery", auditCommand(), replayCommand(), pauseCommand(), resumeCommand(), slotCommand(), reshardCommand())
 	root.AddCommand(tracedCommand(), logLevelCommand(), healthcheckCommand(), versionCommand())
 	root.CompletionOptions.HiddenDefaultCmd = true
-	pipeline := root.PersistentFlags().String("pipeline", "", "act on the pipeline with this `name` in RELAY_PIPELINES, or on this schema.table of OUTBOX_TABLES")
+	pipeline := root.PersistentFlags().String("pipeline", "", "act on this `name` in RELAY_PIPELINES, or this schema.table of OUTBOX_TABLES")
 	root.PersistentPreRunE = func(cmd *cobra.Command, args []string) error {
 		escapeOutput(cmd, args)
 		return selectPipeline(cmd, *pipeline)

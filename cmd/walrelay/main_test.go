@@ -9,6 +9,9 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"unicode/utf8"
+
+	"github.com/spf13/cobra"
 
 	"walrelay/internal/app/config"
 	"walrelay/test/harness"
@@ -108,6 +111,22 @@ func TestEveryCommandHasHelp(t *testing.T) {
 			t.Errorf("%s has no help", cmd.Name())
 		}
 	}
+}
+
+func TestHelpIsNarrow(t *testing.T) {
+	const width = 110
+	var check func(*cobra.Command)
+	check = func(cmd *cobra.Command) {
+		for line := range strings.SplitSeq(cmd.Long+"\n"+cmd.UsageString(), "\n") {
+			if utf8.RuneCountInString(line) > width {
+				t.Errorf("the help of %s has a line of more than %d columns: %s", cmd.CommandPath(), width, line)
+			}
+		}
+		for _, sub := range cmd.Commands() {
+			check(sub)
+		}
+	}
+	check(newRoot())
 }
 
 func TestConfigAsJSON(t *testing.T) {

@@ -73,13 +73,7 @@ OUTBOX_* settings, and again after an upgrade or a change to the table. For a co
 use "walrelay migrate inbox". Functions of an earlier release that let a caller act as their owner are
 replaced even without --functions.
 
-With REPLICATION_MESSAGE_PREFIX, it also installs outbox_emit, which takes the arguments of outbox_append
-and writes a logical message instead of a row. The function fails until a relay has started with the same
-prefix, and from then on a relay without that prefix refuses to start. After a change to the table,
---functions regenerates outbox_emit.
-
-With OUTBOX_TABLES it migrates every matching schema. A table that fails or stays locked is named and
-does not stop the others. The exit code is then 1, unless --allow-partial is set and some table succeeded.`,
+With REPLICATION_MESSAGE_PREFIX, it also installs outbox_emit: see docs/advanced/logical-messages.md.`,
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return withDatabase(cmd.Context(), f, func(ctx context.Context, conn *pgx.Conn, o migrations.Options) error {
@@ -194,10 +188,7 @@ membership in the table's owner, which you must grant yourself: GRANT <owner> TO
 The script never revokes a privilege. It prints a notice for write privileges that these settings do not
 need. If the role already exists with its attributes, the table's owner can apply the script.
 
-Run "walrelay migrate up" first: only the table's owner can create the publication.
-
-With OUTBOX_TABLES it needs the database, and prints a block for each table. A block that fails, for
-example because its table is not migrated, raises a warning and does not stop the others.`,
+Run "walrelay migrate up" first: only the table's owner can create the publication.`,
 		Example: `  walrelay migrate role | psql "$DATABASE_URL"
   RELAY_AFTER_PUBLISH=delete walrelay migrate role --name outbox_relay`,
 		Args: noArgs,

@@ -40,11 +40,7 @@ While a topic is paused, its rows are stored in order in the dead-letter table a
 continue. That costs an extra write per row, so resume before millions accumulate.
 
 The command returns once the relay has applied the pause and no affected record is in flight. It
-writes to walrelay_state, so run it with the relay's environment.
-
-With OUTBOX_TABLES it pauses all existing tables unless --pipeline names one. It stores every request
-first, and then waits up to --wait for all tables together. A table that fails or does not answer is
-named, and the exit code is 1.`,
+writes to walrelay_state, so run it with the relay's environment.`,
 		Example: `  walrelay pause
   walrelay pause --topic shop.order.created --topic shop.order.paid
   walrelay pause --status`,
@@ -83,10 +79,7 @@ func resumeCommand() *cobra.Command {
 topic's rows in the dead-letter table are published before new ones, and the command waits for them.
 
 Without --topic, paused topics stay paused. If no relay has published the table yet, the command warns
-if RELAY_EXISTING_ROWS in its own environment would refuse the pending rows.
-
-With OUTBOX_TABLES it resumes all tables unless --pipeline names one, including those that were paused
-individually. A table that fails or does not answer is named, and the exit code is 1.`,
+if RELAY_EXISTING_ROWS in its own environment would refuse the pending rows.`,
 		Example: `  walrelay resume
   walrelay resume --topic shop.order.created`,
 		Args: noArgs,

@@ -64,12 +64,7 @@ unavailable topic stops the replay after KAFKA_UNKNOWN_TOPIC_WAIT.
 
 Replay requires RELAY_AFTER_PUBLISH=mark and reaches back as far as OUTBOX_RETENTION. It includes
 rows that were marked without being published (manually, by their writer, or by
-RELAY_EXISTING_ROWS=skip).
-
-Events written as logical messages have no row and cannot be replayed. REPLICATION_MESSAGE_PREFIX
-requires RELAY_AFTER_PUBLISH=keep, so the rows of such an outbox cannot be replayed either.
-
-With OUTBOX_TABLES, --dry-run covers all tables unless --pipeline names one. Publishing requires it.`,
+RELAY_EXISTING_ROWS=skip).`,
 		Example: `  walrelay replay --event-type OrderCreated --since 2h --dry-run
   walrelay replay --event-type OrderCreated --since 2h
   walrelay replay --aggregate-type Order --aggregate-id 42
@@ -91,7 +86,7 @@ With OUTBOX_TABLES, --dry-run covers all tables unless --pipeline names one. Pub
 	flags.StringSliceVar(&f.eventIDs, "event-id", nil, "events with these comma-separated `ids`")
 	flags.StringVar(&f.fromID, "from-id", "", "first row `id` to replay")
 	flags.StringVar(&f.toID, "to-id", "", "last row `id` to replay")
-	flags.StringVar(&f.since, "since", "", "events created at this `time` or later: 2026-01-31T08:00:00Z, 2026-01-31 (UTC), or 2h for two hours ago")
+	flags.StringVar(&f.since, "since", "", "created since `time`: 2026-01-31T08:00:00Z, 2026-01-31 (UTC) or 2h (ago)")
 	flags.StringVar(&f.until, "until", "", "events created before this `time`")
 	flags.StringVar(&f.aggregateType, "aggregate-type", "", "events with this aggregate `type`, as written in the table")
 	flags.StringVar(&f.aggregateID, "aggregate-id", "", "events of the aggregate with this `id`")

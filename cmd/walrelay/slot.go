@@ -50,6 +50,15 @@ func slotDropCommand() *cobra.Command {
 	return slotChange(&cobra.Command{
 		Use:   "drop [slot]",
 		Short: "Drop the relay's slot, or the named slot",
+		Long: `Drops the relay's slot, so that PostgreSQL frees the WAL that it retains. Stop the relays first: a
+running relay creates the slot again, or exits. The command asks for confirmation.
+
+With the default settings, no event is lost: the next relay publishes the pending rows from the table.
+With RELAY_AFTER_PUBLISH=keep, you must run "walrelay slot recover" before you start it. Unpublished
+events are lost if they are logical messages, or if the application has deleted their rows. If you
+name another program's slot, that program loses the changes that it has not read.
+
+The exit code is 1 if the slot does not exist. A relay that has only polled has none.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 1 {
 				return &usageError{errors.New("walrelay slot drop takes one slot at a time")}

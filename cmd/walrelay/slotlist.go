@@ -22,11 +22,8 @@ func slotListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "list",
 		Short: "List the server's slots with their lag and retained WAL",
-		Long: `Lists the server's replication slots with their lag and retained WAL.
-
-With OUTBOX_TABLES and without --pipeline, it shows which table each slot belongs to, in JSON as the
-field pipeline.`,
-		Args: noArgs,
+		Long:  `Lists the server's replication slots with their lag and retained WAL.`,
+		Args:  noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if actsOnFleet(cmd.Context()) {
 				all, err := listFleetSlots(cmd.Context())

@@ -56,7 +56,7 @@ The Kafka user needs Read, Describe and DescribeConfigs on the topics. A large r
 		},
 	}
 	r.cmd.Flags().BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
-	r.cmd.Flags().StringSliceVar(&undecided, "undecided", nil, "the `[group=]action` for undecided rows: publish risks duplicates, and skip risks losing events")
+	r.cmd.Flags().StringSliceVar(&undecided, "undecided", nil, "the `[group=]action`: publish risks duplicates, and skip risks losing events")
 	return r.cmd
 }
 
