@@ -10,6 +10,8 @@ import (
 // releasedPaths lists the pages and anchors that released binaries, alert rules and chart notes print or store.
 // Before you move a page or rename a heading that a release cites, add it here.
 var releasedPaths = map[string][]string{
+	"docs/advanced/without-marks.md": {"leaving-keep", "recovery-with-keep", "returning-to-keep"},
+
 	"docs/from-debezium.md": nil,
 	"docs/kubernetes.md":    nil,
 	"docs/messages.md":      {"rollback"},

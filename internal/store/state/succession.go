@@ -66,7 +66,7 @@ func (t Table) checkCanPoll(ctx context.Context, conn *pgx.Conn, v table.Info, l
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("the last relay was polling table %s, and RELAY_AFTER_PUBLISH=keep without a published_at column cannot tell which rows remain",
 			t.outbox.Table),
-		Remedy: remedy + " (docs/advanced/without-marks.md#returning-to-keep)",
+		Remedy: remedy + " (docs/migrate/preparing-for-mark.md#returning-to-keep)",
 	}
 }
 

@@ -21,8 +21,8 @@ var (
 	commands = regexp.MustCompile("(?ms)^```sh\n(.*?)^```$")
 )
 
-// page holds the shell blocks of docs/migrate/from-debezium.md by heading, rewritten for the test's
-// servers. Each block runs in a new shell in the same directory, after the page's exports.
+// page holds the shell blocks of docs/migrate/from-debezium.md and preparing-for-mark.md by heading, rewritten
+// for the test's servers. Each block runs in a new shell in the same directory, after the page's exports.
 type page struct {
 	folder  string
 	environ []string
@@ -33,9 +33,13 @@ type page struct {
 
 func readPage(t *testing.T, addresses *strings.Replacer) *page {
 	t.Helper()
-	text, err := os.ReadFile("../../../docs/migrate/from-debezium.md")
-	if err != nil {
-		t.Fatal(err)
+	var text []byte
+	for _, name := range []string{"from-debezium.md", "preparing-for-mark.md"} {
+		content, err := os.ReadFile("../../../docs/migrate/" + name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		text = append(text, content...)
 	}
 	p := &page{folder: t.TempDir(), blocks: map[string][]string{}, typed: map[string]int{}}
 	if err := os.Symlink(fixture.Build(t), filepath.Join(p.folder, "walrelay")); err != nil {
@@ -57,7 +61,7 @@ func (p *page) next(t *testing.T, heading string) string {
 	t.Helper()
 	i := p.typed[heading]
 	if i >= len(p.blocks[heading]) {
-		t.Fatalf("docs/migrate/from-debezium.md has %d blocks of commands under %q", i, heading)
+		t.Fatalf("the pages have %d blocks of commands under %q", i, heading)
 	}
 	p.typed[heading]++
 	return p.blocks[heading][i]

@@ -156,7 +156,7 @@ func (w *world) cutOver(t *testing.T, by string) *fixture.Binary {
 // switchToMark replaces the relay with one that marks rows, and waits until it has marked the old ones.
 func (w *world) switchToMark(t *testing.T, relay *fixture.Binary, by string) *fixture.Binary {
 	t.Helper()
-	const step = "Switch to mark"
+	const step = "Leaving keep"
 	w.again(step, 0)
 	w.do(t, step)
 	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT puballtables FROM pg_publication") // still Debezium's default
@@ -187,7 +187,7 @@ var (
 // loseSlot drops the slot of a relay that marks rows, which must recover by itself.
 func (w *world) loseSlot(t *testing.T, relay *fixture.Binary) *fixture.Binary {
 	t.Helper()
-	const step = "Switch to mark"
+	const step = "Leaving keep"
 	w.stop(t, relay)
 	w.db.Exec(t, "SELECT pg_drop_replication_slot('"+slot+"')")
 	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "t", "SELECT count(*) > 100 FROM outbox WHERE published_at IS NULL")
@@ -201,7 +201,7 @@ func (w *world) loseSlot(t *testing.T, relay *fixture.Binary) *fixture.Binary {
 // rollBackFromMark returns to keep, and then to Debezium.
 func (w *world) rollBackFromMark(t *testing.T, relay *fixture.Binary) {
 	t.Helper()
-	const step = "Switch to mark"
+	const step = "Leaving keep"
 	w.stop(t, relay)
 	w.changes(t, "walrelay with keep again", 0)
 	w.again(step, 2)
