@@ -17,11 +17,17 @@ import (
 
 // uniqueKeysSQL selects, for the table t, the reasons why the row id $3 is unique, alone or with the event id $4 or the
 // creation time $8. Its arrays have that second column or an empty name, and the index or 0 for a sequence.
-// It searches the stored form of a default, because pg_get_expr would wait for a lock on the table.
+//
+// A sequence counts if it does not cycle, and if the default only converts its value to the column's type (funcformat 2 is
+// an implicit cast). The query searches the stored form of the default, because pg_get_expr would wait for a lock on the table.
 const uniqueKeysSQL = `SELECT coalesce(array_agg(coalesce(nullif(other, $3), '')), '{}'), coalesce(array_agg(index), '{}') FROM (
   SELECT a.attname::text, 0::oid FROM pg_attribute a LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
   WHERE a.attrelid = t.oid AND a.attname IN ($3, $4)
-    AND (a.attidentity <> '' OR strpos(d.adbin::text, ':funcid ' || 'pg_catalog.nextval'::regproc::oid || ' ') > 0)
+    AND (a.attidentity <> '' OR d.adbin::text ~ ('^([{](FUNCEXPR[^{]* :funcformat 2|COERCEVIAIO|RELABELTYPE|COERCETODOMAIN) [^{]*)*'
+                                                 || '[{]FUNCEXPR :funcid ' || 'pg_catalog.nextval'::regproc::oid || ' '))
+    AND NOT EXISTS (SELECT FROM pg_sequence WHERE seqcycle AND seqrelid = ANY (ARRAY(
+      SELECT refobjid FROM pg_depend WHERE classid = 'pg_attrdef'::regclass AND objid = d.oid
+      UNION ALL SELECT objid FROM pg_depend WHERE refclassid = 'pg_class'::regclass AND refobjid = t.oid AND refobjsubid = a.attnum)))
   UNION ALL
   SELECT max(a.attname::text) FILTER (WHERE a.attname <> $3), i.indexrelid
   FROM pg_index i, unnest((i.indkey::int2[])[0:i.indnkeyatts - 1]) k (attnum) LEFT JOIN pg_attribute a ON a.attrelid = t.oid AND a.attnum = k.attnum

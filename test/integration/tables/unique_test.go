@@ -64,6 +64,8 @@ func TestWhichIDsCountAsUnique(t *testing.T) {
 	t.Parallel()
 	o := newOutbox(t, "polling", versionedID)
 	const plain = "id bigint, version int, created_at timestamptz NOT NULL"
+	const index = "; CREATE INDEX ON outbox (id)"
+	const byDefault = index + "; CREATE SEQUENCE s; ALTER TABLE outbox ALTER id SET DEFAULT "
 	for _, c := range []struct {
 		columns, more string
 		unique        bool
@@ -71,7 +73,16 @@ func TestWhichIDsCountAsUnique(t *testing.T) {
 		{versionedID, "", false},
 		{"id uuid PRIMARY KEY", "", true},
 		{"id bigserial, version int, PRIMARY KEY (id, version)", "", true},
-		{plain + ", UNIQUE (created_at, id)", "; CREATE INDEX ON outbox (id)", true},
+		{"id serial", index, true},
+		{"id varchar(20)", byDefault + "nextval('s')", true},
+		{"id int GENERATED ALWAYS AS IDENTITY", index, true},
+		{"id int GENERATED ALWAYS AS IDENTITY (CYCLE)", index, false},
+		{"id serial", index + "; ALTER SEQUENCE outbox_id_seq CYCLE", false},
+		{"id int", byDefault + "nextval('s'); ALTER SEQUENCE s CYCLE", false},
+		{"id int", byDefault + "nextval('s') % 10", false},
+		{"id bigint", byDefault + "mod(nextval('s'), 10)", false},
+		{"id text", byDefault + "nextval('s')::varchar(1)", false},
+		{plain + ", UNIQUE (created_at, id)", index, true},
 		{plain, "; CREATE UNIQUE INDEX ON outbox (id) INCLUDE (version)", true},
 		{plain, "; CREATE INDEX ON outbox (id); CREATE UNIQUE INDEX ON outbox (id) WHERE version > 0", false},
 		{plain, "; CREATE UNIQUE INDEX ON outbox (id, abs(version))", false},
@@ -144,6 +155,18 @@ func TestUniqueIndexIsDroppedUnderAPollingRelay(t *testing.T) {
 	o.halts(b)
 	o.expect("1 2")
 	o.await("2", "SELECT count(published_at) FROM outbox")
+}
+
+// REINDEX CONCURRENTLY replaces the index on which the session relies.
+func TestUniqueIndexIsRebuiltUnderAPollingRelay(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "polling", "id uuid PRIMARY KEY, version int")
+	o.Relay(t)
+	o.exec(version("a", 1))
+	o.Settled(t)
+	o.exec("REINDEX INDEX CONCURRENTLY outbox_pkey", version("b", 2))
+	o.expect("1 2")
+	o.Settled(t)
 }
 
 func TestStreamPublishesRowsThatShareAnID(t *testing.T) {
