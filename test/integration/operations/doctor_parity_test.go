@@ -132,6 +132,18 @@ func TestDoctorReportsALeftoverSlot(t *testing.T) {
 	expectFinding(t, f, "warn", "slot", "walrelay slot drop")
 }
 
+// The manual has doctor check the new settings while the relay with keep still runs.
+func TestDoctorTestsTheMarkWhileAnotherRelayLeads(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("RELAY_MODE", "wal"), fixture.Set("RELAY_AFTER_PUBLISH", "keep"))
+	f.Relay(t).Ready(t)
+	f.DB.Exec(t, insertOrder)
+	f.Setenv("RELAY_AFTER_PUBLISH", "mark")
+	expectFinding(t, f, "ok", "triggers", "rolled back")
+	f.DB.Exec(t, "ALTER TABLE outbox REPLICA IDENTITY NOTHING; CREATE PUBLICATION everything FOR ALL TABLES")
+	expectFinding(t, f, "fail", "triggers", "replica identity")
+}
+
 func TestDoctorDoesNotPassAnUntestedTrigger(t *testing.T) {
 	for _, action := range []string{"mark", "delete"} {
 		t.Run(action, func(t *testing.T) {

@@ -21,15 +21,14 @@ import (
 // database holds the state of the PostgreSQL checks.
 type database struct {
 	*checker
-	outbox    table.Outbox
-	router    *router.Router
-	conn      *pgx.Conn
-	server    table.Info
-	provider  provider
-	slots     *slot.Manager
-	shards    []*slot.Manager // empty without RELAY_SHARDS
-	status    slot.Status
-	hasLeader bool // a relay holds the table's advisory lock
+	outbox   table.Outbox
+	router   *router.Router
+	conn     *pgx.Conn
+	server   table.Info
+	provider provider
+	slots    *slot.Manager
+	shards   []*slot.Manager // empty without RELAY_SHARDS
+	status   slot.Status
 }
 
 // postgresql checks the server, the outbox and logical replication, and returns the rows' topics.

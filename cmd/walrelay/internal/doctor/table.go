@@ -14,7 +14,6 @@ import (
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/maintenance"
 	"walrelay/internal/store/deadletter"
-	"walrelay/internal/store/leader"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/relay"
@@ -264,21 +263,14 @@ func (d *database) timeZone() {
 	}
 }
 
-// probeWrites tries the relay's UPDATE or DELETE and rolls it back, as the relay does at startup.
+// probeWrites tries the relay's UPDATE or DELETE and rolls it back, as a standby does. A leader proves nothing,
+// because it may have other settings.
 func (d *database) probeWrites(ctx context.Context) {
 	const check = "triggers"
 	if d.outbox.AfterPublish == checkpoint.Keep {
 		return
 	}
-	hasLeader, err := leader.IsHeld(ctx, d.conn, d.server.TableOID)
-	d.hasLeader = hasLeader
-	if err == nil && hasLeader {
-		d.skip(check, "not tested while a relay is active on this table")
-		return
-	}
-	if err == nil {
-		err = d.readOnly(ctx, false)
-	}
+	err := d.readOnly(ctx, false)
 	tested := false
 	if err == nil {
 		tested, err = d.outbox.ProbeSettle(ctx, d.conn, d.server)
