@@ -9,6 +9,8 @@ type Facts struct {
 	MayPoll   bool // RELAY_MODE=auto
 	Temporary bool // the table of walrelay compare
 
+	LeavingKeep bool // rows that RELAY_AFTER_PUBLISH=keep has published may still be pending
+
 	// The catalog, after an unusable slot has been replaced or refused.
 	Slot           bool
 	Publication    bool
@@ -21,6 +23,7 @@ type Facts struct {
 	Replaced           bool // the table has another OID or name
 	Gap                bool // a WAL gap is open
 	SlotWasLost        bool // that gap arose from the loss of the previous slot
+	Unrecovered        bool // the last gap, open or not, has missed events that the table does not show
 	UnfinishedSnapshot bool
 
 	// The memory of this process.
@@ -28,6 +31,13 @@ type Facts struct {
 	Prepared bool // Prepare has completed, and the slot has not moved since
 
 	Answer Answer // to the Question of an earlier result
+}
+
+// WithState returns f with the contents of walrelay_state.
+func (f Facts) WithState(s state.State, record state.SlotRecord, gap state.Gap) Facts {
+	f.Phase, f.Moved, f.Replaced, f.UnfinishedSnapshot = s.Phase, s.Moved, s.Replaced, record.UnfinishedSnapshot
+	f.Gap, f.SlotWasLost, f.Unrecovered = gap.Open, gap.Open && gap.LostSlot(), gap.Unrecovered()
+	return f
 }
 
 // Action is how a session starts.
@@ -49,6 +59,8 @@ const (
 	CreateSlot     Step = "create slot"      // then stream; pending rows make it PollFirst, or a refusal without state
 	TakeSnapshot   Step = "take snapshot"    // create the slot if it is missing, and begin the initial snapshot
 	Refuse         Step = "refuse"           // the slot was dropped under this process
+	RecoverFirst   Step = "recover first"    // refuse to leave keep before walrelay slot recover has run
+	KeepFirst      Step = "keep first"       // refuse to leave keep before a relay with keep streams
 	Ask            Step = "ask"              // answer the Question, and call Plan again
 )
 
@@ -75,6 +87,28 @@ const (
 
 // Plan decides how a session starts. It returns Ask only if f.Answer is NotAsked.
 func Plan(f Facts) Action {
+	a := planStart(f)
+	switch {
+	case f.LeavingKeep && f.Unrecovered: // marking would hide the missed rows
+		return Action{Step: RecoverFirst}
+	case f.LeavingKeep && a.Step != Stream: // the table does not show which of its rows are published
+		return Action{Step: KeepFirst}
+	}
+	return a
+}
+
+// KeepRefusal returns the error with which the action refuses to leave keep, or nil.
+func (a Action) KeepRefusal(t state.Table) error {
+	switch a.Step {
+	case RecoverFirst:
+		return t.UnrecoveredError()
+	case KeepFirst:
+		return t.UnfinishedError()
+	}
+	return nil
+}
+
+func planStart(f Facts) Action {
 	switch {
 	case !f.Slot && f.Streamed:
 		return Action{Step: Refuse}

@@ -113,7 +113,7 @@ func TestPlan(t *testing.T) {
 		"state": &f.HasState, "moved": &f.Moved, "replaced": &f.Replaced, "gap": &f.Gap, "lost": &f.SlotWasLost, "snapshot": &f.UnfinishedSnapshot,
 		"streamed": &f.Streamed, "prepared": &f.Prepared,
 	}
-	if fields := reflect.TypeFor[Facts]().NumField(); fields != len(flags)+2 { // Phase and Answer
+	if fields := reflect.TypeFor[Facts]().NumField(); fields != len(flags)+4 { // Phase, Answer and those of checkLeavingKeep
 		t.Fatalf("Facts has %d fields: add the new ones to this test", fields)
 	}
 	phases := map[string]state.Phase{"first": state.Unknown, "polling": state.Polling, "copying": state.Copying, "streaming": state.Streaming}
@@ -143,6 +143,7 @@ func TestPlan(t *testing.T) {
 					if got := Plan(f); got != want {
 						t.Fatalf("%s: Plan(%+v) = %+v, want %+v", row.when, f, got, want)
 					}
+					checkLeavingKeep(t, f, want)
 				}
 			}
 			if matches != 1 {
@@ -150,5 +151,22 @@ func TestPlan(t *testing.T) {
 			}
 		})
 		*terms[name] = false
+	}
+}
+
+// checkLeavingKeep varies facts for which the ordinary action is known. Only an unbroken stream may leave keep.
+func checkLeavingKeep(t *testing.T, f Facts, ordinary Action) {
+	intact := Action{Step: KeepFirst}
+	if ordinary.Step == Stream {
+		intact = ordinary
+	}
+	for _, c := range []struct {
+		leaving, unrecovered bool
+		want                 Action
+	}{{false, true, ordinary}, {true, false, intact}, {true, true, Action{Step: RecoverFirst}}} {
+		f.LeavingKeep, f.Unrecovered = c.leaving, c.unrecovered
+		if got := Plan(f); got != c.want {
+			t.Fatalf("Plan(%+v) = %+v, want %+v", f, got, c.want)
+		}
 	}
 }

@@ -65,11 +65,8 @@ func (k *Keeper) Start(ctx context.Context, l Leader) (*Start, error) {
 	}
 	f := x.facts(w)
 	action := Plan(f)
-	switch leaving := k.shared.LeavingKeep(); {
-	case leaving && x.gap.Unrecovered(): // examine may have found it just now
-		return nil, k.stateTable.UnrecoveredError()
-	case leaving && action.Step != Stream:
-		return nil, k.stateTable.UnfinishedError()
+	if err := action.KeepRefusal(k.stateTable); err != nil {
+		return nil, err
 	}
 	if !f.HasState && !f.Temporary && action.Step != Refuse { // walrelay compare never uses the table
 		k.warnStateless(k.shared.WhyNoState())
@@ -139,12 +136,10 @@ func (x *Start) checkSlot(ctx context.Context, w slot.Status) error {
 func (x *Start) facts(w slot.Status) Facts {
 	k := x.keeper
 	return Facts{
-		Keep: !k.settles(), MayPoll: k.mayPoll, Temporary: x.shared.Temporary,
-		Slot: w.Slot, Publication: w.Publication, HasPublishedAt: x.info.HasPublishedAt,
-		HasState: x.shared.HasState(), Phase: x.stored.Phase, Moved: x.stored.Moved, Replaced: x.stored.Replaced,
-		Gap: x.gap.Open, SlotWasLost: x.gap.Open && x.gap.LostSlot(), UnfinishedSnapshot: x.record.UnfinishedSnapshot,
+		Keep: !k.settles(), MayPoll: k.mayPoll, Temporary: x.shared.Temporary, LeavingKeep: x.shared.LeavingKeep(),
+		Slot: w.Slot, Publication: w.Publication, HasPublishedAt: x.info.HasPublishedAt, HasState: x.shared.HasState(),
 		Streamed: k.last.streamed, Prepared: w.ConfirmedFlush == k.setup.prepared,
-	}
+	}.WithState(x.stored, x.record, x.gap)
 }
 
 // ask answers a question of Plan.

@@ -6,6 +6,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/engine/handover"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/state"
 	"walrelay/relay"
@@ -43,27 +44,39 @@ func (d *database) firstStream(ctx context.Context) {
 	}
 }
 
-// lostSlot fails if the table shows nothing, and the relay has lost its slot and needs an operator
-// to decide which rows to publish. The relay may already have recreated the slot.
+// lostSlot fails if the table shows nothing, and the relay would refuse to stream until an operator has
+// decided which rows to publish.
 func (d *database) lostSlot(ctx context.Context, stored state.State) {
 	t := state.For(&d.outbox)
 	shows, err := t.ReadShows(ctx, d.conn, d.server)
-	if stored.Phase == state.Polling || stored.Phase == state.Copying || err == nil && shows != state.ShowsNothing {
+	if err == nil && shows != state.ShowsNothing {
 		return
 	}
+	_, leavesKeep, refusal := t.CheckSettings(ctx, d.conn, d.server, d.cfg.Relay.Mode != relay.Polling)
+	if errors.As(refusal, new(*postgres.FatalError)) { // lastSettings reports that
+		return
+	}
+	var record state.SlotRecord
 	var gap state.Gap
 	if err == nil {
-		_, gap, err = t.ReadSlot(ctx, d.conn)
+		record, gap, err = t.ReadSlot(ctx, d.conn)
 	}
-	lost := !d.status.Slot || d.status.Lost()
-	switch leaving := d.outbox.AfterPublish != checkpoint.Keep; {
+	next := gap
+	if !gap.Open && (!d.status.Slot || d.status.Lost()) { // the relay stores this gap, and recreates the slot, before it plans
+		next = state.Gap{Cause: state.CauseSlotGone, Open: true, WALOnly: true}
+	}
+	action := handover.Plan(handover.Facts{
+		Keep: d.outbox.AfterPublish == checkpoint.Keep, MayPoll: d.cfg.Relay.Mode == relay.Auto, LeavingKeep: leavesKeep,
+		Slot: true, Publication: d.status.Publication, HasPublishedAt: d.server.HasPublishedAt, HasState: true,
+	}.WithState(stored, record, next))
+	switch {
 	case err != nil:
-	case leaving && gap.Unrecovered(): // lastSettings reports that
-		return
-	case leaving && (lost || gap.Open):
-		err = t.UnrecoveredError()
-	case gap.Open && gap.LostSlot(), !gap.Open && lost:
+	case action.Question == handover.PublishUnmarked:
 		err = relay.CheckLostSlot(ctx, d.conn, d.outbox, d.server, d.cfg.Relay.ExistingRows)
+	case action.Step == handover.PollFirst || action.Step == handover.CopyThenStream: // the recovery is under way
+		return
+	default:
+		err = action.KeepRefusal(t)
 	}
 	if fatal, ok := errors.AsType[*postgres.FatalError](err); ok {
 		d.fail("lost slot", fatal.Reason, fixSteps(fatal.Remedy)...)
