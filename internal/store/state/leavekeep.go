@@ -140,6 +140,6 @@ func (t Table) UnfinishedError() error {
 func (t Table) keepError(reason, remedy string) error {
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("the last relay of table %s ran with RELAY_AFTER_PUBLISH=keep, %s", t.outbox.Table, reason),
-		Remedy: "set RELAY_AFTER_PUBLISH=keep again; " + remedy + " (docs/migrate/preparing-for-mark.md#leaving-keep)",
+		Remedy: "set RELAY_AFTER_PUBLISH=keep again, with RELAY_MODE=wal; " + remedy + " (docs/migrate/preparing-for-mark.md#leaving-keep)",
 	}
 }

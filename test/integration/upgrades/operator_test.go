@@ -1,9 +1,9 @@
 package upgrades
 
 import (
+	"fmt"
 	"os"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -11,10 +11,11 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
-// The operator's settings files. Those that mark exist only once migrate mark has run.
+// The operator's settings files. A later assignment overrides an earlier one.
 const (
 	keepFile    = "RELAY_AFTER_PUBLISH=keep RELAY_MODE=wal OUTBOX_COLUMN_PUBLISHED_AT=-"
 	markFile    = "RELAY_AFTER_PUBLISH=mark RELAY_MODE=auto"
+	deleteFile  = "RELAY_AFTER_PUBLISH=delete RELAY_MODE=auto"
 	pollingFile = "RELAY_AFTER_PUBLISH=mark RELAY_MODE=polling" // leaves the state of a relay that was stopped in a fallback
 )
 
@@ -28,21 +29,21 @@ type operatorAction struct {
 
 var (
 	unpaused = regexp.MustCompile(`paused=f`)
-	prepared = regexp.MustCompile(`prepared=t`)
 	markable = regexp.MustCompile(`prepared=t.*paused=f`)
 )
 
 // A paused outbox is only run, because the other actions commute with the pause.
 var operatorActions = []operatorAction{
 	{name: "keep", file: keepFile},
-	{name: "mark", file: markFile, needs: prepared},
+	{name: "mark", file: markFile},
+	{name: "delete", file: deleteFile, needs: unpaused},
 	{name: "polling", file: pollingFile, needs: markable},
 	{name: "previous keep", needs: unpaused, do: func(s *site) { s.runPrevious(keepFile) }},
 	{name: "previous mark", needs: markable, do: func(s *site) { s.runPrevious(markFile) }},
 	{name: "migrate mark", needs: regexp.MustCompile(`prepared=f.*paused=f`), do: func(s *site) { s.mustCommand(keepFile, "migrate", "mark") }},
 	{name: "lose slot", needs: regexp.MustCompile(`slot=t.*paused=f`), do: (*site).loseSlot},
 	{name: "slot drop", needs: regexp.MustCompile(`slot=t.*paused=f`), do: func(s *site) { s.mustCommand(keepFile, "slot", "drop", "--yes") }},
-	{name: "slot recover", needs: unpaused, do: func(s *site) { s.recoverSlot(keepFile) }},
+	{name: "slot recover", needs: unpaused, do: func(s *site) { s.runPrinted(keepFile, "slot recover") }},
 	{name: "restore", needs: unpaused, do: (*site).restoreInPlace},
 	{name: "pause", needs: unpaused, do: func(s *site) { s.mustCommand(keepFile, "pause", "--wait", "0s") }},
 }
@@ -64,61 +65,10 @@ func TestOperatorActions(t *testing.T) {
 	t.Logf("%d states, %d actions", len(e.seen), e.actions.Load())
 }
 
-// followAdvice begins with the result of a run, and does what it and doctor say until events flow.
-func (s *site) followAdvice(file string, r runResult) {
-	s.t.Helper()
-	var steps []string
-	for !r.publishes || strings.Contains(r.advice, "slot recover") {
-		if len(steps) == 6 {
-			s.t.Fatalf("the advice does not lead out:\n%s", strings.Join(steps, "\n"))
-		}
-		steps = append(steps, r.advice)
-		file = s.apply(file, r.advice)
-		r = s.run(file)
-	}
-	s.expectEachOnce()
-}
-
-// apply carries out a piece of advice, and returns the settings file for the next run.
-func (s *site) apply(file, advice string) string {
-	s.t.Helper()
-	says := func(phrases ...string) bool {
-		return slices.ContainsFunc(phrases, func(phrase string) bool { return strings.Contains(advice, phrase) })
-	}
-	understood := true
-	switch {
-	case says("set RELAY_AFTER_PUBLISH=keep again"):
-		file = keepFile
-	case says("start with the previous settings (RELAY_AFTER_PUBLISH=mark"):
-		file = markFile
-	case says("set OUTBOX_COLUMN_PUBLISHED_AT to the column"):
-		file += " OUTBOX_COLUMN_PUBLISHED_AT=published_at"
-	case says("walrelay resume"):
-		s.mustCommand(file, "resume", "--wait", "0s")
-	case says("pg_drop_replication_slot", "walrelay slot drop"):
-		s.mustCommand(file, "slot", "drop", "--yes")
-	default:
-		understood = false
-	}
-	if says("slot recover") {
-		s.recoverSlot(file)
-	} else if !understood {
-		s.t.Fatalf("the relay does not publish, and this advice names no step: %s", advice)
-	}
-	return file
-}
-
-// recoverSlot runs slot recover, which may refuse if there is nothing to recover.
-func (s *site) recoverSlot(file string) {
-	if _, output := s.command(file, "slot", "recover", "--yes"); strings.Contains(output, "--undecided publish") {
-		s.mustCommand(file, "slot", "recover", "--yes", "--undecided", "publish")
-	}
-}
-
 // runResult is what the operator learns from doctor and a relay.
 type runResult struct {
 	publishes bool
-	advice    string // doctor's fixes for failures, gaps and pauses
+	advice    advice
 }
 
 // run runs doctor and then a relay, and fails the test if they disagree.
@@ -127,7 +77,7 @@ func (s *site) run(file string) (r runResult) {
 	predicted, advice := s.doctor(file)
 	b := fixture.Command(s.t, s.environ(file), "run")
 	publishes := s.probe(file, b)
-	fixture.Await(s.t, "the relay publishes, pauses or exits; doctor advises: "+advice, func() bool {
+	fixture.Await(s.t, fmt.Sprint("the relay publishes, pauses or exits; doctor advises: ", advice), func() bool {
 		r.publishes = publishes()
 		return r.publishes || !b.Running() || strings.Contains(b.Log(), `"msg":"paused`)
 	})
@@ -136,7 +86,7 @@ func (s *site) run(file string) (r runResult) {
 	}
 	s.awaitDisconnect()
 	if r.publishes != predicted {
-		s.t.Fatalf("with %s, doctor predicts %v, but whether the relay publishes is %v; doctor advises: %s", file, predicted, r.publishes, advice)
+		s.t.Fatalf("with %s, doctor predicts %v, but whether the relay publishes is %v; doctor advises: %v", file, predicted, r.publishes, advice)
 	}
 	r.advice = advice
 	if r.publishes && strings.Contains(b.Log(), "slot recover") { // it has found a gap, and continues
@@ -159,25 +109,24 @@ func (s *site) probe(file string, b *fixture.Binary) func() bool {
 
 // atRest reports whether the relay has completed the changes that it makes by itself.
 func (s *site) atRest(file, log string) bool {
-	return file == pollingFile || strings.Contains(log, `"msg":"streaming"`) && s.db.Text(s.t, restingSQL) == strings.Fields(file)[0]
+	return valueOf(file, "RELAY_MODE") == "polling" ||
+		strings.Contains(log, `"msg":"streaming"`) && s.db.Text(s.t, restingSQL) == valueOf(file, "RELAY_AFTER_PUBLISH")
 }
 
-const restingSQL = `SELECT 'RELAY_AFTER_PUBLISH=' || (SELECT snapshot::json->>'after_publish' FROM walrelay_state WHERE shard = 65793)
+const restingSQL = `SELECT (SELECT snapshot::json->>'after_publish' FROM walrelay_state WHERE shard = 65793)
   || (SELECT CASE phase WHEN 'streaming' THEN '' END FROM walrelay_state WHERE shard = 0)`
 
-func (s *site) doctor(file string) (publishes bool, advice string) {
+func (s *site) doctor(file string) (publishes bool, a advice) {
 	s.t.Helper()
-	publishes = true
+	var gaps advice
 	for _, f := range fixture.Doctor(s.t, s.environ(file)) {
-		stops := f.Status == "fail" || f.Check == "paused"
-		if stops || f.Check == "gap" {
-			for _, step := range f.Fix {
-				advice += step.Text + " "
-			}
+		if f.Status == "fail" || f.Check == "paused" {
+			a = append(a, f)
+		} else if f.Check == "gap" {
+			gaps = append(gaps, f)
 		}
-		publishes = publishes && !stops
 	}
-	return publishes, advice
+	return len(a) == 0, append(a, gaps...)
 }
 
 // runPrevious runs the latest release until it has reached a result of any kind.
