@@ -1,6 +1,7 @@
 package migrations
 
 import (
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
@@ -42,7 +44,7 @@ func TestAllProblemsAreReportedTogether(t *testing.T) {
 		"numeric ids": {
 			sql: existingTable + `alter table outbox alter id drop identity; alter table outbox alter id type numeric`,
 			want: []string{
-				`ADD COLUMN "row_id" bigint GENERATED ALWAYS AS IDENTITY UNIQUE;`, "set OUTBOX_COLUMN_ID=row_id", "in physical order",
+				`ADD COLUMN "row_id" bigint GENERATED ALWAYS AS IDENTITY UNIQUE; and set OUTBOX_COLUMN_ID=row_id`,
 			},
 		},
 		"renamed published_at": {
@@ -83,9 +85,10 @@ func TestAllProblemsAreReportedTogether(t *testing.T) {
 					t.Errorf("%s reports: %v\nthe relay reports: %v", who, err, relay)
 				}
 			}
-			lines := strings.Split(fmt.Sprint(relay), "\n")
-			if len(lines) > 1 {
-				lines = lines[1:] // skip the summary line
+			problems, _ := errors.AsType[postgres.Problems](postgres.Join(relay))
+			var lines []string
+			for _, problem := range problems {
+				lines = append(lines, postgres.InlineSQL(problem.Error()))
 			}
 			if len(lines) != len(c.want) {
 				t.Fatalf("%d problems are reported, want %d: %v", len(lines), len(c.want), relay)

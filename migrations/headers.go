@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/searchpath"
 )
 
@@ -52,7 +54,7 @@ func describeHeadersCheck(ctx context.Context, conn *pgx.Conn, o Options, step S
 	case step.State == Applied:
 		return []string{strictHeadersNote + ": walrelay migrate up makes it accept them"}, nil
 	}
-	return []string{strictHeadersNote + "; to accept them, run: " + sql}, nil
+	return []string{strictHeadersNote + "; to accept them, run:" + postgres.ShowSQL("%s", strings.TrimSuffix(sql, ";"))}, nil
 }
 
 // relaxHeadersCheck replaces the strict check of a table that Up has created, and returns a note on the result. The relay

@@ -141,7 +141,7 @@ func TestUpNamesUnsafeOverloadsThatItCannotReplace(t *testing.T) {
 	installRelease(t, conn, o)
 	exec(t, conn, `alter table outbox alter event_id type text; drop function outbox_append_many(text), outbox_append_many(json), outbox_append_many(jsonb)`)
 	_, err := Up(t.Context(), conn, o)
-	_, drop, found := strings.Cut(fmt.Sprint(err), "or run: ")
+	_, drop, found := strings.Cut(fmt.Sprint(err), "or run:")
 	if !found {
 		t.Fatalf("after a change of the id's type: %v", err)
 	}
