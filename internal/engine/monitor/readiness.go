@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"walrelay/sink"
 )
 
 // stallDetector measures how long rows have been pending without any acknowledgement from Kafka.
@@ -126,11 +128,7 @@ func stallCause(snap Snapshot, s *sample) string {
 	case snap.PausedSince != nil:
 		return fmt.Sprintf("paused by an operator since %s: walrelay resume", snap.PausedSince.UTC().Format(time.RFC3339))
 	case time.Since(last.At) < stalledAfter:
-		text := "kafka refuses records"
-		if last.Topic != "" {
-			text += " of topic " + last.Topic
-		}
-		return text + ": " + last.Text
+		return describeFailure(last)
 	case len(snap.UnavailableTopics) > 0:
 		return "topic is missing or not writable: " + strings.Join(slices.Sorted(maps.Keys(snap.UnavailableTopics)), ", ")
 	case snap.Progress.Counts.InFlight > 0:
@@ -141,4 +139,17 @@ func stallCause(snap Snapshot, s *sample) string {
 		return "last session: " + snap.Progress.SessionError.Text
 	}
 	return "the relay is not reading them: see its log"
+}
+
+// describeFailure names the server that has failed an attempt to publish, and how.
+func describeFailure(f sink.Refusal) string {
+	switch {
+	case f.Reason == sink.Unreachable:
+		return "a kafka broker is unreachable: " + f.Text
+	case f.Reason == "schema_registry":
+		return "the schema registry fails for topic " + f.Topic + ": " + f.Text
+	case f.Topic != "":
+		return "kafka refuses records of topic " + f.Topic + ": " + f.Text
+	}
+	return "kafka refuses records: " + f.Text
 }

@@ -50,8 +50,11 @@ func (m *Monitor) Status() Status {
 	if err := m.ready(snap); err != nil {
 		s.Ready, s.Reason = false, err.Error()
 	}
+	if snap.KafkaErr != nil {
+		s.ToDo = append(s.ToDo, ToDo{"Kafka is unreachable: events wait in PostgreSQL until a broker accepts the relay", "walrelay doctor  # tests each broker"})
+	}
 	if why := snap.Fallback; why != nil {
-		s.ToDo = []ToDo{{"The table is polled: " + why.Reason, why.Remedy}}
+		s.ToDo = append(s.ToDo, ToDo{"The table is polled: " + why.Reason, why.Remedy})
 	}
 	if since := snap.ThrottledSince; !since.IsZero() {
 		s.ToDo = append(s.ToDo, ToDo{"Kafka has been throttling the relay since " + since.UTC().Format(time.RFC3339) + ": a quota is exceeded",

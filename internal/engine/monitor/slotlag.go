@@ -129,6 +129,8 @@ func (s *sample) waitingText() string {
 // lagCause returns the most likely reason why the slot does not advance.
 func (s *sample) lagCause(snap Snapshot) ToDo {
 	switch cause := s.SlotLag.Cause; {
+	case snap.KafkaErr != nil && !cause.Lasting:
+		return ToDo{"Kafka is unreachable", "walrelay doctor"}
 	case snap.OldestInFlight >= sampleInterval, len(snap.UnavailableTopics) > 0:
 		return ToDo{stallCause(snap, s), "walrelay doctor"}
 	case cause.Text != "":

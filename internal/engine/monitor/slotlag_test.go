@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/table"
+	"walrelay/sink"
 )
 
 func TestQueueClock(t *testing.T) {
@@ -155,6 +157,33 @@ func TestHungWalsenderIsNamed(t *testing.T) {
 		s := statusOf(snap, &sample{Counted: true, HasLeader: true, Slot: reading, SlotLag: &slotLag{Unconfirmed: lag, Unpublished: lag}})
 		if len(s.ToDo) != 1 || !strings.Contains(s.ToDo[0].Command, "4711") {
 			t.Errorf("standby=%v: got %v, want the walsender's pid", snap.Standby, s.ToDo)
+		}
+	}
+}
+
+func TestStatusNamesWhatIsUnreachable(t *testing.T) {
+	const lag = 2 * time.Minute
+	outage := errors.New("kafka at a:9092 cannot be reached")
+	inFlight := Progress{Leader: true, Counts: delivery.Counts{InFlight: 1}}
+	failed := func(reason string) sink.Refusal { return sink.Refusal{Reason: reason, Text: "unable to dial", At: time.Now()} }
+	for name, c := range map[string]struct {
+		snap Snapshot
+		lag  time.Duration
+		want string // in every action
+	}{
+		"outage has just begun": {Snapshot{Progress: inFlight, KafkaErr: outage}, 0, "Kafka is unreachable"},
+		"outage lasts": {
+			Snapshot{Progress: inFlight, KafkaErr: outage, OldestInFlight: lag, LastRejection: failed(sink.Unreachable)}, lag, "Kafka is unreachable"},
+		"started during the outage": {Snapshot{Progress: inFlight, KafkaErr: outage}, lag, "Kafka is unreachable"},
+		"no session has started":    {Snapshot{KafkaErr: outage}, lag, "Kafka is unreachable"},
+		"one broker":                {Snapshot{Progress: inFlight, OldestInFlight: lag, LastRejection: failed(sink.Unreachable)}, lag, "broker is unreachable"},
+		"registry":                  {Snapshot{Progress: inFlight, OldestInFlight: lag, LastRejection: failed("schema_registry")}, lag, "schema registry"},
+		"refusal":                   {Snapshot{Progress: inFlight, OldestInFlight: lag, LastRejection: failed("NOT_ENOUGH_REPLICAS")}, lag, "refuses records"},
+	} {
+		reading := &SlotState{Status: slot.Status{At: time.Now(), Slot: true, ActivePID: 7}}
+		s := statusOf(c.snap, &sample{Counted: true, HasLeader: true, Slot: reading, SlotLag: &slotLag{Unconfirmed: c.lag, Unpublished: c.lag}})
+		if len(s.ToDo) == 0 || slices.ContainsFunc(s.ToDo, func(a ToDo) bool { return !strings.Contains(a.Text, c.want) }) {
+			t.Errorf("%s: got the actions %v, want %q in each", name, s.ToDo, c.want)
 		}
 	}
 }

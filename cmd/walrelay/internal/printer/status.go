@@ -74,7 +74,11 @@ func Status(w io.Writer, s StatusReport, note string, now time.Time) {
 		if s.Mode != s.Phase {
 			activity = s.Mode + ", " + s.Phase
 		}
-		out.line("mode", "%s for %s: %s", activity, durationText(now.Sub(s.Since)), s.Why)
+		why := s.Why
+		if s.Phase == "standby" && (s.Led == nil || *s.Led) {
+			why = "another relay is the leader"
+		}
+		out.line("mode", "%s for %s: %s", activity, durationText(now.Sub(s.Since)), why)
 		out.line("rate", "%s, %s published since startup", rate(s.Rate), numbers.Sprint(s.Published))
 		for i, l := range s.Latency {
 			name := ""
@@ -128,17 +132,25 @@ func Status(w io.Writer, s StatusReport, note string, now time.Time) {
 
 // slotText describes the slot's lag, and the limit that its WAL would reach first.
 func slotText(s StatusReport) string {
-	lag, headroom := bytesText(float64(s.LagBytes)), ""
+	lag := bytesText(float64(s.LagBytes))
 	if s.slotLag() >= time.Second {
 		lag += " and " + durationText(s.slotLag())
 	}
+	text := fmt.Sprintf("%s: lag %s, retains %s of WAL", s.Slot.Slot, lag, bytesText(float64(s.RetainedBytes)))
+	var notes []string
+	if s.WALStatus != "" && s.WALStatus != "reserved" { // PostgreSQL's word for the normal state
+		notes = append(notes, "wal_status is "+s.WALStatus)
+	}
 	switch {
 	case s.BytesUntilDrop != nil:
-		headroom = ", " + bytesText(float64(*s.BytesUntilDrop)) + " until the relay drops it"
+		notes = append(notes, bytesText(float64(*s.BytesUntilDrop))+" more until the relay drops the slot")
 	case s.SafeWALSize >= 0:
-		headroom = ", " + bytesText(float64(s.SafeWALSize)) + " until invalidation"
+		notes = append(notes, bytesText(float64(s.SafeWALSize))+" more until invalidation")
 	}
-	return fmt.Sprintf("%s: lag %s, retains %s of WAL (%s%s)", s.Slot.Slot, lag, bytesText(float64(s.RetainedBytes)), s.WALStatus, headroom)
+	if len(notes) == 0 {
+		return text
+	}
+	return text + " (" + strings.Join(notes, ", ") + ")"
 }
 
 func countGrouped(n int64, what string) string {

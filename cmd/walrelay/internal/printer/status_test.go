@@ -25,7 +25,7 @@ func TestStatusFitsATerminal(t *testing.T) {
 	}
 	for _, want := range []string{
 		"NOT READY: very long", "streaming for 1m30s", "<script>", "48,000 rows, the oldest for 2m5s",
-		"retains 3.0 GiB of WAL (extended)", "→ walrelay dead-letter list",
+		"retains 3.0 GiB of WAL (wal_status is extended)", "→ walrelay dead-letter list",
 	} {
 		if !strings.Contains(b.String(), want) {
 			t.Errorf("no %q in\n%s", want, b.String())
@@ -43,7 +43,7 @@ func TestStatusShowsALaggingSlotAndItsNearerLimit(t *testing.T) {
 	var b strings.Builder
 	Status(&b, s, "", noon)
 	text := strings.Join(strings.Fields(b.String()), " ")
-	for _, want := range []string{"the leader is LAGGING", "lag 0 B and 1m30s", "10 GiB until the relay drops it"} {
+	for _, want := range []string{"the leader is LAGGING", "another relay is the leader", "lag 0 B and 1m30s", "WAL (10 GiB more until the relay drops"} {
 		if !strings.Contains(text, want) || strings.Contains(text, "invalidation") {
 			t.Errorf("want %q, and no invalidation:\n%s", want, &b)
 		}
