@@ -61,6 +61,7 @@ type settling struct {
 	progress  progress
 	pace      settlePace
 	distance  distance
+	deletions delivery.DeletionCheck
 	nextCheck time.Time                // when checkServer is due
 	swept     atomic.Pointer[[]string] // the result of the reconciliation scan
 
@@ -214,6 +215,12 @@ func (x *settling) runPeriodic(ctx context.Context) error {
 	}
 	if request != nil {
 		*request <- x.trusted.Load()
+	}
+	if err := x.deletions.Run(ctx, x.sql, x.outbox, x.shared.DeadLetters); err != nil {
+		return err
+	}
+	if x.deletions.Found {
+		x.requestRestart(delivery.ErrDeadLettersDeleted)
 	}
 	if missed != nil {
 		return x.publishMissed(*missed)

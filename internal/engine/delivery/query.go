@@ -319,7 +319,7 @@ func (r *BatchReader) checkIdentity(pid, mark []byte) error {
 		return postgres.PoolerError(&r.table.Outbox.Database.Config)
 	}
 	if string(mark) != r.query.Fingerprint {
-		return fmt.Errorf("table %s or its publication has changed: restarting the session", r.table.Outbox.Table)
+		return errTableChanged
 	}
 	return nil
 }

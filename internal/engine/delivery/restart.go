@@ -52,6 +52,12 @@ var (
 	// ErrBlockedKeysStale means that a key is blocked by a dead letter that was never written.
 	ErrBlockedKeysStale = routine(ReasonBlockedKeys, "restarting the session to reload the blocked keys")
 
+	// ErrDeadLettersDeleted is the result of a DeletionCheck.
+	ErrDeadLettersDeleted = routine(ReasonBlockedKeys, "restarting the session because dead letters may have been deleted")
+
+	// errTableChanged ends a session whose queries are outdated, as they are once the relay has created the publication.
+	errTableChanged = routine(ReasonSchemaChanged, "restarting the session because the table or its publication has changed")
+
 	// ErrStateUnlocked ends a session that began while walrelay_state was locked, and could
 	// therefore never store its progress.
 	ErrStateUnlocked = routine(ReasonStateUnlocked, "restarting the session because walrelay_state is no longer locked")

@@ -19,7 +19,7 @@ import (
 
 // ErrNeedsPolling ends a session before it streams, because the table may have pending rows that the
 // slot lacks. A polling session must publish them first.
-var ErrNeedsPolling = errors.New("pending rows that the slot lacks must be published from the table first")
+var ErrNeedsPolling = errors.New("the table may have pending rows that the slot lacks")
 
 // Leader is a session that holds the advisory lock and does not stream yet.
 type Leader struct {

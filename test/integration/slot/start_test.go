@@ -2,6 +2,7 @@ package slot
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"walrelay/test/harness/oracle"
@@ -172,5 +173,16 @@ func TestWithoutAState(t *testing.T) {
 	p.Stop(t)
 	if v := f.Verify(t, w.Committed()); v.Duplicates > 0 {
 		t.Errorf("%d events were published twice", v.Duplicates)
+	}
+}
+
+func TestCreatingThePublicationIsNoFailure(t *testing.T) {
+	t.Parallel()
+	f := auto(t, fixture.Superuser())
+	f.DB.Exec(t, `DROP PUBLICATION IF EXISTS "`+f.Slot+`"`)
+	r := streaming(t, f)
+	fixture.Contains(t, r.Log(), "publication created")
+	if last := r.Status().Last; last != nil || strings.Contains(r.Log(), "session ended") {
+		t.Errorf("the first start reports a failure (%v):\n%s", last, r.Log())
 	}
 }

@@ -3,10 +3,12 @@ package tenants
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/shard"
 	"walrelay/internal/store/table"
+	"walrelay/test/integration/fixture"
 )
 
 // Without its key, the dead letter of an undecodable row would belong to shard 1, whichever shard
@@ -44,4 +46,27 @@ func TestDeadLettersWithAJSONKeyStayInTheirShard(t *testing.T) {
 			t.Errorf("shard %s: got %d completed dead letters and %v, want %s", o.Shard, len(rows), err, want)
 		}
 	}
+}
+
+// The relay checks for deleted dead letters once a minute, so both setups share that wait.
+func TestDeletedDeadLettersInShardsAndThePool(t *testing.T) {
+	t.Parallel()
+	ts := newPooledTenants(t, 1)
+	p := ts.start(t)
+	f := newFixture(t, "RELAY_DELIVERY=exactly-once")
+	g := start(t, f, 2).await(t, "streaming")
+	outboxes := map[string]*fixture.Fixture{"t_01.outbox": ts.Fixture, "outbox": f}
+	const waiting = "SELECT count(*) FROM %s_dead_letter WHERE letter_done_at IS NULL"
+	for name, f := range outboxes {
+		f.DB.Exec(t, fmt.Sprintf(`INSERT INTO %s (aggregate_type, aggregate_id, event_type, payload, topic)
+			SELECT 'Order', i %% %[2]d, 'Placed', '{}', CASE WHEN i <= %[2]d THEN 'not a topic' END FROM generate_series(1, 2 * %[2]d) i`, name, keys))
+		awaitSQL(t, f, fmt.Sprint(2*keys), fmt.Sprintf(waiting, name))
+		f.DB.Exec(t, "DELETE FROM "+name+"_dead_letter WHERE letter_reason = 'poison'")
+	}
+	for name, f := range outboxes {
+		f.DB.Eventually(fixture.Within(t, 2*time.Minute+fixture.Limit), t, "0", fmt.Sprintf(waiting, name))
+		f.Events(t, keys)
+	}
+	g.stop(t)
+	p.Stop(t)
 }
