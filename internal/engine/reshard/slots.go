@@ -14,8 +14,11 @@ import (
 	"walrelay/outbox"
 )
 
-// walsenderGrace is how long the walsender of a stopped relay may take to exit.
-const walsenderGrace = 5 * time.Second
+const (
+	walsenderGrace = 5 * time.Second  // how long the walsender of a stopped relay may take to exit
+	writerGrace    = 10 * time.Second // how long to wait for the transactions that keep a publication from being dropped
+	writerPause    = time.Second      // between two attempts, each of which can delay the table's writers
+)
 
 // eachShard calls f for each of count shards, until it fails.
 func (c *change) eachShard(ctx context.Context, count int, f func(*slot.Manager) error) error {
@@ -94,19 +97,31 @@ func (c *change) cleanUp(ctx context.Context) error {
 	if err := c.dropSlots(ctx, c.sharding.Unused); err != nil {
 		return err
 	}
-	err := c.eachShard(ctx, c.sharding.Unused, func(m *slot.Manager) error {
-		err := m.DropShardPublication(ctx, c.conn)
-		if postgres.IsPermissionDenied(err) {
-			c.options.Log.Warn("an unused publication remains", "publication", m.Names.Publication(), "remedy", "drop it as its owner")
-			return nil
-		}
-		return err
-	})
-	if err != nil {
+	if err := c.dropPublications(ctx, c.sharding.Unused); err != nil {
 		return err
 	}
 	c.sharding.Unused = 0
 	return c.state.WriteSharding(ctx, c.conn, c.info, c.sharding)
+}
+
+// dropPublications leaves those that it cannot drop to the operator. An unused publication retains no WAL.
+func (c *change) dropPublications(ctx context.Context, count int) error {
+	var err error
+	deadline := time.Now().Add(writerGrace)
+	return c.eachShard(ctx, count, func(m *slot.Manager) error {
+		if !postgres.IsLockTimeout(err) { // once it has given up, further attempts would only delay the writers
+			err = m.DropShardPublication(ctx, c.conn)
+		}
+		for postgres.IsLockTimeout(err) && time.Now().Before(deadline) && postgres.Sleep(ctx, writerPause) == nil {
+			err = m.DropShardPublication(ctx, c.conn)
+		}
+		if postgres.IsLockTimeout(err) || postgres.IsPermissionDenied(err) {
+			c.options.Log.Warn("an unused publication remains", "publication", m.Names.Publication(), "error", errors.Unwrap(err),
+				"remedy", "run as its owner: BEGIN; "+m.DropPublicationSQL()+"; COMMIT;")
+			return nil
+		}
+		return err
+	})
 }
 
 func (c *change) dropSlots(ctx context.Context, count int) error {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -98,17 +99,25 @@ func (m *Manager) memberSQL(v table.Info) string {
 	return fmt.Sprintf("%s WHERE (%s)", m.Outbox.Table.SQL(), v.Definition.Filter)
 }
 
-// DropShardPublication drops the publication of a shard. It never drops that of a whole table.
+// DropShardPublication drops the publication of a shard. It never drops that of a whole table. It
+// fails with a lock timeout while a long transaction writes to the table.
 func (m *Manager) DropShardPublication(ctx context.Context, conn *pgx.Conn) error {
 	w, err := m.Status(ctx, conn)
 	if err != nil || m.Outbox.Shard.Whole() || !w.Member {
 		return err
 	}
-	drop := "DROP PUBLICATION IF EXISTS " + postgres.Ident(m.Names.Publication())
-	if _, err := postgres.QuerySimple(ctx, conn.PgConn(), searchpath.ForEventTriggers(drop)); err != nil {
+	if _, err := postgres.QuerySimple(ctx, conn.PgConn(), searchpath.ForEventTriggers(m.DropPublicationSQL())); err != nil {
 		return fmt.Errorf("drop publication %q: %w", m.Names.Publication(), err)
 	}
 	return nil
+}
+
+// DropPublicationSQL returns statements that must run in one transaction.
+//
+// DROP PUBLICATION does not lock the table. A concurrent UPDATE or DELETE first lists the table's publications
+// and then looks up each, so without the lock it can fail with "cache lookup failed for publication".
+func (m *Manager) DropPublicationSQL() string {
+	return strings.Join(postgres.LockOutWritersSQL(m.Outbox.Table.SQL()), "; ") + "; DROP PUBLICATION IF EXISTS " + postgres.Ident(m.Names.Publication())
 }
 
 // CreateWithSQL creates the slot on an ordinary connection, and disables its lock_timeout.

@@ -2,6 +2,7 @@ package tenants
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -125,4 +126,29 @@ func TestRollingUpdateWithTheRelayRole(t *testing.T) {
 	next.Ready(t)
 	write(t, w)
 	verifyOnce(t, f, w.Committed())
+}
+
+// PostgreSQL can fail an UPDATE or DELETE that reads the table's publications while one of them is dropped.
+func TestReshardDropsNoPublicationUnderAWriter(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	start(t, f, 2).await(t, "streaming")
+	const publications = "SELECT count(*) FROM pg_publication_rel WHERE prqual IS NOT NULL"
+	writer := f.DB.Connect(t)
+	if _, err := writer.Exec(t.Context(), "BEGIN; LOCK TABLE outbox IN ROW EXCLUSIVE MODE"); err != nil {
+		t.Fatal(err)
+	}
+	out := f.Walrelay(t, 0, "reshard", "1")
+	if got := f.DB.Text(t, publications); got != "2" {
+		t.Fatalf("%s of 2 publications remain while a writer is active:\n%s", got, out)
+	}
+	if _, err := writer.Exec(t.Context(), "COMMIT"); err != nil {
+		t.Fatal(err)
+	}
+	for _, remedy := range regexp.MustCompile(`BEGIN;.*COMMIT;`).FindAllString(out, -1) {
+		f.DB.Exec(t, strings.ReplaceAll(remedy, `\"`, `"`))
+	}
+	if got := f.DB.Text(t, publications); got != "0" {
+		t.Errorf("%s publications remain after the statements in:\n%s", got, out)
+	}
 }
