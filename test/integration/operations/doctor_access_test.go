@@ -40,13 +40,17 @@ func TestDoctorFindsMissingACLs(t *testing.T) {
 	if len(failed) != 3 {
 		t.Fatalf("want a line for the topic, the transactional id and the checkpoints:\n%s", out)
 	}
+	const cannotAudit = "walrelay audit cannot read shop.order.created"
+	if !strings.Contains(out, cannotAudit) {
+		t.Errorf("want %q in:\n%s", cannotAudit, out)
+	}
 	for i, want := range []string{"shop.order.created: the relay lacks the Write ACL", `transactional ids that begin with "walrelay"`, "walrelay.checkpoints"} {
 		if !strings.Contains(failed[i].line, want) {
 			t.Errorf("want %q in %q", want, failed[i].line)
 		}
 		c.applyFix(t, failed[i], nil)
 	}
-	if failed, out := kafka(nil); len(failed) > 0 {
+	if failed, out := kafka(nil); len(failed) > 0 || strings.Contains(out, cannotAudit) {
 		t.Errorf("problems remain after applying the fixes:\n%s", out)
 	}
 	broker.ControlKey(int16(kmsg.SASLAuthenticate), func(req kmsg.Request) (kmsg.Response, error, bool) {

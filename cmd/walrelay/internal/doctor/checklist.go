@@ -73,6 +73,14 @@ func (c *cluster) topicChecklist() {
 	}
 }
 
+// auditChecklist reports the topics that the relay's user may not read.
+func (c *cluster) auditChecklist(denied []string) {
+	if len(denied) > 0 && c.cfg.Relay.AfterPublish != checkpoint.Delete { // which leaves no rows to audit
+		c.todo("audit", "walrelay audit cannot read "+shortList(denied)+", so it could not find a missing event",
+			do("grant the relay's user the Read ACL on the topics, or run audits as another user"))
+	}
+}
+
 // mergeChecklists returns the open items of several pipelines. An item that all of them have is
 // listed once, without a pipeline, unless they were selected from a larger set.
 func mergeChecklists(items []Finding, pipelines int, selected bool) (merged []Finding) {

@@ -49,7 +49,7 @@ func (c *cluster) create(ctx context.Context, missing []topic, guess bool) bool 
 			good = c.checkNewTopic(t) && good
 		case errors.Is(err, kerr.TopicAlreadyExists):
 		case errors.Is(err, kerr.TopicAuthorizationFailed), errors.Is(err, kerr.ClusterAuthorizationFailed):
-			c.fail(check, fmt.Sprintf("%s does not exist, and the relay lacks the Create ACL", r.Topic), c.grant(r.Topic, c.requiredACLs("Write")...))
+			c.fail(check, fmt.Sprintf("%s does not exist, and the relay lacks the Create ACL", r.Topic), c.grant(r.Topic, c.requiredACLs()...))
 			good = false
 		case errors.Is(err, kerr.InvalidReplicationFactor):
 			c.fail(check, fmt.Sprintf("%s cannot be created: %v%s", r.Topic, err, message), set("KAFKA_TOPIC_REPLICATION_FACTOR=%d", len(c.brokers)))

@@ -65,7 +65,7 @@ func (c *cluster) checkpoints(ctx context.Context) {
 			err = kerr.ErrorForCode(responses[0].ErrorCode)
 		}
 		if errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.ClusterAuthorizationFailed) {
-			c.fail(check, fmt.Sprintf("topic %s does not exist, and the relay lacks the Create ACL", name), c.grant(name, c.requiredACLs("Read", "Write")...))
+			c.fail(check, fmt.Sprintf("topic %s does not exist, and the relay lacks the Create ACL", name), c.grant(name, c.requiredACLs()...))
 			return
 		}
 		if err != nil {
@@ -74,7 +74,7 @@ func (c *cluster) checkpoints(ctx context.Context) {
 		}
 		c.ok(check, "the relay will create topic %s at startup", name)
 	case errors.Is(err, kerr.TopicAuthorizationFailed):
-		c.fail(check, fmt.Sprintf("the relay lacks ACLs for topic %s", name), c.grant(name, c.requiredACLs("Read", "Write")...))
+		c.fail(check, fmt.Sprintf("the relay lacks ACLs for topic %s", name), c.grant(name, c.requiredACLs()...))
 	case err != nil:
 		c.fail(check, fmt.Sprintf("topic %s: %v", name, err))
 	default:

@@ -82,6 +82,7 @@ func (e *checker) connectKafka(ctx context.Context) *cluster {
 func (c *cluster) checkTopics(ctx context.Context, routes routes) *recordSample {
 	defer c.topicChecklist()
 	sample := c.topics(ctx, routes)
+	c.auditChecklist(sample.denied)
 	if deadLetterTopic := c.cfg.Relay.DeadLetterTopic; deadLetterTopic != "" && !slices.Contains(routes.topics, deadLetterTopic) {
 		routes.topics, routes.guess = []string{deadLetterTopic}, false
 		c.topics(ctx, routes)

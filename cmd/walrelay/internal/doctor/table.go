@@ -164,7 +164,23 @@ func (d *database) supportTables(ctx context.Context) {
 		d.warn("dead letters", text+": the relay would halt at a row that cannot be published", fix...)
 	case d.damaged(ctx, "dead letters", deadletter.For(&d.outbox).Shape()):
 	default:
-		d.ok("dead letters", "%s is writable", d.outbox.Table.DeadLetters())
+		d.waitingDeadLetters(ctx)
+	}
+}
+
+// waitingDeadLetters reports on a usable dead-letter table.
+func (d *database) waitingDeadLetters(ctx context.Context) {
+	const check = "dead letters"
+	name, list := d.outbox.Table.DeadLetters(), shell("walrelay dead-letter list")
+	switch n, err := deadletter.For(&d.outbox).Count(ctx, d.conn); {
+	case err != nil:
+		d.warn(check, err.Error())
+	case n == 1:
+		d.warn(check, fmt.Sprintf("1 event waits in %s", name), list)
+	case n > 1:
+		d.warn(check, fmt.Sprintf("%d events wait in %s", n, name), list)
+	default:
+		d.ok(check, "%s is writable", name)
 	}
 }
 

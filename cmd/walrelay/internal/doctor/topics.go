@@ -59,7 +59,7 @@ func (c *cluster) topics(ctx context.Context, r routes) *recordSample {
 			missing = append(missing, topic{name: *m.Topic})
 		case errors.Is(err, kerr.TopicAuthorizationFailed):
 			refused++
-			c.fail(check, fmt.Sprintf("%s: the relay lacks the Describe ACL", *m.Topic), c.grant(*m.Topic, c.requiredACLs("Write")...))
+			c.fail(check, fmt.Sprintf("%s: the relay lacks the Describe ACL", *m.Topic), c.grant(*m.Topic, c.requiredACLs()...))
 		default:
 			refused++
 			c.fail(check, fmt.Sprintf("%s: %v", *m.Topic, err), do("see the broker's log"))
@@ -168,7 +168,7 @@ func (c *cluster) writable(t topic) bool {
 		good = false
 	}
 	if !t.allows(kmsg.ACLOperationWrite) {
-		c.fail("topics", fmt.Sprintf("%s: the relay lacks the Write ACL", t.name), c.grant(t.name, "Write"))
+		c.fail("topics", fmt.Sprintf("%s: the relay lacks the Write ACL", t.name), c.grant(t.name, "Write", "Read"))
 		good = false
 	}
 	if t.offline > 0 {
@@ -228,10 +228,10 @@ func replicas(n int) string {
 	return fmt.Sprintf("%d replicas", n)
 }
 
-// requiredACLs adds the operations needed for a topic that may not exist. Kafka does not reveal a
-// topic's existence to an unauthorized user.
-func (c *cluster) requiredACLs(operations ...string) []string {
-	operations = append(operations, "Describe", "DescribeConfigs")
+// requiredACLs returns the operations needed for a topic that may not exist. Kafka does not reveal a
+// topic's existence to an unauthorized user. Read is for audits and checkpoint records.
+func (c *cluster) requiredACLs() []string {
+	operations := []string{"Write", "Read", "Describe", "DescribeConfigs"}
 	if c.cfg.Kafka.TopicCreate {
 		operations = append(operations, "Create")
 	}
