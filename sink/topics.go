@@ -135,11 +135,11 @@ func (f *topicInfo) check(r *router.Record, size int, cfg *Config) error {
 		return f.err
 	case size > int(cfg.MaxMessageBytes):
 		return &RowError{r.Topic, TooLarge, fmt.Errorf(
-			"the record is a batch of %d bytes and KAFKA_MAX_MESSAGE_BYTES is %d: raise it, and the topic's max.message.bytes if that is lower",
+			"the record takes %d bytes and KAFKA_MAX_MESSAGE_BYTES is %d: raise it, and the topic's max.message.bytes if that is lower",
 			size, cfg.MaxMessageBytes)}
 	case size > int(f.limit):
 		return &RowError{r.Topic, TooLarge, fmt.Errorf(
-			"the record is a batch of %d bytes and the topic's max.message.bytes is %d: "+
+			"the record takes %d bytes and the topic's max.message.bytes is %d: "+
 				"raise it with %s --alter --entity-type topics --entity-name %s --add-config max.message.bytes=%d",
 			size, f.limit, cfg.toolCommand("kafka-configs.sh"), r.Topic, size)}
 	case f.compacted && r.Key == nil:

@@ -159,6 +159,9 @@ func (b *Admin) EventIDColumn() string {
 // TopicColumn returns the unquoted name of the column that overrides the topic. The table may lack it.
 func (b *Admin) TopicColumn() string { return b.outbox.Columns.Topic }
 
+// PublishedAtColumn returns the unquoted name of the column in which the relay marks outbox rows. The table may lack it.
+func (b *Admin) PublishedAtColumn() string { return b.outbox.Columns.PublishedAt }
+
 // ErrInvalidID means that a value is invalid for the type of the event id column.
 var ErrInvalidID = errors.New("is not an event id")
 

@@ -1,7 +1,9 @@
 package deadletter
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -91,6 +93,40 @@ func (d Store) UnpublishedSQL(ctx context.Context, conn *pgx.Conn, v table.Info)
 		return "", err
 	}
 	return fmt.Sprintf("exists (select from %s d where %s and (d.letter_done_at is null or d.letter_request = 'discard'))", letters.SQL(), same), nil
+}
+
+// OutboxRow locates the original of a dead letter, for statements that an operator runs.
+type OutboxRow struct {
+	Table   string            // quoted
+	Key     []Field           // the columns that identify the row
+	Columns map[string]string // the outbox's columns, by the names that Admin.Row gives them
+}
+
+// OutboxRow returns the outbox row of a dead letter, or nil if it was deleted, the event is a logical
+// message, or the outbox is unreadable.
+func (b *Admin) OutboxRow(ctx context.Context, letter int64) (*OutboxRow, error) {
+	same, err := For(&b.outbox).sameRow(&b.schema, b.info)
+	if err != nil {
+		return nil, err
+	}
+	keys := b.info.Model.Keys
+	id, witness := Field{Name: keys.ID.Name}, Field{Name: keys.Witness.Name}
+	err = postgres.Query(ctx, b.conn, fmt.Sprintf("select t.%s::text, t.%s::text from %s d join %s t on %s where d.letter = $1",
+		postgres.Ident(id.Name), postgres.Ident(witness.Name), b.Table(), b.outbox.Table.SQL(), same), letter).Scan(&id.Value, &witness.Value)
+	if errors.Is(err, pgx.ErrNoRows) || postgres.IsRefused(b.conn, err) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("find the outbox row of the dead letter: %w", err)
+	}
+	row := &OutboxRow{Table: b.outbox.Table.SQL(), Key: []Field{id}, Columns: map[string]string{}}
+	if witness.Name != id.Name && witness.Value != nil {
+		row.Key = append(row.Key, witness)
+	}
+	for _, a := range b.schema.outbox {
+		row.Columns[cmp.Or(b.schema.pairs[a.Name].Name, a.Name)] = a.Name
+	}
+	return row, nil
 }
 
 // sameRow returns the SQL condition that dead letter d belongs to outbox row t.

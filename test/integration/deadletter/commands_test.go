@@ -1,8 +1,10 @@
 package deadletter
 
 import (
+	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
@@ -47,8 +49,14 @@ func TestCommands(t *testing.T) {
 		fixture.Contains(t, f.Walrelay(t, 1, "dead-letter", "retry", "--key", "a"), "still cannot be published", "blocked by "+a, "still dead-lettered: 3 of 3 rows")
 		awaitDeadLetters(t, f, "a poison", "a behind", "b poison", "a behind")
 
-		f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL WHERE event_id = '"+a+"'")
-		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "retry", "--event-id", a), "published  "+a, "2 rows unblocked and published")
+		fixture.Contains(t, fmt.Sprint(f.Doctor(t)), "dead letters warn 4 events wait")
+
+		for line := range strings.Lines(f.Walrelay(t, 0, "dead-letter", "show", a)) {
+			if strings.HasPrefix(strings.TrimSpace(line), "update ") {
+				f.DB.Exec(t, line)
+			}
+		}
+		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "retry", "--event-id", a), "published  "+a, "3 rows published, including 2 that had been blocked")
 		awaitDeadLetters(t, f, "b poison")
 		fixture.Contains(t, f.Walrelay(t, 2, "dead-letter", "discard", "--key", "b"), "--yes")
 		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "discard", "--key", "b", "--yes"), "discarded  "+b)
@@ -63,6 +71,28 @@ func TestCommands(t *testing.T) {
 		}
 		r.Stop(t)
 		if v := f.Verify(t, without(events, 2)); v.Duplicates > 0 {
+			t.Errorf("%d events were published twice", v.Duplicates)
+		}
+		f.Walrelay(t, 0, "replay", "--event-id", a) // the printed statements have corrected the outbox row too
+	})
+}
+
+// The relay checks for deleted dead letters once a minute.
+func TestDeletedDeadLetterUnblocksItsKey(t *testing.T) {
+	t.Parallel()
+	atLeastOnce(t, func(t *testing.T, f *fixture.Fixture) {
+		w := f.Writer(t)
+		r := f.Relay(t).Ready(t)
+		commit(t, w, event("a"), poison("a"), event("a"), poison("b"), event("b"))
+		awaitDeadLetters(t, f, "a poison", "a behind", "b poison", "b behind")
+		f.DB.Exec(t, "DELETE FROM outbox_dead_letter WHERE letter_key = 'a' AND letter_reason = 'poison'")
+		commit(t, w, event("a"))
+		f.DB.Eventually(fixture.Within(t, time.Minute+fixture.Limit), t, "b b",
+			"SELECT string_agg(letter_key, ' ') FROM outbox_dead_letter WHERE letter_done_at IS NULL")
+		commit(t, w, event("a"))
+		f.Settled(t)
+		r.Stop(t)
+		if v := f.Verify(t, without(w.Committed(), 1, 3, 4)); v.Duplicates > 0 {
 			t.Errorf("%d events were published twice", v.Duplicates)
 		}
 	})

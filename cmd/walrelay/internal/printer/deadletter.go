@@ -110,6 +110,12 @@ func ShowDeadLetter(ctx context.Context, w io.Writer, program string, b *deadlet
 	if err != nil {
 		return err
 	}
+	original, err := b.OutboxRow(ctx, l.Sequence)
+	if err != nil {
+		return err
+	}
+	// The copy was made before the outbox row was marked, so its NULL would mislead.
+	fields = slices.DeleteFunc(fields, func(f deadletter.Field) bool { return f.Name == b.PublishedAtColumn() && f.Value == nil })
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	line := func(name, value string) {
 		if value != "" {
@@ -156,7 +162,7 @@ func ShowDeadLetter(ctx context.Context, w io.Writer, program string, b *deadlet
 		// Indent the value, so that none of its lines can be mistaken for the command's own output.
 		fmt.Fprintf(w, "  %s (%d bytes):\n    %s\n", f.Name, len(*f.Value), strings.ReplaceAll(value, "\n", "\n    "))
 	}
-	_, err = fmt.Fprintf(w, "\n%s\n", deadLetterAdvice(program, b, l, fields))
+	_, err = fmt.Fprintf(w, "\n%s\n", deadLetterAdvice(program, b, l, fields, original))
 	return err
 }
 
@@ -167,15 +173,22 @@ type editedTable interface {
 	TopicColumn() string
 }
 
-// deadLetterAdvice suggests the commands that resolve the row.
-func deadLetterAdvice(program string, table editedTable, l deadletter.Entry, fields []deadletter.Field) string {
+// deadLetterAdvice suggests the commands that resolve the row. original is nil if the outbox no longer has it.
+func deadLetterAdvice(program string, table editedTable, l deadletter.Entry, fields []deadletter.Field, original *deadletter.OutboxRow) string {
 	switch {
 	case l.BlockedBy != "":
 		return "It is blocked by an earlier row that has the same key and topic, or may have them. See: " + program + " dead-letter show " + ShellWord(l.BlockedBy)
 	case l.Reason == checkpoint.Paused:
 		return "To publish it: " + program + " resume --topic " + ShellWord(l.Topic)
 	}
-	steps := "fix the cause of the error; if the row itself is wrong, edit it in the dead-letter table, for example"
+	column, value := suggestedEdit(table, l, fields)
+	where := "in the dead-letter table"
+	edits := postgres.ShowSQL("update %s set %s = %s where %s = %s",
+		table.Table(), shownColumn(column), value, table.EventIDColumn(), postgres.ShowLiteral(l.EventID))
+	if edit := outboxEdit(original, column, value); edit != "" {
+		where, edits = "in the dead-letter table, and in the outbox for later replays and audits", strings.TrimSuffix(edits, "\n")+edit
+	}
+	steps := "fix the cause of the error; if the row itself is wrong, edit it " + where
 	if l.Code == string(sink.TooLarge) {
 		topic := "<topic>"
 		if l.Topic != "" {
@@ -183,31 +196,62 @@ func deadLetterAdvice(program string, table editedTable, l deadletter.Entry, fie
 		}
 		steps = `raise KAFKA_MAX_MESSAGE_BYTES and restart the relay, and raise the topic's limit to match
     kafka-configs.sh --bootstrap-server "$KAFKA_BROKERS" --alter --entity-type topics --entity-name ` + topic + ` --add-config max.message.bytes=<bytes>
-  or make the event smaller in the dead-letter table`
+  or make the event smaller ` + where
 	}
 	return fmt.Sprintf(`Next steps:
   %s
-    update %s set %s where %s = %s;
   publish it and the rows that it blocks: %s dead-letter retry --event-id %s
   or discard it: %s dead-letter discard --event-id %s`,
-		steps, table.Table(), suggestedAssignment(table, l, fields), table.EventIDColumn(), postgres.ShowLiteral(l.EventID),
-		program, ShellWord(l.EventID), program, ShellWord(l.EventID))
+		steps+strings.TrimSuffix(edits, "\n"), program, ShellWord(l.EventID), program, ShellWord(l.EventID))
 }
 
-// suggestedAssignment returns the SET clause of the edit that is most likely to fix the row.
-func suggestedAssignment(table editedTable, l deadletter.Entry, fields []deadletter.Field) string {
+// Placeholders for a column that only the operator can choose.
+const (
+	anyColumn = "<column>"
+	keyColumn = "<the column that holds the key>"
+)
+
+func isPlaceholder(column string) bool { return column == anyColumn || column == keyColumn }
+
+func shownColumn(name string) string {
+	if isPlaceholder(name) {
+		return name
+	}
+	return postgres.Ident(name)
+}
+
+// outboxEdit returns the statement that repeats an edit in the outbox, or "" if that lacks the row or the column.
+func outboxEdit(row *deadletter.OutboxRow, column, value string) string {
+	if row == nil {
+		return ""
+	}
+	if !isPlaceholder(column) {
+		column = row.Columns[column]
+	}
+	if column == "" {
+		return ""
+	}
+	var equal []string
+	for _, key := range row.Key {
+		equal = append(equal, postgres.Ident(key.Name)+" = "+postgres.ShowLiteral(*key.Value))
+	}
+	return postgres.ShowSQL("update %s set %s = %s where %s", row.Table, shownColumn(column), value, strings.Join(equal, " and "))
+}
+
+// suggestedEdit returns the column and the SQL value that are most likely to fix the row.
+func suggestedEdit(table editedTable, l deadletter.Entry, fields []deadletter.Field) (column, value string) {
 	fields = slices.DeleteFunc(slices.Clone(fields), func(f deadletter.Field) bool { return f.Value == nil })
 	hasTopic := slices.ContainsFunc(fields, func(f deadletter.Field) bool { return f.Name == table.TopicColumn() })
 	switch {
 	case l.KeyUnknown:
-		return "<the column that holds the key> = '<a valid value of acceptable size>'"
+		return keyColumn, "'<a valid value of acceptable size>'"
 	case l.Code == string(sink.TooLarge) && len(fields) > 0:
 		largest := slices.MaxFunc(fields, func(a, b deadletter.Field) int { return cmp.Compare(len(*a.Value), len(*b.Value)) })
-		return postgres.Ident(largest.Name) + " = '<a smaller value>'"
+		return largest.Name, "'<a smaller value>'"
 	case hasTopic && slices.Contains([]string{"unroutable", "invalid_topic", "topic"}, l.Code):
-		return postgres.Ident(table.TopicColumn()) + " = null"
+		return table.TopicColumn(), "null"
 	}
-	return "<column> = '<the correct value>'"
+	return anyColumn, "'<the correct value>'"
 }
 
 // deadLetterGroup counts the selected rows with one reason and topic.

@@ -102,7 +102,7 @@ func TestRequestResult(t *testing.T) {
 	expect(t, printed(t, func(w *strings.Builder) error { return a.Print(w, false) }), `published  0190b5f0-3c1e-7a52-8f7e-000000000001  key a
 held       0190b5f0-3c1e-7a52-8f7e-000000000002  key b  still cannot be published: too large
 held       0190b5f0-3c1e-7a52-8f7e-000000000003  key b  blocked by it
-1 row unblocked and published
+2 rows published, including 1 that had been blocked
 `)
 	if err := a.Err(nil); err == nil || err.Error() != "still dead-lettered: 2 of 3 rows" {
 		t.Error(err)
@@ -131,6 +131,7 @@ func (defaultTable) TopicColumn() string   { return "topic" }
 
 func TestAdviceFitsTheCode(t *testing.T) {
 	withTopic := []deadletter.Field{{Name: "topic", Value: new("a b")}, {Name: "payload", Value: new("a long payload")}, {Name: "headers"}}
+	original := &deadletter.OutboxRow{Table: "outbox", Key: []deadletter.Field{{Name: "id", Value: new("29")}}, Columns: map[string]string{"payload": "body"}}
 	for _, c := range []struct {
 		code   string
 		fields []deadletter.Field
@@ -141,9 +142,11 @@ func TestAdviceFitsTheCode(t *testing.T) {
 		{"unroutable", withTopic, `set "topic" = null where`},
 		{"unroutable", withTopic[1:], `set <column> = `},
 		{"schema", withTopic, `set <column> = `},
+		{"too_large", withTopic, `update outbox set "body" = '<a smaller value>' where "id" = '29';`},
+		{"schema", withTopic, `update outbox set <column> = `},
 	} {
 		entry := deadletter.Entry{EventID: "7", Code: c.code, Topic: "shop.order"}
-		if got := deadLetterAdvice("walrelay", defaultTable{}, entry, c.fields); !strings.Contains(got, c.want) {
+		if got := deadLetterAdvice("walrelay", defaultTable{}, entry, c.fields, original); !strings.Contains(got, c.want) {
 			t.Errorf("the advice for %s lacks %q:\n%s", c.code, c.want, got)
 		}
 	}

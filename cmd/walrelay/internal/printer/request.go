@@ -101,16 +101,19 @@ func (a RequestResult) Print(w io.Writer, asJSON bool) error {
 	if listed > maxResultLines {
 		fmt.Fprintf(w, "… and %d more: %s dead-letter list\n", listed-maxResultLines, a.Program)
 	}
-	if resolved > 1 {
+	switch unblocked := a.printUnblocked(w); {
+	case unblocked > 0 && a.Request == deadletter.Retry:
+		fmt.Fprintf(w, "%s published, including %d that had been blocked\n", Count(resolved+unblocked, "row"), unblocked)
+	case unblocked > 0:
+		fmt.Fprintf(w, "%s discarded, %s unblocked and published\n", Count(resolved, "row"), Count(unblocked, "row"))
+	case resolved > 1:
 		fmt.Fprintf(w, "%s %s\n", Count(resolved, "row"), a.success())
 	}
-	a.printUnblocked(w)
 	return nil
 }
 
-// printUnblocked reports on the rows that the request unblocked.
-func (a RequestResult) printUnblocked(w io.Writer) {
-	published := 0
+// printUnblocked lists the rows that the request unblocked in vain, and returns the number of published ones.
+func (a RequestResult) printUnblocked(w io.Writer) (published int) {
 	for _, l := range a.Blocked {
 		i, found := FindDeadLetter(a.Remaining, l.Sequence)
 		switch {
@@ -121,9 +124,7 @@ func (a RequestResult) printUnblocked(w io.Writer) {
 				Escape(l.EventID), Clip(keyOf(l), 16), Escape(a.Remaining[i].Error))
 		}
 	}
-	if published > 0 {
-		fmt.Fprintf(w, "%s unblocked and published\n", Count(published, "row"))
-	}
+	return published
 }
 
 // PrintSubmitted is the output with --wait 0s.
