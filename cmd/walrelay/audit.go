@@ -36,7 +36,7 @@ func auditCommand() *cobra.Command {
 	var since, until timeFlag
 	var examples int
 	var ignoreValues bool
-	var eventID string
+	var eventID, aggregateID string
 	var output auditOutput
 	cmd := &cobra.Command{
 		Use:   "audit",
@@ -49,9 +49,9 @@ Run it with the relay's environment. It changes nothing, and the relay can keep 
 dead-lettered, discarded, on Kafka at a partition and offset, or missing. The exit code is then 0 only
 if the event is on Kafka as expected.
 
-Otherwise rows are selected by created_at. The Kafka user needs Read, Describe and DescribeConfigs
-on the topics. A large audit uses about 250 bytes per event in TMPDIR, or several passes if TMPDIR is
-not writable.
+Otherwise rows are selected by created_at, and --aggregate-id restricts them to one aggregate. The
+Kafka user needs Read, Describe and DescribeConfigs on the topics. A large audit uses about 250 bytes
+per event in TMPDIR, or several passes if TMPDIR is not writable.
 
 Exit code 1 means that an event is missing, mismatched or unroutable, or that the audit did not
 finish. Events that retention or compaction may have removed, or that an earlier publisher has sent
@@ -59,6 +59,7 @@ without their id, are unverified, and fail the audit only with --strict. Duplica
 not affect the exit code.`,
 		Example: `  walrelay audit
   walrelay audit --event-id 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11
+  walrelay audit --aggregate-id 44 --since 72h
   walrelay audit --since 2h --strict
   walrelay audit --since 2026-01-31T08:00:00Z --until 2026-01-31T09:30:00Z
   walrelay audit --json | jq '.missing, .examples.missing'`,
@@ -71,14 +72,16 @@ not affect the exit code.`,
 			switch flags := cmd.Flags(); {
 			case flags.Changed("event-id") && eventID == "":
 				return &usageError{errors.New("--event-id is empty")}
-			case eventID != "" && (flags.Changed("since") || flags.Changed("until")):
-				return &usageError{errors.New("--event-id cannot be combined with --since or --until")}
+			case flags.Changed("aggregate-id") && aggregateID == "":
+				return &usageError{errors.New("--aggregate-id is empty")}
+			case eventID != "" && (flags.Changed("since") || flags.Changed("until") || aggregateID != ""):
+				return &usageError{errors.New("--event-id cannot be combined with --since, --until or --aggregate-id")}
 			case !since.Before(until.Time):
 				return &usageError{errors.New("--since must be before --until")}
 			case examples < 0 || examples > 10_000:
 				return &usageError{errors.New("--examples must be between 0 and 10000")}
 			}
-			o := audit.Options{Since: since.Time, Until: until.Time, IgnoreValues: ignoreValues, Examples: examples}
+			o := audit.Options{Since: since.Time, Until: until.Time, AggregateID: aggregateID, IgnoreValues: ignoreValues, Examples: examples}
 			if actsOnFleet(cmd.Context()) {
 				return auditFleet(cmd, o, output)
 			}
@@ -88,6 +91,7 @@ not affect the exit code.`,
 	since.Time = time.Now().Add(-24 * time.Hour)
 	flags := cmd.Flags()
 	flags.StringVar(&eventID, "event-id", "", "report only where the event with this `id` is")
+	flags.StringVar(&aggregateID, "aggregate-id", "", "audit only the rows of the aggregate with this `id`")
 	flags.Var(&since, "since", "created since `time`: 2026-01-31T08:00:00Z, 2026-01-31 (UTC) or 2h (ago)")
 	flags.Lookup("since").DefValue = "24h"
 	flags.Var(&until, "until", "rows created before this `time` (default now)")
@@ -129,7 +133,7 @@ func runAudit(cmd *cobra.Command, o audit.Options, eventID string, output auditO
 		if report.Keeps { // replay sends only marked rows
 			republish = "after a gap, " + program(cmd.Context()) + " slot recover; see docs/advanced/without-marks.md#recovery-with-keep"
 		}
-		printAudit(cmd.OutOrStdout(), report, republish)
+		printAudit(cmd.OutOrStdout(), report, program(cmd.Context()), republish)
 	}
 	return errors.Join(err, exitStatus(output.passes(report)))
 }
@@ -157,7 +161,7 @@ func withSettings(o audit.Options, cfg config.Config) audit.Options {
 	return o
 }
 
-func printAudit(w io.Writer, r *audit.Report, republish string) {
+func printAudit(w io.Writer, r *audit.Report, program, republish string) {
 	fmt.Fprintf(w, "%s, %s from %s to %s\n\n", r.Table, r.RangeColumn, r.Since.UTC().Format(time.RFC3339), r.Until.UTC().Format(time.RFC3339))
 	line := func(n int64, text string) { fmt.Fprintf(w, "%12d  %s\n", n, text) }
 	finding := func(n int64, name, detail string) {
@@ -191,6 +195,10 @@ func printAudit(w io.Writer, r *audit.Report, republish string) {
 	printExamples(w, "unroutable", r.Examples.Unroutable, r.Unroutable)
 	printExamples(w, "duplicated", r.Examples.Repeated, r.Repeated)
 	printExamples(w, "out of order", r.Examples.OutOfOrder, r.OutOfOrder)
+	printExamples(w, "not published", r.Examples.Unpublished, r.Unpublished)
+	if len(r.Examples.Unpublished) > 0 {
+		fmt.Fprintln(w, "\nTo see why an event is not published:", program, "audit --event-id ID")
+	}
 	if len(r.Cautions) > 0 {
 		fmt.Fprintln(w, "\nbefore you republish\n  "+strings.Join(r.Cautions, "\n  "))
 	}

@@ -109,7 +109,11 @@ func (s *auditSummary) print(w io.Writer, o audit.Options, program string) error
 		fmt.Fprintf(w, "\n%s not published: pending, dead-lettered or discarded (see walrelay status)\n", printer.Count(int(n), "row"))
 	}
 	if len(s.rows) > 0 {
-		fmt.Fprintf(w, "\nTo list the events of a table: %s audit --since %s --until %s\n", program, since, until)
+		aggregate := ""
+		if o.AggregateID != "" {
+			aggregate = " --aggregate-id " + printer.ShellWord(o.AggregateID)
+		}
+		fmt.Fprintf(w, "\nTo list the events of a table: %s audit --since %s --until %s%s\n", program, since, until, aggregate)
 	}
 	printLimits(w, s.total.Limits)
 	return nil

@@ -141,3 +141,29 @@ func TestBinaryKeyIsPublishedByteForByte(t *testing.T) {
 		})
 	}
 }
+
+func TestAuditOfOneAggregate(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t)
+	r := f.Relay(t).Ready(t)
+	insertEvent(t, f, "it''s 44", "topic", "NULL")
+	insertEvent(t, f, "45", "topic", "NULL")
+	poison := insertEvent(t, f, "it''s 44", "topic", "'not a topic'")
+	f.Settled(t)
+	r.Stop(t)
+	missing := insertEvent(t, f, "it''s 44", "published_at", "now()")
+
+	code, text := execute(t, f, "audit", "--aggregate-id", "it's 44")
+	fixture.Contains(t, text, "2  published", "1  on Kafka", "1  MISSING", "missing\n  "+missing, "not published\n  "+poison)
+	if code != 1 || strings.Contains(text, "comparing") {
+		t.Errorf("want exit code 1 and no progress, got %d:\n%s", code, text)
+	}
+	if code, text := execute(t, f, "audit", "--aggregate-id", "45"); code != 0 || !strings.Contains(text, "1  published") {
+		t.Errorf("want only the delivered event of another aggregate, got exit code %d:\n%s", code, text)
+	}
+	for _, args := range [][]string{{"audit", "--aggregate-id", ""}, {"audit", "--aggregate-id", "45", "--event-id", missing}} {
+		if code, text := execute(t, f, args...); code != 2 {
+			t.Errorf("%q: want a usage error, got exit code %d:\n%s", args, code, text)
+		}
+	}
+}

@@ -28,6 +28,7 @@ type Options struct {
 	Kafka sink.Config
 
 	Since, Until time.Time // bounds on created_at, or else published_at; Until is exclusive
+	AggregateID  string    // if set, only the rows of this aggregate are audited
 	IgnoreValues bool      // do not compare record values
 	Examples     int       // how many examples to report of each kind of finding
 	Log          *slog.Logger
@@ -70,9 +71,12 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	if err != nil {
 		return nil, err
 	}
-	a.report = Report{Table: a.outbox.Table.String(), Since: o.Since, Until: o.Until, Topics: []Topic{}, Limits: []string{}}
+	a.report = Report{Table: a.outbox.Table.String(), Since: o.Since, Until: o.Until, AggregateID: o.AggregateID, Topics: []Topic{}, Limits: []string{}}
 	if err := a.auditAll(ctx); err != nil {
 		return nil, err
+	}
+	if o.AggregateID != "" {
+		a.report.limit("only the events of aggregate %q in this period are audited: for older ones, pass --since", o.AggregateID)
 	}
 	if o.IgnoreValues {
 		a.report.limit("values were not compared (--ignore-values)")
@@ -161,7 +165,7 @@ func (p *pass) run(ctx context.Context) error {
 	if err := p.checkUnblocked(); err != nil && p.audit.absent != nil {
 		return err
 	}
-	p.audit.o.Line.Set("comparing", p.audit.only == nil)
+	p.audit.o.Line.Set("comparing", false)
 	if p.audit.byValue {
 		if err := p.values.run(ctx); err != nil {
 			return err

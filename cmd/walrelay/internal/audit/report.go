@@ -13,6 +13,7 @@ type Report struct {
 	Since       time.Time `json:"since"`
 	Until       time.Time `json:"until"`
 	RangeColumn string    `json:"range_column"`
+	AggregateID string    `json:"aggregate_id,omitempty"`
 	Keeps       bool      `json:"-"` // the table is published with RELAY_AFTER_PUBLISH=keep
 
 	Unverified int64 `json:"unverified"` // Unknown + Unroutable + Repartitioned
@@ -39,6 +40,8 @@ type Report struct {
 		Unroutable []Example `json:"unroutable,omitempty"`
 		Repeated   []Example `json:"repeated,omitempty"`
 		OutOfOrder []Example `json:"out_of_order,omitempty"`
+
+		Unpublished []Example `json:"unpublished,omitempty"` // only for one aggregate
 	} `json:"examples"`
 }
 

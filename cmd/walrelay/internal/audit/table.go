@@ -80,6 +80,13 @@ func (a *audit) selectRows(ctx context.Context, t *reader.Reader) (sel reader.Se
 	}
 	at := "t." + reader.Ident(t.Time)
 	sel.Where = fmt.Sprintf("%s >= %s and %s < %s", at, t.TimeLiteral(since), at, t.TimeLiteral(a.o.Until))
+	if a.o.AggregateID != "" {
+		equal, err := t.TextEquals("OUTBOX_COLUMN_AGGREGATE_ID", t.Outbox.Columns.AggregateID, a.o.AggregateID)
+		if err != nil {
+			return sel, err
+		}
+		sel.Where += " and " + equal
+	}
 	ctx, cancel := postgres.WithTimeout(ctx)
 	defer cancel()
 	switch {
@@ -182,6 +189,10 @@ func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
 		return s.pass.audit.absent.add(&l, "", noCause)
 	default:
 		s.pass.audit.report.Unpublished++
+		if list := &s.pass.audit.report.Examples.Unpublished; s.pass.audit.o.AggregateID != "" && s.pass.audit.wantsExample(*list) {
+			l := s.label(row, &router.Record{Key: s.pass.audit.router.Key(row.Event)})
+			*list = append(*list, l.example(Example{Topic: s.pass.audit.router.Known(row.Event), At: l.time()}))
+		}
 	}
 	return nil
 }

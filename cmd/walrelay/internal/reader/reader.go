@@ -221,3 +221,18 @@ func (t *Reader) Close() {
 
 // Ident quotes an SQL identifier.
 func Ident(name string) string { return pgx.Identifier{name}.Sanitize() }
+
+// TextEquals returns the condition that a column of t has the value. setting is the variable that maps the column.
+func (t *Reader) TextEquals(setting, column, value string) (string, error) {
+	switch {
+	case !t.Server.HasColumn(column):
+		return "", &postgres.FatalError{
+			Reason: fmt.Sprintf("rows of table %s cannot be filtered by %q: %s is not mapped to a plain column", t.Outbox.Table, column, setting),
+			Remedy: "filter by time or event id",
+		}
+	case t.Server.Column(column).TypeOID == pgtype.BPCharOID:
+		// Records have the padded value, which a cast to text would trim. This matches both forms.
+		return fmt.Sprintf("t.%s = %s::bpchar", Ident(column), postgres.Literal(value)), nil
+	}
+	return fmt.Sprintf("t.%s::text = %s", Ident(column), postgres.Literal(value)), nil
+}

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/cmd/walrelay/internal/reader"
 	"walrelay/internal/conn/postgres"
@@ -66,19 +65,14 @@ func (f *Filter) conditions(ctx context.Context, t *reader.Reader) (selective, o
 	}
 	for _, text := range []struct{ setting, column, value string }{{"OUTBOX_COLUMN_AGGREGATE_TYPE", t.Outbox.Columns.AggregateType, f.AggregateType},
 		{"OUTBOX_COLUMN_AGGREGATE_ID", t.Outbox.Columns.AggregateID, f.AggregateID}, {"OUTBOX_COLUMN_EVENT_TYPE", t.Outbox.Columns.EventType, f.EventType}} {
-		switch {
-		case text.value == "":
-		case !t.Server.HasColumn(text.column):
-			return "", "", &postgres.FatalError{
-				Reason: fmt.Sprintf("rows of table %s cannot be filtered by %q: %s is not mapped to a plain column", t.Outbox.Table, text.column, text.setting),
-				Remedy: "filter by time, row id or event id",
-			}
-		case t.Server.Column(text.column).TypeOID == pgtype.BPCharOID:
-			// Records have the padded value, which a cast to text would trim. This matches both forms.
-			all = append(all, fmt.Sprintf("t.%s = %s::bpchar", reader.Ident(text.column), postgres.Literal(text.value)))
-		default:
-			all = append(all, fmt.Sprintf("t.%s::text = %s", reader.Ident(text.column), postgres.Literal(text.value)))
+		if text.value == "" {
+			continue
 		}
+		equal, err := t.TextEquals(text.setting, text.column, text.value)
+		if err != nil {
+			return "", "", err
+		}
+		all = append(all, equal)
 	}
 	if !(f.Since.IsZero() && f.Until.IsZero()) && !t.Server.HasColumn(t.Outbox.Columns.CreatedAt) {
 		return "", "", t.NoTimeColumnError()
