@@ -42,7 +42,7 @@ Run it as a role with CREATE on the schema and the database. The relay needs few
   walrelay migrate up --partitioned          # daily partitions, for OUTBOX_RETENTION to drop
   walrelay migrate up --functions            # outbox_append, inbox_claim: for services in any language
   walrelay migrate print > outbox.sql        # for your own migration tool
-  walrelay migrate role | psql "$DATABASE_URL"`,
+  walrelay migrate role | psql "$ADMIN"`,
 	}, migrateUpCommand(), migrateStatusCommand(), migratePrintCommand(), migrateRoleCommand(), migrateMarkCommand(), migrateInboxCommand())
 }
 
@@ -189,7 +189,7 @@ The script never revokes a privilege. It prints a notice for write privileges th
 need. If the role already exists with its attributes, the table's owner can apply the script.
 
 Run "walrelay migrate up" first: only the table's owner can create the publication.`,
-		Example: `  walrelay migrate role | psql "$DATABASE_URL"
+		Example: `  walrelay migrate role | psql "$ADMIN"
   RELAY_AFTER_PUBLISH=delete walrelay migrate role --name outbox_relay`,
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
