@@ -203,7 +203,7 @@ func (r *reader) shell(commands string) (string, error) {
 	return runScript(r.t, r.folder, prologue+commands, r.environ...)
 }
 
-var auditProgress = regexp.MustCompile(`(?m)^(comparing|\d+ rows read)\n`)
+var auditProgress = regexp.MustCompile(`(?m)^\d+ rows read\n`)
 
 // asOnPage translates output to the guide's addresses. It removes the progress lines of the audit, as a terminal would.
 func (r *reader) asOnPage(output string) string {
