@@ -117,7 +117,7 @@ func (c *change) dropPublications(ctx context.Context, count int) error {
 		}
 		if postgres.IsLockTimeout(err) || postgres.IsPermissionDenied(err) {
 			c.options.Log.Warn("an unused publication remains", "publication", m.Names.Publication(), "error", errors.Unwrap(err),
-				"remedy", "run as its owner: BEGIN; "+m.DropPublicationSQL()+"; COMMIT;")
+				"remedy", "run as its owner:"+postgres.ShowSQL("BEGIN; %s; COMMIT", m.DropPublicationSQL()))
 			return nil
 		}
 		return err
