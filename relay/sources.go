@@ -96,7 +96,7 @@ func (m *sources) runSession(stopCtx, abortCtx context.Context) error {
 	case err == nil || stopCtx.Err() != nil:
 		return err
 	case replication.NeedsPolling(err):
-		m.log.Info("polling before streaming", "reason", err)
+		m.log.Info("polling first", "reason", err)
 		m.switchTo(Polling, "backlog", nil)
 		return errModeChanged
 	case errors.As(err, &why) && m.fallBack(abortCtx, why):

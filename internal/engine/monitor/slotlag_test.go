@@ -165,7 +165,9 @@ func TestStatusNamesWhatIsUnreachable(t *testing.T) {
 	const lag = 2 * time.Minute
 	outage := errors.New("kafka at a:9092 cannot be reached")
 	inFlight := Progress{Leader: true, Counts: delivery.Counts{InFlight: 1}}
-	failed := func(reason string) sink.Refusal { return sink.Refusal{Reason: reason, Text: "unable to dial", At: time.Now()} }
+	failed := func(reason string) sink.Refusal {
+		return sink.Refusal{Reason: reason, Text: "unable to dial", At: time.Now()}
+	}
 	for name, c := range map[string]struct {
 		snap Snapshot
 		lag  time.Duration
