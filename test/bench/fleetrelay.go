@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/url"
 	"os"
 	"regexp"
 	"strconv"
@@ -16,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/app/localdev"
+	"walrelay/test/harness/delay"
 )
 
 const connectionInterval = 250 * time.Millisecond // between counts of the relay's connections
@@ -33,15 +35,39 @@ func (f *fleet) startRelay(ctx context.Context) error {
 	if _, err := f.conn.Exec(ctx, "GRANT pg_read_all_data, pg_write_all_data TO "+idleRole); err != nil {
 		return fmt.Errorf("give the relay access to all tenants: %w", err)
 	}
+	return f.launchRelay(ctx, f.binary)
+}
+
+// launchRelay starts a process, which takes the place of any previous one in f.
+func (f *fleet) launchRelay(ctx context.Context, binary string) error {
 	free, err := localdev.FreePorts(1)
 	if err != nil {
 		return err
 	}
 	f.addr = net.JoinHostPort("127.0.0.1", strconv.Itoa(free[0]))
-	f.relay, err = f.start(ctx, launch{url: f.urlOf(idleRole), slot: f.name, after: "mark", env: append([]string{
+	r := launch{url: f.urlOf(idleRole), slot: f.name, after: "mark", binary: binary, env: append([]string{
 		tenantTables, "REPLICATION_SLOT_BUDGET=0", "REPLICATION_SLOT=", "REPLICATION_PUBLICATION=", "HTTP_ADDR=" + f.addr,
-	}, f.env...)})
+	}, f.env...)}
+	if f.relay != nil {
+		r.name = fmt.Sprintf("%s_%d", f.name, free[0])
+	}
+	p, err := f.start(ctx, r)
+	if err == nil {
+		f.relay = p
+	}
 	return err
+}
+
+// connectThrough makes the relay connect to PostgreSQL through proxy.
+func (f *fleet) connectThrough(proxy *delay.Proxy) error {
+	u, err := url.Parse(f.urlOf(idleRole))
+	if err != nil {
+		return err
+	}
+	proxy.To(u.Host)
+	u.Host = proxy.Addr()
+	f.env = append(f.env, "DATABASE_URL="+u.String())
+	return nil
 }
 
 func (f *fleet) get(ctx context.Context, path string) ([]byte, error) {

@@ -76,7 +76,7 @@ func sections() []section {
 		{"resume", "the delay of other topics while 50,000 rows of a paused topic are published", (*bench).resume},
 		{"retry", "the delay of other topics while 50,000 dead letters are retried", (*bench).retry},
 		{"pipelines", "12 databases in one process, compared with 12 processes", (*bench).pipelines},
-		{"tenants", "pooled tenant schemas: cost, latency, isolation, and the delay of a new one", (*bench).tenants},
+		{"tenants", "pooled tenant schemas: cost, latency, isolation, restarts, and the delay of a new one", (*bench).tenants},
 		{"shards", "polling throughput and walsender CPU with RELAY_SHARDS", (*bench).shards},
 		{"rejected", "a backlog in which the broker rejects one record in 10,000", (*bench).rejections},
 		{"kafka-distance", "catch-up of 10 kB events with Kafka 70 ms and 300 ms away", (*bench).kafkaDistance},
@@ -156,12 +156,13 @@ func parseFlags(args []string) (options, error) {
 	f.IntVar(&o.busyRows, "busy-rows", 5_000_000, "rows that each statement of section busy changes")
 	f.StringVar(&o.profile, "profile", "", "`directory` for CPU profiles of each drain; profiling slows the relay slightly")
 	f.StringVar(&o.prebuilt, "binary", "", "`path` of the walrelay binary to measure (default: build it)")
-	f.StringVar(&o.versus, "versus", "", "`path` of a second walrelay binary to compare with in section marking and in those of --peers")
+	f.StringVar(&o.versus, "versus", "", "`path` of a second walrelay binary to compare with in the sections marking and tenants (restart), and those of --peers")
 	rates := f.String("rates", "200,2000", "commits per second for the peers and messages sections")
 	tenants := f.String("tenants", "100,1000", "numbers of schemas in section tenants, whose backlog has twice --rows")
-	allCases := []string{costCase, distantCase, troubleCase}
+	allCases := []string{costCase, distantCase, troubleCase, restartCase}
 	cases := f.String("tenant-cases", strings.Join(allCases, ","), "cases of section tenants: cost (of each of --tenants), "+
-		"distant (80 tenants, with PostgreSQL 70 ms away) and trouble (200 tenants, half locked or without a reachable partition)")
+		"distant (80 tenants, with PostgreSQL 70 ms away), trouble (200 tenants, half locked or without a reachable partition) "+
+		"and restart (300 tenants: on loopback, rolling, and with PostgreSQL 70 ms away)")
 	workers := f.String("workers", "4,16", "values of RELAY_POOL_WORKERS in the distant case of section tenants")
 	f.IntVar(&o.rounds, "rounds", 3, "number of alternating rounds in sections that repeat measurements")
 	f.IntVar(&o.auditEvents, "audited", 10_000_000, "events of section audit")

@@ -24,7 +24,9 @@ const (
 
 // tenants measures one relay that polls a schema per tenant, in the cases of --tenant-cases.
 func (b *bench) tenants(ctx context.Context) error {
-	cases := map[string]func(context.Context) error{costCase: b.tenantCosts, troubleCase: b.troubledTenants, distantCase: b.distantTenants}
+	cases := map[string]func(context.Context) error{
+		costCase: b.tenantCosts, troubleCase: b.troubledTenants, distantCase: b.distantTenants, restartCase: b.restartedTenants,
+	}
 	var errs []error
 	for _, name := range b.tenantCases {
 		errs = append(errs, cases[name](ctx))

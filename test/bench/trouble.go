@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/url"
 	"strconv"
 	"strings"
 
@@ -21,6 +20,7 @@ const (
 	costCase    = "cost"
 	troubleCase = "trouble"
 	distantCase = "distant"
+	restartCase = "restart"
 )
 
 const (
@@ -163,16 +163,7 @@ func (b *bench) distantTenants(ctx context.Context) error {
 	defer proxy.Close()
 	for _, workers := range b.poolWorkers {
 		proxy.SetRoundTrip(0) // the start of the sessions is not measured
-		configure := func(f *fleet) error {
-			u, err := url.Parse(f.urlOf(idleRole))
-			if err != nil {
-				return err
-			}
-			proxy.To(u.Host)
-			u.Host = proxy.Addr()
-			f.env = []string{"DATABASE_URL=" + u.String(), "RELAY_POOL_WORKERS=" + strconv.Itoa(workers)}
-			return nil
-		}
+		configure := func(f *fleet) error { return f.connectThrough(proxy) }
 		measure := func(f *fleet, ctx context.Context) error {
 			proxy.SetRoundTrip(postgresRoundTrip)
 			events, err := f.commit(ctx, f.latencyEvents(tenantRate), 0, f.size)
@@ -187,7 +178,7 @@ func (b *bench) distantTenants(ctx context.Context) error {
 			f.record(name+"p99", l.P99, "ms")
 			return nil
 		}
-		f := &fleet{size: distantFleet, configure: configure}
+		f := &fleet{size: distantFleet, configure: configure, env: []string{"RELAY_POOL_WORKERS=" + strconv.Itoa(workers)}}
 		if err := b.withFleet(ctx, f, b.latencyEvents(tenantRate), (*fleet).measureStartup, measure); err != nil {
 			return err
 		}
