@@ -106,15 +106,24 @@ func (t *Table) Open(ctx context.Context, s delivery.HostedSession) (*pgx.Conn, 
 	return t.conn.Conn, ctx.Err()
 }
 
-// take waits for a turn, and restores the session's settings.
-func (t *Table) take(cancel <-chan struct{}, p priority) error {
+// take requests a turn and waits for it.
+func (t *Table) take(cancel <-chan struct{}, kind work) error {
+	t.request(kind)
+	return t.awaitTurn(cancel)
+}
+
+func (t *Table) request(kind work) {
+	t.queuedAt.Store(new(time.Now()))
+	t.worker.enqueue(t, kind)
+}
+
+// awaitTurn waits for the requested turn, and restores the session's settings.
+func (t *Table) awaitTurn(cancel <-chan struct{}) error {
 	lost := t.worker.pool.stopped
 	if t.conn != nil {
 		lost = t.conn.lost // a session without a turn must find its connection closed
 	}
-	t.queuedAt.Store(new(time.Now()))
 	defer t.queuedAt.Store(nil)
-	t.worker.enqueue(t, p)
 	select {
 	case conn := <-t.granted:
 		if t.conn != nil && conn != t.conn {
@@ -129,7 +138,7 @@ func (t *Table) take(cancel <-chan struct{}, p priority) error {
 	case <-lost:
 	case <-cancel:
 	}
-	t.worker.withdraw(t, p)
+	t.worker.withdraw(t)
 	return ErrDisconnected
 }
 
@@ -149,8 +158,15 @@ func (t *Table) Wait(ctx context.Context, d time.Duration) error {
 	if !t.HasTurn() { // an earlier wait has lost the connection
 		return ErrDisconnected
 	}
-	t.endTurn()
-	if d > 0 {
+	kind := polling
+	if t.lock == nil { // a standby, whose start continues once it has the lock
+		kind = starting
+	}
+	if d <= 0 {
+		t.request(kind) // first, or the worker would choose the next turn without this table
+		t.endTurn()
+	} else {
+		t.endTurn()
 		timer := time.NewTimer(d)
 		select {
 		case <-timer.C:
@@ -159,8 +175,9 @@ func (t *Table) Wait(ctx context.Context, d time.Duration) error {
 		case <-t.conn.lost:
 		}
 		timer.Stop()
+		t.request(kind)
 	}
-	if err := t.take(nil, starting); err != nil {
+	if err := t.awaitTurn(nil); err != nil {
 		return err
 	}
 	select {

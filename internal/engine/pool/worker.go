@@ -28,7 +28,7 @@ const (
 	inFlightPing = 200 * time.Millisecond
 )
 
-// worker grants turns on its connection and producer, first come, first served. Between turns it
+// worker grants turns on its connection and producer, in the order of its scheduler. Between turns it
 // keeps the connection alive and receives its notifications.
 type worker struct {
 	pool     *Pool
@@ -43,7 +43,7 @@ type worker struct {
 	mu struct {
 		sync.Mutex
 		members   []*Table
-		queues    [numPriorities][]*Table
+		scheduler scheduler
 		interrupt context.CancelFunc  // ends the current or last idle wait
 		listeners map[string][]*Table // by channel
 
@@ -51,16 +51,6 @@ type worker struct {
 		busySince time.Time
 	}
 }
-
-// priority orders the requests for a turn.
-type priority uint8
-
-const (
-	resuming priority = iota // the table completes a batch or a session, which frees memory or a lock
-	starting
-
-	numPriorities
-)
 
 // connection is a worker's connection. Its loss releases the advisory locks of all sessions on it.
 type connection struct {
@@ -179,8 +169,7 @@ func (w *worker) serve(ctx context.Context, conn *connection) error {
 			continue
 		}
 		done()
-		<-w.returned
-		w.setBusy(nil)
+		w.awaitReturn()
 		if conn.IsClosed() || conn.PgConn().IsBusy() || conn.PgConn().TxStatus() != 'I' {
 			return ErrDisconnected
 		}
@@ -236,34 +225,39 @@ func (c *connection) awaitNotification(ctx context.Context, deadline time.Time) 
 	return nil
 }
 
-// grant starts the turn of the first table in the queues, and reports whether there was one. Unless
-// all is set, it considers only the tables that are resuming.
+// grant starts the next turn, and reports whether a table was waiting. For all, see scheduler.next.
 func (w *worker) grant(conn *connection, all bool) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for p, queue := range w.mu.queues {
-		if len(queue) > 0 && (all || priority(p) == resuming) {
-			queue[0].granted <- conn
-			queue[0], w.mu.queues[p] = nil, queue[1:]
-			w.mu.busy, w.mu.busySince = conn, time.Now()
-			return true
-		}
+	t := w.mu.scheduler.next(all)
+	if t != nil {
+		t.granted <- conn
+		w.mu.busy, w.mu.busySince = conn, time.Now()
 	}
-	return false
+	return t != nil
 }
 
-func (w *worker) enqueue(t *Table, p priority) {
+// awaitReturn waits for the end of the turn.
+func (w *worker) awaitReturn() {
+	<-w.returned
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.mu.queues[p] = append(w.mu.queues[p], t)
+	w.mu.busy = nil
+	w.mu.scheduler.charge(time.Since(w.mu.busySince))
+}
+
+func (w *worker) enqueue(t *Table, kind work) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.mu.scheduler.add(t, kind)
 	w.mu.interrupt()
 }
 
 // withdraw undoes enqueue, even if the turn has been granted meanwhile.
-func (w *worker) withdraw(t *Table, p priority) {
+func (w *worker) withdraw(t *Table) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.mu.queues[p] = slices.DeleteFunc(w.mu.queues[p], func(other *Table) bool { return other == t })
+	w.mu.scheduler.remove(t)
 	select {
 	case <-t.granted:
 		w.returned <- struct{}{}
