@@ -20,6 +20,7 @@ func (s *Server) builtin() {
 	s.Handle(Statement{Match: Tagged("settings"), Run: setAll, Columns: []Column{{"pg_backend_pid", pgtype.Int4OID}, {"count", pgtype.Int8OID},
 		{"started", pgtype.Int8OID}, {"recovery", pgtype.BoolOID}, {"read_only", pgtype.TextOID}, {"client_port", pgtype.Int4OID}}})
 	s.Handle(Statement{Match: Tagged("user-path"), Run: command("SELECT 1")})
+	s.Handle(Statement{Match: Tagged("batch"), Run: beginBatch, Columns: []Column{{"set_config", pgtype.TextOID}}})
 	s.Handle(Statement{Match: verbIs("discard"), Run: command("DISCARD ALL")})
 	s.Handle(Statement{Match: verbIs("deallocate"), Run: command("DEALLOCATE")})
 	s.Handle(Statement{
@@ -107,6 +108,13 @@ func set(call *Call) ([][]any, error) {
 	}
 	call.Tag = "SET"
 	return nil, nil
+}
+
+// beginBatch shortens lock_timeout until the end of the transaction.
+func beginBatch(call *Call) ([][]any, error) {
+	const timeout = "5ms"
+	call.Conn.local = map[string]string{"lock_timeout": timeout}
+	return [][]any{{timeout}}, nil
 }
 
 // setParameter holds s.mu because the callback of Server.Terminate reads settings from another
