@@ -74,41 +74,48 @@ var ErrLocked = errors.New("another transaction has locked walrelay_state")
 
 // ReadSlot returns the slot record and the last gap. Each is zero if it has not been stored.
 func (t Table) ReadSlot(ctx context.Context, conn *pgx.Conn) (r SlotRecord, g Gap, err error) {
-	var (
-		shard       rowKind
-		text        string
-		limit       pglogrepl.LSN
-		sameCluster bool
-	)
-	rows := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:slot-read */
+	return t.QueueSlot(ctx, postgres.NewBatch(conn))()
+}
+
+// QueueSlot is ReadSlot in a batch.
+func (t Table) QueueSlot(ctx context.Context, b *postgres.Batch) func() (SlotRecord, Gap, error) {
+	rows := b.Query(ctx, fmt.Sprintf(`/* walrelay:slot-read */
 SELECT s.shard, s.snapshot, coalesce(s.until_lsn, '0/0'), s.system_id = c.system_identifier FROM %[1]s s, pg_control_system() c
 WHERE s.outbox = $1 AND (s.shard BETWEEN %[2]d AND %[3]d OR s.shard BETWEEN %[4]d AND %[5]d) AND s.snapshot IS NOT NULL%[7]s
 UNION ALL (SELECT shard, '', '0/0'::pg_lsn, true FROM %[1]s WHERE outbox = $1 AND shard > %[6]d AND snapshot IS NOT NULL LIMIT 1)
 ORDER BY 1`, t.SQLName(), recordShard, publicationShard, firstSpareShard, lastSpareShard, snapshotShard, t.outbox.GuardSQL("AND")), t.Name())
-	parse := func() error {
-		switch {
-		case shard == gapShard:
-			return json.Unmarshal([]byte(text), &g)
-		case shard == publicationShard && sameCluster:
-			return json.Unmarshal([]byte(text), &r.Publication)
-		case shard == publicationShard:
-			return nil
-		case shard > snapshotShard:
-			r.UnfinishedSnapshot = true
-			return nil
+	return func() (r SlotRecord, g Gap, err error) {
+		var (
+			shard       rowKind
+			text        string
+			limit       pglogrepl.LSN
+			sameCluster bool
+		)
+		parse := func() error {
+			switch {
+			case shard == gapShard:
+				return json.Unmarshal([]byte(text), &g)
+			case shard == publicationShard && sameCluster:
+				return json.Unmarshal([]byte(text), &r.Publication)
+			case shard == publicationShard:
+				return nil
+			case shard > snapshotShard:
+				r.UnfinishedSnapshot = true
+				return nil
+			}
+			return r.merge(text, limit, sameCluster)
 		}
-		return r.merge(text, limit, sameCluster)
-	}
-	err = rows.ForEach([]any{(*int32)(&shard), &text, &limit, &sameCluster}, func() error {
-		if err := parse(); err != nil {
-			return t.malformedRow(shard, err)
+		err = rows.ForEach([]any{(*int32)(&shard), &text, &limit, &sameCluster}, func() error {
+			if err := parse(); err != nil {
+				return t.malformedRow(shard, err)
+			}
+			return nil
+		})
+		if err != nil {
+			return SlotRecord{}, Gap{}, fmt.Errorf("read the slot record from %s: %w", t.SQLName(), err)
 		}
-		return nil
-	})
-	if err != nil {
-		return SlotRecord{}, Gap{}, fmt.Errorf("read the slot record from %s: %w", t.SQLName(), err)
+		return r, g, nil
 	}
-	return r, g, nil
 }
 
 // malformedRow is fatal: a retry cannot succeed, and ignoring the row could hide a WAL gap.

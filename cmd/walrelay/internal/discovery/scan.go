@@ -159,29 +159,39 @@ func (s *Scanner) readTables(ctx context.Context, conn *pgx.Conn, c *Catalog) (e
 	return err
 }
 
+// recordsPerBatch bounds the table locks that a scan holds at once, and the queries that must run alone after one has failed.
+const recordsPerBatch = 32
+
 // readSlotRecords reads the slot record of each table, except those that stream from the slot of their
 // recorded publication. A record changes only while there is a slot, so it is otherwise read once.
 func (s *Scanner) readSlotRecords(ctx context.Context, conn *pgx.Conn, c *Catalog) {
 	known := make(map[uint32]state.SlotRecord)
+	var reads []func()
+	var b *postgres.Batch
 	for i, t := range c.tables {
 		name := c.findPublication(t, nil)
 		_, hasSlot := c.slotOf(name)
 		if !t.Prepared || hasSlot && c.owners[name].oid == t.OID {
 			continue
 		}
-		record, cached := s.records[t.OID]
-		if !cached || hasSlot {
-			var err error
-			record, _, err = state.For(&table.Outbox{Table: t.Name}).ReadSlot(ctx, conn)
-			if err != nil { // a locked or dropped schema must not fail the others; the next scan retries
-				c.tables[i].unreadable = true
-				continue
+		if record, cached := s.records[t.OID]; cached && !hasSlot {
+			c.tables[i].record, known[t.OID] = record, record
+			continue
+		}
+		if len(reads)%recordsPerBatch == 0 {
+			b = &postgres.Batch{Conn: conn, Combine: true}
+		}
+		read := state.For(&table.Outbox{Table: t.Name}).QueueSlot(ctx, b)
+		reads = append(reads, func() {
+			record, _, err := read()
+			c.tables[i].record, c.tables[i].unreadable = record, err != nil // a locked or dropped schema must not fail the others
+			if err == nil && !hasSlot {                                     // otherwise the next scan reads it again
+				known[t.OID] = record
 			}
-		}
-		c.tables[i].record = record
-		if !hasSlot {
-			known[t.OID] = record
-		}
+		})
+	}
+	for _, read := range reads {
+		read()
 	}
 	s.records = known
 }
