@@ -15,7 +15,11 @@ import (
 // CheckPrefix returns the error, if any, with which a relay refuses to start because it would skip the
 // logical messages of its outbox, or publish those of another. It is read-only.
 func CheckPrefix(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) error {
-	stored, err := state.For(o).ReadMessages(ctx, conn, v)
+	return checkPrefix(ctx, conn, o, v, state.For(o).QueueMessages(ctx, postgres.NewBatch(conn), v))
+}
+
+func checkPrefix(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info, messages func() (state.Messages, error)) error {
+	stored, err := messages()
 	if err == nil {
 		err = state.For(o).CheckMessages(stored, v)
 	}

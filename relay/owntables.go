@@ -49,23 +49,24 @@ func newOwnTables(m *sources, reg prometheus.Registerer) *ownTables {
 
 // Ensure implements delivery.Tables.
 func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) (delivery.Admission, error) {
-	if err := checkColumns(ctx, conn, v); err != nil {
-		return delivery.Admission{}, err
-	}
 	if err := t.createMissing(ctx, conn, v); err != nil {
 		return delivery.Admission{}, err
 	}
-	if err := CheckPrefix(ctx, conn, &t.sources.outbox, v); err != nil {
+	b, stored := postgres.NewBatch(conn), state.For(&t.sources.outbox)
+	messages := stored.QueueMessages(ctx, b, v)
+	admit := t.sources.gate.queueAdmit(ctx, b, v, t.known.State != 0)
+	access := stored.QueueCheckAccess(ctx, b)
+	if err := checkPrefix(ctx, conn, &t.sources.outbox, v, messages); err != nil {
 		return delivery.Admission{}, err
 	}
 	if err := t.sources.checkOwnMarks(ctx, conn, v); err != nil {
 		return delivery.Admission{}, err
 	}
-	admission, err := t.sources.gate.admit(ctx, conn, v, t.known.State != 0)
+	admission, err := admit()
 	if err != nil {
 		return admission, err
 	}
-	exists, why, err := state.For(&t.sources.outbox).CheckAccess(ctx, conn)
+	exists, why, err := access()
 	if err == nil && !exists && t.sources.existing == SkipRows && t.sources.outbox.AfterPublish != checkpoint.Keep {
 		why += "; " + state.SkipAdvice
 	}
@@ -78,8 +79,8 @@ func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) (d
 }
 
 // checkColumns ends a session whose table was altered while it waited as a standby or was paused.
-func checkColumns(ctx context.Context, conn *pgx.Conn, v table.Info) error {
-	if same, err := v.HasSameColumns(ctx, conn); same || err != nil {
+func checkColumns(same bool, err error) error {
+	if same || err != nil {
 		return err
 	}
 	return delivery.ErrColumnsChanged
@@ -87,15 +88,19 @@ func checkColumns(ctx context.Context, conn *pgx.Conn, v table.Info) error {
 
 // createMissing verifies the tables, reports dropped ones, and creates those that are missing.
 func (t *ownTables) createMissing(ctx context.Context, conn *pgx.Conn, v table.Info) error {
-	m := t.sources
-	found, err := t.inspect(ctx, conn)
+	m, b := t.sources, postgres.NewBatch(conn)
+	sameColumns, inspect, checkIdentity := v.QueueSameColumns(ctx, b), t.queueInspect(ctx, b), t.queueCheckIdentity(ctx, b, v)
+	if err := checkColumns(sameColumns()); err != nil {
+		return err
+	}
+	found, err := inspect()
 	if err != nil {
 		return err
 	}
 	if err := t.checkSubscription(ctx, conn, found); err != nil {
 		return err
 	}
-	if err := t.checkIdentity(ctx, conn, v, found); err != nil {
+	if err := checkIdentity(found); err != nil {
 		return err
 	}
 	if warning, remedy := m.outbox.AdviseIdentity(v); warning != "" && !t.checked {
@@ -114,48 +119,70 @@ func (t *ownTables) createMissing(ctx context.Context, conn *pgx.Conn, v table.I
 	return nil
 }
 
-// checkIdentity keeps a discovered table from using the slot or the state of another table.
-func (t *ownTables) checkIdentity(ctx context.Context, conn *pgx.Conn, v table.Info, found state.OwnTables) error {
-	m := t.sources
-	if m.member.TableRemoved == nil {
-		return nil
+// queueCheckIdentity keeps a discovered table from using the slot or the state of another table.
+func (t *ownTables) queueCheckIdentity(ctx context.Context, b *postgres.Batch, v table.Info) func(found state.OwnTables) error {
+	if t.sources.member.TableRemoved == nil {
+		return func(state.OwnTables) error { return nil }
 	}
-	if err := m.outbox.CheckName(ctx, conn, v); err != nil || found.State == 0 {
+	checkName := t.sources.outbox.QueueCheckName(ctx, b, v)
+	return func(found state.OwnTables) error {
+		if err := checkName(); err != nil || found.State == 0 {
+			return err
+		}
+		return t.checkStateIsOwn(ctx, b.Conn, v, found.Slot)
+	}
+}
+
+func (t *ownTables) checkStateIsOwn(ctx context.Context, conn *pgx.Conn, v table.Info, hasSlot bool) error {
+	b, stored := postgres.NewBatch(conn), state.For(&t.sources.outbox)
+	checkNotSwapped := stored.QueueCheckNotSwapped(ctx, b, v)
+	if hasSlot {
+		return checkNotSwapped()
+	}
+	resetIfCopied := stored.QueueResetIfCopied(ctx, b, v)
+	if err := checkNotSwapped(); err != nil {
 		return err
 	}
-	if err := state.For(&m.outbox).CheckNotSwapped(ctx, conn, v); err != nil || found.Slot {
-		return err
-	}
-	reset, err := state.For(&m.outbox).ResetIfCopied(ctx, conn, v)
+	reset, err := resetIfCopied()
 	if reset {
-		m.log.Info("the stored state is that of another table: starting anew")
+		t.sources.log.Info("the stored state is that of another table: starting anew")
 	}
 	return err
 }
 
-// inspect looks up the tables. In the first session it also reports those that an ORM has damaged.
-func (t *ownTables) inspect(ctx context.Context, conn *pgx.Conn) (found state.OwnTables, err error) {
-	m := t.sources
-	found, err = state.For(&m.outbox).ReadOwnTables(ctx, conn)
-	if err != nil || t.checked {
-		return found, err
+// queueInspect looks up the tables. In the first session it also reports those that an ORM has damaged.
+func (t *ownTables) queueInspect(ctx context.Context, b *postgres.Batch) func() (state.OwnTables, error) {
+	o := &t.sources.outbox
+	lookUp := state.For(o).QueueOwnTables(ctx, b)
+	if t.checked {
+		return lookUp
 	}
-	if err := t.reportDamage(ctx, conn, state.For(&m.outbox).Shape()); err != nil {
-		return found, err
+	reportState, reportLetters := t.queueReportDamage(ctx, b, state.For(o).Shape()), t.queueReportDamage(ctx, b, deadletter.For(o).Shape())
+	return func() (state.OwnTables, error) {
+		found, err := lookUp()
+		if err != nil {
+			return found, err
+		}
+		if err := reportState(); err != nil {
+			return found, err
+		}
+		return found, reportLetters()
 	}
-	return found, t.reportDamage(ctx, conn, deadletter.For(&m.outbox).Shape())
 }
 
-func (t *ownTables) reportDamage(ctx context.Context, conn *pgx.Conn, shape catalog.Shape) error {
-	damage, err := shape.Check(ctx, conn)
-	if damage.SQL != "" {
-		t.sources.log.Error("one of the relay's own tables is damaged: writing to it can fail", "table", shape.Table, "problems", damage.String(),
-			"remedy", "run "+t.sources.outbox.Command("migrate up")+"; "+excludeTables)
+func (t *ownTables) queueReportDamage(ctx context.Context, b *postgres.Batch, shape catalog.Shape) func() error {
+	check := shape.QueueCheck(ctx, b)
+	return func() error {
+		damage, err := check()
+		if damage.SQL != "" {
+			t.sources.log.Error("one of the relay's own tables is damaged: writing to it can fail", "table", shape.Table, "problems", damage.String(),
+				"remedy", "run "+t.sources.outbox.Command("migrate up")+"; "+excludeTables)
+		}
+		if postgres.IsRefused(b.Conn, err) {
+			return nil
+		}
+		return err
 	}
-	if postgres.IsRefused(conn, err) {
-		return nil
-	}
-	return err
 }
 
 // Check implements delivery.Tables.

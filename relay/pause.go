@@ -73,7 +73,7 @@ func (m *sources) waitWhilePaused(ctx context.Context, conn *pgx.Conn, v table.I
 
 // recheckAfterPause repeats the checks of the session's start whose results can change during a pause.
 func (m *sources) recheckAfterPause(ctx context.Context, conn *pgx.Conn, v table.Info) error {
-	if err := checkColumns(ctx, conn, v); err != nil {
+	if err := checkColumns(v.HasSameColumns(ctx, conn)); err != nil {
 		return err
 	}
 	_, _, err := state.For(&m.outbox).CheckSettings(ctx, conn, v, m.wal != nil)

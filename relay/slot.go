@@ -13,7 +13,7 @@ import (
 
 // warnOfSlot logs once that the slot of this outbox retains WAL which the relay will not read.
 func (m *sources) warnOfSlot(ctx context.Context, conn *pgx.Conn) error {
-	if m.warnedSlot {
+	if m.warnedSlot || !m.tables.known.Slot {
 		return nil
 	}
 	name := m.slots.Names.Slot()

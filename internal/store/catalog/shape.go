@@ -43,21 +43,29 @@ type definition struct {
 // Check compares the table with the shape. It needs no privilege on the table. A missing table or column
 // is no damage, because a migration creates it.
 func (s Shape) Check(ctx context.Context, conn *pgx.Conn) (Damage, error) {
-	var t definition
-	err := postgres.Query(ctx, conn, `/* walrelay:own-shape */
+	return s.QueueCheck(ctx, postgres.NewBatch(conn))()
+}
+
+// QueueCheck is Check in a batch.
+func (s Shape) QueueCheck(ctx context.Context, b *postgres.Batch) func() (Damage, error) {
+	rows := b.Query(ctx, `/* walrelay:own-shape */
 SELECT array_agg(attname::text), array_agg(attname::text) FILTER (WHERE atthasdef OR attidentity <> ''),
        array_agg(attname::text ORDER BY attnum) FILTER (WHERE atttypid = 'timestamp'::regtype),
        (SELECT json_agg(ARRAY(SELECT k.attname FROM pg_attribute k WHERE k.attrelid = i.indrelid AND k.attnum = ANY (i.indkey) ORDER BY 1))
         FROM pg_index i WHERE i.indrelid = a.attrelid AND i.indisunique AND i.indisvalid AND i.indimmediate AND i.indpred IS NULL)
 FROM pg_attribute a WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped GROUP BY attrelid`,
-		s.Table).Scan(&t.columns, &t.withDefault, &t.withoutZone, &t.keys)
-	switch {
-	case errors.Is(err, pgx.ErrNoRows):
-		return Damage{}, nil
-	case err != nil:
-		return Damage{}, fmt.Errorf("read the definition of %s: %w", s.Table, err)
+		s.Table)
+	return func() (Damage, error) {
+		var t definition
+		err := rows.Scan(&t.columns, &t.withDefault, &t.withoutZone, &t.keys)
+		switch {
+		case errors.Is(err, pgx.ErrNoRows):
+			return Damage{}, nil
+		case err != nil:
+			return Damage{}, fmt.Errorf("read the definition of %s: %w", s.Table, err)
+		}
+		return s.compare(t), nil
 	}
-	return s.compare(t), nil
 }
 
 func (s Shape) compare(t definition) (d Damage) {

@@ -59,12 +59,15 @@ func (d Store) ReadSchema(ctx context.Context, conn *pgx.Conn, v table.Info) (t 
 	name := d.outbox.Table.DeadLetters()
 	var permitted bool
 	var keys uniqueKeys
-	err = postgres.Query(ctx, conn, `/* walrelay:letter-table */
+	b := postgres.NewBatch(conn)
+	found := b.Query(ctx, `/* walrelay:letter-table */
 SELECT coalesce(t.oid, 0), coalesce(has_table_privilege(t.oid, 'SELECT') AND has_table_privilege(t.oid, 'INSERT')
        AND has_table_privilege(t.oid, 'UPDATE') AND has_table_privilege(t.oid, 'DELETE'), false), `+uniqueKeysSQL+`
-FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL()).Scan(&t.OID, &permitted, &keys)
+FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL())
+	attributes := d.outbox.QueueAttributes(ctx, b)
+	err = found.Scan(&t.OID, &permitted, &keys)
 	if err == nil {
-		why, err = d.readColumns(ctx, conn, v, &t)
+		why, err = d.matchColumns(v, &t, attributes)
 	}
 	switch {
 	case err != nil:
@@ -144,7 +147,11 @@ func (t *Schema) allowReusedIDs() {
 
 // readColumns matches the columns of both tables. why is set if they are incompatible.
 func (d Store) readColumns(ctx context.Context, conn *pgx.Conn, v table.Info, t *Schema) (why string, err error) {
-	all, letters, err := d.outbox.ReadAttributes(ctx, conn)
+	return d.matchColumns(v, t, d.outbox.QueueAttributes(ctx, postgres.NewBatch(conn)))
+}
+
+func (d Store) matchColumns(v table.Info, t *Schema, attributes func() (all, letters []attribute, err error)) (why string, err error) {
+	all, letters, err := attributes()
 	if err != nil {
 		return "", err
 	}

@@ -12,38 +12,51 @@ import (
 	"walrelay/internal/store/table"
 )
 
-// CheckNotSwapped refuses a table that has state under another name, while its present name has the
+// QueueCheckNotSwapped refuses a table that has state under another name, while its present name has the
 // state of another table. State and dead letters are found by name, so it would use the wrong ones.
-func (t Table) CheckNotSwapped(ctx context.Context, conn *pgx.Conn, v table.Info) error {
-	var former string
-	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:swapped */
+func (t Table) QueueCheckNotSwapped(ctx context.Context, b *postgres.Batch, v table.Info) func() error {
+	rows := b.Query(ctx, fmt.Sprintf(`/* walrelay:swapped */
 SELECT coalesce((SELECT own.outbox FROM %[1]s s JOIN %[1]s own USING (shard, system_id) JOIN pg_control_system() c ON c.system_identifier = system_id
   WHERE shard = 0 AND s.outbox = $1 AND s.table_oid <> $2 AND own.table_oid = $2 ORDER BY own.updated_at DESC LIMIT 1), '')`, t.SQLName())+
-		t.outbox.GuardSQL("WHERE"), t.Name(), v.TableOID).Scan(&former)
-	switch {
-	case err != nil && !postgres.IsPermissionDenied(err): // ReadState reports missing privileges
-		return fmt.Errorf("read %s: %w", t.SQLName(), err)
-	case former == "":
-		return nil
-	}
-	return &postgres.FatalError{
-		Reason: fmt.Sprintf("table %s was %s.%s, and its new name has another table's state and dead letters", t.outbox.Table, t.outbox.Table.Schema, former),
-		Remedy: "rename it back; if the other table is no longer published, instead rename the dead-letter table too and run" +
-			postgres.ShowSQL("%s", t.ResetSQL()),
+		t.outbox.GuardSQL("WHERE"), t.Name(), v.TableOID)
+	return func() error {
+		var former string
+		err := rows.Scan(&former)
+		switch {
+		case err != nil && !postgres.IsPermissionDenied(err): // ReadState reports missing privileges
+			return fmt.Errorf("read %s: %w", t.SQLName(), err)
+		case former == "":
+			return nil
+		}
+		return &postgres.FatalError{
+			Reason: fmt.Sprintf("table %s was %s.%s, and its new name has another table's state and dead letters", t.outbox.Table, t.outbox.Table.Schema, former),
+			Remedy: "rename it back; if the other table is no longer published, instead rename the dead-letter table too and run" +
+				postgres.ShowSQL("%s", t.ResetSQL()),
+		}
 	}
 }
 
-// ResetIfCopied clears the stream's state if it was written for another table, as after a schema was
-// cloned or restored. It keeps the pauses and the previous servers. The table must have no slot, and
-// the caller must hold its advisory lock.
+// QueueResetIfCopied clears the stream's state if it was written for another table, as after a schema was
+// cloned or restored. It keeps the pauses and the previous servers. walrelay_state must exist, the table must
+// have no slot, and the caller must hold its advisory lock.
 //
 // If the table has moved here from another cluster, and only the WAL may have held some of its events,
 // the state stays, so that the gap is reported.
-func (t Table) ResetIfCopied(ctx context.Context, conn *pgx.Conn, v table.Info) (reset bool, err error) {
-	s, _, err := t.ReadState(ctx, conn, v)
-	if err != nil || !s.Replaced {
-		return false, err
+func (t Table) QueueResetIfCopied(ctx context.Context, b *postgres.Batch, v table.Info) func() (reset bool, err error) {
+	access, read := t.QueueCheckAccess(ctx, b), t.queueRead(ctx, b, v)
+	return func() (bool, error) {
+		if _, why, err := access(); err != nil || why != "" {
+			return false, err
+		}
+		s, err := read()
+		if err != nil || !s.Replaced {
+			return false, err
+		}
+		return t.resetCopied(ctx, b.Conn, v, s)
 	}
+}
+
+func (t Table) resetCopied(ctx context.Context, conn *pgx.Conn, v table.Info, s State) (reset bool, err error) {
 	record, _, err := t.ReadSlot(ctx, conn)
 	if err != nil {
 		return false, err

@@ -57,7 +57,18 @@ func decideKeepExit(f keepFacts) keepExit {
 // CheckSettings returns the settings of the last leader, and a *postgres.FatalError if this relay must not succeed it.
 // leavesKeep is true if it must first mark the rows that keep has published. streams is false for a relay that only polls.
 func (t Table) CheckSettings(ctx context.Context, conn *pgx.Conn, v table.Info, streams bool) (last Settings, leavesKeep bool, err error) {
-	last, err = t.ReadSettings(ctx, conn, v)
+	return t.QueueCheckSettings(ctx, postgres.NewBatch(conn), v, streams)()
+}
+
+// QueueCheckSettings is CheckSettings in a batch.
+func (t Table) QueueCheckSettings(ctx context.Context, b *postgres.Batch, v table.Info, streams bool) func() (Settings, bool, error) {
+	read := t.queueSettings(ctx, b, v)
+	return func() (Settings, bool, error) { return t.checkSettings(ctx, b.Conn, v, streams, read) }
+}
+
+func (t Table) checkSettings(ctx context.Context, conn *pgx.Conn, v table.Info, streams bool,
+	read func() (Settings, error)) (last Settings, leavesKeep bool, err error) {
+	last, err = read()
 	if postgres.IsUnreadable(err) || postgres.HasCode(err, "22P02") { // invalid JSON, which the next leader replaces
 		return Settings{}, false, nil
 	}

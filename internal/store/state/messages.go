@@ -18,31 +18,39 @@ import (
 // ReadMessages returns the record of the outbox's logical messages. It has no prefix if the outbox has no
 // messages, or if walrelay_state is unreadable.
 func (t Table) ReadMessages(ctx context.Context, conn *pgx.Conn, v table.Info) (m Messages, err error) {
-	var kind int32
-	var text string
+	return t.QueueMessages(ctx, postgres.NewBatch(conn), v)()
+}
+
+// QueueMessages is ReadMessages in a batch.
+func (t Table) QueueMessages(ctx context.Context, b *postgres.Batch, v table.Info) func() (Messages, error) {
 	// Like ReadState, match a renamed table by its OID.
-	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:messages-read */ SELECT s.shard, coalesce(s.snapshot, '') FROM %s s, pg_control_system() c
+	rows := b.Query(ctx, fmt.Sprintf(`/* walrelay:messages-read */ SELECT s.shard, coalesce(s.snapshot, '') FROM %s s, pg_control_system() c
 		WHERE (s.shard IN (%d, %d) AND s.snapshot IS NOT NULL OR s.shard = 0 AND s.phase <> '')
 		  AND (s.outbox = $1 OR s.table_oid = $2 AND s.system_id = c.system_identifier)
-		ORDER BY abs(s.shard) DESC, s.outbox <> $1 LIMIT 1`, t.SQLName(), messagesRow, progressShard), t.outbox.Table.Name, v.TableOID).Scan(&kind, &text)
-	switch {
-	case errors.Is(err, pgx.ErrNoRows), postgres.IsUnreadable(err):
-		return m, nil
-	case err == nil && rowKind(kind) == messagesRow:
-		err = json.Unmarshal([]byte(text), &m)
-	case err == nil && rowKind(kind) == progressShard: // the first release with messages recorded them only in the name of its stream
-		var p Progress
-		p.parse(text, "")
-		if stream, prefix, found := strings.Cut(p.OtherStream, PrefixLabel); found {
-			m.Prefix = prefix
-			m.Slot, _, _ = strings.Cut(stream, " ")
+		ORDER BY abs(s.shard) DESC, s.outbox <> $1 LIMIT 1`, t.SQLName(), messagesRow, progressShard), t.outbox.Table.Name, v.TableOID)
+	return func() (m Messages, err error) {
+		var kind int32
+		var text string
+		err = rows.Scan(&kind, &text)
+		switch {
+		case errors.Is(err, pgx.ErrNoRows), postgres.IsUnreadable(err):
+			return m, nil
+		case err == nil && rowKind(kind) == messagesRow:
+			err = json.Unmarshal([]byte(text), &m)
+		case err == nil && rowKind(kind) == progressShard: // the first release with messages recorded them only in the name of its stream
+			var p Progress
+			p.parse(text, "")
+			if stream, prefix, found := strings.Cut(p.OtherStream, PrefixLabel); found {
+				m.Prefix = prefix
+				m.Slot, _, _ = strings.Cut(stream, " ")
+			}
 		}
+		if err != nil {
+			return m, fmt.Errorf("read the message prefix from %s: %w", t.SQLName(), err)
+		}
+		m.Complete = true
+		return m, nil
 	}
-	if err != nil {
-		return m, fmt.Errorf("read the message prefix from %s: %w", t.SQLName(), err)
-	}
-	m.Complete = true
-	return m, nil
 }
 
 // StreamSuffix returns what the message prefix adds to the name of the stream.

@@ -27,14 +27,21 @@ func (t Table) Shape() catalog.Shape {
 
 // ReadOwnTables queries the catalog. It takes no lock on a table.
 func (t Table) ReadOwnTables(ctx context.Context, conn *pgx.Conn) (found OwnTables, err error) {
-	err = postgres.Query(ctx, conn, `/* walrelay:own-tables */
+	return t.QueueOwnTables(ctx, postgres.NewBatch(conn))()
+}
+
+// QueueOwnTables is ReadOwnTables in a batch.
+func (t Table) QueueOwnTables(ctx context.Context, b *postgres.Batch) func() (OwnTables, error) {
+	rows := b.Query(ctx, `/* walrelay:own-tables */
 SELECT coalesce(to_regclass($1)::oid, 0), coalesce(to_regclass($2)::oid, 0),
        EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $3 AND database = current_database()),
        EXISTS (SELECT FROM pg_publication WHERE pubname = $4), EXISTS (SELECT FROM pg_subscription_rel)`,
-		t.SQLName(), t.outbox.Table.DeadLetters().SQL(), t.outbox.Names.Slot(), t.outbox.Names.Publication()).
-		Scan(&found.State, &found.DeadLetters, &found.Slot, &found.Publication, &found.Subscriber)
-	if err != nil {
-		return found, fmt.Errorf("look up the relay's tables: %w", err)
+		t.SQLName(), t.outbox.Table.DeadLetters().SQL(), t.outbox.Names.Slot(), t.outbox.Names.Publication())
+	return func() (found OwnTables, err error) {
+		err = rows.Scan(&found.State, &found.DeadLetters, &found.Slot, &found.Publication, &found.Subscriber)
+		if err != nil {
+			return found, fmt.Errorf("look up the relay's tables: %w", err)
+		}
+		return found, nil
 	}
-	return found, nil
 }

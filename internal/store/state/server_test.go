@@ -126,8 +126,8 @@ func TestMovedStateStaysIfOnlyTheWALHadEvents(t *testing.T) {
 			_, err := r.WriteSlot(t.Context(), r.conn, r.info, state.SlotRecord{Slot: slotName, Confirmed: 1, DeletedAt: c.deletedAt})
 			must(t, err)
 			r.db.Exec(t, "UPDATE walrelay_state SET table_oid = 1, system_id = 1")
-			if reset, err := r.ResetIfCopied(t.Context(), r.conn, r.info); err != nil || reset != c.reset {
-				t.Errorf("ResetIfCopied = %v, %v; want %v", reset, err, c.reset)
+			if reset, err := r.QueueResetIfCopied(t.Context(), postgres.NewBatch(r.conn), r.info)(); err != nil || reset != c.reset {
+				t.Errorf("QueueResetIfCopied = %v, %v; want %v", reset, err, c.reset)
 			}
 		})
 	}

@@ -19,14 +19,22 @@ func (s Settings) String() string {
 
 // ReadSettings returns the settings of the shard's last leader, or zero if none are stored.
 func (t Table) ReadSettings(ctx context.Context, conn *pgx.Conn, v table.Info) (s Settings, err error) {
+	return t.queueSettings(ctx, postgres.NewBatch(conn), v)()
+}
+
+// queueSettings is ReadSettings in a batch.
+func (t Table) queueSettings(ctx context.Context, b *postgres.Batch, v table.Info) func() (Settings, error) {
 	// Like ReadState, match a renamed table by its OID.
-	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:settings-read */ SELECT coalesce(s.snapshot, '{}')::json FROM %s s, pg_control_system() c
+	rows := b.Query(ctx, fmt.Sprintf(`/* walrelay:settings-read */ SELECT coalesce(s.snapshot, '{}')::json FROM %s s, pg_control_system() c
 WHERE s.shard = %d AND (s.outbox = $1 OR s.table_oid = %d AND s.system_id = c.system_identifier AND %s) ORDER BY s.outbox <> $1, s.updated_at DESC LIMIT 1`,
-		t.SQLName(), settingsRow, v.TableOID, t.sameShardSQL()), t.Name()).Scan(&s)
-	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
-		return s, fmt.Errorf("read the relay's settings from %s: %w", t.SQLName(), err)
+		t.SQLName(), settingsRow, v.TableOID, t.sameShardSQL()), t.Name())
+	return func() (s Settings, err error) {
+		err = rows.Scan(&s)
+		if err != nil && !errors.Is(err, pgx.ErrNoRows) {
+			return s, fmt.Errorf("read the relay's settings from %s: %w", t.SQLName(), err)
+		}
+		return s, nil
 	}
-	return s, nil
 }
 
 // Matches reports whether the settings are equal, apart from their Naming and Marking.

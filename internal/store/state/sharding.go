@@ -49,17 +49,25 @@ func (t Table) names(count int) (names []string) {
 
 // ReadSharding returns the sharding record. If none is stored or readable, the table has one shard.
 func (t Table) ReadSharding(ctx context.Context, conn *pgx.Conn, v table.Info) (l Sharding, err error) {
+	return t.QueueSharding(ctx, postgres.NewBatch(conn), v)()
+}
+
+// QueueSharding is ReadSharding in a batch.
+func (t Table) QueueSharding(ctx context.Context, b *postgres.Batch, v table.Info) func() (Sharding, error) {
 	// Like ReadState, match a renamed table by its OID.
-	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:shards */ SELECT s.snapshot::json FROM %s s, pg_control_system() c
+	rows := b.Query(ctx, fmt.Sprintf(`/* walrelay:shards */ SELECT s.snapshot::json FROM %s s, pg_control_system() c
 		WHERE s.shard = %d AND (s.outbox = $1 OR s.table_oid = $2 AND s.system_id = c.system_identifier) ORDER BY s.outbox <> $1 LIMIT 1`,
-		t.SQLName(), shardingRow), t.outbox.Table.Name, v.TableOID).Scan(&l)
-	switch {
-	case errors.Is(err, pgx.ErrNoRows), postgres.IsUnreadable(err):
-		return Sharding{Count: 1}, nil
-	case err != nil:
-		return l, fmt.Errorf("read the shard count from %s: %w", t.SQLName(), err)
+		t.SQLName(), shardingRow), t.outbox.Table.Name, v.TableOID)
+	return func() (l Sharding, err error) {
+		err = rows.Scan(&l)
+		switch {
+		case errors.Is(err, pgx.ErrNoRows), postgres.IsUnreadable(err):
+			return Sharding{Count: 1}, nil
+		case err != nil:
+			return l, fmt.Errorf("read the shard count from %s: %w", t.SQLName(), err)
+		}
+		return l, nil
 	}
-	return l, nil
 }
 
 // ReadShardKey returns the expression by which the table was split, or "" if it has one shard.

@@ -53,21 +53,29 @@ const SkipAdvice = "if the table was dropped, first set RELAY_EXISTING_ROWS=publ
 // CheckAccess reports whether walrelay_state exists. If this role cannot use it, why gives the reason
 // and the fix.
 func (t Table) CheckAccess(ctx context.Context, conn *pgx.Conn) (exists bool, why string, err error) {
-	var allowed bool
-	err = postgres.Query(ctx, conn, `/* walrelay:state-table */
+	return t.QueueCheckAccess(ctx, postgres.NewBatch(conn))()
+}
+
+// QueueCheckAccess is CheckAccess in a batch.
+func (t Table) QueueCheckAccess(ctx context.Context, b *postgres.Batch) func() (bool, string, error) {
+	rows := b.Query(ctx, `/* walrelay:state-table */
 SELECT t.oid IS NOT NULL, coalesce(has_table_privilege(t.oid, 'SELECT') `+
 		`AND has_table_privilege(t.oid, 'INSERT') AND has_table_privilege(t.oid, 'UPDATE'), false)
-FROM (SELECT to_regclass($1)::oid AS oid) t`, t.SQLName()).Scan(&exists, &allowed)
-	switch {
-	case err != nil:
-		return false, "", fmt.Errorf("look up %s: %w", t.SQLName(), err)
-	case !exists:
-		return false, fmt.Sprintf("table %s.%s does not exist: run %s", t.outbox.Table.Schema, table.StateTableName, t.outbox.Command("migrate up")), nil
-	case !allowed:
-		return true, fmt.Sprintf("role %q lacks privileges on the state table: ", t.outbox.Database.User) +
-			postgres.ShowSQL("GRANT SELECT, INSERT, UPDATE ON %s TO %s", t.SQLName(), pgx.Identifier{t.outbox.Database.User}.Sanitize()), nil
+FROM (SELECT to_regclass($1)::oid AS oid) t`, t.SQLName())
+	return func() (exists bool, why string, err error) {
+		var allowed bool
+		err = rows.Scan(&exists, &allowed)
+		switch {
+		case err != nil:
+			return false, "", fmt.Errorf("look up %s: %w", t.SQLName(), err)
+		case !exists:
+			return false, fmt.Sprintf("table %s.%s does not exist: run %s", t.outbox.Table.Schema, table.StateTableName, t.outbox.Command("migrate up")), nil
+		case !allowed:
+			return true, fmt.Sprintf("role %q lacks privileges on the state table: ", t.outbox.Database.User) +
+				postgres.ShowSQL("GRANT SELECT, INSERT, UPDATE ON %s TO %s", t.SQLName(), pgx.Identifier{t.outbox.Database.User}.Sanitize()), nil
+		}
+		return true, "", nil
 	}
-	return true, "", nil
 }
 
 // ReadState returns the state. If walrelay_state is unavailable, why gives the reason and the fix.
@@ -82,47 +90,54 @@ func (t Table) ReadState(ctx context.Context, conn *pgx.Conn, v table.Info) (s S
 
 // Read is ReadState for a caller that knows walrelay_state to be available.
 func (t Table) Read(ctx context.Context, conn *pgx.Conn, v table.Info) (s State, err error) {
+	return t.queueRead(ctx, postgres.NewBatch(conn), v)()
+}
+
+// queueRead is Read in a batch.
+func (t Table) queueRead(ctx context.Context, b *postgres.Batch, v table.Info) func() (State, error) {
 	// Match by name for a restored or replaced table, and by OID for a renamed one.
-	var name string
-	var otherCluster bool
-	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:state */
+	rows := b.Query(ctx, fmt.Sprintf(`/* walrelay:state */
 SELECT s.outbox, s.phase, coalesce(s.snapshot, ''), coalesce(s.until_lsn, '0/0'), s.table_oid <> $2, s.system_id <> c.system_identifier,
        (SELECT count(*) FROM %[1]s b WHERE b.outbox = s.outbox AND b.shard < %[2]d)
 FROM %[1]s s, pg_control_system() c
 WHERE s.shard = 0 AND (s.outbox = $1 OR s.table_oid = $2 AND s.system_id = c.system_identifier AND %[3]s)%[4]s
-ORDER BY s.phase = '', s.outbox <> $1 LIMIT 1`, t.SQLName(), progressShard, t.sameShardSQL(), t.outbox.GuardSQL("AND")), t.Name(), v.TableOID).
-		Scan(&name, &s.Phase, &s.Snapshot, &s.Until, &s.Replaced, &otherCluster, &s.Moves)
-	switch {
-	case errors.Is(err, pgx.ErrNoRows):
-		return s, nil
-	case err != nil:
-		return s, fmt.Errorf("read %s: %w", t.SQLName(), err)
-	case name != t.Name():
-		// The outbox was renamed. Copy its state rows, including pauses, to the new name. Keep the
-		// originals for a table that takes over the old name.
-		_, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:renamed */
+ORDER BY s.phase = '', s.outbox <> $1 LIMIT 1`, t.SQLName(), progressShard, t.sameShardSQL(), t.outbox.GuardSQL("AND")), t.Name(), v.TableOID)
+	return func() (s State, err error) {
+		var name string
+		var otherCluster bool
+		err = rows.Scan(&name, &s.Phase, &s.Snapshot, &s.Until, &s.Replaced, &otherCluster, &s.Moves)
+		switch {
+		case errors.Is(err, pgx.ErrNoRows):
+			return s, nil
+		case err != nil:
+			return s, fmt.Errorf("read %s: %w", t.SQLName(), err)
+		case name != t.Name():
+			// The outbox was renamed. Copy its state rows, including pauses, to the new name. Keep the
+			// originals for a table that takes over the old name.
+			_, err := postgres.Write(ctx, b.Conn, fmt.Sprintf(`/* walrelay:renamed */
 INSERT INTO %[1]s (outbox, shard, table_oid, system_id, phase, snapshot, until_lsn, paused_at, paused_topics)
 SELECT $1, shard, table_oid, system_id, phase, snapshot, until_lsn, paused_at, paused_topics FROM %[1]s WHERE outbox = $2%[2]s
 ON CONFLICT DO NOTHING`, t.SQLName(), t.outbox.GuardSQL("AND")), t.Name(), name)
-		if err != nil {
-			return s, fmt.Errorf("write %s: %w", t.SQLName(), err)
+			if err != nil {
+				return s, fmt.Errorf("write %s: %w", t.SQLName(), err)
+			}
+			s.Replaced = true
 		}
-		s.Replaced = true
-	}
-	s.Snapshot = strings.TrimSuffix(s.Snapshot, messagesFence)
-	s.Moved = s.Replaced || otherCluster
-	if s.Moved {
-		// The snapshot is obsolete: a restore changes transaction ids, and a slot migrated by
-		// pg_upgrade is already past it.
-		s.Snapshot, s.Until = "", 0
-	}
-	if otherCluster {
-		s.Moves, err = t.recordPreviousServer(ctx, conn)
-		if err != nil {
-			return s, err
+		s.Snapshot = strings.TrimSuffix(s.Snapshot, messagesFence)
+		s.Moved = s.Replaced || otherCluster
+		if s.Moved {
+			// The snapshot is obsolete: a restore changes transaction ids, and a slot migrated by
+			// pg_upgrade is already past it.
+			s.Snapshot, s.Until = "", 0
 		}
+		if otherCluster {
+			s.Moves, err = t.recordPreviousServer(ctx, b.Conn)
+			if err != nil {
+				return s, err
+			}
+		}
+		return s, nil
 	}
-	return s, nil
 }
 
 // recordPreviousServer adds a row for the cluster that the table has left, unless it exists, and

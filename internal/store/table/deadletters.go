@@ -24,7 +24,12 @@ type Attribute struct {
 
 // ReadAttributes returns the columns of both tables in attnum order.
 func (o *Outbox) ReadAttributes(ctx context.Context, conn *pgx.Conn) (table, letters []Attribute, err error) {
-	rows := postgres.Query(ctx, conn, `/* walrelay:letter-columns */
+	return o.QueueAttributes(ctx, postgres.NewBatch(conn))()
+}
+
+// QueueAttributes is ReadAttributes in a batch.
+func (o *Outbox) QueueAttributes(ctx context.Context, b *postgres.Batch) func() ([]Attribute, []Attribute, error) {
+	rows := b.Query(ctx, `/* walrelay:letter-columns */
 SELECT a.attrelid = to_regclass($1), a.attnum::int, a.attname::text,
        coalesce((WITH RECURSIVE base (type, next) AS (SELECT t.oid, t.typbasetype
                    UNION ALL SELECT n.oid, n.typbasetype FROM base JOIN pg_type n ON n.oid = base.next)
@@ -32,19 +37,21 @@ SELECT a.attrelid = to_regclass($1), a.attnum::int, a.attname::text,
        coalesce(format_type(t.oid, a.atttypmod), ''), a.attisdropped
 FROM pg_attribute a LEFT JOIN pg_type t ON t.oid = a.atttypid WHERE a.attrelid IN (to_regclass($1), to_regclass($2)) AND a.attnum > 0 ORDER BY a.attnum`,
 		o.Table.SQL(), o.Table.DeadLetters().SQL())
-	var a Attribute
-	err = rows.ForEach([]any{&a.Outbox, &a.Number, &a.Name, &a.OID, &a.Type, &a.Dropped}, func() error {
-		if a.Outbox {
-			table = append(table, a)
-		} else {
-			letters = append(letters, a)
+	return func() (table, letters []Attribute, err error) {
+		var a Attribute
+		err = rows.ForEach([]any{&a.Outbox, &a.Number, &a.Name, &a.OID, &a.Type, &a.Dropped}, func() error {
+			if a.Outbox {
+				table = append(table, a)
+			} else {
+				letters = append(letters, a)
+			}
+			return nil
+		})
+		if err != nil {
+			err = fmt.Errorf("read the columns of %s: %w", o.Table.DeadLetters(), err)
 		}
-		return nil
-	})
-	if err != nil {
-		err = fmt.Errorf("read the columns of %s: %w", o.Table.DeadLetters(), err)
+		return table, letters, err
 	}
-	return table, letters, err
 }
 
 // MatchColumns maps the name of each outbox column to its dead-letter column.
@@ -92,11 +99,10 @@ positions:
 	return pairs
 }
 
-// readAddedColumns returns the columns that the outbox has gained since its dead-letter table was created.
-func (o *Outbox) readAddedColumns(ctx context.Context, conn *pgx.Conn) (added []string, err error) {
-	all, letters, err := o.ReadAttributes(ctx, conn)
-	if err != nil || !slices.ContainsFunc(letters, func(l Attribute) bool { return l.Name == "letter" }) {
-		return nil, err
+// addedColumns returns the columns that the outbox has gained since its dead-letter table was created.
+func addedColumns(all, letters []Attribute) (added []string) {
+	if !slices.ContainsFunc(letters, func(l Attribute) bool { return l.Name == "letter" }) {
+		return nil
 	}
 	pairs := MatchColumns(all, letters)
 	for _, a := range all {
@@ -104,5 +110,5 @@ func (o *Outbox) readAddedColumns(ctx context.Context, conn *pgx.Conn) (added []
 			added = append(added, a.Name)
 		}
 	}
-	return added, nil
+	return added
 }

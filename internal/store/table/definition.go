@@ -33,26 +33,28 @@ func (o *Outbox) FingerprintSQL() string {
 		postgres.Literal(o.publication()), postgres.Literal(o.Table.SQL()))
 }
 
-// readDefinition must run before readColumns. If the table is altered between the two, the
+// queueDefinition must precede queueColumns. If the table is altered between the two, the
 // fingerprint is then the outdated part, so the next comparison detects the change.
-func (o *Outbox) readDefinition(ctx context.Context, conn *pgx.Conn) (s Definition, err error) {
-	var zone string
-	var offset int // current offset in seconds east of UTC
-	err = postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:shape */
+func (o *Outbox) queueDefinition(ctx context.Context, b *postgres.Batch) func() (Definition, error) {
+	rows := b.Query(ctx, fmt.Sprintf(`/* walrelay:shape */
 SELECT coalesce(%s, ''), coalesce((SELECT to_jsonb(pt)->>'rowfilter' FROM pg_publication_tables pt
          WHERE pt.pubname = %s AND pt.schemaname = %s AND pt.tablename = %s), ''),
        z.reset_val, extract(epoch FROM (now() AT TIME ZONE z.reset_val) - (now() AT TIME ZONE 'UTC'))::int
 FROM pg_settings z WHERE z.name = 'TimeZone'%s`,
-		o.FingerprintSQL(), postgres.Literal(o.publication()), postgres.Literal(o.Table.Schema), postgres.Literal(o.Table.Name), o.GuardSQL("AND"))).
-		Scan(&s.Fingerprint, &s.Filter, &zone, &offset)
-	if err != nil {
-		return s, fmt.Errorf("read the table definition and row filter: %w", err)
+		o.FingerprintSQL(), postgres.Literal(o.publication()), postgres.Literal(o.Table.Schema), postgres.Literal(o.Table.Name), o.GuardSQL("AND")))
+	return func() (s Definition, err error) {
+		var zone string
+		var offset int // current offset in seconds east of UTC
+		err = rows.Scan(&s.Fingerprint, &s.Filter, &zone, &offset)
+		if err != nil {
+			return s, fmt.Errorf("read the table definition and row filter: %w", err)
+		}
+		s.Zone, err = time.LoadLocation(zone)
+		if err != nil { // for example a POSIX zone specification
+			s.Zone = time.FixedZone(zone, offset)
+		}
+		return s, nil
 	}
-	s.Zone, err = time.LoadLocation(zone)
-	if err != nil { // for example a POSIX zone specification
-		s.Zone = time.FixedZone(zone, offset)
-	}
-	return s, nil
 }
 
 // PendingSQL returns the SQL condition that a row is waiting to be published. It includes the

@@ -83,19 +83,7 @@ func (o *Outbox) Describe(ctx context.Context, conn *pgx.Conn) (Info, error) {
 	if o.OID != 0 && v.TableOID != o.OID {
 		return v, fmt.Errorf("%s is now the name of another table", o.Table)
 	}
-	if v.can.use {
-		v.Definition, err = o.readDefinition(ctx, conn)
-	}
-	if err == nil {
-		v.Columns, err = readColumns(ctx, conn, v.TableOID)
-	}
-	if err == nil && v.can.use {
-		v.added, err = o.readAddedColumns(ctx, conn)
-	}
-	if err == nil {
-		v.Layout, err = o.readLayout(ctx, conn, v.TableOID)
-	}
-	if err != nil {
+	if err := o.readStructure(ctx, conn, &v); err != nil {
 		return v, err
 	}
 	if err := o.restrictToShard(ctx, conn, &v); err != nil {
@@ -109,6 +97,38 @@ func (o *Outbox) Describe(ctx context.Context, conn *pgx.Conn) (Info, error) {
 	return v, err
 }
 
+// readStructure reads the definition, the columns and the layout. Without USAGE on the schema, it omits
+// what requires the table's name.
+func (o *Outbox) readStructure(ctx context.Context, conn *pgx.Conn, v *Info) (err error) {
+	b := postgres.NewBatch(conn)
+	definition := func() (Definition, error) { return Definition{}, nil }
+	attributes := func() (all, letters []Attribute, err error) { return nil, nil, nil }
+	if v.can.use {
+		definition = o.queueDefinition(ctx, b)
+	}
+	columns := queueColumns(ctx, b, v.TableOID)
+	if v.can.use {
+		attributes = o.QueueAttributes(ctx, b)
+	}
+	layout := o.queueLayout(ctx, b, v.TableOID)
+
+	v.Definition, err = definition()
+	if err != nil {
+		return err
+	}
+	v.Columns, err = columns()
+	if err != nil {
+		return err
+	}
+	all, letters, err := attributes()
+	if err != nil {
+		return err
+	}
+	v.added = addedColumns(all, letters)
+	v.Layout, err = layout()
+	return err
+}
+
 // CheckVisible returns a *postgres.FatalError if row-level security can hide rows of the outbox from a query. It is
 // for commands that only read, and that would otherwise take those rows for absent.
 func (o *Outbox) CheckVisible(ctx context.Context, conn *pgx.Conn) error {
@@ -119,16 +139,19 @@ func (o *Outbox) CheckVisible(ctx context.Context, conn *pgx.Conn) error {
 	return o.HiddenRowsError(o.Table.Name)
 }
 
-// CheckName returns an error if the table that v describes has been dropped or renamed.
-func (o *Outbox) CheckName(ctx context.Context, conn *pgx.Conn, v Info) error {
-	var oid uint32
-	if err := postgres.Query(ctx, conn, "/* walrelay:name */ SELECT coalesce(to_regclass($1)::oid, 0)", o.Table.SQL()).Scan(&oid); err != nil {
-		return fmt.Errorf("look up table %s: %w", o.Table, err)
+// QueueCheckName fails if the table that v describes has been dropped or renamed.
+func (o *Outbox) QueueCheckName(ctx context.Context, b *postgres.Batch, v Info) func() error {
+	rows := b.Query(ctx, "/* walrelay:name */ SELECT coalesce(to_regclass($1)::oid, 0)", o.Table.SQL())
+	return func() error {
+		var oid uint32
+		if err := rows.Scan(&oid); err != nil {
+			return fmt.Errorf("look up table %s: %w", o.Table, err)
+		}
+		if oid != v.TableOID {
+			return fmt.Errorf("%s is now the name of another table", o.Table)
+		}
+		return nil
 	}
-	if oid != v.TableOID {
-		return fmt.Errorf("%s is now the name of another table", o.Table)
-	}
-	return nil
 }
 
 // WithConn calls f with a temporary connection and the result of Describe.
@@ -213,13 +236,21 @@ func (v Info) HasColumn(column string) bool {
 
 // HasSameColumns reports whether the table still has the columns that v describes.
 func (v Info) HasSameColumns(ctx context.Context, conn *pgx.Conn) (bool, error) {
-	columns, err := readColumns(ctx, conn, v.TableOID)
-	return slices.Equal(columns, v.Columns), err
+	return v.QueueSameColumns(ctx, postgres.NewBatch(conn))()
 }
 
-// readColumns resolves a domain to the type at the end of its chain of base types, as pgoutput does.
-func readColumns(ctx context.Context, conn *pgx.Conn, table uint32) ([]decoder.Column, error) {
-	rows := postgres.Query(ctx, conn, `/* walrelay:columns */
+// QueueSameColumns is HasSameColumns in a batch.
+func (v Info) QueueSameColumns(ctx context.Context, b *postgres.Batch) func() (bool, error) {
+	read := queueColumns(ctx, b, v.TableOID)
+	return func() (bool, error) {
+		columns, err := read()
+		return slices.Equal(columns, v.Columns), err
+	}
+}
+
+// queueColumns resolves a domain to the type at the end of its chain of base types, as pgoutput does.
+func queueColumns(ctx context.Context, b *postgres.Batch, table uint32) func() ([]decoder.Column, error) {
+	rows := b.Query(ctx, `/* walrelay:columns */
 WITH RECURSIVE base AS (
   SELECT a.attnum, a.attname, t.oid AS type, t.typbasetype FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
   WHERE a.attrelid = $1 AND a.attnum > 0 AND NOT a.attisdropped
@@ -227,10 +258,12 @@ WITH RECURSIVE base AS (
   SELECT b.attnum, b.attname, t.oid, t.typbasetype FROM base b JOIN pg_type t ON t.oid = b.typbasetype
 )
 SELECT attname::text, type FROM base WHERE typbasetype = 0 ORDER BY attnum`, table)
-	var columns []decoder.Column
-	var c decoder.Column
-	if err := rows.ForEach([]any{&c.Name, &c.TypeOID}, func() error { columns = append(columns, c); return nil }); err != nil {
-		return nil, fmt.Errorf("read the table's columns: %w", err)
+	return func() ([]decoder.Column, error) {
+		var columns []decoder.Column
+		var c decoder.Column
+		if err := rows.ForEach([]any{&c.Name, &c.TypeOID}, func() error { columns = append(columns, c); return nil }); err != nil {
+			return nil, fmt.Errorf("read the table's columns: %w", err)
+		}
+		return columns, nil
 	}
-	return columns, nil
 }

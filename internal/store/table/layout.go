@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/jackc/pgx/v5"
-
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 )
@@ -31,14 +29,13 @@ const orderedSequenceSQL = `(SELECT s.seqrelid FROM pg_depend d JOIN pg_sequence
     AND id.attidentity = 'a' AND s.seqcache = 1 AND s.seqincrement > 0 AND NOT s.seqcycle AND NOT t.relhassubclass
     AND has_sequence_privilege(s.seqrelid, 'SELECT, USAGE'))`
 
-// readLayout reads the layout from the catalog, without locking the table.
-func (o *Outbox) readLayout(ctx context.Context, conn *pgx.Conn, table uint32) (l Layout, err error) {
+// queueLayout reads the layout from the catalog, without locking the table.
+func (o *Outbox) queueLayout(ctx context.Context, b *postgres.Batch, table uint32) func() (Layout, error) {
 	columns := StatusColumns(o.Pending)
 	if len(columns) == 0 {
 		columns = []string{o.Columns.PublishedAt}
 	}
-	var indexed bool
-	err = postgres.Query(ctx, conn, `/* walrelay:access */
+	rows := b.Query(ctx, `/* walrelay:access */
 SELECT EXISTS (SELECT FROM pg_index i JOIN pg_class k ON k.oid = i.indexrelid JOIN pg_am m ON m.oid = k.relam
                WHERE i.indrelid = t.oid AND i.indisvalid AND i.indpred IS NULL AND i.indkey[0] = id.attnum AND m.amname = 'btree'),
        EXISTS (SELECT FROM pg_index i JOIN pg_depend d ON d.classid = 'pg_class'::regclass AND d.objid = i.indexrelid AND d.refobjid = t.oid
@@ -49,13 +46,17 @@ SELECT EXISTS (SELECT FROM pg_index i JOIN pg_class k ON k.oid = i.indexrelid JO
        coalesce(`+orderedSequenceSQL+`, 0),
        concat_ws(' ', pg_postmaster_start_time(), t.oid, t.relfilenode)
 FROM (SELECT) one LEFT JOIN pg_class t ON t.oid = $1::oid LEFT JOIN pg_attribute id ON id.attrelid = t.oid AND id.attname = $2`,
-		table, o.Columns.ID, columns, RangeRows).Scan(&l.OrderedIDs, &indexed, &l.Large, &l.HOT, &l.sequence, &l.epoch)
-	if err != nil {
-		return l, fmt.Errorf("read the indexes and storage parameters of %s: %w", o.Table, err)
+		table, o.Columns.ID, columns, RangeRows)
+	return func() (l Layout, err error) {
+		var indexed bool
+		err = rows.Scan(&l.OrderedIDs, &indexed, &l.Large, &l.HOT, &l.sequence, &l.epoch)
+		if err != nil {
+			return l, fmt.Errorf("read the indexes and storage parameters of %s: %w", o.Table, err)
+		}
+		l.Unindexed = l.OrderedIDs && !indexed && o.AfterPublish == checkpoint.Mark
+		l.Large, l.HOT = l.Large && l.Unindexed, l.HOT && l.Unindexed && l.sequence != 0
+		return l, nil
 	}
-	l.Unindexed = l.OrderedIDs && !indexed && o.AfterPublish == checkpoint.Mark
-	l.Large, l.HOT = l.Large && l.Unindexed, l.HOT && l.Unindexed && l.sequence != 0
-	return l, nil
 }
 
 const (

@@ -43,7 +43,7 @@ func (o *Outbox) NotifyRequest(ctx context.Context, tx pgx.Tx) error {
 
 // HasRelayTrigger reports whether the table has an enabled walrelay_notify trigger.
 func HasRelayTrigger(ctx context.Context, conn *pgx.Conn, table uint32) (enabled bool, err error) {
-	err = postgres.Prepared(ctx, conn, `/* walrelay:trigger */
+	err = postgres.Query(ctx, conn, `/* walrelay:trigger */
 SELECT EXISTS (SELECT 1 FROM pg_trigger t WHERE t.tgrelid = $1 AND NOT t.tgisinternal AND t.tgname = 'walrelay_notify' AND t.tgenabled IN ('O', 'A'))`,
 		table).Scan(&enabled)
 	if err != nil {

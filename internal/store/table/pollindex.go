@@ -35,22 +35,15 @@ func (o *Outbox) MissingPollIndex(ctx context.Context, conn *pgx.Conn, v Info) (
 	if by == "" || v.Layout.HOT {
 		return "", nil
 	}
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
 	pending, column := v.Model.PendingSQL(""), postgres.Ident(by)
-	var plan []byte
-	err = pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
-		// The planner would scan a small table even if it has a suitable index.
-		if _, err := tx.Exec(ctx, "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL enable_sort = off"); err != nil {
-			return err
-		}
-		return tx.QueryRow(ctx,
-			fmt.Sprintf("/* walrelay:index */ EXPLAIN (FORMAT JSON) SELECT * FROM %s WHERE %s ORDER BY %s LIMIT 1", o.Table.SQL(), pending, column)).Scan(&plan)
-	})
+	// The statements are one transaction. The planner would scan a small table even if it has a suitable index.
+	const settings = "SET LOCAL transaction_read_only = on; SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL enable_sort = off; "
+	plan, err := postgres.QuerySimple(ctx, conn.PgConn(),
+		settings+fmt.Sprintf("/* walrelay:index */ EXPLAIN (FORMAT JSON) SELECT * FROM %s WHERE %s ORDER BY %s LIMIT 1", o.Table.SQL(), pending, column))
 	if err != nil {
 		return "", fmt.Errorf("look for an index: %w", err)
 	}
-	if usesOrderedIndex(plan) {
+	if len(plan) > 0 && usesOrderedIndex([]byte(plan[0][0])) {
 		return "", nil
 	}
 	how, where := "INDEX CONCURRENTLY", " WHERE "+pending

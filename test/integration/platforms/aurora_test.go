@@ -86,6 +86,7 @@ func TestLogicalReplicationIsDisabled(t *testing.T) {
 func TestFailedSlotCheckDoesNotStopPolling(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"))
+	f.DB.Exec(t, "SELECT pg_create_logical_replication_slot('"+f.Slot+"', 'pgoutput')") // without one there is nothing to check
 	failFunction(t, f, "pg_current_wal_lsn()", "pg_lsn")
 	fixture.Commit(t, f.Writer(t), fixture.Order("1"))
 	r := f.Relay(t)
