@@ -21,11 +21,17 @@ func TestReadmeInsertBecomesItsRecord(t *testing.T) {
 	if blocks == nil {
 		t.Fatal("README.md has no SQL block that is followed by a record")
 	}
-	f := fixture.New(t)
+	f := fixture.New(t, fixture.Set("RELAY_MODE", "auto"))
 	relay := f.Binary(t).Ready(t)
 	fixture.Await(t, "the relay to stream", func() bool { return relay.Status(t).Phase == "streaming" })
 	f.DB.Exec(t, blocks[1])
 	r := f.Events(t, 1)[0]
+	fixture.Await(t, "the limit of the slot in the status", func() bool { s := relay.Status(t).Slot; return s != nil && s.BytesUntilDrop != nil })
+	f.Setenv("HTTP_ADDR", relay.Addr(t))
+	status := strings.ReplaceAll(f.Walrelay(t, 0, "status"), f.Slot+":", "walrelay:")
+	if _, line, _ := strings.Cut(read(t, "README.md"), "```text\nslot "); !showsOutput(strings.Split(line, "```")[0], status, true) {
+		t.Errorf("README.md does not show the slot as the status does:\n%s", status)
+	}
 	relay.Stop(t)
 
 	got := fmt.Sprintf("topic %s\nkey %s\nvalue %s\nheaders", strings.Replace(r.Topic, f.Service, "shop", 1), r.Key, r.Value)
