@@ -7,6 +7,31 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
+// If the slot is invalidated while no relay runs, the next one reports it with a fix that works.
+func TestSlotLostWhileRelayIsDown(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.On(smallWAL(t)))
+	w := f.Writer(t)
+	r := f.Relay(t).Ready(t)
+	fixture.Commit(t, w, order("a"))
+	f.Settled(t)
+	r.Stop(t)
+	fixture.Commit(t, w, order("b"))
+	loseSlot(t, f)
+
+	mode := refusal(t, f.Relay(t).Wait(t), `slot "`+f.Slot+`" is lost`, f.Slot)
+	fixture.Contains(t, mode.Remedy, "SELECT pg_catalog.pg_drop_replication_slot('"+f.Slot+"')", `"published_at" IS NULL`)
+	f.DB.Exec(t, "SELECT pg_drop_replication_slot('"+f.Slot+"')")
+	// The missed row is published from the table.
+	r = f.Relay(t).Ready(t)
+	fixture.Commit(t, w, order("c"))
+	f.Settled(t)
+	r.Stop(t)
+	if v := f.Verify(t, w.Committed()); v.Duplicates > 0 {
+		t.Errorf("%d events were published twice", v.Duplicates)
+	}
+}
+
 // Invalidating an active slot looks like pg_terminate_backend (57P01). Only the next session finds
 // the cause.
 func TestSlotLostUnderTheStream(t *testing.T) {

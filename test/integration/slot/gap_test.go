@@ -218,6 +218,32 @@ func TestSlotSkipsOnlyTheUndecodableTransaction(t *testing.T) {
 	expect(t, f, "1 2 3")
 }
 
+func TestEncodingRemedyWithKeepPublishesEveryRow(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Encoded("WIN1252"), fixture.Payload("text"), fixture.Set("RELAY_MODE", "wal"), fixture.Set("RELAY_AFTER_PUBLISH", "keep"))
+	stop(t, f, streaming(t, f))
+	f.DB.Exec(t, insert(1))
+	f.DB.Exec(t, strings.Replace(insert(2), "'2'", `E'\x81'`, 1)+insert(3))
+	f.DB.Exec(t, insert(4))
+	remedy := fmt.Sprint(f.Relay(t).Wait(t))
+	commands := regexp.MustCompile(`run walrelay (slot advance --to \S+|\w+ \w+)`).FindAllStringSubmatch(remedy, -1)
+	if len(commands) != 2 {
+		t.Fatalf("the remedy is: %s", remedy)
+	}
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "false", "SELECT active::text FROM pg_replication_slots WHERE slot_name = '"+f.Slot+"'")
+	f.Walrelay(t, 0, append(strings.Fields(commands[0][1]), "--yes")...)
+	f.DB.Exec(t, `UPDATE outbox o SET payload = '2' WHERE strpos(o::text, E'\x81') > 0`)
+	f.Walrelay(t, 0, append(strings.Fields(commands[1][1]), "--yes")...)
+	f.Relay(t)
+	var got []string
+	for _, record := range f.Events(t, 4) {
+		got = append(got, string(record.Value))
+	}
+	if got = slices.Compact(got); !slices.Equal(got, []string{"1", "2", "3", "4"}) { // event 1 may have been in flight at the exit
+		t.Errorf("Kafka has %v", got)
+	}
+}
+
 func TestUndecodableTransactionIsSkippedIfTheTableHasItsRows(t *testing.T) {
 	t.Parallel()
 	f := auto(t, fixture.Encoded("WIN1252"), fixture.Payload("text"))
