@@ -67,6 +67,9 @@ func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) (d
 		return admission, err
 	}
 	exists, why, err := access()
+	if err == nil && !exists && t.known.State != 0 { // dropped since createMissing; a stream without state would never notice
+		return admission, errTableDropped
+	}
 	if err == nil && !exists && t.sources.existing == SkipRows && t.sources.outbox.AfterPublish != checkpoint.Keep {
 		why += "; " + state.SkipAdvice
 	}

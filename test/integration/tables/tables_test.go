@@ -59,6 +59,28 @@ func TestTablesDroppedWhileTheRelayRuns(t *testing.T) {
 	})
 }
 
+// The session finds the table in the catalog, and the drop commits before the session can read it.
+func TestStateDroppedWhileASessionStarts(t *testing.T) {
+	inBothModes(t, func(t *testing.T, mode string) {
+		o := newOutbox(t, mode, "")
+		o.UseRelayRole(t)
+		r := o.Relay(t).Ready(t)
+		o.exec(insert("a", 1))
+		o.expect("1")
+		o.Settled(t)
+		dropper := o.DB.Connect(t)
+		if _, err := dropper.Exec(t.Context(), "BEGIN; DROP TABLE walrelay_state"); err != nil {
+			t.Fatal(err)
+		}
+		o.exec("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '" + o.Role() + "'")
+		o.await("t", "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock' AND query LIKE '/* walrelay:messages-read%'")
+		if _, err := dropper.Exec(t.Context(), "COMMIT"); err != nil {
+			t.Fatal(err)
+		}
+		r.Await(t, "the state table was dropped")
+	})
+}
+
 func TestDroppedStateDoesNotResumeTheRelay(t *testing.T) {
 	inBothModes(t, func(t *testing.T, mode string) {
 		o := newOutbox(t, mode, "")
