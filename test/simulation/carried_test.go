@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"regexp"
+	"strings"
 	"testing"
 	"time"
 
@@ -86,5 +87,20 @@ func TestExactlyOnceWithKeepRemembersTheLockedRowsOfAHandover(t *testing.T) { //
 	}})
 	if !lockedCopies.MatchString(r.Log) {
 		t.Errorf("the handover has not met the locks\n%s", r.Log)
+	}
+}
+
+// With a distant database, the standby takes the lead whenever the leader restarts its session to publish the rows that its
+// reconciliation scan has found. If both forgot those rows, they would take turns in finding them for ever.
+func TestRelaysThatTakeTurnsPublishMissedRows(t *testing.T) { // seed 13087729
+	setup := twoRelays(relay.WAL)
+	setup.Sweep = 10 * time.Second
+	yield := Link{SessionEnd{}, 0, ToLeader{Unplug{0, 5 * time.Second}}}
+	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Forgotten}, Steps: []Step{
+		{10 * time.Second, Write{Seed: 1, Rows: 3, Keys: 1}},
+		{15 * time.Second, Chain{{AtOnce{}, 0, Unmark{3}}, yield, {AtOnce{}, 3 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1, Only: 2}}, yield}},
+	}})
+	if scans := strings.Count(r.Log, "rows were not in the stream"); scans != 2 {
+		t.Errorf("%d scans have found the rows, want one by each relay\n%s", scans, r.Log)
 	}
 }

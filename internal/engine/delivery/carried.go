@@ -43,11 +43,11 @@ type StreamClaim struct {
 
 // Forget is the response to any sign that another relay may have led. Exactly-once restores the rows from its checkpoint.
 //
-// Such a sign can also follow every restart, because the lock of a closed connection lasts a moment longer. Forget therefore
-// keeps the work that a session has restarted for, which is harmless if it is outdated, and the claim, which Admit verifies.
+// Such a sign can follow every restart: the lock of a closed connection lasts a moment longer, or a standby is quicker to take it.
+// Forget therefore keeps the work that a session has restarted for, which is harmless if it is outdated, and the claim, which Admit verifies.
 func (c *Carried) Forget() { *c = Carried{Missed: c.Missed, Remainder: c.Remainder, Stream: c.Stream} }
 
-// verifyClaim forgets everything if walrelay_state shows that another relay has streamed or polled since this one streamed.
+// verifyClaim forgets, and ends the claim, if walrelay_state shows that another relay has streamed or polled since this one streamed.
 func (c *Carried) verifyClaim(ctx context.Context, conn *pgx.Conn, t state.Table, v table.Info) error {
 	if c.Stream.Process == "" {
 		return nil
@@ -61,7 +61,8 @@ func (c *Carried) verifyClaim(ctx context.Context, conn *pgx.Conn, t state.Table
 		return err
 	}
 	if progress.Process != c.Stream.Process || stored.Phase == state.Polling && !c.ToPolling {
-		*c = Carried{Stream: StreamClaim{Superseded: true}}
+		c.Forget()
+		c.Stream = StreamClaim{Superseded: true}
 	}
 	return nil
 }
