@@ -18,6 +18,7 @@ import (
 	"walrelay/internal/conn/walsender"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/engine/handover"
+	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/table"
 )
 
@@ -53,6 +54,9 @@ func (x *startup) open(ctx context.Context) (err error) {
 	if err := x.outbox.CheckMessages(ctx, x.sql, x.info); err != nil {
 		return err
 	}
+	if err := x.checkUnusedDeadLetters(ctx); err != nil {
+		return err
+	}
 	x.handover, err = x.source.keeper.Start(ctx, handover.Leader{SQL: x.sql, Repl: x.repl, Info: x.info, OnSnapshot: func() { x.source.setPhase(PhaseCopying) }})
 	if err != nil {
 		return err
@@ -64,6 +68,16 @@ func (x *startup) open(ctx context.Context) (err error) {
 	}
 	x.origin.confirmed, x.origin.pid = x.slot.Confirmed, x.slot.PID
 	return x.loadResumeState(ctx)
+}
+
+// checkUnusedDeadLetters refuses a relay that halts while dead letters wait, before it claims the progress. The claim would make
+// the last dead letter look outdated to the next relay, which would then send older events again after it has released newer ones.
+func (x *startup) checkUnusedDeadLetters(ctx context.Context) error {
+	if x.shared.DeadLetters.Buffer != nil || x.shared.Temporary || !x.admission.HasState {
+		return nil
+	}
+	_, err := deadletter.For(x.outbox).CheckUnused(ctx, x.sql, "") // the session logs the warning later
+	return err
 }
 
 // identifyServer reads the timeline and the end of the WAL on the replication connection.

@@ -193,3 +193,20 @@ func TestPublicationChangesInsideATransaction(t *testing.T) {
 		{16 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}, For: 20 * time.Second, Kill: true}},
 	}})
 }
+
+// After the kill, only the last dead letter shows how far the stream had got. A relay that halts instead must refuse to
+// start before it claims the progress, which would make that dead letter look outdated to the next relay.
+func TestRefusedRelayKeepsThePositionOfTheLastDeadLetter(t *testing.T) { // seed 13084055
+	setup := withStateTable(relay.WAL)
+	setup.Extended, setup.DeadLetters = true, true
+	const written = 3100 * time.Millisecond
+	r := mustPass(t, Plan{Setup: setup, Settings: Settings{"ROUTER_TOPIC_ALLOW": "*.created"}, Steps: []Step{
+		{written - 100*time.Millisecond, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}}, // the next write of the progress is due a second later
+		{written, Write{Seed: 1, Rows: 200, Keys: 50}},
+		{written + 300*time.Millisecond, Reconfigure{Set: Settings{"RELAY_ON_POISON": "halt", "ROUTER_TOPIC_ALLOW": ""}, Kill: true}},
+		{written + 400*time.Millisecond, Crash{Down: 100 * time.Millisecond}}, // rewinds the slot
+	}})
+	if r.Duplicates > 0 || !strings.Contains(r.Log, "would never publish them") {
+		t.Errorf("%d duplicates, or no relay was refused\n%s", r.Duplicates, r.Log)
+	}
+}
