@@ -10,7 +10,7 @@ import (
 
 // History is what the server has seen its clients do, oldest first. No crash or restore undoes it.
 type History struct {
-	Polls    Activities // of the outbox
+	Polls    Activities // of the outbox, including the snapshot that ends polling
 	Leaders  Activities // writes of a phase or of progress to walrelay_state
 	Restarts Activities // crashes and shutdowns, which have no process
 	Skips    []Skip

@@ -96,6 +96,7 @@ func (s *Server) runningInfo(c *Call) ([][]any, error) {
 func (s *Server) takeSnapshot(c *Call) ([][]any, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.history.Polls = append(s.history.Polls, c.Conn.activity())
 	f := &frozen{s.snapshotLocked(), s.table.lowest(math.MaxInt)}
 	if c.Conn.repeatable {
 		c.Conn.frozen = f

@@ -42,7 +42,7 @@ var (
 	exitAtKafkaError  = declare("exit at a fatal Kafka error", "a broker has returned an error that needs an operator")
 	exitAtStreamError = declare("exit at a failing stream", "every stream fails, and the relay cannot poll")
 	exitInGap         = declare("exit in a gap", "the slot is unusable, and only an operator can decide how to replace it")
-	exitLeavingKeep   = declare("exit when leaving keep", "the relay would mark rows that a gap has missed")
+	exitLeavingKeep   = declare("exit when leaving keep", "the relay would mark rows that a gap has missed, or that polling has left")
 	exitAtBacklog     = declare("exit at a first backlog", "a first start with many pending rows needs RELAY_EXISTING_ROWS")
 	secondSignal      = declare("second SIGTERM", "the operator has cut the shutdown short")
 	shutdownExpired   = declare("expired shutdown", "RELAY_SHUTDOWN_TIMEOUT has passed")

@@ -32,7 +32,7 @@ func (w *world) exitAllowances(p *process, err error) allowances {
 	case refusedToHalt(err):
 		return exitAtDeadLetters.when(p.settings.halts() && w.hadDeadLettersSince(p.started))
 	case refusedToLeaveKeep(err):
-		return exitLeavingKeep.when(p.after != checkpoint.Keep && w.keptSince(p.started) && w.hadGap())
+		return exitLeavingKeep.when(p.after != checkpoint.Keep && w.keptSince(p.started) && (w.hadGap() || w.inHandover()))
 	case refusedFirstBacklog(err):
 		return exitAtBacklog.when(w.storedPhase() == "" && w.pg.Unmarked() > maxFirstBacklog)
 	case errors.As(err, new(*delivery.PausedError)) && p.settings.halts():

@@ -54,6 +54,12 @@ func (w *world) hadGap() bool {
 	return w.promoted || len(gaps) > 1 || len(gaps) == 1 && (w.plan.Setup.Slot || gaps[0].open)
 }
 
+// inHandover reports whether the table may have rows that polling has left, and that a relay with keep has yet to publish.
+func (w *world) inHandover() bool {
+	phase := w.storedPhase()
+	return phase == "polling" || phase == "copying"
+}
+
 // sampleKeep records that keep is in force: in the settings of new or running relays, or in the stored ones.
 func (w *world) sampleKeep() {
 	if w.plan.Setup.LeavesKeep && (!w.allMark() || w.storesKeep()) {

@@ -14,7 +14,8 @@ type topicPartition struct {
 	partition int32
 }
 
-// read returns all records that a read_committed consumer sees, in offset order per partition.
+// read returns all records that a read_committed consumer sees, in offset order per partition. It gives up if
+// nothing arrives within the timeout.
 func (w *world) read(timeout time.Duration) ([]*kgo.Record, error) {
 	partitions := make(map[string]map[int32]kgo.Offset)
 	left := make(map[topicPartition]int64) // high watermark of each partition that is not fully read
@@ -36,18 +37,22 @@ func (w *world) read(timeout time.Duration) ([]*kgo.Record, error) {
 	client, err := kgo.NewClient(
 		kgo.SeedBrokers(brokerAddress(0)), kgo.Dialer(w.kafkaNet.From("10.9.9.9")), kgo.DisableClientMetrics(),
 		kgo.ConsumePartitions(partitions), kgo.FetchMaxWait(100*time.Millisecond),
+		// On a slow network a large response never arrives in time. FetchMaxBytes would not do: where kfake
+		// cuts a response at that limit, it omits the partition's aborted transactions.
+		kgo.FetchMaxPartitionBytes(16<<10),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords(),
 	)
 	if err != nil {
 		return nil, err
 	}
 	defer client.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
-	defer cancel()
 	var records []*kgo.Record
 	for len(left) > 0 {
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		fetches := client.PollFetches(ctx)
-		if ctx.Err() != nil {
+		expired := ctx.Err() != nil
+		cancel()
+		if expired {
 			return records, fmt.Errorf("%d records could be read, and these are not read to their end: %v", len(records), left)
 		}
 		if err := fetches.Err(); err != nil && !errors.Is(err, context.DeadlineExceeded) {
