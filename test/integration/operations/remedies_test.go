@@ -23,6 +23,7 @@ type breakage struct {
 	columns  string           // of the application's own table, besides those of the event
 	settings []string         // NAME=value
 	unused   bool             // no relay has run yet
+	recovers bool             // the remedy includes slot recover
 	prepare  func(*operator)  // before the first relay
 
 	before, after string   // SQL before and after the events are written; {db} also names the slot and the publication
@@ -116,10 +117,10 @@ var breakages = []breakage{
 	{name: "another name for the slot", settings: strings.Fields(keepRows), change: []string{"REPLICATION_SLOT={db}_2"},
 		problem: "which is intact", follow: paste},
 	{name: "the slot is dropped with keep", settings: strings.Fields(keepRows), after: "SELECT pg_drop_replication_slot('{db}')",
-		problem: "run walrelay slot recover", follow: (*operator).command},
+		recovers: true, problem: "run walrelay slot recover", follow: (*operator).command},
 	{name: "undecodable WAL with keep", options: []fixture.Option{fixture.Encoded("WIN1252"), fixture.Payload("text")}, settings: strings.Fields(keepRows),
-		before:  insertEvent("undecodable", `E'\x81'`) + insertEvent("neighbour", "'{}'"),
-		problem: "stop the relays and run", more: []string{"undecodable", "neighbour"}, follow: func(o *operator) {
+		before:   insertEvent("undecodable", `E'\x81'`) + insertEvent("neighbour", "'{}'"),
+		recovers: true, problem: "stop the relays and run", more: []string{"undecodable", "neighbour"}, follow: func(o *operator) {
 			o.command()
 			o.DB.Exec(o.t, "UPDATE outbox SET payload = '{}' WHERE aggregate_id = 'undecodable'")
 			o.command()
@@ -180,7 +181,11 @@ func (c breakage) install(t *testing.T) *operator {
 	}
 	o.Grant(t)
 	if !c.unused {
-		o.relay().Stop(t)
+		relay := o.relay()
+		if c.recovers {
+			o.AwaitHorizon(t, "SELECT 0")
+		}
+		relay.Stop(t)
 		o.awaitIdleSlots()
 	}
 	return o

@@ -45,10 +45,7 @@ func TestSlotRecoverOnCompactedTopic(t *testing.T) {
 	relay := o.stream()
 	o.exec(insertRange("b", valid, 1, 1), insertRange("a", valid, 2, 2), insertRange("b", valid, 3, 3))
 	o.expect(1, 2, 3)
-	fixture.Await(t, "the horizon passes the rows", func() bool {
-		o.exec("SELECT pg_logical_emit_message(true, 'fill', repeat('x', 1000))")
-		return o.DB.Text(t, recordedSQL+" AND ('x' || right(split_part(snapshot, ' ', 6), 8))::bit(32)::bigint > ALL (SELECT xmin::text::bigint FROM outbox)") == "1"
-	})
+	o.AwaitHorizon(t, "SELECT xmin::text::bigint FROM outbox")
 	relay.Stop(t)
 	o.command(0, "slot", "drop", "--yes")
 	o.exec("UPDATE outbox SET topic = topic WHERE payload = '1'", "UPDATE outbox SET topic = topic WHERE payload = '3'") // as if written after the horizon

@@ -9,9 +9,6 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
-// recordedSQL counts the slot records that show which rows are newer than the first start.
-const recordedSQL = "SELECT count(*) FROM walrelay_state WHERE shard = 65536 AND split_part(snapshot, ' ', 6) <> ''"
-
 // loseSlot runs a relay that skips the rows up to 0 and publishes row 1, stops it, and drops its slot.
 func (o *keptOutbox) loseSlot() {
 	o.t.Helper()
@@ -20,10 +17,7 @@ func (o *keptOutbox) loseSlot() {
 	relay := o.stream()
 	o.exec(insertRange("a", valid, 1, 1))
 	o.expect(1)
-	fixture.Await(o.t, "the relay records its horizon", func() bool {
-		o.exec("SELECT pg_logical_emit_message(true, 'fill', repeat('x', 1000))")
-		return o.DB.Text(o.t, recordedSQL) == "1"
-	})
+	o.AwaitHorizon(o.t, "SELECT 0")
 	relay.Stop(o.t)
 	o.command(0, "slot", "drop", "--yes")
 }
