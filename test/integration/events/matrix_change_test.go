@@ -82,13 +82,14 @@ func (in *installation) underLoad(change func()) {
 }
 
 // startLoad commits transactions in the background. Until stop returns, nothing else may use in.events.
+// The pauses grow, because a slow machine would otherwise have the most events to release and consume.
 func (in *installation) startLoad() (committed *atomic.Int64, stop func()) {
 	conn, done := in.f.DB.Connect(in.t), make(chan struct{})
 	ctx, cancel := context.WithCancel(in.t.Context())
 	committed = new(atomic.Int64)
 	go func() {
 		defer close(done)
-		for ctx.Err() == nil {
+		for pause := 100 * time.Millisecond; ctx.Err() == nil; pause += pause / 10 {
 			if _, err := conn.Exec(in.t.Context(), in.transaction("a", "b", "c")); err != nil {
 				in.t.Errorf("the application cannot write: %v", err)
 				return
@@ -96,7 +97,7 @@ func (in *installation) startLoad() (committed *atomic.Int64, stop func()) {
 			committed.Add(1)
 			select {
 			case <-ctx.Done():
-			case <-time.After(100 * time.Millisecond): // leaves CPU for other tests
+			case <-time.After(pause):
 			}
 		}
 	}()
