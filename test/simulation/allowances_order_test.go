@@ -47,6 +47,11 @@ var orderBoundaries = []boundary{
 		records[either(within, 1, 0)].fate.Returned = true
 		s.checkOrder(records)
 	}},
+	{lateRequest, Ordered, "the event is not discarded", func(s *scene, within bool) { // seed 81186891
+		records := s.overtake(s.event())
+		records[1].attempt.acked, records[1].trace.discarded = false, within
+		s.checkOrder(records)
+	}},
 	{metGap, Ordered, "the table has the row", func(s *scene, within bool) {
 		older := s.inRecordedGap()
 		older.fate.Removed = within

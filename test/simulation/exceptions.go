@@ -66,6 +66,12 @@ func (w *world) unfenced(e *expected) allowances {
 	return applying.when(!w.plan.Setup.Exact)
 }
 
+// unfencedFirst returns the allowance under which an abandoned request is an event's first copy, and late: no relay
+// has sent the event again, because the operator has discarded it.
+func (w *world) unfencedFirst(r record) allowances {
+	return lateRequest.when(r.trace.discarded && !r.attempt.acked && !w.plan.Setup.Exact)
+}
+
 // unfencedLast extends unfenced to the cases that cause no further copy, but can make last follow newer.
 func (w *world) unfencedLast(last, newer record) allowances {
 	sent := last.attempt
