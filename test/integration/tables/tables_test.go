@@ -73,7 +73,8 @@ func TestStateDroppedWhileASessionStarts(t *testing.T) {
 			t.Fatal(err)
 		}
 		o.exec("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '" + o.Role() + "'")
-		o.await("t", "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock' AND query LIKE '/* walrelay:messages-read%'")
+		o.await("t", "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() "+
+			"AND wait_event_type = 'Lock' AND query LIKE '/* walrelay:messages-read%'")
 		if _, err := dropper.Exec(t.Context(), "COMMIT"); err != nil {
 			t.Fatal(err)
 		}
