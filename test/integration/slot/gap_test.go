@@ -221,7 +221,9 @@ func TestSlotSkipsOnlyTheUndecodableTransaction(t *testing.T) {
 func TestEncodingRemedyWithKeepPublishesEveryRow(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.Encoded("WIN1252"), fixture.Payload("text"), fixture.Set("RELAY_MODE", "wal"), fixture.Set("RELAY_AFTER_PUBLISH", "keep"))
-	stop(t, f, streaming(t, f))
+	first := streaming(t, f)
+	f.AwaitHorizon(t, "SELECT 0")
+	stop(t, f, first)
 	f.DB.Exec(t, insert(1))
 	f.DB.Exec(t, strings.Replace(insert(2), "'2'", `E'\x81'`, 1)+insert(3))
 	f.DB.Exec(t, insert(4))
