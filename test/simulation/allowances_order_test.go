@@ -47,9 +47,9 @@ var orderBoundaries = []boundary{
 		records[either(within, 1, 0)].fate.Returned = true
 		s.checkOrder(records)
 	}},
-	{lateRequest, Ordered, "the event is not discarded", func(s *scene, within bool) { // seed 81186891
+	{metGap, Ordered, "the table has the discarded row", func(s *scene, within bool) { // seed 81186891
 		records := s.overtake(s.event())
-		records[1].attempt.acked, records[1].trace.discarded = false, within
+		records[1].attempt.acked, records[1].trace.discarded, records[1].fate.Removed = false, true, within
 		s.checkOrder(records)
 	}},
 	{metGap, Ordered, "the table has the row", func(s *scene, within bool) {

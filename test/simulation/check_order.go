@@ -14,7 +14,7 @@ func (w *world) checkOrder(records []record) {
 		}
 		i, _ := slices.BinarySearchFunc(seen, r, byCommit)
 		overtook := slices.IndexFunc(seen[i:], func(newer record) bool { return !w.allowFor(r.expected, w.unordered(r, newer, newer.attempt.process)) })
-		if overtook >= 0 && !w.allowFor(r.expected, w.missed(r.expected)|w.unfencedFirst(r)) {
+		if overtook >= 0 && !w.allowFor(r.expected, w.missed(r.expected)|w.skippedInFlight(r)) {
 			w.violateAt(0, Ordered, "%v\n  was overtaken by %v", r.expected, seen[i+overtook].expected)
 		}
 		seen = slices.Insert(seen, i, r)

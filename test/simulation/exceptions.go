@@ -30,6 +30,13 @@ func (w *world) missed(e *expected) allowances {
 		restoredRow.when(e.fate.Returned) | metGap.when(walOnly && slices.ContainsFunc(w.gaps, e.within)) | metPolling.when(walOnly && w.polledDuring(e))
 }
 
+// skippedInFlight returns the allowance under which an abandoned request is an event's first copy, and late: the
+// operator has advanced the slot past the event, so no relay has sent it again.
+func (w *world) skippedInFlight(r record) allowances {
+	skipped := r.trace.discarded && w.walOnly(r.expected) && !r.fate.DeadLettered
+	return metGap.when(skipped && !r.attempt.acked && !w.plan.Setup.Exact)
+}
+
 // irrecoverable returns the allowances under which the event may be lost. None applies once a stream has delivered and
 // confirmed it, unless it was a dead letter, which a failover or restore can lose.
 func (w *world) irrecoverable(e *expected) allowances {
@@ -64,12 +71,6 @@ func (w *world) replayedAfterPolling(e *expected) bool {
 func (w *world) unfenced(e *expected) allowances {
 	applying := bufferedEvent.when(w.buffered(e)) | lockedState.when(w.stateWasLocked(e)) | lostProducerState.when(w.repeatedByClient(e))
 	return applying.when(!w.plan.Setup.Exact)
-}
-
-// unfencedFirst returns the allowance under which an abandoned request is an event's first copy, and late: no relay
-// has sent the event again, because the operator has discarded it.
-func (w *world) unfencedFirst(r record) allowances {
-	return lateRequest.when(r.trace.discarded && !r.attempt.acked && !w.plan.Setup.Exact)
 }
 
 // unfencedLast extends unfenced to the cases that cause no further copy, but can make last follow newer.
