@@ -83,7 +83,9 @@ func TestDeletedDeadLetterUnblocksItsKey(t *testing.T) {
 	atLeastOnce(t, func(t *testing.T, f *fixture.Fixture) {
 		w := f.Writer(t)
 		r := f.Relay(t).Ready(t)
-		commit(t, w, event("a"), poison("a"), event("a"), poison("b"), event("b"))
+		commit(t, w, event("a"), poison("a"), event("a"))
+		awaitDeadLetters(t, f, "a poison", "a behind") // a poll defers these while the first event is in flight, so b could overtake them
+		commit(t, w, poison("b"), event("b"))
 		awaitDeadLetters(t, f, "a poison", "a behind", "b poison", "b behind")
 		f.DB.Exec(t, "DELETE FROM outbox_dead_letter WHERE letter_key = 'a' AND letter_reason = 'poison'")
 		commit(t, w, event("a"))
