@@ -23,20 +23,20 @@ var levels = []slog.Level{slog.LevelError, slog.LevelWarn, slog.LevelInfo, slog.
 func newAdjustableLogger(cfg config.Log, w io.Writer) (*slog.Logger, *slog.LevelVar) {
 	level := new(slog.LevelVar)
 	level.Set(cfg.Level)
-	o := &slog.HandlerOptions{Level: level, ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr { return inlineSQL(formatDuration(groups, a)) }}
+	o := &slog.HandlerOptions{Level: level, ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr { return formatSQL(formatDuration(groups, a)) }}
 	if cfg.Format == "json" {
 		return slog.New(slog.NewJSONHandler(w, o)), level
 	}
 	return slog.New(slog.NewTextHandler(w, o)), level
 }
 
-// inlineSQL removes the line breaks around SQL, which a log would show as \n.
-func inlineSQL(a slog.Attr) slog.Attr {
+// formatSQL removes the line breaks and quotes that a log would escape in SQL.
+func formatSQL(a slog.Attr) slog.Attr {
 	if a.Value.Kind() == slog.KindString {
-		return slog.String(a.Key, postgres.InlineSQL(a.Value.String()))
+		return slog.String(a.Key, postgres.LogSQL(a.Value.String()))
 	}
 	if err, ok := a.Value.Any().(error); ok {
-		return slog.String(a.Key, postgres.InlineSQL(err.Error()))
+		return slog.String(a.Key, postgres.LogSQL(err.Error()))
 	}
 	return a
 }
@@ -97,6 +97,9 @@ func (l logWriter) Write(text []byte) (int, error) {
 	afterSQL := false
 	for line := range strings.Lines(string(text)) {
 		isSQL := postgres.IsShownSQL(line)
+		if isSQL {
+			line = postgres.LogSQL("\n" + line)
+		}
 		if len(entries) > 0 && (isSQL || afterSQL && !strings.HasPrefix(line, " ")) { // an indented line is the next problem of a list
 			entries[len(entries)-1] += " " + strings.TrimSpace(line)
 		} else {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"os/signal"
 	"strconv"
@@ -59,7 +58,7 @@ With the current count, it only drops unused slots and creates or corrects the p
 			ctx, done := context.WithTimeout(ctx, timeout)
 			defer done()
 			o := cfg.RelayOptions()
-			o.Log = slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), nil))
+			o.Log = newLogger(config.Log{}, cmd.ErrOrStderr())
 			previous, err := relay.Reshard(ctx, o, to)
 			if err != nil {
 				return err
@@ -90,6 +89,6 @@ func createShardPublications(cmd *cobra.Command, conn *pgx.Conn) error {
 		return err
 	}
 	whole := setup.Slots(outbox)
-	whole.Log = slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), nil))
+	whole.Log = newLogger(config.Log{}, cmd.ErrOrStderr())
 	return whole.EnsureShardPublications(cmd.Context(), conn, cfg.Relay.Shards)
 }

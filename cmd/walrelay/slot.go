@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"os"
 	"slices"
 	"strings"
@@ -110,7 +109,7 @@ func slotChange(cmd *cobra.Command, plan func(context.Context, *slot.Planner, []
 			if err != nil {
 				return err
 			}
-			k.Log = slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), nil))
+			k.Log = newLogger(config.Log{}, cmd.ErrOrStderr())
 			p, err := plan(ctx, k, args)
 			if err != nil {
 				return err

@@ -43,12 +43,17 @@ func SplitSQL(message string) iter.Seq2[string, bool] {
 }
 
 // InlineSQL removes the line breaks of ShowSQL from a message, for output that has only one line.
-func InlineSQL(message string) string {
+func InlineSQL(message string) string { return inline(message, func(sql string) string { return sql }) }
+
+func inline(message string, rewrite func(sql string) string) string {
 	if !strings.Contains(message, "\n") {
 		return message
 	}
 	var parts []string
-	for part := range SplitSQL(message) {
+	for part, isSQL := range SplitSQL(message) {
+		if isSQL {
+			part = rewrite(part)
+		}
 		parts = append(parts, part)
 	}
 	return strings.Join(parts, " ")

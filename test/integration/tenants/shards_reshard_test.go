@@ -146,7 +146,7 @@ func TestReshardDropsNoPublicationUnderAWriter(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, remedy := range regexp.MustCompile(`BEGIN;.*COMMIT;`).FindAllString(out, -1) {
-		f.DB.Exec(t, strings.ReplaceAll(remedy, `\"`, `"`))
+		f.DB.Exec(t, remedy)
 	}
 	if got := f.DB.Text(t, publications); got != "0" {
 		t.Errorf("%s publications remain after the statements in:\n%s", got, out)
