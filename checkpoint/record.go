@@ -19,10 +19,11 @@ type Saved struct {
 	Position Point
 
 	// Unsettled lists polled rows that are published but may not be settled. Tokens are not stored.
+	// It also inherits rows of Ahead, which keep their XID.
 	Unsettled []Pending
 
 	// Ahead lists published rows after Position, settled or not. The stream will deliver them
-	// again.
+	// again. It can include a row that is not on Kafka, but had a dead letter when the stream replayed it.
 	Ahead []Pending
 
 	// Witness is a sentinel row that detects a failover or restore: if the server has this row, it

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 
@@ -153,15 +154,18 @@ func (g ExactlyOnce) Resume(ctx context.Context, conn *pgx.Conn, o *table.Outbox
 			return nil, err
 		}
 	}
-	if err := deadletter.For(o).MarkPublished(ctx, conn, v, s.Unsettled); err != nil {
+	// A row with an XID came from a stream, which also lists the rows whose dead letters still wait. A retry lists none with an XID.
+	fromTables := slices.DeleteFunc(slices.Clone(s.Unsettled), func(row checkpoint.Pending) bool { return row.XID != 0 })
+	if err := deadletter.For(o).MarkPublished(ctx, conn, v, fromTables); err != nil {
 		return nil, err
 	}
 	// own is a newly assigned transaction id. A published row with that id or a later one was lost
-	// in a failover or restore and will never become visible. With XID 0 it counts as deleted.
+	// in a failover or restore and will never become visible, or is so old that the ids have wrapped around.
+	// With own, which has ended, it counts as deleted if it is missing, and still as a streamed row.
 	for _, rows := range [][]checkpoint.Pending{s.Unsettled, s.Ahead} {
 		for i := range rows {
-			if int32(rows[i].XID-uint32(own)) >= 0 {
-				rows[i].XID = 0
+			if rows[i].XID != 0 && int32(rows[i].XID-uint32(own)) >= 0 {
+				rows[i].XID = uint32(own)
 			}
 		}
 	}
