@@ -36,7 +36,7 @@ func (s *Server) continuity() {
 	s.Handle(Statement{
 		Match: Tagged("slot-owner"), Params: []uint32{text, text, text, text, text},
 		Columns: []Column{{"plugin", text}, {"database", text}, {"local", boolean}, {"confirmed", pgLSN}, {"pid", int4},
-			{"client", text}, {"table", oid}, {"published", boolean}, {"state", boolean}},
+			{"client", text}, {"table", oid}, {"published", boolean}, {"state", boolean}, {"lost", boolean}},
 		Run: func(c *Call) ([][]any, error) {
 			var name string
 			err := c.Scan(0, &name)
@@ -45,7 +45,7 @@ func (s *Server) continuity() {
 				return nil, err
 			}
 			return [][]any{{sl.Plugin, sl.Database, sl.Database == s.cfg.Database, sl.ConfirmedFlushLSN.String(), int32(sl.ActivePID),
-				"walrelay", s.cfg.TableOID, true, false}}, nil
+				"walrelay", s.cfg.TableOID, true, false, sl.WALStatus == "lost"}}, nil
 		},
 	})
 	s.Handle(Statement{

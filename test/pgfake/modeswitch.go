@@ -42,7 +42,12 @@ func (s *Server) handleModeSwitch() {
 		Match: Tagged("drop"), Params: []uint32{text},
 		Columns: []Column{{"pg_drop_replication_slot", text}},
 		Run: func(c *Call) ([][]any, error) {
-			return s.slotFunction(c, func(name string) error { return c.Conn.dropSlot(name, false) })
+			return s.slotFunction(c, func(name string) error {
+				if sl, _ := s.Slot(name); containsSQL(c.SQL, "'lost'") && sl.WALStatus != "lost" {
+					return nil
+				}
+				return c.Conn.dropSlot(name, false)
+			})
 		},
 	})
 	s.Handle(Statement{

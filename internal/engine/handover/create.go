@@ -160,7 +160,7 @@ func (x *Start) pendingRowsError(n int) error {
 // walrelay_state, so that no session assumes that the new slot has all pending rows.
 func (k *Keeper) recreate(ctx context.Context, sql *pgx.Conn, repl *pgconn.PgConn, v table.Info, w slot.Status) error {
 	k.log.Warn("the slot is gone or invalidated, and the table cannot replace the WAL: creating a new slot at once", "slot", k.outbox.Names.Slot())
-	if err := k.drop(ctx, sql, "PostgreSQL has invalidated it"); err != nil {
+	if err := k.dropLost(ctx, sql); err != nil {
 		return err
 	}
 	if err := k.slots.EnsurePublication(ctx, sql, w, v); err != nil {

@@ -167,8 +167,11 @@ func (k *Keeper) confirmDrop(ctx context.Context, sql *pgx.Conn, w slot.Status) 
 
 // discard drops the slot, which requires confirmDrop, and reports the WAL that it still held as a gap.
 func (k *Keeper) discard(ctx context.Context, sql *pgx.Conn, v table.Info, w slot.Status) error {
-	if !w.Usable(v) { // detectGap reports the gap of an unusable slot
-		return ignoreForeign(k.drop(ctx, sql, "it is invalidated or uses two-phase decoding"))
+	switch { // detectGap reports the gap of an unusable slot
+	case w.Lost():
+		return ignoreForeign(k.dropLost(ctx, sql))
+	case !w.Usable(v):
+		return ignoreForeign(k.drop(ctx, sql, "it uses two-phase decoding"))
 	}
 	if err := k.checkNoMessages(ctx, sql, v); err != nil {
 		return err
@@ -188,7 +191,21 @@ func (k *Keeper) discard(ctx context.Context, sql *pgx.Conn, v table.Info, w slo
 }
 
 func (k *Keeper) drop(ctx context.Context, sql *pgx.Conn, reason string) error {
-	err := slot.Apply(ctx, sql, k.log, slot.Change{Slot: k.outbox.Names.Slot(), Owner: k.slots.Owner(), Reason: reason, Grace: walsenderGrace})
+	return k.applyDrop(ctx, sql, slot.Change{Reason: reason})
+}
+
+// dropLost drops an invalidated slot, but not its replacement, which may hold the only copy of new events.
+func (k *Keeper) dropLost(ctx context.Context, sql *pgx.Conn) error {
+	err := k.applyDrop(ctx, sql, slot.Change{Reason: "PostgreSQL has invalidated it", IfLost: true})
+	if errors.Is(err, slot.ErrReplaced) {
+		return &delivery.RestartError{Reason: delivery.ReasonGap, Text: err.Error()}
+	}
+	return err
+}
+
+func (k *Keeper) applyDrop(ctx context.Context, sql *pgx.Conn, c slot.Change) error {
+	c.Slot, c.Owner, c.Grace = k.outbox.Names.Slot(), k.slots.Owner(), walsenderGrace
+	err := slot.Apply(ctx, sql, k.log, c)
 	if err == nil {
 		k.forgetSlot()
 	}

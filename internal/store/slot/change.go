@@ -43,9 +43,15 @@ type Change struct {
 	// Grace is how long the slot's walsender may take to exit before it is terminated.
 	Grace time.Duration
 
+	// IfLost drops the slot only while it is invalidated. Another program can replace it while Apply waits.
+	IfLost bool
+
 	// Force skips the ownership check. It is for an operator who has named the slot and confirmed.
 	Force bool
 }
+
+// ErrReplaced is the result of a Change with IfLost if the slot is intact.
+var ErrReplaced = errors.New("another program has replaced the invalidated slot")
 
 const (
 	releaseTimeout = 10 * time.Second      // how long Apply waits for a slot to become inactive
@@ -59,7 +65,10 @@ func Apply(ctx context.Context, conn *pgx.Conn, log *slog.Logger, c Change) erro
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	verb, message := "drop", "slot dropped"
-	sql, args := "/* walrelay:drop */ SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1", []any{c.Slot}
+	sql, args := "/* walrelay:drop */ SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots s WHERE slot_name = $1", []any{c.Slot}
+	if c.IfLost { // in case it is replaced right after usage
+		sql += " AND " + lostSQL
+	}
 	if c.AdvanceTo != 0 {
 		verb, message = "advance", "slot advanced"
 		sql, args = "/* walrelay:advance */ SELECT pg_replication_slot_advance($1, $2)", append(args, c.AdvanceTo)
@@ -77,6 +86,8 @@ func Apply(ctx context.Context, conn *pgx.Conn, log *slog.Logger, c Change) erro
 			return &ForeignError{c.Slot, u.foreign}
 		case u.client != postgres.ApplicationName:
 			return &ForeignError{c.Slot, fmt.Sprintf("application %q (pid %d), which is reading it", u.client, u.pid)}
+		case c.IfLost && !u.lost:
+			return ErrReplaced
 		}
 		err = exec(ctx, conn, sql, args...)
 		switch {
@@ -120,9 +131,13 @@ func (o Owner) Verify(ctx context.Context, conn *pgx.Conn, name string) error {
 	return err
 }
 
+// lostSQL is Status.Lost for the row s of pg_replication_slots.
+const lostSQL = "(s.wal_status IS NOT DISTINCT FROM 'lost' OR to_jsonb(s)->>'invalidation_reason' IS NOT NULL)"
+
 // usage describes who owns and who reads a slot.
 type usage struct {
 	exists    bool
+	lost      bool
 	database  string
 	confirmed pglogrepl.LSN
 	pid       int32  // of the walsender; 0 if the slot is inactive
@@ -145,10 +160,10 @@ SELECT coalesce(s.plugin::text, ''), coalesce(s.database::text, ''), coalesce(s.
        EXISTS (SELECT FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid AND NOT p.puballtables
                WHERE p.pubname = $4 AND r.prrelid = t.oid),
        EXISTS (SELECT FROM tables WHERE relname = '`+table.StateTableName+`'
-               AND has_table_privilege(oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE'))
+               AND has_table_privilege(oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE')), `+lostSQL+`
 FROM pg_replication_slots s LEFT JOIN pg_stat_activity a ON a.pid = s.active_pid LEFT JOIN tables t ON t.relname = $3
 WHERE s.slot_name = $1`, name, o.Table.Schema, o.Table.Name, o.Publication, postgres.ApplicationName).
-		Scan(&plugin, &u.database, &local, &u.confirmed, &u.pid, &u.client, &tableOID, &published, &hasState)
+		Scan(&plugin, &u.database, &local, &u.confirmed, &u.pid, &u.client, &tableOID, &published, &hasState, &u.lost)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return u, nil
 	}
