@@ -74,3 +74,15 @@ func TestPublicationInterruptedDuringTheFirstStart(t *testing.T) {
 		mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{{at, Unpublish{4 * time.Second}}, {at + ms, Write{Seed: 1, Rows: 3, Keys: 1}}}})
 	}
 }
+
+// A gap grows until the stream resumes. Whenever a relay is stopped while it closes the gap, the log must have the whole range.
+func TestStopWhileAGapIsClosed(t *testing.T) { // seed 1609866668
+	const s, delay = time.Second, 30 * time.Millisecond
+	setup := withStateTable(relay.WAL)
+	setup.After, setup.Delay = checkpoint.Keep, delay
+	for stop := 30 * s; stop < 33*s; stop += 2 * delay { // each round trip of the next start
+		mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
+			{10 * s, Unpublish{20 * s}}, {29 * s, Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}}, {stop, Term{0, time.Minute, s}},
+		}})
+	}
+}

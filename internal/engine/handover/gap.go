@@ -154,10 +154,11 @@ func (x *Start) closeGap(ctx context.Context) error {
 		return nil
 	}
 	g.Open, g.To = false, max(g.To, x.confirmed)
+	// Log first: an interrupted write can still commit, and no later session would then report the final range.
+	x.keeper.logGap("WAL gap closed: the stream resumes after this range", g)
 	if err := x.keeper.stateTable.WriteGap(ctx, x.sql, x.info, g); err != nil {
 		return err
 	}
 	x.keeper.lastGap.Store(&g)
-	x.keeper.logGap("WAL gap closed: the stream resumes after this range", g)
 	return nil
 }
