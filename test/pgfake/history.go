@@ -14,6 +14,8 @@ type History struct {
 	Leaders  Activities // writes of a phase or of progress to walrelay_state
 	Restarts Activities // crashes and shutdowns, which have no process
 	Skips    []Skip
+
+	StatelessSlots Activities // finished creations of a slot while walrelay_state did not exist
 }
 
 // Activity is a moment at which a process has acted.

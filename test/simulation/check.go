@@ -91,12 +91,15 @@ type record struct {
 // eventsOf returns the transactions' outbox rows, except those inserted as already published.
 func (w *world) eventsOf(txns []*pgfake.Txn) []*expected {
 	var all []*expected
+	unchecked := w.uncheckedSlots()
 	for _, txn := range txns {
-		fates := w.pg.Fates(txn)
+		fates, skipped := w.pg.Fates(txn), slices.ContainsFunc(unchecked, interval{txn.CommitTime, txn.CommitTime}.overlaps)
 		w.mu.Lock()
 		for i, r := range txn.Rows() {
 			if r.Relation == "" && r.PublishedAt.IsZero() {
-				all = append(all, &expected{at: len(all), row: r, txn: txn, fate: fates[i], commit: w.commits[txn], marks: w.marks[r.EventID]})
+				e := &expected{at: len(all), row: r, txn: txn, fate: fates[i], commit: w.commits[txn], marks: w.marks[r.EventID]}
+				e.marks.beforeSlot = e.marks.beforeSlot || skipped
+				all = append(all, e)
 			}
 		}
 		w.mu.Unlock()

@@ -30,6 +30,22 @@ func (w *world) missed(e *expected) allowances {
 		restoredRow.when(e.fate.Returned) | metGap.when(walOnly && slices.ContainsFunc(w.gaps, e.within)) | metPolling.when(walOnly && w.polledDuring(e))
 }
 
+// uncheckedSlots returns the periods whose commits are older than a slot that nobody has checked for them: its
+// creator was killed before PostgreSQL had finished it, and had no walrelay_state in which to warn the next relay.
+func (w *world) uncheckedSlots() (periods []interval) {
+	creations := w.pg.History().StatelessSlots
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, created := range creations {
+		for _, p := range w.exited {
+			if p.host == created.Process && p.killed.Load() && !p.ended.After(created.At) {
+				periods = append(periods, interval{p.started, created.At})
+			}
+		}
+	}
+	return periods
+}
+
 // skippedInFlight returns the allowance under which an abandoned request is an event's first copy, and late: the
 // operator has advanced the slot past the event, so no relay has sent it again.
 func (w *world) skippedInFlight(r record) allowances {

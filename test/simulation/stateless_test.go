@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
+	"walrelay/relay"
 )
 
 // Generated scenarios violate no guarantee if they all have the theme of generateRecovery.
@@ -47,5 +48,24 @@ func TestSlotThatLacksRowsIsDroppedWithoutTheSQLConnection(t *testing.T) { // se
 	}})
 	if r.Records != 1 || !strings.Contains(r.Log, "it was just created") {
 		t.Errorf("%d records, want 1 and a dropped slot\n%s", r.Records, r.Log)
+	}
+}
+
+// PostgreSQL finishes the slot of a relay that was killed while it waited for a writer. Only walrelay_state can tell the
+// next relay that the slot lacks that writer's row. Without it, the row is late, and comes from the reconciliation scan.
+func TestSlotOfAKilledRelayLacksRows(t *testing.T) { // seed 1609873687
+	const s = time.Second
+	for _, hasState := range []bool{false, true} {
+		p := Plan{Setup: withStateTable(relay.WAL), Steps: []Step{
+			{s, Kill{0, 2 * s}}, {2 * s, DropSlot{}}, {2 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Slow, Late: 3 * s}},
+			{4 * s, Kill{0, 2 * s}}, {8 * s, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
+		}}
+		p.Setup.State, p.Setup.Sweep = hasState, 10*s
+		if !hasState {
+			p.Expect = []Exception{Missed}
+		}
+		if r := mustPass(t, p); r.Records != 2 || r.Excepted[string(Missed)] != len(p.Expect) {
+			t.Errorf("state %t: %d records, and the exceptions %v\n%s", hasState, r.Records, r.Excepted, r.Log)
+		}
 	}
 }
