@@ -87,6 +87,11 @@ func planResume(in resumeInput) resumePlan {
 		plan.settled, plan.published = later(plan.settled, outbox.Position{LSN: in.recorded}), outbox.Position{LSN: in.deadLetter.LSN}
 	}
 	previous := in.previous
+	if previous != nil && in.record == nil && (previous.superseded || hasState && in.stored.Process != previous.process) {
+		// Another relay has been the leader since, and may have resent older events. Skip nothing
+		// that only this process remembers, so that the newer events follow them again.
+		previous = nil
+	}
 	sameServer := previous != nil && previous.serverStarted.Equal(in.server.started) && previous.published.LSN <= in.server.walEnd
 	// In exactly-once, use the previous session's position only if walrelay_state can store it.
 	// Otherwise the next process would resume from an earlier one and publish duplicates.
@@ -102,11 +107,7 @@ func planResume(in resumeInput) resumePlan {
 		} else if !hasState { // any role can forge a note, so trust it only as far as the record goes
 			plan.settled = later(plan.settled, outbox.Position{LSN: min(in.recorded, plan.skipFrom.LSN+1)})
 		}
-	case previous == nil:
-	case previous.superseded, hasState && in.stored.Process != previous.process:
-		// Another relay has been the leader since, and may have resent older events. Skip nothing
-		// that this process published, so that the newer events follow them again.
-	default:
+	case previous != nil:
 		if sameServer {
 			plan.published = later(plan.published, previous.published)
 		}

@@ -58,7 +58,7 @@ func TestPlanResume(t *testing.T) {
 
 		{"reconnect", resumeInput{stored: stored("self", 200, 0), previous: previous(running, 400)}, 300, 400, true},
 		{"reconnect without state", resumeInput{previous: previous(running, 400)}, 300, 400, true},
-		{"another leader in between", resumeInput{stored: stored("other", 200, 0), previous: previous(running, 400)}, 300, 0, false},
+		{"another leader in between", resumeInput{stored: stored("other", 200, 0), previous: previous(running, 400)}, 200, 0, false},
 		{"server restart", resumeInput{stored: stored("self", 200, 0), previous: previous(earlier, 400)}, 200, 0, true},
 		{"restore to before the list", resumeInput{stored: stored("self", 150, 0), previous: previous(earlier, 400)}, 150, 0, false},
 		{"server restart without state", resumeInput{previous: previous(earlier, 400)}, 100, 0, false},

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"walrelay/checkpoint"
 	"walrelay/relay"
 )
 
@@ -102,5 +103,24 @@ func TestRelaysThatTakeTurnsPublishMissedRows(t *testing.T) { // seed 13087729
 	}})
 	if scans := strings.Count(r.Log, "rows were not in the stream"); scans != 2 {
 		t.Errorf("%d scans have found the rows, want one by each relay\n%s", scans, r.Log)
+	}
+}
+
+// With keep, a row is settled as soon as Kafka has it, so the first relay remembers a later position than it has stored.
+func TestFormerLeaderResendsWhatItHasSettledWithKeep(t *testing.T) { // seed 1609868661
+	const s = time.Second
+	setup := twoRelays(relay.WAL)
+	setup.After, setup.Buffer = checkpoint.Keep, 4<<10
+	slow := Write{Seed: 7, Rows: 30, Size: 4000, Keys: 1, Only: 1}
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{5 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}}, // the next write of the progress is due a second later
+		{5*s + s/4, Chain{
+			{AtOnce{}, 0, slow},
+			{Acked{slow.Seed, slow.Rows - 1}, 0, ToLeader{Unplug{0, 90 * s}}},
+			{Acked{slow.Seed, 6}, 0, ToLeader{Kill{0, 2 * time.Minute}}},
+		}},
+	}})
+	if r.Duplicates <= slow.Rows {
+		t.Errorf("%d duplicates, want those of the successor, and %d more\n%s", r.Duplicates, slow.Rows, r.Log)
 	}
 }
