@@ -106,6 +106,23 @@ func TestRelaysThatTakeTurnsPublishMissedRows(t *testing.T) { // seed 13087729
 	}
 }
 
+// The handover cannot mark the rows, which have dead letters. Once it has published those, it must not read the rows again.
+func TestExactlyOnceWithKeepRemembersTheLockedRowsOfDeadLetters(t *testing.T) { // seed 1609868507
+	const s = time.Second
+	setup := leavingKeep(true)
+	setup.Delay = 2 * time.Millisecond
+	const marksByHand = 3
+	r := mustPass(t, Plan{Seed: marksByHand, Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
+		{2 * s, Pause{"app.order.created", 20 * s}},
+		{5 * s, Kill{0, 2 * s}},
+		{5*s + s/2, Chain{{AtOnce{}, 0, LoseSlot{}}, {InPhase("copying"), 0, LockedWrite{lockedKey, 40 * s}}}},
+		{6 * s, Write{Seed: 1, Rows: 1, Keys: 1}},
+	}})
+	if before, _, retried := strings.Cut(r.Log, "published dead letters"); !retried || !lockedCopies.MatchString(before) {
+		t.Errorf("the handover has not met the locks, or has published no dead letters\n%s", r.Log)
+	}
+}
+
 // With keep, a row is settled as soon as Kafka has it, so the first relay remembers a later position than it has stored.
 func TestFormerLeaderResendsWhatItHasSettledWithKeep(t *testing.T) { // seed 1609868661
 	const s = time.Second
