@@ -116,10 +116,12 @@ func (m *sources) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (
 type progress struct {
 	delivery.Progress
 	mode Mode
+
+	skipped int64 // each batch of such rows restarts the session, at the same LSN if their transaction is large
 }
 
 func (m *sources) progress() progress {
-	p := progress{m.shared.Settled, m.current().mode}
+	p := progress{m.shared.Settled, m.current().mode, m.deadLetters.Skipped()}
 	if p.mode == Polling {
 		p.LSN = 0
 	} else if m.outbox.AfterPublish != checkpoint.Keep { // with keep, count initial snapshot rows, which advance no LSN

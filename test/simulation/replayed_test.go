@@ -210,3 +210,18 @@ func TestRefusedRelayKeepsThePositionOfTheLastDeadLetter(t *testing.T) { // seed
 		t.Errorf("%d duplicates, or no relay was refused\n%s", r.Duplicates, r.Log)
 	}
 }
+
+// The slot replays a large transaction whose rows are marked, and which the new settings do not allow. Each batch of them
+// restarts the session at the same LSN. The relay must not take that for a failure and wait longer each time.
+func TestSkippedRowsOfOneTransactionAreProgress(t *testing.T) { // seed 1609875852
+	setup := plain(checkpoint.Mark)
+	setup.Extended, setup.DeadLetters, setup.Settle = true, true, 4
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{time.Second, Write{Seed: 1, Rows: 400, Keys: 1, Only: 1}},
+		{6 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
+		{9 * time.Second, Blackout{Down: time.Second}},
+	}})
+	if r.Records != 400 || !strings.Contains(r.Log, "reload the blocked keys") {
+		t.Errorf("%d records, want 400 and a replay that restarts the session\n%s", r.Records, r.Log)
+	}
+}

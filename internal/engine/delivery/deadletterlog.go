@@ -34,6 +34,7 @@ func (h *DeadLetters) report(row checkpoint.Row, key []byte, letter checkpoint.D
 		return
 	}
 	h.count.Add(-1)
+	h.skipped.Add(1)
 	switch {
 	case result == checkpoint.RowGone:
 		warn("event discarded: its row was deleted before it could be dead-lettered")

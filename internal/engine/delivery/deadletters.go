@@ -47,6 +47,7 @@ type DeadLetters struct {
 
 	count    atomic.Int64 // dead letters not yet published or discarded, including buffered ones
 	rejected atomic.Int64 // poison rows since the process started
+	skipped  atomic.Int64
 }
 
 // warnThresholds are the numbers of dead letters at which a warning is logged.
@@ -207,3 +208,6 @@ func (h *DeadLetters) RowGoneError(row checkpoint.Row) error {
 
 // PoisonTotal returns the number of poison rows since the process started, whether or not their dead letters were stored.
 func (h *DeadLetters) PoisonTotal() float64 { return float64(h.rejected.Load()) }
+
+// Skipped returns the number of rows since the process started that were marked or deleted before they got their dead letters.
+func (h *DeadLetters) Skipped() int64 { return h.skipped.Load() }
