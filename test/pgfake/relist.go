@@ -141,7 +141,7 @@ func (s *Server) sortList(c *Call, owner shard.ID) ([][]any, error) {
 	var numbers []int64
 	for _, r := range s.table.lowest(math.MaxInt) {
 		if c.Conn.listed[r.ID] {
-			numbers = append(numbers, r.ID)
+			numbers, r.listed = append(numbers, r.ID), true
 		}
 	}
 	column := int32(listShard)

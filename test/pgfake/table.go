@@ -49,6 +49,7 @@ type row struct {
 	releasedAt       time.Time // when its dead letter was last published or discarded
 	deadLettered     bool      // it has a dead letter
 	everDeadLettered bool      // like deadLettered, but stays set if a failover loses the dead letter
+	listed           bool      // a recovery has listed it
 	returned         bool      // deleted by the application, then restored from a backup
 	reads            []Read    // see Fate.Reads
 	confirmed        bool      // see Fate.Confirmed

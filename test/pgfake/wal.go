@@ -182,6 +182,7 @@ type Fate struct {
 	Reads        []Read    // the first one by each process, from the WAL and from a table; no restore undoes them
 	Confirmed    bool      // a client has confirmed it on a stream that had to deliver it
 	DeadLettered bool      // it was in the dead-letter table
+	Listed       bool      // a recovery has listed it, for publishing from the table
 	Released     time.Time // when its dead letter was last published or discarded
 	Settled      time.Time // when a relay marked or deleted it; zero if never or undone
 }
@@ -199,6 +200,7 @@ func (s *Server) Fates(t *Txn) []Fate {
 			Reads:        r.reads,
 			Confirmed:    r.confirmed,
 			DeadLettered: r.everDeadLettered,
+			Listed:       r.listed,
 			Released:     r.releasedAt,
 		}
 		if r.settled != 0 {

@@ -78,6 +78,12 @@ var duplicateBoundaries = []boundary{
 		s.second.names.slot = "other"
 		s.checkCopy(s.event(), either(within, 1, 2))
 	}},
+	{replayedAfterPolls, ExactlyOnce, "no recovery has listed the row", func(s *scene, within bool) { // seed 1609866978
+		s.plan.Steps = []Step{{0, Erase{1}}}
+		e := s.deleted()
+		s.history.Polls, e.fate.Listed = acting(s.first), within
+		s.checkCopy(e, 1)
+	}},
 	{replayedAfterPolls, ExactlyOnce, "no relay had RELAY_MODE=polling", func(s *scene, within bool) {
 		s.plan.Steps, s.polledOnly = []Step{{0, Erase{1}}}, within
 		e := s.deleted()

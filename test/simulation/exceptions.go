@@ -76,10 +76,10 @@ func (w *world) forgotten(e *expected, duplicates int) allowances {
 }
 
 // replayedAfterPolling reports whether a slot can replay the event after a period of polling, in which a missing row
-// may be published or deleted by its writer. Exactly-once stores which, except with RELAY_MODE=polling.
+// may be published or deleted by its writer. Exactly-once stores which, except with RELAY_MODE=polling and for the rows of a recovery.
 func (w *world) replayedAfterPolling(e *expected) bool {
 	s := w.plan.Setup
-	unknown := !s.Exact || w.polledOnly && (e.fate.Removed || s.After == checkpoint.Delete)
+	unknown := !s.Exact || w.polledOnly && (e.fate.Removed || s.After == checkpoint.Delete) || e.fate.Listed && e.fate.Removed
 	return unknown && w.held(e) && w.plan.deletesRows() && w.polledDuring(e)
 }
 
