@@ -1,6 +1,10 @@
 package simulation
 
-import "walrelay/relay"
+import (
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"walrelay/relay"
+)
 
 var rowScope = Settings{"RELAY_POISON_SCOPE": string(relay.RowScope)}
 
@@ -31,6 +35,14 @@ var orderBoundaries = []boundary{
 		s.configure(s.first, rowScope.with(Settings{"OUTBOX_COLUMN_TOPIC": either(within, "", "-")}))
 		s.configure(s.second, Settings{"OUTBOX_COLUMN_TOPIC": "-"})
 		s.checkOrder(s.overtake(s.commit(Unroutable)))
+	}},
+	{rowScopePoison, Ordered, "the broker's error was temporary", func(s *scene, within bool) { // seed 452082684
+		s.setup.DeadLetters = true
+		s.configure(s.first, rowScope)
+		older := s.event()
+		failed := s.ledger.beginLocked(older.trace, s.first, tick())
+		failed.answered, failed.err = tick(), either(within, kerr.MessageTooLarge, kerr.NotEnoughReplicas)
+		s.checkOrder(s.overtake(older))
 	}},
 	{otherDestination, Ordered, "only the later relay separates them", func(s *scene, within bool) {
 		s.configure(either(within, s.first, s.second), Settings{"OUTBOX_COLUMN_PARTITION_KEY": "id"})

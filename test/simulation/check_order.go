@@ -3,6 +3,8 @@ package simulation
 import (
 	"maps"
 	"slices"
+
+	"walrelay/sink"
 )
 
 // checkOrder verifies that the first copies of one key's events are in commit order.
@@ -49,7 +51,11 @@ func (w *world) unordered(older, newer record, p *process) allowances {
 	if id := older.row.EventID; !p.settings.blocksKeys() {
 		// Its record shows that the row is valid under the settings that have published it.
 		invalid := w.poison[id].invalidWith(p.routing) && !maps.Equal(p.settings, older.attempt.process.settings)
-		applying |= rowScopeLetter.when(w.setAside[id]) | rowScopePoison.when(invalid && p.deadLetters())
+		// Only the process that has seen a broker's rejection remembers it.
+		rejected := p != older.attempt.process && slices.ContainsFunc(older.trace.attempts, func(a *attempt) bool {
+			return a.process == p && a.failedWith(sink.Row) && !a.answered.After(newer.attempt.produced)
+		})
+		applying |= rowScopeLetter.when(w.setAside[id]) | rowScopePoison.when((invalid || rejected) && p.deadLetters())
 	}
 	if applying != 0 { // the others are expensive
 		return applying
