@@ -80,6 +80,11 @@ var exitBoundaries = []boundary{
 		either(within, s.openGap, s.threatenGap)(time.Minute)
 		s.checkExit(s.first, &postgres.ModeError{Cause: postgres.CauseSlotLost})
 	}},
+	{exitInGap, Progress, "the gap ended many round trips ago", func(s *scene, within bool) { // seed 452081344
+		s.gaps, s.setup.Delay = []gap{{interval: lasting(0)}}, either(within, 100*time.Millisecond, time.Millisecond)
+		tick()
+		s.checkExit(s.first, &postgres.ModeError{Cause: postgres.CauseSlotLost})
+	}},
 	{exitInGap, Progress, "a fatal error with mark", func(s *scene, within bool) {
 		s.first.after = either(within, checkpoint.Keep, checkpoint.Mark)
 		s.openGap(0)

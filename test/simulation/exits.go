@@ -42,7 +42,7 @@ func (w *world) exitAllowances(p *process, err error) allowances {
 	case unusable && cannotPoll && mode.Cause == postgres.CauseNoProgress:
 		return exitAtStreamError.when(w.excused(exitMode, time.Now()))
 	case unusable && cannotPoll, errors.As(err, new(*slot.ChangedSlotError)): // a relay can recreate the old slot during its replacement
-		return exitInGap.when(w.inGap())
+		return exitInGap.when(w.inGapSince(time.Now().Add(-exitRoundTrips * 2 * w.plan.Setup.Delay)))
 	case sink.Classify(err) == sink.Fatal: // the relay first waits for its other records, which an outage can prolong
 		return exitAtKafkaError.when(w.excused(exitFatal, w.ledger.firstFatal(p)))
 	case errors.As(err, new(*postgres.FatalError)):
@@ -52,6 +52,9 @@ func (w *world) exitAllowances(p *process, err error) allowances {
 	}
 	return w.shutdownAllowances(p, err)
 }
+
+// exitRoundTrips bounds the round trips between the query that finds a slot or publication unusable, and the exit.
+const exitRoundTrips = 10
 
 // maxFirstBacklog is the documented number of pending rows that a first start publishes without RELAY_EXISTING_ROWS.
 const maxFirstBacklog = 10_000
@@ -99,7 +102,7 @@ func (w *world) holdsPoison(p *process) bool {
 // failedSince reports whether a server, the network or the slot has failed the process since then.
 func (w *world) failedSince(p *process, since time.Time) bool {
 	failures := []time.Time{w.pg.LastFailure(p.host), w.postgresNet.LastFailure(p.host), w.kafkaNet.LastFailure(p.host), w.ledger.lastRefusal(p)}
-	inGap := slices.ContainsFunc(w.actualGaps(), func(g gap) bool { return g.open || g.to.After(since) })
+	inGap := w.inGapSince(since)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	stalled := slices.ContainsFunc(w.stalls, func(s stall) bool { return s.host == p.host && s.to.After(since) })

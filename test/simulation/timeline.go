@@ -127,6 +127,10 @@ func (w *world) inGap() bool {
 	return slices.ContainsFunc(w.actualGaps(), func(g gap) bool { return g.open })
 }
 
+func (w *world) inGapSince(since time.Time) bool {
+	return slices.ContainsFunc(w.actualGaps(), func(g gap) bool { return g.open || g.to.After(since) })
+}
+
 // slotHealthy reports whether a relay can stream without reading the table first.
 func (w *world) slotHealthy() bool {
 	slot, ok := w.slotState()
