@@ -23,7 +23,8 @@ func TestEventsOfAnEarlierPublisher(t *testing.T) {
 		return f.DB.Text(t, fmt.Sprintf(`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, created_at, published_at) `+
 			`VALUES ('Order', '%s', 'Placed', '{"a": 1.50, "case": %d}', %s, %s) RETURNING event_id`, key, value, created, published))
 	}
-	marked := func(key string, value int) string { return row(key, value, "now()", "now()") }
+	beforeCutover := "'" + f.DB.Text(t, "SELECT now()") + "'"
+	marked := func(key string, value int) string { return row(key, value, "now()", beforeCutover) }
 	sendAt := func(at time.Time, key string, value int) {
 		r := &kgo.Record{Topic: topic, Key: []byte(key), Value: fmt.Appendf(nil, `{"case":%d,"a":1.5}`, value), Timestamp: at}
 		if err := client.ProduceSync(t.Context(), r).FirstErr(); err != nil {
@@ -47,9 +48,19 @@ func TestEventsOfAnEarlierPublisher(t *testing.T) {
 	run(t, f, 1, "--strict")
 	find(t, f, sent, audit.Unverified)
 
+	// A replay gives one of the worker's rows a record with its event id, which does not date the cutover.
+	f.Walrelay(t, 0, "replay", "--event-id", marked("replayed", 11))
+	find(t, f, sent, audit.Unverified)
+
 	var lost []string
 	lose := func(key string, value int) { marked(key, value); lost = append(lost, key) }
 	lose("no record", 4)
+	send("another service", 12)
+	afterCutover := row("another service", 12, "now()", "now()")
+	find(t, f, afterCutover, audit.Missing)
+	send("in the first batch", 13)
+	row("in the first batch", 13, "now()", "(SELECT max(published_at) FROM outbox WHERE aggregate_id = 'before the cutover')")
+	lost = append(lost, "another service", "in the first batch")
 	marked("sent twice", 5)
 	send("sent twice", 5)
 	send("sent twice", 5)
@@ -68,7 +79,7 @@ func TestEventsOfAnEarlierPublisher(t *testing.T) {
 	send("unknown", 9)
 	sendAt(time.Now().Add(-time.Hour), "newer than the record", 10)
 	lose("newer than the record", 10)
-	got := run(t, f, 1)
+	got := run(t, f, 1, "--examples", "20")
 	var missing []string
 	for _, e := range got.Examples.Missing {
 		missing = append(missing, e.Key)
@@ -78,10 +89,10 @@ func TestEventsOfAnEarlierPublisher(t *testing.T) {
 	if !slices.Equal(missing, lost) || got.Unknown != 5 || got.Rows != got.Found+got.Missing+got.Unknown {
 		t.Errorf("missing are %q, want %q: %+v", missing, lost, got)
 	}
-	for _, args := range [][]string{{"audit"}, {"audit", "--event-id", f.DB.Text(t, "SELECT event_id FROM outbox WHERE aggregate_id = 'twin of a duplicate'")}} {
+	for _, args := range [][]string{{"audit"}, {"audit", "--event-id", afterCutover}} {
 		_, text := execute(t, f, args...)
 		before, _, advises := strings.Cut(strings.Join(strings.Fields(text), " "), "walrelay replay")
-		if !advises || !strings.Contains(before, "without the relay's event id") {
+		if !advises || !strings.Contains(before, "without the relay's event id") || !strings.Contains(before, "during a rollback") {
 			t.Errorf("%s must mention the other records before it advises a replay:\n%s", args, text)
 		}
 	}

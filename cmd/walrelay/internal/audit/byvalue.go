@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 
+	"walrelay/cmd/walrelay/internal/reader"
 	"walrelay/cmd/walrelay/internal/valuehash"
 	"walrelay/internal/format/identity"
 )
@@ -20,6 +21,9 @@ import (
 //  1. A record goes to a row with its topic, value and key: first to those that are not audited, then to the oldest.
 //  2. If no row of a value has a record with its key, the publisher uses other keys. The records then cannot be told
 //     apart, so they count only if there is one for every row. Those that share a key may be duplicates, and count once.
+//
+// Another service can write the same value and key. So no record counts for a row that was marked after the relay had
+// taken over, as the earliest mark of a row that is on Kafka with its event id shows.
 
 // notAudited is the Row.Rank of a row that is read only because a record may belong to it.
 const notAudited = -2
@@ -27,7 +31,7 @@ const notAudited = -2
 // auditAll audits every key, and repeats that by value if an earlier publisher may have sent the missing events.
 func (a *audit) auditAll(ctx context.Context) error {
 	before := a.report
-	a.byValue = false
+	a.byValue, a.firstOwnMark = false, reader.NoTime
 	err := a.auditShard(ctx, shard{count: 1})
 	if err != nil || !slices.ContainsFunc(a.report.Topics, func(t Topic) bool { return t.mayHaveOtherPublisher() }) {
 		return err
@@ -38,11 +42,12 @@ func (a *audit) auditAll(ctx context.Context) error {
 
 // valueEntry is a row, a record, or in step 2 the summary of a key.
 type valueEntry struct {
-	value uint64   // hash of topic and value
-	id    uint64   // of an audited row: the hash of its event id
-	label labelRef // of an audited row
-	time  int64    // of a record: its timestamp; of a row: the earliest timestamp of its record
-	count int64    // of a record: 1 if it has no key; of a summary: its records minus its rows
+	value  uint64   // hash of topic and value
+	id     uint64   // of an audited row: the hash of its event id
+	label  labelRef // of an audited row
+	marked int64    // of an audited row: its reader.Row.PublishedAt
+	time   int64    // of a record: its timestamp; of a row: the earliest timestamp of its record
+	count  int64    // of a record: 1 if it has no key; of a summary: its records minus its rows
 }
 
 // The order of the entries of one value and key. Audited rows follow, by rank.
@@ -59,15 +64,23 @@ const (
 	unassignedRow
 )
 
+// The order of the entries of one event in valueMatch.ownMarks.
+const (
+	ownRecord uint64 = iota
+	markedRow
+)
+
 // valueMatch finds the audited rows of a pass that have a record without an event id.
 type valueMatch struct {
 	pass     *pass
+	ownMarks sorter[int64] // the marks of rows and the relay's records, by event id and key
 	sameKey  sorter[valueEntry]
 	otherKey sorter[valueEntry]
 	assigned sorter[labelRef] // by the hash of the event id
 }
 
 func (m *valueMatch) close() {
+	m.ownMarks.close()
 	m.sameKey.close()
 	m.otherKey.close()
 	m.assigned.close()
@@ -102,23 +115,65 @@ func (m *valueMatch) addRecord(topic string, r *recordEntry, value []byte) error
 	return m.add(topic, r.key, value, valueOfRecord, e)
 }
 
-func (m *valueMatch) addAuditedRow(topic string, row *rowEntry, value []byte, id uint64, l *label) error {
-	e := valueEntry{id: id, label: row.label, time: -never}
+func (m *valueMatch) addAuditedRow(topic string, row *rowEntry, value []byte, id uint64, l *label, marked int64) error {
+	e := valueEntry{id: id, label: row.label, marked: marked, time: -never}
 	if m.pass.audit.rangeIsCreatedAt() && l.created != undated {
 		e.time = min(l.created, l.timestamp) - clockSkew
 	}
-	return m.add(topic, row.key, value, max(valueOfAuditedRow, uint64(row.rank)^1<<63), e)
+	return errors.Join(m.addMark(id, row.key, marked), m.add(topic, row.key, value, max(valueOfAuditedRow, uint64(row.rank)^1<<63), e))
+}
+
+// addMark takes the hashes of a published row's event id and key, and its reader.Row.PublishedAt.
+func (m *valueMatch) addMark(id, key uint64, marked int64) error {
+	if marked == reader.NoTime {
+		return nil
+	}
+	return m.ownMarks.add(sortKey{id + key, markedRow}, marked)
+}
+
+// addOwnRecord takes the hashes of the event id and key of a record that the relay has published.
+func (m *valueMatch) addOwnRecord(id, key uint64) error {
+	return m.ownMarks.add(sortKey{id + key, ownRecord}, 0)
 }
 
 // run fills m.assigned. It frees the other sorters.
 func (m *valueMatch) run(ctx context.Context) error {
-	err := m.assignSameKeys(ctx)
+	err := m.findFirstOwnMark(ctx)
+	m.ownMarks.close()
+	if err == nil {
+		err = m.assignSameKeys(ctx)
+	}
 	m.sameKey.close()
 	if err == nil {
 		err = m.assignOtherKeys(ctx)
 	}
 	m.otherKey.close()
 	return errors.Join(err, m.assigned.finish())
+}
+
+func (m *valueMatch) findFirstOwnMark(ctx context.Context) error {
+	if err := m.ownMarks.finish(); err != nil {
+		return err
+	}
+	a, entries := m.pass.audit, m.ownMarks.merge(ctx)
+	var onKafka uint64 // the event of the last record
+	for next := entries.peek(); next != nil; next = entries.peek() {
+		if next.within == ownRecord {
+			onKafka = next.hash
+		} else if next.hash == onKafka {
+			a.firstOwnMark = min(a.firstOwnMark, next.entry)
+		}
+		entries.advance()
+	}
+	return entries.err
+}
+
+// assign gives a record to an audited row, unless the row was the relay's to publish. The rows of a batch share their mark.
+func (m *valueMatch) assign(row *valueEntry) error {
+	if row.marked != reader.NoTime && row.marked >= m.pass.audit.firstOwnMark {
+		return nil
+	}
+	return m.assigned.add(sortKey{hash: row.id}, row.label)
 }
 
 // keyCount summarizes the entries of one value and key.
@@ -162,7 +217,7 @@ func (m *valueMatch) count(c *keyCount, next *item[valueEntry]) error {
 	case c.records == 0:
 		return m.addForStep2(sortKey{e.value, unassignedRow}, e)
 	case c.rows <= c.records && e.time <= c.newest:
-		return m.assigned.add(sortKey{hash: e.id}, e.label)
+		return m.assign(&e)
 	}
 	return nil
 }
@@ -179,7 +234,7 @@ func (m *valueMatch) assignOtherKeys(ctx context.Context) error {
 			case next.within != unassignedRow:
 				spare, newest = spare+e.count, max(newest, e.time)
 			case otherKeys && spare >= 0 && e.time <= newest:
-				if err := m.assigned.add(sortKey{hash: e.id}, e.label); err != nil {
+				if err := m.assign(e); err != nil {
 					return err
 				}
 			}

@@ -102,21 +102,25 @@ func (p *pass) addRecord(part *partition, r *kgo.Record) error {
 	if id.ID == nil {
 		p.audit.report.Topics[part.topic].withoutID++
 	}
-	if id.ID == nil && p.audit.byValue {
-		if err := p.values.addRecord(r.Topic, &entry, r.Value); err != nil {
-			return err
-		}
+	foreign := id.ID == nil || id.Source != nil && !bytes.Equal(id.Source, p.audit.source)
+	entry.replayed = string(identity.Header(r, identity.ReplayedHeader)) == "true"
+	var err error
+	switch {
+	case !p.audit.byValue:
+	case id.ID == nil:
+		err = p.values.addRecord(r.Topic, &entry, r.Value)
+	case !foreign && !entry.replayed: // a replay also sends rows that the earlier publisher has marked
+		err = p.values.addOwnRecord(fingerprint.hash, entry.key)
 	}
-	if !p.audit.only.concerns(fingerprint.hash, entry.key) {
-		return nil
+	if err != nil || !p.audit.only.concerns(fingerprint.hash, entry.key) {
+		return err
 	}
 	p.audit.report.Records++
-	if id.ID == nil || id.Source != nil && !bytes.Equal(id.Source, p.audit.source) {
+	if foreign {
 		return p.addForeign(&entry)
 	}
 	entry.commit, entry.schemaID = commitLSN(r), schemaID(r.Value)
 	entry.placement = p.topics[part.topic].placement(r.Key, part.number, entry.timestamp)
-	entry.replayed = string(identity.Header(r, identity.ReplayedHeader)) == "true"
 	entry.ambiguous = id.Source == nil && !identity.Global(id.ID)
 	return p.records.add(fingerprint, entry)
 }

@@ -149,11 +149,12 @@ func (r *Report) addTopicLimits(t *Topic) {
 		r.limit("topic %s: an open transaction may hide %d events from read_committed consumers: retry later", t.Topic, n)
 	}
 	if n := t.unknownBy[otherPublisher]; n > 0 {
-		r.limit("topic %s: %d events have a record with their value but without their event id, as an earlier publisher writes it: do not replay them", t.Topic, n)
+		r.limit("topic %s: %d events have a record with their value but without their event id: "+
+			"do not replay them if an earlier publisher of this table wrote those records, and not another service", t.Topic, n)
 	}
 	if t.mayHaveOtherPublisher() {
 		r.Cautions = append(r.Cautions, fmt.Sprintf("topic %s has %d records without the relay's event id: "+
-			"if an earlier publisher has sent missing events in another form, a replay duplicates them", t.Topic, t.withoutID))
+			"a replay duplicates the missing events that a worker has sent during a rollback, or in another form before the cutover", t.Topic, t.withoutID))
 	}
 	if t.Repartitioned > 0 {
 		r.limit("topic %s: %d events are on the right partition only if partitions were added since: otherwise check KAFKA_PARTITIONER", t.Topic, t.Repartitioned)

@@ -223,7 +223,7 @@ func (s *tableScan) add(ctx context.Context, row *reader.Row, rec *router.Record
 	}
 	entry.label, err = s.pass.labels.add(&l)
 	if err == nil && s.pass.audit.byValue {
-		err = s.pass.values.addAuditedRow(rec.Topic, &entry, rec.Value, fingerprint.hash, &l)
+		err = s.pass.values.addAuditedRow(rec.Topic, &entry, rec.Value, fingerprint.hash, &l, row.PublishedAt)
 	}
 	if err != nil {
 		return err
@@ -253,6 +253,12 @@ func (s *tableScan) addOther(row *reader.Row) error {
 	key := hashKey(s.routed.Key)
 	if !s.pass.shard.contains(key, 0) {
 		return nil
+	}
+	if row.Published {
+		id := s.pass.audit.fingerprint(s.identify(&s.routed).ID, key, nil, false).hash
+		if err := s.pass.values.addMark(id, key, row.PublishedAt); err != nil {
+			return err
+		}
 	}
 	return s.pass.values.add(s.routed.Topic, key, s.routed.Value, valueOfOtherRow, valueEntry{})
 }
