@@ -59,7 +59,7 @@ func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, v table.Info) (d
 	if err := checkPrefix(ctx, conn, &t.sources.outbox, v, messages); err != nil {
 		return delivery.Admission{}, err
 	}
-	if err := t.sources.checkOwnMarks(ctx, conn, v); err != nil {
+	if err := stored.CheckOwnMarks(ctx, conn, v); err != nil {
 		return delivery.Admission{}, err
 	}
 	admission, err := admit()

@@ -147,10 +147,10 @@ func (m *sources) verifySettings(ctx context.Context, conn *pgx.Conn, v table.In
 	if err := CheckPrefix(ctx, conn, &m.outbox, v); err != nil {
 		return err
 	}
-	if err := m.checkOwnMarks(ctx, conn, v); err != nil {
+	stored := state.For(&m.outbox)
+	if err := stored.CheckOwnMarks(ctx, conn, v); err != nil {
 		return err
 	}
-	stored := state.For(&m.outbox)
 	if _, why, err := stored.CheckAccess(ctx, conn); err != nil || why != "" {
 		return err
 	}

@@ -36,6 +36,8 @@ func AllStored() []Stored {
 		{"OUTBOX_TABLE", "the key of walrelay_state, the publication and the checkpoint record", is{Handled, Refused}},
 		{"OUTBOX_COLUMN_ID", "the identity of rows in dead letters and the checkpoint record", is{Refused}},
 		{"OUTBOX_COLUMN_EVENT_ID", "the identity of rows in dead letters and the checkpoint record", is{Refused}},
+		{"OUTBOX_COLUMN_PUBLISHED_AT", "the settings in walrelay_state, and the outbox's rows", is{Refused}},
+		{"OUTBOX_PENDING", "the settings in walrelay_state, and the outbox's rows", is{Refused}},
 		{"OUTBOX_COLUMN_AGGREGATE_TYPE", routes, is{Handled}},
 		{"OUTBOX_COLUMN_AGGREGATE_ID", routes + ", and the sharding record", is{Handled, Refused}},
 		{"OUTBOX_COLUMN_EVENT_TYPE", routes, is{Handled}},

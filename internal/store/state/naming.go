@@ -3,7 +3,6 @@ package state
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
@@ -61,19 +60,4 @@ func (last Naming) checkNaming(o *table.Outbox) error {
 		Remedy: fmt.Sprintf("set ROUTER_SERVICE=%s to continue the existing topics, or ROUTER_SERVICE=%s if this is a copy that needs its own",
 			last.Service, now.Service),
 	}
-}
-
-// WriteNaming replaces the Naming of the stored settings. Unlike WriteSettings, it preserves the Poller.
-func (t Table) WriteNaming(ctx context.Context, conn *pgx.Conn, n Naming) error {
-	text, err := json.Marshal(n)
-	if err != nil {
-		return err
-	}
-	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:naming-write */
-UPDATE %s SET snapshot = (snapshot::jsonb - 'service' || %s::jsonb)::text, updated_at = now() WHERE outbox = %s AND shard = %d%s`,
-		t.SQLName(), postgres.Literal(string(text)), postgres.Literal(t.Name()), settingsRow, t.outbox.GuardSQL("AND")))
-	if err != nil {
-		return fmt.Errorf("write the name of the service to %s: %w", t.SQLName(), err)
-	}
-	return nil
 }

@@ -279,6 +279,14 @@ type Settings struct {
 	AfterPublish string `json:"after_publish"`
 	Naming
 	Marking
+	Selection
+}
+
+// Selection records which rows the last leader took for pending, and where it marked them. It is zero with keep.
+// Releases up to 616fde41 ignore it, and store none.
+type Selection struct {
+	Pending    string `json:"pending,omitempty"`     // in the syntax of OUTBOX_PENDING
+	MarkColumn string `json:"mark_column,omitempty"` // empty if the table has no published_at column
 }
 
 // Marking records the changes from and to keep. Releases up to d74ce694 ignore it, and store none.

@@ -37,7 +37,7 @@ WHERE s.shard = %d AND (s.outbox = $1 OR s.table_oid = %d AND s.system_id = c.sy
 	}
 }
 
-// Matches reports whether the settings are equal, apart from their Naming and Marking.
+// Matches reports whether the settings are equal, apart from their Naming, Marking and Selection.
 func (s Settings) Matches(other Settings) bool {
 	return s.Delivery == other.Delivery && s.AfterPublish == other.AfterPublish
 }
@@ -62,6 +62,24 @@ INSERT INTO %[1]s (outbox, shard, table_oid, system_id, snapshot)
 SELECT %[2]s, %[3]d, %[4]d, system_identifier, %[5]s FROM pg_control_system()%[6]s
 ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system_id = excluded.system_id, snapshot = excluded.snapshot, updated_at = now()`,
 		t.SQLName(), postgres.Literal(t.Name()), settingsRow, v.TableOID, postgres.Literal(string(text))+suffix, where))
+	if err != nil {
+		return fmt.Errorf("write the relay's settings to %s: %w", t.SQLName(), err)
+	}
+	return nil
+}
+
+// AmendSettings replaces the Naming and the Selection of the stored settings. Unlike WriteSettings, it preserves the Poller.
+func (t Table) AmendSettings(ctx context.Context, conn *pgx.Conn, s Settings) error {
+	text, err := json.Marshal(struct {
+		Naming
+		Selection
+	}{s.Naming, s.Selection})
+	if err != nil {
+		return err
+	}
+	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:naming-write */
+UPDATE %s SET snapshot = (snapshot::jsonb - 'service' - 'pending' - 'mark_column' || %s::jsonb)::text, updated_at = now() WHERE outbox = %s AND shard = %d%s`,
+		t.SQLName(), postgres.Literal(string(text)), postgres.Literal(t.Name()), settingsRow, t.outbox.GuardSQL("AND")))
 	if err != nil {
 		return fmt.Errorf("write the relay's settings to %s: %w", t.SQLName(), err)
 	}

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -44,6 +45,38 @@ func (t Table) checkCutover(ctx context.Context, conn *pgx.Conn, v table.Info) e
 		Remedy: fmt.Sprintf("cut over with RELAY_AFTER_PUBLISH=keep and RELAY_MODE=wal, and change these settings once %s shows that the relay streams; "+
 			"or, if the pending rows have never been published, run %s", t.outbox.Command("status"), t.outbox.Command("slot drop")),
 	}
+}
+
+// SelectionOf returns the Selection that a leader stores once it has passed CheckOwnMarks.
+func SelectionOf(o *table.Outbox, v table.Info) (s Selection) {
+	if o.AfterPublish == checkpoint.Keep { // which passes whatever the table holds
+		return s
+	}
+	if v.HasPublishedAt {
+		s.MarkColumn = o.Columns.PublishedAt
+	}
+	s.Pending = cmp.Or(o.Pending, s.MarkColumn)
+	return s
+}
+
+// CheckOwnMarks refuses settings that make rows pending which a relay has marked in the column that walrelay migrate mark
+// has added. With the last leader's Selection, such a row is one that an operator has reset to send it again.
+func (t Table) CheckOwnMarks(ctx context.Context, conn *pgx.Conn, v table.Info) error {
+	if len(t.outbox.IgnoredMarks(v)) == 0 {
+		return nil
+	}
+	var last Settings
+	_, why, err := t.CheckAccess(ctx, conn)
+	if err == nil && why == "" {
+		last, err = t.ReadSettings(ctx, conn, v)
+	}
+	if err != nil && !postgres.IsUnreadable(err) && !postgres.HasCode(err, "22P02") { // invalid JSON, which the next leader replaces
+		return err
+	}
+	if last.Pending != "" && last.Selection == SelectionOf(t.outbox, v) {
+		return nil
+	}
+	return t.outbox.CheckIgnoredMarks(ctx, conn, v)
 }
 
 // checkCanPoll refuses keep while rows remain to be polled, unless this relay can mark them.

@@ -37,16 +37,19 @@ func (o *Outbox) markRemedy(ctx context.Context, conn *pgx.Conn, v Info) string 
 		"or set RELAY_AFTER_PUBLISH=delete, which publishes all existing rows"
 }
 
-// CheckOwnMarks returns a *postgres.FatalError if a relay with these settings would take a row for pending that
-// another has marked in a column with the MarkComment. It queries the table only if the settings ignore such a column.
-func (o *Outbox) CheckOwnMarks(ctx context.Context, conn *pgx.Conn, v Info) error {
+// IgnoredMarks returns the columns with the MarkComment in which a pending row can have a value.
+func (o *Outbox) IgnoredMarks(v Info) []string {
 	if o.AfterPublish == checkpoint.Keep {
 		return nil
 	}
-	for _, column := range v.ownMarks {
-		if o.Pending == "" && column == o.Columns.PublishedAt || slices.Contains(StatusColumns(o.Pending), column) {
-			continue
-		}
+	return slices.DeleteFunc(slices.Clone(v.ownMarks), func(column string) bool {
+		return o.Pending == "" && column == o.Columns.PublishedAt || slices.Contains(StatusColumns(o.Pending), column)
+	})
+}
+
+// CheckIgnoredMarks returns a *postgres.FatalError if a pending row has a value in one of the IgnoredMarks.
+func (o *Outbox) CheckIgnoredMarks(ctx context.Context, conn *pgx.Conn, v Info) error {
+	for _, column := range o.IgnoredMarks(v) {
 		var ignored bool
 		err := postgres.Query(ctx, conn, fmt.Sprintf("/* walrelay:own-marks */ SELECT EXISTS (SELECT FROM %s WHERE %s AND %s IS NOT NULL)",
 			o.Table.SQL(), o.PendingSQL(v), postgres.Ident(column))).Scan(&ignored)
@@ -72,10 +75,4 @@ func (o *Outbox) ignoredMarksError(v Info, column string) error {
 			o.Table, column, setting),
 		Remedy: remedy,
 	}
-}
-
-// MarksWithStatus reports whether the relay sets a status together with each column that has the MarkComment.
-// A pending row with a value in that column is then normally one whose status an operator has reset.
-func (o *Outbox) MarksWithStatus(v Info) bool {
-	return o.AfterPublish == checkpoint.Mark && o.Published != "" && slices.Equal(v.ownMarks, []string{o.Columns.PublishedAt})
 }

@@ -69,6 +69,67 @@ func TestResetStatusDoesNotStopARunningRelay(t *testing.T) {
 	o.expect(1, 1)
 }
 
+const (
+	resendFirst  = "UPDATE outbox SET status = 'NEW' WHERE payload = '1'"
+	marksIgnored = "would be published again"
+)
+
+// newStatusOutbox has a status column, the published_at that retention needs, and the pending event 1.
+func newStatusOutbox(t *testing.T) *markOutbox {
+	o := newMarkOutbox(t, uuidColumn+", status text DEFAULT 'NEW'", "",
+		"RELAY_MODE=polling", "RELAY_AFTER_PUBLISH=mark", "OUTBOX_PENDING=status=NEW", "OUTBOX_PUBLISHED=status=SENT")
+	o.adopt(o.command(0, "migrate", "mark", "--retention", "24h"))
+	o.Grant(t)
+	o.insert(1, 1)
+	return o
+}
+
+// drain stops the relay once it has published and marked these payloads.
+func (o *markOutbox) drain(relay *fixture.Binary, want ...int) {
+	o.t.Helper()
+	o.expect(want...)
+	o.await("0", "SELECT count(*) FROM outbox WHERE status = 'NEW'")
+	relay.Stop(o.t)
+}
+
+func TestResetStatusDoesNotStopTheNextStart(t *testing.T) {
+	o := newStatusOutbox(t)
+	o.drain(o.relay(), 1)
+	o.exec(resendFirst)
+	o.command(0, "doctor")
+	o.set("OUTBOX_PENDING=status=NEW,status=RETRY")
+	containsWords(t, o.finish(1, o.startRelay()), marksIgnored)
+	o.set("OUTBOX_PENDING=status=NEW")
+	o.drain(o.relay(), 1, 1)
+
+	o.exec(resendFirst)
+	o.set("RELAY_SHARDS=2")
+	o.command(0, "reshard", "2")
+	o.command(0, "doctor")
+}
+
+// Release 616fde41 neither stores nor reads the pending condition and the mark column.
+func TestStoredSelectionAcrossAnUpgradeAndARollback(t *testing.T) {
+	o := newStatusOutbox(t)
+	released := func() *fixture.Binary {
+		return fixture.Program(t, fixture.Release(t, "616fde41"), append(o.Environ(), "DATABASE_URL="+o.role), "run")
+	}
+	const stored = "SELECT concat_ws(' ', snapshot::json->>'pending', snapshot::json->>'mark_column') FROM walrelay_state WHERE shard = 65793"
+	o.drain(released().Ready(t), 1)
+	o.await("", stored)
+	o.exec(resendFirst)
+	containsWords(t, o.finish(1, o.startRelay()), marksIgnored)
+	o.exec("UPDATE outbox SET published_at = NULL")
+	o.drain(o.relay(), 1, 1)
+	o.await("status=NEW published_at", stored)
+
+	o.insert(2, 2)
+	o.drain(released().Ready(t), 1, 1, 2)
+	o.exec(resendFirst)
+	containsWords(t, o.finish(1, released()), marksIgnored)
+	o.drain(o.relay(), 1, 1, 2, 1)
+}
+
 // The added created_at is NULL in the waiting rows, so only their transaction ids order them.
 func TestNewColumnsKeepTheOrderOfWaitingRows(t *testing.T) {
 	o := newMarkOutbox(t, uuidColumn, "", "RELAY_AFTER_PUBLISH=delete", "RELAY_MODE=polling", "ROUTER_FORMAT=debezium")

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"walrelay/internal/store/table"
 	"walrelay/test/settings"
 )
 
@@ -44,6 +45,8 @@ var changes = []change{
 	{to: "OUTBOX_TABLE=invoices", outcome: refused, reason: "public.outbox", between: "CREATE TABLE invoices (LIKE outbox INCLUDING ALL)"},
 	{to: "OUTBOX_COLUMN_ID=event_id", outcome: refused, reason: "identifies rows by other columns"},
 	{to: "OUTBOX_COLUMN_EVENT_ID=-", outcome: refused, reason: "identifies rows by other columns"},
+	{to: "OUTBOX_COLUMN_PUBLISHED_AT=sent_at OUTBOX_PENDING=sent_at", outcome: refused, reason: "would be published again",
+		before: "ALTER TABLE outbox ADD sent_at timestamptz; COMMENT ON COLUMN outbox.published_at IS '" + table.MarkComment + "'"},
 	{to: "OUTBOX_COLUMN_AGGREGATE_TYPE=event_type OUTBOX_COLUMN_EVENT_TYPE=aggregate_type", outcome: handled},
 	{to: "OUTBOX_COLUMN_AGGREGATE_ID=event_type", outcome: handled},
 	{from: shards, to: "OUTBOX_COLUMN_AGGREGATE_ID=event_type", outcome: refused, reason: "is sharded by"},

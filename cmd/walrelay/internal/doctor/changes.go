@@ -15,7 +15,7 @@ const PausedCheck = "paused"
 
 // lastSettings fails if the relay would refuse to succeed the last leader.
 func (d *database) lastSettings(ctx context.Context) {
-	if !d.acceptsChange(d.outbox.CheckOwnMarks(ctx, d.conn, d.server)) {
+	if !d.acceptsChange(state.For(&d.outbox).CheckOwnMarks(ctx, d.conn, d.server)) {
 		return
 	}
 	_, leavesKeep, err := state.For(&d.outbox).CheckSettings(ctx, d.conn, d.server, d.cfg.Relay.Mode != relay.Polling)
