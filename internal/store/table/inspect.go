@@ -91,6 +91,9 @@ func (o *Outbox) Describe(ctx context.Context, conn *pgx.Conn) (Info, error) {
 	}
 	v.HasPublishedAt = v.HasColumn(o.Columns.PublishedAt)
 	v.problems, err = o.readModel(ctx, conn, &v)
+	if err == nil {
+		err = o.readPartitionedUUIDs(ctx, conn, &v)
+	}
 	if err == nil && v.can.use {
 		v.IDGeneration, err = o.ReadIDGeneration(ctx, conn, v, "")
 	}

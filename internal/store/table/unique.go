@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
@@ -15,16 +16,17 @@ import (
 // The relay marks or deletes every pending row that has the keys of a published one. If two rows shared them, the second
 // could be settled without being published. The checks in this file apply unless the catalog rules that out.
 
+// defaultCallSQL is a regular expression for the stored form of a default that calls a function, and only converts the result to the column's
+// type (funcformat 2 is an implicit cast). The function's OID follows it. pg_get_expr would wait for a lock on the table.
+const defaultCallSQL = `'^(?:[{](?:FUNCEXPR[^{]* :funcformat 2|COERCEVIAIO|RELABELTYPE|COERCETODOMAIN) [^{]*)*[{]FUNCEXPR :funcid '`
+
 // uniqueKeysSQL selects, for the table t, the reasons why the row id $3 is unique, alone or with the event id $4 or the
 // creation time $8. Its arrays have that second column or an empty name, and the index or 0 for a sequence.
-//
-// A sequence counts if it does not cycle, and if the default only converts its value to the column's type (funcformat 2 is
-// an implicit cast). The query searches the stored form of the default, because pg_get_expr would wait for a lock on the table.
+// A sequence counts if it does not cycle.
 const uniqueKeysSQL = `SELECT coalesce(array_agg(coalesce(nullif(other, $3), '')), '{}'), coalesce(array_agg(index), '{}') FROM (
   SELECT a.attname::text, 0::oid FROM pg_attribute a LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
   WHERE a.attrelid = t.oid AND a.attname IN ($3, $4)
-    AND (a.attidentity <> '' OR d.adbin::text ~ ('^([{](FUNCEXPR[^{]* :funcformat 2|COERCEVIAIO|RELABELTYPE|COERCETODOMAIN) [^{]*)*'
-                                                 || '[{]FUNCEXPR :funcid ' || 'pg_catalog.nextval'::regproc::oid || ' '))
+    AND (a.attidentity <> '' OR d.adbin::text ~ (` + defaultCallSQL + ` || 'pg_catalog.nextval'::regproc::oid || ' '))
     AND NOT EXISTS (SELECT FROM pg_sequence WHERE seqcycle AND seqrelid = ANY (ARRAY(
       SELECT refobjid FROM pg_depend WHERE classid = 'pg_attrdef'::regclass AND objid = d.oid
       UNION ALL SELECT objid FROM pg_depend WHERE refclassid = 'pg_class'::regclass AND refobjid = t.oid AND refobjsubid = a.attnum)))
@@ -39,6 +41,52 @@ const uniqueKeysSQL = `SELECT coalesce(array_agg(coalesce(nullif(other, $3), '')
 type uniqueKeys struct {
 	others  []string
 	indexes []uint32
+
+	// perPartition is true if a key is a uuid that is as unique as an index on a partitioned table can make it.
+	perPartition bool
+}
+
+// partitionedUUIDsSQL selects the columns among $2 that have a unique index together with only the partition keys of table $1,
+// that index, and whether the default generates a uuid. Only a volatile function in C counts: any other could return a constant.
+const partitionedUUIDsSQL = `/* walrelay:partitioned-uuids */
+WITH RECURSIVE tree (oid) AS (SELECT $1::oid UNION ALL SELECT inhrelid FROM tree JOIN pg_inherits ON inhparent = tree.oid),
+keys AS (SELECT k.attname FROM tree JOIN pg_partitioned_table p ON p.partrelid = tree.oid
+         JOIN pg_attribute k ON k.attrelid = tree.oid AND k.attnum = ANY (p.partattrs::int2[]))
+SELECT a.attname::text, i.indexrelid, EXISTS (
+  SELECT FROM pg_attrdef d JOIN pg_proc f ON f.oid = substring(d.adbin::text FROM ` + defaultCallSQL + ` || '([0-9]+) ')::oid
+  JOIN pg_language l ON l.oid = f.prolang AND l.lanname IN ('internal', 'c')
+  WHERE d.adrelid = a.attrelid AND d.adnum = a.attnum AND f.provolatile = 'v' AND f.prorettype = 'uuid'::regtype)
+FROM pg_attribute a JOIN pg_index i ON i.indrelid = a.attrelid AND i.indisunique AND i.indisvalid AND i.indpred IS NULL
+WHERE a.attrelid = $1::oid AND a.attname = ANY ($2::text[]) AND a.attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1])
+  AND (i.indkey::int2[])[0:i.indnkeyatts - 1] <@ ARRAY(
+    SELECT attnum FROM pg_attribute WHERE attrelid = a.attrelid AND (attnum = a.attnum OR attname IN (SELECT attname FROM keys)))
+ORDER BY 2`
+
+// readPartitionedUUIDs completes v.unique for a partitioned table, whose unique indexes must include the partition key.
+// A uuid that the default generates counts like a sequence. One that the application supplies could still repeat.
+func (o *Outbox) readPartitionedUUIDs(ctx context.Context, conn *pgx.Conn, v *Info) error {
+	if v.Kind != "p" || v.HasUniqueKeys() {
+		return nil
+	}
+	var column string
+	var index uint32
+	var generated bool
+	keys := v.Model.Keys
+	rows := postgres.Prepared(ctx, conn, partitionedUUIDsSQL, v.TableOID, []string{keys.ID.Name, keys.Witness.Name})
+	err := rows.ForEach([]any{&column, &index, &generated}, func() error {
+		v.unique.perPartition = v.unique.perPartition || v.Column(column).TypeOID == pgtype.UUIDOID
+		if column == keys.ID.Name {
+			column = ""
+		}
+		if generated {
+			v.unique.others, v.unique.indexes = append(v.unique.others, column), append(v.unique.indexes, index)
+		}
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("read the unique indexes of %s: %w", o.Table, err)
+	}
+	return nil
 }
 
 // uniqueBy returns the index that makes the keys of a row unique, or 0 if a sequence does.
@@ -50,7 +98,7 @@ func (v Info) uniqueBy() (index uint32, unique bool) {
 	return v.unique.indexes[at], true
 }
 
-// HasUniqueKeys reports whether an index or a sequence keeps two rows from having the same Model.Keys.
+// HasUniqueKeys reports whether an index, a sequence or a generated uuid keeps two rows from having the same Model.Keys.
 func (v Info) HasUniqueKeys() bool {
 	_, unique := v.uniqueBy()
 	return unique
@@ -67,9 +115,9 @@ func (v Info) StillUniqueSQL() string {
 	return ""
 }
 
-// AdviseUniqueKeys returns a warning unless the table HasUniqueKeys, and the statement that makes them unique if they already are.
+// AdviseUniqueKeys returns a warning if the keys of two rows may well be equal, and the statement that makes them unique if they already are.
 func (o *Outbox) AdviseUniqueKeys(v Info) (warning, statement string) {
-	if v.HasUniqueKeys() || v.Model.Keys.ID.Name == "" {
+	if v.HasUniqueKeys() || v.unique.perPartition || v.Model.Keys.ID.Name == "" {
 		return "", ""
 	}
 	warning = fmt.Sprintf("no unique index or sequence keeps the row id %q of %s from repeating. If two pending rows have the same id, a polling relay halts",

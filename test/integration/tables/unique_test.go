@@ -96,6 +96,44 @@ func TestWhichIDsCountAsUnique(t *testing.T) {
 	}
 }
 
+// A unique index of a partitioned table must include the partition key.
+func TestUUIDsOfAPartitionedTable(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "polling", versionedID)
+	const byTime, generated = "PARTITION OF outbox DEFAULT", "uuid DEFAULT gen_random_uuid()"
+	const byTimeAndVersion = byTime + " PARTITION BY LIST (version); CREATE TABLE leaf PARTITION OF part DEFAULT"
+	for _, c := range []struct {
+		id, key, partition string
+		warns, guarded     bool
+	}{
+		{generated, "id, created_at", byTime, false, false},
+		{"text DEFAULT gen_random_uuid()", "id, created_at", byTime, false, false},
+		{generated, "id, created_at, version", byTimeAndVersion, false, false},
+		{generated, "id, created_at, version", byTime, true, true},
+		{"text", "id, created_at", byTime, true, true},
+		{"uuid DEFAULT constant()", "id, created_at", byTime, false, true},
+		{"uuid", "id, created_at", byTime, false, true},
+	} {
+		o.exec(fmt.Sprintf(`DROP SCHEMA public CASCADE; CREATE SCHEMA public; CREATE FUNCTION constant() RETURNS uuid RETURN md5('a')::uuid;
+			CREATE TABLE outbox (id %s, version int, created_at timestamptz DEFAULT clock_timestamp(), aggregate_type text, aggregate_id text,
+			event_type text, payload jsonb, published_at timestamptz, PRIMARY KEY (%s)) PARTITION BY RANGE (created_at); CREATE TABLE part %s`,
+			c.id, c.key, c.partition))
+		if out := o.run("migrate", "up"); strings.Contains(out, notUnique) != c.warns {
+			t.Errorf("%+v: migrate up prints:\n%s", c, out)
+		}
+		o.exec(version("a", 1), version("a", 2))
+		if f := o.uniqueFinding(); (f.Status == "fail") != c.guarded || f.Status == "warn" {
+			t.Errorf("%+v: with a shared id, doctor reports %+v", c, f)
+		}
+	}
+	o.Grant(t)
+	o.halts(o.Binary(t))
+	o.exec("UPDATE outbox SET published_at = now() WHERE version = 1")
+	if f := o.uniqueFinding(); f.Check != "" {
+		t.Errorf("if only one of the rows is pending, doctor reports %+v", f)
+	}
+}
+
 func TestSharedRowIDHaltsThePollUntilItIsFixed(t *testing.T) {
 	inBothModes(t, func(t *testing.T, mode string) {
 		o := newOutbox(t, mode, versionedID, "POLLING_BATCH_ROWS=1")

@@ -11,8 +11,7 @@ import (
 // uniqueIDs warns if nothing makes the row ids unique, and fails if pending rows already share one.
 func (d *database) uniqueIDs(ctx context.Context) {
 	const check = "unique ids"
-	warning, statement := d.outbox.AdviseUniqueKeys(d.server)
-	if warning == "" {
+	if d.server.HasUniqueKeys() {
 		return
 	}
 	if d.outbox.AfterPublish != checkpoint.Keep { // with keep, published rows look pending
@@ -24,6 +23,10 @@ func (d *database) uniqueIDs(ctx context.Context) {
 		if err != nil {
 			d.skip(check, err.Error())
 		}
+	}
+	warning, statement := d.outbox.AdviseUniqueKeys(d.server)
+	if warning == "" {
+		return
 	}
 	fix := []Step{do("set OUTBOX_COLUMN_ID to a column that is unique")}
 	if statement != "" {
