@@ -96,6 +96,8 @@ func (o *Outbox) dryRun(ctx context.Context, conn *pgx.Conn, v Info, conditions 
 		switch {
 		case postgres.IsTimeout(err):
 			return false, nil
+		case conflictsWithIdentity(err):
+			return false, o.explainIdentityConflict(ctx, conn, v, fmt.Errorf("dry run: %w", err))
 		case err != nil:
 			return false, o.ExplainSettleError(fmt.Errorf("dry run: %w", err))
 		case result.CommandTag.RowsAffected() > 0:
@@ -112,11 +114,14 @@ func (o *Outbox) ExplainSettleError(err error) error {
 	if !ok {
 		return err
 	}
-	remedy := ""
+	cause, remedy := "", ""
 	switch class := pg.Code[:2]; {
 	case pg.Code == "55000":
 		remedy = "a publication sends the table's updates or deletes: give the table a primary key, or run" +
 			postgres.ShowSQL("ALTER TABLE %s REPLICA IDENTITY FULL", o.Table.SQL())
+	case conflictsWithIdentity(err):
+		cause = " (" + strings.TrimSuffix(pg.Detail, ".") + ")"
+		remedy = "a publication sends the table's updates or deletes: make it send every column of the replica identity, and filter by no other column"
 	case pg.Code == "23503":
 		remedy = "other tables refer to its rows: drop the foreign key, or set RELAY_AFTER_PUBLISH=mark"
 	case pg.Code == "42501" && (pg.Routine == "check_enable_rls" || pg.Routine == "ExecWithCheckOptions"):
@@ -138,7 +143,7 @@ func (o *Outbox) ExplainSettleError(err error) error {
 		err = fmt.Errorf("%w; %s", err, pg.Where)
 	}
 	return &postgres.FatalError{
-		Reason: fmt.Sprintf("rows of table %s cannot be %s after delivery to Kafka, so nothing is published", o.Table, what),
+		Reason: fmt.Sprintf("rows of table %s cannot be %s after delivery to Kafka, so nothing is published%s", o.Table, what, cause),
 		Remedy: remedy, Err: err,
 	}
 }

@@ -2,6 +2,7 @@ package operations
 
 import (
 	"encoding/json"
+	"fmt"
 	"regexp"
 	"slices"
 	"strconv"
@@ -22,6 +23,7 @@ type cure struct {
 	env         []string // NAME=value, set after the role is created
 	sql         string   // {role}, {pub} and {db} are replaced
 	check, text string   // of the finding
+	fix         string   // a part of its fix
 	prose       string   // matches a statement inside an instruction
 	from, until int      // major versions; 0 is unbounded
 }
@@ -68,6 +70,11 @@ var cures = []cure{
 	{name: "a trigger", partitioned: true, sql: frozen, check: "triggers", text: "events are final"},
 	{name: "no replica identity", partitioned: true, check: "triggers", text: "replica identity",
 		sql: noIndexes + "CREATE INDEX ON outbox (id); CREATE PUBLICATION other FOR TABLE outbox"},
+	{name: "a generated column in the replica identity", from: 18, check: "triggers", text: "Replica identity", fix: `generated column "shop"`,
+		sql: generated + "ALTER TABLE outbox REPLICA IDENTITY FULL; CREATE PUBLICATION other FOR ALL TABLES"},
+	{name: "a generated column in the replica identity", partitioned: true, from: 18, check: "triggers", text: "Replica identity", fix: `generated column "shop"`,
+		sql: generated + `CREATE PUBLICATION other FOR ALL TABLES;
+			DO $$ BEGIN EXECUTE (SELECT format('ALTER TABLE %s REPLICA IDENTITY FULL', tableoid::regclass) FROM outbox); END $$`},
 	{name: "unlogged", sql: "DROP PUBLICATION {pub}; ALTER TABLE outbox SET UNLOGGED", check: "table", text: "is unlogged"},
 	{name: "unlogged", partitioned: true, check: "publication", text: "is unlogged",
 		sql: "CREATE UNLOGGED TABLE outbox_2001 PARTITION OF outbox FOR VALUES FROM ('2001-01-01') TO ('2001-01-02')"},
@@ -177,6 +184,7 @@ func (c cure) test(t *testing.T) {
 	if len(found) != 1 {
 		t.Fatalf("want one finding of %q with %q: %+v", c.check, c.text, f.Doctor(t))
 	}
+	fixture.Contains(t, fmt.Sprint(found[0].Fix), c.fix)
 	for _, step := range found[0].Fix {
 		if step.How == "sql" {
 			f.DB.Exec(t, step.Text)

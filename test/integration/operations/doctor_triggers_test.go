@@ -35,3 +35,14 @@ func TestDeferredTriggerCreatedAfterTheFunctions(t *testing.T) {
 		}
 	})
 }
+
+// PostgreSQL reports both causes with SQLSTATE 42P10.
+func TestMarkFailsBecauseOfAPublicationOrATrigger(t *testing.T) {
+	t.Parallel()
+	f := cure{from: 15, sql: "CREATE PUBLICATION other FOR TABLE outbox WHERE (aggregate_type = 'Order')"}.prepare(t)
+	expectFinding(t, f, "fail", "triggers", "every column of the replica identity")
+	f.DB.Exec(t, `DROP PUBLICATION other; CREATE TABLE log (n int); GRANT ALL ON log TO PUBLIC;
+		CREATE FUNCTION log() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO public.log VALUES (1) ON CONFLICT (n) DO NOTHING; RETURN NEW; END $$;
+		CREATE TRIGGER log BEFORE UPDATE ON outbox FOR EACH ROW EXECUTE FUNCTION log()`)
+	expectFinding(t, f, "fail", "triggers", "change the trigger")
+}
