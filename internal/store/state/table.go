@@ -38,14 +38,36 @@ func (t Table) HadLeader(ctx context.Context, conn *pgx.Conn, v table.Info) bool
 	return err == nil && s.Phase != Unknown
 }
 
-// HadRelay is HadLeader for all shards of the table. Only a relay or walrelay reshard splits a table.
-func HadRelay(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) bool {
+// History is whether a relay has published any shard of a table.
+type History uint8
+
+const (
+	HistoryUnknown History = iota // walrelay_state is missing or unreadable, and a relay can run without it
+	NeverPublished
+	Published
+)
+
+// ReadHistory returns the History of the table. Only a relay or walrelay reshard splits a table.
+func ReadHistory(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) History {
 	s, why, err := For(o).ReadState(ctx, conn, v)
-	if err != nil || why != "" || s.Phase != Unknown {
-		return s.Phase != Unknown
+	if s.Phase != Unknown {
+		return Published
 	}
-	l, err := For(o).ReadSharding(ctx, conn, v)
-	return err == nil && l.Count > 1
+	if err != nil || why != "" {
+		return HistoryUnknown
+	}
+	switch l, err := For(o).ReadSharding(ctx, conn, v); {
+	case err != nil:
+		return HistoryUnknown
+	case l.Count > 1:
+		return Published
+	}
+	return NeverPublished
+}
+
+// HadRelay is HadLeader for all shards of the table.
+func HadRelay(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) bool {
+	return ReadHistory(ctx, conn, o, v) == Published
 }
 
 // ResetSQL returns the statement with which an operator makes the next start a first start.

@@ -10,9 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 )
 
@@ -49,45 +47,6 @@ func nullOrder(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Inf
 		Then:     "make every writer omit that column from its INSERT, so that the default applies",
 		Settings: []string{},
 	}, nil
-}
-
-// Deletes returns a warning if the table's statistics show that most rows are deleted without
-// being marked. They do not show who deleted a row, so it returns "" if the relay may have done so.
-func Deletes(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) (string, error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	if moves, err := markMovesRows(ctx, conn, o, v); moves || err != nil {
-		return "", err
-	}
-	var inserted, updated, deleted int64
-	var premarked bool // release d74ce694 added published_at with a time for the existing rows
-	err := conn.QueryRow(ctx, `/* walrelay:write-statistics */
-SELECT coalesce(sum(n_tup_ins), 0)::bigint, coalesce(sum(n_tup_upd), 0)::bigint, coalesce(sum(n_tup_del), 0)::bigint,
-       coalesce(bool_or(EXISTS (SELECT FROM pg_attribute WHERE attrelid = relid AND attname = $2 AND atthasmissing)), false)
-FROM pg_stat_user_tables WHERE relid = $1 OR relid IN (SELECT relid FROM pg_partition_tree($1::oid::regclass))`, v.TableOID, o.Columns.PublishedAt).
-		Scan(&inserted, &updated, &deleted, &premarked)
-	if err != nil {
-		return "", fmt.Errorf("read the statistics of %s: %w", o.Table, err)
-	}
-	if deleted <= 2*updated || 2*deleted < inserted {
-		return "", nil
-	}
-	if o.AfterPublish == checkpoint.Delete && state.For(o).HadLeader(ctx, conn, v) {
-		return "", nil
-	}
-	if o.AfterPublish == checkpoint.Mark && (premarked || leftKeep(ctx, conn, o, v)) {
-		// The rows that keep has published may have been deleted without an update, so only the relay's own observation counts.
-		if record, _, err := state.For(o).ReadSlot(ctx, conn); err == nil && record.Slot != "" && record.DeletedAt == 0 {
-			return "", nil
-		}
-	}
-	return fmt.Sprintf("PostgreSQL counts %d inserts and %d deletes in %s. If the application deletes its rows before they are published, "+
-		"as is common with Debezium, polling never sees them and the events are lost: use RELAY_MODE=wal", inserted, deleted, o.Table), nil
-}
-
-func leftKeep(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) bool {
-	stored, err := state.For(o).ReadSettings(ctx, conn, v)
-	return err == nil && !stored.Since.IsZero()
 }
 
 // NotifyTrigger is an application's own insert trigger that sends NOTIFY.

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/format/identity"
 	"walrelay/internal/format/textscan"
 	"walrelay/internal/store/table"
 )
@@ -29,6 +30,8 @@ const maxHeaderNames = 4
 // mistakes counts the rows of a sample that show each mistake.
 type mistakes struct {
 	rows, zeroTimes, emptyKeys, encodedTwice, nullHeaders int
+
+	format identity.Format
 
 	headerNames []string // quoted
 	numbers     []uint32 // payloads that could identify a large object
@@ -95,10 +98,13 @@ func (m *mistakes) warnings(ctx context.Context, conn *pgx.Conn, o *table.Outbox
 			Fix:  "make the application pass the object to its database library instead of JSON text, and convert the pending rows"})
 	}
 	if m.nullHeaders > 0 {
-		all = append(all, Warning{Check: "headers",
-			Text: fmt.Sprintf("the records of %s have headers without a value (%s), and some consumers, such as FastStream, skip such events",
-				share(m.nullHeaders), strings.Join(m.headerNames, ", ")),
-			Fix: "make the application omit a header instead of setting it to null"})
+		source, fix := "", "make the application omit a header instead of setting it to null"
+		if m.format == identity.Debezium { // the only format that does not omit a NULL column, and that has no headers column
+			source, fix = " from ROUTER_HEADERS", "remove such a header from ROUTER_HEADERS, or make the application fill its column"
+		}
+		all = append(all, Warning{Check: "headers", Fix: fix,
+			Text: fmt.Sprintf("the records of %s have headers without a value (%s)%s, and some consumers, such as FastStream, skip such events",
+				share(m.nullHeaders), strings.Join(m.headerNames, ", "), source)})
 	}
 	if len(m.numbers) == 0 {
 		return all, nil

@@ -10,6 +10,7 @@ import (
 
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/format/identity"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
 	"walrelay/router"
@@ -27,7 +28,8 @@ const (
 type Sample struct {
 	Outbox *table.Outbox
 	Server table.Info
-	Router *router.Router // from setup.Routed, with Outbox
+	Router *router.Router  // from setup.Routed, with Outbox
+	Format identity.Format // of Router
 
 	// TopicColumns are read even from large rows, like the mapped columns that can form a topic.
 	TopicColumns []string
@@ -49,7 +51,7 @@ func (s Sample) Check(ctx context.Context, conn *pgx.Conn, visit func(*Row)) ([]
 		return nil, nil // the check of the table reports it
 	}
 	rows.In(s.Server.Definition.Zone)
-	var found mistakes
+	found := mistakes{format: s.Format}
 	r := sampleReader{Sample: s, rows: rows, seen: make(map[string]bool), visit: func(row *Row) {
 		found.add(row)
 		if visit != nil {

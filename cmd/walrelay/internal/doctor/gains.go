@@ -10,7 +10,7 @@ import (
 )
 
 // tableChecklist reports what the relay cannot do yet, because of the table or the way it is used.
-func (d *database) tableChecklist(ctx context.Context) {
+func (d *database) tableChecklist(ctx context.Context, deleter advice.Deleter) {
 	if d.outbox.MessagePrefix != "" { // messages require keep, and are never polled
 		return
 	}
@@ -22,8 +22,7 @@ func (d *database) tableChecklist(ctx context.Context) {
 		d.todo("keep", "with RELAY_AFTER_PUBLISH=keep there is no automatic recovery from a lost slot, no disk guard, no retention and no replay",
 			do("%srun walrelay migrate mark as the table's owner, and roll out the settings that it prints", when))
 	}
-	// pollingAdvice reports an error of Deletes, unless the relay never polls.
-	if deletes, _ := advice.Deletes(ctx, d.conn, &d.outbox, d.server); deletes != "" {
+	if deleter == advice.Application {
 		d.todo("deleted rows", "most rows are deleted without being marked as published: if that precedes publishing, a lost slot loses their events",
 			do("stop deleting rows in the application, and let the relay delete them with OUTBOX_RETENTION"))
 	}

@@ -16,14 +16,16 @@ func (d *database) pollingAdvice(ctx context.Context) {
 	if warning, fix := d.outbox.AdviseIdentity(d.server); warning != "" {
 		d.warn("row ids", warning, fixSteps(fix)...)
 	}
-	d.tableChecklist(ctx)
-	if d.cfg.Relay.Mode == relay.WAL {
-		return
-	}
-	if warning, err := advice.Deletes(ctx, d.conn, &d.outbox, d.server); err != nil {
+	deletes, err := advice.Deletes(ctx, d.conn, &d.outbox, d.server, d.cfg.Relay.Retention != 0)
+	d.tableChecklist(ctx, deletes.By)
+	switch {
+	case deletes.By == advice.ApplicationOrRelay:
+		d.skip("deletes", deletes.Text)
+	case d.cfg.Relay.Mode == relay.WAL:
+	case err != nil:
 		d.warn("deletes", err.Error())
-	} else if warning != "" {
-		d.warn("deletes", warning)
+	case deletes.By == advice.Application:
+		d.warn("deletes", deletes.Text)
 	}
 	if d.cfg.Relay.Mode == relay.Polling && d.cfg.Polling.Notify != polling.Off {
 		d.notifyTrigger(ctx)

@@ -12,6 +12,7 @@ import (
 	"walrelay/cmd/walrelay/internal/advice"
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/format/identity"
 	"walrelay/outbox"
 	"walrelay/router"
 )
@@ -40,7 +41,7 @@ func (d *database) route(ctx context.Context) routes {
 	found := routes{binary: payload >= 0 && d.server.Columns[payload].TypeOID == pgtype.ByteaOID}
 	var refusals []string
 	var rec router.Record
-	sample := advice.Sample{Outbox: &d.outbox, Server: d.server, Router: d.router, TopicColumns: r.Columns()}
+	sample := advice.Sample{Outbox: &d.outbox, Server: d.server, Router: d.router, Format: identity.Format(cfg.Format), TopicColumns: r.Columns()}
 	warnings, err := sample.Check(ctx, d.conn, func(row *advice.Row) {
 		if row.Record != nil {
 			d.rows = append(d.rows, d.describeRow(row))

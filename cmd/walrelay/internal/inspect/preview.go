@@ -14,6 +14,8 @@ import (
 	"walrelay/internal/app/config"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/setup"
+	"walrelay/internal/format/identity"
+	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/migrations"
 	"walrelay/relay"
@@ -84,7 +86,7 @@ func (r *Report) preview(ctx context.Context, conn *pgx.Conn, vars []string) {
 	r.addProblem(r.render(ctx, conn, o, v, route))
 	r.Index, err = o.MissingPollIndex(ctx, conn, v)
 	r.addProblem(err)
-	r.checkRows(ctx, conn, advice.Sample{Outbox: o, Server: v, Router: route})
+	r.checkRows(ctx, conn, advice.Sample{Outbox: o, Server: v, Router: route, Format: identity.Format(cfg.Router.Format)})
 	r.advise(ctx, conn, o, v, cfg)
 	if r.Index != "" && v.Kind == "p" {
 		r.Warnings = append(r.Warnings, "The table is partitioned, so building the polling index blocks writers.")
@@ -122,8 +124,10 @@ func (r *Report) advise(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v 
 	if cfg.Relay.Mode == relay.WAL {
 		return
 	}
-	if warning, err := advice.Deletes(ctx, conn, o, v); !r.addProblem(err) && warning != "" {
-		r.Warnings = append(r.Warnings, warning+".")
+	deletes, err := advice.Deletes(ctx, conn, o, v, cfg.Relay.Retention != 0)
+	r.addProblem(err)
+	if deletes.By == advice.Application || deletes.By == advice.ApplicationOrRelay && !state.HadRelay(ctx, conn, o, v) {
+		r.Warnings = append(r.Warnings, deletes.Text+".")
 	}
 	trigger, err := advice.FindNotifyTrigger(ctx, conn, v.TableOID)
 	switch {

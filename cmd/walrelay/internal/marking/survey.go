@@ -53,13 +53,15 @@ func NewPlan(ctx context.Context, conn *pgx.Conn, o Options) (Plan, error) {
 			return Plan{}, err
 		}
 	}
-	deletes, err := advice.Deletes(ctx, conn, s.outbox, s.info)
-	if deletes != "" {
+	deletes, err := advice.Deletes(ctx, conn, s.outbox, s.info, false)
+	// A relay with keep observes no deletes, and its successor must not poll if in doubt.
+	deletesRows := deletes.By == advice.Application || deletes.By == advice.ApplicationOrRelay && s.outbox.AfterPublish == checkpoint.Keep
+	if deletesRows {
 		s.note("Most rows of %s are deleted without being marked. If the application deletes them before they are published, "+
 			"the relay cannot recover their events: stop deleting them, and then set RELAY_MODE=auto.", s.outbox.Table)
 	}
 	return Plan{
-		Steps: s.facts.steps(), Warning: s.facts.warning(), Notes: s.notes, PublishedAt: s.marks.Columns.PublishedAt, DeletesRows: deletes != "",
+		Steps: s.facts.steps(), Warning: s.facts.warning(), Notes: s.notes, PublishedAt: s.marks.Columns.PublishedAt, DeletesRows: deletesRows,
 	}, err
 }
 

@@ -1,0 +1,142 @@
+package advice
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"walrelay/checkpoint"
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/shard"
+	"walrelay/internal/store/state"
+	"walrelay/internal/store/table"
+)
+
+// Deleter is who deletes the rows of a table in which most rows are deleted without being marked.
+type Deleter uint8
+
+const (
+	NoDeleter Deleter = iota // few rows are deleted like that, or the relay is set to delete them
+	Application
+	ApplicationOrRelay
+)
+
+// Deletion is the result of Deletes.
+type Deletion struct {
+	By   Deleter
+	Text string // empty with NoDeleter
+}
+
+// writeCounts are a table's statistics since PostgreSQL last reset them. Except for live, they include what was rolled back.
+type writeCounts struct{ inserted, updated, deleted, live int64 }
+
+func (c writeCounts) mostlyDeleted() bool {
+	return c.deleted > 2*c.updated && 2*c.deleted >= c.inserted
+}
+
+// deleteFacts are what the settings and walrelay_state add to the statistics, which do not show who deleted a row.
+type deleteFacts struct {
+	writeCounts
+	after     checkpoint.AfterPublish
+	retention bool
+
+	history  state.History
+	last     state.Settings
+	streamed bool // a relay has streamed the table, and so could observe deletes
+	observed bool // a relay has seen the application delete a row
+}
+
+func (f deleteFacts) deleter() Deleter {
+	switch {
+	case !f.mostlyDeleted(), f.after == checkpoint.Delete && f.history == state.Published:
+		return NoDeleter
+	case f.observed:
+		return Application
+	case f.relayMayHaveDeleted():
+		return ApplicationOrRelay
+	}
+	// A dry run rolls its DELETE back, and an expired or discarded row can be older than the statistics. Neither removes a counted insert.
+	f.deleted = min(f.deleted, f.inserted-f.live)
+	if !f.mostlyDeleted() {
+		return ApplicationOrRelay
+	}
+	return Application
+}
+
+func (f deleteFacts) relayMayHaveDeleted() bool {
+	if f.retention || f.history != state.Published {
+		return f.retention || f.history == state.HistoryUnknown && f.after == checkpoint.Delete
+	}
+	switch cmp.Or(checkpoint.AfterPublish(f.last.AfterPublish), f.after) {
+	case checkpoint.Keep:
+		return !f.last.Changed.IsZero()
+	case checkpoint.Mark:
+		// Earlier settings are not stored. But a relay that only polls observes nothing, and if it has marked no row at all,
+		// it is probably losing every event.
+		return f.streamed || f.updated > 0
+	}
+	return true
+}
+
+// Deletes examines whether the application deletes its rows without waiting for their marks. retention is whether OUTBOX_RETENTION is set.
+func Deletes(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info, retention bool) (Deletion, error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	if moves, err := markMovesRows(ctx, conn, o, v); moves || err != nil {
+		return Deletion{}, err
+	}
+	f := deleteFacts{after: o.AfterPublish, retention: retention}
+	err := conn.QueryRow(ctx, `/* walrelay:write-statistics */
+SELECT coalesce(sum(n_tup_ins), 0)::bigint, coalesce(sum(n_tup_upd), 0)::bigint, coalesce(sum(n_tup_del), 0)::bigint, coalesce(sum(n_live_tup), 0)::bigint
+FROM pg_stat_user_tables WHERE relid = $1 OR relid IN (SELECT relid FROM pg_partition_tree($1::oid::regclass))`, v.TableOID).
+		Scan(&f.inserted, &f.updated, &f.deleted, &f.live)
+	if err != nil {
+		return Deletion{}, fmt.Errorf("read the statistics of %s: %w", o.Table, err)
+	}
+	if !f.mostlyDeleted() {
+		return Deletion{}, nil
+	}
+	if err := f.readState(ctx, conn, o, v); err != nil {
+		return Deletion{}, err
+	}
+	counts := fmt.Sprintf("PostgreSQL counts %d inserts and %d deletes in %s", f.inserted, f.deleted, o.Table)
+	switch f.deleter() {
+	case Application:
+		return Deletion{Application, counts + ". If the application deletes its rows before they are published, " +
+			"as is common with Debezium, polling never sees them and the events are lost: use RELAY_MODE=wal"}, nil
+	case ApplicationOrRelay:
+		own := "walrelay's own, including those that it has only tested"
+		if retention {
+			own = "those of OUTBOX_RETENTION"
+		}
+		return Deletion{ApplicationOrRelay, counts + ", but not who made them. The deletes can be " + own +
+			", or the application's, which requires RELAY_MODE=wal if it deletes rows before they are published"}, nil
+	}
+	return Deletion{}, nil
+}
+
+// readState combines the records of all shards.
+func (f *deleteFacts) readState(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) error {
+	f.history = state.ReadHistory(ctx, conn, o, v)
+	if f.history != state.Published {
+		return nil
+	}
+	sharding, err := state.For(o).ReadSharding(ctx, conn, v)
+	if err != nil {
+		return err
+	}
+	for _, id := range shard.All(sharding.Count) {
+		stored := state.For(o).Shard(id)
+		record, _, err := stored.ReadSlot(ctx, conn)
+		if err != nil {
+			return err
+		}
+		f.streamed, f.observed = f.streamed || record.Slot != "", f.observed || record.DeletedAt != 0
+		if last, err := stored.ReadSettings(ctx, conn, v); err == nil { // the relay ignores invalid settings too
+			f.last = cmp.Or(f.last, last)
+		}
+	}
+	return nil
+}
