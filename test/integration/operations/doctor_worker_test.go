@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"walrelay/sink"
 	"walrelay/test/integration/fixture"
 )
 
@@ -58,4 +59,37 @@ func TestDoctorComparesTheRecordsOfAWorker(t *testing.T) {
 	applyFix(t, f, headers)
 	f.Setenv("ROUTER_HEADERS", f.Config(t).Router.Headers+",token=secret")
 	expectFinding(t, f, "ok", "records", "6 recent records")
+}
+
+// The worker sends an event_id too, so only walrelay_state shows whose records those are.
+func TestDoctorComparesRecordsBeforeAndAfterTheCutover(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"))
+	topic, client := f.Kafka.Topic(t, 2), f.Kafka.Client(t, kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	f.Setenv("ROUTER_TOPIC", topic)
+	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, published_at) VALUES ('Order', '1', 'Created', '1', now())")
+	id := []byte(f.DB.Text(t, "SELECT event_id FROM outbox"))
+	produce := func(key string, headers ...kgo.RecordHeader) {
+		r := &kgo.Record{Topic: topic, Key: []byte(key), Value: []byte("1"), Headers: headers}
+		own, _ := sink.Murmur2.Partition(r.Key, 2)
+		r.Partition = 1 - own
+		if err := client.ProduceSync(t.Context(), r).FirstErr(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	produce("1", kgo.RecordHeader{Key: "event_id", Value: id}, kgo.RecordHeader{Key: "id", Value: id},
+		kgo.RecordHeader{Key: "__TypeId__", Value: []byte("Created")})
+	expectFinding(t, f, "warn", "records", "__TypeId__")
+	silent(t, fixture.Doctor(t, append(f.Environ(), "ROUTER_FORMAT=debezium")), "records")
+
+	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '2', 'Created', '2')")
+	relay := f.Relay(t)
+	f.Settled(t)
+	relay.Stop(t)
+	silent(t, f.Doctor(t), "records")
+	produce("1", kgo.RecordHeader{Key: "source", Value: []byte("payments")})
+	expectFinding(t, f, "skip", "records", `"source"`)
+	findings := f.Doctor(t)
+	silent(t, findings, "records")
+	warning(t, findings, "on another partition")
 }

@@ -9,6 +9,7 @@ import (
 
 	"walrelay/internal/app/config"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/state"
 	"walrelay/relay"
 )
 
@@ -119,7 +120,10 @@ type checker struct {
 	failed bool
 	alone  bool // see Options
 	shared *shared
-	rows   []sampledRow // for compareRecords
+
+	// These are for compareRecords.
+	rows    []sampledRow
+	history state.History
 }
 
 func (e *checker) ok(check, format string, args ...any) {

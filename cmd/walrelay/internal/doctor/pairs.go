@@ -49,14 +49,15 @@ func (e *checker) contentOf(topic string, value []byte) content {
 	return content{topic, valuehash.Of(value)}
 }
 
-// foreignRecord is a record without the relay's event id.
-type foreignRecord struct {
+// sampledRecord describes a recent record.
+type sampledRecord struct {
 	content
+	hasID   bool // it has an event id where the relay would put one
 	key     digest
-	headers []foreignHeader
+	headers []sampledHeader
 }
 
-type foreignHeader struct {
+type sampledHeader struct {
 	name  string
 	value digest
 	text  string // only of a header that describes the format: any other may hold a secret
@@ -65,19 +66,19 @@ type foreignHeader struct {
 // formatHeader matches the names of the headers by which consumers choose a deserializer.
 var formatHeader = regexp.MustCompile(`(?i)^(__(key|content)?_?typeid__|content[-_]?type)$`)
 
-func (e *checker) foreignRecord(r *kgo.Record) (_ foreignRecord, is bool) {
-	if identity.Format(e.cfg.Router.Format).Read(r).ID != nil {
-		return foreignRecord{}, false
-	}
-	f := foreignRecord{content: e.contentOf(r.Topic, r.Value), key: digestOf(r.Key)}
+func (e *checker) describeRecord(r *kgo.Record) sampledRecord {
+	f := sampledRecord{content: e.contentOf(r.Topic, r.Value), key: digestOf(r.Key), hasID: identity.Format(e.cfg.Router.Format).Read(r).ID != nil}
 	for _, h := range r.Headers {
-		header := foreignHeader{name: h.Key, value: digestOf(h.Value)}
+		if f.hasID && (h.Key == identity.PositionHeader || h.Key == identity.ReplayedHeader) { // they describe a delivery, which a sampled row lacks
+			continue
+		}
+		header := sampledHeader{name: h.Key, value: digestOf(h.Value)}
 		if formatHeader.MatchString(h.Key) {
 			header.text = string(h.Value)
 		}
 		f.headers = append(f.headers, header)
 	}
-	return f, true
+	return f
 }
 
 // sampledRow describes the record that the relay would send for a row, and what else the row has.
@@ -149,12 +150,12 @@ func (r *sampledRow) has(name string, value digest) bool {
 
 // pair is a record and the row that it was made from.
 type pair struct {
-	record *foreignRecord
+	record *sampledRecord
 	row    *sampledRow
 }
 
 // pairByValue finds the row of each record. If a value is not unique, the record's key must identify the row too.
-func pairByValue(records []foreignRecord, rows []sampledRow) (pairs []pair) {
+func pairByValue(records []sampledRecord, rows []sampledRow) (pairs []pair) {
 	rowsOf, keyOf, severalKeys := make(map[content][]*sampledRow), make(map[content]digest), make(map[content]bool)
 	for i := range rows {
 		rowsOf[rows[i].content] = append(rowsOf[rows[i].content], &rows[i])

@@ -13,6 +13,7 @@ import (
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/setup"
 	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 	"walrelay/relay"
 	"walrelay/router"
@@ -128,6 +129,7 @@ func (d *database) runChecks(ctx context.Context) routes {
 	d.otherServers(ctx)
 	d.functions(ctx)
 	d.messages(ctx)
+	d.history = state.ReadHistory(ctx, d.conn, &d.outbox, d.server)
 	return d.route(ctx)
 }
 

@@ -15,7 +15,7 @@ const sampledOffsets = 50
 // recordSample summarizes the latest records of the topics that rows are routed to.
 type recordSample struct {
 	keys    map[string]*keySample // by topic
-	foreign []foreignRecord
+	records []sampledRecord
 	denied  []string // topics without the Read ACL
 	err     error
 }
@@ -38,9 +38,7 @@ func (c *cluster) sampleRecords(ctx context.Context, topics []topic) *recordSamp
 	}
 	s.err = c.readLatest(ctx, readable, func(r *kgo.Record) {
 		s.keys[r.Topic].add(r)
-		if foreign, is := c.foreignRecord(r); is {
-			s.foreign = append(s.foreign, foreign)
-		}
+		s.records = append(s.records, c.describeRecord(r))
 	})
 	return s
 }

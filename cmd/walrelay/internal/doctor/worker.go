@@ -10,6 +10,7 @@ import (
 
 	"walrelay/internal/base/plain"
 	"walrelay/internal/format/identity"
+	"walrelay/internal/store/state"
 )
 
 const recordsCheck = "records"
@@ -24,9 +25,10 @@ func (e *checker) compareRecords(s *recordSample) {
 		e.skip(recordsCheck, "not compared with those of an earlier publisher: cannot read existing records: "+s.err.Error())
 		return
 	}
-	pairs := pairByValue(s.foreign, e.rows)
+	foreign := e.foreignRecords(s)
+	pairs := pairByValue(foreign, e.rows)
 	unpaired := make(map[string]bool)
-	for _, r := range s.foreign {
+	for _, r := range foreign {
 		unpaired[r.topic] = true
 	}
 	for _, p := range pairs {
@@ -35,9 +37,9 @@ func (e *checker) compareRecords(s *recordSample) {
 	switch text := "nothing was compared on " + shortList(slices.Sorted(maps.Keys(unpaired))); {
 	case len(unpaired) == 0:
 	case len(e.rows) == 0:
-		e.skip(recordsCheck, text+": there are records without the relay's event id, but no complete row was read")
+		e.skip(recordsCheck, text+": there are records of another producer, but no complete row was read")
 	default:
-		e.skip(recordsCheck, text+": the recent records without the relay's event id match no recent row. "+
+		e.skip(recordsCheck, text+": the recent records of another producer match no recent row. "+
 			"If your worker wrote them, their values differ from those that the relay would send")
 	}
 	if len(pairs) == 0 {
@@ -49,6 +51,24 @@ func (e *checker) compareRecords(s *recordSample) {
 	}
 }
 
+// foreignRecords returns the records that the relay has not written. A worker can send an event id too, so that identifies
+// the relay only once it may have published. In Debezium's format, records with an id are the connector's.
+func (e *checker) foreignRecords(s *recordSample) []sampledRecord {
+	if e.history == state.NeverPublished && e.cfg.Router.Format != string(identity.Debezium) {
+		return s.records
+	}
+	return slices.DeleteFunc(slices.Clone(s.records), func(r sampledRecord) bool { return r.hasID })
+}
+
+// reportDifference warns only before the cutover. Afterwards, records with the values of rows may well be another service's.
+func (e *checker) reportDifference(text string, fix ...Step) {
+	if e.history == state.Published {
+		e.skip(recordsCheck, "for information only, because a relay has already published this table: "+text)
+		return
+	}
+	e.warn(recordsCheck, text, fix...)
+}
+
 func topicsOf(pairs []pair) string {
 	var all []string
 	for _, p := range pairs {
@@ -58,13 +78,13 @@ func topicsOf(pairs []pair) string {
 	return shortList(slices.Compact(all))
 }
 
-// compareKeys warns and returns false if the relay would send other keys.
+// compareKeys reports a difference and returns false if the relay would send other keys.
 func (e *checker) compareKeys(pairs []pair) bool {
 	differing := slices.DeleteFunc(slices.Clone(pairs), func(p pair) bool { return p.record.key == p.row.key })
 	if len(differing) == 0 {
 		return true
 	}
-	e.warn(recordsCheck, fmt.Sprintf("the relay would send another key than %d of %d recent records of another producer have, on %s: "+
+	e.reportDifference(fmt.Sprintf("the relay would send another key than %d of %d recent records of another producer have, on %s: "+
 		"consumers that use the key can fail, and events can move to other partitions", len(differing), len(pairs), topicsOf(differing)), e.keyFix(pairs)...)
 	return false
 }
@@ -88,11 +108,11 @@ func (e *checker) keyFix(pairs []pair) []Step {
 
 // headerUse is a header of a pair's record.
 type headerUse struct {
-	foreignHeader
+	sampledHeader
 	row *sampledRow
 }
 
-// compareHeaders warns and returns false if the relay would omit headers.
+// compareHeaders reports a difference and returns false if the relay would omit headers.
 func (e *checker) compareHeaders(pairs []pair) bool {
 	uses, lacking := make(map[string][]headerUse), make(map[string]bool)
 	var differing []pair
@@ -127,7 +147,7 @@ func (e *checker) compareHeaders(pairs []pair) bool {
 		fix = append(fix, do("no column was found for %s: if consumers need such a header, add name=text or name={column} to ROUTER_HEADERS, "+
 			"or make the application write it to a headers column", shortList(unexplained)))
 	}
-	e.warn(recordsCheck, fmt.Sprintf("the relay would omit headers that recent records of another producer have, on %s: %s",
+	e.reportDifference(fmt.Sprintf("the relay would omit headers that recent records of another producer have, on %s: %s",
 		topicsOf(differing), shortList(names)), fix...)
 	return false
 }
