@@ -125,7 +125,7 @@ func FuzzHeaders(f *testing.F) {
 
 func entriesByEncodingJSON(text []byte) (entries []Header, ok bool) {
 	if !json.Valid(text) {
-		return nil, false
+		return nil, len(text) == 0
 	}
 	if bare := string(bytes.Join(bytes.Fields(text), nil)); bare == "null" || bare == "[]" {
 		return nil, true

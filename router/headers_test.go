@@ -13,6 +13,7 @@ import (
 func TestHeaders(t *testing.T) {
 	for _, c := range []struct{ name, text, want string }{
 		{"empty", `{}`, ``},
+		{"empty text", ``, ``},
 		{"empty with space", " {\n} ", ``},
 		{"empty array", ` [ ] `, ``},
 		{"null", ` null `, ``},
@@ -58,7 +59,7 @@ func TestHeaders(t *testing.T) {
 func TestInvalidHeadersColumn(t *testing.T) {
 	secret := "hunter2"
 	for _, text := range []string{
-		``, ` `, `[`, `[]x`, `["` + secret + `"]`, `"` + secret + `"`, `1`, `true`, `nul`, `nullx`, `null null`, "\x00", "\xff",
+		` `, `[`, `[]x`, `["` + secret + `"]`, `"` + secret + `"`, `1`, `true`, `nul`, `nullx`, `null null`, "\x00", "\xff",
 		`{`, `{"a"`, `{"a":`, `{"a":}`, `{"a": 1`, `{"a": 1,`, `{"a": 1,}`, `{,}`, `{"a" 1}`, `{a: 1}`, `{1: 1}`,
 		`{"a": 1}x`, `{"a": 1} {}`, `{"a": 1 2}`, `{"a": "` + secret, `{"a": "` + secret + `\`, `{"a": "\x"}`, `{"a": "\u12`, `{"a": "\u12g4"}`,
 		"{\"a\": \"\n\"}", `{"a": 01}`, `{"a": 1.}`, `{"a": +1}`, `{"a": nan}`, `{"a": [}`, `{"a": [1,]}`, `{"a": {"b"}}`, `{"a": ["` + secret,

@@ -183,10 +183,10 @@ func (o *headersParser) end() error {
 // duplicates. Strings are unescaped, with U+FFFD for a lone surrogate; null becomes a null value;
 // other values keep their JSON text.
 //
-// SQL NULL, JSON null and [] mean no headers. Any other non-object, invalid JSON, or more than
-// maxHeaders fields yield an *Unroutable.
+// SQL NULL, an empty string, JSON null and [] mean no headers. Any other non-object, invalid JSON,
+// or more than maxHeaders fields yield an *Unroutable.
 func (rec *Record) readHeaders(text []byte) error {
-	if text == nil {
+	if len(text) == 0 {
 		return nil
 	}
 	o := headersParser{textscan.Reader{Text: text}}
