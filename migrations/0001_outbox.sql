@@ -1,42 +1,46 @@
 -- makes: table {{.Table}}
 --
--- The outbox. A service inserts into it in the transaction that changes its own tables; walrelay
--- publishes what is committed.
+-- The outbox. The application inserts an event in the same transaction as the change that it describes.
+-- walrelay, a separate process, publishes the committed rows to Kafka.
 
 create table {{.TableSQL}} (
-  -- Rows are settled by id and, where order by commit cannot be had, published in its order.
-  {{.Col.ID}} bigint generated always as identity primary key,
-  -- What consumers recognise an event by, also after it was published twice.
+  -- Identifies the row. If walrelay polls the table instead of reading the WAL, it publishes in this order.
+  {{.Col.ID}} bigint generated always as identity,
+  -- Consumers use this id to detect duplicates, because an event can be delivered more than once.
   {{.Col.EventID}} uuid not null default gen_random_uuid() unique,
-  {{.Col.AggregateType}} text not null,
-  -- The record key where partition_key is NULL: events of one aggregate keep their order.
-  {{.Col.AggregateID}} text not null,
-  {{.Col.EventType}} text not null,
-  -- NULL is a tombstone. jsonb is normalised by PostgreSQL: choose json, text or bytea at
-  -- "walrelay migrate up --payload" where the writer's bytes matter.
-  {{.Col.Payload}} {{.Payload}},
-  -- Each entry becomes a Kafka header.
-  {{.Col.Headers}} jsonb check (jsonb_typeof({{.Col.Headers}}) = 'object'),
-  -- The topic, when the writer wants to choose it.
-  {{.Col.Topic}} text,
-  {{.Col.PartitionKey}} text,
-  {{.Col.CreatedAt}} timestamptz not null default now(),
-  -- Set by walrelay (RELAY_AFTER_PUBLISH=mark). A writer that sets it says "do not publish".
-  {{.Col.PublishedAt}} timestamptz
+[aggregate_type]   -- The kind of entity that the event is about, such as Order.
+[aggregate_type]   {{.Col.AggregateType}} text not null,
+[aggregate_id]   -- The id of that entity. It is the default Kafka record key.
+[aggregate_id]   {{.Col.AggregateID}} text not null,
+[event_type]   -- What happened, such as OrderCreated.
+[event_type]   {{.Col.EventType}} text not null,
+[payload]   -- The Kafka record value. NULL produces a tombstone, a record without a value.
+[payload]   {{.Col.Payload}} {{.Payload}},
+[headers]   -- Each field becomes a Kafka header. Some libraries write null or [] for no headers.
+[headers]   {{.Col.Headers}} jsonb check (jsonb_typeof({{.Col.Headers}}) = 'object' or {{.Col.Headers}} in ('null', '[]')),
+[topic]   -- If set, it overrides the Kafka topic.
+[topic]   {{.Col.Topic}} text,
+[partition_key]   -- If set, it overrides the Kafka record key.
+[partition_key]   {{.Col.PartitionKey}} text,
+[created_at]   {{.Col.CreatedAt}} timestamptz not null default now(),
+[published_at]   -- By default, walrelay sets this once Kafka has acknowledged the event. Leave it NULL in an INSERT,
+[published_at]   -- or the event is never published.
+[published_at]   {{.Col.PublishedAt}} timestamptz,
+  primary key ({{.Col.ID}})
 ) with (
-  -- A queue turns over its rows: vacuum by their number and not by a share of the table, which grows
-  -- with the published rows that are kept.
+  -- Publishing normally updates or deletes each row. Vacuum after a fixed number of dead rows, so that
+  -- it does not run less often as published rows accumulate.
   autovacuum_vacuum_scale_factor = 0,
   autovacuum_vacuum_threshold = 10000,
   autovacuum_vacuum_insert_scale_factor = 0.05,
   autovacuum_analyze_scale_factor = 0.02,
-  -- Giving pages back to the file system takes an exclusive lock, and the queue needs them again.
+  -- Truncating empty pages takes an ACCESS EXCLUSIVE lock, and new events soon reuse them.
   vacuum_truncate = false,
   toast.autovacuum_vacuum_scale_factor = 0,
   toast.autovacuum_vacuum_threshold = 10000,
   toast.vacuum_truncate = false
 );
-
--- What is not published yet, in order; empty most of the time.
-create index {{.UnpublishedIndex}} on {{.TableSQL}} ({{.Col.ID}})
-  where {{.Col.PublishedAt}} is null;
+[published_at]
+[published_at] -- Finds the unpublished rows, of which there are normally few.
+[published_at] create index {{.UnpublishedIndex}} on {{.TableSQL}} ({{.Col.ID}})
+[published_at]   where {{.Col.PublishedAt}} is null;

@@ -1,49 +1,55 @@
 -- makes: table {{.Table}}, partitioned by day
 --
--- The outbox, a partition for each day (UTC) in which a transaction began. OUTBOX_RETENTION makes the days
--- to come and drops those that are past; without it, somebody else must.
+-- The outbox. The application inserts an event in the same transaction as the change that it describes.
+-- walrelay, a separate process, publishes the committed rows to Kafka.
 --
--- A partitioned table cannot hold event_id unique across its partitions: it is unique within a day, and
--- "on conflict (event_id)" does not work. Consumers recognise events by it as before.
+-- The table has one partition for each day (UTC). If its setting OUTBOX_RETENTION is set, walrelay creates
+-- future partitions and drops expired ones. Otherwise you must do that yourself.
+--
+-- The event id is unique only within a partition, so an INSERT cannot name it in ON CONFLICT.
 
--- An identity column takes PostgreSQL 17 here. As with one, whoever may insert needs no right on the sequence.
+-- Identity columns are not fully supported in partitioned tables before PostgreSQL 17. The grant lets any
+-- role that can insert use the sequence, as an identity column would.
 create sequence {{.SequenceSQL}};
 grant usage on sequence {{.SequenceSQL}} to public;
 
 create table {{.TableSQL}} (
-  -- Rows are settled by id and, where order by commit cannot be had, published in its order.
+  -- Identifies the row. If walrelay polls the table instead of reading the WAL, it publishes in this order.
   {{.Col.ID}} bigint not null default nextval({{.SequenceLiteral}}),
-  -- What consumers recognise an event by, also after it was published twice.
+  -- Consumers use this id to detect duplicates, because an event can be delivered more than once.
   {{.Col.EventID}} uuid not null default gen_random_uuid(),
-  {{.Col.AggregateType}} text not null,
-  -- The record key where partition_key is NULL: events of one aggregate keep their order.
-  {{.Col.AggregateID}} text not null,
-  {{.Col.EventType}} text not null,
-  -- NULL is a tombstone. jsonb is normalised by PostgreSQL: choose json, text or bytea at
-  -- "walrelay migrate up --payload" where the writer's bytes matter.
-  {{.Col.Payload}} {{.Payload}},
-  -- Each entry becomes a Kafka header.
-  {{.Col.Headers}} jsonb check (jsonb_typeof({{.Col.Headers}}) = 'object'),
-  -- The topic, when the writer wants to choose it.
-  {{.Col.Topic}} text,
-  {{.Col.PartitionKey}} text,
-  -- The day: leave it to its default.
+[aggregate_type]   -- The kind of entity that the event is about, such as Order.
+[aggregate_type]   {{.Col.AggregateType}} text not null,
+[aggregate_id]   -- The id of that entity. It is the default Kafka record key.
+[aggregate_id]   {{.Col.AggregateID}} text not null,
+[event_type]   -- What happened, such as OrderCreated.
+[event_type]   {{.Col.EventType}} text not null,
+[payload]   -- The Kafka record value. NULL produces a tombstone, a record without a value.
+[payload]   {{.Col.Payload}} {{.Payload}},
+[headers]   -- Each field becomes a Kafka header. Some libraries write null or [] for no headers.
+[headers]   {{.Col.Headers}} jsonb check (jsonb_typeof({{.Col.Headers}}) = 'object' or {{.Col.Headers}} in ('null', '[]')),
+[topic]   -- If set, it overrides the Kafka topic.
+[topic]   {{.Col.Topic}} text,
+[partition_key]   -- If set, it overrides the Kafka record key.
+[partition_key]   {{.Col.PartitionKey}} text,
+  -- Determines the partition. The application should not set it.
   {{.Col.CreatedAt}} timestamptz not null default now(),
-  -- Set by walrelay (RELAY_AFTER_PUBLISH=mark). A writer that sets it says "do not publish".
-  {{.Col.PublishedAt}} timestamptz,
-  -- The key must hold the column of the partitions.
+[published_at]   -- By default, walrelay sets this once Kafka has acknowledged the event. Leave it NULL in an INSERT,
+[published_at]   -- or the event is never published.
+[published_at]   {{.Col.PublishedAt}} timestamptz,
+  -- The primary key of a partitioned table must include the partitioning column.
   primary key ({{.Col.ID}}, {{.Col.CreatedAt}})
 ) partition by range ({{.Col.CreatedAt}});
 
 alter sequence {{.SequenceSQL}} owned by {{.TableSQL}}.{{.Col.ID}};
+[published_at]
+[published_at] -- Finds the unpublished rows, of which there are normally few.
+[published_at] create index {{.UnpublishedIndex}} on {{.TableSQL}} ({{.Col.ID}})
+[published_at]   where {{.Col.PublishedAt}} is null;
 
--- What is not published yet, in order; empty most of the time. Each partition has its own.
-create index {{.UnpublishedIndex}} on {{.TableSQL}} ({{.Col.ID}})
-  where {{.Col.PublishedAt}} is null;
-
--- Yesterday, for transactions that are open, and from today on. What vacuum is told to do belongs to each
--- partition: by the number of rows and not by a share of the table, and without giving pages back, which
--- takes an exclusive lock.
+-- Create the partitions from yesterday, for transactions that began before midnight, to {{.DaysAhead}} days ahead.
+-- Each is vacuumed after a fixed number of dead rows. Vacuum does not truncate its empty pages, because that
+-- takes an ACCESS EXCLUSIVE lock.
 do $walrelay$
 declare
   day date := (now() at time zone 'UTC')::date - 1;
@@ -56,5 +62,5 @@ begin
 end
 $walrelay$;
 
--- What no day is made for. An insert never fails for want of a partition.
+-- The default partition keeps an INSERT from failing if its day has no partition.
 create table {{.DefaultSQL}} partition of {{.TableSQL}} (unique ({{.Col.EventID}})) default with ({{.Storage}});

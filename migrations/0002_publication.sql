@@ -1,10 +1,11 @@
 -- makes: publication {{.Publication}} of {{.Table}}
 --
--- The publication must be there before the replication slot: the slot reads the catalog as it was when
--- a row was written, and a publication that is younger than the row does not exist for it.
+-- walrelay reads new outbox rows from the WAL through this publication, with a logical replication slot that
+-- it creates later. The publication must exist before the slot, because decoding uses the catalog as it was
+-- when each row was written.
 --
--- Inserts only: marking, deleting and truncating stay invisible to the stream and need no replica
--- identity. Through the root, so that the table may be partitioned.
+-- Only inserts are published, so the table needs no replica identity. If the table is partitioned, rows are
+-- published under the name of the parent.
 
 create publication {{.PublicationSQL}} for table {{.TableSQL}}
   with (publish = 'insert', publish_via_partition_root = true);

@@ -1,15 +1,14 @@
 -- makes: trigger walrelay_notify on {{.Table}}
 --
--- For RELAY_MODE=polling: each statement that inserts wakes the relay when its transaction commits, in
--- place of POLLING_INTERVAL. It is not made until it is asked for, since it has a price: commits that
--- notify wait for each other while they enter the server's one queue of notifications. The payload is
--- empty, so that a transaction notifies once however much it inserts.
+-- This optional trigger wakes walrelay at commit if it polls the table (RELAY_MODE=polling). The cost is that
+-- PostgreSQL serializes the commits of transactions that call NOTIFY. The payload is empty, so a transaction
+-- sends one notification however many rows it inserts.
 --
--- An insert into a partition by name does not fire it: insert into the table.
+-- An INSERT directly into a partition does not fire the trigger.
 
 create function {{.NotifyFunction}}() returns trigger language plpgsql as $$
 begin
-  perform pg_catalog.pg_notify('walrelay_' || tg_relid, '');
+  perform pg_catalog.pg_notify(pg_catalog.concat('walrelay_', tg_relid), '');
   return null;
 end
 $$;

@@ -1,26 +1,25 @@
 -- makes: table {{.State}}
 --
--- How far the relays of this schema's outbox tables have got in changing from one way of reading to the
--- other, a row for each table. Without it a relay cannot change between the WAL and polling: the next
--- one would not know what the last one had published.
+-- walrelay stores its progress here, for each outbox table of this schema. It needs that to switch between
+-- reading the WAL and polling the table without losing events. The application does not use this table.
 
 create table {{.StateSQL}} (
-  -- The outbox table, by name and by OID: a table that was dropped and made again starts anew.
+  -- The name of the outbox table. Its OID is stored too, to detect a table that was dropped and recreated.
   outbox text not null,
   shard int not null default 0,
   table_oid oid not null,
-  -- The database cluster (pg_control_system): a row that came with a dump is another's.
+  -- The system identifier of the cluster, to detect a row that was restored from a dump of another cluster.
   system_id bigint not null,
-  -- polling: rows are found by asking the table.
-  -- copying: what is visible in a snapshot is being published from the table, the rest comes from the slot.
-  -- streaming: rows come from the slot, but for transactions that the snapshot sees.
-  -- Empty: no relay has led the table yet.
+  -- How walrelay reads the outbox. The phase is empty until walrelay first runs.
+  --   polling:   it queries the table.
+  --   copying:   it reads the rows that are visible in the snapshot from the table, and later ones from the WAL.
+  --   streaming: it reads the WAL, and skips the transactions that are visible in the snapshot.
   phase text not null default '' check (phase in ('', 'polling', 'copying', 'streaming')),
   snapshot text,
-  -- No transaction that the snapshot sees has its commit record behind this position.
+  -- Every transaction that is visible in the snapshot committed before this LSN.
   until_lsn pg_lsn,
-  -- What operators have asked for (walrelay pause): while paused_at is set nothing is published, and nothing to
-  -- these topics, each of which has the time since when. pause_asked is set with every change, until a relay has heard.
+  -- The command "walrelay pause" sets these columns. paused_at stops all publishing, and paused_topics maps each
+  -- paused topic to the time of its pause. pause_asked is true until walrelay has read the latest change.
   paused_at timestamptz,
   paused_topics jsonb not null default '{}',
   pause_asked boolean not null default false,

@@ -1,17 +1,17 @@
 -- makes: room in {{.Letters}} for rows of any shape
 --
--- The dead-letter table was made with the columns that the outbox had then. An outbox whose columns are renamed, added
--- or given other types later is still set aside whole, and a key may be of any length.
+-- These changes let the dead-letter table store an event even if the columns of the outbox are later added,
+-- renamed or given other types. They also remove the limit on the length of a key.
 
--- What the columns of this table cannot take of a row, each value as PostgreSQL prints it: "event" has those that
--- walrelay publishes, by the names of its settings, "columns" the others, by their own.
+-- The values that do not fit the other columns, as text. The field "event" has the values that walrelay
+-- publishes, and "columns" has the rest by column name.
 alter table {{.LettersSQL}} add letter_rest json;
 
 do $walrelay$
 declare
   wide record;
 begin
-  -- The outbox may come to have longer texts and higher ids.
+  -- Widen varchar columns and a small integer id, in case they are later widened in the outbox.
   for wide in
     select attname, case when atttypid = 'varchar'::regtype then 'text' else 'bigint' end as type from pg_attribute
     where attrelid = {{.LettersLiteral}}::regclass and attnum > 0 and not attisdropped and attname not like 'letter\_%'
@@ -19,7 +19,7 @@ begin
   loop
     execute format('alter table %s alter %I type %s', {{.LettersLiteral}}, wide.attname, wide.type);
   end loop;
-  -- An entry of this index has room for 2,704 bytes of a key.
+  -- A B-tree index entry is limited to 2,704 bytes, so the hash index below replaces the index on letter_key.
   for wide in
     select indexrelid::regclass as name from pg_index
     where indrelid = {{.LettersLiteral}}::regclass and indpred is not null
@@ -27,7 +27,7 @@ begin
   loop
     execute format('drop index %s', wide.name);
   end loop;
-  -- Without an event id beside it the row id alone tells the rows apart.
+  -- If the outbox has no separate event id, the row id alone must be unique.
   if {{.OneID}} then
     create unique index on {{.LettersSQL}} ({{.Col.ID}});
   end if;

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -72,10 +71,6 @@ func (o Options) payloadType() uint32 {
 	return cmp.Or(map[string]uint32{"json": pgtype.JSONOID, "text": pgtype.TextOID, "bytea": pgtype.ByteaOID}[o.Payload], pgtype.JSONBOID)
 }
 
-// omittedSQL matches, with its comment, the definition of a column that is set to "-" and the
-// partial index on such a column. The files cannot be made conditional: their checksums are stored.
-var omittedSQL = regexp.MustCompile(`(?m)(^ *--.*\n)*^(  "-" .*|create index .*\n  where "-" is null;)\n`)
-
 // loadOutbox renders a variant of the first migration with the columns that the mappings need.
 func loadOutbox(name string, o Options) (Migration, error) {
 	t := o.newTable()
@@ -84,10 +79,17 @@ func loadOutbox(name string, o Options) (Migration, error) {
 	if err != nil {
 		return Migration{}, err
 	}
-	m, err := load(name, strings.NewReplacer(pairs...))
-	m.SQL = strings.Replace(omittedSQL.ReplaceAllString(m.SQL, ""), ",\n)", "\n)", 1)
-	headers := quote(o.Columns.Headers)
-	m.SQL = strings.Replace(m.SQL, fmt.Sprintf(strictHeadersCheck, headers), fmt.Sprintf(relaxedHeadersCheck, headers), 1)
+	c := o.Columns
+	var present []string
+	for condition, column := range map[string]string{
+		"aggregate_type": c.AggregateType, "aggregate_id": c.AggregateID, "event_type": c.EventType, "payload": c.Payload, "headers": c.Headers,
+		"topic": c.Topic, "partition_key": c.PartitionKey, "created_at": c.CreatedAt, "published_at": c.PublishedAt,
+	} {
+		if column != decoder.None {
+			present = append(present, condition)
+		}
+	}
+	m, err := load(name, strings.NewReplacer(pairs...), present...)
 	for _, column := range t.documents {
 		m.SQL += fmt.Sprintf("\nalter table %s add %s jsonb;\n", o.Table.SQL(), quote(column))
 	}

@@ -21,7 +21,8 @@ const (
 	// The marker is a comment in each overload's body that records its prefix. The first release with
 	// messages also recorded the slot there.
 	markerStart   = "-- walrelay: prefix="
-	markerPattern = markerStart + "([A-Za-z0-9_.-]+)(?: slot=([a-z0-9_]+) slot_prefix=([a-z0-9_]*))?"
+	prefixPattern = markerStart + "([A-Za-z0-9_.-]+)"
+	markerPattern = prefixPattern + "(?: slot=([a-z0-9_]+) slot_prefix=([a-z0-9_]*))?"
 )
 
 // The installer shares these expressions over a function p and a table t. They need a pinned search_path.
@@ -129,7 +130,7 @@ func loadEmit(o Options, pairs []string) (Migration, error) {
 
 func emitPlaceholders(o Options) []string {
 	return append(objectPlaceholders("Append", o.Table, emitSuffix), "{{.Prefix}}", literal(o.MessagePrefix),
-		"{{.Marker}}", markerStart+o.MessagePrefix, "{{.MarkerPattern}}", literal(markerPattern),
+		"{{.Marker}}", markerStart+o.MessagePrefix, "{{.PrefixPattern}}", literal(prefixPattern),
 		"{{.StateLiteral}}", literal(stateTableOf(o.Table)), "{{.TableName}}", literal(o.Table.Name),
 		"{{.IsEmitter}}", isEmitterSQL, "{{.HasTable}}", hasTableSQL, "{{.ColumnsHash}}", columnsHashSQL)
 }

@@ -27,10 +27,10 @@ const (
 	emitName   = "emit"
 )
 
-// The current definitions. The append.sql and inbox.sql next to the numbered migrations are the
-// first released versions; tests upgrade from them and roll back to them.
+// The current definitions. Earlier ones are in testdata; tests upgrade from them and roll back to them.
 //
 // appendFile generates outbox_append from its [rows] lines and outbox_emit from its [messages] lines.
+// No file may contain a question mark, which Knex replaces with a parameter even in a string.
 const (
 	appendFile     = "functions/append.sql"
 	inboxFile      = "functions/inbox.sql"
@@ -46,8 +46,8 @@ var includes = [][2]string{
 	{"{{.UnsafeTriggers}}", "functions/unsafe_triggers.sql"},
 }
 
-// The NOTIFY trigger runs as the owner of outbox_append. Its released migration joins text and an OID
-// with an operator that another role could overload, so All and notifyRepairSQL substitute the expression.
+// The NOTIFY trigger runs as the owner of outbox_append. Earlier releases joined text and an OID
+// with an operator that another role could overload, so notifyRepairSQL substitutes the expression.
 const (
 	releasedChannel = "'walrelay_' || tg_relid"
 	safeChannel     = "pg_catalog.concat('walrelay_', tg_relid)"

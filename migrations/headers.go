@@ -13,13 +13,9 @@ import (
 	"walrelay/internal/conn/searchpath"
 )
 
-// The check constraint on the column of headers, as format strings. The released files reject null and [], which ORMs
-// and PHP write for no headers. The files cannot be edited, so loadOutbox substitutes the check in new tables, and Up
-// replaces it in existing ones.
-const (
-	strictHeadersCheck  = "check (jsonb_typeof(%s) = 'object')"
-	relaxedHeadersCheck = "check (jsonb_typeof(%[1]s) = 'object' or %[1]s in ('null', '[]'))"
-)
+// relaxedHeadersCheck is the constraint of a new table, as a format string. Releases up to 271a17e5 created a strict one,
+// which rejects the null and [] that ORMs and PHP write for no headers.
+const relaxedHeadersCheck = "check (jsonb_typeof(%[1]s) = 'object' or %[1]s in ('null', '[]'))"
 
 // relaxLockTimeout is short because the service's inserts queue behind the ALTER TABLE, and the change is optional.
 const relaxLockTimeout = "500ms"
@@ -40,6 +36,21 @@ func relaxHeadersSQL(ctx context.Context, conn *pgx.Conn, o Options) (string, er
 	}
 	check := fmt.Sprintf(relaxedHeadersCheck, quote(o.Columns.Headers))
 	return fmt.Sprintf("alter table %s drop constraint %s, add constraint %[2]s %s not valid;", o.Table.SQL(), quote(name), check), nil
+}
+
+// relaxHeadersBlock returns the result of relaxHeadersSQL as it is printed. It restores lock_timeout, because a
+// migration tool may continue the transaction.
+func relaxHeadersBlock(sql string) string {
+	return searchpath.PinnedBlock(fmt.Sprintf(`-- Accept null and [] as headers, which some libraries write for no headers. This takes an ACCESS EXCLUSIVE
+-- lock until the transaction ends, but does not scan the table. Inserts queue behind a waiting ALTER TABLE, so
+-- the wait for the lock is short. If it times out, run the migration again.
+declare
+  previous_timeout constant text := current_setting('lock_timeout');
+begin
+  set local lock_timeout = '%s';
+  %s
+  perform set_config('lock_timeout', previous_timeout, true);
+end;`, relaxLockTimeout, sql))
 }
 
 // describeHeadersCheck returns a note if the step is that of the table, and the table has the strict check.

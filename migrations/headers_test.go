@@ -34,14 +34,8 @@ func expectRelaxedCheck(t *testing.T, conn *pgx.Conn, o Options) {
 // applyReleasedTable creates the table as releases up to 271a17e5 did.
 func applyReleasedTable(t *testing.T, conn *pgx.Conn, o Options) {
 	t.Helper()
-	pairs, err := placeholders(o)
-	if err != nil {
-		t.Fatal(err)
-	}
-	m, err := load(map[bool]string{false: plainFile, true: partitionedFile}[o.Partitioned], strings.NewReplacer(pairs...))
-	if err == nil {
-		err = createHistory(t.Context(), conn, o)
-	}
+	m := loadReleased(t, map[bool]string{false: plainFile, true: partitionedFile}[o.Partitioned], o)
+	err := createHistory(t.Context(), conn, o)
 	if err == nil {
 		err = apply(t.Context(), conn, o, m)
 	}

@@ -214,17 +214,12 @@ func TestKeywordsInLiteralsDoNotHideAutocommit(t *testing.T) {
 // installFirstVersion applies the functions as their first release did.
 func installFirstVersion(t *testing.T, conn *pgx.Conn, o Options) {
 	t.Helper()
-	common, _ := placeholders(o)
 	producer, _ := appendPlaceholders(o)
 	consumer, _ := inboxPlaceholders(inboxTable)
-	fill := strings.NewReplacer(slices.Concat(common, producer, consumer,
-		[]string{"{{.InboxLettersLiteral}}", `'public.inbox_dead_letter'`, "{{.InboxLettersIndex}}", `'inbox_dead_letter_key'`})...)
+	pairs := slices.Concat(producer, consumer,
+		[]string{"{{.InboxLettersLiteral}}", `'public.inbox_dead_letter'`, "{{.InboxLettersIndex}}", `'inbox_dead_letter_key'`})
 	for _, name := range []string{"append.sql", "inbox.sql"} {
-		m, err := load(name, fill)
-		if err == nil {
-			err = apply(t.Context(), conn, o, m)
-		}
-		if err != nil {
+		if err := apply(t.Context(), conn, o, loadReleased(t, name, o, pairs...)); err != nil {
 			t.Fatal(err)
 		}
 	}

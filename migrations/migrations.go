@@ -47,6 +47,18 @@ const (
 	partitionedFile = "0001_outbox_partitioned.sql"
 )
 
+// releasedChecksums are those of the originals in testdata/released. Every release compares them with walrelay_migrations,
+// so they stay the same if a file is reworded. A change of its effect needs a new migration.
+var releasedChecksums = map[string]string{
+	"0001_outbox.sql":              "202d696a1f68678faf04ef646e464b543e1bf96d9c87374da5926ae95670590c",
+	"0001_outbox_partitioned.sql":  "1d574acd2cd50218794845043f53361727a08893e7b6161d8101bb8b754e8776",
+	"0002_publication.sql":         "d70c6478c5e680581b09527689924d1dd2f1c7513160f0afec18daa20ae6da1a",
+	"0003_notify.sql":              "e8d7cef9a3fb837130ffa619df1ad166cc14040ce0ef02be523c60b2e4ca3acc",
+	"0004_state.sql":               "08efc766891ff9ec73c56622f2e611e53ea7bab4ea7aa2fdea21673de7a7c5fd",
+	"0005_dead_letter.sql":         "ad9359bed3bc83d356dddabb980757a25f7e64487f2141bab6cd9086d2ab51d8",
+	"0006_dead_letter_any_row.sql": "9c53f4e53656e450c8b9a39a6810521f2bb3608b8a59d3f26658e7c82476c0fc",
+}
+
 // Options select the migrations and the names in them. Table, Columns and Publication have no
 // defaults: take them from the relay's options, as examples/go/embedded does.
 type Options struct {
@@ -96,7 +108,7 @@ type Migration struct {
 	Makes    string // what it creates, such as "table public.outbox"; a key in walrelay_migrations
 	SQL      string
 	Optional bool   // applied only if the options select it
-	Checksum string // SHA-256 of the file before its placeholders are replaced; for outbox_emit, of SQL
+	Checksum string // SHA-256 of the file with its placeholders, as first released if it is numbered; for outbox_emit, of SQL
 }
 
 // placeholders returns placeholder and value pairs for strings.NewReplacer. Columns and names
@@ -222,9 +234,7 @@ func All(o Options) ([]Migration, error) {
 		if name == plainFile && o.HOT {
 			m.SQL += fill.Replace(hotLayout)
 		}
-		if m.Version == notifyVersion {
-			m.SQL = strings.Replace(m.SQL, releasedChannel, safeChannel, 1)
-		}
+		m.Checksum = cmp.Or(releasedChecksums[name], m.Checksum)
 		all = append(all, m)
 	}
 	functions, err := functions(o, pairs)
@@ -254,7 +264,12 @@ func load(name string, fill *strings.Replacer, conditions ...string) (Migration,
 		}
 		source = bytes.Replace(source, []byte(include[0]+"\n"), included, 1)
 	}
-	text := fill.Replace(string(source))
+	return render(name, string(source), fill)
+}
+
+// render replaces the placeholders in the text of a file.
+func render(name, source string, fill *strings.Replacer) (_ Migration, err error) {
+	text := fill.Replace(source)
 	version := functionsVersion
 	if number, _, numbered := strings.Cut(name, "_"); numbered {
 		version, err = strconv.Atoi(number)
@@ -267,7 +282,7 @@ func load(name string, fill *strings.Replacer, conditions ...string) (Migration,
 	if !found {
 		return Migration{}, errors.New(`its first line is not "-- makes: …"`)
 	}
-	sum := sha256.Sum256(source)
+	sum := sha256.Sum256([]byte(source))
 	return Migration{
 		Version: version, Name: strings.TrimSuffix(path.Base(name), ".sql"), Makes: makes, SQL: text,
 		Optional: version == notifyVersion || version == functionsVersion,

@@ -34,7 +34,8 @@ func installRelease(t *testing.T, conn *pgx.Conn, o Options) {
 	install("inbox", "rows", nil)
 	if o.MessagePrefix != "" {
 		marker := "-- walrelay: prefix=" + o.MessagePrefix + " slot=" + o.Slot + " slot_prefix="
-		install("append", "messages", append([]string{"{{.Marker}}", marker, "{{.Slot}}", literal(o.Slot), "{{.SlotPrefix}}", "''"}, emitPlaceholders(o)...))
+		install("append", "messages", append([]string{"{{.Marker}}", marker, "{{.MarkerPattern}}", literal(markerPattern),
+			"{{.Slot}}", literal(o.Slot), "{{.SlotPrefix}}", "''"}, emitPlaceholders(o)...))
 	}
 }
 

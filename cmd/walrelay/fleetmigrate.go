@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/spf13/cobra"
@@ -15,6 +14,7 @@ import (
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/app/config"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/conn/searchpath"
 )
 
 // tenantLockTimeout keeps a locked table from blocking the migration of the later ones. DDL statements
@@ -94,10 +94,6 @@ func limitLockWaits(ctx context.Context, conn *pgx.Conn) error {
 // isolateGrants wraps the role script of one table so that its failure is a warning, which neither stops
 // psql nor aborts a surrounding transaction. A missing privilege concerns all tables and remains an error.
 func isolateGrants(script, name string) string {
-	quote := "$table$"
-	for strings.Contains(script+name, strings.TrimSuffix(quote, "$")) { // a name can contain a dollar sign
-		quote = strings.TrimSuffix(quote, "$") + "_$"
-	}
 	return fmt.Sprintf(`do %[1]s
 begin
 %[2]s
@@ -107,5 +103,5 @@ exception
     using hint = 'Run walrelay migrate up, then walrelay migrate role again.';
 end
 %[1]s;
-`, quote, script, postgres.Literal(name))
+`, searchpath.DollarQuote("table", script+name), script, postgres.Literal(name))
 }

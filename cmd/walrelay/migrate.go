@@ -118,8 +118,8 @@ func migratePrintCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "print",
 		Short: "Print the SQL of pending migrations",
-		Long: `Prints the SQL of the pending migrations, for your own migration tool. With --all, or if DATABASE_URL
-is not set, it prints all migrations without connecting.`,
+		Long: `Prints the changes that the database needs, as one statement for your own migration tool. With --all,
+or if DATABASE_URL is not set, it prints all migrations without connecting.`,
 		Example: `  walrelay migrate print > outbox.sql
   walrelay migrate print | psql "$DATABASE_URL" -1 -v ON_ERROR_STOP=1`,
 		Args: noArgs,

@@ -1,14 +1,14 @@
 [rows] -- makes: functions {{.Append}} and {{.AppendMany}}
 [messages] -- makes: function {{.Append}}
 --
-[rows] -- Write events from any language, in the caller's transaction. A producer needs no privilege on the
-[rows] -- table, only EXECUTE on the overloads of these two functions.
-[messages] -- Write events as logical messages, in the caller's transaction. No row is inserted, so the table's
-[messages] -- triggers, CHECK constraints and unique indexes do not apply. A producer needs only EXECUTE on the
-[messages] -- overloads of this function.
+[rows] -- The application calls these functions to insert events into the outbox table, in its own transaction.
+[rows] -- They run as the table's owner, so a caller needs only EXECUTE on their overloads.
+[messages] -- The application calls this function to write an event to the WAL as a logical message, in its own
+[messages] -- transaction. No row is inserted, so the table's triggers, CHECK constraints and unique indexes do not
+[messages] -- apply. The function runs as the table's owner, so a caller needs only EXECUTE on its overloads.
 --
--- The functions are generated from the table's columns and the OUTBOX_* settings. Run this again if
--- either changes; grants are preserved.
+-- The following block generates the functions from the table's columns and walrelay's OUTBOX_* settings.
+-- Print and run it again if either changes. Grants are preserved.
 
 do $walrelay$
 declare
@@ -28,8 +28,8 @@ declare
   refusal constant pg_catalog.text := pg_catalog.format('cannot install %s on %s', {{.AppendText}}, target);
 
   main_function constant pg_catalog.name := {{.AppendText}};
-  -- Matches the types that format_type prints without a schema, unless their name is an SQL keyword.
-  unqualified_type constant pg_catalog.text := '^(?!(bit|boolean|character|real|double|smallint|integer|bigint|numeric|interval|time|timestamp)\M)(?=[^.]*$)';
+  -- Matches the types whose name does not depend on the search_path: SQL keywords, and names with a schema.
+  unambiguous_type constant pg_catalog.text := '^(bit|boolean|character|real|double|smallint|integer|bigint|numeric|interval|time|timestamp)\M|[.]';
 
   definer pg_catalog.text; -- the attributes of a SECURITY DEFINER function
   owner pg_catalog.regrole;
@@ -102,7 +102,7 @@ begin
     end if;
 
     if c.argument in ('event_id', 'row_id') then
-      continue when mapped_by ? c.name;
+      continue when jsonb_exists(mapped_by, c.name);
       mapped_by := mapped_by || jsonb_build_object(c.name, 'event_id');
       if c.argument = 'event_id' then
         id_column := c.name;
@@ -125,14 +125,14 @@ begin
       end if;
       continue;
     elsif c.argument = 'created_at' then
-      if c.fallback is null and not mapped_by ? c.name then
+      if c.fallback is null and not jsonb_exists(mapped_by, c.name) then
         assignments := assignments || jsonb_build_object(c.name, 'pg_catalog.now()');
       end if;
       continue;
     end if;
 
     -- The relay reads this argument from a value that another argument supplies. They must agree.
-    if mapped_by ? c.name and (c.path = '{}' or mapped_by ->> c.name <> 'headers') then
+    if jsonb_exists(mapped_by, c.name) and (c.path = '{}' or mapped_by ->> c.name <> 'headers') then
       continue when mapped_by ->> c.name = 'event_id' and not c.optional;
       existing := case mapped_by ->> c.name when 'payload' then assignments ->> c.name else mapped_by ->> c.name end;
       existing := format(case when c.base = 'bytea' and existing = 'new_payload' then 'pg_catalog.convert_from(%s, ''UTF8'')' else '%s::text' end, existing);
@@ -199,7 +199,7 @@ begin
     end if;
     value := coalesce(assignments ->> c.name, c.fallback);
     existing := format('pg_catalog.array_position(%1$L::%2$s[], (%3$s)::text::%2$s) is not null', c.allowed, c.type, value);
-    if assignments ? c.name then
+    if jsonb_exists(assignments, c.name) then
       checks := checks || format(' when not (%s) then %L', existing,
         format('the event would never be published: OUTBOX_PENDING requires %I to be one of %s', c.name, c.allowed));
     else
@@ -209,7 +209,7 @@ begin
   end loop;
 
   select string_agg(quote_ident(name), ', ' order by name) into value from jsonb_each(columns) a (name, attributes)
-  where attributes @> '{"required": true, "generated": false, "fallback": null}' and not assignments ? name;
+  where attributes @> '{"required": true, "generated": false, "fallback": null}' and not jsonb_exists(assignments, name);
   if value is not null then
     raise exception '%: it has no value for %: give each such column a default, or write events with INSERT', refusal, value;
   end if;
@@ -260,9 +260,10 @@ begin
 [messages] %s
   return new_id;
 end
-$body$, regexp_replace(id_type, unqualified_type, 'pg_catalog.'), new_id, regexp_replace(payload_type, unqualified_type, 'pg_catalog.'), value,
+$body$, case when id_type ~ unambiguous_type then id_type else 'pg_catalog.' || id_type end, new_id,
+      case when payload_type ~ unambiguous_type then payload_type else 'pg_catalog.' || payload_type end, value,
 [rows]       checks, {{.AppendText}} || ': ', target, insert_columns, insert_values,
-[rows]       case when not assignments ? id_column then format(' returning o.%I into new_id', id_column) end));
+[rows]       case when not jsonb_exists(assignments, id_column) then format(' returning o.%I into new_id', id_column) end));
 [messages]       checks, {{.AppendText}} || ': ', emit));
 
     -- In earlier releases the anyelement overload wrote the event itself, so its grantees may lack the one that it now calls.

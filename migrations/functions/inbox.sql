@@ -1,14 +1,17 @@
 -- makes: table {{.Inbox}} and functions {{.Claim}}, {{.SetAside}}, {{.Next}}, {{.Prune}}
 --
--- Deduplication for consumers. Run this in the database that the consumer writes to. It installs or
--- upgrades the inbox and preserves claims, dead letters and grants. A consumer needs only:
+-- The inbox lets a Kafka consumer skip duplicate events. The consumer records each event's id, called a claim,
+-- in the transaction in which it handles the event. Events that it fails to handle are stored as dead letters.
+--
+-- Run this in the database that the consumer writes to. It installs or upgrades the inbox, and preserves
+-- claims, dead letters and grants. The consumer's role needs only this privilege:
 --
 --   grant execute on function {{.ClaimSQL}}(text, text, text, text, text), {{.ClaimSQL}}(text, uuid, text, text, text),
 --     {{.ClaimSQL}}(text, text, text, text), {{.ClaimSQL}}(text, uuid, text, text),
 --     {{.SetAsideSQL}}, {{.NextSQL}}, {{.PruneConsumerSQL}} to <role>;
 --
--- An existing table is not altered. It needs a unique key on (event_id) or (consumer, event_id);
--- consumer, topic and processed_at are filled in if it has them.
+-- An existing table is not altered. It needs a unique key on (event_id) or (consumer, event_id).
+-- The columns consumer, topic and processed_at are filled in if it has them.
 
 do $walrelay$
 declare
@@ -29,7 +32,7 @@ declare
   original_id constant pg_catalog.text := {{.OriginalIDLiteral}};
   main_function constant pg_catalog.name := {{.ClaimText}};
   -- Whether event_ref is a UUID: bare, quoted, or in the envelope of Kafka Connect's JsonConverter.
-  is_uuid constant pg_catalog.text := $sql$(event_ref ~* '^(?:"?|\{.*"payload":")[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}(?:"\}?)?$')$sql$;
+  is_uuid constant pg_catalog.text := $sql$(event_ref ~* '^(|"|\{.*"payload":")[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(|"|"\})$')$sql$;
 
   target pg_catalog.regclass;
   created boolean := false;
@@ -149,7 +152,7 @@ begin
   -- The statement may contain the effect too: look for keywords outside literals and comments.
   -- After SET ROLE, the text of a prepared statement may be unreadable.
   select coalesce(pg_catalog.current_query(), query) into statement from pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid());
-  if statement operator(pg_catalog.!~) '^(<insufficient privilege>)?$' and (statement operator(pg_catalog.!~*) 'claim'
+  if statement operator(pg_catalog.!~) '^(|<insufficient privilege>)$' and (statement operator(pg_catalog.!~*) 'claim'
     or pg_catalog.regexp_replace(statement, $re$\m[eE]'([^'\\]|\\.|'')*'|'[^']*'|"[^"]*"|--[^\n]*|/\*([^*]|\*+[^*/])*\*+/|\$\w*\$[^$]*\$\w*\$$re$, ' ', 'g')
       operator(pg_catalog.~*) '\m(begin|start|insert|update|delete|merge|call|do)\M') then
     return null;

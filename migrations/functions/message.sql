@@ -1,10 +1,10 @@
   -- The message is a JSON object with the values that the row would have had. PL/pgSQL prepares
   -- each expression that it reaches again in every transaction, so the generated code calls few functions.
-  if not assignments ? id_column then
+  if not jsonb_exists(assignments, id_column) then
     raise exception '%: a message needs an event id of type uuid or text that the table does not generate: check OUTBOX_COLUMN_EVENT_ID', refusal;
   end if;
   -- A running relay would skip the messages of a function whose prefix has changed.
-  select min(substring(p.prosrc from {{.MarkerPattern}})), string_agg(p.oid::regprocedure::text, ', ') into existing, value
+  select min(substring(p.prosrc from {{.PrefixPattern}})), string_agg(p.oid::regprocedure::text, ', ') into existing, value
   from pg_proc p join pg_class t on t.relnamespace = p.pronamespace where t.oid = target and p.proname = {{.AppendText}};
   if existing <> {{.Prefix}} then
     raise exception '%: it is installed with prefix %: set REPLICATION_MESSAGE_PREFIX=%, or stop its callers and run: DROP FUNCTION %',
@@ -15,7 +15,7 @@
   -- table to a rename belongs to no other outbox.
   select min(p.oid::regproc::text) into existing from pg_proc p, pg_class own
   where own.oid = target and (p.pronamespace, p.proname) <> (own.relnamespace, main_function)
-    and {{.IsEmitter}} and substring(p.prosrc from {{.MarkerPattern}}) = {{.Prefix}} and {{.HasTable}};
+    and {{.IsEmitter}} and substring(p.prosrc from {{.PrefixPattern}}) = {{.Prefix}} and {{.HasTable}};
   if existing is not null then
     raise exception '%: the prefix % belongs to another outbox, whose function is %: set REPLICATION_MESSAGE_PREFIX to a prefix of its own',
       refusal, {{.Prefix}}, existing;
@@ -75,7 +75,8 @@
         variable := replace(value, 'headers::text', 'headers');
       else
         variable := 'column_' || c.attnum;
-        variables := variables || format(E'    %s %s := %s;\n', variable, regexp_replace(c.type, unqualified_type, 'pg_catalog.'), value);
+        variables := variables || format(E'    %s %s := %s;\n', variable,
+          case when c.type ~ unambiguous_type then c.type else 'pg_catalog.' || c.type end, value);
       end if;
       if c.required and not c.never_null then
         value_checks := value_checks || format(
@@ -110,7 +111,7 @@
       end if;
     end loop;
 
-    -- The first field lets the relay read the message after the table is altered; see decoder/messagelayout.go.
+    -- The first field lets the relay read the message after the table is altered.
     -- The OID of a user-defined type does not survive a dump, and the relay reads all such types alike.
     select format('{"":"%s %s"', left(encode(sha256(convert_to(concat(null_fields, fields, nullable_fields), 'UTF8')), 'hex'), 8),
       string_agg(least(oid, 10000)::text, ' ' order by n)) into value from unnest(null_types || types || nullable_types) with ordinality t (oid, n);

@@ -33,5 +33,5 @@
     from reached r join pg_trigger t on r.kind = 'trigger' and t.oid = r.id join pg_proc p on p.oid = t.tgfoid
       join pg_class rel on rel.oid = t.tgrelid,
       lateral (select min(substr(s, length('search_path=') + 1)) from unnest(p.proconfig) s where starts_with(s, 'search_path=')) own (path)
-    where coalesce(own.path !~ '(^|,) *"?pg_temp"? *$', t.tgdeferrable)
+    where coalesce(own.path !~ '(^|,) *"{0,1}pg_temp"{0,1} *$', t.tgdeferrable)
     order by p.oid, t.oid

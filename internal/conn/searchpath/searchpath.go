@@ -76,10 +76,6 @@ func ForEventTriggers(ddl string) string {
 // PinnedBlock returns one statement that runs a script with the pinned path in any session, and leaves the
 // session's path as it was. A SET before and after the script could reach other clients of a pooler.
 func PinnedBlock(script string) string {
-	quote := "$script$"
-	for strings.Contains(script, strings.TrimSuffix(quote, "$")) { // a name can contain a dollar sign
-		quote = strings.TrimSuffix(quote, "$") + "_$"
-	}
 	return fmt.Sprintf(`do %[1]s
 declare
   walrelay_path constant pg_catalog.text := pg_catalog.current_setting('search_path');
@@ -92,5 +88,13 @@ perform pg_catalog.set_config('search_path', '%[2]s', true);
 perform pg_catalog.set_config('search_path', walrelay_path, true);
 end
 %[1]s;
-`, quote, Pinned, strings.TrimSpace(script))
+`, DollarQuote("script", script), Pinned, strings.TrimSpace(script))
+}
+
+// DollarQuote returns $tag$, with underscores appended to the tag if a name in the body could end that quote.
+func DollarQuote(tag, body string) string {
+	for strings.Contains(body, "$"+tag) {
+		tag += "_"
+	}
+	return "$" + tag + "$"
 }

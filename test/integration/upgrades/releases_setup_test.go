@@ -34,6 +34,7 @@ const (
 func TestLatestRelease(t *testing.T) {
 	testRelease(t, latestRelease)
 	t.Run("waiting rows", func(t *testing.T) { testWaitingRows(t, latestRelease) })
+	t.Run("printed SQL", func(t *testing.T) { testPrintedSQL(t, latestRelease) })
 }
 
 func TestFirstRelease(t *testing.T) {
@@ -96,12 +97,14 @@ func (p program) path(t *testing.T) string {
 	return fixture.Release(t, string(p))
 }
 
-// command runs a subcommand with the relay's settings.
-func (p program) command(t *testing.T, f *fixture.Fixture, args ...string) {
+// command runs a subcommand with the relay's settings, and returns its output.
+func (p program) command(t *testing.T, f *fixture.Fixture, args ...string) string {
 	t.Helper()
-	if c := fixture.Program(t, p.path(t), f.Environ(), args...); c.Code(t) != 0 {
+	c := fixture.Program(t, p.path(t), f.Environ(), args...)
+	if c.Code(t) != 0 {
 		t.Fatalf("%s: walrelay %v: %s", p, args, c.Log())
 	}
+	return c.Log()
 }
 
 // newTable creates an outbox with the released binary's migrations.
