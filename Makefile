@@ -79,7 +79,7 @@ test-packaging: ## Test the archive, the .deb, the image, the Helm chart, a rele
 test-examples: ## Run the programs in examples/
 test-debezium: ## Test against a real Debezium
 test-apicurio: ## Test against a real schema registry
-test-frameworks: ## Test the recipes for Spring Boot, Django, SQLAlchemy, Rails and GORM
+test-frameworks: ## Test the recipes for frameworks and migration tools
 test-extended $(TARGETS): test-%: test-tools
 	@$(SUITE) $*
 

@@ -9,11 +9,12 @@ import (
 	"text/template"
 )
 
-const page = "../../docs/events/frameworks.md"
+const saveSQL = "walrelay migrate print --all > outbox.sql\nwalrelay migrate inbox > inbox.sql\n"
 
 var (
-	codeBlock = regexp.MustCompile("(?ms)^```\\w+\n(.*?)^```$")
-	codeSpan  = regexp.MustCompile("`([^`]+)`")
+	codeBlock   = regexp.MustCompile("(?ms)^```\\w+\n(.*?)^```$")
+	nextSection = regexp.MustCompile("\n##? ")
+	codeSpan    = regexp.MustCompile("`([^`]+)`")
 )
 
 func read(t *testing.T, path string) string {
@@ -33,14 +34,18 @@ type recipe struct {
 
 func readRecipe(t *testing.T, heading string) recipe {
 	t.Helper()
-	_, section, found := strings.Cut(read(t, page), "\n## "+heading+"\n")
+	pages := read(t, "../../docs/events/frameworks.md") + read(t, "../../docs/events/go.md")
+	_, section, found := strings.Cut(pages, "\n## "+heading+"\n")
 	if !found {
-		t.Fatalf("the page has no section %q", heading)
+		t.Fatalf("no page has the section %q", heading)
 	}
-	section, _, _ = strings.Cut(section, "\n## ")
+	section = nextSection.Split(section, 2)[0]
 	r := recipe{prose: codeBlock.ReplaceAllString(section, "")}
 	for _, m := range codeBlock.FindAllStringSubmatch(section, -1) {
 		r.blocks = append(r.blocks, m[1])
+	}
+	if len(r.blocks) == 0 {
+		r.blocks = []string{saveSQL}
 	}
 	return r
 }
@@ -101,7 +106,7 @@ func consumerGrant(t *testing.T) string {
 // CI does not run the recipes, but it notices if the manual no longer fits their projects.
 func TestProjectsFitTheManual(t *testing.T) {
 	consumerGrant(t)
-	for _, s := range []stack{springBoot, django, sqlAlchemy, rails, gorm} {
+	for _, s := range []stack{springBoot, django, sqlAlchemy, rails, gorm, pgxGoose, golangMigrate, liquibase, knex} {
 		readRecipe(t, s.heading).render(t, s.project)
 	}
 }

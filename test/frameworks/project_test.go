@@ -31,6 +31,7 @@ type stack struct {
 	manifest         string // the file that pins the libraries
 	install          string // downloads them
 	edits            []edit
+	commands         *strings.Replacer // if set, it changes the commands of the first block
 	build            string
 	migrate          string // empty if the service migrates when it starts
 
@@ -78,7 +79,11 @@ func newProject(t *testing.T, s stack) *project {
 	p.environ = slices.DeleteFunc(p.environ, func(v string) bool { return strings.HasPrefix(v, "DATABASE_URL=") })
 	p.writeFiles(t)
 	p.installLibraries(t)
-	p.run(t, p.owner, p.recipe.blocks[0]+s.build)
+	commands := p.recipe.blocks[0]
+	if s.commands != nil {
+		commands = s.commands.Replace(commands)
+	}
+	p.run(t, p.owner, commands+s.build)
 	return p
 }
 
@@ -96,7 +101,7 @@ func (p *project) writeFiles(t *testing.T) {
 	}
 	// All tests share a broker.
 	unique := strings.NewReplacer("localhost:9092", p.Kafka.Brokers(), `"shop.order`, `"`+p.Service+".order",
-		`groupId = "billing`, `groupId = "`+p.Service, `"group.id": "billing`, `"group.id": "`+p.Service)
+		`groupId = "billing`, `groupId = "`+p.Service, `"group.id": "billing`, `"group.id": "`+p.Service, `Consumer: "billing`, `Consumer: "`+p.Service)
 	for path, text := range files {
 		path = filepath.Join(p.dir, path)
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {

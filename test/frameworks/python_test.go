@@ -44,6 +44,11 @@ func TestDjango(t *testing.T) {
 		fixture.Contains(t, s.run(t, s.owner, manage+"test"), "Ran 2 tests")
 	})
 	t.Run("after migrate up", func(t *testing.T) { checkMigrationAfterWalrelay(t, django) })
+	t.Run("reversed and applied again", func(t *testing.T) {
+		reversing := django
+		reversing.migrate += "; " + manage + "migrate orders zero; " + manage + "migrate"
+		checkMigrationAfterWalrelay(t, reversing)
+	})
 }
 
 func TestSQLAlchemy(t *testing.T) {
