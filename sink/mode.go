@@ -41,8 +41,11 @@ func (atLeastOnce) run(context.Context) error                 { return nil }
 func (atLeastOnce) warnIfBlocked(context.Context)             {}
 func (atLeastOnce) promise(e *Entry) func(*kgo.Record, error) { return e.onProduced }
 
+// submit puts the generation's context into the record. If Produce itself got a canceled context, kgo
+// would fail the record ahead of the earlier ones of its partition, and Flush would not wait for it.
 func (m atLeastOnce) submit(e *Entry) {
-	m.p.client.Load().Produce(e.generation.ctx, &e.kafka, e.promise)
+	e.kafka.Context = e.generation.ctx
+	m.p.client.Load().Produce(context.Background(), &e.kafka, e.promise)
 }
 
 func (m atLeastOnce) sendNow() {

@@ -1,10 +1,16 @@
 package sink
 
 import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
+	"net"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -71,6 +77,95 @@ func TestFailedBatchIsNotOvertaken(t *testing.T) {
 				t.Error("the caller's logger did not receive the failure")
 			}
 		})
+	}
+}
+
+// admitted returns an entry that the producer has accepted, but not passed to the client.
+func (r *running) admitted(t *testing.T, token uint64, rec router.Record) *Entry {
+	t.Helper()
+	e := r.Acquire()
+	e.Record = rec
+	eventually(t, "the record is admitted", func() bool { return r.admit(e, r.acks, token) == nil })
+	return e
+}
+
+// A lasting TLS or SASL error fails the records that wait for the client's first metadata of their topic.
+func TestAuthFailureIsNeitherARejectionNorOvertaken(t *testing.T) {
+	for name, cause := range map[string]error{
+		"TLS":  &tls.CertificateVerificationError{Err: x509.UnknownAuthorityError{}},
+		"SASL": kerr.SaslAuthenticationFailed,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			k := startFake(t, kfake.SeedTopics(1, "t"))
+			var denied atomic.Bool
+			k.fake.Control(func(kmsg.Request) (kmsg.Response, error, bool) {
+				k.fake.KeepControl()
+				if denied.Load() {
+					return nil, cause, true // closes the connection
+				}
+				return nil, nil, false
+			})
+			delay := &delayedFailure{failed: make(chan struct{}), release: make(chan struct{})}
+			p := start(t, k, nil, kgo.WithHooks(delay), kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
+				if denied.Load() {
+					return nil, cause
+				}
+				return new(net.Dialer).DialContext(ctx, network, address)
+			}))
+			record := func(value string) router.Record {
+				return router.Record{Topic: "t", Key: []byte("k"), Value: []byte(value)}
+			}
+			first, second, third := p.admitted(t, 1, record("1")), p.admitted(t, 2, record("2")), p.Acquire()
+			denied.Store(true)
+			p.mode.submit(first)
+			<-delay.failed
+			denied.Store(false)
+			p.mode.submit(second)
+			third.Record = record("3")
+			if err := p.Produce(third, p.acks, 3); !errors.Is(err, ErrPending) {
+				t.Errorf("record 3 was accepted before the failure was reported (%v)", err)
+			}
+			close(delay.release)
+			failed := p.acks.wait(t, 2)
+			for _, err := range []error{failed[1], failed[2]} {
+				if !errors.Is(err, cause) || Classify(err) != Session {
+					t.Fatalf("failures: %v, want records 1 and 2 with class session", failed)
+				}
+			}
+
+			p.send(11, "t", "k", "1")
+			p.send(12, "t", "k", "2")
+			if got := k.read(t, "t", 2)[0]; string(got[0].Value)+string(got[1].Value) != "12" {
+				t.Errorf("order %s%s, want 12", got[0].Value, got[1].Value)
+			}
+		})
+	}
+}
+
+// A record whose generation is canceled before it reaches the client must not be reported early, or escape Flush.
+func TestCanceledRecordIsReportedInPartitionOrder(t *testing.T) {
+	t.Parallel()
+	k := startFake(t, kfake.SeedTopics(1, "t"))
+	received, respond := make(chan struct{}), make(chan struct{})
+	k.fake.ControlKey(int16(kmsg.Produce), func(kmsg.Request) (kmsg.Response, error, bool) {
+		k.fake.DropControl()
+		close(received)
+		k.fake.SleepControl(func() { <-respond })
+		return nil, nil, false
+	})
+	p := start(t, k, nil)
+	p.send(1, "t", "k", "1")
+	<-received
+	second := p.admitted(t, 2, router.Record{Topic: "t", Key: []byte("k")})
+	second.generation.cancel(kerr.UnknownServerError) // as after a failure in another partition
+	p.mode.submit(second)
+	close(respond)
+	if err := p.Flush(t.Context()); err != nil || p.Outstanding() > 0 {
+		t.Errorf("%d records are outstanding after Flush (%v)", p.Outstanding(), err)
+	}
+	if p.acks.wait(t, 2); !slices.Equal(p.acks.order, []uint64{1, 2}) {
+		t.Errorf("reported in the order %v", p.acks.order)
 	}
 }
 
