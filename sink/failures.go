@@ -40,16 +40,13 @@ type failureStats struct {
 	mu struct {
 		sync.Mutex
 		counts map[string]uint64
-		logged map[string]bool // by reason and topic
+		logged map[string]bool // the retriable reasons of the current incident
 		last   Refusal
 	}
 }
 
 // delayThreshold exceeds the acknowledgement latency of a healthy broker.
 const delayThreshold = 2 * time.Second
-
-// maxLoggedFailures bounds the set of logged (reason, topic) pairs.
-const maxLoggedFailures = 1000
 
 func newFailureStats(log *slog.Logger) *failureStats {
 	r := &failureStats{log: log}
@@ -69,9 +66,8 @@ func (r *failureStats) observeAge(oldest time.Duration) {
 	}
 }
 
-// record counts a failure, and reports whether to log it. Each pair of reason and topic is logged
-// once, until records are no longer delayed.
-func (r *failureStats) record(f Refusal) bool {
+// record counts a failure.
+func (r *failureStats) record(f Refusal) {
 	f.At = time.Now()
 	if r.onRecord != nil {
 		r.onRecord(f)
@@ -80,12 +76,16 @@ func (r *failureStats) record(f Refusal) bool {
 	defer r.mu.Unlock()
 	r.mu.counts[f.Reason]++
 	r.mu.last = f
-	kind := f.Reason + " " + f.Topic
-	if r.mu.logged[kind] || len(r.mu.logged) >= maxLoggedFailures {
-		return false
-	}
-	r.mu.logged[kind] = true
-	return true
+}
+
+// shouldLog returns true once for each reason, until records are no longer delayed. The failure of
+// one broker affects any number of topics, so only the first is logged.
+func (r *failureStats) shouldLog(reason string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	logged := r.mu.logged[reason]
+	r.mu.logged[reason] = true
+	return !logged
 }
 
 // recordError counts a record or topic error, unless the relay caused it by canceling.
@@ -134,7 +134,8 @@ func (r *failureStats) parseDebugLog(msg string, keyvals []any) {
 			continue // normal while markers are written; warnIfBlocked reports it if it persists
 		}
 		f := Refusal{Reason: found[2], Topic: topic, Text: found[2]}
-		if r.record(f) {
+		r.record(f)
+		if r.shouldLog(f.Reason) {
 			r.log.Warn("kafka returned a retriable error: retrying the records", "topic", topic, "reason", f.Reason, "remedy", retriableHint(f.Reason))
 		}
 	}

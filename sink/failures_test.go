@@ -1,11 +1,14 @@
 package sink
 
 import (
+	"fmt"
+	"log/slog"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -65,13 +68,42 @@ func TestRetriableErrorIsLoggedOnceAndCounted(t *testing.T) {
 }
 
 func TestParseDebugLog(t *testing.T) {
-	r := newFailureStats(nil)
-	r.mu.logged["NOT_LEADER_FOR_PARTITION a.b"], r.mu.logged["REQUEST_TIMED_OUT c"] = true, true
+	r := newFailureStats(slog.New(slog.DiscardHandler))
 	r.parseDebugLog("produced", []any{
 		"broker", "1", "to", "a.b[0{0=>7}, 1{retrying@-1,12(NOT_LEADER_FOR_PARTITION: For requests [x] (y))}], c[3{retrying@-1,1(REQUEST_TIMED_OUT: z)}]",
 	})
 	r.parseDebugLog("wrote Produce v9", []any{"to", "c[3{retrying@-1,1(REQUEST_TIMED_OUT: z)}]"})
 	if r.mu.counts["NOT_LEADER_FOR_PARTITION"] != 1 || r.mu.counts["REQUEST_TIMED_OUT"] != 1 || r.mu.last.Topic != "c" {
 		t.Errorf("%v, last %+v", r.mu.counts, r.mu.last)
+	}
+}
+
+func TestOutageIsLoggedOnceForAllTopics(t *testing.T) {
+	const topics = 50
+	log := &logBuffer{}
+	p, err := New(testConfig([]string{"127.0.0.1:1"}), prometheus.NewRegistry(), slog.New(slog.NewTextHandler(log, nil))) // never connects
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close(t.Context())
+	for outage := 1; outage <= 2; outage++ {
+		p.failures.observeAge(delayThreshold)
+		p.failures.recordError("other", kerr.NotLeaderForPartition) // counted, but logged elsewhere
+		for n := range topics {
+			p.failures.parseDebugLog("produced", []any{"to", fmt.Sprintf("t%d[0{retrying@-1,1(NOT_LEADER_FOR_PARTITION: x)}]", n)})
+		}
+		p.failures.observeAge(0)
+		if n := log.count("kafka returned a retriable error: retrying the records"); n != outage {
+			t.Errorf("%d warnings for %d outages", n, outage)
+		}
+	}
+	for n := range topics {
+		p.topics.notReady(p.topics.get(fmt.Sprint("t", n)), kerr.LeaderNotAvailable)
+	}
+	for _, topic := range p.topics.all() {
+		p.topics.markWritable(topic)
+	}
+	if warned, recovered := log.count("topic is not ready"), log.count("topic can be written to again"); warned != 1 || recovered != 1 {
+		t.Errorf("%d topics are logged as not ready, and %d as recovered", warned, recovered)
 	}
 }

@@ -179,7 +179,8 @@ func (ts *topics) blockedEvents() string {
 }
 
 // notReady schedules another lookup after a transient error, such as a missing leader. Unlike
-// markUnavailable, it has no time limit.
+// markUnavailable, it has no time limit. The cause is usually an outage that affects many topics,
+// so it logs only one of them per warnInterval.
 func (ts *topics) notReady(t *topic, err error) {
 	now := time.Now()
 	t.found, t.due = nil, now.Add(min(minLookupDelay<<min(t.tries, 10), maxLookupDelay))
@@ -187,7 +188,8 @@ func (ts *topics) notReady(t *topic, err error) {
 	if now.Sub(t.lookupStart) < newTopicWait {
 		return
 	}
-	if ts.errorChanged(t, err) {
+	if now.Sub(ts.notReadyLogged) >= warnInterval && ts.errorChanged(t, err) {
+		ts.notReadyLogged = now
 		ts.p.log.Warn("topic is not ready", "topic", t.name, "error", err, "waits", ts.blockedEvents())
 	}
 	ts.openQueue(t)

@@ -165,6 +165,8 @@ type topics struct {
 
 	configsWarned bool // the DescribeConfigs warning has been logged
 	configsFailed int  // consecutive DescribeConfigs failures
+
+	notReadyLogged time.Time // when a topic was last logged as not ready
 }
 
 func newTopics(p *Producer) *topics {
