@@ -156,6 +156,32 @@ func TestTopicAllow(t *testing.T) {
 	}
 }
 
+func TestNoRouteLeadsToTheCheckpointTopic(t *testing.T) {
+	const name, want = "walrelay.checkpoints", "is reserved for the relay's checkpoints"
+	for _, c := range []struct {
+		env            map[string]string
+		aggregate, own any
+	}{
+		{nil, "Order", name},
+		{nil, "Order", "walrelay_checkpoints"}, // Kafka would then refuse to create the other
+		{map[string]string{"ROUTER_TOPIC_ALLOW": "walrelay.*"}, "Order", name},
+		{map[string]string{"ROUTER_TOPIC": name}, "Order", nil},
+		{map[string]string{"ROUTER_TOPIC": "{service}.checkpoints", "ROUTER_SERVICE": "walrelay"}, "Order", nil},
+		{map[string]string{"ROUTER_TOPIC": "walrelay.{aggregate}"}, "Checkpoints", nil},
+		{map[string]string{"ROUTER_TOPIC_MAP": "order=" + name}, "Order", nil},
+		{map[string]string{"ROUTER_TOPIC": "shop.{1}", "ROUTER_TOPIC_REGEX": "(Order)"}, name, nil},
+		{map[string]string{"ROUTER_FORMAT": "debezium", "ROUTER_TOPIC_RENAME": ".*=>" + name}, "Order", nil},
+	} {
+		r, err := New(fromEnv(t, c.env), "shop")
+		if err == nil {
+			err = r.Route(&outbox.Event{AggregateType: column(c.aggregate), EventType: []byte("created"), Topic: column(c.own)}, &Record{})
+		}
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%v: error %v, want %q", c, err, want)
+		}
+	}
+}
+
 func TestValidateColumnAndAllowSettings(t *testing.T) {
 	for _, c := range []struct {
 		env  map[string]string

@@ -181,7 +181,7 @@ func (t template) render(ev *outbox.Event, aggregate, event string, groups []str
 		b.WriteString(value)
 	}
 	topic := b.String()
-	// Each part is valid, but the whole name can still be too long, "." or "..".
+	// Each part is valid, but the whole name can still be too long or reserved.
 	if fault := topicFault(topic); fault != "" {
 		return "", unroutable("topic name from ROUTER_TOPIC %s: {%s} is %s", fault, longest.name, clip(longest.text))
 	}

@@ -9,7 +9,14 @@ import (
 // org.apache.kafka.common.internals.Topic.
 const maxTopicLength = 249
 
-// CheckTopic returns an error if name is not a valid Kafka topic name.
+// checkpointTopic is sink.CheckpointTopic, in which an event could replace the checkpoint of any
+// exactly-once relay. Kafka refuses to create it if checkpointTopicTwin exists.
+const (
+	checkpointTopic     = "walrelay.checkpoints"
+	checkpointTopicTwin = "walrelay_checkpoints"
+)
+
+// CheckTopic returns an error if name is not a valid Kafka topic name, or is reserved.
 func CheckTopic(name string) error {
 	if fault := topicFault(name); fault != "" {
 		return fmt.Errorf("topic %s %s", clip(name), fault)
@@ -25,6 +32,8 @@ func topicFault(s string) string {
 		return "is empty"
 	case s == "." || s == "..":
 		return "is reserved by Kafka"
+	case s == checkpointTopic || s == checkpointTopicTwin:
+		return "is reserved for the relay's checkpoints"
 	case len(s) > maxTopicLength:
 		return fmt.Sprintf("is %d bytes long, over the limit of %d", len(s), maxTopicLength)
 	}

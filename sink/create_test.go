@@ -8,6 +8,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"walrelay/router"
 )
 
 // New topics are looked up and created in batches.
@@ -53,5 +55,12 @@ func TestCheckpointTopicOnManagedService(t *testing.T) {
 		if c.Key == "cleanup.policy" && c.MaybeValue() != "compact" || c.Key == "segment.bytes" && c.MaybeValue() == "8388608" {
 			t.Errorf("%s is %s", c.Key, c.MaybeValue())
 		}
+	}
+}
+
+// The router cannot import this package, so it has its own copy of the name.
+func TestRouterReservesTheCheckpointTopic(t *testing.T) {
+	if router.CheckTopic(checkpointTopic) == nil {
+		t.Errorf("an event can go to %s", checkpointTopic)
 	}
 }
