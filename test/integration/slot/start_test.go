@@ -161,7 +161,7 @@ func TestWithoutAState(t *testing.T) {
 	f.Settled(t)
 	fixture.Contains(t, r.Log(), "cannot change between the WAL and polling", "walrelay migrate up")
 	dropSlot(t, f)
-	fixture.Contains(t, fmt.Sprint(r.Wait(t)), "is gone", "start walrelay again")
+	fixture.Contains(t, fmt.Sprint(r.Wait(t)), "is gone, as after a switchover", "start walrelay again")
 	f.Verify(t, w.Committed())
 
 	// If it cannot stream at startup, it polls until restarted.
