@@ -17,6 +17,9 @@ func ConnectError(cfg *pgx.ConnConfig, err error) error {
 	if fatal, ok := errors.AsType[*FatalError](err); ok {
 		return fatal // from the checks that run after connecting
 	}
+	if unmet := unmetRequirementError(cfg, err); unmet != nil {
+		return unmet
+	}
 	var pg *pgconn.PgError
 	if !errors.As(err, &pg) {
 		if untrusted, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
@@ -64,6 +67,33 @@ func ConnectError(cfg *pgx.ConnConfig, err error) error {
 		}
 	}
 	return &unreachableError{"no connection to PostgreSQL at " + hosts(cfg) + ": " + pg.Error(), err}
+}
+
+// requirements lists the parameters with which the client can reject a server's authentication.
+// pgx exports no types for these errors, so each has the text that identifies it.
+var requirements = []struct{ parameter, text, remedy string }{
+	{"channel_binding", "channel binding required", "connect with TLS, give the role a SCRAM password, and use scram-sha-256 in pg_hba.conf"},
+	{"require_auth", "require_auth check failed", "use that method in pg_hba.conf, and for scram-sha-256 give the role a SCRAM password"},
+	{"sslcertmode", "sslcertmode check failed", "connect with TLS and sslcert, and set ssl_ca_file on the server"},
+}
+
+// unmetRequirementError explains err if a server did not authenticate as the client requires, and
+// otherwise returns nil.
+func unmetRequirementError(cfg *pgx.ConnConfig, err error) error {
+	// With sslmode=prefer, pgx retries a busy or read-only server without TLS, which cannot meet the requirement.
+	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Code != "28000" || notWritableError(cfg, err) != nil {
+		return nil
+	}
+	for _, r := range requirements {
+		if strings.Contains(err.Error(), r.text) {
+			return &FatalError{
+				Reason: fmt.Sprintf("PostgreSQL at %s does not offer user %q the authentication that %s requires", hosts(cfg), cfg.User, r.parameter),
+				Remedy: "check that DATABASE_URL leads to the right server; then " + r.remedy,
+				Err:    authenticationError{errors.New(causes(err))},
+			}
+		}
+	}
+	return nil
 }
 
 // notWritableError explains err if a server was rejected because it is a standby or read-only, and

@@ -47,7 +47,7 @@ func (e authenticationError) Error() string { return e.err.Error() }
 func (e authenticationError) Unwrap() error { return e.err }
 
 // IsAuthenticationFailure reports whether credentials were rejected or could not be obtained, or the
-// server's certificate is not trusted.
+// server's certificate or authentication method is not trusted.
 func IsAuthenticationFailure(err error) bool { return errors.As(err, new(authenticationError)) }
 
 func authenticationRemedy(db *pgx.ConnConfig) string {
