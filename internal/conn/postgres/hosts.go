@@ -42,8 +42,8 @@ func hosts(cfg *pgx.ConnConfig) string { return strings.Join(addresses(&cfg.Conf
 
 // pinAddresses implements libpq's hostaddr: each host is reached at the given IP address, unless that
 // is empty. Its name is still used to verify the certificate and to search the password file.
-func pinAddresses(cfg *pgconn.Config, ips []string) error {
-	invalid := errors.New("DATABASE_URL cannot be read: hostaddr needs one IP address for each name in host; without names, put the addresses in host")
+func pinAddresses(cfg *pgconn.Config, ips []string, source string) error {
+	invalid := errors.New(source + " cannot be read: hostaddr needs one IP address for each name in host; without names, put the addresses in host")
 	all, pinned := addresses(cfg), make(map[string]string)
 	if len(all) != len(ips) {
 		return invalid

@@ -143,8 +143,8 @@ func applyClientParameters(cfg *pgconn.Config) error {
 	if err := cmp.Or(refuseUnsupported(cfg), limitTLSVersions(cfg)); err != nil {
 		return err
 	}
-	if hostaddr, _ := takeParameter(cfg, "hostaddr", ""); hostaddr != "" {
-		return pinAddresses(cfg, strings.Split(hostaddr, ","))
+	if hostaddr, source := takeParameter(cfg, "hostaddr", "PGHOSTADDR"); hostaddr != "" {
+		return pinAddresses(cfg, strings.Split(hostaddr, ","), source)
 	}
 	return nil
 }

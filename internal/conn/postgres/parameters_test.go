@@ -2,6 +2,9 @@ package postgres
 
 import (
 	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -158,6 +161,72 @@ func TestEveryParameterIsClassified(t *testing.T) {
 	}
 }
 
+// Each environment variable of libpq has the effect of its parameter, or is known to be harmless to ignore.
+func TestEveryVariableIsClassified(t *testing.T) {
+	dir := t.TempDir()
+	for name, text := range map[string]string{"passwords": "*:*:*:*:secret", "services": "[shop]\nport=1"} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Chdir(dir)
+	// The variables of PQconninfoOptions and EnvironmentOptions in fe-connect.c, and those that libpq reads elsewhere.
+	applied := map[string]string{
+		"PGHOST": "host=other", "PGHOSTADDR": "hostaddr=127.0.0.2", "PGPORT": "port=1", "PGDATABASE": "dbname=x", "PGUSER": "user=x",
+		"PGPASSWORD": "password=x", "PGPASSFILE": "passfile=passwords", "PGSERVICE": "service=x", "PGSERVICEFILE": "servicefile=services",
+		"PGOPTIONS": "options=x", "PGAPPNAME": "application_name=x", "PGTZ": "timezone=x", "PGCONNECT_TIMEOUT": "connect_timeout=1",
+		"PGTARGETSESSIONATTRS": "target_session_attrs=x", "PGMINPROTOCOLVERSION": "min_protocol_version=x", "PGMAXPROTOCOLVERSION": "max_protocol_version=x",
+		"PGCHANNELBINDING": "channel_binding=x", "PGREQUIREAUTH": "require_auth=x", "PGREQUIREPEER": "requirepeer=x", "PGGSSENCMODE": "gssencmode=require",
+		"PGSSLMODE": "sslmode=x", "PGREQUIRESSL": "requiressl=1", "PGSSLNEGOTIATION": "sslnegotiation=direct", "PGSSLSNI": "sslsni=0",
+		"PGSSLCERT": "sslcert=x", "PGSSLKEY": "sslkey=x", "PGSSLCERTMODE": "sslcertmode=x", "PGSSLROOTCERT": "sslrootcert=x", "PGSSLCRL": "sslcrl=x",
+		"PGSSLCRLDIR": "sslcrldir=x", "PGSSLMINPROTOCOLVERSION": "ssl_min_protocol_version=x", "PGSSLMAXPROTOCOLVERSION": "ssl_max_protocol_version=x",
+	}
+	ignored := strings.Fields(`PGCLIENTENCODING PGDATESTYLE PGGEQO PGSSLCOMPRESSION PGLOADBALANCEHOSTS PGLOCALEDIR PGSYSCONFDIR
+		PGKRBSRVNAME PGGSSLIB PGGSSDELEGATION PGOAUTHCAFILE PGOAUTHDEBUG`) // the second line applies only to GSSAPI and OAuth, which the relay lacks
+	contexts := map[string]string{ // in which the parameter matters
+		"PGHOST": "", "PGSERVICEFILE": "service=shop", "PGREQUIREPEER": "host=/run", "PGSSLSNI": "host=db",
+		"PGSSLCRL": "host=db sslmode=verify-full", "PGSSLCRLDIR": "host=db sslmode=verify-full",
+	}
+	effect := func(text string) string {
+		cfg, err := ParseURL(text)
+		if err != nil {
+			return "refused"
+		}
+		var reached []string
+		if cfg.Host == "127.0.0.1" { // needs no name server
+			reached, _ = cfg.LookupFunc(t.Context(), cfg.Host)
+		}
+		return fmt.Sprint(hosts(cfg), reached, cfg.Database, cfg.User, cfg.Password, cfg.RuntimeParams, cfg.ConnectTimeout, cfg.SSLNegotiation,
+			cfg.TLSConfig != nil && cfg.TLSConfig.ServerName != "")
+	}
+	const usual = "host=127.0.0.1"
+	for _, name := range slices.AppendSeq(ignored, maps.Keys(applied)) {
+		t.Setenv(name, "")
+		os.Unsetenv(name) // Setenv restores it; pgx rejects an empty PGSSLCERTMODE
+	}
+	for name, parameter := range applied {
+		t.Run(name, func(t *testing.T) {
+			text, special := contexts[name]
+			if !special {
+				text = usual
+			}
+			without, want := effect(text), effect(text+" "+parameter)
+			_, value, _ := strings.Cut(parameter, "=")
+			t.Setenv(name, value)
+			if got := effect(text); got != want || got == without {
+				t.Errorf("got %s, want %s; without it: %s", got, want, without)
+			}
+		})
+	}
+	want := effect(usual)
+	for _, name := range ignored {
+		t.Setenv(name, "x")
+		if got := effect(usual); got != want {
+			t.Fatalf("%s: got %s, want %s", name, got, want)
+		}
+	}
+}
+
 func TestJDBCSpellingsAreHonoured(t *testing.T) {
 	cfg, err := ParseURL("jdbc:postgresql://h/shop?sslmode=require&channelBinding=require&sslNegotiation=direct&requireAuth=scram-sha-256" +
 		"&gssEncMode=allow&PGHOST=db&PGPORT=1&PGDBNAME=orders&readOnly=false&sslhostnameverifier=org.postgresql.ssl.PGjdbcHostnameVerifier&work_mem=1MB")
@@ -178,6 +247,7 @@ func TestSecurityVariablesAreNotIgnored(t *testing.T) {
 		{"PGREQUIREPEER", "postgres", "host=h,/run/pg", "host=h"},
 		{"PGGSSENCMODE", "require", "host=h", "host=h gssencmode=disable"},
 		{"PGREQUIRESSL", "1", "host=h sslmode=prefer", "host=h,/run/pg sslmode=require"},
+		{"PGHOSTADDR", "127.0.0.1", "host=a,b", "host=a,b hostaddr=''"},
 		{"PGSSLMINPROTOCOLVERSION", "1.3", "host=h", "host=h ssl_min_protocol_version=TLSv1.3"},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -57,6 +57,9 @@ type Options struct {
 // Run runs the demo until ctx is done or Options.For has elapsed, then removes its servers. The
 // demo injects no faults, so a lost or duplicate event is an error.
 func Run(ctx context.Context, o Options) error {
+	if err := os.Unsetenv("PGHOSTADDR"); err != nil { // it would lead the relay away from the demo's server
+		return err
+	}
 	// Validate the environment before starting any server.
 	if _, err := configure(o.Environ, "postgres://localhost/"+database, "localhost:9092"); err != nil {
 		return err
