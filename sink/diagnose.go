@@ -2,7 +2,9 @@ package sink
 
 import (
 	"cmp"
+	"context"
 
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
@@ -20,4 +22,18 @@ func (c *Config) NewTopic(name string) kmsg.CreateTopicsRequestTopic { return c.
 // network error. wasRefused reports an authentication or certificate failure.
 func (c *Config) Explain(err error) (hint string, wasRefused bool) {
 	return cmp.Or(c.authHint(err), c.protocolHint(err)), isAuthFailure(err)
+}
+
+// CheckCheckpoint reads the checkpoint that Resume would return for shard, without fencing its relay.
+// If Resume would refuse it, problem and hint are the reason and the suggested fix.
+func (c *Config) CheckCheckpoint(ctx context.Context, client *kgo.Client, shard string) (problem, hint string, err error) {
+	key := c.transactionalID(shard)
+	value, err := readCheckpoint(ctx, client, key)
+	if err != nil {
+		return "", "", err
+	}
+	if _, err := parseCheckpoint(key, value); err != nil {
+		return err.Error(), c.damagedCheckpointHint(), nil
+	}
+	return "", "", nil
 }

@@ -54,7 +54,7 @@ func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, 
 	case <-limited.Done():
 		return checkpoint.Saved{}, fmt.Errorf("wait for the previous kafka transaction: %w", limited.Err())
 	}
-	ts.startSession(p.cfg.TransactionalID + "-" + shard)
+	ts.startSession(p.cfg.transactionalID(shard))
 	p.client.Load().Close()
 	client, err := p.newClient()
 	if err != nil {
@@ -72,15 +72,33 @@ func (p *Producer) Resume(ctx context.Context, shard string) (checkpoint.Saved, 
 		p.topics.get(checkpointTopic).info.Store(nil) // look it up again: it may have been deleted
 		return checkpoint.Saved{}, fmt.Errorf("read the checkpoint from topic %s: %w", checkpointTopic, err)
 	}
-	var saved checkpoint.Saved
-	if value != nil {
-		saved, err = checkpoint.ParseSaved(value)
-		if err != nil {
-			return checkpoint.Saved{}, fmt.Errorf("read the checkpoint from topic %s: %w", checkpointTopic, err)
-		}
+	saved, err := parseCheckpoint(ts.id(), value)
+	if err != nil {
+		return checkpoint.Saved{}, fmt.Errorf("%w; %s", err, p.cfg.damagedCheckpointHint())
 	}
 	ts.ready()
 	return saved, nil
+}
+
+// transactionalID returns the transactional id of an outbox, which is also the key of its checkpoint.
+func (c *Config) transactionalID(shard string) string { return c.TransactionalID + "-" + shard }
+
+// parseCheckpoint decodes the result of readCheckpoint.
+func parseCheckpoint(key string, value []byte) (checkpoint.Saved, error) {
+	if value == nil {
+		return checkpoint.Saved{}, nil
+	}
+	saved, err := checkpoint.ParseSaved(value)
+	if err != nil {
+		return saved, fmt.Errorf("the checkpoint %s in topic %s cannot be read: %w", key, checkpointTopic, err)
+	}
+	return saved, nil
+}
+
+// damagedCheckpointHint suggests a new key. ACLs for the prefix of the old id also cover the new one.
+func (c *Config) damagedCheckpointHint() string {
+	return fmt.Sprintf("if the record is damaged, stop all replicas, and start them with KAFKA_TRANSACTIONAL_ID=%s-2; "+
+		"they may then publish this outbox's latest events again", c.TransactionalID)
 }
 
 // startSession discards the state of the previous session.

@@ -125,8 +125,13 @@ func (ExactlyOnce) AbandonsInvisible(time.Duration) bool { return false }
 // Resending all of them singly would take one transaction each.
 func (ExactlyOnce) IsolationBatch() int { return 128 }
 
-// Resume fences the previous producer and reads its checkpoint record. The key of the record
-// identifies the cluster, the database and the table, and ends in the shard, or in 0 without shards.
+// CheckpointName returns the end of the key of an outbox's checkpoint record. It identifies the
+// cluster, the database and the table, and ends in the shard, or in 0 without shards.
+func CheckpointName(systemID string, v table.Info, o *table.Outbox) string {
+	return fmt.Sprintf("%s-%s-%d-%s", systemID, v.Database, v.TableOID, cmp.Or(o.Shard.Suffix(""), "0"))
+}
+
+// Resume fences the previous producer and reads its checkpoint record.
 func (g ExactlyOnce) Resume(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info) (*checkpoint.Saved, error) {
 	limited, done := postgres.WithTimeout(ctx)
 	defer done()
@@ -141,7 +146,7 @@ func (g ExactlyOnce) Resume(ctx context.Context, conn *pgx.Conn, o *table.Outbox
 	}
 	// conn may hold the advisory lock, which it loses if it is idle. A cancelled ping would close it.
 	connected, stop := postgres.Every(ctx, PingInterval, func(context.Context) error { return postgres.Ping(ctx, conn.PgConn()) })
-	s, err := g.Kafka.Resume(connected, fmt.Sprintf("%s-%s-%d-%s", system, v.Database, v.TableOID, cmp.Or(o.Shard.Suffix(""), "0")))
+	s, err := g.Kafka.Resume(connected, CheckpointName(system, v, o))
 	if lost := stop(); lost != nil {
 		return nil, fmt.Errorf("ping PostgreSQL: %w", lost)
 	}

@@ -124,6 +124,8 @@ type checker struct {
 	// These are for compareRecords.
 	rows    []sampledRow
 	history state.History
+
+	checkpointNames []string // of the table or its shards, with exactly-once
 }
 
 func (e *checker) ok(check, format string, args ...any) {

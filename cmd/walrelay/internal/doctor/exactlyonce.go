@@ -10,6 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"walrelay/internal/engine/delivery"
+	"walrelay/relay"
 	"walrelay/sink"
 )
 
@@ -106,4 +108,41 @@ func (c *cluster) compacted(t topic) bool {
 		return true
 	}
 	return false
+}
+
+// nameCheckpoints determines which checkpoint records the relay would read.
+func (d *database) nameCheckpoints(ctx context.Context) {
+	if d.cfg.Relay.Delivery != relay.ExactlyOnce {
+		return
+	}
+	var system string
+	if err := d.conn.QueryRow(ctx, "SELECT system_identifier::text FROM pg_control_system()").Scan(&system); err != nil {
+		d.skip("checkpoints", "not checked: "+err.Error())
+		return
+	}
+	for _, m := range d.shards {
+		d.checkpointNames = append(d.checkpointNames, delivery.CheckpointName(system, d.server, m.Outbox))
+	}
+	if len(d.shards) == 0 {
+		d.checkpointNames = []string{delivery.CheckpointName(system, d.server, &d.outbox)}
+	}
+}
+
+// checkpointRecords checks that the relay can decode its checkpoints.
+func (c *cluster) checkpointRecords(ctx context.Context) {
+	const check = "checkpoints"
+	ctx, done := context.WithTimeout(ctx, requestTimeout)
+	defer done()
+	for _, name := range c.checkpointNames {
+		problem, hint, err := c.cfg.Kafka.CheckCheckpoint(ctx, c.client, name)
+		switch {
+		case errors.Is(err, kerr.UnknownTopicOrPartition), errors.Is(err, kerr.TopicAuthorizationFailed):
+			return // checkpoints has reported that
+		case err != nil:
+			c.skip(check, "the relay's checkpoint was not checked: "+err.Error())
+			return
+		case problem != "":
+			c.fail(check, problem, do("%s", hint))
+		}
+	}
 }

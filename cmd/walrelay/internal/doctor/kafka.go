@@ -48,6 +48,7 @@ func (e *checker) kafka(ctx context.Context, routes routes) {
 		c.checker = e
 		key := fmt.Sprintf("topics %q %t %q", routes.topics, routes.guess, e.cfg.Relay.DeadLetterTopic)
 		e.compareRecords(onceValue(e, key, func() *recordSample { return c.checkTopics(ctx, routes) }))
+		c.checkpointRecords(ctx)
 	}
 	// The schema registry is checked even if the brokers are unreachable.
 	e.once(ctx, fmt.Sprintf("registry %#v", routes), func(ctx context.Context) { e.registry(ctx, routes) })

@@ -130,6 +130,7 @@ func (d *database) runChecks(ctx context.Context) routes {
 	d.functions(ctx)
 	d.messages(ctx)
 	d.history = state.ReadHistory(ctx, d.conn, &d.outbox, d.server)
+	d.nameCheckpoints(ctx)
 	return d.route(ctx)
 }
 
