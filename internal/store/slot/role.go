@@ -51,17 +51,19 @@ func checkTerminate(ctx context.Context, conn *pgx.Conn, name string, pid int32)
 	return err
 }
 
-// CheckDrop returns an error if the role may not drop slots. It changes nothing: no slot can have
-// the name that it tries, and PostgreSQL checks privileges before it looks for the slot.
+// CheckDrop returns an error if the catalog shows that neither attempt of asLoginRole may drop a slot.
+// It assumes that the login role may replicate. A trial call would leave an error in the server's log.
 func CheckDrop(ctx context.Context, conn *pgx.Conn) error {
-	err := exec(ctx, conn, "/* walrelay:may-drop */ SELECT pg_drop_replication_slot('walrelay privilege check')")
-	if !postgres.IsPermissionDenied(err) {
+	const sql = `/* walrelay:may-drop */
+SELECT EXISTS (SELECT FROM pg_roles WHERE (rolname = session_user OR rolname = current_user AND (rolreplication OR rolsuper))
+  AND has_function_privilege(oid, 'pg_drop_replication_slot(name)', 'EXECUTE'))`
+	var allowed bool
+	if err := conn.QueryRow(ctx, sql).Scan(&allowed); err != nil || allowed {
 		return nil
 	}
 	user := conn.Config().User
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("role %q may not drop slots", user),
 		Remedy: postgres.ShowSQL("GRANT EXECUTE ON FUNCTION pg_drop_replication_slot(name) TO %s", postgres.Ident(user)),
-		Err:    err,
 	}
 }

@@ -1,12 +1,16 @@
 package operations
 
 import (
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
 )
 
 // Doctor detects missing ACLs, and the commands that it prints grant them.
@@ -23,6 +27,28 @@ func TestDoctorFindsMissingACLs(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(broker.Close)
+	// kfake lacks DescribeQuorum, so it is only offered. Apache Kafka logs an error if it denies that request.
+	admin, err := kgo.NewClient(kgo.SeedBrokers(broker.ListenAddrs()...), kgo.SASL(plain.Auth{User: "admin", Pass: "secret"}.AsMechanism()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer admin.Close()
+	offered, err := kmsg.NewPtrApiVersionsRequest().RequestWith(t.Context(), admin)
+	if err != nil {
+		t.Fatal(err)
+	}
+	broker.ControlKey(int16(kmsg.ApiVersions), func(req kmsg.Request) (kmsg.Response, error, bool) {
+		broker.KeepControl()
+		resp := req.ResponseKind().(*kmsg.ApiVersionsResponse)
+		resp.ApiKeys = append(slices.Clone(offered.ApiKeys), kmsg.ApiVersionsResponseApiKey{ApiKey: int16(kmsg.DescribeQuorum), MaxVersion: 1})
+		return resp, nil, true
+	})
+	var quorumRequests atomic.Int32
+	broker.ControlKey(int16(kmsg.DescribeQuorum), func(req kmsg.Request) (kmsg.Response, error, bool) {
+		broker.KeepControl()
+		quorumRequests.Add(1)
+		return req.ResponseKind(), nil, true
+	})
 	t.Setenv(envAdmin, "secret")
 	c := &deployment{path: programs(t),
 		env: map[string]string{"DATABASE_URL": "postgres://127.0.0.1:1/shop", "KAFKA_BROKERS": broker.ListenAddrs()[0], "HTTP_ADDR": "off",
@@ -52,6 +78,12 @@ func TestDoctorFindsMissingACLs(t *testing.T) {
 	}
 	if failed, out := kafka(nil); len(failed) > 0 || strings.Contains(out, cannotAudit) {
 		t.Errorf("problems remain after applying the fixes:\n%s", out)
+	}
+	if quorumRequests.Load() > 0 {
+		t.Error("doctor asked for the quorum without the Describe ACL on the cluster")
+	}
+	if kafka(map[string]string{"KAFKA_SASL_USERNAME": "admin", "KAFKA_SASL_PASSWORD": "secret"}); quorumRequests.Load() == 0 {
+		t.Error("doctor did not check the clock although it has the ACL")
 	}
 	broker.ControlKey(int16(kmsg.SASLAuthenticate), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		broker.KeepControl()

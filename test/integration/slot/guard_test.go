@@ -2,6 +2,7 @@ package slot
 
 import (
 	"fmt"
+	"os"
 	"regexp"
 	"strings"
 	"testing"
@@ -93,6 +94,9 @@ func TestDiskGuardAfterSetRole(t *testing.T) {
 	f.DB.Exec(t, regexp.MustCompile(`GRANT .*`).FindString(warning))
 	if warning := findings(t, f, "disk guard"); warning != "" {
 		t.Errorf("doctor still warns after its fix:\n%s", warning)
+	}
+	if log, err := os.ReadFile(f.DB.Server.Control().LogPath()); err != nil || strings.Contains(string(log), "ERROR:") {
+		t.Errorf("doctor has caused an error in the server's log (%v):\n%s", err, log)
 	}
 
 	kafka := harness.NewProxy(t)

@@ -220,8 +220,13 @@ func addressesOf(all []kmsg.MetadataResponseBroker) (addresses []string) {
 
 // checkClock checks for clock skew. Only the DescribeQuorum response reveals Kafka's time.
 func (c *cluster) checkClock(ctx context.Context) {
+	const notChecked = "not checked: requires Kafka 3.3 or later and the Describe ACL on the cluster"
 	ctx, done := context.WithTimeout(ctx, requestTimeout)
 	defer done()
+	if !c.mayDescribeCluster(ctx) { // a broker logs an error if it denies DescribeQuorum
+		c.skip("clock", notChecked)
+		return
+	}
 	req := kmsg.NewPtrDescribeQuorumRequest()
 	topic, partition := kmsg.NewDescribeQuorumRequestTopic(), kmsg.NewDescribeQuorumRequestTopicPartition()
 	topic.Topic, topic.Partitions = "__cluster_metadata", append(topic.Partitions, partition)
@@ -239,7 +244,15 @@ func (c *cluster) checkClock(ctx context.Context) {
 			}
 		}
 	}
-	c.skip("clock", "not checked: requires Kafka 3.3 or later and the Describe ACL on the cluster")
+	c.skip("clock", notChecked)
+}
+
+// mayDescribeCluster reports whether the brokers confirm that the user has the Describe ACL on the cluster.
+func (c *cluster) mayDescribeCluster(ctx context.Context) bool {
+	req := kmsg.NewPtrDescribeClusterRequest()
+	req.IncludeClusterAuthorizedOperations = true
+	resp, err := req.RequestWith(ctx, c.client.Broker(c.alive))
+	return err == nil && resp.ClusterAuthorizedOperations&(1<<kmsg.ACLOperationDescribe) != 0
 }
 
 // checkProducer requests a producer id, as an idempotent producer does at startup.
