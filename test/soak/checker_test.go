@@ -2,6 +2,9 @@ package soak
 
 import (
 	"io"
+	"os"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -83,5 +86,31 @@ func TestPagesPerEventSkipsIdleIntervals(t *testing.T) {
 	got := pagesPerEvent([]pageSample{{100, 10}, {300, 20}, {350, 20}, {600, 30}})
 	if want := []float64{20, 30}; !slices.Equal(got, want) {
 		t.Errorf("%v, want %v", got, want)
+	}
+}
+
+func TestServerLogReportsOnlyOurErrors(t *testing.T) {
+	const appendError = "78 [data-plane-kafka-request-handler-1] ERROR kafka.server.ReplicaManager - Error processing append operation\n"
+	for _, c := range []struct {
+		errors *regexp.Regexp
+		text   string
+		want   int
+	}{
+		{postgresError, "21:41:19 UTC [1] relay@shop ERROR:  replication slot does not exist\n", 1},
+		{postgresError, "21:41:19 UTC [1] postgres@shop ERROR:  replication slot does not exist\n", 0},
+		{postgresError, "21:41:19 UTC [1] relay@shop LOG:  starting logical decoding\n", 0},
+		{kafkaError, appendError + appendError + "org.apache.kafka.common.errors.InvalidRecordException\n", 2},
+		{kafkaError, appendError + "org.apache.kafka.common.errors.OutOfOrderSequenceException: " + expectedError + "\n", 0},
+		{kafkaError, "78 [quorum-controller-1-event-handler] ERROR EventPerformanceMonitor - Exceptionally slow controller event\n", 0},
+	} {
+		l := serverLog{path: filepath.Join(t.TempDir(), "log"), errors: c.errors}
+		if err := os.WriteFile(l.path, []byte(c.text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		for _, want := range []int{c.want, 0} { // an error is reported once
+			if got, err := l.newErrors(); err != nil || len(got) != want {
+				t.Errorf("%q: got %q (%v), want %d errors", c.text, got, err, want)
+			}
+		}
 	}
 }

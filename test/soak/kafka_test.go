@@ -27,6 +27,7 @@ func (s *soak) startKafka() {
 	s.must(err)
 	for i, b := range s.brokers {
 		s.seeds = append(s.seeds, b.Addr())
+		s.serverLogs = append(s.serverLogs, &serverLog{path: b.LogPath(), errors: kafkaError})
 		s.t.Cleanup(func() {
 			text, err := os.ReadFile(b.LogPath())
 			s.save(fmt.Sprintf("broker%d.log", i+1), text)

@@ -36,6 +36,7 @@ postgresql:
   parameters:
     unix_socket_directories: {{printf "%q" .Home}}
     fsync: "off"
+    log_line_prefix: "%m [%p] %q%u@%d "
     ssl: "on"
     ssl_cert_file: {{print .Home "/server.pem" | printf "%q"}}
     ssl_key_file: {{print .Home "/server.pem" | printf "%q"}}

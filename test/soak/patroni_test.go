@@ -63,6 +63,7 @@ func (s *soak) startPatroni() {
 		pem := filepath.Join(n.Home, "server.pem")
 		s.must(errors.Join(err, os.WriteFile(pem, append(key, certificate...), 0o600), account.Own(pem)))
 		n.agent = s.spawn(&process{name: name, args: []string{"patroni", path}, env: []string{"HOME=" + n.Home}, dir: n.Home, account: account})
+		s.serverLogs = append(s.serverLogs, &serverLog{path: n.agent.log.Name(), errors: postgresError})
 		s.t.Cleanup(func() { s.must(n.halt(syscall.SIGQUIT)) })
 	}
 	_, _, err = s.awaitRoles()

@@ -2,7 +2,9 @@ package soak
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -43,7 +45,13 @@ func (s *soak) createSnapshotPipelines() {
 	server, err := harness.StartPostgres(s.t.Context(), localdev.Options{Binaries: s.postgres, NoSync: true,
 		Settings: map[string]string{"shared_preload_libraries": "pg_stat_statements"}})
 	s.must(err)
-	s.t.Cleanup(func() { s.must(server.Close()) })
+	log := server.LogPath()
+	s.serverLogs = append(s.serverLogs, &serverLog{path: log, errors: postgresError})
+	s.t.Cleanup(func() {
+		text, err := os.ReadFile(log)
+		s.save("old_snapshot.log", text)
+		s.must(errors.Join(err, server.Close()))
+	})
 	for _, mode := range []string{"wal", "polling"} {
 		p := s.createPipeline(server.URL("postgres"), "old_snapshot_"+mode, "at-least-once", "RELAY_MODE="+mode)
 		p.db.Exec(s.t, "CREATE EXTENSION pg_stat_statements; "+harness.RequirePasswordSQL(relayRole))

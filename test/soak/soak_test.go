@@ -1,5 +1,6 @@
 // Package soak runs two relays between a Patroni cluster and three Kafka brokers for a long time,
-// injects failovers and restarts, and checks delivery and resource usage. Run it with make soak.
+// injects failovers and restarts, and checks delivery, resource usage and that a healthy system is quiet.
+// Run it with make soak.
 package soak
 
 import (
@@ -61,6 +62,8 @@ type soak struct {
 	longLived     *replica    // never restarted, so that leaks accumulate
 	restarted     *replica
 	samples       map[resource][]float64
+	serverLogs    []*serverLog
+	doctorLog     io.Writer
 
 	violations struct {
 		sync.Mutex
@@ -94,6 +97,8 @@ func TestSoak(t *testing.T) {
 	s.longLived, s.restarted = s.startRelay("relay1"), s.startRelay("relay2")
 	stopWriters := s.startLoad()
 	s.must(s.awaitRecovery())
+	s.verifyDoctor("the start")
+	s.verifyLogs("the start")
 	s.injectFaults(selected)
 	stopWriters()
 	for _, verify := range verifySnapshots {
@@ -109,6 +114,7 @@ func newSoak(t *testing.T) *soak {
 	s := &soak{t: t, began: time.Now(), samples: map[resource][]float64{}}
 	s.must(os.MkdirAll(*evidence, 0o755))
 	s.out = io.MultiWriter(s.create("soak.log"), os.Stdout)
+	s.doctorLog = s.create("doctor.log")
 	s.violations.file, s.violations.counts = s.create("violations.log"), map[string]int{}
 	t.Cleanup(func() {
 		result := "passed"
@@ -146,6 +152,8 @@ func (s *soak) injectFaults(selected []fault) {
 		injected[f.name]++
 		s.report(f.name, f.inject(s))
 		s.report(f.name, s.awaitRecovery())
+		s.skipLogs()
+		s.verifyDoctor(f.name)
 		var events, records int
 		for _, p := range s.pipelines {
 			e, r := p.ledger.counts()
@@ -153,6 +161,7 @@ func (s *soak) injectFaults(selected []fault) {
 		}
 		s.log("  finished in %.0f s; %d events written, %d records read", time.Since(began).Seconds(), events, records)
 		_ = postgres.Sleep(ctx, min(*interval-time.Since(began), *duration-time.Since(start))) // the loop checks ctx
+		s.verifyLogs(f.name)
 	}
 	s.log("faults in %v: %v", time.Since(start).Round(time.Second), injected)
 }
