@@ -114,6 +114,7 @@ func (c *Conn) createSlotCommand(words []string) error {
 }
 
 func (c *Conn) dropSlotCommand(words []string) error {
+	c.newSlot = nil
 	if len(words) < 2 {
 		return syntaxError(words)
 	}
@@ -126,6 +127,7 @@ func (c *Conn) dropSlotCommand(words []string) error {
 
 // startReplication is START_REPLICATION SLOT name LOGICAL X/X (options).
 func (c *Conn) startReplication(words []string) error {
+	c.newSlot = nil
 	if len(words) < 5 || !strings.EqualFold(words[1], "SLOT") || !strings.EqualFold(words[3], "LOGICAL") {
 		return syntaxError(words)
 	}

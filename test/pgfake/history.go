@@ -15,7 +15,14 @@ type History struct {
 	Restarts Activities // crashes and shutdowns, which have no process
 	Skips    []Skip
 
-	StatelessSlots Activities // finished creations of a slot while walrelay_state did not exist
+	AbandonedSlots []AbandonedSlot
+}
+
+// AbandonedSlot is the creation of a slot while walrelay_state did not exist, on a connection that has ended without
+// streaming from the slot or dropping it.
+type AbandonedSlot struct {
+	Activity
+	Orderly bool // the client has ended the connection with a Terminate message
 }
 
 // Activity is a moment at which a process has acted.
@@ -77,6 +84,15 @@ func (s *Server) History() History {
 }
 
 func (c *Conn) activity() Activity { return Activity{c.process, time.Now()} }
+
+// recordAbandonedSlot runs when the connection has ended.
+func (c *Conn) recordAbandonedSlot() {
+	c.s.mu.Lock()
+	defer c.s.mu.Unlock()
+	if c.newSlot != nil {
+		c.s.history.AbandonedSlots = append(c.s.history.AbandonedSlots, AbandonedSlot{*c.newSlot, c.terminated})
+	}
+}
 
 // recordSkipLocked records that the client drops or advances a slot.
 func (c *Conn) recordSkipLocked(sl *slot) {

@@ -149,7 +149,7 @@ func (c *Conn) createSlot(name, plugin string, o slotOptions) (*slot, error) {
 	sl := s.createSlotLocked(name, plugin, o.failover)
 	sl.creator = c.process
 	if !s.catalog.StateTable && !o.temporary {
-		s.history.StatelessSlots = append(s.history.StatelessSlots, c.activity())
+		c.newSlot = new(c.activity())
 	}
 	if o.temporary {
 		sl.owner = c

@@ -70,7 +70,7 @@ var (
 // older duplicate as the last record of its key.
 var (
 	outsidePublication = Missed.declare("outside the publication", "the table was not in the publication at the insert")
-	olderThanSlot      = Missed.declare("older than the slot", "the slot was replaced while walrelay_state had no record of it")
+	olderThanSlot      = Missed.declare("older than the slot", "the slot was replaced, or its creation interrupted, while walrelay_state had no record of it")
 	undoneByRollback   = Missed.declare("mark or dead letter undone", "a failover or restore has undone it, and left the slot past the event")
 	restoredRow        = Missed.declare("deleted row restored", "a restore has undone the application's delete")
 	metGap             = Missed.declare("WAL-only event in a gap", "the slot was unusable before it had confirmed the event")

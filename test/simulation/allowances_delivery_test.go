@@ -21,7 +21,7 @@ const (
 func (s *scene) checkLogged(line string) {
 	s.log.add([]byte(line))
 	s.gaps = s.actualGaps()
-	s.checkDelivery(s.events)
+	s.checkDelivery(s.committedEvents)
 }
 
 // inRecordedGap commits a deleted row while the slot is unusable, and walrelay_state has a record of it.
@@ -34,7 +34,7 @@ var deliveryBoundaries = []boundary{
 	{discardedEvent, Delivered, "another event is discarded", func(s *scene, within bool) {
 		missing, sent := s.event(), s.send(s.first, s.event())
 		s.ledger.discard(either(within, missing, sent.expected).row.EventID)
-		s.checkDelivery(s.events)
+		s.checkDelivery(s.committedEvents)
 	}},
 	{commitRolledBack, Faithful, "committed after the failover", func(s *scene, within bool) {
 		before := tick()
@@ -50,7 +50,7 @@ var deliveryBoundaries = []boundary{
 	{unacknowledged, Delivered, "the transaction was aborted", func(s *scene, within bool) {
 		e := s.event()
 		e.trace.presumed, e.records = true, either(within, 1, 0)
-		s.checkDelivery(s.events)
+		s.checkDelivery(s.committedEvents)
 	}},
 	{rejectedCopy, NothingDropped, "no broker has answered", func(s *scene, within bool) {
 		id := s.event().row.EventID
@@ -153,7 +153,7 @@ var deliveryBoundaries = []boundary{
 	{lateWithoutScan, Delivered, "the row is marked", func(s *scene, within bool) {
 		e := s.event()
 		s.setup.Sweep, e.marks.beforeSlot, e.fate.Settled = 0, true, either(within, time.Time{}, tick())
-		s.checkDelivery(s.events)
+		s.checkDelivery(s.committedEvents)
 	}},
 	{markedAsKept, Delivered, "the slot is recorded", func(s *scene, within bool) {
 		s.setup.After, s.setup.LeavesKeep = checkpoint.Keep, true
@@ -174,7 +174,7 @@ func (s *scene) awaitTables() {
 
 func (s *scene) byID() map[outbox.EventID]*expected {
 	byID := make(map[outbox.EventID]*expected)
-	for _, e := range s.events {
+	for _, e := range s.committedEvents {
 		byID[e.row.EventID] = e
 	}
 	return byID

@@ -6,6 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"walrelay/checkpoint"
+	"walrelay/relay"
 )
 
 // checkCopy checks the nth duplicate of an event in exactly-once.
@@ -79,16 +80,37 @@ var duplicateBoundaries = []boundary{
 		s.checkCopy(s.event(), either(within, 1, 2))
 	}},
 	{replayedAfterPolls, ExactlyOnce, "no recovery has listed the row", func(s *scene, within bool) { // seed 1609866978
-		s.plan.Steps = []Step{{0, Erase{1}}}
 		e := s.deleted()
 		s.history.Polls, e.fate.Listed = acting(s.first), within
 		s.checkCopy(e, 1)
 	}},
 	{replayedAfterPolls, ExactlyOnce, "no relay had RELAY_MODE=polling", func(s *scene, within bool) {
-		s.plan.Steps, s.polledOnly = []Step{{0, Erase{1}}}, within
+		s.first.mode = either(within, relay.Polling, relay.Auto)
 		e := s.deleted()
 		s.history.Polls = acting(s.first)
 		s.checkCopy(e, 1)
+	}},
+	{replayedAfterPolls, ExactlyOnce, "two duplicates of a recovered row", func(s *scene, within bool) {
+		e := s.deleted()
+		s.history.Polls, e.fate.Listed = acting(s.first), true
+		s.checkCopy(e, either(within, 1, 2))
+	}},
+	{replayedAfterPolls, BoundedDuplicates, "the deleted row has another key", func(s *scene, within bool) {
+		s.deleted().row.AggregateID = either(within, "only1", "only2")
+		e := s.event()
+		s.history.Polls = acting(s.first)
+		s.checkConfirmedResent(e)
+	}},
+	{replayedAfterPolls, BoundedDuplicates, "the deleted row is newer", func(s *scene, within bool) {
+		older, newer := s.event(), s.event()
+		older.fate.Removed, newer.fate.Removed = within, true
+		s.history.Polls = acting(s.first)
+		s.checkConfirmedResent(older)
+	}},
+	{replayedAfterPolls, BoundedDuplicates, "another shard was polled", func(s *scene, within bool) {
+		e := s.deleted()
+		s.history.Polls, s.second.shard.Index = acting(s.second), either(within, 0, 1)
+		s.checkConfirmedResent(e)
 	}},
 
 	{bufferedEvent, BoundedDuplicates, "the stall was long enough to notice", func(s *scene, within bool) {
@@ -126,6 +148,11 @@ var duplicateBoundaries = []boundary{
 		records := []record{s.send(either(within, s.first, s.second), older), s.send(s.second, newer), s.send(s.second, older)}
 		newer.fate.DeadLettered, records[1].attempt.streamed = true, false
 		s.checkNewest(records)
+	}},
+	{missingState, Newest, "walrelay_state was created first", func(s *scene, within bool) {
+		s.setup.State = false
+		s.migrated.Store(new(time.Now().Add(either(within, time.Hour, 0))))
+		s.checkNewest(s.endOnOlder(s.second))
 	}},
 	{missingState, Newest, "exactly-once", func(s *scene, within bool) {
 		s.setup.State, s.setup.Exact = false, !within

@@ -65,7 +65,6 @@ type scene struct {
 	*world
 	setup         *Setup
 	first, second *process
-	events        []*expected
 }
 
 func stage(t *testing.T, expect []Exception, check func(*scene)) (w *world) {
@@ -86,6 +85,7 @@ func (s *scene) addProcess() *process {
 	p := &process{n: n, w: s.world, host: fmt.Sprint("10.1.0.", n), mode: relay.WAL, after: checkpoint.Mark, started: time.Now(), ended: time.Now().Add(time.Hour)}
 	s.configure(p, nil)
 	s.exited = append(s.exited, p)
+	s.hosts.Store(p.host, p)
 	return p
 }
 
@@ -102,13 +102,13 @@ func tick() time.Time {
 // commit commits one row. All have the same key.
 func (s *scene) commit(poison Poison) *expected {
 	tick()
-	rows, id := Write{Seed: uint64(len(s.events) + 1), Rows: 1, Keys: 1, Only: 1, Poison: poison}.rows(*s.setup)
+	rows, id := Write{Seed: uint64(len(s.committedEvents) + 1), Rows: 1, Keys: 1, Only: 1, Poison: poison}.rows(*s.setup)
 	s.registerRows(rows, id, poison)
 	txn := s.pg.Commit(rows...)
 	s.committed(txn)
 	e := s.eventsOf([]*pgfake.Txn{txn})[0]
-	e.at, e.trace = len(s.events), s.ledger.traceLocked(e.row.EventID)
-	s.events = append(s.events, e)
+	e.at, e.trace = len(s.committedEvents), s.ledger.traceLocked(e.row.EventID)
+	s.committedEvents = append(s.committedEvents, e)
 	return e
 }
 

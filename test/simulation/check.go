@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"walrelay/internal/store/shard"
 	"walrelay/outbox"
 	"walrelay/relay"
 	"walrelay/test/pgfake"
@@ -59,6 +60,7 @@ func (w *world) checkMemory(p *process, st relay.Status) {
 type expected struct {
 	at      int // index in commit order
 	row     pgfake.Row
+	shard   shard.ID
 	txn     *pgfake.Txn
 	fate    pgfake.Fate
 	lost    bool // PostgreSQL lost the commit
@@ -97,7 +99,7 @@ func (w *world) eventsOf(txns []*pgfake.Txn) []*expected {
 		w.mu.Lock()
 		for i, r := range txn.Rows() {
 			if r.Relation == "" && r.PublishedAt.IsZero() {
-				e := &expected{at: len(all), row: r, txn: txn, fate: fates[i], commit: w.commits[txn], marks: w.marks[r.EventID]}
+				e := &expected{at: len(all), row: r, shard: w.shardOf(r), txn: txn, fate: fates[i], commit: w.commits[txn], marks: w.marks[r.EventID]}
 				e.marks.beforeSlot = e.marks.beforeSlot || skipped
 				all = append(all, e)
 			}
@@ -112,6 +114,7 @@ func (w *world) check(consumed []*kgo.Record) {
 	w.history, w.gaps = w.pg.History(), w.actualGaps()
 	txns := w.pg.Txns()
 	committed := w.eventsOf(txns)
+	w.committedEvents = committed
 	byID := make(map[outbox.EventID]*expected, len(committed))
 	for _, txn := range txns {
 		delete(w.commits, txn)

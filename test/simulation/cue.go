@@ -103,7 +103,7 @@ func (SessionEnd) watch(w *world) func() bool {
 	return func() bool { return w.lockHolderOf(w.shards()[0]) != holder }
 }
 
-// ToLeader applies a Kill, a Term or an Unplug to the relay that has last read an event, even if it is between two sessions.
+// ToLeader applies a fault of one relay to the relay that has last read an event, even if it is between two sessions.
 type ToLeader struct{ Fault Action }
 
 func (a ToLeader) String() string {
@@ -113,17 +113,26 @@ func (a ToLeader) String() string {
 func (a ToLeader) do(w *world) {
 	last := w.ledger.lastReader()
 	leader := slices.IndexFunc(w.replicas, func(r *replica) bool { return last != nil && r.process() == last })
-	if leader < 0 {
-		return
+	if leader >= 0 {
+		aimedAt(leader, a.Fault).do(w)
 	}
-	switch f := a.Fault.(type) {
+}
+
+// aimedAt returns the fault for another relay.
+func aimedAt(relay int, fault Action) Action {
+	switch f := fault.(type) {
 	case Kill:
-		Kill{leader, f.Down}.do(w)
+		return Kill{relay, f.Down}
 	case Term:
-		Term{leader, f.Timeout, f.Down}.do(w)
+		return Term{relay, f.Timeout, f.Down}
 	case Unplug:
-		Unplug{leader, f.For}.do(w)
+		return Unplug{relay, f.For}
+	case StallPostgres:
+		return StallPostgres{relay, f.For}
+	case Blackout:
+		return Blackout{relay, f.Down, f.Recovery}
 	}
+	panic(fmt.Sprintf("%T is no fault of one relay", fault))
 }
 
 // LockedWrite commits a transaction, and locks its rows before a relay can mark them.

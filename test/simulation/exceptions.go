@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"walrelay/checkpoint"
+	"walrelay/relay"
 	"walrelay/sink"
 )
 
@@ -31,16 +32,11 @@ func (w *world) missed(e *expected) allowances {
 }
 
 // uncheckedSlots returns the periods whose commits are older than a slot that nobody has checked for them: its
-// creator was killed before PostgreSQL had finished it, and had no walrelay_state in which to warn the next relay.
+// creator was stopped or disconnected first, and had no walrelay_state in which to warn the next relay.
 func (w *world) uncheckedSlots() (periods []interval) {
-	creations := w.pg.History().StatelessSlots
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, created := range creations {
-		for _, p := range w.exited {
-			if p.host == created.Process && p.killed.Load() && !p.ended.After(created.At) {
-				periods = append(periods, interval{p.started, created.At})
-			}
+	for _, created := range w.pg.History().AbandonedSlots {
+		if p := w.processOn(created.Process); p != nil && (!created.Orderly || p.stopped.Load()) {
+			periods = append(periods, interval{p.started, created.At})
 		}
 	}
 	return periods
@@ -63,7 +59,7 @@ func (w *world) irrecoverable(e *expected) allowances {
 }
 
 // forgotten returns the allowances under which the event may have that many duplicates. Each fault that loses the
-// record of it permits one, and so does each change of names between two attempts.
+// record of it permits one, and so do each change of names between two attempts, and its replay after polling.
 func (w *world) forgotten(e *expected, duplicates int) allowances {
 	renames := 0
 	for i, a := range e.trace.attempts {
@@ -72,16 +68,51 @@ func (w *world) forgotten(e *expected, duplicates int) allowances {
 		}
 	}
 	causes := e.marks.forgottenBy | forgottenByRename.when(renames > 0)
-	return causes.when(duplicates <= e.marks.forgotten+renames) | replayedAfterPolls.when(w.replayedAfterPolling(e))
+	others := e.marks.forgotten + renames
+	return causes.when(duplicates <= others) | replayedAfterPolls.when(duplicates <= others+1 && w.replayedAfterPolling(e))
 }
 
-// replayedAfterPolling reports whether a slot can replay the event after a period of polling, in which a missing row
-// may be published or deleted by its writer. Exactly-once stores which, except with RELAY_MODE=polling and for the rows of a recovery.
+// replayedAfterPolling reports whether a slot can replay the event after a period of polling, when its row is missing: it
+// may be published or deleted by its writer. At-least-once then also resends the later events of its key. A relay that
+// delivers exactly once or deletes rows stores which it has polled, except with RELAY_MODE=polling and for the rows of a recovery.
 func (w *world) replayedAfterPolling(e *expected) bool {
-	s := w.plan.Setup
-	unknown := !s.Exact || w.polledOnly && (e.fate.Removed || s.After == checkpoint.Delete) || e.fate.Listed && e.fate.Removed
-	return unknown && w.held(e) && w.plan.deletesRows() && w.polledDuring(e)
+	if !w.held(e) || !w.polledDuring(e) {
+		return false
+	}
+	if w.plan.Setup.Exact {
+		return w.missingUnrecorded(e) || e.fate.Listed && e.deleted()
+	}
+	return slices.ContainsFunc(e.trace.attempts, func(a *attempt) bool {
+		first, found := w.firstMissing(a.process.routing)[e.destination(a.process.routing).key]
+		return found && first <= e.at
+	})
 }
+
+// missingUnrecorded reports whether the row is missing, and a relay with RELAY_MODE=polling may have published it. A row that
+// the relay itself has deleted counts only if the application deletes rows too, because a stream otherwise skips it.
+func (w *world) missingUnrecorded(e *expected) bool {
+	missing := e.deleted() || w.plan.Setup.After == checkpoint.Delete && slices.ContainsFunc(w.committedEvents, (*expected).deleted)
+	return missing && w.polledBy(e, func(p *process) bool { return p.mode == relay.Polling })
+}
+
+// firstMissing returns, for each key with a missing row, the commit index of the first.
+func (w *world) firstMissing(r *routing) map[string]int {
+	first, known := w.missingByKey[r]
+	if known {
+		return first
+	}
+	first = make(map[string]int)
+	for _, e := range slices.Backward(w.committedEvents) {
+		if e.deleted() || w.missingUnrecorded(e) {
+			first[e.destination(r).key] = e.at
+		}
+	}
+	w.missingByKey[r] = first
+	return first
+}
+
+// deleted reports whether the application has deleted the event's row at any time. A logical message counts as deleted.
+func (e *expected) deleted() bool { return e.fate.Removed || e.fate.Returned }
 
 // unfenced returns the allowances under which at-least-once may produce an event that is known to be published.
 func (w *world) unfenced(e *expected) allowances {
@@ -98,7 +129,8 @@ func (w *world) unfencedLast(last, newer record) allowances {
 	// A leader publishes a dead letter before it streams, so it can follow that with an event that a former leader has published.
 	retriedFirst := !newer.attempt.streamed && newer.fate.DeadLettered &&
 		slices.ContainsFunc(last.trace.attempts, func(a *attempt) bool { return a.acked && a.process != sent.process })
-	applying := lateRequest.when(late) | rejectedRedelivery.when(rejected) | missingState.when((takeover || retriedFirst) && !w.plan.Setup.State)
+	stateless := !w.hadStateAt(newer.attempt.read)
+	applying := lateRequest.when(late) | rejectedRedelivery.when(rejected) | missingState.when((takeover || retriedFirst) && stateless)
 	return w.unfenced(last.expected) | applying.when(!w.plan.Setup.Exact)
 }
 
@@ -132,8 +164,22 @@ func (w *world) repeatedByClient(e *expected) bool {
 }
 
 func (w *world) polledDuring(e *expected) bool {
-	life := e.life()
-	return len(w.history.Polls.Between(life.from, life.to)) > 0
+	return w.polledBy(e, func(*process) bool { return true })
+}
+
+// polledBy reports whether a matching relay of the event's shard has read the table during its life.
+func (w *world) polledBy(e *expected, matches func(*process) bool) bool {
+	life, checked := e.life(), ""
+	for _, poll := range w.history.Polls.Between(life.from, life.to) {
+		if poll.Process == checked {
+			continue
+		}
+		checked = poll.Process
+		if p := w.processOn(poll.Process); p != nil && p.shard == e.shard && matches(p) {
+			return true
+		}
+	}
+	return false
 }
 
 // life lasts from the commit until a relay last read the event, or until now if Kafka does not have it.

@@ -14,7 +14,7 @@ type DropSlot struct{}
 func (a DropSlot) String() string { return "the slot is dropped" }
 
 func (a DropSlot) do(w *world) {
-	w.openGap(0)
+	w.openFirstGap()
 	Terminate{Replication: true}.do(w)
 	w.later(time.Millisecond, func() { w.pg.DropSlot(w.firstSlot()) })
 }
@@ -55,7 +55,7 @@ type LoseSlot struct{}
 func (a LoseSlot) String() string { return "the slot is lost" }
 
 func (a LoseSlot) do(w *world) {
-	w.openGap(0)
+	w.openFirstGap()
 	w.pg.InvalidateSlot(w.firstSlot(), "wal_removed")
 }
 

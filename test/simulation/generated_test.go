@@ -18,6 +18,8 @@ import (
 
 // generators holds every generator of plans, under the name of the test that runs it alone.
 var generators = map[string]func(seed uint64) Plan{
+	"TestSmallScenarios":             generateSmall,
+	"TestSmallDefaultScenarios":      generateSmallDefault,
 	"TestScenarios":                  Generate,
 	"TestRecoveryScenarios":          generateRecovery,
 	"TestShardedScenarios":           generateSharded,
@@ -50,6 +52,10 @@ func TestScenarios(t *testing.T) {
 	}
 	runGenerated(t, n, t.Name())
 }
+
+func TestSmallScenarios(t *testing.T) { runGenerated(t, 3*themedRuns(), t.Name()) }
+
+func TestSmallDefaultScenarios(t *testing.T) { runGenerated(t, 2*themedRuns(), t.Name()) }
 
 // TestAllGenerators is what make scenarios runs.
 func TestAllGenerators(t *testing.T) {

@@ -133,7 +133,7 @@ func (w *world) migrate(ctx context.Context, advice string) {
 		}
 		w.backlogConfirmed.Store(true)
 	}
-	w.migrated.Store(true)
+	w.migrated.CompareAndSwap(nil, new(time.Now()))
 	w.pg.Change(func(c *pgfake.Catalog) { c.StateTable = true })
 }
 

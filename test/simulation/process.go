@@ -14,6 +14,7 @@ import (
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/shard"
 	"walrelay/relay"
 )
 
@@ -24,6 +25,7 @@ type process struct {
 	relay         *relay.Relay
 	options       relay.Options
 	pool          *tablePool // nil unless the table is pooled
+	shard         shard.ID
 	mode          relay.Mode
 	after         checkpoint.AfterPublish
 	stop          context.CancelFunc // SIGTERM
@@ -139,6 +141,13 @@ func (r *replica) process() *process {
 	return r.now
 }
 
+// processOn returns the relay that has run on the host, or nil.
+func (w *world) processOn(host string) *process {
+	p, _ := w.hosts.Load(host)
+	found, _ := p.(*process)
+	return found
+}
+
 // launch creates a relay on a separate simulated host.
 func (w *world) launch(replica int) (*process, context.Context, error) {
 	w.mu.Lock()
@@ -148,11 +157,8 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 
 	setup := w.currentSetup()
 	p.mode, p.after = setup.mode(w.plan.Seed, p.n), setup.After
-	if p.mode == relay.Polling {
-		w.mu.Lock()
-		w.polledOnly = true
-		w.mu.Unlock()
-	}
+	p.shard = w.shards()[replica%len(w.shards())]
+	w.hosts.Store(p.host, p)
 	o := relay.Options{
 		Database: "postgres://relay@" + postgresAddress + "/app?sslmode=disable",
 		Log:      slog.New(slog.NewTextHandler(&prefixed{w.log, fmt.Sprintf("[%d] ", p.n)}, &slog.HandlerOptions{ReplaceAttr: shortTime})),

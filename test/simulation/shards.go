@@ -28,7 +28,7 @@ func (w *world) validSlots() map[shard.ID]bool {
 }
 
 // held reports whether the event's own shard had a valid slot at its commit.
-func (w *world) held(e *expected) bool { return e.commit.held[w.shardOf(e.row)] }
+func (w *world) held(e *expected) bool { return e.commit.held[e.shard] }
 
 // slotState combines the slots of all shards into their worst case, and reports whether all exist.
 // ActivePID is 0 unless all are active, and changes with any walsender.

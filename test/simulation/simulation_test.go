@@ -20,6 +20,7 @@ var (
 	shrinkTime  = flag.Duration("sim.shrink", time.Minute, "how long a failing plan is shrunk")
 	details     = flag.Int("sim.details", 2, "failing scenarios to shrink and print in full")
 	printPlans  = flag.Bool("sim.plan", false, "print the plan of each scenario")
+	printLogs   = flag.Bool("sim.log", false, "print the relays' logs of each scenario")
 	withoutPool = flag.Bool("sim.nopool", false, "run generated scenarios without pools, to find out whether a failure needs one")
 )
 
@@ -58,6 +59,9 @@ func run(t *testing.T, p Plan) Result {
 		if r, finished = runOnce(t, p); !finished {
 			r.Violations = []Violation{{NothingRuns, 0, "virtual time stopped, so the scenario was not checked"}}
 		}
+	}
+	if *printLogs {
+		fmt.Print(r.Log)
 	}
 	return r
 }

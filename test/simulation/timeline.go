@@ -28,6 +28,9 @@ type timeline struct {
 	finalLSN     pglogrepl.LSN  // the slots must confirm it; only remainingSlotWork uses it
 	endedPolling bool           // the last leader had RELAY_MODE=polling
 
+	committedEvents []*expected                 // as of the final check
+	missingByKey    map[*routing]map[string]int // caches firstMissing
+
 	checkpoints []checkpointSample // confirmed LSNs that must survive a crash
 	candidate   checkpointSample   // joins checkpoints once it is checkpointAge old
 	blocked     time.Time          // until then a fault may keep relays from writing to PostgreSQL
@@ -63,6 +66,7 @@ type commit struct {
 // gap is a period in which the scenario denies the relay a usable slot.
 type gap struct {
 	interval                 // while open is set, interval.to is the end of the fault
+	firstOnly  bool          // the slots of the other shards are not affected
 	threat     bool          // the fault only invites a relay to drop the slot; see actualGaps
 	open       bool          // no relay has streamed from a healthy slot since the fault
 	after      pglogrepl.LSN // confirmed_flush_lsn when the gap opened
@@ -98,6 +102,11 @@ const serverCheckInterval = 5 * time.Second
 // the slot's confirmed LSN can still be read.
 func (w *world) openGap(d time.Duration) {
 	w.addGap(gap{interval: lasting(d + sampleInterval), unrecorded: !w.pg.HasSlotRecord()})
+}
+
+// openFirstGap is like openGap, for a fault that affects only world.firstSlot.
+func (w *world) openFirstGap() {
+	w.addGap(gap{interval: lasting(sampleInterval), unrecorded: !w.pg.HasSlotRecord(), firstOnly: true})
 }
 
 // threatenGap is like openGap, for a fault that leaves the slot usable unless the disk guard drops it.
@@ -257,5 +266,5 @@ func (e *expected) within(g gap) bool {
 	if !e.fate.Streamed {
 		at = e.txn.Began
 	}
-	return e.txn.End > g.after && (g.open || !at.After(g.to))
+	return (!g.firstOnly || e.shard.First()) && e.txn.End > g.after && (g.open || !at.After(g.to))
 }
