@@ -258,6 +258,17 @@ func (l *DeadLetterBuffer) markNeedless(row Row) {
 	l.stale.Store(true)
 }
 
+// ForgetSettled forgets which rows needed no dead letter because they were settled. Call it between sessions if
+// PostgreSQL has restarted, because a restore or failover can make them pending again.
+func (l *DeadLetterBuffer) ForgetSettled() {
+	if l == nil {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	clear(l.mu.needless)
+}
+
 // Done reports whether the row's dead letter has been published or discarded. Such a row must be
 // skipped if the stream delivers it again.
 func (l *DeadLetterBuffer) Done(row Row) bool {

@@ -42,7 +42,7 @@ func (c *startRecorder) Write(p []byte) (int, error) {
 
 // A worker starts its tables one after another, so each round trip of a start is multiplied by their number.
 func TestRoundTripsOfAPooledStart(t *testing.T) {
-	const address, tableOID, limit = "10.0.0.1:5432", 16384, 20
+	const address, tableOID, limit = "10.0.0.1:5432", 16384, 21
 	must := func(err error) {
 		t.Helper()
 		if err != nil {

@@ -23,11 +23,15 @@ func TestPlanResume(t *testing.T) {
 	// Both the previous session and the checkpoint record list the published rows a and b from LSN
 	// 200 on, and list a twice.
 	previous := func(started time.Time, published lsn) *previousSession {
-		return &previousSession{process: "self", serverStarted: started, settled: at(300), published: at(published),
+		return &previousSession{serverStarted: started, settled: at(300), published: at(published),
 			acked: func(from outbox.Position) (outbox.Position, []checkpoint.Pending) {
 				return later(from, at(200)), []checkpoint.Pending{a, b, a}
 			}}
 	}
+	superseded := previous(running, 400)
+	superseded.superseded = true
+	replaying := previous(earlier, 400)
+	replaying.resumed = at(250)
 	type change = func(*checkpoint.Saved)
 	record := func(changes ...change) *checkpoint.Saved {
 		r := &checkpoint.Saved{Timeline: 1, Source: 5, Position: checkpoint.Point{End: 200}, Witness: a.Row, Ahead: []checkpoint.Pending{a, b, a}}
@@ -58,9 +62,11 @@ func TestPlanResume(t *testing.T) {
 
 		{"reconnect", resumeInput{stored: stored("self", 200, 0), previous: previous(running, 400)}, 300, 400, true},
 		{"reconnect without state", resumeInput{previous: previous(running, 400)}, 300, 400, true},
-		{"another leader in between", resumeInput{stored: stored("other", 200, 0), previous: previous(running, 400)}, 200, 0, false},
+		{"another leader in between", resumeInput{stored: stored("other", 200, 0), previous: superseded}, 200, 0, false},
 		{"server restart", resumeInput{stored: stored("self", 200, 0), previous: previous(earlier, 400)}, 200, 0, true},
 		{"restore to before the list", resumeInput{stored: stored("self", 150, 0), previous: previous(earlier, 400)}, 150, 0, false},
+		{"server restart after a replay", resumeInput{stored: stored("self", 200, 250), previous: replaying}, 200, 250, true},
+		{"failover to before a replay", resumeInput{stored: stored("self", 200, 0), previous: replaying}, 200, 0, false},
 		{"server restart without state", resumeInput{previous: previous(earlier, 400)}, 100, 0, false},
 		{"snapshot of a running server", resumeInput{stored: stored("self", 150, 0), previous: previous(running, 1001)}, 150, 0, false},
 

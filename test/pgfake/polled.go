@@ -1,11 +1,15 @@
 package pgfake
 
-import "github.com/jackc/pgx/v5/pgtype"
+import (
+	"encoding/json"
+
+	"github.com/jackc/pgx/v5/pgtype"
+)
 
 // polledShard marks the slotRows that list polled rows. The model adds one for each write.
 const polledShard = -1
 
-// pollerShard marks the slotRows that name the last process that polled.
+// pollerShard marks the slotRows that name the last leader.
 const pollerShard = -2
 
 // polledRows registers the statements that store which process polls and the rows that it has
@@ -64,10 +68,22 @@ func (s *Server) appendSlotRow(c *Call, shard int32) error {
 	r := slotRow{owner: owner, shard: shard}
 	c.Conn.atEnd(func(commit bool) {
 		if commit {
+			if shard == pollerShard {
+				r.text = mergeJSON(s.slotRowLocked(owner, shard).text, r.text)
+			}
 			r.end = s.writeOtherLocked(true)
 			s.slotRows = append(s.slotRows, r)
 		}
 	})
 	c.Tag = "INSERT 0 1"
 	return c.Scan(2, &r.text)
+}
+
+// mergeJSON is jsonb's operator || for two objects, of which the first may be missing.
+func mergeJSON(stored, changes string) string {
+	fields := make(map[string]json.RawMessage)
+	_ = json.Unmarshal([]byte(stored), &fields)
+	_ = json.Unmarshal([]byte(changes), &fields)
+	merged, _ := json.Marshal(fields)
+	return string(merged)
 }

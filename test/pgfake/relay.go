@@ -2,6 +2,7 @@ package pgfake
 
 import (
 	"errors"
+	"fmt"
 	"math"
 	"regexp"
 	"strconv"
@@ -47,7 +48,7 @@ func (s *Server) relay() {
 	)
 	s.Handle(Statement{
 		Match: Tagged("server"),
-		Columns: []Column{{"version", pgtype.Int4OID}, {"database", text}, {"recovery", boolean}, {"wal_level", text},
+		Columns: []Column{{"version", pgtype.Int4OID}, {"database", text}, {"recovery", boolean}, {"wal_level", text}, {"started", text},
 			{"oid", oid}, {"relkind", text}, {"logged", boolean}, {"may_use", boolean}, {"may_select", boolean}, {"may_mark", boolean}, {"may_lock", boolean},
 			{"may_delete", boolean}, {"indexed", pgtype.TextArrayOID}, {"hidden", pgtype.TextArrayOID}, {"row_security", boolean}, {"child", text},
 			{"own_marks", pgtype.TextArrayOID}, {"others", pgtype.TextArrayOID}, {"indexes", pgtype.OIDArrayOID}},
@@ -166,12 +167,12 @@ func (s *Server) serverInfo(*Call) ([][]any, error) {
 	}
 	minor := map[int]int32{14: 24, 15: 19, 16: 15, 17: 11, 18: 6}[s.cfg.Major]
 	row := []any{
-		int32(s.cfg.Major)*10000 + minor, s.cfg.Database, s.catalog.Recovery, level, s.tableOIDLocked(),
+		int32(s.cfg.Major)*10000 + minor, s.cfg.Database, s.catalog.Recovery, level, fmt.Sprint(1 + s.boots), s.tableOIDLocked(),
 		"r", true, true, true, true, true, true, []string{"id"}, []string{}, false, "", []string{},
 		[]string{""}, []uint32{0}, // the row id comes from a sequence
 	}
 	if s.catalog.TableGone {
-		row[4] = uint32(0)
+		row[5] = uint32(0)
 	}
 	return [][]any{row}, nil
 }

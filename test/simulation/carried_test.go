@@ -141,3 +141,58 @@ func TestFormerLeaderResendsWhatItHasSettledWithKeep(t *testing.T) { // seed 160
 		t.Errorf("%d duplicates, want those of the successor, and %d more\n%s", r.Duplicates, slow.Rows, r.Log)
 	}
 }
+
+// A polling relay dead-letters locked rows, and restarts its session just as a failover loses those dead letters.
+// It must not mark the rows from its memory.
+func TestCarriedRowsOfLostDeadLettersAreNotMarked(t *testing.T) {
+	const s = time.Second
+	setup := withStateTable(relay.Polling)
+	setup.DeadLetters, setup.Delay = true, 2*time.Millisecond
+	blocked := Write{Seed: 2, Rows: 4, Keys: 1, Only: 1}
+	mustPass(t, Plan{Setup: setup, Expect: []Exception{Forgotten}, Steps: []Step{
+		{s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: Unroutable}},
+		{s, LockedWrite{blocked, time.Minute}},
+		{2 * s, AtCall{1, Leads, 20 * s}}, // the operator has discarded the first row
+		{2 * s, promoteAfter{blocked}},
+	}})
+}
+
+// The relay's own name in walrelay_state shows that no other has led, however long it was disconnected.
+func TestPollerRemembersLockedRowsAcrossADisconnection(t *testing.T) {
+	const s = time.Second
+	setup := twoRelays(relay.Polling)
+	setup.Relays = 1
+	for fault, want := range map[Action]int{Unplug{0, 5 * s}: 0, Crash{Down: s}: lockedKey.Rows} {
+		r := mustPass(t, Plan{Setup: setup, Steps: []Step{{2 * s, LockedWrite{lockedKey, 30 * s}}, {5 * s, fault}}})
+		if r.Duplicates != want {
+			t.Errorf("%v: %d duplicates, want %d\n%s", fault, r.Duplicates, want, r.Log)
+		}
+	}
+}
+
+// Relays that only poll store no progress, so only their names show that another has led.
+func TestFormerPollerResendsItsLockedRows(t *testing.T) {
+	const s = time.Second
+	mustResend(t, Plan{Setup: twoRelays(relay.Polling), Steps: []Step{
+		{2 * s, Chain{
+			{AtOnce{}, 0, LockedWrite{lockedKey, 30 * s}},
+			{AtOnce{}, 3 * s, ToLeader{Unplug{0, 10 * s}}},
+			{Acked{lockedKey.Seed, 6}, 0, ToLeader{Kill{0, time.Minute}}},
+		}},
+	}})
+}
+
+// A release in the background cannot publish dead letters whose rows are pending, and restarts the session to do so. With a
+// distant database the standby then takes the lead. If both forgot why they have restarted, they would begin one release after another.
+func TestRelaysThatTakeTurnsPublishTheRemainderOfARelease(t *testing.T) {
+	const s = time.Second
+	setup := twoRelays(relay.WAL)
+	setup.DeadLetters, setup.BatchRows, setup.Delay = true, 2, 100*time.Millisecond
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{3 * s, Pause{smallTopic, 50 * s}},
+		{30 * s, LockedWrite{Write{Seed: 1, Rows: 7, Keys: 1, Only: 1}, 5 * time.Minute}},
+	}})
+	if n := strings.Count(r.Log, "publishing dead letters in the background"); n != 2 {
+		t.Errorf("%d releases, want one by each relay\n%s", n, r.Log)
+	}
+}

@@ -69,3 +69,22 @@ func TestSlotOfAKilledRelayLacksRows(t *testing.T) { // seed 1609873687
 		}
 	}
 }
+
+// The first relay is disconnected while it creates the slot. The standby streams for a minute, and is killed. The first
+// relay must not take the slot for the one that it was creating, because only the slot has the deleted rows.
+func TestFormerCreatorKeepsTheSlotOfItsSuccessor(t *testing.T) {
+	const s = time.Second
+	setup := plain(checkpoint.Mark)
+	setup.Relays, setup.Early, setup.Delay = 2, true, time.Millisecond
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{0, LongTransaction{3 * s}},
+		{s, Unplug{0, 10 * s}},
+		{30 * s, Write{Seed: 2, Rows: 2, Keys: 1, Delete: true}},
+		{60 * s, Kill{1, time.Minute}},
+		{60*s + 5*time.Millisecond, Write{Seed: 3, Rows: 3, Keys: 1, Delete: true}},
+		{70 * s, Write{Seed: 4, Rows: 1, Keys: 1, Delete: true}},
+	}})
+	if r.Records != 6 {
+		t.Errorf("%d records, want 6\n%s", r.Records, r.Log)
+	}
+}

@@ -67,15 +67,16 @@ func (x *Start) createAndStream(ctx context.Context, w slot.Status) error {
 	if _, err := postgres.QuerySimple(ctx, x.repl, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"); err != nil {
 		return fmt.Errorf("create slot: %w", err)
 	}
-	// creating means that the slot must be dropped unless checkNewSlot succeeds. That is unnecessary in
-	// phase Polling or with an open WAL gap, because the next session then publishes the pending rows
-	// from the table anyway.
-	x.keeper.setup.creating = x.stored.Phase != state.Polling && !x.gap.Open
+	x.keeper.setup.creating = x.needsCompleteSlot() && x.shared.HasState()
 	if err := x.keeper.createSlot(ctx, x.sql, x.repl, x.info, x.checkNewSlot); err != nil || !x.shared.HasState() {
 		return err
 	}
 	return x.writeState(ctx, state.State{Phase: state.Streaming})
 }
+
+// needsCompleteSlot reports whether a new slot must be dropped unless checkNewSlot succeeds. That is unnecessary in phase
+// Polling or with an open WAL gap, because the next session then publishes the pending rows from the table anyway.
+func (x *Start) needsCompleteSlot() bool { return x.stored.Phase != state.Polling && !x.gap.Open }
 
 // checkNewSlot checks the slot's initial snapshot for pending rows, which it would never stream, and
 // ends the transaction.
@@ -84,21 +85,26 @@ func (x *Start) checkNewSlot(ctx context.Context) error {
 	if _, cerr := postgres.QuerySimple(ctx, x.repl, "COMMIT"); err == nil && cerr != nil {
 		err = fmt.Errorf("create slot: %w", cerr)
 	}
-	if err != nil && x.keeper.setup.creating {
+	if err != nil && x.needsCompleteSlot() {
 		return errors.Join(err, x.dropNewSlot(ctx))
 	}
-	x.keeper.setup.creating = false
+	x.keeper.setup.created()
 	return err
 }
 
 // dropNewSlot drops a slot that the next leader would assume to have every pending row. Either connection
 // may have been lost during the creation, and this process may not be the next leader.
+//
+// The advisory lock ends with the replication connection. Without walrelay_state, nothing can then show that no successor
+// has streamed from the slot, so it stays, and the reconciliation scan publishes the rows that it lacks.
 func (x *Start) dropNewSlot(ctx context.Context) error {
-	if x.keeper.slots.UndoCreate(ctx, x.repl, reasonUnchecked) != nil {
+	err := x.keeper.slots.UndoCreate(ctx, x.repl, reasonUnchecked)
+	if err == nil {
+		x.keeper.forgetSlot()
+	} else if x.shared.HasState() {
 		return x.keeper.drop(ctx, x.sql, reasonUnchecked)
 	}
-	x.keeper.forgetSlot()
-	return nil
+	return err
 }
 
 // checkNoPending fails if conn sees pending rows that are not to be skipped.

@@ -28,7 +28,6 @@ const (
 type Polled struct {
 	shared     *delivery.Shared
 	stateTable state.Table
-	process    state.Process
 
 	generation atomic.Uint32                // checkpoint.Generation: identifies the last restart of the id sequence
 	target     atomic.Pointer[polledTarget] // nil unless rows are also stored in walrelay_state

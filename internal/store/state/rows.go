@@ -306,10 +306,10 @@ type Naming struct {
 	Service  string `json:"service,omitempty"`  // empty if the topic names did not contain it
 }
 
-// Poller describes the last process that published rows from the table. Its fields are stored with the
+// Poller describes the last leader, and the rows that were published from the table. Its fields are stored with the
 // Settings. WriteSettings removes them, which yields the zero value.
 type Poller struct {
-	Process Process `json:"poller"` // empty for a relay that never streams
+	Process Process `json:"poller,omitempty"` // up to 616fde41, a stream left it unchanged, and a relay that never streams emptied it
 
 	// StoredFrom, unless 0, means that every polled row that committed at or after it was passed to
 	// AddPolled, by this process or the pollers before it.

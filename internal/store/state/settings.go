@@ -100,18 +100,16 @@ func (t Table) ReadPoller(ctx context.Context, conn *pgx.Conn) (p Poller, err er
 	return p, nil
 }
 
-// ClaimPolling replaces the last poller with the result of next, if that differs. The caller holds the
-// advisory lock, and is about to publish rows from the table.
-func (t Table) ClaimPolling(ctx context.Context, conn *pgx.Conn, tableOID uint32, next func(last Poller) Poller) error {
-	last, err := t.ReadPoller(ctx, conn)
-	if err != nil {
-		return err
-	}
-	poller := next(last)
-	if poller == last {
+// ReplacePoller stores next, unless it equals last, which ReadPoller has returned. It writes the process only if that
+// differs, because a new leader may have stored its own since.
+func (t Table) ReplacePoller(ctx context.Context, conn *pgx.Conn, tableOID uint32, last, next Poller) error {
+	if next == last {
 		return nil
 	}
-	text, err := json.Marshal(poller)
+	if next.Process == last.Process {
+		next.Process = ""
+	}
+	text, err := json.Marshal(next)
 	if err != nil {
 		return err
 	}

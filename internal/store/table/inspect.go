@@ -21,6 +21,7 @@ type Info struct {
 	Version        int    // server_version_num
 	Database       string // current_database()
 	Standby        bool   // the server is in recovery
+	ServerStart    string // pg_postmaster_start_time(), which changes at a restart, failover or restore
 	WALLevel       string
 	TableOID       uint32 // 0 if the table does not exist
 	Kind           string // relkind of the table
@@ -176,6 +177,7 @@ func (o *Outbox) readServer(ctx context.Context, conn *pgx.Conn, v *Info, comman
 	// Look the table up by name, because to_regclass requires USAGE on the schema.
 	err := postgres.Query(ctx, conn, `/* walrelay:server */
 SELECT current_setting('server_version_num')::int, current_database()::text, pg_is_in_recovery(), current_setting('wal_level'),
+       extract(epoch FROM pg_postmaster_start_time())::text,
        coalesce(t.oid, 0), coalesce(t.relkind::text, ''), coalesce(t.relpersistence = 'p', false),
        coalesce((SELECT has_schema_privilege(oid, 'USAGE') FROM pg_namespace WHERE nspname = $1), true), coalesce(has_table_privilege(t.oid, 'SELECT'), false),
        EXISTS (SELECT 1 FROM pg_attribute a WHERE a.attrelid = t.oid AND a.attname = $5 AND has_column_privilege(t.oid, a.attnum, 'UPDATE')),
@@ -202,7 +204,7 @@ FROM (SELECT 1) one LEFT JOIN (SELECT c.* FROM pg_class c JOIN pg_namespace n ON
      LATERAL (`+uniqueKeysSQL+`) u (others, indexes)`,
 		o.Table.Schema, o.Table.Name, o.Columns.ID, o.Columns.EventID, o.Columns.PublishedAt,
 		[]string{o.Table.Name, o.Table.DeadLetters().Name, StateTableName}, commands, o.Columns.CreatedAt).
-		Scan(&v.Version, &v.Database, &v.Standby, &v.WALLevel, &v.TableOID, &v.Kind, &v.Logged,
+		Scan(&v.Version, &v.Database, &v.Standby, &v.WALLevel, &v.ServerStart, &v.TableOID, &v.Kind, &v.Logged,
 			&v.can.use, &v.can.read, &v.can.mark, &v.can.lock, &v.can.delete, &v.indexed, &v.hidden, &v.RowSecurity, &v.Child, &v.ownMarks,
 			&v.unique.others, &v.unique.indexes)
 	switch {

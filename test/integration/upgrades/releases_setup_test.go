@@ -21,14 +21,15 @@ var all = flag.Bool("all", false, "test every combination of settings, with five
 type program string
 
 const (
-	firstRelease  program = "a064659"
-	secondRelease program = "f59fa9e"
-	thirdRelease  program = "1162333"
-	fourthRelease program = fixture.FirstMessageRelease
-	fifthRelease  program = "5fc72c60"
-	sixthRelease  program = "d74ce694"
-	latestRelease program = fixture.LatestRelease
-	current       program = "current"
+	firstRelease   program = "a064659"
+	secondRelease  program = "f59fa9e"
+	thirdRelease   program = "1162333"
+	fourthRelease  program = fixture.FirstMessageRelease
+	fifthRelease   program = "5fc72c60"
+	sixthRelease   program = "d74ce694"
+	seventhRelease program = "271a17e5"
+	latestRelease  program = fixture.LatestRelease
+	current        program = "current"
 )
 
 func TestLatestRelease(t *testing.T) {
@@ -53,9 +54,10 @@ func TestThirdRelease(t *testing.T) {
 	t.Run("waiting rows", func(t *testing.T) { testWaitingRows(t, thirdRelease) })
 }
 
-func TestFourthRelease(t *testing.T) { testReleaseWithMessages(t, fourthRelease) }
-func TestFifthRelease(t *testing.T)  { testReleaseWithMessages(t, fifthRelease) }
-func TestSixthRelease(t *testing.T)  { testReleaseWithMessages(t, sixthRelease) }
+func TestFourthRelease(t *testing.T)  { testReleaseWithMessages(t, fourthRelease) }
+func TestFifthRelease(t *testing.T)   { testReleaseWithMessages(t, fifthRelease) }
+func TestSixthRelease(t *testing.T)   { testReleaseWithMessages(t, sixthRelease) }
+func TestSeventhRelease(t *testing.T) { testReleaseWithMessages(t, seventhRelease) }
 
 func testReleaseWithMessages(t *testing.T, released program) {
 	released.requireOlder(t)
@@ -77,7 +79,7 @@ func testRelease(t *testing.T, released program) {
 
 func TestKilledDuringModeChange(t *testing.T) {
 	harness.Only(t, harness.Long)
-	for _, released := range []program{firstRelease, secondRelease, fourthRelease, fifthRelease, sixthRelease, latestRelease} {
+	for _, released := range []program{firstRelease, secondRelease, fourthRelease, fifthRelease, sixthRelease, seventhRelease, latestRelease} {
 		t.Run(string(released), func(t *testing.T) { testKilledDuringModeChange(t, released) })
 	}
 }
