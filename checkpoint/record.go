@@ -23,7 +23,7 @@ type Saved struct {
 	Unsettled []Pending
 
 	// Ahead lists published rows after Position, settled or not. The stream will deliver them
-	// again. It can include a row that is not on Kafka, but had a dead letter when the stream replayed it.
+	// again. Up to 616fde41, it could include a row that had only a dead letter when the stream replayed it.
 	Ahead []Pending
 
 	// Witness is a sentinel row that detects a failover or restore: if the server has this row, it

@@ -31,7 +31,7 @@ func (t *Tracker) InTransaction() bool { return t.source.open }
 func (t *Tracker) Ordinal() uint32 { return t.source.ordinal }
 
 // Available returns a lower bound on the number of rows that can be added, which is 0 only if none
-// can, and the bytes in flight. Check it before Add, AddResolved and AddDeadLetter.
+// can, and the bytes in flight. Check it before adding a row.
 func (t *Tracker) Available() (rows int, bytes int64) {
 	_, bytes = t.loadInFlight()
 	rows = t.free()
@@ -76,6 +76,15 @@ func (t *Tracker) Add(row Row, size int) (token uint64) {
 func (t *Tracker) AddResolved(row Row) (token uint64) {
 	token = t.put(row, 0, stateResolved)
 	t.notify()
+	return token
+}
+
+// AddUnlisted is like AddResolved, for a row that needs no publishing but may not be on Kafka, such as one that already has
+// a dead letter. A failover can undo the reason, so the row is left out of the published list and of checkpoint records.
+func (t *Tracker) AddUnlisted(row Row) (token uint64) {
+	t.source.unlisted = true
+	token = t.AddResolved(row)
+	t.source.unlisted = false
 	return token
 }
 
@@ -142,7 +151,7 @@ func (t *Tracker) put(row Row, size uint32, state uint64) uint64 {
 	s.row, s.ordinal, s.xid, s.final = row, t.source.ordinal, t.source.xid, t.source.final
 	s.size.Store(size)
 	s.key = t.source.key
-	s.recovered = state == stateResolved
+	s.recovered, s.unlisted = state == stateResolved, t.source.unlisted
 	if row.Text != "" {
 		t.textSize.Add(row.encodedTextSize())
 	}

@@ -55,7 +55,7 @@ type Options struct {
 // PublishedRows). If rows cannot be settled, for example during a LOCK TABLE, the ring fills and
 // stops the source, which bounds memory.
 //
-// Only the source's goroutine calls Open, Add, AddResolved, AddDeadLetter, MarkDeadLetter, Skip,
+// Only the source's goroutine calls Open, the Add methods, MarkDeadLetter, Skip,
 // Close, Idle and Available. One settling goroutine calls Pending, PendingAfter, Settled,
 // MarkProgressStored and MarkProgressReplicated. Any goroutine may call Done and the accessors. A
 // tracker cannot be reset: each session creates its own.
@@ -70,14 +70,15 @@ type Tracker struct {
 
 	_      [64]byte // keeps the source's per-row writes off the cache line that Done reads
 	source struct {
-		next    uint64 // token of the next row
-		first   uint64 // token of the first row of the open transaction
-		ordinal uint32 // Insert messages so far in the open transaction
-		open    bool
-		key     keyHash // hash of the next row's record key; set by OrderBy
-		xid     uint32  // id of the open transaction
-		final   pglogrepl.LSN
-		lastEnd pglogrepl.LSN
+		next     uint64 // token of the next row
+		first    uint64 // token of the first row of the open transaction
+		ordinal  uint32 // Insert messages so far in the open transaction
+		open     bool
+		key      keyHash // hash of the next row's record key; set by OrderBy
+		unlisted bool    // of the next row; set by AddUnlisted
+		xid      uint32  // id of the open transaction
+		final    pglogrepl.LSN
+		lastEnd  pglogrepl.LSN
 	}
 	tail        atomic.Uint64 // copy of source.next; other goroutines may read the slots below it
 	textSize    atomic.Int64  // encoded size of Row.Text of all rows in the ring
@@ -118,6 +119,7 @@ type slot struct {
 	state     atomic.Uint64 // token << 3 | one of the states below
 	size      atomic.Uint32 // bytes in flight
 	recovered bool          // an earlier session published the row
+	unlisted  bool          // see AddUnlisted
 	key       keyHash
 	ordinal   uint32 // index among the transaction's Insert messages
 	xid       uint32

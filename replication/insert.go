@@ -80,8 +80,13 @@ func (x *session) insert(ev *outbox.Event, fault *decoder.RowError) error {
 	case skipRow:
 		x.tracker.Skip(1)
 	case settleRow:
+		listed := x.staysListed(&r)
 		x.resume.pass(r.id, x.txn.begin.XID)
-		x.tracker.AddResolved(r.id)
+		if listed {
+			x.tracker.AddResolved(r.id)
+		} else {
+			x.tracker.AddUnlisted(r.id)
+		}
 	case blockRow:
 		x.shared.DeadLetters.AddBlocked(r.event, r.id, r.at, known.blocked)
 		x.tracker.AddDeadLetter(r.id)
@@ -89,6 +94,14 @@ func (x *session) insert(ev *outbox.Event, fault *decoder.RowError) error {
 		return x.publish(&r)
 	}
 	return nil
+}
+
+// staysListed reports whether a replayed row belongs on the list of published rows, which outlives a failover. A row before
+// the published position may have only a dead letter. At-least-once lists it, and then trusts its list only from that
+// position on (see lastStream.resumed). A checkpoint record has no such bound.
+func (x *session) staysListed(r *streamedRow) bool {
+	_, listed := x.resume.find(r.id, x.txn.begin.XID)
+	return listed || r.at.Before(x.resume.published) && !x.shared.Guarantee.Transactional()
 }
 
 // warnOfZeroTime warns, once per process, if the row that was just decoded is skipped because of a zero time.

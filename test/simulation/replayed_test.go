@@ -1,7 +1,9 @@
 package simulation
 
 import (
+	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -224,4 +226,43 @@ func TestSkippedRowsOfOneTransactionAreProgress(t *testing.T) { // seed 16098758
 	if r.Records != 400 || !strings.Contains(r.Log, "reload the blocked keys") {
 		t.Errorf("%d records, want 400 and a replay that restarts the session\n%s", r.Records, r.Log)
 	}
+}
+
+// A stream replays locked rows that have dead letters, and then a failover loses those dead letters. The relay must not
+// remember the rows as published, whether it then streams or polls.
+func TestReplayedRowsOfLostDeadLettersAreNotSkipped(t *testing.T) { // seed 1457 of TestSmallScenarios
+	const s = time.Second
+	for _, exact := range []bool{false, true} {
+		for _, losesSlot := range []bool{false, true} {
+			t.Run(fmt.Sprintf("exactly-once %v, slot lost %v", exact, losesSlot), func(t *testing.T) {
+				setup := withStateTable(relay.Auto)
+				setup.DeadLetters, setup.Extended, setup.Exact, setup.Delay = true, true, exact, 2*time.Millisecond
+				p := Plan{Setup: setup, Settings: Settings{"RELAY_POISON_SCOPE": "row"}, Expect: []Exception{Missed, Forgotten}, Steps: []Step{
+					{s, Reconfigure{Set: Settings{allowList: "own.*"}, For: 40 * s}},
+					{5 * s, LockedWrite{Write{Seed: 1, Rows: 2, Keys: 1, Only: 1}, 20 * s}}, // after a few seconds, they get their dead letters without a mark
+					{10 * s, Housekeeping{}}, // saves the slot
+					{15 * s, Unplug{0, s / 10}},
+					{17 * s, Write{Seed: 2, Rows: 20, Keys: 8}}, // a checkpoint record is written only with an event
+					{19 * s, promoteAfter{Write{Seed: 1}}},
+				}}
+				if losesSlot {
+					p.Steps = append(p.Steps, Step{19*s + time.Millisecond, LoseSlot{}})
+				}
+				mustPass(t, p)
+			})
+		}
+	}
+}
+
+// promoteAfter fails over to a standby that has the write, and nothing that followed it.
+type promoteAfter struct{ write Write }
+
+func (a promoteAfter) String() string {
+	return fmt.Sprint("a standby that ends with transaction ", a.write.Seed, " is promoted")
+}
+
+func (a promoteAfter) do(w *world) {
+	txns := w.pg.Txns()
+	last := txns[slices.IndexFunc(txns, func(txn *pgfake.Txn) bool { return len(txn.Rows()) > 0 && txn.Rows()[0].EventID == a.write.eventID(0) })]
+	w.outage(func() { w.rollBack(func() { w.pg.Promote(last.End) }) }, 0, 0)
 }

@@ -159,7 +159,7 @@ func (g ExactlyOnce) Resume(ctx context.Context, conn *pgx.Conn, o *table.Outbox
 			return nil, err
 		}
 	}
-	// A row with an XID came from a stream, which also lists the rows whose dead letters still wait. A retry lists none with an XID.
+	// A row with an XID came from a stream, which up to 616fde41 also listed rows whose dead letters wait. A retry lists none with an XID.
 	fromTables := slices.DeleteFunc(slices.Clone(s.Unsettled), func(row checkpoint.Pending) bool { return row.XID != 0 })
 	if err := deadletter.For(o).MarkPublished(ctx, conn, v, fromTables); err != nil {
 		return nil, err
