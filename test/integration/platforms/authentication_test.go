@@ -20,7 +20,8 @@ import (
 // The role that "walrelay migrate role" prints is enough for everything that the relay does, the
 // creation of its slot included.
 func TestLeastPrivilege(t *testing.T) {
-	oldestAndNewest(t, func(t *testing.T, s *harness.Server) {
+	t.Parallel()
+	harness.EachVersion(t, func(t *testing.T, s *harness.Server) {
 		for _, after := range []string{"mark", "delete", "keep"} {
 			f := fixture.New(t, fixture.On(s), fixture.Set("RELAY_AFTER_PUBLISH", after))
 			role := f.Slot + " relay"

@@ -12,7 +12,8 @@ import (
 
 // With FOR ALL TABLES, changes to other tables are skipped whatever their type, size or operation.
 func TestPublicationOfAllTables(t *testing.T) {
-	oldestAndNewest(t, func(t *testing.T, s *harness.Server) {
+	t.Parallel()
+	harness.EachVersion(t, func(t *testing.T, s *harness.Server) {
 		f := fixture.New(t, fixture.On(s))
 		name := pgx.Identifier{f.DB.Name}.Sanitize()
 		f.DB.Exec(t, "DROP PUBLICATION "+name+"; CREATE PUBLICATION "+name+" FOR ALL TABLES WITH (publish_via_partition_root = true)")

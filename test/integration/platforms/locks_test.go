@@ -15,7 +15,8 @@ import (
 // An ACCESS EXCLUSIVE lock blocks published_at updates and, from PostgreSQL 16, the periodic
 // publication check. The replication session must survive.
 func TestLockedTable(t *testing.T) {
-	oldestAndNewest(t, func(t *testing.T, s *harness.Server) {
+	t.Parallel()
+	harness.EachVersion(t, func(t *testing.T, s *harness.Server) {
 		f := fixture.New(t, fixture.On(s))
 		r := f.Relay(t).Ready(t)
 		w := f.Writer(t)
@@ -47,7 +48,8 @@ func TestLockedTable(t *testing.T) {
 // Rows committed before the lock are published while it is held, and marked as published after it is
 // released.
 func TestStartWhileTheTableIsLocked(t *testing.T) {
-	oldestAndNewest(t, func(t *testing.T, s *harness.Server) {
+	t.Parallel()
+	harness.EachVersion(t, func(t *testing.T, s *harness.Server) {
 		f := fixture.New(t, fixture.On(s))
 		f.Relay(t).Ready(t).Stop(t) // creates the slot
 		w := f.Writer(t)

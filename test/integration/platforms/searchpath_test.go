@@ -306,7 +306,7 @@ func TestTriggersSeeTheirSearchPath(t *testing.T) {
 			switch s.name {
 			case "wal mark":
 				f.DB.Exec(t, "DROP TABLE "+table.NewDay(f.Table, f.Config(t).Outbox.Columns, time.Now().AddDate(0, 0, 3)).Table.SQL())
-				pastDay(t, f, 5)
+				f.DB.Exec(t, table.NewDay(f.Table, f.Config(t).Outbox.Columns, time.Now().AddDate(0, 0, -5)).SQL())
 				f.DB.Exec(t, "DROP PUBLICATION "+f.Slot)
 				want = append(want, "outbox UPDATE first", "outbox UPDATE deferred", "CREATE TABLE", "DROP TABLE", "CREATE PUBLICATION")
 			case "polling delete":
@@ -315,9 +315,11 @@ func TestTriggersSeeTheirSearchPath(t *testing.T) {
 			f.DB.Exec(t, "CREATE EVENT TRIGGER on_ddl ON ddl_command_end EXECUTE FUNCTION app.on_ddl()")
 			exercise(t, f, uuids)
 			if s.settings["OUTBOX_RETENTION"] != "" {
-				f.DB.Exec(t, insertSQL(f, ago(20), 1, ago(20)))
+				const expired, retentionTimeout = "date_trunc('day', now(), 'UTC') - interval '20 days'", 3 * time.Minute // a run may time out on a lock
+				f.DB.Exec(t, "INSERT INTO "+f.Table.SQL()+" (aggregate_type, aggregate_id, event_type, payload, created_at, published_at) "+
+					"VALUES ('Order', '1', 'created', '{}', "+expired+", "+expired+")")
 				relay := f.Binary(t).Ready(t)
-				f.DB.Eventually(fixture.Within(t, retentionTimeout), t, "0", "SELECT count(*) FROM outbox WHERE created_at = "+ago(20))
+				f.DB.Eventually(fixture.Within(t, retentionTimeout), t, "0", "SELECT count(*) FROM outbox WHERE created_at = "+expired)
 				for _, what := range want {
 					f.DB.Eventually(fixture.Within(t, retentionTimeout), t, "t", "SELECT count(*) > 0 FROM app.fired WHERE what = '"+what+"'")
 				}

@@ -12,7 +12,8 @@ import (
 
 // Database-level settings affect neither the records nor the published_at updates.
 func TestSettingsOfTheDatabase(t *testing.T) {
-	oldestAndNewest(t, func(t *testing.T, s *harness.Server) {
+	t.Parallel()
+	harness.EachVersion(t, func(t *testing.T, s *harness.Server) {
 		f := fixture.New(t, fixture.On(s), fixture.Payload("bytea"))
 		for setting, value := range map[string]string{
 			"datestyle":                     "German, DMY",

@@ -13,7 +13,8 @@ import (
 
 // A two-phase slot is refused: it always sends prepared transactions, which may still roll back.
 func TestSlotForTwoPhase(t *testing.T) {
-	oldestAndNewest(t, func(t *testing.T, s *harness.Server) {
+	t.Parallel()
+	harness.EachVersion(t, func(t *testing.T, s *harness.Server) {
 		f := fixture.New(t, fixture.On(s))
 		f.DB.Exec(t, "SELECT pg_create_logical_replication_slot('"+f.Slot+"', 'pgoutput', false, true)")
 		err := f.Relay(t).Wait(t)

@@ -1,4 +1,4 @@
-package platforms
+package retention
 
 import (
 	"fmt"
@@ -12,7 +12,8 @@ import (
 
 // In both modes, retention deletes expired rows and skips pending, recent and locked ones.
 func TestRetention(t *testing.T) {
-	oldestAndNewest(t, func(t *testing.T, s *harness.Server) {
+	t.Parallel()
+	harness.EachVersion(t, func(t *testing.T, s *harness.Server) {
 		for _, mode := range []string{"wal", "polling"} {
 			f := fixture.New(t, fixture.On(s), fixture.Set("RELAY_MODE", mode), fixture.Set("OUTBOX_RETENTION", "24h"), fixture.Set("POLLING_INTERVAL", "1m"))
 			first := f.Relay(t).Ready(t) // creates the slot

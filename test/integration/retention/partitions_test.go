@@ -1,4 +1,4 @@
-package platforms
+package retention
 
 import (
 	"fmt"
@@ -16,7 +16,8 @@ import (
 
 // Rows of a table that is partitioned by day are published from whatever partition they are in, in either mode.
 func TestPartitionsArePublished(t *testing.T) {
-	oldestAndNewest(t, func(t *testing.T, s *harness.Server) {
+	t.Parallel()
+	harness.EachVersion(t, func(t *testing.T, s *harness.Server) {
 		for _, mode := range []string{"wal", "polling"} {
 			f := fixture.New(t, fixture.On(s), fixture.Partitioned(), fixture.Notify(), fixture.Set("RELAY_MODE", mode), fixture.Set("POLLING_INTERVAL", "30s"))
 			r := f.Relay(t).Ready(t)
@@ -67,7 +68,8 @@ func partitions(names ...string) string {
 // Retention drops expired partitions unless they hold pending or recently published rows, creates
 // future ones, and deletes expired rows from the DEFAULT partition.
 func TestPartitionsPastRetention(t *testing.T) {
-	oldestAndNewest(t, func(t *testing.T, s *harness.Server) {
+	t.Parallel()
+	harness.EachVersion(t, func(t *testing.T, s *harness.Server) {
 		const days = "SELECT count(*) FROM pg_inherits WHERE inhparent = 'outbox'::regclass AND inhrelid <> 'outbox_default'::regclass"
 		f := fixture.New(t, fixture.On(s), fixture.Partitioned(), fixture.Set("OUTBOX_RETENTION", "24h"))
 		f.DB.Exec(t, `DO $$ DECLARE p regclass; BEGIN
@@ -112,7 +114,8 @@ func TestPartitionsPastRetention(t *testing.T) {
 // An expired partition is not dropped while an open transaction has inserted into it. The row is
 // published after the commit and expires normally.
 func TestPartitionWithOpenTransactionIsKept(t *testing.T) {
-	oldestAndNewest(t, func(t *testing.T, s *harness.Server) {
+	t.Parallel()
+	harness.EachVersion(t, func(t *testing.T, s *harness.Server) {
 		for _, mode := range []string{"wal", "polling"} {
 			// Start a relay first: slot creation would wait for the open transaction.
 			f := fixture.New(t, fixture.On(s), fixture.Partitioned(), fixture.Set("RELAY_MODE", mode), fixture.Set("POLLING_INTERVAL", "100ms"))
@@ -187,7 +190,8 @@ func startWriter(t *testing.T, f *fixture.Fixture) func() int {
 // A row commits after the relay has found the partition free of pending rows, while it waits for
 // the table lock. The partition must not be dropped.
 func TestCommitWhileWaitingToDropPartition(t *testing.T) {
-	oldestAndNewest(t, func(t *testing.T, s *harness.Server) {
+	t.Parallel()
+	harness.EachVersion(t, func(t *testing.T, s *harness.Server) {
 		f := fixture.New(t, fixture.On(s), fixture.Partitioned(), fixture.Set("OUTBOX_RETENTION", "24h"), fixture.Set("RELAY_MODE", "polling"))
 		day := pastDay(t, f, 3)
 		f.DB.Exec(t, insertSQL(f, ago(3), 100, "now() - interval '30 hours'"))
@@ -251,7 +255,8 @@ func TestPartitionsWithUnpublishedRowsStay(t *testing.T) {
 // Partition maintenance requires membership in the owner role. Without it the relay logs the GRANT;
 // with it, new partitions belong to the owner.
 func TestPartitionsNeedTheOwner(t *testing.T) {
-	oldestAndNewest(t, func(t *testing.T, s *harness.Server) {
+	t.Parallel()
+	harness.EachVersion(t, func(t *testing.T, s *harness.Server) {
 		f := fixture.New(t, fixture.On(s), fixture.Partitioned(), fixture.Set("RELAY_MODE", "polling"), fixture.Set("OUTBOX_RETENTION", "24h"))
 		day := pastDay(t, f, 3)
 		owner, role := f.Slot+"_owner", f.Slot+"_relay"
