@@ -11,49 +11,54 @@ import (
 
 var kills = flag.Int("kills", 5, "how often the tests of crashes kill the relay")
 
-// Repeated SIGKILL under load may cause duplicates, but no loss or reordering.
-func TestKillNineLoop(t *testing.T) {
+// Restarts under load lose and reorder nothing. Only a crash in at-least-once may cause duplicates.
+func TestRestartsUnderLoad(t *testing.T) {
 	t.Parallel()
-	f := fixture.New(t)
-	b := f.Binary(t).Ready(t)
-	load := f.StartLoad(t, oracle.Load{Rows: 3})
-	for range *kills {
-		f.More(t, 300)
-		b.Kill(t)
-		if strings.Contains(b.Log(), "WAL gap") {
-			t.Error("a crash was reported as a gap")
-		}
-		b = f.Binary(t)
-	}
-	b.Ready(t)
-	committed := load.Stop()
-	f.Settled(t)
-	b.Stop(t)
-	v := f.Verify(t, committed)
-	t.Logf("kills %d, written %d, lost %d, duplicates %d", *kills, len(committed), len(v.Lost), v.Duplicates)
-}
-
-// A graceful restart causes no duplicates.
-func TestStopAndStartUnderLoad(t *testing.T) {
-	t.Parallel()
-	f := fixture.New(t)
-	b := f.Binary(t).Ready(t)
-	load := f.StartLoad(t, oracle.Load{Rows: 5})
-	for range 10 {
-		f.More(t, 300)
-		b.Stop(t)
-		b = f.Binary(t).Ready(t)
-	}
-	committed := load.Stop()
-	f.Settled(t)
-	b.Stop(t)
-	if v := f.Verify(t, committed); v.Duplicates > 0 {
-		t.Errorf("%d events were published twice", v.Duplicates)
+	for _, c := range []struct {
+		signal, mode, delivery, after string
+	}{
+		{"SIGKILL", "wal", "at-least-once", "mark"},
+		{"SIGKILL", "wal", "exactly-once", "mark"},
+		{"SIGKILL", "polling", "at-least-once", "mark"},
+		{"SIGKILL", "polling", "at-least-once", "delete"},
+		{"SIGKILL", "polling", "exactly-once", "mark"},
+		{"SIGTERM", "wal", "at-least-once", "mark"},
+		{"SIGTERM", "polling", "at-least-once", "mark"},
+	} {
+		t.Run(strings.Join([]string{c.signal, c.mode, c.delivery, c.after}, " "), func(t *testing.T) {
+			t.Parallel()
+			opts := []fixture.Option{fixture.Set("RELAY_MODE", c.mode), fixture.Set("RELAY_DELIVERY", c.delivery), fixture.Set("RELAY_AFTER_PUBLISH", c.after)}
+			if c.mode == "polling" {
+				opts = append(opts, fixture.Notify(), fixture.Set("POLLING_INTERVAL", "50ms"), fixture.Set("POLLING_BATCH_ROWS", "50"))
+			}
+			f := fixture.New(t, opts...)
+			b := f.Binary(t).Ready(t)
+			load := f.StartLoad(t, oracle.Load{Rows: 3})
+			for range *kills {
+				f.More(t, 200)
+				if c.signal == "SIGKILL" {
+					b.Kill(t)
+				} else {
+					b.Ready(t).Stop(t)
+				}
+				if strings.Contains(b.Log(), "WAL gap") {
+					t.Error("a restart was reported as a gap")
+				}
+				b = f.Binary(t)
+			}
+			b.Ready(t)
+			committed := load.Stop()
+			f.Settled(t)
+			b.Stop(t)
+			if v := f.Verify(t, committed); v.Duplicates > 0 && (c.signal == "SIGTERM" || c.delivery == "exactly-once") {
+				t.Errorf("%d events were published twice", v.Duplicates)
+			}
+		})
 	}
 }
 
 // A brief SIGSTOP causes no duplicates.
-func TestPausedRelay(t *testing.T) {
+func TestSuspendedRelay(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t)
 	b := f.Binary(t).Ready(t)

@@ -12,49 +12,6 @@ import (
 
 const terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'walrelay' AND datname = current_database()"
 
-// The relay is repeatedly killed under load.
-func TestKillNineWhilePolling(t *testing.T) {
-	t.Parallel()
-	for _, after := range []string{"mark", "delete"} {
-		t.Run(after, func(t *testing.T) {
-			t.Parallel()
-			f := polling(t, fixture.Notify(), fixture.Set("RELAY_AFTER_PUBLISH", after), fixture.Set("POLLING_BATCH_ROWS", "50"))
-			b := f.Binary(t).Ready(t)
-			load := f.StartLoad(t, oracle.Load{Rows: 3})
-			for range 4 {
-				f.More(t, 300)
-				b.Kill(t)
-				b = f.Binary(t)
-			}
-			b.Ready(t)
-			committed := load.Stop()
-			f.Settled(t)
-			b.Stop(t)
-			v := f.Verify(t, committed)
-			t.Logf("written %d, lost %d, duplicates %d", len(committed), len(v.Lost), v.Duplicates)
-		})
-	}
-}
-
-// A graceful restart causes no duplicates.
-func TestStopAndStart(t *testing.T) {
-	t.Parallel()
-	f := polling(t, fixture.Notify())
-	b := f.Binary(t).Ready(t)
-	load := f.StartLoad(t, oracle.Load{Rows: 3})
-	for range 5 {
-		f.More(t, 300)
-		b.Stop(t)
-		b = f.Binary(t).Ready(t)
-	}
-	committed := load.Stop()
-	f.Settled(t)
-	b.Stop(t)
-	if v := f.Verify(t, committed); v.Duplicates > 0 {
-		t.Errorf("%d events were published twice", v.Duplicates)
-	}
-}
-
 // The relay survives terminated backends and server restarts.
 func TestPostgresFaults(t *testing.T) {
 	t.Parallel()
