@@ -35,8 +35,8 @@ const (
 	EnvSuites   = "HARNESS_SUITES"   // suites to enable (see Only): "long,examples" or "all"
 	EnvStrict   = "HARNESS_STRICT"   // not empty: a missing tool or server fails the run
 
-	EnvLatestOnly = "HARNESS_LATEST_ONLY" // not empty: tests with a release before the latest are skipped
-	EnvShortest   = "HARNESS_SHORTEST"    // not empty: only the shortest sequences of an operator's actions are explored
+	EnvLatestOnly  = "HARNESS_LATEST_ONLY"  // not empty: tests with a release before the latest are skipped
+	EnvArchiveOnly = "HARNESS_ARCHIVE_ONLY" // not empty: of the files of a release, only the archive is tested
 )
 
 // shared holds the servers that all tests of this binary share.

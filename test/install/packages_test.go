@@ -48,13 +48,16 @@ func TestRelease(t *testing.T) {
 	f.Consumer(t) // create the consumer now, so that it outlives the first subtest
 	clone := taggedClone(t)
 	dist := filepath.Join(clone, "dist")
-	if canPublish() {
+	archiveOnly := os.Getenv(harness.EnvArchiveOnly) != ""
+	if !archiveOnly && canPublish() {
 		r := startRegistry(t)
 		r.publish(t, clone, "ARGS=-targets linux/amd64,linux/arm64")
 		t.Run("image", func(t *testing.T) { testImage(t, r, dist) })
 		t.Run("chart", func(t *testing.T) { testChart(t, r, dist) })
 	} else {
-		harness.Note("the image and the chart of a release", "it needs docker-registry, buildah, helm and root")
+		if !archiveOnly {
+			harness.Note("the image and the chart of a release", "it needs docker-registry, buildah, helm and root")
+		}
 		command(t, clone, nil, "make", "dist", "ARGS=-targets "+runtime.GOOS+"/"+runtime.GOARCH)
 	}
 
@@ -68,6 +71,9 @@ func TestRelease(t *testing.T) {
 			}
 		}
 	})
+	if archiveOnly {
+		return
+	}
 	t.Run("deb", func(t *testing.T) {
 		if _, err := exec.LookPath("dpkg"); err != nil || runtime.GOOS != "linux" {
 			harness.Skip(t, "the .deb", "this machine has no dpkg")

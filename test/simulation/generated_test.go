@@ -90,6 +90,9 @@ func TestSpread(t *testing.T) {
 
 // runGenerated runs n scenarios of the named generators on all cores, unless the flags ask for another number.
 func runGenerated(t *testing.T, n int, names ...string) {
+	if *third {
+		n = (n + 2) / 3
+	}
 	if *seed > 0 {
 		n = len(names)
 	}

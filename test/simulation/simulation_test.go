@@ -17,6 +17,7 @@ import (
 var (
 	runs        = flag.Int("sim.runs", 0, "generated scenarios per test; 0: 1 with -sim.seed, else the default of the test")
 	seed        = flag.Uint64("sim.seed", 0, "seed of the first scenario; 0: 1")
+	third       = flag.Bool("sim.third", false, "run a third of the default number of generated scenarios, as CI does")
 	shrinkTime  = flag.Duration("sim.shrink", time.Minute, "how long a failing plan is shrunk")
 	details     = flag.Int("sim.details", 2, "failing scenarios to shrink and print in full")
 	printPlans  = flag.Bool("sim.plan", false, "print the plan of each scenario")

@@ -2,7 +2,6 @@ package upgrades
 
 import (
 	"fmt"
-	"os"
 	"regexp"
 	"strings"
 	"testing"
@@ -48,9 +47,6 @@ var operatorActions = []operatorAction{
 	{name: "pause", needs: unpaused, do: func(s *site) { s.mustCommand(keepFile, "pause", "--wait", "0s") }},
 }
 
-// shortestSequences is the number of actions after which CI stops.
-const shortestSequences = 3
-
 // TestOperatorActions searches breadth-first through what an operator can do, and visits each stored state once. In every
 // state and with every settings file, doctor must predict what the relay does, the printed advice must lead to a relay that
 // publishes, and Kafka must then have each event.
@@ -59,7 +55,7 @@ func TestOperatorActions(t *testing.T) {
 	t.Parallel()
 	e := newExplorer(t)
 	level := e.roots(t)
-	for depth := 0; len(level) > 0 && (depth < shortestSequences || os.Getenv(harness.EnvShortest) == ""); depth++ {
+	for depth := 0; len(level) > 0; depth++ {
 		level = e.expand(t, depth, level)
 	}
 	t.Logf("%d states, %d actions", len(e.seen), e.actions.Load())

@@ -15,6 +15,17 @@ import (
 // in the package's test files. Deriving this from the source means that no list can go stale.
 // References are resolved by name, which may select a test too many.
 func members(dir string, suite harness.Suite) ([]string, error) {
+	return testsThatReach(dir, func(e *ast.SelectorExpr) bool { return refersTo(e, suite) })
+}
+
+// pinned returns the version-sensitive tests that choose their version, or that run only in make test-versions.
+func pinned(dir string) ([]string, error) {
+	return testsThatReach(dir, func(e *ast.SelectorExpr) bool {
+		return isHarness(e) && (e.Sel.Name == "Major" || e.Sel.Name == "Versions")
+	})
+}
+
+func testsThatReach(dir string, wanted func(*ast.SelectorExpr) bool) ([]string, error) {
 	files, err := filepath.Glob(filepath.Join(dir, "*_test.go"))
 	if err != nil {
 		return nil, err
@@ -29,7 +40,7 @@ func members(dir string, suite harness.Suite) ([]string, error) {
 				users[n.Name] = append(users[n.Name], name)
 				usesHarness = usesHarness || n.Name == "harness" || n.Name == "fixture"
 			case *ast.SelectorExpr:
-				if refersTo(n, suite) && !slices.Contains(reached, name) {
+				if wanted(n) && !slices.Contains(reached, name) {
 					reached = append(reached, name)
 				}
 			}
@@ -72,6 +83,10 @@ func refersTo(e *ast.SelectorExpr, suite harness.Suite) bool {
 	if suite == harness.Versions && slices.Contains([]string{"EachVersion", "Major", "Majors"}, e.Sel.Name) {
 		return true
 	}
+	return isHarness(e) && strings.ToLower(e.Sel.Name) == string(suite)
+}
+
+func isHarness(e *ast.SelectorExpr) bool {
 	pkg, ok := e.X.(*ast.Ident)
-	return ok && pkg.Name == "harness" && strings.ToLower(e.Sel.Name) == string(suite)
+	return ok && pkg.Name == "harness"
 }

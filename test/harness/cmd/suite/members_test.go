@@ -14,6 +14,7 @@ func TestMembers(t *testing.T) {
 func TestDirect(t *T)   { harness.Only(t, harness.Long) }
 func TestIndirect(t *T) { cases[0](t) }
 func TestVersion(t *T)  { if harness.Postgres(t).Major > 15 {} }
+func TestPinned(t *T)   { harness.Postgres(t, harness.Major(19)) }
 func TestPlain(t *T)    { other.Long() }
 func helper(t *T)       { harness.Only(t, harness.Long) }
 var cases = []func(*T){helper}`
@@ -21,9 +22,12 @@ var cases = []func(*T){helper}`
 	if err := os.WriteFile(filepath.Join(dir, "p_test.go"), []byte(source), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	for suite, want := range map[harness.Suite]string{"long": "TestDirect TestIndirect", "versions": "TestVersion", "examples": ""} {
+	for suite, want := range map[harness.Suite]string{"long": "TestDirect TestIndirect", "versions": "TestPinned TestVersion", "examples": ""} {
 		if got, err := members(dir, suite); err != nil || strings.Join(got, " ") != want {
 			t.Errorf("%s: got %v, %v; want %s", suite, got, err, want)
 		}
+	}
+	if got, err := pinned(dir); err != nil || strings.Join(got, " ") != "TestPinned" {
+		t.Errorf("pinned: got %v, %v", got, err)
 	}
 }

@@ -28,6 +28,23 @@ var (
 	smokeTests     = []string{"TestFirstEvent", "TestKillNineWithDefaults", "TestSlotLoss", "TestDeadLetter"}
 	quickScenarios = []string{"TestScenarios", "TestRegressions"}
 
+	// deletingTests cover the statements that delete rows or drop partitions, by package. make test runs them too.
+	deletingTests = map[string][]string{
+		"test/integration/retention": {"TestRetention", "TestRetentionOfOtherTables", "TestPartitionsPastRetention",
+			"TestPartitionsWithUnpublishedRowsStay", "TestCommitWhileWaitingToDropPartition"},
+		"test/integration/delivery":   {"TestAfterPublish"},
+		"test/integration/deadletter": {"TestRetryAndDiscard"},
+		"migrations":                  {"TestPrunePartitionedInbox"},
+		"inbox":                       {"TestProcess", "TestKeepPrunesOnlyOwnClaims", "TestIdentitySurvivesPanicAndRetry"},
+	}
+
+	// CI runs only these version-sensitive tests on further versions, besides those that pin one: decoding, slots, marking and migrations.
+	versionPackages = []string{"decoder", "checkpoint", "migrations", "internal/conn/walsender", "internal/store/slot", "test/integration/slot"}
+	versionTests    = []string{"TestEveryKindOfRow", "TestRowsAndMessagesShareTheCommitOrder", "TestSlotForTwoPhase", "TestSlotOlderThanItsPublication"}
+
+	// packagingInCI tests the archive and go install.
+	packagingInCI = []string{"TestRelease", "TestFromGitURL"}
+
 	// sourceChecks are the packages below test that make test runs.
 	sourceChecks = []string{"test/apidiff", "test/settings", "test/style"}
 
@@ -107,9 +124,6 @@ func (p *plan) selections(names []string) ([]selection, error) {
 			if p.omit("upgrades from the releases before the latest") {
 				s.environ = append(slices.Clip(s.environ), harness.EnvLatestOnly+"=1")
 			}
-			if name == string(harness.Long) && p.omit("the longer sequences of an operator's actions") {
-				s.environ = append(slices.Clip(s.environ), harness.EnvShortest+"=1")
-			}
 			all = append(all, s)
 		}
 	}
@@ -140,7 +154,26 @@ func (p *plan) target(name string) ([]selection, error) {
 	if name == string(harness.Frameworks) && p.omit("the recipes for frameworks") {
 		return nil, nil
 	}
-	return p.suite(harness.Suite(name), p.major, harness.EnvSuites+"="+name)
+	if name == string(harness.Packaging) && p.omit("the packaging tests, except the archive and go install") {
+		return []selection{{pkg: p.named("walrelay/test/install"), tests: packagingInCI, separately: true, major: p.major,
+			environ: []string{harness.EnvSuites + "=" + name, harness.EnvArchiveOnly + "=1"}}}, nil
+	}
+	selected, err := p.suite(harness.Suite(name), p.major, harness.EnvSuites+"="+name)
+	if name == string(harness.Long) && p.omit("TestOperatorActions") {
+		selected = only(selected, func(_ *testPackage, test string) bool { return test != "TestOperatorActions" })
+	}
+	return selected, err
+}
+
+// only narrows selections that name their tests.
+func only(selections []selection, keep func(t *testPackage, test string) bool) (kept []selection) {
+	for _, s := range selections {
+		s.tests = slices.DeleteFunc(slices.Clone(s.tests), func(test string) bool { return !keep(s.pkg, test) })
+		if len(s.tests) > 0 {
+			kept = append(kept, s)
+		}
+	}
+	return kept
 }
 
 func (p *plan) named(path string) *testPackage {
@@ -160,6 +193,11 @@ func (p *plan) quick() []selection {
 	selected := []selection{
 		{pkg: p.named(simulation), synctests: true, tests: quickScenarios, environ: []string{"SIM_RUNS=30"}},
 		{pkg: p.named(delivery), tests: smokeTests, separately: true, major: p.major},
+	}
+	for _, t := range p.packages {
+		if tests := deletingTests[t.name()]; len(tests) > 0 {
+			selected = append(selected, selection{pkg: t, variant: "deleting", tests: tests, separately: true, major: p.major})
+		}
 	}
 	for _, t := range p.packages {
 		if hasUnitTests(t) {
@@ -183,11 +221,12 @@ func (p *plan) integration() (selected []selection, err error) {
 			s.separately, s.major = true, p.major
 		}
 		if t.usesHarness && p.omitVersion(p.major) {
-			s.except, err = members(t.Dir, harness.Versions)
+			s.except, err = onOtherVersions(t, true)
 			if err != nil {
 				return nil, err
 			}
 		}
+		s.except = append(s.except, deletingTests[t.name()]...)
 		switch t.ImportPath {
 		case chaos:
 			s.except = append(s.except, "TestChaos")
@@ -242,12 +281,34 @@ func (p *plan) versions() (selected []selection, err error) {
 			return nil, err
 		}
 		for _, s := range pass {
+			if p.omit("on further PostgreSQL versions, everything except decoding, slots, marking, migrations and the tests that pin a version") {
+				s.tests, err = onOtherVersions(s.pkg, enabled != "")
+				if err != nil {
+					return nil, err
+				}
+			}
 			s.variant = fmt.Sprint("postgres-", major)
-			selected = append(selected, s)
+			if len(s.tests) > 0 {
+				selected = append(selected, s)
+			}
 		}
 		enabled = ""
 	}
 	return selected, nil
+}
+
+// onOtherVersions returns the tests of a package that CI runs on the oldest and newest versions instead of the installed one.
+func onOtherVersions(t *testPackage, withPinned bool) ([]string, error) {
+	sensitive, err := members(t.Dir, harness.Versions)
+	if err != nil || slices.Contains(versionPackages, t.name()) {
+		return sensitive, err
+	}
+	wanted := versionTests
+	if withPinned {
+		wanted, err = pinned(t.Dir)
+		wanted = append(wanted, versionTests...)
+	}
+	return slices.DeleteFunc(sensitive, func(test string) bool { return !slices.Contains(wanted, test) }), err
 }
 
 func (p *plan) chaos() (selected []selection) {
@@ -257,7 +318,7 @@ func (p *plan) chaos() (selected []selection) {
 	}
 	for _, mode := range []string{"wal", "polling", "auto", "keep", "messages"} {
 		add(mode, "at-least-once")
-		if !p.omit("chaos with RELAY_DELIVERY=exactly-once") {
+		if mode == "auto" || !p.omit("chaos with RELAY_DELIVERY=exactly-once, except in the mode auto") {
 			add(mode, "exactly-once")
 		}
 	}
@@ -275,9 +336,13 @@ func (p *plan) raceDetector() (selected []selection) {
 // simulation runs in virtual time, so it can wait for a processor.
 func (p *plan) simulation() []selection {
 	t := p.named(simulation)
+	var flags []string
+	if p.omit("two thirds of the simulation's generated scenarios") {
+		flags = []string{"-sim.third"}
+	}
 	return []selection{
-		{pkg: t, synctests: true, background: true, except: quickScenarios},
-		{pkg: t, synctests: true, background: true, race: true, variant: "race", flags: []string{"-test.short"},
+		{pkg: t, synctests: true, background: true, except: quickScenarios, flags: flags},
+		{pkg: t, synctests: true, background: true, race: true, variant: "race", flags: append([]string{"-test.short"}, flags...),
 			tests: slices.Concat(quickScenarios, []string{"TestPlanned"})},
 	}
 }

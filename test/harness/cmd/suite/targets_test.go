@@ -91,12 +91,12 @@ func TestCILeavesAFixedList(t *testing.T) {
 	inCI := selectAll(t, p)
 	var left []string
 	for _, s := range all {
-		if !slices.ContainsFunc(inCI, func(c selection) bool { return c.target == s.target && c.variant == s.variant && c.pkg == s.pkg }) {
+		if !slices.ContainsFunc(inCI, func(c selection) bool { return c.target == s.target && c.variant == s.variant }) {
 			left = append(left, strings.TrimSpace(s.target+" "+s.variant))
 		}
 	}
-	want := []string{"chaos wal,exactly-once", "chaos polling,exactly-once", "chaos auto,exactly-once", "chaos keep,exactly-once",
-		"chaos messages,exactly-once", "apicurio", "frameworks", "versions postgres-16", "versions postgres-17", "versions postgres-18"}
+	want := []string{"chaos wal,exactly-once", "chaos polling,exactly-once", "chaos keep,exactly-once", "chaos messages,exactly-once",
+		"apicurio", "frameworks", "versions postgres-16", "versions postgres-17", "versions postgres-18"}
 	if left = slices.Compact(left); !slices.Equal(left, want) {
 		t.Errorf("CI leaves %q, want %q", left, want)
 	}
@@ -108,7 +108,8 @@ func TestCILeavesAFixedList(t *testing.T) {
 			}
 		}
 	}
-	for _, what := range []string{"PostgreSQL 15", "exactly-once", "Apicurio", "frameworks", "PostgreSQL 17", "releases before the latest", "longer sequences"} {
+	for _, what := range []string{"PostgreSQL 15", "exactly-once", "Apicurio", "frameworks", "PostgreSQL 17", "releases before the latest",
+		"TestOperatorActions", "packaging", "further PostgreSQL versions", "two thirds"} {
 		if !strings.Contains(strings.Join(p.omitted, "\n"), what) {
 			t.Errorf("CI does not report that it leaves %s: %q", what, p.omitted)
 		}
