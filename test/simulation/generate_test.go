@@ -82,6 +82,11 @@ func TestGeneratorDrawsEveryAction(t *testing.T) {
 			drawn.add(kind(change), 1)
 		}
 	}
+	for seed := range uint64(20) {
+		for _, step := range generateSmall(seed).Steps {
+			drawn.add(kind(step.Do), 1)
+		}
+	}
 	files, err := filepath.Glob("*.go")
 	if err != nil {
 		t.Fatal(err)
