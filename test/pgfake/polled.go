@@ -25,15 +25,7 @@ func (s *Server) polledRows() {
 			return [][]any{{s.slotRowLocked(owner, pollerShard).text}}, err
 		},
 	})
-	s.Handle(Statement{
-		Match: Tagged("poller-write"), Params: []uint32{text, pgtype.OIDOID, text},
-		Run: func(c *Call) ([][]any, error) {
-			if err := s.awaitState(c); err != nil {
-				return nil, err
-			}
-			return nil, s.appendSlotRow(c, pollerShard)
-		},
-	})
+	s.Handle(Statement{Match: Tagged("poller-write"), Run: s.writePoller})
 	s.Handle(Statement{
 		Match: Tagged("polled-write"), Params: []uint32{text, pgtype.OIDOID, text, pgLSN},
 		Run: func(c *Call) ([][]any, error) { return nil, s.appendSlotRow(c, polledShard) },
@@ -68,9 +60,6 @@ func (s *Server) appendSlotRow(c *Call, shard int32) error {
 	r := slotRow{owner: owner, shard: shard}
 	c.Conn.atEnd(func(commit bool) {
 		if commit {
-			if shard == pollerShard {
-				r.text = mergeJSON(s.slotRowLocked(owner, shard).text, r.text)
-			}
 			r.end = s.writeOtherLocked(true)
 			s.slotRows = append(s.slotRows, r)
 		}
@@ -79,11 +68,25 @@ func (s *Server) appendSlotRow(c *Call, shard int32) error {
 	return c.Scan(2, &r.text)
 }
 
-// mergeJSON is jsonb's operator || for two objects, of which the first may be missing.
-func mergeJSON(stored, changes string) string {
-	fields := make(map[string]json.RawMessage)
-	_ = json.Unmarshal([]byte(stored), &fields)
-	_ = json.Unmarshal([]byte(changes), &fields)
-	merged, _ := json.Marshal(fields)
-	return string(merged)
+// writePoller replaces the fields that the statement has, as jsonb's operator || does.
+func (s *Server) writePoller(c *Call) ([][]any, error) {
+	m := settingsLiterals.FindStringSubmatch(c.SQL)
+	if m == nil {
+		return nil, &Error{Code: "42601", Message: "pgfake finds no poller in: " + c.SQL}
+	}
+	if err := s.awaitState(c); err != nil {
+		return nil, err
+	}
+	c.Tag = "INSERT 0 1"
+	c.Conn.atEnd(func(commit bool) {
+		if !commit {
+			return
+		}
+		owner, fields := shardNamed(m[1]), make(map[string]json.RawMessage)
+		_ = json.Unmarshal([]byte(s.slotRowLocked(owner, pollerShard).text), &fields) // it is empty before the first write
+		_ = json.Unmarshal([]byte(m[2]), &fields)
+		merged, _ := json.Marshal(fields)
+		s.slotRows = append(s.slotRows, slotRow{end: s.writeOtherLocked(true), owner: owner, shard: pollerShard, text: string(merged)})
+	})
+	return nil, nil
 }

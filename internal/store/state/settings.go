@@ -114,9 +114,9 @@ func (t Table) ReplacePoller(ctx context.Context, conn *pgx.Conn, tableOID uint3
 		return err
 	}
 	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:poller-write */
-INSERT INTO %s AS s (outbox, shard, table_oid, system_id, snapshot) SELECT $1, %d, $2::oid, system_identifier, $3::text FROM pg_control_system()%s
+INSERT INTO %s AS s (outbox, shard, table_oid, system_id, snapshot) SELECT %s, %d, %d, system_identifier, %s FROM pg_control_system()%s
 ON CONFLICT (outbox, shard) DO UPDATE SET snapshot = (coalesce(s.snapshot, '{}')::jsonb || excluded.snapshot::jsonb)::text, updated_at = now()`,
-		t.SQLName(), settingsRow, t.outbox.GuardSQL("WHERE")), t.Name(), tableOID, string(text))
+		t.SQLName(), postgres.Literal(t.Name()), settingsRow, tableOID, postgres.Literal(string(text)), t.outbox.GuardSQL("WHERE")))
 	if err != nil {
 		return fmt.Errorf("write the poller to %s: %w", t.SQLName(), err)
 	}
