@@ -84,7 +84,7 @@ test-extended $(TARGETS): test-%: test-tools
 	@$(SUITE) $*
 
 .PHONY: scenarios
-scenarios: ## Spread simulation scenarios over all generators: make scenarios RUNS=10000 SEED=1
+scenarios: ## Search for faults with new simulation scenarios: make scenarios RUNS=10000 SEED=1
 	$(GO) test -tags synctests -vet=off -count=1 -v -timeout 0 ./test/simulation -run TestAllGenerators \
 	  -sim.runs=$(or $(RUNS),10000) -sim.seed=$(or $(SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom))) $(ARGS)
 

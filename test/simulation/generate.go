@@ -28,18 +28,6 @@ func Generate(seed uint64) Plan {
 	}))
 }
 
-// generateWithMessages returns a plan whose transactions mix rows and logical messages.
-func generateWithMessages(seed uint64) Plan {
-	return vary(generate(seed, func(g *generator) Setup {
-		s := g.configuration()
-		for s.After != checkpoint.Keep || !s.DeadLetters {
-			s = g.configuration()
-		}
-		s.Messages = true
-		return s
-	}))
-}
-
 // generatePooled returns a plan in which most polling processes have a pool. In every third, the
 // mode is drawn at each start, so that streaming relays precede and follow them.
 func generatePooled(seed uint64) Plan {

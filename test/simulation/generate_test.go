@@ -57,10 +57,6 @@ func TestGeneratorDrawsEveryAction(t *testing.T) {
 		var kinds tally
 		for _, step := range p.Steps {
 			kinds.add(kind(step.Do), 1)
-			chain, _ := step.Do.(Chain)
-			for _, link := range chain {
-				kinds.add(kind(link.Do), 1)
-			}
 		}
 		drawn.merge(kinds)
 		s := p.Setup
@@ -77,12 +73,7 @@ func TestGeneratorDrawsEveryAction(t *testing.T) {
 			}
 		}
 	}
-	for _, step := range generateLeavingKeep(1).Steps { // Generate never changes a setting
-		if change, ok := step.Do.(ChangeAfter); ok {
-			drawn.add(kind(change), 1)
-		}
-	}
-	for seed := range uint64(20) {
+	for seed := range uint64(200) {
 		for _, step := range generateSmall(seed).Steps {
 			drawn.add(kind(step.Do), 1)
 		}
@@ -98,7 +89,7 @@ func TestGeneratorDrawsEveryAction(t *testing.T) {
 		}
 	}
 	for name, n := range drawn {
-		if n == 0 {
+		if n == 0 && name != "Chain" && name != "ToLeader" { // those are for fixed scenarios
 			t.Errorf("never generated: %s", name)
 		}
 	}

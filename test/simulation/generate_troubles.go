@@ -21,7 +21,7 @@ type troubles struct {
 }
 
 func (g *generator) drawTroubles(p Plan) troubles {
-	t := troubles{transactions: g.smallWrites(p.Seed), stops: g.some(smallStops(), 1+g.IntN(3))}
+	t := troubles{transactions: g.smallWrites(p.Seed), stops: g.some(smallStops(p.Setup), 1+g.IntN(3))}
 	if !g.one(3) {
 		t.obstacles = g.some(smallObstacles(p.Setup), 1+g.IntN(2))
 	}
@@ -44,10 +44,14 @@ func (g *generator) lasting(from, to time.Duration) time.Duration {
 // leave something unfinished, and only then does a stop matter.
 func (g *generator) smallWrites(seed uint64) []fault {
 	locks, poisons, deletes, late := !g.one(3), g.one(3), g.one(5), g.one(5)
+	manyTopics := g.one(4)
 	longest, n := pick(g, []time.Duration{6 * time.Second, 30 * time.Second}), seed<<20
 	return []fault{func(g *generator) Action {
 		n++
 		w := Write{Seed: n, Rows: 1 + g.IntN(7), Keys: 1, Only: pick(g, []int{1, 1, 2}), Delete: deletes && g.one(2)}
+		if manyTopics {
+			w.Rows, w.Only = 3*w.Rows, 0
+		}
 		if poisons && g.one(2) {
 			w.Poison = Unroutable
 		}
@@ -61,9 +65,9 @@ func (g *generator) smallWrites(seed uint64) []fault {
 	}}
 }
 
-func smallStops() []fault {
+func smallStops(s Setup) []fault {
 	down := func(g *generator) time.Duration { return pick(g, []time.Duration{0, 0, 5 * time.Second}) }
-	return []fault{
+	faults := []fault{
 		func(g *generator) Action { return ToCaller{Kill{0, down(g)}} },
 		func(g *generator) Action { return ToCaller{Unplug{0, 100*time.Millisecond + down(g)}} },
 		func(g *generator) Action { return ToCaller{Term{0, 12 * time.Second, down(g)}} },
@@ -77,6 +81,12 @@ func smallStops() []fault {
 			return pick(g, []Action{Promote{Bare: true}, Promote{Txns: g.IntN(4)}, Restore{Age: g.lasting(0, 4*time.Second)}})
 		},
 	}
+	if halt := (Settings{"RELAY_ON_POISON": string(relay.Halt)}); s.DeadLetters && !s.Default && compatible(s, halt) {
+		faults = append(faults, func(g *generator) Action {
+			return Reconfigure{Set: halt, For: g.lasting(2*time.Second, 6*time.Second), Kill: true}
+		})
+	}
+	return faults
 }
 
 func smallObstacles(s Setup) []fault {
@@ -97,11 +107,7 @@ func smallObstacles(s Setup) []fault {
 	}
 	if s.DeadLetters && !s.Default {
 		change := func(g *generator) Action {
-			set := Settings{allowList: "none"}
-			if halt := (Settings{"RELAY_ON_POISON": string(relay.Halt)}); compatible(s, halt) && g.one(3) {
-				set = halt
-			}
-			return Reconfigure{Set: set, For: lasts(g), Kill: g.one(2)}
+			return Reconfigure{Set: Settings{allowList: "own.*"}, For: 3 * lasts(g), Kill: g.one(2)}
 		}
 		faults = append(faults, change, change)
 	}

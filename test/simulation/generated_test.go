@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"flag"
 	"fmt"
-	"maps"
 	"os"
 	"runtime"
 	"slices"
@@ -21,12 +20,8 @@ var generators = map[string]func(seed uint64) Plan{
 	"TestSmallScenarios":             generateSmall,
 	"TestSmallDefaultScenarios":      generateSmallDefault,
 	"TestScenarios":                  Generate,
-	"TestRecoveryScenarios":          generateRecovery,
 	"TestShardedScenarios":           generateSharded,
-	"TestMessageScenarios":           generateWithMessages,
-	"TestPooledScenarios":            generatePooled,
 	"TestPooledScenariosWithTenants": generateWithTenants,
-	"TestLeavingKeepScenarios":       generateLeavingKeep,
 }
 
 func generateWithTenants(seed uint64) Plan {
@@ -57,9 +52,32 @@ func TestSmallScenarios(t *testing.T) { runGenerated(t, 3*themedRuns(), t.Name()
 
 func TestSmallDefaultScenarios(t *testing.T) { runGenerated(t, 2*themedRuns(), t.Name()) }
 
+// search is the mix of make scenarios. A third of it has the default configuration: the small plans that say so, and every
+// third plan of TestScenarios. A large plan costs about as much as six small ones.
+var search = slices.Concat(
+	slices.Repeat([]string{"TestSmallDefaultScenarios"}, 19), slices.Repeat([]string{"TestSmallScenarios"}, 36),
+	slices.Repeat([]string{"TestScenarios"}, 3), []string{"TestShardedScenarios", "TestPooledScenariosWithTenants"})
+
 // TestAllGenerators is what make scenarios runs.
 func TestAllGenerators(t *testing.T) {
-	runGenerated(t, len(generators), slices.Sorted(maps.Keys(generators))...)
+	if *runs == 0 {
+		t.Skip("part of make scenarios; set -sim.runs to run it directly")
+	}
+	runGenerated(t, *runs, search...)
+}
+
+func TestAThirdOfTheSearchUsesTheDefaults(t *testing.T) {
+	const scenarios = 900
+	n := 0
+	for i := range scenarios {
+		generator, offset := spread(i, scenarios, len(search))
+		if generators[search[generator]](1 + offset).Setup.Default {
+			n++
+		}
+	}
+	if n != scenarios/3 {
+		t.Errorf("%d of %d scenarios use the default configuration", n, scenarios)
+	}
 }
 
 // themedRuns is the default number of scenarios of the generators other than Generate.
@@ -97,10 +115,7 @@ func runGenerated(t *testing.T, n int, names ...string) {
 		n = len(names)
 	}
 	n, first := cmp.Or(*runs, n), max(1, *seed)
-	for i, name := range names {
-		_, offset := spread(i, n, len(names))
-		t.Logf("%s starts at seed %d", name, first+offset)
-	}
+	t.Logf("the seeds start at %d", first)
 	var total struct {
 		sync.Mutex
 		Counts

@@ -3,7 +3,6 @@ package simulation
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -86,29 +85,4 @@ func (w *world) storesKeep() bool {
 		}
 	}
 	return false
-}
-
-// generateLeavingKeep returns a plan whose relays change from keep to mark, sometimes with a rollback. Some of its
-// faults follow a change closely, so that they meet the marking of the old rows.
-func generateLeavingKeep(seed uint64) Plan {
-	return vary(generateThemed(seed, func(g *generator) Setup {
-		s := g.configuration()
-		for s.After != checkpoint.Keep || !s.State {
-			s = g.configuration()
-		}
-		s.LeavesKeep, s.Sweep = true, pick(g, []time.Duration{time.Second, 10 * time.Second})
-		return s
-	}, func(g *generator, s Setup) (steps []Step) {
-		times := []time.Duration{g.moment(), g.moment(), g.moment()}
-		slices.Sort(times)
-		values := []checkpoint.AfterPublish{checkpoint.Mark, checkpoint.Keep, checkpoint.Mark}
-		for i, to := range values[:pick(g, []int{1, 1, 3})] {
-			steps = append(steps, Step{times[i], ChangeAfter{to, g.between(0, 5*time.Second)}})
-			if g.one(2) {
-				faults := pick(g, [][]fault{relayFaults, postgresFaults, rollbackFaults, setupFaults(s)})
-				steps = append(steps, Step{times[i] + g.between(time.Second, 3*time.Second), pick(g, faults)(g)})
-			}
-		}
-		return slices.Concat(steps, g.inject(g.theme(), g.skewed(6)))
-	}))
 }

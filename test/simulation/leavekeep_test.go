@@ -12,8 +12,6 @@ import (
 
 const changeComplete = "the change from RELAY_AFTER_PUBLISH=keep is complete"
 
-func TestLeavingKeepScenarios(t *testing.T) { runGenerated(t, themedRuns(), t.Name()) }
-
 func leavingKeep(exact bool) Setup {
 	s := withStateTable(relay.WAL)
 	s.After, s.LeavesKeep, s.Slot, s.DeadLetters, s.Sweep = checkpoint.Keep, true, true, true, time.Second

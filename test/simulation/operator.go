@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,7 +25,7 @@ const reviewInterval = 7 * time.Second
 // reviewDeadLetters discards the dead letters that can never be published and retries the others.
 // It does not repeat a request that is still being carried out.
 func (w *world) reviewDeadLetters() {
-	if time.Since(w.lastReview) < reviewInterval {
+	if time.Since(w.lastReview) < cmp.Or(w.plan.Setup.Review, reviewInterval) {
 		return
 	}
 	w.lastReview = time.Now()

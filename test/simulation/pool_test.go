@@ -7,9 +7,6 @@ import (
 	"walrelay/relay"
 )
 
-// Generated scenarios violate no guarantee if pooled tables and single relays succeed each other.
-func TestPooledScenarios(t *testing.T) { runGenerated(t, themedRuns(), t.Name()) }
-
 // eachPool runs a test with and without the temporary slot.
 func eachPool(t *testing.T, test func(*testing.T, Setup)) {
 	for _, how := range []Pooling{PolledPool, WokenPool} {

@@ -29,7 +29,9 @@ const recoveryWrites = 90
 
 // recoversByCommand reports whether the operator repairs a lost slot with walrelay slot recover. The others
 // mark the published rows, as earlier releases advised.
-func (w *world) recoversByCommand() bool { return w.hasState() && w.plan.Seed%4 != 3 }
+func (w *world) recoversByCommand() bool {
+	return w.hasState() && w.plan.Seed%4 != 3 && !w.plan.Setup.MarksByHand
+}
 
 // nextDisturbance returns that of a recovery. In a generated plan, the seed decides it.
 func (w *world) nextDisturbance(first bool) Disturbance {

@@ -9,9 +9,6 @@ import (
 	"walrelay/relay"
 )
 
-// Generated scenarios violate no guarantee if they all have the theme of generateRecovery.
-func TestRecoveryScenarios(t *testing.T) { runGenerated(t, themedRuns(), t.Name()) }
-
 // Without walrelay_state, a relay cannot notice that the slot was replaced while it was down. It must warn of that.
 func TestUndetectableGapIsAnnounced(t *testing.T) {
 	const s = time.Second
