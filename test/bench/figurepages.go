@@ -117,14 +117,10 @@ func (f figures) markdown(t figureTable) (string, error) {
 
 // cells formats a row, given each column's values in all rounds.
 func (t figureTable) cells(row figureRow, samples [][]float64) []string {
-	var medians []float64
-	for _, values := range samples {
-		medians = append(medians, median(values))
-	}
 	cells := []string{row.title}
 	for i, values := range samples {
-		cell := rounded(medians[i])
-		if t.ranked && row.best != nil && cell == rounded(row.best(medians)) {
+		cell := rounded(median(values))
+		if t.ranked && row.best != nil && isClearlyBest(samples, i, row.best) {
 			cell = "**" + cell + "**"
 		}
 		if low, high := rounded(slices.Min(values)), rounded(slices.Max(values)); !t.brief && low != high {
@@ -136,6 +132,16 @@ func (t figureTable) cells(row figureRow, samples [][]float64) []string {
 		cells = append(cells, strconv.Itoa(len(samples[0])))
 	}
 	return cells
+}
+
+// isClearlyBest reports whether every round of column i is better than every round of the other columns, also after rounding.
+// A single round has no range, so it shows no clear difference.
+func isClearlyBest(samples [][]float64, i int, best func([]float64) float64) bool {
+	if slices.ContainsFunc(samples, func(values []float64) bool { return len(values) < 2 }) {
+		return false
+	}
+	rival := best(slices.Concat(slices.Concat(samples[:i], samples[i+1:])...))
+	return !slices.ContainsFunc(samples[i], func(v float64) bool { return rounded(best([]float64{v, rival})) == rounded(rival) })
 }
 
 // rounded formats v with at most three significant digits, since further ones are noise.

@@ -37,18 +37,26 @@ func TestPagesShowTheSavedFigures(t *testing.T) {
 
 func TestCells(t *testing.T) {
 	samples := [][]float64{{0.7, 9, 0.66}, {50_549, 999.6, 1_234_567}, {0.701, 0.701, 0.701}}
-	for _, c := range []struct {
-		table figureTable
-		best  func([]float64) float64
-		want  string
+	lowest, highest := slices.Min[[]float64], slices.Max[[]float64]
+	ranked := figureTable{brief: true, ranked: true}
+	for name, c := range map[string]struct {
+		table   figureTable
+		best    func([]float64) float64
+		samples [][]float64
+		want    string
 	}{
-		{figureTable{}, slices.Min[[]float64], "|0.70 (0.66–9.00)|50,500 (1,000–1,230,000)|0.70|3"},
-		{figureTable{brief: true, ranked: true}, slices.Min[[]float64], "|**0.70**|50,500|**0.70**"},
-		{figureTable{brief: true, ranked: true}, slices.Max[[]float64], "|0.70|**50,500**|0.70"},
-		{figureTable{brief: true, ranked: true}, nil, "|0.70|50,500|0.70"},
+		"ranges and rounds":       {figureTable{}, highest, samples, "|0.70 (0.66–9.00)|50,500 (1,000–1,230,000)|0.70|3"},
+		"equal medians":           {ranked, lowest, samples, "|0.70|50,500|0.70"},
+		"clearly the highest":     {ranked, highest, samples, "|0.70|**50,500**|0.70"},
+		"no value is better":      {ranked, nil, samples, "|0.70|50,500|0.70"},
+		"clearly the lowest":      {ranked, lowest, [][]float64{{4, 5, 6}, {1, 2, 3}}, "|5.00|**2.00**"},
+		"overlaps the second":     {ranked, highest, [][]float64{{4, 7, 8}, {3, 5, 6}}, "|7.00|5.00"},
+		"overlaps only the third": {ranked, lowest, [][]float64{{1, 2, 3}, {4, 5, 6}, {2, 8, 9}}, "|2.00|5.00|8.00"},
+		"touches as printed":      {ranked, lowest, [][]float64{{1, 2, 3.001}, {3.002, 5, 6}}, "|2.00|5.00"},
+		"one round has no range":  {ranked, lowest, [][]float64{{1}, {9}}, "|1.00|9.00"},
 	} {
-		if got := strings.Join(c.table.cells(figureRow{best: c.best}, samples), "|"); got != c.want {
-			t.Errorf("got %s, want %s", got, c.want)
+		if got := strings.Join(c.table.cells(figureRow{best: c.best}, c.samples), "|"); got != c.want {
+			t.Errorf("%s: got %s, want %s", name, got, c.want)
 		}
 	}
 }

@@ -10,7 +10,7 @@ type figureTable struct {
 	columns []figureColumn
 	rows    []figureRow
 	brief   bool // only the medians
-	ranked  bool // the best median of a row is bold
+	ranked  bool // a median is bold if its whole range is better than those of the other columns
 }
 
 // figureColumn selects a peer, and the prefix of the names of its series.
@@ -53,8 +53,8 @@ func figureTables() map[string]figureTable {
 
 	return map[string]figureTable{
 		"summary": {columns: compared, brief: true, ranked: true, rows: []figureRow{
-			p50(latencyPart, lowRate), p50(latencyPart, highRate), catchUp(catchUpPart), memory(catchUpPart),
-			cpu(latencyPart, lowRate), serverCPU(latencyPart, lowRate), catchUpCost(catchUpPart), longestWait,
+			p50(latencyPart, lowRate), p99(latencyPart, lowRate), p50(latencyPart, highRate), p99(latencyPart, highRate),
+			catchUp(catchUpPart), memory(catchUpPart), cpu(latencyPart, lowRate), serverCPU(latencyPart, lowRate), catchUpCost(catchUpPart), longestWait,
 		}},
 		"latency": {columns: compared, ranked: true, rows: steady(latencyPart, cpu(latencyPart, lowRate), wal(latencyPart, lowRate),
 			p50(latencyPart, highRate), p99(latencyPart, highRate), serverCPU(latencyPart, highRate), cpu(latencyPart, highRate), written(latencyPart, highRate))},
