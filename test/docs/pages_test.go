@@ -17,10 +17,10 @@ import (
 // root is the repository root.
 const root = "../.."
 
+// The limits count words, because a limit on lines rewards merged sentences.
 const (
-	readmeLines = 150
-	readmeBytes = 10_000
-	pageLines   = 300
+	readmeWords = 1_400
+	pageWords   = 3_500
 )
 
 // long lists the generated reference pages, which have no length limit.
@@ -57,13 +57,12 @@ func read(t *testing.T, page string) string {
 
 func TestPagesAreShort(t *testing.T) {
 	for _, page := range pages(t) {
-		text := read(t, page)
-		lines := strings.Count(text, "\n")
+		words := len(strings.Fields(read(t, page)))
 		switch {
-		case page == "README.md" && (lines > readmeLines || len(text) > readmeBytes):
-			t.Errorf("README.md has %d lines and %d bytes, %d and %d at most: move something to a page of docs/", lines, len(text), readmeLines, readmeBytes)
-		case lines > pageLines && !slices.Contains(long, page):
-			t.Errorf("%s has %d lines, %d at most: it is about more than one topic", page, lines, pageLines)
+		case page == "README.md" && words > readmeWords:
+			t.Errorf("README.md has %d words, %d at most: move something to a page of docs/", words, readmeWords)
+		case words > pageWords && !slices.Contains(long, page):
+			t.Errorf("%s has %d words, %d at most: it is about more than one topic", page, words, pageWords)
 		}
 	}
 }
