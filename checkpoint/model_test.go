@@ -117,7 +117,7 @@ func (m *model) pending() (pending []Pending) {
 	return pending
 }
 
-// unsettled returns the number of ring slots in use from the oldest unsettled row on.
+// unsettled returns the number of ring cells in use from the oldest unsettled row on.
 func (m *model) unsettled() (used int) {
 	for _, r := range m.rows {
 		if used > 0 || !m.done(r) {

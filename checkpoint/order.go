@@ -13,7 +13,7 @@ import (
 // row that is locked or not visible yet defers the later rows of its key. Other keys are settled.
 
 // keyHash groups the rows that are settled in order; 0 means no order. It fits into the padding of
-// a tracker slot. A collision only defers a row that could have been settled.
+// a tracker cell. A collision only defers a row that could have been settled.
 type keyHash uint16
 
 // OrderBy sets the record key of the rows that are added from now on. A Settler settles the rows

@@ -46,7 +46,7 @@ func (t *Tracker) ConfirmedToken() (token uint64) {
 
 func (t *Tracker) positionLocked(token uint64) outbox.Position {
 	if token > t.mu.listed {
-		last := t.slot(token - 1)
+		last := t.cell(token - 1)
 		if at := (outbox.Position{LSN: last.final, Ordinal: last.ordinal + 1}); t.mu.listStart.Before(at) { // false for a row that was not streamed
 			return at
 		}
@@ -89,12 +89,12 @@ func (t *Tracker) Unpersisted() int {
 func (t *Tracker) trimLocked(token uint64) {
 	if token > t.mu.listed {
 		if at := t.positionLocked(token); at != t.mu.listStart {
-			t.mu.listStart, t.mu.sentinel = at, t.slot(token-1).row
+			t.mu.listStart, t.mu.witness = at, t.cell(token-1).row
 		}
 		for at := t.mu.listed; at < token && t.textSize.Load() > 0; at++ {
-			t.textSize.Add(-t.slot(at).row.encodedTextSize())
+			t.textSize.Add(-t.cell(at).row.encodedTextSize())
 		}
-		t.slots.release(t.mu.listed, token)
+		t.ring.release(t.mu.listed, token)
 		t.mu.listed = token
 		t.head.Store(token)
 	}
@@ -109,7 +109,7 @@ const recordTextLimit = 1 << 19
 // set only if no checkpoint record is written to Kafka, so the limit can then grow with the ring.
 func (t *Tracker) textLimit() int64 {
 	if t.window > 0 {
-		return max(recordTextLimit, int64(t.slots.rows)*textBytes)
+		return max(recordTextLimit, int64(t.ring.rows)*textBytes)
 	}
 	return recordTextLimit
 }
@@ -117,12 +117,12 @@ func (t *Tracker) textLimit() int64 {
 // textBytes is the budget for one row's text ids, in bytes.
 const textBytes = 32
 
-// makeRoomLocked trims the published list to free ring slots and space for text keys.
+// makeRoomLocked trims the published list to free ring cells and space for text keys.
 func (t *Tracker) makeRoomLocked() {
 	t.advanceLocked()
 	t.trimLocked(t.mu.stored)
 	full := func() bool {
-		return int(t.source.next-t.mu.listed) == t.slots.rows || t.textSize.Load() >= t.textLimit()
+		return int(t.source.next-t.mu.listed) == t.ring.rows || t.textSize.Load() >= t.textLimit()
 	}
 	if full() { // progress is not being stored: drop the rows before the slot's confirmed LSN
 		t.trimLocked(t.mu.confirmed)
@@ -141,7 +141,7 @@ func (t *Tracker) PublishedRows(at outbox.Position) (from outbox.Position, rows 
 	defer t.mu.Unlock()
 	missing := false
 	for token, tail := t.mu.listed, t.tail.Load(); token < tail; token++ {
-		s := t.slot(token)
+		s := t.cell(token)
 		switch s.state.Load() & stateMask {
 		case stateInFlight:
 			missing = !t.keepAcknowledged.Load()
@@ -164,7 +164,7 @@ func (t *Tracker) PublishedRows(at outbox.Position) (from outbox.Position, rows 
 func (t *Tracker) KeepAcknowledged() { t.keepAcknowledged.Store(true) }
 
 func (t *Tracker) pendingLocked(token uint64) Pending {
-	s := t.slot(token)
+	s := t.cell(token)
 	return Pending{Row: s.row, XID: s.xid, key: s.key}
 }
 
@@ -174,21 +174,21 @@ func (t *Tracker) FillRecord(token uint64, to *Saved) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	to.SetPosition(t.mu.listStart)
-	to.Witness = t.mu.sentinel
+	to.Witness = t.mu.witness
 	for at, tail := t.mu.listed, t.tail.Load(); at < tail; at++ {
-		switch t.slot(at).state.Load() & stateMask {
+		switch t.cell(at).state.Load() & stateMask {
 		case stateInFlight:
 			if at > token {
 				continue
 			}
 			fallthrough
 		case stateResolved, stateSettled:
-			if t.slot(at).unlisted {
+			if t.cell(at).unlisted {
 				continue
 			}
 			to.Ahead = append(to.Ahead, t.pendingLocked(at))
-			if to.Witness.IsZero() && t.slot(at).final > 0 {
-				to.Witness = t.slot(at).row
+			if to.Witness.IsZero() && t.cell(at).final > 0 {
+				to.Witness = t.cell(at).row
 			}
 		}
 	}

@@ -26,7 +26,7 @@ type Saved struct {
 	// again. Up to 616fde41, it could include a row that had only a dead letter when the stream replayed it.
 	Ahead []Pending
 
-	// Witness is a sentinel row that detects a failover or restore: if the server has this row, it
+	// Witness is a row that detects a failover or restore: if the server has this row, it
 	// has the WAL history to which Position refers. It is the last row before Position, or else the
 	// first of Ahead. Only earlier releases check it; it is written to allow a rollback.
 	Witness Row
@@ -98,7 +98,7 @@ func (s Saved) Append(dst []byte) []byte {
 	}
 	if texts {
 		dst = appendRow(dst, generationsOf(s).pack(s.Server))
-		return appendTextRows(appendTextRows(appendSentinel(dst, s.Witness), s.Unsettled), s.Ahead)
+		return appendTextRows(appendTextRows(appendWitness(dst, s.Witness), s.Unsettled), s.Ahead)
 	}
 	dst = appendRow(appendRow(dst, s.Server), s.Witness)
 	return appendRows(appendRows(dst, s.Unsettled), s.Ahead)
@@ -139,7 +139,7 @@ func ParseSaved(b []byte) (Saved, error) {
 	if b[0] == versionText {
 		var g listGenerations
 		g, s.Server = unpackGenerations(s.Server)
-		s.Witness = r.sentinel()
+		s.Witness = r.witness()
 		s.Unsettled, s.Ahead = g.unsettled.assign(r.textRows()), g.ahead.assign(r.textRows())
 	} else {
 		s.Witness = Row{RowID: r.varint(), EventID: r.eventID()}

@@ -168,7 +168,7 @@ func TestRecoveredRowsBlockWatermark(t *testing.T) {
 
 // Saved.Witness is a row whose presence proves that a server has the WAL up to the checkpoint. A
 // row inherited from an earlier session has no known stream position, so it must not be chosen.
-func TestRecoveredRowIsNotTheSentinel(t *testing.T) {
+func TestRecoveredRowIsNotTheWitness(t *testing.T) {
 	tr := NewTracker(Options{Rows: 8, Start: 100, Settles: true, Place: outbox.Position{LSN: 105}})
 	must(t, tr.AddRecovered([]Pending{{Row: Row{RowID: 1}, XID: 2}}))
 	must(t, tr.Settled(1))
@@ -180,7 +180,7 @@ func TestRecoveredRowIsNotTheSentinel(t *testing.T) {
 	var to Saved
 	tr.FillRecord(token, &to)
 	if want := (Row{RowID: 4}); to.Witness != want || to.StreamPosition() != (outbox.Position{LSN: 105}) {
-		t.Errorf("sentinel %v for position %v, want %v", to.Witness, to.StreamPosition(), want)
+		t.Errorf("witness %v for position %v, want %v", to.Witness, to.StreamPosition(), want)
 	}
 }
 

@@ -70,15 +70,15 @@ func appendTextKey(dst []byte, name, before string) []byte {
 	return append(binary.AppendUvarint(dst, uint64(len(name)-shared)), name[shared:]...)
 }
 
-// appendSentinel appends the row as a list of length zero or one.
-func appendSentinel(dst []byte, row Row) []byte {
+// appendWitness appends the row as a list of length zero or one.
+func appendWitness(dst []byte, row Row) []byte {
 	if row.Text == "" {
 		return append(dst, 0)
 	}
 	return appendTextRows(dst, []Pending{{Row: row}})
 }
 
-func (r *reader) sentinel() (row Row) {
+func (r *reader) witness() (row Row) {
 	rows := r.textRows()
 	r.bad = r.bad || len(rows) > 1
 	if r.bad || len(rows) == 0 {

@@ -5,14 +5,14 @@ import (
 	"sync/atomic"
 )
 
-// chunkRows is the number of slots in a chunk of the ring.
+// chunkRows is the number of cells in a chunk of the ring.
 const chunkRows = 4096
 
-// ring maps tokens, the sequence numbers of rows, to slots. Its chunks are allocated as a backlog
+// ring maps tokens, the sequence numbers of rows, to cells. Its chunks are allocated as a backlog
 // grows and released as it drains, so an idle relay has only one or two.
 type ring struct {
-	chunks []atomic.Pointer[[]slot] // the length is a power of two
-	spare  atomic.Pointer[[]slot]
+	chunks []atomic.Pointer[[]cell] // the length is a power of two
+	spare  atomic.Pointer[[]cell]
 	shift  int    // token >> shift is the chunk number
 	mask   uint64 // token & mask is the index in the chunk
 	rows   int    // capacity
@@ -29,36 +29,36 @@ func newRing(rows, chunk int) *ring {
 	if n > 1 {
 		n = 1 << bits.Len(uint(n))
 	}
-	r.chunks = make([]atomic.Pointer[[]slot], n)
+	r.chunks = make([]atomic.Pointer[[]cell], n)
 	return r
 }
 
-// releasedSlot stands in for the slots of released chunks. Its state matches no token.
-var releasedSlot slot
+// releasedCell stands in for the cells of released chunks. Its state matches no token.
+var releasedCell cell
 
-func (r *ring) chunk(token uint64) *atomic.Pointer[[]slot] {
+func (r *ring) chunk(token uint64) *atomic.Pointer[[]cell] {
 	return &r.chunks[token>>r.shift&uint64(len(r.chunks)-1)]
 }
 
-func (r *ring) slot(token uint64) *slot {
+func (r *ring) cell(token uint64) *cell {
 	if chunk := r.chunk(token).Load(); chunk != nil {
 		return &(*chunk)[token&r.mask]
 	}
-	return &releasedSlot
+	return &releasedCell
 }
 
-// next returns the slot for a new row, allocating its chunk if necessary. Only the source's
+// next returns the cell for a new row, allocating its chunk if necessary. Only the source's
 // goroutine calls it.
-func (r *ring) next(token uint64) *slot {
+func (r *ring) next(token uint64) *cell {
 	if at := r.chunk(token); at.Load() == nil {
 		chunk := r.spare.Swap(nil)
 		if chunk == nil {
-			slots := make([]slot, r.mask+1)
-			chunk = &slots
+			cells := make([]cell, r.mask+1)
+			chunk = &cells
 		}
 		at.Store(chunk)
 	}
-	return r.slot(token)
+	return r.cell(token)
 }
 
 // release frees the chunks that become empty when the tokens in [from, to) are removed.

@@ -10,15 +10,15 @@ import (
 )
 
 func TestRowBytes(t *testing.T) {
-	if size := unsafe.Sizeof(slot{}) + unsafe.Sizeof(transaction{}); size != RowBytes {
+	if size := unsafe.Sizeof(cell{}) + unsafe.Sizeof(transaction{}); size != RowBytes {
 		t.Errorf("a row takes %d bytes, and RowBytes is %d", size, RowBytes)
 	}
 }
 
 // chunks returns the number of allocated chunks.
 func (t *Tracker) chunks() (n int) {
-	for i := range t.slots.chunks {
-		if t.slots.chunks[i].Load() != nil {
+	for i := range t.ring.chunks {
+		if t.ring.chunks[i].Load() != nil {
 			n++
 		}
 	}

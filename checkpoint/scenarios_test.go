@@ -105,7 +105,7 @@ func TestPositionAdvancesInsideTransaction(t *testing.T) {
 	`)
 }
 
-// If progress cannot be stored, a full tracker still frees the ring slots of settled rows. A strict
+// If progress cannot be stored, a full tracker still frees the ring cells of settled rows. A strict
 // (exactly-once) tracker frees them only after their LSN was confirmed to PostgreSQL.
 func TestLockedStateTableDoesNotBlockSource(t *testing.T) {
 	runScript(t, `
@@ -152,7 +152,7 @@ func TestLockedOutboxAppliesBackPressure(t *testing.T) {
 		expect pending a b0 b1 b2
 		settle b0
 		settle b1
-		expect room 0               # the oldest row keeps its slot
+		expect room 0               # the oldest row keeps its cell
 		settle a
 		expect room 3
 		expect confirmable 0/110

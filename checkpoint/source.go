@@ -47,21 +47,21 @@ func (t *Tracker) Available() (rows int, bytes int64) {
 	return rows, bytes
 }
 
-// Capacity returns the number of ring slots.
-func (t *Tracker) Capacity() int { return t.slots.rows }
+// Capacity returns the number of ring cells.
+func (t *Tracker) Capacity() int { return t.ring.rows }
 
 func (t *Tracker) free() int {
-	allowed := t.slots.rows
+	allowed := t.ring.rows
 	if t.window > 0 {
 		allowed = max(0, t.window-int(t.source.next-t.persisted.Load()))
 	}
-	if free := t.slots.rows - int(t.source.next-t.head.Load()); free > 0 {
+	if free := t.ring.rows - int(t.source.next-t.head.Load()); free > 0 {
 		return min(free, allowed)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.makeRoomLocked()
-	return min(t.slots.rows-int(t.source.next-t.mu.listed), allowed)
+	return min(t.ring.rows-int(t.source.next-t.mu.listed), allowed)
 }
 
 // Add registers a row that is being produced to Kafka. The returned token identifies it in Done and
@@ -99,7 +99,7 @@ func (t *Tracker) AddDeadLetter(row Row) (token uint64) {
 
 // MarkDeadLetter turns an added row that could not be produced into a dead letter.
 func (t *Tracker) MarkDeadLetter(token uint64) {
-	s := t.slot(token)
+	s := t.cell(token)
 	t.deadLetters.Add(1)
 	size := uint64(s.size.Load())
 	if !s.state.CompareAndSwap(pack(token, stateInFlight), pack(token, stateDeadLetter)) {
@@ -111,7 +111,7 @@ func (t *Tracker) MarkDeadLetter(token uint64) {
 
 // Withdraw cancels an added row that was never produced. The row stays pending in the table.
 func (t *Tracker) Withdraw(token uint64) {
-	s := t.slot(token)
+	s := t.cell(token)
 	size := uint64(s.size.Load())
 	if s.state.CompareAndSwap(pack(token, stateInFlight), pack(token, stateUnpublished)) {
 		t.inFlight.Add(-(oneRow | size))
@@ -122,7 +122,7 @@ func (t *Tracker) Withdraw(token uint64) {
 // InFlightTokens returns the tokens of all unacknowledged rows.
 func (t *Tracker) InFlightTokens() (tokens []uint64) {
 	for token := t.head.Load(); token < t.source.next; token++ {
-		if t.slot(token).state.Load()&stateMask == stateInFlight {
+		if t.cell(token).state.Load()&stateMask == stateInFlight {
 			tokens = append(tokens, token)
 		}
 	}
@@ -131,14 +131,14 @@ func (t *Tracker) InFlightTokens() (tokens []uint64) {
 
 // IsInFlight reports whether the row is neither acknowledged, dead-lettered nor withdrawn.
 func (t *Tracker) IsInFlight(token uint64) bool {
-	return t.slot(token).state.Load() == pack(token, stateInFlight)
+	return t.cell(token).state.Load() == pack(token, stateInFlight)
 }
 
 // Row returns the row of a token that is still in the ring.
-func (t *Tracker) Row(token uint64) Row { return t.slot(token).row }
+func (t *Tracker) Row(token uint64) Row { return t.cell(token).row }
 
-// put appends a row without locking. It fills the slot before it advances tail, which makes the
-// slot visible to other goroutines.
+// put appends a row without locking. It fills the cell before it advances tail, which makes the
+// cell visible to other goroutines.
 func (t *Tracker) put(row Row, size uint32, state uint64) uint64 {
 	if !t.source.open {
 		panic("checkpoint: a row outside a transaction")
@@ -147,7 +147,7 @@ func (t *Tracker) put(row Row, size uint32, state uint64) uint64 {
 		panic("checkpoint: row added to a full tracker")
 	}
 	token := t.source.next
-	s := t.slots.next(token)
+	s := t.ring.next(token)
 	s.row, s.ordinal, s.xid, s.final = row, t.source.ordinal, t.source.xid, t.source.final
 	s.size.Store(size)
 	s.key = t.source.key
@@ -163,7 +163,7 @@ func (t *Tracker) put(row Row, size uint32, state uint64) uint64 {
 }
 
 // Skip counts n inserts that need neither publishing nor settling, such as rows of other tables or
-// rows that are already marked. They advance the ordinal but use no slot.
+// rows that are already marked. They advance the ordinal but use no cell.
 //
 // Ordinals have 32 bits, as in the position that consumers see. If they wrap in a huge transaction,
 // SettledPosition is too early, which can cause duplicates but no loss.
@@ -219,9 +219,9 @@ func (t *Tracker) Idle(end pglogrepl.LSN) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.advanceLocked()
-	if t.mu.txns.len() > 0 || end <= t.mu.settledLSN {
+	if t.mu.txns.len() > 0 || end <= t.mu.confirmable {
 		return
 	}
 	t.source.lastEnd = end
-	t.mu.settledLSN = end
+	t.mu.confirmable = end
 }

@@ -51,7 +51,7 @@ type Options struct {
 // and all earlier ones are completely received, and all their rows are resolved and settled.
 //
 // A row is first in flight, then resolved, then settled. A dead letter is resolved and settled when
-// it is written. Each row occupies a ring slot from Add until it leaves the published list (see
+// it is written. Each row occupies a ring cell from Add until it leaves the published list (see
 // PublishedRows). If rows cannot be settled, for example during a LOCK TABLE, the ring fills and
 // stops the source, which bounds memory.
 //
@@ -60,7 +60,7 @@ type Options struct {
 // MarkProgressStored and MarkProgressReplicated. Any goroutine may call Done and the accessors. A
 // tracker cannot be reset: each session creates its own.
 type Tracker struct {
-	slots   *ring
+	ring    *ring
 	window  int
 	settles bool
 	strict  bool
@@ -80,7 +80,7 @@ type Tracker struct {
 		final    pglogrepl.LSN
 		lastEnd  pglogrepl.LSN
 	}
-	tail        atomic.Uint64 // copy of source.next; other goroutines may read the slots below it
+	tail        atomic.Uint64 // copy of source.next; other goroutines may read the cells below it
 	textSize    atomic.Int64  // encoded size of Row.Text of all rows in the ring
 	deadLetters atomic.Int64
 
@@ -88,7 +88,7 @@ type Tracker struct {
 	inFlight atomic.Uint64 // unacknowledged rows << 40 | their bytes
 
 	_         [64]byte
-	head      atomic.Uint64 // copy of mu.listed; the slots below it are free
+	head      atomic.Uint64 // copy of mu.listed; the cells below it are free
 	settled   atomic.Uint64 // number of settled rows
 	persisted atomic.Uint64 // first token that may be published again after a crash
 
@@ -105,17 +105,17 @@ type Tracker struct {
 		listed     uint64 // oldest row that is still in the ring; ≤ settled
 		stored     uint64 // first token after the position stored in the database
 
-		txns       queue
-		open       bool // a transaction is partly received
-		settledLSN pglogrepl.LSN
-		listStart  outbox.Position // stream position at which the rows in the ring start
-		sentinel   Row             // the last streamed row that left the ring; see Saved.Witness
+		txns        queue
+		open        bool // a transaction is partly received
+		confirmable pglogrepl.LSN
+		listStart   outbox.Position // stream position at which the rows in the ring start
+		witness     Row             // the last streamed row that left the ring; see Saved.Witness
 	}
 }
 
-// slot holds one row. state is written last, so a reader that finds its token there also sees the
+// cell holds one row. state is written last, so a reader that finds its token there also sees the
 // other fields.
-type slot struct {
+type cell struct {
 	state     atomic.Uint64 // token << 3 | one of the states below
 	size      atomic.Uint32 // bytes in flight
 	recovered bool          // an earlier session published the row
@@ -127,7 +127,7 @@ type slot struct {
 	row       Row
 }
 
-// RowBytes is a tracker's memory per row in the worst case: a slot and a single-row transaction.
+// RowBytes is a tracker's memory per row in the worst case: a cell and a single-row transaction.
 const RowBytes = 72 + 16
 
 const (
@@ -153,21 +153,21 @@ func newTracker(o Options, chunk int) *Tracker {
 	if o.Rows < 1 || o.Rows > MaxRows {
 		panic(fmt.Sprintf("checkpoint: tracker capacity %d is not between 1 and %d", o.Rows, MaxRows))
 	}
-	t := &Tracker{slots: newRing(o.Rows, chunk), window: o.Window, settles: o.Settles, strict: o.Strict}
+	t := &Tracker{ring: newRing(o.Rows, chunk), window: o.Window, settles: o.Settles, strict: o.Strict}
 	t.waiters.Store(new([]*Waiter))
-	// Tokens start at 1, so that a zeroed slot matches none.
+	// Tokens start at 1, so that a zeroed cell matches none.
 	t.source.next, t.mu.resolved, t.mu.settleable, t.mu.settled, t.mu.txnSettled, t.mu.listed, t.mu.stored = 1, 1, 1, 1, 1, 1, 1
 	t.tail.Store(1)
 	t.head.Store(1)
 	t.persisted.Store(1)
 	t.mu.txns = newQueue(min(o.Rows, chunk))
-	t.mu.settledLSN, t.mu.listStart, t.mu.sentinel = o.Start, o.Place, o.Witness
+	t.mu.confirmable, t.mu.listStart, t.mu.witness = o.Start, o.Place, o.Witness
 	return t
 }
 
 func pack(token, state uint64) uint64 { return token<<stateBits | state }
 
-func (t *Tracker) slot(token uint64) *slot { return t.slots.slot(token) }
+func (t *Tracker) cell(token uint64) *cell { return t.ring.cell(token) }
 
 // Stats holds a tracker's counters, for metrics.
 type Stats struct {
@@ -185,7 +185,7 @@ func (t *Tracker) Stats() Stats {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.advanceLocked()
-	s.SettledLSN = t.mu.settledLSN
+	s.SettledLSN = t.mu.confirmable
 	s.OpenTransactions = t.mu.txns.len()
 	if t.mu.open {
 		s.OpenTransactions++
@@ -222,14 +222,14 @@ var ErrToken = errors.New("token is stale or unknown")
 // because it runs in the producer's callback.
 //
 // Late acknowledgements are harmless. One from a finished session goes to that session's tracker,
-// and one for a reused slot fails because the slot's state includes the token.
+// and one for a reused cell fails because the cell's state includes the token.
 func (t *Tracker) Done(token uint64) error {
-	s := t.slot(token)
+	s := t.cell(token)
 	inFlight := pack(token, stateInFlight)
 	if s.state.Load() != inFlight {
 		return fmt.Errorf("acknowledge row %d: %w", token, ErrToken)
 	}
-	size := uint64(s.size.Load()) // read first: the slot may be reused after the swap
+	size := uint64(s.size.Load()) // read first: the cell may be reused after the swap
 	if !s.state.CompareAndSwap(inFlight, pack(token, stateResolved)) {
 		return fmt.Errorf("acknowledge row %d: %w", token, ErrToken)
 	}
@@ -279,45 +279,46 @@ func (t *Tracker) notify() {
 	}
 }
 
-// Confirmable returns the watermark, the highest LSN that may be reported to PostgreSQL as flushed.
+// Confirmable returns the highest LSN that may be reported to PostgreSQL as flushed.
 // All transactions up to it are received, resolved and settled. It never decreases, and is always
 // the end of a commit record, the LSN of a keepalive, or Options.Start.
 func (t *Tracker) Confirmable() pglogrepl.LSN {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.advanceLocked()
-	return t.mu.settledLSN
+	return t.mu.confirmable
 }
 
 // ConfirmLatest returns Confirmable for the next standby status update, and assumes that the server
-// has received the previous update.
+// has received the previous update. The stream uses Watermark and Confirm instead, because it must
+// store an LSN before it confirms it.
 func (t *Tracker) ConfirmLatest() pglogrepl.LSN {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.advanceLocked()
 	t.mu.confirmed, t.mu.reported = t.mu.reported, t.mu.txnSettled
-	return t.mu.settledLSN
+	return t.mu.confirmable
 }
 
 // advanceLocked moves the cursors past the rows and transactions that have completed since the last
 // call. Each cursor visits a row once, so the amortised cost is constant.
 func (t *Tracker) advanceLocked() {
 	tail := t.tail.Load()
-	for t.mu.resolved < tail && t.slot(t.mu.resolved).state.Load()&stateMask >= stateResolved {
+	for t.mu.resolved < tail && t.cell(t.mu.resolved).state.Load()&stateMask >= stateResolved {
 		t.mu.resolved++
 	}
 	t.mu.settleable = max(t.mu.settleable, t.mu.resolved)
-	for t.deadLetters.Load() > 0 && t.mu.settleable < tail && t.slot(t.mu.settleable).state.Load()&stateMask >= stateDeadLetter {
+	for t.deadLetters.Load() > 0 && t.mu.settleable < tail && t.cell(t.mu.settleable).state.Load()&stateMask >= stateDeadLetter {
 		t.mu.settleable++
 	}
 	if !t.settles {
 		t.mu.settled = t.mu.resolved
 	}
-	for t.mu.settled < t.mu.resolved && t.slot(t.mu.settled).state.Load()&stateMask >= stateSettled {
+	for t.mu.settled < t.mu.resolved && t.cell(t.mu.settled).state.Load()&stateMask >= stateSettled {
 		t.mu.settled++
 	}
 	for q := &t.mu.txns; q.len() > 0 && q.at(0).last <= t.mu.settled; q.pop() {
-		t.mu.settledLSN, t.mu.txnSettled = max(t.mu.settledLSN, q.at(0).upTo), q.at(0).last
+		t.mu.confirmable, t.mu.txnSettled = max(t.mu.confirmable, q.at(0).upTo), q.at(0).last
 	}
 }
 
@@ -343,7 +344,7 @@ func (t *Tracker) PendingAfter(dst []Pending, after uint64, limit int) []Pending
 	defer t.mu.Unlock()
 	t.advanceLocked()
 	for token := max(t.mu.settled, after+1); token < t.mu.settleable && limit > 0; token++ {
-		s := t.slot(token)
+		s := t.cell(token)
 		state := s.state.Load() & stateMask
 		if state != stateDeadLetter && (state != stateResolved || !t.settles) {
 			continue
@@ -357,7 +358,7 @@ func (t *Tracker) PendingAfter(dst []Pending, after uint64, limit int) []Pending
 // Settled records that the statement that settled the row has committed. Rows may be settled in any
 // order, but Confirmable never passes the oldest unsettled one.
 func (t *Tracker) Settled(token uint64) error {
-	s := t.slot(token)
+	s := t.cell(token)
 	switch {
 	case t.settles && s.state.CompareAndSwap(pack(token, stateResolved), pack(token, stateSettled)):
 	case s.state.CompareAndSwap(pack(token, stateDeadLetter), pack(token, stateUnpublished)):
@@ -379,7 +380,7 @@ func (t *Tracker) Oldest() (row Row, ok bool) {
 	if t.mu.resolved == t.tail.Load() {
 		return Row{}, false
 	}
-	return t.slot(t.mu.resolved).row, true
+	return t.cell(t.mu.resolved).row, true
 }
 
 // transaction represents a transaction with rows in the ring, plus any empty ones that follow it.

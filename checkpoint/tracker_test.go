@@ -53,7 +53,7 @@ func TestBoundedMemoryOfEmptyAndForeign(t *testing.T) {
 	}
 }
 
-// After a slot is reused, the old token must not acknowledge the new row.
+// After a cell is reused, the old token must not acknowledge the new row.
 func TestStaleAckIsRejected(t *testing.T) {
 	tracker := NewTracker(Options{Rows: 1})
 	must(t, tracker.Open(1, 10))

@@ -16,7 +16,7 @@ func (t *Tracker) Watermark() Watermark {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.advanceLocked()
-	return Watermark{t.mu.settledLSN, t.mu.txnSettled}
+	return Watermark{t.mu.confirmable, t.mu.txnSettled}
 }
 
 // Confirm records that a standby status update reports w. Like ConfirmLatest, it assumes that the

@@ -344,8 +344,8 @@ func Role(o Options, role, afterPublish string) (string, error) {
 	return strings.NewReplacer(pairs...).Replace(filterLines(string(source), enabled)), nil
 }
 
-// requiresPublishedAt reports whether the role script may assume that the column exists. A table
-// that is marked in a status column need not have it.
+// requiresPublishedAt reports whether the outbox must have published_at, so that the SQL of "migrate role" can name it
+// in a GRANT. The column is optional if the relay marks rows by setting a status column.
 func (o Options) requiresPublishedAt(afterPublish string) bool {
 	return o.Columns.PublishedAt != decoder.None && (afterPublish != "mark" || o.Published == "")
 }

@@ -6,11 +6,9 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
-)
 
-// authGracePeriod allows for a secret that reaches the relay's file after the password or CA was changed.
-// Kubernetes updates mounted secrets only periodically.
-const authGracePeriod = 5 * time.Minute
+	"walrelay/internal/base/rotation"
+)
 
 // authGrace distinguishes a password rotation from credentials that never worked.
 type authGrace struct {
@@ -36,7 +34,7 @@ func (g *authGrace) rejected(now time.Time) retryPolicy {
 	if g.mu.rejectedAt.IsZero() {
 		g.mu.rejectedAt = now
 	}
-	if g.mu.accepted && now.Sub(g.mu.rejectedAt) < authGracePeriod {
+	if g.mu.accepted && now.Sub(g.mu.rejectedAt) < rotation.GracePeriod {
 		return retryLater
 	}
 	return exit

@@ -37,9 +37,9 @@ const (
 // approval holds the latest LSN that the stream may confirm, and schedules the next. The settle
 // goroutine owns it, except for the atomic fields.
 type approval struct {
-	approved atomic.Pointer[checkpoint.Watermark]
-	last     time.Time
-	idle     int // consecutive approvals without an event
+	watermark atomic.Pointer[checkpoint.Watermark] // the last one that was approved
+	last      time.Time
+	idle      int // consecutive approvals without an event
 
 	// The stream increments requested to get an approval at once.
 	requested, served atomic.Int64
@@ -58,7 +58,7 @@ func (x *session) requestApproval() {
 // approvalDue returns the time until the next approval, or a negative value if none is needed.
 func (x *settling) approvalDue() time.Duration {
 	a := x.approval
-	now, approved := x.tracker.Watermark(), *a.approved.Load()
+	now, approved := x.tracker.Watermark(), *a.watermark.Load()
 	interval := approveInterval
 	switch {
 	case a.pending():
@@ -101,13 +101,13 @@ func (x *settling) approve(ctx context.Context, conn *pgx.Conn) error {
 			return err
 		}
 	}
-	mark := x.tracker.Watermark()
+	watermark := x.tracker.Watermark()
 	a.idle++
-	if !mark.SameRows(*a.approved.Load()) {
+	if !watermark.SameRows(*a.watermark.Load()) {
 		a.idle = 0
 	}
-	if flush || a.idle == 0 || mark.LSN > x.watcher.Limit() {
-		if err := x.watcher.Record(ctx, conn, mark.LSN); err != nil {
+	if flush || a.idle == 0 || watermark.LSN > x.watcher.Limit() {
+		if err := x.watcher.Record(ctx, conn, watermark.LSN); err != nil {
 			return err
 		}
 	}
@@ -122,9 +122,9 @@ func (x *settling) approve(ctx context.Context, conn *pgx.Conn) error {
 	if err := slot.CheckStandbys(w); err != nil {
 		return err
 	}
-	if !x.admission.HasState || mark.LSN <= x.watcher.Limit() { // otherwise walrelay_state is locked
-		x.overlap.Confirming(mark.LSN)
-		a.approved.Store(&mark)
+	if !x.admission.HasState || watermark.LSN <= x.watcher.Limit() { // otherwise walrelay_state is locked
+		x.overlap.Confirming(watermark.LSN)
+		a.watermark.Store(&watermark)
 	}
 	a.last = time.Now()
 	a.walEnd.Store(uint64(w.Current))

@@ -40,7 +40,7 @@ const (
 	minReplyInterval = 100 * time.Millisecond // limits replies: a stopping server requests another after each one
 
 	// minStatusInterval is the minimum time between status updates that confirm a new LSN. It is
-	// short, because confirming promptly reduces duplicates after a crash.
+	// short, because a prompt confirmation can prevent duplicates after a crash; see confirmsLazily.
 	minStatusInterval = 10 * time.Millisecond
 
 	// closeCheckInterval is how often a session that is not reading checks whether the server has

@@ -199,7 +199,7 @@ func (x *session) confirmOwnWrites() {
 	deadline := time.Now().Add(finalTimeout)
 	for range finalRounds {
 		end := pglogrepl.LSN(x.approval.walEnd.Load())
-		if x.approval.approved.Load().LSN >= end {
+		if x.approval.watermark.Load().LSN >= end {
 			return
 		}
 		if reached := x.idleTo(end, deadline); !x.awaitApproval(deadline) || !reached {

@@ -118,7 +118,7 @@ func (x *startup) newSession(ctx context.Context) (_ *session, err error) {
 	if err := s.tracker.AddRecovered(x.resume.record.Unsettled); err != nil {
 		return nil, err
 	}
-	s.approval.approved.Store(new(s.tracker.Watermark()))
+	s.approval.watermark.Store(new(s.tracker.Watermark()))
 	s.signals.room = s.tracker.NewWaiter()
 	s.signals.wake = make(chan struct{}, 1)
 	s.feedback.trusted.Store(true) // the keeper has just checked the publication

@@ -136,7 +136,7 @@ func (x *session) handleInterrupt() error {
 		x.shutdown.since = time.Now()
 		x.requestApproval() // this also reads the end of the WAL, which catchingUp needs
 	}
-	x.feedback.unsent = x.approval.approved.Load().LSN > x.lastConfirmed()
+	x.feedback.unsent = x.approval.watermark.Load().LSN > x.lastConfirmed()
 	return x.setDeadline() // interrupt has overwritten the deadline
 }
 

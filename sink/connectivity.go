@@ -12,6 +12,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"walrelay/internal/base/rotation"
 )
 
 // connectivity tracks whether Kafka is reachable, and logs each change. It is fed by kgo hooks and
@@ -22,7 +24,7 @@ import (
 // expects a response. The watchdog covers the failure of a single broker.
 //
 // An authentication failure stops the relay immediately if it has never authenticated. Otherwise it
-// must last for authGracePeriod, because credentials are not rotated on both sides at once.
+// must last for rotation.GracePeriod, because credentials are not rotated on both sides at once.
 type connectivity struct {
 	cfg         *Config
 	log         *slog.Logger
@@ -49,10 +51,6 @@ const (
 	reachable
 	unreachable
 )
-
-// authGracePeriod is how long authentication failures are retried after an earlier success. It is the
-// same as for PostgreSQL, because Kubernetes can take minutes to update a mounted secret.
-const authGracePeriod = 5 * time.Minute
 
 func newConnectivity(cfg *Config, log *slog.Logger) *connectivity {
 	r := &connectivity{cfg: cfg, log: log, fatal: make(chan error, 1)}
@@ -191,7 +189,7 @@ func (r *connectivity) downLocked(err error, broker string) {
 		if !wasRefused {
 			r.mu.deniedSince = now
 		}
-		if !r.mu.accepted || now.Sub(r.mu.deniedSince) >= authGracePeriod {
+		if !r.mu.accepted || now.Sub(r.mu.deniedSince) >= rotation.GracePeriod {
 			r.reportFatal(err, r.hintLocked(err))
 		}
 	} else {
@@ -215,7 +213,7 @@ func (r *connectivity) downLocked(err error, broker string) {
 		attrs = append(attrs, "remedy", hint)
 	}
 	if r.mu.accepted && !r.mu.deniedSince.IsZero() {
-		attrs = append(attrs, "wait", authGracePeriod)
+		attrs = append(attrs, "wait", rotation.GracePeriod)
 	}
 	r.log.Warn("kafka unreachable", attrs...)
 }

@@ -19,6 +19,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl"
+
+	"walrelay/internal/base/rotation"
 )
 
 func secretOf(value string) Secret { return Secret{value: value} }
@@ -215,19 +217,19 @@ func TestAuthFailureStopsTheRelay(t *testing.T) {
 			t.Errorf("ended within the wait: %v", err)
 		}
 		r.OnBrokerRead(node, 3, 0, 0, 0, nil) // a Metadata response: authenticated
-		time.Sleep(authGracePeriod)
+		time.Sleep(rotation.GracePeriod)
 		r.OnBrokerConnect(node, 0, nil, refusal)
 		if err := ended(r); err != nil {
 			t.Errorf("ended by an old refusal: %v", err)
 		}
-		time.Sleep(authGracePeriod / 2)
+		time.Sleep(rotation.GracePeriod / 2)
 		r.OnBrokerConnect(node, 0, nil, &net.OpError{Op: "dial", Err: errors.New("connection refused")}) // an outage in between
-		time.Sleep(authGracePeriod / 2)
+		time.Sleep(rotation.GracePeriod / 2)
 		r.OnBrokerConnect(node, 0, nil, refusal)
 		if err := ended(r); err != nil {
 			t.Errorf("an outage counts as a refusal: %v", err)
 		}
-		time.Sleep(authGracePeriod)
+		time.Sleep(rotation.GracePeriod)
 		r.OnBrokerConnect(node, 0, nil, refusal)
 		if err := ended(r); err == nil {
 			t.Error("still retrying after the grace period")

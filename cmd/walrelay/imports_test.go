@@ -20,7 +20,7 @@ import (
 // layers orders the engine's packages. Each may import only from earlier layers.
 var layers = [][]string{
 	{"internal/base/awsconfig", "internal/base/panics", "internal/base/plain", "internal/base/size", "internal/format/textscan", "internal/conn/searchpath"},
-	{"internal/base/pemfile", "internal/base/servercert"},
+	{"internal/base/pemfile", "internal/base/rotation", "internal/base/servercert"},
 	{"internal/store/shard", "internal/store/rowstatus", "internal/store/deadletter/writesql", "internal/conn/statement", "internal/conn/walsender"},
 	{"outbox", "internal/conn/postgres"},
 	{"internal/store/catalog", "internal/format/identity", "internal/format/serde"},
@@ -54,7 +54,7 @@ var allowedImports = map[string][]string{
 	"router":     {"outbox", "internal/format/textscan", "internal/format/identity"},
 	"sink": {
 		"outbox", "router", "checkpoint", "internal/format/textscan", "internal/format/serde",
-		"internal/base/panics", "internal/base/plain", "internal/base/pemfile", "internal/base/servercert", "internal/base/awsconfig",
+		"internal/base/panics", "internal/base/plain", "internal/base/pemfile", "internal/base/rotation", "internal/base/servercert", "internal/base/awsconfig",
 	},
 	"internal/conn/postgres": {
 		"internal/base/plain", "internal/base/pemfile", "internal/base/servercert", "internal/base/awsconfig",

@@ -94,8 +94,8 @@ SELECT u.id, r.id, u.kind = $3, pid = pg_backend_pid() FROM held u JOIN replicas
 // Bid is the set of locks that a replica wants for one unit.
 type Bid struct{ Candidate, Assignee bool }
 
-// Submit takes and releases locks so that those of conn match bids, and reports whether any differed.
-// current must be the latest result of Placements; the next one shows which locks were granted.
+// Submit releases the locks of conn that bids does not ask for, and tries to take those that are missing. It reports whether
+// there was anything to do. current must be the latest result of Placements. Call that again to learn which locks were granted.
 func Submit(ctx context.Context, conn *pgx.Conn, current map[Unit]Placement, bids map[Unit]Bid) (changed bool, err error) {
 	var batch pgx.Batch
 	call := func(needed bool, function string, namespace int64, u Unit) {

@@ -10,7 +10,8 @@ import (
 	"walrelay/internal/store/catalog"
 )
 
-// OwnTables describes the relay's own tables, and the objects that show an earlier installation.
+// OwnTables reports which of the relay's tables exist. It also reports whether the slot and the publication do,
+// because those show that walrelay was installed before, even if its tables are gone.
 type OwnTables struct {
 	State, DeadLetters uint32 // OIDs; 0 if the table does not exist
 	Slot, Publication  bool

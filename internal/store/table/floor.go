@@ -77,8 +77,8 @@ func (o *Outbox) RaiseFloor(ctx context.Context, conn *pgx.Conn, v Info, keepAli
 	return nil
 }
 
-// RecheckFloor reads the next range below the floor, where a row is pending only if it was reset or
-// given an old id. The floor then starts over, so that all such rows are published in id order.
+// RecheckFloor searches the next range of ids below the floor for a pending row, such as one that was reset or inserted
+// with an old id. If it finds one, it resets the floor to the lowest id, so that all such rows are published in id order.
 func (o *Outbox) RecheckFloor(ctx context.Context, conn *pgx.Conn, v Info) error {
 	f := o.Floor(v)
 	next, pending, err := o.skipPublished(ctx, conn, v, f.checked, recheckIDs)

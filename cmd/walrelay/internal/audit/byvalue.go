@@ -176,7 +176,8 @@ func (m *valueMatch) assign(row *valueEntry) error {
 	return m.assigned.add(sortKey{hash: row.id}, row.label)
 }
 
-// keyCount summarizes the entries of one value and key.
+// keyCount counts the rows and the records that have the same topic, value and key. keyless is the number of
+// those records that have no key, and newest is the timestamp of the latest record.
 type keyCount struct{ rows, records, keyless, newest int64 }
 
 func (m *valueMatch) assignSameKeys(ctx context.Context) error {
