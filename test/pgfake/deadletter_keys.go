@@ -1,6 +1,7 @@
 package pgfake
 
 import (
+	"cmp"
 	"iter"
 	"slices"
 	"strings"
@@ -98,8 +99,8 @@ func (s *Server) unblocking(c *Call) ([][]any, error) {
 	defer s.mu.Unlock()
 	var rows [][]any
 	for _, l := range s.selectedLocked(c) {
-		if l.reason == "poison" && l.position != "" && (l.keyless || !blocksKeys) {
-			rows = append(rows, []any{l.of.id(), [16]byte(l.of.EventID), l.position})
+		if l.reason == "poison" && (l.keyless || !blocksKeys) {
+			rows = append(rows, []any{l.of.id(), [16]byte(l.of.EventID), cmp.Or(l.position, "0/0/0")})
 		}
 	}
 	return rows, nil

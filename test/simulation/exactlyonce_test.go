@@ -132,3 +132,18 @@ func TestCheckpointTopicIsCreatedOnceThatIsAllowed(t *testing.T) {
 		t.Errorf("the creation was not refused\n%s", r.Log)
 	}
 }
+
+// A locked row stays pending after it has got its dead letter, and with RELAY_POISON_SCOPE=row nothing blocks it. If a
+// later relay can publish the row, the retry of its dead letter must not publish it again.
+func TestPolledRowCompletesItsDeadLetter(t *testing.T) { // seed 502512 of TestSmallScenarios
+	const s = time.Second
+	setup := withStateTable(relay.Polling)
+	setup.Exact, setup.DeadLetters, setup.Extended, setup.Delay, setup.Review = true, true, true, time.Millisecond, 30*s
+	r := mustPass(t, Plan{Setup: setup, Settings: Settings{"RELAY_POISON_SCOPE": "row"}, Steps: []Step{
+		{s, Reconfigure{Set: Settings{allowList: "own.*"}, For: 12 * s, Kill: true}},
+		{3 * s, LockedWrite{Write{Seed: 1, Rows: 2, Keys: 1, Only: 1}, 15 * s}},
+	}})
+	if !strings.Contains(r.Log, "row dead-lettered") {
+		t.Errorf("no row has got a dead letter\n%s", r.Log)
+	}
+}

@@ -83,7 +83,13 @@ func (p *BatchPublisher) settle(ctx context.Context, rows []checkpoint.Pending, 
 // settleBatch settles the acknowledged and dead-lettered rows of a batch.
 func (p *BatchPublisher) settleBatch(ctx context.Context, b *Batch) error {
 	answered := b.Window.Drained() // Kafka has answered for every row, so Save can ignore the tracker
-	err := p.settle(ctx, b.Window.Tracker.Pending(nil, len(b.rows)), b)
+	rows := b.Window.Tracker.Pending(nil, len(b.rows))
+	if p.OnPublished != nil {
+		if err := p.OnPublished(ctx, rows); err != nil {
+			return err
+		}
+	}
+	err := p.settle(ctx, rows, b)
 	b.finished.Store(err == nil && answered)
 	return err
 }

@@ -86,15 +86,15 @@ GROUP BY 1, 2 ORDER BY letter_key IS NULL LIMIT %[6]d`, name.SQL(), blockingSQL,
 	return keys, unknown, nil
 }
 
-// Unblocking returns the positions of the newest streamed poison rows that block no key, because they have
-// none or because blocksKeys is false. Nothing else keeps a stream that replays them from publishing them.
+// Unblocking returns the positions of the newest poison rows that block no key, because they have none or because
+// blocksKeys is false. Nothing else keeps a session that reads them again from publishing them. A polled row has the zero position.
 func (d Store) Unblocking(ctx context.Context, conn *pgx.Conn, t Schema, blocksKeys bool) (map[checkpoint.Row]outbox.Position, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	name := d.outbox.Table.DeadLetters()
 	id, event := t.idColumns()
-	rows, _ := conn.Query(ctx, fmt.Sprintf(`/* walrelay:unblocking */ SELECT %s::text, %s::text, letter_position FROM %s l
-WHERE letter_done_at IS NULL AND letter_reason = 'poison' AND letter_position IS NOT NULL AND (letter_key IS NULL OR NOT $1)%s
+	rows, _ := conn.Query(ctx, fmt.Sprintf(`/* walrelay:unblocking */ SELECT %s::text, %s::text, coalesce(letter_position, '0/0/0') FROM %s l
+WHERE letter_done_at IS NULL AND letter_reason = 'poison' AND (letter_key IS NULL OR NOT $1)%s
 ORDER BY letter DESC LIMIT %d`, id, event, name.SQL(), d.andInShard(), maxBlockedKeys), blocksKeys)
 	positions := make(map[checkpoint.Row]outbox.Position)
 	var text string
