@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"path"
 	"strings"
+	"time"
 )
 
 // mutant is one deliberate bug: a unified diff preceded by a header.
@@ -32,6 +33,8 @@ type catch struct {
 	dir  string // of the package, from the root: ./checkpoint
 	name string // TestName/subtest
 	args []string
+
+	timeout time.Duration
 }
 
 func (c catch) String() string { return strings.Join(append([]string{c.dir, c.name}, c.args...), " ") }
@@ -98,7 +101,7 @@ func parse(b []byte) (mutant, error) {
 			if len(words) < 2 {
 				return m, fmt.Errorf("catch %q: want a package and a test", value)
 			}
-			m.catches = append(m.catches, catch{dir: words[0], name: words[1], args: words[2:]})
+			m.catches = append(m.catches, catch{dir: words[0], name: words[1], args: words[2:], timeout: testTimeout})
 		}
 	}
 	switch {

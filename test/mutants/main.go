@@ -10,6 +10,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -23,16 +24,17 @@ func main() {
 	only := flag.String("only", "", "regular expression: run the mutants whose names match")
 	list := flag.Bool("list", false, "print the catalogue and run nothing")
 	baseline := flag.Bool("baseline", true, "first check that the tests pass without a mutation")
+	search := flag.Int("search", 0, "instead of each mutant's tests, run up to this many scenarios of make scenarios from a new seed")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if err := run(ctx, *only, *list, *baseline); err != nil {
+	if err := run(ctx, *only, *list, *baseline && *search == 0, *search); err != nil {
 		fmt.Fprintln(os.Stderr, "mutants:", err)
 		os.Exit(1)
 	}
 }
 
-func run(ctx context.Context, only string, list, baseline bool) error {
+func run(ctx context.Context, only string, list, baseline bool, search int) error {
 	pattern, err := regexp.Compile(only)
 	if err != nil {
 		return fmt.Errorf("-only: %w", err)
@@ -47,6 +49,9 @@ func run(ctx context.Context, only string, list, baseline bool) error {
 	}
 	var mutants []mutant
 	for _, m := range all {
+		if search > 0 {
+			m.catches = []catch{searchFor(search)}
+		}
 		if pattern.MatchString(m.name) {
 			mutants = append(mutants, m)
 		}
@@ -88,6 +93,12 @@ func run(ctx context.Context, only string, list, baseline bool) error {
 		return fmt.Errorf("not caught: %s (the test output is in %s)", strings.Join(bad, ", "), tree.logs)
 	}
 	return nil
+}
+
+// searchFor returns a run of generated scenarios, which measures what they find without the fixed ones.
+func searchFor(scenarios int) catch {
+	return catch{dir: simulationDir, name: "TestAllGenerators", timeout: time.Minute + time.Duration(scenarios)*time.Second,
+		args: []string{fmt.Sprint("-sim.runs=", scenarios), fmt.Sprint("-sim.seed=", 1+rand.Uint32())}}
 }
 
 // checkBaseline verifies that every named test passes without any patch.
@@ -140,7 +151,7 @@ func (t *tree) try(ctx context.Context, m mutant) (line string, err error) {
 			return "", fmt.Errorf("NOT CAUGHT by %s", c)
 		}
 		if o.timedOut() {
-			return "", fmt.Errorf("INCONCLUSIVE: %s timed out after %v", c, testTimeout)
+			return "", fmt.Errorf("INCONCLUSIVE: %s timed out after %v", c, c.timeout)
 		}
 		by = append(by, c.dir+" "+o.summary())
 	}

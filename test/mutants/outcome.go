@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	testTimeout = 3 * time.Minute // per test
-	killAfter   = testTimeout + 10*time.Second
+	testTimeout = 3 * time.Minute  // per test
+	killDelay   = 10 * time.Second // after the timeout
 
 	simulationDir = "./test/simulation"
 )
@@ -45,10 +45,10 @@ type outcome struct {
 }
 
 func (t *tree) test(ctx context.Context, binary string, c catch) outcome {
-	ctx, cancel := context.WithTimeout(ctx, killAfter)
+	ctx, cancel := context.WithTimeout(ctx, c.timeout+killDelay)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, binary, append([]string{
-		"-test.v", "-test.failfast", "-test.timeout=" + testTimeout.String(), "-test.run=" + c.pattern()}, c.args...)...)
+		"-test.v", "-test.failfast", "-test.timeout=" + c.timeout.String(), "-test.run=" + c.pattern()}, c.args...)...)
 	if c.dir == simulationDir {
 		cmd.Args = append(cmd.Args, "-sim.shrink=0s")
 	}
