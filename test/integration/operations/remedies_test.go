@@ -55,6 +55,7 @@ func insertEvent(key, payload string) string {
 }
 
 // resetStatus is a breakage with two remedies. The event "old" has been published, and is pending again by its status.
+// That stops a relay only if the last leader has not stored its pending condition, as releases up to 616fde41 do not.
 func resetStatus(name string, follow func(*operator), more ...string) breakage {
 	return breakage{
 		name: name, columns: randomID + ", status text DEFAULT 'NEW'", settings: strings.Fields(statusMarks),
@@ -63,7 +64,9 @@ func resetStatus(name string, follow func(*operator), more ...string) breakage {
 			o.command()
 		},
 		before: "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, status, published_at) VALUES ('Order', 'old', 'Created', 'SENT', now())",
-		after:  "UPDATE outbox SET status = 'NEW'", change: []string{"RELAY_MODE=polling"},
+		after: "UPDATE outbox SET status = 'NEW'; " +
+			"UPDATE walrelay_state SET snapshot = (snapshot::jsonb - 'pending' - 'mark_column')::text WHERE shard = 65793",
+		change:  []string{"RELAY_MODE=polling"},
 		problem: "would be published again", follow: follow, more: more,
 	}
 }
