@@ -121,6 +121,7 @@ func TestPolledButUnpublishedRowIsStreamed(t *testing.T) {
 		p.Steps = sorted(append(p.Steps, Step{time.Second, CloseTopic{Topic: topic, For: 20 * time.Second}}))
 	}
 	p.Setup.Retry = 30 * time.Second
+	p.Setup.Delay = time.Millisecond // otherwise the check of the slot can find the walsender gone before the stream's error is read
 	if r := mustPass(t, p); !strings.Contains(r.Log, "cause=no_progress") || len(r.Excepted) > 0 {
 		t.Errorf("exceptions: %v; want none, after a fallback to polling\n%s", r.Excepted, r.Log)
 	}
