@@ -174,6 +174,7 @@ func TestRegistryMutualTLSAndToken(t *testing.T) {
 	s.StartTLS()
 	defer s.Close()
 
+	_, _ = x509.SystemCertPool() // on a busy machine, the first load of the system's CAs could use up the request's timeout
 	if err := openRegistry(t, Schemas{URL: s.URL}).check(t, "t"); !strings.Contains(fmt.Sprint(err), "ROUTER_SCHEMA_REGISTRY_CA_FILE") {
 		t.Errorf("unknown CA: %v", err)
 	}
