@@ -222,7 +222,7 @@ func (x *settling) runPeriodic(ctx context.Context) error {
 	if x.deletions.Found {
 		x.requestRestart(delivery.ErrDeadLettersDeleted)
 	}
-	if missed != nil {
+	if missed != nil && !x.stopping() { // a stopping relay begins no session that could publish them
 		return x.publishMissed(*missed)
 	}
 	return nil

@@ -27,3 +27,19 @@ func TestRelayStopsInTimeWhileItCreatesASlot(t *testing.T) {
 		})
 	}
 }
+
+// The reconciliation scan finds a row while a stopping relay waits for locked rows. That must not cut the shutdown short.
+func TestScanDoesNotEndAShutdown(t *testing.T) { // seed 58777531 of TestSmallDefaultScenarios
+	const s = time.Second
+	setup := defaults()
+	setup.Slot = true
+	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Forgotten}, Steps: []Step{
+		{s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+		{2 * s, Unmark{1}},
+		{120*s + s/4, LockedWrite{Write{Seed: 2, Rows: 5, Keys: 1, Only: 2}, 4 * s}}, // just after the second pass of the scan
+		{120*s + s/2, Term{0, time.Minute, s}},
+	}})
+	if r.Duplicates != 1 {
+		t.Errorf("%d duplicates, want only that of the row which was reset\n%s", r.Duplicates, r.Log)
+	}
+}
