@@ -26,7 +26,7 @@ func (x *scope) defersSettling() bool {
 
 // resumesAfterDeadLetter reports whether the last dead letter can show more progress than is stored.
 func (x *startup) resumesAfterDeadLetter() bool {
-	return !x.shared.Guarantee.Transactional() && x.shared.DeadLetters.Buffer != nil
+	return !x.shared.Guarantee.Transactional() && (x.shared.DeadLetters.Buffer != nil || x.formerDeadLetters)
 }
 
 // listsSettledRows reports whether checkpoint records must list a settled row until PostgreSQL has

@@ -30,6 +30,8 @@ type startup struct {
 	notified bool           // an operator request has arrived on sql
 	resume   *resumeState
 
+	formerDeadLetters bool // the relay halts, but the dead-letter table has rows
+
 	handover *handover.Start
 	slot     handover.Origin
 	watcher  *handover.Watcher
@@ -54,7 +56,7 @@ func (x *startup) open(ctx context.Context) (err error) {
 	if err := x.outbox.CheckMessages(ctx, x.sql, x.info); err != nil {
 		return err
 	}
-	if err := x.checkUnusedDeadLetters(ctx); err != nil {
+	if err := x.readFormerDeadLetters(ctx); err != nil {
 		return err
 	}
 	x.handover, err = x.source.keeper.Start(ctx, handover.Leader{SQL: x.sql, Repl: x.repl, Info: x.info, OnSnapshot: func() { x.source.setPhase(PhaseCopying) }})
@@ -70,13 +72,21 @@ func (x *startup) open(ctx context.Context) (err error) {
 	return x.loadResumeState(ctx)
 }
 
-// checkUnusedDeadLetters refuses a relay that halts while dead letters wait, before it claims the progress. The claim would make
-// the last dead letter look outdated to the next relay, which would then send older events again after it has released newer ones.
-func (x *startup) checkUnusedDeadLetters(ctx context.Context) error {
-	if x.shared.DeadLetters.Buffer != nil || x.shared.Temporary || !x.admission.HasState {
+// readFormerDeadLetters shows a relay that halts what its predecessors have left in the dead-letter table. Like any other
+// relay, it must resume after the last dead letter, and skip the completed ones that the slot replays.
+func (x *startup) readFormerDeadLetters(ctx context.Context) error {
+	letters, store := x.shared.DeadLetters, deadletter.For(x.outbox)
+	if letters.Buffer != nil || x.shared.Temporary {
 		return nil
 	}
-	_, err := deadletter.For(x.outbox).CheckUnused(ctx, x.sql, "") // the session logs the warning later
+	letters.SetFormer(checkpoint.DeadLetterColumns{}, nil)
+	schema, err := store.ReadUnusedSchema(ctx, x.sql, x.info)
+	if schema == nil {
+		return err
+	}
+	x.formerDeadLetters = true
+	completed, err := store.Completed(ctx, x.sql, *schema)
+	letters.SetFormer(schema.Writes, completed)
 	return err
 }
 

@@ -26,6 +26,8 @@ type deadLetter struct {
 	copied   int // version last copied to the dead-letter topic; 0 if none
 	made     lsn // end of the transaction that wrote it
 	gone     lsn // end of the transaction that recorded its publication or discard, or 0
+
+	reopened, goneBefore lsn // end of the transaction that reopened it at its place, and gone until then
 }
 
 // DeadLetter describes a dead letter that is neither published nor discarded yet.
@@ -88,6 +90,9 @@ func deadLettersAt(all []*deadLetter, at lsn) []*deadLetter {
 			continue
 		}
 		l := *l
+		if l.reopened > at {
+			l.reopened, l.gone = 0, l.goneBefore
+		}
 		if l.gone > at {
 			l.gone = 0
 		}
@@ -181,8 +186,9 @@ func (s *Server) letters() {
 	})
 	s.Handle(Statement{
 		Match: Tagged("done"), Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"commit", int8}, {"held_at", pgtype.TimestamptzOID}},
-		Run: func(*Call) ([][]any, error) {
-			rows := s.lettersWhere(func(l *deadLetter) bool { return l.gone != 0 })
+		Run: func(c *Call) ([][]any, error) {
+			requested := containsSQL(c.SQL, "letter_request = 'discard'")
+			rows := s.lettersWhere(func(l *deadLetter) bool { return l.gone != 0 || requested && l.request == "discard" })
 			for i := range rows {
 				rows[i] = append(rows[i][:2], int64(0), nil)
 			}

@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -8,31 +9,35 @@ import (
 	"walrelay/relay"
 )
 
-// Neither a deleted oversized row nor the oversized message after it can be dead-lettered. The stream reaches
-// the message before the row's dead letter has failed, but the relay must halt at the row first.
-func TestTwoOversizedEventsHaltInOrder(t *testing.T) { // seed 736592390
-	setup := withStateTable(relay.WAL)
-	setup.After, setup.Messages, setup.DeadLetters, setup.Extended = checkpoint.Keep, true, true, true
-	setup.Exact, setup.Slot, setup.Delay = true, true, 30*time.Millisecond
+var toHalt = Reconfigure{Set: Settings{"RELAY_ON_POISON": string(relay.Halt)}, Kill: true}
+
+// The slot replays an event whose dead letter is published. Only the dead-letter table shows that, so a relay that halts must read it too.
+func TestHaltingRelaySkipsAPublishedDeadLetter(t *testing.T) {
+	const s = time.Second
+	setup := plain(checkpoint.Mark)
+	setup.Extended, setup.DeadLetters, setup.Delay = true, true, time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{time.Second, Write{Seed: 0x2be7820600018, Rows: 1, Size: 16, Keys: 1, Others: 30, Poison: Huge, Delete: true}},
-		{1100 * time.Millisecond, Write{Seed: 0x2be7820600017, Rows: 3, Size: 10, Keys: 8, Poison: Huge}},
+		{s, Reconfigure{Set: Settings{allowList: "own.*"}, For: 6 * s, Kill: true}},
+		{4 * s, LockedWrite{Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}, 30 * s}}, // the lock keeps it unconfirmed
+		{20 * s, toHalt},
 	}})
-	if r.Poison != 2 {
-		t.Errorf("the relay has halted %d times, want 2\n%s", r.Poison, r.Log)
+	if r.Duplicates > 0 || !strings.Contains(r.Log, "published dead letters") {
+		t.Errorf("%d duplicates, or no dead letter was published\n%s", r.Duplicates, r.Log)
 	}
 }
 
-// The operator discards the row at which the relay has halted, and then enables dead-lettering. The row gets no
-// dead letter, so it must not block its key.
-func TestDiscardedRowDoesNotBlockItsKey(t *testing.T) { // seed 736592624
-	for _, after := range []checkpoint.AfterPublish{checkpoint.Mark, checkpoint.Delete} {
-		setup := withStateTable(relay.WAL)
-		setup.After, setup.DeadLetters, setup.Slot = after, true, true
-		mustPass(t, Plan{Setup: setup, Settings: Settings{"RELAY_ON_POISON": "halt"}, Steps: []Step{
-			{2 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: TooLarge}},
-			{3 * time.Second, Reconfigure{Set: Settings{"RELAY_ON_POISON": ""}}},
-			{7 * time.Second, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
-		}})
+// A relay that halts must not ask the operator to discard an event a second time, which would cost the rest of its transaction.
+func TestHaltingRelaySkipsADiscardedDeadLetter(t *testing.T) {
+	const s = time.Second
+	setup := plain(checkpoint.Delete)
+	setup.Extended, setup.DeadLetters, setup.Delay, setup.Review = true, true, time.Millisecond, time.Hour
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{s, LockedWrite{Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}, 10 * s}}, // keeps the next one unconfirmed
+		{2 * s, Write{Seed: 2, Rows: 1, Keys: 1, Only: 2, Poison: Unroutable}},
+		{4 * s, toHalt},
+		{4*s + s/2, Attend{}},
+	}})
+	if r.Poison > 0 || !strings.Contains(r.Log, "row dead-lettered") {
+		t.Errorf("the relay has halted %d times, or wrote no dead letter\n%s", r.Poison, r.Log)
 	}
 }

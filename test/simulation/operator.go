@@ -267,10 +267,28 @@ func (a Pause) do(w *world) {
 		for !w.pg.PauseAcknowledged(a.Topic) && time.Now().Before(end) {
 			time.Sleep(sampleInterval)
 		}
+		acknowledged := time.Now()
+		select {
+		case <-time.After(time.Until(end)):
+		case <-w.resuming:
+		}
 		w.mu.Lock()
-		w.pauses = append(w.pauses, pause{interval{time.Now(), end}, a.Topic})
+		w.pauses = append(w.pauses, pause{interval{acknowledged, time.Now()}, a.Topic})
 		w.mu.Unlock()
-		time.Sleep(time.Until(end))
 		w.pg.SetPaused(a.Topic, false)
 	})
+}
+
+// Attend makes the operator review the dead letters now, and end a Pause that the leader has acknowledged.
+type Attend struct{}
+
+func (Attend) String() string { return "the operator reviews the dead letters, and ends a pause" }
+
+func (Attend) do(w *world) {
+	w.lastReview = time.Time{}
+	w.reviewDeadLetters()
+	select {
+	case w.resuming <- struct{}{}:
+	default:
+	}
 }

@@ -69,6 +69,9 @@ func (a Reconfigure) String() string {
 func (a Reconfigure) do(w *world) {
 	changed := w.plan.Settings.with(a.Set)
 	w.settings.Store(&changed)
+	if changed.halts() { // the operator tries again
+		w.haltWithdrawn.Store(false)
+	}
 	a.restart(w)
 	if a.For == 0 {
 		return

@@ -1,6 +1,7 @@
 package delivery
 
 import (
+	"cmp"
 	"errors"
 	"log/slog"
 	"slices"
@@ -34,6 +35,9 @@ type DeadLetters struct {
 
 	// Completed holds the rows whose dead letters were published or discarded when the session began.
 	Completed map[checkpoint.Row]deadletter.Origin
+
+	// former stands in for Buffer in a relay that halts, and knows only Completed. See SetFormer.
+	former *checkpoint.DeadLetterBuffer
 
 	// Discarded, if set, counts the unpublishable rows that got no dead letter because they were marked.
 	Discarded prometheus.Counter
@@ -105,7 +109,22 @@ func (h *DeadLetters) Covers(row checkpoint.Row, at outbox.Position, committed t
 	if origin, done := h.Completed[row.WithOrigin(0, 0)]; done && origin.Precedes(at.LSN, committed) {
 		return false // the writer has sent the event again, for example after correcting it
 	}
-	return h.Buffer.DoneAt(row, at)
+	return cmp.Or(h.Buffer, h.former).DoneAt(row, at)
+}
+
+// CompletedRows returns the keys of Completed, for DeadLetterBuffer.Begin.
+func (h *DeadLetters) CompletedRows() map[checkpoint.Row]struct{} {
+	rows := make(map[checkpoint.Row]struct{}, len(h.Completed))
+	for row := range h.Completed {
+		rows[row] = struct{}{}
+	}
+	return rows
+}
+
+// SetFormer makes Covers report the completed dead letters in a relay that has no Buffer, because it halts.
+func (h *DeadLetters) SetFormer(columns checkpoint.DeadLetterColumns, completed map[checkpoint.Row]deadletter.Origin) {
+	h.Completed, h.former = completed, checkpoint.NewDeadLetterBuffer(false)
+	h.former.Begin(columns, checkpoint.BlockedKeys{}, h.CompletedRows())
 }
 
 // AddIfBlocked dead-letters a row if an earlier dead letter blocks its key on its topic or the

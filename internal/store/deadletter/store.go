@@ -82,7 +82,7 @@ func (d Store) Completed(ctx context.Context, conn *pgx.Conn, t Schema) (map[che
 	name := d.outbox.Table.DeadLetters()
 	all := make(map[checkpoint.Row]Origin)
 	id, event := t.idColumns()
-	where := "letter_done_at IS NOT NULL"
+	where := "letter_done_at IS NOT NULL OR letter_request = 'discard'" // a relay that halts never applies the request
 	if t.Writes.Displace {
 		if id == event { // only a reusable id identifies rows, so add the WAL position
 			event = "coalesce(substring(letter_position from '/(.*)'), '')"

@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
 )
 
 // CheckUnused is for a relay that runs without the dead-letter table. It returns a *postgres.FatalError
@@ -16,14 +17,10 @@ import (
 // warning is set if the table may have rows and the role cannot read it.
 func (d Store) CheckUnused(ctx context.Context, conn *pgx.Conn, why string) (warning string, err error) {
 	name := d.outbox.Table.DeadLetters()
-	var used, readable bool
-	err = postgres.Prepared(ctx, conn, `/* walrelay:letters-used */
-SELECT coalesce(bool_or(pg_relation_size(attrelid) > 0), false),
-       coalesce(bool_or(has_table_privilege(attrelid, 'SELECT') AND NOT row_security_active(attrelid)), false)
-FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = $2`, name.SQL(), RequiredColumn).Scan(&used, &readable)
+	used, readable, err := d.usage(ctx, conn)
 	switch {
 	case err != nil:
-		return "", fmt.Errorf("look up table %s: %w", name, err)
+		return "", err
 	case !used:
 		return "", nil
 	case !readable:
@@ -45,4 +42,30 @@ FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = $2`, name.SQL()
 		Reason: fmt.Sprintf("dead letters wait in %s (%d), and a relay that halts instead of dead-lettering would never publish them", name, waiting),
 		Remedy: "run with RELAY_ON_POISON=dead-letter (and RELAY_KEEP_DEAD_LETTERS=true with keep) until " + d.outbox.Command("dead-letter list") + " shows none",
 	}
+}
+
+// ReadUnusedSchema is ReadSchema for a relay that runs without the dead-letter table. It returns nil unless that
+// table has rows, and the relay could use it.
+func (d Store) ReadUnusedSchema(ctx context.Context, conn *pgx.Conn, v table.Info) (*Schema, error) {
+	if used, readable, err := d.usage(ctx, conn); !used || !readable {
+		return nil, err
+	}
+	t, why, err := d.ReadSchema(ctx, conn, v)
+	if err != nil || why != "" || !t.HasRows {
+		return nil, err
+	}
+	return &t, nil
+}
+
+// usage reports whether the dead-letter table may have rows, and whether the role can read them all.
+func (d Store) usage(ctx context.Context, conn *pgx.Conn) (used, readable bool, err error) {
+	name := d.outbox.Table.DeadLetters()
+	err = postgres.Prepared(ctx, conn, `/* walrelay:letters-used */
+SELECT coalesce(bool_or(pg_relation_size(attrelid) > 0), false),
+       coalesce(bool_or(has_table_privilege(attrelid, 'SELECT') AND NOT row_security_active(attrelid)), false)
+FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = $2`, name.SQL(), RequiredColumn).Scan(&used, &readable)
+	if err != nil {
+		return false, false, fmt.Errorf("look up table %s: %w", name, err)
+	}
+	return used, readable, nil
 }
