@@ -49,6 +49,29 @@ func (x *table) expectDeadLetters(want string) {
 	}
 }
 
+// A row that was locked is still pending after its dead letter is done. If it is queued again, it is older than the
+// dead letters that wait. A row that someone has made pending again is newer.
+func TestReopenedDeadLetterKeepsItsPlaceUnlessItsRowHasChanged(t *testing.T) {
+	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
+		x := newTable(t, server, plainTable+deadLetterTable, Mark)
+		x.insert(x.app, "reset", "locked", "waiting")
+		locker := x.db.Connect(t)
+		x.exec(locker, `begin; select from "Outbox events" where aggregate_id = 'locked' for update`)
+		x.deadLetter("reset", "locked", "waiting")
+		x.expect([]string{"reset", "locked", "waiting"}, Touched, Locked, Touched)
+		x.exec(locker, "commit")
+		x.exec(x.app, `update "Outbox events_dead_letter" set letter_done_at = now() where letter_key <> 'waiting'`)
+		x.exec(x.app, `update "Outbox events" set "sent at" = null where aggregate_id = 'reset'`)
+
+		x.deadLetter("reset", "locked")
+		x.expect([]string{"reset", "locked"}, Touched, Touched)
+		x.expectDeadLetters("locked waiting reset")
+		if done := x.db.Text(t, `select count(letter_done_at) from "Outbox events_dead_letter"`); done != "0" {
+			t.Errorf("%s dead letters are still done", done)
+		}
+	})
+}
+
 // Dead letters are written in queue order, so a row that is not visible yet delays all later ones.
 func TestDeadLettersAreWrittenInOrder(t *testing.T) {
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {

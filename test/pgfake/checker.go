@@ -283,7 +283,7 @@ func (j *Checker) missingLocked(sl *slot, r *row) string {
 		return "not resolved"
 	case j.cfg.After == Keep:
 		return ""
-	case r.settled == 0 && r.marked.IsZero() && r.gone == present:
+	case r.firstSettled == 0 && r.marked.IsZero() && r.gone == present:
 		if !r.txn.shown {
 			return "resolved but not settled: its transaction is not visible yet"
 		}

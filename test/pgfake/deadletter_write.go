@@ -30,6 +30,7 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 	}
 	ready, keep := len(ids), Tagged("hold-kept")(c.SQL)
 	var made []*deadLetter
+	reopened := map[*deadLetter]*deadLetter{} // the done dead letter whose place a new one takes
 	for i, id := range ids {
 		r, ok := s.table.rows[id]
 		if records[i] != "" {
@@ -46,10 +47,18 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 			if !shardCondition.MatchString(c.SQL) { // a shard stores the key that the server computes
 				l.setKey(keys[i])
 			}
+			if done := s.unchangedLetterLocked(r); done != nil && !keep && positions[i] == "" && containsSQL(c.SQL, "reopened as") {
+				reopened[l] = done
+			}
 			made = append(made, l)
 			r.deadLettered, r.everDeadLettered = true, true
 		}
 	}
+	c.Conn.atEnd(func(commit bool) {
+		if !commit {
+			s.forgetLettersLocked(made)
+		}
+	})
 	s.mu.Unlock()
 	events, err := c.events(1)
 	if err != nil {
@@ -95,10 +104,35 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 		}
 		for _, l := range made {
 			l.made = end
+			if done := reopened[l]; done != nil {
+				l.made, l.reopened, l.goneBefore, l.state, l.copied = done.made, end, done.gone, done.state+1, done.copied
+				*done = *l
+			} else {
+				s.deadLettered = append(s.deadLettered, l)
+			}
 		}
-		s.deadLettered = append(s.deadLettered, made...)
 	})
 	return out.rows(), nil
+}
+
+// unchangedLetterLocked returns the row's last dead letter, if that is done and the row has not changed since.
+func (s *Server) unchangedLetterLocked(r *row) *deadLetter {
+	if !r.everDeadLettered {
+		return nil
+	}
+	for _, l := range slices.Backward(s.deadLettered) {
+		if l.of == r && l.gone > r.changed {
+			return l
+		}
+	}
+	return nil
+}
+
+// forgetLettersLocked undoes what dead letters that were rolled back have left on their rows.
+func (s *Server) forgetLettersLocked(letters []*deadLetter) {
+	for _, undone := range letters {
+		undone.of.deadLettered = slices.ContainsFunc(s.deadLettered, func(l *deadLetter) bool { return l.of == undone.of })
+	}
 }
 
 // removedLocked returns the rows in a range of ids that exist only in the WAL.

@@ -276,6 +276,9 @@ func (s *Server) unsettleLocked(end lsn) {
 			continue
 		}
 		for _, r := range e.txn.rows {
+			if r.firstSettled == end {
+				r.firstSettled = 0
+			}
 			if r.settled != end {
 				continue
 			}

@@ -1,6 +1,7 @@
 package pgfake
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/jackc/pglogrepl"
@@ -110,7 +111,7 @@ func (c *Call) settle(ids []int64, events []outbox.EventID, after After, require
 func (s *Server) settleLocked(rows []*row, after After, at time.Time, flush bool) {
 	end := s.writeOtherLocked(flush)
 	for _, r := range rows {
-		r.settled, r.settledAt = end, at
+		r.settled, r.firstSettled, r.settledAt = end, cmp.Or(r.firstSettled, end), at
 		if after == Delete {
 			r.gone = deletedByRelay
 			delete(s.table.rows, r.ID)
@@ -124,6 +125,9 @@ func (s *Server) settleLocked(rows []*row, after After, at time.Time, flush bool
 	s.wal.undo = append(s.wal.undo, undo{end, func() {
 		s.table.waiting = nil
 		for _, r := range rows {
+			if r.firstSettled == r.settled {
+				r.firstSettled = 0
+			}
 			r.settled, r.marked = 0, time.Time{}
 			if r.gone == deletedByRelay {
 				r.gone = present

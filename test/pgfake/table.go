@@ -45,15 +45,17 @@ type row struct {
 	gone             gone // why it is no longer in the table
 	marked           time.Time
 	settled          pglogrepl.LSN // end LSN of the relay's update or delete, or 0
+	firstSettled     pglogrepl.LSN // of the first one, if the row was reset and settled again
 	settledAt        time.Time
-	releasedAt       time.Time // when its dead letter was last published or discarded
-	deadLettered     bool      // it has a dead letter
-	everDeadLettered bool      // like deadLettered, but stays set if a failover loses the dead letter
-	listed           bool      // a recovery has listed it
-	returned         bool      // deleted by the application, then restored from a backup
-	reads            []Read    // see Fate.Reads
-	confirmed        bool      // see Fate.Confirmed
-	lockedBy         any       // row lock holder: app, a relay's *Conn, or nil
+	changed          pglogrepl.LSN // end LSN of the last MarkRow
+	releasedAt       time.Time     // when its dead letter was last published or discarded
+	deadLettered     bool          // it has a dead letter
+	everDeadLettered bool          // like deadLettered, but stays set if a failover loses the dead letter
+	listed           bool          // a recovery has listed it
+	returned         bool          // deleted by the application, then restored from a backup
+	reads            []Read        // see Fate.Reads
+	confirmed        bool          // see Fate.Confirmed
+	lockedBy         any           // row lock holder: app, a relay's *Conn, or nil
 }
 
 // gone records who removed a row.
@@ -204,7 +206,7 @@ func (s *Server) MarkRow(id int64, at time.Time) bool {
 		return false
 	}
 	r.marked, s.table.waiting = at, nil
-	s.writeOtherLocked(true)
+	r.changed = s.writeOtherLocked(true)
 	return true
 }
 

@@ -96,3 +96,18 @@ func TestDiscardedDeadLetterCausesNoResend(t *testing.T) { // seed 56190052
 		t.Errorf("%d records, want 1 and a discarded dead letter\n%s", r.Records, r.Log)
 	}
 }
+
+// A failover undoes only the second mark of a row that was reset. The stream may pass the row, because its first mark remains.
+func TestFailoverUndoesTheSecondMarkOfAResetRow(t *testing.T) {
+	const s = time.Second
+	setup := withStateTable(relay.Auto)
+	setup.Sweep, setup.Early = 10*s, true
+	mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed, Forgotten}, Steps: []Step{
+		{0, AtCall{Limit: 560 * time.Millisecond}},
+		{0, AtCall{1, Writes, s}},
+		{0, Write{Seed: 1, Rows: 1, Keys: 1}},
+		{2 * s, Unmark{1}},
+		{2 * s, Write{Seed: 2, Rows: 1, Keys: 1, Delete: true}},
+		{45 * s, Promote{Bare: true}},
+	}})
+}

@@ -1,6 +1,7 @@
 package deadletter
 
 import (
+	"strings"
 	"testing"
 
 	"walrelay/test/harness"
@@ -56,5 +57,77 @@ func TestReplayedDeadLetterStaysUnpublished(t *testing.T) {
 				t.Errorf("got %d records, want each of the 3 events once", len(records))
 			}
 		})
+	}
+}
+
+// Locked rows get their dead letters without a mark, so a poll reads them again after those are published. If a newer
+// dead letter then blocks their key, their duplicates must not be queued after it.
+func TestPendingRowKeepsThePlaceOfItsDeadLetter(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"))
+	w, locker := f.Writer(t), f.DB.Connect(t)
+	f.Binary(t).Ready(t).Stop(t)
+	commit(t, w, poison("a"), event("a"), poison("a"), event("a"))
+	if _, err := locker.Exec(t.Context(), "BEGIN; SELECT FROM outbox FOR UPDATE"); err != nil {
+		t.Fatal(err)
+	}
+	relay := f.Binary(t)
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "4", "SELECT count(*) FROM outbox_dead_letter")
+	relay.Kill(t)
+	if _, err := locker.Exec(t.Context(), "COMMIT"); err != nil {
+		t.Fatal(err)
+	}
+
+	sendRequest(t, f, "discard", "id = 1")
+	relay = f.Binary(t)
+	f.Settled(t)
+	const waiting = "SELECT string_agg(id::text, ' ' ORDER BY letter) FROM outbox_dead_letter WHERE letter_done_at IS NULL"
+	if got := f.DB.Text(t, waiting); got != "1 2 3 4" {
+		t.Errorf("the dead letters of rows %s wait, want 1 2 3 4", got)
+	}
+	sendRequest(t, f, "discard", "id IN (1, 3)")
+	awaitDeadLetters(t, f)
+	relay.Stop(t)
+	var ids []string
+	for _, r := range f.Events(t, 2) {
+		id, _ := harness.HeaderOf(r, "event_id")
+		ids = append(ids, id)
+	}
+	want := f.DB.Text(t, "SELECT string_agg(event_id::text, ' ' ORDER BY n) FROM unnest('{2,2,4}'::int[]) WITH ORDINALITY r (id, n) JOIN outbox USING (id)")
+	if got := strings.Join(ids, " "); got != want {
+		t.Errorf("Kafka has the events %s, want %s", got, want)
+	}
+}
+
+// The slot replays events whose dead letters are published or discarded, and nothing else records that. A relay that halts must skip both.
+func TestHaltingRelaySkipsCompletedDeadLetters(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.On(harness.Fresh(t, harness.NoSync())), fixture.Set("RELAY_DELIVERY", "exactly-once"))
+	w, locker := f.Writer(t), f.DB.Connect(t)
+	relay := f.Binary(t).Ready(t)
+	fixture.Await(t, "the relay to stream", func() bool { return relay.Status(t).Phase == "streaming" })
+	relay.Stop(t)
+	commit(t, w, poison("a"), poison("b"))
+	if _, err := locker.Exec(t.Context(), "BEGIN; SELECT FROM outbox WHERE aggregate_id = 'a' FOR UPDATE"); err != nil {
+		t.Fatal(err)
+	}
+	relay = f.Binary(t)
+	awaitDeadLetters(t, f, "a poison", "b poison")
+	f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL WHERE letter_key = 'b'")
+	sendRequest(t, f, "retry", "letter_key = 'b'")
+	awaitDeadLetters(t, f, "a poison")
+	relay.Kill(t)
+	sendRequest(t, f, "discard", "letter_key = 'a'")
+	if _, err := locker.Exec(t.Context(), "COMMIT"); err != nil {
+		t.Fatal(err)
+	}
+
+	f.Setenv("RELAY_ON_POISON", "halt")
+	relay = f.Binary(t)
+	commit(t, w, event("c"))
+	f.Settled(t)
+	relay.Stop(t)
+	if records := f.Events(t, 2); len(records) != 2 {
+		t.Errorf("got %d records, want those of b and c", len(records))
 	}
 }

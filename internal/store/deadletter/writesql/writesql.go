@@ -42,12 +42,29 @@ func (b Builder) Input() string {
 //   - To keep the order of a key, it waits for no row lock and stops at the first row that is missing
 //     or not visible yet.
 //   - An existing dead letter is overwritten if it is done, because its row was made pending again, or if its
-//     event was sent again; see replaceableSQL.
+//     event was sent again; see replaceableSQL. It then becomes the newest, except as reopenSQL describes.
 //   - A deleted row is rebuilt from its WAL record. That is the only copy of the event, so the commit
 //     waits for a synchronous standby.
 func (b Builder) Insert() string {
-	return b.insert(b.Pending+" and (w.record = '' or "+Synchronous+")", "l.letter_done_at is not null")
+	return b.insert(b.Pending+" and (w.record = '' or "+Synchronous+")", "l.letter_done_at is not null", reopenSQL)
 }
+
+// reopenSQL reopens, at their former place, the done dead letters of polled rows that have not changed since. Such a row
+// was locked, and has stayed pending. As the newest dead letter, its duplicate would follow the later events of its key.
+// The insert cannot do that, because it can assign nothing but a new number to the column letter.
+const reopenSQL = `unchanged as materialized (
+			select w.*, l.letter from ready w cross join lateral (
+				select l.letter from {letters} l where {sameLetter} and l.letter_done_at is not null and age(l.xmin) between 0 and w.age - 1 offset 0
+			) l where w.position = '' and {write}
+		), reopened as (
+			update {letters} l set letter_done_at = null, letter_request = null, letter_reason = w.reason, letter_topic = nullif(w.topic, ''),
+				letter_code = nullif(w.code, ''), letter_held_at = now(), letter_error = nullif(w.error, ''), letter_key = {key},
+				letter_position = null, ({names}) = row({values})
+			from unchanged w where l.letter = w.letter and exists (select from unchanged)
+		)`
+
+// reopenNoneSQL stands in for reopenSQL.
+const reopenNoneSQL = `unchanged as (select n from ready where false)`
 
 // Synchronous is a true condition that makes the commit wait for a synchronous standby.
 const Synchronous = "set_config('synchronous_commit', 'on', true) is not null"
@@ -60,7 +77,7 @@ const Synchronous = "set_config('synchronous_commit', 'on', true) is not null"
 // that is streamed again must not reopen it.
 func (b Builder) InsertOnly() string {
 	idReused := "l.letter_done_at is not null and " + b.otherEventSQL("excluded."+b.EventID)
-	return "/* walrelay:hold-kept */ with wanted as (" + b.Input() + "), " + b.insert(Synchronous, idReused) + `
+	return "/* walrelay:hold-kept */ with wanted as (" + b.Input() + "), " + b.insert(Synchronous, idReused, reopenNoneSQL) + `
 		present as (select w.n from wanted w where exists (select from ` + b.Outbox + ` o where ` + b.SameRow + ` offset 0))
 		select n, case when n in (select n from present) then n in (select n from ready) end, pg_current_snapshot()::text, $10::boolean
 		from wanted where true` + b.Guard
@@ -87,28 +104,37 @@ func (b Builder) otherEventSQL(eventID string) string {
 	return b.EventIDOperators.Comparable("l."+b.EventID) + " is distinct from " + b.EventIDOperators.Comparable(eventID)
 }
 
+// sameLetterSQL returns the condition that dead letter l belongs to input row w.
+func (b Builder) sameLetterSQL() string {
+	same := b.IDOperators.Equal("l."+b.ID, "w.id")
+	if b.ID == b.EventID { // w.event_id may hold the generation of the id instead
+		return same
+	}
+	return same + " and " + b.EventIDOperators.Equal("l."+b.EventID, "w.event_id")
+}
+
 // insert builds the CTEs. write is the SQL condition for dead-lettering an input row w, and
-// overwrite the condition for replacing its existing dead letter l.
-func (b Builder) insert(write, overwrite string) string {
+// overwrite the condition for replacing its existing dead letter l. reopen defines "unchanged", the rows that it handles instead.
+func (b Builder) insert(write, overwrite, reopen string) string {
 	position := "nullif(w.position, '')"
 	if b.InStream != "" {
 		position = "case when " + b.InStream + " then " + position + " end"
 	}
 	rebuilt := cmp.Or(b.FromRecord, "json_populate_record(null::"+b.Outbox+", w.record::json)")
 	return strings.NewReplacer("{position}", position, "{rebuilt}", rebuilt, "{excluded}", "excluded."+strings.Join(b.Names, ", excluded."),
-		"{table}", b.Outbox, "{letters}", b.DeadLetters, "{same}", b.SameRow,
+		"{table}", b.Outbox, "{letters}", b.DeadLetters, "{same}", b.SameRow, "{sameLetter}", b.sameLetterSQL(),
 		"{names}", strings.Join(b.Names, ", "), "{values}", strings.Join(b.Values, ", "), "{key}", b.Key, "{write}", write, "{overwrite}", overwrite,
 		"{unique}", b.Unique, "{resent}", resentSQL, "{replaced}", replacedSQL).Replace(`
 		found as materialized (
-			select w.*, coalesce(p.o, case when w.record <> '' then {rebuilt} end) as o from wanted w left join lateral (
-				select o from {table} o where {same} offset 0
+			select w.*, coalesce(p.o, case when w.record <> '' then {rebuilt} end) as o, p.age from wanted w left join lateral (
+				select o, age(o.xmin) as age from {table} o where {same} offset 0
 			) p on true
 		), ready as materialized (
 			select * from found where n < coalesce((select min(n) from found where o is null), cardinality($1) + 1)
-		), letters as (
+		), ` + reopen + `, letters as (
 			insert into {letters} as l ({names}, letter_key, letter_reason, letter_topic, letter_position, letter_code, letter_error)
 			select {values}, {key}, w.reason, nullif(w.topic, ''), {position}, nullif(w.code, ''), nullif(w.error, '')
-			from ready w where {write} order by w.n
+			from ready w where {write} and w.n not in (select n from unchanged) order by w.n
 			on conflict ({unique}) do update set letter = default, letter_done_at = null, letter_request = null, letter_reason = excluded.letter_reason,
 				letter_topic = excluded.letter_topic, letter_code = excluded.letter_code, letter_held_at = now(),
 				letter_error = coalesce(excluded.letter_error, case when l.letter_done_at is null then {replaced} end),
