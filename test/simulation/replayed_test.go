@@ -196,8 +196,8 @@ func TestPublicationChangesInsideATransaction(t *testing.T) {
 	}})
 }
 
-// After the kill, only the last dead letter shows how far the stream had got. A relay that halts instead must refuse to
-// start before it claims the progress, which would make that dead letter look outdated to the next relay.
+// After the kill, only the last dead letter shows how far the stream had got. A relay that halts instead must claim the
+// progress with that position, because its claim makes the dead letter look outdated to the next relay.
 func TestRefusedRelayKeepsThePositionOfTheLastDeadLetter(t *testing.T) { // seed 13084055
 	setup := withStateTable(relay.WAL)
 	setup.Extended, setup.DeadLetters = true, true
@@ -265,4 +265,44 @@ func (a promoteAfter) do(w *world) {
 	txns := w.pg.Txns()
 	last := txns[slices.IndexFunc(txns, func(txn *pgfake.Txn) bool { return len(txn.Rows()) > 0 && txn.Rows()[0].EventID == a.write.eventID(0) })]
 	w.outage(func() { w.rollBack(func() { w.pg.Promote(last.End) }) }, 0, 0)
+}
+
+// Locked rows get their dead letters without a mark, and the next relay reads them again after it has published some of
+// those. Their duplicates must not be queued after the newer dead letters of their key.
+func TestPendingRowKeepsThePlaceOfItsDeadLetter(t *testing.T) {
+	const s, ms = time.Second, time.Millisecond
+	setup := withStateTable(relay.Polling)
+	setup.DeadLetters, setup.Delay, setup.Review = true, ms, time.Hour
+	locked := func(seed uint64, poison Poison) Action {
+		return LockedWrite{Write{Seed: seed, Rows: 1, Keys: 1, Only: 1, Poison: poison}, 10 * s}
+	}
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{1200 * ms, locked(1, Unroutable)}, {1250 * ms, locked(2, NoPoison)}, {1300 * ms, locked(3, Unroutable)}, {1350 * ms, locked(4, NoPoison)}, // one poll
+		{10 * s, Kill{0, 5 * s}},
+		{11 * s, Attend{}}, // discards the first row; the third is only known to be blocked
+		{20 * s, Attend{}},
+		{25 * s, Attend{}},
+	}})
+	if r.Duplicates == 0 {
+		t.Errorf("no row was read again\n%s", r.Log)
+	}
+}
+
+// A locked row was published as a dead letter, and the later rows of its key by the stream. After a restart of PostgreSQL,
+// polling sends the first one again, so it must not mark the others from memory.
+func TestPollingResendsTheRowsAfterAnUnlistedOne(t *testing.T) {
+	const s = time.Second
+	setup := defaults()
+	setup.Slot, setup.Relays, setup.Delay, setup.Pace = true, 1, 2*time.Millisecond, 20*time.Millisecond
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{s, Pause{smallTopic, 8 * s}},
+		{6 * s, LockedWrite{Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}, 24 * s}},
+		{15 * s, Write{Seed: 2, Rows: 2, Keys: 1, Only: 1}},
+		{20 * s, Crash{Down: s / 10}},
+		{20 * s, AtCall{1, Leads, 10 * s}},
+		{20 * s, DropSlot{}},
+	}})
+	if r.Duplicates != 3 {
+		t.Errorf("%d duplicates, want one of each row\n%s", r.Duplicates, r.Log)
+	}
 }
