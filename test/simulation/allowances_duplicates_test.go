@@ -127,6 +127,11 @@ var duplicateBoundaries = []boundary{
 		r.copy, r.records = 1, 2
 		s.checkDuplicate(r)
 	}},
+	{metPolling, Newest, "a relay streams at the end", func(s *scene, within bool) {
+		records := s.endOnOlder(s.first)
+		records[1].fate.Removed, s.endedPolling = true, within
+		s.checkNewest(records)
+	}},
 	{lateRequest, Newest, "the older event was produced last", func(s *scene, within bool) {
 		records := s.endOnOlder(s.second)
 		records[2].attempt.produced = records[1].attempt.produced.Add(either(within, 0, time.Millisecond))

@@ -31,6 +31,15 @@ func (w *world) missed(e *expected) allowances {
 		restoredRow.when(e.fate.Returned) | metGap.when(walOnly && slices.ContainsFunc(w.gaps, e.within)) | metPolling.when(walOnly && w.polledDuring(e))
 }
 
+// notResent returns the allowances under which no relay can send the event again after an older duplicate. That includes
+// an unconfirmed event that is still in the slot when the relays only poll.
+func (w *world) notResent(e *expected) allowances {
+	if !w.walOnly(e) {
+		return 0
+	}
+	return w.missed(e) | metPolling.when(w.endedPolling && w.awaitsStream(e))
+}
+
 // uncheckedSlots returns the periods whose commits are older than a slot that nobody has checked for them: its
 // creator was stopped or disconnected first, and had no walrelay_state in which to warn the next relay.
 func (w *world) uncheckedSlots() (periods []interval) {

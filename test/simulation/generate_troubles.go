@@ -14,20 +14,24 @@ const smallTopic = "app.order.created"
 
 // troubles are the kinds of step of one small plan.
 type troubles struct {
-	transactions []fault
-	stops        []fault // end a session
-	obstacles    []fault // keep events from Kafka for a while; may be empty
-	detours      []fault // make a relay read the table; may be empty
+	rows        *smallRows
+	stops       []fault // end a session
+	obstacles   []fault // keep events from Kafka for a while; may be empty
+	detours     []fault // make a relay read the table; may be empty
+	deadLetters bool    // some rows are likely to become dead letters
+	attentive   bool    // the operator reviews them after most stops
 }
 
 func (g *generator) drawTroubles(p Plan) troubles {
-	t := troubles{transactions: g.smallWrites(p.Seed), stops: g.some(smallStops(p.Setup), 1+g.IntN(3))}
-	if !g.one(3) {
+	t := troubles{rows: g.smallRows(p), stops: g.some(smallStops(p.Setup), 1+g.IntN(3))}
+	if g.one(2) {
 		t.obstacles = g.some(smallObstacles(p.Setup), 1+g.IntN(2))
 	}
 	if p.Setup.Mode != relay.Polling && !g.one(3) {
 		t.detours = g.some(smallDetours(p.Setup), 1+g.IntN(2))
 	}
+	t.deadLetters = p.Setup.DeadLetters && (t.rows.poisons || len(t.obstacles) > 0)
+	t.attentive = t.deadLetters && g.one(2)
 	return t
 }
 
@@ -40,29 +44,49 @@ func (g *generator) lasting(from, to time.Duration) time.Duration {
 	return g.between(from, to).Truncate(time.Millisecond)
 }
 
-// smallWrites decides for the whole plan whether transactions have locked, unpublishable, deleted or late rows. Those
-// leave something unfinished, and only then does a stop matter.
-func (g *generator) smallWrites(seed uint64) []fault {
-	locks, poisons, deletes, late := !g.one(3), g.one(3), g.one(5), g.one(5)
-	manyTopics := g.one(4)
-	longest, n := pick(g, []time.Duration{6 * time.Second, 30 * time.Second}), seed<<20
-	return []fault{func(g *generator) Action {
-		n++
-		w := Write{Seed: n, Rows: 1 + g.IntN(7), Keys: 1, Only: pick(g, []int{1, 1, 2}), Delete: deletes && g.one(2)}
-		if manyTopics {
-			w.Rows, w.Only = 3*w.Rows, 0
-		}
-		if poisons && g.one(2) {
-			w.Poison = Unroutable
-		}
-		if late && g.one(2) {
-			w.How = pick(g, []How{Hidden, Slow})
-		}
-		if locks && !w.Delete && w.How == Plain && !g.one(4) {
-			return LockedWrite{w, g.lasting(longest/2, longest)}
-		}
-		return w
-	}}
+// smallRows draws the transactions of a small plan. It decides for the whole plan whether they have locked, unpublishable,
+// deleted or late rows. Those leave something unfinished, and only then does a stop matter.
+type smallRows struct {
+	locks, poisons, deletes, late, manyTopics bool
+
+	longestLock time.Duration
+	seed        uint64 // of the last transaction
+	key         int    // of the last transaction
+}
+
+const longestLock = 30 * time.Second
+
+func (g *generator) smallRows(p Plan) *smallRows {
+	return &smallRows{
+		locks: !g.one(4), poisons: g.one(4) || p.Setup.DeadLetters && g.one(2), late: g.one(5), manyTopics: g.one(5),
+		deletes:     g.one(5) || !p.Setup.State && g.one(2), // only such rows show what a relay without walrelay_state skips
+		longestLock: pick(g, []time.Duration{6 * time.Second, longestLock, longestLock}), seed: p.Seed << 20, key: 2,
+	}
+}
+
+// next usually changes the key, because a later event would hide that its key had ended on an older one.
+func (r *smallRows) next(g *generator) (w Write, lockedFor time.Duration) {
+	r.seed, r.key = r.seed+1, r.key+pick(g, []int{0, 1, 1, 1})
+	w = Write{Seed: r.seed, Rows: 1 + g.IntN(7), Keys: 1, Only: r.key, Delete: r.deletes && g.one(2)}
+	if r.manyTopics {
+		w.Rows, w.Only = 3*w.Rows, 0
+	}
+	if r.poisons && g.one(2) {
+		w.Poison, w.Rows = Unroutable, w.Rows+2 // so that rows usually precede and follow it
+	}
+	if r.late && g.one(2) {
+		w.How = pick(g, []How{Hidden, Slow})
+	}
+	if r.locks && !w.Delete && w.How == Plain && !g.one(4) {
+		lockedFor = g.lasting(r.longestLock/2, r.longestLock)
+	}
+	return w, lockedFor
+}
+
+// lone returns one ordinary row, with a key that next does not use.
+func (r *smallRows) lone() Write {
+	r.seed++
+	return Write{Seed: r.seed, Rows: 1, Keys: 1, Only: 1}
 }
 
 func smallStops(s Setup) []fault {
@@ -77,14 +101,16 @@ func smallStops(s Setup) []fault {
 		func(g *generator) Action {
 			return pick(g, []Action{Crash{Down: 100 * time.Millisecond}, ToCaller{Blackout{Down: 100 * time.Millisecond}}})
 		},
+		func(*generator) Action { return Promote{Bare: true} },
 		func(g *generator) Action {
-			return pick(g, []Action{Promote{Bare: true}, Promote{Txns: g.IntN(4)}, Restore{Age: g.lasting(0, 4*time.Second)}})
+			return pick(g, []Action{Promote{Txns: g.IntN(4)}, Restore{Age: g.lasting(0, 4*time.Second)}})
 		},
 	}
 	if halt := (Settings{"RELAY_ON_POISON": string(relay.Halt)}); s.DeadLetters && !s.Default && compatible(s, halt) {
-		faults = append(faults, func(g *generator) Action {
-			return Reconfigure{Set: halt, For: g.lasting(2*time.Second, 6*time.Second), Kill: true}
-		})
+		change := func(g *generator) Action {
+			return Reconfigure{Set: halt, For: pick(g, []time.Duration{2 * time.Second, 2 * time.Second, 5 * time.Second}), Kill: true}
+		}
+		faults = append(faults, change, change)
 	}
 	return faults
 }
@@ -126,7 +152,8 @@ func smallDetours(s Setup) []fault {
 		faults = append(faults, func(g *generator) Action { return FailStream{lasts(g)} })
 	}
 	if s.After == checkpoint.Mark {
-		faults = append(faults, func(g *generator) Action { return Unmark{1 + g.IntN(3)} })
+		reset := func(g *generator) Action { return Unmark{2 + g.IntN(3)} }
+		faults = append(faults, reset, reset)
 	}
 	if s.LeavesKeep {
 		change := func(g *generator) Action {

@@ -55,7 +55,7 @@ func TestSmallDefaultScenarios(t *testing.T) { runGenerated(t, 2*themedRuns(), t
 // search is the mix of make scenarios. A third of it has the default configuration: the small plans that say so, and every
 // third plan of TestScenarios. A large plan costs about as much as six small ones.
 var search = slices.Concat(
-	slices.Repeat([]string{"TestSmallDefaultScenarios"}, 19), slices.Repeat([]string{"TestSmallScenarios"}, 36),
+	slices.Repeat([]string{"TestSmallDefaultScenarios"}, 39), slices.Repeat([]string{"TestSmallScenarios"}, 76),
 	slices.Repeat([]string{"TestScenarios"}, 3), []string{"TestShardedScenarios", "TestPooledScenariosWithTenants"})
 
 // TestAllGenerators is what make scenarios runs.
@@ -67,7 +67,7 @@ func TestAllGenerators(t *testing.T) {
 }
 
 func TestAThirdOfTheSearchUsesTheDefaults(t *testing.T) {
-	const scenarios = 900
+	const scenarios = 1800
 	n := 0
 	for i := range scenarios {
 		generator, offset := spread(i, scenarios, len(search))

@@ -15,6 +15,11 @@ import (
 // the scan for pending rows that the stream missed, which takes two passes a minute apart.
 const maxStall = 3 * time.Minute
 
+// stallLimit adds a scan for a standby. If that takes over when the leader restarts to publish such rows, it must find them again.
+func (w *world) stallLimit() time.Duration {
+	return maxStall + time.Duration(w.plan.Setup.Relays-1)*2*w.plan.Setup.Sweep
+}
+
 // awaitRecovery waits until the relays have no work left. It reports a violation if they stall.
 func (w *world) awaitRecovery() {
 	optional := w.optionalRows()
@@ -33,10 +38,10 @@ func (w *world) awaitRecovery() {
 		if time.Now().After(deadline) {
 			n := w.ledger.countResolved() + w.ledger.countCopied() - w.pg.Unmarked()
 			if !deadline.IsZero() && n <= done {
-				w.violate(Progress, "no progress for %v after the last fault: %s", maxStall, remaining)
+				w.violate(Progress, "no progress for %v after the last fault: %s", w.stallLimit(), remaining)
 				return
 			}
-			deadline, done = time.Now().Add(maxStall), n
+			deadline, done = time.Now().Add(w.stallLimit()), n
 		}
 		w.watchUntil(time.Now().Add(pause))
 	}

@@ -29,7 +29,7 @@ func TestRelayStopsInTimeWhileItCreatesASlot(t *testing.T) {
 }
 
 // The reconciliation scan finds a row while a stopping relay waits for locked rows. That must not cut the shutdown short.
-func TestScanDoesNotEndAShutdown(t *testing.T) { // seed 58777531 of TestSmallDefaultScenarios
+func TestScanDoesNotEndAShutdown(t *testing.T) {
 	const s = time.Second
 	setup := defaults()
 	setup.Slot = true

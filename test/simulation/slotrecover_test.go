@@ -112,3 +112,22 @@ func TestFailoverUndoesTheProgressOfARecovery(t *testing.T) { // seed 7846002
 		t.Error("no failover has undone any progress")
 	}
 }
+
+// A crash rolls back the dead letter of a recovered row, and the slot is lost again. The next recovery must list the row.
+func TestRolledBackDeadLetterLeavesItsRowToTheNextRecovery(t *testing.T) {
+	const s = time.Second
+	setup := withStateTable(relay.WAL)
+	setup.After, setup.DeadLetters, setup.Delay = checkpoint.Keep, true, 2*time.Millisecond
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{2 * s, Kill{0, 3 * s}},
+		{3 * s, DropSlot{}},
+		{4 * s, Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable}},
+		{4 * s, AtCall{1, Letters, 30 * s}},
+		{4 * s, Crash{Down: s / 10}},
+		{4 * s, AtCall{1, Leads, 30 * s}},
+		{4 * s, DropSlot{}},
+	}})
+	if n := strings.Count(r.Log, "slot recover ended"); n != 2 {
+		t.Errorf("%d recoveries, want 2\n%s", n, r.Log)
+	}
+}
