@@ -92,17 +92,14 @@ func (x *Start) checkNewSlot(ctx context.Context) error {
 	return err
 }
 
-// dropNewSlot drops a slot that the next leader would assume to have every pending row. Either connection
-// may have been lost during the creation, and this process may not be the next leader.
+// dropNewSlot drops a slot that the next leader would assume to have every pending row.
 //
-// The advisory lock ends with the replication connection. Without walrelay_state, nothing can then show that no successor
-// has streamed from the slot, so it stays, and the reconciliation scan publishes the rows that it lacks.
+// It uses only the connection that holds the advisory lock. If that is lost, a successor may already stream from the slot,
+// which therefore stays, as after a kill. The next session of this process drops it if walrelay_state shows no successor.
 func (x *Start) dropNewSlot(ctx context.Context) error {
 	err := x.keeper.slots.UndoCreate(ctx, x.repl, reasonUnchecked)
 	if err == nil {
 		x.keeper.forgetSlot()
-	} else if x.shared.HasState() {
-		return x.keeper.drop(ctx, x.sql, reasonUnchecked)
 	}
 	return err
 }
