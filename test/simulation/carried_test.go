@@ -196,3 +196,41 @@ func TestRelaysThatTakeTurnsPublishTheRemainderOfARelease(t *testing.T) {
 		t.Errorf("%d releases, want one by each relay\n%s", n, r.Log)
 	}
 }
+
+// A relay hears of its new slot only after it has lost the advisory lock, and its successor streams from that slot.
+func TestCreatorWithoutTheLockKeepsTheSlot(t *testing.T) {
+	const s = time.Second
+	setup := withStateTable(relay.WAL)
+	setup.After, setup.Relays, setup.Slot, setup.Early = checkpoint.Keep, 2, false, true
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{0, LongTransaction{3 * s}},
+		{s, StallPostgres{0, 22 * s}},
+		{21 * s, Write{Seed: 1, Rows: 2, Keys: 1}},
+		{40 * s, Write{Seed: 2, Rows: 2, Keys: 1}},
+	}})
+	if !strings.Contains(r.Log, "the slot already exists") {
+		t.Errorf("the successor has not found the slot\n%s", r.Log)
+	}
+}
+
+// A relay prepares a handover that another completes. Much later a crash rewinds the slot to the same position. The relay must
+// not continue its old handover, because it no longer records the rows that it publishes from the table.
+func TestPreparedHandoverEndsWithTheNextStream(t *testing.T) {
+	const s = time.Second
+	setup := withStateTable(relay.Auto)
+	setup.After, setup.Relays, setup.Slot, setup.Early, setup.Delay, setup.Retry = checkpoint.Delete, 2, false, true, 2*time.Millisecond, time.Hour
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{0, Unplug{1, 2 * s}},
+		{0, Chain{{InPhase("copying"), 0, Unplug{0, 8 * s}}}},
+		{20 * s, Kill{1, 8 * s}},
+		{24 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+		{30 * s, Unplug{0, 60 * s}},
+		{33 * s, Crash{Down: s / 10}},
+		{33 * s, FailStream{50 * s}}, // the other relay polls
+		{85 * s, Kill{1, time.Minute}},
+		{86 * s, Write{Seed: 2, Rows: 1, Keys: 1, Only: 2}},
+	}})
+	if r.Duplicates > 0 || strings.Count(r.Log, "handover complete") != 2 {
+		t.Errorf("%d duplicates, or not two handovers\n%s", r.Duplicates, r.Log)
+	}
+}

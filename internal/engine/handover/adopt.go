@@ -108,6 +108,7 @@ func (x *Start) SameInserts(ctx context.Context, publication string, until pglog
 // Complete follows the session's last change of the phase. It returns the transactions that the stream
 // must not publish again, because they were polled.
 func (x *Start) Complete(ctx context.Context, lookup Lookup) (*Overlap, error) {
+	x.keeper.setup.prepared = 0 // even if another relay has completed the handover, because a crash can rewind the slot to that LSN
 	if err := x.fenceMessages(ctx); err != nil {
 		return nil, err
 	}

@@ -164,7 +164,6 @@ func (x *Start) Copied(ctx context.Context, rows int) error {
 		return err
 	}
 	x.keeper.polled.handOver(x.snapshot)
-	x.keeper.setup.prepared = 0
 	x.log.Info("handover complete: streaming from the slot", "slot", x.outbox.Names.Slot(), "rows_copied", rows, "snapshot", x.snapshot, "lsn", at.String())
 	return nil
 }
