@@ -183,6 +183,7 @@ type Fate struct {
 	Confirmed    bool      // a client has confirmed it on a stream that had to deliver it
 	DeadLettered bool      // it was in the dead-letter table
 	Listed       bool      // a recovery has listed it, for publishing from the table
+	Visible      time.Time // when queries began to see its commit; zero until then
 	Released     time.Time // when its dead letter was last published or discarded
 	Settled      time.Time // when a relay marked or deleted it; zero if never or undone
 }
@@ -201,6 +202,7 @@ func (s *Server) Fates(t *Txn) []Fate {
 			Confirmed:    r.confirmed,
 			DeadLettered: r.everDeadLettered,
 			Listed:       r.listed,
+			Visible:      t.Visible,
 			Released:     r.releasedAt,
 		}
 		if r.settled != 0 {

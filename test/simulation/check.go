@@ -95,12 +95,12 @@ func (w *world) eventsOf(txns []*pgfake.Txn) []*expected {
 	var all []*expected
 	unchecked := w.uncheckedSlots()
 	for _, txn := range txns {
-		fates, skipped := w.pg.Fates(txn), slices.ContainsFunc(unchecked, interval{txn.CommitTime, txn.CommitTime}.overlaps)
+		fates := w.pg.Fates(txn)
 		w.mu.Lock()
 		for i, r := range txn.Rows() {
 			if r.Relation == "" && r.PublishedAt.IsZero() {
 				e := &expected{at: len(all), row: r, shard: w.shardOf(r), txn: txn, fate: fates[i], commit: w.commits[txn], marks: w.marks[r.EventID]}
-				e.marks.beforeSlot = e.marks.beforeSlot || skipped
+				e.marks.beforeSlot = e.marks.beforeSlot || slices.ContainsFunc(unchecked, e.committing().overlaps)
 				all = append(all, e)
 			}
 		}

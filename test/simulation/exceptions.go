@@ -51,6 +51,14 @@ func (w *world) uncheckedSlots() (periods []interval) {
 	return periods
 }
 
+// committing lasts from the commit until queries see it. A relay that starts meanwhile finds no pending row before it creates a slot.
+func (e *expected) committing() interval {
+	if e.fate.Visible.IsZero() {
+		return interval{e.txn.CommitTime, time.Now()}
+	}
+	return interval{e.txn.CommitTime, e.fate.Visible}
+}
+
 // skippedInFlight returns the allowance under which an abandoned request is an event's first copy, and late: the
 // operator has advanced the slot past the event, so no relay has sent it again.
 func (w *world) skippedInFlight(r record) allowances {

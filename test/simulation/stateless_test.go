@@ -85,3 +85,20 @@ func TestFormerCreatorKeepsTheSlotOfItsSuccessor(t *testing.T) {
 		t.Errorf("%d records, want 6\n%s", r.Records, r.Log)
 	}
 }
+
+// A relay is killed while it creates the slot. A commit from before its start is not visible yet, so no relay sees that the slot lacks it.
+func TestInterruptedCreationMissesAnInvisibleCommit(t *testing.T) {
+	const s = time.Second
+	setup := plain(checkpoint.Mark)
+	setup.Slot, setup.Early, setup.Sweep, setup.Delay = false, true, 10*s, time.Millisecond
+	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
+		{0, AtCall{1, Reads, s}},
+		{0, Write{Seed: 471583904759809, Rows: 1, Keys: 1, Only: 1, How: Hidden}}, // the seed hides it for over two seconds
+		{0, Kill{0, 0}},
+		{2 * s, Kill{0, 0}},
+		{5 * s, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
+	}})
+	if !strings.Contains(r.Log, "rows were not in the stream") {
+		t.Errorf("the scan has not found the row\n%s", r.Log)
+	}
+}
