@@ -50,13 +50,13 @@ type Options struct {
 // Tracker computes the watermark of one session. Confirmable never passes a transaction until it
 // and all earlier ones are completely received, and all their rows are resolved and settled.
 //
-// A row is first in flight, then resolved, then settled. A dead letter is resolved and settled when
-// it is written. Each row occupies a ring cell from Add until it leaves the published list (see
+// A row is first in flight, then resolved, then settled. A dead letter is resolved when it is written, and
+// normally settled too. Each row occupies a ring cell from Add until it leaves the published list (see
 // PublishedRows). If rows cannot be settled, for example during a LOCK TABLE, the ring fills and
 // stops the source, which bounds memory.
 //
 // Only the source's goroutine calls Open, the Add methods, MarkDeadLetter, Skip,
-// Close, Idle and Available. One settling goroutine calls Pending, PendingAfter, Settled,
+// Close, Idle and Available. One settling goroutine calls Pending, PendingAfter, Settled, DeadLetterWritten,
 // MarkProgressStored and MarkProgressReplicated. Any goroutine may call Done and the accessors. A
 // tracker cannot be reset: each session creates its own.
 type Tracker struct {
@@ -119,12 +119,17 @@ type cell struct {
 	state     atomic.Uint64 // token << 3 | one of the states below
 	size      atomic.Uint32 // bytes in flight
 	recovered bool          // an earlier session published the row
-	unlisted  bool          // see AddUnlisted
+	unlisted  bool          // see AddUnlisted; for a dead letter, see DeadLetterWritten
 	key       keyHash
 	ordinal   uint32 // index among the transaction's Insert messages
 	xid       uint32
 	final     pglogrepl.LSN // final LSN of the transaction's Begin message
 	row       Row
+}
+
+func (c *cell) resolvedLocked() bool {
+	state := c.state.Load() & stateMask
+	return state >= stateResolved || state == stateDeadLetter && c.unlisted
 }
 
 // RowBytes is a tracker's memory per row in the worst case: a cell and a single-row transaction.
@@ -304,7 +309,7 @@ func (t *Tracker) ConfirmLatest() pglogrepl.LSN {
 // call. Each cursor visits a row once, so the amortised cost is constant.
 func (t *Tracker) advanceLocked() {
 	tail := t.tail.Load()
-	for t.mu.resolved < tail && t.cell(t.mu.resolved).state.Load()&stateMask >= stateResolved {
+	for t.mu.resolved < tail && t.cell(t.mu.resolved).resolvedLocked() {
 		t.mu.resolved++
 	}
 	t.mu.settleable = max(t.mu.settleable, t.mu.resolved)
@@ -369,6 +374,13 @@ func (t *Tracker) Settled(token uint64) error {
 	t.settled.Add(1)
 	t.notify()
 	return nil
+}
+
+// DeadLetterWritten resolves a row that has its dead letter, but could not be settled with it. PublishedPosition can then pass it.
+func (t *Tracker) DeadLetterWritten(token uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.cell(token).unlisted = true
 }
 
 // Oldest returns the first row in stream order that is neither acknowledged by Kafka nor written to

@@ -66,7 +66,7 @@ func (d *distance) close() {
 // storeBetweenBatches stores the progress, unless that will happen during the next batch.
 func (x *settling) storeBetweenBatches(ctx context.Context, next []checkpoint.Pending) error {
 	d := &x.distance
-	if d.conn != nil && len(next) >= x.source.batch {
+	if d.conn != nil && len(next) >= x.source.batch && !hasDeadLetters(next) {
 		return nil
 	}
 	if time.Since(d.used) > monitorInterval {
@@ -84,19 +84,22 @@ func (x *settling) storeAndApprove(ctx context.Context, conn *pgx.Conn) error {
 
 // runBatch calls settle, which must use nothing of the session but its SQL connection. During a
 // backlog on a distant server it stores the progress concurrently, and sizes the next batch.
-func (x *settling) runBatch(ctx context.Context, rows int, settle func() error) error {
+func (x *settling) runBatch(ctx context.Context, rows []checkpoint.Pending, settle func() error) error {
 	d := &x.distance
-	if rows < x.source.batch || !d.distant() || !x.defersSettling() {
+	if len(rows) < x.source.batch || !d.distant() || !x.defersSettling() {
 		return settle()
 	}
 	var stored error
-	stop := inBackground(ctx, func(running context.Context) { stored = x.storeUntil(ctx, running.Done()) })
+	stop := func() {}
+	if !hasDeadLetters(rows) { // a progress that is newer than a dead letter must cover it; see deadletter.Store.LastPosition
+		stop = inBackground(ctx, func(running context.Context) { stored = x.storeUntil(ctx, running.Done()) })
+	}
 	began := time.Now()
 	err := settle()
 	took := time.Since(began)
 	stop()
 	// The stream refills the other half of the tracker during a batch.
-	d.batch, d.used = min(d.rowsAfter(rows, took), x.tracker.Capacity()/2), time.Now()
+	d.batch, d.used = min(d.rowsAfter(len(rows), took), x.tracker.Capacity()/2), time.Now()
 	return errors.Join(err, stored)
 }
 

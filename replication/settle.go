@@ -130,7 +130,7 @@ func (x *settling) settleLoop(ctx context.Context) error {
 			continue
 		}
 		x.beginBatch(len(pending))
-		if x.newColumns.Load() && slices.ContainsFunc(pending, func(p checkpoint.Pending) bool { return p.Parked }) {
+		if x.newColumns.Load() && hasDeadLetters(pending) {
 			return delivery.ErrColumnsChanged // a dead letter copies only the columns that the session knows
 		}
 		if err := x.updates.compare(ctx, x.sql, x.source, x.info); err != nil {
@@ -143,7 +143,7 @@ func (x *settling) settleLoop(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		err = x.runBatch(ctx, len(pending), func() (err error) {
+		err = x.runBatch(ctx, pending, func() (err error) {
 			limit, done := postgres.WithTimeout(ctx)
 			defer done()
 			outcomes, err = settler.Settle(limit, pending, outcomes[:0])
@@ -187,6 +187,10 @@ func (x *settling) settleLoop(ctx context.Context) error {
 		}
 	}
 	return ctx.Err()
+}
+
+func hasDeadLetters(rows []checkpoint.Pending) bool {
+	return slices.ContainsFunc(rows, func(p checkpoint.Pending) bool { return p.Parked })
 }
 
 // inBackground runs f on another goroutine. stop cancels its context and waits for it to return.
@@ -289,6 +293,9 @@ func (x *settling) applyOutcomes(pending []checkpoint.Pending, outcomes []checkp
 			return settled, err
 		}
 		if !done {
+			if p.Parked && x.defersSettling() && !x.shared.DeadLetters.Buffer.Contains(p.Row) {
+				x.tracker.DeadLetterWritten(p.Token) // the next progress replaces the position of the last dead letter, so it must pass this row
+			}
 			continue
 		}
 		if err := x.tracker.Settled(p.Token); err != nil {

@@ -306,3 +306,26 @@ func TestPollingResendsTheRowsAfterAnUnlistedOne(t *testing.T) {
 		t.Errorf("%d duplicates, want one of each row\n%s", r.Duplicates, r.Log)
 	}
 }
+
+// A locked row has its dead letter, but no mark. The stored progress must pass it, because it replaces the position of the
+// last dead letter. Otherwise the next relay releases a blocked event, and then sends an older one of that key again.
+func TestProgressPassesTheDeadLetterOfALockedRow(t *testing.T) {
+	const s, ms = time.Second, time.Millisecond
+	setup := defaults()
+	setup.Slot, setup.Relays, setup.Delay, setup.Review = true, 1, ms, time.Hour
+	row := func(seed uint64, key int, poison Poison) Write {
+		return Write{Seed: seed, Rows: 1, Keys: 1, Only: key, Poison: poison}
+	}
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{3000 * ms, row(1, 1, NoPoison)},
+		{3200 * ms, row(2, 1, NoPoison)}, // its progress is stored after the dead letters
+		{3300 * ms, LockedWrite{row(3, 2, Unroutable), 20 * s}},
+		{3400 * ms, row(4, 3, NoPoison)}, {3410 * ms, row(5, 3, Unroutable)}, {3420 * ms, row(6, 3, NoPoison)},
+		{8 * s, Kill{0, 2 * s}},
+		{9 * s, Attend{}},
+		{30 * s, Attend{}},
+	}})
+	if r.Duplicates > 0 {
+		t.Errorf("%d duplicates\n%s", r.Duplicates, r.Log)
+	}
+}
