@@ -61,7 +61,7 @@ type Skip struct {
 	Activity
 	Slot       string
 	StoredKeep bool // the stored settings of the slot's shard had RELAY_AFTER_PUBLISH=keep
-	Unused     bool // the same process had created the slot, nobody had streamed it, and its shard had no stored phase
+	Unused     bool // the same process had created a slot of that name, nobody had streamed it, and its shard had no stored phase
 }
 
 // Read is a moment at which the server has sent a row to a process.
@@ -103,7 +103,7 @@ func (c *Conn) recordSkipLocked(sl *slot) {
 	s.history.Skips = append(s.history.Skips, Skip{
 		Activity: c.activity(), Slot: sl.name,
 		StoredKeep: s.settingsLocked(sl.shard)["after_publish"] == string(checkpoint.Keep),
-		Unused:     sl.creator == c.process && !sl.used && s.stateOfLocked(sl.shard).Phase == "",
+		Unused:     s.slotCreators[sl.name] == c.process && !sl.used && s.stateOfLocked(sl.shard).Phase == "",
 	})
 }
 

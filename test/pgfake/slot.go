@@ -22,8 +22,7 @@ type slot struct {
 	candidate struct{ valid, restart lsn } // restart becomes restart_lsn once the client confirms valid
 	lost      string                       // invalidation reason, such as wal_removed; empty if valid
 
-	creator string // host of the client that has created it, if any
-	used    bool   // a stream has begun
+	used bool // a stream has begun
 
 	owner     *Conn // a temporary slot is dropped with this connection; nil for other slots
 	active    *Conn
@@ -147,7 +146,7 @@ func (c *Conn) createSlot(name, plugin string, o slotOptions) (*slot, error) {
 		return nil, exists
 	}
 	sl := s.createSlotLocked(name, plugin, o.failover)
-	sl.creator = c.process
+	s.slotCreators[name] = c.process
 	if !s.catalog.StateTable && !o.temporary {
 		c.newSlot = new(c.activity())
 	}

@@ -121,6 +121,14 @@ var duplicateBoundaries = []boundary{
 		time.Sleep(either(within, 0, serverCheckInterval))
 		s.checkConfirmedResent(s.event())
 	}},
+	{lockedState, Newest, "the stream has the newest event too", func(s *scene, within bool) {
+		s.stateLocks = []interval{lasting(0)}
+		oldest := s.send(s.first, s.event())
+		time.Sleep(time.Minute)
+		older, newer := s.send(s.first, s.event()), s.send(s.first, s.event())
+		newer.fate.Streamed = !within
+		s.checkNewest([]record{oldest, older, newer, s.send(s.second, oldest.expected), s.send(s.second, older.expected)})
+	}},
 	{lostProducerState, BoundedDuplicates, "the epoch was reset before the record was produced", func(s *scene, within bool) {
 		s.resetEpochs(either(within, time.Minute, 0))
 		r := s.send(s.first, s.event())

@@ -151,6 +151,21 @@ func (w *world) unfencedLast(last, newer record) allowances {
 	return w.unfenced(last.expected) | applying.when(!w.plan.Setup.Exact)
 }
 
+// followsUnfenced returns the allowances of an older duplicate of the key. A stream resends the later events after it, but
+// ends with last if newer was outside the publication.
+func (w *world) followsUnfenced(last, newer record) (applying allowances) {
+	p := last.attempt.process
+	if newer.fate.Streamed || !last.attempt.streamed {
+		return 0
+	}
+	for _, e := range w.committedEvents[:last.at] {
+		if a := e.trace.lastBy(p); e.records > 1 && a != nil && a.streamed && e.destination(p.routing).key == last.destination(p.routing).key {
+			applying |= w.unfenced(e)
+		}
+	}
+	return applying
+}
+
 // silenceLimit is how long, after a status interval, a relay trusts a silent replication connection. After a longer
 // silence it must verify the connection before it publishes what arrives.
 const silenceLimit = 6 * time.Second
