@@ -85,6 +85,12 @@ var exitBoundaries = []boundary{
 		tick()
 		s.checkExit(s.first, &postgres.ModeError{Cause: postgres.CauseSlotLost})
 	}},
+	{exitInGap, Progress, "another relay has been stalled since the gap", func(s *scene, within bool) {
+		s.gaps = []gap{{interval: lasting(time.Millisecond)}}
+		s.stalls = []stall{{interval: lasting(time.Second), host: either(within, s.first, s.second).host}}
+		tick()
+		s.checkExit(s.first, &postgres.ModeError{Cause: postgres.CauseSlotLost})
+	}},
 	{exitInGap, Progress, "a fatal error with mark", func(s *scene, within bool) {
 		s.first.after = either(within, checkpoint.Keep, checkpoint.Mark)
 		s.openGap(0)

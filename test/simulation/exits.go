@@ -42,7 +42,7 @@ func (w *world) exitAllowances(p *process, err error) allowances {
 	case unusable && cannotPoll && mode.Cause == postgres.CauseNoProgress:
 		return exitAtStreamError.when(w.excused(exitMode, time.Now()))
 	case unusable && cannotPoll, errors.As(err, new(*slot.ChangedSlotError)): // a relay can recreate the old slot during its replacement
-		return exitInGap.when(w.inGapSince(time.Now().Add(-exitRoundTrips * 2 * w.plan.Setup.Delay)))
+		return exitInGap.when(w.inGapSince(w.lastQuery(p)))
 	case sink.Classify(err) == sink.Fatal: // the relay first waits for its other records, which an outage can prolong
 		return exitAtKafkaError.when(w.excused(exitFatal, w.ledger.firstFatal(p)))
 	case errors.As(err, new(*postgres.FatalError)):
@@ -55,6 +55,20 @@ func (w *world) exitAllowances(p *process, err error) allowances {
 
 // exitRoundTrips bounds the round trips between the query that finds a slot or publication unusable, and the exit.
 const exitRoundTrips = 10
+
+// lastQuery returns the earliest time of the query that makes a process exit now. A stalled connection prolongs its round trips.
+func (w *world) lastQuery(p *process) time.Time {
+	roundTrips := exitRoundTrips * 2 * w.plan.Setup.Delay
+	since := time.Now().Add(-roundTrips)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, s := range slices.Backward(w.stalls) {
+		if s.host == p.host && !s.to.Before(since) {
+			since = s.from.Add(-roundTrips)
+		}
+	}
+	return since
+}
 
 // maxFirstBacklog is the documented number of pending rows that a first start publishes without RELAY_EXISTING_ROWS.
 const maxFirstBacklog = 10_000
