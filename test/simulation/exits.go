@@ -63,7 +63,7 @@ func (w *world) lastQuery(p *process) time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, s := range slices.Backward(w.stalls) {
-		if s.host == p.host && !s.to.Before(since) {
+		if s.host == p.host && s.to.Add(time.Second).After(since) { // closing the stream takes a moment too
 			since = s.from.Add(-roundTrips)
 		}
 	}
