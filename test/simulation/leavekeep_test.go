@@ -114,3 +114,14 @@ func TestLeavingKeepMarksRowsBeforeAnUnrecordedSlot(t *testing.T) {
 		t.Errorf("exceptions: %v; want one missed event, and a complete change\n%s", r.Excepted, r.Log)
 	}
 }
+
+// The checker must know that keep is in force even while the plan waits for a leader, or it rejects the refusal.
+func TestRefusalToLeaveKeepWhileAwaitingALeader(t *testing.T) {
+	const s = time.Second
+	r := mustPass(t, Plan{Setup: leavingKeep(false), Steps: []Step{
+		{3 * s, ChangeAfter{To: checkpoint.Mark}}, {3*s + s/3, LoseSlot{}}, {3*s + s/3, AwaitLeader{}},
+	}})
+	if !strings.Contains(r.Log, "set RELAY_AFTER_PUBLISH=keep again") {
+		t.Errorf("no relay has refused\n%s", r.Log)
+	}
+}
