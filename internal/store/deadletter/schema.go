@@ -56,13 +56,22 @@ func (t *Schema) eventIDColumn() (column, typ string) {
 // ReadSchema inspects the dead-letter table. If it is missing or unusable, why holds the reason and
 // the fix.
 func (d Store) ReadSchema(ctx context.Context, conn *pgx.Conn, v table.Info) (t Schema, why string, err error) {
+	return d.readSchema(ctx, conn, v, writableSQL)
+}
+
+// The conditions that the role may read the dead-letter table t, and that it may also change it.
+const (
+	readableSQL = "has_table_privilege(t.oid, 'SELECT')"
+	writableSQL = readableSQL + " AND has_table_privilege(t.oid, 'INSERT') AND has_table_privilege(t.oid, 'UPDATE') AND has_table_privilege(t.oid, 'DELETE')"
+)
+
+func (d Store) readSchema(ctx context.Context, conn *pgx.Conn, v table.Info, permittedSQL string) (t Schema, why string, err error) {
 	name := d.outbox.Table.DeadLetters()
 	var permitted bool
 	var keys uniqueKeys
 	b := postgres.NewBatch(conn)
 	found := b.Query(ctx, `/* walrelay:letter-table */
-SELECT coalesce(t.oid, 0), coalesce(has_table_privilege(t.oid, 'SELECT') AND has_table_privilege(t.oid, 'INSERT')
-       AND has_table_privilege(t.oid, 'UPDATE') AND has_table_privilege(t.oid, 'DELETE'), false), `+uniqueKeysSQL+`
+SELECT coalesce(t.oid, 0), coalesce(`+permittedSQL+`, false), `+uniqueKeysSQL+`
 FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL())
 	attributes := d.outbox.QueueAttributes(ctx, b)
 	err = found.Scan(&t.OID, &permitted, &keys)

@@ -45,12 +45,12 @@ func (d Store) CheckUnused(ctx context.Context, conn *pgx.Conn, why string) (war
 }
 
 // ReadUnusedSchema is ReadSchema for a relay that runs without the dead-letter table. It returns nil unless that
-// table has rows, and the relay could use it.
+// table has rows, and the relay can read them.
 func (d Store) ReadUnusedSchema(ctx context.Context, conn *pgx.Conn, v table.Info) (*Schema, error) {
 	if used, readable, err := d.usage(ctx, conn); !used || !readable {
 		return nil, err
 	}
-	t, why, err := d.ReadSchema(ctx, conn, v)
+	t, why, err := d.readSchema(ctx, conn, v, readableSQL)
 	if err != nil || why != "" || !t.HasRows {
 		return nil, err
 	}

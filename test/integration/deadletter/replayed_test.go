@@ -123,6 +123,7 @@ func TestHaltingRelaySkipsCompletedDeadLetters(t *testing.T) {
 	}
 
 	f.Setenv("RELAY_ON_POISON", "halt")
+	f.DB.Exec(t, "REVOKE INSERT, UPDATE, DELETE ON outbox_dead_letter FROM "+f.UseRelayRole(t))
 	relay = f.Binary(t)
 	commit(t, w, event("c"))
 	f.Settled(t)
