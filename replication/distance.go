@@ -91,7 +91,9 @@ func (x *settling) runBatch(ctx context.Context, rows []checkpoint.Pending, sett
 	}
 	var stored error
 	stop := func() {}
-	if !hasDeadLetters(rows) { // a progress that is newer than a dead letter must cover it; see deadletter.Store.LastPosition
+	if hasDeadLetters(rows) { // a progress that is newer than a dead letter must cover it; see deadletter.Store.LastPosition
+		d.close()
+	} else {
 		stop = inBackground(ctx, func(running context.Context) { stored = x.storeUntil(ctx, running.Done()) })
 	}
 	began := time.Now()
