@@ -45,7 +45,7 @@ type row struct {
 	gone             gone // why it is no longer in the table
 	marked           time.Time
 	settled          pglogrepl.LSN // end LSN of the relay's update or delete, or 0
-	firstSettled     pglogrepl.LSN // of the first one, if the row was reset and settled again
+	firstSettled     pglogrepl.LSN // of the first one, or of an operator's mark; a reset does not clear it
 	settledAt        time.Time
 	changed          pglogrepl.LSN // end LSN of the last MarkRow
 	releasedAt       time.Time     // when its dead letter was last published or discarded
@@ -207,6 +207,9 @@ func (s *Server) MarkRow(id int64, at time.Time) bool {
 	}
 	r.marked, s.table.waiting = at, nil
 	r.changed = s.writeOtherLocked(true)
+	if !at.IsZero() && r.firstSettled == 0 {
+		r.firstSettled = r.changed
+	}
 	return true
 }
 

@@ -41,3 +41,18 @@ func TestHaltingRelaySkipsADiscardedDeadLetter(t *testing.T) {
 		t.Errorf("the relay has halted %d times, or wrote no dead letter\n%s", r.Poison, r.Log)
 	}
 }
+
+// The operator marks the row at which a relay has halted, and later resets it. A slot that a crash rewinds may pass that row again.
+func TestStreamPassesARowThatTheOperatorHadMarked(t *testing.T) {
+	const s = time.Second
+	setup := withStateTable(relay.WAL)
+	setup.Slot, setup.Sweep, setup.Delay = true, 10*s, time.Millisecond
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: Unroutable}},
+		{10 * s, Unmark{1}},
+		{11 * s, Crash{Down: s / 10}},
+	}})
+	if r.Poison != 2 {
+		t.Errorf("the relay has halted %d times, want once for the stream and once for the scan\n%s", r.Poison, r.Log)
+	}
+}
