@@ -226,6 +226,7 @@ func (w *world) rollBack(replace func()) {
 		w.openGap(0)
 	}
 	if after < before {
+		w.marked.Store(false) // the operator's marks may be gone, and markedAfter would match a later state
 		w.markRolledBack(w.plan.Setup.After != checkpoint.Keep || w.plan.Setup.LeavesKeep || disrupted, unrecorded)
 	}
 	w.mu.Lock()
