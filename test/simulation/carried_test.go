@@ -234,3 +234,19 @@ func TestPreparedHandoverEndsWithTheNextStream(t *testing.T) {
 		t.Errorf("%d duplicates, or not two handovers\n%s", r.Duplicates, r.Log)
 	}
 }
+
+// A restore interrupts the creation of a slot, and brings back the one that a relay without walrelay_state has streamed from.
+func TestCreatorKeepsARestoredSlot(t *testing.T) {
+	const s = time.Second
+	setup := plain(checkpoint.Keep)
+	setup.Slot, setup.DeadLetters = true, true
+	r := mustPass(t, Plan{Setup: setup, Expect: exceptions, Steps: []Step{
+		{4 * s, Write{Seed: 1, Rows: 9, Keys: 1}},
+		{5 * s, LoseSlot{}}, // the operator drops it, and creates walrelay_state
+		{8 * s, LongTransaction{5 * s}},
+		{11 * s, Restore{Age: 8 * s}},
+	}})
+	if !strings.Contains(r.Log, "creating slot") || strings.Contains(r.Log, "slot dropped") {
+		t.Errorf("no creation was interrupted, or the relay has dropped the restored slot\n%s", r.Log)
+	}
+}

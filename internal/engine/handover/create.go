@@ -67,7 +67,10 @@ func (x *Start) createAndStream(ctx context.Context, w slot.Status) error {
 	if _, err := postgres.QuerySimple(ctx, x.repl, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"); err != nil {
 		return fmt.Errorf("create slot: %w", err)
 	}
-	x.keeper.setup.creating = x.needsCompleteSlot() && x.shared.HasState()
+	x.keeper.setup.creatingAt = 0
+	if x.needsCompleteSlot() && x.shared.HasState() {
+		x.keeper.setup.creatingAt = w.Current
+	}
 	if err := x.keeper.createSlot(ctx, x.sql, x.repl, x.info, x.checkNewSlot); err != nil || !x.shared.HasState() {
 		return err
 	}

@@ -213,7 +213,7 @@ func (k *Keeper) applyDrop(ctx context.Context, sql *pgx.Conn, c slot.Change) er
 }
 
 func (k *Keeper) forgetSlot() {
-	k.setup.prepared, k.setup.creating = 0, false
+	k.setup.prepared, k.setup.creatingAt = 0, 0
 	k.polled.stop()
 }
 
