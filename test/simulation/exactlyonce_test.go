@@ -147,3 +147,25 @@ func TestPolledRowCompletesItsDeadLetter(t *testing.T) { // seed 502512 of TestS
 		t.Errorf("no row has got a dead letter\n%s", r.Log)
 	}
 }
+
+// A failover undoes the end of a handover, so its repetition copies a row that the stream has published. The checkpoint record
+// then lists that row twice. If the copy is interrupted, the next session must still know that it was copied.
+func TestExactlyOnceWithKeepRemembersAStreamedRowThatItHasCopied(t *testing.T) {
+	const s = time.Second
+	setup := withStateTable(relay.WAL)
+	setup.After, setup.Exact, setup.Slot, setup.MarksByHand, setup.Delay = checkpoint.Keep, true, true, true, 2*time.Millisecond
+	row := func(seed uint64) Write { return Write{Seed: seed, Rows: 1, Keys: 1, Only: 1} }
+	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Forgotten}, Steps: []Step{
+		{2 * s, DropSlot{}},
+		{2 * s, row(1)},
+		{2 * s, Chain{
+			{InPhase("copying"), 0, row(2)},
+			{Acked{2, 0}, 0, LockedWrite{row(3), 10 * s}}, // after the handover's snapshot
+			{Acked{3, 0}, 0, promoteAfter{row(3)}},
+			{Acked{3, 0}, 0, Kill{0, 0}},
+		}},
+	}})
+	if n := strings.Count(r.Log, "handover complete"); n != 2 || r.Duplicates == 0 {
+		t.Errorf("%d handovers and %d duplicates, want the failover to undo a handover\n%s", n, r.Duplicates, r.Log)
+	}
+}
