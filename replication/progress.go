@@ -6,6 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/checkpoint"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/state"
 )
@@ -17,6 +18,7 @@ type progress struct {
 	lastWrite    time.Time
 	next         time.Time // earliest time of the next write
 	covered      uint64    // token of the first row that walrelay_state does not show as published
+	listed       uint64    // token of the last row that recordDeleted has stored
 	unreplicated bool      // the last write may not have reached PostgreSQL's standbys yet
 }
 
@@ -127,4 +129,20 @@ func (x *settling) recordPublished(ctx context.Context, token uint64) error {
 		x.tracker.MarkPersisted(next)
 	}
 	return err
+}
+
+// recordDeleted stores the rows that are about to be deleted although an unwritten dead letter keeps recordPublished from
+// covering them. Nothing else could tell them from rows that the application has deleted.
+func (x *settling) recordDeleted(ctx context.Context, pending []checkpoint.Pending) error {
+	if !x.defersSettling() || !x.source.deletes() {
+		return nil
+	}
+	var rows []checkpoint.Row
+	_, next := x.tracker.PublishedPosition()
+	for _, p := range pending {
+		if !p.Parked && p.Token >= next && p.Token > x.progress.listed {
+			rows, x.progress.listed = append(rows, p.Row), p.Token
+		}
+	}
+	return x.watcher.StoreStreamed(ctx, x.sql, rows)
 }

@@ -143,6 +143,9 @@ func (x *settling) settleLoop(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		if err := x.recordDeleted(ctx, pending); err != nil {
+			return err
+		}
 		err = x.runBatch(ctx, pending, func() (err error) {
 			limit, done := postgres.WithTimeout(ctx)
 			defer done()

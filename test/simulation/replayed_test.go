@@ -313,14 +313,11 @@ func TestProgressPassesTheDeadLetterOfALockedRow(t *testing.T) {
 	const s, ms = time.Second, time.Millisecond
 	setup := defaults()
 	setup.Slot, setup.Relays, setup.Delay, setup.Review = true, 1, ms, time.Hour
-	row := func(seed uint64, key int, poison Poison) Write {
-		return Write{Seed: seed, Rows: 1, Keys: 1, Only: key, Poison: poison}
-	}
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{3000 * ms, row(1, 1, NoPoison)},
-		{3200 * ms, row(2, 1, NoPoison)}, // its progress is stored after the dead letters
-		{3300 * ms, LockedWrite{row(3, 2, Unroutable), 20 * s}},
-		{3400 * ms, row(4, 3, NoPoison)}, {3410 * ms, row(5, 3, Unroutable)}, {3420 * ms, row(6, 3, NoPoison)},
+		{3000 * ms, rowOfKey(1, 1, NoPoison)},
+		{3200 * ms, rowOfKey(2, 1, NoPoison)}, // its progress is stored after the dead letters
+		{3300 * ms, LockedWrite{rowOfKey(3, 2, Unroutable), 20 * s}},
+		{3400 * ms, rowOfKey(4, 3, NoPoison)}, {3410 * ms, rowOfKey(5, 3, Unroutable)}, {3420 * ms, rowOfKey(6, 3, NoPoison)},
 		{8 * s, Kill{0, 2 * s}},
 		{9 * s, Attend{}},
 		{30 * s, Attend{}},
@@ -328,4 +325,25 @@ func TestProgressPassesTheDeadLetterOfALockedRow(t *testing.T) {
 	if r.Duplicates > 0 {
 		t.Errorf("%d duplicates\n%s", r.Duplicates, r.Log)
 	}
+}
+
+// A stream deletes a published row while an earlier dead letter, which waits for a locked row, holds its progress back. After
+// polling, the slot replays that row. If it passed for one that the application had deleted, it would follow the dead letters of its key.
+func TestRowDeletedAheadOfTheProgressIsNotReplayed(t *testing.T) {
+	const s = time.Second
+	setup := withStateTable(relay.Auto)
+	setup.After, setup.Slot, setup.DeadLetters, setup.Delay, setup.Review = checkpoint.Delete, true, true, time.Millisecond, time.Minute
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{2 * s, LockedWrite{rowOfKey(1, 1, NoPoison), 6 * s}}, {2 * s, rowOfKey(2, 1, Unroutable)},
+		{3 * s, rowOfKey(3, 2, NoPoison)}, {4 * s, rowOfKey(4, 2, Unroutable)}, {5 * s, rowOfKey(5, 2, NoPoison)},
+		{6 * s, Kill{0, 3 * s}},
+		{7 * s, FailStream{10 * s}},
+	}})
+	if r.Duplicates != 1 {
+		t.Errorf("%d duplicates, want only that of the locked row\n%s", r.Duplicates, r.Log)
+	}
+}
+
+func rowOfKey(seed uint64, key int, poison Poison) Write {
+	return Write{Seed: seed, Rows: 1, Keys: 1, Only: key, Poison: poison}
 }

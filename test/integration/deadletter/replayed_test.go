@@ -132,3 +132,41 @@ func TestHaltingRelaySkipsCompletedDeadLetters(t *testing.T) {
 		t.Errorf("got %d records, want those of b and c", len(records))
 	}
 }
+
+// With delete, a row that follows an unwritten dead letter is gone before the stored progress can pass it. The slot replays
+// it after a period of polling, and the relay must know that it was published.
+func TestRowDeletedAheadOfTheProgressIsNotReplayed(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.On(harness.Fresh(t, harness.NoSync())), fixture.Set("RELAY_AFTER_PUBLISH", "delete"))
+	w, locker := f.Writer(t), f.DB.Connect(t)
+	relay := f.Binary(t).Ready(t)
+	fixture.Await(t, "the relay to stream", func() bool { return relay.Status(t).Phase == "streaming" })
+	relay.Stop(t)
+	commit(t, w, event("a"), poison("a"))
+	commit(t, w, event("b"))
+	if _, err := locker.Exec(t.Context(), "BEGIN; SELECT FROM outbox WHERE id = 1 FOR UPDATE"); err != nil {
+		t.Fatal(err)
+	}
+	relay = f.Binary(t)
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "2", "SELECT count(*) FROM outbox")
+	relay.Kill(t)
+	if _, err := locker.Exec(t.Context(), "COMMIT"); err != nil {
+		t.Fatal(err)
+	}
+
+	f.DB.Exec(t, "ALTER PUBLICATION "+f.DB.Name+" DROP TABLE outbox; ALTER PUBLICATION "+f.DB.Name+" ADD TABLE outbox") // a gap, so it polls first
+	relay = f.Binary(t)
+	f.Settled(t)
+	f.Confirmed(t)
+	relay.Stop(t)
+	fixture.Contains(t, relay.Log(), "handover complete")
+	copies := 0
+	for _, r := range f.Events(t, 2) {
+		if string(r.Key) == "b" {
+			copies++
+		}
+	}
+	if copies != 1 {
+		t.Errorf("Kafka has %d copies of the deleted row, want 1", copies)
+	}
+}
