@@ -297,6 +297,8 @@ func TestPollingResendsTheRowsAfterAnUnlistedOne(t *testing.T) {
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{s, Pause{smallTopic, 8 * s}},
 		{6 * s, LockedWrite{Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}, 24 * s}},
+		{6 * s, AtCall{1, Letters, s}},
+		{6 * s, Kill{0, 4 * s}}, // before the progress passes the dead letter
 		{15 * s, Write{Seed: 2, Rows: 2, Keys: 1, Only: 1}},
 		{20 * s, Crash{Down: s / 10}},
 		{20 * s, AtCall{1, Leads, 10 * s}},
