@@ -112,6 +112,11 @@ var deliveryBoundaries = []boundary{
 		e.fate.Streamed, e.fate.Removed = false, within
 		s.checkLogged(incompleteLine)
 	}},
+	{metPolling, Delivered, "no poll has followed the commit, and a relay streams at the end", func(s *scene, within bool) {
+		s.deleted()
+		s.endedPolling = within
+		s.checkLogged("")
+	}},
 	{olderThanSlot, Delivered, "a stream has confirmed the event", func(s *scene, within bool) {
 		e := s.deleted()
 		e.marks.beforeSlot, e.fate.Confirmed = true, !within

@@ -31,9 +31,9 @@ func (w *world) missed(e *expected) allowances {
 		restoredRow.when(e.fate.Returned) | metGap.when(walOnly && slices.ContainsFunc(w.gaps, e.within)) | metPolling.when(walOnly && w.polledDuring(e))
 }
 
-// notResent returns the allowances under which no relay can send the event again after an older duplicate. That includes
-// an unconfirmed event that is still in the slot when the relays only poll.
-func (w *world) notResent(e *expected) allowances {
+// unreadable returns the allowances under which no relay can read the event, for the first time or after an older duplicate.
+// That includes an unconfirmed event that is still in the slot when the relays only poll, even if no poll has followed it yet.
+func (w *world) unreadable(e *expected) allowances {
 	if !w.walOnly(e) {
 		return 0
 	}
@@ -69,10 +69,10 @@ func (w *world) skippedInFlight(r record) allowances {
 // irrecoverable returns the allowances under which the event may be lost. None applies once a stream has delivered and
 // confirmed it, unless it was a dead letter, which a failover or restore can lose.
 func (w *world) irrecoverable(e *expected) allowances {
-	if !w.walOnly(e) || e.fate.Confirmed && !(e.fate.DeadLettered && w.rolledBackSince(e.txn.CommitTime)) {
+	if e.fate.Confirmed && !(e.fate.DeadLettered && w.rolledBackSince(e.txn.CommitTime)) {
 		return 0
 	}
-	return w.missed(e)
+	return w.unreadable(e)
 }
 
 // forgotten returns the allowances under which the event may have that many duplicates. Each fault that loses the
