@@ -17,19 +17,15 @@ func TestReplayedDeadLetterStaysUnpublished(t *testing.T) {
 			t.Parallel()
 			f := fixture.New(t, fixture.On(harness.Fresh(t, harness.NoSync())), // the open transaction would block new slots
 				fixture.Set("RELAY_MODE", "wal"), fixture.Set("RELAY_DELIVERY", "exactly-once"), fixture.Set("RELAY_POISON_SCOPE", "row"))
-			w, locker := f.Writer(t), f.DB.Connect(t)
+			w := f.Writer(t)
 			repair := func(key string) {
 				f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL WHERE letter_key = '"+key+"'")
 				sendRequest(t, f, "retry", "letter_key = '"+key+"'")
 			}
-			relay := f.Binary(t).Ready(t)
-			fixture.Await(t, "the relay to stream", func() bool { return relay.Status(t).Phase == "streaming" })
-			relay.Stop(t)
+			streamAndStop(t, f)
 			commit(t, w, poison("a"), poison("b"))
-			if _, err := locker.Exec(t.Context(), "BEGIN; SELECT FROM outbox WHERE aggregate_id = 'a' FOR UPDATE"); err != nil {
-				t.Fatal(err)
-			}
-			relay = f.Binary(t)
+			unlock := lockOutboxRows(t, f, "aggregate_id = 'a'")
+			relay := f.Binary(t)
 			awaitDeadLetters(t, f, "a poison", "b poison")
 			relay.Kill(t)
 
@@ -44,9 +40,7 @@ func TestReplayedDeadLetterStaysUnpublished(t *testing.T) {
 			awaitDeadLetters(t, f, "a poison")
 			relay.Kill(t)
 
-			if _, err := locker.Exec(t.Context(), "COMMIT"); err != nil {
-				t.Fatal(err)
-			}
+			unlock()
 			relay = f.Binary(t)
 			f.Settled(t)
 			awaitDeadLetters(t, f, "a poison")
@@ -65,18 +59,14 @@ func TestReplayedDeadLetterStaysUnpublished(t *testing.T) {
 func TestPendingRowKeepsThePlaceOfItsDeadLetter(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"))
-	w, locker := f.Writer(t), f.DB.Connect(t)
+	w := f.Writer(t)
 	f.Binary(t).Ready(t).Stop(t)
 	commit(t, w, poison("a"), event("a"), poison("a"), event("a"))
-	if _, err := locker.Exec(t.Context(), "BEGIN; SELECT FROM outbox FOR UPDATE"); err != nil {
-		t.Fatal(err)
-	}
+	unlock := lockOutboxRows(t, f, "true")
 	relay := f.Binary(t)
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "4", "SELECT count(*) FROM outbox_dead_letter")
 	relay.Kill(t)
-	if _, err := locker.Exec(t.Context(), "COMMIT"); err != nil {
-		t.Fatal(err)
-	}
+	unlock()
 
 	sendRequest(t, f, "discard", "id = 1")
 	relay = f.Binary(t)
@@ -103,24 +93,18 @@ func TestPendingRowKeepsThePlaceOfItsDeadLetter(t *testing.T) {
 func TestHaltingRelaySkipsCompletedDeadLetters(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.On(harness.Fresh(t, harness.NoSync())), fixture.Set("RELAY_DELIVERY", "exactly-once"))
-	w, locker := f.Writer(t), f.DB.Connect(t)
-	relay := f.Binary(t).Ready(t)
-	fixture.Await(t, "the relay to stream", func() bool { return relay.Status(t).Phase == "streaming" })
-	relay.Stop(t)
+	w := f.Writer(t)
+	streamAndStop(t, f)
 	commit(t, w, poison("a"), poison("b"))
-	if _, err := locker.Exec(t.Context(), "BEGIN; SELECT FROM outbox WHERE aggregate_id = 'a' FOR UPDATE"); err != nil {
-		t.Fatal(err)
-	}
-	relay = f.Binary(t)
+	unlock := lockOutboxRows(t, f, "aggregate_id = 'a'")
+	relay := f.Binary(t)
 	awaitDeadLetters(t, f, "a poison", "b poison")
 	f.DB.Exec(t, "UPDATE outbox_dead_letter SET topic = NULL WHERE letter_key = 'b'")
 	sendRequest(t, f, "retry", "letter_key = 'b'")
 	awaitDeadLetters(t, f, "a poison")
 	relay.Kill(t)
 	sendRequest(t, f, "discard", "letter_key = 'a'")
-	if _, err := locker.Exec(t.Context(), "COMMIT"); err != nil {
-		t.Fatal(err)
-	}
+	unlock()
 
 	f.Setenv("RELAY_ON_POISON", "halt")
 	f.DB.Exec(t, "REVOKE INSERT, UPDATE, DELETE ON outbox_dead_letter FROM "+f.UseRelayRole(t))
@@ -138,21 +122,15 @@ func TestHaltingRelaySkipsCompletedDeadLetters(t *testing.T) {
 func TestRowDeletedAheadOfTheProgressIsNotReplayed(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.On(harness.Fresh(t, harness.NoSync())), fixture.Set("RELAY_AFTER_PUBLISH", "delete"))
-	w, locker := f.Writer(t), f.DB.Connect(t)
-	relay := f.Binary(t).Ready(t)
-	fixture.Await(t, "the relay to stream", func() bool { return relay.Status(t).Phase == "streaming" })
-	relay.Stop(t)
+	w := f.Writer(t)
+	streamAndStop(t, f)
 	commit(t, w, event("a"), poison("a"))
 	commit(t, w, event("b"))
-	if _, err := locker.Exec(t.Context(), "BEGIN; SELECT FROM outbox WHERE id = 1 FOR UPDATE"); err != nil {
-		t.Fatal(err)
-	}
-	relay = f.Binary(t)
+	unlock := lockOutboxRows(t, f, "id = 1")
+	relay := f.Binary(t)
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "2", "SELECT count(*) FROM outbox")
 	relay.Kill(t)
-	if _, err := locker.Exec(t.Context(), "COMMIT"); err != nil {
-		t.Fatal(err)
-	}
+	unlock()
 
 	f.DB.Exec(t, "ALTER PUBLICATION "+f.DB.Name+" DROP TABLE outbox; ALTER PUBLICATION "+f.DB.Name+" ADD TABLE outbox") // a gap, so it polls first
 	relay = f.Binary(t)
@@ -169,4 +147,25 @@ func TestRowDeletedAheadOfTheProgressIsNotReplayed(t *testing.T) {
 	if copies != 1 {
 		t.Errorf("Kafka has %d copies of the deleted row, want 1", copies)
 	}
+}
+
+// streamAndStop leaves a slot, so that the next relay streams the rows that are written meanwhile.
+func streamAndStop(t *testing.T, f *fixture.Fixture) {
+	t.Helper()
+	relay := f.Binary(t).Ready(t)
+	fixture.Await(t, "the relay to stream", func() bool { return relay.Status(t).Phase == "streaming" })
+	relay.Stop(t)
+}
+
+func lockOutboxRows(t *testing.T, f *fixture.Fixture, where string) (unlock func()) {
+	t.Helper()
+	conn := f.DB.Connect(t)
+	exec := func(sql string) {
+		t.Helper()
+		if _, err := conn.Exec(t.Context(), sql); err != nil {
+			t.Fatal(err)
+		}
+	}
+	exec("BEGIN; SELECT FROM outbox WHERE " + where + " FOR UPDATE")
+	return func() { exec("COMMIT") }
 }
