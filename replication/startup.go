@@ -30,7 +30,7 @@ type startup struct {
 	notified bool           // an operator request has arrived on sql
 	resume   *resumeState
 
-	formerDeadLetters bool // the relay halts, but the dead-letter table has rows
+	formerDeadLetters bool // the relay halts, but the dead-letter table may have rows
 
 	handover *handover.Start
 	slot     handover.Origin
@@ -80,11 +80,14 @@ func (x *startup) readFormerDeadLetters(ctx context.Context) error {
 		return nil
 	}
 	letters.SetFormer(checkpoint.DeadLetterColumns{}, nil)
+	if readable, err := store.MayHaveReadableRows(ctx, x.sql); !readable {
+		return err
+	}
+	x.formerDeadLetters = true // the last one's position applies with any column settings
 	schema, err := store.ReadUnusedSchema(ctx, x.sql, x.info)
 	if schema == nil {
 		return err
 	}
-	x.formerDeadLetters = true
 	completed, err := store.Completed(ctx, x.sql, *schema)
 	letters.SetFormer(schema.Writes, completed)
 	return err

@@ -44,12 +44,15 @@ func (d Store) CheckUnused(ctx context.Context, conn *pgx.Conn, why string) (war
 	}
 }
 
+// MayHaveReadableRows reports whether the dead-letter table is worth reading for a relay that runs without it.
+func (d Store) MayHaveReadableRows(ctx context.Context, conn *pgx.Conn) (bool, error) {
+	used, readable, err := d.usage(ctx, conn)
+	return used && readable, err
+}
+
 // ReadUnusedSchema is ReadSchema for a relay that runs without the dead-letter table. It returns nil unless that
-// table has rows, and the relay can read them.
+// table has rows, and fits the relay's column settings.
 func (d Store) ReadUnusedSchema(ctx context.Context, conn *pgx.Conn, v table.Info) (*Schema, error) {
-	if used, readable, err := d.usage(ctx, conn); !used || !readable {
-		return nil, err
-	}
 	t, why, err := d.readSchema(ctx, conn, v, readableSQL)
 	if err != nil || why != "" || !t.HasRows {
 		return nil, err

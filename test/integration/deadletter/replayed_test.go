@@ -117,6 +117,43 @@ func TestHaltingRelaySkipsCompletedDeadLetters(t *testing.T) {
 	}
 }
 
+// After a kill, only the last dead letter can show how far the stream had got. A relay that halts replaces the stored progress
+// before it is refused, so it must adopt that position, even if its columns do not match those of the dead-letter table.
+func TestRefusedRelayWithOtherColumnsKeepsThePosition(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.On(harness.Fresh(t, harness.NoSync())))
+	w := f.Writer(t)
+	streamAndStop(t, f)
+	f.DB.Exec(t, "CREATE TABLE earlier_state AS TABLE walrelay_state")
+	commit(t, w, poison("a"), event("b"), poison("c"))
+	unlock := lockOutboxRows(t, f, "aggregate_id = 'a'") // keeps the transaction unconfirmed
+	relay := f.Binary(t)
+	awaitDeadLetters(t, f, "a poison", "c poison")
+	relay.Kill(t)
+	unlock()
+	// The kill should precede the next write of the progress at any speed.
+	f.DB.Exec(t, `UPDATE walrelay_state s SET (snapshot, until_lsn, updated_at) = (e.snapshot, e.until_lsn, e.updated_at)
+		FROM earlier_state e WHERE s.shard = e.shard AND s.shard = -1`)
+
+	f.Setenv("RELAY_ON_POISON", "halt")
+	f.Setenv("OUTBOX_COLUMN_EVENT_ID", "-")
+	relay = f.Binary(t)
+	if relay.Code(t) == 0 {
+		t.Error("the relay that halts was not refused")
+	}
+	fixture.Contains(t, relay.Log(), "would never publish them")
+
+	f.Setenv("RELAY_ON_POISON", "dead-letter")
+	f.Setenv("OUTBOX_COLUMN_EVENT_ID", "event_id")
+	relay = f.Binary(t)
+	commit(t, w, event("d"))
+	f.Settled(t)
+	relay.Stop(t)
+	if records := f.Events(t, 2); len(records) != 2 {
+		t.Errorf("got %d records, want those of b and d", len(records))
+	}
+}
+
 // With delete, a row that follows an unwritten dead letter is gone before the stored progress can pass it. The slot replays
 // it after a period of polling, and the relay must know that it was published.
 func TestRowDeletedAheadOfTheProgressIsNotReplayed(t *testing.T) {
