@@ -17,20 +17,7 @@ func TestDistantServerStreamsDuringABatch(t *testing.T) {
 	harness.Only(t, harness.Long)
 	t.Parallel()
 	const rows = 40_000
-	f := fixture.New(t)
-	proxy, err := delay.Listen()
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(proxy.Close)
-	u, err := url.Parse(f.DB.URL())
-	if err != nil {
-		t.Fatal(err)
-	}
-	proxy.To(u.Host)
-	proxy.SetRoundTrip(30 * time.Millisecond)
-	u.Host = proxy.Addr()
-	f.Setenv("DATABASE_URL", u.String())
+	f := distantFixture(t)
 	r := f.Relay(t).Ready(t)
 	r.Await(t, "msg=streaming")
 	// Marking the first row waits for stage 1, so that the next batch is full at any speed. All later
@@ -53,4 +40,45 @@ func TestDistantServerStreamsDuringABatch(t *testing.T) {
 	if v := f.Verify(t, f.Rows(t)); v.Duplicates > 0 || r.Reconnects(t) > 0 {
 		t.Errorf("%d duplicates and %d reconnects", v.Duplicates, r.Reconnects(t))
 	}
+}
+
+// A restarted relay ignores the position of a dead letter that is older than the stored progress. A progress that was stored
+// during the dead letter's batch would be newer, although it does not cover that row.
+func TestDistantServerStoresNoProgressDuringADeadLetter(t *testing.T) {
+	harness.Only(t, harness.Long)
+	t.Parallel()
+	f := distantFixture(t)
+	f.DB.Exec(t, `CREATE TABLE observed (progress_is_newer boolean);
+		CREATE FUNCTION observe() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
+		  PERFORM pg_sleep(2); -- the progress is due every second
+		  INSERT INTO observed SELECT updated_at > NEW.letter_held_at FROM walrelay_state WHERE shard = -1; RETURN NULL; END$$;
+		CREATE TRIGGER observe AFTER INSERT ON outbox_dead_letter FOR EACH ROW EXECUTE FUNCTION observe()`)
+	r := f.Relay(t).Ready(t)
+	r.Await(t, "msg=streaming")
+	f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, topic)
+		SELECT 'Order', n, 'created', CASE n WHEN 6000 THEN 'not a topic' END FROM generate_series(1, 12000) n`)
+	f.Settled(t)
+	r.Stop(t)
+	if got := f.DB.Text(t, "SELECT string_agg(progress_is_newer::text, ' ') FROM observed"); got != "false" {
+		t.Errorf("the progress was newer than the uncommitted dead letter: %q, want false", got)
+	}
+}
+
+func distantFixture(t *testing.T) *fixture.Fixture {
+	t.Helper()
+	f := fixture.New(t)
+	proxy, err := delay.Listen()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(proxy.Close)
+	u, err := url.Parse(f.DB.URL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	proxy.To(u.Host)
+	proxy.SetRoundTrip(30 * time.Millisecond)
+	u.Host = proxy.Addr()
+	f.Setenv("DATABASE_URL", u.String())
+	return f
 }
