@@ -55,8 +55,11 @@ func (j job) logPath() string {
 // arguments returns the job's command line.
 func (j job) arguments() []string {
 	args, limit := j.command, 20*time.Minute
-	if j.background || j.race {
-		limit = 90 * time.Minute // a background job can last as long as all the others together
+	switch {
+	case j.background: // it can last as long as all the other jobs together
+		limit = 3 * time.Hour
+	case j.race, j.target == string(harness.Long):
+		limit = 90 * time.Minute
 	}
 	if j.pkg != nil {
 		pattern := "^(" + strings.Join(j.tests, "|") + ")$"
