@@ -28,6 +28,7 @@ const (
 	fifthRelease   program = "5fc72c60"
 	sixthRelease   program = "d74ce694"
 	seventhRelease program = "271a17e5"
+	eighthRelease  program = "616fde41"
 	latestRelease  program = fixture.LatestRelease
 	current        program = "current"
 )
@@ -58,6 +59,7 @@ func TestFourthRelease(t *testing.T)  { testReleaseWithMessages(t, fourthRelease
 func TestFifthRelease(t *testing.T)   { testReleaseWithMessages(t, fifthRelease) }
 func TestSixthRelease(t *testing.T)   { testReleaseWithMessages(t, sixthRelease) }
 func TestSeventhRelease(t *testing.T) { testReleaseWithMessages(t, seventhRelease) }
+func TestEighthRelease(t *testing.T)  { testReleaseWithMessages(t, eighthRelease) }
 
 func testReleaseWithMessages(t *testing.T, released program) {
 	released.requireOlder(t)
@@ -79,7 +81,7 @@ func testRelease(t *testing.T, released program) {
 
 func TestKilledDuringModeChange(t *testing.T) {
 	harness.Only(t, harness.Long)
-	for _, released := range []program{firstRelease, secondRelease, fourthRelease, fifthRelease, sixthRelease, seventhRelease, latestRelease} {
+	for _, released := range []program{firstRelease, secondRelease, fourthRelease, fifthRelease, sixthRelease, seventhRelease, eighthRelease, latestRelease} {
 		t.Run(string(released), func(t *testing.T) { testKilledDuringModeChange(t, released) })
 	}
 }
