@@ -59,6 +59,11 @@ func (x *startup) open(ctx context.Context) (err error) {
 	if err := x.readFormerDeadLetters(ctx); err != nil {
 		return err
 	}
+	if x.resumesAfterDeadLetter() {
+		if err := deadletter.For(x.outbox).CheckLastPosition(ctx, x.sql, x.log); err != nil {
+			return err
+		}
+	}
 	x.handover, err = x.source.keeper.Start(ctx, handover.Leader{SQL: x.sql, Repl: x.repl, Info: x.info, OnSnapshot: func() { x.source.setPhase(PhaseCopying) }})
 	if err != nil {
 		return err

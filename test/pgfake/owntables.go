@@ -41,6 +41,7 @@ func (s *Server) ownTables() {
 	s.handleFloor()
 	s.handleSettings()
 	s.Handle(Statement{Match: Tagged("foreign-positions"), Run: command("UPDATE 0")})
+	s.Handle(Statement{Match: Tagged("last-beyond"), Columns: []Column{{"letter", int8}}, Run: command("SELECT 0")})
 	s.Handle(Statement{
 		Match:   Tagged("letter-sequence"),
 		Columns: []Column{{"name", pgtype.TextOID}, {"last", int8}, {"reached", int8}},

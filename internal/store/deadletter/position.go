@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 
 	"github.com/jackc/pgx/v5"
 
@@ -24,23 +25,54 @@ func (d Store) RepairAfterMove(ctx context.Context, conn *pgx.Conn, v table.Info
 	return d.advanceLetterSequence(ctx, conn, alive)
 }
 
-// clearForeignPositions removes WAL positions that were recorded on another cluster. A dead letter
-// blocks only events after its position, so it would miss those of a cluster with lower LSNs.
+// beyondWALSQL is the condition that the position of a dead letter lies beyond the end of this server's WAL. A dead letter
+// is written after its event has committed, so a position that a standby or a physical backup inherits never does.
+const beyondWALSQL = `('x' || lpad(split_part(letter_position, '/', 2), 16, '0'))::bit(64)::bigint > (SELECT nullif(` + postgres.InsertLSNSQL + ` - '0/0', 0))`
+
+// clearForeignPositions removes WAL positions that were recorded on another cluster. A dead letter blocks only events
+// after its position, so it would miss those of a cluster with lower LSNs. A stream also resumes from the positions
+// of completed and paused dead letters, which would look valid once the WAL had grown past them.
 func (d Store) clearForeignPositions(ctx context.Context, conn *pgx.Conn, v table.Info) error {
 	stored, _, err := state.For(d.outbox).ReadState(ctx, conn, v)
 	if err != nil {
 		return err
 	}
-	_, err = postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:foreign-positions */
-UPDATE %s SET letter_position = NULL WHERE letter_done_at IS NULL AND letter_reason <> 'paused'
-  AND (%s < %d
-    OR ('x' || lpad(split_part(letter_position, '/', 2), 16, '0'))::bit(64)::bigint > (SELECT nullif(%s - '0/0', 0)))`,
-		d.outbox.Table.DeadLetters().SQL(), state.MovesInSQL("('x' || lpad(split_part(letter_position, '/', 1), 8, '0'))::bit(32)::int"),
-		stored.Moves, postgres.InsertLSNSQL)+d.andInShard())
+	moves := state.MovesInSQL("('x' || lpad(split_part(letter_position, '/', 1), 8, '0'))::bit(32)::int")
+	blocksSinceMove := fmt.Sprintf("letter_done_at IS NULL AND letter_reason <> 'paused' AND %s < %d", moves, stored.Moves)
+	return d.clearPositions(ctx, conn, fmt.Sprintf("((%s) OR %s)", blocksSinceMove, beyondWALSQL))
+}
+
+func (d Store) clearPositions(ctx context.Context, conn *pgx.Conn, condition string) error {
+	name := d.outbox.Table.DeadLetters()
+	_, err := postgres.Write(ctx, conn, "/* walrelay:foreign-positions */ UPDATE "+name.SQL()+" SET letter_position = NULL WHERE "+condition+d.andInShard())
 	if err != nil {
-		return fmt.Errorf("clear the WAL positions of a previous server in %s: %w", d.outbox.Table.DeadLetters(), err)
+		return fmt.Errorf("clear the WAL positions of a previous server in %s: %w", name, err)
 	}
 	return nil
+}
+
+// CheckLastPosition clears the positions beyond the end of the WAL, if the newest dead letter has one. A stream calls it
+// before it creates a slot or waits for a pause to end, because the WAL grows meanwhile. If the role cannot update the
+// table, as in a relay that halts, it logs the statement instead.
+func (d Store) CheckLastPosition(ctx context.Context, conn *pgx.Conn, log *slog.Logger) error {
+	name := d.outbox.Table.DeadLetters()
+	var letter int64
+	err := postgres.Query(ctx, conn, fmt.Sprintf(`/* walrelay:last-beyond */
+SELECT letter FROM (SELECT letter, letter_position FROM %s ORDER BY letter DESC LIMIT 1) l WHERE %s`, name.SQL()+d.whereInShard(), beyondWALSQL)).Scan(&letter)
+	switch {
+	case errors.Is(err, pgx.ErrNoRows), postgres.IsUnreadable(err):
+		return nil // ReadSchema reports a missing or unusable table
+	case err != nil:
+		return fmt.Errorf("check the position of the last dead letter: %w", err)
+	}
+
+	err = d.clearPositions(ctx, conn, beyondWALSQL)
+	if postgres.IsPermissionDenied(err) {
+		log.Warn("dead letters have WAL positions of another server, and this role cannot clear them: a later start could skip events",
+			"remedy", "run as the table's owner:"+postgres.ShowSQL("UPDATE %s SET letter_position = NULL WHERE letter <= %d", name.SQL(), letter))
+		return nil
+	}
+	return err
 }
 
 // sequenceStep bounds the sequence values that one statement consumes.
