@@ -33,6 +33,7 @@ type Entry struct {
 	trial      bool  // sent alone, to test whether a topic that denied writes accepts them now
 
 	generation *generation // shared with the topic's other records, which fail together with this one
+	number     int64       // in the generation, from 1; 0 for a trial
 
 	queuedAt    time.Time
 	recordName  []byte         // see Schemas.AppendRecordName
@@ -51,7 +52,7 @@ func (e *Entry) onProduced(_ *kgo.Record, err error) {
 	if err == nil {
 		e.p.recordSuccess(e.topic, e.producedAt)
 	} else {
-		err = e.generation.cause(err)
+		err = e.generation.cause(e.number, err)
 		// Fail the topic's later records too, to preserve order. The exception is a trial (a record
 		// sent alone to test write access) that was denied: it is queued again below.
 		if !e.trial || Classify(err) != Topic {

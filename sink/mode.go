@@ -41,12 +41,7 @@ func (atLeastOnce) run(context.Context) error                 { return nil }
 func (atLeastOnce) warnIfBlocked(context.Context)             {}
 func (atLeastOnce) promise(e *Entry) func(*kgo.Record, error) { return e.onProduced }
 
-// submit puts the generation's context into the record. If Produce itself got a canceled context, kgo
-// would fail the record ahead of the earlier ones of its partition, and Flush would not wait for it.
-func (m atLeastOnce) submit(e *Entry) {
-	e.kafka.Context = e.generation.ctx
-	m.p.client.Load().Produce(context.Background(), &e.kafka, e.promise)
-}
+func (m atLeastOnce) submit(e *Entry) { e.generation.submit(m.p.client.Load(), e) }
 
 func (m atLeastOnce) sendNow() {
 	if m.p.cfg.Linger > 0 {

@@ -22,14 +22,15 @@ type dialFunc = func(ctx context.Context, network, address string) (net.Conn, er
 
 // callerOptions holds the settings that the producer wraps with its ordering guards.
 type callerOptions struct {
-	dial   dialFunc
-	logger kgo.Logger // may be nil
+	dial        dialFunc
+	logger      kgo.Logger // may be nil
+	partitioner kgo.Partitioner
 }
 
-// readOptions returns the dialer and the logger that opts select, or an error if they include a
+// readOptions returns the settings that opts select, or an error if they include a
 // refused option. Options are opaque, so it reads them from a client that never connects.
-func readOptions(brokers []string, opts []kgo.Opt) (callerOptions, error) {
-	base := []kgo.Opt{kgo.SeedBrokers(brokers...), kgo.DisableClientMetrics()}
+func readOptions(cfg *Config, opts []kgo.Opt) (callerOptions, error) {
+	base := []kgo.Opt{kgo.SeedBrokers(cfg.Brokers...), kgo.DisableClientMetrics(), kgo.RecordPartitioner(cfg.Partitioner.forClient())}
 	custom, err := kgo.NewClient(slices.Concat(base, opts)...)
 	if err != nil {
 		return callerOptions{}, fmt.Errorf("create the kafka client: %w", err)
@@ -42,7 +43,11 @@ func readOptions(brokers []string, opts []kgo.Opt) (callerOptions, error) {
 		}
 	}
 	logger, _ := custom.OptValue(kgo.WithLogger).(kgo.Logger)
-	return callerOptions{dial: custom.OptValue(kgo.Dialer).(dialFunc), logger: logger}, errors.Join(errs...)
+	return callerOptions{
+		dial:        custom.OptValue(kgo.Dialer).(dialFunc),
+		logger:      logger,
+		partitioner: custom.OptValue(kgo.RecordPartitioner).(kgo.Partitioner),
+	}, errors.Join(errs...)
 }
 
 // teeLog passes kgo's log entries to the producer and to the caller's logger.
@@ -64,11 +69,16 @@ func (p *Producer) guardOptions() []kgo.Opt {
 	if p.caller.logger != nil {
 		log = teeLog{log, p.caller.logger}
 	}
-	return []kgo.Opt{
+	opts := []kgo.Opt{
 		kgo.WithLogger(log),
 		kgo.Dialer(p.dial), kgo.DialTLSConfig(nil), // caller.dial applies any TLS configuration
 
 		// A record that the client fails by itself can be overtaken by the next one.
 		kgo.RecordRetries(math.MaxInt), kgo.RecordDeliveryTimeout(0), kgo.MaxBufferedRecords(maxBuffered), kgo.MaxBufferedBytes(0),
 	}
+	if !p.cfg.Transactional { // a refused record aborts its transaction
+		guard := refusalGuard{p.caller.partitioner}
+		opts = append(opts, kgo.RecordPartitioner(guard), kgo.WithHooks(guard))
+	}
+	return opts
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"sync/atomic"
 )
 
@@ -21,11 +22,20 @@ type generation struct {
 	cancelCtx context.CancelCauseFunc
 	closed    atomic.Bool // a record has failed, so no further records are accepted
 	reported  atomic.Bool // an Acker has received the failure
+
+	// These reveal a record that kgo has refused; see refused.go.
+	buffered atomic.Int64
+	mu       struct {
+		sync.Mutex
+		submitted int64
+	}
 }
 
 func newGeneration() *generation {
 	g := &generation{}
-	g.ctx, g.cancelCtx = context.WithCancelCause(context.Background())
+	ctx, cancel := context.WithCancelCause(context.Background())
+	g.ctx = context.WithValue(ctx, generationKey{}, g)
+	g.cancelCtx = cancel
 	return g
 }
 
@@ -35,9 +45,10 @@ func (g *generation) cancel(cause error) {
 	g.cancelCtx(cause)
 }
 
-// cause replaces the error of a canceled record with the failure that canceled it.
-func (g *generation) cause(err error) error {
-	if errors.Is(err, context.Canceled) && g.ctx.Err() != nil {
+// cause replaces the error of a record with the earlier failure that has caused it, if any.
+func (g *generation) cause(number int64, err error) error {
+	consequence := errors.Is(err, context.Canceled) || g.followsRefused(number)
+	if consequence && g.ctx.Err() != nil {
 		return context.Cause(g.ctx)
 	}
 	return err

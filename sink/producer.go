@@ -108,7 +108,7 @@ func New(cfg Config, reg prometheus.Registerer, log *slog.Logger, opts ...kgo.Op
 		return nil, err
 	}
 	p.opts = append(connect, opts...)
-	p.caller, err = readOptions(cfg.Brokers, p.opts)
+	p.caller, err = readOptions(&cfg, p.opts)
 	if err != nil {
 		return nil, err
 	}
