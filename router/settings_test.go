@@ -182,6 +182,23 @@ func TestNoRouteLeadsToTheCheckpointTopic(t *testing.T) {
 	}
 }
 
+func TestNoRowNamesAnInternalTopicOfKafka(t *testing.T) {
+	r, err := New(fromEnv(t, nil), "shop")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, reserved := range map[string]bool{
+		"__consumer_offsets": true, "__transaction_state": true, "__share_group_state": true, "__cluster_metadata": true,
+		"__remote_log_metadata": true, "__consumer.offsets": true, "._transaction_state": true,
+		"__orders": false, "consumer_offsets": false, "__consumer_offsets2": false,
+	} {
+		err := r.Route(&outbox.Event{AggregateType: []byte("Order"), EventType: []byte("created"), Topic: []byte(name)}, &Record{})
+		if (err != nil) != reserved || (reserved && !strings.Contains(err.Error(), "is reserved by Kafka")) {
+			t.Errorf("%s: error %v, want reserved: %t", name, err, reserved)
+		}
+	}
+}
+
 func TestValidateColumnAndAllowSettings(t *testing.T) {
 	for _, c := range []struct {
 		env  map[string]string

@@ -2,6 +2,7 @@ package router
 
 import (
 	"fmt"
+	"strings"
 	"unicode/utf8"
 )
 
@@ -30,7 +31,7 @@ func topicFault(s string) string {
 	switch {
 	case s == "":
 		return "is empty"
-	case s == "." || s == "..":
+	case s == "." || s == ".." || isInternal(s):
 		return "is reserved by Kafka"
 	case s == checkpointTopic || s == checkpointTopicTwin:
 		return "is reserved for the relay's checkpoints"
@@ -41,6 +42,19 @@ func topicFault(s string) string {
 		return invalidCharacter(c)
 	}
 	return ""
+}
+
+// isInternal reports whether the name is that of a topic in which Kafka keeps its own state, or collides with one because
+// it differs only in '.' and '_'. While such a topic is absent, a client can create it with settings that break the cluster.
+func isInternal(name string) bool {
+	if name[0] != '_' && name[0] != '.' {
+		return false
+	}
+	switch strings.ReplaceAll(name, ".", "_") {
+	case "__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata", "__remote_log_metadata":
+		return true
+	}
+	return false
 }
 
 // invalidCharacter explains, for an error message, that a topic name cannot contain c.
