@@ -47,39 +47,33 @@ type uniqueKeys struct {
 }
 
 // partitionedUUIDsSQL selects the columns among $2 that have a unique index together with only the partition keys of table $1,
-// that index, and whether the default generates a uuid. Only a volatile function in C counts: any other could return a constant.
+// and whether the default generates a uuid. Only a volatile function in C counts: any other could return a constant.
 const partitionedUUIDsSQL = `/* walrelay:partitioned-uuids */
 WITH RECURSIVE tree (oid) AS (SELECT $1::oid UNION ALL SELECT inhrelid FROM tree JOIN pg_inherits ON inhparent = tree.oid),
 keys AS (SELECT k.attname FROM tree JOIN pg_partitioned_table p ON p.partrelid = tree.oid
          JOIN pg_attribute k ON k.attrelid = tree.oid AND k.attnum = ANY (p.partattrs::int2[]))
-SELECT a.attname::text, i.indexrelid, EXISTS (
+SELECT a.attname::text, EXISTS (
   SELECT FROM pg_attrdef d JOIN pg_proc f ON f.oid = substring(d.adbin::text FROM ` + defaultCallSQL + ` || '([0-9]+) ')::oid
   JOIN pg_language l ON l.oid = f.prolang AND l.lanname IN ('internal', 'c')
   WHERE d.adrelid = a.attrelid AND d.adnum = a.attnum AND f.provolatile = 'v' AND f.prorettype = 'uuid'::regtype)
 FROM pg_attribute a JOIN pg_index i ON i.indrelid = a.attrelid AND i.indisunique AND i.indisvalid AND i.indpred IS NULL
 WHERE a.attrelid = $1::oid AND a.attname = ANY ($2::text[]) AND a.attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1])
   AND (i.indkey::int2[])[0:i.indnkeyatts - 1] <@ ARRAY(
-    SELECT attnum FROM pg_attribute WHERE attrelid = a.attrelid AND (attnum = a.attnum OR attname IN (SELECT attname FROM keys)))
-ORDER BY 2`
+    SELECT attnum FROM pg_attribute WHERE attrelid = a.attrelid AND (attnum = a.attnum OR attname IN (SELECT attname FROM keys)))`
 
 // readPartitionedUUIDs completes v.unique for a partitioned table, whose unique indexes must include the partition key.
-// A uuid that the default generates counts like a sequence. One that the application supplies could still repeat.
+// Such a uuid needs no warning. It can still repeat, even if it has a default, because the application may supply it.
 func (o *Outbox) readPartitionedUUIDs(ctx context.Context, conn *pgx.Conn, v *Info) error {
 	if v.Kind != "p" || v.HasUniqueKeys() {
 		return nil
 	}
 	var column string
-	var index uint32
 	var generated bool
 	keys := v.Model.Keys
 	rows := postgres.Prepared(ctx, conn, partitionedUUIDsSQL, v.TableOID, []string{keys.ID.Name, keys.Witness.Name})
-	err := rows.ForEach([]any{&column, &index, &generated}, func() error {
-		v.unique.perPartition = v.unique.perPartition || v.Column(column).TypeOID == pgtype.UUIDOID
-		if column == keys.ID.Name {
-			column = ""
-		}
-		if generated {
-			v.unique.others, v.unique.indexes = append(v.unique.others, column), append(v.unique.indexes, index)
+	err := rows.ForEach([]any{&column, &generated}, func() error {
+		if generated || v.Column(column).TypeOID == pgtype.UUIDOID {
+			v.unique.perPartition = true
 		}
 		return nil
 	})
@@ -98,7 +92,7 @@ func (v Info) uniqueBy() (index uint32, unique bool) {
 	return v.unique.indexes[at], true
 }
 
-// HasUniqueKeys reports whether an index, a sequence or a generated uuid keeps two rows from having the same Model.Keys.
+// HasUniqueKeys reports whether an index or a sequence keeps two rows from having the same Model.Keys.
 func (v Info) HasUniqueKeys() bool {
 	_, unique := v.uniqueBy()
 	return unique

@@ -96,7 +96,7 @@ func TestWhichIDsCountAsUnique(t *testing.T) {
 	}
 }
 
-// A unique index of a partitioned table must include the partition key.
+// A unique index of a partitioned table must include the partition key. Even an id with a default can repeat, if the writer supplies it.
 func TestUUIDsOfAPartitionedTable(t *testing.T) {
 	t.Parallel()
 	o := newOutbox(t, "polling", versionedID)
@@ -104,15 +104,15 @@ func TestUUIDsOfAPartitionedTable(t *testing.T) {
 	const byTimeAndVersion = byTime + " PARTITION BY LIST (version); CREATE TABLE leaf PARTITION OF part DEFAULT"
 	for _, c := range []struct {
 		id, key, partition string
-		warns, guarded     bool
+		warns              bool
 	}{
-		{generated, "id, created_at", byTime, false, false},
-		{"text DEFAULT gen_random_uuid()", "id, created_at", byTime, false, false},
-		{generated, "id, created_at, version", byTimeAndVersion, false, false},
-		{generated, "id, created_at, version", byTime, true, true},
-		{"text", "id, created_at", byTime, true, true},
-		{"uuid DEFAULT constant()", "id, created_at", byTime, false, true},
-		{"uuid", "id, created_at", byTime, false, true},
+		{"text DEFAULT gen_random_uuid()", "id, created_at", byTime, false},
+		{generated, "id, created_at, version", byTimeAndVersion, false},
+		{generated, "id, created_at, version", byTime, true},
+		{"text", "id, created_at", byTime, true},
+		{"uuid DEFAULT constant()", "id, created_at", byTime, false},
+		{"uuid", "id, created_at", byTime, false},
+		{generated, "id, created_at", byTime, false},
 	} {
 		o.exec(fmt.Sprintf(`DROP SCHEMA public CASCADE; CREATE SCHEMA public; CREATE FUNCTION constant() RETURNS uuid RETURN md5('a')::uuid;
 			CREATE TABLE outbox (id %s, version int, created_at timestamptz DEFAULT clock_timestamp(), aggregate_type text, aggregate_id text,
@@ -122,7 +122,7 @@ func TestUUIDsOfAPartitionedTable(t *testing.T) {
 			t.Errorf("%+v: migrate up prints:\n%s", c, out)
 		}
 		o.exec(version("a", 1), version("a", 2))
-		if f := o.uniqueFinding(); (f.Status == "fail") != c.guarded || f.Status == "warn" {
+		if f := o.uniqueFinding(); f.Status != "fail" {
 			t.Errorf("%+v: with a shared id, doctor reports %+v", c, f)
 		}
 	}
