@@ -25,6 +25,10 @@ type Continuity struct {
 	Term   Term
 	Stream string // the stream whose progress this process has claimed since it last polled, or ""
 
+	// Interrupted is set if a session has failed, so that PostgreSQL may have crashed since. The recovery from the crash
+	// of a backend keeps the server's start time.
+	Interrupted bool
+
 	serverStart string      // table.Info.ServerStart of the last session; empty before the first
 	claimed     atomic.Bool // this session has found or stored the name of its process
 
@@ -51,6 +55,10 @@ func (s *Shared) checkContinuity(ctx context.Context, conn *pgx.Conn, v table.In
 	if !sameServer && s.DeadLetters != nil {
 		s.DeadLetters.Buffer.ForgetSettled()
 	}
+	if !first && (c.Interrupted || !sameServer) && v.Model.ReusableIDs() && !s.Guarantee.Transactional() {
+		s.EndTerm() // the server may have lost the commit of a published row, and given its id to a new one
+	}
+	c.Interrupted = false
 	if first || !hasState {
 		return nil
 	}
@@ -79,7 +87,8 @@ func (s *Shared) lastLeader(ctx context.Context, conn *pgx.Conn, v table.Info) (
 	return progress.Process, nil
 }
 
-// EndTerm records that another relay may have led. Exactly-once restores the carried rows from its checkpoint record.
+// EndTerm voids what this process remembers of published rows, as if another relay had led. Exactly-once restores the
+// carried rows from its checkpoint record.
 func (s *Shared) EndTerm() {
 	s.Continuity.Term++
 	s.Continuity.Stream, s.Carried = "", Carried{}
