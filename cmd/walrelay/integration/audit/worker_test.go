@@ -97,3 +97,53 @@ func TestEventsOfAnEarlierPublisher(t *testing.T) {
 		}
 	}
 }
+
+// A worker east of Greenwich has written its local time, so its marks seem to follow the relay's, which are in UTC.
+func TestMarksWithoutATimeZone(t *testing.T) {
+	t.Parallel()
+	for _, id := range []string{"bigserial", "uuid DEFAULT gen_random_uuid()"} {
+		t.Run(id, func(t *testing.T) {
+			t.Parallel()
+			f := fixture.New(t, fixture.Bare(), fixture.Set("OUTBOX_COLUMN_EVENT_ID", "-"), fixture.Set("RELAY_MODE", "polling"))
+			f.DB.Exec(t, "CREATE TABLE outbox (id "+id+` PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text, payload text,
+				created_at timestamptz NOT NULL DEFAULT now(), published_at timestamp)`)
+			f.Walrelay(t, 0, "migrate", "up")
+			topic, client := f.Kafka.Topic(t, 1), f.Kafka.Client(t)
+			f.Setenv("ROUTER_TOPIC", topic)
+			insert := func(key, mark string) {
+				f.DB.Exec(t, fmt.Sprintf("INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, published_at) "+
+					"VALUES ('Order', '%[1]s', 'Placed', '%[1]s', %[2]s)", key, mark))
+			}
+			insertWithForeignRecord := func(key, offset string) {
+				insert(key, "now() AT TIME ZONE 'UTC' + interval '"+offset+"'")
+				if err := client.ProduceSync(t.Context(), &kgo.Record{Topic: topic, Key: []byte(key), Value: []byte(key)}).FirstErr(); err != nil {
+					t.Fatal(err)
+				}
+			}
+
+			insertWithForeignRecord("berlin", "1 hour")
+			insertWithForeignRecord("in the first batch", "1 hour")
+			insertWithForeignRecord("marked days later", "1 hour")
+			insert("relay", "NULL")
+			r := f.Relay(t)
+			f.Settled(t)
+			r.Stop(t)
+			if got := run(t, f, 0); got.Found != 1 || got.Unverified != 3 {
+				t.Errorf("the worker has sent three events: %+v", got)
+			}
+
+			// Another service's record excuses none of these losses.
+			insertWithForeignRecord("inserted later", "0 hours")
+			f.DB.Exec(t, `UPDATE outbox SET published_at = published_at + interval '2 days' WHERE payload = 'marked days later';
+				UPDATE outbox SET published_at = (SELECT published_at FROM outbox WHERE payload = 'relay') WHERE payload = 'in the first batch'`)
+			var missing []string
+			for _, e := range run(t, f, 1).Examples.Missing {
+				missing = append(missing, e.Key)
+			}
+			slices.Sort(missing)
+			if want := []string{"in the first batch", "inserted later", "marked days later"}; !slices.Equal(missing, want) {
+				t.Errorf("missing are %q, want %q", missing, want)
+			}
+		})
+	}
+}

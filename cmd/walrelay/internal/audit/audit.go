@@ -50,7 +50,7 @@ type audit struct {
 	absent    *Absent        // nil unless the candidates of a recovery are audited
 	byValue   bool           // records without an event id are assigned to rows; see auditAll
 
-	firstOwnMark int64 // with byValue: the earliest published_at of a row that the relay has sent, or reader.NoTime
+	cutover cutover // only with byValue
 }
 
 func newAudit(o Options) (*audit, error) {

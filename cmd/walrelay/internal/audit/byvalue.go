@@ -23,7 +23,7 @@ import (
 //     apart, so they count only if there is one for every row. Those that share a key may be duplicates, and count once.
 //
 // Another service can write the same value and key. So no record counts for a row that was marked after the relay had
-// taken over, as the earliest mark of a row that is on Kafka with its event id shows.
+// taken over, as the earliest mark of a row that is on Kafka with its event id shows; see cutover.
 
 // notAudited is the Row.Rank of a row that is read only because a record may belong to it.
 const notAudited = -2
@@ -31,7 +31,8 @@ const notAudited = -2
 // auditAll audits every key, and repeats that by value if an earlier publisher may have sent the missing events.
 func (a *audit) auditAll(ctx context.Context) error {
 	before := a.report
-	a.byValue, a.firstOwnMark = false, reader.NoTime
+	a.byValue = false
+	a.cutover = newCutover()
 	err := a.auditShard(ctx, shard{count: 1})
 	if err != nil || !slices.ContainsFunc(a.report.Topics, func(t Topic) bool { return t.mayHaveOtherPublisher() }) {
 		return err
@@ -42,12 +43,12 @@ func (a *audit) auditAll(ctx context.Context) error {
 
 // valueEntry is a row, a record, or in step 2 the summary of a key.
 type valueEntry struct {
-	value  uint64   // hash of topic and value
-	id     uint64   // of an audited row: the hash of its event id
-	label  labelRef // of an audited row
-	marked int64    // of an audited row: its reader.Row.PublishedAt
-	time   int64    // of a record: its timestamp; of a row: the earliest timestamp of its record
-	count  int64    // of a record: 1 if it has no key; of a summary: its records minus its rows
+	value uint64   // hash of topic and value
+	id    uint64   // of an audited row: the hash of its event id
+	label labelRef // of an audited row
+	mark  rowMark  // of an audited row
+	time  int64    // of a record: its timestamp; of a row: the earliest timestamp of its record
+	count int64    // of a record: 1 if it has no key; of a summary: its records minus its rows
 }
 
 // The order of the entries of one value and key. Audited rows follow, by rank.
@@ -73,7 +74,7 @@ const (
 // valueMatch finds the audited rows of a pass that have a record without an event id.
 type valueMatch struct {
 	pass     *pass
-	ownMarks sorter[int64] // the marks of rows and the relay's records, by event id and key
+	ownMarks sorter[rowMark] // the marks of rows and the relay's records, by event id and key
 	sameKey  sorter[valueEntry]
 	otherKey sorter[valueEntry]
 	assigned sorter[labelRef] // by the hash of the event id
@@ -116,24 +117,24 @@ func (m *valueMatch) addRecord(topic string, r *recordEntry, value []byte) error
 }
 
 func (m *valueMatch) addAuditedRow(topic string, row *rowEntry, value []byte, id uint64, l *label, marked int64) error {
-	e := valueEntry{id: id, label: row.label, marked: marked, time: -never}
+	e := valueEntry{id: id, label: row.label, mark: rowMark{at: marked, rank: row.rank}, time: -never}
 	if m.pass.audit.rangeIsCreatedAt() && l.created != undated {
 		e.time = min(l.created, l.timestamp) - clockSkew
 	}
-	return errors.Join(m.addMark(id, row.key, marked), m.add(topic, row.key, value, max(valueOfAuditedRow, uint64(row.rank)^1<<63), e))
+	return errors.Join(m.addMark(id, row.key, e.mark), m.add(topic, row.key, value, max(valueOfAuditedRow, uint64(row.rank)^1<<63), e))
 }
 
-// addMark takes the hashes of a published row's event id and key, and its reader.Row.PublishedAt.
-func (m *valueMatch) addMark(id, key uint64, marked int64) error {
-	if marked == reader.NoTime {
+// addMark takes the hashes of a published row's event id and key.
+func (m *valueMatch) addMark(id, key uint64, mark rowMark) error {
+	if mark.at == reader.NoTime {
 		return nil
 	}
-	return m.ownMarks.add(sortKey{id + key, markedRow}, marked)
+	return m.ownMarks.add(sortKey{id + key, markedRow}, mark)
 }
 
 // addOwnRecord takes the hashes of the event id and key of a record that the relay has published.
 func (m *valueMatch) addOwnRecord(id, key uint64) error {
-	return m.ownMarks.add(sortKey{id + key, ownRecord}, 0)
+	return m.ownMarks.add(sortKey{id + key, ownRecord}, rowMark{})
 }
 
 // run fills m.assigned. It frees the other sorters.
@@ -161,16 +162,16 @@ func (m *valueMatch) findFirstOwnMark(ctx context.Context) error {
 		if next.within == ownRecord {
 			onKafka = next.hash
 		} else if next.hash == onKafka {
-			a.firstOwnMark = min(a.firstOwnMark, next.entry)
+			a.cutover.addOwn(next.entry)
 		}
 		entries.advance()
 	}
 	return entries.err
 }
 
-// assign gives a record to an audited row, unless the row was the relay's to publish. The rows of a batch share their mark.
+// assign gives a record to an audited row, unless the row was the relay's to publish.
 func (m *valueMatch) assign(row *valueEntry) error {
-	if row.marked != reader.NoTime && row.marked >= m.pass.audit.firstOwnMark {
+	if m.pass.audit.cutover.precedes(row.mark) {
 		return nil
 	}
 	return m.assigned.add(sortKey{hash: row.id}, row.label)

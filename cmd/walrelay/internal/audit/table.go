@@ -36,6 +36,7 @@ func (p *pass) readTable(ctx context.Context) error {
 	}
 	if p.audit.byValue {
 		p.audit.addOtherRows(t, &selection)
+		p.audit.cutover.localMarks = t.MarksLackZone()
 	}
 	p.audit.report.RangeColumn, p.audit.report.UnauditedPrefix = t.Time, t.MessagePrefix
 	s := tableScan{pass: p, integerIDs: t.Server.Model.HasIntegerID(), topicIndex: map[string]int32{}, printed: time.Now()}
@@ -256,7 +257,7 @@ func (s *tableScan) addOther(row *reader.Row) error {
 	}
 	if row.Published {
 		id := s.pass.audit.fingerprint(s.identify(&s.routed).ID, key, nil, false).hash
-		if err := s.pass.values.addMark(id, key, row.PublishedAt); err != nil {
+		if err := s.pass.values.addMark(id, key, rowMark{at: row.PublishedAt, rank: s.rank(row)}); err != nil {
 			return err
 		}
 	}

@@ -152,6 +152,11 @@ func (t *Reader) localTime() bool {
 	return at >= 0 && t.Time == t.Outbox.Columns.CreatedAt && t.Server.Columns[at].TypeOID == pgtype.TimestampOID
 }
 
+// MarksLackZone reports whether published_at has the type timestamp without time zone.
+func (t *Reader) MarksLackZone() bool {
+	return t.Server.HasPublishedAt && t.Server.Column(t.Outbox.Columns.PublishedAt).TypeOID == pgtype.TimestampOID
+}
+
 // TimeLiteral returns at as an SQL expression whose comparison with column t.Time can use an index.
 func (t *Reader) TimeLiteral(at time.Time) string {
 	moment := postgres.Literal(at.UTC().Format(time.RFC3339Nano)) + "::timestamptz"
