@@ -108,6 +108,15 @@ func (o Options) checkNewTable() error {
 	return postgres.Join(decoder.CheckShape(o.Table, o.Columns, o.newTable().columns, decoder.More{})...)
 }
 
+// checkNewEventID returns an error if the new table would have no event id.
+func (o Options) checkNewEventID() error {
+	if c := o.Columns; c.EventID != decoder.None && c.EventID != c.ID {
+		return nil
+	}
+	return fmt.Errorf("%s would be created, and a new outbox needs an event id column: unset OUTBOX_COLUMN_EVENT_ID, "+
+		"or connect to the database of an existing table and name it in OUTBOX_TABLE", o.Table)
+}
+
 // statusColumnNotes lists the status columns that a new table lacks. Only the operator knows their
 // types and defaults.
 func (o Options) statusColumnNotes() (notes []string) {

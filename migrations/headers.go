@@ -23,11 +23,13 @@ const relaxLockTimeout = "500ms"
 const strictHeadersNote = "rejects null and [] as headers"
 
 // relaxHeadersSQL returns the statement that replaces the strict check, or "" if the table does not have it. NOT VALID
-// avoids a scan, which could find nothing: the existing rows have passed the stricter check.
+// avoids a scan, which could find nothing: the existing rows have passed the stricter check. A check with another name
+// than PostgreSQL generates is the user's own.
 func relaxHeadersSQL(ctx context.Context, conn *pgx.Conn, o Options) (string, error) {
 	var name string
 	err := conn.QueryRow(ctx, `select conname from pg_constraint where conrelid = to_regclass($1) and contype = 'c' and coninhcount = 0
-		and pg_get_constraintdef(oid) = format('CHECK ((jsonb_typeof(%I) = ''object''::text))', $2::text)`, o.Table.SQL(), o.Columns.Headers).Scan(&name)
+		and pg_get_constraintdef(oid) = format('CHECK ((jsonb_typeof(%I) = ''object''::text))', $2::text) and conname = $3`,
+		o.Table.SQL(), o.Columns.Headers, generatedCheckName(o.Table.Name, o.Columns.Headers)).Scan(&name)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return "", nil
 	}
@@ -36,6 +38,20 @@ func relaxHeadersSQL(ctx context.Context, conn *pgx.Conn, o Options) (string, er
 	}
 	check := fmt.Sprintf(relaxedHeadersCheck, quote(o.Columns.Headers))
 	return fmt.Sprintf("alter table %s drop constraint %s, add constraint %[2]s %s not valid;", o.Table.SQL(), quote(name), check), nil
+}
+
+// generatedCheckName returns the name that PostgreSQL gives to an unnamed check on a column. It shortens the longer of
+// the two parts until the name fits into 63 bytes, and then drops any incomplete character.
+func generatedCheckName(table, column string) string {
+	const room = 63 - len("__check")
+	for len(table)+len(column) > room {
+		if len(table) > len(column) {
+			table = table[:len(table)-1]
+		} else {
+			column = column[:len(column)-1]
+		}
+	}
+	return strings.ToValidUTF8(table+"_"+column+"_check", "")
 }
 
 // relaxHeadersBlock returns the result of relaxHeadersSQL as it is printed. It restores lock_timeout, because a

@@ -119,6 +119,33 @@ func TestUsersHeadersCheckIsUnchanged(t *testing.T) {
 	refuses(t, conn, insertHeaders(o, "null"), "23514", "check constraint")
 }
 
+func TestOnlyACheckWithTheGeneratedNameIsReplaced(t *testing.T) {
+	conn := database(t).Connect(t)
+	for i, c := range []struct{ table, column, constraint string }{
+		{"named", "headers", "constraint headers_are_an_object"},
+		{"unnamed", "headers", ""},
+		{strings.Repeat("t", 40), strings.Repeat("h", 40), ""}, // PostgreSQL shortens both parts
+		{strings.Repeat("ä", 20), strings.Repeat("h", 21), ""},
+	} {
+		o := defaults(t)
+		o.Table.Name, o.Columns.Headers, o.Publication, o.Chosen = c.table, c.column, fmt.Sprint("p", i), true
+		mustUp(t, conn, o)
+		exec(t, conn, fmt.Sprintf("alter table %[1]s drop %[2]s, add %[2]s jsonb %[3]s check (jsonb_typeof(%[2]s) = 'object')",
+			o.Table.SQL(), quote(c.column), c.constraint))
+		printed, err := PrintMissing(t.Context(), conn, o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		exec(t, conn, printed)
+		if c.constraint == "" {
+			expectRelaxedCheck(t, conn, o)
+			continue
+		}
+		mustUp(t, conn, o)
+		refuses(t, conn, insertHeaders(o, "null"), "23514", "check constraint")
+	}
+}
+
 func TestFunctionsAcceptEmptyHeaders(t *testing.T) {
 	owner, service := withFunctions(t, database(t), defaults(t))
 	for _, headers := range []string{"null", "[]"} {

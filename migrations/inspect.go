@@ -211,11 +211,7 @@ func checkTable(ctx context.Context, conn *pgx.Conn, o Options) (bool, []string,
 		}
 		notes, err := checkSimilarTables(ctx, conn, o)
 		notes = append(notes, o.statusColumnNotes()...)
-		if c := o.Columns; err == nil && (c.EventID == decoder.None || c.EventID == c.ID) {
-			err = fmt.Errorf("%s does not exist, and a new outbox needs an event id column: unset OUTBOX_COLUMN_EVENT_ID, or name an existing table in OUTBOX_TABLE",
-				o.Table)
-		}
-		return false, notes, err
+		return false, notes, cmp.Or(err, o.checkNewEventID())
 	}
 	relay := o.relay(conn)
 	if o.After == "" {

@@ -1,6 +1,7 @@
 package migrations
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,7 +19,7 @@ const publicationVersion = 2
 
 // Print returns the SQL of all migrations that the options select, as one statement for another migration tool.
 func Print(o Options) (string, error) {
-	if err := o.checkNewTable(); err != nil {
+	if err := cmp.Or(o.checkNewTable(), o.checkNewEventID()); err != nil {
 		return "", err
 	}
 	all, err := All(o)

@@ -157,6 +157,9 @@ func missingSQL(ctx context.Context, f migrateFlags, all bool, stderr io.Writer)
 	if err := limitLockWaits(ctx, conn); err != nil {
 		return "", err
 	}
+	if err := checkDroppedState(ctx, conn); err != nil {
+		return "", err
+	}
 	return migrations.PrintMissing(ctx, conn, o)
 }
 

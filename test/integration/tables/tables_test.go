@@ -10,16 +10,6 @@ import (
 
 const dropTables = "DROP TABLE walrelay_state, outbox_dead_letter, walrelay_migrations"
 
-func TestNewOutboxWithoutEventIDIsRefused(t *testing.T) {
-	t.Parallel()
-	f := fixture.New(t, fixture.Bare(), fixture.Set("OUTBOX_COLUMN_EVENT_ID", "-"))
-	c := fixture.Command(t, f.Environ(), "migrate", "up")
-	if code := c.Code(t); code != 1 {
-		t.Errorf("exit code %d, want 1", code)
-	}
-	fixture.Contains(t, c.Log(), "unset OUTBOX_COLUMN_EVENT_ID")
-}
-
 func TestRelayCreatesItsTables(t *testing.T) {
 	inBothModes(t, func(t *testing.T, mode string) {
 		o := newOutbox(t, mode, "")
@@ -161,4 +151,23 @@ func TestFirstInstallationMaySkipRows(t *testing.T) {
 	o.exec(dropTables, "DROP PUBLICATION "+o.DB.Name, "UPDATE outbox SET published_at = now()")
 	o.run("migrate", "up")
 	o.await("1", "SELECT count(to_regclass('walrelay_state'))")
+}
+
+func TestPrintRefusesWhatUpRefuses(t *testing.T) {
+	t.Parallel()
+	for _, column := range []string{"-", "id"} {
+		f := fixture.New(t, fixture.Bare(), fixture.Set("OUTBOX_COLUMN_EVENT_ID", column))
+		for _, command := range []string{"migrate up", "migrate print", "migrate print --all"} {
+			fixture.Contains(t, f.Walrelay(t, 1, strings.Fields(command)...), "a new outbox needs an event id column: unset OUTBOX_COLUMN_EVENT_ID")
+		}
+	}
+	newOutbox(t, "polling", serialID).run("migrate", "print") // an existing table needs none
+
+	o := newOutbox(t, "polling", "", "RELAY_EXISTING_ROWS=skip")
+	o.exec(insert("a", 1), "UPDATE outbox SET published_at = now()")
+	o.run("migrate", "print")
+	o.exec("DROP TABLE walrelay_state")
+	for _, command := range []string{"up", "print"} {
+		fixture.Contains(t, o.Walrelay(t, 1, "migrate", command), "walrelay_state seems to have been dropped")
+	}
 }
