@@ -58,7 +58,7 @@ func (j job) arguments() []string {
 	switch {
 	case j.background: // it can last as long as all the other jobs together
 		limit = 3 * time.Hour
-	case j.race, j.target == string(harness.Long):
+	case j.race, j.exhaustive:
 		limit = 90 * time.Minute
 	}
 	if j.pkg != nil {

@@ -121,6 +121,7 @@ func (p *plan) selections(names []string) ([]selection, error) {
 		}
 		for _, s := range selected {
 			s.target, s.race = name, s.race || p.race
+			s.exhaustive = name == string(harness.Long) && !p.ci
 			if p.omit("upgrades from the releases before the latest") {
 				s.environ = append(slices.Clip(s.environ), harness.EnvLatestOnly+"=1")
 			}

@@ -135,3 +135,18 @@ func TestChoose(t *testing.T) {
 		t.Error("a test that does not exist was accepted")
 	}
 }
+
+// If a long test hangs in CI, Go must print its goroutines before CI's own limit ends the run.
+func TestLimitOfLongTests(t *testing.T) {
+	p := testPlan(t, options{})
+	for ci, want := range map[bool]string{true: "-test.timeout=20m0s", false: "-test.timeout=1h30m0s"} {
+		p.ci = ci
+		selections, err := p.selections([]string{"long"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if args := (job{selection: selections[0]}).arguments(); !slices.Contains(args, want) {
+			t.Errorf("with ci=%t, %q lacks %s", ci, args, want)
+		}
+	}
+}
