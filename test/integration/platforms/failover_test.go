@@ -112,8 +112,7 @@ func newPair(t *testing.T, major int, primarySettings, standbySettings map[strin
 	postgres.Exec(t, "SELECT pg_reload_conf()")
 	postgres.Eventually(ctx, t, "sync", "SELECT sync_state FROM pg_stat_replication WHERE application_name = 'standby'")
 	p.Fixture = fixture.New(t, fixture.On(p.primary))
-	p.Setenv("DATABASE_URL", fmt.Sprintf("postgres://postgres@127.0.0.1:%d,127.0.0.1:%d/%s?sslmode=disable&target_session_attrs=read-write",
-		primary.Port(), standby.Port(), p.DB.Name))
+	p.Setenv("DATABASE_URL", p.eitherServer(p.DB.URL()))
 	return p
 }
 
@@ -142,6 +141,11 @@ func (p *pair) fail(t *testing.T) {
 	t.Helper()
 	if err := p.primary.Control().Stop(context.WithoutCancel(t.Context()), localdev.Immediate); err != nil {
 		t.Fatal(err)
+	}
+	if standby := p.standby.Control(); !standby.Running() {
+		if err := standby.Start(t.Context()); err != nil {
+			t.Fatal(err)
+		}
 	}
 	p.DB = &harness.Database{Server: p.standby, Name: p.DB.Name}
 	if got := p.DB.Text(t, "SELECT pg_promote()"); got != "t" {
