@@ -6,8 +6,20 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 )
+
+// CheckInitialSnapshot verifies that the role can take an initial snapshot, which marks its rows if the table has published_at.
+func (o *Outbox) CheckInitialSnapshot(ctx context.Context, conn *pgx.Conn, v Info) error {
+	if !v.HasPublishedAt {
+		return o.CheckSnapshot(ctx, conn, v)
+	}
+	marking := *o
+	marking.AfterPublish = checkpoint.Mark
+	_, err := marking.Inspect(ctx, conn)
+	return err
+}
 
 // CheckSnapshot verifies that the role can read every row. Streaming alone does not require that.
 func (o *Outbox) CheckSnapshot(ctx context.Context, conn *pgx.Conn, v Info) error {

@@ -176,3 +176,19 @@ func TestDoctorAgreesWithRunWithoutTheStateTable(t *testing.T) {
 	f.Relay(t).Ready(t)
 	expectFinding(t, f, "ok", "state", "")
 }
+
+// An initial snapshot marks its rows, and rows can arrive while the slot is created. The refusal stores nothing, so that
+// the operator can also do without the snapshot.
+func TestDoctorChecksTheSnapshotOfAnEmptyTable(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("RELAY_AFTER_PUBLISH", "keep"), fixture.Set("RELAY_EXISTING_ROWS", "publish"))
+	role := f.UseRelayRole(t)
+	expectFinding(t, f, "ok", "snapshot", "")
+
+	f.DB.Exec(t, "REVOKE UPDATE ON outbox FROM "+role)
+	expectFinding(t, f, "fail", "snapshot", "GRANT UPDATE")
+	fixture.Contains(t, f.Walrelay(t, 1, "run"), "GRANT UPDATE")
+
+	f.Setenv("RELAY_EXISTING_ROWS", "")
+	f.Relay(t).Await(t, "msg=streaming")
+}

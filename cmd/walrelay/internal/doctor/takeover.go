@@ -23,7 +23,7 @@ func (d *database) firstStream(ctx context.Context) {
 		d.lostSlot(ctx, stored)
 		return
 	}
-	snapshot := d.outbox.AfterPublish == checkpoint.Keep && d.cfg.Relay.ExistingRows == relay.PublishRows && !d.server.HasPublishedAt
+	snapshot := d.outbox.AfterPublish == checkpoint.Keep && d.cfg.Relay.ExistingRows == relay.PublishRows
 	switch {
 	case d.status.Slot && d.status.Member:
 		if warning, err := d.slots.CheckShared(ctx, d.conn); err != nil {
@@ -35,7 +35,7 @@ func (d *database) firstStream(ctx context.Context) {
 	case whyNoState != "":
 		d.warn("snapshot", "the initial snapshot requires a writable walrelay_state", d.migrate(ctx)...)
 	default:
-		if err := d.outbox.CheckSnapshot(ctx, d.conn, d.server); err != nil {
+		if err := d.outbox.CheckInitialSnapshot(ctx, d.conn, d.server); err != nil {
 			text, fix := explain(err)
 			d.fail("snapshot", text, fix...)
 			return
