@@ -231,7 +231,7 @@ func (s *Server) Restore(img *Backup) {
 }
 
 // Promote fails over to a standby that had replayed up to at. Later WAL is lost, a new timeline
-// starts, and slots revert to their persisted state. The server is left down.
+// starts, and slots revert to their persisted state, as synchronized ones do. The server is left down.
 func (s *Server) Promote(at lsn) {
 	s.Crash()
 	s.mu.Lock()
@@ -266,6 +266,13 @@ func (s *Server) Promote(at lsn) {
 	s.timeline++
 	s.resequenceLocked()
 	s.generation++
+}
+
+// LoseSlots follows Promote for a standby to which the slots were not synchronized.
+func (s *Server) LoseSlots() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	clear(s.slots)
 }
 
 // unsettleLocked undoes the updates or deletes of the lost commit that ends at end.

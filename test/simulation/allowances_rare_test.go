@@ -20,6 +20,7 @@ func TestRareAllowancesAreNeeded(t *testing.T) {
 	letters.DeadLetters, letters.Extended, standby.Relays = true, true, 2
 	keeping := withStateTable(relay.WAL)
 	keeping.After, keeping.Early, keeping.Delay = checkpoint.Keep, true, 30*ms
+	keeping.SkipsOld = true
 	exactStandby := standby
 	exactStandby.Exact = true
 	stateless := plain(checkpoint.Mark)

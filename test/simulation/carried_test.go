@@ -202,6 +202,7 @@ func TestCreatorWithoutTheLockKeepsTheSlot(t *testing.T) {
 	const s = time.Second
 	setup := withStateTable(relay.WAL)
 	setup.After, setup.Relays, setup.Slot, setup.Early = checkpoint.Keep, 2, false, true
+	setup.SkipsOld = true // an initial snapshot never drops a slot
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{0, LongTransaction{3 * s}},
 		{s, StallPostgres{0, 22 * s}},

@@ -72,7 +72,16 @@ func (w *world) irrecoverable(e *expected) allowances {
 	if e.fate.Confirmed && !(e.fate.DeadLettered && w.rolledBackSince(e.txn.CommitTime)) {
 		return 0
 	}
-	return w.unreadable(e)
+	return w.unreadable(e).when(!w.owedByFirstStart(e))
+}
+
+// owedByFirstStart reports whether RELAY_EXISTING_ROWS=publish covers the event: its row precedes the first stream, and
+// no fault has affected the slot before the event was confirmed.
+func (w *world) owedByFirstStart(e *expected) bool {
+	if !w.plan.Setup.publishesOld() || len(w.gaps) == 0 || e.deleted() || w.rolledBackSince(e.txn.CommitTime) {
+		return false
+	}
+	return w.gaps[0].initial && e.within(w.gaps[0]) && !slices.ContainsFunc(w.gaps[1:], e.within)
 }
 
 // forgotten returns the allowances under which the event may have that many duplicates. Each fault that loses the

@@ -124,13 +124,19 @@ type Promote struct {
 	Txns int // number of latest transactions that the standby lacks
 	Down time.Duration
 	Bare bool // the standby has the last inserts but none of the relay's later writes
+
+	NoSlots bool // the slots are not synchronized to the standby, which is PostgreSQL's default
 }
 
 func (a Promote) String() string {
-	if a.Bare {
-		return fmt.Sprintf("a standby that has the last rows and not their marks is promoted; down for %v", a.Down)
+	standby := "a standby with synchronized slots"
+	if a.NoSlots {
+		standby = "a standby without slots"
 	}
-	return fmt.Sprintf("a standby that lacks the last %d transactions is promoted; down for %v", a.Txns, a.Down)
+	if a.Bare {
+		return fmt.Sprintf("%s that has the last rows and not their marks is promoted; down for %v", standby, a.Down)
+	}
+	return fmt.Sprintf("%s that lacks the last %d transactions is promoted; down for %v", standby, a.Txns, a.Down)
 }
 
 func (a Promote) do(w *world) {
@@ -149,7 +155,12 @@ func (a Promote) do(w *world) {
 		w.mu.Lock()
 		w.promoted = true
 		w.mu.Unlock()
-		w.rollBack(func() { w.pg.Promote(at) })
+		w.rollBack(func() {
+			w.pg.Promote(at)
+			if a.NoSlots {
+				w.pg.LoseSlots()
+			}
+		})
 	}, a.Down, 0)
 }
 

@@ -100,7 +100,7 @@ var postgresFaults = []fault{
 		if g.one(2) {
 			return Restore{g.between(0, 5*time.Second), g.between(0, 3*time.Second)}
 		}
-		return Promote{Txns: g.skewed(8), Down: g.between(0, 3*time.Second), Bare: g.one(4)}
+		return Promote{Txns: g.skewed(8), Down: g.between(0, 3*time.Second), Bare: g.one(4), NoSlots: g.one(2)}
 	},
 	func(g *generator) Action {
 		return LockRows{1 + g.IntN(5), g.between(100*time.Millisecond, 10*time.Second)}

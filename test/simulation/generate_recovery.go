@@ -33,8 +33,12 @@ func (g *generator) recoveryFaults(s Setup) []Step {
 
 var rollbackFaults = []fault{
 	func(g *generator) Action { return Restore{g.between(0, 5*time.Second), g.between(0, 3*time.Second)} },
-	func(g *generator) Action { return Promote{Txns: 1 + g.skewed(8), Down: g.between(0, 3*time.Second)} },
-	func(g *generator) Action { return Promote{Down: g.between(0, 3*time.Second), Bare: true} },
+	func(g *generator) Action {
+		return Promote{Txns: 1 + g.skewed(8), Down: g.between(0, 3*time.Second), NoSlots: g.one(2)}
+	},
+	func(g *generator) Action {
+		return Promote{Down: g.between(0, 3*time.Second), Bare: true, NoSlots: g.one(2)}
+	},
 }
 
 var restartFaults = []fault{

@@ -47,7 +47,7 @@ func (s *script) firstStart() {
 	setup := s.plan.Setup
 	if !setup.Slot && (!setup.State || s.one(3)) { // without walrelay_state, only this start creates a slot
 		s.wait(duringStart, atWrite)
-		if setup.After != checkpoint.Keep && s.one(2) { // keep skips the rows that precede its first start
+		if (setup.After != checkpoint.Keep || setup.publishesOld()) && s.one(2) {
 			s.commit()
 		}
 		s.stop()

@@ -72,7 +72,8 @@ func (r *smallRows) next(g *generator) (w Write, lockedFor time.Duration) {
 		w.Rows, w.Only = 3*w.Rows, 0
 	}
 	if r.poisons && g.one(2) {
-		w.Poison, w.Rows = Unroutable, w.Rows+2 // so that rows usually precede and follow it
+		w.Poison = pick(g, []Poison{Unroutable, Unroutable, Unroutable, Refused})
+		w.Rows += 2 // so that rows usually precede and follow it
 	}
 	if r.late && g.one(2) {
 		w.How = pick(g, []How{Hidden, Slow})
@@ -101,9 +102,9 @@ func smallStops(s Setup) []fault {
 		func(g *generator) Action {
 			return pick(g, []Action{Crash{Down: 100 * time.Millisecond}, ToCaller{Blackout{Down: 100 * time.Millisecond}}})
 		},
-		func(*generator) Action { return Promote{Bare: true} },
+		func(g *generator) Action { return Promote{Bare: true, NoSlots: g.one(2)} },
 		func(g *generator) Action {
-			return pick(g, []Action{Promote{Txns: g.IntN(4)}, Restore{Age: g.lasting(0, 4*time.Second)}})
+			return pick(g, []Action{Promote{Txns: g.IntN(4), NoSlots: g.one(2)}, Restore{Age: g.lasting(0, 4*time.Second)}})
 		},
 	}
 	if halt := (Settings{"RELAY_ON_POISON": string(relay.Halt)}); s.DeadLetters && !s.Default && compatible(s, halt) {
@@ -122,6 +123,8 @@ func smallObstacles(s Setup) []fault {
 			return pick(g, []Action{LockTable{lasts(g)}, LongTransaction{lasts(g)}, Erase{2}})
 		},
 		func(g *generator) Action { return ProduceError{kerr.InvalidRecord, 1 + g.IntN(3), lasts(g)} },
+		func(g *generator) Action { return ProduceError{kerr.UnknownServerError, 1 + g.IntN(3), lasts(g)} },
+		func(g *generator) Action { return Outage{-1, lasts(g)} },
 		func(g *generator) Action { return CloseTopic{Topic: smallTopic, Exists: g.one(2), For: lasts(g)} },
 	}
 	if s.State {

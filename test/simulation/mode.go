@@ -19,6 +19,7 @@ type Table struct {
 	Mixed      bool       // RELAY_MODE is drawn at each start
 	State      bool       // walrelay_state exists
 	Early      bool       // writers do not wait for the first relay
+	SkipsOld   bool       // RELAY_EXISTING_ROWS is not publish, so keep skips the rows that precede its first start
 	Sweep      time.Duration
 	Retry      time.Duration // REPLICATION_RETRY_INTERVAL
 	Shards     int           // RELAY_SHARDS; each shard has Setup.Relays processes
@@ -38,6 +39,9 @@ func (t Table) maxRetained() size.Bytes {
 
 // Tables reports whether relays read the table.
 func (t Table) Tables() bool { return t.State || t.Mode == relay.Polling }
+
+// publishesOld reports whether a first start with keep publishes the rows that precede it.
+func (t Table) publishesOld() bool { return t.State && !t.SkipsOld }
 
 // mayBeExact reports whether exactly-once is supported. With polling, it requires walrelay_state.
 func (t Table) mayBeExact() bool { return t.State || !t.Tables() }
@@ -71,6 +75,9 @@ func (t Table) String() string {
 	}
 	if t.Tenants > 0 {
 		s += fmt.Sprintf(", %d other tenants", t.Tenants)
+	}
+	if t.SkipsOld {
+		s += ", RELAY_EXISTING_ROWS=auto"
 	}
 	if t.Early {
 		s += ", writers do not wait for a relay"
@@ -122,8 +129,10 @@ func (s Setup) environment(mode relay.Mode, n names) map[string]string {
 	if s.Copies {
 		env["RELAY_DEAD_LETTER_TOPIC"] = copiesTopic
 	}
-	if s.Tables() {
+	if s.Tables() && !s.SkipsOld {
 		env["RELAY_EXISTING_ROWS"] = string(relay.PublishRows)
+	}
+	if s.Tables() {
 		env["REPLICATION_RETRY_INTERVAL"] = s.Retry.String()
 		env["REPLICATION_MAX_RETAINED_WAL"] = s.maxRetained().String()
 	}

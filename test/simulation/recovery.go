@@ -15,9 +15,18 @@ import (
 // the scan for pending rows that the stream missed, which takes two passes a minute apart.
 const maxStall = 3 * time.Minute
 
-// stallLimit adds a scan for a standby. If that takes over when the leader restarts to publish such rows, it must find them again.
+// stallLimit adds a scan for a standby if the stream has missed rows. If the standby takes over when the leader restarts
+// to publish them, it must find them again.
 func (w *world) stallLimit() time.Duration {
+	if w.plan.Setup.Relays == 1 || !slices.ContainsFunc(w.eventsOf(w.pg.Txns()), (*expected).needsScan) {
+		return maxStall
+	}
 	return maxStall + time.Duration(w.plan.Setup.Relays-1)*2*w.plan.Setup.Sweep
+}
+
+// needsScan reports whether the event's row may be pending although no stream will deliver it.
+func (e *expected) needsScan() bool {
+	return !e.fate.Streamed || e.fate.Returned || e.marks.beforeSlot || e.marks.undone || e.marks.forgottenBy&forgottenByReset != 0
 }
 
 // awaitRecovery waits until the relays have no work left. It reports a violation if they stall.

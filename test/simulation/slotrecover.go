@@ -30,7 +30,8 @@ const recoveryWrites = 90
 // recoversByCommand reports whether the operator repairs a lost slot with walrelay slot recover. The others
 // mark the published rows, as earlier releases advised.
 func (w *world) recoversByCommand() bool {
-	return w.hasState() && w.plan.Seed%4 != 3 && !w.plan.Setup.MarksByHand
+	byHand := w.plan.Setup.MarksByHand || (w.plan.Seed%4 == 3 && !w.plan.Setup.SkipsOld)
+	return w.hasState() && !byHand
 }
 
 // nextDisturbance returns that of a recovery. In a generated plan, the seed decides it.

@@ -66,6 +66,7 @@ type commit struct {
 // gap is a period in which the scenario denies the relay a usable slot.
 type gap struct {
 	interval                 // while open is set, interval.to is the end of the fault
+	initial    bool          // no fault has caused it: the first slot has yet to be created
 	firstOnly  bool          // the slots of the other shards are not affected
 	threat     bool          // the fault only invites a relay to drop the slot; see actualGaps
 	open       bool          // no relay has streamed from a healthy slot since the fault
