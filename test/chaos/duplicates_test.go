@@ -20,7 +20,8 @@ type episode struct {
 // count records a fault that was injected during the episode.
 func (e *episode) count(kind string) {
 	switch kind {
-	case "SIGTERM", "poison row", "long transaction", "rows locked", "walsender stalled", "services cut off", "Kafka: latency", "PostgreSQL: latency":
+	case "SIGTERM", "poison row", "dead letter retried", "long transaction", "rows locked", "walsender stalled", "services cut off",
+		"Kafka: latency", "PostgreSQL: latency":
 		// These must not cause duplicates. If a SIGTERM cannot drain in-flight events, terminate
 		// counts an interruption separately.
 	case "PostgreSQL fast restart", "PostgreSQL immediate restart":

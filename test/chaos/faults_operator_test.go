@@ -63,6 +63,7 @@ func operatorFaults() []fault {
 		})},
 		{"slot recovered", always, keepOnly, withoutStandby(recoverSlot)},
 		{"poison row", always, anyMode, poisonRow},
+		{"dead letter retried", always, anyMode, retriedRow},
 		{"mark refused", short, marks, withoutStandby(markRefused)},
 		{"password replaced", short, anyMode, func(w *world, _ *rand.Rand) {
 			w.inject("password replaced", "")
@@ -115,46 +116,6 @@ func (w *world) loseSlot() {
 	}
 	w.f.DB.Exec(w.t, "ALTER SYSTEM RESET max_slot_wal_keep_size")
 	w.f.DB.Exec(w.t, "SELECT pg_reload_conf()")
-}
-
-// poisonRow inserts an unpublishable event for an active key. The relay must dead-letter it and
-// block the key, then publish the blocked rows in order once the event is discarded.
-func poisonRow(w *world, r *rand.Rand) {
-	what, sql := "illegal topic", `'{}', 'not a topic'`
-	if r.IntN(2) == 0 {
-		what, sql = "too large", `to_jsonb(repeat('x', 1100000)), NULL`
-	}
-	w.inject("poison row", "%s", what)
-	write := fmt.Sprintf(
-		"INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, topic) SELECT 'Order', 'locked-k%d', 'OrderPlaced', %s RETURNING event_id",
-		r.IntN(keys), sql)
-	if w.mode == messages {
-		write = fmt.Sprintf(`SELECT event_id FROM (SELECT gen_random_uuid(), 'Order', 'locked-k%d', 'OrderPlaced', %s)
-			e (event_id, aggregate_type, aggregate_id, event_type, payload, topic), pg_logical_emit_message(true, '%s', to_json(e)::text)`,
-			r.IntN(keys), sql, messagePrefix)
-	}
-	id := w.f.DB.Text(w.t, write)
-	w.poison = append(w.poison, id)
-	deadLetters := w.f.Table.DeadLetters().SQL()
-	awaitCount := func(what, count, want string) bool {
-		err := until(fixture.Within(w.t, recoverLimit), what, func() (bool, string) {
-			w.checkRunning()
-			got := w.f.DB.Text(w.t, "SELECT "+count+" FROM "+deadLetters+" WHERE letter_done_at IS NULL")
-			return got == want, got
-		})
-		if err != nil {
-			w.violated(nothingDropped, "%v\n%s", err, tail(w.relay.Log()))
-		}
-		return err == nil
-	}
-	if !awaitCount("the poison row is dead-lettered and blocks its key",
-		"count(*) FILTER (WHERE event_id = '"+id+"' AND letter_reason = 'poison') || ' ' || (count(*) FILTER (WHERE letter_reason = 'behind') >= 3)", "1 true") {
-		return
-	}
-	w.sustain(r, w.between(r, time.Second, 5*time.Second)) // may replace the leader; the key must stay blocked
-	w.f.DB.Exec(w.t, "UPDATE "+deadLetters+
-		" SET letter_request = 'discard' WHERE event_id = '"+id+"'; SELECT pg_notify('walrelay_' || 'outbox'::regclass::oid::bigint || '_ask', '')")
-	awaitCount("the blocked rows are published", "count(*)", "0")
 }
 
 // markRefused adds a trigger that rejects the published_at update. The relay must exit, and publish
