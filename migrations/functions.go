@@ -131,14 +131,11 @@ func inboxPlaceholders(t outbox.Table) ([]string, error) {
 			return nil, err
 		}
 	}
-	pairs := []string{
-		"{{.DeadLettersIndex}}", literal(quote(outbox.Suffixed(t.Name, "_dead_letter_key"))),
-		"{{.InboxIDLimit}}", strconv.Itoa(inboxIDLimit),
-	}
+	pairs := []string{"{{.InboxIDLimit}}", strconv.Itoa(inboxIDLimit)}
 	for placeholder, suffix := range map[string]string{
-		"Inbox": "", "DeadLetters": "_dead_letter", "Origins": "_origin",
+		"Inbox": "", "DeadLetters": "_dead_letter", "Origins": "_origin", "HashIndex": "_dead_letter_key", "OrderIndex": "_dead_letter_order",
 		"Claim": "_claim", "SetAside": "_set_aside", "Next": "_next", "Prune": "_prune", "PruneConsumer": "_prune_consumer",
-		"Together": "_together", "SameOrigin": "_same_origin", "IsClaimed": "_is_claimed", "OriginalID": "_original_id",
+		"Together": "_together", "SameOrigin": "_same_origin", "IsClaimed": "_is_claimed", "OriginalID": "_original_id", "FirstOfKey": "_first_of_key",
 	} {
 		pairs = append(pairs, objectPlaceholders(placeholder, t, suffix)...)
 	}

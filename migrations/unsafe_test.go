@@ -31,7 +31,7 @@ func installRelease(t *testing.T, conn *pgx.Conn, o Options) {
 		exec(t, conn, strings.NewReplacer(slices.Concat(own, common, producer, consumer)...).Replace(source))
 	}
 	install("append", "rows", nil)
-	install("inbox", "rows", nil)
+	install("inbox", "rows", []string{"{{.DeadLettersIndex}}", `'inbox_dead_letter_key'`})
 	if o.MessagePrefix != "" {
 		marker := "-- walrelay: prefix=" + o.MessagePrefix + " slot=" + o.Slot + " slot_prefix="
 		install("append", "messages", append([]string{"{{.Marker}}", marker, "{{.MarkerPattern}}", literal(markerPattern),

@@ -30,9 +30,18 @@ declare
   same_origin constant pg_catalog.text := {{.SameOriginLiteral}};
   is_claimed constant pg_catalog.text := {{.IsClaimedLiteral}};
   original_id constant pg_catalog.text := {{.OriginalIDLiteral}};
+  first_of_key constant pg_catalog.text := {{.FirstOfKeyLiteral}};
   main_function constant pg_catalog.name := {{.ClaimText}};
   -- Whether event_ref is a UUID: bare, quoted, or in the envelope of Kafka Connect's JsonConverter.
   is_uuid constant pg_catalog.text := $sql$(event_ref ~* '^(|"|\{.*"payload":")[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(|"|"\})$')$sql$;
+  -- A format for the hash of a key, a topic and a consumer. The key itself can be too long for a B-tree.
+  key_hash constant pg_catalog.text :=
+    'pg_catalog.hashtextextended(%s collate "C", pg_catalog.hashtextextended(%s collate "C", pg_catalog.hashtextextended(%s collate "C", 0::bigint)))';
+  -- When an incident begins, sessions cache plans for a few dead letters, and later the statistics can describe a single
+  -- key. The first settings make a query use an index anyway, and the second the one that matches its ORDER BY.
+  -- JIT is off because the cost of a disabled plan would trigger it.
+  by_index constant pg_catalog.text := ' set enable_seqscan = off set jit = off';
+  in_index_order constant pg_catalog.text := 'set enable_sort = off set plan_cache_mode = force_generic_plan set jit = off';
 
   target pg_catalog.regclass;
   created boolean := false;
@@ -121,8 +130,16 @@ begin
         attempts integer not null default 1,
         set_aside_at timestamptz not null default now(),
         unique (consumer, event_id))', dead_letters);
-    execute format('create index %s on %s using hash (key)', {{.DeadLettersIndex}}, dead_letters);
     execute format('alter table %s owner to %s', dead_letters, owner);
+  end if;
+  -- Earlier releases had a hash index, in which each insert reads all entries of its key. It is dropped first,
+  -- because that takes the stronger lock, and upgrading a lock could deadlock with a running consumer.
+  if exists (select from pg_index where indrelid = dead_letters::regclass and indexrelid = to_regclass({{.HashIndexLiteral}})) then
+    execute format('drop index %s', {{.HashIndexLiteral}});
+  end if;
+  if not exists (select from pg_index where indrelid = dead_letters::regclass and indexrelid = to_regclass({{.OrderIndexLiteral}})) then
+    -- The predicate also keeps a lookup by id alone from scanning this whole index.
+    execute format('create index %I on %s (%s, id) where key is not null', {{.OrderIndexText}}, dead_letters, format(key_hash, 'key', 'topic', 'consumer'));
   end if;
 
   -- An id that is not a UUID can stand for one event per outbox. The inbox has one row per id, which
@@ -196,13 +213,14 @@ $body$, {{.ClaimText}} || ' was called outside of a transaction: the event would
 
   functions := array[same_origin || '(text, text, text, text)', original_id || '(text, text, jsonb)', is_claimed || '(text, text, text, text)',
     claim || '(text, text, text, text)', claim || '(text, uuid, text, text)', claim || '(text, text, text, text, text)',
-    claim || '(text, uuid, text, text, text)', set_aside || '(text, text, text, text, bytea, jsonb, text)', next || '(text, bigint)'];
+    claim || '(text, uuid, text, text, text)', set_aside || '(text, text, text, text, bytea, jsonb, text)', next || '(text, bigint)',
+    first_of_key || '(text, text, text)'];
   if 'processed_at' = any (columns) then
     functions := functions || array[prune || '(interval, integer)', prune_consumer || '(text, interval, integer)'];
   end if;
   added := array(select s from unnest(functions) s where to_regprocedure(s) is null);
 
-  -- Three helpers, which only the functions below call.
+  -- Four helpers, which only the functions below call.
   execute format('create or replace function %s(topic1 text, source1 text, topic2 text, source2 text)
     returns boolean language sql immutable as %L', same_origin, 'select coalesce(source1 = source2, topic1 = topic2, true)');
 
@@ -226,13 +244,25 @@ exception when data_exception then -- the id does not fit the column's type
 end
 $body$, inbox, origins, origin_consumer, claim_topic, claim_matches, is_uuid, same_origin));
 
+  -- With an equality in place of BETWEEN, the primary key would match the ORDER BY too.
+  execute format('create or replace function %s(consumer text, topic text, key text)
+    returns bigint language plpgsql stable %s as %L', first_of_key, in_index_order, format($body$
+begin
+  return (
+    select l.id from %1$s l
+    where %2$s between %3$s and %3$s and l.consumer = $1 and l.topic = $2 and l.key = $3
+    order by %2$s, l.id limit 1);
+end
+$body$, dead_letters, format(key_hash, 'l.key', 'l.topic', 'l.consumer'), format(key_hash, '$3', '$2', '$1')));
+
   for f in
     select * from (values ('event_id text, topic text default null, key text default null', 'null'),
       ('event_id uuid, topic text default null, key text default null', 'null'),
       ('event_id text, topic text, key text, source text', 'nullif($5, '''')'),
       ('event_id uuid, topic text, key text, source text', 'nullif($5, '''')')) v (arguments, source)
   loop
-    execute format('create or replace function %s(consumer text, %s) returns boolean language plpgsql %s as %L', claim, f.arguments, definer, format($body$
+    execute format('create or replace function %s(consumer text, %s) returns boolean language plpgsql %s as %L', claim, f.arguments,
+      definer || by_index, format($body$
 #variable_conflict use_column
 declare
   event_ref pg_catalog.text := $2::text;
@@ -296,12 +326,13 @@ begin
   end if;
   while $4 is not null and pg_catalog.pg_relation_size(%3$L) > 0 loop
     select l.id, l.event_id, l.topic, l.headers into letter from %3$s l
-    where l.key = $4 and l.consumer = $1 and l.topic = $3 and (own_letter is null or l.id < own_letter) order by l.id limit 1;
-    exit when not found;
+    where l.id = (select %19$s($1, $3, $4));
+    exit when not found or letter.id > own_letter;
     -- The dead letter's "C" collation would prevent an index scan on an existing inbox table.
     if not %15$s($1, %5$s(letter.event_id, letter.topic, letter.headers) collate "default", letter.topic, letter.headers->>'outbox_source'::text) then
+      -- The Go consumer reads the row's id from this message.
       raise exception using errcode = 'WR001',
-        message = pg_catalog.format('event %%s is blocked: an earlier event of its key is dead-lettered', event_ref), hint = %18$L;
+        message = pg_catalog.format('event %%s is blocked: an earlier event of its key is dead-lettered in row %%s', event_ref, letter.id), hint = %18$L;
     end if;
     -- One instance dead-lettered this event while another one handled it.
     delete from %3$s l where l.id = letter.id;
@@ -312,11 +343,11 @@ end
 $body$, f.source, {{.ClaimText}}, dead_letters, letter_matches, original_id, inbox, insert_columns, insert_values, unique_key, consumer_check,
       is_uuid, origins, origin_consumer, claim_matches, is_claimed, claim_topic,
       case when 'processed_at' = any (columns) then 'processed_at = pg_catalog.statement_timestamp()' else 'event_id = i.event_id' end,
-      format('Dead-letter this event too, with %s. The earlier events are in %s.', set_aside, dead_letters)));
+      format('Dead-letter this event too, with %s. The earlier events are in %s.', set_aside, dead_letters), first_of_key));
   end loop;
 
   execute format('create or replace function %s(consumer text, event_id text, topic text, key text, payload bytea, headers jsonb, reason text)
-    returns void language plpgsql %s as %L', set_aside, definer, format($body$
+    returns void language plpgsql %s as %L', set_aside, definer || by_index, format($body$
 #variable_conflict use_column
 declare
   event_ref constant pg_catalog.text := %1$s($2, $3, $6);
@@ -345,13 +376,18 @@ begin
 end
 $body$, original_id, dead_letters, letter_matches, is_claimed));
 
+  -- The subquery searches backwards, so that a blocked event does not visit the index entries of those already retried.
   execute format('create or replace function %s(consumer text, after bigint default 0)
-    returns setof %s language sql stable %s as %L', next, dead_letters, definer, format($body$
-  select * from %1$s l
-  where l.consumer = $1 and l.id > $2 and not exists (
-    select from %1$s e where e.key = l.key and e.consumer = l.consumer and e.topic = l.topic and e.id < l.id)
+    returns setof %s language plpgsql stable %s %s as %L', next, dead_letters, definer, in_index_order, format($body$
+begin
+  return query select * from %1$s l
+  where l.consumer = $1 and l.id > $2 and (
+    select e.id from %1$s e
+    where %2$s >= %3$s and (%2$s, e.id) < (%3$s, l.id) and e.key = l.key and e.consumer = l.consumer and e.topic = l.topic
+    order by %2$s desc, e.id desc limit 1) is null
   order by l.id limit 1;
-$body$, dead_letters));
+end
+$body$, dead_letters, format(key_hash, 'e.key', 'e.topic', 'e.consumer'), format(key_hash, 'l.key', 'l.topic', 'l.consumer')));
 
   for f in
     select * from (values (prune, '', 'true'),
@@ -386,6 +422,7 @@ $body$, inbox, f.condition, replace(origin_consumer, '$1', 'i.consumer'), origin
   for f in
     select * from (values (claim || '(text, text, text, text, text)', claim || '(text, text, text, text)'),
       (claim || '(text, uuid, text, text, text)', claim || '(text, uuid, text, text)'),
+      (first_of_key || '(text, text, text)', is_claimed || '(text, text, text, text)'),
       (prune_consumer || '(text, interval, integer)', prune || '(interval, integer)')) v (signature, model)
     where signature = any (added) and model <> all (added)
   loop
