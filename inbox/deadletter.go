@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -19,6 +20,10 @@ type deadLetter struct {
 	rowID int64
 	id    string // the event's id, or topic/partition/offset if it had no valid id
 	event Event
+	// failed is false if the event is stored only because its key was blocked.
+	failed bool
+	// These times are from the database's clock.
+	storedAt, readAt time.Time
 }
 
 // storeDeadLetter dead-letters e under id, unless another instance has handled it.
@@ -39,13 +44,15 @@ var partitionAndOffset = regexp.MustCompile(`^/\d+/\d+$`)
 // earlier dead letter. If there is none, it returns the driver's ErrNoRows.
 func (in *Inbox[Tx]) nextDeadLetter(ctx context.Context, after int64) (l deadLetter, err error) {
 	var key, headers *string
+	var reason string
 	r := &kgo.Record{Partition: -1, Offset: -1}
 	err = in.begin(ctx, func(tx Tx) error {
-		return in.row(ctx, tx, in.calls.next, in.consumer, after).Scan(&l.rowID, &l.id, &r.Topic, &key, &r.Value, &headers)
+		return in.row(ctx, tx, in.calls.next, in.consumer, after).Scan(&l.rowID, &l.id, &r.Topic, &key, &r.Value, &headers, &reason, &l.storedAt, &l.readAt)
 	})
 	if err != nil {
 		return l, explain(err)
 	}
+	l.failed = !strings.Contains(reason, "claim: "+ErrWaits.Error())
 	r.Key, r.Headers = decodeKey(key), decodeHeaders(headers)
 	// inbox_set_aside adds this suffix if two outboxes use the same id.
 	l.id = strings.TrimSuffix(l.id, "#from:"+cmp.Or(string(identity.Header(r, identity.SourceHeader)), r.Topic))

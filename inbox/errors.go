@@ -3,6 +3,8 @@ package inbox
 import (
 	"errors"
 	"fmt"
+	"regexp"
+	"strconv"
 	"strings"
 )
 
@@ -14,6 +16,33 @@ var (
 	errNoID      = errors.New("it has no id: its record lacks the header event_id")
 	errNoHandler = errors.New("inbox: Consumer.Handle is nil")
 )
+
+// Permanent wraps an error of Consumer.Handle to say that trying again at once is pointless, as with
+// a payload that cannot be parsed. The consumer dead-letters the event without using its remaining
+// tries. It still retries the dead letter later, so that a corrected handler receives the event.
+//
+// The result has the message of err, and may be wrapped further. Permanent(nil) is nil.
+func Permanent(err error) error {
+	if err == nil {
+		return nil
+	}
+	return permanentError{err}
+}
+
+type permanentError struct{ error }
+
+func (e permanentError) Unwrap() error { return e.error }
+
+// isPermanent reports whether a handler's error makes further tries pointless.
+func isPermanent(err error) bool {
+	_, permanent := errors.AsType[permanentError](err)
+	return permanent || errors.Is(err, ErrWaits)
+}
+
+// panicError is a panic that was recovered from the handler.
+type panicError struct{ value, stack string }
+
+func (e panicError) Error() string { return "handler panicked: " + e.value }
 
 // SQLSTATE codes that a call of an inbox function can return.
 const (
@@ -48,6 +77,19 @@ func explain(err error) error {
 		return fmt.Errorf("%w\ngrant the consumer's role EXECUTE on the inbox functions", err)
 	}
 	return err
+}
+
+var blockedByRow = regexp.MustCompile(`is dead-lettered in row (\d+)`)
+
+// blockingRow returns the row id of the dead letter that has caused an ErrWaits. It reads the message,
+// because drivers have no common way to return an error's other fields. An outdated inbox names no row.
+func blockingRow(blocked error) (rowID int64, named bool) {
+	match := blockedByRow.FindStringSubmatch(blocked.Error())
+	if match == nil {
+		return 0, false
+	}
+	rowID, err := strconv.ParseInt(match[1], 10, 64)
+	return rowID, err == nil
 }
 
 // isFatal reports whether the inbox is misconfigured, so that retrying cannot help.

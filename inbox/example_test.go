@@ -3,6 +3,7 @@ package inbox_test
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -29,6 +30,20 @@ func ExampleConsumer() {
 		return billing.Run(ctx, kgo.SeedBrokers("localhost:9092"), kgo.ConsumeTopics("shop.order.created"))
 	}
 	_ = run
+}
+
+// A payload that cannot be parsed is dead-lettered at once. A failed statement gets all its tries.
+func ExamplePermanent() {
+	handle := func(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
+		var order struct{ Total json.Number }
+		if err := json.Unmarshal(e.Payload, &order); err != nil {
+			return inbox.Permanent(fmt.Errorf("parse the order: %w", err))
+		}
+		_, err := tx.Exec(ctx, "INSERT INTO invoices (order_id, total) VALUES ($1, $2)", e.AggregateID, order.Total.String())
+		return err
+	}
+	fmt.Println(handle(context.Background(), nil, inbox.Event{Payload: []byte(`{"total":`)}))
+	// Output: parse the order: unexpected end of JSON input
 }
 
 // In your own poll loop, commit a record's offset after Process returns nil.

@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"golang.org/x/sync/semaphore"
 
 	"walrelay/outbox"
 )
@@ -30,12 +32,11 @@ type Config struct {
 // Inbox records the events that a consumer has handled. Tx is pgx.Tx or *sql.Tx. It is safe for
 // concurrent use if its database handle is.
 type Inbox[Tx any] struct {
-	consumer      string
-	claimFunction string // quoted name of the SQL function inbox_claim
-	singleConn    bool   // transactions cannot run concurrently
-	calls         calls
-	begin         func(ctx context.Context, do func(Tx) error) error
-	row           func(ctx context.Context, tx Tx, query string, args ...any) interface{ Scan(...any) error }
+	consumer       string
+	newestFunction string // signature of the SQL function that was added last
+	calls          calls
+	begin          func(ctx context.Context, do func(Tx) error) error
+	row            func(ctx context.Context, tx Tx, query string, args ...any) interface{ Scan(...any) error }
 }
 
 // calls are the statements that call the functions of the inbox. They run with the consumer's
@@ -53,12 +54,28 @@ func New(db PgxDB, cfg Config) (*Inbox[pgx.Tx], error) {
 	if err != nil {
 		return nil, err
 	}
-	_, in.singleConn = db.(*pgx.Conn)
 	in.begin = func(ctx context.Context, do func(pgx.Tx) error) error { return pgx.BeginFunc(ctx, db, do) }
+	switch db.(type) {
+	case interface{ PgConn() *pgconn.PgConn }, interface{ Conn() *pgx.Conn }: // a *pgx.Conn, or a type that wraps one
+		in.serializeTransactions()
+	}
 	in.row = func(ctx context.Context, tx pgx.Tx, query string, args ...any) interface{ Scan(...any) error } {
 		return tx.QueryRow(ctx, query, args...)
 	}
 	return in, nil
+}
+
+// serializeTransactions makes transactions take turns, in the order in which they arrive.
+func (in *Inbox[Tx]) serializeTransactions() {
+	begin := in.begin
+	connection := semaphore.NewWeighted(1)
+	in.begin = func(ctx context.Context, do func(Tx) error) error {
+		if err := connection.Acquire(ctx, 1); err != nil {
+			return err
+		}
+		defer connection.Release(1)
+		return begin(ctx, do)
+	}
 }
 
 // NewSQL returns an inbox that uses database/sql with any PostgreSQL driver.
@@ -98,12 +115,14 @@ func build[Tx any](cfg Config) (*Inbox[Tx], error) {
 	function := func(suffix string) string {
 		return outbox.Table{Schema: table.Schema, Name: outbox.Suffixed(table.Name, suffix)}.SQL()
 	}
-	return &Inbox[Tx]{consumer: cfg.Consumer, claimFunction: function("_claim"), calls: calls{
+	newest := function("_first_of_key") + "(pg_catalog.text, pg_catalog.text, pg_catalog.text)"
+	return &Inbox[Tx]{consumer: cfg.Consumer, newestFunction: newest, calls: calls{
 		claim:     "SELECT " + function("_claim") + "(" + texts(4) + ")",
 		claimFrom: "SELECT " + function("_claim") + "(" + texts(5) + ")",
 		setAside: "SELECT 1 FROM " + function("_set_aside") + "(" + texts(4) +
 			", $5::pg_catalog.bytea, $6::pg_catalog.text::pg_catalog.jsonb, $7::pg_catalog.text)",
-		next:          "SELECT id, event_id, topic, key, payload, headers::pg_catalog.text FROM " + function("_next") + "(" + texts(1) + ", $2::bigint)",
+		next: "SELECT id, event_id, topic, key, payload, headers::pg_catalog.text, reason, set_aside_at, pg_catalog.now() FROM " +
+			function("_next") + "(" + texts(1) + ", $2::bigint)",
 		prune:         "SELECT " + function("_prune") + "(pg_catalog.make_interval(secs => $1::double precision), $2::int)",
 		pruneConsumer: "SELECT " + function("_prune_consumer") + "(" + texts(1) + ", pg_catalog.make_interval(secs => $2::double precision), $3::int)",
 	}}, nil
@@ -168,8 +187,7 @@ func (in *Inbox[Tx]) claim(ctx context.Context, tx Tx, e Event, id string, key [
 // outdated reports whether the database lacks the current version of the functions.
 func (in *Inbox[Tx]) outdated(ctx context.Context) (outdated bool, err error) {
 	err = in.begin(ctx, func(tx Tx) error {
-		signature := in.claimFunction + "(" + strings.Repeat("pg_catalog.text, ", 4) + "pg_catalog.text)"
-		return in.row(ctx, tx, "SELECT pg_catalog.to_regprocedure("+texts(1)+") IS NULL", signature).Scan(&outdated)
+		return in.row(ctx, tx, "SELECT pg_catalog.to_regprocedure("+texts(1)+") IS NULL", in.newestFunction).Scan(&outdated)
 	})
 	return outdated, err
 }

@@ -19,7 +19,16 @@ import (
 	"walrelay/test/harness"
 )
 
-func TestMain(m *testing.M) { os.Exit(harness.Run(m)) }
+func TestMain(m *testing.M) {
+	settings := os.Getenv(envDeployment)
+	if settings == "" {
+		os.Exit(harness.Run(m))
+	}
+	if err := runDeployment(settings); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+}
 
 const id = "01930000-0000-7000-8000-00000000002a"
 
@@ -27,11 +36,7 @@ const id = "01930000-0000-7000-8000-00000000002a"
 func database(t testing.TB) (*harness.Database, *pgxpool.Pool) {
 	t.Helper()
 	db := harness.Postgres(t).Database(t)
-	functions, err := migrations.Inbox(outbox.Table{Schema: "public", Name: "inbox"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	db.Exec(t, functions)
+	installInbox(t, db)
 	db.Exec(t, `CREATE TABLE effects (nr bigserial, event text)`)
 	pool, err := pgxpool.New(t.Context(), db.URL())
 	if err != nil {
@@ -39,6 +44,13 @@ func database(t testing.TB) (*harness.Database, *pgxpool.Pool) {
 	}
 	t.Cleanup(pool.Close)
 	return db, pool
+}
+
+func installInbox(t testing.TB, db *harness.Database) {
+	t.Helper()
+	functions, err := migrations.Inbox(outbox.Table{Schema: "public", Name: "inbox"})
+	check(t, err)
+	db.Exec(t, functions)
 }
 
 // Both drivers give the same guarantees.

@@ -1,6 +1,7 @@
 package inbox_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"walrelay/inbox"
@@ -18,18 +20,20 @@ import (
 
 // testEnv is an inbox and a broker with the topics orders and payments.
 type testEnv struct {
-	db     *harness.Database
-	conn   inbox.PgxDB
-	broker kgo.Opt
+	db      *harness.Database
+	conn    inbox.PgxDB
+	broker  kgo.Opt
+	cluster *kfake.Cluster
 }
 
 func newEnv(t *testing.T) *testEnv {
 	t.Parallel()
 	db, pool := database(t)
-	return &testEnv{db, pool, kgo.SeedBrokers(harness.FakeKafka(t, localdev.BrokerOptions{Partitions: 1, AutoCreate: true}).Addr())}
+	broker := harness.FakeKafka(t, localdev.BrokerOptions{Partitions: 1, AutoCreate: true})
+	return &testEnv{db, pool, kgo.SeedBrokers(broker.Addr()), broker.Cluster()}
 }
 
-func check(t *testing.T, err error) {
+func check(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -51,7 +55,9 @@ func (env *testEnv) produce(t *testing.T, records ...*kgo.Record) {
 func (env *testEnv) start(t *testing.T, c inbox.Consumer[pgx.Tx], opts ...kgo.Opt) (stop func()) {
 	in, err := inbox.New(env.conn, inbox.Config{Consumer: "billing"})
 	check(t, err)
-	c.Inbox, c.Tries, c.Log = in, 1, slog.New(slog.NewTextHandler(t.Output(), nil))
+	c.Inbox = in
+	c.Tries = cmp.Or(c.Tries, 1)
+	c.Log = cmp.Or(c.Log, slog.New(slog.NewTextHandler(t.Output(), nil)))
 	if c.Handle == nil {
 		c.Handle = recordEffect
 	}
@@ -79,6 +85,7 @@ func (env *testEnv) await(t *testing.T, query, want string) {
 
 const (
 	sortedEffects   = `SELECT string_agg(event, ' ' ORDER BY event) FROM effects`
+	orderedEffects  = `SELECT string_agg(event, ' ' ORDER BY nr) FROM effects`
 	deadLetterCount = `SELECT count(*) FROM inbox_dead_letter`
 )
 

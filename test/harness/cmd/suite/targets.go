@@ -331,7 +331,9 @@ func (p *plan) raceDetector() (selected []selection) {
 	for _, name := range concurrent {
 		selected = append(selected, selection{pkg: p.named("walrelay/" + name), race: true, synctests: true, flags: unitFlags})
 	}
-	return selected
+	// The consumer's goroutines run only against servers. The tag synctests lets this build share the others' packages.
+	return append(selected, selection{pkg: p.named("walrelay/inbox"), race: true, synctests: true, separately: true, major: p.major,
+		tests: []string{"TestBadDeployment", "TestRevokedPartitionIsCommittedAndResumed", "TestSingleConnectionIsShared"}})
 }
 
 // simulation runs in virtual time, so it can wait for a processor.

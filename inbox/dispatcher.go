@@ -1,0 +1,191 @@
+package inbox
+
+import (
+	"bytes"
+	"context"
+	"log/slog"
+	"sync"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"golang.org/x/sync/errgroup"
+)
+
+const (
+	// queueBytes is shared equally by the partitions that have work. One that exceeds its share is not
+	// fetched until it is down to half of it. That half should last for fetchMaxWait.
+	queueBytes = 32 << 20
+	// eventOverhead approximates the bytes that a queued event needs besides its key, payload and headers.
+	eventOverhead = 512
+)
+
+// dispatcher gives each partition a queue and at most one worker goroutine, so that polling never waits
+// for a handler. Only the first event of a queue is marked for commit, and only once it is finished.
+type dispatcher struct {
+	handle func(context.Context, *partition, Event) error
+	log    *slog.Logger
+
+	mu         sync.Mutex
+	partitions map[partitionID]*partition
+	workers    int
+}
+
+type partitionID struct {
+	topic  string
+	number int32
+}
+
+func (id partitionID) asMap() map[string][]int32 { return map[string][]int32{id.topic: {id.number}} }
+
+type partition struct {
+	id       partitionID
+	failures int // events that have used all their tries since the last success; only the worker uses it
+
+	// dispatcher.mu guards the rest.
+	queue     []*queuedEvent // unfinished events, in offset order
+	bytes     int
+	paused    bool
+	hasWorker bool
+}
+
+type queuedEvent struct {
+	Event
+	leaderEpoch int32
+	bytes       int
+}
+
+// newQueuedEvent copies a record, which would otherwise keep the whole response to its fetch in memory.
+func newQueuedEvent(r *kgo.Record) *queuedEvent {
+	e := &queuedEvent{Event: FromRecord(r), leaderEpoch: r.LeaderEpoch, bytes: eventOverhead + len(r.Key) + len(r.Value)}
+	e.Key = bytes.Clone(r.Key)
+	e.Payload = bytes.Clone(r.Value)
+	for _, h := range r.Headers {
+		e.bytes += len(h.Key) + len(h.Value)
+	}
+	return e
+}
+
+func newDispatcher(handle func(context.Context, *partition, Event) error, log *slog.Logger) *dispatcher {
+	return &dispatcher{handle: handle, log: log, partitions: map[partitionID]*partition{}}
+}
+
+// poll fills the queues until ctx is done, and starts their workers in group.
+func (d *dispatcher) poll(ctx context.Context, client *kgo.Client, group *errgroup.Group) error {
+	defer client.AllowRebalance()
+	for {
+		fetches := client.PollFetches(ctx)
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if fetches.IsClientClosed() {
+			return kgo.ErrClientClosed
+		}
+
+		fetches.EachError(func(topic string, partition int32, err error) {
+			d.log.Warn("cannot fetch from partition", "topic", topic, "partition", partition, "error", err)
+		})
+		fetches.EachPartition(func(fetched kgo.FetchTopicPartition) {
+			if p, needsWorker := d.enqueue(client, fetched); needsWorker {
+				group.Go(func() error { return d.work(ctx, client, p) })
+			}
+		})
+		// Had a rebalance emptied a queue since the poll, these records would overtake the discarded ones.
+		client.AllowRebalance()
+	}
+}
+
+func (d *dispatcher) enqueue(client *kgo.Client, fetched kgo.FetchTopicPartition) (p *partition, needsWorker bool) {
+	if len(fetched.Records) == 0 {
+		return nil, false
+	}
+	events := make([]*queuedEvent, len(fetched.Records))
+	size := 0
+	for i, r := range fetched.Records {
+		events[i] = newQueuedEvent(r)
+		size += events[i].bytes
+	}
+
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	id := partitionID{fetched.Topic, fetched.Partition}
+	p = d.partitions[id]
+	if p == nil {
+		p = &partition{id: id}
+		d.partitions[id] = p
+	}
+	p.queue = append(p.queue, events...)
+	p.bytes += size
+
+	needsWorker = !p.hasWorker
+	if needsWorker {
+		p.hasWorker = true
+		d.workers++
+	}
+	if p.bytes > queueBytes/d.workers {
+		p.paused = true
+		client.PauseFetchPartitions(id.asMap())
+	}
+	return p, needsWorker
+}
+
+// work handles the events of p until its queue is empty.
+func (d *dispatcher) work(ctx context.Context, client *kgo.Client, p *partition) error {
+	for e := d.next(p); e != nil; e = d.next(p) {
+		if err := d.handle(ctx, p, e.Event); err != nil {
+			return err
+		}
+		d.finish(client, p, e)
+	}
+	return nil
+}
+
+// next returns the first event of p. If it returns nil, the worker must exit.
+func (d *dispatcher) next(p *partition) *queuedEvent {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if len(p.queue) > 0 {
+		return p.queue[0]
+	}
+	p.queue = nil
+	p.hasWorker = false
+	d.workers--
+	return nil
+}
+
+func (d *dispatcher) finish(client *kgo.Client, p *partition, e *queuedEvent) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if len(p.queue) == 0 || p.queue[0] != e {
+		return // the partition was revoked in the meantime
+	}
+	client.MarkCommitRecords(&kgo.Record{Topic: e.Topic, Partition: e.Partition, Offset: e.Offset, LeaderEpoch: e.leaderEpoch})
+	p.queue[0] = nil
+	p.queue = p.queue[1:]
+	p.bytes -= e.bytes
+	if p.bytes <= queueBytes/d.workers/2 {
+		p.resumeLocked(client)
+	}
+}
+
+// revoke discards the queues of partitions, whose next owner starts at the committed offset. It does not
+// wait for an event in progress, or one slow handler would delay the whole group. That is safe because
+// both owners work in offset order, and the inbox table lets only one of them apply each event.
+func (d *dispatcher) revoke(client *kgo.Client, partitions map[string][]int32) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for topic, numbers := range partitions {
+		for _, number := range numbers {
+			if p := d.partitions[partitionID{topic, number}]; p != nil {
+				p.queue = nil
+				p.bytes = 0
+				p.resumeLocked(client) // in kgo, a pause outlasts the assignment
+			}
+		}
+	}
+}
+
+func (p *partition) resumeLocked(client *kgo.Client) {
+	if p.paused {
+		p.paused = false
+		client.ResumeFetchPartitions(p.id.asMap())
+	}
+}
