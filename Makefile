@@ -48,7 +48,7 @@ test test-extended $(TARGETS) lint dist release: export GOGC := 400
 # PostgreSQL for them. Its file targets.go defines each target, and what CI leaves to make test-all.
 UP    := WALRELAY_BINARY='$(CURDIR)/.cache/walrelay' .cache/up
 SUITE  = $(UP) -postgres=false $(WITHOUT) -- .cache/suite $(ARGS)
-test-chaos test-simulation test-race: WITHOUT := -kafka=false
+test-chaos test-simulation: WITHOUT := -kafka=false
 
 .PHONY: test-tools
 test-tools:
@@ -74,7 +74,7 @@ test-versions: ## Run the version-sensitive tests on the rest of PostgreSQL 14 t
 test-long: ## Run the large and exhaustive tests, including upgrades from older releases
 test-chaos: ## Run 75 seconds of chaos for each relay mode and delivery mode, and a shorter run for the pool
 test-simulation: ## Run the simulation's main scenarios with the race detector, and all those that make test omits
-test-race: ## Run the engine's unit tests with the race detector
+test-race: ## Run the engine's unit tests and the Go consumer with the race detector
 test-packaging: ## Test the archive, the .deb, the image, the Helm chart, a release and go install
 test-examples: ## Run the programs in examples/
 test-debezium: ## Test against a real Debezium
