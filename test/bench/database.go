@@ -139,15 +139,15 @@ const payloadSQL = `jsonb_build_object(
   'currency', 'EUR', 'total', (n % 90000) / 100.0, 'placed_at', '2026-11-30T10:00:00Z', 'note', 'please ring twice')`
 
 const insertSQL = `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, topic, headers, payload)
-SELECT 'order', ` + keySQL + `, 'OrderCreated', {topic}, {headers}, ` + payloadSQL + `{padding}
+SELECT 'order', {key}, 'OrderCreated', {topic}, {headers}, ` + payloadSQL + `{padding}
 FROM generate_series({first}, {last}) n`
 
-// overrides holds SQL expressions over the row number n for columns that default to NULL, and one
+// overrides holds SQL expressions over the row number n for the key and for columns that default to NULL, and one
 // to append to the payload's.
-type overrides struct{ topic, headers, padding string }
+type overrides struct{ key, topic, headers, padding string }
 
 func insert(first, last string, by overrides) string {
-	return strings.NewReplacer("{first}", first, "{last}", last, "{topic}", cmp.Or(by.topic, "NULL"),
+	return strings.NewReplacer("{first}", first, "{last}", last, "{key}", cmp.Or(by.key, keySQL), "{topic}", cmp.Or(by.topic, "NULL"),
 		"{headers}", cmp.Or(by.headers, "NULL::jsonb"), "{padding}", by.padding).Replace(insertSQL)
 }
 

@@ -7,6 +7,7 @@
 //	go run ./test/bench --only tenants --tenants 100
 //	go run ./test/bench --only messages --rounds 5 --rates 1000
 //	go run ./test/bench --only busy --rounds 1 --workloads insert,restart --peers walrelay,polling
+//	go run ./test/bench --only drill --drill-events 100000 --incidents retry,paused
 //	go run ./test/bench figures --help
 //
 // It starts a temporary PostgreSQL (fsync on) and Kafka. Each measured program is a separate
@@ -46,8 +47,11 @@ type options struct {
 	rates    []int  // commits per second
 	rounds   int
 
-	releaseEnv   string // relay settings in sections "resume" and "retry"
-	tenantCounts []int  // schemas in section "tenants"
+	drillEvents []int
+	incidents   []string
+	drillEnv    string // relay settings in section "drill"
+
+	tenantCounts []int // schemas in section "tenants"
 	tenantCases  []string
 	poolWorkers  []int // in the distant case of section "tenants"
 	auditEvents  int   // events in section "audit"
@@ -73,8 +77,6 @@ func sections() []section {
 		{"encodings", "catch-up as Avro and Protobuf, compared with plain JSON", (*bench).encodings},
 		{"codecs", "catch-up and latency with KAFKA_COMPRESSION=auto, snappy, gzip and none", (*bench).codecs},
 		{"audit", "walrelay audit, compared with only consuming the records", (*bench).audit},
-		{"resume", "the delay of other topics while 50,000 rows of a paused topic are published", (*bench).resume},
-		{"retry", "the delay of other topics while 50,000 dead letters are retried", (*bench).retry},
 		{"pipelines", "12 databases in one process, compared with 12 processes", (*bench).pipelines},
 		{"tenants", "pooled tenant schemas: cost, latency, isolation, restarts, and the delay of a new one", (*bench).tenants},
 		{"shards", "polling throughput and walsender CPU with RELAY_SHARDS", (*bench).shards},
@@ -85,6 +87,7 @@ func sections() []section {
 		{messagesSection, "logical messages compared with rows, for walrelay and Debezium (not run by default)", (*bench).compareMessages},
 		{messageMemorySection, "peak memory on a backlog of ten times --rows messages (not run by default)", (*bench).messageMemory},
 		{transactionMemorySection, "peak memory on one transaction of ten times --rows rows (not run by default)", (*bench).transactionMemory},
+		{drillSection, "large incidents: their effect on another topic, a restart, and the recovery (not run by default)", (*bench).drills},
 		{busySection, "latency while large statements or pgbench write to other tables (not run by default)", (*bench).busy},
 	}
 }
@@ -97,6 +100,7 @@ const (
 	messageMemorySection     = "messages-memory"
 	transactionMemorySection = "transaction-memory"
 	busySection              = "busy"
+	drillSection             = "drill"
 )
 
 func main() {
@@ -142,7 +146,8 @@ func parseFlags(args []string) (options, error) {
 	f.IntVar(&o.rows, "rows", 500_000, "rows of a backlog")
 	f.DurationVar(&o.duration, "for", 30*time.Second, "length of each measurement of latency, and of pgbench in section busy")
 	only := f.String("only", strings.Join(slices.DeleteFunc(slices.Clone(names), func(name string) bool {
-		return slices.Contains([]string{peersSection, sustainedSection, messagesSection, messageMemorySection, transactionMemorySection, busySection}, name)
+		optional := []string{peersSection, sustainedSection, messagesSection, messageMemorySection, transactionMemorySection, busySection, drillSection}
+		return slices.Contains(optional, name)
 	}), ","), "sections to run")
 	f.StringVar(&o.kafka, "kafka", "real", "real (Apache Kafka, if Java is available) or fake (kfake)")
 	f.StringVar(&o.socket, "socket", secure, "how the measured programs connect: TLS (to both servers), TCP, or unix (to PostgreSQL)")
@@ -166,7 +171,9 @@ func parseFlags(args []string) (options, error) {
 	workers := f.String("workers", "4,16", "values of RELAY_POOL_WORKERS in the distant case of section tenants")
 	f.IntVar(&o.rounds, "rounds", 3, "number of alternating rounds in sections that repeat measurements")
 	f.IntVar(&o.auditEvents, "audited", 10_000_000, "events of section audit")
-	f.StringVar(&o.releaseEnv, "release-env", "", "relay settings for the resume and retry sections, as NAME=value separated by spaces")
+	drillEvents := f.String("drill-events", "100000,1000000", "sizes of the incidents in section drill")
+	incidents := f.String("incidents", strings.Join(incidentNames(), ","), "incidents of section drill")
+	f.StringVar(&o.drillEnv, "drill-env", "", "relay settings for section drill, as NAME=value separated by spaces")
 	f.Usage = func() {
 		fmt.Fprintln(f.Output(), "usage: go run ./test/bench [flags]\n\nsections:\n"+strings.Join(help, "\n")+"\n\nflags:")
 		f.PrintDefaults()
@@ -177,7 +184,7 @@ func parseFlags(args []string) (options, error) {
 	if !slices.Contains([]string{secure, plainTCP, unixSocket}, o.socket) {
 		return o, fmt.Errorf("--socket: unknown value %q: use TLS, TCP or unix", o.socket)
 	}
-	var errs [8]error
+	var errs [10]error
 	o.only, errs[0] = parseNames("--only", *only, names)
 	o.peerIDs, errs[1] = parseNames("--peers", *peers, peerIDs)
 	o.phases, errs[2] = parseNames("--phases", *phases, phaseNames)
@@ -186,6 +193,8 @@ func parseFlags(args []string) (options, error) {
 	o.rates, errs[5] = parseNumbers("--rates", *rates, 1)
 	o.tenantCounts, errs[6] = parseNumbers("--tenants", *tenants, minTenants)
 	o.poolWorkers, errs[7] = parseNumbers("--workers", *workers, 1)
+	o.drillEvents, errs[8] = parseNumbers("--drill-events", *drillEvents, 1)
+	o.incidents, errs[9] = parseNames("--incidents", *incidents, incidentNames())
 	if err := errors.Join(errs[:]...); err != nil {
 		return o, err
 	}

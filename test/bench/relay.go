@@ -84,11 +84,6 @@ func (b *bench) start(ctx context.Context, r launch) (*process, error) {
 	return p, nil
 }
 
-// command runs a walrelay command on the database.
-func (d *database) command(ctx context.Context, args ...string) error {
-	return d.commandWith(ctx, "KAFKA_BROKERS="+d.broker.Addr(), args...)
-}
-
 // commandWith runs a walrelay command with DATABASE_URL and one other setting.
 func (d *database) commandWith(ctx context.Context, setting string, args ...string) error {
 	cmd := exec.CommandContext(ctx, d.binary, args...)

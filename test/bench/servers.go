@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -142,7 +143,12 @@ func (b *bench) startApacheKafka(ctx context.Context, install *kraft.Install) (e
 	if err != nil {
 		return err
 	}
-	k, err := kraft.New(ctx, install, "", kraft.With(b.listener(nearListener, "")), kraft.With(b.listener(distantListener, b.kafkaDelay.Addr())))
+	options := []kraft.Option{kraft.With(b.listener(nearListener, "")), kraft.With(b.listener(distantListener, b.kafkaDelay.Addr()))}
+	if slices.Contains(b.only, drillSection) { // one incident is a missing ACL
+		options = append(options, kraft.Setting("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
+			kraft.Setting("allow.everyone.if.no.acl.found", "true"))
+	}
+	k, err := kraft.New(ctx, install, "", options...)
 	if err != nil {
 		return err
 	}
