@@ -11,12 +11,14 @@ import (
 
 // WritableTopics returns those of the topics that are expected to accept a record now. The caller
 // must have events for all of them: the others are looked up in the background, and created if the
-// configuration allows it.
+// configuration allows it. Such events have waited for KAFKA_UNKNOWN_TOPIC_WAIT before, so later ones do not
+// wait again if the broker both denies a write and reports Write as denied.
 func (p *Producer) WritableTopics(ctx context.Context, names []string) (writable []string, err error) {
 	var open []string
 	for _, name := range names {
 		t := p.topics.get(name)
 		t.wanted.Store(true)
+		t.awaited.Store(true)
 		switch t.state() {
 		case topicOpen:
 			open = append(open, name)

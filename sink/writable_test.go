@@ -1,6 +1,7 @@
 package sink
 
 import (
+	"math"
 	"slices"
 	"testing"
 	"time"
@@ -67,4 +68,38 @@ func TestUnwritableTopicIsCreatedOnlyIfWanted(t *testing.T) {
 		writable, err := p.WritableTopics(t.Context(), []string{"t"})
 		return err == nil && slices.Equal(writable, []string{"t"})
 	})
+}
+
+// After a denied write, the broker's report decides when the next one is tried.
+func TestRetryDenied(t *testing.T) {
+	t.Parallel()
+	const denied = 1 << kmsg.ACLOperationDescribe
+	const allowed, unreported = denied | 1<<kmsg.ACLOperationWrite, math.MinInt32
+	p := start(t, startFake(t), func(c *Config) { c.UnknownTopicWait = time.Minute })
+	for name, c := range map[string]struct {
+		operations int32
+		unwritable time.Duration // 0 if KAFKA_UNKNOWN_TOPIC_WAIT has not passed
+		awaited    bool
+		writes     bool
+	}{
+		"denied":                          {operations: denied, unwritable: 14 * time.Minute},
+		"denied for long":                 {operations: denied, unwritable: 16 * time.Minute, writes: true},
+		"granted":                         {operations: allowed, unwritable: 16 * time.Second, writes: true},
+		"unreported":                      {operations: unreported, unwritable: 16 * time.Second, writes: true},
+		"first denial":                    {operations: denied, writes: true},
+		"earlier dead letters":            {operations: denied, awaited: true},
+		"earlier dead letters, no report": {operations: unreported, awaited: true, writes: true},
+	} {
+		topic := p.topics.get(name)
+		topic.found = &topicInfo{operations: c.operations}
+		topic.awaited.Store(c.awaited)
+		if c.unwritable > 0 {
+			topic.unavailableSince = time.Now().Add(-time.Hour)
+			topic.info.Store(&topicInfo{loadedAt: time.Now().Add(-c.unwritable), err: kerr.TopicAuthorizationFailed})
+		}
+		p.topics.retryDenied(topic, &topicFailure{kerr.TopicAuthorizationFailed})
+		if writes := topic.found.err == nil; writes != c.writes {
+			t.Errorf("%s: the next record is sent: %t, want %t", name, writes, c.writes)
+		}
+	}
 }
