@@ -60,7 +60,7 @@ services:
       ROUTER_SERVICE: shop
       ROUTER_TOPIC: "{service}.{aggregate}"
       RELAY_MEMORY_LIMIT: 64MiB
-    mem_limit: 96m
+    mem_limit: 128m
     read_only: true
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]

@@ -178,7 +178,7 @@ func TestPrintMissing(t *testing.T) {
 	missing()
 	o.Notify = true
 	missing("function", "trigger")
-	up(t, conn, o, "found found found found found found")
+	up(t, conn, o, "found found found found found found found")
 }
 
 // Each outbox gets its own stable slot and publication names by default.
@@ -186,7 +186,7 @@ func TestMultipleOutboxes(t *testing.T) {
 	conn := database(t).Connect(t)
 	exec(t, conn, `create schema "Shop"`)
 	o := defaults(t)
-	up(t, conn, o, "applied! applied! applied! applied! applied!")
+	up(t, conn, o, "applied! applied! applied! applied! applied! applied!")
 	for table, name := range map[string]string{"outbox2": "walrelay_outbox2", "Shop.Bestellungen für Köln": "walrelay_shop_bestellungen_f_r_k_ln"} {
 		second := o
 		second.Table, _ = outbox.ParseTable(table)
@@ -200,7 +200,7 @@ func TestMultipleOutboxes(t *testing.T) {
 			t.Errorf("%s: slot %s, publication %s, %v", table, names.Slot(), names.Publication(), err)
 		}
 	}
-	up(t, conn, o, "applied applied applied applied applied")
+	up(t, conn, o, "applied applied applied applied applied applied")
 
 	// The publication exists before the table: for all tables, or empty.
 	for i, publication := range []string{"create publication theirs for all tables", "create publication waiting"} {
@@ -223,16 +223,16 @@ func TestMigrateWithoutTheRelaysSettings(t *testing.T) {
 		t.Error("a table without published_at was accepted")
 	}
 	o.After = checkpoint.Delete
-	up(t, conn, o, "found applied! applied! applied! applied!")
+	up(t, conn, o, "found applied! applied! applied! applied! applied!")
 	o.After = ""
-	up(t, conn, o, "found applied applied applied applied")
+	up(t, conn, o, "found applied applied applied applied applied")
 }
 
 // Row-level security is reported for each table in which it hides rows from the role.
 func TestRowLevelSecurity(t *testing.T) {
 	owner := database(t).Connect(t)
 	o := defaults(t)
-	up(t, owner, o, "applied! applied! applied! applied! applied!")
+	up(t, owner, o, "applied! applied! applied! applied! applied! applied!")
 	role := fmt.Sprintf("guarded %d", time.Now().UnixNano())
 	sql, err := Role(o, role, "mark")
 	if err != nil {

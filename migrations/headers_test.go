@@ -13,7 +13,7 @@ import (
 	"walrelay/test/harness"
 )
 
-const allApplied = "applied applied applied applied applied"
+const allApplied = "applied applied applied applied applied applied"
 
 func insertHeaders(o Options, headers string) string {
 	return fmt.Sprintf(`insert into %s (aggregate_type, aggregate_id, event_type, %s) values ('a', '1', 'e', '%s')`,
@@ -94,7 +94,7 @@ func TestHeadersCheckThatUpLeaves(t *testing.T) {
 				exec(t, owner, `grant select on all tables in schema public to public`)
 			case "other migration tool":
 				exec(t, owner, `delete from walrelay_migrations where version = 1`)
-				want = "found applied applied applied applied"
+				want = "found applied applied applied applied applied"
 			}
 			notes := up(t, conn, o, want)[0].Notes
 			exec(t, writer, `rollback`)

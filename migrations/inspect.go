@@ -13,6 +13,7 @@ import (
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/setup"
+	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/table"
 	"walrelay/outbox"
@@ -194,6 +195,9 @@ func find(ctx context.Context, conn *pgx.Conn, o Options, m Migration) (exists b
 		err = conn.QueryRow(ctx, `select exists (select from pg_attribute where attrelid = to_regclass($1) and attname = 'letter_rest' and not attisdropped)`,
 			o.Table.DeadLetters().SQL()).Scan(&exists)
 		return exists, nil, err
+	case deadLetterIndexVersion:
+		missing, err := deadletter.For(o.relay(conn)).MissingIndexes(ctx, conn)
+		return len(missing) == 0, nil, err
 	}
 	panic("migrations: no existence check for " + m.Name)
 }

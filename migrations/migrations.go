@@ -57,6 +57,7 @@ var releasedChecksums = map[string]string{
 	"0004_state.sql":               "08efc766891ff9ec73c56622f2e611e53ea7bab4ea7aa2fdea21673de7a7c5fd",
 	"0005_dead_letter.sql":         "ad9359bed3bc83d356dddabb980757a25f7e64487f2141bab6cd9086d2ab51d8",
 	"0006_dead_letter_any_row.sql": "9c53f4e53656e450c8b9a39a6810521f2bb3608b8a59d3f26658e7c82476c0fc",
+	"0007_dead_letter_indexes.sql": "d860a2cd1c22a0bf2bff8eed39aef291b417e1aba040c39fcef1dc6ead2fcc1e",
 }
 
 // Options select the migrations and the names in them. Table, Columns and Publication have no

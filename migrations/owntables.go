@@ -12,9 +12,10 @@ import (
 
 // The migrations of the relay's own tables.
 const (
-	stateVersion          = 4
-	deadLetterVersion     = 5
-	deadLetterRestVersion = 6
+	stateVersion           = 4
+	deadLetterVersion      = 5
+	deadLetterRestVersion  = 6
+	deadLetterIndexVersion = 7
 )
 
 // CreateState creates walrelay_state, for a relay that finds it missing.
@@ -24,7 +25,7 @@ func CreateState(ctx context.Context, conn *pgx.Conn, o Options) error {
 
 // CreateDeadLetters creates the dead-letter table, for a relay that finds it missing.
 func CreateDeadLetters(ctx context.Context, conn *pgx.Conn, o Options) error {
-	return create(ctx, conn, o, deadLetterVersion, deadLetterRestVersion)
+	return create(ctx, conn, o, deadLetterVersion, deadLetterRestVersion, deadLetterIndexVersion)
 }
 
 // create applies migrations in one transaction, under the same advisory lock as Up. It does not

@@ -67,11 +67,11 @@ func TestUpIsIdempotent(t *testing.T) {
 func testUp(t *testing.T, conn *pgx.Conn) {
 	o := defaults(t)
 	steps, err := Status(t.Context(), conn, o)
-	if err != nil || states(steps) != "pending pending pending pending pending" {
+	if err != nil || states(steps) != "pending pending pending pending pending pending" {
 		t.Fatalf("status of an empty database: %q, %v", states(steps), err)
 	}
-	up(t, conn, o, "applied! applied! applied! applied! applied!")
-	up(t, conn, o, "applied applied applied applied applied")
+	up(t, conn, o, "applied! applied! applied! applied! applied! applied!")
+	up(t, conn, o, "applied applied applied applied applied applied")
 
 	exec(t, conn, `insert into outbox (aggregate_type, aggregate_id, event_type, payload, headers)
 		values ('order', '1', 'created', '{}', '{"a":"b"}')`)
@@ -83,15 +83,15 @@ func testUp(t *testing.T, conn *pgx.Conn) {
 	// A second publication or table is migrated independently of the first.
 	second := o
 	second.Publication = "other"
-	up(t, conn, second, "applied applied! applied applied applied")
+	up(t, conn, second, "applied applied! applied applied applied applied")
 	second.Table.Name = "outbox2"
 	if _, err := Up(t.Context(), conn, second); err == nil || !strings.Contains(err.Error(), "does not include public.outbox2") {
 		t.Errorf("a publication of another table was accepted: %v", err)
 	}
-	up(t, conn, o, "applied applied applied applied applied")
+	up(t, conn, o, "applied applied applied applied applied applied")
 
 	exec(t, conn, `drop publication walrelay`)
-	steps = up(t, conn, o, "applied applied! applied applied applied")
+	steps = up(t, conn, o, "applied applied! applied applied applied applied")
 	if len(steps[1].Notes) == 0 {
 		t.Error("no note reports the dropped publication")
 	}
@@ -102,11 +102,11 @@ func TestNotify(t *testing.T) {
 	db := database(t)
 	conn := db.Connect(t)
 	o := defaults(t)
-	up(t, conn, o, "applied! applied! applied! applied! applied!")
+	up(t, conn, o, "applied! applied! applied! applied! applied! applied!")
 	o.Notify = true
-	up(t, conn, o, "applied applied applied! applied applied applied")
+	up(t, conn, o, "applied applied applied! applied applied applied applied")
 	o.Notify = false
-	up(t, conn, o, "applied applied applied applied applied applied")
+	up(t, conn, o, "applied applied applied applied applied applied applied")
 
 	listener := db.Connect(t)
 	exec(t, listener, `do $$ begin execute format('listen walrelay_%s', 'outbox'::regclass::oid); end $$`)
@@ -122,7 +122,7 @@ func TestNotify(t *testing.T) {
 	}
 
 	exec(t, conn, `alter table outbox disable trigger walrelay_notify`)
-	steps := up(t, conn, o, "applied applied applied applied applied applied")
+	steps := up(t, conn, o, "applied applied applied applied applied applied applied")
 	if notes := strings.Join(steps[2].Notes, ""); !strings.Contains(notes, "enable trigger") {
 		t.Errorf("notes of a disabled trigger: %q", notes)
 	}
@@ -138,11 +138,11 @@ func TestPartitioned(t *testing.T) {
 			o.Table, o.Partitioned, o.Notify, o.Payload = table, true, true, "bytea"
 			o.Publication = fmt.Sprint("publication ", i)
 			o.Columns.CreatedAt, o.Columns.EventID = "Made At", "it's"
-			up(t, conn, o, "applied! applied! applied! applied! applied! applied!")
-			up(t, conn, o, "applied applied applied applied applied applied")
+			up(t, conn, o, "applied! applied! applied! applied! applied! applied! applied!")
+			up(t, conn, o, "applied applied applied applied applied applied applied")
 			o.Partitioned, o.Notify, o.Payload = false, false, ""
 			steps, err := Status(t.Context(), conn, o)
-			if err != nil || states(steps) != "applied applied applied applied applied applied" || !strings.Contains(steps[0].Makes, "partitioned by day") {
+			if err != nil || states(steps) != "applied applied applied applied applied applied applied" || !strings.Contains(steps[0].Makes, "partitioned by day") {
 				t.Errorf("status: %+v, %v", steps, err)
 			}
 			for _, step := range steps {
@@ -198,20 +198,20 @@ func testDailyPartitions(t *testing.T, conn *pgx.Conn, o Options) {
 func TestPartitionedAppliesOnlyToNewTables(t *testing.T) {
 	conn := database(t).Connect(t)
 	o := defaults(t)
-	up(t, conn, o, "applied! applied! applied! applied! applied!")
+	up(t, conn, o, "applied! applied! applied! applied! applied! applied!")
 	o.Partitioned = true
 	if _, err := Up(t.Context(), conn, o); err == nil || !strings.Contains(err.Error(), "omit --partitioned") {
 		t.Errorf("got %v", err)
 	}
 	exec(t, conn, `drop table outbox; drop publication walrelay`)
-	up(t, conn, o, "applied! applied! applied applied applied")
+	up(t, conn, o, "applied! applied! applied applied applied applied")
 	exec(t, conn, `drop table outbox; drop publication walrelay`)
 	o.Partitioned = false
-	up(t, conn, o, "applied! applied! applied applied applied")
+	up(t, conn, o, "applied! applied! applied applied applied applied")
 
 	o.Table.Name, o.Publication = "theirs", "theirs"
 	exec(t, conn, `create table theirs (like outbox) partition by range (created_at); create index on theirs (id)`)
-	steps := up(t, conn, o, "found applied! applied applied! applied!")
+	steps := up(t, conn, o, "found applied! applied applied! applied! applied!")
 	if steps[0].Makes != "table public.theirs" {
 		t.Errorf("it is called %q", steps[0].Makes)
 	}
@@ -222,7 +222,7 @@ func TestPartitionedNeedsOnlyInsertPrivilege(t *testing.T) {
 	conn := database(t).Connect(t)
 	o := defaults(t)
 	o.Partitioned = true
-	up(t, conn, o, "applied! applied! applied! applied! applied!")
+	up(t, conn, o, "applied! applied! applied! applied! applied! applied!")
 	role := fmt.Sprintf("writer_%d", time.Now().UnixNano())
 	exec(t, conn, `create role `+role+`; grant insert on outbox to `+role+`; set role `+role)
 	exec(t, conn, `insert into outbox (aggregate_type, aggregate_id, event_type) values ('a', '1', 'c')`)
@@ -259,9 +259,9 @@ func TestEveryPayloadTypeAndOddNames(t *testing.T) {
 		o.Publication = "pub " + payload
 		o.Columns.EventType = "type"
 		o.Payload = payload
-		want := "applied! applied! applied applied! applied!" // the tables of a schema share walrelay_state
+		want := "applied! applied! applied applied! applied! applied!" // the tables of a schema share walrelay_state
 		if payload == "jsonb" {
-			want = "applied! applied! applied! applied! applied!"
+			want = "applied! applied! applied! applied! applied! applied!"
 		}
 		up(t, conn, o, want)
 		o.Payload = "jsonb"
@@ -280,11 +280,11 @@ func TestExistingTableIsDescribedNotAltered(t *testing.T) {
 		t.Fatalf("a table without the event id was accepted: %v", err)
 	}
 	o.Columns.EventID = "uid"
-	steps := up(t, conn, o, "found applied! applied! applied! applied!")
+	steps := up(t, conn, o, "found applied! applied! applied! applied! applied!")
 	if notes := strings.Join(steps[0].Notes, "\n"); !strings.Contains(notes, "left unchanged") || !strings.Contains(notes, `no column "headers"`) {
 		t.Errorf("notes: %s", notes)
 	}
-	up(t, conn, o, "found applied applied applied applied")
+	up(t, conn, o, "found applied applied applied applied applied")
 	exec(t, conn, `alter table outbox alter event_type type numeric using 1`)
 	if _, err := Up(t.Context(), conn, o); err == nil || !strings.Contains(err.Error(), `"event_type"`) {
 		t.Errorf("a numeric event type was accepted: %v", err)
@@ -294,7 +294,7 @@ func TestExistingTableIsDescribedNotAltered(t *testing.T) {
 func TestChecksumMismatch(t *testing.T) {
 	conn := database(t).Connect(t)
 	o := defaults(t)
-	up(t, conn, o, "applied! applied! applied! applied! applied!")
+	up(t, conn, o, "applied! applied! applied! applied! applied! applied!")
 	exec(t, conn, `update walrelay_migrations set checksum = 'x' where version = 1`)
 	if _, err := Up(t.Context(), conn, o); err == nil || !strings.Contains(err.Error(), "0001_outbox: was changed") {
 		t.Errorf("got %v", err)
@@ -316,7 +316,7 @@ func TestFailedMigrationRollsBack(t *testing.T) {
 	if err := apply(t.Context(), conn, o, all[0]); !errors.As(err, &pg) || pg.Code != "22012" {
 		t.Fatalf("got %v", err)
 	}
-	up(t, conn, o, "applied! applied! applied! applied! applied!")
+	up(t, conn, o, "applied! applied! applied! applied! applied! applied!")
 }
 
 func TestConcurrentUpAppliesOnce(t *testing.T) {
@@ -345,8 +345,8 @@ func TestConcurrentUpAppliesOnce(t *testing.T) {
 	for _, n := range changed {
 		sum += n
 	}
-	if sum != 5 {
-		t.Errorf("5 files were applied %d times: %v", sum, changed)
+	if sum != 6 {
+		t.Errorf("6 files were applied %d times: %v", sum, changed)
 	}
 }
 
@@ -377,7 +377,7 @@ func TestLockErrorReportsHolder(t *testing.T) {
 func TestRoleHasLeastPrivilege(t *testing.T) {
 	owner := database(t).Connect(t)
 	o := defaults(t)
-	up(t, owner, o, "applied! applied! applied! applied! applied!")
+	up(t, owner, o, "applied! applied! applied! applied! applied! applied!")
 	exec(t, owner, `insert into outbox (aggregate_type, aggregate_id, event_type) values ('a', '1', 'b')`)
 	role := fmt.Sprintf("relay role %d", time.Now().UnixNano())
 	t.Cleanup(func() {

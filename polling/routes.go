@@ -17,7 +17,7 @@ const minRoutedRows = 1000
 
 // routeDeadLetters passes the waiting dead letters through the router, and stores their topics and keys
 // where these differ. It skips those that this relay has routed before, unless they have changed.
-func (s *Source) routeDeadLetters(ctx context.Context, conn *delivery.LockedConn, v table.Info, schema deadletter.Schema) error {
+func (s *Source) routeDeadLetters(ctx context.Context, conn *delivery.LockedConn, v table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
 	store, routing := deadletter.For(&s.Outbox), schema.ForRouting()
 	horizon, since, err := store.NextHorizon(ctx, conn.Conn, v, schema, s.Shared.Carried.Routed)
 	if err != nil {
@@ -29,15 +29,23 @@ func (s *Source) routeDeadLetters(ctx context.Context, conn *delivery.LockedConn
 	if err != nil {
 		return err
 	}
-	var last int64
-	for {
-		b, err := reader.Read(ctx, fmt.Appendf(nil, "{%d,%d}", last, since))
-		if err != nil {
+	err = survey.Each(ctx, survey.With(deadletter.OpenRows), func(r deadletter.Range) error {
+		return s.routeRange(ctx, reader, routing, r, since)
+	})
+	if err != nil {
+		return err
+	}
+	s.Shared.Carried.Routed = horizon
+	return nil
+}
+
+// routeRange routes the dead letters of a range that have changed since a transaction.
+func (s *Source) routeRange(ctx context.Context, reader *delivery.BatchReader, routing *deadletter.Schema, r deadletter.Range, since int64) error {
+	store, conn := deadletter.For(&s.Outbox), reader.Conn
+	for last := r.First - 1; last < r.Last; {
+		b, err := reader.Read(ctx, fmt.Appendf(nil, "{%d,%d,%d}", last, since, r.Last))
+		if err != nil || b == nil {
 			return err
-		}
-		if b == nil {
-			s.Shared.Carried.Routed = horizon
-			return nil
 		}
 		var routes []deadletter.Route
 		routes, last, err = s.changedRoutes(b, routing)
@@ -49,13 +57,14 @@ func (s *Source) routeDeadLetters(ctx context.Context, conn *delivery.LockedConn
 				return err
 			}
 		}
-		if err := store.UpdateRoutes(ctx, conn.Conn, schema, routes); err != nil {
+		if err := store.UpdateRoutes(ctx, conn.Conn, *routing, routes); err != nil {
 			return err
 		}
 		if err := s.Shared.Host.Wait(ctx, 0); err != nil {
 			return err
 		}
 	}
+	return nil
 }
 
 // changedRoutes returns the routes of a batch that differ from the stored ones, and the number of its

@@ -16,6 +16,7 @@ import (
 	"walrelay/internal/engine/maintenance"
 	"walrelay/internal/engine/monitor"
 	"walrelay/internal/engine/setup"
+	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/table"
 	"walrelay/polling"
@@ -126,6 +127,7 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 		buffer = checkpoint.NewDeadLetterBuffer(o.Relay.PoisonScope == KeyScope)
 	}
 	m.deadLetters = delivery.NewDeadLetters(o.Registry, o.Log, buffer, pub.router)
+	m.deadLetters.KeyLimit = deadletter.KeyLimitFor(o.Relay.MemoryLimit)
 	m.deadLetters.Program, pub.program = outbox.Program, outbox.Program
 	m.guarantee = delivery.AtLeastOnce{}
 	if o.Relay.Delivery == ExactlyOnce {

@@ -59,6 +59,8 @@ func (r *monitored) Snapshot() monitor.Snapshot {
 		KafkaErr: r.sink.Reachable(), ThrottledSince: r.sink.ThrottledSince(), Gap: m.poll.LastGap(),
 	}
 	s.BlockedKeys, s.Unwritten = m.deadLetters.Buffer.Counts()
+	s.KeyLimit = m.deadLetters.KeyLimit
+	s.LockedRow = m.shared.Locks.Current()
 	s.OldestInFlight, s.UnavailableTopics = r.host.records.Oldest(), r.host.records.Waiting()
 	s.Rejections, s.LastRejection = r.host.records.Refusals()
 	r.host.describe(&s)

@@ -33,6 +33,7 @@ func resultOfStop(s lastSession) error {
 
 // stop returns the result of a shutdown, and logs an error that does not fail it.
 func (r *Relay) stop(s lastSession) error {
+	r.warnOfLockedRow(s)
 	failure := resultOfStop(s)
 	switch {
 	case failure != nil, s.err == nil:
@@ -42,4 +43,17 @@ func (r *Relay) stop(s lastSession) error {
 		r.log.Info("stopping: the last session has ended with an error, but with no event in flight", "error", s.err)
 	}
 	return failure
+}
+
+// warnOfLockedRow explains the duplicates that a lock causes. A stream usually leaves a locked row to the next relay without
+// any, but its stored progress cannot pass a dead letter that waits for that row.
+func (r *Relay) warnOfLockedRow(s lastSession) {
+	locked := r.source.shared.Locks.Current()
+	if locked == nil || r.source.guarantee.Transactional() {
+		return
+	}
+	if _, unwritten := r.source.deadLetters.Buffer.Counts(); unwritten > 0 || delivery.IsUnconfirmed(s.err) {
+		r.log.Warn("stopping while a row is locked: the next relay can send duplicates of the events since then", "row", locked.Row.ID(),
+			"remedy", "end the transaction that "+r.source.outbox.Command("doctor")+" names")
+	}
 }

@@ -15,6 +15,9 @@ import (
 const (
 	topicCheckInterval = 2 * time.Second
 
+	// awaitedBackoff is the multiple of its duration after which the query for the awaited topics may run again. It reads all poison rows.
+	awaitedBackoff = 20
+
 	// Bounds of the exponential backoff between retries of one topic. It matters only if Kafka
 	// describes a topic as writable and still rejects its records: every retry restarts the session.
 	minTopicRetryDelay = 30 * time.Second
@@ -24,10 +27,11 @@ const (
 // topicMonitor requests a retry of the dead letters that wait for a missing topic or ACL, once it
 // appears. It runs on the leader, and does no I/O unless there are dead letters.
 type topicMonitor struct {
-	sources *sources
-	awaited []string      // topics with such dead letters
-	readAt  deadLetterKey // when awaited was last known to be complete
-	retries map[string]topicRetry
+	sources  *sources
+	awaited  []string      // topics with such dead letters
+	readAt   deadLetterKey // when awaited was last known to be complete
+	nextRead time.Time
+	retries  map[string]topicRetry
 }
 
 // deadLetterKey changes whenever the leader may have added or retried poison rows.
@@ -85,12 +89,14 @@ func (t *topicMonitor) check(ctx context.Context) error {
 func (t *topicMonitor) readAwaited(ctx context.Context) error {
 	m := t.sources
 	key := deadLetterKey{m.phaseSince(), m.deadLetters.PoisonTotal()}
-	if key == t.readAt {
+	if key == t.readAt || time.Now().Before(t.nextRead) {
 		return nil
 	}
 	_, unwritten := m.deadLetters.Buffer.Counts()
 	err := m.withConn(ctx, func(conn *pgx.Conn) (err error) {
+		began := time.Now()
 		t.awaited, err = deadletter.For(&m.outbox).AwaitedTopics(ctx, conn)
+		t.nextRead = began.Add(min(awaitedBackoff*time.Since(began), minTopicRetryDelay))
 		return err
 	})
 	if err == nil && unwritten == 0 {

@@ -93,7 +93,12 @@ func (x *startup) readFormerDeadLetters(ctx context.Context) error {
 	if schema == nil {
 		return err
 	}
-	completed, err := store.Completed(ctx, x.sql, *schema)
+	survey, err := store.Survey(ctx, x.sql, *schema, context.Context.Err) // the caller of open keeps the lock's connection alive
+	if err != nil {
+		return err
+	}
+	completed, omitted, err := store.Completed(ctx, x.sql, *schema, survey)
+	letters.Omitted = []deadletter.Omitted{omitted}
 	letters.SetFormer(schema.Writes, completed)
 	return err
 }
@@ -119,6 +124,7 @@ func (x *startup) newSession(ctx context.Context) (_ *session, err error) {
 	if err != nil {
 		return nil, err
 	}
+	x.shared.DeadLetters.WarnIfOmitted(x.origin.confirmed)
 	if x.info.Model.ReusableIDs() {
 		s.ids = &reusedIDs{outbox: x.outbox, info: &x.info, log: x.log}
 	}

@@ -1,19 +1,17 @@
 package main
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/cmd/walrelay/internal/replay"
 	"walrelay/internal/app/config"
 	"walrelay/internal/engine/setup"
 	"walrelay/internal/store/deadletter"
@@ -70,10 +68,7 @@ func deadLetterListCommand() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				if f.json {
-					return printer.JSON(cmd.OutOrStdout(), l.entries)
-				}
-				return printer.DeadLetters(cmd.OutOrStdout(), program(ctx), l.entries, l.summary, f.filter.Empty(), time.Now())
+				return f.printList(ctx, cmd.OutOrStdout(), b, l, program(ctx), "")
 			})
 		},
 	}
@@ -82,16 +77,45 @@ func deadLetterListCommand() *cobra.Command {
 }
 
 type deadLetterList struct {
-	entries []deadletter.Entry
+	letters deadletter.Numbers
 	summary deadletter.Summary // of all matching rows; zero with --json
 }
 
 func (f *deadLetterFlags) list(ctx context.Context, b *deadletter.Admin) (l deadLetterList, err error) {
-	l.entries, err = b.List(ctx, f.filter)
-	if err == nil && !f.json && len(l.entries) > 0 {
+	selected, err := b.Select(ctx, f.filter)
+	if err != nil {
+		return l, err
+	}
+	l.letters = selected.Numbers
+	if !f.json && selected.Len() > 0 {
 		l.summary, err = b.Summarize(ctx, f.filter)
 	}
 	return l, err
+}
+
+// printList streams the rows of a list. pipeline is empty unless the command lists several tables.
+func (f *deadLetterFlags) printList(ctx context.Context, w io.Writer, b *deadletter.Admin, l deadLetterList, program, pipeline string) error {
+	chunks := b.Entries(ctx, l.letters)
+	if !f.json {
+		return printer.DeadLetters(w, program, chunks, l.summary, f.filter.Empty(), time.Now())
+	}
+	type line struct {
+		Pipeline string `json:"pipeline,omitempty"`
+		*deadletter.Entry
+	}
+	for entries, err := range chunks {
+		if err != nil {
+			return err
+		}
+		lines := make([]line, len(entries))
+		for i := range entries {
+			lines[i] = line{pipeline, &entries[i]}
+		}
+		if err := printer.JSON(w, lines); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func deadLetterShowCommand() *cobra.Command {
@@ -137,7 +161,8 @@ func deadLetterRetryCommand() *cobra.Command {
 so fix the row or the configuration first. Blocked rows follow in order and need no request.
 
 The command waits and prints each outcome: published, held (still dead-lettered) or asked (request
-pending). The exit code is 1 if a selected row remains.`,
+pending). The exit code is 1 if a selected row remains. Without --wait, it waits for as long as the
+relay makes progress.`,
 		Example: `  walrelay dead-letter retry --dry-run
   walrelay dead-letter retry
   walrelay dead-letter retry --event-id 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11
@@ -159,7 +184,8 @@ func deadLetterDiscardCommand() *cobra.Command {
 relay lacks DELETE on the outbox, it sets their published_at to 1970-01-01 instead.
 
 Rows blocked by a discarded row are then published, unless they also match the filter. Note that
---key matches the blocked rows too. A filter is required, as is confirmation or --yes.`,
+--key matches the blocked rows too. A filter is required, as is confirmation or --yes.
+Without --wait, the command waits for as long as the relay makes progress.`,
 		Example: `  walrelay dead-letter discard --event-id 0190b5f0-3c1e-7a52-8f7e-2b1d6c9a4e11
   walrelay dead-letter discard --key 42 --yes`,
 		Args: noArgs,
@@ -184,6 +210,8 @@ type deadLetterFlags struct {
 	json         bool
 	dryRun, yes  bool
 	wait         time.Duration
+	defaultWait  bool         // --wait is not set
+	line         *replay.Line // shows the progress
 }
 
 func (f *deadLetterFlags) add(cmd *cobra.Command, limit int, limitUsage string) {
@@ -224,6 +252,7 @@ func (f *deadLetterFlags) check() error {
 // withTable validates the flags, opens the configured dead-letter table and calls do.
 func (f *deadLetterFlags) withTable(cmd *cobra.Command, do func(context.Context, *deadletter.Admin, config.Config) error) error {
 	f.applyTimes()
+	f.defaultWait = !cmd.Flags().Changed("wait")
 	if err := f.check(); err != nil {
 		return err
 	}
@@ -231,6 +260,8 @@ func (f *deadLetterFlags) withTable(cmd *cobra.Command, do func(context.Context,
 	if err != nil {
 		return err
 	}
+	f.line = replay.NewLine(cmd.ErrOrStderr(), printer.IsTerminal(cmd.ErrOrStderr()))
+	defer f.line.Clear()
 	return f.withAdmin(cmd.Context(), cfg, func(b *deadletter.Admin) error { return do(cmd.Context(), b, cfg) })
 }
 
@@ -251,91 +282,4 @@ func (f *deadLetterFlags) withAdmin(ctx context.Context, cfg config.Config, do f
 		return err
 	}
 	return do(b)
-}
-
-// submit stores a retry or discard request and reports its outcome.
-func (f *deadLetterFlags) submit(cmd *cobra.Command, request string) error {
-	return f.withTable(cmd, func(ctx context.Context, b *deadletter.Admin, cfg config.Config) error {
-		if cfg.Relay.OnPoison == relay.Halt {
-			return &usageError{
-				errors.New("a relay with RELAY_ON_POISON=halt ignores the dead-letter table: run it with RELAY_ON_POISON=dead-letter until the table is empty"),
-			}
-		}
-		if !cfg.Relay.UsesDeadLetters() {
-			return &usageError{errors.New("a relay with RELAY_AFTER_PUBLISH=keep ignores the dead-letter table: run it with RELAY_KEEP_DEAD_LETTERS=true")}
-		}
-		deadLetters, err := b.List(ctx, f.filter)
-		if err != nil {
-			return err
-		}
-		blocked, err := b.BlockedBy(ctx, deadLetters)
-		if err != nil {
-			return err
-		}
-		out := cmd.OutOrStdout()
-		switch {
-		case f.dryRun && f.json:
-			return printer.JSON(out, printer.GroupDeadLetters(deadLetters))
-		case f.dryRun && len(deadLetters) > 0:
-			return printer.Groups(out, request, deadLetters, len(blocked))
-		case len(deadLetters) == 0:
-			if !f.json {
-				fmt.Fprintln(out, printer.NoRowsMessage(f.filter.Empty()))
-			}
-			return nil
-		case request == deadletter.Discard && !f.yes:
-			if err := confirm(cmd, deadLetters, len(blocked)); err != nil {
-				return err
-			}
-		}
-		pause, err := b.Pause(ctx)
-		if err != nil {
-			return err
-		}
-		a := printer.RequestResult{Program: program(ctx), Request: request, Selected: deadLetters, Blocked: blocked, Paused: pause.Topics, Remaining: deadLetters}
-		if request == deadletter.Discard || a.Retryable() {
-			if err := b.Request(ctx, request, deadLetters); err != nil {
-				return err
-			}
-			if f.wait == 0 {
-				return a.PrintSubmitted(out, f.json)
-			}
-			a.Remaining, err = b.Await(ctx, append(deadLetters[:len(deadLetters):len(deadLetters)], blocked...), f.wait)
-			if err != nil && !deadletter.IsUnanswered(err) {
-				return err
-			}
-		}
-		return errors.Join(a.Print(out, f.json), a.Err(err))
-	})
-}
-
-// confirm prompts before a discard. It fails if standard input is not interactive.
-func confirm(cmd *cobra.Command, deadLetters []deadletter.Entry, blocked int) error {
-	unconfirmed := &usageError{
-		fmt.Errorf("%s would be discarded and never published: add --yes to confirm, or --dry-run to preview", printer.Count(len(deadLetters), "row")),
-	}
-	in, ok := cmd.InOrStdin().(*os.File)
-	if !ok {
-		return unconfirmed
-	}
-	if info, err := in.Stat(); err != nil || info.Mode()&os.ModeCharDevice == 0 {
-		return unconfirmed
-	}
-	out := cmd.ErrOrStderr()
-	if err := printer.Groups(out, deadletter.Discard, deadLetters, blocked); err != nil {
-		return err
-	}
-	fmt.Fprintf(out, "\nThey will never be published. Type %d to discard %s: ", len(deadLetters), printer.Count(len(deadLetters), "row"))
-	line, err := bufio.NewReader(in).ReadString('\n')
-	switch {
-	case errors.Is(err, io.EOF):
-		// Input from /dev/null is not interactive, although it is a character device.
-		fmt.Fprintln(out)
-		return unconfirmed
-	case err != nil:
-		return err
-	case strings.TrimSpace(line) != strconv.Itoa(len(deadLetters)):
-		return errors.New("nothing was discarded")
-	}
-	return nil
 }

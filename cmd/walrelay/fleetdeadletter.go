@@ -3,7 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
-	"time"
+	"io"
 
 	"github.com/spf13/cobra"
 
@@ -18,6 +18,7 @@ import (
 // withFleet validates the flags and calls do for the tables of OUTBOX_TABLES.
 func (f *deadLetterFlags) withFleet(cmd *cobra.Command, do func(*fleet.Fleet, *replay.Line) error) error {
 	f.applyTimes()
+	f.defaultWait = !cmd.Flags().Changed("wait")
 	if err := f.check(); err != nil {
 		return err
 	}
@@ -40,35 +41,39 @@ func eachAdmin[Result any](
 
 // listFleet lists the dead letters of each table that has some. --limit applies to each table.
 func (f *deadLetterFlags) listFleet(cmd *cobra.Command) error {
-	type entry struct {
-		Pipeline string `json:"pipeline"`
-		deadletter.Entry
-	}
 	ctx, out := cmd.Context(), cmd.OutOrStdout()
 	return f.withFleet(cmd, func(all *fleet.Fleet, line *replay.Line) (err error) {
-		rows, tables := 0, 0
-		eachAdmin(ctx, f, all, all.Tables, func(b *deadletter.Admin) (deadLetterList, error) { return f.list(ctx, b) }, func(p config.Pipeline, l deadLetterList) {
-			if len(l.entries) == 0 || err != nil {
-				return
-			}
-			line.Clear()
-			if f.json {
-				var entries []entry
-				for _, e := range l.entries {
-					entries = append(entries, entry{p.Name, e})
-				}
-				err = printer.JSON(out, entries)
-				return
-			}
-			rows, tables = rows+l.summary.Rows, tables+1
-			fmt.Fprintf(out, "Pipeline %s\n", printer.Escape(p.Name))
-			err = printer.DeadLetters(out, pipeline.Program(p.Name), l.entries, l.summary, f.filter.Empty(), time.Now())
-			fmt.Fprintln(out)
-		})
+		lists := make(map[string]deadLetterList)
+		list := func(b *deadletter.Admin) (deadLetterList, error) { return f.list(ctx, b) }
+		eachAdmin(ctx, f, all, all.Tables, list, func(p config.Pipeline, l deadLetterList) { lists[p.Name] = l })
 		line.Clear()
-		if err == nil && !f.json {
+
+		rows, tables := 0, 0
+		for _, p := range all.Tables {
+			l := lists[p.Name]
+			if l.letters.Len() == 0 {
+				continue
+			}
+			if err := f.printTableList(ctx, out, p, l); err != nil {
+				all.Fail(p, err)
+				continue
+			}
+			rows += l.summary.Rows
+			tables++
+		}
+		if !f.json {
 			_, err = fmt.Fprintf(out, "%s in %d of %s\n", printer.Count(rows, "dead-lettered row"), tables, printer.Count(all.Succeeded(), "table"))
 		}
 		return err
+	})
+}
+
+func (f *deadLetterFlags) printTableList(ctx context.Context, w io.Writer, p config.Pipeline, l deadLetterList) error {
+	return f.withAdmin(ctx, p.Config, func(b *deadletter.Admin) error {
+		if !f.json {
+			fmt.Fprintf(w, "Pipeline %s\n", printer.Escape(p.Name))
+			defer fmt.Fprintln(w)
+		}
+		return f.printList(ctx, w, b, l, pipeline.Program(p.Name), p.Name)
 	})
 }

@@ -107,6 +107,7 @@ func (f *deadLetterFlags) resumeFleet(cmd *cobra.Command, topics []string) error
 			return err
 		}
 		if len(topics) > 0 && len(applied) > 0 {
+			f.line = line
 			note += fmt.Sprintf("%s left in the dead-letter tables\n", printer.Count(f.awaitPausedRows(ctx, all, applied, topics), "row"))
 		}
 		line.Clear()
@@ -157,15 +158,22 @@ func (f *deadLetterFlags) awaitFleet(ctx context.Context, all *fleet.Fleet, stor
 }
 
 // awaitPausedRows waits until the rows of the resumed topics are published, and returns how many remain.
-// The relay publishes them for all tables meanwhile, so the tables share the time limit.
+// The relay publishes them for all tables meanwhile, so the tables share an explicit time limit.
 func (f *deadLetterFlags) awaitPausedRows(ctx context.Context, all *fleet.Fleet, tables []config.Pipeline, topics []string) (left int) {
 	deadline := time.Now().Add(f.wait)
 	eachAdmin(ctx, f, all, tables, func(b *deadletter.Admin) (int, error) {
-		rows, err := b.List(ctx, pausedRows(topics...))
-		if err == nil && len(rows) > 0 {
-			rows, err = b.Await(ctx, rows, time.Until(deadline))
+		rows, err := b.Select(ctx, pausedRows(topics...))
+		if err != nil {
+			return 0, err
 		}
-		return len(rows), err
+		own := *f
+		if !f.defaultWait {
+			own.wait = time.Until(deadline)
+		}
+		if err := own.await(ctx, b, rows.Numbers); err != nil {
+			return 0, err
+		}
+		return b.CountRemaining(ctx, rows.Numbers)
 	}, func(_ config.Pipeline, remaining int) { left += remaining })
 	return left
 }

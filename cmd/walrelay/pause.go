@@ -77,6 +77,7 @@ func resumeCommand() *cobra.Command {
 		Short: "Resume publishing after walrelay pause",
 		Long: `Resumes the relay or individual topics. Rows committed during the pause are published in order. A
 topic's rows in the dead-letter table are published before new ones, and the command waits for them.
+Without --wait, it waits for as long as the relay makes progress.
 
 Without --topic, paused topics stay paused. If no relay has published the table yet, the command warns
 if RELAY_EXISTING_ROWS in its own environment would refuse the pending rows.`,
@@ -119,7 +120,7 @@ func (f *deadLetterFlags) pause(ctx context.Context, w io.Writer, b *deadletter.
 	if len(topics) == 0 && cfg.Relay.Mode != relay.Polling {
 		warnOfSlotExpiry(ctx, w, cfg)
 	}
-	err := b.SetPause(ctx, true, topics, f.wait)
+	err := f.setPause(ctx, b, true, topics)
 	if err != nil && !deadletter.IsUnanswered(err) {
 		return err
 	}
@@ -130,6 +131,14 @@ func (f *deadLetterFlags) pause(ctx context.Context, w io.Writer, b *deadletter.
 		fmt.Fprintf(w, "paused: nothing is published until you run: %s resume\n%s\n", program(ctx), pauseCost(cfg))
 	}
 	return f.reportStored(w, err)
+}
+
+func (f *deadLetterFlags) setPause(ctx context.Context, b *deadletter.Admin, pause bool, topics []string) error {
+	limit, err := f.waitLimit(ctx, b)
+	if err != nil {
+		return err
+	}
+	return b.SetPause(ctx, pause, topics, limit)
 }
 
 // warnOfSlotExpiry warns if the server would invalidate the slot during a long pause. A failed check
@@ -200,7 +209,7 @@ func (f *deadLetterFlags) resume(ctx context.Context, w io.Writer, b *deadletter
 			if !b.HadLeader(ctx) {
 				fmt.Fprint(w, resumeWarning(ctx, cfg))
 			}
-			err = b.SetPause(ctx, false, nil, f.wait)
+			err = f.setPause(ctx, b, false, nil)
 			if err != nil && !deadletter.IsUnanswered(err) {
 				return err
 			}
@@ -218,11 +227,11 @@ func (f *deadLetterFlags) resume(ctx context.Context, w io.Writer, b *deadletter
 		}
 	}
 	paused := pausedRows(topics...)
-	deadLetters, err := b.List(ctx, paused)
+	deadLetters, err := b.Select(ctx, paused)
 	if err != nil {
 		return err
 	}
-	err = b.SetPause(ctx, false, topics, f.wait)
+	err = f.setPause(ctx, b, false, topics)
 	if err != nil && !deadletter.IsUnanswered(err) {
 		return err
 	}
@@ -230,22 +239,22 @@ func (f *deadLetterFlags) resume(ctx context.Context, w io.Writer, b *deadletter
 	if err != nil || f.wait == 0 {
 		return f.reportStored(w, err)
 	}
-	// List again: more rows of the paused topic may have arrived before the relay resumed it.
-	more, err := b.List(ctx, paused)
+	// Select again: more rows of the paused topic may have arrived before the relay resumed it.
+	more, err := b.Select(ctx, paused)
 	if err != nil {
 		return err
 	}
-	for _, l := range more {
-		if _, known := printer.FindDeadLetter(deadLetters, l.Sequence); !known {
-			deadLetters = append(deadLetters, l)
-		}
+	added := more.Without(deadLetters.Numbers)
+	unanswered := f.await(ctx, b, deadLetters.Numbers, added)
+	if unanswered != nil && !deadletter.IsUnanswered(unanswered) {
+		return unanswered
 	}
-	remaining, err := b.Await(ctx, deadLetters, f.wait)
-	if err != nil && !deadletter.IsUnanswered(err) {
+	remaining, err := b.CountRemaining(ctx, deadLetters.Numbers, added)
+	if err != nil {
 		return err
 	}
-	fmt.Fprintf(w, "%s published from the dead-letter table, %d left\n", printer.Count(len(deadLetters)-len(remaining), "row"), len(remaining))
-	return err
+	fmt.Fprintf(w, "%s published from the dead-letter table, %d left\n", printer.Count(deadLetters.Len()+added.Len()-remaining, "row"), remaining)
+	return unanswered
 }
 
 // pausedRows selects the rows that wait in the dead-letter table because their topic is paused.
@@ -299,11 +308,11 @@ func readPause(ctx context.Context, b *deadletter.Admin) (s pauseStatus, err err
 		add("the relay", p.Since, pending)
 	}
 	for _, topic := range slices.Sorted(maps.Keys(p.Topics)) {
-		sum, err := b.Summarize(ctx, pausedRows(topic))
+		rows, err := b.Select(ctx, pausedRows(topic))
 		if err != nil {
 			return s, err
 		}
-		add(printer.Escape(topic), p.Topics[topic], strconv.Itoa(sum.Rows))
+		add(printer.Escape(topic), p.Topics[topic], strconv.Itoa(rows.Len()))
 	}
 	return s, nil
 }

@@ -38,7 +38,7 @@ func TestMigrateRunAndStop(t *testing.T) {
 		"DATABASE_URL": db.URL(), "KAFKA_BROKERS": broker.Addr(), "HTTP_ADDR": "127.0.0.1:0", "LOG_FORMAT": "json",
 		"ROUTER_SERVICE": "shop", "REPLICATION_SLOT": db.Name, "KAFKA_HOME": "/opt/kafka",
 	}
-	if code, stdout, stderr := call(t, env, "migrate", "up", "--payload", "json"); code != exitOK || strings.Count(stdout, "applied now") != 5 {
+	if code, stdout, stderr := call(t, env, "migrate", "up", "--payload", "json"); code != exitOK || strings.Count(stdout, "applied now") != 6 {
 		t.Fatalf("migrate up: %d\n%s%s", code, stdout, stderr)
 	}
 	if code, stdout, stderr := call(t, env, "migrate", "status"); code != exitOK || strings.Contains(stdout, "pending") ||

@@ -99,7 +99,7 @@ spec:
           image: "registry.example.com/walrelay:your-tag"
           resources:
             requests: {cpu: "100m", memory: 64Mi}
-            limits: {memory: 96Mi}
+            limits: {memory: 128Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

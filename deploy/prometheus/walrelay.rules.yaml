@@ -88,6 +88,14 @@ groups:
           description: 'For the topic, run: walrelay status'
           runbook: docs/operate/runbook.md#outboxeventspaused
 
+      - alert: OutboxRowLocked
+        expr: max by (namespace, job, pipeline, shard) (walrelay_row_lock_seconds) > 60
+        labels: {severity: warning}
+        annotations:
+          summary: 'A row of {{ $labels.job }}{{ with $labels.pipeline }}/{{ . }}{{ end }}{{ with $labels.shard }} shard {{ . }}{{ end }} has been locked for {{ $value | humanizeDuration }}, which can stop all topics'
+          description: 'For the transaction that holds the lock, run: walrelay status'
+          runbook: docs/operate/runbook.md#outboxrowlocked
+
       - alert: OutboxNobodyLeads
         # The second line matches outboxes whose metrics disappeared within the last day. Tables of
         # OUTBOX_TABLES, whose names contain a dot, may be dropped, so the next two lines match them

@@ -136,7 +136,7 @@ func TestEveryMetricExists(t *testing.T) {
 func TestEveryAlertHasItsCommandAndItsSection(t *testing.T) {
 	text, runbook := read(t, rules), read(t, "../../docs/operate/runbook.md")
 	alerts := strings.Split(text, "- alert: ")[1:]
-	if len(alerts) != 24 {
+	if len(alerts) != 25 {
 		t.Errorf("%d alerts", len(alerts))
 	}
 	for _, alert := range alerts {

@@ -121,8 +121,8 @@ func TestCompose(t *testing.T) {
 			t.Errorf("service %s has no DATABASE_URL", name)
 		}
 		cfg := settings(t, given)
-		if limit := at(file, "services", name, "mem_limit"); limit != nil && limit != fmt.Sprintf("%dm", cfg.Relay.MemoryLimit*3/2>>20) {
-			t.Errorf("service %s: memory limit %v is not 1.5 times RELAY_MEMORY_LIMIT=%v", name, limit, cfg.Relay.MemoryLimit)
+		if limit := at(file, "services", name, "mem_limit"); limit != nil && limit != fmt.Sprintf("%dm", containerMiB(int64(cfg.Relay.MemoryLimit))) {
+			t.Errorf("service %s: memory limit %v does not fit RELAY_MEMORY_LIMIT=%v", name, limit, cfg.Relay.MemoryLimit)
 		}
 	}
 	for name, service := range file["services"].(object) {
@@ -189,8 +189,8 @@ func TestKubernetes(t *testing.T) {
 		}
 	}
 	cfg := settings(t, given)
-	if limit := at(container, "resources", "limits", "memory"); limit != fmt.Sprintf("%dMi", cfg.Relay.MemoryLimit*3/2>>20) {
-		t.Errorf("memory limit %v is not 1.5 times RELAY_MEMORY_LIMIT=%v", limit, cfg.Relay.MemoryLimit)
+	if limit := at(container, "resources", "limits", "memory"); limit != fmt.Sprintf("%dMi", containerMiB(int64(cfg.Relay.MemoryLimit))) {
+		t.Errorf("memory limit %v does not fit RELAY_MEMORY_LIMIT=%v", limit, cfg.Relay.MemoryLimit)
 	}
 	if grace := at(pod, "terminationGracePeriodSeconds").(int); float64(grace) <= cfg.Relay.ShutdownTimeout.Seconds() {
 		t.Errorf("a relay that waits %v for Kafka is killed after %d s", cfg.Relay.ShutdownTimeout, grace)
@@ -210,3 +210,6 @@ func TestKubernetes(t *testing.T) {
 		}
 	}
 }
+
+// containerMiB returns the limit of a container for a RELAY_MEMORY_LIMIT. It leaves room for a command next to the relay.
+func containerMiB(limit int64) int64 { return max(limit*3/2, limit+64<<20) >> 20 }

@@ -127,10 +127,10 @@ func (s *Server) letters() {
 		Columns: []Column{{"outbox", boolean}, {"attnum", pgtype.Int4OID}, {"attname", text}, {"oid", pgtype.OIDOID}, {"type", text}, {"attisdropped", boolean}},
 		Run:     s.letterColumns,
 	})
-	s.Handle(Statement{Match: Tagged("letters"), Columns: []Column{{"exists", boolean}}, Run: func(*Call) ([][]any, error) {
+	s.Handle(Statement{Match: Tagged("letters"), Columns: []Column{{"exists", boolean}, {"indexed", boolean}}, Run: func(*Call) ([][]any, error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		return [][]any{{len(s.deadLettered) > 0}}, nil
+		return [][]any{{len(s.deadLettered) > 0, true}}, nil
 	}})
 	s.Handle(Statement{Match: Tagged("count-letters"), Columns: []Column{{"count", int8}}, Run: func(c *Call) ([][]any, error) {
 		s.mu.Lock()
@@ -139,7 +139,7 @@ func (s *Server) letters() {
 	}})
 	s.Handle(Statement{
 		Match:   Tagged("publishable"),
-		Params:  []uint32{pgtype.TextArrayOID},
+		Params:  []uint32{int8, int8, pgtype.TextArrayOID},
 		Columns: []Column{{"topics", pgtype.TextArrayOID}, {"rows", int8}},
 		Run:     s.publishable,
 	})
@@ -151,14 +151,15 @@ func (s *Server) letters() {
 	}})
 	s.Handle(Statement{
 		Match:   Tagged("parked"),
-		Params:  []uint32{pgtype.TextArrayOID},
-		Columns: []Column{{"letter_topic", text}, {"letter_key", text}, {"first", text}},
+		Params:  []uint32{int8, int8, pgtype.TextArrayOID},
+		Columns: []Column{{"letter_topic", text}, {"letter_key", text}, {"letter_position", text}, {"blocking", boolean}},
 		Run:     s.blockedKeys,
 	})
 	s.Handle(Statement{
-		Match: Tagged("unblocking"), Params: []uint32{boolean}, Run: s.unblocking,
-		Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"letter_position", text}},
+		Match: Tagged("unblocking"), Run: s.unblocking,
+		Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"letter_position", text}, {"held_at", pgtype.TimestamptzOID}},
 	})
+	s.letterSurvey()
 	s.letterRoutes()
 	s.letterMessages()
 	s.Handle(Statement{Match: Tagged("letters-used"), Params: []uint32{text, text},
@@ -185,12 +186,12 @@ func (s *Server) letters() {
 		},
 	})
 	s.Handle(Statement{
-		Match: Tagged("done"), Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"commit", int8}, {"held_at", pgtype.TimestamptzOID}},
+		Match: Tagged("done"), Columns: []Column{{"id", text}, {"event_id", pgtype.UUIDOID}, {"letter_position", text}, {"held_at", pgtype.TimestamptzOID}},
 		Run: func(c *Call) ([][]any, error) {
 			requested := containsSQL(c.SQL, "letter_request = 'discard'")
 			rows := s.lettersWhere(func(l *deadLetter) bool { return l.gone != 0 || requested && l.request == "discard" })
 			for i := range rows {
-				rows[i] = append(rows[i][:2], int64(0), nil)
+				rows[i] = append(rows[i][:2], "0/0/0", nil)
 			}
 			return rows, nil
 		},
@@ -201,15 +202,11 @@ func (s *Server) letters() {
 	s.Handle(Statement{
 		Match: Tagged("hold-kept"), Columns: []Column{{"n", int8}, {"marked", boolean}, {"snapshot", text}, {"available", boolean}}, Run: s.writeDeadLetters,
 	})
-	// No dead letter gets old enough to be purged.
-	s.Handle(Statement{Match: Tagged("clean-up"), Columns: []Column{{"expired", boolean}, {"discards", boolean}}, Run: func(*Call) ([][]any, error) {
-		return [][]any{{false, len(s.lettersWhere(func(l *deadLetter) bool { return l.request == "discard" })) > 0}}, nil
-	}})
 	s.Handle(Statement{Match: Tagged("give-up"), Run: command("DELETE 0")}) // deleting discarded outbox rows is not modelled
 	s.Handle(Statement{Match: Tagged("discard"), Run: func(c *Call) ([][]any, error) {
 		return s.change(c, "UPDATE", func(l *deadLetter) bool { return l.request == "discard" }, nil)
 	}})
-	s.Handle(Statement{Match: Tagged("postpone"), Params: []uint32{text}, Run: func(c *Call) ([][]any, error) {
+	s.Handle(Statement{Match: Tagged("postpone"), Params: []uint32{int8, int8, text}, Run: func(c *Call) ([][]any, error) {
 		return s.change(c, "UPDATE", func(l *deadLetter) bool { return l.request == "retry" }, func(l *deadLetter) { l.reason, l.request = "behind", "" })
 	}})
 	s.Handle(Statement{Match: Tagged("finish"), Run: func(c *Call) ([][]any, error) {

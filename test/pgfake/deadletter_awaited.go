@@ -13,6 +13,7 @@ func (l *deadLetter) awaitsTopic() bool {
 
 // awaitedTopics registers the statements with which the relay retries such dead letters.
 func (s *Server) awaitedTopics() {
+	const int8 = pgtype.Int8OID
 	s.Handle(Statement{Match: Tagged("awaited-topics"), Columns: []Column{{"letter_topic", pgtype.TextOID}}, Run: func(c *Call) ([][]any, error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -25,9 +26,9 @@ func (s *Server) awaitedTopics() {
 		}
 		return rows, nil
 	}})
-	s.Handle(Statement{Match: Tagged("retry-topics"), Params: []uint32{pgtype.TextArrayOID}, Run: func(c *Call) ([][]any, error) {
+	s.Handle(Statement{Match: Tagged("retry-topics"), Params: []uint32{int8, int8, pgtype.TextArrayOID}, Run: func(c *Call) ([][]any, error) {
 		var topics []string
-		if err := c.Scan(0, &topics); err != nil {
+		if err := c.Scan(2, &topics); err != nil {
 			return nil, err
 		}
 		match := func(l *deadLetter) bool { return l.awaitsTopic() && slices.Contains(topics, l.topic) }

@@ -59,48 +59,29 @@ func (b blockers) blockTopic(topic string) bool {
 
 func (s *Server) blockedKeys(c *Call) ([][]any, error) {
 	var diverted []string
-	if err := c.Scan(0, &diverted); err != nil {
-		return nil, err
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	first, earlier := map[scope]string{}, newBlockers()
-	for _, l := range s.selectedLocked(c) {
-		position := "0/0"
-		if _, p, ok := strings.Cut(l.position, "/"); ok {
-			position = p
-		}
-		listed := (l.reason != "paused" || l.topic == "") && (!l.keyless || l.unknown) && !slices.Contains(diverted, l.topic) && !earlier.blockTopic(l.topic)
-		if p, ok := first[l.scope()]; listed && (!ok || position < p) {
-			first[l.scope()] = position
-		}
-		if l.blocks() {
-			earlier.add(l)
-		}
-	}
-	var keys, topics [][]any
-	for blocked, position := range first {
-		if blocked.allKeys {
-			topics = append(topics, []any{blocked.topic, nil, position})
-		} else {
-			keys = append(keys, []any{blocked.topic, blocked.key, position})
-		}
-	}
-	return append(keys, topics...), nil
-}
-
-// unblocking lists the streamed poison rows that block no key.
-func (s *Server) unblocking(c *Call) ([][]any, error) {
-	var blocksKeys bool
-	if err := c.Scan(0, &blocksKeys); err != nil {
+	if err := c.Scan(2, &diverted); err != nil {
 		return nil, err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var rows [][]any
 	for _, l := range s.selectedLocked(c) {
+		if (l.reason != "paused" || l.topic == "") && (!l.keyless || l.unknown) && !slices.Contains(diverted, l.topic) {
+			rows = append(rows, []any{l.topic, l.storedKey(), cmp.Or(l.position, "0/0/0"), l.blocks()})
+		}
+	}
+	return rows, nil
+}
+
+// unblocking lists the streamed poison rows that block no key.
+func (s *Server) unblocking(c *Call) ([][]any, error) {
+	blocksKeys := containsSQL(c.SQL, "letter_key IS NULL")
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var rows [][]any
+	for _, l := range s.selectedLocked(c) {
 		if l.reason == "poison" && (l.keyless || !blocksKeys) {
-			rows = append(rows, []any{l.of.id(), [16]byte(l.of.EventID), cmp.Or(l.position, "0/0/0")})
+			rows = append(rows, []any{l.of.id(), [16]byte(l.of.EventID), cmp.Or(l.position, "0/0/0"), nil})
 		}
 	}
 	return rows, nil
@@ -128,7 +109,7 @@ func (s *Server) unblockedLocked(c *Call, paused []string) iter.Seq[*row] {
 // publishable returns the topics and the number of the dead letters that may be published now.
 func (s *Server) publishable(c *Call) ([][]any, error) {
 	var paused []string
-	if err := c.Scan(0, &paused); err != nil {
+	if err := c.Scan(2, &paused); err != nil {
 		return nil, err
 	}
 	s.mu.Lock()

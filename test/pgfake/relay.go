@@ -145,6 +145,10 @@ func (s *Server) relay() {
 			{"since", pgtype.TimestamptzOID}, {"gid", text}},
 		Run: s.writersInfo,
 	})
+	s.Handle(Statement{ // the holder of a row lock is never known
+		Match: Tagged("row-lock"), Columns: []Column{{"xid", text}},
+		Run: func(*Call) ([][]any, error) { return nil, nil },
+	})
 	s.Handle(Statement{
 		Match: Tagged("given-up"), Params: []uint32{text, text},
 		Columns: []Column{{"marked", boolean}},

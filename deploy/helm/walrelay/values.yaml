@@ -35,8 +35,9 @@ pipelines: {}
 # How many tables each OUTBOX_TABLES setting is expected to match. It only sizes the default memory.
 tenants: 100
 
-# RELAY_MEMORY_LIMIT and the memory request. The container's limit is 1.5 times as much, because it
-# also counts kernel memory and page cache. 0 means 64, plus 16 for each further pipeline or shard.
+# RELAY_MEMORY_LIMIT and the memory request. The container's limit is 1.5 times as much, and at least 64 more,
+# because it also counts kernel memory, page cache and the commands that you run with kubectl exec.
+# 0 means 64, plus 16 for each further pipeline or shard.
 # With OUTBOX_TABLES and 100 tenants it is 189, or 848 if each tenant needs a pipeline of its own
 # (RELAY_MODE=wal, exactly-once or keep).
 memoryMiB: 0

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pglogrepl"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
@@ -28,6 +29,7 @@ type DeadLetters struct {
 	Buffer    *checkpoint.DeadLetterBuffer
 	Diversion Diversion
 	Program   table.Program
+	KeyLimit  deadletter.KeyLimit  // constant
 	KeyFormat deadletter.KeyFormat // that of the session's dead-letter table
 
 	// Unblocking holds the rows whose dead letters were open when the session began, but block no key.
@@ -35,6 +37,9 @@ type DeadLetters struct {
 
 	// Completed holds the rows whose dead letters were published or discarded when the session began.
 	Completed map[checkpoint.Row]deadletter.Origin
+
+	// Omitted shows what did not fit into Unblocking and Completed.
+	Omitted []deadletter.Omitted
 
 	// former stands in for Buffer in a relay that halts, and knows only Completed. See SetFormer.
 	former *checkpoint.DeadLetterBuffer
@@ -46,8 +51,9 @@ type DeadLetters struct {
 	rows   *prometheus.CounterVec
 	router Router
 
-	threshold int                  // the highest of warnThresholds currently reached
-	lines     map[string]*rowsLine // by message; only the Settler's goroutine uses it
+	threshold    int // the highest of warnThresholds currently reached
+	nearKeyLimit bool
+	lines        map[string]*rowsLine // by message; only the Settler's goroutine uses it
 
 	count    atomic.Int64 // dead letters not yet published or discarded, including buffered ones
 	rejected atomic.Int64 // poison rows since the process started
@@ -59,9 +65,10 @@ var warnThresholds = [...]int{1_000, 10_000, 100_000}
 
 // NewDeadLetters registers the dead-letter metrics.
 func NewDeadLetters(reg prometheus.Registerer, log *slog.Logger, letters *checkpoint.DeadLetterBuffer, router Router) *DeadLetters {
-	h := &DeadLetters{Buffer: letters, log: log, router: router, rows: prometheus.NewCounterVec(prometheus.CounterOpts{
+	h := &DeadLetters{Buffer: letters, KeyLimit: deadletter.KeyLimitFor(0), log: log, router: router}
+	h.rows = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "walrelay_rows_held_total", Help: "Dead-lettered rows by reason: poison (unpublishable), behind (blocked key) or paused (paused topic)."},
-		[]string{"reason"})}
+		[]string{"reason"})
 	for _, reason := range []checkpoint.DeadLetterReason{checkpoint.Poison, checkpoint.Blocked, checkpoint.Paused} {
 		h.rows.WithLabelValues(string(reason))
 	}
@@ -178,7 +185,7 @@ func (h *DeadLetters) SetRows(rows int) {
 // Rows returns the number of dead letters that are neither published nor discarded.
 func (h *DeadLetters) Rows() int { return int(h.count.Load()) }
 
-// warnIfGrowing logs each time the count rises past one of warnThresholds.
+// warnIfGrowing logs each time the count rises past one of warnThresholds, or the blocked keys come near their limit.
 func (h *DeadLetters) warnIfGrowing() {
 	rows, reached := h.Rows(), 0
 	for _, n := range warnThresholds {
@@ -191,6 +198,22 @@ func (h *DeadLetters) warnIfGrowing() {
 			"remedy", "find the cause with "+h.Program.Command("dead-letter list")+", fix it, then run "+h.Program.Command("dead-letter retry"))
 	}
 	h.threshold = reached
+
+	keys, _ := h.Buffer.Counts()
+	near := h.KeyLimit.Near(keys)
+	if near && !h.nearKeyLimit {
+		h.log.Warn("many keys are blocked: above the limit, the relay cannot start or reconnect", "keys", keys, "limit", int(h.KeyLimit),
+			"remedy", deadletter.KeyAdvice(keys))
+	}
+	h.nearKeyLimit = near
+}
+
+// WarnIfOmitted logs if a stream that starts at an LSN can deliver dead-lettered rows that Covers does not know.
+func (h *DeadLetters) WarnIfOmitted(confirmed pglogrepl.LSN) {
+	if slices.ContainsFunc(h.Omitted, func(o deadletter.Omitted) bool { return o.Replayable(confirmed, h.Diversion.Replays) }) {
+		h.log.Warn("the slot can replay more dead-lettered events than the relay remembers: older ones may be published, even if they were retried or discarded",
+			"limit", deadletter.MaxRemembered, "lsn", confirmed.String())
+	}
 }
 
 // CauseOf converts an error to the metadata of a dead letter. An error with a DeadLetter method

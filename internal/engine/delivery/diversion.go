@@ -43,6 +43,9 @@ func (d *Diversion) Begin(possible bool) (unavailable []string) {
 	return d.topics
 }
 
+// AllowsRelease reports whether the session may leave work to a Release.
+func (d *Diversion) AllowsRelease() bool { return d.Enabled() && !d.Replays }
+
 // StartRelease diverts the topics of a release for the rest of the session.
 func (d *Diversion) StartRelease(r Release, topics []string) {
 	d.Release, d.topics = r, slices.Concat(d.topics, topics)
@@ -61,7 +64,7 @@ func (d *Diversion) SetUnavailable(topics []string) { d.latest.Store(&topics) }
 // Any goroutine may call it.
 func (d *Diversion) Outdated() bool { return d.Enabled() && d.latest.Load() != d.applied.Load() }
 
-// Release publishes a backlog of dead letters in batches, between which the session publishes the
+// Release publishes or discards a backlog of dead letters in batches, between which the session publishes the
 // rows of other topics. It runs on the session's goroutine.
 type Release interface {
 	// Step publishes one batch and records it as published. The session must have no record in

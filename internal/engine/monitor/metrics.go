@@ -21,6 +21,7 @@ var (
 		"Failed publish attempts, by reason: the Kafka error name, unreachable, unpublishable or other.", "reason")
 	deadLettersDesc  = desc("walrelay_dead_letters", "Rows in the dead-letter table; 0 on a standby.")
 	blockedKeysDesc  = desc("walrelay_keys_parked", "Keys that are blocked by a dead letter; 0 on a standby.")
+	rowLockDesc      = desc("walrelay_row_lock_seconds", "Time for which a lock has kept the relay from marking or deleting a row. Absent without such a lock.")
 	fallbackDesc     = desc("walrelay_fallback", "1 while this relay polls because it cannot stream; 0 on a standby.")
 	pausedDesc       = desc("walrelay_paused", "1 while an operator has paused the whole relay. Absent if unknown.")
 	pausedTopicsDesc = desc("walrelay_topics_paused", "Topics that an operator has paused. Absent if unknown.")
@@ -46,7 +47,7 @@ func (m *Monitor) Describe(to chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		pendingDesc, lagDesc, leaderDesc, deadLetterReasonDesc, gapDesc, publishedDesc, errorsDesc, fallbackDesc, pausedDesc, pausedTopicsDesc,
 		deadLettersDesc, blockedKeysDesc, slotLagDesc, slotRetainedDesc, slotSafeDesc, slotOverDesc, slotStatusDesc,
-		slotLagTimeDesc, streamLateDesc, awaitingTopicDesc,
+		slotLagTimeDesc, streamLateDesc, awaitingTopicDesc, rowLockDesc,
 	} {
 		to <- d
 	}
@@ -67,6 +68,9 @@ func (m *Monitor) Collect(to chan<- prometheus.Metric) {
 	}
 	if snap.streaming() && (s == nil || s.Failed[slotStatus] != nil) {
 		out.slot(&snap.Slot)
+	}
+	if snap.LockedRow != nil {
+		out.gauge(rowLockDesc, snap.lockedFor().Seconds())
 	}
 	out.gauge(fallbackDesc, delivery.Bit(snap.Fallback != nil))
 	if !m.running.Load() {

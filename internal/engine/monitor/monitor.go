@@ -147,6 +147,7 @@ func (m *Monitor) take(ctx context.Context, db *sampler, pool *postgres.Pool, ex
 		db.lastError = ""
 		s.logFailures(m.log, m.latest.Swap(&s))
 		db.warnOfZeroTime(m.log)
+		db.warnOfRowLock(m.log, &s)
 	case err.Error() != db.lastError:
 		db.lastError = err.Error()
 		level := slog.LevelDebug // the relay's own session reports an unreachable server or a missing table

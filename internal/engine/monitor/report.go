@@ -13,6 +13,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
@@ -60,6 +61,9 @@ func (m *Monitor) Status() Status {
 		s.ToDo = append(s.ToDo, ToDo{"Kafka has been throttling the relay since " + since.UTC().Format(time.RFC3339) + ": a quota is exceeded",
 			"kafka-configs.sh --bootstrap-server \"$KAFKA_BROKERS\" --describe --entity-type clients  # or users; raise the relay's quota"})
 	}
+	if keys := snap.BlockedKeys; snap.KeyLimit.Near(keys) {
+		s.ToDo = append(s.ToDo, ToDo{snap.KeyLimit.Warning(keys), deadletter.KeyAdvice(keys)})
+	}
 	if err := snap.RetentionErr; err != nil {
 		s.ToDo = append(s.ToDo, retentionToDo(err))
 	}
@@ -67,6 +71,9 @@ func (m *Monitor) Status() Status {
 		latest := *current
 		latest.HasLeader = latest.HasLeader || snap.Progress.Leader // this relay may have become leader since the sample
 		s.addSample(&m.target, &latest, m.lag(current), snap.KeptRows)
+		if latest.reportsLock(snap) {
+			s.ToDo = append(s.ToDo, latest.lockToDo(snap))
+		}
 		s.ToDo = append(s.ToDo, latest.slotToDo(snap)...)
 		if latest.SlotLag != nil {
 			s.LagSeconds = new(latest.slotLagNow().Unconfirmed.Seconds())

@@ -41,7 +41,8 @@ type sampler struct {
 	wal    queueClock // the end of the WAL and the slot's position
 	stalls slot.StallFinder
 
-	zeroTime zeroTimeCheck
+	zeroTime     zeroTimeCheck
+	lockWarnedAt time.Time
 
 	pace  pacer    // of the samples, without their counts
 	count struct { // the latest count of a backlog that is larger than its head
@@ -88,11 +89,12 @@ type sample struct {
 	Paused      state.Pause
 	Sharding    shardingSample
 	DeadLetters []Aside
-	Slot        *SlotState // nil if the outbox has no slot
-	SlotLag     *slotLag   // nil if no event can be waiting in the slot
-	WALOnly     bool       // events can wait without a pending row
-	LeavingKeep bool       // the stored setting is still keep, so published rows can look pending
-	Gap         state.Gap  // the last range of undelivered WAL in walrelay_state; zero if none
+	Slot        *SlotState    // nil if the outbox has no slot
+	SlotLag     *slotLag      // nil if no event can be waiting in the slot
+	RowLock     *slot.RowLock // nil unless Snapshot.LockedRow has lasted
+	WALOnly     bool          // events can wait without a pending row
+	LeavingKeep bool          // the stored setting is still keep, so published rows can look pending
+	Gap         state.Gap     // the last range of undelivered WAL in walrelay_state; zero if none
 
 	Failed [figures]error // why a figure is unknown
 }
@@ -161,6 +163,10 @@ func (db *sampler) read(ctx context.Context) (s sample, err error) {
 		if err != nil {
 			return s, err
 		}
+	}
+	err = db.findRowLock(ctx, &s, snap)
+	if err != nil {
+		return s, err
 	}
 	s.Elsewhere = db.pooled && snap.Standby && s.HasLeader
 	db.last, db.lastProgress = s, snap.Progress

@@ -142,6 +142,8 @@ func (s *sample) lagCause(snap Snapshot) ToDo {
 	case !snap.Progress.Leader:
 		return ToDo{"the leader has not confirmed it",
 			fmt.Sprintf("run walrelay status on the leader; if there is none, PostgreSQL's walsender (pid %d) hangs and holds the lock", s.Slot.ActivePID)}
+	case snap.lockedFor() >= sampleInterval:
+		return ToDo{"a lock keeps the relay from marking or deleting a published row", "walrelay doctor  # names the transaction"}
 	case snap.Progress.Counts.InFlight > 0:
 		return ToDo{"the relay is working through a backlog", "walrelay status --watch  # shows whether the lag shrinks"}
 	case snap.Progress.Counts.Unsettled > 0:

@@ -9,6 +9,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
@@ -54,11 +55,13 @@ type Snapshot struct {
 
 	DeadLetters   int
 	BlockedKeys   int
+	KeyLimit      deadletter.KeyLimit
 	Unwritten     int     // dead letters that are not in their table yet
 	Unpublishable float64 // rows rejected since the start
 
-	RetentionErr error              // why the last retention round failed, or nil
-	KeptRows     *delivery.KeptRows // nil unless this relay is marking the rows that keep has published
+	RetentionErr error               // why the last retention round failed, or nil
+	LockedRow    *delivery.LockedRow // nil if there is none
+	KeptRows     *delivery.KeptRows  // nil unless this relay is marking the rows that keep has published
 
 	KafkaErr          error     // why Kafka is unreachable
 	ThrottledSince    time.Time // zero unless Kafka is enforcing a quota
@@ -94,6 +97,7 @@ func (s Snapshot) present() Snapshot {
 	}
 	s.Progress.Counts, s.Slot, s.SettledLSN, s.WALOnly = delivery.Counts{}, SlotState{}, 0, false
 	s.DeadLetters, s.BlockedKeys, s.Unwritten, s.RetentionErr = 0, 0, 0, nil
+	s.LockedRow = nil
 	s.ThrottledSince, s.OldestInFlight, s.UnavailableTopics = time.Time{}, 0, nil
 	return s
 }

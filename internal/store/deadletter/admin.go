@@ -63,32 +63,26 @@ type Filter struct {
 	Codes          []string
 	Since, Until   time.Time // when the row was dead-lettered; Until is exclusive
 	Limit          int       // 0 means no limit
-
-	blockedBy []int64 // selects the rows that the dead letters with these numbers block
 }
 
 // Empty reports whether no field other than Limit is set.
 func (f *Filter) Empty() bool {
-	_, args := f.where(new(Admin))
+	_, args := f.where(new(Admin), "l", 0)
 	return len(args) == 0
 }
 
-// where returns the SQL condition on dead letter l, and its arguments.
-func (f *Filter) where(b *Admin) (string, []any) {
+// where returns the SQL condition on the dead letter with an alias, and its arguments, which follow that many other parameters.
+func (f *Filter) where(b *Admin, alias string, others int) (string, []any) {
 	c := b.outbox.Columns
-	text := func(column string) string { return "(" + b.schema.displaySQL("l", column) + ")" }
+	text := func(column string) string { return "(" + b.schema.displaySQL(alias, column) + ")" }
 	event, eventType := b.schema.eventIDColumn()
 	all, args := []string{}, []any{}
 	add := func(condition string, arg any) {
 		args = append(args, arg)
-		all = append(all, fmt.Sprintf(condition, len(args)))
+		all = append(all, fmt.Sprintf(condition, others+len(args)))
 	}
 	if f.Sequences != nil {
-		add("l.letter = any($%d)", f.Sequences)
-	}
-	if f.blockedBy != nil {
-		args = append(args, f.blockedBy)
-		all = append(all, "l.letter > "+For(&b.outbox).firstBlockerSQL(&b.schema, fmt.Sprintf("e.letter = any($%d)", len(args))))
+		add(alias+".letter = any($%d)", f.Sequences)
 	}
 	var keys []string
 	for _, key := range f.Keys {
@@ -96,26 +90,26 @@ func (f *Filter) where(b *Admin) (string, []any) {
 	}
 	if f.EventIDs != nil {
 		args = append(args, f.EventIDs)
-		all = append(all, b.schema.Keys.Witness.Operators.In("l."+event, fmt.Sprintf("$%d::text[]::%s[]", len(args), eventType)))
+		all = append(all, b.schema.Keys.Witness.Operators.In(alias+"."+event, fmt.Sprintf("$%d::text[]::%s[]", others+len(args), eventType)))
 	}
 	for _, some := range []struct {
 		column string
 		values []string
 	}{
-		{"l.letter_key", keys}, {text(c.AggregateType), f.AggregateTypes}, {text(c.EventType), f.EventTypes},
-		{"l.letter_topic", f.Topics}, {"l.letter_reason", f.Reasons}, {"l.letter_code", f.Codes},
+		{alias + ".letter_key", keys}, {text(c.AggregateType), f.AggregateTypes}, {text(c.EventType), f.EventTypes},
+		{alias + ".letter_topic", f.Topics}, {alias + ".letter_reason", f.Reasons}, {alias + ".letter_code", f.Codes},
 	} {
 		if some.values != nil {
 			add(strings.ReplaceAll(some.column, "%", "%%")+" = any($%d::text[])", some.values)
 		}
 	}
 	if !f.Since.IsZero() {
-		add("l.letter_held_at >= $%d", f.Since)
+		add(alias+".letter_held_at >= $%d", f.Since)
 	}
 	if !f.Until.IsZero() {
-		add("l.letter_held_at < $%d", f.Until)
+		add(alias+".letter_held_at < $%d", f.Until)
 	}
-	return strings.Join(append(all, "l.letter_done_at is null"), " and "), args
+	return strings.Join(append(all, alias+".letter_done_at is null"), " and "), args
 }
 
 // Admin gives commands access to a dead-letter table. It owns a connection and is not safe for
@@ -182,33 +176,6 @@ func (b *Admin) CheckIDs(ctx context.Context, texts []string) error {
 	return nil
 }
 
-// List returns the matching dead letters, oldest first.
-func (b *Admin) List(ctx context.Context, f Filter) ([]Entry, error) {
-	c := b.outbox.Columns
-	blockedBy := "''"
-	if b.blockKeys {
-		blockedBy = fmt.Sprintf("coalesce((select e.%s::text from %s e where e.letter = nullif(%s, l.letter)), '')",
-			b.EventIDColumn(), b.Table(), For(&b.outbox).firstBlockerSQL(&b.schema))
-	}
-	where, args := f.where(b)
-	limit := ""
-	if f.Limit > 0 {
-		limit = fmt.Sprintf(" limit %d", f.Limit)
-	}
-	text := func(column string) string { return "coalesce(l." + column + "::text, '')" }
-	of := func(column string) string { return "coalesce(" + b.schema.displaySQL("l", column) + ", '')" }
-	rows := postgres.Prepared(ctx, b.conn, fmt.Sprintf(`select l.letter, %s, l.%s::text, %s, %s, %s, l.letter_key, l.letter_reason, %s, %s, %s, %s,
-		l.letter_attempts, l.letter_held_at, l.letter_tried_at, %s, %s, %s from %s l where %s order by l.letter%s`,
-		text(b.EventIDColumn()), postgres.Ident(b.schema.Writes.ID), of(c.AggregateType), of(c.AggregateID), of(c.EventType),
-		text("letter_code"), text("letter_error"), text("letter_topic"), text("letter_position"), text("letter_request"), blockedBy,
-		b.schema.keyUnknownSQL("l"), b.Table(), where, limit), args...)
-	all, err := postgres.Collect(rows, pgx.RowToStructByPos[Entry])
-	if err != nil {
-		return nil, fmt.Errorf("read %s: %w", b.Table(), err)
-	}
-	return all, nil
-}
-
 // Summary holds the totals of a set of dead letters.
 type Summary struct {
 	Rows, Keys int
@@ -217,8 +184,8 @@ type Summary struct {
 
 // Summarize returns the totals of the matching dead letters. It ignores f.Limit.
 func (b *Admin) Summarize(ctx context.Context, f Filter) (s Summary, err error) {
-	where, args := f.where(b)
-	err = postgres.Prepared(ctx, b.conn, fmt.Sprintf("select count(*), count(distinct letter_key), min(letter_held_at) from %s l where %s",
+	where, args := f.where(b, "l", 0)
+	err = postgres.Prepared(ctx, b.conn, fmt.Sprintf(`select count(*), count(distinct letter_key collate "C"), min(letter_held_at) from %s l where %s`,
 		b.Table(), where), args...).Scan(&s.Rows, &s.Keys, &s.Oldest)
 	if err != nil {
 		return s, fmt.Errorf("summarize %s: %w", b.Table(), err)

@@ -31,6 +31,9 @@ func (d Store) Find(ctx context.Context, conn *pgx.Conn, v table.Info, eventID s
 		return r, &postgres.FatalError{Reason: why}
 	}
 	b.schema.Keys = v.Model.Keys
+	if err := postgres.Query(ctx, conn, "SELECT "+indexedSQL(), b.Table()).Scan(&b.schema.indexed); err != nil {
+		return r, fmt.Errorf("look up the indexes of %s: %w", b.Table(), err)
+	}
 	open, err := b.List(ctx, Filter{EventIDs: []string{eventID}, Limit: 1})
 	if err != nil {
 		return r, err

@@ -330,7 +330,7 @@ func (t *Schema) CheckComplete(ev *outbox.Event) error {
 //
 // Their code is "undecodable", unless they were blocked or a failed retry has replaced it. They then have
 // neither of the two types, and their payload has the event id as a field, or that id is an LSN.
-func (d Store) UpgradeMessages(ctx context.Context, conn *pgx.Conn, t Schema) error {
+func (d Store) UpgradeMessages(ctx context.Context, conn *pgx.Conn, t Schema, s Survey) error {
 	payload, paired := t.pairs[t.payloadColumn()]
 	if !t.hasRest || !paired {
 		return nil
@@ -348,11 +348,11 @@ func (d Store) UpgradeMessages(ctx context.Context, conn *pgx.Conn, t Schema) er
 	id := "l." + eventID + "::text"
 	invalid := fmt.Sprintf("l.letter_code = 'undecodable' OR num_nonnulls(%s, %s) = 0 AND (%s LIKE '00000000-0000-0000-%%' OR %s AND %s)",
 		t.displaySQL("l", t.names.AggregateType), t.displaySQL("l", t.names.EventType), id, contains(id), contains(postgres.Literal(eventID)))
-	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:upgrade-messages */ UPDATE %[1]s l
+	_, err := s.write(ctx, conn, rowsWithRest, fmt.Sprintf(`/* walrelay:upgrade-messages */ UPDATE %[1]s l
 		SET letter_rest = (l.letter_rest::jsonb #- array['columns', %[2]s] || jsonb_build_object('sent', '{}'::jsonb, 'message', %[3]s))::json%[4]s
-		WHERE l.letter_done_at IS NULL AND CASE WHEN l.letter_rest -> 'event' IS NULL AND l.letter_rest -> 'sent' IS NULL
+		WHERE %[6]s AND CASE WHEN l.letter_done_at IS NULL AND l.letter_rest -> 'event' IS NULL AND l.letter_rest -> 'sent' IS NULL
 			AND l.letter_rest -> 'columns' IS NOT NULL THEN %[3]s IS NOT NULL AND (%[5]s) END`,
-		d.outbox.Table.DeadLetters().SQL(), name, content, set, invalid)+d.andInShard())
+		d.outbox.Table.DeadLetters().SQL(), name, content, set, invalid, inRangeSQL)+d.andInShard())
 	if err != nil {
 		return fmt.Errorf("convert the dead letters of invalid messages: %w", err)
 	}

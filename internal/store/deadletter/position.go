@@ -16,39 +16,57 @@ import (
 )
 
 // RepairAfterMove repairs the WAL positions and the sequence of a non-empty dead-letter table, in
-// case the database has moved to another cluster. The caller holds the advisory lock. alive is
-// called between steps to keep the lock's connection from timing out.
-func (d Store) RepairAfterMove(ctx context.Context, conn *pgx.Conn, v table.Info, alive func(context.Context) error) error {
-	if err := d.clearForeignPositions(ctx, conn, v); err != nil {
+// case the database has moved to another cluster. The caller holds the advisory lock.
+func (d Store) RepairAfterMove(ctx context.Context, conn *pgx.Conn, v table.Info, s Survey) error {
+	if err := d.clearForeignPositions(ctx, conn, v, s.alive); err != nil {
 		return err
 	}
-	return d.advanceLetterSequence(ctx, conn, alive)
+	return d.advanceLetterSequence(ctx, conn, s.alive)
 }
 
 // beyondWALSQL is the condition that the position of a dead letter lies beyond the end of this server's WAL. A dead letter
 // is written after its event has committed, so a position that a standby or a physical backup inherits never does.
-const beyondWALSQL = `('x' || lpad(split_part(letter_position, '/', 2), 16, '0'))::bit(64)::bigint > (SELECT nullif(` + postgres.InsertLSNSQL + ` - '0/0', 0))`
+const beyondWALSQL = commitSQL + " > (SELECT " + walEndSQL + ")"
+
+const (
+	commitSQL = "('x' || lpad(split_part(letter_position, '/', 2), 16, '0'))::bit(64)::bigint"
+	walEndSQL = "nullif(" + postgres.InsertLSNSQL + " - '0/0', 0)::bigint"
+)
 
 // clearForeignPositions removes WAL positions that were recorded on another cluster. A dead letter blocks only events
 // after its position, so it would miss those of a cluster with lower LSNs. A stream also resumes from the positions
 // of completed and paused dead letters, which would look valid once the WAL had grown past them.
-func (d Store) clearForeignPositions(ctx context.Context, conn *pgx.Conn, v table.Info) error {
+func (d Store) clearForeignPositions(ctx context.Context, conn *pgx.Conn, v table.Info, alive func(context.Context) error) error {
 	stored, _, err := state.For(d.outbox).ReadState(ctx, conn, v)
 	if err != nil {
 		return err
 	}
 	moves := state.MovesInSQL("('x' || lpad(split_part(letter_position, '/', 1), 8, '0'))::bit(32)::int")
 	blocksSinceMove := fmt.Sprintf("letter_done_at IS NULL AND letter_reason <> 'paused' AND %s < %d", moves, stored.Moves)
-	return d.clearPositions(ctx, conn, fmt.Sprintf("((%s) OR %s)", blocksSinceMove, beyondWALSQL))
+	return d.clearPositions(ctx, conn, blocksSinceMove, alive)
 }
 
-func (d Store) clearPositions(ctx context.Context, conn *pgx.Conn, condition string) error {
-	name := d.outbox.Table.DeadLetters()
-	_, err := postgres.Write(ctx, conn, "/* walrelay:foreign-positions */ UPDATE "+name.SQL()+" SET letter_position = NULL WHERE "+condition+d.andInShard())
+// clearPositions clears the positions that lie beyond the WAL or meet a further condition. It reads the end of the WAL
+// only once, because its own updates move that.
+func (d Store) clearPositions(ctx context.Context, conn *pgx.Conn, condition string, alive func(context.Context) error) error {
+	ranges, err := d.ranges(ctx, conn)
 	if err != nil {
-		return fmt.Errorf("clear the WAL positions of a previous server in %s: %w", name, err)
+		return err
 	}
-	return nil
+	var walEnd *int64
+	if err := postgres.Query(ctx, conn, "/* walrelay:letter-wal-end */ SELECT "+walEndSQL).Scan(&walEnd); err != nil {
+		return fmt.Errorf("read the end of the WAL: %w", err)
+	}
+
+	name := d.outbox.Table.DeadLetters()
+	sql := fmt.Sprintf("/* walrelay:foreign-positions */ UPDATE %s SET letter_position = NULL WHERE %s AND ((%s) OR %s > $3::bigint)%s",
+		name.SQL(), inRangeSQL, condition, commitSQL, d.andInShard())
+	return Survey{alive: alive}.Each(ctx, ranges, func(r Range) error {
+		if _, err := postgres.Write(ctx, conn, sql, r.First, r.Last, walEnd); err != nil {
+			return fmt.Errorf("clear the WAL positions of a previous server in %s: %w", name, err)
+		}
+		return nil
+	})
 }
 
 // CheckLastPosition clears the positions beyond the end of the WAL, if the newest dead letter has one. A stream calls it
@@ -66,7 +84,7 @@ SELECT letter FROM (SELECT letter, letter_position FROM %s ORDER BY letter DESC 
 		return fmt.Errorf("check the position of the last dead letter: %w", err)
 	}
 
-	err = d.clearPositions(ctx, conn, beyondWALSQL)
+	err = d.clearPositions(ctx, conn, "false", context.Context.Err) // the caller keeps the lock's connection alive
 	if postgres.IsPermissionDenied(err) {
 		log.Warn("dead letters have WAL positions of another server, and this role cannot clear them: a later start could skip events",
 			"remedy", "run as the table's owner:"+postgres.ShowSQL("UPDATE %s SET letter_position = NULL WHERE letter <= %d", name.SQL(), letter))

@@ -2,17 +2,13 @@ package deadletter
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
-	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
-	"walrelay/internal/store/leader"
 	"walrelay/internal/store/shard"
 	"walrelay/internal/store/state"
 )
@@ -23,39 +19,41 @@ const (
 	Discard = "discard"
 )
 
-// BlockedBy returns the other dead letters that the given ones block.
-func (b *Admin) BlockedBy(ctx context.Context, letters []Entry) ([]Entry, error) {
-	poison, known := []int64{}, map[int64]bool{}
-	for _, l := range letters {
-		known[l.Sequence] = true
-		if l.Reason == checkpoint.Poison && (l.Key != nil || l.KeyUnknown) {
-			poison = append(poison, l.Sequence)
+// Progress receives the number of dead letters that a step has finished.
+type Progress func(done, total int)
+
+// Retryable reports whether a retry can affect any selected row. It cannot if all are blocked by
+// other rows or by a paused topic.
+func (b *Admin) Retryable(ctx context.Context, s Selection, p state.Pause) (bool, error) {
+	if s.poison.Len() > 0 {
+		return true, nil
+	}
+	for chunk := range s.chunks {
+		if rows, err := b.countOpen(ctx, chunk, b.freeSQL(), p); rows > 0 || err != nil {
+			return rows > 0, err
 		}
 	}
-	if len(poison) == 0 || !b.blockKeys {
-		return nil, nil
-	}
-	waiting, err := b.List(ctx, Filter{blockedBy: poison, Reasons: []string{string(checkpoint.Blocked)}})
-	return slices.DeleteFunc(waiting, func(l Entry) bool { return known[l.Sequence] }), err
+	return false, nil
 }
 
-// Request stores a request and notifies the leader. A retry is stored only for poison rows; the
-// others are published once they are unblocked.
-func (b *Admin) Request(ctx context.Context, request string, letters []Entry) error {
-	var ids []int64
-	for _, l := range letters {
-		if request != Retry || l.Reason == checkpoint.Poison {
-			ids = append(ids, l.Sequence)
-		}
+// Request stores a request in one transaction, and notifies the leader. A retry is stored only for poison
+// rows; the others are published once they are unblocked.
+func (b *Admin) Request(ctx context.Context, request string, s Selection, progress Progress) error {
+	letters := s.Numbers
+	if request == Retry {
+		letters = s.poison
 	}
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	err := pgx.BeginFunc(ctx, b.conn, func(tx pgx.Tx) error {
-		if _, err := postgres.Write(ctx, b.conn, fmt.Sprintf("update %s set letter_request = $1 where letter = any($2) and letter_done_at is null",
-			b.Table()), request, ids); err != nil {
-			return err
+	sql := fmt.Sprintf("update %s set letter_request = $2 where %s and %s", b.Table(), inChunkSQL, openSQL)
+	err := For(&b.outbox).storeRequest(ctx, b.conn, func() (bool, error) {
+		done := 0
+		for chunk := range letters.chunks {
+			progress(done, letters.Len())
+			if _, err := postgres.Write(ctx, b.conn, sql, chunk, request); err != nil {
+				return false, err
+			}
+			done += len(chunk)
 		}
-		return b.outbox.NotifyRequest(ctx, tx)
+		return true, nil
 	})
 	if err != nil {
 		return fmt.Errorf("write to %s: %w", b.Table(), err)
@@ -63,88 +61,26 @@ func (b *Admin) Request(ctx context.Context, request string, letters []Entry) er
 	return nil
 }
 
-// Reasons why a request is still pending.
-var (
-	ErrPaused   = errors.New("the relay is paused: it applies the request after walrelay resume")
-	ErrNoLeader = errors.New("no relay is running for this table: the next walrelay run applies the request")
-	ErrTimeout  = errors.New("timed out waiting for the relay: the request remains pending; check the relay's log")
-)
-
-const (
-	checkInterval = 200 * time.Millisecond // minimum time between checks of a request
-	checkBackoff  = 5                      // wait at least this multiple of the last check's duration
-
-	// leaderGrace is how long the advisory lock must be free before waiting stops. The leader
-	// releases it briefly to apply a request.
-	leaderGrace = 3 * time.Second
-)
-
-// Await waits until a relay has processed the dead letters, and returns those that are still open.
-func (b *Admin) Await(ctx context.Context, letters []Entry, limit time.Duration) (open []Entry, err error) {
-	ids := make([]int64, len(letters))
-	for i, l := range letters {
-		ids[i] = l.Sequence
-	}
-	why := b.await(ctx, limit, func(p state.Pause) (bool, error) {
-		due, err := b.due(ctx, ids, slices.Collect(maps.Keys(p.Topics)))
-		if due && !p.Since.IsZero() {
-			err = ErrPaused
-		}
-		return !due, err
-	})
-	if why != nil && !IsUnanswered(why) {
-		return nil, why
-	}
-	open, err = b.List(ctx, Filter{Sequences: ids})
+// storeRequest runs write in one transaction, and notifies the leader if it returns true. Only the single statements have a time limit.
+func (d Store) storeRequest(ctx context.Context, conn *pgx.Conn, write func() (bool, error)) error {
+	beginning, begun := postgres.WithTimeout(ctx)
+	defer begun()
+	tx, err := conn.Begin(beginning)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return open, why
-}
+	written, err := write()
 
-// due reports whether any of the dead letters has a pending request or is ready to be published.
-func (b *Admin) due(ctx context.Context, letters []int64, paused []string) (due bool, err error) {
-	free := "not coalesce(l.letter_topic = any($2::text[]), false)"
-	if b.blockKeys {
-		free += " and " + For(&b.outbox).unblockedSQL(&b.schema)
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	defer tx.Rollback(ctx) // does nothing after the commit, and closes the connection if it fails
+	if err != nil || !written {
+		return err
 	}
-	err = postgres.Prepared(ctx, b.conn, fmt.Sprintf(`select exists (select from %s l where l.letter = any($1) and l.letter_done_at is null
-		and (l.letter_request is not null or l.letter_reason <> 'poison' and %s))`, b.Table(), free), letters, paused).Scan(&due)
-	if err != nil {
-		return false, fmt.Errorf("check pending requests in %s: %w", b.Table(), err)
+	if err := d.outbox.NotifyRequest(ctx, tx); err != nil {
+		return err
 	}
-	return due, nil
-}
-
-// await polls until cond is true. It fails after limit, or if there is no leader.
-func (b *Admin) await(ctx context.Context, limit time.Duration, cond func(state.Pause) (bool, error)) error {
-	deadline, leaderSeen := time.Now().Add(limit), time.Now()
-	for {
-		began := time.Now()
-		p, err := state.For(&b.outbox).ReadTablePause(ctx, b.conn, b.info)
-		if err != nil {
-			return err
-		}
-		if yes, err := cond(p); yes || err != nil {
-			return err
-		}
-		exists, err := leader.IsHeld(ctx, b.conn, b.info.TableOID)
-		now := time.Now()
-		switch {
-		case err != nil:
-			return err
-		case exists:
-			leaderSeen = now
-		case now.Sub(leaderSeen) >= leaderGrace:
-			return ErrNoLeader
-		}
-		if now.After(deadline) {
-			return ErrTimeout
-		}
-		if err := postgres.Sleep(ctx, max(checkInterval, checkBackoff*now.Sub(began))); err != nil {
-			return err
-		}
-	}
+	return tx.Commit(ctx)
 }
 
 // Pause returns the pause state.
@@ -172,9 +108,4 @@ func (b *Admin) SetPause(ctx context.Context, pause bool, topics []string, limit
 		return err
 	}
 	return b.await(ctx, limit, func(p state.Pause) (bool, error) { return !p.Unacknowledged, nil })
-}
-
-// IsUnanswered reports whether err means that waiting stopped with the request still pending.
-func IsUnanswered(err error) bool {
-	return errors.Is(err, ErrPaused) || errors.Is(err, ErrNoLeader) || errors.Is(err, ErrTimeout)
 }

@@ -3,7 +3,7 @@ package deadletter
 import (
 	"context"
 	"fmt"
-	"strings"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 
@@ -25,7 +25,7 @@ func (d Store) MarkPublished(ctx context.Context, conn *pgx.Conn, v table.Info, 
 		return err
 	}
 	ids, events := checkpoint.KeyStrings(published)
-	open := "l.letter_done_at IS NULL" + d.outbox.GuardSQL("AND")
+	open := opaqueSQL("l.letter_done_at IS NULL") + d.outbox.GuardSQL("AND")
 	if t.tracksGenerations() { // the rows of a checkpoint record's list share their generation
 		generation := published[0].Row.Generation()
 		if generation == checkpoint.UnknownGeneration {
@@ -44,38 +44,61 @@ WHERE %s AND %s`, d.outbox.Table.DeadLetters().SQL(), d.publishedSQL(), t.Keys.U
 // PublishableSQL returns the condition that dead letter l is ready to be published. $5 lists the
 // paused topics.
 func (d Store) PublishableSQL(t Schema, blockKeys bool) string {
-	free := `l.letter_done_at is null and (l.letter_reason = 'behind' or l.letter_reason = 'poison' and l.letter_request = 'retry' or l.letter_reason = 'paused')
-		and not coalesce(l.letter_topic = any($5::text[]), false) and l.letter_request is distinct from 'discard'` + d.andInShard()
-	if !blockKeys {
-		return free
+	indexed := "l.letter_done_at is null"
+	if t.indexed {
+		indexed = queuedIndex.coversSQL("l")
 	}
-	return free + " and " + d.unblockedSQL(&t)
+	return indexed + " and " + d.readySQL(&t, blockKeys, "$5")
+}
+
+// readySQL is PublishableSQL without a condition that selects an index. The planner must expect many rows, or it would
+// sort all of them for each batch. paused is the parameter with the paused topics.
+func (d Store) readySQL(t *Schema, blockKeys bool, paused string) string {
+	ready := queuedIndex.coversSQL("l") + " and not coalesce(l.letter_topic = any(" + paused + "::text[]), false)" +
+		" and l.letter_request is distinct from 'discard'"
+	if blockKeys {
+		ready = "case when " + ready + " then " + d.unblockedSQL(t) + " end"
+	}
+	return opaqueSQL(ready) + d.andInShard()
 }
 
 // Publishable returns the topics and the number of the dead letters that are ready to be published.
-func (d Store) Publishable(ctx context.Context, conn *pgx.Conn, t Schema, blockKeys bool, paused []string) (topics []string, rows int, err error) {
-	err = postgres.Prepared(ctx, conn, fmt.Sprintf(`/* walrelay:publishable */ SELECT array_remove(array_agg(letter_topic), NULL), coalesce(sum(n), 0)::bigint
-FROM (SELECT letter_topic, count(*) AS n FROM %s l WHERE %s GROUP BY 1) t`,
-		d.outbox.Table.DeadLetters().SQL(), strings.Replace(d.PublishableSQL(t, blockKeys), "any($5::", "any($1::", 1)),
-		append([]string{}, paused...)).Scan(&topics, &rows)
-	if err != nil {
-		return nil, 0, fmt.Errorf("count the publishable dead letters: %w", err)
+func (d Store) Publishable(ctx context.Context, conn *pgx.Conn, t Schema, s Survey, blockKeys bool, paused []string) (topics []string, rows int, err error) {
+	blocked := blockKeys && s.Count(blockingRows) > 0
+	ranges := s.With(queuedRows)
+	if blocked && !t.indexed && len(ranges) > 1 { // each statement would build the map of all blockers
+		ranges = []Range{{ranges[0].First, ranges[len(ranges)-1].Last}}
 	}
-	return topics, rows, nil
+	sql := fmt.Sprintf(`/* walrelay:publishable */ SELECT array_remove(array_agg(letter_topic), NULL), coalesce(sum(n), 0)::bigint
+FROM (SELECT letter_topic, count(*) AS n FROM %s l WHERE %s AND %s GROUP BY 1) t`,
+		d.outbox.Table.DeadLetters().SQL(), inRangeSQL, d.readySQL(&t, blocked, "$3"))
+
+	err = s.Each(ctx, ranges, func(r Range) error {
+		var found []string
+		var n int
+		if err := postgres.Prepared(ctx, conn, sql, r.First, r.Last, append([]string{}, paused...)).Scan(&found, &n); err != nil {
+			return fmt.Errorf("count the publishable dead letters: %w", err)
+		}
+		topics = append(topics, found...)
+		rows += n
+		return nil
+	})
+	slices.Sort(topics)
+	return slices.Compact(topics), rows, err
 }
 
 // Postpone handles retry requests that cannot run because their key is blocked or their topic is
 // paused. It changes their reason accordingly, so that they are published once that ends. A row
 // without a topic stays poison and keeps blocking its key. If Postpone returns true, read the table
 // again: it may have changed a new request that is publishable.
-func (d Store) Postpone(ctx context.Context, conn *pgx.Conn, pausedArray string) (bool, error) {
-	tag, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:postpone */ UPDATE %s SET letter_request = NULL,
-		letter_reason = CASE WHEN letter_topic IS NULL THEN letter_reason WHEN letter_topic = ANY($1::text[]) THEN 'paused' ELSE 'behind' END `+
-		`WHERE letter_request = 'retry' AND letter_done_at IS NULL`, d.outbox.Table.DeadLetters().SQL())+d.andInShard(), pausedArray)
+func (d Store) Postpone(ctx context.Context, conn *pgx.Conn, t Schema, s Survey, pausedArray string) (bool, error) {
+	rows, err := s.write(ctx, conn, RetryRequests, fmt.Sprintf(`/* walrelay:postpone */ UPDATE %s SET letter_request = NULL,
+		letter_reason = CASE WHEN letter_topic IS NULL THEN letter_reason WHEN letter_topic = ANY($3::text[]) THEN 'paused' ELSE 'behind' END
+		WHERE %s AND %s`, d.outbox.Table.DeadLetters().SQL(), inRangeSQL, opaqueSQL(t.kindSQL()[RetryRequests]))+d.andInShard(), pausedArray)
 	if err != nil {
 		return false, fmt.Errorf("postpone dead-letter retries: %w", err)
 	}
-	return tag.RowsAffected() > 0, nil
+	return rows > 0, nil
 }
 
 // OrderColumn sorts dead letters in the order in which they were written.
@@ -116,12 +139,14 @@ func (d Store) RecordFailures(ctx context.Context, conn *pgx.Conn, schema Schema
 			text[k] = append(text[k], writesql.Storable(v, conn.PgConn().ParameterStatus("server_encoding")))
 		}
 	}
+	id, event := schema.idColumns()
+	sameID := schema.Keys.ID.Operators.Equal("l."+id, "r.id::"+schema.Keys.ID.Type) // unlike a comparison of text, it can use the unique index
 	_, err := postgres.Write(ctx, conn, fmt.Sprintf(`/* walrelay:refused */ UPDATE %s l `+
 		`SET letter_reason = r.reason, letter_topic = nullif(r.topic, ''), letter_code = nullif(r.code, ''), letter_error = nullif(r.error, ''),
 		letter_request = nullif(letter_request, 'retry'), letter_attempts = letter_attempts + 1, letter_tried_at = now()
 		FROM unnest($1::text[], $2::text[], $3::text[], $4::text[], $5::text[], $6::text[]) r (id, event_id, reason, topic, code, error)
-		WHERE l.%s::text = r.id AND l.%s::text = r.event_id`,
-		d.outbox.Table.DeadLetters().SQL(), postgres.Ident(schema.Writes.ID), postgres.Ident(schema.Writes.EventID))+d.outbox.GuardSQL("AND"),
+		WHERE %s AND l.%s::text = r.event_id`,
+		d.outbox.Table.DeadLetters().SQL(), sameID, event)+d.outbox.GuardSQL("AND"),
 		ids, events, text[0], text[1], text[2], text[3])
 	if err != nil {
 		return fmt.Errorf("record failed dead-letter retries: %w", err)

@@ -144,10 +144,11 @@ func (d Store) NextHorizon(ctx context.Context, conn *pgx.Conn, v table.Info, t 
 }
 
 // ChangedSQL returns the condition that dead letter l is open and has to be routed. $5 is an array of
-// the last dead letter that the caller has read, and the result of NextHorizon. Every transaction id is
-// younger than 0.
+// the last dead letter that the caller has read, the result of NextHorizon, and the end of a Range. Every
+// transaction id is younger than 0.
 func (d Store) ChangedSQL() string {
-	return "l.letter_done_at is null and l.letter > ($5::bigint[])[1] and age(l.xmin) <= age(($5::bigint[])[2]::text::xid)" + d.andInShard()
+	return "l.letter > (select ($5::bigint[])[1]) and l.letter <= (select ($5::bigint[])[3]) and " +
+		opaqueSQL("l.letter_done_at is null and age(l.xmin) <= (select age(($5::bigint[])[2]::text::xid))") + d.andInShard()
 }
 
 // UpdateRoutes stores routes.

@@ -35,6 +35,7 @@ type Schema struct {
 	pairs      map[string]attribute // dead-letter columns by outbox column name
 	own        []string             // columns copied from the outbox
 	hasRest    bool                 // the table has letter_rest, for values without a column
+	indexed    bool                 // it has the indexes of migration 0007
 	routesOnly bool                 // see ForRouting
 	forCopies  bool                 // an invalid message is read as the payload, for RELAY_DEAD_LETTER_TOPIC
 }
@@ -121,8 +122,8 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL())
 		return t, fmt.Sprintf("table %s identifies rows by other columns than OUTBOX_COLUMN_ID and OUTBOX_COLUMN_EVENT_ID name: "+
 			"retry or discard its rows with the previous settings, then drop it and run %s", name, d.outbox.Command("migrate up")), nil
 	}
-	sql := "/* walrelay:letters */ SELECT EXISTS (SELECT FROM " + name.SQL() + ")" + d.outbox.GuardSQL("WHERE")
-	if err := postgres.Query(ctx, conn, sql).Scan(&t.HasRows); err != nil {
+	sql := "/* walrelay:letters */ SELECT EXISTS (SELECT FROM " + name.SQL() + "), " + indexedSQL() + d.outbox.GuardSQL("WHERE")
+	if err := postgres.Query(ctx, conn, sql, name.SQL()).Scan(&t.HasRows, &t.indexed); err != nil {
 		return t, "", fmt.Errorf("read %s: %w", name, err)
 	}
 	return t, "", nil

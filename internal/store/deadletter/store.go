@@ -1,5 +1,8 @@
 // Package deadletter owns the dead-letter table. The relay uses Store. Commands use Admin, which only
 // records requests: the leader executes them, so that each key keeps its order.
+//
+// An incident can leave millions of dead letters, which the table's statistics do not show yet. A session therefore
+// reads them in the ranges of a Survey, and a command keeps only the numbers of its Selection.
 package deadletter
 
 import (
@@ -8,9 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
@@ -47,9 +48,6 @@ func (d Store) ExistsSQL(condition string, generation checkpoint.Generation) str
 	return fmt.Sprintf("EXISTS (SELECT FROM %s WHERE %s)", name, condition)
 }
 
-// maxBlockedKeys bounds the blocked keys, which are held in memory.
-const maxBlockedKeys = 100_000
-
 // Count returns the number of open dead letters.
 func (d Store) Count(ctx context.Context, conn *pgx.Conn) (n int, err error) {
 	name := d.outbox.Table.DeadLetters()
@@ -58,52 +56,6 @@ func (d Store) Count(ctx context.Context, conn *pgx.Conn) (n int, err error) {
 		return 0, fmt.Errorf("count the rows of %s: %w", name, err)
 	}
 	return n, nil
-}
-
-// Origin is when the event of a dead letter was committed, as far as that is known.
-type Origin struct {
-	Commit pglogrepl.LSN // 0 if the row was polled
-	HeldAt time.Time     // when the dead letter was written
-}
-
-// Precedes reports whether a transaction committed after the dead letter's event. Its rows are then other
-// events, even if they have the same ids.
-func (o Origin) Precedes(commit pglogrepl.LSN, at time.Time) bool {
-	if o.Commit != 0 {
-		return o.Commit < commit
-	}
-	return !o.HeldAt.IsZero() && o.HeldAt.Before(at)
-}
-
-// Completed returns the rows of the most recent published or discarded dead letters.
-func (d Store) Completed(ctx context.Context, conn *pgx.Conn, t Schema) (map[checkpoint.Row]Origin, error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	name := d.outbox.Table.DeadLetters()
-	all := make(map[checkpoint.Row]Origin)
-	id, event := t.idColumns()
-	where := "letter_done_at IS NOT NULL OR letter_request = 'discard'" // a relay that halts never applies the request
-	if t.Writes.Displace {
-		if id == event { // only a reusable id identifies rows, so add the WAL position
-			event = "coalesce(substring(letter_position from '/(.*)'), '')"
-		}
-		// Also return open dead letters that were renumbered because their id was reused. The
-		// unique index no longer matches them, so a redelivered row would be dead-lettered twice.
-		id, where = t.valueSQL("l", t.names.ID), where+" OR letter_rest ->> 'row_id' IS NOT NULL"
-	}
-	rows, _ := conn.Query(ctx, fmt.Sprintf(`/* walrelay:done */
-SELECT %s::text, %s::text, ('x' || lpad(split_part(coalesce(letter_position, ''), '/', 2), 16, '0'))::bit(64)::bigint, letter_held_at::timestamptz
-FROM %s l WHERE (%s)%s ORDER BY letter DESC LIMIT %d`, id, event, name.SQL(), where, d.andInShard(), maxBlockedKeys))
-	var commit int64
-	var heldAt pgtype.Timestamptz
-	err := t.Keys.Scan(rows, func(row checkpoint.Row) error {
-		all[row] = Origin{Commit: pglogrepl.LSN(commit), HeldAt: heldAt.Time}
-		return nil
-	}, &commit, &heldAt)
-	if err != nil {
-		return nil, fmt.Errorf("read the completed dead letters of %s: %w", name, err)
-	}
-	return all, nil
 }
 
 // ReasonCount summarises the open dead letters with one reason and error code.

@@ -26,17 +26,21 @@ func (d Store) AwaitedTopics(ctx context.Context, conn *pgx.Conn) ([]string, err
 // RetryTopics requests a retry of the dead letters that wait for the topics, as an operator would,
 // and returns their number.
 func (d Store) RetryTopics(ctx context.Context, conn *pgx.Conn, topics []string) (rows int64, err error) {
-	ctx, done := postgres.WithTimeout(ctx)
-	defer done()
-	err = pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
-		tag, err := postgres.Write(ctx, conn, fmt.Sprintf(
-			"/* walrelay:retry-topics */ UPDATE %s SET letter_request = 'retry' WHERE letter_topic = ANY ($1::text[]) AND %s",
-			d.outbox.Table.DeadLetters().SQL(), awaitsTopicSQL+d.andInShard()), topics)
-		rows = tag.RowsAffected()
-		if err != nil || rows == 0 {
-			return err
+	ranges, err := d.ranges(ctx, conn)
+	if err != nil {
+		return 0, err
+	}
+	sql := fmt.Sprintf("/* walrelay:retry-topics */ UPDATE %s SET letter_request = 'retry' WHERE %s AND %s%s",
+		d.outbox.Table.DeadLetters().SQL(), inRangeSQL, opaqueSQL("letter_topic = ANY ($3::text[]) AND "+awaitsTopicSQL), d.andInShard())
+	err = d.storeRequest(ctx, conn, func() (bool, error) {
+		for _, r := range ranges {
+			tag, err := postgres.Write(ctx, conn, sql, r.First, r.Last, topics)
+			if err != nil {
+				return false, err
+			}
+			rows += tag.RowsAffected()
 		}
-		return d.outbox.NotifyRequest(ctx, tx)
+		return rows > 0, nil
 	})
 	if err != nil {
 		return 0, fmt.Errorf("request a retry of dead letters: %w", err)

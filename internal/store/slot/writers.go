@@ -49,12 +49,14 @@ func (w Writer) Advice() (text, sql string) {
 }
 
 // withAdvice describes the transaction and how to end it.
-func (w Writer) withAdvice() string {
+func (w Writer) withAdvice() string { return fmt.Sprintf("%s; %s", w, w.adviceText()) }
+
+func (w Writer) adviceText() string {
 	text, sql := w.Advice()
 	if sql != "" {
 		text += postgres.ShowSQL("%s", sql)
 	}
-	return fmt.Sprintf("%s; %s", w, text)
+	return text
 }
 
 const (
@@ -105,12 +107,14 @@ ORDER BY age(xid) DESC LIMIT 5`, minWriterAge)
 	if err != nil {
 		return nil, fmt.Errorf("list open transactions: %w", err)
 	}
-	all, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (w Writer, err error) {
-		err = row.Scan(&w.xid, &w.PID, &w.User, &w.Database, &w.Application, &w.Since, &w.Prepared)
-		return w, err
-	})
+	all, err := pgx.CollectRows(rows, scanWriter)
 	if err != nil {
 		return nil, fmt.Errorf("list open transactions: %w", err)
 	}
 	return all, nil
+}
+
+func scanWriter(row pgx.CollectableRow) (w Writer, err error) {
+	err = row.Scan(&w.xid, &w.PID, &w.User, &w.Database, &w.Application, &w.Since, &w.Prepared)
+	return w, err
 }

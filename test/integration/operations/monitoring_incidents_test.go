@@ -52,7 +52,7 @@ func incidents() map[string]func(*incident) {
 		"slow-table": slowTable, "missing-topic": missingTopic, "paused-topic": pausedTopic, "no-partition-leader": noPartitionLeader,
 		"relays-die": relaysDie, "slot-dropped": slotDropped, "events-lost": eventsLost, "unsafe-kafka": unsafeKafka,
 		"no-table": noTable, "table-dropped": tableDropped, "retention-denied": retentionDenied, "no-partitions": noPartitions,
-		"polls-with-old-slot": pollsWithOldSlot,
+		"polls-with-old-slot": pollsWithOldSlot, "locked-row": lockedRow,
 	}
 }
 
@@ -152,6 +152,27 @@ func (m mode) walsenderStalls(in *incident) {
 	in.Confirmed(in.t)
 	in.clears()
 	in.shows("tile Slot lag", is(0))
+}
+
+// lockedRow is a transaction that has locked a pending row during a restart, and was forgotten.
+func lockedRow(in *incident) {
+	in.server = harness.Fresh(in.t, harness.NoSync()) // the transaction delays new slots
+	marking.deploy(in)
+	in.reports(func(s relay.Status) bool { return s.Phase == "streaming" })
+	in.relay.Stop(in.t)
+	in.DB.Exec(in.t, insertSQL)
+	holder := in.DB.Connect(in.t)
+	if _, err := holder.Exec(in.t.Context(), "BEGIN; SELECT FROM outbox WHERE published_at IS NULL FOR UPDATE"); err != nil {
+		in.t.Fatal(err)
+	}
+
+	in.start("a")
+	in.fires("OutboxRowLocked warning")
+	remedy := fmt.Sprintf("pg_terminate_backend(%d)", holder.PgConn().PID())
+	in.advises(remedy)
+	in.await(func() (bool, string) { return strings.Contains(in.relay.Log(), remedy), in.relay.Log() })
+	in.DB.Exec(in.t, "SELECT "+remedy)
+	in.clears()
 }
 
 // lateStream keeps the walsender from decoding, as a bulk job on another table does.

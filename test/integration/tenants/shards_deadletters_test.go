@@ -1,6 +1,7 @@
 package tenants
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -40,7 +41,11 @@ func TestDeadLettersWithAJSONKeyStayInTheirShard(t *testing.T) {
 		t.Fatal(why, err)
 	}
 	for _, o.Shard = range shard.All(2) {
-		rows, err := deadletter.For(&o).Completed(t.Context(), conn, schema)
+		survey, err := deadletter.For(&o).Survey(t.Context(), conn, schema, context.Context.Err)
+		if err != nil {
+			t.Fatal(err)
+		}
+		rows, _, err := deadletter.For(&o).Completed(t.Context(), conn, schema, survey)
 		want := f.DB.Text(t, "SELECT count(*) FROM outbox WHERE "+o.Shard.OwnsSQL("(payload ->> 'id')"))
 		if err != nil || len(rows) == 0 || fmt.Sprint(len(rows)) != want {
 			t.Errorf("shard %s: got %d completed dead letters and %v, want %s", o.Shard, len(rows), err, want)

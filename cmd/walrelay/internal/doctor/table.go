@@ -58,6 +58,7 @@ func (d *database) table(ctx context.Context) bool {
 		d.timeZone()
 		d.lostIdentity(ctx)
 		d.probeWrites(ctx)
+		d.rowLocks(ctx)
 	} else {
 		d.skip("rows", "fix the table and privileges first")
 	}
@@ -165,22 +166,6 @@ func (d *database) supportTables(ctx context.Context) {
 	case d.damaged(ctx, "dead letters", deadletter.For(&d.outbox).Shape()):
 	default:
 		d.waitingDeadLetters(ctx)
-	}
-}
-
-// waitingDeadLetters reports on a usable dead-letter table.
-func (d *database) waitingDeadLetters(ctx context.Context) {
-	const check = "dead letters"
-	name, list := d.outbox.Table.DeadLetters(), shell("walrelay dead-letter list")
-	switch n, err := deadletter.For(&d.outbox).Count(ctx, d.conn); {
-	case err != nil:
-		d.warn(check, err.Error())
-	case n == 1:
-		d.warn(check, fmt.Sprintf("1 event waits in %s", name), list)
-	case n > 1:
-		d.warn(check, fmt.Sprintf("%d events wait in %s", n, name), list)
-	default:
-		d.ok(check, "%s is writable", name)
 	}
 }
 

@@ -6,11 +6,13 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"iter"
 	"slices"
 	"strconv"
 	"strings"
 	"text/tabwriter"
 	"time"
+	"unicode/utf8"
 
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
@@ -51,43 +53,84 @@ func NoRowsMessage(all bool) string {
 
 // DeadLetters prints one line per row. A poison row is followed by its full error, unless that
 // repeats the previous one.
-func DeadLetters(w io.Writer, program string, deadLetters []deadletter.Entry, sum deadletter.Summary, all bool, now time.Time) error {
+func DeadLetters(w io.Writer, program string, chunks iter.Seq2[[]deadletter.Entry, error], sum deadletter.Summary, all bool, now time.Time) error {
 	if sum.Rows == 0 || sum.Oldest == nil {
 		_, err := fmt.Fprintln(w, NoRowsMessage(all))
 		return err
 	}
-	var lines strings.Builder
-	table := tabwriter.NewWriter(&lines, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "SINCE (UTC)\tKEY\tREASON\tCODE\tTOPIC\tTRIES\tEVENT ID")
-	for _, l := range deadLetters {
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", l.CreatedAt.UTC().Format(MinuteLayout), Clip(keyOf(l), 16),
-			Escape(string(l.Reason)), Escape(Dash(l.Code)), Clip(Dash(l.Topic), 32), Dash(attempts(l)), Escape(l.EventID))
-	}
-	if err := table.Flush(); err != nil {
-		return err
-	}
-	previous := ""
-	for i, line := range strings.Split(strings.TrimSuffix(lines.String(), "\n"), "\n") {
-		fmt.Fprintln(w, line)
-		if i == 0 || deadLetters[i-1].Error == "" || deadLetters[i-1].Reason != checkpoint.Poison {
-			continue
+	var table deadLetterTable
+	for entries, err := range chunks {
+		if err != nil {
+			return err
 		}
-		if text := deadLetters[i-1].Error; text != previous {
-			previous = text
-			fmt.Fprintf(w, "  %s\n", Fold(w, Escape(strings.Join(strings.Fields(text), " ")), 2, 2))
+		if err := table.print(w, entries); err != nil {
+			return err
 		}
 	}
 	fmt.Fprintf(w, "\n%s of %s, the oldest since %s UTC (%s)\n",
 		Count(sum.Rows, "row"), Count(sum.Keys, "key"), sum.Oldest.UTC().Format(MinuteLayout), Ago(*sum.Oldest, now))
-	if len(deadLetters) < sum.Rows {
-		fmt.Fprintf(w, "These are the first %d; --limit 0 lists all.\n", len(deadLetters))
+	if table.rows < sum.Rows {
+		fmt.Fprintf(w, "These are the first %d; --limit 0 lists all.\n", table.rows)
 	}
 	hint := "Details: " + program + " dead-letter show <event id>."
-	if slices.ContainsFunc(deadLetters, func(l deadletter.Entry) bool { return l.Reason == checkpoint.Poison }) {
+	if table.hasPoison {
 		hint += " After fixing the cause: " + program + " dead-letter retry"
 	}
 	_, err := fmt.Fprintln(w, hint)
 	return err
+}
+
+// deadLetterTable prints a list in chunks. A later chunk can only widen the columns.
+type deadLetterTable struct {
+	widths    [6]int // of all columns but the last
+	rows      int
+	hasPoison bool
+	lastError string
+}
+
+type deadLetterCells [7]string
+
+func (t *deadLetterTable) print(w io.Writer, entries []deadletter.Entry) error {
+	header := deadLetterCells{"SINCE (UTC)", "KEY", "REASON", "CODE", "TOPIC", "TRIES", "EVENT ID"}
+	t.widen(header)
+	lines := make([]deadLetterCells, len(entries))
+	for i, l := range entries {
+		lines[i] = deadLetterCells{l.CreatedAt.UTC().Format(MinuteLayout), Clip(keyOf(l), 16),
+			Escape(string(l.Reason)), Escape(Dash(l.Code)), Clip(Dash(l.Topic), 32), Dash(attempts(l)), Escape(l.EventID)}
+		t.widen(lines[i])
+	}
+
+	var text strings.Builder
+	for i, l := range entries {
+		if t.rows == 0 {
+			t.writeLine(&text, header)
+		}
+		t.writeLine(&text, lines[i])
+		t.rows++
+		if l.Reason != checkpoint.Poison {
+			continue
+		}
+		t.hasPoison = true
+		if l.Error != "" && l.Error != t.lastError {
+			t.lastError = l.Error
+			fmt.Fprintf(&text, "  %s\n", Fold(w, Escape(strings.Join(strings.Fields(l.Error), " ")), 2, 2))
+		}
+	}
+	_, err := io.WriteString(w, text.String())
+	return err
+}
+
+func (t *deadLetterTable) widen(cells deadLetterCells) {
+	for i := range t.widths {
+		t.widths[i] = max(t.widths[i], utf8.RuneCountInString(cells[i]))
+	}
+}
+
+func (t *deadLetterTable) writeLine(text *strings.Builder, cells deadLetterCells) {
+	for i, width := range t.widths {
+		fmt.Fprintf(text, "%-*s  ", width, cells[i])
+	}
+	fmt.Fprintln(text, cells[len(t.widths)])
 }
 
 // ShowDeadLetter prints one row with all its columns.
@@ -106,7 +149,7 @@ func ShowDeadLetter(ctx context.Context, w io.Writer, program string, b *deadlet
 			Columns map[string]*string `json:"columns"`
 		}{l, row}})
 	}
-	blocked, err := b.BlockedBy(ctx, []deadletter.Entry{l})
+	blocked, err := b.CountBlockedBy(ctx, l)
 	if err != nil {
 		return err
 	}
@@ -132,8 +175,8 @@ func ShowDeadLetter(ctx context.Context, w io.Writer, program string, b *deadlet
 	line("key", keyOf(l))
 	line("position", l.Position)
 	line("request", l.Request)
-	if len(blocked) > 0 {
-		line("blocks", Count(len(blocked), "row"))
+	if blocked > 0 {
+		line("blocks", Count(blocked, "row"))
 	}
 	if err := table.Flush(); err != nil {
 		return err
@@ -254,33 +297,11 @@ func suggestedEdit(table editedTable, l deadletter.Entry, fields []deadletter.Fi
 	return anyColumn, "'<the correct value>'"
 }
 
-// deadLetterGroup counts the selected rows with one reason and topic.
-type deadLetterGroup struct {
-	Reason checkpoint.DeadLetterReason `json:"reason"`
-	Topic  string                      `json:"topic,omitempty"`
-	Rows   int                         `json:"rows"`
-}
-
-func GroupDeadLetters(deadLetters []deadletter.Entry) []deadLetterGroup {
-	rows := map[deadLetterGroup]int{}
-	for _, l := range deadLetters {
-		rows[deadLetterGroup{Reason: l.Reason, Topic: l.Topic}]++
-	}
-	var groups []deadLetterGroup
-	for g, n := range rows {
-		g.Rows = n
-		groups = append(groups, g)
-	}
-	slices.SortFunc(groups, func(a, b deadLetterGroup) int {
-		return cmp.Or(cmp.Compare(b.Rows, a.Rows), cmp.Compare(a.Reason, b.Reason), cmp.Compare(a.Topic, b.Topic))
-	})
-	return groups
-}
-
-func Groups(w io.Writer, request string, deadLetters []deadletter.Entry, blocked int) error {
+// Groups prints what a request would cover.
+func Groups(w io.Writer, request string, groups []deadletter.Group, blocked int) error {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(table, "TO %s\tREASON\tTOPIC\n", strings.ToUpper(request))
-	for _, g := range GroupDeadLetters(deadLetters) {
+	for _, g := range groups {
 		fmt.Fprintf(table, "%d\t%s\t%s\n", g.Rows, Escape(string(g.Reason)), Escape(Dash(g.Topic)))
 	}
 	if err := table.Flush(); err != nil {

@@ -2,6 +2,7 @@ package printer
 
 import (
 	"errors"
+	"iter"
 	"strings"
 	"testing"
 	"time"
@@ -32,6 +33,17 @@ func printed(t *testing.T, print func(*strings.Builder) error) string {
 	return out.String()
 }
 
+// chunks yields each of its arguments without an error.
+func chunks[T any](all ...T) iter.Seq2[T, error] {
+	return func(yield func(T, error) bool) {
+		for _, one := range all {
+			if !yield(one, nil) {
+				return
+			}
+		}
+	}
+}
+
 func expect(t *testing.T, got, want string) {
 	t.Helper()
 	if got != want {
@@ -48,7 +60,7 @@ func TestDeadLetterList(t *testing.T) {
 	}
 	sum := deadletter.Summary{Rows: 7, Keys: 2, Oldest: &deadLetteredAt}
 	expect(t, printed(t, func(w *strings.Builder) error {
-		return DeadLetters(w, "walrelay", deadLetters, sum, true, deadLetteredAt.Add(5*time.Hour))
+		return DeadLetters(w, "walrelay", chunks(nil, deadLetters[:2], deadLetters[2:]), sum, true, deadLetteredAt.Add(5*time.Hour))
 	}),
 		`SINCE (UTC)       KEY               REASON  CODE  TOPIC               TRIES  EVENT ID
 2026-01-31 03:12  42                poison  -     shop.order.created  1      0190b5f0-3c1e-7a52-8f7e-000000000001
@@ -69,7 +81,7 @@ Details: walrelay dead-letter show <event id>. After fixing the cause: walrelay 
 func TestListShowsTheWholeError(t *testing.T) {
 	rows := []deadletter.Entry{newDeadLetter(1, "42", "", "t", strings.Repeat("long reason ", 30)+"create the topic")}
 	got := printed(t, func(w *strings.Builder) error {
-		return DeadLetters(w, "walrelay", rows, deadletter.Summary{Rows: 1, Oldest: &deadLetteredAt}, true, deadLetteredAt)
+		return DeadLetters(w, "walrelay", chunks(rows), deadletter.Summary{Rows: 1, Oldest: &deadLetteredAt}, true, deadLetteredAt)
 	})
 	if !strings.Contains(got, "create the topic\n") {
 		t.Errorf("truncated:\n%s", got)
@@ -77,47 +89,48 @@ func TestListShowsTheWholeError(t *testing.T) {
 }
 
 func TestDryRun(t *testing.T) {
-	deadLetters := []deadletter.Entry{
-		newDeadLetter(1, "a", "", "", ""), newDeadLetter(2, "a", "it", "", ""), newDeadLetter(3, "b", "", "t", ""), newDeadLetter(4, "c", "", "t", ""),
-	}
-	expect(t, printed(t, func(w *strings.Builder) error { return Groups(w, deadletter.Discard, deadLetters, 1) }), `TO DISCARD  REASON  TOPIC
+	groups := []deadletter.Group{{Reason: "poison", Topic: "t", Rows: 2}, {Reason: "behind", Rows: 1}, {Reason: "poison", Rows: 1}}
+	expect(t, printed(t, func(w *strings.Builder) error { return Groups(w, deadletter.Discard, groups, 1) }), `TO DISCARD  REASON  TOPIC
 2           poison  t
 1           behind  -
 1           poison  -
 1 row blocked by them would be published afterwards.
 `)
-	expect(t, printed(t, func(w *strings.Builder) error { return JSON(w, GroupDeadLetters(deadLetters[2:])) }), `{"reason":"poison","topic":"t","rows":2}
+	expect(t, printed(t, func(w *strings.Builder) error { return JSON(w, groups[:1]) }), `{"reason":"poison","topic":"t","rows":2}
 `)
 }
 
 func TestRequestResult(t *testing.T) {
 	first, second, third := newDeadLetter(1, "a", "", "", "no topic"), newDeadLetter(2, "b", "", "", "too large"), newDeadLetter(3, "b", "it", "", "")
 	a := RequestResult{
-		Program:   "walrelay",
-		Request:   deadletter.Retry,
-		Selected:  []deadletter.Entry{first, second, third},
-		Blocked:   []deadletter.Entry{newDeadLetter(4, "a", "", "", "")},
-		Remaining: []deadletter.Entry{second, third},
+		Program:  "walrelay",
+		Request:  deadletter.Retry,
+		Selected: Rows{3, chunks([]deadletter.Change{{Before: first}, {Before: second, After: &second}, {Before: third, After: &third}}...)},
+		Blocked:  Rows{1, chunks[deadletter.Change]()},
 	}
-	expect(t, printed(t, func(w *strings.Builder) error { return a.Print(w, false) }), `published  0190b5f0-3c1e-7a52-8f7e-000000000001  key a
+	remaining := 0
+	output := func(asJSON bool) string {
+		return printed(t, func(w *strings.Builder) (err error) {
+			remaining, err = a.Print(w, asJSON)
+			return err
+		})
+	}
+	expect(t, output(false), `published  0190b5f0-3c1e-7a52-8f7e-000000000001  key a
 held       0190b5f0-3c1e-7a52-8f7e-000000000002  key b  still cannot be published: too large
 held       0190b5f0-3c1e-7a52-8f7e-000000000003  key b  blocked by it
 2 rows published, including 1 that had been blocked
 `)
-	if err := a.Err(nil); err == nil || err.Error() != "still dead-lettered: 2 of 3 rows" {
+	if err := a.Err(remaining, nil); err == nil || err.Error() != "still dead-lettered: 2 of 3 rows" {
 		t.Error(err)
 	}
-	if err := a.Err(deadletter.ErrPaused); !errors.Is(err, deadletter.ErrPaused) {
+	if err := a.Err(remaining, deadletter.ErrPaused); !errors.Is(err, deadletter.ErrPaused) {
 		t.Error(err)
 	}
-	a.Remaining = nil
-	if err := a.Err(nil); err != nil {
+	a.Selected = Rows{1, chunks(deadletter.Change{Before: third})}
+	got := output(true)
+	if err := a.Err(remaining, nil); err != nil {
 		t.Error(err)
 	}
-	if a.Selected = a.Selected[2:]; a.Retryable() {
-		t.Error("a blocked row alone must not trigger a retry")
-	}
-	got := printed(t, func(w *strings.Builder) error { return a.Print(w, true) })
 	if !strings.Contains(got, `"outcome":"published"`) || strings.Count(got, "\n") != 1 {
 		t.Errorf("as JSON: %s", got)
 	}
@@ -150,4 +163,12 @@ func TestAdviceFitsTheCode(t *testing.T) {
 			t.Errorf("the advice for %s lacks %q:\n%s", c.code, c.want, got)
 		}
 	}
+}
+
+// The wait for the first rows does not count towards the estimate.
+func TestProgress(t *testing.T) {
+	p := Progress{What: "waiting"}
+	expect(t, p.Text(0, 1000, deadLetteredAt), "waiting: 0 of 1000 rows")
+	expect(t, p.Text(100, 1000, deadLetteredAt.Add(time.Minute)), "waiting: 100 of 1000 rows")
+	expect(t, p.Text(200, 1000, deadLetteredAt.Add(70*time.Second)), "waiting: 200 of 1000 rows, about 1m20s left")
 }

@@ -1,6 +1,7 @@
 package printer
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"regexp"
@@ -30,6 +31,9 @@ var controls = regexp.MustCompile(`[\x00-\x08\x0b-\x1f\x7f-\x{9f}\x{202a}-\x{202
 type EscapingWriter struct{ Raw io.Writer }
 
 func (w EscapingWriter) Write(p []byte) (int, error) {
+	if !bytes.ContainsFunc(p, func(r rune) bool { return r > '~' || (r < ' ' && r != '\n') }) {
+		return w.Raw.Write(p) // the regular expression would take most of the time of a long list
+	}
 	escaped := controls.ReplaceAllFunc(p, func(c []byte) []byte { return fmt.Appendf(nil, `\u%04x`, []rune(string(c))[0]) })
 	if _, err := w.Raw.Write(escaped); err != nil {
 		return 0, err

@@ -1,10 +1,9 @@
 package printer
 
 import (
-	"cmp"
 	"fmt"
 	"io"
-	"slices"
+	"iter"
 	"time"
 
 	"walrelay/checkpoint"
@@ -16,23 +15,23 @@ const maxResultLines = 20
 
 // RequestResult is the outcome of a retry or discard request.
 type RequestResult struct {
-	Program   string // the start of suggested commands
-	Request   string
-	Selected  []deadletter.Entry // selected by the flags
-	Blocked   []deadletter.Entry // blocked by the selected rows
-	Paused    map[string]time.Time
-	Remaining []deadletter.Entry // rows of either list that are still dead-lettered
+	Program string // the start of suggested commands
+	Request string
+	Paused  map[string]time.Time
+
+	Selected Rows // selected by the flags
+	Blocked  Rows // blocked by the selected rows
 }
 
-// Retryable reports whether a retry can affect any selected row. It cannot if all are blocked by
-// other rows or by a paused topic.
-func (a RequestResult) Retryable() bool {
-	for _, l := range a.Selected {
-		if _, paused := a.Paused[l.Topic]; l.Reason == checkpoint.Poison || l.BlockedBy == "" && !paused {
-			return true
-		}
-	}
-	return false
+// Rows is a set of dead letters that may be too large for memory.
+type Rows struct {
+	Count   int
+	Changes iter.Seq2[deadletter.Change, error] // of those that remain, except as ListsEveryRow says
+}
+
+// ListsEveryRow reports whether the output also needs the selected rows that have left the dead-letter table.
+func (a RequestResult) ListsEveryRow(asJSON bool) bool {
+	return asJSON || a.Selected.Count <= maxResultLines
 }
 
 // success is the outcome of a row that has left the dead-letter table.
@@ -45,12 +44,10 @@ func (a RequestResult) success() string {
 
 // outcome returns published, discarded, held (still dead-lettered) or asked (request pending). The
 // last two come with a reason.
-func (a RequestResult) outcome(l deadletter.Entry) (what, why string) {
-	i, found := FindDeadLetter(a.Remaining, l.Sequence)
-	if !found {
+func (a RequestResult) outcome(l *deadletter.Entry) (what, why string) {
+	if l == nil {
 		return a.success(), ""
 	}
-	l = a.Remaining[i]
 	_, paused := a.Paused[l.Topic]
 	switch {
 	case l.Request != "":
@@ -65,43 +62,52 @@ func (a RequestResult) outcome(l deadletter.Entry) (what, why string) {
 	return "asked", "next to be published"
 }
 
-// Print lists each row's outcome. Above maxResultLines it lists only rows that remain.
-func (a RequestResult) Print(w io.Writer, asJSON bool) error {
+// Print lists each row's outcome, and returns the number of selected rows that remain.
+func (a RequestResult) Print(w io.Writer, asJSON bool) (remaining int, err error) {
 	type line struct {
 		deadletter.Entry
 		Outcome string `json:"outcome"`
 		Why     string `json:"why,omitempty"`
 	}
-	var lines []line
-	resolved, listed := 0, 0
-	for _, l := range a.Selected {
-		what, why := a.outcome(l)
-		lines = append(lines, line{l, what, why})
-		if why == "" {
-			resolved++
+	listed := 0
+	for c, err := range a.Selected.Changes {
+		if err != nil {
+			return 0, err
+		}
+		if c.After != nil {
+			remaining++
+		}
+		listed++
+		switch what, why := a.outcome(c.After); {
+		case asJSON:
+			if err := JSON(w, []line{{c.Before, what, why}}); err != nil {
+				return 0, err
+			}
+		case listed <= maxResultLines:
+			printOutcome(w, c.Before, what, why)
 		}
 	}
 	if asJSON {
-		return JSON(w, lines)
-	}
-	for _, l := range lines {
-		if l.Why == "" && len(lines) > maxResultLines {
-			continue
-		}
-		listed++
-		if listed > maxResultLines {
-			continue
-		}
-		text := fmt.Sprintf("%-9s  %s  key %s", l.Outcome, Escape(l.EventID), Clip(keyOf(l.Entry), 16))
-		if l.Why != "" {
-			text += "  " + Escape(l.Why)
-		}
-		fmt.Fprintln(w, text)
+		return remaining, nil
 	}
 	if listed > maxResultLines {
 		fmt.Fprintf(w, "… and %d more: %s dead-letter list\n", listed-maxResultLines, a.Program)
 	}
-	switch unblocked := a.printUnblocked(w); {
+	return remaining, a.printTotals(w, a.Selected.Count-remaining)
+}
+
+func printOutcome(w io.Writer, l deadletter.Entry, what, why string) {
+	text := fmt.Sprintf("%-9s  %s  key %s", what, Escape(l.EventID), Clip(keyOf(l), 16))
+	if why != "" {
+		text += "  " + Escape(why)
+	}
+	fmt.Fprintln(w, text)
+}
+
+func (a RequestResult) printTotals(w io.Writer, resolved int) error {
+	switch unblocked, err := a.printUnblocked(w); {
+	case err != nil:
+		return err
 	case unblocked > 0 && a.Request == deadletter.Retry:
 		fmt.Fprintf(w, "%s published, including %d that had been blocked\n", Count(resolved+unblocked, "row"), unblocked)
 	case unblocked > 0:
@@ -113,47 +119,42 @@ func (a RequestResult) Print(w io.Writer, asJSON bool) error {
 }
 
 // printUnblocked lists the rows that the request unblocked in vain, and returns the number of published ones.
-func (a RequestResult) printUnblocked(w io.Writer) (published int) {
-	for _, l := range a.Blocked {
-		i, found := FindDeadLetter(a.Remaining, l.Sequence)
-		switch {
-		case !found:
-			published++
-		case a.Remaining[i].Reason == checkpoint.Poison:
-			fmt.Fprintf(w, "held       %s  key %s  was unblocked, but cannot be published either: %s\n",
-				Escape(l.EventID), Clip(keyOf(l), 16), Escape(a.Remaining[i].Error))
+func (a RequestResult) printUnblocked(w io.Writer) (published int, err error) {
+	published = a.Blocked.Count
+	for c, err := range a.Blocked.Changes {
+		if err != nil {
+			return 0, err
+		}
+		published--
+		if c.After.Reason == checkpoint.Poison {
+			printOutcome(w, c.Before, "held", "was unblocked, but cannot be published either: "+c.After.Error)
 		}
 	}
-	return published
+	return published, nil
 }
 
-// PrintSubmitted is the output with --wait 0s.
+// PrintSubmitted is the output with --wait 0s, which describes the rows as they were before the request.
 func (a RequestResult) PrintSubmitted(w io.Writer, asJSON bool) error {
-	if asJSON {
-		return a.Print(w, true)
+	if !asJSON {
+		_, err := fmt.Fprintf(w, "requested %s of %s: the leader applies it within seconds\n", a.Request, Count(a.Selected.Count, "row"))
+		return err
 	}
-	_, err := fmt.Fprintf(w, "requested %s of %s: the leader applies it within seconds\n", a.Request, Count(len(a.Selected), "row"))
+	changes := a.Selected.Changes
+	a.Selected.Changes = func(yield func(deadletter.Change, error) bool) {
+		for c, err := range changes {
+			if !yield(deadletter.Change{Before: c.Before, After: &c.Before}, err) {
+				return
+			}
+		}
+	}
+	_, err := a.Print(w, true)
 	return err
 }
 
 // Err returns waitErr if set, or an error if selected rows remain dead-lettered.
-func (a RequestResult) Err(waitErr error) error {
-	n := 0
-	for _, l := range a.Selected {
-		if _, found := FindDeadLetter(a.Remaining, l.Sequence); found {
-			n++
-		}
-	}
-	switch {
-	case waitErr != nil:
+func (a RequestResult) Err(remaining int, waitErr error) error {
+	if waitErr != nil || remaining == 0 {
 		return waitErr
-	case n > 0:
-		return fmt.Errorf("still dead-lettered: %d of %s", n, Count(len(a.Selected), "row"))
 	}
-	return nil
-}
-
-// FindDeadLetter searches a list sorted by dead-letter id.
-func FindDeadLetter(deadLetters []deadletter.Entry, id int64) (int, bool) {
-	return slices.BinarySearchFunc(deadLetters, id, func(l deadletter.Entry, n int64) int { return cmp.Compare(l.Sequence, n) })
+	return fmt.Errorf("still dead-lettered: %d of %s", remaining, Count(a.Selected.Count, "row"))
 }

@@ -45,7 +45,7 @@ volumes:
 image: {{ required "image is required: build one from the Dockerfile" .Values.image | quote }}
 resources:
   requests: {cpu: {{ quote .Values.cpuRequest }}, memory: {{ $memory }}Mi}
-  limits: {memory: {{ div (mul $memory 3) 2 }}Mi}
+  limits: {memory: {{ max (div (mul $memory 3) 2) (add $memory 64) }}Mi}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true

@@ -1,0 +1,76 @@
+package doctor
+
+import (
+	"context"
+	"fmt"
+
+	"walrelay/internal/store/deadletter"
+	"walrelay/relay"
+)
+
+// waitingDeadLetters reports on a usable dead-letter table.
+func (d *database) waitingDeadLetters(ctx context.Context) {
+	const check = "dead letters"
+	name, list := d.outbox.Table.DeadLetters(), shell("walrelay dead-letter list")
+	switch n, err := deadletter.For(&d.outbox).Count(ctx, d.conn); {
+	case err != nil:
+		d.warn(check, err.Error())
+		return
+	case n == 1:
+		d.warn(check, fmt.Sprintf("1 event waits in %s", name), list)
+	case n > 1:
+		d.warn(check, fmt.Sprintf("%d events wait in %s", n, name), list)
+		d.blockedKeys(ctx, n)
+	default:
+		d.ok(check, "%s is writable", name)
+	}
+	d.deadLetterIndexes(ctx)
+}
+
+// blockedKeys compares the keys of the waiting dead letters with their limit, which each shard has to itself.
+func (d *database) blockedKeys(ctx context.Context, waiting int) {
+	const check = "blocked keys"
+	limit := deadletter.KeyLimitFor(d.cfg.Relay.MemoryLimit)
+	if d.cfg.Relay.PoisonScope != relay.KeyScope || !limit.Near(waiting) {
+		return
+	}
+	keys, err := deadletter.For(&d.outbox).CountBlockedKeys(ctx, d.conn)
+	if d.outbox.Shard.Whole() {
+		keys /= max(1, d.cfg.Relay.Shards)
+	}
+	memory := deadletter.MemoryFor(keys)
+	fix := []Step{set("RELAY_MEMORY_LIMIT=%v", memory), do("give the container %v; or retry or discard dead letters instead", 2*memory)}
+	switch {
+	case err != nil:
+		d.warn(check, err.Error())
+	case keys > int(limit):
+		d.fail(check, limit.Warning(keys), fix...)
+	case limit.Near(keys):
+		d.warn(check, limit.Warning(keys), fix...)
+	}
+}
+
+// deadLetterIndexes warns if the indexes of migration 0007 are missing or invalid.
+func (d *database) deadLetterIndexes(ctx context.Context) {
+	const check = "dead letters"
+	name := d.outbox.Table.DeadLetters()
+	missing, err := deadletter.For(&d.outbox).MissingIndexes(ctx, d.conn)
+	if err != nil {
+		d.warn(check, err.Error())
+	}
+	if len(missing) == 0 {
+		return
+	}
+
+	large, err := deadletter.For(&d.outbox).NeedsConcurrentBuild(ctx, d.conn)
+	text := fmt.Sprintf("an index of %s is missing or invalid, so many dead letters would delay all topics", name)
+	if err != nil || !large {
+		d.warn(check, text, d.migrate(ctx)...)
+		return
+	}
+	var fix []Step
+	for _, statement := range missing {
+		fix = append(fix, sql("%s", statement))
+	}
+	d.warn(check, text, fix...)
+}

@@ -1,0 +1,59 @@
+package monitor
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/slot"
+)
+
+// lockedAfter is how long a row must be locked before it is reported, and the time between two warnings.
+const lockedAfter = time.Minute
+
+// lockedFor returns how long a lock has kept the relay from settling a row, or 0.
+func (s *Snapshot) lockedFor() time.Duration {
+	if s.LockedRow == nil {
+		return 0
+	}
+	return time.Since(s.LockedRow.Since)
+}
+
+// findRowLock sets s.RowLock, early enough for the first report.
+func (db *sampler) findRowLock(ctx context.Context, s *sample, snap Snapshot) error {
+	if snap.lockedFor() < lockedAfter/2 {
+		return nil
+	}
+	lock, err := slot.FindRowLock(ctx, db.conn, &db.outbox, db.server, snap.LockedRow.Row.ID())
+	s.RowLock = &lock
+	if postgres.IsRefused(db.conn, err) { // the whole table may be locked
+		return nil
+	}
+	return err
+}
+
+// reportsLock reports whether s.RowLock still exists and is old enough.
+func (s *sample) reportsLock(snap Snapshot) bool {
+	return s.RowLock != nil && snap.lockedFor() >= lockedAfter
+}
+
+func (s *sample) lockToDo(snap Snapshot) ToDo {
+	return ToDo{
+		Text: fmt.Sprintf("A locked row can stop all topics: row %s has been locked for %v by %s",
+			s.RowLock.RowID, snap.lockedFor().Round(time.Second), s.RowLock.HeldBy()),
+		Command: s.RowLock.Advice(),
+	}
+}
+
+func (db *sampler) warnOfRowLock(log *slog.Logger, s *sample) {
+	if s.RowLock == nil || time.Since(db.lockWarnedAt) < lockedAfter {
+		return
+	}
+	if snap := db.snapshot(); s.reportsLock(snap) {
+		db.lockWarnedAt = time.Now()
+		log.Warn("a locked row cannot be marked or deleted, which can stop all topics", "row", s.RowLock.RowID,
+			"locked_for", snap.lockedFor().Round(time.Second), "holder", s.RowLock.HeldBy(), "remedy", s.RowLock.Advice())
+	}
+}
