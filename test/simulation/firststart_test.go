@@ -25,3 +25,18 @@ func TestHostFailsWhileKeepCreatesItsFirstSlot(t *testing.T) {
 		}})
 	}
 }
+
+// A relay decides to poll for its initial snapshot, but the other takes the lead and streams. When the slot is lost, the
+// first must not carry out its old decision, because the rows that keep has published since look pending.
+func TestStandbyWithKeepDoesNotPollAfterAnotherHasStreamed(t *testing.T) {
+	s := withStateTable(relay.WAL)
+	s.After = checkpoint.Keep
+	s.Exact = true
+	s.Relays = 2
+	s.Delay = 100 * time.Millisecond // a distant leader loses the lock at each restart of its session
+	s.Linger = 1500 * time.Millisecond
+	mustPass(t, Plan{Setup: s, Expect: exceptions, Steps: []Step{
+		{30 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1}},
+		{40 * time.Second, DropSlot{}},
+	}})
+}
