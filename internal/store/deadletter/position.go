@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 
@@ -53,6 +54,7 @@ func (d Store) clearPositions(ctx context.Context, conn *pgx.Conn, condition str
 	if err != nil {
 		return err
 	}
+	slices.Reverse(ranges) // a stream resumes from the newest, so that must be cleared even if this is interrupted
 	var walEnd *int64
 	if err := postgres.Query(ctx, conn, "/* walrelay:letter-wal-end */ SELECT "+walEndSQL).Scan(&walEnd); err != nil {
 		return fmt.Errorf("read the end of the WAL: %w", err)
