@@ -46,3 +46,16 @@ func TestLockedRowIsNamed(t *testing.T) {
 	f.Binary(t)
 	f.Settled(t)
 }
+
+// Before the cutover, a polling worker locks pending rows as a matter of course.
+func TestRowsOfAnotherPublisherAreNotProbed(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t)
+	commit(t, f.Writer(t), event("a"))
+	if _, err := f.DB.Connect(t).Exec(t.Context(), "BEGIN; SELECT FROM outbox FOR UPDATE SKIP LOCKED"); err != nil {
+		t.Fatal(err)
+	}
+	if found := finding(t, f, "row locks"); found.Status != "" {
+		t.Errorf("doctor reports %+v", found)
+	}
+}

@@ -11,6 +11,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
 )
 
 const (
@@ -23,6 +24,9 @@ func (d *database) rowLocks(ctx context.Context) {
 	const check = "row locks"
 	if d.outbox.AfterPublish == checkpoint.Keep {
 		return
+	}
+	if state.ReadHistory(ctx, d.conn, &d.outbox, d.server) != state.Published {
+		return // another publisher may be running, and the probe's lock could make a SKIP LOCKED worker reorder events
 	}
 	switch lock, err := d.lastingLock(ctx); {
 	case postgres.IsRefused(d.conn, err): // other checks report a missing index or privilege, and a locked table
