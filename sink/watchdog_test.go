@@ -103,6 +103,7 @@ func TestMetrics(t *testing.T) {
 	p := start(t, k, nil)
 	p.send(0, "t", "k", "v")
 	p.acks.wait(t, 1)
+	eventually(t, "the Acker has returned", func() bool { return p.Outstanding() == 0 })
 	families, err := p.reg.Gather()
 	if err != nil {
 		t.Fatal(err)
