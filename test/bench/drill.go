@@ -148,6 +148,9 @@ func (d *drill) cause(ctx context.Context) error {
 
 // inspect runs the commands with which an operator finds the cause.
 func (d *drill) inspect(ctx context.Context) error {
+	if !d.incident.listed {
+		return nil
+	}
 	for _, command := range []string{"dead-letter list --limit 0", "dead-letter list --json"} {
 		if err := d.operate(ctx, strings.Fields(command)...); err != nil {
 			return err

@@ -15,6 +15,7 @@ type incident struct {
 	oneKey   bool   // otherwise each event has its own
 	topicSQL string // the topic column of event n
 	discards bool   // the events are never published
+	listed   bool   // the drill also measures dead-letter list, whose cost depends only on whether the rows are blocked
 
 	begin func(*drill, context.Context) error // optional; precedes the events
 	end   func(*drill, context.Context) error
@@ -23,9 +24,9 @@ type incident struct {
 func incidents() []incident {
 	const invalid = "'" + noTopic + "'"
 	return []incident{
-		{name: "retry", topicSQL: invalid, end: (*drill).correctAndRetry},
+		{name: "retry", listed: true, topicSQL: invalid, end: (*drill).correctAndRetry},
 		{name: "discard", topicSQL: invalid, discards: true, end: (*drill).discard},
-		{name: "key", oneKey: true, topicSQL: "CASE n WHEN 1 THEN " + invalid + " END", end: (*drill).correctAndRetry},
+		{name: "key", listed: true, oneKey: true, topicSQL: "CASE n WHEN 1 THEN " + invalid + " END", end: (*drill).correctAndRetry},
 		{name: "denied", begin: (*drill).denyWrite, end: (*drill).allowWrite},
 		{name: "paused", begin: (*drill).pause, end: (*drill).resume},
 	}
