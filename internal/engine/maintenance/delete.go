@@ -21,6 +21,7 @@ type rowConditions struct {
 	recent    string // published or discarded within the retention period
 	expired   string // published before the retention period
 	integerID bool   // ids are integers, so their order approximates age
+	info      table.Info
 }
 
 // readRowConditions builds the conditions. It fails if the table has no published_at column.
@@ -39,7 +40,10 @@ func readRowConditions(ctx context.Context, conn *pgx.Conn, o *table.Outbox, kee
 	}
 	at := "o." + postgres.Ident(o.Columns.PublishedAt)
 	since := fmt.Sprintf("statement_timestamp() - make_interval(secs => %g)", keep.Seconds())
-	r.integerID, r.published, r.recent = server.Model.HasIntegerID(), at+" IS NOT NULL", at+" >= "+since
+	r.info = server
+	r.integerID = server.Model.HasIntegerID()
+	r.published = at + " IS NOT NULL"
+	r.recent = at + " >= " + since
 	r.expired = at + " < " + since + o.GuardSQL("AND")
 	state, err := o.PublishedState(ctx, conn, "o")
 	if state != "" {

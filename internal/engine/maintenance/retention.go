@@ -12,6 +12,7 @@ import (
 
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/deadletter"
 	"walrelay/internal/store/table"
 )
 
@@ -28,7 +29,7 @@ const (
 )
 
 // retention deletes rows published more than OUTBOX_RETENTION ago, in throttled batches. With daily
-// partitions, it drops expired partitions instead and creates future ones.
+// partitions, it drops expired partitions instead and creates future ones. It then erases the expired dead letters.
 type retention struct {
 	keep       time.Duration // OUTBOX_RETENTION; if 0, future partitions are counted and nothing is changed
 	pooled     bool
@@ -112,11 +113,24 @@ func (r *retention) run(ctx context.Context) {
 }
 
 func (r *retention) round(ctx context.Context) error {
-	return r.pool.With(ctx, func(conn *pgx.Conn) error {
+	r.rows = rowConditions{}
+	err := r.pool.With(ctx, func(conn *pgx.Conn) error {
 		if r.keep > 0 || !r.pooled { // a pooled table leaves the connection to the next one if it can
 			defer conn.Close(context.WithoutCancel(ctx)) // the round may change the role and timeouts
 		}
 		return r.roundOn(ctx, conn)
+	})
+	if r.rows.info.TableOID == 0 || !r.isLeader() { // OUTBOX_RETENTION is not set, or the outbox is unreadable
+		return err
+	}
+	return errors.Join(err, r.eraseDeadLetters(ctx))
+}
+
+// eraseDeadLetters needs another connection than the rest of the round, which may have assumed the role of the outbox's owner.
+func (r *retention) eraseDeadLetters(ctx context.Context) error {
+	return r.pool.With(ctx, func(conn *pgx.Conn) error {
+		defer conn.Close(context.WithoutCancel(ctx))
+		return deadletter.For(&r.outbox).Erase(ctx, conn, r.rows.info, r.keep, throttle)
 	})
 }
 

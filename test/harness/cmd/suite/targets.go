@@ -31,7 +31,7 @@ var (
 	// deletingTests cover the statements that delete rows or drop partitions, by package. make test runs them too.
 	deletingTests = map[string][]string{
 		"test/integration/retention": {"TestRetention", "TestRetentionOfOtherTables", "TestPartitionsPastRetention",
-			"TestPartitionsWithUnpublishedRowsStay", "TestCommitWhileWaitingToDropPartition"},
+			"TestPartitionsWithUnpublishedRowsStay", "TestCommitWhileWaitingToDropPartition", "TestRetentionErasesCompletedDeadLetters"},
 		"test/integration/delivery":   {"TestAfterPublish"},
 		"test/integration/deadletter": {"TestRetryAndDiscard"},
 		"migrations":                  {"TestPrunePartitionedInbox"},

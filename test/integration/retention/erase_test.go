@@ -1,0 +1,124 @@
+package retention
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"walrelay/test/integration/fixture"
+)
+
+// insertMails writes events of a key with an e-mail address in the payload. topic is an SQL expression.
+func insertMails(t *testing.T, f *fixture.Fixture, key, topic string, events int) {
+	t.Helper()
+	f.DB.Exec(t, fmt.Sprintf(`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, topic)
+		SELECT 'Customer', '%[1]s', 'Changed', '"%[1]s@example.com"', %[2]s FROM generate_series(1, %[3]d)`, key, topic, events))
+	f.Settled(t)
+}
+
+// keysWithMailsSQL lists the keys of the dead letters that hold an address anywhere.
+const keysWithMailsSQL = "SELECT coalesce(string_agg(DISTINCT letter_key, ' '), '') FROM outbox_dead_letter d WHERE d::text LIKE '%@example.com%'"
+
+func TestRetentionErasesCompletedDeadLetters(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("OUTBOX_RETENTION", "1h"))
+	f.DB.Exec(t, "ALTER TABLE outbox ADD note text DEFAULT 'note@example.com'") // dead letters store it in letter_rest
+	r := f.Relay(t).Ready(t)
+	f.DB.Exec(t, fmt.Sprintf("SELECT pg_copy_logical_replication_slot('%[1]s', '%[1]s_0')", f.Slot))
+	topic := f.Service + ".customer.changed"
+	f.Walrelay(t, 0, "pause", "--topic", topic)
+	insertMails(t, f, "expired", "NULL", 1200) // more than one batch
+	insertMails(t, f, "recent", "NULL", 1)
+	insertMails(t, f, "row-exists", "NULL", 1)
+	insertMails(t, f, "waiting", "'no topic'", 1)
+	insertMails(t, f, "discarded", "'the error quotes me@example.com'", 1)
+	f.Walrelay(t, 0, "dead-letter", "discard", "--key", "discarded", "--yes")
+	f.Walrelay(t, 0, "resume", "--topic", topic)
+	r.Stop(t)
+
+	f.DB.Exec(t, `UPDATE outbox SET published_at = now() - interval '2 hours' WHERE aggregate_id <> 'row-exists';
+		UPDATE outbox_dead_letter SET letter_done_at = letter_done_at - interval '2 hours' WHERE letter_key <> 'recent'`)
+	const keptSQL = "SELECT md5(string_agg((letter, id, event_id, letter_key, letter_position, letter_request)::text, '' ORDER BY letter)) FROM outbox_dead_letter"
+	kept := f.DB.Text(t, keptSQL)
+	r = f.Relay(t).Ready(t)
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "recent row-exists waiting", keysWithMailsSQL)
+	r.Stop(t)
+	if f.DB.Text(t, keptSQL) != kept {
+		t.Error("the ids, keys or positions of the dead letters have changed")
+	}
+
+	// With an old slot and no progress, only the dead letters keep the relay from publishing their events again.
+	f.DB.Exec(t, "TRUNCATE walrelay_state")
+	f.Setenv("REPLICATION_SLOT", f.Slot+"_0")
+	r = f.Relay(t).Ready(t)
+	insertMails(t, f, "new", "NULL", 1)
+	r.Stop(t)
+	if n := len(f.ReadAll(t)); n != 1203 {
+		t.Errorf("Kafka has %d records, want 1203", n)
+	}
+}
+
+// A relay that halts at a poison row can only read the dead letters of its predecessor.
+func TestErasingWithoutPrivilege(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("OUTBOX_RETENTION", "1h"), fixture.Set("RELAY_ON_POISON", "halt"))
+	role := f.UseRelayRole(t)
+	f.DB.Exec(t, `INSERT INTO outbox_dead_letter (id, event_id, payload, letter_key, letter_reason, letter_done_at, letter_rest)
+		VALUES (-1, gen_random_uuid(), '"a@example.com"', 'a', 'poison', now(), '{"row_id": "7", "id_generation": "9", "message": "m"}')`)
+	r := f.Relay(t).Ready(t)
+	fixture.Await(t, "a round has succeeded", func() bool { return r.Metric(t, "walrelay_retention_last_success_timestamp_seconds") > 0 })
+	r.Stop(t)
+
+	f.DB.Exec(t, "UPDATE outbox_dead_letter SET letter_done_at = now() - interval '2 hours'")
+	r = f.Relay(t).Ready(t)
+	r.Await(t, `GRANT UPDATE ON \"public\".\"outbox_dead_letter\"`)
+	r.Stop(t)
+
+	f.DB.Exec(t, "GRANT UPDATE ON outbox_dead_letter TO "+role)
+	r = f.Relay(t).Ready(t)
+	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, `{"row_id":"7","id_generation":"9"}`, "SELECT concat(payload, letter_rest) FROM outbox_dead_letter")
+	r.Stop(t)
+}
+
+// The code blocks of the manual's page remove one customer's data from the database, and nobody else's.
+func TestErasureAsInTheManual(t *testing.T) {
+	t.Parallel()
+	page, err := os.ReadFile("../../../docs/operate/erasure.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	f := fixture.New(t)
+	r := f.Relay(t).Ready(t)
+	for _, key := range []string{"customer-42", "customer-43"} {
+		insertMails(t, f, key, "NULL", 1)
+		insertMails(t, f, key, "'no topic'", 1)
+		insertMails(t, f, key, "NULL", 1) // blocked
+	}
+
+	for _, block := range regexp.MustCompile("(?s)```(sh|sql)\n(.*?)```").FindAllStringSubmatch(string(page), -1) {
+		if block[1] == "sql" {
+			f.DB.Exec(t, block[2])
+		} else {
+			f.Walrelay(t, 0, strings.Fields(block[2])[1:]...)
+		}
+	}
+	f.Events(t, 3)
+	r.Stop(t)
+
+	const rowsSQL = "SELECT string_agg(DISTINCT aggregate_id, ' ') FROM outbox o WHERE o::text LIKE '%@example.com%'"
+	for _, sql := range []string{rowsSQL, keysWithMailsSQL} {
+		if got := f.DB.Text(t, sql); got != "customer-43" {
+			t.Errorf("%s returns %q, want only customer-43", sql, got)
+		}
+	}
+	last := make(map[string][]byte)
+	for _, record := range f.ReadAll(t) {
+		last[string(record.Key)] = record.Value
+	}
+	if last["customer-42"] != nil || last["customer-43"] == nil {
+		t.Errorf("the last values are %q, want a tombstone only for customer-42", last)
+	}
+	f.Walrelay(t, 0, "audit")
+}
