@@ -27,7 +27,7 @@ func (p *Producer) monitor(ctx context.Context) error {
 	return nil
 }
 
-// checkPartitionCounts requests a lookup of each recently used topic that has new partitions.
+// checkPartitionCounts requests a lookup of each recently used topic that has new partitions or was replaced.
 func (p *Producer) checkPartitionCounts(ctx context.Context) {
 	var used []string
 	for _, t := range p.topics.all() {
@@ -45,7 +45,11 @@ func (p *Producer) checkPartitionCounts(ctx context.Context) {
 				continue
 			}
 			t := p.topics.get(*r.Topic)
-			if f := t.info.Load(); f != nil && f.err == nil && len(r.Partitions) > f.partitions {
+			f := t.info.Load()
+			if f == nil || f.err != nil {
+				continue
+			}
+			if len(r.Partitions) > f.partitions || isReplaced(f.id, r.TopicID) { // older brokers accept records by the topic's name
 				p.topics.requestLookup(t)
 			}
 		}

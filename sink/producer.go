@@ -59,6 +59,8 @@ type Producer struct {
 
 	mode deliveryMode
 
+	seedsCompared chan struct{} // closed by compareSeeds
+
 	cacheEpoch atomic.Uint64 // incremented by Revalidate
 
 	client       atomic.Pointer[kgo.Client]
@@ -94,6 +96,8 @@ func New(cfg Config, reg prometheus.Registerer, log *slog.Logger, opts ...kgo.Op
 		abandon:      make(chan struct{}, 1),
 		retire:       make(chan struct{}, 1),
 		forceReplace: make(chan string, 1),
+
+		seedsCompared: make(chan struct{}),
 	}
 	canceled, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -137,6 +141,7 @@ func New(cfg Config, reg prometheus.Registerer, log *slog.Logger, opts ...kgo.Op
 func (p *Producer) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return panics.Guard(ctx, p.ping) })
+	g.Go(func() error { return panics.Guard(ctx, p.compareSeeds) })
 	g.Go(func() error { return panics.Guard(ctx, p.topics.run) })
 	g.Go(func() error { return panics.Guard(ctx, p.watchdog) })
 	g.Go(func() error { return panics.Guard(ctx, p.monitor) })

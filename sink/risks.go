@@ -31,7 +31,7 @@ func (r risk) String() string {
 // riskFlags records which risks a topic currently has.
 type riskFlags [numRisks]atomic.Bool
 
-// topicLayout is compared between lookups to detect a changed partition count.
+// topicLayout is compared between lookups to detect a replaced topic and a changed partition count.
 type topicLayout struct {
 	id         [16]byte
 	partitions int
@@ -62,15 +62,31 @@ func (ts *topics) warnOfRisks(t *topic, brokers int) {
 	if period := int64(f.retention.byRecordTime()); t.retention.Swap(period) != period {
 		t.risks.set(pastRetention, false)
 	}
-	before := t.layout
-	t.layout = topicLayout{f.id, f.partitions}
-	if before.partitions == 0 || before.id != f.id || before.partitions == f.partitions {
-		return // first lookup, recreated topic, or no change
+	t.warnOfChanges(log)
+}
+
+// warnOfChanges compares the result of a lookup with that of the one before.
+func (t *topic) warnOfChanges(log *slog.Logger) {
+	before, now := t.layout, topicLayout{t.found.id, t.found.partitions}
+	t.layout = now
+	switch {
+	case before.partitions == 0: // the first lookup
+	case isReplaced(before.id, now.id):
+		if t.name != checkpointTopic { // it has no events
+			log.Warn("a topic was replaced: the events that were published to it before are gone", "topic", t.name, "remedy", auditAdvice)
+		}
+	case before.partitions != now.partitions:
+		t.risks[partitionsChanged].Store(true)
+		log.Warn("a topic's partition count changed: keys move between partitions, so their order is not preserved across the change",
+			"topic", t.name, "before", before.partitions, "now", now.partitions,
+			"remedy", "let consumers finish the old partitions before they rely on the order of a key again; "+
+				"on a compacted topic, tombstones now miss the old values of the keys that have moved, so delete those in their old partitions")
 	}
-	t.risks[partitionsChanged].Store(true)
-	log.Warn("a topic's partition count changed: keys move between partitions, so their order is not preserved across the change",
-		"topic", t.name, "before", before.partitions, "now", f.partitions,
-		"remedy", "let consumers finish the old partitions before they rely on the order of a key again")
+}
+
+// isReplaced compares two topic ids. A broker without topic ids reports zero.
+func isReplaced(before, now [16]byte) bool {
+	return before != now && before != [16]byte{} && now != [16]byte{}
 }
 
 // warnIfExpired logs if an explicit record timestamp is already past the topic's retention.

@@ -1,0 +1,128 @@
+package sink
+
+import (
+	"context"
+	"net"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"walrelay/router"
+)
+
+func TestBrokersOfTwoClustersAreRefused(t *testing.T) {
+	t.Parallel()
+	blue := startFake(t, kfake.ClusterID("blue"), kfake.SeedTopics(1, "t"))
+	green := startFake(t, kfake.ClusterID("green"), kfake.SeedTopics(1, "t"))
+	p := start(t, blue, func(c *Config) { c.Brokers = slices.Concat(blue.brokers, []string{silentAddress(t)}, green.brokers) })
+
+	select {
+	case err := <-p.done:
+		p.done <- nil // for the cleanup
+		for _, want := range []string{blue.brokers[0], `"blue"`, green.brokers[0], `"green"`, "one cluster in KAFKA_BROKERS"} {
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("the error lacks %s: %v", want, err)
+			}
+		}
+	case <-time.After(waitTimeout):
+		t.Fatal("the producer keeps running")
+	}
+}
+
+// silentAddress accepts connections, and never responds.
+func silentAddress(t *testing.T) string {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = l.Close() })
+	return l.Addr().String()
+}
+
+func TestSilentSeedIsNotAwaited(t *testing.T) {
+	t.Parallel()
+	client, err := kgo.NewClient(kgo.SeedBrokers(silentAddress(t), startFake(t).brokers[0]))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+
+	ctx, overdue := context.WithCancel(t.Context())
+	responses, err := askSeeds(ctx, client, overdue)
+	if responses != 1 || err != nil || ctx.Err() == nil {
+		t.Errorf("got %d responses and error %v; want 1, and a call of overdue before the request's timeout (called: %t)", responses, err, ctx.Err() != nil)
+	}
+}
+
+func TestBrokersOfOneClusterAreAccepted(t *testing.T) {
+	t.Parallel()
+	k := startFake(t, kfake.NumBrokers(3))
+	stopped := startFake(t, kfake.ClusterID("former"))
+	stopped.fake.Close()
+	p := start(t, k, func(c *Config) { c.Brokers = slices.Concat(k.brokers, stopped.brokers) })
+	p.send(0, "t", "k", "v")
+	if failed := p.acks.wait(t, 1); len(failed) > 0 {
+		t.Error(failed)
+	}
+}
+
+// deliver sends records to a topic until one is acknowledged, as the relay's sessions do.
+func (r *running) deliver(topic string) {
+	r.t.Helper()
+	for deadline := time.Now().Add(waitTimeout); time.Now().Before(deadline); {
+		acks := newAcks()
+		if err := r.offer(acks, 0, router.Record{Topic: topic, Key: []byte("k")}); err == nil && len(acks.wait(r.t, 1)) == 0 {
+			return
+		}
+	}
+	r.t.Fatalf("topic %s accepts no record", topic)
+}
+
+func (r *running) expectAuditAdvice(times int) {
+	r.t.Helper()
+	if n := strings.Count(r.log.String(), "run walrelay audit"); n != times {
+		r.t.Errorf("an audit was advised %d times, want %d", n, times)
+	}
+}
+
+func TestReplacedTopicWarning(t *testing.T) {
+	t.Parallel()
+	k := anyKafka(t)
+	topic := name(t, "t")
+	p := start(t, k, nil)
+	p.deliver(topic)
+	k.set(t, topic, "retention.ms", "86400000")
+	p.refresh(topic)
+	p.expectAuditAdvice(0)
+
+	k.delete(t, topic)
+	for deadline := time.Now().Add(waitTimeout); p.log.count("topic created") < 2 && time.Now().Before(deadline); {
+		p.deliver(topic) // the broker deletes it asynchronously
+	}
+	p.refresh(topic)
+	p.expectAuditAdvice(1)
+}
+
+func TestReplacedClusterWarning(t *testing.T) {
+	t.Parallel()
+	old := startFake(t, kfake.ClusterID("old"))
+	p := start(t, old, nil)
+	p.deliver("a")
+	p.deliver("b")
+	p.expectAuditAdvice(0)
+
+	address, err := net.ResolveTCPAddr("tcp", old.brokers[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	old.fake.Close()
+	startFake(t, kfake.ClusterID("new"), kfake.Ports(address.Port))
+	p.deliver("a")
+	p.deliver("b")
+	p.log.await(t, "the kafka cluster was replaced: events that were published before may be gone")
+	p.expectAuditAdvice(1)
+}
