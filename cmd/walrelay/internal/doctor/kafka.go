@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
+	"walrelay/internal/conn/clusterid"
 	"walrelay/internal/conn/postgres"
 	"walrelay/relay"
 	"walrelay/router"
@@ -126,6 +127,13 @@ func (c *cluster) checkBrokers(ctx context.Context) bool {
 		if err != nil && i < len(addresses) {
 			text, _ := c.explainConnect(err)
 			c.warn(check, fmt.Sprintf("%s is unreachable: %v", addresses[i], err), text...)
+		}
+	}
+	var ids clusterid.Comparison
+	for i, resp := range responses {
+		if err := ids.Add(addresses[i], clusterid.Of(resp)); err != nil {
+			c.fail(check, err.Error(), do(clusterid.Advice))
+			return false
 		}
 	}
 	c.brokers = responses[first].Brokers

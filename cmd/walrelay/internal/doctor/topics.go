@@ -70,6 +70,7 @@ func (c *cluster) topics(ctx context.Context, r routes) *recordSample {
 	good := refused == 0
 	for _, t := range existing {
 		good = c.writable(t) && good
+		c.topicSettings(t)
 	}
 	good = c.create(ctx, missing, r.guess) && good
 	if good && !r.guess {
@@ -134,10 +135,16 @@ func (c *cluster) configs(ctx context.Context, all []topic) {
 	}
 	ctx, done := context.WithTimeout(ctx, requestTimeout)
 	defer done()
+	names := []string{"min.insync.replicas", "max.message.bytes", "cleanup.policy"}
+	for _, s := range c.cfg.Kafka.TopicConfig {
+		names = append(names, s.Name)
+	}
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	for _, t := range all {
 		r := kmsg.NewDescribeConfigsRequestResource()
-		r.ResourceType, r.ResourceName, r.ConfigNames = kmsg.ConfigResourceTypeTopic, t.name, []string{"min.insync.replicas", "max.message.bytes", "cleanup.policy"}
+		r.ResourceType = kmsg.ConfigResourceTypeTopic
+		r.ResourceName = t.name
+		r.ConfigNames = names
 		req.Resources = append(req.Resources, r)
 	}
 	resp, err := req.RequestWith(ctx, c.client)
@@ -242,7 +249,11 @@ func (c *cluster) servers() string { return strings.Join(c.cfg.Kafka.Brokers, ",
 
 // alter returns the command that changes a topic setting.
 func (c *cluster) alter(topic, name, value string) Step {
-	return shell("kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config %s=%s", c.servers(), topic, name, value)
+	if strings.Contains(value, ",") { // the tool's syntax for a list
+		value = "[" + value + "]"
+	}
+	return shell("kafka-configs.sh --bootstrap-server %s --alter --entity-type topics --entity-name %s --add-config %s=%s",
+		c.servers(), topic, name, quoted(value))
 }
 
 // grant returns the command that allows operations on a topic.
