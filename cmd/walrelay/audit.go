@@ -129,11 +129,7 @@ func runAudit(cmd *cobra.Command, o audit.Options, eventID string, output auditO
 	if output.json {
 		err = printIndentedJSON(cmd.OutOrStdout(), report)
 	} else {
-		republish := program(cmd.Context()) + " replay --event-id ID,…"
-		if report.Keeps { // replay sends only marked rows
-			republish = "after a gap, " + program(cmd.Context()) + " slot recover; see docs/advanced/without-marks.md#recovery-with-keep"
-		}
-		printAudit(cmd.OutOrStdout(), report, program(cmd.Context()), republish)
+		printAudit(cmd.OutOrStdout(), report, program(cmd.Context()))
 	}
 	return errors.Join(err, exitStatus(output.passes(report)))
 }
@@ -161,7 +157,7 @@ func withSettings(o audit.Options, cfg config.Config) audit.Options {
 	return o
 }
 
-func printAudit(w io.Writer, r *audit.Report, program, republish string) {
+func printAudit(w io.Writer, r *audit.Report, program string) {
 	fmt.Fprintf(w, "%s, %s from %s to %s\n\n", r.Table, r.RangeColumn, r.Since.UTC().Format(time.RFC3339), r.Until.UTC().Format(time.RFC3339))
 	line := func(n int64, text string) { fmt.Fprintf(w, "%12d  %s\n", n, text) }
 	finding := func(n int64, name, detail string) {
@@ -203,13 +199,31 @@ func printAudit(w io.Writer, r *audit.Report, program, republish string) {
 		fmt.Fprintln(w, "\nbefore you republish\n  "+strings.Join(r.Cautions, "\n  "))
 	}
 	if r.Missing > 0 {
-		fmt.Fprintln(w, "\nTo republish missing events:", republish)
+		printRepublishing(w, r, program)
 	}
 	if r.Mismatched > 0 {
 		fmt.Fprintln(w,
 			"\nCheck that ROUTER_* and KAFKA_PARTITIONER match the producer of the mismatched records,\nand that the rows were not updated after they were published.")
 	}
 	printLimits(w, r.Limits)
+}
+
+func printRepublishing(w io.Writer, r *audit.Report, program string) {
+	const title = "\nTo republish missing events:"
+	switch {
+	case r.Keeps: // replay sends only marked rows
+		fmt.Fprintln(w, title, "after a gap,", program, "slot recover; see docs/advanced/without-marks.md#recovery-with-keep")
+	case r.FirstMissing == "":
+		fmt.Fprintln(w, title, program, "replay --event-id ID,…")
+	default: // with an upper bound, a key could end on an older event
+		filter := "--from-id " + printer.ShellWord(r.FirstMissing)
+		if r.AggregateID != "" {
+			filter += " --aggregate-id " + printer.ShellWord(r.AggregateID)
+		}
+		fmt.Fprintln(w, title, program, "replay", filter, "--dry-run")
+		fmt.Fprintln(w, "Check its counts, then run it without --dry-run. To keep the order, it also resends all later events,\n"+
+			"including those of other topics, and rows that were marked in order to skip them.")
+	}
 }
 
 func printLimits(w io.Writer, limits []string) {

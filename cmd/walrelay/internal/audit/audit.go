@@ -93,6 +93,11 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	}
 	a.report.Keeps = a.marks.keeps
 	a.report.finish()
+	if a.report.Missing > int64(len(a.report.Examples.Missing)) {
+		if err := a.findFirstMissing(ctx); err != nil {
+			return nil, err
+		}
+	}
 	a.report.limit("rows that were deleted from the table are not audited")
 	return &a.report, nil
 }

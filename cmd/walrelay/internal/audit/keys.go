@@ -54,10 +54,10 @@ func (p *pass) addSuperseding(r *recordEntry) error {
 	return p.byKey.add(keyOrder(r.key, topic, supersedingRecord), keyEntry{rank: math.MinInt64, timestamp: r.timestamp + clockSkew})
 }
 
-func (p *pass) addAbsent(row *rowEntry) error {
+func (p *pass) addAbsent(ctx context.Context, row *rowEntry) error {
 	entry := keyEntry{label: row.label, rank: row.rank, partition: row.partition, topic: row.topic}
 	if row.key == noKey {
-		return p.countAbsent(&entry, nil)
+		return p.countAbsent(ctx, &entry, nil)
 	}
 	kind := absentEvent
 	if p.topics[row.topic].policy.compacts {
@@ -87,7 +87,7 @@ func (p *pass) checkKeys(ctx context.Context) error {
 		var err error
 		switch e := &next.entry; next.within {
 		case absentEvent, absentTombstone:
-			err = p.countAbsent(e, &history)
+			err = p.countAbsent(ctx, e, &history)
 		case supersedingRecord:
 			history.lastRank, history.lastTimestamp = max(history.lastRank, e.rank), max(history.lastTimestamp, e.timestamp)
 		default:
@@ -132,7 +132,7 @@ func (p *pass) checkOrder(event, newest *item[keyEntry]) error {
 }
 
 // countAbsent counts a row without a record as missing or unknown. history is nil if it has no key.
-func (p *pass) countAbsent(e *keyEntry, history *keyHistory) error {
+func (p *pass) countAbsent(ctx context.Context, e *keyEntry, history *keyHistory) error {
 	l, err := p.labels.get(e.label)
 	if err != nil {
 		return err
@@ -155,5 +155,8 @@ func (p *pass) countAbsent(e *keyEntry, history *keyHistory) error {
 	}
 	topic.Missing++
 	p.audit.report.noteMissing(l.time())
+	if err := p.audit.noteMissingRow(ctx, l.rowID); err != nil {
+		return err
+	}
 	return p.addExample(&p.audit.report.Examples.Missing, e.label, Example{Topic: topic.Topic, At: l.time()})
 }

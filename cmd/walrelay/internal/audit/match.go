@@ -89,7 +89,7 @@ func (p *pass) matchGroup(ctx context.Context, g *group) error {
 	// likely a wrong record of such a row than a duplicate of a matched row.
 	for _, m := range g.pairs {
 		if m.record == nil {
-			if err := p.countUnmatched(g, m.row); err != nil {
+			if err := p.countUnmatched(ctx, g, m.row); err != nil {
 				return err
 			}
 		}
@@ -150,7 +150,7 @@ func (p *pass) difference(row *rowItem, r *recordItem) string {
 }
 
 // countUnmatched handles a row that no record agrees with.
-func (p *pass) countUnmatched(g *group, row *rowItem) error {
+func (p *pass) countUnmatched(ctx context.Context, g *group, row *rowItem) error {
 	differing := g.take(func(r *recordItem) bool {
 		return !r.entry.ambiguous || r.entry.key == row.entry.key && p.partitions[r.entry.partition].topic == row.entry.topic
 	})
@@ -161,7 +161,7 @@ func (p *pass) countUnmatched(g *group, row *rowItem) error {
 		return nil
 	}
 	if differing == nil {
-		return p.addAbsent(&row.entry)
+		return p.addAbsent(ctx, &row.entry)
 	}
 	if p.audit.absent != nil && p.difference(row, differing) != "partition" {
 		l, err := p.labels.get(row.entry.label)

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/cmd/walrelay/internal/reader"
+	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/table"
 )
 
@@ -106,7 +107,7 @@ func (l *idCursor) id(position int64) string {
 	return ""
 }
 
-// orderSQL returns the sort keys of a replay that uses an idCursor, for a row alias. Rows that predate
+// orderSQL returns the sort keys of a replay, for a row alias. Rows that predate
 // the order column tie in it, and keep the order that they had without it.
 func orderSQL(t *reader.Reader, row string) string {
 	keys := t.IDOperators().Comparable(row + "." + t.ID)
@@ -118,6 +119,14 @@ func orderSQL(t *reader.Reader, row string) string {
 		keys = fmt.Sprintf("coalesce(%s.%s, %d), %s", row, table.OrderColumn, int64(math.MaxInt64), keys)
 	}
 	return keys
+}
+
+// FirstRow returns the id of the row that a replay of these rows would send first, or "" if none of them exists.
+func FirstRow(ctx context.Context, t *reader.Reader, ids []string) (first string, err error) {
+	sql := fmt.Sprintf("/* walrelay:first-row */ select coalesce((select t.%s from %s t where %s order by %s limit 1)::text, '')",
+		t.ID, t.Outbox.Table.SQL(), t.IDOperators().In("t."+t.ID, "$1::text[]::"+t.IDType()+"[]"), orderSQL(t, "t"))
+	err = postgres.Query(ctx, t.Conn, sql, ids).Scan(&first)
+	return first, t.ReadError(err)
 }
 
 // describeOrder names the column that orders a replay, and warns if that order is unreliable.
