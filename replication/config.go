@@ -16,7 +16,7 @@ import (
 
 // Config holds the REPLICATION_* settings.
 type Config struct {
-	Slot           string        `env:"REPLICATION_SLOT" envDefault:"walrelay" doc:"Logical replication slot; created when missing. The default gets a suffix if another outbox or database uses it. Letters a-z, digits and _, at most 63."`
+	Slot           string        `env:"REPLICATION_SLOT" envDefault:"walrelay" doc:"Logical replication slot; created when missing. The default gets a suffix if another database uses it, or if another outbox does and REPLICATION_PUBLICATION has its default too. Letters a-z, digits and _, at most 63."`
 	Publication    string        `env:"REPLICATION_PUBLICATION" envDefault:"walrelay" doc:"Publication of the outbox table; created if it is missing and the role has the privilege."`
 	StatusInterval time.Duration `env:"REPLICATION_STATUS_INTERVAL" envDefault:"1s" doc:"Interval of periodic status updates to PostgreSQL, 10ms to 10s. Unconfirmed events can be redelivered after a crash."`
 	Failover       bool          `env:"REPLICATION_FAILOVER" envDefault:"true" doc:"Create the slot as a failover slot on PostgreSQL 17 and later."`

@@ -46,6 +46,9 @@ func (k *Keeper) Prepare(ctx context.Context) (err error) {
 	if err := slot.CheckStandbys(w); err != nil {
 		return err
 	}
+	if w.Usable(v) && w.Unfinished() {
+		return fmt.Errorf("slot %q is still being created by pid %d, which waits for running write transactions", k.outbox.Names.Slot(), w.ActivePID)
+	}
 	record, _, err := k.detectGap(ctx, sql, v, w, state.Polling)
 	if err != nil {
 		return err

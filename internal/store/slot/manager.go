@@ -57,7 +57,7 @@ func (m *Manager) checkOwner(ctx context.Context, conn *pgx.Conn, w Status) erro
 		return &postgres.ModeError{
 			Cause:  postgres.CauseSlotTaken,
 			Reason: fmt.Sprintf("slot %q belongs to %s", other.Slot, other.Owner),
-			Remedy: NamesAdvice(m.Outbox.Table),
+			Remedy: fmt.Sprintf("set REPLICATION_SLOT=%s for %s", m.UnusedName(ctx, conn), m.Outbox.Table),
 		}
 	}
 	return err

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"slices"
 	"strings"
 	"sync"
 	"unicode"
@@ -180,6 +181,18 @@ func NameFor(t outbox.Table) string {
 		return '_'
 	}, name)
 	return name[:min(len(name), outbox.NameLimit)]
+}
+
+// UnusedName suggests a value for REPLICATION_SLOT, if the slot with the present name is not this outbox's.
+func (m *Manager) UnusedName(ctx context.Context, conn *pgx.Conn) string {
+	all, _ := List(ctx, conn) // without the list, the suggestion is only likely to be free
+	base := NameFor(m.Outbox.Table)
+	name := base
+	for n := 2; slices.ContainsFunc(all, func(s Slot) bool { return s.Name == name }); n++ {
+		suffix := fmt.Sprintf("_%d", n)
+		name = base[:min(len(base), outbox.NameLimit-len(suffix))] + suffix
+	}
+	return name
 }
 
 // NamesAdvice tells the operator how to give an additional outbox its own slot and publication.

@@ -57,6 +57,9 @@ type Status struct {
 // Lost reports whether PostgreSQL has invalidated the slot.
 func (w Status) Lost() bool { return w.WALStatus == "lost" || w.Invalidation != "" }
 
+// Unfinished reports whether the creation of the slot still waits for running write transactions. That continues if its creator is killed.
+func (w Status) Unfinished() bool { return w.Plugin != "" && w.ConfirmedFlush == 0 && !w.Lost() }
+
 // Usable reports whether the slot exists in this database and can be streamed from.
 func (w Status) Usable(v table.Info) bool {
 	return w.Slot && w.Plugin == "pgoutput" && w.SlotDatabase == v.Database && !w.Lost() && !w.TwoPhase

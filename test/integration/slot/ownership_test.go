@@ -133,3 +133,21 @@ func TestSlotIsFullyConfirmedAfterStop(t *testing.T) {
 		t.Errorf("%s rows are published, want 200", n)
 	}
 }
+
+// A second outbox with a publication of its own keeps the default name of the slot, which the first one has.
+func TestAdviceForATakenSlot(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.On(harness.Fresh(t)), fixture.Set("REPLICATION_SLOT", "walrelay"))
+	f.Relay(t).Ready(t).Stop(t)
+	f.Setenv("OUTBOX_TABLE", "events")
+	f.Setenv("REPLICATION_PUBLICATION", "events")
+	f.Walrelay(t, 0, "migrate", "up")
+
+	for _, command := range []string{"run", "doctor"} {
+		fixture.Contains(t, f.Walrelay(t, 1, command), "REPLICATION_SLOT=walrelay_events")
+	}
+	f.Setenv("REPLICATION_SLOT", "walrelay_events")
+	r := f.Relay(t)
+	awaitMode(t, r, "wal")
+	r.Stop(t)
+}

@@ -10,7 +10,6 @@ import (
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/slot"
 	"walrelay/internal/store/state"
-	"walrelay/outbox"
 	"walrelay/relay"
 )
 
@@ -23,6 +22,10 @@ func (d *database) slot(ctx context.Context) {
 	err := informed.CheckSlot(ctx, d.conn, w, d.server.Database)
 	mode, replaceable := errors.AsType[*postgres.ModeError](err)
 	switch {
+	case err == nil && w.Unfinished():
+		d.warn(check, fmt.Sprintf("%q is still being created by pid %d: the relay streams once the running write transactions have ended", name, w.ActivePID))
+		d.once(ctx, "transactions", d.transactions)
+		return
 	case err == nil && d.predatesPublication(ctx, shows):
 		report := d.noWAL
 		if shows != state.ShowsAll { // the relay waits for the stream instead of polling
@@ -45,7 +48,7 @@ func (d *database) slot(ctx context.Context) {
 		return
 	case err != nil:
 		text, _ := explain(err)
-		d.fail(check, text, set("REPLICATION_SLOT=%s", d.unusedSlotName(ctx)))
+		d.fail(check, text, set("REPLICATION_SLOT=%s", d.slots.UnusedName(ctx, d.conn)))
 		return
 	}
 	reads := "inactive"
@@ -84,19 +87,6 @@ func (d *database) diskGuard(ctx context.Context) {
 	if err := slot.CheckDrop(ctx, d.conn); err != nil {
 		text, fix := explain(err)
 		d.warn("disk guard", "cannot enforce REPLICATION_MAX_RETAINED_WAL or replace a lost slot, because "+text, fix...)
-	}
-}
-
-// unusedSlotName returns a variant of the slot name that is not in use.
-func (d *database) unusedSlotName(ctx context.Context) string {
-	all, err := slot.List(ctx, d.conn)
-	base := d.cfg.Replication.Slot
-	base = base[:min(len(base), outbox.NameLimit-3)]
-	for n := 2; ; n++ {
-		name := fmt.Sprintf("%s_%d", base, n)
-		if err != nil || !slices.ContainsFunc(all, func(s slot.Slot) bool { return s.Name == name }) {
-			return name
-		}
 	}
 }
 
