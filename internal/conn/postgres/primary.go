@@ -133,6 +133,27 @@ func (s trackedSocket) isClosed() bool {
 // FollowWith makes the connections of db follow the primary together with those of the pool.
 func (p *Pool) FollowWith(db *pgx.ConnConfig) { db.ValidateConnect = p.database.ValidateConnect }
 
+// WithReader is like With, for an f that only reads. If the primary refuses writes, as some providers arrange
+// when its disk is full, f gets a connection to it nevertheless. That connection is not reused.
+func (p *Pool) WithReader(ctx context.Context, f func(*pgx.Conn) error) error {
+	err := p.With(ctx, f)
+	if !errors.Is(err, errReadOnly) {
+		return err
+	}
+
+	readOnly := Pool{database: p.database.Copy(), lent: p.lent, impatient: p.impatient}
+	readOnly.database.ValidateConnect = func(_ context.Context, conn *pgconn.PgConn) error {
+		if serverOf(conn).standby {
+			return pgconn.ErrStandbyConnection
+		}
+		return nil
+	}
+	return readOnly.With(ctx, func(conn *pgx.Conn) error {
+		defer Close(conn.PgConn())
+		return f(conn)
+	})
+}
+
 // Probe opens and closes a connection periodically, until ctx is cancelled, because only a new one
 // shows FollowPrimary where DATABASE_URL leads. It counts towards the size of the pool.
 func (p *Pool) Probe(ctx context.Context) {

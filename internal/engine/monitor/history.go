@@ -61,7 +61,7 @@ func (h *history) record(snap Snapshot, s *sample) {
 	if s != nil && s.sized() {
 		p.pending = new(float64(s.Pending))
 	}
-	if s != nil && s.Slot != nil {
+	if s != nil && s.Slot != nil && !s.Slot.Unfinished() {
 		p.lag, p.retained = new(float64(s.Slot.lag())), new(float64(s.Slot.retained()))
 	}
 	for i, histogram := range [...]prometheus.Metric{snap.PollQuery, snap.ProduceToAck, snap.CommitToAck} {

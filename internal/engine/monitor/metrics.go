@@ -66,7 +66,7 @@ func (m *Monitor) Collect(to chan<- prometheus.Metric) {
 	if s != nil {
 		out.sample(s, m.lag(s))
 	}
-	if snap.streaming() && (s == nil || s.Failed[slotStatus] != nil) {
+	if snap.streaming() && snap.Slot.Slot && (s == nil || s.Failed[slotStatus] != nil) {
 		out.slot(&snap.Slot)
 	}
 	if snap.LockedRow != nil {
@@ -139,7 +139,9 @@ func (e emitter) deadLetters(s *sample) {
 }
 
 func (e emitter) slot(s *SlotState) {
-	e.gauge(slotLagDesc, float64(s.lag()))
+	if !s.Unfinished() {
+		e.gauge(slotLagDesc, float64(s.lag()))
+	}
 	e.gauge(slotRetainedDesc, float64(s.retained()))
 	e.gauge(slotSafeDesc, float64(s.SafeWALSize))
 	e.gauge(slotOverDesc, delivery.Bit(s.OverLimit != ""))

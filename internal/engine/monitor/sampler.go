@@ -110,7 +110,7 @@ const (
 // take returns a new sample and the time at which it began, after any wait for the pool.
 func (db *sampler) take(ctx context.Context, pool *postgres.Pool) (s sample, began time.Time, err error) {
 	began = time.Now()
-	err = pool.With(ctx, func(conn *pgx.Conn) error {
+	err = pool.WithReader(ctx, func(conn *pgx.Conn) error {
 		db.conn, began = conn, time.Now()
 		s, err = db.read(ctx)
 		return err

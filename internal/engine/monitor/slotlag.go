@@ -59,7 +59,8 @@ func (db *sampler) measureSlot(ctx context.Context, s *sample, snap Snapshot) er
 	}
 	w := s.Slot.Status
 	db.wal.observe(w.At, uint64(w.Current), uint64(w.ConfirmedFlush))
-	if w.ActivePID == 0 && (!s.WALOnly || db.pollingOnly) {
+	unread := w.ActivePID == 0 || w.Unfinished()
+	if unread && (!s.WALOnly || db.pollingOnly) {
 		return nil
 	}
 	published := w.ConfirmedFlush

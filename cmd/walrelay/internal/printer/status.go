@@ -132,7 +132,14 @@ func Status(w io.Writer, s StatusReport, note string, now time.Time) {
 
 // slotText describes the slot's lag, and the limit that its WAL would reach first.
 func slotText(s StatusReport) string {
+	current := s.Counted != nil || s.Phase == "streaming" // otherwise any figures are those of the last stream
+	if s.WALStatus == "" || !current {
+		return s.Slot.Slot + ": lag and retained WAL are unknown"
+	}
 	lag := bytesText(float64(s.LagBytes))
+	if s.Confirmed == "0/0" { // the slot is being created
+		lag = "unknown"
+	}
 	if s.slotLag() >= time.Second {
 		lag += " and " + durationText(s.slotLag())
 	}

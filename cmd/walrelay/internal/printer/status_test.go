@@ -61,3 +61,22 @@ func TestStatusCallsPercentilesEstimates(t *testing.T) {
 		}
 	}
 }
+
+func TestStatusShowsNoUnknownFigureAsZero(t *testing.T) {
+	for _, c := range []struct {
+		slot    relay.Slot
+		sampled *time.Time
+		want    string
+	}{
+		{want: "lag and retained WAL are unknown"},
+		{slot: relay.Slot{WALStatus: "reserved"}, want: "lag and retained WAL are unknown"}, // from a stream that has ended
+		{slot: relay.Slot{WALStatus: "reserved", Confirmed: "0/0", RetainedBytes: 56}, sampled: new(noon), want: "lag unknown, retains 56 B"},
+		{slot: relay.Slot{WALStatus: "reserved", Confirmed: "0/1"}, sampled: new(noon), want: "lag 0 B, retains 0 B"},
+	} {
+		s := StatusReport{Status: relay.Status{Phase: "connecting", Slot: &c.slot}}
+		s.Counted = c.sampled
+		if got := slotText(s); !strings.Contains(got, c.want) {
+			t.Errorf("%+v is shown as %q, want %q", c.slot, got, c.want)
+		}
+	}
+}
