@@ -103,3 +103,42 @@ func TestSubscriptionWithoutRelayTables(t *testing.T) {
 		t.Errorf("doctor does not name the omitted tables: %s", fix)
 	}
 }
+
+// Blue's old slot holds the inserts that green has published and replicated back. The manual's steps for the return drop it.
+func TestReturnToBlue(t *testing.T) {
+	t.Parallel()
+	for _, delivery := range []string{"at-least-once", "exactly-once"} {
+		t.Run(delivery, func(t *testing.T) {
+			t.Parallel()
+			options := []fixture.Option{fixture.Set("RELAY_MODE", "auto"), fixture.Set("RELAY_DELIVERY", delivery), fixture.Set("REPLICATION_SLOT", "walrelay")}
+			blue := fixture.New(t, append(options, fixture.On(harness.Fresh(t)))...)
+			publish := func(f *fixture.Fixture, total int) {
+				r := f.Relay(t)
+				r.Await(t, "msg=streaming")
+				f.DB.Exec(t, "SELECT setval(pg_get_serial_sequence('outbox', 'id'), max(id)) FROM outbox")
+				fixture.Commit(t, f.Writer(t), fixture.Order("1"))
+				blue.Events(t, total)
+				r.Stop(t)
+			}
+			publish(blue, 1)
+			green := subscribe(t, blue, "ALL TABLES", options...)
+			dropSubscription(t, green)
+
+			green.DB.Exec(t, "CREATE PUBLICATION back FOR ALL TABLES")
+			blue.DB.Exec(t, "CREATE SUBSCRIPTION move CONNECTION "+postgres.Literal(green.DB.URL())+" PUBLICATION back WITH (copy_data = false)")
+			t.Cleanup(func() { dropSubscription(t, blue) })
+			publish(green, 2)
+			fixture.Commit(t, green.Writer(t), fixture.Order("1")) // stays pending
+			blue.DB.Eventually(fixture.Within(t, fixture.Limit), t, "3", "SELECT count(*) FROM outbox")
+
+			dropSubscription(t, blue)
+			blue.Walrelay(t, 0, "slot", "drop", "--yes")
+			publish(blue, 4)
+			blue.Walrelay(t, 0, "audit")
+			green.Walrelay(t, 0, "slot", "drop", "--yes")
+			if n := len(blue.ReadAll(t)); n != 4 {
+				t.Errorf("Kafka has %d records, want 4", n)
+			}
+		})
+	}
+}
