@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/checkpoint"
@@ -55,16 +56,17 @@ func (x *session) requestApproval() {
 	x.tracker.Wake()
 }
 
-// approvalDue returns the time until the next approval, or a negative value if none is needed.
+// approvalDue returns the time until the next approval, or never.
 func (x *settling) approvalDue() time.Duration {
 	a := x.approval
-	now, approved := x.tracker.Watermark(), *a.watermark.Load()
+	now := x.tracker.Watermark()
+	approved := *a.watermark.Load()
 	interval := approveInterval
 	switch {
 	case a.pending():
 		return 0
 	case now == approved:
-		return -1
+		return never
 	case !now.SameRows(approved):
 		if x.confirmsLazily() {
 			interval = max(interval, min(lazyApproveInterval, x.source.cfg.StatusInterval))
@@ -101,6 +103,7 @@ func (x *settling) approve(ctx context.Context, conn *pgx.Conn) error {
 			return err
 		}
 	}
+
 	watermark := x.tracker.Watermark()
 	a.idle++
 	if !watermark.SameRows(*a.watermark.Load()) {
@@ -111,24 +114,31 @@ func (x *settling) approve(ctx context.Context, conn *pgx.Conn) error {
 			return err
 		}
 	}
-	limited, done := postgres.WithTimeout(ctx)
-	defer done()
-	var w slot.Status
-	err := conn.QueryRow(limited,
-		"/* walrelay:standbys */ SELECT current_setting('synchronous_standby_names'), pg_current_wal_flush_lsn()").Scan(&w.Standbys, &w.Current)
+
+	walEnd, err := checkStandbys(ctx, conn)
 	if err != nil {
-		return fmt.Errorf("read synchronous_standby_names: %w", err)
-	}
-	if err := slot.CheckStandbys(w); err != nil {
 		return err
 	}
+
 	if !x.admission.HasState || watermark.LSN <= x.watcher.Limit() { // otherwise walrelay_state is locked
 		x.overlap.Confirming(watermark.LSN)
 		a.watermark.Store(&watermark)
 	}
 	a.last = time.Now()
-	a.walEnd.Store(uint64(w.Current))
+	a.walEnd.Store(uint64(walEnd))
 	a.served.Store(request)
 	x.interrupt()
 	return nil
+}
+
+// checkStandbys fails if the relay is a synchronous standby. It also returns the server's flush LSN, which saves a query.
+func checkStandbys(ctx context.Context, conn *pgx.Conn) (pglogrepl.LSN, error) {
+	ctx, done := postgres.WithTimeout(ctx)
+	defer done()
+	const sql = "/* walrelay:standbys */ SELECT current_setting('synchronous_standby_names'), pg_current_wal_flush_lsn()"
+	var w slot.Status
+	if err := conn.QueryRow(ctx, sql).Scan(&w.Standbys, &w.Current); err != nil {
+		return 0, fmt.Errorf("read synchronous_standby_names: %w", err)
+	}
+	return w.Current, slot.CheckStandbys(w)
 }

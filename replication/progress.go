@@ -9,6 +9,7 @@ import (
 	"walrelay/checkpoint"
 	"walrelay/internal/engine/delivery"
 	"walrelay/internal/store/state"
+	"walrelay/outbox"
 )
 
 // progress schedules the writes of state.Progress. It belongs to the settle goroutine.
@@ -35,13 +36,12 @@ func newProgress(g delivery.Guarantee) progress {
 	return progress{interval: interval, durable: durable, lastWrite: time.Now()}
 }
 
-// progressDue returns the time until the next write, or a negative value if there is nothing to
-// write.
+// progressDue returns the time until the next write, or never.
 func (x *settling) progressDue() time.Duration {
 	p, rows := &x.progress, x.tracker.Unpersisted()
 	switch {
-	case !x.persistsProgress() || rows == 0 && !p.unreplicated:
-		return -1
+	case !x.persistsProgress(), rows == 0 && !p.unreplicated:
+		return never
 	case rows >= unpersistedLimit:
 		return max(0, time.Until(p.next))
 	}
@@ -50,8 +50,11 @@ func (x *settling) progressDue() time.Duration {
 
 // storeProgress stores the progress if a write is due, or if force is set.
 func (x *settling) storeProgress(ctx context.Context, conn *pgx.Conn, force bool) error {
-	p, now, rows := &x.progress, time.Now(), x.tracker.Unpersisted()
+	p := &x.progress
+	now := time.Now()
+	rows := x.tracker.Unpersisted()
 	late := now.Sub(p.lastWrite) >= p.interval
+	wanted := late || rows >= unpersistedLimit
 	switch {
 	case !x.persistsProgress():
 		return nil
@@ -61,14 +64,13 @@ func (x *settling) storeProgress(ctx context.Context, conn *pgx.Conn, force bool
 			p.unreplicated = false
 		}
 		return nil
-	case !force && (now.Before(p.next) || !late && rows < unpersistedLimit):
+	case !force && (now.Before(p.next) || !wanted):
 		return nil
 	}
 	at, token := x.tracker.SettledPosition()
 	if x.admission.HasState {
 		published, covered := x.tracker.PublishedPosition()
-		advanced, err := x.source.stateTable.AdvanceProgress(ctx, conn,
-			state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.keeper.Process()}, x.source.keeper.StreamName(), p.durable)
+		advanced, err := x.advanceProgress(ctx, conn, at, published, p.durable)
 		if !x.distance.distant() { // otherwise the duration is network time, not load
 			p.next = time.Now().Add(progressPauseFactor * time.Since(now))
 		}
@@ -85,7 +87,8 @@ func (x *settling) storeProgress(ctx context.Context, conn *pgx.Conn, force bool
 		x.tracker.MarkPersisted(covered)
 	} else {
 		token = x.tracker.ConfirmedToken()
-		p.lastWrite, p.next = now, now.Add(unavailablePause)
+		p.lastWrite = now
+		p.next = now.Add(unavailablePause)
 	}
 	x.tracker.MarkProgressStored(token)
 	if a := x.resume.inherited.Load(); a != nil && !a.persisted {
@@ -93,6 +96,17 @@ func (x *settling) storeProgress(ctx context.Context, conn *pgx.Conn, force bool
 	}
 	p.unreplicated = true
 	return nil
+}
+
+// advanceProgress writes the two positions. While the stream replays rows, the tracker's published position is
+// before that of the earlier sessions, which must stay.
+func (x *settling) advanceProgress(ctx context.Context, conn *pgx.Conn, settled, published outbox.Position, durable bool) (advanced bool, err error) {
+	progress := state.Progress{
+		Settled:   settled,
+		Published: later(x.resume.published, published),
+		Process:   x.source.keeper.Process(),
+	}
+	return x.source.stateTable.AdvanceProgress(ctx, conn, progress, x.source.keeper.StreamName(), durable)
 }
 
 // restartIfClaimable ends a session that could not claim the progress row, once that is possible.
@@ -122,8 +136,7 @@ func (x *settling) recordPublished(ctx context.Context, token uint64) error {
 	if next == p.covered { // the position cannot advance until a dead letter is written
 		return nil
 	}
-	advanced, err := x.source.stateTable.AdvanceProgress(ctx, x.sql,
-		state.Progress{Settled: at, Published: later(x.resume.published, published), Process: x.source.keeper.Process()}, x.source.keeper.StreamName(), false)
+	advanced, err := x.advanceProgress(ctx, x.sql, at, published, false)
 	if advanced {
 		p.covered = next
 		x.tracker.MarkPersisted(next)
@@ -141,7 +154,8 @@ func (x *settling) recordDeleted(ctx context.Context, pending []checkpoint.Pendi
 	_, next := x.tracker.PublishedPosition()
 	for _, p := range pending {
 		if !p.Parked && p.Token >= next && p.Token > x.progress.listed {
-			rows, x.progress.listed = append(rows, p.Row), p.Token
+			rows = append(rows, p.Row)
+			x.progress.listed = p.Token
 		}
 	}
 	return x.watcher.StoreStreamed(ctx, x.sql, rows)

@@ -1,7 +1,6 @@
 package replication
 
 import (
-	"slices"
 	"time"
 
 	"walrelay/checkpoint"
@@ -18,10 +17,13 @@ type settlePace struct {
 	next time.Time // earliest start of a batch that is not full
 }
 
-// batchDue returns how long these rows wait for more, or 0. Dead letters do not wait, because their memory
+// batchDue returns the time until these rows are settled, or never. Dead letters do not wait, because their memory
 // holds back the stream.
 func (x *settling) batchDue(pending []checkpoint.Pending) time.Duration {
-	if len(pending) == 0 || len(pending) >= x.source.batch || slices.ContainsFunc(pending, func(p checkpoint.Pending) bool { return p.Parked }) {
+	if len(pending) == 0 {
+		return never
+	}
+	if len(pending) >= x.source.batch || hasDeadLetters(pending) {
 		return 0
 	}
 	return max(0, time.Until(x.pace.next))
