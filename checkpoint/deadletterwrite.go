@@ -19,11 +19,23 @@ func (s *Settler) deadLetterSQL() writesql.Builder {
 		to.Open = "(" + to.Open + " or w.position <> '')"
 	}
 	return writesql.Builder{
-		Outbox: s.Table.SQL(), DeadLetters: s.Table.DeadLetters().SQL(),
-		ID: pgx.Identifier{to.ID}.Sanitize(), EventID: pgx.Identifier{to.EventID}.Sanitize(), IDType: idType, EventIDType: eventIDType,
-		Unique: to.Unique, Names: to.Names, Values: to.Values, Key: to.Key, Pending: to.Open, SameRow: s.sameRowSQL(),
-		InStream: to.InStream, FromRecord: to.FromRecord, Guard: s.Guard,
-		IDOperators: s.Keys.ID.Operators, EventIDOperators: s.Keys.Witness.Operators,
+		Outbox:           s.Table.SQL(),
+		DeadLetters:      s.Table.DeadLetters().SQL(),
+		ID:               pgx.Identifier{to.ID}.Sanitize(),
+		EventID:          pgx.Identifier{to.EventID}.Sanitize(),
+		IDType:           idType,
+		EventIDType:      eventIDType,
+		Unique:           to.Unique,
+		Names:            to.Names,
+		Values:           to.Values,
+		Key:              to.Key,
+		Pending:          to.Open,
+		SameRow:          s.sameRowSQL(),
+		InStream:         to.InStream,
+		FromRecord:       to.FromRecord,
+		Guard:            s.Guard,
+		IDOperators:      s.Keys.ID.Operators,
+		EventIDOperators: s.Keys.Witness.Operators,
 	}
 }
 
@@ -36,162 +48,231 @@ func (s *Settler) writeDeadLettersSQL() string {
 	return "/* walrelay:hold */ " + strings.TrimPrefix(s.settleSQL(b.Input(), "ready", b.Insert(), "$10"), "/* walrelay:settle */")
 }
 
+// tryAgain is the outcome for a row that has to be passed to Settle again, although it is not locked.
+const tryAgain = Locked
+
+// letterBatch holds the rows of one statement that writes dead letters. Its slices are parallel.
+type letterBatch struct {
+	rows     []Pending
+	letters  []DeadLetter
+	outcomes []Outcome
+	unstored []bool // the row was already marked, and has no dead letter
+
+	written int // the statement has stopped at this index, because that row is missing
+}
+
+// writeDeadLetters writes the dead letters of the rows with the indexes in due, and sets their outcomes in out.
 func (s *Settler) writeDeadLetters(ctx context.Context, rows []Pending, out []Outcome, queued map[int]DeadLetter, due []int) error {
 	if s.deadLetters.columns.Displace {
 		due = distinctIDs(rows, due)
 	}
-	var (
-		text  [6][]string
-		keys  []*string
-		batch []Pending
-	)
-	encoding := s.conn.PgConn().ParameterStatus("server_encoding")
+	b := &letterBatch{
+		outcomes: make([]Outcome, len(due)),
+		unstored: make([]bool, len(due)),
+		written:  len(due),
+	}
 	for _, i := range due {
-		letter, position := queued[i], ""
-		if letter.Position != (outbox.Position{}) {
-			position = letter.Position.String()
-		}
-		batch, keys = append(batch, rows[i]), append(keys, letter.key)
-		for k, v := range [5]string{string(letter.Reason), letter.Topic, position, letter.Code, letter.Err} {
-			text[k] = append(text[k], writesql.Storable(v, encoding))
-		}
-		record := ""
-		if letter.gone {
-			record = string(letter.record)
-		}
-		text[5] = append(text[5], record)
+		b.rows = append(b.rows, rows[i])
+		b.letters = append(b.letters, queued[i])
 	}
-	if prepare := s.deadLetters.columns.Prepare; prepare != nil {
-		if err := prepare(ctx, s.conn, text[5]); err != nil {
-			return err
-		}
+
+	args, err := s.letterArguments(ctx, b)
+	if err != nil {
+		return err
 	}
-	ids, events := KeyStrings(s.inputRows(batch))
-	args := []any{ids, events, text[0], text[1], text[2], text[3], text[4], text[5], keys}
 	if s.deadLetters.columns.Displace {
 		if err := s.displace(ctx, args); err != nil {
 			return err
 		}
 	}
-	result, err := s.conn.Query(ctx, s.writeDeadLettersSQL(), append(args, ordered(batch))...)
-	if err != nil {
+	if err := s.insertLetters(ctx, b, args); err != nil {
 		return fmt.Errorf("write %d dead letters: %w", len(due), err)
 	}
-	outcomes := make([]Outcome, len(due))
-	first := len(due) // index of the first missing row; the statement wrote nothing from there on
+	if err := s.findExisting(ctx, b); err != nil {
+		return err
+	}
+
+	s.updateBuffer(b)
+	for k, i := range due {
+		out[i] = b.outcomes[k]
+	}
+	return nil
+}
+
+// letterArguments returns the arrays for the parameters of writesql.Builder.Input.
+func (s *Settler) letterArguments(ctx context.Context, b *letterBatch) ([]any, error) {
+	var reasons, topics, positions, codes, messages, records []string
+	var keys []*string
+	encoding := s.conn.PgConn().ParameterStatus("server_encoding")
+	for _, letter := range b.letters {
+		var position, record string
+		if letter.Position != (outbox.Position{}) {
+			position = letter.Position.String()
+		}
+		if letter.gone { // otherwise the statement copies the outbox row
+			record = string(letter.record)
+		}
+		reasons = append(reasons, string(letter.Reason))
+		topics = append(topics, writesql.Storable(letter.Topic, encoding))
+		positions = append(positions, position)
+		codes = append(codes, writesql.Storable(letter.Code, encoding))
+		messages = append(messages, writesql.Storable(letter.Err, encoding))
+		records = append(records, record)
+		keys = append(keys, letter.key)
+	}
+
+	if prepare := s.deadLetters.columns.Prepare; prepare != nil {
+		if err := prepare(ctx, s.conn, records); err != nil {
+			return nil, err
+		}
+	}
+	ids, events := KeyStrings(s.inputRows(b.rows))
+	return []any{ids, events, reasons, topics, positions, codes, messages, records, keys}, nil
+}
+
+// insertLetters runs the statement. A row for which it returns nothing keeps the outcome Touched.
+func (s *Settler) insertLetters(ctx context.Context, b *letterBatch, args []any) error {
+	result, err := s.conn.Query(ctx, s.writeDeadLettersSQL(), append(args, ordered(b.rows))...)
+	if err != nil {
+		return err
+	}
+
 	var n int
 	var marked *bool
 	var snapshot *string
 	_, err = pgx.ForEachRow(result, []any{&n, &marked, &snapshot, nil}, func() error {
-		if n < 1 || n > len(due) {
-			return fmt.Errorf("the server returned ordinal %d for a batch of %d rows", n, len(due))
-		}
 		switch {
+		case n < 1 || n > len(b.rows):
+			return fmt.Errorf("the server returned ordinal %d for a batch of %d rows", n, len(b.rows))
 		case marked == nil:
-			if !queued[due[n-1]].gone {
-				first = min(first, n-1)
-			}
-			s, err := ParseSnapshot(*snapshot)
-			if err != nil {
-				return err
-			}
-			outcomes[n-1] = Invisible
-			if xid := batch[n-1].XID; xid == 0 || s.Sees(xid) {
-				outcomes[n-1] = Removed
-			}
+			return b.setMissing(n-1, *snapshot)
 		case *marked:
-			outcomes[n-1] = Marked
+			b.outcomes[n-1] = Marked
 		default:
-			outcomes[n-1] = Locked
+			b.outcomes[n-1] = Locked
 		}
 		return nil
 	})
-	if err == nil {
-		err = searchpath.Repin(ctx, s.conn.PgConn())
-	}
-	if err != nil {
-		return fmt.Errorf("write %d dead letters: %w", len(due), err)
-	}
-	unstored, err := s.findExisting(ctx, batch, outcomes, first)
 	if err != nil {
 		return err
 	}
-	for k, i := range due {
-		if queued[i].gone && outcomes[k] != Marked {
-			first = min(first, k) // this dead letter was not written, so no later one was
-		}
+	return searchpath.Repin(ctx, s.conn.PgConn())
+}
+
+// setMissing sets the outcome of a row that the statement has not found in its snapshot.
+func (b *letterBatch) setMissing(k int, snapshotText string) error {
+	if !b.letters[k].gone {
+		b.written = min(b.written, k)
 	}
-	for k, i := range due {
-		if outcomes[k] == RowGone && s.deadLetters.markRemoved(rows[i].Row) {
-			outcomes[k], s.rebuilt = Locked, true // retry, this time from the streamed copy
-		}
-		out[i] = outcomes[k]
-		switch {
-		case outcomes[k] == RowGone && rows[i].XID == 0:
-			// The row was deleted after it was polled, so its dead letter can never be written.
-			// Drop it from the queue, and have the blocked keys reloaded to unblock its key.
-			s.deadLetters.finish(rows[i].Row, queued[i], RowGone)
-			s.deadLetters.stale.Store(true)
-		case unstored[k]:
-			s.deadLetters.finish(rows[i].Row, queued[i], Marked)
-		case k < first || outcomes[k] == Marked:
-			s.deadLetters.finish(rows[i].Row, queued[i], Touched)
-		}
+	snapshot, err := ParseSnapshot(snapshotText)
+	if err != nil {
+		return err
+	}
+	b.outcomes[k] = Invisible
+	if xid := b.rows[k].XID; xid == 0 || snapshot.Sees(xid) {
+		b.outcomes[k] = Removed
 	}
 	return nil
+}
+
+// updateBuffer removes the dead letters from the buffer that are written, or never will be.
+func (s *Settler) updateBuffer(b *letterBatch) {
+	for k, letter := range b.letters {
+		if letter.gone && b.outcomes[k] != Marked {
+			b.written = min(b.written, k) // this dead letter was not written, so no later one was
+		}
+	}
+
+	for k, p := range b.rows {
+		if b.outcomes[k] == RowGone && s.deadLetters.markRemoved(p.Row) {
+			b.outcomes[k] = tryAgain // from the streamed copy
+			s.rebuilt = true
+		}
+		switch {
+		case b.outcomes[k] == RowGone && p.XID == 0:
+			// The row was deleted after it was polled, so its dead letter can never be written.
+			// Drop it from the queue, and have the blocked keys reloaded to unblock its key.
+			s.deadLetters.finish(p.Row, b.letters[k], RowGone)
+			s.deadLetters.stale.Store(true)
+		case b.unstored[k]:
+			s.deadLetters.finish(p.Row, b.letters[k], Marked)
+		case k < b.written || b.outcomes[k] == Marked:
+			s.deadLetters.finish(p.Row, b.letters[k], Touched)
+		}
+	}
 }
 
 // findExisting corrects the outcomes of rows that were already marked or deleted, by looking up
 // their dead letters, which an earlier process may have written. A deleted row without a dead
 // letter becomes RowGone. Any other such row without an open dead letter must not block its key, so
-// findExisting requests a reload of the blocked keys. The statement has reached only the first written rows.
-// unstored shows which rows remain Marked without a dead letter.
-func (s *Settler) findExisting(ctx context.Context, rows []Pending, outcomes []Outcome, written int) (unstored []bool, err error) {
-	unstored = make([]bool, len(rows))
-	var known []Pending
-	for k := range rows {
-		if outcomes[k] == Marked || outcomes[k] == Removed {
-			known = append(known, rows[k])
+// findExisting requests a reload of the blocked keys.
+func (s *Settler) findExisting(ctx context.Context, b *letterBatch) error {
+	existing, err := s.lookUpLetters(ctx, b)
+	if err != nil {
+		return fmt.Errorf("look up dead letters: %w", err)
+	}
+
+	for k, p := range b.rows {
+		if !b.wasSettled(k) {
+			continue
+		}
+		found, stored := existing[p.Row.WithOrigin(0, 0)]
+		switch {
+		case b.outcomes[k] == Removed && (!stored || s.replaces(p.Row, found)):
+			b.outcomes[k] = RowGone
+		case !stored && k > b.written && s.deadLetters.columns.IncludeMarked && p.XID != 0:
+			b.outcomes[k] = tryAgain // it needs a dead letter, but the statement has stopped before it
+		default:
+			b.outcomes[k] = Marked
+			b.unstored[k] = !stored
+			if !found.open {
+				s.deadLetters.markNeedless(p.Row)
+			}
 		}
 	}
-	if len(known) == 0 {
-		return unstored, nil
+	return nil
+}
+
+// wasSettled reports whether a row was marked or deleted before the statement.
+func (b *letterBatch) wasSettled(k int) bool {
+	return b.outcomes[k] == Marked || b.outcomes[k] == Removed
+}
+
+// storedLetter is a result of writesql.Builder.Lookup.
+type storedLetter struct {
+	open        bool
+	replaceable *string
+}
+
+// lookUpLetters returns the dead letters of the rows that were settled before the statement.
+func (s *Settler) lookUpLetters(ctx context.Context, b *letterBatch) (map[Row]storedLetter, error) {
+	var settled []Pending
+	for k, p := range b.rows {
+		if b.wasSettled(k) {
+			settled = append(settled, p)
+		}
 	}
-	ids, events := KeyStrings(known)
+	if len(settled) == 0 {
+		return nil, nil
+	}
+
+	ids, events := KeyStrings(settled)
 	result, err := s.conn.Query(ctx, s.deadLetterSQL().Lookup(s.Keys.Unnest("$1", "$2")), ids, events)
 	if err != nil {
-		return nil, fmt.Errorf("look up dead letters: %w", err)
+		return nil, err
 	}
-	deadLetters := make(map[Row]bool)
-	var live bool
-	var since *string
-	replaceable := make(map[Row]*string)
-	if err := s.Keys.Scan(result, func(row Row) error { deadLetters[row], replaceable[row] = live, since; return nil }, &live, &since); err != nil {
-		return nil, fmt.Errorf("look up dead letters: %w", err)
+	all := make(map[Row]storedLetter)
+	var found storedLetter
+	add := func(row Row) error {
+		all[row] = found
+		return nil
 	}
-	for k := range rows {
-		if outcomes[k] != Marked && outcomes[k] != Removed {
-			continue
-		}
-		live, stored := deadLetters[rows[k].Row.WithOrigin(0, 0)]
-		switch letter := s.deadLetters.Get(rows[k].Row); {
-		case outcomes[k] == Removed && letter.record != nil && !letter.gone && !s.deadLetters.columns.Displace &&
-			writesql.Replaces(letter.Position.String(), replaceable[rows[k].Row.WithOrigin(0, 0)]):
-			outcomes[k] = RowGone // the stored dead letter is that of an earlier version of the event
-			continue
-		case stored:
-			outcomes[k] = Marked
-		case outcomes[k] == Removed:
-			outcomes[k] = RowGone
-			continue
-		case k > written && s.deadLetters.columns.IncludeMarked && rows[k].XID != 0:
-			outcomes[k] = Locked
-			continue
-		}
-		unstored[k] = !stored
-		if !live {
-			s.deadLetters.markNeedless(rows[k].Row)
-		}
-	}
-	return unstored, nil
+	return all, s.Keys.Scan(result, add, &found.open, &found.replaceable)
+}
+
+// replaces reports whether the stored dead letter of a deleted row is that of an earlier version of its event.
+func (s *Settler) replaces(row Row, stored storedLetter) bool {
+	letter := s.deadLetters.Get(row)
+	hasUnusedCopy := letter.record != nil && !letter.gone
+	return hasUnusedCopy && !s.deadLetters.columns.Displace && writesql.Replaces(letter.Position.String(), stored.replaceable)
 }

@@ -74,7 +74,8 @@ func (s Subject) sameOriginSQL() string {
 }
 
 // DeadLetterGenerationSQL returns the generation to store with a dead letter, for use in
-// DeadLetterColumns.Values. A row that is copied from the outbox is of the current one.
+// DeadLetterColumns.Values. A row that is still in the outbox has the current generation. A deleted row, which is
+// rebuilt from w.record, has it only if the ids have not restarted since its insert.
 func (s Subject) DeadLetterGenerationSQL() string {
 	return fmt.Sprintf("case when w.record = '' or %s then %s else %d end", s.sameGenerationSQL(), s.Generation, UnknownGeneration)
 }

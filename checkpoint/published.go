@@ -147,7 +147,7 @@ func (t *Tracker) PublishedRows(at outbox.Position) (from outbox.Position, rows 
 			missing = !t.keepAcknowledged.Load()
 		case stateResolved, stateSettled:
 			before := s.final > 0 && (outbox.Position{LSN: s.final, Ordinal: s.ordinal}).Before(at)
-			if !before && !s.unlisted && (!missing || s.recovered) {
+			if !before && !s.is(unlisted) && (!missing || s.recovered) {
 				rows = append(rows, t.pendingLocked(token))
 			}
 		}
@@ -183,7 +183,7 @@ func (t *Tracker) FillRecord(token uint64, to *Saved) {
 			}
 			fallthrough
 		case stateResolved, stateSettled:
-			if t.cell(at).unlisted {
+			if t.cell(at).is(unlisted) {
 				continue
 			}
 			to.Ahead = append(to.Ahead, t.pendingLocked(at))

@@ -82,9 +82,9 @@ func (t *Tracker) AddResolved(row Row) (token uint64) {
 // AddUnlisted is like AddResolved, for a row that needs no publishing but may not be on Kafka, such as one that already has
 // a dead letter. A failover can undo the reason, so the row is left out of the published list and of checkpoint records.
 func (t *Tracker) AddUnlisted(row Row) (token uint64) {
-	t.source.unlisted = true
+	t.source.flags = unlisted
 	token = t.AddResolved(row)
-	t.source.unlisted = false
+	t.source.flags = 0
 	return token
 }
 
@@ -148,10 +148,14 @@ func (t *Tracker) put(row Row, size uint32, state uint64) uint64 {
 	}
 	token := t.source.next
 	s := t.ring.next(token)
-	s.row, s.ordinal, s.xid, s.final = row, t.source.ordinal, t.source.xid, t.source.final
+	s.row = row
+	s.ordinal = t.source.ordinal
+	s.xid = t.source.xid
+	s.final = t.source.final
 	s.size.Store(size)
 	s.key = t.source.key
-	s.recovered, s.unlisted = state == stateResolved, t.source.unlisted
+	s.recovered = state == stateResolved
+	s.flags = t.source.flags
 	if row.Text != "" {
 		t.textSize.Add(row.encodedTextSize())
 	}

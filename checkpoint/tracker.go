@@ -70,15 +70,15 @@ type Tracker struct {
 
 	_      [64]byte // keeps the source's per-row writes off the cache line that Done reads
 	source struct {
-		next     uint64 // token of the next row
-		first    uint64 // token of the first row of the open transaction
-		ordinal  uint32 // Insert messages so far in the open transaction
-		open     bool
-		key      keyHash // hash of the next row's record key; set by OrderBy
-		unlisted bool    // of the next row; set by AddUnlisted
-		xid      uint32  // id of the open transaction
-		final    pglogrepl.LSN
-		lastEnd  pglogrepl.LSN
+		next    uint64 // token of the next row
+		first   uint64 // token of the first row of the open transaction
+		ordinal uint32 // Insert messages so far in the open transaction
+		open    bool
+		key     keyHash   // hash of the next row's record key; set by OrderBy
+		flags   cellFlags // of the next row; set by AddUnlisted
+		xid     uint32    // id of the open transaction
+		final   pglogrepl.LSN
+		lastEnd pglogrepl.LSN
 	}
 	tail        atomic.Uint64 // copy of source.next; other goroutines may read the cells below it
 	textSize    atomic.Int64  // encoded size of Row.Text of all rows in the ring
@@ -119,7 +119,7 @@ type cell struct {
 	state     atomic.Uint64 // token << 3 | one of the states below
 	size      atomic.Uint32 // bytes in flight
 	recovered bool          // an earlier session published the row
-	unlisted  bool          // see AddUnlisted; for a dead letter, see DeadLetterWritten
+	flags     cellFlags
 	key       keyHash
 	ordinal   uint32 // index among the transaction's Insert messages
 	xid       uint32
@@ -127,9 +127,22 @@ type cell struct {
 	row       Row
 }
 
+// cellFlags share a byte, because a larger cell would change RowBytes.
+type cellFlags uint8
+
+const (
+	unlisted      cellFlags = 1 << iota // the row may not be on Kafka, so no list of published rows has it
+	letterWritten                       // its dead letter is stored, so the published position may pass it
+)
+
+func (c *cell) is(flag cellFlags) bool { return c.flags&flag != 0 }
+
 func (c *cell) resolvedLocked() bool {
 	state := c.state.Load() & stateMask
-	return state >= stateResolved || state == stateDeadLetter && c.unlisted
+	if state == stateDeadLetter {
+		return c.is(letterWritten)
+	}
+	return state >= stateResolved
 }
 
 // RowBytes is a tracker's memory per row in the worst case: a cell and a single-row transaction.
@@ -160,13 +173,23 @@ func newTracker(o Options, chunk int) *Tracker {
 	}
 	t := &Tracker{ring: newRing(o.Rows, chunk), window: o.Window, settles: o.Settles, strict: o.Strict}
 	t.waiters.Store(new([]*Waiter))
+
 	// Tokens start at 1, so that a zeroed cell matches none.
-	t.source.next, t.mu.resolved, t.mu.settleable, t.mu.settled, t.mu.txnSettled, t.mu.listed, t.mu.stored = 1, 1, 1, 1, 1, 1, 1
+	t.source.next = 1
+	t.mu.resolved = 1
+	t.mu.settleable = 1
+	t.mu.settled = 1
+	t.mu.txnSettled = 1
+	t.mu.listed = 1
+	t.mu.stored = 1
 	t.tail.Store(1)
 	t.head.Store(1)
 	t.persisted.Store(1)
+
 	t.mu.txns = newQueue(min(o.Rows, chunk))
-	t.mu.confirmable, t.mu.listStart, t.mu.witness = o.Start, o.Place, o.Witness
+	t.mu.confirmable = o.Start
+	t.mu.listStart = o.Place
+	t.mu.witness = o.Witness
 	return t
 }
 
@@ -209,7 +232,8 @@ func (t *Tracker) Unsettled() int {
 	if !t.settles {
 		return int(t.deadLetters.Load())
 	}
-	settled, inFlight := t.settled.Load(), uint64(t.InFlight())
+	settled := t.settled.Load()
+	inFlight := uint64(t.InFlight())
 	// The loads are not atomic as a group, so a row can be subtracted twice.
 	return max(0, int(t.tail.Load()-1-settled-inFlight))
 }
@@ -301,7 +325,8 @@ func (t *Tracker) ConfirmLatest() pglogrepl.LSN {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.advanceLocked()
-	t.mu.confirmed, t.mu.reported = t.mu.reported, t.mu.txnSettled
+	t.mu.confirmed = t.mu.reported
+	t.mu.reported = t.mu.txnSettled
 	return t.mu.confirmable
 }
 
@@ -323,7 +348,8 @@ func (t *Tracker) advanceLocked() {
 		t.mu.settled++
 	}
 	for q := &t.mu.txns; q.len() > 0 && q.at(0).last <= t.mu.settled; q.pop() {
-		t.mu.confirmable, t.mu.txnSettled = max(t.mu.confirmable, q.at(0).upTo), q.at(0).last
+		t.mu.confirmable = max(t.mu.confirmable, q.at(0).upTo)
+		t.mu.txnSettled = q.at(0).last
 	}
 }
 
@@ -380,7 +406,7 @@ func (t *Tracker) Settled(token uint64) error {
 func (t *Tracker) DeadLetterWritten(token uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.cell(token).unlisted = true
+	t.cell(token).flags |= unlisted | letterWritten
 }
 
 // Oldest returns the first row in stream order that is neither acknowledged by Kafka nor written to
@@ -416,13 +442,18 @@ func (q *queue) grow() {
 	ring := make([]transaction, 2*len(q.ring))
 	n := copy(ring, q.ring[q.head:])
 	copy(ring[n:], q.ring[:q.head])
-	q.ring, q.head = ring, 0
+	q.ring = ring
+	q.head = 0
 }
 
-func (q *queue) len() int             { return q.count }
-func (q *queue) full() bool           { return q.count == len(q.ring) }
-func (q *queue) tail() *transaction   { return q.at(q.count - 1) }
-func (q *queue) push(txn transaction) { q.count++; *q.tail() = txn }
+func (q *queue) len() int           { return q.count }
+func (q *queue) full() bool         { return q.count == len(q.ring) }
+func (q *queue) tail() *transaction { return q.at(q.count - 1) }
+
+func (q *queue) push(txn transaction) {
+	q.count++
+	*q.tail() = txn
+}
 
 func (q *queue) at(i int) *transaction {
 	i += q.head

@@ -115,3 +115,19 @@ func TestPairRecoversFromUndetectedDeadlock(t *testing.T) {
 	x.db.Eventually(t.Context(), t, "0", `select count(*) from pg_locks where relation = 'counter'::regclass and pid <> pg_backend_pid()`)
 	x.expectOf(p, all, Touched, Touched, Touched, Touched)
 }
+
+func TestSecondConnectionKeepsKeyOrder(t *testing.T) {
+	x := newTable(t, harness.Postgres(t), plainTable, Mark)
+	x.insert(x.app, "a1", "b1", "a2", "b2", "c1", "c2", "c3", "c4", "c5")
+	x.orderByInitial()
+	p, _ := x.pair()
+	release := x.holdLocks(`select from "Outbox events" where aggregate_id = 'a1' for update`)
+	x.expectOf(p, []string{"a1", "b1", "a2", "b2"}, Locked, Touched, Locked, Touched)
+	x.expectState("a1 a2 b1+ b2+ c1 c2 c3 c4 c5")
+	release()
+	x.expectOf(p, []string{"a1", "a2"}, Touched, Touched)
+
+	x.holdLocks(`select from "Outbox events" where aggregate_id = 'c3' for update`)
+	x.expectOf(p, []string{"c1", "c2", "c3", "c4"}, Touched, Touched, Locked, Locked)
+	x.expectOf(p, []string{"c5"}, Locked)
+}
