@@ -78,7 +78,7 @@ func classifyCode(err *kerr.Error) Class {
 	}
 	// These codes are deliberately Session:
 	//
-	// Authentication errors (see isSASLError) do not depend on the record. The connectivity tracker
+	// Authentication errors (see kafkaauth.IsFailure) do not depend on the record. The connectivity tracker
 	// decides whether they stop the relay.
 	//
 	// UNKNOWN_SERVER_ERROR may be caused by a record, but an unhealthy broker returns it for every

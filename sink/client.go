@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -68,27 +67,6 @@ func (p *Producer) newClient() (*kgo.Client, error) {
 		return nil, fmt.Errorf("create the kafka client: %w", err)
 	}
 	return client, nil
-}
-
-// Connect returns the kgo options for TLS and SASL. Clients that share them also share the cached
-// certificates and tokens.
-func (c Config) Connect(log *slog.Logger) ([]kgo.Opt, error) {
-	var opts []kgo.Opt
-	if c.TLS.Enabled {
-		certificates, err := newCertificates(c.TLS, log)
-		if err != nil {
-			return nil, err
-		}
-		opts = append(opts, kgo.Dialer(certificates.dial))
-	}
-	mechanism, err := c.SASL.mechanism(log)
-	if err != nil {
-		return nil, err
-	}
-	if mechanism != nil {
-		opts = append(opts, kgo.SASL(mechanism))
-	}
-	return opts, nil
 }
 
 // backoff starts at 50 ms and doubles with each failure up to 1 s, with 20% jitter.

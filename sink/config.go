@@ -104,7 +104,7 @@ func (c Config) Validate() []error {
 
 // Warnings describes settings that are valid but probably unintended.
 func (c Config) Warnings() []string {
-	return append(c.SASL.warnings(c.TLS.Enabled), c.codecWarnings()...)
+	return append(c.auth().Warnings(), c.codecWarnings()...)
 }
 
 // hostname rejects URL syntax, quotes and list separators.

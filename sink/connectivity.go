@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"walrelay/internal/base/rotation"
+	"walrelay/internal/conn/kafkaauth"
 )
 
 // connectivity tracks whether Kafka is reachable, and logs each change. It is fed by kgo hooks and
@@ -98,9 +99,9 @@ func (r *connectivity) hint() string {
 }
 
 func (r *connectivity) hintLocked(err error) string {
-	hint := r.cfg.authHint(err)
+	hint := r.cfg.auth().AuthHint(err)
 	if hint == "" && !r.mu.accepted {
-		hint = r.cfg.protocolHint(err)
+		hint = r.cfg.auth().ProtocolHint(err)
 	}
 	return hint
 }
@@ -185,7 +186,7 @@ func (r *connectivity) downLocked(err error, broker string) {
 	}
 	now := time.Now()
 	wasRefused := !r.mu.deniedSince.IsZero()
-	if isAuthFailure(err) {
+	if kafkaauth.IsFailure(err) {
 		if !wasRefused {
 			r.mu.deniedSince = now
 		}

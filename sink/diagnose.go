@@ -1,7 +1,6 @@
 package sink
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -21,7 +20,7 @@ func (c *Config) NewTopic(name string) kmsg.CreateTopicsRequestTopic { return c.
 // Explain diagnoses a failed first connection. hint is the suggested fix, or empty for a plain
 // network error. wasRefused reports an authentication or certificate failure.
 func (c *Config) Explain(err error) (hint string, wasRefused bool) {
-	return cmp.Or(c.authHint(err), c.protocolHint(err)), isAuthFailure(err)
+	return c.auth().Explain(err)
 }
 
 // CheckCheckpoint reads the checkpoint that Resume would return for shard, without fencing its relay.

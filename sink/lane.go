@@ -278,8 +278,9 @@ func (l *Lane) discardQueued(all bool) (records int) {
 	return records
 }
 
-// Abandon fails the records in flight of all lanes if this one is Overdue, without blocking. It has no
-// effect while that could reorder the events of a lane that has not called it, so repeat the call.
+// Abandon fails this lane's records if they are Overdue, without blocking. That takes a new client, which also fails the
+// records in flight of all other lanes. The replacement is skipped if it could reorder the events of a lane that has not
+// called Abandon, so the caller must repeat the call until its records have failed.
 func (l *Lane) Abandon() {
 	l.s.mu.Lock()
 	l.abandoned = true

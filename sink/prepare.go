@@ -20,7 +20,8 @@ var (
 // before the client receives it, whether it comes from Produce or from a topic's queue. The caller
 // has run selectSchema. After an error the record is unchanged.
 func (p *Producer) prepare(e *Entry, f *topicInfo) error {
-	e.payload, e.contentType = e.Record.Value, nil
+	e.payload = e.Record.Value
+	e.contentType = nil
 	if f.err == nil && p.needsSchema(e) {
 		if err := e.serialize(e.schema); err != nil {
 			return err
@@ -78,7 +79,8 @@ func (e *Entry) encode(s *schema) (err error) {
 	e.Record.Value = e.encoded
 	for i := range e.Record.Headers {
 		if h := &e.Record.Headers[i]; string(h.Value) == string(jsonContentType) && strings.EqualFold(h.Key, "content-type") {
-			e.contentType, h.Value = h, contentTypes[s.typ]
+			e.contentType = h
+			h.Value = contentTypes[s.typ]
 			break
 		}
 	}

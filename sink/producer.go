@@ -214,7 +214,8 @@ func (p *Producer) admit(e *Entry, to Acker, token uint64) error {
 		return ErrPending
 	}
 	now := time.Now()
-	if hasSchema := p.selectSchema(e, now); f == nil || f.err == nil && !hasSchema {
+	hasSchema := p.selectSchema(e, now)
+	if f == nil || (f.err == nil && !hasSchema) {
 		return p.reload(e.topic, f)
 	}
 	if err := p.prepare(e, f); err != nil {
@@ -234,7 +235,8 @@ func (p *Producer) admit(e *Entry, to Acker, token uint64) error {
 		e.unprepare()
 		return ErrPending
 	}
-	e.acker, e.token = to, token
+	e.acker = to
+	e.token = token
 	p.markProduced(e, now)
 	return nil
 }

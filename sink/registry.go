@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/sr"
+
+	"walrelay/internal/conn/kafkaauth"
 )
 
 // registryTimeout bounds one request. Other topic lookups wait for it.
@@ -43,7 +45,7 @@ func NewRegistry(cfg Schemas, log *slog.Logger) (*Registry, error) {
 	if err != nil {
 		return nil, err
 	}
-	certificates, err := newCertificates(cfg.tls(), log)
+	certificates, err := kafkaauth.NewCertificates(cfg.tls(), log)
 	if err != nil {
 		return nil, err
 	}
@@ -51,7 +53,7 @@ func NewRegistry(cfg Schemas, log *slog.Logger) (*Registry, error) {
 	if err != nil {
 		return nil, err
 	}
-	token := newSecretFile(cfg.Token, "ROUTER_SCHEMA_REGISTRY_TOKEN", log)
+	token := kafkaauth.NewSecretFile(cfg.Token.auth(), "ROUTER_SCHEMA_REGISTRY_TOKEN", log)
 	r := &Registry{cfg: cfg}
 	r.versions, err = parseVersions(cfg.Version)
 	if err != nil {
@@ -65,7 +67,7 @@ func NewRegistry(cfg Schemas, log *slog.Logger) (*Registry, error) {
 			if password, ok := user.Password(); ok {
 				req.SetBasicAuth(user.Username(), password)
 			} else if cfg.Token.set() {
-				req.Header.Set("Authorization", "Bearer "+token.read())
+				req.Header.Set("Authorization", "Bearer "+token.Read())
 			}
 			return nil
 		}
@@ -80,10 +82,10 @@ func NewRegistry(cfg Schemas, log *slog.Logger) (*Registry, error) {
 }
 
 // registryTransport opens a connection for each request, with the current certificate files.
-type registryTransport struct{ certificates *certificates }
+type registryTransport struct{ certificates *kafkaauth.Certificates }
 
 func (t registryTransport) RoundTrip(req *http.Request) (*http.Response, error) {
-	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, TLSClientConfig: t.certificates.current()}
+	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, TLSClientConfig: t.certificates.Current()}
 	return transport.RoundTrip(req)
 }
 

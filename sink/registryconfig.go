@@ -9,6 +9,8 @@ import (
 	"regexp"
 	"strings"
 	"time"
+
+	"walrelay/internal/conn/kafkaauth"
 )
 
 // Schemas configures the schema registry. Without one, values are published unchanged.
@@ -86,8 +88,8 @@ func (s Schemas) CheckFormat(format string) error {
 
 func (s Schemas) refresh() time.Duration { return cmp.Or(s.Refresh, 10*time.Second) }
 
-func (s Schemas) tls() TLSConfig {
-	return TLSConfig{Enabled: true, CAFile: s.CAFile, CertFile: s.CertFile, KeyFile: s.KeyFile, prefix: "ROUTER_SCHEMA_REGISTRY"}
+func (s Schemas) tls() kafkaauth.TLSConfig {
+	return kafkaauth.TLSConfig{Enabled: true, CAFile: s.CAFile, CertFile: s.CertFile, KeyFile: s.KeyFile, Prefix: "ROUTER_SCHEMA_REGISTRY"}
 }
 
 // headerItem matches name=value, with the characters that HTTP allows in each.

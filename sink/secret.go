@@ -2,9 +2,8 @@ package sink
 
 import (
 	"log/slog"
-	"sync"
 
-	"walrelay/internal/base/plain"
+	"walrelay/internal/conn/kafkaauth"
 )
 
 // A Secret is a password or token that is redacted when formatted, marshaled or logged. If it comes
@@ -29,37 +28,4 @@ func (s Secret) MarshalText() ([]byte, error) { return []byte(redacted), nil }
 
 func (s Secret) set() bool { return s.value != "" }
 
-// secretFile reloads a secret from its file. If the file is unreadable or empty, as it may be
-// during rotation, it keeps the last value and logs once.
-type secretFile struct {
-	secret Secret
-	name   string // the environment variable, for logging
-	log    *slog.Logger
-
-	mu struct {
-		sync.Mutex
-		logged bool
-	}
-}
-
-func newSecretFile(s Secret, name string, log *slog.Logger) *secretFile {
-	return &secretFile{secret: s, name: name, log: log}
-}
-
-func (f *secretFile) read() string {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.secret.path == "" {
-		return f.secret.value
-	}
-	value, err := plain.ReadSecret(f.secret.path)
-	if err != nil {
-		if !f.mu.logged {
-			f.mu.logged = true
-			f.log.Warn("cannot reload a secret: using the previous value", "variable", f.name+"_FILE", "error", err)
-		}
-		return f.secret.value
-	}
-	f.secret.value, f.mu.logged = value, false
-	return value
-}
+func (s Secret) auth() kafkaauth.Secret { return kafkaauth.NewSecret(s.value, s.path) }

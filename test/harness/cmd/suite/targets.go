@@ -51,7 +51,7 @@ var (
 	// concurrent are the packages whose goroutines share state.
 	concurrent = []string{"checkpoint", "polling", "relay", "replication", "router", "sink", "internal/engine/maintenance",
 		"internal/engine/delivery", "internal/engine/pool", "internal/conn/statement", "internal/conn/walsender",
-		"cmd/walrelay/internal/pipeline", "cmd/walrelay/internal/discovery", "test/pgfake"}
+		"cmd/walrelay/internal/pipeline", "cmd/walrelay/internal/discovery", "internal/conn/kafkaauth", "test/pgfake"}
 )
 
 // plan decides what each target runs.

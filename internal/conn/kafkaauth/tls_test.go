@@ -1,4 +1,4 @@
-package sink
+package kafkaauth
 
 import (
 	"bytes"
@@ -44,7 +44,7 @@ func TestCertificatesAreReloaded(t *testing.T) {
 	put(first.CertFile, cfg.CertFile)
 	put(first.KeyFile, cfg.KeyFile)
 	var log bytes.Buffer
-	c, err := newCertificates(cfg, slog.New(slog.NewTextHandler(&log, nil)))
+	c, err := NewCertificates(cfg, slog.New(slog.NewTextHandler(&log, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -53,7 +53,7 @@ func TestCertificatesAreReloaded(t *testing.T) {
 	expect := func(name string, warnings, changes int) {
 		t.Helper()
 		for range 2 { // the second connection must not log again
-			if got := c.current().Certificates[0].Leaf.Subject.CommonName; got != name {
+			if got := c.Current().Certificates[0].Leaf.Subject.CommonName; got != name {
 				t.Errorf("certificate of %s, want %s", got, name)
 			}
 		}

@@ -2,11 +2,9 @@ package sink
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"os"
@@ -21,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl"
 
 	"walrelay/internal/base/rotation"
+	"walrelay/internal/conn/kafkaauth"
 )
 
 func secretOf(value string) Secret { return Secret{value: value} }
@@ -131,56 +130,33 @@ func TestSecretsAreRedacted(t *testing.T) {
 	}
 }
 
-// The file is reloaded for each authentication. If it is unreadable, the last value is used.
-func TestSecretIsReloaded(t *testing.T) {
-	var log bytes.Buffer
-	path := filepath.Join(t.TempDir(), "password")
-	write := func(content string) {
-		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	s := secretOf("first")
-	s.FromFile(path)
-	f := newSecretFile(s, "KAFKA_SASL_PASSWORD", slog.New(slog.NewTextHandler(&log, nil)))
-	expect := func(want string, warnings int) {
-		t.Helper()
-		if got, n := f.read(), strings.Count(log.String(), "KAFKA_SASL_PASSWORD_FILE"); got != want || n != warnings {
-			t.Errorf("got %q, want %q; logged %d times, want %d", got, want, n, warnings)
-		}
-	}
-	expect("first", 1) // the file is missing
-	expect("first", 1)
-	write("second\r\n")
-	expect("second", 1)
-	write("")
-	expect("second", 2)
-	write("third\n")
-	expect("third", 2)
-}
-
-// Only certificate and credential errors count as authentication failures.
-func TestIsAuthFailure(t *testing.T) {
-	for err, want := range map[error]bool{
-		fmt.Errorf("login: %w", kerr.SaslAuthenticationFailed):          true,
-		kerr.UnsupportedSaslMechanism:                                   true,
-		&net.OpError{Op: "remote error", Err: errors.New("tls: bad")}:   true,
-		&tokenError{err: io.EOF, denied: true}:                          true,
-		&tokenError{err: io.EOF}:                                        false,
-		kerr.ClusterAuthorizationFailed:                                 false, // a missing ACL; Classify makes it Fatal
-		&net.OpError{Op: "dial", Err: errors.New("connection refused")}: false,
-		&kgo.ErrFirstReadEOF{}:                                          false,
-		io.EOF:                                                          false,
-		context.DeadlineExceeded:                                        false,
-		kerr.NotLeaderForPartition:                                      false,
+func TestRecordsSurviveAnAuthFailure(t *testing.T) {
+	for _, err := range []error{
+		fmt.Errorf("login: %w", kerr.SaslAuthenticationFailed),
+		kerr.UnsupportedSaslMechanism,
+		&net.OpError{Op: "remote error", Err: errors.New("tls: bad")},
+		missingKeytabError(t),
 	} {
-		if isAuthFailure(err) != want {
-			t.Errorf("%v: %v, want %v", err, !want, want)
-		}
-		if isAuthFailure(err) && Classify(err) != Session {
+		if !kafkaauth.IsFailure(err) || Classify(err) != Session {
 			t.Errorf("%v: class %v: records must stay while the relay is refused", err, Classify(err))
 		}
 	}
+}
+
+// missingKeytabError returns the error of a mechanism that cannot obtain its credentials.
+func missingKeytabError(t *testing.T) error {
+	t.Helper()
+	opts, err := Config{SASL: SASLConfig{Mechanism: "GSSAPI"}}.Connect(slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	client, err := kgo.NewClient(append(opts, kgo.DisableClientMetrics())...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	_, _, err = client.OptValue(kgo.SASL).([]sasl.Mechanism)[0].Authenticate(t.Context(), "kafka:9092")
+	return err
 }
 
 // An authentication failure is fatal at startup, but retried for five minutes after an earlier success.
@@ -235,11 +211,4 @@ func TestAuthFailureStopsTheRelay(t *testing.T) {
 			t.Error("still retrying after the grace period")
 		}
 	})
-}
-
-// authenticate returns the first SASL message of a mechanism.
-func authenticate(t *testing.T, m sasl.Mechanism, host string) (string, error) {
-	t.Helper()
-	_, message, err := m.Authenticate(t.Context(), host)
-	return string(message), err
 }

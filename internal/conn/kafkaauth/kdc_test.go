@@ -1,4 +1,4 @@
-package sink
+package kafkaauth
 
 import (
 	"bytes"
@@ -78,7 +78,7 @@ func testKDCOrder(t *testing.T, kdc *harness.KDC) {
 
 	second.down.Store(true)
 	later.down.Store(true)
-	if _, err := ticketRealm(t, cfg); err == nil || isAuthFailure(err) || !strings.Contains(err.Error(), first.addr) {
+	if _, err := ticketRealm(t, cfg); err == nil || IsFailure(err) || !strings.Contains(err.Error(), first.addr) {
 		t.Errorf("without a KDC: %v", err)
 	}
 	expectRequests("1 1 2")
@@ -170,7 +170,7 @@ func expectTicket(t *testing.T, cfg KerberosConfig, realm string) {
 func expectRefusal(t *testing.T, cfg KerberosConfig, want string) {
 	t.Helper()
 	_, err := ticketRealm(t, cfg)
-	if hint := new(Config).authHint(err); !isAuthFailure(err) || !strings.Contains(hint, want) {
+	if hint := new(Config).AuthHint(err); !IsFailure(err) || !strings.Contains(hint, want) {
 		t.Errorf("got %v with the hint %q, want %q", err, hint, want)
 	}
 }

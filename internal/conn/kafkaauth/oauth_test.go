@@ -1,4 +1,4 @@
-package sink
+package kafkaauth
 
 import (
 	"bytes"
@@ -78,7 +78,7 @@ func TestTokenIsCachedAndSent(t *testing.T) {
 func TestTokenIsRenewed(t *testing.T) {
 	e := newEndpoint(t)
 	var log bytes.Buffer
-	source := &tokenEndpoint{cfg: e.config(), secret: newSecretFile(e.config().ClientSecret, "", nil), log: slog.New(slog.NewTextHandler(&log, nil))}
+	source := &tokenEndpoint{cfg: e.config(), secret: NewSecretFile(e.config().ClientSecret, "", nil), log: slog.New(slog.NewTextHandler(&log, nil))}
 	expect := func(want string) {
 		t.Helper()
 		if got, err := source.token(t.Context()); got != want || (err == nil) != (want != "") {
@@ -115,8 +115,8 @@ func TestTokenEndpointThatFails(t *testing.T) {
 	for status, refuses := range map[int]bool{400: true, 401: true, 403: true, 404: true, 302: true, 408: false, 429: false, 500: false, 503: false} {
 		e.status.Store(int64(status))
 		_, err := authenticate(t, m, "kafka:9093")
-		if isAuthFailure(err) != refuses || err == nil {
-			t.Errorf("%d: refused %v, want %v: %v", status, isAuthFailure(err), refuses, err)
+		if IsFailure(err) != refuses || err == nil {
+			t.Errorf("%d: refused %v, want %v: %v", status, IsFailure(err), refuses, err)
 		}
 		if strings.Contains(fmt.Sprint(err), "hunter22") || !strings.Contains(fmt.Sprint(err), fmt.Sprint(status)) {
 			t.Errorf("%d: %v", status, err)
@@ -124,7 +124,7 @@ func TestTokenEndpointThatFails(t *testing.T) {
 	}
 	e.Close()
 	_, err := authenticate(t, m, "kafka:9093")
-	if _, ok := errors.AsType[*tokenError](err); !ok || isAuthFailure(err) {
+	if _, ok := errors.AsType[*tokenError](err); !ok || IsFailure(err) {
 		t.Errorf("an endpoint that is unavailable: %v", err)
 	}
 }

@@ -1,4 +1,4 @@
-package sink
+package kafkaauth
 
 import (
 	"cmp"
@@ -16,18 +16,18 @@ import (
 
 // TLSConfig holds the TLS settings for broker connections.
 type TLSConfig struct {
-	Enabled    bool   `env:"KAFKA_TLS" envDefault:"false" doc:"Connect to the brokers with TLS. Certificates are always verified."`
-	CAFile     string `env:"KAFKA_TLS_CA_FILE" doc:"PEM file of CA certificates; the system's CAs if empty. The CA, certificate and key files are reloaded for each new connection."`
-	CertFile   string `env:"KAFKA_TLS_CERT_FILE" doc:"PEM file with the client certificate and its chain, for mutual TLS."`
-	KeyFile    string `env:"KAFKA_TLS_KEY_FILE" doc:"Unencrypted PEM file with the client certificate's private key."`
-	ServerName string `env:"KAFKA_TLS_SERVER_NAME" doc:"Name to verify in broker certificates, if it differs from the host name."`
-	Verify     string `env:"KAFKA_TLS_VERIFY" case:"lower" envDefault:"full" doc:"What to verify in broker certificates: full (the CA and the host name) or ca (only the CA, which requires KAFKA_TLS_CA_FILE)."`
-	MinVersion string `env:"KAFKA_TLS_MIN_VERSION" envDefault:"1.2" doc:"Minimum TLS version: 1.2 or 1.3."`
+	Enabled    bool
+	CAFile     string
+	CertFile   string
+	KeyFile    string
+	ServerName string
+	Verify     string
+	MinVersion string
 
-	prefix string // prefix of the variable names in errors; KAFKA_TLS if empty
+	Prefix string // of the variable names in errors; KAFKA_TLS if empty
 }
 
-func (c TLSConfig) variable(name string) string { return cmp.Or(c.prefix, "KAFKA_TLS") + "_" + name }
+func (c TLSConfig) variable(name string) string { return cmp.Or(c.Prefix, "KAFKA_TLS") + "_" + name }
 
 const (
 	dialTimeout      = 10 * time.Second
@@ -60,7 +60,7 @@ func (c TLSConfig) Validate() []error {
 	if len(errs) > 0 || !c.Enabled {
 		return errs
 	}
-	if _, err := newCertificates(c, nil); err != nil {
+	if _, err := NewCertificates(c, nil); err != nil {
 		errs = append(errs, err)
 	}
 	return errs
@@ -134,12 +134,12 @@ func (c TLSConfig) build(p pemFiles, now time.Time) (*tls.Config, error) {
 	return cfg, nil
 }
 
-// certificates reloads the PEM files for each new connection. It compares their contents, because
+// Certificates reloads the PEM files for each new connection. It compares their contents, because
 // modification times can miss two writes in quick succession.
 //
 // During rotation the certificate and key may briefly mismatch. Invalid files are therefore logged
 // once, and the previous ones stay in use.
-type certificates struct {
+type Certificates struct {
 	cfg TLSConfig
 	log *slog.Logger
 	now func() time.Time
@@ -152,7 +152,8 @@ type certificates struct {
 	}
 }
 
-func newCertificates(cfg TLSConfig, log *slog.Logger) (*certificates, error) {
+// NewCertificates reads the files, which must be valid.
+func NewCertificates(cfg TLSConfig, log *slog.Logger) (*Certificates, error) {
 	files, err := cfg.read()
 	if err != nil {
 		return nil, err
@@ -161,12 +162,13 @@ func newCertificates(cfg TLSConfig, log *slog.Logger) (*certificates, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &certificates{cfg: cfg, log: log, now: time.Now}
+	c := &Certificates{cfg: cfg, log: log, now: time.Now}
 	c.mu.files, c.mu.config = files, config
 	return c, nil
 }
 
-func (c *certificates) current() *tls.Config {
+// Current returns the configuration for a new connection. The caller must not modify it.
+func (c *Certificates) Current() *tls.Config {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	files, err := c.cfg.read()
@@ -195,12 +197,12 @@ func (c *certificates) current() *tls.Config {
 }
 
 // dial opens a TLS connection with the current certificates.
-func (c *certificates) dial(ctx context.Context, network, addr string) (net.Conn, error) {
+func (c *Certificates) dial(ctx context.Context, network, addr string) (net.Conn, error) {
 	conn, err := (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, network, addr)
 	if err != nil {
 		return nil, err
 	}
-	config := c.current().Clone()
+	config := c.Current().Clone()
 	if config.ServerName == "" {
 		config.ServerName, _, err = net.SplitHostPort(addr)
 		if err != nil {

@@ -1,4 +1,4 @@
-package sink
+package kafkaauth
 
 import (
 	"crypto/tls"
@@ -19,7 +19,7 @@ func handshake(t *testing.T, cfg TLSConfig, server harness.Certificate) error {
 	if err != nil {
 		t.Fatal(err)
 	}
-	client, err := newCertificates(cfg, slog.New(slog.DiscardHandler))
+	client, err := NewCertificates(cfg, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -68,7 +68,7 @@ func TestBrokerCertificateIsVerified(t *testing.T) {
 	} {
 		cfg := Config{TLS: TLSConfig{Enabled: true, CAFile: ca.File, ServerName: c.serverName, Verify: c.verify}}
 		err := handshake(t, cfg.TLS, c.server)
-		if hint := cfg.authHint(err); (err == nil) != (c.hint == "") || err != nil && !isAuthFailure(err) || !strings.Contains(hint, c.hint) {
+		if hint := cfg.AuthHint(err); (err == nil) != (c.hint == "") || err != nil && !IsFailure(err) || !strings.Contains(hint, c.hint) {
 			t.Errorf("%s: got %v with the hint %q, want %q", name, err, hint, c.hint)
 		}
 	}

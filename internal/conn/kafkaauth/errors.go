@@ -1,6 +1,7 @@
-package sink
+package kafkaauth
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -11,9 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// isAuthFailure reports whether a connection failed because of certificates or credentials. The
-// affected records have class Session; connectivity decides whether the relay keeps retrying.
-func isAuthFailure(err error) bool {
+// IsFailure reports whether a connection failed because of certificates or credentials.
+func IsFailure(err error) bool {
 	if token, ok := errors.AsType[*tokenError](err); ok {
 		return token.denied
 	}
@@ -43,8 +43,13 @@ func isTLSAlert(err error) bool {
 	return ok && op.Op == "remote error"
 }
 
-// authHint suggests a fix for an authentication failure. It returns "" for other errors.
-func (c *Config) authHint(err error) string {
+// Explain diagnoses a failed first connection. hint is empty for a plain network error.
+func (c *Config) Explain(err error) (hint string, refused bool) {
+	return cmp.Or(c.AuthHint(err), c.ProtocolHint(err)), IsFailure(err)
+}
+
+// AuthHint suggests a fix for an authentication failure. It returns "" for other errors.
+func (c *Config) AuthHint(err error) string {
 	if token, ok := errors.AsType[*tokenError](err); ok {
 		return token.hint
 	}
@@ -64,10 +69,10 @@ func (c *Config) authHint(err error) string {
 	return ""
 }
 
-// protocolHint suggests a fix if the error indicates that client and listener disagree about TLS or
+// ProtocolHint suggests a fix if the error indicates that client and listener disagree about TLS or
 // SASL. It applies only before the first successful connection; later the same errors mean an
 // outage.
-func (c *Config) protocolHint(err error) string {
+func (c *Config) ProtocolHint(err error) string {
 	const otherPort = "or use another port in KAFKA_BROKERS"
 	_, notTLS := errors.AsType[tls.RecordHeaderError](err)
 	_, eof := errors.AsType[*kgo.ErrFirstReadEOF](err)

@@ -1,4 +1,4 @@
-package sink
+package kafkaauth
 
 import (
 	"context"
@@ -22,13 +22,13 @@ import (
 
 // OAuthConfig configures OAUTHBEARER with either a token or a token endpoint.
 type OAuthConfig struct {
-	Token        Secret            `env:"KAFKA_SASL_OAUTH_TOKEN" secret:"true" doc:"Externally renewed OAUTHBEARER token. If given as a file, it is reloaded for each authentication."`
-	TokenURL     string            `env:"KAFKA_SASL_OAUTH_TOKEN_URL" doc:"OAUTHBEARER token endpoint for the client credentials grant. Tokens are renewed before they expire."`
-	ClientID     string            `env:"KAFKA_SASL_OAUTH_CLIENT_ID" doc:"Client id for the token endpoint."`
-	ClientSecret Secret            `env:"KAFKA_SASL_OAUTH_CLIENT_SECRET" secret:"true" doc:"Client secret for the token endpoint."`
-	Scope        string            `env:"KAFKA_SASL_OAUTH_SCOPE" doc:"Space-separated scopes to request."`
-	Audience     string            `env:"KAFKA_SASL_OAUTH_AUDIENCE" doc:"Audience to request, if the token endpoint requires one."`
-	Extensions   map[string]string `env:"KAFKA_SASL_OAUTH_EXTENSIONS" envKeyValSeparator:"=" doc:"SASL extensions for the broker, such as logicalCluster=lkc-1,identityPoolId=pool-2."`
+	Token        Secret
+	TokenURL     string
+	ClientID     string
+	ClientSecret Secret
+	Scope        string
+	Audience     string
+	Extensions   map[string]string
 }
 
 // extensionName matches a key of RFC 7628. The key "auth" is reserved for the token.
@@ -78,12 +78,12 @@ func (c OAuthConfig) warnings() []string {
 }
 
 func (c OAuthConfig) mechanism(log *slog.Logger) sasl.Mechanism {
-	token := newSecretFile(c.Token, "KAFKA_SASL_OAUTH_TOKEN", log)
-	endpoint := &tokenEndpoint{cfg: c, secret: newSecretFile(c.ClientSecret, "KAFKA_SASL_OAUTH_CLIENT_SECRET", log), log: log}
+	token := NewSecretFile(c.Token, "KAFKA_SASL_OAUTH_TOKEN", log)
+	endpoint := &tokenEndpoint{cfg: c, secret: NewSecretFile(c.ClientSecret, "KAFKA_SASL_OAUTH_CLIENT_SECRET", log), log: log}
 	return oauth.Oauth(func(ctx context.Context) (oauth.Auth, error) {
 		auth := oauth.Auth{Extensions: c.Extensions}
 		if c.TokenURL == "" {
-			auth.Token = token.read()
+			auth.Token = token.Read()
 			return auth, nil
 		}
 		var err error
@@ -95,7 +95,7 @@ func (c OAuthConfig) mechanism(log *slog.Logger) sasl.Mechanism {
 // tokenEndpoint fetches and caches tokens for all connections, one request at a time.
 type tokenEndpoint struct {
 	cfg    OAuthConfig
-	secret *secretFile
+	secret *SecretFile
 	log    *slog.Logger
 
 	mu struct {
@@ -133,7 +133,7 @@ func (e *tokenEndpoint) token(ctx context.Context) (string, error) {
 }
 
 func (e *tokenEndpoint) fetchLocked(ctx context.Context) (*oauth2.Token, error) {
-	if secret := e.secret.read(); e.mu.client == nil || e.mu.client.ClientSecret != secret {
+	if secret := e.secret.Read(); e.mu.client == nil || e.mu.client.ClientSecret != secret {
 		e.mu.client = &clientcredentials.Config{
 			ClientID: e.cfg.ClientID, ClientSecret: secret, TokenURL: e.cfg.TokenURL, Scopes: strings.Fields(e.cfg.Scope),
 		}

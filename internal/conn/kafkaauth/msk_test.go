@@ -1,8 +1,9 @@
-package sink
+package kafkaauth
 
 import (
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -16,6 +17,8 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	signer "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
@@ -152,8 +155,8 @@ func TestMSKWithoutCredentials(t *testing.T) {
 	isolate(t)
 	_, err := authenticate(t, mskMechanism(), mskHost+":9098")
 	cfg := Config{SASL: SASLConfig{Mechanism: mechanismMSK}}
-	if !isAuthFailure(err) || !strings.Contains(cfg.authHint(err), "AWS_ACCESS_KEY_ID") {
-		t.Errorf("got %v: %s", err, cfg.authHint(err))
+	if !IsFailure(err) || !strings.Contains(cfg.AuthHint(err), "AWS_ACCESS_KEY_ID") {
+		t.Errorf("got %v: %s", err, cfg.AuthHint(err))
 	}
 }
 
@@ -164,8 +167,8 @@ func TestMSKWithoutRegion(t *testing.T) {
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "secret-env")
 	_, err := authenticate(t, mskMechanism(), "kafka.internal:9098")
 	cfg := Config{SASL: SASLConfig{Mechanism: mechanismMSK}}
-	if !isAuthFailure(err) || !strings.Contains(cfg.authHint(err), "AWS_REGION") {
-		t.Errorf("got %v: %s", err, cfg.authHint(err))
+	if !IsFailure(err) || !strings.Contains(cfg.AuthHint(err), "AWS_REGION") {
+		t.Errorf("got %v: %s", err, cfg.AuthHint(err))
 	}
 }
 
@@ -175,19 +178,22 @@ func TestMSKAuthentication(t *testing.T) {
 	t.Setenv("AWS_REGION", mskRegion) // for a host outside of amazonaws.com
 	t.Setenv("AWS_ACCESS_KEY_ID", "AKENV")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "secret-env")
-	k := startFake(t)
-	k.create(t, "t", 1, nil)
+	cluster, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer cluster.Close()
 	var logins atomic.Int64
-	k.fake.ControlKey(int16(kmsg.SASLHandshake), func(req kmsg.Request) (kmsg.Response, error, bool) {
-		k.fake.KeepControl()
+	cluster.ControlKey(int16(kmsg.SASLHandshake), func(req kmsg.Request) (kmsg.Response, error, bool) {
+		cluster.KeepControl()
 		resp := req.ResponseKind().(*kmsg.SASLHandshakeResponse)
 		if req.(*kmsg.SASLHandshakeRequest).Mechanism != "AWS_MSK_IAM" {
 			resp.ErrorCode = kerr.UnsupportedSaslMechanism.Code
 		}
 		return resp, nil, true
 	})
-	k.fake.ControlKey(int16(kmsg.SASLAuthenticate), func(req kmsg.Request) (kmsg.Response, error, bool) {
-		k.fake.KeepControl()
+	cluster.ControlKey(int16(kmsg.SASLAuthenticate), func(req kmsg.Request) (kmsg.Response, error, bool) {
+		cluster.KeepControl()
 		resp := req.ResponseKind().(*kmsg.SASLAuthenticateResponse)
 		who, err := verify(string(req.(*kmsg.SASLAuthenticateRequest).SASLAuthBytes), "127.0.0.1", mskRegion, map[string]string{"AKENV": "secret-env"})
 		if err != nil || who != "AKENV" {
@@ -199,9 +205,18 @@ func TestMSKAuthentication(t *testing.T) {
 		resp.SASLAuthBytes = []byte(`{"version":"2020_10_22","request-id":"1"}`)
 		return resp, nil, true
 	})
-	p := start(t, k, func(c *Config) { c.SASL.Mechanism = mechanismMSK })
-	p.send(1, "t", "k", "v")
-	if failed := p.acks.wait(t, 1); len(failed) > 0 || logins.Load() == 0 {
-		t.Errorf("%d logins, failed: %v", logins.Load(), failed)
+
+	cfg := Config{SASL: SASLConfig{Mechanism: mechanismMSK}}
+	opts, err := cfg.Options(slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	client, err := kgo.NewClient(append(opts, kgo.SeedBrokers(cluster.ListenAddrs()...), kgo.RecordDeliveryTimeout(time.Minute))...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	if err := client.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr(); err != nil || logins.Load() == 0 {
+		t.Errorf("%d logins, failed: %v", logins.Load(), err)
 	}
 }

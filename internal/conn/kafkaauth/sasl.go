@@ -1,4 +1,4 @@
-package sink
+package kafkaauth
 
 import (
 	"context"
@@ -15,9 +15,9 @@ import (
 
 // SASLConfig holds the Kafka authentication settings.
 type SASLConfig struct {
-	Mechanism string `env:"KAFKA_SASL_MECHANISM" case:"upper" doc:"Authentication mechanism: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, GSSAPI (Kerberos), OAUTHBEARER or AWS_MSK_IAM (using the AWS SDK's credential chain); empty disables SASL."`
-	Username  string `env:"KAFKA_SASL_USERNAME" doc:"User name for PLAIN and SCRAM. For GSSAPI, the principal, which is needed only if the keytab has several."`
-	Password  Secret `env:"KAFKA_SASL_PASSWORD" secret:"true" doc:"Password for PLAIN and SCRAM."`
+	Mechanism string
+	Username  string
+	Password  Secret
 	Kerberos  KerberosConfig
 	OAuth     OAuthConfig
 }
@@ -98,16 +98,16 @@ func (c SASLConfig) warnings(tls bool) []string {
 // mechanism returns nil if SASL is disabled. kgo requests the credentials again for each connection
 // and reauthentication.
 func (c SASLConfig) mechanism(log *slog.Logger) (sasl.Mechanism, error) {
-	password := newSecretFile(c.Password, "KAFKA_SASL_PASSWORD", log)
+	password := NewSecretFile(c.Password, "KAFKA_SASL_PASSWORD", log)
 	auth := func(context.Context) (scram.Auth, error) {
-		return scram.Auth{User: c.Username, Pass: password.read()}, nil
+		return scram.Auth{User: c.Username, Pass: password.Read()}, nil
 	}
 	switch c.Mechanism {
 	case "":
 		return nil, nil
 	case mechanismPlain:
 		return saslplain.Plain(func(context.Context) (saslplain.Auth, error) {
-			return saslplain.Auth{User: c.Username, Pass: password.read()}, nil
+			return saslplain.Auth{User: c.Username, Pass: password.Read()}, nil
 		}), nil
 	case mechanismScramSHA256:
 		return scram.Sha256(auth), nil
