@@ -39,8 +39,9 @@ func auditCommand() *cobra.Command {
 	var eventID, aggregateID string
 	var output auditOutput
 	cmd := &cobra.Command{
-		Use:   "audit",
-		Short: "Verify that every published row is on Kafka, or find out where one event is",
+		Use:         "audit",
+		Short:       "Verify that every published row is on Kafka, or find out where one event is",
+		Annotations: actsOnAllTablesUnless("event-id"),
 		Long: `Compares the published rows of the outbox table with the committed records on Kafka, by event id,
 topic, key, value and partition. Reports missing, mismatched, duplicated and out-of-order events.
 Run it with the relay's environment. It changes nothing, and the relay can keep running.

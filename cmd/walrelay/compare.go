@@ -36,8 +36,9 @@ func compareCommand() *cobra.Command {
 		names = append(names, m.Name)
 	}
 	cmd := &cobra.Command{
-		Use:   "compare",
-		Short: "Compare the latency and cost of WAL mode and polling on your servers",
+		Use:         "compare",
+		Short:       "Compare the latency and cost of WAL mode and polling on your servers",
+		Annotations: actsOn(oneTable),
 		Long: `Sends the same load through each mode (wal, polling+notify, polling). Reports the latency from commit
 to consumer, its breakdown by pipeline stage, and the cost to the database and the relay.
 

@@ -18,8 +18,9 @@ import (
 func configCommand() *cobra.Command {
 	var check, asJSON bool
 	cmd := &cobra.Command{
-		Use:   "config [name or word]",
-		Short: "List the environment variables, or validate them",
+		Use:         "config [name or word]",
+		Short:       "List the environment variables, or validate them",
+		Annotations: actsOn(allPipelines),
 		Long: `Lists every environment variable that walrelay reads, with its default and description. With a
 variable's name, it shows only that variable. With any other word, it shows those that have the word in
 their name or description.

@@ -25,8 +25,9 @@ const (
 
 func deadLetterCommand() *cobra.Command {
 	return commandGroup(&cobra.Command{
-		Use:   "dead-letter",
-		Short: "List, show, retry or discard rows that could not be published",
+		Use:         "dead-letter",
+		Short:       "List, show, retry or discard rows that could not be published",
+		Annotations: actsOn(oneTable),
 		Long: `A row that cannot be published is stored in the dead-letter table (<outbox>_dead_letter) with its
 error. Later rows with the same key and topic are blocked and stored there too, to keep their order.
 Other keys are unaffected.
@@ -52,10 +53,11 @@ topic is paused). Filters can be repeated: values of one flag are ORed, differen
 func deadLetterListCommand() *cobra.Command {
 	var f deadLetterFlags
 	cmd := &cobra.Command{
-		Use:   "list",
-		Short: "List dead-lettered rows, oldest first",
-		Long:  `Lists the dead-lettered rows, oldest first.`,
-		Args:  noArgs,
+		Use:         "list",
+		Short:       "List dead-lettered rows, oldest first",
+		Annotations: actsOn(allTables),
+		Long:        `Lists the dead-lettered rows, oldest first.`,
+		Args:        noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if f.json && !cmd.Flags().Changed("limit") {
 				f.filter.Limit = 0

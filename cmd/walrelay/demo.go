@@ -19,8 +19,9 @@ func demoCommand() *cobra.Command {
 	var rate float64
 	var duration time.Duration
 	cmd := &cobra.Command{
-		Use:   "demo",
-		Short: "Run a local demo with PostgreSQL, a broker, a producer, the relay and a consumer",
+		Use:         "demo",
+		Short:       "Run a local demo with PostgreSQL, a broker, a producer, the relay and a consumer",
+		Annotations: actsOn(noPipeline),
 		Long: `Starts a temporary PostgreSQL server, an embedded Kafka broker, a small order service and the relay.
 It prints each consumed event with its latency from commit, and a summary on Ctrl-C or after --for.
 All data is removed on exit.

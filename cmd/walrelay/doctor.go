@@ -13,8 +13,9 @@ import (
 func doctorCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use:   "doctor",
-		Short: "Check the settings, PostgreSQL and Kafka, and print fixes",
+		Use:         "doctor",
+		Short:       "Check the settings, PostgreSQL and Kafka, and print fixes",
+		Annotations: actsOn(allPipelines),
 		Long: `Checks what "walrelay run" needs with the current environment: the settings, PostgreSQL (table,
 publication and slot), Kafka and the schema registry. Each check reports ok, warn, fail, or skip if
 it is not needed or could not be performed. Fixes are printed below the check.

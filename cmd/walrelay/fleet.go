@@ -16,21 +16,6 @@ import (
 	"walrelay/internal/app/config"
 )
 
-// supportsFleet reports whether a command can act on all tables of OUTBOX_TABLES. The others change or
-// publish events, or drop a slot, so they require the table to be named.
-func supportsFleet(cmd *cobra.Command) bool {
-	switch cmd.CommandPath() {
-	case "walrelay audit":
-		return !cmd.Flags().Changed("event-id")
-	case "walrelay pause", "walrelay resume", "walrelay dead-letter list", "walrelay slot list":
-		return true
-	case "walrelay replay":
-		dryRun, _ := cmd.Flags().GetBool("dry-run")
-		return dryRun
-	}
-	return false
-}
-
 type fleetKey struct{}
 
 // enterFleet makes a command act on all tables of the named pipeline's OUTBOX_TABLES.

@@ -21,8 +21,9 @@ const healthTimeout = 2 * time.Second
 func healthcheckCommand() *cobra.Command {
 	var ready bool
 	cmd := &cobra.Command{
-		Use:   "healthcheck",
-		Short: "Check the liveness or readiness of the relay on HTTP_ADDR",
+		Use:         "healthcheck",
+		Short:       "Check the liveness or readiness of the relay on HTTP_ADDR",
+		Annotations: actsOn(runningRelay),
 		Long: `Checks the liveness (/healthz) or, with --ready, the readiness (/readyz) of the relay on HTTP_ADDR.
 It is meant for containers without a shell. The exit code is 1 if the check fails, or if the relay
 serves a different table or database than the environment specifies.

@@ -45,9 +45,10 @@ differ, that the connector also prunes the outbox, or that a file or the databas
 	}
 	cmd.Flags().StringVar(&worker, "worker", "", "the Kafka Connect worker's configuration `file`, for inherited converters and the brokers")
 	return commandGroup(&cobra.Command{
-		Use:   "import",
-		Short: "Translate a Debezium configuration into walrelay settings",
-		Long:  "Translates the configuration of the relay that walrelay replaces, and reports any differences.",
+		Use:         "import",
+		Short:       "Translate a Debezium configuration into walrelay settings",
+		Annotations: actsOn(noPipeline),
+		Long:        "Translates the configuration of the relay that walrelay replaces, and reports any differences.",
 	}, cmd)
 }
 

@@ -12,8 +12,9 @@ import (
 func migrateInboxCommand() *cobra.Command {
 	var name string
 	cmd := &cobra.Command{
-		Use:   "inbox",
-		Short: "Print the SQL of a consumer's deduplication inbox; needs no database",
+		Use:         "inbox",
+		Short:       "Print the SQL of a consumer's deduplication inbox; needs no database",
+		Annotations: actsOn(noPipeline),
 		Long: `Prints the SQL that installs or upgrades the inbox in a consumer's database, which needs no outbox.
 Claims, dead letters and grants are preserved. "walrelay migrate up --functions" also installs it.
 

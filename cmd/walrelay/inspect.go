@@ -23,8 +23,9 @@ import (
 func inspectCommand() *cobra.Command {
 	var env, asJSON bool
 	cmd := &cobra.Command{
-		Use:   "inspect [table]",
-		Short: "Find an existing outbox table and propose settings for it (read-only)",
+		Use:         "inspect [table]",
+		Short:       "Find an existing outbox table and propose settings for it (read-only)",
+		Annotations: actsOn(wholeDatabase),
 		Long: `Without an argument, lists the tables that look like an outbox. For one table, shows the column
 mapping, row counts by state, problems, warnings, a preview of the Kafka records and the proposed
 settings. It changes nothing and publishes nothing.

@@ -20,8 +20,9 @@ const answerLimit = 2 * time.Second
 
 func logLevelCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "log-level [error|warn|info|debug]",
-		Short: "Show or change the log level of a running relay",
+		Use:         "log-level [error|warn|info|debug]",
+		Short:       "Show or change the log level of a running relay",
+		Annotations: actsOn(runningRelay),
 		Long: `Changes the log level of the relay on HTTP_ADDR until it exits; LOG_LEVEL sets the initial level.
 The command sends SIGUSR1 (more) or SIGUSR2 (less), so run it as the relay's user, on the same host
 and in the same container. Anywhere else it fails without sending a signal.`,

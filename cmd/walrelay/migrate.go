@@ -29,8 +29,9 @@ const connectTimeout = 10 * time.Second
 
 func migrateCommand() *cobra.Command {
 	return commandGroup(&cobra.Command{
-		Use:   "migrate",
-		Short: "Create the outbox table and its publication: up, status, print, role, mark, inbox",
+		Use:         "migrate",
+		Short:       "Create the outbox table and its publication: up, status, print, role, mark, inbox",
+		Annotations: actsOn(eachTable),
 		Long: `Creates the outbox table, its publication, and the relay's state and dead-letter tables. Names follow
 OUTBOX_TABLE, OUTBOX_COLUMN_* and REPLICATION_PUBLICATION. Only "migrate mark" alters an existing outbox.
 

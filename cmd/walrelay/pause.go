@@ -27,8 +27,9 @@ func pauseCommand() *cobra.Command {
 	var topics []string
 	var status bool
 	cmd := &cobra.Command{
-		Use:   "pause",
-		Short: "Pause publishing, entirely or for some topics",
+		Use:         "pause",
+		Short:       "Pause publishing, entirely or for some topics",
+		Annotations: actsOn(allTables),
 		Long: `Pauses the relay or individual topics until "walrelay resume". A pause applies to every relay of the
 table and survives restarts.
 
@@ -73,8 +74,9 @@ func resumeCommand() *cobra.Command {
 	var f deadLetterFlags
 	var topics []string
 	cmd := &cobra.Command{
-		Use:   "resume",
-		Short: "Resume publishing after walrelay pause",
+		Use:         "resume",
+		Short:       "Resume publishing after walrelay pause",
+		Annotations: actsOn(allTables),
 		Long: `Resumes the relay or individual topics. Rows committed during the pause are published in order. A
 topic's rows in the dead-letter table are published before new ones, and the command waits for them.
 Without --wait, it waits for as long as the relay makes progress.

@@ -17,67 +17,86 @@ import (
 )
 
 // selectPipeline implements --pipeline.
-func selectPipeline(cmd *cobra.Command, name string) error {
+func selectPipeline(cmd *cobra.Command, selection string) error {
 	if cmd.HasSubCommands() || cmd.Hidden {
 		return nil
 	}
-	command := strings.Fields(cmd.CommandPath())[1]
-	is := func(commands ...string) bool { return slices.Contains(commands, command) }
-	if is("demo", "import", "version", "help", "completion") || cmd.Name() == "inbox" {
-		if name != "" {
+	s := scopeOf(cmd)
+	if s == noPipeline {
+		if selection != "" {
 			return &usageError{fmt.Errorf("%s does not take --pipeline", cmd.CommandPath())}
 		}
 		return nil
 	}
-	names := config.PipelineNames(os.Environ())
-	viaHTTP := is("status", "healthcheck", "log-level") // these work without the relay's settings
-	actsOnAll := viaHTTP || is("run", "doctor", "config")
-	name, table := splitSelection(name)
-	switch {
-	case name == "" && (len(names) == 0 || table == "" && (actsOnAll || is("inspect"))):
-	case name == "" && len(names) == 1:
-		name = names[0]
-	case name == "":
-		return &usageError{fmt.Errorf("%s acts on one pipeline: add --pipeline with one of %s", cmd.CommandPath(), strings.Join(names, ", "))}
-	case len(names) == 0 && config.Discovers(os.Environ()):
-		return &usageError{fmt.Errorf("--pipeline: %q is not a table of OUTBOX_TABLES: write schema.table", name)}
-	case len(names) == 0 && !viaHTTP:
-		return &usageError{errors.New("--pipeline requires RELAY_PIPELINES, which is not set")}
-	case len(names) > 0 && !slices.Contains(names, name):
-		return &usageError{fmt.Errorf("--pipeline: %q is not in RELAY_PIPELINES: use one of %s", name, strings.Join(names, ", "))}
-	}
-	chosen := config.Pipeline{Name: name, Environ: os.Environ()}
-	if name != "" {
-		var problems config.Problems
-		chosen.Environ, problems = config.PipelineEnv(os.Environ(), name)
-		problems = append(problems, config.ValidateNames(names)...)
-		if len(problems) > 0 && !viaHTTP {
-			return problems
+
+	name, table := splitSelection(selection)
+	needsPipeline := table != "" || (!s.spansPipelines() && s != wholeDatabase)
+	if names := config.PipelineNames(os.Environ()); name == "" && needsPipeline && len(names) > 0 {
+		if len(names) > 1 {
+			return &usageError{fmt.Errorf("%s acts on one pipeline: add --pipeline with one of %s", cmd.CommandPath(), strings.Join(names, ", "))}
 		}
+		name = names[0]
 	}
+	chosen, err := findPipeline(name, s)
+	if err != nil {
+		return err
+	}
+
 	discovers := config.Discovers(chosen.Environ)
+	switch {
+	case table != "" && !discovers && s != runningRelay:
+		return &usageError{fmt.Errorf("--pipeline: %q is a table, which requires OUTBOX_TABLES", table)}
+	case table != "" || discovers:
+		return selectTables(cmd, s, chosen, table)
+	case name != "":
+		return enterPipeline(cmd, chosen)
+	}
+	return nil
+}
+
+// findPipeline returns the environment of a pipeline of RELAY_PIPELINES, or that of the process if name is empty.
+func findPipeline(name string, s scope) (config.Pipeline, error) {
+	p := config.Pipeline{Name: name, Environ: os.Environ()}
+	names := config.PipelineNames(p.Environ)
+	switch {
+	case name == "":
+		return p, nil
+	case len(names) == 0 && config.Discovers(p.Environ):
+		return p, &usageError{fmt.Errorf("--pipeline: %q is not a table of OUTBOX_TABLES: write schema.table", name)}
+	case len(names) == 0 && s != runningRelay:
+		return p, &usageError{errors.New("--pipeline requires RELAY_PIPELINES, which is not set")}
+	case len(names) > 0 && !slices.Contains(names, name):
+		return p, &usageError{fmt.Errorf("--pipeline: %q is not in RELAY_PIPELINES: use one of %s", name, strings.Join(names, ", "))}
+	}
+
+	var problems config.Problems
+	p.Environ, problems = config.PipelineEnv(p.Environ, name)
+	problems = append(problems, config.ValidateNames(names)...)
+	if len(problems) > 0 && s != runningRelay {
+		return p, problems
+	}
+	return p, nil
+}
+
+// selectTables makes a command act on one table of a pipeline's OUTBOX_TABLES, or on all of them if table is empty.
+func selectTables(cmd *cobra.Command, s scope, p config.Pipeline, table string) error {
+	name := p.Name
 	if table != "" {
-		name = chosen.TablePipeline(table)
+		name = p.TablePipeline(table)
 	}
 	switch {
-	case table != "" && !discovers && !viaHTTP:
-		return &usageError{fmt.Errorf("--pipeline: %q is a table, which requires OUTBOX_TABLES", table)}
-	case !discovers && name == "":
-		return nil
-	case !discovers && table == "", is("inspect") && table == "":
-		return enterPipeline(cmd, chosen)
-	case actsOnAll:
+	case s == wholeDatabase && table == "":
+		return enterPipeline(cmd, p)
+	case s.spansPipelines():
 		cmd.SetContext(context.WithValue(cmd.Context(), pipelineKey{}, name))
-	case is("reshard"):
+	case s == shardableTable:
 		return &usageError{errors.New("tables of OUTBOX_TABLES cannot be sharded: first give the table its own pipeline in RELAY_PIPELINES")}
-	case is("migrate"):
+	case s == eachTable:
 		cmd.RunE = migrateTables(name, cmd.RunE)
 	case table != "":
 		cmd.RunE = forTable(name, cmd.RunE)
-	case !supportsFleet(cmd):
-		return &usageError{
-			fmt.Errorf("this command acts on one table: add --pipeline %s, as listed by walrelay status", chosen.TablePipeline("SCHEMA.TABLE")),
-		}
+	case s == oneTable:
+		return &usageError{fmt.Errorf("this command acts on one table: add --pipeline %s, as listed by walrelay status", p.TablePipeline("SCHEMA.TABLE"))}
 	case cmd.Flags().Changed("pipeline") && cmd.Flag("pipeline").Value.String() == "": // probably an unset shell variable
 		return &usageError{errors.New("--pipeline is empty: name a table, or omit the flag to act on all tables of OUTBOX_TABLES")}
 	default:

@@ -42,8 +42,9 @@ func replayCommand() *cobra.Command { return new(replayFlags).command() }
 
 func (f *replayFlags) command() *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "replay",
-		Short: "Republish events that were already published",
+		Use:         "replay",
+		Short:       "Republish events that were already published",
+		Annotations: actsOnAllTablesIf("dry-run"),
 		Long: `Republishes outbox rows that are marked as published, for consumers that lost or mishandled them.
 A row must match all filters. Use --dry-run to count the rows first.
 

@@ -23,8 +23,9 @@ func reshardCommand() *cobra.Command {
 	var to relay.ReshardOptions
 	var timeout time.Duration
 	cmd := &cobra.Command{
-		Use:   "reshard count",
-		Short: "Change the number of shards while writers continue",
+		Use:         "reshard count",
+		Short:       "Change the number of shards while writers continue",
+		Annotations: actsOn(shardableTable),
 		Long: `Changes the number of shards of the outbox table, without losing or reordering events.
 
   1. Start relays with the new RELAY_SHARDS next to the running ones. They wait.

@@ -20,8 +20,9 @@ import (
 
 func runCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:   "run",
-		Short: "Run the relay until SIGTERM or SIGINT",
+		Use:         "run",
+		Short:       "Run the relay until SIGTERM or SIGINT",
+		Annotations: actsOn(allPipelines),
 		Long: `Publishes committed outbox rows until SIGTERM or SIGINT. It then stops reading, waits up to
 RELAY_SHUTDOWN_TIMEOUT for Kafka to acknowledge in-flight records, confirms them and exits. A second
 signal ends the wait. Unconfirmed events are redelivered after the next start, so even kill -9 causes

@@ -23,8 +23,9 @@ import (
 
 func slotCommand() *cobra.Command {
 	return commandGroup(&cobra.Command{
-		Use:   "slot",
-		Short: "Replication slots: list, create, drop, advance, recover",
+		Use:         "slot",
+		Short:       "Replication slots: list, create, drop, advance, recover",
+		Annotations: actsOn(oneTable),
 		Long: `Lists the server's replication slots, and creates, drops or advances the relay's slot
 (REPLICATION_SLOT). The relay normally creates its slot itself.
 

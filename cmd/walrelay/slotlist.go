@@ -20,10 +20,11 @@ const slotHeader = "SLOT\tPLUGIN\tDATABASE\tRETAINED\tLAG\tWAL\tREAD BY"
 func slotListCommand() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use:   "list",
-		Short: "List the server's slots with their lag and retained WAL",
-		Long:  `Lists the server's replication slots with their lag and retained WAL.`,
-		Args:  noArgs,
+		Use:         "list",
+		Short:       "List the server's slots with their lag and retained WAL",
+		Annotations: actsOn(allTables),
+		Long:        `Lists the server's replication slots with their lag and retained WAL.`,
+		Args:        noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if actsOnFleet(cmd.Context()) {
 				all, err := listFleetSlots(cmd.Context())

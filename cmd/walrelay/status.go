@@ -62,8 +62,9 @@ func statusCommand() *cobra.Command {
 	var watch, asJSON, all bool
 	var view printer.View
 	cmd := &cobra.Command{
-		Use:   "status",
-		Short: "Show readiness, backlog, slot lag and suggested actions",
+		Use:         "status",
+		Short:       "Show readiness, backlog, slot lag and suggested actions",
+		Annotations: actsOn(runningRelay),
 		Long: `Shows the status of the relay on HTTP_ADDR. If none answers, or it serves a different table or
 database than OUTBOX_TABLE and DATABASE_URL specify, the command queries PostgreSQL for the backlog,
 dead letters, pauses, leadership and the replication slot.
