@@ -27,10 +27,8 @@ begin
   loop
     execute format('drop index %s', wide.name);
   end loop;
-  -- If the outbox has no separate event id, the row id alone must be unique.
-  if {{.OneID}} then
-    create unique index on {{.LettersSQL}} ({{.Col.ID}});
-  end if;
+[oneid]   -- The outbox has no separate event id, so the row id alone must be unique.
+[oneid]   create unique index on {{.LettersSQL}} ({{.Col.ID}});
 end
 $walrelay$;
 

@@ -25,7 +25,8 @@ const (
 	markerPattern = prefixPattern + "(?: slot=([a-z0-9_]+) slot_prefix=([a-z0-9_]*))?"
 )
 
-// The installer shares these expressions over a function p and a table t. They need a pinned search_path.
+// These expressions are used both in this package's queries and in the SQL that installs outbox_emit. p is a row of pg_proc,
+// and t of pg_class. They do not qualify built-in names, so search_path must be pg_catalog.
 const (
 	isEmitterSQL = "right(p.proname, 5) = '" + emitSuffix + "'"
 	hasTableSQL  = `exists (select from pg_class t where t.relnamespace = p.pronamespace and t.relkind in ('r', 'p')

@@ -236,18 +236,18 @@ func testEmitSlot(t *testing.T, server *harness.Server) {
 func TestEmitFollowsTheSettings(t *testing.T) {
 	conn := database(t).Connect(t)
 	o := emitOptions(t)
-	up(t, conn, o, "applied! applied! applied! applied! applied! applied! applied!")
+	up(t, conn, o, "applied-now applied-now applied-now applied-now applied-now applied-now applied-now")
 	up(t, conn, o, "applied applied applied applied applied applied applied")
 	up(t, conn, defaults(t), "applied applied applied applied applied applied")
 	if got := text(t, conn, `select string_agg(distinct proname, ' ') from pg_proc where pronamespace = 'public'::regnamespace`); got != "outbox_emit" {
 		t.Errorf("installed functions: %s", got)
 	}
 	o.Columns.Topic = "-"
-	up(t, conn, o, "applied applied applied applied applied applied applied!")
+	up(t, conn, o, "applied applied applied applied applied applied applied-now")
 
 	// The history does not show an ALTER TABLE. --functions finds the prefix in the database.
 	exec(t, conn, `alter table outbox add tenant text`)
-	up(t, conn, o, "applied applied applied applied applied applied applied!")
+	up(t, conn, o, "applied applied applied applied applied applied applied-now")
 	exec(t, conn, `alter table outbox alter tenant set default 'acme'`)
 	if problem, err := EmitterProblem(t.Context(), conn, o.Table); problem == "" || err != nil {
 		t.Errorf("a new default is not noticed: %v", err)

@@ -186,7 +186,7 @@ func TestMultipleOutboxes(t *testing.T) {
 	conn := database(t).Connect(t)
 	exec(t, conn, `create schema "Shop"`)
 	o := defaults(t)
-	up(t, conn, o, "applied! applied! applied! applied! applied! applied!")
+	up(t, conn, o, "applied-now applied-now applied-now applied-now applied-now applied-now")
 	for table, name := range map[string]string{"outbox2": "walrelay_outbox2", "Shop.Bestellungen für Köln": "walrelay_shop_bestellungen_f_r_k_ln"} {
 		second := o
 		second.Table, _ = outbox.ParseTable(table)
@@ -223,7 +223,7 @@ func TestMigrateWithoutTheRelaysSettings(t *testing.T) {
 		t.Error("a table without published_at was accepted")
 	}
 	o.After = checkpoint.Delete
-	up(t, conn, o, "found applied! applied! applied! applied! applied!")
+	up(t, conn, o, "found applied-now applied-now applied-now applied-now applied-now")
 	o.After = ""
 	up(t, conn, o, "found applied applied applied applied applied")
 }
@@ -232,7 +232,7 @@ func TestMigrateWithoutTheRelaysSettings(t *testing.T) {
 func TestRowLevelSecurity(t *testing.T) {
 	owner := database(t).Connect(t)
 	o := defaults(t)
-	up(t, owner, o, "applied! applied! applied! applied! applied! applied!")
+	up(t, owner, o, "applied-now applied-now applied-now applied-now applied-now applied-now")
 	role := fmt.Sprintf("guarded %d", time.Now().UnixNano())
 	sql, err := Role(o, role, "mark")
 	if err != nil {

@@ -17,7 +17,7 @@ func withFunctions(t *testing.T, db *harness.Database, o Options) (owner, servic
 	t.Helper()
 	owner = db.Connect(t)
 	o.Functions = true
-	up(t, owner, o, "applied! applied! applied! applied! applied! applied! applied! applied!")
+	up(t, owner, o, "applied-now applied-now applied-now applied-now applied-now applied-now applied-now applied-now")
 	return owner, executor(t, db, owner)
 }
 
@@ -145,7 +145,7 @@ func TestFunctionsFollowTheTable(t *testing.T) {
 	o.Functions, o.Chosen = true, true
 	o.Table = outbox.Table{Schema: "Shop", Name: `my "events`}
 	o.Columns.ID, o.Columns.EventID, o.Columns.AggregateType, o.Columns.CreatedAt = "nr", "%s id", "kind", "at"
-	up(t, owner, o, "found applied! applied! applied! applied! applied! applied! applied!")
+	up(t, owner, o, "found applied-now applied-now applied-now applied-now applied-now applied-now applied-now")
 	const append = `"Shop"."my ""events_append"`
 	text(t, owner, append+`('Order', 42, 'Created', '{"path": "C:\\x"}')`)
 	text(t, owner, append+`('Order', 42, 'Created', '\x00ff'::bytea)`)
@@ -157,7 +157,7 @@ func TestFunctionsFollowTheTable(t *testing.T) {
 	refuses(t, owner, `select `+append+`('Order', 42, 'TooLongForIt', '{}')`, "22001", "value too long")
 
 	exec(t, owner, `alter table "Shop"."my ""events" add topic text`)
-	up(t, owner, o, "found applied applied applied applied applied applied! applied!")
+	up(t, owner, o, "found applied applied applied applied applied applied-now applied-now")
 	text(t, owner, append+`('Order', 42, 'Created', '{}', topic => 't')`)
 
 	exec(t, owner, `alter table "Shop"."my ""events" add tenant text not null default ''; alter table "Shop"."my ""events" alter tenant drop default`)

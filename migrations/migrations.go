@@ -119,14 +119,14 @@ func placeholders(o Options) ([]string, error) {
 		return nil, err
 	}
 	t, c := o.Table, o.Columns
-	event, oneID := c.EventID, c.EventID == decoder.None || c.EventID == c.ID
-	if oneID {
+	event := c.EventID
+	if o.hasOneID() {
 		event = "letter"
 	}
 	sequence := pgx.Identifier{t.Schema, outbox.Suffixed(t.Name, "_id_seq")}.Sanitize()
 	return []string{
 		"{{.Table}}", t.String(), "{{.TableSQL}}", t.SQL(), "{{.Schema}}", quote(t.Schema),
-		"{{.Col.ID}}", quote(c.ID), "{{.Col.EventID}}", quote(event), "{{.OneID}}", strconv.FormatBool(oneID), "{{.Col.AggregateType}}", quote(c.AggregateType),
+		"{{.Col.ID}}", quote(c.ID), "{{.Col.EventID}}", quote(event), "{{.Col.AggregateType}}", quote(c.AggregateType),
 		"{{.Col.AggregateID}}", quote(c.AggregateID), "{{.Col.EventType}}", quote(c.EventType), "{{.Col.Payload}}", quote(c.Payload),
 		"{{.Col.Headers}}", quote(c.Headers), "{{.Col.Topic}}", quote(c.Topic), "{{.Col.PartitionKey}}", quote(c.PartitionKey),
 		"{{.Col.CreatedAt}}", quote(c.CreatedAt), "{{.Col.PublishedAt}}", quote(c.PublishedAt),
@@ -145,6 +145,11 @@ func placeholders(o Options) ([]string, error) {
 		"{{.DayPrefixLiteral}}", literal(table.DayPrefix(t.Name)), "{{.Storage}}", table.DayStorage, "{{.StorageLiteral}}", literal(table.DayStorage),
 		"{{.DaysAhead}}", strconv.Itoa(table.DaysAhead),
 	}, nil
+}
+
+// hasOneID reports whether the row id is also the event id.
+func (o Options) hasOneID() bool {
+	return o.Columns.EventID == decoder.None || o.Columns.EventID == o.Columns.ID
 }
 
 func (o Options) validate() error {
@@ -215,6 +220,11 @@ func All(o Options) ([]Migration, error) {
 	if o.Partitioned {
 		other = plainFile
 	}
+	var conditions []string
+	if o.hasOneID() {
+		conditions = []string{"oneid"}
+	}
+
 	var all []Migration
 	for _, name := range sources {
 		if name == other {
@@ -224,7 +234,7 @@ func All(o Options) ([]Migration, error) {
 		if name == plainFile || name == partitionedFile {
 			m, err = loadOutbox(name, o)
 		} else {
-			m, err = load(name, fill)
+			m, err = load(name, fill, conditions...)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("read migration %s: %w", name, err)

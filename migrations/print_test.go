@@ -119,6 +119,7 @@ func loadReleased(t *testing.T, name string, o Options, more ...string) Migratio
 	if err != nil {
 		t.Fatal(err)
 	}
+	pairs = append(pairs, "{{.OneID}}", fmt.Sprint(o.hasOneID()))
 	m, err := render(name, string(source), strings.NewReplacer(append(pairs, more...)...))
 	if err != nil {
 		t.Fatal(err)
@@ -157,4 +158,26 @@ func TestNumberedMigrationsKeepTheirEffect(t *testing.T) {
 			harness.SameCatalog(t, db.Catalog(t), want)
 		}
 	})
+}
+
+// Migration 0006 was released with a condition in its SQL. Selecting the statement while rendering must have the same effect.
+func TestUniqueRowIDOfDeadLetters(t *testing.T) {
+	for eventID, unique := range map[string]bool{"event_id": false, "-": true, "id": true} {
+		o := defaults(t)
+		o.Columns.EventID = eventID
+		all, err := All(o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		letters, current := all[4], all[5]
+		if strings.Contains(current.SQL, "create unique index") != unique || strings.Contains(current.SQL, "if false") {
+			t.Errorf("with the event id %s, want a unique index (%t) and no constant condition:\n%s", eventID, unique, current.SQL)
+		}
+
+		db := database(t)
+		db.Exec(t, "create table outbox (id bigint, event_id uuid);"+letters.SQL+loadReleased(t, current.Name+".sql", o).SQL)
+		want := db.Catalog(t)
+		db.Exec(t, "drop table outbox_dead_letter;"+letters.SQL+current.SQL)
+		harness.SameCatalog(t, db.Catalog(t), want)
+	}
 }

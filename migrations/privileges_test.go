@@ -19,7 +19,7 @@ func explainsOnce(t *testing.T, what string, err error, fix string) {
 func TestMigrateAsTheRelaysRole(t *testing.T) {
 	db := database(t)
 	owner, o, role := db.Connect(t), defaults(t), db.Name+"_relay"
-	up(t, owner, o, "applied! applied! applied! applied! applied! applied!")
+	up(t, owner, o, "applied-now applied-now applied-now applied-now applied-now applied-now")
 	exec(t, owner, roleSQL(t, o, role, "mark"))
 	t.Cleanup(func() { db.DropRole(t, role) })
 	relay := connectAs(t, owner, role)
@@ -51,5 +51,5 @@ func TestUpWithoutCreate(t *testing.T) {
 		t.Error(err)
 	}
 	exec(t, owner, "grant create on schema public to "+quote(role)+"; grant create on database "+quote(db.Name)+" to "+quote(role))
-	up(t, user, o, "applied! applied! applied! applied! applied! applied!")
+	up(t, user, o, "applied-now applied-now applied-now applied-now applied-now applied-now")
 }

@@ -10,7 +10,7 @@ func TestUpReusesThePublicationOfADroppedSchema(t *testing.T) {
 	conn, o := database(t).Connect(t), defaults(t)
 	for range 2 {
 		exec(t, conn, `drop schema public cascade; create schema public`)
-		up(t, conn, o, "applied! applied! applied! applied! applied! applied!")
+		up(t, conn, o, "applied-now applied-now applied-now applied-now applied-now applied-now")
 		up(t, conn, o, "applied applied applied applied applied applied")
 	}
 	exec(t, conn, `alter publication walrelay drop table outbox`)
@@ -23,8 +23,8 @@ func TestUpAddsARecreatedTableToItsPublication(t *testing.T) {
 	conn, o := database(t).Connect(t), defaults(t)
 	mustUp(t, conn, o)
 	for recreate, want := range map[string]string{
-		`drop table outbox`: "applied! applied! applied applied applied applied",
-		`create table fresh (like outbox including all); drop table outbox; alter table fresh rename to outbox`: "applied applied! applied applied applied applied",
+		`drop table outbox`: "applied-now applied-now applied applied applied applied",
+		`create table fresh (like outbox including all); drop table outbox; alter table fresh rename to outbox`: "applied applied-now applied applied applied applied",
 	} {
 		exec(t, conn, recreate)
 		if notes := fmt.Sprint(up(t, conn, o, want)[1].Notes); !strings.Contains(notes, "recreated") {

@@ -79,7 +79,7 @@ func TestRoleReportsPrivilegesInsteadOfRevokingThem(t *testing.T) {
 func TestRoleWithOptionalPublishedAt(t *testing.T) {
 	db := database(t)
 	conn, o := db.Connect(t), defaults(t)
-	up(t, conn, o, "applied! applied! applied! applied! applied! applied!")
+	up(t, conn, o, "applied-now applied-now applied-now applied-now applied-now applied-now")
 	o.Pending, o.Published = "status=NEW", "status=SENT"
 	t.Cleanup(func() { db.DropRole(t, db.Name) })
 	for _, step := range []struct{ after, change, want string }{

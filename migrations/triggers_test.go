@@ -134,7 +134,7 @@ func TestUpReplacesTheReleasedNotifyOperator(t *testing.T) {
 	const definition = `pg_get_functiondef('outbox_notify'::regproc)`
 	fresh := text(t, conn, definition)
 	for name, upgrade := range map[string]func(){
-		"up": func() { up(t, conn, o, "applied applied applied! applied applied applied applied") },
+		"up": func() { up(t, conn, o, "applied applied applied-now applied applied applied applied") },
 		"print": func() {
 			sql, err := PrintMissing(t.Context(), conn, o)
 			if err != nil {

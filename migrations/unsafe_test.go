@@ -85,7 +85,7 @@ func TestUpReplacesUnsafeFunctions(t *testing.T) {
 		expectUnsafe(t, owner, o, "outbox_append outbox_append_many outbox_emit inbox_claim")
 
 		// Neither Functions nor the message prefix is set.
-		up(t, owner, defaults(t), "applied applied applied applied applied applied applied! applied! applied!")
+		up(t, owner, defaults(t), "applied applied applied applied applied applied applied-now applied-now applied-now")
 		up(t, owner, defaults(t), "applied applied applied applied applied applied applied applied")
 		expectUnsafe(t, owner, o, "")
 		text(t, service, `outbox_append`+call)
@@ -110,7 +110,7 @@ func TestUpReplacesTheFirstAppend(t *testing.T) {
 	installFirstVersion(t, owner, o)
 	service := executor(t, db, owner)
 	expectUnsafe(t, owner, o, "outbox_append outbox_append_many")
-	up(t, owner, o, "applied applied applied applied applied applied applied! applied")
+	up(t, owner, o, "applied applied applied applied applied applied applied-now applied")
 	exec(t, service, ownCast+`; select outbox_append('Order', row(1)::pg_temp.id, 'Created', '{}')`)
 	expect(t, owner, lastAggregateID, text(t, service, `current_user`))
 	exec(t, service, `discard temp`) // the cast would prevent dropping the role
@@ -155,7 +155,7 @@ func TestUpLeavesAnApplicationsOwnAppend(t *testing.T) {
 	t.Parallel()
 	conn := database(t).Connect(t)
 	exec(t, conn, `create function outbox_append(id anyelement) returns text language plpgsql security definer as 'begin return id::text; end'`)
-	up(t, conn, defaults(t), "applied! applied! applied! applied! applied! applied! found")
+	up(t, conn, defaults(t), "applied-now applied-now applied-now applied-now applied-now applied-now found")
 }
 
 func TestInboxRefusesAnotherRolesTable(t *testing.T) {

@@ -32,7 +32,7 @@ func states(steps []Step) string {
 	for _, s := range steps {
 		word := string(s.State)
 		if s.Changed {
-			word += "!"
+			word += "-now"
 		}
 		out = append(out, word)
 	}
@@ -70,7 +70,7 @@ func testUp(t *testing.T, conn *pgx.Conn) {
 	if err != nil || states(steps) != "pending pending pending pending pending pending" {
 		t.Fatalf("status of an empty database: %q, %v", states(steps), err)
 	}
-	up(t, conn, o, "applied! applied! applied! applied! applied! applied!")
+	up(t, conn, o, "applied-now applied-now applied-now applied-now applied-now applied-now")
 	up(t, conn, o, "applied applied applied applied applied applied")
 
 	exec(t, conn, `insert into outbox (aggregate_type, aggregate_id, event_type, payload, headers)
@@ -83,7 +83,7 @@ func testUp(t *testing.T, conn *pgx.Conn) {
 	// A second publication or table is migrated independently of the first.
 	second := o
 	second.Publication = "other"
-	up(t, conn, second, "applied applied! applied applied applied applied")
+	up(t, conn, second, "applied applied-now applied applied applied applied")
 	second.Table.Name = "outbox2"
 	if _, err := Up(t.Context(), conn, second); err == nil || !strings.Contains(err.Error(), "does not include public.outbox2") {
 		t.Errorf("a publication of another table was accepted: %v", err)
@@ -91,7 +91,7 @@ func testUp(t *testing.T, conn *pgx.Conn) {
 	up(t, conn, o, "applied applied applied applied applied applied")
 
 	exec(t, conn, `drop publication walrelay`)
-	steps = up(t, conn, o, "applied applied! applied applied applied applied")
+	steps = up(t, conn, o, "applied applied-now applied applied applied applied")
 	if len(steps[1].Notes) == 0 {
 		t.Error("no note reports the dropped publication")
 	}
@@ -102,9 +102,9 @@ func TestNotify(t *testing.T) {
 	db := database(t)
 	conn := db.Connect(t)
 	o := defaults(t)
-	up(t, conn, o, "applied! applied! applied! applied! applied! applied!")
+	up(t, conn, o, "applied-now applied-now applied-now applied-now applied-now applied-now")
 	o.Notify = true
-	up(t, conn, o, "applied applied applied! applied applied applied applied")
+	up(t, conn, o, "applied applied applied-now applied applied applied applied")
 	o.Notify = false
 	up(t, conn, o, "applied applied applied applied applied applied applied")
 
@@ -138,7 +138,7 @@ func TestPartitioned(t *testing.T) {
 			o.Table, o.Partitioned, o.Notify, o.Payload = table, true, true, "bytea"
 			o.Publication = fmt.Sprint("publication ", i)
 			o.Columns.CreatedAt, o.Columns.EventID = "Made At", "it's"
-			up(t, conn, o, "applied! applied! applied! applied! applied! applied! applied!")
+			up(t, conn, o, "applied-now applied-now applied-now applied-now applied-now applied-now applied-now")
 			up(t, conn, o, "applied applied applied applied applied applied applied")
 			o.Partitioned, o.Notify, o.Payload = false, false, ""
 			steps, err := Status(t.Context(), conn, o)
@@ -198,20 +198,20 @@ func testDailyPartitions(t *testing.T, conn *pgx.Conn, o Options) {
 func TestPartitionedAppliesOnlyToNewTables(t *testing.T) {
 	conn := database(t).Connect(t)
 	o := defaults(t)
-	up(t, conn, o, "applied! applied! applied! applied! applied! applied!")
+	up(t, conn, o, "applied-now applied-now applied-now applied-now applied-now applied-now")
 	o.Partitioned = true
 	if _, err := Up(t.Context(), conn, o); err == nil || !strings.Contains(err.Error(), "omit --partitioned") {
 		t.Errorf("got %v", err)
 	}
 	exec(t, conn, `drop table outbox; drop publication walrelay`)
-	up(t, conn, o, "applied! applied! applied applied applied applied")
+	up(t, conn, o, "applied-now applied-now applied applied applied applied")
 	exec(t, conn, `drop table outbox; drop publication walrelay`)
 	o.Partitioned = false
-	up(t, conn, o, "applied! applied! applied applied applied applied")
+	up(t, conn, o, "applied-now applied-now applied applied applied applied")
 
 	o.Table.Name, o.Publication = "theirs", "theirs"
 	exec(t, conn, `create table theirs (like outbox) partition by range (created_at); create index on theirs (id)`)
-	steps := up(t, conn, o, "found applied! applied applied! applied! applied!")
+	steps := up(t, conn, o, "found applied-now applied applied-now applied-now applied-now")
 	if steps[0].Makes != "table public.theirs" {
 		t.Errorf("it is called %q", steps[0].Makes)
 	}
@@ -222,7 +222,7 @@ func TestPartitionedNeedsOnlyInsertPrivilege(t *testing.T) {
 	conn := database(t).Connect(t)
 	o := defaults(t)
 	o.Partitioned = true
-	up(t, conn, o, "applied! applied! applied! applied! applied! applied!")
+	up(t, conn, o, "applied-now applied-now applied-now applied-now applied-now applied-now")
 	role := fmt.Sprintf("writer_%d", time.Now().UnixNano())
 	exec(t, conn, `create role `+role+`; grant insert on outbox to `+role+`; set role `+role)
 	exec(t, conn, `insert into outbox (aggregate_type, aggregate_id, event_type) values ('a', '1', 'c')`)
@@ -259,9 +259,9 @@ func TestEveryPayloadTypeAndOddNames(t *testing.T) {
 		o.Publication = "pub " + payload
 		o.Columns.EventType = "type"
 		o.Payload = payload
-		want := "applied! applied! applied applied! applied! applied!" // the tables of a schema share walrelay_state
+		want := "applied-now applied-now applied applied-now applied-now applied-now" // the tables of a schema share walrelay_state
 		if payload == "jsonb" {
-			want = "applied! applied! applied! applied! applied! applied!"
+			want = "applied-now applied-now applied-now applied-now applied-now applied-now"
 		}
 		up(t, conn, o, want)
 		o.Payload = "jsonb"
@@ -280,7 +280,7 @@ func TestExistingTableIsDescribedNotAltered(t *testing.T) {
 		t.Fatalf("a table without the event id was accepted: %v", err)
 	}
 	o.Columns.EventID = "uid"
-	steps := up(t, conn, o, "found applied! applied! applied! applied! applied!")
+	steps := up(t, conn, o, "found applied-now applied-now applied-now applied-now applied-now")
 	if notes := strings.Join(steps[0].Notes, "\n"); !strings.Contains(notes, "left unchanged") || !strings.Contains(notes, `no column "headers"`) {
 		t.Errorf("notes: %s", notes)
 	}
@@ -294,7 +294,7 @@ func TestExistingTableIsDescribedNotAltered(t *testing.T) {
 func TestChecksumMismatch(t *testing.T) {
 	conn := database(t).Connect(t)
 	o := defaults(t)
-	up(t, conn, o, "applied! applied! applied! applied! applied! applied!")
+	up(t, conn, o, "applied-now applied-now applied-now applied-now applied-now applied-now")
 	exec(t, conn, `update walrelay_migrations set checksum = 'x' where version = 1`)
 	if _, err := Up(t.Context(), conn, o); err == nil || !strings.Contains(err.Error(), "0001_outbox: was changed") {
 		t.Errorf("got %v", err)
@@ -316,7 +316,7 @@ func TestFailedMigrationRollsBack(t *testing.T) {
 	if err := apply(t.Context(), conn, o, all[0]); !errors.As(err, &pg) || pg.Code != "22012" {
 		t.Fatalf("got %v", err)
 	}
-	up(t, conn, o, "applied! applied! applied! applied! applied! applied!")
+	up(t, conn, o, "applied-now applied-now applied-now applied-now applied-now applied-now")
 }
 
 func TestConcurrentUpAppliesOnce(t *testing.T) {
@@ -377,7 +377,7 @@ func TestLockErrorReportsHolder(t *testing.T) {
 func TestRoleHasLeastPrivilege(t *testing.T) {
 	owner := database(t).Connect(t)
 	o := defaults(t)
-	up(t, owner, o, "applied! applied! applied! applied! applied! applied!")
+	up(t, owner, o, "applied-now applied-now applied-now applied-now applied-now applied-now")
 	exec(t, owner, `insert into outbox (aggregate_type, aggregate_id, event_type) values ('a', '1', 'b')`)
 	role := fmt.Sprintf("relay role %d", time.Now().UnixNano())
 	t.Cleanup(func() {
