@@ -76,9 +76,9 @@ func (s *Shared) checkContinuity(ctx context.Context, conn *pgx.Conn, v table.In
 // lastLeader returns the process that has published last, or "" if that is unknown.
 func (s *Shared) lastLeader(ctx context.Context, conn *pgx.Conn, v table.Info) (state.Process, error) {
 	c, t := &s.Continuity, state.For(s.Outbox)
-	poller, err := t.ReadPoller(ctx, conn)
-	if err != nil || poller.Process != c.Process() || c.Stream == "" {
-		return poller.Process, err
+	last, err := t.ReadLastLeader(ctx, conn)
+	if err != nil || last.Process != c.Process() || c.Stream == "" {
+		return last.Process, err
 	}
 	progress, err := t.ReadProgress(ctx, conn, v, c.Stream) // a stream of 616fde41 or earlier claims only the progress
 	if err != nil {
@@ -96,21 +96,21 @@ func (s *Shared) EndTerm() {
 
 var errReplaced = errors.New("another relay has become the leader")
 
-// Claim stores the name of this process as the last leader, with the result of storedFrom as its state.Poller.StoredFrom.
+// Claim stores the name of this process as the last leader, with the result of storedFrom as its state.LastLeader.StoredFrom.
 // It must precede the first row that a session publishes. Any goroutine of the session may call it.
 //
 // conn need not hold the advisory lock, so the session may have been replaced without knowing. If it then stored its name
 // again, its next session would not notice the other leader. A session therefore replaces another name at most once.
-func (s *Shared) Claim(ctx context.Context, conn *pgx.Conn, tableOID uint32, storedFrom func(last state.Poller) pglogrepl.LSN) error {
+func (s *Shared) Claim(ctx context.Context, conn *pgx.Conn, tableOID uint32, storedFrom func(last state.LastLeader) pglogrepl.LSN) error {
 	c, t := &s.Continuity, state.For(s.Outbox)
-	last, err := t.ReadPoller(ctx, conn)
+	last, err := t.ReadLastLeader(ctx, conn)
 	if err != nil {
 		return err
 	}
 	if last.Process != c.Process() && c.claimed.Load() {
 		return errReplaced
 	}
-	if err := t.ReplacePoller(ctx, conn, tableOID, last, state.Poller{Process: c.Process(), StoredFrom: storedFrom(last)}); err != nil {
+	if err := t.ReplaceLastLeader(ctx, conn, tableOID, last, state.LastLeader{Process: c.Process(), StoredFrom: storedFrom(last)}); err != nil {
 		return err
 	}
 	c.claimed.Store(true)

@@ -33,7 +33,8 @@ func (t Table) atAddressSQL(ctid, condition string) string {
 
 // write returns the row's new until_lsn, or ErrLocked if nothing was written.
 func (t Table) write(ctx context.Context, conn *pgx.Conn, w rowWrite, args ...any) (until pglogrepl.LSN, err error) {
-	addresses, key := conn.PgConn().CustomData(), fmt.Sprintf("walrelay:address %s %s %d", t.SQLName(), t.Name(), w.kind)
+	addresses := conn.PgConn().CustomData()
+	key := fmt.Sprintf("walrelay:address %s %s %d", t.SQLName(), t.Name(), w.kind)
 	address, known := addresses[key].(string)
 	delete(addresses, key)
 	run := func(change string, args []any) error {

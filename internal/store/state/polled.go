@@ -20,7 +20,7 @@ func (d rowDigest) compare(other rowDigest) int { return bytes.Compare(d[:], oth
 // PolledSet is a set of rows that were passed to AddPolled.
 type PolledSet struct {
 	sorted []rowDigest
-	from   pglogrepl.LSN // see Poller.StoredFrom
+	from   pglogrepl.LSN // see LastLeader.StoredFrom
 }
 
 // Covers reports whether the set has every polled row of the commit. A nil set covers none.
@@ -63,7 +63,7 @@ ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system
 
 // ReadPolled returns the polled rows that may have committed at or after from.
 func (t Table) ReadPolled(ctx context.Context, conn *pgx.Conn, from pglogrepl.LSN) (*PolledSet, error) {
-	poller, err := t.ReadPoller(ctx, conn)
+	last, err := t.ReadLastLeader(ctx, conn)
 	if err != nil {
 		return nil, err
 	}
@@ -71,7 +71,7 @@ func (t Table) ReadPolled(ctx context.Context, conn *pgx.Conn, from pglogrepl.LS
 SELECT s.snapshot FROM %s s, pg_control_system() c
 WHERE s.outbox = $1 AND s.shard BETWEEN %d AND %d AND s.until_lsn > $2 AND s.system_id = c.system_identifier`,
 		t.SQLName(), firstPolledShard, lastPolledShard)+t.outbox.GuardSQL("AND"), t.Name(), from)
-	set := PolledSet{from: poller.StoredFrom}
+	set := PolledSet{from: last.StoredFrom}
 	var text []byte
 	_, err = pgx.ForEachRow(rows, []any{&text}, func() error {
 		for size := len(rowDigest{}); len(text) >= size; text = text[size:] {

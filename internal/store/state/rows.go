@@ -28,7 +28,7 @@ const (
 	gapShard         rowKind = 65537 // Gap, as JSON
 	publicationShard rowKind = 65538 // PublicationRecord, as JSON
 	shardingRow      rowKind = 65792 // Sharding, as JSON
-	settingsRow      rowKind = 65793 // Settings and Poller, as one JSON object
+	settingsRow      rowKind = 65793 // Settings and LastLeader, as one JSON object
 	messagesRow      rowKind = 65794 // Messages, as JSON; outbox_emit reads it too
 
 	// Copies of the SlotRecord that earlier releases wrote while its usual row was locked. They are only read.
@@ -306,9 +306,9 @@ type Naming struct {
 	Service  string `json:"service,omitempty"`  // empty if the topic names did not contain it
 }
 
-// Poller describes the last leader, and the rows that were published from the table. Its fields are stored with the
+// LastLeader describes the last leader, and the rows that were published from the table. Its fields are stored with the
 // Settings. WriteSettings removes them, which yields the zero value.
-type Poller struct {
+type LastLeader struct {
 	Process Process `json:"poller,omitempty"` // up to 616fde41, a stream left it unchanged, and a relay that never streams emptied it
 
 	// StoredFrom, unless 0, means that every polled row that committed at or after it was passed to

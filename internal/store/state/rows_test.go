@@ -57,7 +57,7 @@ func TestJSONRowsRoundTrip(t *testing.T) {
 	roundTrip[Sharding](t, `{"count":4,"key":"k","unused":2,"stop":true,"stop_at":16}`)
 	roundTrip[Sharding](t, `{"count":1}`)
 	roundTrip[Settings](t, `{"delivery":"exactly-once","after_publish":"mark"}`)
-	roundTrip[Poller](t, `{"poller":"2-p","stored_from":16}`)
+	roundTrip[LastLeader](t, `{"poller":"2-p","stored_from":16}`)
 }
 
 func roundTrip[Row any](t *testing.T, stored string) {

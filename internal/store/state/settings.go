@@ -68,7 +68,7 @@ ON CONFLICT (outbox, shard) DO UPDATE SET table_oid = excluded.table_oid, system
 	return nil
 }
 
-// AmendSettings replaces the Naming and the Selection of the stored settings. Unlike WriteSettings, it preserves the Poller.
+// AmendSettings replaces the Naming and the Selection of the stored settings. Unlike WriteSettings, it preserves the LastLeader.
 func (t Table) AmendSettings(ctx context.Context, conn *pgx.Conn, s Settings) error {
 	text, err := json.Marshal(struct {
 		Naming
@@ -86,8 +86,8 @@ UPDATE %s SET snapshot = (snapshot::jsonb - 'service' - 'pending' - 'mark_column
 	return nil
 }
 
-// ReadPoller returns the last poller.
-func (t Table) ReadPoller(ctx context.Context, conn *pgx.Conn) (p Poller, err error) {
+// ReadLastLeader returns the zero value if no leader has stored its name.
+func (t Table) ReadLastLeader(ctx context.Context, conn *pgx.Conn) (p LastLeader, err error) {
 	var text string
 	err = postgres.Query(ctx, conn, fmt.Sprintf("/* walrelay:poller-read */ SELECT coalesce(max(snapshot), '') FROM %s WHERE outbox = $1 AND shard = %d",
 		t.SQLName(), settingsRow), t.Name()).Scan(&text)
@@ -100,9 +100,9 @@ func (t Table) ReadPoller(ctx context.Context, conn *pgx.Conn) (p Poller, err er
 	return p, nil
 }
 
-// ReplacePoller stores next, unless it equals last, which ReadPoller has returned. It writes the process only if that
+// ReplaceLastLeader stores next, unless it equals last, which ReadLastLeader has returned. It writes the process only if that
 // differs, because a new leader may have stored its own since.
-func (t Table) ReplacePoller(ctx context.Context, conn *pgx.Conn, tableOID uint32, last, next Poller) error {
+func (t Table) ReplaceLastLeader(ctx context.Context, conn *pgx.Conn, tableOID uint32, last, next LastLeader) error {
 	if next == last {
 		return nil
 	}
