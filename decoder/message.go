@@ -84,7 +84,8 @@ func (d *Decoder) fromMessage() bool {
 
 // decodeMessage handles a message from pg_logical_emit_message.
 func (d *Decoder) decodeMessage(r *reader) error {
-	flags, lsn := r.byte("flags"), pglogrepl.LSN(r.uint64("LSN"))
+	flags := r.byte("flags")
+	lsn := pglogrepl.LSN(r.uint64("LSN"))
 	prefix := r.string("prefix")
 	content := r.bytes(r.uint32("length"), "content")
 	r.end()
@@ -115,28 +116,20 @@ func (d *Decoder) decodeLargeMessage() error {
 
 // accept reports whether a message is an event. One that is not transactional survives a rollback.
 func (m *messageDecoder) accept(ours bool, flags byte) bool {
-	m.published, m.ignored = ours && flags&transactional != 0, ours && flags&transactional == 0
+	m.published = ours && flags&transactional != 0
+	m.ignored = ours && flags&transactional == 0
 	return m.published
 }
 
 // decode builds the event. If the content is invalid, it builds the row of its dead letter instead.
 func (m *messageDecoder) decode(content []byte, lsn pglogrepl.LSN, committed time.Time) error {
-	m.buffered, m.original = true, nil
-	m.selectLayout(content)
-	column, err := m.fields.parse(content)
-	m.written, m.strangers = m.fields, append(m.strangers[:0], m.fields.strangers...)
-	m.unfamiliar = m.fields.differs || len(m.strangers) > 0
+	m.buffered = true
+	m.original = nil
+	column, err := m.decodeEvent(content, lsn, committed)
 	if err == nil {
-		column, err = m.row.relation.columns[m.at[colEventID]].Name, m.checkEventID()
+		return nil
 	}
-	if err == nil {
-		m.setRowID(lsn)
-		m.setCreatedAt(committed)
-		if m.decodeRow(len(content)) == nil {
-			return nil
-		}
-		column, err = m.row.errColumn, m.row.rowErr
-	}
+
 	if errors.Is(err, errTimestamp) {
 		err = errors.New("is not a timestamp such as 2026-01-02T03:04:05Z")
 	}
@@ -145,6 +138,28 @@ func (m *messageDecoder) decode(content []byte, lsn pglogrepl.LSN, committed tim
 	m.setCreatedAt(committed)
 	_ = m.decodeRow(len(content)) // the event needs only its ids and its key
 	return m.fault(column, err)
+}
+
+// decodeEvent builds the event, or returns the column that is invalid and why.
+func (m *messageDecoder) decodeEvent(content []byte, lsn pglogrepl.LSN, committed time.Time) (column string, err error) {
+	m.selectLayout(content)
+	column, err = m.fields.parse(content)
+	m.written = m.fields
+	m.strangers = append(m.strangers[:0], m.fields.strangers...)
+	m.unfamiliar = m.fields.differs || len(m.strangers) > 0
+	if err != nil {
+		return column, err
+	}
+	if err := m.checkEventID(); err != nil {
+		return m.row.relation.columns[m.at[colEventID]].Name, err
+	}
+
+	m.setRowID(lsn)
+	m.setCreatedAt(committed)
+	if m.decodeRow(len(content)) != nil {
+		return m.row.errColumn, m.row.rowErr
+	}
+	return "", nil
 }
 
 func (m *messageDecoder) checkEventID() error {
@@ -227,7 +242,8 @@ func (m *messageDecoder) setCreatedAt(committed time.Time) {
 		return
 	}
 	if m.commitText == nil || !committed.Equal(m.committed) {
-		m.committed, m.commitText = committed, m.fields.appendTime(m.commitText[:0], at, committed)
+		m.committed = committed
+		m.commitText = m.fields.appendTime(m.commitText[:0], at, committed)
 	}
 	m.fields.values[at] = m.commitText
 }

@@ -9,7 +9,7 @@ import (
 // resume loads the checkpoint record in exactly-once, so that polls exclude rows already published.
 func (x *session) resume(ctx context.Context) error {
 	s, err := x.shared.Guarantee.Resume(ctx, x.conn.Conn, x.outbox, x.info)
-	if s == nil {
+	if err != nil || s == nil {
 		return err
 	}
 	// s.Ahead lists rows that a stream published and would settle when it replays them. Polling

@@ -62,33 +62,44 @@ func (p *publisher) Publish(ev *outbox.Event, token uint64, to delivery.Acker) e
 	if ev.Position.LSN == 0 && p.polled != nil {
 		to = p.polled(ev, to)
 	}
+
 	e := p.records.Acquire()
-	err := p.router.Route(ev, &e.Record)
-	if err == nil && len(p.paused) > 0 && slices.Contains(p.paused, e.Record.Topic) {
-		err = &delivery.PausedError{Topic: strings.Clone(e.Record.Topic), Program: p.program}
+	if err := p.produce(ev, e, token, to); err != nil {
+		p.sink.Release(e)
+		return err
 	}
-	if err == nil {
-		err = p.sink.Produce(e, to, token)
+	return nil
+}
+
+// produce builds the event's record in e, and passes it to the sink. The sink owns e unless there is an error.
+func (p *publisher) produce(ev *outbox.Event, e *sink.Entry, token uint64, to delivery.Acker) error {
+	if err := p.router.Route(ev, &e.Record); err != nil {
+		return err
 	}
-	if err == nil || errors.Is(err, sink.ErrPending) && p.sink.Queue(e, to, token) {
+	if slices.Contains(p.paused, e.Record.Topic) {
+		return &delivery.PausedError{Topic: strings.Clone(e.Record.Topic), Program: p.program}
+	}
+
+	err := p.sink.Produce(e, to, token)
+	if !errors.Is(err, sink.ErrPending) {
+		return err
+	}
+	if p.sink.Queue(e, to, token) { // it waits there until its topic is ready
 		return nil
 	}
-	p.sink.Release(e)
-	if errors.Is(err, sink.ErrPending) {
-		return delivery.ErrPending
-	}
-	return err
+	return delivery.ErrPending
 }
 
 // Resume starts an exactly-once session and returns the last committed checkpoint record.
 func (p *publisher) Resume(ctx context.Context, shard string) (checkpoint.Saved, error) {
 	saved, err := p.sink.Resume(ctx, shard)
 	if err != nil {
-		err = resumeError{err}
-	} else if p.listed != nil {
+		return saved, resumeError{err}
+	}
+	if p.listed != nil {
 		p.listed(saved)
 	}
-	return saved, err
+	return saved, nil
 }
 
 // resumeError marks a failure to start an exactly-once session as Kafka's, not PostgreSQL's.

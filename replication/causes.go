@@ -19,6 +19,8 @@ const (
 const CauseRetained = postgres.CauseRetainedWAL
 
 // FromTable reports whether rows are read from the table for this cause.
+//
+// Deprecated: The relay does not use it. Compare the cause with the constants instead.
 func FromTable(cause string) bool {
 	return cause == CauseReshaped || cause == CauseEncoding || cause == CauseChanged
 }

@@ -70,12 +70,14 @@ func (x *session) insert(ev *outbox.Event, fault *decoder.RowError) error {
 	if ev != nil && ev.Published {
 		x.warnOfZeroTime()
 	}
+
 	r := streamedRow{event: ev, fault: fault, at: x.txn.position}
 	x.txn.position.Ordinal++
 	known, err := x.identify(&r)
 	if err != nil {
 		return err
 	}
+
 	switch decide(known) {
 	case skipRow:
 		x.tracker.Skip(1)
@@ -101,7 +103,8 @@ func (x *session) insert(ev *outbox.Event, fault *decoder.RowError) error {
 // position on (see lastStream.resumed). A checkpoint record has no such bound.
 func (x *session) staysListed(r *streamedRow) bool {
 	_, listed := x.resume.find(r.id, x.txn.begin.XID)
-	return listed || r.at.Before(x.resume.published) && !x.shared.Guarantee.Transactional()
+	byPosition := r.at.Before(x.resume.published) && !x.shared.Guarantee.Transactional()
+	return listed || byPosition
 }
 
 // warnOfZeroTime warns, once per process, if the row that was just decoded is skipped because of a zero time.
@@ -124,6 +127,7 @@ func (x *session) identify(r *streamedRow) (f facts, err error) {
 		}
 		return f, nil
 	}
+
 	x.window.KeepOrder(r.event)
 	table := x.decoder.RelationID()
 	if table != x.info.TableOID {
@@ -141,6 +145,7 @@ func (x *session) identify(r *streamedRow) (f facts, err error) {
 	if x.ids != nil {
 		x.ids.warnIfReused(r.id, begin.FinalLSN)
 	}
+
 	f.published = x.resume.isPublished(r.id, begin.XID, r.at) || x.shared.DeadLetters.Covers(r.id, r.at, begin.CommitTime)
 	f.discarded = x.source.next.discarded[r.id]
 	f.deletes = x.source.deletes()

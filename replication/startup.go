@@ -85,12 +85,14 @@ func (x *startup) readFormerDeadLetters(ctx context.Context) error {
 		return nil
 	}
 	letters.SetFormer(checkpoint.DeadLetterColumns{}, nil)
-	if readable, err := store.MayHaveReadableRows(ctx, x.sql); !readable {
+	readable, err := store.MayHaveReadableRows(ctx, x.sql)
+	if err != nil || !readable {
 		return err
 	}
+
 	x.formerDeadLetters = true // the last one's position applies with any column settings
 	schema, err := store.ReadUnusedSchema(ctx, x.sql, x.info)
-	if schema == nil {
+	if err != nil || schema == nil {
 		return err
 	}
 	survey, err := store.Survey(ctx, x.sql, *schema, context.Context.Err) // the caller of open keeps the lock's connection alive

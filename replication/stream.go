@@ -22,14 +22,24 @@ func (x *session) stream(abortCtx context.Context) error {
 	x.feedback.lastReceived = now
 	x.shared.Lease.Renew(now, x.source.cfg.StatusInterval, x.source.timeout.value)
 	x.source.update(func(st *State) {
-		st.Phase, st.Since, st.Heard, st.Told, st.tracker = PhaseStreaming, now, now, now, x.tracker
+		st.Phase = PhaseStreaming
+		st.Since = now
+		st.Heard = now
+		st.Told = now
+		st.tracker = x.tracker
 	})
 	x.log.Info("streaming", "slot", x.outbox.Names.Slot(), "publication", x.outbox.Names.Publication(), "lsn", x.tracker.Confirmable().String())
+
 	err := x.tick()
 	for err == nil {
 		err = x.step()
 	}
 	defer x.awaitInFlight()
+	return x.endStream(abortCtx, err)
+}
+
+// endStream finishes what it can after the error that has stopped the stream, and returns the session's result.
+func (x *session) endStream(abortCtx context.Context, err error) error {
 	var poison *delivery.PoisonError
 	var skip *handover.Undecodable
 	switch {
@@ -44,20 +54,24 @@ func (x *session) stream(abortCtx context.Context) error {
 	case errors.As(err, &skip):
 		return x.drainBefore(skip)
 	case errors.As(err, &poison):
-		// Settle the earlier rows first, so that the next session starts at the poison event.
-		drainErr := x.drain(drainTimeout)
-		if earlier := x.window.Failure(); earlier != nil { // it must be resolved first, or every session would end here
-			return earlier
-		}
-		if earlier, halts := errors.AsType[*delivery.PoisonError](drainErr); halts { // likewise: its dead letter could not be written
-			return earlier
-		}
-		if drainErr != nil && !x.window.Drained() { // the advice to skip the event could skip unpublished ones too
-			return drainErr
-		}
-		return errors.Join(err, drainErr)
+		return x.haltAtPoison(err)
 	}
 	return err
+}
+
+// haltAtPoison settles the earlier rows first, so that the next session starts at the poison event.
+func (x *session) haltAtPoison(err error) error {
+	drainErr := x.drain(drainTimeout)
+	if earlier := x.window.Failure(); earlier != nil { // it must be resolved first, or every session would end here
+		return earlier
+	}
+	if earlier, halts := errors.AsType[*delivery.PoisonError](drainErr); halts { // likewise: its dead letter could not be written
+		return earlier
+	}
+	if drainErr != nil && !x.window.Drained() { // the advice to skip the event could skip unpublished ones too
+		return drainErr
+	}
+	return errors.Join(err, drainErr)
 }
 
 // haltsAtRejection reports whether the only failure is that of one record, which cannot be dead-lettered.
@@ -96,7 +110,7 @@ func (x *session) step() error {
 	if x.window.Broken() { // another error may have followed a rejection, without an interrupt
 		return x.window.Failure()
 	}
-	if !x.shutdown.since.IsZero() && !x.catchingUp() && (!x.tracker.InTransaction() || time.Since(x.shutdown.since) > finishTimeout) {
+	if x.hasFinishedReading() {
 		return x.shutDown()
 	}
 	if x.releasing.due.Load() && x.shutdown.since.IsZero() {
@@ -106,6 +120,7 @@ func (x *session) step() error {
 		x.backPressure.WarnIfBlocked(x.log, x.shared.Publisher.Waiting(), x.tracker.InFlight())
 		return x.waitConnected(x.hasRoom, x.shared.Publisher.Wake())
 	}
+
 	typ, msg, large, err := x.next()
 	if errors.Is(err, walsender.ErrDeadline) {
 		return x.tick()
@@ -120,6 +135,14 @@ func (x *session) step() error {
 		return x.readLarge(typ, large)
 	}
 	return x.handle(typ, msg)
+}
+
+// hasFinishedReading reports whether a session that is ending should read no more. It tries to finish the current transaction.
+func (x *session) hasFinishedReading() bool {
+	if x.shutdown.since.IsZero() || x.catchingUp() {
+		return false
+	}
+	return !x.tracker.InTransaction() || time.Since(x.shutdown.since) > finishTimeout
 }
 
 // errEnded exits the stream loop. The session's result, which may be nil, is in shutdown.err.
@@ -287,7 +310,8 @@ func (x *session) handleDecoded(kind decoder.Kind, err error) error {
 			return delivery.ErrCutover
 		}
 		x.wire.Committed(x.txn.begin.CommitTime)
-		x.txn.position.LSN, x.txn.position.Ordinal = x.txn.begin.FinalLSN, 0
+		x.txn.position.LSN = x.txn.begin.FinalLSN
+		x.txn.position.Ordinal = 0
 		x.txn.copied = x.overlap.Covers(&x.txn.begin)
 		x.resume.reached(x.txn.begin.FinalLSN)
 		return x.tracker.Open(x.txn.begin.XID, x.txn.begin.FinalLSN)

@@ -122,6 +122,20 @@ func (r *Router) Route(ev *outbox.Event, rec *Record) error {
 	if err != nil {
 		return err
 	}
+
+	if err := r.format(rec, ev); err != nil {
+		rec.Reset()
+		return err
+	}
+	r.addSource(rec, ev)
+	rec.Topic = topic
+	rec.EventType = rec.copied(ev.EventType)
+	rec.AggregateType = rec.copied(ev.AggregateType)
+	return nil
+}
+
+// format sets the parts of rec that depend on ROUTER_FORMAT, and then the partition and timestamp.
+func (r *Router) format(rec *Record, ev *outbox.Event) (err error) {
 	rec.reserve(ev)
 	switch {
 	case r.debezium != nil:
@@ -131,17 +145,10 @@ func (r *Router) Route(ev *outbox.Event, rec *Record) error {
 	default:
 		err = r.native(rec, ev)
 	}
-	if err == nil {
-		err = r.overrides.applyOverrides(rec, ev)
-	}
 	if err != nil {
-		rec.Reset()
 		return err
 	}
-	r.addSource(rec, ev)
-	rec.Topic = topic
-	rec.EventType, rec.AggregateType = rec.copied(ev.EventType), rec.copied(ev.AggregateType)
-	return nil
+	return r.overrides.applyOverrides(rec, ev)
 }
 
 // native sets the key, value and headers of rec in the native format.
@@ -208,14 +215,18 @@ func (r *Router) topic(ev *outbox.Event) (string, error) {
 		columns: string(r.key), nullAggregate: ev.AggregateType == nil}]; ok {
 		return topic, nil
 	}
+
 	topic, err := r.resolveTopic(ev)
-	if err == nil && r.debezium != nil {
-		topic, err = r.debezium.renamed(topic)
-	}
-	if err == nil {
-		err = r.allowed.check(topic)
-	}
 	if err != nil {
+		return "", err
+	}
+	if r.debezium != nil {
+		topic, err = r.debezium.renamed(topic)
+		if err != nil {
+			return "", err
+		}
+	}
+	if err := r.allowed.check(topic); err != nil {
 		return "", err
 	}
 	r.cacheTopic(topicKey{aggregate: string(ev.AggregateType), event: string(ev.EventType), columns: string(r.key), nullAggregate: ev.AggregateType == nil}, topic)

@@ -46,7 +46,7 @@ func TestStopWhileStartingIsClean(t *testing.T) {
 				t.Run(fmt.Sprintf("%s at %v", timeout, at), func(t *testing.T) {
 					r := mustExit(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": timeout}, Steps: []Step{
 						{10 * ms, Write{Seed: 1, Rows: 20, Keys: 3}},
-						{at, Term{0, time.Minute, time.Second}},
+						{at, Term{Relay: 0, Timeout: time.Minute, Down: time.Second}},
 					}}, false)
 					if r.Duplicates > 0 {
 						t.Errorf("%d duplicates\n%s", r.Duplicates, r.Log)
@@ -62,7 +62,7 @@ func TestStopWithoutTimeoutIsCleanOnceAllIsConfirmed(t *testing.T) {
 	eachHost(t, func(t *testing.T, setup Setup) {
 		r := mustExit(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": "0s"}, Steps: []Step{
 			{2 * s, Write{Seed: 1, Rows: 20, Keys: 3}},
-			{10 * s, Term{0, time.Minute, s}},
+			{10 * s, Term{Relay: 0, Timeout: time.Minute, Down: s}},
 		}}, false)
 		if r.Duplicates > 0 {
 			t.Errorf("%d duplicates\n%s", r.Duplicates, r.Log)
@@ -75,10 +75,10 @@ func TestStopWithEventsInFlightFails(t *testing.T) {
 	eachHost(t, func(t *testing.T, setup Setup) {
 		mustExit(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": "1s"}, Steps: []Step{
 			{s, Write{Seed: 1, Rows: 50, Keys: 3}},
-			{5 * s, IsolateLeader{-1, 15 * s}},
+			{5 * s, IsolateLeader{Broker: -1, For: 15 * s}},
 			{6 * s, Write{Seed: 2, Rows: 50, Keys: 3}},
 			{8 * s, inFlight{}},
-			{8 * s, Term{0, time.Minute, s}},
+			{8 * s, Term{Relay: 0, Timeout: time.Minute, Down: s}},
 		}}, true)
 	})
 }
@@ -90,7 +90,7 @@ func TestDiskGuardDoesNotInterruptAStop(t *testing.T) {
 	setup.After = checkpoint.Delete
 	r := mustExit(t, Plan{Setup: setup, Steps: []Step{
 		{3 * s, Write{Seed: 1, Rows: 1, Keys: 1, How: Hidden, Late: 4 * s}},
-		{4 * s, Term{0, time.Minute, s}},
+		{4 * s, Term{Relay: 0, Timeout: time.Minute, Down: s}},
 		{4*s + s/10, WALBurst{5 * s}},
 	}}, false)
 	if r.Duplicates > 0 {
@@ -103,7 +103,7 @@ func stopAtLockedRows(setup Setup, phase InPhase, second time.Duration) Plan {
 	setup.Delay = 5 * time.Millisecond
 	return Plan{Setup: setup, Steps: []Step{{0, Write{Seed: 1, Rows: 3, Keys: 1, Only: 2}}, {0, Chain{
 		{phase, 0, LockedWrite{lockedKey, 5 * time.Second}},
-		{Acked{lockedKey.Seed, 29}, 100 * time.Millisecond, Term{0, second, time.Second}},
+		{Acked{lockedKey.Seed, 29}, 100 * time.Millisecond, Term{Relay: 0, Timeout: second, Down: time.Second}},
 	}}}}
 }
 
@@ -128,11 +128,11 @@ func TestSecondSignalBetweenSessionsFails(t *testing.T) {
 	eachHost(t, func(t *testing.T, setup Setup) {
 		mustExit(t, Plan{Setup: setup, Steps: []Step{
 			{s, Write{Seed: 1, Rows: 50, Keys: 3}},
-			{5 * s, IsolateLeader{-1, 15 * s}},
+			{5 * s, IsolateLeader{Broker: -1, For: 15 * s}},
 			{6 * s, Write{Seed: 2, Rows: 50, Keys: 3}},
 			{8 * s, inFlight{}},
 			{8 * s, Terminate{Replication: setup.Mode != relay.Polling}},
-			{10 * s, Term{0, s, s}},
+			{10 * s, Term{Relay: 0, Timeout: s, Down: s}},
 		}}, true)
 	})
 }

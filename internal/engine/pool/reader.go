@@ -118,7 +118,8 @@ func (r *reader) handle(data []byte) error {
 		if m.SubXid == m.Xid {
 			delete(r.open, m.Xid)
 		}
-	case *pglogrepl.RelationMessageV2: // even in a block, it is what the server assumes for the next row
+	case *pglogrepl.RelationMessageV2:
+		// Apply it at once, even if its transaction is still in progress: the rows that follow have these columns.
 		r.columns[m.RelationID] = nil
 		for _, c := range m.Columns {
 			r.columns[m.RelationID] = append(r.columns[m.RelationID], c.Name)

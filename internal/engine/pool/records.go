@@ -69,7 +69,7 @@ func (t *Table) Await(abortCtx context.Context, events delivery.Awaited) (verify
 	select {
 	case <-events.Acked:
 	case <-events.Stop:
-	case <-t.lane.Wake(): // events.Also, if that is set
+	case <-t.lane.Wake(): // the only channel that a pooled table passes as events.Also
 	case <-timer.C:
 	case <-abortCtx.Done():
 	case <-t.conn.lost:

@@ -42,7 +42,7 @@ func TestSettingsThatIgnoreOwnMarksAreRefused(t *testing.T) {
 	} {
 		o.set(c.settings...)
 		containsWords(t, o.command(1, "doctor"), c.advice)
-		containsWords(t, o.finish(1, o.startRelay()), c.advice)
+		containsWords(t, o.expectExitCode(1, o.startRelay()), c.advice)
 	}
 	for i, settings := range [][]string{
 		{"OUTBOX_PENDING=status=NEW,published_at", ours},
@@ -84,8 +84,8 @@ func newStatusOutbox(t *testing.T) *markOutbox {
 	return o
 }
 
-// drain stops the relay once it has published and marked these payloads.
-func (o *markOutbox) drain(relay *fixture.Binary, want ...int) {
+// expectEvents stops the relay once it has published and marked these payloads.
+func (o *markOutbox) expectEvents(relay *fixture.Binary, want []int) {
 	o.t.Helper()
 	o.expect(want...)
 	o.await("0", "SELECT count(*) FROM outbox WHERE status = 'NEW'")
@@ -94,13 +94,13 @@ func (o *markOutbox) drain(relay *fixture.Binary, want ...int) {
 
 func TestResetStatusDoesNotStopTheNextStart(t *testing.T) {
 	o := newStatusOutbox(t)
-	o.drain(o.relay(), 1)
+	o.expectEvents(o.relay(), []int{1})
 	o.exec(resendFirst)
 	o.command(0, "doctor")
 	o.set("OUTBOX_PENDING=status=NEW,status=RETRY")
-	containsWords(t, o.finish(1, o.startRelay()), marksIgnored)
+	containsWords(t, o.expectExitCode(1, o.startRelay()), marksIgnored)
 	o.set("OUTBOX_PENDING=status=NEW")
-	o.drain(o.relay(), 1, 1)
+	o.expectEvents(o.relay(), []int{1, 1})
 
 	o.exec(resendFirst)
 	o.set("RELAY_SHARDS=2")
@@ -115,19 +115,19 @@ func TestStoredSelectionAcrossAnUpgradeAndARollback(t *testing.T) {
 		return fixture.Program(t, fixture.Release(t, "616fde41"), append(o.Environ(), "DATABASE_URL="+o.role), "run")
 	}
 	const stored = "SELECT concat_ws(' ', snapshot::json->>'pending', snapshot::json->>'mark_column') FROM walrelay_state WHERE shard = 65793"
-	o.drain(released().Ready(t), 1)
+	o.expectEvents(released().Ready(t), []int{1})
 	o.await("", stored)
 	o.exec(resendFirst)
-	containsWords(t, o.finish(1, o.startRelay()), marksIgnored)
+	containsWords(t, o.expectExitCode(1, o.startRelay()), marksIgnored)
 	o.exec("UPDATE outbox SET published_at = NULL")
-	o.drain(o.relay(), 1, 1)
+	o.expectEvents(o.relay(), []int{1, 1})
 	o.await("status=NEW published_at", stored)
 
 	o.insert(2, 2)
-	o.drain(released().Ready(t), 1, 1, 2)
+	o.expectEvents(released().Ready(t), []int{1, 1, 2})
 	o.exec(resendFirst)
-	containsWords(t, o.finish(1, released()), marksIgnored)
-	o.drain(o.relay(), 1, 1, 2, 1)
+	containsWords(t, o.expectExitCode(1, released()), marksIgnored)
+	o.expectEvents(o.relay(), []int{1, 1, 2, 1})
 }
 
 // The added created_at is NULL in the waiting rows, so only their transaction ids order them.
@@ -160,7 +160,7 @@ func TestUnreadableStateGetsTheCautiousAdvice(t *testing.T) {
 	doctor := fixture.Command(t, append(slices.Clone(asRelay), "RELAY_MODE=polling"), "doctor")
 	doctor.Code(t)
 	containsWords(t, doctor.Log(), "may have the only copy")
-	output := o.finish(0, fixture.Command(t, asRelay, "slot", "drop", "--yes"))
+	output := o.expectExitCode(0, fixture.Command(t, asRelay, "slot", "drop", "--yes"))
 	containsWords(t, output, "may be LOST")
 	lacks(t, output, "no event is lost")
 }

@@ -89,7 +89,7 @@ func TestSwitchToMarkAndLoseTheSlot(t *testing.T) {
 			relay.Stop(t)
 			o.adopt(output)
 			relay = o.leaveKeep()
-			doctor := o.finish(0, fixture.Command(t, append(o.Environ(), "DATABASE_URL="+o.role), "doctor"))
+			doctor := o.expectExitCode(0, fixture.Command(t, append(o.Environ(), "DATABASE_URL="+o.role), "doctor"))
 			lacks(t, doctor, "todo keep", "todo row order", "todo retention", "warn index", "lacks the DELETE privilege", "warn dead letters")
 			relay.Stop(t)
 
@@ -137,7 +137,7 @@ func TestDoesNotHideALostSlot(t *testing.T) {
 	o.insert(1, 1)
 	o.adopt(o.command(0, "migrate", "mark"))
 	containsWords(t, o.command(1, "doctor"), "walrelay slot recover")
-	containsWords(t, o.finish(1, o.startRelay()), "walrelay slot recover")
+	containsWords(t, o.expectExitCode(1, o.startRelay()), "walrelay slot recover")
 	o.await("0", "SELECT count(published_at) FROM outbox")
 }
 
@@ -177,7 +177,7 @@ func TestWritersPassAWaitingMigration(t *testing.T) {
 	if _, err := open.Exec(t.Context(), "COMMIT"); err != nil {
 		t.Fatal(err)
 	}
-	o.finish(0, command)
+	o.expectExitCode(0, command)
 	id := o.DB.Text(t, "SELECT id FROM outbox")
 	partition := o.DB.Text(t, "DELETE FROM outbox RETURNING tableoid::regclass")
 	o.exec("BEGIN; SET LOCAL ROLE pg_monitor; INSERT INTO " + partition + " (id) VALUES ('" + id + "'); INSERT INTO outbox DEFAULT VALUES; COMMIT")
@@ -193,7 +193,7 @@ func TestRebuildsAnInterruptedIndex(t *testing.T) {
 	command := o.start("migrate", "mark")
 	o.await("t", "SELECT bool_or(pg_terminate_backend(pid)) IS TRUE FROM pg_stat_progress_create_index "+
 		"WHERE datname = current_database() AND phase = 'waiting for old snapshots'")
-	o.finish(1, command)
+	o.expectExitCode(1, command)
 	first := o.start("migrate", "mark")
 	o.logs(first, "index the pending rows")
 	second := o.start("migrate", "mark")
@@ -201,8 +201,8 @@ func TestRebuildsAnInterruptedIndex(t *testing.T) {
 	if _, err := snapshot.Exec(t.Context(), "COMMIT"); err != nil {
 		t.Fatal(err)
 	}
-	o.finish(0, first)
-	o.finish(0, second)
+	o.expectExitCode(0, first)
+	o.expectExitCode(0, second)
 	o.await("3 true", "SELECT count(*) || ' ' || bool_and(indisvalid) FROM pg_index WHERE indexrelid::regclass::text LIKE '%walrelay_ordered'")
 }
 

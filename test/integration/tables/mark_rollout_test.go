@@ -24,7 +24,7 @@ func TestMarkBeforeTheCutoverIsRefused(t *testing.T) {
 	o.adopt(output)
 	const advice = "cut over with RELAY_AFTER_PUBLISH=keep"
 	containsWords(t, o.command(1, "doctor"), advice)
-	containsWords(t, o.finish(1, o.startRelay()), advice)
+	containsWords(t, o.expectExitCode(1, o.startRelay()), advice)
 	o.set(hiddenMarks...)
 	o.stream().Stop(t)
 	o.adopt(output)
@@ -48,7 +48,7 @@ func TestReturnToKeepWhilePollingChangesNothing(t *testing.T) {
 	o.set(hiddenMarks...)
 	const advice = "start with the previous settings (RELAY_AFTER_PUBLISH=mark"
 	containsWords(t, o.command(1, "doctor"), advice)
-	containsWords(t, o.finish(1, o.startRelay()), advice)
+	containsWords(t, o.expectExitCode(1, o.startRelay()), advice)
 	o.await("mark", storedSettingSQL)
 
 	// Release d74ce694 stored keep in this situation.
@@ -106,7 +106,7 @@ func TestOwnMarksAreNoConsentToRepublish(t *testing.T) {
 			relay.Stop(t)
 			o.dropSlot()
 			o.exec(sql)
-			containsWords(t, o.finish(1, o.startRelay()), "walrelay slot recover")
+			containsWords(t, o.expectExitCode(1, o.startRelay()), "walrelay slot recover")
 		})
 	}
 }

@@ -78,10 +78,10 @@ func (o *markOutbox) start(args ...string) *fixture.Binary {
 // command requires the exit code and returns the output.
 func (o *markOutbox) command(want int, args ...string) string {
 	o.t.Helper()
-	return o.finish(want, o.start(args...))
+	return o.expectExitCode(want, o.start(args...))
 }
 
-func (o *markOutbox) finish(want int, b *fixture.Binary) string {
+func (o *markOutbox) expectExitCode(want int, b *fixture.Binary) string {
 	o.t.Helper()
 	if code := b.Code(o.t); code != want {
 		o.t.Fatalf("exit code %d, want %d\n%s", code, want, b.Log())

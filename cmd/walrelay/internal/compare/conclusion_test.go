@@ -61,6 +61,6 @@ func TestStageBarsShareOneScale(t *testing.T) {
 func TestColourDoesNotDependOnOtherModes(t *testing.T) {
 	r := Report{Modes: []Result{{Mode: "polling"}}}
 	if legend := r.legend(); !strings.Contains(legend, `class="b2"`) {
-		t.Errorf("legend %s", legend)
+		t.Errorf("the legend is %s, want polling's usual class b2", legend)
 	}
 }

@@ -34,8 +34,8 @@ type assignment struct {
 	offered    bool      // this replica has released it, but publishes until another takes it
 	avoidUntil time.Time
 
-	// Another replica publishes this pooled table, as far as the last round knew. For the health entry
-	// of a watcher, it publishes a table that the watcher has skipped.
+	// ledElsewhere is set if the last round found that another replica publishes this pooled table. An entry can also stand
+	// for the discovery of OUTBOX_TABLES. It is then set if another replica publishes a table that this one had to skip.
 	ledElsewhere bool
 }
 
