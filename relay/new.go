@@ -128,6 +128,7 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 	}
 	m.deadLetters = delivery.NewDeadLetters(o.Registry, o.Log, buffer, pub.router)
 	m.deadLetters.KeyLimit = deadletter.KeyLimitFor(o.Relay.MemoryLimit)
+	m.deadLetters.Memory, _ = o.Kafka.TopicCounter.(delivery.MemoryCounter) // the program's memory limiter is both
 	m.deadLetters.Program, pub.program = outbox.Program, outbox.Program
 	m.guarantee = delivery.AtLeastOnce{}
 	if o.Relay.Delivery == ExactlyOnce {

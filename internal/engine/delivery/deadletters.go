@@ -30,6 +30,7 @@ type DeadLetters struct {
 	Diversion Diversion
 	Program   table.Program
 	KeyLimit  deadletter.KeyLimit  // constant
+	Memory    MemoryCounter        // may be nil
 	KeyFormat deadletter.KeyFormat // that of the session's dead-letter table
 
 	// Unblocking holds the rows whose dead letters were open when the session began, but block no key.
@@ -53,6 +54,7 @@ type DeadLetters struct {
 
 	threshold    int // the highest of warnThresholds currently reached
 	nearKeyLimit bool
+	reserved     int64                // bytes in Memory
 	lines        map[string]*rowsLine // by message; only the Settler's goroutine uses it
 
 	count    atomic.Int64 // dead letters not yet published or discarded, including buffered ones
@@ -172,21 +174,27 @@ func (h *DeadLetters) add(ev *outbox.Event, row checkpoint.Row, at outbox.Positi
 	}
 	h.Buffer.Add(row, h.Key(ev), at, letter)
 	h.count.Add(1)
-	h.warnIfGrowing()
+	h.onResize()
 }
 
 // SetRows sets the number of open dead letters at the start of a session. The count stays accurate
 // because only the leader adds or completes dead letters.
 func (h *DeadLetters) SetRows(rows int) {
 	h.count.Store(int64(rows))
-	h.warnIfGrowing()
+	h.onResize()
 }
 
 // Rows returns the number of dead letters that are neither published nor discarded.
 func (h *DeadLetters) Rows() int { return int(h.count.Load()) }
 
+func (h *DeadLetters) onResize() {
+	keys, _ := h.Buffer.Counts()
+	h.ReserveMemory(keys, len(h.Completed)+len(h.Unblocking))
+	h.warnIfGrowing(keys)
+}
+
 // warnIfGrowing logs each time the count rises past one of warnThresholds, or the blocked keys come near their limit.
-func (h *DeadLetters) warnIfGrowing() {
+func (h *DeadLetters) warnIfGrowing(keys int) {
 	rows, reached := h.Rows(), 0
 	for _, n := range warnThresholds {
 		if rows >= n {
@@ -199,7 +207,6 @@ func (h *DeadLetters) warnIfGrowing() {
 	}
 	h.threshold = reached
 
-	keys, _ := h.Buffer.Counts()
 	near := h.KeyLimit.Near(keys)
 	if near && !h.nearKeyLimit {
 		h.log.Warn("many keys are blocked: above the limit, the relay cannot start or reconnect", "keys", keys, "limit", int(h.KeyLimit),

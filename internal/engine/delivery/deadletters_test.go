@@ -2,13 +2,16 @@ package delivery
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"strings"
 	"testing"
 
+	"github.com/jackc/pglogrepl"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"walrelay/checkpoint"
+	"walrelay/internal/store/deadletter"
 	"walrelay/outbox"
 )
 
@@ -41,5 +44,38 @@ func TestDeadLetterThresholdWarnings(t *testing.T) {
 	expect(3, "again")
 	if h.Rows() != 1_000 {
 		t.Errorf("Rows() = %d, want 1000", h.Rows())
+	}
+}
+
+type byteCount int64
+
+func (c *byteCount) AddDeadLetterBytes(bytes int64) { *c += byteCount(bytes) }
+
+func TestBlockedKeysReserveMemory(t *testing.T) {
+	var reserved byteCount
+	h := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.DiscardHandler), checkpoint.NewDeadLetterBuffer(true), oneTopic{})
+	h.Memory = &reserved
+	for _, session := range []struct{ keys, mib int }{{100, 0}, {70_000, 2}, {0, 0}} {
+		var keys checkpoint.BlockedKeys
+		for key := range session.keys {
+			keys.Block("t", fmt.Append(nil, key), outbox.Position{})
+		}
+		h.Buffer.Begin(checkpoint.DeadLetterColumns{}, keys, nil)
+		h.SetRows(session.keys)
+		if int(reserved) != session.mib<<20 {
+			t.Errorf("%d keys reserve %d bytes, want %d MiB", session.keys, reserved, session.mib)
+		}
+	}
+}
+
+func TestWarningAboutForgottenDeadLetters(t *testing.T) {
+	for confirmed, warns := range map[pglogrepl.LSN]bool{100: true, 101: false} {
+		var log strings.Builder
+		h := NewDeadLetters(prometheus.NewRegistry(), slog.New(slog.NewTextHandler(&log, nil)), nil, oneTopic{})
+		h.Omitted = []deadletter.Omitted{{}, {Commit: 100}}
+		h.WarnIfOmitted(confirmed)
+		if strings.Contains(log.String(), "than the relay remembers") != warns {
+			t.Errorf("with the slot at %d, want a warning (%t), got %q", confirmed, warns, &log)
+		}
 	}
 }

@@ -20,6 +20,11 @@ import (
 // MaxRemembered bounds the results of Completed and Unblocking, by which a session recognises rows that the slot replays.
 const MaxRemembered = 100_000
 
+// Remembered estimates the size of the result of Completed.
+func (s Survey) Remembered() int {
+	return min(s.Count(doneRows)+s.Count(DiscardRequests), MaxRemembered)
+}
+
 // Omitted describes the newest dead letter that MaxRemembered has excluded. It is zero if there is none.
 type Omitted struct {
 	Commit pglogrepl.LSN

@@ -24,7 +24,8 @@ type budget struct {
 	goLimit    size.Bytes // GOMEMLIMIT, or 0
 	container  size.Bytes // the cgroup's limit, or 0
 
-	topics, partitions int // summed over all Kafka clients
+	topics, partitions int        // summed over all Kafka clients
+	deadLetters        size.Bytes // summed over all relays
 }
 
 // needed returns the limit that leaves room for the topics.
@@ -42,6 +43,16 @@ func (b budget) limit() size.Bytes {
 		return max(b.configured, min(b.needed(), b.container/3*2))
 	}
 	return b.needed()
+}
+
+// limitWithDeadLetters also raises an explicit limit that has no room for them. They cannot be freed, so a lower
+// limit would save little memory, and keep the garbage collector running.
+func (b budget) limitWithDeadLetters() size.Bytes {
+	raised := min(b.limit(), b.needed()) + b.deadLetters/step*step
+	if b.container > 0 {
+		raised = min(raised, b.container/3*2)
+	}
+	return max(b.limit(), raised)
 }
 
 // remedy returns what to set if the topics need more memory than the process may use, and otherwise "".

@@ -9,6 +9,7 @@ import (
 
 	"walrelay/internal/app/config"
 	"walrelay/internal/base/size"
+	"walrelay/internal/engine/delivery"
 )
 
 const (
@@ -26,7 +27,7 @@ func SetLimit(limit size.Bytes) {
 	}
 }
 
-// A Limiter adjusts the limit as relays and Kafka topics come and go. It is safe for concurrent use.
+// A Limiter adjusts the limit as relays, Kafka topics and dead letters come and go. It is safe for concurrent use.
 type Limiter struct {
 	settings config.Pipeline
 	log      *slog.Logger
@@ -68,9 +69,19 @@ func (l *Limiter) AddTopics(topics, partitions int) {
 	}
 }
 
+var _ delivery.MemoryCounter = (*Limiter)(nil) // a relay finds it by a type assertion
+
+// AddDeadLetterBytes implements delivery.MemoryCounter.
+func (l *Limiter) AddDeadLetterBytes(bytes int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.mu.budget.deadLetters += size.Bytes(bytes)
+	l.applyLocked()
+}
+
 func (l *Limiter) applyLocked() {
 	b := l.mu.budget
-	SetLimit(b.limit())
+	SetLimit(b.limitWithDeadLetters())
 	if remedy := b.remedy(); remedy != "" && b.needed() > l.mu.warned {
 		l.mu.warned = b.needed()
 		l.log.Warn("too little memory for this many kafka partitions: garbage collection may use much more CPU",

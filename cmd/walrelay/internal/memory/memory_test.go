@@ -46,6 +46,22 @@ func TestBudget(t *testing.T) {
 	}
 }
 
+func TestBudgetForDeadLetters(t *testing.T) {
+	for _, c := range []struct{ deadLetters, configured, container, want size.Bytes }{
+		{deadLetters: 7, configured: 64, want: 64},
+		{deadLetters: 30, configured: 64, want: 88},
+		{deadLetters: 30, configured: 64, container: 120, want: 80},
+		{deadLetters: 30, configured: 64, container: 64, want: 64},
+		{deadLetters: 30, configured: 96, want: 96},
+		{deadLetters: 8, configured: 32, want: 40},
+	} {
+		b := budget{configured: c.configured * mib, explicit: true, standard: 64 * mib, container: c.container * mib, deadLetters: c.deadLetters * mib}
+		if got := b.limitWithDeadLetters(); got != c.want*mib {
+			t.Errorf("%+v: the limit is %v, want %v", b, got, c.want*mib)
+		}
+	}
+}
+
 func TestLimiter(t *testing.T) {
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(-1))
 	const initial = 40 * mib
