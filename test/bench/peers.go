@@ -341,6 +341,8 @@ func (d *database) latencyAtRates(ctx context.Context, p peer, proc *process, ra
 		at := fmt.Sprintf(" at %d commits/s", rate)
 		r.record("p50"+at, l.Relay.P50, "ms")
 		r.record("p99"+at, l.Relay.P99, "ms")
+		r.record("direct p50"+at, l.Baseline.P50, "ms")
+		r.record("direct p99"+at, l.Baseline.P99, "ms")
 		r.record("CPU"+at, l.CPU, "µs/event")
 		r.record("PostgreSQL CPU"+at, l.ServerCPU, "µs/event")
 		r.record("WAL"+at, l.WAL, "bytes/event")
