@@ -19,7 +19,7 @@ func (t *Tracker) SettledPosition() (at outbox.Position, token uint64) {
 	return t.positionLocked(t.mu.settled), t.mu.settled
 }
 
-// PublishedPosition is like SettledPosition for rows that are in Kafka, whether settled or not.
+// PublishedPosition is like SettledPosition for rows that are in Kafka or have a written dead letter, whether settled or not.
 func (t *Tracker) PublishedPosition() (at outbox.Position, token uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -135,7 +135,7 @@ func (t *Tracker) makeRoomLocked() {
 // PublishedRows returns the rows of a finished session that the next session need not produce
 // again, and the position at which that list starts, which is not before at. Rows that this session
 // published after an unacknowledged row are omitted: that row will be produced again, and they must
-// follow it in case they share its key.
+// follow it in case they share its key. A resuming stream lifts that rule with KeepAcknowledged.
 func (t *Tracker) PublishedRows(at outbox.Position) (from outbox.Position, rows []Pending) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -14,6 +14,7 @@ import (
 //
 //  1. The checks that read the rows come first, because settling changes or deletes them.
 //  2. walrelay_state shows the rows as published before they are settled, so that no later stream resends a settled row.
+//     The rows after an unwritten dead letter are an exception, because the position cannot pass that.
 //  3. The tracker gets the outcomes only after their commit, because it then lets the LSN be confirmed.
 //  4. If the application has deleted a row, that is stored before the loop approves the LSN. After that, no stream would see the row again.
 func (x *settling) settleBatch(ctx context.Context, pass *settlePass) error {

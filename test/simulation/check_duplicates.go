@@ -13,6 +13,7 @@ import (
 // checkDuplicate checks a second or later copy of an event.
 func (w *world) checkDuplicate(r record) {
 	w.counts.Duplicates++
+	w.duplicated = append(w.duplicated, r.row.EventID)
 	switch {
 	case w.plan.Setup.Exact && !w.allowFor(r.expected, w.forgotten(r.expected, r.copy)):
 		w.violateAt(0, ExactlyOnce, "Kafka has %d copies of %v", r.copy+1, r.expected)

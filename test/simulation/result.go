@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"walrelay/outbox"
 	"walrelay/test/pgfake"
 )
 
@@ -44,6 +45,7 @@ type Result struct {
 	Plan       Plan
 	Violations []Violation
 	Log        string
+	Duplicated []outbox.EventID
 	Counts
 }
 
