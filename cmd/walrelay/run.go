@@ -23,7 +23,8 @@ func runCommand() *cobra.Command {
 		Use:         "run",
 		Short:       "Run the relay until SIGTERM or SIGINT",
 		Annotations: actsOn(allPipelines),
-		Long: `Publishes committed outbox rows until SIGTERM or SIGINT. It then stops reading, waits up to
+		Long: `Publishes committed outbox rows until SIGTERM or SIGINT. A stream that has almost caught up then
+reads on for up to 3 seconds, and can publish further events. The relay waits up to
 RELAY_SHUTDOWN_TIMEOUT for Kafka to acknowledge in-flight records, confirms them and exits. A second
 signal ends the wait. Unconfirmed events are redelivered after the next start, so even kill -9 causes
 duplicates at worst, never loss.
