@@ -3,7 +3,6 @@ package sink
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -28,8 +27,7 @@ func (p *Producer) compareSeeds(ctx context.Context) error {
 		compared()
 		return nil
 	}
-	base := []kgo.Opt{kgo.SeedBrokers(p.cfg.Brokers...), kgo.ClientID(p.cfg.ClientID), kgo.DisableClientMetrics()}
-	client, err := kgo.NewClient(slices.Concat(base, p.opts)...)
+	client, err := kgo.NewClient(p.caller.connect...)
 	if err != nil {
 		return fmt.Errorf("create the kafka client: %w", err)
 	}

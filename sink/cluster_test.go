@@ -10,6 +10,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
+	"github.com/twmb/franz-go/plugin/kprom"
 
 	"walrelay/router"
 )
@@ -64,6 +66,18 @@ func TestBrokersOfOneClusterAreAccepted(t *testing.T) {
 	stopped := startFake(t, kfake.ClusterID("former"))
 	stopped.fake.Close()
 	p := start(t, k, func(c *Config) { c.Brokers = slices.Concat(k.brokers, stopped.brokers) })
+	p.send(0, "t", "k", "v")
+	if failed := p.acks.wait(t, 1); len(failed) > 0 {
+		t.Error(failed)
+	}
+}
+
+// The comparison has to authenticate like the producer, or no record would ever be sent. A hook that registers metrics would
+// panic if it saw a second client.
+func TestSeedsAreComparedWithTheCallersCredentials(t *testing.T) {
+	t.Parallel()
+	k := startFake(t, kfake.NumBrokers(2), kfake.EnableSASL(), kfake.Superuser("PLAIN", "relay", "secret"))
+	p := start(t, k, nil, kgo.SASL(plain.Auth{User: "relay", Pass: "secret"}.AsMechanism()), kgo.WithHooks(kprom.NewMetrics("caller")))
 	p.send(0, "t", "k", "v")
 	if failed := p.acks.wait(t, 1); len(failed) > 0 {
 		t.Error(failed)

@@ -9,6 +9,8 @@ import (
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kversion"
+	"github.com/twmb/franz-go/pkg/sasl"
 )
 
 // refusedOptions are the kgo options that disable an ordering guard and that no later option can
@@ -25,6 +27,9 @@ type callerOptions struct {
 	dial        dialFunc
 	logger      kgo.Logger // may be nil
 	partitioner kgo.Partitioner
+
+	// connect lets a further client reach the same brokers. It lacks the hooks, which may expect one client at a time.
+	connect []kgo.Opt
 }
 
 // readOptions returns the settings that opts select, or an error if they include a
@@ -47,6 +52,14 @@ func readOptions(cfg *Config, opts []kgo.Opt) (callerOptions, error) {
 		dial:        custom.OptValue(kgo.Dialer).(dialFunc),
 		logger:      logger,
 		partitioner: custom.OptValue(kgo.RecordPartitioner).(kgo.Partitioner),
+		connect: []kgo.Opt{
+			kgo.SeedBrokers(custom.OptValue(kgo.SeedBrokers).([]string)...),
+			kgo.Dialer(custom.OptValue(kgo.Dialer).(dialFunc)),
+			kgo.SASL(custom.OptValue(kgo.SASL).([]sasl.Mechanism)...),
+			kgo.MaxVersions(custom.OptValue(kgo.MaxVersions).(*kversion.Versions)),
+			kgo.ClientID(cfg.ClientID),
+			kgo.DisableClientMetrics(),
+		},
 	}, errors.Join(errs...)
 }
 

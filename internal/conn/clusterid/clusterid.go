@@ -9,7 +9,7 @@ import (
 )
 
 // Advice is the fix for the error of Comparison.Add.
-const Advice = "list only the brokers of one cluster in KAFKA_BROKERS"
+const Advice = "list only the brokers of one cluster in KAFKA_BROKERS; if a relay has run with both, then run walrelay audit"
 
 // Of returns the cluster id in a response, or "" if there is no response or the broker has no id.
 func Of(resp *kmsg.MetadataResponse) string {
