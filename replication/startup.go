@@ -99,6 +99,7 @@ func (x *startup) readFormerDeadLetters(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	letters.ReserveMemory(0, survey.Remembered())
 	completed, omitted, err := store.Completed(ctx, x.sql, *schema, survey)
 	letters.Omitted = []deadletter.Omitted{omitted}
 	letters.SetFormer(schema.Writes, completed)
