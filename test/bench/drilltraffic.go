@@ -139,9 +139,21 @@ func (d *drill) awaitHealthy(ctx context.Context, first int) (all []time.Duratio
 	return all, err
 }
 
+// catchUp waits until the backlog of the previous step is gone. Each wait leaves a smaller one: the events that were written
+// meanwhile. The number of rounds is fixed, so that a relay that remains slow is measured as slow.
+func (d *drill) catchUp(ctx context.Context) error {
+	const rounds = 5
+	for range rounds {
+		if _, err := d.awaitHealthy(ctx, 1); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // during returns the sorted latencies of the healthy events that are written during an action, and for some time after it.
 func (d *drill) during(ctx context.Context, action func(context.Context) error, tail time.Duration) ([]time.Duration, error) {
-	if _, err := d.awaitHealthy(ctx, 1); err != nil {
+	if err := d.catchUp(ctx); err != nil {
 		return nil, err
 	}
 	first := int(d.healthy.writer.last.Load()) + 1
