@@ -120,6 +120,7 @@ type Admin struct {
 	conn      *pgx.Conn
 	info      table.Info
 	schema    Schema
+	sawLeader bool // while waiting
 }
 
 // Open connects and checks the dead-letter table. blockKeys is true if RELAY_POISON_SCOPE is key.

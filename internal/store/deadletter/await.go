@@ -32,6 +32,9 @@ const (
 	// leaderGrace is how long the advisory lock must be free before waiting stops. The leader
 	// releases it briefly to apply a request.
 	leaderGrace = 3 * time.Second
+
+	// returnGrace replaces leaderGrace once a leader has been seen. It exceeds the relay's longest backoff.
+	returnGrace = 20 * time.Second
 )
 
 // IsUnanswered reports whether err means that waiting stopped with the request still pending.
@@ -152,20 +155,35 @@ func (b *Admin) await(ctx context.Context, limit time.Duration, cond func(state.
 			return err
 		}
 		exists, err := leader.IsHeld(ctx, b.conn, b.info.TableOID)
-		now := time.Now()
-		switch {
-		case err != nil:
+		if err != nil {
 			return err
-		case exists:
-			leaderSeen = now
-		case now.Sub(leaderSeen) >= leaderGrace:
-			return ErrNoLeader
 		}
-		if now.After(deadline) {
-			return ErrTimeout
+
+		now := time.Now()
+		if exists {
+			leaderSeen = now
+			b.sawLeader = true
+		}
+		if err := giveUp(now.Sub(leaderSeen), b.sawLeader, now.After(deadline)); err != nil {
+			return err
 		}
 		if err := postgres.Sleep(ctx, min(max(checkInterval, checkBackoff*now.Sub(began)), maxCheckInterval)); err != nil {
 			return err
 		}
 	}
+}
+
+// giveUp returns the reason to stop waiting, or nil. leaderless is how long the advisory lock has been free.
+func giveUp(leaderless time.Duration, sawLeader, expired bool) error {
+	grace := leaderGrace
+	if sawLeader && !expired {
+		grace = returnGrace
+	}
+	switch {
+	case leaderless >= grace:
+		return ErrNoLeader
+	case expired:
+		return ErrTimeout
+	}
+	return nil
 }
