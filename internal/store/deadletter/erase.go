@@ -22,13 +22,18 @@ const eraseBatch = 1000
 // It skips a dead letter whose outbox row exists. An audit would read its contents, and the reopening of a
 // dead letter depends on which of the two rows was changed last.
 func (d Store) Erase(ctx context.Context, conn *pgx.Conn, v table.Info, keep time.Duration, pause func(context.Context, time.Time) error) error {
+	used, _, err := d.usage(ctx, conn)
+	if err != nil || !used {
+		return err
+	}
 	t, why, err := d.readSchema(ctx, conn, v, readableSQL)
 	if err != nil {
 		return err
 	}
-	if why != "" || !t.HasRows {
-		return nil // each session reports an unusable table
+	if why != "" {
+		return fmt.Errorf("expired dead letters cannot be erased: %s", why)
 	}
+
 	find, erase, err := d.eraseSQL(&t, v)
 	if err != nil {
 		return err
@@ -87,7 +92,8 @@ func (d Store) eraseSQL(t *Schema, v table.Info) (find, erase string, err error)
 	}
 
 	name := d.outbox.Table.DeadLetters().SQL()
-	expired := fmt.Sprintf("letter_done_at < now() - $3::interval AND (%s) AND NOT EXISTS (SELECT FROM %s t WHERE %s OFFSET 0)", filled, d.outbox.Table.SQL(), same)
+	expired := fmt.Sprintf("letter_done_at < now() - $3::interval AND (%s) AND NOT EXISTS (SELECT FROM %s t WHERE %s OFFSET 0)",
+		filled, d.outbox.Table.SQL(), same)
 	batch := fmt.Sprintf("SELECT letter FROM %s d WHERE %s AND %s%s ORDER BY letter LIMIT %d",
 		name, inRangeSQL, opaqueSQL(expired), d.outbox.GuardSQL("AND"), eraseBatch)
 	find = "/* walrelay:erasable */ " + batch

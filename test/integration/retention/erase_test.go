@@ -60,11 +60,12 @@ func TestRetentionErasesCompletedDeadLetters(t *testing.T) {
 	}
 }
 
-// A relay that halts at a poison row can only read the dead letters of its predecessor.
+// The role of a relay that halts at a poison row may be allowed only to read the dead letters of its predecessor.
 func TestErasingWithoutPrivilege(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.Set("OUTBOX_RETENTION", "1h"), fixture.Set("RELAY_ON_POISON", "halt"))
 	role := f.UseRelayRole(t)
+	f.DB.Exec(t, "REVOKE INSERT, UPDATE, DELETE ON outbox_dead_letter FROM "+role)
 	f.DB.Exec(t, `INSERT INTO outbox_dead_letter (id, event_id, payload, letter_key, letter_reason, letter_done_at, letter_rest)
 		VALUES (-1, gen_random_uuid(), '"a@example.com"', 'a', 'poison', now(), '{"row_id": "7", "id_generation": "9", "message": "m"}')`)
 	r := f.Relay(t).Ready(t)
