@@ -22,9 +22,10 @@ func TestUpReusesThePublicationOfADroppedSchema(t *testing.T) {
 func TestUpAddsARecreatedTableToItsPublication(t *testing.T) {
 	conn, o := database(t).Connect(t), defaults(t)
 	mustUp(t, conn, o)
+	const swap = `create table fresh (like outbox including all); drop table outbox; alter table fresh rename to outbox`
 	for recreate, want := range map[string]string{
 		`drop table outbox`: "applied-now applied-now applied applied applied applied",
-		`create table fresh (like outbox including all); drop table outbox; alter table fresh rename to outbox`: "applied applied-now applied applied applied applied",
+		swap:                "applied applied-now applied applied applied applied",
 	} {
 		exec(t, conn, recreate)
 		if notes := fmt.Sprint(up(t, conn, o, want)[1].Notes); !strings.Contains(notes, "recreated") {

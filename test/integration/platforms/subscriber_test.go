@@ -14,6 +14,9 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
+// insertOrderSQL takes the place of the fixture's writer, whose own table a subscriber lacks.
+const insertOrderSQL = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '1', 'created', '{}')"
+
 // subscribe creates a database on another server that replicates the given tables of blue, and whose
 // relay publishes to the same topics.
 func subscribe(t *testing.T, blue *fixture.Fixture, tables string, opts ...fixture.Option) *fixture.Fixture {
@@ -49,7 +52,7 @@ func TestBlueGreenCutover(t *testing.T) {
 			option := fixture.Set(setting, value)
 			blue := fixture.New(t, fixture.On(harness.Fresh(t)), option)
 			publish := func(f *fixture.Fixture, total int) {
-				f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) VALUES ('Order', '1', 'created', '{}')")
+				f.DB.Exec(t, insertOrderSQL)
 				blue.Events(t, total)
 			}
 			old := blue.Relay(t).Ready(t)
@@ -116,7 +119,7 @@ func TestReturnToBlue(t *testing.T) {
 				r := f.Relay(t)
 				r.Await(t, "msg=streaming")
 				f.DB.Exec(t, "SELECT setval(pg_get_serial_sequence('outbox', 'id'), max(id)) FROM outbox")
-				fixture.Commit(t, f.Writer(t), fixture.Order("1"))
+				f.DB.Exec(t, insertOrderSQL)
 				blue.Events(t, total)
 				r.Stop(t)
 			}
@@ -128,7 +131,7 @@ func TestReturnToBlue(t *testing.T) {
 			blue.DB.Exec(t, "CREATE SUBSCRIPTION move CONNECTION "+postgres.Literal(green.DB.URL())+" PUBLICATION back WITH (copy_data = false)")
 			t.Cleanup(func() { dropSubscription(t, blue) })
 			publish(green, 2)
-			fixture.Commit(t, green.Writer(t), fixture.Order("1")) // stays pending
+			green.DB.Exec(t, insertOrderSQL) // stays pending
 			blue.DB.Eventually(fixture.Within(t, fixture.Limit), t, "3", "SELECT count(*) FROM outbox")
 
 			dropSubscription(t, blue)

@@ -26,8 +26,14 @@ func TestKillWhileTheSlotIsCreated(t *testing.T) {
 			w := f.Writer(t)
 			fixture.Commit(t, w, fixture.Order("1"))
 			r := f.Relay(t)
-			f.Events(t, 1)
-			fixture.Contains(t, fmt.Sprint(f.Doctor(t)), "slot creation would wait for")
+			if mode == "auto" {
+				f.Events(t, 1)
+			} else { // this mode waits for the slot, with or without the kill
+				r.Await(t, "standby")
+			}
+			fixture.Await(t, "the transaction is old enough for doctor to name it", func() bool {
+				return strings.Contains(fmt.Sprint(f.Doctor(t)), "slot creation would wait for")
+			})
 
 			if _, err := job.Exec(t.Context(), "COMMIT"); err != nil {
 				t.Fatal(err)
