@@ -195,6 +195,7 @@ func (w *world) report(r *Result) {
 	r.Violations = append(r.Violations, w.broken...)
 	r.Log = w.log.String()
 	r.Counts = w.counts
+	r.Duplicated = w.duplicated
 	r.Scenarios, r.Processes, r.Statuses = 1, w.processes, w.pg.Checker().Statuses()
 	for a, n := range w.pg.Checker().Allowed() {
 		r.Allowed.add(string(a), n)
