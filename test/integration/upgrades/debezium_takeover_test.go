@@ -19,7 +19,7 @@ var kill = flag.Bool("kill", false, "have walrelay take over from a Debezium tha
 // Every step of docs/migrate/from-debezium.md works under write load.
 func TestDocumentedCutoverAndRollback(t *testing.T) {
 	const step = "Cutover"
-	w := newWorld(t)
+	w := newWorld(t, nil)
 	w.startConnector(t, "snapshot.mode", "initial") // the cutover must not repeat the snapshot
 	w.write(t)
 	w.changes(t, "Debezium", 0)
@@ -66,7 +66,7 @@ func TestDocumentedCutoverAndRollback(t *testing.T) {
 // The page leads from a running Debezium with its default publication to mark, back to Debezium, and to mark
 // again, while the writers continue.
 func TestDocumentedSwitchToMark(t *testing.T) {
-	w := newWorld(t)
+	w := newWorld(t, map[string]string{"offset.flush.interval.ms": "1000"}) // rollBackFromMark waits for a flush
 	w.startConnector(t)
 	w.write(t)
 	w.changes(t, "Debezium", 0)
@@ -210,7 +210,12 @@ func (w *world) rollBackFromMark(t *testing.T, relay *fixture.Binary) {
 	w.stop(t, relay)
 	w.changes(t, "Debezium again", 0)
 	w.do(t, "Rollback")
+	resumed := w.db.Text(t, "SELECT pg_current_wal_lsn()")
 	w.more(t, w.topic())
+
+	// A busy Debezium can stop without confirming anything, and the next cutover would then find no gap.
+	w.db.Eventually(fixture.Within(t, fixture.Limit), t, "t",
+		"SELECT confirmed_flush_lsn > '"+resumed+"' FROM pg_replication_slots WHERE slot_name = '"+slot+"'")
 }
 
 // recoverMovedSlot clears the gap that the relay reports after Debezium has advanced its slot.

@@ -87,10 +87,10 @@ func startWorker(t *testing.T, settings map[string]string) (*harness.Cluster, *d
 	return kafka, worker
 }
 
-func newWorld(t *testing.T) *world {
+func newWorld(t *testing.T, workerProperties map[string]string) *world {
 	t.Helper()
 	w := &world{kind: harness.Name(t)}
-	w.kafka, w.connect = startWorker(t, nil)
+	w.kafka, w.connect = startWorker(t, workerProperties)
 	for _, program := range []string{"psql", "curl"} {
 		if _, err := exec.LookPath(program); err != nil {
 			harness.Skip(t, t.Name(), program+" is not on the PATH")
