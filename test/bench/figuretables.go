@@ -39,6 +39,8 @@ func figureTables() map[string]figureTable {
 		}
 	}
 	p50, p99 := atRate("Median latency", "ms", "p50", lowest), atRate("p99 latency", "ms", "p99", lowest)
+	directP50 := atRate("Direct producer's median", "ms", "direct p50", nil)
+	directP99 := atRate("Direct producer's p99", "ms", "direct p99", nil)
 	cpu, serverCPU := atRate("Process CPU", "µs/event", "CPU", lowest), atRate("PostgreSQL's CPU", "µs/event", "PostgreSQL CPU", lowest)
 	wal, written := atRate("WAL", "bytes/event", "WAL", lowest), atRate("Writers' actual rate", "events/s", "achieved rate", nil)
 	catchUp := func(part string) figureRow { return figureRow{"Catch-up, events/s", part, completedFigure, highest} }
@@ -56,8 +58,14 @@ func figureTables() map[string]figureTable {
 			p50(latencyPart, lowRate), p99(latencyPart, lowRate), p50(latencyPart, highRate), p99(latencyPart, highRate),
 			catchUp(catchUpPart), memory(catchUpPart), cpu(latencyPart, lowRate), serverCPU(latencyPart, lowRate), catchUpCost(catchUpPart), longestWait,
 		}},
-		"latency": {columns: compared, ranked: true, rows: steady(latencyPart, cpu(latencyPart, lowRate), wal(latencyPart, lowRate),
-			p50(latencyPart, highRate), p99(latencyPart, highRate), serverCPU(latencyPart, highRate), cpu(latencyPart, highRate), written(latencyPart, highRate))},
+		"latency": {columns: compared, ranked: true, rows: []figureRow{
+			p50(latencyPart, lowRate), directP50(latencyPart, lowRate),
+			p99(latencyPart, lowRate), directP99(latencyPart, lowRate),
+			serverCPU(latencyPart, lowRate), cpu(latencyPart, lowRate), wal(latencyPart, lowRate),
+			p50(latencyPart, highRate), directP50(latencyPart, highRate),
+			p99(latencyPart, highRate), directP99(latencyPart, highRate),
+			serverCPU(latencyPart, highRate), cpu(latencyPart, highRate), written(latencyPart, highRate),
+		}},
 		"catch-up": {columns: []figureColumn{relay, deleting, keeping, debezium, worker}, ranked: true, rows: []figureRow{
 			catchUp(catchUpPart), catchUpCost(catchUpPart), {"Process CPU in catch-up, µs/event", catchUpPart, "catch-up CPU", lowest}, memory(catchUpPart),
 		}},
