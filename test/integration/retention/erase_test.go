@@ -60,6 +60,59 @@ func TestRetentionErasesCompletedDeadLetters(t *testing.T) {
 	}
 }
 
+// The relay advises these changes for a table in which only an integer identifies a row.
+func TestAdvisedChangesAfterErasure(t *testing.T) {
+	t.Parallel()
+	const (
+		nullable   = "created_at timestamptz DEFAULT now(),"
+		setNotNull = "ALTER TABLE outbox ALTER created_at SET NOT NULL"
+		addCreated = " ADD created_at timestamptz NOT NULL DEFAULT now();"
+	)
+	for name, c := range map[string]struct {
+		columns, change string
+		replay          bool
+	}{
+		"NOT NULL":                       {columns: nullable, change: setNotNull, replay: true},
+		"NOT NULL after 08b23232 erased": {columns: nullable, change: "UPDATE outbox_dead_letter SET created_at = NULL; " + setNotNull},
+		"created_at in both tables":      {change: "ALTER TABLE outbox" + addCreated + "ALTER TABLE outbox_dead_letter" + addCreated},
+		"created_at in the outbox":       {change: "ALTER TABLE outbox" + addCreated, replay: true},
+		"order column":                   {change: "ALTER TABLE outbox ADD walrelay_order bigserial", replay: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := fixture.New(t, fixture.Bare(), fixture.Set("OUTBOX_RETENTION", "1h"), fixture.Set("OUTBOX_COLUMN_EVENT_ID", "-"))
+			f.DB.Exec(t, "CREATE TABLE outbox (id bigserial PRIMARY KEY, "+c.columns+
+				"aggregate_type text, aggregate_id text, event_type text, payload jsonb, topic text, published_at timestamptz)")
+			f.Walrelay(t, 0, "migrate", "up")
+			f.Setenv("ROUTER_TOPIC_ALLOW", "other")
+			r := f.Relay(t).Ready(t)
+			f.DB.Exec(t, fmt.Sprintf("SELECT pg_copy_logical_replication_slot('%[1]s', '%[1]s_0')", f.Slot))
+			insertMails(t, f, "discarded", "NULL", 1)
+			f.Walrelay(t, 0, "dead-letter", "discard", "--key", "discarded", "--yes")
+			r.Stop(t)
+
+			f.Setenv("ROUTER_TOPIC_ALLOW", "")
+			f.DB.Exec(t, "UPDATE outbox_dead_letter SET letter_done_at = letter_done_at - interval '2 hours'")
+			r = f.Relay(t).Ready(t)
+			f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "", keysWithMailsSQL)
+			r.Stop(t)
+
+			f.DB.Exec(t, c.change)
+			if c.replay { // a stream would otherwise resume after the newest dead letter
+				f.DB.Exec(t, "TRUNCATE walrelay_state; UPDATE outbox_dead_letter SET letter_held_at = now() + interval '1 hour'")
+				f.Setenv("REPLICATION_SLOT", f.Slot+"_0")
+			}
+			r = f.Relay(t).Ready(t)
+			insertMails(t, f, "new", "NULL", 1)
+			fixture.Await(t, "a round has succeeded", func() bool { return r.Metric(t, "walrelay_retention_last_success_timestamp_seconds") > 0 })
+			r.Stop(t)
+			if n := len(f.ReadAll(t)); n != 1 {
+				t.Errorf("Kafka has %d records, want only the new one", n)
+			}
+		})
+	}
+}
+
 // The role of a relay that halts at a poison row may be allowed only to read the dead letters of its predecessor.
 func TestErasingWithoutPrivilege(t *testing.T) {
 	t.Parallel()
