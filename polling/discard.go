@@ -2,10 +2,12 @@ package polling
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
 
+	"walrelay/checkpoint"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/statement"
 	"walrelay/internal/engine/delivery"
@@ -31,6 +33,10 @@ func (s *Source) applyDiscards(ctx context.Context, conn *pgx.Conn, v table.Info
 	letters := s.Shared.DeadLetters
 	d := &discard{source: s, info: v, schema: schema, ranges: survey.With(deadletter.DiscardRequests)}
 	rows := survey.Count(deadletter.DiscardRequests)
+	if rows == 0 {
+		s.slowDiscard = false // another leader may have finished it
+	}
+
 	keysFit := !letters.Buffer.BlocksKeys() || survey.Count(deadletter.OpenRows) <= int(letters.KeyLimit)
 	if rows > deadletter.RangeRows && keysFit && letters.Diversion.AllowsRelease() {
 		s.Shared.Log.Info("discarding dead letters in the background: their keys stay blocked meanwhile", "rows", rows)
@@ -43,9 +49,41 @@ func (s *Source) applyDiscards(ctx context.Context, conn *pgx.Conn, v table.Info
 }
 
 func (d *discard) apply(ctx context.Context, conn *pgx.Conn, r deadletter.Range) error {
-	rows, err := deadletter.For(d.source.configuredOutbox()).ApplyDiscards(ctx, conn, d.info, d.schema, r)
+	store := deadletter.For(d.source.configuredOutbox())
+	if d.source.afterPublish == checkpoint.Mark {
+		if err := d.removeOutboxRows(ctx, store, conn, r); err != nil {
+			return err
+		}
+	}
+
+	rows, err := store.CompleteDiscards(ctx, conn, d.schema, r)
+	if err != nil {
+		return err
+	}
 	d.rows += rows
-	return err
+	if r == d.ranges[len(d.ranges)-1] {
+		d.source.slowDiscard = false
+	}
+	return nil
+}
+
+// removeOutboxRows deletes the outbox rows of a range. Once that has been too slow, the rest of the discard only marks them.
+func (d *discard) removeOutboxRows(ctx context.Context, store deadletter.Store, conn *pgx.Conn, r deadletter.Range) error {
+	s := d.source
+	if !s.slowDiscard {
+		err := store.DeleteDiscardedRows(ctx, conn, d.info, d.schema, r)
+		if !errors.Is(err, deadletter.ErrSlowDelete) {
+			return err
+		}
+		s.slowDiscard = true
+
+		remedy := "index the foreign keys that refer to the outbox, or speed up its DELETE triggers"
+		if !d.info.HasPublishedAt {
+			remedy += "; then delete the rows, because they look published, and a replay can send them"
+		}
+		s.Shared.Log.Warn("the outbox rows of discarded dead letters remain, because deleting them takes too long", "error", err, "remedy", remedy)
+	}
+	return store.MarkDiscardedRows(ctx, conn, d.info, d.schema, r)
 }
 
 func (d *discard) Step(_, abortCtx context.Context, host delivery.ReleaseHost) (_ delivery.ReleaseStatus, err error) {

@@ -3,6 +3,7 @@ package postgres
 import (
 	"cmp"
 	"context"
+	"errors"
 	"strings"
 	"time"
 
@@ -14,6 +15,14 @@ import (
 // expires if the connection is dead.
 func WithTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, statementTimeout+responseTimeout)
+}
+
+// UsedUpTime reports whether a statement has failed at its time limit, and was not cancelled earlier. Only the deadline of
+// WithTimeout limits deferred triggers, and it closes the connection.
+func UsedUpTime(err error, began time.Time) bool {
+	const tolerance = time.Second // for the server's clock
+	timedOut := IsTimeout(err) || errors.Is(err, context.DeadlineExceeded)
+	return timedOut && time.Since(began) > statementTimeout-tolerance
 }
 
 // shortSettings bound optional startup queries, for which a large table may have no index.

@@ -38,10 +38,10 @@ SELECT first, least(first + %[2]d - 1, (SELECT max(letter) FROM %[1]s)) FROM r W
 // Kind is a class of dead letters that a Survey counts. The classes overlap.
 type Kind int
 
-// All kinds after expiredRows are open.
+// All kinds after ExpiredRows are open.
 const (
 	doneRows Kind = iota
-	expiredRows
+	ExpiredRows
 	OpenRows
 	DiscardRequests
 	RetryRequests
@@ -61,7 +61,7 @@ func (t *Schema) kindSQL() [kinds]string {
 	}
 	return [kinds]string{
 		doneRows:        "letter_done_at IS NOT NULL",
-		expiredRows:     expiredSQL,
+		ExpiredRows:     expiredSQL,
 		OpenRows:        open,
 		DiscardRequests: open + " AND letter_request = 'discard'",
 		RetryRequests:   open + " AND letter_request = 'retry'",

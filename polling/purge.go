@@ -1,0 +1,32 @@
+package polling
+
+import (
+	"context"
+	"time"
+
+	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/table"
+)
+
+// purgeRetryDelay is long, because publishing waits for a purge that times out.
+const purgeRetryDelay = time.Hour
+
+// purge deletes expired dead letters. Unlike the other steps of a session's start, it protects neither delivery nor
+// order, so its failure is only logged. It returns an error if the session cannot continue.
+func (s *Source) purge(ctx context.Context, locked *delivery.LockedConn, v table.Info, schema deadletter.Schema, survey deadletter.Survey) error {
+	store := deadletter.For(s.configuredOutbox())
+	return survey.Each(ctx, survey.With(deadletter.ExpiredRows), func(r deadletter.Range) error {
+		if time.Now().Before(s.nextPurge) {
+			return nil
+		}
+		err := store.Purge(ctx, locked.Conn, v, schema, r)
+		if err == nil || ctx.Err() != nil {
+			return err
+		}
+
+		s.nextPurge = time.Now().Add(purgeRetryDelay)
+		s.Shared.Log.Warn("completed dead letters could not be deleted: publishing continues", "error", err, "retry_after", purgeRetryDelay)
+		return locked.Ping(ctx)
+	})
+}
