@@ -110,11 +110,12 @@ func (b *Admin) CountBlockedBy(ctx context.Context, l Entry) (int, error) {
 	return blocked.Len(), err
 }
 
-// firstBlockerSQL is that of Store for a statement that reads only the rows that meet the condition part. If the
+// firstBlockerSQL is blockerSearch.firstSQL for a statement that reads only the rows that meet the condition part. If the
 // indexes are missing, the statement's map then needs only the keys of those rows.
 func (b *Admin) firstBlockerSQL(part string, conditions ...string) string {
 	if !b.schema.indexed {
 		conditions = append(conditions, fmt.Sprintf("(e.letter_key is null or e.letter_key in (select letter_key from %s where %s))", b.Table(), part))
 	}
-	return For(&b.outbox).firstBlockerSQL(&b.schema, conditions...)
+	search := For(&b.outbox).blockers(&b.schema, conditions...)
+	return search.firstSQL(search.busyKeysSQL("WHERE " + part))
 }

@@ -186,6 +186,12 @@ func TestIndexesChangeNoResult(t *testing.T) {
 			(ARRAY['a', 'b', 'c'])[random() * 3], (ARRAY['poison', 'behind', 'paused'])[1 + n % 3], (ARRAY['retry', 'discard'])[random() * 8],
 			CASE WHEN random() < 0.1 THEN now() END, CASE WHEN n > 2000 AND n % 20 = 0 THEN '{"key_unknown": true}'::json END
 		FROM generate_series(1, 2500) n`)
+	// The keys "busy 0" to "busy 39" have that many blockers of one topic. The first of another topic comes much later.
+	f.DB.Exec(t, `INSERT INTO outbox_dead_letter (letter, id, event_id, letter_key, letter_topic, letter_reason) OVERRIDING SYSTEM VALUE
+		SELECT n - 5000, -n, gen_random_uuid(), 'busy ' || n % 40,
+			CASE WHEN n / 40 < n % 40 THEN 'a' WHEN n % 997 > 0 THEN 'b' END,
+			CASE WHEN n / 40 < n % 40 OR n % 101 = 0 OR n % 997 = 0 THEN 'poison' ELSE 'behind' END
+		FROM generate_series(1, 4000) n`)
 	output := func(binary string) (text string) {
 		for _, command := range []string{"list --json", "retry --dry-run --topic a", "discard --dry-run --reason poison --limit 300"} {
 			b := fixture.Program(t, binary, f.Environ(), strings.Fields("dead-letter "+command)...)
@@ -199,7 +205,8 @@ func TestIndexesChangeNoResult(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return text + fmt.Sprint(topics, rows)
+		where := strings.ReplaceAll(store.PublishableSQL(schema, true), "$5", "'{c}'")
+		return text + fmt.Sprint(topics, rows) + f.DB.Text(t, "SELECT array_agg(letter ORDER BY letter) FROM outbox_dead_letter l WHERE "+where)
 	}
 
 	want := output(fixture.Release(t, fixture.LatestRelease))
