@@ -57,3 +57,39 @@ func (db *sampler) warnOfRowLock(log *slog.Logger, s *sample) {
 			"locked_for", snap.lockedFor().Round(time.Second), "holder", s.RowLock.HeldBy(), "remedy", s.RowLock.Advice())
 	}
 }
+
+// WatchRowLocks logs a lasting row lock whenever Run is not running to do that, until ctx is cancelled. It connects
+// only to look up the holder of such a lock.
+func (m *Monitor) WatchRowLocks(ctx context.Context) {
+	db := m.target.newSampler(m.snapshot)
+	for postgres.Sleep(ctx, sampleInterval) == nil {
+		if m.running.Load() || time.Since(db.lockWarnedAt) < lockedAfter {
+			continue
+		}
+		snap := m.snapshot()
+		if snap.lockedFor() < lockedAfter {
+			continue
+		}
+
+		s := sample{RowLock: new(slot.NewRowLock(&db.outbox, snap.LockedRow.Row.ID()))}
+		if err := db.connectForRowLock(ctx, &s, snap); err != nil {
+			m.log.Debug("cannot find the holder of a row lock", "error", err)
+		}
+		db.warnOfRowLock(m.log, &s)
+	}
+}
+
+// connectForRowLock calls findRowLock on a temporary connection.
+func (db *sampler) connectForRowLock(ctx context.Context, s *sample, snap Snapshot) (err error) {
+	db.conn, err = postgres.Connect(ctx, db.outbox.Database, 0)
+	if err != nil {
+		return err
+	}
+	defer postgres.Close(db.conn.PgConn())
+
+	db.server, err = db.describe(ctx)
+	if err != nil {
+		return err
+	}
+	return db.findRowLock(ctx, s, snap)
+}

@@ -21,9 +21,12 @@ type RowLock struct {
 	outbox *table.Outbox
 }
 
+// NewRowLock returns a lock whose holder is unknown.
+func NewRowLock(o *table.Outbox, id string) RowLock { return RowLock{RowID: id, outbox: o} }
+
 // FindRowLock looks up the holder of the lock on a row. The result is usable even after an error.
 func FindRowLock(ctx context.Context, conn *pgx.Conn, o *table.Outbox, v table.Info, id string) (RowLock, error) {
-	lock := RowLock{RowID: id, outbox: o}
+	lock := NewRowLock(o, id)
 	// pg_locks also lists open savepoints. Every role can read it, and these columns of pg_stat_activity.
 	sql := fmt.Sprintf(`/* walrelay:row-lock */ WITH locker AS (SELECT xmax AS xid FROM %s WHERE %s)
 SELECT a.backend_xid::text, a.pid, coalesce(a.usename, '')::text, a.datname::text, coalesce(a.application_name, ''), a.xact_start, ''

@@ -3,6 +3,7 @@ package deadletter
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"walrelay/test/harness"
 	"walrelay/test/integration/fixture"
@@ -58,4 +59,22 @@ func TestRowsOfAnotherPublisherAreNotProbed(t *testing.T) {
 	if found := finding(t, f, "row locks"); found.Status != "" {
 		t.Errorf("doctor reports %+v", found)
 	}
+}
+
+// The relay is embedded and takes no samples, like one with HTTP_ADDR=off.
+func TestLockedRowIsLoggedWithoutMonitoring(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.On(harness.Fresh(t, harness.NoSync())))
+	f.Relay(t).Ready(t).Stop(t)
+	commit(t, f.Writer(t), event("a"))
+	holder := f.DB.Connect(t)
+	if _, err := holder.Exec(t.Context(), "BEGIN; SELECT FROM outbox FOR UPDATE"); err != nil {
+		t.Fatal(err)
+	}
+
+	r := f.Relay(t).Ready(t)
+	f.Events(t, 1)
+	time.Sleep(time.Minute) // a shorter lock is not reported
+	r.Await(t, fmt.Sprintf("pg_terminate_backend(%d)", holder.PgConn().PID()))
+	awaitText(t, f, "0", "SELECT count(*) FROM pg_stat_activity WHERE query LIKE '/* walrelay:row-lock */%'")
 }
