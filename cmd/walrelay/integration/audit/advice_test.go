@@ -57,3 +57,14 @@ func TestAdviceForALostTopic(t *testing.T) {
 	fixture.Contains(t, f.Walrelay(t, 1, "audit"), "walrelay replay --from-id 9 --dry-run\n")
 	fixture.Contains(t, f.Walrelay(t, 1, "audit", "--aggregate-id", "7"), "walrelay replay --from-id 1007 --aggregate-id 7 --dry-run\n")
 }
+
+// The domain makes the search for the first missing row fail, as a timeout would.
+func TestAuditReportsWithoutItsAdvice(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t)
+	f.DB.Exec(t, `CREATE DOMAIN row_id AS text CHECK (current_query() NOT LIKE '/* walrelay:first-row */%');
+		DROP TABLE outbox_dead_letter; ALTER TABLE outbox ALTER id DROP IDENTITY; ALTER TABLE outbox ALTER id TYPE row_id;
+		INSERT INTO outbox (id, aggregate_type, aggregate_id, event_type, published_at) SELECT n, 'Order', n, 'created', now() FROM generate_series(1, 15) n`)
+
+	fixture.Contains(t, f.Walrelay(t, 1, "audit"), "15  MISSING", "replay --event-id ID,…", "the first missing row is unknown")
+}

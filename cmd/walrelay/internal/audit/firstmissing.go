@@ -11,36 +11,37 @@ import (
 // order of a replay can depend on collations and on columns that the audit does not read, so PostgreSQL finds that row.
 
 // noteMissingRow adds a candidate for Report.FirstMissing.
-func (a *audit) noteMissingRow(ctx context.Context, id []byte) error {
+func (a *audit) noteMissingRow(ctx context.Context, id []byte) {
 	if a.marks.keeps || a.absent != nil {
-		return nil // a replay sends only marked rows
+		return // a replay sends only marked rows
 	}
 	a.report.missingRows = append(a.report.missingRows, string(id))
-	if len(a.report.missingRows) < reader.WindowRows {
-		return nil
+	if len(a.report.missingRows) >= reader.WindowRows {
+		a.findFirstMissing(ctx)
 	}
-	return a.findFirstMissing(ctx)
 }
 
-// findFirstMissing reduces the candidates to the one that a replay would send first.
-func (a *audit) findFirstMissing(ctx context.Context) error {
-	if len(a.report.missingRows) == 0 {
-		return nil
+// findFirstMissing reduces the candidates to the one that a replay would send first. That only serves the advice, so an
+// error does not fail the audit. It ends the search, because the first of the remaining rows could be too late.
+func (a *audit) findFirstMissing(ctx context.Context) {
+	r := &a.report
+	candidates := r.missingRows
+	r.missingRows = nil // not truncated, because a pass that is repeated restores an earlier copy of the report
+	if len(candidates) == 0 || r.firstMissingErr != nil {
+		return
 	}
+
+	r.FirstMissing, r.firstMissingErr = a.firstRow(ctx, candidates)
+	if r.FirstMissing != "" {
+		r.missingRows = []string{r.FirstMissing}
+	}
+}
+
+func (a *audit) firstRow(ctx context.Context, ids []string) (string, error) {
 	t, err := a.openTable(ctx)
 	if err != nil {
-		return err
+		return "", err
 	}
 	defer t.Close()
-
-	first, err := replay.FirstRow(ctx, t, a.report.missingRows)
-	if err != nil {
-		return err
-	}
-	a.report.FirstMissing = first
-	a.report.missingRows = nil // not truncated, because a pass that is repeated restores an earlier copy of the report
-	if first != "" {
-		a.report.missingRows = []string{first}
-	}
-	return nil
+	return replay.FirstRow(ctx, t, ids)
 }

@@ -155,8 +155,6 @@ func (p *pass) countAbsent(ctx context.Context, e *keyEntry, history *keyHistory
 	}
 	topic.Missing++
 	p.audit.report.noteMissing(l.time())
-	if err := p.audit.noteMissingRow(ctx, l.rowID); err != nil {
-		return err
-	}
+	p.audit.noteMissingRow(ctx, l.rowID)
 	return p.addExample(&p.audit.report.Examples.Missing, e.label, Example{Topic: topic.Topic, At: l.time()})
 }
