@@ -11,9 +11,12 @@ import (
 // Advice is the fix for the error of Comparison.Add.
 const Advice = "list only the brokers of one cluster in KAFKA_BROKERS; if a relay has run with both, then run walrelay audit"
 
+// initializing is what Redpanda reports until its cluster has an id.
+const initializing = "redpanda.initializing"
+
 // Of returns the cluster id in a response, or "" if there is no response or the broker has no id.
 func Of(resp *kmsg.MetadataResponse) string {
-	if resp == nil || resp.ClusterID == nil {
+	if resp == nil || resp.ClusterID == nil || *resp.ClusterID == initializing {
 		return ""
 	}
 	return *resp.ClusterID
