@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"os"
 
@@ -8,6 +9,7 @@ import (
 
 	"walrelay/cmd/walrelay/internal/doctor"
 	"walrelay/cmd/walrelay/internal/printer"
+	"walrelay/internal/app/config"
 )
 
 func doctorCommand() *cobra.Command {
@@ -21,6 +23,8 @@ publication and slot), Kafka and the schema registry. Each check reports ok, war
 it is not needed or could not be performed. Fixes are printed below the check.
 The output ends with the open items of the production checklist, which do not affect the exit code.
 
+It also warns if events have waited for over a minute, or an error stops the relay on HTTP_ADDR.
+
 It commits no changes. It tests writes in a transaction that it rolls back, so triggers on the
 outbox fire. The exit code is 1 if any check fails.`,
 		Example: `  walrelay doctor
@@ -30,7 +34,8 @@ outbox fire. The exit code is 1 if any check fails.`,
 			out := cmd.OutOrStdout()
 			p := &printer.Findings{Out: out}
 			findings, checklist := []doctor.Finding{}, []doctor.Finding{}
-			passed := doctor.RunAll(cmd.Context(), os.Environ(), selectedPipeline(cmd.Context()), func(f doctor.Finding) {
+			running := doctor.Observe(cmd.Context(), func() []doctor.Running { return fetchRunning(cmd.Context()) })
+			passed := doctor.RunAll(cmd.Context(), os.Environ(), selectedPipeline(cmd.Context()), running, func(f doctor.Finding) {
 				switch {
 				case f.Status == doctor.ToDo:
 					checklist = append(checklist, f)
@@ -53,6 +58,27 @@ outbox fire. The exit code is 1 if any check fails.`,
 	}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print one JSON object")
 	return cmd
+}
+
+// fetchRunning returns the relays of the process on HTTP_ADDR, if one answers and serves this outbox.
+func fetchRunning(ctx context.Context) (running []doctor.Running) {
+	cfg, _, err := config.Load(withPrefix(os.Environ(), "HTTP_ADDR="), "DATABASE_URL", "KAFKA_BROKERS")
+	if err != nil {
+		return nil
+	}
+	s, err := fetchView(ctx, cfg.HTTP, printer.View{})
+	if err != nil {
+		return nil
+	}
+
+	reports := s.Pipelines
+	if reports == nil {
+		reports = []printer.StatusReport{s}
+	}
+	for _, r := range reports {
+		running = append(running, doctor.Running{Status: r.Status, Pipeline: r.Pipeline, Database: r.Database})
+	}
+	return running
 }
 
 func exitStatus(passed bool) error {

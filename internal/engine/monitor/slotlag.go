@@ -157,6 +157,9 @@ func (s *sample) lagCause(snap Snapshot) ToDo {
 	return ToDo{"the cause is unknown", "read the relay's log, and run walrelay doctor"}
 }
 
+// SlotStalled begins the ToDo of Peek for a slot that has not advanced for a minute.
+const SlotStalled = "The slot is lagging"
+
 // peekSlot reports a stalled slot without a series of samples. The leader stores its position before it
 // advances the slot, so the time of that write shows since when it has not.
 func (db *sampler) peekSlot(ctx context.Context, s *sample) ([]ToDo, error) {
@@ -175,5 +178,5 @@ func (db *sampler) peekSlot(ctx context.Context, s *sample) ([]ToDo, error) {
 	}
 	err = db.findCause(ctx, s.SlotLag)
 	why := s.lagCause(Snapshot{})
-	return []ToDo{{fmt.Sprintf("The slot is lagging, and last advanced %v ago: %s", age.Round(time.Second), why.Text), why.Command}}, err
+	return []ToDo{{fmt.Sprintf("%s, and last advanced %v ago: %s", SlotStalled, age.Round(time.Second), why.Text), why.Command}}, err
 }

@@ -146,6 +146,7 @@ func (m mode) walsenderStalls(in *incident) {
 	if peek.Code(in.t); !strings.Contains(peek.Log(), "The slot is lagging") || !strings.Contains(peek.Log(), "backlog   unknown") {
 		in.t.Errorf("the status from PostgreSQL:\n%s", peek.Log())
 	}
+	fixture.Contains(in.t, publishingWarnings(in.t, in.Fixture, "HTTP_ADDR=off"), "the slot has not advanced")
 	resume()
 	other := &harness.Database{Server: in.server, Name: "postgres"}
 	other.Exec(in.t, "CREATE TABLE unrelated AS SELECT generate_series(1, 1000)")

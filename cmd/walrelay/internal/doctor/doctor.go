@@ -80,7 +80,9 @@ type Options struct {
 	Warnings []string
 	Found    func(Finding) // is called for each finding, in order
 
-	alone bool // the process runs no other relay, so checkCapacity does not follow
+	alone    bool      // the process runs no other relay, so checkCapacity does not follow
+	pipeline string    // empty for a single relay
+	running  []Running // the result of Observe
 }
 
 // Run runs all checks and reports whether none failed.
@@ -102,6 +104,7 @@ func (s *shared) run(ctx context.Context, o Options) bool {
 		e.skip("all", "correct the settings first")
 	} else {
 		routes = e.postgresql(ctx)
+		e.publishing(ctx, o)
 	}
 	e.part = Kafka
 	if blocked[Kafka] {
@@ -120,6 +123,8 @@ type checker struct {
 	failed bool
 	alone  bool // see Options
 	shared *shared
+
+	tableUsable bool // the outbox has the required columns, and the role its privileges
 
 	// These are for compareRecords.
 	rows    []sampledRow

@@ -22,11 +22,11 @@ import (
 )
 
 // RunAll calls Run for a single relay, or for each selected pipeline and discovered table. It then
-// checks that they can run together.
-func RunAll(ctx context.Context, environ []string, selection string, found func(Finding)) bool {
+// checks that they can run together. running is the result of Observe.
+func RunAll(ctx context.Context, environ []string, selection string, running []Running, found func(Finding)) bool {
 	all, warnings, err := config.LoadAll(environ)
 	if config.Single(all) || err != nil && len(all) == 1 && !all[0].Discovers() {
-		o := Options{Config: all[0].Config, Warnings: warnings, Found: found, alone: true}
+		o := Options{Config: all[0].Config, Warnings: warnings, Found: found, alone: true, running: running}
 		errors.As(err, &o.Problems)
 		return Run(ctx, o)
 	}
@@ -48,9 +48,9 @@ func RunAll(ctx context.Context, environ []string, selection string, found func(
 	for _, configured := range all {
 		own := slices.DeleteFunc(slices.Clone(resolved.Pipelines), func(p config.Pipeline) bool { return !config.Selects(configured.Name, p.Name) })
 		if configured.Discovers() {
-			checkTables(ctx, configured.Name, own, report)
+			checkTables(ctx, configured.Name, own, running, report)
 		} else if len(own) > 0 {
-			Run(ctx, Options{Config: configured.Config, Found: func(f Finding) { report(configured, f) }})
+			Run(ctx, Options{Config: configured.Config, Found: func(f Finding) { report(configured, f) }, pipeline: configured.Name, running: running})
 		}
 	}
 	all = resolved.Pipelines

@@ -51,7 +51,7 @@ func (e *checker) once(ctx context.Context, key string, check func(context.Conte
 }
 
 // checkTables checks the tables of one template concurrently, and reports their findings in order.
-func checkTables(ctx context.Context, template string, tables []config.Pipeline, report func(config.Pipeline, Finding)) {
+func checkTables(ctx context.Context, template string, tables []config.Pipeline, running []Running, report func(config.Pipeline, Finding)) {
 	s := new(shared)
 	defer s.close()
 	for _, p := range tables {
@@ -59,7 +59,7 @@ func checkTables(ctx context.Context, template string, tables []config.Pipeline,
 	}
 	set := &tableSet{template: template, size: len(tables)}
 	fleet.Each(ctx, tables, func(p config.Pipeline) (findings []Finding, _ error) {
-		s.run(ctx, Options{Config: p.Config, Found: func(f Finding) { findings = append(findings, f) }})
+		s.run(ctx, Options{Config: p.Config, Found: func(f Finding) { findings = append(findings, f) }, pipeline: p.Name, running: running})
 		return findings, nil
 	}, func(p config.Pipeline, findings []Finding, err error) {
 		if err != nil {

@@ -19,6 +19,7 @@ type Findings struct {
 
 	grouped bool // a printed finding stands for several tables
 	paused  bool
+	stalled bool
 }
 
 // The columns at which the text of a finding and that of a step start.
@@ -76,6 +77,7 @@ func (p *Findings) print(title string, f doctor.Finding) {
 	}
 	p.counts[f.Status]++
 	p.paused = p.paused || f.Check == doctor.PausedCheck
+	p.stalled = p.stalled || (f.Check == doctor.PublishingCheck && f.Status == doctor.Warn)
 	if title != p.title {
 		if p.title != "" {
 			fmt.Fprintln(p.Out)
@@ -116,6 +118,8 @@ func (p *Findings) Summary() (err error) {
 	switch {
 	case failed > 0:
 		_, err = fmt.Fprintf(p.Out, "%s. Start with the first failure, which may cause the others.\n", tally(failed, warned))
+	case p.stalled:
+		_, err = fmt.Fprintf(p.Out, "%s. Publishing is delayed or has stopped: see the check %q.\n", tally(failed, warned), doctor.PublishingCheck)
 	case p.counts[doctor.Skip] > 0:
 		_, err = fmt.Fprintf(p.Out, "No failures, %s, %s skipped.\n", Count(warned, "warning"), Count(p.counts[doctor.Skip], "check"))
 	case p.paused:
