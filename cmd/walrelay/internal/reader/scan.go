@@ -17,11 +17,14 @@ import (
 )
 
 // A scan reads the table in windows of consecutive row ids, one statement each, so that no snapshot
-// holds back vacuum for long. Windows shrink if rows are large.
+// holds back vacuum for long. Windows shrink if rows are large, and grow gradually.
+//
+// Large rows can still begin in the middle of a window. Its time limit therefore applies to the wait for each row.
 const (
-	WindowRows    = 20_000 // the most rows that one statement examines
-	minWindowRows = 200
-	windowBytes   = 64 << 20
+	WindowRows      = 20_000 // the most rows that one statement examines
+	firstWindowRows = 200
+	minWindowRows   = 10
+	windowBytes     = 64 << 20
 )
 
 // NoTime stands for a NULL or infinite time. It sorts last, as NULL does in PostgreSQL.
@@ -85,7 +88,12 @@ func (t *Reader) Scan(ctx context.Context, sel Selection, f func(*Row) error) er
 	if err := s.prepare(ctx, sel); err != nil {
 		return err
 	}
-	for after, last, size := "", "", minWindowRows; ; {
+	return postgres.WithoutStatementTimeout(ctx, t.Conn, func() error { return s.readWindows(ctx, sel, f) })
+}
+
+func (s *scan) readWindows(ctx context.Context, sel Selection, f func(*Row) error) error {
+	t := s.reader
+	for after, last, size := "", "", firstWindowRows; ; {
 		more := true
 		id, err := strconv.ParseInt(last, 10, 64)
 		if err == nil && t.IDType() == "bigint" && s.count > size/2 && id < math.MaxInt64-WindowRows {
@@ -109,7 +117,8 @@ func (t *Reader) Scan(ctx context.Context, sel Selection, f func(*Row) error) er
 			sel.OnWindow(size)
 		}
 		after = t.IDOperators().Compare("t."+t.ID, ">", t.RowID(last))
-		size = int(min(max(int64(size)*windowBytes/(bytes+1), minWindowRows), WindowRows))
+		fitting := int(min(int64(size)*windowBytes/(bytes+1), WindowRows))
+		size = max(min(fitting, 2*size), minWindowRows)
 	}
 }
 
@@ -187,16 +196,17 @@ func (t *Reader) windowEnd(ctx context.Context, where string, size int) (id stri
 
 // read passes one window to f and returns the size of its events.
 func (s *scan) read(ctx context.Context, where string, f func(*Row) error) (bytes int64, err error) {
-	ctx, cancel := postgres.WithTimeout(ctx)
+	ctx, renew, cancel := postgres.WithRenewableTimeout(ctx)
 	defer cancel()
 	result := s.reader.Conn.PgConn().ExecParams(ctx, s.sql+" where "+where, nil, nil, nil, s.formats)
 	for s.count = 0; err == nil && result.NextRow(); s.count++ {
+		renew()
 		s.decode(result.Values())
 		bytes += int64(s.row.Event.Size)
 		err = f(&s.row)
 	}
 	if _, err := result.Close(); err != nil {
-		return bytes, s.reader.ReadError(err)
+		return bytes, s.reader.ReadError(cmp.Or(context.Cause(ctx), err))
 	}
 	return bytes, err
 }

@@ -1,0 +1,53 @@
+package audit
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"walrelay/cmd/walrelay/internal/reader"
+	"walrelay/internal/engine/setup"
+	"walrelay/test/integration/fixture"
+)
+
+// Large rows follow small ones, so their window takes longer than a statement may.
+func TestScanAdaptsToLargeRows(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t)
+	f.DB.Exec(t, `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
+		SELECT 'Order', n, 'created', to_jsonb(repeat('x', CASE WHEN n BETWEEN 201 AND 300 THEN 900000 ELSE 1 END)) FROM generate_series(1, 2000) n`)
+	outbox, err := setup.Outbox(f.Config(t).Setup())
+	if err != nil {
+		t.Fatal(err)
+	}
+	r, err := reader.Open(t.Context(), outbox)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	if _, err := r.Conn.Exec(t.Context(), "SET statement_timeout = '4s'"); err != nil {
+		t.Fatal(err)
+	}
+
+	var windows []int
+	rows := 0
+	selection := reader.Selection{Published: "true", AsPublished: true, OnWindow: func(size int) { windows = append(windows, size) }}
+	err = r.Scan(t.Context(), selection, func(*reader.Row) error {
+		rows++
+		if rows == 201 {
+			time.Sleep(5 * time.Second)
+		}
+		return nil
+	})
+	if err != nil || rows != 2000 {
+		t.Fatalf("%d rows were read: %v", rows, err)
+	}
+	if want := []int{200, 400, 298, 596}; !slices.Equal(windows, want) {
+		t.Errorf("the windows have %v rows, want %v", windows, want)
+	}
+
+	var timeout string
+	if err := r.Conn.QueryRow(t.Context(), "SHOW statement_timeout").Scan(&timeout); err != nil || timeout != "4s" {
+		t.Errorf("statement_timeout is %s after the scan (%v)", timeout, err)
+	}
+}
