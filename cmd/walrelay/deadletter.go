@@ -207,6 +207,8 @@ Without --wait, the command waits for as long as the relay makes progress.`,
 
 // deadLetterFlags are shared by the dead-letter, pause and resume commands.
 type deadLetterFlags struct {
+	watch *requestWatch // nil unless the command stores a request
+
 	filter       deadletter.Filter
 	since, until timeFlag
 	json         bool

@@ -21,6 +21,7 @@ import (
 
 // submit stores a retry or discard request and reports its outcome.
 func (f *deadLetterFlags) submit(cmd *cobra.Command, request string) error {
+	defer f.watchRequest(cmd)()
 	return f.withTable(cmd, func(ctx context.Context, b *deadletter.Admin, cfg config.Config) error {
 		if cfg.Relay.OnPoison == relay.Halt {
 			return &usageError{
@@ -88,7 +89,10 @@ func (f *deadLetterFlags) request(ctx context.Context, out io.Writer, b *deadlet
 
 	var unanswered error
 	if effective {
-		if err := b.Request(ctx, request, selected, f.progress("storing the request")); err != nil {
+		write := func(ctx context.Context) error {
+			return b.Request(ctx, request, selected, f.progress("storing the request"))
+		}
+		if err := f.watch.store(write); err != nil {
 			return err
 		}
 		f.line.Clear()

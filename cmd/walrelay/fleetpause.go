@@ -43,7 +43,7 @@ func (f *deadLetterFlags) pauseFleet(cmd *cobra.Command, topics []string) error 
 			if err != nil {
 				return before, err
 			}
-			return before, b.SetPause(ctx, true, topics, 0)
+			return before, f.storePause(b, true, topics)
 		}, func(p config.Pipeline, before state.Pause) {
 			stored = append(stored, p)
 			if isPaused(before, topics) {
@@ -85,7 +85,7 @@ func (f *deadLetterFlags) resumeFleet(cmd *cobra.Command, topics []string) error
 				return before, err
 			}
 			before.firstStart = len(topics) == 0 && !b.HadLeader(ctx)
-			return before, b.SetPause(ctx, false, topics, 0)
+			return before, f.storePause(b, false, topics)
 		}, func(p config.Pipeline, before found) {
 			maps.Copy(pausedTopics, before.Topics)
 			if isPaused(before.Pause, topics) {

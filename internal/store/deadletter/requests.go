@@ -2,6 +2,7 @@ package deadletter
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -61,6 +62,12 @@ func (b *Admin) Request(ctx context.Context, request string, s Selection, progre
 	return nil
 }
 
+// ErrUnknownResult means that a request may or may not have been stored.
+var ErrUnknownResult = errors.New("the commit has failed, or was not confirmed")
+
+// commitGrace is how long an interrupted caller still waits for the result of its commit.
+const commitGrace = 2 * time.Second
+
 // storeRequest runs write in one transaction, and notifies the leader if it returns true. Only the single statements have a time limit.
 func (d Store) storeRequest(ctx context.Context, conn *pgx.Conn, write func() (bool, error)) error {
 	beginning, begun := postgres.WithTimeout(ctx)
@@ -80,7 +87,13 @@ func (d Store) storeRequest(ctx context.Context, conn *pgx.Conn, write func() (b
 	if err := d.outbox.NotifyRequest(ctx, tx); err != nil {
 		return err
 	}
-	return tx.Commit(ctx)
+
+	committing, committed := postgres.WithGracePeriod(ctx, commitGrace)
+	defer committed()
+	if err := tx.Commit(committing); err != nil {
+		return fmt.Errorf("%w: %w", ErrUnknownResult, err)
+	}
+	return nil
 }
 
 // Pause returns the pause state.
@@ -96,16 +109,24 @@ func (b *Admin) HadLeader(ctx context.Context) bool {
 	return err == nil && !slices.ContainsFunc(shard.All(l.Count), func(id shard.ID) bool { return !stored.Shard(id).HadLeader(ctx, b.conn, b.info) })
 }
 
-// SetPause pauses or resumes the topics, or the whole relay if topics is empty. It waits up to
-// limit for the leader's acknowledgement, after which no paused event is in flight.
-func (b *Admin) SetPause(ctx context.Context, pause bool, topics []string, limit time.Duration) error {
+// SetPause stores a request to pause or resume the topics, or the whole relay if topics is empty.
+func (b *Admin) SetPause(ctx context.Context, pause bool, topics []string) error {
 	if _, why, err := state.For(&b.outbox).ReadState(ctx, b.conn, b.info); err != nil {
 		return err
 	} else if why != "" {
 		return &postgres.FatalError{Reason: why}
 	}
-	if err := state.For(&b.outbox).RequestTablePause(ctx, b.conn, b.info, pause, topics); err != nil || limit == 0 {
-		return err
+
+	storing, stored := postgres.WithGracePeriod(ctx, commitGrace)
+	defer stored()
+	err := state.For(&b.outbox).RequestTablePause(storing, b.conn, b.info, pause, topics)
+	if err != nil && b.conn.IsClosed() {
+		return fmt.Errorf("%w: %w", ErrUnknownResult, err)
 	}
+	return err
+}
+
+// AwaitPause waits up to limit for the leader to acknowledge SetPause, after which no paused event is in flight.
+func (b *Admin) AwaitPause(ctx context.Context, limit time.Duration) error {
 	return b.await(ctx, limit, func(p state.Pause) (bool, error) { return !p.Unacknowledged, nil })
 }
