@@ -23,7 +23,10 @@ const registryTimeout = 5 * time.Second
 // ErrNoSchema means that the registry responded, but has no usable schema for a topic.
 var ErrNoSchema = errors.New("no usable schema")
 
-var errNotRegistered = errors.New("not registered")
+var (
+	errNotRegistered = errors.New("not registered")
+	errForbidden     = errors.New("HTTP 403 Forbidden")
+)
 
 // A Registry reads schemas from a Confluent-compatible schema registry. It is not safe for
 // concurrent use.
@@ -32,6 +35,11 @@ type Registry struct {
 	versions  versions
 	endpoints []registryEndpoint
 	current   int // the endpoint that responded last
+
+	// For deniesOnlySome.
+	readable string // the last subject that was read
+	probedAt time.Time
+	probeErr error
 }
 
 type registryEndpoint struct {
@@ -109,8 +117,25 @@ func (r *Registry) fetch(ctx context.Context, subject string, version int) (sr.S
 	found, err := r.request("subject "+subject, func(client *sr.Client) (sr.SubjectSchema, error) {
 		return client.SchemaByVersion(ctx, subject, version)
 	})
+	if err == nil {
+		r.readable = subject
+	}
 	found.Subject = inContextOf(subject, found.Subject)
 	return found, err
+}
+
+// deniesOnlySome reports whether err denies a subject while the registry still serves another. Revoked credentials can
+// give the same status for all. The result is false if no subject has been read yet.
+func (r *Registry) deniesOnlySome(ctx context.Context, err error) bool {
+	const probeInterval = 4 * time.Second
+	if !errors.Is(err, errForbidden) || r.readable == "" {
+		return false
+	}
+	if time.Since(r.probedAt) >= probeInterval {
+		_, r.probeErr = r.fetch(ctx, r.readable, latestVersion)
+		r.probedAt = time.Now()
+	}
+	return r.probeErr == nil
 }
 
 // fetchReference returns a schema that the subject parent refers to. As in Confluent's own clients,
@@ -172,6 +197,9 @@ func withRegistryHint(err error) error {
 		if status == http.StatusUnauthorized || status == http.StatusForbidden {
 			hint = "check the credentials in ROUTER_SCHEMA_REGISTRY_URL or ROUTER_SCHEMA_REGISTRY_TOKEN, their read access to the subject, " +
 				"and any ROUTER_SCHEMA_REGISTRY_HEADERS that the registry requires"
+		}
+		if status == http.StatusForbidden {
+			return fmt.Errorf("%w: %s", errForbidden, hint)
 		}
 		return fmt.Errorf("HTTP %d %s: %s", status, http.StatusText(status), hint)
 	}

@@ -1,0 +1,79 @@
+package topicdelay
+
+import (
+	"fmt"
+	"strings"
+)
+
+// Many is the number of missing topics above which a bug in their names is the likely cause. No message lists more topics.
+const Many = 10
+
+// FloodAdvice is the fix for a writer that names ever new topics.
+const FloodAdvice = "if the topics' names are unintended, fix the writer, and then correct and retry any dead letters"
+
+// Report describes the topics that share a cause.
+type Report struct {
+	Cause  Cause
+	Topics []string
+	Err    error // of the first topic
+}
+
+// Group combines the result of Tracker.Current.
+func Group(delays []Delay) (reports []Report) {
+	for i, d := range delays {
+		if i == 0 || delays[i-1].Cause != d.Cause {
+			reports = append(reports, Report{Cause: d.Cause, Err: d.Err})
+		}
+		last := &reports[len(reports)-1]
+		last.Topics = append(last.Topics, d.Topic)
+	}
+	return reports
+}
+
+func (r Report) String() string {
+	topics := "topic " + List(r.Topics)
+	if len(r.Topics) > 1 {
+		topics = "topics " + List(r.Topics)
+	}
+	problems := [...]string{
+		Rejected:      "kafka keeps rejecting records of",
+		DeniedSubject: "the schema registry denies the subject of",
+		NoSchema:      "the schema registry fails for",
+		Unwritable:    "the relay cannot write to",
+		Partition:     "a partition is unavailable in",
+	}
+	return fmt.Sprintf("%s %s: %v", problems[r.Cause], topics, r.Err)
+}
+
+// Advice returns the next step. command builds a command line, and canPause is whether the relay can store the rows of a paused topic.
+func (r Report) Advice(command func(args string) string, canPause bool) string {
+	// If several topics reject records, all may do so.
+	confined := (r.Cause == Rejected && len(r.Topics) == 1) || (r.Cause == DeniedSubject && len(r.Topics) <= Many)
+	switch {
+	case confined && canPause:
+		return command("pause --topic "+strings.Join(r.Topics, " --topic ")) + "  # frees the other topics; resume only after the cause is fixed"
+	case r.Cause == Rejected:
+		return "fix the writer, or the setting of the topic or broker that rejects the records"
+	case r.Cause == DeniedSubject:
+		return "grant the relay read access to the subject"
+	case r.Cause == NoSchema:
+		return "restore the registry, or the relay's access to it; if only this subject fails, see docs/operate/runbook.md#one-topic-delays-the-others"
+	case r.Cause == Partition:
+		return "restore the partition's brokers"
+	case len(r.Topics) > Many:
+		return FloodAdvice + "; otherwise create the topics, or grant access to them"
+	}
+	return "create the topic, or grant the relay's user access to it"
+}
+
+// First returns the topics that a message lists.
+func First(topics []string) []string { return topics[:min(len(topics), Many)] }
+
+// List names the first topics, and counts the rest.
+func List(topics []string) string {
+	text := strings.Join(First(topics), ", ")
+	if len(topics) > Many {
+		text += fmt.Sprintf(" and %d more", len(topics)-Many)
+	}
+	return text
+}
