@@ -99,6 +99,16 @@ func (w *world) refuse(row pgfake.Row) {
 	}
 }
 
+// refuseRun refuses every second row, up to a number. It skips those that are no events.
+func (w *world) refuseRun(rows []pgfake.Row, run int) {
+	for i := 1; i < min(len(rows), 2*run); i += 2 {
+		if row := rows[i]; row.Relation == "" && row.PublishedAt.IsZero() {
+			w.refuse(row)
+			w.registerRows(rows[i:i+1], row.EventID, Refused)
+		}
+	}
+}
+
 // containsEvent returns a predicate for produce requests that contain the event.
 func containsEvent(event outbox.EventID) func(kmsg.Request) bool {
 	id := []byte(event.String())

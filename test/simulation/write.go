@@ -24,6 +24,7 @@ type Write struct {
 	Ready  int // percentage of rows inserted with published_at set
 	How    How
 	Poison Poison        // what is wrong with one of the rows
+	Run    int           // with Refused: up to so many further rows are refused, each after a valid one
 	Delete bool          // rows are deleted again by the same transaction
 	Only   int           // if not 0, all rows use the key with this number and one topic
 	Late   time.Duration // how long Slow stays open or Hidden invisible; 0: holdFor
@@ -80,6 +81,9 @@ func (a Write) String() string {
 	if a.Poison != NoPoison {
 		s += ", one of them poison: " + a.Poison.String()
 	}
+	if a.Run > 0 {
+		s += fmt.Sprintf(", like up to %d more", a.Run)
+	}
 	if a.Delete {
 		s += ", deleted again"
 	}
@@ -120,6 +124,7 @@ func (a Write) do(w *world) {
 		w.refuse(rows[slices.IndexFunc(rows, func(r pgfake.Row) bool { return r.EventID == poison })])
 	}
 	w.registerRows(rows, poison, a.Poison)
+	w.refuseRun(rows, a.Run)
 	tx := w.pg.Begin()
 	half := (len(rows) + 1) / 2 // round up, so that a one-row Slow transaction inserts before it waits
 	late := cmp.Or(a.Late, holdFor)
