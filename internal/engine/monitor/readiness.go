@@ -4,10 +4,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
+	"walrelay/internal/conn/topicdelay"
 	"walrelay/sink"
 )
 
@@ -124,13 +124,16 @@ func (m *Monitor) streamStall(snap Snapshot, s *sample) error {
 
 // stallCause returns the most likely cause of a stall. s may be nil.
 func stallCause(snap Snapshot, s *sample) string {
+	delays := delayCauses(snap, s)
 	switch last := snap.LastRejection; {
 	case snap.PausedSince != nil:
 		return fmt.Sprintf("paused by an operator since %s: walrelay resume", snap.PausedSince.UTC().Format(time.RFC3339))
 	case time.Since(last.At) < stalledAfter:
 		return describeFailure(last)
 	case len(snap.UnavailableTopics) > 0:
-		return "topic is missing or not writable: " + strings.Join(slices.Sorted(maps.Keys(snap.UnavailableTopics)), ", ")
+		return "topic is missing or not writable: " + topicdelay.List(slices.Sorted(maps.Keys(snap.UnavailableTopics)))
+	case len(delays) > 0:
+		return delays[0].Text
 	case snap.Progress.Counts.InFlight > 0:
 		return "kafka does not respond to produce requests"
 	case s != nil && s.SlotLag != nil && s.SlotLag.Cause.Text != "":

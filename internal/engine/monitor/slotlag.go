@@ -108,7 +108,7 @@ func (s *sample) slotToDo(snap Snapshot) []ToDo {
 	case lag.Unconfirmed >= stalledAfter, lag.Cause.Lasting:
 		why := s.lagCause(snap)
 		return []ToDo{{fmt.Sprintf("The slot has been lagging for %v: %s", lag.Unconfirmed.Round(time.Second), why.Text), why.Command}}
-	case lag.late() > 0:
+	case lag.late() > 0 && !snap.restartsForTopic():
 		return []ToDo{{fmt.Sprintf("The stream is late by %v%s: %s", lag.late().Round(time.Second), s.waitingText(), lag.Cause.Text), lag.Cause.Remedy}}
 	}
 	return nil
@@ -129,9 +129,12 @@ func (s *sample) waitingText() string {
 
 // lagCause returns the most likely reason why the slot does not advance.
 func (s *sample) lagCause(snap Snapshot) ToDo {
+	delays := delayCauses(snap, s)
 	switch cause := s.SlotLag.Cause; {
 	case snap.KafkaErr != nil && !cause.Lasting:
 		return ToDo{"Kafka is unreachable", "walrelay doctor"}
+	case len(delays) > 0 && !cause.Lasting && (cause.Text == "" || snap.restartsForTopic()):
+		return delays[0]
 	case snap.OldestInFlight >= sampleInterval, len(snap.UnavailableTopics) > 0:
 		return ToDo{stallCause(snap, s), "walrelay doctor"}
 	case cause.Text != "":

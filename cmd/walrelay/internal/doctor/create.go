@@ -7,10 +7,24 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"walrelay/internal/conn/topicdelay"
+	"walrelay/internal/store/state"
 )
 
-// create reports whether the missing topics could be created, using a validate-only request.
+// create reports whether the missing topics could be created.
 func (c *cluster) create(ctx context.Context, missing []topic, guess bool) bool {
+	if c.checkCreation(ctx, missing, guess) {
+		return true
+	}
+	if len(missing) > topicdelay.Many && c.history == state.Published {
+		c.warn("topics", fmt.Sprintf("%d topics do not exist: check their names before you create them", len(missing)), do(topicdelay.FloodAdvice))
+	}
+	return false
+}
+
+// checkCreation uses a validate-only request.
+func (c *cluster) checkCreation(ctx context.Context, missing []topic, guess bool) bool {
 	const check = "topics"
 	if len(missing) == 0 {
 		return true

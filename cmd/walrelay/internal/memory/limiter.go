@@ -9,6 +9,7 @@ import (
 
 	"walrelay/internal/app/config"
 	"walrelay/internal/base/size"
+	"walrelay/internal/conn/topicdelay"
 	"walrelay/internal/engine/delivery"
 )
 
@@ -85,6 +86,6 @@ func (l *Limiter) applyLocked() {
 	if remedy := b.remedy(); remedy != "" && b.needed() > l.mu.warned {
 		l.mu.warned = b.needed()
 		l.log.Warn("too little memory for this many kafka partitions: garbage collection may use much more CPU",
-			"topics", b.topics, "partitions", b.partitions, "remedy", remedy)
+			"topics", b.topics, "partitions", b.partitions, "remedy", topicdelay.FloodAdvice+"; otherwise "+remedy)
 	}
 }
