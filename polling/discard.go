@@ -77,11 +77,11 @@ func (d *discard) removeOutboxRows(ctx context.Context, store deadletter.Store, 
 		}
 		s.slowDiscard = true
 
-		remedy := "index the foreign keys that refer to the outbox, or speed up its DELETE triggers"
+		fix := "index the foreign keys that refer to the outbox, or speed up its DELETE triggers"
 		if !d.info.HasPublishedAt {
-			remedy += "; then delete the rows, because they look published, and a replay can send them"
+			fix += "; then delete the rows, because they look published, and a replay can send them"
 		}
-		s.Shared.Log.Warn("the outbox rows of discarded dead letters remain, because deleting them takes too long", "error", err, "remedy", remedy)
+		s.Shared.Log.Warn("the outbox rows of discarded dead letters remain, because deleting them takes too long", "error", err, "remedy", fix)
 	}
 	return store.MarkDiscardedRows(ctx, conn, d.info, d.schema, r)
 }

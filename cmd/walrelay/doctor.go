@@ -23,7 +23,8 @@ publication and slot), Kafka and the schema registry. Each check reports ok, war
 it is not needed or could not be performed. Fixes are printed below the check.
 The output ends with the open items of the production checklist, which do not affect the exit code.
 
-It also warns if events have waited for over a minute, or an error stops the relay on HTTP_ADDR.
+It also warns if events have waited for over a minute, or if the relay on HTTP_ADDR is stopped
+by an error.
 
 It commits no changes. It tests writes in a transaction that it rolls back, so triggers on the
 outbox fire. The exit code is 1 if any check fails.`,

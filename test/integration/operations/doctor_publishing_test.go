@@ -68,7 +68,11 @@ func TestDoctorIgnoresTheRowsOfKeep(t *testing.T) {
 	expectNoPublishingWarning(t, f, "with keep", "HTTP_ADDR="+r.Addr(t))
 
 	r.Stop(t)
-	expectNoPublishingWarning(t, f, "while the relay leaves keep", "RELAY_AFTER_PUBLISH=mark")
+	for _, after := range []string{"keep", "mark"} {
+		if got := publishingWarnings(t, f, "RELAY_AFTER_PUBLISH="+after); !strings.HasPrefix(got, "skip: no relay is active") {
+			t.Errorf("for a stopped relay that is to run with %s, doctor reports %q", after, got)
+		}
+	}
 }
 
 // No other check of doctor knows this cause, and the event is only seconds old.

@@ -14,7 +14,7 @@ import (
 
 const (
 	recentError       = 30 * time.Second // exceeds the relay's longest backoff
-	errorRecheckDelay = 3 * time.Second
+	errorRecheckDelay = 6 * time.Second  // a pipeline counts as failed for 5 s after its restart
 )
 
 // Running is a relay of the process on HTTP_ADDR.
@@ -31,7 +31,7 @@ type Running struct {
 func Observe(ctx context.Context, fetch func() []Running) []Running {
 	relays := fetch()
 	earlier := make(map[[2]string]*relay.Status)
-	if slices.ContainsFunc(relays, func(r Running) bool { return hasRecentError(r.Status) }) {
+	if slices.ContainsFunc(relays, func(r Running) bool { return hasRecentError(r.Status) || r.Phase == "failed" }) {
 		for _, r := range relays {
 			earlier[r.key()] = &r.Status
 		}
