@@ -10,9 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"walrelay/inbox"
 )
@@ -146,11 +144,7 @@ func TestLostPartitionIsResumed(t *testing.T) {
 	h := startHung(t, kgo.OnPartitionsLost(func(_ context.Context, client *kgo.Client, _ map[string][]int32) {
 		resumed.Store(len(client.PauseFetchPartitions(nil)) == 0)
 	}))
-	h.cluster.ControlKey(kmsg.Heartbeat.Int16(), func(request kmsg.Request) (kmsg.Response, error, bool) {
-		response := request.ResponseKind().(*kmsg.HeartbeatResponse)
-		response.ErrorCode = kerr.IllegalGeneration.Code
-		return response, nil, true
-	})
+	h.failHeartbeat()
 	eventually(t, "the caller's hook found the partition resumed", resumed.Load)
 	close(h.open)
 	h.expectAllInOrder(t)

@@ -13,8 +13,9 @@ import (
 var ErrWaits = errors.New("an earlier event of its key is dead-lettered")
 
 var (
-	errNoID      = errors.New("it has no id: its record lacks the header event_id")
-	errNoHandler = errors.New("inbox: Consumer.Handle is nil")
+	errNoID       = errors.New("it has no id: its record lacks the header event_id")
+	errNoHandler  = errors.New("inbox: Consumer.Handle is nil")
+	errConnClosed = errors.New("a single connection does not reconnect; use a pool")
 )
 
 // Permanent wraps an error of Consumer.Handle to say that trying again at once is pointless, as with
@@ -92,13 +93,13 @@ func blockingRow(blocked error) (rowID int64, named bool) {
 	return rowID, err == nil
 }
 
-// isFatal reports whether the inbox is misconfigured, so that retrying cannot help.
+// isFatal reports whether the inbox is misconfigured or has lost its only connection, so that retrying cannot help.
 func isFatal(err error) bool {
 	switch sqlState(err) {
 	case stateUndefinedFunction, stateUndefinedSchema, stateUniqueKeyChanged, stateInsufficientPrivilege, stateOtherConsumer:
 		return true
 	}
-	return errors.Is(err, errNoHandler)
+	return errors.Is(err, errNoHandler) || errors.Is(err, errConnClosed)
 }
 
 // isInvalidID reports whether a claim failed because the event's id is missing or cannot be stored.

@@ -57,15 +57,19 @@ func (env *testEnv) start(t *testing.T, c inbox.Consumer[pgx.Tx], opts ...kgo.Op
 	check(t, err)
 	c.Inbox = in
 	c.Tries = cmp.Or(c.Tries, 1)
-	c.Log = cmp.Or(c.Log, slog.New(slog.NewTextHandler(t.Output(), nil)))
 	if c.Handle == nil {
 		c.Handle = recordEffect
 	}
+	return startConsumer(t, c, append(opts, env.broker)...)
+}
+
+// startConsumer runs c, by default for the topics orders and payments.
+func startConsumer[Tx any](t *testing.T, c inbox.Consumer[Tx], opts ...kgo.Opt) (stop func()) {
+	c.Log = cmp.Or(c.Log, slog.New(slog.NewTextHandler(t.Output(), nil)))
+	defaults := []kgo.Opt{kgo.ConsumeTopics("orders", "payments"), kgo.HeartbeatInterval(100 * time.Millisecond)}
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() {
-		done <- c.Run(ctx, append(opts, env.broker, kgo.ConsumeTopics("orders", "payments"), kgo.HeartbeatInterval(100*time.Millisecond))...)
-	}()
+	go func() { done <- c.Run(ctx, append(defaults, opts...)...) }()
 	stop = sync.OnceFunc(func() { cancel(); check(t, <-done) })
 	t.Cleanup(stop)
 	return stop
@@ -87,7 +91,11 @@ const (
 	sortedEffects   = `SELECT string_agg(event, ' ' ORDER BY event) FROM effects`
 	orderedEffects  = `SELECT string_agg(event, ' ' ORDER BY nr) FROM effects`
 	deadLetterCount = `SELECT count(*) FROM inbox_dead_letter`
+	claimCount      = `SELECT count(*) FROM inbox`
 )
+
+// payment returns a record for the second partition.
+func payment(key, id string) *kgo.Record { return withHeaders("payments", key, "event_id", id) }
 
 func withHeaders(topic, key string, pairs ...string) *kgo.Record {
 	r := &kgo.Record{Topic: topic, Key: []byte(key), Value: []byte(`{"specversion":"1.0","id":"structured","type":"Created"}`)}

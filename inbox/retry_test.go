@@ -8,6 +8,7 @@ import (
 	"os"
 	"regexp"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -21,14 +22,36 @@ import (
 
 var errBug = errors.New("bug")
 
-// captureLog returns a logger, and its output, which may be read once the consumer has stopped.
-func captureLog() (*slog.Logger, *strings.Builder) {
-	var output strings.Builder
+// logOutput is a log that can be read while the consumer runs.
+type logOutput struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func captureLog() (*slog.Logger, *logOutput) {
+	var output logOutput
 	return slog.New(slog.NewTextHandler(&output, nil)), &output
 }
 
+func (o *logOutput) Write(line []byte) (int, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.text.Write(line)
+}
+
+func (o *logOutput) String() string {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.text.String()
+}
+
+func (o *logOutput) await(t *testing.T, text string) {
+	t.Helper()
+	eventually(t, "the log had "+text, func() bool { return strings.Contains(o.String(), text) })
+}
+
 // backoffs lists the event of each backoff in a log.
-func backoffs(log *strings.Builder) string {
+func backoffs(log *logOutput) string {
 	var ids []string
 	for _, match := range regexp.MustCompile(`event failed; will retry" event_id=(\w+)`).FindAllStringSubmatch(log.String(), -1) {
 		ids = append(ids, match[1])
@@ -67,6 +90,9 @@ func TestRunOfFailuresOmitsTheBackoff(t *testing.T) {
 	var calls []string
 	var db atomic.Pointer[observedDB]
 	observed, stop := env.startAfterPass(t, inbox.Consumer[pgx.Tx]{Tries: 2, Log: log, Handle: func(_ context.Context, _ pgx.Tx, e inbox.Event) error {
+		if e.Offset < 0 {
+			return errBug // the good event has started a retry pass
+		}
 		if e.ID == "outage" && calls[len(calls)-1] != e.ID {
 			db.Load().refusals.Store(2)
 		}
@@ -97,8 +123,10 @@ func TestPermanentErrorIsStoredAtOnceAndRetriedLater(t *testing.T) {
 	}
 	env := newEnv(t)
 	var calls atomic.Int32
-	_, stop := env.startAfterPass(t, inbox.Consumer[pgx.Tx]{Tries: 5, Handle: func(context.Context, pgx.Tx, inbox.Event) error {
-		calls.Add(1)
+	_, stop := env.startAfterPass(t, inbox.Consumer[pgx.Tx]{Tries: 5, Handle: func(_ context.Context, _ pgx.Tx, e inbox.Event) error {
+		if e.Offset >= 0 { // not a retry of the stored event
+			calls.Add(1)
+		}
 		return fmt.Errorf("parse: %w", inbox.Permanent(errBug))
 	}})
 	env.produce(t, record("a", "1"), record("a", "2"), record("a", "3"))
@@ -114,7 +142,7 @@ func TestPermanentErrorIsStoredAtOnceAndRetriedLater(t *testing.T) {
 func TestNewEventsAreHandledDuringARetry(t *testing.T) {
 	env := newEnv(t)
 	env.db.Exec(t, `SELECT inbox_set_aside('billing', '1', 'orders', 'a', null, null, 'bug')`)
-	env.produce(t, record("a", "2"), record("b", "3"))
+	env.produce(t, record("a", "2"), payment("b", "3"))
 	retry := newGate("1")
 	env.start(t, inbox.Consumer[pgx.Tx]{Handle: retry.handle})
 	env.await(t, orderedEffects, "b:3")
@@ -131,10 +159,10 @@ func TestCorrectedKeyReturnsToDirectHandling(t *testing.T) {
 	stop()
 
 	pass := newGate("slow")
-	env.start(t, inbox.Consumer[pgx.Tx]{Handle: pass.handle})
+	env.start(t, inbox.Consumer[pgx.Tx]{Handle: pass.handle}, kgo.AllowAutoTopicCreation())
 	eventually(t, "the pass hung", pass.entered.Load)
-	env.produce(t, record("a", "6"), record("a", "7"), record("a", "8"), record("a", "9"))
-	env.await(t, orderedEffects, "a:1 a:2 a:3 a:4 a:5 a:6 a:7 a:8 a:9")
+	env.produce(t, record("a", "6"), record("a", "7"), record("a", "8"), record("a", "9"), payment("p", "10"))
+	env.await(t, orderedEffects+` WHERE event LIKE 'a:%'`, "a:1 a:2 a:3 a:4 a:5 a:6 a:7 a:8 a:9")
 	env.await(t, deadLetterCount, "1")
 }
 
@@ -146,7 +174,7 @@ func TestKeyIsNotBlockedAgainAfterItsLastRetry(t *testing.T) {
 	rival := env.db.Connect(t) // its uncommitted row delays the consumer's
 	_, err := rival.Exec(t.Context(), `BEGIN; SELECT inbox_set_aside('billing', '2', 'orders', 'a', null, null, 'blocked')`)
 	check(t, err)
-	env.produce(t, record("a", "2"))
+	env.produce(t, record("a", "2"), payment("p", "3"))
 	first, rest := newGate("1"), newGate("slow")
 	env.start(t, inbox.Consumer[pgx.Tx]{Handle: func(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
 		if e.ID == first.eventID {
@@ -159,7 +187,7 @@ func TestKeyIsNotBlockedAgainAfterItsLastRetry(t *testing.T) {
 	eventually(t, "the pass had left the key", rest.entered.Load)
 	_, err = rival.Exec(t.Context(), `ROLLBACK`)
 	check(t, err)
-	env.await(t, orderedEffects, "a:1 a:2")
+	env.await(t, orderedEffects+` WHERE event LIKE 'a:%'`, "a:1 a:2")
 }
 
 func TestPassLogsOneSummary(t *testing.T) {
@@ -212,7 +240,7 @@ func TestInboxIsUpgradedUnderARunningConsumer(t *testing.T) {
 	check(t, err)
 	env.db.Exec(t, `DROP TABLE inbox_dead_letter CASCADE; DROP FUNCTION inbox_first_of_key;`+string(released))
 	env.db.Exec(t, `SELECT inbox_set_aside('billing', '1', 'orders', 'a', null, null, 'bug')`)
-	env.produce(t, record("a", "2"), record("b", "3"))
+	env.produce(t, record("a", "2"), payment("b", "3"))
 	log, output := captureLog()
 	retry := newGate("1")
 	stop := env.start(t, inbox.Consumer[pgx.Tx]{Handle: retry.handle, Log: log})

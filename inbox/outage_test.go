@@ -1,0 +1,169 @@
+package inbox_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"walrelay/inbox"
+	"walrelay/test/harness"
+)
+
+// outage is a handler that fails until it is over.
+type outage struct {
+	over     atomic.Bool
+	failures atomic.Int32
+}
+
+func (o *outage) handle(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
+	if o.over.Load() {
+		return recordEffect(ctx, tx, e)
+	}
+	o.failures.Add(1)
+	return errUnavailable
+}
+
+func TestOutageEndsForKeysThatNeverRecur(t *testing.T) {
+	env := newEnv(t)
+	var service outage
+	env.startAfterPass(t, inbox.Consumer[pgx.Tx]{Handle: service.handle})
+	env.produce(t, record("a", "1"), record("b", "2"), record("c", "3"))
+	env.await(t, deadLetterCount, "3")
+
+	service.over.Store(true)
+	env.produce(t, record("d", "4"))
+	eventually(t, "the stored events were handled", func() bool { return env.db.Text(t, claimCount) == "4" })
+}
+
+// Every new event is blocked, so only a retry can show that the outage is over.
+func TestOutageEndsForABusyKey(t *testing.T) {
+	env := newEnv(t)
+	var service outage
+	env.startAfterPass(t, inbox.Consumer[pgx.Tx]{Handle: func(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
+		if service.failures.Load() == 1 {
+			time.Sleep(300 * time.Millisecond) // the first retry is slow
+		}
+		return service.handle(ctx, tx, e)
+	}})
+	producer := env.producer(t)
+	var written []string
+	writeUntil := func(what string, holds func() bool) {
+		t.Helper()
+		eventually(t, what, func() bool {
+			id := fmt.Sprint(len(written))
+			written = append(written, "a:"+id)
+			check(t, producer.ProduceSync(t.Context(), record("a", id)).FirstErr())
+			return holds()
+		})
+	}
+
+	began := time.Now()
+	writeUntil("two retries failed", func() bool { return service.failures.Load() >= 3 })
+	service.over.Store(true)
+	writeUntil("a retry succeeded", func() bool { return env.db.Text(t, claimCount) != "0" })
+	if took := time.Since(began); took < 7*time.Second {
+		t.Errorf("three retries within %s, want pauses of 2 s, 3 s and 2 s", took)
+	}
+	eventually(t, "the key caught up", func() bool { return env.db.Text(t, orderedEffects) == strings.Join(written, " ") })
+}
+
+// The pass hangs in its first event, so the backlog reaches the other keys before it.
+func TestCorrectedHandlerLogsNoDeadLetter(t *testing.T) {
+	env := newEnv(t)
+	env.db.Exec(t, `SELECT inbox_set_aside('billing', key, 'orders', key, null, null, 'bug') FROM unnest('{slow, a, b}'::text[]) key`)
+	env.produce(t, record("a", "1"), record("b", "2"), record("a", "3"), payment("p", "4"))
+	log, output := captureLog()
+	env.start(t, inbox.Consumer[pgx.Tx]{Handle: newGate("slow").handle, Log: log})
+	env.await(t, orderedEffects+` WHERE event <> 'p:4'`, "a:a a:1 b:b b:2 a:3")
+	if output.String() != "" {
+		t.Errorf("log:\n%s", output)
+	}
+}
+
+func TestOnlyAFailedEventIsAnError(t *testing.T) {
+	env := newEnv(t)
+	log, output := captureLog()
+	env.startAfterPass(t, inbox.Consumer[pgx.Tx]{Handle: new(outage).handle, Log: log})
+	env.produce(t, record("a", "1"), record("a", "2"))
+	output.await(t, "event_id=2")
+	if got := output.String(); strings.Count(got, "ERROR") != 1 {
+		t.Fatalf("log:\n%s", got)
+	}
+
+	// Once the first event is discarded, the second gets its first try.
+	env.db.Exec(t, `BEGIN; SELECT inbox_claim('billing', '1'); COMMIT`)
+	env.produce(t, record("a", "3"))
+	output.await(t, `level=ERROR msg="event dead-lettered" event_id=2`)
+}
+
+func TestSlowHandlerIsLogged(t *testing.T) {
+	env := newEnv(t)
+	env.produce(t, record("a", "fast"), record("a", "slow"))
+	log, output := captureLog()
+	slow := newGate("slow")
+	env.start(t, inbox.Consumer[pgx.Tx]{Handle: slow.handle, Log: log})
+	eventually(t, "the handler hung", slow.entered.Load)
+
+	time.Sleep(time.Minute)
+	output.await(t, "event_id=slow")
+	close(slow.open)
+	env.await(t, orderedEffects, "a:fast a:slow")
+	if got := output.String(); strings.Count(got, "handler has run for a minute") != 1 {
+		t.Errorf("log:\n%s", got)
+	}
+}
+
+func TestRunReturnsIfItsConnectionIsClosed(t *testing.T) {
+	env := newEnv(t)
+	env.produce(t, record("a", "1"))
+	in, err := inbox.New(env.db.Connect(t), inbox.Config{Consumer: "billing"})
+	check(t, err)
+	c := inbox.Consumer[pgx.Tx]{Inbox: in, Handle: func(ctx context.Context, tx pgx.Tx, _ inbox.Event) error {
+		_, err := tx.Exec(ctx, `SELECT pg_terminate_backend(pg_backend_pid())`)
+		return err
+	}}
+
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if err := c.Run(ctx, env.broker, kgo.ConsumeTopics("orders")); !errors.Is(err, pgconn.ErrConnClosed) {
+		t.Errorf("Run returned %v", err)
+	}
+
+	env.start(t, inbox.Consumer[pgx.Tx]{})
+	env.await(t, orderedEffects, "a:1")
+}
+
+func TestRecreatedTopicNeedsARestart(t *testing.T) {
+	t.Parallel()
+	db, pool := database(t)
+	kafka := harness.Kafka(t)
+	topic := kafka.Topic(t, 1)
+	env := &testEnv{db: db, conn: pool, broker: kgo.SeedBrokers(strings.Split(kafka.Brokers(), ",")...)}
+	opts := []kgo.Opt{kgo.ConsumeTopics(topic), kgo.ConsumerGroup(topic), kgo.MetadataMinAge(100 * time.Millisecond)}
+	log, output := captureLog()
+	stop := env.start(t, inbox.Consumer[pgx.Tx]{Log: log}, opts...)
+	env.produce(t, withHeaders(topic, "a", "event_id", "1"))
+	env.await(t, orderedEffects, "a:1")
+
+	admin := kadm.NewClient(kafka.Client(t))
+	_, err := admin.DeleteTopic(t.Context(), topic)
+	check(t, err)
+	_, err = admin.CreateTopic(t.Context(), 1, 1, nil, topic)
+	check(t, err)
+	output.await(t, "restart the consumer")
+	stop()
+
+	producer := kafka.Client(t, kgo.UnknownTopicRetries(-1))
+	check(t, producer.ProduceSync(t.Context(), withHeaders(topic, "a", "event_id", "2")).FirstErr())
+	env.start(t, inbox.Consumer[pgx.Tx]{}, opts...)
+	env.await(t, orderedEffects, "a:1 a:2")
+}
