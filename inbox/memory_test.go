@@ -2,6 +2,7 @@ package inbox_test
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"sync/atomic"
 	"testing"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"walrelay/inbox"
 )
@@ -61,6 +63,29 @@ func TestPollingStopsWhileTheQueuesAreFull(t *testing.T) {
 	env.await(t, claimCount, "100")
 }
 
+// largestResponse is a kgo plugin that records the size of the largest response to a fetch.
+type largestResponse struct{ atomic.Int64 }
+
+func (r *largestResponse) OnBrokerRead(_ kgo.BrokerMetadata, key int16, bytes int, _, _ time.Duration, _ error) {
+	if key == kmsg.Fetch.Int16() {
+		r.Store(max(r.Load(), int64(bytes)))
+	}
+}
+
+func TestFetchesAreSmallByDefault(t *testing.T) {
+	env := newEnv(t)
+	payload := make([]byte, largePayload)
+	rand.Read(payload)
+	env.fillPartitions(t, 12, payload)
+
+	var largest largestResponse
+	env.start(t, inbox.Consumer[pgx.Tx]{}, kgo.WithHooks(&largest))
+	env.await(t, claimCount, "12")
+	if got := largest.Load(); got < largePayload || got > 4<<20 {
+		t.Errorf("the largest fetch had %d bytes, want from one record to 4 MiB", got)
+	}
+}
+
 // The records are compressed, so one fetch of the hanging partition exceeds the limit for all queues.
 func TestHungPartitionWithALargeFetchDelaysNoOther(t *testing.T) {
 	env := newEnv(t)
@@ -74,7 +99,7 @@ func TestHungPartitionWithALargeFetchDelaysNoOther(t *testing.T) {
 	env.produce(t, records...)
 
 	hung := newGate("0")
-	env.start(t, inbox.Consumer[pgx.Tx]{Handle: hung.handle}, kgo.FetchMaxPartitionBytes(10<<20))
+	env.start(t, inbox.Consumer[pgx.Tx]{Handle: hung.handle}, kgo.FetchMaxBytes(10<<20), kgo.FetchMaxPartitionBytes(10<<20))
 	eventually(t, "the handler hung", hung.entered.Load)
 	env.produce(t, payment("p", "second"))
 	env.await(t, orderedEffects, "p:first p:second")

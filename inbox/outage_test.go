@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -127,7 +128,7 @@ func TestRunReturnsIfItsConnectionIsClosed(t *testing.T) {
 	env.produce(t, record("a", "1"))
 	in, err := inbox.New(env.db.Connect(t), inbox.Config{Consumer: "billing"})
 	check(t, err)
-	c := inbox.Consumer[pgx.Tx]{Inbox: in, Handle: func(ctx context.Context, tx pgx.Tx, _ inbox.Event) error {
+	c := inbox.Consumer[pgx.Tx]{Inbox: in, Log: slog.New(slog.NewTextHandler(t.Output(), nil)), Handle: func(ctx context.Context, tx pgx.Tx, _ inbox.Event) error {
 		_, err := tx.Exec(ctx, `SELECT pg_terminate_backend(pg_backend_pid())`)
 		return err
 	}}
