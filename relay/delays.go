@@ -40,7 +40,7 @@ func (r *Relay) logDelays(loggedAt time.Time) time.Time {
 		return loggedAt
 	}
 	for _, report := range topicdelay.Group(r.delays()) {
-		if report.Cause == topicdelay.Unwritable || report.Cause == topicdelay.Partition {
+		if report.Cause == topicdelay.Unwritable || report.Cause == topicdelay.Series || report.Cause == topicdelay.Partition {
 			continue
 		}
 		r.log.Warn("a topic can delay the others", "topics", topicdelay.First(report.Topics), "error", report.String(),

@@ -27,6 +27,12 @@ type queue struct {
 	trying atomic.Bool // a trial record is in flight
 }
 
+func (q *queue) hasEntries() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.entries) > 0
+}
+
 // firstLookupLimit is the size in bytes of the largest record that may be queued before its topic's
 // limit is known. An oversized record would fail everything queued after it.
 const firstLookupLimit = 64 << 10

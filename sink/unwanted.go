@@ -7,12 +7,8 @@ const unwantedAfter = 10 * time.Second
 
 // takeWanted reports whether an event or dead letter has asked for the topic since its last lookup, and updates wantedAt.
 func (t *topic) takeWanted(now time.Time) bool {
-	t.queue.mu.Lock()
-	queued := len(t.queue.entries) > 0
-	t.queue.mu.Unlock()
-
 	wanted := t.wanted.Swap(false)
-	if wanted || queued {
+	if wanted || t.queue.hasEntries() {
 		t.wantedAt = now
 	}
 	return wanted

@@ -11,6 +11,11 @@ const Many = 10
 // FloodAdvice is the fix for a writer that names ever new topics.
 const FloodAdvice = "if the topics' names are unintended, fix the writer, and then correct and retry any dead letters"
 
+const (
+	rejectionAdvice = "fix the writer, or the setting of the topic or broker that rejects the records"
+	runbook         = "docs/operate/runbook.md#one-topic-delays-the-others"
+)
+
 // Report describes the topics that share a cause.
 type Report struct {
 	Cause  Cause
@@ -31,12 +36,16 @@ func Group(delays []Delay) (reports []Report) {
 }
 
 func (r Report) String() string {
+	if r.Cause == Series {
+		return fmt.Sprintf("events keep naming new topics that the relay cannot write to, such as %v", r.Err)
+	}
+
 	topics := "topic " + List(r.Topics)
 	if len(r.Topics) > 1 {
 		topics = "topics " + List(r.Topics)
 	}
 	problems := [...]string{
-		Rejected:      "kafka keeps rejecting records of",
+		Rejected:      "Kafka keeps rejecting records of",
 		DeniedSubject: "the schema registry denies the subject of",
 		NoSchema:      "the schema registry fails for",
 		Unwritable:    "the relay cannot write to",
@@ -52,15 +61,17 @@ func (r Report) Advice(command func(args string) string, canPause bool) string {
 	switch {
 	case confined && canPause:
 		return command("pause --topic "+strings.Join(r.Topics, " --topic ")) + "  # frees the other topics; resume only after the cause is fixed"
+	case r.Cause == Rejected && canPause:
+		return rejectionAdvice + "; unless all topics fail, pause these meanwhile: see " + runbook
 	case r.Cause == Rejected:
-		return "fix the writer, or the setting of the topic or broker that rejects the records"
+		return rejectionAdvice
 	case r.Cause == DeniedSubject:
 		return "grant the relay read access to the subject"
 	case r.Cause == NoSchema:
-		return "restore the registry, or the relay's access to it; if only this subject fails, see docs/operate/runbook.md#one-topic-delays-the-others"
+		return "restore the registry, or the relay's access to it; if only this subject fails, see " + runbook
 	case r.Cause == Partition:
 		return "restore the partition's brokers"
-	case len(r.Topics) > Many:
+	case r.Cause == Series, len(r.Topics) > Many:
 		return FloodAdvice + "; otherwise create the topics, or grant access to them"
 	}
 	return "create the topic, or grant the relay's user access to it"

@@ -18,10 +18,11 @@ const (
 	NoSchema                   // any other failure of the registry, which may concern all subjects
 	Unwritable                 // the topic is missing or unauthorized, and its events are still waiting for it
 	Partition                  // a partition has no leader, or too few in-sync replicas
+	Series                     // new unwritable topics keep appearing; it has no Topic
 )
 
-// lasting is how long a problem must have been noted before it is reported.
-const lasting = 5 * time.Second
+// lastingSeconds is in how many different seconds a problem must have been noted before it is reported.
+const lastingSeconds = 5
 
 // Delay is a problem of one topic.
 type Delay struct {
@@ -44,8 +45,9 @@ type key struct {
 }
 
 type period struct {
-	first, last, expires time.Time
-	err                  error
+	seconds       int
+	last, expires time.Time
+	err           error
 }
 
 // Note records that a problem exists. It counts as over unless it is noted again within validFor.
@@ -58,9 +60,12 @@ func (t *Tracker) Note(d Delay, validFor time.Duration) {
 
 	now := time.Now()
 	k := key{d.Topic, d.Cause}
-	p := period{first: now, last: now, expires: now.Add(validFor), err: d.Err}
+	p := period{seconds: 1, last: now, expires: now.Add(validFor), err: d.Err}
 	if before := t.mu.noted[k]; now.Before(before.expires) {
-		p.first = before.first
+		p.seconds = before.seconds
+		if now.Unix() != before.last.Unix() {
+			p.seconds++
+		}
 	}
 	t.mu.noted[k] = p
 }
@@ -86,7 +91,7 @@ func (t *Tracker) Current() (delays []Delay) {
 			delete(t.mu.noted, k)
 			continue
 		}
-		lasts[k.cause] = lasts[k.cause] || p.last.Sub(p.first) >= lasting
+		lasts[k.cause] = lasts[k.cause] || p.seconds >= lastingSeconds
 		delays = append(delays, Delay{Topic: k.topic, Cause: k.cause, Err: p.err})
 	}
 

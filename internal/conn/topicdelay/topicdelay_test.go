@@ -28,7 +28,7 @@ func TestTracker(t *testing.T) {
 
 		note("b", 10, 3*time.Second)
 		expect("occasional failures")
-		note("b", 4, time.Second)
+		note("b", 3, time.Second)
 		expect("a short run")
 		note("b", 1, time.Second)
 		note("a", 1, 0)
@@ -54,6 +54,7 @@ func TestAdvice(t *testing.T) {
 		{DeniedSubject, 1, false, "grant the relay"},
 		{NoSchema, 1, true, "restore the registry"},
 		{Partition, 1, true, "restore the partition"},
+		{Rejected, 3, true, "fix the writer, or the setting of the topic or broker that rejects the records; unless all topics fail"},
 		{Unwritable, 2, true, "create the topic"},
 		{Unwritable, 20_000, true, FloodAdvice},
 	} {
