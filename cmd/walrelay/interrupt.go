@@ -17,7 +17,7 @@ import (
 )
 
 // requestWatch tells the operator after Ctrl-C whether the command has stored its request. The relay applies a stored
-// request without the command, so Ctrl-C does not take a discard back.
+// request without the command, so Ctrl-C does not cancel a discard.
 type requestWatch struct {
 	interrupted context.Context
 	storing     sync.RWMutex // each call of store holds a read lock

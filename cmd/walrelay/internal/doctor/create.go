@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -12,19 +13,15 @@ import (
 	"walrelay/internal/store/state"
 )
 
-// create reports whether the missing topics could be created.
-func (c *cluster) create(ctx context.Context, missing []topic, guess bool) bool {
-	if c.checkCreation(ctx, missing, guess) {
-		return true
+// warnOfFlood precedes the advice to create many topics.
+func (c *cluster) warnOfFlood(topics int) {
+	if topics > topicdelay.Many && c.history == state.Published {
+		c.warn("topics", fmt.Sprintf("%d topics do not exist: check their names before you create them", topics), do(topicdelay.FloodAdvice))
 	}
-	if len(missing) > topicdelay.Many && c.history == state.Published {
-		c.warn("topics", fmt.Sprintf("%d topics do not exist: check their names before you create them", len(missing)), do(topicdelay.FloodAdvice))
-	}
-	return false
 }
 
-// checkCreation uses a validate-only request.
-func (c *cluster) checkCreation(ctx context.Context, missing []topic, guess bool) bool {
+// create reports whether the missing topics could be created, using a validate-only request.
+func (c *cluster) create(ctx context.Context, missing []topic, guess bool) bool {
 	const check = "topics"
 	if len(missing) == 0 {
 		return true
@@ -34,6 +31,7 @@ func (c *cluster) checkCreation(ctx context.Context, missing []topic, guess bool
 			c.skip(check, "KAFKA_TOPIC_CREATE=false: create the topics before the first events are written")
 			return true
 		}
+		c.warnOfFlood(len(missing))
 		for _, t := range missing {
 			c.fail(check, fmt.Sprintf("%s does not exist, and KAFKA_TOPIC_CREATE is false: its rows would be dead-lettered", t.name),
 				shell("kafka-topics.sh --bootstrap-server %s --create --topic %s", c.servers(), t.name))
@@ -45,6 +43,10 @@ func (c *cluster) checkCreation(ctx context.Context, missing []topic, guess bool
 		c.fail(check, err.Error())
 		return false
 	}
+	if slices.ContainsFunc(responses, func(r kmsg.CreateTopicsResponseTopic) bool { return r.ErrorCode != 0 }) {
+		c.warnOfFlood(len(missing))
+	}
+
 	good := true
 	for _, r := range responses {
 		message := ""
