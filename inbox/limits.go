@@ -3,6 +3,7 @@ package inbox
 import (
 	"context"
 	"sync"
+	"time"
 
 	"golang.org/x/sync/semaphore"
 )
@@ -76,6 +77,16 @@ func (l *handlerLock) acquire(ctx context.Context) (release func(), err error) {
 		return func() {}, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
+	}
+}
+
+// yield leaves the lock to the partition for a while. Dead letters that fail slowly, as with a timeout,
+// would otherwise hold it nearly all the time.
+func (l *handlerLock) yield(ctx context.Context, pause time.Duration) {
+	select {
+	case <-time.After(pause):
+	case <-l.disabled:
+	case <-ctx.Done():
 	}
 }
 

@@ -149,7 +149,7 @@ func TestRecreatedTopicNeedsARestart(t *testing.T) {
 	kafka := harness.Kafka(t)
 	topic := kafka.Topic(t, 1)
 	env := &testEnv{db: db, conn: pool, broker: kgo.SeedBrokers(strings.Split(kafka.Brokers(), ",")...)}
-	opts := []kgo.Opt{kgo.ConsumeTopics(topic), kgo.ConsumerGroup(topic), kgo.MetadataMinAge(100 * time.Millisecond)}
+	opts := []kgo.Opt{kgo.ConsumeTopics(topic), kgo.ConsumerGroup(topic), kgo.MetadataMinAge(100 * time.Millisecond), kgo.AutoCommitInterval(time.Hour)}
 	log, output := captureLog()
 	stop := env.start(t, inbox.Consumer[pgx.Tx]{Log: log}, opts...)
 	env.produce(t, withHeaders(topic, "a", "event_id", "1"))

@@ -256,3 +256,35 @@ func TestInboxIsUpgradedUnderARunningConsumer(t *testing.T) {
 		t.Errorf("the log does not suggest the upgrade:\n%s", output)
 	}
 }
+
+func TestPartitionDoesNotWaitForTheRetryOfThePass(t *testing.T) {
+	env := newEnv(t)
+	env.db.Exec(t, `SELECT inbox_set_aside('billing', '1', 'orders', 'a', null, null, 'bug')`)
+	env.produce(t, record("b", "2"), payment("p", "3"))
+	retry := newGate("1")
+	env.start(t, inbox.Consumer[pgx.Tx]{Handle: retry.handle})
+	eventually(t, "the pass hung", retry.entered.Load)
+
+	env.produce(t, record("a", "4"), record("b", "5"))
+	env.await(t, orderedEffects+` WHERE event LIKE 'b:%'`, "b:2 b:5")
+	close(retry.open)
+	env.await(t, orderedEffects+` WHERE event LIKE 'a:%'`, "a:1 a:4")
+}
+
+func TestSlowRetriesLeaveTimeForASinglePartition(t *testing.T) {
+	const timeout = 500 * time.Millisecond
+	env := newEnv(t)
+	env.db.Exec(t, `SELECT inbox_set_aside('billing', k, 'orders', k, null, null, 'bug') FROM unnest('{a,b}'::text[]) k`)
+	starts := make(chan time.Time, 10)
+	env.start(t, inbox.Consumer[pgx.Tx]{Handle: func(context.Context, pgx.Tx, inbox.Event) error {
+		starts <- time.Now()
+		time.Sleep(timeout)
+		return errBug
+	}})
+
+	eventually(t, "both were retried", func() bool { return len(starts) >= 2 })
+	first, second := <-starts, <-starts
+	if pause := second.Sub(first) - timeout; pause < timeout {
+		t.Errorf("the pass paused for %s after a retry of %s", pause, timeout)
+	}
+}
