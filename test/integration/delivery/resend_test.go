@@ -41,17 +41,23 @@ func TestRepeatedRejections(t *testing.T) {
 			f.DB.Exec(t, fmt.Sprintf(`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload)
 				SELECT 'Order', n %% %d, CASE WHEN n %% %d = 0 THEN 'Invalid' ELSE 'Valid' END, to_jsonb(n) FROM generate_series(1, %d) n`, keys, every, rows)+c.then)
 
-			var deadLetters []string
+			var deadLetters []int
 			want, blocked := map[int][]int{}, map[int]bool{}
 			for n := 1; n <= rows; n++ {
 				if key := n % keys; blocked[key] || n%every == 0 {
-					blocked[key], deadLetters = true, append(deadLetters, strconv.Itoa(n))
+					blocked[key], deadLetters = true, append(deadLetters, n)
 				} else {
 					want[key] = append(want[key], n)
 				}
 			}
 			ctx := fixture.Within(t, fixture.Limit)
-			f.DB.Eventually(ctx, t, strings.Join(deadLetters, " "), "SELECT string_agg(payload::text, ' ' ORDER BY letter) FROM outbox_dead_letter")
+			order := "letter"
+			if c.mode == "polling" { // a rejected key is left to the next poll, while the other keys continue
+				order = "aggregate_id::int, letter"
+				slices.SortStableFunc(deadLetters, func(a, b int) int { return a%keys - b%keys })
+			}
+			f.DB.Eventually(ctx, t, strings.Trim(fmt.Sprint(deadLetters), "[]"),
+				"SELECT string_agg(payload::text, ' ' ORDER BY "+order+") FROM outbox_dead_letter")
 
 			client, err := kgo.NewClient(kgo.SeedBrokers(broker.Addr()), kgo.ConsumeTopics("events"))
 			if err != nil {
