@@ -14,7 +14,7 @@ type episode struct {
 	kind          string
 	began         time.Time
 	interruptions int // faults that may cause duplicates
-	restarts      int // PostgreSQL restarts, which cause duplicates only if the leader changes
+	restarts      int // PostgreSQL restarts, which cause duplicates only of a polled batch, or if the leader changes
 }
 
 // count records a fault that was injected during the episode.
@@ -46,7 +46,9 @@ func excessDuplicates(episodes []*episode, duplicates []duplicate) (excess []str
 		next := sort.Search(len(episodes), func(i int) bool { return episodes[i].began.After(at) })
 		e := episodes[max(next-1, 0)]
 		causes := e.interruptions
-		if d.changedLeader() {
+		// A restart can fall between the acknowledgement of a polled batch and its marks.
+		unmarked := d.previous.fromTable && d.previous.at.Sub(e.began).Abs() < time.Second
+		if d.changedLeader() || unmarked {
 			causes += e.restarts
 		}
 		total[e]++
