@@ -264,3 +264,34 @@ func TestMarksStandInForADroppedStatusColumn(t *testing.T) {
 	o.stream()
 	o.expect(1, 2, 3, 4)
 }
+
+// The WAL's copy of the deleted row has no status, and so does not meet the pending condition.
+func TestDeletedRowWithoutAStatusGetsADeadLetter(t *testing.T) {
+	t.Parallel()
+	for _, delivery := range []string{"at-least-once", "exactly-once"} {
+		t.Run(delivery, func(t *testing.T) {
+			const status = "status text NOT NULL DEFAULT 'NEW'"
+			o := newMarkOutbox(t, uuidColumn+createdColumn+", "+status, "",
+				"RELAY_AFTER_PUBLISH=mark", "OUTBOX_PENDING=status=NEW", "OUTBOX_PUBLISHED=status=SENT", "RELAY_DELIVERY="+delivery)
+			o.set("RELAY_MODE=wal")
+			relay := o.stream()
+			o.insert(1, 1)
+			o.await("1", "SELECT count(*) FROM outbox WHERE status = 'SENT'")
+			relay.Stop(t)
+
+			o.exec("ALTER TABLE outbox DROP status")
+			o.exec("INSERT INTO outbox (payload) VALUES ('2'); DELETE FROM outbox WHERE payload = '2'")
+			o.insert(3, 3)
+			o.exec("ALTER TABLE outbox ADD " + status + "; UPDATE outbox SET status = 'SENT' WHERE payload = '1'")
+			o.command(0, "migrate", "mark")
+			relay = o.stream()
+			o.insert(4, 4)
+			o.await("2 3 4", "SELECT string_agg(payload::text, ' ' ORDER BY letter) FROM outbox_dead_letter")
+			relay.Stop(t)
+
+			o.stream()
+			o.command(0, "dead-letter", "retry")
+			o.expect(1, 2, 3, 4)
+		})
+	}
+}
