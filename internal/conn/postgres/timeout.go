@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"strings"
 	"time"
 
@@ -16,36 +15,6 @@ import (
 // expires if the connection is dead.
 func WithTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, statementTimeout+responseTimeout)
-}
-
-// WithRenewableTimeout is like WithTimeout, but the time begins again with each call of renew. Its expiry is the context's cause.
-func WithRenewableTimeout(ctx context.Context) (_ context.Context, renew, cancel func()) {
-	const limit = statementTimeout + responseTimeout
-	ctx, end := context.WithCancelCause(ctx)
-	timer := time.AfterFunc(limit, func() { end(fmt.Errorf("PostgreSQL has sent no row for %v", limit)) })
-
-	renew = func() { timer.Reset(limit) }
-	cancel = func() {
-		timer.Stop()
-		end(nil)
-	}
-	return ctx, renew, cancel
-}
-
-// WithoutStatementTimeout runs f, whose statements must have client-side deadlines, with statement_timeout turned off.
-func WithoutStatementTimeout(ctx context.Context, conn *pgx.Conn, f func() error) error {
-	const setSQL = "SELECT set_config('statement_timeout', $1, false)"
-	var before string
-	if err := Query(ctx, conn, "SHOW statement_timeout").Scan(&before); err != nil {
-		return fmt.Errorf("read statement_timeout: %w", err)
-	}
-	if _, err := Exec(ctx, conn, setSQL, "0"); err != nil {
-		return fmt.Errorf("set statement_timeout: %w", err)
-	}
-
-	err := f()
-	_, restoreErr := Exec(ctx, conn, setSQL, before)
-	return cmp.Or(err, restoreErr)
 }
 
 // UsedUpTime reports whether a statement has failed at its time limit, and was not cancelled earlier. Only the deadline of

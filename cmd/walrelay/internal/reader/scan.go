@@ -18,8 +18,6 @@ import (
 
 // A scan reads the table in windows of consecutive row ids, one statement each, so that no snapshot
 // holds back vacuum for long. Windows shrink if rows are large, and grow gradually.
-//
-// Large rows can still begin in the middle of a window. Its time limit therefore applies to the wait for each row.
 const (
 	WindowRows      = 20_000 // the most rows that one statement examines
 	firstWindowRows = 200
@@ -88,7 +86,7 @@ func (r *Reader) Scan(ctx context.Context, sel Selection, f func(*Row) error) er
 	if err := s.prepare(ctx, sel); err != nil {
 		return err
 	}
-	return postgres.WithoutStatementTimeout(ctx, r.Conn, func() error { return s.readWindows(ctx, sel, f) })
+	return s.readWindows(ctx, sel, f)
 }
 
 func (s *scan) readWindows(ctx context.Context, sel Selection, f func(*Row) error) error {
@@ -208,19 +206,18 @@ func (r *Reader) windowEnd(ctx context.Context, where string, size int) (id stri
 
 // read passes one window to f and returns the size of its events.
 func (s *scan) read(ctx context.Context, where string, f func(*Row) error) (bytes int64, err error) {
-	ctx, renew, cancel := postgres.WithRenewableTimeout(ctx)
+	ctx, cancel := postgres.WithTimeout(ctx)
 	defer cancel()
 
 	result := s.reader.Conn.PgConn().ExecParams(ctx, s.sql+" where "+where, nil, nil, nil, s.formats)
 	for s.count = 0; err == nil && result.NextRow(); s.count++ {
-		renew()
 		s.decode(result.Values())
 		bytes += int64(s.row.Event.Size)
 		err = f(&s.row)
 	}
 
 	if _, err := result.Close(); err != nil {
-		return bytes, s.reader.ReadError(cmp.Or(context.Cause(ctx), err))
+		return bytes, s.reader.ReadError(err)
 	}
 
 	return bytes, err
