@@ -59,6 +59,28 @@ func needsEnumConversion(ctx context.Context, conn *pgx.Conn, o Options) (bool, 
 	return statement != "", err
 }
 
+// canConvertEnums is like needsEnumConversion, but excludes a table that the conversion would skip because it has rows.
+func canConvertEnums(ctx context.Context, conn *pgx.Conn, o Options) (bool, error) {
+	if needed, err := needsEnumConversion(ctx, conn, o); !needed {
+		return false, err
+	}
+
+	var readable, hasRows bool
+	name := o.Table.DeadLetters()
+	err := postgres.Query(ctx, conn, "select coalesce(has_table_privilege(to_regclass($1), 'SELECT'), false)", name.SQL()).Scan(&readable)
+	if err != nil {
+		return false, fmt.Errorf("look up table %s: %w", name, err)
+	}
+	if !readable { // the printed SQL checks for rows too
+		return true, nil
+	}
+
+	if err := postgres.Query(ctx, conn, "select exists (select from "+name.SQL()+")").Scan(&hasRows); err != nil {
+		return false, fmt.Errorf("look for rows in %s: %w", name, err)
+	}
+	return !hasRows, nil
+}
+
 // convertEnums tries the conversion if the step is that of the dead-letter table, and notes the result in it.
 func convertEnums(ctx context.Context, conn *pgx.Conn, o Options, step Step) (Step, error) {
 	if step.Version != deadLetterVersion {

@@ -83,6 +83,20 @@ func TestEnumIDsKeepTheirType(t *testing.T) {
 	expect(t, conn, enumTypes, "state text text text amount")
 }
 
+// Users commit the output unless it says that nothing is missing, so it must not repeat a conversion that it would skip.
+func TestPrintOmitsTheConversionOfATableWithRows(t *testing.T) {
+	t.Parallel()
+	conn, o := database(t).Connect(t), defaults(t)
+	exec(t, conn, enumOutbox)
+	createWithEnums(t, conn, o)
+	exec(t, conn, insertEnums)
+	mustUp(t, conn, o)
+
+	if sql := applyMissing(t, conn, o); !strings.HasPrefix(sql, "-- Nothing is missing") {
+		t.Errorf("the SQL is %s", sql)
+	}
+}
+
 func TestEnumsAreLeftToTheOperator(t *testing.T) {
 	for name, c := range map[string]struct{ obstacle, removal string }{
 		"a dead letter": {insertEnums, ""},

@@ -61,11 +61,11 @@ func PrintMissing(ctx context.Context, conn *pgx.Conn, o Options) (_ string, err
 	}
 
 	all := blocks(o, missing)
-	hasEnums, err := needsEnumConversion(ctx, conn, o)
+	converts, err := canConvertEnums(ctx, conn, o)
 	if err != nil {
 		return "", err
 	}
-	if hasEnums {
+	if converts {
 		all = append(all, convertEnumsBlock(o))
 	}
 
