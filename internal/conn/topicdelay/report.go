@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Many is the number of missing topics above which a bug in their names is the likely cause. No message lists more topics.
+// Many is the number of missing topics above which a bug in their names is the likely cause. Advice lists no more topics.
 const Many = 10
 
 // FloodAdvice is the fix for a writer that names ever new topics.
