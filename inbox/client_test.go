@@ -81,3 +81,36 @@ func (env *testEnv) failHeartbeat() {
 		return response, nil, true
 	})
 }
+
+func TestAssignedHookCommitsAStartOffset(t *testing.T) {
+	env := newEnv(t)
+	env.produce(t, record("a", "1"), record("a", "2"), record("a", "3"))
+	hook := kgo.OnPartitionsAssigned(func(ctx context.Context, client *kgo.Client, assigned map[string][]int32) {
+		if len(assigned) > 0 {
+			client.CommitOffsetsSync(ctx, map[string]map[int32]kgo.EpochOffset{"orders": {0: {Epoch: -1, Offset: 2}}}, nil)
+		}
+	})
+
+	env.start(t, inbox.Consumer[pgx.Tx]{}, hook, kgo.ConsumeTopics("orders"))
+	env.await(t, orderedEffects, "a:3")
+}
+
+// Once the hook has returned, its new partitions are polled.
+func TestContextOfAssignedHookStaysLimited(t *testing.T) {
+	env := newEnv(t)
+	env.produce(t, record("a", "1"))
+	contexts := make(chan context.Context, 10)
+	hook := kgo.OnPartitionsAssigned(func(ctx context.Context, _ *kgo.Client, _ map[string][]int32) { contexts <- ctx })
+	handlers := newBarrier()
+	var client clientCapture
+	env.start(t, inbox.Consumer[pgx.Tx]{Handle: func(ctx context.Context, _ pgx.Tx, _ inbox.Event) error { return handlers.wait(ctx) }},
+		hook, kgo.WithHooks(&client), kgo.ConsumeTopics("orders"))
+	handlers.await(t, 1)
+
+	check(t, client.Load().CommitUncommittedOffsets(<-contexts))
+	offsets, err := kadm.NewClient(env.producer(t)).FetchOffsets(t.Context(), "billing")
+	check(t, err)
+	if len(offsets) > 0 {
+		t.Errorf("committed %v", offsets)
+	}
+}

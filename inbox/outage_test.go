@@ -168,3 +168,78 @@ func TestRecreatedTopicNeedsARestart(t *testing.T) {
 	env.start(t, inbox.Consumer[pgx.Tx]{}, opts...)
 	env.await(t, orderedEffects, "a:1 a:2")
 }
+
+// Each partition has a key whose dead letter hangs, as in a timeout. Their retries must not take all connections.
+func TestSlowRetriesOfManyPartitionsLeaveConnections(t *testing.T) {
+	const partitions = 8
+	env := newEnv(t)
+	env.conn = env.pool(t, 4)
+	env.fillPartitions(t, partitions, nil)
+	retries := newBarrier()
+	env.startAfterPass(t, inbox.Consumer[pgx.Tx]{Handle: func(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
+		if e.Offset < 0 {
+			return retries.wait(ctx)
+		}
+		return recordEffect(ctx, tx, e)
+	}})
+	env.await(t, claimCount, fmt.Sprint(partitions))
+	env.db.Exec(t, fmt.Sprintf(`SELECT inbox_set_aside('billing', 'stored' || n, 'orders', 'bad' || n, null, null, 'timeout')
+		FROM generate_series(0, %d) n`, partitions-1))
+
+	var records []*kgo.Record
+	for n := range int32(partitions) {
+		for _, key := range []string{fmt.Sprint("bad", n), fmt.Sprint("good", n)} {
+			r := record(key, key)
+			r.Partition = n
+			records = append(records, r)
+		}
+	}
+	check(t, env.producer(t, kgo.RecordPartitioner(kgo.ManualPartitioner())).ProduceSync(t.Context(), records...).FirstErr())
+
+	retries.await(t, 1)
+	env.await(t, fmt.Sprintf(`SELECT (count(*) >= %d)::text FROM effects WHERE event LIKE 'good%%'`, partitions-1), "true")
+	close(retries.open)
+}
+
+func TestFirstFailureInAPassIsLogged(t *testing.T) {
+	env := newEnv(t)
+	log, output := captureLog()
+	stop := env.start(t, inbox.Consumer[pgx.Tx]{Handle: new(outage).handle, Log: log})
+	env.produce(t, record("a", "1"), record("a", "2"))
+	output.await(t, "event_id=2")
+	stop()
+
+	env.db.Exec(t, `BEGIN; SELECT inbox_claim('billing', '1'); COMMIT`)
+	env.start(t, inbox.Consumer[pgx.Tx]{Handle: new(outage).handle, Log: log})
+	output.await(t, `level=ERROR msg="event dead-lettered" event_id=2`)
+}
+
+// reconnectingConn replaces its connection once it has found that closed.
+type reconnectingConn struct{ *pgx.Conn }
+
+func (c *reconnectingConn) Begin(ctx context.Context) (pgx.Tx, error) {
+	tx, err := c.Conn.Begin(ctx)
+	if errors.Is(err, pgconn.ErrConnClosed) {
+		if conn, connectErr := pgx.ConnectConfig(ctx, c.Config()); connectErr == nil {
+			c.Conn = conn
+		}
+	}
+	return tx, err
+}
+
+func TestRunContinuesWithAWrapperThatReconnects(t *testing.T) {
+	env := newEnv(t)
+	conn := &reconnectingConn{env.db.Connect(t)}
+	t.Cleanup(func() { check(t, conn.Close(context.Background())) })
+	env.conn = conn
+
+	env.produce(t, record("a", "1"))
+	env.start(t, inbox.Consumer[pgx.Tx]{Handle: func(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
+		if e.ID == "1" && e.Offset >= 0 {
+			return tx.Conn().Close(ctx)
+		}
+		return recordEffect(ctx, tx, e)
+	}})
+	env.produce(t, record("b", "2"))
+	env.await(t, orderedEffects+` WHERE event = 'b:2'`, "b:2")
+}
