@@ -20,20 +20,3 @@ func (t *topic) recentlyWanted() bool {
 
 // unwanted reports whether the topic is unwritable, and nothing waits for it. Its failed lookups then count as no errors.
 func (t *topic) unwanted() bool { return t.state() == topicUnwritable && !t.recentlyWanted() }
-
-// forgettable reports whether a lookup has found a topic that needs no further ones. After a denied write they
-// continue, because they decide when the next write is tried.
-func (t *topic) forgettable() bool {
-	failed := t.found == nil || t.found.err != nil
-	return t.deleted || (failed && t.unwanted() && t.denied.Load() == nil)
-}
-
-// forget ends the lookups of a topic until its next record. unavailableSince stays, so that the record of an
-// unwritable topic waits for only one lookup.
-func (ts *topics) forget(t *topic) {
-	ts.countPartitions(t, 0)
-	t.requested.Store(false)
-	if t.info.Swap(nil) == nil { // a record arrived during the lookup, and its request was ignored
-		ts.requestLookup(t)
-	}
-}

@@ -35,3 +35,16 @@ func TestUnwantedTopicCountsNoErrors(t *testing.T) {
 		p.deliver("rare")
 	})
 }
+
+// A new session replays the events of a burst, some of them long after their topics have become unwritable.
+func TestUnwantedTopicNeedsNoLookupForItsNextRecord(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, p := startWithoutCreating(t)
+		p.waitsFor("rare")
+		time.Sleep(time.Minute)
+
+		if state := p.topics.get("rare").state(); state != topicUnwritable {
+			t.Errorf("the topic is %v, so its next record would stop the stream for a lookup", state)
+		}
+	})
+}
