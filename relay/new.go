@@ -49,6 +49,7 @@ func New(o Options) (*Relay, error) {
 	r.aborted, r.abort = context.WithCancel(panics.WithHandler(context.Background(), o.Member.OnPanic))
 	o.Kafka.Transactional = o.Relay.Delivery == ExactlyOnce
 	o.Kafka.BufferBytes = o.windowBytes()
+	o.Kafka.ShortenTopicWaits = o.Relay.UsesDeadLetters() && o.Relay.PoisonScope == KeyScope
 
 	settings, err := o.setup()
 	if err != nil {
