@@ -130,3 +130,33 @@ func TestTopicAppearsAfterARestart(t *testing.T) {
 	r.Stop(t)
 	f.Verify(t, without(w.Committed(), 1, 3))
 }
+
+// With this scope, later events would overtake those that became dead letters without their wait.
+func TestLateTopicKeepsItsWaitWithRowScope(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("KAFKA_TOPIC_CREATE", "false"), fixture.Set("KAFKA_UNKNOWN_TOPIC_WAIT", "3s"), fixture.Set("RELAY_POISON_SCOPE", "row"))
+	w := f.Writer(t)
+	r := f.Relay(t).Ready(t)
+	commit(t, w, to(f, "first", "a"), to(f, "second", "b"))
+	awaitDeadLetters(t, f, "a poison", "b poison")
+
+	commit(t, w, to(f, "late", "c"))
+	r.Await(t, "wait=3s topic="+f.Service+".late")
+}
+
+// A batch is deferred after 5 s. No further commit notifies the relay, so it must not wait for the next regular poll.
+func TestExactlyOncePollsAgainForALateTopic(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"), fixture.Set("RELAY_DELIVERY", "exactly-once"), fixture.Set("POLLING_INTERVAL", "1m"))
+	f.Relay(t).Ready(t).Stop(t) // creates the checkpoint topic
+	f.Setenv("KAFKA_TOPIC_CREATE", "false")
+	f.Setenv("KAFKA_UNKNOWN_TOPIC_WAIT", "1h")
+	commit(t, f.Writer(t), to(f, "late", "a"))
+	r := f.Relay(t)
+	r.Await(t, "topic cannot be written to")
+
+	polls := r.Metric(t, "walrelay_polls_total")
+	fixture.Await(t, "the relay has polled twice more", func() bool { return r.Metric(t, "walrelay_polls_total") >= polls+2 })
+	createTopic(t, f, "late")
+	f.Events(t, 1)
+}
