@@ -79,7 +79,7 @@ func (d *discard) removeOutboxRows(ctx context.Context, store deadletter.Store, 
 
 		fix := "index the foreign keys that refer to the outbox, or speed up its DELETE triggers"
 		if !d.info.HasPublishedAt {
-			fix += "; then delete the rows, because they look published, and a replay can send them"
+			fix += "; then delete the rows, because they look published"
 		}
 		s.Shared.Log.Warn("the outbox rows of discarded dead letters remain, because deleting them takes too long", "error", err, "remedy", fix)
 	}
