@@ -33,8 +33,8 @@ type transactionLimit struct {
 	slots *semaphore.Weighted
 }
 
-// current returns the semaphore for the pool's present size, which database/sql can change at any time.
-func (l *transactionLimit) current() *semaphore.Weighted {
+// current returns the semaphore and its capacity for the pool's present size, which database/sql can change at any time.
+func (l *transactionLimit) current() (*semaphore.Weighted, int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
@@ -42,7 +42,7 @@ func (l *transactionLimit) current() *semaphore.Weighted {
 		l.size = size
 		l.slots = semaphore.NewWeighted(int64(size))
 	}
-	return l.slots
+	return l.slots, l.size
 }
 
 // limitedBy returns a copy of the inbox whose transactions each hold one of slots, and get them in the
@@ -93,47 +93,3 @@ func (l *handlerLock) yield(ctx context.Context, pause time.Duration) {
 
 // disable also ends the current waits. It may be called only once.
 func (l *handlerLock) disable() { close(l.disabled) }
-
-const (
-	// retryPause is how long after a failure the partitions leave failed dead letters to the retry pass.
-	retryPause = 2 * time.Second
-	// After a retry that fails slowly, as with a timeout, the pause is this multiple of its duration.
-	// One bad event of a busy key would otherwise take most of its partition's time.
-	slowRetryFactor = 10
-)
-
-// retryGate lets one partition at a time retry a dead letter that has failed. With a limit for each partition,
-// dead letters that time out could together hold all transactions, and stop the healthy keys.
-type retryGate struct {
-	mu       sync.Mutex
-	occupied bool
-	opensAt  time.Time
-}
-
-// enter does not wait. If it returns true, the caller must call leave.
-func (g *retryGate) enter() bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-
-	if g.occupied || time.Now().Before(g.opensAt) {
-		return false
-	}
-	g.occupied = true
-	return true
-}
-
-func (g *retryGate) leave() {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.occupied = false
-}
-
-// closeFor never shortens a pause that has begun.
-func (g *retryGate) closeFor(pause time.Duration) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-
-	if at := time.Now().Add(pause); at.After(g.opensAt) {
-		g.opensAt = at
-	}
-}

@@ -243,3 +243,21 @@ func TestRunContinuesWithAWrapperThatReconnects(t *testing.T) {
 	env.produce(t, record("b", "2"))
 	env.await(t, orderedEffects+` WHERE event = 'b:2'`, "b:2")
 }
+
+// The pass hangs in one dead letter. A second retry would take the only other transaction.
+func TestSmallPoolLeavesRetriesToThePass(t *testing.T) {
+	env := newEnv(t)
+	env.conn = env.pool(t, 3)
+	env.db.Exec(t, `SELECT inbox_set_aside('billing', key, 'orders', key, null, null, 'timeout') FROM unnest('{a, b}'::text[]) key`)
+	retries := newBarrier()
+	env.start(t, inbox.Consumer[pgx.Tx]{Handle: func(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
+		if e.Offset < 0 {
+			return retries.wait(ctx)
+		}
+		return recordEffect(ctx, tx, e)
+	}}, kgo.AllowAutoTopicCreation())
+	retries.await(t, 1)
+
+	env.produce(t, record("b", "1"), record("c", "2"), payment("p", "3"))
+	env.await(t, sortedEffects, "c:2 p:3")
+}
