@@ -160,3 +160,27 @@ func TestExactlyOncePollsAgainForALateTopic(t *testing.T) {
 	createTopic(t, f, "late")
 	f.Events(t, 1)
 }
+
+// The same holds for a retry that exceeds one batch, and so runs in the background.
+func TestExactlyOnceRetriesAgainForALateTopic(t *testing.T) {
+	t.Parallel()
+	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"), fixture.Set("RELAY_DELIVERY", "exactly-once"), fixture.Set("POLLING_INTERVAL", "1m"),
+		fixture.Set("POLLING_BATCH_ROWS", "2"))
+	commit(t, f.Writer(t), poison("a"), poison("b"), poison("c"))
+	r := f.Relay(t).Ready(t)
+	awaitDeadLetters(t, f, "a poison", "b poison", "c poison")
+	r.Stop(t)
+
+	f.Setenv("KAFKA_TOPIC_CREATE", "false")
+	f.Setenv("KAFKA_UNKNOWN_TOPIC_WAIT", "1h")
+	f.DB.Exec(t, "UPDATE outbox_dead_letter SET letter_request = 'retry', topic = '"+f.Service+".late'")
+	r = f.Relay(t)
+	r.Await(t, "publishing dead letters in the background")
+	r.Await(t, "topic cannot be written to")
+
+	// Each cycle has a poll of the outbox, and one of the dead letters.
+	polls := r.Metric(t, "walrelay_polls_total")
+	fixture.Await(t, "the relay has run two more cycles", func() bool { return r.Metric(t, "walrelay_polls_total") >= polls+4 })
+	createTopic(t, f, "late")
+	f.Events(t, 3)
+}
