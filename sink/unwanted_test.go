@@ -32,6 +32,7 @@ func TestUnwantedTopicCountsNoErrors(t *testing.T) {
 
 		time.Sleep(time.Minute)
 		k.create(t, "rare", 1, nil)
+		p.log.await(t, "topic can be written to again")
 		p.deliver("rare")
 	})
 }
