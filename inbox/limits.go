@@ -3,6 +3,7 @@ package inbox
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -26,15 +27,16 @@ func maxTransactions(poolSize int) int {
 
 // transactionLimit is shared by the Consumers of an Inbox.
 type transactionLimit struct {
-	poolSize func() int // zero is unlimited or unknown
+	poolSize  func() int   // zero is unlimited or unknown
+	consumers atomic.Int32 // that are running
 
 	mu    sync.Mutex
 	size  int
 	slots *semaphore.Weighted
 }
 
-// current returns the semaphore and its capacity for the pool's present size, which database/sql can change at any time.
-func (l *transactionLimit) current() (*semaphore.Weighted, int) {
+// current returns the semaphore for the pool's present size, which database/sql can change at any time.
+func (l *transactionLimit) current() *semaphore.Weighted {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
@@ -42,7 +44,15 @@ func (l *transactionLimit) current() (*semaphore.Weighted, int) {
 		l.size = size
 		l.slots = semaphore.NewWeighted(int64(size))
 	}
-	return l.slots, l.size
+	return l.slots
+}
+
+// allowsRetry reports whether a transaction would remain for new events if one partition's retry and the
+// retry pass of each consumer were all slow.
+func (l *transactionLimit) allowsRetry() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.size > int(l.consumers.Load())+1
 }
 
 // limitedBy returns a copy of the inbox whose transactions each hold one of slots, and get them in the

@@ -244,20 +244,32 @@ func TestRunContinuesWithAWrapperThatReconnects(t *testing.T) {
 	env.await(t, orderedEffects+` WHERE event = 'b:2'`, "b:2")
 }
 
-// The pass hangs in one dead letter. A second retry would take the only other transaction.
+// The pass of each consumer hangs in a dead letter. A further retry would take the last transaction.
 func TestSmallPoolLeavesRetriesToThePass(t *testing.T) {
-	env := newEnv(t)
-	env.conn = env.pool(t, 3)
-	env.db.Exec(t, `SELECT inbox_set_aside('billing', key, 'orders', key, null, null, 'timeout') FROM unnest('{a, b}'::text[]) key`)
-	retries := newBarrier()
-	env.start(t, inbox.Consumer[pgx.Tx]{Handle: func(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
-		if e.Offset < 0 {
-			return retries.wait(ctx)
-		}
-		return recordEffect(ctx, tx, e)
-	}}, kgo.AllowAutoTopicCreation())
-	retries.await(t, 1)
+	for poolSize, consumers := range map[int]int{3: 1, 4: 2} {
+		t.Run(fmt.Sprint(poolSize), func(t *testing.T) {
+			env := newEnv(t)
+			env.db.Exec(t, `SELECT inbox_set_aside('billing', key, 'orders', key, null, null, 'timeout') FROM unnest('{a, b}'::text[]) key`)
+			in, err := inbox.New(env.pool(t, poolSize), inbox.Config{Consumer: "billing"})
+			check(t, err)
+			retries := newBarrier()
+			c := inbox.Consumer[pgx.Tx]{Inbox: in, Handle: func(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
+				if e.Offset < 0 {
+					return retries.wait(ctx)
+				}
+				return recordEffect(ctx, tx, e)
+			}}
 
-	env.produce(t, record("b", "1"), record("c", "2"), payment("p", "3"))
-	env.await(t, sortedEffects, "c:2 p:3")
+			// Each consumer gets two partitions, and so runs its handlers concurrently.
+			env.produce(t, record("x", "1"), payment("y", "2"))
+			for n := range consumers {
+				startConsumer(t, c, env.broker, kgo.ConsumerGroup(fmt.Sprint("group", n)))
+			}
+			env.await(t, `SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
+				AND (state = 'idle in transaction' OR wait_event = 'transactionid') AND xact_start < now() - interval '1 second'`, fmt.Sprint(consumers))
+
+			env.produce(t, record("b", "3"), record("c", "4"))
+			env.await(t, sortedEffects, "c:4 x:1 y:2")
+		})
+	}
 }

@@ -16,23 +16,19 @@ const (
 )
 
 // retryGate lets one partition at a time retry a dead letter that has failed. With a limit for each partition,
-// dead letters that time out could together hold all transactions, and stop the healthy keys.
+// dead letters that time out could together hold all transactions, and stop the healthy keys. The Consumers of an Inbox share it.
 type retryGate struct {
-	turn     chan struct{}
-	disabled bool
+	turn chan struct{}
 
 	mu      sync.Mutex
 	opensAt time.Time
 }
 
-// newRetryGate returns a gate that never opens if a partition's retry and the retry pass would leave no transaction.
-func newRetryGate(transactions int) *retryGate {
-	return &retryGate{turn: make(chan struct{}, 1), disabled: transactions <= 2}
-}
+func newRetryGate() *retryGate { return &retryGate{turn: make(chan struct{}, 1)} }
 
 // enter reports whether the caller may retry. It must then call leave.
 func (g *retryGate) enter() bool {
-	if g.disabled || g.closed() {
+	if g.closed() {
 		return false
 	}
 

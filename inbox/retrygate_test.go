@@ -17,7 +17,7 @@ func TestRetryGate(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := newRetryGate(defaultTransactions)
+				g := newRetryGate()
 				if !g.enter() {
 					t.Fatal("a new gate is closed")
 				}
