@@ -35,8 +35,8 @@ type transactionLimit struct {
 	slots *semaphore.Weighted
 }
 
-// current returns the semaphore for the pool's present size, which database/sql can change at any time.
-func (l *transactionLimit) current() *semaphore.Weighted {
+// current returns the semaphore and its capacity for the pool's present size, which database/sql can change at any time.
+func (l *transactionLimit) current() (*semaphore.Weighted, int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
@@ -44,15 +44,13 @@ func (l *transactionLimit) current() *semaphore.Weighted {
 		l.size = size
 		l.slots = semaphore.NewWeighted(int64(size))
 	}
-	return l.slots
+	return l.slots, l.size
 }
 
-// allowsRetry reports whether a transaction would remain for new events if one partition's retry and the
-// retry pass of each consumer were all slow.
-func (l *transactionLimit) allowsRetry() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.size > int(l.consumers.Load())+1
+// allowsRetry reports whether one of a consumer's transactions would remain for new events if one partition's
+// retry and the retry pass of each consumer were all slow.
+func (l *transactionLimit) allowsRetry(transactions int) bool {
+	return transactions > int(l.consumers.Load())+1
 }
 
 // limitedBy returns a copy of the inbox whose transactions each hold one of slots, and get them in the

@@ -1,9 +1,12 @@
 package inbox
 
 import (
+	"database/sql"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/jackc/pgx/v5"
 )
 
 func TestRetryGate(t *testing.T) {
@@ -45,5 +48,35 @@ func TestRetryGate(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+func TestWhichConsumersMayRetry(t *testing.T) {
+	allowed := func(s *session[*sql.Tx]) bool { return s.inbox.consumerLimit.allowsRetry(s.transactions) }
+	poolSize := 2
+	in, err := build[*sql.Tx](Config{Consumer: "billing"}, func() int { return poolSize })
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	in.consumerLimit.consumers.Store(2)
+	early := newSession(&Consumer[*sql.Tx]{Inbox: in})
+	poolSize = 10
+	late := newSession(&Consumer[*sql.Tx]{Inbox: in})
+	if allowed(early) || !allowed(late) {
+		t.Errorf("retries are allowed: %t with a pool of 2, %t with one of 10", allowed(early), allowed(late))
+	}
+	if early.inbox.retryGate != late.inbox.retryGate {
+		t.Error("the consumers of one inbox do not take turns")
+	}
+}
+
+func TestSingleConnectionIsAPoolOfOne(t *testing.T) {
+	in, err := New(new(pgx.Conn), Config{Consumer: "billing"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, transactions := in.consumerLimit.current(); transactions != 1 {
+		t.Errorf("the limit is %d transactions", transactions)
 	}
 }
