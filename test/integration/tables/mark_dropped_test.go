@@ -268,15 +268,14 @@ func TestMarksStandInForADroppedStatusColumn(t *testing.T) {
 // The WAL's copy of the deleted row has no status, and so does not meet the pending condition.
 func TestDeletedRowWithoutAStatusGetsADeadLetter(t *testing.T) {
 	t.Parallel()
-	for _, delivery := range []string{"at-least-once", "exactly-once"} {
-		t.Run(delivery, func(t *testing.T) {
+	for _, setting := range []string{"RELAY_DELIVERY=at-least-once", "RELAY_DELIVERY=exactly-once", "RELAY_AFTER_PUBLISH=delete", "RELAY_SHARDS=2"} {
+		t.Run(setting, func(t *testing.T) {
 			const status = "status text NOT NULL DEFAULT 'NEW'"
 			o := newMarkOutbox(t, uuidColumn+createdColumn+", "+status, "",
-				"RELAY_AFTER_PUBLISH=mark", "OUTBOX_PENDING=status=NEW", "OUTBOX_PUBLISHED=status=SENT", "RELAY_DELIVERY="+delivery)
-			o.set("RELAY_MODE=wal")
+				"RELAY_AFTER_PUBLISH=mark", "OUTBOX_PENDING=status=NEW", "OUTBOX_PUBLISHED=status=SENT", setting)
 			relay := o.stream()
 			o.insert(1, 1)
-			o.await("1", "SELECT count(*) FROM outbox WHERE status = 'SENT'")
+			o.await("0", "SELECT count(*) FROM outbox WHERE status = 'NEW'")
 			relay.Stop(t)
 
 			o.exec("ALTER TABLE outbox DROP status")
