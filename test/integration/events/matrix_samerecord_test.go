@@ -34,7 +34,9 @@ func TestSameRecordOnEveryPath(t *testing.T) {
 			}{
 				{"polled", o.poll}, {"replayed", o.replay}, {"sampled by doctor", o.doctor},
 				{"released after polling", o.releasePolled}, {"released after streaming", o.releaseStreamed}, {"retried", o.retry},
-				{"retried by the last release", o.retryReleased}, {"audited", o.audit}, {"emitted", o.emit},
+				{"retried by the last release", o.retryWith(fixture.LatestRelease)},
+				{"retried by a release that expects enum columns", o.retryWith(fixture.LastEnumRelease)},
+				{"audited", o.audit}, {"emitted", o.emit},
 			} {
 				if !t.Run(path.name, path.test) {
 					return // the next path would inherit its unpublished rows
@@ -152,11 +154,13 @@ func (o *generatedOutbox) retry(t *testing.T) {
 	o.stop(t, relay)
 }
 
-// After a rollback, the last release uses a dead-letter table whose enum columns are text.
-func (o *generatedOutbox) retryReleased(t *testing.T) {
-	o.program = fixture.Release(t, fixture.LatestRelease)
-	defer func() { o.program = fixture.Build(t) }()
-	o.retry(t)
+// After a rollback, an earlier release uses the current dead-letter table, whose enum columns are text.
+func (o *generatedOutbox) retryWith(release string) func(*testing.T) {
+	return func(t *testing.T) {
+		o.program = fixture.Release(t, release)
+		defer func() { o.program = fixture.Build(t) }()
+		o.retry(t)
+	}
 }
 
 func (o *generatedOutbox) audit(t *testing.T) {

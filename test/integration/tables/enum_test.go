@@ -8,16 +8,23 @@ import (
 	"walrelay/test/integration/fixture"
 )
 
-// An earlier release has created the dead-letter table. It is converted, and the enum is replaced, while a relay runs.
+// The dead-letter table has an enum column, as earlier releases created it. It is converted, and the enum is replaced, while a relay runs.
 func TestServiceReplacesAnEnumOfWaitingDeadLetters(t *testing.T) {
 	t.Parallel()
-	released := fixture.Release(t, "08b23232")
-	for name, program := range map[string]string{"current": fixture.Build(t), "released": released} {
-		t.Run(name, func(t *testing.T) {
+	for _, release := range []string{"current", fixture.LastEnumRelease} {
+		t.Run(release, func(t *testing.T) {
+			program := fixture.Build(t)
+			if release != "current" {
+				program = fixture.Release(t, release)
+			}
+
 			o := newMarkOutbox(t, uuidColumn, "; CREATE TYPE state AS ENUM ('NEW', 'SENT'); ALTER TABLE outbox ADD status state",
 				"RELAY_AFTER_PUBLISH=mark", "OUTBOX_PENDING=status=NEW", "OUTBOX_PUBLISHED=status=SENT")
 			o.exec("DROP TABLE outbox_dead_letter")
-			o.expectExitCode(0, fixture.Program(t, released, o.Environ(), "migrate", "up"))
+			o.expectExitCode(0, fixture.Program(t, program, o.Environ(), "migrate", "up"))
+			if release == "current" {
+				o.exec("ALTER TABLE outbox_dead_letter ALTER status TYPE state USING status::state")
+			}
 			o.Grant(t)
 			start := func() *fixture.Binary {
 				return fixture.Program(t, program, append(o.Environ(), "DATABASE_URL="+o.role), "run").Ready(t)

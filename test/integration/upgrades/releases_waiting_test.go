@@ -29,7 +29,7 @@ func testWaitingRows(t *testing.T, released program) {
 				awaitWaiting(t, f, "> 100", "letter_reason = 'paused'")
 				if after == current && s.migrated {
 					current.command(t, f, "migrate", "up")
-					if released == latestRelease { // as the init container of a replica that is not yet upgraded does
+					if released == tenthRelease || released == latestRelease { // as the init container of a replica that is not yet upgraded does
 						released.command(t, f, "migrate", "up")
 					}
 					commit(t, w, "a") // the released version writes to the migrated table
