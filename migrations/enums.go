@@ -10,6 +10,7 @@ import (
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/conn/searchpath"
 	"walrelay/internal/store/deadletter"
+	"walrelay/internal/store/table"
 )
 
 // convertEnumsBlock returns the statement that converts the enum columns of an empty dead-letter table to text. It reads
@@ -24,7 +25,8 @@ declare
   conversion constant text := (
     %[1]s);
 begin
-  if conversion is not null then
+  -- A table without this column belongs to the service.
+  if conversion is not null and exists (select from pg_attribute where attrelid = to_regclass(%[4]s) and attname = '%[5]s') then
     if not (select pg_has_role(relowner, 'USAGE') from pg_class where oid = to_regclass(%[4]s)) then
       raise 'another role owns it';
     end if;
@@ -41,7 +43,7 @@ begin
   end if;
 exception when others then
   raise warning 'the dead-letter table keeps its enum types: %%', sqlerrm using hint = 'Run as its owner: ' || conversion || ';';
-end;`, deadletter.EnumConversionSQL(name, o.Columns), name.SQL(), relaxLockTimeout, literal(name.SQL())))
+end;`, deadletter.EnumConversionSQL(name, o.Columns), name.SQL(), relaxLockTimeout, literal(name.SQL()), table.ReasonColumn))
 }
 
 // needsEnumConversion reports whether the dead-letter table has enum columns, or will copy some from the outbox.

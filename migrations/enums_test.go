@@ -154,3 +154,13 @@ func TestDeadLetterArrivesDuringTheConversion(t *testing.T) {
 	expect(t, conn, enumTypes, unconverted)
 	expect(t, conn, "select status::text from outbox_dead_letter", "NEW")
 }
+
+// Printed SQL also runs in databases other than the one for which it was printed.
+func TestPrintedConversionSkipsTheServicesTable(t *testing.T) {
+	t.Parallel()
+	conn, o := database(t).Connect(t), defaults(t)
+	exec(t, conn, enumOutbox+"; create table outbox_dead_letter (like outbox)")
+
+	exec(t, conn, convertEnumsBlock(o))
+	expect(t, conn, enumTypes, unconverted)
+}

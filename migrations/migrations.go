@@ -353,7 +353,7 @@ func Role(o Options, role, afterPublish string) (string, error) {
 	}
 
 	enabled := map[string]bool{
-		afterPublish: true, "writes": afterPublish != "keep", "letters": o.KeepDeadLetters, "halts": !o.KeepDeadLetters,
+		afterPublish: true, "writes": afterPublish != "keep", "letters": afterPublish != "keep" || o.KeepDeadLetters, "halts": !o.KeepDeadLetters,
 		"polling": o.Polling, "wal": !o.Polling, "retention": o.Retention, "timed": o.Columns.PublishedAt != decoder.None,
 		"messages": o.MessagePrefix != "", "surplus": afterPublish == "keep" || afterPublish == "mark" && !o.Retention,
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
 )
 
 // The migrations of the relay's own tables.
@@ -55,6 +56,28 @@ func create(ctx context.Context, conn *pgx.Conn, o Options, versions ...int) (er
 	}
 
 	return postgres.ExplainUnqualifiedName(conn.PgConn().Exec(ctx, sql).Close())
+}
+
+// planRefusal refuses the migrations of the dead-letter table if a table of the service has its name.
+func planRefusal(ctx context.Context, conn *pgx.Conn, o Options, step Step) (Step, error) {
+	if !slices.Contains([]int{deadLetterVersion, deadLetterRestVersion, deadLetterIndexVersion}, step.Version) {
+		return step, nil
+	}
+
+	relay := o.relay(conn)
+	_, letters, err := relay.ReadAttributes(ctx, conn)
+	if err != nil {
+		return step, err
+	}
+	if !table.DeadLetterNameTaken(letters) {
+		return step, nil
+	}
+
+	step.refusal = relay.NameTakenError()
+	if step.Version == deadLetterVersion {
+		step.Notes = append(step.Notes, step.refusal.Error())
+	}
+	return step, nil
 }
 
 // lockKey returns the SQL expression for the advisory lock key of a schema's migrations. The

@@ -48,6 +48,8 @@ func PrintMissing(ctx context.Context, conn *pgx.Conn, o Options) (_ string, err
 	var note string
 	for _, s := range steps {
 		switch {
+		case s.refusal != nil:
+			return "", s.refusal
 		case s.State == Pending:
 			missing = append(missing, s.Migration)
 		case s.Version == functionsVersion:

@@ -25,18 +25,28 @@ $walrelay$;
 -- Set the password in psql, which keeps it out of the server log:  \password {{.RoleName}}
 
 grant usage on schema {{.Schema}} to {{.Role}};
+
+[keep halts] -- walrelay audit reads the dead-letter table.
+[letters] -- The dead-letter table, and its sequence, which the relay advances after the database is moved.
+do $walrelay$
+begin
+  if not exists (select from pg_catalog.pg_attribute
+      where attrelid operator(pg_catalog.=) {{.LettersLiteral}}::pg_catalog.regclass and attname operator(pg_catalog.=) 'letter_reason') then
+    raise warning 'skipping %, which is not the dead-letter table of walrelay', {{.LettersLiteral}};
+    return;
+  end if;
+[keep halts]   grant select on {{.LettersSQL}} to {{.Role}};
+[keep halts]   if pg_catalog.has_table_privilege({{.RoleLiteral}}, {{.LettersLiteral}}, 'insert, update, delete') then
+[keep halts]     raise notice 'unless the relay uses RELAY_KEEP_DEAD_LETTERS, you can run: REVOKE INSERT, UPDATE, DELETE ON % FROM %',
+[keep halts]       {{.LettersLiteral}}, pg_catalog.quote_ident({{.RoleLiteral}});
+[keep halts]   end if;
+[letters]   grant select, insert, update, delete on {{.LettersSQL}} to {{.Role}};
+[letters]   execute pg_catalog.format('grant update on sequence %s to %I', pg_catalog.pg_get_serial_sequence({{.LettersLiteral}}, 'letter'), {{.RoleLiteral}});
+end
+$walrelay$;
+[keep]
 [keep] -- The state table records that a relay has run, and how rows older than the slot are handled.
 [keep] grant select, insert, update on {{.StateSQL}} to {{.Role}};
-[keep halts] -- walrelay audit reads the dead-letter table.
-[keep halts] grant select on {{.LettersSQL}} to {{.Role}};
-[keep letters] -- RELAY_KEEP_DEAD_LETTERS: the dead-letter table and its sequence.
-[keep letters] grant select, insert, update, delete on {{.LettersSQL}} to {{.Role}};
-[keep letters] do $walrelay$
-[keep letters] begin
-[keep letters]   execute pg_catalog.format('grant update on sequence %s to %I',
-[keep letters]     pg_catalog.pg_get_serial_sequence({{.LettersLiteral}}, 'letter'), {{.RoleLiteral}});
-[keep letters] end
-[keep letters] $walrelay$;
 [keep]
 [keep] -- keep: rows are never changed. They are counted if there is no replication slot.
 [keep timed] -- (RELAY_EXISTING_ROWS=publish has to mark them: grant update ({{.Marked}}) on {{.TableSQL}} to {{.Role}}.)
@@ -61,15 +71,12 @@ grant usage on schema {{.Schema}} to {{.Role}};
 [writes]
 [writes] -- The state table records progress and handovers between streaming and polling.
 [writes] grant select, insert, update on {{.StateSQL}} to {{.Role}};
-[writes] -- The dead-letter table.
-[writes] grant select, insert, update, delete on {{.LettersSQL}} to {{.Role}};
-[writes] -- The dead-letter sequence, which the relay advances after the database is moved; the outbox's identity
-[writes] -- sequence, which tells polls what ids can still appear; and the optional columns that it updates.
+[writes] -- The outbox's identity sequence, which tells polls what ids can still appear, and the optional columns
+[writes] -- that the relay updates.
 [writes] do $walrelay$
 [writes] declare
 [writes]   optional pg_catalog.name;
 [writes] begin
-[writes]   execute pg_catalog.format('grant update on sequence %s to %I', pg_catalog.pg_get_serial_sequence({{.LettersLiteral}}, 'letter'), {{.RoleLiteral}});
 [writes]   for optional in
 [writes]     select attname from pg_catalog.pg_attribute
 [writes]     where attrelid operator(pg_catalog.=) {{.TableLiteral}}::pg_catalog.regclass
@@ -116,10 +123,6 @@ grant usage on schema {{.Schema}} to {{.Role}};
 [keep]     raise notice 'unless the relay uses RELAY_EXISTING_ROWS=publish, you can run: REVOKE UPDATE ON % FROM %',
 [keep]       {{.TableLiteral}}, pg_catalog.quote_ident({{.RoleLiteral}});
 [keep]   end if;
-[keep halts]   if pg_catalog.has_table_privilege({{.RoleLiteral}}, {{.LettersLiteral}}, 'insert, update, delete') then
-[keep halts]     raise notice 'unless the relay uses RELAY_KEEP_DEAD_LETTERS, you can run: REVOKE INSERT, UPDATE, DELETE ON % FROM %',
-[keep halts]       {{.LettersLiteral}}, pg_catalog.quote_ident({{.RoleLiteral}});
-[keep halts]   end if;
 [surplus] end
 [surplus] $walrelay$;
 

@@ -250,7 +250,8 @@ func (s *Server) letterColumns(*Call) ([][]any, error) {
 		}
 	}
 	return append(rows, []any{false, int32(len(rows)), "letter", uint32(pgtype.Int8OID), "bigint", false},
-		[]any{false, int32(len(rows) + 1), "letter_rest", uint32(pgtype.JSONOID), "json", false}), nil
+		[]any{false, int32(len(rows) + 1), "letter_reason", uint32(pgtype.TextOID), "text", false},
+		[]any{false, int32(len(rows) + 2), "letter_rest", uint32(pgtype.JSONOID), "json", false}), nil
 }
 
 // events decodes an array of event ids.

@@ -22,6 +22,7 @@ type Shape struct {
 	Unique   []string          // optional second unique key; any other is accepted, because columns can be renamed
 	Defaults map[string]string // SQL expressions by column
 	Prefix   string            // time columns with this prefix have a time zone
+	Marker   string            // optional; a table without this column is not the relay's, and is never repaired
 }
 
 // Damage is the difference between a table and its Shape. It is zero if they agree.
@@ -70,6 +71,10 @@ FROM pg_attribute a WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT atti
 }
 
 func (s Shape) compare(t definition) (d Damage) {
+	if s.Marker != "" && !slices.Contains(t.columns, s.Marker) {
+		return d
+	}
+
 	add := func(problem string, actions ...string) {
 		d.Problems = append(d.Problems, problem)
 		d.SQL += fmt.Sprintf("ALTER TABLE %s\n  %s;\n", s.Table, strings.Join(actions, ",\n  "))

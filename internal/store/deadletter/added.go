@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"walrelay/internal/conn/postgres"
+	"walrelay/internal/store/table"
 )
 
 // A dead letter lacks the columns that the outbox has gained since it was written. It is published with
@@ -62,8 +63,14 @@ func (s *Schema) substituteEventIDSQL(alias string, a attribute) string {
 // CheckNewColumns returns an error if the dead-letter table exists, but could not store a column that is added to the outbox.
 func (st Store) CheckNewColumns(ctx context.Context, conn *pgx.Conn) error {
 	_, letters, err := st.outbox.ReadAttributes(ctx, conn)
-	if err != nil || len(letters) == 0 || slices.ContainsFunc(letters, func(a attribute) bool { return a.Name == "letter_rest" }) {
+	if err != nil {
 		return err
+	}
+	if table.DeadLetterNameTaken(letters) {
+		return st.outbox.NameTakenError()
+	}
+	if len(letters) == 0 || slices.ContainsFunc(letters, func(a attribute) bool { return a.Name == "letter_rest" }) {
+		return nil
 	}
 
 	return &postgres.FatalError{

@@ -26,6 +26,10 @@ type RetriedRows struct {
 
 // RetriedRows builds the join and its decoder. It requires only SELECT on the dead-letter table.
 func (st Store) RetriedRows(ctx context.Context, conn *pgx.Conn, info table.Info) (r RetriedRows, err error) {
+	if info.DeadLetterNameTaken {
+		return r, nil
+	}
+
 	const published = "d.letter_done_at is not null and d.letter_request is distinct from 'discard'"
 	name := st.outbox.Table.DeadLetters()
 	var exists bool
@@ -84,7 +88,7 @@ func (st Store) UnpublishedSQL(ctx context.Context, conn *pgx.Conn, info table.I
 	switch {
 	case err != nil:
 		return "", fmt.Errorf("look up table %s: %w", letters, err)
-	case !exists:
+	case !exists, info.DeadLetterNameTaken:
 		return "false", nil
 	case !permitted:
 		return "", &postgres.FatalError{

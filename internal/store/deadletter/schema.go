@@ -87,6 +87,8 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL())
 		return schema, "", fmt.Errorf("look up table %s: %w", name, err)
 	case schema.OID == 0:
 		return schema, fmt.Sprintf("table %s does not exist: run %s", name, st.outbox.Command("migrate up")), nil
+	case info.DeadLetterNameTaken:
+		return schema, st.outbox.NameTakenError().Error(), nil
 	case !permitted:
 		return schema, fmt.Sprintf("role %q lacks privileges on the dead-letter table: ", st.outbox.Database.User) +
 			postgres.ShowSQL("GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO %s", name.SQL(), pgx.Identifier{st.outbox.Database.User}.Sanitize()), nil

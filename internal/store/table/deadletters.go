@@ -30,7 +30,7 @@ func (o *Outbox) ReadAttributes(ctx context.Context, conn *pgx.Conn) (table, let
 // QueueAttributes is ReadAttributes in a batch.
 func (o *Outbox) QueueAttributes(ctx context.Context, b *postgres.Batch) func() ([]Attribute, []Attribute, error) {
 	rows := b.Query(ctx, `/* walrelay:letter-columns */
-SELECT a.attrelid = to_regclass($1), a.attnum::int, a.attname::text,
+SELECT (a.attrelid = to_regclass($1)) IS TRUE, a.attnum::int, a.attname::text,
        coalesce((WITH RECURSIVE base (type, next) AS (SELECT t.oid, t.typbasetype
                    UNION ALL SELECT n.oid, n.typbasetype FROM base JOIN pg_type n ON n.oid = base.next)
                  SELECT type FROM base WHERE next = 0), 0),
@@ -52,6 +52,22 @@ FROM pg_attribute a LEFT JOIN pg_type t ON t.oid = a.atttypid WHERE a.attrelid I
 			err = fmt.Errorf("read the columns of %s: %w", o.Table.DeadLetters(), err)
 		}
 		return table, letters, err
+	}
+}
+
+// ReasonColumn is in the dead-letter table of every release. A table without it belongs to the service, and must not be changed.
+const ReasonColumn = "letter_reason"
+
+// DeadLetterNameTaken reports whether the columns that were read for the dead-letter table are those of another table.
+func DeadLetterNameTaken(letters []Attribute) bool {
+	return len(letters) > 0 && !slices.ContainsFunc(letters, func(l Attribute) bool { return l.Name == ReasonColumn })
+}
+
+// NameTakenError reports that the service has a table with the name of the dead-letter table.
+func (o *Outbox) NameTakenError() error {
+	return &postgres.FatalError{
+		Reason: fmt.Sprintf("%s is not walrelay's dead-letter table, because it has no column %s", o.Table.DeadLetters(), ReasonColumn),
+		Remedy: "once your service no longer has a table of that name, run " + o.Command("migrate up") + " and apply the output of " + o.Command("migrate role"),
 	}
 }
 

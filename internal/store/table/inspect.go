@@ -41,6 +41,9 @@ type Info struct {
 	// Inspect accepts only unconditional policies.
 	RowSecurity bool
 
+	// DeadLetterNameTaken is true if a table of the service has the name of the dead-letter table.
+	DeadLetterNameTaken bool
+
 	problems []error // mismatches between the settings and the table
 
 	added    []string // columns that the dead-letter table lacks, and that therefore cannot identify a row
@@ -143,7 +146,13 @@ func (o *Outbox) readStructure(ctx context.Context, conn *pgx.Conn, info *Info) 
 		return err
 	}
 
-	info.added = addedColumns(all, letters)
+	info.DeadLetterNameTaken = DeadLetterNameTaken(letters)
+	if info.DeadLetterNameTaken {
+		info.hidden = slices.DeleteFunc(info.hidden, func(name string) bool { return name == o.Table.DeadLetters().Name })
+	} else {
+		info.added = addedColumns(all, letters)
+	}
+
 	info.Layout, err = layout()
 	return err
 }

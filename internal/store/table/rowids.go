@@ -67,9 +67,12 @@ func (o *Outbox) AdviseIdentity(info Info) (warning, remedy string) {
 		column = "row_" + column
 	}
 
-	remedy = postgres.ShowSQL("BEGIN; ALTER TABLE %[1]s %[3]s; ALTER TABLE IF EXISTS %[2]s %[3]s; COMMIT",
-		o.Table.SQL(), o.Table.DeadLetters().SQL(), "ADD "+column+" timestamptz NOT NULL DEFAULT now()")
-	return warning, remedy + "restart with OUTBOX_COLUMN_CREATED_AT=" + column
+	add := "ADD " + column + " timestamptz NOT NULL DEFAULT now()"
+	sql := fmt.Sprintf("ALTER TABLE %s %s", o.Table.SQL(), add)
+	if !info.DeadLetterNameTaken {
+		sql = fmt.Sprintf("BEGIN; %s; ALTER TABLE IF EXISTS %s %s; COMMIT", sql, o.Table.DeadLetters().SQL(), add)
+	}
+	return warning, postgres.ShowSQL("%s", sql) + "restart with OUTBOX_COLUMN_CREATED_AT=" + column
 }
 
 // recreateDeadLettersRemedy explains how an added column becomes the secondary key.

@@ -151,11 +151,16 @@ func (o *Outbox) sharedIDError(info Info, id string) *SharedIDError {
 			column, o.Table.SQL(), info.Model.PendingSQL(""), postgres.Ident(o.Columns.CreatedAt))
 	}
 
+	setting := "OUTBOX_COLUMN_ID=" + column
+	steps := o.recreateDeadLettersSteps(setting)
+	if info.DeadLetterNameTaken {
+		steps = "restart the relays with " + setting
+	}
+
 	return &SharedIDError{
 		Problem: fmt.Sprintf("several pending rows of %s have the row id %q, so the relay cannot tell which of them it has published", o.Table, id),
 		Remedy: "give each row its own id, which rewrites the table:" + postgres.ShowSQL("BEGIN; %sCOMMIT", sql) +
-			"if the relay streams, let it catch up with its present settings; " + // the rows in its slot lack the column
-			o.recreateDeadLettersSteps("OUTBOX_COLUMN_ID="+column),
+			"if the relay streams, let it catch up with its present settings; " + steps, // the rows in its slot lack the column
 	}
 }
 

@@ -56,6 +56,10 @@ func (d *database) checkBlockedKeys(ctx context.Context, waiting int) {
 
 // checkDeadLetterEnums warns if the dead-letter table would block a migration of the service, even if the relay does not use it.
 func (d *database) checkDeadLetterEnums(ctx context.Context) {
+	if d.server.DeadLetterNameTaken {
+		return
+	}
+
 	const check = "dead letters"
 	name := d.outbox.Table.DeadLetters()
 	switch statement, err := deadletter.EnumConversion(ctx, d.conn, name, d.outbox.Columns); {
