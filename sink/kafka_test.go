@@ -237,9 +237,12 @@ type running struct {
 	done chan error
 }
 
+// defaultLinger is the default of KAFKA_LINGER.
+const defaultLinger = 5 * time.Millisecond
+
 func testConfig(brokers []string) Config {
 	return Config{
-		Brokers: brokers, ClientID: "test", Compression: "snappy", MaxMessageBytes: 1000012,
+		Brokers: brokers, ClientID: "test", Compression: "snappy", Linger: defaultLinger, MaxMessageBytes: 1000012,
 		TopicCreate: true, TopicPartitions: -1, TopicReplicationFactor: -1, UnknownTopicWait: time.Minute,
 		TransactionalID: "test", TransactionInterval: 20 * time.Millisecond,
 	}

@@ -33,20 +33,21 @@ type deliveryMode interface {
 // atLeastOnce passes records directly to an idempotent client.
 type atLeastOnce struct{ p *Producer }
 
-func (atLeastOnce) clientOptions() []kgo.Opt                  { return nil }
 func (a atLeastOnce) maxBatchBytes() int32                    { return a.p.cfg.MaxMessageBytes }
 func (atLeastOnce) collectors() []prometheus.Collector        { return nil }
 func (atLeastOnce) canQueue() bool                            { return true }
-func (atLeastOnce) run(context.Context) error                 { return nil }
+func (a atLeastOnce) run(ctx context.Context) error           { return a.p.flusher.run(ctx) }
+func (a atLeastOnce) sendNow()                                { a.p.flusher.hurry() }
 func (atLeastOnce) warnIfBlocked(context.Context)             {}
 func (atLeastOnce) promise(e *Entry) func(*kgo.Record, error) { return e.onProduced }
 
 func (a atLeastOnce) submit(e *Entry) { e.generation.submit(a.p.client.Load(), e) }
 
-func (a atLeastOnce) sendNow() {
-	if a.p.cfg.Linger > 0 {
-		_ = a.flush(a.p.canceled) // with a canceled context, it sends batches but does not wait
+func (a atLeastOnce) clientOptions() []kgo.Opt {
+	if !a.p.flusher.enabled() {
+		return nil
 	}
+	return []kgo.Opt{kgo.WithHooks(a.p.flusher)}
 }
 
 func (a atLeastOnce) flush(ctx context.Context) error       { return a.p.client.Load().Flush(ctx) }

@@ -7,6 +7,7 @@ import (
 	"math"
 	"net"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kversion"
@@ -22,11 +23,12 @@ var refusedOptions = []struct{ name, why string }{
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
-// callerOptions holds the settings that the producer wraps with its ordering guards.
+// callerOptions holds the settings that the producer wraps with its ordering guards and its flusher.
 type callerOptions struct {
 	dial        dialFunc
 	logger      kgo.Logger // may be nil
 	partitioner kgo.Partitioner
+	linger      time.Duration
 
 	// connect lets a further client reach the same brokers. It lacks the hooks, which may expect one client at a time.
 	connect []kgo.Opt
@@ -35,7 +37,12 @@ type callerOptions struct {
 // readOptions returns the settings that opts select, or an error if they include a
 // refused option. Options are opaque, so it reads them from a client that never connects.
 func readOptions(cfg *Config, opts []kgo.Opt) (callerOptions, error) {
-	base := []kgo.Opt{kgo.SeedBrokers(cfg.Brokers...), kgo.DisableClientMetrics(), kgo.RecordPartitioner(cfg.Partitioner.forClient())}
+	base := []kgo.Opt{
+		kgo.SeedBrokers(cfg.Brokers...),
+		kgo.DisableClientMetrics(),
+		kgo.RecordPartitioner(cfg.Partitioner.forClient()),
+		kgo.ProducerLinger(cfg.Linger),
+	}
 	custom, err := kgo.NewClient(slices.Concat(base, opts)...)
 	if err != nil {
 		return callerOptions{}, fmt.Errorf("create the kafka client: %w", err)
@@ -54,6 +61,7 @@ func readOptions(cfg *Config, opts []kgo.Opt) (callerOptions, error) {
 		dial:        custom.OptValue(kgo.Dialer).(dialFunc),
 		logger:      logger,
 		partitioner: custom.OptValue(kgo.RecordPartitioner).(kgo.Partitioner),
+		linger:      custom.OptValue(kgo.ProducerLinger).(time.Duration),
 		connect: []kgo.Opt{
 			kgo.SeedBrokers(custom.OptValue(kgo.SeedBrokers).([]string)...),
 			kgo.Dialer(custom.OptValue(kgo.Dialer).(dialFunc)),
@@ -78,7 +86,7 @@ func (t teeLog) Log(level kgo.LogLevel, msg string, keyvals ...any) {
 	}
 }
 
-// guardOptions returns the options on which the order of records depends. They follow the caller's.
+// guardOptions returns the options on which the order of records and the flusher depend. They follow the caller's.
 func (p *Producer) guardOptions() []kgo.Opt {
 	var log kgo.Logger = newClientLog(p.log, p.failures, p.observeClientLog())
 	if p.caller.logger != nil {
@@ -96,6 +104,10 @@ func (p *Producer) guardOptions() []kgo.Opt {
 	if !p.cfg.Transactional { // a refused record aborts its transaction
 		guard := refusalGuard{p.caller.partitioner}
 		opts = append(opts, kgo.RecordPartitioner(guard), kgo.WithHooks(guard))
+	}
+
+	if p.flusher.enabled() {
+		opts = append(opts, kgo.ProducerLinger(max(p.flusher.linger, maxHold)))
 	}
 
 	return opts
