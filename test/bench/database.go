@@ -31,6 +31,7 @@ type database struct {
 // shape selects the layout of the outbox table and what else the database contains.
 type shape struct {
 	hot      bool   // walrelay migrate up --hot
+	notify   bool   // walrelay migrate up --notify
 	template string // the database to copy; empty for none
 }
 
@@ -59,6 +60,7 @@ func (b *bench) databaseOf(ctx context.Context, name string, k shape) (d *databa
 		return nil, err
 	}
 	options.HOT = k.hot
+	options.Notify = k.notify
 	if _, err := migrations.Up(ctx, d.conn, options); err != nil {
 		return nil, fmt.Errorf("migrate database %s: %w", name, err)
 	}

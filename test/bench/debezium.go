@@ -72,6 +72,8 @@ func (b *bench) debeziums(ctx context.Context) ([]peer, error) {
 			after: "keep", launch: launch{other: plain.start}, close: plain.close},
 		{id: "debezium-tuned", name: "Debezium, tuned", version: version, settings: "snapshot.mode=no_data " + strings.Join(named, " "),
 			after: "keep", launch: launch{other: better.start}, close: better.close},
+		{id: debeziumLingerPeer, name: "Debezium, tuned, linger.ms=5", version: version, settings: "as tuned, with producer.override.linger.ms=5",
+			after: "keep", launch: launch{other: better.startLingering}, close: better.close},
 		{id: debeziumMessagesPeer, name: "Debezium, tuned, messages", version: version,
 			settings: "as tuned, with DecodeLogicalDecodingMessageContent and JsonConverter without schemas",
 			after:    "keep", messages: true, launch: launch{other: decoder.start}, close: decoder.close},
@@ -110,7 +112,7 @@ func (c *connect) start(ctx context.Context, r launch, p *process) (err error) {
 	more := map[string]string{
 		"database.sslmode":                          "disable",
 		"topic.creation.default.partitions":         fmt.Sprint(partitions),
-		"topic.creation.default.replication.factor": "1",
+		"topic.creation.default.replication.factor": "-1",
 		"transforms.outbox.table.field.event.id":    "event_id",
 		"transforms.outbox.table.field.event.key":   "aggregate_id",
 		"transforms.outbox.route.by.field":          "aggregate_type",
@@ -128,6 +130,16 @@ func (c *connect) start(ctx context.Context, r launch, p *process) (err error) {
 		return errors.Join(err, c.jvm.Kill())
 	}
 	return nil
+}
+
+// startLingering is start with the Java producer's default linger, in the same JVM.
+func (c *connect) startLingering(ctx context.Context, r launch, p *process) error {
+	usual := c.connector
+	defer func() { c.connector = usual }()
+
+	c.connector = maps.Clone(usual)
+	c.connector["producer.override.linger.ms"] = "5"
+	return c.start(ctx, r, p)
 }
 
 func (c *connect) close() error {

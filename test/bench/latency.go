@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	baselineRate = 200 // records per second produced directly to Kafka
+	defaultBaselineRate = 200 // records per second produced directly to Kafka
 
 	arriveWait = time.Minute // how long to wait for a lagging relay
 )
@@ -27,8 +27,9 @@ type latency struct {
 	CPU      float64     `json:"cpu_us_per_event"`   // CPU time of the relay process
 	Achieved float64     `json:"reached_per_second"` // the rate that the writers achieved
 
-	ServerCPU float64 `json:"postgresql_cpu_us_per_event"`
-	WAL       float64 `json:"wal_bytes_per_event"`
+	ServerCPU  float64 `json:"postgresql_cpu_us_per_event"`
+	WAL        float64 `json:"wal_bytes_per_event"`
+	MachineCPU float64 `json:"machine_cpu_percent,omitempty"`
 }
 
 // relayLabel is the table label of a relay in WAL mode.
@@ -78,7 +79,7 @@ func (d *database) measureLatency(ctx context.Context, p *process, rate, rowsPer
 	length := d.warmUp + d.duration
 	began := time.Now()
 	events := newTimings(began, d.latencyEvents(rate))
-	baseline := newTimings(began, int(length.Seconds()*baselineRate))
+	baseline := newTimings(began, int(length.Seconds()*float64(d.baselineRate)))
 
 	ctx, cancel := context.WithTimeout(ctx, length+arriveWait)
 	defer cancel()
@@ -91,9 +92,10 @@ func (d *database) measureLatency(ctx context.Context, p *process, rate, rowsPer
 	writing, wctx := errgroup.WithContext(ctx)
 	// Costs count from the end of the warm-up, so that they exclude opening connections and preparing statements.
 	var (
-		cpu          time.Duration
-		serverBefore postgresCost
-		counted      int
+		cpu           time.Duration
+		serverBefore  postgresCost
+		machineBefore machineCPU
+		counted       int
 	)
 	writing.Go(func() (err error) {
 		if err := sleepUntil(wctx, began.Add(d.warmUp)); err != nil {
@@ -101,12 +103,14 @@ func (d *database) measureLatency(ctx context.Context, p *process, rate, rowsPer
 		}
 		serverBefore, err = d.cost(wctx)
 		cpu, _ = child.CPU(p.Pid())
+		machineBefore = readMachineCPU()
 		counted = max(1, len(events.sent)-events.committed())
 		return err
 	})
 	writing.Go(func() error { return d.commitAll(wctx, events, rate, rowsPerCommit) })
 	writing.Go(func() error { return d.produceAll(wctx, baseline, baselineTopic) })
 	err = writing.Wait()
+	l.MachineCPU = readMachineCPU().percentSince(machineBefore)
 	l.Achieved = float64(len(events.sent)) / time.Since(began).Seconds()
 	for err == nil && events.missing.Load()+baseline.missing.Load() > 0 {
 		select {
@@ -129,7 +133,7 @@ func (d *database) measureLatency(ctx context.Context, p *process, rate, rowsPer
 	l.CPU = float64((after - cpu).Microseconds()) / float64(counted)
 	l.ServerCPU, l.WAL = serverAfter.perEvent(serverBefore, counted)
 	l.Relay = events.summary(int(d.warmUp.Seconds() * float64(rate)))
-	l.Baseline = baseline.summary(int(d.warmUp.Seconds() * baselineRate))
+	l.Baseline = baseline.summary(int(d.warmUp.Seconds() * float64(d.baselineRate)))
 	return l, nil
 }
 

@@ -4,6 +4,7 @@
 //	go run ./test/bench
 //	go run ./test/bench --only drain --rows 20000
 //	go run ./test/bench --only peers --peers walrelay,worker --rounds 5
+//	go run ./test/bench --only replicated --between 10ms --rates 200 --for 10s
 //	go run ./test/bench --only tenants --tenants 100
 //	go run ./test/bench --only messages --rounds 5 --rates 1000
 //	go run ./test/bench --only busy --rounds 1 --workloads insert,restart --peers walrelay,polling
@@ -46,6 +47,7 @@ type options struct {
 	versus   string // path of a second binary to compare it with
 	rates    []int  // commits per second
 	rounds   int
+	between  time.Duration // round trip between the brokers of section "replicated"
 
 	drillEvents []int
 	incidents   []string
@@ -84,6 +86,7 @@ func sections() []section {
 		{"kafka-distance", "catch-up of 10 kB events with Kafka 70 ms and 300 ms away", (*bench).kafkaDistance},
 		{sustainedSection, "the highest sustained rate, held for ten times --for (not run by default)", (*bench).sustained},
 		{peersSection, "comparison with Debezium and a polling worker (not run by default)", (*bench).peers},
+		{replicatedSection, "latency of the peers on three brokers with three replicas (not run by default)", (*bench).replicated},
 		{messagesSection, "logical messages compared with rows, for walrelay and Debezium (not run by default)", (*bench).compareMessages},
 		{messageMemorySection, "peak memory on a backlog of ten times --rows messages (not run by default)", (*bench).messageMemory},
 		{transactionMemorySection, "peak memory on one transaction of ten times --rows rows (not run by default)", (*bench).transactionMemory},
@@ -95,6 +98,7 @@ func sections() []section {
 // These sections run only if --only lists them.
 const (
 	peersSection             = "peers"
+	replicatedSection        = "replicated"
 	sustainedSection         = "sustained"
 	messagesSection          = "messages"
 	messageMemorySection     = "messages-memory"
@@ -146,7 +150,9 @@ func parseFlags(args []string) (options, error) {
 	f.IntVar(&o.rows, "rows", 500_000, "rows of a backlog")
 	f.DurationVar(&o.duration, "for", 30*time.Second, "length of each measurement of latency, and of pgbench in section busy")
 	only := f.String("only", strings.Join(slices.DeleteFunc(slices.Clone(names), func(name string) bool {
-		optional := []string{peersSection, sustainedSection, messagesSection, messageMemorySection, transactionMemorySection, busySection, drillSection}
+		optional := []string{
+			peersSection, replicatedSection, sustainedSection, messagesSection, messageMemorySection, transactionMemorySection, busySection, drillSection,
+		}
 		return slices.Contains(optional, name)
 	}), ","), "sections to run")
 	f.StringVar(&o.kafka, "kafka", "real", "real (Apache Kafka, if Java is available) or fake (kfake)")
@@ -154,7 +160,7 @@ func parseFlags(args []string) (options, error) {
 	f.StringVar(&o.json, "json", "", "`file` that all results are written to as JSON")
 	f.StringVar(&o.history, "history", "", "`directory` for results per commit, which benchstat compares")
 	f.DurationVar(&o.warmUp, "warm-up", 3*time.Second, "unmeasured load before each latency measurement")
-	peers := f.String("peers", strings.Join(peerIDs, ","), "programs to compare in the sections peers, messages, busy and transaction-memory")
+	peers := f.String("peers", strings.Join(peerIDs, ","), "programs to compare in the sections peers, replicated, messages, busy and transaction-memory")
 	phases := f.String("phases", strings.Join(phaseNames, ","), "what the peers and messages sections measure")
 	f.IntVar(&o.transactionRows, "transaction-rows", perTransaction, "rows per transaction of the backlog in the peers and messages sections")
 	workloads := f.String("workloads", strings.Join(busyWorkloadNames(), ","), "workloads of section busy")
@@ -162,7 +168,8 @@ func parseFlags(args []string) (options, error) {
 	f.StringVar(&o.profile, "profile", "", "`directory` for CPU profiles of each drain; profiling slows the relay slightly")
 	f.StringVar(&o.prebuilt, "binary", "", "`path` of the walrelay binary to measure (default: build it)")
 	f.StringVar(&o.versus, "versus", "", "`path` of a second walrelay binary to compare with in the sections marking and tenants (restart), and those of --peers")
-	rates := f.String("rates", "200,2000", "commits per second for the peers and messages sections")
+	rates := f.String("rates", "200,2000", "commits per second for the sections peers, replicated and messages")
+	f.DurationVar(&o.between, "between", defaultBetween, "round trip between the brokers of section replicated")
 	tenants := f.String("tenants", "100,1000", "numbers of schemas in section tenants, whose backlog has twice --rows")
 	allCases := []string{costCase, distantCase, troubleCase, restartCase}
 	cases := f.String("tenant-cases", strings.Join(allCases, ","), "cases of section tenants: cost (of each of --tenants), "+
@@ -235,7 +242,7 @@ func parseNumbers(name, list string, minimum int) (all []int, err error) {
 func run(o options, out io.Writer, measure func(*bench, context.Context) error) (err error) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	b := &bench{options: o, out: out, began: time.Now()}
+	b := &bench{options: o, out: out, began: time.Now(), baselineRate: defaultBaselineRate}
 	defer func() { err = errors.Join(err, b.close()) }()
 	if err := b.open(ctx); err != nil {
 		return err

@@ -21,7 +21,10 @@ const (
 )
 
 // peerIDs are the values of --peers.
-var peerIDs = []string{"walrelay", "keep", "delete", "exactly-once", "polling", "debezium", "debezium-tuned", "worker", messagesPeer, debeziumMessagesPeer}
+var peerIDs = []string{
+	"walrelay", "keep", "delete", "exactly-once", "polling", notifyPeer,
+	"debezium", "debezium-tuned", debeziumLingerPeer, "worker", messagesPeer, debeziumMessagesPeer,
+}
 
 // phaseNames are the values of --phases.
 var phaseNames = []string{"catch-up", "latency", largeEventsPhase, oldSnapshotPhase, "idle-slot", "kill"}
@@ -87,6 +90,8 @@ func (b *bench) selectedPeers(ctx context.Context, ids []string) ([]peer, error)
 			launch: launch{env: []string{"RELAY_DELIVERY=" + exactlyOnce}}},
 		{id: polling, name: "walrelay, polling", version: version, settings: "RELAY_MODE=polling, no NOTIFY trigger", after: "mark",
 			launch: launch{mode: polling}},
+		{id: notifyPeer, name: "walrelay, polling with NOTIFY", version: version, settings: "RELAY_MODE=polling POLLING_NOTIFY=on", after: "mark",
+			launch: launch{mode: polling, env: []string{"POLLING_NOTIFY=on"}}},
 		{id: "worker", name: "polling worker", version: "test/worker", after: "mark",
 			settings: fmt.Sprintf("batches of %d rows, %v sleep after an empty poll", workerBatch, workerPause),
 			launch:   launch{self: []string{workerCommand}, mode: polling}},
@@ -123,7 +128,8 @@ func (b *bench) peers(ctx context.Context) error {
 		return err
 	}
 	phases := slices.Concat(b.speedPhases(), b.conditionPhases())
-	results, err := b.race(ctx, slices.DeleteFunc(all, func(p peer) bool { return p.messages }), b.selectedPhases(append(phases,
+	all = slices.DeleteFunc(all, func(p peer) bool { return p.messages || p.id == debeziumLingerPeer })
+	results, err := b.race(ctx, all, b.selectedPhases(append(phases,
 		peerPhase{name: "idle-slot", measure: (*database).peerIdle, rounds: 1},
 		peerPhase{name: "kill", measure: (*database).peerKill, rounds: b.rounds}, // last, because it discards the warm JVM
 	)))
@@ -161,6 +167,7 @@ func (b *bench) alternate(ctx context.Context, all []peer, phases []peerPhase) (
 		ctx, cancel := context.WithTimeout(ctx, cmp.Or(phase.trialLimit, drainLimit+5*b.duration))
 		defer cancel()
 		b.trials++
+		phase.shape.notify = all[i].id == notifyPeer
 		d, err := b.databaseOf(ctx, fmt.Sprint("peer_", b.trials), phase.shape)
 		if err == nil {
 			d.messages, r.prefix = all[i].messages, phase.prefix
@@ -347,6 +354,9 @@ func (d *database) latencyAtRates(ctx context.Context, p peer, proc *process, ra
 		r.record("PostgreSQL CPU"+at, l.ServerCPU, "µs/event")
 		r.record("WAL"+at, l.WAL, "bytes/event")
 		r.record("achieved rate"+at, l.Achieved, "")
+		if l.MachineCPU > 0 {
+			r.record("machine CPU"+at, l.MachineCPU, "%")
+		}
 	}
 	return nil
 }

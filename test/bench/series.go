@@ -124,7 +124,7 @@ func latencyTable(all []latency) table {
 	return table{
 		title: "Latency",
 		note: fmt.Sprintf("From the return of COMMIT to a consumer; single-row commits unless noted. "+
-			"The baseline is %d records/s produced directly to Kafka at the same time.", baselineRate),
+			"The baseline is %d records/s produced directly to Kafka at the same time.", defaultBaselineRate),
 		head: []string{"", "events/s", "achieved", "p50 ms", "p99 ms", "baseline p50", "baseline p99", "CPU µs/event", "rounds"},
 		rows: aggregate(all, func(l latency) ([2]string, []float64) {
 			return [2]string{l.What, fmt.Sprint(l.Rate)}, []float64{l.Achieved, l.Relay.P50, l.Relay.P99, l.Baseline.P50, l.Baseline.P99, l.CPU}

@@ -40,14 +40,14 @@ type bench struct {
 	result   result
 	trials   int // numbers the databases of the peers, and thereby their topics
 
+	baselineRate int // records per second that are produced directly to Kafka
+
 	kafkaDelay *delay.Proxy // in front of distantListener; nil with kfake
 }
 
 // broker is Apache Kafka or kfake.
 type broker interface {
 	Addr() string
-	Kill() error
-	Start(ctx context.Context) error
 	Close() error
 }
 
@@ -123,7 +123,10 @@ func (b *bench) startKafka(ctx context.Context) error {
 		}
 		b.broker, b.target, b.result.Kafka = k, kafkaTarget{addr: k.Addr()}, "kfake (NOT A REAL KAFKA)"
 	}
-	var err error
+	return b.connectAdmin()
+}
+
+func (b *bench) connectAdmin() (err error) {
 	b.client, err = kgo.NewClient(kgo.SeedBrokers(b.broker.Addr()), kgo.MetadataMinAge(50*time.Millisecond))
 	if err != nil {
 		return fmt.Errorf("create a Kafka client: %w", err)
@@ -200,7 +203,6 @@ func (f *fake) Start(context.Context) error {
 }
 
 func (f *fake) Addr() string { return f.running.Addr() }
-func (f *fake) Kill() error  { f.running.Close(); return nil }
 func (f *fake) Close() error { f.running.Close(); return nil }
 
 // commit returns the output of git describe for the working tree.
@@ -214,15 +216,15 @@ func commit(ctx context.Context) string {
 
 const partitions = 6
 
-// topic creates a topic in advance, so that measurements exclude its creation.
+// topic creates a topic in advance, so that measurements exclude its creation. It has a replica on every broker.
 func (b *bench) topic(ctx context.Context, name string) error {
-	if _, err := b.admin.CreateTopic(ctx, partitions, 1, nil, name); err != nil {
+	if _, err := b.admin.CreateTopic(ctx, partitions, -1, nil, name); err != nil {
 		return fmt.Errorf("create topic %s: %w", name, err)
 	}
 	// The topic's metadata reaches the broker asynchronously.
 	for {
 		_, err := b.recordCount(ctx, name)
-		if !errors.Is(err, kerr.UnknownTopicOrPartition) {
+		if !kerr.IsRetriable(err) {
 			return err
 		}
 		if err := sleepUntil(ctx, time.Now().Add(10*time.Millisecond)); err != nil {

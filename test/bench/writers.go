@@ -78,7 +78,7 @@ func (d *database) produceAll(ctx context.Context, f *timings, topic string) err
 		return fmt.Errorf("create a producer: %w", err)
 	}
 	defer client.Close()
-	const pause = time.Second / baselineRate
+	pause := time.Second / time.Duration(d.baselineRate)
 	var failed atomic.Pointer[error]
 	for i := range f.sent {
 		if err := sleepUntil(ctx, f.began.Add(time.Duration(i)*pause+pause/2)); err != nil {

@@ -14,16 +14,10 @@ import (
 
 const brokerCount = 3
 
-// startKafka starts the brokers, with timeouts that prevent spurious elections on a busy machine.
 func (s *soak) startKafka() {
 	install, err := kraft.Find(s.t.Context(), localConfig(), true, func(step string) { s.log("%s", step) })
 	s.must(err)
-	s.brokers, err = kraft.NewCluster(s.t.Context(), install, brokerCount, kraft.ShortLived(),
-		kraft.Setting("controller.quorum.fetch.timeout.ms", "8000"), kraft.Setting("controller.quorum.election.timeout.ms", "3000"),
-		kraft.Setting("controller.quorum.request.timeout.ms", "5000"), kraft.Setting("initial.broker.registration.timeout.ms", "300000"),
-		kraft.Setting("broker.session.timeout.ms", "12000"), kraft.Setting("broker.heartbeat.interval.ms", "2000"),
-		kraft.Setting("log.retention.check.interval.ms", "300000"), kraft.Setting("leader.imbalance.check.interval.seconds", "60"),
-		kraft.Setting("num.io.threads", "2"), kraft.Setting("num.network.threads", "1"))
+	s.brokers, err = kraft.NewCluster(s.t.Context(), install, brokerCount, kraft.SharedMachine())
 	s.must(err)
 	for i, b := range s.brokers {
 		s.seeds = append(s.seeds, b.Addr())

@@ -48,7 +48,7 @@ type Listener struct {
 	Advertised string            // host:port that clients are sent to; empty means the listener itself
 	Settings   map[string]string // names without "listener.name.<name>."
 
-	Port int // chosen by New
+	Port int // 0 for a free one
 }
 
 // Direct is the host:port that the listener listens on.
@@ -140,17 +140,13 @@ func (b *Broker) logTail() []byte {
 }
 
 func (b *Broker) prepare(advertised string) error {
-	ports, err := localdev.FreePorts(2 + len(b.set.Listeners))
+	ports, err := localdev.FreePorts(2)
 	if err != nil {
 		return err
 	}
 	b.set.Port, b.set.Controller, b.set.Advertised, b.set.Data = ports[0], ports[1], advertised, filepath.Join(b.dir.Path, "data")
-	for i := range b.set.Listeners {
-		l := &b.set.Listeners[i]
-		l.Port = ports[2+i]
-		if l.Advertised == "" {
-			l.Advertised = l.Direct()
-		}
+	if err := b.set.assignListenerPorts(); err != nil {
+		return err
 	}
 	if advertised == "" {
 		b.set.Advertised = b.Direct()
@@ -159,6 +155,23 @@ func (b *Broker) prepare(advertised string) error {
 		return fmt.Errorf("copy the formatted data folder: %w", err)
 	}
 	return writeProperties(filepath.Join(b.dir.Path, "server.properties"), b.set)
+}
+
+func (s *settings) assignListenerPorts() error {
+	for i := range s.Listeners {
+		l := &s.Listeners[i]
+		if l.Port == 0 {
+			ports, err := localdev.FreePorts(1)
+			if err != nil {
+				return err
+			}
+			l.Port = ports[0]
+		}
+		if l.Advertised == "" {
+			l.Advertised = l.Direct()
+		}
+	}
+	return nil
 }
 
 // Start starts the broker again after Stop or Kill and returns when it answers.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -53,6 +54,9 @@ func NewCluster(ctx context.Context, install *Install, n int, opts ...Option) (_
 		for _, o := range opts {
 			o(b)
 		}
+		if err := b.set.assignListenerPorts(); err != nil {
+			return nil, err
+		}
 		if err := formatNode(ctx, install.Install, dir.Path, b.set); err != nil {
 			return nil, err
 		}
@@ -65,6 +69,25 @@ func NewCluster(ctx context.Context, install *Install, n int, opts ...Option) (_
 		return nil, err
 	}
 	return nodes, nil
+}
+
+// SharedMachine suits a cluster on a small, busy machine. It saves CPU time, and its timeouts prevent spurious elections.
+func SharedMachine() Option {
+	return func(b *Broker) {
+		ShortLived()(b)
+		maps.Copy(b.set.More, map[string]string{
+			"controller.quorum.fetch.timeout.ms":      "8000",
+			"controller.quorum.election.timeout.ms":   "3000",
+			"controller.quorum.request.timeout.ms":    "5000",
+			"initial.broker.registration.timeout.ms":  "300000",
+			"broker.session.timeout.ms":               "12000",
+			"broker.heartbeat.interval.ms":            "2000",
+			"log.retention.check.interval.ms":         "300000",
+			"leader.imbalance.check.interval.seconds": "60",
+			"num.io.threads":                          "2",
+			"num.network.threads":                     "1",
+		})
+	}
 }
 
 // Running reports whether the broker's process is alive.
