@@ -12,6 +12,7 @@ import (
 
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/engine/delivery"
+	"walrelay/internal/store/state"
 	"walrelay/internal/store/table"
 )
 
@@ -47,17 +48,24 @@ func (s *Source) Copy(stopCtx, abortCtx context.Context, conn *pgx.Conn, info ta
 	return p.Finish(stopCtx, abortCtx, s.copyRows(stopCtx, abortCtx, p, rows))
 }
 
-func (s *Source) copyRows(stopCtx, abortCtx context.Context, p *delivery.BatchPublisher, rows []string) (err error) {
+func (s *Source) copyRows(stopCtx, abortCtx context.Context, p *delivery.BatchPublisher, rows []string) error {
 	if err := p.SettleAgain(abortCtx); err != nil {
 		return err
 	}
 
 	for ids := range slices.Chunk(rows, s.cfg.BatchRows) { // keeps the array parameter small
 		filter := delivery.ArrayLiteral(ids)
-		for found := true; found; {
-			found, err = s.publishNext(stopCtx, abortCtx, p, filter)
+		for {
+			b, err := s.publishNext(stopCtx, abortCtx, p, filter)
 			if err != nil {
 				return err // not wrapped: that would freeze the text of a PoisonError before Remedy is set
+			}
+			if b == nil {
+				break
+			}
+
+			if err := s.yieldToPause(abortCtx, p, b); err != nil {
+				return err
 			}
 		}
 	}
@@ -84,27 +92,50 @@ func (s *Source) borrow(ctx context.Context, conn *pgx.Conn, lock func(context.C
 	return locked, conn.QueryRow(ctx, "/* walrelay:pid */ SELECT pg_backend_pid()").Scan(&locked.PID)
 }
 
-// publishNext reads, publishes and settles one batch before a session starts, and reports whether
-// there were rows.
-func (s *Source) publishNext(stopCtx, abortCtx context.Context, p *delivery.BatchPublisher, filter []byte) (found bool, err error) {
+// publishNext reads, publishes and settles one batch before a session starts. It returns nil if there were no rows.
+func (s *Source) publishNext(stopCtx, abortCtx context.Context, p *delivery.BatchPublisher, filter []byte) (*delivery.Batch, error) {
 	if err := s.Shared.Host.Wait(stopCtx, 0); err != nil {
-		return false, err
+		return nil, err
 	}
 	if err := cmp.Or(p.Conn.PingIfDue(abortCtx), stopCtx.Err()); err != nil {
-		return false, err
+		return nil, err
 	}
 
 	b, err := p.Read(abortCtx, filter)
 	if err != nil || b == nil {
-		return false, err
+		return nil, err
 	}
 
 	s.update(func(st *State) { st.batch = b })
 	defer s.update(func(st *State) { st.batch = nil })
 
 	if err := p.Publish(stopCtx, abortCtx, b); err != nil || !b.Stuck {
-		return true, err
+		return b, err
 	}
 
-	return true, s.Shared.Host.Wait(stopCtx, stuckInterval)
+	return b, s.Shared.Host.Wait(stopCtx, stuckInterval)
+}
+
+// yieldToPause returns ErrOperatorRequest if a batch of publishNext had rejected rows, and a pause or resume waits
+// for the next session. It returns nil while published rows are locked, because that session could publish them again.
+func (s *Source) yieldToPause(ctx context.Context, p *delivery.BatchPublisher, b *delivery.Batch) error {
+	if !b.Window.WithdrewRejected() || !s.Shared.HasState() {
+		return nil
+	}
+
+	pause, err := state.For(&s.Outbox).ReadPause(ctx, p.Conn.Conn)
+	if err != nil {
+		return err
+	}
+	if !pause.Unacknowledged {
+		return nil
+	}
+
+	if err := p.SettleAgain(ctx); err != nil {
+		return err
+	}
+	if len(p.Unsettled) > 0 {
+		return nil
+	}
+	return delivery.ErrOperatorRequest
 }

@@ -59,11 +59,11 @@ func (s *Source) Snapshot(stopCtx, abortCtx context.Context, conn *pgx.Conn, inf
 
 // snapshotBatch publishes the next batch of a chunk.
 func (s *Source) snapshotBatch(stopCtx, abortCtx context.Context, p *delivery.BatchPublisher, chunk *state.SnapshotChunk) error {
-	found, err := s.publishNext(stopCtx, abortCtx, p, []byte(chunk.IDs))
+	b, err := s.publishNext(stopCtx, abortCtx, p, []byte(chunk.IDs))
 	if err != nil {
 		return err
 	}
-	if !found {
+	if b == nil {
 		s.Shared.Log.Warn("skipping rows of the initial snapshot that were deleted or are no longer pending", "row_ids", fmt.Sprintf("%.200s", chunk.IDs))
 		return chunk.Clear(abortCtx, p.Conn.Conn)
 	}

@@ -1,0 +1,136 @@
+package simulation
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"walrelay/relay"
+)
+
+// rejectTopic makes the brokers reject every record of busyTopic as invalid.
+type rejectTopic struct{ For time.Duration }
+
+func (a rejectTopic) String() string {
+	return fmt.Sprintf("the brokers reject the records of %s for %v", busyTopic, a.For)
+}
+
+func (a rejectTopic) do(w *world) {
+	w.resetEpochs(a.For)
+	w.fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: busyTopic, Err: kerr.InvalidRecord, Count: -1}, a.For)
+}
+
+// lastRowArrived asserts that Kafka has the last row of a transaction.
+type lastRowArrived struct{ Of Write }
+
+func (a lastRowArrived) String() string {
+	return fmt.Sprintf("the last row of transaction %d is published", a.Of.Seed)
+}
+
+func (a lastRowArrived) do(w *world) {
+	if !w.ledger.acked(a.Of.eventID(a.Of.Rows - 1)) {
+		w.violate(Progress, "the last row of transaction %d is not published", a.Of.Seed)
+	}
+}
+
+// unattended returns a setup whose operator leaves the dead letters alone for a minute.
+func unattended(mode relay.Mode) Setup {
+	setup := withStateTable(mode)
+	setup.DeadLetters = true
+	setup.Delay = 2 * time.Millisecond
+	setup.Review = time.Minute
+	return setup
+}
+
+func TestPauseInterruptsBisection(t *testing.T) {
+	const s = time.Second
+	retry := []Step{{3 * s, Pause{busyTopic, 5 * s}}}
+	for name, c := range map[string]struct {
+		mode      relay.Mode
+		batchRows int
+		steps     []Step
+	}{
+		"poll":                             {relay.Polling, 2000, nil},
+		"retry before polling":             {relay.Polling, 2000, retry},
+		"retry before streaming":           {relay.WAL, 2000, retry},
+		"background retry while polling":   {relay.Polling, 250, retry},
+		"background retry while streaming": {relay.WAL, 250, retry},
+		"recovery from the table":          {relay.WAL, 2000, []Step{{4 * s, Kill{Down: 4 * s}}, {7 * s, ReplaceSlot{}}}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			setup := unattended(c.mode)
+			setup.BatchRows = c.batchRows
+			steps := slices.Concat(c.steps, []Step{
+				{s, Write{Seed: 1, Rows: 50, Keys: 3}},
+				{5 * s, rejectTopic{25 * s}},
+				{5 * s, SlowKafka{50 * time.Millisecond, 25 * s}},
+				{17 * s, Write{Seed: 2, Rows: 50, Keys: 3}},
+				{18 * s, Pause{busyTopic, 15 * s}},
+				{26 * s, othersFlow{}},
+			})
+			for key := 1; key <= 300; key++ {
+				steps = append(steps, Step{6 * s, Write{Seed: uint64(100 + key), Rows: 1, Keys: 1, Only: key}})
+			}
+
+			r := mustPass(t, Plan{Setup: setup, Steps: sorted(steps)})
+			if restarts := strings.Count(r.Log, "reason=kafka_row"); restarts != 1 || r.Duplicates > 0 {
+				t.Errorf("rejections have ended %d sessions and caused %d duplicates, want 1 and 0\n%s", restarts, r.Duplicates, r.Log)
+			}
+		})
+	}
+}
+
+func TestRejectionCostsNoPollingInterval(t *testing.T) {
+	const s = time.Second
+	setup := unattended(relay.Polling)
+	setup.Extended = true
+	write := Write{Seed: 2, Rows: 6, Keys: 1, Only: 1}
+
+	steps := []Step{{s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}}, {15 * s, write}, {29 * s, lastRowArrived{write}}}
+	for row := range write.Rows - 1 {
+		steps = append(steps, Step{s, Refuse{Err: kerr.InvalidRecord, Seed: write.Seed, Row: row, For: 40 * s}})
+	}
+
+	mustPass(t, Plan{Setup: setup, Settings: Settings{"RELAY_POISON_SCOPE": "row", "POLLING_INTERVAL": "10s"}, Steps: sorted(steps)})
+}
+
+func TestLargeRetryDoesNotWaitForAnotherTopic(t *testing.T) {
+	const s = time.Second
+	for name, c := range map[string]struct{ exists, exact bool }{
+		"missing":              {},
+		"denied":               {exists: true},
+		"missing exactly-once": {exact: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			setup := unattended(relay.WAL)
+			setup.Exact = c.exact
+			setup.BatchBytes = 4 << 10
+			retried := Write{Seed: 1, Rows: 20, Size: 2 << 10, Keys: 1, Only: 1}
+			later := Write{Seed: 3, Rows: 1, Keys: 1, Only: 1}
+
+			steps := []Step{
+				{s, CloseTopic{Topic: owned[0], Exists: c.exists, For: 30 * s}},
+				{s, Pause{busyTopic, 9 * s}},
+				{4 * s, retried},
+				{6 * s, Write{Seed: 2, Rows: 50, Keys: 3}},
+				{13 * s, later},
+				{22 * s, lastRowArrived{retried}},
+			}
+			if !c.exact { // with exactly-once, the missing topic itself stops the stream
+				steps = append(steps, Step{22 * s, lastRowArrived{later}})
+			}
+
+			if r := mustPass(t, Plan{Setup: setup, Steps: steps}); !strings.Contains(r.Log, "in the background") {
+				t.Errorf("the retry has not started in the background:\n%s", r.Log)
+			}
+		})
+	}
+}
