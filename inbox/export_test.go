@@ -1,0 +1,6 @@
+package inbox
+
+import "time"
+
+// SetWarnAfter spares a test the minute before a warning.
+func (in *Inbox[Tx]) SetWarnAfter(wait time.Duration) { in.warnAfter = wait }
