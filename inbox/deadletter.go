@@ -29,6 +29,9 @@ type deadLetter struct {
 // storeDeadLetter dead-letters e under id, unless another instance has handled it.
 func (in *Inbox[Tx]) storeDeadLetter(ctx context.Context, e Event, id, reason string) error {
 	return in.begin(ctx, func(tx Tx) error {
+		stop := in.warnIfWaiting(id, e.Topic)
+		defer stop()
+
 		var one int
 		row := in.row(ctx, tx, in.calls.setAside, in.consumer, id, e.Topic, encodeKey(e.Key), e.Payload, encodeHeaders(e.Headers), validText(reason))
 		if err := row.Scan(&one); err != nil {
