@@ -97,6 +97,7 @@ type relation struct {
 
 	outdated    bool        // the rows predate a schema change and do not fit the column mapping
 	rowShapeErr *ShapeError // set if outdated rows cannot be mapped; each then gets a *RowError
+	lacksKey    bool        // outdated rows lack the column that now holds the record key
 
 	integerID bool // the row id is an integer
 }

@@ -21,6 +21,7 @@ func (d *Decoder) adapt(id uint32, published []Column) relation {
 	rel := d.describe(id, columns)
 	rel.outdated = true
 	rel.shapeErr = nil
+	rel.lacksKey = d.lacksKey(&rel)
 
 	for _, problem := range rel.problems {
 		// A missing optional column is read as NULL, unless some old column has no current
@@ -42,6 +43,18 @@ func (d *Decoder) adapt(id uint32, published []Column) relation {
 	}
 
 	return rel
+}
+
+// lacksKey reports whether a relation lacks the column of the aggregate id, or a payload that contains the partition key.
+// A partition key in a column of its own is optional.
+func (d *Decoder) lacksKey(rel *relation) bool {
+	if rel.mapped[colAggregateID].slot < 0 && d.columns[colAggregateID] != None {
+		return true
+	}
+
+	payload, _ := Locate(d.current, d.columns[colPayload])
+	key, _ := Locate(d.current, d.columns[colPartitionKey])
+	return rel.mapped[colPayload].slot < 0 && key >= 0 && key == payload
 }
 
 // applyRenames gives old columns their current names, and reports whether any has no current

@@ -141,7 +141,7 @@ func (d *Decoder) decodeRow(size int, large bool) error {
 		d.failed(shape.Column, shape)
 	}
 
-	d.event = outbox.Event{Size: size, Definitions: d.relation.definitions, Zone: d.zone}
+	d.event = outbox.Event{Size: size, Definitions: d.relation.definitions, Zone: d.zone, KeyUnread: d.relation.lacksKey}
 	ev := &d.event
 	d.jsonBuf = d.jsonBuf[:0]
 

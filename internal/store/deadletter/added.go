@@ -14,7 +14,7 @@ import (
 
 // A dead letter lacks the columns that the outbox has gained since it was written. It is published with
 // the value of its outbox row, like a row that has waited in the slot. If there is no such row, it gets the
-// constant default that ADD COLUMN has given to the existing rows.
+// constant default that ADD COLUMN has given to the existing rows. That default never serves as the payload or aggregate id.
 
 // addedSQL returns the value, as text, of an outbox column without a dead-letter column. It is NULL if
 // letter_rest has a value for that column, even a NULL one.
@@ -31,6 +31,10 @@ func (s *Schema) addedSQL(alias string, a attribute) string {
 
 	if a.Name == s.names.EventID { // an event needs one, so it can also be supplied in the outbox later
 		return value
+	}
+
+	if s.isEssential(a.Name) { // the outbox row has the default too, if the migration has filled only the pending rows
+		value = fmt.Sprintf("nullif(%s, %s)", value, s.existingRowsSQL(a))
 	}
 
 	name := postgres.Literal(a.Name)

@@ -225,7 +225,7 @@ type Field struct {
 }
 
 // Row returns the columns of a dead letter in PostgreSQL's text format, as a retry would read them. The
-// content of an invalid logical message follows as letter_message.
+// content of an invalid logical message, or the saved record of a deleted row, follows as letter_message.
 func (a *Admin) Row(ctx context.Context, letter int64) ([]Field, error) {
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()

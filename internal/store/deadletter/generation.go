@@ -34,13 +34,8 @@ func generationSQL(alias, absent string) string {
 // trackGenerations adds the generation to the columns that are written and read.
 func (s *Schema) trackGenerations(target checkpoint.Subject) {
 	w := &s.Writes
-	if !slices.Contains(w.Names, "letter_rest") {
-		w.Names = append(w.Names, "letter_rest")
-		w.Values = append(w.Values, "'{}'")
-	}
-
 	rest := &w.Values[slices.Index(w.Names, "letter_rest")]
-	*rest = fmt.Sprintf("(%s::jsonb || jsonb_build_object('id_generation', (%s)::text))::json", *rest, target.DeadLetterGenerationSQL())
+	*rest = fmt.Sprintf("(coalesce(%s::jsonb, '{}') || jsonb_build_object('id_generation', (%s)::text))::json", *rest, target.DeadLetterGenerationSQL())
 	s.Columns = append(s.Columns, decoder.Column{Name: storedGeneration, TypeOID: pgtype.TextOID})
 	s.DecoderOptions.Witness = storedGeneration
 }

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -19,7 +18,6 @@ import (
 	"walrelay/decoder"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/deadletter/writesql"
-	"walrelay/outbox"
 )
 
 // The values of a logical message are stored in the dead letter's columns, like those of a row. But
@@ -33,8 +31,8 @@ type messageRest struct {
 	Message *string              `json:"message,omitempty"` // the content of an invalid message
 
 	// A payload, headers or key that no column can take is stored as for a row, which records whether it is bytea.
-	Event  map[string]string `json:"event,omitempty"`
-	Fields map[string]string `json:"fields,omitempty"`
+	Event  map[string]*string `json:"event,omitempty"`
+	Fields map[string]string  `json:"fields,omitempty"`
 }
 
 // sentValue is a value that its column has normalised, as jsonb does. It is published in place of the
@@ -140,7 +138,7 @@ type trial struct {
 	column string // in the outbox
 }
 
-// prepareMessages implements checkpoint.DeadLetterColumns.Prepare. It leaves in the record of a message
+// prepareMessages leaves in the record of a message
 // the values that their columns accept, and makes letter_rest the value of decoder.MessageMarker.
 func (s *Schema) prepareMessages(ctx context.Context, conn *pgx.Conn, records []string) error {
 	rows := make(map[int]*messageRow)
@@ -191,7 +189,7 @@ func (s *Schema) prepareMessages(ctx context.Context, conn *pgx.Conn, records []
 // divide moves the values without a column to letter_rest, and returns those that must be tried.
 func (s *Schema) divide(row *messageRow, encoding string) (trials []trial) {
 	row.rest = messageRest{Columns: map[string]*string{}, Sent: map[string]sentValue{}, Message: row.values[decoder.MessageMarker],
-		Event: map[string]string{}, Fields: map[string]string{}}
+		Event: map[string]*string{}, Fields: map[string]string{}}
 	for _, a := range s.outbox {
 		value := row.values[a.Name]
 		l, ok := s.messageColumn(a)
@@ -214,14 +212,17 @@ func (s *Schema) moveToRest(row *messageRow, column string) {
 	name := s.storedName(column)
 	field := s.fieldOf(column)
 	switch v, verbatim := row.verbatim[column]; {
+	case row.values[column] == nil && field != "" && s.isEssential(column): // see storedNullSQL
+		row.rest.Fields[name] = field
+		row.rest.Event[field] = nil
 	case !verbatim:
 		row.rest.Columns[name] = row.values[column]
 	case v.bytea:
 		row.rest.Fields[name] = field
-		row.rest.Event[field+"_hex"] = hex.EncodeToString([]byte(v.data))
+		row.rest.Event[field+"_hex"] = new(hex.EncodeToString([]byte(v.data)))
 	default:
 		row.rest.Fields[name] = field
-		row.rest.Event[field] = v.data
+		row.rest.Event[field] = &v.data
 	}
 
 	if column != s.names.EventID { // the row cannot be rebuilt without it
@@ -298,56 +299,34 @@ func tryValues(ctx context.Context, conn *pgx.Conn, trials []trial) (digests map
 }
 
 // payloadColumn returns the outbox column that holds the payload.
-func (s *Schema) payloadColumn() string {
+func (s *Schema) payloadColumn() string { return s.columnOf(s.names.Payload) }
+
+// columnOf returns the outbox column that a setting refers to, or "".
+func (s *Schema) columnOf(setting string) string {
 	columns := s.readableColumns()
-	if at, _ := decoder.Locate(columns, s.names.Payload); at >= 0 {
+	if at, _ := decoder.Locate(columns, setting); at >= 0 {
 		return columns[at].Name
 	}
 	return ""
 }
 
-// storedIncomplete is the name in Columns of incompleteSQL.
-const storedIncomplete = "letter_incomplete"
-
-// incompleteSQL returns an expression that is not NULL for an invalid message whose payload column is
+// incompleteSQL returns the condition that a dead letter is an invalid message whose payload column is
 // still empty. No other column can keep it from being published, because some settings require none.
 func (s *Schema) incompleteSQL(alias string) string {
-	condition := alias + ".letter_rest -> 'message' is not null"
+	condition := invalidMessageSQL(alias) + " is not null"
 	if l, paired := s.pairs[s.payloadColumn()]; paired {
 		condition += " and " + alias + "." + postgres.Ident(l.Name) + " is null"
 	}
-	return "case when " + condition + " then 'incomplete' end"
+	return condition
+}
+
+// invalidMessageSQL returns the content of an invalid message, or NULL. The record of a deleted row is stored in the same field.
+func invalidMessageSQL(alias string) string {
+	return fmt.Sprintf("(case when %[1]s.letter_rest -> 'missing' is null then %[1]s.letter_rest ->> 'message' end)", alias)
 }
 
 var errIncomplete = &decoder.RowError{Err: errors.New("the logical message is invalid, and its dead letter has no payload yet: " +
 	"fill in its columns from the message, which dead-letter show prints; for a tombstone, also set letter_rest to NULL")}
-
-// ForPublishing returns the schema for reading dead letters that must pass CheckComplete.
-func (s *Schema) ForPublishing() *Schema {
-	publishing := *s
-	if s.hasRest {
-		publishing.Columns = append(slices.Clone(s.Columns), decoder.Column{Name: storedIncomplete, TypeOID: pgtype.TextOID})
-		publishing.DecoderOptions.Columns = append(slices.Clone(s.DecoderOptions.Columns), storedIncomplete)
-	}
-	return &publishing
-}
-
-// CheckComplete returns an error for an invalid message that no operator has completed. The event must
-// have been read with ForPublishing, whose additional column it removes.
-func (s *Schema) CheckComplete(ev *outbox.Event) error {
-	if !s.hasRest {
-		return nil
-	}
-
-	last := len(ev.Columns) - 1
-	incomplete := ev.Columns[last].Text != nil
-	ev.Columns = ev.Columns[:last]
-
-	if incomplete {
-		return errIncomplete
-	}
-	return nil
-}
 
 // UpgradeMessages converts the open dead letters of invalid messages that an earlier release wrote. Their
 // payload is the whole message, which a retry could publish.

@@ -67,8 +67,8 @@ func (s *Schema) valueSQL(alias, name string) string {
 	switch {
 	case name == storedGeneration:
 		return postgres.Literal(generationPrefix) + " || " + generationSQL(alias, "0")
-	case name == storedIncomplete:
-		return s.incompleteSQL(alias)
+	case name == storedDefects:
+		return s.defectsSQL(alias)
 	case name == storedID:
 		return id
 	case name == s.names.ID && s.Writes.Displace:
@@ -86,7 +86,7 @@ func (s *Schema) valueSQL(alias, name string) string {
 	}
 
 	if s.hasRest && s.forCopies && name == s.payloadColumn() {
-		sources = append(sources, ownSQL("("+alias+".letter_rest ->> 'message')", pgtype.TextOID, s.readType(name)))
+		sources = append(sources, ownSQL(invalidMessageSQL(alias), pgtype.TextOID, s.readType(name)))
 	}
 	if s.hasRest {
 		sources = append(sources, s.restSQL(alias+".letter_rest", name)...)
@@ -219,6 +219,14 @@ func (s *Schema) Projection(limit int) table.Projection {
 			size.AddText(value)
 			if paired {
 				size.AddStored(postgres.Ident(l.Name), l.OID)
+			}
+		}
+	}
+
+	for _, e := range s.essentials {
+		for _, name := range s.predecessors(e) {
+			if column := postgres.Ident(name); !slices.Contains(names, column) {
+				names = append(names, column)
 			}
 		}
 	}

@@ -92,16 +92,15 @@ func (s *Schema) keyUnknownSQL(alias string) string {
 // ForRouting returns the schema for reading what the router needs for the topic and key, together
 // with the StoredRoute.
 func (s *Schema) ForRouting() *Schema {
-	routing := *s
+	routing := s.ForPublishing()
 	routing.routesOnly = true
 
-	routing.Columns = slices.Clone(s.Columns)
 	for _, name := range routeColumns {
 		routing.Columns = append(routing.Columns, decoder.Column{Name: name, TypeOID: pgtype.TextOID})
 	}
 
-	routing.DecoderOptions.Columns = slices.Concat(s.DecoderOptions.Columns, routeColumns)
-	return &routing
+	routing.DecoderOptions.Columns = append(routing.DecoderOptions.Columns, routeColumns...)
+	return routing
 }
 
 // routesBy reports whether the topic or key may depend on the column with this index in Columns.
@@ -114,9 +113,13 @@ func (s *Schema) routesBy(column int) bool {
 	})
 }
 
-// StoredRoute returns the route in the table, for an event that was read with ForRouting.
+// StoredRoute returns the route in the table, for an event that was read with ForRouting. It sets ev.KeyUnread
+// if the dead letter lacks its key.
 func (s *Schema) StoredRoute(ev *outbox.Event) (Route, error) {
-	parts := ev.Columns[len(ev.Columns)-len(routeColumns):]
+	first := len(ev.Columns) - len(routeColumns)
+	s.markUnreadKey(ev, ev.Columns[first-1].Text)
+
+	parts := ev.Columns[first:]
 	letter, err := strconv.ParseInt(string(parts[0].Text), 10, 64)
 	if err != nil {
 		return Route{}, fmt.Errorf("read the number of a dead letter: %w", err)

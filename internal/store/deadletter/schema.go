@@ -34,10 +34,12 @@ type Schema struct {
 	outbox     []attribute          // the columns of the outbox
 	pairs      map[string]attribute // dead-letter columns by outbox column name
 	own        []string             // columns copied from the outbox
-	hasRest    bool                 // the table has letter_rest, for values without a column
-	indexed    bool                 // it has the indexes of migration 0007
-	routesOnly bool                 // see ForRouting
-	forCopies  bool                 // an invalid message is read as the payload, for RELAY_DEAD_LETTER_TOPIC
+	addedOwn   []string             // those of own that were added after the table was created
+	essentials []essential
+	hasRest    bool // the table has letter_rest, for values without a column
+	indexed    bool // it has the indexes of migration 0007
+	routesOnly bool // see ForRouting
+	forCopies  bool // an invalid message is read as the payload, for RELAY_DEAD_LETTER_TOPIC
 }
 
 // idColumns returns the quoted columns that identify the outbox row of a dead letter.
@@ -194,20 +196,23 @@ func (st Store) matchColumns(info table.Info, schema *Schema, attributes func() 
 	schema.DecoderOptions.ByteaPrefix = byteaPrefix
 	schema.outbox = slices.DeleteFunc(all, func(a attribute) bool { return a.Dropped })
 
-	for _, l := range letters {
+	copied := slices.IndexFunc(letters, func(l attribute) bool { return l.Name == OrderColumn })
+	for i, l := range letters {
 		switch {
 		case l.Dropped:
 		case l.Name == "letter_rest":
 			schema.hasRest = true
 		case l.Name != "letter" && !strings.HasPrefix(l.Name, "letter_"):
 			schema.own = append(schema.own, l.Name)
+			if i > copied {
+				schema.addedOwn = append(schema.addedOwn, l.Name)
+			}
 			if _, paired := schema.pairs[l.Name]; !paired && l.Name != decoder.None && schema.fieldOf(l.Name) != "" {
 				schema.pairs[l.Name] = l // dropped from the outbox, but older dead letters have values
 			}
 		}
 	}
 
-	schema.Writes = schema.writeColumns(st.outbox.Table, st.outbox.MessagePrefix != "")
 	name := st.outbox.Table.DeadLetters()
 	rows, err := decoder.NewRows(name, st.outbox.Columns, schema.readableColumns(), schema.DecoderOptions)
 	if err != nil {
@@ -215,6 +220,9 @@ func (st Store) matchColumns(info table.Info, schema *Schema, attributes func() 
 	}
 
 	schema.Columns = rows.Columns()
+	schema.essentials = schema.findEssentials()
+	schema.Writes = schema.writeColumns(st.outbox.Table, st.outbox.MessagePrefix != "")
+
 	if schema.hasRest {
 		return "", nil
 	}

@@ -22,6 +22,9 @@ import (
 //     is hexadecimal, and its field has the suffix "_hex".
 //   - "fields" gives the field of each column in "event", in case the mapping changes.
 //
+// If a deleted row predates a column, "message" holds its whole record, and "missing" shows whether
+// that lacks the payload or the aggregate id: see keepRecordSQL.
+//
 // A logical message has another layout: see messageRest.
 
 // mapping pairs a configured outbox column with its field in letter_rest.
@@ -138,9 +141,11 @@ func (s *Schema) writeColumns(table outbox.Table, messages bool) (w checkpoint.D
 	if len(event.keys)+len(others.keys) > 0 {
 		rest = fmt.Sprintf("json_build_object('event', %s, 'fields', %s, 'columns', %s)", event.sql(), fields.sql(), others.sql())
 	}
+	if s.hasRest {
+		rest = s.keepRecordSQL(rest)
+	}
 	if messages {
 		rest = fmt.Sprintf("case when %s then (w.record::json ->> '%s')::json else %s end", isMessageSQL, decoder.MessageMarker, rest)
-		w.Prepare = s.prepareMessages
 	}
 	if rest != "null" {
 		w.Names = append(w.Names, "letter_rest")
@@ -148,6 +153,7 @@ func (s *Schema) writeColumns(table outbox.Table, messages bool) (w checkpoint.D
 	}
 
 	w.Key = "w.key"
+	w.Prepare = s.prepare
 	w.FromRecord = s.fromRecordSQL(table)
 	return w
 }

@@ -169,6 +169,11 @@ func ShowDeadLetter(ctx context.Context, w io.Writer, program string, admin *dea
 		return err
 	}
 
+	missing, err := admin.MissingValues(ctx, l.Sequence)
+	if err != nil {
+		return err
+	}
+
 	// The copy was made before the outbox row was marked, so its NULL would mislead.
 	fields = slices.DeleteFunc(fields, func(f deadletter.Field) bool { return f.Name == admin.PublishedAtColumn() && f.Value == nil })
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
@@ -225,8 +230,29 @@ func ShowDeadLetter(ctx context.Context, w io.Writer, program string, admin *dea
 		fmt.Fprintf(w, "  %s (%d bytes):\n    %s\n", f.Name, len(*f.Value), strings.ReplaceAll(value, "\n", "\n    "))
 	}
 
-	_, err = fmt.Fprintf(w, "\n%s\n", deadLetterAdvice(program, admin, l, fields, original))
+	advice := deadLetterAdvice(program, admin, l, fields, original)
+	if len(missing) > 0 {
+		advice = missingValuesAdvice(program, l, missing)
+	}
+
+	_, err = fmt.Fprintf(w, "\n%s\n", advice)
 	return err
+}
+
+// missingValuesAdvice suggests the statements that complete a dead letter that predates a column.
+func missingValuesAdvice(program string, l deadletter.Entry, missing []deadletter.MissingValue) string {
+	var steps strings.Builder
+	for _, value := range missing {
+		fmt.Fprintf(&steps, "  supply the %s, which is missing from column %q, with one of these statements\n", value.Name, value.Column)
+		for _, repair := range value.Repairs {
+			fmt.Fprintf(&steps, "  if %s:%s", repair.Condition, postgres.ShowSQL("%s", repair.SQL))
+		}
+	}
+
+	if waiting := waitingAdvice(program, l); waiting != "" {
+		return "Next steps:\n" + steps.String() + waiting
+	}
+	return nextSteps(program, l, strings.TrimSpace(steps.String()))
 }
 
 // editedTable names the dead-letter table and its columns in suggested statements.
@@ -236,13 +262,21 @@ type editedTable interface {
 	TopicColumn() string
 }
 
-// deadLetterAdvice suggests the commands that resolve the row. original is nil if the outbox no longer has it.
-func deadLetterAdvice(program string, table editedTable, l deadletter.Entry, fields []deadletter.Field, original *deadletter.OutboxRow) string {
+// waitingAdvice returns the advice for a row that is blocked or paused, or "".
+func waitingAdvice(program string, l deadletter.Entry) string {
 	switch {
 	case l.BlockedBy != "":
 		return "It is blocked by an earlier row that has the same key and topic, or may have them. See: " + program + " dead-letter show " + ShellWord(l.BlockedBy)
 	case l.Reason == checkpoint.Paused:
 		return "To publish it: " + program + " resume --topic " + ShellWord(l.Topic)
+	}
+	return ""
+}
+
+// deadLetterAdvice suggests the commands that resolve the row. original is nil if the outbox no longer has it.
+func deadLetterAdvice(program string, table editedTable, l deadletter.Entry, fields []deadletter.Field, original *deadletter.OutboxRow) string {
+	if waiting := waitingAdvice(program, l); waiting != "" {
+		return waiting
 	}
 
 	column, value := suggestedEdit(table, l, fields)
@@ -265,11 +299,16 @@ func deadLetterAdvice(program string, table editedTable, l deadletter.Entry, fie
   or make the event smaller ` + where
 	}
 
+	return nextSteps(program, l, steps+strings.TrimSuffix(edits, "\n"))
+}
+
+// nextSteps lists a fix, and the commands that resolve the row afterwards.
+func nextSteps(program string, l deadletter.Entry, fix string) string {
 	return fmt.Sprintf(`Next steps:
   %s
   publish it and the rows that it blocks: %s dead-letter retry --event-id %s
   or discard it: %s dead-letter discard --event-id %s`,
-		steps+strings.TrimSuffix(edits, "\n"), program, ShellWord(l.EventID), program, ShellWord(l.EventID))
+		fix, program, ShellWord(l.EventID), program, ShellWord(l.EventID))
 }
 
 // Placeholders for a column that only the operator can choose.

@@ -1,0 +1,82 @@
+package deadletter
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/decoder"
+	"walrelay/outbox"
+)
+
+// storedDefects is the name in Columns of defectsSQL.
+const storedDefects = "letter_defects"
+
+// invalidMessage is the defect of incompleteSQL. That of a missing value is the name of its field.
+const invalidMessage = "incomplete"
+
+// defectsSQL returns the list of the reasons for which a dead letter must not be published, although it may be decodable.
+func (s *Schema) defectsSQL(alias string) string {
+	defects := []string{"null"}
+	add := func(name, condition string) {
+		defects = append(defects, fmt.Sprintf("case when %s then '%s' end", condition, name))
+	}
+
+	if s.hasRest {
+		add(invalidMessage, s.incompleteSQL(alias))
+		for _, e := range s.essentials {
+			if e.holdsKey || !s.routesOnly {
+				add(e.field, s.missingSQL(alias, e))
+			}
+		}
+	}
+
+	return "concat_ws(' ', " + strings.Join(defects, ", ") + ")"
+}
+
+// ForPublishing returns the schema for reading dead letters that must pass CheckComplete.
+func (s *Schema) ForPublishing() *Schema {
+	publishing := *s
+	publishing.Columns = append(slices.Clone(s.Columns), decoder.Column{Name: storedDefects, TypeOID: pgtype.TextOID})
+	publishing.DecoderOptions.Columns = append(slices.Clone(s.DecoderOptions.Columns), storedDefects)
+	return &publishing
+}
+
+// CheckComplete returns an error for a dead letter that an operator has yet to complete, and sets ev.KeyUnread if it lacks
+// its key. The event must have been read with ForPublishing, whose additional column it removes.
+func (s *Schema) CheckComplete(ev *outbox.Event) error {
+	last := len(ev.Columns) - 1
+	defects := ev.Columns[last].Text
+	ev.Columns = ev.Columns[:last]
+	if len(defects) == 0 {
+		return nil
+	}
+
+	s.markUnreadKey(ev, defects)
+	if hasDefect(defects, invalidMessage) {
+		return errIncomplete
+	}
+
+	for _, e := range s.essentials {
+		if hasDefect(defects, e.field) {
+			const format = "the dead letter predates column %q, so its %s is unknown: dead-letter show prints how to supply it"
+			return &decoder.RowError{Err: fmt.Errorf(format, e.column, e.noun())}
+		}
+	}
+	return nil
+}
+
+func (s *Schema) markUnreadKey(ev *outbox.Event, defects []byte) {
+	for _, e := range s.essentials {
+		if e.holdsKey && hasDefect(defects, e.field) {
+			ev.KeyUnread = true
+		}
+	}
+}
+
+func hasDefect(defects []byte, name string) bool {
+	return slices.ContainsFunc(bytes.Fields(defects), func(defect []byte) bool { return string(defect) == name })
+}

@@ -1,0 +1,134 @@
+package deadletter
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"walrelay/decoder"
+	"walrelay/internal/conn/postgres"
+)
+
+// A NULL payload is a tombstone, and a NULL aggregate id blocks no key. If a dead letter predates the column of
+// either, that value is therefore missing rather than NULL, and the event waits until an operator supplies it.
+
+// essential is an outbox column whose value must not be guessed.
+type essential struct {
+	mapping
+	holdsKey bool
+}
+
+const (
+	payloadField     = "payload"
+	aggregateIDField = "aggregate_id"
+)
+
+// noun returns the name of the value in messages.
+func (e essential) noun() string { return strings.ReplaceAll(e.field, "_", " ") }
+
+// confirmation returns the field of letter_rest by which an operator confirms that the value is NULL.
+func (e essential) confirmation() string { return e.field + "_is_null" }
+
+// findEssentials returns the column of the payload and, if that is another one, of the aggregate id.
+func (s *Schema) findEssentials() []essential {
+	payload := s.payloadColumn()
+	aggregateID := s.columnOf(s.names.AggregateID)
+	keyInPayload := payload == aggregateID || payload == s.columnOf(s.names.PartitionKey)
+
+	all := []essential{{mapping: mapping{payload, payloadField}, holdsKey: keyInPayload}}
+	if aggregateID != "" && aggregateID != payload {
+		all = append(all, essential{mapping: mapping{aggregateID, aggregateIDField}, holdsKey: true})
+	}
+	return all
+}
+
+func (s *Schema) isEssential(column string) bool {
+	return slices.ContainsFunc(s.essentials, func(e essential) bool { return e.column == column })
+}
+
+// missingSQL returns the condition that a dead letter lacks the value. It reads the value last, because that is costly.
+func (s *Schema) missingSQL(alias string, e essential) string {
+	rest := alias + ".letter_rest"
+	doubts := []string{fmt.Sprintf("%s #>> '{missing,%s}' = 'true'", rest, e.field)}
+	if field := s.fieldOf(e.column); field != "" { // the field had a value, perhaps in another column
+		doubts = append(doubts, "json_typeof("+storedFieldSQL(rest, field)+") = 'string'")
+	}
+
+	if _, paired := s.pairs[e.column]; paired {
+		doubts = append(doubts, s.hasPredecessorSQL(alias, e))
+	} else {
+		doubts = append(doubts, "("+s.storedNullSQL(alias, e)+") is not true")
+	}
+
+	return fmt.Sprintf("case when (%s) and %s -> '%s' is null then %s is null end",
+		strings.Join(doubts, " or "), rest, e.confirmation(), s.valueSQL(alias, e.column))
+}
+
+// storedFieldSQL returns the JSON value of a field in the object "event".
+func storedFieldSQL(rest, field string) string {
+	return fmt.Sprintf("coalesce(%[1]s #> '{event,%[2]s}', %[1]s #> '{event,%[2]s_hex}')", rest, field)
+}
+
+// storedNullSQL returns the condition that an event was written with NULL, for a value without a dead-letter column.
+func (s *Schema) storedNullSQL(alias string, e essential) string {
+	rest := alias + ".letter_rest"
+
+	// A NULL in "columns" can also stem from the time before the column was mapped.
+	byName := fmt.Sprintf("json_typeof(%s #> array['columns', %s]) = 'null' and not %s", rest, postgres.Literal(e.column), s.hasPredecessorSQL(alias, e))
+	field := s.fieldOf(e.column)
+	if field == "" { // the setting is a JSON path
+		return byName
+	}
+
+	// Earlier releases stored the NULLs of a logical message only by name.
+	isMessage := fmt.Sprintf("(%[1]s -> 'sent' is not null or %[1]s -> 'event' is null)", rest)
+	return fmt.Sprintf("json_typeof(%s) = 'null' or (%s and %s)", storedFieldSQL(rest, field), isMessage, byName)
+}
+
+// hasPredecessorSQL returns the condition that any of the predecessors has a value.
+func (s *Schema) hasPredecessorSQL(alias string, e essential) string {
+	values := []string{"null"}
+	for _, name := range s.predecessors(e) {
+		values = append(values, alias+"."+postgres.Ident(name))
+	}
+	return "num_nonnulls(" + strings.Join(values, ", ") + ") > 0"
+}
+
+// predecessors returns the dead-letter columns that may have held the value before its present column was added. They are those
+// that the outbox has dropped. If there are none, the former column may still exist, but is no longer mapped.
+func (s *Schema) predecessors(e essential) []string {
+	l, paired := s.pairs[e.column]
+	if paired && !slices.Contains(s.addedOwn, l.Name) {
+		return nil
+	}
+
+	former := slices.DeleteFunc(slices.Clone(s.own), s.isPaired)
+	if paired || len(former) > 0 {
+		return former
+	}
+
+	for _, a := range s.outbox {
+		l, paired := s.pairs[a.Name]
+		if paired && !s.isRead(a.Name) && !isTimestamp(l.OID) && l.OID != pgtype.BoolOID {
+			former = append(former, l.Name)
+		}
+	}
+	return former
+}
+
+// isPaired reports whether a dead-letter column corresponds to an outbox column.
+func (s *Schema) isPaired(own string) bool {
+	for _, l := range s.pairs {
+		if l.Name == own {
+			return true
+		}
+	}
+	return false
+}
+
+// isRead reports whether events are built from an outbox column.
+func (s *Schema) isRead(column string) bool {
+	return slices.ContainsFunc(s.Columns, func(c decoder.Column) bool { return c.Name == column })
+}

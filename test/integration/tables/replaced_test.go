@@ -1,0 +1,184 @@
+package tables
+
+import (
+	"strings"
+	"testing"
+
+	"walrelay/internal/conn/postgres"
+	"walrelay/test/integration/fixture"
+)
+
+const replacePayload = "ALTER TABLE outbox ADD body jsonb DEFAULT '0'; UPDATE outbox SET body = payload WHERE published_at IS NULL; " +
+	"ALTER TABLE outbox DROP payload"
+
+// insertValues inserts a row with an aggregate id and a payload in the given columns.
+func insertValues(columns, values string) string {
+	return "INSERT INTO outbox (aggregate_type, event_type, " + columns + ") VALUES ('Order', 'Created', " + values + ");"
+}
+
+// paste runs the first statement that follows a text in the output of a command.
+func (o outbox) paste(output, text string) {
+	o.t.Helper()
+	_, after, _ := strings.Cut(output, text)
+	for part, isSQL := range postgres.SplitSQL(after) {
+		if isSQL {
+			o.exec(part)
+			return
+		}
+	}
+	o.t.Fatalf("no statement follows %q in:\n%s", text, output)
+}
+
+// repair runs the statement that dead-letter show prints for a condition.
+func (o outbox) repair(id, condition string) {
+	o.t.Helper()
+	o.paste(o.run("dead-letter", "show", id), condition)
+}
+
+func (o outbox) awaitReasons(want string) {
+	o.t.Helper()
+	o.await(want, "SELECT coalesce(string_agg(letter_reason, ' ' ORDER BY letter), '') FROM outbox_dead_letter WHERE letter_done_at IS NULL")
+}
+
+// expectAll checks all records, as key=value, once no dead letter or row waits.
+func (o outbox) expectAll(want string) {
+	o.t.Helper()
+	o.awaitReasons("")
+	o.Settled(o.t)
+
+	var records []string
+	for _, r := range o.ReadAll(o.t) {
+		value := string(r.Value)
+		if r.Value == nil {
+			value = "tombstone"
+		}
+		records = append(records, string(r.Key)+"="+value)
+	}
+
+	if got := strings.Join(records, " "); got != want {
+		o.t.Fatalf("Kafka has %q, want %q", got, want)
+	}
+}
+
+// pauseAndWrite leaves each row as a dead letter of the paused topic, and no relay running.
+func (o outbox) pauseAndWrite(rows ...string) {
+	o.t.Helper()
+	r := o.Binary(o.t).Ready(o.t)
+	o.run("pause", "--topic", o.topic())
+	o.exec(rows...)
+	o.awaitReasons(strings.TrimSpace(strings.Repeat("paused ", len(rows))))
+	r.Stop(o.t)
+}
+
+// resume resumes the topic, whether or not its dead letters can be published.
+func (o outbox) resume() {
+	o.t.Helper()
+	fixture.Command(o.t, o.Environ(), "resume", "--topic", o.topic(), "--wait", "1ms").Code(o.t)
+}
+
+// Only the tombstone that was written after the migration needs no confirmation.
+func TestReplacedPayloadIsNoTombstone(t *testing.T) {
+	t.Parallel()
+	for mode, after := range map[string]string{"wal": "delete", "polling": "mark"} {
+		t.Run(after, func(t *testing.T) {
+			t.Parallel()
+			o := newOutbox(t, mode, serialID, "RELAY_AFTER_PUBLISH="+after)
+			o.pauseAndWrite(insert("a", 1), insertValues("aggregate_id", "'b'"))
+
+			o.exec(replacePayload, insertValues("aggregate_id, body", "'a', NULL"))
+			o.Setenv("OUTBOX_COLUMN_PAYLOAD", "body")
+			o.Binary(t).Ready(t)
+			o.awaitReasons("paused paused paused")
+			o.resume()
+			o.await("2", `SELECT count(*) FROM outbox_dead_letter WHERE letter_error LIKE '%predates column "body"%'`)
+
+			o.repair("1", `if it is the stored value "payload"`)
+			o.repair("2", "if the event is a tombstone")
+			o.run("dead-letter", "retry")
+			o.expectAll("a=1 b=tombstone a=tombstone")
+		})
+	}
+}
+
+func TestPayloadInAnotherPlaceIsNoTombstone(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ before, from, change, to string }{
+		"the new column was still empty": {
+			before: "ALTER TABLE outbox ADD body bytea",
+			from:   "payload",
+			change: "ALTER TABLE outbox DROP payload",
+			to:     "body",
+		},
+		"the new column takes the former name": {
+			before: "ALTER TABLE outbox ADD body bytea, DROP payload",
+			from:   "body",
+			change: "ALTER TABLE outbox RENAME body TO payload",
+			to:     "payload",
+		},
+		"both tables get the new column": {
+			before: "ALTER TABLE outbox_dead_letter ADD body jsonb",
+			from:   "payload",
+			change: replacePayload,
+			to:     "body",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o := newOutbox(t, "polling", serialID, "RELAY_AFTER_PUBLISH=delete")
+			o.exec(c.before)
+			o.Setenv("OUTBOX_COLUMN_PAYLOAD", c.from)
+			o.pauseAndWrite(insertValues("aggregate_id, "+c.from, "'a', '1'"))
+
+			o.exec(c.change)
+			o.Setenv("OUTBOX_COLUMN_PAYLOAD", c.to)
+			o.Binary(t).Ready(t)
+			o.resume()
+			o.awaitReasons("poison")
+
+			o.repair("1", `if it is the stored value "`+c.from)
+			o.run("dead-letter", "retry")
+			o.expectAll("a=1")
+		})
+	}
+}
+
+func TestReplacedKeyBlocksNewerEvents(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "wal", serialID, "RELAY_AFTER_PUBLISH=delete", "RELAY_DELIVERY=exactly-once")
+	o.pauseAndWrite(insert("7", 1))
+
+	o.exec("ALTER TABLE outbox ADD order_id bigint DEFAULT 0, DROP aggregate_id", insertValues("order_id, payload", "7, '2'"))
+	o.Setenv("OUTBOX_COLUMN_AGGREGATE_ID", "order_id")
+	o.Binary(t).Ready(t)
+	o.awaitReasons("paused paused")
+	o.resume()
+	o.awaitReasons("poison paused")
+	o.exec(insertValues("order_id, payload", "7, '3'"))
+	o.awaitReasons("poison paused behind")
+
+	o.repair("1", `if it is the stored value "aggregate_id"`)
+	o.run("dead-letter", "retry")
+	o.expectAll("7=1 7=2 7=3")
+}
+
+func TestDeletedRowKeepsItsRecord(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "wal", withTime)
+	o.Binary(t).Ready(t).Stop(t)
+	o.exec(insert("a", 1)+"DELETE FROM outbox",
+		"ALTER TABLE outbox RENAME payload TO body; ALTER TABLE outbox RENAME aggregate_id TO order_id; ALTER TABLE outbox DROP topic",
+		insertValues("order_id, body", "'a', '2'"))
+	o.Setenv("OUTBOX_COLUMN_PAYLOAD", "body")
+	o.Setenv("OUTBOX_COLUMN_AGGREGATE_ID", "order_id")
+	o.Binary(t).Ready(t)
+	o.awaitReasons("poison behind")
+
+	_, keyRepairs, _ := strings.Cut(o.run("dead-letter", "show", "1"), "supply the aggregate id")
+	o.paste(keyRepairs, `if it is the stored value "aggregate_id"`)
+	fixture.Contains(t, o.Walrelay(t, 1, "dead-letter", "retry"), `predates column "body"`)
+
+	o.repair("1", `if it is the stored value "payload"`)
+	o.run("dead-letter", "retry")
+	o.expectAll("a=1 a=2")
+	o.await("1", "SELECT (letter_rest ->> 'message')::json ->> 'payload' FROM outbox_dead_letter WHERE id = 1")
+}
