@@ -63,6 +63,9 @@ type DeadLetterColumns struct {
 
 	// Prepare, if set, may rewrite the records of a statement before it runs. Unused records are empty.
 	Prepare func(ctx context.Context, conn *pgx.Conn, records []string) error
+
+	// Explain, if set, returns the error to report if the statement with these records has failed.
+	Explain func(ctx context.Context, conn *pgx.Conn, records []string, failure error) error
 }
 
 // DeadLetterBuffer queues dead letters until a Settler writes them, and tracks the keys that they

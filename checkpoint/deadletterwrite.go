@@ -56,6 +56,7 @@ const tryAgain = Locked
 type letterBatch struct {
 	rows     []Pending
 	letters  []DeadLetter
+	records  []string // empty unless the row is deleted
 	outcomes []Outcome
 	unstored []bool // the row was already marked, and has no dead letter
 
@@ -90,6 +91,9 @@ func (s *Settler) writeDeadLetters(ctx context.Context, rows []Pending, out []Ou
 	}
 
 	if err := s.insertLetters(ctx, b, args); err != nil {
+		if explain := s.deadLetters.columns.Explain; explain != nil {
+			err = explain(ctx, s.conn, b.records, err)
+		}
 		return fmt.Errorf("write %d dead letters: %w", len(due), err)
 	}
 	if err := s.findExisting(ctx, b); err != nil {
@@ -131,6 +135,8 @@ func (s *Settler) letterArguments(ctx context.Context, b *letterBatch) ([]any, e
 			return nil, err
 		}
 	}
+
+	b.records = records
 	ids, events := KeyStrings(s.inputRows(b.rows))
 	return []any{ids, events, reasons, topics, positions, codes, messages, records, keys}, nil
 }

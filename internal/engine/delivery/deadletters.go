@@ -95,8 +95,14 @@ func (d *DeadLetters) Key(ev *outbox.Event) []byte { return d.KeyFormat.Stored(d
 // with which the relay must halt. ev may be incomplete.
 func (d *DeadLetters) Reject(ev *outbox.Event, row checkpoint.Row, at outbox.Position, err error) *PoisonError {
 	on, why := d.Buffer.Enabled()
-	// A row without ids cannot be copied from the outbox.
-	if !on || !row.IsComplete() {
+	if !row.IsComplete() { // a row without ids cannot be copied from the outbox
+		var columns checkpoint.DeadLetterColumns
+		if on {
+			columns = d.Buffer.Columns()
+		}
+		return &PoisonError{Row: row, Position: at, Err: err, HaltReason: cmp.Or(renameAdvice(err, columns), why)}
+	}
+	if !on {
 		return &PoisonError{Row: row, Position: at, Err: err, HaltReason: why}
 	}
 

@@ -42,7 +42,7 @@ type Query struct {
 	Zone           *time.Location   // for timestamps without a time zone
 	Projection     table.Projection // if empty, the columns that the decoder needs
 
-	Check func(*outbox.Event) error // optional; an error makes the row unpublishable
+	Check func(*outbox.Event) error // optional; an error makes the row unpublishable, and a *postgres.FatalError ends the batch
 }
 
 // PendingRows returns the query for the pending rows of an outbox, and their handler.

@@ -15,8 +15,11 @@ import (
 // storedDefects is the name in Columns of defectsSQL.
 const storedDefects = "letter_defects"
 
-// invalidMessage is the defect of incompleteSQL. That of a missing value is the name of its field.
-const invalidMessage = "incomplete"
+// The names of defects. That of a missing value is its field.
+const (
+	invalidMessage = "incomplete"
+	unfindable     = "unfindable_" // followed by the field of a keyColumn
+)
 
 // defectsSQL returns the list of the reasons for which a dead letter must not be published, although it may be decodable.
 func (s *Schema) defectsSQL(alias string) string {
@@ -34,6 +37,12 @@ func (s *Schema) defectsSQL(alias string) string {
 		}
 	}
 
+	if !s.routesOnly {
+		for _, k := range s.keyColumns() {
+			add(unfindable+k.field, s.unfindableSQL(alias, k))
+		}
+	}
+
 	return "concat_ws(' ', " + strings.Join(defects, ", ") + ")"
 }
 
@@ -47,12 +56,20 @@ func (s *Schema) ForPublishing() *Schema {
 
 // CheckComplete returns an error for a dead letter that an operator has yet to complete, and sets ev.KeyUnread if it lacks
 // its key. The event must have been read with ForPublishing, whose additional column it removes.
+//
+// The error is a *postgres.FatalError if neither the success nor the failure of a retry could be recorded.
 func (s *Schema) CheckComplete(ev *outbox.Event) error {
 	last := len(ev.Columns) - 1
 	defects := ev.Columns[last].Text
 	ev.Columns = ev.Columns[:last]
 	if len(defects) == 0 {
 		return nil
+	}
+
+	for _, k := range s.keyColumns() {
+		if hasDefect(defects, unfindable+k.field) {
+			return s.identityError(k)
+		}
 	}
 
 	s.markUnreadKey(ev, defects)

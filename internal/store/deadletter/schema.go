@@ -1,6 +1,7 @@
 package deadletter
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -100,8 +101,9 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL())
 
 	for _, key := range []checkpoint.Key{info.Model.Keys.ID, info.Model.Keys.Witness} {
 		if _, paired := schema.pairs[key.Name]; !paired {
-			return schema, fmt.Sprintf("table %s has no column %q, which identifies rows: retry or discard its rows with the previous settings, "+
-				"then drop it and run %s", name, key.Name, st.outbox.Command("migrate up")), nil
+			why = fmt.Sprintf("table %s has no column %q, which identifies rows: retry or discard its rows with the previous settings, "+
+				"then drop it and run %s", name, key.Name, st.outbox.Command("migrate up"))
+			return schema, cmp.Or(schema.explainRenamedKey(keys), why), nil
 		}
 	}
 
@@ -134,8 +136,9 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, name.SQL())
 	}
 
 	if schema.hasRest && keys.exclude(schema.Writes.Unique) {
-		return schema, fmt.Sprintf("table %s identifies rows by other columns than OUTBOX_COLUMN_ID and OUTBOX_COLUMN_EVENT_ID name: "+
-			"retry or discard its rows with the previous settings, then drop it and run %s", name, st.outbox.Command("migrate up")), nil
+		why = fmt.Sprintf("table %s identifies rows by other columns than OUTBOX_COLUMN_ID and OUTBOX_COLUMN_EVENT_ID name: "+
+			"retry or discard its rows with the previous settings, then drop it and run %s", name, st.outbox.Command("migrate up"))
+		return schema, cmp.Or(schema.explainRenamedKey(keys), why), nil
 	}
 
 	sql := "/* walrelay:letters */ SELECT EXISTS (SELECT FROM " + name.SQL() + "), " + indexedSQL() + st.outbox.GuardSQL("WHERE")

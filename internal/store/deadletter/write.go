@@ -68,6 +68,21 @@ func isInteger(oid uint32) bool {
 
 func isTimestamp(oid uint32) bool { return oid == pgtype.TimestampOID || oid == pgtype.TimestamptzOID }
 
+// keepsPrecision reports whether one timestamp type has all the fractional digits of another. The name of a domain does not show them.
+func keepsPrecision(from, to string) bool {
+	needed, _ := precisionOf(from)
+	available, known := precisionOf(to)
+	return known && available >= needed
+}
+
+func precisionOf(typ string) (digits int, known bool) {
+	const maxDigits = 6
+	if _, err := fmt.Sscanf(typ, "timestamp(%d)", &digits); err == nil {
+		return digits, true
+	}
+	return maxDigits, strings.HasPrefix(typ, "timestamp with")
+}
+
 // switchZoneSQL converts between timestamp and timestamptz, in the database's time zone.
 func switchZoneSQL(value string) string {
 	return "(" + value + " AT TIME ZONE (SELECT reset_val FROM pg_settings WHERE name = 'TimeZone'))"
@@ -81,6 +96,8 @@ func convertSQL(value string, a, l attribute) string {
 		return value
 	case isTimestamp(a.OID) && isTimestamp(l.OID) && a.OID != l.OID:
 		return switchZoneSQL(value)
+	case isTimestamp(a.OID) && a.OID == l.OID && keepsPrecision(a.Type, l.Type):
+		return value
 	case l.OID == pgtype.TextOID && a.OID != pgtype.ByteaOID, l.OID == pgtype.JSONOID && a.OID == pgtype.JSONBOID:
 		return "(" + printSQL(value) + ")::" + l.Type
 	}
@@ -154,6 +171,7 @@ func (s *Schema) writeColumns(table outbox.Table, messages bool) (w checkpoint.D
 
 	w.Key = "w.key"
 	w.Prepare = s.prepare
+	w.Explain = s.explainRebuild
 	w.FromRecord = s.fromRecordSQL(table)
 	return w
 }

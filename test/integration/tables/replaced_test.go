@@ -40,11 +40,17 @@ func (o outbox) awaitReasons(want string) {
 	o.await(want, "SELECT coalesce(string_agg(letter_reason, ' ' ORDER BY letter), '') FROM outbox_dead_letter WHERE letter_done_at IS NULL")
 }
 
-// expectAll checks all records, as key=value, once no dead letter or row waits.
+// expectAll is expectRecords once no row is pending.
 func (o outbox) expectAll(want string) {
 	o.t.Helper()
-	o.awaitReasons("")
 	o.Settled(o.t)
+	o.expectRecords(want)
+}
+
+// expectRecords checks all records, as key=value, once no dead letter waits.
+func (o outbox) expectRecords(want string) {
+	o.t.Helper()
+	o.awaitReasons("")
 
 	var records []string
 	for _, r := range o.ReadAll(o.t) {

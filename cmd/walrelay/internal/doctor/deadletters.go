@@ -29,6 +29,24 @@ func (d *database) checkWaitingDeadLetters(ctx context.Context) {
 	d.checkDeadLetterIndexes(ctx)
 }
 
+// cannotFindDeadLetters checks the columns that identify dead letters, and reports whether they need a fix.
+func (d *database) cannotFindDeadLetters(ctx context.Context, schema *deadletter.Schema) bool {
+	const check = "dead letters"
+	err := schema.CheckIdentity(ctx, d.conn)
+	if err == nil {
+		return false
+	}
+
+	text, fix := explain(err)
+	if len(fix) == 0 { // the check itself has failed
+		d.warn(check, text)
+		return false
+	}
+
+	d.fail(check, text, fix...)
+	return true
+}
+
 // checkBlockedKeys compares the keys of the waiting dead letters with their limit, which each shard has to itself.
 func (d *database) checkBlockedKeys(ctx context.Context, waiting int) {
 	const check = "blocked keys"

@@ -1,0 +1,76 @@
+package tables
+
+import (
+	"strings"
+	"testing"
+
+	"walrelay/test/integration/fixture"
+)
+
+// startProgram runs the relay of a binary.
+func (o outbox) startProgram(path string) *fixture.Binary {
+	o.t.Helper()
+	return fixture.Program(o.t, path, o.RelayEnviron(o.t), "run").Ready(o.t)
+}
+
+// One release stores rows, deleted rows and logical messages, each also as a tombstone, and the other publishes them.
+func TestReleasesReadEachOthersDeadLetters(t *testing.T) {
+	t.Parallel()
+	released := fixture.Release(t, fixture.LatestRelease)
+	current := fixture.Build(t)
+	for name, c := range map[string]struct{ writer, reader, column string }{
+		"upgrade":                         {released, current, "payload"},
+		"upgrade with a replaced column":  {released, current, "body"},
+		"rollback":                        {current, released, "payload"},
+		"rollback with a replaced column": {current, released, "body"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o := newOutbox(t, "wal", "", "RELAY_AFTER_PUBLISH=keep", "RELAY_KEEP_DEAD_LETTERS=true", "REPLICATION_MESSAGE_PREFIX=outbox")
+			if c.column == "body" {
+				o.exec("ALTER TABLE outbox ADD body jsonb, DROP payload")
+			}
+			o.Setenv("OUTBOX_COLUMN_PAYLOAD", c.column)
+			o.run("migrate", "up", "--functions")
+
+			r := o.startProgram(c.writer)
+			o.run("pause", "--topic", o.topic())
+			for _, payload := range []string{"'1'", "NULL"} {
+				o.exec(insertValues("aggregate_id, "+c.column, "'deleted', "+payload)+"DELETE FROM outbox WHERE aggregate_id = 'deleted'",
+					insertValues("aggregate_id, "+c.column, "'row', "+payload),
+					"SELECT outbox_emit('Order', 'message', 'Created', "+payload+")")
+			}
+			o.awaitReasons("paused" + strings.Repeat(" paused", 5))
+			r.Stop(t)
+
+			o.startProgram(c.reader)
+			o.resume()
+			o.expectRecords("deleted=1 row=1 message=1 deleted=tombstone row=tombstone message=tombstone")
+		})
+	}
+}
+
+// After a rollback, a saved record is still no tombstone, and a supplied payload is used.
+func TestReleaseReadsIncompleteDeadLetters(t *testing.T) {
+	t.Parallel()
+	released := fixture.Release(t, fixture.LatestRelease)
+	o := newOutbox(t, "wal", serialID)
+	o.pauseAndWrite(insert("a", 1))
+	o.exec(insert("b", 2)+"DELETE FROM outbox", replacePayload)
+	o.Setenv("OUTBOX_COLUMN_PAYLOAD", "body")
+	r := o.Binary(t).Ready(t)
+	o.awaitReasons("paused poison")
+	o.repair("1", `if it is the stored value "payload"`)
+	r.Stop(t)
+
+	r = o.startProgram(released)
+	o.resume()
+	o.awaitReasons("poison")
+	o.Walrelay(t, 1, "dead-letter", "retry")
+	r.Stop(t)
+
+	o.Binary(t).Ready(t)
+	o.repair("2", `if it is the stored value "payload"`)
+	o.run("dead-letter", "retry")
+	o.expectAll("a=1 b=2")
+}
