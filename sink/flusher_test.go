@@ -129,7 +129,9 @@ func TestLinger(t *testing.T) {
 
 // kgo starts its own, longer linger for the batch that follows a full one.
 func TestRestOfLargeTransactionWaitsOnlyForLinger(t *testing.T) {
+	const idle = time.Second
 	f := flow{delays: distant(), load: func(p *timedProducer) {
+		time.Sleep(idle)
 		for range 4 {
 			p.produce(600_000)
 		}
@@ -137,7 +139,7 @@ func TestRestOfLargeTransactionWaitsOnlyForLinger(t *testing.T) {
 		p.awaitOutstanding(0)
 	}}
 
-	if got, want := f.paced(t).total, 75*ms+defaultLinger; got > want {
+	if got, want := f.paced(t).total-idle, 75*ms+defaultLinger; got > want {
 		t.Errorf("the transaction took %v, want at most %v", got, want)
 	}
 }
