@@ -68,6 +68,10 @@ func (r *Report) conclude() {
 		}
 	}
 
+	if first.replicas == 1 && len(headline) > 0 && r.measured("wal") && r.measured("polling+notify") {
+		r.Conclusion = append(r.Conclusion, "The topic was not replicated. With replicas, wal and polling+notify are about equally fast.")
+	}
+
 	for _, p := range r.supported(p50, p90, p99, p999) {
 		r.Supported = append(r.Supported, p.name)
 	}
@@ -77,6 +81,10 @@ func (r *Report) conclude() {
 			r.sample(), p99.oneIn*tailEvents))
 	}
 	r.warnIfOverloaded()
+}
+
+func (r *Report) measured(mode string) bool {
+	return slices.ContainsFunc(r.Modes, func(m Result) bool { return m.Mode == mode })
 }
 
 func (r *Report) warnIfOverloaded() {

@@ -26,6 +26,17 @@ func TestConclusion(t *testing.T) {
 	}
 }
 
+func TestLeadOverNotifyIsQualifiedWithoutReplicas(t *testing.T) {
+	for other, want := range map[string]bool{"polling+notify": true, "polling": false} {
+		r := Report{Rate: 200, Modes: []Result{measured("wal", 4000, 1, 2), measured(other, 4000, 2, 4)}}
+		r.Modes[0].replicas = 1
+		r.conclude()
+		if got := strings.Contains(strings.Join(r.Conclusion, " "), "not replicated"); got != want {
+			t.Errorf("against %s: %q", other, r.Conclusion)
+		}
+	}
+}
+
 func TestPercentilesNeedASample(t *testing.T) {
 	for events, want := range map[int64]string{19: "", 20: "p50", 999: "p50 p90", 1000: "p50 p90 p99", 10_000: "p50 p90 p99 p99.9"} {
 		r := Report{Rate: 200, Modes: []Result{measured("wal", events, 1, 2)}}

@@ -39,14 +39,15 @@ type setup struct {
 
 // measurement measures one mode or, if mode is nil, the baseline without a relay.
 type measurement struct {
-	setup   setup
-	mode    *Mode
-	table   outbox.Table
-	slot    string
-	topic   string
-	pad     string
-	journal *journal
-	log     logBuffer // the relay's standard error
+	setup    setup
+	mode     *Mode
+	table    outbox.Table
+	slot     string
+	topic    string
+	replicas int16 // of the topic
+	pad      string
+	journal  *journal
+	log      logBuffer // the relay's standard error
 }
 
 // logBuffer is a text buffer that is safe for concurrent use.
@@ -95,7 +96,9 @@ func (s setup) measure(ctx context.Context, mode *Mode) (result Result, err erro
 		return m.baseline(ctx)
 	}
 
-	return m.withRelay(ctx)
+	result, err = m.withRelay(ctx)
+	result.replicas = m.replicas
+	return result, err
 }
 
 // create creates the table, the topic, and the publication or trigger that the mode needs.
@@ -129,10 +132,12 @@ func (m *measurement) create(ctx context.Context) error {
 		return nil
 	}
 
-	if _, err := m.setup.admin.CreateTopic(ctx, -1, -1, nil, m.topic); err != nil {
+	created, err := m.setup.admin.CreateTopic(ctx, -1, -1, nil, m.topic)
+	if err != nil {
 		return fmt.Errorf("create topic %s: %w", m.topic, err)
 	}
 
+	m.replicas = created.ReplicationFactor
 	return nil
 }
 

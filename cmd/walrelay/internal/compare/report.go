@@ -49,8 +49,9 @@ type Result struct {
 	Busy    float64 `json:"machine_cpu_utilization,omitempty"`   // 0 to 1; Linux only
 	Written float64 `json:"events_written_per_second,omitempty"` // the rate that the writers reached
 
-	from  time.Time
-	total *hdrhistogram.Histogram
+	from     time.Time
+	total    *hdrhistogram.Histogram
+	replicas int16 // of the topic
 }
 
 // Spread is the latency distribution of one span, in milliseconds.
