@@ -193,12 +193,13 @@ func (f *flusher) OnBrokerWrite(meta kgo.BrokerMetadata, key int16, written int,
 	if key != int16(kmsg.Produce) || written == 0 {
 		return
 	}
+	mayBeFull := f.p.client.Load().BufferedProduceBytes() >= minFullBatchBytes
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
 	f.brokerLocked(meta.NodeID).pending++
-	if err == nil && f.p.pool.used.Load() >= minFullBatchBytes {
+	if err == nil && mayBeFull {
 		f.followUpLocked(time.Now())
 	}
 }
