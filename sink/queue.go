@@ -33,6 +33,16 @@ func (q *queue) hasEntries() bool {
 	return len(q.entries) > 0
 }
 
+func (q *queue) age() time.Duration {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	if len(q.entries) == 0 {
+		return 0
+	}
+	return time.Since(q.entries[0].queuedAt)
+}
+
 // firstLookupLimit is the size in bytes of the largest record that may be queued before its topic's
 // limit is known. An oversized record would fail everything queued after it.
 const firstLookupLimit = 64 << 10
@@ -134,6 +144,19 @@ func (p *Producer) Waiting() map[string]int {
 	}
 
 	return waiting
+}
+
+// OldestQueued returns how long the oldest record has waited in the queue of its topic, or 0 if there is none.
+// Oldest omits such records, because they say nothing about the client's health.
+func (p *Producer) OldestQueued() (age time.Duration) {
+	if p.waiting.Load() == 0 {
+		return 0
+	}
+
+	for _, t := range p.topics.all() {
+		age = max(age, t.queue.age())
+	}
+	return age
 }
 
 // waitingRecords exports Waiting as a gauge. A topic has a series only while records wait for it.

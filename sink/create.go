@@ -1,0 +1,116 @@
+package sink
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// newTopic returns the request that creates a topic. If minimal is set, the checkpoint topic gets
+// only cleanup.policy=compact, because some managed services reject its other settings.
+func (c *Config) newTopic(name string, minimal bool) kmsg.CreateTopicsRequestTopic {
+	topic := kmsg.NewCreateTopicsRequestTopic()
+	topic.Topic = name
+	topic.NumPartitions = c.TopicPartitions
+	topic.ReplicationFactor = c.TopicReplicationFactor
+
+	settings := c.TopicConfig
+	if name == checkpointTopic {
+		topic.NumPartitions = 1
+		settings = checkpointConfig(minimal)
+	}
+
+	for _, s := range settings {
+		config := kmsg.NewCreateTopicsRequestTopicConfig()
+		config.Name = s.Name
+		config.Value = kmsg.StringPtr(s.Value)
+		topic.Configs = append(topic.Configs, config)
+	}
+
+	return topic
+}
+
+// create creates the missing topics and schedules another lookup. A refusal can set topic.found. It returns an error
+// only if ctx is canceled.
+func (ts *topics) create(ctx context.Context, missing map[string]*topic) error {
+	req := kmsg.NewPtrCreateTopicsRequest()
+	req.TimeoutMillis = int32(createTimeout.Milliseconds())
+
+	for name, t := range missing {
+		req.Topics = append(req.Topics, ts.p.cfg.newTopic(name, t.minimalConfig))
+	}
+
+	attempt, cancel := context.WithTimeout(ctx, createTimeout+requestTimeout)
+	defer cancel()
+
+	resp, err := req.RequestWith(attempt, ts.p.client.Load())
+	if err != nil {
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+
+		for _, t := range missing {
+			ts.retryCreate(t, err)
+		}
+		return nil
+	}
+
+	for i := range resp.Topics {
+		r := &resp.Topics[i]
+		t := missing[r.Topic]
+		if t == nil {
+			continue
+		}
+
+		err := kerr.ErrorForCode(r.ErrorCode)
+		detail := err
+		if r.ErrorMessage != nil && *r.ErrorMessage != "" {
+			detail = fmt.Errorf("create topic: %w (%s)", err, *r.ErrorMessage)
+		}
+
+		switch {
+		case err == nil:
+			t.createdAt = time.Now()
+			ts.p.log.Info("topic created", "topic", t.name, "partitions", r.NumPartitions, "replication_factor", r.ReplicationFactor)
+			ts.notReady(t, kerr.LeaderNotAvailable)
+		case errors.Is(err, kerr.RequestTimedOut) || errors.Is(err, kerr.NotController):
+			ts.retryCreate(t, err)
+		case errors.Is(err, kerr.TopicAlreadyExists) || kerr.IsRetriable(err):
+			ts.notReady(t, err) // created concurrently, or the controller is busy
+		case t.name == checkpointTopic && !t.minimalConfig && (errors.Is(err, kerr.InvalidConfig) || errors.Is(err, kerr.PolicyViolation)):
+			t.minimalConfig = true
+			ts.notReady(t, err) // retry with the minimal configuration
+		case errors.Is(err, kerr.InvalidTopicException):
+			ts.markInvalid(t, detail)
+		case errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.ClusterAuthorizationFailed):
+			ts.markUnavailable(t, detail, "create the topic, or grant the relay's user Create on it")
+		case errors.Is(err, kerr.InvalidReplicationFactor):
+			ts.markUnavailable(t, detail, "set KAFKA_TOPIC_REPLICATION_FACTOR to at most the number of brokers, or create the topic")
+		case errors.Is(err, kerr.InvalidPartitions):
+			ts.markUnavailable(t, detail, "set KAFKA_TOPIC_PARTITIONS, or create the topic")
+		case errors.Is(err, kerr.InvalidConfig):
+			ts.markUnavailable(t, detail, "correct KAFKA_TOPIC_CONFIG, or create the topic")
+		default:
+			ts.markUnavailable(t, detail, "create the topic")
+		}
+	}
+
+	return nil
+}
+
+// retryCreate handles an attempt to create a topic that Kafka has neither completed nor refused. The brokers have just
+// answered a lookup, so they do not count as unreachable.
+func (ts *topics) retryCreate(t *topic, err error) {
+	reason := "other"
+	if kafka, ok := errors.AsType[*kerr.Error](err); ok {
+		reason = kafka.Message
+	}
+
+	err = fmt.Errorf("create topic: %w: check that Kafka's controllers are available", err)
+	ts.p.failures.record(Refusal{Reason: reason, Topic: t.name, Text: err.Error()})
+	ts.notReady(t, err)
+}
