@@ -89,7 +89,7 @@ func (smp *sampler) knownFacts(s *sample, snap Snapshot) lagFacts {
 	before := smp.lastProgress
 	now := snap.Progress
 	f := lagFacts{
-		inFlight: waiting{int64(now.Counts.InFlight), snap.OldestInFlight},
+		inFlight: waiting{int64(now.Counts.InFlight), snap.oldestRecord()},
 		watched:  last.lagKnown() || now.Published > before.Published,
 		walOnly:  s.WALOnly, streaming: snap.streaming(), slotUnknown: s.Failed[slotStatus] != nil,
 	}

@@ -36,5 +36,5 @@ func (b *searchBudget) exhausted(now time.Time) bool { return now.Before(b.next)
 // flowing reports whether nothing suggests that an event waits. last is the previous sample.
 func (s *sample) flowing(last *sample, snap Snapshot) bool {
 	return s.HasLeader && s.Paused.Since.IsZero() && last.sized() &&
-		max(last.Oldest, snap.OldestInFlight) < sampleInterval/2 && s.slotLagNow().Unpublished < behindAfter
+		max(last.Oldest, snap.oldestRecord()) < sampleInterval/2 && s.slotLagNow().Unpublished < behindAfter
 }

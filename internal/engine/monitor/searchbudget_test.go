@@ -42,12 +42,13 @@ func TestSearchBudget(t *testing.T) {
 
 func TestAnySignOfWaitingOverridesTheBudget(t *testing.T) {
 	for name, change := range map[string]func(s, last *sample, snap *Snapshot){
-		"no leader":       func(s, _ *sample, _ *Snapshot) { s.HasLeader = false },
-		"paused":          func(s, _ *sample, _ *Snapshot) { s.Paused.Since = time.Now() },
-		"the slot lags":   func(s, _ *sample, _ *Snapshot) { s.Slot, s.SlotLag = &SlotState{}, &slotLag{Unpublished: behindAfter} },
-		"a row remained":  func(_, last *sample, _ *Snapshot) { last.Oldest = sampleInterval - time.Second },
-		"unknown backlog": func(_, last *sample, _ *Snapshot) { last.Counted = false },
-		"Kafka is slow":   func(_, _ *sample, snap *Snapshot) { snap.OldestInFlight = sampleInterval },
+		"no leader":          func(s, _ *sample, _ *Snapshot) { s.HasLeader = false },
+		"paused":             func(s, _ *sample, _ *Snapshot) { s.Paused.Since = time.Now() },
+		"the slot lags":      func(s, _ *sample, _ *Snapshot) { s.Slot, s.SlotLag = &SlotState{}, &slotLag{Unpublished: behindAfter} },
+		"a row remained":     func(_, last *sample, _ *Snapshot) { last.Oldest = sampleInterval - time.Second },
+		"unknown backlog":    func(_, last *sample, _ *Snapshot) { last.Counted = false },
+		"a topic is missing": func(_, _ *sample, snap *Snapshot) { snap.OldestQueued = sampleInterval },
+		"Kafka is slow":      func(_, _ *sample, snap *Snapshot) { snap.OldestInFlight = sampleInterval },
 	} {
 		s, last, snap := sample{HasLeader: true}, sample{Counted: true, Pending: 3}, Snapshot{}
 		if !s.flowing(&last, snap) {
