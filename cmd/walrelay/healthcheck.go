@@ -47,7 +47,7 @@ Restart containers on failed liveness only: the relay recovers from an outage by
 				return err
 			}
 
-			if targetFromEnv() != (target{}) || config.PipelineNames(os.Environ()) != nil {
+			if !targetFromEnv().matchesAny() || config.PipelineNames(os.Environ()) != nil {
 				// Fail only if the relay reports that it serves a different outbox. Other errors are ignored,
 				// because a slow status request must not restart a container.
 				_, err := fetchStatus(cmd.Context(), cfg.HTTP)

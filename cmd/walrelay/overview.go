@@ -65,13 +65,12 @@ func (p *process) overviewEndpoints(members []*pipeline.Pipeline) http.Options {
 				url := m.Settings.Config.Database.URL
 				db, known := databases[url]
 				if !known {
-					db.database, db.server = databaseOf(url)
+					db.database, db.servers = databaseOf(url)
 					databases[url] = db
 				}
 
 				reports[i] = printer.StatusReport{Pipeline: m.Settings.Name, Pooled: m.Settings.Pooled(), Status: m.Status(), ProcessInfo: info}
-				reports[i].Database = db.database
-				reports[i].Server = db.server
+				reports[i].SetDatabase(db.database, db.servers)
 			}
 			return printer.NewOverview(info, reports, printer.View{Filter: filter, Limit: limit}, time.Now()).Body()
 		},

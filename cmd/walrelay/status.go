@@ -29,7 +29,7 @@ import (
 func newStatusReport(of config.Pipeline) printer.StatusReport {
 	s := printer.StatusReport{Pipeline: of.Name, Pooled: of.Pooled(), Settings: config.Effective(of.Config)}
 	s.Version = buildVersion()
-	s.Database, s.Server = databaseOf(of.Config.Database.URL)
+	s.SetDatabase(databaseOf(of.Config.Database.URL))
 	return s
 }
 
@@ -147,9 +147,9 @@ func loadStatus(ctx context.Context, view printer.View) (s printer.StatusReport,
 	}
 
 	s, err = fetchView(ctx, cfg.HTTP, view)
-	if server := targetFromEnv().server; err == nil && !isTable(s.Pipeline) && differs(server, s.Server) {
+	if servers := targetFromEnv().servers; err == nil && !isTable(s.Pipeline) && disjoint(servers, s.Addresses()) {
 		s.ToDo = append(s.ToDo, relay.ToDo{
-			Text:    fmt.Sprintf("This relay connects to %s, but your environment specifies %s", s.Server, server),
+			Text:    fmt.Sprintf("This relay connects to %s, but your environment specifies %s", strings.Join(s.Addresses(), ", "), strings.Join(servers, ", ")),
 			Command: "if these are different servers, set HTTP_ADDR to the other relay's address",
 		})
 	}
@@ -274,7 +274,7 @@ func fetchView(ctx context.Context, cfg config.HTTP, view printer.View) (s print
 	for _, v := range s.Settings {
 		// Older releases report the database only as part of this setting.
 		if v.Name == "DATABASE_URL" && s.Database == "" {
-			s.Database, s.Server = databaseOf(v.Value)
+			s.SetDatabase(databaseOf(v.Value))
 		}
 	}
 

@@ -3,9 +3,8 @@ package main
 import (
 	"cmp"
 	"fmt"
-	"net"
 	"os"
-	"strconv"
+	"slices"
 
 	"walrelay/cmd/walrelay/internal/printer"
 	"walrelay/internal/app/config"
@@ -15,12 +14,15 @@ import (
 
 // target is the outbox that a command refers to. An empty field matches any relay, so that status
 // works in a shell that has none of the relay's settings.
-type target struct{ table, database, server string }
+type target struct {
+	table, database string
+	servers         []string
+}
 
 func targetFromEnv() (t target) {
 	cfg, _, _ := config.Load(os.Environ()) // errors in unrelated settings must not fail a health check
 	if cfg.Database.URL != "" || os.Getenv("PGDATABASE") != "" || os.Getenv("PGSERVICE") != "" {
-		t.database, t.server = databaseOf(cfg.Database.URL)
+		t.database, t.servers = databaseOf(cfg.Database.URL)
 	}
 
 	if t.database != "" || os.Getenv("OUTBOX_TABLE") != "" {
@@ -32,13 +34,15 @@ func targetFromEnv() (t target) {
 	return t
 }
 
-// databaseOf returns the database name and the first host:port of a connection string.
-func databaseOf(url string) (name, server string) {
+func (t target) matchesAny() bool { return t.table == "" && t.database == "" && len(t.servers) == 0 }
+
+// databaseOf returns the database name and each host:port of a connection string.
+func databaseOf(url string) (name string, servers []string) {
 	db, err := postgres.ParseURL(url)
 	if err != nil {
-		return "", ""
+		return "", nil
 	}
-	return cmp.Or(db.Database, db.User), net.JoinHostPort(db.Host, strconv.Itoa(int(db.Port)))
+	return cmp.Or(db.Database, db.User), postgres.Addresses(&db.Config)
 }
 
 // wrongRelayError reports that the relay on HTTP_ADDR serves another table or database.
@@ -70,3 +74,8 @@ func (t target) verify(addr string, s printer.StatusReport) error {
 
 // differs reports whether both values are known and unequal.
 func differs(a, b string) bool { return a != "" && b != "" && a != b }
+
+// disjoint reports whether both lists are known and have nothing in common.
+func disjoint(a, b []string) bool {
+	return len(a) > 0 && len(b) > 0 && !slices.ContainsFunc(a, func(s string) bool { return slices.Contains(b, s) })
+}

@@ -1,11 +1,14 @@
 package main
 
 import (
+	"encoding/json"
 	"io"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"walrelay/internal/app/config"
 )
 
 func TestCommandsVerifyTheRelay(t *testing.T) {
@@ -42,5 +45,27 @@ func TestCommandsVerifyTheRelay(t *testing.T) {
 				t.Errorf("%s relay, %+v: exit code %d\n%s%s", version, c, code, stdout, stderr)
 			}
 		}
+	}
+}
+
+func TestStatusListsAllHosts(t *testing.T) {
+	var of config.Pipeline
+	of.Config.Database.URL = "postgres://relay@db:5432,127.0.0.1:1/shop"
+	report := newStatusReport(of)
+	report.Table = "public.outbox"
+	relay := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _ = json.NewEncoder(w).Encode(report) }))
+	defer relay.Close()
+
+	env := map[string]string{"HTTP_ADDR": relay.Listener.Addr().String(), "DATABASE_URL": "", "PGDATABASE": "", "PGHOST": "", "PGSERVICE": ""}
+	if _, stdout, stderr := call(t, env, "status"); !strings.Contains(stdout, "shop on db:5432, 127.0.0.1:1") {
+		t.Errorf("got %s%s", stdout, stderr)
+	}
+
+	env["DATABASE_URL"] = "postgres://relay@127.0.0.1:1/shop"
+	if _, stdout, stderr := call(t, env, "status"); strings.Contains(stdout, "This relay connects to") {
+		t.Errorf("the relay's second host counts as another server: %s%s", stdout, stderr)
+	}
+	if report.Server != "db:5432" {
+		t.Errorf("database_server is %q, but scripts expect one address", report.Server)
 	}
 }

@@ -196,6 +196,9 @@ func TestDatabasePasswordIsRedacted(t *testing.T) {
 	for url, want := range map[string]string{
 		"postgres://relay:hunter22@db.internal:5433/shop":    "postgres://relay@db.internal:5433/shop",
 		"host=/run/pg user=relay password=hunter22 dbname=s": "postgres://relay@/s?host=/run/pg&port=5432",
+		"postgres://relay:hunter22@b:5433,a:5432/shop":       "postgres://relay@b:5433,a:5432/shop",
+		"host=::1,db user=relay dbname=s":                    "postgres://relay@[::1]:5432,db:5432/s",
+		"host=db,/run/pg port=1,2 user=relay dbname=s":       "postgres://relay@/s?host=db,/run/pg&port=1,2",
 	} {
 		if got := (Database{URL: url}).Redacted(); got != want {
 			t.Errorf("redacted %s, want %s", got, want)

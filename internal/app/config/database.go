@@ -37,7 +37,7 @@ func (d Database) Validate() []error {
 	return nil
 }
 
-// Redacted is the URL in a form that may be printed: user, host, port and database.
+// Redacted is the URL in a form that may be printed: user, hosts, ports and database.
 func (d Database) Redacted() string {
 	cfg, err := postgres.ParseURL(d.URL)
 	if err != nil {
@@ -45,10 +45,18 @@ func (d Database) Redacted() string {
 	}
 
 	u := url.URL{Scheme: "postgres", User: url.User(cfg.User), Path: "/" + cfg.Database}
-	if strings.HasPrefix(cfg.Host, "/") {
-		u.RawQuery = fmt.Sprintf("host=%s&port=%d", cfg.Host, cfg.Port)
-	} else {
-		u.Host = fmt.Sprintf("%s:%d", cfg.Host, cfg.Port)
+	addresses := postgres.Addresses(&cfg.Config)
+	hasSocket := slices.ContainsFunc(addresses, func(address string) bool { return strings.Contains(address, "/") })
+	if !hasSocket {
+		u.Host = strings.Join(addresses, ",")
+		return u.String()
 	}
+
+	var hosts, ports []string
+	for _, server := range postgres.Servers(cfg) {
+		hosts = append(hosts, server.Config.Host)
+		ports = append(ports, fmt.Sprint(server.Config.Port))
+	}
+	u.RawQuery = fmt.Sprintf("host=%s&port=%s", strings.Join(hosts, ","), strings.Join(ports, ","))
 	return u.String()
 }

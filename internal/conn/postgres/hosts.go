@@ -15,8 +15,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// addresses returns the distinct server addresses in DATABASE_URL.
-func addresses(cfg *pgconn.Config) []string {
+// Addresses returns each distinct host:port of DATABASE_URL, in order.
+func Addresses(cfg *pgconn.Config) []string {
 	all := []string{address(cfg.Host, cfg.Port)}
 	for _, f := range cfg.Fallbacks { // includes non-TLS fallbacks to the same host
 		if a := address(f.Host, f.Port); !slices.Contains(all, a) {
@@ -38,13 +38,13 @@ func isSocket(a *pgconn.FallbackConfig) bool {
 
 func address(host string, port uint16) string { return net.JoinHostPort(host, strconv.Itoa(int(port))) }
 
-func hosts(cfg *pgx.ConnConfig) string { return strings.Join(addresses(&cfg.Config), ", ") }
+func hosts(cfg *pgx.ConnConfig) string { return strings.Join(Addresses(&cfg.Config), ", ") }
 
 // pinAddresses implements libpq's hostaddr: each host is reached at the given IP address, unless that
 // is empty. Its name is still used to verify the certificate and to search the password file.
 func pinAddresses(cfg *pgconn.Config, ips []string, source string) error {
 	invalid := errors.New(source + " cannot be read: hostaddr needs one IP address for each name in host; without names, put the addresses in host")
-	all := addresses(cfg)
+	all := Addresses(cfg)
 	pinned := make(map[string]string)
 
 	if len(all) != len(ips) {
@@ -76,7 +76,7 @@ type Server struct {
 
 // Servers returns the hosts of a configuration, in order.
 func Servers(cfg *pgx.ConnConfig) (all []Server) {
-	for _, addr := range addresses(&cfg.Config) {
+	for _, addr := range Addresses(&cfg.Config) {
 		one := cfg.Copy()
 		own := slices.DeleteFunc(attempts(&one.Config), func(f *pgconn.FallbackConfig) bool { return address(f.Host, f.Port) != addr })
 		one.Host = own[0].Host
@@ -95,7 +95,7 @@ func SameServer(a, b *pgconn.PgConn) bool { return serverOf(a).started == server
 // preferPrimary selects the writable primary among several hosts, unless target_session_attrs selects
 // a server. See also OrStandby.
 func preferPrimary(cfg *pgconn.Config) {
-	if cfg.ValidateConnect != nil || len(addresses(cfg)) == 1 {
+	if cfg.ValidateConnect != nil || len(Addresses(cfg)) == 1 {
 		return
 	}
 
@@ -128,7 +128,7 @@ func OrStandby(cfg *pgx.ConnConfig, connect func(*pgx.ConnConfig) (*pgx.Conn, er
 
 // dialSameHost restricts second to the address that first has dialled last.
 func dialSameHost(first, second *pgconn.Config) {
-	if len(addresses(first)) == 1 {
+	if len(Addresses(first)) == 1 {
 		return
 	}
 

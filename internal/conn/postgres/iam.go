@@ -33,7 +33,7 @@ func configureIAM(cfg *pgconn.Config) error {
 		return errors.New("DATABASE_URL cannot be read: aws_iam has an invalid value: use true or false")
 	case !enabled:
 		return nil
-	case len(addresses(cfg)) > 1:
+	case len(Addresses(cfg)) > 1:
 		return errors.New("DATABASE_URL lists several hosts, but an aws_iam token is valid for one: use the cluster endpoint")
 	case cfg.TLSConfig == nil:
 		return errors.New("DATABASE_URL sets aws_iam, which requires TLS: use sslmode=verify-full")

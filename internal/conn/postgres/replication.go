@@ -97,7 +97,7 @@ func replicationError(db *pgx.ConnConfig, err error) error {
 		return &ModeError{
 			Transient: pg.Code == pgerrcode.ProtocolViolation,
 			Cause:     CauseNoReplication,
-			Reason:    "the server at " + db.Host + " accepts SQL but not replication connections, so it is probably a pooler or a proxy",
+			Reason:    "the server at " + hosts(db) + " accepts SQL but not replication connections, so it is probably a pooler or a proxy",
 			Remedy:    "point DATABASE_URL directly at PostgreSQL (PgBouncer supports replication since 1.23)",
 			Err:       pg,
 		}

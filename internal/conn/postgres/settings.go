@@ -179,7 +179,7 @@ func queryPID(ctx context.Context, conn *pgconn.PgConn, sql string, columns int)
 // PoolerError reports that the connection goes through a pooler that shares backends.
 func PoolerError(cfg *pgconn.Config) error {
 	return &FatalError{
-		Reason: strings.Join(addresses(cfg), " or ") +
+		Reason: strings.Join(Addresses(cfg), " or ") +
 			" is a pooler that shares server connections between clients (PgBouncer calls it transaction mode): the advisory lock cannot ensure a single leader",
 		Remedy: "point DATABASE_URL directly at PostgreSQL, or at a pooler in session mode",
 	}

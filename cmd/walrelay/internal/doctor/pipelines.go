@@ -263,7 +263,7 @@ func readBudgets(ctx context.Context, conn *pgx.Conn, p config.Pipeline, id pipe
 	var all []budget
 	add := func(b budget, check, name string, needed int) {
 		b.server = id.Server
-		b.address = fmt.Sprintf("%s:%d", conn.Config().Host, conn.Config().Port)
+		b.address = strings.Join(postgres.Addresses(&conn.Config().Config), ", ")
 		b.check = check
 		b.name = name
 		b.needed = needed

@@ -15,8 +15,9 @@ type StatusReport struct {
 	Problem  string `json:"problem,omitempty"` // one line; empty if the pipeline is healthy
 	Pooled   bool   `json:"pooled,omitempty"`  // the table has no history, latency or topics
 	relay.Status
-	Database string `json:"database"`
-	Server   string `json:"database_server"` // host:port, as the relay addresses it
+	Database string   `json:"database"`
+	Server   string   `json:"database_server"`            // the first host:port, as the relay addresses it
+	Servers  []string `json:"database_servers,omitempty"` // all of them; older releases omit it
 	ProcessInfo
 	Settings  []config.Value `json:"settings"`
 	Summary   *Summary       `json:"summary,omitempty"`
@@ -28,6 +29,23 @@ type ProcessInfo struct {
 	PID      int    `json:"pid"`
 	PIDScope string `json:"pid_scope,omitempty"` // identifies the host and PID namespace
 	LogLevel string `json:"log_level"`
+}
+
+// SetDatabase records the name of the database, and each host:port of its URL.
+func (s *StatusReport) SetDatabase(name string, servers []string) {
+	s.Database = name
+	s.Servers = servers
+	if len(servers) > 0 {
+		s.Server = servers[0]
+	}
+}
+
+// Addresses returns each host:port that the relay has reported.
+func (s StatusReport) Addresses() []string {
+	if len(s.Servers) == 0 && s.Server != "" {
+		return []string{s.Server}
+	}
+	return s.Servers
 }
 
 // Body returns the value to encode as JSON. An overview omits the fields of a single relay, whose
