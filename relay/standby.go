@@ -173,6 +173,11 @@ func (s *sources) verifySettings(ctx context.Context, conn *pgx.Conn, info table
 		return err
 	}
 
+	if record.Slot != s.slots.Names.Slot() { // the leader's new slot may have gained or lost the database suffix
+		if err := s.slots.Names.ResolveSlot(ctx, conn); err != nil {
+			return err
+		}
+	}
 	return s.slots.CheckNames(ctx, conn, info, record)
 }
 

@@ -135,6 +135,14 @@ func DatabasePrefix(base string) string {
 	return fmt.Sprintf("%s_%08x_db", DefaultName, crc32.ChecksumIEEE([]byte(base)))
 }
 
+// AreAlternatives reports whether two slot names are those between which ResolveSlot chooses: one is the other with a database suffix.
+func AreAlternatives(a, b string) bool { return isQualified(a, b) || isQualified(b, a) }
+
+func isQualified(name, base string) bool {
+	prefix := strings.TrimRight(name, "0123456789")
+	return prefix != name && prefix == DatabasePrefix(base)
+}
+
 // resolveTable chooses names that no other outbox of the database uses. A table keeps the names that
 // OUTBOX_TABLES gave it, even under an earlier name, and those from which its shards' are derived.
 func (n *Names) resolveTable(ctx context.Context, conn *pgx.Conn, table outbox.Table) error {

@@ -25,7 +25,7 @@ func (d *database) checkOtherServers(ctx context.Context) {
 
 	clean := true
 	for _, server := range servers {
-		copies := onceValue(d.checker, "slots on "+server.Address+" in "+d.server.Database, func() map[string]slotCopy {
+		copies := onceValue(d.checker, "slots on "+server.Address+" in "+d.server.Database, func() []slotCopy {
 			copies, err := d.readSlotCopies(ctx, server)
 			if err != nil {
 				text, _ := explain(err)
@@ -37,8 +37,12 @@ func (d *database) checkOtherServers(ctx context.Context) {
 
 		clean = clean && copies != nil
 		for _, m := range managers {
-			c, exists := copies[m.Names.Slot()]
-			if harm := c.harm(uint64(m.MaxRetainedWAL)); exists && harm != "" {
+			for _, c := range copies {
+				harm := c.harm(m.Names.Slot(), uint64(m.MaxRetainedWAL))
+				if harm == "" {
+					continue
+				}
+
 				clean = false
 				d.warn(check, fmt.Sprintf("%s, probably a former primary, has its own slot %q, which retains %s of WAL: %s",
 					server.Address, c.Name, size.About(c.RetainedBytes), harm),
@@ -56,18 +60,19 @@ func (d *database) checkOtherServers(ctx context.Context) {
 type slotCopy struct {
 	slot.Slot
 	settings   slot.Settings
-	primaryLag uint64 // of the slot with the same name
+	onPrimary  bool   // the primary has a slot with the same name in the same database
+	primaryLag uint64 // of that slot
 }
 
-// readSlotCopies returns a server's slots in the outbox's database, by name. The result for the primary is empty.
-func (d *database) readSlotCopies(ctx context.Context, server postgres.Server) (map[string]slotCopy, error) {
+// readSlotCopies returns a server's slots in the outbox's database. The result for the primary is empty, but not nil.
+func (d *database) readSlotCopies(ctx context.Context, server postgres.Server) ([]slotCopy, error) {
 	conn, err := postgres.Connect(ctx, server.Config, 0)
 	if err != nil {
 		return nil, err
 	}
 	defer postgres.Close(conn.PgConn())
 
-	copies := map[string]slotCopy{}
+	copies := []slotCopy{}
 	if postgres.SameServer(conn.PgConn(), d.conn.PgConn()) {
 		return copies, nil
 	}
@@ -91,15 +96,20 @@ func (d *database) readSlotCopies(ctx context.Context, server postgres.Server) (
 		if err != nil {
 			return nil, err
 		}
-		copies[s.Name] = slotCopy{s, settings, original.LagBytes}
+
+		c := slotCopy{Slot: s, settings: settings, onPrimary: original.Database == s.Database}
+		if c.onPrimary {
+			c.primaryLag = original.LagBytes
+		}
+		copies = append(copies, c)
 	}
 
 	return copies, nil
 }
 
-// harm returns what an abandoned slot does to its server, or "". PostgreSQL and Patroni keep legitimate
-// copies on standbys, which follow the slot of the primary.
-func (c slotCopy) harm(maxRetained uint64) string {
+// harm returns the consequence if the relay that now uses the slot named present has abandoned c, or "".
+// PostgreSQL and Patroni keep legitimate copies on standbys, which follow the slot of the primary.
+func (c slotCopy) harm(present string, maxRetained uint64) string {
 	limit := uint64(inactiveSlotLimit)
 	if maxRetained > 0 {
 		limit = min(limit, maxRetained)
@@ -107,6 +117,10 @@ func (c slotCopy) harm(maxRetained uint64) string {
 
 	switch {
 	case c.settings.Synced, c.PID != 0:
+		return ""
+	case slot.AreAlternatives(c.Name, present) && !c.onPrimary:
+		return fmt.Sprintf("it can fill that server's disk, and because the relay now uses %q, a switch back can resend all events since the switchover", present)
+	case c.Name != present:
 		return ""
 	case c.settings.Failover:
 		return "it blocks slot synchronization, and can fill that server's disk"
