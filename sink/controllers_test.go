@@ -103,6 +103,7 @@ func TestExistingTopicOpensBeforeAnotherIsCreated(t *testing.T) {
 
 		k, dialer := startVirtualFake(t)
 		k.create(t, "slow", 1, nil)
+		k.create(t, "later", 1, nil)
 		k.create(t, "existing", 1, nil)
 		restore := k.loseControllers(answerTooLate)
 		defer restore()
@@ -121,6 +122,15 @@ func TestExistingTopicOpensBeforeAnotherIsCreated(t *testing.T) {
 		time.Sleep(createTimeout / 2)
 		if n := p.Published(); n != 2 {
 			t.Errorf("%d records are published, want those of both existing topics", n)
+		}
+
+		// A polling relay reads its next batch only after the attempt has failed.
+		p.log.await(t, "topic is not ready")
+		time.Sleep(2 * time.Second)
+		p.mustQueue(3, "later", "k", "3")
+		time.Sleep(createTimeout / 2)
+		if p.Published() != 3 {
+			t.Error("the next batch waits for a second attempt")
 		}
 	})
 }

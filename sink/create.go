@@ -10,6 +10,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
+// maxCreatePause limits the pause after a slow attempt to create a topic. An attempt blocks all lookups, so the pause lets
+// the events that have waited for it look up their topics before the next one.
+const maxCreatePause = 5 * time.Second
+
 // newTopic returns the request that creates a topic. If minimal is set, the checkpoint topic gets
 // only cleanup.policy=compact, because some managed services reject its other settings.
 func (c *Config) newTopic(name string, minimal bool) kmsg.CreateTopicsRequestTopic {
@@ -47,14 +51,16 @@ func (ts *topics) create(ctx context.Context, missing map[string]*topic) error {
 	attempt, cancel := context.WithTimeout(ctx, createTimeout+requestTimeout)
 	defer cancel()
 
+	began := time.Now()
 	resp, err := req.RequestWith(attempt, ts.p.client.Load())
+	took := time.Since(began)
 	if err != nil {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 
 		for _, t := range missing {
-			ts.retryCreate(t, err)
+			ts.retryCreate(t, err, took)
 		}
 		return nil
 	}
@@ -78,7 +84,7 @@ func (ts *topics) create(ctx context.Context, missing map[string]*topic) error {
 			ts.p.log.Info("topic created", "topic", t.name, "partitions", r.NumPartitions, "replication_factor", r.ReplicationFactor)
 			ts.notReady(t, kerr.LeaderNotAvailable)
 		case errors.Is(err, kerr.RequestTimedOut) || errors.Is(err, kerr.NotController):
-			ts.retryCreate(t, err)
+			ts.retryCreate(t, err, took)
 		case errors.Is(err, kerr.TopicAlreadyExists) || kerr.IsRetriable(err):
 			ts.notReady(t, err) // created concurrently, or the controller is busy
 		case t.name == checkpointTopic && !t.minimalConfig && (errors.Is(err, kerr.InvalidConfig) || errors.Is(err, kerr.PolicyViolation)):
@@ -104,7 +110,7 @@ func (ts *topics) create(ctx context.Context, missing map[string]*topic) error {
 
 // retryCreate handles an attempt to create a topic that Kafka has neither completed nor refused. The brokers have just
 // answered a lookup, so they do not count as unreachable.
-func (ts *topics) retryCreate(t *topic, err error) {
+func (ts *topics) retryCreate(t *topic, err error, took time.Duration) {
 	reason := "other"
 	if kafka, ok := errors.AsType[*kerr.Error](err); ok {
 		reason = kafka.Message
@@ -113,4 +119,5 @@ func (ts *topics) retryCreate(t *topic, err error) {
 	err = fmt.Errorf("create topic: %w: check that Kafka's controllers are available", err)
 	ts.p.failures.record(Refusal{Reason: reason, Topic: t.name, Text: err.Error()})
 	ts.notReady(t, err)
+	t.due = t.due.Add(min(took, maxCreatePause))
 }
