@@ -108,7 +108,7 @@ func (t Table) checkCanPoll(ctx context.Context, conn *pgx.Conn, info table.Info
 			"that the relay streams", last.AfterPublish, t.outbox.Command("status"))
 	}
 	if column := DroppedMark(ctx, conn, t.outbox, info); column != "" {
-		remedy = fmt.Sprintf("restore the column %q if it was dropped, which resends all rows (docs/migrate/preparing-for-mark.md#a-dropped-column); %s",
+		remedy = fmt.Sprintf("restore the column %q if it was dropped, which resends all rows (docs/operate/migrations.md#a-dropped-column); %s",
 			column, remedy)
 	}
 

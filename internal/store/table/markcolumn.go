@@ -59,7 +59,7 @@ func (o *Outbox) CheckDroppedMark(ctx context.Context, conn *pgx.Conn, info Info
 	return &postgres.FatalError{
 		Reason: fmt.Sprintf("table %s no longer has the column %q, which showed the pending rows, and adding it again resends all rows, after newer events",
 			o.Table, column),
-		Remedy: renamed + "; otherwise read docs/migrate/preparing-for-mark.md#a-dropped-column " +
+		Remedy: renamed + "; otherwise read docs/operate/migrations.md#a-dropped-column " +
 			"before a relay starts, which explains when RELAY_AFTER_PUBLISH=keep can avoid the duplicates",
 	}
 }

@@ -65,7 +65,7 @@ func TestDocumentedChangeOfAnIndexedStatusColumn(t *testing.T) {
 	o := newStatusOutbox(t)
 	o.expectEvents(o.relay(), []int{1})
 
-	page, err := os.ReadFile("../../../docs/migrate/existing-tables.md")
+	page, err := os.ReadFile("../../../docs/operate/migrations.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,7 +4,7 @@ import "testing"
 
 const (
 	resendsAll    = "adding it again resends all rows, after newer events"
-	droppedManual = "docs/migrate/preparing-for-mark.md#a-dropped-column"
+	droppedManual = "docs/operate/migrations.md#a-dropped-column"
 	dropMarks     = "ALTER TABLE outbox DROP published_at, DROP walrelay_order"
 	createdColumn = ", created_at timestamptz NOT NULL DEFAULT now()"
 )
