@@ -295,9 +295,15 @@ func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, info *Info, pub
 		}
 
 		if err != nil || len(results) != 1 || len(results[0].Rows) != 1 {
+			remedy, lookupErr := invalidStatusRemedy(ctx, conn, variable, t.name, *value)
+			if lookupErr != nil {
+				failed = lookupErr
+				return nil, false
+			}
+
 			problems = append(problems, &postgres.FatalError{
 				Reason: fmt.Sprintf("%s: %q is not a valid value for column %q of type %s", variable, *value, column, t.name),
-				Remedy: "use a value of that type",
+				Remedy: remedy,
 				Err:    err,
 			})
 			return nil, false
