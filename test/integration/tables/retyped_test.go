@@ -74,6 +74,12 @@ func TestUnfindableDeadLetterIsNotPublished(t *testing.T) {
 			columns: "id varchar(36) PRIMARY KEY DEFAULT gen_random_uuid(), created_at timestamptz NOT NULL DEFAULT now()",
 			change:  "ALTER TABLE outbox ALTER id TYPE uuid USING id::uuid",
 		},
+		"two copies without an id": {
+			columns: "id uuid PRIMARY KEY DEFAULT gen_random_uuid()",
+			change: `ALTER TABLE outbox ALTER id TYPE text; UPDATE outbox_dead_letter SET id = NULL,
+				letter_rest = format('{"event": {"id": "%s"}, "fields": {"id": "id"}, "columns": {}}', id)::json;
+				INSERT INTO outbox_dead_letter OVERRIDING USER VALUE SELECT * FROM outbox_dead_letter`,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
