@@ -161,6 +161,10 @@ func (s *session) identify(r *streamedRow) (f facts, err error) {
 		f.polled = f.polled && !s.resume.inherits(r.id, begin.XID)
 	}
 
+	if r.fault != nil && s.decoder.Outdated() && !r.id.IsComplete() { // it cannot wait as a dead letter, so publish halts at it
+		return f, err
+	}
+
 	f.blocked = s.shared.DeadLetters.BlockReason(r.event, r.id, r.at)
 	return f, err
 }

@@ -179,15 +179,15 @@ func (s *Schema) writeColumns(table outbox.Table, messages bool) (w checkpoint.D
 // fromRecordSQL returns the expression that rebuilds an outbox row from w.record, a JSON object of
 // values in text format. It casts a row literal, because json_populate_record would not parse the
 // text of a JSON column.
+//
+// The literal is positional, and a migration can reorder the columns during a session, so the statement looks up their order.
 func (s *Schema) fromRecordSQL(table outbox.Table) string {
-	names := make([]string, len(s.outbox))
-	for i, a := range s.outbox {
-		names[i] = postgres.Literal(a.Name)
-	}
+	names := fmt.Sprintf("array(select attname::text from pg_attribute where attrelid = %s::regclass and attnum > 0 and not attisdropped order by attnum)",
+		postgres.Literal(table.SQL()))
 
 	return fmt.Sprintf(`(select '(' ||
 		string_agg(coalesce('"' || replace(replace(r.value, chr(92), repeat(chr(92), 2)), '"', '""') || '"', ''), ',' order by c.n) || ')'
-		from unnest(array[%s]) with ordinality c (name, n) left join json_each_text(w.record::json) r on r.key = c.name
+		from unnest(%s) with ordinality c (name, n) left join json_each_text(w.record::json) r on r.key = c.name
 		  and (c.name in (%s, %s) or (select not %s)))::%s`,
-		strings.Join(names, ", "), postgres.Literal(s.names.ID), postgres.Literal(s.names.EventID), isMessageSQL, table.SQL())
+		names, postgres.Literal(s.names.ID), postgres.Literal(s.names.EventID), isMessageSQL, table.SQL())
 }

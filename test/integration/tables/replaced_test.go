@@ -188,3 +188,18 @@ func TestDeletedRowKeepsItsRecord(t *testing.T) {
 	o.expectAll("a=1 a=2")
 	o.await("1", "SELECT (letter_rest ->> 'message')::json ->> 'payload' FROM outbox_dead_letter WHERE id = 1")
 }
+
+// The names of the columns stay the same, so the session continues.
+func TestDeletedRowAfterColumnsChangeTheirOrder(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "wal", "")
+	o.Binary(t).Ready(t)
+	o.run("pause", "--topic", o.topic())
+	o.exec(insert("a", 1) + "DELETE FROM outbox")
+	o.awaitReasons("paused")
+
+	o.exec("ALTER TABLE outbox DROP payload, ADD payload jsonb", insert("a", 2)+"DELETE FROM outbox")
+	o.awaitReasons("paused paused")
+	o.resume()
+	o.expectAll("a=1 a=2")
+}

@@ -152,7 +152,12 @@ func TestAdviceFollowsAHiddenRename(t *testing.T) {
 	t.Run("stream", func(t *testing.T) {
 		t.Parallel()
 		o := newOutbox(t, "wal", "")
-		o.Binary(t).Ready(t).Stop(t)
+		r := o.Binary(t).Ready(t)
+		o.exec(poison("a", 0))
+		o.awaitDeadLetters("0")
+		o.Confirmed(t)
+		r.Stop(t)
+
 		o.exec(insert("a", 1), "ALTER TABLE outbox RENAME id TO seq; ALTER TABLE outbox DROP topic", insertValues("aggregate_id, payload", "'a', '2'"))
 		o.Setenv("OUTBOX_COLUMN_ID", "seq")
 		message := o.exitMessage()
@@ -161,7 +166,10 @@ func TestAdviceFollowsAHiddenRename(t *testing.T) {
 
 		o.Setenv("OUTBOX_COLUMN_ID", "id")
 		o.Binary(t).Ready(t)
-		o.expectAll("a=1 a=2")
+		o.awaitDeadLetters("0 1 2")
+		o.exec("UPDATE outbox_dead_letter SET topic = NULL")
+		o.run("dead-letter", "retry")
+		o.expectAll("a=0 a=1 a=2")
 	})
 }
 
