@@ -19,16 +19,18 @@ const modelTopic = "flow"
 
 // brokerDelays describes how long a cluster takes for produce requests.
 type brokerDelays struct {
-	service []time.Duration // per broker, for one request after another
-	overlap time.Duration   // added to each response, without delaying the next request
-	jitter  float64         // the share of both times that is exponentially distributed
+	service  []time.Duration // per broker, for one request after another
+	overlap  time.Duration   // added to each response, without delaying the next request
+	distance time.Duration   // the network's round trip, which applies to every kind of request
+	jitter   float64         // the share of service and overlap that is exponentially distributed
 }
 
 // brokerModel is a kfake with delays, for tests in virtual time. Broker n leads partition n of modelTopic.
 type brokerModel struct {
 	*kafka
-	t       *testing.T
-	network kfake.VirtualNetwork
+	t        *testing.T
+	network  kfake.VirtualNetwork
+	distance time.Duration
 
 	mu struct {
 		sync.Mutex
@@ -39,7 +41,7 @@ type brokerModel struct {
 }
 
 func startModel(t *testing.T, delays brokerDelays) *brokerModel {
-	m := &brokerModel{t: t}
+	m := &brokerModel{t: t, distance: delays.distance}
 	m.mu.delays = delays
 	m.mu.random = rand.New(rand.NewPCG(3, 4))
 
@@ -125,7 +127,7 @@ func (c *delayedConn) Write(request []byte) (int, error) {
 		due = c.busyUntil.Add(overlap)
 	}
 
-	c.due <- due
+	c.due <- due.Add(c.model.distance)
 	return c.server.Write(request)
 }
 

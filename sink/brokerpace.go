@@ -21,6 +21,7 @@ const (
 type brokerPace struct {
 	pending   int           // requests without a response
 	latency   time.Duration // moving average of the response time
+	roundTrip time.Duration // the shortest response time of any kind of request, which approximates the network's part
 	saturated []time.Time   // the latest consecutive responses that came while no further request was allowed
 
 	service    time.Duration
@@ -39,7 +40,11 @@ func (b *brokerPace) paced(now time.Time) bool {
 	return helped && age < paceMemory
 }
 
-// answered records the response to a request of the given size.
+// interval returns the time between flushes that empties the queue. The broker may have become faster since the
+// measurement. If it is distant, waiting for its responses would then cost a round trip for nothing.
+func (b *brokerPace) interval() time.Duration { return 2 * min(b.service, b.latency-b.roundTrip) }
+
+// answered records the response to a produce request of the given size.
 func (b *brokerPace) answered(now time.Time, took time.Duration, bytes int) {
 	if b.pending >= requestsInFlight && bytes < bulkBytes {
 		b.measure(now)

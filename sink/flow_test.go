@@ -32,11 +32,16 @@ type timedProducer struct {
 }
 
 func startTimed(t *testing.T, delays brokerDelays, linger time.Duration, opts ...kgo.Opt) *timedProducer {
-	p := &timedProducer{model: startModel(t, delays), random: rand.New(rand.NewPCG(1, 2))}
+	return flow{delays: delays}.start(t, linger, opts...)
+}
+
+func (f flow) start(t *testing.T, linger time.Duration, opts ...kgo.Opt) *timedProducer {
+	p := &timedProducer{model: startModel(t, f.delays), random: rand.New(rand.NewPCG(1, 2))}
 	p.startMeasuring()
 
 	configure := func(cfg *Config) {
 		cfg.Linger = linger
+		cfg.MaxMessageBytes = cmp.Or(f.maxBatch, cfg.MaxMessageBytes)
 		cfg.Compression = "none"
 	}
 	p.running = start(t, p.model.kafka, configure, append(opts, kgo.Dialer(p.model.dial), kgo.WithHooks(p), kgo.WithLogger(p))...)
@@ -161,11 +166,12 @@ func backlogLoad(rows int, window int64) load {
 
 // A flow is a load on modeled brokers, in virtual time.
 type flow struct {
-	delays  brokerDelays
-	linger  time.Duration // 0 for the default
-	warmUp  load          // nil to run load twice
-	load    load
-	brokers []int32 // whose records are measured; nil for all
+	delays   brokerDelays
+	linger   time.Duration // 0 for the default
+	maxBatch int32         // KAFKA_MAX_MESSAGE_BYTES; 0 for the default
+	warmUp   load          // nil to run load twice
+	load     load
+	brokers  []int32 // whose records are measured; nil for all
 }
 
 type flowResult struct{ p50, p99, total time.Duration }
@@ -183,7 +189,7 @@ func (f flow) run(t *testing.T, linger time.Duration, opts ...kgo.Opt) (r flowRe
 	}
 
 	synctest.Test(t, func(t *testing.T) {
-		p := startTimed(t, f.delays, linger, opts...)
+		p := f.start(t, linger, opts...)
 		f.warmUp(p)
 
 		p.startMeasuring()

@@ -2,6 +2,7 @@ package sink
 
 import (
 	"context"
+	"math"
 	"sync"
 	"time"
 
@@ -9,15 +10,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-const (
-	// maxHold is the longest that a flush is postponed. It is also the least linger of the kgo client, which
-	// therefore sends a record by itself if a flush has missed it.
-	maxHold = 100 * time.Millisecond
-
-	// With less than this in flight, no batch is assumed to be full. If a topic's limit is even lower, the batch
-	// after a full one is flushed after the response.
-	minFullBatchBytes = 64 << 10
-)
+// maxHold is the longest that a flush is postponed. It is also the least linger of the kgo client, which
+// therefore sends a record by itself if a flush has missed it.
+const maxHold = 100 * time.Millisecond
 
 // A flusher decides when an at-least-once client sends the batches that are not full.
 //
@@ -34,10 +29,11 @@ type flusher struct {
 
 	mu struct {
 		sync.Mutex
-		brokers     map[int32]*flushTarget
-		hurried     bool      // a flush has been requested, and is held
-		lingerUntil time.Time // zero if no record was buffered since the last flush
-		followUpAt  time.Time // for batches that kgo has skipped; an earlier flush does not replace it
+		brokers       map[int32]*flushTarget
+		minBatchLimit int32     // of all topics so far
+		hurried       bool      // a flush has been requested, and is held
+		lingerUntil   time.Time // zero if no record was buffered since the last flush
+		followUpAt    time.Time // for batches that kgo has skipped; an earlier flush does not replace it
 	}
 }
 
@@ -52,6 +48,7 @@ func newFlusher(p *Producer) *flusher {
 	f := &flusher{p: p, timer: time.NewTimer(maxHold)}
 	f.timer.Stop()
 	f.mu.brokers = make(map[int32]*flushTarget)
+	f.mu.minBatchLimit = p.cfg.MaxMessageBytes
 
 	if p.cfg.Linger > 0 && !p.cfg.Transactional {
 		f.linger = p.caller.linger
@@ -145,7 +142,7 @@ func (f *flusher) holdLocked(now time.Time) time.Duration {
 	for _, b := range f.mu.brokers {
 		wouldQueue := b.buffered && !b.flushedAt.IsZero()
 		if wouldQueue && b.service < limit && b.paced(now) {
-			hold = max(hold, min(2*b.service, limit)-now.Sub(b.flushedAt))
+			hold = max(hold, min(b.interval(), limit)-now.Sub(b.flushedAt))
 		}
 	}
 	return hold
@@ -163,10 +160,21 @@ func (f *flusher) scheduleLocked(now time.Time) {
 func (f *flusher) brokerLocked(id int32) *flushTarget {
 	b := f.mu.brokers[id]
 	if b == nil {
-		b = new(flushTarget)
+		b = &flushTarget{brokerPace: brokerPace{roundTrip: math.MaxInt64}}
 		f.mu.brokers[id] = b
 	}
 	return b
+}
+
+// batchLimit is called by kgo when it learns of a partition.
+func (f *flusher) batchLimit(topic string) int32 {
+	limit := f.p.topics.batchLimit(topic)
+
+	f.mu.Lock()
+	defer f.mu.Unlock()
+
+	f.mu.minBatchLimit = min(f.mu.minBatchLimit, limit)
+	return limit
 }
 
 // OnProduceRecordPartitioned is called by kgo when it has buffered a record.
@@ -193,13 +201,13 @@ func (f *flusher) OnBrokerWrite(meta kgo.BrokerMetadata, key int16, written int,
 	if key != int16(kmsg.Produce) || written == 0 {
 		return
 	}
-	mayBeFull := f.p.client.Load().BufferedProduceBytes() >= minFullBatchBytes
+	bytes := f.p.client.Load().BufferedProduceBytes() // without the records' framing
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
 	f.brokerLocked(meta.NodeID).pending++
-	if err == nil && mayBeFull {
+	if err == nil && bytes >= int64(f.mu.minBatchLimit)/2 {
 		f.followUpLocked(time.Now())
 	}
 }
@@ -210,17 +218,21 @@ func (f *flusher) OnBrokerE2E(meta kgo.BrokerMetadata, key int16, e kgo.BrokerE2
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
-	now := time.Now()
-	if key == int16(kmsg.Metadata) && e.Err() == nil {
-		f.followUpLocked(now)
-	}
-	if key != int16(kmsg.Produce) || e.BytesWritten == 0 {
+	b := f.brokerLocked(meta.NodeID)
+	produced := key == int16(kmsg.Produce) && e.BytesWritten > 0
+	if e.Err() != nil {
+		if produced {
+			b.failed()
+		}
 		return
 	}
 
-	b := f.brokerLocked(meta.NodeID)
-	if e.Err() != nil {
-		b.failed()
+	now := time.Now()
+	b.roundTrip = min(b.roundTrip, e.DurationE2E())
+	if key == int16(kmsg.Metadata) {
+		f.followUpLocked(now)
+	}
+	if !produced {
 		return
 	}
 

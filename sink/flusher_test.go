@@ -16,7 +16,7 @@ const ms = time.Millisecond
 // nearby returns brokers that serve one request at a time, and have no other delay.
 func nearby(service ...time.Duration) brokerDelays { return brokerDelays{service: service} }
 
-func distant() brokerDelays { return brokerDelays{service: []time.Duration{ms}, overlap: 70 * ms} }
+func distant() brokerDelays { return brokerDelays{service: []time.Duration{ms}, distance: 70 * ms} }
 
 func TestRequestsDoNotQueueInTheBroker(t *testing.T) {
 	for _, service := range []time.Duration{2 * ms, 10 * ms, 40 * ms} {
@@ -40,25 +40,32 @@ func TestPacingDelaysNoOtherFlow(t *testing.T) {
 	concurrent := brokerDelays{service: []time.Duration{0}, overlap: 20 * ms, jitter: 0.3}
 	replicated := nearby(10*ms, 10*ms, 10*ms)
 	busy := streamLoad(500, 1, ms)
+	slowdown := func(p *timedProducer) {
+		p.model.setService([]time.Duration{40 * ms})
+		streamLoad(300, 1, 5*ms)(p)
+		p.model.setService([]time.Duration{ms})
+		streamLoad(200, 1, 5*ms)(p)
+	}
 
 	for name, f := range map[string]flow{
-		"slow flow":                {delays: replicated, load: streamLoad(200, 1, 200*ms)},
-		"slow flow after a burst":  {delays: replicated, warmUp: busy, load: streamLoad(400, 1, 100*ms)},
-		"fast broker":              {delays: nearby(ms / 2), load: streamLoad(500, 1, 5*ms)},
-		"distant broker":           {delays: distant(), load: streamLoad(2000, 1, 5*ms)},
-		"distant broker, slow":     {delays: distant(), load: streamLoad(300, 1, 50*ms)},
-		"concurrent broker":        {delays: concurrent, load: streamLoad(2000, 1, ms)},
-		"long linger":              {delays: replicated, linger: 100 * ms, load: busy},
-		"pool":                     {delays: replicated, load: streamLoad(200, 5, 10*ms)},
-		"pool, distant":            {delays: distant(), load: streamLoad(400, 5, 10*ms)},
-		"batches":                  {delays: replicated, load: batchLoad(5, 500, 300)},
-		"batches after a burst":    {delays: replicated, warmUp: busy, load: batchLoad(5, 500, 300)},
-		"batches, distant":         {delays: distant(), load: batchLoad(5, 500, 300)},
-		"large batches, distant":   {delays: distant(), load: batchLoad(3, 30, 100_000)},
-		"single rows":              {delays: replicated, warmUp: busy, load: batchLoad(50, 1, 300)},
-		"backlog after a burst":    {delays: replicated, warmUp: busy, load: backlogLoad(5000, 1000)},
-		"backlog, distant":         {delays: distant(), load: backlogLoad(5000, 1000)},
-		"two brokers and one slow": {delays: nearby(ms, ms, 40*ms), load: streamLoad(500, 1, 2*ms), brokers: []int32{0, 1}},
+		"slow flow":                 {delays: replicated, load: streamLoad(200, 1, 200*ms)},
+		"slow flow after a burst":   {delays: replicated, warmUp: busy, load: streamLoad(400, 1, 100*ms)},
+		"fast broker":               {delays: nearby(ms / 2), load: streamLoad(500, 1, 5*ms)},
+		"distant broker":            {delays: distant(), load: streamLoad(1000, 1, 5*ms)},
+		"distant broker, slow":      {delays: distant(), load: streamLoad(300, 1, 50*ms)},
+		"distant, after a slowdown": {delays: distant(), warmUp: slowdown, load: streamLoad(500, 1, 20*ms)},
+		"concurrent broker":         {delays: concurrent, load: streamLoad(2000, 1, ms)},
+		"long linger":               {delays: replicated, linger: 100 * ms, load: busy},
+		"pool":                      {delays: replicated, load: streamLoad(200, 5, 10*ms)},
+		"pool, distant":             {delays: distant(), load: streamLoad(400, 5, 10*ms)},
+		"batches":                   {delays: replicated, load: batchLoad(5, 500, 300)},
+		"batches after a burst":     {delays: replicated, warmUp: busy, load: batchLoad(5, 500, 300)},
+		"batches, distant":          {delays: distant(), load: batchLoad(5, 500, 300)},
+		"large batches, distant":    {delays: distant(), load: batchLoad(3, 30, 100_000)},
+		"single rows":               {delays: replicated, warmUp: busy, load: batchLoad(50, 1, 300)},
+		"backlog after a burst":     {delays: replicated, warmUp: busy, load: backlogLoad(5000, 1000)},
+		"backlog, distant":          {delays: distant(), load: backlogLoad(5000, 1000)},
+		"two brokers and one slow":  {delays: nearby(ms, ms, 40*ms), load: streamLoad(500, 1, 2*ms), brokers: []int32{0, 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := f.paced(t)
@@ -130,10 +137,10 @@ func TestLinger(t *testing.T) {
 // kgo starts its own, longer linger for the batch that follows a full one.
 func TestRestOfLargeTransactionWaitsOnlyForLinger(t *testing.T) {
 	const idle = time.Second
-	f := flow{delays: distant(), load: func(p *timedProducer) {
+	f := flow{delays: distant(), maxBatch: 16 << 10, load: func(p *timedProducer) {
 		time.Sleep(idle)
 		for range 4 {
-			p.produce(600_000)
+			p.produce(10_000)
 		}
 		p.Hurry()
 		p.awaitOutstanding(0)

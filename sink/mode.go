@@ -47,7 +47,7 @@ func (a atLeastOnce) clientOptions() []kgo.Opt {
 	if !a.p.flusher.enabled() {
 		return nil
 	}
-	return []kgo.Opt{kgo.WithHooks(a.p.flusher)}
+	return []kgo.Opt{kgo.WithHooks(a.p.flusher), kgo.ProducerBatchMaxBytesFn(a.p.flusher.batchLimit)}
 }
 
 func (a atLeastOnce) flush(ctx context.Context) error       { return a.p.client.Load().Flush(ctx) }
