@@ -54,6 +54,20 @@ func (p *pair) streamEvent(t *testing.T, key string) {
 	relay.Stop(t)
 }
 
+// expectCautionWithKeep checks doctor's advice for a former slot that the table cannot replace.
+func expectCautionWithKeep(t *testing.T, f *fixture.Fixture, slot string) {
+	t.Helper()
+	f.Setenv("RELAY_MODE", "wal")
+	defer f.Setenv("RELAY_MODE", "")
+	f.Setenv("RELAY_AFTER_PUBLISH", "keep")
+	defer f.Setenv("RELAY_AFTER_PUBLISH", "mark")
+
+	found := expectFinding(t, f, "other hosts", "warn", slot)
+	if len(found.Fix) != 2 || !strings.Contains(found.Fix[0].Text, "only copy") {
+		t.Errorf("doctor advises %+v, want a caution before the slot is dropped", found.Fix)
+	}
+}
+
 // Another service has the default slot name on the first server, but not on the second.
 func TestSwitchingBackResendsNothing(t *testing.T) {
 	t.Parallel()
@@ -61,6 +75,8 @@ func TestSwitchingBackResendsNothing(t *testing.T) {
 		"drop the former slot": func(t *testing.T, p *pair, slot string) {
 			p.switchOver(t)
 			p.streamEvent(t, "meanwhile")
+
+			expectCautionWithKeep(t, p.Fixture, slot)
 
 			found := expectFinding(t, p.Fixture, "other hosts", "warn", slot)
 			if len(found.Fix) == 0 {

@@ -7,6 +7,7 @@ import (
 	"walrelay/internal/base/size"
 	"walrelay/internal/conn/postgres"
 	"walrelay/internal/store/slot"
+	"walrelay/internal/store/state"
 )
 
 // checkOtherServers looks for the relay's slot on the other hosts of DATABASE_URL. A former primary keeps
@@ -46,7 +47,7 @@ func (d *database) checkOtherServers(ctx context.Context) {
 				clean = false
 				d.warn(check, fmt.Sprintf("%s, probably a former primary, has its own slot %q, which retains %s of WAL: %s",
 					server.Address, c.Name, size.About(c.RetainedBytes), harm),
-					do("connect to %s, not to the primary, and run there: %s", server.Address, sql("%s", slot.DropSQL(c.Name)).Text))
+					d.dropCopySteps(ctx, m, server.Address, c.Name)...)
 			}
 		}
 	}
@@ -54,6 +55,20 @@ func (d *database) checkOtherServers(ctx context.Context) {
 	if clean {
 		d.ok(check, "no other host of DATABASE_URL has an abandoned slot of this relay")
 	}
+}
+
+// dropCopySteps returns the advice for a slot that the relay has abandoned on the server at address.
+func (d *database) dropCopySteps(ctx context.Context, m *slot.Manager, address, name string) []Step {
+	drop := do("connect to %s, not to the primary, and run there: %s", address, sql("%s", slot.DropSQL(name)).Text)
+
+	shows, _ := state.For(m.Outbox).ReadShows(ctx, d.conn, d.server) // ShowsUnknown after an error
+	if shows == state.ShowsAll {
+		return []Step{drop}
+	}
+
+	caution := do("if the relay had not caught up before the switchover, this slot may have the only copy of some events: " +
+		"keep it until you have recovered them (docs/advanced/without-marks.md#after-a-gap)")
+	return []Step{caution, drop}
 }
 
 // slotCopy is a slot on another server than the primary.
