@@ -4,6 +4,7 @@ import (
 	"context"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -13,6 +14,9 @@ import (
 // maxHold is the longest that a flush is postponed. It is also the least linger of the kgo client, which
 // therefore sends a record by itself if a flush has missed it.
 const maxHold = 100 * time.Millisecond
+
+// lingerPerPartition bounds the CPU time of timed flushes, each of which visits every partition of the client.
+const lingerPerPartition = 4 * time.Microsecond
 
 // A flusher decides when an at-least-once client sends the batches that are not full.
 //
@@ -26,6 +30,8 @@ type flusher struct {
 	p      *Producer
 	linger time.Duration // 0 disables the flusher
 	timer  *time.Timer   // expires at dueLocked
+
+	partitions atomic.Int64 // of all topics that have been looked up
 
 	mu struct {
 		sync.Mutex
@@ -57,6 +63,10 @@ func newFlusher(p *Producer) *flusher {
 }
 
 func (f *flusher) enabled() bool { return f.linger > 0 }
+
+func (f *flusher) effectiveLinger() time.Duration {
+	return max(f.linger, min(time.Duration(f.partitions.Load())*lingerPerPartition, maxHold))
+}
 
 // run performs the flushes that are not immediate, until ctx is canceled.
 func (f *flusher) run(ctx context.Context) error {
@@ -190,7 +200,7 @@ func (f *flusher) OnProduceRecordPartitioned(_ *kgo.Record, broker int32) {
 
 	now := time.Now()
 	if f.mu.lingerUntil.IsZero() {
-		f.mu.lingerUntil = now.Add(f.linger)
+		f.mu.lingerUntil = now.Add(f.effectiveLinger())
 	}
 	f.scheduleLocked(now)
 }
@@ -245,6 +255,6 @@ func (f *flusher) OnBrokerE2E(meta kgo.BrokerMetadata, key int16, e kgo.BrokerE2
 
 // followUpLocked ensures that a flush comes no earlier than one linger from now.
 func (f *flusher) followUpLocked(now time.Time) {
-	f.mu.followUpAt = now.Add(f.linger)
+	f.mu.followUpAt = now.Add(f.effectiveLinger())
 	f.scheduleLocked(now)
 }

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -195,6 +196,30 @@ func TestFlushesOfASlowFlow(t *testing.T) {
 		}
 		if got := p.flushes.Load() - before; got != 20 {
 			t.Errorf("20 batches caused %d flushes, each of which visits every partition", got)
+		}
+	})
+}
+
+func TestManyPartitionsLengthenTheLinger(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := startTimed(t, nearby(ms), defaultLinger)
+		if _, err := kadm.NewClient(p.client.Load()).CreateTopic(t.Context(), 4999, 1, nil, "wide"); err != nil {
+			t.Fatal(err)
+		}
+		p.send(0, "wide", "key", "value")
+		p.awaitOutstanding(0)
+
+		p.produce(1)
+		p.awaitOutstanding(0)
+		if got := p.percentile(100) - ms; got != 20*ms {
+			t.Errorf("with 5,000 partitions, a record lingered for %v, want 20ms", got)
+		}
+
+		p.startMeasuring()
+		streamLoad(1, 1, 0)(p)
+		p.awaitOutstanding(0)
+		if got := p.percentile(100) - ms; got != 0 {
+			t.Errorf("a hurried record lingered for %v", got)
 		}
 	})
 }
