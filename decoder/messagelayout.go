@@ -129,9 +129,15 @@ func (m *messageDecoder) newLayout(content []byte, description string) *messageF
 	f.former = plain.former
 
 	for i := range columns {
-		if !present[i] && i != m.at[colID] && i != m.at[colCreatedAt] {
-			f.addLater(i, m.options.Initial[columns[i].Name], unknown)
+		if present[i] || i == m.at[colID] || i == m.at[colCreatedAt] {
+			continue
 		}
+
+		initial := m.options.Initial[columns[i].Name]
+		if i == m.at[colPayload] || i == m.at[colAggregateID] { // the message may have the real value in a replaced column
+			initial.Unknown = true
+		}
+		f.addLater(i, initial, unknown)
 	}
 
 	return f

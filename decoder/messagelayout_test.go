@@ -61,6 +61,22 @@ func TestMessageThatPredatesAColumn(t *testing.T) {
 	}
 }
 
+func TestMessageTakesNoDefaultAsPayloadOrAggregateID(t *testing.T) {
+	for _, column := range []string{"payload", "aggregate_id"} {
+		d := newMessageDecoder(nil, More{})
+		d.SetMessageOptions(MessageOptions{
+			Former:  map[string]string{"dropped": ""},
+			Initial: map[string]InitialValue{column: {Text: new("0")}},
+		})
+		content := strings.Replace(emittedMessage("3802", `"payload": 1`), `"`+column+`"`, `"dropped"`, 1)
+
+		_, err := d.Decode(encodeMessage(1, "outbox", content))
+		if err == nil || !strings.Contains(err.Error(), column+`": was added`) {
+			t.Errorf("a message that predates column %s has error %v, want one that names the column", column, err)
+		}
+	}
+}
+
 func TestUnknownFieldIsUnfamiliarOnce(t *testing.T) {
 	d := newMessageDecoder(nil, More{})
 	for _, c := range []struct {

@@ -315,9 +315,23 @@ func (s *Schema) columnOf(setting string) string {
 func (s *Schema) incompleteSQL(alias string) string {
 	condition := invalidMessageSQL(alias) + " is not null"
 	if l, paired := s.pairs[s.payloadColumn()]; paired {
-		condition += " and " + alias + "." + postgres.Ident(l.Name) + " is null"
+		return condition + " and " + alias + "." + postgres.Ident(l.Name) + " is null"
+	}
+	if payload := s.essentials[0]; !payload.holdsKey { // otherwise the relay itself has stored a value; see divide
+		return s.unsuppliedSQL(alias, payload)
 	}
 	return condition
+}
+
+// unsuppliedSQL returns the condition that a dead letter is an invalid message, and no Repair has supplied a value
+// for which the table has no column.
+func (s *Schema) unsuppliedSQL(alias string, e essential) string {
+	if _, paired := s.pairs[e.column]; paired {
+		return "false"
+	}
+
+	return fmt.Sprintf("(%[1]s is not null and %[2]s.letter_rest #>> array['columns', %[3]s] is null and %[2]s.letter_rest -> '%[4]s' is null)",
+		invalidMessageSQL(alias), alias, postgres.Literal(e.column), e.confirmation())
 }
 
 // invalidMessageSQL returns the content of an invalid message, or NULL. The record of a deleted row is stored in the same field.

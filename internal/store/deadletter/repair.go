@@ -36,7 +36,8 @@ func (a *Admin) MissingValues(ctx context.Context, letter int64) ([]MissingValue
 	var all []MissingValue
 	for _, e := range s.essentials {
 		var missing, hasTopic bool
-		if err := a.read(ctx, letter, s.missingSQL("l", e)+" is true, "+s.displaySQL("l", s.names.Topic)+" is not null", &missing, &hasTopic); err != nil {
+		list := fmt.Sprintf("(%s or %s) is true, %s is not null", s.missingSQL("l", e), s.unsuppliedSQL("l", e), s.displaySQL("l", s.names.Topic))
+		if err := a.read(ctx, letter, list, &missing, &hasTopic); err != nil {
 			return nil, err
 		}
 		if !missing {

@@ -189,6 +189,30 @@ func TestDeletedRowKeepsItsRecord(t *testing.T) {
 	o.await("1", "SELECT (letter_rest ->> 'message')::json ->> 'payload' FROM outbox_dead_letter WHERE id = 1")
 }
 
+func TestMessageThatPredatesReplacedColumns(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "wal", "", "RELAY_AFTER_PUBLISH=keep", "RELAY_KEEP_DEAD_LETTERS=true", "REPLICATION_MESSAGE_PREFIX=outbox")
+	o.run("migrate", "up", "--functions")
+	o.Binary(t).Ready(t).Stop(t)
+
+	const id = "01900000-0000-7000-8000-000000000001"
+	o.exec("SELECT outbox_emit('Order', '7', 'Created', '1', event_id => '"+id+"')",
+		replacePayload, "ALTER TABLE outbox ADD order_id bigint DEFAULT 0, DROP aggregate_id")
+	o.Setenv("OUTBOX_COLUMN_PAYLOAD", "body")
+	o.Setenv("OUTBOX_COLUMN_AGGREGATE_ID", "order_id")
+	o.Binary(t).Ready(t)
+	o.awaitReasons("poison")
+
+	advice := o.run("dead-letter", "show", id)
+	o.exec("UPDATE outbox_dead_letter SET aggregate_type = 'Order', event_type = 'Created'")
+	o.paste(strings.ReplaceAll(advice, "<the correct value>", "7"), "supply the aggregate id")
+	fixture.Contains(t, o.Walrelay(t, 1, "dead-letter", "retry"), "has no payload yet")
+
+	o.paste(strings.ReplaceAll(advice, "<the correct value>", "1"), "supply the payload")
+	o.run("dead-letter", "retry")
+	o.expectAll("7=1")
+}
+
 // The names of the columns stay the same, so the session continues.
 func TestDeletedRowAfterColumnsChangeTheirOrder(t *testing.T) {
 	t.Parallel()
