@@ -18,6 +18,10 @@ type streamedRow struct {
 	id    checkpoint.Row
 }
 
+func (r *streamedRow) isNoEvent() bool {
+	return r.fault == nil && (r.event == nil || r.event.Published)
+}
+
 // facts is what is known about a streamed row.
 type facts struct {
 	settled   bool // it is before the position up to which earlier sessions settled all rows
@@ -121,11 +125,9 @@ func (s *session) warnOfZeroTime() {
 func (s *session) identify(r *streamedRow) (f facts, err error) {
 	begin := &s.txn.begin
 	f.settled = r.at.Before(s.resume.settled)
-	f.noEvent = r.fault == nil && (r.event == nil || r.event.Published)
+	f.noEvent = r.isNoEvent()
 	if f.settled || f.noEvent {
-		if s.ids != nil && r.event != nil {
-			s.resume.forget(s.ids.rowOf(r.event, begin), begin.XID)
-		}
+		s.forgetSkipped(r)
 		return f, nil
 	}
 
@@ -141,6 +143,12 @@ func (s *session) identify(r *streamedRow) (f facts, err error) {
 		}
 		if err := s.lookup.refresh(r, s.ids.rowOf(r.event, begin), begin.XID); err != nil {
 			return f, err
+		}
+
+		f.noEvent = r.isNoEvent()
+		if f.noEvent {
+			s.forgetSkipped(r)
+			return f, nil
 		}
 	}
 
@@ -167,6 +175,13 @@ func (s *session) identify(r *streamedRow) (f facts, err error) {
 
 	f.blocked = s.shared.DeadLetters.BlockReason(r.event, r.id, r.at)
 	return f, err
+}
+
+// forgetSkipped removes a row that needs no action from the resume state.
+func (s *session) forgetSkipped(r *streamedRow) {
+	if s.ids != nil && r.event != nil {
+		s.resume.forget(s.ids.rowOf(r.event, &s.txn.begin), s.txn.begin.XID)
+	}
 }
 
 // live reports whether the current transaction committed after the session began.

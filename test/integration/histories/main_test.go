@@ -29,6 +29,7 @@ func TestMain(m *testing.M) { os.Exit(fixture.Run(m)) }
 var reduced = map[string]string{
 	"replaced payload of a dead letter": "default wal delete at-least-once UTC pause insert:a sync @replace-payload",
 	"renamed payload of a deleted row":  "debezium wal keep at-least-once UTC sync stop transient:a @rename-payload @payload-jsonb",
+	"old columns of an excluded row":    "status wal keep at-least-once UTC sync stop excluded:a insert:a @replace-payload",
 	"renamed key of a deleted row":      "default wal mark at-least-once UTC sync stop transient:a @drop-spare @rename-key insert:a",
 	"renamed label of a status":         "status wal keep exactly-once UTC sync stop @status-enum insert:a @relabel-status insert:a",
 	"renamed text of a status":          "status wal mark at-least-once UTC sync stop insert:a transient:a @relabel-status insert:a",
