@@ -33,6 +33,10 @@ type messageRest struct {
 	// A payload, headers or key that no column can take is stored as for a row, which records whether it is bytea.
 	Event  map[string]*string `json:"event,omitempty"`
 	Fields map[string]string  `json:"fields,omitempty"`
+
+	// These are the confirmations that confirmNullsSQL writes for a row.
+	PayloadIsNull     bool `json:"payload_is_null,omitempty"`
+	AggregateIDIsNull bool `json:"aggregate_id_is_null,omitempty"`
 }
 
 // sentValue is a value that its column has normalised, as jsonb does. It is published in place of the
@@ -190,6 +194,9 @@ func (s *Schema) prepareMessages(ctx context.Context, conn *pgx.Conn, records []
 func (s *Schema) divide(row *messageRow, encoding string) (trials []trial) {
 	row.rest = messageRest{Columns: map[string]*string{}, Sent: map[string]sentValue{}, Message: row.values[decoder.MessageMarker],
 		Event: map[string]*string{}, Fields: map[string]string{}}
+	row.rest.PayloadIsNull = s.confirmsNull(row, s.payloadColumn())
+	row.rest.AggregateIDIsNull = s.confirmsNull(row, s.columnOf(s.names.AggregateID))
+
 	for _, a := range s.outbox {
 		value := row.values[a.Name]
 		l, ok := s.messageColumn(a)
@@ -206,6 +213,11 @@ func (s *Schema) divide(row *messageRow, encoding string) (trials []trial) {
 		}
 	}
 	return trials
+}
+
+// confirmsNull reports whether a valid message has a NULL that would otherwise look missing.
+func (s *Schema) confirmsNull(row *messageRow, column string) bool {
+	return s.isAddedToBoth(column) && row.rest.Message == nil && row.values[column] == nil
 }
 
 func (s *Schema) moveToRest(row *messageRow, column string) {

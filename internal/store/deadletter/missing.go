@@ -28,7 +28,7 @@ const (
 // noun returns the name of the value in messages.
 func (e essential) noun() string { return strings.ReplaceAll(e.field, "_", " ") }
 
-// confirmation returns the field of letter_rest by which an operator confirms that the value is NULL.
+// confirmation returns the field of letter_rest by which an operator or the relay confirms that the value is NULL.
 func (e essential) confirmation() string { return e.field + "_is_null" }
 
 // findEssentials returns the column of the payload and, if that is another one, of the aggregate id.
@@ -96,26 +96,55 @@ func (s *Schema) hasPredecessorSQL(alias string, e essential) string {
 	return "num_nonnulls(" + strings.Join(values, ", ") + ") > 0"
 }
 
-// predecessors returns the dead-letter columns that may have held the value before its present column was added. They are those
-// that the outbox has dropped. If there are none, the former column may still exist, but is no longer mapped.
+// predecessors returns the dead-letter columns that may have held the value before its present column was added.
 func (s *Schema) predecessors(e essential) []string {
-	l, paired := s.pairs[e.column]
-	if paired && !slices.Contains(s.addedOwn, l.Name) {
+	if s.isAddedToBoth(e.column) { // nothing else shows that the value is missing, so every candidate counts
+		return append(s.droppedColumns(), s.unmappedColumns()...)
+	}
+	if _, paired := s.pairs[e.column]; paired {
 		return nil
 	}
 
-	former := slices.DeleteFunc(slices.Clone(s.own), s.isPaired)
-	if paired || len(former) > 0 {
-		return former
+	if dropped := s.droppedColumns(); len(dropped) > 0 {
+		return dropped
 	}
+	return s.unmappedColumns()
+}
 
+// droppedColumns returns the dead-letter columns that the outbox no longer has.
+func (s *Schema) droppedColumns() []string {
+	return slices.DeleteFunc(slices.Clone(s.own), s.isPaired)
+}
+
+// unmappedColumns returns the dead-letter columns that no setting reads, but whose type can hold a payload or a key.
+func (s *Schema) unmappedColumns() (names []string) {
 	for _, a := range s.outbox {
 		l, paired := s.pairs[a.Name]
 		if paired && !s.isRead(a.Name) && !isTimestamp(l.OID) && l.OID != pgtype.BoolOID {
-			former = append(former, l.Name)
+			names = append(names, l.Name)
 		}
 	}
-	return former
+	return names
+}
+
+// isAddedToBoth reports whether an outbox column has a dead-letter column that older dead letters may predate.
+func (s *Schema) isAddedToBoth(column string) bool {
+	l, paired := s.pairs[column]
+	return paired && slices.Contains(s.addedOwn, l.Name)
+}
+
+// confirmNullsSQL adds a confirmation to the value of letter_rest for each NULL of row w.o that would otherwise look missing.
+func (s *Schema) confirmNullsSQL(rest string) string {
+	for _, e := range s.essentials {
+		if _, exists := s.outboxColumn(e.column); !exists || !s.isAddedToBoth(e.column) {
+			continue
+		}
+
+		isNull := fmt.Sprintf("(w.o).%s is null and (w.record = '' or nullif(w.record, '')::json -> %s is not null)",
+			postgres.Ident(e.column), postgres.Literal(e.column))
+		rest = fmt.Sprintf(`case when %[1]s then (coalesce(%[2]s::jsonb, '{}') || '{"%[3]s": true}')::json else %[2]s end`, isNull, rest, e.confirmation())
+	}
+	return rest
 }
 
 // isPaired reports whether a dead-letter column corresponds to an outbox column.

@@ -159,7 +159,7 @@ func (s *Schema) writeColumns(table outbox.Table, messages bool) (w checkpoint.D
 		rest = fmt.Sprintf("json_build_object('event', %s, 'fields', %s, 'columns', %s)", event.sql(), fields.sql(), others.sql())
 	}
 	if s.hasRest {
-		rest = s.keepRecordSQL(rest)
+		rest = s.confirmNullsSQL(s.keepRecordSQL(rest))
 	}
 	if messages {
 		rest = fmt.Sprintf("case when %s then (w.record::json ->> '%s')::json else %s end", isMessageSQL, decoder.MessageMarker, rest)

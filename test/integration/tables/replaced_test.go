@@ -127,6 +127,12 @@ func TestPayloadInAnotherPlaceIsNoTombstone(t *testing.T) {
 			change: replacePayload,
 			to:     "body",
 		},
+		"both tables keep the former column, and another is dropped": {
+			before: "ALTER TABLE outbox_dead_letter ADD body jsonb",
+			from:   "payload",
+			change: "ALTER TABLE outbox ADD body jsonb, DROP topic",
+			to:     "body",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -146,6 +152,27 @@ func TestPayloadInAnotherPlaceIsNoTombstone(t *testing.T) {
 			o.expectAll("a=1")
 		})
 	}
+}
+
+// The writers fill both columns, so only the time at which a dead letter was stored shows whether it is a tombstone.
+func TestPayloadColumnAddedToBothTables(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "wal", "", "RELAY_AFTER_PUBLISH=keep", "RELAY_KEEP_DEAD_LETTERS=true", "REPLICATION_MESSAGE_PREFIX=outbox")
+	const id = "01900000-0000-7000-8000-000000000001"
+	o.pauseAndWrite(insertValues("event_id, aggregate_id, payload", "'"+id+"', 'a', '1'"))
+
+	o.exec("ALTER TABLE outbox ADD body jsonb; ALTER TABLE outbox_dead_letter ADD body jsonb",
+		insertValues("aggregate_id, payload", "'a', '0'")+"DELETE FROM outbox",
+		insertValues("aggregate_id, payload", "'a', '0'"),
+		`SELECT pg_logical_emit_message(true, 'outbox', json_build_object('event_id', gen_random_uuid(),
+			'aggregate_type', 'Order', 'aggregate_id', 'a', 'event_type', 'Created', 'payload', 0, 'body', NULL)::text)`)
+	o.Setenv("OUTBOX_COLUMN_PAYLOAD", "body")
+	o.Binary(t).Ready(t)
+	o.awaitReasons("paused paused paused paused")
+
+	o.repair(id, `if it is the stored value "payload"`)
+	o.resume()
+	o.expectRecords("a=1 a=tombstone a=tombstone a=tombstone")
 }
 
 func TestReplacedKeyBlocksNewerEvents(t *testing.T) {
