@@ -281,7 +281,7 @@ func (s *Schema) shownColumns(alias string) (names, values []string) {
 
 	if s.hasRest {
 		names = append(names, shownMessage)
-		values = append(values, alias+".letter_rest ->> 'message'")
+		values = append(values, fmt.Sprintf("coalesce(%[1]s.letter_rest ->> 'message', %[1]s.letter_rest ->> 'record')", alias))
 	}
 
 	return names, values

@@ -22,8 +22,8 @@ import (
 //     is hexadecimal, and its field has the suffix "_hex".
 //   - "fields" gives the field of each column in "event", in case the mapping changes.
 //
-// If a deleted row predates a column, "message" holds its whole record, and "missing" shows whether
-// that lacks the payload or the aggregate id: see keepRecordSQL.
+// If a deleted row predates a column, "record" holds its whole record. If that lacks the payload or
+// the aggregate id, it is in "message" instead, and "missing" shows which: see keepRecordSQL.
 //
 // A logical message has another layout: see messageRest.
 

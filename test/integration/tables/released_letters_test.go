@@ -74,3 +74,23 @@ func TestReleaseReadsIncompleteDeadLetters(t *testing.T) {
 	o.run("dead-letter", "retry")
 	o.expectAll("a=1 b=2")
 }
+
+// The deleted row predates only an optional column, so its saved record must not look like an invalid message.
+func TestReleasePublishesCompleteDeadLetterWithRecord(t *testing.T) {
+	t.Parallel()
+	released := fixture.Release(t, fixture.LatestRelease)
+	o := newOutbox(t, "wal", serialID+", note int")
+	o.exec(replacePayload)
+	o.Setenv("OUTBOX_COLUMN_PAYLOAD", "body")
+	o.Binary(t).Ready(t).Stop(t)
+
+	o.exec(insertValues("aggregate_id, body, note", "'a', '1', 5")+"DELETE FROM outbox", "ALTER TABLE outbox DROP note, ADD headers jsonb")
+	r := o.Binary(t).Ready(t)
+	o.awaitReasons("poison")
+	fixture.Contains(t, o.run("dead-letter", "show", "1"), `"note":"5"`)
+	r.Stop(t)
+
+	o.startProgram(released)
+	o.run("dead-letter", "retry")
+	o.expectAll("a=1")
+}
