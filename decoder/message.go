@@ -24,6 +24,9 @@ const MessageMarker = ""
 // value was written as bytea. The column may have another type by now.
 const ByteaMarker = "\x00"
 
+// MissingKeyMarker is an additional field in the TextRecord of a logical message that predates the column of its key.
+const MissingKeyMarker = "\x00\x00"
+
 // transactional is the flag of a logical message that is delivered only if its transaction commits.
 const transactional = 1
 
@@ -148,7 +151,15 @@ func (m *messageDecoder) decode(content []byte, lsn pglogrepl.LSN, committed tim
 	m.keepOriginal(content, lsn)
 	m.setCreatedAt(committed)
 	_ = m.decodeRow(len(content)) // the event needs only its ids and its key
+	if m.lacksKey() {
+		m.row.event.KeyUnread = true
+	}
 	return m.fault(column, err)
+}
+
+// lacksKey is Decoder.lacksKey for the last message.
+func (m *messageDecoder) lacksKey() bool {
+	return m.written.predates(m.at[colAggregateID]) || m.written.predates(m.at[colPartitionKey])
 }
 
 // decodeEvent builds the event, or returns the column that is invalid and why.
@@ -291,6 +302,9 @@ func (m *messageDecoder) record() []byte {
 		dst = append(dst, "null"...)
 	} else {
 		dst = appendJSONString(dst, m.original)
+	}
+	if m.lacksKey() {
+		dst = append(appendJSONString(append(dst, ','), []byte(MissingKeyMarker)), ":null"...)
 	}
 
 	for i, value := range m.fields.values {

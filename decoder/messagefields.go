@@ -39,6 +39,7 @@ type messageFields struct {
 	values    [][]byte // by column; nil is NULL. They alias the content or buf.
 	missing   []bool   // the required columns without a field
 	unknown   []byte   // the quoted name of a field without a column
+	dropped   bool     // a field belongs to a dropped column
 	strangers []string // the names of fields with a value that are neither a column nor accepted
 	buf       []byte
 }
@@ -92,6 +93,7 @@ func (f *messageFields) parse(content []byte) (column string, err error) {
 	f.buf = f.buf[:0]
 	f.missing = append(f.missing[:0], f.required...)
 	f.unknown = nil
+	f.dropped = false
 	f.strangers = f.strangers[:0]
 
 	for _, c := range f.added {
@@ -146,6 +148,12 @@ func (f *messageFields) parse(content []byte) (column string, err error) {
 	return column, err
 }
 
+// predates reports whether the last message lacks a required column because it was written for an earlier form of the table.
+func (f *messageFields) predates(column int) bool {
+	outdated := f.problem != nil || f.dropped
+	return outdated && column >= 0 && f.missing[column]
+}
+
 // nextField returns the column that the next field names, or -1, and the text of its value. That is nil
 // if the JSON is invalid.
 func (f *messageFields) nextField(r *textscan.Reader) (column int, raw []byte) {
@@ -166,7 +174,7 @@ func (f *messageFields) nextField(r *textscan.Reader) (column int, raw []byte) {
 		return -1, nil
 	}
 
-	column, _ = f.columnOf(name)
+	column, known := f.columnOf(name)
 	switch {
 	case f.described:
 		// A space precedes a value of a JSON type, which can be null or have whitespace around it.
@@ -176,6 +184,7 @@ func (f *messageFields) nextField(r *textscan.Reader) (column int, raw []byte) {
 		}
 	case column < 0:
 		f.unknown = quoted
+		f.dropped = f.dropped || known
 		fallthrough
 	case f.columns[column].Name != string(name):
 		if r.Text[from] != 'n' && !f.accepted[string(name)] && len(f.accepted)+len(f.strangers) < maxAcceptedNames {

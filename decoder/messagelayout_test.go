@@ -77,6 +77,25 @@ func TestMessageTakesNoDefaultAsPayloadOrAggregateID(t *testing.T) {
 	}
 }
 
+func TestMessageThatPredatesItsKeyColumn(t *testing.T) {
+	emitted := emittedMessage("3802", `"payload": 1`)
+	direct := `{` + ownFields + `}`
+	for content, want := range map[string]bool{
+		strings.Replace(emitted, "aggregate_id", "dropped", 1): true,
+		strings.Replace(emitted, "payload", "dropped", 1):      false,
+		strings.Replace(direct, "aggregate_id", "dropped", 1):  true,
+		strings.Replace(direct, "aggregate_id", "misspelt", 1): false,
+	} {
+		d := newMessageDecoder(nil, More{})
+		d.SetMessageOptions(MessageOptions{Former: map[string]string{"dropped": ""}})
+
+		_, err := d.Decode(encodeMessage(1, "outbox", content))
+		if got := d.Event().KeyUnread; err == nil || got != want {
+			t.Errorf("%s: KeyUnread is %t with error %v, want %t with an error", content, got, err, want)
+		}
+	}
+}
+
 func TestUnknownFieldIsUnfamiliarOnce(t *testing.T) {
 	d := newMessageDecoder(nil, More{})
 	for _, c := range []struct {

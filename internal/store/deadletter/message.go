@@ -30,6 +30,8 @@ type messageRest struct {
 	Sent    map[string]sentValue `json:"sent"`              // never null, which tells it from the format of earlier releases
 	Message *string              `json:"message,omitempty"` // the content of an invalid message
 
+	KeyMissing bool `json:"key_missing,omitempty"` // see decoder.MissingKeyMarker
+
 	// A payload, headers or key that no column can take is stored as for a row, which records whether it is bytea.
 	Event  map[string]*string `json:"event,omitempty"`
 	Fields map[string]string  `json:"fields,omitempty"`
@@ -158,6 +160,9 @@ func (s *Schema) prepareMessages(ctx context.Context, conn *pgx.Conn, records []
 		}
 
 		if _, isMessage := row.values[decoder.MessageMarker]; isMessage {
+			_, row.rest.KeyMissing = row.values[decoder.MissingKeyMarker]
+			delete(row.values, decoder.MissingKeyMarker)
+
 			if err := s.readVerbatim(row); err != nil {
 				return err
 			}
@@ -193,7 +198,7 @@ func (s *Schema) prepareMessages(ctx context.Context, conn *pgx.Conn, records []
 // divide moves the values without a column to letter_rest, and returns those that must be tried.
 func (s *Schema) divide(row *messageRow, encoding string) (trials []trial) {
 	row.rest = messageRest{Columns: map[string]*string{}, Sent: map[string]sentValue{}, Message: row.values[decoder.MessageMarker],
-		Event: map[string]*string{}, Fields: map[string]string{}}
+		Event: map[string]*string{}, Fields: map[string]string{}, KeyMissing: row.rest.KeyMissing}
 	row.rest.PayloadIsNull = s.confirmsNull(row, s.payloadColumn())
 	row.rest.AggregateIDIsNull = s.confirmsNull(row, s.columnOf(s.names.AggregateID))
 

@@ -55,6 +55,9 @@ func (s *Schema) missingSQL(alias string, e essential) string {
 	if field := s.fieldOf(e.column); field != "" { // the field had a value, perhaps in another column
 		doubts = append(doubts, "json_typeof("+storedFieldSQL(rest, field)+") = 'string'")
 	}
+	if e.holdsKey {
+		doubts = append(doubts, rest+" -> 'key_missing' is not null")
+	}
 
 	if _, paired := s.pairs[e.column]; paired {
 		doubts = append(doubts, s.hasPredecessorSQL(alias, e))

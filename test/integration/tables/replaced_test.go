@@ -227,17 +227,24 @@ func TestMessageThatPredatesReplacedColumns(t *testing.T) {
 		replacePayload, "ALTER TABLE outbox ADD order_id bigint DEFAULT 0, DROP aggregate_id")
 	o.Setenv("OUTBOX_COLUMN_PAYLOAD", "body")
 	o.Setenv("OUTBOX_COLUMN_AGGREGATE_ID", "order_id")
-	o.Binary(t).Ready(t)
-	o.awaitReasons("poison")
+	o.exec(insertValues("order_id, body", "7, '2'"))
+	r := o.Binary(t).Ready(t)
+	o.awaitReasons("poison behind")
+	r.Stop(t)
+
+	o.Binary(t).Ready(t) // routes the dead letters again
+	o.exec(insertValues("order_id, body", "8, '3'"))
+	o.awaitReasons("poison behind behind")
 
 	advice := o.run("dead-letter", "show", id)
 	o.exec("UPDATE outbox_dead_letter SET aggregate_type = 'Order', event_type = 'Created'")
 	o.paste(strings.ReplaceAll(advice, "<the correct value>", "7"), "supply the aggregate id")
 	fixture.Contains(t, o.Walrelay(t, 1, "dead-letter", "retry"), "has no payload yet")
+	o.awaitReasons("poison behind")
 
 	o.paste(strings.ReplaceAll(advice, "<the correct value>", "1"), "supply the payload")
 	o.run("dead-letter", "retry")
-	o.expectAll("7=1")
+	o.expectRecords("8=3 7=1 7=2")
 }
 
 // The names of the columns stay the same, so the session continues.
