@@ -62,7 +62,7 @@ func (s *Schema) missingSQL(alias string, e essential) string {
 	if _, paired := s.pairs[e.column]; paired {
 		doubts = append(doubts, s.hasPredecessorSQL(alias, e))
 	} else {
-		doubts = append(doubts, "("+s.storedNullSQL(alias, e)+") is not true")
+		doubts = append(doubts, "("+s.storedNullSQL(alias, e)+" or "+s.keylessSQL(alias, e)+") is not true")
 	}
 
 	return fmt.Sprintf("case when (%s) and %s -> '%s' is null then %s is null end",
@@ -88,6 +88,35 @@ func (s *Schema) storedNullSQL(alias string, e essential) string {
 	// Earlier releases stored the NULLs of a logical message only by name.
 	isMessage := fmt.Sprintf("(%[1]s -> 'sent' is not null or %[1]s -> 'event' is null)", rest)
 	return fmt.Sprintf("json_typeof(%s) = 'null' or (%s and %s)", storedFieldSQL(rest, field), isMessage, byName)
+}
+
+// keylessSQL returns the condition that an event needs no aggregate id, was stored without a key, and has no value that may
+// have been one. If routing clears letter_key because the value is missing, it sets "key_unknown".
+func (s *Schema) keylessSQL(alias string, e essential) string {
+	columns := s.keyTraces(e)
+	if len(columns) == 0 {
+		return "false"
+	}
+
+	rest := alias + ".letter_rest"
+	values := []string{rest + " -> 'key_unknown'", rest + " -> 'message'", "(select min(value) from json_each_text(" + rest + " -> 'columns'))"}
+	for _, name := range columns {
+		values = append(values, alias+"."+postgres.Ident(name))
+	}
+
+	condition := "num_nonnulls(" + strings.Join(values, ", ") + ") = 0"
+	if s.DecoderOptions.Definitions == nil { // the decoder requires an aggregate id or a topic
+		condition += " and " + s.displaySQL(alias, s.names.Topic) + " is not null"
+	}
+	return "(" + condition + ")"
+}
+
+// keyTraces returns the dead-letter columns that can show a former key, if e is an aggregate id without such a column.
+func (s *Schema) keyTraces(e essential) []string {
+	if _, paired := s.pairs[e.column]; paired || e.field != aggregateIDField {
+		return nil
+	}
+	return slices.Concat([]string{"letter_key"}, s.droppedColumns(), s.unmappedColumns())
 }
 
 // hasPredecessorSQL returns the condition that any of the predecessors has a value.

@@ -224,7 +224,7 @@ func (s *Schema) Projection(limit int) table.Projection {
 	}
 
 	for _, e := range s.essentials {
-		for _, name := range s.predecessors(e) {
+		for _, name := range append(s.predecessors(e), s.keyTraces(e)...) {
 			if column := postgres.Ident(name); !slices.Contains(names, column) {
 				names = append(names, column)
 			}
@@ -236,7 +236,10 @@ func (s *Schema) Projection(limit int) table.Projection {
 		size.AddStored("letter_rest", pgtype.JSONBOID)
 	}
 	if s.routesOnly {
-		names = append(names, "letter", "letter_topic", "letter_key")
+		names = append(names, "letter", "letter_topic")
+		if key := postgres.Ident("letter_key"); !slices.Contains(names, key) {
+			names = append(names, "letter_key")
+		}
 	}
 
 	p := size.Projection(limit)

@@ -194,6 +194,24 @@ func TestReplacedKeyBlocksNewerEvents(t *testing.T) {
 	o.expectAll("7=1 7=2 7=3")
 }
 
+// Only the first event had no key. That of the second was in a column that the relay still reads.
+func TestAddedKeyHoldsOnlyEventsThatHadOne(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "wal", serialID, "RELAY_AFTER_PUBLISH=delete")
+	o.Setenv("OUTBOX_COLUMN_AGGREGATE_ID", "event_type")
+	o.pauseAndWrite("INSERT INTO outbox (topic, payload) VALUES ('"+o.topic()+"', '1')", insertValues("topic, payload", "'"+o.topic()+"', '2'"))
+
+	o.exec("ALTER TABLE outbox ADD order_id text")
+	o.Setenv("OUTBOX_COLUMN_AGGREGATE_ID", "order_id")
+	o.Binary(t).Ready(t)
+	o.resume()
+	o.awaitReasons("poison")
+
+	o.paste(strings.ReplaceAll(o.run("dead-letter", "show", "2"), "<the correct value>", "7"), "if it is another value")
+	o.run("dead-letter", "retry")
+	o.expectAll("=1 7=2")
+}
+
 func TestDeletedRowKeepsItsRecord(t *testing.T) {
 	t.Parallel()
 	o := newOutbox(t, "wal", withTime)
