@@ -90,7 +90,7 @@ func (s *Schema) storedNullSQL(alias string, e essential) string {
 	return fmt.Sprintf("json_typeof(%s) = 'null' or (%s and %s)", storedFieldSQL(rest, field), isMessage, byName)
 }
 
-// keylessSQL returns the condition that an event needs no aggregate id, was stored without a key, and has no value that may
+// keylessSQL returns the condition that an event needs no aggregate id, was not keyed by one, and has no value that may
 // have been one. If routing clears letter_key because the value is missing, it sets "key_unknown".
 func (s *Schema) keylessSQL(alias string, e essential) string {
 	columns := s.keyTraces(e)
@@ -99,9 +99,14 @@ func (s *Schema) keylessSQL(alias string, e essential) string {
 	}
 
 	rest := alias + ".letter_rest"
-	values := []string{rest + " -> 'key_unknown'", rest + " -> 'message'", "(select min(value) from json_each_text(" + rest + " -> 'columns'))"}
+	values := []string{rest + " -> 'key_unknown'", rest + " -> 'message'", rest + " -> 'record'",
+		"(select min(value) from json_each_text(" + rest + " -> 'columns'))"}
 	for _, name := range columns {
-		values = append(values, alias+"."+postgres.Ident(name))
+		value := alias + "." + postgres.Ident(name)
+		if name == "letter_key" { // a partition key takes precedence, so it shows no former aggregate id
+			value = fmt.Sprintf("case when %s is null then %s end", s.displaySQL(alias, s.names.PartitionKey), value)
+		}
+		values = append(values, value)
 	}
 
 	condition := "num_nonnulls(" + strings.Join(values, ", ") + ") = 0"

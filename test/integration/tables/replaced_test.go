@@ -212,6 +212,20 @@ func TestAddedKeyHoldsOnlyEventsThatHadOne(t *testing.T) {
 	o.expectAll("=1 7=2")
 }
 
+func TestAddedAggregateIDHoldsNoEventWithAPartitionKey(t *testing.T) {
+	t.Parallel()
+	o := newOutbox(t, "wal", serialID, "RELAY_AFTER_PUBLISH=delete")
+	o.Setenv("OUTBOX_COLUMN_AGGREGATE_ID", "-")
+	o.Setenv("OUTBOX_COLUMN_PARTITION_KEY", "aggregate_id")
+	o.pauseAndWrite(insertValues("topic, aggregate_id, payload", "'"+o.topic()+"', 'a', '1'"))
+
+	o.exec("ALTER TABLE outbox ADD order_id text")
+	o.Setenv("OUTBOX_COLUMN_AGGREGATE_ID", "order_id")
+	o.Binary(t).Ready(t)
+	o.resume()
+	o.expectAll("a=1")
+}
+
 func TestDeletedRowKeepsItsRecord(t *testing.T) {
 	t.Parallel()
 	o := newOutbox(t, "wal", withTime)
