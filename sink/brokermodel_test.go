@@ -155,10 +155,14 @@ func (c *delayedConn) deliver(client net.Conn) {
 	defer client.Close()
 
 	for response := range c.responses {
-		select {
-		case <-time.After(time.Until(<-c.due)):
-			_, _ = client.Write(response) // fails only if the client has closed the connection
-		case <-c.model.t.Context().Done():
+		if wait := time.Until(<-c.due); wait > 0 { // see flusher.scheduleLocked
+			select {
+			case <-time.After(wait):
+			case <-c.model.t.Context().Done():
+				continue
+			}
 		}
+
+		_, _ = client.Write(response) // fails only if the client has closed the connection
 	}
 }

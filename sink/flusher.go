@@ -164,7 +164,9 @@ func (f *flusher) scheduleLocked(now time.Time) {
 		f.timer.Stop()
 		return
 	}
-	f.timer.Reset(due.Sub(now))
+
+	// In virtual time, a timer that has already expired can crash the race detector of Go 1.26.
+	f.timer.Reset(max(due.Sub(now), time.Nanosecond))
 }
 
 func (f *flusher) brokerLocked(id int32) *flushTarget {
