@@ -51,6 +51,8 @@ func TestFaultsWhileFlushesAreHeld(t *testing.T) {
 
 			var waiting int
 			p.Steps = steps(every(2*time.Second, faultAt+10*service, service/perService, Write{Rows: 1, Keys: 1, Only: 1}), []Step{
+				// Unlike Kafka, SlowReplicas also delays the requests from which the relay learns the network's round trip.
+				{At: time.Second / 2, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
 				{At: time.Second, Do: SlowReplicas{Service: service, For: 5 * time.Second}},
 				{At: faultAt - 1, Do: countUnacknowledged{&waiting}},
 				{At: faultAt, Do: c.fault},
