@@ -9,7 +9,7 @@ import (
 )
 
 // verifyServers replaces the verification that pgx has configured for sslmode. That one rejects a certificate
-// with only a common name, and for verify-ca without a CA file accepts any certificate of a public CA.
+// with only a common name, which libpq accepts.
 func verifyServers(cfg *pgconn.Config) {
 	for _, a := range attempts(cfg) {
 		switch c := a.TLSConfig; {

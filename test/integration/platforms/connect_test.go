@@ -50,6 +50,9 @@ func TestConnectsAsLibpqDoes(t *testing.T) {
 		}, true},
 		"JDBC": {map[string]string{"SSL_CERT_FILE": authority.File, "DATABASE_URL": "jdbc:postgresql://" + base.Host + "/{db}?user=relay&password=" +
 			url.PathEscape(password) + "&sslmode=verify-ca&channelBinding=require&assumeMinServerVersion=9.4"}, true},
+		"password that SASLprep changes": {map[string]string{
+			"DATABASE_URL": "postgres://micro:" + url.PathEscape("5 µm²") + "@" + base.Host + "/{db}?" + verify,
+		}, true},
 		"unix socket": {map[string]string{"DATABASE_URL": strings.Replace(server.SocketURL("postgres"), "/postgres?", "/{db}?", 1)}, false},
 		"variables": {map[string]string{"PGHOST": host, "PGPORT": port, "PGUSER": "relay", "PGPASSWORD": password, "PGDATABASE": "{db}",
 			"PGSSLMODE": "verify-full", "PGSSLROOTCERT": authority.File, "PGTZ": "Asia/Tokyo", "PGAPPNAME": "other"}, true},
@@ -61,9 +64,12 @@ func TestConnectsAsLibpqDoes(t *testing.T) {
 	} {
 		t.Run(strings.ReplaceAll(name, " ", "-"), func(t *testing.T) {
 			f := fixture.New(t, fixture.On(server))
-			f.DB.Exec(t,
-				`DO $$ BEGIN CREATE ROLE relay LOGIN REPLICATION PASSWORD 'pass w:rd'; CREATE ROLE bycert LOGIN REPLICATION; EXCEPTION WHEN duplicate_object THEN END $$`)
-			f.DB.Exec(t, "GRANT SELECT, UPDATE ON outbox TO relay, bycert")
+			f.DB.Exec(t, `DO $$ BEGIN
+				CREATE ROLE relay LOGIN REPLICATION PASSWORD 'pass w:rd';
+				CREATE ROLE micro LOGIN REPLICATION PASSWORD '5 µm²';
+				CREATE ROLE bycert LOGIN REPLICATION;
+				EXCEPTION WHEN duplicate_object THEN END $$`)
+			f.DB.Exec(t, "GRANT SELECT, UPDATE ON outbox TO relay, micro, bycert")
 			f.Setenv("DATABASE_URL", "")
 			for name, value := range c.env {
 				f.Setenv(name, strings.ReplaceAll(value, "{db}", f.DB.Name))
