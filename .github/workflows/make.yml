@@ -45,14 +45,15 @@ jobs:
         with:
           path: /go/pkg/mod/cache/download
           key: modules-${{ hashFiles('go.sum') }}
-      # Each target downloads other servers. The hashed files name their versions.
+      # Each target downloads other servers. The hashed files name their versions. The runner computes the key again
+      # after the job, as a user who cannot read all of .cache, so no pattern may search the whole checkout.
       - name: Cache PostgreSQL, Kafka and Maven's other downloads
         uses: actions/cache@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
         with:
           path: |
             /var/cache/walrelay
             /root/.m2/repository
-          key: servers-${{ matrix.target }}-${{ hashFiles('internal/app/localdev/releases.go', 'test/harness/**', 'test/debezium/**', '**/pom.xml') }}
+          key: servers-${{ matrix.target }}-${{ hashFiles('internal/app/localdev/releases.go', 'test/harness/**', 'test/debezium/**', 'examples/java/pom.xml', 'test/frameworks/testdata/*/pom.xml', 'test/integration/events/testdata/clients/java/pom.xml') }}
           restore-keys: servers-${{ matrix.target }}-
       - name: Install micromamba with the runner's conda
         run: |

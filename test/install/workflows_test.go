@@ -112,3 +112,27 @@ func TestWorkflowsGoVersion(t *testing.T) {
 		t.Errorf("make.yml runs in %s, but go.mod has the toolchain %s", image, version)
 	}
 }
+
+// The runner evaluates hashFiles again after the job, as a user who cannot read what root has put into .cache.
+func TestCacheKeysNameTheirFolders(t *testing.T) {
+	var hashed []string
+	for _, call := range regexp.MustCompile(`hashFiles\('([^)]*)'\)`).FindAllSubmatch(read(t, workflows+"/make.yml"), -1) {
+		for pattern := range strings.SplitSeq(string(call[1]), "', '") {
+			if strings.HasPrefix(pattern, "*") {
+				t.Errorf("%s searches the whole checkout", pattern)
+			}
+
+			found, err := filepath.Glob("../../" + pattern)
+			if err != nil || len(found) == 0 {
+				t.Errorf("%s matches nothing (%v)", pattern, err)
+			}
+			hashed = append(hashed, found...)
+		}
+	}
+
+	for pom := range strings.FieldsSeq(command(t, "../..", nil, "git", "ls-files", "*/pom.xml")) {
+		if !slices.Contains(hashed, "../../"+pom) {
+			t.Errorf("no cache key depends on %s", pom)
+		}
+	}
+}
