@@ -161,6 +161,9 @@ func (r release) gather(target, native, program, dir string) error {
 	if err := notices(target, dir); err != nil {
 		return err
 	}
+	if err := copyManual(dir); err != nil {
+		return err
+	}
 
 	if system, _, _ := strings.Cut(target, "/"); system == "linux" {
 		if err := copyFile("packaging/walrelay.service", filepath.Join(dir, "walrelay.service")); err != nil {

@@ -23,6 +23,10 @@ contents:
   - {src: walrelay.zsh, dst: /usr/share/zsh/site-functions/_walrelay, packager: rpm, file_info: {mode: 0644}}
   - {src: LICENSE, dst: /usr/share/doc/walrelay/copyright, file_info: {mode: 0644}}
   - {src: licences, dst: /usr/share/doc/walrelay/licences, type: tree}
+  - {src: docs, dst: /usr/share/doc/walrelay/docs, type: tree}
+  - {src: README.md, dst: /usr/share/doc/walrelay/README.md, file_info: {mode: 0644}}
+  - {src: SECURITY.md, dst: /usr/share/doc/walrelay/SECURITY.md, file_info: {mode: 0644}}
+  - {src: UPGRADING.md, dst: /usr/share/doc/walrelay/UPGRADING.md, file_info: {mode: 0644}}
 scripts:
   postinstall: ../scripts/postinstall.sh
   preremove: ../scripts/preremove.sh

@@ -112,7 +112,8 @@ func (r release) manual(program string, settings []setting) (string, error) {
 		fmt.Fprintf(&b, "**%s**\n: %s\n\n", markdown.Replace(s.Name), markdown.Replace(s.Meaning+extra))
 	}
 
-	b.WriteString("# FILES\n*/etc/walrelay/walrelay.env*\n: The environment of the service that the packages install.\n")
+	b.WriteString("# FILES\n*/etc/walrelay/walrelay.env*\n: The environment of the service that the packages install.\n\n")
+	b.WriteString("*/usr/share/doc/walrelay/docs*\n: The manual, to whose pages messages refer. In an archive, it is next to the binary.\n")
 	return roff(b.String())
 }
 

@@ -70,6 +70,7 @@ func TestRelease(t *testing.T) {
 				t.Error(err)
 			}
 		}
+		checkManual(t, filepath.Join(dir, "walrelay"), dir)
 	})
 	if archiveOnly {
 		return
@@ -80,6 +81,21 @@ func TestRelease(t *testing.T) {
 		}
 		testDeb(t, f, only(t, dist+"/*_"+runtime.GOARCH+".deb"))
 	})
+}
+
+// checkManual checks that dir has every page to which a message of the program refers.
+func checkManual(t *testing.T, program, dir string) {
+	t.Helper()
+	pages := regexp.MustCompile(`docs/[a-z/-]+\.md|UPGRADING\.md`).FindAll(read(t, program), -1)
+	if len(pages) == 0 {
+		t.Fatal("the program refers to no page")
+	}
+
+	for _, page := range pages {
+		if _, err := os.Stat(filepath.Join(dir, string(page))); err != nil {
+			t.Error(err)
+		}
+	}
 }
 
 // unpack extracts the archive of a target, and returns its directory.
@@ -140,9 +156,10 @@ func testDeb(t *testing.T, f *fixture.Fixture, deb string) {
 		command(t, root, []string{"PATH=" + os.Getenv("PATH") + ":/usr/sbin:/sbin"}, "dpkg",
 			append([]string{"--root=" + root, "--force-script-chrootless", "--force-not-root"}, args...)...)
 	}
-	dpkg("--install", deb)
+	dpkg("--path-include=/usr/share/doc/*", "--install", deb) // container images configure dpkg to omit that directory
 	program, settings := filepath.Join(root, "usr/bin/walrelay"), filepath.Join(root, "etc/walrelay/walrelay.env")
 	verifyUnit(t, root)
+	checkManual(t, program, filepath.Join(root, "usr/share/doc/walrelay"))
 
 	// Uncomment every default to check that it parses, then append the test's settings.
 	example, err := os.ReadFile(settings)
