@@ -42,18 +42,18 @@ func (b Binaries) String() string {
 var ErrNotFound = errors.New("no PostgreSQL server found")
 
 // Ensure returns the binaries of a major version, downloading them if necessary. Major 0 selects
-// the first of Available, or else the newest release. progress may be nil.
+// the first of Available, or else the newest release for this platform. progress may be nil.
 func Ensure(ctx context.Context, cfg Config, major int, progress func(Progress)) (Binaries, error) {
 	found, err := Find(ctx, cfg, major)
 	if !errors.Is(err, ErrNotFound) {
 		return found, err
 	}
 
-	release, err := releaseOf(major)
+	releases, err := releasesOf(major)
 	if err != nil {
 		return Binaries{}, err
 	}
-	return Fetch(ctx, cfg, release, progress)
+	return fetchFirst(ctx, cfg, releases, progress)
 }
 
 // Find is like Ensure but returns ErrNotFound instead of downloading.

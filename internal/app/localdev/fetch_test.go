@@ -11,6 +11,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -89,7 +90,8 @@ func TestFetchErrorSuggestsAFix(t *testing.T) {
 const fakeRelease = "/Td6WFoAAATm1rRGAgAhAQwAAACPmEGc4Cf/AHtdADEaShsJm5rsOLhmgD4g+GJazo20QhVtAXBG3HC1zvV1Zp9k8ZXU71ie5C/6JcxNAqB2LmFieiFXKnQQkFNkM76I7c" +
 	"0+/M0tF6JSq+yWoU9FTzlCQnKgKuasN6WHWlPaSIOipRGz23uqC/GK0OWxtnkuvyM2z0VjHzcHoAAAOXzuQfAwsBkAAZcBgFAAAB1Ds3+xxGf7AgAAAAAEWVo="
 
-func TestRefusedDownloadIsRetried(t *testing.T) {
+// fakeRepository serves fakeRelease as every version for which status returns 200 OK.
+func fakeRepository(t *testing.T, status func(path string) int) (url string) {
 	var jar bytes.Buffer
 	archive := zip.NewWriter(&jar)
 	file, err := archive.Create("postgres.txz")
@@ -100,21 +102,67 @@ func TestRefusedDownloadIsRetried(t *testing.T) {
 	if err := errors.Join(err, archive.Close()); err != nil {
 		t.Fatal(err)
 	}
+
+	repository := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !strings.HasSuffix(r.URL.Path, ".jar") {
+			http.NotFound(w, r)
+			return
+		}
+		w.WriteHeader(status(r.URL.Path))
+		_, _ = w.Write(jar.Bytes())
+	}))
+	t.Cleanup(repository.Close)
+	return repository.URL
+}
+
+func TestUnpublishedReleaseIsSkipped(t *testing.T) {
+	releases, err := releasesOf(0)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for name, c := range map[string]struct {
+		unpublished, refusals int
+		want                  Release
+	}{
+		"the newest is missing": {unpublished: 1, want: Releases()[1]},
+		"two are missing":       {unpublished: 2, want: Releases()[2]},
+		"one refusal":           {refusals: 1, want: Releases()[0]},
+	} {
+		var requests atomic.Int64
+		repository := fakeRepository(t, func(path string) int {
+			if requests.Add(1) <= int64(c.refusals) {
+				return http.StatusTooManyRequests
+			}
+			if slices.ContainsFunc(Releases()[:c.unpublished], func(r Release) bool { return strings.Contains(path, r.Artifact) }) {
+				return http.StatusNotFound
+			}
+			return http.StatusOK
+		})
+
+		var got Release
+		err := tryInOrder(t.Context(), releases, time.Millisecond, func(r Release) error {
+			got = r
+			return unpack(repository, t.TempDir(), r)
+		})
+		if err != nil || got != c.want {
+			t.Errorf("%s: got %s (%v), want %s", name, got, err, c.want)
+		}
+	}
+}
+
+func TestRefusedDownloadIsRetried(t *testing.T) {
 	for _, refusals := range []int64{fetchAttempts - 1, fetchAttempts} {
 		var requests atomic.Int64
-		repository := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			switch {
-			case !strings.HasSuffix(r.URL.Path, ".jar"):
-				http.NotFound(w, r)
-			case requests.Add(1) <= refusals:
-				w.WriteHeader(http.StatusTooManyRequests)
-			default:
-				_, _ = w.Write(jar.Bytes())
+		repository := fakeRepository(t, func(string) int {
+			if requests.Add(1) <= refusals {
+				return http.StatusTooManyRequests
 			}
-		}))
+			return http.StatusOK
+		})
+
 		work := t.TempDir()
-		err := download(t.Context(), repository.URL, work, Releases()[0], time.Millisecond)
-		repository.Close()
+		err := tryInOrder(t.Context(), Releases()[:1], time.Millisecond, func(r Release) error { return unpack(repository, work, r) })
 		_, missing := os.Stat(filepath.Join(work, "tree/bin/pg_ctl"))
 		switch {
 		case requests.Load() != fetchAttempts:

@@ -28,20 +28,20 @@ func Releases() []Release {
 // tooOld returns an unsupported release for testing the version check. Releases omits it.
 func tooOld() Release { return Release{13, 23, "13.23.0"} }
 
-// releaseOf returns the release of a major version, or the newest for 0.
-func releaseOf(major int) (Release, error) {
+// releasesOf returns the release of a major version, or all releases for 0.
+func releasesOf(major int) ([]Release, error) {
 	all := Releases()
 	switch major {
 	case 0:
-		return all[0], nil
+		return all, nil
 	case tooOld().Major:
-		return tooOld(), nil
+		return []Release{tooOld()}, nil
 	}
 
 	i := slices.IndexFunc(all, func(r Release) bool { return r.Major == major })
 	if i < 0 {
-		return Release{}, fmt.Errorf("PostgreSQL %d is not available for download: use %d to %d", major, all[len(all)-1].Major, all[0].Major)
+		return nil, fmt.Errorf("PostgreSQL %d is not available for download: use %d to %d", major, all[len(all)-1].Major, all[0].Major)
 	}
 
-	return all[i], nil
+	return []Release{all[i]}, nil
 }
