@@ -1,9 +1,7 @@
 package relay
 
 import (
-	"cmp"
 	"context"
-	"runtime/debug"
 	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -35,7 +33,7 @@ func (r *Relay) startMonitoring(ctx context.Context) (stop func()) {
 
 	info := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "walrelay_build_info", Help: "Always 1, with the version of the embedded relay as a label.",
-		ConstLabels: prometheus.Labels{"version": moduleVersion()},
+		ConstLabels: prometheus.Labels{"version": versionOf("walrelay", dependencies())},
 	}, func() float64 { return 1 })
 	registered := r.monitorInto.Register(info) == nil // it fails if the program exports that metric itself
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
@@ -48,16 +46,4 @@ func (r *Relay) startMonitoring(ctx context.Context) (stop func()) {
 			r.monitorInto.Unregister(info)
 		}
 	}
-}
-
-// moduleVersion returns the version of this module in the program that imports it.
-func moduleVersion() string {
-	if build, ok := debug.ReadBuildInfo(); ok {
-		for _, module := range build.Deps {
-			if module.Path == "walrelay" {
-				return cmp.Or(cmp.Or(module.Replace, module).Version, "unknown")
-			}
-		}
-	}
-	return "unknown"
 }

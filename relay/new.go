@@ -109,6 +109,10 @@ func New(o Options) (*Relay, error) {
 	}
 
 	r.maintenance = maintenance.New(tasks)
+
+	if outbox.Shard.First() && o.Member.Queries == nil { // not for each shard or table of a program
+		warnOfUntestedClient(o.Log, dependencies())
+	}
 	return r, nil
 }
 

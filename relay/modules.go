@@ -1,0 +1,46 @@
+package relay
+
+import (
+	"cmp"
+	"log/slog"
+	"runtime/debug"
+)
+
+// The order of events depends on log messages of franz-go, which are not part of its API; see sink/logmessages.go.
+const (
+	kafkaClientModule = "github.com/twmb/franz-go"
+	testedKafkaClient = "v1.22.5"
+)
+
+const unknownVersion = "unknown"
+
+// dependencies returns the modules of the running program, or nil if it was built without that information.
+func dependencies() []*debug.Module {
+	build, ok := debug.ReadBuildInfo()
+	if !ok {
+		return nil
+	}
+	return build.Deps
+}
+
+// versionOf returns the version of a module, or that of its replacement.
+func versionOf(path string, modules []*debug.Module) string {
+	for _, module := range modules {
+		if module.Path == path {
+			return cmp.Or(cmp.Or(module.Replace, module).Version, unknownVersion)
+		}
+	}
+	return unknownVersion
+}
+
+// warnOfUntestedClient logs a warning if another dependency of the program has changed the version of franz-go.
+func warnOfUntestedClient(log *slog.Logger, modules []*debug.Module) {
+	version := versionOf(kafkaClientModule, modules)
+	if version == testedKafkaClient || version == unknownVersion {
+		return
+	}
+
+	log.Warn("this version of franz-go is untested, and could reorder a key's events after a failed batch",
+		"version", version, "tested", testedKafkaClient,
+		"remedy", "use the tested version, or test this one as in docs/deploy/embedding.md#the-version-of-franz-go")
+}
