@@ -69,7 +69,7 @@ func TestDeniedMetadataIsNotOvertaken(t *testing.T) {
 				}
 			}
 			p.mode.submit(first)
-			<-delay.failed
+			delay.await(t)
 			denial.Remove()
 			time.Sleep(4 * metadataMinAge)
 			written := k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Observe: true, Count: -1})
@@ -124,7 +124,7 @@ func TestRecordThatKgoRefusesIsNotOvertaken(t *testing.T) {
 			for _, e := range entries {
 				p.mode.submit(e)
 			}
-			<-delay.failed
+			delay.await(t)
 			flushed := make(chan error)
 			go func() { flushed <- p.Flush(t.Context()) }()
 			k.read(t, "t", before+1)

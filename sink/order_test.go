@@ -12,6 +12,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
@@ -30,6 +31,17 @@ type delayedFailure struct {
 func (d *delayedFailure) OnProduceRecordUnbuffered(_ *kgo.Record, err error) {
 	if err != nil {
 		d.once.Do(func() { close(d.failed); <-d.release })
+	}
+}
+
+// await waits until kgo has failed a batch.
+func (d *delayedFailure) await(t *testing.T) {
+	t.Helper()
+	select {
+	case <-d.failed:
+	case <-time.After(waitTimeout):
+		close(d.release) // a later failure must not block the client's shutdown
+		t.Fatal("the client has failed no batch")
 	}
 }
 
@@ -53,7 +65,7 @@ func TestFailedBatchIsNotOvertaken(t *testing.T) {
 			}
 			k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: code})
 			p.send(1, "t", "k", "1")
-			<-delay.failed
+			delay.await(t)
 			p.mode.submit(second)
 			if err := p.Produce(third, p.acks, 3); !errors.Is(err, ErrPending) || p.Queue(third, p.acks, 3) {
 				t.Errorf("record 3 was accepted before the failure was reported (%v)", err)
@@ -119,7 +131,7 @@ func TestAuthFailureIsNeitherARejectionNorOvertaken(t *testing.T) {
 			first, second, third := p.admitted(t, 1, record("1")), p.admitted(t, 2, record("2")), p.Acquire()
 			denied.Store(true)
 			p.mode.submit(first)
-			<-delay.failed
+			delay.await(t)
 			denied.Store(false)
 			p.mode.submit(second)
 			third.Record = record("3")
