@@ -72,6 +72,25 @@ func TestMissingColumn(t *testing.T) {
 	}
 }
 
+func TestMisspeltPlaceholder(t *testing.T) {
+	cfg := defaults()
+	cfg.Topic = "{Service}.{agregate}.{evnet}.{region}"
+	cfg.Headers = "kind={events}" // it has no built-in placeholders
+	r := newRouter(t, cfg)
+
+	for name, want := range map[string]string{
+		"Service":  "did you mean {service}?",
+		"agregate": "did you mean {aggregate}?",
+		"evnet":    "did you mean {event}?",
+		"region":   "correct the name",
+		"events":   "correct the name",
+	} {
+		if err := r.Missing(name); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("error %v, want %s", err, want)
+		}
+	}
+}
+
 func TestMapWithoutAggregateType(t *testing.T) {
 	cfg := defaults()
 	cfg.Topic, cfg.TopicMap = "other", "OrderPlaced=placed,order.paid=paid,User=users"

@@ -3,6 +3,7 @@ package router
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -21,6 +22,8 @@ const (
 	aggregateTypePlaceholder placeholder = "aggregate_type"
 	eventTypePlaceholder     placeholder = "event_type"
 )
+
+var builtInPlaceholders = []placeholder{servicePlaceholder, aggregatePlaceholder, eventPlaceholder, aggregateTypePlaceholder, eventTypePlaceholder}
 
 // template is a parsed sequence of literals and placeholders.
 type template []part
@@ -41,8 +44,7 @@ func parseTemplate(s string, cols *columns, groups []string) (template, error) {
 
 	t, err := parseParts(s, "ROUTER_TOPIC", func(inside string) (part, error) {
 		p := part{name: placeholder(inside)}
-		switch p.name {
-		case servicePlaceholder, aggregatePlaceholder, eventPlaceholder, aggregateTypePlaceholder, eventTypePlaceholder:
+		if slices.Contains(builtInPlaceholders, p.name) {
 			return p, nil
 		}
 

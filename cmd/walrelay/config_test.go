@@ -51,3 +51,20 @@ func TestConfigSearch(t *testing.T) {
 		}
 	}
 }
+
+func TestCheckListsTheColumnsOfTheTopic(t *testing.T) {
+	for topic, want := range map[string]string{
+		"{service}.{aggregate}": "",
+		"{service}.{agregate}":  `note: ROUTER_TOPIC needs the columns ["agregate"]: walrelay doctor checks that the table has them` + "\n",
+	} {
+		environ := map[string]string{
+			"DATABASE_URL":   "postgres://relay@127.0.0.1:1/shop",
+			"KAFKA_BROKERS":  "127.0.0.1:1",
+			"ROUTER_TOPIC":   topic,
+			"ROUTER_HEADERS": "tenant",
+		}
+		if code, _, stderr := call(t, environ, "config", "--check"); code != exitOK || stderr != want {
+			t.Errorf("%s: exit code %d and %q, want %q", topic, code, stderr, want)
+		}
+	}
+}

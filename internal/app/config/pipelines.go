@@ -12,6 +12,7 @@ import (
 	"github.com/caarlos0/env/v11"
 
 	"walrelay/internal/base/plain"
+	"walrelay/internal/base/spelling"
 	"walrelay/internal/conn/postgres"
 	"walrelay/outbox"
 )
@@ -150,7 +151,7 @@ func PipelineEnv(environ []string, name string) (effective []string, problems Pr
 			overrides[variable] = raw[key]
 		case !serviceLink.MatchString(bare):
 			hint := `"walrelay config" lists the variables that a pipeline can override`
-			if near, distance := nearest(variable, known); distance <= maxTypoDistance {
+			if near, distance := spelling.Nearest(variable, known); distance <= maxTypoDistance {
 				hint = "did you mean " + Prefix(name) + near + "?"
 			}
 			problems = append(problems, fmt.Errorf("%s is unknown: %s", bare, hint))

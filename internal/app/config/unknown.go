@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"walrelay/internal/base/spelling"
 )
 
 // Other programs use the same prefixes (OUTBOX_DB, KAFKA_HOME, LOG_DIR), so only a likely
@@ -49,7 +51,7 @@ func checkUnknown(vars map[string]string) (problems Problems, warnings []string)
 			continue
 		}
 
-		near, distance := nearest(upper, known)
+		near, distance := spelling.Nearest(upper, known)
 		switch {
 		case distance <= maxTypoDistance && (own || shared):
 			problems = append(problems, fmt.Errorf("%s is unknown: did you mean %s?", name, near))
@@ -68,42 +70,6 @@ func checkUnknown(vars map[string]string) (problems Problems, warnings []string)
 
 func hasPrefix(name string, prefixes []string) bool {
 	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(name, p) })
-}
-
-// nearest returns the known name closest to name, and its edit distance.
-func nearest(name string, known []string) (best string, distance int) {
-	distance = len(name) + 100
-	for _, k := range known {
-		if d := editDistance(name, k); d < distance {
-			best = k
-			distance = d
-		}
-	}
-	return best, distance
-}
-
-// editDistance returns the Levenshtein distance between a and b.
-func editDistance(a, b string) int {
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-
-	for i := range len(a) {
-		diagonal := row[0]
-		row[0] = i + 1
-
-		for j := range len(b) {
-			replace := diagonal
-			if a[i] != b[j] {
-				replace++
-			}
-			diagonal = row[j+1]
-			row[j+1] = min(replace, row[j+1]+1, row[j]+1)
-		}
-	}
-
-	return row[len(b)]
 }
 
 // variableNames lists every variable, including the _FILE forms of secrets.
