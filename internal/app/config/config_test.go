@@ -150,6 +150,27 @@ func TestShortNamesWithAMisspeltPrefix(t *testing.T) {
 	}
 }
 
+func TestGuessedPrefixes(t *testing.T) {
+	for guess, want := range map[string]string{
+		"POLL_INTERVAL":         "POLLING_INTERVAL",
+		"WALRELAY_MODE":         "RELAY_MODE",
+		"WALRELAY_ROUTER_TOPIC": "ROUTER_TOPIC",
+		"WALRELAY_DATABASE_URL": "", // DATABASE_URL is set too
+		"WALRELAY_VERSION":      "",
+		"WALRELAY_CACHE":        "",
+		"POLL_TIMEOUT":          "",
+	} {
+		if want != "" {
+			want = guess + " has no effect: did you mean " + want + "?"
+		}
+
+		_, warnings, err := Load(minimalEnv(guess + "=x"))
+		if got := strings.Join(warnings, "\n"); err != nil || got != want {
+			t.Errorf("%s: warnings %q, want %q: %v", guess, got, want, err)
+		}
+	}
+}
+
 func TestSecretsFromFiles(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "url")
 	if err := os.WriteFile(path, []byte("postgres://relay@db/fromfile\n"), 0o600); err != nil {

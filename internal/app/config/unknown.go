@@ -52,6 +52,7 @@ func checkUnknown(vars map[string]string) (problems Problems, warnings []string)
 		}
 
 		near, distance := spelling.Nearest(upper, known)
+		meant := withOtherPrefix(upper, known)
 		switch {
 		case distance <= maxTypoDistance && (own || shared):
 			problems = append(problems, fmt.Errorf("%s is unknown: did you mean %s?", name, near))
@@ -61,11 +62,30 @@ func checkUnknown(vars map[string]string) (problems Problems, warnings []string)
 			warnings = append(warnings, name+" has no effect: did you mean "+upper+"_FILE?")
 		case isTypo(name, near, distance):
 			warnings = append(warnings, name+" has no effect: did you mean "+near+"?")
+		case meant != "" && vars[meant] == "": // if both are set, this one is another program's, or only supplies the value
+			warnings = append(warnings, name+" has no effect: did you mean "+meant+"?")
 		case own:
 			warnings = append(warnings, name+" is not a setting of walrelay and has no effect on it")
 		}
 	}
 	return problems, warnings
+}
+
+// guessedPrefixes lists prefixes that users guess, with the real ones.
+var guessedPrefixes = []struct{ guessed, real string }{
+	{"WALRELAY_", "RELAY_"},
+	{"WALRELAY_", ""},
+	{"POLL_", "POLLING_"},
+}
+
+// withOtherPrefix returns the known name that differs from name only by a guessed prefix, or "".
+func withOtherPrefix(name string, known []string) string {
+	for _, p := range guessedPrefixes {
+		if rest, found := strings.CutPrefix(name, p.guessed); found && slices.Contains(known, p.real+rest) {
+			return p.real + rest
+		}
+	}
+	return ""
 }
 
 func hasPrefix(name string, prefixes []string) bool {
