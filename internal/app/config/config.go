@@ -3,6 +3,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -177,7 +178,7 @@ func (s Setting) explain(value string, err error) error {
 	case boolType:
 		return fmt.Errorf("%s: %s is neither true nor false", s.Name, shown)
 	case durationType:
-		return fmt.Errorf("%s: %s is not a duration: write a number and a unit, such as 500ms, 10s or 5m", s.Name, shown)
+		return fmt.Errorf("%s: %s is not a duration: write a number and a unit, such as %s", s.Name, shown, cmp.Or(s.examples, "500ms, 10s or 5m"))
 	case reflect.TypeFor[slog.Level]():
 		return fmt.Errorf("%s: %s is unknown: use debug, info, warn or error", s.Name, shown)
 	}

@@ -171,6 +171,20 @@ func TestGuessedPrefixes(t *testing.T) {
 	}
 }
 
+func TestExamplesOfRetentionAreValid(t *testing.T) {
+	_, _, err := Load(minimalEnv("OUTBOX_RETENTION=7days"))
+	if err == nil {
+		t.Fatal("7days was accepted")
+	}
+
+	_, examples, _ := strings.Cut(err.Error(), "such as ")
+	for example := range strings.SplitSeq(examples, " or ") {
+		if _, _, err := Load(minimalEnv("OUTBOX_RETENTION=" + example)); err != nil || example == "" {
+			t.Errorf("the example %q: %v", example, err)
+		}
+	}
+}
+
 func TestSecretsFromFiles(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "url")
 	if err := os.WriteFile(path, []byte("postgres://relay@db/fromfile\n"), 0o600); err != nil {

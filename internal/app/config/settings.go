@@ -18,6 +18,7 @@ type Setting struct {
 
 	kind       reflect.Type
 	letterCase string // "lower" or "upper" for a case-insensitive value
+	examples   string // valid durations, if short ones are not
 	isSize     bool   // an integer field that counts bytes, and so accepts the units of size.Bytes
 	index      []int  // field index path in Config
 }
@@ -50,6 +51,7 @@ func appendSettings(all []Setting, t reflect.Type, group, prefix string, parent 
 			Name: prefix + name, Default: f.Tag.Get("envDefault"), Doc: f.Tag.Get("doc"), Group: group,
 			Required: f.Tag.Get("required") == "true" || strings.Contains(options, "required") || strings.Contains(options, "notEmpty"),
 			Secret:   f.Tag.Get("secret") == "true", kind: f.Type, letterCase: f.Tag.Get("case"), isSize: f.Tag.Get("size") == "true", index: index,
+			examples: f.Tag.Get("examples"),
 		})
 	}
 	return all
