@@ -80,7 +80,7 @@ func (ts *topics) create(ctx context.Context, missing map[string]*topic) error {
 
 		switch {
 		case err == nil:
-			t.createdAt = time.Now()
+			t.createdAt.Store(new(time.Now()))
 			ts.p.log.Info("topic created", "topic", t.name, "partitions", r.NumPartitions, "replication_factor", r.ReplicationFactor)
 			ts.notReady(t, kerr.LeaderNotAvailable)
 		case errors.Is(err, kerr.RequestTimedOut) || errors.Is(err, kerr.NotController):

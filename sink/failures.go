@@ -36,6 +36,8 @@ type failureStats struct {
 	onRecord func(Refusal) // may be nil
 	delayed  atomic.Bool   // records are delayed, so kgo's debug log is parsed
 
+	isNew func(topic string) bool // the producer has just created the topic
+
 	mu struct {
 		sync.Mutex
 		counts map[string]uint64
@@ -48,7 +50,7 @@ type failureStats struct {
 const delayThreshold = 2 * time.Second
 
 func newFailureStats(log *slog.Logger) *failureStats {
-	stats := &failureStats{log: log}
+	stats := &failureStats{log: log, isNew: func(string) bool { return false }}
 	stats.mu.counts = make(map[string]uint64)
 	stats.mu.logged = make(map[string]bool)
 	return stats
@@ -77,6 +79,13 @@ func (s *failureStats) record(f Refusal) {
 
 	s.mu.counts[f.Reason]++
 	s.mu.last = f
+}
+
+// count counts a failure that is expected, and so is not reported as the latest one.
+func (s *failureStats) count(reason string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.counts[reason]++
 }
 
 // shouldLog returns true once for each reason, until records are no longer delayed. The failure of
@@ -132,6 +141,10 @@ func (s *failureStats) parseDebugLog(msg string, keyvals []any) {
 		}
 		if found[2] == kerr.ConcurrentTransactions.Message {
 			continue // normal while markers are written; warnIfBlocked reports it if it persists
+		}
+		if found[2] == kerr.NotLeaderForPartition.Message && s.isNew(topic) {
+			s.count(found[2]) // the metadata names the leader before that broker has created the partition
+			continue
 		}
 
 		f := Refusal{Reason: found[2], Topic: topic, Text: found[2]}

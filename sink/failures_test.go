@@ -78,6 +78,32 @@ func TestParseDebugLog(t *testing.T) {
 	}
 }
 
+func TestLeaderOfNewTopicMayBeLate(t *testing.T) {
+	t.Parallel()
+	const warning = "kafka returned a retriable error: retrying the records"
+	p := start(t, startFake(t), nil)
+	p.send(0, "new", "k", "v")
+	p.acks.wait(t, 1)
+
+	retry := func(age time.Duration) {
+		created := p.topics.get("new").createdAt.Swap(new(time.Now().Add(-age)))
+		if created == nil {
+			t.Fatal("the producer has not created the topic")
+		}
+		p.failures.parseDebugLog("produced", []any{"to", "new[0{retrying@-1,1(NOT_LEADER_FOR_PARTITION: x)}]"})
+	}
+
+	retry(0)
+	if counts, last := p.Refusals(); counts["NOT_LEADER_FOR_PARTITION"] != 1 || !last.At.IsZero() || p.log.count(warning) > 0 {
+		t.Errorf("counted %v, reported %+v and logged\n%s", counts, last, p.log)
+	}
+
+	retry(newTopicWait)
+	if _, last := p.Refusals(); last.Topic != "new" || p.log.count(warning) != 1 {
+		t.Errorf("a lasting failure was reported as %+v and logged as\n%s", last, p.log)
+	}
+}
+
 func TestOutageIsLoggedOnceForAllTopics(t *testing.T) {
 	const topics = 50
 	log := &logBuffer{}

@@ -17,7 +17,7 @@ func (r *rechecks) take(lookedUp map[string]*topic, waiting map[*topic]struct{})
 
 	for _, t := range lookedUp {
 		_, continues := waiting[t]
-		neverExisted := t.client == nil && t.denied.Load() == nil && t.createdAt.IsZero()
+		neverExisted := t.client == nil && t.denied.Load() == nil && t.createdAt.Load() == nil
 		if continues && neverExisted && t.state() == topicUnwritable {
 			delete(waiting, t)
 			r.queue = append(r.queue, t)
