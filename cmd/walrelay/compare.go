@@ -64,7 +64,7 @@ With --demo, the command starts its own temporary servers.`,
 	}
 
 	cmd.Flags().BoolVar(&f.demo, "demo", false, "use a temporary PostgreSQL and an embedded broker")
-	cmd.Flags().StringSliceVar(&f.modes, "modes", names, "modes to measure")
+	cmd.Flags().StringSliceVar(&f.modes, "modes", names, "modes to measure, in this order")
 	cmd.Flags().IntVar(&f.Rate, "rate", 200, "events per second")
 	cmd.Flags().DurationVar(&f.For, "for", 20*time.Second, "length of each measurement")
 	cmd.Flags().IntVar(&f.Payload, "payload", 300, "approximate payload size in bytes")

@@ -32,7 +32,7 @@ type Options struct {
 	For     time.Duration // per mode, excluding the warm-up
 	Payload int           // approximate size in bytes
 	PerTx   int           // events per transaction
-	Modes   []string      // names from All
+	Modes   []string      // names from All; the report compares the first with the others
 
 	Relay   []string // command of the relay under test; it writes its trace to file descriptor 3
 	Environ []string // base environment of the relay
@@ -56,13 +56,20 @@ type Mode struct {
 	slot   bool     // needs a slot and a publication
 }
 
-// All returns the modes. The report compares the first with the others.
+// All returns the modes.
 func All() []Mode {
 	return []Mode{
 		{Name: "wal", what: "the write-ahead log, by logical replication", env: []string{"RELAY_MODE=wal"}, slot: true},
 		{Name: "polling+notify", what: "the table, woken by NOTIFY", env: []string{"RELAY_MODE=polling", "POLLING_NOTIFY=on"}, notify: true},
 		{Name: "polling", what: "the table, every POLLING_INTERVAL", env: []string{"RELAY_MODE=polling", "POLLING_NOTIFY=off"}},
 	}
+}
+
+// selected returns the named modes in that order, each once.
+func selected(names []string) []Mode {
+	modes := slices.DeleteFunc(All(), func(m Mode) bool { return !slices.Contains(names, m.Name) })
+	slices.SortFunc(modes, func(a, b Mode) int { return slices.Index(names, a.Name) - slices.Index(names, b.Name) })
+	return modes
 }
 
 // Run measures the modes in sequence. A mode that the server or role does not support is skipped
@@ -111,11 +118,7 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 		return nil, err
 	}
 
-	for _, mode := range All() {
-		if !slices.Contains(o.Modes, mode.Name) {
-			continue
-		}
-
+	for _, mode := range selected(o.Modes) {
 		o.Logf("%s: %s", mode.Name, mode.what)
 		result, err := base.measure(ctx, &mode)
 		var missing *unavailableError

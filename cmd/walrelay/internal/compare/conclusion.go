@@ -58,7 +58,7 @@ func (r *Report) conclude() {
 		}
 	}
 
-	// Iterate in reverse, so that the comparison with polling without NOTIFY comes first.
+	// Iterate in reverse, so that by default the comparison with polling without NOTIFY comes first.
 	for _, other := range slices.Backward(r.Modes[1:]) {
 		for _, p := range headline {
 			ours := p.value(first.Spans[0])

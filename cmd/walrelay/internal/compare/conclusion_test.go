@@ -60,6 +60,34 @@ func TestOverloadWarning(t *testing.T) {
 	}
 }
 
+func TestWarningsPrecedeTheConclusion(t *testing.T) {
+	r := report(t)
+	r.Warnings = []string{"The machine was overloaded."}
+	r.Conclusion = []string{"p50: wal is faster."}
+
+	var text strings.Builder
+	if err := r.Text(&text); err != nil {
+		t.Fatal(err)
+	}
+
+	for _, output := range []string{text.String(), r.summary()} {
+		if _, after, _ := strings.Cut(output, r.Warnings[0]); !strings.Contains(after, r.Conclusion[0]) {
+			t.Errorf("the conclusion does not follow the warning:\n%s", output)
+		}
+	}
+}
+
+func TestModesKeepTheGivenOrder(t *testing.T) {
+	var got []string
+	for _, m := range selected([]string{"polling", "wal", "polling"}) {
+		got = append(got, m.Name)
+	}
+
+	if want := []string{"polling", "wal"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestStageBarsShareOneScale(t *testing.T) {
 	bars := report(t).stageBars()
 	for _, want := range []string{`class="b0" style="width:1.00%"`, `class="b1" style="width:100.00%"`} {

@@ -70,12 +70,12 @@ func markup(format string, args ...any) string {
 
 func (r *Report) summary() string {
 	var out strings.Builder
-	for _, line := range r.Conclusion {
-		out.WriteString(markup(`<p class="conclusion">%s</p>`, line))
-	}
-
 	for _, line := range r.Warnings {
 		out.WriteString(markup(`<p class="warning"><b>Warning:</b> %s</p>`, line))
+	}
+
+	for _, line := range r.Conclusion {
+		out.WriteString(markup(`<p class="conclusion">%s</p>`, line))
 	}
 	return out.String()
 }

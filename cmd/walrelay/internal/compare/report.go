@@ -94,13 +94,16 @@ func (r *Report) load() string {
 // Text writes the report for a terminal.
 func (r *Report) Text(out io.Writer) error {
 	w := bufio.NewWriter(out)
+	for _, line := range r.Warnings {
+		fmt.Fprintln(w, "Warning:", line)
+	}
+	if len(r.Warnings) > 0 {
+		fmt.Fprintln(w)
+	}
+
 	fmt.Fprintln(w, "Latency from commit to consumer")
 	for _, line := range r.Conclusion {
 		fmt.Fprintln(w, " ", line)
-	}
-
-	for _, line := range r.Warnings {
-		fmt.Fprintln(w, "Warning:", line)
 	}
 
 	fmt.Fprintf(w, "\n%s; %s, on %s\n\n", r.load(), r.Servers, r.Machine)
