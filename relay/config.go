@@ -91,17 +91,16 @@ func (c Config) Validate() []error {
 		errs = append(errs, errors.New("RELAY_MODE=auto may poll, but RELAY_AFTER_PUBLISH=keep does not record which rows are published: "+
 			"set RELAY_MODE=wal, or use mark or delete"))
 	}
+
 	if c.OnPoison != SetAside && c.OnPoison != Halt {
 		errs = append(errs, fmt.Errorf("RELAY_ON_POISON: %q is unknown: use dead-letter or halt", c.OnPoison))
 	}
 	if c.PoisonScope != KeyScope && c.PoisonScope != RowScope {
 		errs = append(errs, fmt.Errorf("RELAY_POISON_SCOPE: %q is unknown: use key or row", c.PoisonScope))
 	}
-
 	if err := router.CheckTopic(c.DeadLetterTopic); c.DeadLetterTopic != "" && err != nil {
 		errs = append(errs, fmt.Errorf("RELAY_DEAD_LETTER_TOPIC: %w", err))
 	}
-
 	if c.DeadLetterTopic != "" && !c.UsesDeadLetters() {
 		errs = append(errs, errNoDeadLetters)
 	}
@@ -111,10 +110,10 @@ func (c Config) Validate() []error {
 	default:
 		errs = append(errs, fmt.Errorf("RELAY_EXISTING_ROWS: %q is unknown: use auto, publish or skip", c.ExistingRows))
 	}
-
 	if c.SweepInterval != 0 && (c.SweepInterval < time.Second || c.SweepInterval > time.Hour) {
 		errs = append(errs, fmt.Errorf("RELAY_SWEEP_INTERVAL: %v is out of range: 0s, or 1s to 1h", c.SweepInterval))
 	}
+
 	if c.Mode == Polling && c.AfterPublish == checkpoint.Keep {
 		errs = append(errs, errors.New("RELAY_MODE=polling needs to know which rows are published, but RELAY_AFTER_PUBLISH=keep does not record that: "+
 			"use mark or delete, or RELAY_MODE=wal"))
@@ -128,6 +127,7 @@ func (c Config) Validate() []error {
 	if c.Retention != 0 && c.AfterPublish != checkpoint.Mark {
 		errs = append(errs, errNoRetention)
 	}
+
 	if c.Shards < 0 || c.Shards > MaxShards { // 0 counts as 1, for callers that do not set the field
 		errs = append(errs, fmt.Errorf("RELAY_SHARDS: %d is out of range: 1 to %d", c.Shards, MaxShards))
 	}

@@ -71,8 +71,9 @@ func NewProcess() Process { return Process(processPrefix + rand.Text()) }
 // RecordsSlot reports whether the process is known to store its SlotRecord before it advances the slot.
 func (p Process) RecordsSlot() bool { return strings.HasPrefix(string(p), processPrefix) }
 
-// Progress records how far the stream is settled and published. It is written after the rows are
-// settled and in the same database, so it remains valid after a crash, failover or restore.
+// Progress records how far the stream is settled and published. Settled is written after the rows
+// are settled, and Published before, so that no later stream resends a settled row. Both are in the
+// same database as the rows, so they remain valid after a crash, failover or restore.
 type Progress struct {
 	Settled   outbox.Position // all rows before it are settled; has no timeline; zero if unknown
 	Published outbox.Position // all rows before it are on Kafka; zero unless it is after Settled

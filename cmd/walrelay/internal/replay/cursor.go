@@ -16,9 +16,9 @@ import (
 // idCursor lists the ids of the matching rows in replay order, unless that is the order of integer row ids.
 // It uses a cursor WITH HOLD, so PostgreSQL sorts once and holds no snapshot during the replay.
 type idCursor struct {
-	t    *rowSource
-	rows int64 // total number of ids
-	last string
+	table *rowSource
+	rows  int64 // total number of ids
+	last  string
 
 	at    int64    // number of ids in the cursor before ids[0]
 	ids   []string // the current window
@@ -30,13 +30,13 @@ type idCursor struct {
 func (c *idCursor) source() string {
 	return fmt.Sprintf(`(select i.id as walrelay_row, i.at as walrelay_at, i.n + $3::bigint as walrelay_position
 			from unnest($1::text[]::%s[], $2::text[]::bigint[]) with ordinality i (id, at, n)) u
-		join %s t on %s and %s = u.walrelay_at`, c.t.reader.IDType(), c.t.reader.Outbox.Table.SQL(),
-		c.t.reader.IDOperators().Equal("t."+c.t.reader.ID, "u.walrelay_row"), c.t.reader.Micros("t"))
+		join %s t on %s and %s = u.walrelay_at`, c.table.reader.IDType(), c.table.reader.Outbox.Table.SQL(),
+		c.table.reader.IDOperators().Equal("t."+c.table.reader.ID, "u.walrelay_row"), c.table.reader.Micros("t"))
 }
 
 // open declares the cursor over the rows whose time is at most newest.
 func (c *idCursor) open(ctx context.Context, newest int64) error {
-	src := c.t
+	src := c.table
 	conn := src.reader.Conn.PgConn()
 	sql := fmt.Sprintf("/* walrelay:replay-list */ declare walrelay_list scroll cursor with hold for select t.%[1]s::text, %[2]s::text "+
 		"from %[3]s t where %[4]s order by %[5]s",
@@ -66,10 +66,10 @@ func (c *idCursor) open(ctx context.Context, newest int64) error {
 // read fetches the n ids after a cursor position. It fetches one more, which becomes --from-id of the
 // resume command if the replay stops at the end of this window.
 func (c *idCursor) read(ctx context.Context, after int64, n int) error {
-	results, err := c.t.reader.Conn.PgConn().Exec(ctx, fmt.Sprintf("move absolute %d in walrelay_list; fetch forward %d from walrelay_list",
+	results, err := c.table.reader.Conn.PgConn().Exec(ctx, fmt.Sprintf("move absolute %d in walrelay_list; fetch forward %d from walrelay_list",
 		after, n+1)).ReadAll()
 	if err != nil {
-		return c.t.reader.ReadError(err)
+		return c.table.reader.ReadError(err)
 	}
 
 	c.at = after
@@ -78,7 +78,7 @@ func (c *idCursor) read(ctx context.Context, after int64, n int) error {
 	for _, row := range results[1].Rows {
 		at, err := strconv.ParseInt(string(row[1]), 10, 64)
 		if err != nil {
-			return fmt.Errorf("read table %s: row %s: %w", c.t.reader.Outbox.Table, row[0], err)
+			return fmt.Errorf("read table %s: row %s: %w", c.table.reader.Outbox.Table, row[0], err)
 		}
 		c.ids = append(c.ids, string(row[0]))
 		c.times = append(c.times, at)
@@ -99,14 +99,14 @@ func (c *idCursor) window(ctx context.Context, s span, n int) (w window, found b
 	}
 
 	n = min(n, len(c.ids))
-	ids, err := c.t.reader.Conn.TypeMap().Encode(pgtype.TextArrayOID, pgtype.TextFormatCode, c.ids[:n], nil)
+	ids, err := c.table.reader.Conn.TypeMap().Encode(pgtype.TextArrayOID, pgtype.TextFormatCode, c.ids[:n], nil)
 	if err != nil {
-		return w, false, fmt.Errorf("read table %s: %w", c.t.reader.Outbox.Table, err)
+		return w, false, fmt.Errorf("read table %s: %w", c.table.reader.Outbox.Table, err)
 	}
 
-	times, err := c.t.reader.Conn.TypeMap().Encode(pgtype.Int8ArrayOID, pgtype.TextFormatCode, c.times[:n], nil)
+	times, err := c.table.reader.Conn.TypeMap().Encode(pgtype.Int8ArrayOID, pgtype.TextFormatCode, c.times[:n], nil)
 	if err != nil {
-		return w, false, fmt.Errorf("read table %s: %w", c.t.reader.Outbox.Table, err)
+		return w, false, fmt.Errorf("read table %s: %w", c.table.reader.Outbox.Table, err)
 	}
 
 	return window{span{s.after, s.after + int64(n)}, [][]byte{ids, times, strconv.AppendInt(nil, s.after, 10)}, c.id}, true, nil
