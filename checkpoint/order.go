@@ -40,8 +40,11 @@ func (o Outcome) retried() bool { return o == Locked || o == Invisible }
 func (s *Settler) settleInOrder(ctx context.Context, rows []Pending, out []Outcome) error {
 	if _, waiting := s.deadLetters.Counts(); waiting == 0 && len(s.oldest) == 0 {
 		// The common case takes one statement.
-		if err := s.run(ctx, rows, out, ordered(rows)); err != nil || !slices.Contains(out, untried) {
+		if err := s.run(ctx, rows, out, ordered(rows)); err != nil {
 			return err
+		}
+		if !slices.Contains(out, untried) {
+			return nil
 		}
 	}
 

@@ -168,8 +168,11 @@ func BenchmarkProcess(b *testing.B) {
 			n++
 			done, err := tx.Exec(b.Context(), `INSERT INTO handled (event_id, topic) VALUES ($1, $2) ON CONFLICT DO NOTHING`,
 				fmt.Sprintf("%s%012x", id[:24], n), "orders")
-			if err != nil || done.RowsAffected() == 0 {
+			if err != nil {
 				return err
+			}
+			if done.RowsAffected() == 0 {
+				return nil
 			}
 			return effect(tx)
 		})

@@ -146,8 +146,11 @@ func emitOutdated(ctx context.Context, conn *pgx.Conn, o Options, m Migration) (
 	}
 
 	installed, err := Emitters(ctx, conn, o.Table)
-	if err != nil || len(installed) == 0 {
+	if err != nil {
 		return false, err
+	}
+	if len(installed) == 0 {
+		return false, nil
 	}
 
 	problem, err := EmitterProblem(ctx, conn, o.Table)

@@ -29,8 +29,11 @@ func planRepair(ctx context.Context, conn *pgx.Conn, o Options, step Step) (Step
 	}
 
 	damage, err := shape.Check(ctx, conn)
-	if err != nil || damage.SQL == "" {
+	if err != nil {
 		return step, err
+	}
+	if damage.SQL == "" {
+		return step, nil
 	}
 
 	step.State = Pending
@@ -46,8 +49,11 @@ func repairHistory(ctx context.Context, conn *pgx.Conn, schema string) error {
 		Table: history(schema), Key: []string{"version", "makes"}, Defaults: map[string]string{"applied_at": "now()", "applied_by": "current_user"},
 	}
 	damage, err := shape.Check(ctx, conn)
-	if err != nil || damage.SQL == "" {
+	if err != nil {
 		return err
+	}
+	if damage.SQL == "" {
+		return nil
 	}
 
 	if err := conn.PgConn().Exec(ctx, damage.SQL).Close(); err != nil {

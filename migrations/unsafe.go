@@ -55,8 +55,11 @@ func unsafeOverloads(ctx context.Context, conn *pgx.Conn, schema string, names [
 // findUnsafe returns o with the unsafe functions that are installed.
 func (o Options) findUnsafe(ctx context.Context, conn *pgx.Conn) (Options, error) {
 	names, err := UnsafeFunctions(ctx, conn, o.Table)
-	if err != nil || len(names) == 0 {
+	if err != nil {
 		return o, err
+	}
+	if len(names) == 0 {
+		return o, nil
 	}
 
 	unsafe := func(migration string) bool {
@@ -64,8 +67,11 @@ func (o Options) findUnsafe(ctx context.Context, conn *pgx.Conn) (Options, error
 	}
 	columns, err := appendedColumns(ctx, conn, o.Table)
 	o.unsafe = unsafeInstallation{append: unsafe(appendName), inbox: unsafe(inboxName), columns: &columns}
-	if err != nil || !unsafe(emitName) {
+	if err != nil {
 		return o, err
+	}
+	if !unsafe(emitName) {
+		return o, nil
 	}
 
 	emitters, err := Emitters(ctx, conn, o.Table)
@@ -101,8 +107,11 @@ func checkReplacement(ctx context.Context, conn *pgx.Conn, o Options, m Migratio
 	// the new functions would write rows that are never published.
 	after, err := appendedColumns(ctx, conn, o.Table)
 	lost := slices.DeleteFunc(slices.Clone(*o.unsafe.columns), func(column string) bool { return slices.Contains(after, column) })
-	if err != nil || len(lost) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(lost) == 0 {
+		return nil
 	}
 
 	return fmt.Errorf("the installed functions are unsafe, but with these settings their replacements would not write %s: "+

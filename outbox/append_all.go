@@ -22,8 +22,11 @@ type PgxCopyTx interface {
 // invalid, none is written.
 func (a *Appender) AppendAll(ctx context.Context, tx PgxCopyTx, drafts []Draft) ([]EventID, error) {
 	rows, ids, err := a.rows(ctx, drafts)
-	if err != nil || len(rows) == 0 {
+	if err != nil {
 		return nil, err
+	}
+	if len(rows) == 0 {
+		return nil, nil
 	}
 
 	names, filled := a.usedColumns(rows)

@@ -61,8 +61,11 @@ func (r release) archive(dir, name, to string) (err error) {
 	files := fstest.MapFS{name: {Mode: fs.ModeDir | 0o755, ModTime: r.time}}
 	from := os.DirFS(dir)
 	err = fs.WalkDir(from, ".", func(p string, entry fs.DirEntry, err error) error {
-		if err != nil || p == "." {
+		if err != nil {
 			return err
+		}
+		if p == "." {
+			return nil
 		}
 
 		info, err := entry.Info()

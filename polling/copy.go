@@ -102,15 +102,21 @@ func (s *Source) publishNext(stopCtx, abortCtx context.Context, p *delivery.Batc
 	}
 
 	b, err := p.Read(abortCtx, filter)
-	if err != nil || b == nil {
+	if err != nil {
 		return nil, err
+	}
+	if b == nil {
+		return nil, nil
 	}
 
 	s.update(func(st *State) { st.batch = b })
 	defer s.update(func(st *State) { st.batch = nil })
 
-	if err := p.Publish(stopCtx, abortCtx, b); err != nil || !b.Stuck {
+	if err := p.Publish(stopCtx, abortCtx, b); err != nil {
 		return b, err
+	}
+	if !b.Stuck {
+		return b, nil
 	}
 
 	return b, s.Shared.Host.Wait(stopCtx, stuckInterval)

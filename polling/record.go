@@ -9,8 +9,11 @@ import (
 // resume loads the checkpoint record in exactly-once, so that polls exclude rows already published.
 func (s *session) resume(ctx context.Context) error {
 	saved, err := s.shared.Guarantee.Resume(ctx, s.conn.Conn, s.outbox, s.info)
-	if err != nil || saved == nil {
+	if err != nil {
 		return err
+	}
+	if saved == nil {
+		return nil
 	}
 
 	// saved.Ahead lists rows that a stream published and would settle when it replays them. Polling

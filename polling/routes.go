@@ -51,8 +51,11 @@ func (s *Source) routeRange(ctx context.Context, reader *delivery.BatchReader, r
 	conn := reader.Conn
 	for last := r.First - 1; last < r.Last; {
 		b, err := reader.Read(ctx, fmt.Appendf(nil, "{%d,%d,%d}", last, since, r.Last))
-		if err != nil || b == nil {
+		if err != nil {
 			return err
+		}
+		if b == nil {
+			return nil
 		}
 
 		var routes []deadletter.Route

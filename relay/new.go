@@ -192,8 +192,11 @@ func newSources(o Options, outbox *table.Outbox, slots *slot.Manager, pub *publi
 	o.Polling.BatchBytes = o.batchBytes()
 	var err error
 	src.poll, err = polling.New(polling.Options{Config: o.Polling, Shared: shared, Registry: o.Registry})
-	if err != nil || src.mode == Polling {
+	if err != nil {
 		return src, err
+	}
+	if src.mode == Polling {
+		return src, nil
 	}
 
 	return src, src.enableStreaming(o)

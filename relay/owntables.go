@@ -91,8 +91,11 @@ func (t *ownTables) Ensure(ctx context.Context, conn *pgx.Conn, info table.Info)
 
 // checkColumns ends a session whose table was altered while it waited as a standby or was paused.
 func checkColumns(same bool, err error) error {
-	if same || err != nil {
+	if err != nil {
 		return err
+	}
+	if same {
+		return nil
 	}
 	return delivery.ErrColumnsChanged
 }
@@ -150,8 +153,11 @@ func (t *ownTables) queueCheckIdentity(ctx context.Context, b *postgres.Batch, i
 
 	checkName := t.sources.outbox.QueueCheckName(ctx, b, info)
 	return func(found state.OwnTables) error {
-		if err := checkName(); err != nil || found.State == 0 {
+		if err := checkName(); err != nil {
 			return err
+		}
+		if found.State == 0 {
+			return nil
 		}
 		return t.checkStateIsOwn(ctx, b.Conn, info, found.Slot)
 	}
@@ -238,8 +244,11 @@ func (t *ownTables) checkSubscription(ctx context.Context, conn *pgx.Conn, found
 	}
 
 	s, err := state.For(&t.sources.outbox).ReadSubscription(ctx, conn)
-	if err != nil || s.Name == "" {
+	if err != nil {
 		return err
+	}
+	if s.Name == "" {
+		return nil
 	}
 
 	problem, remedy := s.Advice()

@@ -93,8 +93,11 @@ func (s *sources) resumeToDo() []ToDo {
 // which that would fail now. It changes no row of the outbox.
 func checkFirstStart(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.Info, existing ExistingRows) (firstStart bool, err error) {
 	stored, why, err := state.For(o).ReadState(ctx, conn, info)
-	if err != nil || why != "" || stored.Phase != state.Unknown || o.AfterPublish == checkpoint.Keep {
+	if err != nil {
 		return false, err
+	}
+	if why != "" || stored.Phase != state.Unknown || o.AfterPublish == checkpoint.Keep {
+		return false, nil
 	}
 
 	switch existing {
@@ -118,8 +121,12 @@ func CheckResume(ctx context.Context, o Options) error {
 
 		err = outbox.WithConn(ctx, func(conn *pgx.Conn, info table.Info) error {
 			if o.Relay.Mode != Polling { // a first start that finds a slot streams from it
-				if status, err := slots.Status(ctx, conn); err != nil || status.Slot {
+				status, err := slots.Status(ctx, conn)
+				if err != nil {
 					return err
+				}
+				if status.Slot {
+					return nil
 				}
 			}
 			_, err := checkFirstStart(ctx, conn, outbox, info, o.Relay.ExistingRows)

@@ -125,8 +125,11 @@ func (s *sources) verifyOn(ctx context.Context, conn *pgx.Conn, thorough bool) (
 	if err := s.verifySettings(ctx, conn, info); err != nil {
 		return info, err
 	}
-	if err := s.verifyDeadLetters(ctx, conn, info); err != nil || !thorough {
+	if err := s.verifyDeadLetters(ctx, conn, info); err != nil {
 		return info, err
+	}
+	if !thorough {
+		return info, nil
 	}
 
 	return info, s.outbox.DryRunOne(ctx, conn, info)
@@ -141,8 +144,11 @@ func (s *sources) verifyState(ctx context.Context, conn *pgx.Conn) error {
 	}
 
 	exists, why, err := state.For(&s.outbox).CheckAccess(ctx, conn)
-	if err != nil || !exists || why == "" {
+	if err != nil {
 		return err
+	}
+	if !exists || why == "" {
+		return nil
 	}
 	return errors.New(why)
 }
@@ -161,11 +167,18 @@ func (s *sources) verifySettings(ctx context.Context, conn *pgx.Conn, info table
 	if err := stored.CheckOwnMarks(ctx, conn, info); err != nil {
 		return err
 	}
-	if _, why, err := stored.CheckAccess(ctx, conn); err != nil || why != "" {
+	_, why, err := stored.CheckAccess(ctx, conn)
+	if err != nil {
 		return err
 	}
-	if _, _, err := stored.CheckSettings(ctx, conn, info, s.wal != nil); err != nil || s.wal == nil {
+	if why != "" {
+		return nil
+	}
+	if _, _, err := stored.CheckSettings(ctx, conn, info, s.wal != nil); err != nil {
 		return err
+	}
+	if s.wal == nil {
+		return nil
 	}
 
 	record, _, err := stored.ReadSlot(ctx, conn)
@@ -191,8 +204,11 @@ func (s *sources) verifyDeadLetters(ctx context.Context, conn *pgx.Conn, info ta
 	why := ""
 	if s.deadLetters.Buffer != nil {
 		_, why, err = store.ReadSchema(ctx, conn, info)
-		if err != nil || why == "" {
+		if err != nil {
 			return err
+		}
+		if why == "" {
+			return nil
 		}
 	}
 

@@ -159,8 +159,11 @@ func (s *sources) isOffered(ctx context.Context, request *postgres.Pool) (offere
 
 	_ = request.With(ctx, func(conn *pgx.Conn) error {
 		info, err := s.outbox.Describe(ctx, conn)
-		if err != nil || s.gate.closed.Load() != nil {
+		if err != nil {
 			return err
+		}
+		if s.gate.closed.Load() != nil {
+			return nil
 		}
 		offered, err = leader.New(conn.PgConn(), info.TableOID, s.outbox.Shard).RequestTakeover(ctx)
 		return err

@@ -201,8 +201,11 @@ func (s *session) publish(r *streamedRow) (err error) {
 		r.event.Position = r.at
 		s.observe(r.event, token)
 		rejection, err = s.window.Produce(r.event, r.id, token)
-		if err != nil || rejection == nil {
+		if err != nil {
 			return err
+		}
+		if rejection == nil {
+			return nil
 		}
 	}
 

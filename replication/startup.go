@@ -94,14 +94,20 @@ func (su *startup) readFormerDeadLetters(ctx context.Context) error {
 	}
 	letters.SetFormer(checkpoint.DeadLetterColumns{}, nil)
 	readable, err := store.MayHaveReadableRows(ctx, su.sql)
-	if err != nil || !readable {
+	if err != nil {
 		return err
+	}
+	if !readable {
+		return nil
 	}
 
 	su.formerDeadLetters = true // the last one's position applies with any column settings
 	schema, err := store.ReadUnusedSchema(ctx, su.sql, su.info)
-	if err != nil || schema == nil {
+	if err != nil {
 		return err
+	}
+	if schema == nil {
+		return nil
 	}
 
 	survey, err := store.Survey(ctx, su.sql, *schema, context.Context.Err) // the caller of open keeps the lock's connection alive

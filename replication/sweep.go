@@ -88,8 +88,11 @@ func (sw *sweep) round(ctx context.Context) (missed []string, err error) {
 	defer postgres.Close(conn.PgConn())
 
 	missed, err = sw.verify(ctx, conn)
-	if err != nil || len(missed) > 0 || sw.done {
+	if err != nil {
 		return missed, err
+	}
+	if len(missed) > 0 || sw.done {
+		return missed, nil
 	}
 
 	sw.seen, sw.complete, err = sw.scan(ctx, conn)

@@ -77,8 +77,11 @@ func readCheckpoint(ctx context.Context, client *kgo.Client, key string) ([]byte
 	for back, scanned := int64(4), end; ; back *= 8 {
 		from := max(start, end-back)
 		value, err := scanCheckpoints(ctx, client.Broker(int(leader)), id, key, from, scanned, end)
-		if value != nil || err != nil || from == start {
+		if err != nil {
 			return value, err
+		}
+		if value != nil || from == start {
+			return value, nil
 		}
 		scanned = from
 	}

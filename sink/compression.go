@@ -45,8 +45,11 @@ func (c Config) codec() (kgo.CompressionCodec, error) {
 // compression returns the client's option for KAFKA_COMPRESSION.
 func (c Config) compression() (kgo.Opt, error) {
 	codec, err := c.codec()
-	if err != nil || c.Compression != "auto" || c.codecName() != "gzip" {
+	if err != nil {
 		return kgo.ProducerBatchCompression(codec, kgo.NoCompression()), err
+	}
+	if c.Compression != "auto" || c.codecName() != "gzip" {
+		return kgo.ProducerBatchCompression(codec, kgo.NoCompression()), nil
 	}
 	fastest, err := kgo.DefaultCompressor(codec.WithLevel(gzip.BestSpeed))
 	return kgo.WithCompressor(largeBatches{fastest}), err

@@ -57,8 +57,11 @@ func (f *deadLetterFlags) pauseFleet(cmd *cobra.Command, topics []string) error 
 
 		_, note, err := f.awaitFleet(ctx, all, stored)
 		line.Clear()
-		if err != nil || len(stored) == 0 {
+		if err != nil {
 			return err
+		}
+		if len(stored) == 0 {
+			return nil
 		}
 
 		if len(topics) > 0 {
@@ -91,8 +94,11 @@ func (f *deadLetterFlags) resumeFleet(cmd *cobra.Command, topics []string) error
 		pausedTopics := make(map[string]time.Time)
 		eachAdmin(ctx, f, all, all.Tables, func(admin *deadletter.Admin) (before found, err error) {
 			before.Pause, err = admin.Pause(ctx)
-			if err != nil || !isPaused(before.Pause, topics) {
+			if err != nil {
 				return before, err
+			}
+			if !isPaused(before.Pause, topics) {
+				return before, nil
 			}
 			before.firstStart = len(topics) == 0 && !admin.HadLeader(ctx)
 			return before, f.storePause(admin, false, topics)

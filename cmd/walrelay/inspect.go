@@ -104,8 +104,11 @@ func (p *inspectPrinter) inspect(ctx context.Context, table string) (err error) 
 
 	if table == "" {
 		table, err = p.choose(ctx, conn)
-		if table == "" || err != nil {
+		if err != nil {
 			return err
+		}
+		if table == "" {
+			return nil
 		}
 	}
 

@@ -78,8 +78,12 @@ func stepLogLevel(ctx context.Context, cfg config.HTTP, s printer.StatusReport, 
 	}
 
 	for limit := time.Now().Add(answerLimit); time.Now().Before(limit); time.Sleep(10 * time.Millisecond) {
-		if next, err := fetchStatus(ctx, cfg); err != nil || next.LogLevel != s.LogLevel {
+		next, err := fetchStatus(ctx, cfg)
+		if err != nil {
 			return next, err
+		}
+		if next.LogLevel != s.LogLevel {
+			return next, nil
 		}
 	}
 

@@ -20,8 +20,11 @@ import (
 // walrelay_migrations too, so only the publication and the published rows show that a relay has run.
 func checkDroppedState(ctx context.Context, conn *pgx.Conn) error {
 	cfg, _, err := config.Load(os.Environ(), "KAFKA_BROKERS")
-	if err != nil || cfg.Relay.ExistingRows != relay.SkipRows || cfg.Relay.AfterPublish == checkpoint.Keep {
+	if err != nil {
 		return err
+	}
+	if cfg.Relay.ExistingRows != relay.SkipRows || cfg.Relay.AfterPublish == checkpoint.Keep {
+		return nil
 	}
 
 	outbox, err := setup.Outbox(cfg.Setup())
@@ -34,21 +37,30 @@ func checkDroppedState(ctx context.Context, conn *pgx.Conn) error {
 	}
 
 	found, err := state.For(outbox).ReadOwnTables(ctx, conn)
-	if err != nil || found.State != 0 || !found.Publication {
+	if err != nil {
 		return err
+	}
+	if found.State != 0 || !found.Publication {
+		return nil
 	}
 
 	info, err := outbox.Describe(ctx, conn)
-	if err != nil || info.TableOID == 0 {
+	if err != nil {
 		return err
+	}
+	if info.TableOID == 0 {
+		return nil
 	}
 
 	published, err := outbox.HasPublishedRows(ctx, conn, info)
 	if postgres.IsPermissionDenied(err) { // migrating does not require SELECT
 		return nil
 	}
-	if err != nil || !published {
+	if err != nil {
 		return err
+	}
+	if !published {
+		return nil
 	}
 
 	return fmt.Errorf("walrelay_state seems to have been dropped: it is missing, although table %s has a publication and published rows. "+

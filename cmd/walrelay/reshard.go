@@ -89,8 +89,11 @@ With the current count, it only drops unused slots and creates or corrects the p
 // table. It changes neither the shard count nor an existing publication.
 func createShardPublications(cmd *cobra.Command, conn *pgx.Conn) error {
 	cfg, _, err := config.Load(os.Environ(), "KAFKA_BROKERS")
-	if err != nil || cfg.Relay.Shards < 2 || cfg.Relay.Mode == relay.Polling {
+	if err != nil {
 		return err
+	}
+	if cfg.Relay.Shards < 2 || cfg.Relay.Mode == relay.Polling {
+		return nil
 	}
 
 	outbox, err := setup.Outbox(cfg.Setup())

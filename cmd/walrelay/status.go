@@ -119,8 +119,11 @@ readiness, use "walrelay healthcheck --ready".`,
 					_, _ = io.WriteString(cmd.Root().OutOrStdout(), "\x1b[H\x1b[2J") // clear the screen, bypassing escapeOutput
 				}
 
-				if _, err := io.WriteString(cmd.OutOrStdout(), text.String()); err != nil || !watch {
+				if _, err := io.WriteString(cmd.OutOrStdout(), text.String()); err != nil {
 					return err
+				}
+				if !watch {
+					return nil
 				}
 
 				select {

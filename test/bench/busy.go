@@ -203,8 +203,11 @@ func (d *database) awaitWalsender(ctx context.Context, p *process, slot string) 
 func (t *busyTrial) awaitCatchUp(ctx context.Context) error {
 	for {
 		began := time.Now()
-		if err := t.awaitArrival(ctx, t.events.committed(), busyLimit); err != nil || time.Since(began) < caughtUpWithin {
+		if err := t.awaitArrival(ctx, t.events.committed(), busyLimit); err != nil {
 			return err
+		}
+		if time.Since(began) < caughtUpWithin {
+			return nil
 		}
 	}
 }

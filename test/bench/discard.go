@@ -99,8 +99,11 @@ func (r *stream) count(typ byte, msg []byte) error {
 		return nil
 	}
 	data, err := r.wire.Data(msg)
-	if err != nil || len(data) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(data) == 0 {
+		return nil
 	}
 	switch pglogrepl.MessageType(data[0]) {
 	case pglogrepl.MessageTypeBegin:

@@ -177,8 +177,11 @@ func (d *drill) recover(ctx context.Context) error {
 func (d *drill) await(ctx context.Context, what, sql string) error {
 	return d.relay.await(ctx, what, drillLimit, func() (done bool, err error) {
 		began := time.Now()
-		if err := d.conn.QueryRow(ctx, sql).Scan(&done); err != nil || done {
+		if err := d.conn.QueryRow(ctx, sql).Scan(&done); err != nil {
 			return done, err
+		}
+		if done {
+			return true, nil
 		}
 		return false, sleepUntil(ctx, time.Now().Add(min(20*time.Since(began), 3*time.Second)))
 	})

@@ -227,8 +227,11 @@ func (d *database) startPeer(ctx context.Context, p peer) (*process, launch, err
 		return nil, l, err
 	}
 	proc, err := d.start(ctx, l)
-	if err != nil || l.mode == polling {
+	if err != nil {
 		return proc, l, err
+	}
+	if l.mode == polling {
+		return proc, l, nil
 	}
 	if err := d.awaitRelay(ctx, l, proc); err != nil {
 		return nil, l, errors.Join(err, proc.Kill())
@@ -485,8 +488,11 @@ func (d *database) awaitEvents(ctx context.Context, p *process, events int) (f t
 		}
 		if time.Since(quiet) > time.Second {
 			f, err = d.check(ctx, p.topic)
-			if err != nil || f.distinct >= events || time.Since(quiet) > arriveWait/2 {
+			if err != nil {
 				return f, err
+			}
+			if f.distinct >= events || time.Since(quiet) > arriveWait/2 {
+				return f, nil
 			}
 		}
 		if err := errors.Join(sleepUntil(ctx, time.Now().Add(100*time.Millisecond)), p.checkRunning()); err != nil {

@@ -52,8 +52,12 @@ func familyCPU(pid int) (time.Duration, error) {
 			}
 		}
 		// A child that was reaped during the scan may be missing from the total.
-		if after, err := readStat(pid); err != nil || after == before {
+		after, err := readStat(pid)
+		if err != nil {
 			return total, err
+		}
+		if after == before {
+			return total, nil
 		}
 	}
 }

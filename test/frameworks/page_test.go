@@ -72,8 +72,11 @@ func (r recipe) render(t *testing.T, project string) map[string]string {
 	files := map[string]string{}
 	root := "testdata/" + project
 	err := fs.WalkDir(os.DirFS(root), ".", func(path string, d fs.DirEntry, err error) error {
-		if err != nil || d.IsDir() {
+		if err != nil {
 			return err
+		}
+		if d.IsDir() {
+			return nil
 		}
 		file, err := template.New(path).Funcs(functions).Parse(read(t, root+"/"+path))
 		if err != nil {

@@ -167,8 +167,11 @@ func EachVersion(t *testing.T, test func(t *testing.T, server *Server), opts ...
 // one on this machine.
 func Majors(ctx context.Context) ([]int, error) {
 	requested, err := requestedMajors()
-	if err != nil || requested != nil {
+	if err != nil {
 		return requested, err
+	}
+	if requested != nil {
+		return requested, nil
 	}
 	if running := endpoints(); len(running) > 0 {
 		return []int{running[0].Major}, nil

@@ -60,12 +60,18 @@ func copyTree(ctx context.Context, root, cache string) (*tree, error) {
 		}
 	}
 	return t, filepath.WalkDir(t.dir, func(path string, d fs.DirEntry, err error) error {
-		if err != nil || d.IsDir() {
+		if err != nil {
 			return err
 		}
+		if d.IsDir() {
+			return nil
+		}
 		file, err := filepath.Rel(t.dir, path)
-		if err != nil || wanted[filepath.ToSlash(file)] {
+		if err != nil {
 			return err
+		}
+		if wanted[filepath.ToSlash(file)] {
+			return nil
 		}
 		return os.Remove(path)
 	})

@@ -70,8 +70,11 @@ func (r *rig) conversation(txn *pgfake.Txn) error {
 	s := &stream{t: r.t, conn: conn}
 	for {
 		m, err := s.next(time.Minute)
-		if err != nil || m == fmt.Sprintf("commit %s end=%s", txn.Final, txn.End) {
+		if err != nil {
 			return err
+		}
+		if m == fmt.Sprintf("commit %s end=%s", txn.Final, txn.End) {
+			return nil
 		}
 	}
 }

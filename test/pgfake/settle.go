@@ -45,8 +45,11 @@ func (c *Call) requiredRows(param, n int) (int, error) {
 	if param >= c.NArgs() {
 		return 0, nil
 	}
-	if err := c.Scan(param, &allOrNone); err != nil || !allOrNone {
+	if err := c.Scan(param, &allOrNone); err != nil {
 		return 0, err
+	}
+	if !allOrNone {
+		return 0, nil
 	}
 	return n, nil
 }

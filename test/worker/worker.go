@@ -82,8 +82,11 @@ func (w *Worker) batch(ctx context.Context, tx pgx.Tx, client *kgo.Client) (int,
 		return 0, err
 	}
 	events, err := pgx.CollectRows(rows, pgx.RowToStructByName[event])
-	if err != nil || len(events) == 0 {
+	if err != nil {
 		return 0, err
+	}
+	if len(events) == 0 {
+		return 0, nil
 	}
 	var ids []int64
 	var records []*kgo.Record

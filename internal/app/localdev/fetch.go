@@ -209,8 +209,11 @@ func unpack(repository, work string, release Release) error {
 // readableByAll lets an unprivileged user run what root fetched, whatever root's umask is.
 func readableByAll(tree string) error {
 	err := filepath.WalkDir(tree, func(path string, d fs.DirEntry, err error) error {
-		if err != nil || d.Type()&fs.ModeSymlink != 0 {
+		if err != nil {
 			return err
+		}
+		if d.Type()&fs.ModeSymlink != 0 {
+			return nil
 		}
 
 		info, err := d.Info()

@@ -43,8 +43,11 @@ func (h *loginHistory) guard(keytab string, login func() error) error {
 		ran = true
 		return nil, h.attempt(keytab, login)
 	})
-	if ran || err != nil {
+	if err != nil {
 		return err
+	}
+	if ran {
+		return nil
 	}
 	return h.attempt(keytab, login)
 }

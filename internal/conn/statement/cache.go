@@ -37,8 +37,11 @@ func (c *cache) renew(ctx context.Context, conn *pgconn.PgConn, sql string) erro
 	}
 
 	name, err := c.lookUp(ctx, conn, sql)
-	if err != nil || name != "" {
+	if err != nil {
 		return err
+	}
+	if name != "" {
+		return nil
 	}
 
 	_, err = conn.Prepare(ctx, "", sql, nil)

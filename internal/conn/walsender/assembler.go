@@ -122,8 +122,10 @@ func (a *Assembler) Next() (typ byte, body []byte, large int, err error) {
 
 		typ, body, large, err = a.source.Next()
 		switch {
-		case typ != CopyData || err != nil:
+		case err != nil:
 			return typ, body, large, err
+		case typ != CopyData:
+			return typ, body, large, nil
 		case large > 0 && a.block != nil:
 			if head := a.source.Head(); len(head) <= HeaderLen || head[0] != XLogData || !a.omit(head[HeaderLen:]) {
 				a.fail(a.block.xid, "has a row or message of %d bytes", large)

@@ -83,8 +83,11 @@ func (s *Shared) lastLeader(ctx context.Context, conn *pgx.Conn, info table.Info
 	c := &s.Continuity
 	t := state.For(s.Outbox)
 	last, err := t.ReadLastLeader(ctx, conn)
-	if err != nil || last.Process != c.Process() || c.Stream == "" {
+	if err != nil {
 		return last.Process, err
+	}
+	if last.Process != c.Process() || c.Stream == "" {
+		return last.Process, nil
 	}
 
 	progress, err := t.ReadProgress(ctx, conn, info, c.Stream) // a stream of 616fde41 or earlier claims only the progress

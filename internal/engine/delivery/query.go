@@ -304,8 +304,11 @@ func (r *BatchReader) readNext(ctx context.Context, filter []byte, list []string
 	sql := fmt.Sprintf("/* walrelay:unprintable */ select %s from (select %s from %s l where %s order by %s limit 1) o",
 		strings.Join(list, ", "), from.Projection.Names, from.Table.SQL(), where, strings.Join(from.Order, ", "))
 	result := r.Conn.PgConn().ExecParams(ctx, sql, args, nil, nil, nil).Read()
-	if result.Err != nil || len(result.Rows) == 0 {
+	if result.Err != nil {
 		return nil, result.Err
+	}
+	if len(result.Rows) == 0 {
+		return nil, nil
 	}
 
 	return result.Rows[0], nil

@@ -149,8 +149,11 @@ func (s *Start) StartReplication(ctx context.Context, start func(context.Context
 		return err
 	})
 
-	if err := cmp.Or(s.explainLost(start(ctx)), check.Wait()); err != nil || confirmed <= s.confirmed {
+	if err := cmp.Or(s.explainLost(start(ctx)), check.Wait()); err != nil {
 		return err
+	}
+	if confirmed <= s.confirmed {
+		return nil
 	}
 	if _, err := s.keeper.openGap(ctx, s.sql, s.info, state.Gap{Cause: state.CauseSlotMoved, From: s.confirmed, To: confirmed}); err != nil {
 		return err

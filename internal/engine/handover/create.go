@@ -80,8 +80,11 @@ func (s *Start) createAndStream(ctx context.Context, status slot.Status) error {
 		s.keeper.setup.creatingAt = status.Current
 	}
 
-	if err := s.keeper.createSlot(ctx, s.sql, s.repl, s.info, s.checkNewSlot); err != nil || !s.shared.HasState() {
+	if err := s.keeper.createSlot(ctx, s.sql, s.repl, s.info, s.checkNewSlot); err != nil {
 		return err
+	}
+	if !s.shared.HasState() {
+		return nil
 	}
 
 	return s.writeState(ctx, state.State{Phase: state.Streaming})
@@ -121,8 +124,11 @@ func (s *Start) dropNewSlot(ctx context.Context) error {
 // checkNoPending fails if conn sees pending rows that are not to be skipped.
 func (s *Start) checkNoPending(ctx context.Context, conn *pgconn.PgConn) error {
 	rows, err := s.countPending(ctx, conn)
-	if err != nil || rows == 0 || s.keeper.setup.skipExisting {
+	if err != nil {
 		return err
+	}
+	if rows == 0 || s.keeper.setup.skipExisting {
+		return nil
 	}
 	return s.pendingRowsError(rows)
 }

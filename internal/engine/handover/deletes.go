@@ -60,8 +60,11 @@ func (k *Keeper) storeDeletes(ctx context.Context, sql *pgx.Conn, info table.Inf
 	}
 
 	record, _, err := k.stateTable.ReadSlot(ctx, sql)
-	if err != nil || record.DeletedAt != 0 || record.Limit == 0 {
+	if err != nil {
 		return err
+	}
+	if record.DeletedAt != 0 || record.Limit == 0 {
+		return nil
 	}
 
 	record.DeletedAt = k.deletedAt.Load()

@@ -57,8 +57,11 @@ func (k *Keeper) Abandon(ctx context.Context) error {
 			if won {
 				break
 			}
-			if err != nil || time.Now().After(deadline) {
+			if err != nil {
 				return err
+			}
+			if time.Now().After(deadline) {
+				return nil
 			}
 
 			if err := timing.Sleep(ctx, lockPoll); err != nil {
@@ -79,8 +82,12 @@ func (k *Keeper) Abandon(ctx context.Context) error {
 // open gap awaits recovery from the table.
 func (k *Keeper) CanResume(ctx context.Context, sql *pgx.Conn) (bool, error) {
 	status, err := k.slots.Status(ctx, sql)
-	if usable := status.Slot && !status.Lost(); !usable || err != nil || !k.settles() {
+	usable := status.Slot && !status.Lost()
+	if err != nil {
 		return usable, err
+	}
+	if !usable || !k.settles() {
+		return usable, nil
 	}
 	_, gap, err := k.stateTable.ReadSlot(ctx, sql)
 	return !gap.Open, err
@@ -131,8 +138,11 @@ func (k *Keeper) BeginPolling(ctx context.Context, conn *pgx.Conn, info table.In
 // published. Without stored progress, that is the end of the WAL.
 func (k *Keeper) firstUnpublished(ctx context.Context, sql *pgx.Conn, info table.Info, status slot.Status) (pglogrepl.LSN, error) {
 	progress, err := k.stateTable.ReadProgress(ctx, sql, info, k.StreamName())
-	if err != nil || !progress.Process.RecordsSlot() {
+	if err != nil {
 		return status.Current, err
+	}
+	if !progress.Process.RecordsSlot() {
+		return status.Current, nil
 	}
 	stored, err := k.stateTable.Read(ctx, sql, info)
 	return min(status.Current, max(status.ConfirmedFlush, stored.Until, max(progress.Settled.LSN, progress.Published.LSN)+1)), err

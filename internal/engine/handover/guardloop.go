@@ -148,8 +148,12 @@ func (k *Keeper) recreateOutsideSession(ctx context.Context, sql *pgx.Conn, stat
 		return false, err
 	}
 
-	if _, gap, err := k.detectGap(ctx, sql, info, status, state.Polling); err != nil || !gap.Open {
-		return false, err // a missing slot without a gap never existed, so create none
+	_, gap, err := k.detectGap(ctx, sql, info, status, state.Polling)
+	if err != nil {
+		return false, err
+	}
+	if !gap.Open {
+		return false, nil // a missing slot without a gap never existed, so create none
 	}
 
 	repl, err := k.connectReplication(ctx)

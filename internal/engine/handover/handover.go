@@ -110,8 +110,11 @@ func (k *Keeper) Prepare(ctx context.Context) (err error) {
 // so losing it before the first stream is a WAL gap too.
 func (k *Keeper) recordFirstSlot(ctx context.Context, sql *pgx.Conn, info table.Info, r state.SlotRecord) error {
 	status, err := k.slots.Status(ctx, sql)
-	if err != nil || !status.Slot {
+	if err != nil {
 		return err
+	}
+	if !status.Slot {
+		return nil
 	}
 
 	r.Slot = k.outbox.Names.Slot()

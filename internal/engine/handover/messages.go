@@ -68,8 +68,11 @@ func (s *Start) refuseMessages(ctx context.Context) error {
 	}
 
 	stored, err := s.keeper.stateTable.ReadMessages(ctx, s.sql, s.info)
-	if err != nil || stored.Slot == "" {
+	if err != nil {
 		return err
+	}
+	if stored.Slot == "" {
+		return nil
 	}
 
 	stored.Slot = ""

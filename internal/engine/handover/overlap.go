@@ -90,8 +90,11 @@ func (o *Overlap) check(key []byte, row checkpoint.Row, at outbox.Position, txn 
 	}
 
 	found, complete, err := o.findPolled(row, txn.FinalLSN)
-	if found || err != nil {
+	if err != nil {
 		return found, err
+	}
+	if found {
+		return found, nil
 	}
 
 	// retained means that the relay cannot have deleted the row, neither on publishing nor for

@@ -76,8 +76,11 @@ func (k *Keeper) warnIfUnverified(status slot.Status) {
 // also records the version, so that an interruption before the first stream is detected.
 func (k *Keeper) preparePublication(ctx context.Context, conn *pgx.Conn, info table.Info, status slot.Status, r *state.SlotRecord) error {
 	err := k.slots.EnsurePublication(ctx, conn, status, info)
-	if err != nil || status.Slot || r.Slot != "" {
+	if err != nil {
 		return err
+	}
+	if status.Slot || r.Slot != "" {
+		return nil
 	}
 
 	if !status.Publication {

@@ -196,8 +196,12 @@ func (rec *recovery) acquire(ctx context.Context) (*leader.Lock, error) {
 	s := rec.start
 	lock := leader.New(rec.lock.PgConn(), s.info.TableOID, s.outbox.Shard)
 	for deadline := time.Now().Add(lockWait); time.Now().Before(deadline); {
-		if acquired, err := lock.TryAcquire(ctx); acquired || err != nil {
+		acquired, err := lock.TryAcquire(ctx)
+		if err != nil {
 			return lock, err
+		}
+		if acquired {
+			return lock, nil
 		}
 
 		status, err := s.keeper.slots.Find(ctx, s.sql)
@@ -307,8 +311,11 @@ func (rec *recovery) examine(ctx context.Context) (r recovered, err error) {
 	}
 
 	r.Decision, err = rec.Decide(s.gap)
-	if err != nil || !slices.ContainsFunc(r.Skip, func(ids IDs) bool { return ids.Len() > 0 }) {
+	if err != nil {
 		return r, err
+	}
+	if !slices.ContainsFunc(r.Skip, func(ids IDs) bool { return ids.Len() > 0 }) {
+		return r, nil
 	}
 
 	// The stream skips every row of S, so the rows that the slot still holds must be listed in any case.

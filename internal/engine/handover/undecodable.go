@@ -56,13 +56,19 @@ func (s *Start) skipUndecodable(ctx context.Context, status slot.Status) error {
 		return nil
 	}
 
-	if err := s.keeper.recallDeletes(ctx, s.sql); err != nil || s.keeper.WALOnly() {
-		return err // this session fails at the same WAL, and leaves the decision to an operator
+	if err := s.keeper.recallDeletes(ctx, s.sql); err != nil {
+		return err
+	}
+	if s.keeper.WALOnly() {
+		return nil // this session fails at the same WAL, and leaves the decision to an operator
 	}
 
 	started, _, err := postgres.StartTimeAndLSN(ctx, s.sql)
-	if err != nil || !started.Equal(u.ServerStarted) {
+	if err != nil {
 		return err
+	}
+	if !started.Equal(u.ServerStarted) {
+		return nil
 	}
 
 	s.gap, err = s.keeper.openGap(ctx, s.sql, s.info, u.Gap)

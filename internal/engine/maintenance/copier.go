@@ -112,8 +112,12 @@ func (c *copier) copyIfAny(ctx context.Context) (err, fatal error) {
 		return err, nil
 	}
 
-	if batch, err := queue.Next(ctx); len(batch) == 0 || err != nil {
+	batch, err := queue.Next(ctx)
+	if err != nil {
 		return err, nil
+	}
+	if len(batch) == 0 {
+		return nil, nil
 	}
 
 	select {
@@ -173,8 +177,11 @@ func (c *copier) copyWhileLeader(ctx context.Context) {
 func (c *copier) copyAll(ctx context.Context, queue *deadletter.CopyQueue) error {
 	for {
 		batch, err := queue.Next(ctx)
-		if len(batch) == 0 || err != nil {
+		if err != nil {
 			return err
+		}
+		if len(batch) == 0 {
+			return nil
 		}
 
 		copies := make([]*pendingCopy, len(batch))
@@ -192,8 +199,11 @@ func (c *copier) copyAll(ctx context.Context, queue *deadletter.CopyQueue) error
 // copy publishes a batch, and searches it for the records that Kafka rejects.
 func (c *copier) copy(ctx context.Context, copies []*pendingCopy) error {
 	rejection, err := c.send(ctx, copies...)
-	if rejection == nil || err != nil {
+	if err != nil {
 		return err
+	}
+	if rejection == nil {
+		return nil
 	}
 
 	done := func(l *pendingCopy) bool { return l.row.Done }
@@ -208,8 +218,11 @@ func (c *copier) reject(ctx context.Context, l *pendingCopy, rejection error) (e
 		l.row.HasValue = false
 		rejection, err = c.send(ctx, l)
 	}
-	if rejection == nil || err != nil {
+	if err != nil {
 		return err
+	}
+	if rejection == nil {
+		return nil
 	}
 
 	c.log.Warn("the dead-letter topic rejected a copy even without its value; the row remains in the dead-letter table",

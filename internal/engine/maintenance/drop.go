@@ -92,8 +92,11 @@ func (p *partitions) dropIfExpired(ctx context.Context, conn *pgx.Conn, l *layou
 
 	if l.now.Sub(known.scannedAt) > scanValidity {
 		last, complete, err := p.lastPublished(ctx, conn, day, l.now.Add(-p.keep))
-		if err != nil || !complete {
+		if err != nil {
 			return false, err
+		}
+		if !complete {
+			return false, nil
 		}
 
 		if due := last.Add(p.keep); due.After(l.now) {

@@ -209,8 +209,11 @@ func (smp *sampler) proof(s *sample) time.Duration {
 func (smp *sampler) peek(ctx context.Context, pool *postgres.Pool) (sample, error) {
 	smp.peeking = true
 	s, _, err := smp.take(ctx, pool)
-	if err != nil || !s.Undated {
+	if err != nil {
 		return s, err
+	}
+	if !s.Undated {
+		return s, nil
 	}
 
 	if err := timing.Sleep(ctx, peekRecheckDelay); err != nil {

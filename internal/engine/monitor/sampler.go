@@ -214,8 +214,11 @@ func (smp *sampler) readSlot(ctx context.Context, s *sample, snap Snapshot) (err
 	reading := snap.Slot
 	if !snap.streaming() || !reading.Slot || time.Since(reading.At) > maxReadingAge {
 		reading.Status, err = smp.slots.Status(ctx, smp.conn)
-		if err != nil || !reading.Slot {
+		if err != nil {
 			return err
+		}
+		if !reading.Slot {
+			return nil
 		}
 		reading.OverLimit = smp.slots.OverLimit(reading.Status)
 		if owned, err := slot.Owned(ctx, smp.conn, &smp.outbox); !owned {

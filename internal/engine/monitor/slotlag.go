@@ -181,15 +181,22 @@ func (smp *sampler) peekSlot(ctx context.Context, s *sample) ([]ToDo, error) {
 	}
 
 	age, err := state.For(&smp.outbox).SlotRecordAge(ctx, smp.conn)
-	if err != nil || age < stalledAfter {
+	if err != nil {
 		return nil, err
+	}
+	if age < stalledAfter {
+		return nil, nil
 	}
 
 	if err := timing.Sleep(ctx, peekRecheckDelay); err != nil {
 		return nil, err
 	}
-	if later, err := smp.slots.Status(ctx, smp.conn); err != nil || later.ConfirmedFlush != s.Slot.ConfirmedFlush {
+	later, err := smp.slots.Status(ctx, smp.conn)
+	if err != nil {
 		return nil, err
+	}
+	if later.ConfirmedFlush != s.Slot.ConfirmedFlush {
+		return nil, nil
 	}
 
 	err = smp.findCause(ctx, s.SlotLag)

@@ -96,8 +96,11 @@ func (r *reader) next() error {
 	case body[0] == walsender.PrimaryKeepalive:
 		end, reply, err := walsender.ParseKeepalive(body)
 		r.advance(end)
-		if err != nil || !reply {
+		if err != nil {
 			return err
+		}
+		if !reply {
+			return nil
 		}
 		return r.sendStatus(false)
 	case len(body) <= walsender.HeaderLen:

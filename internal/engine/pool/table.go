@@ -236,8 +236,11 @@ func (t *Table) Acquire(ctx context.Context, lock *leader.Lock, onStandby func()
 		if acquired {
 			t.lockedOn.Store(t.conn)
 		}
-		if acquired || err != nil {
+		if err != nil {
 			return err
+		}
+		if acquired {
+			return nil
 		}
 
 		t.lock = nil

@@ -154,8 +154,11 @@ func (c *change) check(ctx context.Context, old oldShards, inWAL bool) error {
 // that may have published later rows.
 func (c *change) finishStreams(ctx context.Context) (pglogrepl.LSN, error) {
 	before, err := c.survey(ctx)
-	if err != nil || !before.streaming() {
+	if err != nil {
 		return 0, err
+	}
+	if !before.streaming() {
+		return 0, nil
 	}
 
 	var at pglogrepl.LSN
@@ -179,8 +182,11 @@ func (c *change) finishStreams(ctx context.Context) (pglogrepl.LSN, error) {
 	}
 
 	now, err := c.survey(ctx)
-	if err != nil || !now.streamedSince(before) || len(now.before(at)) > 0 {
+	if err != nil {
 		return 0, err
+	}
+	if !now.streamedSince(before) || len(now.before(at)) > 0 {
+		return 0, nil
 	}
 
 	return at, nil
@@ -197,8 +203,11 @@ func (c *change) awaitStreams(ctx context.Context, before oldShards, at pglogrep
 	leaderSeen := time.Now()
 	return await(ctx, "the old shards to publish their backlog (see walrelay status)", func(ctx context.Context) (bool, error) {
 		now, err := c.survey(ctx)
-		if err != nil || !now.streamedSince(before) || len(now.before(at)) == 0 {
+		if err != nil {
 			return true, err
+		}
+		if !now.streamedSince(before) || len(now.before(at)) == 0 {
+			return true, nil
 		}
 
 		holders, err := leader.ReadHolders(ctx, c.conn, c.info.TableOID)

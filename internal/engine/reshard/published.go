@@ -24,8 +24,11 @@ const settleBatch = 2000 // rows per statement
 func (c *change) settlePublished(ctx context.Context, s oldShard) error {
 	old := s.slots.Outbox
 	record, err := c.options.Guarantee.Resume(ctx, c.conn, old, c.info)
-	if err != nil || old.AfterPublish == checkpoint.Keep {
+	if err != nil {
 		return err
+	}
+	if old.AfterPublish == checkpoint.Keep {
+		return nil
 	}
 
 	var published []checkpoint.Pending
@@ -65,8 +68,11 @@ func (c *change) deferredRows(ctx context.Context, s oldShard) ([]checkpoint.Pen
 	}
 
 	progress, err := state.For(s.slots.Outbox).ReadProgress(ctx, c.conn, c.info, s.slots.Names.Stream())
-	if err != nil || !progress.Settled.Before(progress.Published) || progress.Published.LSN < s.slot.ConfirmedFlush {
+	if err != nil {
 		return nil, err
+	}
+	if !progress.Settled.Before(progress.Published) || progress.Published.LSN < s.slot.ConfirmedFlush {
+		return nil, nil
 	}
 
 	var rows []checkpoint.Pending

@@ -187,9 +187,14 @@ func (c *change) stopRelays(ctx context.Context) error {
 
 	c.options.Log.Info("waiting for the relays to release the table")
 	return await(ctx, "the relays to release the table (check that they can reach Kafka)", func(ctx context.Context) (bool, error) {
-		if acquired, err := c.lock.TryAcquire(ctx); acquired || err != nil {
+		acquired, err := c.lock.TryAcquire(ctx)
+		if err != nil {
 			return acquired, err
 		}
+		if acquired {
+			return true, nil
+		}
+
 		// Repeat the notification, because a session may not have been listening yet.
 		return false, pgx.BeginFunc(ctx, c.conn, func(tx pgx.Tx) error { return c.outbox.NotifyRequest(ctx, tx) })
 	})
@@ -250,8 +255,11 @@ func (c *change) switchTo(ctx context.Context, next state.Sharding, at pglogrepl
 		err := c.eachShard(ctx, next.Count, func(m *slot.Manager) error { // the count may change again before a relay starts
 			return state.For(m.Outbox).WriteSettings(ctx, c.conn, c.info, settings)
 		})
-		if err != nil || at == 0 {
+		if err != nil {
 			return err
+		}
+		if at == 0 {
+			return nil
 		}
 		return c.startStreamsAt(ctx, at, old.deletedAt())
 	})
@@ -279,8 +287,11 @@ func await(ctx context.Context, what string, condition func(context.Context) (bo
 		if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			return fmt.Errorf("timed out waiting for %s: %w", what, ctx.Err())
 		}
-		if met || err != nil {
+		if err != nil {
 			return err
+		}
+		if met {
+			return nil
 		}
 	}
 }

@@ -45,8 +45,11 @@ func (c *change) prepare(ctx context.Context, inWAL bool) error {
 	if err := c.dropSlots(ctx, c.options.Count); err != nil { // they may predate their publications
 		return err
 	}
-	if err := c.createPublications(ctx); err != nil || !inWAL {
+	if err := c.createPublications(ctx); err != nil {
 		return err
+	}
+	if !inWAL {
+		return nil
 	}
 
 	return c.eachShard(ctx, c.options.Count, func(m *slot.Manager) error {

@@ -159,8 +159,12 @@ func (a *Admin) await(ctx context.Context, limit time.Duration, cond func(state.
 			return err
 		}
 
-		if yes, err := cond(p); yes || err != nil {
+		yes, err := cond(p)
+		if err != nil {
 			return err
+		}
+		if yes {
+			return nil
 		}
 
 		exists, err := leader.IsHeld(ctx, a.conn, a.info.TableOID)

@@ -19,8 +19,12 @@ type Record struct {
 // Find looks up an event id that is valid for its column. blockKeys is true if RELAY_POISON_SCOPE is
 // key. It requires only SELECT on the dead-letter table, which need not exist.
 func (st Store) Find(ctx context.Context, conn *pgx.Conn, info table.Info, eventID string, blockKeys bool) (r Record, err error) {
-	if condition, err := st.UnpublishedSQL(ctx, conn, info); err != nil || condition == "false" { // it explains a missing privilege
+	condition, err := st.UnpublishedSQL(ctx, conn, info) // its error explains a missing privilege
+	if err != nil {
 		return r, err
+	}
+	if condition == "false" {
+		return r, nil
 	}
 
 	admin := Admin{outbox: *st.outbox, blockKeys: blockKeys, conn: conn, info: info}

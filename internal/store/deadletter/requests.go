@@ -31,8 +31,12 @@ func (a *Admin) Retryable(ctx context.Context, s Selection, p state.Pause) (bool
 	}
 
 	for chunk := range s.chunks {
-		if rows, err := a.countOpen(ctx, chunk, a.freeSQL(), p); rows > 0 || err != nil {
+		rows, err := a.countOpen(ctx, chunk, a.freeSQL(), p)
+		if err != nil {
 			return rows > 0, err
+		}
+		if rows > 0 {
+			return true, nil
 		}
 	}
 	return false, nil
@@ -84,8 +88,11 @@ func (st Store) storeRequest(ctx context.Context, conn *pgx.Conn, write func() (
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 	defer tx.Rollback(ctx) // does nothing after the commit, and closes the connection if it fails
-	if err != nil || !written {
+	if err != nil {
 		return err
+	}
+	if !written {
+		return nil
 	}
 	if err := st.outbox.NotifyRequest(ctx, tx); err != nil {
 		return err

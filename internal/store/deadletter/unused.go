@@ -56,8 +56,11 @@ func (st Store) MayHaveReadableRows(ctx context.Context, conn *pgx.Conn) (bool, 
 // table has rows, and fits the relay's column settings.
 func (st Store) ReadUnusedSchema(ctx context.Context, conn *pgx.Conn, info table.Info) (*Schema, error) {
 	schema, why, err := st.readSchema(ctx, conn, info, readableSQL)
-	if err != nil || why != "" || !schema.HasRows {
+	if err != nil {
 		return nil, err
+	}
+	if why != "" || !schema.HasRows {
+		return nil, nil
 	}
 	return &schema, nil
 }

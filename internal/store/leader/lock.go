@@ -104,8 +104,12 @@ func (l *Lock) AwaitFree(ctx context.Context, onStandby func()) error {
 
 func (l *Lock) standBy(ctx context.Context, try func(context.Context) (bool, error), onStandby func()) error {
 	for attempt, requested := 1, false; ; attempt++ {
-		if done, err := try(ctx); done || err != nil {
+		done, err := try(ctx)
+		if err != nil {
 			return err
+		}
+		if done {
+			return nil
 		}
 
 		if attempt == 1 {

@@ -182,8 +182,11 @@ func (m *Manager) AwaitWriters(ctx context.Context, sql *pgx.Conn) error {
 
 	for deadline := time.Now().Add(createTimeout); ; {
 		oldest, err := read("pg_snapshot_xmin(pg_current_snapshot())")
-		if err != nil || oldest > own {
+		if err != nil {
 			return err
+		}
+		if oldest > own {
+			return nil
 		}
 		if time.Now().After(deadline) {
 			return fmt.Errorf("slot %q is not ready: a transaction whose rows it may lack has not ended within %v: %s",

@@ -88,8 +88,11 @@ func (n *Names) Resolve(ctx context.Context, conn *pgx.Conn, table outbox.Table)
 	n.mu.Lock()
 	resolved := n.mu.resolved
 	n.mu.Unlock()
-	if err != nil || resolved {
+	if err != nil {
 		return err
+	}
+	if resolved {
+		return nil
 	}
 	return n.ResolveSlot(ctx, conn)
 }

@@ -265,8 +265,12 @@ func (pl *Planner) planMessages(ctx context.Context) (func(context.Context) erro
 		return nil, err
 	}
 
-	if _, unusable, err := t.CheckAccess(ctx, pl.Conn); unusable != "" || err != nil {
+	_, unusable, err := t.CheckAccess(ctx, pl.Conn)
+	if err != nil {
 		return pl.create, err
+	}
+	if unusable != "" {
+		return pl.create, nil
 	}
 
 	return func(ctx context.Context) error {

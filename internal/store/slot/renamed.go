@@ -35,8 +35,11 @@ func (m *Manager) CheckNames(ctx context.Context, conn *pgx.Conn, info table.Inf
 
 	last := Manager{Outbox: m.Outbox, Names: NewNames(r.Slot, publication)}
 	former, err := last.Status(ctx, conn)
-	if err != nil || !former.Usable(info) {
+	if err != nil {
 		return err
+	}
+	if !former.Usable(info) {
+		return nil
 	}
 
 	status, err := m.Status(ctx, conn)

@@ -35,8 +35,12 @@ func (m *Manager) checkShardPublication(ctx context.Context, conn *pgx.Conn, sta
 	}
 
 	if status.Publishes() {
-		if same, err := m.Outbox.HasShardFilter(ctx, conn, info, status.RowFilter); same || err != nil {
+		same, err := m.Outbox.HasShardFilter(ctx, conn, info, status.RowFilter)
+		if err != nil {
 			return err
+		}
+		if same {
+			return nil
 		}
 	}
 
@@ -113,8 +117,11 @@ func (m *Manager) memberSQL(info table.Info) string {
 // fails with a lock timeout while a long transaction writes to the table.
 func (m *Manager) DropShardPublication(ctx context.Context, conn *pgx.Conn) error {
 	status, err := m.Status(ctx, conn)
-	if err != nil || m.Outbox.Shard.Whole() || !status.Member {
+	if err != nil {
 		return err
+	}
+	if m.Outbox.Shard.Whole() || !status.Member {
+		return nil
 	}
 
 	if _, err := postgres.QuerySimple(ctx, conn.PgConn(), searchpath.ForEventTriggers(m.DropPublicationSQL())); err != nil {

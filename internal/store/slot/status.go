@@ -168,8 +168,11 @@ func (m *Manager) Find(ctx context.Context, conn *pgx.Conn) (Status, error) {
 	}
 
 	status, err := m.Status(ctx, conn)
-	if err != nil || !status.Slot || status.SlotDatabase == conn.Config().Database {
+	if err != nil {
 		return status, err
+	}
+	if !status.Slot || status.SlotDatabase == conn.Config().Database {
+		return status, nil
 	}
 
 	// The slot belongs to another database. Its relay may have created the slot between the two

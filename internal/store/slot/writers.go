@@ -69,8 +69,11 @@ const (
 // role's transaction may be hidden, so they are ordered by id and must appear in two samples.
 func Writers(ctx context.Context, conn *pgx.Conn) ([]Writer, error) {
 	seen, err := writers(ctx, conn)
-	if len(seen) == 0 || err != nil {
+	if err != nil {
 		return nil, err
+	}
+	if len(seen) == 0 {
+		return nil, nil
 	}
 
 	if err := timing.Sleep(ctx, sampleInterval); err != nil {

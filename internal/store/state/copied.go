@@ -47,12 +47,19 @@ func (t Table) QueueResetIfCopied(ctx context.Context, b *postgres.Batch, info t
 	access := t.QueueCheckAccess(ctx, b)
 	read := t.queueRead(ctx, b, info)
 	return func() (bool, error) {
-		if _, why, err := access(); err != nil || why != "" {
+		_, why, err := access()
+		if err != nil {
 			return false, err
 		}
+		if why != "" {
+			return false, nil
+		}
 		s, err := read()
-		if err != nil || !s.Replaced {
+		if err != nil {
 			return false, err
+		}
+		if !s.Replaced {
+			return false, nil
 		}
 		return t.resetCopied(ctx, b.Conn, info, s)
 	}

@@ -88,8 +88,11 @@ func (t Table) checkSettings(ctx context.Context, conn *pgx.Conn, info table.Inf
 		err = t.checkCutover(ctx, conn, info)
 	}
 
-	if err != nil || !last.Keeps() {
+	if err != nil {
 		return last, false, err
+	}
+	if !last.Keeps() {
+		return last, false, nil
 	}
 
 	f, err := t.readKeepFacts(ctx, conn, info)

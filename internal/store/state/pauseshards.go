@@ -40,8 +40,11 @@ func (t Table) ReadTablePause(ctx context.Context, conn *pgx.Conn, info table.In
 func (t Table) RequestTablePause(ctx context.Context, conn *pgx.Conn, info table.Info, pause bool, topics []string) error {
 	for requested := 0; ; {
 		sharding, err := t.ReadSharding(ctx, conn, info)
-		if err != nil || sharding.Count == requested {
+		if err != nil {
 			return err
+		}
+		if sharding.Count == requested {
+			return nil
 		}
 		if err := t.requestPause(ctx, conn, t.names(sharding.Count), pause, topics); err != nil {
 			return err

@@ -37,8 +37,11 @@ func (l *SnapshotList) Add(ctx context.Context, each func(yield func(id string) 
 		}
 		return err
 	})
-	if err != nil || len(ids) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(ids) == 0 {
+		return nil
 	}
 	return l.addChunk(ctx, ids)
 }

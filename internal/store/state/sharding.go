@@ -107,8 +107,11 @@ func (t Table) InitSharding(ctx context.Context, conn *pgx.Conn, info table.Info
 			INSERT INTO %[1]s (outbox, shard, table_oid, system_id) SELECT $1, %[2]d, $2, system_identifier FROM pg_control_system()
 			WHERE NOT EXISTS (SELECT FROM %[1]s WHERE (outbox = $1 OR table_oid = $2 AND system_id = system_identifier) AND phase <> '')
 			ON CONFLICT DO NOTHING`, t.SQLName(), shardingRow), t.outbox.Table.Name, info.TableOID)
-		if err != nil || tag.RowsAffected() == 0 {
+		if err != nil {
 			return err
+		}
+		if tag.RowsAffected() == 0 {
+			return nil
 		}
 		return t.SwitchSharding(ctx, conn, info, 1, sharding, Unknown)
 	})
@@ -166,8 +169,11 @@ func (t Table) CheckKey(sharding Sharding, info table.Info) error {
 	}
 
 	key, err := t.outbox.ShardKeySQL(info)
-	if err != nil || key == sharding.Key {
+	if err != nil {
 		return err
+	}
+	if key == sharding.Key {
+		return nil
 	}
 
 	return &postgres.FatalError{

@@ -81,8 +81,11 @@ FROM (SELECT to_regclass($1)::oid AS oid) t`, t.SQLName())
 // ReadState returns the state. If walrelay_state is unavailable, why gives the reason and the fix.
 func (t Table) ReadState(ctx context.Context, conn *pgx.Conn, info table.Info) (s State, why string, err error) {
 	_, why, err = t.CheckAccess(ctx, conn)
-	if err != nil || why != "" {
+	if err != nil {
 		return s, why, err
+	}
+	if why != "" {
+		return s, why, nil
 	}
 	s, err = t.Read(ctx, conn, info)
 	return s, "", err

@@ -36,8 +36,11 @@ func (t Table) checkCutover(ctx context.Context, conn *pgx.Conn, info table.Info
 	}
 
 	s, err := t.Read(ctx, conn, info)
-	if err != nil || s.Phase != Unknown {
+	if err != nil {
 		return err
+	}
+	if s.Phase != Unknown {
+		return nil
 	}
 
 	if pending, err := t.outbox.HasPending(ctx, conn, info); !pending {
@@ -94,8 +97,11 @@ func (t Table) checkCanPoll(ctx context.Context, conn *pgx.Conn, info table.Info
 	}
 
 	s, err := t.Read(ctx, conn, info)
-	if err != nil || s.Phase != Polling && s.Phase != Copying {
+	if err != nil {
 		return err
+	}
+	if s.Phase != Polling && s.Phase != Copying {
+		return nil
 	}
 
 	if pending, err := t.outbox.HasPending(ctx, conn, info); !pending {

@@ -90,8 +90,11 @@ func (o *Outbox) SkipPending(ctx context.Context, conn *pgx.Conn, info Info, log
 
 		for {
 			ids, err := postgres.Collect(postgres.Prepared(ctx, reader, fmt.Sprintf("FETCH %d FROM skipped", skipBatch)), pgx.RowTo[string])
-			if err != nil || len(ids) == 0 {
+			if err != nil {
 				return err
+			}
+			if len(ids) == 0 {
+				return nil
 			}
 
 			tag, err := postgres.Write(ctx, conn, write, ids)

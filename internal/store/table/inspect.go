@@ -83,8 +83,11 @@ func (o *Outbox) Describe(ctx context.Context, conn *pgx.Conn) (Info, error) {
 	}
 
 	err := o.readServer(ctx, conn, &info, o.commands())
-	if err != nil || info.TableOID == 0 {
+	if err != nil {
 		return info, err
+	}
+	if info.TableOID == 0 {
+		return info, nil
 	}
 	if o.OID != 0 && info.TableOID != o.OID {
 		return info, fmt.Errorf("%s is now the name of another table", o.Table)
@@ -161,8 +164,11 @@ func (o *Outbox) readStructure(ctx context.Context, conn *pgx.Conn, info *Info) 
 // for commands that only read, and that would otherwise take those rows for absent.
 func (o *Outbox) CheckVisible(ctx context.Context, conn *pgx.Conn) error {
 	var info Info
-	if err := o.readServer(ctx, conn, &info, []string{"r", "", ""}); err != nil || len(info.hidden) == 0 {
+	if err := o.readServer(ctx, conn, &info, []string{"r", "", ""}); err != nil {
 		return err
+	}
+	if len(info.hidden) == 0 {
+		return nil
 	}
 	return o.HiddenRowsError(o.Table.Name)
 }

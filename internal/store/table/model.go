@@ -200,8 +200,11 @@ func (o *Outbox) readModel(ctx context.Context, conn *pgx.Conn, info *Info) (pro
 	}
 
 	types, err := o.readTypes(ctx, conn, info.TableOID)
-	if err != nil || id.Name == "" {
+	if err != nil {
 		return nil, err
+	}
+	if id.Name == "" {
+		return nil, nil
 	}
 
 	m.types = types

@@ -89,12 +89,16 @@ func Deletes(ctx context.Context, conn *pgx.Conn, o *table.Outbox, info table.In
 	ctx, done := postgres.WithTimeout(ctx)
 	defer done()
 
-	if moves, err := markMovesRows(ctx, conn, o, info); moves || err != nil {
+	moves, err := markMovesRows(ctx, conn, o, info)
+	if err != nil {
 		return Deletion{}, err
+	}
+	if moves {
+		return Deletion{}, nil
 	}
 
 	f := deleteFacts{after: o.AfterPublish, retention: retention}
-	err := conn.QueryRow(ctx, `/* walrelay:write-statistics */
+	err = conn.QueryRow(ctx, `/* walrelay:write-statistics */
 SELECT coalesce(sum(n_tup_ins), 0)::bigint, coalesce(sum(n_tup_upd), 0)::bigint, coalesce(sum(n_tup_del), 0)::bigint, coalesce(sum(n_live_tup), 0)::bigint
 FROM pg_stat_user_tables WHERE relid = $1 OR relid IN (SELECT relid FROM pg_partition_tree($1::oid::regclass))`, info.TableOID).
 		Scan(&f.inserted, &f.updated, &f.deleted, &f.live)

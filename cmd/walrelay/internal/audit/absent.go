@@ -106,8 +106,11 @@ func (a *Absent) selectCandidates(ctx context.Context, rd *reader.Reader, m mark
 	sel.Published = "true"
 
 	sel.Where, err = rd.ExceptDeadLetters(ctx, "("+rd.Outbox.PendingSQL(rd.Server)+")")
-	if err != nil || h.XID == 0 {
+	if err != nil {
 		return err
+	}
+	if h.XID == 0 {
+		return nil
 	}
 
 	doubts, err := h.ReadDoubts(ctx, rd.Conn, rd.Server.TableOID)

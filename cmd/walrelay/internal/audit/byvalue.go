@@ -35,8 +35,11 @@ func (a *audit) auditAll(ctx context.Context) error {
 	a.cutover = newCutover()
 
 	err := a.auditShard(ctx, shard{count: 1})
-	if err != nil || !slices.ContainsFunc(a.report.Topics, func(t Topic) bool { return t.mayHaveOtherPublisher() }) {
+	if err != nil {
 		return err
+	}
+	if !slices.ContainsFunc(a.report.Topics, func(t Topic) bool { return t.mayHaveOtherPublisher() }) {
+		return nil
 	}
 
 	a.report = before

@@ -128,8 +128,11 @@ func (p *pass) addRecord(part *partition, r *kgo.Record) error {
 		err = p.values.addOwnRecord(fingerprint.hash, entry.key)
 	}
 
-	if err != nil || !p.audit.only.concerns(fingerprint.hash, entry.key) {
+	if err != nil {
 		return err
+	}
+	if !p.audit.only.concerns(fingerprint.hash, entry.key) {
+		return nil
 	}
 
 	p.audit.report.Records++

@@ -121,8 +121,10 @@ func (f *finder) run(ctx context.Context) error {
 
 	unpublished, err := f.readDeadLetter(ctx)
 	switch {
-	case err != nil || unpublished:
+	case err != nil:
 		return err
+	case unpublished:
+		return nil
 	case row.count == 0:
 		f.event.State = NoRow
 		if prefix := f.table.MessagePrefix; prefix != "" {
@@ -257,8 +259,11 @@ func (f *finder) search(ctx context.Context, where string) error {
 // it is published. An event that is not on Kafka is pending until the slot has passed its commit.
 func (f *finder) searchKept(ctx context.Context, where string) error {
 	before := f.event
-	if err := f.search(ctx, where); err != nil || f.event.State != Missing && f.event.State != Unverified {
+	if err := f.search(ctx, where); err != nil {
 		return err
+	}
+	if f.event.State != Missing && f.event.State != Unverified {
+		return nil
 	}
 
 	before.Topic = f.event.Topic
@@ -270,8 +275,12 @@ func (f *finder) searchKept(ctx context.Context, where string) error {
 		return err
 	}
 
-	if unpublished, err := f.readDeadLetter(ctx); err != nil || unpublished {
+	unpublished, err := f.readDeadLetter(ctx)
+	if err != nil {
 		return err
+	}
+	if unpublished {
+		return nil
 	}
 
 	err = f.search(ctx, where)

@@ -49,8 +49,11 @@ func publishedBefore(ctx context.Context, rd *reader.Reader) (time.Time, error) 
 // slotLost reports whether the recorded slot is gone, invalidated or replaced, which no relay may have noticed yet.
 func slotLost(ctx context.Context, rd *reader.Reader, record state.SlotRecord) (bool, error) {
 	var standby bool // it need not have the slot
-	if err := rd.Conn.QueryRow(ctx, "SELECT pg_is_in_recovery()").Scan(&standby); err != nil || standby || record.Slot == "" {
+	if err := rd.Conn.QueryRow(ctx, "SELECT pg_is_in_recovery()").Scan(&standby); err != nil {
 		return false, err
+	}
+	if standby || record.Slot == "" {
+		return false, nil
 	}
 	s, found, err := slot.Find(ctx, rd.Conn, record.Slot)
 	return !found || s.Status == "lost" || s.PID == 0 && record.Limit != 0 && s.Confirmed > record.Limit, err

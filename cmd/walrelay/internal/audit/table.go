@@ -191,8 +191,11 @@ func (s *tableScan) visit(ctx context.Context, row *reader.Row) error {
 	}
 
 	if s.pass.audit.byValue && (row.Rank == notAudited || !row.Published) {
-		if err := s.addOther(row); err != nil || row.Rank == notAudited {
+		if err := s.addOther(row); err != nil {
 			return err
+		}
+		if row.Rank == notAudited {
+			return nil
 		}
 	}
 

@@ -51,8 +51,11 @@ func (t *TraceWriter) Run(done <-chan struct{}) error {
 		t.mu.Lock()
 		err := t.buf.Flush()
 		t.mu.Unlock()
-		if err != nil || ended {
+		if err != nil {
 			return err
+		}
+		if ended {
+			return nil
 		}
 	}
 }

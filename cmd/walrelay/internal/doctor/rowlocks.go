@@ -43,8 +43,11 @@ func (d *database) checkRowLocks(ctx context.Context) {
 // lastingLock returns the first lock that two samples show, or nil.
 func (d *database) lastingLock(ctx context.Context) (*slot.RowLock, error) {
 	before, err := d.lockedRows(ctx)
-	if err != nil || len(before) == 0 {
+	if err != nil {
 		return nil, err
+	}
+	if len(before) == 0 {
+		return nil, nil
 	}
 
 	if err := timing.Sleep(ctx, lockRecheckDelay); err != nil {
@@ -69,8 +72,11 @@ func (d *database) lockedRows(ctx context.Context) (ids []string, err error) {
 	err = postgres.Query(ctx, d.conn, `SELECT EXISTS (SELECT FROM pg_locks WHERE mode IN ('RowShareLock', 'RowExclusiveLock')
   AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
   AND (relation = $1::oid OR relation IN (SELECT inhrelid FROM pg_inherits WHERE inhparent = $1::oid)))`, d.server.TableOID).Scan(&inUse)
-	if err != nil || !inUse {
+	if err != nil {
 		return nil, err
+	}
+	if !inUse {
+		return nil, nil
 	}
 
 	if err := d.readOnly(ctx, false); err != nil {

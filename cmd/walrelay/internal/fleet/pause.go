@@ -99,13 +99,19 @@ func readAnswer(ctx context.Context, conn *pgx.Conn, p config.Pipeline) (answer,
 	}
 
 	pause, err := state.For(o).ReadTablePause(ctx, conn, table.Info{TableOID: p.TableOID})
-	if err != nil || !pause.Unacknowledged {
+	if err != nil {
 		return acknowledged, err
+	}
+	if !pause.Unacknowledged {
+		return acknowledged, nil
 	}
 
 	held, err := leader.IsHeld(ctx, conn, p.TableOID)
-	if err != nil || held {
+	if err != nil {
 		return unanswered, err
+	}
+	if held {
+		return unanswered, nil
 	}
 
 	return leaderless, nil

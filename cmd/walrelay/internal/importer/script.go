@@ -51,8 +51,11 @@ func (f *File) parseScript(text []byte) error {
 		}
 		return err == nil
 	})
-	if err != nil || len(f.connectors) > 0 {
+	if err != nil {
 		return err
+	}
+	if len(f.connectors) > 0 {
+		return nil
 	}
 
 	return f.addContainer(exported, false)

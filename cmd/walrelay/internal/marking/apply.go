@@ -56,8 +56,12 @@ func Apply(ctx context.Context, catalog, ddl *pgx.Conn, o Options, report func(s
 // It polls, because that build would in turn wait for a statement that blocks on the lock.
 func exclude(ctx context.Context, ddl *pgx.Conn, o Options, report func(string)) error {
 	for attempt := 0; ; attempt++ {
-		if locked, err := leader.TryLockMigration(ctx, ddl, o.Slots.Outbox.Table.SQL()); locked || err != nil {
+		locked, err := leader.TryLockMigration(ctx, ddl, o.Slots.Outbox.Table.SQL())
+		if err != nil {
 			return err
+		}
+		if locked {
+			return nil
 		}
 
 		if attempt == 0 {

@@ -74,8 +74,12 @@ WHERE c.relkind = 'r' AND (c.oid = $1 OR c.oid IN (SELECT relid FROM pg_partitio
 	}
 
 	name := objectName(s.outbox.Table.Name, suffix)
-	if _, valid, err := s.readIndex(ctx, s.outbox.Table, name); valid || err != nil {
+	_, valid, err := s.readIndex(ctx, s.outbox.Table, name)
+	if err != nil {
 		return err
+	}
+	if valid {
+		return nil
 	}
 
 	i := index{title: title, name: postgres.Ident(name), definition: definition}

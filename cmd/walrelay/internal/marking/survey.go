@@ -187,15 +187,21 @@ FROM pg_class WHERE relkind = 'r' AND (oid = $1 OR oid IN (SELECT relid FROM pg_
 // readPublication refuses a publication that would omit the new columns, and notes one that sends more than the relay needs.
 func (s *survey) readPublication(ctx context.Context) error {
 	sharding, err := state.For(s.outbox).ReadSharding(ctx, s.conn, s.info)
-	if err != nil || s.Polling || sharding.Count > 1 { // each shard has a publication of its own
+	if err != nil {
 		return err
+	}
+	if s.Polling || sharding.Count > 1 { // each shard has a publication of its own
+		return nil
 	}
 
 	m := s.Slots
 	name := s.Slots.Names.Publication()
 	status, err := m.Status(ctx, s.conn)
-	if err != nil || !status.Publishes() {
+	if err != nil {
 		return err
+	}
+	if !status.Publishes() {
+		return nil
 	}
 
 	scope, err := m.ReadScope(ctx, s.conn, s.info.TableOID)

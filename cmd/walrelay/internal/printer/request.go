@@ -161,8 +161,11 @@ func (r RequestResult) PrintSubmitted(w io.Writer, asJSON bool) error {
 
 // Err returns waitErr if set, or an error if selected rows remain dead-lettered.
 func (r RequestResult) Err(remaining int, waitErr error) error {
-	if waitErr != nil || remaining == 0 {
+	if waitErr != nil {
 		return waitErr
+	}
+	if remaining == 0 {
+		return nil
 	}
 	return fmt.Errorf("still dead-lettered: %d of %s", remaining, Count(r.Selected.Count, "row"))
 }

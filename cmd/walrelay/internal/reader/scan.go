@@ -110,8 +110,11 @@ func (s *scan) readWindows(ctx context.Context, sel Selection, f func(*Row) erro
 		}
 
 		bytes, err := s.read(ctx, And(after, upTo, sel.Indexed, sel.Where), f)
-		if !more || err != nil {
+		if err != nil {
 			return err
+		}
+		if !more {
+			return nil
 		}
 		if sel.OnWindow != nil {
 			sel.OnWindow(size)

@@ -94,8 +94,11 @@ func (c *idCursor) window(ctx context.Context, s span, n int) (w window, found b
 		return w, false, nil
 	}
 
-	if err := c.read(ctx, s.after, n); err != nil || len(c.ids) == 0 {
+	if err := c.read(ctx, s.after, n); err != nil {
 		return w, false, err
+	}
+	if len(c.ids) == 0 {
+		return w, false, nil
 	}
 
 	n = min(n, len(c.ids))

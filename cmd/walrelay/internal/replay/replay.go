@@ -192,8 +192,11 @@ func (r *Replay) publish(stopCtx, abortCtx context.Context, s *Survey) error {
 
 		if p == nil {
 			p, err = src.page(stopCtx, span{r.after, r.to})
-			if p == nil || err != nil {
+			if err != nil {
 				return err
+			}
+			if p == nil {
+				return nil
 			}
 		}
 

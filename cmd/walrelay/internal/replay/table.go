@@ -102,8 +102,11 @@ func (src *rowSource) window(ctx context.Context, s span, n int) (w window, foun
 		select max(q.id)::bigint from (select t.%[1]s as id from %[2]s t where t.%[1]s > $1::bigint and t.%[1]s <= $2::bigint and %[3]s
 			order by t.%[1]s limit $3) q`,
 		src.reader.ID, src.reader.Outbox.Table.SQL(), reader.And(src.selection.Indexed)), s.after, s.to, n).Scan(&last)
-	if last == nil || err != nil {
+	if err != nil {
 		return w, false, src.reader.ReadError(err)
+	}
+	if last == nil {
+		return w, false, nil
 	}
 
 	return window{span{s.after, *last}, [][]byte{strconv.AppendInt(nil, s.after, 10), strconv.AppendInt(nil, *last, 10)},
@@ -146,8 +149,11 @@ func (src *rowSource) extend(ctx context.Context, p *page, s *span) (found bool,
 	defer done()
 
 	w, found, err := src.window(ctx, *s, src.windowRows)
-	if !found || err != nil {
+	if err != nil {
 		return false, err
+	}
+	if !found {
+		return false, nil
 	}
 
 	s.after = w.to
