@@ -36,7 +36,6 @@ func (d *Decoder) DecodeLarge(r io.Reader, n int) (Kind, error) {
 
 	readErr := d.large.err
 	d.large.close()
-
 	if readErr != nil {
 		d.kind = 0
 		d.insert = false

@@ -151,7 +151,6 @@ func (d *Decoder) integer(r mapping) int64 {
 	default:
 		err = errTooLong
 	}
-
 	if err != nil {
 		d.failed(d.columns[r], err)
 	}
@@ -182,7 +181,6 @@ func (d *Decoder) uuid(r mapping) outbox.EventID {
 			err = errUUID
 		}
 	}
-
 	if err != nil {
 		d.failed(d.columns[r], err)
 	}
@@ -213,7 +211,6 @@ func (d *Decoder) timestamp(r mapping) time.Time {
 	default:
 		err = errTooLong
 	}
-
 	if err != nil {
 		d.failed(d.columns[r], err)
 	}

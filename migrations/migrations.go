@@ -247,7 +247,6 @@ func All(o Options) ([]Migration, error) {
 		} else {
 			m, err = load(name, fill, conditions...)
 		}
-
 		if err != nil {
 			return nil, fmt.Errorf("read migration %s: %w", name, err)
 		}

@@ -149,7 +149,6 @@ func (r *Router) format(rec *Record, ev *outbox.Event) (err error) {
 	default:
 		err = r.native(rec, ev)
 	}
-
 	if err != nil {
 		return err
 	}

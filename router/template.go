@@ -191,7 +191,6 @@ func (t template) render(ev *outbox.Event, aggregate, event string, groups []str
 				value, err = fill(p.name, groups[p.group], "aggregate type", ev.AggregateType)
 			}
 		}
-
 		if err != nil {
 			return "", err
 		}

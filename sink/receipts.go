@@ -55,7 +55,6 @@ func (ts *transactions) reportAll(err error) {
 	for _, f := range failed {
 		p.recordFailure(f.topic, f.err)
 	}
-
 	if err != nil {
 		p.metrics.failed[Session].Add(int64(max(0, len(ts.open)-len(failed))))
 	}

@@ -246,7 +246,6 @@ func fetchView(ctx context.Context, cfg config.HTTP, view printer.View) (s print
 	if err != nil {
 		return s, fmt.Errorf("no relay answers on %s: %w", cfg.Addr, err)
 	}
-
 	defer func() { err = errors.Join(err, res.Body.Close()) }()
 
 	selected := selectedPipeline(ctx)

@@ -109,7 +109,6 @@ func (p *krb5Profile) read(path string) error {
 		case value != "":
 			p.add(scope, name, value)
 		}
-
 		if err != nil {
 			return err
 		}

@@ -58,7 +58,6 @@ func ReconnectReplication(ctx context.Context, db *pgx.ConnConfig, senderTimeout
 		Close(sql.PgConn())
 		conn, err = pgconn.ConnectConfig(ctx, cfg)
 	}
-
 	if err != nil {
 		return nil, replicationError(db, err)
 	}

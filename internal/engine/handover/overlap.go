@@ -133,7 +133,6 @@ func (o *Overlap) findPolled(row checkpoint.Row, commit pglogrepl.LSN) (found, c
 			return err
 		})
 	}
-
 	if err != nil {
 		return false, false, err
 	}

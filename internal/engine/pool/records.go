@@ -145,7 +145,6 @@ func (t *Table) retakeLock(ctx context.Context) bool {
 	if !t.HasTurn() {
 		return false
 	}
-
 	defer t.endTurn()
 	if err != nil {
 		return false

@@ -298,7 +298,6 @@ func encodeBytes(s *state) error {
 	default:
 		s.out, err = base64.RawStdEncoding.AppendDecode(s.out, bytes.TrimRight(text, "=\r\n"))
 	}
-
 	if err != nil {
 		return expected(`a base64 string, or \x and hexadecimal digits`)
 	}

@@ -307,7 +307,6 @@ func tryValues(ctx context.Context, conn *pgx.Conn, trials []trial) (digests map
 		}
 		return digests, nil
 	}
-
 	if err != nil {
 		return nil, err
 	}

@@ -98,7 +98,6 @@ func (m *Manager) repairPublication(ctx context.Context, conn *pgx.Conn, status 
 		}
 		status, err = m.Status(ctx, conn)
 	}
-
 	if err != nil {
 		return err
 	}

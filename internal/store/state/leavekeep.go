@@ -87,7 +87,6 @@ func (t Table) checkSettings(ctx context.Context, conn *pgx.Conn, info table.Inf
 	case last.Keeps() || last.AfterPublish == "":
 		err = t.checkCutover(ctx, conn, info)
 	}
-
 	if err != nil {
 		return last, false, err
 	}

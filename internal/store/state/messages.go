@@ -45,7 +45,6 @@ func (t Table) QueueMessages(ctx context.Context, b *postgres.Batch, info table.
 				m.Slot, _, _ = strings.Cut(stream, " ")
 			}
 		}
-
 		if err != nil {
 			return m, fmt.Errorf("read the message prefix from %s: %w", t.SQLName(), err)
 		}

@@ -296,7 +296,6 @@ func (o *Outbox) readStates(ctx context.Context, conn *pgx.Conn, info *Info, pub
 			failed = fmt.Errorf("read %q as a value of column %q: %w", *value, column, err)
 			return nil, false
 		}
-
 		if err != nil || len(results) != 1 || len(results[0].Rows) != 1 {
 			remedy, lookupErr := invalidStatusRemedy(ctx, conn, variable, t.name, *value)
 			if lookupErr != nil {

@@ -127,7 +127,6 @@ func (p *pass) addRecord(part *partition, r *kgo.Record) error {
 	case !foreign && !entry.replayed: // a replay also sends rows that the earlier publisher has marked
 		err = p.values.addOwnRecord(fingerprint.hash, entry.key)
 	}
-
 	if err != nil {
 		return err
 	}

@@ -109,7 +109,6 @@ func (p *pass) checkKeys(ctx context.Context) error {
 			}
 			err = p.checkOrder(next, &newest[e.partition])
 		}
-
 		if err != nil {
 			return err
 		}

@@ -33,7 +33,6 @@ func (p *pass) match(ctx context.Context) error {
 			g.byValue = assigned.appendGroup(g.byValue[:0], id)
 			err = p.matchGroup(ctx, &g)
 		}
-
 		if err != nil {
 			return err
 		}

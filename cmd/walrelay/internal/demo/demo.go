@@ -251,7 +251,6 @@ func show(ctx context.Context, o Options, cfg config.Config, conn *pgx.Conn, v *
 			v.tableHeader(o.Rate, o.For, len(topics))
 			err = shop.run(writing, o.For)
 		}
-
 		if err != nil {
 			return err
 		}

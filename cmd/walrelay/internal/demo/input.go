@@ -30,7 +30,6 @@ func readLines(ctx context.Context, input io.Reader, lines chan<- string) {
 				return
 			}
 		}
-
 		if err != nil {
 			return
 		}

@@ -57,7 +57,6 @@ func (c *cluster) checkTransactionSettings(ctx context.Context) {
 			settings[config.Key] = number(config.MaybeValue())
 		}
 	}
-
 	if err != nil || settings[maxTimeout] == 0 {
 		c.skip(check, "the brokers' transaction settings were not checked: reading them requires DescribeConfigs on the cluster")
 		return

@@ -301,7 +301,6 @@ func (c *cluster) checkProducer(ctx context.Context) {
 	for began := time.Now(); kerr.IsRetriable(err) && time.Since(began) < requestTimeout && timing.Sleep(ctx, retryPause) == nil; {
 		err = c.requestProducerID(ctx)
 	}
-
 	if err != nil {
 		fix := do("see the broker's log")
 		if errors.Is(err, kerr.ClusterAuthorizationFailed) {

@@ -21,7 +21,6 @@ func (d *database) checkLeftoverSlot(ctx context.Context) {
 	if _, foreign := errors.AsType[*slot.ForeignError](err); foreign || err == nil && !found {
 		return
 	}
-
 	if err != nil {
 		d.warn(check, "cannot check for a leftover slot: "+err.Error())
 		return

@@ -82,7 +82,6 @@ func (d *database) lockedRows(ctx context.Context) (ids []string, err error) {
 	if err := d.readOnly(ctx, false); err != nil {
 		return nil, err
 	}
-
 	defer func() { err = errors.Join(err, d.readOnly(ctx, true)) }()
 
 	result, err := postgres.Probe(ctx, d.conn.PgConn(), "SET LOCAL lock_timeout = 1000", fmt.Sprintf(`SELECT p.id FROM (

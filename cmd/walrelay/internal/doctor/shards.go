@@ -40,7 +40,6 @@ func (d *database) checkSharding(ctx context.Context) bool {
 			err = t.CheckKey(sharding, server)
 		}
 	}
-
 	if err != nil {
 		text, fix := explain(err)
 		d.fail(check, text, fix...)

@@ -86,7 +86,6 @@ func (d *database) checkLostSlot(ctx context.Context, stored state.State) {
 	default:
 		err = action.KeepRefusal(t)
 	}
-
 	if err != nil {
 		d.reportLostSlotError(err)
 		return

@@ -81,7 +81,6 @@ func Parse(name string, r io.Reader) (*File, error) {
 	default:
 		err = f.parseProperties(text)
 	}
-
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}

@@ -95,7 +95,6 @@ func (f *File) addCommand(command, source *syntax.Stmt) (err error) {
 	} else if slices.Contains(args, "run") {
 		err = f.addDockerRun(args)
 	}
-
 	if err != nil {
 		return fmt.Errorf("the command on line %d: %w", command.Pos().Line(), err)
 	}

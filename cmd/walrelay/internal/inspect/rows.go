@@ -97,7 +97,6 @@ func (r *Report) count(ctx context.Context, conn *pgx.Conn, t *guess.Table) erro
 		r.Uncounted = sql
 		return nil
 	}
-
 	if err != nil {
 		return fmt.Errorf("count the rows: %w", err)
 	}
