@@ -114,122 +114,122 @@ type DeadLetterBuffer struct {
 // NewDeadLetterBuffer returns an empty buffer. If blocksKeys is true, a dead letter blocks later
 // rows of its key.
 func NewDeadLetterBuffer(blocksKeys bool) *DeadLetterBuffer {
-	l := &DeadLetterBuffer{blocksKeys: blocksKeys}
-	l.mu.deadLetters = map[Row]DeadLetter{}
-	l.mu.rejected = map[Row]error{}
-	l.mu.needless = map[Row]outbox.Position{}
-	return l
+	buf := &DeadLetterBuffer{blocksKeys: blocksKeys}
+	buf.mu.deadLetters = map[Row]DeadLetter{}
+	buf.mu.rejected = map[Row]error{}
+	buf.mu.needless = map[Row]outbox.Position{}
+	return buf
 }
 
 // Enabled reports whether rows can be dead-lettered and, if not, why.
-func (l *DeadLetterBuffer) Enabled() (on bool, why string) {
-	if l == nil {
+func (buf *DeadLetterBuffer) Enabled() (on bool, why string) {
+	if buf == nil {
 		return false, ""
 	}
-	return l.enabled, l.disabledReason
+	return buf.enabled, buf.disabledReason
 }
 
 // BlocksKeys reports whether a dead letter blocks later rows of its key.
-func (l *DeadLetterBuffer) BlocksKeys() bool { return l.blocksKeys }
+func (buf *DeadLetterBuffer) BlocksKeys() bool { return buf.blocksKeys }
 
 // Begin starts a session with the contents of the dead-letter table: the blocked keys, and the rows
 // whose dead letters have been published or discarded. It drops dead letters that the previous
 // session did not write, because their rows will be read again.
-func (l *DeadLetterBuffer) Begin(columns DeadLetterColumns, blocked BlockedKeys, done map[Row]struct{}) {
-	l.enabled = true
-	l.disabledReason = ""
-	l.columns = columns
-	l.encodeRow = nil
-	l.blocked = blocked
-	l.done = done
-	l.stale.Store(false)
-	l.blockedCount.Store(int64(l.blocked.Len()))
+func (buf *DeadLetterBuffer) Begin(columns DeadLetterColumns, blocked BlockedKeys, done map[Row]struct{}) {
+	buf.enabled = true
+	buf.disabledReason = ""
+	buf.columns = columns
+	buf.encodeRow = nil
+	buf.blocked = blocked
+	buf.done = done
+	buf.stale.Store(false)
+	buf.blockedCount.Store(int64(buf.blocked.Len()))
 
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	buf.mu.Lock()
+	defer buf.mu.Unlock()
 
-	l.needless = maps.Clone(l.mu.needless)
-	clear(l.mu.deadLetters)
-	l.mu.queue = nil
-	l.waiting.Store(0)
-	l.bytes.Store(0)
+	buf.needless = maps.Clone(buf.mu.needless)
+	clear(buf.mu.deadLetters)
+	buf.mu.queue = nil
+	buf.waiting.Store(0)
+	buf.bytes.Store(0)
 }
 
 // SetRowEncoder sets the function that encodes the current streamed row as JSON. If the application
 // deletes a row before its dead letter is written, that JSON is the only copy.
-func (l *DeadLetterBuffer) SetRowEncoder(record func() []byte) {
-	if l != nil {
-		l.encodeRow = record
+func (buf *DeadLetterBuffer) SetRowEncoder(record func() []byte) {
+	if buf != nil {
+		buf.encodeRow = record
 	}
 }
 
 // Columns returns the mapping that was passed to Begin.
-func (l *DeadLetterBuffer) Columns() DeadLetterColumns { return l.columns }
+func (buf *DeadLetterBuffer) Columns() DeadLetterColumns { return buf.columns }
 
 // Disable starts a session in which rows cannot be dead-lettered.
-func (l *DeadLetterBuffer) Disable(why string) {
-	l.Begin(DeadLetterColumns{}, BlockedKeys{}, nil) // the table may have been dropped while keys were blocked
-	l.enabled = false
-	l.disabledReason = why
+func (buf *DeadLetterBuffer) Disable(why string) {
+	buf.Begin(DeadLetterColumns{}, BlockedKeys{}, nil) // the table may have been dropped while keys were blocked
+	buf.enabled = false
+	buf.disabledReason = why
 }
 
 // BlockedKeys returns the keys that dead letters currently block.
-func (l *DeadLetterBuffer) BlockedKeys() *BlockedKeys {
-	if l == nil {
+func (buf *DeadLetterBuffer) BlockedKeys() *BlockedKeys {
+	if buf == nil {
 		return new(BlockedKeys)
 	}
-	return &l.blocked
+	return &buf.blocked
 }
 
 // Add queues a dead letter for the row and blocks its key on the dead letter's topic. If the key is
 // unknown, it blocks all keys of that topic.
-func (l *DeadLetterBuffer) Add(row Row, key []byte, at outbox.Position, letter DeadLetter) {
+func (buf *DeadLetterBuffer) Add(row Row, key []byte, at outbox.Position, letter DeadLetter) {
 	switch {
-	case !l.blocksKeys, letter.Reason == Paused: // a pause already blocks the whole topic
+	case !buf.blocksKeys, letter.Reason == Paused: // a pause already blocks the whole topic
 	case letter.KeyUnknown:
-		letter.reload = !l.blocked.blocksAll(letter.Topic, at)
-		l.blocked.BlockAll(letter.Topic, at)
+		letter.reload = !buf.blocked.blocksAll(letter.Topic, at)
+		buf.blocked.BlockAll(letter.Topic, at)
 	default:
-		l.blocked.Block(letter.Topic, key, at)
+		buf.blocked.Block(letter.Topic, key, at)
 	}
 
-	l.blockedCount.Store(int64(l.blocked.Len()))
+	buf.blockedCount.Store(int64(buf.blocked.Len()))
 	letter.Position = at
 	if key != nil {
 		letter.key = new(string(key))
 	}
-	if l.encodeRow != nil {
-		letter.record = l.encodeRow()
+	if buf.encodeRow != nil {
+		letter.record = buf.encodeRow()
 	}
 
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	buf.mu.Lock()
+	defer buf.mu.Unlock()
 
-	before, again := l.mu.deadLetters[row]
+	before, again := buf.mu.deadLetters[row]
 	if again && before.Position.LSN != 0 && before.Position.Before(at) { // the event was written twice
 		if before.Reason != Poison { // as in the table, only an unpublishable one is replaced
 			before.reload = before.reload || letter.Reason == Poison
-			l.mu.deadLetters[row] = before
+			buf.mu.deadLetters[row] = before
 			return
 		}
 		letter.reload = true
 		again = false
-		l.mu.queue = slices.DeleteFunc(l.mu.queue, func(queued Row) bool { return queued == row })
+		buf.mu.queue = slices.DeleteFunc(buf.mu.queue, func(queued Row) bool { return queued == row })
 	}
 
 	if !again {
 		// A broker may reject a streamed row after later rows were dead-lettered. Those are still
 		// queued, because nothing after a row in flight is settled.
-		i := len(l.mu.queue)
-		for i > 0 && at.LSN != 0 && at.Before(l.mu.deadLetters[l.mu.queue[i-1]].Position) {
+		i := len(buf.mu.queue)
+		for i > 0 && at.LSN != 0 && at.Before(buf.mu.deadLetters[buf.mu.queue[i-1]].Position) {
 			i--
 		}
-		l.mu.queue = slices.Insert(l.mu.queue, i, row)
+		buf.mu.queue = slices.Insert(buf.mu.queue, i, row)
 	}
 
-	l.mu.deadLetters[row] = letter
-	l.waiting.Store(int64(len(l.mu.queue)))
-	l.bytes.Add(letter.size() - before.size())
+	buf.mu.deadLetters[row] = letter
+	buf.waiting.Store(int64(len(buf.mu.queue)))
+	buf.bytes.Add(letter.size() - before.size())
 }
 
 func (d *DeadLetter) size() int64 {
@@ -240,26 +240,26 @@ func (d *DeadLetter) size() int64 {
 }
 
 // Bytes returns the total size of the row copies in the buffer.
-func (l *DeadLetterBuffer) Bytes() int64 {
-	if l == nil {
+func (buf *DeadLetterBuffer) Bytes() int64 {
+	if buf == nil {
 		return 0
 	}
-	return l.bytes.Load()
+	return buf.bytes.Load()
 }
 
 // markRemoved records that the row was deleted from the outbox. It reports whether the buffer has a
 // copy from which the dead letter can still be written.
-func (l *DeadLetterBuffer) markRemoved(row Row) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (buf *DeadLetterBuffer) markRemoved(row Row) bool {
+	buf.mu.Lock()
+	defer buf.mu.Unlock()
 
-	letter, ok := l.mu.deadLetters[row]
+	letter, ok := buf.mu.deadLetters[row]
 	if !ok || letter.record == nil {
 		return false
 	}
 
 	letter.gone = true
-	l.mu.deadLetters[row] = letter
+	buf.mu.deadLetters[row] = letter
 	return true
 }
 
@@ -268,157 +268,157 @@ const maxNeedless = 1 << 17
 
 // markNeedless records that a queued dead letter is for a row that was already settled, and requests
 // a reload of the blocked keys, because that row must not block its key.
-func (l *DeadLetterBuffer) markNeedless(row Row) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (buf *DeadLetterBuffer) markNeedless(row Row) {
+	buf.mu.Lock()
+	defer buf.mu.Unlock()
 
-	if len(l.mu.needless) >= maxNeedless {
-		clear(l.mu.needless)
+	if len(buf.mu.needless) >= maxNeedless {
+		clear(buf.mu.needless)
 	}
 
-	l.mu.needless[row] = l.mu.deadLetters[row].Position
-	l.stale.Store(true)
+	buf.mu.needless[row] = buf.mu.deadLetters[row].Position
+	buf.stale.Store(true)
 }
 
 // ForgetSettled forgets which rows needed no dead letter because they were settled. Call it between sessions if
 // PostgreSQL has restarted, because a restore or failover can make them pending again.
-func (l *DeadLetterBuffer) ForgetSettled() {
-	if l == nil {
+func (buf *DeadLetterBuffer) ForgetSettled() {
+	if buf == nil {
 		return
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	clear(l.mu.needless)
+	buf.mu.Lock()
+	defer buf.mu.Unlock()
+	clear(buf.mu.needless)
 }
 
 // Done reports whether the row's dead letter has been published or discarded. Such a row must be
 // skipped if the stream delivers it again.
-func (l *DeadLetterBuffer) Done(row Row) bool {
-	if l == nil || len(l.done) == 0 {
+func (buf *DeadLetterBuffer) Done(row Row) bool {
+	if buf == nil || len(buf.done) == 0 {
 		return false
 	}
-	_, done := l.done[row]
+	_, done := buf.done[row]
 	return done
 }
 
 // Stale reports whether the blocked keys must be reloaded from the dead-letter table.
-func (l *DeadLetterBuffer) Stale() bool { return l != nil && l.stale.Load() }
+func (buf *DeadLetterBuffer) Stale() bool { return buf != nil && buf.stale.Load() }
 
 // Contains reports whether the row has a dead letter that is not written yet.
-func (l *DeadLetterBuffer) Contains(row Row) bool {
-	if l == nil || l.waiting.Load() == 0 {
+func (buf *DeadLetterBuffer) Contains(row Row) bool {
+	if buf == nil || buf.waiting.Load() == 0 {
 		return false
 	}
 
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	buf.mu.Lock()
+	defer buf.mu.Unlock()
 
-	_, buffered := l.mu.deadLetters[row]
+	_, buffered := buf.mu.deadLetters[row]
 	return buffered
 }
 
 // Get returns the row's unwritten dead letter, or the zero value.
-func (l *DeadLetterBuffer) Get(row Row) DeadLetter {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.mu.deadLetters[row]
+func (buf *DeadLetterBuffer) Get(row Row) DeadLetter {
+	buf.mu.Lock()
+	defer buf.mu.Unlock()
+	return buf.mu.deadLetters[row]
 }
 
 // MarkRejected records that the row was rejected, so that the next session dead-letters it without
 // producing it. A nil error clears the mark.
-func (l *DeadLetterBuffer) MarkRejected(row Row, err error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (buf *DeadLetterBuffer) MarkRejected(row Row, err error) {
+	buf.mu.Lock()
+	defer buf.mu.Unlock()
 
-	l.mu.rejected[row] = err
+	buf.mu.rejected[row] = err
 	if err == nil {
-		delete(l.mu.rejected, row)
+		delete(buf.mu.rejected, row)
 	}
-	l.rejectedCount.Store(int64(len(l.mu.rejected)))
+	buf.rejectedCount.Store(int64(len(buf.mu.rejected)))
 }
 
 // Rejection returns the error that MarkRejected recorded for the row, or nil.
-func (l *DeadLetterBuffer) Rejection(row Row) error {
-	if l == nil || l.rejectedCount.Load() == 0 {
+func (buf *DeadLetterBuffer) Rejection(row Row) error {
+	if buf == nil || buf.rejectedCount.Load() == 0 {
 		return nil
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.mu.rejected[row]
+	buf.mu.Lock()
+	defer buf.mu.Unlock()
+	return buf.mu.rejected[row]
 }
 
 // Counts returns the number of blocked keys and of unwritten dead letters.
-func (l *DeadLetterBuffer) Counts() (keys, waiting int) {
-	if l == nil {
+func (buf *DeadLetterBuffer) Counts() (keys, waiting int) {
+	if buf == nil {
 		return 0, 0
 	}
-	return int(l.blockedCount.Load()), int(l.waiting.Load())
+	return int(buf.blockedCount.Load()), int(buf.waiting.Load())
 }
 
 // finish reports the fate of a dead letter, and dequeues it.
-func (l *DeadLetterBuffer) finish(row Row, letter DeadLetter, result Outcome) {
-	if l.OnResult != nil {
+func (buf *DeadLetterBuffer) finish(row Row, letter DeadLetter, result Outcome) {
+	if buf.OnResult != nil {
 		var key []byte
 		if letter.key != nil {
 			key = []byte(*letter.key)
 		}
-		l.OnResult(row, key, letter, result)
+		buf.OnResult(row, key, letter, result)
 	}
 
-	l.dequeue(row, letter.Position)
+	buf.dequeue(row, letter.Position)
 }
 
 // dequeue removes a dead letter that has been written or is no longer needed. It keeps one from
 // another position, which has replaced that meanwhile.
-func (l *DeadLetterBuffer) dequeue(row Row, at outbox.Position) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (buf *DeadLetterBuffer) dequeue(row Row, at outbox.Position) {
+	buf.mu.Lock()
+	defer buf.mu.Unlock()
 
-	letter, buffered := l.mu.deadLetters[row]
+	letter, buffered := buf.mu.deadLetters[row]
 	if buffered && letter.Position != at {
 		return
 	}
 
-	l.bytes.Add(-letter.size())
+	buf.bytes.Add(-letter.size())
 	if letter.reload {
-		l.stale.Store(true)
+		buf.stale.Store(true)
 	}
 
-	delete(l.mu.deadLetters, row)
-	delete(l.mu.rejected, row)
-	l.rejectedCount.Store(int64(len(l.mu.rejected)))
+	delete(buf.mu.deadLetters, row)
+	delete(buf.mu.rejected, row)
+	buf.rejectedCount.Store(int64(len(buf.mu.rejected)))
 
-	for len(l.mu.queue) > 0 {
-		if _, buffered := l.mu.deadLetters[l.mu.queue[0]]; buffered {
+	for len(buf.mu.queue) > 0 {
+		if _, buffered := buf.mu.deadLetters[buf.mu.queue[0]]; buffered {
 			break
 		}
-		l.mu.queue = l.mu.queue[1:]
+		buf.mu.queue = buf.mu.queue[1:]
 	}
 
-	l.waiting.Store(int64(len(l.mu.queue)))
+	buf.waiting.Store(int64(len(buf.mu.queue)))
 }
 
 // lookup returns the queued dead letters of rows, keyed by index in rows. due lists, in queue
 // order, the indexes that can be written now without overtaking an older dead letter.
-func (l *DeadLetterBuffer) lookup(rows []Pending) (queued map[int]DeadLetter, due []int) {
-	if l == nil {
+func (buf *DeadLetterBuffer) lookup(rows []Pending) (queued map[int]DeadLetter, due []int) {
+	if buf == nil {
 		return nil, nil
 	}
 
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	buf.mu.Lock()
+	defer buf.mu.Unlock()
 
 	indexes := make(map[Row]int)
 	queued = make(map[int]DeadLetter)
 	for i := range rows {
-		if letter, ok := l.mu.deadLetters[rows[i].Row]; ok {
+		if letter, ok := buf.mu.deadLetters[rows[i].Row]; ok {
 			queued[i] = letter
 			indexes[rows[i].Row] = i
 		}
 	}
 
-	for _, row := range l.mu.queue {
-		if _, buffered := l.mu.deadLetters[row]; !buffered {
+	for _, row := range buf.mu.queue {
+		if _, buffered := buf.mu.deadLetters[row]; !buffered {
 			continue
 		}
 		i, ok := indexes[row]

@@ -237,7 +237,7 @@ func Texts(rows []Pending) (ids []string, witnesses []string) { return KeyString
 // Stream is the former name of SetRowEncoder.
 //
 // Deprecated: use SetRowEncoder.
-func (l *DeadLetterBuffer) Stream(record func() []byte) { l.SetRowEncoder(record) }
+func (buf *DeadLetterBuffer) Stream(record func() []byte) { buf.SetRowEncoder(record) }
 
 // Matches reports whether p is a non-empty prefix of the given transaction.
 //

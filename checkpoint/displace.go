@@ -48,13 +48,13 @@ func (c DeadLetterColumns) idOnly() bool { return c.Displace && c.ID == c.EventI
 // DoneAt is like Done for a row that was streamed at the given position. If the table has only a
 // reusable id, two events can share it. The set of completed dead letters is then keyed by id and
 // WAL position (without the timeline), so DoneAt looks the row up by both.
-func (l *DeadLetterBuffer) DoneAt(row Row, at outbox.Position) bool {
-	if l != nil && len(l.needless) > 0 && at.LSN != 0 && l.needless[row] == at {
+func (buf *DeadLetterBuffer) DoneAt(row Row, at outbox.Position) bool {
+	if buf != nil && len(buf.needless) > 0 && at.LSN != 0 && buf.needless[row] == at {
 		return true
 	}
-	if l != nil && len(l.done) > 0 && l.columns.idOnly() {
+	if buf != nil && len(buf.done) > 0 && buf.columns.idOnly() {
 		_, position, _ := strings.Cut(at.String(), "/")
 		row = Row{Text: row.ID() + "\x00" + position}
 	}
-	return l.Done(row.WithOrigin(0, 0))
+	return buf.Done(row.WithOrigin(0, 0))
 }

@@ -21,11 +21,11 @@ import (
 // markingScope returns the scope of a session with the default settings, whose relay may have seen the application delete a row.
 func markingScope(deletes bool) (*scope, *checkpoint.Tracker) {
 	names := slot.NewNames("walrelay", "walrelay")
-	s := &Source{Outbox: table.Outbox{AfterPublish: checkpoint.Mark, Names: names}}
-	shared := &delivery.Shared{Outbox: &s.Outbox, Guarantee: delivery.AtLeastOnce{}, Log: slog.New(slog.DiscardHandler)}
-	s.keeper = handover.New(handover.Options{Shared: shared, Names: names, Registry: prometheus.NewRegistry()})
-	s.keeper.ObserveDeletes(deletes)
-	x := &scope{source: s, outbox: &s.Outbox, shared: shared, admission: delivery.Admission{HasState: true}}
+	src := &Source{Outbox: table.Outbox{AfterPublish: checkpoint.Mark, Names: names}}
+	shared := &delivery.Shared{Outbox: &src.Outbox, Guarantee: delivery.AtLeastOnce{}, Log: slog.New(slog.DiscardHandler)}
+	src.keeper = handover.New(handover.Options{Shared: shared, Names: names, Registry: prometheus.NewRegistry()})
+	src.keeper.ObserveDeletes(deletes)
+	x := &scope{source: src, outbox: &src.Outbox, shared: shared, admission: delivery.Admission{HasState: true}}
 	return x, checkpoint.NewTracker(checkpoint.Options{Rows: 8, Settles: true})
 }
 

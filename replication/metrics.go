@@ -16,7 +16,7 @@ type metrics struct {
 	confirmed atomic.Uint64 // LSN of the last status update
 }
 
-func newMetrics(reg prometheus.Registerer, s *Source) *metrics {
+func newMetrics(reg prometheus.Registerer, src *Source) *metrics {
 	m := &metrics{
 		latency: newWeightedHistogram("walrelay_commit_to_ack_seconds",
 			"Time from the commit of an event, by PostgreSQL's clock, to Kafka's acknowledgement. Up to 32 consecutive events share one measurement.",
@@ -31,10 +31,10 @@ func newMetrics(reg prometheus.Registerer, s *Source) *metrics {
 		prometheus.NewCounter(prometheus.CounterOpts{ // released, so queries may refer to it
 			Name: "walrelay_rows_bypassed_total", Help: "Always 0, because events wait for a late stream."}),
 		gauge("walrelay_settled_lsn", "LSN before which all rows are published and marked or deleted, as a byte offset.",
-			func() float64 { return float64(s.Stats().SettledLSN) }),
+			func() float64 { return float64(src.Stats().SettledLSN) }),
 		gauge("walrelay_confirmed_lsn", "Last LSN confirmed to PostgreSQL, as a byte offset.", func() float64 { return float64(m.confirmed.Load()) }),
-		gauge("walrelay_streaming", "1 while the relay streams from the slot.", func() float64 { return delivery.Bit(s.State().Phase == PhaseStreaming) }),
-		gauge("walrelay_last_message_age_seconds", "Time since the last replication message from PostgreSQL.", func() float64 { return age(s.State().Heard) }),
+		gauge("walrelay_streaming", "1 while the relay streams from the slot.", func() float64 { return delivery.Bit(src.State().Phase == PhaseStreaming) }),
+		gauge("walrelay_last_message_age_seconds", "Time since the last replication message from PostgreSQL.", func() float64 { return age(src.State().Heard) }),
 	)
 
 	return m
@@ -52,4 +52,4 @@ func age(t time.Time) float64 {
 }
 
 // Latency returns the histogram walrelay_commit_to_ack_seconds.
-func (s *Source) Latency() prometheus.Metric { return s.metrics.latency }
+func (src *Source) Latency() prometheus.Metric { return src.metrics.latency }

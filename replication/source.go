@@ -107,30 +107,30 @@ func New(o Options) (*Source, error) {
 		return nil, errors.New("a replication source runs only inside a relay: use relay.New")
 	}
 
-	s := &Source{
+	src := &Source{
 		cfg: o.Config, Outbox: *o.Shared.Outbox, Shared: o.Shared, keeper: o.Keeper, stateTable: state.For(o.Shared.Outbox),
 		sweep: o.Sweep, maxUnsettled: o.Owed, settleTimeout: o.Patience, batch: cmp.Or(o.SettleRows, settleBatch), heldBytes: o.HeldBytes,
 	}
-	s.timeout.value = minSenderTimeout
-	s.next.discarded = make(map[checkpoint.Row]bool)
-	s.state.Store(&State{Phase: PhaseStopped, Since: time.Now()})
-	s.metrics = newMetrics(o.Registry, s)
-	return s, nil
+	src.timeout.value = minSenderTimeout
+	src.next.discarded = make(map[checkpoint.Row]bool)
+	src.state.Store(&State{Phase: PhaseStopped, Since: time.Now()})
+	src.metrics = newMetrics(o.Registry, src)
+	return src, nil
 }
 
 // CheckDiscarded reports whether an operator has marked the row of a poison event as published. If
 // so, later sessions skip the event. It also sets p.Remedy to the statement that discards the
 // event.
-func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (bool, error) {
-	discarded, discard, err := s.Outbox.CheckDiscarded(ctx, p.Row, p.Err)
+func (src *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (bool, error) {
+	discarded, discard, err := src.Outbox.CheckDiscarded(ctx, p.Row, p.Err)
 	streamed := p.Position.LSN != 0
 	hasStatement := discard != table.Discard{}
 	remedy := discard.Remedy()
 	switch {
-	case !hasStatement && !streamed && !s.settles(): // a row of the initial snapshot
+	case !hasStatement && !streamed && !src.settles(): // a row of the initial snapshot
 		remedy = "delete its row, or set RELAY_KEEP_DEAD_LETTERS=true to dead-letter it"
 	case !hasStatement, discard.Deletes && streamed:
-		if oldest, ok := s.Oldest(); ok && oldest != p.Row && err == nil && !discarded && streamed {
+		if oldest, ok := src.Oldest(); ok && oldest != p.Row && err == nil && !discarded && streamed {
 			return false, fmt.Errorf("row %s must be published first, because advancing the slot would skip it too", oldest.ID())
 		}
 
@@ -141,50 +141,50 @@ func (s *Source) CheckDiscarded(ctx context.Context, p *delivery.PoisonError) (b
 		}
 
 		remedy = postgres.ShowSQL("%sSELECT pg_catalog.pg_replication_slot_advance('%s', pg_lsn '%s' + 1)",
-			discard.SQL, s.Outbox.Names.Slot(), pglogrepl.LSN(p.Position.LSN)) + "which discards the rest of its transaction too"
+			discard.SQL, src.Outbox.Names.Slot(), pglogrepl.LSN(p.Position.LSN)) + "which discards the rest of its transaction too"
 	}
 
 	p.Remedy = remedy
 	if discarded {
-		s.next.discarded[p.Row] = true
+		src.next.discarded[p.Row] = true
 	}
 
 	return discarded, err
 }
 
 // Received returns the LSN up to which the stream had been read at a recent time.
-func (s *Source) Received() (pglogrepl.LSN, time.Time) {
-	st := s.state.Load()
-	return st.received, st.Told
+func (src *Source) Received() (pglogrepl.LSN, time.Time) {
+	current := src.state.Load()
+	return current.received, current.Told
 }
 
 // State returns the current state.
-func (s *Source) State() State { return *s.state.Load() }
+func (src *Source) State() State { return *src.state.Load() }
 
 // Stats returns the tracker statistics of the current or last session.
-func (s *Source) Stats() checkpoint.Stats {
-	if t := s.state.Load().tracker; t != nil {
+func (src *Source) Stats() checkpoint.Stats {
+	if t := src.state.Load().tracker; t != nil {
 		return t.Stats()
 	}
 	return checkpoint.Stats{}
 }
 
-func (s *Source) setPhase(p Phase) {
-	s.update(func(st *State) {
-		if st.Phase != p {
-			st.Phase = p
-			st.Since = time.Now()
+func (src *Source) setPhase(p Phase) {
+	src.update(func(next *State) {
+		if next.Phase != p {
+			next.Phase = p
+			next.Since = time.Now()
 		}
 	})
 }
 
 // update changes the state atomically. change may run more than once.
-func (s *Source) update(change func(*State)) {
+func (src *Source) update(change func(*State)) {
 	for {
-		old := s.state.Load()
+		old := src.state.Load()
 		next := *old
 		change(&next)
-		if s.state.CompareAndSwap(old, &next) {
+		if src.state.CompareAndSwap(old, &next) {
 			return
 		}
 	}
@@ -192,27 +192,27 @@ func (s *Source) update(change func(*State)) {
 
 // Ready returns nil if the relay is a standby, is publishing from the table, or has recently
 // exchanged messages with the walsender.
-func (s *Source) Ready() error {
-	st := s.State()
+func (src *Source) Ready() error {
+	current := src.State()
 	now := time.Now()
-	switch st.Phase {
+	switch current.Phase {
 	case PhaseStandby, PhaseCopying:
 		return nil
 	case PhaseStreaming:
-		if silent := now.Sub(st.Told); silent > s.cfg.StatusInterval+walsender.WriteTimeout {
+		if silent := now.Sub(current.Told); silent > src.cfg.StatusInterval+walsender.WriteTimeout {
 			return fmt.Errorf("no status update was sent to PostgreSQL for %v", silent.Round(time.Second))
 		}
-		if silent := now.Sub(st.Heard); silent > 2*minSenderTimeout && !st.Full {
+		if silent := now.Sub(current.Heard); silent > 2*minSenderTimeout && !current.Full {
 			return fmt.Errorf("no message from PostgreSQL for %v", silent.Round(time.Second))
 		}
 		return nil
 	}
-	return fmt.Errorf("not streaming: %s for %v", st.Phase, now.Sub(st.Since).Round(time.Second))
+	return fmt.Errorf("not streaming: %s for %v", current.Phase, now.Sub(current.Since).Round(time.Second))
 }
 
 // Oldest returns the oldest unacknowledged row of the current or last session, if any.
-func (s *Source) Oldest() (row checkpoint.Row, ok bool) {
-	if t := s.state.Load().tracker; t != nil {
+func (src *Source) Oldest() (row checkpoint.Row, ok bool) {
+	if t := src.state.Load().tracker; t != nil {
 		return t.Oldest()
 	}
 	return checkpoint.Row{}, false

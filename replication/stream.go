@@ -21,12 +21,12 @@ func (s *session) stream(abortCtx context.Context) error {
 	now := time.Now()
 	s.feedback.lastReceived = now
 	s.shared.Lease.Renew(now, s.source.cfg.StatusInterval, s.source.timeout.value)
-	s.source.update(func(st *State) {
-		st.Phase = PhaseStreaming
-		st.Since = now
-		st.Heard = now
-		st.Told = now
-		st.tracker = s.tracker
+	s.source.update(func(next *State) {
+		next.Phase = PhaseStreaming
+		next.Since = now
+		next.Heard = now
+		next.Told = now
+		next.tracker = s.tracker
 	})
 
 	s.log.Info("streaming", "slot", s.outbox.Names.Slot(), "publication", s.outbox.Names.Publication(), "lsn", s.tracker.Confirmable().String())

@@ -12,57 +12,57 @@ import (
 )
 
 // abort ends a failed transaction, or one with an unknown outcome. It moves the queued entries to
-// ts.open so that they fail too, and returns the first error since Resume for all their Ackers.
-func (ts *transactions) abort(ctx context.Context, err error) error {
-	ts.fail(err)
-	_, _ = ts.take(math.MaxInt)
+// txs.open so that they fail too, and returns the first error since Resume for all their Ackers.
+func (txs *transactions) abort(ctx context.Context, err error) error {
+	txs.fail(err)
+	_, _ = txs.take(math.MaxInt)
 
-	client := ts.p.client.Load()
+	client := txs.p.client.Load()
 	timeoutCtx, done := context.WithTimeout(ctx, abortTimeout)
 	defer done()
 
-	if ts.awaitPromises(timeoutCtx) != nil {
-		ts.discardClient(ctx, client)
-	} else if ts.id() != "" {
+	if txs.awaitPromises(timeoutCtx) != nil {
+		txs.discardClient(ctx, client)
+	} else if txs.id() != "" {
 		// kgo refuses this after a commit with an unknown outcome. Resume or Kafka's timeout then ends the transaction.
 		_ = client.EndTransaction(timeoutCtx, kgo.TryAbort)
 	}
 
-	ts.metrics.aborted.Add(1)
+	txs.metrics.aborted.Add(1)
 	if isFenced(err) {
-		ts.p.log.Warn("kafka fenced the transactional producer", "transactional_id", ts.id(), "error", err,
+		txs.p.log.Warn("kafka fenced the transactional producer", "transactional_id", txs.id(), "error", err,
 			"possible_cause", fmt.Sprintf("another relay became the leader, a transaction exceeded %v, "+
 				"or a relay for a copy of this database uses the same KAFKA_TRANSACTIONAL_ID", transactionTimeout))
 	}
 
-	return ts.failure()
+	return txs.failure()
 }
 
 // failure returns the first error since the last Resume.
-func (ts *transactions) failure() error {
-	ts.mu.Lock()
-	defer ts.mu.Unlock()
-	return ts.mu.err
+func (txs *transactions) failure() error {
+	txs.mu.Lock()
+	defer txs.mu.Unlock()
+	return txs.mu.err
 }
 
 // discardClient closes the client, which is the only way to fail its in-flight records, and creates
 // another for topic lookups. The new client cannot fence another relay: it produces nothing, and so
 // requests no producer id.
-func (ts *transactions) discardClient(ctx context.Context, client *kgo.Client) {
+func (txs *transactions) discardClient(ctx context.Context, client *kgo.Client) {
 	client.Close()
 	timeoutCtx, done := context.WithTimeout(context.WithoutCancel(ctx), promiseTimeout)
 	defer done()
 
-	if ts.awaitPromises(timeoutCtx) != nil {
-		ts.p.log.Warn("the kafka client reported no result for some records: retrying them", "records", ts.inFlight.Swap(0))
-		ts.p.pool.used.Add(-ts.clientBytes.Swap(0)) // their entries never return to the pool
+	if txs.awaitPromises(timeoutCtx) != nil {
+		txs.p.log.Warn("the kafka client reported no result for some records: retrying them", "records", txs.inFlight.Swap(0))
+		txs.p.pool.used.Add(-txs.clientBytes.Swap(0)) // their entries never return to the pool
 	}
 	if ctx.Err() != nil {
 		return
 	}
 
-	if replacement, err := ts.p.newClient(); err == nil {
-		ts.p.client.Store(replacement)
+	if replacement, err := txs.p.newClient(); err == nil {
+		txs.p.client.Store(replacement)
 	}
 }
 

@@ -67,26 +67,28 @@ func (a atLeastOnce) replaceClient(ctx context.Context, reason string) error {
 	return a.p.replaceClient(ctx, reason)
 }
 
-func (ts *transactions) maxBatchBytes() int32 { return max(ts.p.cfg.MaxMessageBytes, checkpointLimit) }
-func (*transactions) canQueue() bool          { return false }
+func (txs *transactions) maxBatchBytes() int32 {
+	return max(txs.p.cfg.MaxMessageBytes, checkpointLimit)
+}
+func (*transactions) canQueue() bool { return false }
 
 // Any failure aborts the transaction and Resume creates a new client, so these need no action.
 func (*transactions) onClientLog(string, []any) {}
 func (*transactions) onBrokerError()            {}
 
-func (ts *transactions) collectors() []prometheus.Collector {
-	return []prometheus.Collector{ts.metrics.results, ts.metrics.seconds}
+func (txs *transactions) collectors() []prometheus.Collector {
+	return []prometheus.Collector{txs.metrics.results, txs.metrics.seconds}
 }
 
-func (ts *transactions) promise(e *Entry) func(*kgo.Record, error) {
-	return func(_ *kgo.Record, err error) { e.onProducedInTransaction(ts, err) }
+func (txs *transactions) promise(e *Entry) func(*kgo.Record, error) {
+	return func(_ *kgo.Record, err error) { e.onProducedInTransaction(txs, err) }
 }
 
-func (ts *transactions) restartStalled() { offer(ts.errs, errStalled) }
+func (txs *transactions) restartStalled() { offer(txs.errs, errStalled) }
 
 // replaceClient makes all records fail until Resume, which creates the new client while the relay
 // holds the advisory lock. Without that lock, a new transactional client could fence the leader.
-func (ts *transactions) replaceClient(context.Context, string) error {
-	ts.fail(errTopicChanged)
+func (txs *transactions) replaceClient(context.Context, string) error {
+	txs.fail(errTopicChanged)
 	return nil
 }

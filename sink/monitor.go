@@ -70,16 +70,16 @@ type endingTransaction struct {
 // warnIfBlocked reports the partitions that keep Kafka from ending the last transaction. Until each
 // has its commit or abort marker, the coordinator returns CONCURRENT_TRANSACTIONS for every use of
 // the transactional id. That is normal for a moment, so two calls must see the same transaction.
-func (ts *transactions) warnIfBlocked(ctx context.Context) {
-	id := ts.id()
-	if id == "" || !ts.p.failures.delayed.Load() && ts.failure() != errNotResumed {
+func (txs *transactions) warnIfBlocked(ctx context.Context) {
+	id := txs.id()
+	if id == "" || !txs.p.failures.delayed.Load() && txs.failure() != errNotResumed {
 		return
 	}
 
 	req := kmsg.NewPtrDescribeTransactionsRequest()
 	req.TransactionalIDs = []string{id}
 
-	resp, err := req.RequestWith(ctx, ts.p.client.Load())
+	resp, err := req.RequestWith(ctx, txs.p.client.Load())
 	if err != nil || len(resp.TransactionStates) == 0 { // brokers before 3.0 lack the request
 		return
 	}
@@ -88,8 +88,8 @@ func (ts *transactions) warnIfBlocked(ctx context.Context) {
 	if state.State != "PrepareCommit" && state.State != "PrepareAbort" || len(state.Topics) == 0 {
 		return
 	}
-	if ts.ending.startMillis != state.StartTimestamp {
-		ts.ending = endingTransaction{startMillis: state.StartTimestamp}
+	if txs.ending.startMillis != state.StartTimestamp {
+		txs.ending = endingTransaction{startMillis: state.StartTimestamp}
 		return
 	}
 
@@ -102,14 +102,14 @@ func (ts *transactions) warnIfBlocked(ctx context.Context) {
 
 	slices.Sort(names)
 	partitions := strings.Join(names, ",")
-	ts.p.failures.record(Refusal{
+	txs.p.failures.record(Refusal{
 		Reason: kerr.ConcurrentTransactions.Message,
 		Text:   "the last transaction cannot end until these partitions are available: " + partitions,
 	})
 
-	if !ts.ending.warned {
-		ts.ending.warned = true
-		ts.p.log.Warn("kafka cannot end the last transaction, which blocks all topics", "transactional_id", id, "partitions", partitions,
+	if !txs.ending.warned {
+		txs.ending.warned = true
+		txs.p.log.Warn("kafka cannot end the last transaction, which blocks all topics", "transactional_id", id, "partitions", partitions,
 			"reason", kerr.ConcurrentTransactions.Message,
 			"remedy", "at least one of these partitions has no leader or too few in-sync replicas: restart its brokers; pausing its topic does not help")
 	}

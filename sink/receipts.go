@@ -24,50 +24,50 @@ type failedRecord struct {
 }
 
 // onProducedInTransaction is the exactly-once promise. The Acker is called later, by reportAll.
-func (e *Entry) onProducedInTransaction(ts *transactions, err error) {
+func (e *Entry) onProducedInTransaction(txs *transactions, err error) {
 	if err != nil {
-		err = ts.p.cfg.wrapCodecError(e.wrapTimestampError(err))
-		ts.mu.Lock()
-		ts.mu.failed = append(ts.mu.failed, failedRecord{e.topic, err})
-		ts.mu.Unlock()
+		err = txs.p.cfg.wrapCodecError(e.wrapTimestampError(err))
+		txs.mu.Lock()
+		txs.mu.failed = append(txs.mu.failed, failedRecord{e.topic, err})
+		txs.mu.Unlock()
 	}
 
-	ts.clientBytes.Add(-e.charged)
-	ts.p.pool.put(e)
-	notify(ts.p.wake) // FreeBytes has risen
-	ts.onResult(err)
+	txs.clientBytes.Add(-e.charged)
+	txs.p.pool.put(e)
+	notify(txs.p.wake) // FreeBytes has risen
+	txs.onResult(err)
 }
 
 // reportAll reports the outcome of the transaction to the Ackers of its records. A failure counts
 // against a topic only if one of its records was rejected.
-func (ts *transactions) reportAll(err error) {
-	p := ts.p
-	for _, e := range ts.unsent {
+func (txs *transactions) reportAll(err error) {
+	p := txs.p
+	for _, e := range txs.unsent {
 		p.pool.put(e)
 	}
 
-	clear(ts.unsent)
-	ts.mu.Lock()
-	failed := ts.mu.failed
-	ts.mu.failed = nil
-	ts.mu.Unlock()
+	clear(txs.unsent)
+	txs.mu.Lock()
+	failed := txs.mu.failed
+	txs.mu.failed = nil
+	txs.mu.Unlock()
 
 	for _, f := range failed {
 		p.recordFailure(f.topic, f.err)
 	}
 	if err != nil {
-		p.metrics.failed[Session].Add(int64(max(0, len(ts.open)-len(failed))))
+		p.metrics.failed[Session].Add(int64(max(0, len(txs.open)-len(failed))))
 	}
 
-	for _, r := range ts.open {
+	for _, r := range txs.open {
 		if err == nil {
 			p.recordSuccess(r.topic, r.producedAt)
 		}
 		p.report(r, err)
 	}
 
-	clear(ts.open)
-	ts.open = ts.open[:0]
-	ts.unsent = ts.unsent[:0]
-	ts.size = 0
+	clear(txs.open)
+	txs.open = txs.open[:0]
+	txs.unsent = txs.unsent[:0]
+	txs.size = 0
 }

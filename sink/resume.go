@@ -21,8 +21,8 @@ const resumeTimeout = 10 * time.Second
 const concurrentBackoff = 2 * time.Millisecond
 
 // clientOptions returns nil before the first Resume, which determines the transactional id.
-func (ts *transactions) clientOptions() []kgo.Opt {
-	id := ts.id()
+func (txs *transactions) clientOptions() []kgo.Opt {
+	id := txs.id()
 	if id == "" {
 		return nil
 	}
@@ -31,7 +31,7 @@ func (ts *transactions) clientOptions() []kgo.Opt {
 		kgo.TransactionalID(id),
 		kgo.TransactionTimeout(transactionTimeout),
 		kgo.ConcurrentTransactionsBackoff(concurrentBackoff),
-		kgo.RecordPartitioner(checkpointPartitioner{ts.p.cfg.Partitioner.forClient()}),
+		kgo.RecordPartitioner(checkpointPartitioner{txs.p.cfg.Partitioner.forClient()}),
 	}
 }
 
@@ -112,21 +112,21 @@ func (c *Config) damagedCheckpointHint() string {
 }
 
 // startSession discards the state of the previous session.
-func (ts *transactions) startSession(id string) {
-	ts.mu.Lock()
-	defer ts.mu.Unlock()
+func (txs *transactions) startSession(id string) {
+	txs.mu.Lock()
+	defer txs.mu.Unlock()
 
-	ts.mu.id = id
-	ts.mu.commitNow = false
-	ts.mu.err = errNotResumed
-	ts.last.to = nil
-	ts.reset()
+	txs.mu.id = id
+	txs.mu.commitNow = false
+	txs.mu.err = errNotResumed
+	txs.last.to = nil
+	txs.reset()
 }
 
-func (ts *transactions) ready() {
-	ts.mu.Lock()
-	defer ts.mu.Unlock()
-	ts.mu.err = nil
+func (txs *transactions) ready() {
+	txs.mu.Lock()
+	defer txs.mu.Unlock()
+	txs.mu.err = nil
 }
 
 // producerIDError adds a suggested fix to an InitProducerId error.

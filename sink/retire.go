@@ -80,16 +80,16 @@ func (a atLeastOnce) retireClient(ctx context.Context) error {
 
 // retireClient also discards the client, because an idle relay does not call Resume. It must not wait
 // for busy, which Resume holds while it waits for a lookup.
-func (ts *transactions) retireClient(ctx context.Context) error {
+func (txs *transactions) retireClient(ctx context.Context) error {
 	select {
-	case ts.busy <- struct{}{}:
-		defer func() { <-ts.busy }()
-		ts.fail(errTopicChanged)
-		ts.discardClient(ctx, ts.p.client.Load())
-		ts.p.log.Info("kafka client replaced", "reason", retireReason)
-		ts.p.metrics.replaced.Add(1)
+	case txs.busy <- struct{}{}:
+		defer func() { <-txs.busy }()
+		txs.fail(errTopicChanged)
+		txs.discardClient(ctx, txs.p.client.Load())
+		txs.p.log.Info("kafka client replaced", "reason", retireReason)
+		txs.p.metrics.replaced.Add(1)
 	default:
-		ts.fail(errTopicChanged) // the next record ends the session
+		txs.fail(errTopicChanged) // the next record ends the session
 	}
 	return nil
 }

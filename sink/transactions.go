@@ -94,7 +94,7 @@ var (
 )
 
 func newTransactions(p *Producer) *transactions {
-	ts := &transactions{
+	txs := &transactions{
 		p:        p,
 		metrics:  newTransactionMetrics(),
 		wake:     make(chan struct{}, 1),
@@ -105,42 +105,42 @@ func newTransactions(p *Producer) *transactions {
 		pacing:   newPacing(p.pool.limit),
 	}
 
-	ts.mu.err = errNotResumed
-	return ts
+	txs.mu.err = errNotResumed
+	return txs
 }
 
 // submit queues an outstanding entry for the next transaction.
-func (ts *transactions) submit(e *Entry) {
-	ts.mu.Lock()
-	ts.mu.queue = append(ts.mu.queue, e)
-	ts.mu.Unlock()
-	notify(ts.wake)
+func (txs *transactions) submit(e *Entry) {
+	txs.mu.Lock()
+	txs.mu.queue = append(txs.mu.queue, e)
+	txs.mu.Unlock()
+	notify(txs.wake)
 }
 
 // sendNow requests a commit as soon as the queued records have been produced.
-func (ts *transactions) sendNow() {
-	ts.mu.Lock()
-	ts.mu.commitNow = true
-	ts.mu.Unlock()
-	notify(ts.wake)
+func (txs *transactions) sendNow() {
+	txs.mu.Lock()
+	txs.mu.commitNow = true
+	txs.mu.Unlock()
+	notify(txs.wake)
 }
 
 // fail makes all records fail until the next Resume. The first error is kept.
-func (ts *transactions) fail(err error) {
-	ts.mu.Lock()
-	defer ts.mu.Unlock()
+func (txs *transactions) fail(err error) {
+	txs.mu.Lock()
+	defer txs.mu.Unlock()
 
-	if ts.mu.err == nil {
-		ts.mu.err = err
+	if txs.mu.err == nil {
+		txs.mu.err = err
 	}
 }
 
 // flush waits until nothing is outstanding.
-func (ts *transactions) flush(ctx context.Context) error {
-	for ts.p.Outstanding() > 0 {
-		ts.sendNow()
+func (txs *transactions) flush(ctx context.Context) error {
+	for txs.p.Outstanding() > 0 {
+		txs.sendNow()
 		select {
-		case <-ts.finished:
+		case <-txs.finished:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -150,11 +150,11 @@ func (ts *transactions) flush(ctx context.Context) error {
 
 // run commits transactions until ctx is canceled, then fails the queued records. Cancellation
 // closes the client, because some of kgo's transactional calls cannot be interrupted otherwise.
-func (ts *transactions) run(ctx context.Context) error {
+func (txs *transactions) run(ctx context.Context) error {
 	closed := make(chan struct{})
 	context.AfterFunc(ctx, func() {
 		defer close(closed)
-		ts.p.client.Load().Close()
+		txs.p.client.Load().Close()
 	})
 	defer func() { <-closed }()
 
@@ -164,120 +164,120 @@ func (ts *transactions) run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
-		case <-ts.wake:
-			for ctx.Err() == nil && ts.queued() {
-				ts.transact(ctx)
+		case <-txs.wake:
+			for ctx.Err() == nil && txs.queued() {
+				txs.transact(ctx)
 			}
 			idle.Reset(idleDelay)
 		case <-idle.C:
-			if ts.checkpointIdle(ctx) {
+			if txs.checkpointIdle(ctx) {
 				idle.Reset(idleDelay)
 			}
 		}
 	}
 
-	ts.fail(ctx.Err())
-	if ts.queued() {
-		ts.transact(ctx)
+	txs.fail(ctx.Err())
+	if txs.queued() {
+		txs.transact(ctx)
 	}
 
 	return nil
 }
 
-func (ts *transactions) queued() bool {
-	ts.mu.Lock()
-	defer ts.mu.Unlock()
-	return len(ts.mu.queue) > 0
+func (txs *transactions) queued() bool {
+	txs.mu.Lock()
+	defer txs.mu.Unlock()
+	return len(txs.mu.queue) > 0
 }
 
 // transact runs one transaction and reports its outcome.
-func (ts *transactions) transact(ctx context.Context) {
-	ts.busy <- struct{}{}
-	defer func() { <-ts.busy }()
+func (txs *transactions) transact(ctx context.Context) {
+	txs.busy <- struct{}{}
+	defer func() { <-txs.busy }()
 
-	if !ts.p.ThrottledSince().IsZero() {
-		ts.pacing.congested()
+	if !txs.p.ThrottledSince().IsZero() {
+		txs.pacing.congested()
 	}
 
 	began := time.Now()
-	err := ts.fillAndCommit(ctx)
+	err := txs.fillAndCommit(ctx)
 	if err != nil && time.Since(began) > transactionTimeout {
-		ts.pacing.timedOut()
+		txs.pacing.timedOut()
 	}
 
 	if err == nil {
-		ts.pacing.committed(ts.size, time.Since(began))
-		ts.metrics.committed.Add(1)
-		ts.metrics.seconds.Observe(time.Since(began).Seconds())
-		last := ts.open[len(ts.open)-1]
-		ts.last.to = last.acker.(Saver)
-		ts.last.token = last.token
+		txs.pacing.committed(txs.size, time.Since(began))
+		txs.metrics.committed.Add(1)
+		txs.metrics.seconds.Observe(time.Since(began).Seconds())
+		last := txs.open[len(txs.open)-1]
+		txs.last.to = last.acker.(Saver)
+		txs.last.token = last.token
 	}
 
-	ts.finish(ctx, err)
+	txs.finish(ctx, err)
 }
 
-func (ts *transactions) fillAndCommit(ctx context.Context) error {
-	if err := ts.fill(ctx); err != nil {
+func (txs *transactions) fillAndCommit(ctx context.Context) error {
+	if err := txs.fill(ctx); err != nil {
 		return err
 	}
-	return ts.commit(ctx)
+	return txs.commit(ctx)
 }
 
 // finish aborts the transaction if err is set, and calls its Ackers.
-func (ts *transactions) finish(ctx context.Context, err error) {
+func (txs *transactions) finish(ctx context.Context, err error) {
 	if err != nil {
-		err = ts.abort(ctx, err)
+		err = txs.abort(ctx, err)
 	}
-	ts.reportAll(err)
-	notify(ts.finished)
+	txs.reportAll(err)
+	notify(txs.finished)
 }
 
 // fill begins a transaction and produces queued records until it is time to commit.
-func (ts *transactions) fill(ctx context.Context) error {
-	_ = timing.Sleep(ctx, time.Until(ts.committedAt.Add(markerDelay)))
-	client := ts.p.client.Load()
-	commitNow, err := ts.take(ts.pacing.limit)
+func (txs *transactions) fill(ctx context.Context) error {
+	_ = timing.Sleep(ctx, time.Until(txs.committedAt.Add(markerDelay)))
+	client := txs.p.client.Load()
+	commitNow, err := txs.take(txs.pacing.limit)
 	if err != nil {
 		return err
 	}
 
-	if err := ts.beginTransaction(client); err != nil {
+	if err := txs.beginTransaction(client); err != nil {
 		return err
 	}
 
-	extendUntil := time.Now().Add(ts.pacing.extension())
-	timer := time.NewTimer(ts.p.cfg.TransactionInterval)
+	extendUntil := time.Now().Add(txs.pacing.extension())
+	timer := time.NewTimer(txs.p.cfg.TransactionInterval)
 	defer timer.Stop()
 
 	// supplied is true if, since the timer was set, the source has produced or lacked buffer space.
 	for due, supplied := false, true; ; {
-		supplied = supplied || len(ts.unsent) > 0
-		if err := ts.produceTaken(client); err != nil {
+		supplied = supplied || len(txs.unsent) > 0
+		if err := txs.produceTaken(client); err != nil {
 			return err
 		}
 
-		due = due || ts.size >= transactionBytes
-		if commitNow || ts.size >= ts.pacing.limit || due && !time.Now().Before(extendUntil) {
+		due = due || txs.size >= transactionBytes
+		if commitNow || txs.size >= txs.pacing.limit || due && !time.Now().Before(extendUntil) {
 			return nil
 		}
 
 		select {
-		case <-ts.wake:
-		case err := <-ts.errs:
+		case <-txs.wake:
+		case err := <-txs.errs:
 			return err
 		case <-timer.C:
 			if !supplied {
 				extendUntil = time.Time{}
 			}
 			due = true
-			supplied = ts.p.FreeBytes() <= 0
+			supplied = txs.p.FreeBytes() <= 0
 			timer.Reset(min(supplyCheckInterval, time.Until(extendUntil)))
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 
-		commitNow, err = ts.take(ts.pacing.limit)
+		commitNow, err = txs.take(txs.pacing.limit)
 		if err != nil {
 			return err
 		}
@@ -285,48 +285,48 @@ func (ts *transactions) fill(ctx context.Context) error {
 }
 
 // produceTaken passes the transaction's unsent entries to the client, up to the first failure.
-func (ts *transactions) produceTaken(client *kgo.Client) error {
+func (txs *transactions) produceTaken(client *kgo.Client) error {
 	n := 0
-	for ; n < len(ts.unsent) && len(ts.errs) == 0; n++ {
-		e := ts.unsent[n]
-		ts.clientBytes.Add(e.charged)
-		ts.produce(client, &e.kafka, e.promise)
+	for ; n < len(txs.unsent) && len(txs.errs) == 0; n++ {
+		e := txs.unsent[n]
+		txs.clientBytes.Add(e.charged)
+		txs.produce(client, &e.kafka, e.promise)
 	}
 
-	ts.unsent = slices.Delete(ts.unsent, 0, n)
-	if len(ts.errs) > 0 {
-		return <-ts.errs
+	txs.unsent = slices.Delete(txs.unsent, 0, n)
+	if len(txs.errs) > 0 {
+		return <-txs.errs
 	}
 	return nil
 }
 
 // take moves queued entries into the transaction until it has limit bytes. It returns whether a
 // commit was requested, and the error passed to fail.
-func (ts *transactions) take(limit int) (commitNow bool, err error) {
-	ts.mu.Lock()
-	defer ts.mu.Unlock()
+func (txs *transactions) take(limit int) (commitNow bool, err error) {
+	txs.mu.Lock()
+	defer txs.mu.Unlock()
 
 	n := 0
-	for ; n < len(ts.mu.queue) && ts.size < limit; n++ {
-		ts.size += ts.mu.queue[n].size
-		ts.open = append(ts.open, ts.mu.queue[n].receipt())
+	for ; n < len(txs.mu.queue) && txs.size < limit; n++ {
+		txs.size += txs.mu.queue[n].size
+		txs.open = append(txs.open, txs.mu.queue[n].receipt())
 	}
 
-	ts.unsent = append(ts.unsent, ts.mu.queue[:n]...)
-	ts.mu.queue = slices.Delete(ts.mu.queue, 0, n)
-	commitNow = ts.mu.commitNow
-	ts.mu.commitNow = commitNow && len(ts.mu.queue) > 0 // commit the entries still queued promptly too
-	return commitNow, ts.mu.err
+	txs.unsent = append(txs.unsent, txs.mu.queue[:n]...)
+	txs.mu.queue = slices.Delete(txs.mu.queue, 0, n)
+	commitNow = txs.mu.commitNow
+	txs.mu.commitNow = commitNow && len(txs.mu.queue) > 0 // commit the entries still queued promptly too
+	return commitNow, txs.mu.err
 }
 
-func (ts *transactions) produce(client *kgo.Client, r *kgo.Record, promise func(*kgo.Record, error)) {
-	ts.inFlight.Add(1)
+func (txs *transactions) produce(client *kgo.Client, r *kgo.Record, promise func(*kgo.Record, error)) {
+	txs.inFlight.Add(1)
 	client.Produce(context.Background(), r, promise)
 }
 
-func (ts *transactions) beginTransaction(client *kgo.Client) error {
+func (txs *transactions) beginTransaction(client *kgo.Client) error {
 	select {
-	case <-ts.errs: // left over from the previous transaction
+	case <-txs.errs: // left over from the previous transaction
 	default:
 	}
 	return client.BeginTransaction()
@@ -334,43 +334,43 @@ func (ts *transactions) beginTransaction(client *kgo.Client) error {
 
 // onResult is called by every promise. The first error stops fill from producing, because kgo can
 // drop the promises of records that it receives while it is failing its buffers.
-func (ts *transactions) onResult(err error) {
+func (txs *transactions) onResult(err error) {
 	if err != nil {
-		offer(ts.errs, err)
+		offer(txs.errs, err)
 	}
-	if ts.inFlight.Add(-1) == 0 {
-		notify(ts.drained)
+	if txs.inFlight.Add(-1) == 0 {
+		notify(txs.drained)
 	}
 }
 
 // commit writes the checkpoint and commits the transaction.
-func (ts *transactions) commit(ctx context.Context) error {
-	last := ts.open[len(ts.open)-1]
-	last.acker.(Saver).Save(last.token, ts.reset())
-	return ts.commitCheckpoint(ctx)
+func (txs *transactions) commit(ctx context.Context) error {
+	last := txs.open[len(txs.open)-1]
+	last.acker.(Saver).Save(last.token, txs.reset())
+	return txs.commitCheckpoint(ctx)
 }
 
-func (ts *transactions) reset() *checkpoint.Saved {
-	ts.saved = checkpoint.Saved{Unsettled: ts.saved.Unsettled[:0], Ahead: ts.saved.Ahead[:0]}
-	return &ts.saved
+func (txs *transactions) reset() *checkpoint.Saved {
+	txs.saved = checkpoint.Saved{Unsettled: txs.saved.Unsettled[:0], Ahead: txs.saved.Ahead[:0]}
+	return &txs.saved
 }
 
-func (ts *transactions) commitCheckpoint(ctx context.Context) error {
-	client := ts.p.client.Load()
-	ts.encoded = ts.saved.Append(ts.encoded[:0])
-	size := len(ts.encoded)
-	record := &kgo.Record{Topic: checkpointTopic, Key: []byte(ts.id()), Value: ts.encoded}
-	ts.produce(client, record, func(_ *kgo.Record, err error) {
+func (txs *transactions) commitCheckpoint(ctx context.Context) error {
+	client := txs.p.client.Load()
+	txs.encoded = txs.saved.Append(txs.encoded[:0])
+	size := len(txs.encoded)
+	record := &kgo.Record{Topic: checkpointTopic, Key: []byte(txs.id()), Value: txs.encoded}
+	txs.produce(client, record, func(_ *kgo.Record, err error) {
 		if err != nil && !isFenced(err) {
 			// Use %v, not %w: a wrapped Kafka error could be classified as the fault of an event,
 			// which would then be dead-lettered.
 			err = fmt.Errorf("write the checkpoint to topic %s: %v: check that the relay's user has Write on it, and that it accepts %d bytes",
 				checkpointTopic, err, size)
 		}
-		ts.onResult(err)
+		txs.onResult(err)
 	})
 
-	if err := ts.await(ctx, client); err != nil {
+	if err := txs.await(ctx, client); err != nil {
 		return err
 	}
 
@@ -385,18 +385,18 @@ func (ts *transactions) commitCheckpoint(ctx context.Context) error {
 		return fmt.Errorf("commit: %w", err) // it may have succeeded; Resume reads the outcome
 	}
 
-	ts.committedAt = time.Now()
-	ts.pacing.roundTrip = ts.committedAt.Sub(sent)
+	txs.committedAt = time.Now()
+	txs.pacing.roundTrip = txs.committedAt.Sub(sent)
 	return nil
 }
 
 // await waits until all records are acknowledged or one has failed.
-func (ts *transactions) await(ctx context.Context, client *kgo.Client) error {
-	_ = client.Flush(ts.p.canceled) // with a canceled context, it sends batches but does not wait
-	for ts.inFlight.Load() > 0 {
+func (txs *transactions) await(ctx context.Context, client *kgo.Client) error {
+	_ = client.Flush(txs.p.canceled) // with a canceled context, it sends batches but does not wait
+	for txs.inFlight.Load() > 0 {
 		select {
-		case <-ts.drained:
-		case err := <-ts.errs:
+		case <-txs.drained:
+		case err := <-txs.errs:
 			return err
 		case <-ctx.Done():
 			return ctx.Err()
@@ -404,7 +404,7 @@ func (ts *transactions) await(ctx context.Context, client *kgo.Client) error {
 	}
 
 	select {
-	case err := <-ts.errs:
+	case err := <-txs.errs:
 		return err
 	default:
 		return nil
@@ -412,10 +412,10 @@ func (ts *transactions) await(ctx context.Context, client *kgo.Client) error {
 }
 
 // awaitPromises waits until all promises have been called, with or without an error.
-func (ts *transactions) awaitPromises(ctx context.Context) error {
-	for ts.inFlight.Load() > 0 {
+func (txs *transactions) awaitPromises(ctx context.Context) error {
+	for txs.inFlight.Load() > 0 {
 		select {
-		case <-ts.drained:
+		case <-txs.drained:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -423,39 +423,39 @@ func (ts *transactions) awaitPromises(ctx context.Context) error {
 	return nil
 }
 
-func (ts *transactions) id() string {
-	ts.mu.Lock()
-	defer ts.mu.Unlock()
-	return ts.mu.id
+func (txs *transactions) id() string {
+	txs.mu.Lock()
+	defer txs.mu.Unlock()
+	return txs.mu.id
 }
 
 // checkpointIdle commits a new checkpoint once all published rows are marked or deleted. The
 // previous one still lists some as unmarked, and the next start would process them again. It
 // reports whether to try again later.
-func (ts *transactions) checkpointIdle(ctx context.Context) bool {
-	ts.busy <- struct{}{}
-	defer func() { <-ts.busy }()
+func (txs *transactions) checkpointIdle(ctx context.Context) bool {
+	txs.busy <- struct{}{}
+	defer func() { <-txs.busy }()
 
-	rows := func() int { return len(ts.saved.Unsettled) + len(ts.saved.Ahead) }
-	if ts.last.to == nil || rows() == 0 || ts.queued() || ts.failure() != nil {
+	rows := func() int { return len(txs.saved.Unsettled) + len(txs.saved.Ahead) }
+	if txs.last.to == nil || rows() == 0 || txs.queued() || txs.failure() != nil {
 		return false
 	}
 
-	ts.last.to.Save(ts.last.token, ts.reset())
+	txs.last.to.Save(txs.last.token, txs.reset())
 	if rows() > 0 {
 		return true
 	}
 
-	if err := ts.commitOnlyCheckpoint(ctx); err != nil {
-		ts.finish(ctx, fmt.Errorf("write the idle checkpoint: %w", err)) // also fails newly queued events
+	if err := txs.commitOnlyCheckpoint(ctx); err != nil {
+		txs.finish(ctx, fmt.Errorf("write the idle checkpoint: %w", err)) // also fails newly queued events
 	}
 
 	return false
 }
 
-func (ts *transactions) commitOnlyCheckpoint(ctx context.Context) error {
-	if err := ts.beginTransaction(ts.p.client.Load()); err != nil {
+func (txs *transactions) commitOnlyCheckpoint(ctx context.Context) error {
+	if err := txs.beginTransaction(txs.p.client.Load()); err != nil {
 		return err
 	}
-	return ts.commitCheckpoint(ctx)
+	return txs.commitCheckpoint(ctx)
 }
