@@ -370,7 +370,8 @@ func TestUnwrittenDeadLetterBlocksWatermark(t *testing.T) {
 	}
 	must(tr.Open(1, 20))
 	blocked := tr.AddDeadLetter(Row{RowID: 1})
-	sent, refused := tr.Add(Row{RowID: 2}, 5), tr.Add(Row{RowID: 3}, 5)
+	sent := tr.Add(Row{RowID: 2}, 5)
+	refused := tr.Add(Row{RowID: 3}, 5)
 	tr.MarkDeadLetter(refused)
 	must(tr.Close(30))
 	must(tr.Done(sent))

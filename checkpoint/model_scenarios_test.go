@@ -82,7 +82,8 @@ func (h *scenario) add(t *rapid.T) {
 	r.row.EventID[0] = byte(r.token)
 	var token uint64
 	if rapid.IntRange(0, 2).Draw(t, "resolved") == 0 {
-		r.resolved, r.recovered = true, true
+		r.resolved = true
+		r.recovered = true
 		token = h.tracker.AddResolved(r.row)
 	} else {
 		r.size = rapid.IntRange(0, 1000).Draw(t, "size")
@@ -268,7 +269,8 @@ func (h *scenario) checkCounts(t *rapid.T) {
 
 // checkTransactions verifies that unsettled transactions are counted and empty ones are merged.
 func (h *scenario) checkTransactions(got int) error {
-	want, empties := 0, 0
+	want := 0
+	empties := 0
 	for i := range h.m.events {
 		e := &h.m.events[i]
 		switch {

@@ -56,7 +56,8 @@ type race struct {
 
 func (r *race) source(rows int, room *Waiter) error {
 	defer close(r.acks)
-	lsn, first := pglogrepl.LSN(0), 1
+	lsn := pglogrepl.LSN(0)
+	first := 1
 	random := rand.New(rand.NewPCG(1, 2))
 	for token := 1; token <= rows; {
 		lsn += 10
@@ -130,7 +131,8 @@ func (r *race) acknowledge() error {
 		return nil
 	}
 	for {
-		token, more := uint64(0), true
+		token := uint64(0)
+		more := true
 		if len(waiting) < 32 {
 			select {
 			case token, more = <-r.acks:

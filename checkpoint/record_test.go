@@ -115,8 +115,10 @@ func FuzzParseSaved(f *testing.F) {
 func TestFillRecordIncludesInFlightRows(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		o := Options{Rows: 64, Settles: true, Place: outbox.Position{LSN: 50}}
-		inFlight, acked := NewTracker(o), NewTracker(o)
-		lsn, row := pglogrepl.LSN(100), int64(0)
+		inFlight := NewTracker(o)
+		acked := NewTracker(o)
+		lsn := pglogrepl.LSN(100)
+		row := int64(0)
 		for xid := uint32(2); xid < 8; xid++ {
 			lsn += 10
 			must(t, errors.Join(inFlight.Open(xid, lsn), acked.Open(xid, lsn)))

@@ -111,13 +111,16 @@ func (s *script) session(line string) error {
 		return errors.New("malformed session step")
 	}
 	o.Place = outbox.Position{LSN: o.Start}
-	s.tracker, s.tokens, s.names = NewTracker(o), map[string]uint64{}, map[uint64]string{}
+	s.tracker = NewTracker(o)
+	s.tokens = map[string]uint64{}
+	s.names = map[uint64]string{}
 	return nil
 }
 
 func (s *script) add(name string, add func(Row) uint64) {
 	token := add(Row{RowID: int64(len(s.tokens))})
-	s.tokens[name], s.names[token] = token, name
+	s.tokens[name] = token
+	s.names[token] = name
 }
 
 func (s *script) expect(what string) error {
@@ -138,19 +141,25 @@ func (s *script) expect(what string) error {
 		ok = s.tracker.Confirmable() == lsn
 	case match(what, "position %v + %d", lsnArg{&lsn}, &n):
 		at, _ := s.tracker.SettledPosition()
-		got, ok = fmt.Sprint(at), at == outbox.Position{LSN: lsn, Ordinal: uint32(n)}
+		got = fmt.Sprint(at)
+		ok = at == outbox.Position{LSN: lsn, Ordinal: uint32(n)}
 	case match(what, "list from %v + %d", lsnArg{&lsn}, &n):
-		got, ok = fmt.Sprint(from), from == outbox.Position{LSN: lsn, Ordinal: uint32(n)}
+		got = fmt.Sprint(from)
+		ok = from == outbox.Position{LSN: lsn, Ordinal: uint32(n)}
 	case strings.HasPrefix(what, "list "), what == "empty list":
-		got, ok = fmt.Sprint(named(list)), what == "empty list" && len(list) == 0 || slices.Equal(named(list), strings.Fields(what)[1:])
+		got = fmt.Sprint(named(list))
+		ok = what == "empty list" && len(list) == 0 || slices.Equal(named(list), strings.Fields(what)[1:])
 	case match(what, "room %d", &n):
 		rows, _ := s.tracker.Available()
-		got, ok = fmt.Sprint(rows), rows == n
+		got = fmt.Sprint(rows)
+		ok = rows == n
 	case match(what, "in flight %d", &n):
-		got, ok = fmt.Sprint(s.tracker.InFlight()), s.tracker.InFlight() == n
+		got = fmt.Sprint(s.tracker.InFlight())
+		ok = s.tracker.InFlight() == n
 	case strings.HasPrefix(what, "pending "), what == "nothing pending":
 		names := named(s.tracker.Pending(nil, 100))
-		got, ok = fmt.Sprint(names), what == "nothing pending" && names == nil ||
+		got = fmt.Sprint(names)
+		ok = what == "nothing pending" && names == nil ||
 			slices.Equal(names, strings.Fields(what)[1:])
 	default:
 		return errors.New("unknown expectation")

@@ -80,7 +80,8 @@ func (x *table) insert(conn *pgx.Conn, names ...string) {
 		if err != nil {
 			x.t.Fatal(err)
 		}
-		p.Row.EventID, p.XID = event, uint32(xid)
+		p.Row.EventID = event
+		p.XID = uint32(xid)
 		x.rows[name] = p
 	}
 }

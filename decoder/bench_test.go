@@ -26,7 +26,8 @@ func TestDecodeAllocatesNothing(t *testing.T) {
 		}
 	}
 	columns := nativeColumns()
-	columns[colAggregateID].oid, columns[colPartitionKey].oid = 2950, 20
+	columns[colAggregateID].oid = 2950
+	columns[colPartitionKey].oid = 20
 	keys := encodeInsert(1, set(set(nativeBinary(), colAggregateID, wire(exampleUUID16)), colPartitionKey, wire("\x00\x00\x00\x00\x00\x00\x00\x07")))
 	d := described(t, columns, 0)
 	if allocs := testing.AllocsPerRun(1000, func() {

@@ -179,7 +179,8 @@ func FuzzDecodeLarge(f *testing.F) {
 		if len(msg) == 0 {
 			return
 		}
-		whole, streamed := newDecoder(1), newDecoder(1)
+		whole := newDecoder(1)
+		streamed := newDecoder(1)
 		for _, d := range []*Decoder{whole, streamed} {
 			prime(t, d)
 			if _, err := d.Decode(encodeRelation(2, "public", "other", nil)); err != nil {

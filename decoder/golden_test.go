@@ -55,7 +55,10 @@ func views(scenario string) []view {
 		return []view{native, {"table par", "par", native.columns}}
 	case "usertype":
 		types := native.columns
-		types.EventID, types.AggregateType, types.AggregateID, types.EventType = "d", "m", "nu", "ms"
+		types.EventID = "d"
+		types.AggregateType = "m"
+		types.AggregateID = "nu"
+		types.EventType = "ms"
 		return []view{native, {"table ut", "ut", types}}
 	}
 	return []view{native}
@@ -106,7 +109,8 @@ func TestGolden(t *testing.T) {
 
 func compareLines(t *testing.T, path string, got, want []byte) {
 	t.Helper()
-	g, w := strings.Split(string(got), "\n"), strings.Split(string(want), "\n")
+	g := strings.Split(string(got), "\n")
+	w := strings.Split(string(want), "\n")
 	for i := range min(len(g), len(w)) {
 		if g[i] != w[i] {
 			t.Errorf("%s:%d:\n got %s\nwant %s\n(-update regenerates the file)", path, i+1, g[i], w[i])
@@ -194,7 +198,8 @@ func TestEventAliases(t *testing.T) {
 		t.Fatal(err)
 	}
 	ev := *d.Event()
-	id, created := ev.ID, ev.CreatedAt
+	id := ev.ID
+	created := ev.CreatedAt
 	scribble(msg)
 	for name, b := range map[string][]byte{"payload": ev.Payload, "headers": ev.Headers, "aggregate id": ev.AggregateID, "topic": ev.Topic} {
 		if len(b) == 0 || slices.ContainsFunc(b, func(c byte) bool { return c != 0xa5 }) {

@@ -179,7 +179,8 @@ func (e *generatedRow) Read(b []byte) (int, error) {
 func TestDecodeLargeMemory(t *testing.T) {
 	const body = 400 << 20
 	row := largeRow("")
-	head, tail := clone(row[:insertHeader+5]), row[insertHeader+5:]
+	head := clone(row[:insertHeader+5])
+	tail := row[insertHeader+5:]
 	copy(head[insertHeader+1:], []byte{body >> 24, body >> 16 & 0xff, body >> 8 & 0xff, body & 0xff})
 	n := len(row) + body
 	d := described(t, largeFirst(), 1000)
@@ -201,7 +202,8 @@ func TestDecodeLargeMemory(t *testing.T) {
 func TestDecodeLargeRecordings(t *testing.T) {
 	for _, rec := range recordings(t) {
 		table := outbox.Table{Schema: "public", Name: "outbox"}
-		whole, streamed := New(table, defaultColumns(), 100), New(table, defaultColumns(), 100)
+		whole := New(table, defaultColumns(), 100)
+		streamed := New(table, defaultColumns(), 100)
 		messages(rec.stream, func(msg []byte) {
 			compareLarge(t, whole, streamed, msg)
 		})

@@ -175,7 +175,8 @@ func TestMessageNestingIsLimited(t *testing.T) {
 }
 
 func TestOnlyTransactionalMessagesWithThePrefixAreEvents(t *testing.T) {
-	d, content := newMessageDecoder(nil, More{}), `{`+ownFields+`, "payload": "`+strings.Repeat("x", 5000)+`"}`
+	d := newMessageDecoder(nil, More{})
+	content := `{` + ownFields + `, "payload": "` + strings.Repeat("x", 5000) + `"}`
 	for _, c := range []struct {
 		flags          byte
 		prefix         string
@@ -198,7 +199,8 @@ func TestOnlyTransactionalMessagesWithThePrefixAreEvents(t *testing.T) {
 }
 
 func TestMessageDoesNotAllocate(t *testing.T) {
-	d, msg := newMessageDecoder(nil, More{}), encodeMessage(1, "outbox", `{`+ownFields+`, "payload": {"a": [1, "b"]}}`)
+	d := newMessageDecoder(nil, More{})
+	msg := encodeMessage(1, "outbox", `{`+ownFields+`, "payload": {"a": [1, "b"]}}`)
 	if n := testing.AllocsPerRun(100, func() { _, _ = d.Decode(msg) }); n > 0 || d.Event() == nil {
 		t.Errorf("%v allocations per message", n)
 	}
@@ -233,7 +235,8 @@ func FuzzMessageContent(f *testing.F) {
 			return // its values depend on the types that it declares
 		}
 		var key string
-		ev, payload := d.Event(), fields["payload"]
+		ev := d.Event()
+		payload := fields["payload"]
 		if string(payload) == "null" {
 			payload = nil
 		}

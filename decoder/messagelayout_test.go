@@ -35,7 +35,8 @@ func TestMessageKeepsTheTypesThatItWasWrittenWith(t *testing.T) {
 }
 
 func TestMessageThatPredatesAColumn(t *testing.T) {
-	plain, withOld := emittedMessage("3802", `"payload":null`), emittedMessage("3802 25", `"payload":null,"old":"k"`)
+	plain := emittedMessage("3802", `"payload":null`)
+	withOld := emittedMessage("3802 25", `"payload":null,"old":"k"`)
 	initial := func(v InitialValue) map[string]InitialValue { return map[string]InitialValue{"partition_key": v} }
 	for name, c := range map[string]struct {
 		options MessageOptions
@@ -111,7 +112,8 @@ func TestUnknownFieldIsUnfamiliarOnce(t *testing.T) {
 }
 
 func TestDescribedMessageDoesNotAllocate(t *testing.T) {
-	d, msg := newMessageDecoder(nil, More{}), encodeMessage(1, "outbox", emittedMessage("3802", `"payload": {"a": [1, "b"]}`))
+	d := newMessageDecoder(nil, More{})
+	msg := encodeMessage(1, "outbox", emittedMessage("3802", `"payload": {"a": [1, "b"]}`))
 	if n := testing.AllocsPerRun(100, func() { _, _ = d.Decode(msg) }); n > 0 || d.Event() == nil {
 		t.Errorf("%v allocations per message", n)
 	}

@@ -11,7 +11,9 @@ func TestRecord(t *testing.T) {
 	columns := append(nativeColumns(), column{`odd "name"`, 1009}, column{"blob", 17})
 	columns[5].oid = 17 // the payload, which is decoded in place
 	fields := append(nativeText(), text(`{"a,b",NULL}`), text(`\x00ff`))
-	fields[5], fields[4], fields[3] = text(`\x226869225c`), text("tab\t\"quote\" \\ ü"), null()
+	fields[5] = text(`\x226869225c`)
+	fields[4] = text("tab\t\"quote\" \\ ü")
+	fields[3] = null()
 	fields[colTopic] = null()
 	d := newDecoder(0)
 	if _, err := d.Decode(encodeRelation(7, "public", "outbox", columns)); err != nil {

@@ -96,7 +96,8 @@ func TestShapeErrors(t *testing.T) {
 // One column can be mapped to several fields.
 func TestColumnMappedToSeveralFields(t *testing.T) {
 	columns := defaultColumns()
-	columns.AggregateID, columns.PartitionKey = "event_id", "event_id"
+	columns.AggregateID = "event_id"
+	columns.PartitionKey = "event_id"
 	d := New(outbox.Table{Schema: "public", Name: "outbox"}, columns, 0)
 	if _, err := d.Decode(encodeRelation(1, "public", "outbox", nativeColumns())); err != nil {
 		t.Fatal(err)

@@ -84,7 +84,8 @@ func TestHasZeroPublishedAt(t *testing.T) {
 		{micros(math.MaxInt64), false},
 		{micros(-postgresEpoch * 1e6), false},
 	} {
-		d, row := New(outbox.Table{Schema: "public", Name: "outbox"}, defaultColumns(), 0), nativeText()
+		d := New(outbox.Table{Schema: "public", Name: "outbox"}, defaultColumns(), 0)
+		row := nativeText()
 		row[len(row)-1] = c.value
 		for _, message := range [][]byte{encodeRelation(1, "public", "outbox", nativeColumns()), encodeInsert(1, row)} {
 			if _, err := d.Decode(message); err != nil {

@@ -168,7 +168,8 @@ func TestKeepPrunesOnlyOwnClaims(t *testing.T) {
 func TestRebalanceDuringFailingHandler(t *testing.T) {
 	env := newEnv(t)
 	env.produce(t, record("a", "1"))
-	entered, release := make(chan struct{}), make(chan struct{})
+	entered := make(chan struct{})
+	release := make(chan struct{})
 	// The range balancer assigns the only partition to the lowest instance id.
 	balancer := kgo.Balancers(kgo.RangeBalancer())
 	env.start(t, inbox.Consumer[pgx.Tx]{Handle: func(ctx context.Context, _ pgx.Tx, _ inbox.Event) error {

@@ -175,7 +175,8 @@ func TestKeyIsNotBlockedAgainAfterItsLastRetry(t *testing.T) {
 	_, err := rival.Exec(t.Context(), `BEGIN; SELECT inbox_set_aside('billing', '2', 'orders', 'a', null, null, 'blocked')`)
 	check(t, err)
 	env.produce(t, record("a", "2"), payment("p", "3"))
-	first, rest := newGate("1"), newGate("slow")
+	first := newGate("1")
+	rest := newGate("slow")
 	env.start(t, inbox.Consumer[pgx.Tx]{Handle: func(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
 		if e.ID == first.eventID {
 			return first.handle(ctx, tx, e)
@@ -283,7 +284,8 @@ func TestSlowRetriesLeaveTimeForASinglePartition(t *testing.T) {
 	}})
 
 	eventually(t, "both were retried", func() bool { return len(starts) >= 2 })
-	first, second := <-starts, <-starts
+	first := <-starts
+	second := <-starts
 	if pause := second.Sub(first) - timeout; pause < timeout {
 		t.Errorf("the pass paused for %s after a retry of %s", pause, timeout)
 	}

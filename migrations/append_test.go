@@ -47,7 +47,11 @@ func TestAppendOnExistingTables(t *testing.T) {
 		"envelope": {columns: ids + `body text not null`, read: `body`, want: `{"data": {"id": 42}, "meta": {"key": "42", "type": "Created"}}`,
 			configure: func(o *Options) {
 				c := &o.Columns
-				c.AggregateType, c.AggregateID, c.EventType, c.Payload, c.Headers = "-", "body.meta.key", "body.meta.type", "body.data", "body.meta"
+				c.AggregateType = "-"
+				c.AggregateID = "body.meta.key"
+				c.EventType = "body.meta.type"
+				c.Payload = "body.data"
+				c.Headers = "body.meta"
 			}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -55,7 +59,9 @@ func TestAppendOnExistingTables(t *testing.T) {
 			conn := database(t).Connect(t)
 			exec(t, conn, `create table outbox (`+c.columns+`)`)
 			o := defaults(t)
-			o.Functions, o.After, o.Polling = true, checkpoint.Delete, true
+			o.Functions = true
+			o.After = checkpoint.Delete
+			o.Polling = true
 			if c.configure != nil {
 				c.configure(&o)
 			}
@@ -82,7 +88,8 @@ func TestAppendOnExistingTables(t *testing.T) {
 
 func TestTriggersResolveUnqualifiedNames(t *testing.T) {
 	t.Parallel()
-	conn, o := database(t).Connect(t), defaults(t)
+	conn := database(t).Connect(t)
+	o := defaults(t)
 	o.Functions = true
 	exec(t, conn, `revoke create on schema public from public`) // the default since PostgreSQL 15
 	mustUp(t, conn, o)
@@ -107,8 +114,10 @@ func TestTriggersResolveUnqualifiedNames(t *testing.T) {
 
 func TestPrintedSQLRunsAfterSchemaReset(t *testing.T) {
 	t.Parallel()
-	conn, o := database(t).Connect(t), defaults(t)
-	o.Functions, o.Notify = true, true
+	conn := database(t).Connect(t)
+	o := defaults(t)
+	o.Functions = true
+	o.Notify = true
 	sql, err := Print(o)
 	if err != nil {
 		t.Fatal(err)

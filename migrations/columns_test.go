@@ -12,10 +12,17 @@ import (
 func TestUnmappedColumnsAreNotCreated(t *testing.T) {
 	t.Parallel()
 	for _, partitioned := range []bool{false, true} {
-		conn, o := database(t).Connect(t), defaults(t)
-		o.Partitioned, o.Functions, o.After = partitioned, true, checkpoint.Delete
+		conn := database(t).Connect(t)
+		o := defaults(t)
+		o.Partitioned = partitioned
+		o.Functions = true
+		o.After = checkpoint.Delete
 		c := &o.Columns
-		c.AggregateType, c.Headers, c.Topic, c.PartitionKey, c.PublishedAt = "-", "-", "-", "-", "-"
+		c.AggregateType = "-"
+		c.Headers = "-"
+		c.Topic = "-"
+		c.PartitionKey = "-"
+		c.PublishedAt = "-"
 		for range 2 {
 			if _, err := Up(t.Context(), conn, o); err != nil {
 				t.Fatalf("partitioned=%v: %v", partitioned, err)
@@ -53,19 +60,25 @@ func TestNewTableFollowsTheMappings(t *testing.T) {
 	}{
 		"fields of standard columns": {
 			func(c *outbox.Columns) {
-				c.PartitionKey, c.Topic = "payload.customer", "headers."+strings.Repeat("x", 70)
+				c.PartitionKey = "payload.customer"
+				c.Topic = "headers." + strings.Repeat("x", 70)
 			},
 			"aggregate_id:text aggregate_type:text event_type:text headers:jsonb payload:json",
 		},
 		"fields of other columns": {
 			func(c *outbox.Columns) {
-				c.Payload, c.Headers, c.EventType, c.AggregateType = "message.body", "message.headers", "meta.type", "meta.of.type"
+				c.Payload = "message.body"
+				c.Headers = "message.headers"
+				c.EventType = "meta.type"
+				c.AggregateType = "meta.of.type"
 			},
 			"aggregate_id:text message:json meta:jsonb partition_key:text topic:text",
 		},
 		"shared columns": {
 			func(c *outbox.Columns) {
-				c.PartitionKey, c.Topic, c.AggregateID = "event_type", "aggregate_type", "event_id"
+				c.PartitionKey = "event_type"
+				c.Topic = "aggregate_type"
+				c.AggregateID = "event_id"
 			},
 			"aggregate_type:text event_type:text headers:jsonb payload:json",
 		},
@@ -73,8 +86,11 @@ func TestNewTableFollowsTheMappings(t *testing.T) {
 		for _, partitioned := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, " partitioned ", partitioned), func(t *testing.T) {
 				t.Parallel()
-				conn, o := database(t).Connect(t), defaults(t)
-				o.Partitioned, o.Functions, o.Payload = partitioned, true, "json"
+				conn := database(t).Connect(t)
+				o := defaults(t)
+				o.Partitioned = partitioned
+				o.Functions = true
+				o.Payload = "json"
 				c.configure(&o.Columns)
 				for range 2 { // the second call checks the table as the relay does
 					if _, err := Up(t.Context(), conn, o); err != nil {
@@ -90,7 +106,8 @@ func TestNewTableFollowsTheMappings(t *testing.T) {
 
 func TestNewTableIsRefusedIfTheRelayWouldRefuseIt(t *testing.T) {
 	t.Parallel()
-	conn, o := database(t).Connect(t), defaults(t)
+	conn := database(t).Connect(t)
+	o := defaults(t)
 	o.Columns.PartitionKey = "id.customer"
 	if _, err := Up(t.Context(), conn, o); !strings.Contains(fmt.Sprint(err), "OUTBOX_COLUMN_PARTITION_KEY") {
 		t.Errorf("got %v, want an error that names the setting", err)
@@ -100,8 +117,11 @@ func TestNewTableIsRefusedIfTheRelayWouldRefuseIt(t *testing.T) {
 
 func TestNotesAboutMappedColumns(t *testing.T) {
 	t.Parallel()
-	conn, o := database(t).Connect(t), defaults(t)
-	o.Columns.PartitionKey, o.Pending, o.Published = "payload.customer", "status=NEW", "status=SENT"
+	conn := database(t).Connect(t)
+	o := defaults(t)
+	o.Columns.PartitionKey = "payload.customer"
+	o.Pending = "status=NEW"
+	o.Published = "status=SENT"
 	for _, want := range []string{`has no column "status"`, `has a column named "payload.customer"`} {
 		steps, err := Up(t.Context(), conn, o)
 		if err != nil {

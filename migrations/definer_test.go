@@ -63,12 +63,16 @@ func TestFunctionsIgnoreOverloads(t *testing.T) {
 				meta jsonb, topic text, status varchar(9) default 'NEW');
 			create table inbox (event_id varchar(40) primary key, consumer varchar(40), topic varchar(40), processed_at timestamp)`,
 			configure: func(o *Options) {
-				o.Pending, o.Columns.AggregateID, o.Columns.Headers, o.Columns.PartitionKey = "status=NEW", "meta.a.id", "meta.headers", "meta.key"
+				o.Pending = "status=NEW"
+				o.Columns.AggregateID = "meta.a.id"
+				o.Columns.Headers = "meta.headers"
+				o.Columns.PartitionKey = "meta.key"
 			}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			db := database(t)
-			owner, o := db.Connect(t), emitOptions(t)
+			owner := db.Connect(t)
+			o := emitOptions(t)
 			o.Functions = true
 			c.configure(&o)
 			exec(t, owner, `revoke create on schema public from public;`+c.tables)
@@ -102,7 +106,8 @@ func TestInboxUsesTheEqualityOfItsIDType(t *testing.T) {
 
 func TestNotifyTriggerIgnoresOverloads(t *testing.T) {
 	t.Parallel()
-	conn, o := database(t).Connect(t), defaults(t)
+	conn := database(t).Connect(t)
+	o := defaults(t)
 	o.Notify = true
 	mustUp(t, conn, o)
 	const definition = `pg_get_functiondef('outbox_notify'::regproc)`
@@ -120,7 +125,8 @@ func TestNotifyTriggerIgnoresOverloads(t *testing.T) {
 func TestFunctionsIgnoreTemporaryTypes(t *testing.T) {
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
 		db := server.Database(t)
-		owner, o := db.Connect(t), emitOptions(t)
+		owner := db.Connect(t)
+		o := emitOptions(t)
 		o.Functions = true
 		mustUp(t, owner, o)
 		exec(t, owner, `alter table outbox add host inet default '::1', add at timestamptz(3) default now(), add n numeric(4, 1) default 1`)
@@ -148,7 +154,8 @@ func TestFunctionsIgnoreTemporaryTypes(t *testing.T) {
 
 func TestEmitIgnoresTheCallersStringSyntax(t *testing.T) {
 	db := database(t)
-	owner, o := db.Connect(t), emitOptions(t)
+	owner := db.Connect(t)
+	o := emitOptions(t)
 	mustUp(t, owner, defaults(t))
 	exec(t, owner, `alter table outbox add path text default 'C:\new'`)
 	mustUp(t, owner, o)
@@ -164,7 +171,9 @@ func TestEmitIgnoresTheCallersStringSyntax(t *testing.T) {
 // A database's owner can put public before pg_catalog for every session.
 func TestScriptsIgnoreOverloads(t *testing.T) {
 	db := database(t)
-	conn, o, role := db.Connect(t), emitOptions(t), harness.Name(t)
+	conn := db.Connect(t)
+	o := emitOptions(t)
+	role := harness.Name(t)
 	mustUp(t, conn, defaults(t))
 	t.Cleanup(func() { db.DropRole(t, role) })
 	exec(t, conn, overloads+failing)

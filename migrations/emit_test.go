@@ -20,7 +20,9 @@ import (
 // emitOptions select outbox_emit with a slot name that no other test uses.
 func emitOptions(t testing.TB) Options {
 	o := defaults(t)
-	o.MessagePrefix, o.Slot, o.After = "shop.events", harness.Name(t), checkpoint.Keep
+	o.MessagePrefix = "shop.events"
+	o.Slot = harness.Name(t)
+	o.After = checkpoint.Keep
 	return o
 }
 
@@ -87,7 +89,11 @@ func TestEmitMatchesAppend(t *testing.T) {
 			configure: func(o *Options) { o.Columns.EventID = "-" }, calls: []string{`'x'`}},
 		"envelope": {columns: ids + `body text not null`, calls: []string{document, `'null'`}, configure: func(o *Options) {
 			c := &o.Columns
-			c.AggregateType, c.AggregateID, c.EventType, c.Payload, c.Headers = "-", "body.meta.key", "body.meta.type", "body.data", "body.meta"
+			c.AggregateType = "-"
+			c.AggregateID = "body.meta.key"
+			c.EventType = "body.meta.type"
+			c.Payload = "body.data"
+			c.Headers = "body.meta"
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -187,7 +193,8 @@ func TestEmitRequiresTheSlot(t *testing.T) {
 func testEmitSlot(t *testing.T, server *harness.Server) {
 	const emit = `select outbox_emit('a', '1', 'e', '{}')`
 	db := server.Database(t)
-	conn, other := db.Connect(t), server.Database(t).Connect(t)
+	conn := db.Connect(t)
+	other := server.Database(t).Connect(t)
 	o := emitOptions(t)
 	o.Slot = slot.DefaultName
 	mustUp(t, conn, o)
@@ -281,11 +288,14 @@ func TestEmitFollowsTheSettings(t *testing.T) {
 }
 
 func TestPrefixBelongsToOneOutbox(t *testing.T) {
-	conn, o := database(t).Connect(t), emitOptions(t)
+	conn := database(t).Connect(t)
+	o := emitOptions(t)
 	mustUp(t, conn, o)
 	exec(t, conn, `create schema billing`)
 	second := o
-	second.Table.Schema, second.Publication, second.Chosen = "billing", "billing", true
+	second.Table.Schema = "billing"
+	second.Publication = "billing"
+	second.Chosen = true
 	if _, err := Up(t.Context(), conn, second); err == nil || !strings.Contains(err.Error(), "belongs to another outbox, whose function is public.outbox_emit") {
 		t.Errorf("a second outbox with the prefix: %v", err)
 	}
@@ -299,7 +309,9 @@ func TestPrefixBelongsToOneOutbox(t *testing.T) {
 
 func TestRoleMayEmit(t *testing.T) {
 	db := database(t)
-	conn, o, role := db.Connect(t), emitOptions(t), harness.Name(t)
+	conn := db.Connect(t)
+	o := emitOptions(t)
+	role := harness.Name(t)
 	mustUp(t, conn, o)
 	signature := text(t, conn, `select oid::regprocedure from pg_proc where proname = 'pg_logical_emit_message' and proargtypes[2] = 'text'::regtype`)
 	exec(t, conn, `revoke execute on function `+signature+` from public`)
@@ -320,8 +332,10 @@ func TestRoleMayEmit(t *testing.T) {
 func BenchmarkEmitSlotCheck(b *testing.B) {
 	const calls = 20
 	db := harness.Postgres(b).Database(b)
-	conn, o := db.Connect(b), emitOptions(b)
-	o.Functions, o.Slot = true, slot.DefaultName
+	conn := db.Connect(b)
+	o := emitOptions(b)
+	o.Functions = true
+	o.Slot = slot.DefaultName
 	mustUp(b, conn, o)
 	names := slot.NewNames(slot.DefaultName, slot.DefaultName)
 	if err := names.Resolve(b.Context(), conn, o.Table); err != nil {

@@ -46,7 +46,8 @@ func applyMissing(t *testing.T, conn *pgx.Conn, o Options) string {
 
 func TestDeadLetterTableHasNoEnums(t *testing.T) {
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
-		conn, o := server.Database(t).Connect(t), defaults(t)
+		conn := server.Database(t).Connect(t)
+		o := defaults(t)
 		exec(t, conn, enumOutbox)
 		for _, c := range []struct {
 			name   string
@@ -76,7 +77,8 @@ func TestDeadLetterTableHasNoEnums(t *testing.T) {
 // The relay compares the ids of the two tables.
 func TestEnumIDsKeepTheirType(t *testing.T) {
 	t.Parallel()
-	conn, o := database(t).Connect(t), defaults(t)
+	conn := database(t).Connect(t)
+	o := defaults(t)
 	o.Columns.EventID = "status"
 	exec(t, conn, enumOutbox)
 	mustUp(t, conn, o)
@@ -86,7 +88,8 @@ func TestEnumIDsKeepTheirType(t *testing.T) {
 // Users commit the output unless it says that nothing is missing, so it must not repeat a conversion that it would skip.
 func TestPrintOmitsTheConversionOfATableWithRows(t *testing.T) {
 	t.Parallel()
-	conn, o := database(t).Connect(t), defaults(t)
+	conn := database(t).Connect(t)
+	o := defaults(t)
 	exec(t, conn, enumOutbox)
 	createWithEnums(t, conn, o)
 	exec(t, conn, insertEnums)
@@ -106,7 +109,8 @@ func TestEnumsAreLeftToTheOperator(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			db, o := database(t), defaults(t)
+			db := database(t)
+			o := defaults(t)
 			admin := db.Connect(t)
 			service, role := newRole(t, db, "_service")
 			db.Exec(t, "grant create on database "+db.Name+" to "+role+"; grant create on schema public to "+role)
@@ -133,8 +137,10 @@ func TestEnumsAreLeftToTheOperator(t *testing.T) {
 
 func TestDeadLetterArrivesDuringTheConversion(t *testing.T) {
 	t.Parallel()
-	db, o := database(t), defaults(t)
-	conn, relay := db.Connect(t), db.Connect(t)
+	db := database(t)
+	o := defaults(t)
+	conn := db.Connect(t)
+	relay := db.Connect(t)
 	exec(t, conn, enumOutbox)
 	createWithEnums(t, conn, o)
 	exec(t, relay, "set statement_timeout = '20s'; begin;"+insertEnums)
@@ -158,7 +164,8 @@ func TestDeadLetterArrivesDuringTheConversion(t *testing.T) {
 // Printed SQL also runs in databases other than the one for which it was printed.
 func TestPrintedConversionSkipsTheServicesTable(t *testing.T) {
 	t.Parallel()
-	conn, o := database(t).Connect(t), defaults(t)
+	conn := database(t).Connect(t)
+	o := defaults(t)
 	exec(t, conn, enumOutbox+"; create table outbox_dead_letter (like outbox)")
 
 	exec(t, conn, convertEnumsBlock(o))

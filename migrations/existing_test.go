@@ -206,7 +206,8 @@ func TestMultipleOutboxes(t *testing.T) {
 	for i, publication := range []string{"create publication theirs for all tables", "create publication waiting"} {
 		exec(t, conn, publication)
 		third := o
-		third.Table.Name, third.Publication = fmt.Sprint("third", i), strings.Fields(publication)[2]
+		third.Table.Name = fmt.Sprint("third", i)
+		third.Publication = strings.Fields(publication)[2]
 		_, err := Up(t.Context(), conn, third)
 		if want := `alter publication "waiting" add table "public"."third1"`; i == 0 && err != nil || i == 1 && !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%s: %v", publication, err)

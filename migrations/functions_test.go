@@ -142,9 +142,13 @@ func TestFunctionsFollowTheTable(t *testing.T) {
 		create table "Shop"."my ""events" (nr bigserial primary key, "%s id" uuid not null unique, kind "Shop".kind not null, aggregate_id bigint not null,
 		event_type varchar(7) not null, payload bytea, at timestamptz not null, published_at timestamptz);`)
 	o := defaults(t)
-	o.Functions, o.Chosen = true, true
+	o.Functions = true
+	o.Chosen = true
 	o.Table = outbox.Table{Schema: "Shop", Name: `my "events`}
-	o.Columns.ID, o.Columns.EventID, o.Columns.AggregateType, o.Columns.CreatedAt = "nr", "%s id", "kind", "at"
+	o.Columns.ID = "nr"
+	o.Columns.EventID = "%s id"
+	o.Columns.AggregateType = "kind"
+	o.Columns.CreatedAt = "at"
 	up(t, owner, o, "found applied-now applied-now applied-now applied-now applied-now applied-now applied-now")
 	const append = `"Shop"."my ""events_append"`
 	text(t, owner, append+`('Order', 42, 'Created', '{"path": "C:\\x"}')`)

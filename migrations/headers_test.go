@@ -51,8 +51,11 @@ func TestDefaultTableAcceptsEmptyHeaders(t *testing.T) {
 		conn := server.Database(t).Connect(t)
 		for i, c := range []struct{ partitioned, existing bool }{{false, false}, {true, false}, {false, true}, {true, true}} {
 			o := defaults(t)
-			o.Table, o.Publication = outbox.Table{Schema: "public", Name: fmt.Sprintf(`It's "%%s" %d`, i)}, fmt.Sprint("p", i)
-			o.Partitioned, o.Chosen, o.Columns.Headers = c.partitioned, true, `Head"ers`
+			o.Table = outbox.Table{Schema: "public", Name: fmt.Sprintf(`It's "%%s" %d`, i)}
+			o.Publication = fmt.Sprint("p", i)
+			o.Partitioned = c.partitioned
+			o.Chosen = true
+			o.Columns.Headers = `Head"ers`
 			addDay := func(days int) {
 				if c.partitioned {
 					exec(t, conn, table.NewDay(o.Table, o.Columns, time.Now().AddDate(0, 0, days)).SQL())
@@ -83,10 +86,13 @@ func TestHeadersCheckThatUpLeaves(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			db := database(t)
-			owner, writer, o := db.Connect(t), db.Connect(t), defaults(t)
+			owner := db.Connect(t)
+			writer := db.Connect(t)
+			o := defaults(t)
 			mustUp(t, owner, o)
 			exec(t, owner, `alter table outbox drop constraint outbox_headers_check, add check (jsonb_typeof(headers) = 'object')`)
-			conn, want := owner, allApplied
+			conn := owner
+			want := allApplied
 			switch name {
 			case "open transaction":
 				exec(t, writer, `begin;`+insertHeaders(o, "{}"))
@@ -111,7 +117,8 @@ func TestHeadersCheckThatUpLeaves(t *testing.T) {
 }
 
 func TestUsersHeadersCheckIsUnchanged(t *testing.T) {
-	conn, o := database(t).Connect(t), defaults(t)
+	conn := database(t).Connect(t)
+	o := defaults(t)
 	mustUp(t, conn, o)
 	exec(t, conn, `alter table outbox drop constraint outbox_headers_check, add check (jsonb_typeof(headers) = 'object' and headers ? 'tenant')`)
 	if notes := up(t, conn, o, allApplied)[0].Notes; len(notes) > 0 {
@@ -129,7 +136,10 @@ func TestOnlyACheckWithTheGeneratedNameIsReplaced(t *testing.T) {
 		{strings.Repeat("ä", 20), strings.Repeat("h", 21), ""},
 	} {
 		o := defaults(t)
-		o.Table.Name, o.Columns.Headers, o.Publication, o.Chosen = c.table, c.column, fmt.Sprint("p", i), true
+		o.Table.Name = c.table
+		o.Columns.Headers = c.column
+		o.Publication = fmt.Sprint("p", i)
+		o.Chosen = true
 		mustUp(t, conn, o)
 		exec(t, conn, fmt.Sprintf("alter table %[1]s drop %[2]s, add %[2]s jsonb %[3]s check (jsonb_typeof(%[2]s) = 'object')",
 			o.Table.SQL(), postgres.Ident(c.column), c.constraint))

@@ -10,7 +10,8 @@ import (
 func TestHOTLayout(t *testing.T) {
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
 		db := server.Database(t)
-		conn, o := db.Connect(t), defaults(t)
+		conn := db.Connect(t)
+		o := defaults(t)
 		for _, o.HOT = range []bool{true, true, false} {
 			if steps, err := Up(t.Context(), conn, o); err != nil || steps[0].State != Applied {
 				t.Fatalf("HOT=%v: got %v, %v", o.HOT, steps, err)

@@ -105,7 +105,8 @@ func TestDocumentedAlertFindsOldDeadLetters(t *testing.T) {
 	if blocks == nil {
 		t.Fatal("consumers.md has no alert")
 	}
-	query, grant := blocks[1], blocks[2]
+	query := blocks[1]
+	grant := blocks[2]
 
 	db := database(t)
 	conn := db.Connect(t)

@@ -122,7 +122,8 @@ func TestDeadLettersWithEqualRowIDs(t *testing.T) {
 func TestConcurrentInstances(t *testing.T) {
 	t.Parallel()
 	db := database(t)
-	a, b := db.Connect(t), db.Connect(t)
+	a := db.Connect(t)
+	b := db.Connect(t)
 	installInbox(t, a)
 	fail := func(id string) string {
 		return `select inbox_set_aside('c', '` + id + `', 't', 'k', null, '{}', 'bug')`
@@ -237,7 +238,8 @@ func mustUp(t testing.TB, conn *pgx.Conn, o Options) []Step {
 func TestFunctionsUpgradeAndRollBack(t *testing.T) {
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
 		db := server.Database(t)
-		owner, o := db.Connect(t), defaults(t)
+		owner := db.Connect(t)
+		o := defaults(t)
 		mustUp(t, owner, o)
 		installFirstVersion(t, owner, o)
 		service := executor(t, db, owner)

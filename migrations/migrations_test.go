@@ -103,7 +103,8 @@ func TestRoleGrantsPerMode(t *testing.T) {
 		"-":            `update ("status", "note")`,
 	} {
 		o := defaults(t)
-		o.Columns.PublishedAt, o.Published = published, "status=SENT,note"
+		o.Columns.PublishedAt = published
+		o.Published = "status=SENT,note"
 		if sql, err := Role(o, "relay", "mark"); err != nil || !strings.Contains(sql, want) {
 			t.Errorf("%s: the SQL lacks %s: %v\n%s", published, want, err, sql)
 		}

@@ -23,9 +23,13 @@ func mustPrint(t *testing.T, o Options) string {
 func everything(t *testing.T) map[string]Options {
 	t.Helper()
 	plain := emitOptions(t)
-	plain.Notify, plain.Functions, plain.After = true, true, ""
-	partitioned, hot := plain, plain
-	partitioned.Partitioned, hot.HOT = true, true
+	plain.Notify = true
+	plain.Functions = true
+	plain.After = ""
+	partitioned := plain
+	hot := plain
+	partitioned.Partitioned = true
+	hot.HOT = true
 	return map[string]Options{"plain": plain, "partitioned": partitioned, "hot": hot}
 }
 
@@ -71,8 +75,10 @@ func TestPrintedSQLIsOneStatement(t *testing.T) {
 
 func TestPrintMissingRelaxesTheHeadersCheck(t *testing.T) {
 	t.Parallel()
-	db, o := database(t), defaults(t)
-	conn, writer := db.Connect(t), db.Connect(t)
+	db := database(t)
+	o := defaults(t)
+	conn := db.Connect(t)
+	writer := db.Connect(t)
 	exec(t, conn, loadReleased(t, plainFile, o).SQL)
 	printMissing := func() string {
 		t.Helper()
@@ -150,7 +156,8 @@ func TestNumberedMigrationsKeepTheirEffect(t *testing.T) {
 				if m.Checksum != original.Checksum || m.Makes != original.Makes {
 					t.Errorf("%s is recorded as %q with %s, want %q with %s", m.Name, m.Makes, m.Checksum, original.Makes, original.Checksum)
 				}
-				current, released = current+m.SQL, released+exceptions.Replace(original.SQL)
+				current = current + m.SQL
+				released = released + exceptions.Replace(original.SQL)
 			}
 			db.Exec(t, released)
 			want := db.Catalog(t)
@@ -169,7 +176,8 @@ func TestUniqueRowIDOfDeadLetters(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		letters, current := all[4], all[5]
+		letters := all[4]
+		current := all[5]
 		if strings.Contains(current.SQL, "create unique index") != unique || strings.Contains(current.SQL, "if false") {
 			t.Errorf("with the event id %s, want a unique index (%t) and no constant condition:\n%s", eventID, unique, current.SQL)
 		}

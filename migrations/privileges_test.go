@@ -18,7 +18,9 @@ func explainsOnce(t *testing.T, what string, err error, fix string) {
 
 func TestMigrateAsTheRelaysRole(t *testing.T) {
 	db := database(t)
-	owner, o, role := db.Connect(t), defaults(t), db.Name+"_relay"
+	owner := db.Connect(t)
+	o := defaults(t)
+	role := db.Name + "_relay"
 	up(t, owner, o, "applied-now applied-now applied-now applied-now applied-now applied-now")
 	exec(t, owner, roleSQL(t, o, role, "mark"))
 	t.Cleanup(func() { db.DropRole(t, role) })
@@ -37,7 +39,9 @@ func TestMigrateAsTheRelaysRole(t *testing.T) {
 
 func TestUpWithoutCreate(t *testing.T) {
 	db := database(t)
-	owner, o, role := db.Connect(t), defaults(t), db.Name+"_user"
+	owner := db.Connect(t)
+	o := defaults(t)
+	role := db.Name + "_user"
 	exec(t, owner, "revoke create on schema public from public; create role "+postgres.Ident(role)+" login")
 	t.Cleanup(func() { db.DropRole(t, role) })
 	user := connectAs(t, owner, role)

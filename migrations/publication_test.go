@@ -7,7 +7,8 @@ import (
 )
 
 func TestUpReusesThePublicationOfADroppedSchema(t *testing.T) {
-	conn, o := database(t).Connect(t), defaults(t)
+	conn := database(t).Connect(t)
+	o := defaults(t)
 	for range 2 {
 		exec(t, conn, `drop schema public cascade; create schema public`)
 		up(t, conn, o, "applied-now applied-now applied-now applied-now applied-now applied-now")
@@ -20,7 +21,8 @@ func TestUpReusesThePublicationOfADroppedSchema(t *testing.T) {
 }
 
 func TestUpAddsARecreatedTableToItsPublication(t *testing.T) {
-	conn, o := database(t).Connect(t), defaults(t)
+	conn := database(t).Connect(t)
+	o := defaults(t)
 	mustUp(t, conn, o)
 	const swap = `create table fresh (like outbox including all); drop table outbox; alter table fresh rename to outbox`
 	for recreate, want := range map[string]string{

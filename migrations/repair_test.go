@@ -34,7 +34,8 @@ func TestRepair(t *testing.T) {
 	for _, how := range []string{"up", "print"} {
 		t.Run(how, func(t *testing.T) {
 			t.Parallel()
-			conn, o := database(t).Connect(t), defaults(t)
+			conn := database(t).Connect(t)
+			o := defaults(t)
 			mustUp(t, conn, o)
 			want := text(t, conn, ownTablesSQL)
 			exec(t, conn, `insert into outbox_dead_letter (letter, letter_reason, letter_held_at) overriding system value

@@ -23,7 +23,9 @@ func roleSQL(t *testing.T, o Options, role, afterPublish string) string {
 func TestOwnerAppliesRoleThatTheProviderCreated(t *testing.T) {
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
 		db := server.Database(t)
-		admin, o, role := db.Connect(t), defaults(t), harness.Name(t)
+		admin := db.Connect(t)
+		o := defaults(t)
+		role := harness.Name(t)
 		owner, ownerRole := newRole(t, db, "o")
 		exec(t, admin, `create role `+role+` login replication; alter database `+postgres.Ident(db.Name)+` owner to `+ownerRole)
 		t.Cleanup(func() { db.DropRole(t, role) })
@@ -57,7 +59,8 @@ func TestRoleReportsPrivilegesInsteadOfRevokingThem(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close(t.Context())
-	o, role := defaults(t), harness.Name(t)
+	o := defaults(t)
+	role := harness.Name(t)
 	mustUp(t, conn, o)
 	t.Cleanup(func() { db.DropRole(t, role) })
 	o.Retention = true
@@ -79,9 +82,11 @@ func TestRoleReportsPrivilegesInsteadOfRevokingThem(t *testing.T) {
 
 func TestRoleWithOptionalPublishedAt(t *testing.T) {
 	db := database(t)
-	conn, o := db.Connect(t), defaults(t)
+	conn := db.Connect(t)
+	o := defaults(t)
 	up(t, conn, o, "applied-now applied-now applied-now applied-now applied-now applied-now")
-	o.Pending, o.Published = "status=NEW", "status=SENT"
+	o.Pending = "status=NEW"
+	o.Published = "status=SENT"
 	t.Cleanup(func() { db.DropRole(t, db.Name) })
 	for _, step := range []struct{ after, change, want string }{
 		{"mark", "add status text, drop published_at", "status"},

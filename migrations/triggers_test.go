@@ -98,7 +98,8 @@ func TestTriggersThatRunACallersCode(t *testing.T) {
 
 func TestTriggersThatTheFunctionsDoNotFire(t *testing.T) {
 	t.Parallel()
-	conn, o := database(t).Connect(t), defaults(t)
+	conn := database(t).Connect(t)
+	o := defaults(t)
 	mustUp(t, conn, o)
 	exec(t, conn, counting+deferredOn("insert", "outbox"))
 	if found := unsafeTriggers(t, conn, o); found != nil {
@@ -115,8 +116,10 @@ func TestTriggersThatTheFunctionsDoNotFire(t *testing.T) {
 
 func TestUnsafeTriggerOnAPartition(t *testing.T) {
 	t.Parallel()
-	conn, o := database(t).Connect(t), defaults(t)
-	o.Partitioned, o.Functions = true, true
+	conn := database(t).Connect(t)
+	o := defaults(t)
+	o.Partitioned = true
+	o.Functions = true
 	mustUp(t, conn, o)
 	exec(t, conn, counting+deferredOn("insert", "outbox_default")+`alter function count_row set search_path = ''`)
 	if found := unsafeTriggers(t, conn, o); len(found) != 1 || found[0].Fix != "ALTER FUNCTION public.count_row() SET search_path = pg_temp" {
@@ -127,7 +130,8 @@ func TestUnsafeTriggerOnAPartition(t *testing.T) {
 // The installation has no SQL functions, and the options do not select the trigger.
 func TestUpReplacesTheReleasedNotifyOperator(t *testing.T) {
 	t.Parallel()
-	conn, o := database(t).Connect(t), defaults(t)
+	conn := database(t).Connect(t)
+	o := defaults(t)
 	o.Notify = true
 	mustUp(t, conn, o)
 	o.Notify = false

@@ -42,7 +42,8 @@ func installRelease(t *testing.T, conn *pgx.Conn, o Options) {
 // newRole returns a connection with a new role, and the role's name.
 func newRole(t *testing.T, db *harness.Database, suffix string) (*pgx.Conn, string) {
 	t.Helper()
-	role, conn := harness.Name(t)+suffix, db.Connect(t)
+	role := harness.Name(t) + suffix
+	conn := db.Connect(t)
 	exec(t, conn, `create role `+role+`; set role `+role)
 	t.Cleanup(func() { db.DropRole(t, role) })
 	return conn, role
@@ -66,7 +67,8 @@ const lastAggregateID = `select aggregate_id from outbox order by id desc limit 
 func TestUpReplacesUnsafeFunctions(t *testing.T) {
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
 		db := server.Database(t)
-		owner, o := db.Connect(t), emitOptions(t)
+		owner := db.Connect(t)
+		o := emitOptions(t)
 		mustUp(t, owner, defaults(t))
 		installRelease(t, owner, o)
 		exec(t, owner, firstStartSQL(o))
@@ -105,7 +107,8 @@ func TestUpReplacesUnsafeFunctions(t *testing.T) {
 func TestUpReplacesTheFirstAppend(t *testing.T) {
 	t.Parallel()
 	db := database(t)
-	owner, o := db.Connect(t), defaults(t)
+	owner := db.Connect(t)
+	o := defaults(t)
 	mustUp(t, owner, o)
 	installFirstVersion(t, owner, o)
 	service := executor(t, db, owner)
@@ -118,12 +121,14 @@ func TestUpReplacesTheFirstAppend(t *testing.T) {
 
 func TestReplacementWritesTheSameRows(t *testing.T) {
 	t.Parallel()
-	conn, o := database(t).Connect(t), defaults(t)
+	conn := database(t).Connect(t)
+	o := defaults(t)
 	mustUp(t, conn, o)
 	exec(t, conn, `alter table outbox add status text; create schema app; create table app.history (n int);
 		create function app.note() returns trigger language plpgsql as 'begin insert into history values (1); return null; end';
 		create trigger note after insert on outbox for each row execute function app.note(); set search_path = app, public`)
-	o.Pending, o.Published = "status=NEW", "status=SENT"
+	o.Pending = "status=NEW"
+	o.Published = "status=SENT"
 	installRelease(t, conn, o)
 	exec(t, conn, `reset search_path`)
 	if _, err := Up(t.Context(), conn, defaults(t)); !strings.Contains(fmt.Sprint(err), "would not write status") {
@@ -137,7 +142,8 @@ func TestReplacementWritesTheSameRows(t *testing.T) {
 
 func TestUpNamesUnsafeOverloadsThatItCannotReplace(t *testing.T) {
 	t.Parallel()
-	conn, o := database(t).Connect(t), defaults(t)
+	conn := database(t).Connect(t)
+	o := defaults(t)
 	mustUp(t, conn, o)
 	installRelease(t, conn, o)
 	exec(t, conn, `alter table outbox alter event_id type text; drop function outbox_append_many(text), outbox_append_many(json), outbox_append_many(jsonb)`)

@@ -136,12 +136,18 @@ func TestPartitioned(t *testing.T) {
 		exec(t, conn, `create schema "Odd Schema"; set timezone = 'Pacific/Kiritimati'`)
 		for i, table := range []outbox.Table{{Schema: "public", Name: "outbox"}, {Schema: "Odd Schema", Name: `it's %I "x" $$ ` + strings.Repeat("é", 20)}} {
 			o := defaults(t)
-			o.Table, o.Partitioned, o.Notify, o.Payload = table, true, true, "bytea"
+			o.Table = table
+			o.Partitioned = true
+			o.Notify = true
+			o.Payload = "bytea"
 			o.Publication = fmt.Sprint("publication ", i)
-			o.Columns.CreatedAt, o.Columns.EventID = "Made At", "it's"
+			o.Columns.CreatedAt = "Made At"
+			o.Columns.EventID = "it's"
 			up(t, conn, o, "applied-now applied-now applied-now applied-now applied-now applied-now applied-now")
 			up(t, conn, o, "applied applied applied applied applied applied applied")
-			o.Partitioned, o.Notify, o.Payload = false, false, ""
+			o.Partitioned = false
+			o.Notify = false
+			o.Payload = ""
 			steps, err := Status(t.Context(), conn, o)
 			if err != nil || states(steps) != "applied applied applied applied applied applied applied" || !strings.Contains(steps[0].Makes, "partitioned by day") {
 				t.Errorf("status: %+v, %v", steps, err)
@@ -210,7 +216,8 @@ func TestPartitionedAppliesOnlyToNewTables(t *testing.T) {
 	o.Partitioned = false
 	up(t, conn, o, "applied-now applied-now applied applied applied applied")
 
-	o.Table.Name, o.Publication = "theirs", "theirs"
+	o.Table.Name = "theirs"
+	o.Publication = "theirs"
 	exec(t, conn, `create table theirs (like outbox) partition by range (created_at); create index on theirs (id)`)
 	steps := up(t, conn, o, "found applied-now applied applied-now applied-now applied-now")
 	if steps[0].Makes != "table public.theirs" {
@@ -391,7 +398,8 @@ func TestRoleHasLeastPrivilege(t *testing.T) {
 	for i, mode := range []string{"mark in polling", "mark with retention", "delete", "keep", "mark"} {
 		after, how, _ := strings.Cut(mode, " ")
 		polling := how == "in polling"
-		o.Polling, o.Retention = polling, how == "with retention"
+		o.Polling = polling
+		o.Retention = how == "with retention"
 		sql, err := Role(o, role, after)
 		if err != nil {
 			t.Fatal(err)

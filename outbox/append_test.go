@@ -15,7 +15,8 @@ func TestInsert(t *testing.T) {
 	draft := Draft{ID: id, AggregateType: "Order", AggregateID: "42", EventType: "OrderCreated", Payload: map[string]int{"n": 1}}
 	full := draft
 	full.Headers = map[string]string{"tenant": "7", "quote": `"`}
-	full.PartitionKey, full.Topic = "p", "orders"
+	full.PartitionKey = "p"
+	full.Topic = "orders"
 	topic := draft
 	topic.Topic = "orders"
 
@@ -90,8 +91,14 @@ func TestAppendRejectsInvalidDrafts(t *testing.T) {
 		t.Fatal(err)
 	}
 	good := Draft{AggregateType: "a", AggregateID: "1", EventType: "e"}
-	noType, noID, noEvent, noJSON := good, good, good, good
-	noType.AggregateType, noID.AggregateID, noEvent.EventType, noJSON.Payload = "", "", "", math.Inf(1)
+	noType := good
+	noID := good
+	noEvent := good
+	noJSON := good
+	noType.AggregateType = ""
+	noID.AggregateID = ""
+	noEvent.EventType = ""
+	noJSON.Payload = math.Inf(1)
 	for _, d := range []Draft{noType, noID, noEvent, noJSON} {
 		// The nil transaction would panic if it were used.
 		if id, err := a.Append(t.Context(), nil, d); err == nil || id != (EventID{}) {
@@ -115,7 +122,8 @@ func TestNewAppenderRejectsInvalidTable(t *testing.T) {
 
 func TestNewEventID(t *testing.T) {
 	at := time.UnixMilli(0x0193_7abc_def0)
-	id, other := newEventID(at), newEventID(at)
+	id := newEventID(at)
+	other := newEventID(at)
 	s := id.String()
 	if !strings.HasPrefix(s, "01937abc-def0-7") || !strings.Contains("89ab", s[19:20]) {
 		t.Errorf("%s is not a version 7 UUID of %s", s, at)

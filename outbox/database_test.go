@@ -105,7 +105,9 @@ func TestAppendAll(t *testing.T) {
 	for i := range 1500 {
 		d := outbox.Draft{AggregateType: "Order", AggregateID: string(rune('a' + i%26)), EventType: "Created", Payload: map[string]int{"n": i}}
 		if i%2 == 0 {
-			d.Topic, d.PartitionKey, d.Headers = "t", "k", map[string]string{"h": `"`}
+			d.Topic = "t"
+			d.PartitionKey = "k"
+			d.Headers = map[string]string{"h": `"`}
 		}
 		drafts = append(drafts, d)
 	}

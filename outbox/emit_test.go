@@ -29,7 +29,8 @@ func TestEmitPublishesWhatAppendDoes(t *testing.T) {
 func testEmit(t *testing.T, column string) {
 	f := fixture.New(t, fixture.Payload(column), fixture.Set("REPLICATION_MESSAGE_PREFIX", "outbox"), fixture.Set("RELAY_AFTER_PUBLISH", "keep"),
 		fixture.Set("RELAY_KEEP_DEAD_LETTERS", "true"), fixture.Set("KAFKA_TOPIC_PARTITIONS", "1"))
-	conn, cfg := f.DB.Connect(t), f.Config(t)
+	conn := f.DB.Connect(t)
+	cfg := f.Config(t)
 	o := migrations.Options{Table: f.Table, Columns: cfg.Outbox.Columns, Publication: cfg.Replication.Publication, Slot: f.Slot, MessagePrefix: "outbox"}
 	if _, err := migrations.Up(t.Context(), conn, o); err != nil {
 		t.Fatal(err)
@@ -55,9 +56,12 @@ func testEmit(t *testing.T, column string) {
 	payloads := []any{nil, []byte(nil), document, json.RawMessage(document), []byte(document), map[string]any{"a": nil}}
 	payloads = append(payloads, map[string][]any{"text": {"", " null\n"}, "bytea": {[]byte{}, []byte{0, 0xff}}}[column]...)
 	for i, payload := range payloads {
-		draft.ID, draft.Payload = outbox.EventID{}, payload
+		draft.ID = outbox.EventID{}
+		draft.Payload = payload
 		if i == 2 {
-			draft.Headers, draft.PartitionKey, draft.Topic = map[string]string{"tenant": `"eu"`}, "key", f.Service+".order.placed"
+			draft.Headers = map[string]string{"tenant": `"eu"`}
+			draft.PartitionKey = "key"
+			draft.Topic = f.Service + ".order.placed"
 		}
 		draft.ID, err = events.Emit(ctx, conn, draft)
 		if err != nil {

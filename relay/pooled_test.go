@@ -49,7 +49,8 @@ func TestRoundTripsOfAPooledStart(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	network, server := memnet.New(), pgfake.New(pgfake.Config{TableOID: tableOID, StoresSettings: true})
+	network := memnet.New()
+	server := pgfake.New(pgfake.Config{TableOID: tableOID, StoresSettings: true})
 	server.Change(func(c *pgfake.Catalog) { c.StateTable, c.DeadLetterTable = true, true })
 	answer := func(tag, command string, row []any, columns ...pgfake.Column) {
 		server.Handle(pgfake.Statement{Match: pgfake.Tagged(tag), Columns: columns, Run: func(c *pgfake.Call) ([][]any, error) {
@@ -70,24 +71,33 @@ func TestRoundTripsOfAPooledStart(t *testing.T) {
 	defer server.Close()
 
 	start := func() []string {
-		finished, dial := make(chan []string, 16), network.From("10.0.0.9")
+		finished := make(chan []string, 16)
+		dial := network.From("10.0.0.9")
 		o := DefaultOptions()
-		o.Database, o.Kafka.Brokers, o.KafkaOpts = "postgres://relay@"+address+"/app?sslmode=disable", []string{"127.0.0.1:9092"}, []kgo.Opt{kgo.Dialer(dial)}
-		o.Relay.Mode, o.Log, o.Registry = Polling, slog.New(slog.DiscardHandler), prometheus.NewRegistry()
-		o.Replication.Slot, o.Replication.Publication = "tenant", "tenant" // discovery assigns these
+		o.Database = "postgres://relay@" + address + "/app?sslmode=disable"
+		o.Kafka.Brokers = []string{"127.0.0.1:9092"}
+		o.KafkaOpts = []kgo.Opt{kgo.Dialer(dial)}
+		o.Relay.Mode = Polling
+		o.Log = slog.New(slog.DiscardHandler)
+		o.Registry = prometheus.NewRegistry()
+		// Discovery assigns these.
+		o.Replication.Slot = "tenant"
+		o.Replication.Publication = "tenant"
 		o.Dial = func(ctx context.Context, kind, to string) (net.Conn, error) {
 			conn, err := dial(ctx, kind, to)
 			return &startRecorder{Conn: conn, finished: finished}, err
 		}
 		db, err := postgres.ParseDatabase(o.Database, dial)
 		must(err)
-		queries, assigned := postgres.NewPool(db, 2), make(chan struct{})
+		queries := postgres.NewPool(db, 2)
+		assigned := make(chan struct{})
 		defer queries.CloseIdle()
 		close(assigned)
 		o.Member = Member{Queries: queries, Retention: queries, Workers: 1, Assigned: assigned, TableOID: tableOID, TableRemoved: func() bool { return false }}
 		workers, err := NewPool(o)
 		must(err)
-		o.Registry, o.Member.Pooled = nil, workers.Add(tableOID, o.Replication.Publication)
+		o.Registry = nil
+		o.Member.Pooled = workers.Add(tableOID, o.Replication.Publication)
 		r, err := New(o)
 		must(err)
 		poolCtx, stopPool := context.WithCancel(t.Context())

@@ -26,7 +26,8 @@ func TestSlotDropIsAdvisedOnlyForAnErrorInTheWAL(t *testing.T) {
 		"corrupt WAL":                 {stream("XX000"), "slot drop"},
 		"malformed stream":            {fmt.Errorf("decode: %w", &decoder.MalformedError{Kind: 'b'}), "slot drop"},
 	} {
-		got, drops := adviseOnStuck(c.err, "", cost), c.want == "slot drop"
+		got := adviseOnStuck(c.err, "", cost)
+		drops := c.want == "slot drop"
 		if !strings.Contains(got, c.want) || strings.Contains(got, "slot drop") != drops || strings.Contains(got, cost) != drops {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}

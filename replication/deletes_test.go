@@ -51,7 +51,8 @@ func TestEncodingRemedyFollowsTheSettings(t *testing.T) {
 		"no state": {checkpoint.Keep, false, "walrelay migrate up"},
 	} {
 		scope, tracker := markingScope(true)
-		scope.outbox.AfterPublish, scope.admission = c.after, delivery.Admission{HasState: c.hasState, WhyNoState: "run walrelay migrate up"}
+		scope.outbox.AfterPublish = c.after
+		scope.admission = delivery.Admission{HasState: c.hasState, WhyNoState: "run walrelay migrate up"}
 		err := (&session{scope: scope, tracker: tracker, assembler: new(walsender.Assembler)}).streamError(&pgconn.PgError{Code: "22P05"})
 		if text := err.Error(); !strings.Contains(text, c.want) || strings.Contains(text, "replay") || strings.Contains(text, "slot advance") != c.hasState {
 			t.Errorf("%s: %v", name, err)

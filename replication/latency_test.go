@@ -18,7 +18,8 @@ type timedSession struct{ *session }
 
 func newTimedSession(tb testing.TB) timedSession {
 	x := &session{scope: &scope{source: &Source{keeper: new(handover.Keeper)}}, tracker: checkpoint.NewTracker(checkpoint.Options{Rows: windowRows})}
-	x.source.metrics, x.window = newMetrics(prometheus.NewRegistry(), x.source), &delivery.Window{Tracker: x.tracker}
+	x.source.metrics = newMetrics(prometheus.NewRegistry(), x.source)
+	x.window = &delivery.Window{Tracker: x.tracker}
 	if err := x.tracker.Open(1, 1); err != nil {
 		tb.Fatal(err)
 	}
@@ -57,7 +58,9 @@ func TestLatencyWeighsAStallByItsEvents(t *testing.T) {
 
 // BenchmarkLatencyProbe measures what timing adds to each event of a backlog.
 func BenchmarkLatencyProbe(b *testing.B) {
-	x, committed, token := newTimedSession(b), time.Now(), uint64(0)
+	x := newTimedSession(b)
+	committed := time.Now()
+	token := uint64(0)
 	for b.Loop() {
 		token++
 		x.probe.start(token, committed)

@@ -8,7 +8,8 @@ import (
 // A check that has timed out on a lock does not show that the publication is intact.
 func TestMarkingAwaitsASuccessfulCheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x, result := new(settling), make(chan error, 1)
+		x := new(settling)
+		result := make(chan error, 1)
 		go func() { result <- x.awaitServerCheck(t.Context()) }()
 		for _, trusted := range []bool{false, true} {
 			synctest.Wait()

@@ -15,8 +15,10 @@ import (
 func TestPlanResume(t *testing.T) {
 	type lsn = pglogrepl.LSN
 	at := func(n lsn) outbox.Position { return outbox.Position{LSN: n} }
-	running, earlier := time.Unix(2000, 0), time.Unix(1000, 0)
-	a, b := checkpoint.Pending{Row: checkpoint.Row{RowID: 7}}, checkpoint.Pending{Row: checkpoint.Row{RowID: 8}}
+	running := time.Unix(2000, 0)
+	earlier := time.Unix(1000, 0)
+	a := checkpoint.Pending{Row: checkpoint.Row{RowID: 7}}
+	b := checkpoint.Pending{Row: checkpoint.Row{RowID: 8}}
 	stored := func(process state.Process, settled, published lsn) *state.Progress {
 		return &state.Progress{Process: process, Settled: at(settled), Published: at(published)}
 	}
@@ -90,7 +92,8 @@ func TestPlanResume(t *testing.T) {
 		})}, 100, 0, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			c.in.server, c.in.confirmed = serverIdentity{started: running, timeline: 1, walEnd: 1000, source: 5}, 100
+			c.in.server = serverIdentity{started: running, timeline: 1, walEnd: 1000, source: 5}
+			c.in.confirmed = 100
 			var skip []checkpoint.Pending
 			if c.skips {
 				skip = []checkpoint.Pending{a, b}

@@ -117,7 +117,9 @@ func TestCloudEvents(t *testing.T) {
 		} {
 			t.Run(mode+"/"+c.name, func(t *testing.T) {
 				ev := withHeaders()
-				ev.Payload, ev.PayloadType, ev.Columns = column(c.payload), c.typ, values("seven", "1")
+				ev.Payload = column(c.payload)
+				ev.PayloadType = c.typ
+				ev.Columns = values("seven", "1")
 				var rec Record
 				if err := r.Route(&ev, &rec); err != nil {
 					t.Fatal(err)
@@ -228,7 +230,8 @@ func TestStructuredDataFollowsDeclaredContentType(t *testing.T) {
 		{"application/vnd.order+JSON; v=1", `{}`, `{}`, pgtype.JSONBOID},
 	} {
 		ev := event()
-		ev.Payload, ev.PayloadType = []byte(c.payload), c.typ
+		ev.Payload = []byte(c.payload)
+		ev.PayloadType = c.typ
 		rec := routeFrom(t, Config{Format: formatStructured, Headers: "datacontenttype=" + c.declared}, "outbox", ev)
 		if !strings.HasSuffix(string(rec.Value), `"data":`+c.want+"}") {
 			t.Errorf("%s: value %s, want data %s", c.declared, rec.Value, c.want)

@@ -93,7 +93,8 @@ func TestMisspeltPlaceholder(t *testing.T) {
 
 func TestMapWithoutAggregateType(t *testing.T) {
 	cfg := defaults()
-	cfg.Topic, cfg.TopicMap = "other", "OrderPlaced=placed,order.paid=paid,User=users"
+	cfg.Topic = "other"
+	cfg.TopicMap = "OrderPlaced=placed,order.paid=paid,User=users"
 	r := newRouter(t, cfg)
 	for _, c := range []struct{ aggregate, event, want any }{
 		{nil, "OrderPlaced", "placed"},

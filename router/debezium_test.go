@@ -95,7 +95,8 @@ func TestExpansion(t *testing.T) {
 			}
 			r := newRouter(t, Config{Format: formatDebezium, ValueConverter: "json", ExpandJSON: nulls})
 			ev := event()
-			ev.Payload, ev.PayloadType = []byte(c.payload), pgtype.JSONOID
+			ev.Payload = []byte(c.payload)
+			ev.PayloadType = pgtype.JSONOID
 			var rec Record
 			if err := r.Route(&ev, &rec); err != nil || string(rec.Value) != want {
 				t.Errorf("%s, %s: %s, error %v; want %s", c.payload, nulls, rec.Value, err, want)
@@ -122,7 +123,8 @@ func TestExpansionIsBounded(t *testing.T) {
 	}
 	for _, payload := range []string{b.String(), `{"a":[{` + wide.String() + `"z":1}` + strings.Repeat(",{}", 1000) + "]}"} {
 		ev := event()
-		ev.Payload, ev.PayloadType = []byte(payload), pgtype.JSONBOID
+		ev.Payload = []byte(payload)
+		ev.PayloadType = pgtype.JSONBOID
 		var rec Record
 		if err := r.Route(&ev, &rec); err != nil || len(rec.Value) > 2*len(ev.Payload) || !json.Valid(rec.Value) {
 			t.Errorf("a payload of %d bytes became one of %d, error %v", len(ev.Payload), len(rec.Value), err)
@@ -174,7 +176,8 @@ func TestEnvelopeAndConverters(t *testing.T) {
 			Headers:        "number",
 		})
 		ev := event()
-		ev.Payload, ev.PayloadType = []byte(`{"a": 1}`), pgtype.JSONBOID
+		ev.Payload = []byte(`{"a": 1}`)
+		ev.PayloadType = pgtype.JSONBOID
 		ev.Columns = []outbox.Value{{Type: pgtype.Int4OID}, {Text: []byte("x"), Type: pgtype.TextOID}} // the columns number and kind
 		var rec Record
 		if err := r.Route(&ev, &rec); err != nil || string(rec.Value) != c.want || string(rec.Key) != `"4711"` {
@@ -229,7 +232,8 @@ func FuzzExpand(f *testing.F) {
 		for _, value := range []string{"json", "json-schema", "string"} {
 			r := newRouter(t, Config{Format: formatDebezium, ValueConverter: value, ExpandJSON: "nulls"})
 			ev := event()
-			ev.Payload, ev.PayloadType = payload, pgtype.JSONOID
+			ev.Payload = payload
+			ev.PayloadType = pgtype.JSONOID
 			var rec Record
 			if err := r.Route(&ev, &rec); err != nil {
 				t.Fatal(err)

@@ -38,7 +38,8 @@ func TestKeysFollowColumnDefinitions(t *testing.T) {
 	} {
 		c.cfg.Format = formatDebezium
 		ev := event()
-		ev.AggregateID, ev.Definitions = column(c.text), &outbox.Definitions{AggregateID: &c.column}
+		ev.AggregateID = column(c.text)
+		ev.Definitions = &outbox.Definitions{AggregateID: &c.column}
 		var rec Record
 		if err := newRouter(t, c.cfg).Route(&ev, &rec); err != nil || string(rec.Key) != c.want {
 			t.Errorf("%v in %+v: key %s, error %v; want %s", c.text, c.column, rec.Key, err, c.want)

@@ -79,14 +79,16 @@ func TestExpansionNeverDropsAValue(t *testing.T) {
 	const documents = 10_000
 	for _, mode := range []string{"true", "nulls"} {
 		r := newRouter(t, Config{Format: formatDebezium, ValueConverter: "json", ExpandJSON: mode})
-		maker, structured := documentMaker{rand.New(rand.NewPCG(1, 2))}, 0
+		maker := documentMaker{rand.New(rand.NewPCG(1, 2))}
+		structured := 0
 		for range documents {
 			payload, err := json.Marshal(maker.object(maker.kinds(maker.IntN(5))))
 			if err != nil {
 				t.Fatal(err)
 			}
 			ev := event()
-			ev.Payload, ev.PayloadType = payload, pgtype.JSONOID
+			ev.Payload = payload
+			ev.PayloadType = pgtype.JSONOID
 			var rec Record
 			if err := r.Route(&ev, &rec); err != nil {
 				t.Fatalf("%s, %s: %v", payload, mode, err)

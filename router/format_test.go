@@ -27,7 +27,8 @@ func TestFormatsAllocateNothing(t *testing.T) {
 	for name, cfg := range formats() {
 		r := newRouter(t, cfg)
 		ev := event()
-		ev.Payload, ev.PayloadType = []byte(order), pgtype.JSONBOID
+		ev.Payload = []byte(order)
+		ev.PayloadType = pgtype.JSONBOID
 		var rec Record
 		if n := testing.AllocsPerRun(1000, func() {
 			if err := r.Route(&ev, &rec); err != nil {
@@ -45,7 +46,8 @@ func BenchmarkFormats(b *testing.B) {
 		b.Run(fmt.Sprint(name), func(b *testing.B) {
 			r := newRouter(b, all[name])
 			ev := event()
-			ev.Payload, ev.PayloadType = []byte(order), pgtype.JSONBOID
+			ev.Payload = []byte(order)
+			ev.PayloadType = pgtype.JSONBOID
 			var rec Record
 			b.ReportAllocs()
 			for b.Loop() {

@@ -50,7 +50,8 @@ func TestIdentityIgnoresForwardedHeaders(t *testing.T) {
 		cfg.Service = "shop"
 		for _, payload := range [][]byte{[]byte(`{"id": "x"}`), nil} {
 			ev := event()
-			ev.Payload, ev.Headers = payload, []byte(`{"event_id": "x", "id": "x", "outbox_source": "x"}`)
+			ev.Payload = payload
+			ev.Headers = []byte(`{"event_id": "x", "id": "x", "outbox_source": "x"}`)
 			rec := routeFrom(t, cfg, "orders", ev)
 			if got := identityOf(rec).Key(); got != ev.ID.String() || identity.Header(rec, "outbox_source") != nil {
 				t.Errorf("%s: identity %q, headers %q", name, got, rec.Headers)

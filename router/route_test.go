@@ -127,7 +127,8 @@ func TestKey(t *testing.T) {
 		{"neither", nil, nil, nil},
 	} {
 		ev := event()
-		ev.PartitionKey, ev.AggregateID = column(c.partition), column(c.id)
+		ev.PartitionKey = column(c.partition)
+		ev.AggregateID = column(c.id)
 		var rec Record
 		if err := newRouter(t, defaults()).Route(&ev, &rec); err != nil {
 			t.Fatal(err)
@@ -190,7 +191,8 @@ func TestGolden(t *testing.T) {
 	polled := full
 	polled.Position = outbox.Position{}
 	tombstone := event()
-	tombstone.Payload, tombstone.PartitionKey = nil, []byte("tenant-7")
+	tombstone.Payload = nil
+	tombstone.PartitionKey = []byte("tenant-7")
 	sparse := outbox.Event{ID: full.ID, Topic: []byte("audit"), Payload: []byte{}}
 	ours := event()
 	ours.Headers = []byte(`{"event_id": "theirs", "Event_ID": "theirs too"}`)

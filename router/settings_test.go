@@ -39,7 +39,8 @@ func TestHeadersFromColumns(t *testing.T) {
 
 func TestPartitionAndTimestamp(t *testing.T) {
 	cfg := defaults()
-	cfg.Partition, cfg.Timestamp = "part", "at"
+	cfg.Partition = "part"
+	cfg.Timestamp = "at"
 	r := newRouter(t, cfg)
 	const zoned, number = pgtype.TimestamptzOID, pgtype.Int8OID
 	for _, c := range []struct {
@@ -98,9 +99,11 @@ func TestTimestampWithoutTimeZone(t *testing.T) {
 		{"debezium", "2020-01-02 03:04:05", pgtype.TimestampOID, "2020-01-02T03:04:05Z"},
 	} {
 		cfg := defaults()
-		cfg.Format, cfg.Timestamp = c.format, "at"
+		cfg.Format = c.format
+		cfg.Timestamp = "at"
 		ev := event()
-		ev.Columns, ev.Zone = values(c.at), time.FixedZone("Tokyo", 9*3600)
+		ev.Columns = values(c.at)
+		ev.Zone = time.FixedZone("Tokyo", 9*3600)
 		ev.Columns[0].Type = c.typ
 		var rec Record
 		err := newRouter(t, cfg).Route(&ev, &rec)

@@ -50,8 +50,10 @@ func TestForgottenProducerCommitsAllOrNothing(t *testing.T) {
 				time.Sleep(time.Millisecond)
 			}
 		})
-		topic, partition := request.(*kmsg.ProduceRequest).Topics[0], kmsg.NewProduceResponseTopicPartition()
-		partition.ErrorCode, partition.LogStartOffset = kerr.UnknownProducerID.Code, 2
+		topic := request.(*kmsg.ProduceRequest).Topics[0]
+		partition := kmsg.NewProduceResponseTopicPartition()
+		partition.ErrorCode = kerr.UnknownProducerID.Code
+		partition.LogStartOffset = 2
 		response := request.ResponseKind().(*kmsg.ProduceResponse)
 		response.Topics = []kmsg.ProduceResponseTopic{{Topic: topic.Topic, TopicID: topic.TopicID, Partitions: []kmsg.ProduceResponseTopicPartition{partition}}}
 		return response, nil, true

@@ -13,7 +13,8 @@ import (
 // After the only broker dies, the idle bootstrap connection still appears open.
 func TestIdleConnectionDoesNotImplyReachable(t *testing.T) {
 	r := newConnectivity(&Config{}, slog.New(slog.DiscardHandler))
-	seed, node := kgo.BrokerMetadata{NodeID: -1 << 31, Host: "kafka", Port: 9092}, kgo.BrokerMetadata{NodeID: 1, Host: "kafka-1", Port: 9092}
+	seed := kgo.BrokerMetadata{NodeID: -1 << 31, Host: "kafka", Port: 9092}
+	node := kgo.BrokerMetadata{NodeID: 1, Host: "kafka-1", Port: 9092}
 	conns := func() net.Conn { c, _ := net.Pipe(); return c }
 	refused := errors.New("connection refused")
 	producing := conns()

@@ -42,7 +42,9 @@ func offline(tb testing.TB) *Producer {
 // cycle takes a record from Acquire back to the pool without calling kgo.
 func cycle(tb testing.TB, p *Producer, to Acker, rec *router.Record, err error) {
 	e := p.Acquire()
-	e.Record.Topic, e.Record.Key, e.Record.Value = rec.Topic, rec.Key, rec.Value
+	e.Record.Topic = rec.Topic
+	e.Record.Key = rec.Key
+	e.Record.Value = rec.Value
 	e.Record.Headers = append(e.Record.Headers, rec.Headers...)
 	if err := p.admit(e, to, 1); err != nil {
 		tb.Fatal(err)
@@ -55,7 +57,9 @@ func record() *router.Record {
 }
 
 func TestEntryCycleDoesNotAllocate(t *testing.T) {
-	p, to, rec := offline(t), &counts{}, record()
+	p := offline(t)
+	to := &counts{}
+	rec := record()
 	if n := testing.AllocsPerRun(1000, func() { cycle(t, p, to, rec, nil) }); n != 0 {
 		t.Errorf("%v allocations per record", n)
 	}
@@ -65,7 +69,9 @@ func TestEntryCycleDoesNotAllocate(t *testing.T) {
 }
 
 func BenchmarkEntryCycle(b *testing.B) {
-	p, to, rec := offline(b), &counts{}, record()
+	p := offline(b)
+	to := &counts{}
+	rec := record()
 	b.ReportAllocs()
 	for b.Loop() {
 		cycle(b, p, to, rec, nil)
@@ -94,12 +100,15 @@ func TestIdleEntryHoldsNothing(t *testing.T) {
 
 func TestIdleEntriesAreBoundedInBytes(t *testing.T) {
 	for _, size := range []int{100, 10_000, 900_000} {
-		p, rec := offline(t), record()
+		p := offline(t)
+		rec := record()
 		rec.Value = make([]byte, size)
-		entries, shared := make([]*Entry, 20_000), make([]byte, size)
+		entries := make([]*Entry, 20_000)
+		shared := make([]byte, size)
 		for i := range entries {
 			entries[i] = p.Acquire()
-			entries[i].Record.Value, entries[i].encoded = rec.Value, shared
+			entries[i].Record.Value = rec.Value
+			entries[i].encoded = shared
 		}
 		for _, e := range entries {
 			p.Release(e)
@@ -168,7 +177,8 @@ func BenchmarkProduce(b *testing.B) {
 	p := start(b, k, nil)
 	p.send(0, "t", "k", "v")
 	p.acks.wait(b, 1)
-	rec, to := record(), &counts{}
+	rec := record()
+	to := &counts{}
 	b.ReportAllocs()
 	b.SetBytes(300)
 	for b.Loop() {
@@ -176,7 +186,9 @@ func BenchmarkProduce(b *testing.B) {
 			runtime.Gosched()
 		}
 		e := p.Acquire()
-		e.Record.Topic, e.Record.Key, e.Record.Value = rec.Topic, rec.Key, rec.Value
+		e.Record.Topic = rec.Topic
+		e.Record.Key = rec.Key
+		e.Record.Value = rec.Value
 		e.Record.Headers = append(e.Record.Headers, rec.Headers...)
 		if err := p.Produce(e, to, 1); err != nil {
 			b.Fatal(err)

@@ -53,7 +53,9 @@ func TestRejectedTimestamp(t *testing.T) {
 				partition := kmsg.NewProduceResponseTopicPartition()
 				partition.ErrorCode = invalidTimestamp
 				topic := kmsg.NewProduceResponseTopic()
-				topic.Topic, topic.TopicID, topic.Partitions = rt.Topic, rt.TopicID, append(topic.Partitions, partition)
+				topic.Topic = rt.Topic
+				topic.TopicID = rt.TopicID
+				topic.Partitions = append(topic.Partitions, partition)
 				resp.Topics = append(resp.Topics, topic)
 			}
 			return resp, nil, true

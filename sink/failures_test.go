@@ -33,10 +33,12 @@ func TestRetriableErrorIsLoggedOnceAndCounted(t *testing.T) {
 		resp := asked.ResponseKind().(*kmsg.ProduceResponse)
 		for _, topic := range asked.Topics {
 			rt := kmsg.NewProduceResponseTopic()
-			rt.Topic, rt.TopicID = topic.Topic, topic.TopicID
+			rt.Topic = topic.Topic
+			rt.TopicID = topic.TopicID
 			for _, partition := range topic.Partitions {
 				rp := kmsg.NewProduceResponseTopicPartition()
-				rp.Partition, rp.ErrorCode = partition.Partition, kerr.NotEnoughReplicas.Code
+				rp.Partition = partition.Partition
+				rp.ErrorCode = kerr.NotEnoughReplicas.Code
 				rt.Partitions = append(rt.Partitions, rp)
 			}
 			resp.Topics = append(resp.Topics, rt)

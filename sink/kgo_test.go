@@ -57,7 +57,8 @@ func TestDeniedMetadataIsNotOvertaken(t *testing.T) {
 				p.send(0, "t", "k", "0")
 				p.acks.wait(t, 1)
 			}
-			first, second := p.admitted(t, 1, numbered(1)), p.admitted(t, 2, numbered(2))
+			first := p.admitted(t, 1, numbered(1))
+			second := p.admitted(t, 2, numbered(2))
 			denial := k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Metadata}, Topic: "t", Err: kerr.TopicAuthorizationFailed, Count: -1})
 			switch place {
 			case "buffered":

@@ -54,7 +54,8 @@ func newSource(t *testing.T, s *Shared) *source {
 // offer makes one attempt, as the relay's publisher does, and reports whether the record was accepted.
 func (s *source) offer(topic string) bool {
 	s.t.Helper()
-	p, e := s.s.p, s.Acquire()
+	p := s.s.p
+	e := s.Acquire()
 	e.Record = router.Record{Topic: topic, Key: []byte("key"), Value: []byte("value")}
 	err := p.Produce(e, s.acks, s.sent)
 	if err == nil || errors.Is(err, ErrPending) && p.Queue(e, s.acks, s.sent) {
@@ -98,7 +99,8 @@ func TestLaneRecallsOnlyItsOwnRecords(t *testing.T) {
 	t.Parallel()
 	k := startFake(t)
 	s := startShared(t, k)
-	a, b := newSource(t, s), newSource(t, s)
+	a := newSource(t, s)
+	b := newSource(t, s)
 	a.send("missing")
 	b.send("missing")
 	eventually(t, "the topic is reported", func() bool { return a.Waiting()["missing"] == 1 })
@@ -116,7 +118,8 @@ func TestRejectionOfASharedBatchBlamesNoLane(t *testing.T) {
 	t.Parallel()
 	k := startFake(t, kfake.SeedTopics(1, "shared"))
 	s := startShared(t, k, kgo.ManualFlushing())
-	a, b := newSource(t, s), newSource(t, s)
+	a := newSource(t, s)
+	b := newSource(t, s)
 	flushed := func(lane *source) error {
 		eventually(t, "the batch is answered", func() bool { return s.Flush(t.Context()) == nil && lane.Outstanding() == 0 })
 		return lane.result()
@@ -154,7 +157,8 @@ func TestOfflinePartitionDoesNotBlockTheReplacementOfASharedClient(t *testing.T)
 	t.Parallel()
 	k := startFake(t, kfake.SeedTopics(1, "offline", "changed"))
 	s := startShared(t, k)
-	stuck, other := newSource(t, s), newSource(t, s)
+	stuck := newSource(t, s)
+	other := newSource(t, s)
 	stuck.publish("offline")
 	other.publish("changed")
 	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "offline", Err: kerr.NotEnoughReplicas, Count: -1})
@@ -172,7 +176,8 @@ func TestLaneWaitsForTheCanceledRecordsOfAnother(t *testing.T) {
 	t.Parallel()
 	k := startFake(t, kfake.SeedTopics(1, "shared"))
 	s := startShared(t, k, kgo.ManualFlushing())
-	a, b := newSource(t, s), newSource(t, s)
+	a := newSource(t, s)
+	b := newSource(t, s)
 	flush := func(lane *source) {
 		eventually(t, "the batch is answered", func() bool { return s.Flush(t.Context()) == nil && lane.Outstanding() == 0 })
 	}
@@ -201,7 +206,9 @@ func TestOverdueRequestPostponesAbandoning(t *testing.T) {
 	t.Parallel()
 	k := startFake(t, kfake.SeedTopics(1, "offline", "healthy"))
 	s := startShared(t, k)
-	stuck, delayed, healthy := newSource(t, s), newSource(t, s), newSource(t, s)
+	stuck := newSource(t, s)
+	delayed := newSource(t, s)
+	healthy := newSource(t, s)
 	stuck.publish("offline")
 	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "offline", Err: kerr.NotEnoughReplicas, Count: -1})
 	stuck.send("offline")
@@ -228,7 +235,8 @@ func TestOverdueRequestPostponesAbandoning(t *testing.T) {
 }
 
 func TestRequestIsOverdueUntilTheBrokerAnswersOrCloses(t *testing.T) {
-	broker, produce := kgo.BrokerMetadata{NodeID: 1}, int16(kmsg.Produce)
+	broker := kgo.BrokerMetadata{NodeID: 1}
+	produce := int16(kmsg.Produce)
 	type event func(*requestTracker)
 	ended := func(e kgo.BrokerE2E) event { return func(r *requestTracker) { r.OnBrokerE2E(broker, produce, e) } }
 	read := func(err error) event { return ended(kgo.BrokerE2E{BytesWritten: 9, ReadErr: err}) }

@@ -57,7 +57,8 @@ func TestFailedBatchIsNotOvertaken(t *testing.T) {
 			p.acks.wait(t, 1)
 
 			// Record 2 is admitted before record 1 fails, and reaches the client afterwards.
-			second, third := p.Acquire(), p.Acquire()
+			second := p.Acquire()
+			third := p.Acquire()
 			second.Record = router.Record{Topic: "t", Key: []byte("k"), Value: []byte("2")}
 			third.Record = router.Record{Topic: "t", Key: []byte("k"), Value: []byte("3")}
 			if err := p.admit(second, p.acks, 2); err != nil {
@@ -128,7 +129,9 @@ func TestAuthFailureIsNeitherARejectionNorOvertaken(t *testing.T) {
 			record := func(value string) router.Record {
 				return router.Record{Topic: "t", Key: []byte("k"), Value: []byte(value)}
 			}
-			first, second, third := p.admitted(t, 1, record("1")), p.admitted(t, 2, record("2")), p.Acquire()
+			first := p.admitted(t, 1, record("1"))
+			second := p.admitted(t, 2, record("2"))
+			third := p.Acquire()
 			denied.Store(true)
 			p.mode.submit(first)
 			delay.await(t)
@@ -159,7 +162,8 @@ func TestAuthFailureIsNeitherARejectionNorOvertaken(t *testing.T) {
 func TestCanceledRecordIsReportedInPartitionOrder(t *testing.T) {
 	t.Parallel()
 	k := startFake(t, kfake.SeedTopics(1, "t"))
-	received, respond := make(chan struct{}), make(chan struct{})
+	received := make(chan struct{})
+	respond := make(chan struct{})
 	k.fake.ControlKey(int16(kmsg.Produce), func(kmsg.Request) (kmsg.Response, error, bool) {
 		k.fake.DropControl()
 		close(received)
@@ -185,7 +189,8 @@ func TestSendStopsAfterAFailure(t *testing.T) {
 	t.Parallel()
 	k := startFake(t, kfake.SeedTopics(1, "t"))
 	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.UnknownServerError})
-	p, s := start(t, k, nil), &session{acked: make([]bool, 2)}
+	p := start(t, k, nil)
+	s := &session{acked: make([]bool, 2)}
 	for token := range uint64(2) {
 		e := p.Acquire()
 		e.Record = router.Record{Topic: "t", Key: []byte("k")}

@@ -28,7 +28,8 @@ func TestPartitionersMatchOtherClients(t *testing.T) {
 			t.Parallel()
 			k := startFake(t, kfake.SeedTopics(c.partitions, "t"))
 			p := start(t, k, func(cfg *Config) { cfg.Partitioner = c.partitioner })
-			computed, produced := make([]int32, len(c.want)), make([]int32, len(c.want))
+			computed := make([]int32, len(c.want))
+			produced := make([]int32, len(c.want))
 			for i, key := range keys[:len(c.want)] {
 				computed[i], _ = c.partitioner.Partition([]byte(key), int(c.partitions))
 				p.send(uint64(i), "t", key, "v")

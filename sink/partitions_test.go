@@ -8,7 +8,8 @@ import (
 )
 
 func TestCheckPartitions(t *testing.T) {
-	one, three := []int32{1}, []int32{1, 2, 3}
+	one := []int32{1}
+	three := []int32{1, 2, 3}
 	for _, c := range []struct {
 		leader        int32
 		replicas, isr []int32

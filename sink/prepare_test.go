@@ -15,7 +15,8 @@ const orderPrefix = "\x00\x00\x00\x01\x02"
 
 func TestQueuedRecordsAreSerializedAndValidated(t *testing.T) {
 	t.Parallel()
-	k, r := startFake(t, kfake.SeedTopics(1, "orders")), registry(t)
+	k := startFake(t, kfake.SeedTopics(1, "orders"))
+	r := registry(t)
 	queued := make(chan struct{})
 	r.Intercept(func(http.ResponseWriter, *http.Request) bool { <-queued; return false })
 	p := start(t, k, func(c *Config) { c.Schemas = Schemas{URL: r.URL(), Check: true} })
@@ -41,7 +42,8 @@ func TestQueuedRecordsAreSerializedAndValidated(t *testing.T) {
 
 func TestTrialRecordIsSerializedOnce(t *testing.T) {
 	t.Parallel()
-	k, r := startFake(t, kfake.SeedTopics(1, "orders")), registry(t)
+	k := startFake(t, kfake.SeedTopics(1, "orders"))
+	r := registry(t)
 	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.TopicAuthorizationFailed, Count: 2})
 	p := start(t, k, func(c *Config) { c.Schemas = Schemas{URL: r.URL(), Check: true} })
 	for token := uint64(0); ; token++ {

@@ -53,7 +53,8 @@ func TestMissingTopicDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	k := anyKafka(t)
 	p := start(t, k, func(c *Config) { c.TopicCreate = false })
-	present, missing := name(t, "there"), name(t, "missing")
+	present := name(t, "there")
+	missing := name(t, "missing")
 	k.create(t, present, 3, nil)
 	const keys, perKey, before = 10, 300, 100
 	token := uint64(0)
@@ -114,7 +115,8 @@ func TestQueueFailsInOrderAfterTimeout(t *testing.T) {
 	k := anyKafka(t)
 	p := start(t, k, func(c *Config) { c.TopicCreate, c.UnknownTopicWait = false, 300*time.Millisecond })
 	topic := name(t, "missing")
-	token, err := uint64(0), error(nil)
+	token := uint64(0)
+	err := error(nil)
 	for ; err == nil; token++ {
 		err = p.produceOrQueue(token, topic, "k", "v")
 	}
@@ -166,7 +168,8 @@ func TestQueuedRecordExceedsTopicLimit(t *testing.T) {
 	t.Parallel()
 	k := anyKafka(t)
 	p := start(t, k, func(c *Config) { c.TopicCreate = false })
-	topic, large := name(t, "small"), strings.Repeat("v", 20_000)
+	topic := name(t, "small")
+	large := strings.Repeat("v", 20_000)
 	p.mustQueue(0, topic, "k", "fits")
 	p.mustQueue(1, topic, "k", large)
 	p.mustQueue(2, topic, "k", "behind")

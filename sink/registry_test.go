@@ -43,7 +43,8 @@ func TestRegistryErrorsAreRetried(t *testing.T) {
 	} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			t.Parallel()
-			k, r := startFake(t, kfake.SeedTopics(1, "orders")), registry(t)
+			k := startFake(t, kfake.SeedTopics(1, "orders"))
+			r := registry(t)
 			var requests atomic.Int32
 			r.Intercept(func(w http.ResponseWriter, _ *http.Request) bool {
 				failing := requests.Add(1) <= 3
@@ -78,7 +79,8 @@ func (r *running) backdate(topic string, by time.Duration) {
 
 func TestSchemaRefresh(t *testing.T) {
 	t.Parallel()
-	k, r := startFake(t, kfake.SeedTopics(1, "orders")), registry(t)
+	k := startFake(t, kfake.SeedTopics(1, "orders"))
+	r := registry(t)
 	var failures atomic.Int32
 	r.Intercept(func(w http.ResponseWriter, _ *http.Request) bool {
 		failing := failures.Add(-1) >= 0
@@ -155,8 +157,10 @@ func TestRegistryHeaders(t *testing.T) {
 
 func TestRegistryMutualTLSAndToken(t *testing.T) {
 	t.Parallel()
-	ca, until := harness.NewAuthority(t, "ca"), time.Now().Add(time.Hour)
-	server, client := ca.Issue(t, "registry", until, "127.0.0.1"), ca.Issue(t, "relay", until)
+	ca := harness.NewAuthority(t, "ca")
+	until := time.Now().Add(time.Hour)
+	server := ca.Issue(t, "registry", until, "127.0.0.1")
+	client := ca.Issue(t, "relay", until)
 	pair, err := tls.LoadX509KeyPair(server.CertFile, server.KeyFile)
 	root, readErr := os.ReadFile(ca.File)
 	if err = errors.Join(err, readErr); err != nil {

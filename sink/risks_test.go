@@ -64,7 +64,8 @@ func TestBrokerRejectsTopicConfig(t *testing.T) {
 		k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.CreateTopics}, Err: kerr.InvalidConfig, Count: -1})
 	}
 	p := start(t, k, func(c *Config) {
-		c.TopicConfig, c.UnknownTopicWait = TopicConfig{{"no.such.setting", "1"}}, 200*time.Millisecond
+		c.TopicConfig = TopicConfig{{"no.such.setting", "1"}}
+		c.UnknownTopicWait = 200 * time.Millisecond
 	})
 	err := p.try(0, router.Record{Topic: name(t, "new"), Key: []byte("k")})
 	if te, ok := errors.AsType[*TopicError](err); !ok || !strings.Contains(te.Remedy, "KAFKA_TOPIC_CONFIG") {

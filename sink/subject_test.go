@@ -69,10 +69,12 @@ func TestSubjectStrategiesAndVersions(t *testing.T) {
 
 func TestRecordNameQueuedDuringLookup(t *testing.T) {
 	t.Parallel()
-	k, r := startFake(t, kfake.SeedTopics(1, "t")), registry(t)
+	k := startFake(t, kfake.SeedTopics(1, "t"))
+	r := registry(t)
 	r.SeedSchema("A", 1, 1, avroRecord("A"))
 	r.SeedSchema("B", 1, 2, avroRecord("B"))
-	started, queued := make(chan struct{}), make(chan struct{})
+	started := make(chan struct{})
+	queued := make(chan struct{})
 	block := sync.OnceFunc(func() { close(started); <-queued })
 	r.Intercept(func(http.ResponseWriter, *http.Request) bool { block(); return false })
 	p := start(t, k, func(c *Config) { c.Schemas = Schemas{URL: r.URL(), Subject: "{record}"} })
@@ -94,7 +96,8 @@ func TestRecordNameQueuedDuringLookup(t *testing.T) {
 
 func TestMismatchRefreshesOnceThenNamesTheField(t *testing.T) {
 	t.Parallel()
-	k, r := startFake(t, kfake.SeedTopics(1, "t")), registry(t)
+	k := startFake(t, kfake.SeedTopics(1, "t"))
+	r := registry(t)
 	r.SeedSchema("t-value", 1, 1, avroRecord("A"))
 	var requests atomic.Int32
 	r.Intercept(func(http.ResponseWriter, *http.Request) bool { requests.Add(1); return false })

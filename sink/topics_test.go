@@ -127,7 +127,8 @@ func TestWriteToTopicNotAllowed(t *testing.T) {
 	k := startFake(t, kfake.SeedTopics(1, "t"))
 	p := start(t, k, func(c *Config) { c.UnknownTopicWait = 500 * time.Millisecond })
 	denied := k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "t", Err: kerr.TopicAuthorizationFailed, Count: -1})
-	token, began := uint64(0), time.Now()
+	token := uint64(0)
+	began := time.Now()
 	var err error
 	for {
 		if err = p.try(token, router.Record{Topic: "t", Key: []byte("k")}); err != nil {

@@ -27,7 +27,8 @@ type saver struct {
 }
 
 func (s *saver) Save(token uint64, to *checkpoint.Saved) {
-	to.Timeline, to.Position.XID = 1, uint32(token)
+	to.Timeline = 1
+	to.Position.XID = uint32(token)
 	if !s.settled.Load() {
 		to.Unsettled = append(to.Unsettled, checkpoint.Pending{Row: checkpoint.Row{RowID: int64(token)}})
 	}
@@ -133,8 +134,10 @@ func TestTransactionIncludesCheckpoint(t *testing.T) {
 // A former leader cannot commit after its successor has resumed.
 func TestFencedProducerCommitsNothing(t *testing.T) {
 	k := anyKafka(t)
-	topic, shard := name(t, "events"), name(t, "shard")
-	old, young := startExactlyOnce(t, k, func(c *Config) { c.TransactionInterval = time.Second }), startExactlyOnce(t, k, nil)
+	topic := name(t, "events")
+	shard := name(t, "shard")
+	old := startExactlyOnce(t, k, func(c *Config) { c.TransactionInterval = time.Second })
+	young := startExactlyOnce(t, k, nil)
 	old.resume(t, shard)
 	a := &saver{acks: newAcks()}
 	old.produceFor(t, a, 1, topic)
@@ -162,7 +165,8 @@ func TestFencedProducerCommitsNothing(t *testing.T) {
 // A rejected record aborts its transaction and fails later ones, so that no event overtakes it.
 func TestRejectedRecordStopsEverything(t *testing.T) {
 	k := startFake(t)
-	topic, shard := name(t, "events"), name(t, "shard")
+	topic := name(t, "events")
+	shard := name(t, "shard")
 	r := startExactlyOnce(t, k, nil)
 	r.resume(t, shard)
 	to := &saver{acks: newAcks()}
@@ -194,7 +198,8 @@ func TestRejectedRecordStopsEverything(t *testing.T) {
 // If the commit response is lost, the next session learns the outcome from the checkpoint.
 func TestResumeResolvesUnknownCommit(t *testing.T) {
 	k := startFake(t)
-	topic, shard := name(t, "events"), name(t, "shard")
+	topic := name(t, "events")
+	shard := name(t, "shard")
 	r := startExactlyOnce(t, k, nil)
 	r.resume(t, shard)
 	to := &saver{acks: newAcks()}
@@ -215,7 +220,8 @@ func TestResumeResolvesUnknownCommit(t *testing.T) {
 func TestIdleCheckpoint(t *testing.T) {
 	t.Parallel()
 	k := startFake(t)
-	topic, shard := name(t, "events"), name(t, "shard")
+	topic := name(t, "events")
+	shard := name(t, "shard")
 	r := startExactlyOnce(t, k, nil)
 	r.resume(t, shard)
 	to := &saver{acks: newAcks()}
@@ -246,11 +252,14 @@ func TestLastCheckpointIsFound(t *testing.T) {
 	t.Parallel()
 	k := anyKafka(t)
 	topic := name(t, "events")
-	mine, other := name(t, "mine"), name(t, "other")
-	r, neighbour := startExactlyOnce(t, k, nil), startExactlyOnce(t, k, func(c *Config) { c.TransactionInterval = time.Second })
+	mine := name(t, "mine")
+	other := name(t, "other")
+	r := startExactlyOnce(t, k, nil)
+	neighbour := startExactlyOnce(t, k, func(c *Config) { c.TransactionInterval = time.Second })
 	r.resume(t, mine)
 	neighbour.resume(t, other)
-	a, b := &saver{acks: newAcks()}, &saver{acks: newAcks()}
+	a := &saver{acks: newAcks()}
+	b := &saver{acks: newAcks()}
 	open, err := kgo.NewClient(kgo.SeedBrokers(k.brokers...), kgo.TransactionalID(name(t, "open")))
 	if err != nil {
 		t.Fatal(err)
@@ -356,7 +365,8 @@ func TestTransactionsDenied(t *testing.T) {
 // If the checkpoint cannot be written, no event is committed.
 func TestNoCommitWithoutCheckpoint(t *testing.T) {
 	k := startFake(t)
-	topic, shard := name(t, "events"), name(t, "shard")
+	topic := name(t, "events")
+	shard := name(t, "shard")
 	r := startExactlyOnce(t, k, nil)
 	r.resume(t, shard)
 	k.fake.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: checkpointTopic, Err: kerr.InvalidRecord, Count: 1})

@@ -60,7 +60,8 @@ func TestMessagesUseShowSQL(t *testing.T) {
 
 func stringLiterals(t *testing.T, p goPackage) map[token.Position]string {
 	t.Helper()
-	files, literals := token.NewFileSet(), make(map[token.Position]string)
+	files := token.NewFileSet()
+	literals := make(map[token.Position]string)
 	for _, name := range p.GoFiles {
 		file, err := parser.ParseFile(files, filepath.Join(p.Dir, name), nil, parser.SkipObjectResolution)
 		if err != nil {

@@ -19,7 +19,8 @@ import (
 
 // Operators paste what messages, the help and the manual show, so each command in them must parse.
 func TestPrintedCommandsParse(t *testing.T) {
-	commands, root := 0, newRoot()
+	commands := 0
+	root := newRoot()
 	check := func(where, text string) {
 		for _, line := range commandLines(text) {
 			commands++
@@ -83,10 +84,12 @@ var (
 func commandLines(text string) (lines []commandLine) {
 	text = strings.ReplaceAll(text, "\\\n", " ")
 	for _, at := range programName.FindAllStringSubmatchIndex(text, -1) {
-		before, rest := text[at[2]:at[3]], text[at[1]-1:]
+		before := text[at[2]:at[3]]
+		rest := text[at[1]-1:]
 		var line commandLine
 		for word := nextWord.FindStringSubmatch(rest); word != nil; word = nextWord.FindStringSubmatch(rest) {
-			line.words, rest = append(line.words, strings.Trim(word[1], `'"`)), rest[len(word[0]):]
+			line.words = append(line.words, strings.Trim(word[1], `'"`))
+			rest = rest[len(word[0]):]
 		}
 		line.quoted = before == "`" && strings.HasPrefix(rest, "`") || before == "$ "
 		if before == " " && len(line.words) > 0 && strings.HasPrefix(line.words[0], "-") { // the name is an argument of another program
@@ -101,7 +104,8 @@ func commandLines(text string) (lines []commandLine) {
 // parse finds the command, and gives it the flags that follow it. The first other word begins prose, unless the line is quoted.
 func (l commandLine) parse(root *cobra.Command) error {
 	root.InitDefaultHelpCmd()
-	cmd, words := root, l.words
+	cmd := root
+	words := l.words
 	for len(words) > 0 {
 		word := words[0]
 		words = words[1:]
@@ -139,7 +143,9 @@ func parseFlag(cmd *cobra.Command, word string, rest []string) ([]string, error)
 	case flag == nil:
 		return nil, fmt.Errorf("unknown flag %s", word)
 	case !hasValue && flag.NoOptDefVal == "" && len(rest) > 0:
-		value, hasValue, rest = rest[0], true, rest[1:]
+		value = rest[0]
+		hasValue = true
+		rest = rest[1:]
 	}
 	if !hasValue || placeholder.MatchString(value) {
 		return rest, nil
@@ -209,7 +215,8 @@ func callText(call *ast.CallExpr) string {
 					values = nil
 					return "%s"
 				}
-				v, values = messageText(values[0]), values[1:]
+				v = messageText(values[0])
+				values = values[1:]
 				return v
 			})
 		}

@@ -95,7 +95,8 @@ func TestDemo(t *testing.T) {
 		t.Skip("needs a server: not with -short")
 	}
 	var found localdev.Config
-	found.Bin, found.Cache = os.Getenv("PG_BIN"), os.Getenv("WALRELAY_CACHE")
+	found.Bin = os.Getenv("PG_BIN")
+	found.Cache = os.Getenv("WALRELAY_CACHE")
 	if _, err := localdev.Find(t.Context(), found, 0); errors.Is(err, localdev.ErrNotFound) {
 		harness.Skip(t, "walrelay demo", "no PostgreSQL is installed or fetched")
 	}

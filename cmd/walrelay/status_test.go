@@ -59,7 +59,9 @@ func TestStatusWithoutSettings(t *testing.T) {
 
 // An embedded relay serves a relay.Status, without the fields that the command adds.
 func TestStatusOfAnEmbeddedRelay(t *testing.T) {
-	now, pending, oldest := time.Now(), int64(25), 600.0
+	now := time.Now()
+	pending := int64(25)
+	oldest := 600.0
 	for _, c := range []struct {
 		ready       bool
 		text, state string

@@ -71,7 +71,8 @@ func (b *bench) auditOnce(ctx context.Context, d *database, topic string) error 
 	cmd := exec.CommandContext(ctx, b.binary, "audit", "--strict", "--since", "1h")
 	cmd.Env = append(minimalEnv(os.Environ()), "DATABASE_URL="+d.url(), "KAFKA_BROKERS="+b.broker.Addr(), "ROUTER_SERVICE=audit")
 	var out bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &out
+	cmd.Stdout = &out
+	cmd.Stderr = &out
 	began = time.Now()
 	if err := cmd.Start(); err != nil {
 		return err

@@ -42,7 +42,8 @@ func (d *database) produceAt(ctx context.Context, topic string, rate float64) er
 	}
 	defer client.Close()
 	failed := make(chan error, 1)
-	value, headers := body(0), baselineHeaders()
+	value := body(0)
+	headers := baselineHeaders()
 	began := time.Now()
 	for i := 0; ; i++ {
 		if i%perTransaction == 0 && sleepUntil(ctx, began.Add(time.Duration(float64(i)/rate*float64(time.Second)))) != nil {

@@ -158,9 +158,12 @@ func (d *database) fill(ctx context.Context, rows, perTransaction int, by overri
 	began := time.Now()
 	by.padding = cmp.Or(d.padding, by.padding)
 	last := fmt.Sprintf("least(i + %d, %d)", perTransaction-1, rows)
-	write, what, sample := insert("i", last, by), "rows", "SELECT payload FROM outbox LIMIT 1000"
+	write := insert("i", last, by)
+	what := "rows"
+	sample := "SELECT payload FROM outbox LIMIT 1000"
 	if d.messages {
-		write, what = "PERFORM "+emitSQL(keySQL, payloadSQL)+" FROM generate_series(i, "+last+") n", "messages"
+		write = "PERFORM " + emitSQL(keySQL, payloadSQL) + " FROM generate_series(i, " + last + ") n"
+		what = "messages"
 		sample = "SELECT " + payloadSQL + " AS payload FROM generate_series(1, 1000) n"
 	}
 	sql := fmt.Sprintf("DO $$ BEGIN FOR i IN 1..%d BY %d LOOP %s; COMMIT; END LOOP; END $$", rows, perTransaction, write)

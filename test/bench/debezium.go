@@ -103,7 +103,8 @@ func (c *connect) start(ctx context.Context, r launch, p *process) (err error) {
 	if err != nil {
 		return err
 	}
-	p.Process, p.log = c.jvm.Process(), c.jvm.LogPath()
+	p.Process = c.jvm.Process()
+	p.log = c.jvm.LogPath()
 	p.end = func() error {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopLimit) // the connector may outlive the context of its start
 		defer cancel()

@@ -185,8 +185,10 @@ func (d *database) finish(ctx context.Context, p *process, s span, after string,
 	if err != nil {
 		return err
 	}
-	s.last.at, s.last.cpu = at, cpu
-	f.Settled, f.CPU = s.rate(s.last), s.cpu()
+	s.last.at = at
+	s.last.cpu = cpu
+	f.Settled = s.rate(s.last)
+	f.CPU = s.cpu()
 	f.Peak, err = child.Peak(p.Pid())
 	return err
 }

@@ -23,7 +23,8 @@ type timeline struct {
 func longestWaits(events *timings, start time.Duration) []float64 {
 	waits := []float64{0}
 	for i := range events.sent {
-		sent, seen := time.Duration(events.sent[i].Load()), time.Duration(events.seen[i].Load())
+		sent := time.Duration(events.sent[i].Load())
+		seen := time.Duration(events.seen[i].Load())
 		step := int(max(0, sent-start) / timelineStep)
 		for len(waits) <= step {
 			waits = append(waits, 0)
@@ -91,7 +92,8 @@ func (f figures) chart() (string, error) {
 		}
 		l := typical(rounds)
 		lines = append(lines, l)
-		seconds, wait = max(seconds, l.Seconds, float64(len(l.Waits))*timelineStep.Seconds()), max(wait, slices.Max(l.Waits)/1000)
+		seconds = max(seconds, l.Seconds, float64(len(l.Waits))*timelineStep.Seconds())
+		wait = max(wait, slices.Max(l.Waits)/1000)
 	}
 	x, y := axisFor(seconds), axisFor(wait)
 	var out strings.Builder

@@ -66,7 +66,8 @@ func (f figures) of(part, peer string) *peerResult {
 }
 
 func (f figures) describeRun() string {
-	s, debezium := f.Sizes, f.of(latencyPart, "debezium-tuned")
+	s := f.Sizes
+	debezium := f.of(latencyPart, "debezium-tuned")
 	date, _, _ := strings.Cut(f.At, "T")
 	if f.Resumed {
 		date += "; the run was interrupted and resumed"

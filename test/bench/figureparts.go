@@ -90,7 +90,9 @@ func ratePrefix(rate int) string { return fmt.Sprintf("%d events/s: ", rate) }
 func sized(trial peerTrial, rows int, window time.Duration, rates ...int) peerTrial {
 	return func(d *database, ctx context.Context, p peer, r *peerResult) error {
 		defer func(o options) { d.options = o }(d.options)
-		d.rows, d.duration, d.rates = rows, window, rates
+		d.rows = rows
+		d.duration = window
+		d.rates = rates
 		return trial(d, ctx, p, r)
 	}
 }

@@ -102,11 +102,16 @@ func (b *bench) measureFigures(ctx context.Context, f *figures, within time.Dura
 	}
 	f.Resumed = len(f.Parts) > 0
 	if !f.Resumed {
-		f.At, f.Commit, f.Machine = b.result.At, b.result.Commit, hardware()
-		f.Go, f.PostgreSQL, f.Kafka = runtime.Version(), b.result.PostgreSQL, b.result.Kafka
+		f.At = b.result.At
+		f.Commit = b.result.Commit
+		f.Machine = hardware()
+		f.Go = runtime.Version()
+		f.PostgreSQL = b.result.PostgreSQL
+		f.Kafka = b.result.Kafka
 	}
 	trialLimit := max(2*time.Minute, within/8)
-	b.rows, b.busyRows = f.Sizes.Rows, f.Sizes.BusyRows
+	b.rows = f.Sizes.Rows
+	b.busyRows = f.Sizes.BusyRows
 	if _, err := b.measurePart(ctx, f.Sizes.warmUp(), all, drainLimit); err != nil {
 		return err
 	}

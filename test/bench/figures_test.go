@@ -37,7 +37,8 @@ func TestPagesShowTheSavedFigures(t *testing.T) {
 
 func TestCells(t *testing.T) {
 	samples := [][]float64{{0.7, 9, 0.66}, {50_549, 999.6, 1_234_567}, {0.701, 0.701, 0.701}}
-	lowest, highest := slices.Min[[]float64], slices.Max[[]float64]
+	lowest := slices.Min[[]float64]
+	highest := slices.Max[[]float64]
 	ranked := figureTable{brief: true, ranked: true}
 	for name, c := range map[string]struct {
 		table   figureTable

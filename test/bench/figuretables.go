@@ -24,25 +24,32 @@ type figureRow struct {
 // figureTables returns the tables by the names of their markers.
 func figureTables() map[string]figureTable {
 	column := func(title, peer string) figureColumn { return figureColumn{title: title, peer: peer} }
-	relay, debezium, worker := column("walrelay", "walrelay"), column("Debezium, tuned", "debezium-tuned"), column("Polling worker", "worker")
+	relay := column("walrelay", "walrelay")
+	debezium := column("Debezium, tuned", "debezium-tuned")
+	worker := column("Polling worker", "worker")
 	compared := []figureColumn{relay, debezium, worker}
-	deleting, keeping := column("With `delete`", "delete"), column("With `keep`", "keep")
+	deleting := column("With `delete`", "delete")
+	keeping := column("With `keep`", "keep")
 	var rates []figureColumn
 	for _, rate := range sizingRates {
 		rates = append(rates, figureColumn{grouped(rate) + " events/s", "walrelay", ratePrefix(rate)})
 	}
 
-	lowest, highest := slices.Min[[]float64], slices.Max[[]float64]
+	lowest := slices.Min[[]float64]
+	highest := slices.Max[[]float64]
 	atRate := func(title, unit, series string, best func([]float64) float64) func(string, int) figureRow {
 		return func(part string, rate int) figureRow {
 			return figureRow{fmt.Sprintf("%s at %s events/s, %s", title, grouped(rate), unit), part, fmt.Sprintf("%s at %d commits/s", series, rate), best}
 		}
 	}
-	p50, p99 := atRate("Median latency", "ms", "p50", lowest), atRate("p99 latency", "ms", "p99", lowest)
+	p50 := atRate("Median latency", "ms", "p50", lowest)
+	p99 := atRate("p99 latency", "ms", "p99", lowest)
 	directP50 := atRate("Direct producer's median", "ms", "direct p50", nil)
 	directP99 := atRate("Direct producer's p99", "ms", "direct p99", nil)
-	cpu, serverCPU := atRate("Process CPU", "µs/event", "CPU", lowest), atRate("PostgreSQL's CPU", "µs/event", "PostgreSQL CPU", lowest)
-	wal, written := atRate("WAL", "bytes/event", "WAL", lowest), atRate("Writers' actual rate", "events/s", "achieved rate", nil)
+	cpu := atRate("Process CPU", "µs/event", "CPU", lowest)
+	serverCPU := atRate("PostgreSQL's CPU", "µs/event", "PostgreSQL CPU", lowest)
+	wal := atRate("WAL", "bytes/event", "WAL", lowest)
+	written := atRate("Writers' actual rate", "events/s", "achieved rate", nil)
 	catchUp := func(part string) figureRow { return figureRow{"Catch-up, events/s", part, completedFigure, highest} }
 	memory := func(part string) figureRow { return figureRow{"Peak memory, MiB", part, peakFigure, lowest} }
 	catchUpCost := func(part string) figureRow {

@@ -182,7 +182,8 @@ func (f *fleet) backlogTopic() string { return f.relay.topic + ".backlog" }
 // pauseAndFill pauses a tenant, so that all rows of its backlog are pending at once. It returns when
 // the walsender has read the inserts.
 func (f *fleet) pauseAndFill(ctx context.Context) error {
-	began, table := time.Now(), tenantTable(backlogTenant)
+	began := time.Now()
+	table := tenantTable(backlogTenant)
 	if err := f.commandWith(ctx, tenantTables, "pause", "--pipeline", table); err != nil {
 		return err
 	}

@@ -73,7 +73,8 @@ func (b *bench) saveHistory(ctx context.Context) error {
 	}
 	cmd := exec.CommandContext(ctx, "go", "tool", "benchstat", label(before), label(own))
 	fmt.Fprintf(b.out, "\n%s\n", strings.Join(cmd.Args, " "))
-	cmd.Stdout, cmd.Stderr = b.out, os.Stderr
+	cmd.Stdout = b.out
+	cmd.Stderr = os.Stderr
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("compare with the previous commit: %w", err)
 	}
@@ -98,7 +99,8 @@ func newest(folder, own string) (path string, err error) {
 			return "", fmt.Errorf("find earlier results: %w", err)
 		}
 		if p != own && info.ModTime().After(last) {
-			path, last = p, info.ModTime()
+			path = p
+			last = info.ModTime()
 		}
 	}
 	return path, nil

@@ -129,7 +129,8 @@ func (d *database) measureLatency(ctx context.Context, p *process, rate, rowsPer
 	if err := errors.Join(err, cerr, serr, consuming.Wait()); err != nil {
 		return l, fmt.Errorf("%w\n%s", err, p.tail())
 	}
-	l.Rate, l.Seconds = rate, d.duration.Seconds()
+	l.Rate = rate
+	l.Seconds = d.duration.Seconds()
 	l.CPU = float64((after - cpu).Microseconds()) / float64(counted)
 	l.ServerCPU, l.WAL = serverAfter.perEvent(serverBefore, counted)
 	l.Relay = events.summary(int(d.warmUp.Seconds() * float64(rate)))

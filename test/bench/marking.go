@@ -33,7 +33,8 @@ func (b *bench) withBacklog(ctx context.Context, name string, k shape, measure f
 
 // markBacklog publishes and marks the backlog of withBacklog.
 func (d *database) markBacklog(ctx context.Context, what string, t trial) (drainResult, error) {
-	t.slot, t.after = "backlog", "mark"
+	t.slot = "backlog"
+	t.after = "mark"
 	f, err := d.drainWithRelay(ctx, t, d.rows)
 	if err != nil {
 		return f, fmt.Errorf("%s: %w", what, err)
@@ -51,7 +52,8 @@ func (b *bench) marking(ctx context.Context) error {
 	order := []string{bare, hot, worker, relay}
 	ratios := [][2]string{{relay, worker}, {hot, worker}, {relay, bare}}
 	if b.versus != "" {
-		order, ratios = append(order, versus), append(ratios, [2]string{relay, versus})
+		order = append(order, versus)
+		ratios = append(ratios, [2]string{relay, versus})
 	}
 	for round := range b.rounds {
 		rates := map[string]float64{}
@@ -157,7 +159,9 @@ func (d *database) charge(ctx context.Context, c *statementCost, rows int, run f
 	}
 	c.elapsed += time.Since(began)
 	cpu, wal, err := read()
-	c.rows, c.cpu, c.walBytes = c.rows+float64(rows), c.cpu+cpu-cpuBefore, c.walBytes+wal-walBefore
+	c.rows = c.rows + float64(rows)
+	c.cpu = c.cpu + cpu - cpuBefore
+	c.walBytes = c.walBytes + wal - walBefore
 	return err
 }
 

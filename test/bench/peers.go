@@ -111,7 +111,9 @@ func (b *bench) selectedPeers(ctx context.Context, ids []string) ([]peer, error)
 		}
 		selected = append(selected, p)
 		if b.versus != "" && p.launch.self == nil && p.launch.other == nil {
-			p.name, p.version, p.launch.binary = p.name+" (--versus)", b.versus, b.versus
+			p.name = p.name + " (--versus)"
+			p.version = b.versus
+			p.launch.binary = b.versus
 			selected = append(selected, p)
 		}
 	}
@@ -170,7 +172,8 @@ func (b *bench) alternate(ctx context.Context, all []peer, phases []peerPhase) (
 		phase.shape.notify = all[i].id == notifyPeer
 		d, err := b.databaseOf(ctx, fmt.Sprint("peer_", b.trials), phase.shape)
 		if err == nil {
-			d.messages, r.prefix = all[i].messages, phase.prefix
+			d.messages = all[i].messages
+			r.prefix = phase.prefix
 			err = errors.Join(phase.measure(d, ctx, all[i], r), d.close())
 		}
 		if err != nil {
@@ -213,7 +216,9 @@ func (b *bench) alternate(ctx context.Context, all []peer, phases []peerPhase) (
 // peerLaunch returns the launch settings of a peer and creates its slot, unless it polls.
 func (d *database) peerLaunch(ctx context.Context, p peer) (launch, error) {
 	l := p.launch
-	l.url, l.slot, l.after = d.url(), d.slot("slot"), p.after
+	l.url = d.url()
+	l.slot = d.slot("slot")
+	l.after = p.after
 	if l.mode == polling {
 		return l, nil
 	}
@@ -484,7 +489,8 @@ func (d *database) awaitEvents(ctx context.Context, p *process, events int) (f t
 			return f, err
 		}
 		if n > last {
-			quiet, last = time.Now(), n
+			quiet = time.Now()
+			last = n
 		}
 		if time.Since(quiet) > time.Second {
 			f, err = d.check(ctx, p.topic)

@@ -35,7 +35,9 @@ func (b *bench) pipelines(ctx context.Context) (err error) {
 			return err
 		}
 		defer d.deleteTopics(d.pipelineTopic())
-		all, separate, names = append(all, d), append(separate, r), append(names, d.name)
+		all = append(all, d)
+		separate = append(separate, r)
+		names = append(names, d.name)
 		for _, assignment := range []string{"DATABASE_URL=" + r.url, "REPLICATION_SLOT=" + r.slot, "ROUTER_SERVICE=" + r.service()} {
 			together.env = append(together.env, config.Override(d.name, assignment))
 		}
@@ -101,7 +103,8 @@ func (b *bench) medianLatency(ctx context.Context, all []*database) (ms float64,
 	if err != nil {
 		return 0, fmt.Errorf("list end offsets: %w", err)
 	}
-	events, began := make(map[string]*timings), time.Now()
+	events := make(map[string]*timings)
+	began := time.Now()
 	var writing, consuming errgroup.Group
 	for i, d := range all {
 		offset := time.Duration(i) * time.Second / time.Duration(pipelineRate*len(all))

@@ -40,7 +40,8 @@ func (b *bench) rejections(ctx context.Context) error {
 	defer broker.Close()
 	refusing.Requests(broker.Cluster(), kerr.InvalidRecord, func(req *kmsg.ProduceRequest) bool { return refusing.Contains(req, refuse) })
 	withFake := *b
-	withFake.broker, withFake.target = &fake{running: broker}, kafkaTarget{addr: broker.Addr()}
+	withFake.broker = &fake{running: broker}
+	withFake.target = kafkaTarget{addr: broker.Addr()}
 	withFake.client, err = kgo.NewClient(kgo.SeedBrokers(broker.Addr()))
 	if err != nil {
 		return fmt.Errorf("create a Kafka client: %w", err)
@@ -120,7 +121,9 @@ func (d *database) drainPoisoned(ctx context.Context, p poisonCase) (drainResult
 	if err != nil {
 		return f, err
 	}
-	f.Settled, f.CPU, f.FromStart = s.rate(s.last), s.cpu(), s.last.at.Sub(r.started).Seconds()
+	f.Settled = s.rate(s.last)
+	f.CPU = s.cpu()
+	f.FromStart = s.last.at.Sub(r.started).Seconds()
 	if err := r.stop(); err != nil {
 		return f, err
 	}

@@ -41,7 +41,8 @@ func (b *bench) postgresDistance(ctx context.Context) error {
 				return err
 			}
 		}
-		far, near := found[postgresRoundTrip], found[0]
+		far := found[postgresRoundTrip]
+		near := found[0]
 		b.result.record("until published, distant PostgreSQL ÷ loopback", far.Rate/near.Rate, "")
 		b.result.record("until marked, distant PostgreSQL ÷ loopback", far.Settled/near.Settled, "")
 		slices.Reverse(order)
@@ -91,7 +92,8 @@ func (d *database) countStartupRoundTrips(ctx context.Context, proxy *delay.Prox
 		if err := errors.Join(err, p.stop()); err != nil {
 			return err
 		}
-		took[roundTrip], r.name = s.last.at.Sub(p.started), "restarted"
+		took[roundTrip] = s.last.at.Sub(p.started)
+		r.name = "restarted"
 	}
 	d.result.record("PostgreSQL round trips before the first event", float64((took[startupRoundTrip]-took[0]).Round(startupRoundTrip)/startupRoundTrip), "")
 	return nil

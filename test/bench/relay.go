@@ -64,7 +64,8 @@ func (b *bench) start(ctx context.Context, r launch) (*process, error) {
 	if r.self != nil {
 		cmd = exec.Command(b.self, r.self...)
 	}
-	cmd.Stdout, cmd.Stderr = log, log
+	cmd.Stdout = log
+	cmd.Stderr = log
 	cmd.Env = append(minimalEnv(os.Environ()),
 		"DATABASE_URL="+r.url, "REPLICATION_SLOT="+r.slot, "REPLICATION_PUBLICATION="+publication,
 		"ROUTER_SERVICE="+r.service(), "RELAY_AFTER_PUBLISH="+r.after, "HTTP_ADDR=127.0.0.1:0")

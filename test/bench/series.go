@@ -93,7 +93,8 @@ func aggregate[T any](all []T, split func(T) (labels [2]string, values []float64
 		groups[labels] = append(groups[labels], values)
 	}
 	for _, labels := range order {
-		row, rounds := labels[:], groups[labels]
+		row := labels[:]
+		rounds := groups[labels]
 		for i := range rounds[0] {
 			var column []float64
 			for _, values := range rounds {

@@ -78,7 +78,8 @@ func (b *bench) open(ctx context.Context) (err error) {
 		return err
 	}
 	b.result.Machine = child.Machine() + ", shared by all processes, which connect through " + b.socket
-	b.result.Rows, b.result.At = b.rows, b.began.UTC().Format(time.RFC3339)
+	b.result.Rows = b.rows
+	b.result.At = b.began.UTC().Format(time.RFC3339)
 	b.result.TransactionRows = b.transactionRows
 	b.result.Commit = commit(ctx)
 	b.logf("%s, %s, on %s", b.result.PostgreSQL, b.result.Kafka, b.result.Machine)
@@ -121,7 +122,9 @@ func (b *bench) startKafka(ctx context.Context) error {
 		if err := k.Start(ctx); err != nil {
 			return err
 		}
-		b.broker, b.target, b.result.Kafka = k, kafkaTarget{addr: k.Addr()}, "kfake (NOT A REAL KAFKA)"
+		b.broker = k
+		b.target = kafkaTarget{addr: k.Addr()}
+		b.result.Kafka = "kfake (NOT A REAL KAFKA)"
 	}
 	return b.connectAdmin()
 }
@@ -158,7 +161,8 @@ func (b *bench) startApacheKafka(ctx context.Context, install *kraft.Install) (e
 	_, direct, _ := k.Listener(distantListener)
 	b.kafkaDelay.To(direct)
 	b.target.addr, _, _ = k.Listener(nearListener)
-	b.broker, b.result.Kafka = k, "Apache Kafka "+kraft.Version
+	b.broker = k
+	b.result.Kafka = "Apache Kafka " + kraft.Version
 	return nil
 }
 

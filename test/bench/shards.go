@@ -81,7 +81,8 @@ func (d *database) shardedPollRate(ctx context.Context, r launch, _ int) (float6
 	defer proxy.Close()
 	proxy.To(u.Host)
 	u.Host = proxy.Addr()
-	r.url, r.env = u.String(), append(r.env, "POLLING_INTERVAL=10ms", fmt.Sprint("POLLING_BATCH_ROWS=", shardBatchRows))
+	r.url = u.String()
+	r.env = append(r.env, "POLLING_INTERVAL=10ms", fmt.Sprint("POLLING_BATCH_ROWS=", shardBatchRows))
 	p, err := d.start(ctx, r)
 	if err != nil {
 		return 0, err

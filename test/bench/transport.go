@@ -67,7 +67,8 @@ func (d *database) createRole(ctx context.Context, role string, o migrations.Opt
 func (b *bench) listener(name, advertised string) kraft.Listener {
 	l := kraft.Listener{Name: name, Protocol: "PLAINTEXT", Advertised: advertised}
 	if b.socket == secure {
-		l.Protocol, l.Settings = "SSL", map[string]string{"ssl.keystore.type": "PEM", "ssl.keystore.location": b.keystore()}
+		l.Protocol = "SSL"
+		l.Settings = map[string]string{"ssl.keystore.type": "PEM", "ssl.keystore.location": b.keystore()}
 	}
 	return l
 }
@@ -111,7 +112,8 @@ func (b *bench) connectSettings() map[string]string {
 		return settings
 	}
 	for _, client := range []string{"", "producer.", "admin."} {
-		settings[client+"security.protocol"], settings[client+"ssl.truststore.type"] = "SSL", "PEM"
+		settings[client+"security.protocol"] = "SSL"
+		settings[client+"ssl.truststore.type"] = "PEM"
 		settings[client+"ssl.truststore.location"] = b.certificate()
 	}
 	return settings

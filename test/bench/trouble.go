@@ -125,7 +125,8 @@ func (f *fleet) measureUnreachable(ctx context.Context) error {
 	}
 	defer second.Close()
 	topic := func(tenant int) string { return fmt.Sprintf("%s.%d", f.relay.topic, tenant) }
-	req, names := kmsg.NewPtrCreateTopicsRequest(), []string(nil)
+	req := kmsg.NewPtrCreateTopicsRequest()
+	names := []string(nil)
 	for i := range f.size / 2 {
 		names = append(names, topic(i))
 		req.Topics = append(req.Topics, kmsg.CreateTopicsRequestTopic{Topic: topic(i), NumPartitions: -1, ReplicationFactor: -1,
@@ -173,7 +174,8 @@ func (b *bench) distantTenants(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			l, name := events.summary(len(events.sent)-f.measuredEvents()), fmt.Sprintf("PostgreSQL %v away, %d workers: ", postgresRoundTrip, workers)
+			l := events.summary(len(events.sent) - f.measuredEvents())
+			name := fmt.Sprintf("PostgreSQL %v away, %d workers: ", postgresRoundTrip, workers)
 			f.record(name+"p50", l.P50, "ms")
 			f.record(name+"p99", l.P99, "ms")
 			return nil

@@ -43,9 +43,11 @@ func (d *database) commitWith(ctx context.Context, writers int, f *timings, rate
 				if err := sleepUntil(ctx, f.began.Add(due(i, rate))); err != nil {
 					return err
 				}
-				keys, bodies := make([]string, rowsPerCommit), make([]string, rowsPerCommit)
+				keys := make([]string, rowsPerCommit)
+				bodies := make([]string, rowsPerCommit)
 				for n := range rowsPerCommit {
-					keys[n], bodies[n] = strconv.Itoa((i+n)%1000), string(d.body(i+n))
+					keys[n] = strconv.Itoa((i + n) % 1000)
+					bodies[n] = string(d.body(i + n))
 				}
 				insert := `INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) `
 				switch {

@@ -69,7 +69,8 @@ func chaos(t *testing.T, mode, delivery string) {
 	server := harness.Fresh(t, harness.Setting("logical_decoding_work_mem", "64kB")) // large transactions are sent in progress
 	w := newWorld(t, mode, delivery, *seed, server, kafka)
 	servers := fmt.Sprintf("PostgreSQL %s, %s", w.f.DB.Text(t, "SHOW server_version"), kafka.What)
-	w.long, w.until = *duration >= longRun || *only != "", w.began.Add(*duration)
+	w.long = *duration >= longRun || *only != ""
+	w.until = w.began.Add(*duration)
 	w.log("RELAY_MODE=%s, RELAY_DELIVERY=%s, seed %d: %s", mode, w.delivery, w.seed, servers)
 	w.begin()
 	plan := schedule{seed: w.seed, long: w.long, kinds: chosen}

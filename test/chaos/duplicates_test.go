@@ -37,7 +37,8 @@ func excessDuplicates(episodes []*episode, duplicates []duplicate) (excess []str
 		*episode
 		*event
 	}
-	total, copies := map[*episode]int{}, map[eventIn]int{}
+	total := map[*episode]int{}
+	copies := map[eventIn]int{}
 	for _, d := range duplicates {
 		at := d.again.at
 		if d.previous.at.After(at) { // the earlier request arrived second

@@ -40,7 +40,8 @@ func (l *ledger) confirmedException(d duplicate) exception {
 // former leader can arrive after the records of its successor. This does not cover a leader that was suspended beyond
 // its lease, which must discard what it has buffered.
 func (l *ledger) staleException(older, newest *event) exception {
-	last, overtaken := older.last(), newest.last()
+	last := older.last()
+	overtaken := newest.last()
 	suspended := slices.ContainsFunc(l.mu.suspensions, func(s suspension) bool { return s.from.Before(overtaken.at) && overtaken.at.Before(s.to) })
 	if len(older.copies) > 1 && last.producer != overtaken.producer && last.at.Before(overtaken.at) && !suspended {
 		return unfenced

@@ -13,9 +13,11 @@ import (
 // poisonRow inserts an unpublishable event for an active key. The relay must dead-letter it and
 // block the key, then publish the blocked rows in order once the event is discarded.
 func poisonRow(w *world, r *rand.Rand) {
-	what, sql := "illegal topic", `'{}', 'not a topic'`
+	what := "illegal topic"
+	sql := `'{}', 'not a topic'`
 	if r.IntN(2) == 0 {
-		what, sql = "too large", `to_jsonb(repeat('x', 1100000)), NULL`
+		what = "too large"
+		sql = `to_jsonb(repeat('x', 1100000)), NULL`
 	}
 	w.inject("poison row", "%s", what)
 	write := fmt.Sprintf(

@@ -79,7 +79,8 @@ const unmarked = "SELECT count(*) FROM outbox WHERE published_at IS NULL"
 // expectExit waits for the relay to exit with code 1 and a log that contains all the words.
 func (w *world) expectExit(words ...string) {
 	w.t.Helper()
-	code, log := w.relay.Code(w.t), w.relay.Log()
+	code := w.relay.Code(w.t)
+	log := w.relay.Log()
 	for _, word := range words {
 		if code != 1 || !strings.Contains(log, word) {
 			w.violated(nothingDropped, "the relay ended with exit code %d, want 1 and %q:\n%s", code, word, tail(log))

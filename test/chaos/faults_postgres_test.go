@@ -116,7 +116,8 @@ func longTransaction(w *world, r *rand.Rand) {
 	for i := range events {
 		events[i] = w.event(r, "slow", int(time.Since(w.began).Milliseconds())*1000+i)
 	}
-	ready, ended := make(chan struct{}), make(chan error, 1)
+	ready := make(chan struct{})
+	ended := make(chan error, 1)
 	w.group.Go(func() error {
 		ctx, cancel := context.WithTimeout(w.ctx, d+commitLimit)
 		defer cancel()
@@ -134,14 +135,16 @@ func longTransaction(w *world, r *rand.Rand) {
 func networkFaults(what string, line func(*world) *harness.Proxy) []fault {
 	return []fault{
 		{what + ": latency", short, anyMode, func(w *world, r *rand.Rand) {
-			delay, d := time.Duration(10+r.IntN(90))*time.Millisecond, w.between(r, 5*time.Second, 15*time.Second)
+			delay := time.Duration(10+r.IntN(90)) * time.Millisecond
+			d := w.between(r, 5*time.Second, 15*time.Second)
 			w.inject(what+": latency", "%v for %v", delay, d.Round(time.Millisecond))
 			line(w).Delay(delay)
 			w.sustain(r, d)
 			line(w).Delay(0)
 		}},
 		{what + ": bandwidth", short, anyMode, func(w *world, r *rand.Rand) {
-			rate, d := 400_000+r.IntN(600_000), w.between(r, 5*time.Second, 15*time.Second)
+			rate := 400_000 + r.IntN(600_000)
+			d := w.between(r, 5*time.Second, 15*time.Second)
 			w.inject(what+": bandwidth", "%d bytes/s for %v", rate, d.Round(time.Millisecond))
 			line(w).Rate(rate)
 			w.sustain(r, d)

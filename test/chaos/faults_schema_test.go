@@ -18,9 +18,11 @@ func schemaFaults() []fault {
 			w.alter(r, "column renamed", "RENAME COLUMN created_at TO happened_at", "RENAME COLUMN happened_at TO created_at")
 		}},
 		{"column of another type", short, anyMode, func(w *world, r *rand.Rand) {
-			change, revert := "ALTER COLUMN payload TYPE text", "ALTER COLUMN payload TYPE jsonb USING payload::jsonb"
+			change := "ALTER COLUMN payload TYPE text"
+			revert := "ALTER COLUMN payload TYPE jsonb USING payload::jsonb"
 			if r.IntN(2) == 0 {
-				change, revert = "ALTER COLUMN aggregate_id TYPE varchar(64)", "ALTER COLUMN aggregate_id TYPE text"
+				change = "ALTER COLUMN aggregate_id TYPE varchar(64)"
+				revert = "ALTER COLUMN aggregate_id TYPE text"
 			}
 			w.alter(r, "column of another type", change, revert)
 		}},

@@ -111,7 +111,8 @@ func (l *ledger) check() checkResult {
 		}
 	}
 	for _, s := range v.Swapped {
-		older, newer := l.mu.events[s.Late.EventID], l.mu.events[s.Before.EventID]
+		older := l.mu.events[s.Late.EventID]
+		newer := l.mu.events[s.Before.EventID]
 		if !inIDOrder(older, newer, newer.first()) {
 			add(&v.swapped, "", older, newer)
 		}
@@ -137,7 +138,8 @@ func inIDOrder(older, newer *event, r record) bool {
 
 // checkGuarantees records every violation in the finished run.
 func (w *world) checkGuarantees() checkResult {
-	l, sessions := w.ledger, w.sessions()
+	l := w.ledger
+	sessions := w.sessions()
 	l.mu.Lock()
 	for i, d := range l.mu.duplicates {
 		l.mu.duplicates[i].tookTurns = tookTurns(sessions, d)

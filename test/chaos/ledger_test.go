@@ -95,7 +95,8 @@ func newLedger(path, service string) (*ledger, error) {
 		return nil, fmt.Errorf("open the journal: %w", err)
 	}
 	l := &ledger{file: file, service: service, seed: maphash.MakeSeed()}
-	l.mu.events, l.mu.offsets = map[outbox.EventID]*event{}, map[string]map[int32]int64{}
+	l.mu.events = map[outbox.EventID]*event{}
+	l.mu.offsets = map[string]map[int32]int64{}
 	l.mu.moved = make(chan struct{})
 	return l, nil
 }

@@ -20,7 +20,8 @@ func (e tenantEvent) required() bool { return !slices.Contains(e.tenant.mu.pendi
 
 // awaitDelivery waits until the required events that are committed now are on Kafka.
 func (w *fleet) awaitDelivery() {
-	events, began := w.events(), time.Now()
+	events := w.events()
+	began := time.Now()
 	missing := map[outbox.EventID]tenantEvent{}
 	for _, e := range events {
 		if e.required() {
@@ -79,7 +80,8 @@ func (w *fleet) checkFleet() {
 
 func (w *fleet) checkRecords() {
 	records := w.f.ReadAll(w.t)
-	events, published := w.events(), map[outbox.EventID][]string{} // the tenant header of each record
+	events := w.events()
+	published := map[outbox.EventID][]string{} // the tenant header of each record
 	for _, r := range records {
 		id, _ := harness.EventIDOf(r)
 		schema, _ := harness.HeaderOf(r, "tenant")

@@ -32,7 +32,8 @@ func poolFaults() []poolFault {
 		}},
 		{"walsender terminated", func(w *fleet, _ *rand.Rand) string { return w.terminateBackends(walsender) }},
 		{"tenants created", func(w *fleet, _ *rand.Rand) string {
-			a, b := w.anyName(), w.anyName()
+			a := w.anyName()
+			b := w.anyName()
 			w.createTenants(a, b)
 			return a + " and " + b
 		}},

@@ -126,9 +126,11 @@ func (w *fleet) swapTenants(a, b *tenant) (nameA, nameB string) {
 	defer a.mu.Unlock()
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	nameA, nameB = a.schemaLocked(), b.schemaLocked()
+	nameA = a.schemaLocked()
+	nameB = b.schemaLocked()
 	w.execSchemaChange(renameSQL(nameA, "swapping") + renameSQL(nameB, nameA) + renameSQL("swapping", nameB))
-	a.mu.names, b.mu.names = append(a.mu.names, nameB), append(b.mu.names, nameA)
+	a.mu.names = append(a.mu.names, nameB)
+	b.mu.names = append(b.mu.names, nameA)
 	return nameA, nameB
 }
 
@@ -142,7 +144,8 @@ func (w *fleet) execSchemaChange(sql string) {
 // changeSchema runs a transaction until it commits, because it can deadlock with any statement that
 // uses two of a tenant's tables.
 func (w *fleet) changeSchema(change func(context.Context, pgx.Tx) error) {
-	ctx, conn := fixture.Within(w.t, recoverLimit), w.f.DB.Connect(w.t)
+	ctx := fixture.Within(w.t, recoverLimit)
+	conn := w.f.DB.Connect(w.t)
 	defer conn.Close(ctx)
 	err := until(ctx, "the schema is changed", func() (bool, string) {
 		err := pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error { return change(ctx, tx) })
@@ -174,7 +177,8 @@ func (w *fleet) commit(ctx context.Context, conn *pgx.Conn, tn *tenant, key stri
 	if tn.mu.dropped {
 		return nil
 	}
-	events, ids := make([]tenantEvent, n), make([]string, n)
+	events := make([]tenantEvent, n)
+	ids := make([]string, n)
 	for i := range events {
 		events[i] = tenantEvent{oracle.Committed{EventID: oracle.NewID(), Key: key}, tn, len(tn.mu.names) - 1}
 		ids[i] = events[i].EventID.String()

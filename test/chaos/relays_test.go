@@ -34,7 +34,8 @@ func (w *world) checkRunning() {
 func (w *world) targetLeader() {
 	err := until(fixture.Within(w.t, recoverLimit), "one relay is the leader and one a standby", func() (bool, string) {
 		w.checkRunning()
-		leader, standby := w.relay.Status(w.t), w.peer.Status(w.t)
+		leader := w.relay.Status(w.t)
+		standby := w.peer.Status(w.t)
 		if leader.Phase == "standby" {
 			w.relay, w.peer, leader, standby = w.peer, w.relay, standby, leader
 		}

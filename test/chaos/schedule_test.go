@@ -61,7 +61,8 @@ func kinds(mode string) []fault {
 		all = append(all, shardFaults()...)
 	}
 	return slices.DeleteFunc(all, func(f fault) bool {
-		needsSlot, needsMarks := f.scope == slot || f.scope == marksAndSlot, f.scope == marks || f.scope == marksAndSlot
+		needsSlot := f.scope == slot || f.scope == marksAndSlot
+		needsMarks := f.scope == marks || f.scope == marksAndSlot
 		return needsSlot && mode == polling || needsMarks && keeps(mode) || f.scope == autoOnly && mode != auto || f.scope == keepOnly && mode != keep
 	})
 }

@@ -250,7 +250,8 @@ func tail(log string) string {
 // recovered waits until everything that was committed up to now is on Kafka and confirmed to PostgreSQL. It
 // returns false when that takes too long.
 func (w *world) recovered() bool {
-	n, began := w.ledger.committed(), time.Now()
+	n := w.ledger.committed()
+	began := time.Now()
 	ctx, cancel := context.WithTimeout(w.t.Context(), recoverLimit)
 	defer cancel()
 	if !w.published(ctx, n) || !w.confirmed(ctx) {

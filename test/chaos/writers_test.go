@@ -39,7 +39,8 @@ const keyLifetime = 250 * time.Millisecond
 func (w *world) write(ctx context.Context, writer *oracle.Writer, number int) error {
 	r := rand.New(rand.NewPCG(w.seed, uint64(1000+number)))
 	for n := 0; ctx.Err() == nil; {
-		sharing, period := r.IntN(sharingKinds), int(time.Since(w.began)/keyLifetime)
+		sharing := r.IntN(sharingKinds)
+		period := int(time.Since(w.began) / keyLifetime)
 		prefix := [...]string{
 			ownKeys: fmt.Sprint("w", number), lockedKeys: "locked",
 			expiringKeys: fmt.Sprint("expiring", period), racingKeys: fmt.Sprint("racing", period),

@@ -27,8 +27,10 @@ const (
 // intendedDifference returns the documented difference that fully explains a mismatch, or "".
 func intendedDifference(l *line, got *router.Record, want *record, partitions int) string {
 	without := func(change func(got *router.Record, want *record)) bool {
-		g, w := *got, *want
-		g.Headers, w.Headers = slices.Clone(got.Headers), slices.Clone(want.Headers)
+		g := *got
+		w := *want
+		g.Headers = slices.Clone(got.Headers)
+		w.Headers = slices.Clone(want.Headers)
 		change(&g, &w)
 		return len(diff(&g, &w, partitions)) == 0
 	}

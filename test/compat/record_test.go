@@ -98,7 +98,8 @@ func TestRecordingMatchesDebezium(t *testing.T) {
 }
 
 func (s scenario) record(t *testing.T, db *harness.Database, kafka *harness.Cluster, worker *debezium.Worker) (lines []line) {
-	table, slot := "loans_"+s.name, harness.Name(t)
+	table := "loans_" + s.name
+	slot := harness.Name(t)
 	columns := "id uuid primary key, aggregatetype text, aggregateid text, type text, payload " + s.payloadType +
 		", copies int, renewed boolean, due timestamptz, lent timestamp, remark text"
 	db.Exec(t, fmt.Sprintf("CREATE TABLE %s (%s); CREATE PUBLICATION %[1]s FOR TABLE %[1]s", table, columns))
@@ -113,7 +114,8 @@ func (s scenario) record(t *testing.T, db *harness.Database, kafka *harness.Clus
 	if err != nil {
 		t.Fatal(err)
 	}
-	all["topic.creation.default.partitions"], all["topic.creation.default.replication.factor"] = "5", "1"
+	all["topic.creation.default.partitions"] = "5"
+	all["topic.creation.default.replication.factor"] = "1"
 	all["topic.creation.default.retention.ms"] = "-1" // some records have timestamps in the past
 	ctx := fixture.Within(t, 2*fixture.Limit)
 	if err := worker.Put(ctx, s.name, all); err != nil {

@@ -96,7 +96,8 @@ func settings(l *line, columns []column) (map[string]string, error) {
 		delegate := take(c.of+".converter.delegate.converter.type", "")
 		delegated := take(c.of+".converter.delegate.converter.type.schemas.enable", "true")
 		if class == "io.debezium.converters.BinaryDataConverter" && typeOf(c.column) != pgtype.ByteaOID && delegate != "" {
-			class, schemas = delegate, delegated
+			class = delegate
+			schemas = delegated
 		}
 		if env[c.setting], err = converter(class, schemas); err != nil {
 			return nil, err
@@ -154,7 +155,8 @@ func placements(env map[string]string, list string, strict bool, typeOf func(str
 		if len(parts) < 2 {
 			return fmt.Errorf("additional field %q has no placement", entry)
 		}
-		name, alias := parts[0], parts[0]
+		name := parts[0]
+		alias := parts[0]
 		if len(parts) > 2 {
 			alias = parts[2]
 		}
@@ -173,6 +175,7 @@ func placements(env map[string]string, list string, strict bool, typeOf func(str
 			return fmt.Errorf("additional field %q has an unknown placement", entry)
 		}
 	}
-	env["ROUTER_HEADERS"], env["ROUTER_ENVELOPE"] = strings.Join(headers, ","), strings.Join(envelope, ",")
+	env["ROUTER_HEADERS"] = strings.Join(headers, ",")
+	env["ROUTER_ENVELOPE"] = strings.Join(envelope, ",")
 	return nil
 }

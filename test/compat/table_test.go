@@ -61,7 +61,8 @@ func parseTable(ddl string) []column {
 // splitOutside splits at commas outside parentheses.
 func splitOutside(s string) []string {
 	var parts []string
-	depth, start := 0, 0
+	depth := 0
+	start := 0
 	for i, c := range s {
 		switch c {
 		case '(':

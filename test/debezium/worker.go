@@ -93,7 +93,9 @@ func (w *Worker) Start(ctx context.Context) error {
 	cmd := exec.Command(w.install.Java,
 		append(slices.Clone(w.options.Flags), "-Dorg.slf4j.simpleLogger.defaultLogLevel=info", "-Dorg.slf4j.simpleLogger.showDateTime=true",
 			"-cp", w.install.ClassPath(), "org.apache.kafka.connect.cli.ConnectStandalone", filepath.Join(w.dir.Path, "worker.properties"))...)
-	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, w.dir.Path
+	cmd.Stdout = log
+	cmd.Stderr = log
+	cmd.Dir = w.dir.Path
 	w.process, err = child.Start(cmd, nil, syscall.SIGKILL)
 	if err != nil {
 		return err

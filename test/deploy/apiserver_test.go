@@ -51,7 +51,8 @@ func startAPIServer(t *testing.T) string {
 	}
 	keyFile := write(t, dir+"/key.pem", string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})))
 	token := rand.Text()
-	client, peer := fmt.Sprint("http://127.0.0.1:", ports[0]), fmt.Sprint("http://127.0.0.1:", ports[1])
+	client := fmt.Sprint("http://127.0.0.1:", ports[0])
+	peer := fmt.Sprint("http://127.0.0.1:", ports[1])
 	fixture.Program(t, program(t, "etcd"), nil, "--data-dir="+dir+"/etcd", "--unsafe-no-fsync",
 		"--listen-client-urls="+client, "--advertise-client-urls="+client,
 		"--listen-peer-urls="+peer, "--initial-advertise-peer-urls="+peer, "--initial-cluster=default="+peer)

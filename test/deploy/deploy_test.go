@@ -99,7 +99,8 @@ func TestEveryMetricExists(t *testing.T) {
 	if err := json.Unmarshal([]byte(read(t, dashboard)), &board); err != nil {
 		t.Fatal(err)
 	}
-	exprs, cells := []string{read(t, rules)}, map[[2]int]string{}
+	exprs := []string{read(t, rules)}
+	cells := map[[2]int]string{}
 	for _, p := range board.Panels {
 		// The dashboard must fit one screen of 24 by 24 grid cells.
 		if g := p.GridPos; g.X+g.W > 24 || g.Y+g.H > 24 {
@@ -134,7 +135,8 @@ func TestEveryMetricExists(t *testing.T) {
 
 // Every alert suggests a command and links to a runbook section.
 func TestEveryAlertHasItsCommandAndItsSection(t *testing.T) {
-	text, runbook := read(t, rules), read(t, "../../docs/operate/runbook.md")
+	text := read(t, rules)
+	runbook := read(t, "../../docs/operate/runbook.md")
 	alerts := strings.Split(text, "- alert: ")[1:]
 	if len(alerts) != 25 {
 		t.Errorf("%d alerts", len(alerts))

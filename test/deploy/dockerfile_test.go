@@ -43,7 +43,9 @@ func TestDockerfile(t *testing.T) {
 	config := func(field string) []string {
 		return strings.Fields(b.do(t, "inspect", "--type", "image", "--format", "{{range .Docker.Config."+field+"}}{{.}} {{end}}", "walrelay"))
 	}
-	entry, cmd, health := config("Entrypoint"), config("Cmd"), config("Healthcheck.Test")[1:] // the first word is CMD
+	entry := config("Entrypoint")
+	cmd := config("Cmd")
+	health := config("Healthcheck.Test")[1:] // the first word is CMD
 	run := func(t *testing.T, environ []string, command ...string) *fixture.Binary {
 		args := slices.Concat(b, []string{"run", "--isolation", "chroot"})
 		for _, variable := range environ {

@@ -69,7 +69,8 @@ func TestChartValidatesValues(t *testing.T) {
 func TestChartConfiguresTheRelay(t *testing.T) {
 	harness.Only(t, harness.Packaging)
 	server := harness.Postgres(t)
-	shop, billing := server.Database(t), server.Database(t)
+	shop := server.Database(t)
+	billing := server.Database(t)
 	rendered := mustRun(t, "", "helm", "template", "shop", chart, "-f", allFeatures, "--set-literal", "env.KAFKA_BROKERS="+harness.Kafka(t).Brokers())
 	kinds := byKind(t, write(t, t.TempDir()+"/all.yaml", rendered))
 
@@ -141,7 +142,8 @@ func TestChartAddsSidecarsAndCABundle(t *testing.T) {
 		kinds := byKind(t, write(t, t.TempDir()+"/all.yaml", rendered))
 		for _, kind := range []string{"Deployment", "Job"} {
 			pod := at(kinds[kind], "spec", "template", "spec")
-			sidecar, mount := at(pod, "initContainers", 0), at(pod, "containers", 0, "volumeMounts", 2)
+			sidecar := at(pod, "initContainers", 0)
+			mount := at(pod, "containers", 0, "volumeMounts", 2)
 			if at(sidecar, "name") != "proxy" || at(sidecar, "restartPolicy") != "Always" {
 				t.Errorf("%s of %s: the first init container is %v, want the sidecar", kind, values, sidecar)
 			}
@@ -202,7 +204,8 @@ func TestAPIServerAcceptsChart(t *testing.T) {
 			"--warnings-as-errors", "-f", write(t, t.TempDir()+"/all.yaml", manifests))
 		return err
 	}
-	plain, all := read(t, kubernetes), mustRun(t, "", "helm", "template", "shop", chart, "-f", allFeatures)
+	plain := read(t, kubernetes)
+	all := mustRun(t, "", "helm", "template", "shop", chart, "-f", allFeatures)
 	eventually(t, func() error { return validate(plain + all) }) // CRDs take effect asynchronously
 	if validate(strings.Replace(plain, "replicas:", "replica:", 1)) == nil || validate(strings.Replace(plain, "drop: [ALL]", "", 1)) == nil {
 		t.Error("the server accepts an unknown field, or a pod that violates the restricted profile")

@@ -180,7 +180,8 @@ func TestKubernetes(t *testing.T) {
 	harness.Only(t, harness.Packaging)
 	kinds := byKind(t, kubernetes)
 	pods := at(kinds["Deployment"], "spec", "template")
-	pod, container := at(pods, "spec"), at(pods, "spec", "containers", 0)
+	pod := at(pods, "spec")
+	container := at(pods, "spec", "containers", 0)
 	given := variables(container)
 	mount := at(container, "volumeMounts", 0, "mountPath").(string)
 	for name, value := range given {

@@ -84,7 +84,9 @@ func runScript(t *testing.T, folder, script string, environ ...string) (string, 
 	cmd := exec.CommandContext(ctx, "sh", "-c", script)
 	cmd.Dir = folder
 	cmd.Env = append([]string{"PATH=" + programs(t) + ":" + os.Getenv("PATH"), "HOME=" + folder, "HTTP_ADDR=127.0.0.1:0"}, environ...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(password+password), output, output
+	cmd.Stdin = strings.NewReader(password + password)
+	cmd.Stdout = output
+	cmd.Stderr = output
 	// Detach from the controlling terminal, or psql would prompt there for the password.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }

@@ -39,8 +39,10 @@ func startDemo(t *testing.T, args ...string) *runningDemo {
 	d := &runningDemo{cmd: exec.CommandContext(t.Context(), fixture.Build(t), append([]string{"demo"}, args...)...), exited: make(chan struct{})}
 	d.cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.Getenv("HOME"), "HTTP_ADDR=" + anyPort,
 		"PG_BIN=" + postgres.Bin, "WALRELAY_CACHE=" + postgres.Cache}
-	d.cmd.Stdout, d.cmd.Stderr = &d.output, &d.output
-	d.cmd.Cancel, d.cmd.WaitDelay = func() error { return d.cmd.Process.Signal(syscall.SIGINT) }, fixture.Limit
+	d.cmd.Stdout = &d.output
+	d.cmd.Stderr = &d.output
+	d.cmd.Cancel = func() error { return d.cmd.Process.Signal(syscall.SIGINT) }
+	d.cmd.WaitDelay = fixture.Limit
 	var err error
 	d.input, err = d.cmd.StdinPipe()
 	if err := errors.Join(err, d.cmd.Start()); err != nil {

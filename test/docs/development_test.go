@@ -72,8 +72,11 @@ func TestDevelopmentPage(t *testing.T) {
 		harness.Skip(t, "the commands of "+developmentPage, "psql is not on the PATH")
 	}
 	f := fixture.New(t, fixture.Bare(), fixture.Superuser())
-	services, commands := composeServices(t, blocks(t, developmentPage, "yaml", 1)[0]), blocks(t, developmentPage, "sh", 3)
-	wait, reset, drop := commands[0], commands[1], commands[2]
+	services := composeServices(t, blocks(t, developmentPage, "yaml", 1)[0])
+	commands := blocks(t, developmentPage, "sh", 3)
+	wait := commands[0]
+	reset := commands[1]
+	drop := commands[2]
 	toTest := strings.NewReplacer("postgres://postgres:secret@postgres:5432/shop", f.DB.URL(), "kafka:29092", f.Kafka.Brokers(),
 		"ROUTER_SERVICE=shop", "ROUTER_SERVICE="+f.Service, "database shop", "database "+f.DB.Name, `"shop"`, `"`+f.DB.Name+`"`)
 	environ := func(service string) []string {

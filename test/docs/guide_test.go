@@ -228,7 +228,8 @@ func (r *reader) start(commands string) {
 
 func (r *reader) stop() {
 	r.relay.Stop(r.t)
-	r.relay, r.httpAddr = nil, anyPort
+	r.relay = nil
+	r.httpAddr = anyPort
 	r.shop.Eventually(fixture.Within(r.t, fixture.Limit), r.t, "0", "SELECT count(*) FROM pg_replication_slots WHERE database = 'shop' AND active")
 }
 

@@ -42,7 +42,8 @@ var digits = regexp.MustCompile(`\d+`)
 // showsOutput reports whether a page's block is the program's output, apart from variable parts and
 // line breaks. In an excerpt, each line must occur in the output, with any numbers, and "…" marks an omission.
 func showsOutput(block, output string, excerpt bool) bool {
-	block, output = variableLines.ReplaceAllString(block, ""), variableLines.ReplaceAllString(output, "")
+	block = variableLines.ReplaceAllString(block, "")
+	output = variableLines.ReplaceAllString(output, "")
 	if !excerpt {
 		return normalise(block) == normalise(output)
 	}

@@ -127,8 +127,10 @@ func readTopicStats(t *testing.T, kafka *harness.Cluster, topic string, events i
 	}
 	end, _ := ends.Lookup(topic, 0)
 	a := topicStats{events: events}
-	times, latest := map[string]int{}, map[string]int{}
-	consumer, counted := kafka.Consume(t, topic), 0
+	times := map[string]int{}
+	latest := map[string]int{}
+	consumer := kafka.Consume(t, topic)
+	counted := 0
 	_, err = consumer.Until(fixture.Within(t, fixture.Limit), func(all []*kgo.Record) bool {
 		for _, r := range all[counted:] {
 			id, _ := harness.HeaderOf(r, "message-id")

@@ -152,7 +152,10 @@ func (p *project) start(t *testing.T, role, script string) *process {
 	t.Helper()
 	cmd := exec.Command("sh", "-ec", `walrelay() { "$0" "$@"; }; `+script, fixture.Build(t))
 	log := &fixture.Log{}
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = p.dir, append(slices.Clip(p.environ), "PGUSER="+role), log, log
+	cmd.Dir = p.dir
+	cmd.Env = append(slices.Clip(p.environ), "PGUSER="+role)
+	cmd.Stdout = log
+	cmd.Stderr = log
 	input, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)

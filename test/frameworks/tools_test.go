@@ -39,7 +39,8 @@ func TestMigrationTools(t *testing.T) {
 	for variant, commands := range map[string]*strings.Replacer{"as in the manual": nil, "with functions": withFunctions} {
 		t.Run(variant, func(t *testing.T) {
 			catalog := func(t *testing.T, s stack, migrate string) string {
-				s.commands, s.build = commands, ""
+				s.commands = commands
+				s.build = ""
 				p := newProject(t, s)
 				p.run(t, p.owner, migrate)
 				return p.DB.Catalog(t)

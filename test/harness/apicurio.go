@@ -47,7 +47,9 @@ func StartApicurio(t testing.TB) *SchemaRegistry {
 	server := program.CommandContext(t.Context(), install.Java, "-Xmx400m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1",
 		"-Dquarkus.http.host=127.0.0.1", fmt.Sprint("-Dquarkus.http.port=", ports[0]),
 		"-jar", filepath.Join(install.Folder, "app", "apicurio-registry-app-"+apicurioVersion+"-runner.jar"))
-	server.Dir, server.Stdout, server.Stderr = t.TempDir(), log, log
+	server.Dir = t.TempDir()
+	server.Stdout = log
+	server.Stderr = log
 	if err := server.Start(); err != nil {
 		t.Fatal(err)
 	}

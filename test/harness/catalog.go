@@ -44,7 +44,8 @@ func (db *Database) Catalog(t testing.TB) string {
 // SameCatalog reports the first difference between two results of Catalog.
 func SameCatalog(t testing.TB, got, want string) {
 	t.Helper()
-	a, b := append(strings.Split(got, "\n"), "(end)"), append(strings.Split(want, "\n"), "(end)")
+	a := append(strings.Split(got, "\n"), "(end)")
+	b := append(strings.Split(want, "\n"), "(end)")
 	for i := range min(len(a), len(b)) {
 		if a[i] != b[i] {
 			t.Errorf("line %d of the catalog is\n%s\nwant\n%s", i+1, a[i], b[i])

@@ -57,7 +57,8 @@ func (b *fakeBroker) Start(context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.mu.running, b.port = running, running.Port()
+	b.mu.running = running
+	b.port = running.Port()
 	return nil
 }
 

@@ -28,7 +28,8 @@ func within(t *testing.T, d time.Duration) context.Context {
 
 func TestNameFitsEverywhere(t *testing.T) {
 	t.Run("with/Slashes, capitals and a name that is longer than any slot may be", func(t *testing.T) {
-		a, b := Name(t), Name(t)
+		a := Name(t)
+		b := Name(t)
 		if a == b {
 			t.Error("not unique")
 		}
@@ -100,7 +101,8 @@ func TestCleanupDropsDatabase(t *testing.T) {
 }
 
 func TestSharedServerIsTheSame(t *testing.T) {
-	a, b := Postgres(t), Postgres(t)
+	a := Postgres(t)
+	b := Postgres(t)
 	if a.URL("x") != b.URL("x") || a.SocketURL("x") != b.SocketURL("x") {
 		t.Errorf("%v and %v", a, b)
 	}

@@ -125,7 +125,9 @@ func OwnKafka(t testing.TB, opts ...KafkaOption) *Cluster {
 	cluster.owned = true
 	if proxy != nil {
 		proxy.To(cluster.addr)
-		cluster.Proxy, cluster.direct, cluster.addr = proxy, cluster.addr, advertised
+		cluster.Proxy = proxy
+		cluster.direct = cluster.addr
+		cluster.addr = advertised
 	}
 	t.Cleanup(func() {
 		if t.Failed() && cluster.LogPath() != "" {

@@ -119,7 +119,9 @@ func (p *Proxy) accept() {
 
 func (p *Proxy) connect(client *net.TCPConn) {
 	p.mu.Lock()
-	refuse, target, filter := p.mu.refuse || p.mu.closed || p.mu.target == "", p.mu.target, p.mu.filter
+	refuse := p.mu.refuse || p.mu.closed || p.mu.target == ""
+	target := p.mu.target
+	filter := p.mu.filter
 	p.mu.Unlock()
 	if refuse {
 		reset(client)
@@ -138,7 +140,8 @@ func (p *Proxy) connect(client *net.TCPConn) {
 		reset(server)
 		return
 	}
-	p.mu.open[client], p.mu.open[server] = struct{}{}, struct{}{}
+	p.mu.open[client] = struct{}{}
+	p.mu.open[server] = struct{}{}
 	p.mu.Unlock()
 	if filter != nil && !forwardStartup(client, server, filter) {
 		p.closePair(client, server)

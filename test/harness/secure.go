@@ -76,7 +76,8 @@ func SecureURL(database, role string) string {
 	}
 	query := u.Query()
 	query.Set("sslmode", "require")
-	u.User, u.RawQuery = url.UserPassword(role, Password), query.Encode()
+	u.User = url.UserPassword(role, Password)
+	u.RawQuery = query.Encode()
 	return u.String()
 }
 

@@ -18,7 +18,8 @@ func (db *Database) StallWalsenders(t testing.TB) (resume func()) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	table := "stall.t" + db.Text(t, "SELECT pg_current_xact_id()")
-	writer, locker := db.Connect(t).PgConn(), db.Connect(t).PgConn()
+	writer := db.Connect(t).PgConn()
+	locker := db.Connect(t).PgConn()
 	defer writer.Close(ctx)
 	exec(ctx, t, writer, fmt.Sprintf(`CREATE SCHEMA IF NOT EXISTS stall; CREATE TABLE %[1]s (v text); ALTER TABLE %[1]s ENABLE ROW LEVEL SECURITY;
 		CREATE POLICY large ON %[1]s USING (v = '%[2]s')`, table, db.Text(t, "SELECT string_agg(md5(n::text), '') FROM generate_series(1, 300) n")))

@@ -40,7 +40,8 @@ const pidOffset = 1 << 30
 
 // forwardStartup forwards the startup handshake and reports whether it reached ReadyForQuery.
 func forwardStartup(client, server net.Conn, filter StartupFilter) bool {
-	back, front := pgproto3.NewBackend(client, client), pgproto3.NewFrontend(server, server)
+	back := pgproto3.NewBackend(client, client)
+	front := pgproto3.NewFrontend(server, server)
 	for {
 		first, err := back.ReceiveStartupMessage()
 		if err != nil {

@@ -30,7 +30,8 @@ func TestCtrlCStopsMakeDemoCleanly(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer read.Close()
-	cmd.Stdout, cmd.Stderr = write, write
+	cmd.Stdout = write
+	cmd.Stderr = write
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -49,7 +49,8 @@ func TestFromGitURL(t *testing.T) {
 	harness.Only(t, harness.Packaging)
 	f := fixture.New(t)
 	environ, version := gitServer(t)
-	dir, bin := t.TempDir(), t.TempDir()
+	dir := t.TempDir()
+	bin := t.TempDir()
 	environ = append(environ, "GOBIN="+bin)
 	run := func(name string, args ...string) { t.Helper(); command(t, dir, environ, name, args...) }
 

@@ -24,7 +24,8 @@ func TestMain(m *testing.M) { os.Exit(fixture.Run(m)) }
 func command(t *testing.T, dir string, environ []string, name string, args ...string) string {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), name, args...)
-	cmd.Dir, cmd.Env = dir, append(os.Environ(), environ...)
+	cmd.Dir = dir
+	cmd.Env = append(os.Environ(), environ...)
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		t.Fatalf("%s %s: %v\n%s", name, strings.Join(args, " "), err, out)
@@ -157,7 +158,8 @@ func testDeb(t *testing.T, f *fixture.Fixture, deb string) {
 			append([]string{"--root=" + root, "--force-script-chrootless", "--force-not-root"}, args...)...)
 	}
 	dpkg("--path-include=/usr/share/doc/*", "--install", deb) // container images configure dpkg to omit that directory
-	program, settings := filepath.Join(root, "usr/bin/walrelay"), filepath.Join(root, "etc/walrelay/walrelay.env")
+	program := filepath.Join(root, "usr/bin/walrelay")
+	settings := filepath.Join(root, "etc/walrelay/walrelay.env")
 	verifyUnit(t, root)
 	checkManual(t, program, filepath.Join(root, "usr/share/doc/walrelay"))
 

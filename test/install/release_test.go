@@ -99,7 +99,8 @@ const (
 
 func startRegistry(t *testing.T) registry {
 	t.Helper()
-	dir, ca := t.TempDir(), harness.NewAuthority(t, "registry")
+	dir := t.TempDir()
+	ca := harness.NewAuthority(t, "registry")
 	certificate := ca.Issue(t, "registry", time.Now().Add(24*time.Hour), "127.0.0.1")
 	config := write(t, filepath.Join(dir, "config.yml"), `version: 0.1
 storage: {filesystem: {rootdirectory: "`+dir+`"}}
@@ -190,7 +191,8 @@ func testImage(t *testing.T, r registry, dist string) {
 }
 
 func testChart(t *testing.T, r registry, dist string) {
-	dir, client := t.TempDir(), r.client(t)
+	dir := t.TempDir()
+	client := r.client(t)
 	pull := []string{"pull", "--username", registryUser, "--password", registryPassword}
 	command(t, dir, client, "helm", append(pull, strings.Fields(published(t, dist, "Helm chart"))...)...)
 	chart := only(t, dir+"/*.tgz")

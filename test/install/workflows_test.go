@@ -88,7 +88,8 @@ func TestWorkflowsRunEveryTarget(t *testing.T) {
 		}
 		return all
 	}
-	makefile, push := string(read(t, "../../Makefile")), targets("push.yml")
+	makefile := string(read(t, "../../Makefile"))
+	push := targets("push.yml")
 	for _, target := range append(targets("nightly.yml"), push...) {
 		if !strings.Contains(makefile, "\n"+target+":") {
 			t.Errorf("the Makefile has no target %s", target)

@@ -20,7 +20,8 @@ var boundaries = map[pgfake.Allowance]struct {
 	do     func(r *rig, within bool)
 }{
 	pgfake.TemporarySlot: {"is not resolved", func(r *rig, within bool) {
-		ctx, conn := context.Background(), r.replication()
+		ctx := context.Background()
+		conn := r.replication()
 		if _, err := pglogrepl.CreateReplicationSlot(ctx, conn, "own", "pgoutput", pglogrepl.CreateReplicationSlotOptions{Temporary: within}); err != nil {
 			r.t.Fatal(err)
 		}
@@ -59,7 +60,8 @@ var boundaries = map[pgfake.Allowance]struct {
 		s.status(j.a.End, j.a.End)
 	}},
 	pgfake.StalledProcess: {"no status for 31s", func(r *rig, within bool) {
-		s, stalled := r.stream(), "10.0.0.8"
+		s := r.stream()
+		stalled := "10.0.0.8"
 		if within {
 			stalled = "10.0.0.9"
 		}

@@ -77,7 +77,8 @@ func transaction(call *Call) ([][]any, error) {
 	switch {
 	case verbIs("begin")(call.SQL), verbIs("start transaction")(call.SQL):
 		call.Tag = "BEGIN"
-		c.status, c.repeatable = 'T', containsSQL(call.SQL, "repeatable read")
+		c.status = 'T'
+		c.repeatable = containsSQL(call.SQL, "repeatable read")
 	case (verbIs("commit")(call.SQL) || verbIs("end")(call.SQL)) && c.status != 'E':
 		call.Tag = "COMMIT"
 		c.status = 'I'
@@ -97,7 +98,9 @@ func set(call *Call) ([][]any, error) {
 	if m == nil {
 		return nil, &Error{Code: "42601", Message: "pgfake cannot read this SET: " + call.SQL}
 	}
-	c, name, value := call.Conn, strings.ToLower(m[2]), strings.Trim(strings.TrimSpace(m[3]), "'")
+	c := call.Conn
+	name := strings.ToLower(m[2])
+	value := strings.Trim(strings.TrimSpace(m[3]), "'")
 	if strings.HasPrefix(strings.ToLower(m[1]), "local") {
 		if c.local == nil {
 			c.local = make(map[string]string)

@@ -62,7 +62,8 @@ func (c *Conn) identifySystem() error {
 		timeline = pgtype.Int8OID
 	}
 	c.s.mu.Lock()
-	tli, flush := c.s.timeline, c.s.wal.flush
+	tli := c.s.timeline
+	flush := c.s.wal.flush
 	c.s.mu.Unlock()
 	return c.reply("IDENTIFY_SYSTEM",
 		[]Column{{"systemid", pgtype.TextOID}, {"timeline", timeline}, {"xlogpos", pgtype.TextOID}, {"dbname", pgtype.TextOID}},
@@ -82,7 +83,8 @@ var slotName = regexp.MustCompile(`^[a-z0-9_]{1,63}$`)
 func (c *Conn) createSlotCommand(words []string) error {
 	var o slotOptions
 	if len(words) > 2 && strings.EqualFold(words[2], "TEMPORARY") {
-		o.temporary, words = true, slices.Delete(words, 2, 3)
+		o.temporary = true
+		words = slices.Delete(words, 2, 3)
 	}
 	if len(words) < 4 || !strings.EqualFold(words[2], "LOGICAL") {
 		return syntaxError(words)
@@ -149,7 +151,8 @@ func (c *Conn) startReplication(words []string) error {
 	if werr != nil {
 		return werr
 	}
-	w.messages, w.streaming = options["messages"] == "true", options["streaming"] == "on"
+	w.messages = options["messages"] == "true"
+	w.streaming = options["streaming"] == "on"
 	return w.serve()
 }
 
@@ -194,7 +197,8 @@ func (c *Conn) acquire(name string, at lsn) (*walsender, *Error) {
 		return nil, lostError(s.cfg.Major, name, sl.lost)
 	}
 	w := newWalsender(c, sl, max(at, sl.confirmed))
-	sl.active, sl.used = c, true
+	sl.active = c
+	sl.used = true
 	c.stream = w
 	s.checker.startedLocked(w)
 	return w, nil

@@ -91,7 +91,8 @@ func deadLettersAt(all []*deadLetter, at lsn) []*deadLetter {
 		}
 		l := *l
 		if l.reopened > at {
-			l.reopened, l.gone = 0, l.goneBefore
+			l.reopened = 0
+			l.gone = l.goneBefore
 		}
 		if l.gone > at {
 			l.gone = 0
@@ -107,7 +108,8 @@ func (s *Server) letters() {
 	s.Handle(Statement{Match: Tagged("heed"), Run: func(c *Call) ([][]any, error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		c.Conn.listens, c.Tag = strings.Trim(strings.Fields(bare(c.SQL))[1], `"`), "LISTEN"
+		c.Conn.listens = strings.Trim(strings.Fields(bare(c.SQL))[1], `"`)
+		c.Tag = "LISTEN"
 		return nil, nil
 	}})
 	s.Handle(Statement{
@@ -180,7 +182,9 @@ func (s *Server) letters() {
 			if err := c.Scan(0, &ids); err != nil {
 				return nil, err
 			}
-			first, last, listed := slices.Min(ids), slices.Max(ids), setOf(ids)
+			first := slices.Min(ids)
+			last := slices.Max(ids)
+			listed := setOf(ids)
 			return s.lettersAmong(func(l *deadLetter) bool { return l.of.ID >= first && l.of.ID <= last },
 				func(l *deadLetter) bool { return listed[l.of.ID] }), nil
 		},
@@ -342,7 +346,8 @@ func (s *Server) change(c *Call, verb string, match func(*deadLetter) bool, to f
 			end := s.writeOtherLocked(true)
 			for _, l := range all {
 				if to == nil {
-					l.gone, l.of.releasedAt = end, time.Now()
+					l.gone = end
+					l.of.releasedAt = time.Now()
 				} else {
 					to(l)
 				}
@@ -368,7 +373,9 @@ func (s *Server) refuseAgain(c *Call) ([][]any, error) {
 	listed := func(l *deadLetter) bool { _, ok := index[l.of.EventID]; return ok }
 	return s.change(c, "UPDATE", listed, func(l *deadLetter) {
 		i := index[l.of.EventID]
-		l.reason, l.topic, l.code = reasons[i], topics[i], codes[i]
+		l.reason = reasons[i]
+		l.topic = topics[i]
+		l.code = codes[i]
 		l.state++
 		if l.request == "retry" {
 			l.request = ""

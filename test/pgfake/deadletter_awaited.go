@@ -21,7 +21,8 @@ func (s *Server) awaitedTopics() {
 		seen := map[string]bool{}
 		for _, l := range s.selectedLocked(c) {
 			if l.awaitsTopic() && !seen[l.topic] {
-				seen[l.topic], rows = true, append(rows, []any{l.topic})
+				seen[l.topic] = true
+				rows = append(rows, []any{l.topic})
 			}
 		}
 		return rows, nil

@@ -16,7 +16,8 @@ type scope struct {
 func (l *deadLetter) scope() scope { return scope{l.topic, l.key, l.unknown} }
 
 func (l *deadLetter) setKey(key *string) {
-	l.key, l.keyless = "", key == nil
+	l.key = ""
+	l.keyless = key == nil
 	if key != nil {
 		l.key = *key
 	}
@@ -43,7 +44,8 @@ type blockers struct {
 func newBlockers() blockers { return blockers{map[scope]bool{}, map[scope]bool{}} }
 
 func (b blockers) add(l *deadLetter) {
-	b.scopes[l.scope()], b.anyTopic[scope{"", l.key, l.unknown}] = true, true
+	b.scopes[l.scope()] = true
+	b.anyTopic[scope{"", l.key, l.unknown}] = true
 }
 
 func (b blockers) block(l *deadLetter) bool {
@@ -90,7 +92,9 @@ func (s *Server) unblocking(c *Call) ([][]any, error) {
 // unblockedLocked yields the dead-lettered rows that may be published now. It is lazy, because a poll needs only one batch of them.
 func (s *Server) unblockedLocked(c *Call, paused []string) iter.Seq[*row] {
 	return func(yield func(*row) bool) {
-		earlier, blocksKeys, owns := newBlockers(), strings.Contains(c.SQL, "jsonb_object_agg"), c.shard()
+		earlier := newBlockers()
+		blocksKeys := strings.Contains(c.SQL, "jsonb_object_agg")
+		owns := c.shard()
 		for _, l := range s.deadLettered {
 			switch {
 			case l.gone != 0, !owns(l.of.key()):
@@ -114,7 +118,8 @@ func (s *Server) publishable(c *Call) ([][]any, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	free, topics := map[*row]bool{}, []string{}
+	free := map[*row]bool{}
+	topics := []string{}
 	for r := range s.unblockedLocked(c, paused) {
 		free[r] = true
 	}

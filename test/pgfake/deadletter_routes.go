@@ -46,7 +46,8 @@ func (s *Server) readRoutes(c *Call) ([][]any, error) {
 	defer s.mu.Unlock()
 	var rows [][]any
 	total := int64(0)
-	owns, columns := c.shard(), projectionOf(c.SQL)
+	owns := c.shard()
+	columns := projectionOf(c.SQL)
 	for i := int(after[0]); i < len(s.deadLettered) && int64(len(rows)) < limit && total < bytes; i++ {
 		if l := s.deadLettered[i]; l.gone == 0 && owns(l.of.key()) {
 			size := columns.size(l.of)
@@ -78,7 +79,8 @@ func (s *Server) updateRoutes(c *Call) ([][]any, error) {
 	listed := func(l *deadLetter) bool { _, ok := index[l]; return ok }
 	return s.change(c, "UPDATE", listed, func(l *deadLetter) {
 		i := index[l]
-		l.topic, l.unknown = topics[i], unknown[i]
+		l.topic = topics[i]
+		l.unknown = unknown[i]
 		l.setKey(keys[i])
 	})
 }

@@ -28,7 +28,8 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 		s.mu.Unlock()
 		return nil, err
 	}
-	ready, keep := len(ids), Tagged("hold-kept")(c.SQL)
+	ready := len(ids)
+	keep := Tagged("hold-kept")(c.SQL)
 	var made []*deadLetter
 	reopened := map[*deadLetter]*deadLetter{} // the done dead letter whose place a new one takes
 	for i, id := range ids {
@@ -51,7 +52,8 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 				reopened[l] = done
 			}
 			made = append(made, l)
-			r.deadLettered, r.everDeadLettered = true, true
+			r.deadLettered = true
+			r.everDeadLettered = true
 		}
 	}
 	c.Conn.atEnd(func(commit bool) {
@@ -105,7 +107,11 @@ func (s *Server) writeDeadLetters(c *Call) ([][]any, error) {
 		for _, l := range made {
 			l.made = end
 			if done := reopened[l]; done != nil {
-				l.made, l.reopened, l.goneBefore, l.state, l.copied = done.made, end, done.gone, done.state+1, done.copied
+				l.made = done.made
+				l.reopened = end
+				l.goneBefore = done.gone
+				l.state = done.state + 1
+				l.copied = done.copied
 				*done = *l
 			} else {
 				s.deadLettered = append(s.deadLettered, l)
@@ -156,7 +162,8 @@ func (s *Server) DeadLetterRow(id int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r := s.table.rows[id]
-	r.deadLettered, r.everDeadLettered = true, true
+	r.deadLettered = true
+	r.everDeadLettered = true
 	s.deadLettered = append(s.deadLettered, &deadLetter{of: r, key: r.key(), reason: "poison", state: 1, made: s.writeOtherLocked(true)})
 	s.settleLocked([]*row{r}, Mark, time.Now(), true)
 }

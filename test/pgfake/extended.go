@@ -104,7 +104,8 @@ func (c *Conn) describe(msg *pgproto3.Describe) error {
 		if !ok {
 			return &Error{Code: "34000", Message: fmt.Sprintf("portal %q does not exist", msg.Name)}
 		}
-		columns, formats = po.plan.st.Columns, po.formats
+		columns = po.plan.st.Columns
+		formats = po.formats
 	}
 	if len(columns) == 0 {
 		c.send(&pgproto3.NoData{})

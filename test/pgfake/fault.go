@@ -62,7 +62,8 @@ func (s *Server) Crash() {
 		sl.forget()
 	}
 	s.resequenceLocked()
-	s.table.locked, s.stateLocked = false, false
+	s.table.locked = false
+	s.stateLocked = false
 	for _, r := range s.table.rows {
 		r.lockedBy = nil
 	}
@@ -140,7 +141,8 @@ func (s *Server) advanceSlotLocked(name string, to lsn) bool {
 	if !ok || sl.pid() != 0 || to <= sl.confirmed {
 		return false
 	}
-	sl.confirmed, sl.origin = to, max(sl.origin, to) // the checker ignores the skipped range
+	sl.confirmed = to
+	sl.origin = max(sl.origin, to) // the checker ignores the skipped range
 	sl.save()
 	return true
 }
@@ -153,7 +155,8 @@ func (s *Server) HoldSlot(name string, d time.Duration) bool {
 	if !ok || sl.active != nil {
 		return false
 	}
-	sl.busyUntil, sl.busyPID = time.Now().Add(d), 3999
+	sl.busyUntil = time.Now().Add(d)
+	sl.busyPID = 3999
 	return true
 }
 
@@ -188,7 +191,8 @@ func (s *Server) Backup() *Backup {
 		progress: slices.Clone(s.progresses), deadLettered: deadLettersAt(s.deadLettered, s.wal.insert),
 		timeline: s.timeline, nextXID: s.nextXID, lastXID: s.nextXID - 1,
 	}
-	img.table.rows, img.table.waiting = maps.Clone(s.table.rows), nil
+	img.table.rows = maps.Clone(s.table.rows)
+	img.table.waiting = nil
 	for _, r := range s.table.rows {
 		img.rows = append(img.rows, rowImage{r, *r})
 	}
@@ -212,11 +216,18 @@ func (s *Server) Restore(img *Backup) {
 	if s.cfg.Keys == UUID {
 		s.table.nextID = next
 	}
-	s.table.rows, s.table.waiting, s.table.locked = maps.Clone(img.table.rows), nil, false
+	s.table.rows = maps.Clone(img.table.rows)
+	s.table.waiting = nil
+	s.table.locked = false
 	for _, im := range img.rows {
-		txn, reads, returned := im.r.txn, im.r.reads, im.r.returned || im.r.gone == removedByApp
+		txn := im.r.txn
+		reads := im.r.reads
+		returned := im.r.returned || im.r.gone == removedByApp
 		*im.r = im.s
-		im.r.lockedBy, im.r.reads, im.r.returned, txn.shown = nil, reads, returned, true
+		im.r.lockedBy = nil
+		im.r.reads = reads
+		im.r.returned = returned
+		txn.shown = true
 	}
 	s.slots = make(map[string]*slot, len(img.slots))
 	for name, sl := range img.slots {
@@ -224,9 +235,12 @@ func (s *Server) Restore(img *Backup) {
 		s.slots[name] = &sl
 	}
 	s.slotRows = slices.Clone(img.slotRows)
-	s.timeline, s.states, s.progresses = img.timeline, slices.Clone(img.states), slices.Clone(img.progress)
+	s.timeline = img.timeline
+	s.states = slices.Clone(img.states)
+	s.progresses = slices.Clone(img.progress)
 	s.deadLettered = deadLettersAt(img.deadLettered, img.wal.insert)
-	s.nextXID, s.lastXID = img.nextXID, img.lastXID
+	s.nextXID = img.nextXID
+	s.lastXID = img.lastXID
 	s.generation++
 }
 
@@ -249,7 +263,8 @@ func (s *Server) Promote(at lsn) {
 		}
 	}
 	s.wal.entries = s.wal.entries[:n:n]
-	s.wal.insert, s.wal.flush = at, at
+	s.wal.insert = at
+	s.wal.flush = at
 	s.forkedLocked(at)
 	for _, l := range s.deadLettered {
 		l.of.deadLettered = l.made <= at
@@ -260,7 +275,8 @@ func (s *Server) Promote(at lsn) {
 			delete(s.slots, name)
 			continue
 		}
-		sl.confirmed, sl.restart = min(sl.confirmed, at), min(sl.restart, at)
+		sl.confirmed = min(sl.confirmed, at)
+		sl.restart = min(sl.restart, at)
 		sl.save()
 	}
 	s.timeline++
@@ -289,7 +305,8 @@ func (s *Server) unsettleLocked(end lsn) {
 			if r.settled != end {
 				continue
 			}
-			r.settled, r.marked = 0, r.PublishedAt
+			r.settled = 0
+			r.marked = r.PublishedAt
 			if r.gone == deletedByRelay {
 				r.gone = present
 				s.table.rows[r.ID] = r

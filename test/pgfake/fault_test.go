@@ -226,7 +226,8 @@ func TestUnpublishedRowsAreNotStreamed(t *testing.T) {
 // Another client advances the slot and keeps it active for a while.
 func TestSlotMovedAndHeldByOthers(t *testing.T) {
 	bubble(t, pgfake.Config{}, func(r *rig) {
-		a, b := r.srv.Commit(row("a")), r.srv.Commit(row("b"))
+		a := r.srv.Commit(row("a"))
+		b := r.srv.Commit(row("b"))
 		if !r.srv.AdvanceSlot("s", a.End) || !r.srv.HoldSlot("s", 3*time.Second) {
 			r.t.Fatal("the slot is not free")
 		}

@@ -64,7 +64,9 @@ func (s *Server) firstPending(c *Call) ([][]any, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	first, pages, owns := int64(math.MaxInt64), int64(1), c.shard()
+	first := int64(math.MaxInt64)
+	pages := int64(1)
+	owns := c.shard()
 	if s.cfg.OldSnapshot {
 		pages = 100_000
 	}

@@ -51,8 +51,11 @@ func (t *Tx) RollbackToSavepoint() {
 		return
 	}
 	e := t.s.wal.append(entryAbort, commitRecord)
-	e.txn, e.sub, t.sub.aborted = t.txn, t.sub, e.end
-	t.txn.rows, t.sub = slices.Clip(t.txn.rows[:t.sub.rows]), nil
+	e.txn = t.txn
+	e.sub = t.sub
+	t.sub.aborted = e.end
+	t.txn.rows = slices.Clip(t.txn.rows[:t.sub.rows])
+	t.sub = nil
 }
 
 // AbortWithStreamAbort rolls back, and has a Stream Abort sent even with protocol 1, as PostgreSQL 18.6 can.
@@ -119,7 +122,8 @@ func (w *walsender) bufferLocked(b *buffered, e *entry) {
 		b = &buffered{txn: e.txn, announced: make(map[*subtxn]bool), relations: make(map[uint32]*shape)}
 		w.buffers = append(w.buffers, b)
 	}
-	b.read, b.size = e.changes, b.size+int(e.end-e.start)
+	b.read = e.changes
+	b.size = b.size + int(e.end-e.start)
 	mayStream := e.start >= w.start
 	if b.spilled && mayStream {
 		w.queueBlock(b, e, nil)
@@ -136,14 +140,16 @@ func (w *walsender) bufferLocked(b *buffered, e *entry) {
 		if mayStream {
 			w.queueBlock(largest, e, nil)
 		} else {
-			largest.spilled, largest.size = true, 0
+			largest.spilled = true
+			largest.size = 0
 		}
 	}
 }
 
 // queueBlock queues the changes that have not been sent yet, followed by the raw messages.
 func (w *walsender) queueBlock(b *buffered, e *entry, raw [][]byte) {
-	top, first := b.txn.XID, byte(1)
+	top := b.txn.XID
+	first := byte(1)
 	if b.streamed {
 		first = 0
 	}
@@ -170,7 +176,10 @@ func (w *walsender) queueBlock(b *buffered, e *entry, raw [][]byte) {
 	for sub, n := range counts {
 		b.announced[sub] = b.announced[sub] || !b.spilled || n <= spillBatch
 	}
-	b.sent, b.size, b.spilled, b.streamed = b.read, 0, false, true
+	b.sent = b.read
+	b.size = 0
+	b.spilled = false
+	b.streamed = true
 }
 
 func (w *walsender) queueRow(b *buffered, r *row, xid uint64) {

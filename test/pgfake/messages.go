@@ -15,7 +15,10 @@ const MessagePrefix = "outbox"
 
 // emitLocked turns a row into a logical message that ends at end. The relay takes its row id from there.
 func (s *Server) emitLocked(r *row, end lsn) {
-	r.lsn, r.ID, r.streamed, r.Deleted = end, int64(end), true, true
+	r.lsn = end
+	r.ID = int64(end)
+	r.streamed = true
+	r.Deleted = true
 	if r.keys == Integer {
 		r.ID = r.ID%math.MaxInt32 + 1
 	}

@@ -155,7 +155,8 @@ func (s *Server) endWalsender(name string) {
 	s.mu.Lock()
 	var user *Conn
 	if sl := s.slots[name]; sl != nil {
-		user, sl.busyUntil = sl.active, time.Time{}
+		user = sl.active
+		sl.busyUntil = time.Time{}
 		s.cond.Broadcast()
 	}
 	s.mu.Unlock()

@@ -51,7 +51,8 @@ func (s *Server) handlePauses() {
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.pauses.seen[shard], c.Tag = true, "UPDATE 1"
+		s.pauses.seen[shard] = true
+		c.Tag = "UPDATE 1"
 		s.writeOtherLocked(true)
 		return nil, nil
 	}})

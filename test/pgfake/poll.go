@@ -112,13 +112,17 @@ func (s *Server) poll(c *Call) ([][]any, error) {
 	slices.Sort(only)
 	var rows [][]any
 	total := int64(0)
-	table, from := s.tableOIDLocked(), s.table.open(true)
+	table := s.tableOIDLocked()
+	from := s.table.open(true)
 	if targetsDeadLetters(c.SQL) {
-		table, from, only = lettersOID, s.unblockedLocked(c, paused), nil
+		table = lettersOID
+		from = s.unblockedLocked(c, paused)
+		only = nil
 	} else {
 		s.history.Polls = append(s.history.Polls, c.Conn.activity())
 	}
-	owns, columns := c.shard(), projectionOf(c.SQL)
+	owns := c.shard()
+	columns := projectionOf(c.SQL)
 	for r := range from {
 		if without[r.EventID] == r.ID || r.ID < floor[0] || !owns(r.key()) {
 			continue

@@ -82,7 +82,8 @@ func (s *Server) writePoller(c *Call) ([][]any, error) {
 		if !commit {
 			return
 		}
-		owner, fields := shardNamed(m[1]), make(map[string]json.RawMessage)
+		owner := shardNamed(m[1])
+		fields := make(map[string]json.RawMessage)
 		_ = json.Unmarshal([]byte(s.slotRowLocked(owner, pollerRow).text), &fields) // it is empty before the first write
 		_ = json.Unmarshal([]byte(m[2]), &fields)
 		merged, _ := json.Marshal(fields)

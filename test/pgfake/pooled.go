@@ -32,7 +32,8 @@ func (s *Server) unlisten(c *Call) ([][]any, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if bare(c.SQL) == `UNLISTEN "`+c.Conn.listens+`"` {
-		c.Conn.listens, c.Conn.notified = "", false
+		c.Conn.listens = ""
+		c.Conn.notified = false
 	}
 	c.Tag = "UNLISTEN"
 	return nil, nil

@@ -61,7 +61,8 @@ const rowAddress = "(0,1)"
 
 // handleRowWrite registers both forms of a write to walrelay_state: by the row's key, and by its ctid.
 func (s *Server) handleRowWrite(tag string, params []uint32, run func(*Call) ([][]any, error)) {
-	tagged, byAddress := Tagged(tag), Containing("::tid")
+	tagged := Tagged(tag)
+	byAddress := Containing("::tid")
 	columns := []Column{{"until_lsn", pgLSN}, {"address", pgtype.TextOID}}
 	s.Handle(Statement{Match: func(sql string) bool { return tagged(sql) && !byAddress(sql) }, Params: params, Columns: columns, Run: run})
 	s.Handle(Statement{Match: func(sql string) bool { return tagged(sql) && byAddress(sql) }, Params: append(params, pgtype.TIDOID), Columns: columns, Run: run})
@@ -93,7 +94,8 @@ func (s *Server) lastLetter(c *Call) ([][]any, error) {
 		}
 		since = s.progressOfLocked(owner)
 	}
-	owns, n := c.shard(), len(s.deadLettered)
+	owns := c.shard()
+	n := len(s.deadLettered)
 	for n > 0 && !owns(s.deadLettered[n-1].of.key()) {
 		n--
 	}

@@ -43,7 +43,8 @@ func projectionOf(sql string) projection {
 
 // splitList splits SQL at the commas outside parentheses.
 func splitList(list string) (items []string) {
-	depth, start := 0, 0
+	depth := 0
+	start := 0
 	for i, c := range list {
 		switch {
 		case c == '(':
@@ -51,7 +52,8 @@ func splitList(list string) (items []string) {
 		case c == ')':
 			depth--
 		case c == ',' && depth == 0:
-			items, start = append(items, list[start:i]), i+1
+			items = append(items, list[start:i])
+			start = i + 1
 		}
 	}
 	return append(items, list[start:])
@@ -99,7 +101,8 @@ func (p projection) values(by *Conn, r *row, large bool) []any {
 	values := make([]any, 0, len(p)+4)
 	text := make([]byte, 0, 160+len(r.Payload))
 	for _, c := range p {
-		start, null := len(text), large && c.heavy || c.name == ""
+		start := len(text)
+		null := large && c.heavy || c.name == ""
 		if !null {
 			text, null = r.appendText(text, c.name)
 		}

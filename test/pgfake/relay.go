@@ -207,7 +207,8 @@ func (s *Server) watchInfo(c *Call) ([][]any, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	cat := &s.catalog
-	table, publication := s.tableOIDLocked(), !cat.NoPublication
+	table := s.tableOIDLocked()
+	publication := !cat.NoPublication
 	if cat.TableGone {
 		table = 0
 	}
@@ -219,9 +220,12 @@ func (s *Server) watchInfo(c *Call) ([][]any, error) {
 	if missing == nil {
 		missing = []string{}
 	}
-	safe, keep, reason := int64(-1), int64(-1), ""
+	safe := int64(-1)
+	keep := int64(-1)
+	reason := ""
 	if cat.SafeWALSize != nil {
-		safe, keep = *cat.SafeWALSize, cat.KeepSize
+		safe = *cat.SafeWALSize
+		keep = cat.KeepSize
 	}
 	if s.cfg.Major >= 17 {
 		reason = slot.InvalidationReason
@@ -272,7 +276,9 @@ func (s *Server) confirmedInfo(c *Call) ([][]any, error) {
 func (s *Server) createPublication(c *Call) ([][]any, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.catalog.NoPublication, s.catalog.NoInserts, s.catalog.RowFilter = false, false, ""
+	s.catalog.NoPublication = false
+	s.catalog.NoInserts = false
+	s.catalog.RowFilter = ""
 	s.table.published = true
 	s.writeOtherLocked(true)
 	c.Tag = "CREATE PUBLICATION"

@@ -141,7 +141,8 @@ func (s *Server) sortList(c *Call, owner shard.ID) ([][]any, error) {
 	var numbers []int64
 	for _, r := range s.table.lowest(math.MaxInt) {
 		if c.Conn.listed[r.ID] {
-			numbers, r.listed = append(numbers, r.ID), true
+			numbers = append(numbers, r.ID)
+			r.listed = true
 		}
 	}
 	column := int32(listRow)
@@ -178,7 +179,8 @@ func (s *Server) removeFromList(c *Call, owner shard.ID) ([][]any, error) {
 		errs = append(errs, c.Scan(i+1, dst))
 	}
 	s.writeChunk(c, owner, column, slices.DeleteFunc(s.slotRowLocked(owner, column).numbers(), func(n int64) bool {
-		i, r := slices.Index(numbers, n), s.table.rows[n]
+		i := slices.Index(numbers, n)
+		r := s.table.rows[n]
 		return c.NArgs() == 2 || i >= 0 && (c.NArgs() == 3 || r != nil && r.EventID == events[i])
 	}))
 	return nil, errors.Join(errs...)

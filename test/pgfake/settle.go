@@ -88,7 +88,8 @@ func (c *Call) settle(ids []int64, events []outbox.EventID, after After, require
 		for _, r := range touched {
 			r.lockedBy = nil
 		}
-		out.Available, out.Touched = out.Touched, nil
+		out.Available = out.Touched
+		out.Touched = nil
 		return out, nil
 	}
 	for _, r := range touched {
@@ -114,7 +115,9 @@ func (c *Call) settle(ids []int64, events []outbox.EventID, after After, require
 func (s *Server) settleLocked(rows []*row, after After, at time.Time, flush bool) {
 	end := s.writeOtherLocked(flush)
 	for _, r := range rows {
-		r.settled, r.firstSettled, r.settledAt = end, cmp.Or(r.firstSettled, end), at
+		r.settled = end
+		r.firstSettled = cmp.Or(r.firstSettled, end)
+		r.settledAt = at
 		if after == Delete {
 			r.gone = deletedByRelay
 			delete(s.table.rows, r.ID)
@@ -131,7 +134,8 @@ func (s *Server) settleLocked(rows []*row, after After, at time.Time, flush bool
 			if r.firstSettled == r.settled {
 				r.firstSettled = 0
 			}
-			r.settled, r.marked = 0, time.Time{}
+			r.settled = 0
+			r.marked = time.Time{}
 			if r.gone == deletedByRelay {
 				r.gone = present
 				s.table.rows[r.ID] = r

@@ -59,7 +59,8 @@ func (s *Server) Slot(name string) (SlotState, bool) {
 		RetainedWAL: int64(s.wal.insert - sl.restart), UnreadByUs: int64(s.wal.insert) - int64(sl.confirmed),
 	}
 	if sl.lost != "" {
-		st.WALStatus, st.RestartLSN = "lost", 0
+		st.WALStatus = "lost"
+		st.RestartLSN = 0
 	}
 	return st, true
 }
@@ -80,9 +81,12 @@ func (sl *slot) save() { sl.saved.restart, sl.saved.confirmed = sl.restart, sl.c
 
 // forget reverts the slot to its persisted state, as a restart does.
 func (sl *slot) forget() {
-	sl.restart, sl.confirmed = sl.saved.restart, sl.saved.confirmed
-	sl.candidate.valid, sl.candidate.restart = 0, 0
-	sl.active, sl.busyUntil = nil, time.Time{}
+	sl.restart = sl.saved.restart
+	sl.confirmed = sl.saved.confirmed
+	sl.candidate.valid = 0
+	sl.candidate.restart = 0
+	sl.active = nil
+	sl.busyUntil = time.Time{}
 }
 
 // confirm models LogicalConfirmReceivedLocation. It accepts any higher LSN, and persists the slot
@@ -92,7 +96,8 @@ func (sl *slot) confirm(flush lsn) {
 		sl.confirmed = flush
 	}
 	if c := sl.candidate; c.valid != 0 && flush >= c.valid {
-		sl.candidate.valid, sl.candidate.restart = 0, 0
+		sl.candidate.valid = 0
+		sl.candidate.restart = 0
 		sl.restart = max(sl.restart, c.restart)
 		sl.save()
 	}

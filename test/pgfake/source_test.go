@@ -119,7 +119,8 @@ func startSource(t *testing.T, after checkpoint.AfterPublish, major int, change 
 		t.Fatal(err)
 	}
 	names := slot.NewNames(o.Config.Slot, o.Config.Publication)
-	target.Names, o.Shared.Outbox = names, &target
+	target.Names = names
+	o.Shared.Outbox = &target
 	if change != nil {
 		change(l, &o)
 	}
@@ -186,12 +187,15 @@ func (l *sourceRig) end(t *testing.T) {
 
 func realSource(t *testing.T, after checkpoint.AfterPublish, major int) {
 	l := startSource(t, after, major, nil)
-	srv, k := l.srv, l.kafka
+	srv := l.srv
+	k := l.kafka
 	work(srv, l.net)
 	time.Sleep(time.Minute)
 	l.end(t)
 
-	events, repeats, lost := 0, 0, 0
+	events := 0
+	repeats := 0
+	lost := 0
 	for _, txn := range srv.Txns() {
 		for _, row := range txn.Rows() {
 			events++

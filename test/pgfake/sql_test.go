@@ -97,7 +97,8 @@ func TestTypesAndModes(t *testing.T) {
 
 func TestReplicationCommands(t *testing.T) {
 	bubble(t, pgfake.Config{Major: 17}, func(r *rig) {
-		ctx, conn := context.Background(), r.replication("wal_sender_timeout=15000")
+		ctx := context.Background()
+		conn := r.replication("wal_sender_timeout=15000")
 		id, err := pglogrepl.IdentifySystem(ctx, conn)
 		if err != nil || id.DBName != "app" || id.Timeline != 1 || id.XLogPos == 0 {
 			r.t.Errorf("%+v, %v", id, err)
@@ -142,7 +143,8 @@ func TestReplicationCommands(t *testing.T) {
 // Slot creation waits for all writing transactions to end, up to statement_timeout.
 func TestCreateSlotWaitsForWriters(t *testing.T) {
 	bubble(t, pgfake.Config{}, func(r *rig) {
-		ctx, conn := context.Background(), r.replication()
+		ctx := context.Background()
+		conn := r.replication()
 		tx := r.srv.Begin()
 		tx.Insert(row("a"))
 		create := func() error {
@@ -165,7 +167,9 @@ func TestCreateSlotWaitsForWriters(t *testing.T) {
 
 func TestAdvisoryLockIsFreedWithItsConnection(t *testing.T) {
 	bubble(t, pgfake.Config{}, func(r *rig) {
-		ctx, repl, sql := context.Background(), r.replication("wal_sender_timeout=10s"), r.sql()
+		ctx := context.Background()
+		repl := r.replication("wal_sender_timeout=10s")
+		sql := r.sql()
 		try := func() (won bool) {
 			if err := sql.QueryRow(ctx, "SELECT pg_try_advisory_lock($1)", int64(1)<<50).Scan(&won); err != nil {
 				r.t.Fatal(err)

@@ -70,7 +70,8 @@ func (c *Conn) completeStartup(params map[string]string) error {
 // refusal returns the error that rejects the connection, if any.
 func (c *Conn) refusal() *Error {
 	c.s.mu.Lock()
-	phase, dead := c.s.phase, c.dead
+	phase := c.s.phase
+	dead := c.dead
 	c.s.mu.Unlock()
 	switch {
 	case phase == stopping || dead:

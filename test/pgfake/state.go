@@ -56,7 +56,8 @@ func (s *Server) UnlockState() { s.lockState(false) }
 func (s *Server) lockState(on bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.stateLocked, s.lockedShards = on, s.slotShardsLocked()
+	s.stateLocked = on
+	s.lockedShards = s.slotShardsLocked()
 	s.cond.Broadcast()
 }
 

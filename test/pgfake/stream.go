@@ -177,7 +177,8 @@ func (w *walsender) gone() {
 // status takes a standby status update: 'r', write, flush, apply, time, reply requested.
 func (w *walsender) status(b []byte) {
 	s := w.s
-	write, flush := lsn(binary.BigEndian.Uint64(b[1:])), lsn(binary.BigEndian.Uint64(b[9:]))
+	write := lsn(binary.BigEndian.Uint64(b[1:]))
+	flush := lsn(binary.BigEndian.Uint64(b[9:]))
 	apply := lsn(binary.BigEndian.Uint64(b[17:]))
 	s.mu.Lock()
 	if w.c.stream != w { // the stream has failed, but the client has not seen the error yet
@@ -185,8 +186,10 @@ func (w *walsender) status(b []byte) {
 		return
 	}
 	s.checker.statusLocked(w, write, flush, apply)
-	w.write, w.flush = write, max(w.flush, flush)
-	w.lastReply, w.pinged = time.Now(), false
+	w.write = write
+	w.flush = max(w.flush, flush)
+	w.lastReply = time.Now()
+	w.pinged = false
 	w.requested = w.requested || b[33] != 0
 	if flush != 0 {
 		w.slot.confirm(flush)

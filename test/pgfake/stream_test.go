@@ -62,7 +62,8 @@ commit %s end=%s`, slot.ConfirmedFlushLSN, txn.Final, uint32(txn.XID), ids[0].Ev
 
 func TestResumePosition(t *testing.T) {
 	bubble(t, pgfake.Config{}, func(r *rig) {
-		a, b := r.srv.Commit(row("a")), r.srv.Commit(row("b"))
+		a := r.srv.Commit(row("a"))
+		b := r.srv.Commit(row("b"))
 		r.resolve(a)
 		r.settle(r.sql(), pgfake.Mark, a)
 		s := r.stream()
@@ -158,10 +159,12 @@ func TestOrdinalsRelationsAndShapes(t *testing.T) {
 // the server skip the second transaction.
 func TestCommitAtThePreviousEnd(t *testing.T) {
 	bubble(t, pgfake.Config{}, func(r *rig) {
-		one, two := r.srv.Begin(), r.srv.Begin()
+		one := r.srv.Begin()
+		two := r.srv.Begin()
 		one.Insert(row("a"))
 		two.Insert(row("b"))
-		a, b := one.Commit(), two.Commit()
+		a := one.Commit()
+		b := two.Commit()
 		if a.End != b.Final {
 			r.t.Fatalf("%s, %s", a.End, b.Final)
 		}

@@ -205,7 +205,8 @@ func (s *Server) MarkRow(id int64, at time.Time) bool {
 	if !ok || !r.txn.shown || r.lockedBy != nil {
 		return false
 	}
-	r.marked, s.table.waiting = at, nil
+	r.marked = at
+	s.table.waiting = nil
 	r.changed = s.writeOtherLocked(true)
 	if !at.IsZero() && r.firstSettled == 0 {
 		r.firstSettled = r.changed

@@ -12,7 +12,8 @@ import (
 
 func TestSettleModel(t *testing.T) {
 	bubble(t, pgfake.Config{}, func(r *rig) {
-		ctx, conn := context.Background(), r.sql()
+		ctx := context.Background()
+		conn := r.sql()
 		txn := r.srv.Commit(row("a"), row("b"), row("c"))
 		r.resolve(txn)
 		r.srv.LockRow(2)
@@ -65,7 +66,8 @@ func TestSettleModel(t *testing.T) {
 // Snapshots list in-progress transactions and use 64-bit xids across wraparound.
 func TestSnapshot(t *testing.T) {
 	bubble(t, pgfake.Config{FirstXID: 1<<32 - 2}, func(r *rig) {
-		one, two := r.srv.Begin(), r.srv.Begin()
+		one := r.srv.Begin()
+		two := r.srv.Begin()
 		one.Insert(row("a"))
 		two.Insert(row("b"))
 		three := r.srv.Commit(row("c"))

@@ -76,7 +76,9 @@ func (t *Tx) Insert(rows ...Row) {
 
 // logLocked adds the WAL of the transaction's latest changes.
 func (t *Tx) logLocked(span entry) {
-	span.kind, span.txn, span.changes = entryChanges, t.txn, len(t.txn.changes)
+	span.kind = entryChanges
+	span.txn = t.txn
+	span.changes = len(t.txn.changes)
 	t.s.wal.entries = append(t.s.wal.entries, span)
 }
 
@@ -95,7 +97,8 @@ func (s *Server) completeLocked(r *row, ordinal int) {
 	if r.CreatedAt.IsZero() {
 		r.CreatedAt = time.Now()
 	}
-	r.marked, r.shardKey = r.PublishedAt, s.cfg.ShardKey.Of(&r.Row)
+	r.marked = r.PublishedAt
+	r.shardKey = s.cfg.ShardKey.Of(&r.Row)
 	if r.keys == UUID {
 		s.numbers.Store(r.EventID, r.ID)
 	}
@@ -149,7 +152,8 @@ func (t *Tx) XID() uint64 {
 
 func (t *Tx) firstLocked(span *entry, start, end lsn) {
 	if t.txn.First == 0 {
-		t.txn.First, t.txn.Began = start, time.Now()
+		t.txn.First = start
+		t.txn.Began = time.Now()
 	}
 	if span.start == 0 {
 		span.start = start
@@ -185,7 +189,8 @@ func (t *Tx) commit(flush, show bool) *Txn {
 	t.txn.CommitTime = time.Now()
 	e := s.wal.append(entryCommit, commitRecord)
 	e.txn = t.txn
-	t.txn.Final, t.txn.End = e.start, e.end
+	t.txn.Final = e.start
+	t.txn.End = e.end
 	for _, r := range t.txn.rows {
 		switch {
 		case r.Relation != "":
@@ -220,7 +225,8 @@ func (t *Tx) Show() {
 
 func (t *Tx) showLocked() {
 	if !t.txn.shown {
-		t.txn.shown, t.txn.Visible = true, time.Now()
+		t.txn.shown = true
+		t.txn.Visible = time.Now()
 	}
 	delete(t.s.running, t.txn.XID)
 	t.s.lastXID = max(t.s.lastXID, t.txn.XID)
@@ -265,7 +271,9 @@ func (s *Server) writeRecordLocked(flush bool) (record, end lsn) {
 	s.wal.entries = append(s.wal.entries, entry{start: start, end: record})
 	e := s.wal.append(entryCommit, commitRecord)
 	e.txn = tx.txn
-	tx.txn.Final, tx.txn.End, tx.txn.CommitTime = e.start, e.end, time.Now()
+	tx.txn.Final = e.start
+	tx.txn.End = e.end
+	tx.txn.CommitTime = time.Now()
 	tx.showLocked()
 	if flush {
 		s.wal.flushTo(e.end)

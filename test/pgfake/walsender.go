@@ -60,12 +60,14 @@ func (w *walsender) decodeLocked(e *entry) error {
 		if err := w.s.streamError; err != nil {
 			return w.failLocked(err)
 		}
-		w.open, w.row = e.txn, 0
+		w.open = e.txn
+		w.row = 0
 		w.c.out = e.txn.appendBegin(w.c.out)
 		return nil
 	}
 	if e.kind == entryRunningXacts && w.slot.candidate.valid == 0 && e.end > w.slot.restart {
-		w.slot.candidate.valid, w.slot.candidate.restart = e.end, e.oldest
+		w.slot.candidate.valid = e.end
+		w.slot.candidate.restart = e.oldest
 	}
 	w.queued = *e
 	w.next++
@@ -109,7 +111,8 @@ func (w *walsender) rowsLocked() {
 		if len(w.c.out) >= flushAt || sent && w.s.busyLocked() {
 			return
 		}
-		sent, w.s.delay.Rows = true, max(0, w.s.delay.Rows-1)
+		sent = true
+		w.s.delay.Rows = max(0, w.s.delay.Rows-1)
 		w.c.recordReadLocked(r, true)
 		if r.Message {
 			w.c.out = r.appendMessage(w.c.out)
@@ -141,7 +144,8 @@ func (w *walsender) recordSentLocked(at lsn) {
 func (w *walsender) keepaliveLocked(reply bool) {
 	w.c.out = appendKeepalive(w.c.out, w.sent, reply)
 	w.recordSentLocked(w.sent)
-	w.lastPing.sent, w.lastPing.at = w.sent, time.Now()
+	w.lastPing.sent = w.sent
+	w.lastPing.at = time.Now()
 	w.pinged = w.pinged || reply
 }
 

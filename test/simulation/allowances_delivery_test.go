@@ -32,7 +32,8 @@ func (s *scene) inRecordedGap() *expected {
 
 var deliveryBoundaries = []boundary{
 	{discardedEvent, Delivered, "another event is discarded", func(s *scene, within bool) {
-		missing, sent := s.event(), s.send(s.first, s.event())
+		missing := s.event()
+		sent := s.send(s.first, s.event())
 		s.ledger.discard(either(within, missing, sent.expected).row.EventID)
 		s.checkDelivery(s.committedEvents)
 	}},
@@ -44,12 +45,14 @@ var deliveryBoundaries = []boundary{
 	}},
 	{commitUnflushed, Faithful, "streamed", func(s *scene, within bool) {
 		r := s.send(s.first, s.event())
-		r.attempt.streamed, s.history.Restarts = !within, pgfake.Activities{{At: r.txn.CommitTime.Add(asyncFlush)}}
+		r.attempt.streamed = !within
+		s.history.Restarts = pgfake.Activities{{At: r.txn.CommitTime.Add(asyncFlush)}}
 		s.checkLostCommit(r)
 	}},
 	{unacknowledged, Delivered, "the transaction was aborted", func(s *scene, within bool) {
 		e := s.event()
-		e.trace.presumed, e.records = true, either(within, 1, 0)
+		e.trace.presumed = true
+		e.records = either(within, 1, 0)
 		s.checkDelivery(s.committedEvents)
 	}},
 	{rejectedCopy, NothingDropped, "no broker has answered", func(s *scene, within bool) {
@@ -79,7 +82,8 @@ var deliveryBoundaries = []boundary{
 	}},
 	{unreportedPolls, Delivered, "the last leader streams", func(s *scene, within bool) {
 		s.deleted()
-		s.history.Polls, s.endedPolling = acting(s.first), within
+		s.history.Polls = acting(s.first)
+		s.endedPolling = within
 		s.checkLogged("")
 	}},
 	{unrecordedSlot, Delivered, "the slot is recorded", func(s *scene, within bool) {
@@ -89,7 +93,8 @@ var deliveryBoundaries = []boundary{
 	}},
 	{unrecordedSlot, Delivered, "no warning without walrelay_state", func(s *scene, within bool) {
 		s.inRecordedGap()
-		s.setup.State, s.gaps[0].unrecorded = false, true
+		s.setup.State = false
+		s.gaps[0].unrecorded = true
 		s.checkLogged(either(within, "gaps cannot be detected", ""))
 	}},
 
@@ -109,7 +114,8 @@ var deliveryBoundaries = []boundary{
 
 	{outsidePublication, Delivered, "the table has the row", func(s *scene, within bool) {
 		e := s.event()
-		e.fate.Streamed, e.fate.Removed = false, within
+		e.fate.Streamed = false
+		e.fate.Removed = within
 		s.checkLogged(incompleteLine)
 	}},
 	{metPolling, Delivered, "no poll has followed the commit, and a relay streams at the end", func(s *scene, within bool) {
@@ -119,12 +125,16 @@ var deliveryBoundaries = []boundary{
 	}},
 	{olderThanSlot, Delivered, "a stream has confirmed the event", func(s *scene, within bool) {
 		e := s.deleted()
-		e.marks.beforeSlot, e.fate.Confirmed = true, !within
+		e.marks.beforeSlot = true
+		e.fate.Confirmed = !within
 		s.checkLogged(incompleteLine)
 	}},
 	{undoneByRollback, Delivered, "the event was no dead letter", func(s *scene, within bool) {
 		e := s.deleted()
-		e.marks.undone, e.fate.Confirmed, e.fate.DeadLettered, s.lastRollback = true, true, within, tick()
+		e.marks.undone = true
+		e.fate.Confirmed = true
+		e.fate.DeadLettered = within
+		s.lastRollback = tick()
 		s.checkLogged(incompleteLine)
 	}},
 	{metGap, Delivered, "not reported", func(s *scene, within bool) {
@@ -142,7 +152,8 @@ var deliveryBoundaries = []boundary{
 		s.checkLogged(incompleteLine)
 	}},
 	{metGap, Delivered, "committed after the change from keep", func(s *scene, within bool) {
-		s.setup.After, s.setup.LeavesKeep = checkpoint.Keep, true
+		s.setup.After = checkpoint.Keep
+		s.setup.LeavesKeep = true
 		s.sampleKeep()
 		s.inRecordedGap().fate.Removed = false
 		s.marking.Store(!within)
@@ -157,11 +168,14 @@ var deliveryBoundaries = []boundary{
 	}},
 	{lateWithoutScan, Delivered, "the row is marked", func(s *scene, within bool) {
 		e := s.event()
-		s.setup.Sweep, e.marks.beforeSlot, e.fate.Settled = 0, true, either(within, time.Time{}, tick())
+		s.setup.Sweep = 0
+		e.marks.beforeSlot = true
+		e.fate.Settled = either(within, time.Time{}, tick())
 		s.checkDelivery(s.committedEvents)
 	}},
 	{markedAsKept, Delivered, "the slot is recorded", func(s *scene, within bool) {
-		s.setup.After, s.setup.LeavesKeep = checkpoint.Keep, true
+		s.setup.After = checkpoint.Keep
+		s.setup.LeavesKeep = true
 		e := s.inRecordedGap()
 		s.gaps[0].unrecorded = within
 		s.checkServerViolations([]pgfake.Violation{{Guarantee: Delivered, Settled: e.row.EventID}}, s.byID())

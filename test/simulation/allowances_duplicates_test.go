@@ -30,7 +30,8 @@ func forgottenOnce(cause allowances) boundary {
 
 // endOnOlder lets the first process publish two events, and p the older one again.
 func (s *scene) endOnOlder(p *process) []record {
-	older, newer := s.event(), s.event()
+	older := s.event()
+	newer := s.event()
 	return []record{s.send(s.first, older), s.send(s.first, newer), s.send(p, older)}
 }
 
@@ -59,9 +60,11 @@ var duplicateBoundaries = []boundary{
 	}},
 	{afterReplayedRow, BoundedDuplicates, "the older row was not deleted", func(s *scene, within bool) {
 		s.setup.After = checkpoint.Delete
-		older, newer := s.event(), s.event()
+		older := s.event()
+		newer := s.event()
 		s.send(s.first, newer).attempt.streamed = false
-		newer.fate.Settled, older.fate.Settled = tick(), either(within, tick(), time.Time{})
+		newer.fate.Settled = tick()
+		older.fate.Settled = either(within, tick(), time.Time{})
 		s.send(s.second, older)
 		s.send(s.second, newer)
 		s.checkRedeliveries(s.byID())
@@ -81,7 +84,8 @@ var duplicateBoundaries = []boundary{
 	}},
 	{replayedAfterPolls, ExactlyOnce, "no recovery has listed the row", func(s *scene, within bool) { // seed 1609866978
 		e := s.deleted()
-		s.history.Polls, e.fate.Listed = acting(s.first), within
+		s.history.Polls = acting(s.first)
+		e.fate.Listed = within
 		s.checkCopy(e, 1)
 	}},
 	{replayedAfterPolls, ExactlyOnce, "no relay had RELAY_MODE=polling", func(s *scene, within bool) {
@@ -92,7 +96,8 @@ var duplicateBoundaries = []boundary{
 	}},
 	{replayedAfterPolls, ExactlyOnce, "two duplicates of a recovered row", func(s *scene, within bool) {
 		e := s.deleted()
-		s.history.Polls, e.fate.Listed = acting(s.first), true
+		s.history.Polls = acting(s.first)
+		e.fate.Listed = true
 		s.checkCopy(e, either(within, 1, 2))
 	}},
 	{replayedAfterPolls, BoundedDuplicates, "the deleted row has another key", func(s *scene, within bool) {
@@ -102,14 +107,17 @@ var duplicateBoundaries = []boundary{
 		s.checkConfirmedResent(e)
 	}},
 	{replayedAfterPolls, BoundedDuplicates, "the deleted row is newer", func(s *scene, within bool) {
-		older, newer := s.event(), s.event()
-		older.fate.Removed, newer.fate.Removed = within, true
+		older := s.event()
+		newer := s.event()
+		older.fate.Removed = within
+		newer.fate.Removed = true
 		s.history.Polls = acting(s.first)
 		s.checkConfirmedResent(older)
 	}},
 	{replayedAfterPolls, BoundedDuplicates, "another shard was polled", func(s *scene, within bool) {
 		e := s.deleted()
-		s.history.Polls, s.second.shard.Index = acting(s.second), either(within, 0, 1)
+		s.history.Polls = acting(s.second)
+		s.second.shard.Index = either(within, 0, 1)
 		s.checkConfirmedResent(e)
 	}},
 
@@ -125,19 +133,22 @@ var duplicateBoundaries = []boundary{
 		s.stateLocks = []interval{lasting(0)}
 		oldest := s.send(s.first, s.event())
 		time.Sleep(time.Minute)
-		older, newer := s.send(s.first, s.event()), s.send(s.first, s.event())
+		older := s.send(s.first, s.event())
+		newer := s.send(s.first, s.event())
 		newer.fate.Streamed = !within
 		s.checkNewest([]record{oldest, older, newer, s.send(s.second, oldest.expected), s.send(s.second, older.expected)})
 	}},
 	{lostProducerState, BoundedDuplicates, "the epoch was reset before the record was produced", func(s *scene, within bool) {
 		s.resetEpochs(either(within, time.Minute, 0))
 		r := s.send(s.first, s.event())
-		r.copy, r.records = 1, 2
+		r.copy = 1
+		r.records = 2
 		s.checkDuplicate(r)
 	}},
 	{metPolling, Newest, "a relay streams at the end", func(s *scene, within bool) {
 		records := s.endOnOlder(s.first)
-		records[1].fate.Removed, s.endedPolling = true, within
+		records[1].fate.Removed = true
+		s.endedPolling = within
 		s.checkNewest(records)
 	}},
 	{lateRequest, Newest, "the older event was produced last", func(s *scene, within bool) {
@@ -148,7 +159,8 @@ var duplicateBoundaries = []boundary{
 	{rejectedRedelivery, Newest, "the error was temporary", func(s *scene, within bool) {
 		records := s.endOnOlder(s.first)
 		failed := s.ledger.beginLocked(records[1].trace, s.first, tick())
-		failed.answered, failed.err = tick(), either(within, kerr.InvalidRecord, kerr.NotEnoughReplicas)
+		failed.answered = tick()
+		failed.err = either(within, kerr.InvalidRecord, kerr.NotEnoughReplicas)
 		s.checkNewest(records)
 	}},
 	{missingState, Newest, "there was no takeover", func(s *scene, within bool) {
@@ -157,9 +169,11 @@ var duplicateBoundaries = []boundary{
 	}},
 	{missingState, Newest, "the leader that has retried the dead letter had published the older event itself", func(s *scene, within bool) {
 		s.setup.State = false
-		older, newer := s.event(), s.event()
+		older := s.event()
+		newer := s.event()
 		records := []record{s.send(either(within, s.first, s.second), older), s.send(s.second, newer), s.send(s.second, older)}
-		newer.fate.DeadLettered, records[1].attempt.streamed = true, false
+		newer.fate.DeadLettered = true
+		records[1].attempt.streamed = false
 		s.checkNewest(records)
 	}},
 	{missingState, Newest, "walrelay_state was created first", func(s *scene, within bool) {
@@ -168,7 +182,8 @@ var duplicateBoundaries = []boundary{
 		s.checkNewest(s.endOnOlder(s.second))
 	}},
 	{missingState, Newest, "exactly-once", func(s *scene, within bool) {
-		s.setup.State, s.setup.Exact = false, !within
+		s.setup.State = false
+		s.setup.Exact = !within
 		s.checkNewest(s.endOnOlder(s.second))
 	}},
 }

@@ -81,7 +81,8 @@ var exitBoundaries = []boundary{
 		s.checkExit(s.first, &postgres.ModeError{Cause: postgres.CauseSlotLost})
 	}},
 	{exitInGap, Progress, "the gap ended many round trips ago", func(s *scene, within bool) { // seed 452081344
-		s.gaps, s.setup.Delay = []gap{{interval: lasting(0)}}, either(within, 100*time.Millisecond, time.Millisecond)
+		s.gaps = []gap{{interval: lasting(0)}}
+		s.setup.Delay = either(within, 100*time.Millisecond, time.Millisecond)
 		tick()
 		s.checkExit(s.first, &postgres.ModeError{Cause: postgres.CauseSlotLost})
 	}},
@@ -97,7 +98,10 @@ var exitBoundaries = []boundary{
 		s.checkExit(s.first, &postgres.FatalError{})
 	}},
 	{exitLeavingKeep, Progress, "the failover is still to come", func(s *scene, within bool) {
-		s.setup.After, s.setup.LeavesKeep, s.plan.Steps, s.promoted = checkpoint.Keep, true, []Step{{time.Hour, Promote{}}}, within
+		s.setup.After = checkpoint.Keep
+		s.setup.LeavesKeep = true
+		s.plan.Steps = []Step{{time.Hour, Promote{}}}
+		s.promoted = within
 		s.checkExit(s.first, &postgres.FatalError{Remedy: "set RELAY_AFTER_PUBLISH=keep again"})
 	}},
 	{exitAtBacklog, Progress, "one row fewer", func(s *scene, within bool) {
@@ -149,7 +153,8 @@ var exitBoundaries = []boundary{
 	{shutdownFailed, Progress, "the abandoned record was not overdue", func(s *scene, within bool) {
 		s.signal()
 		a := s.send(s.first, s.event()).attempt
-		a.produced, a.err = a.answered.Add(-overdueAge+either(within, 0, time.Millisecond)), kgo.ErrClientClosed
+		a.produced = a.answered.Add(-overdueAge + either(within, 0, time.Millisecond))
+		a.err = kgo.ErrClientClosed
 		s.checkExit(s.first, errAny)
 	}},
 	{shutdownFailed, Progress, "the failure was another relay's", func(s *scene, within bool) {

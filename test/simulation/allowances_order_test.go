@@ -16,12 +16,14 @@ func (s *scene) overtake(older *expected) []record {
 var orderBoundaries = []boundary{
 	{concurrentRows, Ordered, "streamed", func(s *scene, within bool) {
 		records := s.overtake(s.event())
-		records[0].txn.Began, records[0].attempt.streamed = records[1].txn.Visible, !within
+		records[0].txn.Began = records[1].txn.Visible
+		records[0].attempt.streamed = !within
 		s.checkOrder(records)
 	}},
 	{concurrentRows, Ordered, "one after the other", func(s *scene, within bool) {
 		records := s.overtake(s.event())
-		records[0].txn.Began, records[0].attempt.streamed = records[1].txn.Visible.Add(either(within, 0, asyncFlush)), false
+		records[0].txn.Began = records[1].txn.Visible.Add(either(within, 0, asyncFlush))
+		records[0].attempt.streamed = false
 		s.checkOrder(records)
 	}},
 	{rowScopeLetter, Ordered, "the key is blocked", func(s *scene, within bool) {
@@ -41,7 +43,8 @@ var orderBoundaries = []boundary{
 		s.configure(s.first, rowScope)
 		older := s.event()
 		failed := s.ledger.beginLocked(older.trace, s.first, tick())
-		failed.answered, failed.err = tick(), either(within, kerr.MessageTooLarge, kerr.NotEnoughReplicas)
+		failed.answered = tick()
+		failed.err = either(within, kerr.MessageTooLarge, kerr.NotEnoughReplicas)
 		s.checkOrder(s.overtake(older))
 	}},
 	{otherDestination, Ordered, "only the later relay separates them", func(s *scene, within bool) {
@@ -61,7 +64,9 @@ var orderBoundaries = []boundary{
 	}},
 	{metGap, Ordered, "the table has the discarded row", func(s *scene, within bool) { // seed 81186891
 		records := s.overtake(s.event())
-		records[1].attempt.acked, records[1].trace.discarded, records[1].fate.Removed = false, true, within
+		records[1].attempt.acked = false
+		records[1].trace.discarded = true
+		records[1].fate.Removed = within
 		s.checkOrder(records)
 	}},
 	{metGap, Ordered, "the table has the row", func(s *scene, within bool) {

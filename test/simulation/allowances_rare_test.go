@@ -14,17 +14,26 @@ import (
 func TestRareAllowancesAreNeeded(t *testing.T) {
 	const s, ms = time.Second, time.Millisecond
 	one := func(seed uint64) Write { return Write{Seed: seed, Rows: 1, Keys: 1, Only: 1} }
-	wal, polling, early := withStateTable(relay.WAL), withStateTable(relay.Polling), defaults()
-	early.Early, early.Delay = true, ms
-	letters, standby := wal, wal
-	letters.DeadLetters, letters.Extended, standby.Relays = true, true, 2
+	wal := withStateTable(relay.WAL)
+	polling := withStateTable(relay.Polling)
+	early := defaults()
+	early.Early = true
+	early.Delay = ms
+	letters := wal
+	standby := wal
+	letters.DeadLetters = true
+	letters.Extended = true
+	standby.Relays = 2
 	keeping := withStateTable(relay.WAL)
-	keeping.After, keeping.Early, keeping.Delay = checkpoint.Keep, true, 30*ms
+	keeping.After = checkpoint.Keep
+	keeping.Early = true
+	keeping.Delay = 30 * ms
 	keeping.SkipsOld = true
 	exactStandby := standby
 	exactStandby.Exact = true
 	stateless := plain(checkpoint.Mark)
-	stateless.Exact, stateless.Sweep = true, s
+	stateless.Exact = true
+	stateless.Sweep = s
 	takeover := []Step{{s, one(1)}, {3*s - ms, StallPostgres{0, 3 * s}}, {3 * s, one(2)}, {3*s + ms, Terminate{true}}, {3*s + 5*ms, Pause{For: 10 * s}}}
 
 	for needed, p := range map[allowances]Plan{

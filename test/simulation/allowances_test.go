@@ -74,7 +74,8 @@ func stage(t *testing.T, expect []Exception, check func(*scene)) (w *world) {
 		w.plan.Setup.Sweep = time.Minute
 		w.createSlots(w.slot())
 		s := &scene{world: w, setup: &w.plan.Setup}
-		s.first, s.second = s.addProcess(), s.addProcess()
+		s.first = s.addProcess()
+		s.second = s.addProcess()
 		check(s)
 	})
 	return w
@@ -90,7 +91,8 @@ func (s *scene) addProcess() *process {
 }
 
 func (s *scene) configure(p *process, settings Settings) {
-	p.settings, p.routing = settings, newRouting(*s.setup, settings)
+	p.settings = settings
+	p.routing = newRouting(*s.setup, settings)
 }
 
 // tick advances the time, and returns it.
@@ -107,7 +109,8 @@ func (s *scene) commit(poison Poison) *expected {
 	txn := s.pg.Commit(rows...)
 	s.committed(txn)
 	e := s.eventsOf([]*pgfake.Txn{txn})[0]
-	e.at, e.trace = len(s.committedEvents), s.ledger.traceLocked(e.row.EventID)
+	e.at = len(s.committedEvents)
+	e.trace = s.ledger.traceLocked(e.row.EventID)
 	s.committedEvents = append(s.committedEvents, e)
 	return e
 }
@@ -124,7 +127,10 @@ func (s *scene) deleted() *expected {
 // send records that the process has streamed the event, and that Kafka has acknowledged it.
 func (s *scene) send(p *process, e *expected) record {
 	a := s.ledger.beginLocked(e.trace, p, tick())
-	a.produced, a.answered, a.streamed, a.acked = a.read, a.read, true, true
+	a.produced = a.read
+	a.answered = a.read
+	a.streamed = true
+	a.acked = true
 	e.records++
 	return record{expected: e, attempt: a, copy: e.records - 1}
 }

@@ -39,7 +39,9 @@ func (a othersFlow) do(w *world) {
 // eachDiverting runs a test for each mode and guarantee with the relay's own tables.
 func eachDiverting(t *testing.T, test func(*testing.T, Setup)) {
 	all := with(havingState(slices.Concat(streams(), tables())), func(s *Setup) {
-		s.DeadLetters, s.BatchRows, s.Delay = true, 20, 2*time.Millisecond
+		s.DeadLetters = true
+		s.BatchRows = 20
+		s.Delay = 2 * time.Millisecond
 	})
 	for _, setup := range slices.Concat(all, exactly(all)) {
 		t.Run(short(setup), func(t *testing.T) {

@@ -17,7 +17,9 @@ var lockedKey = Write{Seed: 7, Rows: 30, Keys: 1, Only: 1}
 
 func twoRelays(mode relay.Mode) Setup {
 	s := withStateTable(mode)
-	s.Relays, s.BatchRows, s.Delay = 2, 7, 5*time.Millisecond
+	s.Relays = 2
+	s.BatchRows = 7
+	s.Delay = 5 * time.Millisecond
 	return s
 }
 
@@ -127,7 +129,8 @@ func TestExactlyOnceWithKeepRemembersTheLockedRowsOfDeadLetters(t *testing.T) { 
 func TestFormerLeaderResendsWhatItHasSettledWithKeep(t *testing.T) { // seed 1609868661
 	const s = time.Second
 	setup := twoRelays(relay.WAL)
-	setup.After, setup.Buffer = checkpoint.Keep, 4<<10
+	setup.After = checkpoint.Keep
+	setup.Buffer = 4 << 10
 	slow := Write{Seed: 7, Rows: 30, Size: 4000, Keys: 1, Only: 1}
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{5 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}}, // the next write of the progress is due a second later
@@ -147,7 +150,8 @@ func TestFormerLeaderResendsWhatItHasSettledWithKeep(t *testing.T) { // seed 160
 func TestCarriedRowsOfLostDeadLettersAreNotMarked(t *testing.T) {
 	const s = time.Second
 	setup := withStateTable(relay.Polling)
-	setup.DeadLetters, setup.Delay = true, 2*time.Millisecond
+	setup.DeadLetters = true
+	setup.Delay = 2 * time.Millisecond
 	blocked := Write{Seed: 2, Rows: 4, Keys: 1, Only: 1}
 	mustPass(t, Plan{Setup: setup, Expect: []Exception{Forgotten}, Steps: []Step{
 		{s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: Unroutable}},
@@ -187,7 +191,9 @@ func TestFormerPollerResendsItsLockedRows(t *testing.T) {
 func TestRelaysThatTakeTurnsPublishTheRemainderOfARelease(t *testing.T) {
 	const s = time.Second
 	setup := twoRelays(relay.WAL)
-	setup.DeadLetters, setup.BatchRows, setup.Delay = true, 2, 100*time.Millisecond
+	setup.DeadLetters = true
+	setup.BatchRows = 2
+	setup.Delay = 100 * time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{3 * s, Pause{smallTopic, 50 * s}},
 		{30 * s, LockedWrite{Write{Seed: 1, Rows: 7, Keys: 1, Only: 1}, 5 * time.Minute}},
@@ -201,7 +207,10 @@ func TestRelaysThatTakeTurnsPublishTheRemainderOfARelease(t *testing.T) {
 func TestCreatorWithoutTheLockKeepsTheSlot(t *testing.T) {
 	const s = time.Second
 	setup := withStateTable(relay.WAL)
-	setup.After, setup.Relays, setup.Slot, setup.Early = checkpoint.Keep, 2, false, true
+	setup.After = checkpoint.Keep
+	setup.Relays = 2
+	setup.Slot = false
+	setup.Early = true
 	setup.SkipsOld = true // an initial snapshot never drops a slot
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{0, LongTransaction{3 * s}},
@@ -219,7 +228,12 @@ func TestCreatorWithoutTheLockKeepsTheSlot(t *testing.T) {
 func TestPreparedHandoverEndsWithTheNextStream(t *testing.T) {
 	const s = time.Second
 	setup := withStateTable(relay.Auto)
-	setup.After, setup.Relays, setup.Slot, setup.Early, setup.Delay, setup.Retry = checkpoint.Delete, 2, false, true, 2*time.Millisecond, time.Hour
+	setup.After = checkpoint.Delete
+	setup.Relays = 2
+	setup.Slot = false
+	setup.Early = true
+	setup.Delay = 2 * time.Millisecond
+	setup.Retry = time.Hour
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{0, Unplug{1, 2 * s}},
 		{0, Chain{{InPhase("copying"), 0, Unplug{0, 8 * s}}}},
@@ -240,7 +254,8 @@ func TestPreparedHandoverEndsWithTheNextStream(t *testing.T) {
 func TestCreatorKeepsARestoredSlot(t *testing.T) {
 	const s = time.Second
 	setup := plain(checkpoint.Keep)
-	setup.Slot, setup.DeadLetters = true, true
+	setup.Slot = true
+	setup.DeadLetters = true
 	r := mustPass(t, Plan{Setup: setup, Expect: exceptions, Steps: []Step{
 		{4 * s, Write{Seed: 1, Rows: 9, Keys: 1}},
 		{5 * s, LoseSlot{}}, // the operator drops it, and creates walrelay_state

@@ -29,13 +29,16 @@ const (
 )
 
 func (w *world) checkMemory(p *process, st relay.Status) {
-	maxRows, maxBytes := windowRows, int64(windowBytes)
+	maxRows := windowRows
+	maxBytes := int64(windowBytes)
 	if w.plan.Setup.Exact {
 		maxBytes += transactionBytes
 	}
 	if st.Mode == string(relay.Polling) && w.pg.History().Polls.Include(p.host) { // one batch, plus published rows that are locked
-		s, d := w.plan.Setup, defaults()
-		maxRows, maxBytes = maxRows+cmp.Or(s.BatchRows, d.BatchRows), int64(cmp.Or(s.BatchBytes, d.BatchBytes))
+		s := w.plan.Setup
+		d := defaults()
+		maxRows = maxRows + cmp.Or(s.BatchRows, d.BatchRows)
+		maxBytes = int64(cmp.Or(s.BatchBytes, d.BatchBytes))
 	}
 	w.mu.Lock()
 	row := w.row + 1024 // the largest payload, plus room for the other columns
@@ -111,7 +114,8 @@ func (w *world) eventsOf(txns []*pgfake.Txn) []*expected {
 
 // check compares Kafka's records with PostgreSQL's commits after all relays have stopped.
 func (w *world) check(consumed []*kgo.Record) {
-	w.history, w.gaps = w.pg.History(), w.actualGaps()
+	w.history = w.pg.History()
+	w.gaps = w.actualGaps()
 	txns := w.pg.Txns()
 	committed := w.eventsOf(txns)
 	w.committedEvents = committed
@@ -132,7 +136,8 @@ func (w *world) check(consumed []*kgo.Record) {
 		e.trace = w.ledger.traceLocked(id)
 	}
 	w.ledger.mu.Unlock()
-	w.counts.Events, w.counts.Records = len(committed), len(consumed)
+	w.counts.Events = len(committed)
+	w.counts.Records = len(consumed)
 
 	for _, records := range w.checkRecords(consumed, byID) {
 		w.checkOrder(records)
@@ -177,14 +182,16 @@ func (w *world) checkServerViolations(found []pgfake.Violation, byID map[outbox.
 
 // checkRecords checks each record by itself, and groups those of surviving commits by destination.
 func (w *world) checkRecords(consumed []*kgo.Record, byID map[outbox.EventID]*expected) map[destination][]record {
-	records, latest := make([]record, 0, len(consumed)), make(map[topicPartition]time.Time)
+	records := make([]record, 0, len(consumed))
+	latest := make(map[topicPartition]time.Time)
 	for _, r := range consumed {
 		e := byID[eventOf(r)]
 		if e == nil || e.trace.attemptOf(r) == nil {
 			w.violateAt(0, Faithful, "topic %s has event %s, which was never committed as pending, or never read", r.Topic, eventOf(r))
 			continue
 		}
-		a, partition := e.trace.attemptOf(r), topicPartition{r.Topic, r.Partition}
+		a := e.trace.attemptOf(r)
+		partition := topicPartition{r.Topic, r.Partition}
 		if a.produced.After(latest[partition]) {
 			latest[partition] = a.produced
 		}

@@ -22,7 +22,8 @@ type publication struct {
 
 func (s *scene) claim(change func(*publication)) {
 	s.setup.Exact = true
-	e, h := s.event(), hook{s.ledger, s.first}
+	e := s.event()
+	h := hook{s.ledger, s.first}
 	p := publication{read: pgfake.Read{Activity: acting(s.first)[0], FromWAL: true}, answered: true, ended: true, committed: true}
 	change(&p)
 	e.fate.Reads = []pgfake.Read{p.read}
@@ -69,7 +70,8 @@ func TestFalseClaimsAreViolations(t *testing.T) {
 
 // Only a process's first query is recorded, so a second attempt counts from the moment at which the relay reads the row.
 func TestRowCountsFromTheQueryThatSelectedIt(t *testing.T) {
-	p, queried := &process{host: "a", started: time.Now()}, time.Now().Add(time.Second)
+	p := &process{host: "a", started: time.Now()}
+	queried := time.Now().Add(time.Second)
 	first := &attempt{process: p, read: queried.Add(time.Second), produced: queried.Add(time.Second)}
 	second := &attempt{process: p, read: queried.Add(time.Minute), produced: queried.Add(time.Minute)}
 	e := &expected{trace: &trace{attempts: []*attempt{first, second}}}

@@ -16,7 +16,8 @@ import (
 
 // checkContent compares a record with what the settings of its relay make of the row.
 func (w *world) checkContent(r *kgo.Record, e *expected, a *attempt) {
-	routing, row := a.process.routing, &e.row
+	routing := a.process.routing
+	row := &e.row
 	wrong := func(format string, args ...any) {
 		w.violateAt(0, Faithful, "event %s from relay %d %s", row.EventID, a.process.n, fmt.Sprintf(format, args...))
 	}
@@ -33,7 +34,8 @@ func (w *world) checkContent(r *kgo.Record, e *expected, a *attempt) {
 	if at := r.Timestamp.UnixMilli(); at < from.UnixMilli() || at > to.UnixMilli() {
 		wrong("has timestamp %v, want %v to %v", r.Timestamp.UTC(), from.UTC(), to.UTC())
 	}
-	value, headers := r.Value, r.Headers[:len(r.Headers)-1] // without attemptHeader
+	value := r.Value
+	headers := r.Headers[:len(r.Headers)-1] // without attemptHeader
 	if routing.format == structured {
 		var err error
 		value, err = unwrap(value, routing.attributes(row))

@@ -38,7 +38,8 @@ func (w *world) checkDelivery(committed []*expected) {
 func (w *world) countLoss(e expected) {
 	count := &w.counts.Lost
 	if e.records > 0 || e.trace.discarded {
-		count, e.records = &w.counts.Losable, 0
+		count = &w.counts.Losable
+		e.records = 0
 	}
 	if !w.mustBeRecovered(&e) && w.awaitsScan(&e)|w.irrecoverable(&e) != 0 {
 		*count++
@@ -47,7 +48,8 @@ func (w *world) countLoss(e expected) {
 
 // checkReported verifies that a relay has reported the loss of a missed event, and that the table cannot replace the WAL.
 func (w *world) checkReported(e *expected, deletesSeen time.Time) {
-	got, s := w.log.report(e.txn.Final), w.plan.Setup
+	got := w.log.report(e.txn.Final)
+	s := w.plan.Setup
 	if got == reportedIncomplete {
 		return
 	}
@@ -120,7 +122,8 @@ func (w *world) lostCommit(r record) allowances {
 // application deleted and that the process never read. Ids can recur after a failover or restore.
 func (w *world) checkLossReports(byID map[outbox.EventID]*expected) {
 	for _, report := range w.log.deletedRows() {
-		id, lost := w.pg.RowNumber(report.row), false
+		id := w.pg.RowNumber(report.row)
+		lost := false
 		for _, e := range byID {
 			read := slices.ContainsFunc(e.trace.attempts, func(a *attempt) bool { return a.process.n == report.process && a.read.Before(report.at) })
 			lost = lost || e.row.ID == id && (e.fate.Removed || e.fate.Returned || e.lost) && !read

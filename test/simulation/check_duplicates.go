@@ -64,7 +64,8 @@ func (w *world) checkRedeliveries(byID map[outbox.EventID]*expected) {
 		if !a.streamed {
 			w.counts.Read++
 		}
-		since, key := w.durableSince(e, a), e.destination(a.process.routing).key
+		since := w.durableSince(e, a)
+		key := e.destination(a.process.routing).key
 		follows := afterReplayedRow.when(a.streamed && r.resent[key] && !precedes(w.confirmedSince(e), a.read))
 		if a.streamed && w.plan.Setup.After == checkpoint.Delete && !e.fate.Settled.IsZero() && e.fate.Settled.Before(a.read) {
 			r.resent[key] = true

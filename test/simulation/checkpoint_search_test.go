@@ -42,7 +42,10 @@ func TestLongSearchForTheCheckpoint(t *testing.T) {
 		t.Run(string(mode), func(t *testing.T) {
 			t.Parallel()
 			setup := withStateTable(mode)
-			setup.Exact, setup.Relays, setup.Buffer, setup.Delay = true, 2, 4<<10, 30*time.Millisecond
+			setup.Exact = true
+			setup.Relays = 2
+			setup.Buffer = 4 << 10
+			setup.Delay = 30 * time.Millisecond
 			r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 				{20 * s, Write{Seed: 1, Rows: 3, Keys: 1}},
 				{25 * s, otherCheckpoints{209, 15_000}},
@@ -61,7 +64,9 @@ func TestLongSearchForTheCheckpoint(t *testing.T) {
 func searchPast(others otherCheckpoints) Plan {
 	const s = time.Second
 	setup := withStateTable(relay.WAL)
-	setup.Exact, setup.Buffer, setup.Delay = true, 4<<10, 60*time.Millisecond
+	setup.Exact = true
+	setup.Buffer = 4 << 10
+	setup.Delay = 60 * time.Millisecond
 	return Plan{Setup: setup, Steps: []Step{
 		{20 * s, Write{Seed: 1, Rows: 3, Keys: 1}},
 		{30 * s, others},

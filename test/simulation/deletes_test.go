@@ -86,7 +86,8 @@ func TestRelayHurriesBackToTheStreamIfRowsAreDeleted(t *testing.T) {
 func TestPolledRowFollowsADeletedOneAfterACrash(t *testing.T) {
 	const s = time.Second
 	setup := withStateTable(relay.Auto)
-	setup.After, setup.Retry = checkpoint.Delete, 10*s
+	setup.After = checkpoint.Delete
+	setup.Retry = 10 * s
 	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed, Forgotten}, Steps: []Step{
 		{3 * s, FailStream{5 * s}},                                       // the relay polls until 13 s
 		{3 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 2, Delete: true}}, // shows that the application deletes rows

@@ -19,7 +19,8 @@ func TestPlannedExactlyOnce(t *testing.T) {
 	warm := Step{time.Second, Write{Seed: 1, Rows: 200, Keys: 5}}
 	large := Write{Seed: 2, Rows: 3000, Keys: 5, Size: 500, Others: 40} // spans several Kafka transactions
 	swept := exact(withStateTable(relay.WAL))
-	swept.Slot, swept.Sweep = true, time.Second
+	swept.Slot = true
+	swept.Sweep = time.Second
 	few := func(at time.Duration) Step { return Step{at, Write{Seed: uint64(at), Rows: 3, Keys: 3}} }
 	deadLettering := func(s Setup) Setup { s.DeadLetters = true; return exact(s) }
 	poison := func(at time.Duration, what Poison) Step {
@@ -83,7 +84,8 @@ func TestPlannedExactlyOnce(t *testing.T) {
 // ended. Otherwise a transaction that is larger than the window stops the stream for good.
 func TestProgressIsStoredAfterALockAtTheStart(t *testing.T) {
 	setup := withStateTable(relay.WAL)
-	setup.Exact, setup.Delay = true, time.Millisecond
+	setup.Exact = true
+	setup.Delay = time.Millisecond
 	mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{time.Second, Write{Seed: 1, Rows: 10, Keys: 5}},
 		{3 * time.Second, LockState{6 * time.Second}},
@@ -97,7 +99,8 @@ func TestProgressIsStoredAfterALockAtTheStart(t *testing.T) {
 func TestHaltsAtTheEarlierOfTwoPoisonRows(t *testing.T) {
 	for _, exact := range []bool{false, true} {
 		setup := plain(checkpoint.Mark)
-		setup.Exact, setup.Delay = exact, 5*time.Millisecond
+		setup.Exact = exact
+		setup.Delay = 5 * time.Millisecond
 		mustPass(t, Plan{Setup: setup, Steps: []Step{
 			{time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
 			{3 * time.Second, Write{Seed: 2, Rows: 10, Keys: 1, Only: 1, Poison: Refused}},
@@ -123,7 +126,8 @@ func TestHaltsOnlyAfterEarlierEventsAreAcknowledged(t *testing.T) {
 // No event asks for the checkpoint topic, so the relay itself must try again to create it.
 func TestCheckpointTopicIsCreatedOnceThatIsAllowed(t *testing.T) {
 	setup := withStateTable(relay.WAL)
-	setup.Exact, setup.Delay = true, time.Millisecond
+	setup.Exact = true
+	setup.Delay = time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Settings: Settings{"KAFKA_UNKNOWN_TOPIC_WAIT": "0s"}, Steps: []Step{
 		{0, RequestError{Key: kmsg.CreateTopics, Err: kerr.TopicAuthorizationFailed, Count: 3, For: 5 * time.Second}},
 		{time.Second, Write{Seed: 1, Rows: 1, Keys: 1}},
@@ -138,7 +142,11 @@ func TestCheckpointTopicIsCreatedOnceThatIsAllowed(t *testing.T) {
 func TestPolledRowCompletesItsDeadLetter(t *testing.T) { // seed 502512 of TestSmallScenarios
 	const s = time.Second
 	setup := withStateTable(relay.Polling)
-	setup.Exact, setup.DeadLetters, setup.Extended, setup.Delay, setup.Review = true, true, true, time.Millisecond, 30*s
+	setup.Exact = true
+	setup.DeadLetters = true
+	setup.Extended = true
+	setup.Delay = time.Millisecond
+	setup.Review = 30 * s
 	r := mustPass(t, Plan{Setup: setup, Settings: Settings{"RELAY_POISON_SCOPE": "row"}, Steps: []Step{
 		{s, Reconfigure{Set: Settings{allowList: "own.*"}, For: 12 * s, Kill: true}},
 		{3 * s, LockedWrite{Write{Seed: 1, Rows: 2, Keys: 1, Only: 1}, 15 * s}},
@@ -153,7 +161,11 @@ func TestPolledRowCompletesItsDeadLetter(t *testing.T) { // seed 502512 of TestS
 func TestExactlyOnceWithKeepRemembersAStreamedRowThatItHasCopied(t *testing.T) {
 	const s = time.Second
 	setup := withStateTable(relay.WAL)
-	setup.After, setup.Exact, setup.Slot, setup.MarksByHand, setup.Delay = checkpoint.Keep, true, true, true, 2*time.Millisecond
+	setup.After = checkpoint.Keep
+	setup.Exact = true
+	setup.Slot = true
+	setup.MarksByHand = true
+	setup.Delay = 2 * time.Millisecond
 	row := func(seed uint64) Write { return Write{Seed: seed, Rows: 1, Keys: 1, Only: 1} }
 	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Forgotten}, Steps: []Step{
 		{2 * s, DropSlot{}},

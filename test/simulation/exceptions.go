@@ -210,7 +210,8 @@ func (w *world) polledDuring(e *expected) bool {
 
 // polledBy reports whether a matching relay of the event's shard has read the table during its life.
 func (w *world) polledBy(e *expected, matches func(*process) bool) bool {
-	life, checked := e.life(), ""
+	life := e.life()
+	checked := ""
 	for _, poll := range w.history.Polls.Between(life.from, life.to) {
 		if poll.Process == checked {
 			continue

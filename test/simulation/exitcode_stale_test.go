@@ -34,7 +34,9 @@ func TestStopAfterRetriedDeadLettersIsClean(t *testing.T) { // seed 88120829
 	const s = time.Second
 	for _, mode := range []relay.Mode{relay.Polling, relay.WAL} {
 		setup := withStateTable(mode)
-		setup.DeadLetters, setup.Slot, setup.Delay = true, true, 30*time.Millisecond
+		setup.DeadLetters = true
+		setup.Slot = true
+		setup.Delay = 30 * time.Millisecond
 		mustExit(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": "0s"}, Steps: []Step{
 			{5 * s, Pause{"app.order.created", 10 * s}},
 			{10 * s, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
@@ -49,7 +51,8 @@ var copiedRows = regexp.MustCompile(`(?m)^\[1\] .* rows_copied=3 `)
 func TestStopAfterTheHandoverIsClean(t *testing.T) { // seed 10565553
 	const s = time.Second
 	setup := withStateTable(relay.Auto)
-	setup.Early, setup.Delay = true, 30*time.Millisecond
+	setup.Early = true
+	setup.Delay = 30 * time.Millisecond
 	r := mustExit(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": "0s"}, Steps: []Step{{s, termAfterHandover{}}}}, false)
 	if !copiedRows.MatchString(r.Log) {
 		t.Errorf("the first relay has not published the rows in its handover\n%s", r.Log)

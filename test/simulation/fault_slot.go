@@ -30,7 +30,8 @@ func (a ReplaceSlot) do(w *world) {
 	w.openGap(0)
 	Terminate{Replication: true}.do(w)
 	w.later(time.Millisecond, func() {
-		name, skipped := cmp.Or(a.Name, w.slot()), w.unconfirmed()
+		name := cmp.Or(a.Name, w.slot())
+		skipped := w.unconfirmed()
 		if _, exists := w.pg.Slot(w.shards()[0].Name(name)); exists && name != w.slot() || !w.dropSlots() {
 			return
 		}

@@ -37,7 +37,8 @@ func drawFields(rng *rand.Rand, keys, partitions int) fields {
 
 // apply sets the columns, and wraps the payload in an object with the JSON fields.
 func (f fields) apply(r *pgfake.Row) {
-	r.Tenant, r.Lane = f.tenant, f.lane
+	r.Tenant = f.tenant
+	r.Lane = f.lane
 	b := make([]byte, 0, 128+len(r.Payload))
 	b = fmt.Appendf(b, `{"kind": "%s", "type": "%s", "order": "%s", `, f.kind, f.event, f.order)
 	if f.to != "" {

@@ -20,7 +20,8 @@ func TestTransactionOutlastsPublicationGap(t *testing.T) {
 				{3500 * time.Millisecond, Write{Seed: 2, Rows: 2, Keys: 1, How: Slow, Late: 10 * time.Second, Delete: after == checkpoint.Mark}},
 				{20 * time.Second, Write{Seed: 3, Rows: 2, Keys: 1}},
 			}}
-			p.Setup.After, p.Expect = after, []Exception{Missed}
+			p.Setup.After = after
+			p.Expect = []Exception{Missed}
 			if r := mustPass(t, p); r.Excepted[string(Missed)] != 1 {
 				t.Errorf("exceptions: %v; want one event in a reported gap\n%s", r.Excepted, r.Log)
 			}
@@ -53,8 +54,12 @@ func TestMovedSlotLeavesNoPublishedRowPending(t *testing.T) {
 func TestRowDeletedByAnEarlierStreamIsNotItsKeysLastRecord(t *testing.T) { // seed 736591291
 	const ms = time.Millisecond
 	setup := withStateTable(relay.WAL)
-	setup.After, setup.Mixed, setup.Early, setup.Extended = checkpoint.Delete, true, false, true
-	setup.Linger, setup.Retry = 1940*ms, 30*time.Second
+	setup.After = checkpoint.Delete
+	setup.Mixed = true
+	setup.Early = false
+	setup.Extended = true
+	setup.Linger = 1940 * ms
+	setup.Retry = 30 * time.Second
 	mustPass(t, Plan{Seed: 736591291, Setup: setup, Steps: []Step{
 		{162 * ms, Write{Seed: 0x2be77dbb00014, Rows: 3, Size: 10, Keys: 1, Poison: Refused}}, // holds back the stored progress
 		{689 * ms, Write{Seed: 0x2be77dbb00013, Rows: 6, Size: 8, Keys: 2, Poison: Unreadable}},
@@ -68,8 +73,12 @@ func TestRowDeletedByAnEarlierStreamIsNotItsKeysLastRecord(t *testing.T) { // se
 func TestPublicationInterruptedDuringTheFirstStart(t *testing.T) {
 	const ms = time.Millisecond
 	setup := withStateTable(relay.WAL)
-	setup.After, setup.Messages, setup.DeadLetters = checkpoint.Keep, true, true
-	setup.Slot, setup.Early, setup.Delay = true, true, 30*ms
+	setup.After = checkpoint.Keep
+	setup.Messages = true
+	setup.DeadLetters = true
+	setup.Slot = true
+	setup.Early = true
+	setup.Delay = 30 * ms
 	for at := 1500 * ms; at < 3500*ms; at += 100 * ms {
 		mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{{at, Unpublish{4 * time.Second}}, {at + ms, Write{Seed: 1, Rows: 3, Keys: 1}}}})
 	}
@@ -79,7 +88,8 @@ func TestPublicationInterruptedDuringTheFirstStart(t *testing.T) {
 func TestStopWhileAGapIsClosed(t *testing.T) { // seed 1609866668
 	const s, delay = time.Second, 30 * time.Millisecond
 	setup := withStateTable(relay.WAL)
-	setup.After, setup.Delay = checkpoint.Keep, delay
+	setup.After = checkpoint.Keep
+	setup.Delay = delay
 	for stop := 30 * s; stop < 33*s; stop += 2 * delay { // each round trip of the next start
 		mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
 			{10 * s, Unpublish{20 * s}}, {29 * s, Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}}, {stop, Term{0, time.Minute, s}},

@@ -62,7 +62,8 @@ var kafkaFaults = []fault{
 	},
 	func(g *generator) Action {
 		a := pick(g, requestErrors)
-		a.Count, a.For = 1+g.IntN(3), g.between(time.Second, 10*time.Second)
+		a.Count = 1 + g.IntN(3)
+		a.For = g.between(time.Second, 10*time.Second)
 		return a
 	},
 	func(g *generator) Action {

@@ -15,7 +15,9 @@ func inProgress(p Plan) Plan {
 	p.Setup.WorkMem = pick(g, []int{512, 4 << 10, 64 << 10})
 	for i, step := range p.Steps {
 		if w, ok := step.Do.(Write); ok && g.one(3) {
-			w.Bulk, w.Released, w.RolledBack = g.IntN(2*p.Setup.WorkMem), g.one(2), g.skewed(20)
+			w.Bulk = g.IntN(2 * p.Setup.WorkMem)
+			w.Released = g.one(2)
+			w.RolledBack = g.skewed(20)
 			p.Steps[i].Do = w
 		}
 	}

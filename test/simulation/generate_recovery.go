@@ -12,7 +12,8 @@ import (
 // plan lacks walrelay_state, and restarts PostgreSQL or loses the slot. The rest fail over or restore a backup.
 func generateRecovery(seed uint64) Plan {
 	return vary(generateThemed(seed, func(g *generator) Setup {
-		s, stateless := g.configuration(), g.one(2)
+		s := g.configuration()
+		stateless := g.one(2)
 		for s.State == stateless || stateless && s.Mode == relay.Polling {
 			s = g.configuration()
 		}

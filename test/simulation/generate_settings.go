@@ -47,7 +47,8 @@ func fixed(setup Setup, name string) bool {
 // changes draws new values for a subset of the candidates. A setting that has a value in base may
 // also return to its default.
 func (g *generator) changes(setup Setup, base Settings, candidates []settings.Setting) Settings {
-	changes, share := Settings{}, pick(g, []int{2, 4, 4, 8})
+	changes := Settings{}
+	share := pick(g, []int{2, 4, 4, 8})
 	for _, s := range candidates {
 		if !g.one(share) {
 			continue
@@ -137,7 +138,8 @@ func (g *generator) whileRowsWait(p Plan) time.Duration {
 // for the correction of an allow list.
 func (g *generator) backlog(p Plan) []Step {
 	const second, wait = time.Second, 7 * time.Second
-	at, seed := g.moment(), p.Seed<<20|1<<19
+	at := g.moment()
+	seed := p.Seed<<20 | 1<<19
 	write := Write{Seed: seed, Rows: p.Setup.BatchRows + 1 + g.IntN(min(8*p.Setup.BatchRows, 400)), Keys: 1, Only: 1, Size: 10}
 	steps := []Step{{at + 3*second, write}}
 	switch pausable := p.Setup.State && !p.Settings.halts(); {

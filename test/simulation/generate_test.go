@@ -41,10 +41,16 @@ func TestDefaultsMatchTheProduct(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := want
-	got.Mode, got.After, got.Sweep = o.Relay.Mode, o.Relay.AfterPublish, o.Relay.SweepInterval
-	got.Exact, got.DeadLetters = o.Relay.Delivery == relay.ExactlyOnce, o.Relay.OnPoison == relay.SetAside
-	got.Status, got.Retry = o.Replication.StatusInterval, o.Replication.RetryInterval
-	got.BatchRows, got.BatchBytes, got.MaxMessage = o.Polling.BatchRows, o.Polling.BatchBytes, int(o.Kafka.MaxMessageBytes)
+	got.Mode = o.Relay.Mode
+	got.After = o.Relay.AfterPublish
+	got.Sweep = o.Relay.SweepInterval
+	got.Exact = o.Relay.Delivery == relay.ExactlyOnce
+	got.DeadLetters = o.Relay.OnPoison == relay.SetAside
+	got.Status = o.Replication.StatusInterval
+	got.Retry = o.Replication.RetryInterval
+	got.BatchRows = o.Polling.BatchRows
+	got.BatchBytes = o.Polling.BatchBytes
+	got.MaxMessage = int(o.Kafka.MaxMessageBytes)
 	if got != want || o.Replication.MaxRetainedWAL != want.maxRetained() {
 		t.Errorf("the product's defaults are\n%v\nwith %v of retained WAL, want\n%v", got, o.Replication.MaxRetainedWAL, want)
 	}

@@ -114,7 +114,8 @@ func runGenerated(t *testing.T, n int, names ...string) {
 	if *seed > 0 {
 		n = len(names)
 	}
-	n, first := cmp.Or(*runs, n), max(1, *seed)
+	n = cmp.Or(*runs, n)
+	first := max(1, *seed)
 	t.Logf("the seeds start at %d", first)
 	var total struct {
 		sync.Mutex

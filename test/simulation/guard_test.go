@@ -54,7 +54,10 @@ func TestOwnGapIsNotExcused(t *testing.T) {
 func TestReplacementOfAnInvalidatedSlotIsNotDropped(t *testing.T) { // seed 1609867902
 	const ms = time.Millisecond
 	setup := withStateTable(relay.WAL)
-	setup.After, setup.Messages, setup.DeadLetters, setup.Linger = checkpoint.Keep, true, true, 1500*ms
+	setup.After = checkpoint.Keep
+	setup.Messages = true
+	setup.DeadLetters = true
+	setup.Linger = 1500 * ms
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{{1400 * ms, LoseSlot{}}, {2300 * ms, ReplaceSlot{}}, {5000 * ms, Write{Seed: 1, Rows: 4, Keys: 1}}}})
 	if r.Records != 4 || !strings.Contains(r.Log, "has replaced the invalidated slot") {
 		t.Errorf("%d records, want 4 from the replacement\n%s", r.Records, r.Log)

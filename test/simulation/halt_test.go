@@ -15,7 +15,9 @@ var toHalt = Reconfigure{Set: Settings{"RELAY_ON_POISON": string(relay.Halt)}, K
 func TestHaltingRelaySkipsAPublishedDeadLetter(t *testing.T) {
 	const s = time.Second
 	setup := plain(checkpoint.Mark)
-	setup.Extended, setup.DeadLetters, setup.Delay = true, true, time.Millisecond
+	setup.Extended = true
+	setup.DeadLetters = true
+	setup.Delay = time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{s, Reconfigure{Set: Settings{allowList: "own.*"}, For: 6 * s, Kill: true}},
 		{4 * s, LockedWrite{Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}, 30 * s}}, // the lock keeps it unconfirmed
@@ -30,7 +32,10 @@ func TestHaltingRelaySkipsAPublishedDeadLetter(t *testing.T) {
 func TestHaltingRelaySkipsADiscardedDeadLetter(t *testing.T) {
 	const s = time.Second
 	setup := plain(checkpoint.Delete)
-	setup.Extended, setup.DeadLetters, setup.Delay, setup.Review = true, true, time.Millisecond, time.Hour
+	setup.Extended = true
+	setup.DeadLetters = true
+	setup.Delay = time.Millisecond
+	setup.Review = time.Hour
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{s, LockedWrite{Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}, 10 * s}}, // keeps the next one unconfirmed
 		{2 * s, Write{Seed: 2, Rows: 1, Keys: 1, Only: 2, Poison: Unroutable}},
@@ -46,7 +51,9 @@ func TestHaltingRelaySkipsADiscardedDeadLetter(t *testing.T) {
 func TestStreamPassesARowThatTheOperatorHadMarked(t *testing.T) {
 	const s = time.Second
 	setup := withStateTable(relay.WAL)
-	setup.Slot, setup.Sweep, setup.Delay = true, 10*s, time.Millisecond
+	setup.Slot = true
+	setup.Sweep = 10 * s
+	setup.Delay = time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: Unroutable}},
 		{10 * s, Unmark{1}},

@@ -49,10 +49,15 @@ func TestTransactionsInProgress(t *testing.T) {
 			t.Run(c.name+" "+delivery, func(t *testing.T) {
 				t.Parallel()
 				setup := withStateTable(relay.WAL)
-				setup.WorkMem, setup.Slot, setup.DeadLetters, setup.Delay = 64<<10, true, true, time.Millisecond
-				setup.Exact, setup.Messages = delivery == "exactly-once", c.messages
+				setup.WorkMem = 64 << 10
+				setup.Slot = true
+				setup.DeadLetters = true
+				setup.Delay = time.Millisecond
+				setup.Exact = delivery == "exactly-once"
+				setup.Messages = c.messages
 				if c.messages {
-					setup.After, setup.Early = checkpoint.Keep, false
+					setup.After = checkpoint.Keep
+					setup.Early = false
 				}
 				r := mustPass(t, Plan{Setup: setup, Steps: c.steps})
 				_, cause, fellBack := strings.Cut(r.Log, "cannot be read while it is in progress")
@@ -93,7 +98,9 @@ func (spilledSavepoint) do(w *world) {
 func TestStreamAbortWithProtocol1(t *testing.T) {
 	const s = time.Second
 	setup := withStateTable(relay.WAL)
-	setup.WorkMem, setup.Slot, setup.Delay = 64<<10, true, time.Millisecond
+	setup.WorkMem = 64 << 10
+	setup.Slot = true
+	setup.Delay = time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{{s, overflowing(1, Plain)}, {3 * s, strayAbort{}}, {4 * s, Write{Seed: 2, Rows: 2, Keys: 3}}}})
 	if !strings.Contains(r.Log, "with pgoutput protocol 1") || strings.Contains(r.Log, "session ended") || r.Duplicates > 0 {
 		t.Errorf("want one fallback to protocol 1, no failure and no duplicates; got %d duplicates\n%s", r.Duplicates, r.Log)

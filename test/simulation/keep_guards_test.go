@@ -100,7 +100,8 @@ func (d lockEveryRow) do(w *world) {
 // The relay with mark starts at 6 s.
 func TestKeptRowsAreMarkedAndNotResent(t *testing.T) {
 	const s = time.Second
-	toMark, toKeep := ChangeAfter{To: checkpoint.Mark}, ChangeAfter{To: checkpoint.Keep}
+	toMark := ChangeAfter{To: checkpoint.Mark}
+	toKeep := ChangeAfter{To: checkpoint.Keep}
 	for name, faults := range map[string][]Step{
 		"plain":            nil,
 		"crash":            {{4 * s, LockRows{Rows: 3, For: 4 * s}}, {7 * s, Kill{0, s}}},

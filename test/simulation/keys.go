@@ -31,7 +31,8 @@ func (s Shape) settings(into map[string]string) {
 		into["OUTBOX_COLUMN_EVENT_ID"] = "-"
 	}
 	if s.Status {
-		into["OUTBOX_PENDING"], into["OUTBOX_PUBLISHED"] = "status="+pgfake.Pending, "status="+pgfake.Sent
+		into["OUTBOX_PENDING"] = "status=" + pgfake.Pending
+		into["OUTBOX_PUBLISHED"] = "status=" + pgfake.Sent
 	}
 }
 

@@ -14,7 +14,8 @@ func TestConnectionsEndWhileTheStatusIsRead(t *testing.T) {
 		Setup: plain(checkpoint.Mark),
 		Steps: append(every(3*time.Second, 60*time.Second, 731*time.Millisecond, Terminate{}), few(time.Second), few(65*time.Second)),
 	}
-	p.Setup.Delay, p.Setup.Shape = 30*time.Millisecond, Shape{Status: true}
+	p.Setup.Delay = 30 * time.Millisecond
+	p.Setup.Shape = Shape{Status: true}
 	p.Steps = sorted(p.Steps)
 	r := run(t, p)
 	if len(r.Violations) > 0 {

@@ -26,7 +26,9 @@ func TestLateStreamKeepsCommitOrder(t *testing.T) {
 			t.Run(fmt.Sprint(name, " ", relays), func(t *testing.T) {
 				t.Parallel()
 				setup := defaults()
-				setup.Slot, setup.Delay, setup.Relays = true, 2*time.Millisecond, relays
+				setup.Slot = true
+				setup.Delay = 2 * time.Millisecond
+				setup.Relays = relays
 				r := mustPass(t, Plan{Setup: setup, Steps: steps(slices.Clone(disturbance), every(s+s/8, 30*s, s/4, Write{Rows: 3, Keys: 1, Only: 1}))})
 				if r.Read > 0 || r.Duplicates > 0 {
 					t.Errorf("%d events were read from the table, and %d duplicated\n%s", r.Read, r.Duplicates, r.Log)

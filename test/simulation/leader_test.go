@@ -27,7 +27,8 @@ func TestLeaderWithoutKafkaYields(t *testing.T) {
 			t.Run(fmt.Sprint(short(setup), "/broker ", broker), func(t *testing.T) {
 				t.Parallel()
 				setup := setup
-				setup.Brokers, setup.Partitions = 3, 3
+				setup.Brokers = 3
+				setup.Partitions = 3
 				mustPass(t, Plan{Setup: setup, Steps: steps(load(time.Second, 30*time.Second, time.Second), []Step{
 					{10 * time.Second, IsolateLeader{broker, 100 * time.Second}}, {100 * time.Second, flowing{}},
 				})})
@@ -105,7 +106,8 @@ func TestLeaderFrozenBetweenSessionsLosesTheLock(t *testing.T) {
 // send its record after the standby has published newer events of the key.
 func TestPollerNoticesAClosedConnectionWhileItWaitsForKafka(t *testing.T) {
 	setup := withStateTable(relay.Polling)
-	setup.Relays, setup.Partitions = 2, 4
+	setup.Relays = 2
+	setup.Partitions = 4
 	mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{2662 * time.Millisecond, SlowKafka{1870 * time.Millisecond, 8567 * time.Millisecond}},
 		{3472 * time.Millisecond, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
@@ -117,7 +119,9 @@ func TestPollerNoticesAClosedConnectionWhileItWaitsForKafka(t *testing.T) {
 // The publication is repaired while the relay that found the fault still waits for Kafka.
 func TestNoExitForAPublicationThatWasRepairedMeanwhile(t *testing.T) {
 	setup := withStateTable(relay.WAL)
-	setup.Relays, setup.Exact, setup.Delay = 2, true, time.Millisecond
+	setup.Relays = 2
+	setup.Exact = true
+	setup.Delay = time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
 		{2 * time.Second, IsolateLeader{-1, time.Minute}},
@@ -134,7 +138,8 @@ func TestNoExitForAPublicationThatWasRepairedMeanwhile(t *testing.T) {
 func TestLeaseIsRenewedWhileRowsAreResentSingly(t *testing.T) { // seed 1058570643
 	const s = time.Second
 	setup := defaults()
-	setup.Slot, setup.Delay = true, 30*time.Millisecond
+	setup.Slot = true
+	setup.Delay = 30 * time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{5 * s, Pause{busyTopic, 15 * s}},
 		{14 * s, Write{Seed: 1, Rows: 2100, Keys: 1, Only: 1}},

@@ -33,7 +33,8 @@ func (a ChangeAfter) do(w *world) {
 func (w *world) currentSetup() Setup {
 	s := w.plan.Setup
 	if w.marking.Load() {
-		s.After, s.Mode = checkpoint.Mark, relay.Auto
+		s.After = checkpoint.Mark
+		s.Mode = relay.Auto
 	}
 	return s
 }

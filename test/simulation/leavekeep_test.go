@@ -14,15 +14,21 @@ const changeComplete = "the change from RELAY_AFTER_PUBLISH=keep is complete"
 
 func leavingKeep(exact bool) Setup {
 	s := withStateTable(relay.WAL)
-	s.After, s.LeavesKeep, s.Slot, s.DeadLetters, s.Sweep = checkpoint.Keep, true, true, true, time.Second
-	s.Exact, s.Delay = exact, time.Millisecond
+	s.After = checkpoint.Keep
+	s.LeavesKeep = true
+	s.Slot = true
+	s.DeadLetters = true
+	s.Sweep = time.Second
+	s.Exact = exact
+	s.Delay = time.Millisecond
 	return s
 }
 
 // A relay on a distant database needs longer to reconnect than a standby needs to take over.
 func TestLeavingKeepWithAStandby(t *testing.T) {
 	s := leavingKeep(false)
-	s.Relays, s.Delay = 2, 100*time.Millisecond
+	s.Relays = 2
+	s.Delay = 100 * time.Millisecond
 	r := mustPass(t, Plan{Setup: s, Steps: []Step{
 		{10 * time.Second, Write{Seed: 1, Rows: 5, Keys: 2}},
 		{15 * time.Second, ChangeAfter{To: checkpoint.Mark}},
@@ -35,7 +41,8 @@ func TestLeavingKeepWithAStandby(t *testing.T) {
 // No row that keep has published is published again, and afterwards the relay recovers from a lost slot by itself.
 func TestLeavingKeep(t *testing.T) {
 	const s = time.Second
-	toMark, toKeep := ChangeAfter{checkpoint.Mark, s}, ChangeAfter{checkpoint.Keep, s}
+	toMark := ChangeAfter{checkpoint.Mark, s}
+	toKeep := ChangeAfter{checkpoint.Keep, s}
 	for name, c := range map[string]struct {
 		relays, shards int
 		steps          []Step
@@ -55,7 +62,8 @@ func TestLeavingKeep(t *testing.T) {
 			t.Run(fmt.Sprint(name, " ", exact), func(t *testing.T) {
 				t.Parallel()
 				setup := leavingKeep(exact)
-				setup.Relays, setup.Shards = c.relays, c.shards
+				setup.Relays = c.relays
+				setup.Shards = c.shards
 				r := mustPass(t, Plan{Setup: setup, Steps: steps(c.steps, load(s, 28*s, s/2), load(31*s, 33*s, s/2), []Step{{5 * s, toMark}, {30 * s, DropSlot{}}})})
 				if r.Duplicates > 0 || !strings.Contains(r.Log, changeComplete) || strings.Contains(r.Log, "recovery=incomplete") {
 					t.Errorf("%d duplicates\n%s", r.Duplicates, r.Log)

@@ -20,7 +20,8 @@ func TestFailedLookupOfAReplayedRowIsRepeated(t *testing.T) { // seed 721505217
 			t.Run(rows+"/"+connection, func(t *testing.T) {
 				t.Parallel()
 				setup := withStateTable(relay.Auto)
-				setup.Retry, setup.Delay = 15*s, 5*time.Millisecond
+				setup.Retry = 15 * s
+				setup.Delay = 5 * time.Millisecond
 				r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 					{2 * s, FailStream{3 * s}},
 					{3 * s, write},

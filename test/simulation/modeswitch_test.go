@@ -36,17 +36,21 @@ func TestFaultDuringModeSwitch(t *testing.T) {
 		{"PostgreSQL crashes", Crash{100 * time.Millisecond, 0}, true},
 	} {
 		for _, exact := range []bool{false, true} {
-			name, slow := c.name, 100*time.Millisecond
+			name := c.name
+			slow := 100 * time.Millisecond
 			if exact { // a Kafka transaction needs several round trips
-				name, slow = name+", exactly once", 15*time.Millisecond
+				name = name + ", exactly once"
+				slow = 15 * time.Millisecond
 			}
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				moves, repeated := 0, 0
+				moves := 0
+				repeated := 0
 				for at := first; at < last-time.Second; at += step {
 					p := Plan{Seed: uint64(at), Setup: withStateTable(relay.Auto)}
 					p.Setup.Exact = exact
-					p.Setup.Delay, p.Setup.Brokers = 7*time.Millisecond, 2 // with several brokers, topics are created in advance
+					p.Setup.Delay = 7 * time.Millisecond
+					p.Setup.Brokers = 2 // with several brokers, topics are created in advance
 					p.Steps = append(p.Steps, Step{0, SlowKafka{slow, last}})
 					for i := time.Duration(0); i < last; i += load {
 						p.Steps = append(p.Steps, Step{i, Write{Seed: 1 + uint64(i), Rows: 1, Keys: 3}})
@@ -58,7 +62,8 @@ func TestFaultDuringModeSwitch(t *testing.T) {
 					if len(r.Violations) > 0 || r.Duplicates > 0 && (exact || !c.repeats) {
 						t.Fatalf("at %v: %d duplicates; %v\n%s", at, r.Duplicates, r.Violations, r.Log)
 					}
-					moves, repeated = moves+r.Moves, repeated+r.Duplicates
+					moves = moves + r.Moves
+					repeated = repeated + r.Duplicates
 				}
 				t.Logf("%d changes, %d duplicates", moves, repeated)
 				if moves < int((last-first)/step) {
@@ -134,7 +139,8 @@ func TestStopsWhileItConnects(t *testing.T) {
 func TestSlotReplacedWhileWaitingForWriters(t *testing.T) {
 	const s = time.Second
 	setup := withStateTable(relay.Auto)
-	setup.Sweep, setup.Retry = 0, s
+	setup.Sweep = 0
+	setup.Retry = s
 	mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{5 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Hidden, Late: 10 * s}},
 		{6 * s, ReplaceSlot{Name: "other"}}, // restarts the relay, which polls

@@ -36,7 +36,9 @@ func TestOwnDeletesBetweenTwoPeriodsOfPolling(t *testing.T) {
 func TestDeletedRowsStayInTheCheckpointRecord(t *testing.T) {
 	const ms = time.Millisecond
 	setup := withStateTable(relay.Auto)
-	setup.Exact, setup.Delay, setup.Status = true, ms, 5*time.Second
+	setup.Exact = true
+	setup.Delay = ms
+	setup.Status = 5 * time.Second
 	mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{0, Write{Seed: 1, Rows: 3, Keys: 1}},                                            // so that the relay polls at first
 		{700 * ms, Write{Seed: 4, Rows: 3, Keys: 1, How: Hidden, Late: 4 * time.Second}}, // so that no progress is stored

@@ -15,7 +15,8 @@ import (
 func TestPlanned(t *testing.T) {
 	warm := Step{time.Second, Write{Seed: 1, Rows: 200, Keys: 5}} // caches the metadata of all topics
 	swept := withStateTable(relay.Auto)
-	swept.Slot, swept.Sweep = true, time.Second
+	swept.Slot = true
+	swept.Sweep = time.Second
 	for name, p := range map[string]Plan{
 		"published rows are locked during the reconciliation scan": {Setup: swept, Steps: []Step{warm,
 			{5 * time.Second, Write{Seed: 2, Rows: 5, Keys: 5}},

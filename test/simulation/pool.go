@@ -58,7 +58,8 @@ func (p *process) joinPool(o relay.Options, how Pooling) (relay.Member, error) {
 		return relay.Member{}, err
 	}
 	t := &tablePool{queries: postgres.NewPool(outbox.Database, 2), retention: postgres.NewPool(outbox.Database, 1)}
-	o.Registry, o.Member.Queries = prometheus.NewRegistry(), t.queries
+	o.Registry = prometheus.NewRegistry()
+	o.Member.Queries = t.queries
 	if how == WokenPool {
 		o.Relay.Mode = relay.Auto
 	}
@@ -142,7 +143,8 @@ func (p *process) takeTurns(ctx context.Context) {
 			default:
 			}
 			p.pool.lastTurn.Store(new(time.Now()))
-			holder, status := p.w.lockHolder(), p.relay.Status()
+			holder := p.w.lockHolder()
+			status := p.relay.Status()
 			holds := holder != nil && holder.PID() == conn.PgConn().PID()
 			switch {
 			case holds && p.w.pg.LockCount(lockKey(shard.ID{})) > 1:

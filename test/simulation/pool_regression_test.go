@@ -12,7 +12,8 @@ func TestPooledTableCopiesEveryDeadLetter(t *testing.T) {
 	const s = time.Second
 	poison := Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable}
 	eachPool(t, func(t *testing.T, setup Setup) {
-		setup.DeadLetters, setup.Copies = true, true
+		setup.DeadLetters = true
+		setup.Copies = true
 		// The operator discards the dead letter while no relay runs.
 		mustPass(t, Plan{Setup: setup, Steps: []Step{{s, poison}, {3 * s, Kill{0, 2 * reviewInterval}}, {3*s + 2*reviewInterval, Housekeeping{}}}})
 	})
@@ -28,7 +29,8 @@ func (otherCopies) do(w *world) { w.replicas[0].process().pool.Copying <- struct
 func TestPooledTableStopsWhileAnotherCopies(t *testing.T) {
 	const s = time.Second
 	eachPool(t, func(t *testing.T, setup Setup) {
-		setup.DeadLetters, setup.Copies = true, true
+		setup.DeadLetters = true
+		setup.Copies = true
 		mustPass(t, Plan{Setup: setup, Steps: []Step{
 			{s, otherCopies{}},
 			{s, Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable}},
@@ -65,7 +67,8 @@ func TestReplacedSlotIsNotReportedAsBroken(t *testing.T) {
 func TestPooledRetryWaitsForItsTopic(t *testing.T) {
 	const s = time.Second
 	eachPool(t, func(t *testing.T, setup Setup) {
-		setup.DeadLetters, setup.Delay = true, 0
+		setup.DeadLetters = true
+		setup.Delay = 0
 		write := Write{Seed: 1, Rows: 8, Keys: 1, Only: 1, Poison: Refused}
 		rows, _ := write.rows(setup)
 		topic, _ := routed(rows[0])

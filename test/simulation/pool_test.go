@@ -13,7 +13,8 @@ func eachPool(t *testing.T, test func(*testing.T, Setup)) {
 		t.Run(string(how), func(t *testing.T) {
 			t.Parallel()
 			setup := withStateTable(relay.Polling)
-			setup.Pool, setup.Delay = how, time.Millisecond
+			setup.Pool = how
+			setup.Delay = time.Millisecond
 			test(t, setup)
 		})
 	}

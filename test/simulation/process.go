@@ -100,7 +100,8 @@ func (r *replica) run(ctx context.Context) {
 		err = p.run(runCtx)
 		r.clear()
 		r.w.mu.Lock()
-		p.ended, r.w.exited = time.Now(), append(r.w.exited, p)
+		p.ended = time.Now()
+		r.w.exited = append(r.w.exited, p)
 		r.w.mu.Unlock()
 		r.w.log.add(fmt.Appendf(nil, "[%d] t=%.3fs ended: %v\n", p.n, time.Since(bubbleStart).Seconds(), err))
 		stop()
@@ -156,7 +157,8 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 	w.mu.Unlock()
 
 	setup := w.currentSetup()
-	p.mode, p.after = setup.mode(w.plan.Seed, p.n), setup.After
+	p.mode = setup.mode(w.plan.Seed, p.n)
+	p.after = setup.After
 	p.shard = w.shards()[replica%len(w.shards())]
 	w.hosts.Store(p.host, p)
 	o := relay.Options{

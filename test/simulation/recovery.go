@@ -50,7 +50,8 @@ func (w *world) awaitRecovery() {
 				w.violate(Progress, "no progress for %v after the last fault: %s", w.stallLimit(), remaining)
 				return
 			}
-			deadline, done = time.Now().Add(w.stallLimit()), n
+			deadline = time.Now().Add(w.stallLimit())
+			done = n
 		}
 		w.watchUntil(time.Now().Add(pause))
 	}

@@ -28,25 +28,36 @@ func withStateTable(mode relay.Mode) Setup {
 // Each plan is a shrunk seed that once violated a guarantee.
 func TestRegressions(t *testing.T) {
 	slow := plain(checkpoint.Mark)
-	slow.MaxMessage, slow.Delay, slow.Buffer = 1_000_012, 30*time.Millisecond, 4<<10
+	slow.MaxMessage = 1_000_012
+	slow.Delay = 30 * time.Millisecond
+	slow.Buffer = 4 << 10
 	hasty := withStateTable(relay.Auto)
-	hasty.Relays, hasty.Brokers, hasty.BatchRows = 2, 3, 7
+	hasty.Relays = 2
+	hasty.Brokers = 3
+	hasty.BatchRows = 7
 	standby := plain(checkpoint.Mark)
 	standby.Relays = 2
 	near := plain(checkpoint.Mark)
-	near.Delay, near.Buffer = 5*time.Millisecond, 4<<10
+	near.Delay = 5 * time.Millisecond
+	near.Buffer = 4 << 10
 	far := withStateTable(relay.Auto)
-	far.Delay, far.Slot = 30*time.Millisecond, true
+	far.Delay = 30 * time.Millisecond
+	far.Slot = true
 	withDeadLetters := plain(checkpoint.Mark)
-	withDeadLetters.Exact, withDeadLetters.DeadLetters = true, true
+	withDeadLetters.Exact = true
+	withDeadLetters.DeadLetters = true
 	deletingWithDeadLetters := withDeadLetters
 	deletingWithDeadLetters.After = checkpoint.Delete
 	fenced := plain(checkpoint.Keep)
-	fenced.Exact, fenced.Brokers, fenced.Delay, fenced.Buffer = true, 2, time.Millisecond, 4<<10
+	fenced.Exact = true
+	fenced.Brokers = 2
+	fenced.Delay = time.Millisecond
+	fenced.Buffer = 4 << 10
 	distant := withDeadLetters
 	distant.Delay = 30 * time.Millisecond
 	kept := withStateTable(relay.WAL)
-	kept.Exact, kept.DeadLetters = true, true
+	kept.Exact = true
+	kept.DeadLetters = true
 	nearby := kept
 	nearby.Delay = time.Millisecond
 	deleting := nearby
@@ -61,11 +72,14 @@ func TestRegressions(t *testing.T) {
 		{4982 * time.Millisecond, Write{Seed: 6, Rows: 3, Keys: 3}},
 	}
 	copied := plain(checkpoint.Mark)
-	copied.DeadLetters, copied.Copies = true, true
+	copied.DeadLetters = true
+	copied.Copies = true
 	pair := withStateTable(relay.Polling)
 	pair.Relays = 2
 	returning := withStateTable(relay.Auto)
-	returning.Exact, returning.Early, returning.Delay = true, false, 30*time.Millisecond
+	returning.Exact = true
+	returning.Early = false
+	returning.Delay = 30 * time.Millisecond
 	exact := func(after checkpoint.AfterPublish) Setup { s := plain(after); s.Exact = true; return s }
 	unsettled := []Step{
 		{1999 * time.Millisecond, Write{Seed: 1, Rows: 6, Keys: 1}},
@@ -74,15 +88,20 @@ func TestRegressions(t *testing.T) {
 		{3500 * time.Millisecond, Restore{time.Second, 0}},
 	}
 	letters := plain(checkpoint.Mark)
-	letters.DeadLetters, letters.Delay = true, 5*time.Millisecond
+	letters.DeadLetters = true
+	letters.Delay = 5 * time.Millisecond
 	narrow := withStateTable(relay.Polling)
-	narrow.Exact, narrow.Delay, narrow.Buffer = true, 30*time.Millisecond, 4<<10
+	narrow.Exact = true
+	narrow.Delay = 30 * time.Millisecond
+	narrow.Buffer = 4 << 10
 	remote := letters
-	remote.Delay, remote.Buffer = 30*time.Millisecond, 4<<10
+	remote.Delay = 30 * time.Millisecond
+	remote.Buffer = 4 << 10
 	blocking := plain(checkpoint.Delete)
 	blocking.DeadLetters = true
 	unrouted := withStateTable(relay.Polling)
-	unrouted.DeadLetters, unrouted.BatchRows = true, 7
+	unrouted.DeadLetters = true
+	unrouted.BatchRows = 7
 	for name, p := range map[string]Plan{
 		"a row has no topic, and another row of its key waits for an unavailable topic": {Setup: unrouted, Steps: []Step{
 			{0, CloseTopic{"app.order.changed", false, 40 * time.Second, false}},
@@ -324,7 +343,9 @@ func TestOneOfManyDeadLettersIsRejected(t *testing.T) {
 		{1100 * time.Millisecond, Write{Seed: 1, Rows: 12_000, Keys: 5}},
 		{1200 * time.Millisecond, Write{Seed: 2, Rows: 50, Keys: 5, Poison: Refused}},
 	}}
-	p.Setup.DeadLetters, p.Setup.Exact, p.Setup.Delay = true, true, 30*time.Millisecond
+	p.Setup.DeadLetters = true
+	p.Setup.Exact = true
+	p.Setup.Delay = 30 * time.Millisecond
 	r := run(t, p)
 	loggedAt := func(what string) (at float64) { // seconds since the scenario started
 		before, _, _ := strings.Cut(r.Log, what)

@@ -19,7 +19,8 @@ import (
 // deleted is then dead-lettered, the newer rows of its key must follow it again, although they are marked.
 func TestMarkedRowsFollowAReplayedDeadLetter(t *testing.T) {
 	setup := plain(checkpoint.Mark)
-	setup.Extended, setup.DeadLetters = true, true
+	setup.Extended = true
+	setup.DeadLetters = true
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{time.Second, Write{Seed: 1, Rows: 2, Keys: 1, Only: 1, Delete: true}},
 		{2 * time.Second, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
@@ -36,7 +37,8 @@ func TestMarkedRowsFollowAReplayedDeadLetter(t *testing.T) {
 // have been there if PostgreSQL had not crashed.
 func TestCrashBeforeTheFirstSessionWithAnotherPublication(t *testing.T) {
 	setup := withStateTable(relay.WAL)
-	setup.After, setup.Exact = checkpoint.Keep, true
+	setup.After = checkpoint.Keep
+	setup.Exact = true
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{time.Second, Write{Seed: 1, Rows: 5, Keys: 2}},
 		{4 * time.Second, Rename{Publication: "other"}},
@@ -52,7 +54,8 @@ func TestCrashBeforeTheFirstSessionWithAnotherPublication(t *testing.T) {
 // is written, the next one must dead-letter it too, although the broker would accept it by then.
 func TestRejectedRowIsDeadLetteredByTheNextSession(t *testing.T) {
 	setup := withStateTable(relay.WAL)
-	setup.Extended, setup.DeadLetters = true, true
+	setup.Extended = true
+	setup.DeadLetters = true
 	r := mustPass(t, Plan{Setup: setup, Settings: Settings{"RELAY_POISON_SCOPE": "row"}, Steps: []Step{
 		{time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
 		{2 * time.Second, Refuse{kerr.InvalidRecord, 2, 0, 0, 4 * time.Second}},
@@ -68,7 +71,8 @@ func TestRejectedRowIsDeadLetteredByTheNextSession(t *testing.T) {
 // One query for each of them would take minutes on a distant server.
 func TestDeletedRowsOfAPolledPeriodNeedNoQueryEach(t *testing.T) {
 	setup := withStateTable(relay.Auto)
-	setup.Delay, setup.DeadLetters = 30*time.Millisecond, true
+	setup.Delay = 30 * time.Millisecond
+	setup.DeadLetters = true
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{15 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
 		{18 * time.Second, Kill{0, 3 * time.Second}},
@@ -96,7 +100,9 @@ func TestExactlyOnceWithoutStateSurvivesARestart(t *testing.T) {
 			t.Run(name+"/"+string(after), func(t *testing.T) {
 				t.Parallel()
 				setup := plain(after)
-				setup.Extended, setup.DeadLetters, setup.Exact = true, true, true
+				setup.Extended = true
+				setup.DeadLetters = true
+				setup.Exact = true
 				r := mustPass(t, Plan{Setup: setup, Steps: steps([]Step{
 					{time.Second, Write{Seed: 1, Rows: 5, Keys: 2}},
 					{2 * time.Second, Write{Seed: 2, Rows: 5, Keys: 2}},
@@ -117,7 +123,10 @@ func TestExactlyOnceWithoutStateSurvivesARestart(t *testing.T) {
 // longer than the idle timeout of the other one, which holds the advisory lock.
 func TestLockSurvivesASlowStartupQuery(t *testing.T) {
 	setup := withStateTable(relay.WAL)
-	setup.Shape.Keys, setup.DeadLetters, setup.Delay, setup.Buffer = pgfake.UUID, true, 30*time.Millisecond, 4<<10
+	setup.Shape.Keys = pgfake.UUID
+	setup.DeadLetters = true
+	setup.Delay = 30 * time.Millisecond
+	setup.Buffer = 4 << 10
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{30 * time.Second, Pause{"app.order.created", 4 * time.Minute}},
 		{time.Minute, Write{Seed: 1, Rows: 32_000, Keys: 1, Only: 1}},
@@ -131,7 +140,8 @@ func TestLockSurvivesASlowStartupQuery(t *testing.T) {
 // a dead letter. A dead letter for the older one would be released after it.
 func TestMarkedRowDoesNotFollowANewerDeadLetter(t *testing.T) {
 	setup := plain(checkpoint.Mark)
-	setup.Extended, setup.DeadLetters = true, true
+	setup.Extended = true
+	setup.DeadLetters = true
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{time.Second, Write{Seed: 1, Rows: 2, Keys: 1, Only: 1}},
 		{3 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
@@ -148,7 +158,12 @@ func TestMarkedRowDoesNotFollowANewerDeadLetter(t *testing.T) {
 // their duplicates after the newer dead letters of their keys.
 func TestReleaseEndsBeforePolledRowsAreReplayed(t *testing.T) {
 	setup := withStateTable(relay.Auto)
-	setup.Extended, setup.DeadLetters, setup.Exact, setup.After, setup.BatchRows, setup.Delay = true, true, true, checkpoint.Delete, 2, 5*time.Millisecond
+	setup.Extended = true
+	setup.DeadLetters = true
+	setup.Exact = true
+	setup.After = checkpoint.Delete
+	setup.BatchRows = 2
+	setup.Delay = 5 * time.Millisecond
 	setup.Mixed = true
 	seed := uint64(1)
 	for setup.mode(seed, 1) != relay.WAL || setup.mode(seed, 2) != relay.Polling || setup.mode(seed, 3) != relay.Auto {
@@ -169,7 +184,8 @@ func TestReleaseEndsBeforePolledRowsAreReplayed(t *testing.T) {
 func TestReplayedRowIsNotDeadLetteredAfterANewerOne(t *testing.T) {
 	for _, after := range []checkpoint.AfterPublish{checkpoint.Delete, checkpoint.Keep} {
 		setup := plain(after)
-		setup.Extended, setup.DeadLetters = true, true
+		setup.Extended = true
+		setup.DeadLetters = true
 		r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 			{time.Second, Write{Seed: 1, Rows: 2, Keys: 1, Only: 1}},
 			{3 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
@@ -187,7 +203,11 @@ func TestReplayedRowIsNotDeadLetteredAfterANewerOne(t *testing.T) {
 // must not be replayed, because the new settings would dead-letter them.
 func TestPublicationChangesInsideATransaction(t *testing.T) {
 	setup := withStateTable(relay.WAL)
-	setup.After, setup.Exact, setup.Delay, setup.Extended, setup.DeadLetters = checkpoint.Delete, true, 30*time.Millisecond, true, true
+	setup.After = checkpoint.Delete
+	setup.Exact = true
+	setup.Delay = 30 * time.Millisecond
+	setup.Extended = true
+	setup.DeadLetters = true
 	setup.Buffer = 4 << 10
 	mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{10 * time.Second, Write{Seed: 1, Rows: 2000, Size: 1500, Keys: 1, Only: 1}},
@@ -200,7 +220,8 @@ func TestPublicationChangesInsideATransaction(t *testing.T) {
 // progress with that position, because its claim makes the dead letter look outdated to the next relay.
 func TestRefusedRelayKeepsThePositionOfTheLastDeadLetter(t *testing.T) { // seed 13084055
 	setup := withStateTable(relay.WAL)
-	setup.Extended, setup.DeadLetters = true, true
+	setup.Extended = true
+	setup.DeadLetters = true
 	const written = 3100 * time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Settings: Settings{"ROUTER_TOPIC_ALLOW": "*.created"}, Steps: []Step{
 		{written - 100*time.Millisecond, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}}, // the next write of the progress is due a second later
@@ -217,7 +238,9 @@ func TestRefusedRelayKeepsThePositionOfTheLastDeadLetter(t *testing.T) { // seed
 // restarts the session at the same LSN. The relay must not take that for a failure and wait longer each time.
 func TestSkippedRowsOfOneTransactionAreProgress(t *testing.T) { // seed 1609875852
 	setup := plain(checkpoint.Mark)
-	setup.Extended, setup.DeadLetters, setup.Settle = true, true, 4
+	setup.Extended = true
+	setup.DeadLetters = true
+	setup.Settle = 4
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{time.Second, Write{Seed: 1, Rows: 400, Keys: 1, Only: 1}},
 		{6 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
@@ -236,7 +259,10 @@ func TestReplayedRowsOfLostDeadLettersAreNotSkipped(t *testing.T) { // seed 1457
 		for _, losesSlot := range []bool{false, true} {
 			t.Run(fmt.Sprintf("exactly-once %v, slot lost %v", exact, losesSlot), func(t *testing.T) {
 				setup := withStateTable(relay.Auto)
-				setup.DeadLetters, setup.Extended, setup.Exact, setup.Delay = true, true, exact, 2*time.Millisecond
+				setup.DeadLetters = true
+				setup.Extended = true
+				setup.Exact = exact
+				setup.Delay = 2 * time.Millisecond
 				p := Plan{Setup: setup, Settings: Settings{"RELAY_POISON_SCOPE": "row"}, Expect: []Exception{Missed, Forgotten}, Steps: []Step{
 					{s, Reconfigure{Set: Settings{allowList: "own.*"}, For: 40 * s}},
 					{5 * s, LockedWrite{Write{Seed: 1, Rows: 2, Keys: 1, Only: 1}, 20 * s}}, // after a few seconds, they get their dead letters without a mark
@@ -272,7 +298,9 @@ func (a promoteAfter) do(w *world) {
 func TestPendingRowKeepsThePlaceOfItsDeadLetter(t *testing.T) {
 	const s, ms = time.Second, time.Millisecond
 	setup := withStateTable(relay.Polling)
-	setup.DeadLetters, setup.Delay, setup.Review = true, ms, time.Hour
+	setup.DeadLetters = true
+	setup.Delay = ms
+	setup.Review = time.Hour
 	locked := func(seed uint64, poison Poison) Action {
 		return LockedWrite{Write{Seed: seed, Rows: 1, Keys: 1, Only: 1, Poison: poison}, 10 * s}
 	}
@@ -293,7 +321,10 @@ func TestPendingRowKeepsThePlaceOfItsDeadLetter(t *testing.T) {
 func TestPollingResendsTheRowsAfterAnUnlistedOne(t *testing.T) {
 	const s = time.Second
 	setup := defaults()
-	setup.Slot, setup.Relays, setup.Delay, setup.Pace = true, 1, 2*time.Millisecond, 20*time.Millisecond
+	setup.Slot = true
+	setup.Relays = 1
+	setup.Delay = 2 * time.Millisecond
+	setup.Pace = 20 * time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{s, Pause{smallTopic, 8 * s}},
 		{6 * s, LockedWrite{Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}, 24 * s}},
@@ -314,7 +345,10 @@ func TestPollingResendsTheRowsAfterAnUnlistedOne(t *testing.T) {
 func TestProgressPassesTheDeadLetterOfALockedRow(t *testing.T) {
 	const s, ms = time.Second, time.Millisecond
 	setup := defaults()
-	setup.Slot, setup.Relays, setup.Delay, setup.Review = true, 1, ms, time.Hour
+	setup.Slot = true
+	setup.Relays = 1
+	setup.Delay = ms
+	setup.Review = time.Hour
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{3000 * ms, rowOfKey(1, 1, NoPoison)},
 		{3200 * ms, rowOfKey(2, 1, NoPoison)}, // its progress is stored after the dead letters
@@ -334,7 +368,11 @@ func TestProgressPassesTheDeadLetterOfALockedRow(t *testing.T) {
 func TestRowDeletedAheadOfTheProgressIsNotReplayed(t *testing.T) {
 	const s = time.Second
 	setup := withStateTable(relay.Auto)
-	setup.After, setup.Slot, setup.DeadLetters, setup.Delay, setup.Review = checkpoint.Delete, true, true, time.Millisecond, time.Minute
+	setup.After = checkpoint.Delete
+	setup.Slot = true
+	setup.DeadLetters = true
+	setup.Delay = time.Millisecond
+	setup.Review = time.Minute
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{2 * s, LockedWrite{rowOfKey(1, 1, NoPoison), 6 * s}}, {2 * s, rowOfKey(2, 1, Unroutable)},
 		{3 * s, rowOfKey(3, 2, NoPoison)}, {4 * s, rowOfKey(4, 2, Unroutable)}, {5 * s, rowOfKey(5, 2, NoPoison)},

@@ -20,7 +20,8 @@ func TestPublicationInterruptedBeforeTheFirstStream(t *testing.T) {
 		{4 * time.Second, Unpublish{time.Second}},
 		{4500 * time.Millisecond, Write{Seed: 2, Rows: 2, Keys: 1, Delete: true}},
 	}}
-	p.Setup.Slot, p.Setup.Delay = false, time.Millisecond
+	p.Setup.Slot = false
+	p.Setup.Delay = time.Millisecond
 	r := mustPass(t, p)
 	if before, _, _ := strings.Cut(r.Log, "msg=streaming"); !strings.Contains(before, "cause=publication from_lsn") {
 		t.Errorf("no gap was reported before the first stream\n%s", r.Log)
@@ -52,7 +53,8 @@ func TestDeadLetterLostInAFailoverIsReported(t *testing.T) {
 		if state {
 			p.Setup = withStateTable(relay.WAL)
 		}
-		p.Setup.DeadLetters, p.Expect = true, []Exception{Missed}
+		p.Setup.DeadLetters = true
+		p.Expect = []Exception{Missed}
 		if r := mustPass(t, p); r.Excepted[string(Missed)] != 1 {
 			t.Errorf("exceptions: %v; want a lost dead letter in a reported range\n%s", r.Excepted, r.Log)
 		}
@@ -71,7 +73,10 @@ func TestReleaseLostInAFailoverIsReported(t *testing.T) {
 				{6 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
 				{failover, promoteWithSlot{}},
 			}}
-			p.Setup.After, p.Setup.DeadLetters, p.Setup.Exact, p.Expect = checkpoint.Keep, true, exact, []Exception{want}
+			p.Setup.After = checkpoint.Keep
+			p.Setup.DeadLetters = true
+			p.Setup.Exact = exact
+			p.Expect = []Exception{want}
 			if r := mustPass(t, p); r.Excepted[string(want)] != 1 || !strings.Contains(r.Log, "#recovery-with-keep") {
 				t.Errorf("exactly-once %v: exceptions %v; want %s once, and the recovery in the log\n%s", exact, r.Excepted, want, r.Log)
 			}
@@ -103,7 +108,8 @@ func TestRowsDeletedBetweenAGapAndPollingAreStreamed(t *testing.T) {
 			{2500 * time.Millisecond, Write{Seed: 2, Rows: 5, Keys: 1, Delete: true}},
 			{3010 * time.Millisecond, Write{Seed: 1, Rows: 5, Keys: 1, Delete: true}},
 		}}
-		p.Setup.After, p.Setup.Exact = checkpoint.Delete, exact
+		p.Setup.After = checkpoint.Delete
+		p.Setup.Exact = exact
 		if r := mustPass(t, p); r.Records != 10 {
 			t.Errorf("exactly-once %v: %d records, want 10\n%s", exact, r.Records, r.Log)
 		}
@@ -139,7 +145,8 @@ func TestDiskGuardReportsTheRangeOfAMovedSlot(t *testing.T) {
 // at it, it must mark the earlier rows, which wait for a commit that is not visible yet.
 func TestHaltLeavesNoPublishedRowPending(t *testing.T) {
 	setup := plain(checkpoint.Mark)
-	setup.DeadLetters, setup.MaxMessage = true, 16<<10
+	setup.DeadLetters = true
+	setup.MaxMessage = 16 << 10
 	mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{2 * time.Second, Write{Seed: 1, Rows: 2, Keys: 1, Only: 1, How: Hidden, Late: 5 * time.Second}},
 		{3 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1, Only: 2, Poison: Huge, Delete: true}},
@@ -158,7 +165,8 @@ func TestHaltAtARejectionLeavesNoPublishedRowPending(t *testing.T) {
 // relay still knows that it has streamed.
 func TestSlotDroppedAfterAnEarlyRestoreIsReported(t *testing.T) {
 	setup := withStateTable(relay.WAL)
-	setup.Slot, setup.Delay = true, 5*time.Millisecond
+	setup.Slot = true
+	setup.Delay = 5 * time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
 		{1283 * time.Millisecond, Restore{1186 * time.Millisecond, 2438 * time.Millisecond}},
 		{2441 * time.Millisecond, Write{Seed: 1, Rows: 3, Keys: 1, Delete: true}},
@@ -203,7 +211,9 @@ func TestOutdatedProducerEpochIsNoLoss(t *testing.T) { // seed 145179381
 // Polling does not depend on the publication, so a scenario must not end while such rows are on their way.
 func TestRowsOutsideThePublicationArePolled(t *testing.T) { // seed 721502350
 	setup := withStateTable(relay.Polling)
-	setup.Sweep, setup.Delay, setup.Buffer = 0, 30*time.Millisecond, 4<<10
+	setup.Sweep = 0
+	setup.Delay = 30 * time.Millisecond
+	setup.Buffer = 4 << 10
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{time.Second, Unpublish{3 * time.Second}},
 		{2 * time.Second, Write{Seed: 1, Rows: 500, Size: 8000, Keys: 5}},

@@ -23,7 +23,8 @@ func TestRequestDuringShutdown(t *testing.T) {
 	for name, setup := range map[string]Setup{"wal": plain(checkpoint.Mark), "polling": withStateTable(relay.Polling)} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			setup.DeadLetters, setup.Delay = true, 5*time.Millisecond
+			setup.DeadLetters = true
+			setup.Delay = 5 * time.Millisecond
 			for stop := time.Duration(0); stop < time.Second; stop += 20 * time.Millisecond {
 				p := Plan{Seed: 1, Setup: setup, Steps: []Step{
 					{time.Second, Write{Seed: 1, Rows: 200, Keys: 5}},

@@ -38,7 +38,10 @@ func TestDeletedRowIsStreamedAfterSessionRestarts(t *testing.T) {
 			t.Parallel()
 			for _, exact := range []bool{false, true} {
 				setup := withStateTable(relay.Auto)
-				setup.After, setup.Exact, setup.Retry, setup.Delay = checkpoint.Delete, exact, 15*s, 5*ms
+				setup.After = checkpoint.Delete
+				setup.Exact = exact
+				setup.Retry = 15 * s
+				setup.Delay = 5 * ms
 				r := mustPass(t, Plan{Setup: setup, Steps: steps})
 				if r.Records != 4 || strings.Contains(r.Log, "cause=polled") || strings.Count(r.Log, "handover complete") != 2 {
 					t.Errorf("exactly-once %v: %d records; want 4, after a second handover without a gap\n%s", exact, r.Records, r.Log)
@@ -68,7 +71,9 @@ func (a lockTableDuringHandover) do(w *world) {
 func TestRowsPolledByAnotherRelayAreNotStreamed(t *testing.T) {
 	const s = time.Second
 	setup := withStateTable(relay.Auto)
-	setup.After, setup.Relays, setup.Retry = checkpoint.Delete, 2, time.Minute
+	setup.After = checkpoint.Delete
+	setup.Relays = 2
+	setup.Retry = time.Minute
 	for first := range 2 {
 		r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 			{0, Kill{1 - first, 6 * s}},
@@ -126,7 +131,8 @@ func TestAcknowledgedEventsAreNotResentAfterAFailure(t *testing.T) {
 // The connection stalls at the end of a retry of dead letters. That must not delay a shutdown past its timeout.
 func TestShutdownDuringAStalledRetry(t *testing.T) {
 	setup := withStateTable(relay.WAL)
-	setup.DeadLetters, setup.Delay = true, 5*time.Millisecond
+	setup.DeadLetters = true
+	setup.Delay = 5 * time.Millisecond
 	p := Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": "2s"}, Steps: []Step{
 		{time.Second, Pause{"app.order.created", 4 * time.Second}},
 		{3 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},

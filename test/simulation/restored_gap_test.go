@@ -14,7 +14,9 @@ import (
 func TestRestoreReopensAGap(t *testing.T) {
 	const ms = time.Millisecond
 	setup := withStateTable(relay.WAL)
-	setup.After, setup.Delay, setup.Early = checkpoint.Keep, 5*ms, false
+	setup.After = checkpoint.Keep
+	setup.Delay = 5 * ms
+	setup.Early = false
 	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed, Forgotten}, Steps: []Step{
 		{3978 * ms, Write{Seed: 1, Rows: 2, Keys: 1}},
 		{3990 * ms, DropSlot{}},

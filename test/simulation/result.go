@@ -196,7 +196,9 @@ func (w *world) report(r *Result) {
 	r.Log = w.log.String()
 	r.Counts = w.counts
 	r.Duplicated = w.duplicated
-	r.Scenarios, r.Processes, r.Statuses = 1, w.processes, w.pg.Checker().Statuses()
+	r.Scenarios = 1
+	r.Processes = w.processes
+	r.Statuses = w.pg.Checker().Statuses()
 	for a, n := range w.pg.Checker().Allowed() {
 		r.Allowed.add(string(a), n)
 	}

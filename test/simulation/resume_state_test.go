@@ -24,7 +24,8 @@ func TestResumeState(t *testing.T) {
 	forgotten := []Exception{Forgotten}
 	var rejected []Step
 	for key := 1; key < 10; key++ {
-		at, seed := time.Duration(4+key)*time.Second, uint64(2*key)
+		at := time.Duration(4+key) * time.Second
+		seed := uint64(2 * key)
 		rejected = append(rejected, Step{at, Refuse{kerr.InvalidRecord, seed, 0, 1, 2 * time.Second}},
 			Step{at, Write{Seed: seed, Rows: 1, Keys: 1, Only: key}},
 			Step{at + 2*ms, Write{Seed: seed + 1, Rows: 1, Keys: 1, Only: key}}) // often produced just as the rejection arrives
@@ -139,7 +140,8 @@ func TestResumeState(t *testing.T) {
 		{7903 * ms, "a backup is restored, and ids come again for other events"},
 		{6053 * ms, "a backup is restored, and ids and positions come again for other events"},
 	} {
-		restored, dies := []Step{{c.at, Restore{0, 500 * ms}}}, []Step{{c.at, Kill{0, 700 * ms}}}
+		restored := []Step{{c.at, Restore{0, 500 * ms}}}
+		dies := []Step{{c.at, Kill{0, 700 * ms}}}
 		scenarios = append(scenarios,
 			resumeCase{name: c.name, in: all, expect: forgotten, steps: steps(busy, restored)},
 			resumeCase{name: c.name + ", and the slot stays active for a while", in: all, expect: forgotten,
@@ -235,7 +237,8 @@ func streams() []Setup {
 	var all []Setup
 	for _, after := range []checkpoint.AfterPublish{checkpoint.Mark, checkpoint.Delete, checkpoint.Keep} {
 		s := plain(after)
-		s.Slot, s.Delay = true, time.Millisecond
+		s.Slot = true
+		s.Delay = time.Millisecond
 		all = append(all, s)
 		s.Table = withStateTable(relay.WAL).Table
 		all = append(all, s)
@@ -248,7 +251,8 @@ func tables() []Setup {
 	var all []Setup
 	for _, after := range []checkpoint.AfterPublish{checkpoint.Mark, checkpoint.Delete} {
 		s := withStateTable(relay.Polling)
-		s.After, s.Delay = after, time.Millisecond
+		s.After = after
+		s.Delay = time.Millisecond
 		all = append(all, s)
 	}
 	return all

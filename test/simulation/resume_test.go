@@ -89,7 +89,8 @@ func TestMarkedRowsAreNotReplayed(t *testing.T) {
 // them, or the key would end on an older event.
 func TestDisconnectedPollerForgetsUnsettledRows(t *testing.T) {
 	setup := withStateTable(relay.Polling)
-	setup.Relays, setup.BatchRows = 2, 1
+	setup.Relays = 2
+	setup.BatchRows = 1
 	mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{1100 * time.Millisecond, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
 		{1100 * time.Millisecond, LockRows{1, 40 * time.Second}},

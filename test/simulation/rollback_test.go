@@ -13,7 +13,9 @@ import (
 // reuses their transaction id. The poll must not take the new rows for the listed ones.
 func TestReusedIDIsPolledInOrder(t *testing.T) {
 	setup := withStateTable(relay.Auto)
-	setup.Exact, setup.Delay, setup.Mixed = true, time.Millisecond, true
+	setup.Exact = true
+	setup.Delay = time.Millisecond
+	setup.Mixed = true
 	seed := uint64(1)
 	for setup.mode(seed, 1) != relay.WAL || setup.mode(seed, 2) != relay.Polling {
 		seed++
@@ -85,7 +87,9 @@ func TestLostCommitsDoNotBlockTheSlot(t *testing.T) { // seed 56190069
 func TestDiscardedDeadLetterCausesNoResend(t *testing.T) { // seed 56190052
 	const s, ms = time.Second, time.Millisecond
 	setup := withStateTable(relay.Auto)
-	setup.After, setup.DeadLetters, setup.Early = checkpoint.Delete, true, false
+	setup.After = checkpoint.Delete
+	setup.DeadLetters = true
+	setup.Early = false
 	r := mustPass(t, Plan{Seed: 56190052, Setup: setup, Steps: []Step{
 		{2200 * ms, Restore{Age: 1500 * ms}},
 		{2210 * ms, LongTransaction{40 * s}},
@@ -101,7 +105,8 @@ func TestDiscardedDeadLetterCausesNoResend(t *testing.T) { // seed 56190052
 func TestFailoverUndoesTheSecondMarkOfAResetRow(t *testing.T) {
 	const s = time.Second
 	setup := withStateTable(relay.Auto)
-	setup.Sweep, setup.Early = 10*s, true
+	setup.Sweep = 10 * s
+	setup.Early = true
 	mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed, Forgotten}, Steps: []Step{
 		{0, AtCall{Limit: 560 * time.Millisecond}},
 		{0, AtCall{1, Writes, s}},

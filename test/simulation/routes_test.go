@@ -11,8 +11,12 @@ import (
 // before it publishes any. On a slow link, that ends in time only if each payload is sent once.
 func TestDeadLettersAreRoutedOverASlowLink(t *testing.T) { // seed 721505393
 	s := withStateTable(relay.WAL)
-	s.Slot, s.DeadLetters, s.Extended = true, true, true
-	s.Delay, s.Buffer, s.BatchBytes = 30*time.Millisecond, 4<<10, 64<<10
+	s.Slot = true
+	s.DeadLetters = true
+	s.Extended = true
+	s.Delay = 30 * time.Millisecond
+	s.Buffer = 4 << 10
+	s.BatchBytes = 64 << 10
 	r := mustPass(t, Plan{Setup: s, Settings: Settings{"OUTBOX_COLUMN_PARTITION_KEY": "payload.order"}, Steps: []Step{
 		{5 * time.Second, Pause{"app.order.created", 80 * time.Second}},
 		{20 * time.Second, Write{Seed: 1, Rows: 300, Size: 12 << 10, Keys: 1, Only: 1}},

@@ -53,7 +53,9 @@ func newRouting(setup Setup, s Settings) *routing {
 	}
 	if r.format == debezium {
 		r.template = cmp.Or(s["ROUTER_TOPIC"], "outbox.event.{aggregate_type}")
-		r.headers, r.explicitTopic, r.partitionKey = "-", "-", "-"
+		r.headers = "-"
+		r.explicitTopic = "-"
+		r.partitionKey = "-"
 	}
 	for entry := range strings.SplitSeq(s["ROUTER_TOPIC_MAP"], ",") {
 		if from, to, ok := strings.Cut(entry, "="); ok {
@@ -64,7 +66,8 @@ func newRouting(setup Setup, s Settings) *routing {
 		r.aggregatePattern = regexp.MustCompile("^(?:" + pattern + ")$")
 	}
 	if pattern, to, ok := strings.Cut(s["ROUTER_TOPIC_RENAME"], "=>"); ok {
-		r.renamePattern, r.renameTo = regexp.MustCompile("^(?:"+pattern+")$"), to
+		r.renamePattern = regexp.MustCompile("^(?:" + pattern + ")$")
+		r.renameTo = to
 	}
 	return r
 }
@@ -157,7 +160,8 @@ func (r *routing) topic(row *pgfake.Row) string {
 	if topic, ok := r.value(row, r.explicitTopic); ok {
 		return topic
 	}
-	aggregate, event := r.text(row, r.aggregateType), r.text(row, r.eventType)
+	aggregate := r.text(row, r.aggregateType)
+	event := r.text(row, r.eventType)
 	topic := cmp.Or(r.topicMap[aggregate+"."+event], r.topicMap[aggregate])
 	switch {
 	case topic != "":

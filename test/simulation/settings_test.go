@@ -14,7 +14,11 @@ import (
 // writes that key while the backlog is released.
 func changePlan(setup Setup, initial, changed Settings) Plan {
 	const s = time.Second
-	setup.Extended, setup.DeadLetters, setup.BatchRows, setup.Delay, setup.Partitions = true, true, 5, 5*time.Millisecond, 3
+	setup.Extended = true
+	setup.DeadLetters = true
+	setup.BatchRows = 5
+	setup.Delay = 5 * time.Millisecond
+	setup.Partitions = 3
 	rows, _ := Write{Rows: 1, Keys: 1, Only: 1}.rows(setup)
 	p := Plan{Setup: setup, Settings: initial, Steps: steps(every(6*s, 16*s, s/4, Write{Rows: 1, Keys: 1, Only: 1}), []Step{
 		{s, Pause{newRouting(setup, initial).topic(&rows[0]), 7 * s}},
@@ -65,7 +69,9 @@ func TestSettingsChangeWhileRowsWait(t *testing.T) {
 // of them, it must not dead-letter a later one.
 func TestRowsOfADisallowedTopicKeepTheirOrder(t *testing.T) {
 	setup := withStateTable(relay.Polling)
-	setup.Extended, setup.DeadLetters, setup.Delay = true, true, 30*time.Millisecond
+	setup.Extended = true
+	setup.DeadLetters = true
+	setup.Delay = 30 * time.Millisecond
 	settings := Settings{
 		"OUTBOX_COLUMN_PARTITION_KEY": "tenant", "ROUTER_TOPIC_MAP": "order=orders,order.closed=archive,user.created=signups",
 		"ROUTER_TOPIC_ALLOW": "own.a,orders,archive,signups,*.closed",
@@ -82,7 +88,9 @@ func TestRowsOfADisallowedTopicKeepTheirOrder(t *testing.T) {
 // key, and the new settings allow their topic, but only their release may publish them.
 func TestReplayedRowsWaitForTheirDeadLetters(t *testing.T) {
 	setup := plain(checkpoint.Delete)
-	setup.Extended, setup.DeadLetters, setup.Exact = true, true, true
+	setup.Extended = true
+	setup.DeadLetters = true
+	setup.Exact = true
 	settings := Settings{"RELAY_POISON_SCOPE": "row", "ROUTER_TOPIC_ALLOW": "none"}
 	r := mustPass(t, Plan{Setup: setup, Settings: settings, Steps: []Step{
 		{time.Second, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
@@ -100,7 +108,10 @@ func TestPublishedRowsAreReplayedAsPoison(t *testing.T) {
 	for _, scope := range []string{"key", "row"} {
 		t.Run(scope, func(t *testing.T) {
 			setup := plain(checkpoint.Mark)
-			setup.Extended, setup.DeadLetters, setup.Exact, setup.Delay = true, true, true, time.Millisecond
+			setup.Extended = true
+			setup.DeadLetters = true
+			setup.Exact = true
+			setup.Delay = time.Millisecond
 			r := mustPass(t, Plan{Setup: setup, Settings: Settings{"RELAY_POISON_SCOPE": scope}, Steps: []Step{
 				{time.Second, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
 				{4 * time.Second, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
@@ -118,7 +129,10 @@ func TestPublishedRowsAreReplayedAsPoison(t *testing.T) {
 // round trip for each small batch.
 func TestDeadLettersAreRoutedInLargeBatches(t *testing.T) {
 	setup := withStateTable(relay.WAL)
-	setup.Extended, setup.DeadLetters, setup.BatchRows, setup.Delay = true, true, 1, 30*time.Millisecond
+	setup.Extended = true
+	setup.DeadLetters = true
+	setup.BatchRows = 1
+	setup.Delay = 30 * time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{15 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: TooLarge}},
 		{16 * time.Second, Write{Seed: 2, Rows: 400, Keys: 1, Only: 1}},
@@ -134,7 +148,8 @@ func TestDeadLettersAreRoutedInLargeBatches(t *testing.T) {
 func TestLateRequestToTheFormerTopic(t *testing.T) { // seed 456447853
 	const s = time.Second
 	setup := plain(checkpoint.Keep)
-	setup.Extended, setup.Slot = true, true
+	setup.Extended = true
+	setup.Slot = true
 	one := func(seed uint64) Write { return Write{Seed: seed, Rows: 1, Keys: 1, Only: 1} }
 	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Unfenced}, Steps: []Step{
 		{s, one(1)}, {3 * s, StallKafka{20 * s}}, {4 * s, one(2)},

@@ -36,7 +36,8 @@ func (w *world) slotState() (worst pgfake.SlotState, exist bool) {
 	worst, exist = w.pg.Slot(w.firstSlot())
 	for _, id := range w.shards()[1:] {
 		s, ok := w.pg.Slot(id.Name(w.slot()))
-		exist, worst.Streaming = exist && ok, worst.Streaming && s.Streaming
+		exist = exist && ok
+		worst.Streaming = worst.Streaming && s.Streaming
 		worst.ConfirmedFlushLSN = min(worst.ConfirmedFlushLSN, s.ConfirmedFlushLSN)
 		worst.RetainedWAL = max(worst.RetainedWAL, s.RetainedWAL)
 		worst.InvalidationReason += s.InvalidationReason

@@ -99,9 +99,14 @@ func smaller(a Action) []Action {
 	if !ok || w.Rows <= 1 {
 		return nil
 	}
-	few, plain := w, w
+	few := w
+	plain := w
 	few.Rows /= 2
-	plain.How, plain.Size, plain.Others, plain.Ready, plain.Delete = Plain, 10, 0, 0, false
+	plain.How = Plain
+	plain.Size = 10
+	plain.Others = 0
+	plain.Ready = 0
+	plain.Delete = false
 	if plain == w {
 		return []Action{few}
 	}

@@ -11,7 +11,8 @@ func TestShrink(t *testing.T) {
 	for i := range 50 {
 		p.Steps = append(p.Steps, Step{time.Duration(i), Write{Seed: uint64(i), Rows: 100, Keys: 1, Size: 1000}}, Step{time.Duration(i), MoveLeaders{}})
 	}
-	p.Steps[70].Do, p.Setup.Brokers = Crash{}, 3
+	p.Steps[70].Do = Crash{}
+	p.Setup.Brokers = 3
 	broken := []Violation{{Guarantee: Delivered}}
 	play := func(p Plan) (Result, bool) {
 		var crash, write bool

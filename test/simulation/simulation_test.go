@@ -94,7 +94,9 @@ func runOnce(t *testing.T, p Plan) (r Result, finished bool) {
 		case <-time.After(stallCheckInterval):
 		}
 		if now := ticks.Load(); now != before {
-			before, checks, blockedFor = now, 0, 0
+			before = now
+			checks = 0
+			blockedFor = 0
 			continue
 		}
 		if checks%checksPerDump != 0 { // a stack dump is expensive

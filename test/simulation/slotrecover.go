@@ -50,8 +50,10 @@ func (w *world) nextDisturbance(first bool) Disturbance {
 // relay exits too, and the operator tries again.
 func (w *world) recoverSlot(ctx context.Context, p *process) {
 	n := w.recoveries.Add(1)
-	disturb, host := w.nextDisturbance(n == 1), fmt.Sprintf("10.2.%d.%d", n/250, 1+n%250)
-	o, writes := p.options, new(atomic.Int64)
+	disturb := w.nextDisturbance(n == 1)
+	host := fmt.Sprintf("10.2.%d.%d", n/250, 1+n%250)
+	o := p.options
+	writes := new(atomic.Int64)
 	source, _, err := setup.Routed(setup.Settings{
 		Database: o.Database, Outbox: o.Outbox, AfterPublish: o.Relay.AfterPublish, Router: o.Router, Shard: shard.All(o.Relay.Shards)[max(o.Shard, 1)-1],
 		Slot: o.Replication.Slot, Publication: o.Replication.Publication, MessagePrefix: o.Replication.MessagePrefix,
@@ -72,7 +74,8 @@ func (w *world) recoverSlot(ctx context.Context, p *process) {
 		return
 	}
 	slots := setup.Slots(source)
-	slots.Failover, slots.Log = o.Replication.Failover, o.Log
+	slots.Failover = o.Replication.Failover
+	slots.Log = o.Log
 	var pending []outbox.EventID
 	var absent rowIDs
 	began := time.Now()

@@ -25,7 +25,9 @@ func lostWithKeep(exact bool, fault Action, more ...Step) Plan {
 		{19 * time.Second, Write{Seed: 4, Rows: 20, Keys: 4}},
 		{40 * time.Second, Write{Seed: 5, Rows: 20, Keys: 4}},
 	}, more...)}
-	p.Setup.After, p.Setup.Exact, p.Setup.DeadLetters = checkpoint.Keep, exact, true
+	p.Setup.After = checkpoint.Keep
+	p.Setup.Exact = exact
+	p.Setup.DeadLetters = true
 	return inTimeOrder(p)
 }
 
@@ -117,7 +119,9 @@ func TestFailoverUndoesTheProgressOfARecovery(t *testing.T) { // seed 7846002
 func TestRolledBackDeadLetterLeavesItsRowToTheNextRecovery(t *testing.T) {
 	const s = time.Second
 	setup := withStateTable(relay.WAL)
-	setup.After, setup.DeadLetters, setup.Delay = checkpoint.Keep, true, 2*time.Millisecond
+	setup.After = checkpoint.Keep
+	setup.DeadLetters = true
+	setup.Delay = 2 * time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{2 * s, Kill{0, 3 * s}},
 		{3 * s, DropSlot{}},

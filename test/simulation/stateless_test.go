@@ -57,7 +57,8 @@ func TestSlotOfAKilledRelayLacksRows(t *testing.T) { // seed 1609873687
 			{s, Kill{0, 2 * s}}, {2 * s, DropSlot{}}, {2 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Slow, Late: 3 * s}},
 			{4 * s, Kill{0, 2 * s}}, {8 * s, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
 		}}
-		p.Setup.State, p.Setup.Sweep = hasState, 10*s
+		p.Setup.State = hasState
+		p.Setup.Sweep = 10 * s
 		if !hasState {
 			p.Expect = []Exception{Missed}
 		}
@@ -72,7 +73,9 @@ func TestSlotOfAKilledRelayLacksRows(t *testing.T) { // seed 1609873687
 func TestFormerCreatorKeepsTheSlotOfItsSuccessor(t *testing.T) {
 	const s = time.Second
 	setup := plain(checkpoint.Mark)
-	setup.Relays, setup.Early, setup.Delay = 2, true, time.Millisecond
+	setup.Relays = 2
+	setup.Early = true
+	setup.Delay = time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
 		{0, LongTransaction{3 * s}},
 		{s, Unplug{0, 10 * s}},
@@ -90,7 +93,10 @@ func TestFormerCreatorKeepsTheSlotOfItsSuccessor(t *testing.T) {
 func TestInterruptedCreationMissesAnInvisibleCommit(t *testing.T) {
 	const s = time.Second
 	setup := plain(checkpoint.Mark)
-	setup.Slot, setup.Early, setup.Sweep, setup.Delay = false, true, 10*s, time.Millisecond
+	setup.Slot = false
+	setup.Early = true
+	setup.Sweep = 10 * s
+	setup.Delay = time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
 		{0, AtCall{1, Reads, s}},
 		{0, Write{Seed: 471583904759809, Rows: 1, Keys: 1, Only: 1, How: Hidden}}, // the seed hides it for over two seconds

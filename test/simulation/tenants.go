@@ -94,9 +94,12 @@ func (r *result) Acked(_ uint64, err error) {
 }
 
 func (t *tenant) publish(ctx context.Context) error {
-	kafka, r := t.Producer(), &result{done: make(chan struct{})}
+	kafka := t.Producer()
+	r := &result{done: make(chan struct{})}
 	e := t.Records().Acquire()
-	e.Record.Topic, e.Record.Key, e.Record.Value = t.topic, []byte("key"), []byte("{}")
+	e.Record.Topic = t.topic
+	e.Record.Key = []byte("key")
+	e.Record.Value = []byte("{}")
 	if kafka.Produce(e, r, 0) != nil { // the next attempt is soon enough
 		kafka.Release(e)
 		return nil

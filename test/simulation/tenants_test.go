@@ -14,7 +14,9 @@ func TestPooledScenariosWithTenants(t *testing.T) { runGenerated(t, themedRuns()
 
 func withTenants(n int) Setup {
 	setup := withStateTable(relay.Polling)
-	setup.Pool, setup.Delay, setup.Tenants = WokenPool, time.Millisecond, n
+	setup.Pool = WokenPool
+	setup.Delay = time.Millisecond
+	setup.Tenants = n
 	return setup
 }
 

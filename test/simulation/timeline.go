@@ -117,7 +117,8 @@ func (w *world) threatenGap(d time.Duration) {
 
 func (w *world) addGap(g gap) {
 	slot, _ := w.slotState()
-	g.open, g.after = true, slot.ConfirmedFlushLSN
+	g.open = true
+	g.after = slot.ConfirmedFlushLSN
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.gaps = append(w.gaps, g)
@@ -152,12 +153,14 @@ func (w *world) slotHealthy() bool {
 // LSNs that are old enough for the relay to have stored them durably.
 func (w *world) sampleSlot() {
 	slot, _ := w.slotState()
-	healthy, now := slot.Streaming && w.slotHealthy(), time.Now()
+	healthy := slot.Streaming && w.slotHealthy()
+	now := time.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for i := range w.gaps {
 		if g := &w.gaps[i]; g.open && healthy && now.After(g.to) {
-			g.open, g.to = false, now
+			g.open = false
+			g.to = now
 		}
 	}
 	if c := w.candidate; slot.Streaming && c.walsender == slot.ActivePID && c.at.After(w.blocked) {
@@ -222,7 +225,8 @@ func (w *world) rollBack(replace func()) {
 	w.sampleKeep()
 	_, after := w.pg.LSN()
 	// A return to a moment within an earlier gap undoes the recovery from it, even if the slot was valid again by then.
-	disrupted, unrecorded := !w.slotHealthy() || w.inGap() || w.pg.HasOpenGap(), w.hasState() && !w.pg.HasSlotRecord()
+	disrupted := !w.slotHealthy() || w.inGap() || w.pg.HasOpenGap()
+	unrecorded := w.hasState() && !w.pg.HasSlotRecord()
 	if disrupted {
 		w.openGap(0)
 	}
@@ -235,13 +239,15 @@ func (w *world) rollBack(replace func()) {
 	if after < before {
 		w.lastRollback = time.Now()
 	}
-	w.backups, w.recent = nil, nil
+	w.backups = nil
+	w.recent = nil
 }
 
 // markRolledBack marks the events that PostgreSQL does not show as published after a failover or restore.
 // readsTable is false if relays ignore pending rows, as they normally do with RELAY_AFTER_PUBLISH=keep.
 func (w *world) markRolledBack(readsTable, unrecorded bool) {
-	waiting, listed := make(map[outbox.EventID]bool), w.pg.Listed()
+	waiting := make(map[outbox.EventID]bool)
+	listed := w.pg.Listed()
 	for _, l := range w.pg.DeadLetters() {
 		waiting[l.EventID] = true
 	}

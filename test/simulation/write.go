@@ -208,7 +208,11 @@ func (a Write) rows(s Setup) ([]pgfake.Row, outbox.EventID) {
 			r.Topic = &topic
 		}
 		if a.Only > 0 {
-			r.AggregateType, r.EventType, r.AggregateID, r.PartitionKey, r.Topic = aggregates[0], events[0], fmt.Sprintf("only%d", a.Only), nil, nil
+			r.AggregateType = aggregates[0]
+			r.EventType = events[0]
+			r.AggregateID = fmt.Sprintf("only%d", a.Only)
+			r.PartitionKey = nil
+			r.Topic = nil
 		}
 		if i%8 == 1 {
 			r.Headers = fmt.Appendf(nil, `{%q: %q}`, writerHeader, r.AggregateID)
@@ -223,7 +227,9 @@ func (a Write) rows(s Setup) ([]pgfake.Row, outbox.EventID) {
 	var poison outbox.EventID
 	if a.Poison != NoPoison && a.Rows > 0 {
 		r := &rows[rng.IntN(len(rows))]
-		r.Relation, r.PublishedAt, poison = "", time.Time{}, r.EventID
+		r.Relation = ""
+		r.PublishedAt = time.Time{}
+		poison = r.EventID
 		a.Poison.apply(r, s.MaxMessage)
 	}
 	if s.Extended {
@@ -239,7 +245,8 @@ func (a Write) rows(s Setup) ([]pgfake.Row, outbox.EventID) {
 // extend adds the columns and JSON fields of Setup.Extended.
 func (a Write) extend(rows []pgfake.Row, rng *rand.Rand, partitions int) {
 	for i := range rows {
-		r, f := &rows[i], drawFields(rng, a.Keys, partitions)
+		r := &rows[i]
+		f := drawFields(rng, a.Keys, partitions)
 		if a.Only > 0 {
 			f = fields{tenant: tenants[0], kind: aggregates[1], event: events[1], order: "o" + r.AggregateID}
 		}
@@ -264,7 +271,8 @@ func (p Poison) apply(r *pgfake.Row, maxMessage int) {
 	case Huge:
 		r.Payload = fmt.Appendf(nil, `{"pad": "%s"}`, strings.Repeat("x", 5*maxMessage))
 	case Unreadable:
-		r.Topic, r.Text = nil, map[string][]byte{"event_type": nil} // a row with a topic needs no event type
+		r.Topic = nil
+		r.Text = map[string][]byte{"event_type": nil} // a row with a topic needs no event type
 	}
 }
 

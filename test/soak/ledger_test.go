@@ -49,7 +49,8 @@ func (l *ledger) Committing(events []oracle.Event, rows []oracle.Committed) erro
 	defer l.mu.Unlock()
 	for i, row := range rows {
 		e := &event{Committed: row, payload: events[i].Payload, sequence: len(l.order)}
-		l.events[row.EventID], l.order = e, append(l.order, e)
+		l.events[row.EventID] = e
+		l.order = append(l.order, e)
 	}
 	return nil
 }

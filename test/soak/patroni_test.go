@@ -47,7 +47,8 @@ func (s *soak) startPatroni() {
 	})
 	s.must(account.Own(dir.Path))
 	addrs := s.freeAddrs(6)
-	client, peer := "http://"+addrs[0], "http://"+addrs[1]
+	client := "http://" + addrs[0]
+	peer := "http://" + addrs[1]
 	s.spawn(&process{name: "etcd", args: []string{"etcd", "--data-dir", filepath.Join(dir.Path, "etcd"), "--unsafe-no-fsync",
 		"--listen-client-urls", client, "--advertise-client-urls", client,
 		"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", "default=" + peer}})
@@ -110,7 +111,8 @@ func (n *node) is(ctx context.Context, role string) error {
 
 // roles fails unless the cluster has a primary and a synchronous standby.
 func (s *soak) roles(ctx context.Context) (primary, standby *node, err error) {
-	primary, standby = s.nodes[0], s.nodes[1]
+	primary = s.nodes[0]
+	standby = s.nodes[1]
 	if primary.is(ctx, "primary") != nil {
 		primary, standby = standby, primary
 	}

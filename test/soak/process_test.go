@@ -37,7 +37,9 @@ func (s *soak) spawn(p *process) *process {
 
 func (p *process) start() error {
 	cmd := exec.Command(p.args[0], p.args[1:]...)
-	cmd.Stdout, cmd.Stderr, cmd.Dir = p.log, p.log, p.dir
+	cmd.Stdout = p.log
+	cmd.Stderr = p.log
+	cmd.Dir = p.dir
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH")}, p.env...)
 	started, err := child.Start(cmd, p.account, syscall.SIGTERM) // lets an orphaned Patroni stop PostgreSQL
 	if err == nil {

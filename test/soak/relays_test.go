@@ -26,7 +26,8 @@ func (s *soak) walrelay(args ...string) ([]byte, error) {
 	defer cancel()
 	var stderr strings.Builder
 	cmd := exec.CommandContext(ctx, s.binary, args...)
-	cmd.Env, cmd.Stderr = s.env, &stderr
+	cmd.Env = s.env
+	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
 		err = fmt.Errorf("walrelay %s: %w: %s", strings.Join(args, " "), err, &stderr)

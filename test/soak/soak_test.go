@@ -94,7 +94,8 @@ func TestSoak(t *testing.T) {
 	for _, p := range s.underSnapshot {
 		verifySnapshots = append(verifySnapshots, s.holdSnapshot(p))
 	}
-	s.longLived, s.restarted = s.startRelay("relay1"), s.startRelay("relay2")
+	s.longLived = s.startRelay("relay1")
+	s.restarted = s.startRelay("relay2")
 	stopWriters := s.startLoad()
 	s.must(s.awaitRecovery())
 	s.verifyDoctor("the start")
@@ -115,7 +116,8 @@ func newSoak(t *testing.T) *soak {
 	s.must(os.MkdirAll(*evidence, 0o755))
 	s.out = io.MultiWriter(s.create("soak.log"), os.Stdout)
 	s.doctorLog = s.create("doctor.log")
-	s.violations.file, s.violations.counts = s.create("violations.log"), map[string]int{}
+	s.violations.file = s.create("violations.log")
+	s.violations.counts = map[string]int{}
 	t.Cleanup(func() {
 		result := "passed"
 		if t.Failed() {
@@ -145,9 +147,11 @@ func (s *soak) injectFaults(selected []fault) {
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second signal kills the test
 	s.log("injecting faults for %v; interrupt pid %d to verify and finish early", *duration, os.Getpid())
-	start, injected := time.Now(), map[string]int{}
+	start := time.Now()
+	injected := map[string]int{}
 	for n := 0; ctx.Err() == nil && (n < len(selected) || time.Since(start) < *duration); n++ {
-		f, began := selected[n%len(selected)], time.Now()
+		f := selected[n%len(selected)]
+		began := time.Now()
 		s.log("fault %d: %s", n+1, f.name)
 		injected[f.name]++
 		s.report(f.name, f.inject(s))
@@ -157,7 +161,8 @@ func (s *soak) injectFaults(selected []fault) {
 		var events, records int
 		for _, p := range s.pipelines {
 			e, r := p.ledger.counts()
-			events, records = events+e, records+r
+			events = events + e
+			records = records + r
 		}
 		s.log("  finished in %.0f s; %d events written, %d records read", time.Since(began).Seconds(), events, records)
 		_ = timing.Sleep(ctx, min(*interval-time.Since(began), *duration-time.Since(start))) // the loop checks ctx

@@ -39,7 +39,8 @@ var installRefusal = regexp.MustCompile(`cannot install \S+_append .* column a d
 func (table *Table) testAppend(t *testing.T) {
 	t.Parallel()
 	server := harness.Postgres(t)
-	sample, db := server.Database(t), server.Database(t)
+	sample := server.Database(t)
+	db := server.Database(t)
 	sample.Exec(t, table.Schema)
 	sample.Exec(t, table.Rows)
 	settings, stderr, err := inspect(t, sample)

@@ -77,7 +77,8 @@ func read(base string) (Table, error) {
 	if at == nil {
 		return t, fmt.Errorf("no line begins with INSERT")
 	}
-	t.Schema, t.Rows = texts[0][:at[0]], texts[0][at[0]:]
+	t.Schema = texts[0][:at[0]]
+	t.Rows = texts[0][at[0]:]
 	for line := range strings.Lines(texts[1]) {
 		line = strings.TrimRight(line, "\r\n")
 		if line != "" {

@@ -80,7 +80,8 @@ func (table *Table) test(t *testing.T, server *harness.Server, results *results)
 			case mode == "wal" && later:
 				want = table.Records
 			}
-			name, result := mode+", rows that are there", "FAILED"
+			name := mode + ", rows that are there"
+			result := "FAILED"
 			if later {
 				name = mode + ", rows that come"
 			}
@@ -101,7 +102,8 @@ func inspect(t *testing.T, db *harness.Database) (settings []string, stderr stri
 	cmd := exec.CommandContext(t.Context(), fixture.Build(t), "inspect", "--env")
 	cmd.Env = []string{"DATABASE_URL=" + db.URL()}
 	var out, problems bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &problems
+	cmd.Stdout = &out
+	cmd.Stderr = &problems
 	err = cmd.Run()
 	for line := range strings.Lines(out.String()) {
 		settings = append(settings, strings.TrimSuffix(line, "\n"))

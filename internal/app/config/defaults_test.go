@@ -14,7 +14,8 @@ func TestDefaultOptionsMatchTheCommand(t *testing.T) {
 		t.Fatal(err)
 	}
 	got, want := relay.DefaultOptions(), cfg.RelayOptions()
-	got.Database, got.Kafka.Brokers = want.Database, want.Kafka.Brokers
+	got.Database = want.Database
+	got.Kafka.Brokers = want.Kafka.Brokers
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v\nwant %+v", got, want)
 	}

@@ -28,7 +28,8 @@ func markdown() string {
 		if rows[heading] == "" {
 			headings = append(headings, heading)
 		}
-		name, def := "`"+s.Name+"`", "`"+s.Default+"`"
+		name := "`" + s.Name + "`"
+		def := "`" + s.Default + "`"
 		switch {
 		case s.Required:
 			def = "**required**"

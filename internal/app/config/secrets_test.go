@@ -9,7 +9,8 @@ import (
 // Whichever setting receives a password, errors, warnings and displayed values never reveal it.
 func TestNoSettingLeaksAPassword(t *testing.T) {
 	for _, s := range Settings() {
-		names, values := []string{s.Name}, []string{
+		names := []string{s.Name}
+		values := []string{
 			"kafka://u:XYZZY,PLUGH@h:1", "u:XYZZY/PLUGH@h:1", "u:XYZZY=PLUGH@h:1", "XYZZYPLUGH@h:1", "u:XYZZY\"PLUGH@h:1", "u:XYZZYplugh@h:1",
 		}
 		if s.Secret {

@@ -33,7 +33,9 @@ func TestOrphanedFoldersAreRemoved(t *testing.T) {
 		}
 		return f
 	}
-	living, dead, kept := folder(), folder(), folder()
+	living := folder()
+	dead := folder()
+	kept := folder()
 	if err := os.MkdirAll(filepath.Join(dead.Path, "deep", "er"), 0o755); err != nil {
 		t.Fatal(err)
 	}

@@ -54,7 +54,8 @@ func saved(t *testing.T, setting, content string) File {
 func TestFilesAsPeopleSaveThem(t *testing.T) {
 	leaf, key := newPair(t)
 	issuer, _ := newPair(t)
-	chainPEM, keyPEM := armor("CERTIFICATE", leaf)+armor("CERTIFICATE", issuer), armor("PRIVATE KEY", key)
+	chainPEM := armor("CERTIFICATE", leaf) + armor("CERTIFICATE", issuer)
+	keyPEM := armor("PRIVATE KEY", key)
 	want := x509.NewCertPool()
 	want.AppendCertsFromPEM([]byte(chainPEM))
 	check := func(name, chain, key string) {
@@ -96,7 +97,8 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 func TestWrongFileIsNamed(t *testing.T) {
 	certDER, keyDER := newPair(t)
 	_, otherKey := newPair(t)
-	cert, key := armor("CERTIFICATE", certDER), armor("PRIVATE KEY", keyDER)
+	cert := armor("CERTIFICATE", certDER)
+	key := armor("PRIVATE KEY", keyDER)
 	legacy := strings.Replace(key, "\n", "\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n", 1)
 	for _, c := range []struct{ cert, key, setting, want string }{
 		{key, cert, "CERT", "swap them"},

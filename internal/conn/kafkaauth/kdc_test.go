@@ -58,7 +58,9 @@ func testOutdatedKeytab(t *testing.T, kdc *harness.KDC) {
 }
 
 func testKDCOrder(t *testing.T, kdc *harness.KDC) {
-	first, second, later := newKDCProxy(t, kdc, 0), newKDCProxy(t, kdc, 0), newKDCProxy(t, kdc, 0)
+	first := newKDCProxy(t, kdc, 0)
+	second := newKDCProxy(t, kdc, 0)
+	later := newKDCProxy(t, kdc, 0)
 	cfg := KerberosConfig{KeytabFile: newPrincipal(t, kdc, "ordered")}
 	cfg.ConfigFile = writeIn(t, t.TempDir(), "krb5.conf", realmSection(harness.Realm, first.addr, second.addr, later.addr, later.addr))
 	expectRequests := func(want string) {
@@ -103,7 +105,8 @@ func testTrustedRealm(t *testing.T, brokers *harness.KDC) {
 	for _, kdc := range []*harness.KDC{brokers, users} {
 		kdc.Admin(t, "addprinc", "-pw", "shared", "krbtgt/"+harness.Realm+"@"+realm)
 	}
-	stopped, later := newKDCProxy(t, brokers, 0), newKDCProxy(t, brokers, 0)
+	stopped := newKDCProxy(t, brokers, 0)
+	later := newKDCProxy(t, brokers, 0)
 	stopped.down.Store(true)
 	realms := realmSection(realm, users.Addr) + realmSection(harness.Realm, stopped.addr, brokers.Addr, later.addr)
 	keytab := newPrincipal(t, users, "relay")

@@ -29,7 +29,9 @@ func writeIn(t *testing.T, dir, name, content string) string {
 }
 
 func TestKeytab(t *testing.T) {
-	all, dir, now := keytab.New(), t.TempDir(), time.Now()
+	all := keytab.New()
+	dir := t.TempDir()
+	now := time.Now()
 	save := func(name, principal string, version uint8, keyType int32) (path, content string) {
 		t.Helper()
 		if err := all.AddEntry(principal, "SHOP.TEST", "hunter22", now, version, keyType); err != nil {
@@ -70,7 +72,8 @@ func TestKeytab(t *testing.T) {
 }
 
 func TestKrb5Config(t *testing.T) {
-	dir, included := t.TempDir(), t.TempDir()
+	dir := t.TempDir()
+	included := t.TempDir()
 	writeIn(t, included, "shop.conf", "[realms]\nSHOP.TEST = {\n kdc = [::1]\n}\n")
 	writeIn(t, included, "shop.conf.old", "[realms]\nSHOP.TEST = {\n kdc = old\n}\n")
 	path := writeIn(t, dir, "krb5.conf", strings.ReplaceAll("\uFEFFincludedir "+included+`
@@ -116,7 +119,8 @@ func TestLoginsAfterAFailure(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var history loginHistory
 			var attempts []time.Duration
-			began, failure := time.Now(), errors.New(cause)
+			began := time.Now()
+			failure := errors.New(cause)
 			for _, second := range []time.Duration{0, 1, 62, 65, 66} {
 				time.Sleep(time.Until(began.Add(second * time.Second)))
 				err := history.guard("keytab", func() error {

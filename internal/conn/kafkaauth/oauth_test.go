@@ -98,7 +98,8 @@ func TestTokenIsRenewed(t *testing.T) {
 	}
 	e.status.Store(http.StatusOK)
 	expect("token-3")
-	source.mu.renew, source.mu.last.Expiry = time.Now(), time.Now()
+	source.mu.renew = time.Now()
+	source.mu.last.Expiry = time.Now()
 	e.status.Store(http.StatusServiceUnavailable)
 	expect("")
 	e.status.Store(http.StatusOK)

@@ -26,7 +26,8 @@ func TestExpiredClientCertificate(t *testing.T) {
 // Valid new files apply to the next connection. Invalid ones are ignored, with one warning per
 // distinct error.
 func TestCertificatesAreReloaded(t *testing.T) {
-	authority, dir := harness.NewAuthority(t, "tests"), t.TempDir()
+	authority := harness.NewAuthority(t, "tests")
+	dir := t.TempDir()
 	cfg := TLSConfig{Enabled: true, CAFile: filepath.Join(dir, "ca"), CertFile: filepath.Join(dir, "cert"), KeyFile: filepath.Join(dir, "key")}
 	put := func(from, to string) {
 		t.Helper()
@@ -38,7 +39,8 @@ func TestCertificatesAreReloaded(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	first, second := authority.Issue(t, "first", time.Now().Add(time.Hour)), authority.Issue(t, "second", time.Now().Add(time.Hour))
+	first := authority.Issue(t, "first", time.Now().Add(time.Hour))
+	second := authority.Issue(t, "second", time.Now().Add(time.Hour))
 	expired := authority.Issue(t, "expired", time.Now().Add(-time.Minute))
 	put(authority.File, cfg.CAFile)
 	put(first.CertFile, cfg.CertFile)

@@ -46,7 +46,9 @@ func handshake(t *testing.T, cfg TLSConfig, server harness.Certificate) error {
 }
 
 func TestBrokerCertificateIsVerified(t *testing.T) {
-	ca, other, valid := harness.NewAuthority(t, "tests"), harness.NewAuthority(t, "other"), time.Now().Add(time.Hour)
+	ca := harness.NewAuthority(t, "tests")
+	other := harness.NewAuthority(t, "other")
+	valid := time.Now().Add(time.Hour)
 	const wrongName, wrongCA = "KAFKA_TLS_VERIFY=ca", "contains the CA that signed"
 	for name, c := range map[string]struct {
 		server             harness.Certificate

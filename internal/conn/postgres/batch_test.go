@@ -15,7 +15,9 @@ func TestBatchIsOneTransactionThatLeavesNoSetting(t *testing.T) {
 	conn := harness.Postgres(t).Database(t).Connect(t)
 	b := &postgres.Batch{Conn: conn, Combine: true}
 	const sql = "SELECT now(), nullif($1::text, 'null')"
-	first, empty, second := b.Query(t.Context(), sql, ""), b.Query(t.Context(), "SELECT WHERE false"), b.Query(t.Context(), sql, "null")
+	first := b.Query(t.Context(), sql, "")
+	empty := b.Query(t.Context(), "SELECT WHERE false")
+	second := b.Query(t.Context(), sql, "null")
 	var began [2]time.Time
 	var text [2]*string
 	var timeout string
@@ -60,12 +62,14 @@ func TestErrorInBatchBelongsToItsQuery(t *testing.T) {
 func TestBatchHoldsNoLockWhileItWaits(t *testing.T) {
 	db := harness.Postgres(t).Database(t)
 	db.Exec(t, "CREATE TABLE a (); CREATE TABLE b ()")
-	conn, migration := db.Connect(t), db.Connect(t)
+	conn := db.Connect(t)
+	migration := db.Connect(t)
 	if _, err := migration.Exec(t.Context(), "BEGIN; LOCK TABLE b"); err != nil {
 		t.Fatal(err)
 	}
 	b := &postgres.Batch{Conn: conn, Combine: true}
-	free, locked := b.Query(t.Context(), "SELECT count(*) FROM a"), b.Query(t.Context(), "SELECT count(*) FROM b")
+	free := b.Query(t.Context(), "SELECT count(*) FROM a")
+	locked := b.Query(t.Context(), "SELECT count(*) FROM b")
 	if err := free.Scan(new(int)); err != nil {
 		t.Fatal(err)
 	}

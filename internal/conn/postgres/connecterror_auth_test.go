@@ -39,7 +39,8 @@ func serveReplies(t *testing.T, replies ...pgproto3.BackendMessage) int {
 // pgx has no types for these errors, so this test also fails if it rewords them.
 func TestUnmetRequirementIsAnAuthenticationFailure(t *testing.T) {
 	type replies = []pgproto3.BackendMessage
-	md5, trust := &pgproto3.AuthenticationMD5Password{}, &pgproto3.AuthenticationOk{}
+	md5 := &pgproto3.AuthenticationMD5Password{}
+	trust := &pgproto3.AuthenticationOk{}
 	scram := &pgproto3.AuthenticationSASL{AuthMechanisms: []string{"SCRAM-SHA-256"}}
 	refusal := func(code string) pgproto3.BackendMessage {
 		return &pgproto3.ErrorResponse{Severity: "FATAL", Code: code}

@@ -57,7 +57,8 @@ func nextToken(t *testing.T, db *pgx.ConnConfig) url.Values {
 func TestIAMTokenIsFreshForEachConnection(t *testing.T) {
 	staticAWS(t)
 	synctest.Test(t, func(t *testing.T) {
-		db, path := iamDatabase(t, "localhost"), filepath.Join(t.TempDir(), "url")
+		db := iamDatabase(t, "localhost")
+		path := filepath.Join(t.TempDir(), "url")
 		ReloadCredentials(db, path)
 		for _, user := range []string{"first", "second"} {
 			if err := os.WriteFile(path, []byte("postgres://"+user+"@localhost/shop?aws_iam=true"), 0o600); err != nil {

@@ -210,7 +210,8 @@ func TestEveryVariableIsClassified(t *testing.T) {
 			if !special {
 				text = usual
 			}
-			without, want := effect(text), effect(text+" "+parameter)
+			without := effect(text)
+			want := effect(text + " " + parameter)
 			_, value, _ := strings.Cut(parameter, "=")
 			t.Setenv(name, value)
 			if got := effect(text); got != want || got == without {

@@ -29,9 +29,13 @@ func withMark(t *testing.T, path string) string {
 
 // Hiding the files from pgx changes neither what is verified nor the client certificate.
 func TestTLSFilesAsPeopleSaveThem(t *testing.T) {
-	authority, valid := harness.NewAuthority(t, "tests"), time.Now().Add(time.Hour)
-	client, stranger := authority.Issue(t, "relay", valid), harness.NewAuthority(t, "other").Issue(t, "h", valid)
-	root, cert, key := withMark(t, authority.File), withMark(t, client.CertFile), withMark(t, client.KeyFile)
+	authority := harness.NewAuthority(t, "tests")
+	valid := time.Now().Add(time.Hour)
+	client := authority.Issue(t, "relay", valid)
+	stranger := harness.NewAuthority(t, "other").Issue(t, "h", valid)
+	root := withMark(t, authority.File)
+	cert := withMark(t, client.CertFile)
+	key := withMark(t, client.KeyFile)
 	presenting := func(c harness.Certificate) tls.ConnectionState {
 		pair, err := tls.LoadX509KeyPair(c.CertFile, c.KeyFile)
 		if err != nil {

@@ -67,7 +67,9 @@ func connectError(t *testing.T, text string) error {
 }
 
 func TestServerCertificateIsVerifiedAsByPsql(t *testing.T) {
-	ca, other, valid := harness.NewAuthority(t, "tests"), harness.NewAuthority(t, "other"), time.Now().Add(time.Hour)
+	ca := harness.NewAuthority(t, "tests")
+	other := harness.NewAuthority(t, "other")
+	valid := time.Now().Add(time.Hour)
 	const both, neither, onlyPsql = "both", "neither", "only psql"
 	cases := map[string]struct {
 		server           harness.Certificate
@@ -122,7 +124,8 @@ func TestServerCertificateIsVerifiedAsByPsql(t *testing.T) {
 // Rereading sslrootcert for a new connection must not give a host the name of another.
 func TestEachHostIsVerifiedByItsOwnName(t *testing.T) {
 	ca := harness.NewAuthority(t, "tests")
-	first, second := ca.Issue(t, "first.test", time.Now().Add(time.Hour)), ca.Issue(t, "second.test", time.Now().Add(time.Hour))
+	first := ca.Issue(t, "first.test", time.Now().Add(time.Hour))
+	second := ca.Issue(t, "second.test", time.Now().Add(time.Hour))
 	for server, want := range map[harness.Certificate]bool{first: false, second: true} {
 		cfg, err := ParseDatabase(fmt.Sprintf("host=first.test,second.test hostaddr=127.0.0.1,127.0.0.1 port=%d sslmode=verify-full sslrootcert='%s'",
 			serveTLS(t, server, 0), ca.File), nil)

@@ -13,7 +13,8 @@ import (
 func TestMain(m *testing.M) { os.Exit(harness.Run(m)) }
 
 func TestSharedConnectionKeepsFewStatements(t *testing.T) {
-	ctx, conn := t.Context(), harness.Postgres(t).Database(t).Connect(t)
+	ctx := t.Context()
+	conn := harness.Postgres(t).Database(t).Connect(t)
 	Share(conn)
 	run := func(sql string) string {
 		t.Helper()
@@ -52,7 +53,8 @@ func TestSharedConnectionKeepsFewStatements(t *testing.T) {
 		t.Errorf("%s statements are kept, and the first %s times; want %d and once", all, first, capacity)
 	}
 	c := &shared(conn).cache
-	c.entries["TABLE t"].used, c.fullTo = time.Now().Add(-2*minIdle), time.Time{}
+	c.entries["TABLE t"].used = time.Now().Add(-2 * minIdle)
+	c.fullTo = time.Time{}
 	run("SELECT 'new'")
 	if all, idle, added := kept("%"), kept("TABLE t"), kept("%new%"); all != strconv.Itoa(capacity) || idle != "0" || added != "1" {
 		t.Errorf("got %s statements, %s idle and %s new; want the new one in place of the idle one", all, idle, added)

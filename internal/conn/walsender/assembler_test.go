@@ -215,11 +215,13 @@ func (h *history) block(t *modelTxn) {
 	h.in = append(h.in, fmt.Sprint(map[bool]string{false: "S", true: "s"}[t.streamed], t.stack[0]))
 	for ; t.sent < len(t.rows); t.sent++ {
 		if !t.described {
-			h.in, t.described = append(h.in, fmt.Sprintf("R%d:else", t.owners[t.sent])), true
+			h.in = append(h.in, fmt.Sprintf("R%d:else", t.owners[t.sent]))
+			t.described = true
 		}
 		h.in = append(h.in, fmt.Sprintf("I%d:%s", t.owners[t.sent], t.rows[t.sent]))
 	}
-	h.in, t.streamed = append(h.in, "E"), true
+	h.in = append(h.in, "E")
+	t.streamed = true
 }
 
 func (h *history) commit(t *modelTxn) {
@@ -239,30 +241,37 @@ func (h *history) rollBack(t *modelTxn, announce bool) {
 	from := t.marks[len(t.marks)-1]
 	for i := len(t.rows) - 1; i >= from; i-- {
 		if xid := t.owners[i]; i < t.sent && !h.aborted[uint32(xid)] {
-			h.aborted[uint32(xid)], h.unannounced = true, h.unannounced || !announce
+			h.aborted[uint32(xid)] = true
+			h.unannounced = h.unannounced || !announce
 			if announce {
-				h.in, t.described = append(h.in, fmt.Sprintf("A%d.%d", t.stack[0], xid)), false
+				h.in = append(h.in, fmt.Sprintf("A%d.%d", t.stack[0], xid))
+				t.described = false
 			}
 		}
 	}
-	t.rows, t.owners, t.sent = t.rows[:from], t.owners[:from], min(t.sent, from)
+	t.rows = t.rows[:from]
+	t.owners = t.owners[:from]
+	t.sent = min(t.sent, from)
 }
 
 // step applies one random action to t, and reports whether that has ended it.
 func (h *history) step(r *rand.Rand, t *modelTxn) (ended bool) {
 	switch action := r.IntN(20); {
 	case action < 8:
-		t.rows, t.owners = append(t.rows, []string{"else", fmt.Sprint(r.Uint32())}[r.IntN(2)]), append(t.owners, t.stack[len(t.stack)-1])
+		t.rows = append(t.rows, []string{"else", fmt.Sprint(r.Uint32())}[r.IntN(2)])
+		t.owners = append(t.owners, t.stack[len(t.stack)-1])
 	case action < 11:
 		h.block(t)
 	case action < 14:
 		h.xids++
-		t.stack, t.marks = append(t.stack, h.xids), append(t.marks, len(t.rows))
+		t.stack = append(t.stack, h.xids)
+		t.marks = append(t.marks, len(t.rows))
 	case action < 17 && len(t.marks) > 0:
 		if action > 14 {
 			h.rollBack(t, r.IntN(20) > 0)
 		}
-		t.stack, t.marks = t.stack[:len(t.stack)-1], t.marks[:len(t.marks)-1]
+		t.stack = t.stack[:len(t.stack)-1]
+		t.marks = t.marks[:len(t.marks)-1]
 	case action == 17:
 		h.commit(t)
 		return true
@@ -270,7 +279,8 @@ func (h *history) step(r *rand.Rand, t *modelTxn) (ended bool) {
 		h.in = append(h.in, fmt.Sprintf("A%d.%[1]d", t.stack[0]))
 		return true
 	default:
-		h.in, h.want = append(h.in, "k"), append(h.want, "k")
+		h.in = append(h.in, "k")
+		h.want = append(h.want, "k")
 	}
 	return false
 }
@@ -288,7 +298,8 @@ func withOmittedRows(a *Assembler) func() ([]byte, error) {
 				queue = append(queue, body)
 			}
 		}
-		body, queue = queue[0], queue[1:]
+		body = queue[0]
+		queue = queue[1:]
 		return body, nil
 	}
 }
@@ -297,7 +308,8 @@ func withOmittedRows(a *Assembler) func() ([]byte, error) {
 func TestAssemblerMatchesProtocol1(t *testing.T) {
 	stopped := 0
 	for seed := range uint64(1000) {
-		r, h := rand.New(rand.NewPCG(seed, 0)), &history{aborted: make(map[uint32]bool)}
+		r := rand.New(rand.NewPCG(seed, 0))
+		h := &history{aborted: make(map[uint32]bool)}
 		open := make([]*modelTxn, 1+r.IntN(3))
 		for range 150 {
 			i := r.IntN(len(open))

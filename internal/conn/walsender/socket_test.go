@@ -73,7 +73,8 @@ func TestBacklogIsReadInBatches(t *testing.T) {
 			defer client.Close()
 			kernel := &spool{Conn: server}
 			s, peer := connect(t, client, kernel)
-			flushes, began := 0, time.Now()
+			flushes := 0
+			began := time.Now()
 			s.before = func() { flushes++ }
 			s.Committed(began.Add(-time.Minute))
 			go func() {
@@ -108,7 +109,8 @@ func TestNoPauseAfterAFullRead(t *testing.T) {
 		s := plainStream(t, repeat{messages: bytes.Repeat(row(began), 2*readBuffer/300)}, 1000)
 		s.behind = true
 		for range 10 {
-			s.r, s.w = 0, 0
+			s.r = 0
+			s.w = 0
 			if err := s.fill(); err != nil {
 				t.Fatal(err)
 			}

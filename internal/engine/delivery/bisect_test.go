@@ -12,7 +12,9 @@ func TestBisect(t *testing.T) {
 	const total, partitions = 1000, 3
 	for _, count := range []int{0, 1, 2, 50, total} {
 		invalid := rand.New(rand.NewPCG(1, uint64(count))).Perm(total)[:count]
-		rows, done, requests := make([]int, total), make([]bool, total), 0
+		rows := make([]int, total)
+		done := make([]bool, total)
+		requests := 0
 		for i := range rows {
 			rows[i] = i
 		}
@@ -21,14 +23,16 @@ func TestBisect(t *testing.T) {
 			if row != next[row%partitions] || valid == slices.Contains(invalid, row) {
 				t.Fatalf("%d invalid rows: row %d completed as valid=%v; the next rows are %v", count, row, valid, next)
 			}
-			done[row], next[row%partitions] = true, row+partitions
+			done[row] = true
+			next[row%partitions] = row + partitions
 		}
 		send := func(group []int) (rejection, _ error) {
 			requests++
 			var rejected [partitions]bool
 			for _, row := range group {
 				if slices.Contains(invalid, row) {
-					rejected[row%partitions], rejection = true, errors.New("rejected")
+					rejected[row%partitions] = true
+					rejection = errors.New("rejected")
 				}
 			}
 			for _, row := range group {
@@ -49,7 +53,8 @@ func TestBisect(t *testing.T) {
 }
 
 func TestBisectStopsAtAnError(t *testing.T) {
-	halt, sent := errors.New("halt"), 0
+	halt := errors.New("halt")
+	sent := 0
 	send := func([]int) (rejection, _ error) { sent++; return errors.New("rejected"), nil }
 	err := Bisect([]int{1, 2}, send, func(int, error) error { return halt }, func(int) bool { return false })
 	if !errors.Is(err, halt) || sent != 1 {

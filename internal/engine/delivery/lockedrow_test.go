@@ -11,7 +11,8 @@ import (
 func TestLockWatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var w LockWatch
-		first, second := checkpoint.Row{RowID: 1}, checkpoint.Row{RowID: 2}
+		first := checkpoint.Row{RowID: 1}
+		second := checkpoint.Row{RowID: 2}
 		for range 60 {
 			w.observe(first, checkpoint.Locked)
 			w.observe(second, checkpoint.Locked)

@@ -22,7 +22,9 @@ type broker struct {
 }
 
 func (b *broker) Publish(ev *outbox.Event, token uint64, to Acker) error {
-	b.tokens, b.rows, b.to = append(b.tokens, token), append(b.rows, ev.RowID), to
+	b.tokens = append(b.tokens, token)
+	b.rows = append(b.rows, ev.RowID)
+	b.to = to
 	return nil
 }
 
@@ -38,7 +40,8 @@ func (b *broker) answer() {
 	for _, token := range b.tokens {
 		b.to.Acked(token, err)
 	}
-	b.tokens, b.rows = nil, nil
+	b.tokens = nil
+	b.rows = nil
 }
 
 func (b *broker) Flush()                  {}
@@ -66,7 +69,8 @@ func TestIsolationFindsRejectedRow(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := &broker{poison: 3}
-			reg, log := prometheus.NewRegistry(), slog.New(slog.DiscardHandler)
+			reg := prometheus.NewRegistry()
+			log := slog.New(slog.DiscardHandler)
 			shared := &Shared{Publisher: b, Isolation: NewIsolation(test.guarantee), Metrics: NewMetrics(reg, func() View { return View{} }), RowLimit: 100, Log: log,
 				DeadLetters: NewDeadLetters(reg, log, nil, oneTopic{})}
 			over := errors.New("a row was rejected")

@@ -61,7 +61,8 @@ func TestDeletesThatAPollHasSeenAreStored(t *testing.T) {
 func TestUndecodableWALIsSkippedOnlyIfTheTableHasItsEvents(t *testing.T) {
 	for _, deletedAt := range []int64{0, 1} {
 		synctest.Test(t, func(t *testing.T) {
-			r, ctx := newRig(t, ""), t.Context()
+			r := newRig(t, "")
+			ctx := t.Context()
 			r.recordSlot(t, deletedAt)
 			r.server.Noise(1 << 10)
 			r.server.Flush()
@@ -141,7 +142,8 @@ func TestRelayWaitsForTheSlotIfRowsAreDeleted(t *testing.T) {
 func TestGapIsUnrecoveredIfAnotherRelayHasSeenDeletes(t *testing.T) {
 	for _, deleted := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			r, ctx := newRig(t, ""), t.Context()
+			r := newRig(t, "")
+			ctx := t.Context()
 			r.recordSlot(t, map[bool]int64{true: time.Now().Unix()}[deleted])
 			r.server.DropSlot(slotName)
 			w, err := r.slots.Status(ctx, r.sql)

@@ -55,7 +55,8 @@ func must(t *testing.T, err error) {
 func newRig(t *testing.T, prefix string) *rig {
 	t.Helper()
 	const address = "10.0.0.1:5432"
-	network, r := memnet.New(), &rig{server: pgfake.New(pgfake.Config{})}
+	network := memnet.New()
+	r := &rig{server: pgfake.New(pgfake.Config{})}
 	r.server.Change(func(c *pgfake.Catalog) { c.StateTable = true })
 	listener, err := network.Listen("tcp", address)
 	must(t, err)
@@ -71,8 +72,11 @@ func newRig(t *testing.T, prefix string) *rig {
 	must(t, err)
 	target, err := table.NewOutbox("postgres://relay@"+address+"/app?sslmode=disable", cfg, after, network.From("10.0.0.9"))
 	must(t, err)
-	names, registry, log := slot.NewNames(slotName, slotName), prometheus.NewRegistry(), slog.New(slog.DiscardHandler)
-	target.Names, target.MessagePrefix = names, prefix
+	names := slot.NewNames(slotName, slotName)
+	registry := prometheus.NewRegistry()
+	log := slog.New(slog.DiscardHandler)
+	target.Names = names
+	target.MessagePrefix = prefix
 	shared := &delivery.Shared{Outbox: &target, Log: log, Guarantee: delivery.AtLeastOnce{}, DeadLetters: delivery.NewDeadLetters(registry, log, nil, nil)}
 	r.Keeper = New(Options{Shared: shared, Names: names, ExistingRows: noRows{}, Registry: registry, MaxRetainedWAL: 1 << 20, MayPoll: prefix == ""})
 
@@ -131,7 +135,8 @@ func TestDiskGuardKeepsASlotWithMessages(t *testing.T) {
 // same name, messages could be written to a new one that is then dropped again.
 func TestMessagesAreRefusedUntilANewSlotIsAdopted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, ctx := newRig(t, pgfake.MessagePrefix), t.Context()
+		r := newRig(t, pgfake.MessagePrefix)
+		ctx := t.Context()
 		expectSlot := func(when, want string) {
 			t.Helper()
 			got, err := r.stateTable.ReadMessages(ctx, r.sql, r.info)

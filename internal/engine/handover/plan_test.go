@@ -126,7 +126,8 @@ func TestPlan(t *testing.T) {
 		applies = append(applies, condition(t, terms, row.when))
 	}
 	for name, phase := range phases {
-		f.Phase, *terms[name] = phase, true
+		f.Phase = phase
+		*terms[name] = true
 		combinations(flags, func() {
 			matches := 0
 			for i, row := range rows {
@@ -136,7 +137,8 @@ func TestPlan(t *testing.T) {
 				matches++
 				wants := [...]Action{NotAsked: row.want, Yes: row.want, No: row.want}
 				if row.question != "" {
-					wants[NotAsked], wants[No] = Action{Step: Ask, Question: row.question}, row.ifNo
+					wants[NotAsked] = Action{Step: Ask, Question: row.question}
+					wants[No] = row.ifNo
 				}
 				for answer, want := range wants {
 					f.Answer = Answer(answer)
@@ -164,7 +166,8 @@ func checkLeavingKeep(t *testing.T, f Facts, ordinary Action) {
 		leaving, unrecovered bool
 		want                 Action
 	}{{false, true, ordinary}, {true, false, intact}, {true, true, Action{Step: RecoverFirst}}} {
-		f.LeavingKeep, f.Unrecovered = c.leaving, c.unrecovered
+		f.LeavingKeep = c.leaving
+		f.Unrecovered = c.unrecovered
 		if got := Plan(f); got != c.want {
 			t.Fatalf("Plan(%+v) = %+v, want %+v", f, got, c.want)
 		}

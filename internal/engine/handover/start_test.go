@@ -34,7 +34,8 @@ func TestStartWhileLeavingKeep(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r, ctx := newRig(t, ""), t.Context()
+				r := newRig(t, "")
+				ctx := t.Context()
 				r.shared.Tables = leavingKeep{}
 				_, err := r.shared.Admit(ctx, r.sql, r.info)
 				must(t, err)

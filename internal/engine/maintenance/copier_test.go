@@ -38,8 +38,11 @@ func newTestCopier(t *testing.T, refuses func(batch []byte) bool) (*copier, *kgo
 			return nil, nil, false
 		}
 		resp := produce.ResponseKind().(*kmsg.ProduceResponse)
-		topic, partition := kmsg.NewProduceResponseTopic(), kmsg.NewProduceResponseTopicPartition()
-		topic.Topic, topic.TopicID, partition.ErrorCode = produce.Topics[0].Topic, produce.Topics[0].TopicID, kerr.InvalidRecord.Code
+		topic := kmsg.NewProduceResponseTopic()
+		partition := kmsg.NewProduceResponseTopicPartition()
+		topic.Topic = produce.Topics[0].Topic
+		topic.TopicID = produce.Topics[0].TopicID
+		partition.ErrorCode = kerr.InvalidRecord.Code
 		topic.Partitions = append(topic.Partitions, partition)
 		resp.Topics = append(resp.Topics, topic)
 		return resp, nil, true

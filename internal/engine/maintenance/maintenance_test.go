@@ -25,7 +25,8 @@ func TestFailuresAreLoggedOnce(t *testing.T) {
 	reg.MustRegister(f.count)
 	ended, end := context.WithCancel(t.Context())
 	end()
-	one, other := errors.New("one"), errors.New("other")
+	one := errors.New("one")
+	other := errors.New("other")
 	for _, err := range []error{nil, one, one, other, nil, nil, one} {
 		f.record(t.Context(), err)
 		f.record(ended, errors.New("stopped"))
@@ -48,7 +49,8 @@ func TestFailuresAreLoggedOnce(t *testing.T) {
 }
 
 func TestStandbyExportsNoGaugeFromItsTimeAsLeader(t *testing.T) {
-	reg, standby := prometheus.NewRegistry(), false
+	reg := prometheus.NewRegistry()
+	standby := false
 	r := newRetention(Options{Retention: time.Hour, Registry: reg, Log: slog.New(slog.DiscardHandler), IsStandby: func() bool { return standby }})
 	r.failures.record(t.Context(), errors.New("denied"))
 	r.partitions.ahead.WithLabelValues().Set(1)

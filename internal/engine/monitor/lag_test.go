@@ -54,7 +54,8 @@ func TestChooseLag(t *testing.T) {
 
 func TestUnknownLagIsNotReportedAsZero(t *testing.T) {
 	s := sample{At: time.Now(), Counted: true, Undated: true, Pending: 5}
-	metrics, exported := make(chan prometheus.Metric, 100), map[*prometheus.Desc]bool{}
+	metrics := make(chan prometheus.Metric, 100)
+	exported := map[*prometheus.Desc]bool{}
 	emitter(metrics).sample(&s, 0)
 	close(metrics)
 	for metric := range metrics {

@@ -29,7 +29,9 @@ func TestLateStream(t *testing.T) {
 		"for over a minute": {slotLag{Unconfirmed: 90 * s, Unreceived: 90 * s, Cause: decoding}, sample{}, 90 * s,
 			"The slot has been lagging for 1m30s: it is decoding"},
 	} {
-		c.sample.HasLeader, c.sample.SlotLag, c.sample.Slot = true, &c.lag, &SlotState{Status: slot.Status{At: time.Now()}}
+		c.sample.HasLeader = true
+		c.sample.SlotLag = &c.lag
+		c.sample.Slot = &SlotState{Status: slot.Status{At: time.Now()}}
 		got := ""
 		for _, todo := range c.sample.slotToDo(Snapshot{}) {
 			got += todo.Text

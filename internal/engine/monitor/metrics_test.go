@@ -12,7 +12,8 @@ import (
 
 func TestPauseMetrics(t *testing.T) {
 	var paused sample
-	paused.Paused.Since, paused.Paused.Topics = time.Now(), map[string]time.Time{"a": {}, "b": {}}
+	paused.Paused.Since = time.Now()
+	paused.Paused.Topics = map[string]time.Time{"a": {}, "b": {}}
 	for s, want := range map[*sample][2]float64{{}: {0, 0}, &paused: {1, 2}} {
 		metrics := make(chan prometheus.Metric, 100)
 		emitter(metrics).sample(s, 0)
@@ -38,7 +39,8 @@ func TestPauseMetrics(t *testing.T) {
 
 func TestOldFiguresOfAnotherReplicasTableAreNotExported(t *testing.T) {
 	s := &sample{At: time.Now().Add(-time.Minute), Counted: true, Pending: 1, Oldest: time.Millisecond, HasLeader: true, Elsewhere: true}
-	lag, metrics := new(Monitor).lag(s), make(chan prometheus.Metric, 100)
+	lag := new(Monitor).lag(s)
+	metrics := make(chan prometheus.Metric, 100)
 	emitter(metrics).sample(s, lag)
 	if lag != s.Oldest || len(metrics) != 1 || (<-metrics).Desc() != leaderDesc {
 		t.Errorf("got a lag of %v and other metrics than outbox_led", lag)
@@ -47,7 +49,8 @@ func TestOldFiguresOfAnotherReplicasTableAreNotExported(t *testing.T) {
 
 func TestFailedQueryAffectsOnlyItsOwnMetrics(t *testing.T) {
 	exported := func(s sample) map[*prometheus.Desc]bool {
-		metrics, all := make(chan prometheus.Metric, 100), map[*prometheus.Desc]bool{}
+		metrics := make(chan prometheus.Metric, 100)
+		all := map[*prometheus.Desc]bool{}
 		emitter(metrics).sample(&s, 0)
 		close(metrics)
 		for metric := range metrics {
@@ -62,7 +65,8 @@ func TestFailedQueryAffectsOnlyItsOwnMetrics(t *testing.T) {
 		storedState:      {pausedDesc, pausedTopicsDesc},
 		deadLetterCounts: {deadLetterReasonDesc, awaitingTopicDesc},
 	} {
-		s, want := whole, exported(whole)
+		s := whole
+		want := exported(whole)
 		s.Failed[f] = errors.New("timeout")
 		for _, d := range absent {
 			delete(want, d)

@@ -106,7 +106,8 @@ func TestCycleTimer(t *testing.T) {
 			observe(60_000, 5, 0)
 		}, 0, 0},
 	} {
-		session, cycles = start, newCycleTimer()
+		session = start
+		cycles = newCycleTimer()
 		cycles.session = session
 		c.run()
 		if n, sum := observed(t, cycles.seconds); n != c.n || sum != c.sum {

@@ -13,7 +13,8 @@ import (
 // Only a query that is slow every time may suspend the metrics.
 func TestPacer(t *testing.T) {
 	const ms = time.Millisecond
-	locked, timedOut := fmt.Errorf("count: %w", &pgconn.PgError{Code: "55P03"}), fmt.Errorf("count: %w", &pgconn.PgError{Code: "57014"})
+	locked := fmt.Errorf("count: %w", &pgconn.PgError{Code: "55P03"})
+	timedOut := fmt.Errorf("count: %w", &pgconn.PgError{Code: "57014"})
 	type query struct {
 		took  time.Duration
 		err   error
@@ -39,7 +40,8 @@ func TestPacer(t *testing.T) {
 func TestSlowCountIsNotRepeatedWithEverySample(t *testing.T) {
 	var db sampler
 	s := sample{At: time.Now()}
-	db.count.rows, db.count.next = 600_000, s.At.Add(time.Second)
+	db.count.rows = 600_000
+	db.count.next = s.At.Add(time.Second)
 	if err := db.countBacklog(t.Context(), &s, table.Backlog{}); err != nil || db.count.rows != 600_000 || !s.complete() {
 		t.Errorf("got %d rows, %v, %v", db.count.rows, s.Failed, err)
 	}

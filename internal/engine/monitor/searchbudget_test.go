@@ -21,18 +21,22 @@ func TestSearchBudget(t *testing.T) {
 	} {
 		var budget searchBudget
 		var previous time.Time
-		at, searches, inSequence := time.Now(), 0, 0
+		at := time.Now()
+		searches := 0
+		inSequence := 0
 		for range samples {
 			switch {
 			case !budget.exhausted(at):
 				budget.spend(at, previous, c.head)
-				searches, inSequence = searches+1, inSequence+1
+				searches = searches + 1
+				inSequence = inSequence + 1
 			case inSequence == 1 && c.head.Rows > 0:
 				t.Fatalf("%s: pending rows were not searched for again", name)
 			default:
 				inSequence = 0
 			}
-			previous, at = at, at.Add(sampleInterval)
+			previous = at
+			at = at.Add(sampleInterval)
 		}
 		if searches != c.want {
 			t.Errorf("%s: %d searches, want %d", name, searches, c.want)
@@ -50,7 +54,9 @@ func TestAnySignOfWaitingOverridesTheBudget(t *testing.T) {
 		"a topic is missing": func(_, _ *sample, snap *Snapshot) { snap.OldestQueued = sampleInterval },
 		"Kafka is slow":      func(_, _ *sample, snap *Snapshot) { snap.OldestInFlight = sampleInterval },
 	} {
-		s, last, snap := sample{HasLeader: true}, sample{Counted: true, Pending: 3}, Snapshot{}
+		s := sample{HasLeader: true}
+		last := sample{Counted: true, Pending: 3}
+		snap := Snapshot{}
 		if !s.flowing(&last, snap) {
 			t.Fatal("a healthy relay ignores the budget")
 		}

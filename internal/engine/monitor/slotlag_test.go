@@ -84,7 +84,9 @@ func statusOf(snap Snapshot, s *sample) Status {
 		s.At = time.Now()
 		f := new(sampler).knownFacts(s, snap)
 		if s.Counted {
-			f.source, f.table, f.dated = inTable, waiting{s.Pending, s.Oldest}, true
+			f.source = inTable
+			f.table = waiting{s.Pending, s.Oldest}
+			f.dated = true
 		}
 		f.watched = true
 		s.setBacklog(chooseLag(f))

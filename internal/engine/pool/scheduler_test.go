@@ -94,7 +94,8 @@ func newIdlePool(t *testing.T) *Pool {
 			t.Fatal(err)
 		}
 	}
-	network, server := memnet.New(), pgfake.New(pgfake.Config{})
+	network := memnet.New()
+	server := pgfake.New(pgfake.Config{})
 	listener, err := network.Listen("tcp", address)
 	must(err)
 	var serving sync.WaitGroup

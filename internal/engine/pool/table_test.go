@@ -11,7 +11,8 @@ import (
 // A batch waits for its records again after a wait that has lost the connection, and with it the turn.
 func TestTableWithoutATurnDoesNotEndThatOfAnother(t *testing.T) {
 	w := newWorker(&Pool{}, slog.New(slog.DiscardHandler))
-	disconnected, holder := &Table{worker: w}, &Table{worker: w}
+	disconnected := &Table{worker: w}
+	holder := &Table{worker: w}
 	holder.setHolder(holder)
 	if _, err := disconnected.Await(t.Context(), delivery.Awaited{}); !errors.Is(err, ErrDisconnected) {
 		t.Errorf("Await returned %v", err)

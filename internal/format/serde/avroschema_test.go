@@ -133,7 +133,8 @@ func TestAvroReferencesMayRepeatADefinition(t *testing.T) {
 }
 
 func TestUnionPrefersAnExactMatch(t *testing.T) {
-	id, note := fieldOf("id", `"int"`), defaulted("note", `"int"`, "7")
+	id := fieldOf("id", `"int"`)
+	note := defaulted("note", `"int"`, "7")
 	nested := func(name string, fields ...string) string { return fieldOf("in", recordOf(name, fields...)) }
 	for _, c := range []struct {
 		branches      []string

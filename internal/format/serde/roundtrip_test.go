@@ -98,12 +98,15 @@ func (g *generator) avroType(depth int) (string, avroValue) {
 	schema = fmt.Sprintf(`{"type": %q, %q: %s}`, kind, map[string]string{"array": "items", "map": "values"}[kind], schema)
 	return schema, func() (string, any) {
 		var texts, fields []string
-		list, entries := []any{}, map[string]any{}
+		list := []any{}
+		entries := map[string]any{}
 		for i := range pick(g, 0, 1, 2, 70/(depth*depth*depth)) {
 			text, v := item()
 			key := fmt.Sprint(g.text(), i)
-			texts, fields = append(texts, text), append(fields, marshal(key)+":"+text)
-			list, entries[key] = append(list, v), v
+			texts = append(texts, text)
+			fields = append(fields, marshal(key)+":"+text)
+			list = append(list, v)
+			entries[key] = v
 		}
 		if kind == "map" {
 			return g.object(fields), entries
@@ -120,7 +123,8 @@ func (g *generator) avroRecord(depth int) (string, avroValue) {
 		schema, value := g.avroType(depth - 1)
 		wrapped := fmt.Sprintf(pick(g, `%s`, `%s`, `["null", %s]`, `[%s, "null"]`), schema)
 		fields = append(fields, fmt.Sprintf(`{"name": "f%d", "type": %s}`, i, wrapped))
-		values, nullable = append(values, value), append(nullable, wrapped != schema)
+		values = append(values, value)
+		nullable = append(nullable, wrapped != schema)
 	}
 	return fmt.Sprintf(`{"type": "record", "name": %q, "fields": [%s]}`, g.name(), strings.Join(fields, ",")), func() (string, any) {
 		var texts []string
@@ -128,7 +132,8 @@ func (g *generator) avroRecord(depth int) (string, avroValue) {
 		for i, value := range values {
 			text, v := value()
 			if nullable[i] && pick(g, true, false, false) {
-				text, v = pick(g, "null", ""), nil
+				text = pick(g, "null", "")
+				v = nil
 			}
 			if record[fmt.Sprint("f", i)] = v; text != "" {
 				texts = append(texts, fmt.Sprintf(`"f%d": %s`, i, text))
@@ -142,7 +147,8 @@ func (g *generator) avroRecord(depth int) (string, avroValue) {
 func TestAvroRoundTrip(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		text, value := (&generator{rng: rand.New(rand.NewPCG(seed, 0))}).avroRecord(4)
-		e, schema := must(NewAvro(text, nil, "")), avro.MustParse(text)
+		e := must(NewAvro(text, nil, ""))
+		schema := avro.MustParse(text)
 		for range payloadsPerSchema {
 			payload, original := value()
 			var got, want any
@@ -229,9 +235,12 @@ func TestProtobufRoundTrip(t *testing.T) {
 	}
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		_, text, value := (&generator{rng: rand.New(rand.NewPCG(seed, 0))}).protoMessage(3)
-		e, message := must(NewProtobuf(header+text, nil, "")), must(linkProto(header+text, nil)).Messages().Get(0)
+		e := must(NewProtobuf(header+text, nil, ""))
+		message := must(linkProto(header+text, nil)).Messages().Get(0)
 		for range payloadsPerSchema {
-			payload, got, want := []byte(value()), dynamicpb.NewMessage(message), dynamicpb.NewMessage(message)
+			payload := []byte(value())
+			got := dynamicpb.NewMessage(message)
+			want := dynamicpb.NewMessage(message)
 			if err := protojson.Unmarshal(payload, want); err != nil {
 				t.Fatalf("seed %d: %v", seed, err)
 			}

@@ -173,7 +173,8 @@ func BenchmarkAppend(b *testing.B) {
 	for name, e := range orderEncoders() {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
-			payload, out := []byte(order), []byte(nil)
+			payload := []byte(order)
+			out := []byte(nil)
 			for b.Loop() {
 				out = must(e.Append(out[:0], payload, testLimit))
 			}

@@ -49,7 +49,8 @@ func TestLeaseEndsBeforeTheServersTimeout(t *testing.T) {
 // Relays of different releases exclude and signal each other only if these keys never change.
 func TestKeysAreStable(t *testing.T) {
 	const table = 0xfedcba98
-	whole, second := New(nil, table, shard.ID{}), New(nil, table, shard.ID{Index: 2, Count: 4})
+	whole := New(nil, table, shard.ID{})
+	second := New(nil, table, shard.ID{Index: 2, Count: 4})
 	for name, c := range map[string]struct{ got, want int64 }{
 		"table":               {whole.key, 0x7772_fedcba98_0000},
 		"table's shared key":  {whole.shared, 0},

@@ -7,7 +7,8 @@ import (
 
 func TestStallCauses(t *testing.T) {
 	absent := Settings{Failover: true, Standbys: []string{"node3"}, Unavailable: []string{"node3"}}
-	running, idle := walsenderActivity{visible: true}, walsenderActivity{visible: true, waitType: "Client", wait: "WalSenderWaitForWAL"}
+	running := walsenderActivity{visible: true}
+	idle := walsenderActivity{visible: true, waitType: "Client", wait: "WalSenderWaitForWAL"}
 	for name, c := range map[string]struct {
 		settings Settings
 		seen     []walsenderActivity

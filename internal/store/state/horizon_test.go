@@ -14,7 +14,8 @@ func TestDoubtsAfterChangesOfTheTable(t *testing.T) {
 		partitioned = plain + " PARTITION BY LIST (id); CREATE TABLE t1 PARTITION OF t FOR VALUES IN (1)"
 		rewrite     = "ALTER TABLE t ALTER n TYPE bigint"
 	)
-	db, ctx := harness.Postgres(t).Database(t), t.Context()
+	db := harness.Postgres(t).Database(t)
+	ctx := t.Context()
 	conn := db.Connect(t)
 	for _, c := range []struct {
 		before, after string // the horizon

@@ -11,7 +11,8 @@ import (
 )
 
 func TestCheckNaming(t *testing.T) {
-	shop, restored := Naming{"shop", "shop"}, Naming{"shop_restored", "shop-restored"}
+	shop := Naming{"shop", "shop"}
+	restored := Naming{"shop_restored", "shop-restored"}
 	for name, c := range map[string]struct {
 		last, now Naming
 		set       bool
@@ -43,7 +44,8 @@ func TestCheckNaming(t *testing.T) {
 }
 
 func TestNextNaming(t *testing.T) {
-	shop, restored := Naming{"shop", "shop"}, Naming{"shop_restored", "shop-restored"}
+	shop := Naming{"shop", "shop"}
+	restored := Naming{"shop_restored", "shop-restored"}
 	for name, c := range map[string]struct {
 		last, now, want Naming
 		set             bool
@@ -59,7 +61,8 @@ func TestNextNaming(t *testing.T) {
 		o := &table.Outbox{Database: new(pgx.ConnConfig), Service: c.now.Service, ServiceSet: c.set}
 		o.Database.Database = c.now.Database
 		got := c.last.NextNaming(o)
-		o.Service, o.ServiceSet = restored.Service, false
+		o.Service = restored.Service
+		o.ServiceSet = false
 		if err := got.checkNaming(o); got != c.want || (err != nil) != c.refusesOthers {
 			t.Errorf("%s: got %v, want %v; another relay gets %v", name, got, c.want, err)
 		}

@@ -40,7 +40,8 @@ func must(t *testing.T, err error) {
 // newRig returns the view of a relay with RELAY_AFTER_PUBLISH=after, whose predecessor ran with last.
 func newRig(t *testing.T, last, after checkpoint.AfterPublish) *rig {
 	t.Helper()
-	r, ctx := &rig{db: harness.Postgres(t).Database(t)}, t.Context()
+	r := &rig{db: harness.Postgres(t).Database(t)}
+	ctx := t.Context()
 	cfg, err := env.ParseAs[outbox.Config]()
 	must(t, err)
 	o, err := table.NewOutbox(r.db.URL(), cfg, after, nil)
@@ -73,7 +74,8 @@ func TestCheckSettingsAfterKeep(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r, ctx := newRig(t, checkpoint.Keep, c.after), t.Context()
+			r := newRig(t, checkpoint.Keep, c.after)
+			ctx := t.Context()
 			if c.gap {
 				must(t, r.WriteGap(ctx, r.conn, r.info, state.Gap{Cause: state.CauseSlotGone, WALOnly: true}))
 			}
@@ -93,7 +95,8 @@ func TestCheckSettingsAfterKeep(t *testing.T) {
 // The successor of a former leader may run with keep, and publish rows that nobody marks.
 func TestOnlyTheLeaderLeavesKeep(t *testing.T) {
 	t.Parallel()
-	r, ctx := newRig(t, checkpoint.Keep, checkpoint.Mark), t.Context()
+	r := newRig(t, checkpoint.Keep, checkpoint.Mark)
+	ctx := t.Context()
 	walsender := r.db.Connect(t)
 	for _, leads := range []bool{false, true} {
 		if leads {

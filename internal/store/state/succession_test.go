@@ -8,9 +8,11 @@ import (
 )
 
 func TestSucceeding(t *testing.T) {
-	keep, mark := Settings{AfterPublish: "keep"}, Settings{AfterPublish: "mark"}
+	keep := Settings{AfterPublish: "keep"}
+	mark := Settings{AfterPublish: "mark"}
 	now := time.Unix(300, 0)
-	own, left := Marking{Changed: now}, Marking{Since: time.Unix(200, 0), Changed: time.Unix(100, 0)}
+	own := Marking{Changed: now}
+	left := Marking{Since: time.Unix(200, 0), Changed: time.Unix(100, 0)}
 	for name, c := range map[string]struct {
 		last, next Settings
 		leavesKeep bool

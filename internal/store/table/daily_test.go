@@ -31,7 +31,8 @@ func TestDay(t *testing.T) {
 		"another day":         func(_ *outbox.Table, bound *string) { *bound = NewDay(table, columns, at.AddDate(0, 0, 1)).Bound },
 		"a month":             func(_ *outbox.Table, bound *string) { *bound = strings.Replace(*bound, "03-01", "03-28", 1) },
 	} {
-		p, bound := day.Table, day.Bound
+		p := day.Table
+		bound := day.Bound
 		mutate(&p, &bound)
 		if _, ok := ParseDay(table, columns, p, bound); ok {
 			t.Errorf("%s: %s %s was accepted as a daily partition", name, p, bound)

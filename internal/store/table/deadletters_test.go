@@ -30,7 +30,8 @@ func TestMatchColumns(t *testing.T) {
 		{"reserved name", "id payload headers letter", letters, "id=id payload=payload headers=headers letter="},
 	} {
 		table := columns(c.table)
-		pairs, got := MatchColumns(table, columns(c.letters)), []string{}
+		pairs := MatchColumns(table, columns(c.letters))
+		got := []string{}
 		for _, a := range table {
 			if !a.Dropped {
 				got = append(got, a.Name+"="+pairs[a.Name].Name)

@@ -7,7 +7,8 @@ import (
 
 func TestEventAge(t *testing.T) {
 	now := time.Date(2026, 1, 31, 12, 0, 0, 0, time.UTC)
-	east, west := time.FixedZone("", 9*3600), time.FixedZone("", -5*3600)
+	east := time.FixedZone("", 9*3600)
+	west := time.FixedZone("", -5*3600)
 	for name, c := range map[string]struct {
 		stored time.Duration // relative to now in UTC
 		zone   *time.Location

@@ -121,7 +121,8 @@ func TestPollFloorSchedule(t *testing.T) {
 	if d := f.LimitWait(time.Minute, now); d != time.Minute {
 		t.Errorf("without a floor, the wait is %v", d)
 	}
-	f.id, f.searchedFull = 100, now
+	f.id = 100
+	f.searchedFull = now
 	for ago, want := range map[time.Duration]time.Duration{20 * time.Second: 10 * time.Second, time.Hour: time.Second} {
 		if d := f.LimitWait(time.Minute, now.Add(ago)); d != want {
 			t.Errorf("%v after a full search, the wait is %v, want %v", ago, d, want)

@@ -28,7 +28,8 @@ func TestShardFilterIsComparedExactly(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		o.Names, o.Shard = wholePublication{}, shard.ID{Index: 2, Count: 4}
+		o.Names = wholePublication{}
+		o.Shard = shard.ID{Index: 2, Count: 4}
 		conn := db.Connect(t)
 		if _, err := conn.Exec(t.Context(), "SET ROLE pg_monitor"); err != nil { // it has no privilege on the table
 			t.Fatal(err)

@@ -103,7 +103,8 @@ func (p *Proxy) forward(to, from net.Conn) {
 			if err != nil {
 				return
 			}
-			s.size, s.due = n, time.Now().Add(time.Duration(p.roundTrip.Load())/2)
+			s.size = n
+			s.due = time.Now().Add(time.Duration(p.roundTrip.Load()) / 2)
 			transit <- s
 		}
 	})

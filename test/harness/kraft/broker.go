@@ -144,7 +144,10 @@ func (b *Broker) prepare(advertised string) error {
 	if err != nil {
 		return err
 	}
-	b.set.Port, b.set.Controller, b.set.Advertised, b.set.Data = ports[0], ports[1], advertised, filepath.Join(b.dir.Path, "data")
+	b.set.Port = ports[0]
+	b.set.Controller = ports[1]
+	b.set.Advertised = advertised
+	b.set.Data = filepath.Join(b.dir.Path, "data")
 	if err := b.set.assignListenerPorts(); err != nil {
 		return err
 	}
@@ -192,7 +195,9 @@ func (b *Broker) Start(ctx context.Context) error {
 		"-Djava.awt.headless=true", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-Dorg.slf4j.simpleLogger.showDateTime=true"}, b.flags...)
 	cmd := exec.Command(b.install.Java, append(flags,
 		"-cp", b.install.ClassPath(), "kafka.Kafka", filepath.Join(b.dir.Path, "server.properties"))...)
-	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, b.dir.Path
+	cmd.Stdout = log
+	cmd.Stderr = log
+	cmd.Dir = b.dir.Path
 	b.mu.process, err = child.Start(cmd, nil, syscall.SIGKILL)
 	if err != nil {
 		return err

@@ -33,7 +33,8 @@ func NewCluster(ctx context.Context, install *Install, n int, opts ...Option) (_
 			}
 		}
 	}()
-	all, majority := strconv.Itoa(n), strconv.Itoa(n/2+1)
+	all := strconv.Itoa(n)
+	majority := strconv.Itoa(n/2 + 1)
 	for i := range n {
 		dir, err := localdev.NewFolder("", "kafka")
 		if err != nil {

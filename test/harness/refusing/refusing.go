@@ -38,10 +38,12 @@ func refusal(req *kmsg.ProduceRequest, why *kerr.Error) kmsg.Response {
 	resp := req.ResponseKind().(*kmsg.ProduceResponse)
 	for _, topic := range req.Topics {
 		t := kmsg.NewProduceResponseTopic()
-		t.Topic, t.TopicID = topic.Topic, topic.TopicID
+		t.Topic = topic.Topic
+		t.TopicID = topic.TopicID
 		for _, partition := range topic.Partitions {
 			p := kmsg.NewProduceResponseTopicPartition()
-			p.Partition, p.ErrorCode = partition.Partition, why.Code
+			p.Partition = partition.Partition
+			p.ErrorCode = why.Code
 			t.Partitions = append(t.Partitions, p)
 		}
 		resp.Topics = append(resp.Topics, t)

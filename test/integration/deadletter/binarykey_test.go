@@ -24,7 +24,8 @@ func TestByteaKey(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			f := fixture.New(t, fixture.Set("RELAY_MODE", c.mode), fixture.Set("POLLING_INTERVAL", "50ms"), fixture.Set("KAFKA_TOPIC_PARTITIONS", "1"))
-			dead, topic := f.Service+".dead", f.Service+".order.created"
+			dead := f.Service + ".dead"
+			topic := f.Service + ".order.created"
 			f.Setenv("RELAY_DEAD_LETTER_TOPIC", dead)
 			f.DB.Exec(t, "ALTER TABLE outbox "+toBytea)
 			if c.letters == "bytea" {

@@ -27,7 +27,8 @@ func written(t *testing.T, f *fixture.Fixture, topic string) (n int64) {
 // The dead-letter commands work with the least-privilege role.
 func TestCommands(t *testing.T) {
 	each(t, func(t *testing.T, f *fixture.Fixture) {
-		cfg, role := f.Config(t), f.DB.Name
+		cfg := f.Config(t)
+		role := f.DB.Name
 		sql, err := migrations.Role(migrations.Options{Table: f.Table, Columns: cfg.Outbox.Columns, Publication: cfg.Replication.Publication}, role, "mark")
 		if err != nil {
 			t.Fatal(err)
@@ -41,7 +42,9 @@ func TestCommands(t *testing.T) {
 		commit(t, w, poison("a"), event("a"), poison("b"), event("a"), event("c"))
 		awaitDeadLetters(t, f, "a poison", "a behind", "b poison", "a behind")
 		events := w.Committed()
-		a, blocked, b := events[0].EventID.String(), events[1].EventID.String(), events[2].EventID.String()
+		a := events[0].EventID.String()
+		blocked := events[1].EventID.String()
+		b := events[2].EventID.String()
 
 		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "list"), a, blocked, b, "unroutable", "4 rows of 2 keys")
 		fixture.Contains(t, f.Walrelay(t, 0, "dead-letter", "show", a), "blocks         2 rows", "payload", "dead-letter retry --event-id "+a)

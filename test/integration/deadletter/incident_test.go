@@ -21,7 +21,8 @@ func TestIncidentReadsEachDeadLetterFewTimes(t *testing.T) {
 	t.Parallel()
 	const discarded, retried = deadletter.RangeRows + 1, 3000
 	f := fixture.New(t, fixture.Set("POLLING_BATCH_ROWS", "50"))
-	r, w := f.Binary(t).Ready(t), f.Writer(t)
+	r := f.Binary(t).Ready(t)
+	w := f.Writer(t)
 
 	// An earlier incident has left statistics by which no dead letter is open.
 	f.DB.Exec(t, `ALTER TABLE outbox_dead_letter SET (autovacuum_enabled = off);
@@ -154,7 +155,8 @@ func TestLimitsOfALargeTable(t *testing.T) {
 
 func openStore(t *testing.T, f *fixture.Fixture) (deadletter.Store, *pgx.Conn, deadletter.Schema, deadletter.Survey) {
 	t.Helper()
-	cfg, conn := f.Config(t), f.DB.Connect(t)
+	cfg := f.Config(t)
+	conn := f.DB.Connect(t)
 	o, err := table.NewOutbox(cfg.Database.URL, cfg.Outbox, cfg.Relay.AfterPublish, nil)
 	if err != nil {
 		t.Fatal(err)

@@ -94,7 +94,9 @@ func TestPoisonScopeRow(t *testing.T) {
 func TestKindsOfPoison(t *testing.T) {
 	each(t, func(t *testing.T, f *fixture.Fixture) {
 		w := f.Writer(t)
-		large, huge, headers := event("large"), event("huge"), event("headers")
+		large := event("large")
+		huge := event("huge")
+		headers := event("headers")
 		large.Payload = `"` + strings.Repeat("x", 1_100_000) + `"`
 		huge.Payload = `"` + strings.Repeat("x", 4_200_000) + `"`
 		headers.Headers = `{"` + strings.Repeat("k", 40_000) + `":1}`

@@ -12,7 +12,8 @@ import (
 func TestBackgroundRelease(t *testing.T) {
 	t.Parallel()
 	each(t, func(t *testing.T, f *fixture.Fixture) {
-		r, w := f.Relay(t).Ready(t), f.Writer(t)
+		r := f.Relay(t).Ready(t)
+		w := f.Writer(t)
 		backlog := []oracle.Event{poison("0"), poison("1")}
 		for i := range 100 {
 			backlog = append(backlog, event(strconv.Itoa(i%2)))

@@ -20,7 +20,8 @@ func TestRetriedDeadLetterStaysNewest(t *testing.T) {
 	copySlot(slot, slot+"_old")
 	f.DB.Exec(t, "CREATE TABLE old_state AS TABLE walrelay_state")
 
-	r, w := f.Relay(t).Ready(t), f.Writer(t)
+	r := f.Relay(t).Ready(t)
+	w := f.Writer(t)
 	commit(t, w, event("a"), poison("a"))
 	f.Settled(t)
 	r.Stop(t)

@@ -28,7 +28,8 @@ func TestCommandsOnOtherTables(t *testing.T) {
 				f.Walrelay(t, 0, "migrate", "up")
 				r := f.Relay(t).Ready(t)
 				quote := strings.NewReplacer("'", "''")
-				first, second := c.ids[0], c.ids[1]
+				first := c.ids[0]
+				second := c.ids[1]
 				for _, id := range c.ids {
 					f.DB.Exec(t, "INSERT INTO messages (id, aggregate_id, payload, topic) VALUES ('"+quote.Replace(id)+"', 'key "+quote.Replace(id)+"', '{}', 'not a topic')")
 				}

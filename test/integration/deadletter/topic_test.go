@@ -108,7 +108,8 @@ func TestDeadLetterTopicIsMissing(t *testing.T) {
 		}
 		create(topic)
 		r := f.Relay(t)
-		blocked, poison := "a={} behind "+f.Service+".order.created", "a={} poison unroutable "+f.Service+".order.created"
+		blocked := "a={} behind " + f.Service + ".order.created"
+		poison := "a={} poison unroutable " + f.Service + ".order.created"
 		same(t, copies(t, f, topic, 1), blocked)
 		time.Sleep(3 * time.Second) // several copy cycles
 		if _, err := locker.Exec(t.Context(), "COMMIT"); err != nil {
@@ -123,7 +124,8 @@ func TestDeadLetterTopicIsMissing(t *testing.T) {
 func TestDeadLetterTopicIsNotCompacted(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.Set("KAFKA_TOPIC_CONFIG", "cleanup.policy=compact,retention.ms=3600000"))
-	dead, events := f.Service+".dead", f.Service+".order.created"
+	dead := f.Service + ".dead"
+	events := f.Service + ".order.created"
 	f.Setenv("RELAY_DEAD_LETTER_TOPIC", dead)
 	r := f.Relay(t).Ready(t)
 	commit(t, f.Writer(t), event("b"), poison("a"))

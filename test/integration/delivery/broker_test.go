@@ -26,7 +26,8 @@ const (
 func TestBrokerOutage(t *testing.T) {
 	t.Parallel()
 	k := harness.OwnKafka(t)
-	reading, full := newStopping(t, k), newStopping(t, k)
+	reading := newStopping(t, k)
+	full := newStopping(t, k)
 	f := fixture.New(t, fixture.To(k))
 	r := f.Relay(t).Ready(t)
 	load := f.StartLoad(t, oracle.Load{Rows: 3})
@@ -86,7 +87,8 @@ func (s *stopping) write(t *testing.T, rows, inFlight int) {
 
 func (s *stopping) restart(t *testing.T) {
 	t.Helper()
-	n, began := s.relay.Status().InFlight, time.Now()
+	n := s.relay.Status().InFlight
+	began := time.Now()
 	if err := s.server.Control().Stop(fixture.Within(t, fixture.Limit), localdev.Fast); err != nil {
 		t.Fatal(err)
 	}

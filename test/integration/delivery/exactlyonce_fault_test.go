@@ -14,7 +14,8 @@ import (
 func TestBrokerRestarts(t *testing.T) {
 	t.Parallel()
 	k := harness.OwnKafka(t)
-	wal, polling := newFixture(t, "wal", fixture.To(k)), newFixture(t, "polling", fixture.To(k))
+	wal := newFixture(t, "wal", fixture.To(k))
+	polling := newFixture(t, "polling", fixture.To(k))
 	var loads []*fixture.Load
 	var relays []*fixture.Relay
 	for _, f := range []*fixture.Fixture{wal, polling} {

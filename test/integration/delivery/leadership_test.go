@@ -32,7 +32,8 @@ func TestLeaderYieldsIfKafkaStopsResponding(t *testing.T) {
 			f.Events(t, 5)
 
 			proxy.Pause()
-			all, w := load.Stop(), f.Writer(t)
+			all := load.Stop()
+			w := f.Writer(t)
 			fixture.Commit(t, w, fixture.Order("during the outage"))
 			f.DB.Eventually(fixture.Within(t, 3*time.Minute), t, "0", "SELECT count(*) FROM outbox WHERE published_at IS NULL")
 			proxy.Cut()
@@ -51,7 +52,8 @@ func TestLeaderYieldsIfKafkaStopsResponding(t *testing.T) {
 func TestLockExpiresUnlessHeld(t *testing.T) {
 	harness.Only(t, harness.Long)
 	t.Parallel()
-	db, ctx := harness.Postgres(t).Database(t), fixture.Within(t, 2*time.Minute)
+	db := harness.Postgres(t).Database(t)
+	ctx := fixture.Within(t, 2*time.Minute)
 	acquire := func(table uint32, then string) *leader.Lock {
 		conn := db.Connect(t).PgConn()
 		lock := leader.New(conn, table, shard.ID{})
@@ -79,8 +81,10 @@ func TestLockExpiresUnlessHeld(t *testing.T) {
 // A candidate answers a request on the connection on which it waits, and leaves that as it found it.
 func TestStandbyOffersOnItsWaitingConnection(t *testing.T) {
 	t.Parallel()
-	db, ctx := harness.Postgres(t).Database(t), fixture.Within(t, 2*time.Minute)
-	current, waiting := leader.New(db.Connect(t).PgConn(), 1, shard.ID{}), db.Connect(t).PgConn()
+	db := harness.Postgres(t).Database(t)
+	ctx := fixture.Within(t, 2*time.Minute)
+	current := leader.New(db.Connect(t).PgConn(), 1, shard.ID{})
+	waiting := db.Connect(t).PgConn()
 	if ok, err := current.TryAcquire(ctx); !ok {
 		t.Fatalf("acquire the lock: %v", err)
 	}

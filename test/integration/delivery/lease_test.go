@@ -82,7 +82,8 @@ func suspendLeader(t *testing.T, mode string) *suspendedLeader {
 	}
 	t.Cleanup(client.Close)
 	f := fixture.New(t, fixture.Set("RELAY_MODE", mode), fixture.Set("KAFKA_BROKERS", kafka.ListenAddrs()[0]), fixture.Set("ROUTER_TOPIC", "orders"))
-	first, w := f.Binary(t).Ready(t), f.Writer(t)
+	first := f.Binary(t).Ready(t)
+	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("a"))
 	f.Settled(t)
 	standby := f.Relay(t).Ready(t)

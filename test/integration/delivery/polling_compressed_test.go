@@ -43,7 +43,8 @@ func TestBacklogIsFetchedOnce(t *testing.T) {
 				c.compression = "pglz"
 			}
 			f.DB.Exec(t, "ALTER TABLE outbox ALTER payload SET COMPRESSION "+c.compression)
-			topic, payload := "NULL", "body::"+c.payload
+			topic := "NULL"
+			payload := "body::" + c.payload
 			if c.deadLetters {
 				topic = "'not a topic'"
 			}

@@ -120,7 +120,8 @@ func awaitCheapPolls(t *testing.T, f *fixture.Fixture) {
 			return false
 		}
 		cheap := p-pages < 10*(s-scans)
-		scans, pages = s, p
+		scans = s
+		pages = p
 		return cheap
 	})
 }

@@ -13,9 +13,11 @@ import (
 func TestLowerIDCommitsLater(t *testing.T) {
 	t.Parallel()
 	f := polling(t)
-	early, late := f.Writer(t), f.Writer(t)
+	early := f.Writer(t)
+	late := f.Writer(t)
 	r := f.Relay(t).Ready(t)
-	ready, ended := make(chan struct{}), make(chan error, 1)
+	ready := make(chan struct{})
+	ended := make(chan error, 1)
 	go func() { ended <- early.CommitWhen(t.Context(), ready, fixture.Order("early")) }()
 	fixture.Await(t, "the first transaction has its id", func() bool {
 		return f.DB.Text(t, "SELECT last_value > 0 AND is_called FROM outbox_id_seq") == "t"

@@ -42,10 +42,12 @@ func TestRepeatedRejections(t *testing.T) {
 				SELECT 'Order', n %% %d, CASE WHEN n %% %d = 0 THEN 'Invalid' ELSE 'Valid' END, to_jsonb(n) FROM generate_series(1, %d) n`, keys, every, rows)+c.then)
 
 			var deadLetters []int
-			want, blocked := map[int][]int{}, map[int]bool{}
+			want := map[int][]int{}
+			blocked := map[int]bool{}
 			for n := 1; n <= rows; n++ {
 				if key := n % keys; blocked[key] || n%every == 0 {
-					blocked[key], deadLetters = true, append(deadLetters, n)
+					blocked[key] = true
+					deadLetters = append(deadLetters, n)
 				} else {
 					want[key] = append(want[key], n)
 				}

@@ -93,7 +93,8 @@ func TestRestoreReusesRowID(t *testing.T) {
 	restore() // the row is gone
 	reused := f.Writer(t)
 	fixture.Commit(t, reused, order("reborn"))
-	was, is := lost.Committed()[0], reused.Committed()[0]
+	was := lost.Committed()[0]
+	is := reused.Committed()[0]
 	if was.RowID != is.RowID || was.EventID == is.EventID {
 		t.Fatalf("row id %d was not reused: got %d", was.RowID, is.RowID)
 	}

@@ -45,7 +45,8 @@ func finish(t *testing.T, f *fixture.Fixture, relay *fixture.Binary, committed [
 func TestFirstEvent(t *testing.T) {
 	f := install(t)
 	f.Walrelay(t, 0, "doctor")
-	relay, w := start(t, f), f.Writer(t)
+	relay := start(t, f)
+	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("42"))
 	if r := f.Events(t, 1)[0]; r.Topic != f.Service+".order.created" || string(r.Key) != "42" || string(r.Value) != "{}" {
 		t.Errorf("got topic %s, key %s and value %s", r.Topic, r.Key, r.Value)
@@ -66,7 +67,8 @@ func TestKillNineWithDefaults(t *testing.T) {
 	for _, delivery := range []string{"at-least-once", "exactly-once"} {
 		t.Run(delivery, func(t *testing.T) {
 			f := install(t, fixture.Set("RELAY_DELIVERY", delivery))
-			relay, load := start(t, f), f.StartLoad(t, oracle.Load{Rows: 3})
+			relay := start(t, f)
+			load := f.StartLoad(t, oracle.Load{Rows: 3})
 			for range 3 {
 				f.More(t, 100)
 				relay.Kill(t)
@@ -82,7 +84,8 @@ func TestKillNineWithDefaults(t *testing.T) {
 // The events that were committed while the slot was missing are published from the table.
 func TestSlotLoss(t *testing.T) {
 	f := install(t)
-	relay, w := start(t, f), f.Writer(t)
+	relay := start(t, f)
+	w := f.Writer(t)
 	fixture.Commit(t, w, fixture.Order("a"))
 	f.Settled(t)
 	relay.Stop(t)
@@ -99,7 +102,8 @@ func TestSlotLoss(t *testing.T) {
 // An unpublishable row blocks only its own key, until it is corrected and retried.
 func TestDeadLetter(t *testing.T) {
 	f := install(t)
-	relay, w := start(t, f), f.Writer(t)
+	relay := start(t, f)
+	w := f.Writer(t)
 	invalid := fixture.Order("a")
 	invalid.Topic = "not a topic"
 	fixture.Commit(t, w, invalid, fixture.Order("a"), fixture.Order("b"))

@@ -105,7 +105,8 @@ func TestStateWritesAfterTheRowsChange(t *testing.T) {
 	t.Parallel()
 	harness.EachVersion(t, func(t *testing.T, server *harness.Server) {
 		f := fixture.New(t, fixture.On(server))
-		r, other := newStateRows(t, f.DB.Connect(t)), f.DB.Connect(t)
+		r := newStateRows(t, f.DB.Connect(t))
+		other := f.DB.Connect(t)
 		r.write(true, true)
 		for _, change := range []string{
 			// Other rows take over the addresses.

@@ -34,7 +34,8 @@ func TestClientsReadTheDefaultCodec(t *testing.T) {
 	// The programs in testdata/clients are installed as the example in the same language is.
 	like := func(example, source string) language {
 		l := languages[slices.IndexFunc(languages, func(l language) bool { return l.name == example })]
-		l.name, l.source = "clients-"+source, "testdata/clients/"+source
+		l.name = "clients-" + source
+		l.source = "testdata/clients/" + source
 		return l
 	}
 	for _, c := range []struct {
@@ -49,10 +50,12 @@ func TestClientsReadTheDefaultCodec(t *testing.T) {
 		{"Java", like("java", "java"), []string{"java", "-XX:TieredStopAtLevel=1", "-cp", "lib/*", "Read.java"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			folder, args := c.prepare(t), append(c.command, kafka.Brokers(), topic, strconv.Itoa(events))
+			folder := c.prepare(t)
+			args := append(c.command, kafka.Brokers(), topic, strconv.Itoa(events))
 			var log strings.Builder
 			cmd := exec.CommandContext(fixture.Within(t, 2*fixture.Limit), args[0], args[1:]...)
-			cmd.Dir, cmd.Stderr = folder, &log
+			cmd.Dir = folder
+			cmd.Stderr = &log
 			if got, err := cmd.Output(); err != nil || string(got) != want {
 				t.Errorf("read %d of %d bytes: %v\n%.300s\n%s", len(got), len(want), err, got, &log)
 			}

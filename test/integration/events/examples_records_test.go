@@ -13,7 +13,8 @@ import (
 // testUnusualRecords starts a consumer before its topic exists, and then sends it every shape of record.
 func testUnusualRecords(t *testing.T, l language, folder string) {
 	env := newEnv(t)
-	topic, group := env.topic+".late", "billing-"+l.name
+	topic := env.topic + ".late"
+	group := "billing-" + l.name
 	client := env.Kafka.Client(t, gzipped)
 	admin := kadm.NewClient(client)
 	env.removeMembers(t, group)
@@ -50,9 +51,14 @@ func testUnusualRecords(t *testing.T, l language, folder string) {
 	check(aborting.ProduceSync(t.Context(), record("aborted", "event_id=0")).FirstErr())
 	check(aborting.EndTransaction(t.Context(), kgo.TryAbort))
 
-	nullKey, tombstone, readme := record("null-key", "event_id=1"), record("tombstone", "event_id=2"), record("readme", "event_id=3")
-	nullKey.Key, tombstone.Value, readme.Value = nil, nil, []byte(`{"total": 9.90}`)
-	binary, empty := record("\x00\xff", "event_id=4", "binary=\x00\xff", "null"), &kgo.Record{Topic: topic}
+	nullKey := record("null-key", "event_id=1")
+	tombstone := record("tombstone", "event_id=2")
+	readme := record("readme", "event_id=3")
+	nullKey.Key = nil
+	tombstone.Value = nil
+	readme.Value = []byte(`{"total": 9.90}`)
+	binary := record("\x00\xff", "event_id=4", "binary=\x00\xff", "null")
+	empty := &kgo.Record{Topic: topic}
 	binary.Value = []byte{0, 0xff}
 	shipped := record("created", "event_id=12", "event_type=OrderShipped")
 	shipped.Value = []byte(`{"parcels": 2}`)

@@ -80,7 +80,8 @@ func environ(t *testing.T, cfg config.Config, topic string) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	user, database := u.User.Username(), strings.TrimPrefix(u.Path, "/")
+	user := u.User.Username()
+	database := strings.TrimPrefix(u.Path, "/")
 	password, _ := u.User.Password()
 	return []string{
 		"HOME=" + os.Getenv("HOME"), "DATABASE_URL=" + cfg.Database.URL, "KAFKA_BROKERS=" + strings.Join(cfg.Kafka.Brokers, ","), "TOPIC=" + topic,

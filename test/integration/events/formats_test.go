@@ -18,7 +18,8 @@ func TestFormats(t *testing.T) {
 	const id = "01937abc-0000-7000-8000-00000000002a"
 	// Kafka deletes a record whose own timestamp is older than the topic's retention, so the day is yesterday.
 	day := time.Now().UTC().AddDate(0, 0, -1).Truncate(24 * time.Hour)
-	at, date := day.Add(10*time.Hour), day.Format(time.DateOnly)
+	at := day.Add(10 * time.Hour)
+	date := day.Format(time.DateOnly)
 	for _, c := range []struct{ format, value, headers string }{
 		{"native", `{"a": 1}`, "event_id=" + id + " number=7 seen=" + date + " 10:00:00+00"},
 		{"debezium", `{"a":1}`, "id=" + id + " number=7 seen=" + date + "T10:00:00.000000Z"},

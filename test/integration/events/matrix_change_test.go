@@ -27,8 +27,9 @@ func (in *installation) change() {
 
 // alterTable rewrites the table and adds a column, which becomes a header of every event that is not yet published.
 func (in *installation) alterTable() {
-	in.urgentFrom, in.rowsOnly = len(in.events)+1, true // a message cannot have the field before the column exists
-	if in.choice[afterPublish] == "keep" {              // it cannot pause a topic
+	in.urgentFrom = len(in.events) + 1
+	in.rowsOnly = true                     // a message cannot have the field before the column exists
+	if in.choice[afterPublish] == "keep" { // it cannot pause a topic
 		in.relay.Stop(in.t)
 	}
 	in.underLoad(func() {
@@ -84,7 +85,8 @@ func (in *installation) underLoad(change func()) {
 // startLoad commits transactions in the background. Until stop returns, nothing else may use in.events.
 // The pauses grow, because a slow machine would otherwise have the most events to release and consume.
 func (in *installation) startLoad() (committed *atomic.Int64, stop func()) {
-	conn, done := in.f.DB.Connect(in.t), make(chan struct{})
+	conn := in.f.DB.Connect(in.t)
+	done := make(chan struct{})
 	ctx, cancel := context.WithCancel(in.t.Context())
 	committed = new(atomic.Int64)
 	go func() {

@@ -108,7 +108,8 @@ func mappings(service string, now time.Time) [][]mapping {
 	}
 	// Old enough to differ from the time of publication in every time zone, and within Kafka's retention.
 	past := now.Add(-48 * time.Hour).UTC()
-	local, millis := past.Format("2006-01-02 15:04:05.000000"), fmt.Sprint(past.UnixMilli())
+	local := past.Format("2006-01-02 15:04:05.000000")
+	millis := fmt.Sprint(past.UnixMilli())
 	byType := "ROUTER_TOPIC={service}.{aggregate}"
 	return [][]mapping{{
 		set("ROUTER_FORMAT=native", "ROUTER_HEADERS="+fields),

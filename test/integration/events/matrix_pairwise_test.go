@@ -113,7 +113,8 @@ func pairwise(seed uint64) []combination {
 		var gained []pair
 		for _, c := range candidates {
 			if added := slices.DeleteFunc(c.pairs(), func(p pair) bool { return covered[p] }); len(added) > len(gained) {
-				best, gained = c, added
+				best = c
+				gained = added
 			}
 		}
 		if len(gained) == 0 {

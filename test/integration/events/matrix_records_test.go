@@ -67,7 +67,8 @@ func (in *installation) id(e event) string {
 func (in *installation) configuredHeaders(e event) map[string]string {
 	want := map[string]string{}
 	if in.has("ROUTER_HEADERS") {
-		want["kind"], want["app"] = in.converted("ROUTER_HEADER_CONVERTER", "OrderCreated"), in.converted("ROUTER_HEADER_CONVERTER", "shop")
+		want["kind"] = in.converted("ROUTER_HEADER_CONVERTER", "OrderCreated")
+		want["app"] = in.converted("ROUTER_HEADER_CONVERTER", "shop")
 	}
 	if in.urgentFrom > 0 && e.n >= in.urgentFrom {
 		want["urgent"] = "t"

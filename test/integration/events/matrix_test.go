@@ -47,13 +47,15 @@ func TestMatrixOfMessages(t *testing.T) {
 // The plans that can run in a pool also do, because the draw rarely combines the settings for one.
 func TestMatrixOfPool(t *testing.T) {
 	t.Parallel()
-	tables, pooled := settings.Named("OUTBOX_TABLES"), 0
+	tables := settings.Named("OUTBOX_TABLES")
+	pooled := 0
 	for _, p := range plans() {
 		s := maps.Clone(p.settings)
 		if !p.accepts(tables) || s["RELAY_MODE"] == "wal" || s["RELAY_DELIVERY"] == "exactly-once" || s["RELAY_AFTER_PUBLISH"] == "keep" {
 			continue
 		}
-		s[tables.Name], s["REPLICATION_SLOT_BUDGET"] = tables.Matrix[0], "0"
+		s[tables.Name] = tables.Matrix[0]
+		s["REPLICATION_SLOT_BUDGET"] = "0"
 		pooled++
 		t.Run(p.choice.String(), func(t *testing.T) {
 			t.Parallel()

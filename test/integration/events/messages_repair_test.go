@@ -77,7 +77,8 @@ func TestRetryDoesNotPublishAnInvalidMessage(t *testing.T) {
 		for _, writer := range []string{"current", fixture.LatestRelease, fixture.FirstMessageRelease} {
 			t.Run(payload+" "+writer, func(t *testing.T) {
 				t.Parallel()
-				f, path := newDebeziumTable(t, payload), fixture.Build(t)
+				f := newDebeziumTable(t, payload)
+				path := fixture.Build(t)
 				if writer != "current" {
 					path = fixture.Release(t, writer)
 				}
@@ -108,7 +109,9 @@ func TestCorrectedMessageWithTheSameIDIsPublished(t *testing.T) {
 	t.Parallel()
 	f := newDebeziumTable(t, "jsonb")
 	r := f.Relay(t).Ready(t)
-	discarded, waiting, again := oracle.NewID().String(), oracle.NewID().String(), oracle.NewID().String()
+	discarded := oracle.NewID().String()
+	waiting := oracle.NewID().String()
+	again := oracle.NewID().String()
 	emit(t, f, invalidWithID(discarded, "a"), invalidWithID(again, "b"), invalidWithID(waiting, "c"))
 	awaitDeadLetters(t, f, 3)
 	f.Walrelay(t, 0, "dead-letter", "discard", "--event-id", discarded, "--event-id", again, "--yes")

@@ -59,7 +59,8 @@ var encodings = []struct {
 
 func TestConfluentDeserializers(t *testing.T) {
 	harness.Only(t, harness.Apicurio)
-	python, registry := installPython(t), harness.StartApicurio(t)
+	python := installPython(t)
+	registry := harness.StartApicurio(t)
 	for _, c := range encodings {
 		t.Run(c.typ.String(), func(t *testing.T) {
 			t.Parallel()
@@ -134,7 +135,8 @@ func installPython(t *testing.T) string {
 		t.Fatal(err)
 	}
 	venv := filepath.Join(cache, "walrelay", fmt.Sprintf("confluent-python-%.4x", sha256.Sum256(text)))
-	python, complete := filepath.Join(venv, "bin", "python"), filepath.Join(venv, "complete")
+	python := filepath.Join(venv, "bin", "python")
+	complete := filepath.Join(venv, "complete")
 	if _, err := os.Stat(complete); err != nil {
 		output(t, "python3", "-m", "venv", venv)
 		output(t, python, "-m", "pip", "install", "-q", "--no-compile", "-r", requirements)

@@ -77,7 +77,8 @@ type finding struct {
 func (c *deployment) runDoctor(t *testing.T, more map[string]string) (bad []finding, out string) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "walrelay", "doctor")
-	cmd.Path, cmd.Err = filepath.Join(c.path, "walrelay"), nil
+	cmd.Path = filepath.Join(c.path, "walrelay")
+	cmd.Err = nil
 	cmd.Env = c.environ(more)
 	text, err := cmd.CombinedOutput()
 	out = string(text)
@@ -106,7 +107,8 @@ var step = regexp.MustCompile(`^(psql>|\$|set|do|then) +(.*)$`)
 // applyFix executes the steps of a finding and returns the resulting environment overrides.
 func (c *deployment) applyFix(t *testing.T, f finding, more map[string]string) map[string]string {
 	t.Helper()
-	more, executed := maps.Clone(more), 0
+	more = maps.Clone(more)
+	executed := 0
 	if more == nil {
 		more = make(map[string]string)
 	}

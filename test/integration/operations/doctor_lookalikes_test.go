@@ -58,7 +58,8 @@ func TestRowsThatResembleUnroutableOnes(t *testing.T) {
 func TestRecordsThatResembleAnotherPartitioner(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t)
-	topic, client := f.Kafka.Topic(t, 2), f.Kafka.Client(t, kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	topic := f.Kafka.Topic(t, 2)
+	client := f.Kafka.Client(t, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	f.Setenv("ROUTER_TOPIC", topic)
 	f.DB.Exec(t, "ALTER TABLE outbox ADD part int DEFAULT 1; "+insertOrder)
 	spread := func(key []byte) {

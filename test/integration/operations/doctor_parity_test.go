@@ -22,7 +22,8 @@ const insertOrder = "INSERT INTO outbox (aggregate_type, aggregate_id, event_typ
 func expectFinding(t *testing.T, f *fixture.Fixture, status, check, text string) {
 	t.Helper()
 	var out strings.Builder
-	found, passed := false, false
+	found := false
+	passed := false
 	for _, got := range f.Doctor(t) {
 		fmt.Fprintln(&out, got)
 		if got.Check == check {

@@ -218,7 +218,8 @@ func TestDoctorExplainsAGeneratedColumnThatCannotBeStreamed(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]cure{"stored": {until: 17, sql: generated}, "virtual": {from: 18, sql: strings.Replace(generated, "STORED", "VIRTUAL", 1)}} {
 		t.Run(name, func(t *testing.T) {
-			c.env, c.check = []string{"OUTBOX_COLUMN_PARTITION_KEY=shop"}, "publication"
+			c.env = []string{"OUTBOX_COLUMN_PARTITION_KEY=shop"}
+			c.check = "publication"
 			f := c.prepare(t)
 			found := c.findings(t, f)
 			if len(found) != 1 || !strings.Contains(found[0].Text, "omits generated columns") || len(found[0].Fix) != 1 || found[0].Fix[0].How != "do" {

@@ -29,9 +29,12 @@ func tool(name string, args []string) int {
 	servers := flags.String("bootstrap-server", "", "")
 	topic := flags.String("topic", "", "")
 	partitions := flags.Int("partitions", -1, "")
-	entity, entityName, config := flags.String("entity-type", "", ""), flags.String("entity-name", "", ""), flags.String("add-config", "", "")
-	principal, pattern, transactional := flags.String("allow-principal", "", ""),
-		flags.String("resource-pattern-type", "literal", ""), flags.String("transactional-id", "", "")
+	entity := flags.String("entity-type", "", "")
+	entityName := flags.String("entity-name", "", "")
+	config := flags.String("add-config", "", "")
+	principal := flags.String("allow-principal", "", "")
+	pattern := flags.String("resource-pattern-type", "literal", "")
+	transactional := flags.String("transactional-id", "", "")
 	var operations list
 	flags.Var(&operations, "operation", "")
 	for _, verb := range []string{"create", "alter", "add"} {
@@ -91,14 +94,20 @@ func allow(ctx context.Context, client *kgo.Client, principal, topic, transactio
 			return err
 		}
 		c := kmsg.NewCreateACLsRequestCreation()
-		c.ResourceType, c.ResourceName, c.ResourcePatternType = kmsg.ACLResourceTypeTopic, topic, kmsg.ACLResourcePatternTypeLiteral
+		c.ResourceType = kmsg.ACLResourceTypeTopic
+		c.ResourceName = topic
+		c.ResourcePatternType = kmsg.ACLResourcePatternTypeLiteral
 		if transactional != "" {
-			c.ResourceType, c.ResourceName = kmsg.ACLResourceTypeTransactionalId, transactional
+			c.ResourceType = kmsg.ACLResourceTypeTransactionalId
+			c.ResourceName = transactional
 		}
 		if pattern == "prefixed" {
 			c.ResourcePatternType = kmsg.ACLResourcePatternTypePrefixed
 		}
-		c.Principal, c.Host, c.Operation, c.PermissionType = principal, "*", op, kmsg.ACLPermissionTypeAllow
+		c.Principal = principal
+		c.Host = "*"
+		c.Operation = op
+		c.PermissionType = kmsg.ACLPermissionTypeAllow
 		req.Creations = append(req.Creations, c)
 	}
 	resp, err := req.RequestWith(ctx, client)

@@ -35,7 +35,8 @@ func TestDoctorChangesNothing(t *testing.T) {
 		return fmt.Sprint(all.Names())
 	}
 	for _, delivery := range []string{"at-least-once", "exactly-once"} {
-		before, had := c.db.Text(t, catalogue), topics()
+		before := c.db.Text(t, catalogue)
+		had := topics()
 		if bad, out := c.runDoctor(t, map[string]string{"RELAY_DELIVERY": delivery, "REPLICATION_FAILOVER": "false"}); len(bad) > 0 {
 			t.Errorf("with %s:\n%s", delivery, out)
 		}

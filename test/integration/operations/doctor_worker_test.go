@@ -21,7 +21,8 @@ func TestDoctorComparesTheRecordsOfAWorker(t *testing.T) {
 		INSERT INTO events (aggregate_id, event_type, payload, context)
 		SELECT 'order-' || n, 'shop.Created' || n % 2, jsonb_build_object('secret', n, 'total', 9.90), jsonb_build_object('tenant', 't' || n)
 		FROM generate_series(1, 6) n`)
-	topic, client := f.Kafka.Topic(t, 1), f.Kafka.Client(t)
+	topic := f.Kafka.Topic(t, 1)
+	client := f.Kafka.Client(t)
 	for name, value := range map[string]string{
 		"OUTBOX_TABLE": "events", "OUTBOX_COLUMN_EVENT_ID": "-", "OUTBOX_COLUMN_AGGREGATE_TYPE": "-", "OUTBOX_PENDING": "status=NEW",
 		"OUTBOX_PUBLISHED": "status=SENT", "ROUTER_TOPIC": topic, "ROUTER_HEADERS": "origin=shop",
@@ -52,7 +53,8 @@ func TestDoctorComparesTheRecordsOfAWorker(t *testing.T) {
 	if all := fmt.Sprint(findings); strings.Contains(all, `"secret"`) || strings.Contains(all, "=secret") || strings.Contains(all, "unrelated") {
 		t.Errorf("doctor prints a payload, a token, or the header of an unpaired record: %s", all)
 	}
-	key, headers := warning(t, findings, "6 of 6"), warning(t, findings, `"__TypeId__"`)
+	key := warning(t, findings, "6 of 6")
+	headers := warning(t, findings, `"__TypeId__"`)
 	fixture.Contains(t, fmt.Sprint(key.Fix), "OUTBOX_COLUMN_PARTITION_KEY=id")
 	fixture.Contains(t, fmt.Sprint(headers.Fix), "origin=shop,__TypeId__={event_type},content-type=application/json,tenant={context.tenant}", `"token"`)
 	applyFix(t, f, key)
@@ -65,7 +67,8 @@ func TestDoctorComparesTheRecordsOfAWorker(t *testing.T) {
 func TestDoctorComparesRecordsBeforeAndAfterTheCutover(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.Set("RELAY_MODE", "polling"))
-	topic, client := f.Kafka.Topic(t, 2), f.Kafka.Client(t, kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	topic := f.Kafka.Topic(t, 2)
+	client := f.Kafka.Client(t, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	f.Setenv("ROUTER_TOPIC", topic)
 	f.DB.Exec(t, "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, published_at) VALUES ('Order', '1', 'Created', '1', now())")
 	id := []byte(f.DB.Text(t, "SELECT event_id FROM outbox"))

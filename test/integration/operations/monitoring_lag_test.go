@@ -43,7 +43,8 @@ func awaitLag(t *testing.T, name string, relay *fixture.Binary, limit time.Durat
 func TestLagCountsFromTheCommit(t *testing.T) {
 	t.Parallel()
 	const waited = 16 * time.Second // a sample after the time at which the monitor would accept an estimate
-	server, broker := harness.Fresh(t, harness.NoSync()), harness.FakeKafka(t, localdev.BrokerOptions{})
+	server := harness.Fresh(t, harness.NoSync())
+	broker := harness.FakeKafka(t, localdev.BrokerOptions{})
 	broker.Cluster().Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Err: kerr.NotEnoughReplicas, Count: -1})
 	outboxes := map[string]*struct {
 		options       []fixture.Option
@@ -69,7 +70,8 @@ func TestLagCountsFromTheCommit(t *testing.T) {
 		}
 		o.relay = o.Binary(t).Ready(t)
 	}
-	standby, writer := outboxes["default"].Binary(t), outboxes["default"].DB.Connect(t)
+	standby := outboxes["default"].Binary(t)
+	writer := outboxes["default"].DB.Connect(t)
 	if _, err := writer.Exec(t.Context(), "BEGIN;"+twentyRowsSQL); err != nil {
 		t.Fatal(err)
 	}

@@ -43,7 +43,8 @@ func TestBacklogSearchUnderAnOldSnapshot(t *testing.T) {
 					t.Fatalf("%s: got %+v, %v", name, drained, err)
 				}
 				f.DB.Exec(t, twentyRowsSQL+"; ANALYZE outbox")
-				full[i], tail[i] = pages(table.Backlog{}), pages(table.Backlog{FromID: drained.TailID})
+				full[i] = pages(table.Backlog{})
+				tail[i] = pages(table.Backlog{FromID: drained.TailID})
 			}
 			if full[1] <= full[0]*3/2 || tail[1] > 20 {
 				t.Errorf("%s: full searches read %v pages, and those of the tail %v", name, full, tail)

@@ -146,7 +146,8 @@ func (p *prometheus) query(expr string) (values []float64, labels []map[string]s
 	}
 	for _, series := range answer.Data.Result {
 		value, _ := strconv.ParseFloat(series.Value[1].String(), 64)
-		values, labels = append(values, value), append(labels, series.Metric)
+		values = append(values, value)
+		labels = append(labels, series.Metric)
 	}
 	return values, labels, nil
 }

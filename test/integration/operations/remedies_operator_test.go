@@ -67,7 +67,8 @@ func (o *operator) shell(line string) string {
 	}
 	var stderr strings.Builder
 	cmd := exec.CommandContext(fixture.Within(o.t, fixture.Limit), "sh", "-c", line)
-	cmd.Env, cmd.Stderr = append(o.Environ(), "PATH="+bin+":"+os.Getenv("PATH")), &stderr
+	cmd.Env = append(o.Environ(), "PATH="+bin+":"+os.Getenv("PATH"))
+	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil || strings.Contains(stderr.String(), "ERROR:") { // psql goes on after an error
 		o.t.Fatalf("%s\n%v: %s%s", line, err, out, &stderr)

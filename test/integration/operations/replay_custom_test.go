@@ -63,18 +63,21 @@ func sent(t *testing.T, f *fixture.Fixture, records []*kgo.Record, where string)
 	want := strings.Split(f.DB.Text(t, fmt.Sprintf("SELECT coalesce(string_agg(%s::text, '|' ORDER BY n), '') FROM messages WHERE %s", column, where)), "|")
 	// Offsets give the order within a key, because each key is on one partition.
 	slices.SortStableFunc(records, func(a, b *kgo.Record) int { return int(a.Offset - b.Offset) })
-	newest, seen := map[string]int{}, map[string]bool{}
+	newest := map[string]int{}
+	seen := map[string]bool{}
 	for _, r := range records {
 		id, _ := harness.HeaderOf(r, "event_id")
 		id = strings.TrimRight(id, " ") // char(12) is padded
-		position, key := slices.Index(want, id), r.Topic+" "+string(r.Key)
+		position := slices.Index(want, id)
+		key := r.Topic + " " + string(r.Key)
 		if position < 0 || seen[id] {
 			t.Errorf("event %q was replayed unexpectedly", id)
 		}
 		if before, ok := newest[key]; ok && before > position {
 			t.Errorf("%s: row %d came after row %d", key, position, before)
 		}
-		newest[key], seen[id] = position, true
+		newest[key] = position
+		seen[id] = true
 	}
 	if len(seen) != len(want) {
 		t.Errorf("%d events were published again, want %d", len(seen), len(want))

@@ -73,7 +73,8 @@ func exactly(t *testing.T, f *fixture.Fixture, again []*kgo.Record, where string
 		fmt.Sprintf("SELECT coalesce(string_agg(event_id::text, ',' ORDER BY id), '') FROM %s WHERE %s", f.Table.SQL(), where)), ",") {
 		want[id] = i
 	}
-	seen, newest := map[string]int{}, map[string]int{}
+	seen := map[string]int{}
+	newest := map[string]int{}
 	// Offsets give the order within a key, because each key is on one partition.
 	slices.SortStableFunc(again, func(a, b *kgo.Record) int { return int(a.Offset - b.Offset) })
 	for _, r := range again {

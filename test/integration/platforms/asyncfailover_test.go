@@ -36,9 +36,11 @@ func TestAsynchronousFailover(t *testing.T) {
 			p.await(t, "2", waitingSQL)
 			p.outrunStandby(t, leader)
 
-			next, suspended := leader, other
+			next := leader
+			suspended := other
 			if winner == "other relay" {
-				next, suspended = other, leader
+				next = other
+				suspended = leader
 			}
 			suspended.Pause(t)
 			streams := strings.Count(next.Log(), streamingLine)
@@ -130,7 +132,8 @@ func (p *pair) startWriters(t *testing.T) (stop func()) {
 // marks only the first. If it marked the second from memory after the failover, the key would end on the first.
 func (p *pair) outrunStandby(t *testing.T, leader *fixture.Binary) {
 	const rows = " FROM outbox WHERE aggregate_id = 'half marked'"
-	first, second := p.DB.Connect(t), p.DB.Connect(t)
+	first := p.DB.Connect(t)
+	second := p.DB.Connect(t)
 	run := func(conn *pgx.Conn, sql string) {
 		if _, err := conn.Exec(t.Context(), sql); err != nil {
 			t.Fatal(err)

@@ -43,7 +43,8 @@ func TestPollingNeedsNoWALPosition(t *testing.T) {
 			t.Parallel()
 			f := fixture.New(t, append(settings, fixture.On(server), fixture.Set("POLLING_INTERVAL", "50ms"))...)
 			imitateAurora(t, f)
-			w, poison := f.Writer(t), fixture.Order("poison")
+			w := f.Writer(t)
+			poison := fixture.Order("poison")
 			poison.Topic = "not a topic"
 			for n, events := range [][]oracle.Event{{poison, fixture.Order("1")}, {fixture.Order("2")}} { // the second start finds a dead letter
 				b := f.Binary(t).Ready(t)
@@ -69,7 +70,8 @@ func TestLogicalReplicationIsDisabled(t *testing.T) {
 	f := fixture.New(t, fixture.Set("RELAY_MODE", "auto"), fixture.Set("POLLING_INTERVAL", "50ms"))
 	b := f.Binary(t).Ready(t)
 	f.DB.Eventually(fixture.Within(t, fixture.Limit), t, "1", "SELECT count(*) FROM walrelay_state WHERE shard = "+staterow.Phase+" AND phase = 'streaming'")
-	w, poison := f.Writer(t), fixture.Order("poison")
+	w := f.Writer(t)
+	poison := fixture.Order("poison")
 	poison.Topic = "not a topic"
 	fixture.Commit(t, w, poison, fixture.Order("1"))
 	f.Settled(t)

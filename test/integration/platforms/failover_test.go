@@ -88,7 +88,8 @@ func newPair(t *testing.T, major int, primarySettings, standbySettings map[strin
 			t.Fatal(err)
 		}
 	}
-	primary, standby := p.primary.Control(), p.standby.Control()
+	primary := p.primary.Control()
+	standby := p.standby.Control()
 	postgres := &harness.Database{Server: p.primary, Name: "postgres"}
 	postgres.Exec(t, "SELECT pg_create_physical_replication_slot('standby', true)")
 	must(primary.Stop(ctx, localdev.Fast))

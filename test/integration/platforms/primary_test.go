@@ -20,7 +20,9 @@ func addressOf(s *harness.Server) string { return fmt.Sprint("127.0.0.1:", s.Con
 // The proxy stands for a host name that moves. The old server stays writable and keeps its connections.
 func TestRelayFollowsTheName(t *testing.T) {
 	t.Parallel()
-	blue, green, name := harness.Fresh(t, harness.NoSync()), harness.Fresh(t, harness.NoSync()), harness.NewProxy(t)
+	blue := harness.Fresh(t, harness.NoSync())
+	green := harness.Fresh(t, harness.NoSync())
+	name := harness.NewProxy(t)
 	name.To(addressOf(blue))
 	var all []*fixture.Fixture
 	for _, settings := range [][]string{

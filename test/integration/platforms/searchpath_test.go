@@ -203,7 +203,8 @@ func TestOverloadsAreNeverCalled(t *testing.T) {
 // the path of those sessions as it was.
 func TestOverloadsAreNotCalledInOtherSessions(t *testing.T) {
 	t.Parallel()
-	f, ctx := fixture.New(t, fixture.Bare()), fixture.Within(t, fixture.Limit)
+	f := fixture.New(t, fixture.Bare())
+	ctx := fixture.Within(t, fixture.Limit)
 	functions, err := migrations.Inbox(outbox.Table{Schema: "public", Name: "inbox"})
 	if err != nil {
 		t.Fatal(err)
@@ -340,7 +341,8 @@ func TestTriggersSeeTheirSearchPath(t *testing.T) {
 // Switching to the application's path does not make PostgreSQL parse and plan a prepared statement again.
 func TestWritesKeepTheirPlan(t *testing.T) {
 	t.Parallel()
-	f, ctx := fixture.New(t, fixture.Bare()), fixture.Within(t, fixture.Limit)
+	f := fixture.New(t, fixture.Bare())
+	ctx := fixture.Within(t, fixture.Limit)
 	f.DB.Exec(t, `CREATE TABLE t (n int); CREATE SEQUENCE plans;
 		CREATE FUNCTION planned() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$BEGIN RETURN nextval('public.plans'); END$$;
 		CREATE FUNCTION on_write() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN PERFORM FROM t; RETURN NULL; END$$;

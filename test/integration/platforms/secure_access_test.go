@@ -34,7 +34,8 @@ func (w *cluster) testTLS(t *testing.T) {
 // testSASL covers each authentication mechanism.
 func (w *cluster) testSASL(t *testing.T) {
 	dir := t.TempDir()
-	secret, token := inDir(dir, "password"), inDir(dir, "token")
+	secret := inDir(dir, "password")
+	token := inDir(dir, "token")
 	writeFile(t, secret, []byte(password+"\n"))
 	writeFile(t, token, []byte(w.issuer.token(time.Hour, audience)+"\n"))
 	user := []string{"KAFKA_SASL_USERNAME=relay", "KAFKA_SASL_PASSWORD=" + password}

@@ -14,8 +14,10 @@ import (
 // valid one with another name. An ACL denies the old name, which proves that the new one is used.
 func (w *cluster) rotatedCertificate(t *testing.T) {
 	dir := t.TempDir()
-	cert, key := inDir(dir, "tls.crt"), inDir(dir, "tls.key")
-	first, second := w.ca.Issue(t, "first", time.Now().Add(time.Hour)), w.ca.Issue(t, "second", time.Now().Add(time.Hour))
+	cert := inDir(dir, "tls.crt")
+	key := inDir(dir, "tls.key")
+	first := w.ca.Issue(t, "first", time.Now().Add(time.Hour))
+	second := w.ca.Issue(t, "second", time.Now().Add(time.Hour))
 	copyFile(t, first.CertFile, cert)
 	copyFile(t, first.KeyFile, key)
 	f := w.fixture(t, "MTLS", w.tlsEnv("KAFKA_TLS_CERT_FILE="+cert, "KAFKA_TLS_KEY_FILE="+key))

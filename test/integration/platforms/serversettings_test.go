@@ -101,7 +101,8 @@ func configurable(s *harness.Server, name string) bool {
 func TestHarmfulDefaultsAreOverridden(t *testing.T) {
 	t.Parallel()
 	harness.EachVersion(t, func(t *testing.T, s *harness.Server) {
-		db, ctx := s.Database(t), fixture.Within(t, fixture.Limit)
+		db := s.Database(t)
+		ctx := fixture.Within(t, fixture.Limit)
 		known := strings.Fields(db.Text(t, "SELECT string_agg(name, ' ') FROM pg_settings"))
 		var alter string
 		for _, o := range overridden {
@@ -140,7 +141,8 @@ func TestHarmfulDefaultsAreOverridden(t *testing.T) {
 // With the system's TCP keepalive, a backend would outlive a network cut by more than two hours.
 func TestServerProbesEveryConnection(t *testing.T) {
 	t.Parallel()
-	f, ctx := fixture.New(t), fixture.Within(t, fixture.Limit)
+	f := fixture.New(t)
+	ctx := fixture.Within(t, fixture.Limit)
 	check := func(url, want string) {
 		t.Helper()
 		cfg, err := postgres.ParseDatabase(url, nil)
@@ -173,7 +175,8 @@ func TestServerProbesEveryConnection(t *testing.T) {
 func TestTransactionTimeout(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t, fixture.On(harness.Fresh(t, harness.Major(18), harness.NoSync()))) // the lock would delay other tests' slots
-	w, locker := f.Writer(t), f.DB.Connect(t)
+	w := f.Writer(t)
+	locker := f.DB.Connect(t)
 	run := func(sql string) {
 		t.Helper()
 		if _, err := locker.Exec(t.Context(), sql); err != nil {

@@ -76,7 +76,9 @@ func TestPartitionsPastRetention(t *testing.T) {
 			FOR p IN SELECT inhrelid::regclass FROM pg_inherits WHERE inhparent = 'outbox'::regclass `+
 			`AND pg_get_expr((SELECT relpartbound FROM pg_class WHERE oid = inhrelid), inhrelid) <> 'DEFAULT'
 				ORDER BY inhrelid DESC LIMIT 10 LOOP EXECUTE 'DROP TABLE ' || p; END LOOP; END $$`)
-		gone, young, empty := pastDay(t, f, 5), pastDay(t, f, 4), pastDay(t, f, 3)
+		gone := pastDay(t, f, 5)
+		young := pastDay(t, f, 4)
+		empty := pastDay(t, f, 3)
 		f.DB.Exec(t, insertSQL(f, ago(5), 1000, "now() - interval '30 hours'"))
 		f.DB.Exec(t, insertSQL(f, ago(4), 1000, "CASE WHEN n = 500 THEN now() - interval '1 hour' ELSE now() - interval '30 hours' END"))
 		f.DB.Exec(t, insertSQL(f, ago(9), 100, "CASE WHEN n <= 40 THEN now() - interval '1 hour' ELSE now() - interval '30 hours' END")) // in the DEFAULT partition
@@ -119,7 +121,8 @@ func TestPartitionWithOpenTransactionIsKept(t *testing.T) {
 		for _, mode := range []string{"wal", "polling"} {
 			// Start a relay first: slot creation would wait for the open transaction.
 			f := fixture.New(t, fixture.On(s), fixture.Partitioned(), fixture.Set("RELAY_MODE", mode), fixture.Set("POLLING_INTERVAL", "100ms"))
-			day, other := pastDay(t, f, 3), pastDay(t, f, 4)
+			day := pastDay(t, f, 3)
+			other := pastDay(t, f, 4)
 			f.DB.Exec(t, insertSQL(f, ago(3), 100, "now() - interval '30 hours'"))
 			first := f.Relay(t).Ready(t)
 			f.DB.Exec(t, insertSQL(f, "now()", 1, ""))
@@ -167,8 +170,10 @@ func TestPartitionWithOpenTransactionIsKept(t *testing.T) {
 
 // startWriter inserts rows continuously. The returned function stops it and returns the count.
 func startWriter(t *testing.T, f *fixture.Fixture) func() int {
-	conn, sql := f.DB.Connect(t), insertSQL(f, "now()", 1, "")
-	stop, written := make(chan struct{}), make(chan int, 1)
+	conn := f.DB.Connect(t)
+	sql := insertSQL(f, "now()", 1, "")
+	stop := make(chan struct{})
+	written := make(chan int, 1)
 	go func() {
 		n := 0
 		defer func() { written <- n }()
@@ -259,7 +264,8 @@ func TestPartitionsNeedTheOwner(t *testing.T) {
 	harness.EachVersion(t, func(t *testing.T, s *harness.Server) {
 		f := fixture.New(t, fixture.On(s), fixture.Partitioned(), fixture.Set("RELAY_MODE", "polling"), fixture.Set("OUTBOX_RETENTION", "24h"))
 		day := pastDay(t, f, 3)
-		owner, role := f.Slot+"_owner", f.Slot+"_relay"
+		owner := f.Slot + "_owner"
+		role := f.Slot + "_relay"
 		f.DB.Exec(t, fmt.Sprintf("CREATE ROLE %s; CREATE ROLE %s LOGIN; GRANT CREATE ON SCHEMA public TO %s", owner, role, owner))
 		t.Cleanup(func() { f.DB.DropRole(t, owner) })
 		t.Cleanup(func() { f.DB.DropRole(t, role) })

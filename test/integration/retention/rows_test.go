@@ -132,9 +132,9 @@ func TestRetentionOfOtherTables(t *testing.T) {
 			if c.status != "NULL" {
 				failed = 2000 // the FAILED rows, out of 3000, that are older than the retention
 			}
-			got, want := f.DB.Text(t, "SELECT count(*) FILTER (WHERE n % 3 = 0 AND n > 0) || ' young, ' || count(*) FILTER (WHERE status = 'FAILED' "+
-				"AND n % 3 <> 0) || ' failed, ' || count(*) FILTER (WHERE n < 0) || ' new' FROM messages"),
-				fmt.Sprintf("10000 young, %d failed, 5 new", failed)
+			got := f.DB.Text(t, "SELECT count(*) FILTER (WHERE n % 3 = 0 AND n > 0) || ' young, ' || count(*) FILTER (WHERE status = 'FAILED' "+
+				"AND n % 3 <> 0) || ' failed, ' || count(*) FILTER (WHERE n < 0) || ' new' FROM messages")
+			want := fmt.Sprintf("10000 young, %d failed, 5 new", failed)
 			if got != want {
 				t.Errorf("%s are left, want %s", got, want)
 			}

@@ -20,7 +20,9 @@ func TestAdviceTerminatesOnlyTheOldestTransaction(t *testing.T) {
 	t.Parallel()
 	f := auto(t, fixture.On(harness.Fresh(t, harness.NoSync())))
 	f.UseRelayRole(t)
-	first, forgotten, last := f.DB.Connect(t), f.DB.Connect(t), f.DB.Connect(t)
+	first := f.DB.Connect(t)
+	forgotten := f.DB.Connect(t)
+	last := f.DB.Connect(t)
 	for _, conn := range []*pgx.Conn{forgotten, first, last} {
 		beginWrite(t, conn)
 	}

@@ -93,7 +93,8 @@ func TestProtocolsAgree(t *testing.T) {
 			t.Run(h.name, func(t *testing.T) {
 				db := server.Database(t)
 				db.Exec(t, schema)
-				one, two := newReader(t, db, "proto_version '1'"), newReader(t, db, "proto_version '2', streaming 'on'")
+				one := newReader(t, db, "proto_version '1'")
+				two := newReader(t, db, "proto_version '2', streaming 'on'")
 				conns := []*pgx.Conn{db.Connect(t), db.Connect(t), db.Connect(t)}
 				for _, step := range h.steps {
 					for _, sql := range []string{step, "2 INSERT INTO marker VALUES ('marker')"} {
@@ -109,7 +110,8 @@ func TestProtocolsAgree(t *testing.T) {
 				want := one.messages
 				if errors.Is(two.err, walsender.ErrNeedsProtocol1) && h.ends != "" && strings.Contains(two.err.Error(), h.ends) {
 					t.Log(two.err)
-					want, two.err = want[:min(len(want), len(two.messages))], nil
+					want = want[:min(len(want), len(two.messages))]
+					two.err = nil
 				}
 				if one.err != nil || two.err != nil || one.blocks != 0 || two.blocks == 0 || len(two.messages) != len(want) {
 					t.Fatalf("protocol 1: %d messages, %d blocks, %v; protocol 2: %d messages, %d blocks, %v",
@@ -139,7 +141,8 @@ type reader struct {
 }
 
 func newReader(t *testing.T, db *harness.Database, version string) *reader {
-	sql, slot := db.Connect(t), fmt.Sprintf("%.50s_%c", db.Name, version[len("proto_version '")])
+	sql := db.Connect(t)
+	slot := fmt.Sprintf("%.50s_%c", db.Name, version[len("proto_version '")])
 	db.Exec(t, "SELECT pg_create_logical_replication_slot('"+slot+"', 'pgoutput')")
 	conn, err := postgres.ConnectReplication(t.Context(), sql.Config(), 0, slog.New(slog.DiscardHandler))
 	if err != nil {

@@ -24,7 +24,8 @@ func TestEndedSessionReleasesABusyWalsender(t *testing.T) {
 			t.Run(c.name, func(t *testing.T) {
 				s := newService(t, server)
 				if c.setRole {
-					group, login := s.UseRelayRole(t), s.DB.Name+"_login"
+					group := s.UseRelayRole(t)
+					login := s.DB.Name + "_login"
 					s.DB.Exec(t, fmt.Sprintf("CREATE ROLE %[1]s LOGIN REPLICATION IN ROLE %[2]s; ALTER ROLE %[1]s SET role %[2]s", login, group))
 					s.DB.Exec(t, harness.RequirePasswordSQL(login))
 					s.Setenv("DATABASE_URL", harness.SecureURL(s.DB.URL(), login))

@@ -82,7 +82,8 @@ func TestEventsWaitForALateStream(t *testing.T) {
 		s := newStalledService(t, server)
 		b := s.Binary(t).Ready(t)
 		resume := s.stall()
-		first, second := s.DB.Connect(t), s.DB.Connect(t)
+		first := s.DB.Connect(t)
+		second := s.DB.Connect(t)
 
 		// The writer that inserts first commits last.
 		s.exec(first, "BEGIN;"+insertNamed("a2"))

@@ -19,10 +19,12 @@ import (
 func TestSlotNamesOfTwoDatabases(t *testing.T) {
 	t.Parallel()
 	server := harness.Fresh(t, harness.NoSync())
-	first, second := auto(t, fixture.On(server)), auto(t, fixture.On(server))
+	first := auto(t, fixture.On(server))
+	second := auto(t, fixture.On(server))
 	first.Setenv("REPLICATION_SLOT", "walrelay")
 	second.Setenv("REPLICATION_SLOT", "walrelay")
-	a, b := streaming(t, first), streaming(t, second)
+	a := streaming(t, first)
+	b := streaming(t, second)
 	want := second.DB.Text(t, "SELECT 'walrelay_db' || oid FROM pg_database WHERE datname = current_database()")
 	if x, y := a.Status().Slot.Slot, b.Status().Slot.Slot; x != "walrelay" || y != want {
 		t.Errorf("the slots are %s and %s, want walrelay and %s", x, y, want)
@@ -42,7 +44,8 @@ func TestSlotNamesOfTwoDatabases(t *testing.T) {
 
 func TestSlotOfAnotherOwnerIsNotChanged(t *testing.T) {
 	t.Parallel()
-	f, other := auto(t), auto(t)
+	f := auto(t)
+	other := auto(t)
 	stop(t, f, streaming(t, f))
 	f.DB.Exec(t, "CREATE TABLE billing (LIKE outbox INCLUDING ALL); CREATE PUBLICATION billing FOR TABLE billing;"+transient(1))
 	end, err := pglogrepl.ParseLSN(f.DB.Text(t, "SELECT pg_current_wal_lsn()"))

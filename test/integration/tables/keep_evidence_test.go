@@ -51,7 +51,8 @@ func TestSlotRecoverOnCompactedTopic(t *testing.T) {
 	o.exec("UPDATE outbox SET topic = topic WHERE payload = '1'", "UPDATE outbox SET topic = topic WHERE payload = '3'") // as if written after the horizon
 	o.exec(insertRange("a", valid, 4, 4), insertRange("b", valid, 5, 5))
 
-	admin, compact := kadm.NewClient(o.Kafka.Client(t)), "compact"
+	admin := kadm.NewClient(o.Kafka.Client(t))
+	compact := "compact"
 	var offsets kadm.Offsets
 	offsets.AddOffset(o.topic, 0, 1, -1)
 	if _, err := admin.DeleteRecords(t.Context(), offsets); err != nil {

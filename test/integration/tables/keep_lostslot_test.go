@@ -62,7 +62,8 @@ func TestUndecidedRows(t *testing.T) {
 		t.Run(action, func(t *testing.T) {
 			o := newKeptOutbox(t, "at-least-once", uuidKey)
 			o.loseSlot()
-			admin, retention := kadm.NewClient(o.Kafka.Client(t)), "1000000000"
+			admin := kadm.NewClient(o.Kafka.Client(t))
+			retention := "1000000000"
 			var offsets kadm.Offsets
 			offsets.AddOffset(o.topic, 0, 1, -1)
 			if _, err := admin.DeleteRecords(t.Context(), offsets); err != nil {

@@ -214,7 +214,8 @@ func TestPrintedSQLPreparesAnyDatabase(t *testing.T) {
 	o := newMarkOutbox(t, uuidColumn, "; CREATE PUBLICATION events FOR ALL TABLES", "OUTBOX_COLUMN_PUBLISHED_AT=-")
 	o.stream()
 	lines := slices.DeleteFunc(strings.Split(o.command(0, "migrate", "mark", "--print"), "\n"), func(line string) bool { return strings.HasPrefix(line, "#") })
-	script, empty := strings.Join(lines, "\n"), o.DB.Server.Database(t)
+	script := strings.Join(lines, "\n")
+	empty := o.DB.Server.Database(t)
 	empty.Exec(t, "CREATE TABLE outbox ("+uuidColumn+")")
 	for url, script := range map[string]string{o.DB.URL(): script, empty.URL(): strings.ReplaceAll(script, o.Role(), "no_such_role")} {
 		psql := exec.CommandContext(fixture.Within(t, fixture.Limit), "psql", "-X", "-v", "ON_ERROR_STOP=1", url)

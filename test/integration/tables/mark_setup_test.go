@@ -38,7 +38,8 @@ type markOutbox struct {
 func newMarkOutbox(t *testing.T, columns, more string, settings ...string) *markOutbox {
 	t.Parallel()
 	f := fixture.New(t, fixture.Bare())
-	o, topic := &markOutbox{Fixture: f, t: t}, f.Service+".order.created"
+	o := &markOutbox{Fixture: f, t: t}
+	topic := f.Service + ".order.created"
 	o.set(append([]string{"RELAY_MODE=wal", "RELAY_AFTER_PUBLISH=keep", "RELAY_KEEP_DEAD_LETTERS=true", "OUTBOX_COLUMN_EVENT_ID=-",
 		"REPLICATION_PUBLICATION=events"}, settings...)...)
 	o.exec("CREATE TABLE outbox (" + columns + `, aggregate_type text DEFAULT 'Order', aggregate_id text DEFAULT 'a', event_type text DEFAULT 'OrderCreated',

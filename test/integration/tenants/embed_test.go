@@ -16,8 +16,12 @@ func TestEmbeddedRelayWithDefaultOptions(t *testing.T) {
 	r := f.Relay(t, func(o *relay.Options) {
 		test := *o
 		*o = relay.DefaultOptions()
-		o.Database, o.Kafka.Brokers, o.Relay.OnPoison = test.Database, test.Kafka.Brokers, relay.Halt
-		o.Replication, o.Router = test.Replication, test.Router // unique slot and topic names
+		o.Database = test.Database
+		o.Kafka.Brokers = test.Kafka.Brokers
+		o.Relay.OnPoison = relay.Halt
+		// Unique slot and topic names.
+		o.Replication = test.Replication
+		o.Router = test.Router
 	}).Ready(t)
 	publish(t, f)
 	f.Events(t, 2)
@@ -31,7 +35,8 @@ func TestEmbeddedRelayWithDefaultOptions(t *testing.T) {
 // bytes in flight from 10 MiB to 1,280 KiB, including the overhead of each record.
 func TestMemoryShareLimitsBytesInFlight(t *testing.T) {
 	t.Parallel()
-	f, kafka := fixture.New(t), harness.NewProxy(t)
+	f := fixture.New(t)
+	kafka := harness.NewProxy(t)
 	r := f.Relay(t, f.KafkaThrough(kafka), func(o *relay.Options) { o.MemoryShares = 8 }).Ready(t)
 	fixture.Await(t, "streaming", func() bool { return r.Status().Phase == "streaming" })
 	const insert = "INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload) SELECT 'Order', '1', 'Created', to_jsonb(repeat('x', 10000))"

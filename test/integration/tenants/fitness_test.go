@@ -11,7 +11,8 @@ import (
 // A rolling update stops the old replica as soon as the new one is ready.
 func TestReplicaWithoutPrivilegesIsNotReady(t *testing.T) {
 	t.Parallel()
-	a, b := fixture.New(t), fixture.New(t)
+	a := fixture.New(t)
+	b := fixture.New(t)
 	role := b.UseRelayRole(t)
 	old := fixture.Command(t, environ(a, b), "run").Ready(t)
 	b.Setenv("RELAY_AFTER_PUBLISH", "delete")

@@ -75,7 +75,9 @@ func throughProxy(t *testing.T, f *fixture.Fixture) (*harness.Proxy, string) {
 
 func TestMixedModesCommandsAndRestart(t *testing.T) {
 	t.Parallel()
-	a, b, c := fixture.New(t), fixture.New(t, fixture.Set("RELAY_MODE", "polling")), fixture.New(t, fixture.Set("RELAY_DELIVERY", "exactly-once"))
+	a := fixture.New(t)
+	b := fixture.New(t, fixture.Set("RELAY_MODE", "polling"))
+	c := fixture.New(t, fixture.Set("RELAY_DELIVERY", "exactly-once"))
 	p := fixture.Command(t, environ(a, b, c), "run").Ready(t)
 	addr := "HTTP_ADDR=" + p.Addr(t)
 	env := append(environ(a, b, c), addr)
@@ -110,7 +112,9 @@ func TestMixedModesCommandsAndRestart(t *testing.T) {
 
 func TestFailuresAreIsolatedAndRecover(t *testing.T) {
 	t.Parallel()
-	healthy, halting, unreachable := fixture.New(t), fixture.New(t, fixture.Set("RELAY_ON_POISON", "halt")), fixture.New(t)
+	healthy := fixture.New(t)
+	halting := fixture.New(t, fixture.Set("RELAY_ON_POISON", "halt"))
+	unreachable := fixture.New(t)
 	proxy, address := throughProxy(t, unreachable)
 	proxy.Refuse()
 	unreachable.Setenv("DATABASE_URL", address)
@@ -157,7 +161,8 @@ func TestDefaultSlotNamesAreDistinct(t *testing.T) {
 	defaults := []fixture.Option{
 		on, fixture.Bare(), fixture.Set("REPLICATION_SLOT", ""), fixture.Set("REPLICATION_PUBLICATION", ""), fixture.Set("RELAY_MODE", "auto"),
 	}
-	a, c := fixture.New(t, defaults...), fixture.New(t, defaults...)
+	a := fixture.New(t, defaults...)
+	c := fixture.New(t, defaults...)
 	env := append(environ(a, a, c), "PIPELINE_B_OUTBOX_TABLE=events")
 	for _, name := range []string{"a", "b", "c"} {
 		run(t, env, "migrate up --pipeline "+name, 0)
@@ -175,7 +180,8 @@ func TestDefaultSlotNamesAreDistinct(t *testing.T) {
 func TestDoctorAddsUpCapacity(t *testing.T) {
 	t.Parallel()
 	on := fixture.On(harness.Fresh(t, harness.NoSync(), harness.Setting("max_replication_slots", "1")))
-	a, b := fixture.New(t, on), fixture.New(t, on)
+	a := fixture.New(t, on)
+	b := fixture.New(t, on)
 	run(t, environ(a, b), "doctor --pipeline b", 0)
 	run(t, environ(a, b), "doctor", 1, "Pipeline b: Kafka", "need 2 more, and max_replication_slots leaves 1 of 1", "need 18 more, and max_connections")
 	run(t, append(a.Environ(), "RELAY_SHARDS=3"), "doctor", 1, "need 3 more, and max_replication_slots", "need 17 more, and max_connections")

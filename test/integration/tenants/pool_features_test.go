@@ -30,7 +30,8 @@ func TestDeadLetterBlocksItsKeyUntilTheRetry(t *testing.T) {
 	ts.useMinimalRole(t)
 	p := ts.startAwake(t)
 	schema := ts.busiestWorker(t)[0]
-	poison, blocked := ts.app.writeTo(t, schema, "a", "not a topic"), ts.app.write(t, schema, "a")
+	poison := ts.app.writeTo(t, schema, "a", "not a topic")
+	blocked := ts.app.write(t, schema, "a")
 	ts.awaitDeadLetters(t, schema, "a poison", "a behind")
 	ts.publish(t, ts.schemas...)
 

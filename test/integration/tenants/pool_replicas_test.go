@@ -12,7 +12,8 @@ import (
 func (ts *pooledTenants) awaitShares(t *testing.T, replicas ...*fixture.Binary) {
 	t.Helper()
 	fixture.Await(t, "the replicas share the tables", func() bool {
-		leaders, standbys := map[string]int{}, map[string]int{}
+		leaders := map[string]int{}
+		standbys := map[string]int{}
 		for _, p := range replicas {
 			leads := false
 			for schema, s := range statuses(t, p) {

@@ -13,7 +13,8 @@ import (
 func TestTablesOfDifferentShapes(t *testing.T) {
 	t.Parallel()
 	ts := newSchemas(t, harness.Postgres(t), 7, "POLLING_INTERVAL=1m")
-	partitioned, uuids := ts.schemas[:2], ts.schemas[2:5]
+	partitioned := ts.schemas[:2]
+	uuids := ts.schemas[2:5]
 	for _, schema := range partitioned {
 		ts.run(t, "migrate up --partitioned --pipeline "+schema+".outbox")
 	}

@@ -18,7 +18,8 @@ func TestManyLockedTablesDelayNeitherOthersNorNewOnes(t *testing.T) {
 	p := ts.start(t)
 	ts.publish(t, ts.schemas...)
 	ts.expect(t, "1", "SELECT count(DISTINCT l.pid) FROM "+outboxLocks)
-	locked, others := ts.schemas[:10], ts.schemas[10:]
+	locked := ts.schemas[:10]
+	others := ts.schemas[10:]
 	locker := ts.newWriter(t)
 	locker.exec(t, "BEGIN; LOCK TABLE "+strings.Join(locked, ".outbox, ")+".outbox")
 	fixture.Await(t, "the locked tables are reported", func() bool {
@@ -80,7 +81,8 @@ func TestSlowCommitDoesNotFailTheNotifyProbe(t *testing.T) {
 	}
 	setStandbys("slow")
 	ts.await(t, "slow", "SHOW synchronous_standby_names")
-	slow, committed := ts.newWriter(t), make(chan error, 1)
+	slow := ts.newWriter(t)
+	committed := make(chan error, 1)
 	slow.exec(t, "SET synchronous_commit = on")
 	go func() { // a commit waits only once the checkpointer has read the setting
 		var err error
@@ -145,7 +147,8 @@ func TestTablesStayWithTheReplicaThatCanPublishThem(t *testing.T) {
 	ts.DB.Exec(t, "REVOKE ALL ON t_01.outbox FROM "+role)
 	next := fixture.Command(t, ts.env, "run")
 	fixture.Await(t, "the verification of all tables", func() bool {
-		all, ready := statuses(t, next), 0
+		all := statuses(t, next)
+		ready := 0
 		for _, s := range all {
 			if s.Ready {
 				ready++

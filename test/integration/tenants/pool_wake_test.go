@@ -49,7 +49,8 @@ func TestLargeTransactionsWakeTheirTables(t *testing.T) {
 	ts := newTenantsOn(t, ownServer(t), 3, "POLLING_INTERVAL=1m")
 	ts.DB.Exec(t, "CREATE TABLE bulk (n int); ALTER DATABASE "+ts.DB.Name+" SET logical_decoding_work_mem = '64kB'")
 	p := ts.startAwake(t)
-	long, ctx := ts.newWriter(t), fixture.Within(t, fixture.Limit)
+	long := ts.newWriter(t)
+	ctx := fixture.Within(t, fixture.Limit)
 	for range wakeRounds {
 		long.exec(t, "BEGIN")
 		long.write(t, "t_01", "long")

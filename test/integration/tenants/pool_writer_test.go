@@ -67,7 +67,8 @@ func (w *writer) exec(t *testing.T, sql string) {
 // startLoad writes to every tenant in turn until stop is called.
 func (ts *pooledTenants) startLoad(t *testing.T) (stop func()) {
 	t.Helper()
-	w, key := ts.newWriter(t), fmt.Sprint("load", len(ts.writers), "-")
+	w := ts.newWriter(t)
+	key := fmt.Sprint("load", len(ts.writers), "-")
 	ctx, cancel := context.WithCancel(t.Context())
 	var group errgroup.Group
 	group.Go(func() error {
@@ -119,7 +120,8 @@ func (ts *pooledTenants) publishRounds(t *testing.T, rounds int, schemas ...stri
 // consume waits until the events are on Kafka.
 func (ts *pooledTenants) consume(ctx context.Context, t *testing.T, ids ...outbox.EventID) {
 	t.Helper()
-	missing, seen := slices.Clone(ids), 0
+	missing := slices.Clone(ids)
+	seen := 0
 	_, err := ts.Consumer(t).Until(ctx, func(all []*kgo.Record) bool {
 		for _, r := range oracle.FromRecords(all[seen:]) {
 			missing = slices.DeleteFunc(missing, func(id outbox.EventID) bool { return id == r.EventID })

@@ -39,7 +39,8 @@ func TestReplicasShareTakeOverAndRebalance(t *testing.T) {
 	for _, f := range all {
 		loads = append(loads, f.StartLoad(t, oracle.Load{Writers: 1}))
 	}
-	second, third := start(), start()
+	second := start()
+	third := start()
 	awaitShares(t, 2, first, second, third)
 	first.Kill(t)
 	awaitShares(t, 3, second, third)
@@ -78,7 +79,8 @@ func TestReplicasSurviveLostConnectionsAndAFreeze(t *testing.T) {
 	f := fixture.New(t, fixture.Set("RELAY_SHARDS", "2"))
 	proxy, address := throughProxy(t, f)
 	f.Setenv("DATABASE_URL", address)
-	first, second := f.Binary(t), f.Binary(t)
+	first := f.Binary(t)
+	second := f.Binary(t)
 	awaitShares(t, 1, first, second)
 	proxy.Cut()
 	awaitLog(t, first, "cannot coordinate")

@@ -27,7 +27,8 @@ func TestDeadLettersWithAJSONKeyStayInTheirShard(t *testing.T) {
 
 	// The completed dead letters of one shard must not count towards the limit of another.
 	f.DB.Exec(t, "UPDATE outbox_dead_letter SET letter_done_at = now()")
-	cfg, conn := f.Config(t), f.DB.Connect(t)
+	cfg := f.Config(t)
+	conn := f.DB.Connect(t)
 	o, err := table.NewOutbox(cfg.Database.URL, cfg.Outbox, cfg.Relay.AfterPublish, nil)
 	if err != nil {
 		t.Fatal(err)

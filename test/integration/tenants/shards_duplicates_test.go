@@ -42,7 +42,8 @@ func TestReshardFromTableKeepsPublishedRows(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			f := newFixture(t, c.settings)
-			w, locker := f.Writer(t), f.DB.Connect(t)
+			w := f.Writer(t)
+			locker := f.DB.Connect(t)
 			waiting := withExistingTopic(t, f, w)
 			var events []oracle.Event
 			for i := range keys {

@@ -46,7 +46,8 @@ func TestOneShardFallsBackToPolling(t *testing.T) {
 	command(t, f, 0, f.DB.Name+"_2of2", "migrate", "up")
 	f.DB.Exec(t, "ALTER PUBLICATION "+f.DB.Name+"_2of2 SET TABLE outbox") // would duplicate shard 1
 	f.UseRelayRole(t)
-	w, g := f.Writer(t), start(t, f, 2)
+	w := f.Writer(t)
+	g := start(t, f, 2)
 	g[:1].await(t, "streaming")
 	g[1].Await(t, "exactly the rows of shard 2/2")
 	command(t, f, 0, "walrelay reshard 2", "doctor", "--json")
@@ -154,7 +155,8 @@ func TestFirstStartWithExistingRows(t *testing.T) {
 func TestDeadLetterOfAnotherStreamIsNoProgress(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	w, g := f.Writer(t), start(t, f, 2).await(t, "streaming")
+	w := f.Writer(t)
+	g := start(t, f, 2).await(t, "streaming")
 	g[1].Stop(t)
 	write(t, w)
 	const key = "(SELECT min(k::text) FROM generate_series(1, 99) k WHERE abs(hashtextextended(k::text, 0) %% 2) + 1 = %d)"

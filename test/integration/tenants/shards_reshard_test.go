@@ -84,7 +84,8 @@ func TestReshardResumesAfterACrash(t *testing.T) {
 func TestReshardSettlesTheRowsOfACheckpointRecord(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, "RELAY_MODE=polling", "RELAY_DELIVERY=exactly-once")
-	w, locker := f.Writer(t), f.DB.Connect(t)
+	w := f.Writer(t)
+	locker := f.DB.Connect(t)
 	write(t, w)
 	if _, err := locker.Exec(t.Context(), "BEGIN; SELECT FROM outbox FOR UPDATE"); err != nil {
 		t.Fatal(err)

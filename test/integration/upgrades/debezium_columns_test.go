@@ -21,7 +21,8 @@ func TestTypedKeysOnEveryPath(t *testing.T) {
 	} {
 		t.Run(c.typ, func(t *testing.T) {
 			t.Parallel()
-			db, kafka := harness.Postgres(t).Database(t), harness.Kafka(t)
+			db := harness.Postgres(t).Database(t)
+			kafka := harness.Kafka(t)
 			topic := kafka.Topic(t, 3)
 			db.Exec(t, "CREATE TABLE outbox (id bigserial PRIMARY KEY, event_id uuid NOT NULL DEFAULT gen_random_uuid(), aggregate_type text, aggregate_id "+
 				c.typ+" NOT NULL, event_type text, payload jsonb DEFAULT '{}', created_at timestamptz DEFAULT now(), published_at timestamptz)")

@@ -83,7 +83,8 @@ func (c configuration) local(t *testing.T, db *harness.Database, slot string) ma
 	t.Helper()
 	kept := maps.Clone(c)
 	maps.DeleteFunc(kept, func(name, _ string) bool { return deployment.MatchString(name) })
-	kept["topic.creation.default.partitions"], kept["topic.creation.default.replication.factor"] = partitions, "1"
+	kept["topic.creation.default.partitions"] = partitions
+	kept["topic.creation.default.replication.factor"] = "1"
 	kept["custom.metric.tags"] = "test=" + slot // connectors with one topic.prefix would wait for each other's MBeans
 	if kept["snapshot.mode"] == "never" {       // the former name, which this Debezium rejects
 		kept["snapshot.mode"] = "no_data"

@@ -55,7 +55,9 @@ func TestImportMatchesDebezium(t *testing.T) {
 var refusal = regexp.MustCompile(`(?m)^# +(unsupported|Problem:) .*`)
 
 func compareImport(t *testing.T, kafka *harness.Cluster, worker *debezium.Worker, path string) {
-	config, db, name := readConfiguration(t, path), harness.Postgres(t).Database(t), harness.Name(t)
+	config := readConfiguration(t, path)
+	db := harness.Postgres(t).Database(t)
+	name := harness.Name(t)
 	db.Exec(t, config.schema(t, filepath.Dir(path)))
 	settings, report, err := runImport(t, db, path)
 	if err != nil {
@@ -123,7 +125,8 @@ func runImport(t *testing.T, db *harness.Database, path string) (map[string]stri
 	t.Helper()
 	var report strings.Builder
 	cmd := exec.CommandContext(t.Context(), fixture.Build(t), "import", "debezium", path, "--worker", workerFile)
-	cmd.Env, cmd.Stderr = []string{"DATABASE_URL=" + db.URL()}, &report
+	cmd.Env = []string{"DATABASE_URL=" + db.URL()}
+	cmd.Stderr = &report
 	out, err := cmd.Output()
 	settings := make(map[string]string)
 	for line := range strings.Lines(string(out)) {

@@ -76,7 +76,8 @@ func TestImportedMessagesMatchDebezium(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			db, route := harness.Postgres(t).Database(t), harness.Name(t)
+			db := harness.Postgres(t).Database(t)
+			route := harness.Name(t)
 			path := prepareMessages(t, db, c.properties)
 			if c.alter != "" {
 				db.Exec(t, c.alter)
@@ -93,7 +94,8 @@ func TestImportedMessagesMatchDebezium(t *testing.T) {
 			})
 			relay := startBoth(t, kafka, worker, db, route, config, settings)
 
-			conn, emitted := db.Connect(t), 0
+			conn := db.Connect(t)
+			emitted := 0
 			emit := func(transactional bool, prefix, key, payload string) {
 				emitted++
 				content := fmt.Sprintf(`{"id": "00000000-0000-4000-8000-%012d", "aggregatetype": %q, "aggregateid": %q, "type": "Lent", `+

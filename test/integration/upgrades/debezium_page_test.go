@@ -84,7 +84,8 @@ func (p *page) do(t *testing.T, heading string) string {
 func (p *page) enter(t *testing.T, block string) (string, error) {
 	t.Helper()
 	cmd := exec.CommandContext(fixture.Within(t, fixture.Limit), "sh", "-e", "-c", p.exports+block)
-	cmd.Dir, cmd.Env = p.folder, p.environ
+	cmd.Dir = p.folder
+	cmd.Env = p.environ
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }

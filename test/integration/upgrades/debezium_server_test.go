@@ -100,7 +100,8 @@ var variableLine = regexp.MustCompile(`(?m)^[A-Z_]+=.*$`)
 // record runs Debezium Server with a configuration, whose upper-case lines are its environment.
 func (l *library) record(t *testing.T, path string) string {
 	t.Helper()
-	dir, text := t.TempDir(), readText(t, path)
+	dir := t.TempDir()
+	text := readText(t, path)
 	if err := os.Mkdir(filepath.Join(dir, "config"), 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -123,7 +124,10 @@ func (l *library) record(t *testing.T, path string) string {
 	classPath := filepath.Join(*serverHome, "*") + string(filepath.ListSeparator) + filepath.Join(*serverHome, "lib", "*")
 	cmd := exec.Command(filepath.Join(os.Getenv("JAVA_HOME"), "bin", "java"), append(args, "-cp", classPath, "io.debezium.server.Main")...)
 	log := new(fixture.Log)
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = dir, append(variableLine.FindAllString(text, -1), "TZ=UTC"), log, log
+	cmd.Dir = dir
+	cmd.Env = append(variableLine.FindAllString(text, -1), "TZ=UTC")
+	cmd.Stdout = log
+	cmd.Stderr = log
 	server, err := child.Start(cmd, nil, syscall.SIGKILL)
 	if err != nil {
 		t.Fatal(err)

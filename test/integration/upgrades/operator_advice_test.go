@@ -62,7 +62,8 @@ func (s *site) apply(file string, f fixture.Finding) string {
 		}
 		alternatives := strings.Split(fix.Text, "; or ")
 		if i := slices.IndexFunc(alternatives, printedStep.MatchString); i >= 0 {
-			file, applied = s.applyText(file, alternatives[i]), true
+			file = s.applyText(file, alternatives[i])
+			applied = true
 		}
 	}
 	if !applied {

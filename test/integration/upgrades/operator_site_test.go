@@ -104,7 +104,8 @@ func (e *explorer) try(t *testing.T, from savedSite, a operatorAction) {
 	t.Parallel()
 	e.actions.Add(1)
 	t.Log("from", from.state)
-	s, path := e.open(t, from), from.path+","+a.name
+	s := e.open(t, from)
+	path := from.path + "," + a.name
 	defer s.close()
 	if a.file == "" {
 		a.do(s)
@@ -118,7 +119,8 @@ func (e *explorer) try(t *testing.T, from savedSite, a operatorAction) {
 }
 
 func (e *explorer) takeNext() (level []savedSite) {
-	level, e.next = e.next, nil
+	level = e.next
+	e.next = nil
 	slices.SortFunc(level, func(a, b savedSite) int { return strings.Compare(a.state, b.state) })
 	return level
 }
@@ -270,7 +272,8 @@ func (s *site) readAll() []*kgo.Record {
 func (s *site) expectEachOnce() {
 	s.t.Helper()
 	all := payloads(s.readAll())
-	seen, mayRepeat := map[string]bool{}, false
+	seen := map[string]bool{}
+	mayRepeat := false
 	for _, value := range all {
 		if value == takenBack {
 			mayRepeat = true

@@ -34,7 +34,8 @@ func testMessagesAcrossAnUpgrade(t *testing.T, released program) {
 			}
 			stream(released)
 
-			role, conn := f.DB.Name+"_shop", f.DB.Connect(t)
+			role := f.DB.Name + "_shop"
+			conn := f.DB.Connect(t)
 			overloads := f.DB.Text(t, "SELECT string_agg(oid::regprocedure::text, ', ') FROM pg_proc WHERE proname = 'outbox_emit'")
 			_, err := conn.Exec(t.Context(),
 				fmt.Sprintf("CREATE ROLE %[1]s; GRANT EXECUTE ON FUNCTION %[2]s TO %[1]s; GRANT INSERT ON outbox TO %[1]s; SET ROLE %[1]s", role, overloads))

@@ -54,7 +54,8 @@ func testMixedDeployment(t *testing.T, released program) {
 		{{program: released, mode: "polling", pipeline: "orders"}, {program: current, mode: "polling", pipeline: "orders"}},
 		{{program: released, mode: "polling"}, {program: current, mode: "wal", pipeline: "orders"}},
 	} {
-		leader, standby := pair[0], pair[1]
+		leader := pair[0]
+		standby := pair[1]
 		t.Run(fmt.Sprintf("%v and %v", leader, standby), func(t *testing.T) {
 			t.Parallel()
 			f := newTable(t, released, "wal", "at-least-once")
@@ -88,9 +89,11 @@ func TestLeaderWithoutKafkaYieldsToAnotherRelease(t *testing.T) {
 	for _, pair := range [][2]program{{latestRelease, current}, {current, latestRelease}, {fourthRelease, current}, {current, fourthRelease}} {
 		t.Run(fmt.Sprintf("%v to %v", pair[0], pair[1]), func(t *testing.T) {
 			t.Parallel()
-			f, unreachable := newTable(t, latestRelease, "wal", "at-least-once"), harness.NewProxy(t)
+			f := newTable(t, latestRelease, "wal", "at-least-once")
+			unreachable := harness.NewProxy(t)
 			unreachable.Refuse()
-			leader, standby := &replica{}, &replica{program: pair[1], mode: "wal"}
+			leader := &replica{}
+			standby := &replica{program: pair[1], mode: "wal"}
 			leader.process = fixture.Program(t, pair[0].path(t), append(f.Environ(), "KAFKA_BROKERS="+unreachable.Addr()), "run")
 			fixture.Await(t, "the relay without Kafka is the leader", leader.hasLed)
 			standby.start(t, f)

@@ -13,7 +13,8 @@ func TestFormerLeaderReturnsAfterAnotherRelease(t *testing.T) {
 	t.Parallel()
 	for _, programs := range [][2]program{{current, latestRelease}, {latestRelease, current}} {
 		for _, modes := range [][2]string{{"wal", "wal"}, {"wal", "polling"}, {"polling", "wal"}, {"polling", "polling"}} {
-			first, second := &replica{program: programs[0], mode: modes[0]}, &replica{program: programs[1], mode: modes[1]}
+			first := &replica{program: programs[0], mode: modes[0]}
+			second := &replica{program: programs[1], mode: modes[1]}
 			t.Run(fmt.Sprintf("%v and %v", first, second), func(t *testing.T) {
 				t.Parallel()
 				testReturn(t, first, second)

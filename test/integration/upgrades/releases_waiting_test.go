@@ -22,7 +22,8 @@ func testWaitingRows(t *testing.T, released program) {
 			load := f.StartLoad(t, oracle.Load{Writers: 2, Rows: 3, Mixed: true})
 			f.More(t, 20)
 			for _, change := range [][2]program{{released, current}, {current, released}} {
-				before, after := change[0], change[1]
+				before := change[0]
+				after := change[1]
 				before.command(t, f, "pause", "--topic", topic)
 				fixture.Commit(t, w, poison("a"), fixture.Order("a"), fixture.Order("b"))
 				awaitWaiting(t, f, "= 2", "letter_reason <> 'paused'")

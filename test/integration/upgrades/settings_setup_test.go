@@ -102,13 +102,15 @@ func (in *installation) awaitEvents() {
 func (in *installation) expectEachOnce() {
 	in.t.Helper()
 	records := events(in.ReadAll(in.t))
-	last, seen := map[string]int{}, map[int]bool{}
+	last := map[string]int{}
+	seen := map[int]bool{}
 	for _, r := range records {
 		n, _ := strconv.Atoi(string(r.Value))
 		if n <= last[r.Topic] || seen[n] {
 			in.t.Errorf("event %q is duplicated or out of order in %v", r.Value, payloads(records))
 		}
-		last[r.Topic], seen[n] = n, true
+		last[r.Topic] = n
+		seen[n] = true
 	}
 	if len(seen) != in.written {
 		in.t.Errorf("Kafka has %v, want %d events", payloads(records), in.written)
@@ -135,7 +137,8 @@ func (in *installation) expectRefusal(reason string) (fix string) {
 	in.t.Helper()
 	reason = in.expand(reason)
 	b := in.Binary(in.t)
-	sharded, refuses := in.Config(in.t).Relay.Shards > 1, func() bool { return strings.Contains(b.Log(), reason) }
+	sharded := in.Config(in.t).Relay.Shards > 1
+	refuses := func() bool { return strings.Contains(b.Log(), reason) }
 	fixture.Await(in.t, "the relay refuses or publishes", func() bool {
 		return !b.Running() || refuses() || !sharded && strings.Contains(b.Log(), `"msg":"streaming"`)
 	})

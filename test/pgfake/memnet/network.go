@@ -139,13 +139,16 @@ func (n *Network) dial(ctx context.Context, host, address string) (net.Conn, err
 	if err != nil {
 		return nil, fmt.Errorf("dial from %s: %w", host, err)
 	}
-	local, remote := net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, n.port())), net.TCPAddrFromAddrPort(to)
+	local := net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, n.port()))
+	remote := net.TCPAddrFromAddrPort(to)
 
 	n.mu.Lock()
-	l, onDial := n.listeners[to.String()], n.onDial
+	l := n.listeners[to.String()]
+	onDial := n.onDial
 	link := &Link{network: n, host: host, From: local.String(), To: remote.String(),
 		toServer: newPipe(n.buffer), toClient: newPipe(n.buffer), open: 2}
-	link.toServer.latency, link.toClient.latency = n.latency, n.latency
+	link.toServer.latency = n.latency
+	link.toClient.latency = n.latency
 	n.mu.Unlock()
 
 	refused := &net.OpError{Op: "dial", Net: "tcp", Addr: remote, Err: errRefused}

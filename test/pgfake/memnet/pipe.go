@@ -116,7 +116,8 @@ func (p *pipe) takeLocked(b []byte) int {
 			break
 		}
 		if len(p.chunks) == 1 {
-			c.b, c.r = c.b[:0], 0 // keep the space for the next write
+			c.b = c.b[:0] // keep the space for the next write
+			c.r = 0
 			if cap(c.b) == 0 || !c.at.IsZero() {
 				p.chunks = p.chunks[:0]
 			}
@@ -155,7 +156,8 @@ func (p *pipe) write(b []byte) (n int, cut bool, err error) {
 				p.budget -= int64(k)
 			}
 			p.putLocked(b[:k])
-			n, b = n+k, b[k:]
+			n = n + k
+			b = b[k:]
 			p.cond.Broadcast()
 			if p.budget == 0 {
 				return n, true, syscall.ECONNRESET
@@ -177,7 +179,8 @@ func (p *pipe) putLocked(b []byte) {
 	if k := len(p.chunks); k > 0 && p.chunks[k-1].at.Equal(at) {
 		c := &p.chunks[k-1]
 		if c.r > 0 && c.r == len(c.b) {
-			c.b, c.r = c.b[:0], 0
+			c.b = c.b[:0]
+			c.r = 0
 		}
 		c.b = append(c.b, b...)
 		return
@@ -211,7 +214,8 @@ func (p *pipe) finish(readErr, writeErr error, drop bool) {
 		p.writeErr = writeErr
 	}
 	if drop {
-		p.chunks, p.size = nil, 0
+		p.chunks = nil
+		p.size = 0
 	}
 	p.cond.Broadcast()
 }

@@ -44,8 +44,10 @@ func TestWhereIsMyEvent(t *testing.T) {
 	admin := f.Config(t).Database.URL
 	r := f.Relay(t).Ready(t)
 	insertEvent(t, f, "a", "topic", "NULL")
-	published, changed := insertEvent(t, f, "a", "topic", "NULL"), insertEvent(t, f, "b", "topic", "NULL")
-	poison, blocked := insertEvent(t, f, "c", "topic", "'not a topic'"), insertEvent(t, f, "c", "topic", "NULL")
+	published := insertEvent(t, f, "a", "topic", "NULL")
+	changed := insertEvent(t, f, "b", "topic", "NULL")
+	poison := insertEvent(t, f, "c", "topic", "'not a topic'")
+	blocked := insertEvent(t, f, "c", "topic", "NULL")
 	discarded := insertEvent(t, f, "d", "topic", "'not a topic'")
 	f.Settled(t)
 	for _, args := range [][]string{{"dead-letter", "discard", "--yes", "--event-id", discarded}, {"pause", "--topic", f.Service + ".paused"}} {
@@ -56,7 +58,8 @@ func TestWhereIsMyEvent(t *testing.T) {
 	paused := insertEvent(t, f, "e", "topic", "'"+f.Service+".paused'")
 	f.Settled(t)
 	r.Stop(t)
-	pending, missing := insertEvent(t, f, "f", "topic", "NULL"), insertEvent(t, f, "g", "published_at", "now()")
+	pending := insertEvent(t, f, "f", "topic", "NULL")
+	missing := insertEvent(t, f, "g", "published_at", "now()")
 	f.DB.Exec(t, `UPDATE outbox SET payload = '{"a": 1}' WHERE aggregate_id = 'b'`)
 
 	f.UseRelayRole(t)

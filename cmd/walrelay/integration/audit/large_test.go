@@ -55,7 +55,8 @@ func TestMemoryIsBounded(t *testing.T) {
 	// Clear GOGC, which make test sets for the compiler, so that it does not affect the audit.
 	cmd.Env = append(f.Environ(), "PATH="+os.Getenv("PATH"), "TMPDIR="+t.TempDir(), "GOGC=")
 	var out bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, os.Stderr
+	cmd.Stdout = &out
+	cmd.Stderr = os.Stderr
 	began = time.Now()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -78,7 +79,8 @@ func TestMemoryIsBounded(t *testing.T) {
 	if err := cmd.Wait(); err != nil {
 		t.Fatalf("%v\n%s", err, out.Bytes())
 	}
-	took, memory := time.Since(began), <-peak
+	took := time.Since(began)
+	memory := <-peak
 	var r audit.Report
 	if err := json.Unmarshal(out.Bytes(), &r); err != nil {
 		t.Fatal(err)

@@ -22,7 +22,8 @@ func TestAgreesWithTheOracle(t *testing.T) {
 	r := f.Relay(t).Ready(t)
 	f.Settled(t)
 	r.Stop(t)
-	v, a := f.Verify(t, committed), auditLastHour(t, f)
+	v := f.Verify(t, committed)
+	a := auditLastHour(t, f)
 	if int(a.Found) != len(committed) || int(a.Repeats) != v.Duplicates || int(a.OutOfOrder) != len(v.Swapped) || a.Unpublished != 0 {
 		t.Errorf("%d events were written and %d were duplicated; the audit has found %d, and %d duplicates", len(committed), v.Duplicates, a.Found, a.Repeats)
 	}

@@ -17,7 +17,8 @@ import (
 func TestEventsOfAnEarlierPublisher(t *testing.T) {
 	t.Parallel()
 	f := fixture.New(t)
-	topic, client := f.Kafka.Topic(t, 3), f.Kafka.Client(t)
+	topic := f.Kafka.Topic(t, 3)
+	client := f.Kafka.Client(t)
 	f.Setenv("ROUTER_TOPIC", topic)
 	row := func(key string, value int, created, published string) string {
 		return f.DB.Text(t, fmt.Sprintf(`INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, created_at, published_at) `+
@@ -108,7 +109,8 @@ func TestMarksWithoutATimeZone(t *testing.T) {
 			f.DB.Exec(t, "CREATE TABLE outbox (id "+id+` PRIMARY KEY, aggregate_type text, aggregate_id text, event_type text, payload text,
 				created_at timestamptz NOT NULL DEFAULT now(), published_at timestamp)`)
 			f.Walrelay(t, 0, "migrate", "up")
-			topic, client := f.Kafka.Topic(t, 1), f.Kafka.Client(t)
+			topic := f.Kafka.Topic(t, 1)
+			client := f.Kafka.Client(t)
 			f.Setenv("ROUTER_TOPIC", topic)
 			insert := func(key, mark string) {
 				f.DB.Exec(t, fmt.Sprintf("INSERT INTO outbox (aggregate_type, aggregate_id, event_type, payload, published_at) "+

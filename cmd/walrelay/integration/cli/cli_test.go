@@ -173,7 +173,8 @@ func TestDeadLetterCommandsEscapeControlCharacters(t *testing.T) {
 	output := run(t, f, "inspect", "outbox")
 	relay := f.Relay(t).Ready(t)
 	await(t, f, "1", "SELECT count(*) FROM outbox_dead_letter")
-	listed, shown := run(t, f, "dead-letter", "list", "--json"), run(t, f, "dead-letter", "show", id)
+	listed := run(t, f, "dead-letter", "list", "--json")
+	shown := run(t, f, "dead-letter", "show", id)
 	output += listed + shown + run(t, f, "dead-letter", "list") + run(t, f, "dead-letter", "discard", "--key", id, "--dry-run")
 	var row struct{ Key string }
 	if err := json.Unmarshal([]byte(listed), &row); err != nil || row.Key != id {

@@ -11,8 +11,11 @@ import (
 func TestDeleter(t *testing.T) {
 	const mark, remove, keep = checkpoint.Mark, checkpoint.Delete, checkpoint.Keep
 	const never, published = state.NeverPublished, state.Published
-	gone, someMarked := writeCounts{inserted: 100, deleted: 100}, writeCounts{inserted: 100, updated: 10, deleted: 90, live: 10}
-	marked, deleted, kept := state.Settings{AfterPublish: "mark"}, state.Settings{AfterPublish: "delete"}, state.Settings{AfterPublish: "keep"}
+	gone := writeCounts{inserted: 100, deleted: 100}
+	someMarked := writeCounts{inserted: 100, updated: 10, deleted: 90, live: 10}
+	marked := state.Settings{AfterPublish: "mark"}
+	deleted := state.Settings{AfterPublish: "delete"}
+	kept := state.Settings{AfterPublish: "keep"}
 	keptAgain := state.Settings{AfterPublish: "keep", Marking: state.Marking{Changed: time.Unix(1, 0)}}
 	for want, cases := range map[Deleter]map[string]deleteFacts{
 		NoDeleter: {

@@ -52,7 +52,8 @@ func TestIdlePartitionNeedsAnAnswer(t *testing.T) {
 					return response, nil, true
 				})
 			}
-			part, p := &partition{end: 2}, &pass{topics: []topicLog{{policy: policy{compacts: c.compacts}}}}
+			part := &partition{end: 2}
+			p := &pass{topics: []topicLog{{policy: policy{compacts: c.compacts}}}}
 			reading := consumer{pass: p, client: client, admin: kadm.NewClient(client), names: []string{"events"}}
 			err = reading.explainIdle(t.Context(), map[topicPartition]*partition{{"events", 0}: part})
 			if (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {

@@ -9,7 +9,8 @@ import (
 )
 
 func TestDecideMarks(t *testing.T) {
-	early, late := time.Unix(100, 0), time.Unix(200, 0)
+	early := time.Unix(100, 0)
+	late := time.Unix(200, 0)
 	marked := func(since time.Time) state.Settings {
 		return state.Settings{AfterPublish: "mark", Marking: state.Marking{Since: since}}
 	}

@@ -26,12 +26,15 @@ func TestSorterReturnsEveryItemInOrder(t *testing.T) {
 			t.Fatal(err)
 		}
 		var previous sortKey
-		count, m := 0, s.merge(t.Context())
+		count := 0
+		m := s.merge(t.Context())
 		for ; m.peek() != nil; m.advance() {
 			if m.peek().less(previous) {
 				t.Fatalf("item %d of %d is out of order", count, n)
 			}
-			previous, sum, count = m.peek().sortKey, sum-m.peek().entry, count+1
+			previous = m.peek().sortKey
+			sum = sum - m.peek().entry
+			count = count + 1
 		}
 		if count != n || sum != 0 || m.err != nil {
 			t.Errorf("got %d of %d items, checksum off by %d, error %v", count, n, sum, m.err)

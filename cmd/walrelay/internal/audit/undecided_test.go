@@ -34,7 +34,8 @@ func TestClassifyAbsentRow(t *testing.T) {
 		{"no horizon", unknown, after, noCause, "unsent"},
 		{"no horizon, trimmed topic", unknown, before, retention, "expired"},
 	} {
-		a, got := Absent{evidence: c.evidence}, ""
+		a := Absent{evidence: c.evidence}
+		got := ""
 		if err := a.add(&label{rowID: []byte("1"), created: c.created}, "events", c.why); err != nil {
 			t.Fatal(err)
 		}

@@ -18,7 +18,8 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // All trace entries reach the reader, including those written just before shutdown.
 func TestTrace(t *testing.T) {
 	r, w := io.Pipe()
-	trace, done := NewTraceWriter(w), make(chan struct{})
+	trace := NewTraceWriter(w)
+	done := make(chan struct{})
 	j := newJournal()
 	ids := []outbox.EventID{{1}, {2}}
 	began := time.Now()
@@ -41,7 +42,8 @@ func TestTrace(t *testing.T) {
 	if err := <-ended; err != nil {
 		t.Fatal(err)
 	}
-	first, second := j.mu.events[ids[0]], j.mu.events[ids[1]]
+	first := j.mu.events[ids[0]]
+	second := j.mu.events[ids[1]]
 	if first[received].Before(began.Round(0)) || first[acked].Before(first[received]) ||
 		second[received].IsZero() || !second[acked].IsZero() || len(j.mu.events) != 2 {
 		t.Errorf("first %v, second %v", first, second)

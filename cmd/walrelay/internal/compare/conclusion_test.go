@@ -49,8 +49,10 @@ func TestPercentilesNeedASample(t *testing.T) {
 }
 
 func TestOverloadWarning(t *testing.T) {
-	busy, late := measured("wal", 4000, 1, 2), measured("wal", 4000, 1, 2)
-	busy.Busy, late.Written = 0.97, 120
+	busy := measured("wal", 4000, 1, 2)
+	late := measured("wal", 4000, 1, 2)
+	busy.Busy = 0.97
+	late.Written = 120
 	for want, m := range map[string]Result{"CPU utilization reached 97 %": busy, "the writers reached 120 of 200 events/s": late} {
 		r := Report{Rate: 200, Modes: []Result{m}}
 		r.conclude()

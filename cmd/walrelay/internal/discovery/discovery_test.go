@@ -25,7 +25,8 @@ func tenant(schema string, oid uint32) Table {
 func newCatalog(tables ...Table) *Catalog {
 	c := &Catalog{patterns: []pattern{newPattern("t_*.outbox")}, database: "shop", location: location{1, 5}, maxSlots: 10, budget: resources{72, 3200},
 		tables: tables, owners: map[string]owner{}, exists: map[uint32]bool{}}
-	c.template.Config.Relay.Mode, c.template.Config.Pipelines = relay.Auto, config.Pipelines{SlotBudget: 1, PoolWorkers: 4}
+	c.template.Config.Relay.Mode = relay.Auto
+	c.template.Config.Pipelines = config.Pipelines{SlotBudget: 1, PoolWorkers: 4}
 	return c
 }
 
@@ -41,7 +42,8 @@ func TestOwnerComment(t *testing.T) {
 
 func TestLeftovers(t *testing.T) {
 	const other = "walrelay_t_a_audit_outbox"
-	empty, listing := []publication{{Name: nameA, Empty: true}}, []publication{{Name: nameA, Tables: []uint32{100}}}
+	empty := []publication{{Name: nameA, Empty: true}}
+	listing := []publication{{Name: nameA, Tables: []uint32{100}}}
 	for name, test := range map[string]struct {
 		slot         string
 		publications []publication
@@ -64,7 +66,8 @@ func TestLeftovers(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c := newCatalog()
 			c.slots = []slot.Slot{{Name: test.slot, Database: "shop"}, {Name: "walrelay", Database: "other"}, {Name: "debezium", Database: "shop"}}
-			c.publications, c.exists[100] = test.publications, test.exists
+			c.publications = test.publications
+			c.exists[100] = test.exists
 			c.indexPublications()
 			if test.recorded != "" {
 				c.owners[nameA] = owner{c.location, 100, tenant(test.recorded, 100).Name}
@@ -102,7 +105,8 @@ func TestANameCanBeUsedManyTimes(t *testing.T) {
 func TestBudgets(t *testing.T) {
 	c := newCatalog(tenant("t_a", 1), tenant("t_b", 2), tenant("t_c", 3), tenant("t_d", 4))
 	c.template.Config.Pipelines.ConnectionBudget = sharedConnections + streamConnections + 2*pollConnections
-	c.publications, c.slots = []publication{{Name: "walrelay", Tables: []uint32{4}}}, []slot.Slot{{Name: "walrelay", Database: "shop"}}
+	c.publications = []publication{{Name: "walrelay", Tables: []uint32{4}}}
+	c.slots = []slot.Slot{{Name: "walrelay", Database: "shop"}}
 	c.assignNames()
 	p := c.Plan(nil)
 	var got []string
@@ -144,7 +148,9 @@ func TestPooledTablesShareConnectionsButNotLocks(t *testing.T) {
 		{"exactly-once is not pooled", relay.ExactlyOnce, resources{72, 3200}, 67, "all tables need 105"},
 	} {
 		c := newCatalog(slices.Clone(tables)...)
-		c.budget, c.template.Config.Relay.Delivery, c.template.Config.Pipelines.SlotBudget = test.budget, test.delivery, 0
+		c.budget = test.budget
+		c.template.Config.Relay.Delivery = test.delivery
+		c.template.Config.Pipelines.SlotBudget = 0
 		c.assignNames()
 		p := c.Plan(nil)
 		admitted := len(slices.DeleteFunc(p.Entries, func(e Entry) bool { return e.OverBudget }))

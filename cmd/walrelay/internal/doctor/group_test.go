@@ -20,7 +20,8 @@ func TestGroupFindings(t *testing.T) {
 		var cfg config.Config
 		cfg.Outbox.Table = c.schema + ".outbox"
 		f := Finding{Part: PostgreSQL, Check: "table", Status: Fail, Text: c.text, Fix: []Step{shell("walrelay migrate up")}}
-		f.set, f.kind = set, kindOf(f, cfg)
+		f.set = set
+		f.kind = kindOf(f, cfg)
 		findings = append(findings, f.forPipeline("eu/"+cfg.Outbox.Table))
 	}
 	var got []string

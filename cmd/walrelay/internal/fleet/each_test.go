@@ -12,7 +12,8 @@ import (
 func TestEachIsBoundedAndOrdered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		items := []int{0, 1, 2, 3, 4, 5, 6, 7, 8, 9}
-		first, others := make(chan struct{}), make(chan struct{})
+		first := make(chan struct{})
+		others := make(chan struct{})
 		var started atomic.Int32
 		var got []int
 		go Each(t.Context(), items, func(i int) (int, error) {

@@ -107,7 +107,9 @@ func TestPreview(t *testing.T) {
 	if len(r.Problems) > 0 || len(r.Records) != 3 {
 		t.Fatalf("problems %v, records %+v", r.Problems, r.Records)
 	}
-	large, refused, small := r.Records[0], r.Records[1], r.Records[2]
+	large := r.Records[0]
+	refused := r.Records[1]
+	small := r.Records[2]
 	if !large.Large || large.Topic != "large" || !strings.Contains(refused.Refused, `"no topic"`) || small.Value == nil || *small.Value != "it" {
 		t.Errorf("records %+v", r.Records)
 	}

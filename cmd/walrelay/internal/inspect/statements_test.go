@@ -51,7 +51,8 @@ func TestPrintedStatementsFixTheTable(t *testing.T) {
 
 // fixAll executes one printed statement after another, and requires that no problem remains.
 func fixAll(t *testing.T, db *harness.Database) (executed []string) {
-	conn, environ := db.Connect(t), []string{"DATABASE_URL=" + db.URL(), "RELAY_MODE=polling"}
+	conn := db.Connect(t)
+	environ := []string{"DATABASE_URL=" + db.URL(), "RELAY_MODE=polling"}
 	for {
 		r, err := Table(t.Context(), conn, "outbox")
 		if err != nil {

@@ -18,7 +18,8 @@ func TestScript(t *testing.T) {
 		"Liquibase splits it":     {facts{}, "START TRANSACTION;", "BEGIN;"},
 		"the role may be missing": {facts{grants: []string{ifPresent("GRANT DELETE ON outbox TO relay")}}, "WHEN undefined_object", "$"},
 	} {
-		c.table, c.addPublishedAt = outbox.Table{Schema: "public", Name: "outbox"}, "published_at"
+		c.table = outbox.Table{Schema: "public", Name: "outbox"}
+		c.addPublishedAt = "published_at"
 		if script := (Plan{Steps: c.steps()}).Script(); !strings.Contains(script, c.want) || strings.Contains(script, c.unwanted) {
 			t.Errorf("%s: want %q and no %q in\n%s", name, c.want, c.unwanted, script)
 		}

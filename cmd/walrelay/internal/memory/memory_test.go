@@ -38,7 +38,8 @@ func TestBudget(t *testing.T) {
 	} {
 		b := budget{configured: 64 * mib, standard: 64 * mib, goLimit: c.goLimit, container: c.container, topics: c.topics, partitions: 12 * c.topics}
 		if c.explicit > 0 {
-			b.configured, b.explicit = c.explicit, true
+			b.configured = c.explicit
+			b.explicit = true
 		}
 		if limit, remedy := b.limit(), b.remedy(); limit != c.limit || remedy != c.remedy {
 			t.Errorf("%s: limit %v and remedy %q, want %v and %q", c.name, limit, remedy, c.limit, c.remedy)

@@ -16,7 +16,8 @@ import (
 func TestMain(m *testing.M) { os.Exit(fixture.Run(m)) }
 
 func TestPanicRestartsOnlyItsPipeline(t *testing.T) {
-	a, b := fixture.New(t), fixture.New(t, fixture.Set("RELAY_MODE", "polling"))
+	a := fixture.New(t)
+	b := fixture.New(t, fixture.Set("RELAY_MODE", "polling"))
 	var panicked atomic.Bool
 	var output fixture.Log
 	log := slog.New(slog.NewTextHandler(&output, &slog.HandlerOptions{ReplaceAttr: func(_ []string, attr slog.Attr) slog.Attr {

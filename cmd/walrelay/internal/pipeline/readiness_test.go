@@ -33,13 +33,15 @@ func startReplica(t *testing.T, a, b *fixture.Fixture) (g *Group, stop func()) {
 func TestMisconfiguredReplicaIsNotReady(t *testing.T) {
 	t.Parallel()
 	polling := fixture.Set("RELAY_MODE", "polling")
-	a, b := fixture.New(t, polling), fixture.New(t, polling)
+	a := fixture.New(t, polling)
+	b := fixture.New(t, polling)
 	_, stopOld := startReplica(t, a, b)
 	fixture.Commit(t, b.Writer(t), fixture.Order("1"))
 	b.Settled(t)
 	awaitBlocked := func(g *Group, reason string) {
 		fixture.Await(t, reason, func() bool {
-			othersReady, err := g.relays()[0].Ready() == nil, ReplicaReady(g.Pipelines())
+			othersReady := g.relays()[0].Ready() == nil
+			err := ReplicaReady(g.Pipelines())
 			return othersReady && err != nil && strings.Contains(err.Error(), reason)
 		})
 	}

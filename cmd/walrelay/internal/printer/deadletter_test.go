@@ -101,7 +101,9 @@ func TestDryRun(t *testing.T) {
 }
 
 func TestRequestResult(t *testing.T) {
-	first, second, third := newDeadLetter(1, "a", "", "", "no topic"), newDeadLetter(2, "b", "", "", "too large"), newDeadLetter(3, "b", "it", "", "")
+	first := newDeadLetter(1, "a", "", "", "no topic")
+	second := newDeadLetter(2, "b", "", "", "too large")
+	third := newDeadLetter(3, "b", "it", "", "")
 	a := RequestResult{
 		Program:  "walrelay",
 		Request:  deadletter.Retry,

@@ -16,7 +16,11 @@ var noon = time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 // report returns the report of an idle leader, after applying changes.
 func report(name string, changes ...func(*StatusReport)) StatusReport {
 	s := StatusReport{Pipeline: name, Database: "shop", ProcessInfo: ProcessInfo{PID: 1}, Status: relay.Status{Ready: true, Phase: "polling"}}
-	s.Table, s.Counted, s.Led, s.Pending, s.Oldest = name, new(noon), new(true), new(int64(0)), new(0.0)
+	s.Table = name
+	s.Counted = new(noon)
+	s.Led = new(true)
+	s.Pending = new(int64(0))
+	s.Oldest = new(0.0)
 	for _, change := range changes {
 		change(&s)
 	}
@@ -27,7 +31,9 @@ func standby(s *StatusReport)    { s.Phase = "standby" }
 func leaderless(s *StatusReport) { s.Led = new(false) }
 func peeked(s *StatusReport)     { s.PID, s.Phase, s.Ready, s.Reason = 0, "", false, "no relay answers" }
 func failed(s *StatusReport) {
-	s.Phase, s.Ready, s.Reason = "failed", false, "2 problems:\n  first\n  second"
+	s.Phase = "failed"
+	s.Ready = false
+	s.Reason = "2 problems:\n  first\n  second"
 }
 
 func backlog(seconds float64) func(*StatusReport) {
@@ -159,7 +165,8 @@ func TestRunsAnyIgnoresTheView(t *testing.T) {
 
 func TestPausedTopicDoesNotHideDeadLetters(t *testing.T) {
 	paused := func(s *StatusReport) {
-		s.PausedTopics, s.Aside = []string{"orders"}, []relay.Aside{{Reason: "paused", Rows: 50_000}}
+		s.PausedTopics = []string{"orders"}
+		s.Aside = []relay.Aside{{Reason: "paused", Rows: 50_000}}
 		toDo("Topic orders is paused", "walrelay resume --topic orders")(s)
 	}
 	deadLetters := func(rows int64) func(*StatusReport) {

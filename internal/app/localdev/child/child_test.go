@@ -118,7 +118,8 @@ func TestRootRunsAsNobody(t *testing.T) {
 	}
 	defer out.Close()
 	cmd := exec.Command("id", "-u")
-	cmd.Stdout, cmd.Dir = out, "/"
+	cmd.Stdout = out
+	cmd.Dir = "/"
 	p, err := Start(cmd, as, syscall.SIGKILL)
 	if err != nil {
 		t.Fatal(err)

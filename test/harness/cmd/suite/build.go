@@ -59,7 +59,8 @@ func build(ctx context.Context, selections []selection) (result, error) {
 			args = append(args, s.pkg.ImportPath)
 		}
 		cmd := exec.CommandContext(ctx, "go", args...)
-		cmd.Stdout, cmd.Stderr = os.Stderr, os.Stderr
+		cmd.Stdout = os.Stderr
+		cmd.Stderr = os.Stderr
 		if batch[0].race {
 			cmd.Env = append(os.Environ(), "CGO_ENABLED=1")
 		}

@@ -54,7 +54,8 @@ func (j job) logPath() string {
 
 // arguments returns the job's command line.
 func (j job) arguments() []string {
-	args, limit := j.command, 20*time.Minute
+	args := j.command
+	limit := 20 * time.Minute
 	switch {
 	case j.background: // it can last as long as all the other jobs together
 		limit = 3 * time.Hour
@@ -99,7 +100,9 @@ func (r *result) execute(ctx context.Context, servers *serverPool) error {
 	defer log.Close()
 	args := r.arguments()
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-	cmd.Stdout, cmd.Stderr, cmd.Env = log, log, append(os.Environ(), r.environ...)
+	cmd.Stdout = log
+	cmd.Stderr = log
+	cmd.Env = append(os.Environ(), r.environ...)
 	if r.pkg != nil {
 		cmd.Dir = r.pkg.Dir
 		cmd.Env = append(cmd.Env, "PWD="+cmd.Dir)

@@ -41,7 +41,8 @@ func runQueue(ctx context.Context, jobs []job, load func() float64, run func(job
 	for running, limit := 0, runtime.NumCPU(); len(waiting) > 0 && ctx.Err() == nil; {
 		if running < limit {
 			j := waiting[0]
-			waiting, running = waiting[1:], running+1
+			waiting = waiting[1:]
+			running = running + 1
 			group.Go(func() {
 				run(j)
 				ended <- struct{}{}
@@ -85,7 +86,8 @@ func busyProcessors() func() float64 {
 		busy := user + system + irq + softirq
 		total := busy + nice + idle + iowait
 		share := (busy - lastBusy) / max(1, total-lastTotal)
-		lastBusy, lastTotal = busy, total
+		lastBusy = busy
+		lastTotal = total
 		return share
 	}
 }

@@ -13,9 +13,12 @@ func TestQueueFollowsTheLoad(t *testing.T) {
 	for load, want := range map[float64]int{0.1: maxJobsPerCPU * cpus, 1: 2 * cpus} {
 		synctest.Test(t, func(t *testing.T) {
 			jobs := make([]job, 20*cpus)
-			jobs[0].background, jobs[1].background = true, true
+			jobs[0].background = true
+			jobs[1].background = true
 			var mu sync.Mutex
-			running, peak, ended := map[bool]int{}, map[bool]int{}, 0
+			running := map[bool]int{}
+			peak := map[bool]int{}
+			ended := 0
 			runQueue(t.Context(), jobs, func() float64 { return load }, func(j job) {
 				mu.Lock()
 				running[j.background]++

@@ -106,7 +106,8 @@ func (r result) failures() string {
 		}
 		passed := outcomes[owner] == "PASS" || outcomes[owner] == "SKIP"
 		if outcomeLine.MatchString(line) {
-			owner, passed = "", false // what follows, such as a panic or leaked goroutines, belongs to the process
+			owner = "" // what follows, such as a panic or leaked goroutines, belongs to the process
+			passed = false
 		}
 		if !passed && !routineLine.MatchString(line) {
 			text.WriteString(line)
@@ -150,7 +151,8 @@ func (r *report) finish(omitted []string) error {
 	for _, ended := range r.mu.results {
 		i := slices.IndexFunc(totals, func(t *total) bool { return t.target == ended.target })
 		if i < 0 {
-			i, totals = len(totals), append(totals, &total{target: ended.target, outcomes: map[string]int{}})
+			i = len(totals)
+			totals = append(totals, &total{target: ended.target, outcomes: map[string]int{}})
 		}
 		totals[i].add(ended)
 		all.add(ended)

@@ -126,7 +126,8 @@ func expand(ctx context.Context, selections []selection, pattern string) ([]job,
 
 func listTests(ctx context.Context, s selection) ([]string, error) {
 	cmd := exec.CommandContext(ctx, s.binary(), "-test.list=^(Test|Example|Fuzz)")
-	cmd.Dir, cmd.Stderr = s.pkg.Dir, os.Stderr
+	cmd.Dir = s.pkg.Dir
+	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
 		return nil, fmt.Errorf("list the tests of %s: %w", s.pkg.name(), err)

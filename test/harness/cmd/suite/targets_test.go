@@ -117,7 +117,8 @@ func TestCILeavesAFixedList(t *testing.T) {
 }
 
 func TestChoose(t *testing.T) {
-	all, everything := []string{"TestA", "TestB", "TestC"}, regexp.MustCompile("")
+	all := []string{"TestA", "TestB", "TestC"}
+	everything := regexp.MustCompile("")
 	for _, c := range []struct {
 		s       selection
 		pattern string

@@ -45,7 +45,8 @@ func TestJSONFieldsAndMissingKeys(t *testing.T) {
 			}
 		}
 		g := Of(table)
-		settings, warnings := formatSettings(g), strings.Join(g.Warnings, "\n")
+		settings := formatSettings(g)
+		warnings := strings.Join(g.Warnings, "\n")
 		if !strings.Contains(settings, c.setting) || !strings.Contains(warnings, c.warning) || c.absent != "" && strings.Contains(settings+warnings, c.absent) {
 			t.Errorf("%s: want setting %q, warning %q and no %q; got\n%s%s", name, c.setting, c.warning, c.absent, settings, warnings)
 		}

@@ -32,9 +32,11 @@ func describe(t *testing.T, name string, lines ...string) Table {
 			case "notnull":
 				c.NotNull = true
 			case "serial":
-				c.NotNull, c.Default = true, "nextval('"+name+"_"+column+"_seq'::regclass)"
+				c.NotNull = true
+				c.Default = "nextval('" + name + "_" + column + "_seq'::regclass)"
 			case "identity":
-				c.NotNull, c.Identity = true, true
+				c.NotNull = true
+				c.Identity = true
 			case "computed":
 				c.Generated = true
 			case "default":

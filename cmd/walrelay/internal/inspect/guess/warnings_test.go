@@ -47,7 +47,8 @@ func TestRiskyGuessesAreReported(t *testing.T) {
 		{base: debezium, column: "row_id bigint | identity unique", setting: "OUTBOX_COLUMN_ID=row_id\nOUTBOX_COLUMN_EVENT_ID=id\n"},
 	} {
 		g := Of(describe(t, "outbox", append(slices.Clone(c.base), c.column)...))
-		settings, warnings := formatSettings(g), strings.Join(g.Warnings, "\n")
+		settings := formatSettings(g)
+		warnings := strings.Join(g.Warnings, "\n")
 		if g.Refused != "" || !strings.Contains(warnings, c.warning) || !strings.Contains(settings, c.setting) ||
 			c.absent != "" && strings.Contains(settings, c.absent) {
 			t.Errorf("%s: want warning %q, setting %q and no %q; got\n%s%s%s", c.column, c.warning, c.setting, c.absent, settings, warnings, g.Refused)
