@@ -111,7 +111,7 @@ var declared []allowance
 func declare(name, reason string) allowances { return Exception("").declare(name, reason) }
 
 func (x Exception) declare(name, reason string) allowances {
-	declared = append(declared, allowance{name, reason, x})
+	declared = append(declared, allowance{name: name, reason: reason, exception: x})
 	return 1 << (len(declared) - 1)
 }
 

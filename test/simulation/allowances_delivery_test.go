@@ -31,79 +31,79 @@ func (s *scene) inRecordedGap() *expected {
 }
 
 var deliveryBoundaries = []boundary{
-	{discardedEvent, Delivered, "another event is discarded", func(s *scene, within bool) {
+	{allowance: discardedEvent, guarantee: Delivered, neighbour: "another event is discarded", check: func(s *scene, within bool) {
 		missing := s.event()
 		sent := s.send(s.first, s.event())
 		s.ledger.discard(either(within, missing, sent.expected).row.EventID)
 		s.checkDelivery(s.committedEvents)
 	}},
-	{commitRolledBack, Faithful, "committed after the failover", func(s *scene, within bool) {
+	{allowance: commitRolledBack, guarantee: Faithful, neighbour: "committed after the failover", check: func(s *scene, within bool) {
 		before := tick()
 		r := s.send(s.first, s.event())
 		s.lastRollback = either(within, tick(), before)
 		s.checkLostCommit(r)
 	}},
-	{commitUnflushed, Faithful, "streamed", func(s *scene, within bool) {
+	{allowance: commitUnflushed, guarantee: Faithful, neighbour: "streamed", check: func(s *scene, within bool) {
 		r := s.send(s.first, s.event())
 		r.attempt.streamed = !within
 		s.history.Restarts = pgfake.Activities{{At: r.txn.CommitTime.Add(asyncFlush)}}
 		s.checkLostCommit(r)
 	}},
-	{unacknowledged, Delivered, "the transaction was aborted", func(s *scene, within bool) {
+	{allowance: unacknowledged, guarantee: Delivered, neighbour: "the transaction was aborted", check: func(s *scene, within bool) {
 		e := s.event()
 		e.trace.presumed = true
 		e.records = either(within, 1, 0)
 		s.checkDelivery(s.committedEvents)
 	}},
-	{rejectedCopy, NothingDropped, "no broker has answered", func(s *scene, within bool) {
+	{allowance: rejectedCopy, guarantee: NothingDropped, neighbour: "no broker has answered", check: func(s *scene, within bool) {
 		id := s.event().row.EventID
 		s.ledger.copies[id] = copyOutcome{rejected: within}
 		s.checkCopies([]outbox.EventID{id})
 	}},
-	{feignedLoss, Faithful, "another error", func(s *scene, within bool) {
-		s.plan.Steps = []Step{{0, ProduceError{Err: either(within, kerr.UnknownProducerID, kerr.NotEnoughReplicas)}}}
+	{allowance: feignedLoss, guarantee: Faithful, neighbour: "another error", check: func(s *scene, within bool) {
+		s.plan.Steps = []Step{{At: 0, Do: ProduceError{Err: either(within, kerr.UnknownProducerID, kerr.NotEnoughReplicas)}}}
 		s.log.add([]byte("kafka lost acknowledged records"))
 		s.checkKafkaLossReport()
 	}},
-	{unusedSlot, Delivered, "the slot is in use", func(s *scene, within bool) {
+	{allowance: unusedSlot, guarantee: Delivered, neighbour: "the slot is in use", check: func(s *scene, within bool) {
 		s.first.after = checkpoint.Keep
 		s.history.Skips = []pgfake.Skip{{Activity: acting(s.first)[0], Unused: within}}
 		s.checkSkips(nil)
 	}},
 
-	{deletesUnknown, Delivered, "keep", func(s *scene, within bool) {
+	{allowance: deletesUnknown, guarantee: Delivered, neighbour: "keep", check: func(s *scene, within bool) {
 		s.setup.After = either(within, checkpoint.Mark, checkpoint.Keep)
 		s.inRecordedGap()
 		s.checkLogged(gapLine)
 	}},
-	{unverifiedRange, Delivered, "no dead letter was undone", func(s *scene, within bool) {
+	{allowance: unverifiedRange, guarantee: Delivered, neighbour: "no dead letter was undone", check: func(s *scene, within bool) {
 		s.inRecordedGap().marks.undone = within
 		s.checkLogged(unverifiedLine)
 	}},
-	{unreportedPolls, Delivered, "the last leader streams", func(s *scene, within bool) {
+	{allowance: unreportedPolls, guarantee: Delivered, neighbour: "the last leader streams", check: func(s *scene, within bool) {
 		s.deleted()
 		s.history.Polls = acting(s.first)
 		s.endedPolling = within
 		s.checkLogged("")
 	}},
-	{unrecordedSlot, Delivered, "the slot is recorded", func(s *scene, within bool) {
+	{allowance: unrecordedSlot, guarantee: Delivered, neighbour: "the slot is recorded", check: func(s *scene, within bool) {
 		s.inRecordedGap()
 		s.gaps[0].unrecorded = within
 		s.checkLogged("")
 	}},
-	{unrecordedSlot, Delivered, "no warning without walrelay_state", func(s *scene, within bool) {
+	{allowance: unrecordedSlot, guarantee: Delivered, neighbour: "no warning without walrelay_state", check: func(s *scene, within bool) {
 		s.inRecordedGap()
 		s.setup.State = false
 		s.gaps[0].unrecorded = true
 		s.checkLogged(either(within, "gaps cannot be detected", ""))
 	}},
 
-	{pendingWithoutScan, Progress, "the scan is enabled", func(s *scene, within bool) {
+	{allowance: pendingWithoutScan, guarantee: Progress, neighbour: "the scan is enabled", check: func(s *scene, within bool) {
 		s.setup.Sweep = either(within, 0, time.Minute)
 		s.forget(s.event().row.EventID, forgottenByReset)
 		s.awaitTables()
 	}},
-	{discardWhileHalted, Progress, "the request is a retry", func(s *scene, within bool) {
+	{allowance: discardWhileHalted, guarantee: Progress, neighbour: "the request is a retry", check: func(s *scene, within bool) {
 		s.configure(s.first, Settings{"RELAY_ON_POISON": string(relay.Halt)})
 		s.replicas = []*replica{{now: s.first}}
 		e := s.event()
@@ -112,24 +112,25 @@ var deliveryBoundaries = []boundary{
 		s.awaitTables()
 	}},
 
-	{outsidePublication, Delivered, "the table has the row", func(s *scene, within bool) {
+	{allowance: outsidePublication, guarantee: Delivered, neighbour: "the table has the row", check: func(s *scene, within bool) {
 		e := s.event()
 		e.fate.Streamed = false
 		e.fate.Removed = within
 		s.checkLogged(incompleteLine)
 	}},
-	{metPolling, Delivered, "no poll has followed the commit, and a relay streams at the end", func(s *scene, within bool) {
-		s.deleted()
-		s.endedPolling = within
-		s.checkLogged("")
-	}},
-	{olderThanSlot, Delivered, "a stream has confirmed the event", func(s *scene, within bool) {
+	{allowance: metPolling, guarantee: Delivered, neighbour: "no poll has followed the commit, and a relay streams at the end",
+		check: func(s *scene, within bool) {
+			s.deleted()
+			s.endedPolling = within
+			s.checkLogged("")
+		}},
+	{allowance: olderThanSlot, guarantee: Delivered, neighbour: "a stream has confirmed the event", check: func(s *scene, within bool) {
 		e := s.deleted()
 		e.marks.beforeSlot = true
 		e.fate.Confirmed = !within
 		s.checkLogged(incompleteLine)
 	}},
-	{undoneByRollback, Delivered, "the event was no dead letter", func(s *scene, within bool) {
+	{allowance: undoneByRollback, guarantee: Delivered, neighbour: "the event was no dead letter", check: func(s *scene, within bool) {
 		e := s.deleted()
 		e.marks.undone = true
 		e.fate.Confirmed = true
@@ -137,21 +138,21 @@ var deliveryBoundaries = []boundary{
 		s.lastRollback = tick()
 		s.checkLogged(incompleteLine)
 	}},
-	{metGap, Delivered, "not reported", func(s *scene, within bool) {
+	{allowance: metGap, guarantee: Delivered, neighbour: "not reported", check: func(s *scene, within bool) {
 		s.inRecordedGap()
 		s.checkLogged(either(within, incompleteLine, ""))
 	}},
-	{metGap, Delivered, "committed after the gap", func(s *scene, within bool) {
+	{allowance: metGap, guarantee: Delivered, neighbour: "committed after the gap", check: func(s *scene, within bool) {
 		s.inRecordedGap()
 		s.gaps[0].open = within
 		s.checkLogged(incompleteLine)
 	}},
-	{metGap, Delivered, "the disk was low, but no relay has dropped the slot", func(s *scene, within bool) {
+	{allowance: metGap, guarantee: Delivered, neighbour: "the disk was low, but no relay has dropped the slot", check: func(s *scene, within bool) {
 		s.inRecordedGap()
 		s.gaps[0].threat = !within
 		s.checkLogged(incompleteLine)
 	}},
-	{metGap, Delivered, "committed after the change from keep", func(s *scene, within bool) {
+	{allowance: metGap, guarantee: Delivered, neighbour: "committed after the change from keep", check: func(s *scene, within bool) {
 		s.setup.After = checkpoint.Keep
 		s.setup.LeavesKeep = true
 		s.sampleKeep()
@@ -160,20 +161,20 @@ var deliveryBoundaries = []boundary{
 		s.sampleKeep()
 		s.checkLogged(incompleteLine)
 	}},
-	{metPolling, Delivered, "polled before the commit", func(s *scene, within bool) {
+	{allowance: metPolling, guarantee: Delivered, neighbour: "polled before the commit", check: func(s *scene, within bool) {
 		before := acting(s.first)
 		s.deleted()
 		s.history.Polls = either(within, acting(s.first), before)
 		s.checkLogged(incompleteLine)
 	}},
-	{lateWithoutScan, Delivered, "the row is marked", func(s *scene, within bool) {
+	{allowance: lateWithoutScan, guarantee: Delivered, neighbour: "the row is marked", check: func(s *scene, within bool) {
 		e := s.event()
 		s.setup.Sweep = 0
 		e.marks.beforeSlot = true
 		e.fate.Settled = either(within, time.Time{}, tick())
 		s.checkDelivery(s.committedEvents)
 	}},
-	{markedAsKept, Delivered, "the slot is recorded", func(s *scene, within bool) {
+	{allowance: markedAsKept, guarantee: Delivered, neighbour: "the slot is recorded", check: func(s *scene, within bool) {
 		s.setup.After = checkpoint.Keep
 		s.setup.LeavesKeep = true
 		e := s.inRecordedGap()

@@ -20,7 +20,7 @@ func (s *scene) checkCopy(e *expected, n int) {
 
 // forgottenOnce is the boundary of a fault that permits one duplicate.
 func forgottenOnce(cause allowances) boundary {
-	return boundary{cause, ExactlyOnce, "two duplicates", func(s *scene, within bool) {
+	return boundary{allowance: cause, guarantee: ExactlyOnce, neighbour: "two duplicates", check: func(s *scene, within bool) {
 		e := s.event()
 		s.forget(e.row.EventID, cause)
 		e.marks = s.marks[e.row.EventID]
@@ -51,14 +51,14 @@ func (s *scene) checkConfirmedResent(e *expected) {
 }
 
 var duplicateBoundaries = []boundary{
-	{afterOtherLeader, BoundedDuplicates, "the relay itself was the leader", func(s *scene, within bool) {
+	{allowance: afterOtherLeader, guarantee: BoundedDuplicates, neighbour: "the relay itself was the leader", check: func(s *scene, within bool) {
 		e := s.event()
 		s.send(s.first, e)
 		s.history.Leaders = acting(either(within, s.second, s.first))
 		s.send(s.first, e)
 		s.checkRedeliveries(s.byID())
 	}},
-	{afterReplayedRow, BoundedDuplicates, "the older row was not deleted", func(s *scene, within bool) {
+	{allowance: afterReplayedRow, guarantee: BoundedDuplicates, neighbour: "the older row was not deleted", check: func(s *scene, within bool) {
 		s.setup.After = checkpoint.Delete
 		older := s.event()
 		newer := s.event()
@@ -69,7 +69,7 @@ var duplicateBoundaries = []boundary{
 		s.send(s.second, newer)
 		s.checkRedeliveries(s.byID())
 	}},
-	{abortedTransaction, BoundedDuplicates, "the stall was long enough to notice", func(s *scene, within bool) {
+	{allowance: abortedTransaction, guarantee: BoundedDuplicates, neighbour: "the stall was long enough to notice", check: func(s *scene, within bool) {
 		s.setup.Exact = true
 		s.checkConfirmedResent(s.stallAndReplace(silenceLimit + s.setup.Status + either(within, 0, time.Millisecond)))
 	}},
@@ -78,35 +78,35 @@ var duplicateBoundaries = []boundary{
 	forgottenOnce(forgottenInRestart),
 	forgottenOnce(forgottenWithSlot),
 	forgottenOnce(forgottenByReset),
-	{forgottenByRename, ExactlyOnce, "two duplicates", func(s *scene, within bool) {
+	{allowance: forgottenByRename, guarantee: ExactlyOnce, neighbour: "two duplicates", check: func(s *scene, within bool) {
 		s.second.names.slot = "other"
 		s.checkCopy(s.event(), either(within, 1, 2))
 	}},
-	{replayedAfterPolls, ExactlyOnce, "no recovery has listed the row", func(s *scene, within bool) { // seed 1609866978
+	{allowance: replayedAfterPolls, guarantee: ExactlyOnce, neighbour: "no recovery has listed the row", check: func(s *scene, within bool) { // seed 1609866978
 		e := s.deleted()
 		s.history.Polls = acting(s.first)
 		e.fate.Listed = within
 		s.checkCopy(e, 1)
 	}},
-	{replayedAfterPolls, ExactlyOnce, "no relay had RELAY_MODE=polling", func(s *scene, within bool) {
+	{allowance: replayedAfterPolls, guarantee: ExactlyOnce, neighbour: "no relay had RELAY_MODE=polling", check: func(s *scene, within bool) {
 		s.first.mode = either(within, relay.Polling, relay.Auto)
 		e := s.deleted()
 		s.history.Polls = acting(s.first)
 		s.checkCopy(e, 1)
 	}},
-	{replayedAfterPolls, ExactlyOnce, "two duplicates of a recovered row", func(s *scene, within bool) {
+	{allowance: replayedAfterPolls, guarantee: ExactlyOnce, neighbour: "two duplicates of a recovered row", check: func(s *scene, within bool) {
 		e := s.deleted()
 		s.history.Polls = acting(s.first)
 		e.fate.Listed = true
 		s.checkCopy(e, either(within, 1, 2))
 	}},
-	{replayedAfterPolls, BoundedDuplicates, "the deleted row has another key", func(s *scene, within bool) {
+	{allowance: replayedAfterPolls, guarantee: BoundedDuplicates, neighbour: "the deleted row has another key", check: func(s *scene, within bool) {
 		s.deleted().row.AggregateID = either(within, "only1", "only2")
 		e := s.event()
 		s.history.Polls = acting(s.first)
 		s.checkConfirmedResent(e)
 	}},
-	{replayedAfterPolls, BoundedDuplicates, "the deleted row is newer", func(s *scene, within bool) {
+	{allowance: replayedAfterPolls, guarantee: BoundedDuplicates, neighbour: "the deleted row is newer", check: func(s *scene, within bool) {
 		older := s.event()
 		newer := s.event()
 		older.fate.Removed = within
@@ -114,22 +114,22 @@ var duplicateBoundaries = []boundary{
 		s.history.Polls = acting(s.first)
 		s.checkConfirmedResent(older)
 	}},
-	{replayedAfterPolls, BoundedDuplicates, "another shard was polled", func(s *scene, within bool) {
+	{allowance: replayedAfterPolls, guarantee: BoundedDuplicates, neighbour: "another shard was polled", check: func(s *scene, within bool) {
 		e := s.deleted()
 		s.history.Polls = acting(s.second)
 		s.second.shard.Index = either(within, 0, 1)
 		s.checkConfirmedResent(e)
 	}},
 
-	{bufferedEvent, BoundedDuplicates, "the stall was long enough to notice", func(s *scene, within bool) {
+	{allowance: bufferedEvent, guarantee: BoundedDuplicates, neighbour: "the stall was long enough to notice", check: func(s *scene, within bool) {
 		s.checkConfirmedResent(s.stallAndReplace(silenceLimit + s.setup.Status + either(within, 0, time.Millisecond)))
 	}},
-	{lockedState, BoundedDuplicates, "the lock ended long before the commit", func(s *scene, within bool) {
+	{allowance: lockedState, guarantee: BoundedDuplicates, neighbour: "the lock ended long before the commit", check: func(s *scene, within bool) {
 		s.stateLocks = []interval{lasting(0)}
 		time.Sleep(either(within, 0, serverCheckInterval))
 		s.checkConfirmedResent(s.event())
 	}},
-	{lockedState, Newest, "the stream has the newest event too", func(s *scene, within bool) {
+	{allowance: lockedState, guarantee: Newest, neighbour: "the stream has the newest event too", check: func(s *scene, within bool) {
 		s.stateLocks = []interval{lasting(0)}
 		oldest := s.send(s.first, s.event())
 		time.Sleep(time.Minute)
@@ -138,50 +138,52 @@ var duplicateBoundaries = []boundary{
 		newer.fate.Streamed = !within
 		s.checkNewest([]record{oldest, older, newer, s.send(s.second, oldest.expected), s.send(s.second, older.expected)})
 	}},
-	{lostProducerState, BoundedDuplicates, "the epoch was reset before the record was produced", func(s *scene, within bool) {
-		s.resetEpochs(either(within, time.Minute, 0))
-		r := s.send(s.first, s.event())
-		r.copy = 1
-		r.records = 2
-		s.checkDuplicate(r)
-	}},
-	{metPolling, Newest, "a relay streams at the end", func(s *scene, within bool) {
+	{allowance: lostProducerState, guarantee: BoundedDuplicates, neighbour: "the epoch was reset before the record was produced",
+		check: func(s *scene, within bool) {
+			s.resetEpochs(either(within, time.Minute, 0))
+			r := s.send(s.first, s.event())
+			r.copy = 1
+			r.records = 2
+			s.checkDuplicate(r)
+		}},
+	{allowance: metPolling, guarantee: Newest, neighbour: "a relay streams at the end", check: func(s *scene, within bool) {
 		records := s.endOnOlder(s.first)
 		records[1].fate.Removed = true
 		s.endedPolling = within
 		s.checkNewest(records)
 	}},
-	{lateRequest, Newest, "the older event was produced last", func(s *scene, within bool) {
+	{allowance: lateRequest, guarantee: Newest, neighbour: "the older event was produced last", check: func(s *scene, within bool) {
 		records := s.endOnOlder(s.second)
 		records[2].attempt.produced = records[1].attempt.produced.Add(either(within, 0, time.Millisecond))
 		s.checkNewest(records)
 	}},
-	{rejectedRedelivery, Newest, "the error was temporary", func(s *scene, within bool) {
+	{allowance: rejectedRedelivery, guarantee: Newest, neighbour: "the error was temporary", check: func(s *scene, within bool) {
 		records := s.endOnOlder(s.first)
 		failed := s.ledger.beginLocked(records[1].trace, s.first, tick())
 		failed.answered = tick()
 		failed.err = either(within, kerr.InvalidRecord, kerr.NotEnoughReplicas)
 		s.checkNewest(records)
 	}},
-	{missingState, Newest, "there was no takeover", func(s *scene, within bool) {
+	{allowance: missingState, guarantee: Newest, neighbour: "there was no takeover", check: func(s *scene, within bool) {
 		s.setup.State = false
 		s.checkNewest(s.endOnOlder(either(within, s.second, s.first)))
 	}},
-	{missingState, Newest, "the leader that has retried the dead letter had published the older event itself", func(s *scene, within bool) {
-		s.setup.State = false
-		older := s.event()
-		newer := s.event()
-		records := []record{s.send(either(within, s.first, s.second), older), s.send(s.second, newer), s.send(s.second, older)}
-		newer.fate.DeadLettered = true
-		records[1].attempt.streamed = false
-		s.checkNewest(records)
-	}},
-	{missingState, Newest, "walrelay_state was created first", func(s *scene, within bool) {
+	{allowance: missingState, guarantee: Newest, neighbour: "the leader that has retried the dead letter had published the older event itself",
+		check: func(s *scene, within bool) {
+			s.setup.State = false
+			older := s.event()
+			newer := s.event()
+			records := []record{s.send(either(within, s.first, s.second), older), s.send(s.second, newer), s.send(s.second, older)}
+			newer.fate.DeadLettered = true
+			records[1].attempt.streamed = false
+			s.checkNewest(records)
+		}},
+	{allowance: missingState, guarantee: Newest, neighbour: "walrelay_state was created first", check: func(s *scene, within bool) {
 		s.setup.State = false
 		s.migrated.Store(new(time.Now().Add(either(within, time.Hour, 0))))
 		s.checkNewest(s.endOnOlder(s.second))
 	}},
-	{missingState, Newest, "exactly-once", func(s *scene, within bool) {
+	{allowance: missingState, guarantee: Newest, neighbour: "exactly-once", check: func(s *scene, within bool) {
 		s.setup.State = false
 		s.setup.Exact = !within
 		s.checkNewest(s.endOnOlder(s.second))

@@ -34,32 +34,53 @@ func TestRareAllowancesAreNeeded(t *testing.T) {
 	stateless := plain(checkpoint.Mark)
 	stateless.Exact = true
 	stateless.Sweep = s
-	takeover := []Step{{s, one(1)}, {3*s - ms, StallPostgres{0, 3 * s}}, {3 * s, one(2)}, {3*s + ms, Terminate{true}}, {3*s + 5*ms, Pause{For: 10 * s}}}
+	takeover := []Step{
+		{At: s, Do: one(1)},
+		{At: 3*s - ms, Do: StallPostgres{Relay: 0, For: 3 * s}},
+		{At: 3 * s, Do: one(2)},
+		{At: 3*s + ms, Do: Terminate{Replication: true}},
+		{At: 3*s + 5*ms, Do: Pause{For: 10 * s}},
+	}
 
 	for needed, p := range map[allowances]Plan{
 		commitUnflushed: {Setup: polling, Steps: []Step{
-			{s, one(1)}, {2 * s, SlowKafka{100 * ms, 5 * s}}, {2950 * ms, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1, How: Async}}, {3100 * ms, Crash{s, 0}},
+			{At: s, Do: one(1)}, {At: 2 * s, Do: SlowKafka{Delay: 100 * ms, For: 5 * s}}, {
+				At: 2950 * ms,
+				Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 1, How: Async},
+			}, {At: 3100 * ms, Do: Crash{Down: s}},
 		}},
-		unusedSlot:    {Setup: keeping, Steps: []Step{{0, Write{Seed: 1, Rows: 1, Keys: 1, How: Slow, Late: 5 * s}}}},
-		exitAtBacklog: {Setup: early, Steps: []Step{{0, Write{Seed: 1, Rows: maxFirstBacklog + 1, Keys: 50}}}},
+		unusedSlot:    {Setup: keeping, Steps: []Step{{At: 0, Do: Write{Seed: 1, Rows: 1, Keys: 1, How: Slow, Late: 5 * s}}}},
+		exitAtBacklog: {Setup: early, Steps: []Step{{At: 0, Do: Write{Seed: 1, Rows: maxFirstBacklog + 1, Keys: 50}}}},
 		discardWhileHalted: {Setup: letters, Steps: []Step{
-			{s, Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable}}, {3 * s, Kill{0, 6 * s}}, {4 * s, Reconfigure{Set: Settings{"RELAY_ON_POISON": "halt"}}},
+			{At: s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable}}, {At: 3 * s, Do: Kill{Relay: 0, Down: 6 * s}}, {
+				At: 4 * s,
+				Do: Reconfigure{Set: Settings{"RELAY_ON_POISON": "halt"}},
+			},
 		}},
 		rowScopePoison: {Setup: letters, Settings: rowScope.with(Settings{"ROUTER_TOPIC": "events"}), Steps: []Step{
-			{2 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: Unreadable, How: Hidden}}, // its dead letter waits until it is visible
-			{3 * s, one(2)},
-			{4 * s, Reconfigure{Set: Settings{"OUTBOX_COLUMN_EVENT_TYPE": "payload.type"}, Kill: true}},
+			{At: 2 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: Unreadable, How: Hidden}}, // its dead letter waits until it is visible
+			{At: 3 * s, Do: one(2)},
+			{At: 4 * s, Do: Reconfigure{Set: Settings{"OUTBOX_COLUMN_EVENT_TYPE": "payload.type"}, Kill: true}},
 		}},
 		restoredRow: {Setup: polling, Expect: []Exception{Missed}, Steps: []Step{
-			{s, Kill{0, 5 * s}}, {1500 * ms, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}}, {5 * s, Erase{1}}, {9 * s, Restore{5 * s, s}},
+			{At: s, Do: Kill{Relay: 0, Down: 5 * s}}, {
+				At: 1500 * ms,
+				Do: Write{Seed: 1, Rows: 3, Keys: 1, Only: 1},
+			}, {At: 5 * s, Do: Erase{Rows: 1}}, {At: 9 * s, Do: Restore{Age: 5 * s, Down: s}},
 		}},
 		forgottenWithSlot: {Setup: stateless, Expect: []Exception{Forgotten}, Steps: []Step{
-			{s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Hidden, Late: 5 * s}}, {2 * s, ReplaceSlot{}}, {2500 * ms, one(2)}, {3500 * ms, Kill{0, 10 * s}},
+			{
+				At: s,
+				Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Hidden, Late: 5 * s},
+			}, {At: 2 * s, Do: ReplaceSlot{}}, {At: 2500 * ms, Do: one(2)}, {At: 3500 * ms, Do: Kill{Relay: 0, Down: 10 * s}},
 		}},
 		bufferedEvent:      {Setup: standby, Expect: []Exception{Unfenced}, Steps: takeover},
 		abortedTransaction: {Setup: exactStandby, Steps: takeover},
 		lostProducerState: {Setup: wal, Expect: []Exception{Unfenced}, Steps: []Step{
-			{s, one(1)}, {2 * s, SlowKafka{100 * ms, 5 * s}}, {2 * s, CutKafka{1, false}}, {3 * s, one(2)}, {3150 * ms, ProduceError{kerr.UnknownProducerID, 1, 5 * s}},
+			{At: s, Do: one(1)}, {At: 2 * s, Do: SlowKafka{Delay: 100 * ms, For: 5 * s}}, {At: 2 * s, Do: CutKafka{Bytes: 1}}, {At: 3 * s, Do: one(2)}, {
+				At: 3150 * ms,
+				Do: ProduceError{Err: kerr.UnknownProducerID, Count: 1, For: 5 * s},
+			},
 		}},
 	} {
 		t.Run(needed.first().name, func(t *testing.T) {

@@ -54,17 +54,17 @@ func eachDiverting(t *testing.T, test func(*testing.T, Setup)) {
 func TestOfflinePartitionDoesNotStopOtherTopics(t *testing.T) {
 	const s = time.Second
 	for name, steps := range map[string][]Step{
-		"unattended": {{40 * s, othersFlow{2 * s}}},
-		"paused":     {{6 * s, Pause{busyTopic, 45 * s}}, {20 * s, othersFlow{2 * s}}},
+		"unattended": {{At: 40 * s, Do: othersFlow{Age: 2 * s}}},
+		"paused":     {{At: 6 * s, Do: Pause{Topic: busyTopic, For: 45 * s}}, {At: 20 * s, Do: othersFlow{Age: 2 * s}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			eachDiverting(t, func(t *testing.T, setup Setup) {
 				r := run(t, Plan{Setup: setup, Steps: sorted(slices.Concat(steps, load(s, 55*s, 2*s), []Step{
-					{s, Write{Seed: 1, Rows: 50, Keys: 3}},
-					{3 * s, OfflinePartition{busyTopic, 42 * s}},
-					{4 * s, Write{Seed: 2, Rows: 50, Keys: 3}},
-					{5 * s, Write{Seed: 3, Rows: 400, Size: 12 << 10, Keys: 1, Only: 1}},
+					{At: s, Do: Write{Seed: 1, Rows: 50, Keys: 3}},
+					{At: 3 * s, Do: OfflinePartition{Topic: busyTopic, For: 42 * s}},
+					{At: 4 * s, Do: Write{Seed: 2, Rows: 50, Keys: 3}},
+					{At: 5 * s, Do: Write{Seed: 3, Rows: 400, Size: 12 << 10, Keys: 1, Only: 1}},
 				}))})
 				if len(r.Violations) > 0 || r.Duplicates > 0 {
 					t.Fatalf("%d duplicates; %v\n%s", r.Duplicates, r.Violations, r.Log)
@@ -78,9 +78,9 @@ func TestOfflinePartitionDoesNotStopOtherTopics(t *testing.T) {
 func releasePlan(setup Setup, rows int, more ...Step) Plan {
 	const s = time.Second
 	return Plan{Setup: setup, Steps: sorted(slices.Concat(more, load(7*s, 13*s, s/4), every(7*s+1, 13*s, s/4, Write{Rows: 1, Keys: 1, Only: 1}), []Step{
-		{s, Write{Seed: 1, Rows: 50, Keys: 3}},
-		{s, Pause{busyTopic, 7 * s}},
-		{4 * s, Write{Seed: 2, Rows: rows, Keys: 1, Only: 1}},
+		{At: s, Do: Write{Seed: 1, Rows: 50, Keys: 3}},
+		{At: s, Do: Pause{Topic: busyTopic, For: 7 * s}},
+		{At: 4 * s, Do: Write{Seed: 2, Rows: rows, Keys: 1, Only: 1}},
 	}))}
 }
 
@@ -88,7 +88,10 @@ func TestReleaseDoesNotDelayOtherTopics(t *testing.T) {
 	eachDiverting(t, func(t *testing.T, setup Setup) {
 		setup.BatchRows = 5
 		r := run(t,
-			releasePlan(setup, 1000, Step{9 * time.Second, SlowKafka{20 * time.Millisecond, 5 * time.Second}}, Step{14 * time.Second, othersFlow{time.Second}}))
+			releasePlan(setup, 1000, Step{
+				At: 9 * time.Second,
+				Do: SlowKafka{Delay: 20 * time.Millisecond, For: 5 * time.Second},
+			}, Step{At: 14 * time.Second, Do: othersFlow{Age: time.Second}}))
 		if len(r.Violations) > 0 || r.Duplicates > 0 {
 			t.Fatalf("%d duplicates; %v\n%s", r.Duplicates, r.Violations, r.Log)
 		}
@@ -98,7 +101,7 @@ func TestReleaseDoesNotDelayOtherTopics(t *testing.T) {
 func TestCrashesDuringRelease(t *testing.T) {
 	eachDiverting(t, func(t *testing.T, setup Setup) {
 		setup.BatchRows = 5
-		kills := every(10*time.Second, 20*time.Second, 2113*time.Millisecond, Kill{0, time.Second})
+		kills := every(10*time.Second, 20*time.Second, 2113*time.Millisecond, Kill{Relay: 0, Down: time.Second})
 		r := run(t, releasePlan(setup, 800, kills...))
 		if releases := strings.Count(fmt.Sprint(r.Log), "in the background"); len(r.Violations) > 0 || releases < 2 {
 			t.Fatalf("%d releases; %v\n%s", releases, r.Violations, r.Log)

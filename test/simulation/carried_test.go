@@ -36,13 +36,13 @@ func TestFormerLeaderResendsTheLockedRowsOfAHandover(t *testing.T) {
 	for _, mode := range []relay.Mode{relay.Auto, relay.WAL} {
 		t.Run(string(mode), func(t *testing.T) {
 			mustResend(t, Plan{Setup: twoRelays(mode), Steps: []Step{
-				{0, Write{Seed: 1, Rows: 3, Keys: 1, Only: 2}},
-				{0, Chain{
-					{InPhase("copying"), 0, LockedWrite{lockedKey, 10 * s}},
-					{SessionEnd{}, 0, ToLeader{Unplug{0, 15 * s}}},
-					{Acked{lockedKey.Seed, 6}, 0, ToLeader{Kill{0, time.Minute}}},
+				{At: 0, Do: Write{Seed: 1, Rows: 3, Keys: 1, Only: 2}},
+				{At: 0, Do: Chain{
+					{On: InPhase("copying"), Do: LockedWrite{Write: lockedKey, For: 10 * s}},
+					{On: SessionEnd{}, Do: ToLeader{Fault: Unplug{Relay: 0, For: 15 * s}}},
+					{On: Acked{Seed: lockedKey.Seed, Row: 6}, Do: ToLeader{Fault: Kill{Relay: 0, Down: time.Minute}}},
 				}},
-				{40 * s, Write{Seed: 2, Rows: 1, Keys: 1, Only: 2}},
+				{At: 40 * s, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 2}},
 			}})
 		})
 	}
@@ -52,13 +52,13 @@ func TestFormerLeaderResendsTheLockedRowsOfAHandover(t *testing.T) {
 func TestFormerLeaderResendsTheLockedRowsOfAStream(t *testing.T) {
 	const s = time.Second
 	mustResend(t, Plan{Setup: twoRelays(relay.Auto), Expect: []Exception{Missed}, Steps: []Step{
-		{5 * s, Chain{
-			{InPhase("streaming"), 0, LockedWrite{lockedKey, 15 * s}},
-			{AtOnce{}, 2 * s, ToLeader{Unplug{0, 20 * s}}},
-			{AtOnce{}, 0, DropSlot{}},
-			{Acked{lockedKey.Seed, 6}, 0, ToLeader{Kill{0, time.Minute}}},
+		{At: 5 * s, Do: Chain{
+			{On: InPhase("streaming"), Do: LockedWrite{Write: lockedKey, For: 15 * s}},
+			{On: AtOnce{}, After: 2 * s, Do: ToLeader{Fault: Unplug{Relay: 0, For: 20 * s}}},
+			{On: AtOnce{}, Do: DropSlot{}},
+			{On: Acked{Seed: lockedKey.Seed, Row: 6}, Do: ToLeader{Fault: Kill{Relay: 0, Down: time.Minute}}},
 		}},
-		{50 * s, Write{Seed: 2, Rows: 1, Keys: 1, Only: 2}},
+		{At: 50 * s, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 2}},
 	}})
 }
 
@@ -69,8 +69,8 @@ func TestLeaderRemembersTheLockedRowsOfAHandover(t *testing.T) {
 	setup := twoRelays(relay.Auto)
 	setup.Relays = 1
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{0, Write{Seed: 1, Rows: 3, Keys: 1, Only: 2}},
-		{0, Chain{{InPhase("copying"), 0, LockedWrite{lockedKey, 30 * time.Second}}}},
+		{At: 0, Do: Write{Seed: 1, Rows: 3, Keys: 1, Only: 2}},
+		{At: 0, Do: Chain{{On: InPhase("copying"), Do: LockedWrite{Write: lockedKey, For: 30 * time.Second}}}},
 	}})
 	if r.Duplicates > 0 || !lockedCopies.MatchString(r.Log) {
 		t.Errorf("%d duplicates, or the handover has not met the locks\n%s", r.Duplicates, r.Log)
@@ -84,9 +84,9 @@ func TestExactlyOnceWithKeepRemembersTheLockedRowsOfAHandover(t *testing.T) { //
 	setup.Delay = 2 * time.Millisecond
 	const marksByHand = 3 // the operator then does not run slot recover
 	r := mustPass(t, Plan{Seed: marksByHand, Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
-		{5 * s, Kill{0, 2 * s}},
-		{5*s + s/2, Chain{{AtOnce{}, 0, LoseSlot{}}, {InPhase("copying"), 0, LockedWrite{lockedKey, 5 * s}}}},
-		{6 * s, Write{Seed: 1, Rows: 1, Keys: 1}},
+		{At: 5 * s, Do: Kill{Relay: 0, Down: 2 * s}},
+		{At: 5*s + s/2, Do: Chain{{On: AtOnce{}, Do: LoseSlot{}}, {On: InPhase("copying"), Do: LockedWrite{Write: lockedKey, For: 5 * s}}}},
+		{At: 6 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1}},
 	}})
 	if !lockedCopies.MatchString(r.Log) {
 		t.Errorf("the handover has not met the locks\n%s", r.Log)
@@ -98,10 +98,15 @@ func TestExactlyOnceWithKeepRemembersTheLockedRowsOfAHandover(t *testing.T) { //
 func TestRelaysThatTakeTurnsPublishMissedRows(t *testing.T) { // seed 13087729
 	setup := twoRelays(relay.WAL)
 	setup.Sweep = 10 * time.Second
-	yield := Link{SessionEnd{}, 0, ToLeader{Unplug{0, 5 * time.Second}}}
+	yield := Link{On: SessionEnd{}, Do: ToLeader{Fault: Unplug{Relay: 0, For: 5 * time.Second}}}
 	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Forgotten}, Steps: []Step{
-		{10 * time.Second, Write{Seed: 1, Rows: 3, Keys: 1}},
-		{15 * time.Second, Chain{{AtOnce{}, 0, Unmark{3}}, yield, {AtOnce{}, 3 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1, Only: 2}}, yield}},
+		{At: 10 * time.Second, Do: Write{Seed: 1, Rows: 3, Keys: 1}},
+		{At: 15 * time.Second, Do: Chain{
+			{On: AtOnce{}, Do: Unmark{Rows: 3}},
+			yield,
+			{On: AtOnce{}, After: 3 * time.Second, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 2}},
+			yield,
+		}},
 	}})
 	if scans := strings.Count(r.Log, "rows were not in the stream"); scans != 2 {
 		t.Errorf("%d scans have found the rows, want one by each relay\n%s", scans, r.Log)
@@ -115,10 +120,10 @@ func TestExactlyOnceWithKeepRemembersTheLockedRowsOfDeadLetters(t *testing.T) { 
 	setup.Delay = 2 * time.Millisecond
 	const marksByHand = 3
 	r := mustPass(t, Plan{Seed: marksByHand, Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
-		{2 * s, Pause{"app.order.created", 20 * s}},
-		{5 * s, Kill{0, 2 * s}},
-		{5*s + s/2, Chain{{AtOnce{}, 0, LoseSlot{}}, {InPhase("copying"), 0, LockedWrite{lockedKey, 40 * s}}}},
-		{6 * s, Write{Seed: 1, Rows: 1, Keys: 1}},
+		{At: 2 * s, Do: Pause{Topic: "app.order.created", For: 20 * s}},
+		{At: 5 * s, Do: Kill{Relay: 0, Down: 2 * s}},
+		{At: 5*s + s/2, Do: Chain{{On: AtOnce{}, Do: LoseSlot{}}, {On: InPhase("copying"), Do: LockedWrite{Write: lockedKey, For: 40 * s}}}},
+		{At: 6 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1}},
 	}})
 	if before, _, retried := strings.Cut(r.Log, "published dead letters"); !retried || !lockedCopies.MatchString(before) {
 		t.Errorf("the handover has not met the locks, or has published no dead letters\n%s", r.Log)
@@ -133,11 +138,11 @@ func TestFormerLeaderResendsWhatItHasSettledWithKeep(t *testing.T) { // seed 160
 	setup.Buffer = 4 << 10
 	slow := Write{Seed: 7, Rows: 30, Size: 4000, Keys: 1, Only: 1}
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{5 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}}, // the next write of the progress is due a second later
-		{5*s + s/4, Chain{
-			{AtOnce{}, 0, slow},
-			{Acked{slow.Seed, slow.Rows - 1}, 0, ToLeader{Unplug{0, 90 * s}}},
-			{Acked{slow.Seed, 6}, 0, ToLeader{Kill{0, 2 * time.Minute}}},
+		{At: 5 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}}, // the next write of the progress is due a second later
+		{At: 5*s + s/4, Do: Chain{
+			{On: AtOnce{}, Do: slow},
+			{On: Acked{Seed: slow.Seed, Row: slow.Rows - 1}, Do: ToLeader{Fault: Unplug{Relay: 0, For: 90 * s}}},
+			{On: Acked{Seed: slow.Seed, Row: 6}, Do: ToLeader{Fault: Kill{Relay: 0, Down: 2 * time.Minute}}},
 		}},
 	}})
 	if r.Duplicates <= slow.Rows {
@@ -154,10 +159,10 @@ func TestCarriedRowsOfLostDeadLettersAreNotMarked(t *testing.T) {
 	setup.Delay = 2 * time.Millisecond
 	blocked := Write{Seed: 2, Rows: 4, Keys: 1, Only: 1}
 	mustPass(t, Plan{Setup: setup, Expect: []Exception{Forgotten}, Steps: []Step{
-		{s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: Unroutable}},
-		{s, LockedWrite{blocked, time.Minute}},
-		{2 * s, AtCall{1, Leads, 20 * s}}, // the operator has discarded the first row
-		{2 * s, promoteAfter{blocked}},
+		{At: s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: Unroutable}},
+		{At: s, Do: LockedWrite{Write: blocked, For: time.Minute}},
+		{At: 2 * s, Do: AtCall{N: 1, Of: Leads, Limit: 20 * s}}, // the operator has discarded the first row
+		{At: 2 * s, Do: promoteAfter{write: blocked}},
 	}})
 }
 
@@ -166,8 +171,8 @@ func TestPollerRemembersLockedRowsAcrossADisconnection(t *testing.T) {
 	const s = time.Second
 	setup := twoRelays(relay.Polling)
 	setup.Relays = 1
-	for fault, want := range map[Action]int{Unplug{0, 5 * s}: 0, Crash{Down: s}: lockedKey.Rows} {
-		r := mustPass(t, Plan{Setup: setup, Steps: []Step{{2 * s, LockedWrite{lockedKey, 30 * s}}, {5 * s, fault}}})
+	for fault, want := range map[Action]int{Unplug{Relay: 0, For: 5 * s}: 0, Crash{Down: s}: lockedKey.Rows} {
+		r := mustPass(t, Plan{Setup: setup, Steps: []Step{{At: 2 * s, Do: LockedWrite{Write: lockedKey, For: 30 * s}}, {At: 5 * s, Do: fault}}})
 		if r.Duplicates != want {
 			t.Errorf("%v: %d duplicates, want %d\n%s", fault, r.Duplicates, want, r.Log)
 		}
@@ -178,10 +183,10 @@ func TestPollerRemembersLockedRowsAcrossADisconnection(t *testing.T) {
 func TestFormerPollerResendsItsLockedRows(t *testing.T) {
 	const s = time.Second
 	mustResend(t, Plan{Setup: twoRelays(relay.Polling), Steps: []Step{
-		{2 * s, Chain{
-			{AtOnce{}, 0, LockedWrite{lockedKey, 30 * s}},
-			{AtOnce{}, 3 * s, ToLeader{Unplug{0, 10 * s}}},
-			{Acked{lockedKey.Seed, 6}, 0, ToLeader{Kill{0, time.Minute}}},
+		{At: 2 * s, Do: Chain{
+			{On: AtOnce{}, Do: LockedWrite{Write: lockedKey, For: 30 * s}},
+			{On: AtOnce{}, After: 3 * s, Do: ToLeader{Fault: Unplug{Relay: 0, For: 10 * s}}},
+			{On: Acked{Seed: lockedKey.Seed, Row: 6}, Do: ToLeader{Fault: Kill{Relay: 0, Down: time.Minute}}},
 		}},
 	}})
 }
@@ -195,8 +200,8 @@ func TestRelaysThatTakeTurnsPublishTheRemainderOfARelease(t *testing.T) {
 	setup.BatchRows = 2
 	setup.Delay = 100 * time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{3 * s, Pause{smallTopic, 50 * s}},
-		{30 * s, LockedWrite{Write{Seed: 1, Rows: 7, Keys: 1, Only: 1}, 5 * time.Minute}},
+		{At: 3 * s, Do: Pause{Topic: smallTopic, For: 50 * s}},
+		{At: 30 * s, Do: LockedWrite{Write: Write{Seed: 1, Rows: 7, Keys: 1, Only: 1}, For: 5 * time.Minute}},
 	}})
 	if n := strings.Count(r.Log, "publishing dead letters in the background"); n != 2 {
 		t.Errorf("%d releases, want one by each relay\n%s", n, r.Log)
@@ -213,10 +218,10 @@ func TestCreatorWithoutTheLockKeepsTheSlot(t *testing.T) {
 	setup.Early = true
 	setup.SkipsOld = true // an initial snapshot never drops a slot
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{0, LongTransaction{3 * s}},
-		{s, StallPostgres{0, 22 * s}},
-		{21 * s, Write{Seed: 1, Rows: 2, Keys: 1}},
-		{40 * s, Write{Seed: 2, Rows: 2, Keys: 1}},
+		{At: 0, Do: LongTransaction{For: 3 * s}},
+		{At: s, Do: StallPostgres{Relay: 0, For: 22 * s}},
+		{At: 21 * s, Do: Write{Seed: 1, Rows: 2, Keys: 1}},
+		{At: 40 * s, Do: Write{Seed: 2, Rows: 2, Keys: 1}},
 	}})
 	if !strings.Contains(r.Log, "the slot already exists") {
 		t.Errorf("the successor has not found the slot\n%s", r.Log)
@@ -235,15 +240,15 @@ func TestPreparedHandoverEndsWithTheNextStream(t *testing.T) {
 	setup.Delay = 2 * time.Millisecond
 	setup.Retry = time.Hour
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{0, Unplug{1, 2 * s}},
-		{0, Chain{{InPhase("copying"), 0, Unplug{0, 8 * s}}}},
-		{20 * s, Kill{1, 8 * s}},
-		{24 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
-		{30 * s, Unplug{0, 60 * s}},
-		{33 * s, Crash{Down: s / 10}},
-		{33 * s, FailStream{50 * s}}, // the other relay polls
-		{85 * s, Kill{1, time.Minute}},
-		{86 * s, Write{Seed: 2, Rows: 1, Keys: 1, Only: 2}},
+		{At: 0, Do: Unplug{Relay: 1, For: 2 * s}},
+		{At: 0, Do: Chain{{On: InPhase("copying"), Do: Unplug{Relay: 0, For: 8 * s}}}},
+		{At: 20 * s, Do: Kill{Relay: 1, Down: 8 * s}},
+		{At: 24 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+		{At: 30 * s, Do: Unplug{Relay: 0, For: 60 * s}},
+		{At: 33 * s, Do: Crash{Down: s / 10}},
+		{At: 33 * s, Do: FailStream{For: 50 * s}}, // the other relay polls
+		{At: 85 * s, Do: Kill{Relay: 1, Down: time.Minute}},
+		{At: 86 * s, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 2}},
 	}})
 	if r.Duplicates > 0 || strings.Count(r.Log, "handover complete") != 2 {
 		t.Errorf("%d duplicates, or not two handovers\n%s", r.Duplicates, r.Log)
@@ -257,10 +262,10 @@ func TestCreatorKeepsARestoredSlot(t *testing.T) {
 	setup.Slot = true
 	setup.DeadLetters = true
 	r := mustPass(t, Plan{Setup: setup, Expect: exceptions, Steps: []Step{
-		{4 * s, Write{Seed: 1, Rows: 9, Keys: 1}},
-		{5 * s, LoseSlot{}}, // the operator drops it, and creates walrelay_state
-		{8 * s, LongTransaction{5 * s}},
-		{11 * s, Restore{Age: 8 * s}},
+		{At: 4 * s, Do: Write{Seed: 1, Rows: 9, Keys: 1}},
+		{At: 5 * s, Do: LoseSlot{}}, // the operator drops it, and creates walrelay_state
+		{At: 8 * s, Do: LongTransaction{For: 5 * s}},
+		{At: 11 * s, Do: Restore{Age: 8 * s}},
 	}})
 	if !strings.Contains(r.Log, "creating slot") || strings.Contains(r.Log, "slot dropped") {
 		t.Errorf("no creation was interrupted, or the relay has dropped the restored slot\n%s", r.Log)

@@ -191,7 +191,7 @@ func (w *world) checkRecords(consumed []*kgo.Record, byID map[outbox.EventID]*ex
 			continue
 		}
 		a := e.trace.attemptOf(r)
-		partition := topicPartition{r.Topic, r.Partition}
+		partition := topicPartition{topic: r.Topic, partition: r.Partition}
 		if a.produced.After(latest[partition]) {
 			latest[partition] = a.produced
 		}

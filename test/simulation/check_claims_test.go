@@ -23,7 +23,7 @@ type publication struct {
 func (s *scene) claim(change func(*publication)) {
 	s.setup.Exact = true
 	e := s.event()
-	h := hook{s.ledger, s.first}
+	h := hook{l: s.ledger, process: s.first}
 	p := publication{read: pgfake.Read{Activity: acting(s.first)[0], FromWAL: true}, answered: true, ended: true, committed: true}
 	change(&p)
 	e.fate.Reads = []pgfake.Read{p.read}

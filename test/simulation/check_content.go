@@ -54,7 +54,7 @@ func (w *world) checkContent(r *kgo.Record, e *expected, a *attempt) {
 }
 
 func destinationOf(r *kgo.Record) destination {
-	return destination{r.Topic, string(r.Key), r.Partition}
+	return destination{topic: r.Topic, key: string(r.Key), partition: r.Partition}
 }
 
 // property is an expected header or CloudEvents attribute.

@@ -83,9 +83,9 @@ func (e *expected) destination(r *routing) destination {
 // leftApart reports whether newer can have left the outbox as a dead letter under earlier
 // settings, which gave older another destination. Later settings that merge the two cannot order them.
 func (w *world) leftApart(older, newer record) bool {
-	waited := interval{newer.txn.CommitTime, newer.attempt.read}
+	waited := interval{from: newer.txn.CommitTime, to: newer.attempt.read}
 	return newer.fate.DeadLettered && slices.ContainsFunc(w.exited, func(p *process) bool {
-		return waited.overlaps(interval{p.started, p.ended}) && !p.sameDestination(older, newer)
+		return waited.overlaps(interval{from: p.started, to: p.ended}) && !p.sameDestination(older, newer)
 	})
 }
 

@@ -47,11 +47,11 @@ func TestLongSearchForTheCheckpoint(t *testing.T) {
 			setup.Buffer = 4 << 10
 			setup.Delay = 30 * time.Millisecond
 			r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-				{20 * s, Write{Seed: 1, Rows: 3, Keys: 1}},
-				{25 * s, otherCheckpoints{209, 15_000}},
-				{90 * s, Kill{0, s}},
-				{90 * s, Kill{1, s}},
-				{91 * s, Write{Seed: 2, Rows: 3, Keys: 1}},
+				{At: 20 * s, Do: Write{Seed: 1, Rows: 3, Keys: 1}},
+				{At: 25 * s, Do: otherCheckpoints{Records: 209, Size: 15_000}},
+				{At: 90 * s, Do: Kill{Relay: 0, Down: s}},
+				{At: 90 * s, Do: Kill{Relay: 1, Down: s}},
+				{At: 91 * s, Do: Write{Seed: 2, Rows: 3, Keys: 1}},
 			}})
 			if strings.Contains(r.Log, "session ended") {
 				t.Errorf("the search has ended a session\n%s", r.Log)
@@ -68,19 +68,19 @@ func searchPast(others otherCheckpoints) Plan {
 	setup.Buffer = 4 << 10
 	setup.Delay = 60 * time.Millisecond
 	return Plan{Setup: setup, Steps: []Step{
-		{20 * s, Write{Seed: 1, Rows: 3, Keys: 1}},
-		{30 * s, others},
-		{500 * s, Kill{0, s}},
-		{501 * s, Write{Seed: 2, Rows: 3, Keys: 1}},
+		{At: 20 * s, Do: Write{Seed: 1, Rows: 3, Keys: 1}},
+		{At: 30 * s, Do: others},
+		{At: 500 * s, Do: Kill{Relay: 0, Down: s}},
+		{At: 501 * s, Do: Write{Seed: 2, Rows: 3, Keys: 1}},
 	}}
 }
 
 // The link can carry the records once within maxStall, but not twice. The search widens to 2,048 offsets, and then to all.
 func TestCheckpointSearchReadsRecordsOnce(t *testing.T) {
-	mustPass(t, searchPast(otherCheckpoints{2100, 3500}))
+	mustPass(t, searchPast(otherCheckpoints{Records: 2100, Size: 3500}))
 }
 
 // The link cannot carry the records within maxStall, but the log cleaner removes them.
 func TestCheckpointSearchAfterCompaction(t *testing.T) {
-	mustPass(t, searchPast(otherCheckpoints{40, 500_000}))
+	mustPass(t, searchPast(otherCheckpoints{Records: 40, Size: 500_000}))
 }

@@ -11,17 +11,17 @@ import (
 // marked or deleted. It must fit the broker's size limit for any id type and any number of crashes.
 func TestCheckpointRecordStaysSmall(t *testing.T) {
 	const ms = time.Millisecond
-	warm := []Step{{time.Second, Write{Seed: 1, Rows: 50, Keys: 5}}}
+	warm := []Step{{At: time.Second, Do: Write{Seed: 1, Rows: 50, Keys: 5}}}
 	var backlog []Step
 	for n := range 12 {
-		backlog = append(backlog, Step{2 * time.Second, Write{Seed: uint64(2 + n), Rows: 9_000, Keys: 50}})
+		backlog = append(backlog, Step{At: 2 * time.Second, Do: Write{Seed: uint64(2 + n), Rows: 9_000, Keys: 50}})
 	}
 	marking := exactly(streams()[:2])
 	for _, h := range []resumeCase{
 		{name: "a transaction fills the window with small rows", in: marking, steps: steps(warm,
-			[]Step{{1900 * ms, SlowKafka{300 * ms, 20 * time.Second}}, {2 * time.Second, Write{Seed: 2, Rows: 20_000, Keys: 50}}})},
+			[]Step{{At: 1900 * ms, Do: SlowKafka{Delay: 300 * ms, For: 20 * time.Second}}, {At: 2 * time.Second, Do: Write{Seed: 2, Rows: 20_000, Keys: 50}}})},
 		{name: "a relay crashes repeatedly during a backlog", in: havingState(marking), steps: steps(warm, backlog,
-			every(2200*ms, 20*time.Second, 1300*ms, Kill{0, 200 * ms}))},
+			every(2200*ms, 20*time.Second, 1300*ms, Kill{Relay: 0, Down: 200 * ms}))},
 	} {
 		for _, keys := range []pgfake.Keys{pgfake.BigInt, pgfake.UUID} {
 			for _, setup := range with(h.in, func(s *Setup) { s.Shape.Keys = keys }) {

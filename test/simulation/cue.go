@@ -122,15 +122,15 @@ func (a ToLeader) do(w *world) {
 func aimedAt(relay int, fault Action) Action {
 	switch f := fault.(type) {
 	case Kill:
-		return Kill{relay, f.Down}
+		return Kill{Relay: relay, Down: f.Down}
 	case Term:
-		return Term{relay, f.Timeout, f.Down}
+		return Term{Relay: relay, Timeout: f.Timeout, Down: f.Down}
 	case Unplug:
-		return Unplug{relay, f.For}
+		return Unplug{Relay: relay, For: f.For}
 	case StallPostgres:
-		return StallPostgres{relay, f.For}
+		return StallPostgres{Relay: relay, For: f.For}
 	case Blackout:
-		return Blackout{relay, f.Down, f.Recovery}
+		return Blackout{Relay: relay, Down: f.Down, Recovery: f.Recovery}
 	}
 	panic(fmt.Sprintf("%T is no fault of one relay", fault))
 }

@@ -29,10 +29,10 @@ func TestFormerLeaderDiscardsBufferedRows(t *testing.T) {
 	const s, ms = time.Second, time.Millisecond
 	for name, plan := range map[string][]Step{
 		"terminated during a stall": steps(load(s, 12*s, 50*ms), []Step{ // seed 600182
-			{5 * s, StallPostgres{0, 12 * s}}, {6 * s, Terminate{Replication: true}},
+			{At: 5 * s, Do: StallPostgres{Relay: 0, For: 12 * s}}, {At: 6 * s, Do: Terminate{Replication: true}},
 		}),
 		"suspended beyond its lease": steps(load(s, 3*s, s), load(6*s, 8*s, s), []Step{
-			{4 * s, suspend{0, 90 * s}}, {5 * s, Write{Seed: 1, Rows: 30, Keys: 3}}, {100 * s, flowing{}},
+			{At: 4 * s, Do: suspend{length: 90 * s}}, {At: 5 * s, Do: Write{Seed: 1, Rows: 30, Keys: 3}}, {At: 100 * s, Do: flowing{}},
 		}),
 	} {
 		for _, setup := range paired(streams()) {

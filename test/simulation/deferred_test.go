@@ -15,11 +15,11 @@ func TestCrashWithDeferredUpdates(t *testing.T) {
 		t.Run(short(setup), func(t *testing.T) {
 			t.Parallel()
 			r := run(t, Plan{Setup: setup, Steps: []Step{
-				{500 * ms, LockTable{30 * time.Second}},
-				{time.Second, Write{Seed: 1, Rows: 500, Keys: 20}}, {1100 * ms, Write{Seed: 2, Rows: 500, Keys: 20}},
-				{8 * time.Second, Kill{0, time.Second}},
-				{9100 * ms, Kill{0, time.Second}}, // just after the restarted relay becomes the leader
-				{20 * time.Second, flowing{}},
+				{At: 500 * ms, Do: LockTable{For: 30 * time.Second}},
+				{At: time.Second, Do: Write{Seed: 1, Rows: 500, Keys: 20}}, {At: 1100 * ms, Do: Write{Seed: 2, Rows: 500, Keys: 20}},
+				{At: 8 * time.Second, Do: Kill{Relay: 0, Down: time.Second}},
+				{At: 9100 * ms, Do: Kill{Relay: 0, Down: time.Second}}, // just after the restarted relay becomes the leader
+				{At: 20 * time.Second, Do: flowing{}},
 			}})
 			if len(r.Violations) > 0 || r.Duplicates > 0 || r.Unsettled > 0 {
 				t.Fatalf("%d duplicates, %d not marked; %v\n%s\n%s", r.Duplicates, r.Unsettled, r.Violations, r.Plan, r.Log)
@@ -37,12 +37,12 @@ func TestRegainedLeadershipResetsPosition(t *testing.T) {
 		t.Run(fmt.Sprint(at), func(t *testing.T) {
 			t.Parallel()
 			r := run(t, Plan{Setup: setup, Steps: []Step{
-				{time.Second, Write{Seed: 1, Rows: 1, Keys: 1}},
-				{time.Second, LockRows{1, 25 * time.Second}},
-				{2 * time.Second, Write{Seed: 2, Rows: 500, Size: 12 << 10, Keys: 1, Only: 1}},
-				{at, Refuse{kerr.NotEnoughReplicas, 2, 20, 0, 9 * time.Second}},
-				{at, Unplug{0, 8 * time.Second}},
-				{at + 7*time.Second, Kill{1, 20 * time.Second}},
+				{At: time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1}},
+				{At: time.Second, Do: LockRows{Rows: 1, For: 25 * time.Second}},
+				{At: 2 * time.Second, Do: Write{Seed: 2, Rows: 500, Size: 12 << 10, Keys: 1, Only: 1}},
+				{At: at, Do: Refuse{Err: kerr.NotEnoughReplicas, Seed: 2, Row: 20, For: 9 * time.Second}},
+				{At: at, Do: Unplug{Relay: 0, For: 8 * time.Second}},
+				{At: at + 7*time.Second, Do: Kill{Relay: 1, Down: 20 * time.Second}},
 			}})
 			if len(r.Violations) > 0 {
 				t.Fatalf("%v\n%s\n%s", r.Violations, r.Plan, r.Log)

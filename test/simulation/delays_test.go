@@ -50,7 +50,7 @@ func unattended(mode relay.Mode) Setup {
 
 func TestPauseInterruptsBisection(t *testing.T) {
 	const s = time.Second
-	retry := []Step{{3 * s, Pause{busyTopic, 5 * s}}}
+	retry := []Step{{At: 3 * s, Do: Pause{Topic: busyTopic, For: 5 * s}}}
 	for name, c := range map[string]struct {
 		mode      relay.Mode
 		batchRows int
@@ -61,22 +61,22 @@ func TestPauseInterruptsBisection(t *testing.T) {
 		"retry before streaming":           {relay.WAL, 2000, retry},
 		"background retry while polling":   {relay.Polling, 250, retry},
 		"background retry while streaming": {relay.WAL, 250, retry},
-		"recovery from the table":          {relay.WAL, 2000, []Step{{4 * s, Kill{Down: 4 * s}}, {7 * s, ReplaceSlot{}}}},
+		"recovery from the table":          {relay.WAL, 2000, []Step{{At: 4 * s, Do: Kill{Down: 4 * s}}, {At: 7 * s, Do: ReplaceSlot{}}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			setup := unattended(c.mode)
 			setup.BatchRows = c.batchRows
 			steps := slices.Concat(c.steps, []Step{
-				{s, Write{Seed: 1, Rows: 50, Keys: 3}},
-				{5 * s, rejectTopic{25 * s}},
-				{5 * s, SlowKafka{50 * time.Millisecond, 25 * s}},
-				{17 * s, Write{Seed: 2, Rows: 50, Keys: 3}},
-				{18 * s, Pause{busyTopic, 15 * s}},
-				{26 * s, othersFlow{}},
+				{At: s, Do: Write{Seed: 1, Rows: 50, Keys: 3}},
+				{At: 5 * s, Do: rejectTopic{For: 25 * s}},
+				{At: 5 * s, Do: SlowKafka{Delay: 50 * time.Millisecond, For: 25 * s}},
+				{At: 17 * s, Do: Write{Seed: 2, Rows: 50, Keys: 3}},
+				{At: 18 * s, Do: Pause{Topic: busyTopic, For: 15 * s}},
+				{At: 26 * s, Do: othersFlow{}},
 			})
 			for key := 1; key <= 300; key++ {
-				steps = append(steps, Step{6 * s, Write{Seed: uint64(100 + key), Rows: 1, Keys: 1, Only: key}})
+				steps = append(steps, Step{At: 6 * s, Do: Write{Seed: uint64(100 + key), Rows: 1, Keys: 1, Only: key}})
 			}
 
 			r := mustPass(t, Plan{Setup: setup, Steps: sorted(steps)})
@@ -93,9 +93,9 @@ func TestRejectionCostsNoPollingInterval(t *testing.T) {
 	setup.Extended = true
 	write := Write{Seed: 2, Rows: 6, Keys: 1, Only: 1}
 
-	steps := []Step{{s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}}, {15 * s, write}, {29 * s, lastRowArrived{write}}}
+	steps := []Step{{At: s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}}, {At: 15 * s, Do: write}, {At: 29 * s, Do: lastRowArrived{Of: write}}}
 	for row := range write.Rows - 1 {
-		steps = append(steps, Step{s, Refuse{Err: kerr.InvalidRecord, Seed: write.Seed, Row: row, For: 40 * s}})
+		steps = append(steps, Step{At: s, Do: Refuse{Err: kerr.InvalidRecord, Seed: write.Seed, Row: row, For: 40 * s}})
 	}
 
 	mustPass(t, Plan{Setup: setup, Settings: Settings{"RELAY_POISON_SCOPE": "row", "POLLING_INTERVAL": "10s"}, Steps: sorted(steps)})
@@ -117,15 +117,15 @@ func TestLargeRetryDoesNotWaitForAnotherTopic(t *testing.T) {
 			later := Write{Seed: 3, Rows: 1, Keys: 1, Only: 1}
 
 			steps := []Step{
-				{s, CloseTopic{Topic: owned[0], Exists: c.exists, For: 30 * s}},
-				{s, Pause{busyTopic, 9 * s}},
-				{4 * s, retried},
-				{6 * s, Write{Seed: 2, Rows: 50, Keys: 3}},
-				{13 * s, later},
-				{22 * s, lastRowArrived{retried}},
+				{At: s, Do: CloseTopic{Topic: owned[0], Exists: c.exists, For: 30 * s}},
+				{At: s, Do: Pause{Topic: busyTopic, For: 9 * s}},
+				{At: 4 * s, Do: retried},
+				{At: 6 * s, Do: Write{Seed: 2, Rows: 50, Keys: 3}},
+				{At: 13 * s, Do: later},
+				{At: 22 * s, Do: lastRowArrived{Of: retried}},
 			}
 			if !c.exact { // with exactly-once, the missing topic itself stops the stream
-				steps = append(steps, Step{22 * s, lastRowArrived{later}})
+				steps = append(steps, Step{At: 22 * s, Do: lastRowArrived{Of: later}})
 			}
 
 			if r := mustPass(t, Plan{Setup: setup, Steps: steps}); !strings.Contains(r.Log, "in the background") {

@@ -15,7 +15,7 @@ import (
 func TestOnlyObservedDeletesProtectTheSlot(t *testing.T) {
 	const s = time.Second
 	deleted := Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}
-	erasedInFlight := []Step{{0, Write{Seed: 1, Rows: 1, Keys: 1}}, {0, Outage{Broker: -1, For: 6 * s}}, {3 * s, Erase{Rows: 1}}}
+	erasedInFlight := []Step{{At: 0, Do: Write{Seed: 1, Rows: 1, Keys: 1}}, {At: 0, Do: Outage{Broker: -1, For: 6 * s}}, {At: 3 * s, Do: Erase{Rows: 1}}}
 	for name, c := range map[string]struct {
 		after   checkpoint.AfterPublish
 		shards  int
@@ -24,23 +24,23 @@ func TestOnlyObservedDeletesProtectTheSlot(t *testing.T) {
 		dropped bool
 	}{
 		"no deletes":  {steps: []Step{few(3 * s)}, dropped: true},
-		"streamed":    {steps: []Step{{3 * s, deleted}}},
-		"other shard": {steps: []Step{{3 * s, deleted}}, shards: 2},
-		"restart":     {steps: []Step{{3 * s, deleted}, {15 * s, Kill{0, s}}}},
+		"streamed":    {steps: []Step{{At: 3 * s, Do: deleted}}},
+		"other shard": {steps: []Step{{At: 3 * s, Do: deleted}}, shards: 2},
+		"restart":     {steps: []Step{{At: 3 * s, Do: deleted}, {At: 15 * s, Do: Kill{Relay: 0, Down: s}}}},
 		"slot cannot advance": {steps: []Step{
-			{2 * s, Write{Seed: 2, Rows: 20, Keys: 10}},
-			{4 * s, LockRows{Rows: 1, For: 50 * s}},
-			{6 * s, OfflinePartition{busyTopic, 50 * s}},
-			{7 * s, Write{Seed: 3, Rows: 20, Keys: 10, Delete: true}},
-			{21 * s, Kill{0, s}},
+			{At: 2 * s, Do: Write{Seed: 2, Rows: 20, Keys: 10}},
+			{At: 4 * s, Do: LockRows{Rows: 1, For: 50 * s}},
+			{At: 6 * s, Do: OfflinePartition{Topic: busyTopic, For: 50 * s}},
+			{At: 7 * s, Do: Write{Seed: 3, Rows: 20, Keys: 10, Delete: true}},
+			{At: 21 * s, Do: Kill{Relay: 0, Down: s}},
 		}},
 		"polled": {steps: erasedInFlight},
 		"replayed after polling": {after: checkpoint.Delete, expect: []Exception{Missed, Forgotten}, steps: []Step{
-			{3 * s, FailStream{5 * s}}, {6 * s, deleted},
+			{At: 3 * s, Do: FailStream{For: 5 * s}}, {At: 6 * s, Do: deleted},
 		}},
 		// With delete, another leader may have removed these rows.
 		"polled with delete":     {after: checkpoint.Delete, steps: erasedInFlight, dropped: true},
-		"deleted before session": {after: checkpoint.Delete, steps: []Step{{3 * s, Kill{0, 3 * s}}, {4 * s, deleted}}, dropped: true},
+		"deleted before session": {after: checkpoint.Delete, steps: []Step{{At: 3 * s, Do: Kill{Relay: 0, Down: 3 * s}}, {At: 4 * s, Do: deleted}}, dropped: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -50,10 +50,10 @@ func TestOnlyObservedDeletesProtectTheSlot(t *testing.T) {
 			}
 			claim := map[bool]string{false: "every slot exists", true: "a slot is dropped"}[c.dropped]
 			mustPass(t, Plan{Setup: setup, Expect: c.expect, Steps: steps(c.steps, []Step{
-				{20 * s, Outage{Broker: -1, For: 30 * s}},
-				{21 * s, Write{Seed: 9, Rows: 20, Keys: 10}},
-				{23 * s, WALBurst{s}},
-				{45 * s, assertion{claim, func(w *world) bool { return lacksSlot(w) == c.dropped }}},
+				{At: 20 * s, Do: Outage{Broker: -1, For: 30 * s}},
+				{At: 21 * s, Do: Write{Seed: 9, Rows: 20, Keys: 10}},
+				{At: 23 * s, Do: WALBurst{For: s}},
+				{At: 45 * s, Do: assertion{claim: claim, holds: func(w *world) bool { return lacksSlot(w) == c.dropped }}},
 			})})
 		})
 	}
@@ -73,11 +73,11 @@ func TestRelayHurriesBackToTheStreamIfRowsAreDeleted(t *testing.T) {
 	const s = time.Second
 	setup := withStateTable(relay.Auto)
 	setup.Retry = 2 * time.Minute
-	streams := assertion{"the relay streams", func(w *world) bool { return w.replicas[0].process().relay.Status().Mode == string(relay.WAL) }}
+	streams := assertion{claim: "the relay streams", holds: func(w *world) bool { return w.replicas[0].process().relay.Status().Mode == string(relay.WAL) }}
 	mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{3 * s, Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
-		{10 * s, untilPolling(func(c *pgfake.Catalog) { c.NoInserts = true })},
-		{30 * s, streams},
+		{At: 3 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
+		{At: 10 * s, Do: untilPolling(func(c *pgfake.Catalog) { c.NoInserts = true })},
+		{At: 30 * s, Do: streams},
 	}})
 }
 
@@ -89,15 +89,15 @@ func TestPolledRowFollowsADeletedOneAfterACrash(t *testing.T) {
 	setup.After = checkpoint.Delete
 	setup.Retry = 10 * s
 	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed, Forgotten}, Steps: []Step{
-		{3 * s, FailStream{5 * s}},                                       // the relay polls until 13 s
-		{3 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 2, Delete: true}}, // shows that the application deletes rows
-		{6 * s, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1, Delete: true}},
-		{7 * s, Write{Seed: 3, Rows: 1, Keys: 1, Only: 1}},
-		{12 * s, BusyWalsender{Rows: 1, For: 10 * s}},
-		{17 * s, timeOut{"settle", 7 * s}},
-		{18 * s, Terminate{}},
-		{20 * s, BusyWalsender{Rows: 1, For: 5 * s}},
-		{23 * s, Kill{0, 3 * s}},
+		{At: 3 * s, Do: FailStream{For: 5 * s}},                                  // the relay polls until 13 s
+		{At: 3 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 2, Delete: true}}, // shows that the application deletes rows
+		{At: 6 * s, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 1, Delete: true}},
+		{At: 7 * s, Do: Write{Seed: 3, Rows: 1, Keys: 1, Only: 1}},
+		{At: 12 * s, Do: BusyWalsender{Rows: 1, For: 10 * s}},
+		{At: 17 * s, Do: timeOut{tag: "settle", For: 7 * s}},
+		{At: 18 * s, Do: Terminate{}},
+		{At: 20 * s, Do: BusyWalsender{Rows: 1, For: 5 * s}},
+		{At: 23 * s, Do: Kill{Relay: 0, Down: 3 * s}},
 	}})
 	if r.Duplicates != 1 {
 		t.Errorf("%d duplicates, want the polled row\n%s", r.Duplicates, r.Log)

@@ -45,7 +45,7 @@ func (w *world) unreadable(e *expected) allowances {
 func (w *world) uncheckedSlots() (periods []interval) {
 	for _, created := range w.pg.History().AbandonedSlots {
 		if p := w.processOn(created.Process); p != nil && (!created.Orderly || p.stopped.Load()) {
-			periods = append(periods, interval{p.started, created.At})
+			periods = append(periods, interval{from: p.started, to: created.At})
 		}
 	}
 	return periods
@@ -54,9 +54,9 @@ func (w *world) uncheckedSlots() (periods []interval) {
 // committing lasts from the commit until queries see it. A relay that starts meanwhile finds no pending row before it creates a slot.
 func (e *expected) committing() interval {
 	if e.fate.Visible.IsZero() {
-		return interval{e.txn.CommitTime, time.Now()}
+		return interval{from: e.txn.CommitTime, to: time.Now()}
 	}
-	return interval{e.txn.CommitTime, e.fate.Visible}
+	return interval{from: e.txn.CommitTime, to: e.fate.Visible}
 }
 
 // skippedInFlight returns the allowance under which an abandoned request is an event's first copy, and late: the
@@ -200,7 +200,7 @@ func (w *world) stateWasLocked(e *expected) bool {
 // repeatedByClient reports whether Kafka has more copies than the relays produced, after a reset of the producer epoch.
 func (w *world) repeatedByClient(e *expected) bool {
 	return e.records > e.trace.produced() && slices.ContainsFunc(e.trace.attempts, func(a *attempt) bool {
-		return !a.produced.IsZero() && slices.ContainsFunc(w.epochResets, interval{a.produced, a.answered}.overlaps)
+		return !a.produced.IsZero() && slices.ContainsFunc(w.epochResets, interval{from: a.produced, to: a.answered}.overlaps)
 	})
 }
 
@@ -227,7 +227,7 @@ func (w *world) polledBy(e *expected, matches func(*process) bool) bool {
 // life lasts from the commit until a relay last read the event, or until now if Kafka does not have it.
 func (e *expected) life() interval {
 	if e.records == 0 {
-		return interval{e.txn.CommitTime, time.Now()}
+		return interval{from: e.txn.CommitTime, to: time.Now()}
 	}
-	return interval{e.txn.CommitTime, slices.MaxFunc(e.trace.attempts, func(a, b *attempt) int { return a.read.Compare(b.read) }).read}
+	return interval{from: e.txn.CommitTime, to: slices.MaxFunc(e.trace.attempts, func(a, b *attempt) int { return a.read.Compare(b.read) }).read}
 }

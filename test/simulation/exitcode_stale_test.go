@@ -16,12 +16,12 @@ func TestStopOfAFormerLeaderIsClean(t *testing.T) { // seeds 88120391 and 881205
 	eachHost(t, func(t *testing.T, setup Setup) {
 		setup.Relays = 2
 		r := mustExit(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": "0s"}, Steps: []Step{
-			{s, Write{Seed: 1, Rows: 50, Keys: 3}},
-			{5 * s, IsolateLeader{-1, 5 * s}},
-			{6 * s, Write{Seed: 2, Rows: 50, Keys: 3}},
-			{8 * s, inFlight{}},
-			{8 * s, Unplug{0, 5 * s}},
-			{60 * s, Term{0, time.Minute, s}},
+			{At: s, Do: Write{Seed: 1, Rows: 50, Keys: 3}},
+			{At: 5 * s, Do: IsolateLeader{Broker: -1, For: 5 * s}},
+			{At: 6 * s, Do: Write{Seed: 2, Rows: 50, Keys: 3}},
+			{At: 8 * s, Do: inFlight{}},
+			{At: 8 * s, Do: Unplug{Relay: 0, For: 5 * s}},
+			{At: 60 * s, Do: Term{Relay: 0, Timeout: time.Minute, Down: s}},
 		}}, false)
 		if !formerLeader.MatchString(r.Log) {
 			t.Errorf("the first relay has not become a standby\n%s", r.Log)
@@ -38,9 +38,9 @@ func TestStopAfterRetriedDeadLettersIsClean(t *testing.T) { // seed 88120829
 		setup.Slot = true
 		setup.Delay = 30 * time.Millisecond
 		mustExit(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": "0s"}, Steps: []Step{
-			{5 * s, Pause{"app.order.created", 10 * s}},
-			{10 * s, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
-			{14 * s, termAfterRelease{}},
+			{At: 5 * s, Do: Pause{Topic: "app.order.created", For: 10 * s}},
+			{At: 10 * s, Do: Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
+			{At: 14 * s, Do: termAfterRelease{}},
 		}}, false)
 	}
 }
@@ -53,7 +53,7 @@ func TestStopAfterTheHandoverIsClean(t *testing.T) { // seed 10565553
 	setup := withStateTable(relay.Auto)
 	setup.Early = true
 	setup.Delay = 30 * time.Millisecond
-	r := mustExit(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": "0s"}, Steps: []Step{{s, termAfterHandover{}}}}, false)
+	r := mustExit(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": "0s"}, Steps: []Step{{At: s, Do: termAfterHandover{}}}}, false)
 	if !copiedRows.MatchString(r.Log) {
 		t.Errorf("the first relay has not published the rows in its handover\n%s", r.Log)
 	}
@@ -75,7 +75,7 @@ func (termAfterHandover) do(w *world) {
 		Write{Seed: 1, Rows: 3, Keys: 1}.do(w)
 		until("streaming")
 		time.Sleep(3 * w.plan.Setup.Delay / 2) // the relay has the response, and awaits that of START_REPLICATION
-		Term{0, time.Minute, time.Second}.do(w)
+		Term{Relay: 0, Timeout: time.Minute, Down: time.Second}.do(w)
 	})
 }
 
@@ -93,6 +93,6 @@ func (termAfterRelease) do(w *world) {
 			time.Sleep(time.Millisecond)
 		}
 		time.Sleep(10 * w.plan.Setup.Delay)
-		Term{0, time.Minute, time.Second}.do(w)
+		Term{Relay: 0, Timeout: time.Minute, Down: time.Second}.do(w)
 	})
 }

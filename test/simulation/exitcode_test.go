@@ -45,8 +45,8 @@ func TestStopWhileStartingIsClean(t *testing.T) {
 			for _, at := range []time.Duration{50 * ms, 300 * ms, 500 * ms} {
 				t.Run(fmt.Sprintf("%s at %v", timeout, at), func(t *testing.T) {
 					r := mustExit(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": timeout}, Steps: []Step{
-						{10 * ms, Write{Seed: 1, Rows: 20, Keys: 3}},
-						{at, Term{Relay: 0, Timeout: time.Minute, Down: time.Second}},
+						{At: 10 * ms, Do: Write{Seed: 1, Rows: 20, Keys: 3}},
+						{At: at, Do: Term{Relay: 0, Timeout: time.Minute, Down: time.Second}},
 					}}, false)
 					if r.Duplicates > 0 {
 						t.Errorf("%d duplicates\n%s", r.Duplicates, r.Log)
@@ -61,8 +61,8 @@ func TestStopWithoutTimeoutIsCleanOnceAllIsConfirmed(t *testing.T) {
 	const s = time.Second
 	eachHost(t, func(t *testing.T, setup Setup) {
 		r := mustExit(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": "0s"}, Steps: []Step{
-			{2 * s, Write{Seed: 1, Rows: 20, Keys: 3}},
-			{10 * s, Term{Relay: 0, Timeout: time.Minute, Down: s}},
+			{At: 2 * s, Do: Write{Seed: 1, Rows: 20, Keys: 3}},
+			{At: 10 * s, Do: Term{Relay: 0, Timeout: time.Minute, Down: s}},
 		}}, false)
 		if r.Duplicates > 0 {
 			t.Errorf("%d duplicates\n%s", r.Duplicates, r.Log)
@@ -74,11 +74,11 @@ func TestStopWithEventsInFlightFails(t *testing.T) {
 	const s = time.Second
 	eachHost(t, func(t *testing.T, setup Setup) {
 		mustExit(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": "1s"}, Steps: []Step{
-			{s, Write{Seed: 1, Rows: 50, Keys: 3}},
-			{5 * s, IsolateLeader{Broker: -1, For: 15 * s}},
-			{6 * s, Write{Seed: 2, Rows: 50, Keys: 3}},
-			{8 * s, inFlight{}},
-			{8 * s, Term{Relay: 0, Timeout: time.Minute, Down: s}},
+			{At: s, Do: Write{Seed: 1, Rows: 50, Keys: 3}},
+			{At: 5 * s, Do: IsolateLeader{Broker: -1, For: 15 * s}},
+			{At: 6 * s, Do: Write{Seed: 2, Rows: 50, Keys: 3}},
+			{At: 8 * s, Do: inFlight{}},
+			{At: 8 * s, Do: Term{Relay: 0, Timeout: time.Minute, Down: s}},
 		}}, true)
 	})
 }
@@ -89,9 +89,9 @@ func TestDiskGuardDoesNotInterruptAStop(t *testing.T) {
 	setup := withStateTable(relay.Auto)
 	setup.After = checkpoint.Delete
 	r := mustExit(t, Plan{Setup: setup, Steps: []Step{
-		{3 * s, Write{Seed: 1, Rows: 1, Keys: 1, How: Hidden, Late: 4 * s}},
-		{4 * s, Term{Relay: 0, Timeout: time.Minute, Down: s}},
-		{4*s + s/10, WALBurst{5 * s}},
+		{At: 3 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1, How: Hidden, Late: 4 * s}},
+		{At: 4 * s, Do: Term{Relay: 0, Timeout: time.Minute, Down: s}},
+		{At: 4*s + s/10, Do: WALBurst{For: 5 * s}},
 	}}, false)
 	if r.Duplicates > 0 {
 		t.Errorf("%d duplicates\n%s", r.Duplicates, r.Log)
@@ -101,9 +101,9 @@ func TestDiskGuardDoesNotInterruptAStop(t *testing.T) {
 // stopAtLockedRows sends SIGTERM while the relay waits to mark published rows, which stay locked for 5 s, and a second signal later.
 func stopAtLockedRows(setup Setup, phase InPhase, second time.Duration) Plan {
 	setup.Delay = 5 * time.Millisecond
-	return Plan{Setup: setup, Steps: []Step{{0, Write{Seed: 1, Rows: 3, Keys: 1, Only: 2}}, {0, Chain{
-		{phase, 0, LockedWrite{lockedKey, 5 * time.Second}},
-		{Acked{lockedKey.Seed, 29}, 100 * time.Millisecond, Term{Relay: 0, Timeout: second, Down: time.Second}},
+	return Plan{Setup: setup, Steps: []Step{{At: 0, Do: Write{Seed: 1, Rows: 3, Keys: 1, Only: 2}}, {At: 0, Do: Chain{
+		{On: phase, Do: LockedWrite{Write: lockedKey, For: 5 * time.Second}},
+		{On: Acked{Seed: lockedKey.Seed, Row: 29}, After: 100 * time.Millisecond, Do: Term{Relay: 0, Timeout: second, Down: time.Second}},
 	}}}}
 }
 
@@ -127,12 +127,12 @@ func TestSecondSignalBetweenSessionsFails(t *testing.T) {
 	const s = time.Second
 	eachHost(t, func(t *testing.T, setup Setup) {
 		mustExit(t, Plan{Setup: setup, Steps: []Step{
-			{s, Write{Seed: 1, Rows: 50, Keys: 3}},
-			{5 * s, IsolateLeader{Broker: -1, For: 15 * s}},
-			{6 * s, Write{Seed: 2, Rows: 50, Keys: 3}},
-			{8 * s, inFlight{}},
-			{8 * s, Terminate{Replication: setup.Mode != relay.Polling}},
-			{10 * s, Term{Relay: 0, Timeout: s, Down: s}},
+			{At: s, Do: Write{Seed: 1, Rows: 50, Keys: 3}},
+			{At: 5 * s, Do: IsolateLeader{Broker: -1, For: 15 * s}},
+			{At: 6 * s, Do: Write{Seed: 2, Rows: 50, Keys: 3}},
+			{At: 8 * s, Do: inFlight{}},
+			{At: 8 * s, Do: Terminate{Replication: setup.Mode != relay.Polling}},
+			{At: 10 * s, Do: Term{Relay: 0, Timeout: s, Down: s}},
 		}}, true)
 	})
 }

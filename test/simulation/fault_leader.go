@@ -44,7 +44,7 @@ func (a IsolateLeader) do(w *world) {
 		block := func(delta int) {
 			w.mu.Lock()
 			defer w.mu.Unlock()
-			w.isolated[route{holder.Process(), brokerAddress(i)}] += delta
+			w.isolated[route{from: holder.Process(), to: brokerAddress(i)}] += delta
 		}
 		block(1)
 		w.later(a.For, func() { block(-1) })

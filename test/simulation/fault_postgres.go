@@ -45,7 +45,7 @@ func (a StallPostgres) do(w *world) {
 	w.blockWrites(a.For)
 	slot, _ := w.slotState()
 	w.mu.Lock()
-	w.stalls = append(w.stalls, stall{lasting(a.For), host, slot.ConfirmedFlushLSN})
+	w.stalls = append(w.stalls, stall{interval: lasting(a.For), host: host, after: slot.ConfirmedFlushLSN})
 	w.mu.Unlock()
 	links := w.postgresLinks(host)
 	for _, l := range links {

@@ -54,8 +54,8 @@ func (a Blackout) String() string {
 }
 
 func (a Blackout) do(w *world) {
-	Kill{a.Relay, a.Down}.do(w)
-	Crash{a.Down, a.Recovery}.do(w)
+	Kill{Relay: a.Relay, Down: a.Down}.do(w)
+	Crash{Down: a.Down, Recovery: a.Recovery}.do(w)
 }
 
 // Unplug disconnects a running relay from PostgreSQL, so that another may become the leader.

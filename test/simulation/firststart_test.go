@@ -17,11 +17,11 @@ func TestHostFailsWhileKeepCreatesItsFirstSlot(t *testing.T) {
 		s.Exact = exact
 		s.Delay = 2 * time.Millisecond
 		mustPass(t, Plan{Setup: s, Expect: exceptions, Steps: []Step{
-			{0, LongTransaction{4 * time.Second}},
-			{2 * time.Second, StallPostgres{0, 10 * time.Second}},
-			{3 * time.Second, Write{Seed: 1, Rows: 2, Keys: 1}},
-			{6 * time.Second, Kill{0, time.Second}},
-			{40 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1}},
+			{At: 0, Do: LongTransaction{For: 4 * time.Second}},
+			{At: 2 * time.Second, Do: StallPostgres{Relay: 0, For: 10 * time.Second}},
+			{At: 3 * time.Second, Do: Write{Seed: 1, Rows: 2, Keys: 1}},
+			{At: 6 * time.Second, Do: Kill{Relay: 0, Down: time.Second}},
+			{At: 40 * time.Second, Do: Write{Seed: 2, Rows: 1, Keys: 1}},
 		}})
 	}
 }
@@ -36,7 +36,7 @@ func TestStandbyWithKeepDoesNotPollAfterAnotherHasStreamed(t *testing.T) {
 	s.Delay = 100 * time.Millisecond // a distant leader loses the lock at each restart of its session
 	s.Linger = 1500 * time.Millisecond
 	mustPass(t, Plan{Setup: s, Expect: exceptions, Steps: []Step{
-		{30 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1}},
-		{40 * time.Second, DropSlot{}},
+		{At: 30 * time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1}},
+		{At: 40 * time.Second, Do: DropSlot{}},
 	}})
 }

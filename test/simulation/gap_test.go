@@ -15,10 +15,10 @@ func TestTransactionOutlastsPublicationGap(t *testing.T) {
 	for _, after := range []checkpoint.AfterPublish{checkpoint.Keep, checkpoint.Mark} {
 		t.Run(fmt.Sprint(after), func(t *testing.T) {
 			p := Plan{Setup: withStateTable(relay.WAL), Steps: []Step{
-				{2 * time.Second, Write{Seed: 1, Rows: 2, Keys: 1}},
-				{3 * time.Second, Unpublish{time.Second}},
-				{3500 * time.Millisecond, Write{Seed: 2, Rows: 2, Keys: 1, How: Slow, Late: 10 * time.Second, Delete: after == checkpoint.Mark}},
-				{20 * time.Second, Write{Seed: 3, Rows: 2, Keys: 1}},
+				{At: 2 * time.Second, Do: Write{Seed: 1, Rows: 2, Keys: 1}},
+				{At: 3 * time.Second, Do: Unpublish{For: time.Second}},
+				{At: 3500 * time.Millisecond, Do: Write{Seed: 2, Rows: 2, Keys: 1, How: Slow, Late: 10 * time.Second, Delete: after == checkpoint.Mark}},
+				{At: 20 * time.Second, Do: Write{Seed: 3, Rows: 2, Keys: 1}},
 			}}
 			p.Setup.After = after
 			p.Expect = []Exception{Missed}
@@ -33,11 +33,11 @@ func TestTransactionOutlastsPublicationGap(t *testing.T) {
 // A newer row of its key, which Kafka acknowledged after the failover, must follow it again.
 func TestPollingAfterLostUpdatesEndsOnNewestEvent(t *testing.T) {
 	mustPass(t, Plan{Setup: withStateTable(relay.Auto), Steps: []Step{
-		{3 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Hidden, Late: time.Second}}, // marked after the next insert
-		{3300 * time.Millisecond, Outage{Broker: -1, For: 10 * time.Second}},
-		{3500 * time.Millisecond, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
-		{7 * time.Second, Promote{Bare: true, Down: time.Second}},
-		{9 * time.Second, DropSlot{}},
+		{At: 3 * time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Hidden, Late: time.Second}}, // marked after the next insert
+		{At: 3300 * time.Millisecond, Do: Outage{Broker: -1, For: 10 * time.Second}},
+		{At: 3500 * time.Millisecond, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
+		{At: 7 * time.Second, Do: Promote{Bare: true, Down: time.Second}},
+		{At: 9 * time.Second, Do: DropSlot{}},
 	}})
 }
 
@@ -61,10 +61,10 @@ func TestRowDeletedByAnEarlierStreamIsNotItsKeysLastRecord(t *testing.T) { // se
 	setup.Linger = 1940 * ms
 	setup.Retry = 30 * time.Second
 	mustPass(t, Plan{Seed: 736591291, Setup: setup, Steps: []Step{
-		{162 * ms, Write{Seed: 0x2be77dbb00014, Rows: 3, Size: 10, Keys: 1, Poison: Refused}}, // holds back the stored progress
-		{689 * ms, Write{Seed: 0x2be77dbb00013, Rows: 6, Size: 8, Keys: 2, Poison: Unreadable}},
-		{3128 * ms, Crash{2655 * ms, 1028 * ms}},
-		{9053 * ms, Unpublish{3350 * ms}},
+		{At: 162 * ms, Do: Write{Seed: 0x2be77dbb00014, Rows: 3, Size: 10, Keys: 1, Poison: Refused}}, // holds back the stored progress
+		{At: 689 * ms, Do: Write{Seed: 0x2be77dbb00013, Rows: 6, Size: 8, Keys: 2, Poison: Unreadable}},
+		{At: 3128 * ms, Do: Crash{Down: 2655 * ms, Recovery: 1028 * ms}},
+		{At: 9053 * ms, Do: Unpublish{For: 3350 * ms}},
 	}})
 }
 
@@ -80,7 +80,10 @@ func TestPublicationInterruptedDuringTheFirstStart(t *testing.T) {
 	setup.Early = true
 	setup.Delay = 30 * ms
 	for at := 1500 * ms; at < 3500*ms; at += 100 * ms {
-		mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{{at, Unpublish{4 * time.Second}}, {at + ms, Write{Seed: 1, Rows: 3, Keys: 1}}}})
+		mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
+			{At: at, Do: Unpublish{For: 4 * time.Second}},
+			{At: at + ms, Do: Write{Seed: 1, Rows: 3, Keys: 1}},
+		}})
 	}
 }
 
@@ -92,7 +95,10 @@ func TestStopWhileAGapIsClosed(t *testing.T) { // seed 1609866668
 	setup.Delay = delay
 	for stop := 30 * s; stop < 33*s; stop += 2 * delay { // each round trip of the next start
 		mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
-			{10 * s, Unpublish{20 * s}}, {29 * s, Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}}, {stop, Term{0, time.Minute, s}},
+			{At: 10 * s, Do: Unpublish{For: 20 * s}}, {
+				At: 29 * s,
+				Do: Write{Seed: 1, Rows: 1, Keys: 1, Delete: true},
+			}, {At: stop, Do: Term{Relay: 0, Timeout: time.Minute, Down: s}},
 		}})
 	}
 }

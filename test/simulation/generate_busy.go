@@ -28,17 +28,17 @@ func busy(p Plan) Plan {
 		if g.one(3) {
 			a.Pace = g.between(50*time.Millisecond, time.Second)
 		}
-		p.Steps = append(p.Steps, Step{at, a})
+		p.Steps = append(p.Steps, Step{At: at, Do: a})
 		for i := range uint64(12) {
 			w := Write{Seed: p.Seed<<20 | 1<<19 | 1<<17 | n<<8 | i, Rows: 1 + g.IntN(8), Keys: 3, How: pick(g, []How{Plain, Plain, Plain, Hidden, Async, Slow})}
-			p.Steps = append(p.Steps, Step{at + time.Duration(i)*a.For/12, w})
+			p.Steps = append(p.Steps, Step{At: at + time.Duration(i)*a.For/12, Do: w})
 		}
 		if g.one(2) {
 			faults := slices.Concat(relayFaults, pick(g, [][]fault{kafkaFaults[1:], postgresFaults}))
 			if p.Setup.State && g.one(2) {
 				faults = slices.Concat(rollbackFaults, setupFaults(p.Setup))
 			}
-			p.Steps = append(p.Steps, Step{at + g.between(time.Second, a.For), pick(g, faults)(g)})
+			p.Steps = append(p.Steps, Step{At: at + g.between(time.Second, a.For), Do: pick(g, faults)(g)})
 		}
 	}
 	p.Steps = sorted(p.Steps)

@@ -49,16 +49,16 @@ var kafkaFaults = []fault{
 	func(g *generator) Action {
 		w := pick(g, g.writes).Do.(Write)
 		err := pick(g, []*kerr.Error{kerr.InvalidRecord, kerr.NotEnoughReplicas, kerr.UnknownServerError})
-		return Refuse{err, w.Seed, g.IntN(max(1, w.Rows)), g.IntN(3), g.between(time.Second, 30*time.Second)}
+		return Refuse{Err: err, Seed: w.Seed, Row: g.IntN(max(1, w.Rows)), Count: g.IntN(3), For: g.between(time.Second, 30*time.Second)}
 	},
 	func(g *generator) Action {
-		return ProduceError{pick(g, produceErrors), 1 + g.skewed(4), g.between(time.Second, 10*time.Second)}
+		return ProduceError{Err: pick(g, produceErrors), Count: 1 + g.skewed(4), For: g.between(time.Second, 10*time.Second)}
 	},
 	func(g *generator) Action {
-		return ProduceError{pick(g, produceErrors), 1, 10 * time.Second}
+		return ProduceError{Err: pick(g, produceErrors), Count: 1, For: 10 * time.Second}
 	},
 	func(g *generator) Action {
-		return ProduceError{pick(g, produceErrors), 0, g.between(100*time.Millisecond, 5*time.Second)}
+		return ProduceError{Err: pick(g, produceErrors), For: g.between(100*time.Millisecond, 5*time.Second)}
 	},
 	func(g *generator) Action {
 		a := pick(g, requestErrors)
@@ -70,63 +70,71 @@ var kafkaFaults = []fault{
 		return CloseTopic{Topic: pick(g, topics()), Exists: g.one(2), For: g.between(time.Second, 90*time.Second)}
 	},
 	func(g *generator) Action {
-		return OfflinePartition{pick(g, topics()), g.between(time.Second, 90*time.Second)}
+		return OfflinePartition{Topic: pick(g, topics()), For: g.between(time.Second, 90*time.Second)}
 	},
 	func(*generator) Action { return MoveLeaders{} },
-	func(g *generator) Action { return IsolateLeader{g.IntN(3) - 1, g.between(time.Second, 70*time.Second)} },
 	func(g *generator) Action {
-		return SlowKafka{g.between(time.Millisecond, 2*time.Second), g.between(100*time.Millisecond, 10*time.Second)}
+		return IsolateLeader{Broker: g.IntN(3) - 1, For: g.between(time.Second, 70*time.Second)}
 	},
-	func(g *generator) Action { return CutKafka{int64(g.skewed(20_000)), g.one(2)} },
-	func(g *generator) Action { return StallKafka{g.between(100*time.Millisecond, 25*time.Second)} },
-	func(g *generator) Action { return Outage{-1, g.between(100*time.Millisecond, 20*time.Second)} },
-	func(g *generator) Action { return Outage{g.IntN(3), g.between(100*time.Millisecond, 20*time.Second)} },
+	func(g *generator) Action {
+		return SlowKafka{Delay: g.between(time.Millisecond, 2*time.Second), For: g.between(100*time.Millisecond, 10*time.Second)}
+	},
+	func(g *generator) Action { return CutKafka{Bytes: int64(g.skewed(20_000)), ToServer: g.one(2)} },
+	func(g *generator) Action { return StallKafka{For: g.between(100*time.Millisecond, 25*time.Second)} },
+	func(g *generator) Action {
+		return Outage{Broker: -1, For: g.between(100*time.Millisecond, 20*time.Second)}
+	},
+	func(g *generator) Action {
+		return Outage{Broker: g.IntN(3), For: g.between(100*time.Millisecond, 20*time.Second)}
+	},
 }
 
 var postgresFaults = []fault{
-	func(g *generator) Action { return LongTransaction{g.between(time.Second, 40*time.Second)} },
-	func(g *generator) Action { return CutPostgres{int64(g.skewed(50_000)), false} },
-	func(g *generator) Action { return CutPostgres{int64(g.skewed(2_000)), true} },
+	func(g *generator) Action { return LongTransaction{For: g.between(time.Second, 40*time.Second)} },
+	func(g *generator) Action { return CutPostgres{Bytes: int64(g.skewed(50_000))} },
+	func(g *generator) Action { return CutPostgres{Bytes: int64(g.skewed(2_000)), ToServer: true} },
 	func(g *generator) Action {
-		return StallPostgres{g.IntN(2), g.between(100*time.Millisecond, 40*time.Second)}
+		return StallPostgres{Relay: g.IntN(2), For: g.between(100*time.Millisecond, 40*time.Second)}
 	},
-	func(g *generator) Action { return Terminate{g.one(2)} },
+	func(g *generator) Action { return Terminate{Replication: g.one(2)} },
 	func(g *generator) Action {
-		return Crash{g.between(0, 5*time.Second), g.between(0, 3*time.Second)}
+		return Crash{Down: g.between(0, 5*time.Second), Recovery: g.between(0, 3*time.Second)}
 	},
 	func(g *generator) Action {
-		return Stop{g.between(time.Second, 30*time.Second), g.between(0, 5*time.Second)}
+		return Stop{Timeout: g.between(time.Second, 30*time.Second), Down: g.between(0, 5*time.Second)}
 	},
 	func(g *generator) Action {
 		if g.one(2) {
-			return Restore{g.between(0, 5*time.Second), g.between(0, 3*time.Second)}
+			return Restore{Age: g.between(0, 5*time.Second), Down: g.between(0, 3*time.Second)}
 		}
 		return Promote{Txns: g.skewed(8), Down: g.between(0, 3*time.Second), Bare: g.one(4), NoSlots: g.one(2)}
 	},
 	func(g *generator) Action {
-		return LockRows{1 + g.IntN(5), g.between(100*time.Millisecond, 10*time.Second)}
+		return LockRows{Rows: 1 + g.IntN(5), For: g.between(100*time.Millisecond, 10*time.Second)}
 	},
-	func(g *generator) Action { return LockTable{g.between(100*time.Millisecond, 10*time.Second)} },
-	func(g *generator) Action { return HoldSlot{g.between(100*time.Millisecond, 10*time.Second)} },
+	func(g *generator) Action { return LockTable{For: g.between(100*time.Millisecond, 10*time.Second)} },
+	func(g *generator) Action { return HoldSlot{For: g.between(100*time.Millisecond, 10*time.Second)} },
 	func(g *generator) Action {
 		if g.one(3) {
-			return FailStream{g.between(10*time.Millisecond, 5*time.Second)}
+			return FailStream{For: g.between(10*time.Millisecond, 5*time.Second)}
 		}
-		return AddColumn{"extra"}
+		return AddColumn{Name: "extra"}
 	},
-	func(g *generator) Action { return Erase{1 + g.IntN(5)} },
-	func(g *generator) Action { return Housekeeping{g.skewed(50_000)} },
+	func(g *generator) Action { return Erase{Rows: 1 + g.IntN(5)} },
+	func(g *generator) Action { return Housekeeping{Noise: g.skewed(50_000)} },
 }
 
 var relayFaults = []fault{
 	func(g *generator) Action {
-		return Blackout{g.IntN(2), g.between(0, 5*time.Second), g.between(0, 3*time.Second)}
+		return Blackout{Relay: g.IntN(2), Down: g.between(0, 5*time.Second), Recovery: g.between(0, 3*time.Second)}
 	},
-	func(g *generator) Action { return Unplug{g.IntN(2), g.between(100*time.Millisecond, 20*time.Second)} },
-	func(g *generator) Action { return Kill{g.IntN(2), g.between(0, 3*time.Second)} },
-	func(g *generator) Action { return Kill{g.IntN(2), g.between(0, 3*time.Second)} },
 	func(g *generator) Action {
-		return Term{g.IntN(2), g.between(0, 12*time.Second), g.between(0, 3*time.Second)}
+		return Unplug{Relay: g.IntN(2), For: g.between(100*time.Millisecond, 20*time.Second)}
+	},
+	func(g *generator) Action { return Kill{Relay: g.IntN(2), Down: g.between(0, 3*time.Second)} },
+	func(g *generator) Action { return Kill{Relay: g.IntN(2), Down: g.between(0, 3*time.Second)} },
+	func(g *generator) Action {
+		return Term{Relay: g.IntN(2), Timeout: g.between(0, 12*time.Second), Down: g.between(0, 3*time.Second)}
 	},
 }
 
@@ -138,26 +146,28 @@ func setupFaults(s Setup) []fault {
 		faults = append(faults, func(*generator) Action { return Rename{Publication: "other"} })
 	}
 	if s.After == checkpoint.Mark {
-		faults = append(faults, func(g *generator) Action { return Unmark{1 + g.IntN(5)} })
+		faults = append(faults, func(g *generator) Action { return Unmark{Rows: 1 + g.IntN(5)} })
 	}
 	if !s.State {
 		return faults
 	}
-	faults = append(faults, func(g *generator) Action { return LockState{g.between(100*time.Millisecond, 20*time.Second)} })
+	faults = append(faults, func(g *generator) Action { return LockState{For: g.between(100*time.Millisecond, 20*time.Second)} })
 	if !s.Default {
 		faults = append(faults, func(*generator) Action { return ReplaceSlot{Name: "other"} })
 	}
 	faults = append(faults,
 		func(*generator) Action { return DropSlot{} },
 		func(*generator) Action { return LoseSlot{} },
-		func(g *generator) Action { return LowDisk{g.between(time.Second, 20*time.Second)} },
-		func(g *generator) Action { return WALBurst{g.between(time.Second, 10*time.Second)} },
-		func(g *generator) Action { return Unpublish{g.between(100*time.Millisecond, 10*time.Second)} },
+		func(g *generator) Action { return LowDisk{For: g.between(time.Second, 20*time.Second)} },
+		func(g *generator) Action { return WALBurst{For: g.between(time.Second, 10*time.Second)} },
+		func(g *generator) Action { return Unpublish{For: g.between(100*time.Millisecond, 10*time.Second)} },
 		func(*generator) Action { return ReplaceSlot{} },
 		func(g *generator) Action { return Pause{For: g.between(time.Second, 20*time.Second)} },
 	)
 	if s.DeadLetters {
-		faults = append(faults, func(g *generator) Action { return Pause{pick(g, topics()), g.between(time.Second, 20*time.Second)} })
+		faults = append(faults, func(g *generator) Action {
+			return Pause{Topic: pick(g, topics()), For: g.between(time.Second, 20*time.Second)}
+		})
 	}
 	return faults
 }

@@ -22,10 +22,10 @@ func inProgress(p Plan) Plan {
 		}
 	}
 	if g.one(8) {
-		p.Steps = append(p.Steps, Step{g.moment(), overflowing(p.Seed<<20|1<<19|1<<18, pick(g, []How{Plain, Slow, Aborted}))})
+		p.Steps = append(p.Steps, Step{At: g.moment(), Do: overflowing(p.Seed<<20|1<<19|1<<18, pick(g, []How{Plain, Slow, Aborted}))})
 	}
 	for range 3 { // restart_lsn advances, so that a relay returns to protocol 2
-		p.Steps = append(p.Steps, Step{g.moment() + 5*time.Second, Housekeeping{Noise: 1}})
+		p.Steps = append(p.Steps, Step{At: g.moment() + 5*time.Second, Do: Housekeeping{Noise: 1}})
 	}
 	p.Steps = sorted(p.Steps)
 	return p

@@ -33,7 +33,9 @@ func (g *generator) recoveryFaults(s Setup) []Step {
 }
 
 var rollbackFaults = []fault{
-	func(g *generator) Action { return Restore{g.between(0, 5*time.Second), g.between(0, 3*time.Second)} },
+	func(g *generator) Action {
+		return Restore{Age: g.between(0, 5*time.Second), Down: g.between(0, 3*time.Second)}
+	},
 	func(g *generator) Action {
 		return Promote{Txns: 1 + g.skewed(8), Down: g.between(0, 3*time.Second), NoSlots: g.one(2)}
 	},
@@ -43,12 +45,14 @@ var rollbackFaults = []fault{
 }
 
 var restartFaults = []fault{
-	func(g *generator) Action { return Crash{g.between(0, 5*time.Second), g.between(0, 3*time.Second)} },
 	func(g *generator) Action {
-		return Stop{g.between(time.Second, 30*time.Second), g.between(0, 5*time.Second)}
+		return Crash{Down: g.between(0, 5*time.Second), Recovery: g.between(0, 3*time.Second)}
 	},
 	func(g *generator) Action {
-		return Blackout{g.IntN(2), g.between(0, 5*time.Second), g.between(0, 3*time.Second)}
+		return Stop{Timeout: g.between(time.Second, 30*time.Second), Down: g.between(0, 5*time.Second)}
+	},
+	func(g *generator) Action {
+		return Blackout{Relay: g.IntN(2), Down: g.between(0, 5*time.Second), Recovery: g.between(0, 3*time.Second)}
 	},
 }
 
@@ -56,5 +60,5 @@ var slotFaults = []fault{
 	func(*generator) Action { return DropSlot{} },
 	func(*generator) Action { return LoseSlot{} },
 	func(*generator) Action { return ReplaceSlot{} },
-	func(g *generator) Action { return Unpublish{g.between(100*time.Millisecond, 10*time.Second)} },
+	func(g *generator) Action { return Unpublish{For: g.between(100*time.Millisecond, 10*time.Second)} },
 }

@@ -16,7 +16,7 @@ type script struct {
 
 func (s *script) add(actions ...Action) {
 	for _, a := range actions {
-		s.plan.Steps = append(s.plan.Steps, Step{0, a})
+		s.plan.Steps = append(s.plan.Steps, Step{At: 0, Do: a})
 	}
 }
 
@@ -99,7 +99,7 @@ func (s *script) write() {
 func (s *script) commit() (w Write, lockedFor time.Duration) {
 	w, lockedFor = s.rows.next(s.generator)
 	if lockedFor > 0 {
-		s.add(LockedWrite{w, lockedFor})
+		s.add(LockedWrite{Write: w, For: lockedFor})
 	} else {
 		s.add(w)
 	}
@@ -134,7 +134,7 @@ func (s *script) followStages() {
 		stages = 2
 	}
 	for range stages {
-		s.add(AtCall{1, Stages, longestLock + s.plan.Setup.Retry})
+		s.add(AtCall{N: 1, Of: Stages, Limit: longestLock + s.plan.Setup.Retry})
 		if s.one(2) {
 			s.commit()
 		}
@@ -146,7 +146,7 @@ func (s *script) followStages() {
 
 func (s *script) followSessions() {
 	for range 1 + s.IntN(4) {
-		s.add(AtCall{1, Leads, s.plan.Setup.Retry + 3*patience})
+		s.add(AtCall{N: 1, Of: Leads, Limit: s.plan.Setup.Retry + 3*patience})
 		if s.one(2) {
 			s.commit()
 		}
@@ -160,10 +160,10 @@ func (s *script) followSessions() {
 // stop ends a session. With a standby, it often lets that take over and then stops it too, so that the first relay returns.
 func (s *script) stop() {
 	if s.plan.Setup.Relays > 1 && s.one(2) {
-		s.add(ToCaller{Unplug{0, 1500*time.Millisecond + 20*s.plan.Setup.Delay}})
-		s.add(AtCall{1, Leads, patience})
+		s.add(ToCaller{Fault: Unplug{Relay: 0, For: 1500*time.Millisecond + 20*s.plan.Setup.Delay}})
+		s.add(AtCall{N: 1, Of: Leads, Limit: patience})
 		s.wait(atFirstAck, atFirstAck, atFirstAck, atAck, atWrite, untilQuiet)
-		s.add(ToCaller{pick(s.generator, []Action{Kill{0, 8 * time.Second}, Unplug{0, 8 * time.Second}})})
+		s.add(ToCaller{Fault: pick(s.generator, []Action{Kill{Relay: 0, Down: 8 * time.Second}, Unplug{Relay: 0, For: 8 * time.Second}})})
 	} else {
 		s.addOneOf(s.stops)
 	}
@@ -196,19 +196,25 @@ func untilQuiet(g *generator) []Action {
 	return []Action{AtCall{Limit: g.between(time.Second, reviewInterval+time.Second).Truncate(time.Millisecond)}}
 }
 
-func atAck(g *generator) []Action { return []Action{AtCall{1 + g.skewed(4), Acks, patience}} }
+func atAck(g *generator) []Action {
+	return []Action{AtCall{N: 1 + g.skewed(4), Of: Acks, Limit: patience}}
+}
 
-func atFirstAck(*generator) []Action { return []Action{AtCall{1, Acks, patience}} }
+func atFirstAck(*generator) []Action { return []Action{AtCall{N: 1, Of: Acks, Limit: patience}} }
 
-func atWrite(g *generator) []Action { return []Action{AtCall{1 + g.skewed(5), Writes, patience}} }
+func atWrite(g *generator) []Action {
+	return []Action{AtCall{N: 1 + g.skewed(5), Of: Writes, Limit: patience}}
+}
 
-func atDeadLetter(*generator) []Action { return []Action{AtCall{1, Letters, 2 * patience}} }
+func atDeadLetter(*generator) []Action {
+	return []Action{AtCall{N: 1, Of: Letters, Limit: 2 * patience}}
+}
 
 func atRead(g *generator) []Action {
-	return []Action{AtCall{1 + g.IntN(40), Reads | Writes, time.Second}}
+	return []Action{AtCall{N: 1 + g.IntN(40), Of: Reads | Writes, Limit: time.Second}}
 }
 
 // duringStart waits for the next session, and then for one of the calls of its start.
 func duringStart(g *generator) []Action {
-	return append([]Action{AtCall{1, Leads, patience}}, pick(g, []wait{atOnce, atWrite, atRead})(g)...)
+	return append([]Action{AtCall{N: 1, Of: Leads, Limit: patience}}, pick(g, []wait{atOnce, atWrite, atRead})(g)...)
 }

@@ -84,7 +84,7 @@ func vary(p Plan) Plan {
 		p.Settings = g.changes(p.Setup, nil, drawable)
 		p.Steps = g.retarget(p)
 		if g.one(3) {
-			p.Steps = append(p.Steps, Step{g.whileRowsWait(p), g.reconfigure(p)})
+			p.Steps = append(p.Steps, Step{At: g.whileRowsWait(p), Do: g.reconfigure(p)})
 		}
 	}
 	// A backlog must exceed a batch, which makes it expensive with the default batch size.
@@ -141,23 +141,23 @@ func (g *generator) backlog(p Plan) []Step {
 	at := g.moment()
 	seed := p.Seed<<20 | 1<<19
 	write := Write{Seed: seed, Rows: p.Setup.BatchRows + 1 + g.IntN(min(8*p.Setup.BatchRows, 400)), Keys: 1, Only: 1, Size: 10}
-	steps := []Step{{at + 3*second, write}}
+	steps := []Step{{At: at + 3*second, Do: write}}
 	switch pausable := p.Setup.State && !p.Settings.halts(); {
 	case p.Setup.Default, pausable && !g.one(4):
 		rows, _ := Write{Rows: 1, Keys: 1, Only: 1}.rows(p.Setup)
-		steps = append(steps, Step{at, Pause{newRouting(p.Setup, p.Settings).topic(&rows[0]), wait}})
+		steps = append(steps, Step{At: at, Do: Pause{Topic: newRouting(p.Setup, p.Settings).topic(&rows[0]), For: wait}})
 		if !p.Setup.Default && g.one(2) {
-			steps = append(steps, Step{at + g.between(3*second, wait+second).Truncate(time.Millisecond), g.reconfigure(p)})
+			steps = append(steps, Step{At: at + g.between(3*second, wait+second).Truncate(time.Millisecond), Do: g.reconfigure(p)})
 		}
 	default:
 		mistake := Settings{allowList: pick(g, settings.Named(allowList).Simulation), "RELAY_ON_POISON": ""}
-		steps = append(steps, Step{at, Reconfigure{Set: mistake, For: wait}})
+		steps = append(steps, Step{At: at, Do: Reconfigure{Set: mistake, For: wait}})
 	}
 	// Without latency, the release would take no virtual time, and no write could fall into it.
-	steps = append(steps, Step{at + wait, SlowKafka{g.between(30*time.Millisecond, 150*time.Millisecond), 6 * second}})
+	steps = append(steps, Step{At: at + wait, Do: SlowKafka{Delay: g.between(30*time.Millisecond, 150*time.Millisecond), For: 6 * second}})
 	for next := at + wait; next < at+wait+6*second; next += g.between(50*time.Millisecond, 400*time.Millisecond).Truncate(time.Millisecond) {
 		seed++
-		steps = append(steps, Step{next, Write{Seed: seed, Rows: 1, Keys: 1, Only: 1}})
+		steps = append(steps, Step{At: next, Do: Write{Seed: seed, Rows: 1, Keys: 1, Only: 1}})
 	}
 	return steps
 }

@@ -21,7 +21,7 @@ func TestAThirdOfTheScenariosUseTheDefaults(t *testing.T) {
 		for seed := first; seed < first+scenarios; seed++ {
 			p := Generate(seed)
 			s := p.Setup
-			set := slices.Sorted(maps.Keys(p.Settings.with(s.environment(s.Mode, names{defaultName, defaultName}))))
+			set := slices.Sorted(maps.Keys(p.Settings.with(s.environment(s.Mode, names{slot: defaultName, publication: defaultName}))))
 			if slices.Equal(set, []string{"KAFKA_BROKERS", "KAFKA_COMPRESSION"}) && len(p.allSettings()) == 1 &&
 				s.State && s.DeadLetters && s.Settle == 0 && s.Shape == (Shape{}) {
 				n++
@@ -107,7 +107,7 @@ func TestGeneratorDrawsEverySetting(t *testing.T) {
 	for seed := range uint64(500) {
 		for _, p := range []Plan{Generate(seed), generateSharded(seed)} {
 			for _, s := range p.allSettings() {
-				for name, value := range s.with(p.Setup.environment(p.Setup.Mode, names{defaultName, defaultName})) {
+				for name, value := range s.with(p.Setup.environment(p.Setup.Mode, names{slot: defaultName, publication: defaultName})) {
 					if value != "" && settings.Named(name).Reason == "" {
 						drawn[[2]string{name, value}] = true
 					}

@@ -27,7 +27,7 @@ var generators = map[string]func(seed uint64) Plan{
 func generateWithTenants(seed uint64) Plan {
 	p := generatePooled(seed)
 	p.Setup.Tenants = 3
-	p.Steps = steps(p.Steps, []Step{{time.Duration(seed%10) * time.Second, stuckTenant{0}}})
+	p.Steps = steps(p.Steps, []Step{{At: time.Duration(seed%10) * time.Second, Do: stuckTenant{}}})
 	return p
 }
 

@@ -19,9 +19,9 @@ func TestHaltingRelaySkipsAPublishedDeadLetter(t *testing.T) {
 	setup.DeadLetters = true
 	setup.Delay = time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{s, Reconfigure{Set: Settings{allowList: "own.*"}, For: 6 * s, Kill: true}},
-		{4 * s, LockedWrite{Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}, 30 * s}}, // the lock keeps it unconfirmed
-		{20 * s, toHalt},
+		{At: s, Do: Reconfigure{Set: Settings{allowList: "own.*"}, For: 6 * s, Kill: true}},
+		{At: 4 * s, Do: LockedWrite{Write: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}, For: 30 * s}}, // the lock keeps it unconfirmed
+		{At: 20 * s, Do: toHalt},
 	}})
 	if r.Duplicates > 0 || !strings.Contains(r.Log, "published dead letters") {
 		t.Errorf("%d duplicates, or no dead letter was published\n%s", r.Duplicates, r.Log)
@@ -37,10 +37,10 @@ func TestHaltingRelaySkipsADiscardedDeadLetter(t *testing.T) {
 	setup.Delay = time.Millisecond
 	setup.Review = time.Hour
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{s, LockedWrite{Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}, 10 * s}}, // keeps the next one unconfirmed
-		{2 * s, Write{Seed: 2, Rows: 1, Keys: 1, Only: 2, Poison: Unroutable}},
-		{4 * s, toHalt},
-		{4*s + s/2, Attend{}},
+		{At: s, Do: LockedWrite{Write: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}, For: 10 * s}}, // keeps the next one unconfirmed
+		{At: 2 * s, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 2, Poison: Unroutable}},
+		{At: 4 * s, Do: toHalt},
+		{At: 4*s + s/2, Do: Attend{}},
 	}})
 	if r.Poison > 0 || !strings.Contains(r.Log, "row dead-lettered") {
 		t.Errorf("the relay has halted %d times, or wrote no dead letter\n%s", r.Poison, r.Log)
@@ -55,9 +55,9 @@ func TestStreamPassesARowThatTheOperatorHadMarked(t *testing.T) {
 	setup.Sweep = 10 * s
 	setup.Delay = time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: Unroutable}},
-		{10 * s, Unmark{1}},
-		{11 * s, Crash{Down: s / 10}},
+		{At: s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: Unroutable}},
+		{At: 10 * s, Do: Unmark{Rows: 1}},
+		{At: 11 * s, Do: Crash{Down: s / 10}},
 	}})
 	if r.Poison != 2 {
 		t.Errorf("the relay has halted %d times, want once for the stream and once for the scan\n%s", r.Poison, r.Log)

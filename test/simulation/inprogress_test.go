@@ -16,7 +16,7 @@ func TestTransactionsInProgress(t *testing.T) {
 	held := Write{Seed: 1, Rows: 40, Keys: 3, Bulk: 1 << 20, Released: true, RolledBack: 7, How: Slow, Late: 6 * s}
 	small := func(seed uint64) Write { return Write{Seed: seed, Rows: 2, Keys: 3} }
 	during := func(fault Action) []Step {
-		return []Step{{s, held}, {2 * s, small(2)}, {3 * s, fault}, {6 * s, small(3)}}
+		return []Step{{At: s, Do: held}, {At: 2 * s, Do: small(2)}, {At: 3 * s, Do: fault}, {At: 6 * s, Do: small(3)}}
 	}
 	deleted := held
 	deleted.Delete = true
@@ -30,20 +30,24 @@ func TestTransactionsInProgress(t *testing.T) {
 		returns  bool
 	}{
 		{name: "savepoints", steps: during(Housekeeping{})},
-		{name: "deleted rows", steps: []Step{{s, deleted}, {2 * s, small(2)}}},
-		{name: "rollback", steps: []Step{{s, Write{Seed: 1, Rows: 40, Keys: 3, Bulk: 1 << 20, How: Aborted}}, {2 * s, small(2)}}},
-		{name: "relay crashes", steps: during(Kill{0, s})},
-		{name: "server crashes", steps: append(during(Crash{}), Step{8 * s, Housekeeping{}})},
-		{name: "column is added", steps: []Step{{s, small(2)}, {2 * s, AddColumn{"note"}}, {3 * s, held}, {12 * s, small(3)}}},
+		{name: "deleted rows", steps: []Step{{At: s, Do: deleted}, {At: 2 * s, Do: small(2)}}},
+		{name: "rollback", steps: []Step{{At: s, Do: Write{Seed: 1, Rows: 40, Keys: 3, Bulk: 1 << 20, How: Aborted}}, {At: 2 * s, Do: small(2)}}},
+		{name: "relay crashes", steps: during(Kill{Relay: 0, Down: s})},
+		{name: "server crashes", steps: append(during(Crash{}), Step{At: 8 * s, Do: Housekeeping{}})},
+		{name: "column is added", steps: []Step{{At: s, Do: small(2)}, {At: 2 * s, Do: AddColumn{Name: "note"}}, {At: 3 * s, Do: held}, {At: 12 * s, Do: small(3)}}},
 		{name: "overflow", cause: "exceeds", returns: true, steps: []Step{
-			{s, small(2)}, {s, overflowing(1, Plain)}, {s, small(3)}, {9 * s, Housekeeping{}}, {30 * s, small(4)}}},
+			{At: s, Do: small(2)}, {At: s, Do: overflowing(1, Plain)}, {At: s, Do: small(3)}, {At: 9 * s, Do: Housekeeping{}}, {At: 30 * s, Do: small(4)}}},
 		{name: "overflow before the commit", cause: "exceeds", steps: []Step{
-			{s, Write{Seed: 1, Rows: 1700, Size: 12 << 10, Keys: 5, How: Slow, Late: 30 * s}}, {2 * s, small(2)}, {9 * s, Housekeeping{}}}},
-		{name: "oversized row", cause: "has a row", steps: []Step{{s, Write{Seed: 1, Rows: 9, Keys: 3, Bulk: 1 << 20, Poison: Huge}}}},
+			{At: s, Do: Write{Seed: 1, Rows: 1700, Size: 12 << 10, Keys: 5, How: Slow, Late: 30 * s}}, {At: 2 * s, Do: small(2)}, {At: 9 * s, Do: Housekeeping{}}}},
+		{name: "oversized row", cause: "has a row", steps: []Step{{At: s, Do: Write{Seed: 1, Rows: 9, Keys: 3, Bulk: 1 << 20, Poison: Huge}}}},
 		{name: "message in a savepoint", messages: true, cause: "logical message", steps: during(Housekeeping{})},
-		{name: "message without a rollback", messages: true, steps: []Step{{s, released}, {2 * s, small(2)}}},
-		{name: "unannounced rollback", cause: "has not announced", steps: []Step{{s, spilledSavepoint{}}, {2 * s, small(2)}, {4 * s, Kill{0, s}}}},
-		{name: "server error", cause: "SQLSTATE", steps: []Step{{s, FailStream{s / 100}}, {s, held}, {s, small(2)}}},
+		{name: "message without a rollback", messages: true, steps: []Step{{At: s, Do: released}, {At: 2 * s, Do: small(2)}}},
+		{name: "unannounced rollback", cause: "has not announced", steps: []Step{
+			{At: s, Do: spilledSavepoint{}},
+			{At: 2 * s, Do: small(2)},
+			{At: 4 * s, Do: Kill{Relay: 0, Down: s}},
+		}},
+		{name: "server error", cause: "SQLSTATE", steps: []Step{{At: s, Do: FailStream{For: s / 100}}, {At: s, Do: held}, {At: s, Do: small(2)}}},
 	} {
 		for _, delivery := range []string{"at-least-once", "exactly-once"} {
 			t.Run(c.name+" "+delivery, func(t *testing.T) {
@@ -101,7 +105,11 @@ func TestStreamAbortWithProtocol1(t *testing.T) {
 	setup.WorkMem = 64 << 10
 	setup.Slot = true
 	setup.Delay = time.Millisecond
-	r := mustPass(t, Plan{Setup: setup, Steps: []Step{{s, overflowing(1, Plain)}, {3 * s, strayAbort{}}, {4 * s, Write{Seed: 2, Rows: 2, Keys: 3}}}})
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
+		{At: s, Do: overflowing(1, Plain)},
+		{At: 3 * s, Do: strayAbort{}},
+		{At: 4 * s, Do: Write{Seed: 2, Rows: 2, Keys: 3}},
+	}})
 	if !strings.Contains(r.Log, "with pgoutput protocol 1") || strings.Contains(r.Log, "session ended") || r.Duplicates > 0 {
 		t.Errorf("want one fallback to protocol 1, no failure and no duplicates; got %d duplicates\n%s", r.Duplicates, r.Log)
 	}

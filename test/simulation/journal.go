@@ -44,7 +44,7 @@ func (j *journal) add(line []byte) {
 		if err != nil { // slog quotes a value only if necessary
 			row = string(m[2])
 		}
-		j.deleted = append(j.deleted, deletedRow{n, row, time.Now()})
+		j.deleted = append(j.deleted, deletedRow{process: n, row: row, at: time.Now()})
 	}
 	if len(j.first) < firstLines {
 		j.first = append(j.first, line)
@@ -95,11 +95,11 @@ func parseRange(line []byte) loggedRange {
 	case fromErr != nil, toErr != nil, values["slot"] == "":
 		return loggedRange{}
 	case values["recovery"] == "":
-		return loggedRange{from, to, reportedUnverified}
+		return loggedRange{from: from, to: to, report: reportedUnverified}
 	case values["recovery"] == "incomplete":
-		return loggedRange{from, to, reportedIncomplete}
+		return loggedRange{from: from, to: to, report: reportedIncomplete}
 	}
-	return loggedRange{from, to, reportedGap}
+	return loggedRange{from: from, to: to, report: reportedGap}
 }
 
 // deletedRow is the report of a pooled table that a row was deleted before a poll read it.

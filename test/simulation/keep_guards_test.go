@@ -27,8 +27,11 @@ func (a assertion) do(w *world) {
 }
 
 var (
-	changeIsComplete = assertion{"the stored setting is mark, and no row is pending", func(w *world) bool { return !w.storesKeep() && w.pg.Unmarked() == 0 }}
-	keepIsStored     = assertion{"the stored setting is keep", (*world).storesKeep}
+	changeIsComplete = assertion{
+		claim: "the stored setting is mark, and no row is pending",
+		holds: func(w *world) bool { return !w.storesKeep() && w.pg.Unmarked() == 0 },
+	}
+	keepIsStored = assertion{claim: "the stored setting is keep", holds: (*world).storesKeep}
 )
 
 // timeOut makes the statement with this tag fail as if it had waited for a lock, unless it is already prepared.
@@ -104,18 +107,21 @@ func TestKeptRowsAreMarkedAndNotResent(t *testing.T) {
 	toKeep := ChangeAfter{To: checkpoint.Keep}
 	for name, faults := range map[string][]Step{
 		"plain":            nil,
-		"crash":            {{4 * s, LockRows{Rows: 3, For: 4 * s}}, {7 * s, Kill{0, s}}},
-		"many rows":        {{2 * s, Write{Seed: 1, Rows: 10_500, Keys: 50}}, {4 * s, lockEveryRow(8 * s)}}, // the pass over the pages skips them
-		"many pages":       {{2 * s, Write{Seed: 1, Rows: 10_500, Keys: 50}}},
-		"locked row":       {{4 * s, LockRows{Rows: 3, For: 15 * s}}},
-		"invisible commit": {{4 * s, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1, How: Hidden, Late: 12 * s}}},
-		"late stream":      {{4 * s, BusyWalsender{For: 10 * s}}, {5*s + s/2, Write{Seed: 1, Rows: 3, Keys: 1}}},
-		"polling":          {{5*s + s/2, untilPolling(func(c *pgfake.Catalog) { c.WALLevel = "replica" })}},
-		"rollback":         {{11 * s, timeOut{"settings-write", 8 * s}}, {12 * s, toKeep}, few(15 * s), {17 * s, toMark}},
+		"crash":            {{At: 4 * s, Do: LockRows{Rows: 3, For: 4 * s}}, {At: 7 * s, Do: Kill{Relay: 0, Down: s}}},
+		"many rows":        {{At: 2 * s, Do: Write{Seed: 1, Rows: 10_500, Keys: 50}}, {At: 4 * s, Do: lockEveryRow(8 * s)}}, // the pass over the pages skips them
+		"many pages":       {{At: 2 * s, Do: Write{Seed: 1, Rows: 10_500, Keys: 50}}},
+		"locked row":       {{At: 4 * s, Do: LockRows{Rows: 3, For: 15 * s}}},
+		"invisible commit": {{At: 4 * s, Do: Write{Seed: 1, Rows: 3, Keys: 1, Only: 1, How: Hidden, Late: 12 * s}}},
+		"late stream":      {{At: 4 * s, Do: BusyWalsender{For: 10 * s}}, {At: 5*s + s/2, Do: Write{Seed: 1, Rows: 3, Keys: 1}}},
+		"polling":          {{At: 5*s + s/2, Do: untilPolling(func(c *pgfake.Catalog) { c.WALLevel = "replica" })}},
+		"rollback":         {{At: 11 * s, Do: timeOut{tag: "settings-write", For: 8 * s}}, {At: 12 * s, Do: toKeep}, few(15 * s), {At: 17 * s, Do: toMark}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := mustPass(t, Plan{Setup: leavingKeep(false), Steps: steps(faults, load(s, 4*s, s/2), []Step{{5 * s, toMark}, {40 * s, changeIsComplete}})})
+			r := mustPass(t, Plan{
+				Setup: leavingKeep(false),
+				Steps: steps(faults, load(s, 4*s, s/2), []Step{{At: 5 * s, Do: toMark}, {At: 40 * s, Do: changeIsComplete}}),
+			})
 			if r.Duplicates > 0 {
 				t.Errorf("%d duplicates\n%s", r.Duplicates, r.Log)
 			}
@@ -127,19 +133,19 @@ func TestKeptRowsAreMarkedAndNotResent(t *testing.T) {
 func TestGapPreventsMarking(t *testing.T) {
 	const s = time.Second
 	for name, gap := range map[string][]Step{
-		"slot dropped":      {few(5*s + s/4), {5*s + s/2, DropSlot{}}},
-		"slot replaced":     {few(5*s + s/4), {5*s + s/2, ReplaceSlot{}}},
-		"slot lost":         {{7 * s, LoseSlot{}}, few(7*s + s/2)},
-		"unpublished":       {{7 * s, Unpublish{5 * s}}, few(7*s + s/2)},
-		"idle, unpublished": {few(3 * s), {7 * s, Unpublish{5 * s}}}, // the relay cannot know that the gap has missed nothing
+		"slot dropped":      {few(5*s + s/4), {At: 5*s + s/2, Do: DropSlot{}}},
+		"slot replaced":     {few(5*s + s/4), {At: 5*s + s/2, Do: ReplaceSlot{}}},
+		"slot lost":         {{At: 7 * s, Do: LoseSlot{}}, few(7*s + s/2)},
+		"unpublished":       {{At: 7 * s, Do: Unpublish{For: 5 * s}}, few(7*s + s/2)},
+		"idle, unpublished": {few(3 * s), {At: 7 * s, Do: Unpublish{For: 5 * s}}}, // the relay cannot know that the gap has missed nothing
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			pending := assertion{"three rows are still pending", func(w *world) bool { return w.pg.Unmarked() >= 3 }}
+			pending := assertion{claim: "three rows are still pending", holds: func(w *world) bool { return w.pg.Unmarked() >= 3 }}
 			mustPass(t, Plan{Setup: leavingKeep(false), Expect: []Exception{Missed}, Steps: steps(gap, []Step{
-				{2 * s, Write{Seed: 1, Rows: 1, Keys: 1, How: Slow, Late: 6 * s}},
-				{5 * s, ChangeAfter{To: checkpoint.Mark}},
-				{15 * s, keepIsStored}, {15 * s, pending},
+				{At: 2 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1, How: Slow, Late: 6 * s}},
+				{At: 5 * s, Do: ChangeAfter{To: checkpoint.Mark}},
+				{At: 15 * s, Do: keepIsStored}, {At: 15 * s, Do: pending},
 			})})
 		})
 	}
@@ -149,7 +155,7 @@ func TestGapPreventsMarking(t *testing.T) {
 func TestStuckRelayExitsWhileItLeavesKeep(t *testing.T) {
 	const s = time.Second
 	r := mustPass(t, Plan{Setup: leavingKeep(false), Steps: []Step{
-		few(2 * s), {5 * s, ChangeAfter{To: checkpoint.Mark}}, {5*s + s/2, FailStream{10 * s}}, few(6 * s), {40 * s, changeIsComplete},
+		few(2 * s), {At: 5 * s, Do: ChangeAfter{To: checkpoint.Mark}}, {At: 5*s + s/2, Do: FailStream{For: 10 * s}}, few(6 * s), {At: 40 * s, Do: changeIsComplete},
 	}})
 	if r.Exits == 0 || r.Duplicates > 0 {
 		t.Errorf("%d exits and %d duplicates, want an exit and no duplicate\n%s", r.Exits, r.Duplicates, r.Log)

@@ -11,16 +11,16 @@ import (
 // order of the commits nor the rows that are already deleted.
 func TestLateStreamKeepsCommitOrder(t *testing.T) {
 	const s = time.Second
-	stall := Step{3 * s, BusyWalsender{For: 20 * s}}
+	stall := Step{At: 3 * s, Do: BusyWalsender{For: 20 * s}}
 	for name, disturbance := range map[string][]Step{
 		"silent walsender":       {stall},
-		"slow walsender":         {{3 * s, BusyWalsender{For: 20 * s, Pace: s / 2}}},
-		"inside a transaction":   {{3*s + 1, BusyWalsender{For: 20 * s, Rows: 10}}, {3*s + 2, Write{Seed: 1, Rows: 50, Keys: 3}}},
-		"insert before the lock": {stall, {6 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Slow, Late: s / 3}}},
-		"commit visible late":    {stall, {6 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Hidden}}},
-		"first deleted row":      {stall, {6 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Delete: true}}},
-		"cleanup and rollout":    {stall, {8 * s, Erase{Rows: 20}}, {9*s + s/8, Term{0, 10 * s, 0}}},
-		"crash":                  {stall, {9*s + s/8, Kill{0, s}}},
+		"slow walsender":         {{At: 3 * s, Do: BusyWalsender{For: 20 * s, Pace: s / 2}}},
+		"inside a transaction":   {{At: 3*s + 1, Do: BusyWalsender{For: 20 * s, Rows: 10}}, {At: 3*s + 2, Do: Write{Seed: 1, Rows: 50, Keys: 3}}},
+		"insert before the lock": {stall, {At: 6 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Slow, Late: s / 3}}},
+		"commit visible late":    {stall, {At: 6 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Hidden}}},
+		"first deleted row":      {stall, {At: 6 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Delete: true}}},
+		"cleanup and rollout":    {stall, {At: 8 * s, Do: Erase{Rows: 20}}, {At: 9*s + s/8, Do: Term{Relay: 0, Timeout: 10 * s}}},
+		"crash":                  {stall, {At: 9*s + s/8, Do: Kill{Relay: 0, Down: s}}},
 	} {
 		for _, relays := range []int{1, 2} {
 			t.Run(fmt.Sprint(name, " ", relays), func(t *testing.T) {

@@ -30,7 +30,7 @@ func TestLeaderWithoutKafkaYields(t *testing.T) {
 				setup.Brokers = 3
 				setup.Partitions = 3
 				mustPass(t, Plan{Setup: setup, Steps: steps(load(time.Second, 30*time.Second, time.Second), []Step{
-					{10 * time.Second, IsolateLeader{broker, 100 * time.Second}}, {100 * time.Second, flowing{}},
+					{At: 10 * time.Second, Do: IsolateLeader{Broker: broker, For: 100 * time.Second}}, {At: 100 * time.Second, Do: flowing{}},
 				})})
 			})
 		}
@@ -42,7 +42,7 @@ func TestKafkaOutageCausesNoYield(t *testing.T) {
 		t.Run(short(setup), func(t *testing.T) {
 			t.Parallel()
 			r := mustPass(t, Plan{Setup: setup, Steps: steps(load(time.Second, 20*time.Second, time.Second), []Step{
-				{10 * time.Second, Outage{-1, 2 * time.Minute}},
+				{At: 10 * time.Second, Do: Outage{Broker: -1, For: 2 * time.Minute}},
 			})})
 			if strings.Contains(r.Log, yieldMessage) {
 				t.Errorf("a relay yielded:\n%s", r.Log)
@@ -58,7 +58,7 @@ type freeze struct{ held *int }
 func (freeze) String() string { return "relay 0 freezes and must lose the lock" }
 
 func (a freeze) do(w *world) {
-	StallPostgres{0, leader.IdleTimeout + 3*time.Second}.do(w)
+	StallPostgres{Relay: 0, For: leader.IdleTimeout + 3*time.Second}.do(w)
 	w.later(time.Second, func() {
 		holder := w.lockHolder()
 		if holder == nil {
@@ -81,7 +81,7 @@ func TestFrozenLeaderLosesTheLock(t *testing.T) {
 			setup.Delay = time.Millisecond
 			held := 0
 			for at := setup.Delay / 2; at < 200*setup.Delay; at += 2 * setup.Delay {
-				mustPass(t, Plan{Setup: setup, Steps: []Step{{at, freeze{&held}}}})
+				mustPass(t, Plan{Setup: setup, Steps: []Step{{At: at, Do: freeze{held: &held}}}})
 			}
 			if held == 0 {
 				t.Error("the relay never froze with the lock")
@@ -93,9 +93,9 @@ func TestFrozenLeaderLosesTheLock(t *testing.T) {
 func TestLeaderFrozenBetweenSessionsLosesTheLock(t *testing.T) {
 	held := 0
 	mustPass(t, Plan{Setup: withStateTable(relay.WAL), Steps: steps(load(time.Second, 7*time.Second, time.Second), []Step{
-		{4500 * time.Millisecond, StallKafka{40 * time.Second}},
-		{7 * time.Second, Terminate{Replication: true}},
-		{9 * time.Second, freeze{&held}},
+		{At: 4500 * time.Millisecond, Do: StallKafka{For: 40 * time.Second}},
+		{At: 7 * time.Second, Do: Terminate{Replication: true}},
+		{At: 9 * time.Second, Do: freeze{held: &held}},
 	})})
 	if held == 0 {
 		t.Error("the relay did not hold the lock while it waited for Kafka")
@@ -109,10 +109,10 @@ func TestPollerNoticesAClosedConnectionWhileItWaitsForKafka(t *testing.T) {
 	setup.Relays = 2
 	setup.Partitions = 4
 	mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{2662 * time.Millisecond, SlowKafka{1870 * time.Millisecond, 8567 * time.Millisecond}},
-		{3472 * time.Millisecond, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
-		{9777 * time.Millisecond, Write{Seed: 2, Rows: 5, Keys: 1, Only: 1}},
-		{9865 * time.Millisecond, Stop{Timeout: 10 * time.Second, Down: 2 * time.Second}},
+		{At: 2662 * time.Millisecond, Do: SlowKafka{Delay: 1870 * time.Millisecond, For: 8567 * time.Millisecond}},
+		{At: 3472 * time.Millisecond, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+		{At: 9777 * time.Millisecond, Do: Write{Seed: 2, Rows: 5, Keys: 1, Only: 1}},
+		{At: 9865 * time.Millisecond, Do: Stop{Timeout: 10 * time.Second, Down: 2 * time.Second}},
 	}})
 }
 
@@ -123,10 +123,10 @@ func TestNoExitForAPublicationThatWasRepairedMeanwhile(t *testing.T) {
 	setup.Exact = true
 	setup.Delay = time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
-		{2 * time.Second, IsolateLeader{-1, time.Minute}},
-		{3 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
-		{3500 * time.Millisecond, Unpublish{4 * time.Second}},
+		{At: time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+		{At: 2 * time.Second, Do: IsolateLeader{Broker: -1, For: time.Minute}},
+		{At: 3 * time.Second, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
+		{At: 3500 * time.Millisecond, Do: Unpublish{For: 4 * time.Second}},
 	}})
 	if !strings.Contains(r.Log, "waiting for kafka before the stream starts again") {
 		t.Errorf("the relay did not wait for Kafka\n%s", r.Log)
@@ -141,9 +141,9 @@ func TestLeaseIsRenewedWhileRowsAreResentSingly(t *testing.T) { // seed 10585706
 	setup.Slot = true
 	setup.Delay = 30 * time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{5 * s, Pause{busyTopic, 15 * s}},
-		{14 * s, Write{Seed: 1, Rows: 2100, Keys: 1, Only: 1}},
-		{14 * s, Refuse{kerr.InvalidRecord, 1, 300, 0, 30 * s}},
+		{At: 5 * s, Do: Pause{Topic: busyTopic, For: 15 * s}},
+		{At: 14 * s, Do: Write{Seed: 1, Rows: 2100, Keys: 1, Only: 1}},
+		{At: 14 * s, Do: Refuse{Err: kerr.InvalidRecord, Seed: 1, Row: 300, For: 30 * s}},
 	}})
 	if strings.Contains(r.Log, "reason=lease") {
 		t.Errorf("the lease has expired\n%s", r.Log)

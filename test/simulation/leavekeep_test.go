@@ -30,8 +30,8 @@ func TestLeavingKeepWithAStandby(t *testing.T) {
 	s.Relays = 2
 	s.Delay = 100 * time.Millisecond
 	r := mustPass(t, Plan{Setup: s, Steps: []Step{
-		{10 * time.Second, Write{Seed: 1, Rows: 5, Keys: 2}},
-		{15 * time.Second, ChangeAfter{To: checkpoint.Mark}},
+		{At: 10 * time.Second, Do: Write{Seed: 1, Rows: 5, Keys: 2}},
+		{At: 15 * time.Second, Do: ChangeAfter{To: checkpoint.Mark}},
 	}})
 	if n := strings.Count(r.Log, changeComplete); n != 1 {
 		t.Errorf("the change was completed %d times, want once:\n%s", n, r.Log)
@@ -41,8 +41,8 @@ func TestLeavingKeepWithAStandby(t *testing.T) {
 // No row that keep has published is published again, and afterwards the relay recovers from a lost slot by itself.
 func TestLeavingKeep(t *testing.T) {
 	const s = time.Second
-	toMark := ChangeAfter{checkpoint.Mark, s}
-	toKeep := ChangeAfter{checkpoint.Keep, s}
+	toMark := ChangeAfter{To: checkpoint.Mark, Pause: s}
+	toKeep := ChangeAfter{To: checkpoint.Keep, Pause: s}
 	for name, c := range map[string]struct {
 		relays, shards int
 		steps          []Step
@@ -50,13 +50,13 @@ func TestLeavingKeep(t *testing.T) {
 		"one relay":          {relays: 1},
 		"rollout":            {relays: 2},
 		"shards":             {relays: 1, shards: 3},
-		"dead letters":       {relays: 1, steps: []Step{{2 * s, Write{Seed: 1, Rows: 9, Keys: 2, Poison: Unroutable}}}},
-		"many rows":          {relays: 1, steps: []Step{{2 * s, Write{Seed: 1, Rows: 10_500, Keys: 50}}}},
-		"invisible commit":   {relays: 1, steps: []Step{{4 * s, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1, How: Hidden, Late: 12 * s}}}},
-		"late stream":        {relays: 1, steps: []Step{{4 * s, BusyWalsender{For: 10 * s}}}},
-		"crash meanwhile":    {relays: 1, steps: []Step{{6*s + s/2, Kill{0, s}}}},
-		"rollback meanwhile": {relays: 1, steps: []Step{{6*s + s/2, toKeep}, {12 * s, toMark}}},
-		"rollback later":     {relays: 2, steps: []Step{{12 * s, toKeep}, {18 * s, toMark}}},
+		"dead letters":       {relays: 1, steps: []Step{{At: 2 * s, Do: Write{Seed: 1, Rows: 9, Keys: 2, Poison: Unroutable}}}},
+		"many rows":          {relays: 1, steps: []Step{{At: 2 * s, Do: Write{Seed: 1, Rows: 10_500, Keys: 50}}}},
+		"invisible commit":   {relays: 1, steps: []Step{{At: 4 * s, Do: Write{Seed: 1, Rows: 3, Keys: 1, Only: 1, How: Hidden, Late: 12 * s}}}},
+		"late stream":        {relays: 1, steps: []Step{{At: 4 * s, Do: BusyWalsender{For: 10 * s}}}},
+		"crash meanwhile":    {relays: 1, steps: []Step{{At: 6*s + s/2, Do: Kill{Relay: 0, Down: s}}}},
+		"rollback meanwhile": {relays: 1, steps: []Step{{At: 6*s + s/2, Do: toKeep}, {At: 12 * s, Do: toMark}}},
+		"rollback later":     {relays: 2, steps: []Step{{At: 12 * s, Do: toKeep}, {At: 18 * s, Do: toMark}}},
 	} {
 		for _, exact := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, " ", exact), func(t *testing.T) {
@@ -64,7 +64,10 @@ func TestLeavingKeep(t *testing.T) {
 				setup := leavingKeep(exact)
 				setup.Relays = c.relays
 				setup.Shards = c.shards
-				r := mustPass(t, Plan{Setup: setup, Steps: steps(c.steps, load(s, 28*s, s/2), load(31*s, 33*s, s/2), []Step{{5 * s, toMark}, {30 * s, DropSlot{}}})})
+				r := mustPass(t, Plan{
+					Setup: setup,
+					Steps: steps(c.steps, load(s, 28*s, s/2), load(31*s, 33*s, s/2), []Step{{At: 5 * s, Do: toMark}, {At: 30 * s, Do: DropSlot{}}}),
+				})
 				if r.Duplicates > 0 || !strings.Contains(r.Log, changeComplete) || strings.Contains(r.Log, "recovery=incomplete") {
 					t.Errorf("%d duplicates\n%s", r.Duplicates, r.Log)
 				}
@@ -77,15 +80,15 @@ func TestLeavingKeep(t *testing.T) {
 func TestLeavingKeepAfterAGap(t *testing.T) {
 	const s = time.Second
 	for name, gap := range map[string]Step{
-		"slot dropped before":         {4 * s, DropSlot{}},
-		"slot replaced between":       {5*s + s/2, ReplaceSlot{}},
-		"slot lost halfway":           {6*s + s/2, LoseSlot{}},
-		"table unpublished meanwhile": {6*s + s/20, Unpublish{5 * s}},
+		"slot dropped before":         {At: 4 * s, Do: DropSlot{}},
+		"slot replaced between":       {At: 5*s + s/2, Do: ReplaceSlot{}},
+		"slot lost halfway":           {At: 6*s + s/2, Do: LoseSlot{}},
+		"table unpublished meanwhile": {At: 6*s + s/20, Do: Unpublish{For: 5 * s}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r := mustPass(t, Plan{Setup: leavingKeep(false), Expect: []Exception{Missed}, Steps: steps(load(s, 10*s, s/20), []Step{
-				{2 * s, Write{Seed: 1, Rows: 3, Keys: 1, How: Slow, Late: 4*s + s/4}}, {5 * s, ChangeAfter{To: checkpoint.Mark}}, gap,
+				{At: 2 * s, Do: Write{Seed: 1, Rows: 3, Keys: 1, How: Slow, Late: 4*s + s/4}}, {At: 5 * s, Do: ChangeAfter{To: checkpoint.Mark}}, gap,
 			})})
 			if !strings.Contains(r.Log, "set RELAY_AFTER_PUBLISH=keep again") {
 				t.Errorf("the relay has not refused the change\n%s", r.Log)
@@ -98,10 +101,10 @@ func TestLeavingKeepAfterAGap(t *testing.T) {
 func TestRestoreEndsLeavingKeep(t *testing.T) {
 	const s = time.Second
 	r := mustPass(t, Plan{Setup: leavingKeep(false), Steps: steps(load(10*s, 15*s, s/2), []Step{
-		{2 * s, Write{Seed: 1, Rows: 1, Keys: 1}},
-		{3 * s, ChangeAfter{To: checkpoint.Mark}},
-		{4*s + s/2, Restore{Age: 3 * s, Down: 3 * s}},
-		{7 * s, LowDisk{10 * s}},
+		{At: 2 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1}},
+		{At: 3 * s, Do: ChangeAfter{To: checkpoint.Mark}},
+		{At: 4*s + s/2, Do: Restore{Age: 3 * s, Down: 3 * s}},
+		{At: 7 * s, Do: LowDisk{For: 10 * s}},
 	})})
 	if !strings.Contains(r.Log, "changing from RELAY_AFTER_PUBLISH=keep") || !strings.Contains(r.Log, "slot dropped") {
 		t.Errorf("no relay has begun the change and then dropped the slot\n%s", r.Log)
@@ -112,11 +115,11 @@ func TestRestoreEndsLeavingKeep(t *testing.T) {
 func TestLeavingKeepMarksRowsBeforeAnUnrecordedSlot(t *testing.T) {
 	const s = time.Second
 	r := mustPass(t, Plan{Setup: leavingKeep(false), Expect: []Exception{Missed}, Steps: []Step{
-		{2 * s, Kill{0, 6 * s}},
-		{2*s + s/2, Restore{Age: 2*s + s/4, Down: s}},
-		{5 * s, Write{Seed: 1, Rows: 1, Keys: 1}},
-		{6 * s, ReplaceSlot{}},
-		{12 * s, ChangeAfter{To: checkpoint.Mark}},
+		{At: 2 * s, Do: Kill{Relay: 0, Down: 6 * s}},
+		{At: 2*s + s/2, Do: Restore{Age: 2*s + s/4, Down: s}},
+		{At: 5 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1}},
+		{At: 6 * s, Do: ReplaceSlot{}},
+		{At: 12 * s, Do: ChangeAfter{To: checkpoint.Mark}},
 	}})
 	if r.Excepted[string(Missed)] != 1 || !strings.Contains(r.Log, changeComplete) {
 		t.Errorf("exceptions: %v; want one missed event, and a complete change\n%s", r.Excepted, r.Log)
@@ -127,7 +130,7 @@ func TestLeavingKeepMarksRowsBeforeAnUnrecordedSlot(t *testing.T) {
 func TestRefusalToLeaveKeepWhileAwaitingALeader(t *testing.T) {
 	const s = time.Second
 	r := mustPass(t, Plan{Setup: leavingKeep(false), Steps: []Step{
-		{3 * s, ChangeAfter{To: checkpoint.Mark}}, {3*s + s/3, LoseSlot{}}, {3*s + s/3, AwaitLeader{}},
+		{At: 3 * s, Do: ChangeAfter{To: checkpoint.Mark}}, {At: 3*s + s/3, Do: LoseSlot{}}, {At: 3*s + s/3, Do: AwaitLeader{}},
 	}})
 	if !strings.Contains(r.Log, "set RELAY_AFTER_PUBLISH=keep again") {
 		t.Errorf("no relay has refused\n%s", r.Log)

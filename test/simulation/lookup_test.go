@@ -23,10 +23,10 @@ func TestFailedLookupOfAReplayedRowIsRepeated(t *testing.T) { // seed 721505217
 				setup.Retry = 15 * s
 				setup.Delay = 5 * time.Millisecond
 				r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-					{2 * s, FailStream{3 * s}},
-					{3 * s, write},
-					{8 * s, Kill{0, s}},
-					{8 * s, terminateDuringLookup{fault}},
+					{At: 2 * s, Do: FailStream{For: 3 * s}},
+					{At: 3 * s, Do: write},
+					{At: 8 * s, Do: Kill{Relay: 0, Down: s}},
+					{At: 8 * s, Do: terminateDuringLookup{Terminate: fault}},
 				}})
 				if r.Records != 3 || !strings.Contains(r.Log, "look up row") {
 					t.Errorf("%d records; want 3, after a failed lookup\n%s", r.Records, r.Log)
@@ -49,6 +49,6 @@ func (a terminateDuringLookup) do(w *world) {
 		w.later(time.Millisecond, func() { a.do(w) })
 		return
 	}
-	LockTable{time.Second}.do(w)
+	LockTable{For: time.Second}.do(w)
 	w.later(500*time.Millisecond, func() { a.Terminate.do(w) })
 }

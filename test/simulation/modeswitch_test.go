@@ -28,12 +28,12 @@ func TestFaultDuringModeSwitch(t *testing.T) {
 		{"nothing", nil, false},
 		{"the slot is lost", LoseSlot{}, false},
 		{"the slot is dropped", DropSlot{}, false},
-		{"rows are locked", LockRows{5, time.Second}, false},
-		{"kill -9", Kill{0, 100 * time.Millisecond}, true},
-		{"SIGTERM", Term{0, time.Minute, 100 * time.Millisecond}, false},
+		{"rows are locked", LockRows{Rows: 5, For: time.Second}, false},
+		{"kill -9", Kill{Relay: 0, Down: 100 * time.Millisecond}, true},
+		{"SIGTERM", Term{Relay: 0, Timeout: time.Minute, Down: 100 * time.Millisecond}, false},
 		{"the SQL connections end", Terminate{Replication: false}, true},
 		{"a broker rejects a batch for one of its events", Write{Seed: 1 << 40, Rows: 3, Keys: 3, Poison: Refused}, true},
-		{"PostgreSQL crashes", Crash{100 * time.Millisecond, 0}, true},
+		{"PostgreSQL crashes", Crash{Down: 100 * time.Millisecond}, true},
 	} {
 		for _, exact := range []bool{false, true} {
 			name := c.name
@@ -51,11 +51,11 @@ func TestFaultDuringModeSwitch(t *testing.T) {
 					p.Setup.Exact = exact
 					p.Setup.Delay = 7 * time.Millisecond
 					p.Setup.Brokers = 2 // with several brokers, topics are created in advance
-					p.Steps = append(p.Steps, Step{0, SlowKafka{slow, last}})
+					p.Steps = append(p.Steps, Step{At: 0, Do: SlowKafka{Delay: slow, For: last}})
 					for i := time.Duration(0); i < last; i += load {
-						p.Steps = append(p.Steps, Step{i, Write{Seed: 1 + uint64(i), Rows: 1, Keys: 3}})
+						p.Steps = append(p.Steps, Step{At: i, Do: Write{Seed: 1 + uint64(i), Rows: 1, Keys: 3}})
 						if c.do != nil && i <= at && at < i+load {
-							p.Steps = append(p.Steps, Step{at, c.do})
+							p.Steps = append(p.Steps, Step{At: at, Do: c.do})
 						}
 					}
 					r := run(t, p)
@@ -88,17 +88,17 @@ func (terminateDuringCopy) do(w *world) {
 		for end := time.Now().Add(5 * time.Second); status().Phase != string(replication.PhaseCopying) && time.Now().Before(end); {
 			time.Sleep(2 * time.Millisecond)
 		}
-		SlowKafka{400 * time.Millisecond, 2 * time.Second}.do(w)
+		SlowKafka{Delay: 400 * time.Millisecond, For: 2 * time.Second}.do(w)
 		time.Sleep(750 * time.Millisecond)
 		Terminate{Replication: true}.do(w)
 	})
 }
 
 func TestLockLostDuringHandoverCopy(t *testing.T) {
-	p := Plan{Setup: withStateTable(relay.Auto), Steps: []Step{{time.Second, terminateDuringCopy{}}}}
+	p := Plan{Setup: withStateTable(relay.Auto), Steps: []Step{{At: time.Second, Do: terminateDuringCopy{}}}}
 	p.Setup.Delay = 7 * time.Millisecond
 	for at := time.Duration(0); at < 6*time.Second; at += 10 * time.Millisecond {
-		p.Steps = append(p.Steps, Step{at, Write{Seed: 1 + uint64(at), Rows: 1, Keys: 3}})
+		p.Steps = append(p.Steps, Step{At: at, Do: Write{Seed: 1 + uint64(at), Rows: 1, Keys: 3}})
 	}
 	slices.SortStableFunc(p.Steps, func(a, b Step) int { return cmp.Compare(a.At, b.At) })
 	r := run(t, p)
@@ -108,7 +108,10 @@ func TestLockLostDuringHandoverCopy(t *testing.T) {
 }
 
 func TestLostSlotNeedsNoOperator(t *testing.T) {
-	r := mustPass(t, Plan{Setup: withStateTable(relay.Auto), Steps: steps(load(time.Second, 20*time.Second, time.Second), []Step{{5 * time.Second, LoseSlot{}}})})
+	r := mustPass(t, Plan{
+		Setup: withStateTable(relay.Auto),
+		Steps: steps(load(time.Second, 20*time.Second, time.Second), []Step{{At: 5 * time.Second, Do: LoseSlot{}}}),
+	})
 	if !strings.Contains(r.Log, "cause=slot_lost") || strings.Contains(r.Log, "start walrelay again") {
 		t.Errorf("want a fallback without advice to restart:\n%s", r.Log)
 	}
@@ -122,9 +125,9 @@ func TestStopsWhileItConnects(t *testing.T) {
 			setup.Delay = 30 * time.Millisecond
 			for at := time.Duration(0); at < 7*time.Second; at += 50 * time.Millisecond {
 				r := run(t, Plan{Setup: setup, Steps: []Step{
-					{500 * time.Millisecond, Terminate{Replication: true}},
-					{500*time.Millisecond + at, StallPostgres{0, time.Minute}},
-					{8 * time.Second, Term{0, time.Minute, time.Second}},
+					{At: 500 * time.Millisecond, Do: Terminate{Replication: true}},
+					{At: 500*time.Millisecond + at, Do: StallPostgres{Relay: 0, For: time.Minute}},
+					{At: 8 * time.Second, Do: Term{Relay: 0, Timeout: time.Minute, Down: time.Second}},
 				}})
 				if len(r.Violations) > 0 {
 					t.Errorf("stalled after %v: %v\n%s", at, r.Violations, r.Log)
@@ -142,9 +145,9 @@ func TestSlotReplacedWhileWaitingForWriters(t *testing.T) {
 	setup.Sweep = 0
 	setup.Retry = s
 	mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{5 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Hidden, Late: 10 * s}},
-		{6 * s, ReplaceSlot{Name: "other"}}, // restarts the relay, which polls
-		{12 * s, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1, How: Hidden, Late: 10 * s}},
-		{13 * s, ReplaceSlot{}},
+		{At: 5 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Hidden, Late: 10 * s}},
+		{At: 6 * s, Do: ReplaceSlot{Name: "other"}}, // restarts the relay, which polls
+		{At: 12 * s, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 1, How: Hidden, Late: 10 * s}},
+		{At: 13 * s, Do: ReplaceSlot{}},
 	}})
 }

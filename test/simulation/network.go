@@ -18,7 +18,7 @@ func (w *world) admit(l *memnet.Link) error {
 		return errors.New("the process is dead")
 	case w.unplugged[host] && l.To == postgresAddress:
 		return errors.New("no route to PostgreSQL")
-	case w.isolated[route{host, l.To}] > 0:
+	case w.isolated[route{from: host, to: l.To}] > 0:
 		return errors.New("no route to the broker")
 	}
 	return nil

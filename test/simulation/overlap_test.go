@@ -17,14 +17,14 @@ func TestOwnDeletesBetweenTwoPeriodsOfPolling(t *testing.T) {
 	setup := withStateTable(relay.Auto)
 	setup.After = checkpoint.Delete
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{2000 * ms, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
-		{3000 * ms, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
-		{3040 * ms, Write{Seed: 3, Rows: 3, Keys: 1, Only: 1}},
-		{3110 * ms, Kill{0, 3 * time.Second}},
-		{4000 * ms, Write{Seed: 4, Rows: 3, Keys: 1, Only: 1}},
-		{5000 * ms, Unpublish{3 * time.Second}},
-		{5500 * ms, Write{Seed: 5, Rows: 3, Keys: 1, Only: 1}},
-		{20 * time.Second, DropSlot{}},
+		{At: 2000 * ms, Do: Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
+		{At: 3000 * ms, Do: Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
+		{At: 3040 * ms, Do: Write{Seed: 3, Rows: 3, Keys: 1, Only: 1}},
+		{At: 3110 * ms, Do: Kill{Relay: 0, Down: 3 * time.Second}},
+		{At: 4000 * ms, Do: Write{Seed: 4, Rows: 3, Keys: 1, Only: 1}},
+		{At: 5000 * ms, Do: Unpublish{For: 3 * time.Second}},
+		{At: 5500 * ms, Do: Write{Seed: 5, Rows: 3, Keys: 1, Only: 1}},
+		{At: 20 * time.Second, Do: DropSlot{}},
 	}})
 	if r.Duplicates > 0 || strings.Contains(r.Log, "recovery=incomplete") {
 		t.Errorf("got %d duplicates, want none, and every gap recovered from the table:\n%s", r.Duplicates, r.Log)
@@ -40,11 +40,11 @@ func TestDeletedRowsStayInTheCheckpointRecord(t *testing.T) {
 	setup.Delay = ms
 	setup.Status = 5 * time.Second
 	mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{0, Write{Seed: 1, Rows: 3, Keys: 1}},                                            // so that the relay polls at first
-		{700 * ms, Write{Seed: 4, Rows: 3, Keys: 1, How: Hidden, Late: 4 * time.Second}}, // so that no progress is stored
-		{701 * ms, Write{Seed: 2, Rows: 3, Keys: 2, Delete: true}},
-		{1700 * ms, Terminate{Replication: true}},
-		{2200 * ms, Write{Seed: 3, Rows: 3, Keys: 2}},
-		{2700 * ms, Kill{0, time.Second}},
+		{At: 0, Do: Write{Seed: 1, Rows: 3, Keys: 1}},                                            // so that the relay polls at first
+		{At: 700 * ms, Do: Write{Seed: 4, Rows: 3, Keys: 1, How: Hidden, Late: 4 * time.Second}}, // so that no progress is stored
+		{At: 701 * ms, Do: Write{Seed: 2, Rows: 3, Keys: 2, Delete: true}},
+		{At: 1700 * ms, Do: Terminate{Replication: true}},
+		{At: 2200 * ms, Do: Write{Seed: 3, Rows: 3, Keys: 2}},
+		{At: 2700 * ms, Do: Kill{Relay: 0, Down: time.Second}},
 	}})
 }

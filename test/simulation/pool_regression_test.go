@@ -15,7 +15,11 @@ func TestPooledTableCopiesEveryDeadLetter(t *testing.T) {
 		setup.DeadLetters = true
 		setup.Copies = true
 		// The operator discards the dead letter while no relay runs.
-		mustPass(t, Plan{Setup: setup, Steps: []Step{{s, poison}, {3 * s, Kill{0, 2 * reviewInterval}}, {3*s + 2*reviewInterval, Housekeeping{}}}})
+		mustPass(t, Plan{Setup: setup, Steps: []Step{
+			{At: s, Do: poison},
+			{At: 3 * s, Do: Kill{Relay: 0, Down: 2 * reviewInterval}},
+			{At: 3*s + 2*reviewInterval, Do: Housekeeping{}},
+		}})
 	})
 }
 
@@ -32,10 +36,10 @@ func TestPooledTableStopsWhileAnotherCopies(t *testing.T) {
 		setup.DeadLetters = true
 		setup.Copies = true
 		mustPass(t, Plan{Setup: setup, Steps: []Step{
-			{s, otherCopies{}},
-			{s, Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable}},
-			{12 * s, Term{0, time.Minute, 5 * s}},
-			{12*s + closeTime, exited{}},
+			{At: s, Do: otherCopies{}},
+			{At: s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable}},
+			{At: 12 * s, Do: Term{Relay: 0, Timeout: time.Minute, Down: 5 * s}},
+			{At: 12*s + closeTime, Do: exited{}},
 		}})
 	})
 }
@@ -46,8 +50,8 @@ func TestPooledTableStopsInTimeOnHalfOpenConnection(t *testing.T) {
 	eachPool(t, func(t *testing.T, setup Setup) {
 		for _, signal := range []time.Duration{4100 * time.Millisecond, 5100 * time.Millisecond} {
 			mustPass(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": "1s"}, Steps: []Step{
-				{4 * s, StallPostgres{0, 20 * s}},
-				{signal, Term{0, time.Minute, s}},
+				{At: 4 * s, Do: StallPostgres{Relay: 0, For: 20 * s}},
+				{At: signal, Do: Term{Relay: 0, Timeout: time.Minute, Down: s}},
 			}})
 		}
 	})
@@ -56,7 +60,7 @@ func TestPooledTableStopsInTimeOnHalfOpenConnection(t *testing.T) {
 func TestReplacedSlotIsNotReportedAsBroken(t *testing.T) {
 	setup := withStateTable(relay.Polling)
 	setup.Pool = WokenPool
-	r := mustPass(t, Plan{Setup: setup, Steps: []Step{{25 * time.Second, Unpublish{10 * time.Second}}}})
+	r := mustPass(t, Plan{Setup: setup, Steps: []Step{{At: 25 * time.Second, Do: Unpublish{For: 10 * time.Second}}}})
 	if r.Woken != 2 || strings.Contains(r.Log, "read the slot") {
 		t.Errorf("%d slots, want 2 without a read error:\n%s", r.Woken, r.Log)
 	}
@@ -73,8 +77,8 @@ func TestPooledRetryWaitsForItsTopic(t *testing.T) {
 		rows, _ := write.rows(setup)
 		topic, _ := routed(rows[0])
 		r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-			{s, write},
-			{2 * s, CloseTopic{Topic: topic, Exists: true, For: 20 * s}},
+			{At: s, Do: write},
+			{At: 2 * s, Do: CloseTopic{Topic: topic, Exists: true, For: 20 * s}},
 		}})
 		if _, after, _ := strings.Cut(r.Log, "topic can be written to again"); !strings.Contains(after, "published dead letters") {
 			t.Errorf("no dead letter has waited for the topic:\n%s", r.Log)

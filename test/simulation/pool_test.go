@@ -35,9 +35,9 @@ func TestPooledTableYieldsWhileItsPartitionIsOffline(t *testing.T) {
 	const s = time.Second
 	eachPool(t, func(t *testing.T, setup Setup) {
 		mustPass(t, Plan{Setup: setup, Steps: steps(load(s, 70*s, 2*s), every(5*s, 60*s, 5*s, turnsResume{}), []Step{
-			{s, Write{Seed: 1, Rows: 50, Keys: 3}},
-			{3 * s, OfflinePartition{busyTopic, 60 * s}},
-			{4 * s, Write{Seed: 2, Rows: 50, Keys: 20, Only: 1}},
+			{At: s, Do: Write{Seed: 1, Rows: 50, Keys: 3}},
+			{At: 3 * s, Do: OfflinePartition{Topic: busyTopic, For: 60 * s}},
+			{At: 4 * s, Do: Write{Seed: 2, Rows: 50, Keys: 20, Only: 1}},
 		})})
 	})
 }
@@ -48,11 +48,11 @@ func TestWorkerLosesItsConnectionWithRecordsInFlight(t *testing.T) {
 	eachPool(t, func(t *testing.T, setup Setup) {
 		setup.Relays = 2
 		r := mustPass(t, Plan{Setup: setup, Steps: steps(load(9*s, 30*s, s), []Step{
-			{s, Write{Seed: 1, Rows: 50, Keys: 3}},
-			{5 * s, IsolateLeader{-1, 15 * s}},
-			{6 * s, Write{Seed: 2, Rows: 50, Keys: 3}},
-			{8 * s, inFlight{}},
-			{8 * s, Unplug{0, 5 * s}},
+			{At: s, Do: Write{Seed: 1, Rows: 50, Keys: 3}},
+			{At: 5 * s, Do: IsolateLeader{Broker: -1, For: 15 * s}},
+			{At: 6 * s, Do: Write{Seed: 2, Rows: 50, Keys: 3}},
+			{At: 8 * s, Do: inFlight{}},
+			{At: 8 * s, Do: Unplug{Relay: 0, For: 5 * s}},
 		})})
 		if r.Duplicates > 0 || len(r.Excepted) > 0 {
 			t.Errorf("%d duplicates, exceptions: %v\n%s", r.Duplicates, r.Excepted, r.Log)
@@ -86,12 +86,12 @@ func TestSecondSignalStopsPoolDuringKafkaOutage(t *testing.T) {
 	const s = time.Second
 	eachPool(t, func(t *testing.T, setup Setup) {
 		mustPass(t, Plan{Setup: setup, Steps: []Step{
-			{s, Write{Seed: 1, Rows: 50, Keys: 3}},
-			{5 * s, Outage{-1, time.Minute}},
-			{6 * s, Write{Seed: 2, Rows: 50, Keys: 3}},
-			{8 * s, inFlight{}},
-			{8 * s, Term{0, s, 10 * s}},
-			{9*s + closeTime, exited{}},
+			{At: s, Do: Write{Seed: 1, Rows: 50, Keys: 3}},
+			{At: 5 * s, Do: Outage{Broker: -1, For: time.Minute}},
+			{At: 6 * s, Do: Write{Seed: 2, Rows: 50, Keys: 3}},
+			{At: 8 * s, Do: inFlight{}},
+			{At: 8 * s, Do: Term{Relay: 0, Timeout: s, Down: 10 * s}},
+			{At: 9*s + closeTime, Do: exited{}},
 		}})
 	})
 }
@@ -100,7 +100,7 @@ func TestPoolReportsDeletedRows(t *testing.T) {
 	setup := withStateTable(relay.Polling)
 	setup.Pool = WokenPool
 	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
-		few(2 * time.Second), {5 * time.Second, Write{Seed: 1, Rows: 3, Keys: 3, Delete: true}},
+		few(2 * time.Second), {At: 5 * time.Second, Do: Write{Seed: 1, Rows: 3, Keys: 3, Delete: true}},
 	}})
 	if !deletedReport.MatchString(r.Log) {
 		t.Errorf("no loss is reported:\n%s", r.Log)

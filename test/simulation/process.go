@@ -163,13 +163,13 @@ func (w *world) launch(replica int) (*process, context.Context, error) {
 	w.hosts.Store(p.host, p)
 	o := relay.Options{
 		Database: "postgres://relay@" + postgresAddress + "/app?sslmode=disable",
-		Log:      slog.New(slog.NewTextHandler(&prefixed{w.log, fmt.Sprintf("[%d] ", p.n)}, &slog.HandlerOptions{ReplaceAttr: shortTime})),
+		Log:      slog.New(slog.NewTextHandler(&prefixed{to: w.log, prefix: fmt.Sprintf("[%d] ", p.n)}, &slog.HandlerOptions{ReplaceAttr: shortTime})),
 		Dial:     postgres.DialFunc(w.postgresNet.From(p.host)),
 		KafkaOpts: []kgo.Opt{
 			kgo.Dialer(w.kafkaNet.From(p.host)),
-			kgo.WithHooks(hook{w.ledger, p}),
+			kgo.WithHooks(hook{l: w.ledger, process: p}),
 		},
-		Trace:      hook{w.ledger, p},
+		Trace:      hook{l: w.ledger, process: p},
 		SettleRows: setup.Settle,
 	}
 	p.settings = *w.settings.Load()

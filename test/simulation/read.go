@@ -28,7 +28,7 @@ func (w *world) read(timeout time.Duration) ([]*kgo.Record, error) {
 				partitions[topic] = make(map[int32]kgo.Offset)
 			}
 			partitions[topic][p.Partition] = kgo.NewOffset().AtStart()
-			left[topicPartition{topic, p.Partition}] = p.HighWatermark
+			left[topicPartition{topic: topic, partition: p.Partition}] = p.HighWatermark
 		}
 	}
 	if len(left) == 0 {
@@ -62,7 +62,7 @@ func (w *world) read(timeout time.Duration) ([]*kgo.Record, error) {
 			if !r.Attrs.IsControl() {
 				records = append(records, r)
 			}
-			if at := (topicPartition{r.Topic, r.Partition}); r.Offset+1 >= left[at] {
+			if at := (topicPartition{topic: r.Topic, partition: r.Partition}); r.Offset+1 >= left[at] {
 				delete(left, at)
 			}
 		})

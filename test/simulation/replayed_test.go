@@ -22,11 +22,11 @@ func TestMarkedRowsFollowAReplayedDeadLetter(t *testing.T) {
 	setup.Extended = true
 	setup.DeadLetters = true
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{time.Second, Write{Seed: 1, Rows: 2, Keys: 1, Only: 1, Delete: true}},
-		{2 * time.Second, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
-		{6 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
-		{9 * time.Second, Blackout{Down: time.Second}},
-		{15 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
+		{At: time.Second, Do: Write{Seed: 1, Rows: 2, Keys: 1, Only: 1, Delete: true}},
+		{At: 2 * time.Second, Do: Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
+		{At: 6 * time.Second, Do: Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
+		{At: 9 * time.Second, Do: Blackout{Down: time.Second}},
+		{At: 15 * time.Second, Do: Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
 	}})
 	if r.Records != 10 {
 		t.Errorf("%d records, want two copies of all five events\n%s", r.Records, r.Log)
@@ -40,10 +40,10 @@ func TestCrashBeforeTheFirstSessionWithAnotherPublication(t *testing.T) {
 	setup.After = checkpoint.Keep
 	setup.Exact = true
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{time.Second, Write{Seed: 1, Rows: 5, Keys: 2}},
-		{4 * time.Second, Rename{Publication: "other"}},
-		{5 * time.Second, Blackout{Down: time.Second}},
-		{9 * time.Second, Write{Seed: 2, Rows: 5, Keys: 2}},
+		{At: time.Second, Do: Write{Seed: 1, Rows: 5, Keys: 2}},
+		{At: 4 * time.Second, Do: Rename{Publication: "other"}},
+		{At: 5 * time.Second, Do: Blackout{Down: time.Second}},
+		{At: 9 * time.Second, Do: Write{Seed: 2, Rows: 5, Keys: 2}},
 	}})
 	if r.Records != 10 {
 		t.Errorf("%d records, want 10\n%s", r.Records, r.Log)
@@ -57,10 +57,10 @@ func TestRejectedRowIsDeadLetteredByTheNextSession(t *testing.T) {
 	setup.Extended = true
 	setup.DeadLetters = true
 	r := mustPass(t, Plan{Setup: setup, Settings: Settings{"RELAY_POISON_SCOPE": "row"}, Steps: []Step{
-		{time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
-		{2 * time.Second, Refuse{kerr.InvalidRecord, 2, 0, 0, 4 * time.Second}},
-		{2 * time.Second, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1, How: Hidden, Late: 12 * time.Second}},
-		{8 * time.Second, Terminate{Replication: true}},
+		{At: time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+		{At: 2 * time.Second, Do: Refuse{Err: kerr.InvalidRecord, Seed: 2, Row: 0, For: 4 * time.Second}},
+		{At: 2 * time.Second, Do: Write{Seed: 2, Rows: 3, Keys: 1, Only: 1, How: Hidden, Late: 12 * time.Second}},
+		{At: 8 * time.Second, Do: Terminate{Replication: true}},
 	}})
 	if first, next, _ := strings.Cut(r.Log, "session ended"); strings.Contains(first, "row dead-lettered") || strings.Count(next, "row dead-lettered") != 1 {
 		t.Errorf("the next session, and only that, must store the dead letter\n%s", r.Log)
@@ -74,11 +74,11 @@ func TestDeletedRowsOfAPolledPeriodNeedNoQueryEach(t *testing.T) {
 	setup.Delay = 30 * time.Millisecond
 	setup.DeadLetters = true
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{15 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
-		{18 * time.Second, Kill{0, 3 * time.Second}},
-		{19 * time.Second, Housekeeping{Noise: 10_000}},
-		{19500 * time.Millisecond, ReplaceSlot{}},
-		{20 * time.Second, Write{Seed: 2, Rows: 6000, Delete: true, Keys: 6000}},
+		{At: 15 * time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
+		{At: 18 * time.Second, Do: Kill{Relay: 0, Down: 3 * time.Second}},
+		{At: 19 * time.Second, Do: Housekeeping{Noise: 10_000}},
+		{At: 19500 * time.Millisecond, Do: ReplaceSlot{}},
+		{At: 20 * time.Second, Do: Write{Seed: 2, Rows: 6000, Delete: true, Keys: 6000}},
 	}})
 	if r.Records != 6001 || !regexp.MustCompile(`\[2\] t=\d\d\.\d+s ended`).MatchString(r.Log) {
 		t.Errorf("%d records, want 6001 within 100 s\n%s", r.Records, r.Log)
@@ -90,11 +90,11 @@ func TestDeletedRowsOfAPolledPeriodNeedNoQueryEach(t *testing.T) {
 func TestExactlyOnceWithoutStateSurvivesARestart(t *testing.T) {
 	const restart = 6 * time.Second
 	for name, fault := range map[string][]Step{
-		"crash":               {{restart, Blackout{Down: time.Second}}},
-		"two crashes":         {{restart, Blackout{Down: time.Second}}, {restart + 4*time.Second, Crash{Down: time.Second}}},
-		"failover":            {{restart, Promote{Down: 3 * time.Second}}},
-		"another publication": {{restart, Rename{Publication: "other"}}, {restart, Blackout{Down: time.Second}}},
-		"busy slot":           {{restart, Crash{Down: time.Second}}, {restart + 1010*time.Millisecond, HoldSlot{5 * time.Second}}},
+		"crash":               {{At: restart, Do: Blackout{Down: time.Second}}},
+		"two crashes":         {{At: restart, Do: Blackout{Down: time.Second}}, {At: restart + 4*time.Second, Do: Crash{Down: time.Second}}},
+		"failover":            {{At: restart, Do: Promote{Down: 3 * time.Second}}},
+		"another publication": {{At: restart, Do: Rename{Publication: "other"}}, {At: restart, Do: Blackout{Down: time.Second}}},
+		"busy slot":           {{At: restart, Do: Crash{Down: time.Second}}, {At: restart + 1010*time.Millisecond, Do: HoldSlot{For: 5 * time.Second}}},
 	} {
 		for _, after := range []checkpoint.AfterPublish{checkpoint.Delete, checkpoint.Keep} {
 			t.Run(name+"/"+string(after), func(t *testing.T) {
@@ -104,12 +104,12 @@ func TestExactlyOnceWithoutStateSurvivesARestart(t *testing.T) {
 				setup.DeadLetters = true
 				setup.Exact = true
 				r := mustPass(t, Plan{Setup: setup, Steps: steps([]Step{
-					{time.Second, Write{Seed: 1, Rows: 5, Keys: 2}},
-					{2 * time.Second, Write{Seed: 2, Rows: 5, Keys: 2}},
-					{3 * time.Second, Write{Seed: 3, Rows: 5, Keys: 2}},
-					{restart + time.Second/2, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
-					{20 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
-					{25 * time.Second, Write{Seed: 4, Rows: 5, Keys: 2}},
+					{At: time.Second, Do: Write{Seed: 1, Rows: 5, Keys: 2}},
+					{At: 2 * time.Second, Do: Write{Seed: 2, Rows: 5, Keys: 2}},
+					{At: 3 * time.Second, Do: Write{Seed: 3, Rows: 5, Keys: 2}},
+					{At: restart + time.Second/2, Do: Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
+					{At: 20 * time.Second, Do: Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
+					{At: 25 * time.Second, Do: Write{Seed: 4, Rows: 5, Keys: 2}},
 				}, fault)})
 				if r.Records != 20 {
 					t.Errorf("%d records, want 20\n%s", r.Records, r.Log)
@@ -128,8 +128,8 @@ func TestLockSurvivesASlowStartupQuery(t *testing.T) {
 	setup.Delay = 30 * time.Millisecond
 	setup.Buffer = 4 << 10
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{30 * time.Second, Pause{"app.order.created", 4 * time.Minute}},
-		{time.Minute, Write{Seed: 1, Rows: 32_000, Keys: 1, Only: 1}},
+		{At: 30 * time.Second, Do: Pause{Topic: "app.order.created", For: 4 * time.Minute}},
+		{At: time.Minute, Do: Write{Seed: 1, Rows: 32_000, Keys: 1, Only: 1}},
 	}})
 	if strings.Contains(r.Log, "57P05") {
 		t.Errorf("the server has closed an idle connection\n%s", r.Log)
@@ -143,11 +143,11 @@ func TestMarkedRowDoesNotFollowANewerDeadLetter(t *testing.T) {
 	setup.Extended = true
 	setup.DeadLetters = true
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{time.Second, Write{Seed: 1, Rows: 2, Keys: 1, Only: 1}},
-		{3 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
-		{6 * time.Second, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
-		{9 * time.Second, Blackout{Down: time.Second}},
-		{15 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
+		{At: time.Second, Do: Write{Seed: 1, Rows: 2, Keys: 1, Only: 1}},
+		{At: 3 * time.Second, Do: Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
+		{At: 6 * time.Second, Do: Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
+		{At: 9 * time.Second, Do: Blackout{Down: time.Second}},
+		{At: 15 * time.Second, Do: Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
 	}})
 	if r.Records != 5 {
 		t.Errorf("%d records, want 5\n%s", r.Records, r.Log)
@@ -170,12 +170,12 @@ func TestReleaseEndsBeforePolledRowsAreReplayed(t *testing.T) {
 		seed++
 	}
 	mustPass(t, Plan{Seed: seed, Setup: setup, Expect: []Exception{Forgotten}, Steps: []Step{
-		{5 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
-		{7 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "app.order.created"}}},
-		{10 * time.Second, Write{Seed: 2, Rows: 2, Keys: 1, Only: 1}},
-		{11 * time.Second, Pause{"app.order.created", 8 * time.Second}},
-		{14 * time.Second, Write{Seed: 3, Rows: 400, Keys: 1, Only: 1}},
-		{18 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
+		{At: 5 * time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
+		{At: 7 * time.Second, Do: Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "app.order.created"}}},
+		{At: 10 * time.Second, Do: Write{Seed: 2, Rows: 2, Keys: 1, Only: 1}},
+		{At: 11 * time.Second, Do: Pause{Topic: "app.order.created", For: 8 * time.Second}},
+		{At: 14 * time.Second, Do: Write{Seed: 3, Rows: 400, Keys: 1, Only: 1}},
+		{At: 18 * time.Second, Do: Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
 	}})
 }
 
@@ -187,11 +187,11 @@ func TestReplayedRowIsNotDeadLetteredAfterANewerOne(t *testing.T) {
 		setup.Extended = true
 		setup.DeadLetters = true
 		r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-			{time.Second, Write{Seed: 1, Rows: 2, Keys: 1, Only: 1}},
-			{3 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
-			{6 * time.Second, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
-			{9 * time.Second, Blackout{Down: time.Second}},
-			{15 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
+			{At: time.Second, Do: Write{Seed: 1, Rows: 2, Keys: 1, Only: 1}},
+			{At: 3 * time.Second, Do: Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
+			{At: 6 * time.Second, Do: Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
+			{At: 9 * time.Second, Do: Blackout{Down: time.Second}},
+			{At: 15 * time.Second, Do: Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
 		}})
 		if r.Records != 5 {
 			t.Errorf("%s: %d records, want 5\n%s", after, r.Records, r.Log)
@@ -210,9 +210,9 @@ func TestPublicationChangesInsideATransaction(t *testing.T) {
 	setup.DeadLetters = true
 	setup.Buffer = 4 << 10
 	mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{10 * time.Second, Write{Seed: 1, Rows: 2000, Size: 1500, Keys: 1, Only: 1}},
-		{11 * time.Second, Rename{Publication: "other"}},
-		{16 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}, For: 20 * time.Second, Kill: true}},
+		{At: 10 * time.Second, Do: Write{Seed: 1, Rows: 2000, Size: 1500, Keys: 1, Only: 1}},
+		{At: 11 * time.Second, Do: Rename{Publication: "other"}},
+		{At: 16 * time.Second, Do: Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}, For: 20 * time.Second, Kill: true}},
 	}})
 }
 
@@ -224,10 +224,10 @@ func TestRefusedRelayKeepsThePositionOfTheLastDeadLetter(t *testing.T) { // seed
 	setup.DeadLetters = true
 	const written = 3100 * time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Settings: Settings{"ROUTER_TOPIC_ALLOW": "*.created"}, Steps: []Step{
-		{written - 100*time.Millisecond, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}}, // the next write of the progress is due a second later
-		{written, Write{Seed: 1, Rows: 200, Keys: 50}},
-		{written + 300*time.Millisecond, Reconfigure{Set: Settings{"RELAY_ON_POISON": "halt", "ROUTER_TOPIC_ALLOW": ""}, Kill: true}},
-		{written + 400*time.Millisecond, Crash{Down: 100 * time.Millisecond}}, // rewinds the slot
+		{At: written - 100*time.Millisecond, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}}, // the next write of the progress is due a second later
+		{At: written, Do: Write{Seed: 1, Rows: 200, Keys: 50}},
+		{At: written + 300*time.Millisecond, Do: Reconfigure{Set: Settings{"RELAY_ON_POISON": "halt", "ROUTER_TOPIC_ALLOW": ""}, Kill: true}},
+		{At: written + 400*time.Millisecond, Do: Crash{Down: 100 * time.Millisecond}}, // rewinds the slot
 	}})
 	if r.Duplicates > 0 || !strings.Contains(r.Log, "would never publish them") {
 		t.Errorf("%d duplicates, or no relay was refused\n%s", r.Duplicates, r.Log)
@@ -242,9 +242,9 @@ func TestSkippedRowsOfOneTransactionAreProgress(t *testing.T) { // seed 16098758
 	setup.DeadLetters = true
 	setup.Settle = 4
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{time.Second, Write{Seed: 1, Rows: 400, Keys: 1, Only: 1}},
-		{6 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
-		{9 * time.Second, Blackout{Down: time.Second}},
+		{At: time.Second, Do: Write{Seed: 1, Rows: 400, Keys: 1, Only: 1}},
+		{At: 6 * time.Second, Do: Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
+		{At: 9 * time.Second, Do: Blackout{Down: time.Second}},
 	}})
 	if r.Records != 400 || !strings.Contains(r.Log, "reload the blocked keys") {
 		t.Errorf("%d records, want 400 and a replay that restarts the session\n%s", r.Records, r.Log)
@@ -264,15 +264,18 @@ func TestReplayedRowsOfLostDeadLettersAreNotSkipped(t *testing.T) { // seed 1457
 				setup.Exact = exact
 				setup.Delay = 2 * time.Millisecond
 				p := Plan{Setup: setup, Settings: Settings{"RELAY_POISON_SCOPE": "row"}, Expect: []Exception{Missed, Forgotten}, Steps: []Step{
-					{s, Reconfigure{Set: Settings{allowList: "own.*"}, For: 40 * s}},
-					{5 * s, LockedWrite{Write{Seed: 1, Rows: 2, Keys: 1, Only: 1}, 20 * s}}, // after a few seconds, they get their dead letters without a mark
-					{10 * s, Housekeeping{}}, // saves the slot
-					{15 * s, Unplug{0, s / 10}},
-					{17 * s, Write{Seed: 2, Rows: 20, Keys: 8}}, // a checkpoint record is written only with an event
-					{19 * s, promoteAfter{Write{Seed: 1}}},
+					{At: s, Do: Reconfigure{Set: Settings{allowList: "own.*"}, For: 40 * s}},
+					{
+						At: 5 * s,
+						Do: LockedWrite{Write: Write{Seed: 1, Rows: 2, Keys: 1, Only: 1}, For: 20 * s},
+					}, // after a few seconds, they get their dead letters without a mark
+					{At: 10 * s, Do: Housekeeping{}}, // saves the slot
+					{At: 15 * s, Do: Unplug{Relay: 0, For: s / 10}},
+					{At: 17 * s, Do: Write{Seed: 2, Rows: 20, Keys: 8}}, // a checkpoint record is written only with an event
+					{At: 19 * s, Do: promoteAfter{write: Write{Seed: 1}}},
 				}}
 				if losesSlot {
-					p.Steps = append(p.Steps, Step{19*s + time.Millisecond, LoseSlot{}})
+					p.Steps = append(p.Steps, Step{At: 19*s + time.Millisecond, Do: LoseSlot{}})
 				}
 				mustPass(t, p)
 			})
@@ -302,14 +305,17 @@ func TestPendingRowKeepsThePlaceOfItsDeadLetter(t *testing.T) {
 	setup.Delay = ms
 	setup.Review = time.Hour
 	locked := func(seed uint64, poison Poison) Action {
-		return LockedWrite{Write{Seed: seed, Rows: 1, Keys: 1, Only: 1, Poison: poison}, 10 * s}
+		return LockedWrite{Write: Write{Seed: seed, Rows: 1, Keys: 1, Only: 1, Poison: poison}, For: 10 * s}
 	}
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{1200 * ms, locked(1, Unroutable)}, {1250 * ms, locked(2, NoPoison)}, {1300 * ms, locked(3, Unroutable)}, {1350 * ms, locked(4, NoPoison)}, // one poll
-		{10 * s, Kill{0, 5 * s}},
-		{11 * s, Attend{}}, // discards the first row; the third is only known to be blocked
-		{20 * s, Attend{}},
-		{25 * s, Attend{}},
+		{
+			At: 1200 * ms,
+			Do: locked(1, Unroutable),
+		}, {At: 1250 * ms, Do: locked(2, NoPoison)}, {At: 1300 * ms, Do: locked(3, Unroutable)}, {At: 1350 * ms, Do: locked(4, NoPoison)}, // one poll
+		{At: 10 * s, Do: Kill{Relay: 0, Down: 5 * s}},
+		{At: 11 * s, Do: Attend{}}, // discards the first row; the third is only known to be blocked
+		{At: 20 * s, Do: Attend{}},
+		{At: 25 * s, Do: Attend{}},
 	}})
 	if r.Duplicates == 0 {
 		t.Errorf("no row was read again\n%s", r.Log)
@@ -326,14 +332,14 @@ func TestPollingResendsTheRowsAfterAnUnlistedOne(t *testing.T) {
 	setup.Delay = 2 * time.Millisecond
 	setup.Pace = 20 * time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{s, Pause{smallTopic, 8 * s}},
-		{6 * s, LockedWrite{Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}, 24 * s}},
-		{6 * s, AtCall{1, Letters, s}},
-		{6 * s, Kill{0, 4 * s}}, // before the progress passes the dead letter
-		{15 * s, Write{Seed: 2, Rows: 2, Keys: 1, Only: 1}},
-		{20 * s, Crash{Down: s / 10}},
-		{20 * s, AtCall{1, Leads, 10 * s}},
-		{20 * s, DropSlot{}},
+		{At: s, Do: Pause{Topic: smallTopic, For: 8 * s}},
+		{At: 6 * s, Do: LockedWrite{Write: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}, For: 24 * s}},
+		{At: 6 * s, Do: AtCall{N: 1, Of: Letters, Limit: s}},
+		{At: 6 * s, Do: Kill{Relay: 0, Down: 4 * s}}, // before the progress passes the dead letter
+		{At: 15 * s, Do: Write{Seed: 2, Rows: 2, Keys: 1, Only: 1}},
+		{At: 20 * s, Do: Crash{Down: s / 10}},
+		{At: 20 * s, Do: AtCall{N: 1, Of: Leads, Limit: 10 * s}},
+		{At: 20 * s, Do: DropSlot{}},
 	}})
 	if r.Duplicates != 3 {
 		t.Errorf("%d duplicates, want one of each row\n%s", r.Duplicates, r.Log)
@@ -350,13 +356,13 @@ func TestProgressPassesTheDeadLetterOfALockedRow(t *testing.T) {
 	setup.Delay = ms
 	setup.Review = time.Hour
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{3000 * ms, rowOfKey(1, 1, NoPoison)},
-		{3200 * ms, rowOfKey(2, 1, NoPoison)}, // its progress is stored after the dead letters
-		{3300 * ms, LockedWrite{rowOfKey(3, 2, Unroutable), 20 * s}},
-		{3400 * ms, rowOfKey(4, 3, NoPoison)}, {3410 * ms, rowOfKey(5, 3, Unroutable)}, {3420 * ms, rowOfKey(6, 3, NoPoison)},
-		{8 * s, Kill{0, 2 * s}},
-		{9 * s, Attend{}},
-		{30 * s, Attend{}},
+		{At: 3000 * ms, Do: rowOfKey(1, 1, NoPoison)},
+		{At: 3200 * ms, Do: rowOfKey(2, 1, NoPoison)}, // its progress is stored after the dead letters
+		{At: 3300 * ms, Do: LockedWrite{Write: rowOfKey(3, 2, Unroutable), For: 20 * s}},
+		{At: 3400 * ms, Do: rowOfKey(4, 3, NoPoison)}, {At: 3410 * ms, Do: rowOfKey(5, 3, Unroutable)}, {At: 3420 * ms, Do: rowOfKey(6, 3, NoPoison)},
+		{At: 8 * s, Do: Kill{Relay: 0, Down: 2 * s}},
+		{At: 9 * s, Do: Attend{}},
+		{At: 30 * s, Do: Attend{}},
 	}})
 	if r.Duplicates > 0 {
 		t.Errorf("%d duplicates\n%s", r.Duplicates, r.Log)
@@ -374,10 +380,10 @@ func TestRowDeletedAheadOfTheProgressIsNotReplayed(t *testing.T) {
 	setup.Delay = time.Millisecond
 	setup.Review = time.Minute
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{2 * s, LockedWrite{rowOfKey(1, 1, NoPoison), 6 * s}}, {2 * s, rowOfKey(2, 1, Unroutable)},
-		{3 * s, rowOfKey(3, 2, NoPoison)}, {4 * s, rowOfKey(4, 2, Unroutable)}, {5 * s, rowOfKey(5, 2, NoPoison)},
-		{6 * s, Kill{0, 3 * s}},
-		{7 * s, FailStream{10 * s}},
+		{At: 2 * s, Do: LockedWrite{Write: rowOfKey(1, 1, NoPoison), For: 6 * s}}, {At: 2 * s, Do: rowOfKey(2, 1, Unroutable)},
+		{At: 3 * s, Do: rowOfKey(3, 2, NoPoison)}, {At: 4 * s, Do: rowOfKey(4, 2, Unroutable)}, {At: 5 * s, Do: rowOfKey(5, 2, NoPoison)},
+		{At: 6 * s, Do: Kill{Relay: 0, Down: 3 * s}},
+		{At: 7 * s, Do: FailStream{For: 10 * s}},
 	}})
 	if r.Duplicates != 1 {
 		t.Errorf("%d duplicates, want only that of the locked row\n%s", r.Duplicates, r.Log)

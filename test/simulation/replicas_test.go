@@ -35,13 +35,13 @@ func TestFaultsWhileFlushesAreHeld(t *testing.T) {
 		fault  Action
 		linger string
 	}{
-		"crash":            {fault: Kill{0, time.Second}},
-		"shutdown":         {fault: Term{0, 10 * time.Second, 0}},
+		"crash":            {fault: Kill{Relay: 0, Down: time.Second}},
+		"shutdown":         {fault: Term{Relay: 0, Timeout: 10 * time.Second}},
 		"lost response":    {fault: CutKafka{Bytes: 10}},
 		"rejected batch":   {fault: ProduceError{Err: kerr.InvalidRecord, Count: 1, For: time.Second}},
 		"missing replicas": {fault: ProduceError{Err: kerr.NotEnoughReplicasAfterAppend, Count: 2, For: time.Second}},
-		"lost leadership":  {fault: Unplug{0, 5 * time.Second}},
-		"without pacing":   {fault: Kill{0, time.Second}, linger: "0s"},
+		"lost leadership":  {fault: Unplug{Relay: 0, For: 5 * time.Second}},
+		"without pacing":   {fault: Kill{Relay: 0, Down: time.Second}, linger: "0s"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -54,7 +54,7 @@ func TestFaultsWhileFlushesAreHeld(t *testing.T) {
 				// Unlike Kafka, SlowReplicas also delays the requests from which the relay learns the network's round trip.
 				{At: time.Second / 2, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
 				{At: time.Second, Do: SlowReplicas{Service: service, For: 5 * time.Second}},
-				{At: faultAt - 1, Do: countUnacknowledged{&waiting}},
+				{At: faultAt - 1, Do: countUnacknowledged{events: &waiting}},
 				{At: faultAt, Do: c.fault},
 			})
 			mustPass(t, p)

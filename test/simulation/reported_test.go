@@ -14,11 +14,11 @@ import (
 // The slot exists, but a Kafka outage delays the backlog that precedes the first stream.
 func TestPublicationInterruptedBeforeTheFirstStream(t *testing.T) {
 	p := Plan{Setup: withStateTable(relay.Auto), Expect: []Exception{Missed}, Steps: []Step{
-		{0, LongTransaction{2 * time.Second}},
-		{time.Second, Outage{Broker: -1, For: 10 * time.Second}},
-		{1100 * time.Millisecond, Write{Seed: 1, Rows: 2, Keys: 1}},
-		{4 * time.Second, Unpublish{time.Second}},
-		{4500 * time.Millisecond, Write{Seed: 2, Rows: 2, Keys: 1, Delete: true}},
+		{At: 0, Do: LongTransaction{For: 2 * time.Second}},
+		{At: time.Second, Do: Outage{Broker: -1, For: 10 * time.Second}},
+		{At: 1100 * time.Millisecond, Do: Write{Seed: 1, Rows: 2, Keys: 1}},
+		{At: 4 * time.Second, Do: Unpublish{For: time.Second}},
+		{At: 4500 * time.Millisecond, Do: Write{Seed: 2, Rows: 2, Keys: 1, Delete: true}},
 	}}
 	p.Setup.Slot = false
 	p.Setup.Delay = time.Millisecond
@@ -47,8 +47,8 @@ func (a promoteWithSlot) do(w *world) {
 func TestDeadLetterLostInAFailoverIsReported(t *testing.T) {
 	for _, state := range []bool{true, false} {
 		p := Plan{Setup: plain(checkpoint.Mark), Steps: []Step{
-			{3 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable, Delete: true}},
-			{3400 * time.Millisecond, promoteWithSlot{}},
+			{At: 3 * time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable, Delete: true}},
+			{At: 3400 * time.Millisecond, Do: promoteWithSlot{}},
 		}}
 		if state {
 			p.Setup = withStateTable(relay.WAL)
@@ -68,10 +68,10 @@ func TestReleaseLostInAFailoverIsReported(t *testing.T) {
 	for _, exact := range []bool{false, true} {
 		for failover, want := range map[time.Duration]Exception{7 * time.Second: Missed, 15 * time.Second: Forgotten} {
 			p := Plan{Setup: withStateTable(relay.WAL), Steps: []Step{
-				{time.Second, Pause{busyTopic, 9 * time.Second}},
-				{4 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
-				{6 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
-				{failover, promoteWithSlot{}},
+				{At: time.Second, Do: Pause{Topic: busyTopic, For: 9 * time.Second}},
+				{At: 4 * time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+				{At: 6 * time.Second, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
+				{At: failover, Do: promoteWithSlot{}},
 			}}
 			p.Setup.After = checkpoint.Keep
 			p.Setup.DeadLetters = true
@@ -87,10 +87,10 @@ func TestReleaseLostInAFailoverIsReported(t *testing.T) {
 func TestSlotLostBeforeTheFirstStreamIsReported(t *testing.T) {
 	for cause, fault := range map[string]Action{"slot_moved": ReplaceSlot{}, "slot_gone": DropSlot{}} {
 		r := mustPass(t, Plan{Setup: withStateTable(relay.Auto), Expect: []Exception{Missed}, Steps: []Step{
-			{0, Write{Seed: 1, Rows: 1, Keys: 1}},
-			{300 * time.Millisecond, Kill{0, 3 * time.Second}},
-			{time.Second, Write{Seed: 2, Rows: 20, Keys: 1, Delete: true}},
-			{2 * time.Second, fault},
+			{At: 0, Do: Write{Seed: 1, Rows: 1, Keys: 1}},
+			{At: 300 * time.Millisecond, Do: Kill{Relay: 0, Down: 3 * time.Second}},
+			{At: time.Second, Do: Write{Seed: 2, Rows: 20, Keys: 1, Delete: true}},
+			{At: 2 * time.Second, Do: fault},
 		}})
 		if before, _, _ := strings.Cut(r.Log, "handover complete"); !strings.Contains(before, "cause="+cause) {
 			t.Errorf("no gap with cause %s was reported before the first stream:\n%s", cause, r.Log)
@@ -102,11 +102,11 @@ func TestSlotLostBeforeTheFirstStreamIsReported(t *testing.T) {
 func TestRowsDeletedBetweenAGapAndPollingAreStreamed(t *testing.T) {
 	for _, exact := range []bool{false, true} {
 		p := Plan{Setup: withStateTable(relay.Auto), Steps: []Step{
-			{time.Second, Kill{0, 2 * time.Second}},
-			{1500 * time.Millisecond, Housekeeping{Noise: 10_000}},
-			{2 * time.Second, ReplaceSlot{}},
-			{2500 * time.Millisecond, Write{Seed: 2, Rows: 5, Keys: 1, Delete: true}},
-			{3010 * time.Millisecond, Write{Seed: 1, Rows: 5, Keys: 1, Delete: true}},
+			{At: time.Second, Do: Kill{Relay: 0, Down: 2 * time.Second}},
+			{At: 1500 * time.Millisecond, Do: Housekeeping{Noise: 10_000}},
+			{At: 2 * time.Second, Do: ReplaceSlot{}},
+			{At: 2500 * time.Millisecond, Do: Write{Seed: 2, Rows: 5, Keys: 1, Delete: true}},
+			{At: 3010 * time.Millisecond, Do: Write{Seed: 1, Rows: 5, Keys: 1, Delete: true}},
 		}}
 		p.Setup.After = checkpoint.Delete
 		p.Setup.Exact = exact
@@ -119,12 +119,12 @@ func TestRowsDeletedBetweenAGapAndPollingAreStreamed(t *testing.T) {
 // A poll reads the row, but the application deletes it before its topic becomes available.
 func TestPolledButUnpublishedRowIsStreamed(t *testing.T) {
 	p := Plan{Setup: withStateTable(relay.Auto), Steps: []Step{
-		{2 * time.Second, FailStream{8 * time.Second}},
-		{3 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1}},
-		{14 * time.Second, Erase{1}},
+		{At: 2 * time.Second, Do: FailStream{For: 8 * time.Second}},
+		{At: 3 * time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1}},
+		{At: 14 * time.Second, Do: Erase{Rows: 1}},
 	}}
 	for _, topic := range topics() {
-		p.Steps = sorted(append(p.Steps, Step{time.Second, CloseTopic{Topic: topic, For: 20 * time.Second}}))
+		p.Steps = sorted(append(p.Steps, Step{At: time.Second, Do: CloseTopic{Topic: topic, For: 20 * time.Second}}))
 	}
 	p.Setup.Retry = 30 * time.Second
 	p.Setup.Delay = time.Millisecond // otherwise the check of the slot can find the walsender gone before the stream's error is read
@@ -148,16 +148,16 @@ func TestHaltLeavesNoPublishedRowPending(t *testing.T) {
 	setup.DeadLetters = true
 	setup.MaxMessage = 16 << 10
 	mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{2 * time.Second, Write{Seed: 1, Rows: 2, Keys: 1, Only: 1, How: Hidden, Late: 5 * time.Second}},
-		{3 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1, Only: 2, Poison: Huge, Delete: true}},
+		{At: 2 * time.Second, Do: Write{Seed: 1, Rows: 2, Keys: 1, Only: 1, How: Hidden, Late: 5 * time.Second}},
+		{At: 3 * time.Second, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 2, Poison: Huge, Delete: true}},
 	}})
 }
 
 // The same holds for a deleted row that the broker rejects.
 func TestHaltAtARejectionLeavesNoPublishedRowPending(t *testing.T) {
 	mustPass(t, Plan{Setup: plain(checkpoint.Mark), Steps: []Step{
-		{2 * time.Second, Write{Seed: 1, Rows: 2, Keys: 1, Only: 1, How: Hidden, Late: 5 * time.Second}},
-		{3 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1, Only: 2, Poison: Refused, Delete: true}},
+		{At: 2 * time.Second, Do: Write{Seed: 1, Rows: 2, Keys: 1, Only: 1, How: Hidden, Late: 5 * time.Second}},
+		{At: 3 * time.Second, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 2, Poison: Refused, Delete: true}},
 	}})
 }
 
@@ -168,9 +168,9 @@ func TestSlotDroppedAfterAnEarlyRestoreIsReported(t *testing.T) {
 	setup.Slot = true
 	setup.Delay = 5 * time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
-		{1283 * time.Millisecond, Restore{1186 * time.Millisecond, 2438 * time.Millisecond}},
-		{2441 * time.Millisecond, Write{Seed: 1, Rows: 3, Keys: 1, Delete: true}},
-		{2451 * time.Millisecond, DropSlot{}},
+		{At: 1283 * time.Millisecond, Do: Restore{Age: 1186 * time.Millisecond, Down: 2438 * time.Millisecond}},
+		{At: 2441 * time.Millisecond, Do: Write{Seed: 1, Rows: 3, Keys: 1, Delete: true}},
+		{At: 2451 * time.Millisecond, Do: DropSlot{}},
 	}})
 	if !strings.Contains(r.Log, "cause=slot_gone") {
 		t.Errorf("no gap is reported\n%s", r.Log)
@@ -182,10 +182,10 @@ func TestGapIsIncompleteOnceDeletesWereSeen(t *testing.T) {
 	const s = time.Second
 	for _, after := range []checkpoint.AfterPublish{checkpoint.Mark, checkpoint.Delete} {
 		p := Plan{Setup: withStateTable(relay.Auto), Expect: []Exception{Missed}, Steps: []Step{
-			{3 * s, Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
-			{12 * s, Kill{0, 4 * s}},
-			{13 * s, Write{Seed: 2, Rows: 3, Keys: 1, Delete: true}},
-			{14 * s, DropSlot{}},
+			{At: 3 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
+			{At: 12 * s, Do: Kill{Relay: 0, Down: 4 * s}},
+			{At: 13 * s, Do: Write{Seed: 2, Rows: 3, Keys: 1, Delete: true}},
+			{At: 14 * s, Do: DropSlot{}},
 		}}
 		p.Setup.After = after
 		if r := mustPass(t, p); r.Excepted[string(Missed)] != 3 {
@@ -199,9 +199,9 @@ func TestGapIsIncompleteOnceDeletesWereSeen(t *testing.T) {
 func TestOutdatedProducerEpochIsNoLoss(t *testing.T) { // seed 145179381
 	const s = time.Second
 	r := mustPass(t, Plan{Setup: plain(checkpoint.Mark), Steps: []Step{
-		{s, Write{Seed: 1, Rows: 100, Keys: 10}},
-		{2 * s, ProduceError{Err: kerr.InvalidProducerEpoch, Count: 1, For: 2 * s}},
-		{3 * s, Write{Seed: 2, Rows: 100, Keys: 10}},
+		{At: s, Do: Write{Seed: 1, Rows: 100, Keys: 10}},
+		{At: 2 * s, Do: ProduceError{Err: kerr.InvalidProducerEpoch, Count: 1, For: 2 * s}},
+		{At: 3 * s, Do: Write{Seed: 2, Rows: 100, Keys: 10}},
 	}})
 	if r.Hits == 0 {
 		t.Errorf("no broker rejected an epoch:\n%s", r.Log)
@@ -215,8 +215,8 @@ func TestRowsOutsideThePublicationArePolled(t *testing.T) { // seed 721502350
 	setup.Delay = 30 * time.Millisecond
 	setup.Buffer = 4 << 10
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{time.Second, Unpublish{3 * time.Second}},
-		{2 * time.Second, Write{Seed: 1, Rows: 500, Size: 8000, Keys: 5}},
+		{At: time.Second, Do: Unpublish{For: 3 * time.Second}},
+		{At: 2 * time.Second, Do: Write{Seed: 1, Rows: 500, Size: 8000, Keys: 5}},
 	}})
 	if r.Records != 500 {
 		t.Errorf("%d of 500 events are on Kafka", r.Records)

@@ -27,15 +27,15 @@ func TestRequestDuringShutdown(t *testing.T) {
 			setup.Delay = 5 * time.Millisecond
 			for stop := time.Duration(0); stop < time.Second; stop += 20 * time.Millisecond {
 				p := Plan{Seed: 1, Setup: setup, Steps: []Step{
-					{time.Second, Write{Seed: 1, Rows: 200, Keys: 5}},
-					{2 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1, Poison: Unroutable}},
-					{4 * time.Second, SlowKafka{300 * time.Millisecond, 3 * time.Second}},
-					{4900 * time.Millisecond, review{}}, // the relay sees the request within a second
-					{5*time.Second + stop, Term{0, time.Minute, time.Second}},
+					{At: time.Second, Do: Write{Seed: 1, Rows: 200, Keys: 5}},
+					{At: 2 * time.Second, Do: Write{Seed: 2, Rows: 1, Keys: 1, Poison: Unroutable}},
+					{At: 4 * time.Second, Do: SlowKafka{Delay: 300 * time.Millisecond, For: 3 * time.Second}},
+					{At: 4900 * time.Millisecond, Do: review{}}, // the relay sees the request within a second
+					{At: 5*time.Second + stop, Do: Term{Relay: 0, Timeout: time.Minute, Down: time.Second}},
 				}}
 				// Keep events in flight throughout.
 				for at := 4 * time.Second; at < 6*time.Second; at += 50 * time.Millisecond {
-					p.Steps = append(p.Steps, Step{at, Write{Seed: uint64(at), Rows: 1, Keys: 5}})
+					p.Steps = append(p.Steps, Step{At: at, Do: Write{Seed: uint64(at), Rows: 1, Keys: 5}})
 				}
 				p.Steps = sorted(p.Steps)
 				if r := run(t, p); len(r.Violations) > 0 || r.Duplicates > 0 {

@@ -16,23 +16,23 @@ import (
 func TestDeletedRowIsStreamedAfterSessionRestarts(t *testing.T) {
 	const ms, s = time.Millisecond, time.Second
 	fallback := func(more ...Step) []Step {
-		return sorted(append(more, Step{2 * s, FailStream{3 * s}}, Step{3 * s, Write{Seed: 1, Rows: 3, Keys: 1}}))
+		return sorted(append(more, Step{At: 2 * s, Do: FailStream{For: 3 * s}}, Step{At: 3 * s, Do: Write{Seed: 1, Rows: 3, Keys: 1}}))
 	}
 	deleted := Write{Seed: 2, Rows: 1, Keys: 6, Delete: true}
 	for name, steps := range map[string][]Step{
-		"walrelay_state is locked when polling begins": fallback(Step{3 * s, LockState{12 * s}}, Step{7 * s, deleted}), // seed 1019931950
+		"walrelay_state is locked when polling begins": fallback(Step{At: 3 * s, Do: LockState{For: 12 * s}}, Step{At: 7 * s, Do: deleted}), // seed 1019931950
 		"the table is locked during the handover": { // seed 1019931496
-			{4 * s, Kill{0, 2 * s}},
-			{4500 * ms, Housekeeping{Noise: 10_000}},
-			{5 * s, ReplaceSlot{}},
-			{5500 * ms, Write{Seed: 1, Rows: 3, Keys: 1}},
-			{5600 * ms, deleted},
-			{5700 * ms, lockTableDuringHandover{9 * s}},
+			{At: 4 * s, Do: Kill{Relay: 0, Down: 2 * s}},
+			{At: 4500 * ms, Do: Housekeeping{Noise: 10_000}},
+			{At: 5 * s, Do: ReplaceSlot{}},
+			{At: 5500 * ms, Do: Write{Seed: 1, Rows: 3, Keys: 1}},
+			{At: 5600 * ms, Do: deleted},
+			{At: 5700 * ms, Do: lockTableDuringHandover{For: 9 * s}},
 		},
-		"the polling connection is terminated": fallback(Step{6 * s, deleted}, Step{8 * s, Terminate{}}),
-		"the polling connection hangs":         fallback(Step{6 * s, deleted}, Step{8 * s, StallPostgres{0, 20 * s}}),
-		"the relay is killed during polling":   fallback(Step{6 * s, deleted}, Step{8 * s, Kill{0, s}}),
-		"PostgreSQL crashes during polling":    fallback(Step{6 * s, deleted}, Step{8 * s, Crash{s, 0}}),
+		"the polling connection is terminated": fallback(Step{At: 6 * s, Do: deleted}, Step{At: 8 * s, Do: Terminate{}}),
+		"the polling connection hangs":         fallback(Step{At: 6 * s, Do: deleted}, Step{At: 8 * s, Do: StallPostgres{Relay: 0, For: 20 * s}}),
+		"the relay is killed during polling":   fallback(Step{At: 6 * s, Do: deleted}, Step{At: 8 * s, Do: Kill{Relay: 0, Down: s}}),
+		"PostgreSQL crashes during polling":    fallback(Step{At: 6 * s, Do: deleted}, Step{At: 8 * s, Do: Crash{Down: s}}),
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -76,12 +76,12 @@ func TestRowsPolledByAnotherRelayAreNotStreamed(t *testing.T) {
 	setup.Retry = time.Minute
 	for first := range 2 {
 		r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-			{0, Kill{1 - first, 6 * s}},
-			{2 * s, FailStream{30 * s}},
-			{3 * s, Write{Seed: 1, Rows: 3, Keys: 1}},
-			{5 * s, Unplug{first, 30 * s}},
-			{10 * s, Write{Seed: 2, Rows: 3, Keys: 1}},
-			{30 * s, Kill{1 - first, 2 * time.Minute}},
+			{At: 0, Do: Kill{Relay: 1 - first, Down: 6 * s}},
+			{At: 2 * s, Do: FailStream{For: 30 * s}},
+			{At: 3 * s, Do: Write{Seed: 1, Rows: 3, Keys: 1}},
+			{At: 5 * s, Do: Unplug{Relay: first, For: 30 * s}},
+			{At: 10 * s, Do: Write{Seed: 2, Rows: 3, Keys: 1}},
+			{At: 30 * s, Do: Kill{Relay: 1 - first, Down: 2 * time.Minute}},
 		}})
 		if r.Records != 6 || r.Read != 6 {
 			t.Errorf("%d records, %d polled; want 6 of each\n%s", r.Records, r.Read, r.Log)
@@ -95,26 +95,26 @@ func TestAcknowledgedEventsAreNotResentAfterAFailure(t *testing.T) {
 	const ms = time.Millisecond
 	for name, steps := range map[string][]Step{
 		"a topic denies writes, and a queued record is too large": { // seed 1019927841
-			{409 * ms, OfflinePartition{"own.b", time.Minute}},
-			{1277 * ms, IsolateLeader{0, 20 * time.Second}},
-			{2636 * ms, Write{Seed: 0x3ccadd2100009, Rows: 1, Size: 750009, Keys: 9}},
-			{5429 * ms, CloseTopic{Topic: "own.a", Exists: true, For: 87 * time.Second}},
-			{6761 * ms, Write{Seed: 0x3ccadd2100010, Rows: 1, Size: 16, Keys: 2}},
-			{16042 * ms, Write{Seed: 0x3ccadd2100023, Rows: 3, Size: 10, Keys: 5, Poison: TooLarge}},
+			{At: 409 * ms, Do: OfflinePartition{Topic: "own.b", For: time.Minute}},
+			{At: 1277 * ms, Do: IsolateLeader{Broker: 0, For: 20 * time.Second}},
+			{At: 2636 * ms, Do: Write{Seed: 0x3ccadd2100009, Rows: 1, Size: 750009, Keys: 9}},
+			{At: 5429 * ms, Do: CloseTopic{Topic: "own.a", Exists: true, For: 87 * time.Second}},
+			{At: 6761 * ms, Do: Write{Seed: 0x3ccadd2100010, Rows: 1, Size: 16, Keys: 2}},
+			{At: 16042 * ms, Do: Write{Seed: 0x3ccadd2100023, Rows: 3, Size: 10, Keys: 5, Poison: TooLarge}},
 		},
 		"a topic is missing, and a broker rejects a record": { // seed 1019929305
-			{186 * ms, Write{Seed: 0x3ccae2d90006f, Rows: 37, Size: 52, Keys: 13}},
-			{1369 * ms, CloseTopic{Topic: "own.a", For: 30 * time.Second}},
-			{2000 * ms, Outage{-1, 5 * time.Second}},
-			{2100 * ms, Write{Seed: 0x3ccae2d900061, Rows: 43, Size: 42, Keys: 3}},
-			{2200 * ms, Write{Seed: 0x3ccae2d900069, Rows: 242, Size: 50, Keys: 3}},
-			{2300 * ms, Write{Seed: 0x3ccae2d900073, Rows: 17, Size: 17, Keys: 1, Poison: Refused}},
-			{3998 * ms, OfflinePartition{"own.b", 32 * time.Second}},
+			{At: 186 * ms, Do: Write{Seed: 0x3ccae2d90006f, Rows: 37, Size: 52, Keys: 13}},
+			{At: 1369 * ms, Do: CloseTopic{Topic: "own.a", For: 30 * time.Second}},
+			{At: 2000 * ms, Do: Outage{Broker: -1, For: 5 * time.Second}},
+			{At: 2100 * ms, Do: Write{Seed: 0x3ccae2d900061, Rows: 43, Size: 42, Keys: 3}},
+			{At: 2200 * ms, Do: Write{Seed: 0x3ccae2d900069, Rows: 242, Size: 50, Keys: 3}},
+			{At: 2300 * ms, Do: Write{Seed: 0x3ccae2d900073, Rows: 17, Size: 17, Keys: 1, Poison: Refused}},
+			{At: 3998 * ms, Do: OfflinePartition{Topic: "own.b", For: 32 * time.Second}},
 		},
 		"the operator pauses a topic while another is missing": {
-			{0, CloseTopic{Topic: "own.a", For: 30 * time.Second}},
-			{2000 * ms, Write{Seed: 1, Rows: 100, Keys: 3}},
-			{4000 * ms, Pause{"own.b", 5 * time.Second}},
+			{At: 0, Do: CloseTopic{Topic: "own.a", For: 30 * time.Second}},
+			{At: 2000 * ms, Do: Write{Seed: 1, Rows: 100, Keys: 3}},
+			{At: 4000 * ms, Do: Pause{Topic: "own.b", For: 5 * time.Second}},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -134,13 +134,16 @@ func TestShutdownDuringAStalledRetry(t *testing.T) {
 	setup.DeadLetters = true
 	setup.Delay = 5 * time.Millisecond
 	p := Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": "2s"}, Steps: []Step{
-		{time.Second, Pause{"app.order.created", 4 * time.Second}},
-		{3 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+		{At: time.Second, Do: Pause{Topic: "app.order.created", For: 4 * time.Second}},
+		{At: 3 * time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
 	}}
 	ended, err := time.ParseDuration(regexp.MustCompile(`t=(\S+) level=INFO msg="published dead letters"`).FindStringSubmatch(mustPass(t, p).Log)[1])
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.Steps = append(p.Steps, Step{ended + time.Millisecond, StallPostgres{0, 40 * time.Second}}, Step{ended + time.Second, Term{0, time.Minute, time.Second}})
+	p.Steps = append(p.Steps, Step{At: ended + time.Millisecond, Do: StallPostgres{Relay: 0, For: 40 * time.Second}}, Step{
+		At: ended + time.Second,
+		Do: Term{Relay: 0, Timeout: time.Minute, Down: time.Second},
+	})
 	mustPass(t, p)
 }

@@ -18,10 +18,10 @@ func TestRestoreReopensAGap(t *testing.T) {
 	setup.Delay = 5 * ms
 	setup.Early = false
 	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed, Forgotten}, Steps: []Step{
-		{3978 * ms, Write{Seed: 1, Rows: 2, Keys: 1}},
-		{3990 * ms, DropSlot{}},
-		{5695 * ms, Write{Seed: 2, Rows: 1, Keys: 1}},
-		{12 * time.Second, Restore{Age: 6500 * ms, Down: time.Second}},
+		{At: 3978 * ms, Do: Write{Seed: 1, Rows: 2, Keys: 1}},
+		{At: 3990 * ms, Do: DropSlot{}},
+		{At: 5695 * ms, Do: Write{Seed: 2, Rows: 1, Keys: 1}},
+		{At: 12 * time.Second, Do: Restore{Age: 6500 * ms, Down: time.Second}},
 	}})
 	if n := strings.Count(r.Log, "ended: the slot of table public.outbox is gone"); n != 2 {
 		t.Errorf("the relay asked %d times for a recovery, want 2:\n%s", n, r.Log)

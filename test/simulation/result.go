@@ -169,7 +169,7 @@ func (w *world) violateAt(at time.Duration, guarantee, format string, args ...an
 		}
 	}
 	if same < 3 {
-		w.broken = append(w.broken, Violation{guarantee, at, fmt.Sprintf(format, args...)})
+		w.broken = append(w.broken, Violation{Guarantee: guarantee, At: at, Detail: fmt.Sprintf(format, args...)})
 	}
 }
 

@@ -13,10 +13,10 @@ func TestFiveRows(t *testing.T) {
 	at := func(row int) time.Duration { return 5*time.Second + time.Duration(row)*200*time.Millisecond }
 	write := func(row int) Write { return Write{Seed: uint64(row), Rows: 1, Keys: 1, Only: fiveKeys[row-1]} }
 	example := []Step{
-		{at(3), LockRows{Rows: 1, For: 10 * time.Second}},
-		{at(3) + 100*time.Millisecond, OfflinePartition{Topic: busyTopic, For: 8 * time.Second}},
+		{At: at(3), Do: LockRows{Rows: 1, For: 10 * time.Second}},
+		{At: at(3) + 100*time.Millisecond, Do: OfflinePartition{Topic: busyTopic, For: 8 * time.Second}},
 	}
-	lockedTable := []Step{{at(0), LockTable{For: 15 * time.Second}}}
+	lockedTable := []Step{{At: at(0), Do: LockTable{For: 15 * time.Second}}}
 	for _, c := range []struct {
 		name         string
 		withoutState bool
@@ -43,10 +43,10 @@ func TestFiveRows(t *testing.T) {
 				if row == c.unroutable {
 					w.Poison = Unroutable
 				}
-				writes = append(writes, Step{at(row), w})
+				writes = append(writes, Step{At: at(row), Do: w})
 			}
 
-			r := mustPass(t, Plan{Setup: setup, Steps: steps(writes, c.before, []Step{{at(5) + 5*time.Second, c.crash}})})
+			r := mustPass(t, Plan{Setup: setup, Steps: steps(writes, c.before, []Step{{At: at(5) + 5*time.Second, Do: c.crash}})})
 			var duplicated []int
 			for row := 1; row <= 5; row++ {
 				if slices.Contains(r.Duplicated, write(row).eventID(0)) {

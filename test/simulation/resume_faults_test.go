@@ -12,20 +12,20 @@ func TestFaultsBetweenStreams(t *testing.T) {
 	const ms = time.Millisecond
 	for _, c := range []resumeCase{
 		{name: "a new leader crashes before it streams", in: havingState(settling(streams())), steps: []Step{
-			{500 * ms, LockTable{30 * time.Second}}, few(time.Second),
-			{8 * time.Second, Kill{0, time.Second}},
-			{8500 * ms, HoldSlot{5 * time.Second}},
-			{12 * time.Second, Kill{0, time.Second}},
+			{At: 500 * ms, Do: LockTable{For: 30 * time.Second}}, few(time.Second),
+			{At: 8 * time.Second, Do: Kill{Relay: 0, Down: time.Second}},
+			{At: 8500 * ms, Do: HoldSlot{For: 5 * time.Second}},
+			{At: 12 * time.Second, Do: Kill{Relay: 0, Down: time.Second}},
 		}},
 		{name: "a restored server passes the old position before the relay streams", in: streams()[:2], steps: []Step{
 			few(time.Second), few(6500 * ms), few(7 * time.Second),
-			{7903 * ms, Restore{0, 500 * ms}},
-			{8413 * ms, HoldSlot{5 * time.Second}},
-			few(8420 * ms), {8500 * ms, Write{Seed: 7, Rows: 50, Keys: 3, Size: 1300}},
+			{At: 7903 * ms, Do: Restore{Down: 500 * ms}},
+			{At: 8413 * ms, Do: HoldSlot{For: 5 * time.Second}},
+			few(8420 * ms), {At: 8500 * ms, Do: Write{Seed: 7, Rows: 50, Keys: 3, Size: 1300}},
 		}},
 		{name: "a failover loses the updates of confirmed rows", in: exactly(streams()[:1]), steps: []Step{
-			few(time.Second), few(4 * time.Second), {4590 * ms, Housekeeping{}},
-			{4600 * ms, Promote{Down: 500 * ms, Bare: true}}, few(8 * time.Second),
+			few(time.Second), few(4 * time.Second), {At: 4590 * ms, Do: Housekeeping{}},
+			{At: 4600 * ms, Do: Promote{Down: 500 * ms, Bare: true}}, few(8 * time.Second),
 		}},
 	} {
 		for _, setup := range c.in {
@@ -44,9 +44,9 @@ func TestFaultsBetweenStreams(t *testing.T) {
 func TestCrashDuringDeadLetterRetry(t *testing.T) {
 	retried := regexp.MustCompile(`t=(\S+) level=INFO msg="published dead letters"`)
 	retry := []Step{
-		{2 * time.Second, Write{Seed: 3, Rows: 5, Keys: 1, Poison: Unroutable}},
-		{3 * time.Second, Write{Seed: 4, Rows: 5, Keys: 1}},
-		{4 * time.Second, review{}},
+		{At: 2 * time.Second, Do: Write{Seed: 3, Rows: 5, Keys: 1, Poison: Unroutable}},
+		{At: 3 * time.Second, Do: Write{Seed: 4, Rows: 5, Keys: 1}},
+		{At: 4 * time.Second, Do: review{}},
 	}
 	for _, setup := range withDeadLetters(exactly([]Setup{streams()[1], tables()[0]})) {
 		t.Run(short(setup), func(t *testing.T) {
@@ -61,7 +61,7 @@ func TestCrashDuringDeadLetterRetry(t *testing.T) {
 				t.Fatal(err)
 			}
 			for at := end - 30*setup.Delay; at < end; at += setup.Delay {
-				r := mustPass(t, Plan{Setup: setup, Steps: steps(retry, []Step{{at, Kill{0, time.Second}}})})
+				r := mustPass(t, Plan{Setup: setup, Steps: steps(retry, []Step{{At: at, Do: Kill{Relay: 0, Down: time.Second}}})})
 				if r.Duplicates > 0 {
 					t.Fatalf("crash at %v: %d duplicates\n%s", at, r.Duplicates, r.Log)
 				}

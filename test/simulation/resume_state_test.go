@@ -19,85 +19,113 @@ import (
 // The relay's resume state must stay correct across crashes, restores and changes of leader.
 func TestResumeState(t *testing.T) {
 	const ms = time.Millisecond
-	warm := Step{time.Second, Write{Seed: 1, Rows: 50, Keys: 5}}
+	warm := Step{At: time.Second, Do: Write{Seed: 1, Rows: 50, Keys: 5}}
 	all := slices.Concat(streams(), exactly(streams()))
 	forgotten := []Exception{Forgotten}
 	var rejected []Step
 	for key := 1; key < 10; key++ {
 		at := time.Duration(4+key) * time.Second
 		seed := uint64(2 * key)
-		rejected = append(rejected, Step{at, Refuse{kerr.InvalidRecord, seed, 0, 1, 2 * time.Second}},
-			Step{at, Write{Seed: seed, Rows: 1, Keys: 1, Only: key}},
-			Step{at + 2*ms, Write{Seed: seed + 1, Rows: 1, Keys: 1, Only: key}}) // often produced just as the rejection arrives
+		rejected = append(rejected, Step{At: at, Do: Refuse{Err: kerr.InvalidRecord, Seed: seed, Row: 0, Count: 1, For: 2 * time.Second}},
+			Step{At: at, Do: Write{Seed: seed, Rows: 1, Keys: 1, Only: key}},
+			Step{At: at + 2*ms, Do: Write{Seed: seed + 1, Rows: 1, Keys: 1, Only: key}}) // often produced just as the rejection arrives
 	}
 	deleting := []Step{warm,
-		{4 * time.Second, Write{Seed: 2, Rows: 20, Keys: 5, Delete: true}}, few(4100 * ms),
-		{4100 * ms, Erase{9}}, {4110 * ms, Write{Seed: 3, Rows: 20, Keys: 5, Delete: true}},
-		{4150 * ms, Kill{0, time.Second}}, {4200 * ms, Write{Seed: 4, Rows: 20, Keys: 5, Delete: true}},
-		few(4200 * ms), {8 * time.Second, Crash{time.Second, 0}}, few(12 * time.Second),
+		{At: 4 * time.Second, Do: Write{Seed: 2, Rows: 20, Keys: 5, Delete: true}}, few(4100 * ms),
+		{At: 4100 * ms, Do: Erase{Rows: 9}}, {At: 4110 * ms, Do: Write{Seed: 3, Rows: 20, Keys: 5, Delete: true}},
+		{At: 4150 * ms, Do: Kill{Relay: 0, Down: time.Second}}, {At: 4200 * ms, Do: Write{Seed: 4, Rows: 20, Keys: 5, Delete: true}},
+		few(4200 * ms), {At: 8 * time.Second, Do: Crash{Down: time.Second}}, few(12 * time.Second),
 	}
 	scenarios := []resumeCase{
 		{name: "another relay redelivers the first events of a key and crashes, and the former leader takes over",
 			in: paired(havingState(settling(streams()))), steps: []Step{
-				{time.Second, Write{Seed: 1, Rows: 1, Keys: 1}},
-				{time.Second, LockRows{1, 25 * time.Second}},                                   // prevents confirmation of later rows
-				{2 * time.Second, Write{Seed: 2, Rows: 500, Size: 12 << 10, Keys: 1, Only: 1}}, // more bytes than a relay may have in flight at once
-				{4 * time.Second, Refuse{kerr.NotEnoughReplicas, 2, 20, 0, 9 * time.Second}},
-				{4 * time.Second, Unplug{0, 8 * time.Second}},
-				{11 * time.Second, Kill{1, 20 * time.Second}},
+				{At: time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1}},
+				{At: time.Second, Do: LockRows{Rows: 1, For: 25 * time.Second}},                        // prevents confirmation of later rows
+				{At: 2 * time.Second, Do: Write{Seed: 2, Rows: 500, Size: 12 << 10, Keys: 1, Only: 1}}, // more bytes than a relay may have in flight at once
+				{At: 4 * time.Second, Do: Refuse{Err: kerr.NotEnoughReplicas, Seed: 2, Row: 20, For: 9 * time.Second}},
+				{At: 4 * time.Second, Do: Unplug{Relay: 0, For: 8 * time.Second}},
+				{At: 11 * time.Second, Do: Kill{Relay: 1, Down: 20 * time.Second}},
 			}},
 		{name: "a broker rejects an event and accepts the next one of its key", in: all, steps: steps([]Step{warm}, rejected)},
 		{name: "a broker rejects a row, and the relay crashes before its dead letter is written", in: withDeadLetters(all), steps: []Step{warm,
-			{4 * time.Second, LockTable{3 * time.Second}},
-			{4010 * ms, Write{Seed: 2, Rows: 5, Keys: 2, Poison: Refused}},
-			{4020 * ms, Write{Seed: 3, Rows: 5, Keys: 2}},
-			{6 * time.Second, Kill{0, time.Second}},
+			{At: 4 * time.Second, Do: LockTable{For: 3 * time.Second}},
+			{At: 4010 * ms, Do: Write{Seed: 2, Rows: 5, Keys: 2, Poison: Refused}},
+			{At: 4020 * ms, Do: Write{Seed: 3, Rows: 5, Keys: 2}},
+			{At: 6 * time.Second, Do: Kill{Relay: 0, Down: time.Second}},
 			few(6100 * ms), few(9 * time.Second),
 		}},
 		{name: "a dead letter cannot be written, and the relay crashes", in: withDeadLetters(havingState(streams())), steps: []Step{
-			{500 * ms, LockTable{30 * time.Second}}, {time.Second, Write{Seed: 1, Rows: 20, Keys: 5}},
-			{1100 * ms, Write{Seed: 2, Rows: 5, Keys: 2, Poison: Unroutable}}, {1200 * ms, Write{Seed: 3, Rows: 20, Keys: 5}},
-			{8 * time.Second, Kill{0, time.Second}}, {16 * time.Second, Kill{0, time.Second}},
+			{At: 500 * ms, Do: LockTable{For: 30 * time.Second}}, {At: time.Second, Do: Write{Seed: 1, Rows: 20, Keys: 5}},
+			{At: 1100 * ms, Do: Write{Seed: 2, Rows: 5, Keys: 2, Poison: Unroutable}}, {At: 1200 * ms, Do: Write{Seed: 3, Rows: 20, Keys: 5}},
+			{At: 8 * time.Second, Do: Kill{Relay: 0, Down: time.Second}}, {At: 16 * time.Second, Do: Kill{Relay: 0, Down: time.Second}},
 		}},
 		{name: "PostgreSQL stops before a published row is settled", in: withDeadLetters(all), steps: []Step{
-			{200 * ms, LockTable{7 * time.Second}}, {4300 * ms, Write{Seed: 1, Rows: 1, Keys: 1}}, {5700 * ms, Stop{26 * time.Second, 3 * time.Second}},
+			{At: 200 * ms, Do: LockTable{For: 7 * time.Second}}, {At: 4300 * ms, Do: Write{Seed: 1, Rows: 1, Keys: 1}}, {
+				At: 5700 * ms,
+				Do: Stop{Timeout: 26 * time.Second, Down: 3 * time.Second},
+			},
 		}},
 		{name: "a relay crashes after settling, the next is idle, and PostgreSQL crashes", in: all, steps: []Step{warm,
-			few(4 * time.Second), {4100 * ms, Kill{0, time.Second}}, {8 * time.Second, Crash{time.Second, 0}}, few(12 * time.Second),
+			few(4 * time.Second), {At: 4100 * ms, Do: Kill{Relay: 0, Down: time.Second}}, {At: 8 * time.Second, Do: Crash{Down: time.Second}}, few(12 * time.Second),
 		}},
-		{name: "relay and PostgreSQL crash at the same moment", in: all, steps: steps([]Step{warm, {5003 * ms, Blackout{0, time.Second, 0}}},
+		{name: "relay and PostgreSQL crash at the same moment", in: all, steps: steps([]Step{warm, {At: 5003 * ms, Do: Blackout{Relay: 0, Down: time.Second}}},
 			load(4*time.Second, 7*time.Second, 50*ms))},
 		{name: "a relay is killed, and the next one a moment after its start", in: all, steps: steps([]Step{warm,
-			{5003 * ms, Kill{0, time.Second}}, {6020 * ms, Kill{0, time.Second}}, {7050 * ms, Kill{0, time.Second}}}, load(4*time.Second, 8*time.Second, 50*ms))},
+			{
+				At: 5003 * ms,
+				Do: Kill{Relay: 0, Down: time.Second},
+			}, {
+				At: 6020 * ms,
+				Do: Kill{Relay: 0, Down: time.Second},
+			}, {At: 7050 * ms, Do: Kill{Relay: 0, Down: time.Second}}}, load(4*time.Second, 8*time.Second, 50*ms))},
 		{name: "a commit record begins exactly where the slot has confirmed the WAL", in: all, steps: []Step{warm,
-			{2 * time.Second, adjoin{Write{Seed: 2, Rows: 3, Keys: 3}, 18 * time.Second}}, few(3 * time.Second),
-			{19900 * ms, Kill{0, time.Second}}, few(24 * time.Second),
+			{At: 2 * time.Second, Do: adjoin{Write: Write{Seed: 2, Rows: 3, Keys: 3}, After: 18 * time.Second}}, few(3 * time.Second),
+			{At: 19900 * ms, Do: Kill{Relay: 0, Down: time.Second}}, few(24 * time.Second),
 		}},
 		{name: "walrelay_state is locked for an hour", in: havingState(all), expect: forgotten, steps: []Step{warm,
-			{2 * time.Second, LockState{time.Hour}}, few(3 * time.Second), {4 * time.Second, Kill{0, time.Second}}, few(4500 * ms), few(9 * time.Second),
-			{20 * time.Second, flowing{}}, {21 * time.Second, Crash{time.Second, 0}}, few(30 * time.Minute), {31 * time.Minute, flowing{}}, few(59 * time.Minute),
+			{At: 2 * time.Second, Do: LockState{For: time.Hour}}, few(3 * time.Second), {
+				At: 4 * time.Second,
+				Do: Kill{Relay: 0, Down: time.Second},
+			}, few(4500 * ms), few(9 * time.Second),
+			{At: 20 * time.Second, Do: flowing{}}, {
+				At: 21 * time.Second,
+				Do: Crash{Down: time.Second},
+			}, few(30 * time.Minute), {At: 31 * time.Minute, Do: flowing{}}, few(59 * time.Minute),
 		}},
 		{name: "an unrelated transaction is open for an hour", in: all, steps: []Step{warm,
-			{2 * time.Second, LongTransaction{time.Hour}}, few(3 * time.Second), {4 * time.Second, Kill{0, time.Second}}, few(4500 * ms), few(9 * time.Second),
-			{20 * time.Second, flowing{}}, few(30 * time.Minute), {31 * time.Minute, flowing{}}, few(59 * time.Minute),
+			{At: 2 * time.Second, Do: LongTransaction{For: time.Hour}}, few(3 * time.Second), {
+				At: 4 * time.Second,
+				Do: Kill{Relay: 0, Down: time.Second},
+			}, few(4500 * ms), few(9 * time.Second),
+			{At: 20 * time.Second, Do: flowing{}}, few(30 * time.Minute), {At: 31 * time.Minute, Do: flowing{}}, few(59 * time.Minute),
 		}},
 		{name: "published rows are locked for a long time, and the relay crashes", in: append(exactly(streams()), exactly(tables())...), steps: []Step{warm,
-			{4 * time.Second, Write{Seed: 2, Rows: 3, Keys: 3}}, {4 * time.Second, LockRows{9, 40 * time.Second}}, few(5 * time.Second),
-			{6 * time.Second, Kill{0, time.Second}}, few(6500 * ms), {15 * time.Second, Terminate{Replication: false}},
-			few(16 * time.Second), {20 * time.Second, Terminate{Replication: true}}, few(25 * time.Second),
+			{At: 4 * time.Second, Do: Write{Seed: 2, Rows: 3, Keys: 3}}, {At: 4 * time.Second, Do: LockRows{Rows: 9, For: 40 * time.Second}}, few(5 * time.Second),
+			{At: 6 * time.Second, Do: Kill{Relay: 0, Down: time.Second}}, few(6500 * ms), {At: 15 * time.Second, Do: Terminate{Replication: false}},
+			few(16 * time.Second), {At: 20 * time.Second, Do: Terminate{Replication: true}}, few(25 * time.Second),
 		}},
 		{name: "published rows are invisible for a long time, and the relay crashes", in: all, steps: []Step{warm,
-			{4 * time.Second, Write{Seed: 2, Rows: 3, Keys: 3, How: Hidden, Late: 40 * time.Second}}, few(5 * time.Second),
-			{6 * time.Second, Kill{0, time.Second}}, few(6500 * ms), {15 * time.Second, Terminate{Replication: false}},
-			few(16 * time.Second), {20 * time.Second, Terminate{Replication: true}}, few(25 * time.Second),
+			{At: 4 * time.Second, Do: Write{Seed: 2, Rows: 3, Keys: 3, How: Hidden, Late: 40 * time.Second}}, few(5 * time.Second),
+			{At: 6 * time.Second, Do: Kill{Relay: 0, Down: time.Second}}, few(6500 * ms), {At: 15 * time.Second, Do: Terminate{Replication: false}},
+			few(16 * time.Second), {At: 20 * time.Second, Do: Terminate{Replication: true}}, few(25 * time.Second),
 		}},
-		{name: "a relay is idle", in: slices.Concat(all, tables()), steps: []Step{warm, few(2 * time.Second), {30 * time.Second, expectIdle{10 * time.Minute}}}},
+		{name: "a relay is idle", in: slices.Concat(all, tables()), steps: []Step{
+			warm,
+			few(2 * time.Second),
+			{At: 30 * time.Second, Do: expectIdle{For: 10 * time.Minute}},
+		}},
 		{name: "sessions keep failing inside a large transaction", in: all, steps: steps([]Step{warm,
-			{3 * time.Second, SlowKafka{100 * ms, 2 * time.Minute}}, {4 * time.Second, Write{Seed: 2, Rows: 10_000, Keys: 50}}, {90 * time.Second, flowing{}}},
+			{
+				At: 3 * time.Second,
+				Do: SlowKafka{Delay: 100 * ms, For: 2 * time.Minute},
+			}, {At: 4 * time.Second, Do: Write{Seed: 2, Rows: 10_000, Keys: 50}}, {At: 90 * time.Second, Do: flowing{}}},
 			every(5*time.Second, 90*time.Second, 2*time.Second, Terminate{Replication: true}))},
 		// seed 710722
 		{name: "a relay crashes inside a transaction that is larger than its window, after settling all received rows", in: exactly(streams()), steps: []Step{warm,
-			{2 * time.Second, starve{17_500, Kill{0, time.Second}}}, {2 * time.Second, Write{Seed: 2, Rows: 20_000, Keys: 50}},
+			{
+				At: 2 * time.Second,
+				Do: starve{Events: 17_500, Then: Kill{Relay: 0, Down: time.Second}},
+			}, {At: 2 * time.Second, Do: Write{Seed: 2, Rows: 20_000, Keys: 50}},
 		}},
 		{name: "an application deletes its rows at once", in: withDeadLetters(all), steps: deleting},
 		{name: "an application deletes its rows at once", in: slices.Concat(tables(), exactly(tables())), expect: []Exception{Missed}, steps: deleting},
@@ -107,26 +135,33 @@ func TestResumeState(t *testing.T) {
 				every(350*ms, 8*time.Second, 700*ms, Write{Rows: 3, Keys: 3, How: Slow}), load(0, 8*time.Second, 50*ms))},
 		// seed 91266682
 		{name: "dead letters are discarded and published, and relay and PostgreSQL crash one after the other", in: withDeadLetters(exactly(streams())), steps: []Step{
-			{2000 * ms, Write{Seed: 95700052475906, Rows: 1, Keys: 8, Size: 30, Poison: Unreadable}},
-			{4616 * ms, Write{Seed: 95700052475907, Rows: 18, Keys: 6, Size: 59, Poison: Unroutable, Delete: true}},
-			{5014 * ms, review{}},
-			{5523 * ms, Write{Seed: 95700052475904, Rows: 2, Keys: 12, Size: 10, Poison: Unroutable}},
-			{5813 * ms, Kill{0, 3 * time.Second}}, {6085 * ms, Crash{4 * time.Second, time.Second}},
+			{At: 2000 * ms, Do: Write{Seed: 95700052475906, Rows: 1, Keys: 8, Size: 30, Poison: Unreadable}},
+			{At: 4616 * ms, Do: Write{Seed: 95700052475907, Rows: 18, Keys: 6, Size: 59, Poison: Unroutable, Delete: true}},
+			{At: 5014 * ms, Do: review{}},
+			{At: 5523 * ms, Do: Write{Seed: 95700052475904, Rows: 2, Keys: 12, Size: 10, Poison: Unroutable}},
+			{At: 5813 * ms, Do: Kill{Relay: 0, Down: 3 * time.Second}}, {At: 6085 * ms, Do: Crash{Down: 4 * time.Second, Recovery: time.Second}},
 		}},
 		{name: "a backup is restored while no relay runs, and a standby of it is promoted", in: exactly(streams()), steps: []Step{ // seed 64117
-			{time.Second, Write{Seed: 1, Rows: 1, Keys: 1}}, {1500 * ms, Kill{0, 10 * time.Second}}, {5 * time.Second, Restore{4200 * ms, 300 * ms}},
-			{7 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1}}, {8 * time.Second, Promote{Down: 300 * ms}},
+			{At: time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1}}, {At: 1500 * ms, Do: Kill{Relay: 0, Down: 10 * time.Second}}, {
+				At: 5 * time.Second,
+				Do: Restore{Age: 4200 * ms, Down: 300 * ms},
+			},
+			{At: 7 * time.Second, Do: Write{Seed: 2, Rows: 1, Keys: 1}}, {At: 8 * time.Second, Do: Promote{Down: 300 * ms}},
 		}},
 		{name: "relays are given another publication", in: all,
-			steps: steps([]Step{warm, {5003 * ms, Rename{Publication: "other"}}, {5003 * ms, Kill{0, time.Second}}}, load(4*time.Second, 7*time.Second, 50*ms))},
+			steps: steps([]Step{
+				warm,
+				{At: 5003 * ms, Do: Rename{Publication: "other"}},
+				{At: 5003 * ms, Do: Kill{Relay: 0, Down: time.Second}},
+			}, load(4*time.Second, 7*time.Second, 50*ms))},
 		{name: "relays are given another slot", in: keeping(all), expect: forgotten, steps: steps([]Step{warm,
-			{4503 * ms, Rename{Slot: "other"}}, {5003 * ms, Kill{0, time.Second}}}, load(4*time.Second, 7*time.Second, 50*ms))},
+			{At: 4503 * ms, Do: Rename{Slot: "other"}}, {At: 5003 * ms, Do: Kill{Relay: 0, Down: time.Second}}}, load(4*time.Second, 7*time.Second, 50*ms))},
 	}
-	dies := []Step{{7003 * ms, Kill{0, 700 * ms}}}
+	dies := []Step{{At: 7003 * ms, Do: Kill{Relay: 0, Down: 700 * ms}}}
 	busy := steps([]Step{warm}, load(4*time.Second, 9*time.Second, 100*ms))
-	poison := []Step{{6700 * ms, Write{Seed: 2, Rows: 5, Keys: 1, Poison: Unroutable}}}
+	poison := []Step{{At: 6700 * ms, Do: Write{Seed: 2, Rows: 5, Keys: 1, Poison: Unroutable}}}
 	for _, n := range []int{1, 3, 8} {
-		promoted := []Step{{7003 * ms, Promote{Txns: n, Down: 500 * ms}}}
+		promoted := []Step{{At: 7003 * ms, Do: Promote{Txns: n, Down: 500 * ms}}}
 		name := fmt.Sprintf("a standby is promoted without the last %d transactions", n)
 		scenarios = append(scenarios,
 			resumeCase{name: name, in: all, expect: forgotten, steps: steps(busy, promoted)},
@@ -140,12 +175,12 @@ func TestResumeState(t *testing.T) {
 		{7903 * ms, "a backup is restored, and ids come again for other events"},
 		{6053 * ms, "a backup is restored, and ids and positions come again for other events"},
 	} {
-		restored := []Step{{c.at, Restore{0, 500 * ms}}}
-		dies := []Step{{c.at, Kill{0, 700 * ms}}}
+		restored := []Step{{At: c.at, Do: Restore{Down: 500 * ms}}}
+		dies := []Step{{At: c.at, Do: Kill{Relay: 0, Down: 700 * ms}}}
 		scenarios = append(scenarios,
 			resumeCase{name: c.name, in: all, expect: forgotten, steps: steps(busy, restored)},
 			resumeCase{name: c.name + ", and the slot stays active for a while", in: all, expect: forgotten,
-				steps: steps(busy, restored, []Step{{c.at + 510*ms, HoldSlot{5 * time.Second}}})}, // seed 710404
+				steps: steps(busy, restored, []Step{{At: c.at + 510*ms, Do: HoldSlot{For: 5 * time.Second}}})}, // seed 710404
 			resumeCase{name: c.name + ", and the relay crashes", in: streams(), expect: forgotten, steps: steps(busy, restored, dies)},
 			resumeCase{name: c.name + ", and the relay crashes", in: exactly(streams()), expect: forgotten, steps: steps(busy, restored, dies)},
 			resumeCase{name: c.name + ", after a dead letter", in: withDeadLetters(all), expect: forgotten, steps: steps(busy, poison, restored)})
@@ -154,7 +189,10 @@ func TestResumeState(t *testing.T) {
 	for after := 4100 * ms; after < 5*time.Second; after += 50 * ms {
 		scenarios = append(scenarios, resumeCase{name: fmt.Sprintf("the lock is lost %v after rows began to wait for their copy, and another relay leads", after),
 			in: far(autoSetups()[:1]), steps: []Step{
-				{0, Write{Seed: 1, Rows: 50, Keys: 5}}, {time.Second, between{Write{Seed: 2, Rows: 300, Keys: 5}, after, Terminate{Replication: true}}}}})
+				{At: 0, Do: Write{Seed: 1, Rows: 50, Keys: 5}}, {
+					At: time.Second,
+					Do: between{Write: Write{Seed: 2, Rows: 300, Keys: 5}, After: after, Then: Terminate{Replication: true}},
+				}}})
 	}
 	for _, h := range scenarios {
 		for _, setup := range h.in {
@@ -187,8 +225,8 @@ func TestFailoverLosesUpdates(t *testing.T) {
 			r := run(t, Plan{
 				Setup: setup,
 				Steps: []Step{
-					few(time.Second), few(4 * time.Second), {4070 * time.Millisecond, Housekeeping{}},
-					{4080 * time.Millisecond, Promote{Down: time.Second / 2, Bare: true}}, few(8 * time.Second),
+					few(time.Second), few(4 * time.Second), {At: 4070 * time.Millisecond, Do: Housekeeping{}},
+					{At: 4080 * time.Millisecond, Do: Promote{Down: time.Second / 2, Bare: true}}, few(8 * time.Second),
 				},
 			})
 			if len(r.Violations) > 0 || r.Unsettled > 0 || setup.Exact && setup.State && r.Duplicates > 0 {
@@ -202,27 +240,27 @@ func TestFailoverLosesUpdates(t *testing.T) {
 func TestCrashAroundDeadLetters(t *testing.T) {
 	const ms = time.Millisecond
 	all := withDeadLetters(slices.Concat(havingState(streams()), exactly(havingState(streams())), exactly(tables()[:1])))
-	warm := Step{time.Second, Write{Seed: 1, Rows: 50, Keys: 5}}
+	warm := Step{At: time.Second, Do: Write{Seed: 1, Rows: 50, Keys: 5}}
 	deadLettering := steps([]Step{warm,
-		{2 * time.Second, Refuse{kerr.InvalidRecord, 2, 0, 0, 2 * time.Second}},
-		{2 * time.Second, Write{Seed: 2, Rows: 5, Keys: 2}},
-		{2500 * ms, Write{Seed: 3, Rows: 5, Keys: 2}},
-		{5 * time.Second, review{}},
+		{At: 2 * time.Second, Do: Refuse{Err: kerr.InvalidRecord, Seed: 2, Row: 0, For: 2 * time.Second}},
+		{At: 2 * time.Second, Do: Write{Seed: 2, Rows: 5, Keys: 2}},
+		{At: 2500 * ms, Do: Write{Seed: 3, Rows: 5, Keys: 2}},
+		{At: 5 * time.Second, Do: review{}},
 	}, load(4900*ms, 5100*ms, 20*ms))
 	for _, h := range []struct {
 		resumeCase
 		from, to, pause time.Duration
 	}{
 		{resumeCase{name: "plain rows are settled, and others are dead-lettered", in: all, steps: steps([]Step{warm,
-			{5 * time.Second, Write{Seed: 2, Rows: 5, Keys: 2, Poison: Unroutable}}}, load(4990*ms, 5020*ms, 4*ms))}, 5002 * ms, 5040 * ms, 6 * ms},
+			{At: 5 * time.Second, Do: Write{Seed: 2, Rows: 5, Keys: 2, Poison: Unroutable}}}, load(4990*ms, 5020*ms, 4*ms))}, 5002 * ms, 5040 * ms, 6 * ms},
 		{resumeCase{name: "rows that were dead-lettered are published", in: all, steps: deadLettering}, 5002 * ms, 5100 * ms, 14 * ms},
 	} {
 		for _, setup := range h.in {
 			t.Run(h.name+"/"+short(setup), func(t *testing.T) {
 				t.Parallel()
-				for _, do := range []Action{Kill{0, time.Second}, Blackout{0, time.Second, 0}} {
+				for _, do := range []Action{Kill{Relay: 0, Down: time.Second}, Blackout{Relay: 0, Down: time.Second}} {
 					for at := h.from; at < h.to; at += h.pause {
-						if r := run(t, Plan{Setup: setup, Steps: steps(h.steps, []Step{{at, do}})}); len(r.Violations) > 0 {
+						if r := run(t, Plan{Setup: setup, Steps: steps(h.steps, []Step{{At: at, Do: do}})}); len(r.Violations) > 0 {
 							t.Fatalf("%v\n%s\n%s", r.Violations, r.Plan, r.Log)
 						}
 					}
@@ -311,7 +349,7 @@ func short(s Setup) string {
 	return fmt.Sprintf("%s, %s, %s", delivery, s.name(), s.After)
 }
 
-func few(at time.Duration) Step { return Step{at, Write{Seed: uint64(at), Rows: 3, Keys: 3}} }
+func few(at time.Duration) Step { return Step{At: at, Do: Write{Seed: uint64(at), Rows: 3, Keys: 3}} }
 
 // load returns small transactions at regular intervals.
 func load(from, to, pause time.Duration) []Step {
@@ -326,7 +364,7 @@ func every(from, to, pause time.Duration, do Action) []Step {
 			w.Seed = uint64(at+1)<<4 | uint64(w.How)
 			do = w
 		}
-		all = append(all, Step{at, do})
+		all = append(all, Step{At: at, Do: do})
 	}
 	return all
 }

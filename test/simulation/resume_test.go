@@ -13,17 +13,26 @@ import (
 // A dead letter that PostgreSQL loses must be written again from the row, which is still pending.
 func TestLostDeadLetterIsRecovered(t *testing.T) {
 	const ms = time.Millisecond
-	poison := Step{3999 * ms, Write{Seed: 2, Rows: 5, Keys: 1, Only: 1, Poison: Unroutable}}
+	poison := Step{At: 3999 * ms, Do: Write{Seed: 2, Rows: 5, Keys: 1, Only: 1, Poison: Unroutable}}
 	for name, fault := range map[string][]Step{
 		// The backup, taken at 4 s, has all rows up to the checkpoint on Kafka, but no dead letter.
-		"restore": {{3999 * ms, Write{Seed: 3, Rows: 3, Keys: 3}}, {4 * time.Second, Housekeeping{}}, few(6500 * ms), {6600 * ms, Restore{2 * time.Second, 0}}},
+		"restore": {
+			{At: 3999 * ms, Do: Write{Seed: 3, Rows: 3, Keys: 3}},
+			{At: 4 * time.Second, Do: Housekeeping{}},
+			few(6500 * ms),
+			{At: 6600 * ms, Do: Restore{Age: 2 * time.Second}},
+		},
 		// The standby's slot is past the rows, and the periodic scan for pending rows is off.
-		"failover": {{6 * time.Second, Housekeeping{}}, {6500 * ms, Promote{Bare: true}}},
+		"failover": {{At: 6 * time.Second, Do: Housekeeping{}}, {At: 6500 * ms, Do: Promote{Bare: true}}},
 	} {
 		for _, setup := range withDeadLetters(slices.Concat(streams(), exactly(streams()))) {
 			t.Run(name+"/"+short(setup), func(t *testing.T) {
 				t.Parallel()
-				mustPass(t, Plan{Setup: setup, Expect: []Exception{Forgotten}, Steps: steps([]Step{{time.Second, Write{Seed: 1, Rows: 200, Keys: 5}}, poison}, fault)})
+				mustPass(t, Plan{
+					Setup:  setup,
+					Expect: []Exception{Forgotten},
+					Steps:  steps([]Step{{At: time.Second, Do: Write{Seed: 1, Rows: 200, Keys: 5}}, poison}, fault),
+				})
 			})
 		}
 	}
@@ -35,12 +44,12 @@ func TestRetriedDeadLetterStaysNewest(t *testing.T) {
 	setup := defaults()
 	setup.Slot = true
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{time.Second, Write{Seed: 1, Rows: 200, Keys: 5}},
-		{2 * time.Second, Refuse{kerr.InvalidRecord, 2, 1, 0, 5 * time.Second}},
-		{2 * time.Second, LockState{5 * time.Second}},
-		{3 * time.Second, Write{Seed: 2, Rows: 2, Keys: 1, Only: 1}},
-		{6 * time.Second, Blackout{0, 2 * time.Second, 0}},
-		{7 * time.Second, review{}},
+		{At: time.Second, Do: Write{Seed: 1, Rows: 200, Keys: 5}},
+		{At: 2 * time.Second, Do: Refuse{Err: kerr.InvalidRecord, Seed: 2, Row: 1, For: 5 * time.Second}},
+		{At: 2 * time.Second, Do: LockState{For: 5 * time.Second}},
+		{At: 3 * time.Second, Do: Write{Seed: 2, Rows: 2, Keys: 1, Only: 1}},
+		{At: 6 * time.Second, Do: Blackout{Relay: 0, Down: 2 * time.Second}},
+		{At: 7 * time.Second, Do: review{}},
 	}})
 	if r.Read == 0 || r.Duplicates > 0 {
 		t.Errorf("%d events published from the dead-letter table and %d duplicates, want 1 and 0\n%s", r.Read, r.Duplicates, r.Log)
@@ -52,17 +61,17 @@ func TestRetriedDeadLetterStaysNewest(t *testing.T) {
 // lost.
 func TestHaltLeavesNoEarlierEventInTheSlot(t *testing.T) {
 	const ms = time.Millisecond
-	halt := Step{1600 * ms, Write{Seed: 9, Rows: 1, Keys: 1, Only: 2, Poison: Huge, Delete: true}}
+	halt := Step{At: 1600 * ms, Do: Write{Seed: 9, Rows: 1, Keys: 1, Only: 2, Poison: Huge, Delete: true}}
 	withState := havingState(streams())
 	mustPass(t, Plan{Setup: withDeadLetters(withState)[0], Steps: []Step{
-		{time.Second, LockTable{time.Second}},
-		{1100 * ms, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: Unroutable}},
-		{1200 * ms, Write{Seed: 2, Rows: 5, Keys: 1, Only: 1, Delete: true}},
+		{At: time.Second, Do: LockTable{For: time.Second}},
+		{At: 1100 * ms, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: Unroutable}},
+		{At: 1200 * ms, Do: Write{Seed: 2, Rows: 5, Keys: 1, Only: 1, Delete: true}},
 		halt,
 	}})
 	mustPass(t, Plan{Setup: withState[0], Steps: []Step{
-		{time.Second, Outage{-1, 30 * time.Second}},
-		{1200 * ms, Write{Seed: 2, Rows: 5, Keys: 1, Delete: true}},
+		{At: time.Second, Do: Outage{Broker: -1, For: 30 * time.Second}},
+		{At: 1200 * ms, Do: Write{Seed: 2, Rows: 5, Keys: 1, Delete: true}},
 		halt,
 	}})
 }
@@ -73,10 +82,10 @@ func TestMarkedRowsAreNotReplayed(t *testing.T) {
 	const ms = time.Millisecond
 	for _, setup := range havingState(settling(streams())) {
 		r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-			{time.Second, Write{Seed: 1, Rows: 200, Keys: 5}},
+			{At: time.Second, Do: Write{Seed: 1, Rows: 200, Keys: 5}},
 			few(4 * time.Second), // the relay stores its position now, and is not due to again for a second
-			{4200 * ms, Write{Seed: 2, Rows: 20, Keys: 1, Only: 1}},
-			{4500 * ms, Blackout{0, time.Second, 0}},
+			{At: 4200 * ms, Do: Write{Seed: 2, Rows: 20, Keys: 1, Only: 1}},
+			{At: 4500 * ms, Do: Blackout{Relay: 0, Down: time.Second}},
 		}})
 		if r.Duplicates > 0 {
 			t.Errorf("%s: %d settled rows were published again", short(setup), r.Duplicates)
@@ -92,12 +101,12 @@ func TestDisconnectedPollerForgetsUnsettledRows(t *testing.T) {
 	setup.Relays = 2
 	setup.BatchRows = 1
 	mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{1100 * time.Millisecond, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
-		{1100 * time.Millisecond, LockRows{1, 40 * time.Second}},
-		{2 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
-		{4 * time.Second, Refuse{kerr.NotEnoughReplicas, 2, 0, 0, 6 * time.Second}},
-		{4 * time.Second, Unplug{0, 6 * time.Second}},
-		{9 * time.Second, Kill{1, time.Minute}},
+		{At: 1100 * time.Millisecond, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+		{At: 1100 * time.Millisecond, Do: LockRows{Rows: 1, For: 40 * time.Second}},
+		{At: 2 * time.Second, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
+		{At: 4 * time.Second, Do: Refuse{Err: kerr.NotEnoughReplicas, Seed: 2, Row: 0, For: 6 * time.Second}},
+		{At: 4 * time.Second, Do: Unplug{Relay: 0, For: 6 * time.Second}},
+		{At: 9 * time.Second, Do: Kill{Relay: 1, Down: time.Minute}},
 	}})
 }
 
@@ -106,10 +115,10 @@ func TestDisconnectedPollerForgetsUnsettledRows(t *testing.T) {
 func TestDeletedRowsStayExactlyOnceAcrossPolling(t *testing.T) {
 	const ms = time.Millisecond
 	mustPass(t, Plan{Setup: withDeadLetters(exactly(havingState(streams())))[0], Steps: []Step{
-		{time.Second, Write{Seed: 1, Rows: 200, Keys: 5}},
-		{3 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1, Poison: Unroutable}},
-		{4 * time.Second, Write{Seed: 3, Rows: 1, Keys: 1, Only: 2, Poison: Huge, Delete: true}}, // the operator advances the slot
-		{4001 * ms, Write{Seed: 4, Rows: 3, Keys: 3, Delete: true}},
+		{At: time.Second, Do: Write{Seed: 1, Rows: 200, Keys: 5}},
+		{At: 3 * time.Second, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 1, Poison: Unroutable}},
+		{At: 4 * time.Second, Do: Write{Seed: 3, Rows: 1, Keys: 1, Only: 2, Poison: Huge, Delete: true}}, // the operator advances the slot
+		{At: 4001 * ms, Do: Write{Seed: 4, Rows: 3, Keys: 3, Delete: true}},
 		few(5 * time.Second), // publishing these by polling overwrites the checkpoint record on Kafka
 	}})
 }
@@ -119,10 +128,10 @@ func TestDeletedRowsStayExactlyOnceAcrossPolling(t *testing.T) {
 func TestKeyEndsOnNewestAfterPolling(t *testing.T) {
 	const ms = time.Millisecond
 	mustPass(t, Plan{Setup: withDeadLetters(havingState(streams()))[0], Steps: []Step{
-		{time.Second, Write{Seed: 1, Rows: 200, Keys: 5}},
-		{4 * time.Second, Write{Seed: 2, Rows: 1, Keys: 1, Only: 2, Poison: Huge, Delete: true}}, // the operator advances the slot
-		{4001 * ms, Write{Seed: 3, Rows: 1, Keys: 1, Only: 1, Delete: true}},
-		{4002 * ms, Write{Seed: 4, Rows: 1, Keys: 1, Only: 1}},
+		{At: time.Second, Do: Write{Seed: 1, Rows: 200, Keys: 5}},
+		{At: 4 * time.Second, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 2, Poison: Huge, Delete: true}}, // the operator advances the slot
+		{At: 4001 * ms, Do: Write{Seed: 3, Rows: 1, Keys: 1, Only: 1, Delete: true}},
+		{At: 4002 * ms, Do: Write{Seed: 4, Rows: 1, Keys: 1, Only: 1}},
 	}})
 }
 
@@ -131,19 +140,19 @@ func TestKeyEndsOnNewestAfterPolling(t *testing.T) {
 func TestResentRowOfABlockedKey(t *testing.T) {
 	const ms = time.Millisecond
 	mustPass(t, Plan{Setup: withDeadLetters(havingState(streams()))[0], Steps: []Step{
-		{time.Second, Kill{0, 2 * time.Second}},
-		{1500 * ms, Housekeeping{Noise: 10_000}},
-		{1600 * ms, ReplaceSlot{}},
-		{2000 * ms, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: Unroutable, Delete: true}},
-		{2001 * ms, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
+		{At: time.Second, Do: Kill{Relay: 0, Down: 2 * time.Second}},
+		{At: 1500 * ms, Do: Housekeeping{Noise: 10_000}},
+		{At: 1600 * ms, Do: ReplaceSlot{}},
+		{At: 2000 * ms, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: Unroutable, Delete: true}},
+		{At: 2001 * ms, Do: Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
 	}})
 }
 
 func TestSlotIsReplacedWhileTheStateIsLocked(t *testing.T) {
 	mustPass(t, Plan{Setup: havingState(streams())[0], Steps: []Step{
-		{time.Second, LockState{time.Minute}},
-		{2 * time.Second, Kill{0, 3 * time.Second}},
-		{3 * time.Second, Write{Seed: 1, Rows: 50, Keys: 5}},
-		{4 * time.Second, ReplaceSlot{}},
+		{At: time.Second, Do: LockState{For: time.Minute}},
+		{At: 2 * time.Second, Do: Kill{Relay: 0, Down: 3 * time.Second}},
+		{At: 3 * time.Second, Do: Write{Seed: 1, Rows: 50, Keys: 5}},
+		{At: 4 * time.Second, Do: ReplaceSlot{}},
 	}})
 }

@@ -21,11 +21,11 @@ func TestReusedIDIsPolledInOrder(t *testing.T) {
 		seed++
 	}
 	mustPass(t, Plan{Seed: seed, Setup: setup, Steps: steps([]Step{
-		{6 * time.Second, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
-		{6050 * time.Millisecond, Kill{0, 4 * time.Second}},
-		{6060 * time.Millisecond, Restore{Age: time.Second, Down: time.Second}},
-		{9 * time.Second, Write{Seed: 2, Rows: 10, Keys: 1, Only: 1}},
-	}, every(8*time.Second, 8200*time.Millisecond, 10*time.Millisecond, LongTransaction{10 * time.Second}))})
+		{At: 6 * time.Second, Do: Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
+		{At: 6050 * time.Millisecond, Do: Kill{Relay: 0, Down: 4 * time.Second}},
+		{At: 6060 * time.Millisecond, Do: Restore{Age: time.Second, Down: time.Second}},
+		{At: 9 * time.Second, Do: Write{Seed: 2, Rows: 10, Keys: 1, Only: 1}},
+	}, every(8*time.Second, 8200*time.Millisecond, 10*time.Millisecond, LongTransaction{For: 10 * time.Second}))})
 }
 
 // A failover goes back to the relay's first start, and the slot is then replaced. If the standby shows that the
@@ -35,10 +35,10 @@ func TestSlotReplacedAfterAnEarlyFailover(t *testing.T) {
 	setup.Slot = true
 	for txns := range 6 {
 		mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
-			{500 * time.Millisecond, Kill{0, 6 * time.Second}},
-			{time.Second, Promote{Txns: txns, Down: time.Second}},
-			{3 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
-			{4 * time.Second, ReplaceSlot{}},
+			{At: 500 * time.Millisecond, Do: Kill{Relay: 0, Down: 6 * time.Second}},
+			{At: time.Second, Do: Promote{Txns: txns, Down: time.Second}},
+			{At: 3 * time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1, Delete: true}},
+			{At: 4 * time.Second, Do: ReplaceSlot{}},
 		}})
 	}
 }
@@ -47,9 +47,9 @@ func TestSlotReplacedAfterAnEarlyFailover(t *testing.T) {
 func TestDiscardLostInARestore(t *testing.T) {
 	setup := plain(checkpoint.Delete)
 	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Forgotten}, Steps: []Step{
-		{time.Second, Kill{0, 5 * time.Second}},
-		{2 * time.Second, Write{Seed: 1, Rows: 5, Keys: 1, Poison: Unreadable}},
-		{12 * time.Second, Restore{Age: 7 * time.Second, Down: time.Second}},
+		{At: time.Second, Do: Kill{Relay: 0, Down: 5 * time.Second}},
+		{At: 2 * time.Second, Do: Write{Seed: 1, Rows: 5, Keys: 1, Poison: Unreadable}},
+		{At: 12 * time.Second, Do: Restore{Age: 7 * time.Second, Down: time.Second}},
 	}})
 	if r.Poison != 2 {
 		t.Errorf("the relay has halted %d times, want 2\n%s", r.Poison, r.Log)
@@ -63,10 +63,10 @@ func TestPendingRowsPrecedeASlotRecreatedAfterAnEarlyRestore(t *testing.T) { // 
 	setup := withStateTable(relay.WAL)
 	setup.Sweep = time.Second
 	mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 2, Delete: true}},
-		{1900 * ms, Restore{1800 * ms, 3 * time.Second}},
-		{2 * time.Second, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
-		{12 * time.Second, Write{Seed: 3, Rows: 1, Keys: 1, Only: 1}},
+		{At: time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 2, Delete: true}},
+		{At: 1900 * ms, Do: Restore{Age: 1800 * ms, Down: 3 * time.Second}},
+		{At: 2 * time.Second, Do: Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
+		{At: 12 * time.Second, Do: Write{Seed: 3, Rows: 1, Keys: 1, Only: 1}},
 	}})
 }
 
@@ -78,7 +78,7 @@ func TestLostCommitsDoNotBlockTheSlot(t *testing.T) { // seed 56190069
 	setup.Slot = true
 	mustPass(t, Plan{Setup: setup, Steps: steps(
 		every(4200*time.Millisecond, 5*s, 10*time.Millisecond, Write{Rows: 60, Keys: 1}),
-		[]Step{{s, Write{Seed: 1, Rows: 1, Keys: 1}}, {5500 * time.Millisecond, Restore{2 * s, s}}},
+		[]Step{{At: s, Do: Write{Seed: 1, Rows: 1, Keys: 1}}, {At: 5500 * time.Millisecond, Do: Restore{Age: 2 * s, Down: s}}},
 	), Expect: []Exception{Forgotten}})
 }
 
@@ -91,10 +91,10 @@ func TestDiscardedDeadLetterCausesNoResend(t *testing.T) { // seed 56190052
 	setup.DeadLetters = true
 	setup.Early = false
 	r := mustPass(t, Plan{Seed: 56190052, Setup: setup, Steps: []Step{
-		{2200 * ms, Restore{Age: 1500 * ms}},
-		{2210 * ms, LongTransaction{40 * s}},
-		{10 * s, Write{Seed: 1, Rows: 1, Only: 1, Keys: 1, Poison: TooLarge}},
-		{35 * s, Write{Seed: 2, Rows: 1, Only: 1, Keys: 1}},
+		{At: 2200 * ms, Do: Restore{Age: 1500 * ms}},
+		{At: 2210 * ms, Do: LongTransaction{For: 40 * s}},
+		{At: 10 * s, Do: Write{Seed: 1, Rows: 1, Only: 1, Keys: 1, Poison: TooLarge}},
+		{At: 35 * s, Do: Write{Seed: 2, Rows: 1, Only: 1, Keys: 1}},
 	}})
 	if r.Records != 1 || !strings.Contains(r.Log, "discarded dead letters") {
 		t.Errorf("%d records, want 1 and a discarded dead letter\n%s", r.Records, r.Log)
@@ -108,11 +108,11 @@ func TestFailoverUndoesTheSecondMarkOfAResetRow(t *testing.T) {
 	setup.Sweep = 10 * s
 	setup.Early = true
 	mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed, Forgotten}, Steps: []Step{
-		{0, AtCall{Limit: 560 * time.Millisecond}},
-		{0, AtCall{1, Writes, s}},
-		{0, Write{Seed: 1, Rows: 1, Keys: 1}},
-		{2 * s, Unmark{1}},
-		{2 * s, Write{Seed: 2, Rows: 1, Keys: 1, Delete: true}},
-		{45 * s, Promote{Bare: true}},
+		{At: 0, Do: AtCall{Limit: 560 * time.Millisecond}},
+		{At: 0, Do: AtCall{N: 1, Of: Writes, Limit: s}},
+		{At: 0, Do: Write{Seed: 1, Rows: 1, Keys: 1}},
+		{At: 2 * s, Do: Unmark{Rows: 1}},
+		{At: 2 * s, Do: Write{Seed: 2, Rows: 1, Keys: 1, Delete: true}},
+		{At: 45 * s, Do: Promote{Bare: true}},
 	}})
 }

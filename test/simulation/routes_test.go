@@ -18,8 +18,8 @@ func TestDeadLettersAreRoutedOverASlowLink(t *testing.T) { // seed 721505393
 	s.Buffer = 4 << 10
 	s.BatchBytes = 64 << 10
 	r := mustPass(t, Plan{Setup: s, Settings: Settings{"OUTBOX_COLUMN_PARTITION_KEY": "payload.order"}, Steps: []Step{
-		{5 * time.Second, Pause{"app.order.created", 80 * time.Second}},
-		{20 * time.Second, Write{Seed: 1, Rows: 300, Size: 12 << 10, Keys: 1, Only: 1}},
+		{At: 5 * time.Second, Do: Pause{Topic: "app.order.created", For: 80 * time.Second}},
+		{At: 20 * time.Second, Do: Write{Seed: 1, Rows: 300, Size: 12 << 10, Keys: 1, Only: 1}},
 	}})
 	if r.Read != 300 {
 		t.Errorf("%d events were produced from a table, want all 300\n%s", r.Read, r.Log)

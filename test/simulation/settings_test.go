@@ -21,11 +21,11 @@ func changePlan(setup Setup, initial, changed Settings) Plan {
 	setup.Partitions = 3
 	rows, _ := Write{Rows: 1, Keys: 1, Only: 1}.rows(setup)
 	p := Plan{Setup: setup, Settings: initial, Steps: steps(every(6*s, 16*s, s/4, Write{Rows: 1, Keys: 1, Only: 1}), []Step{
-		{s, Pause{newRouting(setup, initial).topic(&rows[0]), 7 * s}},
-		{4 * s, Write{Seed: 1, Rows: 100, Keys: 1, Only: 1}},
+		{At: s, Do: Pause{Topic: newRouting(setup, initial).topic(&rows[0]), For: 7 * s}},
+		{At: 4 * s, Do: Write{Seed: 1, Rows: 100, Keys: 1, Only: 1}},
 	})}
 	if changed != nil {
-		p.Steps = steps(p.Steps, []Step{{5 * s, Reconfigure{Set: changed}}})
+		p.Steps = steps(p.Steps, []Step{{At: 5 * s, Do: Reconfigure{Set: changed}}})
 	}
 	return p
 }
@@ -34,9 +34,9 @@ func TestHaltingRelayKeepsATopicPaused(t *testing.T) {
 	setup := withStateTable(relay.WAL)
 	setup.DeadLetters = true
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{time.Second, Pause{busyTopic, 10 * time.Second}},
-		{3 * time.Second, Reconfigure{Set: Settings{"RELAY_ON_POISON": "halt"}}},
-		{6 * time.Second, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
+		{At: time.Second, Do: Pause{Topic: busyTopic, For: 10 * time.Second}},
+		{At: 3 * time.Second, Do: Reconfigure{Set: Settings{"RELAY_ON_POISON": "halt"}}},
+		{At: 6 * time.Second, Do: Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
 	}})
 	if r.Records != 3 || !strings.Contains(r.Log, "halts at the first row of a paused topic") {
 		t.Errorf("%d records; want 3, and a warning\n%s", r.Records, r.Log)
@@ -78,8 +78,8 @@ func TestRowsOfADisallowedTopicKeepTheirOrder(t *testing.T) {
 	}
 	for seed := range uint64(4) {
 		mustPass(t, Plan{Setup: setup, Settings: settings, Steps: []Step{
-			{3 * time.Second, Write{Seed: 1464868258447434 + seed, Rows: 41, Keys: 5}},
-			{8 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
+			{At: 3 * time.Second, Do: Write{Seed: 1464868258447434 + seed, Rows: 41, Keys: 5}},
+			{At: 8 * time.Second, Do: Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
 		}})
 	}
 }
@@ -93,9 +93,9 @@ func TestReplayedRowsWaitForTheirDeadLetters(t *testing.T) {
 	setup.Exact = true
 	settings := Settings{"RELAY_POISON_SCOPE": "row", "ROUTER_TOPIC_ALLOW": "none"}
 	r := mustPass(t, Plan{Setup: setup, Settings: settings, Steps: []Step{
-		{time.Second, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
-		{3 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
-		{3 * time.Second, Crash{Down: time.Second / 2}},
+		{At: time.Second, Do: Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
+		{At: 3 * time.Second, Do: Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": ""}}},
+		{At: 3 * time.Second, Do: Crash{Down: time.Second / 2}},
 	}})
 	if r.Records != 3 {
 		t.Errorf("%d records, want 3\n%s", r.Records, r.Log)
@@ -113,10 +113,10 @@ func TestPublishedRowsAreReplayedAsPoison(t *testing.T) {
 			setup.Exact = true
 			setup.Delay = time.Millisecond
 			r := mustPass(t, Plan{Setup: setup, Settings: Settings{"RELAY_POISON_SCOPE": scope}, Steps: []Step{
-				{time.Second, Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
-				{4 * time.Second, Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
-				{6 * time.Second, Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
-				{9 * time.Second, Blackout{Down: time.Second}},
+				{At: time.Second, Do: Write{Seed: 1, Rows: 3, Keys: 1, Only: 1}},
+				{At: 4 * time.Second, Do: Write{Seed: 2, Rows: 3, Keys: 1, Only: 1}},
+				{At: 6 * time.Second, Do: Reconfigure{Set: Settings{"ROUTER_TOPIC_ALLOW": "none"}}},
+				{At: 9 * time.Second, Do: Blackout{Down: time.Second}},
 			}})
 			if n := strings.Count(r.Log, "reload the blocked keys"); n > 2 {
 				t.Errorf("%d restarts, want at most one for each transaction\n%s", n, r.Log)
@@ -134,9 +134,9 @@ func TestDeadLettersAreRoutedInLargeBatches(t *testing.T) {
 	setup.BatchRows = 1
 	setup.Delay = 30 * time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{15 * time.Second, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: TooLarge}},
-		{16 * time.Second, Write{Seed: 2, Rows: 400, Keys: 1, Only: 1}},
-		{24 * time.Second, Reconfigure{Set: Settings{"ROUTER_SOURCE": "urn:shop"}}},
+		{At: 15 * time.Second, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, Poison: TooLarge}},
+		{At: 16 * time.Second, Do: Write{Seed: 2, Rows: 400, Keys: 1, Only: 1}},
+		{At: 24 * time.Second, Do: Reconfigure{Set: Settings{"ROUTER_SOURCE": "urn:shop"}}},
 	}})
 	if !regexp.MustCompile(`\[2\] t=[23]\d\.\d+s level=INFO msg=streaming`).MatchString(r.Log) {
 		t.Errorf("the second process does not stream within 15 s\n%s", r.Log)
@@ -152,10 +152,10 @@ func TestLateRequestToTheFormerTopic(t *testing.T) { // seed 456447853
 	setup.Slot = true
 	one := func(seed uint64) Write { return Write{Seed: seed, Rows: 1, Keys: 1, Only: 1} }
 	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Unfenced}, Steps: []Step{
-		{s, one(1)}, {3 * s, StallKafka{20 * s}}, {4 * s, one(2)},
-		{6 * s, Reconfigure{Set: Settings{"ROUTER_TOPIC": "by.{payload.kind}"}, For: 6 * s}},
-		{7 * s, Term{0, s / 4, s}},
-		{18 * s, one(3)},
+		{At: s, Do: one(1)}, {At: 3 * s, Do: StallKafka{For: 20 * s}}, {At: 4 * s, Do: one(2)},
+		{At: 6 * s, Do: Reconfigure{Set: Settings{"ROUTER_TOPIC": "by.{payload.kind}"}, For: 6 * s}},
+		{At: 7 * s, Do: Term{Relay: 0, Timeout: s / 4, Down: s}},
+		{At: 18 * s, Do: one(3)},
 	}})
 	if r.Duplicates != 1 {
 		t.Errorf("%d duplicates, want the late copy\n%s", r.Duplicates, r.Log)

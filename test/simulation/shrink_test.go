@@ -9,7 +9,10 @@ import (
 func TestShrink(t *testing.T) {
 	var p Plan
 	for i := range 50 {
-		p.Steps = append(p.Steps, Step{time.Duration(i), Write{Seed: uint64(i), Rows: 100, Keys: 1, Size: 1000}}, Step{time.Duration(i), MoveLeaders{}})
+		p.Steps = append(p.Steps, Step{
+			At: time.Duration(i),
+			Do: Write{Seed: uint64(i), Rows: 100, Keys: 1, Size: 1000},
+		}, Step{At: time.Duration(i), Do: MoveLeaders{}})
 	}
 	p.Steps[70].Do = Crash{}
 	p.Setup.Brokers = 3

@@ -17,11 +17,11 @@ func TestRelayStopsInTimeWhileItCreatesASlot(t *testing.T) {
 			t.Parallel()
 			for _, timeout := range []string{"1s", "10s"} {
 				mustPass(t, Plan{Setup: setup, Settings: Settings{"RELAY_SHUTDOWN_TIMEOUT": timeout}, Steps: []Step{
-					{s, Kill{0, 2 * s}},
-					{2 * s, DropSlot{}},
-					{2 * s, LongTransaction{20 * s}},
-					{5 * s, StallPostgres{0, 25 * s}},
-					{7 * s, Term{0, time.Minute, s}},
+					{At: s, Do: Kill{Relay: 0, Down: 2 * s}},
+					{At: 2 * s, Do: DropSlot{}},
+					{At: 2 * s, Do: LongTransaction{For: 20 * s}},
+					{At: 5 * s, Do: StallPostgres{Relay: 0, For: 25 * s}},
+					{At: 7 * s, Do: Term{Relay: 0, Timeout: time.Minute, Down: s}},
 				}})
 			}
 		})
@@ -34,10 +34,10 @@ func TestScanDoesNotEndAShutdown(t *testing.T) {
 	setup := defaults()
 	setup.Slot = true
 	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Forgotten}, Steps: []Step{
-		{s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
-		{2 * s, Unmark{1}},
-		{120*s + s/4, LockedWrite{Write{Seed: 2, Rows: 5, Keys: 1, Only: 2}, 4 * s}}, // just after the second pass of the scan
-		{120*s + s/2, Term{0, time.Minute, s}},
+		{At: s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+		{At: 2 * s, Do: Unmark{Rows: 1}},
+		{At: 120*s + s/4, Do: LockedWrite{Write: Write{Seed: 2, Rows: 5, Keys: 1, Only: 2}, For: 4 * s}}, // just after the second pass of the scan
+		{At: 120*s + s/2, Do: Term{Relay: 0, Timeout: time.Minute, Down: s}},
 	}})
 	if r.Duplicates != 1 {
 		t.Errorf("%d duplicates, want only that of the row which was reset\n%s", r.Duplicates, r.Log)

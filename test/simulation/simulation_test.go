@@ -58,7 +58,7 @@ func run(t *testing.T, p Plan) Result {
 	if !finished {
 		p.Setup.Brokers = 1
 		if r, finished = runOnce(t, p); !finished {
-			r.Violations = []Violation{{NothingRuns, 0, "virtual time stopped, so the scenario was not checked"}}
+			r.Violations = []Violation{{Guarantee: NothingRuns, At: 0, Detail: "virtual time stopped, so the scenario was not checked"}}
 		}
 	}
 	if *printLogs {

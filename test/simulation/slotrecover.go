@@ -62,7 +62,7 @@ func (w *world) recoverSlot(ctx context.Context, p *process) {
 			if err != nil {
 				return nil, err
 			}
-			return watchedConn{conn, func() {
+			return watchedConn{Conn: conn, beforeWrite: func() {
 				if writes.Add(1) == int64(disturb.KillAt) {
 					w.ban(host)
 				}

@@ -17,13 +17,13 @@ import (
 // lostWithKeep returns a plan in which a relay with keep is down while the fault takes its slot and rows are written.
 func lostWithKeep(exact bool, fault Action, more ...Step) Plan {
 	p := Plan{Setup: withStateTable(relay.WAL), Expect: []Exception{Missed}, Steps: append([]Step{
-		{2 * time.Second, Write{Seed: 1, Rows: 20, Keys: 4}},
-		{12 * time.Second, Write{Seed: 2, Rows: 20, Keys: 4}},
-		{13 * time.Second, Kill{Down: 5 * time.Second}},
-		{14 * time.Second, fault},
-		{16 * time.Second, Write{Seed: 3, Rows: 250, Keys: 4}},
-		{19 * time.Second, Write{Seed: 4, Rows: 20, Keys: 4}},
-		{40 * time.Second, Write{Seed: 5, Rows: 20, Keys: 4}},
+		{At: 2 * time.Second, Do: Write{Seed: 1, Rows: 20, Keys: 4}},
+		{At: 12 * time.Second, Do: Write{Seed: 2, Rows: 20, Keys: 4}},
+		{At: 13 * time.Second, Do: Kill{Down: 5 * time.Second}},
+		{At: 14 * time.Second, Do: fault},
+		{At: 16 * time.Second, Do: Write{Seed: 3, Rows: 250, Keys: 4}},
+		{At: 19 * time.Second, Do: Write{Seed: 4, Rows: 20, Keys: 4}},
+		{At: 40 * time.Second, Do: Write{Seed: 5, Rows: 20, Keys: 4}},
 	}, more...)}
 	p.Setup.After = checkpoint.Keep
 	p.Setup.Exact = exact
@@ -56,16 +56,16 @@ func mustRecover(t *testing.T, p Plan) Result {
 
 func TestSlotRecover(t *testing.T) {
 	for _, exact := range []bool{false, true} {
-		sharded := lostWithKeep(exact, DropSlot{}, Step{13 * time.Second, Kill{Relay: 1, Down: 5 * time.Second}})
+		sharded := lostWithKeep(exact, DropSlot{}, Step{At: 13 * time.Second, Do: Kill{Relay: 1, Down: 5 * time.Second}})
 		sharded.Setup.Shards = 2
 		for name, p := range map[string]Plan{
 			"dropped":      lostWithKeep(exact, DropSlot{}),
 			"invalidated":  lostWithKeep(exact, LoseSlot{}),
-			"failover":     lostWithKeep(exact, Promote{Bare: true, Down: time.Second}, Step{15500 * time.Millisecond, DropSlot{}}),
+			"failover":     lostWithKeep(exact, Promote{Bare: true, Down: time.Second}, Step{At: 15500 * time.Millisecond, Do: DropSlot{}}),
 			"lost halfway": disturbed(exact, Disturbance{DropSlot: true}),
 			"dead letters": lostWithKeep(exact, DropSlot{},
-				Step{12500 * time.Millisecond, Write{Seed: 6, Rows: 4, Keys: 4, Poison: Refused}},
-				Step{15 * time.Second, Write{Seed: 7, Rows: 4, Keys: 4, Poison: Refused}}),
+				Step{At: 12500 * time.Millisecond, Do: Write{Seed: 6, Rows: 4, Keys: 4, Poison: Refused}},
+				Step{At: 15 * time.Second, Do: Write{Seed: 7, Rows: 4, Keys: 4, Poison: Refused}}),
 			"shards": sharded,
 		} {
 			t.Run(fmt.Sprintf("%s, exactly-once %v", name, exact), func(t *testing.T) { mustRecover(t, p) })
@@ -90,8 +90,8 @@ func TestSlotRecoverIncludesAnEarlierGap(t *testing.T) {
 	for i := 1; i < len(p.Steps); i++ {
 		p.Steps[i].At += 30 * time.Second
 	}
-	p.Steps = append(p.Steps, Step{7 * time.Second, Unpublish{time.Second}}, Step{7500 * time.Millisecond, Write{Seed: 8, Rows: 3, Keys: 1}},
-		Step{20 * time.Second, Write{Seed: 9, Rows: 3, Keys: 1}}, Step{30 * time.Second, Write{Seed: 10, Rows: 3, Keys: 1}})
+	p.Steps = append(p.Steps, Step{At: 7 * time.Second, Do: Unpublish{For: time.Second}}, Step{At: 7500 * time.Millisecond, Do: Write{Seed: 8, Rows: 3, Keys: 1}},
+		Step{At: 20 * time.Second, Do: Write{Seed: 9, Rows: 3, Keys: 1}}, Step{At: 30 * time.Second, Do: Write{Seed: 10, Rows: 3, Keys: 1}})
 	if r := mustPass(t, inTimeOrder(p)); r.Records != r.Events {
 		t.Errorf("%d records for %d events\n%s", r.Records, r.Events, r.Log)
 	}
@@ -101,7 +101,7 @@ func TestSlotRecoverIncludesAnEarlierGap(t *testing.T) {
 func TestFailoverUndoesTheProgressOfARecovery(t *testing.T) { // seed 7846002
 	duplicates := 0
 	for lost := 1; lost <= 10; lost++ {
-		p := lostWithKeep(true, DropSlot{}, Step{25 * time.Second, Promote{Txns: lost, Down: time.Second}})
+		p := lostWithKeep(true, DropSlot{}, Step{At: 25 * time.Second, Do: Promote{Txns: lost, Down: time.Second}})
 		p.Steps = slices.DeleteFunc(p.Steps, func(s Step) bool { return s.At == 19*time.Second }) // only the relay writes after the recovery
 		p.Expect = []Exception{Forgotten}
 		r := mustPass(t, p)
@@ -123,13 +123,13 @@ func TestRolledBackDeadLetterLeavesItsRowToTheNextRecovery(t *testing.T) {
 	setup.DeadLetters = true
 	setup.Delay = 2 * time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{2 * s, Kill{0, 3 * s}},
-		{3 * s, DropSlot{}},
-		{4 * s, Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable}},
-		{4 * s, AtCall{1, Letters, 30 * s}},
-		{4 * s, Crash{Down: s / 10}},
-		{4 * s, AtCall{1, Leads, 30 * s}},
-		{4 * s, DropSlot{}},
+		{At: 2 * s, Do: Kill{Relay: 0, Down: 3 * s}},
+		{At: 3 * s, Do: DropSlot{}},
+		{At: 4 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Poison: Unroutable}},
+		{At: 4 * s, Do: AtCall{N: 1, Of: Letters, Limit: 30 * s}},
+		{At: 4 * s, Do: Crash{Down: s / 10}},
+		{At: 4 * s, Do: AtCall{N: 1, Of: Leads, Limit: 30 * s}},
+		{At: 4 * s, Do: DropSlot{}},
 	}})
 	if n := strings.Count(r.Log, "slot recover ended"); n != 2 {
 		t.Errorf("%d recoveries, want 2\n%s", n, r.Log)

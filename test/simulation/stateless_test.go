@@ -13,8 +13,8 @@ import (
 func TestUndetectableGapIsAnnounced(t *testing.T) {
 	const s = time.Second
 	p := Plan{Setup: plain(checkpoint.Keep), Expect: []Exception{Missed}, Steps: []Step{
-		{s, Write{Seed: 1, Rows: 5, Keys: 1}}, {6 * s, Kill{0, 6 * s}}, {7 * s, Write{Seed: 2, Rows: 20, Keys: 1}},
-		{9 * s, ReplaceSlot{}}, {20 * s, Write{Seed: 3, Rows: 5, Keys: 1}},
+		{At: s, Do: Write{Seed: 1, Rows: 5, Keys: 1}}, {At: 6 * s, Do: Kill{Relay: 0, Down: 6 * s}}, {At: 7 * s, Do: Write{Seed: 2, Rows: 20, Keys: 1}},
+		{At: 9 * s, Do: ReplaceSlot{}}, {At: 20 * s, Do: Write{Seed: 3, Rows: 5, Keys: 1}},
 	}}
 	if r := mustPass(t, p); r.Excepted[string(Missed)] != 20 || strings.Count(r.Log, "gaps cannot be detected") != r.Processes {
 		t.Errorf("exceptions: %v; want 20 missed events, and one warning from each process\n%s", r.Excepted, r.Log)
@@ -26,7 +26,10 @@ func TestAdviceRecoversFromALostSlotWithoutState(t *testing.T) { // seed 8833403
 	const s = time.Second
 	for _, after := range []checkpoint.AfterPublish{checkpoint.Mark, checkpoint.Delete, checkpoint.Keep} {
 		r := mustPass(t, Plan{Setup: plain(after), Steps: []Step{
-			{s, Write{Seed: 1, Rows: 5, Keys: 1}}, {6 * s, Kill{0, 6 * s}}, {7 * s, Write{Seed: 2, Rows: 20, Keys: 1}}, {9 * s, DropSlot{}},
+			{At: s, Do: Write{Seed: 1, Rows: 5, Keys: 1}}, {At: 6 * s, Do: Kill{Relay: 0, Down: 6 * s}}, {
+				At: 7 * s,
+				Do: Write{Seed: 2, Rows: 20, Keys: 1},
+			}, {At: 9 * s, Do: DropSlot{}},
 		}})
 		if r.Records != 25 {
 			t.Errorf("%s: %d records, want 25\n%s", after, r.Records, r.Log)
@@ -41,7 +44,7 @@ func TestSlotThatLacksRowsIsDroppedWithoutTheSQLConnection(t *testing.T) { // se
 	setup := plain(checkpoint.Delete)
 	setup.Relays = 2
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{800 * ms, DropSlot{}}, {820 * ms, Write{Seed: 1, Rows: 1, Keys: 1, How: Slow, Late: 3000 * ms}}, {2700 * ms, Terminate{}},
+		{At: 800 * ms, Do: DropSlot{}}, {At: 820 * ms, Do: Write{Seed: 1, Rows: 1, Keys: 1, How: Slow, Late: 3000 * ms}}, {At: 2700 * ms, Do: Terminate{}},
 	}})
 	if r.Records != 1 || !strings.Contains(r.Log, "it was just created") {
 		t.Errorf("%d records, want 1 and a dropped slot\n%s", r.Records, r.Log)
@@ -54,8 +57,8 @@ func TestSlotOfAKilledRelayLacksRows(t *testing.T) { // seed 1609873687
 	const s = time.Second
 	for _, hasState := range []bool{false, true} {
 		p := Plan{Setup: withStateTable(relay.WAL), Steps: []Step{
-			{s, Kill{0, 2 * s}}, {2 * s, DropSlot{}}, {2 * s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Slow, Late: 3 * s}},
-			{4 * s, Kill{0, 2 * s}}, {8 * s, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
+			{At: s, Do: Kill{Relay: 0, Down: 2 * s}}, {At: 2 * s, Do: DropSlot{}}, {At: 2 * s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1, How: Slow, Late: 3 * s}},
+			{At: 4 * s, Do: Kill{Relay: 0, Down: 2 * s}}, {At: 8 * s, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
 		}}
 		p.Setup.State = hasState
 		p.Setup.Sweep = 10 * s
@@ -77,12 +80,12 @@ func TestFormerCreatorKeepsTheSlotOfItsSuccessor(t *testing.T) {
 	setup.Early = true
 	setup.Delay = time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Steps: []Step{
-		{0, LongTransaction{3 * s}},
-		{s, Unplug{0, 10 * s}},
-		{30 * s, Write{Seed: 2, Rows: 2, Keys: 1, Delete: true}},
-		{60 * s, Kill{1, time.Minute}},
-		{60*s + 5*time.Millisecond, Write{Seed: 3, Rows: 3, Keys: 1, Delete: true}},
-		{70 * s, Write{Seed: 4, Rows: 1, Keys: 1, Delete: true}},
+		{At: 0, Do: LongTransaction{For: 3 * s}},
+		{At: s, Do: Unplug{Relay: 0, For: 10 * s}},
+		{At: 30 * s, Do: Write{Seed: 2, Rows: 2, Keys: 1, Delete: true}},
+		{At: 60 * s, Do: Kill{Relay: 1, Down: time.Minute}},
+		{At: 60*s + 5*time.Millisecond, Do: Write{Seed: 3, Rows: 3, Keys: 1, Delete: true}},
+		{At: 70 * s, Do: Write{Seed: 4, Rows: 1, Keys: 1, Delete: true}},
 	}})
 	if r.Records != 6 {
 		t.Errorf("%d records, want 6\n%s", r.Records, r.Log)
@@ -98,11 +101,11 @@ func TestInterruptedCreationMissesAnInvisibleCommit(t *testing.T) {
 	setup.Sweep = 10 * s
 	setup.Delay = time.Millisecond
 	r := mustPass(t, Plan{Setup: setup, Expect: []Exception{Missed}, Steps: []Step{
-		{0, AtCall{1, Reads, s}},
-		{0, Write{Seed: 471583904759809, Rows: 1, Keys: 1, Only: 1, How: Hidden}}, // the seed hides it for over two seconds
-		{0, Kill{0, 0}},
-		{2 * s, Kill{0, 0}},
-		{5 * s, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
+		{At: 0, Do: AtCall{N: 1, Of: Reads, Limit: s}},
+		{At: 0, Do: Write{Seed: 471583904759809, Rows: 1, Keys: 1, Only: 1, How: Hidden}}, // the seed hides it for over two seconds
+		{At: 0, Do: Kill{Relay: 0}},
+		{At: 2 * s, Do: Kill{Relay: 0}},
+		{At: 5 * s, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
 	}})
 	if !strings.Contains(r.Log, "rows were not in the stream") {
 		t.Errorf("the scan has not found the row\n%s", r.Log)

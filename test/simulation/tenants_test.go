@@ -45,20 +45,20 @@ func (noBacklog) do(w *world) {
 func TestTroubledOutboxDoesNotDelayTenants(t *testing.T) {
 	const s = time.Second
 	for name, trouble := range map[string]Action{
-		"locked table":      LockTable{20 * s},
-		"locked state":      LockState{20 * s},
-		"locked rows":       LockRows{3, 20 * s},
-		"offline partition": OfflinePartition{busyTopic, 20 * s},
+		"locked table":      LockTable{For: 20 * s},
+		"locked state":      LockState{For: 20 * s},
+		"locked rows":       LockRows{Rows: 3, For: 20 * s},
+		"offline partition": OfflinePartition{Topic: busyTopic, For: 20 * s},
 		"missing topic":     CloseTopic{Topic: busyTopic, For: 20 * s},
 		"missing ACL":       CloseTopic{Topic: busyTopic, Exists: true, For: 20 * s},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			mustPass(t, Plan{Setup: withTenants(2), Steps: steps(every(3*s, 24*s, s/2, tenantsFlow{}), []Step{
-				{3 * s, Write{Seed: 1, Rows: 5, Keys: 20, Only: 1}},
-				{3 * s, trouble},
-				{4 * s, Write{Seed: 2, Rows: 50, Keys: 20, Only: 1}},
-				{4 * s, Write{Seed: 3, Rows: 50, Keys: 20}},
+				{At: 3 * s, Do: Write{Seed: 1, Rows: 5, Keys: 20, Only: 1}},
+				{At: 3 * s, Do: trouble},
+				{At: 4 * s, Do: Write{Seed: 2, Rows: 50, Keys: 20, Only: 1}},
+				{At: 4 * s, Do: Write{Seed: 3, Rows: 50, Keys: 20}},
 			})})
 		})
 	}
@@ -68,7 +68,7 @@ func TestStuckTenantsDoNotDelayOthers(t *testing.T) {
 	const s, stuck = time.Second, 10
 	plan := steps(load(4*s, 20*s, s), every(4*s+s/2, 20*s, s, noBacklog{}), every(3*s, 20*s, s, tenantsFlow{}))
 	for i := range stuck {
-		plan = steps(plan, []Step{{3 * s, stuckTenant{i}}})
+		plan = steps(plan, []Step{{At: 3 * s, Do: stuckTenant{Tenant: i}}})
 	}
 	if r := mustPass(t, Plan{Setup: withTenants(stuck + 2), Steps: plan}); r.Duplicates > 0 {
 		t.Errorf("%d duplicates", r.Duplicates)
@@ -79,11 +79,11 @@ func TestStuckTenantsDoNotDelayOthers(t *testing.T) {
 func TestPooledTableKeepsADelayedRequest(t *testing.T) {
 	const s = time.Second
 	r := mustPass(t, Plan{Setup: withTenants(0), Steps: []Step{
-		{s, Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
-		{4 * s, StallKafka{15 * s}},
-		{4 * s, Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
-		{6 * s, Terminate{}},
-		{7 * s, Write{Seed: 3, Rows: 1, Keys: 1, Only: 1}},
+		{At: s, Do: Write{Seed: 1, Rows: 1, Keys: 1, Only: 1}},
+		{At: 4 * s, Do: StallKafka{For: 15 * s}},
+		{At: 4 * s, Do: Write{Seed: 2, Rows: 1, Keys: 1, Only: 1}},
+		{At: 6 * s, Do: Terminate{}},
+		{At: 7 * s, Do: Write{Seed: 3, Rows: 1, Keys: 1, Only: 1}},
 	}})
 	if strings.Contains(r.Log, "kafka client replaced") || len(r.Excepted) > 0 {
 		t.Errorf("the request was abandoned; exceptions: %v\n%s", r.Excepted, r.Log)
@@ -107,11 +107,11 @@ func TestPooledTablePausesDuringKafkaOutage(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			mustPass(t, Plan{Setup: withTenants(2), Steps: []Step{
-				{s, first},
-				{4*s + s/4, Outage{-1, 30 * s}},
-				{5 * s, Write{Seed: 2, Rows: 5, Keys: 1, Only: 1}},
-				{7 * s, Pause{For: 20 * s}},
-				{20 * s, acknowledgedPause{}},
+				{At: s, Do: first},
+				{At: 4*s + s/4, Do: Outage{Broker: -1, For: 30 * s}},
+				{At: 5 * s, Do: Write{Seed: 2, Rows: 5, Keys: 1, Only: 1}},
+				{At: 7 * s, Do: Pause{For: 20 * s}},
+				{At: 20 * s, Do: acknowledgedPause{}},
 			}})
 		})
 	}
@@ -131,10 +131,16 @@ func (a stalledSlot) do(w *world) {
 
 func TestTableIsPolledIfTheSlotDoesNotWakeIt(t *testing.T) {
 	const s = time.Second
-	for name, fault := range map[string]Action{"late": stalledSlot{25 * s}, "unpublished": Unpublish{25 * s}} {
+	for name, fault := range map[string]Action{"late": stalledSlot{For: 25 * s}, "unpublished": Unpublish{For: 25 * s}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			mustPass(t, Plan{Setup: withTenants(0), Steps: []Step{{2 * s, fault}, few(3 * s), {8 * s, noBacklog{}}, few(12 * s), {13 * s, noBacklog{}}}})
+			mustPass(t, Plan{Setup: withTenants(0), Steps: []Step{
+				{At: 2 * s, Do: fault},
+				few(3 * s),
+				{At: 8 * s, Do: noBacklog{}},
+				few(12 * s),
+				{At: 13 * s, Do: noBacklog{}},
+			}})
 		})
 	}
 }

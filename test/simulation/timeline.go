@@ -38,7 +38,7 @@ type timeline struct {
 
 type interval struct{ from, to time.Time }
 
-func lasting(d time.Duration) interval { return interval{time.Now(), time.Now().Add(d)} }
+func lasting(d time.Duration) interval { return interval{from: time.Now(), to: time.Now().Add(d)} }
 
 func (i interval) overlaps(other interval) bool {
 	return !i.from.After(other.to) && !other.from.After(i.to)
@@ -167,9 +167,9 @@ func (w *world) sampleSlot() {
 		if now.Sub(c.at) < checkpointAge {
 			return
 		}
-		w.checkpoints = append(w.checkpoints, checkpointSample{now, c.lsn, c.walsender})
+		w.checkpoints = append(w.checkpoints, checkpointSample{at: now, lsn: c.lsn, walsender: c.walsender})
 	}
-	w.candidate = checkpointSample{now, slot.ConfirmedFlushLSN, slot.ActivePID}
+	w.candidate = checkpointSample{at: now, lsn: slot.ConfirmedFlushLSN, walsender: slot.ActivePID}
 }
 
 // blockWrites records that relays may be unable to store their progress for d.
@@ -209,7 +209,7 @@ func (w *world) restart(stop func()) {
 	since := time.Now().Add(-checkpointAge)
 	stop()
 	w.mu.Lock()
-	locked := slices.ContainsFunc(w.stateLocks, interval{since, time.Now()}.overlaps)
+	locked := slices.ContainsFunc(w.stateLocks, interval{from: since, to: time.Now()}.overlaps)
 	w.mu.Unlock()
 	if locked || !w.hasState() {
 		for _, e := range w.unconfirmed() {
